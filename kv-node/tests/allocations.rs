@@ -47,7 +47,7 @@ fn a_request_allocates_and_copies_little() {
     // The request, its reply, the depth of the pipeline, and the most allocations and bytes, in
     // sizes of the value.
     let cases: [(&[&str], &str, _, _, _); _] =
-        [(&set, "+OK\r\n", 1, 32, 6), (&set, "+OK\r\n", 16, 9, 3), (&get, &found, 1, 15, 2), (&get, &found, 16, 4, 2)];
+        [(&set, "+OK\r\n", 1, 26, 6), (&set, "+OK\r\n", 16, 9, 3), (&get, &found, 1, 9, 2), (&get, &found, 16, 4, 2)];
     let mut client = runtime.block_on(TcpStream::connect(address)).unwrap();
     client.set_nodelay(true).unwrap();
     for (words, reply, depth, allocations_max, copies_max) in cases {

@@ -374,9 +374,14 @@ pub(crate) fn needs_time<'a>(
     backend: &dyn Backend,
     reads: impl Iterator<Item = (&'a Read, Request<'a>)> + Clone,
 ) -> bool {
+    let deadline_ms = backend.next_deadline_ms();
+    let tells_time = reads.clone().any(|(read, _)| read.tells_time);
+    if deadline_ms.is_none() && !tells_time {
+        return false;
+    }
     let now_ms = backend.clock_ms();
-    let is_due = backend.next_deadline_ms().is_some_and(|deadline_ms| deadline_ms <= now_ms);
-    if !is_due && !reads.clone().any(|(read, _)| read.tells_time) {
+    let is_due = deadline_ms.is_some_and(|deadline_ms| deadline_ms <= now_ms);
+    if !is_due && !tells_time {
         return false;
     }
     backend.with_state(|view| {

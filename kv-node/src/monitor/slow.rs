@@ -13,7 +13,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::backend::wall_clock_ms;
-use crate::spec::Request;
+use crate::spec::{OwnedRequest, Request};
 
 /// Most words of a request that the log keeps.
 const WORDS_MAX: usize = 32;
@@ -129,7 +129,7 @@ impl Slow {
         &self,
         kind: Kind,
         took: Duration,
-        requests: &[Request<'_>],
+        requests: &[OwnedRequest],
         client: impl FnOnce() -> (String, Bytes),
     ) {
         self.log(took, requests, client);
@@ -140,16 +140,20 @@ impl Slow {
     }
 
     /// The same, but only for `SLOWLOG`.
-    pub(crate) fn log(&self, took: Duration, requests: &[Request<'_>], client: impl FnOnce() -> (String, Bytes)) {
+    pub(crate) fn log(&self, took: Duration, requests: &[OwnedRequest], client: impl FnOnce() -> (String, Bytes)) {
         if !u64::try_from(self.logged_from_us.load(Relaxed)).is_ok_and(|from_us| took.as_micros() >= from_us.into()) {
             return;
         }
         // There may be refused requests among them.
-        let keys_count = |request: &&Request<'_>| match request.keys() {
+        let keys_count = |request: &Request<'_>| match request.keys() {
             None if request.command.is_some() => usize::MAX,
             keys => keys.map_or(0, |keys| keys.len()),
         };
-        let Some(request) = requests.iter().max_by_key(keys_count) else { return };
+        let request = match requests {
+            [only] => Some(only.get()),
+            _ => requests.iter().map(OwnedRequest::get).max_by_key(keys_count),
+        };
+        let Some(request) = request else { return };
         let (request, (address, client_name)) = (cut(request.redacted()), client());
         let mut log = self.log.lock();
         let id = log.next_id;
@@ -218,11 +222,15 @@ mod tests {
         text.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect()
     }
 
+    fn resolve(request: &[Bytes]) -> OwnedRequest {
+        OwnedRequest::new(crate::command::catalog(), request.to_vec())
+    }
+
     #[test]
     fn the_log_keeps_what_is_slow_and_newest() {
         let slow = Slow::default();
         let note = |took_us, requests: &[Vec<Bytes>]| {
-            let requests: Vec<_> = requests.iter().map(|request| crate::command::catalog().resolve(request)).collect();
+            let requests: Vec<_> = requests.iter().map(|request| resolve(request)).collect();
             slow.note(Kind::Read, Duration::from_micros(took_us), &requests, Default::default);
         };
         note(9_999, &[request("get fast")]);
@@ -271,12 +279,7 @@ mod tests {
             "SET auth value",
         ] {
             let (slow, sent) = (Slow::default(), request(&text.replace('?', "secret")));
-            slow.note(
-                Kind::Read,
-                Duration::from_secs(1),
-                &[crate::command::catalog().resolve(&sent)],
-                Default::default,
-            );
+            slow.note(Kind::Read, Duration::from_secs(1), &[resolve(&sent)], Default::default);
             assert_eq!(slow.entries(1)[0].request, request(&text.replace('?', "(redacted)")));
         }
     }

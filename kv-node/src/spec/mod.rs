@@ -17,5 +17,5 @@ pub(crate) use catalog::Catalog;
 pub(crate) use error::{CommandError, quote};
 pub(crate) use flags::{Flags, Handling};
 pub(crate) use groups::{Category, Group};
-pub(crate) use request::Request;
+pub(crate) use request::{OwnedRequest, Request};
 pub(crate) use row::{Spec, subscribed};

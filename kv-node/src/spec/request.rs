@@ -4,9 +4,9 @@ use bytes::Bytes;
 use kv_store::KEY_BYTES_MAX;
 
 use super::secrets::REDACTED;
-use super::{CommandError, Flags, Handling, Spec, quote};
+use super::{Catalog, CommandError, Flags, Handling, Spec, quote};
 
-/// A request with its command. [`Catalog::resolve`](super::Catalog::resolve) makes it.
+/// A request with its command. [`Catalog::resolve`] makes it.
 #[derive(Clone, Copy)]
 pub(crate) struct Request<'a> {
     /// The command or subcommand; `None` if there is no such.
@@ -15,6 +15,24 @@ pub(crate) struct Request<'a> {
     pub(crate) args: &'a [Bytes],
     /// The command that the first item names.
     named: Option<&'static Spec>,
+}
+
+/// A request with its command, which owns its items.
+pub(crate) struct OwnedRequest {
+    args: Vec<Bytes>,
+    command: Option<&'static Spec>,
+    named: Option<&'static Spec>,
+}
+
+impl OwnedRequest {
+    pub(crate) fn new(catalog: &Catalog, args: Vec<Bytes>) -> OwnedRequest {
+        let Request { command, named, .. } = catalog.resolve(&args);
+        OwnedRequest { args, command, named }
+    }
+
+    pub(crate) fn get(&self) -> Request<'_> {
+        Request { command: self.command, args: &self.args, named: self.named }
+    }
 }
 
 impl<'a> Request<'a> {

@@ -4,21 +4,23 @@
 //! this session writes, so a request costs no more for being observed.
 
 use std::collections::BTreeMap;
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU16, AtomicU32, AtomicU64, AtomicUsize};
+use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kv_repl::Obstacle;
 use kv_store::Index;
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::{Notify, oneshot};
-use tokio_util::sync::CancellationToken;
+use tokio::sync::oneshot;
 use tracing::warn;
 
 use super::lease::{PopLease, PopLeases};
 use super::mailbox::{Gate, Letter, MAILBOX_BYTES_MAX};
+use super::signal::Signal;
 use crate::auth::users::DEFAULT_USER;
 use crate::monitor::slow::BlockedTime;
 use crate::node::clients::mailbox::Mailbox;
@@ -31,15 +33,9 @@ pub(crate) const PROBE_AFTER: Duration = Duration::from_secs(300);
 #[derive(Default)]
 pub(crate) struct Connections {
     /// By id.
-    open: Mutex<BTreeMap<u64, Open>>,
+    open: Mutex<BTreeMap<u64, Arc<Connection>>>,
     /// The leases of their blocking pops.
     pub(crate) leases: Arc<PopLeases>,
-}
-
-struct Open {
-    connection: Arc<Connection>,
-    /// Ends the session.
-    stop: CancellationToken,
 }
 
 /// Removes a connection from the list when the session ends.
@@ -49,27 +45,27 @@ pub(crate) struct Listed<'a> {
 }
 
 impl Connections {
-    /// Lists a connection until the result is dropped. `stop` ends its session.
-    pub(crate) fn add(&self, connection: Arc<Connection>, stop: CancellationToken) -> Listed<'_> {
+    /// Lists a connection until the result is dropped.
+    pub(crate) fn add(&self, connection: Arc<Connection>) -> Listed<'_> {
         let id = connection.id;
-        self.open.lock().insert(id, Open { connection, stop });
+        self.open.lock().insert(id, connection);
         Listed { connections: self, id }
     }
 
     /// All connections in the order of their ids.
     pub(crate) fn all(&self) -> Vec<Arc<Connection>> {
-        self.open.lock().values().map(|open| Arc::clone(&open.connection)).collect()
+        self.open.lock().values().cloned().collect()
     }
 
     pub(crate) fn get(&self, id: u64) -> Option<Arc<Connection>> {
-        self.open.lock().get(&id).map(|open| Arc::clone(&open.connection))
+        self.open.lock().get(&id).cloned()
     }
 
     /// Closes a connection after its present requests.
     pub(crate) fn end(&self, id: u64) {
-        if let Some(open) = self.open.lock().get(&id) {
-            self.interrupt(&open.connection);
-            open.stop.cancel();
+        if let Some(connection) = self.open.lock().get(&id) {
+            self.interrupt(connection);
+            connection.signal.stop();
         }
     }
 
@@ -83,17 +79,15 @@ impl Connections {
     /// Closes the connections that have been idle for longer than this. That interrupts no work.
     pub(crate) fn end_idle(&self, time_max: Duration) {
         let is_due = |one: &Connection| one.activity.is_idle.load(Relaxed) && one.idle() > time_max;
-        self.open.lock().values().filter(|open| is_due(&open.connection)).for_each(|open| open.stop.cancel());
+        self.open.lock().values().filter(|one| is_due(one)).for_each(|one| one.signal.stop());
     }
 
     /// Closes a connection at once. Returns whether it was open.
     pub(crate) fn kill(&self, id: u64) -> bool {
         let open = self.open.lock();
-        let Some(open) = open.get(&id) else { return false };
-        self.interrupt(&open.connection);
-        open.connection.is_killed.store(true, Relaxed);
-        open.connection.killed.notify_one();
-        open.stop.cancel();
+        let Some(connection) = open.get(&id) else { return false };
+        self.interrupt(connection);
+        connection.signal.kill();
         true
     }
 
@@ -171,9 +165,8 @@ pub(crate) struct Connection {
     pub(crate) endpoints: Endpoints,
     started: Instant,
     names: Mutex<Names>,
-    /// Whether it is closed by `CLIENT KILL`, or [evicted](crate::node::clients::buffers).
-    is_killed: AtomicBool,
-    killed: Notify,
+    /// Wakes, stops or kills its session.
+    pub(crate) signal: Arc<Signal>,
     /// Whether its session ends, so that no command may block.
     is_ending: AtomicBool,
     /// Whether that is because its input has ended.
@@ -183,7 +176,6 @@ pub(crate) struct Connection {
     pub(crate) mailbox: Mailbox,
     /// Whether requests have arrived behind the present batch.
     has_more_input: AtomicBool,
-    more_input: Notify,
     /// The lease of the pop whose reply the session has not taken yet.
     pub(crate) lease: Mutex<Option<PopLease>>,
 }
@@ -248,6 +240,7 @@ impl Connection {
     }
 
     pub(crate) fn new(id: u64, endpoints: Endpoints) -> Connection {
+        let signal = Arc::new(Signal::default());
         Connection {
             id,
             endpoints,
@@ -259,14 +252,12 @@ impl Connection {
                 library: Bytes::new(),
                 library_version: Bytes::new(),
             }),
-            is_killed: AtomicBool::new(false),
-            killed: Notify::new(),
+            signal: Arc::clone(&signal),
             is_ending: AtomicBool::new(false),
             has_hung_up: AtomicBool::new(false),
             blocked: Mutex::new(None),
-            mailbox: Mailbox::default(),
+            mailbox: Mailbox::new(signal),
             has_more_input: AtomicBool::new(false),
-            more_input: Notify::new(),
             lease: Mutex::default(),
             activity: Activity {
                 last_ms: AtomicU64::new(0),
@@ -305,17 +296,6 @@ impl Connection {
         self.mailbox.clear();
         activity.is_never_evicted.store(false, Relaxed);
         activity.touches_nothing.store(false, Relaxed);
-    }
-
-    pub(crate) fn is_killed(&self) -> bool {
-        self.is_killed.load(Relaxed)
-    }
-
-    /// Waits until it is killed. Only its session may call this.
-    pub(crate) async fn killed(&self) {
-        if !self.is_killed() {
-            self.killed.notified().await;
-        }
     }
 
     /// Notes that requests have arrived, or a long one has ended.
@@ -364,15 +344,13 @@ impl Connection {
     pub(crate) fn set_more_input(&self, has_more: bool) {
         self.has_more_input.store(has_more, Relaxed);
         if has_more {
-            self.more_input.notify_waiters();
+            self.signal.notify();
         }
     }
 
     /// Waits until requests have arrived behind the present batch. Only its session may call this.
     pub(crate) async fn more_input(&self) {
-        if !self.has_more_input.load(Relaxed) {
-            self.more_input.notified().await;
-        }
+        poll_fn(|_| if self.has_more_input.load(Relaxed) { Poll::Ready(()) } else { Poll::Pending }).await;
     }
 
     /// The client has closed its sending side, and may be gone.

@@ -1,13 +1,14 @@
 //! The messages that wait for one connection.
 
 use std::sync::{Arc, OnceLock};
-use std::task::{Context, Poll, Waker};
+use std::task::Poll;
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, Shared};
 use kv_store::Index;
 use parking_lot::Mutex;
 
+use super::signal::Signal;
 use crate::resp::{Frame, Protocol};
 
 /// Most bytes of messages that wait for a client, as in Redis. Then it is disconnected.
@@ -40,29 +41,36 @@ impl Letter {
     }
 }
 
-#[derive(Debug, Default)]
-pub(crate) struct Mailbox(Mutex<Waiting>);
+#[derive(Debug)]
+pub(crate) struct Mailbox {
+    waiting: Mutex<Waiting>,
+    /// Wakes the session when the first letter arrives.
+    signal: Arc<Signal>,
+}
 
 #[derive(Debug, Default)]
 struct Waiting {
     letters: Vec<(Arc<Letter>, Option<Gate>)>,
     bytes: usize,
     is_closed: bool,
-    waker: Option<Waker>,
 }
 
 impl Mailbox {
+    pub(crate) fn new(signal: Arc<Signal>) -> Mailbox {
+        Mailbox { waiting: Mutex::default(), signal }
+    }
+
     /// Returns `false` if it is full or closed.
     #[must_use]
     pub(crate) fn put(&self, letter: &Arc<Letter>, gate: Option<Gate>) -> bool {
-        let waiting = &mut *self.0.lock();
+        let waiting = &mut *self.waiting.lock();
         if waiting.is_closed || waiting.bytes + letter.bytes > MAILBOX_BYTES_MAX {
             return false;
         }
         waiting.bytes += letter.bytes;
         waiting.letters.push((Arc::clone(letter), gate));
-        if let Some(waker) = waiting.waker.take() {
-            waker.wake();
+        if waiting.letters.len() == 1 {
+            self.signal.notify();
         }
         true
     }
@@ -70,38 +78,37 @@ impl Mailbox {
     /// Drops its messages and all later ones: a client must not get what follows a lost message.
     /// Returns whether it was open.
     pub(crate) fn close(&self) -> bool {
-        !std::mem::replace(&mut *self.0.lock(), Waiting { is_closed: true, ..Waiting::default() }).is_closed
+        !std::mem::replace(&mut *self.waiting.lock(), Waiting { is_closed: true, ..Waiting::default() }).is_closed
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        self.0.lock().is_closed
+        self.waiting.lock().is_closed
     }
 
     /// Whether a letter for the client was dropped, or still waits.
     pub(crate) fn has_undelivered(&self) -> bool {
-        let waiting = self.0.lock();
+        let waiting = self.waiting.lock();
         waiting.is_closed || !waiting.letters.is_empty()
     }
 
     pub(crate) fn clear(&self) {
-        let waiting = &mut *self.0.lock();
+        let waiting = &mut *self.waiting.lock();
         (waiting.letters, waiting.bytes) = (Vec::new(), 0);
     }
 
-    /// Ready when it has a letter. The result says whether a gate holds up the first one.
-    pub(crate) fn poll(&self, context: &Context<'_>) -> Poll<bool> {
-        let waiting = &mut *self.0.lock();
-        if let Some((_, gate)) = waiting.letters.first() {
-            return Poll::Ready(gate.as_ref().is_some_and(is_shut));
+    /// Ready when it has a letter. The result says whether a gate holds up the first one. Only the
+    /// session may wait for this.
+    pub(crate) fn poll(&self) -> Poll<bool> {
+        match self.waiting.lock().letters.first() {
+            Some((_, gate)) => Poll::Ready(gate.as_ref().is_some_and(is_shut)),
+            None => Poll::Pending,
         }
-        waiting.waker.get_or_insert_with(|| context.waker().clone()).clone_from(context.waker());
-        Poll::Pending
     }
 
     /// Waits until no gate holds up one of the present letters. Cancel safe.
     pub(crate) async fn open_gates(&self) {
         let shut = |(_, gate): &(_, Option<Gate>)| gate.clone().filter(is_shut);
-        let gates: Vec<Gate> = self.0.lock().letters.iter().filter_map(shut).collect();
+        let gates: Vec<Gate> = self.waiting.lock().letters.iter().filter_map(shut).collect();
         for gate in gates {
             gate.await;
         }
@@ -109,7 +116,7 @@ impl Mailbox {
 
     /// Takes the letters up to the first one that a gate holds up.
     pub(crate) fn take(&self, protocol: Protocol) -> impl Iterator<Item = Frame> + use<> {
-        let waiting = &mut *self.0.lock();
+        let waiting = &mut *self.waiting.lock();
         let free_count = waiting.letters.iter().take_while(|(_, gate)| !gate.as_ref().is_some_and(is_shut)).count();
         let held = waiting.letters.split_off(free_count);
         waiting.bytes = held.iter().map(|(letter, _)| letter.bytes).sum();

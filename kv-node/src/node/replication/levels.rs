@@ -147,10 +147,9 @@ impl Replication {
         if self.level.load(Relaxed) == Store::LEVEL_MAX {
             return Ok(None);
         }
-        let levels: Vec<u16> = ops.iter().map(|op| Op::level_of(op)).collect();
-        let needed = levels.iter().copied().max().unwrap_or(1);
+        let needed = ops.iter().map(|op| Op::level_of(op)).max().unwrap_or(1);
         let present = self.level_for(needed).await?;
-        Ok((present < needed).then(|| levels.iter().map(|level| *level <= present).collect()))
+        Ok((present < needed).then(|| ops.iter().map(|op| Op::level_of(op) <= present).collect()))
     }
 
     /// Whether the cluster does not know an op yet, but can do without it.

@@ -15,6 +15,10 @@
 //! ```
 //!
 //! The memory of all connections together is limited by [`buffers`](crate::node::clients::buffers).
+//!
+//! Most clients send one request at a time, so a batch has to be cheap. A session keeps its lists
+//! and buffers from one batch to the next. It waits for its [`socket`] in one place, other tasks
+//! wake it through one [signal](crate::node::clients::signal), and rare waits are boxed futures.
 
 mod batch;
 mod fence;
@@ -22,44 +26,36 @@ mod input;
 mod order;
 mod outbox;
 mod replica;
+mod socket;
 #[cfg(test)]
 mod tests;
 mod waiting;
 
-use std::collections::VecDeque;
 use std::future::poll_fn;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::task::Poll;
 use std::time::Duration;
+use std::{io, mem};
 
-use bytes::Bytes;
-use tokio::io::{AsyncRead, AsyncWrite, WriteHalf, copy, sink};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep, timeout};
-use tokio_util::codec::FramedRead;
-use tokio_util::sync::{CancellationToken, WaitForCancellationFuture};
+use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use crate::command::{listening_check, may_listen, next_message, permitted_message};
 use crate::node::access::protection::Admission;
 use crate::node::client::Client;
-use crate::node::clients::connections::Connection;
 use crate::resp::{Frame, Oversized, Protocol, RequestError};
-use batch::{Batch, Next};
+use batch::{Batch, Lists, Next};
 use fence::Fence;
-use input::{BATCH_REQUESTS_MAX, Input, READ_BUFFER_BYTES, Received, Requests, discard, hold, receive, rewind};
-use outbox::{Bound, Outbox, Reply};
+use input::Received;
+use outbox::{Bound, Reply};
+use socket::{Event, Interest, Mail, Socket};
 
 /// Most bytes of a client's requests that wait while the replies of all clients together are above
 /// their limit, or behind a request that waits.
 const WAITING_BYTES_MAX: usize = 1 << 20;
-/// While the replies of all clients together are above their limit, a client that neither reads nor
-/// sends for this time is disconnected, so that a few hanging clients do not block all others.
-const STANDSTILL_TIME_MAX: Duration = Duration::from_secs(10);
-/// How long the server still reads from a client that it disconnects, before it closes the
-/// connection.
-const LINGER_TIME_MAX: Duration = Duration::from_secs(1);
 /// How long a request still waits after the end of the input. A client that has only closed its
 /// sending side looks like one that is gone.
 const HANGUP_TIME: Duration = Duration::from_secs(1);
@@ -68,21 +64,16 @@ const PIPELINE_PAUSE: Duration = Duration::from_millis(10);
 /// How long a refusal waits for the end of its pipeline. Then the connection ends.
 const PIPELINE_TIME_MAX: Duration = Duration::from_millis(250);
 
-/// Ready from when the connection is told to stop, however often it is polled.
-type Stopped<'f, 't> = Pin<&'f mut WaitForCancellationFuture<'t>>;
-
 /// Serves one connection until the client disconnects or violates the protocol, or the server
 /// disconnects it, or `stop` is cancelled. In the last case the current batch is finished, and its
 /// replies are sent.
 pub(crate) async fn serve<S: AsyncRead + AsyncWrite>(stream: S, client: Client, stop: CancellationToken) {
     let (node, connection) = (Arc::clone(&client.node), Arc::clone(&client.connection));
-    let stop = stop.child_token();
-    let listed = node.connections.add(Arc::clone(&connection), stop.clone());
-    tokio::select! {
-        biased;
-        () = Session::new(stream, client).serve(&stop) => {}
-        () = connection.killed() => {}
-    }
+    let listed = node.connections.add(Arc::clone(&connection));
+    // In a box, because spawning a task copies its future several times.
+    let mut session = Box::pin(Session { socket: Socket::new(stream, &client), client, refusal: None }.serve());
+    connection.signal.run(session.as_mut(), &stop).await;
+    drop(session);
     drop(listed);
     node.pubsub.report_lost_invalidations(&connection);
 }
@@ -92,70 +83,47 @@ pub(crate) async fn serve<S: AsyncRead + AsyncWrite>(stream: S, client: Client, 
 enum End {
     /// At once, without the waiting replies.
     Now,
-    /// The same, because its replies exceed this limit.
+    /// At once, because its replies exceed this limit.
     Overrun(Bound),
-    /// The same, because its user may no longer listen.
+    /// At once, because its user may no longer listen.
     Denied,
     /// After all replies have been sent.
     Answered,
-    /// The same, but the client may still be sending.
+    /// After all replies have been sent, but the client may still be sending.
     Disconnected,
 }
 
+impl From<io::Error> for End {
+    fn from(_: io::Error) -> End {
+        End::Now
+    }
+}
+
+/// An error of one of its methods says how the connection ends.
 struct Session<S> {
     client: Client,
-    connection: Arc<Connection>,
-    requests: Requests<S>,
-    /// Whether no more requests follow on this connection.
-    input_ended: bool,
-    /// Whether the client has to give a password. Then only short requests are accepted, and each
-    /// is run before the next one is decoded.
-    needs_auth: bool,
-    /// Batches that have not been run, in order. There is more than one only while too many replies
-    /// wait, or a request does.
-    waiting: VecDeque<Received>,
-    waiting_bytes: usize,
-    outbox: Outbox<WriteHalf<S>>,
+    socket: Socket<S>,
     /// The reply to the writes of so many of the waiting batches: see [`fence`].
     refusal: Option<(Frame, usize)>,
 }
 
 impl<S: AsyncRead + AsyncWrite> Session<S> {
-    fn new(stream: S, client: Client) -> Self {
-        let (input, output) = tokio::io::split(stream);
-        Session {
-            requests: FramedRead::with_capacity(input, Input::new(&client), READ_BUFFER_BYTES),
-            input_ended: false,
-            needs_auth: client.needs_auth,
-            waiting: VecDeque::new(),
-            waiting_bytes: 0,
-            outbox: Outbox::new(output, &client),
-            refusal: None,
-            connection: Arc::clone(&client.connection),
-            client,
-        }
-    }
-
-    async fn serve(mut self, stop: &CancellationToken) {
-        let end = if self.is_refused().await { End::Disconnected } else { self.run(stop).await };
+    async fn serve(mut self) {
+        let end = if self.is_refused().await { End::Disconnected } else { self.run().await };
         match end {
             End::Now => {}
             End::Overrun(bound) => {
                 self.interrupt();
-                let (client, limit) = (self.connection.id, bound.name());
+                let (client, limit) = (self.client.id(), bound.name());
                 warn!(client, limit, "disconnected a client: output buffer limit exceeded");
             }
             End::Denied => self.interrupt(),
-            End::Answered => self.leave(false).await,
-            End::Disconnected => match self.client.handshake.request.take() {
-                Some(request) => Box::pin(self.hand_over(request, stop)).await,
-                None => self.leave(true).await,
-            },
+            End::Answered | End::Disconnected => Box::pin(self.leave(end == End::Disconnected)).await,
         }
     }
 
     fn interrupt(&self) {
-        self.client.node.connections.interrupt(&self.connection);
+        self.client.node.connections.interrupt(&self.client.connection);
     }
 
     /// Whether protected mode refuses the client. Then it has been told.
@@ -168,236 +136,151 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
             Admission::Undecided => {}
             Admission::Refused => {
                 let (node, refusal) = (&self.client.node, Reply::refusal(&self.client));
-                node.access.log_refused(&self.connection.endpoints.client);
+                node.access.log_refused(&self.client.connection.endpoints.client);
                 node.counters.note(&refusal.frame);
                 // The client may have disconnected; ignore the error.
-                let _ = self.outbox.put(vec![refusal]);
+                let _ = self.socket.outbox.put(&mut vec![refusal]);
                 return true;
             }
         }
         false
     }
 
-    async fn run(&mut self, stop: &CancellationToken) -> End {
-        // One for the whole connection: each new one takes locks to register, and to leave.
-        let mut stopped = pin!(stop.cancelled());
+    async fn run(&mut self) -> End {
+        let mut lists = Lists::default();
         loop {
-            if self.outbox.exceeded().is_none()
-                && let Some(received) = self.waiting.pop_front()
+            let result = if self.socket.outbox.exceeded().is_none()
+                && let Some(received) = self.socket.inbox.pop()
             {
-                let held_bytes = received.held_bytes();
-                self.waiting_bytes -= held_bytes;
-                self.connection.activity.is_idle.store(false, Relaxed);
-                self.connection.activity.has_fetched.store(false, Relaxed);
-                if let Some(end) = self.answer(received, stopped.as_mut()).await {
-                    return end;
-                }
-                rewind(self.requests.read_buffer_mut());
-                self.client.transaction.iter_mut().for_each(|transaction| transaction.held_bytes += held_bytes);
-                hold(&mut self.requests, self.waiting_bytes + self.client.held_bytes());
-                if self.needs_auth && !self.client.needs_auth {
-                    self.needs_auth = false;
-                    self.requests.decoder_mut().decoder.lock(false);
-                }
-                self.connection.activity.unread_bytes.store(self.outbox.bytes(), Relaxed);
-                if !self.waiting.is_empty() && stop.is_cancelled() {
-                    return self.end_when_stopped();
-                }
-                continue;
-            }
-            let count_max = if self.needs_auth { 1 } else { BATCH_REQUESTS_MAX };
-            let is_listening = self.client.protocol == Protocol::Resp3
-                || !self.client.subscriptions.is_empty()
-                || self.client.monitor.is_some()
-                || self.client.has_confirmations;
-            let may_get_messages = is_listening && self.outbox.is_empty();
-            self.connection.activity.is_idle.store(self.outbox.is_empty() && !self.client.expects_messages(), Relaxed);
-            tokio::select! {
-                received = receive(&mut self.requests, self.input_ended, count_max) => self.queue(received),
-                sent = self.outbox.send_some(), if !self.outbox.is_empty() => if sent.is_err() {
-                    return End::Now;
-                },
-                () = mail(&self.connection, false), if may_get_messages => {
-                    if !self.send_mail() {
-                        return End::Now;
-                    }
-                }
-                // A client that does not read its messages gets no more, until its watch ends.
-                message = next_message(&mut self.client.key_watch),
-                    if self.outbox.exceeded().is_none() && self.client.protocol == Protocol::Resp3 =>
-                {
-                    let message = permitted_message(&mut self.client, message);
-                    if self.outbox.put(vec![Reply::unasked(message, self.client.protocol)]).is_err() {
-                        return End::Now;
-                    }
-                }
-                () = &mut stopped => return self.end_when_stopped(),
-                () = standstill(), if !self.outbox.is_empty() => if self.outbox.is_total_exceeded() {
-                    return End::Overrun(Bound::AllClients);
-                },
-            }
-            if let Some(bound) = self.overrun() {
-                return End::Overrun(bound);
+                self.answer(&received, &mut lists).await.and_then(|()| self.end_batch(received, &mut lists))
+            } else {
+                let interest = self.begin_idle();
+                let event = match self.sends_changes() {
+                    true => Box::pin(self.event_or_change(interest)).await,
+                    false => self.socket.event(interest).await,
+                };
+                self.handle(event)
+            };
+            if let Err(end) = result {
+                return end;
             }
         }
+    }
+
+    /// Notes that no batch runs, and returns what the session waits for meanwhile.
+    fn begin_idle(&self) -> Interest {
+        let client = &self.client;
+        let is_idle = self.socket.outbox.is_empty() && !client.expects_messages();
+        client.connection.activity.is_idle.store(is_idle, Relaxed);
+        let is_listening = client.protocol == Protocol::Resp3
+            || !client.subscriptions.is_empty()
+            || client.monitor.is_some()
+            || client.has_confirmations;
+        Interest { mail: if is_listening { Mail::Always } else { Mail::Never }, ..Interest::ALL }
+    }
+
+    /// Whether messages of `KV.WATCH` are sent. A client that does not read them gets no more,
+    /// until its watch ends.
+    fn sends_changes(&self) -> bool {
+        self.client.key_watch.is_some()
+            && self.client.protocol == Protocol::Resp3
+            && self.socket.outbox.exceeded().is_none()
+    }
+
+    /// Waits for an event, or sends the next message of `KV.WATCH`.
+    async fn event_or_change(&mut self, interest: Interest) -> Event {
+        let message = tokio::select! {
+            event = self.socket.event(interest) => return event,
+            message = next_message(&mut self.client.key_watch) => message,
+        };
+        let message = Reply::unasked(permitted_message(&mut self.client, message), self.client.protocol);
+        if self.socket.outbox.put(&mut vec![message]).is_ok() { Event::Sent } else { Event::Broken }
+    }
+
+    /// Handles an event that has come while no request runs.
+    fn handle(&mut self, event: Event) -> Result<(), End> {
+        match event {
+            Event::Broken => return Err(End::Now),
+            Event::Stopped => return Err(self.end_when_stopped()),
+            Event::Standstill if self.socket.outbox.is_total_exceeded() => return Err(End::Overrun(Bound::AllClients)),
+            Event::Mail => self.send_mail()?,
+            Event::Received | Event::Sent | Event::Standstill => {}
+        }
+        self.overrun().map_or(Ok(()), |bound| Err(End::Overrun(bound)))
     }
 
     /// A listener that has lost a message is not waited for: it may have stopped reading.
     fn end_when_stopped(&self) -> End {
-        if self.connection.is_killed() || self.connection.mailbox.is_closed() { End::Now } else { End::Answered }
+        let connection = &self.client.connection;
+        if connection.signal.is_killed() || connection.mailbox.is_closed() { End::Now } else { End::Answered }
     }
 
-    /// Sends the replies of a batch, or queues them.
-    fn put(&mut self, mut replies: Vec<Reply>) -> std::io::Result<()> {
-        // In one write with the replies. A connection that may not listen ends with its next mail.
-        if std::mem::take(&mut self.client.has_invalidations)
-            && self.client.protocol == Protocol::Resp3
-            && may_listen(&mut self.client)
-        {
-            replies.extend(letters(&self.connection, Protocol::Resp3));
+    /// The limit that the client violates, if any: its replies are above it, and too many requests
+    /// wait behind them.
+    fn overrun(&self) -> Option<Bound> {
+        let inbox = &self.socket.inbox;
+        // A client that has sent everything reads next.
+        if inbox.has_ended() || inbox.batches_count() < 2 {
+            return None;
         }
-        // A client whose input has ended may be gone, although writing to it succeeds.
-        let lease = self.connection.lease.lock().take();
-        match lease.filter(|lease| !(self.input_ended && lease.is_at_least_once())) {
-            Some(lease) => {
-                self.connection.activity.has_fetched.store(lease.is_at_least_once(), Relaxed);
-                self.outbox.put_popped(replies, lease)?;
-            }
-            None => self.outbox.put(replies)?,
-        }
-        if let Some(tracking) = &mut self.client.tracking {
-            tracking.repeat_invalidations(&self.client.node.pubsub);
-        }
-        Ok(())
+        let bound = self.socket.outbox.exceeded()?;
+        let bytes_max = match bound {
+            Bound::Client => self.client.node.options.unread_bytes_max / 4,
+            Bound::AllClients => WAITING_BYTES_MAX,
+        };
+        (inbox.bytes() > bytes_max).then_some(bound)
     }
 
-    /// Sends the mailbox if it may have replies. Returns `false` if the connection has to end.
-    async fn send_confirmations(&mut self) -> bool {
-        if !std::mem::take(&mut self.client.has_confirmations) {
-            return true;
-        }
-        self.connection.mailbox.open_gates().await;
-        self.send_mail()
-    }
-
-    /// Sends the invalidations ahead of the reply to a pop, which no client caches. A worker must
-    /// not find values in its cache that are older than its job. Returns `false` if the connection
-    /// has to end.
-    fn send_invalidations(&mut self) -> bool {
-        !self.client.has_invalidations || self.client.protocol != Protocol::Resp3 || self.send_mail()
-    }
-
-    /// Sends the letters that may be sent. Returns `false` if the connection has to end.
-    fn send_mail(&mut self) -> bool {
-        if !may_listen(&mut self.client) {
-            self.interrupt();
-            return false;
-        }
-        let is_sent = !self.connection.mailbox.is_closed()
-            && self.outbox.put(letters(&self.connection, self.client.protocol)).is_ok();
-        self.count_bytes();
-        is_sent
-    }
-
-    fn queue(&mut self, received: Received) {
-        self.input_ended = received.end.is_some();
-        self.waiting_bytes += received.held_bytes();
-        self.waiting.push_back(received);
-    }
-
-    /// Reads what the client sends before it can know of a refusal, and extends the refusal to
-    /// that. A pipeline that is too long for this ends the connection.
-    async fn fence_pipeline(&mut self, refusal: Frame) {
-        let (started, bytes_max) = (Instant::now(), self.client.node.options.unread_bytes_max / 4);
-        while !self.input_ended && !self.needs_auth {
-            match timeout(PIPELINE_PAUSE, receive(&mut self.requests, false, BATCH_REQUESTS_MAX)).await {
-                Ok(received) => self.queue(received),
-                Err(_) => break,
-            }
-            if (self.waiting_bytes > bytes_max || started.elapsed() > PIPELINE_TIME_MAX) && !self.input_ended {
-                self.queue(Received::end_of_input());
-            }
-        }
-        self.refuse_batches(refusal, self.waiting.len());
-    }
-
-    /// Refuses the writes of the next `count` batches. If the input then ends within a request, the
-    /// pipeline goes on, and so does the refusal.
-    fn refuse_batches(&mut self, refusal: Frame, count: usize) {
-        let is_unfinished =
-            !self.requests.read_buffer().is_empty() || self.requests.decoder().decoder.is_within_request();
-        let count = count.max(self.waiting.len()).max(is_unfinished.into());
-        self.refusal = (count > 0).then_some((refusal, count));
-    }
-
-    fn count_bytes(&mut self) {
-        let counters = &self.client.node.counters;
-        counters.received_bytes.fetch_add(self.requests.decoder_mut().decoder.take_taken_bytes(), Relaxed);
-        counters.sent_bytes.fetch_add(self.outbox.take_sent_bytes(), Relaxed);
-    }
-
-    /// Runs a batch, and sends the replies or queues them. Returns how the connection ends, if it
-    /// ends.
-    async fn answer(&mut self, received: Received, mut stopped: Stopped<'_, '_>) -> Option<End> {
+    /// Runs a batch, and sends the replies or queues them.
+    async fn answer(&mut self, received: &Received, lists: &mut Lists) -> Result<(), End> {
+        self.client.connection.activity.is_idle.store(false, Relaxed);
+        self.client.connection.activity.has_fetched.store(false, Relaxed);
         let inherited = self.refusal.take();
         let fence = Fence::new(inherited.as_ref().map(|(refusal, _)| refusal.clone()));
-        let mut batch = Batch::new(&received.requests, &self.client, fence);
-        let mut is_waiting = false;
-        let (next, mut replies) = loop {
-            let is_popping = batch.waits_for_element();
-            let (next, replies) = match self.run_batch(&mut batch, is_waiting, stopped.as_mut()).await {
-                Ok(step) => step,
-                Err(end) => return Some(end),
-            };
-            if is_popping && replies.len() == 1 && !self.send_invalidations() {
-                return Some(End::Now);
-            }
-            if next != Next::Wait {
-                break (next, replies);
-            }
-            let sent = self.put(replies);
-            batch.permit = None;
-            if sent.is_err() || !self.send_confirmations().await {
-                return Some(End::Now);
-            }
-            is_waiting = !batch.waits_for_room();
-            if !is_waiting && let Some(end) = Box::pin(self.await_room(&mut batch, stopped.as_mut())).await {
-                return Some(end);
-            }
-        };
+        let mut batch = Batch::new(&received.requests, &self.client, fence, lists);
+        let mut next = self.run_batch(&mut batch, false).await?;
+        while next == Next::Wait {
+            next = self.resume(&mut batch).await?;
+        }
         match (inherited, batch.fence.into_refusal()) {
             (Some((refusal, count)), _) => self.refuse_batches(refusal, count - 1),
             (None, Some(refusal)) if next == Next::Requests => Box::pin(self.fence_pipeline(refusal)).await,
             (None, _) => {}
         }
-        // Nothing else may send them before the connection ends.
-        if (received.end.is_some() || received.oversized.is_some())
-            && next == Next::Requests
-            && (self.put(std::mem::take(&mut replies)).is_err() || !self.send_confirmations().await)
-        {
-            return Some(End::Now);
-        }
-        let end = match (next, received.end) {
-            (Next::Abort, _) => return Some(End::Now),
-            (Next::Close, _) => Some(End::Disconnected),
-            (_, Some(error @ RequestError::Protocol(_))) => {
-                let frame = Frame::error(format!("ERR {error}"));
-                replies.push(Reply::unasked(frame, self.client.protocol));
-                Some(End::Disconnected)
-            }
-            (_, Some(RequestError::Connection(_))) => Some(End::Answered),
-            (_, None) => {
-                replies.extend(received.oversized.and_then(|oversized| self.refuse(oversized)));
-                None
-            }
+        let mut result = match next {
+            Next::Abort => return Err(End::Now),
+            Next::Close => Err(End::Disconnected),
+            Next::Requests | Next::Wait => Ok(()),
         };
-        let sent = self.put(replies);
+        if result.is_ok() && received.is_cut() {
+            // Nothing else may send the confirmations before the connection ends.
+            self.put(batch.ready)?;
+            Box::pin(self.send_confirmations()).await?;
+            result = self.answer_rest(received, batch.ready);
+        }
+        let sent = self.put(batch.ready);
         self.count_bytes();
-        if sent.is_err() { Some(End::Now) } else { end }
+        sent.and(result)
+    }
+
+    /// Adds the reply to what follows the requests of a batch: an oversized request, or the end of
+    /// the input.
+    fn answer_rest(&mut self, received: &Received, replies: &mut Vec<Reply>) -> Result<(), End> {
+        match &received.end {
+            Some(error @ RequestError::Protocol(_)) => {
+                replies.push(Reply::unasked(Frame::error(format!("ERR {error}")), self.client.protocol));
+                Err(End::Disconnected)
+            }
+            Some(RequestError::Connection(_)) => Err(End::Answered),
+            None => {
+                replies.extend(received.oversized.as_ref().and_then(|oversized| self.refuse(oversized)));
+                Ok(())
+            }
+        }
     }
 
     /// The reply to a request that is too large, if the client wants replies.
-    fn refuse(&mut self, oversized: Oversized) -> Option<Reply> {
+    fn refuse(&mut self, oversized: &Oversized) -> Option<Reply> {
         self.client.transaction.iter_mut().for_each(|transaction| transaction.is_refused = true);
         self.client.publish();
         let frame = Frame::error(oversized.to_string());
@@ -405,159 +288,197 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
         self.client.takes_reply().then(|| Reply::unasked(frame, self.client.protocol))
     }
 
-    /// Waits until the client has read enough for a batch to go on. Returns how the connection
-    /// ends, if it ends.
-    async fn await_room(&mut self, batch: &mut Batch<'_>, mut stopped: Stopped<'_, '_>) -> Option<End> {
-        while self.outbox.exceeded().is_some() {
-            self.connection.activity.unread_bytes.store(self.outbox.bytes(), Relaxed);
-            tokio::select! {
-                received = receive(&mut self.requests, self.input_ended, BATCH_REQUESTS_MAX) => self.queue(received),
-                sent = self.outbox.send_some() => if sent.is_err() {
-                    return Some(End::Now);
-                },
-                () = &mut stopped => return Some(self.end_when_stopped()),
-                () = standstill() => if self.outbox.is_total_exceeded() {
-                    return Some(End::Overrun(Bound::AllClients));
-                } else {
-                    batch.count_shared_collections(&self.client);
-                },
-            }
-            if let Some(bound) = self.overrun() {
-                return Some(End::Overrun(bound));
-            }
+    /// Releases the memory of a batch that has been answered.
+    fn end_batch(&mut self, received: Received, lists: &mut Lists) -> Result<(), End> {
+        let Socket { connection, inbox, outbox, .. } = &mut self.socket;
+        if let Some(transaction) = &mut self.client.transaction {
+            transaction.held_bytes += received.held_bytes();
         }
-        self.connection.is_killed().then_some(End::Now)
+        lists.clear();
+        inbox.release(received.requests, &self.client);
+        connection.activity.unread_bytes.store(outbox.bytes(), Relaxed);
+        if inbox.batches_count() > 0 && connection.signal.is_stopped() { Err(self.end_when_stopped()) } else { Ok(()) }
     }
 
-    /// Runs a batch up to its next wait. An error says how the connection ends before that.
+    /// Sends the replies of a batch that has stopped, and runs it up to its next wait.
+    async fn resume(&mut self, batch: &mut Batch<'_>) -> Result<Next, End> {
+        self.put(batch.ready)?;
+        batch.permit = None;
+        self.send_confirmations().await?;
+        let is_waiting = !batch.waits_for_room();
+        if !is_waiting {
+            Box::pin(self.await_room(batch)).await?;
+        }
+        let is_popping = batch.waits_for_element();
+        let next = self.run_batch(batch, is_waiting).await?;
+        // Invalidations go ahead of the reply to a pop, which no client caches. A worker must not
+        // find values in its cache that are older than its job.
+        let has_invalidations = self.client.has_invalidations && self.client.protocol == Protocol::Resp3;
+        if is_popping && batch.ready.len() == 1 && has_invalidations {
+            self.send_mail()?;
+        }
+        Ok(next)
+    }
+
+    /// Waits until the client has read enough for a batch to go on.
+    async fn await_room(&mut self, batch: &mut Batch<'_>) -> Result<(), End> {
+        while self.socket.outbox.exceeded().is_some() {
+            self.client.connection.activity.unread_bytes.store(self.socket.outbox.bytes(), Relaxed);
+            let event = self.socket.event(Interest { mail: Mail::Never, ..Interest::ALL }).await;
+            self.handle(event)?;
+            if event == Event::Standstill {
+                batch.count_shared_collections(&self.client);
+            }
+        }
+        if self.client.connection.signal.is_killed() { Err(End::Now) } else { Ok(()) }
+    }
+
+    /// Runs a batch up to its next wait.
     ///
     /// Meanwhile earlier replies are sent, because this may take as long as an election. If a
     /// request waits, further requests are read too: only that shows whether the client is gone.
-    async fn run_batch(
-        &mut self,
-        batch: &mut Batch<'_>,
-        is_waiting: bool,
-        mut stopped: Stopped<'_, '_>,
-    ) -> Result<(Next, Vec<Reply>), End> {
-        // A client that is gone must not take an element.
-        let waits_for_hangup = !batch.waits_for_element();
+    async fn run_batch(&mut self, batch: &mut Batch<'_>, is_waiting: bool) -> Result<Next, End> {
+        let Session { client, socket, .. } = self;
+        let is_popping = batch.waits_for_element();
+        let is_subscriber = !client.subscriptions.is_empty();
+        let protocol = client.protocol;
         // Messages pass only a blocked request.
-        let protocol = self.client.protocol;
-        let may_pass = !waits_for_hangup && protocol == Protocol::Resp3;
-        let needs_permissions = !self.client.subscriptions.is_empty() || self.client.monitor.is_some();
-        let mut may_listen = (may_pass && needs_permissions).then(|| Box::new(listening_check(&self.client)));
-        let is_subscriber = !self.client.subscriptions.is_empty();
-        self.connection.set_more_input(!self.waiting.is_empty());
-        let mut running = pin!(batch.run(&mut self.client));
+        let mail = if is_popping && protocol == Protocol::Resp3 { Mail::WhileBlocked } else { Mail::Never };
+        let needs_permissions = mail != Mail::Never && (is_subscriber || client.monitor.is_some());
+        let mut may_listen = needs_permissions.then(|| Box::new(listening_check(client)));
+        let may_read = (is_waiting || is_subscriber) && !socket.inbox.is_locked();
+        let mut interest = Interest { requests: false, mail, standstill: is_waiting, stop: true };
+        socket.connection.set_more_input(socket.inbox.batches_count() > 0);
+        let mut running = pin!(batch.run(client));
         let mut hangup = pin!(async {
-            if waits_for_hangup {
-                sleep(HANGUP_TIME).await;
+            // A client that is gone must not take an element.
+            if !is_popping {
+                Box::pin(sleep(HANGUP_TIME)).await;
             }
         });
-        let (mut is_ending, mut has_hung_up) = (false, false);
+        let mut may_hang_up = is_waiting;
         loop {
-            let may_read = (is_waiting || is_subscriber) && !self.needs_auth && self.waiting_bytes < WAITING_BYTES_MAX;
-            tokio::select! {
+            let has_ended = socket.inbox.has_ended();
+            interest.requests = may_read && !has_ended && socket.inbox.bytes() < WAITING_BYTES_MAX;
+            let event = tokio::select! {
                 biased;
-                result = &mut running => return Ok(result),
-                sent = self.outbox.send_some(), if !self.outbox.is_empty() => if sent.is_err() {
-                    self.outbox.clear();
-                },
-                () = mail(&self.connection, true), if may_pass && self.outbox.is_empty() => {
+                next = &mut running => return Ok(next),
+                event = socket.event(interest) => event,
+                () = &mut hangup, if may_hang_up && has_ended => {
+                    may_hang_up = false;
+                    socket.connection.hang_up();
+                    continue;
+                }
+            };
+            match event {
+                Event::Received => socket.connection.set_more_input(true),
+                Event::Broken => socket.outbox.clear(),
+                Event::Standstill if socket.outbox.is_total_exceeded() => return Err(End::Overrun(Bound::AllClients)),
+                Event::Sent | Event::Standstill => {}
+                Event::Mail => {
                     if may_listen.as_mut().is_some_and(|may_listen| !may_listen()) {
                         return Err(End::Denied);
                     }
-                    self.outbox.put(letters(&self.connection, protocol)).map_err(|_| End::Now)?;
+                    let mut letters = socket.letters(protocol);
+                    socket.outbox.put(&mut letters)?;
                 }
-                () = &mut stopped, if !is_ending => {
-                    if self.connection.is_killed() {
-                        return Err(End::Now);
-                    }
-                    is_ending = true;
-                    self.connection.end_waits();
+                Event::Stopped if socket.connection.signal.is_killed() => return Err(End::Now),
+                Event::Stopped => {
+                    interest.stop = false;
+                    socket.connection.end_waits();
                 }
-                received = receive(&mut self.requests, false, BATCH_REQUESTS_MAX), if may_read && !self.input_ended => {
-                    self.input_ended = received.end.is_some();
-                    self.waiting_bytes += received.held_bytes();
-                    self.waiting.push_back(received);
-                    self.connection.set_more_input(true);
-                }
-                () = &mut hangup, if is_waiting && self.input_ended && !has_hung_up => {
-                    has_hung_up = true;
-                    self.connection.hang_up();
-                }
-                () = standstill(), if is_waiting && !self.outbox.is_empty() => if self.outbox.is_total_exceeded() {
-                    return Err(End::Overrun(Bound::AllClients));
-                },
             }
         }
     }
 
-    /// The limit that the client violates, if any: its replies are above it, and too many requests
-    /// wait behind them.
-    fn overrun(&self) -> Option<Bound> {
-        // A client that has sent everything reads next.
-        if self.input_ended || self.waiting.len() < 2 {
-            return None;
+    /// Takes the replies of a batch, and sends them or queues them.
+    fn put(&mut self, replies: &mut Vec<Reply>) -> Result<(), End> {
+        // In one write with the replies. A connection that may not listen ends with its next mail.
+        if mem::take(&mut self.client.has_invalidations)
+            && self.client.protocol == Protocol::Resp3
+            && may_listen(&mut self.client)
+        {
+            replies.extend(self.socket.letters(Protocol::Resp3));
         }
-        let bound = self.outbox.exceeded()?;
-        let bytes_max = match bound {
-            Bound::Client => self.client.node.options.unread_bytes_max / 4,
-            Bound::AllClients => WAITING_BYTES_MAX,
+        let Socket { connection, inbox, outbox, .. } = &mut self.socket;
+        // A client whose input has ended may be gone, although writing to it succeeds.
+        let lease = connection.lease.lock().take();
+        match lease.filter(|lease| !(inbox.has_ended() && lease.is_at_least_once())) {
+            Some(lease) => {
+                connection.activity.has_fetched.store(lease.is_at_least_once(), Relaxed);
+                outbox.put_popped(replies, lease)?;
+            }
+            None => outbox.put(replies)?,
+        }
+        if let Some(tracking) = &mut self.client.tracking {
+            tracking.repeat_invalidations(&self.client.node.pubsub);
+        }
+        Ok(())
+    }
+
+    /// Sends the mailbox if it may have replies.
+    async fn send_confirmations(&mut self) -> Result<(), End> {
+        if !mem::take(&mut self.client.has_confirmations) {
+            return Ok(());
+        }
+        self.client.connection.mailbox.open_gates().await;
+        self.send_mail()
+    }
+
+    /// Sends the letters that may be sent.
+    fn send_mail(&mut self) -> Result<(), End> {
+        if !may_listen(&mut self.client) {
+            self.interrupt();
+            return Err(End::Now);
+        }
+        let is_sent = !self.client.connection.mailbox.is_closed() && {
+            let mut letters = self.socket.letters(self.client.protocol);
+            self.socket.outbox.put(&mut letters).is_ok()
         };
-        (self.waiting_bytes > bytes_max).then_some(bound)
+        self.count_bytes();
+        if is_sent { Ok(()) } else { Err(End::Now) }
     }
 
-    /// Sends the waiting replies, and then serves the client as a replica.
-    async fn hand_over(mut self, request: Vec<Bytes>, stop: &CancellationToken) {
-        while !self.outbox.is_empty() {
-            if !matches!(timeout(STANDSTILL_TIME_MAX, self.outbox.send_some()).await, Ok(Ok(()))) {
-                return;
+    fn count_bytes(&mut self) {
+        let counters = &self.client.node.counters;
+        counters.received_bytes.fetch_add(self.socket.inbox.take_received_bytes(), Relaxed);
+        counters.sent_bytes.fetch_add(self.socket.outbox.take_sent_bytes(), Relaxed);
+    }
+
+    /// Reads what the client sends before it can know of a refusal, and extends the refusal to
+    /// that. A pipeline that is too long for this ends the connection.
+    async fn fence_pipeline(&mut self, refusal: Frame) {
+        let (started, bytes_max) = (Instant::now(), self.client.node.options.unread_bytes_max / 4);
+        let inbox = &mut self.socket.inbox;
+        while !inbox.has_ended() && !inbox.is_locked() {
+            if timeout(PIPELINE_PAUSE, poll_fn(|context| inbox.poll_receive(context))).await.is_err() {
+                break;
+            }
+            if (inbox.bytes() > bytes_max || started.elapsed() > PIPELINE_TIME_MAX) && !inbox.has_ended() {
+                inbox.end();
             }
         }
-        replica::serve(self.client, request, (self.requests, self.outbox.into_output()), stop).await;
+        self.refuse_batches(refusal, 0);
     }
 
-    /// Sends the waiting replies, and closes the connection.
-    async fn leave(self, lingers: bool) {
-        let (mut outbox, mut input) = (self.outbox, self.requests.into_inner());
-        while !outbox.is_empty() {
-            tokio::select! {
-                sent = outbox.send_some() => if sent.is_err() {
-                    return;
-                },
-                // A client that sends everything before it reads must be able to finish.
-                never = discard(&mut input) => match never {},
-                () = standstill() => if outbox.is_total_exceeded() {
-                    return;
-                },
+    /// Refuses the writes of the waiting batches, and of at least the next `count` ones. If the
+    /// input then ends within a request, the pipeline goes on, and so does the refusal.
+    fn refuse_batches(&mut self, refusal: Frame, count: usize) {
+        let inbox = &self.socket.inbox;
+        let count = count.max(inbox.batches_count()).max(inbox.is_within_request().into());
+        self.refusal = (count > 0).then_some((refusal, count));
+    }
+
+    /// Sends the waiting replies. Then it closes the connection, or serves the client as a replica
+    /// if that is why it is disconnected.
+    async fn leave(self, is_disconnected: bool) {
+        let Session { mut client, mut socket, .. } = self;
+        if is_disconnected && let Some(request) = client.handshake.request.take() {
+            if socket.send_all().await {
+                Box::pin(replica::serve(client, request, socket.inbox, socket.outbox.into_output())).await;
             }
-        }
-        self.client.node.counters.sent_bytes.fetch_add(outbox.take_sent_bytes(), Relaxed);
-        // The client may have disconnected; ignore the error.
-        let _ = outbox.shutdown().await;
-        if lingers {
-            // Closing a socket with unread input resets the connection, and the client may never
-            // see the last replies.
-            let _ = timeout(LINGER_TIME_MAX, copy(&mut input, &mut sink())).await;
+        } else {
+            socket.close(is_disconnected, &client.node.counters.sent_bytes).await;
         }
     }
-}
-
-/// Waits until the mailbox has a letter to send, and the client is blocked if it `must_be_blocked`.
-/// Cancel safe.
-async fn mail(connection: &Connection, must_be_blocked: bool) {
-    let is_open = || !must_be_blocked || connection.is_blocked();
-    if poll_fn(|context| if is_open() { connection.mailbox.poll(context) } else { Poll::Pending }).await {
-        connection.mailbox.open_gates().await;
-    }
-}
-
-fn letters(connection: &Connection, protocol: Protocol) -> Vec<Reply> {
-    connection.mailbox.take(protocol).map(|frame| Reply::unasked(frame, protocol)).collect()
-}
-
-/// Unlike `sleep`, this costs nothing in a branch of `select!` that is disabled.
-async fn standstill() {
-    sleep(STANDSTILL_TIME_MAX).await;
 }

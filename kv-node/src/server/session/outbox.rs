@@ -17,10 +17,10 @@ use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use futures::FutureExt;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, timeout_at};
 
@@ -64,6 +64,8 @@ const FRAME_OVERHEAD_BYTES: usize = 64;
 /// Shared values count as a client's own memory once it has read nothing for this time. The store
 /// may have replaced them.
 const STALL_TIME: Duration = Duration::from_secs(1);
+/// An idle connection keeps a buffer for replies of at most this size.
+const KEPT_BYTES_MAX: usize = 4 << 10;
 /// Most pieces of one write.
 const SLICES_COUNT_MAX: usize = 64;
 
@@ -104,6 +106,8 @@ pub(super) struct Outbox<W> {
     /// Whether it has stalled since the queue was empty.
     has_stalled: bool,
     tail: BytesMut,
+    /// Whether the tail is only a part of its allocation, whose size is then unknown.
+    is_tail_cut: bool,
     /// Number of waiting bytes at which the next write is tried.
     send_at: usize,
     unread: UnreadBytes,
@@ -128,6 +132,7 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
             stalls_at: None,
             has_stalled: false,
             tail: BytesMut::new(),
+            is_tail_cut: false,
             send_at: 0,
             unread: UnreadBytes::default(),
             share: Share::new(&client.node.buffers, &client.connection, Buffer::Outbox),
@@ -164,14 +169,16 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
         !self.is_empty() && UNREAD_BYTES_TOTAL.load(Relaxed) > self.total_bytes_max
     }
 
-    /// Adds replies. Sends as much as the socket accepts at once, and keeps the rest.
-    pub(super) fn put(&mut self, replies: Vec<Reply>) -> io::Result<()> {
+    /// Takes replies. Sends as much as the socket accepts at once, and keeps the rest.
+    pub(super) fn put(&mut self, replies: &mut Vec<Reply>) -> io::Result<()> {
         self.send_at = self.bytes() + SEND_BYTES_MIN;
         if self.is_empty() {
             let likely_bytes = replies.iter().map(|reply| value_bytes(&reply.frame) + FRAME_OVERHEAD_BYTES);
             self.tail.reserve(likely_bytes.filter(|bytes| *bytes < SHARED_BYTES_MIN).sum::<usize>().min(PIECE_BYTES));
         }
-        replies.into_iter().try_for_each(|reply| self.encode(reply.frame, reply.protocol))?;
+        for reply in replies.drain(..) {
+            self.encode(reply.frame, reply.protocol)?;
+        }
         self.write_ready()?;
         self.count();
         Ok(())
@@ -179,7 +186,7 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
 
     /// The same for replies of which the first is that to a pop with this lease. The lease is
     /// confirmed in the same step as the write, so no error or cancellation can come between them.
-    pub(super) fn put_popped(&mut self, replies: Vec<Reply>, lease: PopLease) -> io::Result<()> {
+    pub(super) fn put_popped(&mut self, replies: &mut Vec<Reply>, lease: PopLease) -> io::Result<()> {
         if !lease.is_at_least_once() {
             self.leases.push((lease, self.bytes() + 1));
             return self.put(replies);
@@ -228,6 +235,7 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
 
     fn end_tail(&mut self) {
         let bytes = self.tail.split().freeze();
+        self.is_tail_cut = true;
         self.pieces_bytes += bytes.len();
         self.pieces.push_back(Piece { bytes, is_shared: false });
     }
@@ -241,9 +249,9 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
 
     fn write_ready(&mut self) -> io::Result<()> {
         while !self.is_empty() {
-            match self.write().now_or_never() {
-                Some(written) => written?,
-                None => break,
+            match self.poll_write(&mut Context::from_waker(Waker::noop())) {
+                Poll::Ready(written) => written?,
+                Poll::Pending => break,
             }
         }
         Ok(())
@@ -253,36 +261,33 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
     pub(super) async fn send_some(&mut self) -> io::Result<()> {
         if self.shared_bytes > 0 && !self.has_stalled {
             let stalls_at = *self.stalls_at.get_or_insert_with(|| Instant::now() + STALL_TIME);
-            if let Ok(written) = timeout_at(stalls_at, self.write()).await {
+            if let Ok(written) = timeout_at(stalls_at, poll_fn(|context| self.poll_write(context))).await {
                 return written.map(|()| self.count());
             }
             self.has_stalled = true;
             self.count();
         }
-        self.write().await.map(|()| self.count())
+        poll_fn(|context| self.poll_write(context)).await.map(|()| self.count())
     }
 
-    async fn write(&mut self) -> io::Result<()> {
-        let written = poll_fn(|context| {
-            let output = Pin::new(&mut self.output);
-            if self.pieces.is_empty() {
-                return output.poll_write(context, &self.tail);
-            }
+    fn poll_write(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let output = Pin::new(&mut self.output);
+        let bytes = if self.pieces.is_empty() {
+            ready!(output.poll_write(context, &self.tail))?
+        } else {
             let mut slices = [IoSlice::new(&[]); SLICES_COUNT_MAX];
             let waiting = self.pieces.iter().map(|piece| &piece.bytes[..]).chain([&self.tail[..]]);
             let count = slices.iter_mut().zip(waiting).map(|(slice, piece)| *slice = IoSlice::new(piece)).count();
-            output.poll_write_vectored(context, &slices[..count])
-        });
-        match written.await? {
-            0 => Err(io::ErrorKind::WriteZero.into()),
-            bytes => {
-                self.sent_bytes += bytes as u64;
-                self.stalls_at = None;
-                self.confirm_leases(bytes);
-                self.advance(bytes);
-                Ok(())
-            }
+            ready!(output.poll_write_vectored(context, &slices[..count]))?
+        };
+        if bytes == 0 {
+            return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
         }
+        self.sent_bytes += bytes as u64;
+        self.stalls_at = None;
+        self.confirm_leases(bytes);
+        self.advance(bytes);
+        Poll::Ready(Ok(()))
     }
 
     fn advance(&mut self, mut bytes: usize) {
@@ -297,14 +302,21 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
             }
             self.pieces.pop_front();
         }
-        self.tail.advance(bytes);
+        if bytes == self.tail.len() {
+            self.tail.clear();
+        } else {
+            self.tail.advance(bytes);
+            self.is_tail_cut = true;
+        }
     }
 
     fn count(&mut self) {
         if self.is_empty() {
-            // An idle connection holds no memory for replies.
-            self.tail = BytesMut::new();
-            self.pieces.shrink_to(SLICES_COUNT_MAX);
+            if self.is_tail_cut || self.tail.capacity() > KEPT_BYTES_MAX {
+                self.tail = BytesMut::new();
+                self.is_tail_cut = false;
+                self.pieces.shrink_to(SLICES_COUNT_MAX);
+            }
             self.has_stalled = false;
         }
         let free_bytes = if self.has_stalled { 0 } else { self.shared_bytes };
@@ -367,5 +379,27 @@ impl UnreadBytes {
 impl Drop for UnreadBytes {
     fn drop(&mut self) {
         self.set(0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::backend::testing::TestBackend;
+    use crate::command::tests::node;
+    use crate::node::options::NodeOptions;
+
+    #[tokio::test]
+    async fn only_a_small_buffer_is_kept_for_the_next_replies() {
+        let client = Client::new(1, node(Arc::new(TestBackend::new()), NodeOptions::default()));
+        let mut outbox = Outbox::new(tokio::io::sink(), &client);
+        let mut keeps_buffer = |bytes: usize| {
+            outbox.put(&mut vec![Reply::unasked(Frame::Bulk(vec![0; bytes].into()), Protocol::Resp2)]).unwrap();
+            assert!(outbox.is_empty());
+            outbox.tail.capacity() > 0
+        };
+        assert_eq!([100, KEPT_BYTES_MAX, 100, SHARED_BYTES_MIN].map(&mut keeps_buffer), [true, false, true, false]);
     }
 }

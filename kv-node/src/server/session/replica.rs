@@ -15,17 +15,15 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::StreamExt;
 use kv_repl::{Tail, TailError};
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::Notify;
 use tokio::task::{JoinError, spawn_blocking};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
-use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use super::Requests;
+use super::input::Inbox;
 use crate::command;
 use crate::node::Node;
 use crate::node::client::Client;
@@ -87,13 +85,14 @@ struct Link<'a> {
 }
 
 /// Serves a client that has sent `request`, until the connection has to end.
-pub(super) async fn serve<S: AsyncRead>(
+pub(super) async fn serve(
     mut client: Client,
     request: Vec<Bytes>,
-    (mut input, mut output): (Requests<S>, impl AsyncWrite + Unpin),
-    stop: &CancellationToken,
+    mut input: Inbox<impl AsyncRead + Unpin>,
+    mut output: impl AsyncWrite + Unpin,
 ) {
     let node = Arc::clone(&client.node);
+    let signal = Arc::clone(&client.connection.signal);
     let address = client.connection.endpoints.client.clone();
     let link = match Link::open(&node, &mut client, &request).await {
         Ok(link) => link,
@@ -110,7 +109,7 @@ pub(super) async fn serve<S: AsyncRead>(
         lost = link.listen(&mut input) => Err(lost),
         lost = link.supervise(&mut client, &request) => Err(lost),
         () = link.confirm_currency() => Ok(()),
-        () = stop.cancelled() => Ok(()),
+        () = signal.stopped() => Ok(()),
     };
     match ended {
         Ok(()) | Err(Lost::Closed) => info!(replica = address, "the connection of a Redis replica has ended"),
@@ -227,8 +226,8 @@ impl<'a> Link<'a> {
     }
 
     /// Takes the acknowledgements. Other requests get no reply, which would corrupt the stream.
-    async fn listen<S: AsyncRead>(&self, input: &mut Requests<S>) -> Lost {
-        while let Some(Ok(Ok(request))) = input.next().await {
+    async fn listen(&self, input: &mut Inbox<impl AsyncRead + Unpin>) -> Lost {
+        while let Some(request) = input.next_request().await {
             if let [name, option, offset, ..] = &request[..]
                 && name.eq_ignore_ascii_case(b"replconf")
                 && option.eq_ignore_ascii_case(b"ack")

@@ -5,13 +5,20 @@ use std::sync::Arc;
 use kv_store::Space;
 
 use super::plan::{Planned, plan};
-use super::{Batch, Outdated, PendingWork};
+use super::{Again, Batch, PendingWork};
 use crate::command::slots::{self, Unsettled};
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::node::replication::staleness::Staleness;
 use crate::resp::{Frame, Protocol};
 use crate::spec::{CommandError, Request};
+
+/// A request that has to be handled once more.
+pub(super) struct Outdated {
+    pub(super) slot: usize,
+    pub(super) again: Again,
+    pub(super) staleness: Staleness,
+}
 
 impl Batch<'_> {
     /// Waits until the slots of the next request are not being handed over.
@@ -36,7 +43,7 @@ impl Batch<'_> {
             });
             let is_paused = outdated.iter().map(|one| (one.slot, &one.again)).chain(waiting).any(|(slot, again)| {
                 let open = again.as_ref().map(|executed| (&executed.transaction, &executed.watched));
-                slots::unsettled(&client.rules, self.requests[slot], open) == Some(Unsettled::Paused)
+                slots::unsettled(&client.rules, self.requests[slot].get(), open) == Some(Unsettled::Paused)
             });
             if !is_paused || !await_rules(&client.node, Unsettled::Paused).await {
                 return;
@@ -61,7 +68,7 @@ impl Batch<'_> {
         if client.rules.version == before && outdated.is_empty() && !client.needs_auth {
             return;
         }
-        let mut steps: Vec<(usize, Result<PendingWork<'_>, Outdated>)> =
+        let mut steps: Vec<(usize, Result<PendingWork, Outdated>)> =
             outdated.into_iter().map(|one| (one.slot, Err(one))).collect();
         steps.extend(self.steps.drain(..).map(|(slot, step)| match step {
             PendingWork::Execute(_) | PendingWork::Answer { .. } => (slot, Ok(step)),
@@ -83,7 +90,7 @@ impl Batch<'_> {
                 Err(outdated) => {
                     let next_change = self.deselected.iter().find(|(at, _)| *at >= slot);
                     let database = next_change.map_or(client.database, |(_, before)| *before);
-                    once_more(client, self.requests[slot], outdated, (self.replies[slot].protocol, database))
+                    once_more(client, self.requests[slot].get(), outdated, (self.replies[slot].protocol, database))
                 }
             };
             match handled {
@@ -114,12 +121,12 @@ async fn await_rules(node: &Node, state: Unsettled) -> bool {
 
 /// Handles a request once more. The connection may have gone on since, for example with another
 /// transaction.
-fn once_more<'a>(
+fn once_more(
     client: &Client,
-    request: Request<'a>,
+    request: Request<'_>,
     outdated: Outdated,
     (protocol, database): (Protocol, Space),
-) -> Result<PendingWork<'a>, Frame> {
+) -> Result<PendingWork, Frame> {
     let (login, users) = (client.login.clone(), Arc::clone(&client.rules));
     let mut then = Client::in_name_of(login, users, Arc::clone(&client.node));
     (then.protocol, then.database, then.in_transaction_or_script) = (protocol, database, false);

@@ -18,6 +18,7 @@
 //! once more.
 
 mod again;
+mod lists;
 mod plan;
 mod reads;
 mod shards;
@@ -30,12 +31,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use futures::future::BoxFuture;
 use kv_store::{Outcome, Space};
 use tokio::sync::OwnedSemaphorePermit;
 
+pub(super) use self::lists::Lists;
 use self::plan::{Planned, plan};
+use self::writes::Submitted;
 use super::fence::{self, Fence};
 use super::outbox::Reply;
 use super::waiting::{admit, is_pop, later, watch};
@@ -51,7 +53,7 @@ use crate::node::clients::transaction::Executed;
 use crate::node::jobs::{REPLIES_BYTES_MAX, Work};
 use crate::node::replication::staleness::Staleness;
 use crate::resp::Frame;
-use crate::spec::{Handling, Request};
+use crate::spec::{Handling, OwnedRequest, Request};
 
 /// What happens to the connection after a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,14 +69,13 @@ pub(super) enum Next {
 }
 
 /// The work for a request.
-enum PendingWork<'a> {
+enum PendingWork {
     Write {
         write: Write,
         again: Again,
     },
     Read {
         read: Read,
-        request: Request<'a>,
         staleness: Staleness,
         again: Again,
     },
@@ -105,10 +106,12 @@ type Again = Option<Box<Executed>>;
 /// The replies so far, and the work that waits, with the position of its reply.
 pub(super) struct Batch<'a> {
     /// All requests. Each has its reply at the same place.
-    requests: Vec<Request<'a>>,
-    replies: Vec<Reply>,
-    /// How many of them the session has taken.
+    requests: &'a [OwnedRequest],
+    replies: &'a mut Vec<Reply>,
+    /// How many of them have been moved to `ready`.
     taken: usize,
+    /// The replies that the session sends next.
+    pub(super) ready: &'a mut Vec<Reply>,
     /// The memory of the other replies, as far as it is not shared with the store.
     copied_bytes: usize,
     /// Reports that memory, if it is large and the batch cannot stop.
@@ -117,7 +120,9 @@ pub(super) struct Batch<'a> {
     /// replies count in the outbox.
     pub(super) permit: Option<OwnedSemaphorePermit>,
     wait: Option<Wait>,
-    steps: VecDeque<(usize, PendingWork<'a>)>,
+    steps: &'a mut VecDeque<(usize, PendingWork)>,
+    /// The writes that wait for their outcomes.
+    submitted: &'a mut Vec<Submitted>,
     /// The places of replies that the client does not want.
     unwanted: Vec<usize>,
     /// The places of the requests that have selected another database, each with the one before.
@@ -140,19 +145,23 @@ pub(super) struct Batch<'a> {
 
 impl<'a> Batch<'a> {
     /// A batch of these requests, which arrive now.
-    pub(super) fn new(requests: &'a [Vec<Bytes>], client: &Client, fence: Fence) -> Batch<'a> {
+    pub(super) fn new(requests: &'a [OwnedRequest], client: &Client, fence: Fence, lists: &'a mut Lists) -> Batch<'a> {
         let began = Instant::now();
         client.connection.is_active_at(began);
         client.node.counters.commands.fetch_add(requests.len() as u64, Relaxed);
+        lists.replies.reserve_exact(requests.len());
+        lists.steps.reserve_exact(requests.len());
         Batch {
-            requests: requests.iter().map(|request| client.node.catalog.resolve(request)).collect(),
-            replies: Vec::with_capacity(requests.len()),
+            requests,
+            replies: &mut lists.replies,
             taken: 0,
+            ready: &mut lists.ready,
             copied_bytes: 0,
             share: None,
             permit: None,
             wait: None,
-            steps: VecDeque::with_capacity(requests.len()),
+            steps: &mut lists.steps,
+            submitted: &mut lists.submitted,
             unwanted: Vec::new(),
             deselected: Vec::new(),
             transactions: Vec::new(),
@@ -168,15 +177,15 @@ impl<'a> Batch<'a> {
 
     /// Whether it has stopped at a pop that waits for an element.
     pub(super) fn waits_for_element(&self) -> bool {
-        matches!(self.wait, Some(Wait::Reply(_))) && is_pop(self.requests[self.replies.len() - 1])
+        matches!(self.wait, Some(Wait::Reply(_))) && is_pop(self.requests[self.replies.len() - 1].get())
     }
 
     pub(super) fn waits_for_room(&self) -> bool {
         matches!(self.wait, Some(Wait::Room))
     }
 
-    /// Runs the requests up to the next one that waits. Returns the new replies too.
-    pub(super) async fn run(&mut self, client: &mut Client) -> (Next, Vec<Reply>) {
+    /// Runs the requests up to the next one that waits. Adds the new replies to `ready`.
+    pub(super) async fn run(&mut self, client: &mut Client) -> Next {
         let mut next = self.answer(client).await;
         if mem::take(&mut self.has_written) && client.tracking.is_some() {
             Box::pin(post_own_invalidations(client)).await;
@@ -194,7 +203,7 @@ impl<'a> Batch<'a> {
         let first = mem::replace(&mut self.taken, end);
         for (reply, request) in self.replies[first..end].iter().zip(&self.requests[first..]) {
             if client.node.counters.note(&reply.frame)
-                && let Some(command) = reply.command.or(request.command.map(|command| command.number))
+                && let Some(command) = reply.command.or(request.get().command.map(|command| command.number))
             {
                 client.node.latencies.add_failed(command, reply.command.is_some());
             }
@@ -214,10 +223,12 @@ impl<'a> Batch<'a> {
             next = Next::Close;
         }
         if first == 0 && next != Next::Wait {
-            return (next, mem::take(&mut self.replies));
+            mem::swap(self.replies, self.ready);
+        } else {
+            let take = |reply: &mut Reply| Reply { frame: mem::replace(&mut reply.frame, Frame::Null), ..*reply };
+            self.ready.extend(self.replies[first..end].iter_mut().map(take));
         }
-        let take = |reply: &mut Reply| Reply { frame: mem::replace(&mut reply.frame, Frame::Null), ..*reply };
-        (next, self.replies[first..end].iter_mut().map(take).collect())
+        next
     }
 
     async fn answer(&mut self, client: &mut Client) -> Next {
@@ -225,7 +236,8 @@ impl<'a> Batch<'a> {
             self.end_wait(client, wait).await;
         }
         client.awaits_check_in = client.node.shards.as_ref().is_some_and(|shards| !shards.has_checked_in());
-        while let Some(&request) = self.requests.get(self.replies.len()).filter(|_| self.fence.closes_at.is_none()) {
+        while self.replies.len() < self.requests.len() && self.fence.closes_at.is_none() {
+            let request = self.requests[self.replies.len()].get();
             if client.has_confirmations && !command::is_confirmed_by_mail(client, request) {
                 // The session sends them first.
                 return Next::Wait;
@@ -278,7 +290,8 @@ impl<'a> Batch<'a> {
             Planned::PendingWork(step) => self.steps.push_back((slot, step)),
             Planned::Reply(frame) => {
                 if let Some(started) = started.filter(|_| self.replies[slot].command.is_some()) {
-                    client.node.slow.log(started.elapsed(), &[request], || client.connection.address_and_name());
+                    let requests = &self.requests[slot..=slot];
+                    client.node.slow.log(started.elapsed(), requests, || client.connection.address_and_name());
                 }
                 self.reply_at_once(client, slot, frame);
             }
@@ -307,7 +320,7 @@ impl<'a> Batch<'a> {
             SessionAction::Watch => {
                 self.finish(client, slot).await;
                 let started = Instant::now();
-                self.replies[slot].frame = watch(client, self.requests[slot]).await;
+                self.replies[slot].frame = watch(client, self.requests[slot].get()).await;
                 self.see_refusals(&client.node, slot..slot + 1);
                 self.count(&client.node, slot + 1, started.elapsed());
                 None
@@ -327,7 +340,7 @@ impl<'a> Batch<'a> {
         match wait {
             Wait::Pause => {
                 client.connection.activity.is_paused.store(true, Relaxed);
-                while is_paused(client, self.requests[self.replies.len()]) {
+                while is_paused(client, self.requests[self.replies.len()].get()) {
                     client.node.pause.changed().await;
                 }
                 client.connection.activity.is_paused.store(false, Relaxed);
@@ -350,10 +363,10 @@ impl<'a> Batch<'a> {
     /// Waits for the reply to the last request.
     async fn await_reply(&mut self, client: &mut Client, answer: BoxFuture<'static, Frame>) {
         let (slot, started) = (self.replies.len() - 1, Instant::now());
-        let may_write = self.requests[slot].command.is_some_and(|command| command.may_write());
+        let may_write = self.requests[slot].get().command.is_some_and(|command| command.may_write());
         self.replies[slot].frame = match self.fence.refusal_of(slot, may_write) {
             Some(refusal) => refusal,
-            None => later(client, self.requests[slot], answer).await,
+            None => later(client, self.requests[slot].get(), answer).await,
         };
         if self.common_change.is_some() {
             Box::pin(self.end_common_change(client, slot)).await;
@@ -374,7 +387,7 @@ impl<'a> Batch<'a> {
         }
         let took = started.elapsed().saturating_sub(client.connection.activity.blocked_time.take());
         // `KV.WATCH` and the commands for operators wait by design.
-        if self.requests[slot].command.is_some_and(|command| !command.name.starts_with("kv.")) {
+        if self.requests[slot].get().command.is_some_and(|command| !command.name.starts_with("kv.")) {
             client.node.slow.log(took, &self.requests[slot..=slot], || client.connection.address_and_name());
         }
         self.count(&client.node, slot + 1, took);
@@ -382,7 +395,7 @@ impl<'a> Batch<'a> {
     }
 
     fn reply_at_once(&mut self, client: &mut Client, slot: usize, frame: Frame) {
-        let is_watch = self.requests[slot].command.is_some_and(|command| command.name == "watch");
+        let is_watch = self.requests[slot].get().command.is_some_and(|command| command.name == "watch");
         client.watched.is_incomplete |= match frame.error_code().filter(|_| is_watch) {
             Some(b"CLUSTERDOWN" | b"LOADING") => true,
             Some(b"MOVED" | b"CROSSSLOT") => client.node.shards.is_some(),
@@ -393,7 +406,7 @@ impl<'a> Batch<'a> {
     }
 
     fn see_refusals(&mut self, node: &Node, slots: Range<usize>) {
-        slots.for_each(|slot| self.fence.see(&node.options, slot, self.requests[slot], &self.replies[slot]));
+        slots.for_each(|slot| self.fence.see(&node.options, slot, self.requests[slot].get(), &self.replies[slot]));
     }
 
     /// Refuses the work that waits behind the fence.
@@ -441,7 +454,8 @@ impl<'a> Batch<'a> {
     /// Delivers what was published before the next request, which ends subscriptions. A
     /// `SUBSCRIBE` behind it would miss messages meanwhile, so this gives way to further requests.
     async fn await_last_messages(&mut self, client: &Client) {
-        if self.requests[self.replies.len()..].iter().all(|request| command::ends_subscriptions(client, *request)) {
+        if self.requests[self.replies.len()..].iter().all(|request| command::ends_subscriptions(client, request.get()))
+        {
             tokio::select! {
                 biased;
                 () = client.connection.more_input() => {}
@@ -454,7 +468,7 @@ impl<'a> Batch<'a> {
     /// if the transaction is executed. Returns `false` if that is unknown.
     async fn deselect(&mut self, client: &mut Client, slot: usize, before: Space) -> bool {
         self.deselected.push((slot, before));
-        if self.requests[slot].has_handling(Handling::RUNS_QUEUED) {
+        if self.requests[slot].get().has_handling(Handling::RUNS_QUEUED) {
             self.finish(client, slot + 1).await;
             if !self.replies[slot].frame.is_array() {
                 client.database = before;
@@ -486,14 +500,13 @@ impl<'a> Batch<'a> {
 
     /// The same, but if it `may_stop`, it leaves the rest once the replies have grown large.
     async fn work(&mut self, client: &mut Client, count: usize, may_stop: bool) {
-        let node = Arc::clone(&client.node);
         self.drop_fenced_steps();
         while let Some((first, step)) = self.steps.front() {
             if self.copied_bytes > REPLIES_BYTES_MAX {
                 if may_stop && self.fence.closes_at.is_none() {
                     return;
                 }
-                let new = || Share::new(&node.buffers, &client.connection, Buffer::Batch);
+                let new = || Share::new(&client.node.buffers, &client.connection, Buffer::Batch);
                 self.share.get_or_insert_with(new).set(self.copied_bytes);
             }
             self.permit = None;
@@ -504,7 +517,7 @@ impl<'a> Batch<'a> {
                     Ok(()) => client.is_unsettled = false,
                     Err(refusal) => {
                         self.steps.drain(..).for_each(|(slot, _)| self.replies[slot].frame = refusal.clone());
-                        self.see_refusals(&node, first..count);
+                        self.see_refusals(&client.node, first..count);
                     }
                 }
                 continue;
@@ -534,9 +547,9 @@ impl<'a> Batch<'a> {
             client.is_unsettled |= self.replies[first..end].iter().any(|reply| reply.frame.is_unknown());
             let took = started.elapsed();
             client.connection.is_active_at(started + took);
-            node.slow.note(kind, took, &self.requests[first..end], || client.connection.address_and_name());
-            self.count(&node, end, took);
-            self.see_refusals(&node, first..end);
+            client.node.slow.note(kind, took, &self.requests[first..end], || client.connection.address_and_name());
+            self.count(&client.node, end, took);
+            self.see_refusals(&client.node, first..end);
             self.drop_fenced_steps();
         }
     }
@@ -577,11 +590,4 @@ fn is_ready(client: &Client, request: Request<'_>) -> bool {
         && !(request.has_handling(Handling::AWAITS_LEVEL) && node.replication.may_be_new())
         && !command::is_refused(client, request)
         && again::unsettled(client, request).is_none()
-}
-
-/// A request that has to be handled once more.
-struct Outdated {
-    slot: usize,
-    again: Again,
-    staleness: Staleness,
 }

@@ -9,56 +9,50 @@ use crate::node::replication::staleness::Staleness;
 use crate::resp::Frame;
 use crate::spec::Request;
 
-pub(super) enum Planned<'a> {
+pub(super) enum Planned {
     Reply(Frame),
-    PendingWork(PendingWork<'a>),
+    PendingWork(PendingWork),
     Session(SessionAction),
 }
 
-struct Pipelined<'a> {
-    request: Request<'a>,
+struct Pipelined {
     staleness: Staleness,
     again: Again,
     trace: Trace,
 }
 
 /// Handles a request.
-pub(super) fn plan<'a>(client: &mut Client, request: Request<'a>) -> Planned<'a> {
+pub(super) fn plan(client: &mut Client, request: Request<'_>) -> Planned {
     let action = receive(client, request);
     let trace = client.tracking.as_mut().map_or(Trace::None, |tracking| tracking.take_trace(&client.node.pubsub));
-    let mut scope = Pipelined { request, staleness: client.staleness(), again: client.executed.take(), trace };
+    let mut scope = Pipelined { staleness: client.staleness(), again: client.executed.take(), trace };
     action.run(&mut scope, client, request)
 }
 
-impl<'a> Scope for Pipelined<'a> {
-    type Output = Planned<'a>;
+impl Scope for Pipelined {
+    type Output = Planned;
 
-    fn reply(&mut self, reply: Frame) -> Planned<'a> {
+    fn reply(&mut self, reply: Frame) -> Planned {
         Planned::Reply(reply)
     }
 
-    fn report(&mut self, report: Report) -> Planned<'a> {
+    fn report(&mut self, report: Report) -> Planned {
         self.session(SessionAction::Wait(Box::pin(async move { report() })))
     }
 
-    fn write(&mut self, write: Write) -> Planned<'a> {
+    fn write(&mut self, write: Write) -> Planned {
         Planned::PendingWork(PendingWork::Write { write, again: self.again.take() })
     }
 
-    fn read(&mut self, read: Read) -> Planned<'a> {
-        Planned::PendingWork(PendingWork::Read {
-            read,
-            request: self.request,
-            staleness: self.staleness,
-            again: self.again.take(),
-        })
+    fn read(&mut self, read: Read) -> Planned {
+        Planned::PendingWork(PendingWork::Read { read, staleness: self.staleness, again: self.again.take() })
     }
 
-    fn execute(&mut self, work: Work) -> Planned<'a> {
+    fn execute(&mut self, work: Work) -> Planned {
         Planned::PendingWork(PendingWork::Execute(Work { trace: self.trace, ..work }))
     }
 
-    fn session(&mut self, action: SessionAction) -> Planned<'a> {
+    fn session(&mut self, action: SessionAction) -> Planned {
         Planned::Session(action)
     }
 }

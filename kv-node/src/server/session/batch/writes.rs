@@ -6,9 +6,10 @@ use std::sync::Arc;
 use kv_repl::Role;
 use kv_store::Outcome;
 
-use super::{Batch, Outdated, PendingWork};
+use super::again::Outdated;
+use super::{Again, Batch, PendingWork};
 use crate::command::slots::is_moving;
-use crate::command::{LONG, LoggedRead, Read, Sharing, Write};
+use crate::command::{LONG, LoggedRead, Read, Reply, Sharing, Write};
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::node::clients::buffers::{Buffer, Share};
@@ -31,20 +32,29 @@ const REPLY_LOST: &str =
 const TOO_MANY_REPLIES: &str =
     "ERR the replies before this one exceed the size limit (--max-request-memory); nothing was written";
 
-impl<'a> Batch<'a> {
+/// A [`Write`] whose op has been submitted.
+pub(super) struct Submitted {
+    slot: usize,
+    reply: Reply,
+    elements_cost: Option<usize>,
+    again: Again,
+}
+
+impl Batch<'_> {
     /// Submits all writes up to the next work of another kind. Reads between them become ops.
     pub(super) async fn write(&mut self, client: &mut Client) {
         await_eviction(&client.node).await;
         let count = self.writes_count(&client.node);
-        let (mut ops, mut replies) = (Vec::with_capacity(count), Vec::with_capacity(count));
+        let mut ops = Vec::with_capacity(count);
+        self.submitted.reserve_exact(count);
         for (slot, step) in self.steps.drain(..count) {
             let (Write { op, reply, elements_cost }, again) = match step {
                 PendingWork::Write { write, again } => (write, again),
-                PendingWork::Read { read, request, again, .. } => (logged(read, request, &client.node), again),
+                PendingWork::Read { read, again, .. } => (logged(read, self.requests[slot].get(), &client.node), again),
                 PendingWork::Execute(_) | PendingWork::Answer { .. } => unreachable!("not among the writes"),
             };
             ops.push(op);
-            replies.push((slot, reply, elements_cost, again));
+            self.submitted.push(Submitted { slot, reply, elements_cost, again });
         }
         let mut own = client.tracking.as_ref().and_then(|tracking| tracking.begin_writes(&client.node.pubsub));
         let outcomes = client
@@ -55,9 +65,9 @@ impl<'a> Batch<'a> {
         if let Some((own, tracking)) = own.zip(client.tracking.as_mut()) {
             tracking.end_writes(own);
         }
-        assert_eq!(outcomes.len(), replies.len(), "one outcome for each op");
+        assert_eq!(outcomes.len(), count, "one outcome for each op");
         let (mut outdated, mut answers) = (Vec::new(), Vec::new());
-        for ((slot, reply, elements_cost, again), outcome) in replies.into_iter().zip(outcomes) {
+        for (Submitted { slot, reply, elements_cost, again }, outcome) in self.submitted.drain(..).zip(outcomes) {
             match outcome {
                 Ok(Outcome::OtherRules) => outdated.push(Outdated { slot, again, staleness: Staleness::None }),
                 Ok(outcome) => {
@@ -70,7 +80,9 @@ impl<'a> Batch<'a> {
                 Err(refusal) => self.replies[slot].frame = refusal,
             }
         }
-        answers.into_iter().rev().for_each(|answer| self.steps.push_front(answer));
+        while let Some(answer) = answers.pop() {
+            self.steps.push_front(answer);
+        }
         self.make_answers(client).await;
         if !outdated.is_empty() {
             Box::pin(self.handle_again(client, outdated)).await;
@@ -80,7 +92,7 @@ impl<'a> Batch<'a> {
     /// Makes the replies to logged reads of collections, until they have grown large.
     pub(super) async fn make_answers(&mut self, client: &Client) {
         let (node, bytes_max) = (&client.node, self.copied_bytes + REPLIES_BYTES_MAX);
-        let is_answer = |(_, step): &mut (usize, PendingWork<'a>)| matches!(step, PendingWork::Answer { .. });
+        let is_answer = |(_, step): &mut (usize, PendingWork)| matches!(step, PendingWork::Answer { .. });
         while self.copied_bytes <= bytes_max
             && let Some((slot, PendingWork::Answer { reply, outcome, cost })) = self.steps.pop_front_if(is_answer)
         {
@@ -115,7 +127,7 @@ impl<'a> Batch<'a> {
     /// How many steps from the first one, which is a write, can be submitted together.
     fn writes_count(&self, node: &Node) -> usize {
         let (mut count, mut read_keys, mut read_cost, mut sharing) = (0, 0, 0usize, Sharing::default());
-        for (position, (_, step)) in self.steps.iter().enumerate() {
+        for (position, (slot, step)) in self.steps.iter().enumerate() {
             match step {
                 PendingWork::Write { write, .. } => {
                     if write.elements_cost.is_some() {
@@ -129,8 +141,9 @@ impl<'a> Batch<'a> {
                     (count, read_keys, read_cost) = (position + 1, 0, 0);
                 }
                 // Only a read between two writes has to be an op.
-                PendingWork::Read { read, request, .. } => {
-                    let Some(keys) = read.keys(*request).filter(|_| read.can_be_logged(node)) else { return count };
+                PendingWork::Read { read, .. } => {
+                    let request = self.requests[*slot].get();
+                    let Some(keys) = read.keys(request).filter(|_| read.can_be_logged(node)) else { return count };
                     (read_keys, read_cost) = (read_keys + keys.len(), read_cost.saturating_add(read.estimate(node)));
                     sharing.add_read(read, keys.len());
                     if read_keys > LOGGED_KEYS_MAX || read_cost > LOGGED_COST_MAX {
@@ -145,7 +158,7 @@ impl<'a> Batch<'a> {
 
     /// Gives consecutive work for the executor to it, until the replies have grown large.
     pub(super) async fn execute(&mut self, client: &mut Client) {
-        let is_work = |(_, step): &(usize, PendingWork<'a>)| matches!(step, PendingWork::Execute(_));
+        let is_work = |(_, step): &(usize, PendingWork)| matches!(step, PendingWork::Execute(_));
         let count = self.steps.iter().take_while(|step| is_work(step)).count();
         // The leader knows the permissions of the user, but not how this connection has logged in.
         if !client.login.is_certain() && client.node.replication.has(Feature::Settings) {
