@@ -176,7 +176,9 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
             || !client.subscriptions.is_empty()
             || client.monitor.is_some()
             || client.has_confirmations;
-        Interest { mail: if is_listening { Mail::Always } else { Mail::Never }, ..Interest::ALL }
+        // A batch may have used up the signal's turn. A client that keeps sending would then win.
+        let requests = !client.connection.signal.is_stopped();
+        Interest { requests, mail: if is_listening { Mail::Always } else { Mail::Never }, ..Interest::ALL }
     }
 
     /// Whether messages of `KV.WATCH` are sent. A client that does not read them gets no more,

@@ -253,6 +253,20 @@ async fn waiting_replies_are_sent_when_the_server_stops() {
 }
 
 #[tokio::test]
+async fn a_client_that_keeps_sending_does_not_hold_up_the_stop() {
+    let backend = Arc::new(TestBackend::unconfirmed());
+    let node = node(Arc::clone(&backend), NodeOptions::default());
+    let mut talk = Talk::to(Arc::clone(&node));
+    talk.send(b"INCR n\r\n").await;
+    until(|| !backend.calls().is_empty()).await;
+    talk.stop.cancel();
+    until(|| node.connections.all()[0].signal.is_stopped()).await;
+    talk.send(b"INCR n\r\n").await;
+    backend.confirm();
+    assert_eq!(talk.rest().await, ":1\r\n");
+}
+
+#[tokio::test]
 async fn a_client_that_leaves_without_reading_ends_its_session() {
     let mut talk = Talk::start(NodeOptions::default());
     talk.send("PING\r\n".repeat(20_000).as_bytes()).await;
