@@ -114,6 +114,8 @@ class Cluster:
             if role:
                 self.counted[role] = node.pid
         self.await_readiness()
+        # Under valgrind, nearly every request would count as slow.
+        run("redis-cli", "-p", self.port, "CONFIG", "SET", "slowlog-log-slower-than", -1)
 
     def await_readiness(self) -> None:
         deadline = time.monotonic() + START_SECONDS_MAX

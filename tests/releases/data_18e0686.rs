@@ -8,7 +8,7 @@ use kv_repl::transport::memory::MemoryNetwork;
 use kv_repl::{Consistency, Groups, ReplicaConfig, Store};
 use redis::{Commands, Connection};
 
-use super::{Node, file_of, report, restore, unpack};
+use super::{Node, expect_digest, expect_switched, file_of, report, restore, unpack};
 use crate::cluster::{PATIENCE, eventually};
 
 const COMMIT: &str = "18e0686";
@@ -19,6 +19,8 @@ const LEASE_DEADLINES_MS: [i64; 6] =
 
 #[test]
 fn data_of_a_node_of_18e0686_is_read_completely() {
+    let sum = "23d5ae172fc1dc21984057cc67493e79fb20d290a1801d8778fe63203c1de798";
+    expect_digest(COMMIT, (71, 4_299, sum));
     let dir = unpack(COMMIT, "node");
     // The second start reads a checkpoint that today's build has written.
     for _ in 0..2 {
@@ -26,10 +28,7 @@ fn data_of_a_node_of_18e0686_is_read_completely() {
         expect_rounds(&node, 6);
         expect_users(&node);
         let mut client = node.client();
-        let mark: u64 = redis::cmd("KV.MARK").query(&mut client).expect("a mark passes");
-        let pairs: (u64, u64, String) = redis::cmd("KV.DIGEST").arg(mark).arg("").query(&mut client).expect("noted");
-        let sum = "23d5ae172fc1dc21984057cc67493e79fb20d290a1801d8778fe63203c1de798";
-        assert_eq!(pairs, (71, 4299, sum.to_owned()), "count, bytes and sum as that release answered");
+        expect_switched(&node, (71, 4_299));
         redis::cmd("SAVE").exec(&mut client).expect("a checkpoint is written");
     }
 }

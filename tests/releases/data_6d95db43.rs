@@ -11,7 +11,9 @@ use kv_repl::concurrency::{Lease, Mutex};
 use kv_repl::transport::memory::MemoryNetwork;
 use kv_repl::{Consistency, Groups, Op, Outcome, ReplicaConfig, ReplicatedStore, Store};
 
-use super::{Node, expect_remembered_ids, expect_replies, file_of, report, restore, unpack};
+use super::{
+    Node, expect_digest, expect_remembered_ids, expect_replies, expect_switched, file_of, report, restore, unpack,
+};
 use crate::cluster::resp::Connection;
 use crate::cluster::{PATIENCE, eventually};
 
@@ -19,15 +21,14 @@ const COMMIT: &str = "6d95db43";
 
 #[test]
 fn data_of_a_node_of_6d95db43_is_read_completely() {
+    let sum = "04b52ba9da9853d6fee760813d8a22455f3d461fdbd3b0c96e779ee6cfc30392";
+    expect_digest(COMMIT, (68, 214_840, sum));
     let dir = unpack(COMMIT, "node");
     // The second start reads a checkpoint that today's build has written.
     for is_last in [false, true] {
         let node = Node::start(&dir.path().join("node"));
         let mut client = expect_round(&node, 2);
-        let mark = client.ask("KV.MARK").integer().expect("a mark passes");
-        let sum = "04b52ba9da9853d6fee760813d8a22455f3d461fdbd3b0c96e779ee6cfc30392";
-        let digest = format!("{:?}", client.ask(&format!("KV.DIGEST {mark} ")));
-        assert_eq!(digest, format!("*[:68, :214840, $\"{sum}\"]"), "count, bytes and sum as that release answered");
+        expect_switched(&node, (68, 214_840));
         expect_pops_settled(&mut node.client());
         assert!(!client.ask("SAVE").is_error());
         if is_last {

@@ -8,7 +8,7 @@ use kv_repl::transport::memory::MemoryNetwork;
 use kv_repl::{Consistency, Groups, ReplicaConfig, Store};
 use kv_store::SortedSetRef;
 
-use super::{Node, expect_replies, file_of, report, restore, unpack};
+use super::{Node, expect_digest, expect_replies, expect_switched, file_of, report, restore, unpack};
 use crate::cluster::PATIENCE;
 use crate::cluster::resp::Connection;
 
@@ -16,15 +16,14 @@ const COMMIT: &str = "70b3a89b";
 
 #[test]
 fn data_of_a_node_of_70b3a89b_is_read_completely() {
+    let sum = "256693fb3f4e300587c103989df8ac282def5ea21ebeb2793c92d2204f4b6e23";
+    expect_digest(COMMIT, (49, 162_820, sum));
     let dir = unpack(COMMIT, "node");
     // The second start reads a checkpoint that today's build has written.
     for _ in 0..2 {
         let node = Node::start(&dir.path().join("node"));
         let mut client = expect_round(&node, 2);
-        let mark = client.ask("KV.MARK").integer().expect("a mark passes");
-        let sum = "256693fb3f4e300587c103989df8ac282def5ea21ebeb2793c92d2204f4b6e23";
-        let digest = format!("{:?}", client.ask(&format!("KV.DIGEST {mark} ")));
-        assert_eq!(digest, format!("*[:49, :162820, $\"{sum}\"]"), "count, bytes and sum as that release answered");
+        expect_switched(&node, (49, 162_820));
         assert_eq!(client.ask("CONFIG GET maxmemory-policy").items()[1].text().as_deref(), Some("allkeys-lru"));
         assert!(!client.ask("SAVE").is_error());
         // One user is in the checkpoint, the other in the log.

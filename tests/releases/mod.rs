@@ -25,6 +25,8 @@ use crate::cluster::{eventually, free_port, kv_node, run_kv_node};
 /// keys, and writes after the checkpoint.
 #[test]
 fn data_of_a_node_of_31b17bd_is_read_completely() {
+    let sum = "33b19703fe3ce9cfbbad9c0b0f0fa71b1517427067d6c1afa00d1cbf269805d2";
+    expect_digest("31b17bd", (95, 3878, sum));
     let dir = unpack("31b17bd", "node");
     for _ in 0..2 {
         let node = Node::start(&dir.path().join("node"));
@@ -44,14 +46,37 @@ fn data_of_a_node_of_31b17bd_is_read_completely() {
         assert_eq!(get(b"tail-9").as_deref(), Some("after the checkpoint"));
         assert_eq!(get(b"tail-last").as_deref(), Some("before the power went"));
         let mut client = node.client();
-        let mark: u64 = redis::cmd("KV.MARK").query(&mut client).expect("a mark passes");
-        let pairs: (u64, u64, String) = redis::cmd("KV.DIGEST").arg(mark).arg("").query(&mut client).expect("noted");
-        let sum = "33b19703fe3ce9cfbbad9c0b0f0fa71b1517427067d6c1afa00d1cbf269805d2";
-        assert_eq!(pairs, (95, 3878, sum.to_owned()), "count, bytes and sum as that release answered");
+        expect_switched(&node, (95, 3878));
         // The node also accepts writes. This one is undone for the second start.
         redis::cmd("SET").arg("new").arg("value").exec(&mut client).expect("confirmed");
         redis::cmd("DEL").arg("new").exec(&mut client).expect("confirmed");
     }
+}
+
+/// The count, the bytes and the sum of the keys of database 0.
+fn digest_of(node: &Node) -> (u64, u64, String) {
+    let mut client = node.client();
+    let mark: u64 = eventually("a mark", || redis::cmd("KV.MARK").query(&mut client));
+    redis::cmd("KV.DIGEST").arg(mark).arg("").query(&mut client).expect("noted")
+}
+
+/// Until its upgrade, the node of a release has the digest that this release answered. The second
+/// start reads a checkpoint that today's build has written.
+fn expect_digest(commit: &str, (count, bytes, sum): (u64, u64, &str)) {
+    let dir = unpack(commit, "node");
+    for _ in 0..2 {
+        let node = Node::start_with(&dir.path().join("node"), &["--hold-upgrade"]);
+        assert_eq!(digest_of(&node), (count, bytes, sum.to_owned()));
+        redis::cmd("SAVE").exec(&mut node.client()).expect("a checkpoint is written");
+    }
+}
+
+/// Waits until the node has switched to the faster state hash, and expects its count and bytes.
+fn expect_switched(node: &Node, expected: (u64, u64)) {
+    let is_switched = |sum: &str| sum.ends_with(&"0".repeat(16));
+    let (count, bytes, _) =
+        eventually("the switch", || Some(digest_of(node)).filter(|(.., sum)| is_switched(sum)).ok_or("none"));
+    assert_eq!((count, bytes), expected);
 }
 
 /// The path of a file of a release.
@@ -130,11 +155,20 @@ struct Node {
 
 impl Node {
     fn start(dir: &Path) -> Node {
+        Node::start_with(dir, &[])
+    }
+
+    fn start_with(dir: &Path, options: &[&str]) -> Node {
         let (port, peer_port) = (free_port(), free_port());
         let mut command = Command::new(kv_node());
         command.args(["serve", "--id=1"]).arg("--dir").arg(dir).arg(format!("--listen=127.0.0.1:{port}"));
         command.arg(format!("--peer-listen=127.0.0.1:{peer_port}")).arg(format!("--peers=1=127.0.0.1:{peer_port}"));
-        command.arg("--log-segment-bytes=65536").stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        command
+            .args(options)
+            .arg("--log-segment-bytes=65536")
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null());
         Node { port, child: command.spawn().expect("kv-node starts") }
     }
 
