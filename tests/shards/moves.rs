@@ -123,6 +123,8 @@ fn a_flipped_bit_in_the_memory_of_the_source_does_not_move() {
     cluster.run(1, 0);
     cluster.wait_until_complete();
     assert!(!cluster.connect(0, 0).call(&["SET", "{b}balance", MARKER]).is_error());
+    // A new store soon switches its hash function, which would also find the corruption.
+    cluster.expect_soon(0, 0, "KV.REHASH", "+OK");
     flip_bits(cluster.nodes[0][0].process.as_ref().expect("it runs").id().into(), "{b}balance");
     assert_eq!(cluster.ask(0, 0, "GET {b}balance"), "<9000 euros>");
 

@@ -25,6 +25,8 @@ fn flip_bit(cluster: &Cluster, id: usize) {
 /// Flips a bit in each copy of the value that comes directly after this text.
 fn flip_bit_after(cluster: &Cluster, id: usize, before: &str) {
     let pid = cluster.ask(id).expect("it runs")["pid"].as_u64().expect("a number");
+    // A new store soon switches its hash function, which would also find the corruption.
+    eventually("the switch of the hash function", || redis::cmd("KV.REHASH").exec(&mut cluster.client(id)));
     cluster.pause(id);
     flip_bits(pid, before);
     cluster.resume(id);
@@ -126,6 +128,17 @@ fn verify_has_a_corrupt_state_repaired() {
     let cluster = corrupt_node(&[]);
     assert!(!run_kv_node(&["verify", "--addr", &cluster.address(1)]).status.success());
     expect_repaired(&cluster, 1, 1, MARKER);
+    cluster.expect_match();
+}
+
+/// The write makes the state hash wrong, and `verify` has that hash logged as the majority's.
+#[test]
+fn a_single_node_serves_again_after_it_has_logged_the_hash_of_a_corrupt_state() {
+    let cluster = corrupt_node(&[]);
+    let _: () = cluster.client(1).append(KEY, ".").expect("confirmed");
+    assert!(!run_kv_node(&["verify", "--addr", &cluster.address(1)]).status.success());
+    expect_repaired(&cluster, 1, 1, &value(1));
+    write(&cluster, 1, "after the repair");
     cluster.expect_match();
 }
 

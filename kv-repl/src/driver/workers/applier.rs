@@ -213,6 +213,7 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
                         released.extend(self.note_mark(&state, waiting.is_some() && releases.is_none()));
                         released.extend(releases.and_then(|index| self.shared.take_mark(index)));
                     }
+                    Effect::Agreed(agreed) if self.is_only_voter(&state) => self.compare_with_own_past(*agreed),
                     Effect::Agreed(agreed) => self.compare(*agreed),
                     Effect::Membership => self.tell_membership(&state),
                     Effect::Outcome { .. } => commands += 1,
@@ -294,6 +295,24 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
             self.core.tell(NodeEvent::Marked(state.applied.index, hash));
         }
         oldest
+    }
+
+    fn is_only_voter(&self, state: &Replicated<S>) -> bool {
+        let configuration = state.configuration();
+        configuration.voter(self.node).is_some() && configuration.all_voters().all(|voter| voter.id == self.node)
+    }
+
+    /// The only voter has logged this hash itself. If it differs after a restart, the memory was
+    /// corrupt then, and the state from the disk counts: no other node could replace it.
+    fn compare_with_own_past(&self, agreed: Agreed) {
+        match self.shared.hash_at(agreed.index) {
+            Some(own) if own != agreed.hash => warn!(
+                index = %agreed.index,
+                "this node had another state hash at this entry before it restarted. It is the only voter, so it \
+                 serves the state that its disk has. Test this machine's memory"
+            ),
+            _ => self.compare(agreed),
+        }
     }
 
     /// Compares this replica's state hash with the majority's. If they differ, this state is wrong,
