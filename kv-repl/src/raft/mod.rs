@@ -35,7 +35,7 @@
 // |---|---|
 // | `io` | inputs and outputs, as plain types |
 // | `follower`, `candidate`, `leader` | the roles: data, and the messages that each handles |
-// | `progress` | what a leader knows of one follower |
+// | `progress`, `sending` | what a leader knows of one follower, and what it sends to it |
 // | `log`, `writes` | terms and newest entries; what is durable |
 // | `configurations`, `membership` | the configurations in the log; changing them |
 // | `read_index`, `asking`, `lease` | reads without a log entry |
@@ -67,6 +67,7 @@ mod progress;
 mod quiet;
 mod read_index;
 mod rng;
+mod sending;
 mod snapshot;
 mod status;
 pub(crate) mod steps;
