@@ -197,7 +197,8 @@ pub(crate) async fn start(
     options: NodeOptions,
 ) -> io::Result<Server> {
     let served = Served::claim(store.status().me)?;
-    let (address, http_address) = (clients.local_addr()?, monitors.as_ref().map(TcpListener::local_addr).transpose()?);
+    let address = clients.local_addr()?;
+    let http_address = monitors.as_ref().map(TcpListener::local_addr).transpose()?;
     let advertised = options.advertised_address.clone().unwrap_or_else(|| address.to_string());
     let embedded = Arc::new(Embedded::new(Replica::clone(store), &advertised));
     let about =
@@ -205,7 +206,8 @@ pub(crate) async fn start(
     let node = Node::with_options(Arc::new(ServerBackend::embedded(Arc::clone(&embedded))), about, options);
     embedded.exchange_addresses().await;
 
-    let (stop, mut tasks) = (CancellationToken::new(), JoinSet::new());
+    let stop = CancellationToken::new();
+    let mut tasks = JoinSet::new();
     tasks.spawn(server::run(clients, Arc::clone(&node), stop.clone()));
     if let Some(listener) = monitors {
         tasks.spawn(stop.clone().run_until_cancelled_owned(http::run(listener, Arc::clone(&node))).map(drop));

@@ -281,7 +281,9 @@ impl Catalog {
         match self.spans.back_mut() {
             Some(span) if follows && joins(span) => span.offsets.extend(offsets),
             _ => {
-                let (first, segment, offsets) = (placed.first, placed.segment.clone(), offsets.collect());
+                let first = placed.first;
+                let segment = placed.segment.clone();
+                let offsets = offsets.collect();
                 self.spans.push_back(Span { first, segment, offsets });
             }
         }
@@ -359,10 +361,12 @@ impl Catalog {
     /// Positions of the entries of `range`, as many as can fit in `bytes_max` bytes, but at least
     /// one. Stops at corruption.
     pub(crate) fn locate(&self, range: Range<Index>, bytes_max: usize) -> Result<Vec<Located>, Error> {
-        let (start, end) = (range.start, range.end.min(self.last.index.next()));
+        let start = range.start;
+        let end = range.end.min(self.last.index.next());
         self.place_of(start)?;
         let mut wanted = end.since(start) as usize;
-        let (mut next, mut bytes) = (start, 0);
+        let mut next = start;
+        let mut bytes = 0;
         let mut pieces = Vec::new();
         let mut at = self.span_of(start).unwrap_or(self.spans.len());
         while wanted > 0

@@ -78,7 +78,8 @@ impl CorruptRanges {
         if from >= to || first >= end {
             return;
         }
-        let (start, stop) = (self.ranges[from].first, self.ranges[to - 1].end());
+        let start = self.ranges[from].first;
+        let stop = self.ranges[to - 1].end();
         let left = (start < first).then(|| Damage::new(start, first));
         let right = (end < stop).then(|| Damage::new(end, stop));
         self.ranges.splice(from..to, left.into_iter().chain(right));

@@ -265,7 +265,8 @@ impl LogSummary {
             NO_STATE => None,
             bytes => Some(Bytes::copy_from_slice(sector.get(STATE..STATE + bytes as usize)?)),
         };
-        let (base, last) = (get_id(sector, at + summary::BASE), get_id(sector, at + summary::LAST));
+        let base = get_id(sector, at + summary::BASE);
+        let last = get_id(sector, at + summary::LAST);
         let cut = Index::new(get_u64(sector, at + summary::CUT));
         let state_in_doubt = sector[at + summary::FLAGS] & FLAG_STATE_IN_DOUBT != 0;
         let is_valid = base.index <= last.index && last.index <= INDEX_MAX;

@@ -8,7 +8,8 @@ pub fn take_within<T>(
     bytes_max: usize,
     bytes_of: impl Fn(&T) -> usize,
 ) -> impl Iterator<Item = T> {
-    let (mut bytes, mut is_first) = (0_usize, true);
+    let mut bytes = 0_usize;
+    let mut is_first = true;
     items.into_iter().take_while(move |item| {
         bytes = bytes.saturating_add(bytes_of(item));
         std::mem::take(&mut is_first) || bytes <= bytes_max

@@ -133,7 +133,8 @@ impl Log {
         let reader = self.reader.clone();
         let writer = self.writer()?;
         let summary = writer.summary();
-        let (base, end) = (summary.base, summary.last);
+        let base = summary.base;
+        let end = summary.last;
         if last < base.index {
             return Err(Error::OutOfRange { index: last, base: base.index, last: end.index });
         }
@@ -177,7 +178,8 @@ impl Log {
         let reader = self.reader.clone();
         let writer = self.writer()?;
         let Some(first) = entries.first().map(Entry::index) else { return Ok(writer.durable()) };
-        let (end, damage) = (writer.summary().last.index.next(), writer.damage());
+        let end = writer.summary().last.index.next();
+        let damage = writer.damage();
         if first > end {
             return Err(Error::NotConsecutive { expected: end, found: first });
         }
@@ -228,7 +230,8 @@ impl Log {
         let reader = self.reader.clone();
         let writer = self.writer()?;
         let summary = writer.summary();
-        let (base, last) = (summary.base.index, summary.last.index);
+        let base = summary.base.index;
+        let last = summary.last.index;
         if upto.index > last {
             return Err(Error::OutOfRange { index: upto.index, base, last });
         }
@@ -382,7 +385,8 @@ fn check_limits(entries: &[Entry], state: Option<&[u8]>) -> Result<(), Error> {
         return too_large("an append", bytes, BATCH_BYTES_MAX);
     }
     for pair in entries.windows(2) {
-        let (expected, found) = (pair[0].index().next(), pair[1].index());
+        let expected = pair[0].index().next();
+        let found = pair[1].index();
         if found != expected {
             return Err(Error::NotConsecutive { expected, found });
         }

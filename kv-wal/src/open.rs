@@ -100,7 +100,8 @@ fn check_ids(files: &[SegmentFile], expect: Option<LogId>) -> Result<(), Error> 
         let path = segment.path.clone();
         match header {
             Ok(header) => {
-                let (found, expected) = (header.log_id, *expected.get_or_insert(header.log_id));
+                let found = header.log_id;
+                let expected = *expected.get_or_insert(header.log_id);
                 if found != expected {
                     return Err(Error::ForeignSegment { path, found, expected });
                 }
@@ -172,7 +173,8 @@ fn start_writer(
     prepared: Vec<SegmentFile>,
 ) -> Result<Writer, Error> {
     let can_continue = log.can_continue();
-    let (id, segments) = (log.id, std::mem::take(&mut log.segments));
+    let id = log.id;
+    let segments = std::mem::take(&mut log.segments);
     let mut replay = std::mem::take(&mut log.replay);
     let id = match id.or(options.expect) {
         Some(id) => id,
@@ -189,7 +191,8 @@ fn start_writer(
             Tail { segment, salt: header.salt, offset: replay.tail.end as u64, header: header.encode() }
         }
         _ => {
-            let (summary, damage) = (&replay.summary, &replay.damage);
+            let summary = &replay.summary;
+            let damage = &replay.damage;
             let position = Position { log_id: id, seq: replay.seq, chain: replay.chain, summary, damage };
             Tail::start(&*fs, pool.take(BATCHES_AT as u64)?, &position)?
         }

@@ -99,7 +99,8 @@ pub enum Verdict {
 
 /// The table at the top of this file.
 fn judge(evidence: Evidence, marked_durable: bool) -> Verdict {
-    let (torn, end) = (planted::is(Mistake::DamagedTakenForTorn), planted::is(Mistake::DamagedTakenForTheEnd));
+    let torn = planted::is(Mistake::DamagedTakenForTorn);
+    let end = planted::is(Mistake::DamagedTakenForTheEnd);
     if evidence == Evidence::Corrupt && (torn && !marked_durable || end) {
         return Verdict::Torn;
     }
@@ -224,7 +225,8 @@ impl Replay {
             // was.
             pieces.clear();
         }
-        let (end, last) = (offset + header.total_bytes(), header.summary.last.index.next());
+        let end = offset + header.total_bytes();
+        let last = header.summary.last.index.next();
         let first = if header.fills { last } else { header.first() };
         self.bridge(&header.summary, first);
         if header.cuts_end {
@@ -233,7 +235,9 @@ impl Replay {
         }
         self.damage.add(first, last);
         for piece in &pieces {
-            let (offset, offsets, runs) = (offset as u32, &piece.offsets[..], &piece.runs[..]);
+            let offset = offset as u32;
+            let offsets = &piece.offsets[..];
+            let runs = &piece.runs[..];
             self.catalog.place(Placed { first: piece.first, segment, offset, offsets, runs });
             self.damage.remove(piece.first, piece.end());
         }

@@ -203,7 +203,8 @@ impl ScannedSegment {
         let header = match header {
             Ok(header) if Some(header.log_id) != log => ScannedHeader::Foreign { id: header.log_id },
             Ok(header) => {
-                let (base, last) = (header.summary.base, header.summary.last);
+                let base = header.summary.base;
+                let last = header.summary.last;
                 ScannedHeader::Sound { next_batch: header.next_batch, base, last }
             }
             Err(Fault::Blank) => ScannedHeader::Blank,

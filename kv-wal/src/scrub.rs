@@ -164,7 +164,8 @@ impl Scrubber {
             scrubbed.bytes += BATCHES_AT as u64;
             let pages: Vec<_> = (0..HEADER_PAGES).map(|page| self.header(&segment, &*file, page, scrubbed)).collect();
             if let Some(header) = pages.into_iter().flatten().next() {
-                let (summary, first) = (&header.summary, header.summary.last.index.next());
+                let summary = &header.summary;
+                let first = header.summary.last.index.next();
                 self.check_cuts(summary, first, false, (segment.seq, 0), scrubbed);
                 return Ok(Some(Cursor { segment, file, salt: header.salt, offset: BATCHES_AT, newest }));
             }
@@ -212,7 +213,8 @@ impl Scrubber {
 
     /// Verifies the next batch, or skips the part without a readable header.
     fn batch(&mut self, cursor: &mut Cursor, end: usize, scrubbed: &mut Scrubbed) {
-        let (start, segment) = (cursor.offset, cursor.segment.clone());
+        let start = cursor.offset;
+        let segment = cursor.segment.clone();
         let flaw = || CorruptRegion { path: segment.path.clone(), offset: start as u64 };
         let Some(header) = self.batch_header(cursor, end) else {
             // As in recovery, the next header of this segment ends the lost part.

@@ -230,7 +230,8 @@ impl Segment {
     /// The open file of segment `seq`, without a map: it is read with system calls only.
     pub(crate) fn unmapped(seq: u64, path: PathBuf, file: Arc<dyn File>) -> Result<Arc<Segment>, Error> {
         let bytes = file.bytes().map_err(Error::io("measure", &path))?;
-        let (region, map) = (Arc::new(Unmapped), Bytes::new());
+        let region = Arc::new(Unmapped);
+        let map = Bytes::new();
         Ok(Arc::new(Segment {
             seq,
             path,
@@ -316,7 +317,8 @@ impl Segment {
 
     /// Reads the entry at `offset` with system calls and verifies its checksum.
     pub(crate) fn read_entry(&self, offset: u32, index: Index) -> Result<Entry, Error> {
-        let (offset, mut frame) = (u64::from(offset), vec![0; HEADER_BYTES]);
+        let offset = u64::from(offset);
+        let mut frame = vec![0; HEADER_BYTES];
         let read = |buffer: &mut [u8], offset| self.file.read_at(buffer, offset).map_err(Error::io("read", &self.path));
         read(&mut frame, offset)?;
         if let Err(DecodeError::Short { needed, .. }) = Entry::frame_bytes_of(&frame) {

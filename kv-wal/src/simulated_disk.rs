@@ -343,7 +343,8 @@ impl SimFs {
     fn existing(&self, path: &Path, direct: bool) -> io::Result<Arc<SimFile>> {
         self.world().step()?;
         let image = self.world().names.get(path).cloned().ok_or(io::ErrorKind::NotFound)?;
-        let (world, live) = (self.world.clone(), RealFs.open(path)?);
+        let world = self.world.clone();
+        let live = RealFs.open(path)?;
         Ok(Arc::new(SimFile { path: path.to_owned(), world, image, live, direct }))
     }
 }
@@ -367,7 +368,8 @@ impl Fs for SimFs {
         let image = Arc::<Mutex<Image>>::default();
         self.rename_step(|names| drop(names.insert(path.to_owned(), image.clone())))?;
         self.world().created += 1;
-        let (world, live) = (self.world.clone(), RealFs.create(path)?);
+        let world = self.world.clone();
+        let live = RealFs.create(path)?;
         Ok(Arc::new(SimFile { path: path.to_owned(), world, image, live, direct: false }))
     }
 

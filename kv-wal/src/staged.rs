@@ -173,7 +173,8 @@ impl Staged {
     pub(crate) fn seal(&mut self, before: &mut LogSummary, seal: &Seal) -> u32 {
         let body_bytes = self.buffer.len() - SECTOR_BYTES;
         self.buffer.resize(batch_bytes(body_bytes), 0);
-        let (cuts, cut) = (before.cuts, before.cut);
+        let cuts = before.cuts;
+        let cut = before.cut;
         // A repair never moves the end of the log back.
         let first = if self.fills.is_some() { self.summary.last.index.next() } else { self.first() };
         assert!(self.cuts || first > before.last.index, "a batch that replaces entries must be a cut");

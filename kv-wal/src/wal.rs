@@ -464,7 +464,8 @@ fn stage(log: &mut Log, change: LogRequest) -> Result<(Index, Index), Error> {
         }
         LogRequest::Repair(entries) => {
             log.repair(&entries)?;
-            let (first, last) = (entries.first(), entries.last());
+            let first = entries.first();
+            let last = entries.last();
             let none = log.last().index;
             return Ok((first.map_or(none.next(), Entry::index), last.map_or(none, Entry::index)));
         }

@@ -63,7 +63,9 @@ pub(crate) struct Piece {
 pub(crate) fn walk(window: &mut Window<'_>, segment: &SegmentHeader, limit: Option<u64>) -> Walked {
     let mut found = Vec::new();
     let mut is_whole = true;
-    let (mut offset, mut seq, mut chain) = (BATCHES_AT, segment.next_batch, Some(segment.chain));
+    let mut offset = BATCHES_AT;
+    let mut seq = segment.next_batch;
+    let mut chain = Some(segment.chain);
     while limit.is_none_or(|limit| seq < limit) {
         match header_at(window, offset, segment.salt) {
             Ok(header) if header.seq == seq => {
@@ -158,7 +160,8 @@ pub(crate) fn pieces(header: &BatchHeader, body: &[u8], sound: bool) -> Vec<Piec
     let body = &body[..header.body_bytes as usize];
     let summary = &header.summary;
     let mut pieces: Vec<Piece> = Vec::new();
-    let (mut at, mut count) = (0, 0);
+    let mut at = 0;
+    let mut count = 0;
     while let Ok(frame_bytes) = Entry::frame_bytes_of(&body[at..])
         && count < u64::from(header.count)
     {

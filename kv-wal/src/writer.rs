@@ -302,7 +302,9 @@ impl Writer {
             self.rotate(segment)?;
         }
         batch.update_corruption(&mut self.damage);
-        let (salt, durable_batch, chain) = (self.tail.salt, self.durable_batch, self.chain);
+        let salt = self.tail.salt;
+        let durable_batch = self.durable_batch;
+        let chain = self.chain;
         self.unmarked = !batch.offsets.is_empty() || (self.unmarked && durable_batch < self.seq);
         self.chain = batch.seal(&mut self.written, &Seal { salt, seq: self.seq + 1, durable_batch, chain });
         self.seq += 1;
@@ -324,7 +326,8 @@ impl Writer {
             self.damage = self.damage.coarse(CORRUPT_RANGES_MAX);
             self.catalog.write().unwrap_or_else(PoisonError::into_inner).remove_lost(&self.damage);
         }
-        let (summary, damage) = (&self.written, &self.damage);
+        let summary = &self.written;
+        let damage = &self.damage;
         let position = Position { log_id: self.id, seq: self.seq, chain: self.chain, summary, damage };
         let tail = Tail::start(&*self.fs, segment, &position)?;
         self.catalog.write().unwrap_or_else(PoisonError::into_inner).add_segment(tail.segment.clone());
@@ -354,7 +357,9 @@ impl Writer {
             if batch.cuts {
                 catalog.cut(batch.first());
             }
-            let (first, offsets, runs) = (batch.first(), &batch.offsets[..], &batch.runs[..]);
+            let first = batch.first();
+            let offsets = &batch.offsets[..];
+            let runs = &batch.runs[..];
             catalog.place(Placed { first, segment: &segment, offset, offsets, runs });
             catalog.set_bounds(batch.summary.base, batch.summary.last);
             if batch.buffer.capacity() <= 2 * self.batch_bytes_max && self.retired.len() < RETIRED_MAX {

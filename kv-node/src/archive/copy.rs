@@ -68,7 +68,8 @@ pub(super) async fn send(
     history: HistoryId,
     frozen: Frozen,
 ) -> Result<CopyName, WriteError> {
-    let (name, mut parts) = (frozen.name, Vec::new());
+    let name = frozen.name;
+    let mut parts = Vec::new();
     let sent = send_parts(&replica, &place, history, frozen, &mut parts).await;
     if sent.is_err() {
         let names = (0..=parts.len() as u32).map(|number| format!("{history}/{}", Object::Part(name, number)));

@@ -117,7 +117,8 @@ impl Piece {
     }
 
     fn read(from: &mut Bytes) -> Option<Piece> {
-        let (cluster, before) = (take_hash(from)?, take_id(from)?);
+        let cluster = take_hash(from)?;
+        let before = take_id(from)?;
         let count = from.try_get_u32_le().ok()?;
         let mut last = before;
         let mut next = |_| {
@@ -154,7 +155,9 @@ impl Copy {
     }
 
     fn read(from: &mut Bytes) -> Option<Copy> {
-        let (cluster, last, clock_ms) = (take_hash(from)?, take_id(from)?, from.try_get_u64_le().ok()?);
+        let cluster = take_hash(from)?;
+        let last = take_id(from)?;
+        let clock_ms = from.try_get_u64_le().ok()?;
         let count = from.try_get_u32_le().ok()?;
         let mut part = |_| Some(Part { bytes: from.try_get_u64_le().ok()?, sha256: take_hash(from)? });
         let parts = (0..count).map(&mut part).collect::<Option<_>>()?;
@@ -162,7 +165,8 @@ impl Copy {
             let length = from.try_get_u32_le().ok()? as usize;
             (length <= from.len()).then(|| from.split_to(length))
         };
-        let (state, settings) = (field()?, field()?);
+        let state = field()?;
+        let settings = field()?;
         from.is_empty().then_some(Copy { cluster, last, clock_ms, parts, state, settings })
     }
 }

@@ -42,7 +42,8 @@ impl Hashes {
             return;
         }
         self.next_at = Some(Instant::now() + interval.saturating_mul(HASH_INTERVALS));
-        let (replica, invalidations) = (replica.clone(), replica.stats().state_invalidations());
+        let replica = replica.clone();
+        let invalidations = replica.stats().state_invalidations();
         let ((view, hashed), last, _) = replica.copy_for_replay(|store| (store.view(), sum(store)));
         self.sum = hashed;
         self.computing.spawn(async move {

@@ -168,7 +168,8 @@ impl Archive {
             resting_until: None,
             failures_total: 0,
         };
-        let (is_my_turn, is_stopping) = (watch::Sender::new(false), watch::Sender::new(false));
+        let is_my_turn = watch::Sender::new(false);
+        let is_stopping = watch::Sender::new(false);
         Archive { options, progress: Mutex::new(progress), is_my_turn, is_stopping }
     }
 
@@ -278,7 +279,8 @@ impl Archive {
         }
         progress.see(applied, now);
         let behind = (self.options.interval * INTERVALS_BEHIND).max(BEHIND_MIN);
-        let (lag, archived) = (progress.lag_at(now), progress.archived);
+        let lag = progress.lag_at(now);
+        let archived = progress.archived;
         match (progress.is_behind, lag > behind) {
             (false, true) => warn!(
                 lag_s = lag.as_secs(),

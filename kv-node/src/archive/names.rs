@@ -96,23 +96,31 @@ impl Object {
     /// are left alone.
     pub(crate) fn parse(text: &str) -> Option<Object> {
         let mut parts = text.split('/');
-        let (kind, name, file) = (parts.next()?, parts.next()?, parts.next());
+        let kind = parts.next()?;
+        let name = parts.next()?;
+        let file = parts.next();
         let mut fields = name.split('-');
         let mut number = |radix| u64::from_str_radix(fields.next()?, radix).ok();
         let object = match (kind, file) {
             (ENTRIES, None) => {
-                let (first, last, term) = (Index::new(number(10)?), Index::new(number(10)?), Term::new(number(10)?));
-                let (clock_ms, hash) = (number(10)?, number(16)?);
+                let first = Index::new(number(10)?);
+                let last = Index::new(number(10)?);
+                let term = Term::new(number(10)?);
+                let clock_ms = number(10)?;
+                let hash = number(16)?;
                 Object::Piece(PieceName { first, last: EntryId::new(term, last), clock_ms, hash })
             }
             (COPIES, Some(file)) => {
-                let (index, term) = (Index::new(number(10)?), Term::new(number(10)?));
-                let (clock_ms, run) = (number(10)?, number(16)?);
+                let index = Index::new(number(10)?);
+                let term = Term::new(number(10)?);
+                let clock_ms = number(10)?;
+                let run = number(16)?;
                 let copy = CopyName { last: EntryId::new(term, index), clock_ms, run };
                 if file == WHOLE { Object::Whole(copy) } else { Object::Part(copy, file.parse().ok()?) }
             }
             (HASHES, None) => {
-                let (index, term) = (Index::new(number(10)?), Term::new(number(10)?));
+                let index = Index::new(number(10)?);
+                let term = Term::new(number(10)?);
                 let hash = parse_hash(name.rsplit('-').next()?.as_bytes())?;
                 Object::Hash(HashName { last: EntryId::new(term, index), hash })
             }
@@ -141,7 +149,9 @@ impl fmt::Display for Object {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Object::Piece(PieceName { first, last: EntryId { index, term }, clock_ms, hash }) => {
-                let (first, last, term) = (first.get(), index.get(), term.get());
+                let first = first.get();
+                let last = index.get();
+                let term = term.get();
                 write!(f, "{ENTRIES}/{first:020}-{last:020}-{term:010}-{clock_ms:015}-{hash:016x}")
             }
             Object::Part(copy, number) => write!(f, "{copy}/{number:06}"),

@@ -110,7 +110,8 @@ impl Machine {
         // Conditions see the state after the entry has removed expired keys.
         let mut state = self.store.fork();
         state.advance_clock(stamp_ms);
-        let (witness, mut is_certain) = (Witness::among(otherwise), true);
+        let witness = Witness::among(otherwise);
+        let mut is_certain = true;
         for (number, (from, to, sum)) in ranges.enumerate() {
             let now = state.range_digest(from, to);
             if now.count == 0 || *sum == Sum::ZERO {
@@ -155,8 +156,10 @@ impl Machine {
 
     /// Applies a command whose ranges may or may not have been unchanged.
     fn apply_uncertain(&mut self, index: Index, stamp_ms: u64, command: &[u8], if_unchanged: &[u8]) -> Outcome {
-        let (mut without, mut with) = (self.store.fork(), self.store.fork());
-        let (refused, applied) = (without.apply(index, stamp_ms, command), with.apply(index, stamp_ms, if_unchanged));
+        let mut without = self.store.fork();
+        let mut with = self.store.fork();
+        let refused = without.apply(index, stamp_ms, command);
+        let applied = with.apply(index, stamp_ms, if_unchanged);
         let is_skipped = self.hints.skipped.contains(&index);
         if with.digest() != without.digest() {
             let changes = with.changes_since(&without, if_unchanged, 4 * OP_BYTES_MAX).unwrap_or_default();

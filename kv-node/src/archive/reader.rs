@@ -154,7 +154,9 @@ impl Reader {
         };
         let mut state = Replaying::new(replay, &history.hashes, Compared::Last);
         self.follow(id, history, &mut state, target, seen)?;
-        let (mut store, last, mut findings) = (state.store().fork(), state.last(), state.findings());
+        let mut store = state.store().fork();
+        let last = state.last();
+        let mut findings = state.findings();
         if let Some(index) = hints.skipped.iter().find(|index| !findings.undecided.contains_key(index)) {
             return Err(ReadError::NotUndecided(*index));
         }
@@ -179,7 +181,9 @@ impl Reader {
         times_ms: RangeInclusive<u64>,
         visit: &mut dyn FnMut(&Write),
     ) -> Result<(), ReadError> {
-        let (from_ms, to_ms, spans) = (*times_ms.start(), *times_ms.end(), history.spans());
+        let from_ms = *times_ms.start();
+        let to_ms = *times_ms.end();
+        let spans = history.spans();
         spans.first().ok_or(TargetError::Nothing)?;
         let hints = Hints { lists_writes: true, ..Hints::default() };
         for Span { from, to } in
@@ -219,7 +223,9 @@ impl Reader {
     /// Reads every object of a history. Where entries lead to a copy or a recorded hash, both must
     /// have the same state.
     pub(crate) fn verify(&self, id: HistoryId, history: &History, hints: &Hints) -> Result<Verified, ReadError> {
-        let (mut seen, mut verified, mut state) = (Seen::default(), Verified::default(), None::<Replaying<'_>>);
+        let mut seen = Seen::default();
+        let mut verified = Verified::default();
+        let mut state = None::<Replaying<'_>>;
         for copy in &history.copies {
             let mut findings = Findings::default();
             if let Some(earlier) = &mut state {
@@ -273,7 +279,9 @@ impl Reader {
         target: Target,
         seen: &mut Seen,
     ) -> Result<(), ReadError> {
-        let (mut usable, mut planned, mut earlier) = (history.clone(), None, None);
+        let mut usable = history.clone();
+        let mut planned = None;
+        let mut earlier = None;
         loop {
             let wanted = usable.pieces_after(state.last().index).take_while(|piece| target.includes(piece.first, 0));
             let wanted: Vec<PieceName> = wanted.copied().collect();
@@ -356,7 +364,8 @@ impl Reader {
         secret: [u8; 32],
         hints: &Hints,
     ) -> Result<Replay<Machine>, ReadError> {
-        let (mut state, mut settings) = (Bytes::new(), Bytes::new());
+        let mut state = Bytes::new();
+        let mut settings = Bytes::new();
         let (mut store, _) = self.read_copy(id, name, |copy, backup| {
             (state, settings) = (copy.state.clone(), copy.settings.clone());
             backup::read(backup, hints.secret.unwrap_or(secret))

@@ -41,11 +41,13 @@ pub(crate) struct Archiving {
 impl Archiving {
     /// Stops the replica, and uploads what the archive lacks. Call this when the clients are gone.
     pub(crate) async fn shut_down(mut self) {
-        let (started, confirmed) = (Instant::now(), self.replica.summary().applied);
+        let started = Instant::now();
+        let confirmed = self.replica.summary().applied;
         // Without a copy, `finish` reports what is missing.
         let _ = timeout_at(started + SETTLE_TIME_MAX, self.settle(confirmed)).await;
         self.tasks.shutdown().await;
-        let (is_able, time_left) = (is_able(&self.replica), SHUTDOWN_TIME_MAX.saturating_sub(started.elapsed()));
+        let is_able = is_able(&self.replica);
+        let time_left = SHUTDOWN_TIME_MAX.saturating_sub(started.elapsed());
         self.replica.shutdown().await;
         if !is_able {
             return;

@@ -152,8 +152,10 @@ impl Report {
         if from.try_get_u8().ok()? != REPORT {
             return None;
         }
-        let (id, flags) = (from.try_get_u64_le().ok()?, from.try_get_u8().ok()?);
-        let (applied, first_kept) = (from.try_get_u64_le().ok()?, from.try_get_u64_le().ok()?);
+        let id = from.try_get_u64_le().ok()?;
+        let flags = from.try_get_u8().ok()?;
+        let applied = from.try_get_u64_le().ok()?;
+        let first_kept = from.try_get_u64_le().ok()?;
         Some(Report {
             id,
             can_write: flags & 1 != 0,

@@ -42,7 +42,8 @@ pub(super) struct Upkeep {
 impl Upkeep {
     /// Starts a check if one is due. Returns false if a check has found objects missing.
     pub(super) fn check(&mut self, archive: &Archive, place: &Location, history: HistoryId, written: Position) -> bool {
-        let (now, interval) = (Instant::now(), archive.options.interval);
+        let now = Instant::now();
+        let interval = archive.options.interval;
         let after = |intervals| now + interval.saturating_mul(intervals);
         if let Some(checked) = self.checking.try_join_next() {
             self.check_at = Some(after(CHECK_INTERVALS));

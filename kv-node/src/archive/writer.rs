@@ -80,7 +80,9 @@ pub(crate) enum WriteError {
 /// Writes in each turn of this node, until the task is dropped.
 pub(super) async fn run(archive: Arc<Archive>, replica: Replica<Store>) {
     let mut turn = archive.is_my_turn.subscribe();
-    let (mut failures, mut copying, mut upkeep) = (0, Copying::default(), Upkeep::default());
+    let mut failures = 0;
+    let mut copying = Copying::default();
+    let mut upkeep = Upkeep::default();
     let mut has_failed = false;
     loop {
         let mut has_written = false;
@@ -127,7 +129,8 @@ async fn write_in_turn(
     has_written: &mut bool,
 ) -> Result<(), WriteError> {
     let place = archive.open().await?;
-    let (mut writer, mut is_current) = (Writer::look(archive, replica, place, copying).await?, true);
+    let mut writer = Writer::look(archive, replica, place, copying).await?;
+    let mut is_current = true;
     info!(
         archive = %archive.options.address,
         history = %writer.history,
@@ -213,7 +216,8 @@ pub(super) async fn differs(
 /// Reads applied entries from the log: at least one, if `from` is applied. A node may apply an
 /// entry before its own disk has it.
 pub(super) async fn read(replica: &Replica<Store>, from: Index, bytes_max: usize) -> Result<Vec<Entry>, WriteError> {
-    let (is_applied, started) = (from <= replica.local(|_, applied| applied), Instant::now());
+    let is_applied = from <= replica.local(|_, applied| applied);
+    let started = Instant::now();
     while started.elapsed() < DISK_TIME_MAX {
         let replica = replica.clone();
         let read = spawn_blocking(move || replica.applied_entries(from, bytes_max));
@@ -317,7 +321,8 @@ impl<'a> Writer<'a> {
         let expected = archive.progress.lock().archived;
         place.create_private(&hex(&cluster))?;
         let survey = Survey::take(&place, cluster).await?;
-        let (last, restorable) = (survey.last(), survey.restorable());
+        let last = survey.last();
+        let restorable = survey.restorable();
         note_loss(archive, expected, restorable);
         // Now this node has all entries that were committed when the archive was read.
         let applied = replica.barrier(Consistency::Linearizable).await?;

@@ -67,7 +67,8 @@ impl<'a> Expected<'a> {
 
     /// What has happened of it, now that the entry is applied.
     pub(super) fn writes(self, store: &Store, index: Index) -> Vec<Write> {
-        let (at, mut writes) = (Point { index, clock_ms: store.now_ms() }, Vec::new());
+        let at = Point { index, clock_ms: store.now_ms() };
+        let mut writes = Vec::new();
         if store.changes_count() == self.changes_count {
             return writes;
         }

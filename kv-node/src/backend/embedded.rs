@@ -32,7 +32,8 @@ impl Embedded {
     /// For a server that clients reach at `address`.
     pub(crate) fn new(replica: Replica<Store>, address: &str) -> Embedded {
         let embedded = Embedded { replica, address: address.to_owned().into(), addresses: Arc::default() };
-        let (own, addresses) = (embedded.address.clone(), Arc::clone(&embedded.addresses));
+        let own = embedded.address.clone();
+        let addresses = Arc::clone(&embedded.addresses);
         embedded.replica.serve_calls_with_prefix(ADDRESS, move |from, request| {
             addresses.lock().insert(from, String::from_utf8_lossy(&request[ADDRESS.len()..]).into_owned());
             std::future::ready(own.clone()).boxed()
@@ -54,7 +55,8 @@ impl Embedded {
 
     /// The status of the replica, with the addresses of the other servers.
     pub(super) fn status(&self) -> ReplicaStatus {
-        let (mut status, addresses) = (self.replica.status(), self.addresses.lock());
+        let mut status = self.replica.status();
+        let addresses = self.addresses.lock();
         status.peers.iter_mut().for_each(|peer| peer.client_address = addresses.get(&peer.id).cloned());
         status
     }

@@ -112,7 +112,8 @@ pub(super) enum Depth<'a> {
 /// Shows what can be restored. Returns whether all is well.
 pub(super) fn show(address: &Address, depth: Depth<'_>, as_json: bool) -> Result<bool, BoxError> {
     let reader = Reader::open(address)?;
-    let (mut is_well, mut shown) = (true, Vec::new());
+    let mut is_well = true;
+    let mut shown = Vec::new();
     let mut histories = reader.histories()?;
     for _ in 0..LISTED_AGAIN_MAX {
         if histories.values().all(is_whole) {

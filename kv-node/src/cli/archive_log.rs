@@ -57,7 +57,8 @@ fn list(args: &LogArgs) -> Result<(), BoxError> {
     let has_times = args.from_time.is_some() || args.to_time.is_some();
     let covers = |history: &History| has_times && history.spans().iter().any(overlaps);
     let (id, history) = choose(reader.histories()?, args.history.as_deref(), covers)?;
-    let (mut out, mut printed) = (BufWriter::new(io::stdout().lock()), Ok(()));
+    let mut out = BufWriter::new(io::stdout().lock());
+    let mut printed = Ok(());
     reader.writes(id, &history, times, &mut |write| {
         if printed.is_ok() && args.wants(write) {
             printed = writeln!(out, "{}", if args.json { to_json(write) } else { line(write) });

@@ -182,7 +182,8 @@ async fn wait_for_leader(plans: &[NodePlan], access: &Access) -> NodePlan {
     let mut has_failed = false;
     loop {
         for plan in plans {
-            let (address, access) = (plan.clients.clone(), access.clone());
+            let address = plan.clients.clone();
+            let access = access.clone();
             // The client blocks, but not for long: while a node is not up yet, the connection is
             // refused.
             match tokio::task::spawn_blocking(move || ask(&address, &access)).await {
@@ -202,7 +203,8 @@ async fn wait_for_leader(plans: &[NodePlan], access: &Access) -> NodePlan {
 /// Waits until every node that runs knows the owner of every slot.
 async fn wait_for_slots(plans: &[NodePlan], access: &Access) {
     for plan in plans {
-        let (address, access) = (plan.clients.clone(), access.clone());
+        let address = plan.clients.clone();
+        let access = access.clone();
         let lacks_slots = move || {
             let info = Client::connect_with(&address, ANSWER_TIME_MAX, &access)
                 .and_then(|mut node| node.call(&["CLUSTER", "INFO"]));
@@ -226,7 +228,8 @@ fn report(ended: &Ended, remaining: usize) {
 
 fn print_examples(plans: &[NodePlan], is_sharded: bool, access: &Access) {
     let port = |number: usize| plans[number % plans.len()].clients.rsplit(':').next().unwrap_or_default().to_owned();
-    let (redis_cli, program) = (access.redis_cli() + if is_sharded { " -c" } else { "" }, shell::program());
+    let redis_cli = access.redis_cli() + if is_sharded { " -c" } else { "" };
+    let program = shell::program();
     let options =
         shell::join([OsString::from("--addr"), plans[0].clients.clone().into()].into_iter().chain(access.options()));
     print_line("\nTry, in another terminal:");
@@ -245,8 +248,8 @@ fn plan(args: &ClusterArgs) -> Result<Vec<NodePlan>, ClusterError> {
         return Err(ClusterError::PortsTooHigh);
     }
     let ports = |id: u16| (args.port + (id - 1), args.port + (id - 1) + PEER_PORT_OFFSET);
-    let (shard_of, peer) =
-        (|id: u16| id.div_ceil(args.nodes), |name: u16, id| format!("{name}=127.0.0.1:{}", ports(id).1));
+    let shard_of = |id: u16| id.div_ceil(args.nodes);
+    let peer = |name: u16, id| format!("{name}=127.0.0.1:{}", ports(id).1);
     let shard_peers: Vec<String> = (1..=count).map(|id| peer(shard_of(id), id)).collect();
     (1..=count)
         .map(|id| {
@@ -254,7 +257,8 @@ fn plan(args: &ClusterArgs) -> Result<Vec<NodePlan>, ClusterError> {
             let dir = args.dir.join(format!("node{id}"));
             let failed = |source| ClusterError::Directory { path: dir.clone(), source };
             kv_wal::directory::create(&dir).map_err(failed)?;
-            let (clients, peers) = (format!("127.0.0.1:{client_port}"), format!("127.0.0.1:{peer_port}"));
+            let clients = format!("127.0.0.1:{client_port}");
+            let peers = format!("127.0.0.1:{peer_port}");
             let all: Vec<String> =
                 (1..=count).filter(|other| shard_of(*other) == shard_of(id)).map(|id| peer(id, id)).collect();
             let shard =

@@ -61,7 +61,8 @@ fn own_id(settings: &Settings) -> Option<String> {
 }
 
 fn peer_list(settings: &Settings) -> Option<String> {
-    let (peers, mut ids) = (peers(settings)?, BTreeSet::new());
+    let peers = peers(settings)?;
+    let mut ids = BTreeSet::new();
     if let Some((id, _)) = peers.iter().find(|(id, _)| !ids.insert(*id)) {
         return Some(format!("peers lists node {id} twice"));
     }

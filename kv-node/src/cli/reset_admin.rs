@@ -59,7 +59,8 @@ pub(super) fn run(args: &ResetAdminArgs) -> ExitCode {
 fn reset(args: &ResetAdminArgs) -> io::Result<String> {
     let mut random = [0; 32];
     getrandom::fill(&mut random).map_err(|error| io::Error::other(error.to_string()))?;
-    let (password, path) = (hex(&random), args.dir.join(reset::FILE));
+    let password = hex(&random);
+    let path = args.dir.join(reset::FILE);
     let _locked = write(&args.dir, &path, &Request { user: args.name.clone(), hash: hash_of(password.as_bytes()) })?;
     let started = Instant::now();
     while path.try_exists()? {

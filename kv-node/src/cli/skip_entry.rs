@@ -40,7 +40,8 @@ pub(super) fn run(args: &SkipEntryArgs) -> ExitCode {
 }
 
 fn skip(args: &SkipEntryArgs) -> Result<(), ClientError> {
-    let (address, index) = (addresses::choose(&args.addr, &args.access), args.index.to_string());
+    let address = addresses::choose(&args.addr, &args.access);
+    let index = args.index.to_string();
     let mut client = Client::connect_with(address, ANSWER_TIME_MAX, &args.access)?;
     let request: Vec<&str> = ["KV.SKIPENTRY", &index].into_iter().chain(args.dry_run.then_some("DRYRUN")).collect();
     let Frame::Array(reply) = client.call(&request)? else { return Err(client.nonsense("expected an array")) };

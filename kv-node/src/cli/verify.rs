@@ -239,7 +239,8 @@ impl fmt::Display for Verdict {
         for obstacle in &self.obstacles {
             writeln!(f, "{obstacle}")?;
         }
-        let (count, index) = (self.nodes.len(), self.index);
+        let count = self.nodes.len();
+        let index = self.index;
         match self.matches() {
             Some(true) => {
                 write!(

@@ -219,7 +219,8 @@ fn slots(all: &[Shard]) -> Frame {
     let ranges = all.iter().filter(|shard| shard.master().is_some()).flat_map(|shard| {
         let usable = shard.members.iter().filter(|member| member.port > 0 && (member.is_connected || member.is_master));
         let nodes = usable.map(|member| {
-            let (host, id) = (Frame::text(&*member.host), Frame::text(&*member.id));
+            let host = Frame::text(&*member.host);
+            let id = Frame::text(&*member.id);
             // Redis has further names of the node in the map.
             Frame::Array(vec![host, Frame::Integer(member.port.into()), id, Frame::Map(Vec::new())])
         });
@@ -272,7 +273,9 @@ fn line(shard: &Shard, member: &Member) -> String {
     let (role, of) = if member.is_master { ("master", "-") } else { ("slave", master) };
     let (state, link) = if member.is_connected { ("", "connected") } else { (",fail", "disconnected") };
     let no_address = if member.port == 0 { ",noaddr" } else { "" };
-    let (Member { id, host, port, .. }, peer_port, term) = (member, split_address(&member.peer_address).1, shard.term);
+    let Member { id, host, port, .. } = member;
+    let peer_port = split_address(&member.peer_address).1;
+    let term = shard.term;
     let has_slots = member.is_master && !shard.slots.is_empty();
     let slots = if has_slots { format!(" {}", shard.slots).replace(',', " ") } else { String::new() };
     format!("{id} {host}:{port}@{peer_port} {myself}{role}{state}{no_address} {of} 0 0 {term} {link}{slots}\n")

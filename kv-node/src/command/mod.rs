@@ -206,7 +206,8 @@ pub(crate) fn syntax_error(client: &mut Client, request: Request<'_>) -> Option<
         false => Err(CommandError::Arity(command.name)),
     });
     // Some commands look at their keys before their options, as in Redis.
-    let (state, node) = (ReadView::of_pairs(0, []), &client.node);
+    let state = ReadView::of_pairs(0, []);
+    let node = &client.node;
     let late = match action {
         Err(error) => return Some(error.into_frame()),
         Ok(Action::Reply(reply)) => reply,

@@ -291,7 +291,8 @@ pub(crate) fn restore_subscriptions(client: &mut Client, before: &[Vec<Bytes>; 3
 
 fn subscribe(client: &mut Client, request: &[Bytes], kind: Kind) -> Result<Action, CommandError> {
     note_change(client);
-    let (names, subscriptions) = (&request[1..], &client.subscriptions);
+    let names = &request[1..];
+    let subscriptions = &client.subscriptions;
     let bytes: usize = names.iter().map(Bytes::len).sum();
     if subscriptions.len() + names.len() > COUNT_MAX || subscriptions.bytes + bytes > BYTES_MAX {
         return confirm(client, vec![Frame::error("ERR too many subscriptions on this connection")]);
@@ -347,7 +348,8 @@ fn confirm(client: &mut Client, replies: Vec<Frame>) -> Result<Action, CommandEr
     let (mailed, direct) = if client.in_transaction_or_script { (Vec::new(), replies) } else { (replies, Vec::new()) };
     // A letter, so that later changes need not wait for this one: many clients count on a
     // subscription as soon as they have sent it.
-    let (presence, letter) = (client.node.presence.clone(), Letter::at(Letter::UNLOGGED, Frame::Several(mailed)));
+    let presence = client.node.presence.clone();
+    let letter = Letter::at(Letter::UNLOGGED, Frame::Several(mailed));
     let version = if client.connection.is_sentinel() { 0 } else { presence.version() };
     let counted = async move { presence.spread(version).await }.map(|()| Index::ZERO);
     client.node.connections.post_behind(Some(counted.boxed().shared()), &client.connection, &letter);

@@ -50,7 +50,8 @@ pub(crate) struct CountedView<'a> {
 
 impl<'a> CountedView<'a> {
     pub(crate) fn new(state: &'a ReadView, node: &'a Node) -> CountedView<'a> {
-        let (lookups, copied_bytes_max) = (&node.counters.lookups, node.options.request_bytes_max);
+        let lookups = &node.counters.lookups;
+        let copied_bytes_max = node.options.request_bytes_max;
         let (space, copied_bytes, found, missed) = Default::default();
         CountedView { state, space, has_parts: false, copied_bytes, copied_bytes_max, lookups, found, missed }
     }
@@ -162,7 +163,8 @@ enum Extent {
 
 impl Read {
     pub(super) fn new(cost: impl Into<Cost>, run: impl FnOnce(&CountedView<'_>) -> Frame + Send + 'static) -> Read {
-        let (space, extent) = (Space::ZERO, Extent::Values);
+        let space = Space::ZERO;
+        let extent = Extent::Values;
         Read { cost: cost.into(), tells_time: false, space, preparation: None, extent, run: Box::new(run) }
     }
 

@@ -242,7 +242,8 @@ pub(crate) fn check_in_script(request: Request<'_>, is_read_only: bool) -> Resul
 pub(crate) const NOT_IN_SCRIPT: &str = "ERR This Redis command is not allowed from script";
 
 fn load(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let (node, text) = (Arc::clone(&client.node), request[2].clone());
+    let node = Arc::clone(&client.node);
+    let text = request[2].clone();
     let digest = ScriptCache::check(&text, node.options.script_time_max).map_err(CommandError::other)?;
     let name = Frame::text(digest.to_string());
     let lacks_room = node.backend.with_state(|state| {
@@ -257,7 +258,9 @@ fn load(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
     if stays_here {
         return Ok(Action::Reply(name));
     }
-    let (key, condition, deadline) = (&key_of(digest), Condition::IfAbsent, Expiry::None);
+    let key = &key_of(digest);
+    let condition = Condition::IfAbsent;
+    let deadline = Expiry::None;
     let op = Op::Put { key, value: &request[2], condition, deadline, want_previous: false };
     Action::write(&op.in_space(Space::SYSTEM), move |outcome| match outcome {
         Outcome::Done | Outcome::NotDone => name,

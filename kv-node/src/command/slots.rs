@@ -265,7 +265,8 @@ pub(super) async fn submit(
     keys: &[Bytes],
     ops: Vec<Bytes>,
 ) -> Vec<Result<Outcome, Frame>> {
-    let (mut outcomes, mut version) = (Vec::new(), checked.version);
+    let mut outcomes = Vec::new();
+    let mut version = checked.version;
     loop {
         outcomes.extend(node.replication.submit(ops[outcomes.len()..].to_vec(), version).await);
         let Some(refused) = outcomes.iter().position(|outcome| *outcome == Ok(Outcome::OtherRules)) else {

@@ -160,7 +160,9 @@ struct NotLoggable;
 /// their size. So they must be far below the limit, as far as this node's state tells.
 fn measure_elements(parts: &[(Space, Part)], node: &Node) -> Result<Option<usize>, NotLoggable> {
     const MARGIN: u64 = 8;
-    let (mut sharing, mut total_cost, mut reply_bytes) = (Sharing::default(), None, 0u64);
+    let mut sharing = Sharing::default();
+    let mut total_cost = None;
+    let mut reply_bytes = 0u64;
     for (_, part) in parts {
         match part {
             Part::Write(write) => sharing.add_write(&write.op),
@@ -239,7 +241,8 @@ fn is_too_new(node: &Node, parts: &[(Space, Part)], transaction: &Transaction) -
 
 /// What the executor gets.
 fn items(parts: Vec<(Space, Part)>, requests: &[Vec<Bytes>], protocol: Protocol) -> Vec<Item> {
-    let (mut items, mut selected) = (Vec::with_capacity(parts.len()), Space::ZERO);
+    let mut items = Vec::with_capacity(parts.len());
+    let mut selected = Space::ZERO;
     for ((space, part), request) in parts.into_iter().zip(requests) {
         if std::mem::replace(&mut selected, space) != space {
             items.push(Item::Database(space));

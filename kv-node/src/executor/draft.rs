@@ -230,7 +230,8 @@ impl Draft {
                 Effect::Key(..) | Effect::Range(..) | Effect::AllSpaces | Effect::Message => {}
             });
         }
-        let (level, changes_count) = (self.state.level(), self.state.changes_count());
+        let level = self.state.level();
+        let changes_count = self.state.changes_count();
         let is_lowered = level < Store::LEVEL_MAX && op.level() > level && can_lower(&op, level);
         if self.skips_sums {
             self.state.stop_hashing();

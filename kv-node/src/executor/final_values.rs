@@ -38,7 +38,8 @@ pub(super) fn final_values(
     written.sort_unstable_by_key(|(place, _)| *place);
     let mut strings = BTreeMap::<Space, Strings<'_>>::new();
     for (place @ (space, key), written) in written {
-        let (old, new) = (before.get_in(*space, key), after.get_in(*space, key));
+        let old = before.get_in(*space, key);
+        let new = after.get_in(*space, key);
         let is_known = writes.wide.is_empty() && is_read(place);
         if is_known && old.map(|stored| stored.version) == new.map(|stored| stored.version) {
             continue;
@@ -105,7 +106,10 @@ fn edits_of_collection(stored: StoredValueRef<'_>, written: &Written) -> Vec<Edi
 
 /// Removals follow additions, so the collection is never empty in between.
 fn edits_of_names(stored: StoredValueRef<'_>, names: &BTreeSet<Bytes>, with_ttl: &BTreeSet<Bytes>) -> Vec<Edit> {
-    let (mut fields, mut members, mut scores, mut removed) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let mut fields = Vec::new();
+    let mut members = Vec::new();
+    let mut scores = Vec::new();
+    let mut removed = Vec::new();
     for name in names.iter().cloned() {
         if let Some(value) = HashRef::of(Some(stored)).ok().and_then(|hash| hash.get(&name)) {
             fields.push((name, Bytes::copy_from_slice(value)));

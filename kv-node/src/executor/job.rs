@@ -315,7 +315,8 @@ impl OnDraft<'_> {
     }
 
     fn look(&mut self, mut read: Read) -> Frame {
-        let (draft, request) = (&mut *self.draft, self.request);
+        let draft = &mut *self.draft;
+        let request = self.request;
         match read.keys(request) {
             Some(keys) => keys.into_iter().for_each(|key| draft.read(read.space, key)),
             None => draft.read_all(read.space),

@@ -188,7 +188,8 @@ impl Rounds {
     fn run(&mut self, start: Start, queues: &mut Queues, runner: &mut Runner, node: &Arc<Node>, runtime: &Handle) {
         let (lock, tip, rounds_count) = start;
         let is_retry = queues.at_log_end.front().is_some_and(|first| first.failed_rounds > 0);
-        let (mut round, mut tasks) = (Round::new(node, tip, is_retry), Vec::new());
+        let mut round = Round::new(node, tip, is_retry);
+        let mut tasks = Vec::new();
         let joins = |task: &mut Task| task.arrived <= lock.granted_at() && (rounds_count == 0 || task.may_run_ahead());
         while !round.is_full
             && let Some(mut task) = queues.at_log_end.pop_front_if(joins)
@@ -213,7 +214,8 @@ impl Rounds {
         let (last, results) = lock.begin_append(commands);
         let goes_on = tip.is_exact() && rounds_count < CHAIN_ROUNDS_MAX;
         self.chain = goes_on.then_some(Chain { last, tip, rounds_count: rounds_count + 1 });
-        let (node, (sender, settled)) = (Arc::clone(node), sync_channel(1));
+        let node = Arc::clone(node);
+        let (sender, settled) = sync_channel(1);
         self.committing.push_back(Committing { settled, with_room_since });
         // On the runtime, so that the replies neither wait for the next round nor wake another
         // thread.
@@ -234,7 +236,9 @@ impl Rounds {
         runtime: &Handle,
     ) {
         let Round { node, users, tip, needs_time, is_full, .. } = round;
-        let (term, with_room_since, mut has_counted) = (lock.term(), (!is_full).then(|| lock.granted_at()), true);
+        let term = lock.term();
+        let with_room_since = (!is_full).then(|| lock.granted_at());
+        let mut has_counted = true;
         drop((tip, lock));
         while self.are_committing() {
             has_counted &= self.take_settled(queues, Duration::from_secs(1)) != Some(false);

@@ -67,7 +67,9 @@ pub(crate) fn start(node: Weak<Node>, arrivals: Receiver<Order>, switch: Arc<Kil
 fn serve(mut runner: Runner, node: &Weak<Node>, runtime: &Handle, arrivals: Receiver<Order>) {
     // Handlers such as that of `WAITAOF` make timers.
     let _context = runtime.enter();
-    let (mut queues, mut rounds, mut has_waited) = (Queues::new(arrivals), Rounds::default(), false);
+    let mut queues = Queues::new(arrivals);
+    let mut rounds = Rounds::default();
+    let mut has_waited = false;
     while rounds.wait(&mut queues) {
         let Some(node) = node.upgrade() else { return };
         if !std::mem::replace(&mut has_waited, true) {

@@ -48,7 +48,9 @@ pub(super) fn run_round(waiting: &mut VecDeque<Task>, runner: &mut Runner, node:
     };
     // Right after an entry for the time, later time must not ask for yet another one.
     let now_ms = if waiting[0].failed_rounds > 0 { 0 } else { node.backend.clock_ms() };
-    let (users, mut tip, started) = (node.access.rules_of(&state), Tip::new(state, applied, now_ms), Instant::now());
+    let users = node.access.rules_of(&state);
+    let mut tip = Tip::new(state, applied, now_ms);
+    let started = Instant::now();
     while let Some(mut task) = waiting.pop_front() {
         let result = run_job(&task, runner, &mut tip, &users, node, runtime);
         let goes_on = matches!(result, JobResult::Read(_)) && started.elapsed() < RUN_TIME_MAX;

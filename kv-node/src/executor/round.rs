@@ -71,8 +71,9 @@ impl<'a> Round<'a> {
         task: &mut Task,
         is_first: bool,
     ) -> Vec<Ran> {
-        let (mut ran, mut receipted_count, mut held_bytes) =
-            (Vec::<Ran>::new(), task.receipted_count, task.replies_bytes);
+        let mut ran = Vec::<Ran>::new();
+        let mut receipted_count = task.receipted_count;
+        let mut held_bytes = task.replies_bytes;
         for number in task.replies.len()..task.jobs().len() {
             let is_slow = matches!(task.kept.get(&number), Some(Kept::Slow { .. }));
             // A job that has never run could be slow, and spoil the round again.
@@ -90,7 +91,8 @@ impl<'a> Round<'a> {
             task.tried_count = task.tried_count.max(number + 1);
             held_bytes += reply.size_bytes();
             let has_command = commands.is_some();
-            let (job, receipts) = (&task.jobs()[number], task.receipts().filter(|_| has_command));
+            let job = &task.jobs()[number];
+            let receipts = task.receipts().filter(|_| has_command);
             let seen = (job.work.trace != Trace::None).then(|| lock.index_after(&self.commands));
             if let Some(Commands { earlier, last }) = commands {
                 earlier.into_iter().chain([last]).for_each(|command| self.add_command(command));

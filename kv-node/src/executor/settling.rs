@@ -41,7 +41,8 @@ impl Settled {
         node: &Node,
     ) -> (Settled, Vec<Answer>) {
         let is_whole = results.iter().all(|result| matches!(result, Derived::Executed(_)));
-        let (tasks_count, mut answers) = (tasks.len(), Vec::new());
+        let tasks_count = tasks.len();
+        let mut answers = Vec::new();
         let mut settled =
             Settled { unserved: Vec::new(), served: Vec::new(), tasks_count, is_whole, at: Instant::now() };
         for (task, ran) in tasks {
@@ -75,7 +76,8 @@ fn settle(
     answers: &mut Vec<Answer>,
 ) -> Option<Task> {
     let is_unknown = ran.iter().any(|ran| ran.has_command && results[ran.command] == Derived::Unknown);
-    let (before, has_run) = (task.replies.len(), !ran.is_empty());
+    let before = task.replies.len();
+    let has_run = !ran.is_empty();
     for Ran { reply, has_command, command } in ran {
         let Derived::Executed(outcome) = &results[command] else { break };
         let refused = (has_command && outcome.is_failure()).then(|| refusal(outcome.clone())).flatten();

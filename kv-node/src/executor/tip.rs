@@ -239,8 +239,10 @@ impl Tip {
         self.note_writes(draft);
         let margin_ms = if guard == Guard::Conditions { UNLOCKED_DELAY_MAX_MS } else { LOCKED_DELAY_MAX_MS };
         let latest_ms = (guard != Guard::Lock).then(|| self.state.clock_ms().saturating_add(margin_ms));
-        let (before_bytes, ceiling_bytes) = (self.state.memory_bytes(), self.state.memory_ceiling_bytes());
-        let (evicts, evicted_count) = (self.state.writes_evict(), self.state.evicted_count());
+        let before_bytes = self.state.memory_bytes();
+        let ceiling_bytes = self.state.memory_ceiling_bytes();
+        let evicts = self.state.writes_evict();
+        let evicted_count = self.state.evicted_count();
         let data_bytes = self.state.data_bytes();
         let (commands, after_bytes, has_grown) = match self.add_as_one_entry(draft, guard, latest_ms) {
             Ok(last) => (

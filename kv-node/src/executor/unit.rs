@@ -90,7 +90,8 @@ impl Unit {
 
     pub(super) fn end_script(&mut self) {
         if let Script::Exempt(before) = std::mem::replace(&mut self.script, Script::Counted) {
-            let (after, most) = (Sizes::of(&self.draft), &mut self.sizes_max);
+            let after = Sizes::of(&self.draft);
+            let most = &mut self.sizes_max;
             most.memory_bytes =
                 most.memory_bytes.saturating_add(after.memory_bytes.saturating_sub(before.memory_bytes));
             most.data_bytes += after.data_bytes.saturating_sub(before.data_bytes);
@@ -105,7 +106,8 @@ impl Unit {
 
     /// Returns the draft, or an error if the unit does not fit into the memory limit.
     pub(super) fn end(self) -> Result<Draft, Frame> {
-        let (sizes, most) = (Sizes::of(&self.draft), self.sizes_max);
+        let sizes = Sizes::of(&self.draft);
+        let most = self.sizes_max;
         match sizes.memory_bytes <= most.memory_bytes || sizes.data_bytes <= most.data_bytes {
             true => Ok(self.draft),
             false => Err(reply_to_write(Outcome::OutOfMemory)),

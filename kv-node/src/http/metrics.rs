@@ -23,7 +23,8 @@ use crate::node::status::import::{ImportStatus, STATES};
 pub(super) async fn page(source: &Source) -> String {
     let node = &*source.node;
     let mut page = Page::default();
-    let (status, stats) = (node.backend.status(), node.backend.stats());
+    let status = node.backend.status();
+    let stats = node.backend.stats();
     about(&mut page, node);
     raft(&mut page, &status, &stats);
     peers(&mut page, &status, node.replication.followers_lag().await);
@@ -82,7 +83,8 @@ fn raft(page: &mut Page, status: &ReplicaStatus, stats: &Stats) {
 /// Only in a sharded cluster.
 fn shards(page: &mut Page, node: &Node) {
     let Some(shards) = &node.shards else { return };
-    let (map, own) = (node.shard_map(), node.access.rules.current().ownership.clone().unwrap_or_default());
+    let map = node.shard_map();
+    let own = node.access.rules.current().ownership.clone().unwrap_or_default();
     page.gauge("kv_shard", "Number of this node's shard.", shards.options.shard);
     page.gauge("kv_shards", "Shards known to this node.", map.len());
     page.gauge("kv_slots_owned", "Hash slots owned by this node's shard.", own.slots.len());

@@ -35,7 +35,8 @@ impl Port {
 
     /// Calls `install`, unless that would replace a valid certificate with an invalid one.
     pub(crate) fn renew(self, pem: &[u8], install: impl FnOnce() -> Result<(), TlsError>) -> Result<(), TlsError> {
-        let (new, now) = (describe(pem)?, SystemTime::now());
+        let new = describe(pem)?;
+        let now = SystemTime::now();
         let mut in_use = IN_USE.lock();
         if new.not_after < now && in_use.get(&self).is_some_and(|old| old.not_after >= now) {
             return Err(TlsError::Refused("the new certificate has expired".to_owned()));

@@ -50,7 +50,8 @@ impl Latencies {
 
     /// Counts so many requests of this command that took this time.
     pub(crate) fn add(&self, command: u16, count: usize, took: Duration) {
-        let (row, took_ns) = (&self.0[usize::from(command)], took.as_nanos() as u64);
+        let row = &self.0[usize::from(command)];
+        let took_ns = took.as_nanos() as u64;
         row.ranges[range_of(took_ns)].fetch_add(count as u64, Relaxed);
         row.sum_ns.fetch_add(took_ns * count as u64, Relaxed);
     }

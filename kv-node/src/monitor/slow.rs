@@ -133,7 +133,8 @@ impl Slow {
         client: impl FnOnce() -> (String, Bytes),
     ) {
         self.log(took, requests, client);
-        let (took_ms, sampled_from_ms) = (took.as_millis() as u64, self.sampled_from_ms.load(Relaxed));
+        let took_ms = took.as_millis() as u64;
+        let sampled_from_ms = self.sampled_from_ms.load(Relaxed);
         if sampled_from_ms > 0 && took_ms >= sampled_from_ms as u64 {
             self.events.lock().entry(kind).or_default().add(wall_clock_ms() / 1000, took_ms);
         }
@@ -154,7 +155,8 @@ impl Slow {
             _ => requests.iter().map(OwnedRequest::get).max_by_key(keys_count),
         };
         let Some(request) = request else { return };
-        let (request, (address, client_name)) = (cut(request.redacted()), client());
+        let request = cut(request.redacted());
+        let (address, client_name) = client();
         let mut log = self.log.lock();
         let id = log.next_id;
         log.next_id += 1;

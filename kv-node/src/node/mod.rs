@@ -152,7 +152,8 @@ impl Node {
         catalog: &'static Catalog,
         start_executor: fn(Weak<Node>, Receiver<Order>, Arc<KillSwitch>, Limits),
     ) -> Arc<Node> {
-        let (connections, counters) = (Arc::<Connections>::default(), Arc::<Counters>::default());
+        let connections = Arc::<Connections>::default();
+        let counters = Arc::<Counters>::default();
         let presence = Presence::default();
         let replication = Arc::new(Replication::new(backend.clone(), &options));
         let access = Arc::new(Access::new(replication.clone(), connections.clone(), catalog, &options));

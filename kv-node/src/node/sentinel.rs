@@ -75,7 +75,8 @@ impl Sentinel {
         options: &NodeOptions,
         client_address: String,
     ) -> Sentinel {
-        let (name, port) = (options.sentinel_name.clone(), options.sentinel_port);
+        let name = options.sentinel_name.clone();
+        let port = options.sentinel_port;
         let (unwanted, peer_health) = Default::default();
         Sentinel { replication, pubsub, name, port, client_address, unwanted, peer_health }
     }
@@ -87,10 +88,13 @@ impl Sentinel {
             status.peers.iter().filter_map(|peer| Some((peer.id, peer.client_address.as_deref()?, peer.connected)));
         let member = |(id, address, is_connected): (NodeId, &str, bool)| {
             let (host, port) = split_address(address);
-            let (is_leader, is_voter) = (status.leader == Some(id), status.configuration.voter(id).is_some());
+            let is_leader = status.leader == Some(id);
+            let is_voter = status.configuration.voter(id).is_some();
             let of_peer = || self.peer_health.lock().get(&id).copied().unwrap_or_default();
             let Health { is_down, sentinel_port } = if id == status.me.id { self.health() } else { of_peer() };
-            let (run_id, host, is_up) = (self.run_id_of(id), host.to_owned(), is_connected && !is_down);
+            let run_id = self.run_id_of(id);
+            let host = host.to_owned();
+            let is_up = is_connected && !is_down;
             Member { id, run_id, host, port, is_connected, is_up, sentinel_port, is_leader, is_voter }
         };
         let all = [(status.me.id, &self.client_address[..], true)].into_iter().chain(others);

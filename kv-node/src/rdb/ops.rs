@@ -55,7 +55,8 @@ enum Gathered {
 impl Builder {
     pub(crate) fn new(space: Space, key: &[u8], deadline: Expiry) -> Builder {
         let (bytes, gathered, ops) = Default::default();
-        let (key, has_expiry) = (key.to_vec(), deadline == Expiry::None);
+        let key = key.to_vec();
+        let has_expiry = deadline == Expiry::None;
         Builder { space, key, deadline, hold: Hold::None, bytes, gathered, has_entries: false, has_expiry, ops }
     }
 
@@ -95,7 +96,9 @@ impl Builder {
                 Gathered::Field(name.clone(), name.end..self.bytes.len(), deadline_ms)
             }
             Part::String(value) => {
-                let (key, condition, deadline) = (&self.key, Condition::Always, self.deadline);
+                let key = &self.key;
+                let condition = Condition::Always;
+                let deadline = self.deadline;
                 self.ops.push(self.encode(Op::Put { key, value, condition, deadline, want_previous: false })?);
                 self.has_expiry = true;
                 return Ok(());
@@ -110,7 +113,8 @@ impl Builder {
     /// Adds the last ops. The expiry time is last, because one that has passed removes the key.
     pub(crate) fn finish(&mut self) -> Result<(), Unfit> {
         self.encode_gathered()?;
-        let (key, condition) = (&self.key[..], ExpiryCondition::Always);
+        let key = &self.key[..];
+        let condition = ExpiryCondition::Always;
         let op = match self.deadline {
             _ if self.has_expiry => return Ok(()),
             Expiry::At(at_ms) => Op::SetDeadline { key, deadline: Some(at_ms), condition, want_value: false },
@@ -132,15 +136,21 @@ impl Builder {
     }
 
     fn encode_gathered(&mut self) -> Result<(), Unfit> {
-        let (mut values, mut members, mut scored, mut fields) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-        let (key, bytes, mut deadlines) = (&self.key[..], &self.bytes, Vec::new());
+        let mut values = Vec::new();
+        let mut members = Vec::new();
+        let mut scored = Vec::new();
+        let mut fields = Vec::new();
+        let key = &self.key[..];
+        let bytes = &self.bytes;
+        let mut deadlines = Vec::new();
         for gathered in self.gathered.drain(..) {
             match gathered {
                 Gathered::ListElement(element) => values.push(&bytes[element]),
                 Gathered::SetMember(member) => members.push(&bytes[member]),
                 Gathered::Scored(member, score) => scored.push((&bytes[member], score)),
                 Gathered::Field(name, value, deadline_ms) => {
-                    let (name, condition) = (&bytes[name], ExpiryCondition::Always);
+                    let name = &bytes[name];
+                    let condition = ExpiryCondition::Always;
                     fields.push((name, &bytes[value]));
                     let expire = |ms| HashOp::Expire { fields: vec![name], deadline: Expiry::At(ms), condition };
                     deadlines.extend(deadline_ms.map(|ms| expire(ms).on(key)));
@@ -179,7 +189,8 @@ impl Builder {
                     let create = add((0, 1), Vec::new(), Some(Trim { by: TrimBy::Length(0), limit: 1 }));
                     self.ops.push(self.encode(create.on(&self.key))?);
                 }
-                let (added_count, greatest_removed) = (Some(added_count), Some(stream_id(greatest_removed)));
+                let added_count = Some(added_count);
+                let greatest_removed = Some(stream_id(greatest_removed));
                 StreamOp::SetLast { last: stream_id(last), added_count, greatest_removed }
             }
             Part::Group { name, last_delivered, read_count } => {
@@ -188,7 +199,8 @@ impl Builder {
             }
             Part::Consumer { group, name, seen_ms, active_ms, pending } => {
                 let pending = pending.iter().map(|one| (stream_id(one.id), one.delivered_ms, one.deliveries_count));
-                let (consumer, pending) = (checked_name(name)?, pending.collect());
+                let consumer = checked_name(name)?;
+                let pending = pending.collect();
                 StreamOp::Group { name: group, op: GroupOp::Restore { consumer, seen_ms, active_ms, pending } }
             }
             Part::Deduplication { seconds, count } => {

@@ -254,7 +254,8 @@ impl Encoder<(Frame, Protocol)> for ReplyEncoder {
 
 /// The length of the first of some encoded frames; `None` if it is incomplete.
 fn first_frame_bytes(encoded: &[u8]) -> Option<usize> {
-    let (mut end, mut frames_left) = (0, 1);
+    let mut end = 0;
+    let mut frames_left = 1;
     while frames_left > 0 {
         let line = encoded.get(end..)?.split_inclusive(|byte| *byte == b'\n').next()?;
         let count = super::parse_integer(line[1..].trim_ascii_end()).and_then(|count| usize::try_from(count).ok());
@@ -282,7 +283,8 @@ fn put_line(out: &mut BytesMut, mark: u8, text: &str) {
 fn put_number(out: &mut BytesMut, mark: u8, number: i64) {
     // The mark, the sign, 19 digits and the end of the line, filled from the back.
     let mut line = *b"                     \r\n";
-    let (mut start, mut rest) = (line.len() - 2, number.unsigned_abs());
+    let mut start = line.len() - 2;
+    let mut rest = number.unsigned_abs();
     let mut put = |byte| {
         start -= 1;
         line[start] = byte;

@@ -46,7 +46,8 @@ fn request(words: &MultiValue) -> std::result::Result<Vec<Bytes>, &'static str> 
 
 /// `redis.call(command, ...)`, which raises errors, and `redis.pcall`, which returns them.
 fn call(words: &Arguments<'_>, names: &Names, raises: bool) -> Result<Value> {
-    let (lua, run) = (words.lua, words.run);
+    let lua = words.lua;
+    let run = words.run;
     // One command can take as long as millions of instructions.
     run.check()?;
     let _reservation = run.memory.reserve(lua, words.string_bytes())?;

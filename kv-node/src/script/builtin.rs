@@ -18,7 +18,8 @@ pub(super) fn replace(lua: &Lua, run: &Rc<Run>, compiler: &Rc<Compiler>) -> Resu
     tables::replace(lua, run, &helpers)?;
 
     let globals = lua.globals();
-    let (for_load, for_string) = (Rc::clone(compiler), Rc::clone(compiler));
+    let for_load = Rc::clone(compiler);
+    let for_string = Rc::clone(compiler);
     globals.raw_set("load", native(lua, run, move |call| load(call, &for_load))?)?;
     globals.raw_set("loadstring", native(lua, run, move |call| load_string(call, &for_string))?)?;
     globals.raw_set("collectgarbage", native(lua, run, collect_garbage)?)?;

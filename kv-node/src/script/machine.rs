@@ -117,7 +117,8 @@ impl Machine {
         sources: impl IntoIterator<Item = &'a [u8]>,
     ) -> std::result::Result<Vec<(Library, &'a [u8])>, LoadError> {
         self.run.begin();
-        let (mut libraries, mut bytes) = (Vec::new(), 0);
+        let mut libraries = Vec::new();
+        let mut bytes = 0;
         for source in sources {
             let library = self.load(source).map_err(|text| {
                 let is_limit = self.run.still_runs().is_err() || text.ends_with(OUT_OF_MEMORY);
@@ -233,7 +234,8 @@ impl Machine {
         host: SharedHost,
         is_read_only: bool,
     ) -> Result<(bool, Value)> {
-        let (keys, arguments) = (self.strings(script.keys)?, self.strings(script.arguments)?);
+        let keys = self.strings(script.keys)?;
+        let arguments = self.strings(script.arguments)?;
         pace::reset(&self.lua, &self.run)?;
         self.run.refuses_writes.set(is_read_only);
         self.run.host.replace(Some(host));
@@ -264,7 +266,8 @@ impl Machine {
                 if let failed @ (false, _) = result? {
                     return Ok(failed);
                 }
-                let (source, version) = (source.into(), wanted.version);
+                let source = source.into();
+                let version = wanted.version;
                 let loaded = Loaded { source, version, callbacks: self.lua.create_registry_value(&callbacks)? };
                 self.loaded.insert(Bytes::copy_from_slice(wanted.library), loaded);
                 callbacks

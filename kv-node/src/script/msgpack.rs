@@ -92,8 +92,12 @@ fn put_table(run: &Run, out: &mut Buffer<'_>, table: &Table, depth: usize) -> Re
     // A small table has a header of one byte, which is set afterwards. One key that is no index
     // makes it a map, and the first key of a map is rarely one. A list may still turn out to be a
     // map, so only its plain values are written in advance.
-    let (start, mut max, mut count, mut written) = (out.as_bytes().len(), 0, 0usize, 0);
-    let (mut is_list, mut is_written) = (true, false);
+    let start = out.as_bytes().len();
+    let mut max = 0;
+    let mut count = 0usize;
+    let mut written = 0;
+    let mut is_list = true;
+    let mut is_written = false;
     let lua = out.lua;
     out.push_byte(0)?;
     values::for_each_pair(lua, run, table, depth, |key, value| {
@@ -136,7 +140,8 @@ fn put_pair(run: &Run, out: &mut Buffer<'_>, key: Key<'_>, value: &Value, depth:
 /// Values from an offset on. With a limit, the offset of the next value goes first; it is -1 after
 /// the last.
 fn unpack(arguments: &Arguments<'_>, limit: Option<i64>, offset: i64) -> Result<MultiValue> {
-    let (lua, text) = (arguments.lua, arguments.string(1)?);
+    let lua = arguments.lua;
+    let text = arguments.string(1)?;
     let text = text.as_bytes();
     let length = text.len();
     if limit.is_some_and(|limit| limit < 0) || offset < 0 {

@@ -123,7 +123,8 @@ fn pack(given: &Arguments<'_>) -> Result<Value> {
     let values = given.values.iter().cloned().chain((given.count() > 0).then_some(Value::Nil)).collect();
     let arguments = &Arguments { values, ..*given };
     let mut format = Format::new(arguments)?;
-    let (mut out, mut argument) = (Buffer::new(arguments.lua, arguments.run), 1);
+    let mut out = Buffer::new(arguments.lua, arguments.run);
+    let mut argument = 1;
     while let Some(Item { option, size, padding }) = format.next(out.as_bytes().len())? {
         out.push(&[0; INTEGER_BYTES_MAX][..padding])?;
         let takes_argument =

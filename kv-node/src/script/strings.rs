@@ -66,7 +66,9 @@ fn not_found() -> MultiValue {
 
 /// `string.find(subject, pattern [, start [, plain]])`
 fn find(arguments: &Arguments<'_>) -> Result<MultiValue> {
-    let (lua, subject, pattern) = (arguments.lua, arguments.string(1)?.as_bytes(), arguments.string(2)?.as_bytes());
+    let lua = arguments.lua;
+    let subject = arguments.string(1)?.as_bytes();
+    let pattern = arguments.string(2)?.as_bytes();
     let from = start_of_search(arguments, subject.len())?;
     let wants_plain = !matches!(arguments.get(4), None | Some(Value::Nil | Value::Boolean(false)));
     if wants_plain || pattern::is_plain(&pattern) {
@@ -86,7 +88,9 @@ fn find(arguments: &Arguments<'_>) -> Result<MultiValue> {
 
 /// `string.match(subject, pattern [, start])`
 fn match_first(arguments: &Arguments<'_>) -> Result<MultiValue> {
-    let (lua, subject, pattern) = (arguments.lua, arguments.string(1)?.as_bytes(), arguments.string(2)?.as_bytes());
+    let lua = arguments.lua;
+    let subject = arguments.string(1)?.as_bytes();
+    let pattern = arguments.string(2)?.as_bytes();
     let mut matcher = Matcher::new(arguments.run, &subject, &pattern, true);
     let values = matcher.search(start_of_search(arguments, subject.len())?).and_then(|found| match found {
         Some(_) => results(lua, &[], &matcher, 1),
@@ -98,7 +102,9 @@ fn match_first(arguments: &Arguments<'_>) -> Result<MultiValue> {
 /// One step of `string.gmatch`, given subject, pattern and offset: the next offset, and the
 /// captures.
 pub(super) fn next_match(arguments: &Arguments<'_>) -> Result<MultiValue> {
-    let (lua, subject, pattern) = (arguments.lua, arguments.string(1)?.as_bytes(), arguments.string(2)?.as_bytes());
+    let lua = arguments.lua;
+    let subject = arguments.string(1)?.as_bytes();
+    let pattern = arguments.string(2)?.as_bytes();
     let mut matcher = Matcher::new(arguments.run, &subject, &pattern, false);
     let values = matcher.search(arguments.integer(3)? as usize).and_then(|found| match found {
         Some(_) => results(lua, &[matcher.resume_at()], &matcher, 1),
@@ -155,9 +161,11 @@ impl Substitution<'_> {
 
     /// Replaces all matches with what a function returns or a table has for their captures.
     fn with_callback(&mut self, arguments: &Arguments<'_>, replace_all: &Function, replacement: &Value) -> Result<()> {
-        let (lua, is_table) = (arguments.lua, replacement.is_table());
+        let lua = arguments.lua;
+        let is_table = replacement.is_table();
         // Raised afterwards, so that they name the line of the script.
-        let (mut fault, mut invalid_type) = (None, None);
+        let mut fault = None;
+        let mut invalid_type = None;
         lua.scope(|scope| {
             let step = scope.create_function_mut(|lua, value: Value| {
                 match value {
@@ -206,10 +214,14 @@ fn capture(lua: &Lua, matcher: &Matcher<'_>, index: usize) -> std::result::Resul
 
 /// `string.gsub(subject, pattern, replacement [, count])`
 fn gsub(arguments: &Arguments<'_>, replace_all: &Function) -> Result<(Value, i64)> {
-    let (lua, run, original) = (arguments.lua, arguments.run, arguments.string(1)?);
-    let (subject, pattern) = (original.as_bytes(), arguments.string(2)?.as_bytes());
+    let lua = arguments.lua;
+    let run = arguments.run;
+    let original = arguments.string(1)?;
+    let subject = original.as_bytes();
+    let pattern = arguments.string(2)?.as_bytes();
     let count_max = if arguments.has(4) { arguments.int(4)? } else { i64::MAX };
-    let (matcher, out) = (Matcher::new(run, &subject, &pattern, true), Buffer::new(lua, run));
+    let matcher = Matcher::new(run, &subject, &pattern, true);
+    let out = Buffer::new(lua, run);
     let mut substitution = Substitution { matcher, subject: &subject, out, done: 0, count: 0, count_max };
     match arguments.get(3) {
         Some(Value::String(_) | Value::Integer(_) | Value::Number(_)) => {
@@ -251,7 +263,8 @@ fn format(arguments: &Arguments<'_>, pcall: &Function, stock: &Function) -> Resu
 
 /// `string.rep(text, count)`
 fn rep(arguments: &Arguments<'_>) -> Result<Value> {
-    let (text, count) = (arguments.string(1)?.as_bytes(), arguments.int(2)?);
+    let text = arguments.string(1)?.as_bytes();
+    let count = arguments.int(2)?;
     let mut out = Buffer::new(arguments.lua, arguments.run);
     if count > 0 {
         out.push(&text)?;

@@ -22,12 +22,15 @@ const SORT_WORK_MAX: usize = 1 << 31;
 pub(super) fn replace(lua: &Lua, run: &Rc<Run>, helpers: &Table) -> Result<()> {
     let table: Table = lua.globals().raw_get("table")?;
     let stock = |name| table.raw_get::<Function>(name);
-    let (stock_insert, stock_remove, stock_sort) = (stock("insert")?, stock("remove")?, stock("sort")?);
+    let stock_insert = stock("insert")?;
+    let stock_remove = stock("remove")?;
+    let stock_sort = stock("sort")?;
     let (over_table, less): (Function, Function) = (helpers.raw_get("over_table")?, helpers.raw_get("less")?);
     table.raw_set("insert", native(lua, run, move |call| insert(call, &stock_insert))?)?;
     table.raw_set("remove", native(lua, run, move |call| remove(call, &stock_remove))?)?;
     for name in ["foreach", "foreachi"] {
-        let (stock, over_table) = (stock(name)?, over_table.clone());
+        let stock = stock(name)?;
+        let over_table = over_table.clone();
         let visit = move |call: &Arguments<'_>| {
             call.table(1)?;
             call_stock(call, &over_table, &stock, Some(call.function(2)?))

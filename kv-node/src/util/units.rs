@@ -31,7 +31,9 @@ pub(crate) fn show_bytes(bytes: u64) -> String {
 
 /// The two largest units of a time, for example `3d 4h`.
 pub(crate) fn show_seconds(seconds: u64) -> String {
-    let (minutes, hours, days) = (seconds / 60, seconds / 3600, seconds / 86_400);
+    let minutes = seconds / 60;
+    let hours = seconds / 3600;
+    let days = seconds / 86_400;
     match (days, hours, minutes) {
         (0, 0, 0) => format!("{seconds}s"),
         (0, 0, _) => format!("{minutes}m {}s", seconds % 60),

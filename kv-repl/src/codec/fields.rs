@@ -219,7 +219,8 @@ fn take_message(tag: u8, head: &mut Bytes) -> Option<Message> {
         tag::INSTALL_SNAPSHOT_SHORT => Message::InstallSnapshot(take_install(head, true)?),
         tag::INSTALL_SNAPSHOT_REPLY => Message::InstallSnapshotReply(take_install_reply(head)?),
         tag::MARKED => {
-            let (term, index) = (take_term(head)?, take_index(head)?);
+            let term = take_term(head)?;
+            let index = take_index(head)?;
             let mut hash = [0; 32];
             head.try_copy_to_slice(&mut hash).ok()?;
             Message::Marked(Marked { term, index, hash })
@@ -240,8 +241,10 @@ fn take_message(tag: u8, head: &mut Bytes) -> Option<Message> {
         tag::FORWARD => Message::Forward(take_forward(head)?),
         // Later releases may add fields at the end of these two. They are ignored.
         tag::INTRODUCE => {
-            let (token, machine_level_max) = (head.try_get_u64_le().ok()?, head.try_get_u16_le().ok()?);
-            let (takes_member_requests, is_short_of_disk) = (take_later_bool(head), take_later_bool(head));
+            let token = head.try_get_u64_le().ok()?;
+            let machine_level_max = head.try_get_u16_le().ok()?;
+            let takes_member_requests = take_later_bool(head);
+            let is_short_of_disk = take_later_bool(head);
             head.clear();
             Message::Introduce(Introduce { token, machine_level_max, takes_member_requests, is_short_of_disk })
         }
@@ -505,12 +508,16 @@ fn put_introduce_reply(reply: &IntroduceReply, out: &mut BytesMut) -> u8 {
 }
 
 fn take_introduce_reply(head: &mut Bytes) -> Option<IntroduceReply> {
-    let (token, machine_level_max) = (head.try_get_u64_le().ok()?, head.try_get_u16_le().ok()?);
-    let (is_leader, is_needless, is_known) = (take_bool(head)?, take_bool(head)?, take_bool(head)?);
+    let token = head.try_get_u64_le().ok()?;
+    let machine_level_max = head.try_get_u16_le().ok()?;
+    let is_leader = take_bool(head)?;
+    let is_needless = take_bool(head)?;
+    let is_known = take_bool(head)?;
     let epoch = Some(head.try_get_u64_le().ok()?).filter(|_| is_known);
     let bytes = usize::from(head.try_get_u16_le().ok()?);
     let configuration = (bytes <= head.len()).then(|| head.split_to(bytes))?;
-    let (takes_member_requests, takes_held_blocks) = (take_later_bool(head), take_later_bool(head));
+    let takes_member_requests = take_later_bool(head);
+    let takes_held_blocks = take_later_bool(head);
     head.clear();
     Some(IntroduceReply {
         token,
@@ -552,7 +559,9 @@ fn put_call_reply(reply: &CallReply, out: &mut BytesMut) -> u8 {
 }
 
 fn take_call_reply(head: &mut Bytes) -> Option<CallReply> {
-    let (id, code, answer) = (head.try_get_u64_le().ok()?, head.try_get_u8().ok()?, head.split_off(0));
+    let id = head.try_get_u64_le().ok()?;
+    let code = head.try_get_u8().ok()?;
+    let answer = head.split_off(0);
     let answer = match code {
         0 => Ok(answer),
         1 => Err(CallRefusal::NotServed),

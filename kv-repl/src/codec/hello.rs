@@ -109,7 +109,8 @@ pub(super) fn take_hello(head: &mut Bytes) -> Option<Hello> {
     for _ in 0..count {
         listed.push(NodeId::new(head.try_get_u64_le().ok()?));
     }
-    let (peer_address, client_address) = (take_address(head)?, take_address(head)?);
+    let peer_address = take_address(head)?;
+    let client_address = take_address(head)?;
     let from = Member::new(id, incarnation);
     let cluster = founded.then_some(cluster);
     Some(Hello { version_min, version_max, from, to, cluster, listed, peer_address, client_address })

@@ -79,7 +79,8 @@ pub(crate) struct Joined(BytesMut);
 impl Joined {
     /// Adds a piece, and returns the message if it is complete.
     pub(crate) fn add(&mut self, is_last: bool, data: &[u8]) -> Result<Option<Message>, WireError> {
-        let (bytes, bytes_max) = (self.0.len() + data.len(), CALL_BYTES_MAX + HEAD_BYTES_MAX);
+        let bytes = self.0.len() + data.len();
+        let bytes_max = CALL_BYTES_MAX + HEAD_BYTES_MAX;
         if bytes > bytes_max {
             return Err(WireError::TooLong { bytes, bytes_max });
         }

@@ -212,7 +212,8 @@ impl Election {
 
     /// See [`super::Election::observe`].
     pub fn observe(&self) -> impl Iterator<Item = Result<Option<Leader>, StoreError>> + use<> {
-        let (store, mut leaders) = (self.store.clone(), self.election.observe());
+        let store = self.store.clone();
+        let mut leaders = self.election.observe();
         std::iter::from_fn(move || store.wait(futures::StreamExt::next(&mut leaders)))
     }
 

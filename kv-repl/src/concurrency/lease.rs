@@ -112,7 +112,8 @@ impl Lease {
     ///
     /// The lease is lost or full, the key is too long, or the store is at its memory limit.
     pub async fn put(&self, key: &[u8], value: &[u8]) -> Result<(), LeaseError> {
-        let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
+        let key = Bytes::copy_from_slice(key);
+        let value = Bytes::copy_from_slice(value);
         let (admitted, result) = self.request(|session, reply| session.put(key, value, reply));
         admitted?;
         self.result(result).await

@@ -46,15 +46,19 @@ pub(crate) async fn run<S: StateMachine>(
         return;
     }
     let bytes_max = bytes_per_second.div_ceil(SLICES_PER_SECOND).min(SLICE_BYTES_MAX);
-    let (is_group, turn) = (turn.is_some(), turn.unwrap_or_default());
+    let is_group = turn.is_some();
+    let turn = turn.unwrap_or_default();
     let mut pause = PAUSE_MIN;
     loop {
         sleep(pause).await;
         let applied = shared.applied();
-        let (mut next, began, mut paced) = (Some(Vec::new()), Instant::now(), Duration::ZERO);
+        let mut next = Some(Vec::new());
+        let began = Instant::now();
+        let mut paced = Duration::ZERO;
         while let Some(from) = next {
             let _turn = turn.lock().await;
-            let (state, slice_began) = (shared.clone(), Instant::now());
+            let state = shared.clone();
+            let slice_began = Instant::now();
             let slice = match spawn_blocking(move || verify(&state, &from, bytes_max)).await {
                 Ok(Some(Ok(slice))) => slice,
                 Ok(Some(Err(corruption))) => return stop_corrupt(&shared, &core, &corruption),

@@ -86,7 +86,8 @@ impl Changes {
     /// A buffer for a state that has applied all entries before `next`. If `bytes_max` is zero,
     /// nothing is kept.
     pub(crate) fn new(next: Index, bytes_max: usize) -> Changes {
-        let (batches, passed_over) = (VecDeque::new(), VecDeque::new());
+        let batches = VecDeque::new();
+        let passed_over = VecDeque::new();
         let kept = Kept { batches, bytes: 0, from: next, next, passed_over, is_closed: false };
         Changes { kept: Mutex::new(kept), news: watch::Sender::new(()), bytes_max }
     }

@@ -78,7 +78,8 @@ impl Home {
         let log = SharedLog::open(Arc::new(RealFs), &home.join(LOG), options, &present)?;
         // The log alone has a group if the record of its removal is lost.
         removed.extend(present.into_iter().chain(log.groups()).filter(|group| destroyed.contains_key(group)));
-        let (reserve, reserve_bytes) = (Reserve::new(&dir), segment_bytes + AROUND_SEGMENT_BYTES);
+        let reserve = Reserve::new(&dir);
+        let reserve_bytes = segment_bytes + AROUND_SEGMENT_BYTES;
         let home = Home { log, dir, reserve, reserve_bytes, destroyed: Mutex::new(destroyed) };
         for group in removed {
             if let Err(error) = home.claim(group) {
@@ -108,7 +109,8 @@ impl Home {
     /// The log of a group, after an interrupted removal is finished. Nothing else can use the group
     /// until that is dropped.
     pub(super) fn claim(&self, group: u64) -> Result<GroupLog, LogError> {
-        let (mut part, destroyed) = (self.log.group(group)?, self.destroyed(group));
+        let mut part = self.log.group(group)?;
+        let destroyed = self.destroyed(group);
         self.resume_removal(group, &mut part)?;
         if !destroyed.is_empty() && self.is_destroyed_copy(group, &part, &destroyed)? {
             info!(group, "removing this node's copy of a destroyed group");
@@ -157,7 +159,8 @@ impl Home {
 
     /// Removes a group that does not run, if its cluster has a tombstone, or if it is empty.
     pub(super) fn remove_banned(&self, group: u64) -> Result<(), LogError> {
-        let (mut part, dir) = (self.claim(group)?, self.directory(group));
+        let mut part = self.claim(group)?;
+        let dir = self.directory(group);
         if stored_cluster(&dir, &part).is_some() {
             return Ok(());
         }

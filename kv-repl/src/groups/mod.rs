@@ -153,13 +153,15 @@ impl<T: Transport> Groups<T> {
     ///
     /// The directory is in use or cannot be written, or it has the log of a single node.
     pub async fn open(config: &ReplicaConfig, transport: T) -> Result<Groups<T>, StartError> {
-        let (dir, segment_bytes) = (config.dir.clone(), config.log_segment_bytes);
+        let dir = config.dir.clone();
+        let segment_bytes = config.log_segment_bytes;
         let opened = spawn_blocking(move || Home::open(&dir, segment_bytes)).await;
         let home = Arc::new(opened.map_err(|panic| StartError::Other(panic.into()))??);
         let mut scrubber = home.log.scrubber();
         let started = Common::start(config, home.log.sealer(), Box::new(move |bytes_max| scrubber.step(bytes_max)));
         let (common, threads) = started.map_err(|error| StartError::Other(error.into()))?;
-        let (port, common) = (MuxPort::new(AnyTransport::new(transport)), Arc::new(common));
+        let port = MuxPort::new(AnyTransport::new(transport));
+        let common = Arc::new(common);
         Ok(Groups { home, segment_bytes, port, transport: PhantomData, common, threads, running: Mutex::default() })
     }
 
@@ -350,7 +352,10 @@ impl<T: Transport> Groups<T> {
         id: impl Into<NodeId>,
         file: &Path,
     ) -> Result<BackupInfo, RestoreError> {
-        let (home, dir, id, file) = (self.home.clone(), self.home.directory(group), id.into(), file.to_owned());
+        let home = self.home.clone();
+        let dir = self.home.directory(group);
+        let id = id.into();
+        let file = file.to_owned();
         wait_for_end(&dir).await;
         let restore = move || {
             // The group cannot start meanwhile.

@@ -49,7 +49,8 @@ impl<'a> Collection<'a> {
 
     /// The first run with keys after the integers with this number of digits.
     fn run_after(self, digits: isize) -> Run {
-        let (last, mut found) = (Run::Integers(digits), Run::Others);
+        let last = Run::Integers(digits);
+        let mut found = Run::Others;
         let negative = (digits < -1).then(|| self.range(b"-", b".")).into_iter().flatten();
         let nearest = negative.map(|(key, _)| self.run_of(key)).filter(|run| *run > last).min();
         if let Some(run @ Run::Integers(_)) = nearest {

@@ -150,7 +150,9 @@ impl Serialize for PeerStatus {
 impl Serialize for StatusSummary {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let StatusSummary { term, leader, committed, applied, .. } = *self;
-        let (term, committed, applied) = (term.get(), committed.get(), applied.get());
+        let term = term.get();
+        let committed = committed.get();
+        let applied = applied.get();
         let form = SummaryForm { role: role(self.role), term, leader: leader.map(NodeId::get), committed, applied };
         form.serialize(serializer)
     }

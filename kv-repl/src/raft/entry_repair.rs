@@ -95,7 +95,8 @@ impl Raft {
     /// Entries that were lost before the start are not meant: see [`super::Boot::lost`].
     pub fn handle_unreadable(&mut self, now: Duration, lost: &[Range<Index>]) {
         self.note_input(now);
-        let (first, end) = (self.log.base().index.next(), self.log.last().index.next());
+        let first = self.log.base().index.next();
+        let end = self.log.last().index.next();
         let within = |range: &Range<Index>| range.start.max(first)..range.end.min(end);
         let lost: Vec<_> = lost.iter().map(within).filter(|range| range.start < range.end).collect();
         self.begin_entry_repair();
@@ -122,7 +123,9 @@ impl Raft {
     fn begin_entry_repair(&mut self) {
         // Entries that were lost before the start come first.
         if self.mending.is_none() && !self.is_damaged() {
-            let (lost, failed, step) = (Vec::new(), BTreeSet::new(), RepairPhase::Asking(self.now));
+            let lost = Vec::new();
+            let failed = BTreeSet::new();
+            let step = RepairPhase::Asking(self.now);
             self.mending = Some(EntryRepair { lost, failed, step, asked: 0, refused: 0, token: None });
         }
     }
@@ -224,7 +227,8 @@ impl Raft {
 
     /// Takes a part of the lost entries from memory, or asks another node for it, if it is time to.
     pub(super) fn advance_entry_repair(&mut self) {
-        let (now, leader) = (self.now, self.followed());
+        let now = self.now;
+        let leader = self.followed();
         let is_due = |mending: &&mut EntryRepair| mending.deadline().is_some_and(|at| now >= at);
         let Some(mending) = self.mending.as_mut().filter(is_due) else { return };
         mending.ask_at(now + self.options.election_timeout_max);
@@ -243,7 +247,9 @@ impl Raft {
         }
         self.last_token += 1;
         if nth >= mending.lost.len() {
-            let (peer, token, from) = (self.me, self.last_token, part.start);
+            let peer = self.me;
+            let token = self.last_token;
+            let from = part.start;
             self.outputs.push_back(Output::ReadLog(ReadLog { peer, token, from, bytes_max: 1 }));
         }
         // The last entry of the log can be asked for as soon as another one follows.
@@ -261,7 +267,8 @@ impl Raft {
 
     /// Takes the answer to a request of [`Raft::advance_entry_repair`]. Returns any other answer.
     pub(super) fn take_fetched(&mut self, reply: FetchEntriesReply) -> Option<FetchEntriesReply> {
-        let (soon, others) = (self.now + self.options.heartbeat_interval, self.connections.len());
+        let soon = self.now + self.options.heartbeat_interval;
+        let others = self.connections.len();
         let is_applied = self.lacks_entry_to_apply().is_none();
         let Some(mending) = self.mending.as_mut().filter(|mending| mending.token == Some(reply.token)) else {
             return Some(reply);

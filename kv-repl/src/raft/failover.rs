@@ -179,7 +179,8 @@ impl Raft {
 
     /// The leader was silent by agreement until now. Its timeout begins anew.
     pub(super) fn excuse_silence(&mut self) {
-        let (now, heard_at) = (self.now, self.heard_leader_at);
+        let now = self.now;
+        let heard_at = self.heard_leader_at;
         if let Some(watched) = &mut self.failover.watched {
             watched.heard_at = now;
         }
@@ -213,7 +214,8 @@ impl Raft {
         let now = self.now;
         let Some(due_at) = self.failover.deadline().filter(|at| now >= *at) else { return };
         let Some(watched) = &mut self.failover.watched else { return };
-        let (leader, silence) = (watched.leader, now - watched.heard_at);
+        let leader = watched.leader;
+        let silence = now - watched.heard_at;
         let was_paused = now > due_at + OVERDUE / 2 && silence < self.options.election_timeout_max;
         let waits = matches!(watched.stage, Stage::Heard { .. }) || was_paused;
         if waits && !planted::is(Mistake::OwnPauseBlamedOnLeader) {

@@ -104,7 +104,8 @@ impl Raft {
     }
 
     pub(super) fn handle_append_entries(&mut self, from: Member, append: AppendEntries) {
-        let (round, connection) = (append.round, append.connection);
+        let round = append.round;
+        let connection = append.connection;
         if append.term < self.hard_state.term {
             return self.reply_to_append(from, round, connection, AppendResult::StaleTerm);
         }
@@ -192,7 +193,8 @@ impl Raft {
         let State::Follower(follower) = &mut self.state else { return };
         if let Some(leader) = follower.leader.filter(|_| durable > follower.acknowledged) {
             follower.acknowledged = durable;
-            let (round, connection) = (follower.round, follower.connection);
+            let round = follower.round;
+            let connection = follower.connection;
             self.reply_to_append(leader, round, connection, AppendResult::Durable(durable));
         }
     }

@@ -350,7 +350,8 @@ impl Raft {
 
     pub(super) fn handle_install_snapshot_reply(&mut self, from: Member, reply: InstallSnapshotReply) {
         let now = self.now;
-        let (soon, later) = (now + self.options.heartbeat_interval, now + self.options.election_timeout_max);
+        let soon = now + self.options.heartbeat_interval;
+        let later = now + self.options.election_timeout_max;
         let Some((_, peer, log)) = self.replying_peer(from, reply.term, reply.connection) else { return };
         match reply.result {
             SnapshotResult::Continue { offset } => peer.snapshot_wanted(reply.last, offset, now, later),

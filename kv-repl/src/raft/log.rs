@@ -335,17 +335,21 @@ impl Log {
 
     /// A simulation calls this after each step, so it goes along the runs only once.
     fn check_tail(&self) {
-        let (mut next, mut tail_bytes) = (self.tail_first(), 0);
+        let mut next = self.tail_first();
+        let mut tail_bytes = 0;
         let mut runs =
             self.runs[self.runs.partition_point(|run| run.index <= next).saturating_sub(1)..].iter().peekable();
         let mut term = self.base.term;
         for piece in &self.tail {
-            let (first, mut bytes) = (next, 0);
+            let first = next;
+            let mut bytes = 0;
             for entry in &piece.entries {
                 while let Some(run) = runs.next_if(|run| run.index <= next) {
                     term = run.term;
                 }
-                let (id, runs, last) = (entry.id(), &self.runs, self.last);
+                let id = entry.id();
+                let runs = &self.runs;
+                let last = self.last;
                 assert!(
                     id == EntryId::new(term, next),
                     "the tail is of this log: {id} at {next}, runs {runs:?}, last {last}"

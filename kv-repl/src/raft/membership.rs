@@ -112,7 +112,8 @@ impl Raft {
         if self.committed < state.first() {
             return Err(ChangeError::TooEarly);
         }
-        let (index, effective) = (self.configurations.index(), self.configurations.effective());
+        let index = self.configurations.index();
+        let effective = self.configurations.effective();
         let target = &target.with_levels(target.levels().at_least(effective.levels()));
         if self.committed < index || effective.is_joint() {
             return Err(ChangeError::InProgress { index });
@@ -210,7 +211,9 @@ impl Raft {
     /// Another configuration may be in force: a leader feeds exactly its members.
     pub(super) fn configuration_changed(&mut self) {
         let State::Leader(leader) = &mut self.state else { return };
-        let (effective, last, now) = (self.configurations.effective(), self.log.last().index, self.now);
+        let effective = self.configurations.effective();
+        let last = self.log.last().index;
+        let now = self.now;
         leader.peers.retain(|member, _| effective.is_member(*member));
         for member in effective.members().filter(|member| *member != self.me) {
             let connection = self.connections.get(&member).copied();

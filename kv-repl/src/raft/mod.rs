@@ -430,7 +430,8 @@ impl Raft {
         if self.handed_out >= readable || self.restore.is_some() {
             return;
         }
-        let (first, last) = (self.handed_out.next(), readable);
+        let first = self.handed_out.next();
+        let last = readable;
         let tail_first = self.log.tail_first();
         if first < tail_first {
             let last = last.min(tail_first.prev());
@@ -542,7 +543,8 @@ impl Raft {
     /// Draws a new timeout. It is random so that split votes do not repeat (Raft paper, section
     /// 5.2).
     fn reset_election_timer(&mut self) {
-        let (min, max) = (self.options.election_timeout_min, self.options.election_timeout_max);
+        let min = self.options.election_timeout_min;
+        let max = self.options.election_timeout_max;
         self.election_timeout = self.rng.between(min, max);
         self.election_at = self.now + self.election_timeout;
     }

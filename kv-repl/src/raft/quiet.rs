@@ -169,7 +169,8 @@ impl Raft {
         if leader.activity == Activity::Busy {
             return;
         }
-        let (is_idle, interval) = (self.is_idle(leader), self.heartbeat_interval());
+        let is_idle = self.is_idle(leader);
+        let interval = self.heartbeat_interval();
         let State::Leader(leader) = &mut self.state else { return };
         if !is_idle {
             leader.set_activity(Activity::Busy, self.now, interval);
@@ -182,7 +183,8 @@ impl Raft {
 
     /// Whether this leader may go quiet, and needs its heartbeats for nothing else.
     fn is_idle(&self, leader: &Leader) -> bool {
-        let (configuration, last) = (self.configuration(), self.log.last().index);
+        let configuration = self.configuration();
+        let last = self.log.last().index;
         let is_content = |peer: &Peer| peer.connection.is_none() || peer.has_all(last) && peer.may_be_right();
         self.quiet.is_allowed
             && configuration.levels().replication >= QUIET_SINCE

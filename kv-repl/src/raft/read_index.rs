@@ -103,7 +103,8 @@ impl ReadQueue {
     pub(super) fn start_round(&mut self, now: Duration, number: u64, committed: Index) {
         assert!(self.rounds.back().is_none_or(|round| round.number < number), "each round has a new number");
         self.pace.sent(now, number);
-        let (readers, until) = (mem::take(&mut self.waiting), self.waiting_until);
+        let readers = mem::take(&mut self.waiting);
+        let until = self.waiting_until;
         self.rounds.push_back(Round { number, index: committed, readers, until });
     }
 

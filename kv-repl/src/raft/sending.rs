@@ -37,7 +37,8 @@ impl Raft {
         if let LogReadResult::Entries(entries) = &read.result {
             self.were_read(entries);
         }
-        let (handed_out, send_at) = (self.handed_out, self.now + self.options.heartbeat_interval);
+        let handed_out = self.handed_out;
+        let send_at = self.now + self.options.heartbeat_interval;
         let Some((leader, mut sending)) = self.leading() else { return };
         let round = leader.round;
         let Some(peer) = leader.peers.get_mut(&read.peer) else { return };
@@ -152,7 +153,8 @@ impl Sending<'_> {
     fn read_log(&mut self, to: Member, peer: &mut Peer) {
         let Progress::Replicate { reading, .. } = &mut peer.progress else { return };
         *self.last_token += 1;
-        let (token, bytes_max) = (*self.last_token, self.options.message_bytes_max);
+        let token = *self.last_token;
+        let bytes_max = self.options.message_bytes_max;
         *reading = Some((token, peer.next_index));
         self.outputs.push_back(Output::ReadLog(ReadLog { peer: to, token, from: peer.next_index, bytes_max }));
     }

@@ -240,7 +240,9 @@ impl Raft {
     /// If an invariant does not hold: the core has a bug.
     pub fn invariants(&self) {
         self.log.check();
-        let (base, last, durable) = (self.log.base(), self.log.last(), self.writes.durable());
+        let base = self.log.base();
+        let last = self.log.last();
+        let durable = self.writes.durable();
         assert!(last.term <= self.hard_state.term, "no entry is of a later term");
         assert!(base.index <= self.handed_out, "a checkpoint covers applied entries only");
         assert!(self.handed_out <= self.committed, "only committed entries are applied");

@@ -17,7 +17,8 @@ use crate::types::{Configuration, MEMBERS_MAX, Member, NodeId, Place};
 
 /// The next step to the requested place of a node. `connected` are the connected peers.
 pub(crate) fn requested(id: NodeId, place: Place, now: &Configuration, connected: &[Member]) -> Option<Configuration> {
-    let (voter, learner) = (now.voter(id), now.learner(id));
+    let voter = now.voter(id);
+    let learner = now.learner(id);
     let has_room = now.learners().len() < MEMBERS_MAX;
     let next = match (place, voter, learner) {
         (Place::Removed, ..) => now.without(id),

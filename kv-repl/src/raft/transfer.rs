@@ -140,7 +140,8 @@ impl Raft {
     /// See [`TransferRefused`]; nothing has changed then.
     pub fn transfer_leadership(&mut self, now: Duration, to: NodeId) -> Result<(), TransferRefused> {
         self.note_input(now);
-        let (leader, until) = (self.leader(), self.now + self.options.election_timeout_max);
+        let leader = self.leader();
+        let until = self.now + self.options.election_timeout_max;
         let State::Leader(state) = &mut self.state else { return Err(TransferRefused::NotLeader { leader }) };
         let voter = self.configurations.effective().voter(to);
         let Some((member, peer)) = voter.and_then(|voter| state.peers.get_key_value(&voter)) else {
@@ -155,7 +156,8 @@ impl Raft {
 
     /// Sends TimeoutNow when the chosen voter has the whole log.
     pub(super) fn advance_transfer(&mut self) {
-        let (term, last) = (self.hard_state.term, self.log.last().index);
+        let term = self.hard_state.term;
+        let last = self.log.last().index;
         let State::Leader(leader) = &mut self.state else { return };
         if let Some(to) = leader.transfer_due(self.now, last) {
             self.send(to, Message::TimeoutNow(TimeoutNow { term }));
@@ -165,7 +167,8 @@ impl Raft {
     /// Steps down in favour of the voter with the longest log.
     pub(super) fn step_down(&mut self) {
         let State::Leader(leader) = &self.state else { return };
-        let (successor, term) = (self.best_successor(leader, |_| true), self.hard_state.term);
+        let successor = self.best_successor(leader, |_| true);
+        let term = self.hard_state.term;
         self.become_follower(term, None);
         if let Some(to) = successor {
             self.send(to, Message::TimeoutNow(TimeoutNow { term }));

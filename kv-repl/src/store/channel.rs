@@ -47,7 +47,8 @@ impl<S, T> Channel<S, T> {
     }
 
     pub(crate) fn subscribe_on(&self, store: &ReplicatedStore) -> Subscription<T> {
-        let (feed, stopped) = (store.feed_of_channel(self.name.clone()), store.inner.shared.stopped.subscribe());
+        let feed = store.feed_of_channel(self.name.clone());
+        let stopped = store.inner.shared.stopped.subscribe();
         Subscription { feed, ready: VecDeque::new(), codec: self.codec, stopped }
     }
 }

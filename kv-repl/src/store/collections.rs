@@ -70,7 +70,9 @@ impl ReplicatedStore {
         // It begins before the first read, so it notices every write after that.
         let mut tracker = (!wait.timeout.is_zero()).then(|| self.track_key(Space::ZERO, &wait.key));
         let sleep_max = if self.inner.shared.time.manual_ms().is_some() { MANUAL_SLEEP_MAX } else { SLEEP_MAX };
-        let (started, mut has_missed, mut turn) = (Instant::now(), false, None);
+        let started = Instant::now();
+        let mut has_missed = false;
+        let mut turn = None;
         loop {
             let attempt = (wait.attempt)(&self.view().await?, self.clock_ms())?;
             let left = wait.timeout.saturating_sub(started.elapsed());

@@ -200,7 +200,8 @@ impl History {
 
     /// Subscribes to the entries that are not applied yet.
     pub(super) fn subscribe(self: &Arc<History>, selection: Selection, wants_values: bool) -> Subscription {
-        let (mut kept, news) = (self.kept.lock(), Arc::<Notify>::default());
+        let mut kept = self.kept.lock();
+        let news = Arc::<Notify>::default();
         kept.is_outdated |= wants_values;
         let unread_from = kept.next.filter(|next| kept.check(*next).is_err());
         let id = kept.subscribers.add(Subscriber {
@@ -265,7 +266,8 @@ impl Subscription {
             return Ok(Part::Ahead(from));
         }
         let subscriber = kept.subscribers.get(self.id);
-        let (mut updates, mut events_count) = (Vec::new(), 0);
+        let mut updates = Vec::new();
+        let mut events_count = 0;
         subscriber.unread_from = None;
         for (index, stamp_ms, events) in kept.recent.entries_from(from) {
             let counted = events.inspect(|_| events_count += 1);
@@ -310,7 +312,8 @@ fn changes<'a>(events: impl Iterator<Item = Event<'a>>, selection: &Selection) -
     let stored = |side: Recorded<'_>| if side.is_absent() { Some(None) } else { side.to_stored().map(Some) };
     let mut changes = Vec::new();
     for (key, [old, new]) in sides {
-        let (old, new) = (stored(old)?, stored(new)?);
+        let old = stored(old)?;
+        let new = stored(new)?;
         if old.as_ref().map(|stored| stored.version) != new.as_ref().map(|stored| stored.version) {
             changes.push(KeyChange::new(Bytes::copy_from_slice(key), old, new));
         }
@@ -328,7 +331,9 @@ impl Observer<Store> for History {
         state.machine.record_mutations(wants_mutations);
         state.machine.limit_mutations(ENTRY_MUTATIONS_BYTES_MAX);
         let effect = state.apply(entry);
-        let (index, stamp_ms, kept) = (entry.index(), state.stamp_ms(), &mut *self.kept.lock());
+        let index = entry.index();
+        let stamp_ms = state.stamp_ms();
+        let kept = &mut *self.kept.lock();
         kept.next = Some(index.next());
         if state.machine.has_too_many_mutations() {
             kept.tails.extract_if(.., |tail| tail.wants_mutations()).for_each(Tailing::overrun);

@@ -77,7 +77,8 @@ impl StateMachine for Store {
     }
 
     fn audit(&self, from: &[u8], bytes_max: u64) -> Option<Audit> {
-        let (store, from) = (self.fork(), from.to_vec());
+        let store = self.fork();
+        let from = from.to_vec();
         Some(Box::new(move || {
             // A position is the number of a space, then a key.
             let (number, key) = from.split_first_chunk().unwrap_or((&[0; 4], b""));

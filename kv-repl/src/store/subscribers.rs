@@ -78,7 +78,8 @@ impl Subscribers {
 
     pub(super) fn add(&mut self, subscriber: Subscriber) -> SubscriberId {
         self.added_count += 1;
-        let (id, Selection { space, key, is_prefix }) = (SubscriberId(self.added_count), &subscriber.selection);
+        let id = SubscriberId(self.added_count);
+        let Selection { space, key, is_prefix } = &subscriber.selection;
         let in_space = self.by_space.entry(*space).or_default();
         in_space.ids.entry(key.clone()).or_default().insert(id);
         if *is_prefix {

@@ -124,7 +124,9 @@ impl Applied {
     }
 
     fn of_mutations(entry: &Entry, mutations: Vec<Mutation>, store: &Store) -> Applied {
-        let (index, clock_ms, level) = (entry.index(), store.clock_ms(), store.level());
+        let index = entry.index();
+        let clock_ms = store.clock_ms();
+        let level = store.level();
         let (removed, command, effective) = Default::default();
         Applied { index, clock_ms, level, removed, mutations, command, held: true, effective, parts: None }
     }

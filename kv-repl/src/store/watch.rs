@@ -192,7 +192,8 @@ async fn leader_lost(check: &mut Option<LeaderCheck>, node: &Weak<Inner<Store>>)
     let Some(check) = check else { return std::future::pending().await };
     loop {
         sleep_until(check.due_at).await;
-        let (now, obstacle) = (Instant::now(), node.upgrade().and_then(|inner| Replica { inner }.obstacle()));
+        let now = Instant::now();
+        let obstacle = node.upgrade().and_then(|inner| Replica { inner }.obstacle());
         check.due_at = now + LEADER_CHECK_INTERVAL;
         match obstacle.filter(|obstacle| *obstacle != Obstacle::CatchingUp) {
             None => check.missing_since = None,
@@ -248,9 +249,11 @@ impl ReplicatedStore {
     }
 
     fn watch_selected(&self, selection: Selection) -> Watch {
-        let (inner, subscription) =
-            (&self.replica.inner, self.with_history(|history| history.subscribe(selection, true)));
-        let (reads, stopped, node) = (inner.reads.clone(), inner.shared.stopped.subscribe(), Arc::downgrade(inner));
+        let inner = &self.replica.inner;
+        let subscription = self.with_history(|history| history.subscribe(selection, true));
+        let reads = inner.reads.clone();
+        let stopped = inner.shared.stopped.subscribe();
+        let node = Arc::downgrade(inner);
         let ready = VecDeque::new();
         Watch { subscription, ready, node, leader_check: None, reads, catching_up: None, stopped, is_over: false }
     }

@@ -84,7 +84,8 @@ impl Names {
     }
 
     fn start(&self, address: String) -> Lookup {
-        let (answer, known) = ((self.resolver)(address.clone()), self.known.clone());
+        let answer = (self.resolver)(address.clone());
+        let known = self.known.clone();
         let lookup = async move {
             let found = match timeout(LOOKUP_TIMEOUT, answer).await {
                 Ok(Ok(addresses)) if addresses.is_empty() => Err(io::ErrorKind::NotFound.into()),

@@ -238,7 +238,9 @@ impl Configuration {
     pub fn decode(mut bytes: &[u8]) -> Option<Configuration> {
         let version = bytes.try_get_u8().ok().filter(|version| [VERSION, VERSION_WITH_LEVELS].contains(version))?;
         let mut list = || take_members(&mut bytes);
-        let (voters, outgoing, learners) = (list()?, list()?, list()?);
+        let voters = list()?;
+        let outgoing = list()?;
+        let learners = list()?;
         let levels = if version == VERSION { Levels::FIRST } else { take_levels(&mut bytes)? };
         let configuration = Configuration { voters, outgoing, learners, levels };
         (bytes.is_empty() && configuration.is_valid()).then_some(configuration)

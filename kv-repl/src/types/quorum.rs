@@ -15,7 +15,8 @@ use crate::planted::{self, Mistake};
 /// If there is no voter, or there are more than [`MEMBERS_MAX`].
 pub(super) fn reached_by_majority<T: Ord + Copy>(mut values: impl Iterator<Item = T>) -> T {
     let first = values.next().expect("there is a voter");
-    let (mut reached, mut count) = ([first; MEMBERS_MAX], 1);
+    let mut reached = [first; MEMBERS_MAX];
+    let mut count = 1;
     for value in values {
         reached[count] = value;
         count += 1;

@@ -47,7 +47,8 @@ pub enum DecimalError {
 impl Decimal {
     /// Returns `mantissa` divided by ten to the power of `scale`, or `None` if it is out of range.
     pub fn new(mantissa: i128, scale: u8) -> Option<Self> {
-        let (mut mantissa, mut scale) = (mantissa, scale);
+        let mut mantissa = mantissa;
+        let mut scale = scale;
         while scale > 0 && mantissa % 10 == 0 {
             mantissa /= 10;
             // Zero also has only one representation.

@@ -19,7 +19,8 @@ const WORDS_COUNT: usize = SLOTS_COUNT as usize / 64;
 
 /// CRC-16/XMODEM of each byte.
 const CRC_TABLE: [u16; 256] = {
-    let (mut table, mut step) = ([0; 256], 0);
+    let mut table = [0; 256];
+    let mut step = 0;
     while step < 8 * 256 {
         let crc = if step % 8 == 0 { (step as u16 / 8) << 8 } else { table[step / 8] };
         table[step / 8] = if crc & 0x8000 == 0 { crc << 1 } else { crc << 1 ^ 0x1021 };
@@ -95,7 +96,9 @@ impl Slots {
 
     /// Its runs of consecutive slots, in ascending order.
     pub fn ranges(&self) -> Vec<RangeInclusive<u16>> {
-        let (mut ranges, mut first, mut carry) = (Vec::new(), None, 0);
+        let mut ranges = Vec::new();
+        let mut first = None;
+        let mut carry = 0;
         for (base, word) in (0..).step_by(64).zip(self.0.iter().chain([&0])) {
             // A bit for each slot that differs from the one before it.
             let mut edges = word ^ (word << 1 | carry);
@@ -184,7 +187,8 @@ impl FromStr for Slots {
             let (first, last) = range.split_once('-').unwrap_or((range, range));
             let (first, last) = slot(first).zip(slot(last)).filter(|(first, last)| first <= last).ok_or(SlotsError)?;
             for word in first / 64..=last / 64 {
-                let (below, above) = (first.saturating_sub(word * 64), (word * 64 + 63).saturating_sub(last));
+                let below = first.saturating_sub(word * 64);
+                let above = (word * 64 + 63).saturating_sub(last);
                 all.0[word] |= u64::MAX << below & u64::MAX >> above;
             }
         }

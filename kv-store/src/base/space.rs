@@ -82,7 +82,8 @@ impl<T: Summarized> SpaceMap<T> {
     }
 
     pub(crate) fn get(&self, space: Space) -> Option<&T> {
-        let (mut node, mut bits) = (self.0.as_ref()?, space.0);
+        let mut node = self.0.as_ref()?;
+        let mut bits = space.0;
         while node.space != space {
             (node, bits) = (node.children[bits as usize & 1].0.as_ref()?, bits >> 1);
         }

@@ -44,8 +44,10 @@ impl<S: Runner, T: Send + 'static> Hash<S, T> {
         ttl: Duration,
     ) -> S::Output<()> {
         self.write(|| {
-            let (value, deadline) = (self.codec.encode(value)?, Expiry::In(ttl_ms(ttl)));
-            let (fields, condition) = (vec![(field.as_ref(), &value[..])], PutManyCondition::Always);
+            let value = self.codec.encode(value)?;
+            let deadline = Expiry::In(ttl_ms(ttl));
+            let fields = vec![(field.as_ref(), &value[..])];
+            let condition = PutManyCondition::Always;
             let op = HashOp::SetUntil { fields, deadline, condition, if_key_present: None };
             Step::new(&op.on(&self.key), |outcome| is_done(outcome).map(drop))
         })

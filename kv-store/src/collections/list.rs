@@ -119,7 +119,8 @@ impl<S: Reader, T: Send + 'static> List<S, T> {
     }
 
     fn wait_pop(&self, end: End, timeout: Duration) -> S::Output<Option<T>> {
-        let (key, codec) = (self.key.clone(), self.codec);
+        let key = self.key.clone();
+        let codec = self.codec;
         self.store.run_wait(Wait {
             key: self.key.clone(),
             timeout,

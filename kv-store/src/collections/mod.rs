@@ -144,7 +144,8 @@ impl<S: Runner, T: Send + 'static, K> Collection<S, T, K> {
 
     /// Lets the whole collection expire after this time. Returns `false` if it is absent.
     pub fn expire_in(&self, ttl: Duration) -> S::Output<bool> {
-        let (key, after_ms) = (&self.key, ttl_ms(ttl).cast_signed());
+        let key = &self.key;
+        let after_ms = ttl_ms(ttl).cast_signed();
         let op = Op::ExpireIn { key, after_ms, condition: ExpiryCondition::Always, want_value: false };
         self.write(|| Step::new(&op, is_done))
     }
@@ -159,7 +160,8 @@ impl<S: Reader, T: Send + 'static, K> Collection<S, T, K> {
         &self,
         read: impl FnOnce(Option<StoredValueRef<'_>>, Codec<T>) -> Result<R, StepError> + Send + 'static,
     ) -> S::Output<R> {
-        let (key, codec) = (self.key.clone(), self.codec);
+        let key = self.key.clone();
+        let codec = self.codec;
         self.store.run_read(move |view: &ReadView| read(view.get(&key), codec))
     }
 }

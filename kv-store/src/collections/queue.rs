@@ -141,14 +141,17 @@ impl<S: Reader, T: Send + 'static> Queue<S, T> {
     /// Takes the next job. Waits up to `timeout` for one, which may be zero or `Duration::MAX`. It
     /// works at the memory limit. If the call fails or is cancelled, no job is lost.
     pub fn take(&self, timeout: Duration) -> S::Output<Option<Delivery<T>>> {
-        let (key, codec, idle_ms) = (self.key.clone(), self.codec, whole_ms(self.kind.visibility_timeout));
+        let key = self.key.clone();
+        let codec = self.codec;
+        let idle_ms = whole_ms(self.kind.visibility_timeout);
         self.store.run_wait(Wait {
             key: self.key.clone(),
             timeout,
             takes: true,
             attempt: Box::new(move |view, now_ms| {
                 let stored = view.get(&key);
-                let (stream, created) = (StreamRef::of(stored)?, stored.map_or(Index::ZERO, |stored| stored.created));
+                let stream = StreamRef::of(stored)?;
+                let created = stored.map_or(Index::ZERO, |stored| stored.created);
                 let Some(group) = stream.group(GROUP) else {
                     return if stream.is_empty() { Ok(Attempt::Sleep(Duration::MAX)) } else { create_group(&key) };
                 };
@@ -182,7 +185,8 @@ fn due_ms(consumer: &[u8], delivered_ms: u64, idle_ms: u64) -> u64 {
 /// Without the memory limit, so that a queue that has filled the store can be emptied.
 fn create_group<R>(key: &[u8]) -> Result<Attempt<R>, StepError> {
     let create = GroupOp::Create { after: Some(StreamId::ZERO), read_count: None, creates_stream: false };
-    let (then, failure) = (vec![create.on(key, GROUP)], Failure::UndoWithoutMemoryLimit);
+    let then = vec![create.on(key, GROUP)];
+    let failure = Failure::UndoWithoutMemoryLimit;
     let op = Op::Transaction { conditions: Vec::new(), then, otherwise: Vec::new(), failure };
     // If the op itself fails, another caller was faster. The next attempt shows what it has done.
     let read = |outcome| match outcome {
@@ -193,7 +197,8 @@ fn create_group<R>(key: &[u8]) -> Result<Attempt<R>, StepError> {
 }
 
 fn deliver<T: 'static>(origin: Origin, idle_ms: u64, codec: Codec<T>) -> Result<Step<Option<Delivery<T>>>, StepError> {
-    let (others, after) = (Vec::new(), vec![None]);
+    let others = Vec::new();
+    let after = vec![None];
     let op = GroupOp::ReadOrClaim { idle_ms, consumer: CONSUMER, count: 1, is_acknowledged: false, others, after };
     let key = origin.key.clone();
     Step::new(&op.on(&key, GROUP), move |outcome| {

@@ -60,7 +60,8 @@ impl<S: Runner, T: Send + 'static> SortedSet<S, T> {
     pub fn increment(&self, member: &(impl AsElement<T> + ?Sized), by: f64) -> S::Output<f64> {
         let read = |outcome| if let Outcome::Score(sum) = outcome { Ok(sum.get()) } else { Err(outcome.into()) };
         self.write(|| {
-            let (member, condition) = (&self.codec.encode(member)?, ScoreCondition::default());
+            let member = &self.codec.encode(member)?;
+            let condition = ScoreCondition::default();
             Step::new(&SortedSetOp::Increment { member, by: score(by)?, condition }.on(&self.key), read)
         })
     }
@@ -126,7 +127,8 @@ impl<S: Reader, T: Send + 'static> SortedSet<S, T> {
 
     /// Like `pop_first`, but waits up to `timeout` for a member, as a [`List`](super::List) does.
     pub fn wait_pop_first(&self, timeout: Duration) -> S::Output<Option<(T, f64)>> {
-        let (key, codec) = (self.key.clone(), self.codec);
+        let key = self.key.clone();
+        let codec = self.codec;
         self.store.run_wait(Wait {
             key: self.key.clone(),
             timeout,

@@ -131,7 +131,8 @@ impl<S: Reader, T: Send + 'static> Stream<S, T> {
 
     /// The first entry after this id. Waits up to `timeout` for one.
     pub fn wait_after(&self, id: StreamId, timeout: Duration) -> S::Output<Option<Entry<T>>> {
-        let (key, codec) = (self.key.clone(), self.codec);
+        let key = self.key.clone();
+        let codec = self.codec;
         self.store.run_wait(Wait {
             key: self.key.clone(),
             timeout,

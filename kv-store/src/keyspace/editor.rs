@@ -128,7 +128,8 @@ impl Editor {
         let mut keys: Vec<_> = members.into_iter().map(|(member, score)| (head_of(member, score), member)).collect();
         keys.sort();
         let kind = self.elements().kind();
-        let (mut builder, mut key) = (CollectionBuilder::new(kind, &self.secret), Vec::new());
+        let mut builder = CollectionBuilder::new(kind, &self.secret);
+        let mut key = Vec::new();
         let head_bytes = if kind == Kind::Set { NAME_HASH_BYTES } else { Score::BYTES };
         for (head, member) in keys {
             key.clear();
@@ -186,7 +187,8 @@ impl Editor {
 
     /// Removes a field or member. Returns whether it was present.
     pub(crate) fn remove(&mut self, name: &[u8]) -> bool {
-        let (kind, was_present) = (self.elements().kind(), self.erase(name));
+        let kind = self.elements().kind();
+        let was_present = self.erase(name);
         if was_present {
             self.note(|| Edit::NamesRemoved(kind, vec![owned(name)]));
         }
@@ -300,7 +302,8 @@ fn insert_with_new_labels(list: &mut LargeBuf, rank: u64, value: &[u8]) {
     let room = |reach: u64| {
         let ranks = rank.saturating_sub(reach)..(rank + reach).min(len);
         let count = ranks.end - ranks.start + 1;
-        let (before, after) = (ranks.start.checked_sub(1).and_then(|at| label(list, at)), label(list, ranks.end));
+        let before = ranks.start.checked_sub(1).and_then(|at| label(list, at));
+        let after = label(list, ranks.end);
         let span = (count + 1).checked_mul(LABEL_STEP)?;
         let (from, to) = match (before, after) {
             (Some(before), Some(after)) => (before, after),

@@ -192,7 +192,8 @@ impl Store {
             false => self.spaces().map(|(space, total)| (space, total.count)).collect(),
         };
         // Each space with the end of its ranks among those of all.
-        let (mut ends, mut total) = (Vec::new(), 0);
+        let mut ends = Vec::new();
+        let mut total = 0;
         for (space, size) in sizes.into_iter().filter(|(space, _)| *space != Space::SYSTEM) {
             total += size;
             ends.push((space, total));
@@ -200,7 +201,8 @@ impl Store {
         (0..count).filter_map(move |_| {
             let drawn = split_mix(&mut seed).checked_rem(total)?;
             let (space, end) = ends[ends.partition_point(|(_, end)| *end <= drawn)];
-            let (tree, rank) = (self.tree_of(space)?, end - drawn - 1);
+            let tree = self.tree_of(space)?;
+            let rank = end - drawn - 1;
             let (key, stored) = match policy.is_volatile() {
                 true => self.expiry_of(space)?.nth(rank).and_then(|key| Some((key, tree.get(key)?)))?,
                 false => tree.nth(rank)?,

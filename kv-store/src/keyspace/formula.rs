@@ -70,7 +70,8 @@ impl ReadView {
 
     /// The same by any formula.
     pub fn memory_bytes_by(&self, formula: MemoryFormula) -> u64 {
-        let (own, (others, others_surcharge_bytes)) = (self.tree.total(), self.others.summary());
+        let own = self.tree.total();
+        let (others, others_surcharge_bytes) = self.others.summary();
         let bytes = own.bytes + others.bytes + (own.count + others.count) * KEY_OVERHEAD_BYTES;
         match formula {
             MemoryFormula::V1 => bytes,

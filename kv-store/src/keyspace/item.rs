@@ -98,14 +98,16 @@ impl<'a> Item<'a> {
     /// Decodes an item. Returns `None` if the bytes are too few, a length exceeds its limit, or the
     /// form needs a file that `is_extended`.
     pub(crate) fn read(reader: &mut Reader<'a>, is_extended: bool) -> Option<Item<'a>> {
-        let (key_bytes, length) = (reader.u32()?, reader.u32()?);
+        let key_bytes = reader.u32()?;
+        let length = reader.u32()?;
         if is_extended && key_bytes & IS_ELEMENT != 0 {
             let deadline_ms = if key_bytes & HAS_EXPIRY == 0 { None } else { Some(reader.u64().filter(|ms| *ms > 0)?) };
             let key = read_up_to(reader, key_bytes & !(IS_ELEMENT | HAS_EXPIRY), ELEMENT_KEY_BYTES_MAX)?;
             return Some(Item::Element(key, read_up_to(reader, length, VALUE_BYTES_MAX)?, deadline_ms));
         }
         let version = Version { index: Index::new(reader.u64()?), op: reader.u32()? };
-        let (created, deadline_ms) = (Index::new(reader.u64()?), Some(reader.u64()?).filter(|ms| *ms > 0));
+        let created = Index::new(reader.u64()?);
+        let deadline_ms = Some(reader.u64()?).filter(|ms| *ms > 0);
         let key = read_up_to(reader, key_bytes, KEY_BYTES_MAX)?;
         let form = if is_extended { length & (IS_CHUNKED | IS_PACKED | IS_COLLECTION) } else { 0 };
         let stored = |value| StoredValueRef::new(value, version, created, deadline_ms);

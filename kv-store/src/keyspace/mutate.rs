@@ -138,7 +138,8 @@ impl Store {
         self.before_change_of(key);
         let expired_fields = self.expired_fields_for_notice(key);
         let stored = self.state.tree.get(key)?;
-        let (footprint, live) = (Footprint::of(&stored), stored.seen_at(self.state.clock_ms));
+        let footprint = Footprint::of(&stored);
+        let live = stored.seen_at(self.state.clock_ms);
         if let (Some(recorder), Some(_)) = (&mut self.journal.recorder, live) {
             recorder.changed(self.state.selected, key, live, None);
         }
@@ -252,7 +253,8 @@ impl Store {
     /// Removes up to `most` expired keys and fields in order of expiry time, space and key. Returns
     /// how many.
     pub(crate) fn remove_expired(&mut self, most: usize) -> usize {
-        let (selected, mut count) = (self.state.selected, 0);
+        let selected = self.state.selected;
+        let mut count = 0;
         while count < most
             && let Some((_, space)) = self.first_expiry().filter(|(first_ms, _)| *first_ms <= self.state.clock_ms)
         {

@@ -46,7 +46,8 @@ impl ReadView {
     pub fn page(&self, prefix: &[u8], from: &[u8], limit: usize) -> Page {
         let end = crate::end_of_prefix(prefix);
         let mut live = self.range(from.max(prefix), end.as_deref());
-        let (mut pairs, mut bytes) = (Vec::new(), 0);
+        let mut pairs = Vec::new();
+        let mut bytes = 0;
         for (key, stored) in live.by_ref() {
             bytes += key.len() + stored.value.len();
             pairs.push((Bytes::copy_from_slice(key), stored.to_stored()));

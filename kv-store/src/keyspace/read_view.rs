@@ -96,7 +96,8 @@ impl ReadView {
     pub fn of_pairs(clock_ms: u64, pairs: impl IntoIterator<Item = (Bytes, StoredValue)>) -> ReadView {
         let mut view = ReadView::empty(None, clock_ms, None);
         for (key, stored) in pairs {
-            let (kind, stored) = (stored.kind, stored.as_ref());
+            let kind = stored.kind;
+            let stored = stored.as_ref();
             let is_whole = kind == Kind::String || stored.elements().is_some();
             view.clock_ms = view.clock_ms.max(stored.seen_ms());
             view.tree.insert(&key, if is_whole { stored } else { stored.with_inline(packed::empty(kind)) });
@@ -137,7 +138,8 @@ impl ReadView {
     /// The number of stored keys in all spaces but [`Space::SYSTEM`], and the size of their keys
     /// and values.
     pub fn total_len_and_bytes(&self) -> (u64, u64) {
-        let (all, system) = (self.total(), self.tree_of(Space::SYSTEM).map(Tree::total).unwrap_or_default());
+        let all = self.total();
+        let system = self.tree_of(Space::SYSTEM).map(Tree::total).unwrap_or_default();
         (all.count - system.count, all.bytes - system.bytes)
     }
 

@@ -142,11 +142,13 @@ impl Settings {
     /// Returns `None` if the bytes are no settings, or not in their only encoding.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Settings> {
         let mut reader = Reader::new(bytes);
-        let (rules, count) = (Index::new(reader.u64()?), reader.u32()?);
+        let rules = Index::new(reader.u64()?);
+        let count = reader.u32()?;
         let mut all = BTreeMap::new();
         for _ in 0..count {
             let flags = reader.u8().filter(|flags| flags & !IS_RULE == 0)?;
-            let (name_bytes, value_bytes) = (reader.u32()? as usize, reader.u32()? as usize);
+            let name_bytes = reader.u32()? as usize;
+            let value_bytes = reader.u32()? as usize;
             if name_bytes > SETTING_NAME_BYTES_MAX {
                 return None;
             }

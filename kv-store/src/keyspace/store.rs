@@ -84,7 +84,9 @@ impl Store {
 
     /// A store with the given state, and the expiry times of space 0 and of the others.
     pub(crate) fn of_state(state: ReadView, expiry: ExpiryIndex, other_expiry: SpaceMap<ExpiryIndex>) -> Self {
-        let (level, ignores_rules, may_chunk) = (1, false, true);
+        let level = 1;
+        let ignores_rules = false;
+        let may_chunk = true;
         Store {
             state,
             expiry,
@@ -223,7 +225,9 @@ impl Store {
     /// # Ok::<(), kv_store::OpError>(())
     /// ```
     pub fn fork(&self) -> Store {
-        let (state, expiry, other_expiry) = (self.state.clone(), self.expiry.clone(), self.other_expiry.clone());
+        let state = self.state.clone();
+        let expiry = self.expiry.clone();
+        let other_expiry = self.other_expiry.clone();
         Store {
             state,
             expiry,

@@ -88,7 +88,8 @@ impl Store {
 
     /// From now on, changes can be rolled back.
     pub(crate) fn begin_undo_log(&mut self) {
-        let (is_extended, recorded) = (self.state.is_extended, self.journal.end());
+        let is_extended = self.state.is_extended;
+        let recorded = self.journal.end();
         self.undo_log = Some(UndoLog { keys: Vec::new(), snapshot: None, is_extended, recorded });
     }
 
@@ -99,7 +100,8 @@ impl Store {
 
     /// Undoes all changes since the undo log began, and ends it.
     pub(crate) fn roll_back(&mut self) {
-        let (log, selected) = (self.undo_log.take().expect("it has begun"), self.state.selected);
+        let log = self.undo_log.take().expect("it has begun");
+        let selected = self.state.selected;
         if let Some(snapshot) = log.snapshot {
             self.restore_snapshot(*snapshot);
         }

@@ -67,7 +67,8 @@ impl Store {
     ///
     /// Returns `None` if more than about `bytes_max` bytes of keys and values had to be compared.
     pub fn changes_since(&self, before: &Store, command: &[u8], bytes_max: usize) -> Option<Vec<KeyChange>> {
-        let (mut keys, mut ranges) = (Vec::new(), Vec::new());
+        let mut keys = Vec::new();
+        let mut ranges = Vec::new();
         let parts = before.parts_of(command);
         for op in parts.iter().flat_map(Parts::ops).chain(Op::decode(command)) {
             op.for_each_effect(&mut |effect| match effect {
@@ -98,7 +99,8 @@ impl Store {
         keys.dedup();
         let mut changes = Vec::new();
         for key in keys {
-            let (old, new) = (before.get(key), self.get(key));
+            let old = before.get(key);
+            let new = self.get(key);
             if old.map(|stored| stored.version) != new.map(|stored| stored.version) {
                 spend(key.len() + [old, new].iter().flatten().map(|stored| stored.value.len()).sum::<usize>())?;
                 let [old, new] = [old, new].map(|stored| stored.as_ref().map(StoredValueRef::to_stored));

@@ -35,7 +35,8 @@ impl<'a> Op<'a> {
         }
         let op = match reader.u8().ok_or(OpError::Malformed)? {
             TAG_UNDER_RULES => {
-                let (rules, tag) = (Index::new(some(reader.varint())?), some(reader.u8())?);
+                let rules = Index::new(some(reader.varint())?);
+                let tag = some(reader.u8())?;
                 Op::UnderRules { rules, op: Box::new(read_whole(&mut reader, tag)?) }
             }
             tag => read_whole(&mut reader, tag)?,
@@ -84,7 +85,8 @@ fn read_simple<'a>(reader: &mut Reader<'a>, tag: u8) -> Result<Op<'a>, OpError> 
         }
         TAG_PUT_MANY_UNTIL => {
             let flags = read_flags(reader, 0b11 | EXPIRY_BITS)?;
-            let (condition, pairs) = (put_many_condition(flags)?, read_pairs(reader)?);
+            let condition = put_many_condition(flags)?;
+            let pairs = read_pairs(reader)?;
             Op::PutManyUntil { pairs, condition, deadline: read_expiry(reader, flags)? }
         }
         TAG_CHANGE_BITS => {
@@ -111,7 +113,8 @@ fn read_simple<'a>(reader: &mut Reader<'a>, tag: u8) -> Result<Op<'a>, OpError> 
         TAG_EXPIRE_IN => {
             let flags = read_flags(reader, 0b0001_0111)?;
             let condition = expiry_condition(flags)?;
-            let (key, after_ms) = (read_key(reader)?, some(reader.signed())?);
+            let key = read_key(reader)?;
+            let after_ms = some(reader.signed())?;
             Op::ExpireIn { key, after_ms, condition, want_value: flags >> 4 != 0 }
         }
         TAG_CLOCK => Op::Clock,
@@ -119,7 +122,8 @@ fn read_simple<'a>(reader: &mut Reader<'a>, tag: u8) -> Result<Op<'a>, OpError> 
         TAG_CLEAR_ALL => Op::ClearAll,
         TAG_SWAP_SPACES => Op::SwapSpaces { a: read_space(reader)?, b: read_space(reader)? },
         TAG_IN_SPACE => {
-            let (space, tag) = (read_space(reader)?, some(reader.u8())?);
+            let space = read_space(reader)?;
+            let tag = some(reader.u8())?;
             if tag == TAG_IN_SPACE {
                 return Err(OpError::NotInTransaction { tag });
             }
@@ -131,7 +135,8 @@ fn read_simple<'a>(reader: &mut Reader<'a>, tag: u8) -> Result<Op<'a>, OpError> 
 
 fn read_put<'a>(reader: &mut Reader<'a>) -> Result<Op<'a>, OpError> {
     let flags = read_flags(reader, 0b0011_1111)?;
-    let (key, value) = (read_key(reader)?, read_value(reader)?);
+    let key = read_key(reader)?;
+    let value = read_value(reader)?;
     let deadline = read_expiry(reader, flags)?;
     let condition = match flags & 0b111 {
         0 => Condition::Always,
@@ -165,7 +170,8 @@ fn read_pairs<'a>(reader: &mut Reader<'a>) -> Result<Pairs<'a>, OpError> {
 
 fn read_step(reader: &mut Reader<'_>) -> Result<BitStep, OpError> {
     let flags = read_flags(reader, 0b1_1111)?;
-    let (bits, offset) = (some(reader.u8())?, some(reader.varint_u32())?);
+    let bits = some(reader.u8())?;
+    let offset = some(reader.varint_u32())?;
     let field = BitField { offset, bits, is_signed: flags >> 4 != 0 };
     field.check()?;
     let unknown = OpError::UnknownFlags { found: flags };
@@ -180,13 +186,17 @@ fn read_step(reader: &mut Reader<'_>) -> Result<BitStep, OpError> {
 }
 
 fn read_combine_bits<'a>(reader: &mut Reader<'a>) -> Result<Op<'a>, OpError> {
-    let (operator, key) = (BitOperator::ALL[usize::from(read_flags(reader, 0b111)?)], read_key(reader)?);
+    let operator = BitOperator::ALL[usize::from(read_flags(reader, 0b111)?)];
+    let key = read_key(reader)?;
     Ok(Op::CombineBits { key, operator, sources: read_many(reader, limits::check_key_count, read_key)? })
 }
 
 fn read_copy<'a>(reader: &mut Reader<'a>, tag: u8) -> Result<Op<'a>, OpError> {
     let flags = read_flags(reader, 0b11)?;
-    let (from, to, if_absent, remove_source) = (read_key(reader)?, read_key(reader)?, flags & 1 != 0, flags & 2 != 0);
+    let from = read_key(reader)?;
+    let to = read_key(reader)?;
+    let if_absent = flags & 1 != 0;
+    let remove_source = flags & 2 != 0;
     Ok(match tag {
         TAG_COPY => Op::Copy { from, to, if_absent, remove_source },
         _ => Op::CopyToSpace { from, space: read_space(reader)?, to, if_absent, remove_source },
@@ -238,12 +248,14 @@ fn read_transaction<'a>(reader: &mut Reader<'a>) -> Result<Op<'a>, OpError> {
 }
 
 fn read_part<'a>(reader: &mut Reader<'a>) -> Result<Op<'a>, OpError> {
-    let (is_last, number) = (read_flags(reader, 1)? != 0, some(reader.varint_u32())?);
+    let is_last = read_flags(reader, 1)? != 0;
+    let number = some(reader.varint_u32())?;
     Ok(Op::Part { number, is_last, ops: read_many(reader, limits::check_op_count, ops_reader())? })
 }
 
 fn read_rebuild<'a>(reader: &mut Reader<'a>) -> Result<Op<'a>, OpError> {
-    let (flags, key) = (read_flags(reader, 0b111)?, read_key(reader)?);
+    let flags = read_flags(reader, 0b111)?;
+    let key = read_key(reader)?;
     let mut keys_count = 0;
     let ops = read_many(reader, limits::check_op_count, |reader| {
         // The tag is checked first, so that ops cannot nest.

@@ -86,7 +86,8 @@ impl Op<'_> {
 /// The space, the tag and the fields of the op within `UnderRules` and `InSpace`.
 fn unwrapped(encoded: &[u8]) -> Option<(Space, u8, Reader<'_>)> {
     let mut reader = Reader::new(encoded.get(1..)?);
-    let (mut space, mut tag) = (Space::ZERO, reader.u8()?);
+    let mut space = Space::ZERO;
+    let mut tag = reader.u8()?;
     if tag == TAG_UNDER_RULES {
         tag = reader.varint().and_then(|_| reader.u8())?;
     }

@@ -58,7 +58,8 @@ impl ReadView {
                 last = Some((key, self.tree.get(key).and_then(|stored| stored.large())));
             }
             let Some((_, Some(LargeRef::Trees(collection)))) = last else { return None };
-            let (kind, elements) = (collection.kind(), collection.keyed()?);
+            let kind = collection.kind();
+            let elements = collection.keyed()?;
             if matches!(kind, Kind::List | Kind::Stream) || elements.fits_in_cache() {
                 return None;
             }

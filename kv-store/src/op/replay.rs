@@ -37,7 +37,8 @@ impl Mutation {
     pub fn for_each_op<E>(&self, now_ms: u64, visit: &mut dyn FnMut(Op<'_>) -> Result<(), E>) -> Result<(), E> {
         match self {
             Mutation::Key { space: to_space, key: to, edit: Edit::Copied { space, key: from, removes_source } } => {
-                let (if_absent, remove_source) = (false, *removes_source);
+                let if_absent = false;
+                let remove_source = *removes_source;
                 visit(Op::CopyToSpace { from, space: *to_space, to, if_absent, remove_source }.in_space(*space))
             }
             Mutation::Key { space, key, edit } => ops_of_edit(key, edit, now_ms, &mut |op| visit(op.in_space(*space))),
@@ -198,7 +199,8 @@ fn ops_of_stream<E>(stream: StreamRef<'_>, visit: &mut dyn FnMut(StreamOp<'_>) -
         // An empty stream is made by an entry that is trimmed at once.
         visit(add_entry(StreamId { ms: 0, sequence: 1 }, Vec::new(), Some(Trim { by: TrimBy::Length(0), limit: 1 })))?;
     }
-    let (added_count, greatest_removed) = (Some(stream.added_count()), Some(stream.greatest_removed()));
+    let added_count = Some(stream.added_count());
+    let greatest_removed = Some(stream.greatest_removed());
     visit(StreamOp::SetLast { last: stream.last_id(), added_count, greatest_removed })?;
     if let Some(Deduplication { seconds, count, .. }) = stream.deduplication() {
         visit(StreamOp::Deduplicate { seconds: Some(seconds), count: Some(count) })?;
@@ -292,7 +294,8 @@ fn in_chunks_by<T, E>(
     size: impl Fn(&T) -> usize,
     mut visit: impl FnMut(Vec<T>) -> Result<(), E>,
 ) -> Result<(), E> {
-    let (mut chunk, mut bytes) = (Vec::new(), 0);
+    let mut chunk = Vec::new();
+    let mut bytes = 0;
     for item in items {
         if chunk.len() == ELEMENTS_COUNT_MAX || !chunk.is_empty() && bytes + size(&item) > ELEMENTS_BYTES_MAX {
             visit(std::mem::take(&mut chunk))?;

@@ -230,7 +230,8 @@ impl Source<'_> {
 
     fn stored(&mut self) -> Option<StoredValue> {
         let flags = self.flags(0b1111)?;
-        let (has_expiry, kind) = (flags & 1 != 0, Kind::of_byte(flags >> 1)?);
+        let has_expiry = flags & 1 != 0;
+        let kind = Kind::of_byte(flags >> 1)?;
         let version = Version::read(&mut self.reader)?;
         let created = Index::new(self.reader.varint()?);
         let deadline_ms = if has_expiry { Some(self.reader.varint()?) } else { None };

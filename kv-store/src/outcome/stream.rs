@@ -145,7 +145,8 @@ impl StreamOutcome {
     pub(crate) fn read(reader: &mut Reader<'_>, bytes: &Bytes) -> Option<StreamOutcome> {
         let from = &mut Source::new(reader);
         let delivery = |from: &mut Source<'_, '_>| {
-            let (id, encoded) = (from.id()?, from.optional(Source::value)?);
+            let id = from.id()?;
+            let encoded = from.optional(Source::value)?;
             let is_valid = encoded.is_none_or(stream_records::are_fields);
             is_valid
                 .then(|| Delivery { id, encoded: encoded.map(|part| bytes.slice_ref(part)) })

@@ -301,8 +301,8 @@ impl<'a> IdempotencyKey<'a> {
 
     /// Reads its record by age.
     pub(crate) fn decode(key: &'a [u8], value: &'a [u8]) -> Option<(Self, StreamId)> {
-        let ((producer, _), (id, message)) =
-            (split_name(key.get(1..)?)?, decode(value, |from| Ok((from.id()?, from.key()?)))?);
+        let (producer, _) = split_name(key.get(1..)?)?;
+        let (id, message) = decode(value, |from| Ok((from.id()?, from.key()?)))?;
         Some((IdempotencyKey { producer, message }, id))
     }
 }

@@ -20,7 +20,8 @@ impl Window {
     }
 
     pub(crate) fn pass_bytes(&mut self, bytes: u64) -> Option<Window> {
-        let (Range { start, end }, bytes) = (self.0.clone(), bytes as i64);
+        let Range { start, end } = self.0.clone();
+        let bytes = bytes as i64;
         self.0 = start - bytes..end - bytes;
         (start < bytes && end > 0).then_some(Window(start..end))
     }

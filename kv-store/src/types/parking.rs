@@ -89,7 +89,8 @@ impl<'a> Parked<'a> {
     /// `None` unless the key has parked elements.
     pub fn of(stored: StoredValueRef<'a>) -> Option<Parked<'a>> {
         let mut head = Reader::new(ListRef::of(Some(stored)).ok()?.get(0)?);
-        let (space, is_sorted) = (Space::new(head.u32()?), head.u8()? == Kind::SortedSet as u8);
+        let space = Space::new(head.u32()?);
+        let is_sorted = head.u8()? == Kind::SortedSet as u8;
         let end = End::read(&mut Source::new(&mut head)).ok()?;
         Some(Parked { space, is_sorted, end, key: head.bytes(head.remaining())? })
     }

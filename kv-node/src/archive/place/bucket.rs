@@ -61,13 +61,15 @@ impl Bucket {
         let segments: Vec<&str> = prefix.split('/').filter(|segment| !segment.is_empty()).collect();
         // Only the encoded form can have control characters, `.` and `..`.
         let prefix = Path::parse(segments.join("/")).unwrap_or_else(|_| encoded_prefix.clone());
-        let (put_form, encoded_clusters) = (AtomicUsize::new(0), OnceCell::new());
+        let put_form = AtomicUsize::new(0);
+        let encoded_clusters = OnceCell::new();
         Ok(Bucket { store, plain_store, put_form, prefix, encoded_prefix, encoded_clusters })
     }
 
     pub(super) async fn put(&self, name: &str, object: Bytes) -> Result<()> {
         let path = self.path(name).await?;
-        let (first, mut refusal) = (self.put_form.load(Relaxed), None);
+        let first = self.put_form.load(Relaxed);
+        let mut refusal = None;
         for form in (first..PUTS.len()).chain(0..first) {
             let (has_checksum, mode) = PUTS[form].clone();
             let store = if has_checksum { &self.store } else { &self.plain_store };

@@ -41,7 +41,8 @@ impl Directory {
     pub(super) async fn put(&self, name: &str, object: Bytes) -> Result<()> {
         // The cluster's folder may have been removed, and must not come back readable by others.
         if let Some((folder, _)) = name.split_once('/') {
-            let (root, folder) = (self.root.clone(), folder.to_owned());
+            let root = self.root.clone();
+            let folder = folder.to_owned();
             blocking(self.root.join(&folder), move |_| create_private(&root, &folder)).await?;
         }
         let path = Path::from(name);
@@ -61,7 +62,8 @@ impl Directory {
     }
 
     pub(super) async fn list(&self, folder: &str, after: Option<&str>) -> Result<Vec<String>> {
-        let (offset, name) = (format!("{folder}/{}", after.unwrap_or("")), folder.to_owned());
+        let offset = format!("{folder}/{}", after.unwrap_or(""));
+        let name = folder.to_owned();
         blocking(self.root.join(folder), move |path| {
             let mut names = Vec::new();
             walk(path, &name, DEPTH_MAX, &mut names)?;

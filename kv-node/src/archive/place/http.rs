@@ -89,7 +89,9 @@ impl Service {
     /// All requests of an archive are idempotent.
     async fn send_with_retries(&self, request: &HttpRequest) -> Result<(Parts, Bytes), HttpError> {
         let mut download = Download::default();
-        let (mut retries, mut since, mut furthest) = (0, Instant::now(), 0);
+        let mut retries = 0;
+        let mut since = Instant::now();
+        let mut furthest = 0;
         loop {
             let error = match self.send(request, &mut download).await {
                 Ok(response) => return Ok(response),
@@ -105,7 +107,8 @@ impl Service {
             }
             if retries == SHORT.0 {
                 // Only commands get here, and their user should know why they wait.
-                let (cause, seconds) = (describe(&error), time_max.as_secs());
+                let cause = describe(&error);
+                let seconds = time_max.as_secs();
                 let _ = writeln!(io::stderr(), "kv-node: {cause}; retrying for up to {seconds} s");
             }
             let pause = PAUSE_MIN.saturating_mul(1 << retries.min(16)).min(PAUSE_MAX);

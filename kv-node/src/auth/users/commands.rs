@@ -42,7 +42,8 @@ impl Commands {
     pub(super) fn apply(&mut self, catalog: &Catalog, rule: &str) -> Result<(), RuleError> {
         self.allowed.resize(catalog.by_number().len(), self.begins_with_all);
         let rule = rule.to_ascii_lowercase();
-        let (adds, name) = (rule.starts_with('+'), &rule[1..]);
+        let adds = rule.starts_with('+');
+        let name = &rule[1..];
         let command = catalog.find_any(name.as_bytes());
         let with_argument = name.split_once('|').filter(|(_, argument)| adds && is_word(argument));
         if command.is_none() && (is_absent(name) || with_argument.is_some_and(|(name, _)| is_absent(name))) {

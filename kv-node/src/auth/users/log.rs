@@ -79,7 +79,8 @@ impl Refusals {
 
     fn add(&self, reason: &'static str, object: &[u8], context: Context, user: &[u8], client: String) {
         let [object, user] = [object, user].map(|name| Bytes::copy_from_slice(&name[..name.len().min(NAME_BYTES_MAX)]));
-        let (mut log, now_ms) = (self.0.lock(), wall_clock_ms());
+        let mut log = self.0.lock();
+        let now_ms = wall_clock_ms();
         let is_same = |old: &Refused| {
             (old.reason, old.context) == (reason, context)
                 && (&old.object, &old.user) == (&object, &user)
@@ -90,7 +91,8 @@ impl Refusals {
             Some(old) => Refused { count: old.count + 1, updated_ms: now_ms, client, ..old },
             None => {
                 log.next_id += 1;
-                let (id, created_ms) = (log.next_id - 1, now_ms);
+                let id = log.next_id - 1;
+                let created_ms = now_ms;
                 Refused { id, count: 1, reason, context, object, user, client, created_ms, updated_ms: now_ms }
             }
         };

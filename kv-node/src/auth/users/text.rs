@@ -58,7 +58,8 @@ pub(crate) fn has_spaces(text: &[u8]) -> bool {
 /// Joins the words of each selector, such as `(~key` and `+get)`. An error has the word that begins
 /// a selector without an end.
 pub(crate) fn merge_selectors(words: &[Bytes]) -> Result<Vec<Bytes>, Bytes> {
-    let (mut merged, mut open) = (Vec::with_capacity(words.len()), None::<Vec<u8>>);
+    let mut merged = Vec::with_capacity(words.len());
+    let mut open = None::<Vec<u8>>;
     for word in words {
         let whole = match open.take() {
             Some(begun) => [&begun[..], b" ", word].concat(),

@@ -121,7 +121,8 @@ pub(super) fn run(args: &SaveArgs) -> ExitCode {
             .map_err(|error| print_error(format_args!("no backup was written: {error}")))
             .map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
     }
-    let (owned, path) = (args.clone(), to.clone());
+    let owned = args.clone();
+    let path = to.clone();
     let status = report(&to, args.json, move || {
         let addr = crate::cli::addresses::choose(&addr, &owned.access);
         let publish_users = owned.users_to.as_deref().map(|path| save_users(&owned, addr, path)).transpose()?;

@@ -24,12 +24,14 @@ pub(super) fn save(args: &SaveArgs, addr: &str, to: &Path) -> Result<(), Box<dyn
         let epoch = |shard| Ok((shard, fleet.await_status(shard)?.ownership.map(|own| own.epoch)));
         shards.iter().copied().map(epoch).collect()
     };
-    let (before, mut summaries) = (epochs(&mut fleet)?, Vec::new());
+    let before = epochs(&mut fleet)?;
+    let mut summaries = Vec::new();
     let part = tempfile::Builder::new().suffix(".part").tempdir_in(resolved(to).parent().unwrap_or(to))?;
     let publish_users = args.users_to.as_deref().map(|path| save_users(args, addr, path)).transpose()?;
     let _ = nice(BACKGROUND_NICE);
     for shard in &shards {
-        let (file, addresses) = (part.path().join(file_name(*shard)), fleet.address_list(*shard));
+        let file = part.path().join(file_name(*shard));
+        let addresses = fleet.address_list(*shard);
         let addr = crate::cli::addresses::choose(&addresses, &args.access);
         if let Saved::Backup(summary) = write_to(&file, false, |out| receive(addr, args, out, &file))? {
             summaries.push((*shard, summary));

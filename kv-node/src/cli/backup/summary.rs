@@ -48,17 +48,22 @@ pub(in crate::cli) struct Utc(pub(in crate::cli) u64);
 impl fmt::Display for Utc {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let seconds = self.0 / 1000;
-        let (days, seconds) = (seconds / 86_400, seconds % 86_400);
+        let days = seconds / 86_400;
+        let seconds = seconds % 86_400;
         // Years begin in March here, so that a leap day is the last one, and every 400 of them have
         // the same number of days.
         let days = days + 719_468;
-        let (era, day) = (days / 146_097, days % 146_097);
+        let era = days / 146_097;
+        let day = days % 146_097;
         let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
         let day = day - (365 * year + year / 4 - year / 100);
         let month = (5 * day + 2) / 153;
         let day = day - (153 * month + 2) / 5 + 1;
-        let (year, month) = (era * 400 + year + month / 10, if month < 10 { month + 3 } else { month - 9 });
-        let (hour, minute, second) = (seconds / 3600, seconds / 60 % 60, seconds % 60);
+        let year = era * 400 + year + month / 10;
+        let month = if month < 10 { month + 3 } else { month - 9 };
+        let hour = seconds / 3600;
+        let minute = seconds / 60 % 60;
+        let second = seconds % 60;
         write!(f, "{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02} UTC")
     }
 }

@@ -68,7 +68,8 @@ impl Paths {
 
     /// The authority of an earlier call, if there is one.
     pub(super) fn read_authority(&self) -> Result<Option<Pair>, CertError> {
-        let (certificate, key) = (&self.authority, &self.authority_key);
+        let certificate = &self.authority;
+        let key = &self.authority_key;
         match [certificate, key].map(|path| path.symlink_metadata().is_ok()) {
             [false, false] => Ok(None),
             [true, false] => Err(CertError::HalfAuthority { present: certificate.clone(), missing: key.clone() }),

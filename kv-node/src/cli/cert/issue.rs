@@ -97,8 +97,9 @@ fn set_common(params: &mut CertificateParams, name: &str, days: u64) {
 /// Lets a server and a client that both have the certificate connect in memory. This fails if the
 /// authority is another one than that of its key, or has expired.
 pub(super) fn check(authority: &Pair, issued: &Pair) -> Result<(), String> {
-    let (trusted, certificate, key) =
-        (authority.certificate.as_bytes(), issued.certificate.as_bytes(), issued.key.as_bytes());
+    let trusted = authority.certificate.as_bytes();
+    let certificate = issued.certificate.as_bytes();
+    let key = issued.key.as_bytes();
     let client = client_config(trusted, Some((certificate, key))).map_err(|error| error.to_string())?;
     let server = server_config(certificate, key, Some(trusted)).map_err(|error| error.to_string())?;
     handshake(server, client, "localhost").map_err(|error| error.to_string())

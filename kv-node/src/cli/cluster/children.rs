@@ -56,7 +56,8 @@ impl Children {
             .spawn()
             .map_err(ClusterError::Spawn)?;
         let pid = child.id().unwrap_or_default();
-        let (id, stop) = (plan.id, self.stop.clone());
+        let id = plan.id;
+        let stop = self.stop.clone();
         self.running.spawn(async move { Ended { id, pid, log, status: run(child, stop).await } });
         Ok(pid)
     }

@@ -38,14 +38,16 @@ async fn test(options: &ArchiveOptions) -> Result<Finding, String> {
     let place = address.open_for_test().map_err(|error| format!("cannot be opened: {error}"))?;
     place.clusters().await.map_err(|error| failed("listed", error))?;
     let probe = place.put_probe().await.map_err(|error| failed("written", error))?;
-    let (read, deleted) = (place.get(&probe).await, place.delete(std::slice::from_ref(&probe)).await);
+    let read = place.get(&probe).await;
+    let deleted = place.delete(std::slice::from_ref(&probe)).await;
     if read.map_err(|error| failed("read", error))? != probe {
         return Err("returns data that differs from what was written".to_owned());
     }
     let Err(error) = deleted else {
         return Ok(Finding::ok(CHECK, format!("{address}: objects can be listed, written, read and deleted")));
     };
-    let (name, failure) = (place.full_name(&probe), failed("deleted", error));
+    let name = place.full_name(&probe);
+    let failure = failed("deleted", error);
     let found = format!("objects can be listed, written and read, but the test object {name} {failure}");
     Ok(match options.keep {
         Some(_) => Finding::warning(CHECK, found, "--archive-keep needs permission to delete objects"),

@@ -107,7 +107,8 @@ impl Mount {
             let (place, system) = line.split_once(" - ")?;
             let point = place.split(' ').nth(4)?.replace("\\040", " ");
             let mut system = system.split(' ');
-            let (kind, options) = (system.next()?, system.nth(1)?);
+            let kind = system.next()?;
+            let options = system.nth(1)?;
             dir.starts_with(&point).then_some((point.len(), kind, options))
         });
         let (_, kind, options) = lines.max_by_key(|(length, ..)| *length)?;
@@ -131,7 +132,8 @@ fn kind(place: &Path, mount: Option<&Mount>) -> Finding {
 
 /// `None` if the directory does not exist yet: the node creates it for its owner only.
 fn permissions(dir: &Path) -> Option<Finding> {
-    let (mode, shown) = (std::fs::metadata(dir).ok()?.permissions().mode() & 0o7777, dir.display());
+    let mode = std::fs::metadata(dir).ok()?.permissions().mode() & 0o7777;
+    let shown = dir.display();
     Some(if kv_wal::directory::is_private(dir).ok()? {
         Finding::ok("permissions", format!("only its owner has access to {shown}"))
     } else {
@@ -210,7 +212,8 @@ fn page(number: usize) -> [u8; PAGE_BYTES] {
 }
 
 fn measure(file: &dyn File) -> io::Result<Vec<Duration>> {
-    let (mut times, started) = (Vec::new(), Instant::now());
+    let mut times = Vec::new();
+    let started = Instant::now();
     while times.is_empty() || (times.len() < SYNCS_MAX && started.elapsed() < SYNCS_TIME_MAX) {
         let number = times.len();
         let begun = Instant::now();
@@ -222,7 +225,8 @@ fn measure(file: &dyn File) -> io::Result<Vec<Duration>> {
 }
 
 fn judge_syncs(sorted: &[Duration], is_in_memory: bool) -> Finding {
-    let (median, longest) = (sorted[sorted.len() / 2], sorted[sorted.len() - 1]);
+    let median = sorted[sorted.len() / 2];
+    let longest = sorted[sorted.len() - 1];
     let in_ms = |time: Duration| format!("{:.2} ms", time.as_secs_f64() * 1000.0);
     let found = format!("fsync latency: median {}, max {} over {} calls", in_ms(median), in_ms(longest), sorted.len());
     if median > SLOW {

@@ -105,7 +105,8 @@ pub(super) fn run(args: &DoctorArgs) -> ExitCode {
         }
     };
     let count = |level| findings.iter().filter(|finding| finding.level == level).count();
-    let (problems, warnings) = (count(Level::Problem), count(Level::Warning));
+    let problems = count(Level::Problem);
+    let warnings = count(Level::Warning);
     if args.json {
         print_line(json!({ "works": problems == 0, "findings": findings }));
     } else {

@@ -24,7 +24,8 @@ const REFUSAL_TIME_MAX: Duration = Duration::from_millis(500);
 pub(super) async fn ports(args: &ServeArgs, running: Option<u32>) -> Vec<Finding> {
     let own =
         [("--listen", Some(&args.listen)), ("--peer-listen", Some(&args.peer_listen)), ("--http", args.http.as_ref())];
-    let (mut findings, mut held) = (Vec::new(), Vec::new());
+    let mut findings = Vec::new();
+    let mut held = Vec::new();
     for (option, address) in own.into_iter().filter_map(|(option, address)| Some((option, address?))) {
         let taken_by = |other: &(&str, _)| format!("{option} and {} are both {address}", other.0);
         match (address.bind().await, running) {

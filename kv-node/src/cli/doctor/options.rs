@@ -66,7 +66,8 @@ pub(in crate::cli) fn is_loopback(address: &str) -> bool {
 fn peers(id: u64, peers: &[(u64, String)]) -> Vec<Finding> {
     let advice = "give every node the same list, for example --peers 1=db1:7101,2=db2:7101,3=db3:7101";
     let problem = |found: String| Finding::problem(CHECK, found, advice);
-    let (mut ids, mut addresses) = (BTreeSet::new(), BTreeSet::new());
+    let mut ids = BTreeSet::new();
+    let mut addresses = BTreeSet::new();
     let mut findings = Vec::new();
     for (peer, address) in peers {
         if !ids.insert(peer) {

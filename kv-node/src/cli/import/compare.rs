@@ -136,8 +136,8 @@ impl<'a> Comparer<'a> {
             |all: &mut [(Primary, Knows)]| all.iter_mut().map(|(one, _)| databases_in_use(&mut one.client)).collect();
         let theirs: Vec<Vec<(u64, u64)>> = self.on_redis(in_use)?;
         let total_count: u64 = theirs.iter().flatten().map(|(_, keys_count)| keys_count).sum();
-        let (mut search, mut shown_at) =
-            (Search { keys_count: 0, differences: Vec::new(), is_complete: true }, Instant::now());
+        let mut search = Search { keys_count: 0, differences: Vec::new(), is_complete: true };
+        let mut shown_at = Instant::now();
         let of_shards = theirs.iter().enumerate();
         let mut sides: BTreeSet<_> =
             of_shards.flat_map(|(shard, all)| all.iter().map(move |one| (Side::Redis(shard), one.0))).collect();
@@ -194,7 +194,8 @@ impl<'a> Comparer<'a> {
     ) -> Result<Vec<Difference>, Error> {
         let (keys, mut found): (Vec<_>, _) = (keys.into_iter().collect(), Vec::new());
         for chunk in keys.chunk_by(|one, next| one.0 == next.0).flat_map(|same| same.chunks(KEYS_AT_ONCE)) {
-            let (database, horizon_ms) = (chunk[0].0, now_ms() + EXPIRY_MARGIN_MS);
+            let database = chunk[0].0;
+            let horizon_ms = now_ms() + EXPIRY_MARGIN_MS;
             let names: Vec<Bytes> = chunk.iter().map(|(_, name)| name.clone()).collect();
             let mut theirs = self.on_redis(|all| {
                 let mut theirs = BTreeMap::new();

@@ -28,7 +28,8 @@ const END_MARK_BYTES: usize = 40;
 const NOT_EMPTY: &str = "--flush removes them first, and --merge adds the keys of an RDB file";
 
 pub(super) fn import(args: &ImportArgs, path: &Path, mut target: Option<Target>) -> Result<(), Error> {
-    let (began, mut inputs) = (Instant::now(), open_all(path)?);
+    let began = Instant::now();
+    let mut inputs = open_all(path)?;
     let limits = target.as_mut().map(Target::limits).transpose()?.unwrap_or_default();
     let mut check = Loader::new(Options { limits, hold: Hold::Shift, ..Options::default() }, None);
     let Some(mut target) = target.filter(|_| !args.dry_run) else {
@@ -87,7 +88,8 @@ fn require_room(args: &ImportArgs, target: &mut Target, input: Option<&str>) -> 
 
 /// Returns a hash of all that it has read.
 fn read_all(inputs: &mut [Input], loader: &mut Loader, doing: &'static str) -> Result<u128, Error> {
-    let (bar, count) = (progress_bar(doing, Some(inputs.iter().map(|input| input.bytes).sum())), inputs.len());
+    let bar = progress_bar(doing, Some(inputs.iter().map(|input| input.bytes).sum()));
+    let count = inputs.len();
     let mut hasher = Xxh3::new();
     let read = inputs.iter_mut().zip(1..).try_for_each(|(input, number)| {
         let content = input.content(&bar).map_err(Error::fatal);
@@ -133,9 +135,11 @@ impl<R: Read> Read for Hashed<'_, R> {
 /// Reads the commands of an AOF, which begin at `offset`. If it ends within a command or a
 /// transaction, returns where that begins.
 fn read_commands(source: &mut dyn BufRead, mut offset: u64, loader: &mut Loader) -> Result<Option<u64>, Error> {
-    let (mut decoder, mut buffer) = (RecordedDecoder::default(), BytesMut::new());
+    let mut decoder = RecordedDecoder::default();
+    let mut buffer = BytesMut::new();
     // Whether the decoder has taken nothing of the next command, and where an open `MULTI` is.
-    let (mut is_between, mut transaction) = (true, None);
+    let mut is_between = true;
+    let mut transaction = None;
     loop {
         // The decoder would take anything for an inline command. A `#` begins an annotation.
         let first = buffer.first().copied().filter(|_| is_between);

@@ -111,7 +111,8 @@ impl<'a> Follower<'a> {
 
     /// Applies all that these primaries have executed so far. It may be following their replicas.
     pub(super) fn drain(&mut self, primaries: &mut [Primary]) -> Result<(), Error> {
-        let (began, mut ends) = (Instant::now(), Vec::new());
+        let began = Instant::now();
+        let mut ends = Vec::new();
         for (primary, stream) in primaries.iter_mut().zip(self.replication().streams.clone()) {
             ends.push(replication_offset(&mut primary.client)?);
             if field(&mut primary.client, "replication", "master_replid")?
@@ -133,7 +134,8 @@ impl<'a> Follower<'a> {
     }
 
     fn catch_up_once(&mut self) -> Result<(), Error> {
-        let (began, ends) = (Instant::now(), self.ends()?);
+        let began = Instant::now();
+        let ends = self.ends()?;
         while self.lag_bytes(&ends) > 0 {
             self.step(true)?;
             if began.elapsed() > REPORT_INTERVAL {
@@ -196,7 +198,8 @@ impl<'a> Follower<'a> {
         let target = self.loader.target();
         target.begin(true)?;
         let clock_ms = if major >= Some(REDIS_WITH_EFFECTS) { target.hold_clock()? } else { None };
-        let (shards_count, streams) = (primaries.len(), Vec::new());
+        let shards_count = primaries.len();
+        let streams = Vec::new();
         target.stage = Stage::Replicating(Replication { clock_ms, shards_count, streams, items_count: None });
         target.commit().map(|()| first)
     }
@@ -235,7 +238,8 @@ impl<'a> Follower<'a> {
     }
 
     fn open_shard(&mut self, primary: Primary, opened: Option<(Link, Start)>) -> Result<Option<Error>, Error> {
-        let (number, address) = (self.shards.len(), &primary.server.address);
+        let number = self.shards.len();
+        let address = &primary.server.address;
         let stream = self.replication().streams.get(number).cloned();
         let after = stream.as_ref().map(|stream| (&stream.replication_id[..], stream.offset));
         let open = || self.open_link(&primary.server, after);
@@ -296,7 +300,8 @@ impl<'a> Follower<'a> {
         self.loader.database = 0;
         read(&mut self.loader, &mut self.shards)?;
         print_line(format_args!("loaded {}", self.loader.tally));
-        let (database, (id, offset)) = (self.loader.database, std::mem::take(&mut self.loader.stream_start));
+        let database = self.loader.database;
+        let (id, offset) = std::mem::take(&mut self.loader.stream_start);
         let replication = self.replication();
         let stream = replication.streams.last_mut().expect("it has begun");
         stream.database = database;
@@ -352,7 +357,9 @@ impl<'a> Follower<'a> {
     /// Applies the commands that have arrived, and returns whether more wait. If it `waits`,
     /// it waits a moment for some.
     fn step(&mut self, waits: bool) -> Result<bool, Error> {
-        let (count, mut has_any, mut has_more) = (self.shards.len(), false, false);
+        let count = self.shards.len();
+        let mut has_any = false;
+        let mut has_more = false;
         let is_sharded = !self.replication().streams[0].slots.is_empty();
         for number in 0..count {
             has_more |= self.shards[number].link.receive(waits && count == 1)?;
@@ -367,7 +374,8 @@ impl<'a> Follower<'a> {
                     Recorded::Command(command) => _ = self.loader.command(command)?,
                     Recorded::TooLarge { start, limit } => self.loader.too_large(&start, limit)?,
                 }
-                let (database, stream) = (self.loader.database, &mut self.replication().streams[number]);
+                let database = self.loader.database;
+                let stream = &mut self.replication().streams[number];
                 (stream.offset, stream.database, has_any) = (stream.offset + bytes, database, true);
             }
         }

@@ -60,7 +60,8 @@ impl Link {
                 Err(error) => return Err(error.into()),
             }
         }
-        let (address, stream) = (client.address().to_owned(), client.into_stream());
+        let address = client.address().to_owned();
+        let stream = client.into_stream();
         let (decoder, received) = Default::default();
         let mut link =
             Link { address, stream, decoder, received, last_heard: Instant::now(), snapshot_line: None, backlog: None };
@@ -91,7 +92,8 @@ impl Link {
         idle: &mut Idle<'_>,
     ) -> Result<(), Error> {
         let line = self.snapshot_line.take().map_or_else(|| self.line(), Ok)?;
-        let (mark, bytes) = (line.strip_prefix("$EOF:"), line.strip_prefix('$').and_then(|bytes| bytes.parse().ok()));
+        let mark = line.strip_prefix("$EOF:");
+        let bytes = line.strip_prefix('$').and_then(|bytes| bytes.parse().ok());
         if mark.is_none() && bytes.is_none() {
             return Err(self.unexpected(&line));
         }
@@ -166,7 +168,8 @@ impl Link {
     }
 
     fn send(&mut self, request: &[&str]) -> Result<(), Error> {
-        let (mut encoded, stream) = (Vec::new(), self.stream.get_mut());
+        let mut encoded = Vec::new();
+        let stream = self.stream.get_mut();
         encode_request(request, &mut encoded);
         stream.write_all(&encoded).and_then(|()| stream.flush()).map_err(|error| self.lost(&error))
     }

@@ -38,7 +38,8 @@ impl Notices {
     pub(super) fn subscribe(source: &Source, primaries: &[Primary]) -> Result<Option<Notices>, Error> {
         let mut notices = Notices::default();
         for primary in primaries {
-            let (mut client, address) = (source.connect(&primary.server)?, &primary.server.address);
+            let mut client = source.connect(&primary.server)?;
+            let address = &primary.server.address;
             let setting = match call_if_offered(&mut client, &["CONFIG", "GET", "notify-keyspace-events"])? {
                 Some(Frame::Array(stored)) => stored.into_iter().nth(1),
                 _ => None,
@@ -107,7 +108,8 @@ fn read(message: &Frame) -> Option<(u64, Bytes, Bytes)> {
     let [_, _, Frame::Bulk(channel), Frame::Bulk(payload)] = &items[..] else { return None };
     let end = channel.windows(3).position(|window| window == b"__:")?;
     let (kind, database) = str::from_utf8(&channel[..end]).ok()?.split_once('@')?;
-    let (database, name) = (database.parse().ok()?, channel.slice(end + 3..));
+    let database = database.parse().ok()?;
+    let name = channel.slice(end + 3..);
     match kind {
         "__keyspace" => Some((database, name, payload.clone())),
         "__keyevent" => Some((database, payload.clone(), name)),

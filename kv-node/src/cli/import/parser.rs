@@ -42,7 +42,8 @@ impl Parser {
     /// Why the cluster would refuse a command, whatever its data is.
     pub(super) fn why_unfit(&mut self, database: u64, command: &[Bytes]) -> Option<String> {
         self.client.database = u32::try_from(database).map_or(Space::ZERO, Space::new);
-        let (name, request) = (|| shown(&command[0]), catalog().resolve(command));
+        let name = || shown(&command[0]);
+        let request = catalog().resolve(command);
         let Some(spec) = request.known().ok().filter(|spec| spec.may_write() || spec.group == Group::Scripting) else {
             return Some(format!("the command {} is not supported", name()));
         };

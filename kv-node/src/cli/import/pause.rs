@@ -44,7 +44,8 @@ impl ShortPause {
             }
             paused => paused?,
         }
-        let ((stop, stopped), began) = (channel(), Instant::now());
+        let (stop, stopped) = channel();
+        let began = Instant::now();
         // If a renewal fails, the cutover notices the writes that follow.
         let renew = move || {
             while stopped.recv_timeout(RENEWAL_INTERVAL) == Err(RecvTimeoutError::Timeout)

@@ -68,7 +68,8 @@ impl Producers {
     /// Takes the keys that are still remembered at `horizon_ms`, if the dump can hold them.
     pub(super) fn take_dump(&mut self, dump: &[u8], horizon_ms: u64) {
         let Some(payload) = Payload::new(dump) else { return };
-        let (mut duration_ms, mut remembered) = (None, BTreeSet::new());
+        let mut duration_ms = None;
+        let mut remembered = BTreeSet::new();
         let read = payload.read::<ReadError>(&mut |part| {
             match part {
                 Part::Deduplication { seconds, .. } => duration_ms = Some(seconds * 1000),

@@ -195,7 +195,8 @@ fn add_entry(mut plain: Vec<Bytes>) -> Option<Rewritten> {
 /// send then. `KEEPREF` is the default. Returns the words of `IDMP` or `IDMPAUTO`, which it removes
 /// too, and the place after the options.
 fn remove_stream_options(command: &mut Vec<Bytes>) -> Option<(Vec<Bytes>, usize)> {
-    let (mut once, mut at) = (Vec::new(), 2);
+    let mut once = Vec::new();
+    let mut at = 2;
     while let Some(option) = command.get(at) {
         let (kept, removed) = match &option.to_ascii_uppercase()[..] {
             b"MAXLEN" | b"MINID" => (if matches!(&command.get(at + 1)?[..], b"=" | b"~") { 3 } else { 2 }, 0),

@@ -77,7 +77,8 @@ impl Source {
         let tls =
             TlsAccess::new(args.from_tls_authority.clone(), args.from_tls_cert.clone(), args.from_tls_key.clone());
         let passwords = Access::new(TlsAccess::default(), args.from_password_file.clone()).passwords();
-        let (passwords, psync_command) = (passwords.map_err(Error::fatal)?, args.psync_command.clone());
+        let passwords = passwords.map_err(Error::fatal)?;
+        let psync_command = args.psync_command.clone();
         Ok(Source {
             servers,
             known_nodes: Mutex::default(),

@@ -92,7 +92,8 @@ impl Standby {
     pub(super) fn verify(&mut self) -> Result<(), Error> {
         for (primary, before) in self.primaries.iter_mut().zip(&self.seen) {
             primary.check_slots()?;
-            let (now, address) = (Seen::of(&mut primary.client)?, &primary.server.address);
+            let now = Seen::of(&mut primary.client)?;
+            let address = &primary.server.address;
             if !is_primary(&mut primary.client)? || now.replication_id != before.replication_id {
                 return Err(Error::Fatal(format!("{address} is no longer the primary")));
             }

@@ -89,8 +89,8 @@ impl Target {
         let claim = ["KV.IMPORTPOSITION", "CLAIM"];
         self.learn_position(&claim)?;
         let (first, others) = self.lanes.split_first_mut().expect("a cluster has a shard");
-        let (is_aligned, began) =
-            (|stored: &Bytes| stored.trim_ascii_end() == first.position.trim_ascii_end(), Instant::now());
+        let is_aligned = |stored: &Bytes| stored.trim_ascii_end() == first.position.trim_ascii_end();
+        let began = Instant::now();
         for lane in others {
             while !is_aligned(&lane.retry(|client| ask_position(client, &claim[..1]))?)
                 && began.elapsed() < ALIGNED_WITHIN
@@ -348,7 +348,9 @@ impl Target {
 
     fn position_at(&mut self, stage: Stage) -> Bytes {
         (self.batches_count, self.last_sent) = (self.batches_count + 1, Instant::now());
-        let (importer, batch, lag_bytes) = (self.importer, self.batches_count, self.lag_bytes);
+        let importer = self.importer;
+        let batch = self.batches_count;
+        let lag_bytes = self.lag_bytes;
         Position { importer, batch, stage, sent_ms: Some(now_ms()), lag_bytes }.encode()
     }
 
@@ -384,7 +386,8 @@ impl Target {
     /// Waits until the batch that is under way to a shard is applied.
     fn settle(&mut self, lane: usize) -> Result<(), Error> {
         let Some(batch) = self.lanes[lane].sent.take() else { return Ok(()) };
-        let (mut is_sent, began) = (self.lanes[lane].client.is_some(), Instant::now());
+        let mut is_sent = self.lanes[lane].client.is_some();
+        let began = Instant::now();
         let answer = self.lanes[lane].retry(|client| {
             if !mem::take(&mut is_sent) {
                 match ask_position(client, &["KV.IMPORTPOSITION"])? {

@@ -82,7 +82,8 @@ fn read_server(source: &Source) -> Result<Vec<u8>, Error> {
 /// Adds to `unfit` the permissions that it leaves out. Its errors repeat no rule, which may be a
 /// password.
 fn parse(text: &[u8], unfit: &mut Vec<String>) -> Result<Vec<Imported>, String> {
-    let (mut users, mut has_any) = (Vec::new(), false);
+    let mut users = Vec::new();
+    let mut has_any = false;
     for (line, number) in text.split(|byte| *byte == b'\n').zip(1..) {
         let words = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
         let words: Vec<Bytes> = words.map(|word| Bytes::copy_from_slice(unquoted(word))).collect();

@@ -101,7 +101,8 @@ impl Client {
                     stream.set_read_timeout(Some(answer_time_max)).map_err(failed)?;
                     stream.set_write_timeout(Some(answer_time_max)).map_err(failed)?;
                     let stream = access.encrypt(address, stream).map_err(failed)?;
-                    let (stream, replies) = (BufReader::new(stream), ReplyReader::default());
+                    let stream = BufReader::new(stream);
+                    let replies = ReplyReader::default();
                     let client = Client { address: address.to_owned(), stream, replies };
                     // With the user, as a node without a password accepts only that.
                     return client.log_in(Some(access.user()), &access.passwords().map_err(failed)?);

@@ -196,7 +196,8 @@ impl<'a> Fleet<'a> {
 
     /// Sends `KV.SHARD` with these arguments to a shard, until it is accepted or refused for good.
     pub(crate) fn order(&mut self, shard: u64, arguments: &[&str]) -> Result<Frame, ShardError> {
-        let (deadline, request) = (Instant::now() + PATIENCE, [&["KV.SHARD"], arguments].concat());
+        let deadline = Instant::now() + PATIENCE;
+        let request = [&["KV.SHARD"], arguments].concat();
         loop {
             self.await_status(shard)?;
             let connected = Client::connect_with(&self.addresses[&shard][0], ANSWER_TIME_MAX, self.access);

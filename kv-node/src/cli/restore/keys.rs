@@ -167,7 +167,8 @@ struct Builder<'a> {
 
 impl Builder<'_> {
     fn build(&mut self, stored: StoredValueRef<'_>) -> Result<(), ClientError> {
-        let (kind, stored) = (stored.kind(), Some(stored));
+        let kind = stored.kind();
+        let stored = Some(stored);
         match kind {
             Kind::Hash => self.hash(HashRef::of(stored).expect(OF_ITS_KIND)),
             Kind::List => {
@@ -209,10 +210,13 @@ impl Builder<'_> {
             let fields = entry.fields().flat_map(|(field, value)| [field.to_vec(), value.to_vec()]);
             self.call("XADD", [text(entry.id)].into_iter().chain(fields).collect())?;
         }
-        let (last, added, removed) = (stream.last_id(), stream.added_count(), stream.greatest_removed());
+        let last = stream.last_id();
+        let added = stream.added_count();
+        let removed = stream.greatest_removed();
         self.call("XSETID", vec![text(last), text("ENTRIESADDED"), text(added), text("MAXDELETEDID"), text(removed)])?;
         for group in stream.groups() {
-            let (name, read) = (group.name.to_vec(), group.read_count.map_or_else(|| text(-1), text));
+            let name = group.name.to_vec();
+            let read = group.read_count.map_or_else(|| text(-1), text);
             self.call("XGROUP CREATE", vec![name.clone(), text(group.last_delivered), text("ENTRIESREAD"), read])?;
             for consumer in stream.consumers(group.name) {
                 self.call("XGROUP CREATECONSUMER", vec![name.clone(), consumer.name.to_vec()])?;
@@ -245,7 +249,8 @@ impl Builder<'_> {
 
     /// Sends elements, many in one request.
     fn add(&mut self, command: &str, elements: impl Iterator<Item = Words>) -> Result<(), ClientError> {
-        let (mut words, mut bytes) = (Words::new(), 0);
+        let mut words = Words::new();
+        let mut bytes = 0;
         for element in elements {
             let more: usize = element.iter().map(Vec::len).sum();
             if !words.is_empty() && (bytes + more > PIECE_BYTES || words.len() >= PIECE_WORDS_COUNT) {

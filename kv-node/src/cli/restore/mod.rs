@@ -130,7 +130,9 @@ pub(super) fn run(args: &RestoreArgs) -> ExitCode {
 }
 
 fn to_directory(args: &RestoreArgs, dir: &Path) -> Result<Option<Findings>, RestoreError> {
-    let (mut read, mut warning, mut kept) = (None, None, Vec::new());
+    let mut read = None;
+    let mut warning = None;
+    let mut kept = Vec::new();
     Replica::<Store>::restore_saved(dir, args.id, Some(BOOTSTRAP_MARK), |secret| {
         let of_file = args.users_from.as_deref().map(users::read).transpose()?;
         let (mut machine, (contents, findings)) = load(args, secret)?;
@@ -172,7 +174,9 @@ fn to_directory(args: &RestoreArgs, dir: &Path) -> Result<Option<Findings>, Rest
         print_error(format_args!("warning: {warning}"));
     }
     if !args.json {
-        let (program, id, dir) = (program(), args.id, quote(dir.as_os_str()));
+        let program = program();
+        let id = args.id;
+        let dir = quote(dir.as_os_str());
         let shard = shard.map(|shard| format!(" --shard {shard} --shard-peers ALL_SHARDS")).unwrap_or_default();
         print_line(format_args!(
             "restored. Restore the same state on the other nodes, or leave their directories empty. Then start all \

@@ -15,7 +15,8 @@ pub(super) fn kept_of(state: &ReadView) -> Vec<(String, String)> {
 
 /// A rule has to come last.
 pub(super) fn add(saved: &mut SavedState<Store>, name: &[u8], value: &[u8], is_rule: bool) -> Result<(), BoxError> {
-    let (state, op) = (&mut saved.state, Op::SetSetting { name, value: Some(value), is_rule });
+    let state = &mut saved.state;
+    let op = Op::SetSetting { name, value: Some(value), is_rule };
     state.machine.set_level(Feature::Settings.level());
     if state.machine.apply(state.last.index, state.clock_ms, &op.encode()?) != Outcome::Done {
         return Err("the users and settings exceed their total size limit".into());

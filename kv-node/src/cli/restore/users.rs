@@ -30,7 +30,8 @@ pub(super) fn read(path: &Path) -> Result<Vec<u8>, String> {
 }
 
 fn parse(file: &[u8]) -> Result<Users, String> {
-    let (mut users, mut has_any) = (Users::initial(Index::ZERO), false);
+    let mut users = Users::initial(Index::ZERO);
+    let mut has_any = false;
     for (line, number) in file.split(|byte| *byte == b'\n').zip(1..) {
         let words = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
         let words: Vec<Bytes> = words.map(Bytes::copy_from_slice).collect();

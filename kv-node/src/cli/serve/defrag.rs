@@ -78,7 +78,8 @@ impl Schedule {
 }
 
 pub(super) async fn run(store: ReplicatedStore) {
-    let (mut schedule, mut last_pass) = (Schedule::default(), Instant::now());
+    let mut schedule = Schedule::default();
+    let mut last_pass = Instant::now();
     loop {
         sleep(CHECK_INTERVAL).await;
         let before = Usage::of(&store);

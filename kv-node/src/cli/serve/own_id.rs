@@ -62,7 +62,8 @@ impl OwnId {
 /// `db1.example.org`.
 fn is_same_host(one: &str, other: &str) -> bool {
     let clean = |name: &str| name.trim_matches(['[', ']']).trim_end_matches('.').to_ascii_lowercase();
-    let (one, other) = (clean(one), clean(other));
+    let one = clean(one);
+    let other = clean(other);
     let has_domain = |long: &str, short: &str| long.strip_prefix(short).is_some_and(|rest| rest.starts_with('.'));
     one == other || has_domain(&one, &other) || has_domain(&other, &one)
 }

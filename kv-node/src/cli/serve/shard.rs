@@ -82,7 +82,9 @@ pub(super) async fn start(
         let duty = async move { await_division(&node.replication, &node.access).await };
         return Ok((open(joins, config, transport).await?, duty.boxed()));
     };
-    let (port, marker, described) = (SharedPort::new(transport), config.dir.join(MARKER), Arc::clone(node));
+    let port = SharedPort::new(transport);
+    let marker = config.dir.join(MARKER);
+    let described = Arc::clone(node);
     let weak = Arc::downgrade(&shards);
     let is_undivided = move || weak.upgrade().is_some_and(|shards| !shards.needs_option());
     let replica = open(joins, config, port.lenient_group(options.shard, is_undivided)).await?;

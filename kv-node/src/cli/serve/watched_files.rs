@@ -63,7 +63,8 @@ impl WatchedFiles {
         let (follower, mut requests) = mpsc::unbounded_channel();
         FOLLOWERS.lock().push(follower);
         tokio::spawn(async move {
-            let (mut logged, mut is_refused) = (None, false);
+            let mut logged = None;
+            let mut is_refused = false;
             loop {
                 // Dropped at the end of the loop's body, which answers it.
                 let _request: Option<LookNow> = tokio::select! {

@@ -32,7 +32,8 @@ struct Problem {
 impl fmt::Display for FileError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (number, Problem { line, cause }) in self.problems.iter().enumerate() {
-            let (start, path) = (if number > 0 { "\n" } else { "" }, self.path.display());
+            let start = if number > 0 { "\n" } else { "" };
+            let path = self.path.display();
             match line {
                 0 => write!(f, "{start}{path}: {cause}")?,
                 _ => write!(f, "{start}{path}, line {line}: {cause}")?,
@@ -84,7 +85,8 @@ fn line_of(text: &str, position: usize) -> usize {
 }
 
 fn values(text: &str, table: &DeTable<'_>, serve: &Command) -> Result<Values, Vec<Problem>> {
-    let (mut values, mut problems) = (Values::new(), Vec::new());
+    let mut values = Values::new();
+    let mut problems = Vec::new();
     for (key, value) in table {
         let name = key.get_ref().to_lowercase().replace('_', "-");
         let cause = match value_of(&name, value, serve) {

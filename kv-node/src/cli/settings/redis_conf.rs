@@ -111,7 +111,8 @@ struct Directive {
 impl RedisConf {
     /// `None` if the text is no `redis.conf`.
     pub(in crate::cli) fn parse(text: &str) -> Option<RedisConf> {
-        let (lines, mut directives) = (text.lines().map(str::trim).zip(1..), Vec::<Directive>::new());
+        let lines = text.lines().map(str::trim).zip(1..);
+        let mut directives = Vec::<Directive>::new();
         for (text, line) in lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#')) {
             let (name, value) = text.split_once(char::is_whitespace).unwrap_or((text, ""));
             if name.contains('=') || value.trim_start().starts_with('=') {

@@ -180,7 +180,8 @@ fn status(cluster: &Cluster, as_json: bool, checks: bool) -> Result<(), ShardErr
 }
 
 fn add(cluster: &Cluster, peers: &[(u64, String)]) -> Result<(), ShardError> {
-    let (mut fleet, shard) = (cluster.discover()?, peers[0].0);
+    let mut fleet = cluster.discover()?;
+    let shard = peers[0].0;
     check(peers.iter().all(|(one, _)| *one == shard), || "add one shard at a time".to_owned())?;
     let through = fleet.any_available(None)?;
     let number = shard.to_string();
@@ -315,7 +316,8 @@ impl Moving {
             let Progress { keys_copied, bytes_sent, paused_ms, .. } = self.move_slots(fleet, one)?;
             let details =
                 paused_ms.map(|ms| format!(": {keys_copied} keys, {}, paused for {ms} ms", HumanBytes(bytes_sent)));
-            let (slots, details) = (&one.slots, details.unwrap_or_default());
+            let slots = &one.slots;
+            let details = details.unwrap_or_default();
             print_line(format_args!("{number} of {}: moved {slots} to shard {}{details}", plan.len(), one.to));
         }
         Ok(())

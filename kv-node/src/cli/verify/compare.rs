@@ -19,7 +19,8 @@ pub(super) fn differences(
     index: Index,
     count_max: usize,
 ) -> Result<Vec<Difference>, DiffError<ClientError, ClientError>> {
-    let (node, reference_id) = (other.id, reference.id);
+    let node = other.id;
+    let reference_id = reference.id;
     let mut found = Vec::new();
     if other.replication != reference.replication {
         found.push(Difference::ReplicationState { node, reference: reference_id });

@@ -121,7 +121,8 @@ fn pop_op<'a>(pop: &MultiPop<'a>, kind: Kind) -> Op<'a> {
 
 fn pop_one(client: &Client, request: &[Bytes], kind: Kind, end: End) -> Result<Action, CommandError> {
     let (timeout, keys) = request[1..].split_last().ok_or(CommandError::Syntax)?;
-    let (pop, names) = (MultiPop { keys, end, count: 1 }, copies(keys));
+    let pop = MultiPop { keys, end, count: 1 };
+    let names = copies(keys);
     wait(client, request, timeout, (&pop, kind), None, move |outcome| {
         reply_to_pop(outcome, Frame::NullArray, |popped| {
             let items = [names[popped.key].clone()].into_iter().chain(popped.elements).map(Frame::Bulk);
@@ -136,7 +137,8 @@ fn pop_many(client: &Client, request: &[Bytes], kind: Kind, ends: [&str; 2]) -> 
 }
 
 fn move_one(client: &Client, request: &[Bytes], from: End, to: End) -> Result<Action, CommandError> {
-    let (pop, timeout) = (MultiPop { keys: &request[1..2], end: from, count: 1 }, &request[request.len() - 1]);
+    let pop = MultiPop { keys: &request[1..2], end: from, count: 1 };
+    let timeout = &request[request.len() - 1];
     wait(client, request, timeout, (&pop, Kind::List), Some(list::move_op(request, from, to)), list::moved)
 }
 
@@ -159,7 +161,8 @@ fn wait(
         (Some(op), _) => op,
         (None, None) => pop_op(pop, kind),
         (None, Some(lease)) => {
-            let (name, others) = (&lease.name, slices(&pop.keys[1..]));
+            let name = &lease.name;
+            let others = slices(&pop.keys[1..]);
             ParkOp::Pop { name, kind, end: pop.end, count: pop.count, others }.on(&pop.keys[0])
         }
     };

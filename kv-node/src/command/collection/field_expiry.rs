@@ -210,8 +210,8 @@ fn conditions(arguments: &mut Arguments<'_>) -> Vec<ExpiryCondition> {
 
 fn deadline(client: &Client, request: &[Bytes], time: i64, unit_ms: u64, base: Base) -> Result<Expiry, CommandError> {
     let time = u64::try_from(time).map_err(|_| CommandError::other("ERR invalid expire time, must be >= 0"))?;
-    let (ms, base_ms) =
-        (time.saturating_mul(unit_ms), if base == Base::Now { client.node.backend.clock_ms() } else { 0 });
+    let ms = time.saturating_mul(unit_ms);
+    let base_ms = if base == Base::Now { client.node.backend.clock_ms() } else { 0 };
     if ms.saturating_add(base_ms) > EXPIRY_MS_MAX {
         let name = String::from_utf8_lossy(&request[0]).to_lowercase();
         return Err(CommandError::other(format!("ERR invalid expire time in '{name}' command")));
@@ -278,7 +278,8 @@ struct Options<'a> {
 
 impl<'a> Options<'a> {
     fn read(client: &Client, request: &'a [Bytes], is_set: bool) -> Result<Options<'a>, CommandError> {
-        let (mut found, mut arguments) = (Options::default(), Arguments::new(&request[2..]));
+        let mut found = Options::default();
+        let mut arguments = Arguments::new(&request[2..]);
         let only_one = |names: &str| CommandError::other(format!("ERR Only one of {names} arguments can be specified"));
         while let Some(option) = arguments.keyword() {
             let mut time = |unit_ms, base| deadline(client, request, arguments.integer()?, unit_ms, base).map(Some);
@@ -343,10 +344,11 @@ fn set_until(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandEr
 }
 
 fn times(request: &[Bytes], unit_ms: u64, base: Base) -> Result<Action, CommandError> {
-    let (key, fields) = (request[1].clone(), only_fields(request)?.to_vec());
+    let key = request[1].clone();
+    let fields = only_fields(request)?.to_vec();
     let read = Read::typed(fields.len(), move |view| {
-        let (hash, base_ms) =
-            (HashRef::of(view.get(&key))?, if base == Base::Now { view.state().clock_ms() } else { 0 });
+        let hash = HashRef::of(view.get(&key))?;
+        let base_ms = if base == Base::Now { view.state().clock_ms() } else { 0 };
         let time = |field: &Bytes| match hash.get_with_expiry(field) {
             None => Frame::Integer(-2),
             Some((_, None)) => Frame::Integer(-1),

@@ -248,7 +248,8 @@ fn read_field(request: &[Bytes], reply: fn(Option<&[u8]>) -> Frame) -> Result<Ac
 }
 
 pub(super) fn get_many(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let (fields, bytes_max) = (request[2..].to_vec(), client.node.options.request_bytes_max);
+    let fields = request[2..].to_vec();
+    let bytes_max = client.node.options.request_bytes_max;
     read(&request[1], fields.len(), move |stored| {
         let hash = HashRef::of(stored)?;
         let values: Vec<_> = fields.iter().map(|field| hash.get(field)).collect();

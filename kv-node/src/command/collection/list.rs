@@ -306,7 +306,8 @@ fn get(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
 }
 
 fn range(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let (first, last) = (integer(&request[2])?, integer(&request[3])?);
+    let first = integer(&request[2])?;
+    let last = integer(&request[3])?;
     let needs_frames = client.in_transaction_or_script;
     read(&request[1], cost_of_up_to(&request[1], span(first, last)), move |stored| {
         let list = ListRef::of(stored)?;
@@ -323,7 +324,9 @@ const RANK_IS_ZERO: &str = "ERR RANK can't be zero: use 1 to start from the firs
                             negative to start from the end of the list";
 
 fn positions(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let (mut rank, mut count, mut visited) = (1, None, 0);
+    let mut rank = 1;
+    let mut count = None;
+    let mut visited = 0;
     let mut options = Arguments::new(&request[3..]);
     while let Some(option) = options.keyword() {
         let value = options.value()?;
@@ -337,7 +340,8 @@ fn positions(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
         }
     }
     let unless_zero = |count: u64| usize::try_from(count).ok().filter(|count| *count > 0).unwrap_or(usize::MAX);
-    let (wanted, visited) = (request[2].clone(), unless_zero(visited));
+    let wanted = request[2].clone();
+    let visited = unless_zero(visited);
     read(&request[1], cost_of_up_to(&request[1], visited as u64), move |stored| {
         let elements = ListRef::of(stored)?.ranked_from(if rank < 0 { End::Back } else { End::Front }).take(visited);
         let equal = elements.filter(|(_, element)| *element == wanted).map(|(index, _)| Frame::count(index));

@@ -25,7 +25,8 @@ impl Sample {
     /// Reads `count [option]`; `None` if there are no arguments.
     pub(super) fn read(client: &Client, arguments: &[Bytes], option: &str) -> Result<Option<Sample>, CommandError> {
         let Some((count, options)) = arguments.split_first() else { return Ok(None) };
-        let (count, mut options) = (signed_count(count)?, Arguments::new(options));
+        let count = signed_count(count)?;
+        let mut options = Arguments::new(options);
         let with_values = options.accept(option);
         options.end()?;
         if with_values && count.abs() > i64::MAX / 2 {

@@ -28,7 +28,8 @@ struct Options {
 }
 
 pub(super) fn scan(request: &[Bytes], kind: Kind) -> Result<Action, CommandError> {
-    let (cursor, options) = (parse_cursor(&request[2])?, Options::read(&request[3..], kind));
+    let cursor = parse_cursor(&request[2])?;
+    let options = Options::read(&request[3..], kind);
     let cost = options.as_ref().map_or(1, |options| options.count);
     read(&request[1], cost, move |stored| {
         let reply = |cursor: u32, items| Frame::Array(vec![Frame::text(cursor.to_string()), Frame::Array(items)]);

@@ -273,7 +273,9 @@ fn count_common(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandErro
     let split = usize::try_from(keys_count).ok().and_then(|count| request[2..].split_at_checked(count));
     let (keys, options) =
         split.ok_or(CommandError::other("ERR Number of keys can't be greater than number of args"))?;
-    let (keys, mut options, mut most) = (keys.to_vec(), Arguments::new(options), usize::MAX);
+    let keys = keys.to_vec();
+    let mut options = Arguments::new(options);
+    let mut most = usize::MAX;
     while options.accept("LIMIT") {
         most = limit(options.value()?)?;
     }

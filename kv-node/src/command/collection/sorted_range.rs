@@ -234,7 +234,9 @@ impl Query {
     /// `fixed` has the kind of the range and whether it is reversed, if the command's name says so.
     fn read(arguments: &[Bytes], fixed: Option<(By, bool)>, may_have_scores: bool) -> Result<Query, CommandError> {
         let (mut by, mut is_reversed) = fixed.unzip();
-        let (mut offset, mut count, mut with_scores) = (0, -1, false);
+        let mut offset = 0;
+        let mut count = -1;
+        let mut with_scores = false;
         let mut options = Arguments::new(&arguments[2..]);
         while let Some(option) = options.keyword() {
             match option.upper() {
@@ -246,7 +248,8 @@ impl Query {
                 _ => return Err(CommandError::Syntax),
             }
         }
-        let (by, is_reversed) = (by.unwrap_or(By::Index), is_reversed.unwrap_or(false));
+        let by = by.unwrap_or(By::Index);
+        let is_reversed = is_reversed.unwrap_or(false);
         if by == By::Index && count != -1 {
             let error = "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX";
             return Err(CommandError::other(error));
@@ -284,7 +287,8 @@ fn range(request: &[Bytes], fixed: Option<(By, bool)>) -> Result<Action, Command
 
 /// A range of members in a set with several scores is walked: its members are checked one by one.
 fn cost_of_range(key: &Bytes, ends: &Ends, returned_count: u64, walked_count: u64) -> Cost {
-    let (key, is_of_members) = (key.clone(), matches!(ends.range(), SortedRange::Members(..)));
+    let key = key.clone();
+    let is_of_members = matches!(ends.range(), SortedRange::Members(..));
     Cost::measured(move |state, space| {
         let stored = state.get_in(space, &key);
         let is_walked = is_of_members && SortedSetRef::of(stored).is_ok_and(|set| !set.has_equal_scores());

@@ -189,7 +189,8 @@ fn score(argument: &[u8]) -> Result<Score, CommandError> {
 }
 
 fn add(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let (mut options, mut flags) = (Arguments::new(&request[2..]), [false; 6]);
+    let mut options = Arguments::new(&request[2..]);
+    let mut flags = [false; 6];
     while let Some(place) = ["NX", "XX", "GT", "LT", "CH", "INCR"].iter().position(|word| options.accept(word)) {
         flags[place] = true;
     }
@@ -266,7 +267,8 @@ fn rank(request: &[Bytes], name: &'static str, from: End) -> Result<Action, Comm
     if request.len() > 4 {
         return Err(CommandError::Arity(name));
     }
-    let (member, mut options) = (request[2].clone(), Arguments::new(&request[3..]));
+    let member = request[2].clone();
+    let mut options = Arguments::new(&request[3..]);
     let with_score = options.accept("WITHSCORE");
     options.end()?;
     read(&request[1], 1, move |stored| {

@@ -299,7 +299,8 @@ fn kill(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
         options => (Filter::parse(options, &client.rules, true)?, false),
     };
     let connections = &client.node.connections;
-    let (mut killed_count, mut kills_caller) = (0, false);
+    let mut killed_count = 0;
+    let mut kills_caller = false;
     for connection in connections.all().iter().filter(|connection| filter.matches(connection)) {
         if connection.id == client.id() {
             // It still gets the reply.
@@ -371,7 +372,8 @@ pub(crate) fn set_name(client: &mut Client, name: &Bytes) -> Result<(), CommandE
 }
 
 fn set_info(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let (attribute, value) = (&request[2], &request[3]);
+    let attribute = &request[2];
+    let value = &request[3];
     let names = &mut client.connection.names();
     let (name, field) = if attribute.eq_ignore_ascii_case(b"lib-name") {
         ("lib-name", &mut names.library)

@@ -66,7 +66,8 @@ impl<'a> Filter<'a> {
     }
 
     pub(super) fn parse(options: &'a [Bytes], users: &Users, spares_caller: bool) -> Result<Self, CommandError> {
-        let (mut filter, mut options) = (Filter { tests: Vec::new(), spares_caller }, Arguments::new(options));
+        let mut filter = Filter { tests: Vec::new(), spares_caller };
+        let mut options = Arguments::new(options);
         while let Some(name) = options.keyword() {
             let value = options.value()?;
             let (name, is_negated) =

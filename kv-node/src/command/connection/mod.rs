@@ -183,7 +183,8 @@ fn hello(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError>
             None => return Err(CommandError::other("ERR Protocol version is not an integer or out of range")),
         },
     };
-    let (mut name, mut login) = (None, None);
+    let mut name = None;
+    let mut login = None;
     let mut options = Arguments::new(request.get(2..).unwrap_or_default());
     while let Some(option) = options.keyword() {
         let wrong =

@@ -44,7 +44,8 @@ fn refuse<T>(text: &str) -> Result<T, CommandError> {
 
 impl Options {
     fn read(client: &Client, words: &[Bytes]) -> Result<Options, CommandError> {
-        let (mut options, mut words) = (Options::default(), Arguments::new(words));
+        let mut options = Options::default();
+        let mut words = Arguments::new(words);
         while let Some(word) = words.keyword() {
             match word.upper() {
                 b"REDIRECT" if options.redirect.is_some() => {

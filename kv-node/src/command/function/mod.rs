@@ -205,7 +205,8 @@ fn load(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
     if let Some(unknown) = options.iter().find(|option| !option.eq_ignore_ascii_case(b"replace")) {
         return Err(CommandError::other(format!("ERR Unknown option given: {}", quote(unknown, 1024))));
     }
-    let (source, policy) = (source.clone(), if options.is_empty() { Policy::Append } else { Policy::Replace });
+    let source = source.clone();
+    let policy = if options.is_empty() { Policy::Append } else { Policy::Replace };
     let name = Library::name_of(&source).map_err(CommandError::other)?;
     let is_divided = client.node.is_divided();
     change(client, move |libraries, limits| {
@@ -235,7 +236,8 @@ fn restore(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandErro
             ));
         }
     };
-    let (payload, is_divided) = (request[2].clone(), client.node.is_divided());
+    let payload = request[2].clone();
+    let is_divided = client.node.is_divided();
     change(client, move |libraries, limits| {
         let sources = payload::decode(&payload)?;
         let added = Library::load_all(sources.iter().map(Vec::as_slice), limits).map_err(refusal)?;
@@ -254,7 +256,8 @@ fn restore(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandErro
 }
 
 fn delete(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let (name, is_divided) = (request[2].clone(), client.node.is_divided());
+    let name = request[2].clone();
+    let is_divided = client.node.is_divided();
     change(client, move |libraries, _| match is_divided || libraries.has(&name) {
         true => Ok((libraries.remove(&HashSet::from([&name[..]]))?, Frame::OK)),
         false => Err(CommandError::other("ERR Library not found")),
@@ -272,7 +275,9 @@ fn flush(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError>
 }
 
 fn list(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let (mut options, mut with_code, mut pattern) = (Arguments::new(&request[2..]), false, None);
+    let mut options = Arguments::new(&request[2..]);
+    let mut with_code = false;
+    let mut pattern = None;
     while let Some(option) = options.keyword() {
         match option.upper() {
             b"WITHCODE" if !with_code => with_code = true,

@@ -18,7 +18,8 @@ pub(super) fn encode<'a>(sources: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
 /// The sources in a payload.
 pub(super) fn decode(payload: &[u8]) -> Result<Vec<Vec<u8>>, CommandError> {
     let payload = Payload::new(payload).ok_or(CommandError::other("ERR DUMP payload version or checksum are wrong"))?;
-    let (mut sources, mut bytes) = (Vec::new(), 0);
+    let mut sources = Vec::new();
+    let mut bytes = 0;
     let read = payload.libraries(&mut |source| {
         // Even an empty source takes memory.
         bytes += source.len().max(size_of_val(&source));

@@ -150,7 +150,9 @@ fn encode(library: &str, Declaration { name, number, flags, description }: &Decl
 fn decode(value: &[u8]) -> Option<(&str, Declaration)> {
     let mut parts = value.splitn(2, |byte| *byte == b'\n');
     let mut words = str::from_utf8(parts.next()?).ok()?.split(' ');
-    let (library, name, number) = (words.next()?, words.next()?.to_owned(), words.next()?.parse().ok()?);
+    let library = words.next()?;
+    let name = words.next()?.to_owned();
+    let number = words.next()?.parse().ok()?;
     let flags = Declaration::flags_among(words.next()?.split(',').map(str::as_bytes));
     Some((library, Declaration { name, number, flags, description: parts.next().map(<[u8]>::to_vec) }))
 }

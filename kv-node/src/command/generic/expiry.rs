@@ -218,7 +218,8 @@ fn condition(options: &[Bytes]) -> Result<ExpiryCondition, CommandError> {
 
 fn expire(command: &'static str, unit: Unit, request: &[Bytes]) -> Result<Action, CommandError> {
     let condition = condition(&request[3..])?;
-    let (key, ms) = (&request[1], unit.ms(&request[2], command)?);
+    let key = &request[1];
+    let ms = unit.ms(&request[2], command)?;
     Action::write_present(&unit.expiry_op(key, ms, condition, false), key, Outcome::NotDone, one_if_done)
 }
 
@@ -247,6 +248,7 @@ fn tell(request: &[Bytes], unit: Unit) -> Result<Action, CommandError> {
 }
 
 fn time(view: &ReadView) -> Frame {
-    let (seconds, ms) = (view.clock_ms() / 1000, view.clock_ms() % 1000);
+    let seconds = view.clock_ms() / 1000;
+    let ms = view.clock_ms() % 1000;
     Frame::Array([seconds, ms * 1000].map(|number| Frame::text(number.to_string())).into())
 }

@@ -277,7 +277,8 @@ fn rename_if_free(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandEr
 }
 
 fn copy(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let (mut replaces, mut space) = (false, client.database);
+    let mut replaces = false;
+    let mut space = client.database;
     let mut options = Arguments::new(&request[3..]);
     while let Some(option) = options.keyword() {
         match option.upper() {
@@ -336,7 +337,8 @@ fn swap(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
     };
     let a = number(&request[1], "ERR invalid first DB index")?;
     let b = number(&request[2], "ERR invalid second DB index")?;
-    let (a, b) = (check_database(client, a)?, check_database(client, b)?);
+    let a = check_database(client, a)?;
+    let b = check_database(client, b)?;
     if a == b { Ok(Action::Reply(Frame::OK)) } else { Action::write(&Op::SwapSpaces { a, b }, reply_to_write) }
 }
 

@@ -113,7 +113,10 @@ struct Sent {
 }
 
 fn migrate(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let (mut keeps, mut replaces, mut login, mut keys) = (false, false, &[][..], &request[3..4]);
+    let mut keeps = false;
+    let mut replaces = false;
+    let mut login = &[][..];
+    let mut keys = &request[3..4];
     let mut options = Arguments::new(&request[OPTIONS_AT..]);
     while let Some(option) = options.keyword() {
         match option.upper() {
@@ -159,7 +162,9 @@ impl Migration {
         if left.is_empty() {
             return Ok(no_key());
         }
-        let (mut target, mut left, mut outcome) = (self.connect().await?, VecDeque::from(left), Ok(()));
+        let mut target = self.connect().await?;
+        let mut left = VecDeque::from(left);
+        let mut outcome = Ok(());
         let mut has_sent = false;
         // Whether the target may know the format that holds the idempotency keys of streams.
         let mut may_be_new = true;
@@ -222,7 +227,8 @@ impl Migration {
         left: &mut VecDeque<Bytes>,
         may_be_new: bool,
     ) -> Result<(BytesMut, Vec<Sent>), CommandError> {
-        let (mut requests, mut sent) = (BytesMut::new(), Vec::new());
+        let mut requests = BytesMut::new();
+        let mut sent = Vec::new();
         while requests.len() < BATCH_BYTES_MAX
             && sent.len() < BATCH_KEYS_MAX
             && let Some(key) = left.pop_front()
@@ -242,8 +248,8 @@ impl Migration {
     /// Deletes those keys that have not changed.
     async fn delete(&self, keys: &[Sent]) -> Result<(), Frame> {
         let op = |Sent { key, version, .. }: &Sent| {
-            let (conditions, in_space) =
-                (vec![unchanged(self.space, key, *version)], |op| Op::in_space(op, self.space));
+            let conditions = vec![unchanged(self.space, key, *version)];
+            let in_space = |op| Op::in_space(op, self.space);
             let then = vec![in_space(Op::Delete { keys: vec![key] })];
             let otherwise = vec![in_space(Op::GetRange { key, first: 1, last: 0 })];
             let op = Op::Transaction { conditions, then, otherwise, failure: Failure::GoOn };

@@ -77,7 +77,8 @@ fn restore(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandErro
             _ => return Err(CommandError::Syntax),
         }
     }
-    let (key, payload) = (request[1].clone(), request[3].clone());
+    let key = request[1].clone();
+    let payload = request[3].clone();
     let keeps_ids = client.node.replication.has(Feature::Redis8Commands);
     let parsed = deadline(&request[2], is_absolute).and_then(|deadline| {
         let checked = Payload::new(&payload).ok_or(CommandError::other(BAD_CHECKSUM))?;
@@ -168,7 +169,9 @@ fn collection(
     bytes_max: usize,
 ) -> Result<Vec<Bytes>, CommandError> {
     let mut builder = Builder::new(Space::ZERO, key, deadline);
-    let (mut ops, mut bytes, mut is_empty) = (Vec::new(), 0, true);
+    let mut ops = Vec::new();
+    let mut bytes = 0;
+    let mut is_empty = true;
     let mut take_ops = |builder: &mut Builder| {
         ops.extend(builder.take_ops().inspect(|op| bytes += op.len()).map(Bytes::from));
         // A payload may expand a hundredfold, so this cannot wait for its end.

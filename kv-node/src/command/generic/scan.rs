@@ -35,11 +35,13 @@ struct ScanCall {
 
 pub(crate) fn scan(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let cursor = parse_cursor(&request[1])?;
-    let (step, node) = (ScanCall::read(&request[2..])?, Arc::clone(&client.node));
+    let step = ScanCall::read(&request[2..])?;
+    let node = Arc::clone(&client.node);
     let known = if cursor == 0 { Some(Bytes::new()) } else { node.cursors.next_key(cursor) };
     let from = Arc::new(known.map_or_else(OnceLock::new, OnceLock::from));
     let preparation = from.get().is_none().then(|| {
-        let (node, from) = (Arc::clone(&node), Arc::clone(&from));
+        let node = Arc::clone(&node);
+        let from = Arc::clone(&from);
         async move { _ = from.set(ask_for_cursor(&*node.backend, cursor).await.unwrap_or_default()) }.boxed()
     });
     let id = node.replication.id();

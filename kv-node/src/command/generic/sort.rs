@@ -84,7 +84,8 @@ enum Weight<'a> {
 fn sort(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let mut sort = Sort::read(request)?;
     sort.sorts_sets = sort.store_at.is_some() || client.in_script;
-    let (has_patterns, target) = (sort.has_patterns(), sort.store_at.map(|at| request[at].clone()));
+    let has_patterns = sort.has_patterns();
+    let target = sort.store_at.map(|at| request[at].clone());
     let lookups_count = 1 + sort.get.len();
     let page_count = sort.count.filter(|_| sort.keeps_order && !sort.sorts_sets).unwrap_or(usize::MAX);
     let cost = cost_of(&request[1..2]).map(move |cost| cost.min(page_count).saturating_mul(lookups_count));
@@ -163,7 +164,8 @@ impl Sort {
         if self.get.is_empty() {
             self.get.push("#".into());
         }
-        let (mut items, mut bytes) = (Vec::new(), 0);
+        let mut items = Vec::new();
+        let mut bytes = 0;
         let chosen = elements.into_iter().skip(self.offset).take(self.count.unwrap_or(usize::MAX));
         for value in chosen.flat_map(|element| self.get.iter().map(move |pattern| look_up(view, pattern, element))) {
             bytes += size_of::<Frame>() + value.map_or(0, <[u8]>::len);
@@ -206,7 +208,8 @@ fn look_up<'a>(view: &'a CountedView<'_>, pattern: &[u8], element: &'a [u8]) -> 
         return Some(element);
     }
     let star = pattern.iter().position(|byte| *byte == b'*')?;
-    let (before, after) = (&pattern[..star], &pattern[star + 1..]);
+    let before = &pattern[..star];
+    let after = &pattern[star + 1..];
     match after.windows(2).position(|two| two == b"->").filter(|arrow| arrow + 2 < after.len()) {
         None => Some(view.string(&[before, element, after].concat()).ok()??.value),
         Some(arrow) => {

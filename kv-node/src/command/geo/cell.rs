@@ -66,7 +66,8 @@ impl Point {
         if across == 0.0 {
             return self.distance_along_meridian_m(other);
         }
-        let (from, to) = (self.latitude * RADIANS_PER_DEGREE, other.latitude * RADIANS_PER_DEGREE);
+        let from = self.latitude * RADIANS_PER_DEGREE;
+        let to = other.latitude * RADIANS_PER_DEGREE;
         let along = ((to - from) / 2.0).sin();
         let haversine = along * along + from.cos() * to.cos() * across * across;
         // Rounding can take it above 1 for opposite points.

@@ -79,7 +79,8 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 fn add(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let (mut options, mut flags) = (Arguments::new(&request[2..]), [false; 3]);
+    let mut options = Arguments::new(&request[2..]);
+    let mut flags = [false; 3];
     while let Some(place) = ["NX", "XX", "CH"].iter().position(|word| options.accept(word)) {
         flags[place] = true;
     }
@@ -129,7 +130,8 @@ fn number(argument: &[u8], error: &'static str) -> Result<f64, CommandError> {
 
 fn point(longitude: &[u8], latitude: &[u8]) -> Result<Point, CommandError> {
     let error = "ERR value is not a valid float";
-    let (longitude, latitude) = (number(longitude, error)?, number(latitude, error)?);
+    let longitude = number(longitude, error)?;
+    let latitude = number(latitude, error)?;
     Some(Point { longitude, latitude })
         .filter(|point| point.is_valid())
         .ok_or_else(|| CommandError::other(format!("ERR invalid longitude,latitude pair {longitude:.6},{latitude:.6}")))

@@ -37,7 +37,8 @@ impl Polygon {
     /// that covers the polygon.
     pub(super) fn circle(&self) -> (Point, f64) {
         let [x, y, z] = self.0.iter().fold([0.0; 3], |[x, y, z], vertex| {
-            let (east, north) = (vertex.longitude * RADIANS_PER_DEGREE, vertex.latitude * RADIANS_PER_DEGREE);
+            let east = vertex.longitude * RADIANS_PER_DEGREE;
+            let north = vertex.latitude * RADIANS_PER_DEGREE;
             [x + north.cos() * east.cos(), y + north.cos() * east.sin(), z + north.sin()]
         });
         let center =

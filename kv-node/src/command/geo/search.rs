@@ -173,7 +173,8 @@ fn search(client: &mut Client, request: &[Bytes], form: Form) -> Result<Action, 
         Form::AroundMember { may_store: true } => (request[1].clone(), target_at(request, 5, &STORES)),
         _ => (request[1].clone(), None),
     };
-    let (request, space) = (request.to_vec(), client.database);
+    let request = request.to_vec();
+    let space = client.database;
     let Some(target_at) = target_at else {
         return read(&source, cost(source.clone(), request.clone(), form), move |pair| {
             let set = SortedSetRef::of(pair)?;
@@ -183,7 +184,8 @@ fn search(client: &mut Client, request: &[Bytes], form: Form) -> Result<Action, 
     };
     let origin = if let Form::SearchAndStore = form { Origin::GeoSearch } else { Origin::GeoRadius };
     Ok(Action::derive(space, move |view| {
-        let (set, target) = (SortedSetRef::of(view.get(&source))?, &request[target_at]);
+        let set = SortedSetRef::of(view.get(&source))?;
+        let target = &request[target_at];
         let (area, options) = parse(&request, form, set)?;
         let members: Vec<_> = options.find(area, set).iter().map(|found| options.stored(area, found)).collect();
         let add = |members: &[_]| {
@@ -198,7 +200,8 @@ fn search(client: &mut Client, request: &[Bytes], form: Form) -> Result<Action, 
 fn target_at(request: &[Bytes], from: usize, words: &[&str]) -> Option<usize> {
     let is_among =
         |words: &[&str], at: usize| words.iter().any(|word| request[at].eq_ignore_ascii_case(word.as_bytes()));
-    let (mut at, mut target_at) = (from, None);
+    let mut at = from;
+    let mut target_at = None;
     while at + 1 < request.len() {
         if is_among(words, at) {
             target_at = Some(at + 1);

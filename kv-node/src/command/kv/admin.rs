@@ -117,7 +117,8 @@ fn mark(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
 }
 
 fn unmark(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let (node, index) = (Arc::clone(&client.node), log_index(&request[1])?);
+    let node = Arc::clone(&client.node);
+    let index = log_index(&request[1])?;
     Action::wait(async move {
         Ok(node
             .backend
@@ -154,7 +155,8 @@ fn hash(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
         [word] if word.eq_ignore_ascii_case(b"audit") => true,
         _ => return Err(CommandError::Syntax),
     };
-    let (node, index) = (Arc::clone(&client.node), log_index(&request[1])?);
+    let node = Arc::clone(&client.node);
+    let index = log_index(&request[1])?;
     if !audit {
         return Action::report(move || {
             Ok(marked(&node, index)?.map_or(Frame::Null, |mark| Frame::Map(hash_fields(&mark))))
@@ -202,7 +204,8 @@ fn in_range(
     };
     // `index/space` names another space than 0.
     let mut place = request[1].splitn(2, |byte| *byte == b'/');
-    let (node, index) = (Arc::clone(&client.node), log_index(place.next().unwrap_or_default())?);
+    let node = Arc::clone(&client.node);
+    let index = log_index(place.next().unwrap_or_default())?;
     let space = u32::try_from(place.next().map_or(Ok(0), integer)?).map_err(|_| CommandError::NotAnInteger)?;
     Action::report(move || {
         let mark = marked(&node, index)?;

@@ -61,7 +61,8 @@ fn begin(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError>
     let formats = [("RDB", Dialect::Redis), ("REDIS8RDB", Dialect::Redis8), ("VALKEYRDB", Dialect::Valkey)];
     let rdb = formats.into_iter().find(|(name, _)| options.accept(name)).map(|(_, dialect)| dialect);
     options.end()?;
-    let (node, open) = (Arc::clone(&client.node), Arc::new(OpenBackup::default()));
+    let node = Arc::clone(&client.node);
+    let open = Arc::new(OpenBackup::default());
     client.backup = Some(Arc::clone(&open));
     let begin = move |node: &Arc<Node>, ready: Result<(), _>| {
         ready.map_or_else(|error| errors::read_error(&node.replication, error), |()| start(node, &open, rdb))
@@ -90,7 +91,8 @@ fn start(node: &Node, open: &Arc<OpenBackup>, rdb: Option<Dialect>) -> Frame {
     // An earlier release that may still be a member could not restore such a file.
     let backup =
         if node.replication.has(Feature::BackupSettings) { backup.with_settings(&settings::KEPT) } else { backup };
-    let (last, (keys, bytes)) = (backup.last_entry(), backup.view().total_len_and_bytes());
+    let last = backup.last_entry();
+    let (keys, bytes) = backup.view().total_len_and_bytes();
     let fields = [("index", last.index.get()), ("term", last.term.get()), ("keys", keys), ("bytes", bytes)];
     if !open.begin(backup, rdb, Arc::clone(&node.backup_permits)) {
         return Frame::error(format!("ERR this node already has {BACKUPS_COUNT_MAX} backups in progress: retry later"));

@@ -88,7 +88,8 @@ fn read_position() -> Read {
 /// Appends a blank to the position, if there is one. Unlike a new position, that cannot lose the
 /// race against a busy importer.
 fn claim() -> Result<Action, CommandError> {
-    let (key, target) = (POSITION_KEY, Target::VersionIn(Space::SYSTEM, Version::default()));
+    let key = POSITION_KEY;
+    let target = Target::VersionIn(Space::SYSTEM, Version::default());
     let conditions = vec![Compare { key, target, relation: Relation::NotEqual }];
     let then = [Op::Append { key, value: b" " }, Op::Get { key }].map(|op| op.in_space(Space::SYSTEM)).into();
     let op = Op::Transaction { conditions, then, otherwise: Vec::new(), failure: Failure::UndoWithoutMemoryLimit };
@@ -103,7 +104,9 @@ fn position(state: &ReadView) -> (Bytes, Version) {
 }
 
 fn set_position(value: &[u8]) -> Op<'_> {
-    let (key, condition, deadline) = (POSITION_KEY, Condition::Always, Expiry::None);
+    let key = POSITION_KEY;
+    let condition = Condition::Always;
+    let deadline = Expiry::None;
     let op = match value {
         [] => Op::Delete { keys: vec![key, CLOCK_HOLD_KEY] },
         _ => Op::Put { key, value, condition, deadline, want_previous: false },
@@ -113,12 +116,16 @@ fn set_position(value: &[u8]) -> Op<'_> {
 
 /// The op that stops the clock until the position is empty again.
 pub(crate) fn hold_clock() -> Op<'static> {
-    let (key, condition, deadline) = (CLOCK_HOLD_KEY, Condition::Always, Expiry::None);
+    let key = CLOCK_HOLD_KEY;
+    let condition = Condition::Always;
+    let deadline = Expiry::None;
     Op::Put { key, value: b"", condition, deadline, want_previous: false }.in_space(Space::SYSTEM)
 }
 
 fn import(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let (expected, next, ops) = (&request[1], &request[2], &request[3..]);
+    let expected = &request[1];
+    let next = &request[2];
+    let ops = &request[3..];
     if client.in_transaction_or_script {
         return match ops {
             [] => guard_transaction(expected.clone(), next),
@@ -235,10 +242,12 @@ fn restored_bytes(op: &Op<'_>) -> usize {
 
 /// Replies with the ops, and the key and field cursor of the next step. The key is nil at the end.
 fn held(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let (space, from) = (database(client, &request[1])?, request[2].clone());
+    let space = database(client, &request[1])?;
+    let from = request[2].clone();
     let mut cursor = u32::try_from(integer(&request[3])?).map_err(|_| CommandError::NotAnInteger)?;
     let read = Read::new(LONG, move |view| {
-        let (keys, mut step) = (view.state().space(space), SearchPage { space, ops: Vec::new(), count: 0, bytes: 0 });
+        let keys = view.state().space(space);
+        let mut step = SearchPage { space, ops: Vec::new(), count: 0, bytes: 0 };
         let next = keys.range(&from, None).find_map(|(key, stored)| {
             step.search(key, stored, std::mem::take(&mut cursor)).map(|cursor| (Bytes::copy_from_slice(key), cursor))
         });
@@ -259,7 +268,8 @@ struct SearchPage {
 impl SearchPage {
     /// Searches a key from this field on. Returns where to go on within it, if the step is full.
     fn search(&mut self, key: &[u8], stored: StoredValueRef<'_>, mut cursor: u32) -> Option<u32> {
-        let (hash, condition) = (stored.next_expiry_ms().and(HashRef::of(Some(stored)).ok()), ExpiryCondition::Always);
+        let hash = stored.next_expiry_ms().and(HashRef::of(Some(stored)).ok());
+        let condition = ExpiryCondition::Always;
         loop {
             if self.count >= STEP_COUNT_MAX || self.bytes >= STEP_BYTES_MAX {
                 return Some(cursor);

@@ -157,7 +157,9 @@ fn upgrade(client: &mut Client, _request: &[Bytes]) -> Result<Action, CommandErr
 
 fn change(client: &Client, request: &[Bytes], to: Membership) -> Result<Action, CommandError> {
     let id = node_id(&request[1])?;
-    let (node, login, request) = (Arc::clone(&client.node), client.login.clone(), request.to_vec());
+    let node = Arc::clone(&client.node);
+    let login = client.login.clone();
+    let request = request.to_vec();
     Action::wait(async move {
         check_now(&node, &login, &request).await?;
         let pending = if to == Membership::Removed {

@@ -168,7 +168,8 @@ fn error_of(failure: Failure) -> CommandError {
 }
 
 fn status(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
-    let (shards, node) = (shards_of(client)?, Arc::clone(&client.node));
+    let shards = shards_of(client)?;
+    let node = Arc::clone(&client.node);
     Action::wait(async move {
         let status = ShardStatus::of(&node, &shards).await;
         Ok(Frame::Bulk(serde_json::to_vec(&status).expect("its keys are numbers").into()))

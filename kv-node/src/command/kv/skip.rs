@@ -32,10 +32,12 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
 }];
 
 fn skip(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let (index, mut options) = (log_index(&request[1])?, Arguments::new(&request[2..]));
+    let index = log_index(&request[1])?;
+    let mut options = Arguments::new(&request[2..]);
     let is_dry_run = options.accept("DRYRUN");
     options.end()?;
-    let (node, address) = (Arc::clone(&client.node), client.connection.endpoints.client.clone());
+    let node = Arc::clone(&client.node);
+    let address = client.connection.endpoints.client.clone();
     Action::wait(async move {
         let replica = node.backend.replica().ok_or(CommandError::other("ERR this node has no log"))?;
         let skip = if is_dry_run { replica.plan_skip(index).await } else { replica.skip_entry(index).await };

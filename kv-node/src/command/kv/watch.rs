@@ -33,7 +33,9 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
 }];
 
 fn begin(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let (mut seen, mut progress, mut options) = (None, None, Arguments::new(&request[2..]));
+    let mut seen = None;
+    let mut progress = None;
+    let mut options = Arguments::new(&request[2..]);
     while let Some(option) = options.keyword() {
         match option.upper() {
             b"FROM" => seen = Some(log_index(options.value()?)?),
@@ -123,6 +125,7 @@ fn changed(change: KeyChange) -> Frame {
             Frame::Array(vec![Frame::Simple(crate::command::generic::type_name(kind).into())])
         }
     };
-    let (old, new) = (value(change.old), value(change.new));
+    let old = value(change.old);
+    let new = value(change.new);
     Frame::Array(vec![Frame::Bulk(change.key), old, new, version.unwrap_or(Frame::Null)])
 }

@@ -128,7 +128,8 @@ const SUBCOMMANDS: &[Command] = &[
         summary: "Checks whether a user has permission to run a command, without running it.",
         arguments: &[USER, Argument::string("command"), Argument::string("arg").optional_multiple()],
         run: |client, request| {
-            let (asked, database) = (request.to_vec(), client.database);
+            let asked = request.to_vec();
+            let database = client.database;
             with_users(client, request, move |_, users| dry_run(users, &asked, database))
         },
         ..ADMIN
@@ -161,7 +162,9 @@ fn with_users(
     request: &[Bytes],
     reply: impl FnOnce(&Node, &Users) -> Changed + Send + 'static,
 ) -> Result<Action, CommandError> {
-    let (node, login, request) = (Arc::clone(&client.node), client.login.clone(), request.to_vec());
+    let node = Arc::clone(&client.node);
+    let login = client.login.clone();
+    let request = request.to_vec();
     if client.in_transaction_or_script || node.backend.is_loading() {
         let users = node.access.reload_rules();
         login.check(&node.access, &users, &request)?;
@@ -221,7 +224,9 @@ fn change(
     new_rule: Option<(String, Feature)>,
     change: impl Fn(&mut Users) -> Changed + Send + Sync + 'static,
 ) -> Result<Action, CommandError> {
-    let (node, login, request) = (Arc::clone(&client.node), client.login.clone(), request.to_vec());
+    let node = Arc::clone(&client.node);
+    let login = client.login.clone();
+    let request = request.to_vec();
     Action::wait(async move {
         if let Some((rule, feature)) = new_rule {
             match node.replication.has_for_certain(feature).await {
@@ -305,7 +310,8 @@ fn delete_users(client: &mut Client, request: &[Bytes]) -> Result<Action, Comman
 }
 
 fn dry_run(users: &Users, request: &[Bytes], database: Space) -> Changed {
-    let (name, request) = (&request[2], &request[3..]);
+    let name = &request[2];
+    let request = &request[3..];
     let user = users.get(name);
     let user = user.ok_or_else(|| CommandError::other(format!("ERR User '{}' not found", quote(name, 128))))?;
     let unknown = |_| CommandError::other(format!("ERR Command '{}' not found", quote(&request[0], 128)));

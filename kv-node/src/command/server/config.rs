@@ -231,7 +231,8 @@ fn set(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
             Err(refused(name, "it must be set in a command of its own"))
         };
     }
-    let (mut live, mut ops) = (Vec::with_capacity(pairs.len()), Vec::new());
+    let mut live = Vec::with_capacity(pairs.len());
+    let mut ops = Vec::new();
     let has_protected_mode = pairs.iter().any(|[name, _]| name.eq_ignore_ascii_case(protection::SETTING.as_bytes()));
     // The op cannot stand there, but naming the present policy or timeout is no error.
     let allows_no_policy = client.in_transaction_or_script || has_protected_mode;
@@ -276,7 +277,8 @@ fn set(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     if client.in_transaction_or_script && !ops.is_empty() {
         return Err(CommandError::other("ERR CONFIG SET of a replicated setting is not allowed inside a transaction"));
     }
-    let (node, rules) = (Arc::clone(&client.node), Arc::clone(&client.rules));
+    let node = Arc::clone(&client.node);
+    let rules = Arc::clone(&client.rules);
     let finish = move |node: &Node, outcome| {
         if outcome == Outcome::Done {
             live.iter().for_each(|(setting, value)| (setting.value)(node).store(*value, Relaxed));

@@ -86,10 +86,12 @@ const SECTIONS_OF_SENTINEL: [(&str, Section); 4] = [
 const LONG: [&str; 2] = ["Commandstats", "Latencystats"];
 
 fn info(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let (node, is_sentinel) = (Arc::clone(&client.node), client.connection.is_sentinel());
+    let node = Arc::clone(&client.node);
+    let is_sentinel = client.connection.is_sentinel();
     let asked: Vec<Vec<u8>> = request[1..].iter().map(|section| section.to_ascii_lowercase()).collect();
     Action::report(move || {
-        let (status, stats) = (node.backend.status(), node.backend.stats());
+        let status = node.backend.status();
+        let stats = node.backend.stats();
         let text = report(&Facts { node: &node, is_sentinel, status, stats }, &asked).into();
         Ok(Frame::Verbatim { format: *b"txt", text })
     })
@@ -301,9 +303,11 @@ fn errors(text: &mut Vec<u8>, Facts { node, .. }: &Facts<'_>) {
 fn commands(text: &mut Vec<u8>, Facts { node, .. }: &Facts<'_>) {
     for (name, totals) in node.catalog.names().zip(node.latencies.totals()) {
         if totals.count + totals.refused > 0 {
-            let (us, count) = (totals.time.as_micros(), totals.count);
+            let us = totals.time.as_micros();
+            let count = totals.count;
             let us_each = totals.time.as_secs_f64() * 1e6 / count.max(1) as f64;
-            let (refused, failed) = (totals.refused, totals.failed);
+            let refused = totals.refused;
+            let failed = totals.failed;
             line(
                 text,
                 format_args!(
@@ -331,7 +335,8 @@ fn raft(text: &mut Vec<u8>, facts: &Facts<'_>) {
     raft_members(text, facts);
     raft_log(text, facts);
     let Facts { node, stats, .. } = facts;
-    let (handed_over, unanswered) = (&node.counters.jobs_forwarded, &node.counters.jobs_unanswered);
+    let handed_over = &node.counters.jobs_forwarded;
+    let unanswered = &node.counters.jobs_unanswered;
     field(text, "proxy_reqs", stats.commands_forwarded + handed_over.load(Relaxed));
     field(text, "proxy_failed_reqs", stats.commands_forwarded_again + unanswered.load(Relaxed));
 }
@@ -358,7 +363,8 @@ fn raft_members(text: &mut Vec<u8>, Facts { status, .. }: &Facts<'_>) {
         let state = if peer.connected { "connected" } else { "disconnected" };
         let voting = yes_or_no(voters.contains(&peer.id));
         let connected_s = peer.last_connected.map_or(-1, |since| since.as_secs() as i64);
-        let (errors, successes) = (peer.connections_failed, peer.connections_opened);
+        let errors = peer.connections_failed;
+        let successes = peer.connections_opened;
         line(
             text,
             format_args!(

@@ -72,7 +72,8 @@ fn shut_down(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandEr
     if client.in_transaction_or_script {
         return Ok(Action::Reply(not_allowed()));
     }
-    let (mut options, mut flags) = (Arguments::new(&request[1..]), [false; 6]);
+    let mut options = Arguments::new(&request[1..]);
+    let mut flags = [false; 6];
     let words = ["SAVE", "NOSAVE", "NOW", "FORCE", "FAILOVER", "ABORT"];
     while let Some(place) = words.iter().position(|word| options.accept(word)) {
         flags[place] = true;

@@ -114,7 +114,8 @@ fn wait(
     if client.in_transaction_or_script {
         return Ok(Action::Reply(reply(Copies::of_applied(&client.node.backend.status()))));
     }
-    let (node, connection) = (Arc::clone(&client.node), Arc::clone(&client.connection));
+    let node = Arc::clone(&client.node);
+    let connection = Arc::clone(&client.connection);
     Action::wait(async move {
         let mut unblocked = connection.block();
         let _timer = connection.activity.blocked_time.start();
@@ -143,8 +144,10 @@ fn wait(
 
 /// Unlike `WAIT`, it covers the writes of all clients, through whichever node.
 fn wait_for_redis(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let (wanted, until) = (at_least_zero(integer(&request[1])?), timeout(&request[2])?);
-    let (node, connection) = (Arc::clone(&client.node), Arc::clone(&client.connection));
+    let wanted = at_least_zero(integer(&request[1])?);
+    let until = timeout(&request[2])?;
+    let node = Arc::clone(&client.node);
+    let connection = Arc::clone(&client.connection);
     Action::wait(async move {
         let last = match node.backend.barrier().await {
             Ok(last) => last,

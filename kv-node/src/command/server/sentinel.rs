@@ -131,7 +131,8 @@ pub(super) fn info(node: &Node) -> String {
     let members = node.sentinel.members();
     let leader = members.iter().find(|member| member.is_leader);
     let (status, host, port) = leader.map_or(("odown", "?", 0), |leader| ("ok", &leader.host, leader.port));
-    let (name, followers_count) = (&node.options.sentinel_name, members.len() - usize::from(leader.is_some()));
+    let name = &node.options.sentinel_name;
+    let followers_count = members.len() - usize::from(leader.is_some());
     format!(
         "sentinel_masters:1\r\nsentinel_tilt:0\r\nsentinel_running_scripts:0\r\nsentinel_scripts_queue_length:0\r\n\
          master0:name={name},status={status},address={host}:{port},slaves={followers_count},sentinels={}\r\n",
@@ -158,16 +159,19 @@ fn check_name(client: &Client, request: &[Bytes]) -> Result<(), CommandError> {
 
 fn describe(client: &Client, request: &[Bytes], reply: fn(&Seen) -> Frame) -> Result<Action, CommandError> {
     check_name(client, request)?;
-    let (node, is_on_sentinel_port) = (Arc::clone(&client.node), client.connection.is_sentinel());
+    let node = Arc::clone(&client.node);
+    let is_on_sentinel_port = client.connection.is_sentinel();
     node.sentinel.begin_probing();
     Action::wait(async move {
         // A node that is cut off would send clients to a leader that has been replaced.
         let is_current = !node.replication.availability.is_down()
             && matches!(timeout(LEADER_TIME_MAX, node.backend.barrier()).await, Ok(Ok(_)));
-        let (status, mut followers) = (node.backend.status(), node.sentinel.members());
+        let status = node.backend.status();
+        let mut followers = node.sentinel.members();
         let leader = followers.extract_if(.., |member| member.is_leader && is_current).next();
         let voters_count = status.configuration.all_voters().map(|voter| voter.id).collect::<BTreeSet<_>>().len();
-        let (term, applied) = (status.term.get(), status.applied.get());
+        let term = status.term.get();
+        let applied = status.applied.get();
         Ok(reply(&Seen { node, is_on_sentinel_port, leader, followers, voters_count, term, applied }))
     })
 }

@@ -225,7 +225,9 @@ fn advice(node: &Node) -> String {
             }
             Kind::Update => "Scripts and some transactions run one at a time on the leader (see SLOWLOG GET).",
         };
-        let (name, seconds, worst_ms) = (kind.name(), event.samples.len(), event.worst_ms);
+        let name = kind.name();
+        let seconds = event.samples.len();
+        let worst_ms = event.worst_ms;
         format!("{name}: {from_ms} ms or more in {seconds} one-second samples, {worst_ms} ms at worst. {look_at}\n")
     };
     events.into_iter().map(line).collect()

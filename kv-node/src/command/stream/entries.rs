@@ -181,7 +181,9 @@ struct Addition<'a> {
 
 /// A client cannot give an id along with an idempotency key, but the log of Redis does.
 fn read_addition(request: &[Bytes], is_logged: bool) -> Result<Addition<'_>, CommandError> {
-    let (mut arguments, mut trim, mut if_present) = (Arguments::new(&request[2..]), TrimOptions::default(), false);
+    let mut arguments = Arguments::new(&request[2..]);
+    let mut trim = TrimOptions::default();
+    let mut if_present = false;
     let mut once = None;
     let new = loop {
         let Some(option) = arguments.keyword() else { break None };
@@ -201,7 +203,8 @@ fn read_addition(request: &[Bytes], is_logged: bool) -> Result<Addition<'_>, Com
     if !is_logged && once.is_some() && new.is_some_and(|id| id != NewId::Auto) {
         return Err(CommandError::other("ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs"));
     }
-    let (references, trim) = (trim.references.unwrap_or_default(), trim.finish(false)?);
+    let references = trim.references.unwrap_or_default();
+    let trim = trim.finish(false)?;
     let (Some(id), (pairs @ [_, ..], [])) = (new, arguments.rest().as_chunks()) else {
         return Err(CommandError::Arity("xadd"));
     };
@@ -248,7 +251,8 @@ fn reply_to_addition(outcome: Outcome) -> Frame {
 }
 
 fn trim(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let (mut arguments, mut trim) = (Arguments::new(&request[2..]), TrimOptions::default());
+    let mut arguments = Arguments::new(&request[2..]);
+    let mut trim = TrimOptions::default();
     while let Some(option) = arguments.keyword() {
         if !trim.read(&option, &mut arguments)? {
             return Err(CommandError::Syntax);
@@ -267,8 +271,10 @@ fn delete(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
 }
 
 fn set_id(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let (last, mut arguments) = (id(&request[2])?, Arguments::new(&request[3..]));
-    let (mut added_count, mut greatest_removed) = (None, None);
+    let last = id(&request[2])?;
+    let mut arguments = Arguments::new(&request[3..]);
+    let mut added_count = None;
+    let mut greatest_removed = None;
     while let Some(option) = arguments.keyword() {
         match option.upper() {
             b"ENTRIESADDED" => {

@@ -152,7 +152,8 @@ const XGROUP: &[Command] = &[
 
 /// A subcommand of `XGROUP`.
 fn manage(request: &[Bytes], op: GroupOp<'_>) -> Result<Action, CommandError> {
-    let (key, group) = (request[2].clone(), request[3].clone());
+    let key = request[2].clone();
+    let group = request[3].clone();
     Action::write(&op.on(&request[2], &request[3]), move |outcome| {
         reply(outcome, |error| {
             match error {
@@ -166,7 +167,9 @@ fn manage(request: &[Bytes], op: GroupOp<'_>) -> Result<Action, CommandError> {
 }
 
 fn position(request: &[Bytes], is_new: bool) -> Result<Action, CommandError> {
-    let (mut options, mut creates_stream, mut read_count) = (Arguments::new(&request[5..]), false, None);
+    let mut options = Arguments::new(&request[5..]);
+    let mut creates_stream = false;
+    let mut read_count = None;
     while let Some(option) = options.keyword() {
         match option.upper() {
             b"MKSTREAM" if is_new => creates_stream = true,
@@ -211,7 +214,10 @@ fn claim(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let mut claim = claim_of(request, "XCLAIM")?;
     let ids: Vec<StreamId> = request[5..].iter().map_while(|argument| id(argument).ok()).collect();
     let mut options = Arguments::new(&request[5 + ids.len()..]);
-    let (mut delivered_ms, mut deliveries_count, mut force, mut last_delivered) = (None, None, false, StreamId::ZERO);
+    let mut delivered_ms = None;
+    let mut deliveries_count = None;
+    let mut force = false;
+    let mut last_delivered = StreamId::ZERO;
     while let Some(option) = options.keyword() {
         let has_value = !options.rest().is_empty();
         let mut number = |what| named_integer(options.value()?, what, "XCLAIM");
@@ -236,8 +242,10 @@ fn claim(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
 
 fn claim_idle(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     const BAD_COUNT: &str = "ERR COUNT must be > 0";
-    let (mut claim, from) = (claim_of(request, "XAUTOCLAIM")?, start(&request[5])?);
-    let (mut options, mut count) = (Arguments::new(&request[6..]), 100);
+    let mut claim = claim_of(request, "XAUTOCLAIM")?;
+    let from = start(&request[5])?;
+    let mut options = Arguments::new(&request[6..]);
+    let mut count = 100;
     while let Some(option) = options.keyword() {
         match option.upper() {
             b"JUSTID" => claim.ids_only = true,
@@ -260,7 +268,8 @@ fn write_claim(
     ids_only: bool,
     frame: fn([Frame; 2], StreamId) -> Frame,
 ) -> Result<Action, CommandError> {
-    let (key, group) = (request[1].clone(), request[2].clone());
+    let key = request[1].clone();
+    let group = request[2].clone();
     Action::write(&op.on(&request[1], &request[2]), move |outcome| {
         let Outcome::Stream(StreamOutcome::Delivered { streams, next }) = outcome else {
             return reply(outcome, |_| no_key_or_group(&key, &group));

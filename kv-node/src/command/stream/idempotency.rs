@@ -110,7 +110,9 @@ fn name(given: &Bytes, if_empty: impl FnOnce() -> String) -> Result<&Bytes, Comm
 }
 
 fn configure(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let (mut arguments, mut seconds, mut count) = (Arguments::new(&request[2..]), None, None);
+    let mut arguments = Arguments::new(&request[2..]);
+    let mut seconds = None;
+    let mut count = None;
     while let Some(option) = arguments.keyword() {
         let (setting, name, max, unit) = match option.upper() {
             b"IDMP-DURATION" => (&mut seconds, "IDMP-DURATION", 86_400, "seconds"),

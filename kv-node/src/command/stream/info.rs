@@ -100,7 +100,8 @@ const XINFO: &[Command] = &[
 
 /// Reads a stream, and about `count` of its records. `run` also gets the replicated clock.
 fn read(key: &Bytes, count: usize, run: impl FnOnce(StreamRef<'_>, u64) -> Frame + Send + 'static) -> Read {
-    let (cost, key) = (cost_of_up_to(key, count as u64), key.clone());
+    let cost = cost_of_up_to(key, count as u64);
+    let key = key.clone();
     Read::typed(cost, move |view| Ok(run(StreamRef::of(view.get(&key))?, view.state().clock_ms()))).of_elements()
 }
 
@@ -130,7 +131,8 @@ fn lag(stream: StreamRef<'_>, group: Group<'_>) -> Frame {
 }
 
 fn pending(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let (missing, group) = (no_key_or_group(&request[1], &request[2]), request[2].clone());
+    let missing = no_key_or_group(&request[1], &request[2]);
+    let group = request[2].clone();
     if request.len() == 3 {
         return Ok(Action::Read(read(&request[1], usize::MAX, move |stream, _| {
             stream.group(&group).map_or_else(|| Frame::error(missing), |_| summary(stream, &group))
@@ -143,7 +145,8 @@ fn pending(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
         return Err(CommandError::Syntax);
     };
     let count = usize::try_from(integer(count)?).unwrap_or(0);
-    let (ids, consumer) = (start(first)?..=end(last)?, rest.first().cloned());
+    let ids = start(first)?..=end(last)?;
+    let consumer = rest.first().cloned();
     let read = read(&request[1], if idle_ms > 0 { usize::MAX } else { count }, move |stream, now_ms| {
         let all: Box<dyn Iterator<Item = Pending<'_>>> = match (stream.group(&group), &consumer) {
             (None, _) => return Frame::error(missing),
@@ -190,7 +193,8 @@ fn groups(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
 }
 
 fn consumers(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let (missing, group) = (no_group(&request[2], &request[3]), request[3].clone());
+    let missing = no_group(&request[2], &request[3]);
+    let group = request[3].clone();
     let read = read_present(&request[2], usize::MAX, move |stream, now_ms| {
         let since = |ms: u64| Frame::count(now_ms.saturating_sub(ms));
         let describe = |consumer: Consumer<'_>| {

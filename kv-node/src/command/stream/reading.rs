@@ -86,7 +86,9 @@ pub(crate) const COMMANDS: &[Command] = &[
 
 fn range(client: &Client, request: &[Bytes], is_reversed: bool) -> Result<Action, CommandError> {
     let (first, last) = if is_reversed { (&request[3], &request[2]) } else { (&request[2], &request[3]) };
-    let (ids, mut options, mut count) = (start(first)?..=end(last)?, Arguments::new(&request[4..]), usize::MAX);
+    let ids = start(first)?..=end(last)?;
+    let mut options = Arguments::new(&request[4..]);
+    let mut count = usize::MAX;
     while options.accept("COUNT") {
         count = usize::try_from(options.integer()?).unwrap_or(0);
     }
@@ -214,7 +216,8 @@ impl Reading {
         &self,
         stream_of: impl Fn(&[u8]) -> Result<StreamRef<'v>, WrongType>,
     ) -> Result<Option<Frame>, WrongType> {
-        let (mut found, mut bytes) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut bytes = 0;
         for (key, position) in &self.streams {
             let stream = stream_of(key)?;
             let after =
@@ -329,7 +332,8 @@ fn read_as_consumer(client: &mut Client, request: &[Bytes]) -> Result<Action, Co
     let Some(until) = block.filter(|_| after.iter().all(Option::is_none)) else {
         return Action::write(&op, move |outcome| delivered(outcome, &wanted, &after));
     };
-    let (op, mut blocked) = (op.in_space(client.database).encode()?.into(), Blocked::new(client, request, until));
+    let op = op.in_space(client.database).encode()?.into();
+    let mut blocked = Blocked::new(client, request, until);
     Action::wait(async move {
         Ok(blocked
             .take(&wanted, &op)

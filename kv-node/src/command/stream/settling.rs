@@ -70,7 +70,9 @@ fn discard(key: &[u8], group: Option<&[u8]>, options: &[Bytes]) -> Result<Action
         "ERR Number of IDs must be a positive integer",
         "ERR The `numids` parameter must match the number of arguments",
     ];
-    let (mut arguments, mut given, mut listed) = (Arguments::new(options), None, None);
+    let mut arguments = Arguments::new(options);
+    let mut given = None;
+    let mut listed = None;
     while let Some(option) = arguments.keyword() {
         match references(option.upper()) {
             Some(references) if given.is_none() => given = Some(references),
@@ -90,7 +92,9 @@ fn release(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
         b"FATAL" => Deliveries::Set(i64::MAX.unsigned_abs()),
         _ => return Err(CommandError::other("ERR mode must be SILENT, FAIL, or FATAL")),
     };
-    let (mut arguments, mut listed, mut force) = (Arguments::new(&request[4..]), None, false);
+    let mut arguments = Arguments::new(&request[4..]);
+    let mut listed = None;
+    let mut force = false;
     while let Some(option) = arguments.keyword() {
         match (option.upper(), arguments.rest().len()) {
             (b"FORCE", _) => force = true,
@@ -110,7 +114,8 @@ fn release(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
         }
     }
     let ids = listed.ok_or(CommandError::other("ERR syntax error, expected IDS keyword"))?;
-    let (key, group) = (request[1].clone(), request[2].clone());
+    let key = request[1].clone();
+    let group = request[2].clone();
     Action::write(&GroupOp::Release { ids, deliveries, force }.on(&request[1], &request[2]), move |outcome| {
         reply(outcome, |_| no_key_or_group(&key, &group))
     })

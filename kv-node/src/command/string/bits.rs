@@ -113,8 +113,10 @@ pub(crate) fn check_offset(offset: Option<i64>) -> Result<u32, CommandError> {
 }
 
 fn get_bit(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let (key, offset) = (request[1].clone(), offset(&request[2])?);
-    let (byte, field) = ((offset / 8).into(), BitField { offset: offset % 8, bits: 1, is_signed: false });
+    let key = request[1].clone();
+    let offset = offset(&request[2])?;
+    let byte = (offset / 8).into();
+    let field = BitField { offset: offset % 8, bits: 1, is_signed: false };
     Ok(Action::Read(Read::of_part(key, (byte, byte), move |part| {
         Frame::Integer(part.map_or(0, |part| field.read(part.value)))
     })))
@@ -195,7 +197,8 @@ fn count_bits(value: &[u8], bits: Range<usize>) -> i64 {
     if bits.is_empty() {
         return 0;
     }
-    let (first, last) = (bits.start / 8, (bits.end - 1) / 8);
+    let first = bits.start / 8;
+    let last = (bits.end - 1) / 8;
     let count: i64 = value[first..=last].iter().map(|byte| i64::from(byte.count_ones())).sum();
     let before = value[first] & !(0xff >> (bits.start % 8));
     let after = value[last] & (0x7f >> ((bits.end - 1) % 8));

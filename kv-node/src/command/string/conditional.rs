@@ -112,7 +112,8 @@ pub(super) fn set_if(
     want_previous: bool,
 ) -> Result<Action, CommandError> {
     client.node.replication.require(Feature::Redis8Commands)?;
-    let (key, value) = (&request[1], &request[2]);
+    let key = &request[1];
+    let value = &request[2];
     if key.len() > KEY_BYTES_MAX && comparison.wants_equal {
         // Such a key cannot exist, and this comparison does not create one.
         return Ok(Action::Reply(Frame::Null));
@@ -163,7 +164,8 @@ fn sum(a: Decimal, b: Decimal) -> Result<Decimal, CommandError> {
 
 /// Reads the options of `INCREX`.
 fn increment_of(mut arguments: Arguments<'_>) -> Result<BoundedIncrement, CommandError> {
-    let ([mut by, mut lower, mut upper], mut time) = ([None; 3], None);
+    let [mut by, mut lower, mut upper] = [None; 3];
+    let mut time = None;
     let [mut is_float, mut saturates, mut if_none, mut persists] = [false; 4];
     while let Some(option) = arguments.keyword() {
         match (option.upper(), Unit::of_option(option.upper())) {
@@ -186,7 +188,8 @@ fn increment_of(mut arguments: Arguments<'_>) -> Result<BoundedIncrement, Comman
         };
         parsed.map(|number| number.ok_or_else(|| CommandError::other(format!("ERR {name} {problem}")))).transpose()
     };
-    let (by, limit) = (number(by, "Increment")?.unwrap_or(whole(1)), |limit| (!is_float).then(|| whole(limit)));
+    let by = number(by, "Increment")?.unwrap_or(whole(1));
+    let limit = |limit| (!is_float).then(|| whole(limit));
     let bounds = [number(lower, "LBOUND")?.or(limit(i64::MIN)), number(upper, "UBOUND")?.or(limit(i64::MAX))];
     if let [Some(lower), Some(upper)] = bounds
         && sum(upper, -lower)?.is_negative()

@@ -69,7 +69,8 @@ fn lcs(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
         let error = "ERR If you want both the length and indexes, please just use IDX.";
         return Err(CommandError::other(error));
     }
-    let (one, other) = (request[1].clone(), request[2].clone());
+    let one = request[1].clone();
+    let other = request[2].clone();
     Ok(Action::read(LONG, move |view| {
         let value = |stored: Option<StoredValueRef<'_>>| stored.map(|stored| stored.value_bytes()).unwrap_or_default();
         match (view.string(&one), view.string(&other)) {
@@ -137,7 +138,8 @@ impl Table {
     /// The runs of the subsequence, the last one first. Where there are several of the same length,
     /// it is the one that Redis returns.
     fn runs(&self, one: &[u8], other: &[u8]) -> Vec<Run> {
-        let (mut i, mut j) = (one.len(), other.len());
+        let mut i = one.len();
+        let mut j = other.len();
         let mut runs: Vec<Run> = Vec::new();
         let mut continues = false;
         while i > 0 && j > 0 {

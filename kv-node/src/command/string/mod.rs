@@ -145,7 +145,9 @@ fn value_or_null(stored: Option<StoredValueRef<'_>>) -> Frame {
 }
 
 fn get_range(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let (key, first, last) = (request[1].clone(), integer(&request[2])?, integer(&request[3])?);
+    let key = request[1].clone();
+    let first = integer(&request[2])?;
+    let last = integer(&request[3])?;
     let reply = |part: Option<StoredValueRef<'_>>| Frame::Bulk(part.map(|part| part.value_bytes()).unwrap_or_default());
     Ok(Action::Read(Read::of_part(key, (first, last), reply)))
 }

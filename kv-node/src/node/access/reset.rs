@@ -76,7 +76,8 @@ impl Request {
         // As a new user, so that those who are logged in do not gain the permissions.
         users.remove(self.user.as_bytes());
         let user = users.entry(self.user.as_bytes());
-        let (passwords, selectors) = (vec![self.hash], vec![Selector::all()]);
+        let passwords = vec![self.hash];
+        let selectors = vec![Selector::all()];
         *user = User { since: user.since, is_on: true, needs_no_password: false, passwords, selectors };
     }
 }

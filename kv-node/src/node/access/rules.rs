@@ -139,7 +139,8 @@ impl Access {
     }
 
     fn read_rules(&self, view: &ReadView, cluster: Option<&str>) -> Rules {
-        let (version, setting) = (view.rules(), view.setting(SETTING));
+        let version = view.rules();
+        let setting = view.setting(SETTING);
         let users = setting.map_or(Some(Users::initial(version)), |text| Users::decode(self.catalog, version, text));
         let users = users.unwrap_or_else(|| {
             error!(

@@ -56,7 +56,8 @@ impl Parking {
 
     /// A lease for one pop of this user.
     pub(crate) fn lease(&self, user: Bytes) -> PopLease {
-        let (node, random) = (self.replication.id().get().to_be_bytes(), fastrand::u128(..).to_be_bytes());
+        let node = self.replication.id().get().to_be_bytes();
+        let random = fastrand::u128(..).to_be_bytes();
         let name = Bytes::from(match self.is_at_least_once {
             true => [AT_LEAST_ONCE, &node, &random].concat(),
             false => [AT_MOST_ONCE, &node, &self.process.to_be_bytes(), &random].concat(),
@@ -157,7 +158,9 @@ impl Parking {
     /// Returns or deletes the copies that no process will deliver.
     async fn sweep(&self, first_seen: &mut HashMap<Bytes, Instant>) {
         let copies = self.replication.backend.with_state(|state| state.space(Space::SYSTEM));
-        let (mut returns, mut dead, mut seen) = (Vec::new(), Vec::new(), HashMap::new());
+        let mut returns = Vec::new();
+        let mut dead = Vec::new();
+        let mut seen = HashMap::new();
         let ranges = [(AT_LEAST_ONCE, b"parked;"), (AT_MOST_ONCE, b"popped;")];
         for (name, copy) in ranges.iter().flat_map(|(from, to)| copies.range(from, Some(*to))) {
             let since = first_seen.get(name).copied().unwrap_or_else(Instant::now);

@@ -173,7 +173,8 @@ impl Wanted {
 impl<'a> QueuePosition<'a> {
     pub(crate) fn new(waiters: &'a Waiters, wanted: &'a Wanted) -> QueuePosition<'a> {
         let names = wanted.queue_names();
-        let (since_ms, mut queues) = (waiters.replication.backend.clock_ms(), waiters.queues.lock());
+        let since_ms = waiters.replication.backend.clock_ms();
+        let mut queues = waiters.queues.lock();
         queues.places_count += wanted.keys.len() as u64;
         QueuePosition { waiters, wanted, number: queues.places_count, since_ms, names, shown: Vec::new() }
     }
@@ -196,12 +197,16 @@ impl<'a> QueuePosition<'a> {
     }
 
     async fn turn_at(&self, at: usize) -> Claim<'_> {
-        let (QueuePosition { waiters, wanted, .. }, name, key) = (self, &self.names[at], &self.wanted.keys[at]);
+        let QueuePosition { waiters, wanted, .. } = self;
+        let name = &self.names[at];
+        let key = &self.wanted.keys[at];
         // A key may be named twice.
-        let (number, woken) = (self.number - at as u64, Arc::<Notify>::default());
+        let number = self.number - at as u64;
+        let woken = Arc::<Notify>::default();
         waiters.queues.lock().by_name.entry(name.clone()).or_default().waiting.insert(number, Arc::clone(&woken));
         let mut claim = Claim { waiters, name, number, count: 0 };
-        let (mut changes, mut defers_until) = (None, None);
+        let mut changes = None;
+        let mut defers_until = None;
         loop {
             let others_changed = waiters.presence.others_changed();
             // Claims first: a pop that ends in between is then never counted as free.

@@ -40,8 +40,10 @@ struct Flush {
 impl Flush {
     fn reply(mut self, outcome: Outcome) -> Frame {
         self.unanswered = None;
-        let (command, database) = (self.command, self.database);
-        let (reply, user) = (reply_to_write(outcome), self.user.escape_ascii());
+        let command = self.command;
+        let database = self.database;
+        let reply = reply_to_write(outcome);
+        let user = self.user.escape_ascii();
         match reply.error_code() {
             Some(_) => {}
             None if self.is_tentative => info!(%user, %database, "{command} was called in a script or transaction"),
@@ -56,7 +58,9 @@ impl Drop for Flush {
         let Some((access, version)) = self.unanswered.take().filter(|_| !self.is_tentative) else { return };
         // Under other users, the request is handled again, and logged then.
         if access.reload_rules().version == version {
-            let (command, user, database) = (self.command, self.user.escape_ascii(), self.database);
+            let command = self.command;
+            let user = self.user.escape_ascii();
+            let database = self.database;
             let client = self.connection.address_and_name().0;
             info!(%user, client, %database, "{command} was not confirmed, but may have taken effect");
         }

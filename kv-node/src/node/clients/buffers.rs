@@ -188,7 +188,8 @@ impl Share {
 
     fn change(&mut self, bytes: usize) {
         self.bytes = bytes;
-        let (ledger, id) = (self.buffers.ledger(self.buffer), (self.connection.id, self.buffer));
+        let ledger = self.buffers.ledger(self.buffer);
+        let id = (self.connection.id, self.buffer);
         if bytes == 0 {
             return ledger.remove(id);
         }

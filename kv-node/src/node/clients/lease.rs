@@ -84,7 +84,8 @@ impl PopLeases {
 
     /// Abandons the at-least-once deliveries to a user, and those of the next moment.
     pub(crate) fn interrupt(&self, user: Bytes) {
-        let (mut book, now) = (self.book.lock(), Instant::now());
+        let mut book = self.book.lock();
+        let now = Instant::now();
         book.abandon(|delivery| delivery.user == user);
         book.interruptions.retain(|_, at| now < *at + REACTION_TIME);
         book.interruptions.insert(user, now);
@@ -140,8 +141,10 @@ impl PopLease {
 
     /// The reply has been written.
     pub(crate) fn confirm(mut self) {
-        let (name, user) = (mem::take(&mut self.name), mem::take(&mut self.user));
-        let (mut book, now) = (self.leases.book.lock(), Instant::now());
+        let name = mem::take(&mut self.name);
+        let user = mem::take(&mut self.user);
+        let mut book = self.leases.book.lock();
+        let now = Instant::now();
         book.held.remove(&name);
         let is_interrupted = book.interruptions.get(&user).is_some_and(|at| now < *at + REACTION_TIME);
         if is_at_least_once(&name) && (is_interrupted || book.stopping_count > 0) {

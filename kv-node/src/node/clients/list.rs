@@ -28,7 +28,8 @@ pub(crate) async fn lines_of_other_nodes(backend: &dyn Backend) -> String {
 
 /// A connection in the form of Redis 7.4. Clients refuse fields that they do not know.
 pub(crate) fn connection_line(catalog: &Catalog, connection: &Connection) -> String {
-    let (endpoints, activity) = (&connection.endpoints, &connection.activity);
+    let endpoints = &connection.endpoints;
+    let activity = &connection.activity;
     let names = connection.names().clone();
     let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
     let command =

@@ -219,7 +219,8 @@ fn eviction_ops(store: &Store, usage: Option<&Usage>, count: usize) -> Vec<Bytes
     ranked.dedup();
     // Those of few keys are drawn many times. Most of them must stay, or the ranking is lost.
     ranked.truncate(count.min(if is_ranked { ranked.len().div_ceil(4) } else { usize::MAX }));
-    let (mut by_space, mut bytes) = (BTreeMap::<Space, Vec<(&[u8], Version)>>::new(), 0);
+    let mut by_space = BTreeMap::<Space, Vec<(&[u8], Version)>>::new();
+    let mut bytes = 0;
     for (_, version, space, key) in ranked {
         by_space.entry(space).or_default().push((key, version));
         bytes += key.len();

@@ -125,7 +125,8 @@ impl KeyCommands<'_> {
         };
         match edit {
             GroupEdit::Position { last_delivered, read_count, is_new } => {
-                let (id, count) = (text(last_delivered), read_count.map_or(text(-1), text));
+                let id = text(last_delivered);
+                let count = read_count.map_or(text(-1), text);
                 match is_new {
                     true => add("CREATE", &[&id, b"MKSTREAM", b"ENTRIESREAD", &count]),
                     false => add("SETID", &[&id, b"ENTRIESREAD", &count]),
@@ -137,8 +138,9 @@ impl KeyCommands<'_> {
             GroupEdit::Consumer { is_new: false, .. } => {}
             GroupEdit::ConsumerRemoved(name) => add("DELCONSUMER", &[name]),
             GroupEdit::Pending { id, consumer, delivered_ms, deliveries_count } => {
-                let (id, time, count) =
-                    (text(id), text(delivered_ms), text(deliveries_count.min(&i64::MAX.unsigned_abs())));
+                let id = text(id);
+                let time = text(delivered_ms);
+                let count = text(deliveries_count.min(&i64::MAX.unsigned_abs()));
                 self.add(
                     "XCLAIM",
                     &[group, consumer, b"0", &id, b"TIME", &time, b"RETRYCOUNT", &count, b"FORCE", b"JUSTID"],

@@ -82,7 +82,9 @@ impl Replicas {
         if attached.len() >= REPLICAS_COUNT_MAX {
             return None;
         }
-        let (host, marks, last_heard) = (host.to_owned(), VecDeque::new(), Instant::now());
+        let host = host.to_owned();
+        let marks = VecDeque::new();
+        let last_heard = Instant::now();
         attached.insert(id, Progress { host, port, offset: None, index: Index::ZERO, marks, last_heard });
         Some(Attached { replicas: self, id })
     }
@@ -96,7 +98,8 @@ impl Replicas {
     pub(crate) fn lines(&self, applied: Index) -> Vec<String> {
         let line = |Progress { host, port, offset, index, last_heard, .. }: &Progress| {
             let state = if offset.is_some() { "online" } else { "send_bulk" };
-            let (offset, lag_s) = (offset.unwrap_or(0), last_heard.elapsed().as_secs());
+            let offset = offset.unwrap_or(0);
+            let lag_s = last_heard.elapsed().as_secs();
             let behind = applied.get().saturating_sub(index.get());
             format!(
                 "ip={host},port={port},state={state},offset={offset},lag={lag_s},index={index},entries_behind={behind}"

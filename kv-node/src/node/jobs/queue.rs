@@ -36,7 +36,8 @@ impl JobQueue {
     /// Starts the thread. If it panics, the clients that wait for it panic too, which ends the
     /// server.
     pub(crate) fn start(start: &StartExecutor) -> JobQueue {
-        let ((orders, arrivals), switch) = (channel(), Arc::<KillSwitch>::default());
+        let (orders, arrivals) = channel();
+        let switch = Arc::<KillSwitch>::default();
         start(arrivals, Arc::clone(&switch));
         JobQueue { orders, switch }
     }
@@ -45,7 +46,8 @@ impl JobQueue {
     /// replies.
     pub(super) async fn run(&self, jobs: &Arc<[Job]>, earlier: &[Frame], place: RunAt) -> Done {
         let (done, result) = oneshot::channel();
-        let (first, replies_bytes) = (earlier.len(), earlier.iter().map(Frame::size_bytes).sum());
+        let first = earlier.len();
+        let replies_bytes = earlier.iter().map(Frame::size_bytes).sum();
         let order = Order { jobs: Arc::clone(jobs), first, replies_bytes, place, arrived: Instant::now(), done };
         assert!(self.orders.send(order).is_ok(), "the executor runs");
         result.await.expect("the executor ends every task")

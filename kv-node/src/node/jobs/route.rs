@@ -75,7 +75,8 @@ impl Jobs {
     }
 
     async fn execute_within(&self, jobs: Arc<[Job]>, bytes_max: usize) -> Vec<Frame> {
-        let (mut replies, mut attempts) = (Vec::new(), 0);
+        let mut replies = Vec::new();
+        let mut attempts = 0;
         let refusal = loop {
             let done = self.attempt(&jobs, &replies).await;
             attempts = if done.replies.is_empty() { attempts + 1 } else { 0 };
@@ -166,10 +167,12 @@ impl Jobs {
 
     /// Returns `None` if the jobs are too large for a call.
     async fn call_with_receipts(&self, replica: &Replica<Store>, mut receipts: Receipts, jobs: &[Job]) -> Option<Done> {
-        let (leader, id) = (receipts.leader(), receipts.id());
+        let leader = receipts.leader();
+        let id = receipts.id();
         // A script may wait for another one, and run twice.
         let patience = replica.write_timeout().saturating_add(self.replication.script_time_max().saturating_mul(3));
-        let (mut logged, wrap) = (Vec::new(), |request| self.replication.backend.wrap_call(request));
+        let mut logged = Vec::new();
+        let wrap = |request| self.replication.backend.wrap_call(request);
         // A leader that hangs answers nothing, and its connection stays.
         let term_ended = async {
             if read_receipts(&mut receipts, &mut logged, usize::MAX).await == Rest::Unknown {

@@ -83,9 +83,12 @@ impl JobTrace {
         let (rest, footer) =
             bytes.split_last_chunk::<FOOTER_BYTES>().filter(|(_, footer)| footer[FOOTER_BYTES - 1] <= 1)?;
         let mut footer = &footer[..];
-        let (seen, written, keys_bytes) = (footer.get_u64_le(), footer.get_u64_le(), footer.get_u32_le());
+        let seen = footer.get_u64_le();
+        let written = footer.get_u64_le();
+        let keys_bytes = footer.get_u32_le();
         let reply_bytes = rest.len().checked_sub(keys_bytes as usize)?;
-        let (mut listed, mut reads) = (&rest[reply_bytes..], ReadKeys::default());
+        let mut listed = &rest[reply_bytes..];
+        let mut reads = ReadKeys::default();
         while let Ok(length) = listed.try_get_u32_le() {
             reads.add(listed.split_off(..length as usize)?);
         }

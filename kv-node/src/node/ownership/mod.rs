@@ -302,7 +302,8 @@ impl Ownership {
     }
 
     pub(crate) fn note_release(&mut self, slots: &Slots, to: u64, now_ms: u64) {
-        let (mut all, mut newest) = (Vec::new(), Released { to, slots: slots.clone(), at_ms: now_ms });
+        let mut all = Vec::new();
+        let mut newest = Released { to, slots: slots.clone(), at_ms: now_ms };
         for earlier in self.released_lately(now_ms) {
             match earlier.to == to {
                 true => newest.slots = &newest.slots | &earlier.slots,

@@ -84,7 +84,8 @@ impl PubSub {
     /// Sends a message of the Sentinel. On the client port, patterns do not get it: a program
     /// that subscribes to `*` expects only its own messages.
     pub(crate) fn announce(&self, channel: &'static str, text: String) {
-        let (channel, text) = (&Bytes::from(channel), &Bytes::from(text));
+        let channel = &Bytes::from(channel);
+        let text = &Bytes::from(text);
         let message = Published { index: Letter::UNLOGGED, kind: Kind::Channel, channel, text };
         let registry = &mut *self.listeners.lock();
         registry.subscribers(Source::Sentinel).deliver(self, &message, Some(Instant::now()));
@@ -100,8 +101,8 @@ impl PubSub {
     /// that they end their subscriptions to shard channels of those slots.
     pub(crate) fn report_lost_slots(&self) {
         self.dispatch();
-        let (registry, nothing) =
-            (&mut *self.listeners.lock(), Letter::at(Letter::UNLOGGED, Frame::Several(Vec::new())));
+        let registry = &mut *self.listeners.lock();
+        let nothing = Letter::at(Letter::UNLOGGED, Frame::Several(Vec::new()));
         registry.caches.invalidate_all(&self.connections);
         registry
             .of_log

@@ -93,7 +93,8 @@ impl Subscriptions {
     }
 
     pub(crate) fn add(&mut self, pubsub: &Arc<PubSub>, subscriber: &Subscriber, kind: Kind, name: &[u8]) {
-        let (topic, connection) = (kind.topic(name), &subscriber.connection);
+        let topic = kind.topic(name);
+        let connection = &subscriber.connection;
         let is_announced = connection.is_sentinel() || kind == Kind::Channel && name == SWITCH_CHANNEL.as_bytes();
         let source = if is_announced { Source::Sentinel } else { Source::Log };
         self.by_kind[kind as usize].entry(topic.slice(1..)).or_insert_with(|| {

@@ -57,7 +57,8 @@ impl OwnWrites {
     fn release(&mut self) -> Vec<Bytes> {
         self.pubsub.catch_up_with_messages();
         let caches = &mut self.pubsub.listeners.lock().caches;
-        let (held, mut told) = (self.cache.held.lock().take().unwrap_or_default(), HashSet::new());
+        let held = self.cache.held.lock().take().unwrap_or_default();
+        let mut told = HashSet::new();
         let (own, others): (Vec<_>, Vec<_>) =
             held.into_iter().partition(|(index, _)| self.entries.binary_search(index).is_ok());
         for (_, key) in others {
@@ -129,7 +130,8 @@ impl Tracking {
     /// changed since. This node must have applied the jobs.
     pub(crate) fn note_script_reads(&mut self, pubsub: &PubSub, traces: Vec<JobTrace>) {
         pubsub.catch_up_with_messages();
-        let (mut seen_by_key, mut is_complete) = (HashMap::new(), true);
+        let mut seen_by_key = HashMap::new();
+        let mut is_complete = true;
         for trace in &traces {
             is_complete &= trace.reads.listed().is_some();
             trace
@@ -140,7 +142,8 @@ impl Tracking {
                 .for_each(|key| _ = seen_by_key.entry(&key[..]).or_insert(trace.seen));
         }
         self.note_reads(pubsub, seen_by_key.keys().map(|key| Bytes::copy_from_slice(key)).collect());
-        let (mut changed, mut has_unlisted) = (HashSet::new(), false);
+        let mut changed = HashSet::new();
+        let mut has_unlisted = false;
         let is_own = |index| self.is_noloop && traces.iter().any(|trace| trace.written_at == Some(index));
         let visit = |index, event: Event<'_>| match event {
             Event::Changed { space: Space::SYSTEM, .. } | Event::Unlisted { space: Space::SYSTEM, .. } => {}

@@ -51,10 +51,12 @@ impl Replication {
 
     /// Returns when all nodes have built the result of an op, or some take too long.
     pub(crate) async fn prepare_everywhere(&self, op: &Bytes) {
-        let (call, status) = (Bytes::from([&[calls::PREPARE], &op[..]].concat()), self.backend.status());
+        let call = Bytes::from([&[calls::PREPARE], &op[..]].concat());
+        let status = self.backend.status();
         let peers = status.peers.iter().filter(|peer| peer.connected);
         let answers = join_all(peers.map(|peer| self.backend.call_node(peer.id, call.clone())));
-        let (started, mut here) = (Instant::now(), std::pin::pin!(self.prepare(op.clone())));
+        let started = Instant::now();
+        let mut here = std::pin::pin!(self.prepare(op.clone()));
         let mut answers = std::pin::pin!(answers);
         tokio::select! {
             () = &mut here => drop(tokio::time::timeout(started.elapsed() + PEER_TIME, answers).await),

@@ -127,7 +127,8 @@ impl Presence {
     /// The counts on other nodes of the topics from `from` on and before `to`. It may stop once it
     /// has `enough`.
     pub(crate) fn count_elsewhere(&self, from: &[u8], to: &[u8], enough: u64) -> u64 {
-        let (tables, range) = (self.0.tables.lock(), (Bound::Included(from), Bound::Excluded(to)));
+        let tables = self.0.tables.lock();
+        let range = (Bound::Included(from), Bound::Excluded(to));
         let topics = tables.others.values().flat_map(|heard| heard.counts.range::<[u8], _>(range));
         topics.take(usize::try_from(enough).unwrap_or(usize::MAX)).map(|(_, count)| count).sum()
     }
@@ -172,12 +173,15 @@ impl Presence {
 
     fn hear(&self, mut call: &[u8]) -> Option<()> {
         let [node, run, number] = [(); 3].map(|()| call.try_get_u64_le().ok());
-        let (node, last, others) = (NodeId::new(node?), (run?, number?), &mut self.0.tables.lock().others);
+        let node = NodeId::new(node?);
+        let last = (run?, number?);
+        let others = &mut self.0.tables.lock().others;
         let follows = |heard: &PeerCounts| last.1.checked_sub(1).is_some_and(|before| heard.last == (last.0, before));
         let earlier = others.remove(&node).filter(follows).map(|heard| heard.counts);
         let mut counts = earlier.or((last.1 == 0).then(Counts::new))?;
         while !call.is_empty() {
-            let (count, length) = (call.try_get_u64_le().ok()?, call.try_get_u32_le().ok()?);
+            let count = call.try_get_u64_le().ok()?;
+            let length = call.try_get_u32_le().ok()?;
             set(&mut counts, Bytes::copy_from_slice(call.split_off(..length as usize)?), count);
         }
         others.insert(node, PeerCounts { counts, last, at: Instant::now() });
@@ -188,7 +192,8 @@ impl Presence {
     pub(crate) async fn run(&self, replication: &Replication) {
         // However this ends, no client may go on waiting for a link.
         let _links = Unlink(self);
-        let (mut links, mut ticks) = (FuturesUnordered::new(), interval(PEERS_INTERVAL));
+        let mut links = FuturesUnordered::new();
+        let mut ticks = interval(PEERS_INTERVAL);
         loop {
             tokio::select! {
                 Some(()) = links.next() => continue,
@@ -209,7 +214,8 @@ impl Presence {
 
     /// Keeps a peer informed, until there is no connection to it.
     async fn tell(&self, replication: &Replication, peer: NodeId) {
-        let (mut run, mut is_heartbeat) = (0, false);
+        let mut run = 0;
+        let mut is_heartbeat = false;
         loop {
             let changed = self.0.own_changed.notified();
             let mut call = vec![calls::PRESENCE];

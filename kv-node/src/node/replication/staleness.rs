@@ -42,7 +42,8 @@ impl Replication {
         if self.backend.obstacle().is_some_and(is_unusable) {
             return Err(ReadError::NoLeader);
         }
-        let (now_ms, confirmed_ms) = (self.uptime().as_millis() as u64, self.confirmed.0.load(Relaxed).checked_sub(1));
+        let now_ms = self.uptime().as_millis() as u64;
+        let confirmed_ms = self.confirmed.0.load(Relaxed).checked_sub(1);
         let is_new_enough = |at_ms| now_ms.saturating_sub(at_ms) < age_ms;
         if staleness == Staleness::Any || confirmed_ms.is_some_and(is_new_enough) {
             return Ok(());

@@ -113,7 +113,9 @@ impl<T: Transport> Bus<T> {
 
     /// Follows each listed shard, for as long as it is listed.
     async fn follow_all(&self) {
-        let (mut followed, mut running, mut look) = (BTreeSet::new(), FuturesUnordered::new(), interval(REDIAL_PAUSE));
+        let mut followed = BTreeSet::new();
+        let mut running = FuturesUnordered::new();
+        let mut look = interval(REDIAL_PAUSE);
         look.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
@@ -128,7 +130,8 @@ impl<T: Transport> Bus<T> {
     }
 
     async fn record(&self, source: &Source) {
-        let (feed, mut look) = (self.store.feed(), interval(LOOK_INTERVAL));
+        let feed = self.store.feed();
+        let mut look = interval(LOOK_INTERVAL);
         look.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
@@ -172,7 +175,8 @@ impl<T: Transport> Bus<T> {
             let answering = answer_calls(Arc::clone(&self.shards), hello.card, frames);
             return JoinSet::from_iter([answering]).join_all().await.remove(0);
         }
-        let (mut shard, mut recent) = (source.shard.subscribe(), source.recent.subscribe());
+        let mut shard = source.shard.subscribe();
+        let mut recent = source.recent.subscribe();
         let mut after = (hello.cluster == shard.borrow().cluster).then_some(Index::new(hello.after));
         let gaps_count = recent.borrow().gaps_count;
         let mut others: Vec<Shard> = self.shards.reports.all();
@@ -225,7 +229,8 @@ impl<T: Transport> Bus<T> {
     /// Follows a shard, through one of its nodes after the other. Returns its number when it was
     /// removed.
     async fn follow(&self, number: u64) -> u64 {
-        let (mut position, mut is_lost) = (Hello::default(), false);
+        let mut position = Hello::default();
+        let mut is_lost = false;
         while self.shards.is_listed(number) {
             let mut was_heard = false;
             for address in self.shards.addresses_to_follow(number) {

@@ -77,8 +77,11 @@ impl Shard {
         let master = status.leader.or_else(|| reachable().filter(|_| is_removed).map(|peer| peer.id));
         let member = |id: NodeId, address: &str, peer_address: &str, is_connected| {
             let (host, port) = split_address(address);
-            let (is_master, is_me) = (master == Some(id), id == status.me.id);
-            let (id, host, peer_address) = (long_id(status, id), host.to_owned(), peer_address.to_owned());
+            let is_master = master == Some(id);
+            let is_me = id == status.me.id;
+            let id = long_id(status, id);
+            let host = host.to_owned();
+            let peer_address = peer_address.to_owned();
             Member { id, host, port, peer_address, is_master, is_connected, is_me }
         };
         let others = others().map(|peer| {
@@ -128,7 +131,8 @@ impl Shards {
     /// holds requests until the election ends. Clients that miss a slot in the map refuse all
     /// others too.
     pub(crate) fn own(&self, whole: Shard) -> Shard {
-        let (rules, none) = (self.access.reload_rules(), Ownership::default());
+        let rules = self.access.reload_rules();
+        let none = Ownership::default();
         let Ownership { epoch, slots, outgoing, .. } = rules.ownership.as_ref().unwrap_or(&none);
         let mut own = Shard {
             number: self.options.shard,

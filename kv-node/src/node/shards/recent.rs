@@ -44,7 +44,8 @@ impl Recent {
         let mut has_added = items.iter().any(|(_, item)| *item == FeedItem::Gap);
         self.gaps_count += u64::from(has_added);
         for items in items.chunk_by(|one, other| one.0 == other.0) {
-            let (index, mut out) = (items[0].0, BytesMut::new());
+            let index = items[0].0;
+            let mut out = BytesMut::new();
             for (_, item) in items {
                 let FeedItem::Message(Message::Published { channel, text, is_sharded: false }) = item else { continue };
                 if out.is_empty() {
@@ -84,7 +85,8 @@ impl Recent {
 
 /// The index of an entry, and the channel and text of each of its messages.
 pub(super) fn decode(mut bytes: Bytes) -> Option<(Index, Vec<[Bytes; 2]>)> {
-    let (index, mut messages) = (Index::new(bytes.try_get_u64().ok()?), Vec::new());
+    let index = Index::new(bytes.try_get_u64().ok()?);
+    let mut messages = Vec::new();
     while !bytes.is_empty() {
         let mut part = || {
             let length = bytes.try_get_u32().ok()? as usize;

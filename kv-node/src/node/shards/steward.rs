@@ -61,7 +61,8 @@ impl Steward {
 
     async fn lead(&self, host: &dyn Host) -> String {
         let options = host.options();
-        let (mut failures_count, mut logged_at) = (0, Instant::now());
+        let mut failures_count = 0;
+        let mut logged_at = Instant::now();
         loop {
             let result = match host.ownership() {
                 Some(own) if own.shard != options.shard => {
@@ -202,7 +203,8 @@ async fn delete_leftovers(host: &dyn Host, before: &Ownership) -> Result<(), Fai
 
 /// The op that deletes some keys of these slots, and the key at which to go on.
 fn deletion_from(state: &ReadView, slots: &Slots, from: &[u8]) -> (Option<Bytes>, Option<Bytes>) {
-    let (mut keys, mut next) = (Vec::new(), None);
+    let mut keys = Vec::new();
+    let mut next = None;
     for (count, (key, _)) in state.stored_range(from, None).enumerate() {
         if count == VISITED_KEYS_MAX || keys.len() == DELETED_KEYS_MAX {
             next = Some(Bytes::copy_from_slice(key));

@@ -134,13 +134,16 @@ struct Facts {
 
 impl Facts {
     fn of(node: &Node) -> Facts {
-        let (status, stats, now) = (node.backend.status(), node.backend.stats(), Instant::now());
+        let status = node.backend.status();
+        let stats = node.backend.stats();
+        let now = Instant::now();
         let limited = |store: &Store| {
             Some((store.memory_bytes(), store.memory_ceiling_bytes().filter(|_| !store.writes_evict())?))
         };
         let memory = node.replication.with_store(limited).flatten();
         let refusals = node.counters.errors().get(&b"OOM"[..]).copied().unwrap_or(0);
-        let (seen, flaws) = (&node.incidents, stats.scrub_flaws + stats.entries_repaired + stats.checkpoints_skipped);
+        let seen = &node.incidents;
+        let flaws = stats.scrub_flaws + stats.entries_repaired + stats.checkpoints_skipped;
         let rules = node.access.rules.current();
         let own = rules.ownership.as_ref().filter(|own| status.leader.is_some() && own.confirmed_stage().is_live());
         let host = node.shards.as_ref().map(|shards| shards.host());
@@ -222,7 +225,8 @@ fn move_failing(facts: &Facts) -> Option<String> {
 /// It names no keys, because the status needs no password.
 fn halted(Facts { id, halt, .. }: &Facts) -> Option<String> {
     let Halt { entry, command, .. } = halt.as_ref()?;
-    let (index, command) = (entry.index, halt::commands_of(command));
+    let index = entry.index;
+    let command = halt::commands_of(command);
     Some(format!(
         "node {id} has died twice while applying entry {index} ({command}), and has halted: restart a node with more \
          memory, or run kv-node skip-entry {index}"

@@ -25,7 +25,8 @@ pub(crate) struct Check {
 
 /// All conditions for serving clients, in a fixed order. Cheap, and needs no other node.
 pub(crate) fn checks(node: &Node) -> Vec<Check> {
-    let (is_stopping, is_loading) = (node.is_stopping.load(Relaxed), node.backend.is_loading());
+    let is_stopping = node.is_stopping.load(Relaxed);
+    let is_loading = node.backend.is_loading();
     let mut checks = check(&node.backend.status(), is_stopping, is_loading);
     if node.replication.availability.is_timing_out() && checks.iter().all(|check| check.problem.is_none()) {
         let data = checks.iter_mut().find(|check| check.name == "data").expect("it is among them");

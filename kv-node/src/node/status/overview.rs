@@ -119,7 +119,8 @@ impl ClusterOverview {
             overview: ask_for_overview(&*node.backend, peer.id).await,
         };
         let own = async {
-            let (addr, peer_addr) = (node.client_address().to_owned(), node.about.peer_address.clone());
+            let addr = node.client_address().to_owned();
+            let peer_addr = node.about.peer_address.clone();
             NodeOverview {
                 id: me,
                 addr: Some(addr),

@@ -51,7 +51,8 @@ impl ShardStatus {
     pub(crate) async fn of(node: &Node, shards: &Shards) -> ShardStatus {
         let host = shards.host();
         let current = timeout(CURRENT_WITHIN, host.current()).await.ok().and_then(Result::ok);
-        let (is_current, state) = (current.is_some(), current.unwrap_or_else(|| host.local()));
+        let is_current = current.is_some();
+        let state = current.unwrap_or_else(|| host.local());
         let ownership = host.live_in(&state).ok();
         let is_undivided = ownership.as_ref().is_some_and(|own| own.is_undivided);
         ShardStatus {

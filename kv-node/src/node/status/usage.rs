@@ -56,7 +56,8 @@ impl Usage {
         let mut random = fastrand::Rng::with_seed(0);
         databases.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
         for (space, count) in databases.iter().take(SAMPLE_COUNT as usize) {
-            let (database, step) = (view.space(*space), count.div_ceil(samples_count));
+            let database = view.space(*space);
+            let step = count.div_ceil(samples_count);
             self.are_types_estimated |= step > 1;
             for first in (0..*count).step_by(step as usize) {
                 // At a random place in each run of keys, because types may alternate.

@@ -216,7 +216,8 @@ impl<'a> Payload<'a> {
     pub(crate) fn new(bytes: &'a [u8]) -> Option<Payload<'a>> {
         let (content, sum) = bytes.split_last_chunk()?;
         let (typed_value, version) = content.split_last_chunk()?;
-        let (sum, version) = (u64::from_le_bytes(*sum), u16::from_le_bytes(*version));
+        let sum = u64::from_le_bytes(*sum);
+        let version = u16::from_le_bytes(*version);
         let is_raw = sum == 0 && (FIRST_VERSION_WITH_RAW_PAYLOADS..VALKEY_VERSION).contains(&version);
         (is_raw || crc64(content) == sum).then_some(Payload { typed_value, version })
     }
@@ -269,7 +270,8 @@ impl<'a> Payload<'a> {
 fn read_version(input: &mut Input<'_>) -> Result<u16, ReadError> {
     let header: [u8; 9] = input.array()?;
     let number = |digits: &[u8]| str::from_utf8(digits).ok()?.parse::<u16>().ok();
-    let (redis, valkey) = (header.strip_prefix(b"REDIS"), header.strip_prefix(b"VALKEY"));
+    let redis = header.strip_prefix(b"REDIS");
+    let valkey = header.strip_prefix(b"VALKEY");
     match (redis.and_then(number), valkey.and_then(number)) {
         (Some(version), _) if REDIS_VERSIONS.contains(&version) => Ok(version),
         (_, Some(VALKEY_VERSION)) => Ok(VALKEY_VERSION),
@@ -289,7 +291,8 @@ struct Reader<'a, E> {
 
 impl<E: From<ReadError>> Reader<'_, E> {
     fn records(&mut self) -> Result<(), E> {
-        let (mut database, mut deadline_ms) = (0, None);
+        let mut database = 0;
+        let mut deadline_ms = None;
         loop {
             match self.input.byte()? {
                 END => return Ok(()),
@@ -303,7 +306,8 @@ impl<E: From<ReadError>> Reader<'_, E> {
                 DATABASE_SIZES => self.input.skip_lengths(2)?,
                 SLOT_SIZES => self.input.skip_lengths(3)?,
                 PROPERTY => {
-                    let (name, value) = (self.input.string()?, self.input.string()?);
+                    let name = self.input.string()?;
+                    let value = self.input.string()?;
                     (self.visit)(Item::Property { name: &name, value: &value })?;
                 }
                 FUNCTION => (self.visit)(Item::Library(&self.input.string()?))?,

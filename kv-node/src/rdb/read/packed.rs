@@ -70,7 +70,8 @@ impl<'a> Packed<'a> {
     pub(super) fn new(encoding: Encoding, bytes: &'a [u8]) -> Option<Packed<'a>> {
         let mut packed = Packed { encoding, rest: bytes, width_bytes: 0, is_at_value: false };
         let count = packed.header()?;
-        let (mut walk, mut found) = (packed.clone(), 0);
+        let mut walk = packed.clone();
+        let mut found = 0;
         while !walk.is_empty() {
             walk.next()?;
             found += 1;
@@ -102,7 +103,8 @@ impl<'a> Packed<'a> {
     }
 
     fn of_listpack(&mut self) -> Option<Element<'a>> {
-        let (before, first) = (self.rest.len(), self.byte()?);
+        let before = self.rest.len();
+        let first = self.byte()?;
         let element = match first {
             ..0x80 => Element::Integer(first.into()),
             0x80..0xc0 => self.string(usize::from(first & 0x3f))?,

@@ -56,7 +56,8 @@ impl<E: From<ReadError>> Reader<'_, E> {
     pub(super) fn stream(&mut self, version: u8) -> Result<(), E> {
         let mut entries = Entries::default();
         self.repeat(|reader| reader.stream_node(&mut entries))?;
-        let (length, last) = (self.input.length()?, self.id()?);
+        let length = self.input.length()?;
+        let last = self.id()?;
         let (_first, greatest_removed, added_count) = match version {
             1 => ((0, 0), (0, 0), length),
             _ => (self.id()?, self.id()?, self.input.length()?),
@@ -88,18 +89,21 @@ impl<E: From<ReadError>> Reader<'_, E> {
 
     /// Holds the pending entries of the group in memory, because their owners come after them.
     fn group(&mut self, version: u8, count_until: impl Fn(Id) -> Option<u64>) -> Result<(), E> {
-        let (group, last_delivered) = (self.input.string()?, self.id()?);
+        let group = self.input.string()?;
+        let last_delivered = self.id()?;
         let read_count = if version >= 2 { Some(self.input.length()?) } else { count_until(last_delivered) };
         let read_count = read_count.filter(|count| i64::try_from(*count).is_ok());
         self.part(Part::Group { name: &group, last_delivered, read_count })?;
         let mut pending = Vec::new();
         for _ in 0..self.input.length()? {
-            let (id, delivered_ms) = (id_of(self.input.array()?), self.input.optional_time()?.unwrap_or(0));
+            let id = id_of(self.input.array()?);
+            let delivered_ms = self.input.optional_time()?.unwrap_or(0);
             pending.push(Pending { id, delivered_ms, deliveries_count: self.input.length()? });
         }
         pending.sort_unstable_by_key(|one| one.id);
         self.repeat(|reader| {
-            let (name, seen_ms) = (reader.input.string()?, reader.input.optional_time()?.unwrap_or(0));
+            let name = reader.input.string()?;
+            let seen_ms = reader.input.optional_time()?.unwrap_or(0);
             let active_ms = if version >= 3 { reader.input.optional_time()? } else { Some(seen_ms) };
             let count = reader.input.length()?;
             reader.consumer((&group, &name), (seen_ms, active_ms), count, &pending)
@@ -133,7 +137,8 @@ impl<E: From<ReadError>> Reader<'_, E> {
 
     /// What Redis 8.6 remembers for some minutes, to recognize an `XADD IDMP` that is sent again.
     fn producers(&mut self) -> Result<(), E> {
-        let (seconds, count) = (self.input.length()?, self.input.length()?);
+        let seconds = self.input.length()?;
+        let count = self.input.length()?;
         let is_valid = (1..=REMEMBERED_SECONDS_MAX).contains(&seconds) && (1..=REMEMBERED_COUNT_MAX).contains(&count);
         self.input.require(is_valid, "IDMP settings of a stream")?;
         self.part(Part::Deduplication { seconds, count })?;
@@ -171,7 +176,8 @@ fn shared_fields<'a>(node: &mut Packed<'a>) -> Option<Vec<Element<'a>>> {
 
 fn next_entry<'a>(node: &mut Packed<'a>, base: Id, shared: &[Element<'a>]) -> Option<Entry<'a>> {
     let mut integer = || node.next()?.integer();
-    let (flags, id) = (integer()?, (base.0.wrapping_add_signed(integer()?), base.1.wrapping_add_signed(integer()?)));
+    let flags = integer()?;
+    let id = (base.0.wrapping_add_signed(integer()?), base.1.wrapping_add_signed(integer()?));
     let mut items = Vec::new();
     if flags & HAS_SHARED_FIELDS == 0 {
         for _ in 0..2 * fields_count(node)? {

@@ -37,7 +37,8 @@ fn bytes_of(name: &[u8]) -> usize {
 
 /// `None` if the names take too much memory.
 fn collect(names: impl Iterator<Item = Result<Vec<u8>, ReadError>>) -> Result<Option<Names>, ReadError> {
-    let (mut kept, mut bytes) = (Vec::new(), 0);
+    let mut kept = Vec::new();
+    let mut bytes = 0;
     for name in names {
         let name = name?;
         bytes += bytes_of(&name);

@@ -158,7 +158,8 @@ impl<E: From<ReadError>> Reader<'_, E> {
             if let Deadlines::Before(base_ms) = deadlines {
                 deadline_ms = Some(reader.input.length()?).filter(|ms| *ms != 0).map(|ms| base_ms.saturating_add(ms));
             }
-            let (name, value) = (reader.element()?.unwrap_or_default(), reader.element()?.unwrap_or_default());
+            let name = reader.element()?.unwrap_or_default();
+            let value = reader.element()?.unwrap_or_default();
             if let Deadlines::After = deadlines {
                 deadline_ms = reader.input.optional_time()?;
             }
@@ -195,7 +196,8 @@ impl<E: From<ReadError>> Reader<'_, E> {
 
     /// An array of Redis 8.8: the count, an optional cursor, and index, tag and value of each item.
     fn skip_array(&mut self) -> Result<(), E> {
-        let (count, cursors_count) = (self.input.length()?, self.input.length()?);
+        let count = self.input.length()?;
+        let cursors_count = self.input.length()?;
         self.input.skip_lengths(cursors_count)?;
         for _ in 0..count {
             self.input.skip_lengths(1)?;

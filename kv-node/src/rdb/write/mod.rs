@@ -147,7 +147,8 @@ pub(crate) fn libraries_payload<'a>(sources: impl Iterator<Item = &'a [u8]>) -> 
 
 /// The value of a pair as `DUMP` returns it.
 pub(crate) fn payload(stored: StoredValueRef<'_>, dialect: Dialect) -> io::Result<Vec<u8>> {
-    let (encoding, mut bytes) = (Encoding::of(stored, dialect)?, Vec::new());
+    let encoding = Encoding::of(stored, dialect)?;
+    let mut bytes = Vec::new();
     let out = &mut Encoder::new(&mut bytes);
     out.byte(encoding as u8)?;
     encoding.write(out, stored, dialect)?;

@@ -79,7 +79,8 @@ fn write_entries(out: &mut Encoder<'_>, stream: StreamRef<'_>, dialect: Dialect)
 fn nodes(stream: StreamRef<'_>) -> impl Iterator<Item = Vec<StreamEntry<'_>>> {
     let mut entries = stream.range(ALL);
     std::iter::from_fn(move || {
-        let (mut node, mut bytes) = (Vec::new(), 0);
+        let mut node = Vec::new();
+        let mut bytes = 0;
         while node.len() < NODE_ENTRIES_MAX
             && bytes < NODE_BYTES_MAX
             && let Some(entry) = entries.next()
@@ -96,12 +97,14 @@ fn names(entry: StreamEntry<'_>) -> impl Iterator<Item = &[u8]> {
 }
 
 fn listpack(entries: &[StreamEntry<'_>], dialect: Dialect) -> Vec<u8> {
-    let (mut pack, first) = (Listpack::new(dialect), entries[0]);
+    let mut pack = Listpack::new(dialect);
+    let first = entries[0];
     [entries.len(), 0, names(first).count()].into_iter().for_each(|count| pack.integer(count as i64));
     names(first).for_each(|name| pack.string(name));
     pack.integer(0);
     for &entry in entries {
-        let (is_same, count) = (names(entry).eq(names(first)), names(entry).count() as i64);
+        let is_same = names(entry).eq(names(first));
+        let count = names(entry).count() as i64;
         pack.integer(if is_same { SAME_FIELDS } else { 0 });
         pack.integer(entry.id.ms.wrapping_sub(first.id.ms) as i64);
         pack.integer(entry.id.sequence.wrapping_sub(first.id.sequence) as i64);

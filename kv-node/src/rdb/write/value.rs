@@ -101,7 +101,8 @@ fn expiry_ms_of(hash: HashRef<'_>, name: &[u8]) -> Option<u64> {
 /// The earliest expiry time comes first. Each field then begins with one more than its distance
 /// from that, or with 0 if it has no TTL.
 fn redis_hash_with_ttls(out: &mut Encoder<'_>, stored: StoredValueRef<'_>) -> io::Result<()> {
-    let (hash, first_ms) = (HashRef::of(Some(stored)).expect(CHECKED), first_field_expiry_ms(stored).expect(CHECKED));
+    let hash = HashRef::of(Some(stored)).expect(CHECKED);
+    let first_ms = first_field_expiry_ms(stored).expect(CHECKED);
     out.time(first_ms)?;
     counted(out, hash.iter(), |out, (name, value)| {
         out.length(expiry_ms_of(hash, name).map_or(0, |deadline_ms| deadline_ms - first_ms + 1))?;

@@ -205,7 +205,8 @@ impl<'a> Decoder<'a> {
     fn nested(&mut self, parse: fn(&mut Self) -> Result<Value>) -> Result<Value> {
         self.depth += 1;
         if self.depth > self.settings.decode_depth_max.get().min(DEPTH_MAX) {
-            let (depth, position) = (self.depth, self.position);
+            let depth = self.depth;
+            let position = self.position;
             let problem = format_args!("Found too many nested data structures ({depth}) at character {position}");
             return Err(raise(self.lua, problem));
         }

@@ -14,7 +14,8 @@ use crate::script::values::{Key, for_each_pair};
 const INDEX_MAX: i64 = i32::MAX as i64;
 
 const IS_ESCAPED: [bool; 256] = {
-    let (mut table, mut byte) = ([false; 256], 0);
+    let mut table = [false; 256];
+    let mut byte = 0;
     while byte < 0x80 {
         table[byte as usize] = matches!(byte, b'"' | b'\\' | b'/' | 0..0x20 | 0x7F);
         byte += 1;
@@ -23,7 +24,8 @@ const IS_ESCAPED: [bool; 256] = {
 };
 
 pub(super) fn encode(settings: &Settings, arguments: &Arguments<'_>) -> Result<Value> {
-    let (lua, run) = (arguments.lua, arguments.run);
+    let lua = arguments.lua;
+    let run = arguments.run;
     let integers_end = 10u64.pow(settings.digits.get() as u32);
     let mut encoder = Encoder { run, settings, integers_end, out: Buffer::new(lua, run), problem: None };
     let encoded = encoder.value(arguments.get(1).unwrap_or(&Value::Nil), 0);
@@ -124,7 +126,9 @@ impl Encoder<'_> {
         }
         // One key that is no index makes it an object, and the first key of an object is rarely
         // one.
-        let (start, mut places, mut is_object) = (self.out.as_bytes().len(), Places::default(), false);
+        let start = self.out.as_bytes().len();
+        let mut places = Places::default();
+        let mut is_object = false;
         for_each_pair(self.out.lua, self.run, table, depth as usize, |key, value| {
             let is_first = places.items == 0 && !is_object;
             is_object |= is_first && !matches!(key, Key::Any(Value::Integer(1..=INDEX_MAX)));

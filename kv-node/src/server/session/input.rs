@@ -171,7 +171,8 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
     fn poll_request(&mut self, context: &mut Context<'_>) -> Poll<Result<Result<Vec<Bytes>, Oversized>, RequestError>> {
         loop {
             if !self.buffer.is_empty() {
-                let (before, is_skipping) = (self.buffer.len(), self.decoder.is_skipping());
+                let before = self.buffer.len();
+                let is_skipping = self.decoder.is_skipping();
                 let request = self.decoder.decode_or_skip(&mut self.buffer)?;
                 self.wire_bytes += if is_skipping { 0 } else { before - self.buffer.len() };
                 match request {

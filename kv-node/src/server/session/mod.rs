@@ -68,7 +68,8 @@ const PIPELINE_TIME_MAX: Duration = Duration::from_millis(250);
 /// disconnects it, or `stop` is cancelled. In the last case the current batch is finished, and its
 /// replies are sent.
 pub(crate) async fn serve<S: AsyncRead + AsyncWrite>(stream: S, client: Client, stop: CancellationToken) {
-    let (node, connection) = (Arc::clone(&client.node), Arc::clone(&client.connection));
+    let node = Arc::clone(&client.node);
+    let connection = Arc::clone(&client.connection);
     let listed = node.connections.add(Arc::clone(&connection));
     // In a box, because spawning a task copies its future several times.
     let mut session = Box::pin(Session { socket: Socket::new(stream, &client), client, refusal: None }.serve());
@@ -114,7 +115,8 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
             End::Now => {}
             End::Overrun(bound) => {
                 self.interrupt();
-                let (client, limit) = (self.client.id(), bound.name());
+                let client = self.client.id();
+                let limit = bound.name();
                 warn!(client, limit, "disconnected a client: output buffer limit exceeded");
             }
             End::Denied => self.interrupt(),
@@ -135,7 +137,8 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
             Admission::Admitted => self.client.admission_pending = false,
             Admission::Undecided => {}
             Admission::Refused => {
-                let (node, refusal) = (&self.client.node, Reply::refusal(&self.client));
+                let node = &self.client.node;
+                let refusal = Reply::refusal(&self.client);
                 node.access.log_refused(&self.client.connection.endpoints.client);
                 node.counters.note(&refusal.frame);
                 // The client may have disconnected; ignore the error.
@@ -450,7 +453,8 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
     /// Reads what the client sends before it can know of a refusal, and extends the refusal to
     /// that. A pipeline that is too long for this ends the connection.
     async fn fence_pipeline(&mut self, refusal: Frame) {
-        let (started, bytes_max) = (Instant::now(), self.client.node.options.unread_bytes_max / 4);
+        let started = Instant::now();
+        let bytes_max = self.client.node.options.unread_bytes_max / 4;
         let inbox = &mut self.socket.inbox;
         while !inbox.has_ended() && !inbox.is_locked() {
             if timeout(PIPELINE_PAUSE, poll_fn(|context| inbox.poll_receive(context))).await.is_err() {

@@ -146,7 +146,9 @@ impl<'a> Link<'a> {
             Frame::error(format!("ERR this node already has {REPLICAS_COUNT_MAX} Redis replicas: use another node"))
         })?;
         let acknowledges = request[0].eq_ignore_ascii_case(b"psync");
-        let (tail, loaded, current) = (store.tail_of_mutations(BACKLOG_BYTES_MAX), Notify::new(), Notify::new());
+        let tail = store.tail_of_mutations(BACKLOG_BYTES_MAX);
+        let loaded = Notify::new();
+        let current = Notify::new();
         Ok(Link { node, handshake, acknowledges, tail, attached, loaded, current })
     }
 
@@ -193,7 +195,8 @@ impl<'a> Link<'a> {
         output: &mut (impl AsyncWrite + Unpin),
         mut translator: Large<Translator>,
     ) -> Result<(), Lost> {
-        let (mut offset, mut ask) = (0, interval(ASK_INTERVAL));
+        let mut offset = 0;
+        let mut ask = interval(ASK_INTERVAL);
         ask.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let bytes = tokio::select! {

@@ -143,7 +143,8 @@ impl<S: AsyncRead + AsyncWrite> Socket<S> {
 
     /// Sends the waiting replies, and closes the connection. Adds to `sent_bytes`.
     pub(super) async fn close(self, lingers: bool, sent_bytes: &AtomicU64) {
-        let (mut outbox, mut input) = (self.outbox, self.inbox.into_input());
+        let mut outbox = self.outbox;
+        let mut input = self.inbox.into_input();
         while !outbox.is_empty() {
             let event = tokio::select! {
                 event = send(&mut outbox, true) => event,

@@ -73,7 +73,8 @@ impl BackupInfo {
     }
 
     fn of_header(ReplicationState { last, mut blob }: ReplicationState, checksum: [u8; 32]) -> Option<BackupInfo> {
-        let (level, clock_ms) = (blob.try_get_u16_le().ok()?, blob.try_get_u64_le().ok()?);
+        let level = blob.try_get_u16_le().ok()?;
+        let clock_ms = blob.try_get_u64_le().ok()?;
         let (cluster, mark) = blob.split_first_chunk()?;
         Some(BackupInfo { level, last, clock_ms, cluster: *cluster, founding_mark: mark.try_into().ok()?, checksum })
     }
@@ -94,7 +95,8 @@ pub(crate) fn write<S: StateMachine>(view: S::View, info: BackupInfo, out: impl 
 /// Loads the state from a file that was verified.
 pub(crate) fn load<S: StateMachine>(file: &Path, verified: &BackupInfo) -> io::Result<S> {
     if verified.level > S::LEVEL_MAX {
-        let (level, known) = (verified.level, S::LEVEL_MAX);
+        let level = verified.level;
+        let known = S::LEVEL_MAX;
         return Err(newer_version(format!("it has feature level {level}, and this state machine supports {known}")));
     }
     let (machine, info) = read(BufReader::new(File::open(file)?), |data| S::load(data))?;
@@ -105,7 +107,8 @@ pub(super) fn read<M>(
     mut input: impl Read,
     load: impl FnOnce(&mut dyn Read) -> Result<M, BoxError>,
 ) -> io::Result<(M, BackupInfo)> {
-    let (mut name, mut version) = ([0; NAME.len()], [0; 2]);
+    let mut name = [0; NAME.len()];
+    let mut version = [0; 2];
     input.read_exact(&mut name).and_then(|()| input.read_exact(&mut version)).map_err(name_truncation)?;
     if name != *NAME {
         return Err(invalid("this is not a file of `Replica::backup_to`"));

@@ -201,7 +201,8 @@ impl CheckpointDir {
     fn check_room(&self, needed_bytes: u64) -> io::Result<()> {
         match self.free_bytes() {
             Some(free_bytes) if free_bytes < needed_bytes => {
-                let (needed, free) = (needed_bytes.div_ceil(1 << 20), free_bytes >> 20);
+                let needed = needed_bytes.div_ceil(1 << 20);
+                let free = free_bytes >> 20;
                 let reason = format!("not enough disk space: {needed} MiB needed, {free} MiB free");
                 Err(io::Error::new(io::ErrorKind::StorageFull, reason))
             }
@@ -214,7 +215,8 @@ impl CheckpointDir {
     /// sound, because it is the only one until the next is written. Received ones that are ahead of
     /// `applied` may still be needed with the one before.
     pub(crate) fn make_room(&self, needed_bytes: u64, applied: Index, pace: Pace<'_>) -> io::Result<()> {
-        let (all, free_bytes) = (self.list()?, self.free_bytes().unwrap_or(u64::MAX));
+        let all = self.list()?;
+        let free_bytes = self.free_bytes().unwrap_or(u64::MAX);
         let [newest, older, ..] = all[..] else { return Ok(()) };
         if newest.index > applied {
             return Ok(());
@@ -324,7 +326,8 @@ impl CheckpointDir {
         only_stores: bool,
     ) -> io::Result<Incoming<S>> {
         self.check_room(file_bytes)?;
-        let (temp_file, loading) = (self.create()?, StateLoader::begin(machines, only_stores)?);
+        let temp_file = self.create()?;
+        let loading = StateLoader::begin(machines, only_stores)?;
         Ok(Incoming { last, file_bytes, held_bytes: 0, temp_file, loading })
     }
 

@@ -149,7 +149,8 @@ pub(crate) fn is_unloadable(error: &io::Error) -> bool {
 }
 
 fn take_replication_state(blocks: &mut BlockReader<'_>) -> io::Result<ReplicationState> {
-    let (term, index) = (Term::new(blocks.number()?), Index::new(blocks.number()?));
+    let term = Term::new(blocks.number()?);
+    let index = Index::new(blocks.number()?);
     let mut blob_bytes = [0; 4];
     blocks.read_exact(&mut blob_bytes)?;
     let blob_bytes = u32::from_le_bytes(blob_bytes) as usize;

@@ -70,7 +70,9 @@ impl TheirBlocks {
     /// one. Returns their length, and the bytes to send in their place, if the follower has some of
     /// them.
     pub(super) fn shorten(&self, data: &[u8], bytes_max: usize) -> (usize, Option<Bytes>) {
-        let (mut short, mut copied, mut taken) = (Vec::new(), 0, 0);
+        let mut short = Vec::new();
+        let mut copied = 0;
+        let mut taken = 0;
         while let Some((header, block, after)) = file::split_block(&data[taken..]) {
             let end = data.len() - after.len();
             if taken > 0 && end > bytes_max {
@@ -124,7 +126,8 @@ impl OwnBlocks {
     /// The blocks of the newest checkpoint, if there is one.
     pub(super) fn open(checkpoints: &CheckpointDir) -> io::Result<Option<OwnBlocks>> {
         let Some(newest) = checkpoints.list()?.first().copied() else { return Ok(None) };
-        let (input, file) = (File::open(checkpoints.path(newest))?, File::open(checkpoints.path(newest))?);
+        let input = File::open(checkpoints.path(newest))?;
+        let file = File::open(checkpoints.path(newest))?;
         let mut input = BufReader::with_capacity(1 << 20, input);
         if !file::is_known(&mut input)? {
             return Ok(None);
@@ -202,7 +205,8 @@ impl OwnBlocks {
 
     /// Puts the held blocks into a piece. It must not become longer than `bytes_max`.
     pub(super) fn complete(&mut self, short: &[u8], bytes_max: u64) -> io::Result<Bytes> {
-        let (mut whole, mut rest) = (Vec::new(), short);
+        let mut whole = Vec::new();
+        let mut rest = short;
         while !rest.is_empty() {
             match rest.split_first_chunk::<BLOCK_HEADER_BYTES>() {
                 Some(([number @ .., _, _, _, _], after)) if u32::from_le_bytes(*number) & HELD != 0 => {

@@ -114,7 +114,8 @@ impl Pace {
     /// The pause that is due for the bytes passed since the last call.
     fn pause(&mut self, passed: u64, counters: &Counters) -> Duration {
         let executed = counters.commands_executed.get();
-        let (bytes, is_busy) = (passed - self.passed, executed > self.executed);
+        let bytes = passed - self.passed;
+        let is_busy = executed > self.executed;
         if bytes == 0 {
             return Duration::ZERO;
         }
@@ -398,7 +399,8 @@ impl<S: StateMachine> CheckpointTransfer<S> {
             self.shared.has_checkpoint(piece.last);
             self.checkpoints.prune(self.shared.applied())?;
         }
-        let (stamp_ms, configuration) = (received.state.stamp_ms(), received.state.configuration().clone());
+        let stamp_ms = received.state.stamp_ms();
+        let configuration = received.state.configuration().clone();
         *self.received.lock() = Some(received);
         Ok(SnapshotProgress::Received { last: piece.last, stamp_ms, configuration })
     }

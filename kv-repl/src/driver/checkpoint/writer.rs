@@ -254,7 +254,8 @@ impl<S: StateMachine> Checkpointer<S> {
         self.requests.is_awaited.store(is_awaited, Ordering::Relaxed);
         self.requests.is_cancelled.store(false, Ordering::Relaxed);
         let state = self.shared.state.read();
-        let (view, meta) = (state.machine.view(), state.replication_state());
+        let view = state.machine.view();
+        let meta = state.replication_state();
         drop(state);
         let expected_bytes = self.checkpoints.needed_bytes::<S>(&view);
         // The next entries will probably be like the last ones.
@@ -263,9 +264,14 @@ impl<S: StateMachine> Checkpointer<S> {
         let log_bytes = self.log_bytes_for(expected_bytes, waits_longer);
         self.growth = Growth::since(meta.last.index);
         *self.latest.lock() = Latest::Running;
-        let (checkpoints, core, shared) = (self.checkpoints.clone(), self.core.clone(), self.shared.clone());
-        let (latest, requests) = (self.latest.clone(), self.requests.clone());
-        let (reader, is_alone, saved_us) = (reader.clone(), self.is_alone, shared.replay_us.load(Ordering::Relaxed));
+        let checkpoints = self.checkpoints.clone();
+        let core = self.core.clone();
+        let shared = self.shared.clone();
+        let latest = self.latest.clone();
+        let requests = self.requests.clone();
+        let reader = reader.clone();
+        let is_alone = self.is_alone;
+        let saved_us = shared.replay_us.load(Ordering::Relaxed);
         let write = move || {
             let counters = &shared.counters;
             let begun_at_bytes = counters.entry_bytes_applied.get();

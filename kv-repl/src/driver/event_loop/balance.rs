@@ -42,7 +42,8 @@ impl Balance {
         let place = group.wrapping_mul(0x9e37_79b9_7f4a_7c15);
         // The groups of a node do not all move at the same moment.
         let pause = options.bounded().election_timeout_max.mul_f64(2.0 + f64::from((place >> 32) as u8) / 128.0);
-        let (transferred_at, due_at) = (Duration::ZERO, Duration::ZERO);
+        let transferred_at = Duration::ZERO;
+        let due_at = Duration::ZERO;
         Balance { place, pause_min: pause, pause, transferred_at, due_at, pinned_among: None }
     }
 

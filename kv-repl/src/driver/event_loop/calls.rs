@@ -161,7 +161,8 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
     }
 
     pub(super) fn handle_call(&self, from: Member, call: Call) {
-        let (core, id) = (self.core.clone(), call.id);
+        let core = self.core.clone();
+        let id = call.id;
         self.answer_call(from.id, call.request, move |answer| {
             // Meanwhile the other node may have another address, and so another link.
             core.tell(NodeEvent::CallAnswered { to: from, reply: CallReply { id, answer } });

@@ -36,7 +36,8 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
                 self.introductions.told_short(peer);
             }
         }
-        let (introductions, configuration) = (&self.introductions, self.raft.configuration());
+        let introductions = &self.introductions;
+        let configuration = self.raft.configuration();
         // Without a majority, it is unknown what the disks of the others are like.
         let is_cluster_short = self.is_any_disk_short()
             && configuration.is_majority(|member| introductions.is_present(member))

@@ -30,7 +30,8 @@ pub(crate) struct Inboxes<O> {
 impl<O> Inboxes<O> {
     /// Lets the tasks that are ready run first, as long as they bring more for this turn.
     pub(super) async fn gather(&self) {
-        let (mut gathered, mut quiet_rounds) = (0, 0);
+        let mut gathered = 0;
+        let mut quiet_rounds = 0;
         for _ in 0..ROUNDS_MAX {
             yield_now().await;
             let waiting = self.submissions.len() + self.reads.len() + self.peers.len();

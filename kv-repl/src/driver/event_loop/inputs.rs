@@ -143,7 +143,8 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         self.shared.counters.entries_repaired.add(entries.len() as u64);
         self.introductions.see(entries);
         self.time.see(entries);
-        let (first, last) = (entries.first().map(Entry::index), entries.last().map(Entry::index));
+        let first = entries.first().map(Entry::index);
+        let last = entries.last().map(Entry::index);
         info!(first = ?first.map(Index::get), last = ?last.map(Index::get), "repaired lost log entries from a peer");
         if !self.raft.is_damaged() {
             info!("all lost log entries are repaired");
@@ -162,8 +163,10 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             return;
         }
         self.shared.counters.scrub_repairs.add(count);
-        let (first, last) = (copies.first().map(Entry::index), copies.last().map(Entry::index));
-        let (first, last) = (first.map(Index::get), last.map(Index::get));
+        let first = copies.first().map(Entry::index);
+        let last = copies.last().map(Entry::index);
+        let first = first.map(Index::get);
+        let last = last.map(Index::get);
         if is_fetched {
             self.shared.counters.entries_repaired.add(count);
             info!(count, ?first, ?last, "repaired corrupt log entries from memory or a peer");

@@ -124,7 +124,10 @@ impl Introductions {
         let machine = if is_first_release { Levels::FIRST.machine } else { 0 };
         let levels = Levels { replication: level_max, machine };
         let token = self.token.wrapping_add(connection);
-        let (takes_member_requests, takes_held_blocks, knows_short, has_asked) = (false, false, false, false);
+        let takes_member_requests = false;
+        let takes_held_blocks = false;
+        let knows_short = false;
+        let has_asked = false;
         let known = Peer { token, levels, takes_member_requests, takes_held_blocks, knows_short, has_asked };
         self.peers.insert(peer, known);
         if is_first_release {
@@ -347,7 +350,8 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
 
     /// A peer knows a later epoch of this disk than the disk itself.
     fn hear_later_epoch(&mut self, now: Duration, later: Epoch) {
-        let (was_accepted, was_older) = (self.introductions.is_accepted(), self.introductions.is_older());
+        let was_accepted = self.introductions.is_accepted();
+        let was_older = self.introductions.is_older();
         if was_older {
             return;
         }
@@ -385,7 +389,8 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         if self.remembers_epochs() && self.introductions.keeping == Keeping::NotAsked {
             self.introductions.keeping = Keeping::Asked;
             self.introductions.disk.epochs.is_told = true;
-            let (epochs, hard_state) = (self.introductions.disk.epochs, self.raft.hard_state());
+            let epochs = self.introductions.disk.epochs;
+            let hard_state = self.raft.hard_state();
             self.tell_log(now, LogTask::KeepEpochs { epochs, hard_state });
         }
     }

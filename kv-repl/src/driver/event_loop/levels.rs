@@ -80,8 +80,8 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
     /// The levels that all members support, if they are higher than the present ones. A member that
     /// is not connected counts as supporting none.
     fn next_levels(&self) -> Option<Levels> {
-        let (now, common) =
-            (self.raft.configuration().levels(), self.introductions.common_levels(self.raft.configuration()));
+        let now = self.raft.configuration().levels();
+        let common = self.introductions.common_levels(self.raft.configuration());
         let mut next = now.at_least(common);
         // Nodes report the state machine's level only since the second replication level.
         if now.replication < EPOCHS_SINCE {
@@ -143,7 +143,8 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         if self.raft.role() != Role::Leader {
             return Err(LevelError::NotLeader { leader: self.raft.leader() });
         }
-        let (now, held_by) = (self.raft.configuration().levels(), self.level_held_by());
+        let now = self.raft.configuration().levels();
+        let held_by = self.level_held_by();
         match self.next_levels() {
             Some(next) => {
                 self.raising.is_wanted = true;
@@ -156,7 +157,8 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
 
     /// Whether the level will soon rise.
     pub(crate) fn level_rise(&self) -> LevelRise {
-        let (configuration, own) = (self.raft.configuration(), self.introductions.own_levels());
+        let configuration = self.raft.configuration();
+        let own = self.introductions.own_levels();
         if configuration.levels().covers(own) {
             return LevelRise::Expected;
         }
@@ -190,7 +192,8 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
     }
 
     fn holding_level(&self) -> impl Iterator<Item = Member> {
-        let (now, own) = (self.raft.configuration().levels(), self.introductions.own_levels());
+        let now = self.raft.configuration().levels();
+        let own = self.introductions.own_levels();
         self.raft.configuration().members().filter(move |member| {
             let levels = self.introductions.levels_of(*member);
             own.replication > now.replication && levels.replication < own.replication

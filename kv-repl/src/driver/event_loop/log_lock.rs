@@ -179,7 +179,8 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             return;
         }
         let Stage::Draining(Request { number, hold_max, reply, .. }) = mem::take(&mut self.lock.stage) else { return };
-        let (at, time) = (Instant::now(), self.read_time());
+        let at = Instant::now();
+        let time = self.read_time();
         self.lock.stage = Stage::Granted(Granted { number, last, time }, now.saturating_add(hold_max));
         // If the program has given up, its release follows.
         let _ = reply.send(Grant { last, stamp_ms: time.stamp_ms(), at });

@@ -59,7 +59,9 @@ pub(crate) fn decode(mut answer: Bytes) -> Proposed {
     if answer.len() < 17 {
         return Err(MembershipError::TryAgain);
     }
-    let (code, first, second) = (answer.get_u8(), answer.get_u64_le(), answer.get_u64_le());
+    let code = answer.get_u8();
+    let first = answer.get_u64_le();
+    let second = answer.get_u64_le();
     let id = NodeId::new(first);
     Err(match code {
         code::PROPOSED => return Ok(EntryId::new(Term::new(first), Index::new(second))),

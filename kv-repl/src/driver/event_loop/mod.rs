@@ -219,7 +219,8 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         let mut turn = Turn::new();
         let sleep = tokio::time::sleep(Duration::ZERO);
         tokio::pin!(sleep);
-        let (mut now, mut sleeps_until) = (monotonic(), Duration::ZERO);
+        let mut now = monotonic();
+        let mut sleeps_until = Duration::ZERO;
         loop {
             self.finish_turn(now);
             let deadline = self.deadline().unwrap_or(now + IDLE);
@@ -356,7 +357,8 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
 
     /// Why this node cannot answer requests, apart from the lack of a leader.
     fn obstacle(&self) -> Option<Obstacle> {
-        let (me, leader) = (self.raft.me(), self.raft.leader());
+        let me = self.raft.me();
+        let leader = self.raft.leader();
         match (self.raft.configuration().is_member(me), self.removals.is_requested(me.id), leader) {
             _ if self.introductions.is_older() => Some(Obstacle::OlderCopy),
             _ if self.was_told_removal() => Some(Obstacle::Removed),
@@ -447,7 +449,8 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
 
     /// Appends a mark if this node is the leader and one is due.
     fn mark_if_due(&mut self, now: Duration) {
-        let (last, is_asked) = (self.raft.last().index, self.wants_mark());
+        let last = self.raft.last().index;
+        let is_asked = self.wants_mark();
         if self.may_append() && self.marks.is_due(now, last, is_asked) {
             self.marks.see_undecided(self.raft.undecided_mark());
             let mark = Proposal { kind: kind::MARK, payload: Bytes::new() };

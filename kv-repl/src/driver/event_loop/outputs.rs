@@ -78,7 +78,8 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             }
             Output::ReadRejected { token } => self.reads.rejected(now, token),
             Output::Role(change) => {
-                let (leader, cause) = (change.leader.map(NodeId::get), self.raft.cause());
+                let leader = change.leader.map(NodeId::get);
+                let cause = self.raft.cause();
                 info!(role = ?change.role, term = %change.term, leader, %cause, "Raft state changed");
                 self.reads.leader_changed();
                 self.pump_reads(now);
@@ -112,7 +113,8 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
 
     /// Reads old entries for a peer on another thread, because it may wait for the disk.
     fn read_log(&self, request: ReadLog) {
-        let (reader, core) = (self.reader.clone(), self.core.clone());
+        let reader = self.reader.clone();
+        let core = self.core.clone();
         let read = move || {
             let range = request.from..reader.last().index.next();
             match reader.read(range, request.bytes_max) {
@@ -145,7 +147,8 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
 
     /// A function that does the same from other threads, until the link to this peer is dropped.
     pub(super) fn sender_to(&self, to: Member) -> SendMessage {
-        let (link, shared) = (self.link(to.id).map(Link::downgrade), self.shared.clone());
+        let link = self.link(to.id).map(Link::downgrade);
+        let shared = self.shared.clone();
         Box::new(move |message| {
             let is_sent = link.as_ref().is_some_and(|link| link.send(message));
             count_unless_sent(is_sent, to, &shared.counters);
@@ -208,7 +211,8 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         }
         let needed_after = Index::new(self.shared.needed_after.load(Ordering::Acquire));
         let floor = self.raft.truncation_floor();
-        let (leads, is_disk_low) = (self.raft.role() == Role::Leader, self.shared.is_disk_low());
+        let leads = self.raft.role() == Role::Leader;
+        let is_disk_low = self.shared.is_disk_low();
         // Without the entries after it, the state that is being received could not replace the
         // present one. A floor of zero means that none is being received yet.
         let is_kept = !leads && floor > Index::ZERO;

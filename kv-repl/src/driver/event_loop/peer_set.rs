@@ -80,7 +80,8 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
     /// moved. Or this node is new and knows only one other, or was away for long: then it needs the
     /// leader's address before the leader can send it anything.
     pub(crate) fn handle_greeting(&mut self, now: Duration, greeting: Greeting, address: &str) {
-        let (member, id) = (greeting.member, greeting.member.id);
+        let member = greeting.member;
+        let id = greeting.member.id;
         let configuration = self.raft.configuration();
         let named: Vec<Member> = configuration.members().filter(|other| other.id == id).collect();
         let connected = self.raft.connected().find(|other| other.id == id);

@@ -78,7 +78,9 @@ impl Halting {
         if agreed.filter_map(|one| Agreed::decode(&one.payload())).any(|agreed| agreed.index >= entry.index) {
             return Err(SkipError::Confirmed);
         }
-        let (mut skip, mut seen, dropped_count) = (Skip::default(), HashSet::new(), dropped_count(&entries));
+        let mut skip = Skip::default();
+        let mut seen = HashSet::new();
+        let dropped_count = dropped_count(&entries);
         for (position, one) in entries.iter().enumerate() {
             // A command that was sent again is executed once.
             if let Some(command) = command_in(one).filter(|_| seen.insert(header_of(one))) {
@@ -98,7 +100,8 @@ pub(super) fn rewrite<L: Log>(log: &mut L, fatal: EntryId) -> Result<(), LogErro
     if entries.first().is_none_or(|first| first.id() != fatal) {
         return Err(LogError::new("it has lost the entry that is being skipped"));
     }
-    let (mut buffer, dropped_count) = (BytesMut::new(), dropped_count(&entries));
+    let mut buffer = BytesMut::new();
+    let dropped_count = dropped_count(&entries);
     // Copies, because the entries may share the memory of the file.
     let rewritten = entries.iter().enumerate().map(|(position, one)| match header_of(one) {
         Some(header) if position < dropped_count => {

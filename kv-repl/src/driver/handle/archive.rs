@@ -31,7 +31,8 @@ impl<S: StateMachine> Replica<S> {
     ///
     /// The log no longer has the first of these entries, or cannot read it.
     pub fn applied_entries(&self, from: Index, bytes_max: usize) -> Result<Vec<Entry>, EntriesError> {
-        let (log, applied) = (&self.inner.log, self.inner.shared.applied());
+        let log = &self.inner.log;
+        let applied = self.inner.shared.applied();
         if from > applied {
             return Ok(Vec::new());
         }

@@ -64,7 +64,8 @@ impl<S: StateMachine> Replica<S> {
     }
 
     fn halted_at(&self, index: Index) -> Result<(Party<S>, EntryId), SkipError> {
-        let (node, shared) = (self.inner.me.id, &self.inner.shared);
+        let node = self.inner.me.id;
+        let shared = &self.inner.shared;
         let party = Party::of(shared, &self.inner.core).ok_or(SkipError::NotHalted { node })?;
         match party.halting.halt() {
             _ if party.halting.skipped().is_some_and(|entry| entry.index == index) => Err(SkipError::AlreadySkipped),

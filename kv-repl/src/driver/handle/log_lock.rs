@@ -169,7 +169,8 @@ impl<S: StateMachine> LogLock<S> {
         self,
         commands: Vec<DerivedCommand>,
     ) -> (AppendId, impl Future<Output = Vec<Derived<S::Outcome>>> + Send + use<S>) {
-        let (count, inner) = (commands.len(), &self.replica.inner);
+        let count = commands.len();
+        let inner = &self.replica.inner;
         let bytes: usize = commands.iter().map(|derived| derived.command.len()).sum();
         let patience = inner.write_timeout.saturating_mul(1 + (bytes / BYTES_PER_TIMEOUT) as u32);
         let id = self.request.id();
@@ -211,7 +212,8 @@ impl LockRequest {
         behind: Option<AppendId>,
     ) -> (LockRequest, oneshot::Receiver<Grant>) {
         static NUMBERS: AtomicU64 = AtomicU64::new(0);
-        let (number, (reply, grant)) = (NUMBERS.fetch_add(1, Ordering::Relaxed), oneshot::channel());
+        let number = NUMBERS.fetch_add(1, Ordering::Relaxed);
+        let (reply, grant) = oneshot::channel();
         core.tell(NodeEvent::Lock(number, LockStep::Request { hold_max, behind, reply }));
         (LockRequest { number, core: Some(core.clone()) }, grant)
     }
@@ -226,7 +228,8 @@ impl LockRequest {
         shared: &Arc<Shared<S>>,
         commands: Vec<DerivedCommand>,
     ) -> oneshot::Receiver<Answers<S::Outcome>> {
-        let (shared, (reply, appended)) = (Arc::clone(shared), oneshot::channel());
+        let shared = Arc::clone(shared);
+        let (reply, appended) = oneshot::channel();
         let on_appended = Box::new(move |numbers| {
             let (answer, answers) = oneshot::channel();
             shared.expect(numbers, answer);

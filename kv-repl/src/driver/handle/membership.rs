@@ -107,7 +107,8 @@ impl<S: StateMachine> Replica<S> {
     /// them.
     async fn wait_for_levels(&self, levels: Levels) -> Result<(), LevelError> {
         let shared = &self.inner.shared;
-        let (mut moved, mut stopped) = (shared.moved.subscribe(), shared.stopped.subscribe());
+        let mut moved = shared.moved.subscribe();
+        let mut stopped = shared.stopped.subscribe();
         loop {
             moved.mark_unchanged();
             if shared.state.read().configuration().levels().covers(levels) {
@@ -136,7 +137,8 @@ impl<S: StateMachine> Replica<S> {
         let before = shared.state.read().desired_members().get(id).cloned();
         let entry = self.propose(id, &wanted).await?;
         let told_by = Instant::now() + self.inner.write_timeout;
-        let (mut moved, mut stopped) = (shared.moved.subscribe(), shared.stopped.subscribe());
+        let mut moved = shared.moved.subscribe();
+        let mut stopped = shared.stopped.subscribe();
         loop {
             moved.mark_unchanged();
             let connected = self.connected_member(id);

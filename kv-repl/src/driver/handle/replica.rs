@@ -412,7 +412,8 @@ impl<S: StateMachine> Replica<S> {
     /// change. Changes that follow each other quickly are combined. The stream ends with the node.
     pub fn watch(&self) -> BoxStream<'static, StatusSummary> {
         let shared = self.inner.shared.clone();
-        let (moved, stopped) = (shared.moved.subscribe(), shared.stopped.subscribe());
+        let moved = shared.moved.subscribe();
+        let stopped = shared.stopped.subscribe();
         stream::unfold((shared, moved, stopped, None), |(shared, mut moved, mut stopped, told)| async move {
             loop {
                 moved.mark_unchanged();
@@ -490,7 +491,8 @@ impl<S: StateMachine> Replica<S> {
     /// read one after the other, so those of the log may be newer.
     pub fn status(&self) -> ReplicaStatus {
         let state = self.inner.shared.look();
-        let (hash_index, state_hash) = (state.applied.index, state.state_hash());
+        let hash_index = state.applied.index;
+        let state_hash = state.state_hash();
         drop(state);
         // Not while `core` is borrowed: a second borrow could wait for a writer that waits for the
         // first one.

@@ -87,8 +87,10 @@ impl<S: StateMachine> Replica<S> {
     /// Waits until this node has applied the feature level of this release, if the cluster is about
     /// to raise it.
     async fn until_level_rises(&self) {
-        let (shared, started) = (&self.inner.shared, Instant::now());
-        let (mut moved, mut stopped) = (shared.moved.subscribe(), shared.stopped.subscribe());
+        let shared = &self.inner.shared;
+        let started = Instant::now();
+        let mut moved = shared.moved.subscribe();
+        let mut stopped = shared.stopped.subscribe();
         loop {
             moved.mark_unchanged();
             let applied = shared.look().configuration().levels();
@@ -127,7 +129,8 @@ impl<S: StateMachine> Replica<S> {
             return closed.or(Some(Obstacle::NotFounded));
         }
         let core = self.inner.shared.core.borrow();
-        let (obstacle, has_leader) = (core.obstacle, core.leader.is_some());
+        let obstacle = core.obstacle;
+        let has_leader = core.leader.is_some();
         drop(core);
         let passing = || match has_leader {
             false => Some(Obstacle::NoLeader),

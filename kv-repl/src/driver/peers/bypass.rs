@@ -33,7 +33,8 @@ pub(super) struct Open<'a>(&'a Bypass);
 impl Bypass {
     /// Sends a message, directly or through `queue`. Returns false if it is lost.
     pub(super) fn send(&self, queue: &mpsc::Sender<Frame>, message: Message) -> bool {
-        let (is_short, frame) = (is_short(&message), Frame::Message(message));
+        let is_short = is_short(&message);
+        let frame = Frame::Message(message);
         let mut state = self.0.lock();
         let State { inlet, wire } = &mut *state;
         if let Some(inlet) = inlet.as_ref().filter(|_| is_short) {

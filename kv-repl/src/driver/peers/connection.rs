@@ -264,7 +264,8 @@ async fn serve(context: &Context, stream: AnyStream, number: u64, stranger: Owne
     let _incoming = context.presence.dialed_by(from.id);
     let (refusal, refused) = oneshot::channel();
     if matches!(relation, Relation::Members | Relation::PeerEmpty) {
-        let (is_empty, Hello { client_address, peer_address, .. }) = (relation == Relation::PeerEmpty, hello);
+        let is_empty = relation == Relation::PeerEmpty;
+        let Hello { client_address, peer_address, .. } = hello;
         let peer = Greeting { member: from, is_empty, client_address, refusal };
         context.tell(PeerEvent::Greeted { peer, address: peer_address }).await;
     } else if !context.identity.read().is_waiting() {
@@ -303,7 +304,8 @@ enum Arrival {
 
 /// Cancel safe.
 async fn next_arrival(stream: &mut Framed<AnyStream, FrameCodec>) -> Arrival {
-    let (mut since, mut bytes) = (None, stream.read_buffer().len());
+    let mut since = None;
+    let mut bytes = stream.read_buffer().len();
     poll_fn(|context| {
         if let Poll::Ready(frame) = stream.poll_next_unpin(context) {
             return Poll::Ready(Arrival::Frame(frame));

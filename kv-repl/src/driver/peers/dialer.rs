@@ -101,7 +101,8 @@ struct Dialer {
 
 impl Dialer {
     async fn run(mut self) {
-        let (mut wait, context) = (REDIAL_WAIT, self.context.clone());
+        let mut wait = REDIAL_WAIT;
+        let context = self.context.clone();
         let mut was_brief = false;
         loop {
             let arrival = context.arrivals.notified();
@@ -266,7 +267,8 @@ impl Dialer {
         was_brief: bool,
     ) -> Ended {
         while self.frames.try_recv().is_ok() {}
-        let (peer, connection) = (hello.from, self.context.connections.fetch_add(1, Ordering::Relaxed) + 1);
+        let peer = hello.from;
+        let connection = self.context.connections.fetch_add(1, Ordering::Relaxed) + 1;
         self.greeted = Some((peer, Instant::now()));
         self.log_connected(peer, is_listed, was_brief);
         self.context.presence.answers(hello, connection);
@@ -274,7 +276,8 @@ impl Dialer {
         if stream.get_ref().silences.is_some() {
             self.context.tell(PeerEvent::Monitored { peer }).await;
         }
-        let (mut heard, address) = (self.heard.clone(), self.address.clone());
+        let mut heard = self.heard.clone();
+        let address = self.address.clone();
         let ended = tokio::select! {
             ended = self.pump(stream, hello.version_max) => ended,
             () = has_moved(&mut heard, &address), if !is_listed => Ended::Regreet,
@@ -290,7 +293,8 @@ impl Dialer {
     /// Sends queued messages, as long as the peer supports the cluster's feature level. Between
     /// them it sends the long ones in pieces.
     async fn pump(&mut self, stream: &mut Framed<AnyStream, FrameCodec>, level_max: u16) -> Ended {
-        let (mut batch, mut long) = (Vec::with_capacity(FLUSH_FRAMES), LongMessages::default());
+        let mut batch = Vec::with_capacity(FLUSH_FRAMES);
+        let mut long = LongMessages::default();
         // The bypass does not check the level, so the peer must support every level of this node.
         let inlet = stream.get_mut().inlet.take().filter(|_| level_max >= *self.context.identity.read().levels.end());
         loop {

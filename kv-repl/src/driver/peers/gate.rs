@@ -184,7 +184,8 @@ impl Gate {
 /// Opens and closes the gate until the node ends. `first` is the configuration until the event loop
 /// shows one.
 pub(crate) async fn keep<S: StateMachine>(gate: Arc<Gate>, shared: Arc<Shared<S>>, first: Configuration) {
-    let (mut changes, mut since) = (gate.answers(), Instant::now());
+    let mut changes = gate.answers();
+    let mut since = Instant::now();
     // `Some` while the log says that the node does not serve.
     let mut logged: Option<ProblemLog> = None;
     loop {

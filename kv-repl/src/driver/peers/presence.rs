@@ -66,7 +66,8 @@ pub(crate) struct Presence {
 
 impl Claim {
     fn of(hello: &Hello) -> Claim {
-        let (peer_address, client_address) = (hello.peer_address.clone(), hello.client_address.clone());
+        let peer_address = hello.peer_address.clone();
+        let client_address = hello.client_address.clone();
         Claim { member: hello.from, peer_address, client_address }
     }
 }

@@ -42,7 +42,9 @@ pub(crate) fn connect<S: StateMachine>(
     gate: Arc<Gate>,
     tasks: Tasks,
 ) -> (Arc<Context>, Vec<Link>) {
-    let (me, greeted, failed) = (identity.me, shared.clone(), shared.clone());
+    let me = identity.me;
+    let greeted = shared.clone();
+    let failed = shared.clone();
     let context = Arc::new(Context {
         transport,
         founded: watch::Sender::new(identity.bootstrap.is_some()),

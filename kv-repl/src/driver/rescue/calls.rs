@@ -144,7 +144,8 @@ impl<S: StateMachine> Party<S> {
         let (reply, written) = oneshot::channel();
         self.core.tell(NodeEvent::AskedCheckpoint(reply));
         written.await.map_err(io::Error::other)?.map_err(io::Error::other)?;
-        let (last, is_sound) = (*self.shared.checkpoint.lock(), self.shared.may_serve());
+        let last = *self.shared.checkpoint.lock();
+        let is_sound = self.shared.may_serve();
         if last.index < entry.index || !is_sound {
             return Err(io::Error::other("this node has no sound state with that entry"));
         }

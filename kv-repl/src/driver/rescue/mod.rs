@@ -55,7 +55,8 @@ async fn run<S: StateMachine>(party: Party<S>) {
 async fn find_way_on<S: StateMachine>(party: &Party<S>, entry: EntryId) -> String {
     // A leader may have sent it a checkpoint.
     while party.shared.applied() < entry.index {
-        let (members, has_pledged) = (party.members(), party.halting.has_pledged());
+        let members = party.members();
+        let has_pledged = party.halting.has_pledged();
         let peers = members.iter().filter(|member| member.id != party.halting.me.id);
         let reports = join_all(peers.map(|peer| party.ask(peer.id, Verb::Ask, entry))).await;
         let find = |position| reports.iter().flatten().find(|report| report.position == position);
@@ -115,7 +116,8 @@ async fn copy_state<S: StateMachine>(
         return Err(io::Error::other("its state has no entry of a later term yet"));
     }
     info!(%peer, %last, file_bytes, "copying the state of a peer that has applied the entry");
-    let (mut file, mut offset) = (party.on_disk(|halting| checkpoints_of(halting).create()).await?, 0);
+    let mut file = party.on_disk(|halting| checkpoints_of(halting).create()).await?;
+    let mut offset = 0;
     while offset < file_bytes {
         let piece = party.call(peer, Verb::Read, last, offset).await.ok_or_else(no_answer)?;
         offset += piece.len() as u64;

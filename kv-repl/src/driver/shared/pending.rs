@@ -46,7 +46,8 @@ pub(super) struct PendingWrites<O> {
 impl<S: StateMachine> Shared<S> {
     /// Adds a batch that waits for the answers with these sequence numbers.
     pub(crate) fn expect(&self, numbers: Range<u64>, reply: oneshot::Sender<Vec<Answer<S::Outcome>>>) {
-        let (first, count) = (numbers.start, (numbers.end - numbers.start) as usize);
+        let first = numbers.start;
+        let count = (numbers.end - numbers.start) as usize;
         let answers = Vec::with_capacity(count);
         self.pending.lock().batches.push_back(Pending { first, count, answers, large_bytes: 0, reply });
     }

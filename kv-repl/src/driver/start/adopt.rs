@@ -94,7 +94,8 @@ pub(super) fn refuse_with_own_log<L: Log>(dir: &Path, log: &L) -> Result<(), Sta
 
 /// Whether a log has never been that of a cluster's member.
 fn is_empty<L: Log>(log: &L) -> bool {
-    let (base, last) = (log.reader().base(), log.reader().last());
+    let base = log.reader().base();
+    let last = log.reader().last();
     log.damage().is_none() && (last == EntryId::ZERO || last == base && log.state().is_none())
 }
 

@@ -178,7 +178,9 @@ pub(crate) fn boot<S: StateMachine, L: Log>(
     let remove_older = || checkpoints.replace(state.applied, None, state.applied.index).map(drop);
     let open = || Halting::open(&config.dir, node.me, &mut log, state.applied, remove_older);
     let halting = config.halts_at_fatal_entries.then(open).transpose().map_err(StartError::Other)?;
-    let (given_up, restored, rules) = (Vec::new(), None, BootstrapRules::default());
+    let given_up = Vec::new();
+    let restored = None;
+    let rules = BootstrapRules::default();
     let mut booted = Booted {
         log,
         state,

@@ -51,14 +51,20 @@ pub(super) async fn watch<S: StateMachine>(
     reserve: Arc<Reserve>,
     config: ReplicaConfig,
 ) {
-    let (segment_bytes, is_group) = (config.log_segment_bytes, config.group.is_some());
+    let segment_bytes = config.log_segment_bytes;
+    let is_group = config.group.is_some();
     let mut problems = ProblemLog::default();
-    let (mut is_full, mut was_short, mut savings) = (false, false, Savings::default());
+    let mut is_full = false;
+    let mut was_short = false;
+    let mut savings = Savings::default();
     let mut was_deferred = false;
     loop {
-        let (applied, release) = (shared.applied(), reserve.on_release.notified());
+        let applied = shared.applied();
+        let release = reserve.on_release.notified();
         let turn = reserve.turn.lock().await;
-        let (state, dir, kept) = (shared.clone(), checkpoints.clone(), reserve.clone());
+        let state = shared.clone();
+        let dir = checkpoints.clone();
+        let kept = reserve.clone();
         // The disk may take long to answer.
         let measured = spawn_blocking(move || {
             let mut space = measure(&state, &dir, segment_bytes)?;
@@ -83,7 +89,8 @@ pub(super) async fn watch<S: StateMachine>(
         if let Some(low) = space.filter(|space| space.is_low())
             && let Some(repeats) = problems.note("the disk is nearly full")
         {
-            let (free_mib, needed_mib) = (low.free_bytes >> 20, low.needed_bytes.div_ceil(1 << 20));
+            let free_mib = low.free_bytes >> 20;
+            let needed_mib = low.needed_bytes.div_ceil(1 << 20);
             warn!(
                 free_mib,
                 needed_mib,

@@ -82,7 +82,8 @@ impl LogScrubber for FileScrubber {
         let ranges = self.reader.suspects();
         let last = |range: &kv_wal::Damage| range.last.unwrap_or(range.first).get();
         let suspects = ranges.iter().flat_map(|range| range.first.get()..=last(range)).map(Index::new);
-        let (mut bytes, mut bad_page) = (0, None);
+        let mut bytes = 0;
+        let mut bad_page = None;
         for index in suspects.take(SUSPECTS_MAX) {
             // A disk can take seconds to say that it cannot read a page: each is tried only once.
             let page = self.reader.page_of(index);

@@ -61,7 +61,8 @@ pub(super) async fn remove<S: StateMachine>(logs: Vec<PathBuf>, me: Member, shar
     if logs.is_empty() {
         return;
     }
-    let (mut joined, mut proven) = (None, None);
+    let mut joined = None;
+    let mut proven = None;
     loop {
         sleep(PAUSE).await;
         if joined.is_none() {

@@ -137,7 +137,8 @@ impl<S: StateMachine> Replica<S> {
         config.validate()?;
         let home = config.dir.clone();
         wait_for_earlier(&home, machines.have_homes()).await;
-        let (old, dir) = (log.clone(), home.clone());
+        let old = log.clone();
+        let dir = home.clone();
         let open = move || adopt(&dir, &old).and_then(|()| Ok(old(false)?));
         let part = spawn_blocking(open).await.map_err(|panic| StartError::Other(panic.into()))??;
         let interrupted = interrupted(&home, &part);
@@ -192,7 +193,8 @@ fn copy_aside<L: Log>(part: &L, home: &Path, inherited: &Inherited) -> Result<Pa
     if let Some(node) = node {
         Log::append(&mut log, &[], Some(&NodeState { is_given_up: true, ..node }.encode()))?;
     }
-    let (mut next, end) = (reader.base().index.next(), reader.last().index.next());
+    let mut next = reader.base().index.next();
+    let end = reader.last().index.next();
     while next < end {
         let entries = match reader.read(next..end, COPIED_AT_ONCE) {
             Ok(entries) if !entries.is_empty() => entries,

@@ -171,7 +171,8 @@ impl<S: StateMachine> Replica<S> {
 
         let level = booted.known.levels(&booted.state).replication;
         let configuration = booted.configuration();
-        let (phase, origin) = (bootstrap::phase(booted.restored.as_ref()), origin(&booted));
+        let phase = bootstrap::phase(booted.restored.as_ref());
+        let origin = origin(&booted);
         // A restored node may still give up its own cluster.
         let bootstrap = booted.bootstrap.filter(|_| phase != Phase::Waiting);
         let shared = shared(booted.state, booted.log.reader().last().index, &config);
@@ -458,8 +459,8 @@ impl<S: StateMachine, L: Log> Node<S, L> {
         let scrub_thread = self.common.as_ref().map(|common| &common.scrub_thread);
         let (stop_scrubbing, scrub_ending) =
             scrub::start(scrub, self.config.scrub_bytes_per_second, scrub_thread).map_err(other)?;
-        let (rate, reopens) =
-            (self.config.checkpoint_bytes_per_second.max(1), self.config.reopens_to_catch_up_from_bytes);
+        let rate = self.config.checkpoint_bytes_per_second.max(1);
+        let reopens = self.config.reopens_to_catch_up_from_bytes;
         let (apply, apply_ending) = ApplyQueue::start(applier, self.core.clone());
         let (snapshots, snapshot_ending) =
             transfer::start(self.checkpoints, self.shared.clone(), received.clone(), self.core.clone(), rate, reopens);

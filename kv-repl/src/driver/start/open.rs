@@ -135,7 +135,8 @@ async fn open_log(home: &Path, config: &ReplicaConfig) -> Result<kv_wal::Log, St
     let dir = home.join("log");
     let mut options = kv_wal::Options::default().with_segment_bytes(config.log_segment_bytes);
     options.first_segment_bytes = Some(FIRST_SEGMENT_BYTES);
-    let (home, peers) = (home.to_owned(), config.peers.clone());
+    let home = home.to_owned();
+    let peers = config.peers.clone();
     let open = move || {
         let opened = kv_wal::Log::open(&dir, options)?;
         if let Err(error) = addresses::store(&home, &peers) {

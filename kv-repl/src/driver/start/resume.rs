@@ -115,7 +115,8 @@ pub(super) fn resume<S: StateMachine, L: Log>(
     is_diverged: bool,
 ) -> Result<(Option<Replicated<S>>, Vec<Unused>), StartError> {
     let other = |error: io::Error| StartError::Other(BoxError::from(error));
-    let (mut found, mut unused) = (None, Vec::new());
+    let mut found = None;
+    let mut unused = Vec::new();
     if !machines.have_homes() {
         return Ok((found, unused));
     }
@@ -151,7 +152,8 @@ fn reopen<S: StateMachine, L: Log>(
         Reopened::Unreadable(error) => return Err(unreadable(error)),
     };
     let position = ReplicationState::decode(position).map_err(|error| unreadable(error.into()))?;
-    let (of, last) = (position.bootstrap(), position.last);
+    let of = position.bootstrap();
+    let last = position.last;
     if of.is_none() {
         return Err(Unfit::Discarded("the node had no cluster yet"));
     }

@@ -387,7 +387,9 @@ impl<S: StateMachine> SimNode<S> {
     /// Executes a command on this node's state alone. Returns whether that has changed the state.
     pub(crate) fn execute_alone(&self, command: &Bytes) -> bool {
         let mut state = self.task.shared.state.write();
-        let (before, index, stamp_ms) = (state.machine.digest(), state.applied.index, state.stamp_ms());
+        let before = state.machine.digest();
+        let index = state.applied.index;
+        let stamp_ms = state.stamp_ms();
         state.machine.apply(index, stamp_ms, command);
         state.commit().expect("simulated state machines take every commit");
         state.machine.digest() != before
@@ -418,7 +420,8 @@ impl<S: StateMachine> SimNode<S> {
     /// Writes a checkpoint of the applied state.
     pub(crate) fn checkpoint(&self) -> std::io::Result<()> {
         let state = self.task.shared.state.read();
-        let (view, meta) = (state.machine.view(), state.replication_state());
+        let view = state.machine.view();
+        let meta = state.replication_state();
         write_checkpoint(&self.checkpoints, view, &meta, None, &self.task.shared, &self.core)
     }
 

@@ -71,7 +71,8 @@ impl DesiredMembers {
 
     /// Whether the configuration matches the request for this node.
     pub(crate) fn is_settled(&self, id: NodeId, configuration: &Configuration) -> bool {
-        let (is_voter, is_learner) = (configuration.voter(id).is_some(), configuration.learner(id).is_some());
+        let is_voter = configuration.voter(id).is_some();
+        let is_learner = configuration.learner(id).is_some();
         !configuration.is_joint()
             && match self.get(id).map(|wanted| wanted.place) {
                 None => true,

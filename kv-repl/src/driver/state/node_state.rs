@@ -78,7 +78,8 @@ impl NodeState {
         let voted_for = Some(take_member(&mut bytes)).filter(|_| voted);
         let starts = bytes.get_u64_le();
         let flags = Some(bytes.get_u8()).filter(|flags| *flags < if has_epochs { 16 } else { 4 })?;
-        let (is_given_up, is_diverged) = (flags & 1 != 0, flags & 2 != 0);
+        let is_given_up = flags & 1 != 0;
+        let is_diverged = flags & 2 != 0;
         let epochs = if has_epochs { OwnEpochs::take(&mut bytes, flags & 4 != 0) } else { OwnEpochs::default() };
         let hard_state = HardState { term, voted_for };
         let is_older = flags & 8 != 0;

@@ -74,7 +74,8 @@ impl<S: StateMachine> Replay<S> {
     ///
     /// See [`ReplayError`].
     pub fn apply(&mut self, entry: &Entry) -> Result<(), ReplayError> {
-        let (last, found) = (self.last(), entry.id());
+        let last = self.last();
+        let found = entry.id();
         if found.index != last.index.next() || found.term < last.term {
             return Err(ReplayError::Order { last, found });
         }

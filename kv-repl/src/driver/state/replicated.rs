@@ -452,7 +452,8 @@ impl<S: StateMachine> Replicated<S> {
             _ => return None,
         };
         let stamp_ms = blob.try_get_u64_le().ok()?;
-        let (record, configuration) = (take_bytes(&mut blob)?, take_bytes(&mut blob)?);
+        let record = take_bytes(&mut blob)?;
+        let configuration = take_bytes(&mut blob)?;
         let bootstrap = if record.is_empty() { None } else { Some(BootstrapRecord::decode(record)?) };
         let configuration = match bootstrap {
             None => Configuration::default(),

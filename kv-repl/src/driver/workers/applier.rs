@@ -188,12 +188,16 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
         let mut entries = pieces.iter().flatten().peekable();
         let mut effects = Vec::with_capacity(CHUNK_ENTRIES.min(count));
         // Freeing a state can take long, so it happens after the lock is released.
-        let (mut released, shared) = (Vec::new(), self.shared.clone());
+        let mut released = Vec::new();
+        let shared = self.shared.clone();
         while let Some(first) = entries.peek().map(|entry| entry.index()).filter(|_| self.applies()) {
-            let (mut log_bytes, mut outcome_bytes, mut commands) = (0, 0, 0);
+            let mut log_bytes = 0;
+            let mut outcome_bytes = 0;
+            let mut commands = 0;
             let chunk = first..Index::new(first.get() + CHUNK_ENTRIES as u64);
             let mut watch = Watch::begin(shared.halting.get().map(|halting| &**halting), chunk, is_risky);
-            let (mut state, started) = (shared.state.write(), Instant::now());
+            let mut state = shared.state.write();
+            let started = Instant::now();
             let observer = shared.observation.observer();
             observer.inspect(|observer| observer.begin_batch(&mut state));
             while effects.len() < CHUNK_ENTRIES
@@ -227,7 +231,8 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
             }
             state.commit()?;
             let applied = state.applied.index;
-            let (deadline_ms, stamp_ms) = (state.machine.next_deadline_ms(), state.stamp_ms());
+            let deadline_ms = state.machine.next_deadline_ms();
+            let stamp_ms = state.stamp_ms();
             if observer.is_some_and(|observer| !observer.finish_batch(&mut state)) {
                 self.shared.observation.end();
             }
@@ -344,7 +349,9 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
             return info!(index = %agreed.index, "this node's state matches the majority again; serving requests");
         }
         self.shared.counters.state_differences.add(1);
-        let (index, own, majority) = (agreed.index, short(&own), short(&agreed.hash));
+        let index = agreed.index;
+        let own = short(&own);
+        let majority = short(&agreed.hash);
         if self.shared.counters.states_replaced.get() == 0 {
             error!(
                 %index, %own, %majority,
@@ -446,7 +453,8 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
         self.tell_membership(&new);
         let mut state = self.shared.state.write();
         let old = std::mem::replace(&mut *state, new);
-        let (deadline_ms, stamp_ms) = (state.machine.next_deadline_ms(), state.stamp_ms());
+        let deadline_ms = state.machine.next_deadline_ms();
+        let stamp_ms = state.stamp_ms();
         if let Some(observer) = self.shared.observation.observer() {
             observer.state_replaced(last.index);
         }
@@ -467,7 +475,8 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
     }
 
     fn tell_membership(&self, state: &Replicated<S>) {
-        let (desired, epochs) = (state.desired_members().clone(), state.epochs().clone());
+        let desired = state.desired_members().clone();
+        let epochs = state.epochs().clone();
         self.core.tell(NodeEvent::Membership { desired, configuration: state.configuration().clone(), epochs });
     }
 }

@@ -168,7 +168,8 @@ impl Nodes {
         if matches!(first, Err(RecvTimeoutError::Disconnected)) {
             return false;
         }
-        let (mut busy, mut ending) = (BTreeSet::new(), Vec::new());
+        let mut busy = BTreeSet::new();
+        let mut ending = Vec::new();
         for message in first.into_iter().chain(messages.try_iter()) {
             match message {
                 Message::Begin { node, writer, span, ended } => {

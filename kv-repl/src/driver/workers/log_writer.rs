@@ -76,7 +76,8 @@ pub(crate) fn start<L: Log>(
 ) -> io::Result<(LogQueue, Option<Ending>)> {
     let waits = log.waits();
     if !waits {
-        let (mut log, mut node) = (log, node);
+        let mut log = log;
+        let mut node = node;
         return Ok((Box::new(move |task| work_here(&mut log, &mut node, task)), None));
     }
     let mut writer = Writer::new(log, node, core.clone());
@@ -119,7 +120,8 @@ fn work<L: Log>(log: &mut L, node: &mut NodeState, task: &mut LogTask) -> Result
             remember(log, node, NodeState { hard_state: *hard_state, is_diverged: *is_diverged, ..*node })
         }
         LogTask::KeepEpochs { epochs, hard_state } => {
-            let (hard_state, epochs) = (*hard_state, *epochs);
+            let hard_state = *hard_state;
+            let epochs = *epochs;
             remember(log, node, NodeState { hard_state, epochs, has_epochs: true, is_older: false, ..*node })
         }
         LogTask::IsOlder { hard_state } => {
@@ -248,7 +250,8 @@ impl<L: Log> Writer<L> {
         // A truncation must not overtake a reset, or a write or repair of entries that it would
         // remove.
         let is_there = |upto: &EntryId| term_at(&reader, *upto) == Some(upto.term);
-        let (mut unchanged_below, mut due) = (Index::new(u64::MAX), None);
+        let mut unchanged_below = Index::new(u64::MAX);
+        let mut due = None;
         for task in &self.queue {
             match task {
                 LogTask::Truncate(upto) if upto.index < unchanged_below && is_there(upto) => due = Some(*upto),

@@ -71,7 +71,8 @@ impl ScrubThread {
     /// Scrubs for this node too, until the result is called or dropped.
     pub(super) fn add(&self, scrub: Box<dyn AnyScrub>) -> Ending {
         let node = Node { scrub: Mutex::new(Some(scrub)), is_ending: AtomicBool::new(false), span: Span::current() };
-        let (node, control) = (Arc::new(node), self.0.clone());
+        let node = Arc::new(node);
+        let control = self.0.clone();
         let mut nodes = self.0.nodes.lock();
         nodes.retain(|node| node.strong_count() > 0);
         nodes.push(Arc::downgrade(&node));

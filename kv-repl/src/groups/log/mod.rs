@@ -135,8 +135,11 @@ impl Writer {
         self.summarize_if_due()?;
         let found = self.groups.get_mut(&group).expect("the group has a log");
         let recent = self.summaries.recent_with(group, found, &contents);
-        let (first, mut previous) = (self.log.last().index.next(), found.last_record);
-        let (mut buffer, mut records, mut encoded) = (BytesMut::new(), Vec::new(), Vec::new());
+        let first = self.log.last().index.next();
+        let mut previous = found.last_record;
+        let mut buffer = BytesMut::new();
+        let mut records = Vec::new();
+        let mut encoded = Vec::new();
         for (content, at) in contents.into_iter().zip(0..) {
             let record = Record::Group { group, previous, content };
             previous = first.plus(at);
@@ -222,7 +225,8 @@ impl Writer {
     /// next sync.
     fn clean(&mut self) -> Result<(), LogError> {
         self.cut()?;
-        let (stored_max, reader) = (2 * self.needed_bytes() + SPARE_SEGMENTS * self.segment_bytes, self.log.reader());
+        let stored_max = 2 * self.needed_bytes() + SPARE_SEGMENTS * self.segment_bytes;
+        let reader = self.log.reader();
         let is_stuck = |group: &Group| group.stuck_at > Index::ZERO && group.stuck_at == group.last_record;
         for (record, group) in self.by_oldest_record() {
             if is_stuck(&self.groups[&group]) {
@@ -253,13 +257,15 @@ impl Writer {
 
     /// Writes a whole group again, at the end of the log. Its changes must be durable.
     fn write_again(&mut self, group: u64) -> Result<(), LogError> {
-        let (reader, found) = (self.reader_of(group), &self.groups[&group]);
+        let reader = self.reader_of(group);
+        let found = &self.groups[&group];
         // Reading a bad sector through the memory map would end the process.
         if let Some(lost) = found.places.read().entries_in(&self.unreadable.read()).first() {
             return Err(LogError::new(format!("entry {} of group {group} cannot be read", lost.start)));
         }
         let batch_bytes = (MOVED_SEGMENTS_MAX * self.segment_bytes).min(MOVED_BYTES_MAX) as usize;
-        let (mut contents, mut bytes) = (vec![found.restated()], 0);
+        let mut contents = vec![found.restated()];
+        let mut bytes = 0;
         let held = found.places.read().held();
         for Range { start: mut next, end } in held {
             while next < end {
@@ -283,7 +289,8 @@ impl GroupLog {
     fn with<T>(&self, work: impl FnOnce(&mut Writer, &GroupState, EntryId) -> T) -> T {
         let mut writer = self.log.0.lock();
         let Group { state, last, .. } = &writer.groups[&self.group];
-        let (state, last) = (state.clone(), *last);
+        let state = state.clone();
+        let last = *last;
         work(&mut writer, &state, last)
     }
 }

@@ -46,7 +46,8 @@ impl Span {
 
     /// The part of this span that is in `range`.
     fn within(&self, range: &Range<Index>) -> Option<Span> {
-        let (first, end) = (self.first.max(range.start), self.end().min(range.end));
+        let first = self.first.max(range.start);
+        let end = self.end().min(range.end);
         let count = end.since(first);
         let record = self.record.plus(first.since(self.first));
         (count > 0).then(|| Span { first, count, record, bytes: self.bytes * count / self.count, ..*self })
@@ -104,7 +105,8 @@ impl Places {
 
     /// The lost entries, in ascending ranges.
     pub(super) fn lost(&self) -> Vec<Range<Index>> {
-        let (held, end) = (self.held(), self.last.index.next());
+        let held = self.held();
+        let end = self.last.index.next();
         let firsts = [self.base.index.next()].into_iter().chain(held.iter().map(|range| range.end));
         let ends = held.iter().map(|range| range.start).chain([end]);
         firsts.zip(ends).map(|(first, end)| first..end).filter(|range| !range.is_empty()).collect()
@@ -175,7 +177,8 @@ impl Places {
     pub(super) fn locate(&self, range: &Range<Index>, bytes_max: usize) -> Option<Vec<Span>> {
         let at = self.position(range.start);
         self.spans.get(at).filter(|span| span.first <= range.start)?;
-        let (mut bytes, mut next) = (0, range.start);
+        let mut bytes = 0;
+        let mut next = range.start;
         let fits = |span: &Span| {
             let is_due = bytes <= bytes_max as u64 && span.first == next;
             (bytes, next) = (bytes + span.bytes, span.end());

@@ -31,7 +31,8 @@ impl GroupReader {
     }
 
     fn read_spans(&self, spans: &[Span], bytes_max: usize) -> Result<Vec<Entry>, LogError> {
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         for span in spans {
             let records = span.record..span.record.plus(span.count);
             let read = match LogReader::read(&self.log, records, bytes_max.saturating_sub(bytes)) {

@@ -225,7 +225,8 @@ impl Record {
                 Some(Record::Summary { from, groups: take_all(payload, Status::take)? })
             }
             kind => {
-                let (group, previous) = (payload.try_get_u64_le().ok()?, take_index(&mut payload)?);
+                let group = payload.try_get_u64_le().ok()?;
+                let previous = take_index(&mut payload)?;
                 Some(Record::Group { group, previous, content: Content::take(kind, payload)? })
             }
         }
@@ -287,7 +288,8 @@ impl GroupState {
 
     /// Returns the arguments of [`GroupState::put`].
     fn take(mut bytes: Bytes) -> Option<(GroupState, bool, Option<EntryId>)> {
-        let (flags, base) = (bytes.try_get_u8().ok()?, take_id(&mut bytes)?);
+        let flags = bytes.try_get_u8().ok()?;
+        let base = take_id(&mut bytes)?;
         let last = if flags & HAS_LAST != 0 { Some(take_id(&mut bytes)?) } else { None };
         // A slice would keep its segment in use, and change with the disk.
         let blob = (flags & HAS_BLOB != 0).then(|| Bytes::copy_from_slice(&bytes));
@@ -310,7 +312,9 @@ impl Status {
     }
 
     fn take(bytes: &mut Bytes) -> Option<Status> {
-        let (group, last_record, last) = (bytes.try_get_u64_le().ok()?, take_index(bytes)?, take_id(bytes)?);
+        let group = bytes.try_get_u64_le().ok()?;
+        let last_record = take_index(bytes)?;
+        let last = take_id(bytes)?;
         let state_record = take_index(bytes)?;
         let cuts = Cuts { record: take_index(bytes)?, index: take_index(bytes)?, earlier_record: take_index(bytes)? };
         let state = match bytes.try_get_u32_le().ok()? as usize {

@@ -53,7 +53,8 @@ impl Writer {
     /// Writes the groups with the oldest records again, until the log has no more unneeded records
     /// than cleaning leaves. If the disk was full, it leaves fewer.
     fn compact(&mut self) -> Result<(), LogError> {
-        let (needed, reader) = (self.needed_bytes(), self.log.reader());
+        let needed = self.needed_bytes();
+        let reader = self.log.reader();
         let spare = if self.was_full { self.segment_bytes } else { needed + SPARE_SEGMENTS * self.segment_bytes };
         // What is written here must not count as a reason to go on.
         let is_too_old = |(record, _): &(Index, u64)| reader.bytes_after(record.prev()) > needed + spare;

@@ -29,7 +29,8 @@ impl Writer {
         // The group may have replaced some of these entries.
         self.flush()?;
         let due: Vec<Entry> = {
-            let (places, unreadable) = (self.groups[&group].places.read(), self.unreadable.read());
+            let places = self.groups[&group].places.read();
+            let unreadable = self.unreadable.read();
             let is_lost = |record| contains(&unreadable, record) || self.log.reader().get_from_file(record).is_err();
             let is_due = |copy: &&Entry| {
                 places.get(copy.index()).is_some_and(|(term, record)| term == copy.term() && is_lost(record))

@@ -83,7 +83,8 @@ impl Replay {
 
     /// Takes the next record.
     pub(super) fn see(&mut self, entry: &Entry) -> Result<(), LogError> {
-        let (at, bytes) = (entry.index(), entry.frame().len() as u64);
+        let at = entry.index();
+        let bytes = entry.frame().len() as u64;
         self.ends_with_list = false;
         match Record::decode(entry) {
             Some(Record::Group { group, content: Content::Removed, .. }) => drop(self.groups.remove(&group)),
@@ -158,7 +159,8 @@ impl Replay {
     pub(super) fn finish(mut self, known: &BTreeSet<u64>, recent: &Recent) -> Replayed {
         // All records of a group may be lost.
         known.iter().for_each(|group| _ = self.groups.entry(*group).or_default());
-        let (mut groups, mut beyond_repair) = (BTreeMap::new(), Vec::new());
+        let mut groups = BTreeMap::new();
+        let mut beyond_repair = Vec::new();
         for (id, mut found) in self.groups {
             if found.finish(id, &self.unexplained, recent) {
                 beyond_repair.push(id);

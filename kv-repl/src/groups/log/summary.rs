@@ -143,7 +143,8 @@ impl Writer {
 
     fn write_summary(&mut self, from: Index, groups: Vec<Status>) -> Result<(), LogError> {
         let at = self.log.last().index.next();
-        let (record, recent) = (Record::Summary { from, groups }.encode(at, &mut BytesMut::new()), Recent::since(at));
+        let record = Record::Summary { from, groups }.encode(at, &mut BytesMut::new());
+        let recent = Recent::since(at);
         let bytes = record.frame().len() as u64;
         Log::append(&mut self.log, &[record], Some(&recent.encode()))?;
         self.summaries = Summaries {

@@ -173,7 +173,8 @@ impl Port {
 
     /// Starts the task that dials a trunk, and then serves it.
     fn start_attempt(&self, address: String, pause_end: Option<Instant>) -> Attempt {
-        let (transport, (outcome, attempt)) = (self.inner.clone(), watch::channel(None));
+        let transport = self.inner.clone();
+        let (outcome, attempt) = watch::channel(None);
         self.spawn(async move {
             if let Some(end) = pause_end {
                 sleep_until(end).await;
@@ -196,7 +197,8 @@ impl Port {
         let _turn = self.accepting.lock().await;
         let mut connection = self.inner.accept().await?;
         let Ok(unnamed) = self.unnamed.clone().try_acquire_owned() else { return Ok(()) };
-        let (groups, room) = (self.groups.clone(), self.trunks.clone().try_acquire_owned());
+        let groups = self.groups.clone();
+        let room = self.trunks.clone().try_acquire_owned();
         self.spawn(async move {
             let named = request::answer(&mut connection, room.is_ok(), |group| groups.of(group).is_some()).await;
             drop(unnamed);

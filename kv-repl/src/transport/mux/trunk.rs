@@ -135,7 +135,9 @@ impl Trunk {
         groups: Option<Groups<'_>>,
     ) -> io::Result<Infallible> {
         let patience = if groups.is_some() { SILENT_AFTER } else { DEAD_AFTER };
-        let (mut wire, mut heard_at, mut timer) = (BytesMut::new(), Instant::now(), pin!(sleep(patience)));
+        let mut wire = BytesMut::new();
+        let mut heard_at = Instant::now();
+        let mut timer = pin!(sleep(patience));
         loop {
             wire.reserve(READ_BYTES);
             let reading = async {
@@ -174,7 +176,8 @@ impl Trunk {
     }
 
     async fn send(&self, mut connection: impl AsyncWrite + Unpin, interval: Duration) -> io::Result<Infallible> {
-        let (mut batch, mut timer) = (BytesMut::new(), pin!(sleep(interval)));
+        let mut batch = BytesMut::new();
+        let mut timer = pin!(sleep(interval));
         loop {
             tokio::select! {
                 biased;

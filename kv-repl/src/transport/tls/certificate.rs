@@ -65,14 +65,18 @@ impl<'a> Certificate<'a> {
         let mut outer = Der(Der(der).only(SEQUENCE)?);
         let signed = outer.take_whole(SEQUENCE)?;
         let mut fields = Der(Der(signed).only(SEQUENCE)?);
-        let (signature_algorithm, signature) = (outer.take(SEQUENCE)?, bits(outer.only(BIT_STRING)?)?);
+        let signature_algorithm = outer.take(SEQUENCE)?;
+        let signature = bits(outer.only(BIT_STRING)?)?;
 
         let is_version_1 = fields.take(VERSION).is_none();
         fields.take(INTEGER)?;
         fields.take(SEQUENCE).filter(|algorithm| *algorithm == signature_algorithm)?;
-        let (issuer, mut validity) = (fields.take(SEQUENCE)?, Der(fields.take(SEQUENCE)?));
-        let (not_before, not_after) = (validity.time()?, validity.time()?);
-        let (subject, key_der) = (fields.take(SEQUENCE)?, fields.take_whole(SEQUENCE)?);
+        let issuer = fields.take(SEQUENCE)?;
+        let mut validity = Der(fields.take(SEQUENCE)?);
+        let not_before = validity.time()?;
+        let not_after = validity.time()?;
+        let subject = fields.take(SEQUENCE)?;
+        let key_der = fields.take_whole(SEQUENCE)?;
         let key = PublicKey::parse(Der(key_der).only(SEQUENCE)?)?;
         if is_version_1 && !fields.0.is_empty() {
             return None;

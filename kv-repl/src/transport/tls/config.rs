@@ -102,7 +102,8 @@ fn parse(der: &[u8]) -> Result<Certificate<'_>, TlsError> {
 }
 
 fn read_authorities(pem: &[u8]) -> Result<Authorities, TlsError> {
-    let (certificates, mut roots) = (read_certificates("authorities", pem)?, RootCertStore::empty());
+    let certificates = read_certificates("authorities", pem)?;
+    let mut roots = RootCertStore::empty();
     for authority in &certificates {
         roots.add(authority.clone()).map_err(refused)?;
     }
@@ -119,7 +120,8 @@ fn read_authorities(pem: &[u8]) -> Result<Authorities, TlsError> {
 
 /// A chain with its key. rustls would compare them too, but refuses certificates of version 1.
 fn read_own(certificates: &[u8], key: &[u8]) -> Result<Arc<SingleCertAndKey>, TlsError> {
-    let (chain, key) = (read_chain(certificates)?, read_key(key)?);
+    let chain = read_chain(certificates)?;
+    let key = read_key(key)?;
     let unsupported = |_| TlsError::Refused(format!("key: it is of an unsupported type. {KEY_TYPES}"));
     let key = provider().key_provider.load_private_key(key).map_err(unsupported)?;
     let expected = parse(&chain[0])?.key_der;

@@ -83,7 +83,8 @@ impl Applying<'_> {
             }
             return Ok(result);
         }
-        let (version, mut changed) = (self.version(), None);
+        let version = self.version();
+        let mut changed = None;
         let found = FoundCollection::of(stored.expect("the key is live"), self.store.secret());
         self.store.change_collection(key, found, |collection| {
             let mut editor = editor_of(Content::Large(collection));
@@ -104,7 +105,8 @@ impl Applying<'_> {
 
     /// Makes a new collection the value of `key`, without an expiry time. Returns its length.
     pub(crate) fn replace(&mut self, key: &[u8], notices: Notices, editor: Editor) -> Result<Outcome, Outcome> {
-        let (len, size_bytes) = (editor.elements().len(), editor.elements().size_bytes());
+        let len = editor.elements().len();
+        let size_bytes = editor.elements().size_bytes();
         if len > 0 && !self.has_memory_for(key, size_bytes as usize, 0) {
             return Err(Outcome::OutOfMemory);
         }

@@ -167,7 +167,8 @@ impl<'a> Applying<'a> {
     /// Writes `key`, which the memory limit must allow. If the expiry time has passed, the key is
     /// absent afterwards.
     pub(crate) fn write(&mut self, key: &[u8], draft: Draft<'_>, report: Report) {
-        let (version, length) = (self.next_version(), draft.value_bytes());
+        let version = self.next_version();
+        let length = draft.value_bytes();
         if self.has_passed(draft.deadline_ms) {
             let was_live = self.store.remove(key).is_some_and(|(_, was_live)| was_live);
             return self.report_removal(key, if was_live { DEL } else { &[] });

@@ -66,7 +66,8 @@ impl Applying<'_> {
             let whole = self.live(key).map(|stored| Edit::Replaced(stored.to_stored_with_elements(), report.expiry));
             self.store.record_edit(key, whole.unwrap_or(Edit::Removed));
         }
-        let (space, key) = (self.space(), owned(key));
+        let space = self.space();
+        let key = owned(key);
         for edit in report.edits {
             self.store.journal.record(|| Mutation::Key { space, key: key.clone(), edit });
         }

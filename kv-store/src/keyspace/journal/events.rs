@@ -176,12 +176,14 @@ impl Events {
         let mut reader = Reader::new(&self.packed[from.packed..to.packed]);
         let mut large = self.large[from.large..].iter();
         std::iter::from_fn(move || {
-            let (kind, space) = (reader.u8()?, Space::new(reader.u32()?));
+            let kind = reader.u8()?;
+            let space = Space::new(reader.u32()?);
             if let UNLISTED_ADDED | UNLISTED_REMOVED = kind {
                 return Some(Event::Unlisted { space, are_added: kind == UNLISTED_ADDED });
             }
             let key = read_bytes(&mut reader)?;
-            let (old, new) = (read_side(&mut reader, &mut large)?, read_side(&mut reader, &mut large)?);
+            let old = read_side(&mut reader, &mut large)?;
+            let new = read_side(&mut reader, &mut large)?;
             let [old, new] = [old, new].map(|side| Recorded { side, is_automatic: kind == CHANGED_AUTOMATICALLY });
             Some(Event::Changed { space, key, old, new })
         })
@@ -265,7 +267,8 @@ fn read_side<'a>(reader: &mut Reader<'a>, large: &mut impl Iterator<Item = &'a O
         kind => kind,
     };
     let version = Version { index: Index::new(reader.u64()?), op: reader.u32()? };
-    let (created, deadline_ms) = (Index::new(reader.u64()?), Some(reader.u64()?).filter(|ms| *ms > 0));
+    let created = Index::new(reader.u64()?);
+    let deadline_ms = Some(reader.u64()?).filter(|ms| *ms > 0);
     let stored = |value| StoredValueRef::new(value, version, created, deadline_ms);
     Some(match kind {
         INLINE => Side::Inline(stored(read_bytes(reader)?)),

@@ -21,7 +21,8 @@ impl Applying<'_> {
 
     /// The keys were chosen on an earlier state, maybe under another policy or limit.
     pub(super) fn evict(&mut self, keys: &[(&[u8], Version)]) -> Outcome {
-        let (policy, mut count) = (self.store.eviction_policy(), 0);
+        let policy = self.store.eviction_policy();
+        let mut count = 0;
         for (key, version) in keys {
             if self.store.excess_bytes() == 0 || self.store.selected == Space::SYSTEM {
                 break;
@@ -41,7 +42,8 @@ impl Applying<'_> {
     /// it `may_be_refused`. So no sequence of such entries exceeds one budget.
     pub(super) fn making_room(&mut self, may_be_refused: bool, run: impl FnOnce(&mut Self) -> Outcome) -> Outcome {
         let Some(ceiling_bytes) = self.limits.evicts_above_bytes else { return run(self) };
-        let (before_bytes, evicted_count) = (self.store.memory_bytes(), self.store.evicted_count);
+        let before_bytes = self.store.memory_bytes();
+        let evicted_count = self.store.evicted_count;
         let savepoint = (may_be_refused && before_bytes > ceiling_bytes).then(|| self.store.savepoint());
         let outcome = run(self);
         self.store.journal.set_automatic(true);

@@ -86,8 +86,8 @@ impl Store {
             Op::Part { number, ops, .. } => entry.run_parts(number, &ops),
             Op::Transaction { conditions, then, otherwise, failure } => {
                 let held = entry.all_hold(&conditions);
-                let (ops, may_be_refused) =
-                    (if held { then } else { otherwise }, failure != Failure::UndoWithoutMemoryLimit);
+                let ops = if held { then } else { otherwise };
+                let may_be_refused = failure != Failure::UndoWithoutMemoryLimit;
                 entry.making_room(may_be_refused, |entry| entry.transaction(held, &ops, failure))
             }
             op => {

@@ -15,7 +15,8 @@ impl Applying<'_> {
             return Outcome::NotDone;
         }
         let replaced = self.kind_to_replace(key);
-        let (savepoint, counts) = (self.store.savepoint(), (self.changes, self.value_bytes));
+        let savepoint = self.store.savepoint();
+        let counts = (self.changes, self.value_bytes);
         let failure = self.muted(|entry| {
             entry.remove(key, &[]);
             ops.iter().map(|op| entry.run(op)).find(Outcome::is_failure)

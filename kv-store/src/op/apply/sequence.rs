@@ -102,7 +102,8 @@ impl Applying<'_> {
         let deadline_ms = Some(self.clock_ms().saturating_add(KEPT_MS));
         self.in_space(Space::SYSTEM, |entry| {
             for (piece, bytes) in (0..).zip(command.chunks(VALUE_BYTES_MAX)) {
-                let (draft, report) = (Draft::new(bytes, deadline_ms), Report::whole(&[], ExpirySource::Fixed));
+                let draft = Draft::new(bytes, deadline_ms);
+                let report = Report::whole(&[], ExpirySource::Fixed);
                 entry.muted(|entry| entry.write(&key_of(number, piece), draft, report));
             }
         });

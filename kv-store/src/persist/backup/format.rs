@@ -139,7 +139,8 @@ pub(super) fn read_header(header: &[u8; HEADER_BYTES]) -> Result<Header, BackupE
     let damaged = BackupError::Damaged { offset: 0 };
     let mut reader = Reader::new(&header[MAGIC.len()..]);
     let mut number = || reader.u32().expect("the header is longer");
-    let (version, crc) = (number(), number());
+    let version = number();
+    let crc = number();
     let known = FORMAT_VERSION_PLAIN..=FORMAT_VERSION;
     if !known.contains(&version) {
         let fits = |version: u32| {
@@ -154,7 +155,10 @@ pub(super) fn read_header(header: &[u8; HEADER_BYTES]) -> Result<Header, BackupE
         return Err(damaged);
     }
     let mut number = || reader.u64().expect("the header is longer");
-    let (term, index, clock_ms, limit_bytes) = (number(), number(), number(), number());
+    let term = number();
+    let index = number();
+    let clock_ms = number();
+    let limit_bytes = number();
     let memory_limit_bytes = match (reader.u8(), limit_bytes) {
         (Some(0), 0) => None,
         (Some(1), bytes) => Some(bytes),
@@ -213,7 +217,9 @@ pub(super) fn read_footer(
     header_crc: u32,
 ) -> Option<BackupSummary> {
     let mut reader = Reader::new(&footer[1..]);
-    let (pairs_count, bytes, hash) = (reader.u64()?, reader.u64()?, reader.array()?);
+    let pairs_count = reader.u64()?;
+    let bytes = reader.u64()?;
+    let hash = reader.array()?;
     let summary = BackupSummary { pairs_count, bytes, hash, ..*header };
     let last_crc = reader.u32()?;
     (*footer == self::footer(&summary, header_crc, last_crc)).then_some(summary)

@@ -113,9 +113,11 @@ fn scan(
     mut take: impl FnMut(Option<(Space, Item<'_>)>) -> bool,
 ) -> Result<(BackupSummary, Option<Settings>), BackupError> {
     let Header { summary: header, crc: header_crc, is_extended, has_settings } = *header;
-    let (mut content, mut crc) = (Content::default(), header_crc);
+    let mut content = Content::default();
+    let mut crc = header_crc;
     let settings = has_settings.then(|| input.settings(&mut crc)).transpose()?;
-    let (mut body, mut before) = (Vec::new(), None::<(Space, Vec<u8>)>);
+    let mut body = Vec::new();
+    let mut before = None::<(Space, Vec<u8>)>;
     loop {
         let offset = input.offset;
         let damaged = || BackupError::Damaged { offset };
@@ -179,7 +181,8 @@ impl<R: Read> Input<R> {
 
     /// Reads the block with the settings, which continues the checksum `crc`.
     fn settings(&mut self, crc: &mut u32) -> Result<Settings, BackupError> {
-        let (damaged, mut body) = (BackupError::Damaged { offset: self.offset }, Vec::new());
+        let damaged = BackupError::Damaged { offset: self.offset };
+        let mut body = Vec::new();
         let [KIND_SETTINGS] = self.array()? else { return Err(damaged) };
         *crc = self.block(*crc, KIND_SETTINGS, &mut body)?;
         Settings::decode(&body).filter(|settings| settings.rules() == kv_wal::Index::ZERO).ok_or(damaged)

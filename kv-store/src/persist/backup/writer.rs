@@ -81,7 +81,8 @@ impl Backup {
             bytes: 0,
             hash: [0; 32],
         };
-        let (content, hashed) = (Content::default(), RangeDigest::default());
+        let content = Content::default();
+        let hashed = RangeDigest::default();
         let spaces = view.trees().into_iter().rev().map(|(space, _)| space).collect();
         Backup { view, header, settings: None, header_crc: 0, crc: 0, content, spaces, hashed, next: Next::Header }
     }
@@ -129,12 +130,15 @@ impl Backup {
 
     /// The next block of a space.
     fn block(&mut self, space: Space, (from, mut skipped): (&[u8], u64)) -> Option<Bytes> {
-        let (mut block, mut kind, mut next) = (vec![0; BLOCK_HEADER_BYTES], KIND_PAIRS, None);
+        let mut block = vec![0; BLOCK_HEADER_BYTES];
+        let mut kind = KIND_PAIRS;
+        let mut next = None;
         if space != Space::ZERO {
             block.extend(space.get().to_le_bytes());
             kind = KIND_PAIRS_OF_SPACE;
         }
-        let (empty_bytes, mut last) = (block.len(), from);
+        let empty_bytes = block.len();
+        let mut last = from;
         for (key, stored) in self.view.tree_of(space)?.range(from, None) {
             let skipped = mem::take(&mut skipped);
             if skipped == 0 {

@@ -57,7 +57,8 @@ pub fn read(input: &mut dyn Read) -> Result<(Store, CheckpointMeta), CheckpointE
         before = kind;
     }
     let footer = input.array::<FOOTER_BODY_BYTES>()?;
-    let (hash, store) = (input.array()?, content.loading.finish());
+    let hash = input.array()?;
+    let store = content.loading.finish();
     if hash != format::hash(&header, &content.blob, &content.settings, &footer, spaces_hash(store.spaces())) {
         return Err(CheckpointError::Hash);
     }

@@ -13,7 +13,9 @@ pub(crate) fn reseal(bytes: &mut [u8]) {
     let Some((header, mut rest)) = bytes.split_first_chunk_mut::<HEADER_BYTES>() else { return };
     format::seal_header(header);
     let secret = format::secret_of(header);
-    let (mut blob, mut settings, mut totals) = (Vec::new(), Vec::new(), vec![(Space::ZERO, RangeDigest::default())]);
+    let mut blob = Vec::new();
+    let mut settings = Vec::new();
+    let mut totals = vec![(Space::ZERO, RangeDigest::default())];
     while let Some(kind) = rest.first().and_then(|kind| Kind::of_byte(*kind)) {
         if kind == Kind::Footer {
             let Some((footer, hash)) = rest[1..].split_first_chunk_mut::<FOOTER_BODY_BYTES>() else { return };

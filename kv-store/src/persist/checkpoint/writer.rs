@@ -59,7 +59,8 @@ pub fn write_owned(mut view: ReadView, meta: &CheckpointMeta, out: &mut dyn Writ
     let corrupt = |found: Corruption| io::Error::new(io::ErrorKind::InvalidData, found);
     view.verify_settings().map_err(corrupt)?;
     view.select(Space::ZERO);
-    let (header, footer) = (format::header(meta.last, &view), format::footer_body(&view.tree.total()));
+    let header = format::header(meta.last, &view);
+    let footer = format::footer_body(&view.tree.total());
     out.write_all(&header)?;
     let mut block = Block::new();
     for piece in meta.blob.chunks(BLOCK_BYTES) {
@@ -77,7 +78,8 @@ pub fn write_owned(mut view: ReadView, meta: &CheckpointMeta, out: &mut dyn Writ
             block.0.extend(space.get().to_le_bytes());
             block.write(Kind::Space, out)?;
         }
-        let (total, mut hashed) = (tree.total(), RangeDigest::default());
+        let total = tree.total();
+        let mut hashed = RangeDigest::default();
         tree.drain(|key, pair| {
             hashed += digest_of(key, &pair, Some(&secret));
             let written = Item::visit_all(key, pair, 0, |item| {

@@ -144,7 +144,8 @@ impl Checkpoints {
     /// Writes the state after the entry `last`. Returns when the file is durable under its final
     /// name.
     pub(super) fn write(&mut self, view: ReadView, last: Index, identity: &Identity) -> Result<(), DurableError> {
-        let (unfinished, path) = (self.unfinished(), self.path(last));
+        let unfinished = self.unfinished();
+        let path = self.path(last);
         let file = NewFile::create(self.fs.clone(), unfinished.clone());
         let file = file.map_err(DurableError::checkpoint("create", &unfinished))?;
         let mut out = BufWriter::with_capacity(WRITE_BYTES, file);

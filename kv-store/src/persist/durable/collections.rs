@@ -84,7 +84,9 @@ impl Reader for DurableStore {
     }
 
     fn run_wait<R: Send + 'static>(&self, wait: Wait<R>) -> Self::Output<Option<R>> {
-        let (shared, started, mut has_missed) = (&self.inner.shared, Instant::now(), false);
+        let shared = &self.inner.shared;
+        let started = Instant::now();
+        let mut has_missed = false;
         loop {
             let seen_count = *lock(&shared.writes.count);
             let view = self.view();

@@ -281,7 +281,8 @@ impl DurableStore {
 
     fn submit_ops(&self, encoded: Vec<Vec<u8>>, level: u16) -> Result<Vec<Outcome>, DurableError> {
         let change = WriteRequest::Ops { encoded, level };
-        let (bytes, bytes_max) = (change.bytes(), APPLY_MANY_BYTES_MAX);
+        let bytes = change.bytes();
+        let bytes_max = APPLY_MANY_BYTES_MAX;
         if bytes > bytes_max {
             return Err(DurableError::TooLarge { bytes, bytes_max });
         }

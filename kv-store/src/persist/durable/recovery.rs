@@ -238,8 +238,11 @@ fn reconcile(
     options: &DurableOptions,
     dir: &Path,
 ) -> Result<Vec<Damage>, DurableError> {
-    let (base, last, ranges) = (log.base().index, log.last().index, log.damage());
-    let (ends, dir) = (found.ends(), dir.to_owned());
+    let base = log.base().index;
+    let last = log.last().index;
+    let ranges = log.damage();
+    let ends = found.ends();
+    let dir = dir.to_owned();
     let or_all_after = |last: Index, ranges: Vec<Damage>| {
         if ranges.is_empty() { vec![Damage { first: last.next(), last: None }] } else { ranges }
     };
@@ -273,14 +276,16 @@ fn reconcile(
 }
 
 fn gap(log: &Log, loaded: Option<&Loaded>, damaged: &[CorruptCheckpoint], dir: &Path) -> DurableError {
-    let (dir, checkpoint) = (dir.to_owned(), loaded.map(|loaded| loaded.last));
+    let dir = dir.to_owned();
+    let checkpoint = loaded.map(|loaded| loaded.last);
     let damaged = damaged.iter().map(|damaged| damaged.path.clone()).collect();
     DurableError::Gap { dir, log_base: log.base().index, checkpoint, damaged }
 }
 
 /// Applies the entries after the state, and returns their size in bytes.
 fn replay(log: &Log, applied: &mut AppliedState, dir: &Path) -> Result<u64, DurableError> {
-    let (mut bytes, mut end) = (0_u64, std::ptr::null());
+    let mut bytes = 0_u64;
+    let mut end = std::ptr::null();
     let last = log.last().index;
     for entry in log.reader().iter(applied.last.next()..last.next()) {
         let entry = entry?;

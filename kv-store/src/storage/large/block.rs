@@ -91,7 +91,8 @@ impl Block {
     }
 
     fn fits(&self, more_count: u64, more_bytes: usize) -> bool {
-        let (count, bytes) = (self.len() + more_count, self.bytes.len() + more_bytes);
+        let count = self.len() + more_count;
+        let bytes = self.bytes.len() + more_bytes;
         let usual_bytes = COUNT_USUAL_MIN * self.bytes.len() / usize::from(self.count);
         count <= COUNT_MAX && bytes <= usual_bytes.next_power_of_two().clamp(BYTES_MAX_LEAST, BYTES_MAX)
     }
@@ -107,7 +108,8 @@ impl Block {
     pub(super) fn replace(&mut self, ranks: Range<u64>, new: Option<(Number, ElementValue<'_>)>) {
         let mut cursor = self.elements();
         cursor.by_ref().take(ranks.start as usize).for_each(drop);
-        let (start, previous) = (self.bytes.len() - cursor.reader.remaining(), cursor.previous);
+        let start = self.bytes.len() - cursor.reader.remaining();
+        let previous = cursor.previous;
         cursor.by_ref().take((ranks.end - ranks.start) as usize).for_each(drop);
         // The head of the next element depends on the number before it.
         let next = cursor.head();
@@ -146,7 +148,9 @@ impl Block {
         new: Option<(Number, ElementValue<'_>)>,
         next: Option<(Number, u64)>,
     ) {
-        let (mut head, mut next_head, mut buffer) = (Vec::new(), Vec::new(), Vec::new());
+        let mut head = Vec::new();
+        let mut next_head = Vec::new();
+        let mut buffer = Vec::new();
         let mut bytes = &b""[..];
         if let Some((number, value)) = new {
             let has_names = self.has_names_of(value);

@@ -53,7 +53,8 @@ impl CollectionBuilder {
             return true;
         }
         let many = self.many.get_or_insert_with(|| {
-            let (trees, keyed) = (Trees::new(kind, self.few.secret()), Builder::new(Some(self.few.secret().clone())));
+            let trees = Trees::new(kind, self.few.secret());
+            let keyed = Builder::new(Some(self.few.secret().clone()));
             let mut many = Box::new(TreesBuilder { trees, keyed, index: UnsortedBuilder::default() });
             self.few.as_ref().elements().for_each(|(key, element)| many.push(key, element));
             many

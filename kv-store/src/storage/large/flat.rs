@@ -97,7 +97,8 @@ impl<'a> Flat<'a> {
 }
 
 fn read<'a>(reader: &mut Reader<'a>) -> Option<Keyed<'a>> {
-    let (head, value_bytes) = (reader.varint()? as usize, reader.varint()? as usize);
+    let head = reader.varint()? as usize;
+    let value_bytes = reader.varint()? as usize;
     let deadline_ms = if head & 1 == 1 { Some(reader.u64()?) } else { None };
     Some((reader.bytes(head / 2)?, element::of(reader.bytes(value_bytes)?, deadline_ms)))
 }
@@ -159,7 +160,8 @@ impl FlatBuf {
     /// Replaces the elements of these ranks by one, or by none.
     fn splice(&mut self, ranks: Range<u64>, new: Option<Keyed<'_>>) {
         let flat = Flat(&self.bytes);
-        let (kind, mut size_bytes) = (flat.kind(), flat.size_bytes());
+        let kind = flat.kind();
+        let mut size_bytes = flat.size_bytes();
         let count = flat.len() - (ranks.end - ranks.start) + u64::from(new.is_some());
         let elements_end = self.bytes.len() - flat.kept_sum().map_or(0, |sum| size_of_val(&sum));
         let mut reader = Reader::new(&self.bytes[HEADER_BYTES..elements_end]);
@@ -169,7 +171,8 @@ impl FlatBuf {
             size_bytes -= element::size_bytes(kind, key, &old);
             self.sum = self.sum - self.secret.contribution(key, &old);
         }
-        let (end, mut encoded) = (elements_end - reader.remaining(), Vec::new());
+        let end = elements_end - reader.remaining();
+        let mut encoded = Vec::new();
         if let Some((key, new)) = new {
             size_bytes += element::size_bytes(kind, key, &new);
             self.sum = self.sum + self.secret.contribution(key, &new);

@@ -97,7 +97,8 @@ impl<'a> LargeRef<'a> {
         mut visit: impl FnMut(&[u8], StoredValueRef<'_>) -> ControlFlow<B>,
     ) -> ControlFlow<B> {
         let numbered_count = if let LargeRef::Trees(trees) = self { trees.numbered_count() } else { 0 };
-        let (mut key, mut buffer) = (Vec::new(), Vec::new());
+        let mut key = Vec::new();
+        let mut buffer = Vec::new();
         for (number, value) in self.numbered(rank.min(numbered_count)..numbered_count) {
             element::write_key(self.kind(), number, &mut key);
             visit(&key, element::of(value.whole(&mut buffer), None))?;
@@ -143,7 +144,8 @@ impl<'a> LargeRef<'a> {
             _ if ranks.is_empty() => Run::of([]),
             LargeRef::Flat(flat) => Run::of(flat.range(ranks)),
             LargeRef::Trees(trees) => {
-                let (tree, skipped) = (trees.keyed().expect("the ranks exist"), trees.numbered_count());
+                let tree = trees.keyed().expect("the ranks exist");
+                let skipped = trees.numbered_count();
                 Run::Walk(tree.range_of_ranks(ranks.start - skipped..ranks.end - skipped))
             }
         }

@@ -61,7 +61,8 @@ pub(super) struct Hasher<'a> {
 
 impl Hasher<'_> {
     fn digest<'v>(self, elements: impl IntoIterator<Item = (Number, ElementValue<'v>)>) -> RangeDigest {
-        let (mut key, mut buffer) = (Vec::new(), Vec::new());
+        let mut key = Vec::new();
+        let mut buffer = Vec::new();
         let digest = |(number, value): (Number, ElementValue<'v>)| {
             element::write_key(self.kind, number, &mut key);
             tree::digest_of(&key, &element::of(value.whole(&mut buffer), None), Some(self.secret))
@@ -72,7 +73,8 @@ impl Hasher<'_> {
     /// The digest of some elements of a block with the digest `whole`. It hashes them or the
     /// others.
     fn digest_of_part(self, block: &Block, mut whole: RangeDigest, ranks: Range<u64>) -> RangeDigest {
-        let (start, end) = (ranks.start as usize, ranks.end as usize);
+        let start = ranks.start as usize;
+        let end = ranks.end as usize;
         if 2 * (ranks.end - ranks.start) <= block.len() {
             return self.digest(block.elements().take(end).skip(start));
         }
@@ -105,7 +107,8 @@ impl Sequence {
         if number > self.0.last {
             return (self.0.digest.count, false);
         }
-        let (mut before, mut node) = (0, &*self.0.node);
+        let mut before = 0;
+        let mut node = &*self.0.node;
         loop {
             match node {
                 Node::Block(block) => {
@@ -207,7 +210,8 @@ impl Subtree {
     }
 
     fn of_children(children: Vec<Subtree>) -> Subtree {
-        let (last, digest) = (children[children.len() - 1].last, children.iter().map(|child| child.digest).sum());
+        let last = children[children.len() - 1].last;
+        let digest = children.iter().map(|child| child.digest).sum();
         Subtree { last, digest, node: Arc::new(Node::Inner(children)) }
     }
 
@@ -218,7 +222,8 @@ impl Subtree {
         {
             return self.split_for(Subtree::of_block(Block::of(hasher.kind, new.0, new.1), added), hasher);
         }
-        let (mut right, is_last) = (Vec::new(), new.0 > self.last);
+        let mut right = Vec::new();
+        let is_last = new.0 > self.last;
         self.last = self.last.max(new.0);
         self.digest += added;
         match Arc::make_mut(&mut self.node) {
@@ -268,7 +273,8 @@ impl Subtree {
         if rank == 0 {
             return vec![std::mem::replace(self, new)];
         }
-        let (moved, mut left) = (hasher.digest_of_part(block, self.digest, rank..block.len()), block.clone());
+        let moved = hasher.digest_of_part(block, self.digest, rank..block.len());
+        let mut left = block.clone();
         let right = Subtree::of_block(left.split_off(rank), moved);
         self.digest -= moved;
         *self = Subtree::of_block(left, self.digest);
@@ -287,9 +293,12 @@ impl Subtree {
             }
             Node::Inner(children) => children,
         };
-        let (mut at, mut start, mut changed) = (0, 0, None);
+        let mut at = 0;
+        let mut start = 0;
+        let mut changed = None;
         while start < ranks.end {
-            let (count, before) = (children[at].digest.count, children[at].digest);
+            let count = children[at].digest.count;
+            let before = children[at].digest;
             let own = ranks.start.saturating_sub(start).min(count)..(ranks.end - start).min(count);
             start += count;
             if !own.is_empty() {

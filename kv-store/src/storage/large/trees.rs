@@ -115,14 +115,16 @@ impl Collection {
 
     /// Removes the elements of these ranks, which must exist.
     pub(super) fn remove_ranks(&mut self, ranks: Range<u64>) {
-        let (skipped, trees) = (self.numbered_count(), Arc::make_mut(&mut self.0));
+        let skipped = self.numbered_count();
+        let trees = Arc::make_mut(&mut self.0);
         trees.remove_keyed(ranks.start.saturating_sub(skipped)..ranks.end.saturating_sub(skipped));
         trees.remove_numbered(ranks.start.min(skipped)..ranks.end.min(skipped));
     }
 
     /// A sorted set with only the members of these ranks. It shares their leaves.
     pub(crate) fn slice(&self, ranks: Range<u64>) -> Collection {
-        let (mut trees, total_count) = (Trees::clone(&self.0), self.total().count);
+        let mut trees = Trees::clone(&self.0);
+        let total_count = self.total().count;
         let outside = [ranks.end..total_count, 0..ranks.start];
         if is_worth_reindexing(total_count - (ranks.end - ranks.start), total_count) {
             trees.filter_index(self.keyed().expect("the ranks exist"), ranks, true);
@@ -157,7 +159,8 @@ impl Collection {
     /// The flat layout, if it has shrunk to a fraction of what that holds.
     pub(crate) fn to_flat_if_small(&self) -> Option<FlatBuf> {
         let RangeDigest { count, bytes, .. } = self.total();
-        let (count_max, bytes_max) = (flat::count_max(self.kind()), flat::bytes_max(self.kind()) as u64);
+        let count_max = flat::count_max(self.kind());
+        let bytes_max = flat::bytes_max(self.kind()) as u64;
         if count == 0 || count > count_max / 2 || bytes > bytes_max * 3 / 4 {
             return None;
         }
@@ -266,9 +269,12 @@ impl Trees {
 
     fn remove_keyed(&mut self, ranks: Range<u64>) {
         let Some(mut keyed) = self.keyed.take_if(|_| !ranks.is_empty()) else { return };
-        let (count, total_count) = (ranks.end - ranks.start, keyed.total().count);
+        let count = ranks.end - ranks.start;
+        let total_count = keyed.total().count;
         if count == total_count {
-            let (kind, secret, index) = (self.kind, self.secret.clone(), self.index.take());
+            let kind = self.kind;
+            let secret = self.secret.clone();
+            let index = self.index.take();
             return drop(Trees { kind, secret, numbered: None, keyed: Some(keyed), index });
         }
         if self.kind == Kind::SortedSet && is_worth_reindexing(count, total_count) {

@@ -40,7 +40,8 @@ impl Buffer {
 
     /// Replaces `range` with `bytes` arbitrary bytes, and returns them.
     pub(super) fn splice(&mut self, range: Range<usize>, bytes: usize) -> &mut [u8] {
-        let (end, len) = (range.start + bytes, self.len - range.len() + bytes);
+        let end = range.start + bytes;
+        let len = self.len - range.len() + bytes;
         // Memory is returned only when more than half is unused. So the cost of moving the bytes is
         // spread over as many changes.
         let is_wasteful = len < self.len && self.room.len() > 2 * len + STEP_BYTES;

@@ -88,7 +88,8 @@ struct Unsorted {
 impl UnsortedBuilder {
     pub(crate) fn push(&mut self, key: &[u8], value: &[u8]) {
         let head = u64::from_be_bytes(std::array::from_fn(|at| key.get(at).copied().unwrap_or(0)));
-        let (key_bytes, value_bytes) = (key.len() as u32, value.len() as u32);
+        let key_bytes = key.len() as u32;
+        let value_bytes = value.len() as u32;
         self.items.push(Unsorted { head, start: self.bytes.len(), key_bytes, value_bytes });
         [key, value].into_iter().for_each(|part| self.bytes.extend_from_slice(part));
     }

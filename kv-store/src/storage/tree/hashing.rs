@@ -59,7 +59,8 @@ impl Hashing {
     }
 
     fn start_thread(&mut self) {
-        let (out, secret) = (self.out.clone(), self.secret.clone());
+        let out = self.out.clone();
+        let secret = self.secret.clone();
         let thread = thread::Builder::new().name("kv-store-hash".to_owned());
         match thread.spawn(move || hash_all(&out, secret.as_ref())) {
             Ok(thread) => self.threads.push(thread),

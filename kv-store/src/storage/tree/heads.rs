@@ -92,7 +92,8 @@ impl<const N: usize> Heads<N> {
     /// rebuilt.
     #[must_use]
     pub(super) fn insert(&mut self, at: usize, key: &[u8]) -> bool {
-        let (rest, count) = (key.strip_prefix(self.prefix()), self.count());
+        let rest = key.strip_prefix(self.prefix());
+        let count = self.count();
         self.heads.copy_within(at..count, at + 1);
         self.heads[at] = rest.map_or(0, head);
         self.count += 1;
@@ -117,7 +118,8 @@ impl<const N: usize> Heads<N> {
             self.prefix_bytes = 0;
             return;
         }
-        let (first, last) = (key_at(0), key_at(count - 1));
+        let first = key_at(0);
+        let last = key_at(count - 1);
         let shared = first.iter().zip(last).take(PREFIX_BYTES_MAX).take_while(|(a, b)| a == b).count();
         self.prefix[..shared].copy_from_slice(&first[..shared]);
         self.prefix_bytes = shared as u8;

@@ -55,7 +55,8 @@ impl Tree {
         if key < &*self.root.from {
             self.root.from = key.into();
         }
-        let (secret, none) = (self.secret.as_ref(), RangeDigest::default());
+        let secret = self.secret.as_ref();
+        let none = RangeDigest::default();
         let mut insertion =
             Insertion { key, stored, clock_ms, secret, added: none, removed: none, replaced: None, observe };
         if let Some(right) = self.root.insert(&mut insertion) {

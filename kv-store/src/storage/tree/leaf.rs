@@ -133,7 +133,8 @@ impl Leaf {
     /// Flips a bit in the record at `at`, `from_end` bytes before its last one.
     #[cfg(test)]
     pub(super) fn flip_bit(&mut self, at: usize, from_end: usize) {
-        let (mut record, mut body) = (self.record(at).to_vec(), self.stored(at).1.body());
+        let mut record = self.record(at).to_vec();
+        let mut body = self.stored(at).1.body();
         match &mut body {
             Some(Body::Chunks(chunks)) => chunks.flip_bit(chunks.as_ref().len() - 1 - from_end),
             Some(Body::Collection(collection)) => collection.flip_bit(from_end),
@@ -191,7 +192,8 @@ impl Leaf {
         change: impl Change,
     ) -> RangeDigest {
         let (_, before) = self.stored(at);
-        let (body, mut stored) = (before.body().expect("the value is outside its record"), before.metadata());
+        let body = before.body().expect("the value is outside its record");
+        let mut stored = before.metadata();
         // Without the record this is the only handle, unless a view has one.
         self.take_large(at);
         let (body, version) = change(body);
@@ -310,7 +312,8 @@ impl Leaf {
 
     /// Writes the record of a pair at `at`, replacing the record there.
     fn put(&mut self, at: usize, key: &[u8], stored: &StoredValueRef<'_>, contribution: Option<Sum>) {
-        let (bytes, body) = (record::bytes(key, stored, contribution), stored.body());
+        let bytes = record::bytes(key, stored, contribution);
+        let body = stored.body();
         let write = |out: &mut [u8]| record::write(key, stored, contribution, out);
         let is_small = fits_into_leaf(bytes, body.as_ref());
         if (is_small || !self.span(at).is_empty()) && !self.defers(if is_small { bytes } else { 0 }) {
@@ -377,7 +380,8 @@ impl Leaf {
     /// Gives this position so many bytes of `records`, and returns them. They are arbitrary, unless
     /// their number stays and `records` is not shared.
     fn resize(&mut self, at: usize, bytes: usize) -> &mut [u8] {
-        let (span, count) = (self.span(at), self.count());
+        let span = self.span(at);
+        let count = self.count();
         if bytes != span.len() {
             for end in &mut self.ends[at..count] {
                 *end = (usize::from(*end) + bytes - span.len()) as u16;
@@ -388,7 +392,8 @@ impl Leaf {
 
     /// Keeps the first `keep` pairs, and returns the others.
     fn split_off(&mut self, keep: usize) -> Leaf {
-        let (start, large) = (self.start(keep), self.large_before(keep));
+        let start = self.start(keep);
+        let large = self.large_before(keep);
         let mut right = Leaf::new();
         let moved = self.count() - keep;
         for (to, from) in right.ends.iter_mut().zip(&self.ends[keep..keep + moved]) {
@@ -406,7 +411,8 @@ impl Leaf {
 
     /// Appends the pairs of `right`, whose keys are greater. There must be room.
     fn append(&mut self, right: &Leaf) {
-        let (start, count) = (self.records.len(), self.count());
+        let start = self.records.len();
+        let count = self.count();
         for at in 0..right.count() {
             self.ends[count + at] = start as u16 + right.ends[at];
         }

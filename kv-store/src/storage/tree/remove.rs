@@ -32,7 +32,8 @@ impl Tree {
     /// Removes the pairs of these ranks, which must exist. If they are many, the leaves within the
     /// range are dropped without hashing, and the levels above the others are built anew.
     pub(crate) fn remove_ranks(&mut self, mut ranks: std::ops::Range<u64>) {
-        let (count, total_count) = (ranks.end - ranks.start, self.total().count);
+        let count = ranks.end - ranks.start;
+        let total_count = self.total().count;
         if count > 2 * LEAF_PAIRS_MAX as u64 + total_count / CUT_FROM_ONE_IN {
             let mut leaves = Vec::new();
             self.root.add_leaves_outside(0, &ranks, &mut leaves);

@@ -28,7 +28,8 @@ impl Applying<'_> {
             (true, None) => [&["rename_from"], &["rename_to"]],
             (true, Some(_)) => [&["move_from"], &["move_to"]],
         };
-        let (here, space) = (self.space(), space.unwrap_or(self.space()));
+        let here = self.space();
+        let space = space.unwrap_or(self.space());
         let Some(length) = self.live(from).map(|source| source.size_bytes() as usize) else { return Outcome::NoSource };
         if if_absent && self.store.get_in(space, to).is_some() {
             return Outcome::NotDone;
@@ -43,7 +44,8 @@ impl Applying<'_> {
             return Outcome::OutOfMemory;
         }
         let source = self.live(from).expect("it was found above");
-        let (draft, is_shared) = (self.same_value(&source, source.deadline_ms), self.shared_value(&source).is_some());
+        let draft = self.same_value(&source, source.deadline_ms);
+        let is_shared = self.shared_value(&source).is_some();
         if remove_source {
             self.count_lent(from);
             self.muted(|entry| entry.remove(from, &[]));

@@ -116,7 +116,8 @@ impl Applying<'_> {
         notices: Notices,
         change: impl FnOnce(&mut HashEditor<'_>) -> T,
     ) -> Result<T, Outcome> {
-        let (clock_ms, now_ms) = (self.clock_ms(), self.now_ms());
+        let clock_ms = self.clock_ms();
+        let now_ms = self.now_ms();
         let (result, copied_bytes) = self.edit(key, Kind::Hash, notices, |stored| {
             let mut hash = HashEditor { stored, clock_ms, now_ms, copied_bytes: 0 };
             let result = change(&mut hash);

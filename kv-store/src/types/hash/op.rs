@@ -264,7 +264,8 @@ fn write_number<N: ToString>(
 
 /// Copies before it removes, so that nothing has changed if the outcome is too large.
 fn take(hash: &mut HashEditor<'_>, fields: &[&[u8]]) -> Outcome {
-    let (seen, mut named) = (hash.seen(), BTreeSet::new());
+    let seen = hash.seen();
+    let mut named = BTreeSet::new();
     let present = fields.iter().filter_map(|&field| Some([field, seen.get(field)?]));
     let distinct = present.filter(|[field, _]| named.insert(*field));
     let Some(elements) = copies_for_outcome(distinct.flatten()) else { return Outcome::TooLarge };

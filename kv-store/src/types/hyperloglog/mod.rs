@@ -197,7 +197,8 @@ impl Union {
         const ALPHA: f64 = 0.721_347_520_444_481_7;
         let mut histogram = [0u32; 64];
         self.values.iter().for_each(|value| histogram[usize::from(*value)] += 1);
-        let (histogram, m) = (histogram.map(f64::from), REGISTERS_COUNT as f64);
+        let histogram = histogram.map(f64::from);
+        let m = REGISTERS_COUNT as f64;
         let saturated = m * tau((m - histogram[VALUE_BITS + 1]) / m);
         let sum = histogram[1..=VALUE_BITS].iter().rev().fold(saturated, |sum, count| (sum + count) * 0.5);
         (ALPHA * m * m / (sum + m * sigma(histogram[0] / m))).round() as i64
@@ -209,7 +210,8 @@ fn sigma(mut x: f64) -> f64 {
     if x == 1.0 {
         return f64::INFINITY;
     }
-    let (mut weight, mut sum) = (1.0, x);
+    let mut weight = 1.0;
+    let mut sum = x;
     loop {
         x *= x;
         let next = sum + x * weight;
@@ -225,7 +227,8 @@ fn tau(mut x: f64) -> f64 {
     if x == 0.0 || x == 1.0 {
         return 0.0;
     }
-    let (mut weight, mut sum) = (1.0, 1.0 - x);
+    let mut weight = 1.0;
+    let mut sum = 1.0 - x;
     loop {
         (x, weight) = (x.sqrt(), weight * 0.5);
         let next = sum - (1.0 - x) * (1.0 - x) * weight;

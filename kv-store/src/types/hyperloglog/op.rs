@@ -96,7 +96,8 @@ impl<'a> HyperLogLogOp<'a> {
                 Outcome::Count(1)
             }
             HyperLogLogOp::Merge { sources } => {
-                let (mut union, mut seen) = (Union::new(), BTreeSet::new());
+                let mut union = Union::new();
+                let mut seen = BTreeSet::new();
                 for source in sources.iter().filter(|source| seen.insert(**source)) {
                     if let Some(stored) = entry.string(source)? {
                         union.add(&Sketch::parse(stored.value)?);

@@ -54,7 +54,9 @@ pub(super) fn raise(bytes: &mut Vec<u8>, register: usize, value: u8, bytes_max: 
     if value > VALUE_MAX {
         return None;
     }
-    let (mut previous, mut at, mut before) = (0, 0, register);
+    let mut previous = 0;
+    let mut at = 0;
+    let mut before = register;
     let (run, size) = loop {
         let (run, size) = Run::first_of(&bytes[at..]).expect("the runs cover all registers");
         if before < run.count {

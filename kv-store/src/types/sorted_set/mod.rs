@@ -159,7 +159,8 @@ impl<'a> SortedSetRef<'a> {
     /// Bisects by rank, so the result does not depend on the shape of a tree. The members may be
     /// in any order, so each one of the result is checked.
     fn search_members(self, least: Bound<&[u8]>, greatest: Bound<&[u8]>, count_max: u64) -> Range<u64> {
-        let (mut start, mut end) = (0, self.len());
+        let mut start = 0;
+        let mut end = self.len();
         while start < end {
             let middle = start.midpoint(end);
             let (member, _) = self.nth(middle).expect("a rank below the length");
@@ -257,7 +258,8 @@ impl Combination<'_> {
         let members = self.operator.members(sources.iter().map(|(elements, _)| *elements).collect());
         // The order of a sum can change its last bit. Redis begins with the smallest set.
         sources.sort_by_key(|(elements, _)| elements.len());
-        let (aggregate, or_zero) = (self.aggregate, |number: f64| if number.is_nan() { 0.0 } else { number });
+        let aggregate = self.aggregate;
+        let or_zero = |number: f64| if number.is_nan() { 0.0 } else { number };
         let is_union = self.operator == SetOperator::Union;
         Ok(members.map(move |member| {
             let mut products = sources.iter().filter_map(|(elements, weight)| {

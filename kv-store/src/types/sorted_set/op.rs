@@ -171,7 +171,8 @@ impl<'a> SortedSetOp<'a> {
                 sources: from.many(|from| Ok((from.key()?, from.score()?)))?,
             }),
             6 => {
-                let (source, range) = (from.key()?, read_range(from)?);
+                let source = from.key()?;
+                let range = read_range(from)?;
                 let selection =
                     Selection { range, is_reversed: from.flag()?, offset: from.number()?, count: from.number()? };
                 SortedSetOp::Select { source, selection: Box::new(selection) }

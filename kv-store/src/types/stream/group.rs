@@ -372,7 +372,8 @@ impl<'a> GroupOp<'a> {
     ) -> Result<Outcome, Outcome> {
         require(name.len().max(self.consumer().len()) <= NAME_BYTES_MAX, StreamError::NameTooLong)?;
         let stream = StreamRef::of(entry.live(key))?;
-        let (exists, group) = (stream.exists(), stream.group(name));
+        let exists = stream.exists();
+        let group = stream.group(name);
         let group = match (self, group) {
             (GroupOp::Create { .. }, Some(_)) => return Err(StreamError::GroupExists.into()),
             (GroupOp::Create { creates_stream, .. }, None) => {
@@ -412,7 +413,8 @@ impl<'a> GroupOp<'a> {
                 return Err(Outcome::Stream(StreamOutcome::Refused { key, error: StreamError::NoGroup }));
             }
         }
-        let (mut all, mut all_claimed) = (Vec::with_capacity(1 + others.len()), Vec::new());
+        let mut all = Vec::with_capacity(1 + others.len());
+        let mut all_claimed = Vec::new();
         for (position, key) in [key].into_iter().chain(others.iter().copied()).enumerate() {
             match apply_to(entry, key, position)? {
                 Outcome::Stream(StreamOutcome::Delivered { streams, .. }) => all.extend(streams),

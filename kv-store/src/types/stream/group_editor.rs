@@ -128,7 +128,8 @@ impl GroupEditor<'_> {
 
     /// Notes that a consumer has asked for entries, and whether it got any.
     fn see(&mut self, name: &[u8], is_active: bool) {
-        let (before, seen_ms) = (self.stream.stream().consumer(self.group.name, name), self.now_ms);
+        let before = self.stream.stream().consumer(self.group.name, name);
+        let seen_ms = self.now_ms;
         let active_ms = is_active.then_some(seen_ms).or(before.and_then(|before| before.active_ms));
         let record = Consumer { name, seen_ms, active_ms }.encode();
         self.stream.large().insert(&stream_records::consumer_key(self.group.name, name), &record);
@@ -161,7 +162,8 @@ impl GroupEditor<'_> {
     }
 
     fn read_new(&mut self, consumer: &[u8], count: usize, is_acknowledged: bool) -> Vec<Delivery> {
-        let (stream, mut group) = (self.stream.stream(), self.group);
+        let stream = self.stream.stream();
+        let mut group = self.group;
         let new = group.last_delivered.next().into_iter().flat_map(|first| stream.range(first..=StreamId::MAX));
         let entries: Vec<_> = new.take(count).map_while(|one| self.room.take(one.id, Some(one.encoded))).collect();
         let first = stream.first_id();
@@ -181,7 +183,8 @@ impl GroupEditor<'_> {
     }
 
     fn read_again(&mut self, consumer: &[u8], count: usize, after: StreamId) -> Vec<Delivery> {
-        let (stream, name) = (self.stream.stream(), self.group.name);
+        let stream = self.stream.stream();
+        let name = self.group.name;
         let pending =
             after.next().into_iter().flat_map(|first| stream.pending_of(name, consumer, first..=StreamId::MAX));
         let again = pending.take(count).map_while(|pending| {
@@ -206,7 +209,8 @@ impl GroupEditor<'_> {
         force: bool,
     ) -> Option<Option<Delivery>> {
         let stream = self.stream.stream();
-        let (entry, pending) = (stream.get(id), stream.pending_entry(self.group.name, id));
+        let entry = stream.get(id);
+        let pending = stream.pending_entry(self.group.name, id);
         let before_count = match (entry, pending) {
             (None, Some(_)) => {
                 let gone = self.room.take(id, None)?;
@@ -229,7 +233,8 @@ impl GroupEditor<'_> {
 
     /// Returns whether it has released the entry.
     fn release(&mut self, id: StreamId, deliveries: Deliveries, force: bool) -> bool {
-        let (stream, Consumer { name, seen_ms, active_ms }) = (self.stream.stream(), Consumer::NOBODY);
+        let stream = self.stream.stream();
+        let Consumer { name, seen_ms, active_ms } = Consumer::NOBODY;
         let before = stream.pending_entry(self.group.name, id).map(|pending| pending.deliveries_count);
         let Some(before) = before.or_else(|| (force && stream.get(id).is_some()).then_some(0)) else { return false };
         if stream.consumer(self.group.name, name).is_none() {
@@ -266,7 +271,8 @@ impl GroupEditor<'_> {
         let first_from = |editor: &Self, from: StreamId| {
             editor.stream.stream().pending(editor.group.name, from..=StreamId::MAX).next().map(|pending| pending.id)
         };
-        let (mut entries, mut next) = (Vec::new(), first_from(self, from));
+        let mut entries = Vec::new();
+        let mut next = first_from(self, from);
         for _ in 0..count.saturating_mul(LOOKS_PER_CLAIM) {
             let Some(id) = next.filter(|_| (entries.len() as u64) < count) else { break };
             let Some(claimed) = self.claim(id, claim, self.now_ms, None, false) else { break };

@@ -94,7 +94,8 @@ impl IdempotencyKey<'_> {
 
 /// Combines the hashes of the pairs by sum and by parity, which do not depend on their order.
 fn hash_as_redis(fields: &[(&[u8], &[u8])]) -> [u8; AUTOMATIC_BYTES] {
-    let (mut sums, mut parity) = ([0u64; 2], 0u128);
+    let mut sums = [0u64; 2];
+    let mut parity = 0u128;
     for (field, value) in fields {
         let hash = xxh3_128(&[field, &(field.len() as u64).to_le_bytes()[..], value].concat());
         sums = [sums[0].wrapping_add(hash as u64), sums[1].wrapping_add((hash >> 64) as u64)];
@@ -121,7 +122,8 @@ impl Editor {
         }
         let mut seed = before.added_count;
         for _ in 0..LOOKS_COUNT {
-            let (first, end) = (self.stream().rank(&[BY_AGE]), self.stream().rank(&[BY_AGE + 1]));
+            let first = self.stream().rank(&[BY_AGE]);
+            let end = self.stream().rank(&[BY_AGE + 1]);
             let Some(offset) = split_mix(&mut seed).checked_rem(end - first) else { break };
             self.forget_if(first + offset, |id| before.has_expired(id, now_ms));
         }
@@ -138,7 +140,8 @@ impl Editor {
     /// A change forgets all keys, as in Redis.
     pub(super) fn deduplicate(&mut self, seconds: Option<u64>, count: Option<u64>) {
         let before = self.stream().deduplication().unwrap_or_default();
-        let (seconds, count) = (seconds.unwrap_or(before.seconds), count.unwrap_or(before.count));
+        let seconds = seconds.unwrap_or(before.seconds);
+        let count = count.unwrap_or(before.count);
         if (seconds, count) != (before.seconds, before.count) {
             self.remove_ranks(self.stream().rank(&[DEDUPLICATION + 1])..self.stream().rank(&[BY_AGE + 1]));
         }

@@ -235,7 +235,8 @@ impl<'a> StreamRef<'a> {
     /// Like [`lag`](StreamRef::lag), but negative if the group was told that it has read more
     /// entries than were added.
     pub fn signed_lag(self, group: Group<'_>) -> Option<i128> {
-        let (head, first) = (self.head(), self.first_id());
+        let head = self.head();
+        let first = self.first_id();
         if head.added_count == 0 || self.is_empty() {
             return Some(0);
         }
@@ -255,7 +256,8 @@ impl<'a> StreamRef<'a> {
 
     /// How many entries were added up to this id, if that can be told.
     fn added_until(self, id: StreamId) -> Option<u64> {
-        let (Head { last, added_count, greatest_removed }, first) = (self.head(), self.first_id());
+        let Head { last, added_count, greatest_removed } = self.head();
+        let first = self.first_id();
         if added_count == 0 || self.is_empty() && id <= last {
             return Some(added_count);
         }
@@ -274,7 +276,9 @@ fn entry_of(((ms, sequence), encoded): (Number, ElementValue<'_>)) -> StreamEntr
 
 /// The length of `prefix`, and the range of the keys that are `prefix` and one of these ids.
 fn keys_of(prefix: Vec<u8>, ids: &RangeInclusive<StreamId>) -> (usize, [Vec<u8>; 2]) {
-    let (length, from, mut to) = (prefix.len(), ids.start().key_after(prefix.clone()), ids.end().key_after(prefix));
+    let length = prefix.len();
+    let from = ids.start().key_after(prefix.clone());
+    let mut to = ids.end().key_after(prefix);
     to.push(0);
     (length, [from, to])
 }

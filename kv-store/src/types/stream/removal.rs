@@ -91,7 +91,8 @@ impl Editor {
 
     /// Removes up to `count` entries. The limit of the trim also counts those that it passes over.
     fn trim_unreferenced(&mut self, trim: Trim, count: u64) -> u64 {
-        let (stream, as_len) = (self.stream(), |count| usize::try_from(count).unwrap_or(usize::MAX));
+        let stream = self.stream();
+        let as_len = |count| usize::try_from(count).unwrap_or(usize::MAX);
         let delivered = stream.groups().map(|group| group.last_delivered).min().unwrap_or(StreamId::MAX);
         let looks_count = if let TrimBy::Id(_) = trim.by { count } else { trim.limit };
         let ids = stream.range(StreamId::ZERO..=delivered).map(|entry| entry.id).take(as_len(looks_count));

@@ -13,7 +13,8 @@ impl Applying<'_> {
     pub(crate) fn change_bits(&mut self, key: &[u8], steps: &[BitStep]) -> Outcome {
         let Ok(present) = self.string(key) else { return Outcome::WrongType };
         let value = present.map_or(&b""[..], |stored| stored.value);
-        let (mut written, mut numbers) = (BTreeMap::<usize, u8>::new(), Vec::with_capacity(steps.len()));
+        let mut written = BTreeMap::<usize, u8>::new();
+        let mut numbers = Vec::with_capacity(steps.len());
         for step in steps {
             let byte_at = |at| written.get(&at).or(value.get(at)).copied().unwrap_or(0);
             let before = step.field.number_in(byte_at);
@@ -62,7 +63,8 @@ impl Applying<'_> {
         // The bits that are set in several values.
         let mut repeated = vec![0; if operator == BitOperator::One { length } else { 0 }];
         for (source, count) in counts {
-            let (bytes, shortest) = (result.iter_mut().zip(value(source)), value(source).len());
+            let bytes = result.iter_mut().zip(value(source));
+            let shortest = value(source).len();
             match operator {
                 BitOperator::And => {
                     bytes.for_each(|(byte, other)| *byte &= other);

@@ -45,7 +45,8 @@ impl Applying<'_> {
             self.lent_bytes -= copied_bytes;
             self.copied_bytes += copied_bytes;
             self.count_written(length, written_bytes);
-            let (version, secret) = (self.next_version(), self.store.secret().clone());
+            let version = self.next_version();
+            let secret = self.store.secret().clone();
             self.store.change_chunks(key, version, |chunks| {
                 parts().for_each(|(offset, part)| chunks.write(offset, part, &secret));
             });

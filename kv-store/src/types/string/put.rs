@@ -132,7 +132,9 @@ impl Applying<'_> {
     /// Writes all keys, and undoes them if the state is above the limit at the end. The total is
     /// known only then, because later values may be smaller than the values that they replace.
     fn put_many_or_undo(&mut self, pairs: &[(&[u8], &[u8])], deadline: Expiry) -> Outcome {
-        let (savepoint, changes, value_bytes) = (self.store.savepoint(), self.changes, self.value_bytes);
+        let savepoint = self.store.savepoint();
+        let changes = self.changes;
+        let value_bytes = self.value_bytes;
         let before = self.store.data_bytes();
         self.write_all(pairs, deadline);
         if self.store.data_bytes() <= before || self.may_grow_by(0) {

@@ -81,7 +81,8 @@ fn initial_rules() -> Bytes {
 
 /// The user `default` is an item only once it was changed.
 fn values_of(state: &ReadView) -> Result<BTreeMap<Bytes, Bytes>, Failure> {
-    let (system, initial) = (state.space(Space::SYSTEM), initial_rules());
+    let system = state.space(Space::SYSTEM);
+    let initial = initial_rules();
     let users = users_of(state)?.0.into_iter().filter(|(name, (_, rules))| name != DEFAULT_USER || *rules != initial);
     let settings = setting_names().filter_map(|name| Some((joined(SETTING, name), state.setting(name)?.clone())));
     let limit = state.memory_limit_bytes().map(|bytes| (MEMORY_LIMIT.into(), bytes.to_string().into()));
@@ -94,11 +95,13 @@ fn values_of(state: &ReadView) -> Result<BTreeMap<Bytes, Bytes>, Failure> {
 /// has changed gets a stamp with `now_ms`. Without that, the change may be old, and gets the least
 /// stamp that beats the value before it.
 pub(super) fn of(state: &ReadView, now_ms: Option<u64>) -> Result<(Items, Items), Failure> {
-    let (system, mut values) = (state.space(Space::SYSTEM), values_of(state)?);
+    let system = state.space(Space::SYSTEM);
+    let mut values = values_of(state)?;
     let mut stamps: BTreeMap<Bytes, &[u8]> = values.keys().map(|name| (name.clone(), &[][..])).collect();
     stamps
         .extend(system.prefix(STAMP).map(|(key, stored)| (Bytes::copy_from_slice(&key[STAMP.len()..]), stored.value)));
-    let (mut all, mut unstamped) = (Items::new(), Items::new());
+    let mut all = Items::new();
+    let mut unstamped = Items::new();
     for (name, stored) in stamps {
         let value = values.remove(&name);
         let hash = value.as_ref().map_or(0, |value| xxh3_64(value).max(1));
@@ -183,7 +186,8 @@ pub(super) fn announcing_ops(own: &Items, names: &Items, taken: &Items) -> Vec<B
 /// The ops that store the values of these items, and then their stamps. Users are left out: their
 /// stamps stay announced until the next merge.
 pub(super) fn storing_ops(own: &Items, taken: &Items) -> Vec<Bytes> {
-    let (mut settings, mut keys) = (Vec::new(), BTreeMap::new());
+    let mut settings = Vec::new();
+    let mut keys = BTreeMap::new();
     for (name, Item { value, stamp }) in taken.iter().filter(|(name, _)| !name.starts_with(USER)) {
         keys.insert(joined(STAMP, name), Some(stamp.to_bytes().into()));
         if own.get(name).and_then(|own| own.value.as_ref()) == value.as_ref() {
@@ -212,7 +216,8 @@ pub(in crate::node::shards) fn writing_ops(keys: &BTreeMap<Bytes, Option<Bytes>>
     });
     let writes: Vec<Op<'_>> = writes.map(|op| op.in_space(Space::SYSTEM)).collect();
     let together = |then: &[Op<'_>]| {
-        let (then, failure) = (then.to_vec(), OnFailure::UndoWithoutMemoryLimit);
+        let then = then.to_vec();
+        let failure = OnFailure::UndoWithoutMemoryLimit;
         Op::Transaction { conditions: Vec::new(), then, otherwise: Vec::new(), failure }.encode().map(Bytes::from).ok()
     };
     match together(&writes).filter(|_| !writes.is_empty()) {

@@ -60,7 +60,8 @@ async fn visit_all(host: &dyn Host) -> Infallible {
     let mut due = BTreeSet::new();
     let mut visited = BTreeSet::new();
     let mut visits = FuturesUnordered::new();
-    let (mut turn, mut turned_at) = (0, Instant::now());
+    let mut turn = 0;
+    let mut turned_at = Instant::now();
     loop {
         tokio::select! {
             biased;

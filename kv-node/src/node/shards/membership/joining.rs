@@ -159,8 +159,10 @@ async fn wait(host: &dyn Host, stage: Stage, seated: &[&Found]) -> Result<(), Fa
     let waiting = Waiting { clusters: clusters.into_iter().collect(), is_lost };
     let note = |own: &mut Ownership, _: &_| {
         if own.stage(&raft) == stage && (stage != Stage::Unidentified || own.is_empty()) {
-            let (shard, founders) = (own.shard, own.founders.clone());
-            let (confirmed_by, waiting) = (Some(raft.clone()), Some(waiting.clone()));
+            let shard = own.shard;
+            let founders = own.founders.clone();
+            let confirmed_by = Some(raft.clone());
+            let waiting = Some(waiting.clone());
             *own = Ownership {
                 shard,
                 founders,

@@ -118,7 +118,8 @@ impl Sum {
         let last = stream.last_id();
         self.add(&[last.ms, last.sequence, stream.added_count()], []);
         for group in stream.groups() {
-            let (name, delivered) = (group.name, group.last_delivered);
+            let name = group.name;
+            let delivered = group.last_delivered;
             self.add(&[delivered.ms, delivered.sequence, stream.pending_count(name, None)], [name]);
             for consumer in stream.consumers(name).take(self.count_max) {
                 self.add(&[], [name, consumer.name]);

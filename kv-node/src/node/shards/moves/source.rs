@@ -130,10 +130,12 @@ impl Source<'_> {
     async fn copy(&self, transfer: &mut Transfer<'_>) -> Result<(), Failure> {
         let rate = self.outgoing.bytes_per_second;
         let page_bytes = rate.map_or(PAGE_BYTES_MAX, |rate| (rate / 10).clamp(1, PAGE_BYTES_MAX));
-        let (mut next, mut due) = (Some(Bytes::new()), Instant::now());
+        let mut next = Some(Bytes::new());
+        let mut due = Instant::now();
         while let Some(from) = &next {
             self.round(transfer, Step::Copying, from).await?;
-            let (started, sent_before) = (Instant::now(), transfer.bytes_sent);
+            let started = Instant::now();
+            let sent_before = transfer.bytes_sent;
             if started < due {
                 sleep((due - started).min(WAIT_PAUSE)).await;
                 continue;
@@ -160,9 +162,11 @@ impl Source<'_> {
     }
 
     async fn switch(&self, transfer: &mut Transfer<'_>) -> Result<Instant, Failure> {
-        let (mut first_try, mut parked) = (Instant::now(), BTreeMap::new());
+        let mut first_try = Instant::now();
+        let mut parked = BTreeMap::new();
         loop {
-            let (started, patience) = (Instant::now(), 1 + first_try.elapsed().as_secs() as u32);
+            let started = Instant::now();
+            let patience = 1 + first_try.elapsed().as_secs() as u32;
             transfer.call_time_max = WORK_TIME_MAX;
             let are_equal = self.round(transfer, Step::Switching, b"").await?;
             let took = started.elapsed();

@@ -78,7 +78,8 @@ struct Batch {
 impl<'a> Transfer<'a> {
     /// Measures the target's clock, and follows the changes from now on.
     pub(super) async fn new(host: &'a dyn Host, to: u64, attempt: Attempt, slots: &'a Slots) -> Result<Self, Failure> {
-        let (mut least_ms, mut most_ms) = (i64::MIN, i64::MAX);
+        let mut least_ms = i64::MIN;
+        let mut most_ms = i64::MAX;
         for _ in 0..3 {
             let sent_ms = host.clock_ms();
             let answer = host.call(to, Request::Clock.into(), CALL_TIME_MAX).await?;
@@ -118,7 +119,9 @@ impl<'a> Transfer<'a> {
     pub(super) async fn copy_page(&mut self, bytes_max: u64) -> Result<Option<Bytes>, Failure> {
         let Some(from) = self.uncopied.take() else { return Ok(None) };
         // The changes up to the newest state are not in the backlog for these keys.
-        let (state, mut page, mut bytes) = (self.newest.clone(), Vec::new(), 0);
+        let state = self.newest.clone();
+        let mut page = Vec::new();
+        let mut bytes = 0;
         for (count, (key, stored)) in state.stored_range(&from, None).enumerate() {
             if count == PAGE_KEYS_MAX || bytes >= bytes_max {
                 self.uncopied = Some(Bytes::copy_from_slice(key));

@@ -45,7 +45,8 @@ impl View {
         events.extend(self.connected.difference(&before.connected).map(|id| format!("connected to node {id}")));
         events
             .extend(before.connected.difference(&self.connected).map(|id| format!("lost the connection to node {id}")));
-        let (was, is) = (before.problems.as_deref().unwrap_or_default(), self.problems.as_deref().unwrap_or_default());
+        let was = before.problems.as_deref().unwrap_or_default();
+        let is = self.problems.as_deref().unwrap_or_default();
         events.extend(is.iter().filter(|problem| !was.contains(problem)).cloned());
         if is.is_empty() && !was.is_empty() {
             events.push("can serve clients again".to_owned());

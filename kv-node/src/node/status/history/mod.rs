@@ -107,11 +107,12 @@ impl History {
     }
 
     fn add(&self, sample: Sample, events: Vec<String>) {
-        let (mut recorded, now) = (self.0.lock(), Instant::now());
+        let mut recorded = self.0.lock();
+        let now = Instant::now();
         recorded.samples.push_back(sample);
         recorded.events.extend(events.into_iter().map(|text| (now, text)));
-        let (too_many, too_old) =
-            (recorded.samples.len().saturating_sub(SAMPLES_MAX), recorded.events.len().saturating_sub(EVENTS_MAX));
+        let too_many = recorded.samples.len().saturating_sub(SAMPLES_MAX);
+        let too_old = recorded.events.len().saturating_sub(EVENTS_MAX);
         recorded.samples.drain(..too_many);
         recorded.events.drain(..too_old);
     }
@@ -142,7 +143,8 @@ impl Counts {
     fn since(&self, before: &Counts, followers_lag: BTreeMap<u64, u64>) -> Sample {
         let passed_s = self.at.duration_since(before.at).as_secs_f64().max(0.001);
         let per_s = |count: u64| (count as f64 / passed_s).round() as u64;
-        let (requests, syncs) = (self.requests.since(&before.requests), self.syncs.since(&before.syncs));
+        let requests = self.requests.since(&before.requests);
+        let syncs = self.syncs.since(&before.syncs);
         Sample {
             writes_per_s: per_s(self.writes.saturating_sub(before.writes)),
             requests_per_s: per_s(requests.count()),
@@ -162,13 +164,15 @@ pub(crate) async fn record(node: Arc<Node>) {
 async fn record_samples(node: &Node) {
     let mut ticks = interval(INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut counts, mut view) = (Counts::of(node), View::default());
+    let mut counts = Counts::of(node);
+    let mut view = View::default();
     let mut logged = Logged::default();
     ticks.tick().await;
     loop {
         ticks.tick().await;
-        let (status, followers_lag, next) =
-            (node.backend.status(), node.replication.followers_lag().await, Counts::of(node));
+        let status = node.backend.status();
+        let followers_lag = node.replication.followers_lag().await;
+        let next = Counts::of(node);
         let next_view = View::of(node, &status);
         let mut events = next_view.since(&view);
         events.extend(logged.update(conditions::of(node), Instant::now()));

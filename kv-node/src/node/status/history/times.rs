@@ -20,7 +20,8 @@ impl Times {
     /// over it. `None` if nothing was counted.
     pub(super) fn quantile(&self, part: f64) -> Option<u64> {
         let wanted = self.count() as f64 * part;
-        let (mut counted, mut begin) = (0.0, 0);
+        let mut counted = 0.0;
+        let mut begin = 0;
         for (end, count) in self.0.iter().map(|(end, count)| (*end, *count as f64)) {
             if count > 0.0 && counted + count >= wanted {
                 let width = end.unwrap_or(begin).saturating_sub(begin) as f64;

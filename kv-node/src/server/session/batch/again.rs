@@ -127,7 +127,8 @@ fn once_more(
     outdated: Outdated,
     (protocol, database): (Protocol, Space),
 ) -> Result<PendingWork, Frame> {
-    let (login, users) = (client.login.clone(), Arc::clone(&client.rules));
+    let login = client.login.clone();
+    let users = Arc::clone(&client.rules);
     let mut then = Client::in_name_of(login, users, Arc::clone(&client.node));
     (then.protocol, then.database, then.in_transaction_or_script) = (protocol, database, false);
     then.set_staleness(outdated.staleness);

@@ -362,7 +362,8 @@ impl<'a> Batch<'a> {
 
     /// Waits for the reply to the last request.
     async fn await_reply(&mut self, client: &mut Client, answer: BoxFuture<'static, Frame>) {
-        let (slot, started) = (self.replies.len() - 1, Instant::now());
+        let slot = self.replies.len() - 1;
+        let started = Instant::now();
         let may_write = self.requests[slot].get().command.is_some_and(|command| command.may_write());
         self.replies[slot].frame = match self.fence.refusal_of(slot, may_write) {
             Some(refusal) => refusal,
@@ -510,7 +511,8 @@ impl<'a> Batch<'a> {
                 self.share.get_or_insert_with(new).set(self.copied_bytes);
             }
             self.permit = None;
-            let (first, started) = (*first, Instant::now());
+            let first = *first;
+            let started = Instant::now();
             let is_stale_read = matches!(step, PendingWork::Read { staleness, .. } if *staleness != Staleness::None);
             if client.is_unsettled && !is_stale_read && !matches!(step, PendingWork::Answer { .. }) {
                 match Box::pin(order::settle(client)).await {
@@ -583,7 +585,8 @@ fn is_paused(client: &Client, request: Request<'_>) -> bool {
 
 /// Whether nothing has to happen before a request is handled, as is usual.
 fn is_ready(client: &Client, request: Request<'_>) -> bool {
-    let (node, waiting) = (&client.node, Handling::CHANGES_USER | Handling::AWAITS_MESSAGES | Handling::AWAITS_EARLIER);
+    let node = &client.node;
+    let waiting = Handling::CHANGES_USER | Handling::AWAITS_MESSAGES | Handling::AWAITS_EARLIER;
     node.pause.paused().is_none()
         && node.access.rules.version() == client.rules.version
         && !request.command.is_some_and(|command| command.handling.intersects(waiting))

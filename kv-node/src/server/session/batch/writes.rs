@@ -66,7 +66,8 @@ impl Batch<'_> {
             tracking.end_writes(own);
         }
         assert_eq!(outcomes.len(), count, "one outcome for each op");
-        let (mut outdated, mut answers) = (Vec::new(), Vec::new());
+        let mut outdated = Vec::new();
+        let mut answers = Vec::new();
         for (Submitted { slot, reply, elements_cost, again }, outcome) in self.submitted.drain(..).zip(outcomes) {
             match outcome {
                 Ok(Outcome::OtherRules) => outdated.push(Outdated { slot, again, staleness: Staleness::None }),
@@ -91,7 +92,8 @@ impl Batch<'_> {
 
     /// Makes the replies to logged reads of collections, until they have grown large.
     pub(super) async fn make_answers(&mut self, client: &Client) {
-        let (node, bytes_max) = (&client.node, self.copied_bytes + REPLIES_BYTES_MAX);
+        let node = &client.node;
+        let bytes_max = self.copied_bytes + REPLIES_BYTES_MAX;
         let is_answer = |(_, step): &mut (usize, PendingWork)| matches!(step, PendingWork::Answer { .. });
         while self.copied_bytes <= bytes_max
             && let Some((slot, PendingWork::Answer { reply, outcome, cost })) = self.steps.pop_front_if(is_answer)
@@ -126,7 +128,10 @@ impl Batch<'_> {
 
     /// How many steps from the first one, which is a write, can be submitted together.
     fn writes_count(&self, node: &Node) -> usize {
-        let (mut count, mut read_keys, mut read_cost, mut sharing) = (0, 0, 0usize, Sharing::default());
+        let mut count = 0;
+        let mut read_keys = 0;
+        let mut read_cost = 0usize;
+        let mut sharing = Sharing::default();
         for (position, (slot, step)) in self.steps.iter().enumerate() {
             match step {
                 PendingWork::Write { write, .. } => {
@@ -174,11 +179,13 @@ impl Batch<'_> {
             return;
         }
         await_eviction(&client.node).await;
-        let (mut slots, mut jobs) = (Vec::with_capacity(count), Vec::with_capacity(count));
+        let mut slots = Vec::with_capacity(count);
+        let mut jobs = Vec::with_capacity(count);
         for (slot, step) in self.steps.drain(..count) {
             if let PendingWork::Execute(work) = step {
                 slots.push(slot);
-                let (protocol, login) = (self.replies[slot].protocol, &client.login);
+                let protocol = self.replies[slot].protocol;
+                let login = &client.login;
                 jobs.push(Job { work, protocol, user: login.user.clone(), user_since: login.since });
             }
         }
@@ -228,7 +235,8 @@ async fn await_eviction(node: &Node) {
 /// A read as an op.
 fn logged(read: Read, request: Request<'_>, node: &Arc<Node>) -> Write {
     let elements_cost = (!read.is_on_strings()).then_some(0);
-    let (read, node) = (LoggedRead::new(read, request.keys().unwrap_or_default()), Arc::clone(node));
+    let read = LoggedRead::new(read, request.keys().unwrap_or_default());
+    let node = Arc::clone(node);
     Write {
         op: read.op(node.replication.transaction_failure()),
         reply: Box::new(move |outcome| read.reply(outcome, &node)),

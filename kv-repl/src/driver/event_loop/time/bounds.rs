@@ -62,7 +62,8 @@ impl Bounds {
     /// What is within both these and the `newer` bounds; `None` if they contradict each other.
     fn and(self, newer: Bounds) -> Option<Bounds> {
         let older = self.aged(newer.at);
-        let (earliest, latest) = (older.earliest.max(newer.earliest), older.latest.min(newer.latest));
+        let earliest = older.earliest.max(newer.earliest);
+        let latest = older.latest.min(newer.latest);
         (earliest <= latest).then_some(Bounds { at: newer.at, earliest, latest })
     }
 }
@@ -131,7 +132,8 @@ impl Clocks {
     /// Takes a reading of the clock of this node. Returns the bounds by which to stamp entries.
     pub(super) fn update(&mut self, me: Member, own: Bounds, configuration: &Configuration) -> Bounds {
         let now = own.at;
-        let (before, majority) = (self.known.aged(now), self.of_majority(me, own, configuration));
+        let before = self.known.aged(now);
+        let majority = self.of_majority(me, own, configuration);
         if majority.earliest > before.latest {
             self.catch_up.get_or_insert((now, before.latest));
         }

@@ -241,7 +241,8 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
     }
 
     pub(super) fn handle_read_clock_reply(&mut self, from: Member, reply: ReadClockReply) {
-        let (asked, now) = (reply.token.wrapping_sub(self.time.token_base), micros(self.host.monotonic()));
+        let asked = reply.token.wrapping_sub(self.time.token_base);
+        let now = micros(self.host.monotonic());
         if asked > now {
             return;
         }

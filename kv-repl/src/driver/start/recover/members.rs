@@ -32,7 +32,8 @@ pub(super) async fn check(
     more: &[(NodeId, String)],
     transport: &AnyTransport,
 ) -> Result<(), RecoverError> {
-    let (mut unknown, mut asked) = (Vec::new(), Vec::new());
+    let mut unknown = Vec::new();
+    let mut asked = Vec::new();
     for member in plan.members.iter().filter(|member| member.is_voter && member.id != plan.id) {
         let given = more.iter().filter(|(id, _)| *id == member.id).map(|(_, address)| address);
         let addresses: Vec<&String> = member.addresses.iter().chain(given).collect();

@@ -288,7 +288,8 @@ async fn blocking<R: Send + 'static>(
     locks: &Arc<Locks>,
     work: impl FnOnce(&Path) -> Result<R, RecoverError> + Send + 'static,
 ) -> Result<R, RecoverError> {
-    let (path, locks) = (dir.to_owned(), locks.clone());
+    let path = dir.to_owned();
+    let locks = locks.clone();
     let work = move || {
         let done = work(&path);
         drop(locks);

@@ -78,7 +78,8 @@ pub(super) fn write_new<S: StateMachine>(dir: &Path, survivor: Survivor<S>) -> R
         let Survivor { plan, state, term } = survivor;
         // The node may have known a later term than that of its last entry.
         let last = EntryId::new(term.max(state.applied.term), state.applied.index);
-        let (levels, clock_ms) = (state.configuration().levels(), state.stamp_ms());
+        let levels = state.configuration().levels();
+        let clock_ms = state.stamp_ms();
         // The new cluster counts as bootstrapped like the old one.
         let secret = marked(draw_secret()?, state.bootstrap.as_ref().map(BootstrapRecord::mark));
         let state = InitialState { machine: state.machine, last, clock_ms };
@@ -124,7 +125,8 @@ fn next_move(dir: &Path) -> io::Result<Option<(PathBuf, PathBuf)>> {
     let unfinished = dir.join(UNFINISHED);
     let old = unfinished.join(OLD);
     for part in PARTS {
-        let (new, place) = (unfinished.join(part), dir.join(part));
+        let new = unfinished.join(part);
+        let place = dir.join(part);
         if new.try_exists()? {
             return Ok(Some(if place.try_exists()? { (place, old.join(part)) } else { (new, place) }));
         }

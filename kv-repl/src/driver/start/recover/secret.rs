@@ -34,7 +34,8 @@ impl<S: StateMachine> Replica<S> {
             }
         };
         if record.cluster_id() != cluster {
-            let (found, wanted) = (short(&record.cluster_id()), short(&cluster));
+            let found = short(&record.cluster_id());
+            let wanted = short(&cluster);
             return Err(io::Error::other(format!("it belongs to cluster {found}, not to cluster {wanted}")));
         }
         Ok(record.secret)

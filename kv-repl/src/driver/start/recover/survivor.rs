@@ -146,7 +146,8 @@ impl Tail {
         if is_older(checkpoint, log)? {
             return Ok(Tail { end: first, lost: Vec::new() });
         }
-        let (base, last) = (log.recovery.base.index, log.recovery.last.index);
+        let base = log.recovery.base.index;
+        let last = log.recovery.last.index;
         let gap = (base >= first).then_some(Damage { first, last: Some(base) });
         let damaged = lost_ranges(log).filter(|lost| lost.last.is_none_or(|last| last >= first));
         let damaged = damaged.map(|lost| Damage { first: lost.first.max(first), ..lost });
@@ -158,7 +159,8 @@ impl Tail {
 /// Whether the log is older than the checkpoint. A node that has received a checkpoint stores it
 /// before it resets its log.
 fn is_older(checkpoint: EntryId, log: &Scan) -> Result<bool, BoxError> {
-    let (base, last) = (log.recovery.base, log.recovery.last);
+    let base = log.recovery.base;
+    let last = log.recovery.last;
     let contains =
         |lost: &Damage| lost.first <= checkpoint.index && lost.last.is_none_or(|last| checkpoint.index <= last);
     let next = match lost_ranges(log).find(contains) {
@@ -192,7 +194,8 @@ fn check<S: StateMachine>(entry: &Entry) -> Result<(), BoxError> {
 }
 
 fn check_levels<S: StateMachine>(configuration: &Configuration) -> Result<(), BoxError> {
-    let (known, levels) = (Levels { replication: LEVEL_MAX, machine: S::LEVEL_MAX }, configuration.levels());
+    let known = Levels { replication: LEVEL_MAX, machine: S::LEVEL_MAX };
+    let levels = configuration.levels();
     if known.covers(levels) {
         return Ok(());
     }

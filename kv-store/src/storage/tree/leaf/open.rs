@@ -37,7 +37,8 @@ impl OpenLeaf {
     /// Appends a pair. Its contribution is zero until [`Leaf::hash`].
     pub(in crate::storage::tree) fn push(&mut self, key: &[u8], stored: &StoredValueRef<'_>, secret: Option<&Secret>) {
         let contribution = record::kept(key, stored, secret, Sum::ZERO);
-        let (bytes, body) = (record::bytes(key, stored, contribution), stored.body());
+        let bytes = record::bytes(key, stored, contribution);
+        let body = stored.body();
         let write = |out: &mut [u8]| record::write(key, stored, contribution, out);
         if fits_into_leaf(bytes, body.as_ref()) {
             let start = self.records.len();
