@@ -1,22 +1,24 @@
-//! Patches Lua, and finds the commit that `kv-node --version` shows, if there is one: in the
-//! variable `KV_COMMIT`, in the package (`cargo package` notes it there), or in the repository.
+//! Finds the commit that `kv-node --version` shows, if there is one: in the variable `KV_COMMIT`,
+//! in the package (`cargo package` notes it there), or in the repository.
 //!
 //! A new commit alone causes no build. This script runs when a source file has changed, and then
 //! the program is compiled in any case. So it may show an older commit, but always one with its
 //! sources.
 
-#[path = "build/lua.rs"]
-mod lua;
-
 use std::env;
 use std::process::Command;
 
 /// What the program is made from, seen from this package.
-const SOURCES: [&str; 10] = [
+const SOURCES: [&str; 15] = [
     "build.rs",
-    "build",
     "src",
     "Cargo.toml",
+    "archive",
+    "lua",
+    "rdb",
+    "resp",
+    "server",
+    "util",
     "../kv-repl/src",
     "../kv-store/src",
     "../kv-wal/src",
@@ -28,10 +30,6 @@ const SOURCES: [&str; 10] = [
 const DIGITS: usize = 12;
 
 fn main() {
-    if lua::run_if_child() {
-        return;
-    }
-    lua::patch();
     say("cargo::rerun-if-changed=build.rs");
     say("cargo::rerun-if-env-changed=KV_COMMIT");
     let given = env::var("KV_COMMIT").ok().map(|commit| commit.trim().to_owned()).filter(|commit| !commit.is_empty());

@@ -6,15 +6,16 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
+use kv_node_archive::{Address, ArchiveOptions, Hints, History, HistoryId, Point, Reader, Span, Undecided, Verified};
+use kv_node_util::hex::hex;
+use kv_node_util::utc::Utc;
 use kv_repl::{BoxError, Replica};
 use kv_store::{Index, Store};
 use serde_json::{Value, json};
 
-use super::backup::{SavedShard, Utc};
+use super::backup::SavedShard;
 use super::settings::units::time;
 use super::{print_error, print_line};
-use crate::archive::{Address, ArchiveOptions, Hints, History, HistoryId, Point, Reader, Span, Undecided, Verified};
-use crate::util::hex::hex;
 
 /// Old objects may be removed while an archive is listed. Then something seems to be missing, and
 /// it is listed again, at most so many times.
@@ -248,12 +249,6 @@ fn range(history: &History) -> String {
     match (spans.first(), spans.last()) {
         (Some(first), Some(last)) => format!("from {} to {}", Utc(first.from.clock_ms), Utc(last.to.clock_ms)),
         _ => "no restorable state".to_owned(),
-    }
-}
-
-impl std::fmt::Display for Point {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "index {} ({})", self.index, Utc(self.clock_ms))
     }
 }
 

@@ -5,14 +5,14 @@ use std::io::{self, BufWriter, Write as _};
 use std::process::ExitCode;
 
 use clap::Args;
+use kv_node_archive::{Address, History, Reader, Span, Write, WriteKind};
+use kv_node_util::glob;
+use kv_node_util::utc::Utc;
 use kv_repl::BoxError;
 use serde_json::json;
 
 use super::archive::{choose, parse_moment};
-use super::backup::Utc;
 use super::print_error;
-use crate::archive::{Address, History, Reader, Span, Write, WriteKind};
-use crate::util::glob;
 
 #[derive(Debug, Args)]
 pub(super) struct LogArgs {

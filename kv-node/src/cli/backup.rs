@@ -25,7 +25,6 @@ pub(super) use directory::ShardFiles;
 use rdb::ConvertArgs;
 use save::SaveArgs;
 pub(super) use saved_shard::SavedShard;
-pub(super) use summary::Utc;
 
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
@@ -108,7 +107,7 @@ fn show(args: &FileArgs, read: fn(&Path) -> Result<Contents, BackupError>, depth
 pub(super) fn open(path: &Path) -> io::Result<Box<dyn Read>> {
     let input: Box<dyn Read> =
         if is_standard(path) { Box::new(io::stdin().lock()) } else { Box::new(File::open(path)?) };
-    kv_repl::ReplicatedStore::open_backup(input, &crate::node::replication::settings::KEPT)
+    kv_repl::ReplicatedStore::open_backup(input, &kv_server::node::replication::settings::KEPT)
 }
 
 /// Whether a path stands for standard input or output.

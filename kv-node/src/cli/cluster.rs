@@ -10,6 +10,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use kv_node_resp::Frame;
 use thiserror::Error;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::sleep;
@@ -21,7 +22,6 @@ use super::serve::client_tls::ClientTlsArgs;
 use super::serve::peer_tls::PeerTlsArgs;
 use super::serve::protected_mode::ProtectedMode;
 use super::{print_error, print_line, settings, shell};
-use crate::resp::Frame;
 use children::{Children, Ended};
 
 /// From a node's client port to its port for the other nodes.

@@ -6,15 +6,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kv_node_util::home;
 use kv_repl::transport::tls::server_config;
+use kv_server::auth::passwords::PasswordFile;
 
 use super::serve::listen::ListenAddress;
 use super::serve::own_id::OwnId;
 use super::serve::parse_peer;
 use super::serve::peer_tls::expect_host_names;
 use super::settings::units::bytes;
-use crate::auth::passwords::PasswordFile;
-use crate::util::home;
 
 type Settings = BTreeMap<String, String>;
 

@@ -3,11 +3,11 @@
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
+use kv_node_resp::Frame;
 
 use super::member::ask_the_leader;
 use super::remote::access::Access;
 use super::{print_error, print_line};
-use crate::resp::Frame;
 
 #[derive(Debug, Args)]
 pub(super) struct LeaderArgs {

@@ -5,6 +5,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
+use kv_node_resp::Frame;
 use serde_json::{Value, json};
 use thiserror::Error;
 
@@ -14,7 +15,6 @@ use super::remote::client::{Client, ClientError};
 use super::remote::nodes::{NodeReport, discover};
 use super::serve::parse_peer;
 use super::{addresses, print_error, print_line};
-use crate::resp::Frame;
 
 /// How long to wait for a reply. Longer than the leader itself waits for a change before it
 /// replies.

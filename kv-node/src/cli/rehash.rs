@@ -4,13 +4,13 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use kv_node_resp::Frame;
 use kv_store::HashFunction;
 
 use super::remote::access::Access;
 use super::remote::client::{Client, ClientError};
 use super::remote::nodes;
 use super::{addresses, print_error, print_line};
-use crate::resp::Frame;
 
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(600);
 /// How many times the estimated pause it waits beyond that.

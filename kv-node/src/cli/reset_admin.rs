@@ -10,12 +10,12 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use kv_node_util::hex::hex;
+use kv_server::auth::users::{DEFAULT_USER, has_spaces, hash_of};
+use kv_server::node::access::reset::{self, Request};
 
 use super::settings::units::time;
 use super::{print_error, print_line};
-use crate::auth::users::{DEFAULT_USER, has_spaces, hash_of};
-use crate::node::access::reset::{self, Request};
-use crate::util::hex::hex;
 
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 const NAME_BYTES_MAX: usize = 1024;

@@ -5,11 +5,11 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use kv_node_resp::Frame;
 
 use super::remote::access::Access;
 use super::remote::client::{Client, ClientError};
 use super::{addresses, print_error, print_line};
-use crate::resp::Frame;
 
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(60);
 

@@ -5,8 +5,7 @@ use std::path::PathBuf;
 
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Arg, Command};
-
-use crate::util::home;
+use kv_node_util::home;
 
 pub(super) fn accept_all(command: Command) -> Command {
     command.mut_args(accept).mut_subcommands(accept_all)

@@ -6,6 +6,9 @@ use std::process::ExitCode;
 
 use clap::Args;
 use indicatif::HumanBytes;
+use kv_node_util::units::show_seconds;
+use kv_server::node::status::conditions::{Condition, UNDECIDED_TEXT, clock_skew_text, disk_full_text, disk_low_text};
+use kv_server::node::status::memory::MemoryStatus;
 use serde_json::json;
 
 use super::doctor::is_loopback;
@@ -14,11 +17,8 @@ use super::remote::nodes::{NodeReport, discover};
 use super::remote::shards::Fleet;
 use super::shard::report::Report;
 use super::{addresses, print_error, print_line};
-use crate::node::status::conditions::{Condition, UNDECIDED_TEXT, clock_skew_text, disk_full_text, disk_low_text};
-use crate::node::status::memory::MemoryStatus;
-use crate::util::units::show_seconds;
 
-pub(super) use crate::node::status::conditions::CLOCK_DIFFERENCE_MS_MAX;
+pub(super) use kv_server::node::status::conditions::CLOCK_DIFFERENCE_MS_MAX;
 
 #[derive(Debug, Args)]
 pub(super) struct StatusArgs {
@@ -145,7 +145,7 @@ fn last_election(nodes: &[NodeReport]) -> Option<String> {
 
 /// The counts matter to an operator who has a limit, or who may switch the formula.
 fn memory(nodes: &[NodeReport]) -> Option<String> {
-    let MemoryStatus { formula, bytes_by_formula, limit_bytes } = leader(nodes)?.memory.as_ref()?;
+    let MemoryStatus { formula, bytes_by_formula, limit_bytes, .. } = leader(nodes)?.memory.as_ref()?;
     let used_bytes = *bytes_by_formula.get(formula)?;
     let others = bytes_by_formula.iter().filter(|(other, _)| *other != formula);
     if limit_bytes.is_none() && others.clone().all(|(_, bytes)| *bytes <= used_bytes) {

@@ -20,6 +20,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use kv_node_resp::Frame;
+use kv_node_util::hex::hex;
 use kv_store::{Index, Space};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -30,8 +32,6 @@ use super::remote::nodes::{NodeReport, discover};
 use super::remote::shards::Fleet;
 use super::shard::report::Report;
 use super::{print_error, print_line};
-use crate::resp::Frame;
-use crate::util::hex::hex;
 use audit::{MarkRecord, record_at};
 use compare::differences;
 

@@ -8,12 +8,12 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use kv_node_archive::HistoryId;
+use kv_server::node::ownership::Ownership;
 use kv_store::{Slots, Store, backup};
 
 use super::contents::read_shard;
 use super::saved_shard::{SavedShard, list};
-use crate::archive::HistoryId;
-use crate::node::ownership::Ownership;
 
 /// Backups of different shards of one cluster, in the order of their numbers.
 pub(in crate::cli) struct ShardFiles {
@@ -172,8 +172,9 @@ fn are_of_one_cluster(one: &Ownership, other: &Ownership) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use kv_server::node::ownership::{Outgoing, Phase};
+
     use super::*;
-    use crate::node::ownership::{Outgoing, Phase};
 
     /// The slots that count in two files, if the first shard has released the slot 9.
     fn check(slots_of_target: &str, expected: [&str; 2]) {

@@ -2,12 +2,12 @@
 
 use std::path::Path;
 
+use kv_node_util::utc::Utc;
 use kv_store::BackupError;
 use serde_json::{Value, json};
 
 use super::contents::Contents;
 use super::directory::ShardFiles;
-use super::summary::Utc;
 use crate::cli::print_line;
 
 /// Shows each file as `read` finds it, and then the whole. Returns whether all is well.

@@ -4,15 +4,15 @@ use std::io::{self, BufWriter, Read, Write};
 use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
+use kv_node_rdb::crc64_after;
+use kv_node_rdb::write::joined::Plan;
+use kv_node_rdb::write::{Dialect, Snapshot, readers_of, version_of};
 use kv_store::{ReadView, backup};
 use serde_json::json;
 
 use super::directory::ShardFiles;
 use super::save::{SaveError, Saved, write_to};
 use super::saved_shard::SavedShard;
-use crate::rdb::crc64_after;
-use crate::rdb::write::joined::Plan;
-use crate::rdb::write::{Dialect, Snapshot, readers_of, version_of};
 
 /// The magic and the version.
 const HEAD_BYTES: usize = 9;

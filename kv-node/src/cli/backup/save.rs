@@ -11,6 +11,8 @@ use std::{fs, thread};
 
 use bytes::{Buf, Bytes};
 use clap::Args;
+use kv_node_resp::Frame;
+use kv_server::node::status::shard::ShardStatus;
 use kv_store::BackupError;
 use rustix::process::nice;
 use thiserror::Error;
@@ -25,8 +27,6 @@ use crate::cli::remote::access::Access;
 use crate::cli::remote::client::{Client, ClientError};
 use crate::cli::settings::units::some_bytes;
 use crate::cli::{print_error, print_line};
-use crate::node::status::shard::ShardStatus;
-use crate::resp::Frame;
 
 /// How long a reply may take. It is longer than a node looks for a leader.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(60);

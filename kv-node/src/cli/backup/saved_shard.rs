@@ -2,11 +2,11 @@
 
 use std::fmt;
 
+use kv_server::node::ownership::Ownership;
 use kv_store::{ReadView, SLOTS_COUNT, Slots};
 use serde_json::{Value, json};
 
 use crate::cli::print_error;
-use crate::node::ownership::Ownership;
 
 /// The shard that a saved state comes from.
 #[derive(Clone, Debug)]

@@ -3,6 +3,7 @@
 use std::io;
 use std::time::Duration;
 
+use kv_node_resp::{Frame, ReplyError, ReplyReader, encode_request};
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
@@ -10,7 +11,6 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 use crate::cli::remote::access::Access;
-use crate::resp::{Frame, ReplyError, ReplyReader, encode_request};
 
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
 /// How long a reply may take. A node itself gives up earlier, and says so.

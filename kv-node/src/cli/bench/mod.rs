@@ -84,7 +84,7 @@ pub(super) struct BenchArgs {
 }
 
 fn value_bytes(text: &str) -> Result<usize, String> {
-    let max = crate::resp::BULK_BYTES_MAX;
+    let max = kv_node_resp::BULK_BYTES_MAX;
     let count = bytes(text)? as usize;
     if count <= max { Ok(count) } else { Err(format!("the maximum value size is {max} bytes")) }
 }

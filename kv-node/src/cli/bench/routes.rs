@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kv_node_resp::Frame;
+use kv_server::node::options::join_address;
 use kv_store::{SLOTS_COUNT, slot_of};
 use parking_lot::RwLock;
 use tokio::sync::Mutex;
@@ -11,8 +13,6 @@ use tokio::time::Instant;
 use super::connection::{Connection, Failure};
 use crate::cli::remote::access::Access;
 use crate::cli::remote::redirect::moved_to;
-use crate::node::options::join_address;
-use crate::resp::Frame;
 
 /// The shortest time between two requests for the map.
 const REFRESH_PAUSE: Duration = Duration::from_millis(500);

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
 
+use kv_node_util::hex::hex;
 use kv_repl::transport::tls::{client_config, server_config};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
@@ -11,7 +12,6 @@ use rcgen::{
 use sha2::{Digest, Sha256};
 
 use crate::cli::handshake::handshake;
-use crate::util::hex::hex;
 
 /// Most bytes of a host name.
 const NAME_BYTES_MAX: usize = 253;

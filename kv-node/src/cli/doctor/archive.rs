@@ -4,11 +4,11 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 
+use kv_node_archive::{Address, ArchiveOptions, PlaceError};
 use rustix::fs::{Access, access};
 use tokio::time::timeout;
 
 use super::Finding;
-use crate::archive::{Address, ArchiveOptions, PlaceError};
 
 const CHECK: &str = "archive";
 const TEST_TIME_MAX: Duration = Duration::from_secs(30);

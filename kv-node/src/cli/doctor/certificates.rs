@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_repl::transport::tls::{TlsError, client_config, server_config};
+use kv_server::node::options::split_address;
 use rustls::pki_types::UnixTime;
 use rustls::time_provider::TimeProvider;
 use rustls::{ClientConfig, ServerConfig};
@@ -13,7 +14,6 @@ use rustls::{ClientConfig, ServerConfig};
 use super::Finding;
 use crate::cli::handshake::handshake;
 use crate::cli::serve::ServeArgs;
-use crate::node::options::split_address;
 
 const CHECK: &str = "certificates";
 const DAY: Duration = Duration::from_secs(24 * 3600);

@@ -2,17 +2,17 @@
 
 use std::time::{Duration, Instant};
 
+use kv_node_resp::Frame;
 use kv_repl::types::Levels;
+use kv_server::backend::wall_clock_ms;
+use kv_server::node::status::NodeStatus;
 use kv_store::Store;
 
 use super::{Finding, is_loopback};
-use crate::backend::wall_clock_ms;
 use crate::cli::remote::access::Access;
 use crate::cli::remote::client::{Client, ClientError};
 use crate::cli::remote::nodes::ask;
 use crate::cli::status::CLOCK_DIFFERENCE_MS_MAX;
-use crate::node::status::NodeStatus;
-use crate::resp::Frame;
 
 const ACCESS: &str = "access";
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(5);

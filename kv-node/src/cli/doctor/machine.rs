@@ -3,10 +3,11 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use kv_node_util::memory::cgroup_limit_bytes;
+
 use super::Finding;
 use super::disk::in_mib;
 use crate::cli::serve::{ServeArgs, open_files};
-use crate::util::memory::cgroup_limit_bytes;
 
 /// The process id of the node that runs with this directory, if there is one. It holds a lock,
 /// which the system lists.

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use kv_server::node::options::split_address;
+
 use super::Finding;
 use crate::cli::serve::ServeArgs;
 use crate::cli::settings::unknown_variables;
-use crate::node::options::split_address;
 
 const CHECK: &str = "settings";
 

@@ -4,12 +4,12 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
+use kv_node_rdb::position::Stage;
+use kv_node_resp::{Frame, encode_request};
 
 use super::error::{Error, code_of};
 use super::shown;
 use crate::cli::client::Client;
-use crate::rdb::position::Stage;
-use crate::resp::{Frame, encode_request};
 
 /// Either ops or commands.
 #[derive(Default)]

@@ -5,6 +5,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use kv_node_resp::Frame;
 
 use super::digest::{Depth, Digest, Knows, absent, digests};
 use super::error::Error;
@@ -15,7 +16,6 @@ use super::target::Target;
 use super::{now_ms, reconnecting, shown};
 use crate::cli::client::Client;
 use crate::cli::print_line;
-use crate::resp::Frame;
 
 const KEYS_AT_ONCE: usize = 500;
 /// The search ends after so many keys that differ, and so many of them are printed.

@@ -8,14 +8,14 @@ use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use bytes::Bytes;
+use kv_node_rdb::held::release;
+use kv_node_resp::{Frame, encode_request};
 
 use super::error::{Error, code_of};
 use super::now_ms;
 use super::producers::{Producers, Settings};
 use super::source::{call_if_offered, number_of};
 use crate::cli::client::Client;
-use crate::rdb::held::release;
-use crate::resp::{Frame, encode_request};
 
 const PAGE_COUNT: usize = 500;
 /// Where a HyperLogLog caches its count, which reads change in Redis.

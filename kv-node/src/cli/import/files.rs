@@ -9,6 +9,10 @@ use std::path::Path;
 use std::time::Instant;
 
 use bytes::BytesMut;
+use kv_node_rdb::held::Hold;
+use kv_node_rdb::position::Stage;
+use kv_node_rdb::read::is_rdb;
+use kv_node_resp::{Recorded, RecordedDecoder};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::error::{Error, midway};
@@ -17,10 +21,6 @@ use super::load::{Loader, OnUnfit, Options, progress_bar};
 use super::target::Target;
 use super::{ImportArgs, now_ms};
 use crate::cli::{print_error, print_line};
-use crate::rdb::held::Hold;
-use crate::rdb::position::Stage;
-use crate::rdb::read::is_rdb;
-use crate::resp::{Recorded, RecordedDecoder};
 
 const BUFFER_BYTES: usize = 256 << 10;
 /// A file that came from a diskless primary may end with the mark of the transfer.

@@ -9,6 +9,9 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use kv_node_rdb::held::Hold;
+use kv_node_rdb::position::{Replication, Stage, Stream};
+use kv_node_resp::Recorded;
 
 use super::backlog::{Backlog, Lag};
 use super::error::Error;
@@ -21,9 +24,6 @@ use super::spool::Spooled;
 use super::target::Target;
 use super::{ImportArgs, reconnecting};
 use crate::cli::{print_error, print_line};
-use crate::rdb::held::Hold;
-use crate::rdb::position::{Replication, Stage, Stream};
-use crate::resp::Recorded;
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause when none of several shards has sent anything.

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 
 use flate2::bufread::MultiGzDecoder;
 use indicatif::ProgressBar;
+use kv_node_resp::split_words;
 
 use super::error::Error;
-use crate::resp::split_words;
 
 const BUFFER_BYTES: usize = 256 << 10;
 const MANIFEST_BYTES_MAX: u64 = 1 << 20;
@@ -128,7 +128,7 @@ impl Input {
             _ => Box::new(stored),
         };
         let (start, content) = peek(content)?;
-        let is_ours = crate::rdb::read::is_rdb(&start) || start.starts_with(b"*");
+        let is_ours = kv_node_rdb::read::is_rdb(&start) || start.starts_with(b"*");
         match FOREIGN.iter().find(|(at, mark, _)| start.get(*at..).is_some_and(|rest| rest.starts_with(mark))) {
             Some((.., advice)) if !is_ours => Err(io::Error::other(*advice)),
             _ if start.is_empty() && self.bytes > 0 => Err(io::Error::other("the compressed file is empty")),

@@ -5,6 +5,8 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use kv_node_resp::Frame;
+use kv_server::command::catalog;
 use kv_store::{Slots, slot_of};
 
 use super::batch::{Batch, Gathered};
@@ -16,8 +18,6 @@ use crate::cli::remote::access::Access;
 use crate::cli::remote::nodes::discover;
 use crate::cli::remote::shards::Fleet;
 use crate::cli::{addresses, print_error};
-use crate::command::catalog;
-use crate::resp::Frame;
 
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(30);
 /// How long the cluster may be unavailable.

@@ -14,6 +14,8 @@ use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
+use kv_node_resp::{Recorded, RecordedDecoder, encode_request};
+use kv_server::node::export::IDEMPOTENCY_CAPABILITY;
 
 use super::backlog::Backlog;
 use super::error::Error;
@@ -21,8 +23,6 @@ use super::load::{Loader, progress_bar};
 use super::source::SILENCE_TIME_MAX;
 use crate::cli::client::{Client, ClientError};
 use crate::cli::remote::access::Stream;
-use crate::node::export::IDEMPOTENCY_CAPABILITY;
-use crate::resp::{Recorded, RecordedDecoder, encode_request};
 
 const LINE_BYTES_MAX: u64 = 1024;
 /// How long one [`Link::receive`] waits for commands, and how much it takes.

@@ -5,6 +5,11 @@ use std::io::Read;
 
 use bytes::Bytes;
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
+use kv_node_rdb::held::Hold;
+use kv_node_rdb::ops::{Builder, Unfit, pending_bytes};
+use kv_node_rdb::read::{Item, Part, Payload, read_file};
+use kv_node_resp::{Oversized, REQUEST_BYTES_MAX};
+use kv_server::command::catalog;
 use kv_store::{KEY_OVERHEAD_BYTES, Space};
 
 use super::error::Error;
@@ -14,11 +19,6 @@ use super::sorter::Sorter;
 use super::target::Target;
 use super::{now_ms, shown};
 use crate::cli::{print_error, print_line};
-use crate::command::catalog;
-use crate::rdb::held::Hold;
-use crate::rdb::ops::{Builder, Unfit, pending_bytes};
-use crate::rdb::read::{Item, Part, Payload, read_file};
-use crate::resp::{Oversized, REQUEST_BYTES_MAX};
 
 /// Most lines about what does not fit.
 const LISTED_COUNT_MAX: usize = 1000;

@@ -41,6 +41,7 @@ use std::process::ExitCode;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::{ArgGroup, Args};
+use kv_node_rdb::position::Stage;
 
 use self::error::{Error, midway};
 use self::follow::Follower;
@@ -51,7 +52,6 @@ use self::target::Target;
 use self::verified::Verified;
 use super::remote::access::Access;
 use super::{print_error, print_line};
-use crate::rdb::position::Stage;
 
 const RECONNECT_PAUSE: Duration = Duration::from_millis(250);
 

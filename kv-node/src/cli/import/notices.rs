@@ -4,6 +4,7 @@ use std::net::{Shutdown, TcpStream};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kv_node_resp::Frame;
 use parking_lot::Mutex;
 
 use super::error::Error;
@@ -12,7 +13,6 @@ use super::shards::Primary;
 use super::source::{Source, call_if_offered};
 use crate::cli::client::Client;
 use crate::cli::print_error;
-use crate::resp::Frame;
 
 /// What `A` stands for, without the classes of modules.
 const CLASSES: &str = "g$lshzxet";

@@ -4,19 +4,19 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kv_node_resp::{BULK_BYTES_MAX, Frame};
 use kv_repl::NodeId;
+use kv_server::backend::server::ServerBackend;
+use kv_server::command::{catalog, syntax_error};
+use kv_server::node::Node;
+use kv_server::node::client::Client;
+use kv_server::node::options::{About, NodeOptions};
+use kv_server::spec::Group;
 use kv_store::{KEY_BYTES_MAX, Space, VALUE_BYTES_MAX};
 use tokio::runtime::{Builder, Runtime};
 
 use super::rewrite::is;
 use super::shown;
-use crate::backend::server::ServerBackend;
-use crate::command::{catalog, syntax_error};
-use crate::node::Node;
-use crate::node::client::Client;
-use crate::node::options::{About, NodeOptions};
-use crate::resp::{BULK_BYTES_MAX, Frame};
-use crate::spec::Group;
 
 /// A client of a node that has no data and no peers.
 pub(super) struct Parser {
@@ -29,8 +29,8 @@ impl Parser {
     pub(super) fn new(databases_count: u64) -> Parser {
         let runtime = Builder::new_current_thread().enable_time().build().expect("it needs no resources");
         let about = About { client_address: String::new(), peer_address: String::new(), dir: Default::default() };
-        let options =
-            NodeOptions { databases_count: databases_count.try_into().unwrap_or(u32::MAX), ..Default::default() };
+        let mut options = NodeOptions::default();
+        options.databases_count = databases_count.try_into().unwrap_or(u32::MAX);
         let mut client =
             Client::new(0, Node::with_options(Arc::new(ServerBackend::new(NodeId::new(1))), about, options));
         client.node.replication.assume_newest_level();

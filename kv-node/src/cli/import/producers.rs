@@ -5,15 +5,15 @@
 
 use std::collections::BTreeSet;
 
+use kv_node_rdb::ops::can_be_repeated;
+use kv_node_rdb::read::{Part, Payload, ReadError};
+use kv_node_resp::Frame;
 use kv_store::Deduplication;
 
 use super::digest::{hash, value_of};
 use super::error::Error;
 use super::source::{call_if_offered, number_of};
 use crate::cli::client::Client;
-use crate::rdb::ops::can_be_repeated;
-use crate::rdb::read::{Part, Payload, ReadError};
-use crate::resp::Frame;
 
 /// What `XCFGSET` sets.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -1,14 +1,14 @@
 //! Turns a command that Redis has logged or replicated into commands for the cluster.
 //!
-//! Most stay as they are. Expiry times become absolute and [held](crate::rdb::held). Redis passes
+//! Most stay as they are. Expiry times become absolute and [held](kv_node_rdb::held). Redis passes
 //! on only what has taken effect, so conditions can be left out, also those of newer releases.
 
 use bytes::Bytes;
+use kv_node_rdb::held::Hold;
+use kv_node_rdb::ops::can_be_repeated;
+use kv_node_resp::parse_integer;
 
 use super::shown;
-use crate::rdb::held::Hold;
-use crate::rdb::ops::can_be_repeated;
-use crate::resp::parse_integer;
 
 /// `HSETEX KEEPTTL`, which is also how Redis 8 replicates `HINCRBYFLOAT`.
 const SET_FIELDS_KEEPING_TTLS: &str = "\

@@ -9,6 +9,8 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use kv_node_rdb::position::Stage;
+use kv_node_resp::{Frame, encode_request};
 
 use super::compare::{Comparer, Difference, Host, Scan, verdict};
 use super::cutover::Migration;
@@ -21,8 +23,6 @@ use super::source::{Source, call_if_offered, databases_in_use, field};
 use super::target::Target;
 use super::{ImportArgs, reconnecting};
 use crate::cli::print_line;
-use crate::rdb::position::Stage;
-use crate::resp::{Frame, encode_request};
 
 /// Few, because Redis holds their dumps until they are read.
 const KEYS_AT_ONCE: usize = 100;

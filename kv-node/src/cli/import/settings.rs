@@ -3,6 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use kv_node_resp::Frame;
+use kv_server::node::access::protection;
+use kv_server::node::replication::settings::{IDLE_TIMEOUT, SCRIPT_TIMEOUT};
 
 use super::error::Error;
 use super::shown;
@@ -10,9 +13,6 @@ use super::source::{Source, call_if_offered};
 use super::target::Target;
 use crate::cli::client::Client;
 use crate::cli::print_error;
-use crate::node::access::protection;
-use crate::node::replication::settings::{IDLE_TIMEOUT, SCRIPT_TIMEOUT};
-use crate::resp::Frame;
 
 /// The settings that are part of the replicated state, each with a remark on setting it.
 const REPLICATED: [(&str, &str); 7] = [

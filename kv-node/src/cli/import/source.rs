@@ -4,15 +4,15 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use kv_node_resp::Frame;
+use kv_node_util::hex::parse_byte;
+use kv_server::node::status::NodeStatus;
 use parking_lot::Mutex;
 
 use super::error::{Error, code_of};
 use super::shards::{Primary, Topology};
 use crate::cli::client::{Client, ClientError};
 use crate::cli::remote::access::{Access, TlsAccess};
-use crate::node::status::NodeStatus;
-use crate::resp::Frame;
-use crate::util::hex::parse_byte;
 
 /// The longest string that Redis sends by default.
 pub(super) const BULK_BYTES_MAX: usize = 512 << 20;

@@ -5,10 +5,11 @@ use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter};
 use std::path::{Path, PathBuf};
 
+use kv_node_rdb::position::Stream;
+
 use super::error::Error;
 use super::link::{Idle, Link};
 use super::load::{Loader, Options, progress_bar};
-use crate::rdb::position::Stream;
 
 const BUFFER_BYTES: usize = 256 << 10;
 

@@ -8,12 +8,13 @@
 
 use std::time::{Duration, Instant};
 
+use kv_node_resp::Frame;
+use kv_server::node::options::join_address;
+
 use super::error::Error;
 use super::shards::{Primary, Topology};
 use super::source::{Source, call_if_offered, field, info, is_primary, number_of};
 use crate::cli::client::Client;
-use crate::node::options::join_address;
-use crate::resp::Frame;
 
 const HELLO_CHANNEL: &str = "__sentinel__:hello";
 /// Each Sentinel publishes there every two seconds.

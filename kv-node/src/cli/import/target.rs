@@ -19,6 +19,12 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use kv_node_rdb::ops::PENDING_BYTES_MAX;
+use kv_node_rdb::position::{Position, Stage};
+use kv_node_resp::Frame;
+use kv_server::command::hold_clock;
+use kv_server::node::replication::levels::Feature;
+use kv_server::node::status::NodeStatus;
 use kv_store::{Effect, Op, Space};
 
 use super::batch::{Answer, Batch, Command, Gathered, failure};
@@ -30,12 +36,6 @@ use super::source::{databases_in_use, number_of};
 use crate::cli::client::{Client, ClientError};
 use crate::cli::print_error;
 use crate::cli::remote::access::Access;
-use crate::command::hold_clock;
-use crate::node::replication::levels::Feature;
-use crate::node::status::NodeStatus;
-use crate::rdb::ops::PENDING_BYTES_MAX;
-use crate::rdb::position::{Position, Stage};
-use crate::resp::Frame;
 
 /// Batches grow while they are quick, and shrink before they come near the cluster's write timeout.
 const BATCH_BYTES: RangeInclusive<usize> = 4 << 10..=1 << 20;

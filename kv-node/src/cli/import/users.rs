@@ -3,15 +3,15 @@
 use std::path::Path;
 
 use bytes::Bytes;
+use kv_server::auth::users::{DEFAULT_USER, User, merge_selectors, restricts_databases};
+use kv_server::command::catalog;
 
 use super::error::Error;
 use super::source::{Source, field};
 use super::target::Target;
 use super::{ImportArgs, shown};
-use crate::auth::users::{DEFAULT_USER, User, merge_selectors, restricts_databases};
 use crate::cli::restore::users::fetch;
 use crate::cli::{acl_text, print_error, print_line};
-use crate::command::catalog;
 
 /// A user as `ACL SETUSER` takes it.
 #[derive(Debug, PartialEq, Eq)]

@@ -3,12 +3,11 @@
 use std::fmt;
 use std::path::Path;
 
+use kv_node_util::hex::hex;
+use kv_node_util::utc::Utc;
 use kv_repl::types::EntryId;
 use kv_repl::{NodeId, RecoveryMember, RecoveryPlan};
 use serde_json::{Value, json};
-
-use crate::cli::backup::Utc;
-use crate::util::hex::hex;
 
 pub(super) fn plan_to_json(plan: &RecoveryPlan) -> Value {
     let member = |member: &RecoveryMember| json!({ "id": member.id.get(), "member": role(member), "peer_addrs": member.addresses });

@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 use clap::Args;
 use kv_repl::transport::tls::client_config;
+use kv_server::auth::passwords::PasswordFile;
+use kv_server::node::options::split_address;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 
-use crate::auth::passwords::PasswordFile;
 use crate::cli::shell::{join, option, quote};
-use crate::node::options::split_address;
 
 const DEFAULT_USER: &str = "default";
 

@@ -5,10 +5,10 @@ use std::io::{self, BufReader, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
+use kv_node_resp::{Frame, ReplyError, ReplyReader, encode_request};
 use thiserror::Error;
 
 use super::access::{Access, Stream, explain_tls};
-use crate::resp::{Frame, ReplyError, ReplyReader, encode_request};
 
 /// How long a connection may take to open.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(2);

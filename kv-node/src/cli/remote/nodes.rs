@@ -4,15 +4,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use kv_node_archive::ArchiveStatus;
+use kv_node_resp::Frame;
+use kv_server::node::status::NodeStatus;
+use kv_server::node::status::conditions::Condition;
+use kv_server::node::status::memory::MemoryStatus;
 use serde::Serialize;
 
 use super::access::Access;
 use super::client::{Client, ClientError};
-use crate::archive::ArchiveStatus;
-use crate::node::status::NodeStatus;
-use crate::node::status::conditions::Condition;
-use crate::node::status::memory::MemoryStatus;
-use crate::resp::Frame;
 
 /// How long a node may take to send its status.
 const STATUS_TIME_MAX: Duration = Duration::from_secs(3);

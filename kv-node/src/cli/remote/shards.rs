@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use kv_node_resp::Frame;
+use kv_server::node::options::join_address;
+use kv_server::node::ownership::{Claims, Roster, Stage};
+use kv_server::node::shards::map::Member;
+use kv_server::node::status::shard::ShardStatus;
 use thiserror::Error;
 
 use super::access::Access;
 use super::client::{Client, ClientError};
-use crate::node::options::join_address;
-use crate::node::ownership::{Claims, Roster, Stage};
-use crate::node::shards::map::Member;
-use crate::node::status::shard::ShardStatus;
-use crate::resp::Frame;
 
 /// Longer than a node waits for a leader, or for other shards.
 pub(crate) const ANSWER_TIME_MAX: Duration = Duration::from_secs(15);

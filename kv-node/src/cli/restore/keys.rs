@@ -5,6 +5,9 @@
 
 use std::thread;
 
+use kv_node_resp::Frame;
+use kv_server::backend::wall_clock_ms;
+use kv_server::node::replication::levels::TOO_NEW;
 use kv_store::{
     HashRef, Kind, ListRef, ReadView, SetRef, Slots, SortedSetRef, Space, StoredValueRef, StreamId, StreamRef, slot_of,
 };
@@ -12,10 +15,7 @@ use parking_lot::Mutex;
 
 use super::router::{Route, Router};
 use super::temporary;
-use crate::backend::wall_clock_ms;
 use crate::cli::remote::client::{Client, ClientError};
-use crate::node::replication::levels::TOO_NEW;
-use crate::resp::Frame;
 
 /// Threads that write at once, so that their writes share syncs.
 const THREADS_COUNT: usize = 16;

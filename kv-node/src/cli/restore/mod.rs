@@ -16,7 +16,12 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
+use kv_node_archive::{Address, Findings, Hints, History, ReadError, Reader, Restored, Seen, Target};
 use kv_repl::{BoxError, Replica, RestoreError, SavedState};
+use kv_server::auth::users::SETTING;
+use kv_server::node::access::protection::BOOTSTRAP_MARK;
+use kv_server::node::replication::levels::Feature;
+use kv_server::node::shards::common::items::forgetting_ops;
 use kv_store::{Index, Slots, Store};
 use serde_json::json;
 
@@ -30,11 +35,6 @@ use super::remote::access::Access;
 use super::serve::shard::MARKER;
 use super::shell::{program, quote};
 use super::{addresses, print_error, print_line};
-use crate::archive::{Address, Findings, Hints, History, ReadError, Reader, Restored, Seen, Target};
-use crate::auth::users::SETTING;
-use crate::node::access::protection::BOOTSTRAP_MARK;
-use crate::node::replication::levels::Feature;
-use crate::node::shards::common::items::forgetting_ops;
 
 /// The exit status after restoring a state that may be wrong.
 const UNVERIFIED: u8 = 3;

@@ -7,13 +7,13 @@ use std::collections::HashMap;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use kv_node_resp::Frame;
 use kv_store::Space;
 use parking_lot::Mutex;
 
 use crate::cli::remote::access::Access;
 use crate::cli::remote::client::{Client, ClientError};
 use crate::cli::remote::redirect::moved_to;
-use crate::resp::Frame;
 
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(60);
 /// How long a request is repeated while its slot is on the move.

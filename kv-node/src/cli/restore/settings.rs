@@ -1,11 +1,10 @@
 //! The settings that a restored cluster begins with.
 
 use kv_repl::{BoxError, SavedState};
+use kv_server::node::replication::levels::Feature;
+use kv_server::node::replication::settings::KEPT;
 use kv_store::{Op, Outcome, ReadView, Store};
 use sha2::{Digest, Sha256};
-
-use crate::node::replication::levels::Feature;
-use crate::node::replication::settings::KEPT;
 
 /// The names and values of the settings that a restore keeps.
 pub(super) fn kept_of(state: &ReadView) -> Vec<(String, String)> {

@@ -4,13 +4,13 @@
 use std::path::Path;
 
 use bytes::Bytes;
+use kv_node_resp::Frame;
+use kv_server::auth::users::{DEFAULT_USER, User, Users, merge_selectors};
+use kv_server::command::catalog;
 use kv_store::Index;
 
-use crate::auth::users::{DEFAULT_USER, User, Users, merge_selectors};
 use crate::cli::acl_text::require_plain_spaces;
 use crate::cli::remote::client::{Client, ClientError};
-use crate::command::catalog;
-use crate::resp::Frame;
 
 /// The users of a running cluster, as the contents of their file.
 pub(in crate::cli) fn fetch(client: &mut Client) -> Result<Vec<u8>, ClientError> {

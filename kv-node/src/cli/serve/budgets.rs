@@ -2,8 +2,9 @@
 //! limit: the kernel would otherwise kill the node before it disconnects a client that does not
 //! read.
 
+use kv_node_util::memory::cgroup_limit_bytes;
+
 use crate::cli::settings::units::bytes;
-use crate::util::memory::cgroup_limit_bytes;
 
 /// A request must be able to hold the largest value a few times.
 const REQUEST_BYTES_MIN: u64 = 64 << 20;

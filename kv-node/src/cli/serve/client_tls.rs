@@ -5,12 +5,12 @@ use std::path::PathBuf;
 
 use clap::Args;
 use kv_repl::transport::tls::TlsError;
+use kv_server::auth::client_tls::ClientTls;
+use kv_server::monitor::certificates::Port;
 use thiserror::Error;
 
 use super::watched_files::{Unreadable, WatchedFiles};
-use crate::auth::client_tls::ClientTls;
 use crate::cli::shell::option;
-use crate::monitor::certificates::Port;
 
 #[derive(Debug, Args)]
 pub(crate) struct ClientTlsArgs {

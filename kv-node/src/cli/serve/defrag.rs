@@ -7,13 +7,12 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use kv_node_util::memory::anonymous_bytes;
 use kv_repl::ReplicatedStore;
 use kv_store::MemoryFormula;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 use tracing::debug;
-
-use crate::util::memory::anonymous_bytes;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(300);

@@ -7,15 +7,15 @@ use std::time::Duration;
 use clap::Args;
 use futures::StreamExt;
 use kv_repl::{Replica, StatusSummary};
+use kv_server::node::pubsub::notifications::{Classes, LETTERS};
+use kv_server::node::replication::first_values::set_if_unset;
+use kv_server::node::replication::levels::Feature;
+use kv_server::node::shards::Shards;
 use kv_store::{EVICTION_SETTING, EvictionPolicy, MEMORY_FORMULA_SETTING, MemoryFormula, NOTICES_SETTING, Op, Store};
 use tokio::time::timeout;
 use tracing::{info, warn};
 
 use crate::cli::settings::units::bytes;
-use crate::node::pubsub::notifications::{Classes, LETTERS};
-use crate::node::replication::first_values::set_if_unset;
-use crate::node::replication::levels::Feature;
-use crate::node::shards::Shards;
 
 /// How long a new cluster may take to reach the feature level that a setting needs.
 const LEVEL_TIME_MAX: Duration = Duration::from_secs(60);

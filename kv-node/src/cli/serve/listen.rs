@@ -11,10 +11,9 @@ use std::fmt;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use kv_server::node::options::join_address;
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::{TcpListener, lookup_host};
-
-use crate::node::options::join_address;
 
 /// Most connections that wait to be accepted.
 const BACKLOG: i32 = 1024;

@@ -29,8 +29,17 @@ use std::thread::available_parallelism;
 use std::time::Duration;
 
 use clap::Args;
+use kv_node_archive::{Archive, Archiving};
 use kv_repl::transport::tcp::Tcp;
 use kv_repl::{NodeId, Replica, ReplicaConfig, StartError};
+use kv_server::backend::server::ServerBackend;
+use kv_server::http;
+use kv_server::monitor::counters::EARLIER_CORRUPTIONS;
+use kv_server::node::Node;
+use kv_server::node::access::protection::is_loopback;
+use kv_server::node::options::{About, CLIENTS_COUNT_MAX, FollowerMode, NodeOptions};
+use kv_server::node::replication::hash_function::switch_if_small;
+use kv_server::node::status::history;
 use kv_store::Store;
 use thiserror::Error;
 use tokio::net::TcpListener;
@@ -55,15 +64,6 @@ use super::log::{self, LogFormat};
 use super::print_error;
 use super::settings::units::{bytes, some_bytes, some_milliseconds};
 use super::settings::unknown_variables;
-use crate::archive::{Archive, Archiving};
-use crate::backend::server::ServerBackend;
-use crate::http;
-use crate::monitor::counters::EARLIER_CORRUPTIONS;
-use crate::node::Node;
-use crate::node::access::protection::is_loopback;
-use crate::node::options::{About, CLIENTS_COUNT_MAX, FollowerMode, NodeOptions};
-use crate::node::replication::hash_function::switch_if_small;
-use crate::node::status::history;
 use servers::Server;
 
 const AFTER_HELP: &str = "Sizes accept kb, mb or gb, and durations ms, s, m or h: 64MiB, 10s.";
@@ -354,7 +354,7 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
     // Answers from the first moment to the last.
     let mut monitoring: JoinSet<()> = monitors.into_iter().map(|listener| http::run(listener, node.clone())).collect();
     monitoring.spawn(history::record(node.clone()));
-    monitoring.spawn(crate::node::access::reset::serve(Arc::clone(&node.access), node.about.dir.clone()));
+    monitoring.spawn(kv_server::node::access::reset::serve(Arc::clone(&node.access), node.about.dir.clone()));
     let stop = CancellationToken::new();
     monitoring.spawn(service_manager::feed_watchdog());
     service_manager::show("loading data from disk");
@@ -553,33 +553,30 @@ impl ServeArgs {
         let [parks_pops, announces_redis, lists_all_clients, disconnects_when_unavailable, hides_cluster] =
             self.drop_in.parts();
         let shard = shard::options(self.shard.as_ref(), &self.peers, &self.dir).map_err(ServeError::Shard)?;
-        Ok(NodeOptions {
-            clients_count_max: make_room(self.max_clients as usize, self.varying_files())?,
-            unread_bytes_max: usize::try_from(self.max_unread_bytes).unwrap_or(usize::MAX),
-            unread_bytes_total_max: usize::try_from(self.max_unread_bytes_total).unwrap_or(usize::MAX),
-            request_bytes_max: usize::try_from(self.max_request_memory).unwrap_or(usize::MAX),
-            follower_mode: self.follower_mode,
-            lease_reads: self.lease_reads || self.short_lease_reads,
-            has_strict_ping: self.strict_ping,
-            advertised_address: Some(self.announced_address()),
-            databases_count: self.databases,
-            shard,
-            script_time_max: Duration::from_millis(self.script_timeout_ms),
-            parks_pops,
-            announces_redis,
-            lists_all_clients,
-            disconnects_when_unavailable,
-            hides_cluster,
-            reports_as_primary: self.report_as_primary,
-            is_read_only: false,
-            has_fixed_users: false,
-            sentinel_port: None,
-            sentinel_name: self.sentinel_name.clone(),
-            holds_upgrade: self.hold_upgrade,
-            passwords: self.password_file.as_deref().map(password_file::load).transpose()?,
-            tls: self.client_tls.as_ref().map(ClientTlsArgs::load).transpose()?,
-            archive: self.archive.options().map(|options| Arc::new(Archive::new(options))),
-        })
+        let mut options = NodeOptions::default();
+        options.clients_count_max = make_room(self.max_clients as usize, self.varying_files())?;
+        options.unread_bytes_max = usize::try_from(self.max_unread_bytes).unwrap_or(usize::MAX);
+        options.unread_bytes_total_max = usize::try_from(self.max_unread_bytes_total).unwrap_or(usize::MAX);
+        options.request_bytes_max = usize::try_from(self.max_request_memory).unwrap_or(usize::MAX);
+        options.follower_mode = self.follower_mode;
+        options.lease_reads = self.lease_reads || self.short_lease_reads;
+        options.has_strict_ping = self.strict_ping;
+        options.advertised_address = Some(self.announced_address());
+        options.databases_count = self.databases;
+        options.shard = shard;
+        options.script_time_max = Duration::from_millis(self.script_timeout_ms);
+        options.parks_pops = parks_pops;
+        options.announces_redis = announces_redis;
+        options.lists_all_clients = lists_all_clients;
+        options.disconnects_when_unavailable = disconnects_when_unavailable;
+        options.hides_cluster = hides_cluster;
+        options.reports_as_primary = self.report_as_primary;
+        options.sentinel_name = self.sentinel_name.clone();
+        options.holds_upgrade = self.hold_upgrade;
+        options.passwords = self.password_file.as_deref().map(password_file::load).transpose()?;
+        options.tls = self.client_tls.as_ref().map(ClientTlsArgs::load).transpose()?;
+        options.archive = self.archive.options().map(|options| Arc::new(Archive::new(options)));
+        Ok(options)
     }
 }
 

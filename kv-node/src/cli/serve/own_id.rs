@@ -3,9 +3,8 @@
 //! Where each machine or pod has a name of its own, that name can stand for the id. Then all nodes
 //! have the same settings.
 
+use kv_server::node::options::split_address;
 use thiserror::Error;
-
-use crate::node::options::split_address;
 
 /// The id of a node, or the host in its address.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -2,10 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
+use kv_server::auth::passwords::{PasswordError, Passwords};
 use thiserror::Error;
 
 use super::watched_files::{Unreadable, WatchedFiles};
-use crate::auth::passwords::{PasswordError, Passwords};
 
 /// Why a file has no password.
 #[derive(Debug, Error)]

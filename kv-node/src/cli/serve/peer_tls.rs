@@ -6,11 +6,11 @@ use std::path::PathBuf;
 use clap::Args;
 use kv_repl::transport::Transport;
 use kv_repl::transport::tls::{Tls, TlsError, TlsFiles, describe};
+use kv_server::monitor::certificates::Port;
 use thiserror::Error;
 
 use super::watched_files::{Unreadable, WatchedFiles};
 use crate::cli::shell::option;
-use crate::monitor::certificates::Port;
 
 /// The three options are given together, or none of them.
 #[derive(Debug, Args)]

@@ -7,12 +7,11 @@ use clap::builder::BoolishValueParser;
 use clap::{ArgAction, Args};
 use futures::StreamExt;
 use kv_repl::{Replica, StatusSummary};
+use kv_server::node::Node;
+use kv_server::node::access::protection::{Admission, BOOTSTRAP_MARK, OpenTo};
 use kv_store::Store;
 use tokio::time::sleep;
 use tracing::warn;
-
-use crate::node::Node;
-use crate::node::access::protection::{Admission, BOOTSTRAP_MARK, OpenTo};
 
 /// Time between two looks at a node that does not know its cluster yet.
 const PAUSE: Duration = Duration::from_millis(100);

@@ -2,15 +2,14 @@
 
 use std::sync::Arc;
 
+use kv_server::node::Node;
+use kv_server::node::clients::connections::Port;
+use kv_server::server;
 use tokio::net::{TcpListener, UnixListener};
 use tokio::task::JoinSet;
 use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 use tracing::error;
-
-use crate::node::Node;
-use crate::node::clients::connections::Port;
-use crate::server;
 
 /// The tasks that accept clients, one for each address.
 pub(super) struct Server(JoinSet<()>);

@@ -10,13 +10,13 @@ use futures::future::BoxFuture;
 use kv_repl::transport::Transport;
 use kv_repl::transport::shared::SharedPort;
 use kv_repl::{Replica, ReplicaConfig, StartError};
+use kv_server::node::Node;
+use kv_server::node::options::{SHARDS_COUNT_MAX, ShardOptions};
+use kv_server::node::shards::bus::Bus;
+use kv_server::node::shards::growth::await_division;
 use kv_store::Store;
 
 use super::parse_peer;
-use crate::node::Node;
-use crate::node::options::{SHARDS_COUNT_MAX, ShardOptions};
-use crate::node::shards::bus::Bus;
-use crate::node::shards::growth::await_division;
 
 /// On the peer port, the bus is this group. The Raft cluster has the number of its shard.
 const BUS_GROUP: u64 = 0;

@@ -2,8 +2,9 @@
 //!
 //! It repeats no values, because some are passwords.
 
+use kv_node_resp::split_words;
+
 use self::Advice::{Absent, Needless, Setting};
-use crate::resp::split_words;
 
 #[derive(Clone, Copy)]
 enum Advice {

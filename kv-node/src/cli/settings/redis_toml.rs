@@ -2,10 +2,10 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use kv_server::node::pubsub::notifications::Classes;
 use kv_store::EvictionPolicy;
 
 use super::redis_conf::RedisConf;
-use crate::node::pubsub::notifications::Classes;
 
 const START: &str = r#"# Made from a redis.conf, for a cluster of one node. For three, give each its own id, listen and peer-listen,
 # and list all of them in peers.

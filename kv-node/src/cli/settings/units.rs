@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::util::units::parse_bytes;
+use kv_node_util::units::parse_bytes;
 
 const TIMES: [(&str, u64); 8] = [
     ("", 1),

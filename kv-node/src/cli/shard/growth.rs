@@ -5,12 +5,13 @@ use std::io::{IsTerminal, stdin};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use kv_node_resp::Frame;
+use kv_server::node::shards::census::Sighting;
+
 use super::{Cluster, Moving, check};
 use crate::cli::remote::client::{Client, ClientError};
 use crate::cli::remote::shards::{ANSWER_TIME_MAX, ASK_AGAIN_AFTER, Fleet, ShardError};
 use crate::cli::{addresses, print_line};
-use crate::node::shards::census::Sighting;
-use crate::resp::Frame;
 
 /// How long the nodes may take to record that they can run without `--shard`.
 const RECORDING_TIME_MAX: Duration = Duration::from_secs(10);

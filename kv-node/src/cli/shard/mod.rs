@@ -15,6 +15,9 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use indicatif::HumanBytes;
+use kv_node_resp::Frame;
+use kv_server::node::ownership::{Ownership, Seat};
+use kv_server::node::shards::moves::progress::Progress;
 use kv_store::Slots;
 use serde_json::json;
 
@@ -25,9 +28,6 @@ use super::remote::shards::{ASK_AGAIN_AFTER, Fleet, ShardError};
 use super::serve::parse_peer;
 use super::settings::units::some_bytes;
 use super::{addresses, print_error, print_line};
-use crate::node::ownership::{Ownership, Seat};
-use crate::node::shards::moves::progress::Progress;
-use crate::resp::Frame;
 
 /// Time between two lines about a move that goes on.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);

@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use kv_server::node::ownership::as_text;
 use kv_store::Slots;
 use serde::Serialize;
-
-use crate::node::ownership::as_text;
 
 /// Most slots of one move. A failure repeats at most one, and the source keeps its keys until then.
 const MOVE_SLOTS_MAX: usize = 1024;

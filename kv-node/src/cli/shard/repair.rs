@@ -3,13 +3,13 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use kv_node_resp::Frame;
+use kv_server::node::ownership::Stage;
 use kv_store::Slots;
 
 use super::{Cluster, Moving, await_idle, check, plan};
 use crate::cli::print_line;
 use crate::cli::remote::shards::{ASK_AGAIN_AFTER, Fleet, ShardError};
-use crate::node::ownership::Stage;
-use crate::resp::Frame;
 
 /// How long the target of a move may take to end it when its source is gone.
 const SETTLING_TIME_MAX: Duration = Duration::from_secs(30);

@@ -3,15 +3,15 @@
 use std::collections::BTreeSet;
 
 use indicatif::HumanBytes;
+use kv_server::node::options::join_address;
+use kv_server::node::ownership::{CONTESTED, Outgoing, Ownership, Stage, as_text};
+use kv_server::node::shards::map::Member;
+use kv_server::node::shards::moves::progress::Progress;
 use kv_store::Slots;
 use serde::Serialize;
 
 use crate::cli::remote::shards::Fleet;
 use crate::cli::status::table;
-use crate::node::options::join_address;
-use crate::node::ownership::{CONTESTED, Outgoing, Ownership, Stage, as_text};
-use crate::node::shards::map::Member;
-use crate::node::shards::moves::progress::Progress;
 
 #[derive(Serialize)]
 pub(in crate::cli) struct Report {

@@ -3,6 +3,8 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use kv_node_resp::Frame;
+use kv_node_util::hex::parse_hash;
 use kv_repl::state_hash;
 use kv_store::Index;
 
@@ -10,8 +12,6 @@ use super::{ANSWER_TIME_MAX, Difference};
 use crate::cli::remote::access::Access;
 use crate::cli::remote::client::Client;
 use crate::cli::remote::nodes::NodeReport;
-use crate::resp::Frame;
-use crate::util::hex::parse_hash;
 
 /// How long a node may take to apply everything up to the mark.
 const APPLY_TIME_MAX: Duration = Duration::from_secs(30);

@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use kv_node_resp::Frame;
+use kv_node_util::hex::parse_hash;
 use kv_store::diff::{self, DiffError, DifferenceKind, DigestSource, KeyRange, StoredValueSummary};
 use kv_store::{Index, RangeDigest, Sum, Version};
 
 use super::Difference;
 use super::audit::MarkRecord;
 use crate::cli::remote::client::{Client, ClientError};
-use crate::resp::Frame;
-use crate::util::hex::parse_hash;
 
 /// The differences between `other` and `reference`, with at most `count_max` keys.
 pub(super) fn differences(

@@ -3,16 +3,16 @@
 use std::sync::Arc;
 
 use kv_repl::Mark;
+use kv_server::backend::testing::TestBackend;
+use kv_server::node::Node;
+use kv_server::node::options::About;
+use kv_server::server;
 use kv_store::{Condition, Expiry, Op, Store};
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
 
 use super::*;
-use crate::backend::testing::TestBackend;
-use crate::node::Node;
-use crate::node::options::About;
-use crate::server;
 
 /// Nodes with 200 keys each, some of them changed, served over TCP until this is dropped.
 struct Nodes {

@@ -178,9 +178,6 @@ pub(crate) fn boot<S: StateMachine, L: Log>(
     let remove_older = || checkpoints.replace(state.applied, None, state.applied.index).map(drop);
     let open = || Halting::open(&config.dir, node.me, &mut log, state.applied, remove_older);
     let halting = config.halts_at_fatal_entries.then(open).transpose().map_err(StartError::Other)?;
-    let given_up = Vec::new();
-    let restored = None;
-    let rules = BootstrapRules::default();
     let mut booted = Booted {
         log,
         state,
@@ -190,9 +187,9 @@ pub(crate) fn boot<S: StateMachine, L: Log>(
         bootstrap,
         lost,
         known,
-        given_up,
-        restored,
-        rules,
+        given_up: Vec::new(),
+        restored: None,
+        rules: BootstrapRules::default(),
         halting,
     };
     booted.restored = bootstrap::unfinished(config, &booted).map_err(failed)?;

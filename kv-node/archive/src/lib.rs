@@ -1,0 +1,489 @@
+//! An archive of a cluster: copies of its state and all entries after them, in a directory or a
+//! bucket. A new cluster can begin with any state that the archive covers.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `place` | directories and buckets; `credentials` for the latter |
+//! | `names`, `format` | names and bytes of objects |
+//! | `catalog` | what can be restored, from the names |
+//! | `turns` | which node writes |
+//! | `writer`, `copy` | entries and copies of the state, on their way to the archive |
+//! | `hashes` | state hashes, by which a restore checks itself |
+//! | `survey` | where the archive ends, and whether its newest state can be restored |
+//! | `upkeep`, `retention` | checks the archive at intervals; removes what is too old |
+//! | `shutdown` | the last entries of a node that stops |
+//! | `target`, `reader` | from an archive to a state |
+//! | `replay`, `ranges` | applies entries without the cluster's secret, and compares hashes |
+//! | `writes` | what each replayed entry has changed |
+//!
+//! The archive has no secrets of the cluster: not the key of the state hash, nor the first entry,
+//! which contains it. What clients have written is in it as they wrote it.
+//!
+//! This crate is internal to kv-node. Any release may change or remove any of its items.
+
+#![forbid(unsafe_code)]
+#![expect(missing_docs, reason = "it has no API of its own")]
+
+mod catalog;
+mod copy;
+#[cfg(feature = "s3")]
+mod credentials;
+mod format;
+mod hashes;
+mod names;
+mod place;
+mod ranges;
+mod reader;
+mod replay;
+mod retention;
+mod shutdown;
+mod slots;
+mod survey;
+mod target;
+mod turns;
+mod upkeep;
+pub mod witness;
+pub(crate) mod writer;
+mod writes;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use kv_repl::{Obstacle, Replica, Role};
+use kv_store::{Index, Store};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::sleep;
+use tracing::{info, warn};
+
+use turns::{Answer, Position, REPORT_PAUSE};
+use writer::WriteError;
+
+pub use catalog::{History, Point, Span};
+pub use names::HistoryId;
+pub use place::{Address, Location, PlaceError};
+pub use ranges::{Hints, Undecided};
+pub use reader::{ReadError, Reader, Restored, Seen, Verified};
+pub use replay::Findings;
+pub use shutdown::Archiving;
+pub use target::Target;
+pub use turns::{Report, Turns};
+pub use writes::{Write, WriteKind};
+
+/// A turn ends if the leader has not confirmed it for this long.
+const TURN_TIME_MAX: Duration = Duration::from_secs(10);
+/// The archive is behind if it lacks entries that are older than this many intervals.
+const INTERVALS_BEHIND: u32 = 6;
+/// Reports come every two seconds, so a shorter delay says nothing.
+const BEHIND_MIN: Duration = Duration::from_secs(10);
+/// How many applied positions are remembered, to tell how old the missing entries are.
+const SEEN_MAX: usize = 10_000;
+/// The pause between reports and between uploads while the node shuts down.
+const HURRIED_PAUSE: Duration = Duration::from_millis(50);
+
+/// How a node keeps an archive.
+#[derive(Clone, Debug)]
+pub struct ArchiveOptions {
+    pub address: Address,
+    /// Entries wait at most this long until they are sent.
+    pub interval: Duration,
+    /// The time between two copies of the state.
+    pub copy_interval: Duration,
+    /// For how long each state can be restored; for ever if `None`.
+    pub keep: Option<Duration>,
+}
+
+/// The archive of a node: its options, and how far it is.
+#[derive(Debug)]
+pub struct Archive {
+    pub(crate) options: ArchiveOptions,
+    progress: Mutex<Progress>,
+    is_my_turn: watch::Sender<bool>,
+    is_stopping: watch::Sender<bool>,
+}
+
+/// What can be wrong with an archive. Each problem begins and ends on its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Problem {
+    /// This node cannot upload entries. The other problems concern the present writer only.
+    Upload,
+    /// Objects that the newest state needs were removed.
+    Loss,
+    Copy,
+    Check,
+    Retention,
+}
+
+#[derive(Debug)]
+struct Progress {
+    archived: Position,
+    /// Whether this node has checked that position in its present turn.
+    is_verified: bool,
+    /// When the leader last answered.
+    answered: Instant,
+    /// Whether the archive could be restored according to that answer.
+    leader_has_copy: bool,
+    /// When this node had applied which entry, for entries that the archive may lack.
+    seen: VecDeque<(Index, Instant)>,
+    is_behind: bool,
+    problems: BTreeMap<Problem, String>,
+    /// Until when this node leaves the turn to others, because it could not upload.
+    resting_until: Option<Instant>,
+    failures_total: u64,
+}
+
+/// How far the archive of a cluster is, as one of its nodes knows it.
+///
+/// ```
+/// let status: kv_node_archive::ArchiveStatus = serde_json::from_str(r#"{"last":900,"lag_s":0,"writes":true}"#)?;
+/// assert!(status.writes && !status.behind);
+/// # Ok::<(), serde_json::Error>(())
+/// ```
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ArchiveStatus {
+    /// Whether it is this node's turn to write it.
+    pub writes: bool,
+    /// The last entry whose state can be restored; 0 if there is none.
+    pub last: u64,
+    /// For how many seconds the archive has lacked entries.
+    pub lag_s: u64,
+    /// Whether this is much longer than it should take.
+    #[serde(default)]
+    pub behind: bool,
+    /// What is wrong at present: failed uploads, copies, checks or retention, or missing objects.
+    #[serde(default)]
+    pub problem: Option<String>,
+}
+
+impl Archive {
+    pub fn new(options: ArchiveOptions) -> Archive {
+        let progress = Progress {
+            archived: Position::default(),
+            is_verified: false,
+            answered: Instant::now(),
+            leader_has_copy: false,
+            seen: VecDeque::new(),
+            is_behind: false,
+            problems: BTreeMap::new(),
+            resting_until: None,
+            failures_total: 0,
+        };
+        let is_my_turn = watch::Sender::new(false);
+        let is_stopping = watch::Sender::new(false);
+        Archive { options, progress: Mutex::new(progress), is_my_turn, is_stopping }
+    }
+
+    /// Begins to write the archive whenever it is this node's turn.
+    pub fn start(self: &Arc<Archive>, replica: &Replica<Store>, turns: Arc<Turns>) -> Archiving {
+        // Until the leader says how far the archive is, it may lack everything.
+        replica.keep_entries_after(Some(Index::ZERO));
+        let mut tasks = JoinSet::new();
+        tasks.spawn(report(self.clone(), replica.clone(), turns));
+        tasks.spawn(writer::run(self.clone(), replica.clone()));
+        Archiving { archive: self.clone(), replica: replica.clone(), tasks }
+    }
+
+    pub fn status(&self) -> ArchiveStatus {
+        let progress = self.progress.lock();
+        ArchiveStatus {
+            writes: *self.is_my_turn.borrow(),
+            last: if progress.archived.is_restorable { progress.archived.last.get() } else { 0 },
+            lag_s: progress.lag().as_secs(),
+            behind: progress.is_behind,
+            problem: progress.problem(),
+        }
+    }
+
+    /// How often this node has met a problem with the archive.
+    pub fn failures_total(&self) -> u64 {
+        self.progress.lock().failures_total
+    }
+
+    /// Opens the archive anew: credentials may have changed.
+    async fn open(&self) -> Result<Location, WriteError> {
+        let address = self.options.address.clone();
+        Ok(spawn_blocking(move || address.open(true)).await??)
+    }
+
+    /// Notes how far the archive is. Not necessarily further than before: it may have lost a copy.
+    fn advance(&self, archived: Position) {
+        let mut progress = self.progress.lock();
+        (progress.archived, progress.is_verified) = (archived, true);
+        if archived.is_restorable {
+            progress.problems.remove(&Problem::Loss);
+        }
+    }
+
+    fn fail(&self, problem: Problem, text: String) {
+        let mut progress = self.progress.lock();
+        progress.failures_total += 1;
+        // A copy may end after the turn in which it began. The next writer has taken over by then.
+        if problem == Problem::Upload || *self.is_my_turn.borrow() {
+            progress.problems.insert(problem, text);
+        }
+    }
+
+    fn clear(&self, problem: Problem) {
+        self.progress.lock().problems.remove(&problem);
+    }
+
+    /// Leaves the turn to other nodes for this long.
+    fn rest(&self, pause: Duration) {
+        self.progress.lock().resting_until = Some(Instant::now() + pause);
+    }
+
+    fn can_try(&self) -> bool {
+        self.progress.lock().resting_until.is_none_or(|until| Instant::now() >= until)
+    }
+
+    /// Whether the archive has no copy as far as the leader knows, and nothing keeps it from
+    /// getting one.
+    fn expects_copy(&self) -> bool {
+        let progress = self.progress.lock();
+        !progress.leader_has_copy && !progress.problems.contains_key(&Problem::Upload)
+    }
+
+    /// Sleeps this long, but only briefly once the node shuts down.
+    async fn pause(&self, pause: Duration) {
+        let mut is_stopping = self.is_stopping.subscribe();
+        let hurried = async {
+            // `self` has the sender, so this cannot fail.
+            drop(is_stopping.wait_for(|is| *is).await);
+            sleep(HURRIED_PAUSE).await;
+        };
+        tokio::select! {
+            () = sleep(pause) => {}
+            () = hurried => {}
+        }
+    }
+
+    /// Notes what the leader has answered, if it has, and the last entry that this node has
+    /// applied.
+    fn hear(&self, answer: Option<Answer>, applied: Index, now: Instant) {
+        let mut progress = self.progress.lock();
+        let is_my_turn = match answer {
+            Some(answer) => {
+                (progress.answered, progress.leader_has_copy) = (now, answer.archived.is_restorable);
+                // The node that writes knows better than the leader.
+                if !progress.is_verified && (answer.is_verified || answer.archived > progress.archived) {
+                    progress.archived = answer.archived;
+                }
+                answer.is_your_turn
+            }
+            None => *self.is_my_turn.borrow() && now.duration_since(progress.answered) < TURN_TIME_MAX,
+        };
+        self.is_my_turn.send_if_modified(|is| std::mem::replace(is, is_my_turn) != is_my_turn);
+        if !is_my_turn {
+            progress.is_verified = false;
+            progress.problems.retain(|problem, _| *problem == Problem::Upload);
+        }
+        progress.see(applied, now);
+        let behind = (self.options.interval * INTERVALS_BEHIND).max(BEHIND_MIN);
+        let lag = progress.lag_at(now);
+        let archived = progress.archived;
+        match (progress.is_behind, lag > behind) {
+            (false, true) => warn!(
+                lag_s = lag.as_secs(),
+                archived = archived.last.get(),
+                applied = applied.get(),
+                problem = progress.problem(),
+                "the archive is behind: unarchived writes will be lost if all nodes are lost"
+            ),
+            (true, false) => info!(archived = archived.last.get(), "the archive is up to date again"),
+            _ => {}
+        }
+        progress.is_behind = lag > behind;
+    }
+}
+
+impl Progress {
+    fn problem(&self) -> Option<String> {
+        let texts: Vec<&str> = self.problems.values().map(String::as_str).collect();
+        (!texts.is_empty()).then(|| texts.join("; "))
+    }
+
+    /// Notes that this node has applied this entry.
+    fn see(&mut self, applied: Index, now: Instant) {
+        let archived = if self.archived.is_restorable { self.archived.last } else { Index::ZERO };
+        while self.seen.pop_front_if(|(index, _)| *index <= archived).is_some() {}
+        // A restored node has higher indexes of its own until it joins its new cluster.
+        while self.seen.pop_back_if(|(index, _)| *index > applied).is_some() {}
+        let is_new = self.seen.back().is_none_or(|(last, _)| *last < applied);
+        if is_new && applied > archived && self.seen.len() < SEEN_MAX {
+            self.seen.push_back((applied, now));
+        }
+    }
+
+    /// How long ago the first entry was seen that the archive lacks.
+    fn lag_at(&self, now: Instant) -> Duration {
+        self.seen.front().map_or(Duration::ZERO, |(_, at)| now.duration_since(*at))
+    }
+
+    fn lag(&self) -> Duration {
+        self.lag_at(Instant::now())
+    }
+}
+
+/// Whether the data of this node is fit for the archive.
+fn is_able(replica: &Replica<Store>) -> bool {
+    !matches!(
+        replica.obstacle(),
+        Some(
+            Obstacle::Diverged
+                | Obstacle::Halted
+                | Obstacle::Removed
+                | Obstacle::OlderCopy
+                | Obstacle::NoData
+                | Obstacle::NotFounded
+        )
+    )
+}
+
+/// Asks the leader whose turn it is, and keeps in the log what the archive lacks.
+async fn report(archive: Arc<Archive>, replica: Replica<Store>, turns: Arc<Turns>) {
+    loop {
+        let (archived, is_verified) = {
+            let progress = archive.progress.lock();
+            (progress.archived, progress.is_verified)
+        };
+        let summary = replica.summary();
+        let is_leader = summary.role == Role::Leader;
+        let status = replica.status();
+        let report = Report {
+            id: status.me.id.get(),
+            can_write: is_able(&replica) && archive.can_try(),
+            is_leader,
+            applied: summary.applied,
+            first_kept: replica.first_kept_entry(),
+            archived,
+            is_verified,
+        };
+        let answer = if is_leader {
+            Some(turns.answer(report, status.configuration.all_voters().count() > 1, Instant::now()))
+        } else {
+            turns.forget();
+            ask_leader(&replica, &report).await
+        };
+        archive.hear(answer, summary.applied, Instant::now());
+        replica.keep_entries_after(Some(archive.progress.lock().archived.last));
+        archive.pause(REPORT_PAUSE).await;
+    }
+}
+
+/// Sends a report to the leader, if that is another node, and returns its answer.
+async fn ask_leader(replica: &Replica<Store>, report: &Report) -> Option<Answer> {
+    let summary = replica.summary();
+    let leader = summary.leader.filter(|_| summary.role != Role::Leader)?;
+    Answer::decode(&replica.call(leader, report.encode()).await.ok()?)
+}
+
+impl Turns {
+    /// Answers the report of another node. `None` if this is another request.
+    pub fn answer_call(&self, request: &[u8], role: impl FnOnce() -> Role) -> Option<bytes::Bytes> {
+        let report = Report::decode(request)?;
+        let is_leader = role() == Role::Leader;
+        let answer = if is_leader { self.answer(report, true, Instant::now()) } else { Answer::default() };
+        Some(answer.encode())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn archive() -> Archive {
+        let address = Address::parse("/archive").expect("a directory");
+        let (interval, copy_interval) = (Duration::from_secs(10), Duration::from_secs(3600));
+        Archive::new(ArchiveOptions { address, interval, copy_interval, keep: None })
+    }
+
+    fn archived(last: u64, is_restorable: bool) -> Option<Answer> {
+        Some(Answer { archived: Position { last: Index::new(last), is_restorable }, ..Answer::default() })
+    }
+
+    #[test]
+    fn an_archive_is_behind_while_it_lacks_old_entries() {
+        let (archive, start) = (archive(), Instant::now());
+        for (seconds, answer, applied, expected) in [
+            (0, archived(0, false), 5, false),
+            (60, archived(5, false), 5, false),
+            (61, None, 9, true),
+            (62, archived(5, true), 9, false),
+            (121, None, 9, false),
+            (122, None, 9, true),
+            (123, archived(9, true), 9, false),
+            (999, None, 9, false),
+            (1000, None, 10, false),
+        ] {
+            archive.hear(answer, Index::new(applied), start + Duration::from_secs(seconds));
+            assert_eq!(archive.status().behind, expected, "after {seconds} s");
+        }
+    }
+
+    #[test]
+    fn the_index_of_a_restored_node_does_not_count_in_the_cluster_that_it_joins() {
+        let (archive, start) = (archive(), Instant::now());
+        for (seconds, answer, applied, expected) in [
+            (0, None, 9000, false),
+            (2, archived(0, false), 5, false),
+            (4, archived(5, true), 5, false),
+            (100, archived(5, true), 6, false),
+            (161, archived(5, true), 6, true),
+            (162, archived(6, true), 6, false),
+        ] {
+            archive.hear(answer, Index::new(applied), start + Duration::from_secs(seconds));
+            assert_eq!(archive.status().behind, expected, "after {seconds} s");
+        }
+    }
+
+    #[test]
+    fn a_turn_ends_without_a_leader() {
+        let (archive, start) = (archive(), Instant::now());
+        let turn = Answer { is_your_turn: true, ..Answer::default() };
+        for (seconds, answer, expected) in
+            [(0, Some(turn), true), (9, None, true), (10, None, false), (11, None, false)]
+        {
+            archive.hear(answer, Index::ZERO, start + Duration::from_secs(seconds));
+            assert_eq!(archive.status().writes, expected, "after {seconds} s");
+        }
+    }
+
+    #[test]
+    fn a_node_believes_a_lower_position_only_if_it_is_verified() {
+        let archive = archive();
+        for (last, is_verified, expected) in [(9, false, 9), (5, false, 9), (5, true, 5)] {
+            let answer = archived(last, true).map(|answer| Answer { is_verified, ..answer });
+            archive.hear(answer, Index::new(9), Instant::now());
+            assert_eq!(archive.status().last, expected);
+        }
+    }
+
+    #[test]
+    fn each_problem_is_shown_until_it_ends() {
+        let archive = archive();
+        archive.hear(Some(Answer { is_your_turn: true, ..Answer::default() }), Index::ZERO, Instant::now());
+        for (problem, text) in [(Problem::Retention, "locked"), (Problem::Upload, "full"), (Problem::Loss, "gone")] {
+            archive.fail(problem, text.to_owned());
+        }
+        assert_eq!((archive.status().problem.as_deref(), archive.failures_total()), (Some("full; gone; locked"), 3));
+        archive.advance(Position { last: Index::new(1), is_restorable: true });
+        assert_eq!(archive.status().problem.as_deref(), Some("full; locked"));
+        archive.hear(Some(Answer::default()), Index::ZERO, Instant::now());
+        assert_eq!(archive.status().problem.as_deref(), Some("full"), "retention is up to the next writer");
+        archive.clear(Problem::Upload);
+        assert_eq!(archive.status().problem, None);
+    }
+
+    #[test]
+    fn a_failure_waits_before_the_next_attempt() {
+        let archive = archive();
+        archive.rest(Duration::from_secs(3600));
+        assert!(!archive.can_try());
+        archive.rest(Duration::ZERO);
+        assert!(archive.can_try());
+    }
+}

@@ -1,0 +1,343 @@
+//! Reads RDB files and `DUMP` payloads of Redis 2 to 8 and Valkey, as a stream of [`Item`]s.
+//!
+//! ```text
+//! file    := "REDIS" 4 digits | "VALKEY" 3 digits,  record*,  FF,  CRC-64 (since version 5)
+//! record  := opcode and its operands | type  string(key)  value
+//! payload := type  value  version (2 bytes)  CRC-64
+//! ```
+//!
+//! A collection comes element by element, so memory does not depend on its size. The reader takes
+//! no byte after the end of a file: an AOF or a replication stream goes on there. The checksum is
+//! last, so items may come before the error that disowns them.
+//!
+//! This folder uses only `std` and `checksum.rs`, so that its fuzz target builds quickly.
+
+mod input;
+mod module;
+mod packed;
+mod stream;
+mod template;
+#[cfg(test)]
+mod tests;
+mod value;
+
+use std::fmt;
+use std::io::{self, Read};
+use std::ops::RangeInclusive;
+
+use self::input::Input;
+use self::template::Templates;
+use super::checksum::crc64;
+
+const REDIS_VERSIONS: RangeInclusive<u16> = 1..=15;
+/// Valkey 9 has its own numbers for what it has added. Earlier releases write Redis' version 11.
+const VALKEY_VERSION: u16 = 80;
+const FIRST_VERSION_WITH_CHECKSUM: u16 = 5;
+/// From this version on, Redis leaves out the checksum of the payloads that it logs and replicates.
+const FIRST_VERSION_WITH_RAW_PAYLOADS: u16 = 15;
+
+const HASH_TEMPLATE: u8 = 0xf2;
+/// In Redis, data that modules attach to a key. In Valkey, the state of a slot migration.
+const KEY_METADATA: u8 = 0xf3;
+const SLOT_SIZES: u8 = 0xf4;
+const FUNCTION: u8 = 0xf5;
+const MODULE_STATE: u8 = 0xf7;
+const IDLE_TIME: u8 = 0xf8;
+const FREQUENCY: u8 = 0xf9;
+const PROPERTY: u8 = 0xfa;
+const DATABASE_SIZES: u8 = 0xfb;
+const EXPIRY_MS: u8 = 0xfc;
+const EXPIRY_SECONDS: u8 = 0xfd;
+const DATABASE: u8 = 0xfe;
+const END: u8 = 0xff;
+
+/// What a file has, in its order.
+#[derive(Debug)]
+pub enum Item<'a> {
+    /// A property of the file, such as `redis-ver`.
+    Property {
+        name: &'a [u8],
+        value: &'a [u8],
+    },
+    /// The source text of a function library.
+    Library(&'a [u8]),
+    /// Data of a module that is not the value of a key, with a description.
+    Unsupported(&'a str),
+    /// Begins a key. Its parts follow, and then [`Item::KeyEnd`].
+    Key {
+        database: u64,
+        name: &'a [u8],
+        deadline_ms: Option<u64>,
+    },
+    Part(Part<'a>),
+    KeyEnd,
+}
+
+/// A part of a value.
+#[derive(Debug)]
+pub enum Part<'a> {
+    String(&'a [u8]),
+    ListElement(&'a [u8]),
+    SetMember(&'a [u8]),
+    /// A member of a sorted set. Its score is not NaN.
+    Scored(&'a [u8], f64),
+    Field {
+        name: &'a [u8],
+        value: &'a [u8],
+        deadline_ms: Option<u64>,
+    },
+    /// An entry of a stream, with fields and values in turn. Ids ascend.
+    Entry {
+        id: Id,
+        items: &'a [&'a [u8]],
+    },
+    /// Follows the entries of a stream, and agrees with them.
+    StreamEnd {
+        last: Id,
+        added_count: u64,
+        greatest_removed: Id,
+    },
+    /// A consumer group. Its consumers follow.
+    Group {
+        name: &'a [u8],
+        last_delivered: Id,
+        read_count: Option<u64>,
+    },
+    /// A consumer with many pending entries comes several times.
+    Consumer {
+        group: &'a [u8],
+        name: &'a [u8],
+        seen_ms: u64,
+        active_ms: Option<u64>,
+        pending: &'a [Pending],
+    },
+    /// Follows the groups of a stream: for how long, and for how many entries of each producer, it
+    /// recognizes a repeated `XADD IDMP`.
+    Deduplication {
+        seconds: u64,
+        count: u64,
+    },
+    /// An idempotency key of a stream. Its entry may have been removed.
+    Remembered {
+        producer: &'a [u8],
+        message: &'a [u8],
+        id: Id,
+    },
+    /// The reader has skipped what this describes. The other parts of the value mean nothing.
+    Unsupported(&'a str),
+}
+
+impl Part<'_> {
+    /// Whether it serves to recognize a repeated `XADD IDMP`.
+    pub fn is_for_idempotency(&self) -> bool {
+        matches!(self, Part::Deduplication { .. } | Part::Remembered { .. })
+    }
+}
+
+/// The id of a stream entry: milliseconds and sequence number.
+pub(crate) type Id = (u64, u64);
+
+/// An entry that was delivered and not acknowledged.
+#[derive(Clone, Copy, Debug)]
+pub struct Pending {
+    pub(crate) id: Id,
+    pub(crate) delivered_ms: u64,
+    pub(crate) deliveries_count: u64,
+}
+
+/// Why reading has stopped, and after how many bytes.
+#[derive(Debug)]
+pub struct ReadError {
+    pub(crate) offset: u64,
+    pub cause: Cause,
+}
+
+#[derive(Debug)]
+pub enum Cause {
+    Io(io::Error),
+    Truncated,
+    /// This part is not what the format allows.
+    Corrupt(&'static str),
+    /// What this describes may be valid, but cannot even be skipped.
+    Unsupported(String),
+    /// A later release of Redis or Valkey has written the file.
+    UnknownVersion(u16),
+    /// A payload expands to more than its reader allows.
+    TooLarge,
+}
+
+impl fmt::Display for ReadError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let offset = self.offset;
+        match &self.cause {
+            Cause::Io(error) => write!(f, "cannot read at offset {offset}: {error}"),
+            Cause::Truncated => write!(f, "truncated at offset {offset}"),
+            Cause::Corrupt(what) => write!(f, "corrupt at offset {offset}: invalid {what}"),
+            Cause::Unsupported(what) => write!(f, "at offset {offset}: {what} is not supported"),
+            Cause::UnknownVersion(version) => write!(f, "at offset {offset}: RDB version {version} is not supported"),
+            Cause::TooLarge => write!(f, "at offset {offset}: the value expands to too many bytes"),
+        }
+    }
+}
+
+/// Whether a file that begins with these bytes is an RDB file.
+pub fn is_rdb(start: &[u8]) -> bool {
+    start.starts_with(b"REDIS") || start.starts_with(b"VALKEY")
+}
+
+/// Reads a file to its end, or to the first error of `visit`. Returns its length.
+pub fn read_file<E: From<ReadError>>(
+    source: &mut dyn Read,
+    visit: &mut dyn FnMut(Item<'_>) -> Result<(), E>,
+) -> Result<u64, E> {
+    let mut input = Input::new(source);
+    let version = read_version(&mut input)?;
+    let mut reader = Reader { input, is_valkey: version == VALKEY_VERSION, templates: Templates::default(), visit };
+    reader.records()?;
+    let Reader { mut input, .. } = reader;
+    if version >= FIRST_VERSION_WITH_CHECKSUM {
+        let expected = input.checksum();
+        // `rdbchecksum no` writes a zero.
+        if ![0, expected].contains(&u64::from_le_bytes(input.array()?)) {
+            return Err(input.corrupt("checksum of all bytes up to here").into());
+        }
+    }
+    Ok(input.offset())
+}
+
+/// A `DUMP` payload whose checksum is right, if it has one.
+#[derive(Clone, Copy)]
+pub struct Payload<'a> {
+    typed_value: &'a [u8],
+    version: u16,
+}
+
+impl<'a> Payload<'a> {
+    pub fn new(bytes: &'a [u8]) -> Option<Payload<'a>> {
+        let (content, sum) = bytes.split_last_chunk()?;
+        let (typed_value, version) = content.split_last_chunk()?;
+        let sum = u64::from_le_bytes(*sum);
+        let version = u16::from_le_bytes(*version);
+        let is_raw = sum == 0 && (FIRST_VERSION_WITH_RAW_PAYLOADS..VALKEY_VERSION).contains(&version);
+        (is_raw || crc64(content) == sum).then_some(Payload { typed_value, version })
+    }
+
+    /// Calls `visit` with the sources in a payload of `FUNCTION DUMP`, which says whether they
+    /// still fit. Returns `false` if the payload has something else.
+    pub fn libraries(self, visit: &mut dyn FnMut(Vec<u8>) -> bool) -> Result<bool, ReadError> {
+        let mut source = self.typed_value;
+        let mut input = Input::new(&mut source);
+        while input.offset() < self.typed_value.len() as u64 {
+            if input.byte()? != FUNCTION {
+                return Ok(false);
+            }
+            let fits = visit(input.string()?);
+            input.require(fits, "size of the libraries")?;
+        }
+        Ok(true)
+    }
+
+    pub fn is_string(self) -> bool {
+        self.typed_value.first() == Some(&value::STRING)
+    }
+
+    pub fn read<E: From<ReadError>>(self, visit: &mut dyn FnMut(Part<'_>) -> Result<(), E>) -> Result<(), E> {
+        self.read_within(u64::MAX, visit)
+    }
+
+    /// The same, unless its compressed strings expand to more than so many bytes in all. `visit`
+    /// cannot tell that: it does not see the removed entries of a stream.
+    pub fn read_within<E: From<ReadError>>(
+        self,
+        budget_bytes: u64,
+        visit: &mut dyn FnMut(Part<'_>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let mut source = self.typed_value;
+        let visit = &mut |item: Item<'_>| if let Item::Part(part) = item { visit(part) } else { Ok(()) };
+        let input = Input::with_budget(&mut source, budget_bytes);
+        let mut reader =
+            Reader { input, is_valkey: self.version >= VALKEY_VERSION, templates: Templates::default(), visit };
+        let kind = reader.input.byte()?;
+        let is_newer = self.version > *REDIS_VERSIONS.end() && self.version != VALKEY_VERSION;
+        if is_newer && !value::is_known(kind, reader.is_valkey) {
+            return reader.part(Part::Unsupported(&format!("a value of type {kind} in RDB version {}", self.version)));
+        }
+        reader.value(kind)?;
+        Ok(reader.input.require(reader.input.offset() == self.typed_value.len() as u64, "end of the value")?)
+    }
+}
+
+fn read_version(input: &mut Input<'_>) -> Result<u16, ReadError> {
+    let header: [u8; 9] = input.array()?;
+    let number = |digits: &[u8]| str::from_utf8(digits).ok()?.parse::<u16>().ok();
+    let redis = header.strip_prefix(b"REDIS");
+    let valkey = header.strip_prefix(b"VALKEY");
+    match (redis.and_then(number), valkey.and_then(number)) {
+        (Some(version), _) if REDIS_VERSIONS.contains(&version) => Ok(version),
+        (_, Some(VALKEY_VERSION)) => Ok(VALKEY_VERSION),
+        (Some(version), _) | (_, Some(version)) => {
+            Err(ReadError { offset: input.offset(), cause: Cause::UnknownVersion(version) })
+        }
+        (None, None) => Err(ReadError { offset: 0, cause: Cause::Corrupt("header") }),
+    }
+}
+
+struct Reader<'a, E> {
+    input: Input<'a>,
+    is_valkey: bool,
+    templates: Templates,
+    visit: &'a mut dyn FnMut(Item<'_>) -> Result<(), E>,
+}
+
+impl<E: From<ReadError>> Reader<'_, E> {
+    fn records(&mut self) -> Result<(), E> {
+        let mut database = 0;
+        let mut deadline_ms = None;
+        loop {
+            match self.input.byte()? {
+                END => return Ok(()),
+                DATABASE => database = self.input.length()?,
+                EXPIRY_MS => deadline_ms = self.input.optional_time()?,
+                EXPIRY_SECONDS => {
+                    deadline_ms = Some(u64::from(u32::from_le_bytes(self.input.array()?)) * 1000);
+                }
+                FREQUENCY => _ = self.input.byte()?,
+                IDLE_TIME => self.input.skip_lengths(1)?,
+                DATABASE_SIZES => self.input.skip_lengths(2)?,
+                SLOT_SIZES => self.input.skip_lengths(3)?,
+                PROPERTY => {
+                    let name = self.input.string()?;
+                    let value = self.input.string()?;
+                    (self.visit)(Item::Property { name: &name, value: &value })?;
+                }
+                FUNCTION => (self.visit)(Item::Library(&self.input.string()?))?,
+                MODULE_STATE => (self.visit)(Item::Unsupported(&module::skip_state(&mut self.input)?))?,
+                HASH_TEMPLATE if !self.is_valkey => self.template()?,
+                KEY_METADATA if self.is_valkey => {
+                    self.input.skip_string()?;
+                    let ranges_count = self.input.length()?;
+                    self.input.skip_lengths(ranges_count.saturating_mul(2))?;
+                }
+                KEY_METADATA => (self.visit)(Item::Unsupported(module::skip_key_metadata(&mut self.input)?))?,
+                kind => {
+                    let name = self.input.string()?;
+                    (self.visit)(Item::Key { database, name: &name, deadline_ms: deadline_ms.take() })?;
+                    self.value(kind)?;
+                    (self.visit)(Item::KeyEnd)?;
+                }
+            }
+        }
+    }
+
+    fn part(&mut self, part: Part<'_>) -> Result<(), E> {
+        (self.visit)(Item::Part(part))
+    }
+
+    /// A string within a value. One that is too long is reported, and is `None`.
+    fn element(&mut self) -> Result<Option<Vec<u8>>, E> {
+        match self.input.string_or_length()? {
+            Ok(bytes) => Ok(Some(bytes)),
+            Err(length) => self.part(Part::Unsupported(&format!("a value of {length} bytes"))).map(|()| None),
+        }
+    }
+}

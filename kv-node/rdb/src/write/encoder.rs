@@ -1,0 +1,65 @@
+//! Lengths, strings and times as RDB has them, and the checksum of all that was written.
+//!
+//! ```text
+//! length := 00xxxxxx | 01xxxxxx xxxxxxxx | 0x80 u32 | 0x81 u64        big-endian
+//! string := length  bytes
+//! time   := milliseconds since 1970:i64                               little-endian
+//! ```
+
+use std::io::{self, Write};
+
+use crate::crc64_after;
+
+pub(super) struct Encoder<'a> {
+    out: &'a mut dyn Write,
+    sum: u64,
+}
+
+impl<'a> Encoder<'a> {
+    pub(super) fn new(out: &'a mut dyn Write) -> Encoder<'a> {
+        Encoder { out, sum: 0 }
+    }
+
+    pub(super) fn raw(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.sum = crc64_after(self.sum, bytes);
+        self.out.write_all(bytes)
+    }
+
+    pub(super) fn byte(&mut self, byte: u8) -> io::Result<()> {
+        self.raw(&[byte])
+    }
+
+    pub(super) fn length(&mut self, length: u64) -> io::Result<()> {
+        match length {
+            0..0x40 => self.byte(length as u8),
+            0x40..0x4000 => self.raw(&(0x4000 | length as u16).to_be_bytes()),
+            0x4000..=0xffff_ffff => self.byte(0x80).and_then(|()| self.raw(&(length as u32).to_be_bytes())),
+            _ => self.byte(0x81).and_then(|()| self.raw(&length.to_be_bytes())),
+        }
+    }
+
+    pub(super) fn lengths<const N: usize>(&mut self, lengths: [u64; N]) -> io::Result<()> {
+        lengths.into_iter().try_for_each(|length| self.length(length))
+    }
+
+    pub(super) fn string(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.length(bytes.len() as u64)?;
+        self.raw(bytes)
+    }
+
+    pub(super) fn time(&mut self, time_ms: u64) -> io::Result<()> {
+        self.raw(&i64::try_from(time_ms).unwrap_or(i64::MAX).to_le_bytes())
+    }
+
+    /// -1 stands for none.
+    pub(super) fn optional_time(&mut self, time_ms: Option<u64>) -> io::Result<()> {
+        match time_ms {
+            Some(time_ms) => self.time(time_ms),
+            None => self.raw(&(-1i64).to_le_bytes()),
+        }
+    }
+
+    pub(super) fn checksum(&mut self) -> io::Result<()> {
+        self.out.write_all(&self.sum.to_le_bytes())
+    }
+}

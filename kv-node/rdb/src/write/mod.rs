@@ -1,0 +1,180 @@
+//! Writes RDB files and `DUMP` payloads.
+//!
+//! ```text
+//! file    := magic and version  function*  (database  sizes  (expiry time?  type  key  value)*)*
+//!            end  checksum
+//! payload := type  value  version:u16  checksum
+//! ```
+//!
+//! A server refuses a version that is newer than its own, so each file and payload has the oldest
+//! one that can hold its data. Nothing is compressed. A file is written key by key and element by
+//! element, so it needs no memory beyond its view.
+
+mod encoder;
+pub mod joined;
+mod listpack;
+mod stream;
+mod value;
+
+use std::io::{self, Write};
+
+use kv_store::{ReadView, Space, StoredValueRef, StreamRef};
+
+use self::encoder::Encoder;
+use self::value::Encoding;
+
+/// Function libraries are stored in the system space, under this and their name.
+pub const LIBRARY_PREFIX: &[u8] = b"function:";
+
+const FUNCTION: u8 = 245;
+const SIZES: u8 = 251;
+const EXPIRY_TIME: u8 = 252;
+const DATABASE: u8 = 254;
+const END: u8 = 255;
+
+/// The first version with [`SIZES`], without which a server grows its tables while it loads.
+const VERSION_OF_SIZES: u16 = 7;
+const VERSION_OF_FUNCTIONS: u16 = 10;
+/// Valkey's own versions begin here, and their files have another magic.
+const VERSION_OF_VALKEY: u16 = 80;
+
+/// The server that will load the data. They differ in field TTLs, in the idempotency keys of
+/// streams, and in a detail of listpacks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Dialect {
+    /// Any release of Redis, so streams have no idempotency keys.
+    #[default]
+    Redis,
+    /// Redis 8.6 and later, or this server.
+    Redis8,
+    Valkey,
+}
+
+/// An RDB file with the data of a view.
+#[derive(Clone, Debug)]
+pub struct Snapshot {
+    pub view: ReadView,
+    pub dialect: Dialect,
+    /// Otherwise it has only the function libraries.
+    pub has_keys: bool,
+}
+
+/// How many keys of a database are live, and how many of these have a TTL.
+#[derive(Clone, Copy, Default)]
+struct Sizes {
+    keys_count: u64,
+    expiring_count: u64,
+}
+
+impl Snapshot {
+    /// All data of a view.
+    pub fn of(view: ReadView, dialect: Dialect) -> Snapshot {
+        Snapshot { view, dialect, has_keys: true }
+    }
+
+    /// Writes the file in small parts, so `out` should have a buffer. The bytes are the same each
+    /// time.
+    pub fn write(&self, out: &mut dyn Write) -> io::Result<()> {
+        let system = self.view.space(Space::SYSTEM);
+        let libraries = || system.prefix(LIBRARY_PREFIX).map(|(_, library)| library.value);
+        let mut version = if libraries().next().is_some() { VERSION_OF_FUNCTIONS } else { VERSION_OF_SIZES };
+        let mut databases = Vec::new();
+        for (space, _) in self.view.spaces().filter(|(space, _)| self.has_keys && *space != Space::SYSTEM) {
+            let mut sizes = Sizes::default();
+            for (_, stored) in &self.view.space(space) {
+                version = version.max(Encoding::of(stored, self.dialect)?.version());
+                sizes.keys_count += 1;
+                sizes.expiring_count += u64::from(stored.deadline_ms.is_some());
+            }
+            databases.push((space, sizes));
+        }
+
+        let out = &mut Encoder::new(out);
+        write_head(out, version, libraries())?;
+        for (space, sizes) in databases {
+            write_selection(out, space, sizes)?;
+            for (key, stored) in &self.view.space(space) {
+                write_pair(out, key, stored, self.dialect)?;
+            }
+        }
+        out.byte(END)?;
+        out.checksum()
+    }
+}
+
+/// Writes the magic, the version and the sources of the function libraries.
+fn write_head<'a>(
+    out: &mut Encoder<'_>,
+    version: u16,
+    mut libraries: impl Iterator<Item = &'a [u8]>,
+) -> io::Result<()> {
+    let magic = if version < VERSION_OF_VALKEY { format!("REDIS{version:04}") } else { format!("VALKEY{version:03}") };
+    out.raw(magic.as_bytes())?;
+    libraries.try_for_each(|source| out.byte(FUNCTION).and_then(|()| out.string(source)))
+}
+
+/// Selects the database of the following keys.
+fn write_selection(out: &mut Encoder<'_>, space: Space, sizes: Sizes) -> io::Result<()> {
+    out.byte(DATABASE)?;
+    out.length(space.get().into())?;
+    out.byte(SIZES)?;
+    out.lengths([sizes.keys_count, sizes.expiring_count])
+}
+
+fn write_pair(out: &mut Encoder<'_>, key: &[u8], stored: StoredValueRef<'_>, dialect: Dialect) -> io::Result<()> {
+    if let Some(deadline_ms) = stored.deadline_ms {
+        out.byte(EXPIRY_TIME)?;
+        out.time(deadline_ms)?;
+    }
+    let encoding = Encoding::of(stored, dialect)?;
+    out.byte(encoding as u8)?;
+    out.string(key)?;
+    encoding.write(out, stored, dialect)
+}
+
+/// The sources of libraries as `FUNCTION DUMP` returns them.
+pub fn libraries_payload<'a>(sources: impl Iterator<Item = &'a [u8]>) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    let out = &mut Encoder::new(&mut bytes);
+    for source in sources {
+        out.byte(FUNCTION)?;
+        out.string(source)?;
+    }
+    out.raw(&VERSION_OF_FUNCTIONS.to_le_bytes())?;
+    out.checksum()?;
+    Ok(bytes)
+}
+
+/// The value of a pair as `DUMP` returns it.
+pub fn payload(stored: StoredValueRef<'_>, dialect: Dialect) -> io::Result<Vec<u8>> {
+    let encoding = Encoding::of(stored, dialect)?;
+    let mut bytes = Vec::new();
+    let out = &mut Encoder::new(&mut bytes);
+    out.byte(encoding as u8)?;
+    encoding.write(out, stored, dialect)?;
+    out.raw(&encoding.version().to_le_bytes())?;
+    out.checksum()?;
+    Ok(bytes)
+}
+
+/// Whether a value has idempotency keys or settings for them, which only [`Dialect::Redis8`] holds.
+pub fn has_deduplication(stored: StoredValueRef<'_>) -> bool {
+    StreamRef::of(Some(stored)).is_ok_and(|stream| stream.deduplication().is_some())
+}
+
+/// The version of a file that begins with these bytes.
+pub fn version_of(file: &[u8]) -> Option<u16> {
+    let magic = std::str::from_utf8(file.get(..9)?).ok()?;
+    magic.strip_prefix("REDIS").or(magic.strip_prefix("VALKEY"))?.parse().ok()
+}
+
+/// The servers that load a file of a version that is written here.
+pub fn readers_of(version: u16) -> &'static str {
+    match version {
+        ..=9 => "Redis 4.0 and later, and Valkey",
+        10..=11 => "Redis 7.0 and later, and Valkey",
+        12 => "Redis 7.4 and later",
+        13..VERSION_OF_VALKEY => "Redis 8.6 and later",
+        _ => "Valkey 9 and later",
+    }
+}

@@ -1,0 +1,6 @@
+//! Who may connect, and what they may do: users, passwords and certificates.
+
+pub mod client_tls;
+pub mod passwords;
+mod refused_tls;
+pub mod users;

@@ -1,0 +1,152 @@
+//! Users: who may log in, and what each of them may do.
+//!
+//! They are a setting of the replicated store, and one of its rules. So they are the same on all
+//! nodes, and the store refuses a write that a lagging node has checked against old ones.
+//!
+//! ```text
+//! ACL SETUSER --> change.rs --> the log --> setting "users" on each node
+//!                                                |
+//!                                                v  in_force.rs
+//! request --> rights.rs: may the user do this? <-- Users
+//!                 |
+//!                 +--> log.rs: refusals, for ACL LOG
+//! ```
+//!
+//! A connection checks its requests against the [`Users`] that its node knows. Whether these were
+//! still in force shows when the request has its place among all others: for a write when it is
+//! applied, for a read after its barrier. If they were not, the request is checked again.
+
+mod commands;
+mod databases;
+mod log;
+mod rights;
+mod selector;
+#[cfg(test)]
+mod tests;
+mod text;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kv_store::Index;
+use sha2::{Digest, Sha256};
+use subtle::{Choice, ConstantTimeEq};
+
+pub use databases::restricts_databases;
+pub(crate) use log::{Context, Refusals, Refused};
+pub(crate) use rights::Denied;
+pub(crate) use selector::Selector;
+pub use text::{Lines, has_spaces, merge_selectors};
+
+/// The user of connections that have not logged in.
+pub const DEFAULT_USER: &[u8] = b"default";
+
+/// The setting of the store that has the users.
+pub const SETTING: &[u8] = b"users";
+
+/// All users at one position of the log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Users {
+    /// The entry that has set them. It is 0 until the first change: then everyone may do
+    /// everything.
+    pub(crate) version: Index,
+    all: BTreeMap<Bytes, Arc<User>>,
+}
+
+/// A user.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct User {
+    /// The version of the users to which this one was added. If a user is removed and another one
+    /// gets the same name, this tells them apart.
+    pub(crate) since: Index,
+    /// Whether one can log in as this user.
+    pub is_on: bool,
+    /// Whether any password will do.
+    pub needs_no_password: bool,
+    /// The SHA-256 of each valid password.
+    pub(crate) passwords: Vec<[u8; 32]>,
+    /// What the user may do. Each request needs one selector that allows all of it. The first one
+    /// is what rules outside of parentheses change.
+    pub(crate) selectors: Vec<Selector>,
+}
+
+impl Default for Users {
+    fn default() -> Users {
+        let default = User { is_on: true, needs_no_password: true, selectors: vec![Selector::all()], ..User::new() };
+        Users { version: Index::ZERO, all: BTreeMap::from([(Bytes::from_static(DEFAULT_USER), Arc::new(default))]) }
+    }
+}
+
+impl Users {
+    /// The users of a cluster that has stored none.
+    pub fn initial(version: Index) -> Users {
+        Users { version, ..Users::default() }
+    }
+
+    /// No users at all, so that every client is refused.
+    pub(crate) fn none(version: Index) -> Users {
+        Users { version, all: BTreeMap::new() }
+    }
+
+    pub fn get(&self, name: &[u8]) -> Option<&User> {
+        self.all.get(name).map(|user| &**user)
+    }
+
+    /// Whether there still is the user of this name who was added [`since`](User::since) then.
+    pub(crate) fn has(&self, name: &[u8], since: Index) -> bool {
+        self.get(name).is_some_and(|user| user.since == since)
+    }
+
+    /// Whether they are the same, whichever entries have set them.
+    pub(crate) fn are_like(&self, other: &Users) -> bool {
+        self.all == other.all
+    }
+
+    /// Whether one of them is restricted to some databases.
+    pub(crate) fn have_database_rules(&self) -> bool {
+        self.all.values().flat_map(|user| &user.selectors).any(|selector| selector.describe_databases().is_some())
+    }
+
+    /// All users, in the order of their names.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Bytes, &User)> {
+        self.all.iter().map(|(name, user)| (name, &**user))
+    }
+
+    /// The user of this name, who is created if there is none.
+    pub fn entry(&mut self, name: &[u8]) -> &mut User {
+        let new = || Arc::new(User { since: self.version, ..User::new() });
+        Arc::make_mut(self.all.entry(Bytes::copy_from_slice(name)).or_insert_with(new))
+    }
+
+    /// Returns whether there was such a user.
+    pub(crate) fn remove(&mut self, name: &[u8]) -> bool {
+        self.all.remove(name).is_some()
+    }
+}
+
+impl User {
+    /// A user who can do nothing.
+    #[expect(clippy::new_without_default, reason = "the default user is another one")]
+    pub fn new() -> User {
+        User {
+            since: Index::ZERO,
+            is_on: false,
+            needs_no_password: false,
+            passwords: Vec::new(),
+            selectors: vec![Selector::none()],
+        }
+    }
+
+    /// Whether this is the hash of a valid password. The time it takes does not depend on how much
+    /// of it is right.
+    pub(crate) fn has_password(&self, hash: &[u8; 32]) -> bool {
+        let compare = |found: Choice, valid: &[u8; 32]| found | valid.ct_eq(hash);
+        self.passwords.iter().fold(Choice::from(0), compare).into()
+    }
+}
+
+/// What is kept of a password.
+pub fn hash_of(password: &[u8]) -> [u8; 32] {
+    Sha256::digest(password).into()
+}

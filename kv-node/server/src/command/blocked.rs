@@ -1,0 +1,253 @@
+//! A client that waits for elements.
+//!
+//! It waits on its own node, which logs nothing meanwhile. When that node has applied an element,
+//! and it is the client's [turn](crate::node::blocking::waiters), it submits an ordinary op. If
+//! another node's client was faster, it waits again. So that op takes effect at most once, like any
+//! write.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use kv_node_resp::Frame;
+use kv_store::{Kind, Outcome, StreamOutcome};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::{catalog, check_permissions, slots};
+use crate::node::Node;
+use crate::node::blocking::waiters::{QueuePosition, Wanted};
+use crate::node::client::Client;
+use crate::node::clients::connections::{Connection, UNBLOCKED, Unblocked};
+use crate::node::clients::transaction::UsedSlots;
+use crate::node::ownership::SlotState;
+use crate::node::pubsub::tracking::{Cache, OwnWrites};
+use crate::node::replication::errors::{WAIT_CUT_SHORT, read_error};
+use crate::spec::CommandError;
+
+/// How often a waiting client makes sure that its node still follows a leader.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// A consumer that waits for idle entries looks for them at most this often.
+const CLAIM_PAUSE_MIN: Duration = Duration::from_millis(20);
+
+/// Copies of arguments that are kept for long: a slice would keep the whole input buffer in memory.
+pub(super) fn copies(arguments: &[Bytes]) -> Vec<Bytes> {
+    arguments.iter().map(|argument| Bytes::copy_from_slice(argument)).collect()
+}
+
+/// The end of a timeout in milliseconds; `None` if it has none.
+pub(super) fn deadline(timeout_ms: i64) -> Result<Option<Instant>, CommandError> {
+    match timeout_ms {
+        0 => Ok(None),
+        ..0 => Err(CommandError::other("ERR timeout is negative")),
+        i64::MAX => Err(CommandError::other("ERR timeout is out of range")),
+        ms => Ok(Instant::now().checked_add(Duration::from_millis(ms.unsigned_abs()))),
+    }
+}
+
+pub(super) struct Blocked {
+    until: Option<Instant>,
+    request: Vec<Bytes>,
+    pub(super) connection: Arc<Connection>,
+    /// Has the user and the permissions of the connection.
+    client: Client,
+    /// That of the connection, if it has `NOLOOP`.
+    cache: Option<Arc<Cache>>,
+    /// That of its keys, in a sharded cluster.
+    slot: Option<u16>,
+    /// Whether its keys are in several slots of an undivided shard.
+    has_several_slots: bool,
+}
+
+/// Why a wait has ended.
+pub(super) enum Woken<T> {
+    By(T),
+    Timeout,
+    Unblocked,
+}
+
+impl Blocked {
+    pub(super) fn new(client: &Client, request: &[Bytes], until: Option<Instant>) -> Blocked {
+        let connection = Arc::clone(&client.connection);
+        let cache =
+            client.tracking.as_ref().filter(|tracking| tracking.is_noloop).map(|tracking| Arc::clone(&tracking.cache));
+        let database = client.database;
+        let mut client = Client::in_name_of(client.login.clone(), Arc::clone(&client.rules), Arc::clone(&client.node));
+        client.database = database;
+        let used = client.node.shards.as_ref().map(|_| slots::slots_of_request(catalog().resolve(request)));
+        let slot = if let Some(UsedSlots::One(slot)) = used { Some(slot) } else { None };
+        let has_several_slots = used == Some(UsedSlots::Several);
+        Blocked { until, request: copies(request), connection, client, cache, slot, has_several_slots }
+    }
+
+    pub(super) fn node(&self) -> Arc<Node> {
+        Arc::clone(&self.client.node)
+    }
+
+    /// Submits `op` once a key has an element. Returns its outcome, or `NotDone` if the wait has
+    /// ended without one.
+    pub(super) async fn take(&mut self, wanted: &Wanted, op: &Bytes) -> Result<Outcome, Frame> {
+        let node = self.node();
+        // Taking needs no barrier, because the log decides. Finding nothing does.
+        let mut is_current = wanted.kind != Kind::Stream && wanted.first_kind(&node.replication).is_none();
+        let mut place = QueuePosition::new(&node.waiters, wanted);
+        if is_current {
+            place.show();
+            self.catch_up().await?;
+        }
+        // The op tells of a wrong type, and a consumer counts as seen by it.
+        if wanted.kind == Kind::Stream || wanted.first_kind(&node.replication).is_some_and(|kind| kind != wanted.kind) {
+            if let Some(outcome) = self.submit(op).await? {
+                return Ok(outcome);
+            }
+            is_current = true;
+        }
+        // A client that has left during the barrier must not take what was pushed meanwhile.
+        let mut may_take_at_once = !(is_current && self.connection.is_ending()) && node.pause.paused().is_none();
+        let mut checked_at = Instant::now();
+        loop {
+            if std::mem::take(&mut may_take_at_once)
+                && let Some(_claim) = place.turn().now_or_never()
+            {
+                if let Some(outcome) = self.submit(op).await? {
+                    return Ok(outcome);
+                }
+                is_current = true;
+            }
+            place.show();
+            let turn = async {
+                let claim = place.turn().await;
+                while node.pause.paused().is_some() {
+                    node.pause.changed().await;
+                }
+                claim
+            };
+            // An entry becomes idle without a change of its key.
+            let due =
+                wanted.time_to_next_claim(&node.replication).map(|time| time.clamp(CLAIM_PAUSE_MIN, CHECK_INTERVAL));
+            let turn = async {
+                match due {
+                    Some(due) => timeout(due, turn).await.ok(),
+                    None => Some(turn.await),
+                }
+            };
+            let _claim = match self.wait(turn).await? {
+                Woken::By(Some(claim)) => claim,
+                // Such waits end before their own check.
+                Woken::By(None) => {
+                    if checked_at.elapsed() >= CHECK_INTERVAL {
+                        self.catch_up().await?;
+                        checked_at = Instant::now();
+                    }
+                    continue;
+                }
+                Woken::Unblocked => return Ok(Outcome::NotDone),
+                Woken::Timeout => {
+                    if !is_current {
+                        self.catch_up().await?;
+                    }
+                    // It may have been waiting only for its turn.
+                    let may_take = wanted.is_there(&node.replication) && node.pause.paused().is_none();
+                    return Ok(if may_take { self.submit(op).await? } else { None }.unwrap_or(Outcome::NotDone));
+                }
+            };
+            if let Some(outcome) = self.submit(op).await? {
+                return Ok(outcome);
+            }
+            is_current = true;
+        }
+    }
+
+    /// Waits for `event` as a blocked client. It fails if the node cannot reach a leader.
+    pub(super) async fn wait<T>(&self, event: impl Future<Output = T>) -> Result<Woken<T>, Frame> {
+        let unblocked = self.connection.block();
+        let _timer = self.connection.activity.blocked_time.start();
+        let cut_off = async {
+            loop {
+                sleep(CHECK_INTERVAL).await;
+                if let Err(refusal) = self.catch_up().await {
+                    return refusal;
+                }
+            }
+        };
+        let moved = async {
+            let node = &self.client.node;
+            if self.has_several_slots {
+                node.access.rules.wait_for(|rules| !rules.is_undivided()).await;
+                return Frame::error(slots::CROSSSLOT);
+            }
+            let Some(slot) = self.slot else { return std::future::pending().await };
+            let rules = node.access.rules.wait_for(|rules| slots::has_left(rules, slot)).await;
+            slots::check_slot(node, &rules, slot).expect_err("it has left").into_frame()
+        };
+        tokio::select! {
+            biased;
+            how = unblocked => match how {
+                Ok(Unblocked::Error) => Err(Frame::error(UNBLOCKED)),
+                Ok(Unblocked::Closing) => Err(Frame::error(WAIT_CUT_SHORT)),
+                Ok(Unblocked::Timeout) | Err(_) => Ok(Woken::Unblocked),
+            },
+            () = sleep_until(self.until.unwrap_or_else(Instant::now)), if self.until.is_some() => Ok(Woken::Timeout),
+            happened = event => Ok(Woken::By(happened)),
+            refusal = cut_off => Err(refusal),
+            refusal = moved => Err(refusal),
+        }
+    }
+
+    pub(super) async fn catch_up(&self) -> Result<(), Frame> {
+        let node = &self.client.node;
+        node.backend.barrier().await.map_err(|error| read_error(&node.replication, error))?;
+        self.await_slot().await
+    }
+
+    /// Waits while its slot is being handed over. An error sends the client to the new owner.
+    async fn await_slot(&self) -> Result<(), Frame> {
+        let node = &self.client.node;
+        let Some((slot, shards)) = self.slot.zip(node.shards.as_ref()) else { return Ok(()) };
+        let mut rules = node.access.reload_rules();
+        while rules.state_of(slot) == SlotState::Paused && shards.await_handover().await {
+            rules = node.access.rules.current();
+        }
+        slots::check_slot(node, &rules, slot).map_err(CommandError::into_frame)
+    }
+
+    /// An error unless the user may still send the request, by the users that this node knows.
+    pub(super) fn check_permissions(&mut self) -> Result<(), Frame> {
+        self.client.follow_rules();
+        if self.client.needs_auth || self.client.is_removed() {
+            return Err(CommandError::NoPassword.into_frame());
+        }
+        check_permissions(&self.client, catalog().resolve(&self.request)).map_err(CommandError::into_frame)
+    }
+
+    /// Submits the op, if the user may still send it. `None` if it has found no element: this node
+    /// then sees that too.
+    async fn submit(&mut self, op: &Bytes) -> Result<Option<Outcome>, Frame> {
+        let node = self.node();
+        loop {
+            while self.slot.is_some_and(|slot| self.client.rules.state_of(slot) != SlotState::Served) {
+                self.await_slot().await?;
+                self.check_permissions()?;
+            }
+            if self.has_several_slots && !self.client.rules.is_undivided() {
+                return Err(Frame::error(slots::CROSSSLOT));
+            }
+            let mut own = self.cache.as_ref().map(|cache| OwnWrites::begin(&node.pubsub, cache));
+            let entries = own.as_mut().map(|own| &mut own.entries);
+            let outcome = node
+                .replication
+                .submit_with_entries(vec![op.clone()], self.client.rules.version, entries)
+                .await
+                .remove(0);
+            drop(own);
+            match outcome? {
+                Outcome::OtherRules => node.access.fetch_rules().await,
+                Outcome::NotDone => break,
+                Outcome::Stream(StreamOutcome::Delivered { streams, .. }) if streams.iter().all(Vec::is_empty) => break,
+                outcome => return Ok(Some(outcome)),
+            };
+            self.check_permissions()?;
+        }
+        self.catch_up().await.map(|()| None)
+    }
+}

@@ -1,0 +1,274 @@
+//! `COMMAND`: describes the command table to clients. Libraries find the keys of a request with it,
+//! and interactive clients show hints from it.
+
+use bytes::Bytes;
+use kv_node_resp::Frame;
+use kv_node_util::glob;
+
+use crate::command::table::{Command, help};
+use crate::command::{Action, catalog};
+use crate::node::client::Client;
+use crate::spec::flags::ANY_TIME;
+use crate::spec::keys::{KeyFlags, KeyGroup, KeyPositions, Reach};
+use crate::spec::{Argument, ArgumentKind, Category, CommandError, Group, Spec};
+
+const SERVER: Command = Command {
+    flags: ANY_TIME,
+    group: Group::Server,
+    categories: Some(&[Category::Connection]),
+    since: "2.8.13",
+    ..Command::DEFAULT
+};
+/// Redis does not promise an order.
+const ANY_ORDER: &[&str] = &["nondeterministic_output_order"];
+
+pub(crate) const COMMANDS: &[Command] = &[Command {
+    name: "command",
+    arity: -1,
+    tips: ANY_ORDER,
+    complexity: "O(commands)",
+    summary: "Returns details of every command.",
+    run: |_, _| Ok(Action::Reply(Frame::Array(catalog().commands().iter().map(info).collect()))),
+    subcommands: &[
+        Command {
+            name: "command|count",
+            arity: 2,
+            summary: "Returns the number of commands.",
+            run: |_, _| Ok(Action::Reply(Frame::count(catalog().commands().len()))),
+            ..SERVER
+        },
+        Command {
+            name: "command|info",
+            arity: -2,
+            tips: ANY_ORDER,
+            summary: "Returns details of the given commands, or of all commands.",
+            arguments: &[Argument::string("command-name").optional_multiple()],
+            run: |_, request| Ok(Action::Reply(Frame::Array(named(request).map(info_or_null).collect()))),
+            ..SERVER
+        },
+        Command {
+            name: "command|docs",
+            arity: -2,
+            tips: ANY_ORDER,
+            since: "7.0.0",
+            summary: "Returns the documentation of the given commands, or of all commands.",
+            arguments: &[Argument::string("command-name").optional_multiple()],
+            run: |_, request| Ok(Action::Reply(Frame::Map(named(request).flatten().map(docs).collect()))),
+            ..SERVER
+        },
+        Command {
+            name: "command|list",
+            arity: -2,
+            tips: ANY_ORDER,
+            since: "7.0.0",
+            summary: "Returns the names of the commands.",
+            arguments: &[Argument::one_of(
+                "filterby",
+                &[
+                    Argument::string("module-name").after("MODULE"),
+                    Argument::string("category").after("ACLCAT"),
+                    Argument::pattern("pattern").after("PATTERN"),
+                ],
+            )
+            .after("FILTERBY")
+            .optional()],
+            run: list,
+            ..SERVER
+        },
+        Command {
+            name: "command|getkeys",
+            secrets: |request, at| at > 1 && catalog().resolve(&request[2..]).is_secret(at - 2),
+            arity: -3,
+            summary: "Returns the keys that a command would access.",
+            arguments: &[Argument::string("command"), Argument::string("arg").optional_multiple()],
+            run: get_keys,
+            ..SERVER
+        },
+        Command {
+            name: "command|getkeysandflags",
+            secrets: |request, at| at > 1 && catalog().resolve(&request[2..]).is_secret(at - 2),
+            arity: -3,
+            since: "7.0.0",
+            summary: "Returns the keys that a command would access, with their access flags.",
+            arguments: &[Argument::string("command"), Argument::string("arg").optional_multiple()],
+            run: get_keys_and_flags,
+            ..SERVER
+        },
+        Command {
+            name: "command|help",
+            arity: 2,
+            since: "5.0.0",
+            summary: "Returns this help text.",
+            run: help,
+            ..SERVER
+        },
+    ],
+    ..SERVER
+}];
+
+/// The commands that a request names, or all if it names none.
+fn named(request: &[Bytes]) -> Box<dyn Iterator<Item = Option<&'static Spec>> + '_> {
+    match &request[2..] {
+        [] => Box::new(catalog().commands().iter().map(Some)),
+        names => Box::new(names.iter().map(|name| catalog().find_any(name))),
+    }
+}
+
+fn info_or_null(command: Option<&'static Spec>) -> Frame {
+    command.map_or(Frame::Null, info)
+}
+
+/// Ten fields, in the order of Redis 7.
+fn info(command: &'static Spec) -> Frame {
+    let (first, last, step) = command.keys.range();
+    let movable = command.keys.are_movable().then(|| "movablekeys".to_owned());
+    let mut categories: Vec<Category> = Category::ALL.into_iter().filter(|one| command.is_in(*one)).collect();
+    categories.sort_by_key(|category| category.name());
+    Frame::Array(vec![
+        Frame::text(command.name),
+        Frame::Integer(command.arity.into()),
+        words(command.shown_flags().names().chain(movable)),
+        Frame::count(first),
+        Frame::Integer(last),
+        Frame::count(step),
+        words(categories.iter().map(|category| format!("@{}", category.name()))),
+        Frame::Array(command.tips.iter().copied().map(Frame::text).collect()),
+        Frame::Array(command.keys.groups().map(key_group).collect()),
+        Frame::Array(command.subcommands.iter().map(info).collect()),
+    ])
+}
+
+/// A "key specification" of Redis.
+fn key_group(group: &KeyGroup) -> Frame {
+    let typed = |kind, fields| Frame::map([("type", Frame::text(kind)), ("spec", fields)]);
+    let index = |first: usize| typed("index", Frame::map([("index", Frame::count(first))]));
+    let keyword = |word: &str, from: usize| {
+        typed("keyword", Frame::map([("keyword", Frame::text(word)), ("startfrom", Frame::count(from))]))
+    };
+    let range = |last, step: usize, limit| {
+        let fields =
+            [("lastkey", Frame::Integer(last)), ("keystep", Frame::count(step)), ("limit", Frame::Integer(limit))];
+        typed("range", Frame::map(fields))
+    };
+    let (begin, find) = match group.place {
+        KeyPositions::Fixed { first, last, step } => {
+            (index(first), range(if last < 0 { last } else { last - first as i64 }, step, 0))
+        }
+        KeyPositions::Counted { count_at, step } => {
+            let fields = [("keynumidx", 0), ("firstkey", 1), ("keystep", step)];
+            (index(count_at), typed("keynum", Frame::map(fields.map(|(name, number)| (name, Frame::count(number))))))
+        }
+        KeyPositions::Streams { from } => (keyword("STREAMS", from), range(-1, 1, 2)),
+        KeyPositions::Option { word, from, .. } => (keyword(word, from), range(0, 1, 0)),
+        KeyPositions::Found(_) | KeyPositions::Rest(_) => {
+            (typed("unknown", Frame::map([])), typed("unknown", Frame::map([])))
+        }
+    };
+    Frame::map([("flags", words(group.used.names())), ("begin_search", begin), ("find_keys", find)])
+}
+
+fn words(words: impl Iterator<Item = impl Into<String>>) -> Frame {
+    Frame::Set(words.map(|word| Frame::Simple(word.into().into())).collect())
+}
+
+/// The fields of Redis, and `differs` if the command differs from that of Redis.
+fn docs(command: &'static Spec) -> (Frame, Frame) {
+    let mut fields = vec![
+        (Frame::text("summary"), Frame::text(command.summary)),
+        (Frame::text("since"), Frame::text(command.since)),
+        (Frame::text("group"), Frame::text(command.group.name())),
+        (Frame::text("complexity"), Frame::text(command.complexity)),
+    ];
+    if !command.differs.is_empty() {
+        fields.push((Frame::text("differs"), Frame::text(command.differs)));
+    }
+    if !command.arguments.is_empty() {
+        let arguments = command.arguments.iter().map(argument_docs).collect();
+        fields.push((Frame::text("arguments"), Frame::Array(arguments)));
+    }
+    if !command.subcommands.is_empty() {
+        fields.push((Frame::text("subcommands"), Frame::Map(command.subcommands.iter().map(docs).collect())));
+    }
+    (Frame::text(command.name), Frame::Map(fields))
+}
+
+fn argument_docs(argument: &Argument) -> Frame {
+    let mut fields = vec![
+        (Frame::text("name"), Frame::text(argument.name)),
+        (Frame::text("type"), Frame::text(argument.kind.name())),
+    ];
+    if argument.kind == ArgumentKind::Key {
+        fields.push((Frame::text("key_spec_index"), Frame::Integer(argument.key_group)));
+    }
+    if let Some(token) = argument.token {
+        fields.push((Frame::text("token"), Frame::text(token)));
+    }
+    if argument.is_optional || argument.is_multiple {
+        let flags = [
+            argument.is_optional.then_some("optional"),
+            argument.is_multiple.then_some("multiple"),
+            argument.repeats_token.then_some("multiple_token"),
+        ];
+        fields.push((Frame::text("flags"), words(flags.into_iter().flatten())));
+    }
+    if !argument.choices.is_empty() {
+        let parts = argument.choices.iter().map(argument_docs).collect();
+        fields.push((Frame::text("arguments"), Frame::Array(parts)));
+    }
+    Frame::Map(fields)
+}
+
+fn list(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let names = |wanted: &dyn Fn(&'static Spec) -> bool| {
+        Frame::Array(
+            catalog()
+                .by_number()
+                .iter()
+                .filter(|command| wanted(command))
+                .map(|command| Frame::text(command.name))
+                .collect(),
+        )
+    };
+    let names = match &request[2..] {
+        [] => names(&|_| true),
+        [by, kind, what] if by.eq_ignore_ascii_case(b"filterby") => {
+            let what = what.to_ascii_lowercase();
+            match kind.to_ascii_lowercase().as_slice() {
+                b"module" => names(&|_| false),
+                b"aclcat" => names(&|command| Category::named(&what).is_some_and(|category| command.is_in(category))),
+                b"pattern" => names(&|command| glob::matches(&what, command.name.as_bytes())),
+                _ => return Err(CommandError::Syntax),
+            }
+        }
+        _ => return Err(CommandError::Syntax),
+    };
+    Ok(Action::Reply(names))
+}
+
+fn get_keys(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let keys = keys(&request[2..])?;
+    Ok(Action::Reply(Frame::Array(keys.into_iter().map(|(key, _)| Frame::Bulk(key.clone())).collect())))
+}
+
+fn get_keys_and_flags(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let with_flags =
+        |(key, used): (&Bytes, KeyFlags)| Frame::Array(vec![Frame::Bulk(key.clone()), words(used.names())]);
+    Ok(Action::Reply(Frame::Array(keys(&request[2..])?.into_iter().map(with_flags).collect())))
+}
+
+/// The keys of a request, and what would happen to them.
+fn keys(request: &[Bytes]) -> Result<Vec<(&Bytes, KeyFlags)>, CommandError> {
+    let command =
+        catalog().resolve(request).known().map_err(|_| CommandError::other("ERR Invalid command specified"))?;
+    if command.keys.is_none() {
+        return Err(CommandError::other("ERR The command has no key arguments"));
+    }
+    if !command.accepts(request.len()) {
+        return Err(CommandError::other("ERR Invalid number of arguments specified for command"));
+    }
+    let mut keys = command.keys.of(request)?;
+    if let Reach::KeysAs(flags) = command.reach {
+        keys.iter_mut().for_each(|(_, used)| *used = flags(request));
+    }
+    Ok(keys)
+}

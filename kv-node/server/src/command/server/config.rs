@@ -1,0 +1,378 @@
+//! `CONFIG`: the settings that Redis clients and tools read, and the few that can be changed. The
+//! memory limit, its formula and policy, notifications, the timeouts and protected mode are
+//! part of the replicated state. The others belong to one node.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicI64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kv_node_resp::{Frame, parse_integer};
+use kv_node_util::glob;
+use kv_node_util::units::parse_bytes;
+use kv_store::{
+    EVICTION_SETTING, EvictionPolicy, MEMORY_FORMULA_SETTING, MemoryFormula, NOTICES_SETTING, Op, Outcome,
+    VALUE_BYTES_MAX,
+};
+use tokio::time::timeout;
+
+use crate::command::Action;
+use crate::command::slots;
+use crate::command::table::{Command, help};
+use crate::node::Node;
+use crate::node::access::protection::{self, yes_or_no};
+use crate::node::client::Client;
+use crate::node::clients::connections::PROBE_AFTER;
+use crate::node::options::split_address;
+use crate::node::pubsub::notifications::{Classes, LETTERS};
+use crate::node::replication::errors::reply_to_write;
+use crate::node::replication::levels::Feature;
+use crate::node::replication::settings::{IDLE_TIMEOUT, SCRIPT_TIMEOUT, SCRIPT_TIMEOUT_MS_MAX};
+use crate::spec::flags::{ADMIN_OUTSIDE, ANY_TIME};
+use crate::spec::secrets::follows;
+use crate::spec::{Argument, CommandError, Flags, Group, Handling, quote};
+
+const CONFIG: Command = Command {
+    handling: Handling::NOT_IN_SCRIPTS,
+    flags: ADMIN_OUTSIDE,
+    group: Group::Server,
+    since: "2.0.0",
+    ..Command::DEFAULT
+};
+
+/// Programs try these, although all but the first are refused.
+const PASSWORDS_OF_REDIS: [&str; 5] =
+    ["requirepass", "masterauth", "primaryauth", "tls-key-file-pass", "tls-client-key-file-pass"];
+
+pub(crate) const COMMANDS: &[Command] = &[Command {
+    name: "config",
+    arity: -2,
+    flags: Flags::empty(),
+    summary: "Reads and changes settings.",
+    subcommands: &[
+        Command {
+            name: "config|get",
+            arity: -3,
+            complexity: "O(settings)",
+            summary: "Returns the settings that match a pattern.",
+            arguments: &[Argument::string("parameter").multiple()],
+            run: get,
+            ..CONFIG
+        },
+        Command {
+            name: "config|set",
+            secrets: |request, at| PASSWORDS_OF_REDIS.iter().any(|name| follows(request, at, name, 1)),
+            handling: Handling::NOT_IN_SCRIPTS.union(Handling::AWAITS_LEVEL),
+            tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
+            arity: -4,
+            complexity: "O(settings)",
+            summary: "Changes one or more settings; on an error, none is changed.",
+            arguments: &[
+                Argument::block("data", &[Argument::string("parameter"), Argument::string("value")]).multiple()
+            ],
+            run: set,
+            ..CONFIG
+        },
+        Command {
+            name: "config|resetstat",
+            tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
+            arity: 2,
+            summary: "Resets the INFO counters.",
+            run: |client, _| {
+                client.node.counters.reset();
+                client.node.latencies.reset();
+                Ok(Action::Reply(Frame::OK))
+            },
+            ..CONFIG
+        },
+        Command {
+            name: "config|rewrite",
+            tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
+            arity: 2,
+            since: "2.8.0",
+            summary: "Always fails: the server cannot rewrite its configuration.",
+            run: |_, _| Err(CommandError::other("ERR The server is running without a config file")),
+            ..CONFIG
+        },
+        Command {
+            name: "config|help",
+            arity: 2,
+            flags: ANY_TIME,
+            since: "5.0.0",
+            summary: "Returns this help text.",
+            run: help,
+            ..CONFIG
+        },
+    ],
+    ..CONFIG
+}];
+
+/// A setting that can be changed, and its least value.
+struct Live {
+    name: &'static str,
+    value: fn(&Node) -> &AtomicI64,
+    least: i64,
+}
+
+static LIVE: [Live; 3] = [
+    Live { name: "latency-monitor-threshold", value: |node| &node.slow.sampled_from_ms, least: 0 },
+    Live { name: "slowlog-log-slower-than", value: |node| &node.slow.logged_from_us, least: -1 },
+    Live { name: "slowlog-max-len", value: |node| &node.slow.entries_max, least: 0 },
+];
+
+/// The name of the memory limit, which all nodes have together.
+const MAX_MEMORY: &str = "maxmemory";
+const FORMULA: &str = "maxmemory-formula";
+const POLICY: &str = "maxmemory-policy";
+const NOTIFICATIONS: &str = "notify-keyspace-events";
+/// How long `CONFIG GET` waits for the newest setting that all nodes have together. Then it returns
+/// the one that this node knows.
+const NEWEST_WITHIN: Duration = Duration::from_secs(1);
+
+/// What a pair of `CONFIG SET` changes.
+enum NewSetting {
+    /// The setting has this value in any case.
+    None,
+    Live(&'static Live, i64),
+    /// No limit is `None`.
+    MemoryLimit(Option<u64>),
+    Formula(MemoryFormula),
+    Policy(EvictionPolicy),
+    ProtectedMode(bool),
+    Notifications(String),
+    /// With 0, the setting of this name has its default.
+    Timeout(&'static str, i64),
+}
+
+/// The memory limit as this node knows it; 0 if there is none.
+fn memory_limit(node: &Node) -> u64 {
+    node.backend.with_state(|view| view.memory_limit_bytes()).unwrap_or(0)
+}
+
+fn formula(node: &Node) -> MemoryFormula {
+    node.backend.with_state(|view| view.memory_formula())
+}
+
+/// Every write is durable on a majority before it is confirmed. In terms of Redis' settings this is
+/// an append-only file with a sync at every write, and no periodic snapshots.
+fn fixed(node: &Node) -> impl Iterator<Item = (&'static str, String)> {
+    [
+        ("appendfsync", "always".into()),
+        ("appendonly", "yes".into()),
+        ("bind", split_address(&node.about.client_address).0.into()),
+        ("cluster-enabled", if node.has_cluster_clients() { "yes" } else { "no" }.into()),
+        ("databases", node.databases_count().to_string()),
+        ("dir", node.about.dir.display().to_string()),
+        ("maxclients", node.options.clients_count_max.to_string()),
+        (MAX_MEMORY, memory_limit(node).to_string()),
+        (FORMULA, formula(node).name().into()),
+        (POLICY, node.eviction.policy().name().into()),
+        ("port", node.client_port().to_string()),
+        // Clients read this as the longest value. The parser accepts a little more, so that a value
+        // that is just too long gets an error reply and the connection stays open.
+        ("proto-max-bulk-len", VALUE_BYTES_MAX.to_string()),
+        ("replica-read-only", "no".into()),
+        ("save", String::new()),
+        (SCRIPT_TIMEOUT, node.replication.script_time_max().as_millis().to_string()),
+        ("tcp-keepalive", PROBE_AFTER.as_secs().to_string()),
+        (IDLE_TIMEOUT, node.replication.idle_time_max().unwrap_or_default().as_secs().to_string()),
+    ]
+    .into_iter()
+    .chain(ENCODINGS.map(|(name, value)| (name, value.to_owned())))
+}
+
+/// The settings with which Redis chooses the encoding of a value, and what a node does instead.
+const ENCODINGS: [(&str, &str); 7] = [
+    ("hash-max-listpack-entries", "128"),
+    ("hash-max-ziplist-entries", "128"),
+    ("hll-sparse-max-bytes", "3000"),
+    ("set-max-intset-entries", "128"),
+    ("set-max-listpack-entries", "128"),
+    ("zset-max-listpack-entries", "128"),
+    ("zset-max-ziplist-entries", "128"),
+];
+
+fn get(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let patterns: Vec<Vec<u8>> = request[2..].iter().map(|pattern| pattern.to_ascii_lowercase()).collect();
+    let replicated = [MAX_MEMORY, FORMULA, POLICY, NOTIFICATIONS, SCRIPT_TIMEOUT, IDLE_TIMEOUT, protection::SETTING];
+    if client.in_transaction_or_script || !replicated.iter().any(|name| is_wanted(&patterns, name)) {
+        return Ok(Action::Reply(settings(&client.node, &patterns)));
+    }
+    let node = Arc::clone(&client.node);
+    Action::wait(async move {
+        // A client may have changed it through another node. Without a leader, the last
+        // known one is better than an error.
+        let _ = timeout(NEWEST_WITHIN, node.backend.barrier()).await;
+        Ok(settings(&node, &patterns))
+    })
+}
+
+fn is_wanted(patterns: &[Vec<u8>], name: &str) -> bool {
+    patterns.iter().any(|pattern| glob::matches(pattern, name.as_bytes()))
+}
+
+fn settings(node: &Node, patterns: &[Vec<u8>]) -> Frame {
+    let live = LIVE.iter().map(|live| (live.name, (live.value)(node).load(Relaxed).to_string()));
+    // A node that belongs to no cluster yet does not know it.
+    let protected_mode = node.access.protected_mode().map(|is_on| (protection::SETTING, yes_or_no(is_on).to_owned()));
+    let all =
+        fixed(node).chain([(NOTIFICATIONS, Classes::of(&node.replication).text())]).chain(protected_mode).chain(live);
+    let wanted = all.filter(|(name, _)| is_wanted(patterns, name));
+    Frame::Map(wanted.map(|(name, value)| (Frame::text(name), Frame::text(value))).collect())
+}
+
+fn set(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let (pairs, []) = request[2..].as_chunks::<2>() else { return Err(CommandError::Arity("config|set")) };
+    if let Some([name, password]) = pairs.iter().find(|[name, _]| name.eq_ignore_ascii_case(b"requirepass")) {
+        return if pairs.len() == 1 {
+            super::acl::require_password(client, password)
+        } else {
+            Err(refused(name, "it must be set in a command of its own"))
+        };
+    }
+    let mut live = Vec::with_capacity(pairs.len());
+    let mut ops = Vec::new();
+    let has_protected_mode = pairs.iter().any(|[name, _]| name.eq_ignore_ascii_case(protection::SETTING.as_bytes()));
+    // The op cannot stand there, but naming the present policy or timeout is no error.
+    let allows_no_policy = client.in_transaction_or_script || has_protected_mode;
+    for (position, [name, value]) in pairs.iter().enumerate() {
+        if pairs[..position].iter().any(|[other, _]| other.eq_ignore_ascii_case(name)) {
+            return Err(refused(name, "duplicate parameter"));
+        }
+        match change(&client.node, name, value)? {
+            NewSetting::None => {}
+            NewSetting::Policy(policy) if allows_no_policy && policy == client.node.eviction.policy() => {}
+            NewSetting::Timeout(IDLE_TIMEOUT, 0)
+                if allows_no_policy && client.node.replication.idle_time_max().is_none() => {}
+            NewSetting::Live(setting, value) => live.push((setting, value)),
+            NewSetting::MemoryLimit(bytes) => ops.push(Op::SetMemoryLimit { bytes }.encode()?),
+            NewSetting::Formula(formula) => {
+                let value = Some(formula.name().as_bytes());
+                ops.push(Op::SetSetting { name: MEMORY_FORMULA_SETTING, value, is_rule: false }.encode()?);
+            }
+            // First, so that a new limit never evicts by the old policy.
+            NewSetting::Policy(policy) => {
+                let value = Some(policy.name().as_bytes()).filter(|_| policy != EvictionPolicy::NoEviction);
+                ops.insert(0, Op::SetSetting { name: EVICTION_SETTING, value, is_rule: false }.encode()?);
+            }
+            NewSetting::ProtectedMode(is_on) => ops.push(protection::op(is_on).encode()?),
+            NewSetting::Timeout(name, time) => {
+                let text = time.to_string();
+                let value = Some(text.as_bytes()).filter(|_| time > 0);
+                ops.push(Op::SetSetting { name: name.as_bytes(), value, is_rule: false }.encode()?);
+            }
+            NewSetting::Notifications(classes) => {
+                let value = Some(classes.as_bytes()).filter(|classes| !classes.is_empty());
+                ops.push(Op::SetSetting { name: NOTICES_SETTING, value, is_rule: false }.encode()?);
+            }
+        }
+        if has_protected_mode && ops.len() > 1 {
+            let other =
+                if pairs[0][0].eq_ignore_ascii_case(protection::SETTING.as_bytes()) { name } else { &pairs[0][0] };
+            let other = quote(other, 128).to_lowercase();
+            return Err(refused(name, &format!("{other} and protected-mode must be set in separate commands")));
+        }
+    }
+    if client.in_transaction_or_script && !ops.is_empty() {
+        return Err(CommandError::other("ERR CONFIG SET of a replicated setting is not allowed inside a transaction"));
+    }
+    let node = Arc::clone(&client.node);
+    let rules = Arc::clone(&client.rules);
+    let finish = move |node: &Node, outcome| {
+        if outcome == Outcome::Done {
+            live.iter().for_each(|(setting, value)| (setting.value)(node).store(*value, Relaxed));
+        }
+        reply_to_write(outcome)
+    };
+    match ops.len() {
+        0 => Ok(Action::Reply(finish(&node, Outcome::Done))),
+        1 => Action::write(&Op::decode(&ops[0])?, move |outcome| finish(&node, outcome)),
+        _ => Action::wait(async move {
+            let outcomes = slots::submit(&node, &rules, &[], ops.into_iter().map(Bytes::from).collect()).await;
+            let failure = outcomes.into_iter().find(|outcome| *outcome != Ok(Outcome::Done));
+            Ok(match failure.unwrap_or(Ok(Outcome::Done)) {
+                Ok(Outcome::OtherRules) => Frame::error("TRYAGAIN the ACL users have changed meanwhile: send it again"),
+                Ok(outcome) => finish(&node, outcome),
+                Err(refusal) => refusal,
+            })
+        }),
+    }
+}
+
+fn change(node: &Node, name: &[u8], value: &[u8]) -> Result<NewSetting, CommandError> {
+    if name.eq_ignore_ascii_case(MAX_MEMORY.as_bytes()) {
+        let bytes = std::str::from_utf8(value).ok().and_then(parse_bytes);
+        let bytes = bytes.ok_or_else(|| refused(name, "argument must be a memory value"))?;
+        return Ok(NewSetting::MemoryLimit(Some(bytes).filter(|bytes| *bytes > 0)));
+    }
+    if name.eq_ignore_ascii_case(FORMULA.as_bytes()) {
+        return match MemoryFormula::of_name(value).ok_or_else(|| refused(name, "argument must be 1 or 2"))? {
+            MemoryFormula::V1 if !node.replication.has(Feature::MemoryFormulas) => Ok(NewSetting::None),
+            formula => node.replication.require(Feature::MemoryFormulas).map(|()| NewSetting::Formula(formula)),
+        };
+    }
+    if name.eq_ignore_ascii_case(POLICY.as_bytes()) {
+        let names: Vec<_> = EvictionPolicy::ALL.iter().map(|policy| policy.name()).collect();
+        let invalid = || refused(name, &format!("argument(s) must be one of the following: {}", names.join(", ")));
+        return match EvictionPolicy::of_name(value).ok_or_else(invalid)? {
+            EvictionPolicy::NoEviction if !node.replication.has(Feature::Eviction) => Ok(NewSetting::None),
+            policy => node.replication.require(Feature::Eviction).map(|()| NewSetting::Policy(policy)),
+        };
+    }
+    if name.eq_ignore_ascii_case(NOTIFICATIONS.as_bytes()) {
+        let invalid = || refused(name, &format!("Invalid event class character. Use '{LETTERS}'."));
+        let classes = Classes::parse(value).ok_or_else(invalid)?;
+        if let Some(feature) = classes.feature() {
+            node.replication.require(feature)?;
+            if !node.other_shards_have(feature) {
+                return Err(node.replication.too_new());
+            }
+        }
+        return Ok(NewSetting::Notifications(classes.text()));
+    }
+    if name.eq_ignore_ascii_case(SCRIPT_TIMEOUT.as_bytes()) {
+        return number_within(name, value, 0, SCRIPT_TIMEOUT_MS_MAX).map(|ms| NewSetting::Timeout(SCRIPT_TIMEOUT, ms));
+    }
+    if name.eq_ignore_ascii_case(IDLE_TIMEOUT.as_bytes()) {
+        return match number_within(name, value, 0, i32::MAX.into())? {
+            0 if !node.replication.has(Feature::Settings) => Ok(NewSetting::None),
+            seconds => Ok(NewSetting::Timeout(IDLE_TIMEOUT, seconds)),
+        };
+    }
+    if name.eq_ignore_ascii_case(protection::SETTING.as_bytes()) {
+        let is_on = match &value.to_ascii_lowercase()[..] {
+            b"yes" => true,
+            b"no" => false,
+            _ => return Err(refused(name, "argument must be 'yes' or 'no'")),
+        };
+        // A store that has no settings yet cannot have another one than this node knows.
+        let is_so = !node.replication.has(Feature::Settings) && node.access.protected_mode() == Some(is_on);
+        return Ok(if is_so { NewSetting::None } else { NewSetting::ProtectedMode(is_on) });
+    }
+    if let Some(live) = LIVE.iter().find(|live| live.name.as_bytes().eq_ignore_ascii_case(name)) {
+        return number_within(name, value, live.least, i64::MAX).map(|number| NewSetting::Live(live, number));
+    }
+    let Some((_, present)) = fixed(node).find(|(other, _)| other.as_bytes().eq_ignore_ascii_case(name)) else {
+        let name = quote(name, 128);
+        let text = format!("ERR Unknown option or number of arguments for CONFIG SET - '{name}'");
+        return Err(CommandError::other(text));
+    };
+    // Many programs set what they need without reading the present value.
+    if present.as_bytes().eq_ignore_ascii_case(value) {
+        Ok(NewSetting::None)
+    } else {
+        Err(refused(name, "can't set immutable config"))
+    }
+}
+
+fn number_within(name: &[u8], value: &[u8], least: i64, greatest: i64) -> Result<i64, CommandError> {
+    let number = parse_integer(value).ok_or_else(|| refused(name, "argument couldn't be parsed into an integer"))?;
+    let outside = || refused(name, &format!("argument must be between {least} and {greatest} inclusive"));
+    Some(number).filter(|number| (least..=greatest).contains(number)).ok_or_else(outside)
+}
+
+fn refused(name: &[u8], reason: &str) -> CommandError {
+    let name = quote(name, 128);
+    CommandError::other(format!("ERR CONFIG SET failed (possibly related to argument '{name}') - {reason}"))
+}

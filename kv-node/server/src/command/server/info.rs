@@ -1,0 +1,435 @@
+//! `INFO`: the state of the node for people and monitoring tools. Fields that Redis has keep their
+//! names and meaning; the rest is in a section `Raft`.
+
+use std::collections::BTreeSet;
+use std::fs::Metadata;
+use std::io::Write as _;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::SystemTime;
+
+use bytes::Bytes;
+use kv_node_resp::Frame;
+use kv_node_util::blocking::block;
+use kv_node_util::hex::hex;
+use kv_node_util::memory::{process_bytes, process_status};
+use kv_repl::{NodeId, ReplicaStatus, Role, Stats};
+use kv_store::{Index, Space};
+
+use super::saving::last_save_s;
+use crate::command::table::Command;
+use crate::command::{Action, Libraries};
+use crate::monitor::counters::memory_corruptions;
+use crate::node::Node;
+use crate::node::client::Client;
+use crate::node::clients::connections::is_subscriber;
+use crate::node::options::split_address;
+use crate::node::pubsub::subscriptions::Kind;
+use crate::node::status::memory::MemoryStatus;
+use crate::node::status::role_name;
+use crate::spec::flags::ANY_TIME;
+use crate::spec::{Argument, Category, CommandError, Group};
+use crate::{REDIS_VERSION, SERVER_NAME};
+
+/// Units of the processor times in `/proc`: Linux tells programs hundredths of a second.
+const TICKS_PER_SECOND: f64 = 100.0;
+
+pub(crate) const COMMANDS: &[Command] = &[Command {
+    name: "info",
+    arity: -1,
+    categories: Some(&[Category::Dangerous]),
+    tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
+    flags: ANY_TIME,
+    group: Group::Server,
+    summary: "Returns this node's status and statistics.",
+    arguments: &[Argument::string("section").optional_multiple()],
+    run: info,
+    ..Command::DEFAULT
+}];
+
+/// What the sections are made from.
+struct Facts<'a> {
+    node: &'a Node,
+    is_sentinel: bool,
+    status: ReplicaStatus,
+    stats: Stats,
+}
+
+type Section = fn(&mut Vec<u8>, &Facts<'_>);
+
+const SECTIONS: [(&str, Section); 14] = [
+    ("Server", server),
+    ("Clients", clients),
+    ("Memory", memory),
+    ("Persistence", persistence),
+    ("Stats", stats),
+    ("Replication", replication),
+    ("CPU", processor),
+    ("Modules", |_, _| {}),
+    ("Errorstats", errors),
+    ("Commandstats", commands),
+    ("Latencystats", latencies),
+    ("Cluster", cluster),
+    ("Raft", raft),
+    ("Keyspace", keyspace),
+];
+
+const SECTIONS_OF_SENTINEL: [(&str, Section); 4] = [
+    ("Server", server),
+    ("Clients", clients),
+    ("CPU", processor),
+    ("Sentinel", |text, facts| text.extend(super::sentinel::info(facts.node).bytes())),
+];
+
+/// Sections that are shown only if they are requested, alone or with all others.
+const LONG: [&str; 2] = ["Commandstats", "Latencystats"];
+
+fn info(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let node = Arc::clone(&client.node);
+    let is_sentinel = client.connection.is_sentinel();
+    let asked: Vec<Vec<u8>> = request[1..].iter().map(|section| section.to_ascii_lowercase()).collect();
+    Action::report(move || {
+        let status = node.backend.status();
+        let stats = node.backend.stats();
+        let text = report(&Facts { node: &node, is_sentinel, status, stats }, &asked).into();
+        Ok(Frame::Verbatim { format: *b"txt", text })
+    })
+}
+
+/// The text of the requested sections, given in lower case, or of all but the long ones if none is
+/// requested.
+fn report(facts: &Facts<'_>, asked: &[Vec<u8>]) -> Vec<u8> {
+    let all = asked.iter().any(|section| matches!(&section[..], b"all" | b"everything"));
+    let usual = asked.is_empty() || asked.iter().any(|section| section == b"default");
+    let mut text = Vec::new();
+    for (name, section) in if facts.is_sentinel { &SECTIONS_OF_SENTINEL[..] } else { &SECTIONS } {
+        let is_asked = asked.iter().any(|asked| asked.eq_ignore_ascii_case(name.as_bytes()));
+        if all || is_asked || usual && !LONG.contains(name) {
+            if !text.is_empty() {
+                text.extend(b"\r\n");
+            }
+            line(&mut text, format_args!("# {name}"));
+            section(&mut text, facts);
+        }
+    }
+    text
+}
+
+fn line(text: &mut Vec<u8>, line: std::fmt::Arguments<'_>) {
+    write!(text, "{line}\r\n").expect("a vector takes all that is written to it");
+}
+
+fn field(text: &mut Vec<u8>, name: &str, value: impl std::fmt::Display) {
+    line(text, format_args!("{name}:{value}"));
+}
+
+fn server(text: &mut Vec<u8>, Facts { node, is_sentinel, .. }: &Facts<'_>) {
+    let uptime = node.replication.uptime().as_secs();
+    field(text, "redis_version", REDIS_VERSION);
+    field(text, "server_name", SERVER_NAME);
+    field(text, "kv_version", env!("CARGO_PKG_VERSION"));
+    field(text, "redis_mode", if *is_sentinel { "sentinel" } else { node.mode() });
+    field(text, "os", std::env::consts::OS);
+    field(text, "arch_bits", usize::BITS);
+    field(text, "process_id", std::process::id());
+    field(text, "run_id", &node.process.run_id);
+    field(text, "tcp_port", node.options.sentinel_port.filter(|_| *is_sentinel).unwrap_or(node.client_port()));
+    field(text, "server_time_usec", SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_micros());
+    field(text, "uptime_in_seconds", uptime);
+    field(text, "uptime_in_days", uptime / 86_400);
+    field(text, "executable", std::env::current_exe().unwrap_or_default().display());
+}
+
+fn clients(text: &mut Vec<u8>, Facts { node, .. }: &Facts<'_>) {
+    field(text, "connected_clients", node.counters.connections_open.load(Relaxed));
+    field(text, "maxclients", node.options.clients_count_max);
+    let all = node.connections.all();
+    field(
+        text,
+        "blocked_clients",
+        all.iter().filter(|one| one.is_blocked() || one.activity.is_paused.load(Relaxed)).count(),
+    );
+    let unread_bytes = all.iter().map(|one| one.activity.unread_bytes.load(Relaxed));
+    field(text, "client_recent_max_output_buffer", unread_bytes.max().unwrap_or(0));
+    field(text, "total_watched_keys", all.iter().map(|one| one.activity.watched.load(Relaxed)).sum::<usize>());
+    field(text, "tracking_clients", all.iter().filter(|one| one.activity.redirect.load(Relaxed) >= 0).count());
+    field(text, "pubsub_clients", all.iter().filter(|one| is_subscriber(one)).count());
+    field(text, "watching_clients", all.iter().filter(|one| one.activity.watched.load(Relaxed) > 0).count());
+}
+
+fn memory(text: &mut Vec<u8>, Facts { node, .. }: &Facts<'_>) {
+    let MemoryStatus { formula, bytes_by_formula, limit_bytes } = MemoryStatus::of(node);
+    let limit_bytes = limit_bytes.unwrap_or(0);
+    let status = process_status();
+    for (names, kernel_name) in [(["used_memory", "used_memory_human"], "VmRSS:"), (PEAK, "VmHWM:")] {
+        let used_bytes = process_bytes(&status, kernel_name);
+        field(text, names[0], used_bytes);
+        field(text, names[1], in_mib(used_bytes));
+    }
+    let resident_bytes = process_bytes(&status, "VmRSS:");
+    field(text, "used_memory_rss", resident_bytes);
+    field(text, "used_memory_rss_human", in_mib(resident_bytes));
+    // As in Redis, it is the quotient of the two fields above, which are the same here.
+    field(text, "mem_fragmentation_ratio", "1.00");
+    field(text, "mem_clients_normal", node.buffers.bytes());
+    field(text, "mem_allocator", "mimalloc");
+    let system_bytes = process_bytes(&std::fs::read_to_string("/proc/meminfo").unwrap_or_default(), "MemTotal:");
+    field(text, "total_system_memory", system_bytes);
+    field(text, "total_system_memory_human", in_mib(system_bytes));
+    let counts = node.backend.with_state(|view| Libraries::of(view).counts());
+    field(text, "number_of_libraries", counts.0);
+    field(text, "number_of_functions", counts.1);
+    // What counts for the limit: it does not depend on the allocator of a node.
+    field(text, "used_memory_dataset", bytes_by_formula.get(&formula).unwrap_or(&0));
+    for (formula, bytes) in &bytes_by_formula {
+        field(text, &format!("used_memory_dataset_formula_{formula}"), bytes);
+    }
+    field(text, "maxmemory", limit_bytes);
+    field(text, "maxmemory_human", in_mib(limit_bytes));
+    field(text, "maxmemory_formula", formula);
+    field(text, "maxmemory_policy", node.eviction.policy().name());
+}
+
+fn in_mib(bytes: u64) -> String {
+    format!("{:.2}M", bytes as f64 / f64::from(1 << 20))
+}
+
+const PEAK: [&str; 2] = ["used_memory_peak", "used_memory_peak_human"];
+
+/// The fields of RDB are about checkpoints, and those of the AOF about the log.
+fn persistence(text: &mut Vec<u8>, Facts { node, status, stats, .. }: &Facts<'_>) {
+    let verdict = |has_failed| if has_failed { "err" } else { "ok" };
+    let last_save = verdict(node.process.has_save_failed.load(Relaxed));
+    field(text, "loading", u8::from(status.cluster.is_none() || node.backend.is_loading()));
+    field(text, "async_loading", 0);
+    field(text, "rdb_changes_since_last_save", status.applied.get().saturating_sub(status.checkpoint.index.get()));
+    field(text, "rdb_bgsave_in_progress", u8::from(node.counters.saves_running.load(Relaxed) > 0));
+    field(text, "rdb_last_save_time", last_save_s(node));
+    field(text, "rdb_last_bgsave_status", last_save);
+    field(text, "rdb_saves", stats.checkpoints_written);
+    field(text, "aof_enabled", 1);
+    field(text, "aof_rewrite_in_progress", 0);
+    field(text, "aof_rewrite_scheduled", 0);
+    field(text, "aof_last_bgrewrite_status", last_save);
+    field(text, "aof_last_write_status", verdict(node.backend.is_short_of_disk()));
+    field(text, "aof_current_size", log_bytes(node));
+}
+
+fn stats(text: &mut Vec<u8>, Facts { node, .. }: &Facts<'_>) {
+    let counters = &node.counters;
+    field(text, "total_connections_received", counters.connections_accepted.load(Relaxed));
+    field(text, "total_commands_processed", counters.commands.load(Relaxed));
+    field(text, "instantaneous_ops_per_sec", node.history.requests_per_second());
+    field(text, "total_net_input_bytes", counters.received_bytes.load(Relaxed));
+    field(text, "total_net_output_bytes", counters.sent_bytes.load(Relaxed));
+    field(text, "rejected_connections", counters.connections_refused.load(Relaxed));
+    field(text, "expired_keys", node.backend.expired_count());
+    field(text, "evicted_keys", node.eviction.evicted_count());
+    field(text, "evicted_clients", node.buffers.evicted_count.load(Relaxed));
+    field(text, "keyspace_hits", counters.lookups.found.load(Relaxed));
+    field(text, "keyspace_misses", counters.lookups.missed.load(Relaxed));
+    for (name, kind) in [
+        ("pubsub_channels", Kind::Channel),
+        ("pubsub_patterns", Kind::Pattern),
+        ("pubsubshard_channels", Kind::ShardChannel),
+    ] {
+        let mut topics = BTreeSet::new();
+        node.presence.visit(&[kind as u8], |topic, _| _ = topics.insert(topic.clone()));
+        field(text, name, topics.len());
+    }
+    let (keys_count, items_count, prefixes_count) = node.pubsub.listeners.lock().caches.counts();
+    field(text, "tracking_total_keys", keys_count);
+    field(text, "tracking_total_items", items_count);
+    field(text, "tracking_total_prefixes", prefixes_count);
+    field(text, "total_error_replies", counters.errors().values().sum::<u64>());
+}
+
+/// A follower reports the leader as its master, as a Redis replica would. Unlike one, it accepts
+/// writes and forwards them. Connected nodes hear from each other several times a second, so their
+/// lag in seconds is 0.
+fn replication(text: &mut Vec<u8>, Facts { node, status, .. }: &Facts<'_>) {
+    let followers: Vec<_> = status.peers.iter().filter(|peer| peer.connected).collect();
+    if node.reports_as_primary() {
+        field(text, "role", "master");
+        field(text, "connected_slaves", 0);
+    } else if status.role == Role::Leader {
+        field(text, "role", "master");
+        field(text, "connected_slaves", followers.len());
+        for (number, peer) in followers.iter().enumerate() {
+            let (host, port) = split_address(peer.client_address.as_deref().unwrap_or_default());
+            let offset = peer.durable.map_or(0, Index::get);
+            line(text, format_args!("slave{number}:ip={host},port={port},state=online,offset={offset},lag=0"));
+        }
+    } else {
+        let leader = status.peers.iter().find(|peer| Some(peer.id) == status.leader);
+        let (host, port) = split_address(leader.and_then(|peer| peer.client_address.as_deref()).unwrap_or_default());
+        let (link, silent_s) = if leader.is_some_and(|peer| peer.connected) { ("up", 0) } else { ("down", -1) };
+        field(text, "role", "slave");
+        field(text, "master_host", host);
+        field(text, "master_port", port);
+        field(text, "master_link_status", link);
+        field(text, "master_last_io_seconds_ago", silent_s);
+        field(text, "slave_repl_offset", status.applied);
+        field(text, "slave_read_only", 0);
+        field(text, "connected_slaves", 0);
+    }
+    field(text, "master_failover_state", "no-failover");
+    field(text, "master_repl_offset", status.committed);
+    let replicas = node.replicas.lines(status.applied);
+    field(text, "redis_replicas", replicas.len());
+    replicas.iter().enumerate().for_each(|(number, line)| field(text, &format!("redis_replica{number}"), line));
+}
+
+fn processor(text: &mut Vec<u8>, _: &Facts<'_>) {
+    let status = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
+    // The name of the program, in parentheses, may have spaces. The state follows it.
+    let fields: Vec<&str> = status.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
+    for (name, place) in [("used_cpu_sys", 12), ("used_cpu_user", 11)] {
+        let ticks: f64 = fields.get(place).and_then(|ticks| ticks.parse().ok()).unwrap_or(0.0);
+        field(text, name, format_args!("{:.6}", ticks / TICKS_PER_SECOND));
+    }
+}
+
+fn errors(text: &mut Vec<u8>, Facts { node, .. }: &Facts<'_>) {
+    for (code, count) in &*node.counters.errors() {
+        // A script can choose any bytes. As in Redis, only those that structure the text change.
+        text.extend(b"errorstat_");
+        text.extend(code.iter().map(|byte| if b"#:\r\n".contains(byte) { b'_' } else { *byte }));
+        line(text, format_args!(":count={count}"));
+    }
+}
+
+fn commands(text: &mut Vec<u8>, Facts { node, .. }: &Facts<'_>) {
+    for (name, totals) in node.catalog.names().zip(node.latencies.totals()) {
+        if totals.count + totals.refused > 0 {
+            let us = totals.time.as_micros();
+            let count = totals.count;
+            let us_each = totals.time.as_secs_f64() * 1e6 / count.max(1) as f64;
+            let refused = totals.refused;
+            let failed = totals.failed;
+            line(
+                text,
+                format_args!(
+                    "cmdstat_{name}:calls={count},usec={us},usec_per_call={us_each:.2},rejected_calls={refused},failed_calls={failed}"
+                ),
+            );
+        }
+    }
+}
+
+fn latencies(text: &mut Vec<u8>, Facts { node, .. }: &Facts<'_>) {
+    for (name, number) in node.catalog.names().zip(0..) {
+        let quantiles = [0.5, 0.99, 0.999].map(|part| node.latencies.quantile(number, part));
+        if let [Some(p50), Some(p99), Some(p999)] = quantiles {
+            line(text, format_args!("latency_percentiles_usec_{name}:p50={p50}.000,p99={p99}.000,p99.9={p999}.000"));
+        }
+    }
+}
+
+fn cluster(text: &mut Vec<u8>, Facts { node, .. }: &Facts<'_>) {
+    field(text, "cluster_enabled", u8::from(node.has_cluster_clients()));
+}
+
+fn raft(text: &mut Vec<u8>, facts: &Facts<'_>) {
+    raft_members(text, facts);
+    raft_log(text, facts);
+    let Facts { node, stats, .. } = facts;
+    let handed_over = &node.counters.jobs_forwarded;
+    let unanswered = &node.counters.jobs_unanswered;
+    field(text, "proxy_reqs", stats.commands_forwarded + handed_over.load(Relaxed));
+    field(text, "proxy_failed_reqs", stats.commands_forwarded_again + unanswered.load(Relaxed));
+}
+
+fn raft_members(text: &mut Vec<u8>, Facts { status, .. }: &Facts<'_>) {
+    let yes_or_no = |is_so| if is_so { "yes" } else { "no" };
+    // By id: while a member is replaced by another with its id, both vote.
+    let voters: BTreeSet<NodeId> = status.configuration.all_voters().map(|member| member.id).collect();
+    field(text, "node_id", status.me.id);
+    field(text, "state", if status.cluster.is_some() { "up" } else { "waiting for the other nodes" });
+    // Clients that find two fields `role` use the last one, and expect that of the section
+    // Replication.
+    if !text.split(|byte| *byte == b'\n').any(|line| line.starts_with(b"role:")) {
+        field(text, "role", role_name(status.role));
+    }
+    field(text, "raft_role", role_name(status.role));
+    field(text, "is_voting", yes_or_no(status.configuration.is_voter(status.me)));
+    field(text, "leader_id", status.leader.map_or(-1, |id| id.get().try_into().unwrap_or(i64::MAX)));
+    field(text, "current_term", status.term);
+    field(text, "num_nodes", status.peers.len() + 1);
+    field(text, "num_voting_nodes", voters.len());
+    for (number, peer) in status.peers.iter().enumerate() {
+        let (host, port) = split_address(peer.client_address.as_deref().unwrap_or_default());
+        let state = if peer.connected { "connected" } else { "disconnected" };
+        let voting = yes_or_no(voters.contains(&peer.id));
+        let connected_s = peer.last_connected.map_or(-1, |since| since.as_secs() as i64);
+        let errors = peer.connections_failed;
+        let successes = peer.connections_opened;
+        line(
+            text,
+            format_args!(
+                "node{number}:id={},state={state},voting={voting},addr={host},port={port},last_conn_secs={connected_s},\
+                 conn_errors={errors},conn_oks={successes}",
+                peer.id
+            ),
+        );
+    }
+}
+
+fn raft_log(text: &mut Vec<u8>, Facts { node, status, stats, .. }: &Facts<'_>) {
+    field(text, "log_entries", status.last.get().saturating_sub(status.base.get()));
+    field(text, "current_index", status.last);
+    field(text, "commit_index", status.committed);
+    field(text, "last_applied_index", status.applied);
+    field(text, "hash_index", status.hash_index);
+    field(text, "state_hash", hex(&status.state_hash));
+    field(text, "state_differences", stats.state_differences);
+    field(text, "states_replaced", stats.states_replaced);
+    field(text, "scrubs", stats.scrubs);
+    field(text, "scrub_bytes", stats.scrub_bytes);
+    field(text, "scrub_flaws", stats.scrub_flaws);
+    field(text, "scrub_repairs", stats.scrub_repairs);
+    field(text, "audits", stats.audits);
+    field(text, "audit_bytes", stats.audit_bytes);
+    field(text, "memory_corruptions", memory_corruptions(stats));
+    field(text, "peer_address", &node.about.peer_address);
+    field(text, "file_size", log_bytes(node));
+    field(text, "fsync_count", stats.log_syncs);
+    field(text, "fsync_max_microseconds", stats.log_sync_us_max);
+    field(text, "fsync_avg_microseconds", stats.log_sync_us_total.checked_div(stats.log_syncs).unwrap_or(0));
+    field(text, "snapshots_written", stats.checkpoints_written);
+    field(text, "snapshot_last_idx", status.checkpoint.index);
+    field(text, "snapshot_last_term", status.checkpoint.term);
+    let snapshots = files(node, "checkpoints", "checkpoint");
+    if let Some((_, newest)) = snapshots.iter().max_by(|one, other| one.0.cmp(&other.0)) {
+        field(text, "snapshot_last_size", newest.len());
+        field(text, "snapshot_last_time_secs", last_save_s(node));
+    }
+}
+
+fn log_bytes(node: &Node) -> u64 {
+    files(node, "log", "wal").iter().map(|(_, file)| file.len()).sum()
+}
+
+/// The files with this suffix in a part of the data directory.
+pub(crate) fn files(node: &Node, part: &str, suffix: &str) -> Vec<(PathBuf, Metadata)> {
+    block(|| {
+        let files = std::fs::read_dir(node.about.dir.join(part)).into_iter().flatten().flatten();
+        let files = files.filter(|file| file.path().extension().is_some_and(|other| other == suffix));
+        // A file may have been removed meanwhile.
+        files.filter_map(|file| Some((file.path(), file.metadata().ok()?))).collect()
+    })
+}
+
+fn keyspace(text: &mut Vec<u8>, Facts { node, .. }: &Facts<'_>) {
+    let store = node.backend.fork();
+    let spaces: Vec<_> =
+        node.backend.with_state(|view| view.spaces().filter(|(space, _)| *space != Space::SYSTEM).collect());
+    for (space, pairs) in spaces {
+        let expires_count = match &store {
+            Some((store, _)) => store.expiring_count_in(space),
+            None => node.backend.expiring_count(),
+        };
+        field(text, &format!("db{space}"), format_args!("keys={},expires={expires_count},avg_ttl=0", pairs.count));
+    }
+}

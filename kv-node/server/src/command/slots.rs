@@ -1,0 +1,325 @@
+//! Whether a node of a sharded cluster serves a request: all its keys must be in one slot of that
+//! node's shard. The errors are those of Redis Cluster.
+//!
+//! The slots are among the rules that a request is checked against. If others are in force when its
+//! work is done, it is checked again. An [undivided](crate::node::shards::growth) shard refuses
+//! nothing.
+
+use bytes::Bytes;
+use kv_node_resp::{Frame, Protocol};
+use kv_store::{Outcome, Space, hash_tag, slot_of};
+
+use super::common;
+use crate::node::Node;
+use crate::node::access::rules::Rules;
+use crate::node::client::Client;
+use crate::node::clients::transaction::{Transaction, UsedSlots};
+use crate::node::clients::watched::Watches;
+use crate::node::jobs::{Item, Work};
+use crate::node::ownership::{SlotState, Stage};
+use crate::node::replication::errors;
+use crate::node::replication::staleness::Staleness;
+use crate::node::shards::map::Owner;
+use crate::spec::keys::KeyFlags;
+use crate::spec::{CommandError, Flags, Handling, Request, Spec};
+
+const NEEDS_OPTION: &str = "CLUSTERDOWN this node belongs to a shard, but runs without --shard";
+const READERS_OF_MAP: [&str; 3] = ["cluster|slots", "cluster|shards", "cluster|nodes"];
+pub(super) const CROSSSLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
+/// The reply if a hand-over takes too long. The executor also has it for a job that meets one.
+pub(crate) const MOVING: &str = "TRYAGAIN the slot is being moved; nothing was written";
+/// The commands that read or delete all keys, and so would pass lost ones off as absent.
+const OF_ALL_KEYS: [&str; 9] =
+    ["dbsize", "keys", "scan", "randomkey", "flushall", "flushdb", "sync", "psync", "kv.watch"];
+
+/// Refuses a request that this node must not run. It does nothing in an unsharded cluster.
+pub(super) fn check(client: &mut Client, command: &Spec, request: &[Bytes]) -> Result<(), CommandError> {
+    if client.node.shards.is_none() {
+        // The node is about to stop, or is replaying the log of an earlier time.
+        let is_refused = client.rules.is_divided() && uses_data(command);
+        return if is_refused { Err(CommandError::other(NEEDS_OPTION)) } else { Ok(()) };
+    }
+    if client.awaits_check_in && needs_check_in(client, command) {
+        let refusal = CommandError::Other(errors::obstacle(&client.node.replication));
+        if command.handling.contains(Handling::RUNS_QUEUED) {
+            (client.transaction, client.watched) = Default::default();
+        }
+        return Err(refusal);
+    }
+    if client.rules.is_undivided() {
+        take_census(client, command, request);
+        return Ok(());
+    }
+    if client.database != Space::ZERO && uses_data(command) {
+        return Err(CommandError::other("ERR a sharded cluster has only database 0: use SELECT 0"));
+    }
+    if command.handling.contains(Handling::RUNS_QUEUED) {
+        return check_transaction(client).inspect_err(|_| (client.transaction, client.watched) = Default::default());
+    }
+    // The commands of a transaction have passed this check with its `EXEC`.
+    let is_of_script = client.in_transaction_or_script;
+    let slot = match used_slots(command, request) {
+        UsedSlots::None => return check_keyless(client, command),
+        UsedSlots::One(slot) => slot,
+        UsedSlots::Several if is_of_script => {
+            return Err(CommandError::other("ERR Script attempted to access keys that do not hash to the same slot"));
+        }
+        UsedSlots::Several => return Err(CommandError::other(CROSSSLOT)),
+    };
+    let state = client.rules.state_of(slot);
+    if state != SlotState::Served && is_of_script {
+        client.has_met_paused_slot |= state == SlotState::Paused;
+        return Err(CommandError::other("ERR Script attempted to access a non local key in a cluster node"));
+    }
+    check_slot(&client.node, &client.rules, slot)?;
+    if let Some(open) = client.transaction.as_mut().filter(|_| !command.handling.contains(Handling::AT_ONCE)) {
+        open.slots = open.slots.with(slot);
+    }
+    if is_sort(command) { check_patterns(&request[2..], slot) } else { Ok(()) }
+}
+
+fn uses_data(command: &Spec) -> bool {
+    command.may_write() || command.flags.contains(Flags::READONLY)
+}
+
+/// Notes what would be refused if the shard were divided.
+fn take_census(client: &mut Client, command: &Spec, request: &[Bytes]) {
+    let Some(census) = client.node.shards.as_ref().map(|shards| &shards.census) else { return };
+    let used = match used_slots(command, request) {
+        UsedSlots::One(slot) if is_sort(command) && check_patterns(&request[2..], slot).is_err() => UsedSlots::Several,
+        used => used,
+    };
+    if client.in_script {
+        let before = client.script_slots;
+        client.script_slots = before.and(used);
+        if client.script_slots == UsedSlots::Several && before != UsedSlots::Several {
+            census.note_script();
+        }
+    }
+    // A client without an id repeats a request that was noted already.
+    let is_new = !client.in_transaction_or_script && client.id() != 0;
+    let used = match &mut client.transaction {
+        Some(open) if command.handling.contains(Handling::RUNS_QUEUED) => open.slots,
+        Some(open) if !command.handling.contains(Handling::AT_ONCE) => return open.slots = open.slots.and(used),
+        _ => used,
+    };
+    match used {
+        _ if !is_new => {}
+        UsedSlots::None if READERS_OF_MAP.contains(&command.name) => census.note_map_reader(&client.connection),
+        UsedSlots::None => {}
+        UsedSlots::One(_) => census.note_key_user(&client.connection),
+        UsedSlots::Several => {
+            census.note_key_user(&client.connection);
+            census.note_several_slots(command.name, &client.connection);
+        }
+    }
+}
+
+fn is_sort(command: &Spec) -> bool {
+    matches!(command.name, "sort" | "sort_ro")
+}
+
+/// Whether a request must not run before its node has checked in: it uses data, and not as a read
+/// that may be stale.
+pub(crate) fn needs_check_in(client: &Client, command: &Spec) -> bool {
+    match &client.transaction {
+        Some(open) if command.handling.contains(Handling::RUNS_QUEUED) => {
+            open.writes || client.staleness() == Staleness::None
+        }
+        Some(_) => false,
+        None if command.may_write() => true,
+        None => command.flags.contains(Flags::READONLY) && client.staleness() == Staleness::None,
+    }
+}
+
+fn check_transaction(client: &mut Client) -> Result<(), CommandError> {
+    match client.transaction.as_ref().filter(|open| !open.is_refused).map(|open| open.slots) {
+        None => return Ok(()),
+        Some(UsedSlots::None) => {}
+        Some(UsedSlots::One(slot)) => check_slot(&client.node, &client.rules, slot)?,
+        // An import sends commands of all slots together. Each is checked again when it runs.
+        Some(UsedSlots::Several) if client.transaction.as_ref().is_some_and(is_of_import) => {}
+        Some(UsedSlots::Several) => return Err(CommandError::other(CROSSSLOT)),
+    }
+    // This node would not have seen a write while the slot was elsewhere.
+    let was_elsewhere = |(slot, epoch): (&u16, &u64)| {
+        client.rules.state_of(*slot) != SlotState::Served || client.rules.epoch_of(*slot) > *epoch
+    };
+    let has_lost_key = client.watched.epochs.iter().any(was_elsewhere);
+    client.watched.is_incomplete |= has_lost_key;
+    Ok(())
+}
+
+fn is_of_import(transaction: &Transaction) -> bool {
+    transaction.requests.first().is_some_and(|first| first[0].eq_ignore_ascii_case(b"kv.import"))
+}
+
+fn check_keyless(client: &Client, command: &Spec) -> Result<(), CommandError> {
+    // A flush would destroy a copy that was compared already, or miss keys that have one elsewhere.
+    let is_moving =
+        || client.rules.ownership.as_ref().is_none_or(|own| own.incoming.is_some() || own.paused().is_some());
+    let keeps_keys = || client.rules.ownership.as_ref().is_some_and(|own| !own.withheld.is_empty());
+    let outside = || client.rules.ownership.as_ref().and_then(|own| own.confirmed_stage().advice());
+    match command.name {
+        // The change would spread if the shard is added later.
+        name if common::COMMANDS.contains(&name)
+            && let Some(advice) = outside() =>
+        {
+            Err(CommandError::other(format!("ERR this shard {advice}; nothing was changed")))
+        }
+        name if !client.rules.has_served && OF_ALL_KEYS.contains(&name) && !is_not_added(&client.rules) => {
+            Err(CommandError::other(
+                "CLUSTERDOWN this shard is empty, and may have lost its keys: see kv-node shard status",
+            ))
+        }
+        "flushall" | "flushdb" if keeps_keys() => Err(CommandError::other(
+            "ERR this shard keeps keys of slots that it does not serve: see kv-node shard status; nothing was deleted",
+        )),
+        "flushall" | "flushdb" if is_moving() => Err(CommandError::other(MOVING)),
+        "kv.import" if is_moving() || client.rules.ownership.as_ref().is_some_and(|own| own.outgoing.is_some()) => {
+            Err(CommandError::other(MOVING))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn is_not_added(rules: &Rules) -> bool {
+    rules.ownership.as_ref().is_some_and(|own| own.confirmed_stage() == Stage::NotAdded)
+}
+
+/// An error unless a node of a sharded cluster serves a slot under these rules.
+pub(super) fn check_slot(node: &Node, rules: &Rules, slot: u16) -> Result<(), CommandError> {
+    let owner = match (rules.state_of(slot), &node.shards) {
+        (SlotState::Served, _) | (_, None) => return Ok(()),
+        (SlotState::Paused, _) => return Err(CommandError::other(MOVING)),
+        (_, Some(shards)) => shards.owner(slot, rules.ownership.as_ref()),
+    };
+    Err(match owner {
+        Owner::Node(host, port) => CommandError::other(format!("MOVED {slot} {host}:{port}")),
+        Owner::ThisShardSoon => CommandError::other(MOVING),
+        Owner::Unknown => CommandError::other("CLUSTERDOWN Hash slot not served"),
+    })
+}
+
+/// The same for the keys that a job declares.
+pub(crate) fn check_work(node: &Node, rules: &Rules, work: &Work) -> Result<(), CommandError> {
+    if node.shards.is_none() || rules.is_undivided() {
+        return Ok(());
+    }
+    let requests =
+        work.items.iter().filter_map(|item| if let Item::Request(request) = item { Some(request) } else { None });
+    for request in requests {
+        match slots_of_request(node.catalog.resolve(request)) {
+            UsedSlots::None => {}
+            UsedSlots::One(slot) => check_slot(node, rules, slot)?,
+            // It was checked before the shard was divided.
+            UsedSlots::Several => return Err(CommandError::other(CROSSSLOT)),
+        }
+    }
+    work.watched.iter().try_for_each(|one| check_slot(node, rules, slot_of(&one.key)))
+}
+
+pub(super) fn has_left(rules: &Rules, slot: u16) -> bool {
+    matches!(rules.state_of(slot), SlotState::Arriving | SlotState::Elsewhere)
+}
+
+/// Why it is worth waiting for newer rules before a request is checked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Unsettled {
+    Paused,
+    Arriving(u16),
+}
+
+/// `open` is the transaction that the request may execute.
+pub(crate) fn unsettled(
+    rules: &Rules,
+    request: Request<'_>,
+    open: Option<(&Transaction, &Watches)>,
+) -> Option<Unsettled> {
+    let own = rules.ownership.as_ref().filter(|own| own.paused().is_some() || own.incoming.is_some())?;
+    let of_slot = |slot| match own.state_of(slot) {
+        SlotState::Paused => Some(Unsettled::Paused),
+        SlotState::Arriving => Some(Unsettled::Arriving(slot)),
+        SlotState::Served | SlotState::Elsewhere => None,
+    };
+    match (request.command?.name, open) {
+        ("flushall" | "flushdb", _) => own.paused().map(|_| Unsettled::Paused),
+        ("exec", Some((transaction, watched))) => {
+            let queued = if let UsedSlots::One(slot) = transaction.slots { Some(slot) } else { None };
+            queued.into_iter().chain(watched.iter().map(|one| slot_of(&one.key))).find_map(of_slot)
+        }
+        _ if let UsedSlots::One(slot) = slots_of_request(request) => of_slot(slot),
+        _ => None,
+    }
+}
+
+/// Whether a request on these keys that was checked against `before` passes under `now` too.
+pub(super) fn still_passes(before: &Rules, now: &Rules, keys: &[Bytes]) -> bool {
+    now.are_like(before) && keys.iter().all(|key| now.state_of(slot_of(key)) == before.state_of(slot_of(key)))
+}
+
+/// Replicates the ops of such a request, also if slots move meanwhile that it does not use.
+pub(super) async fn submit(
+    node: &Node,
+    checked: &Rules,
+    keys: &[Bytes],
+    ops: Vec<Bytes>,
+) -> Vec<Result<Outcome, Frame>> {
+    let mut outcomes = Vec::new();
+    let mut version = checked.version;
+    loop {
+        outcomes.extend(node.replication.submit(ops[outcomes.len()..].to_vec(), version).await);
+        let Some(refused) = outcomes.iter().position(|outcome| *outcome == Ok(Outcome::OtherRules)) else {
+            return outcomes;
+        };
+        let now = node.access.reload_rules();
+        let is_certain = outcomes[refused..].iter().all(|outcome| *outcome == Ok(Outcome::OtherRules));
+        if !is_certain || now.version == version || !still_passes(checked, &now, keys) {
+            return outcomes;
+        }
+        outcomes.truncate(refused);
+        version = now.version;
+    }
+}
+
+/// Whether this is the executor's reply to a job that has met a hand-over.
+pub(crate) fn is_moving(reply: &Frame) -> bool {
+    reply.error_code() == Some(b"TRYAGAIN")
+        && reply.to_bytes(Protocol::Resp2)[1..].trim_ascii_end() == MOVING.as_bytes()
+}
+
+/// The slots of a valid request.
+pub(super) fn slots_of_request(request: Request<'_>) -> UsedSlots {
+    let command = request.command.filter(|command| command.accepts(request.args.len()));
+    command.map_or(UsedSlots::None, |command| used_slots(command, request.args))
+}
+
+/// The slots of the keys or shard channels of a request.
+fn used_slots(command: &Spec, request: &[Bytes]) -> UsedSlots {
+    let add = |used: UsedSlots, name: &Bytes| used.with(slot_of(name));
+    if command.keys.groups().any(|group| group.used == KeyFlags::NOT_KEY) {
+        let channels_count = if command.name == "spublish" { 1 } else { usize::MAX };
+        return request[1..].iter().take(channels_count).fold(UsedSlots::None, add);
+    }
+    // If the keys cannot be found, the handler refuses the request.
+    command.keys.of(request).into_iter().flatten().map(|(key, _)| key).fold(UsedSlots::None, add)
+}
+
+/// `SORT` may look up other keys only if a hash tag keeps them in its slot.
+fn check_patterns(mut options: &[Bytes], slot: u16) -> Result<(), CommandError> {
+    while let [option, rest @ ..] = options {
+        let is = |word: &&str| option.eq_ignore_ascii_case(word.as_bytes());
+        options = rest;
+        let Some(name) = ["BY", "GET", "STORE"].into_iter().find(is) else { continue };
+        let Some((pattern, rest)) = options.split_first() else { break };
+        options = rest;
+        let star = pattern.iter().position(|byte| *byte == b'*').filter(|_| name != "STORE");
+        if star.is_some_and(|star| hash_tag(&pattern[..star]).is_none() || slot_of(&pattern[..star]) != slot) {
+            return Err(CommandError::other(format!(
+                "ERR {name} option of SORT denied in Cluster mode when keys formed by the pattern may be in different \
+                 slots."
+            )));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,407 @@
+//! `MULTI`, `EXEC` and `WATCH`.
+//!
+//! Requests between `MULTI` and `EXEC` are checked and kept. `EXEC` makes one op of them, which all
+//! replicas apply at once: the watched versions are its conditions, and reads are ops like writes.
+//! A transaction that only reads is a read. The [executor](crate::executor) runs one that has a
+//! command without an op, that watches an absent key, or whose reads could take much memory.
+//!
+//! As in Redis, a command with a mistake fails alone. A limit of the server discards the whole
+//! transaction.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kv_node_resp::{Frame, Protocol};
+use kv_repl::COMMAND_BYTES_MAX;
+use kv_store::{Op, Outcome, Space};
+
+use super::action::SessionAction;
+use super::read::{CountedView, LoggedRead, QUICK_COST_MAX, Read, Sharing};
+use super::table::Command;
+use super::{Action, catalog, earlier, try_dispatch};
+use crate::command::read::Cost;
+use crate::command::{Report, Scope, Write};
+use crate::node::Node;
+use crate::node::client::Client;
+use crate::node::clients::transaction::{Executed, Transaction};
+use crate::node::clients::watched::{Tracked, Watches, unchanged};
+use crate::node::jobs::{Item, Work};
+use crate::node::replication::errors::{self, reply_to_write};
+use crate::node::replication::levels::{self, Feature};
+use crate::spec::keys::{self, Keys};
+use crate::spec::{Argument, CommandError, Flags, Group, Handling, Request, Spec};
+
+const TRANSACTION: Command = Command {
+    group: Group::Transactions,
+    flags: Flags::NOSCRIPT.union(Flags::LOADING).union(Flags::STALE).union(Flags::FAST).union(Flags::ALLOW_BUSY),
+    ..Command::DEFAULT
+};
+
+pub(super) const COMMANDS: &[Command] = &[
+    Command {
+        name: "multi",
+        handling: Handling::AT_ONCE,
+        since: "1.2.0",
+        summary: "Opens a transaction: commands are queued until EXEC.",
+        run: multi,
+        ..TRANSACTION
+    },
+    Command {
+        name: "exec",
+        handling: Handling::AT_ONCE.union(Handling::RUNS_QUEUED).union(Handling::AWAITS_LEVEL),
+        flags: Flags::NOSCRIPT.union(Flags::LOADING).union(Flags::STALE).union(Flags::SKIP_SLOWLOG),
+        since: "1.2.0",
+        complexity: "Depends on the queued commands",
+        summary: "Runs the queued commands atomically.",
+        run: exec,
+        ..TRANSACTION
+    },
+    Command {
+        name: "discard",
+        handling: Handling::AT_ONCE,
+        since: "2.0.0",
+        summary: "Discards the queued commands.",
+        run: discard,
+        ..TRANSACTION
+    },
+    Command {
+        name: "watch",
+        handling: Handling::AT_ONCE,
+        arity: -2,
+        keys: Keys::all(keys::LOOK),
+        since: "2.2.0",
+        complexity: "O(k log n) for k keys",
+        summary: "Makes the next EXEC abort if any of these keys changes first.",
+        arguments: &[Argument::key("key").multiple()],
+        run: watch,
+        ..TRANSACTION
+    },
+    Command {
+        name: "unwatch",
+        since: "2.2.0",
+        summary: "Stops watching all keys.",
+        run: |client, _| {
+            client.watched.clear();
+            Ok(Action::Reply(Frame::OK))
+        },
+        ..TRANSACTION
+    },
+];
+
+fn multi(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
+    if client.transaction.is_some() {
+        return Err(CommandError::other("ERR MULTI calls can not be nested"));
+    }
+    client.transaction = Some(Transaction::default());
+    Ok(Action::Reply(Frame::OK))
+}
+
+fn discard(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
+    client.transaction.take().ok_or(CommandError::other("ERR DISCARD without MULTI"))?;
+    client.watched.clear();
+    Ok(Action::Reply(Frame::OK))
+}
+
+fn watch(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
+    if client.transaction.is_some() {
+        return Err(CommandError::other("ERR WATCH inside MULTI is not allowed"));
+    }
+    Ok(Action::Session(SessionAction::Watch))
+}
+
+fn exec(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
+    let transaction = client.transaction.take().ok_or(CommandError::other("ERR EXEC without MULTI"))?;
+    let watched = std::mem::take(&mut client.watched);
+    if transaction.is_refused {
+        return Err(CommandError::other("EXECABORT Transaction discarded because of previous errors."));
+    }
+    if watched.is_incomplete {
+        return Err(CommandError::other("EXECABORT Transaction discarded because a WATCH before it has failed."));
+    }
+    let Tracked::Unwritten(absent_until) = watched.tracked() else { return Ok(Action::Reply(Frame::NullArray)) };
+    let commands = transaction.requests.iter().filter_map(|request| catalog().resolve(request).command);
+    client.ran_queued = commands.map(|command| command.number).collect();
+    let parts = match parts(client, &transaction) {
+        Ok(parts) => parts,
+        Err(limit) => return Ok(Action::Reply(errors::aborted(limit.into_frame()))),
+    };
+    let node = &client.node;
+    let has_ops = parts.iter().any(|(_, part)| matches!(part, Part::Write(_)));
+    let absent_until = absent_until.filter(|_| node.replication.has(Feature::WholeTransactions));
+    let elements = if has_ops { measure_elements(&parts, node) } else { Ok(None) };
+    let needs_leader = has_ops && (absent_until.is_some() || may_be_split(node));
+    let Some(elements_cost) =
+        elements.ok().filter(|_| !needs_leader && !parts.iter().any(|(_, part)| matches!(part, Part::Work(_))))
+    else {
+        if is_too_new(node, &parts, &transaction) {
+            return Err(node.replication.too_new());
+        }
+        let items = items(parts, &transaction.requests, client.protocol);
+        let watched = watched.iter().cloned().collect();
+        return Ok(Action::Execute(Box::new(Work {
+            items,
+            watched,
+            absent_until,
+            is_transaction: true,
+            ..Work::default()
+        })));
+    };
+    client.executed = Some(Box::new(Executed { transaction, watched: watched.clone() }));
+    let parts: Vec<Part> = parts.into_iter().map(|(_, part)| part).collect();
+    if has_ops { write(parts, &watched, elements_cost, Arc::clone(&client.node)) } else { Ok(read(parts, watched)) }
+}
+
+/// The reads of a transaction cannot be logged.
+struct NotLoggable;
+
+/// The cost of the reads of collections, if there are any.
+///
+/// The replies to logged reads are made after the commit, too late to discard the transaction for
+/// their size. So they must be far below the limit, as far as this node's state tells.
+fn measure_elements(parts: &[(Space, Part)], node: &Node) -> Result<Option<usize>, NotLoggable> {
+    const MARGIN: u64 = 8;
+    let mut sharing = Sharing::default();
+    let mut total_cost = None;
+    let mut reply_bytes = 0u64;
+    for (_, part) in parts {
+        match part {
+            Part::Write(write) => sharing.add_write(&write.op),
+            Part::Read(LoggedRead { read, .. }) if !read.can_be_logged(node) => return Err(NotLoggable),
+            Part::Read(LoggedRead { read, keys }) if !read.is_on_strings() => {
+                sharing.add_read(read, keys.len());
+                node.backend.read(&mut |state| {
+                    let cost = read.cost_in(state);
+                    total_cost = Some(total_cost.unwrap_or(0usize).saturating_add(cost));
+                    for stored in keys.iter().filter_map(|key| state.get_in(read.space, key)) {
+                        let each_bytes = stored.size_bytes().div_ceil(stored.elements_count().max(1));
+                        // A fixed cost counts elements that are named, maybe many times.
+                        let most_bytes = if read.fixed_cost().is_some() { u64::MAX } else { stored.size_bytes() };
+                        reply_bytes =
+                            reply_bytes.saturating_add(each_bytes.saturating_mul(cost as u64).min(most_bytes));
+                    }
+                });
+            }
+            Part::Read(..) | Part::Ready(_) | Part::Report(_) | Part::Work(_) => {}
+        }
+    }
+    let may_be_too_large = (total_cost.is_some() || parts.iter().any(is_costly)) && is_large(parts);
+    let fits = !may_be_too_large && !sharing.is_full() && reply_bytes <= node.options.request_bytes_max as u64 / MARGIN;
+    if fits { Ok(total_cost) } else { Err(NotLoggable) }
+}
+
+/// Whether a part can write much more than its own bytes, as a `PFADD` does.
+fn is_costly((_, part): &(Space, Part)) -> bool {
+    matches!(part, Part::Write(write) if levels::replaces_job(&write.op))
+}
+
+/// Whether a transaction with reads of collections or costly writes could exceed a limit of the
+/// store. The executor has higher ones.
+fn is_large(parts: &[(Space, Part)]) -> bool {
+    const KEYS_COUNT_MAX: usize = 1024;
+    const OPS_BYTES_MAX: usize = 4 << 20;
+    let (keys_count, ops_bytes) = parts.iter().fold((0, 0), |(count, bytes), (_, part)| match part {
+        Part::Write(write) => (count + 1, bytes + write.op.len()),
+        Part::Read(logged) => (count + logged.keys.len(), bytes),
+        Part::Ready(_) | Part::Report(_) | Part::Work(_) => (count, bytes),
+    });
+    keys_count > KEYS_COUNT_MAX || ops_bytes > OPS_BYTES_MAX
+}
+
+/// Handles the requests. Returns each with its database, or the limit that discards all of them.
+fn parts(client: &mut Client, transaction: &Transaction) -> Result<Vec<(Space, Part)>, CommandError> {
+    client.in_transaction_or_script = true;
+    let mut ops_bytes = 0;
+    let part = |request: &Vec<Bytes>| match (client.database, Part::of(client, catalog().resolve(request))) {
+        // The ops of `RESTORE` can be much larger than its request, so not all of them are kept.
+        (space, Ok(Part::Write(write))) if levels::replaces_job(&write.op) => {
+            ops_bytes += write.op.len();
+            let is_kept = ops_bytes <= COMMAND_BYTES_MAX;
+            Ok((space, if is_kept { Part::Write(write) } else { Part::Work(Item::Request(request.clone())) }))
+        }
+        (space, Err(error)) if !error.is_limit() || !transaction.writes => Ok((space, Part::Ready(error.into_frame()))),
+        (space, part) => Ok((space, part?)),
+    };
+    let parts = transaction.requests.iter().map(part).collect();
+    client.in_transaction_or_script = false;
+    parts
+}
+
+/// Whether the leader may be of an earlier release that cannot run one of the parts. It would run
+/// the others without it.
+fn is_too_new(node: &Node, parts: &[(Space, Part)], transaction: &Transaction) -> bool {
+    let is_older =
+        |command: &Spec| !node.replication.has(Feature::NewerCommands) && !earlier::has_command(command.name);
+    transaction.writes
+        && parts.iter().zip(&transaction.requests).any(|((_, part), request)| match part {
+            Part::Ready(_) | Part::Report(_) => false,
+            Part::Write(write) if !node.replication.knows(&write.op) => true,
+            _ => catalog().resolve(request).command.is_some_and(is_older),
+        })
+}
+
+/// What the executor gets.
+fn items(parts: Vec<(Space, Part)>, requests: &[Vec<Bytes>], protocol: Protocol) -> Vec<Item> {
+    let mut items = Vec::with_capacity(parts.len());
+    let mut selected = Space::ZERO;
+    for ((space, part), request) in parts.into_iter().zip(requests) {
+        if std::mem::replace(&mut selected, space) != space {
+            items.push(Item::Database(space));
+        }
+        items.push(match part {
+            Part::Ready(frame) => Item::Reply(frame.to_bytes(protocol)),
+            Part::Report(report) => Item::Reply(report().to_bytes(protocol)),
+            Part::Work(item) => item,
+            Part::Write(..) | Part::Read(..) => Item::Request(request.clone()),
+        });
+    }
+    items
+}
+
+fn read(mut parts: Vec<Part>, watched: Watches) -> Action {
+    let costs = parts.iter_mut().map(|part| match part {
+        Part::Read(LoggedRead { read, .. }) => (std::mem::replace(&mut read.cost, Cost::Fixed(0)), read.space),
+        // It looks at the state, which must not be locked meanwhile.
+        Part::Report(_) => (Cost::Fixed(QUICK_COST_MAX + 1), Space::ZERO),
+        _ => (Cost::Fixed(0), Space::ZERO),
+    });
+    let (costs, watched_count): (Vec<_>, _) = (costs.collect(), watched.iter().len());
+    let cost = Cost::measured(move |state, _| {
+        costs.iter().map(|(cost, space)| cost.of(state, *space)).fold(watched_count, usize::saturating_add)
+    });
+    let tells_time = parts.iter().any(|part| matches!(part, Part::Read(logged) if logged.read.tells_time));
+    let read = Read::new(cost, move |view| {
+        if watched.tracked() == Tracked::Written || !watched.iter().all(|one| one.has_version_in(view.state())) {
+            return Frame::NullArray;
+        }
+        Frame::Array(parts.into_iter().map(|part| part.read(view)).collect())
+    });
+    Action::Read(if tells_time { read.timed() } else { read }.of_state())
+}
+
+/// Whether the memory limit could refuse some ops of a transaction and let others pass, because the
+/// cluster is not upgraded yet. The executor decides for all of them at every level.
+fn may_be_split(node: &Node) -> bool {
+    !node.replication.has(Feature::WholeTransactions)
+        && node.backend.with_state(|view| view.memory_limit_bytes().is_some())
+}
+
+/// A command of a transaction.
+enum Part {
+    /// Its reply is known already.
+    Ready(Frame),
+    Report(Report),
+    Write(Write),
+    /// It is logged only if the transaction writes.
+    Read(LoggedRead),
+    /// It has no op, and the executor runs it.
+    Work(Item),
+}
+
+impl Part {
+    /// Handles a request.
+    fn of(client: &mut Client, request: Request<'_>) -> Result<Part, CommandError> {
+        try_dispatch(client, request)?.run(&mut Queued(request), client, request)
+    }
+
+    fn read(self, view: &CountedView<'_>) -> Frame {
+        match self {
+            Part::Ready(frame) => frame,
+            Part::Report(report) => report(),
+            Part::Read(logged) => logged.read.run(view),
+            Part::Write(..) | Part::Work(_) => unreachable!("a transaction that only reads"),
+        }
+    }
+}
+
+/// The scope of a request in a transaction.
+struct Queued<'a>(Request<'a>);
+
+impl Scope for Queued<'_> {
+    type Output = Result<Part, CommandError>;
+
+    fn reply(&mut self, reply: Frame) -> Self::Output {
+        Ok(Part::Ready(reply))
+    }
+
+    fn report(&mut self, report: Report) -> Self::Output {
+        Ok(Part::Report(report))
+    }
+
+    fn write(&mut self, write: Write) -> Self::Output {
+        Ok(Part::Write(write))
+    }
+
+    fn read(&mut self, read: Read) -> Self::Output {
+        Ok(match read.keys(self.0) {
+            Some(keys) => Part::Read(LoggedRead::new(read, keys)),
+            None => Part::Work(Item::Request(self.0.args.to_vec())),
+        })
+    }
+
+    fn execute(&mut self, mut work: Work) -> Self::Output {
+        Ok(work.items.pop().map_or(Part::Ready(Frame::Null), Part::Work))
+    }
+
+    fn session(&mut self, _: SessionAction) -> Self::Output {
+        self.reply(not_allowed())
+    }
+
+    fn refuse(&mut self, error: CommandError) -> Self::Output {
+        Err(error)
+    }
+}
+
+/// The reply to a command that takes part in no transaction.
+pub(crate) fn not_allowed() -> Frame {
+    Frame::error("ERR Command not allowed inside a transaction")
+}
+
+fn write(
+    mut parts: Vec<Part>,
+    watched: &Watches,
+    elements_cost: Option<usize>,
+    node: Arc<Node>,
+) -> Result<Action, CommandError> {
+    let conditions = watched.iter().map(|watched| unchanged(watched.space, &watched.key, watched.version)).collect();
+    let mut ops = Vec::new();
+    for part in &parts {
+        match part {
+            Part::Ready(_) | Part::Report(_) => {}
+            Part::Write(write) => ops.push(Op::decode(&write.op)?),
+            Part::Read(read) => ops.extend(read.ops()),
+            Part::Work(_) => unreachable!("the executor runs such a transaction"),
+        }
+    }
+    let failure = node.replication.transaction_failure();
+    let op = Op::Transaction { conditions, then: ops, otherwise: Vec::new(), failure }.encode()?.into();
+    // The replies do not need the ops, which may be large.
+    for part in &mut parts {
+        if let Part::Write(write) = part {
+            write.op = Bytes::new();
+        }
+    }
+    Ok(Action::Write(Write { op, reply: Box::new(move |outcome| replies(parts, outcome, &node)), elements_cost }))
+}
+
+fn replies(parts: Vec<Part>, outcome: Outcome, node: &Node) -> Frame {
+    let outcomes = match outcome {
+        Outcome::Transaction { held: true, outcomes } => outcomes,
+        Outcome::Transaction { held: false, .. } => return Frame::NullArray,
+        limit @ (Outcome::OutOfMemory | Outcome::Failed { .. }) => return errors::aborted(reply_to_write(limit)),
+        refused => return reply_to_write(refused),
+    };
+    let mut outcomes = outcomes.into_iter();
+    let mut copied_bytes = 0;
+    let reply = |part| match part {
+        Part::Ready(frame) => frame,
+        Part::Report(report) => report(),
+        Part::Write(write) => (write.reply)(outcomes.next().unwrap_or(Outcome::Invalid)),
+        Part::Read(read) => {
+            let reply = read.reply_from(&mut outcomes, node, copied_bytes);
+            copied_bytes += reply.owned_bytes();
+            reply
+        }
+        Part::Work(_) => unreachable!("the executor runs such a transaction"),
+    };
+    Frame::Array(parts.into_iter().map(reply).collect())
+}

@@ -1,0 +1,331 @@
+//! Runs the requests of a job on the copy of the state.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use kv_node_lua::{Call, Callee, Engine, Host};
+use kv_node_resp::Frame;
+use kv_store::{Outcome, Space};
+use tokio::runtime::Handle;
+
+use super::draft::{Draft, Excess};
+use super::unit::Unit;
+use crate::command::{self, CountedView, Derive, Libraries, Read, Report, Scope, SessionAction, Write, slots};
+use crate::node::Node;
+use crate::node::access::login::Login;
+use crate::node::access::rules::Rules;
+use crate::node::client::Client;
+use crate::node::jobs::trace::Trace;
+use crate::node::jobs::{Item, Job, Work, keys_count, script_of};
+use crate::node::replication::errors;
+use crate::node::replication::levels::TOO_NEW;
+use crate::spec::{CommandError, Flags, Request};
+
+/// After waiting this long for other nodes, a job does without them, because all other jobs wait
+/// too.
+const WAIT_TIME_MAX: Duration = Duration::from_millis(500);
+
+/// What jobs share while the thread lives.
+pub(super) struct Runner {
+    engine: Engine,
+}
+
+/// A job has met a limit, or its script was stopped. None of its writes may count, and this is
+/// its reply.
+pub(super) struct Discarded(pub(super) Frame);
+
+impl Runner {
+    pub(super) fn new(engine: Engine) -> Runner {
+        Runner { engine }
+    }
+
+    /// A job that has run does not count. The variables of a library must not remember it.
+    pub(super) fn forget(&mut self) {
+        self.engine.reset_libraries();
+    }
+
+    /// Runs a job. Returns the draft after it, and its reply.
+    pub(super) fn run(
+        &mut self,
+        node: &Arc<Node>,
+        users: &Arc<Rules>,
+        mut draft: Draft,
+        job: &Job,
+    ) -> Result<(Draft, Frame), Discarded> {
+        // The client's node sends it again, or to another shard.
+        let moving = || Discarded(Frame::error(slots::MOVING));
+        slots::check_work(node, users, &job.work).map_err(|_| moving())?;
+        draft.traces_reads = job.work.trace == Trace::ReadsAndWrites;
+        let watched = &job.work.watched;
+        watched.iter().for_each(|one| draft.read(one.space, one.key.clone()));
+        if !watched.iter().all(|one| one.has_version_in(draft.state())) {
+            return Ok((draft, Frame::NullArray));
+        }
+        let login = Login::known(job.user.clone(), job.user_since);
+        let mut client = Client::in_name_of(login, Arc::clone(users), Arc::clone(node));
+        if client.needs_auth {
+            return Ok((draft, CommandError::NoPassword.into_frame()));
+        }
+        client.protocol = job.protocol;
+        self.engine.set_time_max(node.replication.script_time_max_in(draft.state()));
+        let unit = Unit::begin(draft, job.work.is_transaction);
+        let running = Rc::new(RefCell::new(Running { client, unit, limit: None }));
+        let replies = self.run_work(&running, &job.work);
+        let Running { unit, client, .. } = Rc::into_inner(running).expect("the engine keeps no host").into_inner();
+        if client.has_met_paused_slot {
+            self.forget();
+            return Err(moving());
+        }
+        match replies.and_then(|replies| Ok((unit.end()?, replies))) {
+            Ok((draft, replies)) if job.work.is_transaction => Ok((draft, Frame::Array(replies))),
+            Ok((draft, mut replies)) => Ok((draft, replies.remove(0))),
+            Err(error) => {
+                self.forget();
+                Err(Discarded(if job.work.is_transaction { errors::aborted(error) } else { error }))
+            }
+        }
+    }
+
+    /// Returns a reply for each item, or the error for which all of them are discarded.
+    fn run_work(&mut self, running: &Rc<RefCell<Running>>, work: &Work) -> Result<Vec<Frame>, Frame> {
+        let mut replies = Vec::with_capacity(work.items.len());
+        for item in &work.items {
+            let request = match item {
+                Item::Reply(reply) => {
+                    replies.push(Frame::Encoded(reply.clone()));
+                    continue;
+                }
+                Item::Database(space) => {
+                    running.borrow_mut().client.database = *space;
+                    continue;
+                }
+                Item::Request(request) => request,
+            };
+            let loaded = command::with_loaded_script(running.borrow().unit.draft.state(), request);
+            let reply = match loaded {
+                None => self.run_request(running, request)?,
+                Some(Ok(request)) => self.run_request(running, &request)?,
+                Some(Err(unknown)) => unknown,
+            };
+            let draft = &mut running.borrow_mut().unit.draft;
+            draft.hold(reply.size_bytes());
+            match draft.excess() {
+                None => replies.push(reply),
+                Some(Excess::Written) => return Err(Frame::error("ERR its writes exceed the size limit")),
+                Some(Excess::Held) => return Err(Frame::error("ERR its keys and replies use too much memory")),
+            }
+        }
+        Ok(replies)
+    }
+
+    fn run_request(&mut self, running: &Rc<RefCell<Running>>, request: &[Bytes]) -> Result<Frame, Frame> {
+        let request = running.borrow().client.node.catalog.resolve(request);
+        if let Some(script) = script_of(request.args) {
+            let permitted = command::check_permissions_to_script(&running.borrow().client, request);
+            return permitted.map_or_else(|error| Ok(error.into_frame()), |()| self.run_script(running, &script));
+        }
+        if request
+            .command
+            .is_some_and(|command| matches!(command.name, "fcall" | "fcall_ro") && command.accepts(request.args.len()))
+        {
+            return self.run_function(running, request);
+        }
+        let Running { client, unit, .. } = &mut *running.borrow_mut();
+        // The client's node has seen this request, and tracks its keys itself.
+        let traces_reads = std::mem::take(&mut unit.draft.traces_reads);
+        let result = call(client, &mut unit.draft, request);
+        unit.draft.traces_reads = traces_reads;
+        match result {
+            Ok(reply) => Ok(reply.unwrap_or_else(command::not_allowed)),
+            Err(Limit(error)) => unit.meet_limit(error),
+        }
+    }
+
+    fn run_function(&mut self, running: &Rc<RefCell<Running>>, request: Request<'_>) -> Result<Frame, Frame> {
+        let (node, function) = {
+            let Running { client, unit, .. } = &mut *running.borrow_mut();
+            if let Err(error) = command::check_permissions(client, request) {
+                return Ok(error.into_frame());
+            }
+            let Some(function) = Libraries::of(unit.draft.state()).find(&request.args[1]) else {
+                unit.draft.read_all(Space::SYSTEM);
+                return Ok(Frame::error("ERR Function not found"));
+            };
+            unit.draft.read(Space::SYSTEM, function.key.clone());
+            (Arc::clone(&client.node), function)
+        };
+        let (keys, arguments) = match keys_count(request.args) {
+            Ok(count) => request.args[3..].split_at(count),
+            Err(CommandError::NotAnInteger) => return Ok(Frame::error("ERR Bad number of keys provided")),
+            Err(error) => return Ok(error.into_frame()),
+        };
+        let is_read_only = request.has_flag(Flags::READONLY);
+        let callee = Callee { declaration: &function.declaration, library: &function.key, version: function.version };
+        let call = Call { text: &function.source, keys, arguments, is_read_only, function: Some(callee) };
+        *node.process.function.lock() = Some((request.args.to_vec(), Instant::now()));
+        let reply = self.run_script(running, &call);
+        *node.process.function.lock() = None;
+        reply
+    }
+
+    fn run_script(&mut self, running: &Rc<RefCell<Running>>, script: &Call<'_>) -> Result<Frame, Frame> {
+        let database = {
+            let Running { client, unit, .. } = &mut *running.borrow_mut();
+            unit.begin_script(script.options());
+            client.in_script = true;
+            client.database
+        };
+        let reply = self.engine.run(script, Rc::<RefCell<Running>>::clone(running));
+        let Running { client, unit, limit } = &mut *running.borrow_mut();
+        // A script selects a database only for itself.
+        client.database = database;
+        client.in_script = false;
+        unit.end_script();
+        limit.take().map_or(reply, Err)
+    }
+}
+
+/// A job while it runs. It runs the commands of its scripts, in the name of its client.
+///
+/// It borrows nothing, so that `redis.call` need not be made anew for each script.
+struct Running {
+    client: Client,
+    unit: Unit,
+    /// The reply, if a limit has stopped the script.
+    limit: Option<Frame>,
+}
+
+impl Host for Running {
+    fn call(&mut self, request: &[Bytes], is_read_only: bool) -> Result<Frame, &'static str> {
+        let request = self.client.node.catalog.resolve(request);
+        let checked = command::check_in_script(request, is_read_only).map_err(str::to_owned);
+        if let Err(refusal) = checked.and_then(|()| command::check_permissions_in_script(&self.client, request)) {
+            return Ok(Frame::error(refusal));
+        }
+        if self.client.node.monitors.has_any() {
+            self.client.node.monitors.show(self.client.database, "lua", request);
+        }
+        let reply = match call(&mut self.client, &mut self.unit.draft, request) {
+            Ok(reply) => {
+                self.unit.script_has_run(request);
+                let reply = reply.unwrap_or(Frame::error(command::NOT_IN_SCRIPT));
+                request.command.into_iter().for_each(|command| self.client.node.count_nested(command.number, &reply));
+                reply
+            }
+            Err(Limit(error)) => self.unit.meet_limit(error).map_err(|error| {
+                self.limit = Some(error);
+                "ERR Script killed: it hit a limit"
+            })?,
+        };
+        match self.unit.draft.excess() {
+            None => Ok(reply),
+            Some(Excess::Written) => Err("ERR Script killed: its writes exceed the size limit; nothing was written"),
+            Some(Excess::Held) => {
+                Err("ERR Script killed: its keys and replies use too much memory; nothing was written")
+            }
+        }
+    }
+
+    fn may_call(&self, request: &[Bytes]) -> Option<bool> {
+        command::may_send(&self.client, self.client.node.catalog.resolve(request))
+    }
+}
+
+/// A limit of the server has refused a command, with this error.
+struct Limit(Frame);
+
+/// Runs a request on the copy of the state. `None` if it cannot be run there.
+fn call(client: &mut Client, draft: &mut Draft, request: Request<'_>) -> Result<Option<Frame>, Limit> {
+    let space = client.database;
+    let action = command::try_dispatch(client, request);
+    let scope = &mut OnDraft { node: &client.node, draft, space, request };
+    match action {
+        Ok(action) => action.run(scope, client, request),
+        Err(error) => scope.refuse(error),
+    }
+}
+
+/// The scope of a request in a job.
+struct OnDraft<'a> {
+    node: &'a Node,
+    draft: &'a mut Draft,
+    space: Space,
+    request: Request<'a>,
+}
+
+impl Scope for OnDraft<'_> {
+    type Output = Result<Option<Frame>, Limit>;
+
+    const IS_JOB: bool = true;
+
+    fn reply(&mut self, reply: Frame) -> Self::Output {
+        Ok(Some(reply))
+    }
+
+    fn report(&mut self, report: Report) -> Self::Output {
+        self.reply(report())
+    }
+
+    fn write(&mut self, write: Write) -> Self::Output {
+        self.apply(write.op).map(write.reply).map(Some)
+    }
+
+    fn read(&mut self, read: Read) -> Self::Output {
+        if self.draft.traces_reads && self.request.has_flag(Flags::READONLY) {
+            self.request.keys().iter().flatten().for_each(|key| self.draft.traced_reads.add(key));
+        }
+        Ok(Some(self.look(read)))
+    }
+
+    fn derive(&mut self, derive: Derive, _: impl FnOnce() -> Work) -> Self::Output {
+        let (ops, reply) = (derive.write)(self.look(derive.read)).map_err(|error| Limit(error.into_frame()))?;
+        for op in ops {
+            self.apply(op)?;
+            // Small ops can store a lot. The caller sees the excess and discards the job.
+            if self.draft.excess().is_some() {
+                break;
+            }
+        }
+        Ok(Some(reply))
+    }
+
+    fn execute(&mut self, _: Work) -> Self::Output {
+        Ok(None)
+    }
+
+    fn session(&mut self, _: SessionAction) -> Self::Output {
+        Ok(None)
+    }
+
+    fn refuse(&mut self, error: CommandError) -> Self::Output {
+        if error.is_limit() { Err(Limit(error.into_frame())) } else { self.reply(error.into_frame()) }
+    }
+}
+
+impl OnDraft<'_> {
+    fn apply(&mut self, op: Bytes) -> Result<Outcome, Limit> {
+        match self.draft.apply(op, self.space, || self.request.keys()) {
+            Outcome::Invalid => Err(Limit(Frame::error(TOO_NEW))),
+            limit @ (Outcome::OutOfMemory | Outcome::TooLarge) => Err(Limit(errors::reply_to_write(limit))),
+            outcome => Ok(outcome),
+        }
+    }
+
+    fn look(&mut self, mut read: Read) -> Frame {
+        let draft = &mut *self.draft;
+        let request = self.request;
+        match read.keys(request) {
+            Some(keys) => keys.into_iter().for_each(|key| draft.read(read.space, key)),
+            None => draft.read_all(read.space),
+        }
+        if let Some(preparation) = read.preparation.take().filter(|_| draft.waited < WAIT_TIME_MAX) {
+            let started = Instant::now();
+            Handle::current().block_on(preparation);
+            draft.waited += started.elapsed();
+        }
+        read.run(&CountedView::new(draft.state(), self.node))
+    }
+}

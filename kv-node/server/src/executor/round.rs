@@ -1,0 +1,181 @@
+//! A round of the leader: the jobs that run under one lock of the log, and their commands.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use kv_node_resp::Frame;
+use kv_repl::{DerivedCommand, LogLock};
+use kv_store::{Index, Op, Store};
+
+use super::job::{Discarded, Runner};
+use super::task::{Kept, Task};
+use super::tip::{Commands, Guard, Tip};
+use crate::node::Node;
+use crate::node::access::rules::Rules;
+use crate::node::jobs::trace::{JobTrace, ReadKeys, Trace};
+use crate::node::jobs::wire;
+use crate::node::replication::errors;
+
+/// A round starts no more jobs after this time. A job that takes longer is a slow one.
+const RUN_TIME_MAX: Duration = Duration::from_millis(10);
+/// A round starts no more jobs when their commands have this many bytes.
+const ROUND_BYTES_MAX: usize = 1 << 20;
+/// Most bytes of the replies in one receipt.
+const RECEIPT_BYTES_MAX: usize = 256 << 10;
+
+/// The jobs that have run under one lock.
+pub(super) struct Round<'a> {
+    pub(super) node: &'a Arc<Node>,
+    pub(super) users: Arc<Rules>,
+    pub(super) tip: Tip,
+    pub(super) started: Instant,
+    pub(super) commands: Vec<DerivedCommand>,
+    commands_bytes: usize,
+    pub(super) needs_time: bool,
+    /// Whether the last round did not count.
+    is_retry: bool,
+    /// Whether no more jobs may join.
+    pub(super) is_full: bool,
+}
+
+/// A job that has run, and waits for its confirmation.
+pub(super) struct Ran {
+    pub(super) reply: Frame,
+    pub(super) has_command: bool,
+    /// The command that has to be executed for it to count: its own, or the last one that it has
+    /// seen. The first one also confirms that this node leads.
+    pub(super) command: usize,
+}
+
+impl<'a> Round<'a> {
+    pub(super) fn new(node: &'a Arc<Node>, mut tip: Tip, is_retry: bool) -> Self {
+        Round {
+            node,
+            users: node.access.rules_of(tip.state()),
+            tip,
+            started: Instant::now(),
+            commands: Vec::new(),
+            commands_bytes: 0,
+            needs_time: false,
+            is_retry,
+            is_full: false,
+        }
+    }
+
+    /// Runs the jobs of a task that have no reply, as far as the round has room.
+    pub(super) fn run_task(
+        &mut self,
+        runner: &mut Runner,
+        lock: &LogLock<Store>,
+        task: &mut Task,
+        is_first: bool,
+    ) -> Vec<Ran> {
+        let mut ran = Vec::<Ran>::new();
+        let mut receipted_count = task.receipted_count;
+        let mut held_bytes = task.replies_bytes;
+        for number in task.replies.len()..task.jobs().len() {
+            let is_slow = matches!(task.kept.get(&number), Some(Kept::Slow { .. }));
+            // A job that has never run could be slow, and spoil the round again.
+            let is_risk = self.is_retry && number >= task.tried_count && !self.commands.is_empty();
+            if self.is_full || is_risk || is_slow && !(is_first && ran.is_empty()) {
+                self.is_full = true;
+                break;
+            }
+            let before = ran.last().map(|ran| &ran.reply).or(task.replies.last());
+            let mut reads = ReadKeys::default();
+            let (mut reply, commands) = match before.filter(|reply| errors::is_retryable_refusal(reply)) {
+                Some(refusal) => (refusal.clone(), None),
+                None => self.run_job(runner, task, number, held_bytes, &mut reads),
+            };
+            task.tried_count = task.tried_count.max(number + 1);
+            held_bytes += reply.size_bytes();
+            let has_command = commands.is_some();
+            let job = &task.jobs()[number];
+            let receipts = task.receipts().filter(|_| has_command);
+            let seen = (job.work.trace != Trace::None).then(|| lock.index_after(&self.commands));
+            if let Some(Commands { earlier, last }) = commands {
+                earlier.into_iter().chain([last]).for_each(|command| self.add_command(command));
+                // Its note has the reply, which may have to name the entry.
+                self.commands.last_mut().expect("it was added").receipt = receipts.map(|id| (id, Bytes::new()));
+            }
+            if let Some(seen) = seen {
+                let written_at = has_command.then(|| lock.index_after(&self.commands));
+                reply = JobTrace { seen, written_at, reads }.append_to(reply, job.protocol);
+            }
+            ran.push(Ran { reply, has_command, command: self.commands.len().saturating_sub(1) });
+            if let Some(id) = receipts {
+                let replies = task.replies.iter().chain(ran.iter().map(|ran| &ran.reply));
+                let note = wire::encode_replies(replies.zip(task.jobs()).skip(receipted_count), RECEIPT_BYTES_MAX);
+                self.commands_bytes += note.len();
+                self.commands.last_mut().expect("it was added").receipt = Some((id, note));
+                receipted_count = number + 1;
+            }
+            self.is_full |=
+                (has_command || self.tip.is_spoiled) && !self.tip.is_exact() || self.commands_bytes >= ROUND_BYTES_MAX;
+            self.is_full |= is_slow || self.started.elapsed() >= RUN_TIME_MAX;
+        }
+        ran
+    }
+
+    fn add_command(&mut self, op: Bytes) {
+        let rules = self.users.version;
+        let command = if rules == Index::ZERO { op } else { Op::encode_under(rules, &op).into() };
+        self.commands_bytes += command.len();
+        self.commands.push(DerivedCommand::new(command));
+    }
+
+    /// Returns the reply to a job, and its commands if it writes.
+    fn run_job(
+        &mut self,
+        runner: &mut Runner,
+        task: &mut Task,
+        number: usize,
+        held_bytes: usize,
+        reads: &mut ReadKeys,
+    ) -> (Frame, Option<Commands>) {
+        let started = Instant::now();
+        let (mut draft, reply, took_before, guard) = match task.kept.remove(&number) {
+            Some(Kept::Reply(reply)) => return (discard(task, number, reply), None),
+            _ if self.tip.breaks_watch(self.node, &task.jobs()[number].work) => return (Frame::NullArray, None),
+            Some(Kept::Slow { draft, reply, took }) if draft.is_valid_in(self.tip.state()) => {
+                (*draft, reply, took, Guard::LaterLock)
+            }
+            _ => {
+                let mut draft = self.tip.draft_in_place(self.node.options.request_bytes_max);
+                draft.hold(held_bytes);
+                match runner.run(self.node, &self.users, draft, &task.jobs()[number]) {
+                    Ok((draft, reply)) => (draft, reply, Duration::ZERO, Guard::Lock),
+                    Err(Discarded(reply)) => return (discard(task, number, reply), None),
+                }
+            }
+        };
+        reads.clone_from(&draft.traced_reads);
+        self.needs_time |= self.tip.needs_time(&draft);
+        if guard == Guard::Lock && started.elapsed() < RUN_TIME_MAX {
+            match self.tip.add_in_place(draft) {
+                Ok(commands) => return (reply, commands),
+                Err(refused) => draft = *refused,
+            }
+        }
+        self.tip.complete(&mut draft);
+        let commands = match draft.has_written().then(|| self.tip.add(&draft, guard)).transpose() {
+            Ok(commands) => commands,
+            Err(reply) => {
+                runner.forget();
+                return (discard(task, number, reply), None);
+            }
+        };
+        let took = started.elapsed().max(took_before);
+        if took >= RUN_TIME_MAX {
+            task.kept.insert(number, Kept::Slow { draft: Box::new(draft), reply: reply.clone(), took });
+        }
+        (reply, commands)
+    }
+}
+
+/// A job has met a limit. It does not run again, because that could take as long.
+fn discard(task: &mut Task, number: usize, reply: Frame) -> Frame {
+    task.kept.insert(number, Kept::Reply(reply.clone()));
+    reply
+}

@@ -1,0 +1,260 @@
+//! HTTP for operators: `/livez`, `/readyz` and `/metrics`, and a page that shows the cluster. It
+//! only reads, so nothing that a web page sends can change the node.
+
+mod disk;
+mod metrics;
+mod page;
+mod text;
+
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use bytes::Bytes;
+use hyper::body::Incoming;
+use hyper::header::{ALLOW, AUTHORIZATION, CACHE_CONTROL, CONTENT_TYPE, HeaderValue, WWW_AUTHENTICATE};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Method, Request, Response, StatusCode};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use kv_store::{Index, Space};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Mutex;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+use tracing::{debug, warn};
+
+use self::disk::Disk;
+use crate::auth::users::DEFAULT_USER;
+use crate::node::Node;
+use crate::node::status::health::{Check, checks};
+use crate::node::status::overview::ClusterOverview;
+use crate::server::ACCEPT_PAUSE;
+
+/// Most connections at a time. Further ones wait until one of these ends.
+const CONNECTIONS_MAX: usize = 32;
+/// Longest head of a request, in bytes.
+const HEAD_BYTES_MAX: usize = 16 << 10;
+/// How long a client may take to send the head of its next request.
+const REQUEST_TIME_MAX: Duration = Duration::from_secs(5);
+/// How long a connection is used. So a client that does not read its answer keeps no place.
+const CONNECTION_TIME_MAX: Duration = Duration::from_secs(60);
+
+const PLAIN: &str = "text/plain; charset=utf-8";
+const JSON: &str = "application/json";
+const PATHS: &str = "/, /cluster.json, /livez, /readyz and /metrics";
+/// How long an overview of the cluster is used again. So many visitors cost the nodes no more than
+/// one.
+const OVERVIEW_AGE_MAX: Duration = Duration::from_secs(1);
+
+/// What the answers are made from.
+struct Source {
+    node: Arc<Node>,
+    disk: Disk,
+    /// The last overview of the cluster, and when it was made.
+    overview: Mutex<Option<(Instant, String)>>,
+}
+
+/// Serves HTTP until it is dropped.
+pub async fn run(listener: TcpListener, node: Arc<Node>) {
+    let source = Arc::new(Source { disk: Disk::new(node.about.dir.clone()), overview: Mutex::default(), node });
+    let mut connections = JoinSet::new();
+    let mut has_failed = false;
+    loop {
+        let accepted = tokio::select! {
+            accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => accepted,
+            // A panic is in the log. It must not end the node: the answer was only about it.
+            Some(_) = connections.join_next() => continue,
+        };
+        match accepted {
+            Ok((stream, client)) => {
+                has_failed = false;
+                connections.spawn(accept(stream, client, Arc::clone(&source)));
+            }
+            Err(error) => {
+                if !has_failed {
+                    warn!(%error, "cannot accept HTTP connections; retrying");
+                    has_failed = true;
+                }
+                sleep(ACCEPT_PAUSE).await;
+            }
+        }
+    }
+}
+
+/// Serves one connection, which is encrypted if those of clients are.
+async fn accept(stream: TcpStream, client: SocketAddr, source: Arc<Source>) {
+    let Some(tls) = &source.node.options.tls else { return converse(stream, client, &source).await };
+    match tls.accept_monitor(stream).await {
+        Ok(stream) => converse(stream, client, &source).await,
+        Err(error) => debug!(%error, "refused an HTTP connection: TLS handshake failed"),
+    }
+}
+
+/// Answers the requests of one connection.
+async fn converse(stream: impl AsyncRead + AsyncWrite + Unpin, client: SocketAddr, source: &Source) {
+    let service = service_fn(async |request| Ok::<_, Infallible>(answer(source, client, &request).await));
+    let mut http = http1::Builder::new();
+    http.timer(TokioTimer::new()).header_read_timeout(REQUEST_TIME_MAX).max_buf_size(HEAD_BYTES_MAX);
+    let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service));
+    let ended = match timeout(CONNECTION_TIME_MAX, connection.as_mut()).await {
+        Ok(ended) => Ok(ended),
+        Err(_) => {
+            connection.as_mut().graceful_shutdown();
+            timeout(REQUEST_TIME_MAX, connection).await
+        }
+    };
+    if let Ok(Err(error)) = ended {
+        debug!(%error, "an HTTP connection closed with an error");
+    }
+}
+
+async fn answer(source: &Source, client: SocketAddr, request: &Request<Incoming>) -> Response<String> {
+    let path = request.uri().path();
+    if !matches!(path, "/" | "/cluster.json" | "/livez" | "/readyz" | "/metrics") {
+        return response(StatusCode::NOT_FOUND, PLAIN, format!("{path} not found; the endpoints are {PATHS}\n"));
+    }
+    if !matches!(*request.method(), Method::GET | Method::HEAD) {
+        let text = format!("{path} supports only GET and HEAD\n");
+        let mut response = response(StatusCode::METHOD_NOT_ALLOWED, PLAIN, text);
+        response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
+        return response;
+    }
+    let words = request.uri().query().unwrap_or_default().split('&');
+    let is_verbose = words.map(|word| word.split('=').next()).any(|name| name == Some("verbose"));
+    match path {
+        "/" => page::response(),
+        "/metrics" | "/cluster.json" if !may_read_info(&source.node, client, request) => {
+            let text = format!("{path} requires authentication as a user with permission to run INFO\n");
+            let mut response = response(StatusCode::UNAUTHORIZED, PLAIN, text);
+            // The page asks for the password itself. The browser must not do so, too.
+            if !request.headers().contains_key(page::MARK) {
+                response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"kv-node\""));
+            }
+            response
+        }
+        "/metrics" => response(StatusCode::OK, text::CONTENT_TYPE, metrics::page(source).await),
+        "/cluster.json" => response(StatusCode::OK, JSON, overview(source).await),
+        // That it answers is the check. It must not depend on other nodes, on the disk or on
+        // locks: a restart, which follows if this fails, would only make such trouble worse.
+        "/livez" => report("livez", &[Check { name: "process", problem: None }], is_verbose),
+        _ => report("readyz", &checks(&source.node), is_verbose),
+    }
+}
+
+/// All nodes as JSON. Further requests wait while it is put together.
+async fn overview(source: &Source) -> String {
+    let mut last = source.overview.lock().await;
+    if let Some((at, json)) = &*last
+        && at.elapsed() < OVERVIEW_AGE_MAX
+    {
+        return json.clone();
+    }
+    let cluster = ClusterOverview::of(&source.node).await;
+    let json = serde_json::to_string(&cluster).expect("numbers, texts, and maps with numbers as keys");
+    *last = Some((Instant::now(), json.clone()));
+    json
+}
+
+/// Whether a request is of a user who may run `INFO`. Without a name and password it is of the user
+/// `default`, if that one needs none.
+fn may_read_info(node: &Node, client: SocketAddr, request: &Request<Incoming>) -> bool {
+    let users = node.access.reload_rules();
+    let user = match request.headers().get(AUTHORIZATION).and_then(|header| login_of(header.as_bytes())) {
+        Some((user, password)) if node.access.accepts_password(&users, &user, &password) => user,
+        _ if node.access.accepts_anyone(&users) => DEFAULT_USER.to_vec(),
+        Some((user, _)) => {
+            node.access.log_failed_login(
+                &users,
+                &user,
+                &SocketAddr::new(client.ip().to_canonical(), client.port()).to_string(),
+            );
+            return false;
+        }
+        None => return false,
+    };
+    let info = [Bytes::from_static(b"info")];
+    users.version == Index::ZERO
+        || node
+            .catalog
+            .resolve(&info)
+            .command
+            .is_some_and(|command| users.check(&user, command, &info, Space::ZERO).is_ok())
+}
+
+/// The user and password in the header of Basic authentication.
+fn login_of(header: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
+    let (scheme, credentials) = header.split_at_checked(b"Basic ".len())?;
+    let credentials = scheme.eq_ignore_ascii_case(b"Basic ").then(|| credentials.trim_ascii())?;
+    let credentials = BASE64_STANDARD.decode(credentials).ok()?;
+    let colon = credentials.iter().position(|byte| *byte == b':')?;
+    Some((credentials[..colon].to_vec(), credentials[colon + 1..].to_vec()))
+}
+
+/// The outcome of some checks, in the form of the endpoints of Kubernetes.
+fn report(name: &str, checks: &[Check], is_verbose: bool) -> Response<String> {
+    let problems: Vec<&str> = checks.iter().filter_map(|check| check.problem.as_deref()).collect();
+    let status = if problems.is_empty() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    let text = if is_verbose {
+        let line = |check: &Check| match &check.problem {
+            None => format!("[+]{} ok\n", check.name),
+            Some(problem) => format!("[-]{} failed: {problem}\n", check.name),
+        };
+        let outcome = if problems.is_empty() { "passed" } else { "failed" };
+        checks.iter().map(line).chain([format!("{name} check {outcome}\n")]).collect()
+    } else if problems.is_empty() {
+        "ok\n".to_owned()
+    } else {
+        problems.join("\n") + "\n"
+    };
+    response(status, PLAIN, text)
+}
+
+fn response(status: StatusCode, content_type: &'static str, text: String) -> Response<String> {
+    let mut response = Response::new(text);
+    *response.status_mut() = status;
+    let headers = [(CONTENT_TYPE, content_type), (CACHE_CONTROL, "no-store")];
+    response.headers_mut().extend(headers.map(|(name, value)| (name, HeaderValue::from_static(value))));
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_header_has_a_user_and_a_password() {
+        for (header, login) in [
+            ("Basic ZGVmYXVsdDphOmI=", Some(("default", "a:b"))),
+            ("basic  ZGVmYXVsdDphOmI=", Some(("default", "a:b"))),
+            ("Basic b3RoZXI6YTpi", Some(("other", "a:b"))),
+            ("Basic b3RoZXI=", None),
+            ("Basic ?", None),
+            ("Bearer ZGVmYXVsdDphOmI=", None),
+            ("", None),
+        ] {
+            let expected = login.map(|(user, password)| (user.as_bytes().to_vec(), password.as_bytes().to_vec()));
+            assert_eq!(login_of(header.as_bytes()), expected, "{header}");
+        }
+    }
+
+    #[test]
+    fn reports_have_the_form_that_kubernetes_uses() {
+        let good = || Check { name: "disk", problem: None };
+        let bad = || Check { name: "leader", problem: Some("there is none".to_owned()) };
+        for (checks, is_verbose, status, text) in [
+            (vec![good()], false, 200, "ok\n"),
+            (vec![good()], true, 200, "[+]disk ok\nreadyz check passed\n"),
+            (vec![good(), bad()], false, 503, "there is none\n"),
+            (vec![good(), bad()], true, 503, "[+]disk ok\n[-]leader failed: there is none\nreadyz check failed\n"),
+        ] {
+            let response = report("readyz", &checks, is_verbose);
+            assert_eq!((response.status().as_u16(), response.body().as_str()), (status, text));
+        }
+    }
+}

@@ -1,0 +1,6 @@
+//! What a node counts and measures of its requests.
+
+pub mod certificates;
+pub mod counters;
+pub(crate) mod latencies;
+pub mod slow;

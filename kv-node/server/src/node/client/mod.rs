@@ -1,0 +1,206 @@
+//! The state of one client connection.
+
+pub(crate) mod flush;
+mod login;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use bytes::Bytes;
+use kv_node_resp::Protocol;
+use kv_repl::Watch;
+use kv_store::Space;
+use tokio::time::Interval;
+
+use crate::node::Node;
+use crate::node::access::login::Login;
+use crate::node::access::rules::Rules;
+use crate::node::clients::connections::{Connection, Endpoints};
+use crate::node::clients::transaction::{Executed, Transaction, UsedSlots};
+use crate::node::clients::watched::Watches;
+use crate::node::export::Handshake;
+use crate::node::export::backups::OpenBackup;
+use crate::node::pubsub::subscriptions::Subscriptions;
+use crate::node::pubsub::tracking::Tracking;
+use crate::node::replication::staleness::Staleness;
+
+/// The memory of a subscription, beside its name.
+const SUBSCRIPTION_BYTES: usize = 200;
+
+/// The state of a connection. Commands change it; the session owns it.
+pub struct Client {
+    /// What other connections can see of this one.
+    pub(crate) connection: Arc<Connection>,
+    /// Whether the client has to give a password before it can do anything else.
+    pub(crate) needs_auth: bool,
+    /// Whether it runs on another machine, and the node does not know yet whether it may serve it:
+    /// see [`protection`](crate::node::access::protection).
+    pub(crate) admission_pending: bool,
+    /// Whether its node has yet to [check in](crate::node::shards::membership::check_in) with the
+    /// other shards.
+    pub(crate) awaits_check_in: bool,
+    /// The user of the connection.
+    pub(crate) login: Login,
+    /// The users and slots that its requests are checked against.
+    pub(crate) rules: Arc<Rules>,
+    /// The version of the protocol for replies.
+    pub(crate) protocol: Protocol,
+    /// Which replies the client wants.
+    pub(crate) replies: Replies,
+    /// The number of the command that has just run; `None` if the request was refused or queued.
+    pub(crate) ran: Option<u16>,
+    /// The same for the commands of the transaction that `EXEC` has just begun.
+    pub(crate) ran_queued: Vec<u16>,
+    /// Whether a write has got `UNKNOWN`, and could still be executed.
+    pub(crate) is_unsettled: bool,
+    staleness: Staleness,
+    pub(crate) subscriptions: Subscriptions,
+    /// Its subscriptions before the transaction that `EXEC` has just begun, if that changes them.
+    pub(crate) subscribed_before: Option<Box<[Vec<Bytes>; 3]>>,
+    /// Whether its mailbox may have replies, which later ones must not overtake.
+    pub(crate) has_confirmations: bool,
+    /// Whether its mailbox may have invalidations that must leave with the next replies.
+    pub(crate) has_invalidations: bool,
+    pub(crate) tracking: Option<Tracking>,
+    /// The transaction that is open, if any.
+    pub(crate) transaction: Option<Transaction>,
+    pub(crate) watched: Watches,
+    /// The selected database.
+    pub database: Space,
+    /// The transaction that `EXEC` has just begun, in case that it has to be checked again.
+    pub(crate) executed: Option<Box<Executed>>,
+    /// Whether its requests run together with others, so that none can wait.
+    pub in_transaction_or_script: bool,
+    /// Whether a script sends its requests.
+    pub(crate) in_script: bool,
+    /// Whether a script has used a key whose slot is being handed over.
+    pub(crate) has_met_paused_slot: bool,
+    /// The slots that its script has used on an undivided shard.
+    pub(crate) script_slots: UsedSlots,
+    /// Its running `KV.WATCH`.
+    pub(crate) key_watch: Option<KeyWatch>,
+    pub(crate) monitor: Option<crate::node::clients::monitors::Monitor>,
+    /// The backup that it reads.
+    pub(crate) backup: Option<Arc<OpenBackup>>,
+    /// Its `REPLCONF` options.
+    pub(crate) handshake: Handshake,
+    /// The node it is connected to.
+    pub node: Arc<Node>,
+}
+
+/// What `KV.WATCH` has begun.
+pub(crate) struct KeyWatch {
+    pub(crate) changes: Watch,
+    /// The request, and the database that was selected then.
+    pub(crate) request: Vec<Bytes>,
+    pub(crate) database: Space,
+    /// When a quiet watch tells its position.
+    pub(crate) progress: Option<Interval>,
+}
+
+/// Which replies are sent, as set by `CLIENT REPLY`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Replies {
+    #[default]
+    On,
+    Off,
+    /// Neither to the present request nor to the next one.
+    SkipTwo,
+    /// Not to the present request.
+    SkipOne,
+}
+
+impl Client {
+    pub fn new(id: u64, node: Arc<Node>) -> Client {
+        Client::with_endpoints(id, Endpoints::default(), node)
+    }
+
+    /// Whether it may be silent for long because it waits for messages.
+    pub(crate) fn expects_messages(&self) -> bool {
+        !self.subscriptions.is_empty() || self.monitor.is_some() || self.key_watch.is_some()
+    }
+
+    pub(crate) fn with_endpoints(id: u64, endpoints: Endpoints, node: Arc<Node>) -> Client {
+        let rules = node.access.rules.current();
+        Client {
+            connection: Arc::new(Connection::new(id, endpoints)),
+            needs_auth: !node.access.accepts_anyone(&rules),
+            admission_pending: false,
+            awaits_check_in: false,
+            login: Login::anonymous(),
+            rules,
+            protocol: Protocol::default(),
+            replies: Replies::default(),
+            ran: None,
+            subscribed_before: None,
+            ran_queued: Vec::new(),
+            is_unsettled: false,
+            staleness: Staleness::default(),
+            subscriptions: Subscriptions::default(),
+            has_confirmations: false,
+            has_invalidations: false,
+            tracking: None,
+            transaction: None,
+            watched: Watches::default(),
+            database: Space::ZERO,
+            executed: None,
+            in_transaction_or_script: false,
+            in_script: false,
+            has_met_paused_slot: false,
+            script_slots: UsedSlots::None,
+            key_watch: None,
+            monitor: None,
+            backup: None,
+            handshake: Handshake::default(),
+            node,
+        }
+    }
+
+    pub(crate) fn id(&self) -> u64 {
+        self.connection.id
+    }
+
+    /// About how much memory its earlier requests still take.
+    pub(crate) fn held_bytes(&self) -> usize {
+        let queued_bytes = self.transaction.as_ref().map_or(0, |transaction| transaction.held_bytes);
+        queued_bytes
+            + self.watched.held_bytes
+            + self.subscriptions.bytes
+            + self.subscriptions.len() * SUBSCRIPTION_BYTES
+    }
+
+    /// Whether there are users other than the one that everyone is at first.
+    pub(crate) fn has_acl(&self) -> bool {
+        self.rules.has_acl
+    }
+
+    /// How old the state may be that the client reads.
+    pub(crate) fn staleness(&self) -> Staleness {
+        self.staleness
+    }
+
+    pub(crate) fn set_staleness(&mut self, staleness: Staleness) {
+        self.staleness = staleness;
+        self.connection.activity.is_read_only.store(staleness != Staleness::None, Relaxed);
+    }
+
+    /// Whether the present request, which has been handled, gets a reply.
+    pub(crate) fn takes_reply(&mut self) -> bool {
+        let replies = self.replies;
+        self.replies = match replies {
+            Replies::SkipTwo => Replies::SkipOne,
+            Replies::SkipOne => Replies::On,
+            same => same,
+        };
+        replies == Replies::On
+    }
+
+    /// Shows the state of the connection to the others.
+    pub(crate) fn publish(&self) {
+        let activity = &self.connection.activity;
+        activity.protocol.store(self.protocol.number() as u8, Relaxed);
+        activity.queued.store(self.transaction.as_ref().map_or(-1, |open| open.len() as i64), Relaxed);
+        activity.database.store(self.database.get(), Relaxed);
+        activity.watched.store(self.watched.iter().len(), Relaxed);
+    }
+}

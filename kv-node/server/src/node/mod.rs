@@ -1,0 +1,344 @@
+//! The services that the client connections of a node share.
+//!
+//! Each service holds the services that it uses, and none holds the [`Node`], which only puts them
+//! together. `tests/tidy/main.rs` keeps them in this order:
+//!
+//! | service | uses |
+//! |---|---|
+//! | [`replication`] | the backend |
+//! | [`clients`] | replication |
+//! | [`access`] | replication, clients |
+//! | [`jobs`] | replication |
+//! | [`pubsub`], [`blocking`], [`eviction`] | replication, access, clients |
+//! | [`sentinel`], [`shards`] | replication, access, Pub/Sub |
+//! | [`export`] | the store |
+//!
+//! Above them, a [`client`] has the whole node, and [`status`] reports on all of it.
+
+pub mod access;
+pub(crate) mod blocking;
+mod calls;
+pub mod client;
+pub mod clients;
+pub(crate) mod eviction;
+pub mod export;
+pub(crate) mod jobs;
+pub mod options;
+pub mod ownership;
+pub(crate) mod process;
+pub mod pubsub;
+pub mod replication;
+pub(crate) mod sentinel;
+pub mod shards;
+pub mod status;
+
+use std::sync::atomic::AtomicBool;
+use std::sync::mpsc::Receiver;
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use futures::FutureExt;
+use kv_node_archive::Turns;
+use kv_node_lua::{KillSwitch, Limits, ScriptCache};
+use kv_node_resp::Frame;
+use tokio::sync::Semaphore;
+
+use self::access::Access;
+use self::blocking::parking::Parking;
+use self::blocking::waiters::Waiters;
+use self::clients::buffers::Buffers;
+use self::clients::connections::Connections;
+use self::clients::cursors::Cursors;
+use self::clients::list::own_lines;
+use self::clients::monitors::Monitors;
+use self::clients::pause::Pause;
+use self::eviction::Eviction;
+use self::export::Replicas;
+use self::export::backups::BACKUPS_COUNT_MAX;
+use self::jobs::{Jobs, Order};
+use self::options::{About, FollowerMode, NodeOptions, split_address};
+use self::process::Process;
+use self::pubsub::PubSub;
+use self::replication::Replication;
+use self::replication::levels::Feature;
+use self::replication::presence::Presence;
+use self::sentinel::Sentinel;
+use self::shards::Shards;
+use self::shards::map::Shard;
+use self::status::board::Board;
+use self::status::conditions::Incidents;
+use self::status::history::History;
+use crate::backend::{Backend, wall_clock_ms};
+use crate::monitor::counters::Counters;
+use crate::monitor::latencies::Latencies;
+use crate::monitor::slow::Slow;
+use crate::spec::Catalog;
+
+/// A node: its replicated store, how it was started, and what its client connections share.
+///
+/// ```
+/// use std::sync::Arc;
+///
+/// use kv_server::{About, Backend, Node, NodeStatus};
+///
+/// fn node(backend: Arc<dyn Backend>) -> Arc<Node> {
+///     let about = About {
+///         client_address: "127.0.0.1:7001".into(),
+///         peer_address: "127.0.0.1:7101".into(),
+///         dir: "/var/lib/kv".into(),
+///     };
+///     let node = Node::new(backend, about);
+///     assert_eq!(NodeStatus::of(&node).addr, "127.0.0.1:7001");
+///     node
+/// }
+/// ```
+pub struct Node {
+    pub(crate) backend: Arc<dyn Backend>,
+    pub about: About,
+    pub options: NodeOptions,
+    pub(crate) catalog: &'static Catalog,
+
+    pub replication: Arc<Replication>,
+    pub access: Arc<Access>,
+    pub(crate) jobs: Jobs,
+    pub(crate) pubsub: Arc<PubSub>,
+    pub(crate) waiters: Waiters,
+    pub(crate) parking: Parking,
+    pub(crate) eviction: Arc<Eviction>,
+    pub(crate) sentinel: Sentinel,
+    /// Absent in an unsharded cluster.
+    pub shards: Option<Arc<Shards>>,
+    pub(crate) presence: Presence,
+    pub(crate) replicas: Replicas,
+    /// The scripts that clients of this node have sent.
+    pub(crate) scripts: ScriptCache,
+    /// Which node writes the archive, if this one leads.
+    pub turns: Arc<Turns>,
+
+    pub(crate) connections: Arc<Connections>,
+    pub(crate) buffers: Arc<Buffers>,
+    pub(crate) monitors: Arc<Monitors>,
+    pub(crate) pause: Pause,
+    pub(crate) cursors: Cursors,
+    /// One permit for each client that may still connect.
+    pub(crate) client_permits: Arc<Semaphore>,
+    /// One permit for each backup that clients may still begin.
+    pub(crate) backup_permits: Arc<Semaphore>,
+
+    pub(crate) counters: Arc<Counters>,
+    pub slow: Slow,
+    pub(crate) latencies: Latencies,
+    /// Empty unless a task [records](status::history::record) it.
+    pub(crate) history: History,
+    /// The figures of this node's shard, which the same task records.
+    pub(crate) board: Board,
+    pub(crate) incidents: Incidents,
+    pub process: Process,
+    /// True once the node accepts no more clients.
+    pub(crate) is_stopping: AtomicBool,
+    /// The start time, by the clock of this machine.
+    pub(crate) started_at_ms: u64,
+    /// Held by the one listener that runs the background work.
+    background: tokio::sync::Mutex<()>,
+}
+
+impl Node {
+    /// A node on `backend` with these commands. The executor's thread gets only a weak reference,
+    /// so that it does not keep the node alive.
+    pub(crate) fn assemble(
+        backend: Arc<dyn Backend>,
+        about: About,
+        options: NodeOptions,
+        catalog: &'static Catalog,
+        start_executor: fn(Weak<Node>, Receiver<Order>, Arc<KillSwitch>, Limits),
+    ) -> Arc<Node> {
+        let connections = Arc::<Connections>::default();
+        let counters = Arc::<Counters>::default();
+        let presence = Presence::default();
+        let replication = Arc::new(Replication::new(backend.clone(), &options));
+        let access = Arc::new(Access::new(replication.clone(), connections.clone(), catalog, &options));
+        let pubsub = Arc::new(PubSub::new(replication.clone(), access.clone(), connections.clone(), presence.clone()));
+        let client_address = options.advertised_address.as_ref().unwrap_or(&about.client_address).clone();
+        let limits = Limits { time_max: options.script_time_max, memory_bytes_max: options.request_bytes_max };
+        let node = Arc::new_cyclic(|me: &Weak<Node>| {
+            let me = me.clone();
+            let start_executor = Box::new(move |orders, switch| start_executor(me.clone(), orders, switch, limits));
+            Node {
+                jobs: Jobs::new(replication.clone(), counters.clone(), start_executor),
+                waiters: Waiters::new(replication.clone(), presence.clone()),
+                parking: Parking::new(replication.clone(), access.clone(), connections.clone(), options.parks_pops),
+                eviction: Arc::new(Eviction::new(replication.clone(), access.clone())),
+                sentinel: Sentinel::new(replication.clone(), pubsub.clone(), &options, client_address),
+                shards: options
+                    .shard
+                    .clone()
+                    .map(|shard| Arc::new(Shards::new(shard, replication.clone(), access.clone(), pubsub.clone()))),
+                replicas: Replicas::default(),
+                scripts: ScriptCache::default(),
+                turns: Arc::default(),
+                buffers: Arc::new(Buffers::new(connections.clone(), &options)),
+                monitors: Arc::new(Monitors::new(connections.clone())),
+                pause: Pause::default(),
+                cursors: Cursors::default(),
+                client_permits: Arc::new(Semaphore::new(options.clients_count_max.min(Semaphore::MAX_PERMITS))),
+                backup_permits: Arc::new(Semaphore::new(BACKUPS_COUNT_MAX)),
+                slow: Slow::default(),
+                latencies: Latencies::new(catalog.by_number().len()),
+                history: History::default(),
+                board: Board::default(),
+                incidents: Incidents::default(),
+                process: Process::default(),
+                is_stopping: AtomicBool::new(false),
+                started_at_ms: wall_clock_ms(),
+                background: tokio::sync::Mutex::default(),
+                backend,
+                about,
+                options,
+                catalog,
+                replication,
+                access,
+                pubsub,
+                presence,
+                connections,
+                counters,
+            }
+        });
+        node.replication.store().inspect(|store| store.keep_history());
+        let me = Arc::downgrade(&node);
+        node.backend.serve_calls(Box::new(move |request| match me.upgrade() {
+            Some(node) => node.answer_call(request).boxed(),
+            None => std::future::ready(Bytes::new()).boxed(),
+        }));
+        node
+    }
+
+    /// Runs the background work of all services. Never returns.
+    pub(crate) async fn serve_in_background(self: Arc<Node>) {
+        let _alone = self.background.lock().await;
+        // Eviction can block its task for a while. The set ends it with this one.
+        let mut apart = tokio::task::JoinSet::new();
+        apart.spawn(Arc::clone(&self.eviction).run());
+        let on_down = |obstacle| {
+            if self.options.disconnects_when_unavailable {
+                self.connections.disconnect_users_of_data(obstacle);
+            }
+        };
+        tokio::join!(
+            self.presence.run(&self.replication),
+            self.pubsub.run(),
+            self.parking.run(),
+            self.access.prove_logins(|| self.shards.as_ref().is_none_or(|shards| shards.has_checked_in())),
+            self.pubsub.timeline.record(),
+            self.replication.watch_availability(on_down),
+            self.sentinel.run()
+        );
+    }
+
+    /// Counts a command that has run in a transaction or script. It has no latency of its own.
+    pub(crate) fn count_nested(&self, command: u16, reply: &Frame) {
+        self.latencies.add_nested(command);
+        if self.counters.note(reply) {
+            self.latencies.add_failed(command, true);
+        }
+    }
+
+    /// The same for all commands of a transaction, if it was executed.
+    pub(crate) fn count_transaction(&self, commands: &[u16], reply: &Frame) {
+        match reply {
+            Frame::Array(replies) => {
+                commands.iter().zip(replies).for_each(|(command, reply)| self.count_nested(*command, reply))
+            }
+            // As the leader has encoded it.
+            _ if reply.is_array() => commands.iter().for_each(|command| self.latencies.add_nested(*command)),
+            _ => {}
+        }
+    }
+
+    /// Hands the call of another node to its service.
+    async fn answer_call(self: Arc<Node>, request: Bytes) -> Bytes {
+        match &request[..] {
+            [calls::KILL_SCRIPT] => self.jobs.answer_kill(),
+            [calls::LOG_POSITIONS] => self.replication.answer_about_logs().await,
+            [calls::OVERVIEW] => status::overview::answer_call(&self).await,
+            [calls::FIGURES] => self.board.answer_call(),
+            [calls::CURSOR, cursor @ ..] => self.cursors.answer_call(cursor).unwrap_or_default(),
+            [calls::PRESENCE, counts @ ..] => self.presence.answer_call(counts),
+            [calls::CLIENT_LIST] => own_lines(self.catalog, &self.connections).into(),
+            [calls::COMMITTED_BEFORE, age @ ..] => self.pubsub.timeline.answer_call(age).unwrap_or_default(),
+            [calls::HEALTH] => self.sentinel.answer_about_health(),
+            [calls::FIRST_VALUE, op @ ..] => self.replication.answer_about_first_value(op).await,
+            [calls::SPREAD] if let Some(shards) = &self.shards => shards.answer_spread().await,
+            [calls::FAILOVER] => self.sentinel.hand_over().await,
+            [calls::KEY_USES, hashes @ ..] => {
+                self.eviction.uses.add_remote(hashes);
+                Bytes::new()
+            }
+            [calls::PREPARE, ..] => {
+                self.replication.prepare(request.slice(1..)).await;
+                Bytes::new()
+            }
+            _ => match self.turns.answer_call(&request, || self.backend.role()) {
+                Some(answer) => answer,
+                None => self.jobs.answer_jobs(request).await,
+            },
+        }
+    }
+
+    /// The address at which clients on other machines reach this node.
+    pub fn client_address(&self) -> &str {
+        self.options.advertised_address.as_ref().unwrap_or(&self.about.client_address)
+    }
+
+    /// Whether this is a node of a shard that has to [refuse](shards::growth) some requests that an
+    /// unsharded cluster takes.
+    pub(crate) fn is_divided(&self) -> bool {
+        self.shards.as_ref().is_some_and(|shards| shards.needs_option() || self.access.rules.current().is_divided())
+    }
+
+    pub(crate) fn databases_count(&self) -> u32 {
+        if self.is_divided() { 1 } else { self.options.databases_count }
+    }
+
+    /// Whether it expects clients of a Redis Cluster.
+    pub(crate) fn has_cluster_clients(&self) -> bool {
+        self.shards.is_some() || self.options.follower_mode == FollowerMode::Redirect
+    }
+
+    /// What clients are told in `HELLO` and `INFO`.
+    pub(crate) fn mode(&self) -> &'static str {
+        match self.options.follower_mode {
+            FollowerMode::Forward if !self.is_divided() => "standalone",
+            FollowerMode::Forward | FollowerMode::Redirect => "cluster",
+        }
+    }
+
+    /// Whether `INFO`, `ROLE` and `HELLO` describe a primary without replicas. The leader lists no
+    /// followers then, because each of them would deny being its replica.
+    pub(crate) fn reports_as_primary(&self) -> bool {
+        self.options.reports_as_primary && self.mode() == "standalone"
+    }
+
+    /// This node's Raft cluster, as if it had all slots.
+    pub fn whole_shard(&self) -> Shard {
+        let whole = Shard::whole(&self.backend.status(), self.client_address(), &self.about.peer_address);
+        Shard { figures: self.board.figures(), ..whole }
+    }
+
+    /// Whether all other shards have a feature. Users and settings that need it spread to each.
+    pub(crate) fn other_shards_have(&self, feature: Feature) -> bool {
+        self.shards.as_ref().is_none_or(|shards| shards.do_others_have(feature))
+    }
+
+    /// The shards that this node knows. An unsharded cluster is one.
+    pub(crate) fn shard_map(&self) -> Vec<Shard> {
+        match &self.shards {
+            Some(shards) => shards.all(self.whole_shard()),
+            None => vec![self.whole_shard()],
+        }
+    }
+
+    /// The port that the node listens on for clients; 0 if the address has none.
+    pub(crate) fn client_port(&self) -> u16 {
+        split_address(&self.about.client_address).1
+    }
+}

@@ -1,0 +1,64 @@
+//! Switches a cluster to the faster function of its state hash.
+//!
+//! The entry that does so pauses all requests while every node reads all its data. So only a small
+//! store switches by itself.
+
+use std::future::ready;
+use std::time::{Duration, Instant};
+
+use futures::StreamExt;
+use kv_repl::Replica;
+use kv_store::{HASH_FUNCTION_SETTING, HashFunction, MemoryFormula, Op, Space, Store};
+use tracing::info;
+
+use super::first_values::set_if_unset;
+use super::levels::Feature;
+
+/// A store of this size pauses for about a fifth of a second on a slow processor.
+const SMALL_BYTES_MAX: u64 = 8 << 20;
+/// The estimate times the audit of so many slices of each space, of at most this size in all.
+const SLICES_COUNT: u64 = 16;
+const SAMPLE_BYTES: u64 = 16 << 20;
+/// The switch verifies the old sums as an audit does, and also builds the trees and the new sums.
+const SWITCH_PER_AUDIT: f64 = 1.6;
+
+/// Returns whether the cluster certainly has the faster function now.
+pub(crate) async fn switch(replica: &Replica<Store>) -> bool {
+    let value = Some(HashFunction::Highway.name().as_bytes());
+    set_if_unset(replica, &Op::SetSetting { name: HASH_FUNCTION_SETTING, value, is_rule: false }).await
+}
+
+/// Waits until the cluster can switch, and does so if its store is small then.
+pub async fn switch_if_small(replica: Replica<Store>) {
+    let has_level = || Feature::FastHash.exists_at(replica.local(|store, _| store.level()));
+    let mut changes = replica.watch().filter(|summary| ready(summary.leader.is_some() && has_level())).boxed();
+    while changes.next().await.is_some() {
+        // This node's own state may be far behind.
+        let size = |store: &Store| (store.hash_function(), store.memory_bytes());
+        match replica.read(kv_repl::Consistency::Linearizable, size).await {
+            Ok((HashFunction::Sha256, bytes)) if bytes > SMALL_BYTES_MAX => {
+                return info!("this cluster has the slower state hash of earlier releases; see kv-node rehash");
+            }
+            Ok((HashFunction::Sha256, _)) if !switch(&replica).await => {}
+            Ok(_) => return,
+            Err(_) => {}
+        }
+    }
+}
+
+/// How long the switch takes on this machine, judging by samples from all over the store.
+pub(crate) fn estimate_pause(store: &Store) -> Duration {
+    let total_bytes = store.memory_bytes_by(MemoryFormula::V1);
+    let spaces: Vec<(Space, u64)> = store.spaces().map(|(space, digest)| (space, digest.count)).collect();
+    let slice_bytes = SAMPLE_BYTES / SLICES_COUNT / spaces.len().max(1) as u64;
+    let started = Instant::now();
+    let mut sampled_bytes = 0;
+    for (space, count) in spaces {
+        let view = store.space(space);
+        let slices_count = SLICES_COUNT.min(count);
+        for (from, _) in (0..slices_count).filter_map(|slice| view.nth(slice * count / slices_count)) {
+            sampled_bytes += store.audit_slice_in(space, from, slice_bytes).map_or(0, |slice| slice.bytes);
+        }
+    }
+    started.elapsed().mul_f64(SWITCH_PER_AUDIT * total_bytes as f64 / sampled_bytes.max(1) as f64)
+}

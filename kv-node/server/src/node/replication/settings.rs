@@ -1,0 +1,46 @@
+//! The settings that all nodes have together, and that a backup keeps.
+
+use std::time::Duration;
+
+use kv_node_resp::parse_integer;
+use kv_store::{EVICTION_SETTING, MEMORY_FORMULA_SETTING, NOTICES_SETTING, ReadView, SLOTS_SETTING};
+
+use super::Replication;
+
+/// The name of the script timeout, in the store and in `CONFIG`. It overrides the flag of each
+/// node.
+pub const SCRIPT_TIMEOUT: &str = "script-timeout-ms";
+/// Longer timeouts are refused.
+pub(crate) const SCRIPT_TIMEOUT_MS_MAX: i64 = i32::MAX as i64;
+
+/// The name of the time after which idle clients are disconnected, in seconds.
+pub const IDLE_TIMEOUT: &str = "timeout";
+
+/// Users and protected mode are not among them: a backup may be handed on, and a restored cluster
+/// begins closed.
+pub const KEPT: [&[u8]; 6] = [
+    EVICTION_SETTING,
+    MEMORY_FORMULA_SETTING,
+    NOTICES_SETTING,
+    SCRIPT_TIMEOUT.as_bytes(),
+    IDLE_TIMEOUT.as_bytes(),
+    SLOTS_SETTING,
+];
+
+impl Replication {
+    /// How long a script may run, as far as this node knows.
+    pub(crate) fn script_time_max(&self) -> Duration {
+        self.backend.with_state(|state| self.script_time_max_in(state))
+    }
+
+    pub(crate) fn idle_time_max(&self) -> Option<Duration> {
+        let seconds = self.backend.with_state(|state| parse_integer(state.setting(IDLE_TIMEOUT.as_bytes())?));
+        seconds.map(|seconds| Duration::from_secs(seconds.unsigned_abs()))
+    }
+
+    pub(crate) fn script_time_max_in(&self, state: &ReadView) -> Duration {
+        let set_ms = state.setting(SCRIPT_TIMEOUT.as_bytes()).and_then(|text| parse_integer(text));
+        let set_ms = set_ms.filter(|ms| (1..=SCRIPT_TIMEOUT_MS_MAX).contains(ms));
+        set_ms.map_or(self.script_time_default, |ms| Duration::from_millis(ms.unsigned_abs()))
+    }
+}

@@ -1,0 +1,114 @@
+//! Makes operators' mistakes with a simulated sharded cluster, from one seed and in simulated time.
+//!
+//! The shards run the real code for roster, claims, moves and shared settings. Each is one store,
+//! as if its Raft cluster worked, so that it can be wiped, copied and put back; the simulation of
+//! [moves](super::moves) has the faults within a shard. Calls are lost or repeated, writes fail,
+//! clocks are wrong by minutes, and slots move all the time. The [`checks`] run meanwhile.
+
+mod checks;
+mod mistakes;
+mod operator;
+mod process;
+mod world;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use self::mistakes::Blunder;
+use self::world::{Counts, World};
+use super::planted::{Mistake, PLANTED};
+
+const BLUNDERS_COUNT: usize = 3;
+
+/// Founds a cluster, and makes these mistakes one after the other. Returns what has happened, or
+/// the violations.
+fn simulate(seed: u64, blunders: &[Blunder]) -> Result<Counts, String> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+    runtime.block_on(async {
+        let world = World::new(seed);
+        tokio::select! {
+            biased;
+            () = checks::watch(&world) => {}
+            () = play(&world, blunders) => {}
+        }
+        world.end().map_err(|story| {
+            format!("{story}\nseed {seed} failed\nagain: KV_SEED={seed} cargo test -p kv-server --lib shards::tests")
+        })
+    })
+}
+
+async fn play(world: &Arc<World>, blunders: &[Blunder]) {
+    operator::found(world).await;
+    let mistakes = async {
+        for blunder in blunders {
+            blunder.make(world).await;
+            operator::repair(world).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = mistakes => {}
+        never = checks::use_keys(world) => match never {},
+        never = checks::change_settings(world) => match never {},
+        never = operator::move_slots(world) => match never {},
+    }
+}
+
+/// The first mistake of consecutive seeds goes through all kinds.
+fn blunders_of(seed: u64) -> Vec<Blunder> {
+    let mut random = fastrand::Rng::with_seed(seed);
+    let first = Blunder::ALL[seed as usize % Blunder::ALL.len()];
+    let others = (1..BLUNDERS_COUNT).filter_map(|_| random.choice(Blunder::ALL));
+    [first].into_iter().chain(others).collect()
+}
+
+fn number(name: &str) -> Option<u64> {
+    std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is not a number: {text}")))
+}
+
+#[test]
+#[expect(clippy::print_stdout, reason = "prints the report")]
+fn no_mistake_of_an_operator_gives_a_slot_two_owners() {
+    let seeds = match number("KV_SEED") {
+        Some(seed) => seed..seed + 1,
+        None => 0..number("KV_SEEDS").unwrap_or(Blunder::ALL.len() as u64),
+    };
+    let mut all = BTreeMap::<&str, u64>::new();
+    for seed in seeds.clone() {
+        let counts = simulate(seed, &blunders_of(seed)).unwrap_or_else(|failure| panic!("{failure}"));
+        counts.into_iter().for_each(|(name, count)| *all.entry(name).or_default() += count);
+    }
+    println!("{all:#?}");
+    if seeds.count() >= Blunder::ALL.len() {
+        for name in ["writes", "confirmed changes", "moves", "mistakes during a move", "withheld slots", "mishaps"] {
+            assert!(all.contains_key(name), "there were no {name}");
+        }
+    }
+}
+
+#[test]
+#[expect(clippy::print_stdout, reason = "prints the report")]
+fn the_simulation_finds_planted_mistakes() {
+    let mut missed = Vec::new();
+    for (mistake, blunder, symptom) in [
+        (Mistake::AddressTakenForIdentity, Blunder::ReuseAddress, "of another cluster has answered"),
+        (Mistake::EmptyShardServes, Blunder::Wipe, "is absent"),
+        (Mistake::LaterClaimIgnored, Blunder::PutBack, "has two owners"),
+        (Mistake::NoCheckIn, Blunder::ReuseNumber, "has two owners"),
+        (Mistake::PredecessorIgnored, Blunder::RestoreBesidePredecessor, "while its predecessor answers"),
+        (Mistake::CopyDialsOriginal, Blunder::RunCopy, "has dialed the original"),
+        (Mistake::StampedWithoutAsking, Blunder::CutOff, "after the change to"),
+    ] {
+        PLANTED.set(Some(mistake));
+        let mut other_failure = String::new();
+        let is_found = |seed: &u64| {
+            other_failure = simulate(*seed, &[blunder]).err().unwrap_or_default();
+            other_failure.contains(symptom)
+        };
+        match (0..20).find(is_found) {
+            Some(seed) => println!("{mistake:?} is found with seed {seed}"),
+            None => missed.push(format!("{mistake:?} was not found\n{other_failure}")),
+        }
+    }
+    assert!(missed.is_empty(), "{}", missed.join("\n"));
+}

@@ -1,0 +1,145 @@
+//! Why a command is refused before it reads or writes anything.
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+use kv_node_resp::Frame;
+use kv_store::{OpError, WrongType};
+use thiserror::Error;
+
+/// Why a command is refused before it reads or writes anything. The connection stays open.
+#[derive(Debug, PartialEq, Eq, Error)]
+pub enum CommandError {
+    /// No such command.
+    #[error("ERR unknown command '{name}', with args beginning with: {arguments}")]
+    Unknown {
+        /// As the client wrote it, cut to a sensible length.
+        name: String,
+        /// The first arguments, quoted.
+        arguments: String,
+    },
+    /// No such subcommand.
+    #[error("ERR unknown subcommand '{name}'. Try {container} HELP.")]
+    UnknownSubcommand {
+        /// As the client wrote it.
+        name: String,
+        /// The command that has the subcommands, in capitals.
+        container: String,
+    },
+    /// Too few or too many arguments.
+    #[error("ERR wrong number of arguments for '{0}' command")]
+    Arity(&'static str),
+    /// Options that do not exist or do not go together.
+    #[error("ERR syntax error")]
+    Syntax,
+    /// Not a decimal 64-bit integer.
+    #[error("ERR value is not an integer or out of range")]
+    NotAnInteger,
+    /// A key has another type than the command needs.
+    #[error("WRONGTYPE Operation against a key holding the wrong kind of value")]
+    WrongType,
+    /// A time that is zero, negative or too far away.
+    #[error("ERR invalid expire time in '{0}' command")]
+    ExpireTime(&'static str),
+    /// The request says how many keys it has, and has not so many.
+    #[error("ERR Invalid arguments specified for command")]
+    NoSuchKeys,
+    /// The client has not given the password.
+    #[error("NOAUTH Authentication required.")]
+    NoPassword,
+    /// The user does not exist, is off, or has another password.
+    #[error("WRONGPASS invalid username-password pair or user is disabled.")]
+    WrongPassword,
+    /// The user may not do this.
+    #[error("NOPERM {0}")]
+    Denied(String),
+    /// The command needs the data, which is still being read.
+    #[error("LOADING this node is still loading its data from disk; retry shortly")]
+    Loading,
+    /// The command adds data, and the last room on the disk is kept for others.
+    #[error(
+        "MISCONF this node's disk is full, so it accepts only commands that remove data: free disk space, or use \
+         another node; nothing was written"
+    )]
+    NoDiskSpace,
+    /// The same for the disks of so many nodes that another node could not take it either.
+    #[error(
+        "MISCONF no quorum has free disk space, so the cluster accepts only commands that remove data: free disk \
+         space; nothing was written"
+    )]
+    NoDiskSpaceAnywhere,
+    /// Above a limit of the store.
+    #[error("ERR {0}")]
+    Op(#[from] OpError),
+    /// A value would be longer than this server allows, although Redis allows it.
+    #[error("{0}")]
+    ValueLimit(&'static str),
+    /// Libraries of functions take too much time or memory to load.
+    #[error("{0}")]
+    LoadLimit(String),
+    /// The cluster is not upgraded yet.
+    #[error("{0}")]
+    TooNew(Cow<'static, str>),
+    /// The text of an error that only one command has, with its code.
+    #[error("{0}")]
+    Other(Cow<'static, str>),
+}
+
+impl From<WrongType> for CommandError {
+    fn from(_: WrongType) -> Self {
+        CommandError::WrongType
+    }
+}
+
+impl CommandError {
+    pub(crate) fn other(text: impl Into<Cow<'static, str>>) -> Self {
+        CommandError::Other(text.into())
+    }
+
+    /// Whether the command is valid, and a limit of the server refuses it. Unlike a mistake of the
+    /// client, that undoes the whole transaction or script.
+    pub(crate) fn is_limit(&self) -> bool {
+        match self {
+            Self::Loading
+            | Self::NoDiskSpace
+            | Self::NoDiskSpaceAnywhere
+            | Self::Op(_)
+            | Self::ValueLimit(_)
+            | Self::LoadLimit(_)
+            | Self::TooNew(_) => true,
+            Self::Unknown { .. }
+            | Self::UnknownSubcommand { .. }
+            | Self::Arity(_)
+            | Self::Syntax
+            | Self::NotAnInteger
+            | Self::WrongType
+            | Self::ExpireTime(_)
+            | Self::NoSuchKeys
+            | Self::NoPassword
+            | Self::WrongPassword
+            | Self::Denied(_)
+            | Self::Other(_) => false,
+        }
+    }
+
+    pub(crate) fn into_frame(self) -> Frame {
+        Frame::error(self.to_string())
+    }
+
+    pub(crate) fn unknown(request: &[Bytes]) -> Self {
+        // As much of the request as Redis quotes: 128 bytes of the name, 128 of the arguments.
+        let mut arguments = String::new();
+        for argument in &request[1..] {
+            if arguments.len() >= 128 {
+                break;
+            }
+            arguments.push_str(&format!("'{}' ", quote(argument, 128 - arguments.len())));
+        }
+        CommandError::Unknown { name: quote(&request[0], 128), arguments }
+    }
+}
+
+/// The first bytes of what a client sent, for an error text.
+pub(crate) fn quote(text: &[u8], bytes_max: usize) -> String {
+    String::from_utf8_lossy(&text[..text.len().min(bytes_max)]).into_owned()
+}

@@ -1,0 +1,13 @@
+//! Small helpers that know nothing of the server.
+//!
+//! This crate is internal to kv-node. Any release may change or remove any of its items.
+
+#![forbid(unsafe_code)]
+
+pub mod blocking;
+pub mod glob;
+pub mod hex;
+pub mod home;
+pub mod memory;
+pub mod units;
+pub mod utc;

@@ -1,0 +1,262 @@
+//! The direction of imports, between crates and within them.
+
+use std::path::Path;
+
+use crate::{is_test, root, rust_files, without_tests};
+
+/// The files and folders of kv-repl's driver, each with those that it may import. A row names only
+/// rows above it, so that there are no circles. To read the driver, read it in this order.
+const DRIVER: [(&str, &[&str]); 31] = [
+    ("audit", &[]),
+    ("traits", &["audit"]),
+    ("obstacle", &[]),
+    ("lease", &[]),
+    ("reads", &[]),
+    ("receipts", &[]),
+    ("lock", &["receipts"]),
+    ("stats", &[]),
+    ("status", &["obstacle"]),
+    ("readiness", &["obstacle", "status"]),
+    ("manual_clock", &[]),
+    ("config", &["manual_clock", "traits"]),
+    ("host", &["config", "traits"]),
+    ("machines", &["traits"]),
+    ("state", &["machines", "traits"]),
+    ("error", &["config", "obstacle", "state"]),
+    ("changes", &["error", "reads", "state"]),
+    ("observer", &["state", "traits"]),
+    ("events", &["error", "lock", "state"]),
+    ("threads", &["events"]),
+    ("halt", &["changes", "state", "traits"]),
+    (
+        "shared",
+        &[
+            "changes",
+            "halt",
+            "lease",
+            "manual_clock",
+            "observer",
+            "obstacle",
+            "readiness",
+            "reads",
+            "receipts",
+            "state",
+            "stats",
+            "status",
+            "traits",
+        ],
+    ),
+    ("auditor", &["audit", "events", "shared", "threads", "traits"]),
+    (
+        "checkpoint",
+        &["audit", "auditor", "error", "events", "host", "machines", "shared", "state", "stats", "threads", "traits"],
+    ),
+    ("rescue", &["checkpoint", "events", "halt", "shared", "traits"]),
+    ("workers", &["checkpoint", "events", "halt", "receipts", "shared", "state", "threads", "traits"]),
+    ("peers", &["config", "events", "obstacle", "shared", "state", "status", "threads", "traits"]),
+    (
+        "event_loop",
+        &[
+            "checkpoint",
+            "config",
+            "error",
+            "events",
+            "host",
+            "lock",
+            "obstacle",
+            "peers",
+            "readiness",
+            "reads",
+            "receipts",
+            "rescue",
+            "shared",
+            "state",
+            "stats",
+            "traits",
+            "workers",
+        ],
+    ),
+    (
+        "handle",
+        &[
+            "audit",
+            "auditor",
+            "changes",
+            "checkpoint",
+            "config",
+            "error",
+            "event_loop",
+            "events",
+            "halt",
+            "host",
+            "lock",
+            "obstacle",
+            "peers",
+            "readiness",
+            "reads",
+            "receipts",
+            "rescue",
+            "shared",
+            "state",
+            "stats",
+            "status",
+            "traits",
+        ],
+    ),
+    (
+        "start",
+        &[
+            "auditor",
+            "checkpoint",
+            "config",
+            "error",
+            "event_loop",
+            "events",
+            "halt",
+            "handle",
+            "host",
+            "lock",
+            "machines",
+            "peers",
+            "reads",
+            "receipts",
+            "rescue",
+            "shared",
+            "state",
+            "status",
+            "threads",
+            "traits",
+            "workers",
+        ],
+    ),
+    ("test_util", &["state", "traits"]),
+];
+
+/// The names after each `prefix` in `code`.
+fn names_after<'a>(code: &'a str, prefix: &str) -> Vec<&'a str> {
+    let name = |rest: &'a str| rest.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or("");
+    code.split(prefix).skip(1).map(name).collect()
+}
+
+#[test]
+fn the_driver_has_no_circles() {
+    let driver = root().join("kv-repl/src/driver");
+    for (row, (part, uses)) in DRIVER.iter().enumerate() {
+        let is_above = |used: &&str| DRIVER[..row].iter().any(|(above, _)| above == used);
+        assert!(uses.iter().all(is_above), "the row of {part} names a part that is not above it");
+    }
+    let mut files = Vec::new();
+    rust_files(&driver, &mut files);
+    // Tests may use everything.
+    for path in files.iter().filter(|path| **path != driver.join("mod.rs") && !path.ends_with("tests.rs")) {
+        let inside = path.strip_prefix(&driver).expect("below the driver");
+        let part = inside.iter().next().expect("a file or folder").to_string_lossy();
+        let part = part.trim_end_matches(".rs");
+        let (_, allowed) = DRIVER.iter().find(|(name, _)| *name == part).expect("each part of the driver has a row");
+        let text = std::fs::read_to_string(path).expect("utf-8 source");
+        let code: String = without_tests(&text).lines().filter(|line| !line.trim_start().starts_with("//")).collect();
+        // How this file could name other parts of the driver without `crate::`.
+        let is_top = inside.iter().count() == 1 || path.ends_with("mod.rs");
+        let upwards = if is_top { "super::" } else { "super::super::" };
+        for used in names_after(&code, "crate::driver::").into_iter().chain(names_after(&code, upwards)) {
+            let is_allowed = used == part || allowed.contains(&used);
+            assert!(is_allowed, "{}: {part} must not import {used:?} of the driver", path.display());
+        }
+    }
+}
+
+/// The modules in these folders, from the bottom up. Each may import only those before it. So the
+/// services of a node, which come before `Node`, get what they need and not the whole node.
+const LAYERS: [(&str, &str); 4] = [
+    ("kv-store/src", "base storage outcome keyspace types op collections persist testing"),
+    (
+        "kv-repl/src",
+        "planted types message codec raft transport driver groups store collections json blocking concurrency testing",
+    ),
+    ("kv-node/server/src", "backend spec auth monitor node command executor server http embedded testing"),
+    (
+        "kv-node/server/src/node",
+        "options calls process ownership replication clients access jobs pubsub blocking eviction sentinel shards export \
+         Node client status",
+    ),
+];
+
+/// The first names of the paths after each `prefix` in `code`, also of those within braces.
+fn roots_after<'a>(code: &'a str, prefix: &str) -> Vec<&'a str> {
+    let mut roots = names_after(code, prefix);
+    for group in code.split(prefix).skip(1).filter(|rest| rest.starts_with('{')) {
+        let mut depth = 0;
+        for (at, c) in group.char_indices() {
+            depth += i32::from(c == '{') - i32::from(c == '}');
+            match (depth, c) {
+                (0, _) => break,
+                (1, '{' | ',') => roots.extend(group[at + 1..].trim_start().split([':', ',', '}', ' ']).next()),
+                _ => {}
+            }
+        }
+    }
+    roots.retain(|root| !root.is_empty());
+    roots
+}
+
+/// The module from which `root` exports `name` again, or else `name` itself.
+fn origin<'a>(root: &'a str, name: &'a str) -> &'a str {
+    let words = |text: &'a str| text.split(|c: char| !c.is_alphanumeric() && c != '_');
+    let exports = root.split(';').filter_map(|statement| statement.split_once(" use ")).map(|(_, path)| path);
+    let mut exports = exports.filter(|path| words(path.rsplit("::").next().unwrap_or("")).any(|word| word == name));
+    exports.next().and_then(|path| words(path).next()).unwrap_or(name)
+}
+
+#[test]
+fn the_modules_of_each_crate_are_layers() {
+    let mut upward = Vec::new();
+    for (folder, layers) in LAYERS {
+        let (source, layers) = (root().join(folder), layers.split(' ').collect::<Vec<_>>());
+        let (_, inner) = folder.split_once("/src").expect("a folder of sources");
+        let (prefix, top) =
+            (format!("crate{}::", inner.replace('/', "::")), if inner.is_empty() { "lib.rs" } else { "mod.rs" });
+        let exports = std::fs::read_to_string(source.join(top)).expect("the root of the modules");
+        let mut files = Vec::new();
+        rust_files(&source, &mut files);
+        // Tests may use everything, and so may the parts of the driver that only they run.
+        let is_exempt = |path: &Path| {
+            path == source.join(top)
+                || ["main.rs", "simulated.rs", "test_util.rs"].iter().any(|name| path.ends_with(name))
+        };
+        for path in files.iter().filter(|path| !is_exempt(path) && !is_test(path)) {
+            let inside = path.strip_prefix(&source).expect("below the sources");
+            let module = inside.iter().next().expect("a file or folder").to_string_lossy();
+            let layer = layers.iter().position(|name| *name == module.trim_end_matches(".rs"));
+            let layer = layer.unwrap_or_else(|| panic!("add {module} to the layers of {folder}"));
+            let text = std::fs::read_to_string(path).expect("utf-8 source");
+            let code: String =
+                without_tests(&text).lines().filter(|line| !line.trim_start().starts_with("//")).collect();
+            // How this file could name the root without `crate::`.
+            let upwards = "super::".repeat(inside.iter().count() - usize::from(path.ends_with("mod.rs")));
+            for used in roots_after(&code, &prefix).into_iter().chain(roots_after(&code, &upwards)) {
+                if layers[layer + 1..].iter().any(|above| [used, origin(&exports, used)].contains(above)) {
+                    upward.push(format!("{}: {used}", path.display()));
+                }
+            }
+        }
+    }
+    assert!(upward.is_empty(), "imports from a higher layer:\n{}", upward.join("\n"));
+}
+
+/// Dependencies between crates go one way: kv-node -> kv-repl -> (kv-store, kv-wal); kv-store ->
+/// kv-wal.
+#[test]
+fn crates_depend_downwards_only() {
+    let forbidden = [
+        ("kv-wal", &["kv-store", "kv-repl", "kv-node", "tokio"][..]),
+        ("kv-store", &["kv-repl", "kv-node", "tokio"][..]),
+        ("kv-repl", &["kv-node"][..]),
+    ];
+    for (name, above) in forbidden {
+        let manifest = std::fs::read_to_string(root().join(name).join("Cargo.toml")).expect("manifest");
+        for other in above {
+            let depends = manifest.lines().any(|line| line.starts_with(other) && line.contains('='));
+            assert!(!depends, "{name} must not depend on {other}");
+        }
+    }
+}
