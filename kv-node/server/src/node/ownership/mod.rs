@@ -116,7 +116,7 @@ pub struct Outgoing {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Phase {
+pub enum Phase {
     /// The source serves the slots.
     Copying,
     /// It owns them, but requests wait.
