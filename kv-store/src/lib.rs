@@ -4,6 +4,8 @@
 
 mod base;
 pub mod collections;
+#[doc(hidden)]
+pub mod description;
 mod keyspace;
 mod op;
 mod outcome;

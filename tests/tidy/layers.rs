@@ -168,7 +168,7 @@ fn the_driver_has_no_circles() {
 /// The modules in these folders, from the bottom up. Each may import only those before it. So the
 /// services of a node, which come before `Node`, get what they need and not the whole node.
 const LAYERS: [(&str, &str); 4] = [
-    ("kv-store/src", "base storage outcome keyspace types op collections persist testing"),
+    ("kv-store/src", "base storage outcome keyspace types op description collections persist testing"),
     (
         "kv-repl/src",
         "planted types message codec raft transport driver groups store collections json blocking concurrency testing",

@@ -19,10 +19,67 @@ pub enum Kind {
     Stream,
 }
 
+/// How the store keeps the elements of a type. Storage knows only these, so a new type that can use
+/// one of them needs no change there.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Layout {
+    /// Bytes, without elements.
+    Bytes,
+    /// Distinct names with values. Each may have an expiry time.
+    NamedValues,
+    /// Values in an order of their own.
+    Sequence,
+    /// Distinct names.
+    Names,
+    /// Distinct names, in the order of their scores.
+    ScoredNames,
+    /// Values with ascending ids, and [further records](crate::storage::stream_records).
+    Records,
+}
+
 impl Kind {
+    /// All kinds, each at the position `kind as u8`.
+    #[doc(hidden)]
+    pub const ALL: [Kind; 6] = [Kind::String, Kind::Hash, Kind::List, Kind::Set, Kind::SortedSet, Kind::Stream];
+
     /// The kind that `kind as u8` stands for.
     pub(crate) fn of_byte(byte: u8) -> Option<Kind> {
-        [Kind::String, Kind::Hash, Kind::List, Kind::Set, Kind::SortedSet, Kind::Stream].get(usize::from(byte)).copied()
+        Kind::ALL.get(usize::from(byte)).copied()
+    }
+
+    /// The name that Redis' `TYPE` has for it.
+    #[doc(hidden)]
+    pub fn name(self) -> &'static str {
+        match self {
+            Kind::String => "string",
+            Kind::Hash => "hash",
+            Kind::List => "list",
+            Kind::Set => "set",
+            Kind::SortedSet => "zset",
+            Kind::Stream => "stream",
+        }
+    }
+
+    /// Its name for people.
+    #[doc(hidden)]
+    pub fn full_name(self) -> &'static str {
+        if self == Kind::SortedSet { "sorted set" } else { self.name() }
+    }
+
+    pub(crate) const fn layout(self) -> Layout {
+        match self {
+            Kind::String => Layout::Bytes,
+            Kind::Hash => Layout::NamedValues,
+            Kind::List => Layout::Sequence,
+            Kind::Set => Layout::Names,
+            Kind::SortedSet => Layout::ScoredNames,
+            Kind::Stream => Layout::Records,
+        }
+    }
+
+    /// Whether its elements can have expiry times of their own.
+    pub(crate) const fn has_expiring_elements(self) -> bool {
+        matches!(self.layout(), Layout::NamedValues)
     }
 }
 

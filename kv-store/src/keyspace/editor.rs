@@ -12,7 +12,7 @@ use bytes::Bytes;
 use super::applying::report::{Notices, Report};
 use super::journal::mutation::{Edit, owned};
 use crate::base::integer::parse_integer;
-use crate::base::kind::Kind;
+use crate::base::kind::Layout;
 use crate::base::score::Score;
 use crate::outcome::Outcome;
 use crate::storage::digest::Secret;
@@ -130,7 +130,7 @@ impl Editor {
         let kind = self.elements().kind();
         let mut builder = CollectionBuilder::new(kind, &self.secret);
         let mut key = Vec::new();
-        let head_bytes = if kind == Kind::Set { NAME_HASH_BYTES } else { Score::BYTES };
+        let head_bytes = if kind.layout() == Layout::Names { NAME_HASH_BYTES } else { Score::BYTES };
         for (head, member) in keys {
             key.clear();
             [&head.to_be_bytes()[size_of::<u64>() - head_bytes..], member]
@@ -197,7 +197,7 @@ impl Editor {
 
     fn erase(&mut self, name: &[u8]) -> bool {
         let Some(found) = self.elements().find(name) else { return false };
-        let scored = (self.elements().kind() == Kind::SortedSet).then(|| [found, name].concat());
+        let scored = (self.elements().kind().layout() == Layout::ScoredNames).then(|| [found, name].concat());
         match &mut self.content {
             Content::Packed(bytes) => {
                 let key = scored.as_deref().unwrap_or(name);
@@ -267,10 +267,10 @@ impl Editor {
         }
         let mut large = LargeBuf::new(packed::kind(bytes), &self.secret);
         for (rank, (key, value)) in (0..).zip(packed::entries(bytes)) {
-            match packed::kind(bytes) {
-                Kind::List => large.insert(&(FIRST_LABEL + rank * LABEL_STEP).to_be_bytes(), value),
-                Kind::SortedSet | Kind::Stream => large.insert(key, value),
-                Kind::String | Kind::Hash | Kind::Set => large.insert(&name_key(key), value),
+            match packed::kind(bytes).layout() {
+                Layout::Sequence => large.insert(&(FIRST_LABEL + rank * LABEL_STEP).to_be_bytes(), value),
+                Layout::ScoredNames | Layout::Records => large.insert(key, value),
+                Layout::Bytes | Layout::NamedValues | Layout::Names => large.insert(&name_key(key), value),
             }
         }
         self.content = Content::Large(large);
@@ -287,7 +287,7 @@ const fn large_bytes(member: &[u8], has_score: bool) -> u64 {
 
 /// The place of a new member in a packed set, if all are integers.
 fn rank_among_integers(bytes: &[u8], member: &[u8]) -> Option<u64> {
-    let new = parse_integer(member).filter(|_| packed::kind(bytes) == Kind::Set)?;
+    let new = parse_integer(member).filter(|_| packed::kind(bytes).layout() == Layout::Names)?;
     packed::entries(bytes).map(|(other, _)| parse_integer(other).map(|other| u64::from(other < new))).sum()
 }
 
@@ -335,7 +335,7 @@ mod tests {
             places in proptest::collection::vec(prop_oneof![Just(0), Just(1), Just(7), Just(u64::MAX), any::<u64>()], 0..200),
         ) {
             let secret = Secret::new([1; 32]);
-            let mut list = LargeBuf::new(Kind::List, &secret);
+            let mut list = LargeBuf::new(crate::Kind::List, &secret);
             list.insert(&first.to_be_bytes(), b"first");
             let (mut editor, mut twin) = (Editor::new(Content::Large(list), secret), vec![b"first".to_vec()]);
             for (number, place) in places.into_iter().enumerate() {

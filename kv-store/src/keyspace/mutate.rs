@@ -218,8 +218,11 @@ impl Store {
             return Vec::new();
         }
         let clock_ms = self.state.clock_ms;
-        let expired =
-            self.state.tree.get(key).filter(|stored| stored.kind() == Kind::Hash && stored.is_expired(clock_ms));
+        let expired = self
+            .state
+            .tree
+            .get(key)
+            .filter(|stored| stored.kind().has_expiring_elements() && stored.is_expired(clock_ms));
         let Some(Elements::Large(hash)) = expired.and_then(|stored| stored.elements()) else { return Vec::new() };
         let fields = hash.by_expiry().take_while(|(at_ms, _)| *at_ms <= clock_ms);
         fields.map(|(_, field)| owned(&field[NAME_HASH_BYTES..])).collect()

@@ -12,6 +12,7 @@
 
 use super::Op;
 use super::effects::{Effect, NewExpiry};
+use crate::base::expiry::Expiry;
 use crate::base::fields::{Fields, Source};
 use crate::base::kind::Kind;
 use crate::base::limits::OpError;
@@ -156,6 +157,57 @@ impl<'a> CollectionOp<'a> {
         others.iter().for_each(|other| visit(Effect::Key(space, other, NewExpiry::Kept)));
         if let CollectionOp::Park(ParkOp::Pop { name, .. } | ParkOp::Return { name }) = self {
             visit(Effect::Key(Space::SYSTEM, name, NewExpiry::None));
+        }
+    }
+
+    /// The expiry time that it gives, if it has one.
+    pub(crate) fn expiry_mut(&mut self) -> Option<&mut Expiry> {
+        match self {
+            CollectionOp::Hash(op) => op.expiry_mut(),
+            CollectionOp::Conditional(op) => op.expiry_mut(),
+            CollectionOp::List(_) | CollectionOp::Set(_) | CollectionOp::SortedSet(_) | CollectionOp::Stream { .. } => {
+                None
+            }
+            CollectionOp::Park(_) | CollectionOp::HyperLogLog(_) | CollectionOp::Require(_) => None,
+        }
+    }
+
+    /// The name of the first element that it changes, for prefetching. Only its head has been read,
+    /// and `rest` begins with the first item of its list.
+    pub(super) fn first_name(&self, rest: &mut Source<'_, 'a>) -> Option<&'a [u8]> {
+        match *self {
+            CollectionOp::Hash(HashOp::Increment { field: name, .. })
+            | CollectionOp::SortedSet(SortedSetOp::Increment { member: name, .. }) => Some(name),
+            CollectionOp::Hash(_)
+            | CollectionOp::Set(SetOp::Add { .. } | SetOp::Remove { .. })
+            | CollectionOp::SortedSet(SortedSetOp::Remove { .. }) => rest.value().ok(),
+            _ => None,
+        }
+    }
+
+    /// Whether it had another result below level 5.
+    #[cfg(feature = "durable")]
+    pub(super) fn is_corrected_at_level_5(&self) -> bool {
+        match self {
+            CollectionOp::SortedSet(op) => op.has_member_range(),
+            op => matches!(op, CollectionOp::Hash(HashOp::IncrementDecimal { .. })),
+        }
+    }
+
+    /// See [`Op::command_name`].
+    pub(super) fn command_name(&self) -> Option<&'static str> {
+        match self {
+            CollectionOp::Hash(op) => Some(op.command_name()),
+            CollectionOp::List(op) => Some(op.command_name()),
+            CollectionOp::Set(op) => Some(op.command_name()),
+            CollectionOp::SortedSet(op) => Some(op.command_name()),
+            CollectionOp::Stream { op, .. } => Some(op.command_name()),
+            CollectionOp::HyperLogLog(_) => Some("PFADD"),
+            CollectionOp::Conditional(ConditionalOp::Put { .. }) => Some("SET"),
+            CollectionOp::Conditional(ConditionalOp::Delete(_)) => Some("DELEX"),
+            CollectionOp::Conditional(ConditionalOp::Increment(_)) => Some("INCREX"),
+            CollectionOp::Park(ParkOp::Pop { .. }) => Some("a blocking pop"),
+            CollectionOp::Park(ParkOp::Return { .. }) | CollectionOp::Require(_) => None,
         }
     }
 

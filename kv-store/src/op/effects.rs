@@ -211,8 +211,7 @@ impl<'a> Op<'a> {
         };
         match self {
             Op::Put { deadline, .. } | Op::PutManyUntil { deadline, .. } => change_expiry(deadline),
-            Op::Collection { op: CollectionOp::Hash(op), .. } => op.expiry_mut().is_some_and(change_expiry),
-            Op::Collection { op: CollectionOp::Conditional(op), .. } => op.expiry_mut().is_some_and(change_expiry),
+            Op::Collection { op, .. } => op.expiry_mut().is_some_and(change_expiry),
             Op::ExpireIn { after_ms: after_ms @ 1.., .. } => {
                 *after_ms = i64::try_from(change(after_ms.unsigned_abs())).unwrap_or(i64::MAX);
                 true
@@ -225,7 +224,7 @@ impl<'a> Op<'a> {
                 ops.iter_mut().fold(false, |has_any, op| op.change_ttls(change) | has_any)
             }
             Op::PutMany { .. } | Op::Delete { .. } | Op::Take { .. } | Op::DeleteRange { .. } => false,
-            Op::Collection { .. } | Op::SetDeadline { .. } | Op::Publish { .. } | Op::Evict { .. } => false,
+            Op::SetDeadline { .. } | Op::Publish { .. } | Op::Evict { .. } => false,
             Op::Increment { .. } | Op::IncrementDecimal { .. } | Op::Append { .. } | Op::SetRange { .. } => false,
             Op::ChangeBits { .. } | Op::CombineBits { .. } | Op::Copy { .. } | Op::CopyToSpace { .. } => false,
             Op::Get { .. } | Op::GetElements { .. } | Op::GetRange { .. } | Op::Scan { .. } | Op::Clock => false,

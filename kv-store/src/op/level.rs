@@ -116,9 +116,8 @@ impl Op<'_> {
     #[cfg(feature = "durable")]
     fn is_corrected_at_level_5(&self) -> bool {
         match self {
-            Op::Collection { op: crate::CollectionOp::SortedSet(op), .. } => op.has_member_range(),
-            Op::IncrementDecimal { .. }
-            | Op::Collection { op: crate::CollectionOp::Hash(crate::HashOp::IncrementDecimal { .. }), .. } => true,
+            Op::Collection { op, .. } => op.is_corrected_at_level_5(),
+            Op::IncrementDecimal { .. } => true,
             Op::InSpace { op, .. } | Op::UnderRules { op, .. } => op.is_corrected_at_level_5(),
             Op::Transaction { then, otherwise, .. } => then.iter().chain(otherwise).any(Op::is_corrected_at_level_5),
             _ => false,

@@ -14,10 +14,11 @@ pub(crate) mod effects;
 pub(crate) mod format;
 pub(crate) mod level;
 pub(crate) mod limits;
+mod name;
 mod peek;
 pub(crate) mod prefetch;
 pub(crate) mod prepare;
-mod replay;
+mod unconditional;
 
 use kv_wal::Index;
 

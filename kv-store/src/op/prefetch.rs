@@ -15,8 +15,6 @@ use crate::storage::large::LargeRef;
 use crate::storage::large::element::name_key;
 use crate::storage::large::trees::Collection;
 use crate::storage::tree::{self, Tree};
-use crate::types::hash::op::HashOp;
-use crate::types::set::op::SetOp;
 use crate::types::sorted_set::SortedSetOp;
 
 /// A tree, and the key that an op will look for in it.
@@ -67,11 +65,6 @@ impl ReadView {
             // After the head comes the first item of the op's list.
             let (name, score) = match CollectionOp::read(&mut from).ok()? {
                 CollectionOp::SortedSet(SortedSetOp::Add { .. }) => (from.value().ok()?, Some(from.score().ok()?)),
-                CollectionOp::Hash(HashOp::Increment { field: name, .. })
-                | CollectionOp::SortedSet(SortedSetOp::Increment { member: name, .. }) => (name, None),
-                CollectionOp::Hash(_)
-                | CollectionOp::Set(SetOp::Add { .. } | SetOp::Remove { .. })
-                | CollectionOp::SortedSet(SortedSetOp::Remove { .. }) => (from.value().ok()?, None),
                 CollectionOp::SortedSet(SortedSetOp::Pop { end, count, .. }) => {
                     let taken = pops.entry((key, end as u8)).or_default();
                     let left = elements.total().count.checked_sub(*taken)?;
@@ -79,7 +72,7 @@ impl ReadView {
                     *taken = taken.saturating_add(count);
                     (Score::split_key(elements.nth(rank)?.0)?.0, None)
                 }
-                _ => return None,
+                op => (op.first_name(&mut from)?, None),
             };
             Some(Target { collection, elements, name, score })
         };
@@ -107,6 +100,8 @@ mod tests {
     use kv_wal::Index;
 
     use super::*;
+    use crate::types::hash::op::HashOp;
+    use crate::types::set::op::SetOp;
     use crate::{ListOp, ScoreCondition, Store};
 
     fn score(number: u8) -> Score {

@@ -7,7 +7,7 @@ use super::large::sequence::Walk;
 use super::large::{LargeRef, Run};
 use super::value::StoredValueRef;
 use super::{packed, tree};
-use crate::base::kind::{Kind, WrongType};
+use crate::base::kind::{Kind, Layout, WrongType};
 use crate::base::score::Score;
 
 /// Keys and values as the packed form has them: without hashes of names, and without labels.
@@ -69,7 +69,9 @@ impl<'a> Elements<'a> {
     pub(crate) fn nth(self, rank: u64) -> Option<Entry<'a>> {
         match self {
             Elements::Packed(bytes) => packed::entries(bytes).nth(usize::try_from(rank).ok()?),
-            Elements::Large(list) if list.kind() == Kind::List => list.nth_numbered(rank).map(list_entry),
+            Elements::Large(list) if list.kind().layout() == Layout::Sequence => {
+                list.nth_numbered(rank).map(list_entry)
+            }
             Elements::Large(collection) => {
                 collection.nth_keyed(rank).map(|(key, stored)| (&key[prefix_bytes(self.kind())..], stored.value))
             }
@@ -87,7 +89,9 @@ impl<'a> Elements<'a> {
                 let entries: Vec<_> = packed::entries(bytes).take(end as usize).skip(start as usize).collect();
                 Entries::Packed(entries.into_iter())
             }
-            Elements::Large(list) if list.kind() == Kind::List => Entries::List(list.numbered(start..end)),
+            Elements::Large(list) if list.kind().layout() == Layout::Sequence => {
+                Entries::List(list.numbered(start..end))
+            }
             Elements::Large(collection) => Entries::Large(collection.keyed(start..end), prefix_bytes(self.kind())),
         }
     }
@@ -128,7 +132,7 @@ fn list_entry((_, value): (Number, ElementValue<'_>)) -> Entry<'_> {
 }
 
 fn named_entries(bytes: &[u8]) -> impl Iterator<Item = Entry<'_>> {
-    let has_scores = packed::kind(bytes) == Kind::SortedSet;
+    let has_scores = packed::kind(bytes).layout() == Layout::ScoredNames;
     packed::entries(bytes).map(move |(key, value)| match has_scores {
         true => (&key[Score::BYTES..], &key[..Score::BYTES]),
         false => (key, value),
@@ -137,9 +141,9 @@ fn named_entries(bytes: &[u8]) -> impl Iterator<Item = Entry<'_>> {
 
 /// What the keys of the large form have before those of the packed one.
 fn prefix_bytes(kind: Kind) -> usize {
-    match kind {
-        Kind::Hash | Kind::Set => NAME_HASH_BYTES,
-        Kind::String | Kind::List | Kind::SortedSet | Kind::Stream => 0,
+    match kind.layout() {
+        Layout::NamedValues | Layout::Names => NAME_HASH_BYTES,
+        Layout::Bytes | Layout::Sequence | Layout::ScoredNames | Layout::Records => 0,
     }
 }
 

@@ -11,7 +11,7 @@ use super::expiry::Due;
 use super::tree::{Change, Observe, Tree};
 use super::value::StoredValueRef;
 use super::window::Window;
-use crate::base::kind::Kind;
+use crate::base::kind::Layout;
 use crate::base::space::{Space, Summarized};
 
 /// For each entry of the expiry index, beside its copy of the key.
@@ -35,11 +35,11 @@ pub(crate) struct Footprint {
 impl Footprint {
     #[inline]
     pub(crate) fn of(stored: &StoredValueRef<'_>) -> Footprint {
-        let elements_count = stored.large().map_or(0, |large| match large.kind() {
-            Kind::Set => large.len(),
-            Kind::SortedSet => 2 * large.len(),
-            Kind::Hash => large.len() + large.expired_count(u64::MAX),
-            Kind::String | Kind::List | Kind::Stream => 0,
+        let elements_count = stored.large().map_or(0, |large| match large.kind().layout() {
+            Layout::Names => large.len(),
+            Layout::ScoredNames => 2 * large.len(),
+            Layout::NamedValues => large.len() + large.expired_count(u64::MAX),
+            Layout::Bytes | Layout::Sequence | Layout::Records => 0,
         });
         Footprint { due: stored.due(), elements_count }
     }

@@ -6,7 +6,7 @@
 
 use std::ops::Range;
 
-use crate::base::kind::Kind;
+use crate::base::kind::{Kind, Layout};
 use crate::base::score::Score;
 use crate::base::wire::{Reader, Sink};
 
@@ -68,12 +68,12 @@ pub(crate) fn is_valid(packed: &[u8]) -> bool {
     let has_no_values = entries.iter().all(|(_, value)| value.is_empty());
     let is_whole = reader.remaining() == 0 && (1..=COUNT_MAX).contains(&count.into()) && packed.len() <= BYTES_MAX;
     is_whole
-        && match Kind::of_byte(kind) {
-            None | Some(Kind::String | Kind::Stream) => false,
-            Some(Kind::Hash) => are_distinct(0),
-            Some(Kind::List) => entries.iter().all(|(key, _)| key.is_empty()),
-            Some(Kind::Set) => has_no_values && are_distinct(0),
-            Some(Kind::SortedSet) => {
+        && match Kind::of_byte(kind).map(Kind::layout) {
+            None | Some(Layout::Bytes | Layout::Records) => false,
+            Some(Layout::NamedValues) => are_distinct(0),
+            Some(Layout::Sequence) => entries.iter().all(|(key, _)| key.is_empty()),
+            Some(Layout::Names) => has_no_values && are_distinct(0),
+            Some(Layout::ScoredNames) => {
                 let has_scores = entries.iter().all(|(key, _)| Score::split_key(key).is_some());
                 has_no_values && has_scores && entries.is_sorted() && are_distinct(Score::BYTES)
             }

@@ -248,8 +248,13 @@ impl Default for Deduplication {
 impl Deduplication {
     /// Whether the key of the entry with this id is forgotten at this time.
     pub fn has_expired(self, id: StreamId, now_ms: u64) -> bool {
+        now_ms.saturating_sub(self.time_of(id)) > self.seconds.saturating_mul(1000)
+    }
+
+    /// When the entry with this id was added, by this store's clock.
+    pub(crate) fn time_of(self, id: StreamId) -> u64 {
         let shift_ms = self.shift.filter(|shift| id <= shift.last).map_or(0, |shift| shift.by_ms);
-        now_ms.saturating_sub(id.ms.saturating_add_signed(shift_ms)) > self.seconds.saturating_mul(1000)
+        id.ms.saturating_add_signed(shift_ms)
     }
 
     /// Its form in a store whose clock is ahead by `by_ms`, if the stream ends with `last` at

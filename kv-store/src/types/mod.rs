@@ -5,6 +5,7 @@ pub(crate) mod hash;
 pub(crate) mod hyperloglog;
 pub(crate) mod list;
 pub(crate) mod parking;
+pub(crate) mod piece;
 pub(crate) mod requirement;
 pub(crate) mod set;
 pub(crate) mod shared;

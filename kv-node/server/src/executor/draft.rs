@@ -6,13 +6,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_node_archive::witness::Witness;
 use kv_repl::COMMAND_BYTES_MAX;
+use kv_store::description::is_expiry;
 use kv_store::{
     Compare, Effect, Index, Mutation, Op, OpError, Outcome, ReadView, Relation, Space, Store,
     TRANSACTION_CONDITIONS_MAX, TRANSACTION_OPS_MAX, TRANSACTION_WEIGHT_MAX, Target,
 };
 
 use super::final_values::final_values;
-use super::writes::{Writes, is_expiry};
+use super::writes::Writes;
 use crate::node::clients::watched::{unchanged, version_of};
 use crate::node::jobs::trace::ReadKeys;
 use crate::node::replication::levels::{Feature, can_lower};

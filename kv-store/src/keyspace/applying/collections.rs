@@ -70,7 +70,7 @@ impl Applying<'_> {
         let secret = self.store.secret().clone();
         let wants_edits = self.wants_edits();
         let deadline_ms = present.and_then(|stored| stored.deadline_ms);
-        let wants_fields = kind == Kind::Hash && self.store.wants_field_notices();
+        let wants_fields = kind.has_expiring_elements() && self.store.wants_field_notices();
         let editor_of = |content| Editor::new(content, secret).reporting(notices, wants_edits, wants_fields);
         if let Elements::Packed(bytes) = Elements::of(present, kind)? {
             let mut editor = editor_of(Content::Packed(bytes.to_vec()));

@@ -15,7 +15,7 @@
 use std::ops::Range;
 
 use super::element::{ElementValue, LABEL_STEP, Number};
-use crate::base::kind::Kind;
+use crate::base::kind::{Kind, Layout};
 use crate::base::wire::{Reader, Sink};
 
 /// Most elements. Finding one takes a scan. Tests use small blocks, so that few make a deep tree.
@@ -51,7 +51,7 @@ pub(super) struct Cursor<'a> {
 impl Block {
     pub(super) fn of(kind: Kind, number: Number, value: ElementValue<'_>) -> Block {
         let mut names = Vec::new();
-        if kind == Kind::Stream {
+        if kind.layout() == Layout::Records {
             value.raw_fields().for_each(|(name, _)| names.put(name));
         }
         if names.len() > NAMES_BYTES_MAX {
@@ -189,7 +189,7 @@ impl Block {
 }
 
 fn usual_after(kind: Kind, (high, low): Number) -> Number {
-    if kind == Kind::List { (high.wrapping_add(LABEL_STEP), 0) } else { (high, low.wrapping_add(1)) }
+    if kind.layout() == Layout::Sequence { (high.wrapping_add(LABEL_STEP), 0) } else { (high, low.wrapping_add(1)) }
 }
 
 /// Replaces a part of `bytes`. It grows in small steps, because there are many such vectors.

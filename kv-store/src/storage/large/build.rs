@@ -4,7 +4,7 @@ use super::element::{self, index_entry, name_hash, number_of};
 use super::flat::FlatBuf;
 use super::trees::Trees;
 use super::{LargeBuf, LargeRef};
-use crate::base::kind::Kind;
+use crate::base::kind::{Kind, Layout};
 use crate::base::score::Score;
 use crate::storage::digest::Secret;
 use crate::storage::stream_records;
@@ -35,14 +35,14 @@ impl CollectionBuilder {
         let is_named =
             || key.split_first_chunk().is_some_and(|(hash, name)| u32::from_be_bytes(*hash) == name_hash(name));
         let kind = self.few.as_ref().kind();
-        let is_valid = match kind {
-            Kind::Hash => is_named(),
+        let is_valid = match kind.layout() {
+            Layout::NamedValues => is_named(),
             _ if deadline_ms.is_some() => false,
-            Kind::String => false,
-            Kind::Set => is_named() && value.is_empty(),
-            Kind::List => key.len() == size_of::<u64>(),
-            Kind::SortedSet => Score::split_key(key).is_some() && value.is_empty(),
-            Kind::Stream => stream_records::is_valid(key, value),
+            Layout::Bytes => false,
+            Layout::Names => is_named() && value.is_empty(),
+            Layout::Sequence => key.len() == size_of::<u64>(),
+            Layout::ScoredNames => Score::split_key(key).is_some() && value.is_empty(),
+            Layout::Records => stream_records::is_valid(key, value),
         };
         if !is_valid || self.last_key.as_deref() >= Some(key) {
             return false;
@@ -69,8 +69,8 @@ impl CollectionBuilder {
             Some(many) => many.finish()?,
             None => Some(self.few).filter(has_distinct_members).map(LargeBuf::Flat)?,
         };
-        let is_whole = |large: LargeRef<'_>| match large.kind() {
-            Kind::Stream => large.get(&[stream_records::HEAD]).is_some(),
+        let is_whole = |large: LargeRef<'_>| match large.kind().layout() {
+            Layout::Records => large.get(&[stream_records::HEAD]).is_some(),
             _ => large.len() > 0,
         };
         is_whole(built.as_ref()).then_some(built)
@@ -78,7 +78,7 @@ impl CollectionBuilder {
 }
 
 fn has_distinct_members(few: &FlatBuf) -> bool {
-    let sorted_set = Some(few.as_ref()).filter(|flat| flat.kind() == Kind::SortedSet);
+    let sorted_set = Some(few.as_ref()).filter(|flat| flat.kind().layout() == Layout::ScoredNames);
     let mut members: Vec<_> = sorted_set.into_iter().flat_map(|flat| flat.named()).map(|(name, _)| name).collect();
     members.sort_unstable();
     members.is_sorted_by(|a, b| a < b)

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use kv_wal::Index;
 
-use crate::base::kind::Kind;
+use crate::base::kind::{Kind, Layout};
 use crate::base::score::Score;
 use crate::base::stream_id::StreamId;
 use crate::base::version::Version;
@@ -45,11 +45,13 @@ pub(super) fn of(value: &[u8], deadline_ms: Option<u64>) -> StoredValueRef<'_> {
 /// | a field with an expiry time | the expiry time, and the field's key | |
 /// | a pending entry of a stream | group, consumer and id | |
 pub(super) fn index_entry<'k>(kind: Kind, key: &'k [u8], element: &StoredValueRef<'_>) -> Option<(Vec<u8>, &'k [u8])> {
-    match kind {
-        Kind::SortedSet => key.split_at_checked(Score::BYTES).map(|(score, member)| (name_key(member), score)),
-        Kind::Hash => element.deadline_ms.map(|deadline_ms| ([&deadline_ms.to_be_bytes(), key].concat(), &[][..])),
-        Kind::Stream => stream_records::owned_key_of(key, element.value).map(|key| (key, &[][..])),
-        Kind::String | Kind::List | Kind::Set => None,
+    match kind.layout() {
+        Layout::ScoredNames => key.split_at_checked(Score::BYTES).map(|(score, member)| (name_key(member), score)),
+        Layout::NamedValues => {
+            element.deadline_ms.map(|deadline_ms| ([&deadline_ms.to_be_bytes(), key].concat(), &[][..]))
+        }
+        Layout::Records => stream_records::owned_key_of(key, element.value).map(|key| (key, &[][..])),
+        Layout::Bytes | Layout::Sequence | Layout::Names => None,
     }
 }
 
@@ -64,18 +66,18 @@ pub(crate) type Number = (u64, u64);
 
 /// `None` unless it is the key of a list element or stream entry.
 pub(super) fn number_of(kind: Kind, key: &[u8]) -> Option<Number> {
-    match kind {
-        Kind::List => Some((u64::from_be_bytes(key.try_into().ok()?), 0)),
-        Kind::Stream => StreamId::of_key(key).map(|id| (id.ms, id.sequence)),
-        Kind::String | Kind::Hash | Kind::Set | Kind::SortedSet => None,
+    match kind.layout() {
+        Layout::Sequence => Some((u64::from_be_bytes(key.try_into().ok()?), 0)),
+        Layout::Records => StreamId::of_key(key).map(|id| (id.ms, id.sequence)),
+        Layout::Bytes | Layout::NamedValues | Layout::Names | Layout::ScoredNames => None,
     }
 }
 
 /// Replaces the contents of `key` by the key with this number.
 pub(super) fn write_key(kind: Kind, (high, low): Number, key: &mut Vec<u8>) {
     key.clear();
-    match kind {
-        Kind::List => key.extend_from_slice(&high.to_be_bytes()),
+    match kind.layout() {
+        Layout::Sequence => key.extend_from_slice(&high.to_be_bytes()),
         _ => *key = StreamId { ms: high, sequence: low }.key_after(std::mem::take(key)),
     }
 }

@@ -13,7 +13,7 @@ use std::ops::Range;
 
 use super::element::{self, NAME_HASH_BYTES};
 use super::{Keyed, LargeRef};
-use crate::base::kind::Kind;
+use crate::base::kind::{Kind, Layout};
 use crate::base::score::Score;
 use crate::base::wire::{Reader, Sink};
 use crate::storage::digest::{Secret, Sum};
@@ -22,16 +22,16 @@ use crate::storage::value::StoredValueRef;
 /// Most elements. Beyond them, the fixed cost of trees no longer matters. It is highest for a hash
 /// with field TTLs, which has two. Tests change the layout sooner.
 pub(crate) const fn count_max(kind: Kind) -> u64 {
-    match kind {
+    match kind.layout() {
         _ if cfg!(test) => 8,
-        Kind::Hash => 128,
+        Layout::NamedValues => 128,
         _ => 64,
     }
 }
 
 /// The same for the bytes.
 pub(crate) const fn bytes_max(kind: Kind) -> usize {
-    if matches!(kind, Kind::Hash) { 8192 } else { 4096 }
+    if kind.has_expiring_elements() { 8192 } else { 4096 }
 }
 
 /// Distinguishes it from the packed form, which begins with its kind.
@@ -88,7 +88,7 @@ impl<'a> Flat<'a> {
 
     /// The fields or members, each with its value or the bytes of its score.
     pub(crate) fn named(self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
-        let has_scores = self.kind() == Kind::SortedSet;
+        let has_scores = self.kind().layout() == Layout::ScoredNames;
         self.elements().map(move |(key, element)| match has_scores {
             true => (&key[Score::BYTES..], &key[..Score::BYTES]),
             false => (&key[NAME_HASH_BYTES..], element.value),

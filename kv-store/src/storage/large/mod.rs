@@ -212,12 +212,15 @@ impl<'a> LargeRef<'a> {
     }
 
     fn expiry_index(self) -> Option<&'a Tree> {
-        self.index().filter(|_| self.kind() == Kind::Hash)
+        self.index().filter(|_| self.kind().has_expiring_elements())
     }
 
     fn flat_expiries(self) -> impl Iterator<Item = (u64, &'a [u8])> {
-        let hash =
-            if let LargeRef::Flat(flat) = self { Some(flat).filter(|flat| flat.kind() == Kind::Hash) } else { None };
+        let hash = if let LargeRef::Flat(flat) = self {
+            Some(flat).filter(|flat| flat.kind().has_expiring_elements())
+        } else {
+            None
+        };
         hash.into_iter().flat_map(Flat::elements).filter_map(|(key, field)| Some((field.deadline_ms?, key)))
     }
 

@@ -9,7 +9,7 @@ use super::LargeRef;
 use super::element::{self, ELEMENT_OVERHEAD_BYTES, NAME_HASH_BYTES, index_entry, number_of};
 use super::flat::{self, FlatBuf};
 use super::sequence::{Hasher, Sequence};
-use crate::base::kind::Kind;
+use crate::base::kind::{Kind, Layout};
 use crate::storage::corruption::Corruption;
 use crate::storage::digest::{RangeDigest, Secret, Sum};
 use crate::storage::stream_records;
@@ -67,7 +67,7 @@ impl Collection {
 
     /// The tree that finds an element by [`name_key`](element::name_key).
     pub(crate) fn by_name(&self) -> Option<&Tree> {
-        if self.kind() == Kind::SortedSet { self.index() } else { self.keyed() }
+        if self.kind().layout() == Layout::ScoredNames { self.index() } else { self.keyed() }
     }
 
     pub(super) fn numbered_count(&self) -> u64 {
@@ -236,7 +236,9 @@ impl Trees {
                 None => self.numbered = Some(Sequence::of(number, new.value, hasher)),
             };
         }
-        if self.kind == Kind::Hash || self.kind == Kind::Stream && stream_records::is_pending(key) {
+        if self.kind.layout() == Layout::NamedValues
+            || self.kind.layout() == Layout::Records && stream_records::is_pending(key)
+        {
             self.unindex(key);
         }
         self.keyed.get_or_insert_with(|| Tree::new(Some(self.secret.clone()))).insert(key, new);
@@ -248,9 +250,9 @@ impl Trees {
     /// Removes what the stored element of `key` has in the index.
     fn unindex(&mut self, key: &[u8]) {
         let Some(index) = &mut self.index else { return };
-        let stored = match self.kind {
+        let stored = match self.kind.layout() {
             // Its key says everything.
-            Kind::SortedSet => Some(element::of(b"", None)),
+            Layout::ScoredNames => Some(element::of(b"", None)),
             _ => self.keyed.as_ref().and_then(|keyed| keyed.get(key)),
         };
         if let Some((indexed, _)) = stored.and_then(|stored| index_entry(self.kind, key, &stored)) {
@@ -277,7 +279,7 @@ impl Trees {
             let index = self.index.take();
             return drop(Trees { kind, secret, numbered: None, keyed: Some(keyed), index });
         }
-        if self.kind == Kind::SortedSet && is_worth_reindexing(count, total_count) {
+        if self.kind.layout() == Layout::ScoredNames && is_worth_reindexing(count, total_count) {
             self.filter_index(&keyed, ranks.clone(), false);
         } else if let Some(index) = &mut self.index {
             let indexed =

@@ -13,8 +13,15 @@ use crate::storage::large::flat;
 /// the state machine.
 const COPIED_COUNT_MAX: u64 = 128;
 const COPIED_BYTES_MAX: usize = 8192;
-const _: () =
-    assert!(flat::count_max(Kind::Hash) <= COPIED_COUNT_MAX && flat::bytes_max(Kind::Hash) <= COPIED_BYTES_MAX);
+const _: () = {
+    let mut at = 0;
+    while at < Kind::ALL.len() {
+        assert!(
+            flat::count_max(Kind::ALL[at]) <= COPIED_COUNT_MAX && flat::bytes_max(Kind::ALL[at]) <= COPIED_BYTES_MAX
+        );
+        at += 1;
+    }
+};
 
 impl Applying<'_> {
     pub(crate) fn get(&mut self, key: &[u8]) -> Outcome {

@@ -3,6 +3,7 @@
 //! A field that has expired is absent at once. It stays stored until the store removes it, like an
 //! expired pair, or an op sets it.
 
+mod description;
 mod editor;
 pub(crate) mod op;
 
@@ -76,6 +77,7 @@ impl<'a> HashRef<'a> {
     }
 
     /// The old name of [`Self::get_with_expiry`].
+    #[doc(hidden)]
     #[deprecated(note = "use `get_with_expiry`")]
     pub fn get_with_deadline(self, field: &[u8]) -> Option<(&'a [u8], Option<u64>)> {
         self.get_with_expiry(field)

@@ -187,6 +187,19 @@ impl<'a> HashOp<'a> {
         true
     }
 
+    /// The best-known command of Redis that becomes this op.
+    pub(crate) fn command_name(&self) -> &'static str {
+        match self {
+            HashOp::Set { .. } => "HSET",
+            HashOp::Remove { .. } => "HDEL",
+            HashOp::Take { .. } => "HGETDEL",
+            HashOp::SetUntil { .. } => "HSETEX",
+            HashOp::GetUntil { .. } => "HGETEX",
+            HashOp::Expire { .. } => "HEXPIRE",
+            HashOp::Increment { .. } | HashOp::IncrementDecimal { .. } => "HINCRBY",
+        }
+    }
+
     /// The [feature level](crate::Op#levels) that has brought the op.
     pub(crate) fn level(&self) -> u16 {
         match self {

@@ -1,5 +1,6 @@
 //! Lists, and how they are read.
 
+mod description;
 pub(crate) mod op;
 
 use std::ops::Range;

@@ -139,6 +139,21 @@ impl<'a> ListOp<'a> {
         }
     }
 
+    /// The best-known command of Redis that becomes this op.
+    pub(crate) fn command_name(&self) -> &'static str {
+        match self {
+            ListOp::Push { end: End::Front, .. } => "LPUSH",
+            ListOp::Push { end: End::Back, .. } => "RPUSH",
+            ListOp::Pop { end: End::Front, .. } => "LPOP",
+            ListOp::Pop { end: End::Back, .. } => "RPOP",
+            ListOp::Move { .. } => "LMOVE",
+            ListOp::Replace { .. } => "LSET",
+            ListOp::Insert { .. } => "LINSERT",
+            ListOp::Remove { .. } => "LREM",
+            ListOp::Trim { .. } => "LTRIM",
+        }
+    }
+
     /// The [feature level](crate::Op#levels) that has brought the op.
     pub(crate) fn level(&self) -> u16 {
         match self {

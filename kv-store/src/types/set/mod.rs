@@ -1,5 +1,6 @@
 //! Sets, and how they are read and combined.
 
+mod description;
 pub(crate) mod op;
 
 use std::collections::HashSet;

@@ -93,6 +93,17 @@ impl<'a> SetOp<'a> {
         }
     }
 
+    /// The best-known command of Redis that becomes this op.
+    pub(crate) fn command_name(&self) -> &'static str {
+        match self {
+            SetOp::Add { .. } => "SADD",
+            SetOp::Remove { .. } => "SREM",
+            SetOp::Pop { .. } => "SPOP",
+            SetOp::Move { .. } => "SMOVE",
+            SetOp::Combine { operator, .. } => ["SUNIONSTORE", "SINTERSTORE", "SDIFFSTORE"][*operator as usize],
+        }
+    }
+
     /// The [feature level](crate::Op#levels) that has brought the op.
     pub(crate) fn level(&self) -> u16 {
         match self {

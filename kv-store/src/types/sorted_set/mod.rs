@@ -1,5 +1,6 @@
 //! Sorted sets: reading them, and what reads and ops share.
 
+mod description;
 mod op;
 
 use std::ops::{Bound, Range, RangeBounds};

@@ -200,6 +200,22 @@ impl<'a> SortedSetOp<'a> {
         }
     }
 
+    /// The best-known command of Redis that becomes this op.
+    pub(crate) fn command_name(&self) -> &'static str {
+        match self {
+            SortedSetOp::Add { .. } => "ZADD",
+            SortedSetOp::Increment { .. } => "ZINCRBY",
+            SortedSetOp::Remove { .. } => "ZREM",
+            SortedSetOp::RemoveRange(_) => "ZREMRANGE",
+            SortedSetOp::Pop { end: End::Front, .. } => "ZPOPMIN",
+            SortedSetOp::Pop { end: End::Back, .. } => "ZPOPMAX",
+            SortedSetOp::Combine(all) | SortedSetOp::Tally(all) => {
+                ["ZUNIONSTORE", "ZINTERSTORE", "ZDIFFSTORE"][all.operator as usize]
+            }
+            SortedSetOp::Select { .. } => "ZRANGESTORE",
+        }
+    }
+
     /// The [feature level](crate::Op#levels) that has brought the op.
     pub(crate) fn level(&self) -> u16 {
         match self {

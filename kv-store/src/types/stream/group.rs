@@ -346,6 +346,18 @@ impl<'a> GroupOp<'a> {
         }
     }
 
+    /// The best-known command of Redis that becomes this op.
+    pub(crate) fn command_name(&self) -> &'static str {
+        match self {
+            GroupOp::Read { .. } | GroupOp::ReadOrClaim { .. } => "XREADGROUP",
+            GroupOp::Release { .. } => "XNACK",
+            GroupOp::Acknowledge { .. } => "XACK",
+            GroupOp::Claim { .. } | GroupOp::ClaimIdle { .. } => "XCLAIM",
+            GroupOp::Create { .. } | GroupOp::Seek { .. } | GroupOp::Restore { .. } => "XGROUP",
+            GroupOp::Destroy | GroupOp::AddConsumer { .. } | GroupOp::RemoveConsumer { .. } => "XGROUP",
+        }
+    }
+
     /// The [feature level](crate::Op#levels) that has brought the op.
     pub(crate) fn level(&self) -> u16 {
         match self {

@@ -1,5 +1,6 @@
 //! Streams, and how they are read.
 
+pub(crate) mod description;
 mod group;
 mod group_editor;
 mod idempotency;

@@ -289,6 +289,19 @@ impl<'a> StreamOp<'a> {
         }
     }
 
+    /// The best-known command of Redis that becomes this op.
+    pub(crate) fn command_name(&self) -> &'static str {
+        match self {
+            StreamOp::Add { .. } | StreamOp::AddWith { .. } | StreamOp::AddAnew { .. } => "XADD",
+            StreamOp::Trim(_) | StreamOp::TrimWith(..) => "XTRIM",
+            StreamOp::Remove { .. } | StreamOp::Discard { .. } => "XDEL",
+            StreamOp::SetLast { .. } => "XSETID",
+            StreamOp::Remember { .. } => "XIDMPRECORD",
+            StreamOp::Deduplicate { .. } | StreamOp::RestoreDeduplication { .. } => "XCFGSET",
+            StreamOp::Group { op, .. } => op.command_name(),
+        }
+    }
+
     /// The [feature level](crate::Op#levels) that has brought the op.
     pub(crate) fn level(&self) -> u16 {
         match self {

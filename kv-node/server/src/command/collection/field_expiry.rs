@@ -4,7 +4,8 @@ use bytes::Bytes;
 use kv_node_resp::Frame;
 use kv_store::{Expiry, ExpiryCondition, HashOp, HashRef, Outcome, PutManyCondition};
 
-use super::{HASH, KEY, PER_ELEMENT, at_least, reply_to_pop, slices};
+use super::hash::HASH;
+use super::{KEY, PER_ELEMENT, at_least, reply_to_pop, slices};
 use crate::command::args::Arguments;
 use crate::command::blocked::copies;
 use crate::command::generic::expiry::TIMES;

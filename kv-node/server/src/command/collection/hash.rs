@@ -5,7 +5,7 @@ use kv_node_resp::Frame;
 use kv_store::{HashOp, HashRef, Kind, Outcome};
 
 use super::random::{self, Sample};
-use super::{COUNT, HASH, KEY, LINEAR, PER_ELEMENT, PER_RANGE, RANDOM, UNORDERED, bulk, cost_of, read, scan, slices};
+use super::{COUNT, KEY, LINEAR, PER_ELEMENT, PER_RANGE, RANDOM, UNORDERED, bulk, cost_of, read, scan, slices};
 use crate::command::read::TOO_MANY_ELEMENTS;
 use crate::command::string::numbers::{OUT_OF_RANGE, decimal};
 use crate::command::table::Command;
@@ -14,7 +14,9 @@ use crate::node::client::Client;
 use crate::node::replication::errors::reply_to_write;
 use crate::spec::flags::{READ, READ_FAST, REMOVE_FAST, WRITE_FAST};
 use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, CommandError};
+use crate::spec::{Argument, CommandError, Group};
+
+pub(super) const HASH: Command = Command { group: Group::Hash, ..super::COLLECTION };
 
 const FIELD: Argument = Argument::string("field");
 const VALUE: Argument = Argument::string("value");
@@ -205,10 +207,19 @@ pub(crate) const COMMANDS: &[Command] = &[
         complexity: PER_RANGE,
         summary: "Iterates over fields and values.",
         arguments: &[KEY, scan::CURSOR, scan::MATCH, scan::COUNT, Argument::word("novalues", "NOVALUES").optional()],
-        run: |_, request| scan::scan(request, Kind::Hash),
+        run: |_, request| scan::scan(request, &SCAN),
         ..HASH
     },
 ];
+
+const SCAN: scan::Scan = scan::Scan {
+    kind: Kind::Hash,
+    names_only: Some(b"NOVALUES"),
+    step: |stored, cursor, options| {
+        let (found, next) = HashRef::of(stored)?.scan(cursor, options.count);
+        Ok((options.items(found, |value| Some(bulk(value))), next))
+    },
+};
 
 fn set(
     request: &[Bytes],

@@ -25,10 +25,10 @@ use crate::node::replication::errors::reply_to_write;
 use crate::spec::keys::Keys;
 use crate::spec::{Argument, CommandError, Group};
 
-const HASH: Command = Command { group: Group::Hash, keys: Keys::ONE, complexity: "O(log n)", ..Command::DEFAULT };
-const LIST: Command = Command { group: Group::List, ..HASH };
-const SET: Command = Command { group: Group::Set, ..HASH };
-const SORTED_SET: Command = Command { group: Group::SortedSet, ..HASH };
+const COLLECTION: Command = Command { keys: Keys::ONE, complexity: "O(log n)", ..Command::DEFAULT };
+const LIST: Command = Command { group: Group::List, ..COLLECTION };
+const SET: Command = Command { group: Group::Set, ..COLLECTION };
+const SORTED_SET: Command = Command { group: Group::SortedSet, ..COLLECTION };
 
 pub(super) const RANDOM: &[&str] = &["nondeterministic_output"];
 const UNORDERED: &[&str] = &["nondeterministic_output_order"];

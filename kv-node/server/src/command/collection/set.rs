@@ -131,7 +131,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         complexity: PER_RANGE,
         summary: "Iterates over members.",
         arguments: &[KEY, scan::CURSOR, scan::MATCH, scan::COUNT],
-        run: |_, request| scan::scan(request, Kind::Set),
+        run: |_, request| scan::scan(request, &SCAN),
         ..SET
     },
     Command {
@@ -216,6 +216,15 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..SET
     },
 ];
+
+const SCAN: scan::Scan = scan::Scan {
+    kind: Kind::Set,
+    names_only: None,
+    step: |stored, cursor, options| {
+        let (found, next) = SetRef::of(stored)?.scan(cursor, options.count);
+        Ok((options.items(found.into_iter().map(|member| (member, ())), |()| None), next))
+    },
+};
 
 fn pop(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let (count, reply): (u64, fn(Popped) -> Frame) = match &request[2..] {

@@ -1,6 +1,7 @@
 //! Commands on single members of sorted sets, and pops.
 
 use bytes::Bytes;
+use kv_node_lua::number;
 use kv_node_resp::Frame;
 use kv_store::{End, Kind, Op, Outcome, Score, ScoreCondition, SortedSetOp, SortedSetRef};
 
@@ -179,10 +180,19 @@ pub(crate) const COMMANDS: &[Command] = &[
         complexity: PER_RANGE,
         summary: "Iterates over members and scores.",
         arguments: &[KEY, scan::CURSOR, scan::MATCH, scan::COUNT, Argument::word("noscores", "NOSCORES").optional()],
-        run: |_, request| scan::scan(request, Kind::SortedSet),
+        run: |_, request| scan::scan(request, &SCAN),
         ..SORTED_SET
     },
 ];
+
+const SCAN: scan::Scan = scan::Scan {
+    kind: Kind::SortedSet,
+    names_only: Some(b"NOSCORES"),
+    step: |stored, cursor, options| {
+        let (found, next) = SortedSetRef::of(stored)?.scan(cursor, options.count);
+        Ok((options.items(found, |score| Some(Frame::text(number::double(score.get())))), next))
+    },
+};
 
 fn score(argument: &[u8]) -> Result<Score, CommandError> {
     parse_score(argument).ok_or(CommandError::other("ERR value is not a valid float"))

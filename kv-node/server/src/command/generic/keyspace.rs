@@ -239,9 +239,8 @@ fn exists(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
 
 fn kind(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let key = request[1].clone();
-    let read = Read::new(1, move |view| {
-        Frame::Simple(view.get(&key).map_or("none", |stored| super::type_name(stored.kind())).into())
-    });
+    let read =
+        Read::new(1, move |view| Frame::Simple(view.get(&key).map_or("none", |stored| stored.kind().name()).into()));
     Ok(Action::Read(read.without_values()))
 }
 

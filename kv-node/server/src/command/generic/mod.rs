@@ -8,17 +8,3 @@ pub(super) mod object;
 pub(super) mod restore;
 pub(super) mod scan;
 pub(super) mod sort;
-
-use kv_store::Kind;
-
-/// The name that Redis has for a type.
-pub(super) fn type_name(kind: Kind) -> &'static str {
-    match kind {
-        Kind::Hash => "hash",
-        Kind::List => "list",
-        Kind::Set => "set",
-        Kind::SortedSet => "zset",
-        Kind::Stream => "stream",
-        _ => "string",
-    }
-}

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv_node_resp::{Frame, parse_integer};
+use kv_node_resp::Frame;
 use kv_node_util::memory::{process_bytes, process_status};
-use kv_store::{EvictionPolicy, KEY_OVERHEAD_BYTES, Kind, SetRef, Space, StoredValueRef};
+use kv_store::description::Value;
+use kv_store::{EvictionPolicy, KEY_OVERHEAD_BYTES, Space, StoredValueRef};
 
 use crate::command::args::Arguments;
 use crate::command::string::KEY;
@@ -15,9 +16,6 @@ use crate::node::client::Client;
 use crate::spec::flags::{ANY_TIME, READ};
 use crate::spec::keys::{self, Keys};
 use crate::spec::{Argument, CommandError, Group};
-
-/// Longest value that Redis stores together with its metadata.
-const EMBEDDED_BYTES_MAX: usize = 44;
 
 const OBJECT: Command = Command { since: "2.2.3", complexity: "O(log n)", ..Command::DEFAULT };
 const OF_KEY: Command = Command {
@@ -152,18 +150,7 @@ fn look(request: &[Bytes], fact: fn(StoredValueRef<'_>) -> Frame) -> Result<Acti
 }
 
 fn encoding(stored: StoredValueRef<'_>) -> &'static str {
-    let has_integers = |set: SetRef<'_>| set.iter().all(|member| parse_integer(member).is_some());
-    match stored.kind() {
-        _ if stored.is_packed() && SetRef::of(Some(stored)).is_ok_and(has_integers) => "intset",
-        _ if stored.is_packed() => "listpack",
-        Kind::Hash | Kind::Set => "hashtable",
-        Kind::List => "quicklist",
-        Kind::SortedSet => "skiplist",
-        Kind::Stream => "stream",
-        _ if parse_integer(stored.value).is_some() => "int",
-        _ if stored.value.len() <= EMBEDDED_BYTES_MAX => "embstr",
-        _ => "raw",
-    }
+    Value::of(stored).encoding(stored.is_packed())
 }
 
 fn usage(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {

@@ -91,7 +91,7 @@ impl ScanCall {
             if visited_count == self.count || bytes >= REPLY_BYTES_MAX {
                 return (keys, Some(Bytes::copy_from_slice(key)));
             }
-            let is_wanted = |kind: &Bytes| kind.eq_ignore_ascii_case(super::type_name(stored.kind()).as_bytes());
+            let is_wanted = |kind: &Bytes| kind.eq_ignore_ascii_case(stored.kind().name().as_bytes());
             if view.owns(key)
                 && self.kind.as_ref().is_none_or(is_wanted)
                 && self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, key))

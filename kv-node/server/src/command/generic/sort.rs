@@ -146,6 +146,7 @@ impl Sort {
             Kind::Set if ranks == (0..len) => SetRef::of(stored)?.iter().collect(),
             Kind::Set => SetRef::of(stored).map(|set| ranks.filter_map(|rank| set.nth(rank)).collect())?,
             Kind::SortedSet => SortedSetRef::of(stored)?.range(ranks).map(|(member, _)| member).collect(),
+            // Any other type is the wrong one.
             _ => ListRef::of(stored)?.range(ranks).collect(),
         };
         if !self.keeps_order {

@@ -5,15 +5,17 @@
 //! importer expects. So a batch can be sent again after any failure, and of two importers only one
 //! goes on.
 
+use std::convert::Infallible;
+
 use bytes::Bytes;
 use kv_node_rdb::held::release;
 use kv_node_rdb::ops::{PENDING_BYTES_MAX, pending_bytes};
 use kv_node_rdb::position::POSITION_KEY;
 use kv_node_resp::Frame;
+use kv_store::description::{Piece, Value, builds_a_key};
 use kv_store::{
-    CLOCK_HOLD_KEY, CollectionOp, Compare, Condition, Effect, Expiry, ExpiryCondition, Failure, GroupOp, HashOp,
-    HashRef, ListOp, Op, Outcome, ReadView, Relation, SetOp, SortedSetOp, Space, StoredValueRef, StreamOp, Target,
-    Version, slot_of,
+    CLOCK_HOLD_KEY, CollectionOp, Compare, Condition, Edit, Effect, Expiry, ExpiryCondition, Failure, GroupOp, Op,
+    Outcome, ReadView, Relation, Space, Store, StoredValueRef, StreamOp, Target, Version, slot_of,
 };
 
 use super::admin::OWN;
@@ -201,30 +203,6 @@ fn permitted<'a>(client: &Client, encoded: &'a Bytes) -> Result<Op<'a>, CommandE
     if builds_a_key(&op) || op == Op::ClearAll { checked.map(|()| op) } else { Err(CommandError::Syntax) }
 }
 
-/// Whether an op is of a kind that an import needs. None of them reads one key to write another.
-fn builds_a_key(op: &Op<'_>) -> bool {
-    match op {
-        Op::InSpace { op, .. } => builds_a_key(op),
-        Op::Put { condition: Condition::Always, .. } | Op::Delete { .. } | Op::SetDeadline { .. } => true,
-        Op::Collection { op, .. } => matches!(
-            op,
-            CollectionOp::Hash(HashOp::Set { .. } | HashOp::Expire { .. })
-                | CollectionOp::List(ListOp::Push { .. })
-                | CollectionOp::Set(SetOp::Add { .. })
-                | CollectionOp::SortedSet(SortedSetOp::Add { .. })
-                | CollectionOp::Stream {
-                    op: StreamOp::Add { .. }
-                        | StreamOp::SetLast { .. }
-                        | StreamOp::Deduplicate { .. }
-                        | StreamOp::Remember { .. }
-                        | StreamOp::Group { op: GroupOp::Create { .. } | GroupOp::Restore { .. }, .. },
-                    ..
-                }
-        ),
-        _ => false,
-    }
-}
-
 /// What an op stores for a consumer and its pending entries.
 fn restored_bytes(op: &Op<'_>) -> usize {
     match op {
@@ -268,21 +246,13 @@ struct SearchPage {
 impl SearchPage {
     /// Searches a key from this field on. Returns where to go on within it, if the step is full.
     fn search(&mut self, key: &[u8], stored: StoredValueRef<'_>, mut cursor: u32) -> Option<u32> {
-        let hash = stored.next_expiry_ms().and(HashRef::of(Some(stored)).ok());
-        let condition = ExpiryCondition::Always;
         loop {
             if self.count >= STEP_COUNT_MAX || self.bytes >= STEP_BYTES_MAX {
                 return Some(cursor);
             }
-            let Some(hash) = hash else { break };
-            let (fields, next) = hash.scan(cursor, FIELDS_AT_ONCE);
-            self.count += fields.len();
-            for (field, value) in fields {
-                if let Some(at_ms) = hash.get_with_expiry(field).and_then(|(_, ms)| release(ms?)) {
-                    self.bytes += value.len();
-                    self.add(HashOp::Expire { fields: vec![field], deadline: Expiry::At(at_ms), condition }.on(key));
-                }
-            }
+            let mut found = |value_bytes, edit| self.release_element(key, value_bytes, edit);
+            let (count, next) = Value::of(stored).scan_expiry_times(cursor, FIELDS_AT_ONCE, &mut found);
+            self.count += count;
             cursor = next;
             if cursor == 0 {
                 break;
@@ -291,9 +261,21 @@ impl SearchPage {
         self.count += 1;
         if let deadline @ Some(_) = stored.deadline_ms.and_then(release) {
             self.bytes += stored.value.len();
-            self.add(Op::SetDeadline { key, deadline, condition, want_value: false });
+            self.add(Op::SetDeadline { key, deadline, condition: ExpiryCondition::Always, want_value: false });
         }
         None
+    }
+
+    /// Adds the op that gives an element its true expiry time, if `edit` has a held one.
+    fn release_element(&mut self, key: &[u8], value_bytes: usize, edit: Edit) {
+        let Edit::FieldExpiry(name, Some(stored_ms), source) = edit else { return };
+        let Some(at_ms) = release(stored_ms) else { return };
+        self.bytes += value_bytes;
+        let piece = Piece::Edit(Edit::FieldExpiry(name, Some(at_ms), source));
+        let Ok(()) = piece.for_each_op::<Infallible>(key, Store::LEVEL_MAX, 0, &mut |op| {
+            self.add(op);
+            Ok(())
+        });
     }
 
     fn add(&mut self, op: Op<'_>) {

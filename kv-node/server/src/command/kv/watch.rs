@@ -121,9 +121,7 @@ fn changed(change: KeyChange) -> Frame {
     let value = |stored: Option<StoredValue>| match stored {
         None => Frame::Null,
         Some(StoredValue { kind: kv_store::Kind::String, value, .. }) => Frame::Bulk(value),
-        Some(StoredValue { kind, .. }) => {
-            Frame::Array(vec![Frame::Simple(crate::command::generic::type_name(kind).into())])
-        }
+        Some(StoredValue { kind, .. }) => Frame::Array(vec![Frame::Simple(kind.name().into())]),
     };
     let old = value(change.old);
     let new = value(change.new);

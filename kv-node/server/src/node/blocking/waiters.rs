@@ -153,7 +153,8 @@ impl Wanted {
             Kind::List => ListRef::of(stored).map_or(0, ListRef::len),
             Kind::SortedSet => SortedSetRef::of(stored).map_or(0, SortedSetRef::len),
             // Without the group, everyone goes on to get the error.
-            _ => StreamRef::of(stored).ok().and_then(undelivered).unwrap_or(u64::MAX),
+            Kind::Stream => StreamRef::of(stored).ok().and_then(undelivered).unwrap_or(u64::MAX),
+            other => unreachable!("no command waits for a {}", other.name()),
         }
     }
 

@@ -38,12 +38,18 @@ pub(crate) enum Request {
     Begin(Incoming),
     /// Answer: `Digests` without any. Its `clock_ms` includes how far the time may be behind.
     Clock,
-    /// The items are so many ops, and then keys, each after a byte for its
-    /// [depth](super::digest::Depth). Answer: `Digests`, one for each key.
+    /// The items are so many ops, and then keys, each after a byte that
+    /// says which digest of it to return. Answer: `Digests`, one for each key.
     Write { attempt: Attempt, ops_count: usize, at_ms: u64 },
     /// The item is the first key of a range. Answer: `Digests`, with the end of the range, which is
     /// empty at the end of all keys, and then each key and its digest.
-    List { attempt: Attempt, at_ms: u64 },
+    List {
+        attempt: Attempt,
+        at_ms: u64,
+        /// Whether it asks for the digests of descriptions, and not those of release 0.1.3.
+        #[serde(default)]
+        is_described: bool,
+    },
     /// The source has frozen the slots, and the copy is complete. Answer: `Done`.
     Seal { attempt: Attempt, claim: Claims },
     /// The source has released the slots. Answer: `Standing`, which has them unless the target has

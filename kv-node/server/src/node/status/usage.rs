@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kv_store::{Kind, ReadView, Space};
+use kv_store::{ReadView, Space};
 use serde::{Deserialize, Serialize};
 
 use crate::node::Node;
@@ -63,23 +63,12 @@ impl Usage {
                 // At a random place in each run of keys, because types may alternate.
                 let run_count = step.min(count - first);
                 if let Some((_, stored)) = database.nth(first + random.u64(..run_count)) {
-                    *self.keys_by_type.entry(type_name(stored.kind()).to_owned()).or_default() += run_count;
+                    *self.keys_by_type.entry(stored.kind().full_name().to_owned()).or_default() += run_count;
                 }
             }
         }
         databases.truncate(DATABASES_SHOWN_MAX);
         self.keys_by_database = databases.into_iter().map(|(space, count)| (space.get(), count)).collect();
-    }
-}
-
-fn type_name(kind: Kind) -> &'static str {
-    match kind {
-        Kind::Hash => "hash",
-        Kind::List => "list",
-        Kind::Set => "set",
-        Kind::SortedSet => "sorted set",
-        Kind::Stream => "stream",
-        _ => "string",
     }
 }
 

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_store::description::Extent;
 use kv_store::{Op, Outcome, ReadView, Slots, slot_of};
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use super::digest::{self, Depth};
+use super::digest::Check;
 use super::orders::{IMPORTING, is_importing};
 use crate::node::ownership::{Claims, Incoming, Ownership};
 use crate::node::shards::calls::{Answer, Attempt, Failure, Message, Reply, Request, Standing};
@@ -36,17 +37,17 @@ pub(in crate::node::shards) async fn answer(host: &dyn Host, Message { head, ite
             let (ops, keys) = items.split_at_checked(ops_count).ok_or_else(Failure::malformed)?;
             write(host, attempt, ops).await?;
             let (state, _) = copy_at(host, attempt, at_ms)?;
-            let digest = |item: &Bytes| match item.split_first() {
-                Some((0, key)) => Ok(digest::of(state.get(key), Depth::Whole, 0)),
-                Some((1, key)) => Ok(digest::of(state.get(key), Depth::Outline, 0)),
-                _ => Err(Failure::malformed()),
+            let digest = |item: &Bytes| {
+                let (byte, key) = item.split_first().ok_or_else(Failure::malformed)?;
+                Ok(Check::of_byte(*byte).ok_or_else(Failure::malformed)?.of_key(&state, key, 0))
             };
-            Ok(digests(host, &state, keys.iter().map(digest).collect::<Result<_, _>>()?))
+            Ok(digests(host, &state, keys.iter().map(digest).collect::<Result<_, Failure>>()?))
         }
-        Request::List { attempt, at_ms } => {
+        Request::List { attempt, at_ms, is_described } => {
             // A new or former leader may not have applied the writes that another one has answered.
             host.current().await?;
-            list(host, attempt, at_ms, items.first().ok_or_else(Failure::malformed)?)
+            let check = Check { extent: Extent::Whole, is_described };
+            list(host, attempt, at_ms, check, items.first().ok_or_else(Failure::malformed)?)
         }
         Request::Seal { attempt, claim } => set_seal(host, attempt, Some(claim)).await.map(|()| Answer::Done.into()),
         Request::Own { attempt, epoch, not_before_ms, is_sealed, announced_ms } => {
@@ -183,7 +184,7 @@ fn digests(host: &dyn Host, state: &ReadView, items: Vec<Bytes>) -> Message<Answ
     Message { head: Answer::Digests { at_ms: state.clock_ms(), clock_ms: host.clock_ms() }, items }
 }
 
-fn list(host: &dyn Host, attempt: Attempt, at_ms: u64, from: &[u8]) -> Reply {
+fn list(host: &dyn Host, attempt: Attempt, at_ms: u64, check: Check, from: &[u8]) -> Reply {
     let (state, Incoming { slots, .. }) = copy_at(host, attempt, at_ms)?;
     let mut bytes = 0;
     let end = state.stored_range(from, None).enumerate().find_map(|(count, (key, stored))| {
@@ -191,7 +192,7 @@ fn list(host: &dyn Host, attempt: Attempt, at_ms: u64, from: &[u8]) -> Reply {
         bytes += if slots.contains(slot_of(key)) { key.len() as u64 + stored.size_bytes() } else { 0 };
         is_full.then_some(key)
     });
-    let pairs = digest::of_range(&state, &slots, (from, end), 0).into_iter().flat_map(<[Bytes; 2]>::from);
+    let pairs = check.of_range(&state, &slots, (from, end), 0).into_iter().flat_map(<[Bytes; 2]>::from);
     Ok(digests(host, &state, [Bytes::copy_from_slice(end.unwrap_or_default())].into_iter().chain(pairs).collect()))
 }
 

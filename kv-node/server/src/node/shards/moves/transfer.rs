@@ -10,13 +10,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_node_util::blocking::block;
-use kv_store::{
-    CollectionOp, Deduplication, Edit, Expiry, ExpirySource, GroupOp, HashOp, HashRef, Mutation, Op, ReadView, Slots,
-    Space, StoredValueRef, StreamOp, StreamRef, slot_of,
-};
+use kv_store::description::{Extent, Piece, Shift, Visit, complete, describe_replacement};
+use kv_store::{Edit, Mutation, Op, ReadView, Slots, Space, StoredValue, StoredValueRef, slot_of};
 use tokio::sync::mpsc;
 
-use super::digest::{self, Depth};
+use super::digest::Check;
 use crate::node::shards::calls::{Answer, Attempt, Failure, Message, Request};
 use crate::node::shards::host::{CALL_TIME_MAX, Changes, Host};
 use crate::node::shards::planted::{self, Mistake};
@@ -34,6 +32,10 @@ const BACKLOG_BYTES_MAX: usize = 256 << 20;
 const DIFFERING_ROUNDS_MAX: u32 = 5;
 /// The target's clock may gain this much on the source's during a move.
 const DRIFT_MS_MAX: i64 = 50;
+/// The store level of every shard.
+const SHARDS_SINCE: u16 = 5;
+/// The store level from which shards compare whole descriptions. All have it once slots have epochs.
+const DESCRIBED_SINCE: u16 = 6;
 /// The target may have to hash a huge key.
 pub(super) const WORK_TIME_MAX: Duration = Duration::from_secs(60);
 
@@ -44,8 +46,8 @@ pub(super) struct Transfer<'a> {
     slots: &'a Slots,
     /// How far the target's clock is ahead. Expiry and delivery times are later there by as much.
     pub(super) shift_ms: i64,
-    /// Whether the target has store level 6, which copies the whole deduplication of a stream.
-    restores_deduplication: bool,
+    /// The store level that the target is known to have.
+    level: u16,
     changes: Changes,
     /// The state that the target has after a round.
     pub(super) state: ReadView,
@@ -58,7 +60,7 @@ pub(super) struct Transfer<'a> {
     backlog_bytes: usize,
     batch: Batch,
     /// The keys of this round whose copy differs.
-    differing: Vec<(Bytes, Depth)>,
+    differing: Vec<(Bytes, Extent)>,
     differing_rounds: u32,
     /// How often in a row the edits of a large key have not led to an equal copy.
     failed_edits: BTreeMap<Bytes, u32>,
@@ -72,7 +74,7 @@ struct Batch {
     ops: Vec<Bytes>,
     bytes: usize,
     /// The keys to compare after the ops.
-    checked: Vec<(Bytes, Depth)>,
+    checked: Vec<(Bytes, Extent)>,
 }
 
 impl<'a> Transfer<'a> {
@@ -97,7 +99,7 @@ impl<'a> Transfer<'a> {
             attempt,
             slots,
             shift_ms: if are_equal { 0 } else { most_ms + 1 },
-            restores_deduplication: host.live_in(&state)?.has_epochs(),
+            level: if host.live_in(&state)?.has_epochs() { DESCRIBED_SINCE } else { SHARDS_SINCE },
             changes,
             newest: state.clone(),
             state,
@@ -145,12 +147,14 @@ impl<'a> Transfer<'a> {
     /// Compares the keys from `from` on, right after a round. Returns the key at which it goes on,
     /// if any, and how many differ. The next round sends those.
     pub(super) async fn compare_page(&mut self, from: Bytes) -> Result<(Option<Bytes>, u64), Failure> {
-        let head = Request::List { attempt: self.attempt, at_ms: self.time_at_target() };
+        let check = self.check(Extent::Whole);
+        let head =
+            Request::List { attempt: self.attempt, at_ms: self.time_at_target(), is_described: check.is_described };
         let (state, items) = self.call(Message { head, items: vec![from.clone()] }).await?;
         let (end, pairs) = items.split_first().ok_or_else(Failure::malformed)?;
         let end = Some(end.clone()).filter(|end| !end.is_empty());
         let theirs: BTreeMap<Bytes, Bytes> = pairs.as_chunks().0.iter().cloned().map(|[key, sum]| (key, sum)).collect();
-        let ours = block(|| digest::of_range(&state, self.slots, (&from, end.as_deref()), self.shift_ms));
+        let ours = block(|| check.of_range(&state, self.slots, (&from, end.as_deref()), self.shift_ms));
         self.audit(&state, &ours)?;
         let keys = ours.keys().chain(theirs.keys()).filter(|key| ours.get(*key) != theirs.get(*key));
         let is_new = |key: &&Bytes| !matches!(self.backlog.get(*key), Some(None));
@@ -176,23 +180,21 @@ impl<'a> Transfer<'a> {
         let state = self.state.clone();
         for (key, edits) in take(&mut self.backlog) {
             let stored = state.get(&key);
-            let depth = match edits.filter(|_| is_large(stored)) {
-                Some(edits) => {
-                    let restore = self.restore_of(&key, stored)?;
-                    self.push_all(restore.clone()).await?;
-                    for edit in with_renewed_fields(edits, stored) {
-                        self.send(Mutation::Key { space: Space::ZERO, key: key.clone(), edit }, None).await?;
-                    }
-                    self.push_all(restore).await?;
-                    Depth::Outline
+            let extent = match edits.zip(stored).filter(|_| is_large(stored)) {
+                Some((edits, stored)) => {
+                    self.send_edits(key.clone(), edits, stored).await?;
+                    Extent::Outline
                 }
-                None => self.send_whole(key.clone(), stored).await.map(|()| Depth::Whole)?,
+                None => {
+                    self.send_whole(key.clone(), stored).await?;
+                    Extent::Whole
+                }
             };
-            self.batch.checked.push((key, depth));
+            self.batch.checked.push((key, extent));
         }
         self.flush().await?;
         let differing = take(&mut self.differing);
-        let whole = differing.iter().find(|(_, depth)| *depth == Depth::Whole);
+        let whole = differing.iter().find(|(_, extent)| *extent == Extent::Whole);
         self.differing_rounds = if whole.is_some() { self.differing_rounds + 1 } else { 0 };
         if let Some((key, _)) = whole.filter(|_| self.differing_rounds == DIFFERING_ROUNDS_MAX) {
             return Err(Failure::Refused(format!("the copy of the key {key:?} differs however often it is sent")));
@@ -225,7 +227,9 @@ impl<'a> Transfer<'a> {
                 Mutation::Key { space: Space::ZERO, key, edit } => match edit {
                     Edit::Copied { key: source, removes_source, .. } => {
                         self.note(key, None);
-                        removes_source.then(|| self.note(source, None));
+                        if removes_source {
+                            self.note(source, None);
+                        }
                     }
                     Edit::Replaced(..) | Edit::Removed | Edit::Expired => self.note(key, None),
                     edit => self.note(key, Some(edit)),
@@ -236,10 +240,10 @@ impl<'a> Transfer<'a> {
                 Mutation::Key { .. } | Mutation::Cleared(_) | Mutation::Published { .. } => {}
             }
         }
-        match self.backlog_bytes > BACKLOG_BYTES_MAX {
-            true => Err(Failure::interrupted("the slots change faster than they can be copied")),
-            false => Ok(()),
+        if self.backlog_bytes > BACKLOG_BYTES_MAX {
+            return Err(Failure::interrupted("the slots change faster than they can be copied"));
         }
+        Ok(())
     }
 
     fn note(&mut self, key: Bytes, edit: Option<Edit>) {
@@ -261,35 +265,48 @@ impl<'a> Transfer<'a> {
     }
 
     async fn send_whole(&mut self, key: Bytes, stored: Option<StoredValueRef<'_>>) -> Result<(), Failure> {
-        let replaced =
-            |stored: StoredValueRef<'_>| Edit::Replaced(stored.to_stored_with_elements(), ExpirySource::Fixed);
-        let restore = self.restore_of(&key, stored)?;
-        let edit = stored.map_or(Edit::Removed, replaced);
-        self.send(Mutation::Key { space: Space::ZERO, key, edit }, restore.clone()).await?;
-        self.push_all(restore).await
+        let bytes = stored.map_or(0, |stored| stored.size_bytes() as usize);
+        let value = stored.map(|stored| stored.to_stored_with_elements());
+        self.send(key, bytes, move |visit| describe_replacement(value.as_ref().map(StoredValue::as_ref), visit)).await
     }
 
-    /// The op that gives the copy of a stream its counters, and the right age to its idempotency
-    /// keys. Copying these keys changes the counters, so it is sent before and after them.
-    fn restore_of(&self, key: &[u8], stored: Option<StoredValueRef<'_>>) -> Result<Option<Bytes>, Failure> {
-        let op = restore_deduplication(stored, self.shift_ms, self.state.clock_ms());
-        op.filter(|_| self.restores_deduplication).map(|op| encoded(&op.on(key))).transpose()
+    /// `stored` is the value after the edits.
+    async fn send_edits(&mut self, key: Bytes, edits: Vec<Edit>, stored: StoredValueRef<'_>) -> Result<(), Failure> {
+        let bytes = edits.iter().map(Edit::bytes).sum();
+        let pieces = complete(edits, stored);
+        self.send(key, bytes, move |visit| pieces.into_iter().try_for_each(visit)).await
     }
 
-    async fn send(&mut self, mutation: Mutation, restore: Option<Bytes>) -> Result<(), Failure> {
-        let shift_ms = self.shift_ms;
-        if mutation.bytes() <= BATCH_BYTES_MAX {
+    /// Sends the ops for the pieces of a key, which have about so many bytes.
+    async fn send(
+        &mut self,
+        key: Bytes,
+        bytes: usize,
+        pieces: impl FnOnce(Visit<'_, Failure>) -> Result<(), Failure> + Send + 'static,
+    ) -> Result<(), Failure> {
+        let shift = Shift { now_ms: self.state.clock_ms(), by_ms: self.shift_ms };
+        let level = self.level;
+        let encode = move |emit: &mut dyn FnMut(Bytes) -> Result<(), Failure>| {
+            pieces(&mut |mut piece: Piece| {
+                shift.apply(&mut piece);
+                piece.for_each_op(&key, level, shift.now_ms, &mut |op| emit(encoded(&op)?))
+            })
+        };
+        if bytes <= BATCH_BYTES_MAX {
             let mut ops = Vec::new();
-            encode(&mutation, shift_ms, restore.as_ref(), &mut |op| {
+            encode(&mut |op| {
                 ops.push(op);
-                true
+                Ok(())
             })?;
-            return self.push_all(ops).await;
+            for op in ops {
+                self.push(op).await?;
+            }
+            return Ok(());
         }
         // A huge value is encoded while it is sent.
         let (sender, mut ops) = mpsc::channel(4);
         let encoding = tokio::task::spawn_blocking(move || {
-            encode(&mutation, shift_ms, restore.as_ref(), &mut |op| sender.blocking_send(op).is_ok())
+            encode(&mut |op| sender.blocking_send(op).map_err(|_| Failure::interrupted("the transfer has ended")))
         });
         while let Some(op) = ops.recv().await {
             self.push(op).await?;
@@ -297,11 +314,8 @@ impl<'a> Transfer<'a> {
         encoding.await.map_err(Failure::interrupted)?
     }
 
-    async fn push_all(&mut self, ops: impl IntoIterator<Item = Bytes>) -> Result<(), Failure> {
-        for op in ops {
-            self.push(op).await?;
-        }
-        Ok(())
+    fn check(&self, extent: Extent) -> Check {
+        Check { extent, is_described: self.level >= DESCRIBED_SINCE }
     }
 
     async fn push(&mut self, op: Bytes) -> Result<(), Failure> {
@@ -320,22 +334,24 @@ impl<'a> Transfer<'a> {
             return Ok(());
         }
         let head = Request::Write { attempt: self.attempt, ops_count: items.len(), at_ms: self.time_at_target() };
-        items.extend(checked.iter().map(|(key, depth)| Bytes::from([&[*depth as u8], &key[..]].concat())));
+        items.extend(
+            checked.iter().map(|(key, extent)| Bytes::from([&[self.check(*extent).byte()], &key[..]].concat())),
+        );
         let (state, digests) = self.call(Message { head, items }).await?;
         if digests.len() != checked.len() {
             return Err(Failure::malformed());
         }
         self.bytes_sent += bytes as u64;
-        for ((key, depth), theirs) in checked.into_iter().zip(digests) {
-            let is_equal = digest::of(state.get(&key), depth, self.shift_ms) == theirs
+        for ((key, extent), theirs) in checked.into_iter().zip(digests) {
+            let is_equal = self.check(extent).of_key(&state, &key, self.shift_ms) == theirs
                 || planted::is(Mistake::UncomparedCopyOwned);
-            match (depth, is_equal) {
-                (Depth::Outline, true) => drop(self.failed_edits.remove(&key)),
-                (Depth::Outline, false) => *self.failed_edits.entry(key.clone()).or_default() += 1,
-                (Depth::Whole, _) => {}
+            match (extent, is_equal) {
+                (Extent::Outline, true) => drop(self.failed_edits.remove(&key)),
+                (Extent::Outline, false) => *self.failed_edits.entry(key.clone()).or_default() += 1,
+                (Extent::Whole, _) => {}
             }
             if !is_equal {
-                self.differing.push((key, depth));
+                self.differing.push((key, extent));
             }
         }
         Ok(())
@@ -362,166 +378,10 @@ impl<'a> Transfer<'a> {
     }
 }
 
-/// Adds the value of each field whose expiry time changes. The field may have expired at the target
-/// before the change arrives.
-fn with_renewed_fields(mut edits: Vec<Edit>, stored: Option<StoredValueRef<'_>>) -> Vec<Edit> {
-    let Ok(hash) = HashRef::of(stored) else { return edits };
-    let field_of = |edit: &Edit| if let Edit::FieldExpiry(field, ..) = edit { Some(field.clone()) } else { None };
-    let renewed: BTreeSet<Bytes> = edits.iter().filter_map(field_of).collect();
-    for field in renewed {
-        if let Some((value, at_ms)) = hash.get_with_expiry(&field) {
-            edits.push(Edit::Fields(vec![(field.clone(), Bytes::copy_from_slice(value))]));
-            edits.push(Edit::FieldExpiry(field, at_ms, ExpirySource::Fixed));
-        }
-    }
-    edits
-}
-
 fn is_large(stored: Option<StoredValueRef<'_>>) -> bool {
     stored.is_some_and(|stored| stored.size_bytes() > SMALL_BYTES_MAX)
 }
 
-fn restore_deduplication(stored: Option<StoredValueRef<'_>>, shift_ms: i64, now_ms: u64) -> Option<StreamOp<'static>> {
-    let stream = StreamRef::of(stored).ok()?;
-    let Deduplication { added_count, repeated_count, shift, .. } =
-        stream.deduplication()?.shifted(shift_ms, stream.last_id(), now_ms);
-    Some(StreamOp::RestoreDeduplication { added_count, repeated_count, shift })
-}
-
 fn encoded(op: &Op<'_>) -> Result<Bytes, Failure> {
     op.encode().map(Bytes::from).map_err(|error| Failure::Refused(format!("a key cannot be sent: {error}")))
-}
-
-/// Gives `emit` the ops that repeat a mutation at the target, until it returns `false`. `restore`
-/// precedes the idempotency keys of a stream, or the target would take them for older.
-fn encode(
-    mutation: &Mutation,
-    shift_ms: i64,
-    restore: Option<&Bytes>,
-    emit: &mut dyn FnMut(Bytes) -> bool,
-) -> Result<(), Failure> {
-    // Counted from time zero, a TTL is its expiry time.
-    let shift = |expiry: &mut Expiry| {
-        if let Expiry::At(at_ms) | Expiry::In(at_ms) = *expiry {
-            *expiry = Expiry::At(at_ms.saturating_add_signed(shift_ms));
-        }
-    };
-    mutation.for_each_op(0, &mut |mut op| {
-        if let Op::ExpireIn { key, after_ms, condition, want_value } = op {
-            op = Op::SetDeadline { key, deadline: Some(after_ms.unsigned_abs()), condition, want_value };
-        }
-        match &mut op {
-            Op::SetDeadline { deadline: Some(at_ms), .. } => *at_ms = at_ms.saturating_add_signed(shift_ms),
-            Op::Put { deadline, .. }
-            | Op::Collection { op: CollectionOp::Hash(HashOp::Expire { deadline, .. }), .. } => {
-                shift(deadline);
-            }
-            Op::Collection {
-                op:
-                    CollectionOp::Stream {
-                        op: StreamOp::Group { op: GroupOp::Restore { seen_ms, active_ms, pending, .. }, .. },
-                        ..
-                    },
-                ..
-            } => {
-                let delivered = pending.iter_mut().map(|(_, delivered_ms, _)| delivered_ms);
-                for at_ms in delivered.chain([seen_ms]).chain(active_ms) {
-                    *at_ms = at_ms.saturating_add_signed(shift_ms);
-                }
-            }
-            _ => {}
-        }
-        let precedes_keys =
-            matches!(op, Op::Collection { op: CollectionOp::Stream { op: StreamOp::Deduplicate { .. }, .. }, .. });
-        let mut ops = [encoded(&op)?].into_iter().chain(restore.filter(|_| precedes_keys).cloned());
-        if ops.all(&mut *emit) { Ok(()) } else { Err(Failure::interrupted("the transfer has ended")) }
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use kv_store::{GroupEdit, IdempotencyKey, Index, NewId, References, Store, StreamEdit, StreamId};
-
-    use super::*;
-
-    fn ops_of(edit: Edit, shift_ms: i64) -> Vec<Bytes> {
-        let mut ops = Vec::new();
-        let mut emit = |op| {
-            ops.push(op);
-            true
-        };
-        encode(&Mutation::Key { space: Space::ZERO, key: "key".into(), edit }, shift_ms, None, &mut emit).unwrap();
-        ops
-    }
-
-    /// A store after these edits of one key, each with the time at which it is applied.
-    fn store_after(edits: impl IntoIterator<Item = (u64, Edit)>) -> Store {
-        let mut store = Store::new([7; 32]);
-        store.set_level(Store::LEVEL_MAX);
-        let ops = edits.into_iter().flat_map(|(at_ms, edit)| ops_of(edit, 0).into_iter().map(move |op| (at_ms, op)));
-        (1..).zip(ops).for_each(|(index, (at_ms, op))| drop(store.apply(Index::new(index), at_ms, &op)));
-        store
-    }
-
-    #[test]
-    fn a_renewal_that_arrives_after_its_field_has_expired_brings_the_field_back() {
-        let expiry = |at_ms| Edit::FieldExpiry("worker".into(), Some(at_ms), ExpirySource::Fixed);
-        let fields = Edit::Fields(vec![("other".into(), "stays".into()), ("worker".into(), "alive".into())]);
-        let copied = [(0, fields), (0, expiry(100))];
-        let source = store_after(copied.clone().into_iter().chain([(50, expiry(900))]));
-        let digest_after = |edits: Vec<Edit>| {
-            let target = store_after(copied.clone().into_iter().chain(edits.into_iter().map(|edit| (200, edit))));
-            digest::of(target.get(b"key"), Depth::Whole, 0)
-        };
-        let expected = digest::of(source.get(b"key"), Depth::Whole, 0);
-        assert_ne!(digest_after(vec![expiry(900)]), expected);
-        assert_eq!(digest_after(with_renewed_fields(vec![expiry(900)], source.get(b"key"))), expected);
-    }
-
-    #[test]
-    fn the_copy_of_a_stream_keeps_its_counters_and_remembers_its_keys_for_as_long() {
-        let add = |store: &mut Store, at_ms, message: &[u8]| {
-            let (once, fields) = (Some(IdempotencyKey { producer: b"p", message }), vec![(&b"f"[..], &b"v"[..])]);
-            let references = References::Keep;
-            let op = StreamOp::AddWith { id: NewId::Auto, fields, if_present: false, trim: None, references, once };
-            store.apply(Index::new(at_ms), at_ms, &op.on(b"key").encode().unwrap())
-        };
-        let copy = |source: &Store, shift_ms: i64| {
-            let (stored, now_ms) = (source.get(b"key").unwrap(), source.clock_ms());
-            let restore = encoded(&restore_deduplication(Some(stored), shift_ms, now_ms).unwrap().on(b"key")).unwrap();
-            let edit = Edit::Replaced(stored.to_stored_with_elements(), ExpirySource::Fixed);
-            let (mut target, mut indexes) = (store_after([]), (1..).map(Index::new));
-            let mut apply = |op: Bytes| {
-                !target.apply(indexes.next().unwrap(), now_ms.saturating_add_signed(shift_ms), &op).is_failure()
-            };
-            let mutation = Mutation::Key { space: Space::ZERO, key: "key".into(), edit };
-            encode(&mutation, shift_ms, Some(&restore), &mut apply).unwrap();
-            assert!(apply(restore));
-            target
-        };
-        let mut source = store_after([]);
-        let first = add(&mut source, 900_000, b"first");
-        add(&mut source, 900_001, b"second");
-        add(&mut source, 900_002, b"second");
-        for shifts_ms in [&[500_000][..], &[-500_000], &[500_000, -200_000], &[-500_000, 500_000]] {
-            let mut target = shifts_ms.iter().fold(source.fork(), |store, shift_ms| copy(&store, *shift_ms));
-            let counters = StreamRef::of(target.get(b"key")).unwrap().deduplication().unwrap();
-            assert_eq!((counters.added_count, counters.repeated_count), (2, 1));
-            let end_ms = 1_000_000u64.saturating_add_signed(shifts_ms.iter().sum());
-            assert_eq!(add(&mut target, end_ms, b"first"), first, "{shifts_ms:?}");
-            assert_ne!(add(&mut target, end_ms + 1, b"first"), first, "{shifts_ms:?}");
-        }
-    }
-
-    #[test]
-    fn the_times_of_deliveries_and_consumers_shift_with_the_clocks_and_ids_stay() {
-        let edits = |at_ms| {
-            let id = StreamId { ms: 1000, sequence: 0 };
-            let pending = GroupEdit::Pending { id, consumer: "ada".into(), delivered_ms: at_ms, deliveries_count: 2 };
-            let consumer =
-                GroupEdit::Consumer { name: "ada".into(), seen_ms: at_ms, active_ms: Some(at_ms), is_new: false };
-            [pending, consumer].map(|edit| Edit::Stream(StreamEdit::Group("group".into(), edit).into()))
-        };
-        assert_eq!(edits(2000).map(|edit| ops_of(edit, 500)), edits(2500).map(|edit| ops_of(edit, 0)));
-    }
 }

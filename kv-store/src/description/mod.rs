@@ -1,0 +1,38 @@
+//! The one description of a value, which all copies and comparisons of values read.
+//!
+//! ```text
+//!                                 .--> ops        slot moves, final values of scripts, imports
+//!   value --describe--> pieces ---+--> digest     slot moves, imports
+//!   journal --> edits --^         `--> commands   Redis replicas, `restore --into` (in kv-node)
+//! ```
+//!
+//! Each type's folder turns its values into [pieces](Piece) of a bounded size, and pieces into
+//! ops. A description has all that a client can see of a key, and nothing of the store that holds
+//! it: no versions, sums or layout. Elements without an order come as clients get them, so a copy
+//! keeps the order of a small hash; the [digest](digest()) does not depend on that order.
+//!
+//! This module serves kv-node. It is no API: any release may change it.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `value` | the list of the types: each function hands a value or piece to its type |
+//! | `ops` | whole mutations as ops |
+//! | `digest`, `first_digest` | digests that two stores with other secrets and clocks can compare |
+//! | `written`, `strings` | many edits of a key, summed up as its final value |
+
+mod digest;
+mod first_digest;
+mod ops;
+mod strings;
+#[cfg(test)]
+mod tests;
+mod value;
+mod written;
+
+pub use self::digest::{Shift, Terms, digest};
+pub use self::first_digest::first_digest;
+pub use self::ops::{describe_replacement, ops_of};
+pub use self::strings::Strings;
+pub use self::value::{Value, builds_a_key, complete, describe};
+pub use self::written::{Ttls, Written, expiry_set_by, is_expiry};
+pub use crate::types::piece::{Extent, Piece, StreamPiece, Visit};
