@@ -49,6 +49,6 @@ pub use kv_store::collections::{
     Set, SortedSet, Step, StepError, Stream, kind,
 };
 #[doc(no_inline)]
-pub use kv_store::{Edit, StreamId};
+pub use kv_store::{journal::Edit, values::stream::StreamId};
 
-pub use crate::store::{Channel, ElementUpdate, ElementWatch, MessageError, Subscription};
+pub use crate::store::{Channel, ElementUpdate, ElementWatch, MessageError, Subscription, TailError};

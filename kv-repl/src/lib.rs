@@ -1,3 +1,11 @@
+// The first definition of a link counts, so these replace the README's links to files.
+//! [Your own state machine]: guides::state_machine
+//! [Upgrade a state machine]: guides::state_machine_upgrade
+//! [Locks and leader election]: guides::locks
+//! [Runtimes and blocking code]: guides::runtimes
+//! [Multi-Raft]: guides::multi_raft
+//! [Disaster recovery]: guides::disaster_recovery
+//!
 #![doc = include_str!("../README.md")]
 #![forbid(unsafe_code)]
 
@@ -9,10 +17,12 @@ pub mod collections;
 pub mod concurrency;
 mod driver;
 mod groups;
+pub mod guides;
 #[cfg(feature = "serde")]
 pub mod json;
 pub mod message;
 #[cfg(feature = "planted")]
+#[doc(hidden)]
 pub mod planted;
 #[cfg(not(feature = "planted"))]
 mod planted;
@@ -21,39 +31,15 @@ pub mod raft;
 mod store;
 #[cfg(feature = "testing")]
 pub mod testing;
+mod topics;
 pub mod transport;
 pub mod types;
 
-pub use driver::audit::{Audit, AuditedSlice, StateCorruption};
-pub use driver::changes::Change;
-pub use driver::checkpoint::backup::BackupInfo;
 pub use driver::config::{COMMAND_BYTES_MAX, ReplicaConfig, StartError};
-pub use driver::error::{
-    CallError, ChangesError, EntriesError, LevelError, MembershipError, ReadError, ReplicaCheckpointError,
-    TransferError, WriteError,
-};
-pub use driver::halt::Halt;
-pub use driver::halt::skip::{Skip, SkipError};
-pub use driver::handle::backup::BackupError;
-pub use driver::handle::log_end::LogEnd;
-pub use driver::handle::log_lock::LogLock;
+pub use driver::error::{ReadError, ReplicaCheckpointError, WriteError};
 pub use driver::handle::replica::Replica;
-pub use driver::lock::{AppendId, Derived, DerivedCommand, LockError};
-pub use driver::machines::MachineFactory;
-pub use driver::obstacle::Obstacle;
-pub use driver::readiness::NotReady;
 pub use driver::reads::Consistency;
-pub use driver::receipts::{Receipt, ReceiptId, Receipts};
-pub use driver::start::recover::{RecoverError, RecoverOptions, Recovered, RecoveryMember, RecoveryPlan};
-pub use driver::start::restore::RestoreError;
-pub use driver::start::saved::{InitialState, SavedState};
-pub use driver::state::replay::{Replay, ReplayError};
-pub use driver::stats::Stats;
-pub use driver::status::{DiskSpace, PeerProblem, PeerStatus, ReplicaStatus, StatusSummary};
-pub use driver::traits::{
-    BoxError, Log, LogCorruption, LogError, LogReader, LogScrubber, ScrubbedPart, StateMachine, SuspectEntries,
-};
-pub use driver::{Mark, state_hash};
+pub use driver::traits::{BoxError, StateMachine};
 pub use groups::Groups;
 /// The crate of the store, for ops and types that are not re-exported here.
 #[cfg(feature = "store")]
@@ -61,29 +47,93 @@ pub use kv_store;
 #[cfg(feature = "store")]
 #[doc(no_inline)]
 pub use kv_store::{
-    Condition, Expiry, KeyChange, Op, Outcome, Page, ReadView, Space, Store, StoredValue, Transaction,
-    TransactionOutcome, Version, VersionError, end_of_prefix,
+    Condition, Expiry, Op, Outcome, Page, ReadView, Space, Store, StoredValue, Transaction, TransactionOutcome, Version,
 };
-pub use message::CALL_BYTES_MAX;
+#[doc(no_inline)]
 pub use raft::Role;
 #[cfg(feature = "store")]
-pub use store::{
-    Applied, Feed, FeedCause, FeedItem, KeyTracker, ReplicatedStore, StoreError, Tail, TailError, Update, Watch,
-};
+pub use store::{ReplicatedStore, StoreError};
+pub use topics::{backups, calls, changes, health, machine, marks, members, recovery, status, storage};
 pub use types::NodeId;
 pub(crate) use types::{configuration, entries, levels};
 
+// For kv-node only.
+#[doc(hidden)]
+pub use driver::error::EntriesError;
+#[doc(hidden)]
+pub use driver::handle::log_end::LogEnd;
+#[doc(hidden)]
+pub use driver::handle::log_lock::LogLock;
+#[doc(hidden)]
+pub use driver::lock::{AppendId, Derived, DerivedCommand, LockError};
+#[doc(hidden)]
+pub use driver::receipts::{Receipt, ReceiptId, Receipts};
+#[doc(hidden)]
+pub use driver::state::replay::{Replay, ReplayError};
+#[cfg(feature = "store")]
+#[doc(hidden)]
+pub use store::{Applied, Feed, FeedCause, FeedItem, Tail};
+
+// The earlier paths of items that are documented in the module of their topic.
+#[doc(hidden)]
+pub use driver::audit::{Audit, AuditedSlice, StateCorruption};
+#[doc(hidden)]
+pub use driver::changes::Change;
+#[doc(hidden)]
+pub use driver::checkpoint::backup::BackupInfo;
+#[doc(hidden)]
+pub use driver::error::{CallError, ChangesError, LevelError, MembershipError, TransferError};
+#[doc(hidden)]
+pub use driver::halt::Halt;
+#[doc(hidden)]
+pub use driver::halt::skip::{Skip, SkipError};
+#[doc(hidden)]
+pub use driver::handle::backup::BackupError;
+#[doc(hidden)]
+pub use driver::machines::MachineFactory;
+#[doc(hidden)]
+pub use driver::obstacle::Obstacle;
+#[doc(hidden)]
+pub use driver::readiness::NotReady;
+#[doc(hidden)]
+pub use driver::start::recover::{RecoverError, RecoverOptions, Recovered, RecoveryMember, RecoveryPlan};
+#[doc(hidden)]
+pub use driver::start::restore::RestoreError;
+#[doc(hidden)]
+pub use driver::start::saved::{InitialState, SavedState};
+#[doc(hidden)]
+pub use driver::stats::Stats;
+#[doc(hidden)]
+pub use driver::status::{DiskSpace, PeerProblem, PeerStatus, ReplicaStatus, StatusSummary};
+#[doc(hidden)]
+pub use driver::traits::{Log, LogCorruption, LogError, LogReader, LogScrubber, ScrubbedPart, SuspectEntries};
+#[doc(hidden)]
+pub use driver::{Mark, state_hash};
+#[cfg(feature = "store")]
+#[doc(hidden)]
+pub use kv_store::{KeyChange, VersionError, end_of_prefix};
+#[doc(hidden)]
+pub use message::CALL_BYTES_MAX;
+#[cfg(feature = "store")]
+#[doc(hidden)]
+pub use store::{KeyTracker, TailError, Update, Watch};
+
 /// The former name of [`ReplicaStatus`].
 #[deprecated(note = "use `ReplicaStatus`")]
+#[doc(hidden)]
 pub type Status = ReplicaStatus;
 /// The former name of [`StatusSummary`].
 #[deprecated(note = "use `StatusSummary`")]
+#[doc(hidden)]
 pub type Standing = StatusSummary;
 /// The former name of [`ReplicaCheckpointError`].
 #[deprecated(note = "use `ReplicaCheckpointError`")]
+#[doc(hidden)]
 pub type CheckpointError = ReplicaCheckpointError;
 
 // The names of earlier releases.
+#[doc(hidden)]
 pub use LogCorruption as LogDamage;
 #[cfg(feature = "store")]
+#[doc(hidden)]
 pub use {Expiry as Deadline, StoredValue as Pair};

@@ -7,8 +7,9 @@
 use std::error::Error;
 
 use bytes::Bytes;
+use kv_store::checkpoint::CheckpointMeta;
 use kv_store::diff::diff;
-use kv_store::{CheckpointMeta, Condition, EntryId, Expiry, Index, Op, PutManyCondition, Store, Term, checkpoint};
+use kv_store::{Condition, EntryId, Expiry, Index, Op, PutManyCondition, Store, Term, checkpoint};
 
 fn main() -> Result<(), Box<dyn Error>> {
     let mut store = Store::new(*b"32 bytes that clients don't know");

@@ -10,7 +10,8 @@ pub mod random;
 use std::hint::black_box;
 use std::time::{Duration, Instant};
 
-use kv_store::{CheckpointMeta, Condition, Expiry, Index, Op, Store, checkpoint};
+use kv_store::checkpoint::CheckpointMeta;
+use kv_store::{Condition, Expiry, Index, Op, Store, checkpoint};
 
 use self::random::Random;
 

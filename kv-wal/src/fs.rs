@@ -174,7 +174,7 @@ pub trait Lock: Debug + Send + Sync {}
 /// The real file system.
 ///
 /// Only their owner has access to the files and directories that it creates. If the directory given
-/// to [`Fs::create_dir_all`] exists, it is [made private](directory::make_private) where possible.
+/// to [`Fs::create_dir_all`] exists, it is made private where possible.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealFs;
 

@@ -3,9 +3,11 @@
 #![deny(unsafe_code)]
 
 // The encoding of an entry, and what else works without files.
+#[doc(hidden)]
 pub mod directory;
 mod limit;
 pub mod record;
+#[doc(hidden)]
 pub mod text;
 
 // The public face: `log` is the place to start reading.
@@ -72,6 +74,7 @@ mod wal;
 #[cfg(all(feature = "file", any(test, feature = "testing")))]
 mod exercise;
 #[cfg(feature = "planted")]
+#[doc(hidden)]
 pub mod planted;
 #[cfg(all(feature = "file", not(feature = "planted")))]
 mod planted;
@@ -109,4 +112,5 @@ pub use crate::{
 
 // Other names of the same types.
 #[cfg(feature = "file")]
+#[doc(hidden)]
 pub use {CorruptRegion as Flaw, Damage as CorruptEntries};

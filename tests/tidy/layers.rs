@@ -168,10 +168,11 @@ fn the_driver_has_no_circles() {
 /// The modules in these folders, from the bottom up. Each may import only those before it. So the
 /// services of a node, which come before `Node`, get what they need and not the whole node.
 const LAYERS: [(&str, &str); 4] = [
-    ("kv-store/src", "base storage outcome keyspace types op description collections persist testing"),
+    ("kv-store/src", "base storage outcome keyspace types op description collections persist topics testing"),
     (
         "kv-repl/src",
-        "planted types message codec raft transport driver groups store collections json blocking concurrency testing",
+        "planted types message codec raft transport driver groups store topics collections json blocking concurrency \
+         testing guides",
     ),
     ("kv-node/server/src", "backend spec auth monitor node command executor server http embedded testing"),
     (

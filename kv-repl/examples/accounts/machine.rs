@@ -9,8 +9,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
+use kv_repl::machine::MachineFactory;
 use kv_repl::types::Index;
-use kv_repl::{BoxError, MachineFactory, StateMachine};
+use kv_repl::{BoxError, StateMachine};
 use redb::backends::InMemoryBackend;
 use redb::{
     Database, Durability, ReadTransaction, ReadableDatabase, ReadableTable, TableDefinition, TableError,

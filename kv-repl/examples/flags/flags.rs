@@ -6,8 +6,9 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use futures::{Stream, StreamExt, stream};
+use kv_repl::changes::Watch;
 use kv_repl::types::Index;
-use kv_repl::{ReplicatedStore, StoreError, Watch};
+use kv_repl::{ReplicatedStore, StoreError};
 
 const PREFIX: &str = "flag:";
 

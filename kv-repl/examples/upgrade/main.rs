@@ -4,7 +4,7 @@
 //! cargo run -p kv-repl --example upgrade
 //! ```
 //!
-//! `docs/state-machine-upgrade.md` has the steps.
+//! `guides/state-machine-upgrade.md` has the steps.
 
 #![expect(clippy::print_stdout, reason = "it shows what happens")]
 
@@ -69,7 +69,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     for node in &new {
         let score = node.read(Consistency::Linearizable, |scores| scores.score("anna")).await?;
         assert_eq!(score.map(|score| score.points), Some(8));
-        assert!(!node.is_diverged());
+        assert!(!node.health().is_diverged());
     }
     new[2].checkpoint().await?;
     new.remove(2).shutdown().await;

@@ -1,7 +1,7 @@
 //! The calls of a node for programs without async code.
 //!
 //! Each type has the calls of the async type with the same name, and streams become iterators. For
-//! the few other types with async calls, such as [`LogLock`], use [`Replica::wait`].
+//! any other future, use [`Replica::wait`].
 //!
 //! The node runs on a [runtime of its own](crate::ReplicaConfig::own_runtime), and each call
 //! returns when it is done. Clones are handles to the same node, for other threads. Do not use
@@ -34,17 +34,18 @@
 #[cfg(feature = "store")]
 mod collections;
 mod groups;
+mod old_names;
 mod runtime;
 mod start;
 #[cfg(feature = "store")]
 mod store;
+mod topics;
 #[cfg(all(feature = "store", feature = "serde"))]
 mod typed;
 
 use std::fmt;
 use std::ops::Deref;
 use std::panic::resume_unwind;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -53,18 +54,19 @@ use futures::{FutureExt, Stream};
 use tokio::task::{JoinError, spawn_blocking};
 
 use self::runtime::Runtime;
-use crate::types::{Index, Levels};
+use crate::types::Index;
 use crate::{
-    BackupError, BackupInfo, CallError, Change, ChangesError, Consistency, LevelError, LockError, LogLock,
-    MembershipError, NodeId, NotReady, ReadError, ReplicaCheckpointError, Skip, SkipError, StateMachine, StatusSummary,
-    TransferError, WriteError,
+    Change, ChangesError, Consistency, LockError, LogLock, NodeId, NotReady, ReadError, ReplicaCheckpointError,
+    StateMachine, StatusSummary, WriteError,
 };
 
 #[cfg(feature = "store")]
 pub use self::collections::{ElementWatch, Subscription};
 pub use self::groups::Groups;
+pub use self::start::recover;
 #[cfg(feature = "store")]
 pub use self::store::{ReplicatedStore, Watch};
+pub use self::topics::{Backups, Calls, Health, Marks, Members};
 #[cfg(all(feature = "store", feature = "serde"))]
 pub use self::typed::{TypedStore, TypedWatch};
 
@@ -102,7 +104,7 @@ impl<S: StateMachine> Replica<S> {
         &self.replica
     }
 
-    /// Waits for any async call, such as [`LogLock::append`].
+    /// Waits for any async call.
     ///
     /// # Panics
     ///
@@ -150,73 +152,15 @@ impl<S: StateMachine> Replica<S> {
     }
 
     /// See [`crate::Replica::lock_log_behind`].
+    #[doc(hidden)]
     pub fn lock_log_behind(&self, earlier: crate::AppendId, hold_max: Duration) -> Option<LogLock<S>> {
         self.wait(self.replica.lock_log_behind(earlier, hold_max))
     }
 
     /// See [`crate::Replica::lock_log`].
+    #[doc(hidden)]
     pub fn lock_log(&self, hold_max: Duration) -> Result<LogLock<S>, LockError> {
         self.wait(self.replica.lock_log(hold_max))
-    }
-
-    /// See [`crate::Replica::call`].
-    pub fn call(&self, to: NodeId, request: Bytes) -> Result<Bytes, CallError> {
-        self.wait(self.replica.call(to, request))
-    }
-
-    /// See [`crate::Replica::call_within`].
-    pub fn call_within(&self, to: NodeId, request: Bytes, within: Duration) -> Result<Bytes, CallError> {
-        self.wait(self.replica.call_within(to, request, within))
-    }
-
-    /// See [`crate::Replica::add_member`].
-    pub fn add_member(&self, id: impl Into<NodeId>, address: &str) -> Result<(), MembershipError> {
-        self.wait(self.replica.add_member(id, address))
-    }
-
-    /// See [`crate::Replica::add_learner`].
-    pub fn add_learner(&self, id: impl Into<NodeId>, address: &str) -> Result<(), MembershipError> {
-        self.wait(self.replica.add_learner(id, address))
-    }
-
-    /// See [`crate::Replica::remove_member`].
-    pub fn remove_member(&self, id: impl Into<NodeId>) -> Result<(), MembershipError> {
-        self.wait(self.replica.remove_member(id))
-    }
-
-    /// See [`crate::Replica::transfer_leadership`].
-    pub fn transfer_leadership(&self, to: NodeId) -> Result<(), TransferError> {
-        self.wait(self.replica.transfer_leadership(to))
-    }
-
-    /// See [`crate::Replica::transfer_to_successor`].
-    pub fn transfer_to_successor(&self) -> Result<NodeId, TransferError> {
-        self.wait(self.replica.transfer_to_successor())
-    }
-
-    /// See [`crate::Replica::raise_level`].
-    pub fn raise_level(&self) -> Result<Levels, LevelError> {
-        self.wait(self.replica.raise_level())
-    }
-
-    /// See [`crate::Replica::mark`].
-    pub fn mark(&self) -> Result<Index, WriteError> {
-        self.wait(self.replica.mark())
-    }
-
-    /// See [`crate::Replica::unmark`].
-    pub fn unmark(&self, index: Index) -> Result<(), WriteError> {
-        self.wait(self.replica.unmark(index))
-    }
-
-    /// See [`crate::Replica::compare_states`].
-    pub fn compare_states(&self) -> Result<Index, WriteError> {
-        self.wait(self.replica.compare_states())
-    }
-
-    /// See [`crate::Replica::confirm_state`].
-    pub fn confirm_state(&self) -> Result<(), WriteError> {
-        self.wait(self.replica.confirm_state())
     }
 
     /// See [`crate::Replica::checkpoint`].
@@ -224,27 +168,8 @@ impl<S: StateMachine> Replica<S> {
         self.wait(self.replica.checkpoint())
     }
 
-    /// See [`crate::Replica::plan_skip`].
-    pub fn plan_skip(&self, index: Index) -> Result<Skip, SkipError> {
-        self.wait(self.replica.plan_skip(index))
-    }
-
-    /// See [`crate::Replica::skip_entry`].
-    pub fn skip_entry(&self, index: Index) -> Result<Skip, SkipError> {
-        self.wait(self.replica.skip_entry(index))
-    }
-
-    /// See [`crate::Replica::backup_to`].
-    pub fn backup_to(&self, file: &Path) -> Result<BackupInfo, BackupError> {
-        self.wait(self.replica.backup_to(file))
-    }
-
-    /// See [`crate::Replica::backup_local_to`].
-    pub fn backup_local_to(&self, file: &Path) -> Result<BackupInfo, BackupError> {
-        self.wait(self.replica.backup_local_to(file))
-    }
-
     /// See [`crate::Replica::durable`].
+    #[doc(hidden)]
     pub fn durable(&self) -> Vec<(NodeId, Index)> {
         self.wait(self.replica.durable())
     }
@@ -269,13 +194,8 @@ impl<S: StateMachine> Replica<S> {
         self.runtime.iterate(self.replica.changes(from))
     }
 
-    /// See [`crate::Replica::serve_calls`]. Each call runs on a thread that may block, so `handler`
-    /// can use the calls of this type.
-    pub fn serve_calls(&self, handler: impl Fn(NodeId, Bytes) -> Bytes + Send + Sync + 'static) {
-        self.serve_calls_with_prefix(b"", handler);
-    }
-
     /// See [`crate::Replica::serve_calls_with_prefix`].
+    #[doc(hidden)]
     pub fn serve_calls_with_prefix(
         &self,
         prefix: &'static [u8],

@@ -1,4 +1,4 @@
-//! Starts, restores and recovers a node, for programs without async code.
+//! Starts and recovers a node, for programs without async code.
 
 use std::io;
 use std::path::Path;
@@ -6,10 +6,7 @@ use std::path::Path;
 use super::Replica;
 use super::runtime::Runtime;
 use crate::transport::Transport;
-use crate::{
-    BackupInfo, BoxError, InitialState, Log, MachineFactory, NodeId, RecoverError, RecoverOptions, Recovered,
-    RecoveryPlan, ReplicaConfig, RestoreError, SavedState, StartError, StateMachine,
-};
+use crate::{Log, MachineFactory, RecoverError, RecoverOptions, Recovered, ReplicaConfig, StartError, StateMachine};
 
 #[expect(clippy::missing_errors_doc, reason = "the async calls of the same names document their errors")]
 impl<S: StateMachine> Replica<S> {
@@ -56,55 +53,10 @@ impl<S: StateMachine> Replica<S> {
         Self::run(config, |config| crate::Replica::start_with(config, log, transport, factory))
     }
 
-    /// See [`crate::Replica::restore`].
-    pub fn restore(
-        dir: &Path,
-        id: impl Into<NodeId>,
-        load: impl FnOnce([u8; 32]) -> Result<InitialState<S>, BoxError>,
-    ) -> Result<(), RestoreError> {
-        crate::Replica::<S>::restore(dir, id, load)
-    }
-
-    /// See [`crate::Replica::restore_marked`].
-    pub fn restore_marked(
-        dir: &Path,
-        id: impl Into<NodeId>,
-        mark: Option<[u8; 8]>,
-        load: impl FnOnce([u8; 32]) -> Result<InitialState<S>, BoxError>,
-    ) -> Result<(), RestoreError> {
-        crate::Replica::<S>::restore_marked(dir, id, mark, load)
-    }
-
-    /// See [`crate::Replica::restore_saved`].
-    pub fn restore_saved(
-        dir: &Path,
-        id: impl Into<NodeId>,
-        mark: Option<[u8; 8]>,
-        load: impl FnOnce([u8; 32]) -> Result<SavedState<S>, BoxError>,
-    ) -> Result<(), RestoreError> {
-        crate::Replica::<S>::restore_saved(dir, id, mark, load)
-    }
-
-    /// See [`crate::Replica::restore_from`].
-    pub fn restore_from(dir: &Path, id: impl Into<NodeId>, file: &Path) -> Result<BackupInfo, RestoreError> {
-        crate::Replica::<S>::restore_from(dir, id, file)
-    }
-
     /// See [`crate::Replica::read_secret`].
+    #[doc(hidden)]
     pub fn read_secret(dir: &Path, cluster: [u8; 32]) -> io::Result<[u8; 32]> {
         crate::Replica::<S>::read_secret(dir, cluster)
-    }
-
-    /// See [`crate::Replica::recovery_plan`].
-    pub fn recovery_plan(dir: &Path) -> Result<RecoveryPlan, RecoverError> {
-        crate::Replica::<S>::recovery_plan(dir)
-    }
-
-    /// See [`crate::Replica::recover`].
-    pub fn recover<T: Transport>(options: RecoverOptions, transport: T) -> Result<Recovered, RecoverError> {
-        let runtime = Runtime::for_calls()
-            .map_err(|error| RecoverError::Unreadable { path: options.dir.clone(), source: error.into() })?;
-        runtime.block_on(crate::Replica::<S>::recover(options, transport))
     }
 
     fn run<F>(config: ReplicaConfig, start: impl FnOnce(ReplicaConfig) -> F) -> Result<Self, StartError>
@@ -115,4 +67,16 @@ impl<S: StateMachine> Replica<S> {
         let replica = runtime.block_on(start(ReplicaConfig { own_runtime: true, ..config }))?;
         Ok(Replica { replica, runtime })
     }
+}
+
+/// Like [`recovery::recover`](crate::recovery::recover), but blocks. The other functions of
+/// [`recovery`](crate::recovery) and [`backups`](crate::backups) need no async code.
+///
+/// # Errors
+///
+/// See [`RecoverError`].
+pub fn recover<S: StateMachine>(options: RecoverOptions, transport: impl Transport) -> Result<Recovered, RecoverError> {
+    let runtime = Runtime::for_calls()
+        .map_err(|error| RecoverError::Unreadable { path: options.dir.clone(), source: error.into() })?;
+    runtime.block_on(crate::recovery::recover::<S>(options, transport))
 }

@@ -80,6 +80,7 @@ impl ReplicatedStore {
     ///
     /// Those of the new name.
     #[deprecated(note = "use `get_stored`")]
+    #[doc(hidden)]
     pub fn get_pair(&self, key: &[u8]) -> Result<Option<StoredValue>> {
         self.get_stored(key)
     }
@@ -175,21 +176,25 @@ impl ReplicatedStore {
     }
 
     /// See [`crate::ReplicatedStore::feed`].
+    #[doc(hidden)]
     pub fn feed(&self) -> Feed {
         self.store.feed()
     }
 
     /// See [`crate::ReplicatedStore::tail`].
+    #[doc(hidden)]
     pub fn tail(&self, bytes_max: usize) -> Tail {
         self.store.tail(bytes_max)
     }
 
     /// See [`crate::ReplicatedStore::tail_of_mutations`].
+    #[doc(hidden)]
     pub fn tail_of_mutations(&self, bytes_max: usize) -> Tail {
         self.store.tail_of_mutations(bytes_max)
     }
 
     /// See [`crate::ReplicatedStore::for_each_event_after`].
+    #[doc(hidden)]
     pub fn for_each_event_after(&self, last: Index, visit: impl FnMut(Index, kv_store::Event<'_>)) -> bool {
         self.store.for_each_event_after(last, visit)
     }
@@ -205,11 +210,13 @@ impl ReplicatedStore {
     }
 
     /// See [`crate::ReplicatedStore::backup_for_replay`].
+    #[doc(hidden)]
     pub fn backup_for_replay(&self) -> Option<(Backup, Bytes)> {
         self.store.backup_for_replay()
     }
 
     /// See [`crate::ReplicatedStore::open_backup`].
+    #[doc(hidden)]
     pub fn open_backup<'a>(input: impl Read + 'a, settings: &[&[u8]]) -> std::io::Result<Box<dyn Read + 'a>> {
         crate::ReplicatedStore::open_backup(input, settings)
     }

@@ -6,8 +6,8 @@
 //! | [`Mutex`] | a fair lock with a fencing token, held under a lease |
 //! | [`Election`] | one leader among several candidates, which any node can observe |
 //!
-//! [`blocking`] has the same types for programs without async code. `docs/locks.md` in the
-//! repository has the guarantees and limits.
+//! [`blocking`] has the same types for programs without async code. The
+//! [guide](crate::guides::locks) has the guarantees and limits.
 //!
 //! ```
 #![doc = include_str!("../doc/store.md")]

@@ -12,7 +12,7 @@ use thiserror::Error;
 /// ```
 /// use std::sync::Arc;
 ///
-/// use kv_repl::{Audit, AuditedSlice, StateCorruption};
+/// use kv_repl::machine::{Audit, AuditedSlice, StateCorruption};
 ///
 /// fn audit(balances: &Arc<Vec<(u64, u64)>>, from: &[u8], bytes_max: u64) -> Option<Audit> {
 ///     let (balances, first) = (balances.clone(), from.try_into().map_or(0, usize::from_le_bytes));

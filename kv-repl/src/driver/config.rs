@@ -108,18 +108,19 @@ pub struct ReplicaConfig {
     /// The size of a log segment, for [`Replica::open`](crate::Replica::open).
     pub log_segment_bytes: u64,
     /// Whether this node, as the leader, raises the cluster's feature level as soon as every member
-    /// supports a higher one. Otherwise call [`Replica::raise_level`](crate::Replica::raise_level).
-    /// An older release can use the same data until the level is raised.
+    /// supports a higher one. Otherwise call
+    /// [`Members::raise_level`](crate::members::Members::raise_level). An older release can use the
+    /// same data until the level is raised.
     pub raises_level: bool,
     /// Whether the leaders of [`Groups`](crate::Groups) spread over the nodes. The number of a
     /// group determines one of its voters as the preferred leader. Another leader hands over to
     /// that voter a few seconds after it is connected and has caught up. Only its log counts: if it
     /// is slow to apply that, requests wait for it after the transfer.
     ///
-    /// [`Replica::transfer_leadership`](crate::Replica::transfer_leadership) overrides this until
-    /// the next election, the next change of the voters, or until the new leader's connection to a
-    /// voter ends or begins. Set this to false on all nodes to place the leaders yourself. It has
-    /// no effect outside `Groups`.
+    /// [`Members::transfer_leadership`](crate::members::Members::transfer_leadership) overrides
+    /// this until the next election, the next change of the voters, or until the new leader's
+    /// connection to a voter ends or begins. Set this to false on all nodes to place the leaders
+    /// yourself. It has no effect outside `Groups`.
     pub balances_leaders: bool,
     /// Runs this node on a tokio runtime of its own, with two threads. Use this if your program may
     /// block the runtime in which it opens the node, for example with slow computations or blocking
@@ -132,15 +133,17 @@ pub struct ReplicaConfig {
     /// large outcome. No limit by default.
     pub outcome_bytes_max: u64,
     /// Whether a node that has died twice while applying the same command halts there, in place of
-    /// dying at every start: see [`Replica::halt`](crate::Replica::halt). It copies the state of a
-    /// member that has applied the command. If none has, the cluster can
-    /// [skip](crate::Replica::skip_entry) it. In both cases the node stops, and the program has to
-    /// [open it again](crate::Replica::starts_again). Set it on all nodes. Off by default.
+    /// dying at every start: see [`Health::halt`](crate::health::Health::halt). It copies the state
+    /// of a member that has applied the command. If none has, the cluster can
+    /// [skip](crate::health::Health::skip_entry) it. In both cases the node stops, and the program
+    /// has to [open it again](crate::health::Health::starts_again). Set it on all nodes. Off by
+    /// default.
     pub halts_at_fatal_entries: bool,
     /// A follower loads a checkpoint from the leader while it arrives, beside its present state. If
     /// that state has at least so many [saved bytes](crate::StateMachine::saved_bytes), it only
     /// stores the checkpoint and stops, and the program has to [open it
-    /// again](crate::Replica::starts_again). So it never holds two large states. `None` by default.
+    /// again](crate::health::Health::starts_again). So it never holds two large states. `None` by
+    /// default.
     pub reopens_to_catch_up_from_bytes: Option<u64>,
     /// Accepts this node's directory although the other nodes know that it is an older copy. Use
     /// this only if all nodes of the cluster were restored from copies, so that no newer data
@@ -152,7 +155,7 @@ pub struct ReplicaConfig {
     pub ignores_other_clusters: bool,
     /// Bytes that a cluster keeps for ever if this node founds it. They tell your program later, on
     /// every node, how it was bootstrapped: see
-    /// [`Replica::founding_mark`](crate::Replica::founding_mark).
+    /// [`Replica::bootstrap_mark`](crate::Replica::bootstrap_mark).
     pub founding_mark: Option<[u8; 8]>,
     /// The highest replication level that this node supports.
     pub(crate) level_max: u16,

@@ -82,7 +82,7 @@ pub enum ReadError {
 /// ```
 #[doc = include_str!("../doc/ledger.md")]
 #[doc = include_str!("../doc/node.md")]
-/// let refused = node.call(NodeId::new(2), "alice".into()).await.unwrap_err();
+/// let refused = node.calls().send(NodeId::new(2), "alice".into()).await.unwrap_err();
 /// assert_eq!(refused, CallError::NotConnected { to: NodeId::new(2) });
 /// assert!(!refused.may_have_arrived(), "the call can be made again");
 #[doc = include_str!("../doc/end.md")]
@@ -106,7 +106,7 @@ pub enum CallError {
     #[error("the request is longer than {CALL_BYTES_MAX} bytes")]
     TooLarge,
     /// The program of the other node takes no calls: see
-    /// [`Replica::serve_calls`](crate::Replica::serve_calls).
+    /// [`Calls::serve`](crate::calls::Calls::serve).
     #[error("the application on the other node does not serve calls")]
     NotServed,
     /// Too many calls waited for an answer, on this node or the other one. The other program has
@@ -149,7 +149,7 @@ impl From<CallRefusal> for CallError {
 /// ```
 #[doc = include_str!("../doc/ledger.md")]
 #[doc = include_str!("../doc/node.md")]
-/// let refused = node.transfer_leadership(NodeId::new(2)).await;
+/// let refused = node.members().transfer_leadership(NodeId::new(2)).await;
 /// assert!(matches!(refused, Err(TransferError::Refused(raft::TransferRefused::NotAnotherVoter { .. }))));
 #[doc = include_str!("../doc/end.md")]
 /// ```
@@ -178,7 +178,7 @@ pub enum TransferError {
 /// ```
 #[doc = include_str!("../doc/ledger.md")]
 #[doc = include_str!("../doc/node.md")]
-/// assert_eq!(node.remove_member(1).await, Err(MembershipError::LastVoter { id: NodeId::new(1) }));
+/// assert_eq!(node.members().remove(1).await, Err(MembershipError::LastVoter { id: NodeId::new(1) }));
 #[doc = include_str!("../doc/end.md")]
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -231,7 +231,7 @@ pub enum MembershipError {
 #[doc = include_str!("../doc/ledger.md")]
 #[doc = include_str!("../doc/node.md")]
 /// node.shutdown().await;
-/// assert_eq!(node.raise_level().await, Err(LevelError::NotRunning));
+/// assert_eq!(node.members().raise_level().await, Err(LevelError::NotRunning));
 #[doc = include_str!("../doc/end.md")]
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -288,7 +288,7 @@ pub enum ChangesError {
     /// received one, or has dropped the oldest changes to make room. Read the whole state and its
     /// index with [`Replica::local`](crate::Replica::local), then follow the changes after that
     /// index. A [`Watch`](crate::Watch) also ends with this while the state
-    /// [differs](crate::Replica::is_diverged) from the majority's.
+    /// [differs](crate::health::Health::is_diverged) from the majority's.
     ///
     /// The cluster may also not have reached that entry yet. Then the index is from another
     /// cluster, or the cluster was set back to older data.
@@ -332,6 +332,7 @@ fn gone(from: Index, oldest: Index) -> String {
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub enum EntriesError {
     /// A checkpoint covers the entry, and the log has removed it. Copy the whole state instead.
     #[error("the log no longer has entry {from}; its first entry is {oldest}")]

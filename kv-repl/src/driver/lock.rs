@@ -13,6 +13,7 @@ use crate::types::EntryId;
 /// A command that the leader's program has computed from the state at the end of the log.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct DerivedCommand {
     /// The encoded command.
     pub command: Bytes,
@@ -30,6 +31,7 @@ impl DerivedCommand {
 /// What became of a [`DerivedCommand`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use = "the command may have been dropped"]
+#[doc(hidden)]
 pub enum Derived<O> {
     /// It was executed, on the state that it was computed from.
     Executed(O),
@@ -42,6 +44,7 @@ pub enum Derived<O> {
 /// Why the log was not locked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub enum LockError {
     /// This node is not the leader, or has stopped.
     #[error("this node is not the leader")]
@@ -57,6 +60,7 @@ pub enum LockError {
 /// Names the commands that one lock has appended: see
 /// [`Replica::lock_log_behind`](crate::Replica::lock_log_behind).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub struct AppendId(pub(crate) u64);
 
 /// Where and when a lock was granted.

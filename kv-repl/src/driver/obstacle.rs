@@ -2,10 +2,11 @@
 
 use std::fmt;
 
-/// Why a node cannot answer reads and writes: see [`Replica::obstacle`](crate::Replica::obstacle).
+/// Why a node cannot answer reads and writes: see
+/// [`Health::obstacle`](crate::health::Health::obstacle).
 ///
 /// ```
-/// use kv_repl::Obstacle;
+/// use kv_repl::health::Obstacle;
 ///
 /// assert!(Obstacle::Removed.is_lasting() && !Obstacle::NoLeader.is_lasting());
 /// assert!(Obstacle::DiskFull.to_string().contains("disk space"));
@@ -38,7 +39,7 @@ pub enum Obstacle {
     /// The node has just started, its cluster has no majority of the list of peers, and it does not
     /// know yet whether the others belong to another cluster.
     CheckingPeers,
-    /// The node was [restored](crate::Replica::restore), and waits until its peers run and have the
+    /// The node was [restored](crate::backups::restore), and waits until its peers run and have the
     /// data.
     Restoring,
     /// The node was restored from another state than one of its peers, so they form no cluster.
@@ -48,7 +49,7 @@ pub enum Obstacle {
     /// it, or for twice as long.
     DiskStalled,
     /// The node has died twice while applying an entry, and [applies no
-    /// more](crate::Replica::halt).
+    /// more](crate::health::Health::halt).
     Halted,
 }
 

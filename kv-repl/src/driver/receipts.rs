@@ -23,6 +23,7 @@ use crate::types::{Entry, NodeId, Term, kind};
 
 /// Names the receipts of one request to the leader of one term. Send it with the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[doc(hidden)]
 pub struct ReceiptId {
     term: Term,
     node: NodeId,
@@ -58,6 +59,7 @@ impl ReceiptId {
 
 /// What a node learns from its log about a request to the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub enum Receipt {
     /// A command was executed for the request, and this is the note of its receipt.
     Executed(Bytes),
@@ -69,6 +71,7 @@ pub enum Receipt {
 
 /// The receipts of one request: see [`Replica::expect_receipts`](crate::Replica::expect_receipts).
 #[derive(Debug)]
+#[doc(hidden)]
 pub struct Receipts {
     id: ReceiptId,
     leader: NodeId,

@@ -157,15 +157,15 @@ struct WaitingRead {
 }
 
 /// The state hash at a mark, with the state that it was computed from: see
-/// [`Replica::marked`](crate::Replica::marked).
+/// [`Marks::get`](crate::marks::Marks::get).
 ///
 /// ```
 #[doc = include_str!("../doc/ledger.md")]
 #[doc = include_str!("../doc/node.md")]
 /// node.write("alice 5".to_owned()).await?;
-/// let index = node.mark().await?;
+/// let index = node.marks().add().await?;
 /// node.write("alice 1".to_owned()).await?;
-/// let mark = node.marked(index).expect("the mark is applied");
+/// let mark = node.marks().get(index).expect("the mark is applied");
 /// assert_eq!(mark.view.0["alice"], 5, "the state at the mark");
 #[doc = include_str!("../doc/end.md")]
 /// ```

@@ -89,18 +89,18 @@ impl Stats {
     /// has none.
     ///
     /// ```
-    /// assert_eq!([0, 1, 16, 17].map(kv_repl::Stats::log_sync_range_us), [Some(64), Some(128), Some(4_194_304), None]);
+    /// assert_eq!([0, 1, 16, 17].map(kv_repl::status::Stats::log_sync_range_us), [Some(64), Some(128), Some(4_194_304), None]);
     /// ```
     pub fn log_sync_range_us(range: usize) -> Option<u64> {
         (range + 1 < LOG_SYNC_RANGES).then(|| 64 << range)
     }
 
     /// How often this node's state was found wrong or was replaced. If this rises while data is
-    /// copied out of the state, a later [confirmation](crate::Replica::confirm_state) says nothing
+    /// copied out of the state, a later [confirmation](crate::marks::Marks::confirm) says nothing
     /// about the copy.
     ///
     /// ```
-    /// assert_eq!(kv_repl::Stats::default().state_invalidations(), 0);
+    /// assert_eq!(kv_repl::status::Stats::default().state_invalidations(), 0);
     /// ```
     pub fn state_invalidations(&self) -> u64 {
         self.state_differences + self.checkpoints_installed

@@ -144,6 +144,7 @@ impl ReplicaStatus {
 
     /// The former name of [`ReplicaStatus::initial`].
     #[deprecated(note = "use `initial`")]
+    #[doc(hidden)]
     pub fn unknowing(me: Member) -> ReplicaStatus {
         ReplicaStatus::initial(me)
     }
@@ -191,7 +192,8 @@ pub struct PeerStatus {
 /// Why a node has no connection to another one: see [`PeerStatus::problem`].
 ///
 /// ```
-/// use kv_repl::{NodeId, PeerProblem};
+/// use kv_repl::status::PeerProblem;
+/// use kv_repl::NodeId;
 ///
 /// let (here, there) = ([1, 2].map(NodeId::new).to_vec(), vec![NodeId::new(2)]);
 /// assert!(PeerProblem::OtherPeers { here, there }.to_string().contains("the same list"));

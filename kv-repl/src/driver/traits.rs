@@ -172,7 +172,8 @@ pub trait StateMachine: Sized + Send + Sync + 'static {
     ///
     /// `from` is empty, or the `next` of the last slice; commands were applied since. The state is
     /// locked during this call, so take a view here, and do the work in the returned [`Audit`]. If
-    /// that fails, the node stops and [should be opened again](crate::Replica::starts_again).
+    /// that fails, the node stops and [should be opened
+    /// again](crate::health::Health::starts_again).
     fn audit(&self, from: &[u8], bytes_max: u64) -> Option<Audit> {
         let _ = (from, bytes_max);
         None
@@ -334,7 +335,7 @@ pub trait Log: Send + 'static {
 /// Finds corruption in a log before the data is needed. [`Log::scrubber`] makes it.
 ///
 /// ```
-/// use kv_repl::Log;
+/// use kv_repl::storage::Log;
 ///
 /// let dir = tempfile::tempdir()?;
 /// let (log, _) = kv_wal::Log::open(dir.path(), kv_wal::Options::default().with_segment_bytes(1 << 20))?;
@@ -390,7 +391,7 @@ impl SuspectEntries {
 /// The data that a log has lost.
 ///
 /// ```
-/// use kv_repl::LogCorruption;
+/// use kv_repl::storage::LogCorruption;
 /// use kv_repl::types::Index;
 ///
 /// let ranges = vec![(Index::new(4), Some(Index::new(6))), (Index::new(9), None)];
@@ -473,7 +474,7 @@ impl<R: LogReader> StoredEntries for R {
 /// An error of a log.
 ///
 /// ```
-/// use kv_repl::LogError;
+/// use kv_repl::storage::LogError;
 ///
 /// fn write(disk: impl FnOnce() -> std::io::Result<()>) -> Result<(), LogError> {
 ///     disk().map_err(|error| match error.kind() {

@@ -62,7 +62,7 @@ const OTHERS_START_WITHIN: Duration = Duration::from_secs(2);
 /// | make a new group | [`start`](Groups::start) on all of its nodes |
 /// | do that while a node is down | [`create`](Groups::create) on one node, `start` on the others |
 /// | start the groups after a restart | [`list`](Groups::list), then `start` for each |
-/// | back it up | [`Replica::backup_to`] on any node |
+/// | back it up | [`Backups::write_to`](crate::backups::Backups::write_to) on any node |
 /// | go back to a backup | `destroy` on all nodes, [`restore`](Groups::restore) on one or on each, then `start` on all |
 /// | drop one node's copy of it | [`remove`](Groups::remove) on that node |
 /// | delete it for good | [`destroy`](Groups::destroy) on all nodes |
@@ -89,10 +89,10 @@ const OTHERS_START_WITHIN: Duration = Duration::from_secs(2);
 ///
 /// If a group begins again on a majority of its nodes at once, it has no leader. Then make a
 /// directory with a copy of `log.given-up-1`, named `log`, and with the `.checkpoint` files of
-/// `groups/NUMBER` in a directory `checkpoints`. [`Replica::recover`] makes a cluster of a single
-/// node from it, from which your program can read the data. Give it a transport from
-/// [`SharedPort::group`](crate::transport::shared::SharedPort::group), and the addresses of the
-/// nodes.
+/// `groups/NUMBER` in a directory `checkpoints`. [`recovery::recover`](crate::recovery::recover)
+/// makes a cluster of a single node from it, from which your program can read the data. Give it a
+/// transport from [`SharedPort::group`](crate::transport::shared::SharedPort::group), and the
+/// addresses of the nodes.
 ///
 /// ```
 #[doc = include_str!("../doc/ledger.md")]
@@ -334,18 +334,21 @@ impl<T: Transport> Groups<T> {
         spawn_blocking(move || home.list()).await?
     }
 
-    /// Gives a group the state in a file of [`Replica::backup_to`], which may be from another group
-    /// or from a plain cluster. `id` is that of this node. The other groups go on meanwhile.
+    /// Gives a group the state in a file of
+    /// [`Backups::write_to`](crate::backups::Backups::write_to), which may be from another group or
+    /// from a plain cluster. `id` is that of this node. The other groups go on meanwhile.
     ///
     /// No node may have other data for the group: [destroy](Groups::destroy) it first, after you
     /// have [verified](BackupInfo::verify) the file. Restore it on one node or on each, then
     /// [start](Groups::start) it on all. It serves when all of them have the data.
     ///
-    /// For a state in another form, call [`Replica::restore`] with the directory `groups/NUMBER`.
+    /// For a state in another form, call [`backups::restore`](crate::backups::restore) with the
+    /// directory `groups/NUMBER`.
     ///
     /// # Errors
     ///
-    /// As for [`Replica::restore_from`]. Also if the group runs on this node, or has data here.
+    /// As for [`backups::restore_from`](crate::backups::restore_from). Also if the group runs on
+    /// this node, or has data here.
     pub async fn restore<S: StateMachine>(
         &self,
         group: u64,
@@ -372,7 +375,7 @@ impl<T: Transport> Groups<T> {
     /// Stops a group on this node, and removes this node's copy of it. Does nothing if the group is
     /// not here. If it is started again, it **gets its data back** from the nodes that still have
     /// it: to delete a group, use [`Groups::destroy`]. To leave a group, first take this node out
-    /// of it with [`Replica::remove_member`].
+    /// of it with [`Members::remove`](crate::members::Members::remove).
     ///
     /// This works on a full disk. It frees the group's files first. Its records in the log are
     /// freed when the other groups' older ones have been written again, while these groups wait.

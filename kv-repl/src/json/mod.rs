@@ -2,7 +2,8 @@
 //! counters of a node can be written by any format of serde.
 //!
 //! JSON tells the names of fields, so a later version of a type can have more of them: give them
-//! `#[serde(default)]`, and see `docs/state-machine-upgrade.md` for the other changes.
+//! `#[serde(default)]`, and see the [guide](crate::guides::state_machine_upgrade) for the other
+//! changes.
 
 mod exact;
 #[cfg(feature = "store")]

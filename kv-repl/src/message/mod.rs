@@ -90,8 +90,8 @@ pub enum Message {
     Introduce(Introduce),
     /// Answer to [`Message::Introduce`].
     IntroduceReply(IntroduceReply),
-    /// A request to the receiver's program: see [`Replica::call`](crate::Replica::call). Sent since
-    /// feature level 2, like its answer.
+    /// A request to the receiver's program: see [`Calls::send`](crate::calls::Calls::send). Sent
+    /// since feature level 2, like its answer.
     Call(Call),
     /// Answer to [`Message::Call`].
     CallReply(CallReply),

@@ -112,10 +112,12 @@ pub use self::transfer::TransferRefused;
 
 /// Former name of [`RaftStatus`].
 #[deprecated(note = "use `RaftStatus`")]
+#[doc(hidden)]
 pub type Status = RaftStatus;
 
 /// Former name of [`TransferRefused`].
 #[deprecated(note = "use `TransferRefused`")]
+#[doc(hidden)]
 pub type TransferError = TransferRefused;
 
 /// How far ahead of this node's term the term of a message may be. With one election a second, a

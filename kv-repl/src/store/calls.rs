@@ -275,6 +275,7 @@ impl ReplicatedStore {
     ///
     /// Those of the new name.
     #[deprecated(note = "use `get_stored`")]
+    #[doc(hidden)]
     pub async fn get_pair(&self, key: &[u8]) -> Result<Option<StoredValue>, StoreError> {
         self.get_stored(key).await
     }

@@ -41,7 +41,8 @@ impl ReplicatedStore {
     ///
     /// ```
     #[doc = include_str!("../doc/store.md")]
-    /// use kv_repl::kv_store::{Edit, SetRef};
+    /// use kv_repl::collections::Edit;
+    /// use kv_repl::kv_store::values::set::SetRef;
     ///
     /// let online = store.set("online");
     /// online.insert("ada").await?;

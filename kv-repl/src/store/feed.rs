@@ -18,6 +18,7 @@ const BYTES_MAX: usize = 256 << 20;
 /// What a [`Feed`] reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub enum FeedItem {
     /// An entry has sent this.
     Message(Message),
@@ -32,6 +33,7 @@ pub enum FeedItem {
 
 /// What has caused a [`FeedItem`]: see [`Feed::take_with_causes`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub enum FeedCause {
     /// The op of the entry. Messages and gaps always have this cause.
     Op,
@@ -45,7 +47,8 @@ pub enum FeedCause {
 /// ```
 #[doc = include_str!("../doc/store.md")]
 /// use kv_repl::FeedItem;
-/// use kv_store::{Message, Op};
+/// use kv_store::journal::Message;
+/// use kv_store::Op;
 ///
 /// # store.wait_ready(Duration::from_secs(60)).await?;
 /// let feed = store.feed();
@@ -56,6 +59,7 @@ pub enum FeedCause {
 /// assert_eq!(feed.take(), [FeedItem::Message(sent)]);
 #[doc = include_str!("../doc/store_end.md")]
 /// ```
+#[doc(hidden)]
 pub struct Feed(Arc<Queue>);
 
 #[derive(Default)]
@@ -123,6 +127,7 @@ impl fmt::Debug for Feed {
 
 impl ReplicatedStore {
     /// A feed that begins with the next entry. It [keeps the history](Self::keep_history) too.
+    #[doc(hidden)]
     pub fn feed(&self) -> Feed {
         Feed::of(&self.replica.inner.shared, self.replica.inner.watch_bytes_max)
     }

@@ -149,6 +149,7 @@ impl ReplicatedStore {
     /// `None` while expired keys are stored. A backup has none of them, but they count against the
     /// memory limit, so a replay without them could accept a write that the cluster refused. The
     /// next entries remove them: ask again after a moment.
+    #[doc(hidden)]
     pub fn backup_for_replay(&self) -> Option<(Backup, bytes::Bytes)> {
         let cluster = self.replica.cluster().unwrap_or_default();
         let has_expired = |store: &Store| store.next_expiry_ms().is_some_and(|next| next <= store.clock_ms());
@@ -157,9 +158,10 @@ impl ReplicatedStore {
     }
 
     /// Makes the directory of a node of a new cluster, with the data of a backup:
-    /// see [`Replica::restore`]. The whole backup is verified before the directory is touched.
-    /// Returns what is in it. It also takes a file of [`Replica::backup_to`], without its settings:
-    /// [`Replica::restore_from`] keeps those.
+    /// see [`backups::restore`](crate::backups::restore). The whole backup is verified before the
+    /// directory is touched. Returns what is in it. It also takes a file of
+    /// [`Backups::write_to`](crate::backups::Backups::write_to), without its settings:
+    /// [`backups::restore_from`](crate::backups::restore_from) keeps those.
     ///
     /// To restore a service of three nodes, restore the same backup on each, and start them as
     /// usual. It is enough to restore one of them: the others can have empty directories.
@@ -184,7 +186,8 @@ impl ReplicatedStore {
     ///
     /// # Errors
     ///
-    /// As for [`Replica::restore`]. [`RestoreError::State`](crate::RestoreError::State) has the
+    /// As for [`backups::restore`](crate::backups::restore).
+    /// [`RestoreError::State`](crate::RestoreError::State) has the
     /// [`BackupError`](kv_store::BackupError).
     pub fn restore(
         dir: &std::path::Path,
@@ -201,12 +204,14 @@ impl ReplicatedStore {
     }
 
     /// Makes any backup of a store readable for [`kv_store::backup`]. One of
-    /// [`backup`](ReplicatedStore::backup) is passed through. One of [`Replica::backup_to`] is
-    /// loaded into memory and converted, and keeps only these [settings](crate::Op::SetSetting).
+    /// [`backup`](ReplicatedStore::backup) is passed through. One of
+    /// [`Backups::write_to`](crate::backups::Backups::write_to) is loaded into memory and
+    /// converted, and keeps only these [settings](crate::Op::SetSetting).
     ///
     /// # Errors
     ///
-    /// The input cannot be read, or is a corrupt file of `backup_to`.
+    /// The input cannot be read, or is a corrupt file of `Backups::write_to`.
+    #[doc(hidden)]
     pub fn open_backup<'a>(
         input: impl std::io::Read + 'a,
         settings: &[&[u8]],
@@ -217,7 +222,7 @@ impl ReplicatedStore {
 
 impl crate::SavedState<Store> {
     /// The state of a backup, from what [`kv_store::backup::read`] returns. See
-    /// [`Replica::restore_saved`].
+    /// [`backups::restore_saved`](crate::backups::restore_saved).
     pub fn of_backup(machine: Store, backup: &kv_store::BackupSummary) -> Self {
         Self::of_summary(machine, backup)
     }

@@ -31,6 +31,7 @@ use crate::types::{Entry, Index};
 /// assert!(entries.iter().flat_map(|entry| entry.ops()).any(|op| matches!(op, Op::Put { .. })));
 #[doc = include_str!("../doc/store_end.md")]
 /// ```
+#[doc(hidden)]
 pub struct Tail {
     store: ReplicatedStore,
     entries: Entries,
@@ -51,6 +52,7 @@ enum Content {
 /// An entry, with what became of it. See [`Tail`].
 #[derive(Clone, Debug)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct Applied {
     /// Its index.
     pub index: Index,
@@ -73,7 +75,8 @@ pub struct Applied {
     parts: Option<Parts>,
 }
 
-/// Why a [`Tail`] has ended.
+/// Why an [`ElementWatch`](crate::collections::ElementWatch), or another reader of the entries that
+/// a node applies, has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum TailError {
@@ -269,12 +272,14 @@ impl fmt::Debug for Tail {
 impl ReplicatedStore {
     /// A tail that begins with the next entry, and ends when more than `bytes_max` of entries wait.
     /// It [keeps the history](Self::keep_history) too.
+    #[doc(hidden)]
     pub fn tail(&self, bytes_max: usize) -> Tail {
         Tail { store: self.clone(), entries: self.begin_tail(bytes_max, Content::Ops) }
     }
 
     /// The same, but its entries have their [mutations](Applied::mutations), and neither ops nor
     /// removed keys. A copy that repeats these needs no state of its own to know their results.
+    #[doc(hidden)]
     pub fn tail_of_mutations(&self, bytes_max: usize) -> Tail {
         Tail { store: self.clone(), entries: self.begin_tail(bytes_max, Content::Mutations) }
     }

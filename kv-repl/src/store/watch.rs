@@ -37,7 +37,7 @@ const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// as many of values of 16 KiB or more. A watch whose next change is no longer there ends with
 /// [`ChangesError::Gone`], and never delays the node. The same happens if the node was so far
 /// behind the others that it got a whole state from them, or if its state was
-/// [wrong](crate::Replica::is_diverged). Then read the state, and continue after its index.
+/// [wrong](crate::health::Health::is_diverged). Then read the state, and continue after its index.
 ///
 /// This keeps a copy of all flags up to date:
 ///

@@ -201,8 +201,8 @@ pub mod kind {
     pub const SEAT: Kind = Kind(9);
     /// A disk has begun another epoch. An older copy of that disk does not know it.
     pub const EPOCH: Kind = Kind(10);
-    /// Tells a node that the next entry is the command for its request: a
-    /// [`ReceiptId`](crate::ReceiptId), and then a note. It changes no state.
+    /// Tells a node that the next entry is the command for its request: the id of that
+    /// request, and then a note. It changes no state.
     pub const RECEIPT: Kind = Kind(11);
 
     /// Whether only the core or the founder of a cluster makes entries of this kind.

@@ -20,7 +20,7 @@ pub const DECIMAL_TEXT_BYTES_MAX: usize = 256;
 /// the smallest possible one, so equal numbers have equal bytes.
 ///
 /// ```
-/// use kv_store::Decimal;
+/// use kv_store::values::string::Decimal;
 ///
 /// let sum = Decimal::parse(b"0.1").unwrap().checked_add(Decimal::parse(b"2e-1").unwrap());
 /// assert_eq!(sum.unwrap().to_string(), "0.3");

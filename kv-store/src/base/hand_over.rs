@@ -29,6 +29,7 @@ const PREFIX: &str = "expiry-notices;";
 /// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct HandOver {
     /// The notices of these slots wait for a later setting, which decides whether they are sent.
     pub held: Slots,

@@ -6,7 +6,7 @@ use std::fmt;
 /// total order.
 ///
 /// ```
-/// use kv_store::Score;
+/// use kv_store::values::sorted_set::Score;
 ///
 /// assert!(Score::new(-1.5) < Score::new(f64::INFINITY));
 /// assert_eq!(Score::new(-0.0), Score::new(0.0));

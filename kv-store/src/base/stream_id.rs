@@ -9,7 +9,7 @@ use super::wire::Sink;
 /// The id of an entry of a stream. No entry has the default, 0-0.
 ///
 /// ```
-/// use kv_store::StreamId;
+/// use kv_store::values::stream::StreamId;
 ///
 /// let id = StreamId { ms: 7, sequence: u64::MAX };
 /// assert_eq!(id.next().map(|next| next.to_string()).as_deref(), Some("8-0"));

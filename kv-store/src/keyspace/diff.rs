@@ -285,6 +285,7 @@ impl DigestSource for ReadView {
 }
 
 /// The name of earlier releases.
+#[doc(hidden)]
 pub use StoredValueSummary as PairSummary;
 
 #[cfg(test)]

@@ -32,7 +32,8 @@ const SLACK_BYTES_MIN: u64 = 64 << 20;
 /// Which keys are removed at the memory limit, as in Redis.
 ///
 /// ```
-/// use kv_store::{EVICTION_SETTING, EvictionPolicy, Index, Op, Store};
+/// use kv_store::memory::{EVICTION_SETTING, EvictionPolicy};
+/// use kv_store::{Index, Op, Store};
 ///
 /// let mut store = Store::new([7; 32]);
 /// store.set_level(Store::LEVEL_MAX);

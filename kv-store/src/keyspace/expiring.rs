@@ -23,6 +23,7 @@ impl Store {
     /// assert_eq!(keys, [b"k"]);
     /// # Ok::<(), kv_store::OpError>(())
     /// ```
+    #[doc(hidden)]
     pub fn for_each_expired_at(&self, clock_ms: u64, mut visit: impl FnMut(Space, &[u8], Option<&[u8]>)) {
         if self.next_expiry_ms().is_none_or(|first_ms| first_ms > clock_ms) {
             return;

@@ -15,7 +15,8 @@ pub(super) const FORMULAS_SINCE: u16 = 5;
 /// [level 5](crate::Op#levels).
 ///
 /// ```
-/// use kv_store::{Condition, Expiry, Index, MEMORY_FORMULA_SETTING, MemoryFormula, Op, Store};
+/// use kv_store::memory::{MEMORY_FORMULA_SETTING, MemoryFormula};
+/// use kv_store::{Condition, Expiry, Index, Op, Store};
 ///
 /// let mut store = Store::new([7; 32]);
 /// store.set_level(Store::LEVEL_MAX);
@@ -69,6 +70,7 @@ impl ReadView {
     }
 
     /// The same by any formula.
+    #[doc(hidden)]
     pub fn memory_bytes_by(&self, formula: MemoryFormula) -> u64 {
         let own = self.tree.total();
         let (others, others_surcharge_bytes) = self.others.summary();

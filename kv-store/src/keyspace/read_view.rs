@@ -93,6 +93,7 @@ impl ReadView {
     /// assert_eq!(view.get(b"k"), store.get(b"k"));
     /// # Ok::<(), kv_store::OpError>(())
     /// ```
+    #[doc(hidden)]
     pub fn of_pairs(clock_ms: u64, pairs: impl IntoIterator<Item = (Bytes, StoredValue)>) -> ReadView {
         let mut view = ReadView::empty(None, clock_ms, None);
         for (key, stored) in pairs {
@@ -137,6 +138,7 @@ impl ReadView {
 
     /// The number of stored keys in all spaces but [`Space::SYSTEM`], and the size of their keys
     /// and values.
+    #[doc(hidden)]
     pub fn total_len_and_bytes(&self) -> (u64, u64) {
         let all = self.total();
         let system = self.tree_of(Space::SYSTEM).map(Tree::total).unwrap_or_default();
@@ -216,6 +218,7 @@ impl ReadView {
     }
 
     /// Whether it has the [`CLOCK_HOLD_KEY`].
+    #[doc(hidden)]
     pub fn is_clock_held(&self) -> bool {
         self.tree_of(Space::SYSTEM).is_some_and(|tree| tree.get(CLOCK_HOLD_KEY).is_some())
     }
@@ -234,6 +237,7 @@ impl ReadView {
     /// Whether a key is in the slots of [`SLOTS_SETTING`](crate::SLOTS_SETTING), or there is no
     /// such setting. Other keys are on their way from or to another store: ops treat them like all
     /// keys, but they are never evicted, and cause no [notices](crate::Message::Notice).
+    #[doc(hidden)]
     pub fn owns(&self, key: &[u8]) -> bool {
         self.owned_slots().is_none_or(|slots| slots.contains(slot_of(key)))
     }
@@ -254,6 +258,7 @@ impl ReadView {
 
     /// All settings as bytes, for a copy to which later ops will be applied: see
     /// [`Store::replace_settings`](crate::Store::replace_settings). Empty if there are none.
+    #[doc(hidden)]
     pub fn settings_bytes(&self) -> Bytes {
         self.settings.as_ref().map_or_else(Bytes::new, |settings| settings.encode().into())
     }
@@ -303,6 +308,7 @@ impl ReadView {
 
     /// Whether its sums and its state hash describe its keys. They do not in a view that was made
     /// [of pairs](ReadView::of_pairs), or after [`stop_hashing`](crate::Store::stop_hashing).
+    #[doc(hidden)]
     pub fn has_sums(&self) -> bool {
         self.tree.secret().is_some_and(|secret| !secret.is_stopped())
     }

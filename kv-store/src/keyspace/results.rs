@@ -14,6 +14,7 @@ type Built = (Fingerprint, Mutex<Option<Collection>>);
 /// or it is dropped.
 #[derive(Debug)]
 #[must_use]
+#[doc(hidden)]
 pub struct Prepared {
     pub(crate) results: Vec<Arc<Built>>,
 }

@@ -158,6 +158,7 @@ impl Store {
     /// assert_eq!(copy.setting(b"greeting").unwrap(), "hello");
     /// # Ok::<(), kv_store::OpError>(())
     /// ```
+    #[doc(hidden)]
     pub fn replace_settings(&mut self, bytes: &[u8]) -> bool {
         let settings = if bytes.is_empty() { None } else { Settings::decode(bytes) };
         let is_valid = bytes.is_empty() || settings.is_some();
@@ -170,6 +171,7 @@ impl Store {
 
     /// From now on, ops need not name the [rules](ReadView::rules) in force. This is for a
     /// [`fork`](Store::fork) on which ops are tried before they are made.
+    #[doc(hidden)]
     pub fn ignore_rules(&mut self) {
         self.ignores_rules = true;
     }
@@ -177,6 +179,7 @@ impl Store {
     /// From now on, ops that would grow the state beyond this size are refused, whatever its memory
     /// limit is, and none evicts. This is for a [`fork`](Store::fork) on which ops are tried that
     /// will be one entry.
+    #[doc(hidden)]
     pub fn set_trial_limit(&mut self, bytes: u64) {
         self.trial_limit_bytes = Some(bytes);
     }
@@ -184,11 +187,13 @@ impl Store {
     /// From now on, writes hash nothing. This is for a [`fork`](Store::fork) on which ops are
     /// tried. Its digests mean nothing afterwards, no [condition on a range](crate::Target::Range)
     /// holds, and it cannot become a checkpoint.
+    #[doc(hidden)]
     pub fn stop_hashing(&mut self) {
         self.state.tree.stop_hashing();
     }
 
     /// Ends a [trial limit](Store::set_trial_limit): the memory limit applies again.
+    #[doc(hidden)]
     pub fn clear_trial_limit(&mut self) {
         self.trial_limit_bytes = None;
     }
@@ -271,12 +276,14 @@ impl Store {
 
     /// The old name of [`Self::next_expiry_ms`].
     #[deprecated(note = "use `next_expiry_ms`")]
+    #[doc(hidden)]
     pub fn next_deadline_ms(&self) -> Option<u64> {
         self.next_expiry_ms()
     }
 
     /// The time at which TTLs of keys begin, and that streams note. It is that of the clock, or of
     /// the last entry while the clock is [held](crate::CLOCK_HOLD_KEY).
+    #[doc(hidden)]
     pub fn now_ms(&self) -> u64 {
         self.state.clock_ms.max(self.stamp_ms)
     }
@@ -288,6 +295,7 @@ impl Store {
 
     /// The old name of [`Self::expiring_count`].
     #[deprecated(note = "use `expiring_count`")]
+    #[doc(hidden)]
     pub fn deadlines_count(&self) -> u64 {
         self.expiring_count()
     }
@@ -299,6 +307,7 @@ impl Store {
 
     /// The old name of [`Self::expiring_count_in`].
     #[deprecated(note = "use `expiring_count_in`")]
+    #[doc(hidden)]
     pub fn deadlines_count_in(&self, space: Space) -> u64 {
         self.expiring_count_in(space)
     }
@@ -306,6 +315,7 @@ impl Store {
     /// How many changes its ops have made, as a [`Version`](crate::Version) counts them. If an
     /// entry leaves this number as it is, its op has changed no key. Each `Store` counts from
     /// zero.
+    #[doc(hidden)]
     pub fn changes_count(&self) -> u64 {
         self.changes_count
     }

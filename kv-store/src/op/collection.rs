@@ -53,7 +53,8 @@ pub enum CollectionOp<'a> {
     Stream {
         /// The change.
         op: StreamOp<'a>,
-        /// The time for ids and idle times, in place of the replicated clock: see [`Op::pin`].
+        /// The time for ids and idle times, in place of the replicated clock, when an op is
+        /// replayed.
         at_ms: Option<u64>,
     },
     /// On a list or sorted set whose elements are parked when they are taken.

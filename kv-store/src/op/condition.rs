@@ -10,7 +10,8 @@ use crate::storage::digest::Sum;
 /// with an operand.
 ///
 /// ```
-/// use kv_store::{Compare, Failure, Index, Op, Outcome, Relation, Store, Target};
+/// use kv_store::transactions::{Compare, Failure, Relation, Target};
+/// use kv_store::{Index, Op, Outcome, Store};
 ///
 /// // Increments `visits`, but only if `open` has the value `yes`.
 /// let open = Compare { key: b"open", target: Target::Value(b"yes"), relation: Relation::Equal };

@@ -27,8 +27,6 @@ impl Op<'_> {
     /// use kv_store::Op;
     ///
     /// assert_eq!((Op::Clear.level(), Op::Clock.level()), (1, 2));
-    /// assert_eq!(Op::level_of(&Op::Clock.encode()?), 2);
-    /// # Ok::<(), kv_store::OpError>(())
     /// ```
     pub fn level(&self) -> u16 {
         match self {

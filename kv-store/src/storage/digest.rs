@@ -95,7 +95,8 @@ const FIELDS_BYTES: usize = 36;
 /// its range is empty.
 ///
 /// ```
-/// use kv_store::{HASH_FUNCTION_SETTING, HashFunction, Index, Op, Store};
+/// use kv_store::integrity::{HASH_FUNCTION_SETTING, HashFunction};
+/// use kv_store::{Index, Op, Store};
 ///
 /// let mut store = Store::new([7; 32]);
 /// store.set_level(Store::LEVEL_MAX);

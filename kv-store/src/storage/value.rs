@@ -274,6 +274,7 @@ impl<'a> StoredValueRef<'a> {
 
     /// The old name of [`Self::to_stored`].
     #[deprecated(note = "use `to_stored`")]
+    #[doc(hidden)]
     pub fn to_pair(&self) -> StoredValue {
         self.to_stored()
     }

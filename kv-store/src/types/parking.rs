@@ -32,7 +32,9 @@ const NAME_RANGES: [(&[u8], &[u8]); 2] = [(b"parked:", b"parked;"), (b"popped:",
 /// clearing a space deletes its copies whose names begin with `parked:` or `popped:`.
 ///
 /// ```
-/// use kv_store::{End, Index, Kind, ListOp, ListRef, ParkOp, Parked, Space, Store};
+/// use kv_store::values::{End, ParkOp, Parked};
+/// use kv_store::values::list::{ListOp, ListRef};
+/// use kv_store::{Index, Kind, Space, Store};
 ///
 /// let mut store = Store::new([7; 32]);
 /// store.set_level(Store::LEVEL_MAX);

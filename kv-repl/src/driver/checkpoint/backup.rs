@@ -24,7 +24,7 @@ use crate::types::EntryId;
 pub(super) const NAME: &[u8; 14] = b"kv-repl backup";
 const VERSION: u16 = 1;
 
-/// What a backup file contains. See [`Replica::backup_to`](crate::Replica::backup_to) for an
+/// What a backup file contains. See [`Backups::write_to`](crate::backups::Backups::write_to) for an
 /// example.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -37,7 +37,7 @@ pub struct BackupInfo {
     pub clock_ms: u64,
     /// The id of the cluster, as in [`ReplicaStatus::cluster`](crate::ReplicaStatus::cluster).
     pub cluster: [u8; 32],
-    /// The [mark](crate::Replica::founding_mark) of the cluster.
+    /// The [mark](crate::Replica::bootstrap_mark) of the cluster.
     pub founding_mark: [u8; 8],
     /// The last 32 bytes of the file: the SHA-256 of all before them.
     pub checksum: [u8; 32],

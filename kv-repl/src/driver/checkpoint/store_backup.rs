@@ -1,6 +1,6 @@
 //! Lets every reader of backups take both formats, if the state machine is the store.
 //!
-//! `Replica::backup_to` writes the format of [`backup`], which suits any state machine.
+//! `Backups::write_to` writes the format of [`backup`], which suits any state machine.
 //! `ReplicatedStore::backup` and kv-node write that of kv-store, which has no secret.
 
 use std::any::{Any, TypeId};

@@ -1,4 +1,4 @@
-//! Calls between the programs that run the nodes: see [`Replica::call`](crate::Replica::call).
+//! Calls between the programs that run the nodes: see [`Calls::send`](crate::calls::Calls::send).
 //!
 //! ```text
 //!  program --call--> event loop --Call-------> event loop --> task that runs the program's handler

@@ -48,7 +48,7 @@ use crate::types::{Entry, EntryId, Index, Member, NodeId};
 /// After so many deaths at an entry, a node halts there.
 pub(crate) const DEATHS_MAX: u64 = 2;
 
-/// The entry at which a node has halted: see [`Replica::halt`](crate::Replica::halt).
+/// The entry at which a node has halted: see [`Health::halt`](crate::health::Health::halt).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Halt {

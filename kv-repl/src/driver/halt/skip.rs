@@ -20,7 +20,7 @@ use crate::types::{Entry, EntryId, Index, NodeId, kind};
 
 const READ_BYTES: usize = 4 << 20;
 
-/// What a skip does: see [`Replica::skip_entry`](crate::Replica::skip_entry).
+/// What a skip does: see [`Health::skip_entry`](crate::health::Health::skip_entry).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Skip {

@@ -5,20 +5,11 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 
 use super::replica::Replica;
-use crate::driver::audit::StateCorruption;
-use crate::driver::auditor::stop_corrupt;
 use crate::driver::error::EntriesError;
 use crate::driver::traits::StateMachine;
 use crate::types::{Entry, EntryId, Index};
 
 impl<S: StateMachine> Replica<S> {
-    /// Tells the node that its state in memory is corrupt, for example because a backup has found
-    /// that. As after a failed [audit](StateMachine::audit), it refuses all requests, stops, and
-    /// [should be opened again](Replica::starts_again).
-    pub fn report_corruption(&self, corruption: &StateCorruption) {
-        stop_corrupt(&self.inner.shared, &self.inner.core, corruption);
-    }
-
     /// The entries that this node has applied, from `from` on, as its log has them: as many as fit
     /// in `bytes_max`, but at least one; none if it has not applied that entry yet, or its own disk
     /// does not have it yet. They are the same on every node. [`Replay`](crate::Replay) applies
@@ -30,6 +21,7 @@ impl<S: StateMachine> Replica<S> {
     /// # Errors
     ///
     /// The log no longer has the first of these entries, or cannot read it.
+    #[doc(hidden)]
     pub fn applied_entries(&self, from: Index, bytes_max: usize) -> Result<Vec<Entry>, EntriesError> {
         let log = &self.inner.log;
         let applied = self.inner.shared.applied();
@@ -53,6 +45,7 @@ impl<S: StateMachine> Replica<S> {
     }
 
     /// The first entry that the log of this node still has.
+    #[doc(hidden)]
     pub fn first_kept_entry(&self) -> Index {
         self.inner.log.first_kept()
     }
@@ -61,6 +54,7 @@ impl<S: StateMachine> Replica<S> {
     /// none, as at the start of a node. Call it again as soon as they are copied. The log waits for
     /// this no longer than for a [follower](crate::ReplicaConfig::checkpoint_log_bytes) that is
     /// behind.
+    #[doc(hidden)]
     pub fn keep_entries_after(&self, last: Option<Index>) {
         self.inner.shared.needed_after.store(last.map_or(u64::MAX, Index::get), Ordering::Release);
     }
@@ -68,6 +62,7 @@ impl<S: StateMachine> Replica<S> {
     /// What `look` returns for this node's own state, with what a [`Replay`](crate::Replay) needs
     /// to begin there: the last entry in it, and the replication state, without the secret of the
     /// cluster. Commands wait while `look` runs.
+    #[doc(hidden)]
     pub fn copy_for_replay<T>(&self, look: impl FnOnce(&S) -> T) -> (T, EntryId, Bytes) {
         let state = self.inner.shared.look();
         (look(&state.machine), state.applied, state.blob_without_secret())

@@ -9,7 +9,7 @@ use kv_wal::fs::RealFs;
 use thiserror::Error;
 use tokio::task::spawn_blocking;
 
-use super::replica::Replica;
+use super::topics::Backups;
 use crate::driver::audit::StateCorruption;
 use crate::driver::checkpoint::backup::{self, BackupInfo};
 use crate::driver::error::ReadError;
@@ -19,7 +19,7 @@ use crate::driver::traits::StateMachine;
 
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// Why no backup was written. See [`Replica::backup_to`] for an example.
+/// Why no backup was written. See [`Backups::write_to`] for an example.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum BackupError {
@@ -39,7 +39,7 @@ pub enum BackupError {
     },
 }
 
-impl<S: StateMachine> Replica<S> {
+impl<S: StateMachine> Backups<'_, S> {
     /// Writes a backup with every write that was confirmed before the call. Works on every node.
     /// Commands go on meanwhile: a [view](StateMachine::view) is streamed to the file.
     ///
@@ -55,11 +55,11 @@ impl<S: StateMachine> Replica<S> {
     #[doc = include_str!("../../doc/node.md")]
     /// node.write("alice 5".to_owned()).await?;
     /// let file = dir.path().join("ledger.backup");
-    /// let written = node.backup_to(&file).await?;
+    /// let written = node.backups().write_to(&file).await?;
     /// assert_eq!(BackupInfo::verify(&file)?, written);
     ///
     /// let new = dir.path().join("new");
-    /// Replica::<Ledger>::restore_from(&new, 1, &file)?;
+    /// backups::restore_from::<Ledger>(&new, 1, &file)?;
     /// let config = ReplicaConfig::new(1, new, [(1, "new")]);
     /// let restored = Replica::<Ledger>::open(config, network.transport("new")).await?;
     /// assert_eq!(restored.write("alice 1".to_owned()).await?, Some(6));
@@ -70,37 +70,32 @@ impl<S: StateMachine> Replica<S> {
     /// # Errors
     ///
     /// See [`BackupError`].
-    pub async fn backup_to(&self, file: &Path) -> Result<BackupInfo, BackupError> {
-        self.barrier(Consistency::Linearizable).await?;
-        self.backup_local_to(file).await
+    pub async fn write_to(self, file: &Path) -> Result<BackupInfo, BackupError> {
+        self.replica.barrier(Consistency::Linearizable).await?;
+        self.write_local_to(file).await
     }
 
-    /// Like [`Replica::backup_to`], with this node's [own state](Replica::local), which may lack
-    /// confirmed writes. Use it if the cluster has no quorum.
+    /// Like [`Backups::write_to`], with this node's [own state](crate::Replica::local), which may
+    /// lack confirmed writes. Use it if the cluster has no quorum.
     ///
     /// # Errors
     ///
     /// See [`BackupError`].
-    pub async fn backup_local_to(&self, file: &Path) -> Result<BackupInfo, BackupError> {
+    pub async fn write_local_to(self, file: &Path) -> Result<BackupInfo, BackupError> {
         let (view, info) = self.state_to_back_up()?;
         let path = file.to_owned();
         let written = spawn_blocking(move || write_file::<S>(view, info, &path)).await;
         written.unwrap_or_else(|panic| Err(panic.into())).map_err(|source| {
             if let Some(corruption) = StateCorruption::within(&source) {
-                self.report_corruption(corruption);
+                self.replica.health().report_corruption(corruption);
             }
             BackupError::File { path: file.to_owned(), source }
         })
     }
 
-    /// The data directory of this node.
-    pub fn dir(&self) -> &Path {
-        &self.inner.dir
-    }
-
     fn state_to_back_up(&self) -> Result<(S::View, BackupInfo), BackupError> {
-        let state = self.inner.shared.look();
-        if !self.inner.shared.may_serve() {
+        let state = self.replica.inner.shared.look();
+        if !self.replica.inner.shared.may_serve() {
             return Err(ReadError::Diverged.into());
         }
         let record = state.bootstrap.as_ref().ok_or(BackupError::NoState)?;

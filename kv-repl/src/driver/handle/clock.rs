@@ -9,6 +9,7 @@ use crate::driver::traits::StateMachine;
 impl<S: StateMachine> Replica<S> {
     /// How far [`Replica::clock_ms`] may be behind the true time, in milliseconds. It can step
     /// forward by as much. `None` until this node knows the clocks of a majority.
+    #[doc(hidden)]
     pub fn clock_lag_ms(&self) -> Option<u64> {
         self.inner.shared.time.lag_ms_at(monotonic())
     }

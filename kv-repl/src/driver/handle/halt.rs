@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
-use super::replica::Replica;
+use super::topics::Health;
 use crate::driver::halt::skip::{Skip, SkipError};
 use crate::driver::halt::{Halt, Position};
 use crate::driver::rescue::calls::{Party, Report, Verb};
@@ -16,32 +16,32 @@ use crate::types::{EntryId, Index, NodeId};
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(3);
 const ASK_INTERVAL: Duration = Duration::from_millis(50);
 
-impl<S: StateMachine> Replica<S> {
+impl<S: StateMachine> Health<'_, S> {
     /// The entry at which this node has [halted](crate::ReplicaConfig::halts_at_fatal_entries), if
     /// it has.
     pub fn halt(&self) -> Option<Halt> {
-        self.inner.shared.halting.get()?.halt()
+        self.replica.inner.shared.halting.get()?.halt()
     }
 
-    /// What [`Replica::skip_entry`] would do. It changes nothing.
+    /// What [`Health::skip_entry`] would do. It changes nothing.
     ///
     /// # Errors
     ///
-    /// As for [`Replica::skip_entry`].
-    pub async fn plan_skip(&self, index: Index) -> Result<Skip, SkipError> {
+    /// As for [`Health::skip_entry`].
+    pub async fn plan_skip(self, index: Index) -> Result<Skip, SkipError> {
         let (party, entry) = self.halted_at(index)?;
         ask_all(&party, Verb::Ask, entry).await?;
         plan(&party, entry).await
     }
 
     /// Lets the cluster go on without the entry at which all its members have halted. Each of them
-    /// then stops, and has to be [opened again](Replica::starts_again).
+    /// then stops, and has to be [opened again](Health::starts_again).
     ///
     /// ```
     #[doc = include_str!("../../doc/ledger.md")]
     #[doc = include_str!("../../doc/node.md")]
-    /// if let Some(halt) = node.halt() {
-    ///     let skip = node.skip_entry(halt.entry.index).await?;
+    /// if let Some(halt) = node.health().halt() {
+    ///     let skip = node.health().skip_entry(halt.entry.index).await?;
     ///     println!("dropped {} commands", skip.dropped.len());
     /// }
     #[doc = include_str!("../../doc/end.md")]
@@ -51,7 +51,7 @@ impl<S: StateMachine> Replica<S> {
     ///
     /// A member has applied the entry, has not halted there, or cannot be asked. If that changes
     /// during the call, some members may have promised not to apply the entry: call it again.
-    pub async fn skip_entry(&self, index: Index) -> Result<Skip, SkipError> {
+    pub async fn skip_entry(self, index: Index) -> Result<Skip, SkipError> {
         self.plan_skip(index).await?;
         let (party, entry) = self.halted_at(index)?;
         ask_all(&party, Verb::Pledge, entry).await?;
@@ -60,13 +60,13 @@ impl<S: StateMachine> Replica<S> {
         // A member that misses this learns it from the others.
         let told = join_all(party.members().into_iter().map(|member| party.ask(member.id, Verb::Decide, entry))).await;
         let is_decided = told.iter().flatten().any(|report| report.position == Position::Skipped);
-        if is_decided { Ok(skip) } else { Err(SkipError::NoAnswer { node: self.inner.me.id }) }
+        if is_decided { Ok(skip) } else { Err(SkipError::NoAnswer { node: self.replica.inner.me.id }) }
     }
 
     fn halted_at(&self, index: Index) -> Result<(Party<S>, EntryId), SkipError> {
-        let node = self.inner.me.id;
-        let shared = &self.inner.shared;
-        let party = Party::of(shared, &self.inner.core).ok_or(SkipError::NotHalted { node })?;
+        let node = self.replica.inner.me.id;
+        let shared = &self.replica.inner.shared;
+        let party = Party::of(shared, &self.replica.inner.core).ok_or(SkipError::NotHalted { node })?;
         match party.halting.halt() {
             _ if party.halting.skipped().is_some_and(|entry| entry.index == index) => Err(SkipError::AlreadySkipped),
             _ if shared.applied() >= index => Err(SkipError::Applied { node }),

@@ -3,38 +3,38 @@
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::replica::Replica;
+use super::topics::Members;
 use crate::driver::error::TransferError;
 use crate::driver::events::NodeEvent;
 use crate::driver::traits::StateMachine;
 use crate::types::NodeId;
 
-impl<S: StateMachine> Replica<S> {
+impl<S: StateMachine> Members<'_, S> {
     /// Transfers leadership from this node to another one, and returns when that node is the leader
     /// (thesis, section 3.10). Meanwhile, writes wait for the new leader.
     ///
     /// # Errors
     ///
     /// See [`TransferError`]. After an error, this node may still be the leader.
-    pub async fn transfer_leadership(&self, to: NodeId) -> Result<(), TransferError> {
+    pub async fn transfer_leadership(self, to: NodeId) -> Result<(), TransferError> {
         self.transfer(Some(to)).await.map(drop)
     }
 
-    /// Like [`Replica::transfer_leadership`], to the voter whose log is closest to that of this
+    /// Like [`Members::transfer_leadership`], to the voter whose log is closest to that of this
     /// node. Returns the new leader.
     ///
     /// # Errors
     ///
     /// See [`TransferError`]. After an error, this node may still be the leader.
-    pub async fn transfer_to_successor(&self) -> Result<NodeId, TransferError> {
+    pub async fn transfer_to_successor(self) -> Result<NodeId, TransferError> {
         self.transfer(None).await
     }
 
-    async fn transfer(&self, to: Option<NodeId>) -> Result<NodeId, TransferError> {
+    async fn transfer(self, to: Option<NodeId>) -> Result<NodeId, TransferError> {
         let to = self.hand_over(to).await?;
-        let mut core = self.inner.shared.core.subscribe();
+        let mut core = self.replica.inner.shared.core.subscribe();
         let decided = core.wait_for(|core| core.transfer_to.is_none() && core.leader.is_some());
-        let leader = match timeout(self.inner.write_timeout, decided).await {
+        let leader = match timeout(self.replica.inner.write_timeout, decided).await {
             Ok(Ok(core)) => core.leader,
             _ => None,
         };
@@ -42,9 +42,9 @@ impl<S: StateMachine> Replica<S> {
     }
 
     /// Begins a transfer of leadership, and returns the target.
-    pub(super) async fn hand_over(&self, to: Option<NodeId>) -> Result<NodeId, TransferError> {
+    pub(super) async fn hand_over(self, to: Option<NodeId>) -> Result<NodeId, TransferError> {
         let (reply, answer) = oneshot::channel();
-        self.inner.core.tell(NodeEvent::Transfer { to, reply });
+        self.replica.inner.core.tell(NodeEvent::Transfer { to, reply });
         Ok(answer.await.map_err(|_| TransferError::Stopped)??)
     }
 }

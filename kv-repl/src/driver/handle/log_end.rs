@@ -11,11 +11,12 @@ use crate::types::Index;
 #[doc = include_str!("../../doc/ledger.md")]
 #[doc = include_str!("../../doc/node.md")]
 /// let end = node.log_end();
-/// let later = node.mark().await?;
+/// let later = node.marks().add().await?;
 /// assert!(!node.had_entry(end, later));
 #[doc = include_str!("../../doc/end.md")]
 /// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[doc(hidden)]
 pub struct LogEnd {
     last: Index,
     overwrites_count: usize,
@@ -23,6 +24,7 @@ pub struct LogEnd {
 
 impl<S: StateMachine> Replica<S> {
     /// The present end of this node's durable log, with the entries that are not committed yet.
+    #[doc(hidden)]
     pub fn log_end(&self) -> LogEnd {
         let core = self.inner.shared.core.borrow();
         LogEnd { last: core.durable, overwrites_count: core.overwrites_count }
@@ -30,6 +32,7 @@ impl<S: StateMachine> Replica<S> {
 
     /// Whether the entry that this node has applied at `index` was in its log at `end`. It was not
     /// if that part was overwritten since, or replaced by a checkpoint.
+    #[doc(hidden)]
     pub fn had_entry(&self, end: LogEnd, index: Index) -> bool {
         let overwrites = &self.inner.shared.overwrites;
         index <= end.last && overwrites.lock().iter().skip(end.overwrites_count).all(|first| index < *first)

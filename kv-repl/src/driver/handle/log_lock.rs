@@ -23,6 +23,7 @@ const BYTES_PER_TIMEOUT: usize = 8 << 20;
 
 /// The right to append the next entries of the log: see [`Replica::lock_log`]. Dropping it lets
 /// other writes go on.
+#[doc(hidden)]
 pub struct LogLock<S: StateMachine> {
     replica: Replica<S>,
     request: LockRequest,
@@ -58,6 +59,7 @@ impl<S: StateMachine> Replica<S> {
     /// # Errors
     ///
     /// See [`LockError`].
+    #[doc(hidden)]
     pub async fn lock_log(&self, hold_max: Duration) -> Result<LogLock<S>, LockError> {
         let locked = async {
             if self.inner.shared.core.borrow().role != Role::Leader {
@@ -97,6 +99,7 @@ impl<S: StateMachine> Replica<S> {
     /// assert!(matches!(outcomes.await[..], [Derived::Executed(_)]));
     #[doc = include_str!("../../doc/end.md")]
     /// ```
+    #[doc(hidden)]
     pub async fn lock_log_behind(&self, earlier: AppendId, hold_max: Duration) -> Option<LogLock<S>> {
         let (request, grant) = LockRequest::send(&self.inner.core, hold_max, Some(earlier));
         Some(LogLock { replica: self.clone(), grant: grant.await.ok()?, request })
@@ -105,18 +108,21 @@ impl<S: StateMachine> Replica<S> {
     /// Prepares a request to the leader's program that must be executed exactly once, also if the
     /// leader fails before it answers.
     ///
-    /// Send [`Receipts::id`] with the [call](Replica::call) to [`Receipts::leader`]. That program
-    /// puts it into the [`DerivedCommand::receipt`] of each command for the request. If no answer
-    /// comes, [`Receipts::next`] tells which commands were executed, and when no more can be.
+    /// Send [`Receipts::id`] with the [call](crate::calls::Calls::send) to [`Receipts::leader`].
+    /// That program puts it into the [`DerivedCommand::receipt`] of each command for the request.
+    /// If no answer comes, [`Receipts::next`] tells which commands were executed, and when no more
+    /// can be.
     ///
     /// Returns `None` if this node knows no leader, or if the cluster has a node of a release
     /// before 0.1.2.
+    #[doc(hidden)]
     pub fn expect_receipts(&self) -> Option<Receipts> {
         expect_receipts(&self.inner.shared, self.inner.me.id)
     }
 
     /// How long a write or call of this node waits: see
     /// [`ReplicaConfig::write_timeout`](crate::ReplicaConfig::write_timeout).
+    #[doc(hidden)]
     pub fn write_timeout(&self) -> Duration {
         self.inner.write_timeout
     }

@@ -3,32 +3,32 @@
 use bytes::Bytes;
 use tokio::time::timeout;
 
-use super::replica::Replica;
+use super::topics::Marks;
 use crate::driver::error::WriteError;
-use crate::driver::shared::{Answer, Comparison};
+use crate::driver::shared::{Answer, Comparison, Mark};
 use crate::driver::traits::StateMachine;
 use crate::types::{Index, Kind, kind};
 
-impl<S: StateMachine> Replica<S> {
+impl<S: StateMachine> Marks<'_, S> {
     /// Appends a mark to the log, and returns its position. When a replica applies the mark, it
-    /// notes its state hash and the state with that hash: see [`Replica::marked`]. The hash must be
+    /// notes its state hash and the state with that hash: see [`Marks::get`]. The hash must be
     /// the same on all nodes. A kept state can take as much memory as the present one, until
-    /// [`Replica::unmark`].
+    /// [`Marks::release`].
     ///
     /// # Errors
     ///
-    /// As for [`Replica::write`].
-    pub async fn mark(&self) -> Result<Index, WriteError> {
+    /// As for [`Replica::write`](crate::Replica::write).
+    pub async fn add(self) -> Result<Index, WriteError> {
         self.append_mark(None).await
     }
 
-    /// As [`Replica::mark`], but the replicas only compare their hashes, and keep no state. Nodes
+    /// As [`Marks::add`], but the replicas only compare their hashes, and keep no state. Nodes
     /// of a release without this call keep one.
     ///
     /// # Errors
     ///
-    /// As for [`Replica::write`].
-    pub async fn compare_states(&self) -> Result<Index, WriteError> {
+    /// As for [`Replica::write`](crate::Replica::write).
+    pub async fn compare(self) -> Result<Index, WriteError> {
         self.append_mark(Some(Index::ZERO)).await
     }
 
@@ -40,13 +40,13 @@ impl<S: StateMachine> Replica<S> {
     ///
     /// [`WriteError::Diverged`] if the state was found wrong or was replaced, and
     /// [`WriteError::Unknown`] if no majority has agreed within the write timeout. Otherwise as for
-    /// [`Replica::write`].
-    pub async fn confirm_state(&self) -> Result<(), WriteError> {
-        let comparison = Comparison::begin(&self.inner.shared);
-        let mark = self.compare_states().await?;
-        let mut stopped = self.inner.shared.stopped.subscribe();
+    /// [`Replica::write`](crate::Replica::write).
+    pub async fn confirm(self) -> Result<(), WriteError> {
+        let comparison = Comparison::begin(&self.replica.inner.shared);
+        let mark = self.compare().await?;
+        let mut stopped = self.replica.inner.shared.stopped.subscribe();
         tokio::select! {
-            agrees = timeout(self.inner.write_timeout, comparison.agrees_at(mark)) => {
+            agrees = timeout(self.replica.inner.write_timeout, comparison.agrees_at(mark)) => {
                 agrees.map_err(|_| WriteError::Unknown)?.then_some(()).ok_or(WriteError::Diverged)
             }
             _ = stopped.wait_for(Option::is_some) => Err(WriteError::Stopped),
@@ -58,13 +58,25 @@ impl<S: StateMachine> Replica<S> {
     ///
     /// # Errors
     ///
-    /// As for [`Replica::write`].
-    pub async fn unmark(&self, index: Index) -> Result<(), WriteError> {
+    /// As for [`Replica::write`](crate::Replica::write).
+    pub async fn release(self, index: Index) -> Result<(), WriteError> {
         self.append_mark(Some(index)).await.map(drop)
     }
 
-    async fn append_mark(&self, releases: Option<Index>) -> Result<Index, WriteError> {
-        match self.replicate(vec![mark_entry(releases)]).await?.pop() {
+    /// The state hash and state that this node noted at the mark at `index`; `None` if the node has
+    /// not applied that mark yet, or no longer keeps it. The last eight marks are kept.
+    pub fn get(&self, index: Index) -> Option<Mark<S>> {
+        self.replica.inner.shared.mark(index)
+    }
+
+    /// The state hashes that this node noted at the last marks, oldest first. Those of all nodes at
+    /// one index are equal, unless a state is wrong.
+    pub fn hashes(&self) -> Vec<(Index, [u8; 32])> {
+        self.replica.inner.shared.hashes()
+    }
+
+    async fn append_mark(self, releases: Option<Index>) -> Result<Index, WriteError> {
+        match self.replica.replicate(vec![mark_entry(releases)]).await?.pop() {
             Some(Answer::Marked(index)) => Ok(index),
             _ => Err(WriteError::Unknown),
         }

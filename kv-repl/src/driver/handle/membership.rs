@@ -8,7 +8,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
-use super::replica::Replica;
+use super::topics::Members;
 use crate::driver::error::{CallError, LevelError, MembershipError};
 use crate::driver::event_loop::member_requests;
 use crate::driver::events::NodeEvent;
@@ -20,14 +20,14 @@ use crate::types::{ADDRESS_BYTES_MAX, EntryId, Index, Levels, Member, NodeId, Pl
 
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-impl<S: StateMachine> Replica<S> {
+impl<S: StateMachine> Members<'_, S> {
     /// Adds a voter that the other nodes reach at `address`, and returns when it votes. Works on
     /// every member. Start the new node with an empty directory, before or after this call. It gets
     /// the log or a checkpoint before it votes.
     ///
-    /// [`Replica::join`] is made for new nodes. [`Replica::open`] works as well, if a node in its
-    /// list of peers belongs to the cluster: with other empty nodes alone, it would found a new
-    /// one.
+    /// [`Replica::join`](crate::Replica::join) is made for new nodes.
+    /// [`Replica::open`](crate::Replica::open) works as well, if a node in its list of peers
+    /// belongs to the cluster: with other empty nodes alone, it would found a new one.
     ///
     /// If the node is a voter already, this changes its address. If it has lost its disk since, it
     /// first has to catch up as a learner, and this call waits until it votes again.
@@ -38,18 +38,18 @@ impl<S: StateMachine> Replica<S> {
     /// # Errors
     ///
     /// See [`MembershipError`].
-    pub async fn add_member(&self, id: impl Into<NodeId>, address: &str) -> Result<(), MembershipError> {
+    pub async fn add(self, id: impl Into<NodeId>, address: &str) -> Result<(), MembershipError> {
         self.request_member(id.into(), Place::Voter, address).await
     }
 
     /// Adds a learner: a node with all the data, but without a vote. Use it for reads close to the
     /// clients, or as a spare for a voter. If the node is a voter, it becomes a learner. Otherwise
-    /// this works like [`Replica::add_member`].
+    /// this works like [`Members::add`].
     ///
     /// # Errors
     ///
     /// See [`MembershipError`].
-    pub async fn add_learner(&self, id: impl Into<NodeId>, address: &str) -> Result<(), MembershipError> {
+    pub async fn add_learner(self, id: impl Into<NodeId>, address: &str) -> Result<(), MembershipError> {
         self.request_member(id.into(), Place::Learner, address).await
     }
 
@@ -61,7 +61,7 @@ impl<S: StateMachine> Replica<S> {
     /// # Errors
     ///
     /// See [`MembershipError`].
-    pub async fn remove_member(&self, id: impl Into<NodeId>) -> Result<(), MembershipError> {
+    pub async fn remove(self, id: impl Into<NodeId>) -> Result<(), MembershipError> {
         self.request_member(id.into(), Place::Removed, "").await
     }
 
@@ -75,11 +75,11 @@ impl<S: StateMachine> Replica<S> {
     /// # Errors
     ///
     /// See [`LevelError`].
-    pub async fn raise_level(&self) -> Result<Levels, LevelError> {
+    pub async fn raise_level(self) -> Result<Levels, LevelError> {
         // The state machine's level can only follow that of replication.
         loop {
             // Read first: the requested step may be applied before the answer arrives.
-            let applied = self.inner.shared.state.read().configuration().levels();
+            let applied = self.replica.inner.shared.state.read().configuration().levels();
             let levels = self.ask_to_raise().await?;
             if applied == levels {
                 return Ok(levels);
@@ -88,15 +88,15 @@ impl<S: StateMachine> Replica<S> {
         }
     }
 
-    async fn ask_to_raise(&self) -> Result<Levels, LevelError> {
+    async fn ask_to_raise(self) -> Result<Levels, LevelError> {
         let (reply, mut asked) = oneshot::channel();
-        self.inner.core.tell(NodeEvent::RaiseLevel(reply));
+        self.replica.inner.core.tell(NodeEvent::RaiseLevel(reply));
         loop {
-            if let Ok(answer) = timeout(self.inner.write_timeout, &mut asked).await {
+            if let Ok(answer) = timeout(self.replica.inner.write_timeout, &mut asked).await {
                 return answer.map_err(|_| LevelError::NotRunning)?;
             }
             // A member is connected, but does not report its levels.
-            let by = self.inner.shared.core.borrow().level_held_by.clone();
+            let by = self.replica.inner.shared.core.borrow().level_held_by.clone();
             if !by.is_empty() {
                 return Err(LevelError::Held { by });
             }
@@ -105,8 +105,8 @@ impl<S: StateMachine> Replica<S> {
 
     /// Waits until this node has applied these levels, or until the leader can no longer raise
     /// them.
-    async fn wait_for_levels(&self, levels: Levels) -> Result<(), LevelError> {
-        let shared = &self.inner.shared;
+    async fn wait_for_levels(self, levels: Levels) -> Result<(), LevelError> {
+        let shared = &self.replica.inner.shared;
         let mut moved = shared.moved.subscribe();
         let mut stopped = shared.stopped.subscribe();
         loop {
@@ -128,15 +128,15 @@ impl<S: StateMachine> Replica<S> {
         }
     }
 
-    async fn request_member(&self, id: NodeId, place: Place, address: &str) -> Result<(), MembershipError> {
+    async fn request_member(self, id: NodeId, place: Place, address: &str) -> Result<(), MembershipError> {
         if id.get() == 0 || address.len() > ADDRESS_BYTES_MAX {
             return Err(MembershipError::Invalid);
         }
         let wanted = DesiredMember { place, address: address.to_owned() };
-        let shared = &self.inner.shared;
+        let shared = &self.replica.inner.shared;
         let before = shared.state.read().desired_members().get(id).cloned();
         let entry = self.propose(id, &wanted).await?;
-        let told_by = Instant::now() + self.inner.write_timeout;
+        let told_by = Instant::now() + self.replica.inner.write_timeout;
         let mut moved = shared.moved.subscribe();
         let mut stopped = shared.stopped.subscribe();
         loop {
@@ -146,7 +146,7 @@ impl<S: StateMachine> Replica<S> {
                 return done;
             }
             // It gets no more entries, but the others tell it.
-            let leaves = id == self.inner.me.id && place == Place::Removed;
+            let leaves = id == self.replica.inner.me.id && place == Place::Removed;
             if leaves && shared.is_removed.load(Ordering::Acquire) {
                 return Ok(());
             }
@@ -164,19 +164,19 @@ impl<S: StateMachine> Replica<S> {
     /// The member with this id that is connected now: its incarnation tells which disk it has. It
     /// may be this node.
     fn connected_member(&self, id: NodeId) -> Option<Member> {
-        let me = Some(self.inner.me).filter(|me| me.id == id);
-        me.or_else(|| self.inner.shared.peers.lock().get(&id)?.connected)
+        let me = Some(self.replica.inner.me).filter(|me| me.id == id);
+        me.or_else(|| self.replica.inner.shared.peers.lock().get(&id)?.connected)
     }
 
     /// Has the leader append a request to the log. The request is repeated while there is no
     /// leader, or while the leader has not applied the previous one. That is harmless, since it
     /// names the state that is wanted, not a change.
-    async fn propose(&self, id: NodeId, wanted: &DesiredMember) -> Result<EntryId, MembershipError> {
-        let deadline = Instant::now() + self.inner.write_timeout;
+    async fn propose(self, id: NodeId, wanted: &DesiredMember) -> Result<EntryId, MembershipError> {
+        let deadline = Instant::now() + self.replica.inner.write_timeout;
         loop {
             let (reply, proposed) = oneshot::channel();
             let request = NodeEvent::RequestMember { id, wanted: wanted.clone(), reply };
-            self.inner.core.tell(request);
+            self.replica.inner.core.tell(request);
             let mut proposed = proposed.await.map_err(|_| MembershipError::Stopped)?;
             if let Err(MembershipError::NotLeader { leader: leader @ Some(_) }) = proposed {
                 proposed = match self.ask_leader(deadline, DesiredMembers::payload(id, wanted)).await {
@@ -195,9 +195,9 @@ impl<S: StateMachine> Replica<S> {
         }
     }
 
-    async fn ask_leader(&self, deadline: Instant, request: Bytes) -> Result<Bytes, CallError> {
+    async fn ask_leader(self, deadline: Instant, request: Bytes) -> Result<Bytes, CallError> {
         let (reply, answer) = oneshot::channel();
-        self.inner.core.tell(NodeEvent::AskLeader { request, reply });
+        self.replica.inner.core.tell(NodeEvent::AskLeader { request, reply });
         timeout_at(deadline, answer).await.map_err(|_| CallError::NoAnswer)?.unwrap_or(Err(CallError::Lost))
     }
 }

@@ -5,13 +5,16 @@ pub(crate) mod backup;
 mod calls;
 mod clock;
 mod halt;
+mod health;
 mod leadership;
 pub(crate) mod log_end;
 pub(crate) mod log_lock;
 pub(crate) mod marks;
 mod membership;
+mod old_names;
 pub(crate) mod replica;
 mod slow;
+pub(crate) mod topics;
 #[cfg(feature = "store")]
 pub(crate) mod turns;
 mod waiting;

@@ -1,6 +1,7 @@
 //! The handle to a running node.
 
 use std::fmt;
+use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -21,7 +22,7 @@ use crate::driver::events::{CoreSender, NodeEvent};
 use crate::driver::host::{Host, RealHost, monotonic};
 use crate::driver::peers::gate::Gate;
 use crate::driver::reads::{Consistency, ReadRequest};
-use crate::driver::shared::{Answer, Looking, Mark, Shared};
+use crate::driver::shared::{Answer, Looking, Shared};
 use crate::driver::state::bootstrap::BootstrapRecord;
 use crate::driver::state::replicated::COMMAND_HEADER_BYTES;
 use crate::driver::stats::Stats;
@@ -297,7 +298,7 @@ impl<S: StateMachine> Replica<S> {
         let ready =
             self.unless_hopeless(started, deadline, pin!(ready), || true).await.unwrap_or(Err(ReadError::NoLeader));
         if is_logged(started) {
-            log_slow_read(started, ready.ok(), self.obstacle());
+            log_slow_read(started, ready.ok(), self.health().obstacle());
         }
         let applied = ready?.applied;
         // A wrong state was replaced by an older one, and has not caught up yet.
@@ -308,6 +309,7 @@ impl<S: StateMachine> Replica<S> {
     /// Whether this node's state has every write that any node has confirmed before this call,
     /// because the node leads and has a lease: see [`Consistency::Lease`]. Then [`Replica::local`]
     /// needs no [`Replica::barrier`] before it. False if the node does not know.
+    #[doc(hidden)]
     pub fn is_current(&self) -> bool {
         let shared = &self.inner.shared;
         let has_lease = shared.lease.needed(monotonic()).is_some_and(|index| index <= shared.applied());
@@ -355,44 +357,11 @@ impl<S: StateMachine> Replica<S> {
         self.inner.shared.has_bootstrapped.load(Ordering::Acquire)
     }
 
-    /// The old name of [`Self::has_bootstrapped`].
-    #[deprecated(note = "use `has_bootstrapped`")]
-    pub fn has_founded(&self) -> bool {
-        self.has_bootstrapped()
-    }
-
     /// The [mark](crate::ReplicaConfig::founding_mark) with which the cluster was bootstrapped;
     /// random bytes if it was bootstrapped without one. `None` while this node has no state of a
     /// cluster.
     pub fn bootstrap_mark(&self) -> Option<[u8; 8]> {
         self.inner.shared.look().bootstrap.as_ref().map(BootstrapRecord::mark)
-    }
-
-    /// The old name of [`Self::bootstrap_mark`].
-    #[deprecated(note = "use `bootstrap_mark`")]
-    pub fn founding_mark(&self) -> Option<[u8; 8]> {
-        self.bootstrap_mark()
-    }
-
-    /// Whether the log could not grow, and the last room on the disk is kept for commands that
-    /// remove data. Only the program knows which these are: it should refuse its clients all
-    /// others. The same if it is the disks of other nodes, without which nothing can be committed.
-    pub fn is_short_of_disk(&self) -> bool {
-        self.inner.shared.is_short_of_disk.load(Ordering::Acquire) || self.is_cluster_short_of_disk()
-    }
-
-    /// Whether no majority of the nodes has room on its disk for more than commands that remove
-    /// data. It makes no difference then which node a client uses.
-    pub fn is_cluster_short_of_disk(&self) -> bool {
-        self.inner.shared.is_cluster_short_of_disk.load(Ordering::Acquire)
-    }
-
-    /// Whether the state of this node differs from the majority's. Such a node refuses reads and
-    /// writes and does not lead, but goes on voting. It gets the state from the leader, and serves
-    /// again when a comparison has shown that both are equal. Until then, [`Replica::local`] and
-    /// [`Replica::marked`] show a wrong or older state.
-    pub fn is_diverged(&self) -> bool {
-        self.inner.shared.is_diverged.load(Ordering::Acquire)
     }
 
     /// The time that an entry would be stamped with now, as far as this node knows, in milliseconds
@@ -466,20 +435,15 @@ impl<S: StateMachine> Replica<S> {
 
     /// How long this node took to apply the entries after its newest checkpoint. Its next start
     /// takes about as long for them, unless a [checkpoint](Replica::checkpoint) is written before.
+    #[doc(hidden)]
     pub fn replay_time(&self) -> Duration {
         self.inner.shared.replay_time()
     }
 
-    /// The state hash and state that this node noted at the mark at `index`; `None` if the node has
-    /// not applied that mark yet, or no longer keeps it. The last eight marks are kept.
-    pub fn marked(&self, index: Index) -> Option<Mark<S>> {
-        self.inner.shared.mark(index)
-    }
-
-    /// The state hashes that this node noted at the last marks, oldest first. Those of all nodes at
-    /// one index are equal, unless a state is wrong.
-    pub fn state_hashes(&self) -> Vec<(Index, [u8; 32])> {
-        self.inner.shared.hashes()
+    /// The data directory of this node.
+    #[doc(hidden)]
+    pub fn dir(&self) -> &Path {
+        &self.inner.dir
     }
 
     /// Counts of the work that this node has done since its start.
@@ -496,7 +460,7 @@ impl<S: StateMachine> Replica<S> {
         drop(state);
         // Not while `core` is borrowed: a second borrow could wait for a writer that waits for the
         // first one.
-        let obstacle = self.obstacle();
+        let obstacle = self.health().obstacle();
         let core = self.inner.shared.core.borrow().clone();
         let now = monotonic();
         let leading_to = (core.role == Role::Leader).then_some(core.last);
@@ -534,6 +498,7 @@ impl<S: StateMachine> Replica<S> {
 
     /// The last entry that the log of each node has durably. A leader knows this of all members,
     /// from their acknowledgements. Another node knows it of itself only.
+    #[doc(hidden)]
     pub async fn durable(&self) -> Vec<(NodeId, Index)> {
         let (reply, answer) = oneshot::channel();
         self.inner.core.tell(NodeEvent::AskedDurable(reply));
@@ -550,7 +515,7 @@ impl<S: StateMachine> Replica<S> {
         let stop = StopOnDrop(&self.inner.core);
         let mut core = self.inner.shared.core.subscribe();
         let is_leader = core.borrow().role == Role::Leader;
-        if is_leader && self.hand_over(None).await.is_ok() {
+        if is_leader && self.members().hand_over(None).await.is_ok() {
             // The node stops in any case, so the result does not matter.
             let _ = timeout(self.inner.write_timeout, core.wait_for(|core| core.transfer_to.is_none())).await;
         }
@@ -565,12 +530,5 @@ impl<S: StateMachine> Replica<S> {
         let ended = stopped.wait_for(Option::is_some).await;
         let reason = ended.map_or_else(|_| Some(String::new()), |reason| reason.clone());
         reason.filter(|reason| !reason.is_empty())
-    }
-
-    /// Whether the node has stopped because it can no longer use its data directory or its state in
-    /// memory, and should be opened again. It then loads its state from its disk, or
-    /// joins as a new member, or waits until the other nodes have a majority without its disk.
-    pub fn starts_again(&self) -> bool {
-        self.inner.shared.starts_again.load(Ordering::Acquire)
     }
 }

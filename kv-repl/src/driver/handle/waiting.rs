@@ -43,7 +43,7 @@ impl<S: StateMachine> Replica<S> {
     ///
     /// [`NotReady`] says why the node is not ready within this time. If the node has stopped or was
     /// removed, the call returns at once. Readiness takes a read, for which a time of zero is too
-    /// short: [`Replica::obstacle`] answers without waiting.
+    /// short: [`Health::obstacle`](crate::health::Health::obstacle) answers without waiting.
     pub async fn wait_ready(&self, within: Duration) -> Result<(), NotReady> {
         let started = Instant::now();
         let ready = timeout(within, async {
@@ -61,7 +61,7 @@ impl<S: StateMachine> Replica<S> {
             }
             Ok(Err(obstacle)) => obstacle,
             // A leader may have been found just now, and the state not be up to date.
-            Err(_) => self.obstacle().unwrap_or(Obstacle::CatchingUp),
+            Err(_) => self.health().obstacle().unwrap_or(Obstacle::CatchingUp),
         };
         let now = monotonic();
         let peers = self.inner.shared.peers.lock();
@@ -116,29 +116,6 @@ impl<S: StateMachine> Replica<S> {
         }
     }
 
-    /// Why this node cannot answer reads and writes at present, if it knows a reason.
-    pub fn obstacle(&self) -> Option<Obstacle> {
-        if self.is_diverged() {
-            return Some(Obstacle::Diverged);
-        }
-        if self.inner.shared.is_halted() {
-            return Some(Obstacle::Halted);
-        }
-        let closed = self.inner.gate.obstacle();
-        if self.inner.cluster.borrow().is_none() {
-            return closed.or(Some(Obstacle::NotFounded));
-        }
-        let core = self.inner.shared.core.borrow();
-        let obstacle = core.obstacle;
-        let has_leader = core.leader.is_some();
-        drop(core);
-        let passing = || match has_leader {
-            false => Some(Obstacle::NoLeader),
-            true => self.inner.shared.is_behind().then_some(Obstacle::CatchingUp),
-        };
-        obstacle.or(closed).or_else(passing)
-    }
-
     /// Waits while the peers of this node keep it from serving. `None` if it stops meanwhile.
     pub(crate) async fn pass_gate(&self) -> Option<()> {
         if self.inner.gate.is_open() {
@@ -188,7 +165,7 @@ impl<S: StateMachine> Replica<S> {
             if let Ok(answer) = timeout_at(look_at, answer.as_mut()).await {
                 return Some(answer);
             }
-            let is_hopeless = || self.obstacle().is_some_and(Obstacle::is_lasting) && may_give_up();
+            let is_hopeless = || self.health().obstacle().is_some_and(Obstacle::is_lasting) && may_give_up();
             if look_at == deadline || is_hopeless() {
                 return None;
             }

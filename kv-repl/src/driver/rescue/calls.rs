@@ -166,7 +166,7 @@ impl<S: StateMachine> Party<S> {
         spawn_blocking(move || work(&halting)).await?
     }
 
-    /// Stops the node, which the program [opens again](crate::Replica::starts_again).
+    /// Stops the node, which the program [opens again](crate::health::Health::starts_again).
     pub(super) fn restart_soon(&self, reason: String) {
         let core = self.core.clone();
         self.shared.starts_again.store(true, Ordering::Release);

@@ -1,6 +1,6 @@
 //! Stores the peers that a node was last started with. The log has the addresses only of nodes that
-//! were added or moved since the bootstrap, and [`Replica::recover`](crate::Replica::recover) needs
-//! all of them.
+//! were added or moved since the bootstrap, and [`recovery::recover`](crate::recovery::recover)
+//! needs all of them.
 //!
 //! ```text
 //!  kv-repl peers 1

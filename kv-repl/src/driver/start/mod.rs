@@ -17,6 +17,7 @@ mod file_log;
 mod given_up;
 pub(crate) mod group;
 mod in_use;
+mod old_names;
 mod open;
 pub(crate) mod recover;
 pub(crate) mod restore;

@@ -59,10 +59,11 @@ impl<S: StateMachine> Replica<S> {
         Self::open_as(config, AnyTransport::new(transport), machines).await
     }
 
-    /// Starts a new node that joins an existing cluster. It waits until [`Replica::add_member`] or
-    /// [`Replica::add_learner`] is called on a member, before or after this call. `config.peers`
-    /// lists this node and at least one member of the cluster: the new node learns the others from
-    /// that member.
+    /// Starts a new node that joins an existing cluster. It waits until
+    /// [`Members::add`](crate::members::Members::add) or
+    /// [`Members::add_learner`](crate::members::Members::add_learner) is called on a member, before
+    /// or after this call. `config.peers` lists this node and at least one member of the cluster:
+    /// the new node learns the others from that member.
     ///
     /// For later starts, use [`Replica::open`].
     ///

@@ -29,7 +29,6 @@ use crate::driver::checkpoint::backup::{self, BackupInfo};
 use crate::driver::checkpoint::directory::CheckpointDir;
 #[cfg(feature = "store")]
 use crate::driver::checkpoint::store_backup;
-use crate::driver::handle::replica::Replica;
 use crate::driver::host::{Host, RealHost};
 use crate::driver::state::bootstrap::{BootstrapRecord, marked};
 use crate::driver::state::node_state::NodeState;
@@ -48,7 +47,7 @@ const INDEXES_SKIPPED: u64 = 1_000_000_000_000;
 /// The log has no entries yet. The node chooses its own size for the next segment.
 const SEGMENT_BYTES: u64 = 64 << 10;
 
-/// Why a directory was not made. See [`Replica::restore`] for an example.
+/// Why a directory was not made. See [`restore`] for an example.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum RestoreError {
@@ -73,151 +72,141 @@ pub enum RestoreError {
     },
 }
 
-impl<S: StateMachine> Replica<S> {
-    /// Makes the directory of a node of a new cluster from a file that [`Replica::backup_to`] has
-    /// written, which has an example. The whole file is verified before the state machine reads it,
-    /// and before the directory is touched. Returns what is in it.
-    ///
-    /// The new cluster has the state, the feature level of the state machine, the clock and the
-    /// [mark](Replica::founding_mark) of the backup. All else is as for [`Replica::restore`]:
-    /// restore the same file on one node or on each, and start them as usual. The call blocks, and
-    /// [loads](StateMachine::load) the state into memory.
-    ///
-    /// # Errors
-    ///
-    /// See [`RestoreError`]. It is [`RestoreError::State`] if the file is missing, truncated or
-    /// corrupt, or if this version of the state machine cannot load it.
-    pub fn restore_from(dir: &Path, id: impl Into<NodeId>, file: &Path) -> Result<BackupInfo, RestoreError> {
-        let unusable = |error: io::Error| -> BoxError {
-            io::Error::new(error.kind(), format!("cannot restore {}: {error}", file.display())).into()
-        };
-        check_empty(dir)?;
-        let info = BackupInfo::verify(file).map_err(|error| RestoreError::State(unusable(error)))?;
-        #[cfg(feature = "store")]
-        if store_backup::is_one(file).map_err(|error| RestoreError::State(unusable(error)))? {
-            Self::restore_saved(dir, id, None, |secret| {
-                let (machine, summary) = store_backup::load(file, secret)?;
-                Ok(SavedState::of_summary(machine, &summary))
-            })?;
-            return Ok(info);
-        }
-        Self::restore_saved(dir, id, Some(info.founding_mark), |_secret| {
-            let machine = backup::load(file, &info).map_err(unusable)?;
-            let state = InitialState { machine, last: info.last, clock_ms: info.clock_ms };
-            Ok(SavedState { state, level: Some(info.level), fingerprint: Some(info.checksum) })
+/// Makes the directory of a node of a new cluster from a file that
+/// [`Backups::write_to`](crate::backups::Backups::write_to) has written, which has an example. The
+/// whole file is verified before the state machine reads it, and before the directory is touched.
+/// Returns what is in it.
+///
+/// The new cluster has the state, the feature level of the state machine, the clock and the
+/// [mark](crate::ReplicaConfig::founding_mark) of the backup. All else is as for [`restore`]:
+/// restore the same file on one node or on each, and start them as usual. The call blocks, and
+/// [loads](StateMachine::load) the state into memory.
+///
+/// # Errors
+///
+/// See [`RestoreError`]. It is [`RestoreError::State`] if the file is missing, truncated or
+/// corrupt, or if this version of the state machine cannot load it.
+pub fn restore_from<S: StateMachine>(
+    dir: &Path,
+    id: impl Into<NodeId>,
+    file: &Path,
+) -> Result<BackupInfo, RestoreError> {
+    let unusable = |error: io::Error| -> BoxError {
+        io::Error::new(error.kind(), format!("cannot restore {}: {error}", file.display())).into()
+    };
+    check_empty(dir)?;
+    let info = BackupInfo::verify(file).map_err(|error| RestoreError::State(unusable(error)))?;
+    #[cfg(feature = "store")]
+    if store_backup::is_one(file).map_err(|error| RestoreError::State(unusable(error)))? {
+        restore_saved::<S>(dir, id, None, |secret| {
+            let (machine, summary) = store_backup::load(file, secret)?;
+            Ok(SavedState::of_summary(machine, &summary))
         })?;
-        Ok(info)
+        return Ok(info);
     }
+    restore_saved::<S>(dir, id, Some(info.founding_mark), |_secret| {
+        let machine = backup::load(file, &info).map_err(unusable)?;
+        let state = InitialState { machine, last: info.last, clock_ms: info.clock_ms };
+        Ok(SavedState { state, level: Some(info.level), fingerprint: Some(info.checksum) })
+    })?;
+    Ok(info)
+}
 
-    /// Makes the directory of a node of a new cluster, which begins with the state that `load`
-    /// returns. Start it with [`Replica::open`] and the same `id`. For a group, `dir` is
-    /// `groups/NUMBER` in the directory of [`Groups`](crate::Groups).
-    ///
-    /// | [`peers`](crate::ReplicaConfig::peers) at the first start | the new cluster |
-    /// |---|---|
-    /// | only this node | is this node, at once. Others [join](Replica::join) with empty directories |
-    /// | several nodes, each restored from the same state or empty | has all of them as voters |
-    ///
-    /// Several nodes can start in any order, and serve when all of them have the data.
-    /// Nodes that were restored from different states form no cluster: see
-    /// [`Obstacle::OtherBackup`](crate::Obstacle::OtherBackup).
-    ///
-    /// The cluster begins at the lowest [feature level](StateMachine::set_level) at which the state
-    /// machine saves all of the state: see [`SavedState::level`].
-    ///
-    /// `load` gets the secret of the new cluster, as [`StateMachine::create`] does. The directory
-    /// must be missing or empty. If this call is interrupted, the node does not start from it, and
-    /// the call can be repeated. The call blocks.
-    ///
-    /// The log of the new cluster begins at an index that the former one has certainly not reached.
-    /// So versions and positions that clients know from there are recognised as old ones.
-    ///
-    /// ```
-    #[doc = include_str!("../../doc/ledger.md")]
-    /// # let dir = tempfile::tempdir()?;
-    /// # let dir = dir.path().join("new");
-    /// # tokio::runtime::Runtime::new()?.block_on(async {
-    /// Replica::restore(&dir, 1, |_secret| {
-    ///     let machine = Ledger::load(&mut &b"alice 5\n"[..])?; // in place of a file
-    ///     Ok(InitialState { machine, last: EntryId::new(Term::new(7), Index::new(900)), clock_ms: 0 })
-    /// })?;
-    /// let config = ReplicaConfig::new(1, &dir, [(1, "one")]);
-    /// let node = Replica::<Ledger>::open(config, MemoryNetwork::new().transport("one")).await?;
-    /// assert_eq!(node.write("alice 1".to_owned()).await?, Some(6));
-    /// assert!(node.local(|_, applied| applied) > Index::new(900));
-    ///
-    /// let again = Replica::restore(&dir, 1, |_| Err::<InitialState<Ledger>, _>("not asked".into()));
-    /// assert!(matches!(again, Err(RestoreError::NotEmpty { .. })));
-    /// # node.shutdown().await;
-    /// # Ok::<(), Box<dyn std::error::Error>>(()) })?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    ///
-    /// # Errors
-    ///
-    /// See [`RestoreError`].
-    pub fn restore(
-        dir: &Path,
-        id: impl Into<NodeId>,
-        load: impl FnOnce([u8; 32]) -> Result<InitialState<S>, BoxError>,
-    ) -> Result<(), RestoreError> {
-        Self::restore_marked(dir, id, None, load)
-    }
+/// Makes the directory of a node of a new cluster, which begins with the state that `load`
+/// returns. Start it with [`Replica::open`](crate::Replica::open) and the same `id`. For a group,
+/// `dir` is `groups/NUMBER` in the directory of [`Groups`](crate::Groups).
+///
+/// | [`peers`](crate::ReplicaConfig::peers) at the first start | the new cluster |
+/// |---|---|
+/// | only this node | is this node, at once. Others [join](crate::Replica::join) with empty directories |
+/// | several nodes, each restored from the same state or empty | has all of them as voters |
+///
+/// Several nodes can start in any order, and serve when all of them have the data.
+/// Nodes that were restored from different states form no cluster: see
+/// [`Obstacle::OtherBackup`](crate::Obstacle::OtherBackup).
+///
+/// The cluster begins at the lowest [feature level](StateMachine::set_level) at which the state
+/// machine saves all of the state: see [`SavedState::level`].
+///
+/// `load` gets the secret of the new cluster, as [`StateMachine::create`] does. The directory
+/// must be missing or empty. If this call is interrupted, the node does not start from it, and
+/// the call can be repeated. The call blocks.
+///
+/// The log of the new cluster begins at an index that the former one has certainly not reached.
+/// So versions and positions that clients know from there are recognised as old ones.
+///
+/// ```
+#[doc = include_str!("../../doc/ledger.md")]
+/// # let dir = tempfile::tempdir()?;
+/// # let dir = dir.path().join("new");
+/// # tokio::runtime::Runtime::new()?.block_on(async {
+/// backups::restore(&dir, 1, |_secret| {
+///     let machine = Ledger::load(&mut &b"alice 5\n"[..])?; // in place of a file
+///     Ok(InitialState { machine, last: EntryId::new(Term::new(7), Index::new(900)), clock_ms: 0 })
+/// })?;
+/// let config = ReplicaConfig::new(1, &dir, [(1, "one")]);
+/// let node = Replica::<Ledger>::open(config, MemoryNetwork::new().transport("one")).await?;
+/// assert_eq!(node.write("alice 1".to_owned()).await?, Some(6));
+/// assert!(node.local(|_, applied| applied) > Index::new(900));
+///
+/// let again = backups::restore(&dir, 1, |_| Err::<InitialState<Ledger>, _>("not asked".into()));
+/// assert!(matches!(again, Err(RestoreError::NotEmpty { .. })));
+/// # node.shutdown().await;
+/// # Ok::<(), Box<dyn std::error::Error>>(()) })?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+///
+/// # Errors
+///
+/// See [`RestoreError`].
+pub fn restore<S: StateMachine>(
+    dir: &Path,
+    id: impl Into<NodeId>,
+    load: impl FnOnce([u8; 32]) -> Result<InitialState<S>, BoxError>,
+) -> Result<(), RestoreError> {
+    restore_saved(dir, id, None, |secret| load(secret).map(SavedState::from))
+}
 
-    /// The same for a cluster with a [mark](crate::ReplicaConfig::founding_mark).
-    ///
-    /// # Errors
-    ///
-    /// See [`RestoreError`].
-    pub fn restore_marked(
-        dir: &Path,
-        id: impl Into<NodeId>,
-        mark: Option<[u8; 8]>,
-        load: impl FnOnce([u8; 32]) -> Result<InitialState<S>, BoxError>,
-    ) -> Result<(), RestoreError> {
-        Self::restore_saved(dir, id, mark, |secret| load(secret).map(SavedState::from))
+/// Like [`restore`], for a program that knows the feature level of the state, or a hash of it. The
+/// new cluster gets this [mark](crate::ReplicaConfig::founding_mark).
+///
+/// ```
+#[doc = include_str!("../../doc/ledger.md")]
+/// # let dir = tempfile::tempdir()?;
+/// # let dir = dir.path().join("new");
+/// backups::restore_saved(&dir, 1, None, |_secret| {
+///     let machine = Ledger::load(&mut &b"alice 5\n"[..])?;
+///     let last = EntryId::new(Term::new(7), Index::new(900));
+///     let mut saved = kv_repl::backups::SavedState::from(InitialState { machine, last, clock_ms: 0 });
+///     saved.level = Some(1);
+///     Ok(saved)
+/// })?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+///
+/// # Errors
+///
+/// See [`RestoreError`].
+pub fn restore_saved<S: StateMachine>(
+    dir: &Path,
+    id: impl Into<NodeId>,
+    mark: Option<[u8; 8]>,
+    load: impl FnOnce([u8; 32]) -> Result<SavedState<S>, BoxError>,
+) -> Result<(), RestoreError> {
+    let failed = |source| RestoreError::Directory { path: dir.to_owned(), source };
+    // Before the state is loaded, which may take long.
+    check_empty(dir)?;
+    let secret = marked(draw_secret().map_err(|error| failed(error.into()))?, mark);
+    let prepared = load(secret).and_then(|saved| saved.prepare(mark));
+    let Prepared { state, levels, origin } = prepared.map_err(RestoreError::State)?;
+    kv_wal::directory::create(dir).map_err(|error| failed(error.into()))?;
+    let locked = File::open(dir).map_err(|error| failed(error.into()))?;
+    // Some network file systems cannot lock a directory. That is no reason to refuse them.
+    if let Err(TryLockError::WouldBlock) = locked.try_lock() {
+        return Err(RestoreError::NotEmpty { path: dir.to_owned(), found: MARKER.into() });
     }
-
-    /// The same for a program that knows the feature level of the state, or a hash of it.
-    ///
-    /// ```
-    #[doc = include_str!("../../doc/ledger.md")]
-    /// # let dir = tempfile::tempdir()?;
-    /// # let dir = dir.path().join("new");
-    /// Replica::restore_saved(&dir, 1, None, |_secret| {
-    ///     let machine = Ledger::load(&mut &b"alice 5\n"[..])?;
-    ///     let last = EntryId::new(Term::new(7), Index::new(900));
-    ///     let mut saved = kv_repl::SavedState::from(InitialState { machine, last, clock_ms: 0 });
-    ///     saved.level = Some(1);
-    ///     Ok(saved)
-    /// })?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    ///
-    /// # Errors
-    ///
-    /// See [`RestoreError`].
-    pub fn restore_saved(
-        dir: &Path,
-        id: impl Into<NodeId>,
-        mark: Option<[u8; 8]>,
-        load: impl FnOnce([u8; 32]) -> Result<SavedState<S>, BoxError>,
-    ) -> Result<(), RestoreError> {
-        let failed = |source| RestoreError::Directory { path: dir.to_owned(), source };
-        // Before the state is loaded, which may take long.
-        check_empty(dir)?;
-        let secret = marked(draw_secret().map_err(|error| failed(error.into()))?, mark);
-        let prepared = load(secret).and_then(|saved| saved.prepare(mark));
-        let Prepared { state, levels, origin } = prepared.map_err(RestoreError::State)?;
-        kv_wal::directory::create(dir).map_err(|error| failed(error.into()))?;
-        let locked = File::open(dir).map_err(|error| failed(error.into()))?;
-        // Some network file systems cannot lock a directory. That is no reason to refuse them.
-        if let Err(TryLockError::WouldBlock) = locked.try_lock() {
-            return Err(RestoreError::NotEmpty { path: dir.to_owned(), found: MARKER.into() });
-        }
-        check_empty(dir)?;
-        write(dir, id.into(), secret, state, levels, Some(origin)).map_err(failed)
-    }
+    check_empty(dir)?;
+    write(dir, id.into(), secret, state, levels, Some(origin)).map_err(failed)
 }
 
 /// The index after which the log of a new cluster begins, in microseconds since 1970.

@@ -8,7 +8,7 @@ use crate::driver::traits::{BoxError, StateMachine};
 use crate::levels::{EPOCHS_SINCE, Levels};
 use crate::types::EntryId;
 
-/// The state with which a new cluster begins: see [`Replica::restore`](crate::Replica::restore).
+/// The state with which a new cluster begins: see [`backups::restore`](crate::backups::restore).
 #[derive(Clone, Debug)]
 pub struct InitialState<S> {
     /// The state machine, as [`StateMachine::create`] and [`StateMachine::load`] return it. It may
@@ -22,7 +22,7 @@ pub struct InitialState<S> {
 }
 
 /// An [`InitialState`], with what else the program knows of it: see
-/// [`Replica::restore_saved`](crate::Replica::restore_saved) for an example.
+/// [`backups::restore_saved`](crate::backups::restore_saved) for an example.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct SavedState<S> {

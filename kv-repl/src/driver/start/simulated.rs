@@ -319,7 +319,7 @@ impl<S: StateMachine> SimNode<S> {
         self.submit_entries(commands.into_iter().map(|command| (kind::COMMAND, command)).collect())
     }
 
-    /// As [`Replica::confirm_state`](crate::Replica::confirm_state), without a timeout.
+    /// As [`Marks::confirm`](crate::marks::Marks::confirm), without a timeout.
     pub(crate) fn confirm_state(&self) -> impl Future<Output = bool> + use<S> {
         let comparison = Comparison::begin(&self.task.shared);
         let mark = self.submit_entries(vec![mark_entry(Some(Index::ZERO))]);

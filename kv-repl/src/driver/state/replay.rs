@@ -31,6 +31,7 @@ use crate::types::{Configuration, Entry, EntryId, kind};
 ///
 /// [copy]: crate::Replica::copy_for_replay
 /// [entries]: crate::Replica::applied_entries
+#[doc(hidden)]
 pub struct Replay<S> {
     state: Replicated<S>,
 }
@@ -38,6 +39,7 @@ pub struct Replay<S> {
 /// Why an entry could not be applied. The state is unchanged. See [`Replay`] for an example.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub enum ReplayError {
     /// The entry does not follow the last one.
     #[error("entry {found} does not follow entry {last}")]

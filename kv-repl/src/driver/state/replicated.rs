@@ -490,8 +490,8 @@ pub(crate) fn blob_hash(blob: &[u8]) -> [u8; 32] {
 /// ```
 #[doc = include_str!("../../doc/ledger.md")]
 #[doc = include_str!("../../doc/node.md")]
-/// let index = node.mark().await?;
-/// let mark = node.marked(index).expect("the mark is applied");
+/// let index = node.marks().add().await?;
+/// let mark = node.marks().get(index).expect("the mark is applied");
 /// let digest = mark.view.digest(); // of the state machine alone
 /// assert_eq!(state_hash(index, &digest, &mark.blob_hash), mark.hash);
 #[doc = include_str!("../../doc/end.md")]

@@ -165,6 +165,7 @@ impl<W: Workload> Cluster<W> {
     }
 
     /// As [`Replica::clock_lag_ms`](crate::Replica::clock_lag_ms).
+    #[doc(hidden)]
     pub fn clock_lag_ms(&self, process: Process) -> Option<u64> {
         self.node(process).shared().time.lag_ms_at(self.0.machines[process.node].clock.local(self.0.now))
     }
@@ -182,7 +183,7 @@ impl<W: Workload> Cluster<W> {
         async { ready.await.is_ok() }
     }
 
-    /// As [`Replica::confirm_state`](crate::Replica::confirm_state). It has no timeout, even if the
+    /// As [`Marks::confirm`](crate::marks::Marks::confirm). It has no timeout, even if the
     /// node ends.
     pub fn confirm_state(&mut self, process: Process) -> impl Future<Output = bool> + use<W> {
         let confirmed = self.node(process).confirm_state();
@@ -190,7 +191,7 @@ impl<W: Workload> Cluster<W> {
         confirmed
     }
 
-    /// As [`Replica::is_diverged`](crate::Replica::is_diverged).
+    /// As [`Health::is_diverged`](crate::health::Health::is_diverged).
     pub fn is_diverged(&self, process: Process) -> bool {
         self.node(process).is_diverged()
     }
@@ -222,6 +223,7 @@ impl<W: Workload> Cluster<W> {
 impl<W: Workload<Machine = kv_store::Store>> Cluster<W> {
     /// As [`ReplicatedStore::tail_of_mutations`](crate::ReplicatedStore::tail_of_mutations). The
     /// function is its [`take`](crate::Tail::take).
+    #[doc(hidden)]
     pub fn tail_of_mutations(
         &self,
         process: Process,

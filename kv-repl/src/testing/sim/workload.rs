@@ -58,7 +58,7 @@ pub trait Workload {
     }
 
     /// Runs a write as a script: computes a command without conditions from the state, and the
-    /// client's result. The simulator runs some writes so, under a [`LogLock`](crate::LogLock).
+    /// client's result. The simulator runs some writes so, with the end of the log locked.
     /// Whether this returns `None` must depend on `input` alone. By default there are no scripts.
     fn script(
         _machine: &Self::Machine,

@@ -98,6 +98,7 @@ impl Recorded<'_> {
 
     /// The old name of [`Self::to_stored`].
     #[deprecated(note = "use `to_stored`")]
+    #[doc(hidden)]
     pub fn to_pair(&self) -> Option<StoredValue> {
         self.to_stored()
     }
@@ -108,7 +109,8 @@ impl Recorded<'_> {
 /// has none.
 ///
 /// ```
-/// use kv_store::{Event, Index, Op, Store};
+/// use kv_store::journal::Event;
+/// use kv_store::{Index, Op, Store};
 ///
 /// let mut store = Store::new([7; 32]);
 /// store.record_events(1 << 20, Default::default());

@@ -23,7 +23,8 @@ const CLASS_LETTERS: &[u8] = b"Ag$lshzxetmdnoca";
 /// Something that an entry has sent.
 ///
 /// ```
-/// use kv_store::{Index, Message, Op, Store};
+/// use kv_store::journal::Message;
+/// use kv_store::{Index, Op, Store};
 ///
 /// let mut store = Store::new([7; 32]);
 /// store.set_level(Store::LEVEL_MAX);

@@ -17,7 +17,9 @@ use crate::storage::value::StoredValue;
 /// mutations of a store in order gives a copy of its data.
 ///
 /// ```
-/// use kv_store::{Edit, HashOp, Index, Mutation, Space, Store};
+/// use kv_store::journal::{Edit, Mutation};
+/// use kv_store::values::hash::HashOp;
+/// use kv_store::{Index, Space, Store};
 ///
 /// let mut store = Store::new([7; 32]);
 /// store.set_level(Store::LEVEL_MAX);
@@ -286,11 +288,13 @@ impl Store {
 
     /// Records no further mutations while those that were not taken exceed this
     /// [size](Mutation::bytes). One transaction can replace a huge value many times.
+    #[doc(hidden)]
     pub fn limit_mutations(&mut self, bytes_max: usize) {
         self.journal.mutations_bytes_max = Some(bytes_max);
     }
 
     /// Whether the mutations that were not taken have exceeded that limit, so some may be missing.
+    #[doc(hidden)]
     pub fn has_too_many_mutations(&self) -> bool {
         self.journal.is_full()
     }

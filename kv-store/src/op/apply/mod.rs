@@ -60,6 +60,7 @@ impl Store {
     /// assert!(store.apply_and_weigh(Index::new(2), 0, &large).1 > TRANSACTION_WEIGHT_MAX);
     /// # Ok::<(), kv_store::OpError>(())
     /// ```
+    #[doc(hidden)]
     pub fn apply_and_weigh(&mut self, index: Index, stamp_ms: u64, command: &[u8]) -> (Outcome, u64) {
         let mut weight = u64::MAX;
         (self.apply_entry(index, stamp_ms, command, Some(&mut weight)), weight)

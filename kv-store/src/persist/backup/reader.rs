@@ -82,7 +82,8 @@ pub fn read_settings(input: &mut dyn Read) -> Result<ReadView, BackupError> {
 /// ```
 /// use std::io::Cursor;
 ///
-/// use kv_store::{Backup, EntryId, Store, backup};
+/// use kv_store::backup::Backup;
+/// use kv_store::{EntryId, Store, backup};
 ///
 /// let backup = Backup::new(Store::new([7; 32]).view(), EntryId::ZERO, [0; 32]);
 /// let mut file = Cursor::new(backup.flatten().collect::<Vec<u8>>());

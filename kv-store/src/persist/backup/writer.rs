@@ -25,7 +25,8 @@ use crate::storage::digest::RangeDigest;
 /// [`corruption`](Backup::corruption) when the iterator has ended.
 ///
 /// ```
-/// use kv_store::{Backup, EntryId, Index, Op, Store, Term, backup};
+/// use kv_store::backup::Backup;
+/// use kv_store::{EntryId, Index, Op, Store, Term, backup};
 ///
 /// let mut store = Store::new([7; 32]);
 /// store.apply(Index::new(1), 0, &Op::Append { key: b"k", value: b"v" }.encode()?);
@@ -90,7 +91,7 @@ impl Backup {
     /// Adds those of these [settings](crate::Op::SetSetting) that the view has. They are no rules
     /// in the store that is [read](super::read). Releases before 0.1.3 cannot read a backup that
     /// has any. A backup has no sums and sends no notices, so it has neither a
-    /// [`HashFunction`](crate::HashFunction) nor a [`HandOver`](crate::HandOver).
+    /// [`HashFunction`](crate::HashFunction) nor a hand-over of slots.
     #[must_use]
     pub fn with_settings(self, names: &[&[u8]]) -> Backup {
         let chosen = self.view.settings.as_ref().and_then(|settings| settings.for_backup(names));

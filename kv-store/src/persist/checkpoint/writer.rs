@@ -21,7 +21,8 @@ use crate::storage::tree::{Tree, digest_of};
 /// about 8 KiB is one write: give a file a buffer. Making the data durable is up to the caller.
 ///
 /// ```
-/// use kv_store::{CheckpointMeta, Index, Op, Store, checkpoint};
+/// use kv_store::checkpoint::CheckpointMeta;
+/// use kv_store::{Index, Op, Store, checkpoint};
 ///
 /// let mut store = Store::new([7; 32]);
 /// store.apply(Index::new(1), 0, &Op::Append { key: b"k", value: b"v" }.encode().unwrap());
@@ -35,7 +36,7 @@ use crate::storage::tree::{Tree, digest_of};
 /// # Errors
 ///
 /// Writing failed. Or the blob is longer than [`BLOB_BYTES_MAX`], or the view has
-/// [no sums](ReadView::has_sums) ([`io::ErrorKind::InvalidInput`]). Or the memory of the view is
+/// no valid sums ([`io::ErrorKind::InvalidInput`]). Or the memory of the view is
 /// corrupt: the error is then of the kind [`io::ErrorKind::InvalidData`] and holds a
 /// [`Corruption`].
 pub fn write(view: &ReadView, meta: &CheckpointMeta, out: &mut dyn Write) -> io::Result<()> {

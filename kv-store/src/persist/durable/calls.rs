@@ -33,6 +33,7 @@ impl DurableStore {
 
     /// The old name of [`Self::get_stored`].
     #[deprecated(note = "use `get_stored`")]
+    #[doc(hidden)]
     pub fn get_pair(&self, key: &[u8]) -> Option<StoredValue> {
         self.get_stored(key)
     }

@@ -17,7 +17,8 @@ use crate::storage::value::StoredValueRef;
 /// which they were added.
 ///
 /// ```
-/// use kv_store::{HashOp, HashRef, Index, Outcome, Store};
+/// use kv_store::values::hash::{HashOp, HashRef};
+/// use kv_store::{Index, Outcome, Store};
 ///
 /// let mut store = Store::new([7; 32]);
 /// store.set_level(Store::LEVEL_MAX);

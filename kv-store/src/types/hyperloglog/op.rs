@@ -24,7 +24,8 @@ const GAP_BYTES_MAX: usize = 32;
 /// [level 5](crate::Op#levels).
 ///
 /// ```
-/// use kv_store::{HyperLogLogOp, Index, Outcome, Store, estimate_cardinality};
+/// use kv_store::values::hyperloglog::{HyperLogLogOp, estimate_cardinality};
+/// use kv_store::{Index, Outcome, Store};
 ///
 /// let mut store = Store::new([7; 32]);
 /// store.set_level(Store::LEVEL_MAX);

@@ -13,7 +13,9 @@ use crate::storage::value::StoredValueRef;
 /// The elements of a list, borrowed from a store or a view.
 ///
 /// ```
-/// use kv_store::{End, Index, ListOp, ListRef, Outcome, Store};
+/// use kv_store::values::End;
+/// use kv_store::values::list::{ListOp, ListRef};
+/// use kv_store::{Index, Outcome, Store};
 ///
 /// let mut store = Store::new([7; 32]);
 /// store.set_level(Store::LEVEL_MAX);

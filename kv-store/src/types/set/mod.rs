@@ -21,7 +21,8 @@ const SEARCHED_SOURCES_MAX: usize = 4;
 /// ascending order.
 ///
 /// ```
-/// use kv_store::{Index, SetOp, SetRef, Store};
+/// use kv_store::values::set::{SetOp, SetRef};
+/// use kv_store::{Index, Store};
 ///
 /// let mut store = Store::new([7; 32]);
 /// store.set_level(Store::LEVEL_MAX);

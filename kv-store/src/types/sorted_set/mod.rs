@@ -23,7 +23,8 @@ pub(crate) const ANY_SCORES_SINCE: u16 = 5;
 /// ```
 /// use std::ops::Bound::{Included, Unbounded};
 ///
-/// use kv_store::{Index, Score, SortedRange, SortedSetOp, SortedSetRef, Store};
+/// use kv_store::values::sorted_set::{Score, SortedRange, SortedSetOp, SortedSetRef};
+/// use kv_store::{Index, Store};
 ///
 /// let mut store = Store::new([7; 32]);
 /// store.set_level(Store::LEVEL_MAX);

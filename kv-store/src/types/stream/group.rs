@@ -45,7 +45,8 @@ const DELIVERED_BYTES_MAX: usize = OUTCOME_BYTES_MAX / 4 * 3;
 /// stop early if an outcome has no room for more.
 ///
 /// ```
-/// use kv_store::{GroupOp, Index, NewId, Store, StreamOp, StreamRef};
+/// use kv_store::values::stream::{GroupOp, NewId, StreamOp, StreamRef};
+/// use kv_store::{Index, Store};
 ///
 /// let mut store = Store::new([7; 32]);
 /// store.set_level(Store::LEVEL_MAX);

@@ -58,7 +58,7 @@ impl IdempotencyKey<'_> {
     /// repetition is also recognized after a migration from or to Redis.
     ///
     /// ```
-    /// use kv_store::IdempotencyKey;
+    /// use kv_store::values::stream::IdempotencyKey;
     ///
     /// let message = IdempotencyKey::automatic_message(&[(b"to", b"ada"), (b"job", b"mail")]);
     /// assert_eq!(message, IdempotencyKey::automatic_message(&[(b"job", b"mail"), (b"to", b"ada")]));

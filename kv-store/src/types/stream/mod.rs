@@ -36,7 +36,8 @@ const LOOKS_MAX: u64 = 1 << 18;
 /// A stream, borrowed from a store or a view. Unlike other collections, it stays when it is empty.
 ///
 /// ```
-/// use kv_store::{Index, NewId, Store, StreamId, StreamOp, StreamRef};
+/// use kv_store::values::stream::{NewId, StreamId, StreamOp, StreamRef};
+/// use kv_store::{Index, Store};
 ///
 /// let mut store = Store::new([7; 32]);
 /// store.set_level(Store::LEVEL_MAX);

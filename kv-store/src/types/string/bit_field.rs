@@ -5,7 +5,8 @@ use crate::base::limits::{OpError, VALUE_BYTES_MAX};
 /// An integer within a value, highest bit first. Bits after the end of the value are 0.
 ///
 /// ```
-/// use kv_store::{BitField, BitStep, FieldChange, FieldOverflow, Index, Op, Outcome, Store};
+/// use kv_store::values::string::{BitField, BitStep, FieldChange, FieldOverflow};
+/// use kv_store::{Index, Op, Outcome, Store};
 ///
 /// let mut store = Store::new([7; 32]);
 /// store.set_level(Store::LEVEL_MAX);

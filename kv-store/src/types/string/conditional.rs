@@ -30,7 +30,8 @@ const DIGEST_BYTES: usize = 16;
 /// [level 6](crate::Op#levels).
 ///
 /// ```
-/// use kv_store::{Comparison, ConditionalOp, Index, Op, Outcome, Store};
+/// use kv_store::values::string::{Comparison, ConditionalOp};
+/// use kv_store::{Index, Op, Outcome, Store};
 ///
 /// let mut store = Store::new([7; 32]);
 /// store.set_level(Store::LEVEL_MAX);

@@ -27,7 +27,6 @@ use thiserror::Error;
 
 use self::replace::Locks;
 use self::survivor::Survivor;
-use crate::driver::handle::replica::Replica;
 use crate::driver::traits::{BoxError, StateMachine};
 use crate::transport::Transport;
 use crate::transport::any::AnyTransport;
@@ -35,8 +34,8 @@ use crate::types::{EntryId, Index, NodeId};
 
 pub(crate) use self::replace::is_unfinished;
 
-/// What a data directory has, and what [`Replica::recover`] would keep of it. Made by
-/// [`Replica::recovery_plan`].
+/// What a data directory has, and what [`recover`] would keep of it. Made by
+/// [`plan`].
 ///
 /// If several directories survive, recover the one with the newest `last`: the highest term, and
 /// among these the highest index. [`EntryId`]s compare in this way.
@@ -64,9 +63,9 @@ pub struct RecoveryPlan {
     /// Entries after the checkpoint that are corrupt or missing. Later ones cannot be used without
     /// them.
     pub lost: Vec<Damage>,
-    /// The entry at which the node has [halted](Replica::halt). The plan ends before it.
-    /// [`Replica::recover`] applies it, and may die there, unless it is
-    /// [given up](RecoverOptions::give_up_from).
+    /// The entry at which the node has [halted](crate::health::Health::halt). The plan ends before
+    /// it. [`recover`] applies it, and may die there, unless it is [given
+    /// up](RecoverOptions::give_up_from).
     pub fatal: Option<Index>,
     /// Logs that the node has set aside, because it could not use them when it was last started.
     /// They may have later entries. To recover one of them, give it the name `log`.
@@ -89,7 +88,7 @@ pub struct RecoveryMember {
     pub addresses: Vec<String>,
 }
 
-/// How to recover a data directory: see [`Replica::recover`] for an example.
+/// How to recover a data directory: see [`recover`] for an example.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct RecoverOptions {
@@ -109,7 +108,7 @@ impl RecoverOptions {
     }
 }
 
-/// The result of [`Replica::recover`].
+/// The result of [`recover`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Recovered {
@@ -122,7 +121,7 @@ pub struct Recovered {
     pub old_files: PathBuf,
 }
 
-/// Why a directory was not read or recovered. See [`Replica::recover`] for an example.
+/// Why a directory was not read or recovered. See [`recover`] for an example.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum RecoverError {
@@ -195,91 +194,91 @@ fn listed(nodes: &[NodeId]) -> String {
     nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ")
 }
 
-impl<S: StateMachine> Replica<S> {
-    /// Tells what a node's data directory has, to decide whether to [recover](Replica::recover) it.
-    /// Changes nothing. No node may run with the directory. The call blocks, and reads all data
-    /// into memory.
-    ///
-    /// # Errors
-    ///
-    /// See [`RecoverError`].
-    pub fn recovery_plan(dir: &Path) -> Result<RecoveryPlan, RecoverError> {
-        let _locks = replace::lock(dir)?;
-        Ok(Survivor::<S>::read(dir)?.plan)
-    }
+/// Tells what a node's data directory has, to decide whether to [`recover`] it.
+/// Changes nothing. No node may run with the directory. The call blocks, and reads all data
+/// into memory.
+///
+/// # Errors
+///
+/// See [`RecoverError`].
+pub fn plan<S: StateMachine>(dir: &Path) -> Result<RecoveryPlan, RecoverError> {
+    let _locks = replace::lock(dir)?;
+    Ok(Survivor::<S>::read(dir)?.plan)
+}
 
-    /// Makes a new cluster of one node from the data directory of an old one, of which a majority
-    /// is lost for ever. Start it with [`Replica::open`] and the id in [`Recovered`]. Other nodes
-    /// then [join](Replica::join) it with empty directories.
-    ///
-    /// The new cluster has the effect of every entry in the log, whether it was committed or not:
-    /// it may have been confirmed to a client. Its identity is new, so nodes of the old cluster do
-    /// not mix with it. Terms and the clock go on. Indexes begin far after those of the old
-    /// cluster, as after a [restore](Replica::restore): entries that only lost disks had may have
-    /// been seen.
-    ///
-    /// The old files are moved into a subdirectory, and none is removed. If this call is
-    /// interrupted, repeat it.
-    ///
-    /// `transport` connects to the old members. The call refuses if they and this node are a
-    /// majority, because then the cluster can go on.
-    ///
-    /// ```
-    #[doc = include_str!("../../../doc/ledger.md")]
-    /// # let dir = tempfile::tempdir()?;
-    /// # let home = |id: u64| dir.path().join(id.to_string());
-    /// # tokio::runtime::Runtime::new()?.block_on(async {
-    /// let network = MemoryNetwork::new();
-    /// let peers = [(1, "one"), (2, "two"), (3, "three")];
-    /// let open = |id: u64, at| Replica::<Ledger>::open(ReplicaConfig::new(id, home(id), peers), network.transport(at));
-    /// let nodes = [open(1, "one").await?, open(2, "two").await?, open(3, "three").await?];
-    /// nodes[0].write("alice 5".to_owned()).await?;
-    /// for node in nodes {
-    ///     node.shutdown().await;
-    /// }
-    ///
-    /// // The disks of nodes 2 and 3 are lost.
-    /// let plan = Replica::<Ledger>::recovery_plan(&home(1))?;
-    /// assert!(plan.committed <= plan.last.index && plan.lost.is_empty());
-    /// let recovered = Replica::<Ledger>::recover(RecoverOptions::new(home(1)), network.transport("one")).await?;
-    /// println!("the old files are in {}", recovered.old_files.display());
-    ///
-    /// let config = ReplicaConfig::new(recovered.id, home(1), [(1, "one")]);
-    /// let node = Replica::<Ledger>::open(config, network.transport("one")).await?;
-    /// assert_eq!(node.write("alice 1".to_owned()).await?, Some(6));
-    /// # node.shutdown().await;
-    /// # Ok::<(), Box<dyn std::error::Error>>(()) })?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    ///
-    /// # Errors
-    ///
-    /// See [`RecoverError`].
-    pub async fn recover<T: Transport>(options: RecoverOptions, transport: T) -> Result<Recovered, RecoverError> {
-        let RecoverOptions { dir, peers, give_up_from } = options;
-        let locks = Arc::new(replace::lock(&dir)?);
-        let mut last = None;
-        if !is_unfinished(&dir) {
-            let mut survivor = blocking(&dir, &locks, Survivor::<S>::read).await?;
-            if survivor.plan.fatal.is_some_and(|fatal| give_up_from != Some(fatal)) {
-                drop(survivor);
-                survivor = blocking(&dir, &locks, |dir| Survivor::<S>::read_with(dir, true)).await?;
-            }
-            survivor.check_lost(give_up_from)?;
-            members::check(&survivor.plan, survivor.state.configuration(), &peers, &AnyTransport::new(transport))
-                .await?;
-            last = Some(survivor.plan.last);
-            blocking(&dir, &locks, |dir| replace::write_new(dir, survivor)).await?;
+/// Makes a new cluster of one node from the data directory of an old one, of which a majority
+/// is lost for ever. Start it with [`Replica::open`](crate::Replica::open) and the id in
+/// [`Recovered`]. Other nodes then [join](crate::Replica::join) it with empty directories.
+///
+/// The new cluster has the effect of every entry in the log, whether it was committed or not:
+/// it may have been confirmed to a client. Its identity is new, so nodes of the old cluster do
+/// not mix with it. Terms and the clock go on. Indexes begin far after those of the old
+/// cluster, as after a [restore](crate::backups::restore): entries that only lost disks had may
+/// have been seen.
+///
+/// The old files are moved into a subdirectory, and none is removed. If this call is
+/// interrupted, repeat it.
+///
+/// `transport` connects to the old members. The call refuses if they and this node are a
+/// majority, because then the cluster can go on.
+///
+/// ```
+#[doc = include_str!("../../../doc/ledger.md")]
+/// # let dir = tempfile::tempdir()?;
+/// # let home = |id: u64| dir.path().join(id.to_string());
+/// # tokio::runtime::Runtime::new()?.block_on(async {
+/// let network = MemoryNetwork::new();
+/// let peers = [(1, "one"), (2, "two"), (3, "three")];
+/// let open = |id: u64, at| Replica::<Ledger>::open(ReplicaConfig::new(id, home(id), peers), network.transport(at));
+/// let nodes = [open(1, "one").await?, open(2, "two").await?, open(3, "three").await?];
+/// nodes[0].write("alice 5".to_owned()).await?;
+/// for node in nodes {
+///     node.shutdown().await;
+/// }
+///
+/// // The disks of nodes 2 and 3 are lost.
+/// let plan = recovery::plan::<Ledger>(&home(1))?;
+/// assert!(plan.committed <= plan.last.index && plan.lost.is_empty());
+/// let recovered = recovery::recover::<Ledger>(RecoverOptions::new(home(1)), network.transport("one")).await?;
+/// println!("the old files are in {}", recovered.old_files.display());
+///
+/// let config = ReplicaConfig::new(recovered.id, home(1), [(1, "one")]);
+/// let node = Replica::<Ledger>::open(config, network.transport("one")).await?;
+/// assert_eq!(node.write("alice 1".to_owned()).await?, Some(6));
+/// # node.shutdown().await;
+/// # Ok::<(), Box<dyn std::error::Error>>(()) })?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+///
+/// # Errors
+///
+/// See [`RecoverError`].
+pub async fn recover<S: StateMachine>(
+    options: RecoverOptions,
+    transport: impl Transport,
+) -> Result<Recovered, RecoverError> {
+    let RecoverOptions { dir, peers, give_up_from } = options;
+    let locks = Arc::new(replace::lock(&dir)?);
+    let mut last = None;
+    if !is_unfinished(&dir) {
+        let mut survivor = blocking(&dir, &locks, Survivor::<S>::read).await?;
+        if survivor.plan.fatal.is_some_and(|fatal| give_up_from != Some(fatal)) {
+            drop(survivor);
+            survivor = blocking(&dir, &locks, |dir| Survivor::<S>::read_with(dir, true)).await?;
         }
-        let mut recovered = blocking(&dir, &locks, replace::finish).await?;
-        if last.is_none() {
-            // This call has finished an earlier one. The old files still tell it.
-            let old = recovered.old_files.clone();
-            last = blocking(&old, &locks, Survivor::<S>::read).await.ok().map(|survivor| survivor.plan.last);
-        }
-        recovered.last = last.unwrap_or(recovered.last);
-        Ok(recovered)
+        survivor.check_lost(give_up_from)?;
+        members::check(&survivor.plan, survivor.state.configuration(), &peers, &AnyTransport::new(transport)).await?;
+        last = Some(survivor.plan.last);
+        blocking(&dir, &locks, |dir| replace::write_new(dir, survivor)).await?;
     }
+    let mut recovered = blocking(&dir, &locks, replace::finish).await?;
+    if last.is_none() {
+        // This call has finished an earlier one. The old files still tell it.
+        let old = recovered.old_files.clone();
+        last = blocking(&old, &locks, Survivor::<S>::read).await.ok().map(|survivor| survivor.plan.last);
+    }
+    recovered.last = last.unwrap_or(recovered.last);
+    Ok(recovered)
 }
 
 /// Runs work on a thread that may block. The directory stays locked until it ends.

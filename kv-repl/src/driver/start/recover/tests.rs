@@ -9,6 +9,7 @@ use tempfile::TempDir;
 use super::survivor::Tail;
 use super::*;
 use crate::driver::config::{ReplicaConfig, StartError};
+use crate::driver::handle::replica::Replica;
 use crate::driver::state::replicated::SessionCommand;
 use crate::testing::Counter;
 use crate::transport::memory::MemoryNetwork;

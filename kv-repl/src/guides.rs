@@ -1,0 +1,46 @@
+//! Guides for programs that embed kv-repl. The [crate's page](crate) covers the replicated store.
+
+// The pages in `guides/` are also chapters of the manual, so their links lead to files. The first
+// definition of a link counts: those here replace them with items.
+
+/// [disaster recovery]: crate::guides::disaster_recovery
+/// [upgrade guide]: crate::guides::state_machine_upgrade
+///
+#[doc = include_str!("../guides/state-machine.md")]
+///
+/// Reference: [`StateMachine`](crate::StateMachine), [`Replica`](crate::Replica),
+/// [`machine`](crate::machine).
+pub mod state_machine {}
+
+#[doc = include_str!("../guides/state-machine-upgrade.md")]
+///
+/// Reference: [`StateMachine::set_level`](crate::StateMachine::set_level),
+/// [`Members::raise_level`](crate::members::Members::raise_level).
+pub mod state_machine_upgrade {}
+
+/// [embed kv-repl]: crate
+/// [clocks]: crate::Replica::clock_ms
+/// [eviction policy]: kv_store::memory::EvictionPolicy
+/// [upgrade]: crate::types::Levels
+///
+#[doc = include_str!("../guides/locks.md")]
+///
+/// Reference: [`concurrency`](crate::concurrency).
+#[cfg(feature = "store")]
+pub mod locks {}
+
+#[doc = include_str!("../guides/runtimes.md")]
+///
+/// Reference: [`ReplicaConfig::own_runtime`](crate::ReplicaConfig::own_runtime),
+/// [`blocking`](crate::blocking).
+pub mod runtimes {}
+
+#[doc = include_str!("../guides/multi-raft.md")]
+///
+/// Reference: [`Groups`](crate::Groups).
+pub mod multi_raft {}
+
+#[doc = include_str!("../guides/disaster-recovery.md")]
+///
+/// Reference: [`recovery`](crate::recovery), [`backups`](crate::backups).
+pub mod disaster_recovery {}
