@@ -1,5 +1,6 @@
 //! Checks of the source tree that no compiler makes.
 
+mod api;
 mod layers;
 mod tasks;
 

@@ -1,12 +1,14 @@
 //! Links to every public item of earlier releases. `cargo doc` resolves them in today's crates, and
 //! fails with "unresolved link" if one no longer exists. Then add the old name again, as a
-//! deprecated one beside the new one:
+//! hidden one beside the new one:
 //!
 //! ```text
 //! #[deprecated(note = "use `Settings`")]
+//! #[doc(hidden)]
 //! pub type Options = Settings;
 //!
 //! #[deprecated(note = "use `settings`")]
+//! #[doc(hidden)]
 //! pub fn options(&self) -> &Settings {
 //!     self.settings()
 //! }
@@ -16,7 +18,8 @@
 //! so it keeps its name. It may be deprecated.
 //!
 //! The lists are never changed. After `cargo doc --workspace --no-deps`, `list.sh` prints the list
-//! for a new release.
+//! for a new release. It has only the documented items. A link also resolves to a hidden item, so
+//! each earlier list still protects what its release documented: never drop one for a newer list.
 
 #![forbid(unsafe_code)]
 

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Prints a link to every public item in target/doc, for the list of a new release.
+# Prints a link to every documented item in target/doc, for the list of a new release.
+# Hidden items have no pages. Those that an earlier release documented are in its list, and the others carry no promise.
 set -euo pipefail
 cd "$(dirname "$0")/../../../target/doc"
 # What follows one of these on a page is of traits, which have pages of their own.
