@@ -41,17 +41,17 @@ pub struct Ownership {
     #[serde(with = "as_text")]
     pub slots: Slots,
     pub outgoing: Option<Outgoing>,
-    pub(crate) incoming: Option<Incoming>,
+    pub incoming: Option<Incoming>,
     /// The newest attempt of each shard, also of this one. Calls of earlier ones are refused.
-    pub(crate) attempts: BTreeMap<u64, u64>,
+    pub attempts: BTreeMap<u64, u64>,
     /// Slots of other shards whose keys have yet to be deleted here.
     #[serde(with = "as_text")]
-    pub(crate) leftovers: Slots,
+    pub leftovers: Slots,
     /// Slots that it takes unless another shard has them.
     #[serde(with = "as_text")]
     pub wanted: Slots,
     /// The slots that it has released lately, once for each target.
-    pub(crate) released: Vec<Released>,
+    pub released: Vec<Released>,
     /// Why the last move was rolled back, or wanted slots were not taken.
     pub failure: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -66,17 +66,17 @@ pub struct Ownership {
     pub waiting: Option<Waiting>,
     /// What live shards of the original have told a restored shard before it could serve.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) warning: Option<Warning>,
+    pub warning: Option<Warning>,
     /// Whether it has all slots, and takes every request that an unsharded cluster takes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_undivided: bool,
     /// The slots of its last move as a source, and until when it announces their expired keys.
     #[serde(skip)]
-    pub(crate) last_released: Option<(u64, Slots)>,
+    pub last_released: Option<(u64, Slots)>,
     /// The slots of its last move as a target, and until when the source announces their expired
     /// keys.
     #[serde(skip)]
-    pub(crate) last_gained: Option<(u64, Slots)>,
+    pub last_gained: Option<(u64, Slots)>,
 }
 
 /// What an empty shard has found in place of a seat.
@@ -90,7 +90,7 @@ pub struct Waiting {
 
 /// Slots that a live cluster serves.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Warning {
+pub struct Warning {
     pub(crate) cluster: String,
     #[serde(with = "as_text")]
     pub(crate) slots: Slots,
@@ -102,16 +102,16 @@ pub struct Outgoing {
     pub to: u64,
     #[serde(with = "as_text")]
     pub slots: Slots,
-    pub(crate) bytes_per_second: Option<u64>,
+    pub bytes_per_second: Option<u64>,
     /// 0 between attempts.
-    pub(crate) attempt: u64,
-    pub(crate) phase: Phase,
+    pub attempt: u64,
+    pub phase: Phase,
     /// Whether the target had sealed its copy when the slots were released.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) is_sealed: bool,
+    pub is_sealed: bool,
     /// Until when the source announces the expired keys of released slots, by the target's clock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) announced_ms: Option<u64>,
+    pub announced_ms: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -128,7 +128,7 @@ pub enum Phase {
 
 /// A move, at its target.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Incoming {
+pub struct Incoming {
     pub(crate) from: u64,
     pub(crate) attempt: u64,
     #[serde(with = "as_text")]
@@ -140,7 +140,7 @@ pub(crate) struct Incoming {
 
 /// Where clients find slots until their new owner has reported them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Released {
+pub struct Released {
     pub(crate) to: u64,
     #[serde(with = "as_text")]
     pub(crate) slots: Slots,
