@@ -17,13 +17,14 @@
 //! | `own_state` | the rounds of any other node: for read-only scripts, or if no leader can be called |
 //! | `job`, `unit` | runs one job, whole or not at all |
 //! | `draft`, `writes` | what a job has read and written |
-//! | `tip`, `final_values` | the entries for that |
+//! | `plan`, `tip`, `final_values` | the entries for a job's writes: which form they have, and their bytes |
 
 mod draft;
 mod final_values;
 mod job;
 mod log_end;
 mod own_state;
+mod plan;
 mod returning;
 mod round;
 mod settling;

@@ -15,8 +15,9 @@ use kv_store::Outcome;
 use tokio::runtime::Handle;
 
 use super::job::{Discarded, Runner};
+use super::plan::Guard;
 use super::task::Task;
-use super::tip::{Guard, Tip, refusal};
+use super::tip::{Tip, refusal};
 use crate::node::Node;
 use crate::node::access::rules::Rules;
 use crate::node::jobs::Rest;

@@ -9,8 +9,9 @@ use kv_repl::{DerivedCommand, LogLock};
 use kv_store::{Index, Op, Store};
 
 use super::job::{Discarded, Runner};
+use super::plan::Guard;
 use super::task::{Kept, Task};
-use super::tip::{Commands, Guard, Tip};
+use super::tip::{Commands, Tip};
 use crate::node::Node;
 use crate::node::access::rules::Rules;
 use crate::node::jobs::trace::{JobTrace, ReadKeys, Trace};

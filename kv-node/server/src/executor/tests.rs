@@ -21,7 +21,8 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio_util::sync::CancellationToken;
 
 use super::draft::Draft;
-use super::tip::{Guard, Tip};
+use super::plan::Guard;
+use super::tip::Tip;
 use crate::auth::users::DEFAULT_USER;
 use crate::node::Node;
 use crate::node::client::Client;

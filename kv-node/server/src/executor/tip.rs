@@ -1,9 +1,7 @@
 //! The state after the jobs of a round so far, and the command that each job becomes.
 //!
-//! A command has the job's ops. If they do not fit into an entry, or into the limits of a
-//! transaction, it has the final values of the keys instead. If that fails too, the one or
-//! the other span several entries, as [parts](Op::Part). The next job gets the state that results
-//! from the encoded command, so it sees what the replicas will have.
+//! The job's [plan](super::plan) says which form its command has. The next job gets the state that
+//! results from the encoded command, so it sees what the replicas will have.
 //!
 //! Most jobs run *in place*, one after the other on one copy: a snapshot before each would make it
 //! copy every node that it changes. If a job is discarded, or needs the state before it, that state
@@ -16,9 +14,10 @@ use std::collections::HashSet;
 use bytes::Bytes;
 use kv_node_resp::Frame;
 use kv_repl::COMMAND_BYTES_MAX;
-use kv_store::{Failure, Index, Op, OpError, Outcome, ReadView, Space, Store};
+use kv_store::{Compare, Failure, Index, Op, OpError, Outcome, ReadView, Space, Store};
 
 use super::draft::{Draft, OPS_BYTES_MAX};
+use super::plan::{Case, Form, Guard, Memory};
 use crate::node::Node;
 use crate::node::jobs::Work;
 use crate::node::replication::errors::reply_to_write;
@@ -34,24 +33,20 @@ const PART_BYTES: usize = 512 << 10;
 const UNAPPLIED_COUNT_MAX: usize = 256;
 const UNAPPLIED_BYTES_MAX: usize = 1 << 20;
 
-/// How much later than this state the time of an entry is taken to be at most, with and without a
-/// lock on the end of the log.
-const LOCKED_DELAY_MAX_MS: u64 = 1_000;
-const UNLOCKED_DELAY_MAX_MS: u64 = 60_000;
-
 const NO_CONDITION: &str = "ERR only the leader can write after reading all keys of a database other than 0, and this \
      request cannot be sent to it; nothing was written";
 
 pub(super) struct Tip {
     /// The last snapshot.
     state: Store,
-    /// The commands that it lacks, each with its index and time.
+    /// The commands that the snapshot lacks, each with its index and time.
     unapplied: Vec<(Index, u64, Bytes)>,
     /// The time of the round.
     now_ms: u64,
-    /// The state with them, unless a job has taken it.
+    /// The state after those commands, unless a job has taken it.
     ahead: Option<Store>,
-    /// From this time on it may differ from the replicas, where TTLs and idle times can end later.
+    /// From this time on the tip may differ from the replicas, where TTLs and idle times can end
+    /// later.
     exact_until_ms: Option<u64>,
     /// The state before its clock was advanced, if keys have expired by that.
     before_expiry: Option<ReadView>,
@@ -70,22 +65,16 @@ pub(super) struct Tip {
 /// The commands of a job.
 #[derive(Debug, PartialEq)]
 pub(super) struct Commands {
-    /// The parts before the last one, if it spans entries.
+    /// The parts before the last one, if the job spans entries.
     pub(super) earlier: Vec<Bytes>,
-    /// The one that executes it.
+    /// The command that executes the job.
     pub(super) last: Bytes,
 }
 
-/// What makes sure that a command meets the state that its job has read.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Guard {
-    /// The job ran on the tip, and the command is the next entry.
-    Lock,
-    /// The job ran earlier, but is valid on the tip. The command is the next entry, and no other
-    /// job follows it on this tip.
-    LaterLock,
-    /// The job ran on the tip, and the command has conditions. No other job follows it.
-    Conditions,
+impl Commands {
+    fn one(command: Bytes) -> Commands {
+        Commands { earlier: Vec::new(), last: command }
+    }
 }
 
 impl Tip {
@@ -118,22 +107,23 @@ impl Tip {
         self.now_ms = now_ms;
     }
 
-    /// Its round has ended. A new snapshot would make the next one copy each node again, so it is
-    /// rare.
+    /// Ends a round. A new snapshot would make the next round copy each node again, so it is rare.
     pub(super) fn end_round(&mut self) {
         let bytes: usize = self.unapplied.iter().map(|(.., command)| command.len()).sum();
         if self.ahead.is_none() || self.unapplied.len() >= UNAPPLIED_COUNT_MAX || bytes >= UNAPPLIED_BYTES_MAX {
             self.catch_up();
         }
-        (self.before_expiry, self.written) = (None, None);
+        self.before_expiry = None;
+        self.written = None;
     }
 
-    /// The same state for a later round, unless that of the replicas may differ by then.
+    /// Returns this tip for a later round, unless the state of the replicas may differ by then.
     pub(super) fn at(mut self, now_ms: u64) -> Option<Tip> {
-        self.exact_until_ms.is_none_or(|first_ms| first_ms > now_ms).then(|| {
-            self.advance_clock(now_ms);
-            self
-        })
+        if self.exact_until_ms.is_some_and(|first_ms| first_ms <= now_ms) {
+            return None;
+        }
+        self.advance_clock(now_ms);
+        Some(self)
     }
 
     /// The state after all jobs that were added.
@@ -144,7 +134,7 @@ impl Tip {
         self.ahead.as_ref().unwrap_or(&self.state)
     }
 
-    /// Makes that state the snapshot.
+    /// Makes the state after all jobs the snapshot.
     fn catch_up(&mut self) {
         if let Some(ahead) = self.ahead.take() {
             self.state = ahead;
@@ -186,18 +176,16 @@ impl Tip {
     /// Goes on with the state of the last draft, and returns its command if it has written. Returns
     /// the draft if no command is certain to have that result.
     pub(super) fn add_in_place(&mut self, draft: Draft) -> Result<Option<Commands>, Box<Draft>> {
-        let command = match draft.has_written() {
-            false => None,
-            true => match self.same_as(&draft) {
-                Some(command) => Some(command),
-                None => return Err(Box::new(draft)),
-            },
-        };
+        let mut commands = None;
+        if draft.has_written() {
+            let Some(command) = self.command_as_run(&draft) else { return Err(Box::new(draft)) };
+            self.unapplied.push((draft.index(), self.now_ms, command.clone()));
+            commands = Some(Commands::one(command));
+        }
         self.note_writes(&draft);
         self.index = draft.index();
-        self.unapplied.extend(command.clone().map(|command| (self.index, self.now_ms, command)));
         self.ahead = Some(draft.into_state());
-        Ok(command.map(|last| Commands { earlier: Vec::new(), last }))
+        Ok(commands)
     }
 
     fn note_writes(&mut self, draft: &Draft) {
@@ -237,64 +225,70 @@ impl Tip {
     pub(super) fn add(&mut self, draft: &Draft, guard: Guard) -> Result<Commands, Frame> {
         self.catch_up();
         self.note_writes(draft);
-        let margin_ms = if guard == Guard::Conditions { UNLOCKED_DELAY_MAX_MS } else { LOCKED_DELAY_MAX_MS };
-        let latest_ms = (guard != Guard::Lock).then(|| self.state.clock_ms().saturating_add(margin_ms));
-        let before_bytes = self.state.memory_bytes();
-        let ceiling_bytes = self.state.memory_ceiling_bytes();
+        let memory = Memory::of(&self.state, draft.is_exempt());
+        let case = Case { guard, level: self.state.level(), depends_on_time: draft.depends_on_time(), memory };
+        let before = Usage::of(&self.state);
+        let ceiling_bytes = self.state.memory_ceiling_bytes().unwrap_or(u64::MAX);
         let evicts = self.state.writes_evict();
-        let evicted_count = self.state.evicted_count();
-        let data_bytes = self.state.data_bytes();
-        let (commands, after_bytes, has_grown) = match self.add_as_one_entry(draft, guard, latest_ms) {
-            Ok(last) => (
-                Commands { earlier: Vec::new(), last },
-                self.state.memory_bytes(),
-                self.state.data_bytes() > data_bytes,
-            ),
-            Err(refusal) if guard == Guard::Conditions || !self.has(Feature::Parts) => return Err(refusal),
-            // Parts are not applied here, which would take as long as the job.
-            Err(_) => {
-                let parts = parts(draft, latest_ms)?;
-                self.is_spoiled = true;
-                let makes_room = evicts && !self.state.eviction_policy().is_volatile();
-                let growth_bytes = if makes_room { 0 } else { draft.growth_bytes() };
-                (parts, before_bytes + growth_bytes, growth_bytes > 0)
-            }
-        };
-        // The job was checked when it ran. But other writes may have taken the room since, and a
-        // cache may have had too little to evict.
-        let is_checked = if evicts { ceiling_bytes < Some(before_bytes) } else { guard == Guard::LaterLock };
-        let is_full = is_checked
-            && !draft.is_exempt()
-            && has_grown
-            && ceiling_bytes.is_some_and(|ceiling| after_bytes > ceiling.max(before_bytes));
+
+        let (form, commands) = self.add_in_first_form(draft, case)?;
+        let after = if form == Form::Parts { self.usage_after_parts(draft) } else { Usage::of(&self.state) };
+        let has_grown = after.data_bytes > before.data_bytes;
+        let is_full = case.checks_memory() && has_grown && after.memory_bytes > ceiling_bytes.max(before.memory_bytes);
         // The keys that an entry evicts depend on its index.
-        self.is_spoiled |= is_full || evicts && self.state.evicted_count() > evicted_count;
+        let has_evicted = evicts && after.evicted_count > before.evicted_count;
+        self.is_spoiled |= form == Form::Parts || is_full || has_evicted;
         if is_full { Err(reply_to_write(Outcome::OutOfMemory)) } else { Ok(commands) }
     }
 
-    /// After an error the state is as before.
-    fn add_as_one_entry(&mut self, draft: &Draft, guard: Guard, latest_ms: Option<u64>) -> Result<Bytes, Frame> {
-        let ops = draft.ops_of_one_entry(latest_ms);
-        if let Some(command) = (guard == Guard::Lock).then(|| self.same_as(draft)).flatten() {
-            (self.state, self.index) = (draft.state().fork(), draft.index());
-            self.state.clear_trial_limit();
-            return Ok(command);
+    /// Tries the forms of the plan. After an error the state is as before.
+    fn add_in_first_form(&mut self, draft: &Draft, case: Case) -> Result<(Form, Commands), Frame> {
+        let latest_ms = case.latest_ms(self.state.clock_ms());
+        let mut last_refusal = None;
+        for form in case.forms() {
+            let added = match form {
+                Form::AsRun => {
+                    let Some(command) = self.command_as_run(draft) else { continue };
+                    self.state = draft.state().fork();
+                    self.state.clear_trial_limit();
+                    self.index = draft.index();
+                    Ok(Commands::one(command))
+                }
+                Form::Ops => {
+                    let Some(ops) = draft.ops_of_one_entry(latest_ms) else { continue };
+                    self.apply(draft, ops, case)
+                }
+                Form::FinalValues => match draft.final_values(false) {
+                    Ok(values) => self.apply(draft, &values, case),
+                    Err(error) => Err(refusal_of(error)),
+                },
+                Form::Parts => parts(draft, latest_ms),
+            };
+            match added {
+                Ok(commands) => return Ok((form, commands)),
+                Err(refusal) => last_refusal = Some(refusal),
+            }
         }
-        // Final values are exact at any time.
-        let prefers_ops = latest_ms.is_none() || !draft.depends_on_time();
-        if let Some(Ok(command)) = ops.filter(|_| prefers_ops).map(|ops| self.apply(draft, ops, guard)) {
-            return Ok(command);
-        }
-        let applied =
-            draft.final_values(false).map_err(refusal_of).and_then(|values| self.apply(draft, &values, guard));
-        applied
-            .or_else(|refusal| ops.filter(|_| !prefers_ops).map_or(Err(refusal), |ops| self.apply(draft, ops, guard)))
+        Err(last_refusal.expect("every plan tries the final values"))
     }
 
-    /// A command that is certain to have the draft's result, so that it need not be applied.
-    fn same_as(&self, draft: &Draft) -> Option<Bytes> {
-        let ops = draft.ops_of_one_entry(None).filter(|_| !draft.will_evict())?;
-        if let ([op], false) = (ops, draft.is_limited()) {
+    /// An estimate of what the replicas use after the parts of a job.
+    fn usage_after_parts(&self, draft: &Draft) -> Usage {
+        let makes_room = self.state.writes_evict() && !self.state.eviction_policy().is_volatile();
+        let growth_bytes = if makes_room { 0 } else { draft.growth_bytes() };
+        let now = Usage::of(&self.state);
+        Usage { memory_bytes: now.memory_bytes + growth_bytes, data_bytes: now.data_bytes + growth_bytes, ..now }
+    }
+
+    /// The command of [`Form::AsRun`], if there is one that is certain to have the draft's result.
+    fn command_as_run(&self, draft: &Draft) -> Option<Bytes> {
+        let ops = draft.ops_of_one_entry(None)?;
+        if draft.will_evict() {
+            return None;
+        }
+        if let [op] = ops
+            && !draft.is_limited()
+        {
             return fits(op.len()).then(|| op.clone());
         }
         if !draft.is_light() || !self.has(Feature::WholeTransactions) {
@@ -307,7 +301,7 @@ impl Tip {
         {
             return fits(part.len()).then(|| part.into());
         }
-        let command = self.encode(draft, ops, Guard::Lock).ok()?;
+        let command = transaction(ops, Vec::new(), None, Failure::UndoWithoutMemoryLimit).ok()?;
         debug_assert!(
             !self.unapplied.is_empty() || refusal(self.state.fork().apply(self.index.next(), 0, &command)).is_none()
         );
@@ -315,39 +309,56 @@ impl Tip {
     }
 
     /// Encodes a transaction with these ops, and applies it. After an error the state is as before.
-    fn apply(&mut self, draft: &Draft, ops: &[Bytes], guard: Guard) -> Result<Bytes, Frame> {
-        let command = self.encode(draft, ops, guard)?;
-        // Its conditions need a higher level. It waits for that when it is submitted.
-        if guard == Guard::Conditions && Op::level_of(&command) > self.state.level() {
-            return Ok(command);
+    fn apply(&mut self, draft: &Draft, ops: &[Bytes], case: Case) -> Result<Commands, Frame> {
+        let (conditions, witness) = match case.guard {
+            Guard::Lock | Guard::LaterLock => (Vec::new(), None),
+            Guard::Conditions => draft.conditions().ok_or(Frame::error(NO_CONDITION))?,
+        };
+        let command = transaction(ops, conditions, witness.as_deref(), case.failure())?;
+        // The conditions need a higher level. The command waits for that when it is submitted.
+        if case.guard == Guard::Conditions && Op::level_of(&command) > case.level {
+            return Ok(Commands::one(command));
         }
         self.index = self.index.next();
-        refusal(self.state.apply(self.index, 0, &command)).map_or(Ok(command), Err)
-    }
-
-    fn encode(&self, draft: &Draft, ops: &[Bytes], guard: Guard) -> Result<Bytes, Frame> {
-        let conditions = if guard == Guard::Conditions { draft.conditions() } else { Some(Default::default()) };
-        let (conditions, witness) = conditions.ok_or(Frame::error(NO_CONDITION))?;
-        let otherwise = witness.iter().map(|key| Op::Get { key }).collect();
-        let failure = match (self.state.memory_limit_bytes(), guard) {
-            _ if !self.has(Feature::WholeTransactions) => Failure::Undo,
-            (Some(_), Guard::Conditions) if !draft.is_exempt() => Failure::GoOnWithinLimits,
-            // The job was checked against the limit when it ran.
-            _ => Failure::UndoWithoutMemoryLimit,
-        };
-        match ops
-            .iter()
-            .map(|op| Op::decode(op))
-            .collect::<Result<_, _>>()
-            .and_then(|then| Op::Transaction { conditions, then, otherwise, failure }.encode())
-        {
-            Ok(command) if fits(command.len()) => Ok(command.into()),
-            Ok(command) => Err(too_long(command.len())),
-            Err(error) => Err(refusal_of(error)),
+        match refusal(self.state.apply(self.index, 0, &command)) {
+            None => Ok(Commands::one(command)),
+            Some(refusal) => Err(refusal),
         }
     }
 }
 
+/// What a state uses, and how many keys it has evicted so far.
+#[derive(Clone, Copy)]
+struct Usage {
+    memory_bytes: u64,
+    data_bytes: u64,
+    evicted_count: u64,
+}
+
+impl Usage {
+    fn of(state: &Store) -> Usage {
+        Usage {
+            memory_bytes: state.memory_bytes(),
+            data_bytes: state.data_bytes(),
+            evicted_count: state.evicted_count(),
+        }
+    }
+}
+
+/// Encodes a transaction of these ops. `witness` is the key of the witness of its conditions.
+fn transaction(
+    ops: &[Bytes],
+    conditions: Vec<Compare<'_>>,
+    witness: Option<&[u8]>,
+    failure: Failure,
+) -> Result<Bytes, Frame> {
+    let then = ops.iter().map(|op| Op::decode(op)).collect::<Result<_, _>>().map_err(refusal_of)?;
+    let otherwise = witness.into_iter().map(|key| Op::Get { key }).collect();
+    let command = Op::Transaction { conditions, then, otherwise, failure }.encode().map_err(refusal_of)?;
+    if fits(command.len()) { Ok(command.into()) } else { Err(too_long(command.len())) }
+}
+
+/// The commands of [`Form::Parts`].
 fn parts(draft: &Draft, latest_ms: Option<u64>) -> Result<Commands, Frame> {
     let too_large = |_| {
         Frame::error(format!(
