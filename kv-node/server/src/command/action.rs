@@ -11,6 +11,8 @@
 //! | read | after a barrier, or logged between writes | logged | from the draft |
 //! | derive; a write that must be lowered | a job | the transaction becomes a job | on the draft |
 //! | execute | a job | the transaction becomes a job | refused |
+//! | transaction | its write, read or job | cannot be queued | cannot be called |
+//! | subscribe | only made in `MULTI` | kept, with what undoes it | cannot be called |
 //! | session | the session waits, or ends | refused | refused |
 
 use bytes::Bytes;
@@ -19,12 +21,14 @@ use futures::future::BoxFuture;
 use kv_node_resp::Frame;
 use kv_store::{KEY_BYTES_MAX, Op, Origin, Outcome, Space, StoredValueRef, VALUE_BYTES_MAX};
 
+use super::pubsub::Subscribed;
 use super::read::CountedView;
+use super::transaction::{Executed, not_allowed};
 use crate::command::Read;
 use crate::node::client::Client;
 use crate::node::jobs::Work;
 use crate::node::replication::levels::Feature;
-use crate::spec::{CommandError, Handling, Request};
+use crate::spec::{CommandError, Request};
 
 /// What has to be done for a request.
 pub(crate) enum Action {
@@ -37,6 +41,13 @@ pub(crate) enum Action {
     Derive(Box<Derive>),
     /// Let the leader run scripts, or a transaction that no op can describe.
     Execute(Box<Work>),
+    /// Run the transaction that `EXEC` has put together.
+    Transaction(Box<Executed>),
+    /// Reply to a command of a transaction that has changed these subscriptions.
+    Subscribe {
+        reply: Frame,
+        before: Vec<Subscribed>,
+    },
     Session(SessionAction),
 }
 
@@ -48,6 +59,8 @@ pub(crate) enum SessionAction {
     Wait(BoxFuture<'static, Frame>),
     /// Reply, then close the connection.
     Close(Frame),
+    /// Serve the client as a Redis replica, after the earlier replies.
+    Replicate,
     /// Close the connection at once, without a reply.
     Abort,
 }
@@ -94,6 +107,14 @@ pub(crate) trait Scope {
         self.execute(work())
     }
 
+    fn transaction(&mut self, _: Box<Executed>) -> Self::Output {
+        self.reply(not_allowed())
+    }
+
+    fn subscribe(&mut self, reply: Frame, _: Vec<Subscribed>) -> Self::Output {
+        self.reply(reply)
+    }
+
     fn refuse(&mut self, error: CommandError) -> Self::Output {
         self.reply(error.into_frame())
     }
@@ -106,11 +127,7 @@ impl Action {
         match self {
             Action::Reply(reply) => scope.reply(reply),
             Action::Report(report) => scope.report(report),
-            Action::Write(write)
-                if !S::IS_JOB
-                    && client.node.replication.must_lower(&write.op)
-                    && !request.has_handling(Handling::RUNS_QUEUED) =>
-            {
+            Action::Write(write) if !S::IS_JOB && client.node.replication.must_lower(&write.op) => {
                 scope.execute(work())
             }
             Action::Write(write) => scope.write(write),
@@ -120,6 +137,8 @@ impl Action {
                 Err(error) => scope.refuse(error),
             },
             Action::Execute(work) => scope.execute(*work),
+            Action::Transaction(executed) => scope.transaction(executed),
+            Action::Subscribe { reply, before } => scope.subscribe(reply, before),
             Action::Session(action) => scope.session(action),
         }
     }

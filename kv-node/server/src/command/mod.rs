@@ -51,12 +51,12 @@ pub(crate) use self::function::Libraries;
 pub use self::kv::import::hold_clock;
 pub(crate) use self::kv::watch::{next_message, permitted_message};
 pub(crate) use self::pubsub::{
-    ends_subscriptions, is_confirmed_by_mail, listening_check, may_listen, restore_subscriptions,
+    Subscribed, ends_subscriptions, is_confirmed_by_mail, listening_check, may_listen, restore_subscriptions,
 };
 pub(crate) use self::read::{CountedView, LONG, LoggedRead, QUICK_COST_MAX, Read, Sharing};
 pub(crate) use self::scripting::{NOT_IN_SCRIPT, check_in_script, with_loaded_script};
 pub use self::table::catalog;
-pub(crate) use self::transaction::not_allowed;
+pub(crate) use self::transaction::{Executed, TransactionStep, not_allowed};
 pub(crate) use kv_node_util::memory::process_memory_bytes;
 
 /// The longest value of Redis. A command that asks for more is a mistake of the client.
@@ -64,9 +64,25 @@ const REDIS_VALUE_BYTES_MAX: usize = 512 << 20;
 
 type Handler = fn(&mut Client, &[Bytes]) -> Result<Action, CommandError>;
 
+/// What has become of a request.
+pub(crate) struct Handled {
+    pub(crate) action: Result<Action, CommandError>,
+    /// The number of the command whose handler has run; `None` if the request was refused or
+    /// queued.
+    pub(crate) command: Option<u16>,
+    /// Whether the request is a script whose reads the client tracks.
+    pub(crate) has_tracked_script: bool,
+}
+
+impl Handled {
+    fn without_handler(action: Result<Action, CommandError>) -> Handled {
+        Handled { action, command: None, has_tracked_script: false }
+    }
+}
+
 /// Handles a request as it comes from a client: one of a Redis Cluster may have to send it to
 /// another node.
-pub(crate) fn receive(client: &mut Client, request: Request<'_>) -> Action {
+pub(crate) fn receive(client: &mut Client, request: Request<'_>) -> Handled {
     if client.needs_auth {
         return receive_locked(client, request);
     }
@@ -74,7 +90,7 @@ pub(crate) fn receive(client: &mut Client, request: Request<'_>) -> Action {
         // The other node would refuse it as well.
         Some(error) if !is_refused(client, request) => {
             client.transaction.iter_mut().for_each(|transaction| transaction.is_refused = true);
-            Action::Reply(error.into_frame())
+            Handled::without_handler(Err(error))
         }
         _ => dispatch(client, request),
     }
@@ -185,18 +201,13 @@ pub(crate) fn check_permissions_in_script(client: &Client, request: Request<'_>)
 }
 
 /// Handles a request of a client that has not given the password.
-fn receive_locked(client: &mut Client, request: Request<'_>) -> Action {
+fn receive_locked(client: &mut Client, request: Request<'_>) -> Handled {
     let is_open = |command: &Spec| command.flags.contains(Flags::NO_AUTH);
     if http::is_http(&request.args[0]) || request.command.is_some_and(is_open) {
         dispatch(client, request)
     } else {
-        Action::Reply(CommandError::NoPassword.into_frame())
+        Handled::without_handler(Err(CommandError::NoPassword))
     }
-}
-
-/// Finds the command of a request, which has at least one item, and calls its handler.
-pub(crate) fn dispatch(client: &mut Client, request: Request<'_>) -> Action {
-    try_dispatch(client, request).unwrap_or_else(|error| Action::Reply(error.into_frame()))
 }
 
 /// Why the handler of a request refuses it, whatever the state of the node is.
@@ -221,10 +232,10 @@ pub fn syntax_error(client: &mut Client, request: Request<'_>) -> Option<Frame> 
     Some(late).filter(|reply| *reply == CommandError::Syntax.into_frame())
 }
 
-/// The same as [`dispatch`], for callers that tell errors apart.
-pub(crate) fn try_dispatch(client: &mut Client, request: Request<'_>) -> Result<Action, CommandError> {
+/// Finds the command of a request, which has at least one item, and calls its handler.
+pub(crate) fn dispatch(client: &mut Client, request: Request<'_>) -> Handled {
     if http::is_http(&request.args[0]) {
-        return Ok(http::refuse(client));
+        return Handled::without_handler(Ok(http::refuse(client)));
     }
     let checked =
         check(client, request).and_then(|command| slots::check(client, command, request.args).map(|()| command));
@@ -234,11 +245,11 @@ pub(crate) fn try_dispatch(client: &mut Client, request: Request<'_>) -> Result<
             if client.transaction.is_some() && request.has_handling(Handling::RUNS_QUEUED) =>
         {
             (client.transaction, client.watched) = Default::default();
-            return Ok(Action::Reply(errors::aborted(error.into_frame())));
+            return Handled::without_handler(Ok(Action::Reply(errors::aborted(error.into_frame()))));
         }
         Err(error) => {
             client.transaction.iter_mut().for_each(|transaction| transaction.is_refused = true);
-            return Err(error);
+            return Handled::without_handler(Err(error));
         }
     };
     let selected = match request.args {
@@ -247,14 +258,15 @@ pub(crate) fn try_dispatch(client: &mut Client, request: Request<'_>) -> Result<
     };
     match &mut client.transaction {
         Some(transaction) if !command.handling.contains(Handling::AT_ONCE) => {
-            transaction.queue(request.args, command.may_write())?;
+            if let Err(error) = transaction.queue(request.args, command.may_write()) {
+                return Handled::without_handler(Err(error));
+            }
             transaction.selected = selected.or(transaction.selected);
-            Ok(Action::Reply(Frame::Simple("QUEUED".into())))
+            Handled::without_handler(Ok(Action::Reply(Frame::Simple("QUEUED".into()))))
         }
         _ => {
-            if client.tracking.is_some() {
-                connection::tracking::note_request(client, command, request);
-            }
+            let has_tracked_script =
+                client.tracking.is_some() && connection::tracking::note_request(client, command, request);
             if client.node.eviction.uses.are_wanted() {
                 note_use(client, command, request);
             }
@@ -266,11 +278,10 @@ pub(crate) fn try_dispatch(client: &mut Client, request: Request<'_>) -> Result<
             if client.tracking.is_some() {
                 connection::tracking::end_exception(client, command);
             }
-            // Last, because `EXEC` runs other commands.
-            client.ran = Some(command.number);
             let is_elsewhere =
                 client.database != Space::ZERO && command.flags.intersects(Flags::WRITE | Flags::READONLY);
-            if is_elsewhere { action.map(|action| action.in_database(client.database)) } else { action }
+            let action = if is_elsewhere { action.map(|action| action.in_database(client.database)) } else { action };
+            Handled { action, command: Some(command.number), has_tracked_script }
         }
     }
 }

@@ -269,34 +269,50 @@ fn name_of(kind: Kind, command: &str) -> String {
     ["", "p", "s"][kind as usize].to_owned() + command
 }
 
-fn note_change(client: &mut Client) {
-    if client.in_transaction_or_script && client.subscribed_before.is_none() {
-        client.subscribed_before =
-            Some(Box::new(KINDS.map(|kind| client.subscriptions.names(kind).cloned().collect())));
-    }
+/// Whether a client had a subscription before a command of a transaction has named it.
+pub(crate) struct Subscribed {
+    kind: Kind,
+    name: Bytes,
+    was_present: bool,
 }
 
-/// Undoes the changes of a transaction that was not executed. The names are sorted.
-pub(crate) fn restore_subscriptions(client: &mut Client, before: &[Vec<Bytes>; 3]) {
+/// What undoes a change of these subscriptions. Only a transaction needs that.
+fn subscribed_before(client: &Client, kind: Kind, names: &[Bytes]) -> Vec<Subscribed> {
+    if !client.in_transaction_or_script {
+        return Vec::new();
+    }
+    let subscribed =
+        |name: &Bytes| Subscribed { kind, name: name.clone(), was_present: client.subscriptions.has(kind, name) };
+    names.iter().map(subscribed).collect()
+}
+
+/// Undoes the changes of a transaction that was not executed. `before` is in the order of its
+/// commands, so the first mention of a name counts.
+pub(crate) fn restore_subscriptions(client: &mut Client, before: Vec<Subscribed>) {
     let subscriber =
         Subscriber { connection: Arc::clone(&client.connection), start: Start::now(&client.node.pubsub.timeline) };
-    for (kind, names) in KINDS.into_iter().zip(before) {
-        let added: Vec<_> =
-            client.subscriptions.names(kind).filter(|name| names.binary_search(name).is_err()).cloned().collect();
-        added.iter().for_each(|name| client.subscriptions.remove(kind, name));
-        names.iter().for_each(|name| client.subscriptions.add(&client.node.pubsub, &subscriber, kind, name));
+    let mut restored = BTreeSet::new();
+    for Subscribed { kind, name, was_present } in before {
+        if !restored.insert((kind, name.clone())) {
+            continue;
+        }
+        if was_present {
+            client.subscriptions.add(&client.node.pubsub, &subscriber, kind, &name);
+        } else {
+            client.subscriptions.remove(kind, &name);
+        }
     }
-    drop(confirm(client, Vec::new()));
+    drop(confirm(client, Vec::new(), Vec::new()));
 }
 
 fn subscribe(client: &mut Client, request: &[Bytes], kind: Kind) -> Result<Action, CommandError> {
-    note_change(client);
     let names = &request[1..];
     let subscriptions = &client.subscriptions;
     let bytes: usize = names.iter().map(Bytes::len).sum();
     if subscriptions.len() + names.len() > COUNT_MAX || subscriptions.bytes + bytes > BYTES_MAX {
-        return confirm(client, vec![Frame::error("ERR too many subscriptions on this connection")]);
+        return Ok(confirm(client, vec![Frame::error("ERR too many subscriptions on this connection")], Vec::new()));
     }
+    let before = subscribed_before(client, kind, names);
     let subscriber =
         Subscriber { connection: Arc::clone(&client.connection), start: Start::now(&client.node.pubsub.timeline) };
     let add = |name: &Bytes| {
@@ -304,18 +320,18 @@ fn subscribe(client: &mut Client, request: &[Bytes], kind: Kind) -> Result<Actio
         confirmation(client, kind, "subscribe", Some(name))
     };
     let replies = names.iter().map(add).collect();
-    confirm(client, replies)
+    Ok(confirm(client, replies, before))
 }
 
 fn unsubscribe(client: &mut Client, request: &[Bytes], kind: Kind) -> Result<Action, CommandError> {
     if !may_listen(client) {
         return Ok(Action::Session(SessionAction::Abort));
     }
-    note_change(client);
     let names: Vec<Bytes> = match &request[1..] {
         [] => client.subscriptions.names(kind).cloned().collect(),
         names => names.to_vec(),
     };
+    let before = subscribed_before(client, kind, &names);
     let remove = |name: &Bytes| {
         client.subscriptions.remove(kind, name);
         confirmation(client, kind, "unsubscribe", Some(name))
@@ -324,7 +340,7 @@ fn unsubscribe(client: &mut Client, request: &[Bytes], kind: Kind) -> Result<Act
     if confirmations.is_empty() {
         confirmations.push(confirmation(client, kind, "unsubscribe", None));
     }
-    confirm(client, confirmations)
+    Ok(confirm(client, confirmations, before))
 }
 
 /// The reply to one name, with the number of subscriptions that are left. Shard channels are
@@ -340,11 +356,11 @@ fn confirmation(client: &Client, kind: Kind, command: &str, name: Option<&Bytes>
 }
 
 /// Replies among the messages, once the other nodes count the subscriptions as they are now.
-fn confirm(client: &mut Client, replies: Vec<Frame>) -> Result<Action, CommandError> {
+fn confirm(client: &mut Client, replies: Vec<Frame>, before: Vec<Subscribed>) -> Action {
     for (kind, shown) in KINDS.into_iter().zip(&client.connection.activity.subscriptions) {
         shown.store(client.subscriptions.names(kind).len(), Relaxed);
     }
-    // Those of a transaction are a part of its reply.
+    // The confirmations of a transaction are a part of its reply.
     let (mailed, direct) = if client.in_transaction_or_script { (Vec::new(), replies) } else { (replies, Vec::new()) };
     // A letter, so that later changes need not wait for this one: many clients count on a
     // subscription as soon as they have sent it.
@@ -354,7 +370,8 @@ fn confirm(client: &mut Client, replies: Vec<Frame>) -> Result<Action, CommandEr
     let counted = async move { presence.spread(version).await }.map(|()| Index::ZERO);
     client.node.connections.post_behind(Some(counted.boxed().shared()), &client.connection, &letter);
     client.has_confirmations = true;
-    Ok(Action::Reply(Frame::Several(direct)))
+    let reply = Frame::Several(direct);
+    if before.is_empty() { Action::Reply(reply) } else { Action::Subscribe { reply, before } }
 }
 
 /// Whether the reply to a request will go through the mailbox.

@@ -67,8 +67,10 @@ pub(super) fn check(client: &mut Client, command: &Spec, request: &[Bytes]) -> R
         UsedSlots::Several => return Err(CommandError::other(CROSSSLOT)),
     };
     let state = client.rules.state_of(slot);
+    if state == SlotState::Paused && is_of_script {
+        return Err(CommandError::PausedSlot);
+    }
     if state != SlotState::Served && is_of_script {
-        client.has_met_paused_slot |= state == SlotState::Paused;
         return Err(CommandError::other("ERR Script attempted to access a non local key in a cluster node"));
     }
     check_slot(&client.node, &client.rules, slot)?;

@@ -13,17 +13,18 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kv_node_resp::{Frame, Protocol};
 use kv_repl::COMMAND_BYTES_MAX;
-use kv_store::{Op, Outcome, Space};
+use kv_store::{Index, Op, Outcome, Space};
 
 use super::action::SessionAction;
+use super::pubsub::Subscribed;
 use super::read::{CountedView, LoggedRead, QUICK_COST_MAX, Read, Sharing};
 use super::table::Command;
-use super::{Action, catalog, earlier, try_dispatch};
+use super::{Action, catalog, dispatch, earlier};
 use crate::command::read::Cost;
 use crate::command::{Report, Scope, Write};
 use crate::node::Node;
 use crate::node::client::Client;
-use crate::node::clients::transaction::{Executed, Transaction};
+use crate::node::clients::transaction::Transaction;
 use crate::node::clients::watched::{Tracked, Watches, unchanged};
 use crate::node::jobs::{Item, Work};
 use crate::node::replication::errors::{self, reply_to_write};
@@ -88,6 +89,36 @@ pub(super) const COMMANDS: &[Command] = &[
     },
 ];
 
+/// A transaction that `EXEC` has begun.
+pub(crate) struct Executed {
+    /// What has to be done. The session takes it out, and keeps the rest until it is done: the
+    /// requests may have to be checked again.
+    pub(crate) step: Option<TransactionStep>,
+    pub(crate) transaction: Transaction,
+    pub(crate) watched: Watches,
+    /// The numbers of its commands.
+    pub(crate) commands: Vec<u16>,
+    pub(crate) effects: Effects,
+}
+
+/// What a whole transaction becomes.
+pub(crate) enum TransactionStep {
+    /// The transaction is refused.
+    Reply(Frame),
+    Write(Write),
+    Read(Read),
+    Execute(Work),
+}
+
+/// What the handlers of a transaction's commands have returned, beside their parts.
+#[derive(Default)]
+pub(crate) struct Effects {
+    /// What undoes their changes of subscriptions.
+    pub(crate) subscribed_before: Vec<Subscribed>,
+    /// Whether one of them is a script whose reads the client tracks.
+    pub(crate) has_tracked_script: bool,
+}
+
 fn multi(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
     if client.transaction.is_some() {
         return Err(CommandError::other("ERR MULTI calls can not be nested"));
@@ -120,35 +151,49 @@ fn exec(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
     }
     let Tracked::Unwritten(absent_until) = watched.tracked() else { return Ok(Action::Reply(Frame::NullArray)) };
     let commands = transaction.requests.iter().filter_map(|request| catalog().resolve(request).command);
-    client.ran_queued = commands.map(|command| command.number).collect();
-    let parts = match parts(client, &transaction) {
-        Ok(parts) => parts,
-        Err(limit) => return Ok(Action::Reply(errors::aborted(limit.into_frame()))),
+    let commands = commands.map(|command| command.number).collect();
+    let (parts, effects) = parts(client, &transaction);
+    let step = match parts {
+        Ok(parts) => match combine(client, parts, &transaction, &watched, absent_until) {
+            Ok(step) => step,
+            Err(error) => TransactionStep::Reply(error.into_frame()),
+        },
+        Err(limit) => TransactionStep::Reply(errors::aborted(limit.into_frame())),
     };
+    Ok(Action::Transaction(Box::new(Executed { step: Some(step), transaction, watched, commands, effects })))
+}
+
+/// Makes one read, one write or one job of the parts of a transaction.
+fn combine(
+    client: &Client,
+    parts: Vec<(Space, Part)>,
+    transaction: &Transaction,
+    watched: &Watches,
+    absent_until: Option<Index>,
+) -> Result<TransactionStep, CommandError> {
     let node = &client.node;
     let has_ops = parts.iter().any(|(_, part)| matches!(part, Part::Write(_)));
+    let has_work = parts.iter().any(|(_, part)| matches!(part, Part::Work(_)));
     let absent_until = absent_until.filter(|_| node.replication.has(Feature::WholeTransactions));
-    let elements = if has_ops { measure_elements(&parts, node) } else { Ok(None) };
-    let needs_leader = has_ops && (absent_until.is_some() || may_be_split(node));
-    let Some(elements_cost) =
-        elements.ok().filter(|_| !needs_leader && !parts.iter().any(|(_, part)| matches!(part, Part::Work(_))))
-    else {
-        if is_too_new(node, &parts, &transaction) {
-            return Err(node.replication.too_new());
+    let needs_leader = has_work || has_ops && (absent_until.is_some() || may_be_split(node));
+    if !needs_leader {
+        if !has_ops {
+            return Ok(TransactionStep::Read(read(without_spaces(parts), watched.clone())));
         }
-        let items = items(parts, &transaction.requests, client.protocol);
-        let watched = watched.iter().cloned().collect();
-        return Ok(Action::Execute(Box::new(Work {
-            items,
-            watched,
-            absent_until,
-            is_transaction: true,
-            ..Work::default()
-        })));
-    };
-    client.executed = Some(Box::new(Executed { transaction, watched: watched.clone() }));
-    let parts: Vec<Part> = parts.into_iter().map(|(_, part)| part).collect();
-    if has_ops { write(parts, &watched, elements_cost, Arc::clone(&client.node)) } else { Ok(read(parts, watched)) }
+        if let Ok(elements_cost) = measure_elements(&parts, node) {
+            return write(without_spaces(parts), watched, elements_cost, Arc::clone(node)).map(TransactionStep::Write);
+        }
+    }
+    if is_too_new(node, &parts, transaction) {
+        return Err(node.replication.too_new());
+    }
+    let items = items(parts, &transaction.requests, client.protocol);
+    let watched = watched.iter().cloned().collect();
+    Ok(TransactionStep::Execute(Work { items, watched, absent_until, is_transaction: true, ..Work::default() }))
+}
+
+fn without_spaces(parts: Vec<(Space, Part)>) -> Vec<Part> {
+    parts.into_iter().map(|(_, part)| part).collect()
 }
 
 /// The reads of a transaction cannot be logged.
@@ -208,22 +253,27 @@ fn is_large(parts: &[(Space, Part)]) -> bool {
 }
 
 /// Handles the requests. Returns each with its database, or the limit that discards all of them.
-fn parts(client: &mut Client, transaction: &Transaction) -> Result<Vec<(Space, Part)>, CommandError> {
+/// The effects are there in either case.
+fn parts(client: &mut Client, transaction: &Transaction) -> (Result<Vec<(Space, Part)>, CommandError>, Effects) {
     client.in_transaction_or_script = true;
+    let mut effects = Effects::default();
     let mut ops_bytes = 0;
-    let part = |request: &Vec<Bytes>| match (client.database, Part::of(client, catalog().resolve(request))) {
-        // The ops of `RESTORE` can be much larger than its request, so not all of them are kept.
-        (space, Ok(Part::Write(write))) if levels::replaces_job(&write.op) => {
-            ops_bytes += write.op.len();
-            let is_kept = ops_bytes <= COMMAND_BYTES_MAX;
-            Ok((space, if is_kept { Part::Write(write) } else { Part::Work(Item::Request(request.clone())) }))
-        }
-        (space, Err(error)) if !error.is_limit() || !transaction.writes => Ok((space, Part::Ready(error.into_frame()))),
-        (space, part) => Ok((space, part?)),
-    };
+    let part =
+        |request: &Vec<Bytes>| match (client.database, Part::of(client, catalog().resolve(request), &mut effects)) {
+            // The ops of `RESTORE` can be much larger than its request, so not all of them are kept.
+            (space, Ok(Part::Write(write))) if levels::replaces_job(&write.op) => {
+                ops_bytes += write.op.len();
+                let is_kept = ops_bytes <= COMMAND_BYTES_MAX;
+                Ok((space, if is_kept { Part::Write(write) } else { Part::Work(Item::Request(request.clone())) }))
+            }
+            (space, Err(error)) if !error.is_limit() || !transaction.writes => {
+                Ok((space, Part::Ready(error.into_frame())))
+            }
+            (space, part) => Ok((space, part?)),
+        };
     let parts = transaction.requests.iter().map(part).collect();
     client.in_transaction_or_script = false;
-    parts
+    (parts, effects)
 }
 
 /// Whether the leader may be of an earlier release that cannot run one of the parts. It would run
@@ -257,14 +307,15 @@ fn items(parts: Vec<(Space, Part)>, requests: &[Vec<Bytes>], protocol: Protocol)
     items
 }
 
-fn read(mut parts: Vec<Part>, watched: Watches) -> Action {
+fn read(mut parts: Vec<Part>, watched: Watches) -> Read {
     let costs = parts.iter_mut().map(|part| match part {
         Part::Read(LoggedRead { read, .. }) => (std::mem::replace(&mut read.cost, Cost::Fixed(0)), read.space),
         // It looks at the state, which must not be locked meanwhile.
         Part::Report(_) => (Cost::Fixed(QUICK_COST_MAX + 1), Space::ZERO),
         _ => (Cost::Fixed(0), Space::ZERO),
     });
-    let (costs, watched_count): (Vec<_>, _) = (costs.collect(), watched.iter().len());
+    let costs: Vec<_> = costs.collect();
+    let watched_count = watched.iter().len();
     let cost = Cost::measured(move |state, _| {
         costs.iter().map(|(cost, space)| cost.of(state, *space)).fold(watched_count, usize::saturating_add)
     });
@@ -275,7 +326,7 @@ fn read(mut parts: Vec<Part>, watched: Watches) -> Action {
         }
         Frame::Array(parts.into_iter().map(|part| part.read(view)).collect())
     });
-    Action::Read(if tells_time { read.timed() } else { read }.of_state())
+    if tells_time { read.timed().of_state() } else { read.of_state() }
 }
 
 /// Whether the memory limit could refuse some ops of a transaction and let others pass, because the
@@ -298,9 +349,11 @@ enum Part {
 }
 
 impl Part {
-    /// Handles a request.
-    fn of(client: &mut Client, request: Request<'_>) -> Result<Part, CommandError> {
-        try_dispatch(client, request)?.run(&mut Queued(request), client, request)
+    /// Handles a request, and adds to the effects of its transaction.
+    fn of(client: &mut Client, request: Request<'_>, effects: &mut Effects) -> Result<Part, CommandError> {
+        let handled = dispatch(client, request);
+        effects.has_tracked_script |= handled.has_tracked_script;
+        handled.action?.run(&mut Queued { request, effects }, client, request)
     }
 
     fn read(self, view: &CountedView<'_>) -> Frame {
@@ -314,7 +367,10 @@ impl Part {
 }
 
 /// The scope of a request in a transaction.
-struct Queued<'a>(Request<'a>);
+struct Queued<'a> {
+    request: Request<'a>,
+    effects: &'a mut Effects,
+}
 
 impl Scope for Queued<'_> {
     type Output = Result<Part, CommandError>;
@@ -332,14 +388,19 @@ impl Scope for Queued<'_> {
     }
 
     fn read(&mut self, read: Read) -> Self::Output {
-        Ok(match read.keys(self.0) {
+        Ok(match read.keys(self.request) {
             Some(keys) => Part::Read(LoggedRead::new(read, keys)),
-            None => Part::Work(Item::Request(self.0.args.to_vec())),
+            None => Part::Work(Item::Request(self.request.args.to_vec())),
         })
     }
 
     fn execute(&mut self, mut work: Work) -> Self::Output {
         Ok(work.items.pop().map_or(Part::Ready(Frame::Null), Part::Work))
+    }
+
+    fn subscribe(&mut self, reply: Frame, before: Vec<Subscribed>) -> Self::Output {
+        self.effects.subscribed_before.extend(before);
+        self.reply(reply)
     }
 
     fn session(&mut self, _: SessionAction) -> Self::Output {
@@ -361,7 +422,7 @@ fn write(
     watched: &Watches,
     elements_cost: Option<usize>,
     node: Arc<Node>,
-) -> Result<Action, CommandError> {
+) -> Result<Write, CommandError> {
     let conditions = watched.iter().map(|watched| unchanged(watched.space, &watched.key, watched.version)).collect();
     let mut ops = Vec::new();
     for part in &parts {
@@ -380,7 +441,7 @@ fn write(
             write.op = Bytes::new();
         }
     }
-    Ok(Action::Write(Write { op, reply: Box::new(move |outcome| replies(parts, outcome, &node)), elements_cost }))
+    Ok(Write { op, reply: Box::new(move |outcome| replies(parts, outcome, &node)), elements_cost })
 }
 
 fn replies(parts: Vec<Part>, outcome: Outcome, node: &Node) -> Frame {

@@ -72,10 +72,11 @@ impl Runner {
         client.protocol = job.protocol;
         self.engine.set_time_max(node.replication.script_time_max_in(draft.state()));
         let unit = Unit::begin(draft, job.work.is_transaction);
-        let running = Rc::new(RefCell::new(Running { client, unit, limit: None }));
+        let running = Rc::new(RefCell::new(Running { client, unit, limit: None, has_met_paused_slot: false }));
         let replies = self.run_work(&running, &job.work);
-        let Running { unit, client, .. } = Rc::into_inner(running).expect("the engine keeps no host").into_inner();
-        if client.has_met_paused_slot {
+        let Running { unit, has_met_paused_slot, .. } =
+            Rc::into_inner(running).expect("the engine keeps no host").into_inner();
+        if has_met_paused_slot {
             self.forget();
             return Err(moving());
         }
@@ -133,14 +134,14 @@ impl Runner {
         {
             return self.run_function(running, request);
         }
-        let Running { client, unit, .. } = &mut *running.borrow_mut();
+        let running = &mut *running.borrow_mut();
         // The client's node has seen this request, and tracks its keys itself.
-        let traces_reads = std::mem::take(&mut unit.draft.traces_reads);
-        let result = call(client, &mut unit.draft, request);
-        unit.draft.traces_reads = traces_reads;
+        let traces_reads = std::mem::take(&mut running.unit.draft.traces_reads);
+        let result = running.run(request);
+        running.unit.draft.traces_reads = traces_reads;
         match result {
             Ok(reply) => Ok(reply.unwrap_or_else(command::not_allowed)),
-            Err(Limit(error)) => unit.meet_limit(error),
+            Err(Limit(error)) => running.unit.meet_limit(error),
         }
     }
 
@@ -179,7 +180,7 @@ impl Runner {
             client.database
         };
         let reply = self.engine.run(script, Rc::<RefCell<Running>>::clone(running));
-        let Running { client, unit, limit } = &mut *running.borrow_mut();
+        let Running { client, unit, limit, .. } = &mut *running.borrow_mut();
         // A script selects a database only for itself.
         client.database = database;
         client.in_script = false;
@@ -190,12 +191,31 @@ impl Runner {
 
 /// A job while it runs. It runs the commands of its scripts, in the name of its client.
 ///
-/// It borrows nothing, so that `redis.call` need not be made anew for each script.
+/// It borrows nothing, so that `redis.call` need not be made anew for each script. The results of
+/// its commands go to Lua, so it keeps the ones that concern the whole job.
 struct Running {
     client: Client,
     unit: Unit,
     /// The reply, if a limit has stopped the script.
     limit: Option<Frame>,
+    /// Whether a command has used a key whose slot is being handed over.
+    has_met_paused_slot: bool,
+}
+
+impl Running {
+    /// Runs a request on the copy of the state. `None` if it cannot be run there.
+    fn run(&mut self, request: Request<'_>) -> Result<Option<Frame>, Limit> {
+        let space = self.client.database;
+        let handled = command::dispatch(&mut self.client, request);
+        let scope = &mut OnDraft { node: &self.client.node, draft: &mut self.unit.draft, space, request };
+        match handled.action {
+            Ok(action) => action.run(scope, &self.client, request),
+            Err(error) => {
+                self.has_met_paused_slot |= matches!(error, CommandError::PausedSlot);
+                scope.refuse(error)
+            }
+        }
+    }
 }
 
 impl Host for Running {
@@ -208,7 +228,7 @@ impl Host for Running {
         if self.client.node.monitors.has_any() {
             self.client.node.monitors.show(self.client.database, "lua", request);
         }
-        let reply = match call(&mut self.client, &mut self.unit.draft, request) {
+        let reply = match self.run(request) {
             Ok(reply) => {
                 self.unit.script_has_run(request);
                 let reply = reply.unwrap_or(Frame::error(command::NOT_IN_SCRIPT));
@@ -236,17 +256,6 @@ impl Host for Running {
 
 /// A limit of the server has refused a command, with this error.
 struct Limit(Frame);
-
-/// Runs a request on the copy of the state. `None` if it cannot be run there.
-fn call(client: &mut Client, draft: &mut Draft, request: Request<'_>) -> Result<Option<Frame>, Limit> {
-    let space = client.database;
-    let action = command::try_dispatch(client, request);
-    let scope = &mut OnDraft { node: &client.node, draft, space, request };
-    match action {
-        Ok(action) => action.run(scope, client, request),
-        Err(error) => scope.refuse(error),
-    }
-}
 
 /// The scope of a request in a job.
 struct OnDraft<'a> {

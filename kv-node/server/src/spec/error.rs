@@ -68,6 +68,9 @@ pub enum CommandError {
          space; nothing was written"
     )]
     NoDiskSpaceAnywhere,
+    /// A script has used a key whose slot is being handed over. Its job has to run again.
+    #[error("ERR Script attempted to access a non local key in a cluster node")]
+    PausedSlot,
     /// Above a limit of the store.
     #[error("ERR {0}")]
     Op(#[from] OpError),
@@ -118,6 +121,7 @@ impl CommandError {
             | Self::NoPassword
             | Self::WrongPassword
             | Self::Denied(_)
+            | Self::PausedSlot
             | Self::Other(_) => false,
         }
     }

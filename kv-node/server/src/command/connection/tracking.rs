@@ -136,7 +136,6 @@ pub(super) fn switch(client: &mut Client, request: &[Bytes]) -> Result<Action, C
         has_exception: false,
         unanswered,
         must_repeat_all: false,
-        has_tracked_script: false,
     });
     client.publish();
     Ok(Action::Reply(Frame::OK))
@@ -186,20 +185,19 @@ pub(super) fn info(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandEr
     ])))
 }
 
-/// Tracks the keys that a request is about to read.
-pub(in crate::command) fn note_request(client: &mut Client, command: &Spec, request: Request<'_>) {
-    let Some(tracking) = client.tracking.as_mut().filter(|tracking| tracking.tracks_reads()) else { return };
+/// Tracks the keys that a request is about to read. Returns whether it is a script whose keys are
+/// tracked later, from its trace.
+pub(in crate::command) fn note_request(client: &mut Client, command: &Spec, request: Request<'_>) -> bool {
+    let Some(tracking) = client.tracking.as_mut().filter(|tracking| tracking.tracks_reads()) else { return false };
+    let is_script = command.group == Group::Scripting;
+    if is_script && client.node.replication.has(Feature::TracedJobs) {
+        return true;
+    }
     // Without a trace, the keys that a script declares stand for those that it reads.
-    let is_tracked = match command.group {
-        Group::Scripting => {
-            tracking.has_tracked_script = client.node.replication.has(Feature::TracedJobs);
-            !tracking.has_tracked_script
-        }
-        _ => command.flags.contains(Flags::READONLY),
-    };
-    if is_tracked {
+    if is_script || command.flags.contains(Flags::READONLY) {
         tracking.note_reads(&client.node.pubsub, request.keys().unwrap_or_default());
     }
+    false
 }
 
 /// A request has been handled. An exception holds for one, or for a whole transaction.

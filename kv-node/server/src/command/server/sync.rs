@@ -58,8 +58,7 @@ fn sync(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
             return Err(CommandError::other("ERR PSYNC FAILOVER is not supported: a node is never a replica of Redis"));
         }
     }
-    client.handshake.request = Some(request.to_vec());
-    Ok(Action::Session(SessionAction::Close(Frame::Several(Vec::new()))))
+    Ok(Action::Session(SessionAction::Replicate))
 }
 
 fn configure(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {

@@ -16,7 +16,7 @@ use crate::node::Node;
 use crate::node::access::login::Login;
 use crate::node::access::rules::Rules;
 use crate::node::clients::connections::{Connection, Endpoints};
-use crate::node::clients::transaction::{Executed, Transaction, UsedSlots};
+use crate::node::clients::transaction::{Transaction, UsedSlots};
 use crate::node::clients::watched::Watches;
 use crate::node::export::Handshake;
 use crate::node::export::backups::OpenBackup;
@@ -28,6 +28,8 @@ use crate::node::replication::staleness::Staleness;
 const SUBSCRIPTION_BYTES: usize = 200;
 
 /// The state of a connection. Commands change it; the session owns it.
+///
+/// It has only what outlasts a request. A handler returns everything else.
 pub struct Client {
     /// What other connections can see of this one.
     pub(crate) connection: Arc<Connection>,
@@ -47,34 +49,22 @@ pub struct Client {
     pub(crate) protocol: Protocol,
     /// Which replies the client wants.
     pub(crate) replies: Replies,
-    /// The number of the command that has just run; `None` if the request was refused or queued.
-    pub(crate) ran: Option<u16>,
-    /// The same for the commands of the transaction that `EXEC` has just begun.
-    pub(crate) ran_queued: Vec<u16>,
     /// Whether a write has got `UNKNOWN`, and could still be executed.
     pub(crate) is_unsettled: bool,
     staleness: Staleness,
     pub(crate) subscriptions: Subscriptions,
-    /// Its subscriptions before the transaction that `EXEC` has just begun, if that changes them.
-    pub(crate) subscribed_before: Option<Box<[Vec<Bytes>; 3]>>,
     /// Whether its mailbox may have replies, which later ones must not overtake.
     pub(crate) has_confirmations: bool,
-    /// Whether its mailbox may have invalidations that must leave with the next replies.
-    pub(crate) has_invalidations: bool,
     pub(crate) tracking: Option<Tracking>,
     /// The transaction that is open, if any.
     pub(crate) transaction: Option<Transaction>,
     pub(crate) watched: Watches,
     /// The selected database.
     pub database: Space,
-    /// The transaction that `EXEC` has just begun, in case that it has to be checked again.
-    pub(crate) executed: Option<Box<Executed>>,
     /// Whether its requests run together with others, so that none can wait.
     pub in_transaction_or_script: bool,
     /// Whether a script sends its requests.
     pub(crate) in_script: bool,
-    /// Whether a script has used a key whose slot is being handed over.
-    pub(crate) has_met_paused_slot: bool,
     /// The slots that its script has used on an undivided shard.
     pub(crate) script_slots: UsedSlots,
     /// Its running `KV.WATCH`.
@@ -131,22 +121,16 @@ impl Client {
             rules,
             protocol: Protocol::default(),
             replies: Replies::default(),
-            ran: None,
-            subscribed_before: None,
-            ran_queued: Vec::new(),
             is_unsettled: false,
             staleness: Staleness::default(),
             subscriptions: Subscriptions::default(),
             has_confirmations: false,
-            has_invalidations: false,
             tracking: None,
             transaction: None,
             watched: Watches::default(),
             database: Space::ZERO,
-            executed: None,
             in_transaction_or_script: false,
             in_script: false,
-            has_met_paused_slot: false,
             script_slots: UsedSlots::None,
             key_watch: None,
             monitor: None,

@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use kv_store::Space;
 
-use crate::node::clients::watched::Watches;
 use crate::spec::CommandError;
 
 /// Most bytes of the requests of a transaction. More could not be replicated.
@@ -68,10 +67,4 @@ impl Transaction {
         self.writes |= writes;
         Ok(())
     }
-}
-
-/// A transaction that `EXEC` has begun, with what was watched.
-pub(crate) struct Executed {
-    pub(crate) transaction: Transaction,
-    pub(crate) watched: Watches,
 }

@@ -82,6 +82,10 @@ impl Subscriptions {
         self.by_kind[kind as usize].keys()
     }
 
+    pub(crate) fn has(&self, kind: Kind, name: &[u8]) -> bool {
+        self.by_kind[kind as usize].contains_key(name)
+    }
+
     /// The shard channels, each with the epoch that its slot had at the subscription.
     pub(crate) fn shard_channels(&self) -> impl Iterator<Item = (&Bytes, u64)> {
         self.by_kind[Kind::ShardChannel as usize].iter().map(|(name, subscription)| (name, subscription.epoch))

@@ -89,8 +89,6 @@ pub(crate) struct Tracking {
     pub(crate) unanswered: Vec<Bytes>,
     /// Whether all keys were invalidated before such a reply.
     pub(crate) must_repeat_all: bool,
-    /// Whether the present request has a script whose reads are tracked.
-    pub(crate) has_tracked_script: bool,
 }
 
 impl Tracking {
@@ -104,12 +102,14 @@ impl Tracking {
         }
     }
 
-    /// The trace that the request that was just handled needs, if it is a job.
-    pub(crate) fn take_trace(&mut self, pubsub: &PubSub) -> Trace {
-        match std::mem::take(&mut self.has_tracked_script) {
-            true => Trace::ReadsAndWrites,
-            false if self.is_noloop && pubsub.replication.has(Feature::TracedJobs) => Trace::Writes,
-            false => Trace::None,
+    /// The trace that a job of this client needs.
+    pub(crate) fn trace(&self, pubsub: &PubSub, has_tracked_script: bool) -> Trace {
+        if has_tracked_script {
+            Trace::ReadsAndWrites
+        } else if self.is_noloop && pubsub.replication.has(Feature::TracedJobs) {
+            Trace::Writes
+        } else {
+            Trace::None
         }
     }
 

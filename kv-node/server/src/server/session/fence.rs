@@ -37,8 +37,8 @@ impl Fence {
     }
 
     /// The reply to the writes in the rest of the pipeline, if they are refused.
-    pub(super) fn into_refusal(self) -> Option<Frame> {
-        self.refusal.map(|(_, refusal)| refusal)
+    pub(super) fn take_refusal(&mut self) -> Option<Frame> {
+        self.refusal.take().map(|(_, refusal)| refusal)
     }
 
     /// The request at `slot` has this reply.

@@ -38,6 +38,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use std::{io, mem};
 
+use bytes::Bytes;
 use kv_node_resp::{Frame, Oversized, Protocol, RequestError};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep, timeout};
@@ -80,7 +81,7 @@ pub(crate) async fn serve<S: AsyncRead + AsyncWrite>(stream: S, client: Client, 
 }
 
 /// How a connection ends.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Debug)]
 enum End {
     /// At once, without the waiting replies.
     Now,
@@ -92,6 +93,8 @@ enum End {
     Answered,
     /// After all replies have been sent, but the client may still be sending.
     Disconnected,
+    /// After all replies have been sent, it serves the Redis replica that has sent this request.
+    Replica(Box<[Bytes]>),
 }
 
 impl From<io::Error> for End {
@@ -120,7 +123,7 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
                 warn!(client, limit, "disconnected a client: output buffer limit exceeded");
             }
             End::Denied => self.interrupt(),
-            End::Answered | End::Disconnected => Box::pin(self.leave(end == End::Disconnected)).await,
+            End::Answered | End::Disconnected | End::Replica(_) => Box::pin(self.leave(end)).await,
         }
     }
 
@@ -247,7 +250,7 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
         while next == Next::Wait {
             next = self.resume(&mut batch).await?;
         }
-        match (inherited, batch.fence.into_refusal()) {
+        match (inherited, batch.fence.take_refusal()) {
             (Some((refusal, count)), _) => self.refuse_batches(refusal, count - 1),
             (None, Some(refusal)) if next == Next::Requests => Box::pin(self.fence_pipeline(refusal)).await,
             (None, _) => {}
@@ -255,15 +258,16 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
         let mut result = match next {
             Next::Abort => return Err(End::Now),
             Next::Close => Err(End::Disconnected),
+            Next::Replicate(slot) => Err(End::Replica(received.requests[slot].get().args.into())),
             Next::Requests | Next::Wait => Ok(()),
         };
         if result.is_ok() && received.is_cut() {
             // Nothing else may send the confirmations before the connection ends.
-            self.put(batch.ready)?;
+            self.put(&mut batch)?;
             Box::pin(self.send_confirmations()).await?;
             result = self.answer_rest(received, batch.ready);
         }
-        let sent = self.put(batch.ready);
+        let sent = self.put(&mut batch);
         self.count_bytes();
         sent.and(result)
     }
@@ -307,7 +311,7 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
 
     /// Sends the replies of a batch that has stopped, and runs it up to its next wait.
     async fn resume(&mut self, batch: &mut Batch<'_>) -> Result<Next, End> {
-        self.put(batch.ready)?;
+        self.put(batch)?;
         batch.permit = None;
         self.send_confirmations().await?;
         let is_waiting = !batch.waits_for_room();
@@ -318,7 +322,7 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
         let next = self.run_batch(batch, is_waiting).await?;
         // Invalidations go ahead of the reply to a pop, which no client caches. A worker must not
         // find values in its cache that are older than its job.
-        let has_invalidations = self.client.has_invalidations && self.client.protocol == Protocol::Resp3;
+        let has_invalidations = batch.has_invalidations && self.client.protocol == Protocol::Resp3;
         if is_popping && batch.ready.len() == 1 && has_invalidations {
             self.send_mail()?;
         }
@@ -397,9 +401,10 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
     }
 
     /// Takes the replies of a batch, and sends them or queues them.
-    fn put(&mut self, replies: &mut Vec<Reply>) -> Result<(), End> {
+    fn put(&mut self, batch: &mut Batch<'_>) -> Result<(), End> {
+        let replies = &mut *batch.ready;
         // In one write with the replies. A connection that may not listen ends with its next mail.
-        if mem::take(&mut self.client.has_invalidations)
+        if mem::take(&mut batch.has_invalidations)
             && self.client.protocol == Protocol::Resp3
             && may_listen(&mut self.client)
         {
@@ -475,16 +480,15 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
         self.refusal = (count > 0).then_some((refusal, count));
     }
 
-    /// Sends the waiting replies. Then it closes the connection, or serves the client as a replica
-    /// if that is why it is disconnected.
-    async fn leave(self, is_disconnected: bool) {
-        let Session { mut client, mut socket, .. } = self;
-        if is_disconnected && let Some(request) = client.handshake.request.take() {
+    /// Sends the waiting replies. Then it closes the connection, or serves the client as a replica.
+    async fn leave(self, end: End) {
+        let Session { client, mut socket, .. } = self;
+        if let End::Replica(request) = end {
             if socket.send_all().await {
-                Box::pin(replica::serve(client, request, socket.inbox, socket.outbox.into_output())).await;
+                Box::pin(replica::serve(client, request.into(), socket.inbox, socket.outbox.into_output())).await;
             }
         } else {
-            socket.close(is_disconnected, &client.node.counters.sent_bytes).await;
+            socket.close(matches!(end, End::Disconnected), &client.node.counters.sent_bytes).await;
         }
     }
 }

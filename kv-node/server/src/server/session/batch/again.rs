@@ -5,7 +5,7 @@ use std::sync::Arc;
 use kv_node_resp::{Frame, Protocol};
 use kv_store::Space;
 
-use super::plan::{Planned, plan};
+use super::plan::{Planned, plan, plan_transaction};
 use super::{Again, Batch, PendingWork};
 use crate::command::slots::{self, Unsettled};
 use crate::node::Node;
@@ -135,9 +135,11 @@ fn once_more(
     if let Some(executed) = outdated.again {
         (then.transaction, then.watched) = (Some(executed.transaction), executed.watched);
     }
-    match plan(&mut then, request) {
+    let (planned, _) = plan(&mut then, request);
+    match planned {
         Planned::Reply(frame) => Err(frame),
         Planned::PendingWork(step) => Ok(step),
+        Planned::Transaction(executed) => plan_transaction(&then, executed),
         Planned::Session(_) => unreachable!("it was a write or a read"),
     }
 }

@@ -22,6 +22,7 @@ mod lists;
 mod plan;
 mod reads;
 mod shards;
+mod transaction;
 mod writes;
 
 use std::collections::VecDeque;
@@ -45,13 +46,12 @@ use super::outbox::Reply;
 use super::waiting::{admit, is_pop, later, watch};
 use super::{HANGUP_TIME, order};
 use crate::command::common::CommonChange;
-use crate::command::{self, Read, SessionAction, Write};
+use crate::command::{self, Executed, Read, SessionAction, Write};
 use crate::monitor::slow::Kind;
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::node::clients::buffers::{Buffer, Share};
 use crate::node::clients::lease::PopLease;
-use crate::node::clients::transaction::Executed;
 use crate::node::jobs::{REPLIES_BYTES_MAX, Work};
 use crate::node::replication::staleness::Staleness;
 use crate::spec::{Handling, OwnedRequest, Request};
@@ -65,6 +65,8 @@ pub(super) enum Next {
     Wait,
     /// It is closed after the replies have been sent.
     Close,
+    /// After the replies it serves a Redis replica, whose request is at this place.
+    Replicate(usize),
     /// It is closed at once, without replies.
     Abort,
 }
@@ -113,6 +115,8 @@ pub(super) struct Batch<'a> {
     taken: usize,
     /// The replies that the session sends next.
     pub(super) ready: &'a mut Vec<Reply>,
+    /// Whether the mailbox may have invalidations that must leave with those replies.
+    pub(super) has_invalidations: bool,
     /// The memory of the other replies, as far as it is not shared with the store.
     copied_bytes: usize,
     /// Reports that memory, if it is large and the batch cannot stop.
@@ -157,6 +161,7 @@ impl<'a> Batch<'a> {
             replies: &mut lists.replies,
             taken: 0,
             ready: &mut lists.ready,
+            has_invalidations: false,
             copied_bytes: 0,
             share: None,
             permit: None,
@@ -190,6 +195,7 @@ impl<'a> Batch<'a> {
         let mut next = self.answer(client).await;
         if mem::take(&mut self.has_written) && client.tracking.is_some() {
             Box::pin(post_own_invalidations(client)).await;
+            self.has_invalidations = true;
         }
         let end = match (&self.wait, self.steps.front()) {
             (Some(Wait::Room), Some((slot, _))) => *slot,
@@ -221,7 +227,9 @@ impl<'a> Batch<'a> {
                 client.node.connections.interrupt(&client.connection);
             }
             self.replies.truncate(end);
-            next = Next::Close;
+            if !matches!(next, Next::Replicate(_)) {
+                next = Next::Close;
+            }
         }
         if first == 0 && next != Next::Wait {
             mem::swap(self.replies, self.ready);
@@ -285,28 +293,26 @@ impl<'a> Batch<'a> {
         // The other requests are timed with their work, or are only queued.
         let is_local = client.transaction.is_none() && !request.command.is_some_and(fence::uses_data);
         let started = is_local.then(Instant::now);
-        let planned = plan(client, request);
-        let slot = self.add_reply(client, request);
+        let (planned, command) = plan(client, request);
+        let slot = self.add_reply(client, request, command);
+        let mut subscribed_before = Vec::new();
         match planned {
             Planned::PendingWork(step) => self.steps.push_back((slot, step)),
             Planned::Reply(frame) => {
-                if let Some(started) = started.filter(|_| self.replies[slot].command.is_some()) {
+                if let Some(started) = started.filter(|_| command.is_some()) {
                     let requests = &self.requests[slot..=slot];
                     client.node.slow.log(started.elapsed(), requests, || client.connection.address_and_name());
                 }
                 self.reply_at_once(client, slot, frame);
             }
+            Planned::Transaction(executed) => subscribed_before = self.add_transaction(client, slot, executed),
             Planned::Session(action) => return Box::pin(self.serve_session(client, slot, action)).await,
         }
         if self.common_change.is_some() {
             Box::pin(self.end_common_change(client, slot)).await;
         }
-        if let Some(before) = client.subscribed_before.take() {
-            // What a transaction has subscribed to counts only if it is executed.
-            self.finish(client, slot + 1).await;
-            if !self.replies[slot].frame.is_array() {
-                command::restore_subscriptions(client, &before);
-            }
+        if !subscribed_before.is_empty() {
+            Box::pin(self.settle_subscriptions(client, slot, subscribed_before)).await;
         }
         (client.database != database && !self.deselect(client, slot, database).await).then_some(Next::Close)
     }
@@ -330,6 +336,11 @@ impl<'a> Batch<'a> {
                 self.replies[slot].frame = frame;
                 self.finish(client, slot).await;
                 Some(Next::Close)
+            }
+            SessionAction::Replicate => {
+                self.replies[slot].frame = Frame::Several(Vec::new());
+                self.finish(client, slot).await;
+                Some(Next::Replicate(slot))
             }
             // The pending requests of this batch do not run either: they came from the same web
             // page.
@@ -466,32 +477,16 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// The request at `slot` has selected another database. Within a transaction, that counts only
-    /// if the transaction is executed. Returns `false` if that is unknown.
-    async fn deselect(&mut self, client: &mut Client, slot: usize, before: Space) -> bool {
-        self.deselected.push((slot, before));
-        if self.requests[slot].get().has_handling(Handling::RUNS_QUEUED) {
-            self.finish(client, slot + 1).await;
-            if !self.replies[slot].frame.is_array() {
-                client.database = before;
-            }
-        }
-        !self.replies[slot].frame.is_unknown()
-    }
-
     /// Adds the reply to a request that has been handled, and returns its place. It is empty yet.
-    fn add_reply(&mut self, client: &mut Client, request: Request<'_>) -> usize {
+    fn add_reply(&mut self, client: &mut Client, request: Request<'_>, command: Option<u16>) -> usize {
         let slot = self.replies.len();
         if request.command.is_some_and(fence::uses_data) {
             client.connection.activity.uses_data.store(true, Relaxed);
         }
-        if !client.ran_queued.is_empty() {
-            self.transactions.push((slot, mem::take(&mut client.ran_queued)));
-        }
         if !client.takes_reply() {
             self.unwanted.push(slot);
         }
-        self.replies.push(Reply { frame: Frame::Null, protocol: client.protocol, command: client.ran.take() });
+        self.replies.push(Reply { frame: Frame::Null, protocol: client.protocol, command });
         slot
     }
 
@@ -577,7 +572,6 @@ async fn post_own_invalidations(client: &mut Client) {
         // So that the other connection usually sends first.
         tokio::task::yield_now().await;
     }
-    client.has_invalidations = true;
 }
 
 fn is_paused(client: &Client, request: Request<'_>) -> bool {
