@@ -2,6 +2,7 @@
 
 mod api;
 mod layers;
+mod plain;
 mod tasks;
 
 use std::path::{Path, PathBuf};

@@ -15,8 +15,10 @@ use super::run::{Run, VALUE_WORK};
 /// Replaces them in the library, through which strings also find their methods.
 pub(super) fn replace(lua: &Lua, run: &Rc<Run>, helpers: &Table) -> Result<()> {
     let string: Table = lua.globals().raw_get("string")?;
-    let (matches, replace_all): (Function, Function) = (helpers.raw_get("matches")?, helpers.raw_get("replace_all")?);
-    let (pcall, stock_format): (Function, Function) = (lua.globals().raw_get("pcall")?, string.raw_get("format")?);
+    let matches: Function = helpers.raw_get("matches")?;
+    let replace_all: Function = helpers.raw_get("replace_all")?;
+    let pcall: Function = lua.globals().raw_get("pcall")?;
+    let stock_format: Function = string.raw_get("format")?;
     let gmatch = native(lua, run, move |call| matches.call::<Function>((call.string(1)?, call.string(2)?)))?;
     string.raw_set("gfind", &gmatch)?;
     string.raw_set("gmatch", gmatch)?;

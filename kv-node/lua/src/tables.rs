@@ -25,7 +25,8 @@ pub(super) fn replace(lua: &Lua, run: &Rc<Run>, helpers: &Table) -> Result<()> {
     let stock_insert = stock("insert")?;
     let stock_remove = stock("remove")?;
     let stock_sort = stock("sort")?;
-    let (over_table, less): (Function, Function) = (helpers.raw_get("over_table")?, helpers.raw_get("less")?);
+    let over_table: Function = helpers.raw_get("over_table")?;
+    let less: Function = helpers.raw_get("less")?;
     table.raw_set("insert", native(lua, run, move |call| insert(call, &stock_insert))?)?;
     table.raw_set("remove", native(lua, run, move |call| remove(call, &stock_remove))?)?;
     for name in ["foreach", "foreachi"] {

@@ -27,7 +27,7 @@ use crate::types::{Entry, NodeId, Term, kind};
 pub struct ReceiptId {
     term: Term,
     node: NodeId,
-    /// Of the process, so that it takes no receipt of an earlier one.
+    /// The nonce of the process, so that it takes no receipt of an earlier one.
     nonce: u64,
     number: u64,
 }
@@ -118,7 +118,7 @@ pub(crate) struct Expected(Mutex<Requests>);
 struct Requests {
     nonce: u64,
     last_number: u64,
-    /// Of the last applied entry.
+    /// The term of the last applied entry.
     term: Term,
     requests: BTreeMap<u64, (ReceiptId, mpsc::UnboundedSender<Receipt>)>,
 }
@@ -147,7 +147,7 @@ impl Expected {
 pub(crate) struct ReceiptReader {
     expected: Arc<Expected>,
     me: NodeId,
-    /// Of the last entry.
+    /// The term of the last entry.
     term: Term,
     has_term_changed: bool,
     /// The receipt in the last entry.
@@ -166,7 +166,9 @@ impl ReceiptReader {
     pub(crate) fn see(&mut self, entry: &Entry, is_executed: bool) {
         // An entry of the same term at the next index is the one that its leader put there.
         let is_its_command = is_executed && entry.term() == self.term;
-        if let Some(receipt) = self.open.take().filter(|_| is_its_command || planted::is(Mistake::ReceiptAlone)) {
+        if let Some(receipt) = self.open.take()
+            && (is_its_command || planted::is(Mistake::ReceiptAlone))
+        {
             self.executed.push(receipt);
         }
         self.has_term_changed |= entry.term() != self.term;

@@ -286,8 +286,9 @@ impl<T: Transport> Groups<T> {
         let replica = Replica::open_group(config, open, transport, machines, rules, self.common.clone()).await?;
         let node = Arc::downgrade(&replica.inner);
         let own = replica.inner.cluster.clone();
-        let is_apart_from = Box::new(move |cluster: [u8; 32]| {
-            own.borrow().map_or_else(|| refused.contains(&hex(&cluster)), |own| own != cluster)
+        let is_apart_from = Box::new(move |cluster: [u8; 32]| match *own.borrow() {
+            Some(own) => own != cluster,
+            None => refused.contains(&hex(&cluster)),
         });
         let weak = node.clone();
         let shown =
@@ -445,7 +446,9 @@ impl<T: Transport> Groups<T> {
             home.log.seal();
             drop(home);
             // They end when nothing can give them work any more, and have reported their failures.
-            threads.into_iter().for_each(|thread| drop(thread.join()));
+            for thread in threads {
+                let _ = thread.join();
+            }
         };
         let _ = timeout(LOG_ENDS_WITHIN, spawn_blocking(end)).await;
     }

@@ -36,7 +36,7 @@ pub(super) struct Follower {
     pub(super) taken_state: Option<Index>,
     /// The reads that wait for the leader's answer.
     pub(super) reads: AskedReads,
-    /// See the file's documentation. Zero until entries have been accepted.
+    /// Up to here the log equals the leader's. Zero until entries have been accepted.
     pub(super) matched: Index,
     /// The last index that was reported as durable.
     acknowledged: Index,
@@ -57,7 +57,8 @@ impl Follower {
     fn accepted(&mut self, upto: Index, committed: Index, round: u64, connection: u64) -> bool {
         self.matched = self.matched.max(upto).max(committed);
         let is_answered = round <= self.answered_round && connection == self.connection;
-        (self.round, self.connection) = (round, connection);
+        self.round = round;
+        self.connection = connection;
         is_answered
     }
 
@@ -191,7 +192,9 @@ impl Raft {
         }
         self.release_installed();
         let State::Follower(follower) = &mut self.state else { return };
-        if let Some(leader) = follower.leader.filter(|_| durable > follower.acknowledged) {
+        if let Some(leader) = follower.leader
+            && durable > follower.acknowledged
+        {
             follower.acknowledged = durable;
             let round = follower.round;
             let connection = follower.connection;

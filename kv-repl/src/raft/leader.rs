@@ -100,7 +100,7 @@ pub enum ProposeError {
     /// will accept the proposal.
     #[error("leadership is being transferred to node {to}")]
     Transferring {
-        /// That node.
+        /// The node that gets the leadership.
         to: NodeId,
     },
     /// For the operator: this node's log has no room.
@@ -176,7 +176,9 @@ impl Leader {
     /// `peer` has a new connection, or none. A TimeoutNow on the old one may be lost, so a transfer
     /// to `peer` ends.
     pub(super) fn reconnect(&mut self, peer: Member, connection: Option<u64>, last: Index) {
-        self.transfer.take_if(|transfer| transfer.to == peer);
+        if self.transfer.as_ref().is_some_and(|transfer| transfer.to == peer) {
+            self.transfer = None;
+        }
         if let Some(peer) = self.peers.get_mut(&peer) {
             peer.reconnect(connection, last);
         }
@@ -332,7 +334,8 @@ impl Raft {
             return;
         }
         if reply.round > peer.answered_round {
-            (peer.answered_round, peer.answered_at) = (reply.round, now);
+            peer.answered_round = reply.round;
+            peer.answered_at = now;
         }
         match reply.result {
             AppendResult::Durable(index) => {

@@ -50,11 +50,11 @@ pub(super) enum Reader {
 /// The reads that wait on a leader.
 #[derive(Default)]
 pub(super) struct ReadQueue {
-    /// They take part in the next round.
+    /// The readers that take part in the next round.
     waiting: Vec<Reader>,
     /// When all in `waiting` are refused. The first of them sets it.
     waiting_until: Duration,
-    /// In the order of their numbers.
+    /// The unanswered rounds, in the order of their numbers.
     rounds: VecDeque<Round>,
     pace: Pace,
 }
@@ -104,8 +104,7 @@ impl ReadQueue {
         assert!(self.rounds.back().is_none_or(|round| round.number < number), "each round has a new number");
         self.pace.sent(now, number);
         let readers = mem::take(&mut self.waiting);
-        let until = self.waiting_until;
-        self.rounds.push_back(Round { number, index: committed, readers, until });
+        self.rounds.push_back(Round { number, index: committed, readers, until: self.waiting_until });
     }
 
     /// A majority has answered round `number` or a later one. Returns the readers of the oldest
@@ -165,7 +164,7 @@ impl AskedReads {
 
     pub(super) fn expired(&mut self, now: Duration) -> Option<u64> {
         let first = self.asked.first_entry()?;
-        (first.get().1 <= now).then(|| first.remove().0)
+        if first.get().1 <= now { Some(first.remove().0) } else { None }
     }
 
     pub(super) fn into_tokens(self) -> impl Iterator<Item = u64> {
@@ -257,7 +256,9 @@ impl Raft {
         // The answers may have come with this event.
         self.confirm_reads();
         if let State::Leader(leader) = &mut self.state {
-            leader.reads.expired(now).into_iter().for_each(|reader| self.answer_reader(reader, None));
+            for reader in leader.reads.expired(now) {
+                self.answer_reader(reader, None);
+            }
         }
         while let State::Follower(follower) = &mut self.state {
             let Some(token) = follower.reads.expired(now) else { return };

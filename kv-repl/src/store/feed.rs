@@ -194,7 +194,8 @@ impl Waiting {
                 _ => 0,
             };
         if self.bytes > BYTES_MAX {
-            (self.items, self.bytes) = (vec![(Index::ZERO, FeedItem::Gap, FeedCause::Op)], 0);
+            self.items = vec![(Index::ZERO, FeedItem::Gap, FeedCause::Op)];
+            self.bytes = 0;
         } else {
             self.items.push((index, item, cause));
         }

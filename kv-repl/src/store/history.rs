@@ -96,7 +96,8 @@ impl Kept {
         }
         self.tails.drain(..).for_each(Tailing::end);
         let passed = self.next.filter(|passed| *passed > next).map_or(next, Index::next);
-        (self.from, self.next) = (self.from.max(passed), Some(next));
+        self.from = self.from.max(passed);
+        self.next = Some(next);
         self.recent.clear();
     }
 
@@ -130,7 +131,7 @@ pub(super) struct Subscription {
 /// What a watch has read.
 #[derive(Debug, PartialEq)]
 pub(super) enum Part {
-    /// These updates, which may be none. More may follow at once.
+    /// The next updates, which may be none. More may follow at once.
     Updates(Vec<Update>),
     /// Nothing is left.
     End,
@@ -216,11 +217,13 @@ impl History {
 
     pub(super) fn for_each_event_from(&self, from: Index, mut visit: impl FnMut(Index, Event<'_>)) -> bool {
         let kept = self.kept.lock();
-        let is_kept = kept.check(from).is_ok();
-        for (index, _, events) in kept.recent.entries_from(from).take_while(|_| is_kept) {
+        if kept.check(from).is_err() {
+            return false;
+        }
+        for (index, _, events) in kept.recent.entries_from(from) {
             events.for_each(|event| visit(index, event));
         }
-        is_kept
+        true
     }
 
     /// Whether an entry from `from` on has written one of these keys, or that is unknown.
@@ -276,7 +279,9 @@ impl Subscription {
                 let gone = ChangesError::Gone { from: index, oldest: index.next() };
                 return if updates.is_empty() { Err(gone) } else { Ok(Part::Updates(updates)) };
             };
-            updates.extend((!changes.is_empty()).then_some(Update { index, stamp_ms, changes }));
+            if !changes.is_empty() {
+                updates.push(Update { index, stamp_ms, changes });
+            }
             if events_count >= PART_EVENTS {
                 subscriber.unread_from = Some(index.next());
                 break;
@@ -355,7 +360,8 @@ impl Observer<Store> for History {
                 }
                 kept.added_bytes += (events.bytes() + events.large_bytes()) as u64;
                 if let Some(dropped) = kept.recent.add(index, stamp_ms, events) {
-                    (kept.from, kept.is_full) = (kept.from.max(dropped.next()), true);
+                    kept.from = kept.from.max(dropped.next());
+                    kept.is_full = true;
                 }
             }
             // This entry has created the store.

@@ -50,14 +50,14 @@ impl Subscriber {
 pub(super) struct Subscribers {
     all: HashMap<SubscriberId, Subscriber>,
     by_space: BTreeMap<Space, InSpace>,
-    /// So that an entry tells all subscribers of a space only once.
+    /// The last entry that has told all subscribers of a space, so that it does so only once.
     last_unlisted: HashMap<(Space, bool), Index>,
     added_count: u64,
 }
 
 #[derive(Default)]
 struct InSpace {
-    /// By key or prefix.
+    /// The subscribers, by key or prefix.
     ids: HashMap<Bytes, HashSet<SubscriberId>>,
     /// How many prefixes have each length.
     prefix_lengths: BTreeMap<usize, usize>,
@@ -108,13 +108,13 @@ impl Subscribers {
         subscriber
     }
 
-    /// Tells all of them that the entries from `index` on are lost.
+    /// Tells all subscribers that the entries from `index` on are lost.
     pub(super) fn tell_all(&mut self, index: Index) {
         self.last_unlisted.clear();
         self.iter_mut().for_each(|one| one.tell(index));
     }
 
-    /// Tells those that an event of this entry concerns.
+    /// Tells the subscribers that an event of this entry concerns.
     pub(super) fn tell(&mut self, index: Index, event: &Event<'_>) {
         match *event {
             Event::Changed { space, key, new, .. } => {

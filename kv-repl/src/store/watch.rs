@@ -146,7 +146,9 @@ impl Watch {
     async fn read_or_wait(&mut self) -> Result<(), ChangesError> {
         let has_stopped = self.stopped.borrow().is_some();
         let part = self.subscription.read()?;
-        self.catching_up.take_if(|_| !matches!(part, Part::Ahead(_)));
+        if !matches!(part, Part::Ahead(_)) {
+            self.catching_up = None;
+        }
         let ahead = match part {
             Part::Updates(updates) => {
                 self.ready = updates.into();

@@ -162,11 +162,13 @@ impl Store {
     pub(crate) fn swap(&mut self, a: Space, b: Space) {
         self.before_change_of_all();
         let selected = self.select(a);
-        [a, b].into_iter().for_each(|space| self.record_all(space, Recording::Removed));
+        self.record_all(a, Recording::Removed);
+        self.record_all(b, Recording::Removed);
         self.exchange_expiry(b, b);
         self.state.exchange(b, b);
         self.state.is_extended = true;
-        [a, b].into_iter().for_each(|space| self.record_all(space, Recording::Added));
+        self.record_all(a, Recording::Added);
+        self.record_all(b, Recording::Added);
         self.select(selected);
     }
 
@@ -296,7 +298,9 @@ impl Store {
             (hash, Some(version))
         });
         self.journal.set_automatic(was_automatic);
-        edit.into_iter().for_each(|edit| self.record_edit(key, edit));
+        if let Some(edit) = edit {
+            self.record_edit(key, edit);
+        }
         self.send_expiry_notice(key, "hexpired", &named, expiry_ms);
         count as usize
     }

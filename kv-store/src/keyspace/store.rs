@@ -51,13 +51,13 @@ pub struct Store {
     pub(crate) state: ReadView,
     /// The expiry times of the selected space. Between two entries that is space 0.
     pub(crate) expiry: ExpiryIndex,
-    /// Those of the other spaces that have any.
+    /// The expiry times of the other spaces that have any.
     pub(crate) other_expiry: SpaceMap<ExpiryIndex>,
     pub(crate) journal: Journal,
     level: u16,
     /// Whether ops need not name the rules in force.
     ignores_rules: bool,
-    /// That of the last entry.
+    /// The timestamp of the last entry.
     stamp_ms: u64,
     /// Replaces the memory limit and its policy.
     pub(crate) trial_limit_bytes: Option<u64>,
@@ -68,7 +68,7 @@ pub struct Store {
     pub(crate) evicted_count: u64,
     pub(crate) changes_count: u64,
     pub(crate) results: Results,
-    /// While a transaction runs that may fail.
+    /// What undoes the running transaction, if it may fail.
     pub(crate) undo_log: Option<UndoLog>,
 }
 
@@ -84,19 +84,16 @@ impl Store {
 
     /// A store with the given state, and the expiry times of space 0 and of the others.
     pub(crate) fn of_state(state: ReadView, expiry: ExpiryIndex, other_expiry: SpaceMap<ExpiryIndex>) -> Self {
-        let level = 1;
-        let ignores_rules = false;
-        let may_chunk = true;
         Store {
             state,
             expiry,
             other_expiry,
             journal: Journal::default(),
-            level,
-            ignores_rules,
+            level: 1,
+            ignores_rules: false,
             stamp_ms: 0,
             trial_limit_bytes: None,
-            may_chunk,
+            may_chunk: true,
             keeps_hash_function: false,
             expired_count: 0,
             evicted_count: 0,
@@ -230,13 +227,10 @@ impl Store {
     /// # Ok::<(), kv_store::OpError>(())
     /// ```
     pub fn fork(&self) -> Store {
-        let state = self.state.clone();
-        let expiry = self.expiry.clone();
-        let other_expiry = self.other_expiry.clone();
         Store {
-            state,
-            expiry,
-            other_expiry,
+            state: self.state.clone(),
+            expiry: self.expiry.clone(),
+            other_expiry: self.other_expiry.clone(),
             journal: Journal::default(),
             results: self.results.share(),
             undo_log: None,
@@ -300,7 +294,7 @@ impl Store {
         self.expiring_count()
     }
 
-    /// The same for any space.
+    /// The number of stored pairs of a space that have an expiry time, including expired ones.
     pub fn expiring_count_in(&self, space: Space) -> u64 {
         self.expiry_of(space).map_or(0, ExpiryIndex::count)
     }

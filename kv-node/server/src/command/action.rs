@@ -92,7 +92,7 @@ pub(crate) type Reply = Box<dyn FnOnce(Outcome) -> Frame + Send>;
 pub(crate) trait Scope {
     type Output;
 
-    /// Whether it is a job, which has a state of its own.
+    /// Whether the scope is a job, which has a state of its own.
     const IS_JOB: bool = false;
 
     fn reply(&mut self, reply: Frame) -> Self::Output;
@@ -186,7 +186,7 @@ impl Action {
         ops.into_iter().map(|op| Ok(op.in_space(space).encode()?.into())).collect()
     }
 
-    /// For a reply that waits for other tasks. Transactions and scripts refuse it unstarted.
+    /// Makes a reply that waits for other tasks. Transactions and scripts refuse it unstarted.
     pub(super) fn wait(
         answer: impl Future<Output = Result<Frame, CommandError>> + Send + 'static,
     ) -> Result<Action, CommandError> {
@@ -217,7 +217,7 @@ impl Action {
         }
     }
 
-    /// The same action on the keys of another database than 0.
+    /// Moves the action to the keys of another database than 0.
     pub(super) fn in_database(self, space: Space) -> Action {
         match self {
             Action::Write(write) => Action::Write(Write { op: Op::encode_in(space, &write.op).into(), ..write }),

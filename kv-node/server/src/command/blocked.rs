@@ -49,11 +49,11 @@ pub(super) struct Blocked {
     until: Option<Instant>,
     request: Vec<Bytes>,
     pub(super) connection: Arc<Connection>,
-    /// Has the user and the permissions of the connection.
+    /// A client with the user and the permissions of the connection.
     client: Client,
-    /// That of the connection, if it has `NOLOOP`.
+    /// The cache of the connection, if it has `NOLOOP`.
     cache: Option<Arc<Cache>>,
-    /// That of its keys, in a sharded cluster.
+    /// The slot of the request's keys, in a sharded cluster.
     slot: Option<u16>,
     /// Whether its keys are in several slots of an undivided shard.
     has_several_slots: bool,
@@ -148,7 +148,10 @@ impl Blocked {
                     }
                     // It may have been waiting only for its turn.
                     let may_take = wanted.is_there(&node.replication) && node.pause.paused().is_none();
-                    return Ok(if may_take { self.submit(op).await? } else { None }.unwrap_or(Outcome::NotDone));
+                    if may_take && let Some(outcome) = self.submit(op).await? {
+                        return Ok(outcome);
+                    }
+                    return Ok(Outcome::NotDone);
                 }
             };
             if let Some(outcome) = self.submit(op).await? {

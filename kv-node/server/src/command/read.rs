@@ -41,7 +41,7 @@ pub(crate) struct CountedView<'a> {
     has_parts: bool,
     /// The memory that its replies do not share with the store.
     copied_bytes: Cell<usize>,
-    /// Further reads are refused once that is more than this.
+    /// The limit of `copied_bytes`, above which further reads are refused.
     pub(super) copied_bytes_max: usize,
     lookups: &'a Lookups,
     found: Cell<u64>,
@@ -50,13 +50,19 @@ pub(crate) struct CountedView<'a> {
 
 impl<'a> CountedView<'a> {
     pub(crate) fn new(state: &'a ReadView, node: &'a Node) -> CountedView<'a> {
-        let lookups = &node.counters.lookups;
-        let copied_bytes_max = node.options.request_bytes_max;
-        let (space, copied_bytes, found, missed) = Default::default();
-        CountedView { state, space, has_parts: false, copied_bytes, copied_bytes_max, lookups, found, missed }
+        CountedView {
+            state,
+            space: Cell::default(),
+            has_parts: false,
+            copied_bytes: Cell::new(0),
+            copied_bytes_max: node.options.request_bytes_max,
+            lookups: &node.counters.lookups,
+            found: Cell::new(0),
+            missed: Cell::new(0),
+        }
     }
 
-    /// For replies that are held together with earlier ones of this size.
+    /// Counts the view's replies together with earlier ones of this size.
     pub(crate) fn after(self, copied_bytes: usize) -> CountedView<'a> {
         self.copied_bytes.set(copied_bytes);
         self
@@ -73,7 +79,7 @@ impl<'a> CountedView<'a> {
         stored
     }
 
-    /// The same, for a command on strings.
+    /// Looks up a key for a command on strings.
     pub(super) fn string(&self, key: &[u8]) -> Result<Option<StoredValueRef<'_>>, WrongType> {
         match self.get(key) {
             Some(stored) if stored.kind() != Kind::String => Err(WrongType),
@@ -119,7 +125,7 @@ pub(crate) struct Read {
 /// delay apply.
 pub(super) enum Cost {
     Fixed(usize),
-    /// It depends on the size of collections in this database of the state.
+    /// The cost depends on the size of collections in this database of the state.
     Measured(Measure),
 }
 
@@ -152,20 +158,25 @@ impl Cost {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Extent {
     Values,
-    /// These bytes of the values, as in `GETRANGE`. An op that reads them holds no large value,
+    /// A range of bytes of the values, as in `GETRANGE`. An op that reads it holds no large value,
     /// which the next write would have to copy.
     Part(i64, i64),
     /// The elements of collections.
     Elements,
-    /// It needs more than these keys.
+    /// The read needs more than the keys that its request names.
     State,
 }
 
 impl Read {
     pub(super) fn new(cost: impl Into<Cost>, run: impl FnOnce(&CountedView<'_>) -> Frame + Send + 'static) -> Read {
-        let space = Space::ZERO;
-        let extent = Extent::Values;
-        Read { cost: cost.into(), tells_time: false, space, preparation: None, extent, run: Box::new(run) }
+        Read {
+            cost: cost.into(),
+            tells_time: false,
+            space: Space::ZERO,
+            preparation: None,
+            extent: Extent::Values,
+            run: Box::new(run),
+        }
     }
 
     /// A read that fails if a key has the wrong type.
@@ -308,10 +319,13 @@ impl LoggedRead {
             }
         }
         // The pairs were live when they were read, so without a clock the view has time 0.
-        let clock_ms = match self.read.tells_time.then(|| outcomes.next()) {
-            None => 0,
-            Some(Some(Outcome::Integer(clock_ms))) => clock_ms.unsigned_abs(),
-            Some(refused) => return reply_to_write(refused.unwrap_or(Outcome::Invalid)),
+        let clock_ms = if self.read.tells_time {
+            match outcomes.next() {
+                Some(Outcome::Integer(clock_ms)) => clock_ms.unsigned_abs(),
+                refused => return reply_to_write(refused.unwrap_or(Outcome::Invalid)),
+            }
+        } else {
+            0
         };
         if copied_bytes > node.options.request_bytes_max && !self.read.is_on_strings() {
             return Frame::error(TOO_MANY_ELEMENTS);

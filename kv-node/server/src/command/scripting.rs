@@ -259,9 +259,13 @@ fn load(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
         return Ok(Action::Reply(name));
     }
     let key = &key_of(digest);
-    let condition = Condition::IfAbsent;
-    let deadline = Expiry::None;
-    let op = Op::Put { key, value: &request[2], condition, deadline, want_previous: false };
+    let op = Op::Put {
+        key,
+        value: &request[2],
+        condition: Condition::IfAbsent,
+        deadline: Expiry::None,
+        want_previous: false,
+    };
     Action::write(&op.in_space(Space::SYSTEM), move |outcome| match outcome {
         Outcome::Done | Outcome::NotDone => name,
         // The script may be the one that frees memory.
@@ -331,8 +335,9 @@ fn debug(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
 
 pub(super) fn kill(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
     let node = Arc::clone(&client.node);
-    match client.in_transaction_or_script {
-        true => Action::report(move || Ok(node.jobs.kill_local_script())),
-        false => Action::wait(async move { Ok(node.jobs.kill_script().await) }),
+    if client.in_transaction_or_script {
+        Action::report(move || Ok(node.jobs.kill_local_script()))
+    } else {
+        Action::wait(async move { Ok(node.jobs.kill_script().await) })
     }
 }

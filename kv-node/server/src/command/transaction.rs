@@ -258,19 +258,20 @@ fn parts(client: &mut Client, transaction: &Transaction) -> (Result<Vec<(Space, 
     client.in_transaction_or_script = true;
     let mut effects = Effects::default();
     let mut ops_bytes = 0;
-    let part =
-        |request: &Vec<Bytes>| match (client.database, Part::of(client, catalog().resolve(request), &mut effects)) {
-            // The ops of `RESTORE` can be much larger than its request, so not all of them are kept.
-            (space, Ok(Part::Write(write))) if levels::replaces_job(&write.op) => {
+    let part = |request: &Vec<Bytes>| {
+        let space = client.database;
+        match Part::of(client, catalog().resolve(request), &mut effects) {
+            // The ops of `RESTORE` can be much larger than its request, so not all are kept.
+            Ok(Part::Write(write)) if levels::replaces_job(&write.op) => {
                 ops_bytes += write.op.len();
                 let is_kept = ops_bytes <= COMMAND_BYTES_MAX;
                 Ok((space, if is_kept { Part::Write(write) } else { Part::Work(Item::Request(request.clone())) }))
             }
-            (space, Err(error)) if !error.is_limit() || !transaction.writes => {
-                Ok((space, Part::Ready(error.into_frame())))
-            }
-            (space, part) => Ok((space, part?)),
-        };
+            Ok(part) => Ok((space, part)),
+            Err(limit) if limit.is_limit() && transaction.writes => Err(limit),
+            Err(mistake) => Ok((space, Part::Ready(mistake.into_frame()))),
+        }
+    };
     let parts = transaction.requests.iter().map(part).collect();
     client.in_transaction_or_script = false;
     (parts, effects)
@@ -338,13 +339,13 @@ fn may_be_split(node: &Node) -> bool {
 
 /// A command of a transaction.
 enum Part {
-    /// Its reply is known already.
+    /// The command's reply is known already.
     Ready(Frame),
     Report(Report),
     Write(Write),
-    /// It is logged only if the transaction writes.
+    /// A read, which is logged only if the transaction writes.
     Read(LoggedRead),
-    /// It has no op, and the executor runs it.
+    /// The command has no op, and the executor runs it.
     Work(Item),
 }
 

@@ -43,7 +43,7 @@ pub(super) struct Draft {
     index: Index,
     /// The keys on whose earlier values the job depends.
     read_keys: HashSet<(Space, Bytes)>,
-    /// What these take.
+    /// The memory of `read_keys`.
     read_bytes: usize,
     /// The spaces in which it has looked at keys that it did not name.
     read_spaces: BTreeSet<Space>,
@@ -51,7 +51,7 @@ pub(super) struct Draft {
     /// The ops that have changed something; `None` once the log cannot take all of them.
     ops: Option<Vec<Bytes>>,
     ops_bytes: usize,
-    /// Their total [weight](Store::apply_and_weigh).
+    /// The total [weight](Store::apply_and_weigh) of the ops.
     weight: u64,
     has_written: bool,
     /// Whether it has started an idle time in a consumer group, which begins later on the replicas.
@@ -224,7 +224,9 @@ impl Draft {
     pub(super) fn apply(&mut self, encoded: Bytes, space: Space, keys: impl FnOnce() -> Option<Vec<Bytes>>) -> Outcome {
         let Ok(mut op) = Op::decode(&encoded) else { return Outcome::Invalid };
         if !op.is_blind() {
-            keys().into_iter().flatten().for_each(|key| self.read(space, key));
+            for key in keys().unwrap_or_default() {
+                self.read(space, key);
+            }
             op.for_each_effect(&mut |effect| match effect {
                 Effect::Key(other, key, _) if other != space => self.read(other, encoded.slice_ref(key)),
                 Effect::Swap(a, b) => self.read_spaces.extend([a, b]),
@@ -250,14 +252,21 @@ impl Draft {
         if is_lowered {
             // The result would have the expiry time of this copy, which is later on the replicas.
             match op.without_condition(&outcome) {
-                Some(ops) => ops.iter().for_each(|op| self.keep(op.encode().expect("it is no longer").into())),
+                Some(ops) => {
+                    for op in ops {
+                        self.keep(op.encode().expect("it is no longer").into());
+                    }
+                }
                 None => self.keep_result(&mutations),
             }
         } else {
             // It must do the same on the replicas, although its entry may have a later time or
             // longer TTLs.
-            let changed = op.pin(&outcome, self.state.now_ms()).then(|| op.encode().expect("it was encoded before"));
-            self.keep(changed.map_or_else(|| encoded.clone(), Bytes::from));
+            if op.pin(&outcome, self.state.now_ms()) {
+                self.keep(op.encode().expect("it was encoded before").into());
+            } else {
+                self.keep(encoded.clone());
+            }
         }
         self.has_delivered |= op.postpone_deliveries(0, &mut || 0);
         for mutation in mutations {
@@ -269,7 +278,9 @@ impl Draft {
 
     fn keep(&mut self, op: Bytes) {
         self.ops_bytes += op.len();
-        self.ops.iter_mut().for_each(|ops| ops.push(op.clone()));
+        if let Some(ops) = &mut self.ops {
+            ops.push(op);
+        }
         if !self.fits_one_entry() && !self.fits_parts() {
             self.ops = None;
         }
@@ -278,7 +289,9 @@ impl Draft {
     /// Keeps ops that describe the result of one that the cluster does not know yet.
     fn keep_result(&mut self, mutations: &[Mutation]) {
         // At earlier levels, only final values can.
-        self.ops.take_if(|_| !Feature::NewerCommands.exists_at(self.state.level()));
+        if !Feature::NewerCommands.exists_at(self.state.level()) {
+            self.ops = None;
+        }
         let now_ms = self.state.now_ms();
         for mutation in mutations.iter().filter(|mutation| !is_expiry(mutation)) {
             if mutation.for_each_op(now_ms, &mut |op| op.encode().map(|op| self.keep(op.into()))).is_err() {
@@ -328,8 +341,8 @@ impl Draft {
             && self.read_spaces.iter().all(is_all_same)
     }
 
-    /// The same as conditions of a transaction, and the key of their witness if one is on a range.
-    /// `None` if that needs a range in another space than 0, for which there is no condition.
+    /// The conditions under which the job would read the same, and the key of their witness if one
+    /// is on a range. `None` if they need a range in another space than 0, which has no condition.
     pub(super) fn conditions(&self) -> Option<(Vec<Compare<'_>>, Option<Vec<u8>>)> {
         if self.read_spaces.iter().any(|space| *space != Space::ZERO) {
             return None;
@@ -369,7 +382,7 @@ impl Draft {
         self.ops.as_deref().filter(|_| !may_differ)
     }
 
-    /// The same, if they fit into one entry.
+    /// The encoded [ops](Draft::ops), if they fit into one entry.
     pub(super) fn ops_of_one_entry(&self, latest_ms: Option<u64>) -> Option<&[Bytes]> {
         self.ops(latest_ms).filter(|_| self.fits_one_entry())
     }

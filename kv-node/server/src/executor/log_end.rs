@@ -49,7 +49,7 @@ const POLL_INTERVAL: Duration = Duration::from_micros(500);
 
 #[derive(Default)]
 pub(super) struct Rounds {
-    /// The oldest first.
+    /// The rounds that wait for their commit, the oldest first.
     committing: VecDeque<Committing>,
     chain: Option<Chain>,
     returning: Returning,
@@ -61,7 +61,7 @@ pub(super) struct Rounds {
 
 struct Committing {
     settled: Receiver<Settled>,
-    /// When it began, if more jobs could have joined it.
+    /// When the round began, if more jobs could have joined it.
     with_room_since: Option<Instant>,
 }
 
@@ -92,21 +92,8 @@ impl Rounds {
 
     /// Runs a round if one is due. Otherwise waits a moment for a commit.
     pub(super) fn step(&mut self, queues: &mut Queues, runner: &mut Runner, node: &Arc<Node>, runtime: &Handle) {
-        let replica = || node.backend.replica().expect("only a replica has a log");
         while self.take_settled(queues, Duration::ZERO).is_some() {}
-        let start = match self.are_committing() {
-            false if queues.at_log_end.is_empty() => {
-                self.chain.take_if(|_| !queues.on_own_state.is_empty());
-                None
-            }
-            false => {
-                self.returning.wait(queues);
-                self.start_behind(queues, replica(), runtime)
-                    .or_else(|| self.start_at_applied(queues, replica(), node, runtime))
-            }
-            true if self.may_start_ahead(queues) => self.start_behind(queues, replica(), runtime),
-            true => None,
-        };
+        let start = self.start(queues, node, runtime);
         if std::mem::take(&mut self.has_dropped) {
             runner.forget();
         }
@@ -115,6 +102,25 @@ impl Rounds {
             None if queues.on_own_state.is_empty() => drop(self.take_settled(queues, POLL_INTERVAL)),
             None => {}
         }
+    }
+
+    /// Locks the log, if a round is due.
+    fn start(&mut self, queues: &mut Queues, node: &Node, runtime: &Handle) -> Option<Start> {
+        let replica = || node.backend.replica().expect("only a replica has a log");
+        if self.are_committing() {
+            return if self.may_start_ahead(queues) { self.start_behind(queues, replica(), runtime) } else { None };
+        }
+        if queues.at_log_end.is_empty() {
+            if !queues.on_own_state.is_empty() {
+                self.chain = None;
+            }
+            return None;
+        }
+        self.returning.wait(queues);
+        if let Some(start) = self.start_behind(queues, replica(), runtime) {
+            return Some(start);
+        }
+        self.start_at_applied(queues, replica(), node, runtime)
     }
 
     /// Ends the oldest round if it is settled within this time. Returns whether it has counted.
@@ -127,21 +133,29 @@ impl Rounds {
         };
         let with_room_since = self.committing.pop_front()?.with_room_since;
         let is_whole = settled.as_ref().is_some_and(|settled| settled.is_whole);
-        self.chain.take_if(|_| !is_whole);
-        self.has_dropped |= !is_whole;
-        settled.into_iter().for_each(|settled| self.requeue(queues, settled, with_room_since));
+        if !is_whole {
+            self.chain = None;
+            self.has_dropped = true;
+        }
+        if let Some(settled) = settled {
+            self.requeue(queues, settled, with_room_since);
+        }
         Some(is_whole)
     }
 
     fn requeue(&mut self, queues: &mut Queues, settled: Settled, with_room_since: Option<Instant>) {
-        if let Some(began) = with_room_since.filter(|_| !self.are_committing()) {
+        if let Some(began) = with_room_since
+            && !self.are_committing()
+        {
             queues.take_arrivals();
             let others = queues.at_log_end.iter().filter(|task| task.arrived < settled.at);
             self.returning.expect(others.count() + settled.tasks_count, began.elapsed());
         }
-        // Those that have made progress let the others go first.
+        // Tasks that have made progress let the others go first.
         queues.at_log_end.extend(settled.served);
-        settled.unserved.into_iter().rev().for_each(|task| queues.at_log_end.push_front(task));
+        for task in settled.unserved.into_iter().rev() {
+            queues.at_log_end.push_front(task);
+        }
     }
 
     fn start_at_applied(
@@ -155,9 +169,15 @@ impl Rounds {
         if first.failed_rounds > 3 {
             std::thread::sleep(RETRY_PAUSE);
         }
-        let locked = runtime.block_on(replica.lock_log(hold_max(first)));
-        let refuse_all = |error: &LockError| queues.at_log_end.drain(..).for_each(|task| refuse(task, node, *error));
-        let lock = locked.inspect_err(refuse_all).ok()?;
+        let lock = match runtime.block_on(replica.lock_log(hold_max(first))) {
+            Ok(lock) => lock,
+            Err(error) => {
+                for task in queues.at_log_end.drain(..) {
+                    refuse(task, node, error);
+                }
+                return None;
+            }
+        };
         queues.take_arrivals();
         queues.cancel(lock.term());
         let (state, applied) = replica.local(|store, applied| (store.fork(), applied));
@@ -244,16 +264,18 @@ impl Rounds {
             has_counted &= self.take_settled(queues, Duration::from_secs(1)) != Some(false);
         }
         let confirmed = runtime.block_on(async {
-            match needs_time {
-                true => node.replication.advance_clock(users.version).await,
-                false => {
-                    node.backend.barrier().await.map(drop).map_err(|error| errors::read_error(&node.replication, error))
-                }
+            if needs_time {
+                node.replication.advance_clock(users.version).await
+            } else {
+                node.backend.barrier().await.map(drop).map_err(|error| errors::read_error(&node.replication, error))
             }
         });
         if let Err(refusal) = confirmed {
             self.has_dropped = true;
-            return tasks.into_iter().for_each(|(task, _)| task.refuse(&refusal));
+            for (task, _) in tasks {
+                task.refuse(&refusal);
+            }
+            return;
         }
         let now = node.backend.replica().expect("only a replica has a log").summary();
         has_counted &= now.term == term && now.role == Role::Leader;

@@ -23,7 +23,7 @@ pub(super) struct Returning {
     expected: Option<(usize, Instant)>,
     /// The number of rounds from the last wait to the next.
     pause_rounds: u32,
-    /// How many of them have not ended yet.
+    /// How many rounds are left until the next wait.
     rounds_left: u32,
 }
 

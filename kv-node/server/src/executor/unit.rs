@@ -36,11 +36,11 @@ pub(super) struct Unit {
 /// How the memory limit applies to the running script.
 #[derive(Clone, Copy)]
 enum Script {
-    /// Its growth counts, or no script runs.
+    /// The script's growth counts, or no script runs.
     Counted,
-    /// Its first write decides.
+    /// The script's first write decides.
     Undecided,
-    /// It does not apply since the state had this size.
+    /// The limit has not applied since the state had this size.
     Exempt(Sizes),
 }
 
@@ -82,10 +82,11 @@ impl Unit {
 
     fn decide(&mut self, is_exempt: bool) {
         self.draft.limit_each_op(false);
-        self.script = match is_exempt && self.draft.exempt() {
-            true => Script::Exempt(Sizes::of(&self.draft)),
-            false => Script::Counted,
-        };
+        if is_exempt && self.draft.exempt() {
+            self.script = Script::Exempt(Sizes::of(&self.draft));
+        } else {
+            self.script = Script::Counted;
+        }
     }
 
     pub(super) fn end_script(&mut self) {
@@ -107,10 +108,10 @@ impl Unit {
     /// Returns the draft, or an error if the unit does not fit into the memory limit.
     pub(super) fn end(self) -> Result<Draft, Frame> {
         let sizes = Sizes::of(&self.draft);
-        let most = self.sizes_max;
-        match sizes.memory_bytes <= most.memory_bytes || sizes.data_bytes <= most.data_bytes {
-            true => Ok(self.draft),
-            false => Err(reply_to_write(Outcome::OutOfMemory)),
+        if sizes.memory_bytes <= self.sizes_max.memory_bytes || sizes.data_bytes <= self.sizes_max.data_bytes {
+            Ok(self.draft)
+        } else {
+            Err(reply_to_write(Outcome::OutOfMemory))
         }
     }
 }

@@ -106,7 +106,7 @@ pub struct Node {
     pub(crate) parking: Parking,
     pub(crate) eviction: Arc<Eviction>,
     pub(crate) sentinel: Sentinel,
-    /// Absent in an unsharded cluster.
+    /// What this node knows of the shards; `None` in an unsharded cluster.
     pub shards: Option<Arc<Shards>>,
     pub(crate) presence: Presence,
     pub(crate) replicas: Replicas,
@@ -128,7 +128,7 @@ pub struct Node {
     pub(crate) counters: Arc<Counters>,
     pub slow: Slow,
     pub(crate) latencies: Latencies,
-    /// Empty unless a task [records](status::history::record) it.
+    /// The recent figures of this node, if a task [records](status::history::record) them.
     pub(crate) history: History,
     /// The figures of this node's shard, which the same task records.
     pub(crate) board: Board,
@@ -203,7 +203,9 @@ impl Node {
                 counters,
             }
         });
-        node.replication.store().inspect(|store| store.keep_history());
+        if let Some(store) = node.replication.store() {
+            store.keep_history();
+        }
         let me = Arc::downgrade(&node);
         node.backend.serve_calls(Box::new(move |request| match me.upgrade() {
             Some(node) => node.answer_call(request).boxed(),
@@ -242,13 +244,13 @@ impl Node {
         }
     }
 
-    /// The same for all commands of a transaction, if it was executed.
+    /// Counts all commands of a transaction, if it was executed.
     pub(crate) fn count_transaction(&self, commands: &[u16], reply: &Frame) {
         match reply {
             Frame::Array(replies) => {
                 commands.iter().zip(replies).for_each(|(command, reply)| self.count_nested(*command, reply))
             }
-            // As the leader has encoded it.
+            // The reply is as the leader has encoded it.
             _ if reply.is_array() => commands.iter().for_each(|command| self.latencies.add_nested(*command)),
             _ => {}
         }

@@ -68,9 +68,10 @@ impl Schedule {
     fn note_pass(&mut self, before: Usage, after: Usage) {
         let was_in_vain = !before.has_clearly_more_excess_than(after);
         let is_as_last_time = self.last.is_some_and(|last| !after.has_clearly_more_excess_than(last));
-        self.backoff = match was_in_vain && is_as_last_time {
-            true => (2 * self.backoff).clamp(CHECK_INTERVAL, BACKOFF_MAX),
-            false => Duration::ZERO,
+        self.backoff = if was_in_vain && is_as_last_time {
+            (2 * self.backoff).clamp(CHECK_INTERVAL, BACKOFF_MAX)
+        } else {
+            Duration::ZERO
         };
         self.last = Some(after);
     }
@@ -98,7 +99,9 @@ async fn pass(store: ReplicatedStore) {
     // If it cannot start, the pass is one in vain.
     let _ = thread::Builder::new().name("kv-defrag".to_owned()).spawn(move || {
         let mut next = Some(0);
-        while let Some(position) = next.filter(|_| !running.is_closed()) {
+        while let Some(position) = next
+            && !running.is_closed()
+        {
             next = store.compact(position, STEP_BYTES);
             thread::sleep(STEP_INTERVAL);
         }

@@ -150,7 +150,8 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         } else if !self.lock.holds_writes()
             && let Some(request) = self.lock.requests.pop_front()
         {
-            (self.lock.stage, self.lock.term) = (Stage::Draining(request), self.raft.term());
+            self.lock.stage = Stage::Draining(request);
+            self.lock.term = self.raft.term();
         }
     }
 

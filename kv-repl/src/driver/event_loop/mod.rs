@@ -152,7 +152,7 @@ pub(crate) struct Task<S: StateMachine, R: LogReader> {
     hand_over_at: Duration,
     pub(crate) introductions: Introductions,
     raising: Raising,
-    /// Only a group has it.
+    /// Spreads the leaders of groups over the nodes. Only a group has it.
     balance: Option<Balance>,
     removals: Removals,
     marks: Marks,

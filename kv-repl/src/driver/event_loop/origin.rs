@@ -191,14 +191,15 @@ impl Origin {
         self.session.filter(|_| are_all_sent).map(|session| (session, self.next_sent))
     }
 
-    /// These commands were appended at the [next place](Origin::next_place), and are valid only
-    /// there. Returns their numbers.
+    /// Notes commands that were appended at the [next place](Origin::next_place), and are valid
+    /// only there. Returns their numbers.
     pub(crate) fn sent_once(&mut self, now: Duration, commands: Vec<SessionCommand>) -> Range<u64> {
         let (_, first) = self.next_place().expect("derived commands follow no unsent ones");
         let count = commands.len();
         for mut command in commands {
             if !planted::is(Mistake::DerivedCommandResent) {
-                (command.kind, command.command) = (kind::SKIP, Bytes::new());
+                command.kind = kind::SKIP;
+                command.command = Bytes::new();
             }
             self.bytes += command.payload_bytes();
             self.unanswered.push_back(command);

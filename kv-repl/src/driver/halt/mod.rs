@@ -85,7 +85,7 @@ pub(crate) struct Halting {
     /// Whether the standing has a suspect, so that the applier need not lock it.
     has_suspect: AtomicBool,
     pub(crate) halted: Notify,
-    /// Not if the last copy of a peer's state was too much for this node.
+    /// Whether this node may copy a peer's state: not if the last copy was too much for it.
     pub(crate) may_copy: bool,
     /// The checkpoint that each peer is copying.
     pub(crate) copied: Mutex<BTreeMap<NodeId, File>>,
@@ -112,7 +112,7 @@ impl Halting {
         let mut progress = progress.after_restart(applied.index, crate::LogReader::last(&log.reader()).index);
         let copy = record::read_copy(dir, me);
         let may_copy = copy.is_none_or(|(_, loads_count)| loads_count <= DEATHS_MAX);
-        if let Some((_, deaths)) = progress.suspect.as_mut().filter(|_| !may_copy) {
+        if !may_copy && let Some((_, deaths)) = &mut progress.suspect {
             *deaths = DEATHS_MAX;
         }
         if copy.is_some() {
@@ -161,7 +161,7 @@ impl Halting {
     }
 
     pub(crate) fn halt(&self) -> Option<Halt> {
-        self.is_halted().then(|| self.standing.lock().halt.clone())?
+        if self.is_halted() { self.standing.lock().halt.clone() } else { None }
     }
 
     /// Whether it must take no part in Raft.

@@ -152,12 +152,12 @@ fn reopen<S: StateMachine, L: Log>(
         Reopened::Unreadable(error) => return Err(unreadable(error)),
     };
     let position = ReplicationState::decode(position).map_err(|error| unreadable(error.into()))?;
-    let of = position.bootstrap();
+    let bootstrap = position.bootstrap();
     let last = position.last;
-    if of.is_none() {
+    if bootstrap.is_none() {
         return Err(Unfit::Discarded("the node had no cluster yet"));
     }
-    if of != history.bootstrap {
+    if bootstrap != history.bootstrap {
         return Err(Unfit::SetAside { suffix: "other-cluster", reason: "it belongs to another cluster".to_owned() });
     }
     if history.is_diverged {

@@ -199,7 +199,9 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
             let mut state = shared.state.write();
             let started = Instant::now();
             let observer = shared.observation.observer();
-            observer.inspect(|observer| observer.begin_batch(&mut state));
+            if let Some(observer) = observer {
+                observer.begin_batch(&mut state);
+            }
             while effects.len() < CHUNK_ENTRIES
                 && log_bytes + outcome_bytes < CHUNK_BYTES
                 && let Some(entry) = entries.next_if(|entry| watch.allows(entry))
@@ -233,7 +235,9 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
             let applied = state.applied.index;
             let deadline_ms = state.machine.next_deadline_ms();
             let stamp_ms = state.stamp_ms();
-            if observer.is_some_and(|observer| !observer.finish_batch(&mut state)) {
+            if let Some(observer) = observer
+                && !observer.finish_batch(&mut state)
+            {
                 self.shared.observation.end();
             }
             drop(state);

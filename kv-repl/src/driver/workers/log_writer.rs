@@ -69,15 +69,12 @@ pub(crate) type LogQueue = Box<dyn FnMut(LogTask) -> Option<NodeEvent> + Send>;
 /// queue is dropped or the log has failed. If there is a thread for several logs, that one works on
 /// this log, too. A log that never blocks needs no thread: the queue carries out each task at once.
 pub(crate) fn start<L: Log>(
-    log: L,
-    node: NodeState,
+    mut log: L,
+    mut node: NodeState,
     core: CoreSender,
     shared: Option<&LogThread>,
 ) -> io::Result<(LogQueue, Option<Ending>)> {
-    let waits = log.waits();
-    if !waits {
-        let mut log = log;
-        let mut node = node;
+    if !log.waits() {
         return Ok((Box::new(move |task| work_here(&mut log, &mut node, task)), None));
     }
     let mut writer = Writer::new(log, node, core.clone());
@@ -96,8 +93,7 @@ pub(crate) fn start<L: Log>(
     Ok((Box::new(queue), Some(Box::new(move || drop(thread.join())))))
 }
 
-fn work_here<L: Log>(log: &mut L, node: &mut NodeState, task: LogTask) -> Option<NodeEvent> {
-    let mut task = task;
+fn work_here<L: Log>(log: &mut L, node: &mut NodeState, mut task: LogTask) -> Option<NodeEvent> {
     match work(log, node, &mut task).and_then(|()| log.sync()) {
         Ok(()) => done(task),
         Err(failure) => Some(NodeEvent::Failed(format!("log: {failure}"))),
@@ -119,11 +115,11 @@ fn work<L: Log>(log: &mut L, node: &mut NodeState, task: &mut LogTask) -> Result
         LogTask::Diverged { is_diverged, hard_state } => {
             remember(log, node, NodeState { hard_state: *hard_state, is_diverged: *is_diverged, ..*node })
         }
-        LogTask::KeepEpochs { epochs, hard_state } => {
-            let hard_state = *hard_state;
-            let epochs = *epochs;
-            remember(log, node, NodeState { hard_state, epochs, has_epochs: true, is_older: false, ..*node })
-        }
+        LogTask::KeepEpochs { epochs, hard_state } => remember(
+            log,
+            node,
+            NodeState { hard_state: *hard_state, epochs: *epochs, has_epochs: true, is_older: false, ..*node },
+        ),
         LogTask::IsOlder { hard_state } => {
             remember(log, node, NodeState { hard_state: *hard_state, has_epochs: true, is_older: true, ..*node })
         }
@@ -229,7 +225,9 @@ impl<L: Log> Writer<L> {
                     Some(LogTask::Write(write)) => written = Some(write),
                     // A repair returns when it is durable.
                     Some(task @ (LogTask::Repair(_) | LogTask::RepairSuspects { .. })) => {
-                        done(task).into_iter().for_each(|event| self.core.tell(event));
+                        if let Some(event) = done(task) {
+                            self.core.tell(event);
+                        }
                     }
                     Some(LogTask::KeepEpochs { .. }) => self.has_kept_epochs = true,
                     _ => {}
@@ -264,7 +262,10 @@ impl<L: Log> Writer<L> {
             }
         }
         let Some(upto) = due else { return Ok(()) };
-        self.log.truncate_prefix(upto).or_else(|error| if error.is_disk_full() { Ok(()) } else { Err(error) })
+        match self.log.truncate_prefix(upto) {
+            Err(error) if error.is_disk_full() => Ok(()),
+            truncated => truncated,
+        }
     }
 }
 

@@ -317,7 +317,7 @@ fn run<S: StateMachine>(mut scrub: Scrub<S>, pacer: &Pacer) {
             }
         }
         if !scrub.unreadable.is_empty() {
-            // These are urgent, and it can take hours to read the checkpoints.
+            // Lost entries are urgent, and it can take hours to read the checkpoints.
             continue;
         }
         if !scrub.finish_pass(&mut |bytes| pacer.pause(pacer.time_of(bytes))) {

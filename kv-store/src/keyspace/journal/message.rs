@@ -38,7 +38,7 @@ const CLASS_LETTERS: &[u8] = b"Ag$lshzxetmdnoca";
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Message {
-    /// That of an [`Op::Publish`](crate::Op::Publish), with its fields.
+    /// The message of an [`Op::Publish`](crate::Op::Publish), with its fields.
     Published {
         /// The channel.
         channel: Bytes,

@@ -54,7 +54,9 @@ impl Journal {
             recorder.messages.truncate(end.messages_count);
         }
         self.held_notices.truncate(end.held_count);
-        self.mutations.iter_mut().for_each(|mutations| mutations.truncate(end.mutations_count));
+        if let Some(mutations) = &mut self.mutations {
+            mutations.truncate(end.mutations_count);
+        }
     }
 
     /// Records a mutation, which is built only if anything listens.

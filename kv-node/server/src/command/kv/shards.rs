@@ -177,7 +177,8 @@ fn status(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
 }
 
 fn begin_move(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let (slots, to): (Slots, u64) = (parse(&request[2], "slots")?, parse(&request[3], "shard")?);
+    let slots: Slots = parse(&request[2], "slots")?;
+    let to: u64 = parse(&request[3], "shard")?;
     let rate = match &request[4..] {
         [] => None,
         [rate] => Some(parse::<std::num::NonZeroU64>(rate, "rate")?.get()),

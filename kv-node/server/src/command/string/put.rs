@@ -139,7 +139,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 #[derive(Default)]
 struct Options<'a> {
     condition: Condition<'a>,
-    /// In place of a condition.
+    /// A comparison with the present value, in place of a condition.
     comparison: Option<Comparison<'a>>,
     wants_previous: bool,
     time: Option<Time<'a>>,

@@ -47,8 +47,10 @@ impl Request {
     fn decode(text: &str) -> Option<Request> {
         let (hash, user) = text.strip_suffix('\n')?.split_once(' ')?;
         let hash = parse_hash(hash.as_bytes())?;
-        (!user.is_empty() && !has_spaces(user.as_bytes()) && user.as_bytes() != DEFAULT_USER)
-            .then(|| Request { user: user.to_owned(), hash })
+        if user.is_empty() || has_spaces(user.as_bytes()) || user.as_bytes() == DEFAULT_USER {
+            return None;
+        }
+        Some(Request { user: user.to_owned(), hash })
     }
 
     /// Reads the request, if there is one. Others may be able to create files in the directory.
@@ -76,9 +78,13 @@ impl Request {
         // As a new user, so that those who are logged in do not gain the permissions.
         users.remove(self.user.as_bytes());
         let user = users.entry(self.user.as_bytes());
-        let passwords = vec![self.hash];
-        let selectors = vec![Selector::all()];
-        *user = User { since: user.since, is_on: true, needs_no_password: false, passwords, selectors };
+        *user = User {
+            since: user.since,
+            is_on: true,
+            needs_no_password: false,
+            passwords: vec![self.hash],
+            selectors: vec![Selector::all()],
+        };
     }
 }
 
@@ -88,7 +94,9 @@ pub async fn serve(access: Arc<Access>, dir: PathBuf) {
     loop {
         sleep(LOOK_INTERVAL).await;
         let failure = look(&access, &dir).await.err().map(|error| error.to_string());
-        if let Some(reason) = failure.as_ref().filter(|_| failure != logged) {
+        if let Some(reason) = &failure
+            && failure != logged
+        {
             warn!(%reason, "cannot carry out the request in the file {FILE} of the data directory");
         }
         logged = failure;

@@ -58,9 +58,10 @@ impl Parking {
     pub(crate) fn lease(&self, user: Bytes) -> PopLease {
         let node = self.replication.id().get().to_be_bytes();
         let random = fastrand::u128(..).to_be_bytes();
-        let name = Bytes::from(match self.is_at_least_once {
-            true => [AT_LEAST_ONCE, &node, &random].concat(),
-            false => [AT_MOST_ONCE, &node, &self.process.to_be_bytes(), &random].concat(),
+        let name = Bytes::from(if self.is_at_least_once {
+            [AT_LEAST_ONCE, &node, &random].concat()
+        } else {
+            [AT_MOST_ONCE, &node, &self.process.to_be_bytes(), &random].concat()
         });
         PopLease::new(self.leases(), name, user)
     }
@@ -99,7 +100,9 @@ impl Parking {
         let all = self.connections.all();
         let slow: Vec<_> = all.iter().filter(|one| may_be_recording(one) && one.idle() >= REACTION_TIME).collect();
         if !slow.is_empty() {
-            all.iter().for_each(|connection| connection.end_waits());
+            for connection in &all {
+                connection.end_waits();
+            }
         }
         while slow.iter().any(|one| may_be_recording(one)) {
             sleep(REACTION_TIME).await;

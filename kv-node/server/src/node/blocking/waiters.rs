@@ -67,7 +67,7 @@ struct Queues {
 
 #[derive(Default)]
 struct Queue {
-    /// By the order of their arrival, without those that hold a claim.
+    /// The clients in the order of their arrival, without those that hold a claim.
     waiting: BTreeMap<u64, Arc<Notify>>,
     /// How many elements are claimed.
     claimed: u64,
@@ -108,7 +108,9 @@ impl Drop for Claim<'_> {
 impl Queue {
     fn leave(&mut self, number: u64) {
         self.waiting.remove(&number);
-        self.waiting.first_key_value().inspect(|(_, first)| first.notify_one());
+        if let Some((_, first)) = self.waiting.first_key_value() {
+            first.notify_one();
+        }
     }
 }
 
@@ -221,7 +223,11 @@ impl<'a> QueuePosition<'a> {
             };
             let free = wanted.available(&waiters.replication, key).saturating_sub(claimed);
             let is_due_to_others = free > 0 && waiters.presence.count_elsewhere(name, &self.topic(name), free) >= free;
-            defers_until = is_due_to_others.then(|| defers_until.unwrap_or_else(|| Instant::now() + DEFERRAL_MAX));
+            if !is_due_to_others {
+                defers_until = None;
+            } else if defers_until.is_none() {
+                defers_until = Some(Instant::now() + DEFERRAL_MAX);
+            }
             if free > 0 && defers_until.is_none_or(|until| until <= Instant::now()) {
                 let queues = &mut waiters.queues.lock().by_name;
                 let queue = queues.get_mut(name).expect("this client is in it");

@@ -124,7 +124,7 @@ fn is_at_least_once(name: &[u8]) -> bool {
 #[derive(Debug)]
 pub(crate) struct PopLease {
     leases: Arc<PopLeases>,
-    /// Empty once it is confirmed or discarded.
+    /// The name of the parked copy. It is empty once the lease is confirmed or discarded.
     pub(crate) name: Bytes,
     user: Bytes,
 }

@@ -24,7 +24,7 @@ pub(crate) struct Letter {
     frame: Frame,
     bytes: usize,
     encoded: [OnceLock<Bytes>; 2],
-    /// Of the entry that has published it.
+    /// The index of the entry that has published the message.
     index: Index,
 }
 
@@ -93,7 +93,8 @@ impl Mailbox {
 
     pub(crate) fn clear(&self) {
         let waiting = &mut *self.waiting.lock();
-        (waiting.letters, waiting.bytes) = (Vec::new(), 0);
+        waiting.letters = Vec::new();
+        waiting.bytes = 0;
     }
 
     /// Ready when it has a letter. The result says whether a gate holds up the first one. Only the

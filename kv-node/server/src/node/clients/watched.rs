@@ -43,7 +43,7 @@ type Watch = (Watched, Option<Arc<KeyTracker>>);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Tracked {
     Written,
-    /// None was written. If some were absent, that holds for them up to this entry.
+    /// No key was written. If some were absent, that holds for them up to this entry.
     Unwritten(Option<Index>),
 }
 

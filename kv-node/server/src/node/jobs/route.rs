@@ -69,7 +69,7 @@ impl Jobs {
         self.execute_within(jobs.into(), usize::MAX).await
     }
 
-    /// The same for the first jobs, until their replies have grown large.
+    /// Runs the first of a client's jobs, until their replies have grown large.
     pub(crate) async fn execute_some(&self, jobs: &Arc<[Job]>) -> Vec<Frame> {
         self.execute_within(Arc::clone(jobs), REPLIES_BYTES_MAX).await
     }
@@ -108,7 +108,8 @@ impl Jobs {
         let left = &jobs[replies.len()..];
         if let Some(first) = left.iter().position(Job::uses_databases) {
             let refusal = match self.replication.has_for_certain(Feature::Databases).await {
-                Ok(has_them) => (!has_them).then(|| Frame::error(TOO_NEW)),
+                Ok(true) => None,
+                Ok(false) => Some(Frame::error(TOO_NEW)),
                 Err(refusal) => Some(refusal),
             };
             match (refusal, first) {
@@ -156,10 +157,10 @@ impl Jobs {
     /// Returns `None` if the leader cannot be called.
     async fn call_without_receipts(&self, jobs: &[Job]) -> Option<Done> {
         match self.replication.backend.call_leader(Box::new(|| wire::encode_jobs(jobs, None))).await {
-            Ok(answer) => {
-                let replies = wire::decode_replies(answer).filter(|replies| replies.len() == jobs.len());
-                Some(replies.map_or_else(|| not_understood(jobs), |replies| Done { replies, rest: Rest::NotExecuted }))
-            }
+            Ok(answer) => match wire::decode_replies(answer) {
+                Some(replies) if replies.len() == jobs.len() => Some(Done { replies, rest: Rest::NotExecuted }),
+                _ => Some(not_understood(jobs)),
+            },
             Err(CallRefused::NotSent) => None,
             Err(CallRefused::Unknown) => Some(Done::without_replies(Rest::Unknown)),
         }
@@ -242,7 +243,7 @@ impl Jobs {
         reply_to_kill(is_killed)
     }
 
-    /// The same without asking the leader, for a transaction.
+    /// Stops the script that runs on this node. A transaction cannot wait for the leader.
     pub(crate) fn kill_local_script(&self) -> Frame {
         reply_to_kill(self.executor().switch.kill())
     }
@@ -280,7 +281,7 @@ async fn read_receipts(receipts: &mut Receipts, replies: &mut Vec<Frame>, count:
     Rest::NotExecuted
 }
 
-/// The same after [`cancel`], when all receipts have arrived.
+/// Adds the replies in receipts to `replies` after [`cancel`], when all receipts have arrived.
 fn read_applied_receipts(receipts: &mut Receipts, replies: &mut Vec<Frame>) -> Rest {
     let rest = std::iter::from_fn(|| receipts.try_next()).find_map(|receipt| take_receipt(receipt, replies));
     rest.unwrap_or(Rest::NotExecuted)

@@ -35,7 +35,7 @@ pub(crate) struct Listeners {
     registry: Mutex<Registry>,
     /// Held while taking from the feed, so that messages stay in order.
     turn: Mutex<()>,
-    /// Opened for the first listener.
+    /// The feed of applied messages, which is opened for the first listener.
     feed: OnceLock<Feed>,
     begun: Notify,
 }
@@ -58,7 +58,9 @@ impl Listeners {
     pub(crate) fn follow_caches(&self) {
         let mut registry = self.lock();
         let is_tracked = registry.caches.prune();
-        self.feed.get().inspect(|feed| feed.report_changes(is_tracked));
+        if let Some(feed) = self.feed.get() {
+            feed.report_changes(is_tracked);
+        }
     }
 }
 
@@ -186,8 +188,13 @@ impl PubSub {
     }
 
     fn disconnect_listeners(&self, registry: &Registry, reason: &str) {
-        let open = registry.connections().filter(|connection| connection.mailbox.close());
-        let count = open.map(|connection| self.connections.end(connection.id)).count();
+        let mut count = 0usize;
+        for connection in registry.connections() {
+            if connection.mailbox.close() {
+                self.connections.end(connection.id);
+                count += 1;
+            }
+        }
         if count > 0 {
             warn!(clients = count, reason, "disconnected subscribers and tracking clients");
         }

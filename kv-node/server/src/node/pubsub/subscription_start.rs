@@ -33,7 +33,7 @@ use crate::node::clients::mailbox::Gate;
 use crate::node::replication::Replication;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
-/// A minute.
+/// The samples cover a minute.
 const SAMPLES_COUNT_MAX: usize = 600;
 /// The age in a call is raised by this, and a slower answer does not count.
 const CALL_TIME_MAX: Duration = Duration::from_millis(500);

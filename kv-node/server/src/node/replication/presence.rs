@@ -65,7 +65,7 @@ struct Tables {
 /// The counts received from a peer.
 struct PeerCounts {
     counts: Counts,
-    /// Its run, and the number of its last call.
+    /// The peer's run, and the number of its last call.
     last: (u64, u64),
     at: Instant,
 }
@@ -76,7 +76,7 @@ struct Link {
     /// The number of the next call.
     number: u64,
     unsent: BTreeSet<Bytes>,
-    /// It knows all changes up to this one.
+    /// The peer knows all changes up to this version.
     known_version: u64,
     /// Whether it does not answer, or has a release that knows no such calls.
     is_unresponsive: bool,
@@ -106,7 +106,9 @@ impl Presence {
         let Tables { own, version, links, .. } = &mut *self.0.tables.lock();
         set(own, topic.clone(), own.get(topic).unwrap_or(&0).saturating_add_signed(by));
         *version += 1;
-        links.values_mut().filter(|link| link.number > 0).for_each(|link| _ = link.unsent.insert(topic.clone()));
+        for link in links.values_mut().filter(|link| link.number > 0) {
+            link.unsent.insert(topic.clone());
+        }
         self.0.own_changed.notify_waiters();
     }
 
@@ -168,7 +170,7 @@ impl Presence {
     pub(crate) fn answer_call(&self, counts: &[u8]) -> Bytes {
         let accepted = self.hear(counts);
         self.0.others_changed.notify_waiters();
-        accepted.map_or_else(Bytes::new, |()| Bytes::from_static(ACCEPTED))
+        if accepted.is_some() { Bytes::from_static(ACCEPTED) } else { Bytes::new() }
     }
 
     fn hear(&self, mut call: &[u8]) -> Option<()> {
@@ -177,8 +179,11 @@ impl Presence {
         let last = (run?, number?);
         let others = &mut self.0.tables.lock().others;
         let follows = |heard: &PeerCounts| last.1.checked_sub(1).is_some_and(|before| heard.last == (last.0, before));
-        let earlier = others.remove(&node).filter(follows).map(|heard| heard.counts);
-        let mut counts = earlier.or((last.1 == 0).then(Counts::new))?;
+        let mut counts = match others.remove(&node) {
+            Some(heard) if follows(&heard) => heard.counts,
+            _ if last.1 == 0 => Counts::new(),
+            _ => return None,
+        };
         while !call.is_empty() {
             let count = call.try_get_u64_le().ok()?;
             let length = call.try_get_u32_le().ok()?;
@@ -265,7 +270,8 @@ impl Presence {
         if link.is_unresponsive {
             // An empty call finds out whether it listens.
         } else if link.number == 0 && *version > 0 {
-            (link.unsent, *run) = (own.keys().cloned().collect(), fastrand::u64(..));
+            link.unsent = own.keys().cloned().collect();
+            *run = fastrand::u64(..);
         } else if link.unsent.is_empty() && (own.is_empty() || !is_heartbeat) {
             return None;
         }

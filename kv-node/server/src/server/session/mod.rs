@@ -103,7 +103,7 @@ impl From<io::Error> for End {
     }
 }
 
-/// An error of one of its methods says how the connection ends.
+/// The task of one connection. An error of one of its methods says how the connection ends.
 struct Session<S> {
     client: Client,
     socket: Socket<S>,
@@ -161,9 +161,10 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
                 self.answer(&received, &mut lists).await.and_then(|()| self.end_batch(received, &mut lists))
             } else {
                 let interest = self.begin_idle();
-                let event = match self.sends_changes() {
-                    true => Box::pin(self.event_or_change(interest)).await,
-                    false => self.socket.event(interest).await,
+                let event = if self.sends_changes() {
+                    Box::pin(self.event_or_change(interest)).await
+                } else {
+                    self.socket.event(interest).await
                 };
                 self.handle(event)
             };
@@ -214,7 +215,10 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
             Event::Mail => self.send_mail()?,
             Event::Received | Event::Sent | Event::Standstill => {}
         }
-        self.overrun().map_or(Ok(()), |bound| Err(End::Overrun(bound)))
+        match self.overrun() {
+            Some(bound) => Err(End::Overrun(bound)),
+            None => Ok(()),
+        }
     }
 
     /// A listener that has lost a message is not waited for: it may have stopped reading.
@@ -282,7 +286,9 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
             }
             Some(RequestError::Connection(_)) => Err(End::Answered),
             None => {
-                replies.extend(received.oversized.as_ref().and_then(|oversized| self.refuse(oversized)));
+                if let Some(oversized) = &received.oversized {
+                    replies.extend(self.refuse(oversized));
+                }
                 Ok(())
             }
         }
@@ -290,7 +296,9 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
 
     /// The reply to a request that is too large, if the client wants replies.
     fn refuse(&mut self, oversized: &Oversized) -> Option<Reply> {
-        self.client.transaction.iter_mut().for_each(|transaction| transaction.is_refused = true);
+        if let Some(transaction) = &mut self.client.transaction {
+            transaction.is_refused = true;
+        }
         self.client.publish();
         let frame = Frame::error(oversized.to_string());
         self.client.node.counters.note(&frame);
@@ -441,7 +449,9 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
             self.interrupt();
             return Err(End::Now);
         }
-        let is_sent = !self.client.connection.mailbox.is_closed() && {
+        let is_sent = if self.client.connection.mailbox.is_closed() {
+            false
+        } else {
             let mut letters = self.socket.letters(self.client.protocol);
             self.socket.outbox.put(&mut letters).is_ok()
         };

@@ -48,7 +48,7 @@ pub(crate) struct ClusterTime {
     stamps: Stamps,
     /// The bounds of the last update, unless there is news of a clock.
     bounds: Option<Bounds>,
-    /// Whether these are of this node's clock alone.
+    /// Whether the bounds are those of this node's clock alone.
     is_alone: bool,
     /// Is added to the tokens of this process, so that it takes no reply to an earlier one.
     token_base: u64,
@@ -85,7 +85,7 @@ impl ClusterTime {
         }
     }
 
-    /// These entries go into the log.
+    /// Notes entries that go into the log.
     pub(super) fn see(&mut self, entries: &[Entry]) {
         entries.iter().for_each(|entry| self.stamps.slew.see(entry));
     }
@@ -98,7 +98,8 @@ impl ClusterTime {
     /// Asks the peers for their clocks at once, and a few times soon after: the first replies may
     /// be lost or slow.
     pub(super) fn ask_at_once(&mut self) {
-        (self.ask_at, self.ask_pause) = (Duration::ZERO, ASK_PAUSE);
+        self.ask_at = Duration::ZERO;
+        self.ask_pause = ASK_PAUSE;
     }
 
     /// Reports in the log that this node's clock is wrong, or right again.
@@ -194,7 +195,8 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         self.propose_at(now, reading, entries)
     }
 
-    /// The same with an earlier reading of the time. No entry must have been appended since.
+    /// Stamps and appends entries with an earlier reading of the time. No entry must have been
+    /// appended since that reading.
     pub(super) fn propose_at<'a>(
         &mut self,
         now: Duration,
@@ -221,7 +223,9 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             .zip(&extended)
             .map(|((kind, [header, command]), extended)| (kind, [header, extended.as_deref().unwrap_or(command)]));
         let last = self.raft.propose_parts(now, stamp_ms, first.iter().map(parts_of).chain(commands))?;
-        slew.into_iter().for_each(|slew| self.time.stamps.note_appended(last.term, slew, stamp_ms));
+        if let Some(slew) = slew {
+            self.time.stamps.note_appended(last.term, slew, stamp_ms);
+        }
         Ok(last)
     }
 
@@ -249,9 +253,10 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         let asked = if planted::is(Mistake::DelayedClockCountsAsCurrent) { now } else { asked };
         let measured = |earliest, latest| Bounds::measured(asked, now, earliest, latest);
         let clock = measured(reply.wall_clock_us, reply.wall_clock_us.saturating_add(1));
-        let time = match self.raft.configuration().is_voter(from) {
-            true => measured(reply.earliest_us, reply.latest_us),
-            false => Bounds { at: now, ..Bounds::UNKNOWN },
+        let time = if self.raft.configuration().is_voter(from) {
+            measured(reply.earliest_us, reply.latest_us)
+        } else {
+            Bounds { at: now, ..Bounds::UNKNOWN }
         };
         self.time.clocks.hear(from, clock, time);
         self.time.bounds = None;

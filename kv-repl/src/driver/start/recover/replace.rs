@@ -70,7 +70,7 @@ pub(super) fn lock(dir: &Path) -> Result<Locks, RecoverError> {
 pub(super) fn write_new<S: StateMachine>(dir: &Path, survivor: Survivor<S>) -> Result<(), RecoverError> {
     let new = dir.join(NEW);
     let write = || -> Result<(), BoxError> {
-        // From an interrupted attempt.
+        // An interrupted attempt may have left the directory.
         if new.try_exists()? {
             fs::remove_dir_all(&new)?;
         }
