@@ -17,6 +17,7 @@
 
 use std::io;
 use std::ops::Range;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
@@ -392,7 +393,12 @@ impl BackgroundScrub {
                 }
             }
         };
-        let thread = thread::Builder::new().name("kv-wal-scrub".to_owned()).spawn(work)?;
+        let guarded = move || {
+            if catch_unwind(AssertUnwindSafe(work)).is_err() {
+                tracing::error!("the scrub thread panicked: the log is no longer scrubbed");
+            }
+        };
+        let thread = thread::Builder::new().name("kv-wal-scrub".to_owned()).spawn(guarded)?;
         Ok(BackgroundScrub { stop, thread: Some(thread) })
     }
 }

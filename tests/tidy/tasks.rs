@@ -1,69 +1,178 @@
-//! Threads and tasks: none ends unnoticed.
+//! Threads and tasks: where they start, and how a panic in each is noticed.
 
-use crate::{is_test, root, sources, without_tests};
+use std::collections::BTreeSet;
 
-/// The files that start threads and tasks, and how the node learns that one has ended: a panic must
-/// not go unnoticed.
-const STARTED: &[(&str, &str)] = &[
-    ("kv-wal/src/load.rs", "joined in the call that starts them"),
-    ("kv-wal/src/pool.rs", "its queue closes, and the next segment is refused"),
-    ("kv-wal/src/scrub.rs", "joined by its owner"),
-    ("kv-wal/src/wal.rs", "all waiters are told that the log is closed"),
-    ("kv-store/src/persist/durable/background.rs", "it poisons the store"),
-    ("kv-store/src/storage/large/trees.rs", "it only frees memory"),
-    ("kv-node/src/cli/serve/defrag.rs", "awaited; it only saves memory"),
-    ("kv-store/src/storage/tree/hashing.rs", "joined in the call that starts it"),
-    ("kv-repl/src/driver/start/boot.rs", "awaited"),
-    ("kv-repl/src/driver/host.rs", "reads for a peer, and always answers"),
-    ("kv-repl/src/driver/checkpoint/load.rs", "joined after the last piece"),
-    ("kv-repl/src/driver/start/open.rs", "awaited"),
-    ("kv-repl/src/driver/workers/log_thread.rs", "the event loops of all its nodes are told, and stop them"),
-    ("kv-repl/src/driver/workers/scrub_thread.rs", "the event loops of all its nodes are told, and stop them"),
-    ("kv-repl/src/driver/start/recover/mod.rs", "awaited"),
-    ("kv-repl/src/driver/rescue/calls.rs", "awaited, or it only waits and tells the event loop"),
-    ("kv-repl/src/driver/start/mod.rs", "the event loop: the handle is told that it has ended"),
-    ("kv-repl/src/driver/start/runtime.rs", "the handle is told that the node has ended"),
-    ("kv-repl/src/driver/threads.rs", "the event loop is told, and stops the node"),
-    ("kv-wal/src/new_file.rs", "joined before the file is renamed"),
-    ("kv-repl/src/transport/names.rs", "the caller that waits for the lookup also polls it"),
-    ("kv-node/server/src/executor/log_end.rs", "awaited, or its clients learn that no answer comes"),
-    ("kv-node/server/src/node/export/backups.rs", "without it, an idle backup ends with its connection"),
-    ("kv-node/server/src/node/replication/preparation.rs", "it only frees memory"),
-    ("kv-node/server/src/node/access/reset.rs", "awaited"),
-    ("kv-node/src/cli/backup/save.rs", "awaited"),
-    ("kv-node/src/cli/cluster.rs", "awaited"),
-    ("kv-node/src/cli/import/notices.rs", "the next look at its keys fails"),
-    ("kv-node/src/cli/import/pause.rs", "joined; or it ends the process"),
-    ("kv-node/src/cli/serve/mod.rs", "without them, a new cluster has no memory limit, and a warning is missing"),
+use crate::plain::{code_of, product_files};
+use crate::{root, without_tests};
+
+/// What follows a panic of a thread or task, and the files that start one for which that holds. The
+/// panic hook reports each panic too. A file may stand in several rows.
+const STARTED: &[(&str, &[&str])] = &[
     (
-        "kv-node/src/cli/serve/watched_files.rs",
-        "without it, renewed certificates and passwords have no effect until a restart",
+        "the caller waits for it, and gets an error",
+        &[
+            "kv-wal/src/new_file.rs",
+            "kv-repl/src/driver/handle/backup.rs",
+            "kv-repl/src/driver/rescue/calls.rs",
+            "kv-repl/src/driver/start/boot.rs",
+            "kv-repl/src/driver/start/group.rs",
+            "kv-repl/src/driver/start/open.rs",
+            "kv-repl/src/driver/start/recover/mod.rs",
+            "kv-repl/src/driver/start/runtime.rs",
+            "kv-repl/src/groups/mod.rs",
+            "kv-node/archive/src/copy.rs",
+            "kv-node/archive/src/hashes.rs",
+            "kv-node/archive/src/lib.rs",
+            "kv-node/archive/src/place/directory.rs",
+            "kv-node/archive/src/shutdown.rs",
+            "kv-node/archive/src/upkeep.rs",
+            "kv-node/archive/src/writer.rs",
+            "kv-node/server/src/command/kv/admin.rs",
+            "kv-node/server/src/command/kv/backup.rs",
+            "kv-node/server/src/command/kv/rehash.rs",
+            "kv-node/server/src/command/server/saving.rs",
+            "kv-node/server/src/node/access/reset.rs",
+            "kv-node/server/src/node/export/pieces.rs",
+            "kv-node/server/src/node/shards/moves/transfer.rs",
+            "kv-node/server/src/server/session/replica.rs",
+            "kv-node/src/cli/backup/save.rs",
+            "kv-node/src/cli/verify.rs",
+        ],
     ),
-    ("kv-node/src/cli/log/lines.rs", "its queue closes, and lines are counted as lost"),
-    ("kv-node/server/src/command/kv/admin.rs", "awaited"),
-    ("kv-node/server/src/command/kv/backup.rs", "awaited"),
-    ("kv-node/server/src/command/kv/rehash.rs", "awaited"),
-    ("kv-node/server/src/command/server/saving.rs", "awaited"),
-    ("kv-node/server/src/http/disk.rs", "awaited"),
-    ("kv-node/server/src/node/shards/moves/transfer.rs", "awaited"),
-    ("kv-node/server/src/executor/mod.rs", "the clients that wait for it panic, and the server ends"),
+    (
+        "the caller waits for it, and panics too",
+        &[
+            "kv-wal/src/load.rs",
+            "kv-wal/src/pool.rs",
+            "kv-store/src/storage/tree/hashing.rs",
+            "kv-repl/src/blocking/mod.rs",
+            "kv-repl/src/driver/checkpoint/load.rs",
+            "kv-repl/src/driver/handle/calls.rs",
+            "kv-repl/src/transport/names.rs",
+            "kv-node/server/src/node/shards/bus.rs",
+            "kv-node/src/cli/bench/mod.rs",
+            "kv-node/src/cli/cluster/children.rs",
+            "kv-node/src/cli/restore/keys.rs",
+        ],
+    ),
+    (
+        "the event loop is told, and stops the node",
+        &[
+            "kv-repl/src/driver/auditor.rs",
+            "kv-repl/src/driver/checkpoint/writer.rs",
+            "kv-repl/src/driver/event_loop/calls.rs",
+            "kv-repl/src/driver/peers/connection.rs",
+            "kv-repl/src/driver/peers/setup.rs",
+            "kv-repl/src/driver/peers/tasks.rs",
+            "kv-repl/src/driver/start/bootstrap.rs",
+            "kv-repl/src/driver/start/mod.rs",
+            "kv-repl/src/driver/threads.rs",
+            "kv-repl/src/driver/workers/log_thread.rs",
+            "kv-repl/src/driver/workers/log_writer.rs",
+            "kv-repl/src/driver/workers/scrub.rs",
+            "kv-repl/src/driver/workers/scrub_thread.rs",
+        ],
+    ),
+    ("the event loop itself: the handle is told that the node has stopped", &["kv-repl/src/driver/start/mod.rs"]),
+    (
+        "the listener panics too, and the server ends",
+        &["kv-node/server/src/node/mod.rs", "kv-node/server/src/server/mod.rs"],
+    ),
+    (
+        "the sessions that wait for jobs panic, and the server ends",
+        &["kv-node/server/src/executor/log_end.rs", "kv-node/server/src/executor/mod.rs"],
+    ),
+    ("the node exits", &["kv-node/src/cli/serve/servers.rs", "kv-node/src/cli/serve/shard.rs"]),
+    ("`Server::shutdown` panics", &["kv-node/server/src/embedded.rs"]),
+    ("the requests that wait get `Closed`, and `Wal::close` panics", &["kv-wal/src/wal.rs"]),
+    ("an error is logged, and the log is no longer scrubbed", &["kv-wal/src/scrub.rs"]),
+    ("the store is poisoned, or its checkpoint has failed", &["kv-store/src/persist/durable/background.rs"]),
+    ("the lease ends, and its holders are told", &["kv-repl/src/concurrency/lease.rs"]),
+    ("the read for a peer is answered as failed", &["kv-repl/src/driver/host.rs"]),
+    ("the status shows a problem of the archive", &["kv-node/archive/src/lib.rs"]),
+    (
+        "its connection closes, and the other end dials again",
+        &["kv-repl/src/transport/mux/mod.rs", "kv-node/server/src/http/mod.rs"],
+    ),
+    (
+        "one measurement or poll has no result",
+        &["kv-repl/src/driver/start/disk.rs", "kv-node/server/src/http/disk.rs", "kv-node/src/cli/cluster.rs"],
+    ),
+    ("log lines are counted as lost", &["kv-node/src/cli/log/lines.rs"]),
+    ("the pause lapses, and the cutover notices the writes that follow", &["kv-node/src/cli/import/pause.rs"]),
+    (
+        "nothing else: it only frees memory or files, or waits for a timer or for threads that end",
+        &[
+            "kv-store/src/storage/large/trees.rs",
+            "kv-repl/src/driver/rescue/calls.rs",
+            "kv-repl/src/driver/start/bootstrap.rs",
+            "kv-repl/src/driver/start/given_up.rs",
+            "kv-repl/src/driver/start/mod.rs",
+            "kv-repl/src/groups/mod.rs",
+            "kv-node/server/src/node/export/backups.rs",
+            "kv-node/server/src/node/replication/preparation.rs",
+            "kv-node/src/cli/serve/defrag.rs",
+        ],
+    ),
+    (
+        "nothing else: the node serves on, without its HTTP port, first settings, reloads or the like",
+        &["kv-node/src/cli/serve/mod.rs", "kv-node/src/cli/serve/signals.rs", "kv-node/src/cli/serve/watched_files.rs"],
+    ),
+    ("nothing else: the import gets no more notifications", &["kv-node/src/cli/import/notices.rs"]),
 ];
 
-#[test]
-fn every_thread_reports_its_end() {
-    let starts = ["thread::Builder::new()", "thread::spawn(", "tokio::spawn(", "task::spawn_blocking("];
-    for path in sources() {
+/// Whether code calls a function named `spawn` or `spawn_...`, or fills a `JoinSet` from an
+/// iterator.
+fn starts_one(text: &str) -> bool {
+    let code = code_of(text);
+    let words: Vec<&str> =
+        code.split(|c: char| !c.is_alphanumeric() && c != '_').filter(|word| !word.is_empty()).collect();
+    let spawns = words.windows(2).any(|pair| pair[0] != "fn" && (pair[1] == "spawn" || pair[1].starts_with("spawn_")));
+    let collects = ["collect", "extend", "from_iter"].iter().any(|word| words.contains(word));
+    spawns || collects && words.contains(&"JoinSet")
+}
+
+/// The name of each file of the product, with its text.
+fn product() -> impl Iterator<Item = (String, String)> {
+    product_files().into_iter().map(|path| {
         let name = path.strip_prefix(root()).expect("below the root").to_string_lossy().into_owned();
-        let is_served = !is_test(&path) && !name.starts_with("benches/");
-        let text = std::fs::read_to_string(&path).expect("utf-8 source");
-        let lines = without_tests(&text).lines().filter(|line| !line.trim_start().starts_with("//"));
-        let starts_one = lines.clone().any(|line| starts.iter().any(|start| line.contains(start)));
-        if starts_one && is_served {
-            let is_known = STARTED.iter().any(|(known, _)| *known == name);
-            assert!(is_known, "{name} starts a thread or a task: add to STARTED how the node learns that it has ended");
-        }
-        let prints = ["println!(", "eprintln!(", "print!(", "eprint!("];
-        let printing = lines.clone().find(|line| is_served && prints.iter().any(|print| line.contains(print)));
-        assert!(printing.is_none(), "{name} panics if its output is closed: {printing:?}");
+        (name, without_tests(&std::fs::read_to_string(&path).expect("utf-8 source")).to_owned())
+    })
+}
+
+#[test]
+fn the_list_has_the_files_that_start_threads_and_tasks_and_no_others() {
+    let listed: BTreeSet<String> = STARTED.iter().flat_map(|(_, files)| *files).map(|name| name.to_string()).collect();
+    let starting: BTreeSet<String> = product().filter(|(_, text)| starts_one(text)).map(|(name, _)| name).collect();
+    let missing: Vec<_> = starting.difference(&listed).collect();
+    assert!(missing.is_empty(), "add to STARTED how a panic of their threads and tasks is noticed: {missing:#?}");
+    let needless: Vec<_> = listed.difference(&starting).collect();
+    assert!(needless.is_empty(), "remove from STARTED the files that start nothing: {needless:#?}");
+}
+
+#[test]
+fn every_way_to_start_one_is_found() {
+    for code in [
+        "thread::Builder::new().spawn(work)",
+        "thread::scope(|scope| scope.spawn(work))",
+        "builder.spawn_scoped(scope, work)",
+        "let done = spawn_blocking(work).await",
+        "futures.map(tokio::spawn)",
+        "JoinSet::from_iter([work])",
+        "let set: JoinSet<()> = futures.collect()",
+    ] {
+        assert!(starts_one(code), "{code}");
+    }
+    for code in ["// tokio::spawn(work)", "warn!(\"cannot spawn\")", "fn spawn(&self) {}", "set: JoinSet<()>"] {
+        assert!(!starts_one(code), "{code}");
+    }
+}
+
+/// The macros panic if the output is closed.
+#[test]
+fn nothing_prints_with_a_macro() {
+    for (name, text) in product() {
+        let code = code_of(&text);
+        assert!(!code.contains("print!(") && !code.contains("println!("), "{name} panics if its output is closed");
     }
 }

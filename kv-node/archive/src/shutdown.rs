@@ -39,6 +39,19 @@ pub struct Archiving {
 }
 
 impl Archiving {
+    /// Reports the archive as behind if one of its tasks panics. The node goes on: the next node to
+    /// write the archive could meet the same defect. Cancel safe.
+    pub async fn report_panics(&mut self) {
+        while let Some(ended) = self.tasks.join_next().await {
+            if let Err(panic) = ended {
+                warn!(%panic, "a task of the archive has failed: restart this node");
+                let mut progress = self.archive.progress.lock();
+                progress.is_behind = true;
+                progress.problems.insert(crate::Problem::Upload, format!("{panic}: restart this node"));
+            }
+        }
+    }
+
     /// Stops the replica, and uploads what the archive lacks. Call this when the clients are gone.
     pub async fn shut_down(mut self) {
         let started = Instant::now();

@@ -220,12 +220,20 @@ impl Node {
         // Eviction can block its task for a while. The set ends it with this one.
         let mut apart = tokio::task::JoinSet::new();
         apart.spawn(Arc::clone(&self.eviction).run());
+        let pass_on_panic = async {
+            if let Some(Err(error)) = apart.join_next().await
+                && let Ok(panic) = error.try_into_panic()
+            {
+                std::panic::resume_unwind(panic);
+            }
+        };
         let on_down = |obstacle| {
             if self.options.disconnects_when_unavailable {
                 self.connections.disconnect_users_of_data(obstacle);
             }
         };
         tokio::join!(
+            pass_on_panic,
             self.presence.run(&self.replication),
             self.pubsub.run(),
             self.parking.run(),

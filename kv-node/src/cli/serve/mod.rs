@@ -381,7 +381,7 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
     tokio::spawn(args.first_settings.clone().apply(replica.clone(), is_restored, node.shards.clone()));
     tokio::spawn(switch_if_small(replica.clone()));
     monitoring.spawn(defrag::run(replica.clone().into()));
-    let archiving = node.options.archive.as_ref().map(|archive| archive.start(&replica, node.turns.clone()));
+    let mut archiving = node.options.archive.as_ref().map(|archive| archive.start(&replica, node.turns.clone()));
     info!(id, clients = node.client_address(), peers = node.about.peer_address, "ready");
     service_manager::ready(&format!("node {id}, clients at {}", node.client_address()));
     signals.is_ready = true;
@@ -394,6 +394,7 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
         failure = replica.stopped() => Some(failure.unwrap_or_else(|| "the replica exited".to_owned())),
         failure = server.failure() => Some(failure),
         failure = duty => Some(failure),
+        never = servers::watch_archive(archiving.as_mut()) => match never {},
     };
     info!("stopping");
     // After a failure, the other nodes archive what this one has confirmed.

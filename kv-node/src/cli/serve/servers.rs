@@ -1,7 +1,9 @@
 //! The tasks that accept the clients of a node, one for each listener.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 
+use kv_node_archive::Archiving;
 use kv_server::node::Node;
 use kv_server::node::clients::connections::Port;
 use kv_server::server;
@@ -44,4 +46,12 @@ impl Server {
             }
         }
     }
+}
+
+/// Reports the panics of the archive's tasks, if the node has any.
+pub(super) async fn watch_archive(archiving: Option<&mut Archiving>) -> Infallible {
+    if let Some(archiving) = archiving {
+        archiving.report_panics().await;
+    }
+    std::future::pending().await
 }
