@@ -143,3 +143,11 @@ async fn a_client_that_waits_can_be_unblocked() {
         two.check("CLIENT UNBLOCK 1", ":0\r\n").await;
     }
 }
+
+#[tokio::test]
+async fn psync_hands_the_connection_over_after_the_earlier_replies() {
+    let node = node(Arc::new(TestBackend::new()), NodeOptions::default());
+    let mut replica = Connected::to(&node, 1);
+    replica.send("SET a 1\r\nSYNC now\r\nPSYNC ? -1\r\nPING").await;
+    replica.expect("+OK\r\n-ERR wrong number of arguments for 'sync' command\r\n+FULLRESYNC ").await;
+}

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{check, talk_to};
+use super::{check, talk, talk_to};
 use crate::backend::testing::TestBackend;
 
 #[test]
@@ -117,4 +117,15 @@ fn a_transaction_with_many_costly_writes_is_not_too_large() {
     let adds: String = (0..8000).map(|element| format!("PFADD p {element}\r\n")).collect();
     let replies = super::talk(&format!("{dense}{adds}EXEC\r\n"));
     assert!(replies.contains("+QUEUED\r\n*8000\r\n:1\r\n"), "{}", &replies[replies.len() - 100..]);
+}
+
+#[test]
+fn a_discarded_transaction_leaves_the_subscriptions_as_they_were() {
+    let changes = "UNSUBSCRIBE a\r\nSUBSCRIBE a b\r\nUNSUBSCRIBE a\r\nPSUBSCRIBE c*";
+    let too_long = "SETRANGE k 100000000 x";
+    let replies =
+        talk(&format!("HELLO 3\r\nSUBSCRIBE a\r\nMULTI\r\n{changes}\r\n{too_long}\r\nEXEC\r\nUNSUBSCRIBE\r\n"));
+    let (_, end) = replies.split_once("-EXECABORT").expect("a limit discards the transaction");
+    let (_, confirmations) = end.split_once("\r\n").expect("the error ends");
+    assert_eq!(confirmations, ">3\r\n$11\r\nunsubscribe\r\n$1\r\na\r\n:0\r\n");
 }
