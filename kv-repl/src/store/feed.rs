@@ -24,7 +24,7 @@ pub enum FeedItem {
     Message(Message),
     /// This key was written or removed, or has expired: see [`Feed::report_changes`].
     Changed(Space, Bytes),
-    /// The same for any key of this space.
+    /// Any key of this space may have changed.
     AnyChanged(Space),
     /// Items may be missing here, and earlier ones may have been wrong: the node has received a
     /// whole state, or its state has diverged, or the feed was not read in time.
@@ -94,12 +94,12 @@ impl Feed {
         self.take_with_indexes().into_iter().map(|(_, item)| item).collect()
     }
 
-    /// The same, each with the index of its entry. A gap has the index 0.
+    /// Takes the waiting items, each with the index of its entry. A gap has the index 0.
     pub fn take_with_indexes(&self) -> Vec<(Index, FeedItem)> {
         self.take_with_causes().into_iter().map(|(index, item, _)| (index, item)).collect()
     }
 
-    /// The same, each also with its cause.
+    /// Takes the waiting items, each with the index of its entry and its cause.
     pub fn take_with_causes(&self) -> Vec<(Index, FeedItem, FeedCause)> {
         let mut waiting = self.0.waiting.lock();
         waiting.bytes = 0;

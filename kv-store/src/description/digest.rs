@@ -60,10 +60,11 @@ impl Shift {
     }
 }
 
-/// The digest that a copy of a value has on the other clock.
-pub fn digest(stored: StoredValueRef<'_>, extent: Extent, shift: Shift) -> u128 {
+/// The digest that a copy of a value has on the other clock, when the first one shows `at_ms`. The
+/// copy was made with `shift`, which may have been earlier.
+pub fn digest(stored: StoredValueRef<'_>, extent: Extent, shift: Shift, at_ms: u64) -> u128 {
     let mut total = term(Fact::Length, &[stored.kind() as u64, Value::of(stored).length()], []);
-    let mut terms = Terms::new(shift.time(shift.now_ms));
+    let mut terms = Terms::new(shift.time(at_ms));
     let Ok(()) = describe::<Infallible>(stored, extent, &mut |mut piece| {
         shift.apply(&mut piece);
         terms.add(&piece, &mut |term| total = total.wrapping_add(term));

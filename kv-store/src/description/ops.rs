@@ -18,6 +18,11 @@ impl Mutation {
     /// # Errors
     ///
     /// The first error of `visit`.
+    ///
+    /// # Panics
+    ///
+    /// If it replaces a key by a collection [without its elements](StoredValueRef::to_stored). No
+    /// store records such a mutation.
     pub fn for_each_op<E>(&self, now_ms: u64, visit: &mut dyn FnMut(Op<'_>) -> Result<(), E>) -> Result<(), E> {
         ops_of(self, PUBLIC_LEVEL, now_ms, visit)
     }

@@ -68,7 +68,7 @@ fn copy(source: &Store, by_ms: i64) -> Store {
 }
 
 fn digest_of(store: &Store, by_ms: i64) -> u128 {
-    digest(store.get(KEY).unwrap(), Extent::Whole, Shift { now_ms: store.clock_ms(), by_ms })
+    digest(store.get(KEY).unwrap(), Extent::Whole, Shift { now_ms: store.clock_ms(), by_ms }, store.clock_ms())
 }
 
 /// Gives each fact of a sample a number. One of them is changed.
@@ -234,8 +234,11 @@ fn digests_stay_as_they_are() {
         kinds.map(|kind| both(store_with(&sample(kind, 3)))).into_iter().fold(0, u128::wrapping_add)
     };
     let first = sum(|store, extent| first_digest(store.get(KEY).unwrap(), extent, 0));
-    let second = sum(|store, extent| digest(store.get(KEY).unwrap(), extent, Shift::none(NOW_MS)));
-    assert_eq!(format!("{first:032x} {second:032x}"), "GOLDEN");
+    let second = sum(|store, extent| digest(store.get(KEY).unwrap(), extent, Shift::none(NOW_MS), NOW_MS));
+    assert_eq!(
+        format!("{first:032x} {second:032x}"),
+        "0460c367cd5551f206ec3345f6611383 364212a23ec070c23a4359e6484f47f5"
+    );
 }
 
 #[test]
@@ -337,12 +340,28 @@ fn the_copy_of_a_stream_keeps_its_counters_and_remembers_its_keys_for_as_long() 
 }
 
 #[test]
+fn a_second_move_is_compared_after_the_keys_of_the_first_one_have_expired() {
+    let mut source = store_with(&sample(Kind::Stream, 1));
+    let later = id(NOW_MS + 30_000);
+    let remembered = StreamEdit::Remembered(later, "producer".into(), "later".into());
+    apply(&mut source, later.ms, &[StreamEdit::Added(later, Vec::new()), remembered].map(of_stream));
+    let target = copy(&source, 500);
+    let shift = Shift { now_ms: source.clock_ms(), by_ms: 500 };
+    let at_ms = NOW_MS + 70_000;
+    assert_eq!(
+        digest(source.get(KEY).unwrap(), Extent::Whole, shift, at_ms),
+        digest(target.get(KEY).unwrap(), Extent::Whole, Shift::none(at_ms), shift.time(at_ms))
+    );
+}
+
+#[test]
 fn idempotency_keys_that_have_expired_do_not_count() {
     let pieces = sample(Kind::Stream, 1);
     let is_key = |piece: &Piece| matches!(piece, Piece::Edit(Edit::Stream(edit)) if matches!(**edit, StreamEdit::Remembered(..)));
     let without: Vec<Piece> = pieces.iter().filter(|piece| !is_key(piece)).cloned().collect();
     let are_equal_at = |now_ms| {
-        let of = |pieces: &[Piece]| digest(store_with(pieces).get(KEY).unwrap(), Extent::Whole, Shift::none(now_ms));
+        let of =
+            |pieces: &[Piece]| digest(store_with(pieces).get(KEY).unwrap(), Extent::Whole, Shift::none(now_ms), now_ms);
         of(&pieces) == of(&without)
     };
     assert_eq!([NOW_MS + 60_000, NOW_MS + 61_000].map(are_equal_at), [false, true]);

@@ -1,5 +1,5 @@
-//! What a job has written, summed up from the [mutations](Mutation) of its ops. A key that it writes
-//! many times is noted once.
+//! What a job has written, summed up from the [mutations](Mutation) of its ops. A key that it
+//! writes many times is noted once.
 
 use std::collections::HashMap;
 

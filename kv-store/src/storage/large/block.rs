@@ -194,7 +194,8 @@ fn usual_after(kind: Kind, (high, low): Number) -> Number {
 
 /// Replaces a part of `bytes`. It grows in small steps, because there are many such vectors.
 pub(super) fn splice(bytes: &mut Vec<u8>, place: Range<usize>, parts: &[&[u8]]) {
-    let (new_bytes, before): (usize, _) = (parts.iter().map(|part| part.len()).sum(), bytes.len());
+    let new_bytes: usize = parts.iter().map(|part| part.len()).sum();
+    let before = bytes.len();
     let after = before - place.len() + new_bytes;
     if after > bytes.capacity() {
         bytes.reserve_exact((after + after / 8).min(after.next_power_of_two()) - before);

@@ -234,13 +234,13 @@ impl GroupEditor<'_> {
     /// Returns whether it has released the entry.
     fn release(&mut self, id: StreamId, deliveries: Deliveries, force: bool) -> bool {
         let stream = self.stream.stream();
-        let Consumer { name, seen_ms, active_ms } = Consumer::NOBODY;
         let before = stream.pending_entry(self.group.name, id).map(|pending| pending.deliveries_count);
         let Some(before) = before.or_else(|| (force && stream.get(id).is_some()).then_some(0)) else { return false };
-        if stream.consumer(self.group.name, name).is_none() {
-            self.stream
-                .large()
-                .insert(&stream_records::consumer_key(self.group.name, name), &Consumer::NOBODY.encode());
+        let known = stream.consumer(self.group.name, Consumer::NOBODY.name);
+        let Consumer { name, seen_ms, active_ms } = known.unwrap_or(Consumer::NOBODY);
+        if known.is_none() {
+            let key = stream_records::consumer_key(self.group.name, name);
+            self.stream.large().insert(&key, &Consumer::NOBODY.encode());
             self.note(|| GroupEdit::Consumer { name: owned(name), seen_ms, active_ms, is_new: true });
         }
         let deliveries_count = match deliveries {
@@ -249,6 +249,10 @@ impl GroupEditor<'_> {
             Deliveries::Set(count) => count,
         };
         self.set_pending(Pending { id, consumer: name, delivered_ms: 0, deliveries_count });
+        if known.is_some_and(|known| known != Consumer::NOBODY) {
+            // A client has used the empty name. Repeating the pending entry would reset its times.
+            self.note(|| GroupEdit::Consumer { name: owned(name), seen_ms, active_ms, is_new: false });
+        }
         true
     }
 

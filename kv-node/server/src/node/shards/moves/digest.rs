@@ -30,14 +30,14 @@ impl Check {
         (byte < 4).then_some(Check { extent, is_described: byte & 2 != 0 })
     }
 
-    /// The digest of a key on a clock that is ahead by `shift_ms`. Empty if the key is absent.
-    pub(super) fn of_key(self, state: &ReadView, key: &[u8], shift_ms: i64) -> Bytes {
+    /// The digest of a key after the shift with which it was sent. Empty if the key is absent.
+    pub(super) fn of_key(self, state: &ReadView, key: &[u8], shift: Shift) -> Bytes {
         let Some(stored) = state.get(key) else { return Bytes::new() };
         let compute = || {
             if self.is_described {
-                digest(stored, self.extent, Shift { now_ms: state.clock_ms(), by_ms: shift_ms })
+                digest(stored, self.extent, shift, state.clock_ms())
             } else {
-                first_digest(stored, self.extent, shift_ms)
+                first_digest(stored, self.extent, shift.by_ms)
             }
         };
         let takes_long = self.extent == Extent::Whole && stored.size_bytes() > IN_PLACE_BYTES_MAX;
@@ -51,10 +51,10 @@ impl Check {
         state: &ReadView,
         slots: &Slots,
         (from, to): (&[u8], Option<&[u8]>),
-        shift_ms: i64,
+        shift: Shift,
     ) -> BTreeMap<Bytes, Bytes> {
         let moving = state.range(from, to).filter(|(key, _)| slots.contains(slot_of(key)));
-        moving.map(|(key, _)| (Bytes::copy_from_slice(key), self.of_key(state, key, shift_ms))).collect()
+        moving.map(|(key, _)| (Bytes::copy_from_slice(key), self.of_key(state, key, shift))).collect()
     }
 }
 

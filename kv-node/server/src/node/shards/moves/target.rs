@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_store::description::Extent;
+use kv_store::description::{Extent, Shift};
 use kv_store::{Op, Outcome, ReadView, Slots, slot_of};
 use tokio::time::sleep;
 use tracing::{info, warn};
@@ -39,7 +39,11 @@ pub(in crate::node::shards) async fn answer(host: &dyn Host, Message { head, ite
             let (state, _) = copy_at(host, attempt, at_ms)?;
             let digest = |item: &Bytes| {
                 let (byte, key) = item.split_first().ok_or_else(Failure::malformed)?;
-                Ok(Check::of_byte(*byte).ok_or_else(Failure::malformed)?.of_key(&state, key, 0))
+                Ok(Check::of_byte(*byte).ok_or_else(Failure::malformed)?.of_key(
+                    &state,
+                    key,
+                    Shift::none(state.clock_ms()),
+                ))
             };
             Ok(digests(host, &state, keys.iter().map(digest).collect::<Result<_, Failure>>()?))
         }
@@ -192,7 +196,10 @@ fn list(host: &dyn Host, attempt: Attempt, at_ms: u64, check: Check, from: &[u8]
         bytes += if slots.contains(slot_of(key)) { key.len() as u64 + stored.size_bytes() } else { 0 };
         is_full.then_some(key)
     });
-    let pairs = check.of_range(&state, &slots, (from, end), 0).into_iter().flat_map(<[Bytes; 2]>::from);
+    let pairs = check
+        .of_range(&state, &slots, (from, end), Shift::none(state.clock_ms()))
+        .into_iter()
+        .flat_map(<[Bytes; 2]>::from);
     Ok(digests(host, &state, [Bytes::copy_from_slice(end.unwrap_or_default())].into_iter().chain(pairs).collect()))
 }
 

@@ -34,7 +34,7 @@ const DIFFERING_ROUNDS_MAX: u32 = 5;
 const DRIFT_MS_MAX: i64 = 50;
 /// The store level of every shard.
 const SHARDS_SINCE: u16 = 5;
-/// The store level from which shards compare whole descriptions. All have it once slots have epochs.
+/// The store level from which shards compare descriptions. All have it once slots have epochs.
 const DESCRIBED_SINCE: u16 = 6;
 /// The target may have to hash a huge key.
 pub(super) const WORK_TIME_MAX: Duration = Duration::from_secs(60);
@@ -154,7 +154,7 @@ impl<'a> Transfer<'a> {
         let (end, pairs) = items.split_first().ok_or_else(Failure::malformed)?;
         let end = Some(end.clone()).filter(|end| !end.is_empty());
         let theirs: BTreeMap<Bytes, Bytes> = pairs.as_chunks().0.iter().cloned().map(|[key, sum]| (key, sum)).collect();
-        let ours = block(|| check.of_range(&state, self.slots, (&from, end.as_deref()), self.shift_ms));
+        let ours = block(|| check.of_range(&state, self.slots, (&from, end.as_deref()), self.shift()));
         self.audit(&state, &ours)?;
         let keys = ours.keys().chain(theirs.keys()).filter(|key| ours.get(*key) != theirs.get(*key));
         let is_new = |key: &&Bytes| !matches!(self.backlog.get(*key), Some(None));
@@ -284,7 +284,7 @@ impl<'a> Transfer<'a> {
         bytes: usize,
         pieces: impl FnOnce(Visit<'_, Failure>) -> Result<(), Failure> + Send + 'static,
     ) -> Result<(), Failure> {
-        let shift = Shift { now_ms: self.state.clock_ms(), by_ms: self.shift_ms };
+        let shift = self.shift();
         let level = self.level;
         let encode = move |emit: &mut dyn FnMut(Bytes) -> Result<(), Failure>| {
             pieces(&mut |mut piece: Piece| {
@@ -312,6 +312,10 @@ impl<'a> Transfer<'a> {
             self.push(op).await?;
         }
         encoding.await.map_err(Failure::interrupted)?
+    }
+
+    fn shift(&self) -> Shift {
+        Shift { now_ms: self.state.clock_ms(), by_ms: self.shift_ms }
     }
 
     fn check(&self, extent: Extent) -> Check {
@@ -343,7 +347,7 @@ impl<'a> Transfer<'a> {
         }
         self.bytes_sent += bytes as u64;
         for ((key, extent), theirs) in checked.into_iter().zip(digests) {
-            let is_equal = self.check(extent).of_key(&state, &key, self.shift_ms) == theirs
+            let is_equal = self.check(extent).of_key(&state, &key, self.shift()) == theirs
                 || planted::is(Mistake::UncomparedCopyOwned);
             match (extent, is_equal) {
                 (Extent::Outline, true) => drop(self.failed_edits.remove(&key)),
