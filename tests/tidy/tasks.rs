@@ -118,7 +118,7 @@ const STARTED: &[(&str, &[&str])] = &[
         "nothing else: the node serves on, without its HTTP port, first settings, reloads or the like",
         &["kv-node/src/cli/serve/mod.rs", "kv-node/src/cli/serve/signals.rs", "kv-node/src/cli/serve/watched_files.rs"],
     ),
-    ("nothing else: the import gets no more notifications", &["kv-node/src/cli/import/notices.rs"]),
+    ("the next look at its keys fails", &["kv-node/src/cli/import/notices.rs"]),
 ];
 
 /// Whether code calls a function named `spawn` or `spawn_...`, or fills a `JoinSet` from an

@@ -192,7 +192,8 @@ impl<'a> Comparer<'a> {
         keys: Keys,
         depth: Depth,
     ) -> Result<Vec<Difference>, Error> {
-        let (keys, mut found): (Vec<_>, _) = (keys.into_iter().collect(), Vec::new());
+        let keys: Vec<_> = keys.into_iter().collect();
+        let mut found = Vec::new();
         for chunk in keys.chunk_by(|one, next| one.0 == next.0).flat_map(|same| same.chunks(KEYS_AT_ONCE)) {
             let database = chunk[0].0;
             let horizon_ms = now_ms() + EXPIRY_MARGIN_MS;

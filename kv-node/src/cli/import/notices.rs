@@ -2,6 +2,7 @@
 
 use std::net::{Shutdown, TcpStream};
 use std::sync::Arc;
+use std::thread::JoinHandle;
 
 use bytes::Bytes;
 use kv_node_resp::Frame;
@@ -22,6 +23,7 @@ const CLASSES: &str = "g$lshzxet";
 pub(super) struct Notices {
     heard: Arc<Mutex<Heard>>,
     sockets: Vec<TcpStream>,
+    threads: Vec<JoinHandle<()>>,
 }
 
 #[derive(Default)]
@@ -61,7 +63,7 @@ impl Notices {
             let socket = client.socket().set_read_timeout(None).and_then(|()| client.socket().try_clone());
             notices.sockets.push(socket.map_err(Error::fatal)?);
             let heard = Arc::clone(&notices.heard);
-            std::thread::spawn(move || listen(client, &heard));
+            notices.threads.push(std::thread::spawn(move || listen(client, &heard)));
         }
         Ok(Some(notices))
     }
@@ -69,7 +71,13 @@ impl Notices {
     /// The keys since the last call. Fails if some may have been missed.
     pub(super) fn take(&self) -> Result<Keys, Error> {
         let heard = &mut *self.heard.lock();
-        heard.loss.clone().map_or_else(|| Ok(std::mem::take(&mut heard.keys)), |cause| Err(Error::Temporary(cause)))
+        match &heard.loss {
+            Some(cause) => Err(Error::Temporary(cause.clone())),
+            None if self.threads.iter().any(JoinHandle::is_finished) => {
+                Err(Error::Temporary("the reader of notifications has panicked".to_owned()))
+            }
+            None => Ok(std::mem::take(&mut heard.keys)),
+        }
     }
 
     pub(super) fn writes_count(&self) -> u64 {

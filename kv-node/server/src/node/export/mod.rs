@@ -18,7 +18,6 @@ pub(crate) mod translator;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use kv_node_rdb::write::Dialect;
 use kv_store::Index;
 use parking_lot::Mutex;
@@ -33,7 +32,7 @@ pub const IDEMPOTENCY_CAPABILITY: &str = "kv-idmp";
 /// Most positions that wait for an acknowledgement. Beyond that, the newest one moves on.
 const MARKS_COUNT_MAX: usize = 1 << 16;
 
-/// What a client has said with `REPLCONF`, and whether it has asked for the data.
+/// What a client has said with `REPLCONF`.
 #[derive(Debug, Default)]
 pub(crate) struct Handshake {
     pub(crate) listening_port: u16,
@@ -42,8 +41,6 @@ pub(crate) struct Handshake {
     pub(crate) is_rdb_only: bool,
     pub(crate) is_functions_only: bool,
     pub(crate) dialect: Dialect,
-    /// `SYNC` or `PSYNC`, after which the connection serves no other requests.
-    pub(crate) request: Option<Vec<Bytes>>,
 }
 
 /// The Redis servers that follow this node, by the ids of their connections.
