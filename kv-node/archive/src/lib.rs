@@ -130,6 +130,8 @@ struct Progress {
     seen: VecDeque<(Index, Instant)>,
     is_behind: bool,
     problems: BTreeMap<Problem, String>,
+    /// Why this node cannot write the archive until it is restarted.
+    defect: Option<String>,
     /// Until when this node leaves the turn to others, because it could not upload.
     resting_until: Option<Instant>,
     failures_total: u64,
@@ -169,6 +171,7 @@ impl Archive {
             seen: VecDeque::new(),
             is_behind: false,
             problems: BTreeMap::new(),
+            defect: None,
             resting_until: None,
             failures_total: 0,
         };
@@ -193,7 +196,7 @@ impl Archive {
             writes: *self.is_my_turn.borrow(),
             last: if progress.archived.is_restorable { progress.archived.last.get() } else { 0 },
             lag_s: progress.lag().as_secs(),
-            behind: progress.is_behind,
+            behind: progress.is_behind || progress.defect.is_some(),
             problem: progress.problem(),
         }
     }
@@ -236,8 +239,15 @@ impl Archive {
         self.progress.lock().resting_until = Some(Instant::now() + pause);
     }
 
+    /// Leaves the turn to other nodes for good.
+    fn give_up(&self, defect: String) {
+        self.progress.lock().defect = Some(defect);
+        self.is_my_turn.send_replace(false);
+    }
+
     fn can_try(&self) -> bool {
-        self.progress.lock().resting_until.is_none_or(|until| Instant::now() >= until)
+        let progress = self.progress.lock();
+        progress.defect.is_none() && progress.resting_until.is_none_or(|until| Instant::now() >= until)
     }
 
     /// Whether the archive has no copy as far as the leader knows, and nothing keeps it from
@@ -302,7 +312,7 @@ impl Archive {
 
 impl Progress {
     fn problem(&self) -> Option<String> {
-        let texts: Vec<&str> = self.problems.values().map(String::as_str).collect();
+        let texts: Vec<&str> = self.defect.iter().chain(self.problems.values()).map(String::as_str).collect();
         (!texts.is_empty()).then(|| texts.join("; "))
     }
 
@@ -422,6 +432,15 @@ mod tests {
             archive.hear(answer, Index::new(applied), start + Duration::from_secs(seconds));
             assert_eq!(archive.status().behind, expected, "after {seconds} s");
         }
+    }
+
+    #[test]
+    fn a_node_whose_task_has_panicked_keeps_saying_so_and_writes_no_more() {
+        let archive = archive();
+        archive.give_up("a panic".to_owned());
+        archive.hear(archived(9, true), Index::new(9), Instant::now());
+        let status = archive.status();
+        assert_eq!((status.behind, status.problem.as_deref(), archive.can_try()), (true, Some("a panic"), false));
     }
 
     #[test]

@@ -45,9 +45,7 @@ impl Archiving {
         while let Some(ended) = self.tasks.join_next().await {
             if let Err(panic) = ended {
                 warn!(%panic, "a task of the archive has failed: restart this node");
-                let mut progress = self.archive.progress.lock();
-                progress.is_behind = true;
-                progress.problems.insert(crate::Problem::Upload, format!("{panic}: restart this node"));
+                self.archive.give_up(format!("{panic}: restart this node"));
             }
         }
     }
