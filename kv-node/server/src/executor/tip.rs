@@ -232,7 +232,7 @@ impl Tip {
         let evicts = self.state.writes_evict();
 
         let (form, commands) = self.add_in_first_form(draft, case)?;
-        let after = if form == Form::Parts { self.usage_after_parts(draft) } else { Usage::of(&self.state) };
+        let after = if form == Form::Parts { self.usage_after_parts(draft, before) } else { Usage::of(&self.state) };
         let has_grown = after.data_bytes > before.data_bytes;
         let is_full = case.checks_memory() && has_grown && after.memory_bytes > ceiling_bytes.max(before.memory_bytes);
         // The keys that an entry evicts depend on its index.
@@ -273,11 +273,14 @@ impl Tip {
     }
 
     /// An estimate of what the replicas use after the parts of a job.
-    fn usage_after_parts(&self, draft: &Draft) -> Usage {
+    fn usage_after_parts(&self, draft: &Draft, before: Usage) -> Usage {
         let makes_room = self.state.writes_evict() && !self.state.eviction_policy().is_volatile();
         let growth_bytes = if makes_room { 0 } else { draft.growth_bytes() };
-        let now = Usage::of(&self.state);
-        Usage { memory_bytes: now.memory_bytes + growth_bytes, data_bytes: now.data_bytes + growth_bytes, ..now }
+        Usage {
+            memory_bytes: before.memory_bytes + growth_bytes,
+            data_bytes: before.data_bytes + growth_bytes,
+            ..before
+        }
     }
 
     /// The command of [`Form::AsRun`], if there is one that is certain to have the draft's result.
