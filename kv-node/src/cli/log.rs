@@ -5,7 +5,6 @@ mod lines;
 
 use std::env;
 use std::ffi::OsStr;
-use std::fmt::Write as _;
 use std::io;
 use std::panic;
 
@@ -22,6 +21,10 @@ const LEVEL_DEFAULT: &str = "info";
 /// Parts of the program whose names are single words. Any other single word must be a level, so an
 /// unknown one is a typing error.
 const PARTS: [&str; 5] = ["tokio", "mio", "rustls", "tracing", "log"];
+/// Paths below `kv_node`, each with the crate that has those modules. The first match counts. In
+/// `KV_LOG`, `kv_node` stands for the whole server, however it is divided into crates.
+const ALIASES: [(&str, &str); 3] =
+    [("kv_node::archive", "kv_node_archive"), ("kv_node::script", "kv_node_lua"), ("kv_node", "kv_server")];
 
 /// Why the log cannot be started.
 #[derive(Debug, Error)]
@@ -63,7 +66,7 @@ pub(super) fn start(format: LogFormat) -> Result<Lines, LogError> {
 fn filter(value: &OsStr) -> Result<EnvFilter, LogError> {
     let wrong = |word: &str| LogError::Level { value: value.to_string_lossy().into_owned(), word: word.to_owned() };
     let text = value.to_str().ok_or_else(|| wrong(&value.to_string_lossy()))?;
-    let mut directives = LEVEL_DEFAULT.to_owned();
+    let mut directives = Vec::new();
     for directive in split(text).map(str::trim).filter(|directive| !directive.is_empty()) {
         let written = match directive.rsplit_once('=').filter(|(_, level)| !level.ends_with([']', '}'])) {
             Some((part, word)) => format!("{part}={}", level(word).ok_or_else(|| wrong(word))?),
@@ -73,10 +76,19 @@ fn filter(value: &OsStr) -> Result<EnvFilter, LogError> {
                 None => return Err(wrong(directive)),
             },
         };
-        // If a part is named twice, the last level counts.
-        write!(directives, ",{written}").expect("a string takes all that is written to it");
+        directives.push(written);
     }
-    EnvFilter::try_new(&directives).map_err(|_| wrong(text))
+    // If a part is named twice, the last level counts. So a crate's own name overrides its alias.
+    let mut all = vec![LEVEL_DEFAULT.to_owned()];
+    all.extend(directives.iter().filter_map(|directive| resolve_alias(directive)));
+    all.extend(directives);
+    EnvFilter::try_new(all.join(",")).map_err(|_| wrong(text))
+}
+
+/// The same directive for the crate that its path stands for. Directives match by prefix, so
+/// `kv_node` itself also covers `kv_node_archive` and `kv_node_lua`.
+fn resolve_alias(directive: &str) -> Option<String> {
+    ALIASES.iter().find_map(|(alias, name)| Some(format!("{name}{}", directive.strip_prefix(alias)?)))
 }
 
 /// Splits at commas, except within braces, where they separate the fields of a span.
@@ -110,6 +122,8 @@ fn level(word: &str) -> Option<&'static str> {
 mod tests {
     use std::os::unix::ffi::OsStrExt;
 
+    use tracing::{Level, enabled};
+
     use super::*;
 
     fn shown(value: &str) -> String {
@@ -140,6 +154,41 @@ mod tests {
         }
         assert_eq!(shown("warning,kv_repl=verbose"), "kv_repl=debug,warn");
         assert_eq!(shown("[node{id=1}]=debug"), "info,[node{id=1}]=debug");
+    }
+
+    /// The parts of the program that log at the level `debug` with this value of `KV_LOG`.
+    fn debugged(value: &str) -> String {
+        let subscriber = tracing_subscriber::fmt().with_env_filter(filter(OsStr::new(value)).unwrap()).finish();
+        let parts = tracing::subscriber::with_default(subscriber, || {
+            [
+                ("cli", enabled!(target: "kv_node::cli::serve", Level::DEBUG)),
+                ("session", enabled!(target: "kv_server::server::session", Level::DEBUG)),
+                ("node", enabled!(target: "kv_server::node", Level::DEBUG)),
+                ("archive", enabled!(target: "kv_node_archive::writer", Level::DEBUG)),
+                ("lua", enabled!(target: "kv_node_lua::api", Level::DEBUG)),
+                ("repl", enabled!(target: "kv_repl::driver", Level::DEBUG)),
+            ]
+        });
+        parts.iter().filter(|(_, is_enabled)| *is_enabled).map(|(name, _)| *name).collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn paths_below_kv_node_cover_the_crates_of_the_server() {
+        for (value, expected) in [
+            ("", ""),
+            ("kv_node", "cli session node archive lua"),
+            ("kv_node=debug", "cli session node archive lua"),
+            ("kv_node::cli=debug", "cli"),
+            ("kv_node::script=debug", "lua"),
+            ("kv_node::archive=debug,kv_node=warn", "archive"),
+            ("kv_node::archive::writer=debug", "archive"),
+            ("kv_node::archive::reader=debug", ""),
+            ("debug,kv_node::server=warn", "cli node archive lua repl"),
+            ("kv_node::server::session=debug,kv_node=warn", "session"),
+            ("kv_server=debug,kv_node=warn", "session node"),
+        ] {
+            assert_eq!(debugged(value), expected, "{value:?}");
+        }
     }
 
     #[test]
