@@ -20,6 +20,7 @@
 
 #![forbid(unsafe_code)]
 #![expect(missing_docs, reason = "it has no API of its own")]
+#![allow(rustdoc::private_intra_doc_links, reason = "its pages are for contributors")]
 
 mod api;
 mod arguments;

@@ -88,8 +88,9 @@ pub enum RequestError {
 /// Decodes requests: each is the name of a command and its arguments, so at least one item.
 ///
 /// ```
+/// # mod kv_server { pub use kv_node_resp as resp; }
 /// use bytes::BytesMut;
-/// use kv_node_resp::RequestDecoder;
+/// use kv_server::resp::RequestDecoder;
 /// use tokio_util::codec::Decoder;
 ///
 /// let mut received = BytesMut::from("GET greeting\r\n*2\r\n$3\r\nGET\r\n");
@@ -97,7 +98,7 @@ pub enum RequestError {
 /// let request = decoder.decode(&mut received)?;
 /// assert_eq!(request, Some(vec!["GET".into(), "greeting".into()]));
 /// assert_eq!(decoder.decode(&mut received)?, None); // the second one is not complete yet
-/// # Ok::<(), kv_node_resp::RequestError>(())
+/// # Ok::<(), kv_server::resp::RequestError>(())
 /// ```
 #[derive(Debug, Default)]
 pub struct RequestDecoder {
@@ -125,6 +126,7 @@ impl Default for Limits {
 impl RequestDecoder {
     /// Sets whether the client still has to give a password. Until then its requests must be short,
     /// so that it takes little memory.
+    #[doc(hidden)]
     pub fn lock(&mut self, needs_auth: bool) {
         let locked =
             Limits { arguments_count_max: LOCKED_ARGUMENTS_COUNT_MAX, request_bytes_max: LOCKED_REQUEST_BYTES_MAX };
@@ -132,16 +134,19 @@ impl RequestDecoder {
     }
 
     /// Whether it has taken a part of a request.
+    #[doc(hidden)]
     pub fn is_within_request(&self) -> bool {
         self.partial.is_some() || self.skipped.is_some()
     }
 
     /// Whether it discards the rest of an oversized request.
+    #[doc(hidden)]
     pub fn is_skipping(&self) -> bool {
         self.skipped.is_some()
     }
 
     /// The memory of the arguments that it has taken of an incomplete request.
+    #[doc(hidden)]
     pub fn held_bytes(&self) -> usize {
         self.partial.as_ref().map_or(0, |partial| {
             partial.request_bytes - partial.bulk_bytes.unwrap_or(0) + partial.arguments.capacity() * size_of::<Bytes>()
@@ -150,6 +155,7 @@ impl RequestDecoder {
 
     /// Like `decode`, but a request that is only too large is reported at once, and then discarded
     /// as it arrives. Not so for a client that has yet to give the password.
+    #[doc(hidden)]
     pub fn decode_or_skip(
         &mut self,
         source: &mut BytesMut,
@@ -172,6 +178,7 @@ impl RequestDecoder {
     }
 
     /// The bytes of all requests since the last call.
+    #[doc(hidden)]
     pub fn take_taken_bytes(&mut self) -> u64 {
         std::mem::take(&mut self.taken_bytes)
     }

@@ -24,8 +24,9 @@ pub enum Protocol {
 /// A reply.
 ///
 /// ```
+/// # mod kv_server { pub use kv_node_resp as resp; }
 /// use bytes::BytesMut;
-/// use kv_node_resp::{Frame, Protocol};
+/// use kv_server::resp::{Frame, Protocol};
 ///
 /// let reply = Frame::map([("keys", Frame::Integer(3))]);
 /// let mut bytes = BytesMut::new();
@@ -120,11 +121,13 @@ impl Frame {
     }
 
     /// Whether it says that a write may or may not be executed.
+    #[doc(hidden)]
     pub fn is_unknown(&self) -> bool {
         self.error_code() == Some(b"UNKNOWN")
     }
 
     /// Whether it is an array, and no null.
+    #[doc(hidden)]
     pub fn is_array(&self) -> bool {
         match self {
             Frame::Encoded(bytes) => matches!(bytes[..], [b'*', b'0'..=b'9', ..]),
@@ -133,6 +136,7 @@ impl Frame {
     }
 
     /// The items of an array, also if it is encoded already.
+    #[doc(hidden)]
     pub fn items(&self) -> Option<Vec<Frame>> {
         let encoded = match self {
             Frame::Array(items) => return Some(items.clone()),
@@ -148,6 +152,7 @@ impl Frame {
     }
 
     /// The first word of an error; `None` for other replies.
+    #[doc(hidden)]
     pub fn error_code(&self) -> Option<&[u8]> {
         let text = match self {
             Frame::Error(text) => text.as_bytes(),
@@ -190,11 +195,13 @@ impl Frame {
     }
 
     /// About how much memory it takes.
+    #[doc(hidden)]
     pub fn size_bytes(&self) -> usize {
         self.measure(Bytes::len)
     }
 
     /// The same without the values that it shares, for example with the store.
+    #[doc(hidden)]
     pub fn owned_bytes(&self) -> usize {
         self.measure(|bytes| if bytes.is_unique() { bytes.len() } else { 0 })
     }
@@ -215,6 +222,7 @@ impl Frame {
     }
 
     /// The encoded frame.
+    #[doc(hidden)]
     pub fn to_bytes(&self, protocol: Protocol) -> Bytes {
         let mut out = BytesMut::new();
         self.encode(protocol, &mut out);
@@ -222,17 +230,20 @@ impl Frame {
     }
 
     /// Appends the header of an array, so that a long one can be sent in pieces.
+    #[doc(hidden)]
     pub fn encode_array_header(count: usize, out: &mut BytesMut) {
         put_number(out, b'*', count as i64);
     }
 
     /// Appends the header of a bulk string, so that a long one can be sent without a copy. The
     /// caller adds the string and `\r\n`.
+    #[doc(hidden)]
     pub fn encode_bulk_header(length: usize, out: &mut BytesMut) {
         put_number(out, b'$', length as i64);
     }
 
     /// Writes a bulk string without making a frame of it.
+    #[doc(hidden)]
     pub fn encode_bulk(bytes: &[u8], out: &mut BytesMut) {
         put_bulk(out, bytes);
     }

@@ -3,10 +3,13 @@
 
 // The command line uses the hidden modules. They are no API: any release may change them.
 #[doc(hidden)]
+#[allow(rustdoc::private_intra_doc_links, reason = "its pages are for contributors")]
 pub mod auth;
 #[doc(hidden)]
+#[allow(rustdoc::private_intra_doc_links, reason = "its pages are for contributors")]
 pub mod backend;
 #[doc(hidden)]
+#[allow(rustdoc::private_intra_doc_links, reason = "its pages are for contributors")]
 pub mod command;
 mod executor;
 #[doc(hidden)]
@@ -14,6 +17,7 @@ pub mod http;
 #[doc(hidden)]
 pub mod monitor;
 #[doc(hidden)]
+#[allow(rustdoc::private_intra_doc_links, reason = "its pages are for contributors")]
 pub mod node;
 #[doc(hidden)]
 pub mod spec;

@@ -1,7 +1,7 @@
 //! The services that the client connections of a node share.
 //!
 //! Each service holds the services that it uses, and none holds the [`Node`], which only puts them
-//! together. `tests/tidy/main.rs` keeps them in this order:
+//! together. `tests/tidy/layers.rs` keeps them in this order:
 //!
 //! | service | uses |
 //! |---|---|
@@ -94,11 +94,15 @@ use crate::spec::Catalog;
 /// ```
 pub struct Node {
     pub(crate) backend: Arc<dyn Backend>,
+    #[doc(hidden)]
     pub about: About,
+    #[doc(hidden)]
     pub options: NodeOptions,
     pub(crate) catalog: &'static Catalog,
 
+    #[doc(hidden)]
     pub replication: Arc<Replication>,
+    #[doc(hidden)]
     pub access: Arc<Access>,
     pub(crate) jobs: Jobs,
     pub(crate) pubsub: Arc<PubSub>,
@@ -107,12 +111,14 @@ pub struct Node {
     pub(crate) eviction: Arc<Eviction>,
     pub(crate) sentinel: Sentinel,
     /// What this node knows of the shards; `None` in an unsharded cluster.
+    #[doc(hidden)]
     pub shards: Option<Arc<Shards>>,
     pub(crate) presence: Presence,
     pub(crate) replicas: Replicas,
     /// The scripts that clients of this node have sent.
     pub(crate) scripts: ScriptCache,
     /// Which node writes the archive, if this one leads.
+    #[doc(hidden)]
     pub turns: Arc<Turns>,
 
     pub(crate) connections: Arc<Connections>,
@@ -126,6 +132,7 @@ pub struct Node {
     pub(crate) backup_permits: Arc<Semaphore>,
 
     pub(crate) counters: Arc<Counters>,
+    #[doc(hidden)]
     pub slow: Slow,
     pub(crate) latencies: Latencies,
     /// The recent figures of this node, if a task [records](status::history::record) them.
@@ -133,6 +140,7 @@ pub struct Node {
     /// The figures of this node's shard, which the same task records.
     pub(crate) board: Board,
     pub(crate) incidents: Incidents,
+    #[doc(hidden)]
     pub process: Process,
     /// True once the node accepts no more clients.
     pub(crate) is_stopping: AtomicBool,
@@ -295,6 +303,7 @@ impl Node {
     }
 
     /// The address at which clients on other machines reach this node.
+    #[doc(hidden)]
     pub fn client_address(&self) -> &str {
         self.options.advertised_address.as_ref().unwrap_or(&self.about.client_address)
     }
@@ -329,6 +338,7 @@ impl Node {
     }
 
     /// This node's Raft cluster, as if it had all slots.
+    #[doc(hidden)]
     pub fn whole_shard(&self) -> Shard {
         let whole = Shard::whole(&self.backend.status(), self.client_address(), &self.about.peer_address);
         Shard { figures: self.board.figures(), ..whole }

@@ -35,7 +35,7 @@ pub enum Feature {
     Settings,
     /// Other databases than 0, and the system space with its scripts and functions.
     Databases,
-    /// The commands that release 0.1.1 [does not know](crate::command::earlier).
+    /// The commands that release 0.1.1 does not know (`command::earlier`).
     NewerCommands,
     Eviction,
     /// Transactions that say how the memory limit applies to them, and that watch absent keys.
