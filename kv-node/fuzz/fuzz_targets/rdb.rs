@@ -2,15 +2,9 @@
 
 #![no_main]
 
-#[path = "../../src/rdb"]
-#[expect(dead_code, reason = "only the server looks at all fields")]
-mod rdb {
-    pub(crate) mod checksum;
-    pub(crate) mod read;
-}
-
+use kv_node_rdb::crc64_after;
+use kv_node_rdb::read::{Item, Part, Payload, ReadError, read_file};
 use libfuzzer_sys::fuzz_target;
-use rdb::read::{Item, Part, Payload, ReadError, read_file};
 
 fuzz_target!(|data: &[u8]| {
     let mut rest = data;
@@ -20,7 +14,7 @@ fuzz_target!(|data: &[u8]| {
         Ok(length) => assert_eq!(length, taken_bytes),
         Err(error) => assert!(error.offset <= taken_bytes),
     }
-    let payload = [data, &rdb::checksum::crc64(data).to_le_bytes()].concat();
+    let payload = [data, &crc64_after(0, data).to_le_bytes()].concat();
     if let Some(payload) = Payload::new(&payload) {
         let _ = payload.read(&mut |part| check(&part));
     }
