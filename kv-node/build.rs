@@ -9,21 +9,28 @@ use std::env;
 use std::process::Command;
 
 /// What the program is made from, seen from this package.
-const SOURCES: [&str; 15] = [
+const SOURCES: [&str; 22] = [
     "build.rs",
     "src",
     "Cargo.toml",
-    "archive",
-    "lua",
-    "rdb",
-    "resp",
-    "server",
-    "util",
+    "lua/build.rs",
+    "archive/src",
+    "archive/Cargo.toml",
+    "lua/src",
+    "lua/Cargo.toml",
+    "rdb/src",
+    "rdb/Cargo.toml",
+    "resp/src",
+    "resp/Cargo.toml",
+    "server/src",
+    "server/Cargo.toml",
+    "util/src",
+    "util/Cargo.toml",
     "../kv-repl/src",
-    "../kv-store/src",
-    "../kv-wal/src",
     "../kv-repl/Cargo.toml",
+    "../kv-store/src",
     "../kv-store/Cargo.toml",
+    "../kv-wal/src",
     "../kv-wal/Cargo.toml",
 ];
 /// As many digits are enough to find the commit, and are easy to compare.

@@ -1,10 +1,10 @@
-//! Runs scripts in the debug build of a program that embeds kv-node. Lua has assertions there.
+//! Runs scripts in the debug build of a program that embeds kv-server. Lua has assertions there.
 
 use std::time::Duration;
 
-use kv_node::embedded::{Options, serve};
 use kv_repl::transport::memory::MemoryNetwork;
 use kv_repl::{ReplicaConfig, ReplicatedStore};
+use kv_server::embedded::{Options, serve};
 
 const _: () = assert!(cfg!(debug_assertions), "this test is about debug builds");
 
@@ -17,7 +17,8 @@ const SCRIPTS: [&str; 4] = [
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let (dir, runtime) = (tempfile::tempdir()?, tokio::runtime::Runtime::new()?);
+    let dir = tempfile::tempdir()?;
+    let runtime = tokio::runtime::Runtime::new()?;
     let config = ReplicaConfig::new(1, dir.path(), [(1, "here")]);
     let store = runtime.block_on(ReplicatedStore::open(config, MemoryNetwork::new().transport("here")))?;
     runtime.block_on(store.wait_ready(Duration::from_secs(60)))?;

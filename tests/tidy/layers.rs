@@ -244,20 +244,79 @@ fn the_modules_of_each_crate_are_layers() {
     assert!(upward.is_empty(), "imports from a higher layer:\n{}", upward.join("\n"));
 }
 
-/// Dependencies between crates go one way: kv-node -> kv-repl -> (kv-store, kv-wal); kv-store ->
-/// kv-wal.
+/// The published crates, each with its folder and the others that it may depend on. A row names
+/// only rows above it, so that dependencies go one way.
+pub(crate) const CRATES: [(&str, &str, &str); 10] = [
+    ("kv-wal", "kv-wal", ""),
+    ("kv-store", "kv-store", "kv-wal"),
+    ("kv-repl", "kv-repl", "kv-wal kv-store"),
+    ("kv-node-util", "kv-node/util", ""),
+    ("kv-node-resp", "kv-node/resp", "kv-store kv-node-util"),
+    ("kv-node-rdb", "kv-node/rdb", "kv-store kv-node-util kv-node-resp"),
+    ("kv-node-lua", "kv-node/lua", "kv-store kv-node-util kv-node-resp"),
+    ("kv-node-archive", "kv-node/archive", "kv-wal kv-store kv-repl kv-node-util"),
+    (
+        "kv-server",
+        "kv-node/server",
+        "kv-wal kv-store kv-repl kv-node-util kv-node-resp kv-node-rdb kv-node-lua kv-node-archive",
+    ),
+    (
+        "kv-node",
+        "kv-node",
+        "kv-wal kv-store kv-repl kv-node-util kv-node-resp kv-node-rdb kv-node-lua kv-node-archive kv-server",
+    ),
+];
+
+fn read(folder: &str, file: &str) -> String {
+    std::fs::read_to_string(root().join(folder).join(file)).unwrap_or_else(|error| panic!("{folder}/{file}: {error}"))
+}
+
+/// The names of all dependencies in a manifest, including those of tests.
+fn dependencies(manifest: &str) -> Vec<&str> {
+    let tables = manifest.split("\n[").filter_map(|table| table.split_once("]\n"));
+    let lines = tables.filter(|(name, _)| name.ends_with("dependencies")).flat_map(|(_, body)| body.lines());
+    lines.filter_map(|line| line.split([' ', '.']).next()).collect()
+}
+
 #[test]
 fn crates_depend_downwards_only() {
-    let forbidden = [
-        ("kv-wal", &["kv-store", "kv-repl", "kv-node", "tokio"][..]),
-        ("kv-store", &["kv-repl", "kv-node", "tokio"][..]),
-        ("kv-repl", &["kv-node"][..]),
-    ];
-    for (name, above) in forbidden {
-        let manifest = std::fs::read_to_string(root().join(name).join("Cargo.toml")).expect("manifest");
-        for other in above {
-            let depends = manifest.lines().any(|line| line.starts_with(other) && line.contains('='));
-            assert!(!depends, "{name} must not depend on {other}");
+    for (row, (name, folder, allowed)) in CRATES.into_iter().enumerate() {
+        let allowed: Vec<&str> = allowed.split_whitespace().collect();
+        let is_above = |used: &&str| CRATES[..row].iter().any(|(above, ..)| above == used);
+        assert!(allowed.iter().all(is_above), "the row of {name} names a crate that is not above it");
+        let manifest = read(folder, "Cargo.toml");
+        let used = dependencies(&manifest);
+        assert!(!used.is_empty(), "no dependencies of {name} were found");
+        for other in used.iter().filter(|other| other.starts_with("kv-") && **other != name) {
+            assert!(allowed.contains(other), "{name} must not depend on {other}");
+        }
+        if ["kv-wal", "kv-store"].contains(&name) {
+            assert!(!used.iter().any(|other| other.starts_with("tokio")), "{name} must not depend on tokio");
+        }
+    }
+}
+
+/// The crates use each other's hidden items, which any release may change.
+#[test]
+fn crates_are_pinned_exactly() {
+    let workspace = read(".", "Cargo.toml");
+    let version = workspace.lines().find_map(|line| line.strip_prefix("version = \"")).expect("the version");
+    let pin = format!("version = \"={version}");
+    let ours: Vec<&str> = workspace.lines().filter(|line| line.contains(" = { path = ")).collect();
+    assert_eq!(ours.len(), CRATES.len(), "each crate needs a row in CRATES, and a line in Cargo.toml");
+    for line in ours {
+        assert!(line.contains(&pin), "Cargo.toml needs {pin} in: {line}");
+    }
+}
+
+#[test]
+fn internal_crates_say_so() {
+    for (name, folder, _) in CRATES.into_iter().filter(|(name, ..)| name.starts_with("kv-node-")) {
+        let description = "description = \"Internal to kv-node, without a stable API";
+        assert!(read(folder, "Cargo.toml").contains(description), "the manifest of {name} needs: {description}");
+        let notice = "This crate is internal to kv-node. Any release may change or remove any of its items.";
+        for file in ["README.md", "src/lib.rs"] {
+            assert!(read(folder, file).contains(notice), "{folder}/{file} needs: {notice}");
         }
     }
 }

@@ -128,8 +128,8 @@ fn unsafe_is_in_one_file() {
         let allowed = measures || path.ends_with("kv-wal/src/map.rs") || path.ends_with("tests/tidy/main.rs");
         assert!(allowed || !uses, "{}: unsafe outside kv-wal/src/map.rs", path.display());
     }
-    for name in ["kv-store", "kv-repl", "kv-node"] {
-        let lib = std::fs::read_to_string(root().join(name).join("src/lib.rs")).expect("lib.rs");
+    for (name, folder, _) in layers::CRATES.into_iter().filter(|(name, ..)| *name != "kv-wal") {
+        let lib = std::fs::read_to_string(root().join(folder).join("src/lib.rs")).expect("lib.rs");
         assert!(lib.contains("#![forbid(unsafe_code)]"), "{name} must forbid unsafe code");
     }
 }

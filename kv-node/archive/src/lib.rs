@@ -19,31 +19,52 @@
 //! The archive has no secrets of the cluster: not the key of the state hash, nor the first entry,
 //! which contains it. What clients have written is in it as they wrote it.
 //!
+//! Only the command line writes and reads archives, and so enables the feature `storage`. A server
+//! that another program embeds does without it, and without `object_store`.
+//!
 //! This crate is internal to kv-node. Any release may change or remove any of its items.
 
 #![forbid(unsafe_code)]
 #![expect(missing_docs, reason = "it has no API of its own")]
+#![cfg_attr(not(feature = "storage"), expect(dead_code, reason = "nothing starts an archive"))]
 
+#[cfg(feature = "storage")]
 mod catalog;
+#[cfg(feature = "storage")]
 mod copy;
 #[cfg(feature = "s3")]
 mod credentials;
+#[cfg(feature = "storage")]
 mod format;
+#[cfg(feature = "storage")]
 mod hashes;
+#[cfg(feature = "storage")]
 mod names;
+#[cfg(feature = "storage")]
 mod place;
+#[cfg(feature = "storage")]
 mod ranges;
+#[cfg(feature = "storage")]
 mod reader;
+#[cfg(feature = "storage")]
 mod replay;
+#[cfg(feature = "storage")]
 mod retention;
+#[cfg(feature = "storage")]
 mod shutdown;
+#[cfg(feature = "storage")]
 mod slots;
+#[cfg(feature = "storage")]
 mod survey;
+#[cfg(feature = "storage")]
 mod target;
 mod turns;
+#[cfg(feature = "storage")]
 mod upkeep;
 pub mod witness;
-pub(crate) mod writer;
+#[cfg(feature = "storage")]
+mod writer;
+#[cfg(feature = "storage")]
 mod writes;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -55,23 +76,26 @@ use kv_store::{Index, Store};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
+#[cfg(feature = "storage")]
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
 use tracing::{info, warn};
 
 use turns::{Answer, Position, REPORT_PAUSE};
-use writer::WriteError;
 
-pub use catalog::{History, Point, Span};
-pub use names::HistoryId;
-pub use place::{Address, Location, PlaceError};
-pub use ranges::{Hints, Undecided};
-pub use reader::{ReadError, Reader, Restored, Seen, Verified};
-pub use replay::Findings;
-pub use shutdown::Archiving;
-pub use target::Target;
 pub use turns::{Report, Turns};
-pub use writes::{Write, WriteKind};
+#[cfg(feature = "storage")]
+pub use {
+    catalog::{History, Point, Span},
+    names::HistoryId,
+    place::{Address, Location, PlaceError},
+    ranges::{Hints, Undecided},
+    reader::{ReadError, Reader, Restored, Seen, Verified},
+    replay::Findings,
+    shutdown::Archiving,
+    target::Target,
+    writes::{Write, WriteKind},
+};
 
 /// A turn ends if the leader has not confirmed it for this long.
 const TURN_TIME_MAX: Duration = Duration::from_secs(10);
@@ -87,6 +111,7 @@ const HURRIED_PAUSE: Duration = Duration::from_millis(50);
 /// How a node keeps an archive.
 #[derive(Clone, Debug)]
 pub struct ArchiveOptions {
+    #[cfg(feature = "storage")]
     pub address: Address,
     /// Entries wait at most this long until they are sent.
     pub interval: Duration,
@@ -140,7 +165,8 @@ struct Progress {
 /// How far the archive of a cluster is, as one of its nodes knows it.
 ///
 /// ```
-/// let status: kv_node_archive::ArchiveStatus = serde_json::from_str(r#"{"last":900,"lag_s":0,"writes":true}"#)?;
+/// # use kv_node_archive as kv_server;
+/// let status: kv_server::ArchiveStatus = serde_json::from_str(r#"{"last":900,"lag_s":0,"writes":true}"#)?;
 /// assert!(status.writes && !status.behind);
 /// # Ok::<(), serde_json::Error>(())
 /// ```
@@ -181,6 +207,7 @@ impl Archive {
     }
 
     /// Begins to write the archive whenever it is this node's turn.
+    #[cfg(feature = "storage")]
     pub fn start(self: &Arc<Archive>, replica: &Replica<Store>, turns: Arc<Turns>) -> Archiving {
         // Until the leader says how far the archive is, it may lack everything.
         replica.keep_entries_after(Some(Index::ZERO));
@@ -207,7 +234,8 @@ impl Archive {
     }
 
     /// Opens the archive anew: credentials may have changed.
-    async fn open(&self) -> Result<Location, WriteError> {
+    #[cfg(feature = "storage")]
+    async fn open(&self) -> Result<Location, writer::WriteError> {
         let address = self.options.address.clone();
         Ok(spawn_blocking(move || address.open(true)).await??)
     }

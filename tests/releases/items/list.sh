@@ -5,7 +5,7 @@ set -euo pipefail
 cd "$(dirname "$0")/../../../target/doc"
 # What follows one of these on a page is of traits, which have pages of their own.
 ends='(trait|synthetic|blanket)-implementations"|foreign-impls"|implementors"|deref-methods-'
-find kv_wal kv_store kv_repl kv_node -name '*.html' ! -name all.html | LC_ALL=C sort | while read -r page; do
+find kv_wal kv_store kv_repl kv_server kv_node -name '*.html' ! -name all.html | LC_ALL=C sort | while read -r page; do
   # Private modules have pages that only lead on.
   grep -q 'http-equiv="refresh"' "$page" && continue
   module=$(dirname "$page" | sed 's|/|::|g')

@@ -229,7 +229,7 @@ mod tests {
     /// The page would otherwise forget a setting, or show another default.
     #[test]
     fn the_example_documents_each_setting() {
-        let example = include_str!("../../../../docs/kv-node.toml");
+        let example = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/kv-node.toml")).unwrap();
         let is_setting = |line: &str| line.split_once(" = ").is_some_and(|(name, _)| !name.contains(' '));
         let uncommented: Vec<&str> = example
             .lines()

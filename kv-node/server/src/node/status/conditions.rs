@@ -420,7 +420,7 @@ mod tests {
 
     #[test]
     fn the_manual_explains_each_condition() {
-        let page = include_str!("../../../../../docs/monitoring.md");
+        let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/monitoring.md")).unwrap();
         for Rule(name, severity, _) in ALL {
             assert!(page.contains(&format!("| `{name}` | {severity} |")), "{name}");
         }
