@@ -4,6 +4,8 @@
 
 use kv_node_rdb::crc64_after;
 use kv_node_rdb::read::{Item, Part, Payload, ReadError, read_file};
+use kv_store::description::Piece;
+use kv_store::{Edit, StreamEdit, StreamId};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {
@@ -22,10 +24,10 @@ fuzz_target!(|data: &[u8]| {
 
 /// What the builder of ops relies on.
 fn check(part: &Part<'_>) -> Result<(), ReadError> {
-    match part {
-        Part::Scored(_, score) => assert!(!score.is_nan()),
-        Part::Entry { id, items } => assert!(*id > (0, 0) && items.len() % 2 == 0),
-        _ => {}
+    if let Part::Piece(Piece::Edit(Edit::Stream(edit))) = part
+        && let StreamEdit::Added(id, _) = **edit
+    {
+        assert!(id > StreamId::ZERO);
     }
     Ok(())
 }

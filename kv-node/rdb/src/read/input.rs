@@ -14,11 +14,11 @@ use super::{Cause, ReadError};
 
 /// Longest string that is held in memory. It is above the longest value, because a string may pack
 /// several.
-pub(super) const STRING_BYTES_MAX: u64 = 64 << 20;
+pub(crate) const STRING_BYTES_MAX: u64 = 64 << 20;
 /// A buffer grows by so much at a time, because a corrupt length must not take memory.
 const STEP_BYTES: usize = 64 << 10;
 
-pub(super) struct Input<'a> {
+pub(crate) struct Input<'a> {
     source: &'a mut dyn Read,
     offset: u64,
     checksum: u64,
@@ -27,68 +27,68 @@ pub(super) struct Input<'a> {
 }
 
 impl<'a> Input<'a> {
-    pub(super) fn new(source: &'a mut dyn Read) -> Input<'a> {
+    pub(crate) fn new(source: &'a mut dyn Read) -> Input<'a> {
         Input::with_budget(source, u64::MAX)
     }
 
-    pub(super) fn with_budget(source: &'a mut dyn Read, budget_bytes: u64) -> Input<'a> {
+    pub(crate) fn with_budget(source: &'a mut dyn Read, budget_bytes: u64) -> Input<'a> {
         Input { source, offset: 0, checksum: 0, budget_bytes }
     }
 
-    pub(super) fn offset(&self) -> u64 {
+    pub(crate) fn offset(&self) -> u64 {
         self.offset
     }
 
-    pub(super) fn checksum(&self) -> u64 {
+    pub(crate) fn checksum(&self) -> u64 {
         self.checksum
     }
 
-    pub(super) fn corrupt(&self, what: &'static str) -> ReadError {
+    pub(crate) fn corrupt(&self, what: &'static str) -> ReadError {
         self.error(Cause::Corrupt(what))
     }
 
-    pub(super) fn unsupported(&self, what: String) -> ReadError {
+    pub(crate) fn unsupported(&self, what: String) -> ReadError {
         self.error(Cause::Unsupported(what))
     }
 
-    pub(super) fn require(&self, holds: bool, what: &'static str) -> Result<(), ReadError> {
+    pub(crate) fn require(&self, holds: bool, what: &'static str) -> Result<(), ReadError> {
         if holds { Ok(()) } else { Err(self.corrupt(what)) }
     }
 
-    pub(super) fn array<const N: usize>(&mut self) -> Result<[u8; N], ReadError> {
+    pub(crate) fn array<const N: usize>(&mut self) -> Result<[u8; N], ReadError> {
         let mut bytes = [0; N];
         self.fill(&mut bytes).map(|()| bytes)
     }
 
-    pub(super) fn byte(&mut self) -> Result<u8, ReadError> {
+    pub(crate) fn byte(&mut self) -> Result<u8, ReadError> {
         self.array().map(|[byte]| byte)
     }
 
     /// Milliseconds since 1970, where -1 means none.
-    pub(super) fn optional_time(&mut self) -> Result<Option<u64>, ReadError> {
+    pub(crate) fn optional_time(&mut self) -> Result<Option<u64>, ReadError> {
         let time = i64::from_le_bytes(self.array()?);
         Ok((time != -1).then_some(time.max(0).unsigned_abs()))
     }
 
-    pub(super) fn length(&mut self) -> Result<u64, ReadError> {
+    pub(crate) fn length(&mut self) -> Result<u64, ReadError> {
         let first = self.byte()?;
         self.length_from(first)
     }
 
-    pub(super) fn skip_lengths(&mut self, count: u64) -> Result<(), ReadError> {
+    pub(crate) fn skip_lengths(&mut self, count: u64) -> Result<(), ReadError> {
         (0..count).try_for_each(|_| self.length().map(drop))
     }
 
-    pub(super) fn string(&mut self) -> Result<Vec<u8>, ReadError> {
+    pub(crate) fn string(&mut self) -> Result<Vec<u8>, ReadError> {
         self.string_or_length()?.map_err(|length| self.unsupported(format!("a name or script of {length} bytes")))
     }
 
-    pub(super) fn skip_string(&mut self) -> Result<(), ReadError> {
+    pub(crate) fn skip_string(&mut self) -> Result<(), ReadError> {
         self.string_or_length().map(drop)
     }
 
     /// A string, or its length if it was too long and has been skipped.
-    pub(super) fn string_or_length(&mut self) -> Result<Result<Vec<u8>, u64>, ReadError> {
+    pub(crate) fn string_or_length(&mut self) -> Result<Result<Vec<u8>, u64>, ReadError> {
         let text = |number: i32| Ok(Ok(number.to_string().into_bytes()));
         let (stored_bytes, expanded_bytes) = match self.byte()? {
             0xc0 => return text(i8::from_le_bytes(self.array()?).into()),
@@ -107,7 +107,7 @@ impl<'a> Input<'a> {
         decompress(&stored, expanded_bytes as usize).map(Ok).ok_or_else(|| self.corrupt("compressed string"))
     }
 
-    pub(super) fn bytes(&mut self, count: usize) -> Result<Vec<u8>, ReadError> {
+    pub(crate) fn bytes(&mut self, count: usize) -> Result<Vec<u8>, ReadError> {
         let mut bytes = Vec::new();
         while bytes.len() < count {
             let filled = bytes.len();
@@ -148,7 +148,7 @@ impl<'a> Input<'a> {
         Ok(())
     }
 
-    pub(super) fn error(&self, cause: Cause) -> ReadError {
+    pub(crate) fn error(&self, cause: Cause) -> ReadError {
         ReadError { offset: self.offset, cause }
     }
 }

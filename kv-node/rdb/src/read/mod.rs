@@ -6,28 +6,32 @@
 //! payload := type  value  version (2 bytes)  CRC-64
 //! ```
 //!
-//! A collection comes element by element, so memory does not depend on its size. The reader takes
+//! A collection comes in bounded pieces, so memory does not depend on its size. The reader takes
 //! no byte after the end of a file: an AOF or a replication stream goes on there. The checksum is
 //! last, so items may come before the error that disowns them.
 //!
-//! This folder uses only `std` and `checksum.rs`, so that its fuzz target builds quickly.
+//! Each type reads its own encodings, in `types/`.
 
-mod input;
+pub(crate) mod gathered;
+pub(crate) mod input;
 mod module;
-mod packed;
-mod stream;
-mod template;
+pub(crate) mod packed;
 #[cfg(test)]
 mod tests;
-mod value;
 
 use std::fmt;
 use std::io::{self, Read};
 use std::ops::RangeInclusive;
 
+use bytes::Bytes;
+use kv_store::description::Piece;
+
+use self::gathered::Gathered;
 use self::input::Input;
-use self::template::Templates;
-use super::checksum::crc64;
+use self::packed::{Packed, Packing};
+use crate::checksum::crc64;
+use crate::types;
+use crate::types::hash::Templates;
 
 const REDIS_VERSIONS: RangeInclusive<u16> = 1..=15;
 /// Valkey 9 has its own numbers for what it has added. Earlier releases write Redis' version 11.
@@ -36,7 +40,15 @@ const FIRST_VERSION_WITH_CHECKSUM: u16 = 5;
 /// From this version on, Redis leaves out the checksum of the payloads that it logs and replicates.
 const FIRST_VERSION_WITH_RAW_PAYLOADS: u16 = 15;
 
-const HASH_TEMPLATE: u8 = 0xf2;
+/// The codes of values that are not read. Only its module can find the end of the first one.
+const OPAQUE_MODULE: u8 = 6;
+const MODULE: u8 = 7;
+const ARRAY: u8 = 28;
+/// The greatest code of a value in the versions that are read.
+const REDIS_CODE_MAX: u8 = 32;
+const VALKEY_CODE_MAX: u8 = 22;
+
+const TEMPLATE: u8 = 0xf2;
 /// In Redis, data that modules attach to a key. In Valkey, the state of a slot migration.
 const KEY_METADATA: u8 = 0xf3;
 const SLOT_SIZES: u8 = 0xf4;
@@ -76,79 +88,16 @@ pub enum Item<'a> {
 /// A part of a value.
 #[derive(Debug)]
 pub enum Part<'a> {
-    String(&'a [u8]),
-    ListElement(&'a [u8]),
-    SetMember(&'a [u8]),
-    /// A member of a sorted set. Its score is not NaN.
-    Scored(&'a [u8], f64),
-    Field {
-        name: &'a [u8],
-        value: &'a [u8],
-        deadline_ms: Option<u64>,
-    },
-    /// An entry of a stream, with fields and values in turn. Ids ascend.
-    Entry {
-        id: Id,
-        items: &'a [&'a [u8]],
-    },
-    /// Follows the entries of a stream, and agrees with them.
-    StreamEnd {
-        last: Id,
-        added_count: u64,
-        greatest_removed: Id,
-    },
-    /// A consumer group. Its consumers follow.
-    Group {
-        name: &'a [u8],
-        last_delivered: Id,
-        read_count: Option<u64>,
-    },
-    /// A consumer with many pending entries comes several times.
-    Consumer {
-        group: &'a [u8],
-        name: &'a [u8],
-        seen_ms: u64,
-        active_ms: Option<u64>,
-        pending: &'a [Pending],
-    },
-    /// Follows the groups of a stream: for how long, and for how many entries of each producer, it
-    /// recognizes a repeated `XADD IDMP`.
-    Deduplication {
-        seconds: u64,
-        count: u64,
-    },
-    /// An idempotency key of a stream. Its entry may have been removed.
-    Remembered {
-        producer: &'a [u8],
-        message: &'a [u8],
-        id: Id,
-    },
+    /// A piece of its description. The expiry time of the key is not among them.
+    Piece(Piece),
     /// The reader has skipped what this describes. The other parts of the value mean nothing.
     Unsupported(&'a str),
-}
-
-impl Part<'_> {
-    /// Whether it serves to recognize a repeated `XADD IDMP`.
-    pub fn is_for_idempotency(&self) -> bool {
-        matches!(self, Part::Deduplication { .. } | Part::Remembered { .. })
-    }
-}
-
-/// The id of a stream entry: milliseconds and sequence number.
-pub(crate) type Id = (u64, u64);
-
-/// An entry that was delivered and not acknowledged.
-#[derive(Clone, Copy, Debug)]
-pub struct Pending {
-    pub(crate) id: Id,
-    pub(crate) delivered_ms: u64,
-    pub(crate) deliveries_count: u64,
 }
 
 /// Why reading has stopped, and after how many bytes.
 #[derive(Debug)]
 pub struct ReadError {
-    pub(crate) offset: u64,
+    pub offset: u64,
     pub cause: Cause,
 }
 
@@ -238,7 +187,7 @@ impl<'a> Payload<'a> {
     }
 
     pub fn is_string(self) -> bool {
-        self.typed_value.first() == Some(&value::STRING)
+        self.typed_value.first() == Some(&types::string::ENCODING.code)
     }
 
     pub fn read<E: From<ReadError>>(self, visit: &mut dyn FnMut(Part<'_>) -> Result<(), E>) -> Result<(), E> {
@@ -257,12 +206,12 @@ impl<'a> Payload<'a> {
         let input = Input::with_budget(&mut source, budget_bytes);
         let mut reader =
             Reader { input, is_valkey: self.version >= VALKEY_VERSION, templates: Templates::default(), visit };
-        let kind = reader.input.byte()?;
+        let code = reader.input.byte()?;
         let is_newer = self.version > *REDIS_VERSIONS.end() && self.version != VALKEY_VERSION;
-        if is_newer && !value::is_known(kind, reader.is_valkey) {
-            return reader.part(Part::Unsupported(&format!("a value of type {kind} in RDB version {}", self.version)));
+        if is_newer && !reader.knows(code) {
+            return reader.part(Part::Unsupported(&format!("a value of type {code} in RDB version {}", self.version)));
         }
-        reader.value(kind)?;
+        reader.value(code)?;
         Ok(reader.input.require(reader.input.offset() == self.typed_value.len() as u64, "end of the value")?)
     }
 }
@@ -282,10 +231,10 @@ fn read_version(input: &mut Input<'_>) -> Result<u16, ReadError> {
     }
 }
 
-struct Reader<'a, E> {
-    input: Input<'a>,
-    is_valkey: bool,
-    templates: Templates,
+pub(crate) struct Reader<'a, E> {
+    pub(crate) input: Input<'a>,
+    pub(crate) is_valkey: bool,
+    pub(crate) templates: Templates,
     visit: &'a mut dyn FnMut(Item<'_>) -> Result<(), E>,
 }
 
@@ -312,20 +261,46 @@ impl<E: From<ReadError>> Reader<'_, E> {
                 }
                 FUNCTION => (self.visit)(Item::Library(&self.input.string()?))?,
                 MODULE_STATE => (self.visit)(Item::Unsupported(&module::skip_state(&mut self.input)?))?,
-                HASH_TEMPLATE if !self.is_valkey => self.template()?,
+                TEMPLATE if !self.is_valkey => self.templates.read(&mut self.input)?,
                 KEY_METADATA if self.is_valkey => {
                     self.input.skip_string()?;
                     let ranges_count = self.input.length()?;
                     self.input.skip_lengths(ranges_count.saturating_mul(2))?;
                 }
                 KEY_METADATA => (self.visit)(Item::Unsupported(module::skip_key_metadata(&mut self.input)?))?,
-                kind => {
+                code => {
                     let name = self.input.string()?;
                     (self.visit)(Item::Key { database, name: &name, deadline_ms: deadline_ms.take() })?;
-                    self.value(kind)?;
+                    self.value(code)?;
                     (self.visit)(Item::KeyEnd)?;
                 }
             }
+        }
+    }
+
+    fn knows(&self, code: u8) -> bool {
+        code <= if self.is_valkey { VALKEY_CODE_MAX } else { REDIS_CODE_MAX }
+    }
+
+    fn value(&mut self, code: u8) -> Result<(), E> {
+        if self.knows(code) && types::read(self, code)? {
+            return Ok(());
+        }
+        match code {
+            MODULE => {
+                let what = module::describe_value(&mut self.input)?;
+                module::skip_data(&mut self.input)?;
+                self.part(Part::Unsupported(&what))
+            }
+            OPAQUE_MODULE => {
+                let what = module::describe_value(&mut self.input)?;
+                Err(self.input.unsupported(what).into())
+            }
+            ARRAY if self.knows(code) => {
+                let what = module::skip_array(&mut self.input)?;
+                self.part(Part::Unsupported(what))
+            }
+            _ => Err(self.input.corrupt("type of a value").into()),
         }
     }
 
@@ -333,11 +308,49 @@ impl<E: From<ReadError>> Reader<'_, E> {
         (self.visit)(Item::Part(part))
     }
 
+    pub(crate) fn piece(&mut self, piece: Piece) -> Result<(), E> {
+        self.part(Part::Piece(piece))
+    }
+
     /// A string within a value. One that is too long is reported, and is `None`.
-    fn element(&mut self) -> Result<Option<Vec<u8>>, E> {
+    pub(crate) fn element(&mut self) -> Result<Option<Bytes>, E> {
         match self.input.string_or_length()? {
-            Ok(bytes) => Ok(Some(bytes)),
+            Ok(bytes) => Ok(Some(bytes.into_boxed_slice().into())),
             Err(length) => self.part(Part::Unsupported(&format!("a value of {length} bytes"))).map(|()| None),
         }
+    }
+
+    /// Reads a count, and then so many things.
+    pub(crate) fn repeat(&mut self, mut read: impl FnMut(&mut Self) -> Result<(), E>) -> Result<(), E> {
+        (0..self.input.length()?).try_for_each(|_| read(self))
+    }
+
+    /// Reads a packed string. `read` gets its next element, and takes those that belong to it.
+    pub(crate) fn packed(
+        &mut self,
+        packing: Packing,
+        mut read: impl FnMut(&mut Self, Bytes, &mut Packed<'_>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let Some(bytes) = self.element()? else { return Ok(()) };
+        let mut packed = Packed::new(packing, &bytes).ok_or_else(|| self.input.corrupt(packing.name()))?;
+        while let Some(first) = packed.next() {
+            read(self, first.to_bytes(), &mut packed)?;
+        }
+        Ok(())
+    }
+
+    /// Reads one string of a collection whose elements are single strings.
+    pub(crate) fn gather_one(&mut self, all: &mut Gathered<Bytes>) -> Result<(), E> {
+        let Some(element) = self.element()? else { return Ok(()) };
+        let bytes = element.len();
+        all.add(self, element, bytes)
+    }
+
+    /// Reads a packed string of a collection whose elements are single strings.
+    pub(crate) fn gather_packed(&mut self, packing: Packing, all: &mut Gathered<Bytes>) -> Result<(), E> {
+        self.packed(packing, |reader, element, _| {
+            let bytes = element.len();
+            all.add(reader, element, bytes)
+        })
     }
 }

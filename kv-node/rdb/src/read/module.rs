@@ -1,4 +1,4 @@
-//! Skips the data of modules, and names them.
+//! Skips and names the data that the store has no type for: those of modules, and arrays.
 //!
 //! ```text
 //! id   := length: nine characters of six bits, and ten bits of a version
@@ -40,6 +40,22 @@ pub(super) fn skip_data(input: &mut Input<'_>) -> Result<(), ReadError> {
             _ => return Err(input.corrupt("module data")),
         }
     }
+}
+
+/// An array of Redis 8.8: the count, an optional cursor, and index, tag and value of each item.
+pub(super) fn skip_array(input: &mut Input<'_>) -> Result<&'static str, ReadError> {
+    let count = input.length()?;
+    let cursors_count = input.length()?;
+    input.skip_lengths(cursors_count)?;
+    for _ in 0..count {
+        input.skip_lengths(1)?;
+        match input.length()? {
+            0 | 3 => input.skip_string()?,
+            1 | 2 => _ = input.array::<8>()?,
+            _ => return Err(input.corrupt("item of an array")),
+        }
+    }
+    Ok("a value of the type array")
 }
 
 fn read_name(input: &mut Input<'_>) -> Result<String, ReadError> {

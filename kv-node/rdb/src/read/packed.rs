@@ -7,46 +7,46 @@
 //! intset   := width:u32  count:u32  numbers
 //! ```
 
-use std::borrow::Cow;
+use bytes::Bytes;
 
 const END: u8 = 0xff;
 /// In a header: there are too many elements to say.
 const UNCOUNTED: u16 = u16::MAX;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Encoding {
+pub(crate) enum Packing {
     Listpack,
     Ziplist,
     Zipmap,
     Intset,
 }
 
-impl Encoding {
-    pub(super) fn name(self) -> &'static str {
+impl Packing {
+    pub(crate) fn name(self) -> &'static str {
         match self {
-            Encoding::Listpack => "listpack",
-            Encoding::Ziplist => "ziplist",
-            Encoding::Zipmap => "zipmap",
-            Encoding::Intset => "intset",
+            Packing::Listpack => "listpack",
+            Packing::Ziplist => "ziplist",
+            Packing::Zipmap => "zipmap",
+            Packing::Intset => "intset",
         }
     }
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Element<'a> {
+pub(crate) enum Element<'a> {
     Bytes(&'a [u8]),
     Integer(i64),
 }
 
-impl<'a> Element<'a> {
-    pub(super) fn bytes(self) -> Cow<'a, [u8]> {
+impl Element<'_> {
+    pub(crate) fn to_bytes(self) -> Bytes {
         match self {
-            Element::Bytes(bytes) => bytes.into(),
-            Element::Integer(number) => number.to_string().into_bytes().into(),
+            Element::Bytes(bytes) => Bytes::copy_from_slice(bytes),
+            Element::Integer(number) => Bytes::copy_from_slice(number.to_string().as_bytes()),
         }
     }
 
-    pub(super) fn integer(self) -> Option<i64> {
+    pub(crate) fn integer(self) -> Option<i64> {
         match self {
             Element::Bytes(bytes) => str::from_utf8(bytes).ok()?.parse().ok(),
             Element::Integer(number) => Some(number),
@@ -56,8 +56,8 @@ impl<'a> Element<'a> {
 
 /// The elements of a string whose structure was checked.
 #[derive(Clone)]
-pub(super) struct Packed<'a> {
-    encoding: Encoding,
+pub(crate) struct Packed<'a> {
+    packing: Packing,
     rest: &'a [u8],
     /// Of the numbers of an intset.
     width_bytes: usize,
@@ -67,8 +67,8 @@ pub(super) struct Packed<'a> {
 
 impl<'a> Packed<'a> {
     /// `None` if the bytes are not a whole collection in this encoding.
-    pub(super) fn new(encoding: Encoding, bytes: &'a [u8]) -> Option<Packed<'a>> {
-        let mut packed = Packed { encoding, rest: bytes, width_bytes: 0, is_at_value: false };
+    pub(crate) fn new(packing: Packing, bytes: &'a [u8]) -> Option<Packed<'a>> {
+        let mut packed = Packed { packing, rest: bytes, width_bytes: 0, is_at_value: false };
         let count = packed.header()?;
         let mut walk = packed.clone();
         let mut found = 0;
@@ -79,23 +79,23 @@ impl<'a> Packed<'a> {
         count.is_none_or(|count| count == found).then_some(packed)
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.rest.is_empty()
     }
 
     /// Takes off the header and the end mark. Returns the number of elements, if that is given.
     fn header(&mut self) -> Option<Option<usize>> {
         let total_bytes = self.rest.len();
-        if self.encoding == Encoding::Intset {
+        if self.packing == Packing::Intset {
             self.width_bytes = self.u32().filter(|width| [2, 4, 8].contains(width))?;
             return self.u32().map(Some);
         }
         self.rest = self.rest.strip_suffix(&[END])?;
-        if self.encoding == Encoding::Zipmap {
+        if self.packing == Packing::Zipmap {
             return self.byte().map(|_| None);
         }
         self.u32().filter(|bytes| *bytes == total_bytes)?;
-        if self.encoding == Encoding::Ziplist {
+        if self.packing == Packing::Ziplist {
             self.u32()?;
         }
         let count = u16::from_le_bytes([self.byte()?, self.byte()?]);
@@ -181,11 +181,11 @@ impl<'a> Iterator for Packed<'a> {
     type Item = Element<'a>;
 
     fn next(&mut self) -> Option<Element<'a>> {
-        match self.encoding {
-            Encoding::Listpack => self.of_listpack(),
-            Encoding::Ziplist => self.of_ziplist(),
-            Encoding::Zipmap => self.of_zipmap(),
-            Encoding::Intset => self.integer(self.width_bytes),
+        match self.packing {
+            Packing::Listpack => self.of_listpack(),
+            Packing::Ziplist => self.of_ziplist(),
+            Packing::Zipmap => self.of_zipmap(),
+            Packing::Intset => self.integer(self.width_bytes),
         }
     }
 }

@@ -1,6 +1,8 @@
 //! Encodings that today's Redis no longer writes, and corrupt input. `tests/import` has the data of
 //! a real server.
 
+use kv_store::description::StreamPiece;
+use kv_store::{Edit, ListEdit, StreamEdit};
 use proptest::prelude::*;
 
 use super::*;
@@ -17,18 +19,18 @@ const SAMPLES: &[(&[u8], &str)] = &[
     (b"\x0a\x15\x15\0\0\0\x0f\0\0\0\x03\0\0\x01a\x03\xf3\x02\xf0\xff\xff\xff\xff", "a 2 -1"),
     (b"\x0b\x0c\x02\0\0\0\x02\0\0\0\xfe\xff\x01\0", "-2 1"),
     (b"\x11\x0d\x0d\0\0\0\x02\0\x81a\x02\xdf\xff\x02\xff", "a=-1"),
-    (b"\x16\x01\x09\x01a\x01b", "a=b@9"),
-    (b"\x18\x05\0\0\0\0\0\0\0\x02\x02\x01a\x01b\x00\x01c\x01d", "a=b@6 c=d"),
+    (b"\x16\x01\x09\x01a\x01b", "a=b a@9"),
+    (b"\x18\x05\0\0\0\0\0\0\0\x02\x02\x01a\x01b\x00\x01c\x01d", "a=b c=d a@6"),
     (b"\x07\x81\x45\xe2\x52\x38\xdf\x91\x2c\x00\x02\x01\x05\x01a\x00", "a value of the module type ReJSON-RL"),
     (b"\x1d\x00\x0d\x0d\0\0\0\x02\0\x81a\x02\x81b\x02\xff\x0e\x0e\0\0\0\x03\0\x09\x01\x07\x01\x81x\x02\xff", "a=7 b=x"),
     (b"\x1f\x01\x02\x01a\x01b\xc0\x07\x01x", "a=7 b=x"),
-    (b"\x1a\0\0\x05\0\0\0\0\0\x01\0\x09\x02\x01\x01p\x01\x01m\x05\0\x01\0", "end 9s*2 p/m=(5, 0)"),
+    (b"\x1a\0\0\x05\0\0\0\0\0\x01\0\x09\x02\x01\x01p\x01\x01m\x05\0\x01\0", "empty end 9s*2 p/m=5-0 1+0"),
     (b"\x1c\x01\x01\x00\x00\x03\x01x", "a value of the type array"),
     (
         b"\x0f\x01\x10\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x01\x1d\x1d\0\0\0\x0a\0\x01\x01\x00\x01\x01\x01\x81a\x02\x00\x01\
           \x02\x01\x00\x01\x00\x01\x81b\x02\x04\x01\xff\x01\x01\x01\x01\x01g\x01\x01\x01\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x01\
           \x07\0\0\0\0\0\0\0\x02\x01\x01c\x08\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x01",
-        "(1, 1):ab end g c:1",
+        "1-1:a=b end g c:1",
     ),
 ];
 
@@ -39,26 +41,45 @@ fn file(header: &str, value: &[u8]) -> Vec<u8> {
 }
 
 fn read(mut file: &[u8]) -> Result<String, ReadError> {
-    let (text, mut parts) = (|bytes: &[u8]| bytes.escape_ascii().to_string(), Vec::new());
+    let mut words = Vec::new();
     read_file::<ReadError>(&mut file, &mut |item| {
-        let Item::Part(part) = item else { return Ok(()) };
-        parts.push(match part {
-            Part::String(bytes) | Part::ListElement(bytes) | Part::SetMember(bytes) => text(bytes),
-            Part::Scored(member, score) => format!("{}={score}", text(member)),
-            Part::Field { name, value, deadline_ms } => {
-                format!("{}={}{}", text(name), text(value), deadline_ms.map(|ms| format!("@{ms}")).unwrap_or_default())
-            }
-            Part::Entry { id, items } => format!("{id:?}:{}", text(&items.concat())),
-            Part::StreamEnd { .. } => "end".to_owned(),
-            Part::Group { name, .. } => text(name),
-            Part::Consumer { name, pending, .. } => format!("{}:{}", text(name), pending.len()),
-            Part::Deduplication { seconds, count } => format!("{seconds}s*{count}"),
-            Part::Remembered { producer, message, id } => format!("{}/{}={id:?}", text(producer), text(message)),
-            Part::Unsupported(what) => what.to_owned(),
-        });
+        match item {
+            Item::Part(Part::Piece(piece)) => words.push(shown(&piece)),
+            Item::Part(Part::Unsupported(what)) => words.push(what.to_owned()),
+            _ => {}
+        }
         Ok(())
     })?;
-    Ok(parts.join(" "))
+    Ok(words.join(" "))
+}
+
+fn shown(piece: &Piece) -> String {
+    fn each<T>(all: &[T], show: impl Fn(&T) -> String) -> String {
+        all.iter().map(show).collect::<Vec<_>>().join(" ")
+    }
+    let text = |bytes: &Bytes| bytes.escape_ascii().to_string();
+    let field = |(name, value): &(Bytes, Bytes)| format!("{}={}", text(name), text(value));
+    match piece {
+        Piece::String { value, .. } => text(value),
+        Piece::Edit(Edit::Members(all) | Edit::List(ListEdit::Pushed(_, all))) => each(all, text),
+        Piece::Edit(Edit::Scores(all)) => each(all, |(member, score)| format!("{}={}", text(member), score.get())),
+        Piece::Edit(Edit::Fields(all)) => each(all, field),
+        Piece::Edit(Edit::FieldExpiry(name, Some(at_ms), _)) => format!("{}@{at_ms}", text(name)),
+        Piece::Edit(Edit::Stream(edit)) => match &**edit {
+            StreamEdit::Added(id, fields) => format!("{id}:{}", each(fields, field)),
+            StreamEdit::Last { .. } => "end".to_owned(),
+            StreamEdit::Group(name, _) => text(name),
+            StreamEdit::Deduplicated(seconds, count) => format!("{seconds}s*{count}"),
+            StreamEdit::Remembered(id, producer, message) => format!("{}/{}={id}", text(producer), text(message)),
+            other => panic!("no description has {other:?}"),
+        },
+        Piece::Stream(StreamPiece::Empty) => "empty".to_owned(),
+        Piece::Stream(StreamPiece::Consumer { name, pending, .. }) => format!("{}:{}", text(name), pending.len()),
+        Piece::Stream(StreamPiece::Counters { deduplication, .. }) => {
+            format!("{}+{}", deduplication.added_count, deduplication.repeated_count)
+        }
+        Piece::Edit(other) => panic!("no description has {other:?}"),
+    }
 }
 
 #[test]
@@ -67,7 +88,7 @@ fn old_and_foreign_encodings_are_read() {
         assert_eq!(read(&file("REDIS0012", value)).unwrap(), *expected);
     }
     let of_valkey = b"\x16\x02\x01a\x01b\x09\0\0\0\0\0\0\0\x01c\x01d\xff\xff\xff\xff\xff\xff\xff\xff";
-    assert_eq!(read(&file("VALKEY080", of_valkey)).unwrap(), "a=b@9 c=d");
+    assert_eq!(read(&file("VALKEY080", of_valkey)).unwrap(), "a=b c=d a@9");
     let newer = read(&file("REDIS0099", of_valkey)).unwrap_err();
     assert_eq!(newer.to_string(), "at offset 9: RDB version 99 is not supported");
 }
@@ -129,7 +150,7 @@ fn compressed_strings_share_the_budget_of_their_payload() {
 #[test]
 fn a_stream_cannot_have_removed_an_id_after_its_last_one() {
     let stream = |removed_ms| file("REDIS0012", &[19, 0, 0, 5, 0, 0, 0, removed_ms, 0, 1, 0]);
-    assert_eq!(read(&stream(5)).unwrap(), "end");
+    assert_eq!(read(&stream(5)).unwrap(), "empty end");
     assert!(read(&stream(6)).unwrap_err().to_string().ends_with("invalid end of a stream"));
 }
 

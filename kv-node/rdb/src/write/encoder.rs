@@ -10,26 +10,26 @@ use std::io::{self, Write};
 
 use crate::crc64_after;
 
-pub(super) struct Encoder<'a> {
+pub(crate) struct Encoder<'a> {
     out: &'a mut dyn Write,
     sum: u64,
 }
 
 impl<'a> Encoder<'a> {
-    pub(super) fn new(out: &'a mut dyn Write) -> Encoder<'a> {
+    pub(crate) fn new(out: &'a mut dyn Write) -> Encoder<'a> {
         Encoder { out, sum: 0 }
     }
 
-    pub(super) fn raw(&mut self, bytes: &[u8]) -> io::Result<()> {
+    pub(crate) fn raw(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.sum = crc64_after(self.sum, bytes);
         self.out.write_all(bytes)
     }
 
-    pub(super) fn byte(&mut self, byte: u8) -> io::Result<()> {
+    pub(crate) fn byte(&mut self, byte: u8) -> io::Result<()> {
         self.raw(&[byte])
     }
 
-    pub(super) fn length(&mut self, length: u64) -> io::Result<()> {
+    pub(crate) fn length(&mut self, length: u64) -> io::Result<()> {
         match length {
             0..0x40 => self.byte(length as u8),
             0x40..0x4000 => self.raw(&(0x4000 | length as u16).to_be_bytes()),
@@ -38,28 +38,38 @@ impl<'a> Encoder<'a> {
         }
     }
 
-    pub(super) fn lengths<const N: usize>(&mut self, lengths: [u64; N]) -> io::Result<()> {
+    pub(crate) fn lengths<const N: usize>(&mut self, lengths: [u64; N]) -> io::Result<()> {
         lengths.into_iter().try_for_each(|length| self.length(length))
     }
 
-    pub(super) fn string(&mut self, bytes: &[u8]) -> io::Result<()> {
+    pub(crate) fn string(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.length(bytes.len() as u64)?;
         self.raw(bytes)
     }
 
-    pub(super) fn time(&mut self, time_ms: u64) -> io::Result<()> {
+    /// Writes the number of the elements, and then each of them.
+    pub(crate) fn counted<T>(
+        &mut self,
+        mut elements: impl ExactSizeIterator<Item = T>,
+        write: impl Fn(&mut Self, T) -> io::Result<()>,
+    ) -> io::Result<()> {
+        self.length(elements.len() as u64)?;
+        elements.try_for_each(|element| write(self, element))
+    }
+
+    pub(crate) fn time(&mut self, time_ms: u64) -> io::Result<()> {
         self.raw(&i64::try_from(time_ms).unwrap_or(i64::MAX).to_le_bytes())
     }
 
     /// -1 stands for none.
-    pub(super) fn optional_time(&mut self, time_ms: Option<u64>) -> io::Result<()> {
+    pub(crate) fn optional_time(&mut self, time_ms: Option<u64>) -> io::Result<()> {
         match time_ms {
             Some(time_ms) => self.time(time_ms),
             None => self.raw(&(-1i64).to_le_bytes()),
         }
     }
 
-    pub(super) fn checksum(&mut self) -> io::Result<()> {
+    pub(crate) fn checksum(&mut self) -> io::Result<()> {
         self.out.write_all(&self.sum.to_le_bytes())
     }
 }

@@ -9,11 +9,11 @@ use std::io::{self, Write};
 use kv_store::{ReadView, Slots, Space, StoredValueRef, slot_of};
 
 use super::encoder::Encoder;
-use super::value::Encoding;
 use super::{
     Dialect, END, LIBRARY_PREFIX, Sizes, VERSION_OF_FUNCTIONS, VERSION_OF_SIZES, write_head, write_pair,
     write_selection,
 };
+use crate::types;
 
 /// What must be known of all shards before the first key is written.
 pub struct Plan {
@@ -41,7 +41,7 @@ impl Plan {
         let system = shard.space(Space::SYSTEM);
         self.libraries = system.prefix(LIBRARY_PREFIX).map(|(_, library)| library.value.to_vec()).collect();
         visit_keys(shard, slots, |space, _, stored| {
-            self.version = self.version.max(Encoding::of(stored, self.dialect)?.version());
+            self.version = self.version.max(types::encoding(stored, self.dialect).version);
             let sizes = self.sizes.entry(space).or_default();
             sizes.keys_count += 1;
             sizes.expiring_count += u64::from(stored.deadline_ms.is_some());

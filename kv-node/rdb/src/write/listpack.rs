@@ -10,7 +10,7 @@ use super::Dialect;
 const HEADER_BYTES: usize = 6;
 const END: u8 = 0xff;
 
-pub(super) struct Listpack {
+pub(crate) struct Listpack {
     bytes: Vec<u8>,
     /// The greatest number means that a reader has to count.
     count: u16,
@@ -18,11 +18,11 @@ pub(super) struct Listpack {
 }
 
 impl Listpack {
-    pub(super) fn new(dialect: Dialect) -> Listpack {
+    pub(crate) fn new(dialect: Dialect) -> Listpack {
         Listpack { bytes: vec![0; HEADER_BYTES], count: 0, dialect }
     }
 
-    pub(super) fn integer(&mut self, number: i64) {
+    pub(crate) fn integer(&mut self, number: i64) {
         let bytes = number.to_le_bytes();
         match number {
             0..0x80 => self.item(&bytes[..1], &[]),
@@ -34,7 +34,7 @@ impl Listpack {
         }
     }
 
-    pub(super) fn string(&mut self, text: &[u8]) {
+    pub(crate) fn string(&mut self, text: &[u8]) {
         let [first, second, third, fourth] = (text.len() as u32).to_le_bytes();
         match text.len() {
             0..0x40 => self.item(&[0x80 | first], text),
@@ -62,7 +62,7 @@ impl Listpack {
         self.count = self.count.saturating_add(1);
     }
 
-    pub(super) fn finish(mut self) -> Vec<u8> {
+    pub(crate) fn finish(mut self) -> Vec<u8> {
         self.bytes.push(END);
         let size = self.bytes.len() as u32;
         self.bytes[..4].copy_from_slice(&size.to_le_bytes());

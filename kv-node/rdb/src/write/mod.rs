@@ -10,18 +10,17 @@
 //! one that can hold its data. Nothing is compressed. A file is written key by key and element by
 //! element, so it needs no memory beyond its view.
 
-mod encoder;
+pub(crate) mod encoder;
 pub mod joined;
-mod listpack;
-mod stream;
-mod value;
+pub(crate) mod listpack;
 
 use std::io::{self, Write};
 
-use kv_store::{ReadView, Space, StoredValueRef, StreamRef};
+use kv_store::{ReadView, Space, StoredValueRef};
 
 use self::encoder::Encoder;
-use self::value::Encoding;
+use crate::types;
+pub use crate::types::stream::write::has_deduplication;
 
 /// Function libraries are stored in the system space, under this and their name.
 pub const LIBRARY_PREFIX: &[u8] = b"function:";
@@ -36,7 +35,7 @@ const END: u8 = 255;
 const VERSION_OF_SIZES: u16 = 7;
 const VERSION_OF_FUNCTIONS: u16 = 10;
 /// Valkey's own versions begin here, and their files have another magic.
-const VERSION_OF_VALKEY: u16 = 80;
+pub(crate) const VERSION_OF_VALKEY: u16 = 80;
 
 /// The server that will load the data. They differ in field TTLs, in the idempotency keys of
 /// streams, and in a detail of listpacks.
@@ -82,7 +81,7 @@ impl Snapshot {
         for (space, _) in self.view.spaces().filter(|(space, _)| self.has_keys && *space != Space::SYSTEM) {
             let mut sizes = Sizes::default();
             for (_, stored) in &self.view.space(space) {
-                version = version.max(Encoding::of(stored, self.dialect)?.version());
+                version = version.max(types::encoding(stored, self.dialect).version);
                 sizes.keys_count += 1;
                 sizes.expiring_count += u64::from(stored.deadline_ms.is_some());
             }
@@ -126,10 +125,9 @@ fn write_pair(out: &mut Encoder<'_>, key: &[u8], stored: StoredValueRef<'_>, dia
         out.byte(EXPIRY_TIME)?;
         out.time(deadline_ms)?;
     }
-    let encoding = Encoding::of(stored, dialect)?;
-    out.byte(encoding as u8)?;
+    out.byte(types::encoding(stored, dialect).code)?;
     out.string(key)?;
-    encoding.write(out, stored, dialect)
+    types::write(out, stored, dialect)
 }
 
 /// The sources of libraries as `FUNCTION DUMP` returns them.
@@ -146,20 +144,18 @@ pub fn libraries_payload<'a>(sources: impl Iterator<Item = &'a [u8]>) -> io::Res
 }
 
 /// The value of a pair as `DUMP` returns it.
-pub fn payload(stored: StoredValueRef<'_>, dialect: Dialect) -> io::Result<Vec<u8>> {
-    let encoding = Encoding::of(stored, dialect)?;
+pub fn payload(stored: StoredValueRef<'_>, dialect: Dialect) -> Vec<u8> {
     let mut bytes = Vec::new();
-    let out = &mut Encoder::new(&mut bytes);
-    out.byte(encoding as u8)?;
-    encoding.write(out, stored, dialect)?;
-    out.raw(&encoding.version().to_le_bytes())?;
-    out.checksum()?;
-    Ok(bytes)
+    write_payload(&mut Encoder::new(&mut bytes), stored, dialect).expect("a vector takes all bytes");
+    bytes
 }
 
-/// Whether a value has idempotency keys or settings for them, which only [`Dialect::Redis8`] holds.
-pub fn has_deduplication(stored: StoredValueRef<'_>) -> bool {
-    StreamRef::of(Some(stored)).is_ok_and(|stream| stream.deduplication().is_some())
+fn write_payload(out: &mut Encoder<'_>, stored: StoredValueRef<'_>, dialect: Dialect) -> io::Result<()> {
+    let encoding = types::encoding(stored, dialect);
+    out.byte(encoding.code)?;
+    types::write(out, stored, dialect)?;
+    out.raw(&encoding.version.to_le_bytes())?;
+    out.checksum()
 }
 
 /// The version of a file that begins with these bytes.

@@ -5,6 +5,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use kv_node_rdb::fetch::Scope;
 use kv_node_resp::Frame;
 
 use super::digest::{Depth, Digest, Knows, absent, digests};
@@ -198,20 +199,26 @@ impl<'a> Comparer<'a> {
             let database = chunk[0].0;
             let horizon_ms = now_ms() + EXPIRY_MARGIN_MS;
             let names: Vec<Bytes> = chunk.iter().map(|(_, name)| name.clone()).collect();
+            let scope_for = |all: &[(Primary, Knows)]| Scope {
+                depth,
+                horizon_ms,
+                has_counters: all.iter().all(|(_, knows)| knows.deadlines),
+            };
             let mut theirs = self.on_redis(|all| {
+                let scope = scope_for(all);
                 let mut theirs = BTreeMap::new();
                 for (primary, knows) in all {
                     let own: Vec<Bytes> = names.iter().filter(|name| primary.has(name)).cloned().collect();
-                    let digests = digests(&mut primary.client, *knows, (database, &own), depth, horizon_ms)?;
+                    let digests = digests(&mut primary.client, *knows, (database, &own), scope)?;
                     theirs.extend(own.into_iter().zip(digests));
                 }
                 Ok(theirs)
             })?;
+            let scope = scope_for(&self.primaries);
             let mut ours = BTreeMap::new();
             for lane in host.target().lanes() {
                 let own: Vec<Bytes> = names.iter().filter(|name| lane.has(name)).cloned().collect();
-                let digests =
-                    lane.retry(|client| digests(client, Knows::of_cluster(), (database, &own), depth, horizon_ms))?;
+                let digests = lane.retry(|client| digests(client, Knows::of_cluster(), (database, &own), scope))?;
                 ours.extend(own.into_iter().zip(digests));
             }
             let tolerance_ms =

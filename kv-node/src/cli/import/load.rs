@@ -6,7 +6,7 @@ use std::io::Read;
 use bytes::Bytes;
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use kv_node_rdb::held::Hold;
-use kv_node_rdb::ops::{Builder, Unfit, pending_bytes};
+use kv_node_rdb::ops::{Builder, Unfit, data_bytes, is_for_idempotency, is_whole, pending_bytes_of};
 use kv_node_rdb::read::{Item, Part, Payload, read_file};
 use kv_node_resp::{Oversized, REQUEST_BYTES_MAX};
 use kv_server::command::catalog;
@@ -14,7 +14,7 @@ use kv_store::{KEY_OVERHEAD_BYTES, Space};
 
 use super::error::Error;
 use super::parser::Parser;
-use super::rewrite::{Rewritten, is, rewrite};
+use super::rewrite::{Rewritten, is, is_removal, rewrite};
 use super::sorter::Sorter;
 use super::target::Target;
 use super::{now_ms, shown};
@@ -94,8 +94,8 @@ pub(super) struct Loader {
     /// The numbers of keys that do not fit. A merge needs them from the check of its file.
     pub(super) unfit_keys: BTreeSet<u64>,
     listed: BTreeSet<String>,
-    /// The strings of a snapshot that the target has not got yet.
-    strings: Sorter,
+    /// The whole values of a snapshot that the target has not got yet.
+    values: Sorter,
     parser: Option<Parser>,
     /// The keys that commands have named, if those are wanted.
     pub(super) changed: Option<Keys>,
@@ -113,7 +113,7 @@ impl Loader {
     /// Loads an RDB file, and returns its length.
     pub(super) fn snapshot(&mut self, source: &mut dyn Read) -> Result<u64, Error> {
         let began_ms = self.options.began_ms.unwrap_or_else(now_ms);
-        self.strings = Sorter::default();
+        self.values = Sorter::default();
         let length = read_file(source, &mut |item| match item {
             Item::Key { database, name, deadline_ms } => {
                 let is_expired = deadline_ms.is_some_and(|deadline_ms| deadline_ms <= began_ms);
@@ -125,7 +125,7 @@ impl Loader {
                 self.key_bytes = (!is_expired).then_some(name.len() as u64 + KEY_OVERHEAD_BYTES);
                 self.begin_key(database, name, deadline_ms, self.options.merges)
             }
-            Item::Part(Part::String(value)) if self.target.is_some() && !self.options.merges => self.string(value),
+            Item::Part(part) if is_whole(&part) && self.target.is_some() && !self.options.merges => self.whole(part),
             Item::Part(part) => self.part(part),
             Item::KeyEnd => self.end_snapshot_key(),
             Item::Library(text) => {
@@ -151,13 +151,12 @@ impl Loader {
             Item::Property { .. } => Ok(()),
             Item::Unsupported(what) => self.unfit(format!("{what} is not supported")),
         })?;
-        self.pass_on_strings().map(|()| length)
+        self.pass_on_values().map(|()| length)
     }
 
     /// Loads a command of an AOF or a replication stream. Returns whether it concerns data.
     pub(super) fn command(&mut self, command: Vec<Bytes>) -> Result<bool, Error> {
-        let is_removal = ["DEL", "UNLINK", "HDEL"].iter().any(|name| is(&command[0], name));
-        self.tally.removals_count += u64::from(is_removal);
+        self.tally.removals_count += u64::from(is_removal(&command[0]));
         match rewrite(command, now_ms(), self.options.hold) {
             Rewritten::Nothing => return Ok(false),
             Rewritten::Select(database) => {
@@ -256,47 +255,43 @@ impl Loader {
         if replaces { self.build(Builder::remove) } else { Ok(()) }
     }
 
-    /// The value of a key of a snapshot, which no other op concerns.
-    fn string(&mut self, value: &[u8]) -> Result<(), Error> {
-        self.key_bytes = self.key_bytes.map(|bytes| bytes + value.len() as u64);
-        let mut strings = std::mem::take(&mut self.strings);
+    /// The whole value of a key of a snapshot, which no other op concerns.
+    fn whole(&mut self, part: Part<'_>) -> Result<(), Error> {
+        self.count_bytes(&part);
+        let mut values = std::mem::take(&mut self.values);
         let built = self.build(|key| {
-            key.add(Part::String(value))?;
-            let op = key.take_ops().next().expect("a string is one op");
-            strings.add(key.place(), op);
+            key.add(part)?;
+            let op = key.take_ops().next().expect("a whole value is one op");
+            values.add(key.place(), op);
             Ok(())
         });
-        self.strings = strings;
-        if self.strings.is_full() { built.and_then(|()| self.pass_on_strings()) } else { built }
+        self.values = values;
+        if self.values.is_full() { built.and_then(|()| self.pass_on_values()) } else { built }
     }
 
-    fn pass_on_strings(&mut self) -> Result<(), Error> {
+    fn pass_on_values(&mut self) -> Result<(), Error> {
         let Some(target) = &mut self.target else { return Ok(()) };
-        self.strings.take().try_for_each(|op| target.add_op(op))
+        self.values.take().try_for_each(|op| target.add_op(op))
     }
 
     fn part(&mut self, part: Part<'_>) -> Result<(), Error> {
-        if part.is_for_idempotency() {
-            return self.part_for_idempotency(part);
-        }
-        let part_bytes = match part {
-            Part::String(bytes) | Part::ListElement(bytes) | Part::SetMember(bytes) | Part::Scored(bytes, _) => {
-                bytes.len()
-            }
-            Part::Field { name, value, .. } => name.len() + value.len(),
-            Part::Entry { items, .. } => items.iter().map(|item| item.len()).sum(),
-            _ => 0,
+        let stored_bytes = match &part {
+            Part::Piece(piece) if is_for_idempotency(piece) => return self.part_for_idempotency(part),
+            Part::Piece(piece) => pending_bytes_of(piece),
+            Part::Unsupported(_) => 0,
         };
-        self.key_bytes = self.key_bytes.map(|bytes| bytes + part_bytes as u64);
-        let stored_bytes = match part {
-            Part::Consumer { group, name, pending, .. } => pending_bytes(group, name, pending.len()),
-            _ => 0,
-        };
+        self.count_bytes(&part);
         self.build(|key| key.add(part))?;
         if let (Some(target), Some(_)) = (&mut self.target, &self.key) {
             target.count_pending(stored_bytes);
         }
         Ok(())
+    }
+
+    fn count_bytes(&mut self, part: &Part<'_>) {
+        if let (Some(bytes), Part::Piece(piece)) = (&mut self.key_bytes, part) {
+            *bytes += data_bytes(piece) as u64;
+        }
     }
 
     fn part_for_idempotency(&mut self, part: Part<'_>) -> Result<(), Error> {

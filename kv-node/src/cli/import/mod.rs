@@ -23,7 +23,6 @@ mod load;
 mod notices;
 mod parser;
 mod pause;
-mod producers;
 mod rewrite;
 mod scan;
 mod settings;

@@ -108,6 +108,11 @@ fn try_rewrite(name: &[u8], mut command: Vec<Bytes>, clock: Clock) -> Option<Rew
     Some(Rewritten::Commands(vec![command]))
 }
 
+/// Whether Redis may have sent a command of this name for an expiry or an eviction.
+pub(super) fn is_removal(name: &[u8]) -> bool {
+    ["DEL", "UNLINK", "HDEL"].iter().any(|removal| is(name, removal))
+}
+
 pub(super) fn is(word: &[u8], keyword: &str) -> bool {
     word.eq_ignore_ascii_case(keyword.as_bytes())
 }

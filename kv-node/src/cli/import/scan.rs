@@ -212,7 +212,7 @@ impl<'a> Copier<'a> {
                 client.call(&["SELECT", &self.loader.database.to_string()])?;
                 let mut encoded = Vec::new();
                 for key in &own {
-                    [knows.expiry_command(), knows.dump_command]
+                    [knows.expiry_command(), knows.server.dump_command]
                         .iter()
                         .for_each(|name| encode_request(&[name.as_bytes(), key], &mut encoded));
                 }

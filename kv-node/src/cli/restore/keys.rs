@@ -1,16 +1,16 @@
 //! `kv-node restore --into`: copies some keys of a saved state into a running cluster.
 //!
-//! Each key appears whole or not at all. A collection is built under a temporary name, in pieces
-//! that keep requests small, and then renamed.
+//! Each key appears whole or not at all. A collection is built under a temporary name, with small
+//! requests, and then renamed.
 
 use std::thread;
 
+use kv_node_rdb::commands::{Command, KeyCommands, Receiver, has_expired, signed, text};
 use kv_node_resp::Frame;
 use kv_server::backend::wall_clock_ms;
 use kv_server::node::replication::levels::TOO_NEW;
-use kv_store::{
-    HashRef, Kind, ListRef, ReadView, SetRef, Slots, SortedSetRef, Space, StoredValueRef, StreamId, StreamRef, slot_of,
-};
+use kv_store::description::{Extent, describe};
+use kv_store::{ReadView, Slots, Space, StoredValueRef, slot_of};
 use parking_lot::Mutex;
 
 use super::router::{Route, Router};
@@ -20,11 +20,10 @@ use crate::cli::remote::client::{Client, ClientError};
 /// Threads that write at once, so that their writes share syncs.
 const THREADS_COUNT: usize = 16;
 /// A request ends after about so many bytes, or arguments.
-const PIECE_BYTES: usize = 1 << 20;
-const PIECE_WORDS_COUNT: usize = 4096;
+const REQUEST_BYTES: usize = 1 << 20;
+const REQUEST_WORDS_COUNT: usize = 4096;
 /// A temporary key that an interrupted restore leaves behind expires after this time.
 const TEMPORARY_MS: u64 = 24 * 3600 * 1000;
-const OF_ITS_KIND: &str = "the pair is of this kind";
 const LOST: &str = "the temporary key was evicted or deleted while it was built";
 
 type Words = Vec<Vec<u8>>;
@@ -65,7 +64,7 @@ impl Transfer<'_> {
         let next = || if copied.lock().failure.is_some() { None } else { pairs.lock().next() };
         let work = || {
             while let Some((space, (key, stored))) = next() {
-                let fate = self.copy(self.router.route(space, slot_of(key)), key, stored);
+                let fate = self.copy(space, key, stored);
                 let mut copied = copied.lock();
                 match fate {
                     Ok(Fate::Restored) => copied.restored += 1,
@@ -78,24 +77,22 @@ impl Transfer<'_> {
         thread::scope(|scope| (0..THREADS_COUNT).for_each(|_| drop(scope.spawn(work))));
     }
 
-    fn copy(&self, route: Route<'_>, key: &[u8], stored: StoredValueRef<'_>) -> Result<Fate, ClientError> {
+    fn copy(&self, space: Space, key: &[u8], stored: StoredValueRef<'_>) -> Result<Fate, ClientError> {
         if stored.is_expired(wall_clock_ms()) {
             return Ok(Fate::Expired);
         }
-        if stored.kind() == Kind::String {
-            let deadline = stored.deadline_ms.map(text);
-            let mut request = vec![b"SET", key, stored.value];
-            request.extend(deadline.iter().flat_map(|deadline| [&b"PXAT"[..], deadline]));
-            request.extend((!self.replaces).then_some(&b"NX"[..]));
-            return Ok(if route.call(&request)? == Frame::Null { Fate::Kept } else { Fate::Restored });
+        let route = self.router.route(space, slot_of(key));
+        if let [request] = &requests(space, key, stored, |key| _ = key.add_at_once(stored, !self.replaces))[..] {
+            return Ok(if route.call(&request.words)? == Frame::Null { Fate::Kept } else { Fate::Restored });
         }
         if !self.replaces && route.call(&[b"EXISTS", key])? != Frame::Integer(0) {
             return Ok(Fate::Kept);
         }
         let temporary = temporary::name(self.prefix, key);
-        let mut builder = Builder { route, key: &temporary, expires: false };
-        let fate =
-            builder.build(stored).and_then(|()| route.run(|client| self.publish(client, &temporary, key, stored)));
+        let mut builder = Builder { route, key: &temporary, expires: false, waiting: None };
+        let fate = builder
+            .build(space, stored)
+            .and_then(|()| route.run(|client| self.publish(client, &temporary, key, stored)));
         if !matches!(fate, Ok(Fate::Restored)) {
             // If this fails too, the key expires.
             let _ = route.call(&[&b"DEL"[..], &temporary]);
@@ -116,7 +113,7 @@ impl Transfer<'_> {
         if client.call(&[b"PTTL", from])? == Frame::Integer(-1) {
             return Err(refused(LOST));
         }
-        let deadline = stored.deadline_ms.map(text);
+        let deadline = stored.deadline_ms.map(signed);
         let expire: Vec<&[u8]> = match &deadline {
             Some(deadline) => vec![b"PEXPIREAT", from, deadline],
             None => vec![b"PERSIST", from],
@@ -132,7 +129,7 @@ impl Transfer<'_> {
         match &replies[..] {
             [found, Frame::Error(text)] if text == "ERR no such key" => {
                 // If the key was still there, its expiry time has removed it.
-                let is_expired = *found == Frame::Integer(1) || has_expired(stored);
+                let is_expired = *found == Frame::Integer(1) || has_expired(stored, wall_clock_ms());
                 if is_expired { Ok(Fate::Expired) } else { Err(refused(LOST)) }
             }
             [Frame::Error(text), _] | [_, Frame::Error(text)] => Err(refused(text)),
@@ -143,18 +140,71 @@ impl Transfer<'_> {
     }
 }
 
-/// Whether the expiry time of a key has passed, or those of all its fields.
-fn has_expired(stored: StoredValueRef<'_>) -> bool {
-    let now_ms = wall_clock_ms();
-    if stored.kind() != Kind::Hash || stored.is_expired(now_ms) {
-        return stored.is_expired(now_ms);
-    }
-    let hash = HashRef::of(Some(stored)).expect(OF_ITS_KIND);
-    hash.iter().all(|(field, _)| matches!(hash.get_with_expiry(field), Some((_, Some(at_ms))) if at_ms <= now_ms))
+/// A [`Command`] that owns its words.
+struct Request {
+    words: Words,
+    /// How many of the words, at their end, are elements.
+    elements_count: usize,
+    bytes: usize,
+    fallback: Option<Words>,
 }
 
-fn text(value: impl ToString) -> Vec<u8> {
-    value.to_string().into_bytes()
+/// The requests that `make` gives for a key that is to get the value `source`.
+fn requests(
+    space: Space,
+    key: &[u8],
+    source: StoredValueRef<'_>,
+    make: impl FnOnce(&mut KeyCommands<'_>),
+) -> Vec<Request> {
+    let mut all = Vec::new();
+    let out = &mut |command: Command<'_>| all.push(Request::of(command));
+    make(&mut KeyCommands { out, receiver: Receiver::Cluster { source, now_ms: wall_clock_ms() }, space, key });
+    all
+}
+
+impl Request {
+    fn of(Command { words, elements, fallback, .. }: Command<'_>) -> Request {
+        Request {
+            words: words.iter().chain(elements).map(|word| word.to_vec()).collect(),
+            elements_count: elements.len(),
+            bytes: elements.iter().map(|element| element.len()).sum(),
+            fallback: fallback.map(|words| words.iter().map(|word| word.to_vec()).collect()),
+        }
+    }
+
+    /// The words before its elements.
+    fn start(&self) -> &[Vec<u8>] {
+        &self.words[..self.words.len() - self.elements_count]
+    }
+
+    /// Whether it can take the elements of the next request too.
+    fn can_join(&self, next: &Request) -> bool {
+        self.elements_count > 0
+            && next.elements_count > 0
+            && self.start() == next.start()
+            && self.bytes + next.bytes <= REQUEST_BYTES
+            && self.elements_count + next.elements_count <= REQUEST_WORDS_COUNT
+    }
+
+    fn join(&mut self, mut next: Request) {
+        self.words.extend(next.words.split_off(next.start().len()));
+        self.elements_count += next.elements_count;
+        self.bytes += next.bytes;
+    }
+
+    fn send(&self, route: Route<'_>) -> Result<(), ClientError> {
+        let reply = route.call(&self.words);
+        let (Err(ClientError::Refused { text, .. }), Some(fallback)) = (&reply, &self.fallback) else {
+            return reply.map(drop);
+        };
+        let is_unknown = text.starts_with("ERR unknown command") || text == TOO_NEW;
+        match &fallback[..] {
+            [] if is_unknown => Ok(()),
+            // Data is not left out for want of a permission.
+            [_, ..] if is_unknown || text.starts_with("NOPERM") => route.call(fallback).map(drop),
+            _ => reply.map(drop),
+        }
+    }
 }
 
 /// Builds a collection under a temporary key.
@@ -163,109 +213,35 @@ struct Builder<'a> {
     key: &'a [u8],
     /// Whether that key has its TTL.
     expires: bool,
+    /// The last request, which may still get more elements.
+    waiting: Option<Request>,
 }
 
 impl Builder<'_> {
-    fn build(&mut self, stored: StoredValueRef<'_>) -> Result<(), ClientError> {
-        let kind = stored.kind();
-        let stored = Some(stored);
-        match kind {
-            Kind::Hash => self.hash(HashRef::of(stored).expect(OF_ITS_KIND)),
-            Kind::List => {
-                let list = ListRef::of(stored).expect(OF_ITS_KIND);
-                self.add("RPUSH", list.range(0..list.len()).map(|element| vec![element.to_vec()]))
-            }
-            Kind::Set => self.add("SADD", SetRef::of(stored).expect(OF_ITS_KIND).iter().map(|one| vec![one.to_vec()])),
-            Kind::SortedSet => {
-                let set = SortedSetRef::of(stored).expect(OF_ITS_KIND);
-                let members = set.range(0..set.len());
-                self.add(
-                    "ZADD",
-                    members.map(|(member, score)| vec![text(format!("{:e}", score.get())), member.to_vec()]),
-                )
-            }
-            Kind::Stream => self.stream(StreamRef::of(stored).expect(OF_ITS_KIND)),
-            _ => unreachable!("strings need no temporary key"),
-        }
+    fn build(&mut self, space: Space, mut stored: StoredValueRef<'_>) -> Result<(), ClientError> {
+        // The key gets its own expiry time with its name.
+        stored.deadline_ms = None;
+        describe(stored, Extent::Whole, &mut |piece| {
+            let all = requests(space, self.key, stored, |key| key.add_piece(&piece));
+            all.into_iter().try_for_each(|request| self.add(request))
+        })?;
+        self.send_waiting()
     }
 
-    fn hash(&mut self, hash: HashRef<'_>) -> Result<(), ClientError> {
-        self.add("HSET", hash.iter().map(|(field, value)| vec![field.to_vec(), value.to_vec()]))?;
-        for (field, _) in hash.iter() {
-            if let Some((_, Some(deadline_ms))) = hash.get_with_expiry(field) {
-                self.call("HPEXPIREAT", vec![text(deadline_ms), text("FIELDS"), text(1), field.to_vec()])?;
+    fn add(&mut self, request: Request) -> Result<(), ClientError> {
+        match &mut self.waiting {
+            Some(waiting) if waiting.can_join(&request) => waiting.join(request),
+            _ => {
+                self.send_waiting()?;
+                self.waiting = Some(request);
             }
         }
         Ok(())
     }
 
-    fn stream(&mut self, stream: StreamRef<'_>) -> Result<(), ClientError> {
-        let all = || StreamId { ms: 0, sequence: 0 }..=StreamId::MAX;
-        if stream.is_empty() {
-            // No command creates an empty stream alone.
-            self.call("XGROUP CREATE", vec![text("temporary"), text(0), text("MKSTREAM")])?;
-            self.call("XGROUP DESTROY", vec![text("temporary")])?;
-        }
-        for entry in stream.range(all()) {
-            let fields = entry.fields().flat_map(|(field, value)| [field.to_vec(), value.to_vec()]);
-            self.call("XADD", [text(entry.id)].into_iter().chain(fields).collect())?;
-        }
-        let last = stream.last_id();
-        let added = stream.added_count();
-        let removed = stream.greatest_removed();
-        self.call("XSETID", vec![text(last), text("ENTRIESADDED"), text(added), text("MAXDELETEDID"), text(removed)])?;
-        for group in stream.groups() {
-            let name = group.name.to_vec();
-            let read = group.read_count.map_or_else(|| text(-1), text);
-            self.call("XGROUP CREATE", vec![name.clone(), text(group.last_delivered), text("ENTRIESREAD"), read])?;
-            for consumer in stream.consumers(group.name) {
-                self.call("XGROUP CREATECONSUMER", vec![name.clone(), consumer.name.to_vec()])?;
-            }
-            for pending in stream.pending(group.name, all()) {
-                let mut words = vec![name.clone(), pending.consumer.to_vec(), text(0), text(pending.id)];
-                words.extend([text("TIME"), text(pending.delivered_ms), text("FORCE"), text("JUSTID")]);
-                words.extend([text("RETRYCOUNT"), text(pending.deliveries_count)]);
-                self.call("XCLAIM", words)?;
-            }
-        }
-        self.idempotency_keys(stream)
-    }
-
-    fn idempotency_keys(&mut self, stream: StreamRef<'_>) -> Result<(), ClientError> {
-        let Some(settings) = stream.deduplication() else { return Ok(()) };
-        let options = vec![text("IDMP-DURATION"), text(settings.seconds), text("IDMP-MAXSIZE"), text(settings.count)];
-        self.call("XCFGSET", options)?;
-        for (once, id) in stream.remembered().filter(|(_, id)| !settings.has_expired(*id, wall_clock_ms())) {
-            let command = if stream.get(id).is_some() { "XIDMPRECORD" } else { "KV.XIDMPRECORD" };
-            match self.call(command, vec![once.producer.to_vec(), once.message.to_vec(), text(id)]) {
-                // A cluster with nodes of release 0.1.3 cannot be given the key of a deleted entry.
-                Err(ClientError::Refused { text, .. })
-                    if text.starts_with("ERR unknown command") || text == TOO_NEW => {}
-                other => other?,
-            }
-        }
-        Ok(())
-    }
-
-    /// Sends elements, many in one request.
-    fn add(&mut self, command: &str, elements: impl Iterator<Item = Words>) -> Result<(), ClientError> {
-        let mut words = Words::new();
-        let mut bytes = 0;
-        for element in elements {
-            let more: usize = element.iter().map(Vec::len).sum();
-            if !words.is_empty() && (bytes + more > PIECE_BYTES || words.len() >= PIECE_WORDS_COUNT) {
-                self.call(command, std::mem::take(&mut words))?;
-                bytes = 0;
-            }
-            bytes += more;
-            words.extend(element);
-        }
-        if words.is_empty() { Ok(()) } else { self.call(command, words) }
-    }
-
-    fn call(&mut self, command: &str, arguments: Words) -> Result<(), ClientError> {
-        let request: Words = command.split(' ').map(text).chain([self.key.to_vec()]).chain(arguments).collect();
-        self.route.call(&request)?;
+    fn send_waiting(&mut self) -> Result<(), ClientError> {
+        let Some(request) = self.waiting.take() else { return Ok(()) };
+        request.send(self.route)?;
         if !std::mem::replace(&mut self.expires, true) {
             self.route.call(&[b"PEXPIRE", self.key, &text(TEMPORARY_MS)])?;
         }

@@ -61,5 +61,5 @@ pub(super) fn serialize(stored: StoredValueRef<'_>, dialect: Dialect) -> Result<
     if stored.size_bytes() > REDIS_VALUE_BYTES_MAX as u64 {
         return Err(CommandError::other("ERR the value is too large to be serialized: save an RDB file instead"));
     }
-    payload(stored, dialect).map(Bytes::from).map_err(|error| CommandError::other(format!("ERR {error}")))
+    Ok(payload(stored, dialect).into())
 }

@@ -9,6 +9,7 @@ use kv_node_rdb::read::{Cause, Part, Payload, ReadError};
 use kv_node_resp::Frame;
 use kv_node_util::blocking::block;
 use kv_repl::COMMAND_BYTES_MAX;
+use kv_store::description::Piece;
 use kv_store::{Condition, Expiry, Op, OpError, Origin, Outcome, Space, VALUE_BYTES_MAX};
 
 use crate::command::args::Arguments;
@@ -79,7 +80,7 @@ fn restore(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandErro
     }
     let key = request[1].clone();
     let payload = request[3].clone();
-    let keeps_ids = client.node.replication.has(Feature::Redis8Commands);
+    let level = known_level(client);
     let parsed = deadline(&request[2], is_absolute).and_then(|deadline| {
         let checked = Payload::new(&payload).ok_or(CommandError::other(BAD_CHECKSUM))?;
         Ok((deadline, checked.is_string().then(|| string(checked)).transpose()?))
@@ -92,18 +93,23 @@ fn restore(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandErro
         }
         Ok((deadline, None)) => {
             let bytes_max = (EXPANSION_MAX * payload.len() + SMALL_BYTES_MAX).min(VALUE_BYTES_MAX);
-            let parse = || collection(&key, deadline, &payload, keeps_ids, bytes_max);
+            let parse = || collection(&key, deadline, &payload, level, bytes_max);
             match if payload.len() > SMALL_BYTES_MAX { block(parse) } else { parse() } {
-                Err(limit) if limit.is_limit() => {
-                    Ok(derive(client.database, key, deadline, payload, keeps_ids, replaces))
-                }
+                Err(limit) if limit.is_limit() => Ok(derive(client.database, key, deadline, payload, level, replaces)),
                 Err(error) => refuse(key, error, replaces),
                 Ok(ops) => rebuild(&key, decode_all(&ops)?, replaces)
-                    .or_else(|_| Ok(derive(client.database, key.clone(), deadline, payload, keeps_ids, replaces))),
+                    .or_else(|_| Ok(derive(client.database, key.clone(), deadline, payload, level, replaces))),
             }
         }
         Err(error) => refuse(key, error, replaces),
     }
+}
+
+/// The level that the cluster certainly has, among those that differ in what a value can keep.
+fn known_level(client: &Client) -> u16 {
+    let features = [Feature::PortableIdempotency, Feature::Redis8Commands];
+    let newest = features.into_iter().find(|feature| client.node.replication.has(*feature));
+    newest.unwrap_or(Feature::NewerCommands).level()
 }
 
 fn rebuild(key: &[u8], ops: Vec<Op<'_>>, replaces: bool) -> Result<Action, CommandError> {
@@ -119,12 +125,12 @@ fn refuse(key: Bytes, error: CommandError, replaces: bool) -> Result<Action, Com
     Ok(Action::read(1, move |view| view.get(&key).map_or_else(|| error.into_frame(), |_| busy())))
 }
 
-fn derive(space: Space, key: Bytes, deadline: Expiry, payload: Bytes, keeps_ids: bool, replaces: bool) -> Action {
+fn derive(space: Space, key: Bytes, deadline: Expiry, payload: Bytes, level: u16, replaces: bool) -> Action {
     Action::derive(space, move |view| {
         if !replaces && view.get(&key).is_some() {
             return Ok((Vec::new(), busy()));
         }
-        let ops = collection(&key, deadline, &payload, keeps_ids, COMMAND_BYTES_MAX)?;
+        let ops = collection(&key, deadline, &payload, level, COMMAND_BYTES_MAX)?;
         Ok((Action::encode_rebuild(space, &key, Origin::Restore, decode_all(&ops)?)?, Frame::OK))
     })
 }
@@ -146,11 +152,11 @@ fn deadline(ttl: &[u8], is_absolute: bool) -> Result<Expiry, CommandError> {
     }
 }
 
-fn string(payload: Payload<'_>) -> Result<Vec<u8>, CommandError> {
-    let mut value = Vec::new();
+fn string(payload: Payload<'_>) -> Result<Bytes, CommandError> {
+    let mut value = Bytes::new();
     let read = payload.read_within(VALUE_BYTES_MAX as u64, &mut |part| match part {
-        Part::String(bytes) if bytes.len() <= VALUE_BYTES_MAX => {
-            value.extend_from_slice(bytes);
+        Part::Piece(Piece::String { value: bytes, .. }) if bytes.len() <= VALUE_BYTES_MAX => {
+            value = bytes;
             Ok(())
         }
         _ => Err(CommandError::other(BAD_FORMAT)),
@@ -159,16 +165,15 @@ fn string(payload: Payload<'_>) -> Result<Vec<u8>, CommandError> {
     read.map(|()| value).map_err(|_| CommandError::other(BAD_FORMAT))
 }
 
-/// The ops that build the collection in a payload under an absent key. Unless it `keeps_ids`, a
-/// stream has no idempotency keys.
+/// The ops that build the collection in a payload under an absent key, in a store at `level`.
 fn collection(
     key: &[u8],
     deadline: Expiry,
     payload: &[u8],
-    keeps_ids: bool,
+    level: u16,
     bytes_max: usize,
 ) -> Result<Vec<Bytes>, CommandError> {
-    let mut builder = Builder::new(Space::ZERO, key, deadline);
+    let mut builder = Builder::new(Space::ZERO, key, deadline, level);
     let mut ops = Vec::new();
     let mut bytes = 0;
     let mut is_empty = true;
@@ -181,9 +186,7 @@ fn collection(
         PACKED_FACTOR_MAX * bytes_max as u64,
         &mut |part| {
             is_empty = false;
-            if keeps_ids || !part.is_for_idempotency() {
-                builder.add(part)?;
-            }
+            builder.add(part)?;
             take_ops(&mut builder)
         },
     )?;

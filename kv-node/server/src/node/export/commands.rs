@@ -1,8 +1,8 @@
 //! Commands for a Redis replica, as bytes.
 
-use std::fmt::Display;
-
 use bytes::{BufMut, Bytes, BytesMut};
+use kv_node_rdb::commands::{Command, KeyCommands, Receiver, text};
+use kv_node_rdb::write::Dialect;
 use kv_node_resp::Frame;
 use kv_store::Space;
 
@@ -23,11 +23,6 @@ pub(super) struct Start {
     count: u64,
 }
 
-/// A number or an id as an argument.
-pub(super) fn text(value: impl Display) -> Vec<u8> {
-    value.to_string().into_bytes()
-}
-
 impl Commands {
     pub(super) fn bytes(&self) -> usize {
         self.bytes.len()
@@ -39,15 +34,25 @@ impl Commands {
 
     /// Adds a command on this database.
     pub(super) fn add(&mut self, space: Space, words: &[&[u8]]) {
-        self.add_with(space, words, &[] as &[&[u8]]);
+        self.add_command(Command { space, words, elements: &[], fallback: None });
     }
 
-    /// The same for a command that ends with a list.
-    pub(super) fn add_with(&mut self, space: Space, words: &[&[u8]], list: &[impl AsRef<[u8]>]) {
+    /// Adds the commands that `make` gives for one key.
+    pub(super) fn add_for_key(
+        &mut self,
+        (space, key): (Space, &[u8]),
+        dialect: Dialect,
+        make: impl FnOnce(&mut KeyCommands<'_>),
+    ) {
+        let out = &mut |command: Command<'_>| self.add_command(command);
+        make(&mut KeyCommands { out, receiver: Receiver::Replica(dialect), space, key });
+    }
+
+    fn add_command(&mut self, Command { space, words, elements, .. }: Command<'_>) {
         if self.selected.replace(space) != Some(space) {
             self.encode(2, [&b"SELECT"[..], &text(space)]);
         }
-        self.encode(words.len() + list.len(), words.iter().copied().chain(list.iter().map(AsRef::as_ref)));
+        self.encode(words.len() + elements.len(), words.iter().chain(elements).copied());
         self.count += 1;
     }
 

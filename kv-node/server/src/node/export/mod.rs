@@ -9,8 +9,6 @@
 
 pub(crate) mod backups;
 mod commands;
-mod edits;
-mod idempotency;
 pub(crate) mod large;
 pub(crate) mod pieces;
 pub(crate) mod translator;

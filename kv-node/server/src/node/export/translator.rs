@@ -1,21 +1,20 @@
 //! Turns the [mutations](Mutation) of applied entries into commands for a Redis replica. That
 //! happens outside of apply, which only queues them.
 //!
-//! A replica never expires anything itself. It gets `DEL` or `HDEL` when the store removes what has
+//! A replica never expires anything itself. It gets a removal when the store removes what has
 //! expired, which is always before the next write to it.
 
 use std::collections::VecDeque;
-use std::io;
 
 use bytes::Bytes;
+use kv_node_rdb::commands::text;
 use kv_node_rdb::write::{Dialect, LIBRARY_PREFIX};
 use kv_repl::Applied;
 use kv_store::{Edit, Index, Mutation, ReadView, Space};
 use thiserror::Error;
 
 use crate::node::export::BACKLOG_BYTES_MAX;
-use crate::node::export::commands::{Commands, text};
-use crate::node::export::edits::KeyCommands;
+use crate::node::export::commands::Commands;
 
 /// Entries are translated until their commands have this size.
 const PART_BYTES: usize = 1 << 20;
@@ -37,8 +36,6 @@ pub(crate) enum TranslationError {
     TooLarge,
     #[error("a write has no equivalent in Redis")]
     NoEquivalent,
-    #[error(transparent)]
-    Rdb(#[from] io::Error),
 }
 
 impl Translator {
@@ -47,7 +44,7 @@ impl Translator {
         let mut commands = Commands::default();
         for (space, _) in view.spaces().filter(|(space, _)| *space != Space::SYSTEM) {
             for (key, stored) in &view.space(space) {
-                KeyCommands { out: &mut commands, space, key }.complete(stored, dialect);
+                commands.add_for_key((space, key), dialect, |key| key.complete(stored));
             }
         }
         Translator { index, dialect, has_begun: false, waiting: VecDeque::new(), commands }
@@ -99,8 +96,16 @@ impl Translator {
                 (Some(_), _) | (_, Edit::Copied { .. }) => return Err(TranslationError::NoEquivalent),
                 (None, _) => {}
             },
+            Mutation::Key { edit: Edit::Copied { space: Space::SYSTEM, .. }, .. } => {
+                return Err(TranslationError::NoEquivalent);
+            }
+            Mutation::Key { edit: Edit::Replaced(ref stored, _), .. }
+                if stored.as_ref().size_bytes() > BACKLOG_BYTES_MAX as u64 =>
+            {
+                return Err(TranslationError::TooLarge);
+            }
             Mutation::Key { space, ref key, ref edit } => {
-                KeyCommands { out, space, key }.add_edit(edit, self.dialect)?
+                out.add_for_key((space, key), self.dialect, |key| key.add_edit(edit));
             }
         }
         if self.commands.bytes() > BACKLOG_BYTES_MAX { Err(TranslationError::TooLarge) } else { Ok(()) }

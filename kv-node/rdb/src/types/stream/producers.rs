@@ -5,30 +5,30 @@
 
 use std::collections::BTreeSet;
 
-use kv_node_rdb::ops::can_be_repeated;
-use kv_node_rdb::read::{Part, Payload, ReadError};
 use kv_node_resp::Frame;
-use kv_store::Deduplication;
+use kv_store::description::{Piece, Terms};
+use kv_store::{Deduplication, Edit, StreamEdit};
 
-use super::digest::{hash, value_of};
-use super::error::Error;
-use super::source::{call_if_offered, number_of};
-use crate::cli::client::Client;
+use crate::fetch::{number, value_of};
+use crate::read::{Part, Payload, ReadError};
+
+/// Asks a server for the settings that its new streams have.
+pub const SETTINGS_REQUEST: &[&str] = &["CONFIG", "GET", "stream-idmp-*"];
 
 /// What `XCFGSET` sets.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct Settings {
+pub(crate) struct Settings {
     seconds: u64,
     count: u64,
 }
 
 /// What is known of the producers of a stream.
 #[derive(Default)]
-pub(super) struct Producers {
+pub struct Producers {
     /// `None` if the stream has never used them.
     settings: Option<Settings>,
-    /// A hash of each idempotency key with its entry; `None` if they were not read.
-    remembered: Option<BTreeSet<u64>>,
+    /// The term of each idempotency key with its entry; `None` if they were not read.
+    remembered: Option<BTreeSet<u128>>,
 }
 
 impl Default for Settings {
@@ -39,22 +39,21 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// Those of a new stream on this server.
-    pub(super) fn of_server(client: &mut Client) -> Result<Settings, Error> {
-        let reply = call_if_offered(client, &["CONFIG", "GET", "stream-idmp-*"])?;
-        Ok(reply.and_then(|reply| Settings::in_map(&reply, "stream-")).unwrap_or_default())
+    /// Those of a new stream on a server, from its reply to [`SETTINGS_REQUEST`].
+    pub(crate) fn of_server(reply: Option<&Frame>) -> Settings {
+        reply.and_then(|reply| Settings::in_map(reply, "stream-")).unwrap_or_default()
     }
 
     fn in_map(map: &Frame, prefix: &str) -> Option<Settings> {
-        let number = |name| number_of(value_of(map, &format!("{prefix}{name}"))?);
-        Some(Settings { seconds: number("idmp-duration")?, count: number("idmp-maxsize")? })
+        let setting = |name| number(value_of(map, &format!("{prefix}{name}"))?);
+        Some(Settings { seconds: setting("idmp-duration")?, count: setting("idmp-maxsize")? })
     }
 }
 
 impl Producers {
     /// From the reply to `XINFO STREAM` of a server whose new streams have the `initial` settings.
     pub(super) fn of(info: &Frame, initial: Settings) -> Producers {
-        let has_any = |name| value_of(info, name).and_then(number_of).is_some_and(|count| count > 0);
+        let has_any = |name| value_of(info, name).and_then(number).is_some_and(|count| count > 0);
         Producers {
             settings: Settings::in_map(info, "").filter(|settings| *settings != initial || has_any("iids-added")),
             remembered: if has_any("iids-tracked") { None } else { Some(BTreeSet::new()) },
@@ -68,28 +67,30 @@ impl Producers {
     /// Takes the keys that are still remembered at `horizon_ms`, if the dump can hold them.
     pub(super) fn take_dump(&mut self, dump: &[u8], horizon_ms: u64) {
         let Some(payload) = Payload::new(dump) else { return };
-        let mut duration_ms = None;
-        let mut remembered = BTreeSet::new();
+        let mut terms = Terms::new(horizon_ms);
+        // It stays `None` in a form without producers.
+        let mut remembered = None;
         let read = payload.read::<ReadError>(&mut |part| {
-            match part {
-                Part::Deduplication { seconds, .. } => duration_ms = Some(seconds * 1000),
-                Part::Remembered { producer, message, id } => {
-                    let end_ms = id.0.saturating_add(duration_ms.unwrap_or(0));
-                    if end_ms > horizon_ms && can_be_repeated(producer, message) {
-                        remembered.insert(hash((producer, message, id)));
-                    }
+            let Part::Piece(piece) = part else { return Ok(()) };
+            let Piece::Edit(Edit::Stream(edit)) = &piece else { return Ok(()) };
+            match (&**edit, &mut remembered) {
+                // The terms of the keys depend on the settings, which are compared separately.
+                (StreamEdit::Deduplicated(..), _) => {
+                    terms.add(&piece, &mut |_| {});
+                    remembered = Some(BTreeSet::new());
                 }
+                (StreamEdit::Remembered(..), Some(all)) => terms.add(&piece, &mut |term| _ = all.insert(term)),
                 _ => {}
             }
             Ok(())
         });
-        if read.is_ok() && duration_ms.is_some() {
-            self.remembered = Some(remembered);
+        if read.is_ok() {
+            self.remembered = remembered;
         }
     }
 
     /// What the cluster's `copy` of this stream lacks. It does no harm if it remembers more.
-    pub(super) fn how_different(&self, copy: &Producers) -> Option<&'static str> {
+    pub fn how_different(&self, copy: &Producers) -> Option<&'static str> {
         if self.settings.is_some_and(|settings| settings != copy.settings.unwrap_or_default()) {
             return Some("has other settings of XCFGSET");
         }

@@ -1,4 +1,4 @@
-//! Streams, as Redis 7.0 has them, or with their producers as Redis 8.6 does.
+//! Writes a stream as Redis 7.0 has it, or with its producers as Redis 8.6 does.
 //!
 //! ```text
 //! stream   := count  (string(first id)  string(listpack))*  length  last id  first id
@@ -16,11 +16,16 @@
 use std::io;
 use std::ops::RangeInclusive;
 
-use kv_store::{Group, IdempotencyKey, StreamEntry, StreamId, StreamRef};
+use kv_store::{Group, IdempotencyKey, StoredValueRef, StreamEntry, StreamId, StreamRef};
 
-use super::Dialect;
-use super::encoder::Encoder;
-use super::listpack::Listpack;
+use super::read::{VERSION_2, VERSION_4};
+use crate::types::Encoding;
+use crate::write::Dialect;
+use crate::write::encoder::Encoder;
+use crate::write::listpack::Listpack;
+
+const PLAIN: Encoding = Encoding { code: VERSION_2, version: 10 };
+const WITH_PRODUCERS: Encoding = Encoding { code: VERSION_4, version: 13 };
 
 /// A listpack is full with so many entries or bytes, as Redis has them by default.
 const NODE_ENTRIES_MAX: usize = 100;
@@ -31,14 +36,23 @@ const SAME_FIELDS: i64 = 2;
 const UNKNOWN: u64 = u64::MAX;
 const ALL: RangeInclusive<StreamId> = StreamId::ZERO..=StreamId::MAX;
 
-pub(super) fn write(out: &mut Encoder<'_>, stream: StreamRef<'_>, dialect: Dialect) -> io::Result<()> {
-    write_entries(out, stream, dialect)?;
-    stream.groups().try_for_each(|group| write_group(out, stream, group, false))
+/// Whether a value has idempotency keys or settings for them, which only [`Dialect::Redis8`] holds.
+pub fn has_deduplication(stored: StoredValueRef<'_>) -> bool {
+    StreamRef::of(Some(stored)).is_ok_and(|stream| stream.deduplication().is_some())
 }
 
-pub(super) fn write_with_producers(out: &mut Encoder<'_>, stream: StreamRef<'_>) -> io::Result<()> {
-    write_entries(out, stream, Dialect::Redis8)?;
-    stream.groups().try_for_each(|group| write_group(out, stream, group, true))?;
+pub(crate) fn encoding(stream: StreamRef<'_>, dialect: Dialect) -> Encoding {
+    if dialect == Dialect::Redis8 && stream.deduplication().is_some() { WITH_PRODUCERS } else { PLAIN }
+}
+
+pub(crate) fn write(out: &mut Encoder<'_>, stream: StreamRef<'_>, dialect: Dialect) -> io::Result<()> {
+    let has_producers = encoding(stream, dialect) == WITH_PRODUCERS;
+    write_entries(out, stream, dialect)?;
+    stream.groups().try_for_each(|group| write_group(out, stream, group, has_producers))?;
+    if has_producers { write_producers(out, stream) } else { Ok(()) }
+}
+
+fn write_producers(out: &mut Encoder<'_>, stream: StreamRef<'_>) -> io::Result<()> {
     let settings = stream.deduplication().unwrap_or_default();
     out.lengths([settings.seconds, settings.count, producers(stream).count() as u64])?;
     for keys in producers(stream) {
