@@ -53,8 +53,6 @@ pub struct Scope {
     pub depth: Depth,
     /// What has expired at this time is left out: the two sides are not read at one moment.
     pub horizon_ms: u64,
-    /// Whether the original is at least Redis 7, so that it has the counters which came with that.
-    pub has_counters: bool,
 }
 
 type Then = Box<dyn FnOnce(&mut Reading, &Frame)>;

@@ -199,13 +199,8 @@ impl<'a> Comparer<'a> {
             let database = chunk[0].0;
             let horizon_ms = now_ms() + EXPIRY_MARGIN_MS;
             let names: Vec<Bytes> = chunk.iter().map(|(_, name)| name.clone()).collect();
-            let scope_for = |all: &[(Primary, Knows)]| Scope {
-                depth,
-                horizon_ms,
-                has_counters: all.iter().all(|(_, knows)| knows.deadlines),
-            };
+            let scope = Scope { depth, horizon_ms };
             let mut theirs = self.on_redis(|all| {
-                let scope = scope_for(all);
                 let mut theirs = BTreeMap::new();
                 for (primary, knows) in all {
                     let own: Vec<Bytes> = names.iter().filter(|name| primary.has(name)).cloned().collect();
@@ -214,7 +209,6 @@ impl<'a> Comparer<'a> {
                 }
                 Ok(theirs)
             })?;
-            let scope = scope_for(&self.primaries);
             let mut ours = BTreeMap::new();
             for lane in host.target().lanes() {
                 let own: Vec<Bytes> = names.iter().filter(|name| lane.has(name)).cloned().collect();

@@ -49,7 +49,7 @@ struct Known {
     deadline_ms: u64,
     terms: Terms,
     /// The terms so far. They are a set, because a scan may return an element twice.
-    found: BTreeSet<u128>,
+    found: BTreeSet<u64>,
 }
 
 impl Knows {
@@ -153,7 +153,7 @@ impl Known {
 
     fn answer(&mut self, request: Request, reply: &Frame) {
         for piece in self.reading.answer(request, reply) {
-            self.terms.add(&piece, &mut |term| _ = self.found.insert(term));
+            self.terms.add(&piece, &mut |term| _ = self.found.insert(term as u64));
         }
     }
 

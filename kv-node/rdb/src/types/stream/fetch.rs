@@ -7,6 +7,7 @@
 //! | the number of deliveries | Redis does not replicate that a consumer reads its history again |
 //! | consumers without pending entries | Redis does not replicate every command that creates one |
 //! | the entries that a group has read | only recent releases replicate the number with a delivery |
+//! | the number of entries ever added | a copy of Redis 6 begins to count when it is made |
 //! | the greatest deleted id | a trim with `ACKED` that leaves gaps raises it only in the store |
 //! | the counters of the idempotency keys | a repetition adds no entry, so an import skips it |
 
@@ -41,10 +42,9 @@ pub(super) fn whole(reading: &mut Reading) {
 pub(super) fn head(reading: &mut Reading) {
     reading.ask("XINFO STREAM", Vec::new(), |reading, info| {
         reading.producers = Producers::of(info, reading.server.stream_settings);
-        let added_count = value_of(info, "entries-added").filter(|_| reading.scope.has_counters);
         let head = StreamEdit::Last {
             last: value_of(info, "last-generated-id").and_then(id_of).unwrap_or_default(),
-            added_count: added_count.and_then(number).unwrap_or(0),
+            added_count: 0,
             greatest_removed: None,
         };
         reading.add(piece(head));
