@@ -224,6 +224,22 @@ fn redis_8_gets_the_ids_and_redis_7_still_reads_everything() {
 }
 
 #[test]
+fn the_ids_are_kept_if_a_batch_is_under_way_when_the_first_is_read() {
+    let cluster = one_node();
+    let address = cluster.address(1);
+    let mut node = connect(&cluster, 1);
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("dump.rdb").display().to_string();
+    // The file has its keys in order, and the first batch is small.
+    node.ask(&format!("RPUSH before {}", "x".repeat(10_000)));
+    let jobs = Jobs::add(&mut node, "jobs");
+    run(&["backup", "--addr", &address, "--format", "redis8-rdb", "--to", &file]);
+    let printed = import(&address, &[&file, "--flush"], 0, "imported 2 keys");
+    assert!(!printed.contains("left out"), "{printed}");
+    jobs.expect_all(&mut node);
+}
+
+#[test]
 fn hash_templates_are_imported_and_an_unknown_version_names_the_way_around() {
     let (cluster, dir) = (one_node(), tempfile::tempdir().expect("a directory"));
     let (address, file) = (cluster.address(1), dir.path().join("appendonly.aof").display().to_string());

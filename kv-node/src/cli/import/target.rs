@@ -185,6 +185,8 @@ impl Target {
         if let Some(known) = self.keeps_ids {
             return Ok(known);
         }
+        // The reply to a batch that is under way would be taken for the status.
+        self.settle_all()?;
         let mut keeps_ids = true;
         for lane in &mut self.lanes {
             keeps_ids &= lane.retry(|client| has(client, Feature::PortableIdempotency))?;
