@@ -4,6 +4,7 @@ mod api;
 mod layers;
 mod plain;
 mod tasks;
+mod types;
 
 use std::path::{Path, PathBuf};
 
