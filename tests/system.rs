@@ -24,3 +24,4 @@ mod releases;
 mod settings;
 mod shards;
 mod survival;
+mod values;

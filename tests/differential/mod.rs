@@ -13,7 +13,7 @@ pub(crate) mod geo;
 mod grammar;
 pub(crate) mod hyperloglog;
 mod messages;
-mod newer;
+pub(crate) mod newer;
 mod process;
 pub(crate) mod requests;
 mod rules;

@@ -11,7 +11,7 @@ use crate::cluster::resp::{Connection, Reply, Request, several, show_request, wo
 use crate::cluster::{Cluster, eventually, missing};
 
 /// Where `.ci/setup` installs them.
-pub(super) const REDIS: &str = "/usr/local/lib/redis-8.8/bin/redis-server";
+pub(crate) const REDIS: &str = "/usr/local/lib/redis-8.8/bin/redis-server";
 pub(super) const VALKEY: &str = "/usr/local/lib/valkey-9.1/bin/valkey-server";
 
 /// `a|b` is one of these words, `-` is none, and `+` a space. `#` is a small number.

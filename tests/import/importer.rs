@@ -14,13 +14,13 @@ use tempfile::NamedTempFile;
 use crate::cluster::{PATIENCE, eventually, kv_node, say};
 
 /// A `kv-node import` in the background. Dropping it kills it.
-pub(super) struct Importer {
+pub(crate) struct Importer {
     child: Child,
     log: NamedTempFile,
 }
 
 impl Importer {
-    pub(super) fn start(address: &str, arguments: &[&str]) -> Importer {
+    pub(crate) fn start(address: &str, arguments: &[&str]) -> Importer {
         let log = NamedTempFile::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a file");
         let output = || File::options().append(true).open(log.path()).expect("opened");
         let mut command = Command::new(kv_node());
@@ -48,7 +48,7 @@ impl Importer {
         fs::read_to_string(self.log.path()).expect("text")
     }
 
-    pub(super) fn await_text(&mut self, text: &str) {
+    pub(crate) fn await_text(&mut self, text: &str) {
         eventually(text, || {
             let has_ended = self.has_ended();
             let printed = self.printed();

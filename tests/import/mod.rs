@@ -7,11 +7,11 @@ mod data;
 mod files;
 mod forms;
 mod idempotency;
-mod importer;
+pub(crate) mod importer;
 mod live;
 mod manual;
 mod restore;
-mod server;
+pub(crate) mod server;
 mod settings;
 mod shards;
 mod sources;
@@ -21,7 +21,7 @@ use std::process::Output;
 use crate::cluster::resp::Connection;
 use crate::cluster::{Cluster, run_kv_node};
 
-fn one_node() -> Cluster {
+pub(crate) fn one_node() -> Cluster {
     let cluster = Cluster::start_one();
     cluster.await_databases(&[1]);
     cluster
@@ -33,7 +33,7 @@ fn connect(cluster: &Cluster, id: usize) -> Connection {
 
 /// Runs `kv-node import`, and expects this exit status and this text in its output.
 #[track_caller]
-fn import(address: &str, arguments: &[&str], code: i32, text: &str) -> String {
+pub(crate) fn import(address: &str, arguments: &[&str], code: i32, text: &str) -> String {
     let Output { status, stdout, stderr } = run_kv_node(&[&["import", "--addr", address], arguments].concat());
     let printed = String::from_utf8_lossy(&[stdout, stderr].concat()).into_owned();
     assert!(

@@ -9,7 +9,7 @@ use crate::cluster::resp::{Connection, several};
 use crate::cluster::{eventually, free_port};
 use crate::differential::redis_server;
 
-pub(super) struct Redis {
+pub(crate) struct Redis {
     pub(super) port: u16,
     child: Child,
     dir: TempDir,
@@ -25,7 +25,7 @@ impl Redis {
         Redis::start_program(&other_program().unwrap_or_else(|| redis_server().to_owned()), options)
     }
 
-    pub(super) fn start_program(program: &str, options: &str) -> Redis {
+    pub(crate) fn start_program(program: &str, options: &str) -> Redis {
         let (port, dir) = (free_port(), tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory"));
         let options = format!(
             "--port {port} --bind 127.0.0.1 --hz 500 --repl-diskless-sync-delay 0 --repl-backlog-size 64mb \
@@ -86,7 +86,7 @@ impl Redis {
         replica
     }
 
-    pub(super) fn connect(&self) -> Connection {
+    pub(crate) fn connect(&self) -> Connection {
         eventually("a connection to Redis", || Connection::open(&format!("127.0.0.1:{}", self.port)))
     }
 
@@ -99,7 +99,7 @@ impl Redis {
     }
 
     /// Writes an RDB file, and returns its path.
-    pub(super) fn save(&self) -> String {
+    pub(crate) fn save(&self) -> String {
         assert!(!self.connect().ask("SAVE").is_error());
         self.path("dump.rdb").display().to_string()
     }

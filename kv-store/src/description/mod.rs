@@ -33,6 +33,7 @@ pub use self::digest::{Shift, Terms, digest};
 pub use self::first_digest::first_digest;
 pub use self::ops::{describe_replacement, ops_of};
 pub use self::strings::Strings;
-pub use self::value::{Value, builds_a_key, complete, describe};
+pub use self::value::{Value, builds_a_key, complete, describe, losses};
 pub use self::written::{Ttls, Written, expiry_set_by, is_expiry};
+pub use crate::types::loss::{Fact, Loss, Path};
 pub use crate::types::piece::{Extent, Piece, StreamPiece, Visit};

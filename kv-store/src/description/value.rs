@@ -16,6 +16,7 @@ use crate::types::hash::HashRef;
 use crate::types::hash::op::HashOp;
 use crate::types::list::ListRef;
 use crate::types::list::op::ListOp;
+use crate::types::loss::Loss;
 use crate::types::piece::{Extent, Piece, Visit};
 use crate::types::set::SetRef;
 use crate::types::set::op::SetOp;
@@ -152,6 +153,15 @@ pub fn complete(edits: Vec<Edit>, stored: StoredValueRef<'_>) -> Vec<Piece> {
         Value::String(_) | Value::List(_) | Value::Set(_) | Value::SortedSet(_) => {
             edits.into_iter().map(Piece::Edit).collect()
         }
+    }
+}
+
+/// What the copies of a value lack.
+pub fn losses(kind: Kind) -> &'static [Loss] {
+    match kind {
+        Kind::Hash => crate::types::hash::losses::ALL,
+        Kind::Stream => crate::types::stream::losses::ALL,
+        Kind::String | Kind::List | Kind::Set | Kind::SortedSet => &[],
     }
 }
 

@@ -4,6 +4,7 @@ pub(crate) mod generic;
 pub(crate) mod hash;
 pub(crate) mod hyperloglog;
 pub(crate) mod list;
+pub(crate) mod loss;
 pub(crate) mod parking;
 pub(crate) mod piece;
 pub(crate) mod requirement;

@@ -5,6 +5,7 @@
 
 mod description;
 mod editor;
+pub(crate) mod losses;
 pub(crate) mod op;
 
 use crate::base::kind::{Kind, WrongType};
