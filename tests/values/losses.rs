@@ -16,7 +16,6 @@ const NOBODY: &str = "consumer ";
 #[derive(Default)]
 pub(super) struct Original {
     has_long_field: bool,
-    has_idempotency: bool,
     /// The idempotency keys of deleted entries.
     keys_of_deleted: BTreeSet<String>,
     /// The groups that have released an entry.
@@ -74,7 +73,6 @@ impl Original {
                 }
                 Piece::Edit(Edit::Stream(edit)) => match **edit {
                     StreamEdit::Added(id, _) => _ = entries.insert(id),
-                    StreamEdit::Deduplicated(..) => original.has_idempotency = true,
                     StreamEdit::Remembered(id, ..) if !entries.contains(&id) => {
                         original.keys_of_deleted.insert(format!("idempotency {id}"));
                     }
@@ -109,7 +107,6 @@ impl Original {
             Fact::OrderOfLongFields => place.last == "order" && self.has_long_field,
             Fact::SeenTimes => place.is_any(&["seen-time", "idle"]) && !is_of_nobody,
             Fact::ActiveTimes => is_active_time,
-            Fact::ActiveTimesOfPlainStreams => is_active_time && !self.has_idempotency,
             Fact::HugeDeliveryCounts => {
                 place.last == "deliveries" && self.has_pending(&place, |one| i64::try_from(one.count).is_err())
             }

@@ -35,8 +35,6 @@ pub enum Fact {
     SeenTimes,
     /// When each consumer last got an entry.
     ActiveTimes,
-    /// When each consumer last got an entry, in a stream that has never used idempotency keys.
-    ActiveTimesOfPlainStreams,
     /// How often an entry was delivered, if that exceeds `i64::MAX`. The copy has that number.
     HugeDeliveryCounts,
     /// That released entries have no consumer. The copy shows one with an empty name.
@@ -60,6 +58,6 @@ pub struct Loss {
     pub fact: Fact,
     /// The paths.
     pub paths: &'static [Path],
-    /// Why they lack it. It begins with "DEFECT" if they could have it.
+    /// Why they cannot have it.
     pub reason: &'static str,
 }

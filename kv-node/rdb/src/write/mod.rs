@@ -168,7 +168,8 @@ pub fn version_of(file: &[u8]) -> Option<u16> {
 pub fn readers_of(version: u16) -> &'static str {
     match version {
         ..=9 => "Redis 4.0 and later, and Valkey",
-        10..=11 => "Redis 7.0 and later, and Valkey",
+        10 => "Redis 7.0 and later, and Valkey",
+        11 => "Redis 7.2 and later, and Valkey",
         12 => "Redis 7.4 and later",
         13..VERSION_OF_VALKEY => "Redis 8.6 and later",
         _ => "Valkey 9 and later",

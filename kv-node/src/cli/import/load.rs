@@ -14,7 +14,7 @@ use kv_store::{KEY_OVERHEAD_BYTES, Space};
 
 use super::error::Error;
 use super::parser::Parser;
-use super::rewrite::{Rewritten, is, is_removal, rewrite};
+use super::rewrite::{IDS_LEFT_OUT, Rewritten, is, is_removal, rewrite};
 use super::sorter::Sorter;
 use super::target::Target;
 use super::{now_ms, shown};
@@ -318,10 +318,7 @@ impl Loader {
     fn keeps_ids(&mut self) -> Result<bool, Error> {
         let keeps_ids = self.target.as_mut().map_or(Ok(true), Target::keeps_ids)?;
         if !keeps_ids && !std::mem::replace(&mut self.has_dropped_ids, true) {
-            print_error(
-                "warning: the ids of XADD IDMP and the settings of XCFGSET are left out, so a producer's retry can add \
-                 an entry again. To keep them, upgrade all nodes to 0.1.4 first",
-            );
+            print_error(IDS_LEFT_OUT);
         }
         Ok(keeps_ids)
     }

@@ -18,6 +18,10 @@ for i = 1, #ARGV, 2 do
   if at > 0 then redis.call('HPEXPIREAT', KEYS[1], string.format('%.0f', at), 'FIELDS', 1, ARGV[i]) end
 end";
 
+/// The warning if the cluster is too old for the commands that record idempotency keys.
+pub(super) const IDS_LEFT_OUT: &str = "warning: the ids of XADD IDMP and the settings of XCFGSET are left out, so a \
+    producer's retry can add an entry again. To keep them, upgrade all nodes to 0.1.4 first";
+
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Rewritten {
     Nothing,

@@ -1,7 +1,7 @@
 //! What the copies of a stream lack.
 
 use crate::types::loss::Path::{
-    ImportChanges, Rdb, Redis7Changes, Redis7Whole, Redis8Changes, Redis8Rdb, Redis8Whole, RestoreInto,
+    ImportChanges, Rdb, Redis7Changes, Redis7Whole, Redis8Changes, Redis8Whole, RestoreInto,
 };
 use crate::types::loss::{Fact, Loss};
 
@@ -22,24 +22,14 @@ pub(crate) const ALL: &[Loss] = &[
         reason: "the RDB that Redis 7.0 can read has no field for them, and a replica does not tell its version",
     },
     Loss {
-        fact: Fact::ActiveTimesOfPlainStreams,
-        paths: &[Redis8Rdb],
-        reason: "DEFECT: such a stream is written in the form of Redis 7.0, although the reader knows a later one",
-    },
-    Loss {
         fact: Fact::HugeDeliveryCounts,
         paths: &[RestoreInto, Redis7Changes, Redis8Changes, ImportChanges],
-        reason: "DEFECT: a delivery after XNACK FATAL raises the count beyond the range of RETRYCOUNT",
+        reason: "RETRYCOUNT takes no greater number, and no reply shows one",
     },
     Loss {
         fact: Fact::OwnerOfReleased,
         paths: &[Redis7Whole, Redis7Changes, Redis8Whole, Redis8Changes],
         reason: "before Redis 8.8 each pending entry has a consumer, and a replica does not tell its version",
-    },
-    Loss {
-        fact: Fact::OwnerOfReleased,
-        paths: &[ImportChanges],
-        reason: "DEFECT: an XCLAIM for the empty name is sent, although the target has XNACK",
     },
     Loss {
         fact: Fact::PendingOfDeleted,
@@ -50,11 +40,6 @@ pub(crate) const ALL: &[Loss] = &[
         fact: Fact::ReleasedOfDeleted,
         paths: &[Redis7Changes, Redis8Changes],
         reason: "before Redis 8.8 only XCLAIM changes a pending entry, and it drops one that was deleted",
-    },
-    Loss {
-        fact: Fact::ReleasedOfDeleted,
-        paths: &[ImportChanges],
-        reason: "DEFECT: an XCLAIM is sent, which drops a deleted entry, although the target has XNACK",
     },
     Loss {
         fact: Fact::IdempotencyKeys,

@@ -67,12 +67,15 @@ fn add_group_edit(out: &mut KeyCommands<'_>, group: &[u8], edit: &GroupEdit) {
         GroupEdit::Position { last_delivered, read_count, is_new } => {
             let id = text(last_delivered);
             let count = read_count.map_or(text(-1), text);
-            match is_new {
-                true => add_to_group(out, "CREATE", group, &[&id, b"MKSTREAM", b"ENTRIESREAD", &count]),
-                false => add_to_group(out, "SETID", group, &[&id, b"ENTRIESREAD", &count]),
+            if *is_new {
+                add_to_group(out, "CREATE", group, &[&id, b"MKSTREAM", b"ENTRIESREAD", &count]);
+            } else {
+                add_to_group(out, "SETID", group, &[&id, b"ENTRIESREAD", &count]);
             }
         }
         GroupEdit::Destroyed => add_to_group(out, "DESTROY", group, &[]),
+        // `XNACK` follows, and creates it.
+        GroupEdit::Consumer { name, seen_ms, .. } if is_nobody(name, *seen_ms) && can_release(out) => {}
         GroupEdit::Consumer { name, is_new: true, .. } => add_to_group(out, "CREATECONSUMER", group, &[name]),
         GroupEdit::Consumer { is_new: false, .. } => {}
         GroupEdit::ConsumerRemoved(name) => add_to_group(out, "DELCONSUMER", group, &[name]),
@@ -93,12 +96,17 @@ fn deliver(out: &mut KeyCommands<'_>, group: &[u8], consumer: &[u8], pending: (S
     let count = signed(deliveries_count);
     let claim: [&[u8]; 12] =
         [b"XCLAIM", key, group, consumer, b"0", &id, b"TIME", &time, b"RETRYCOUNT", &count, b"FORCE", b"JUSTID"];
-    if is_nobody(consumer, delivered_ms) && matches!(out.receiver, Receiver::Cluster { .. }) {
+    if is_nobody(consumer, delivered_ms) && can_release(out) {
         let release: [&[u8]; 10] = [b"XNACK", key, group, b"FAIL", b"IDS", b"1", &id, b"RETRYCOUNT", &count, b"FORCE"];
         out.add_with_fallback(&release, &claim);
     } else {
         out.add_words(&claim);
     }
+}
+
+/// Whether the receiver has `XNACK`. A replica with the newest dialect is `kv-node import`.
+fn can_release(out: &KeyCommands<'_>) -> bool {
+    out.dialect() == Dialect::Redis8
 }
 
 /// Whether a consumer's name and a time of it are those of the owner of released entries.

@@ -18,7 +18,7 @@ use kv_store::{GroupEdit, StreamEdit, StreamId};
 
 use super::producers::Producers;
 use super::{data_bytes, piece};
-use crate::fetch::{PAGE_COUNT, Reading, argument, bulk, item, items, number, pairs, value_of};
+use crate::fetch::{PAGE_COUNT, Reading, argument, bulk, item, items, pairs, value_of};
 
 /// Only a dump has the idempotency keys of a stream. It blocks Redis, so its size is limited.
 const DUMPED_BYTES_MAX: usize = 16 << 20;

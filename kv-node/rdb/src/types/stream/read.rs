@@ -26,7 +26,7 @@ use crate::read::{ReadError, Reader};
 /// The codes of the versions of the type.
 const VERSION_1: u8 = 15;
 pub(super) const VERSION_2: u8 = 19;
-const VERSION_3: u8 = 21;
+pub(super) const VERSION_3: u8 = 21;
 pub(super) const VERSION_4: u8 = 26;
 const VERSION_5: u8 = 27;
 

@@ -10,21 +10,22 @@
 //! producers := seconds  most messages  count  (name  count  (message  id)*)*  added  repeated
 //! ```
 //!
-//! Redis 7.2 has added the time at which a consumer was last active. Only the form with producers
-//! has it, so that Redis 7.0 can load the other one.
+//! Redis 7.2 has added the time at which a consumer was last active. Only [`Dialect::Redis8`]
+//! has it, so that Redis 7.0 can load the others.
 
 use std::io;
 use std::ops::RangeInclusive;
 
 use kv_store::{Group, IdempotencyKey, StoredValueRef, StreamEntry, StreamId, StreamRef};
 
-use super::read::{VERSION_2, VERSION_4};
+use super::read::{VERSION_2, VERSION_3, VERSION_4};
 use crate::types::Encoding;
 use crate::write::Dialect;
 use crate::write::encoder::Encoder;
 use crate::write::listpack::Listpack;
 
 const PLAIN: Encoding = Encoding { code: VERSION_2, version: 10 };
+const WITH_ACTIVE_TIMES: Encoding = Encoding { code: VERSION_3, version: 11 };
 const WITH_PRODUCERS: Encoding = Encoding { code: VERSION_4, version: 13 };
 
 /// A listpack is full with so many entries or bytes, as Redis has them by default.
@@ -42,14 +43,18 @@ pub fn has_deduplication(stored: StoredValueRef<'_>) -> bool {
 }
 
 pub(crate) fn encoding(stream: StreamRef<'_>, dialect: Dialect) -> Encoding {
-    if dialect == Dialect::Redis8 && stream.deduplication().is_some() { WITH_PRODUCERS } else { PLAIN }
+    match dialect {
+        Dialect::Redis8 if stream.deduplication().is_some() => WITH_PRODUCERS,
+        Dialect::Redis8 => WITH_ACTIVE_TIMES,
+        Dialect::Redis | Dialect::Valkey => PLAIN,
+    }
 }
 
 pub(crate) fn write(out: &mut Encoder<'_>, stream: StreamRef<'_>, dialect: Dialect) -> io::Result<()> {
-    let has_producers = encoding(stream, dialect) == WITH_PRODUCERS;
+    let encoding = encoding(stream, dialect);
     write_entries(out, stream, dialect)?;
-    stream.groups().try_for_each(|group| write_group(out, stream, group, has_producers))?;
-    if has_producers { write_producers(out, stream) } else { Ok(()) }
+    stream.groups().try_for_each(|group| write_group(out, stream, group, encoding != PLAIN))?;
+    if encoding == WITH_PRODUCERS { write_producers(out, stream) } else { Ok(()) }
 }
 
 fn write_producers(out: &mut Encoder<'_>, stream: StreamRef<'_>) -> io::Result<()> {

@@ -36,7 +36,8 @@ const ADDED: Argument = Argument::integer("entries-added").after("ENTRIESADDED")
 const DELETED: Argument = Argument::string("max-deleted-id").after("MAXDELETEDID").optional();
 
 const EXACT: &str = "`~` trims exactly, up to its `LIMIT`. Redis may keep more, depending on its blocks in memory, \
-                     which are no part of the replicated state.";
+                     which are no part of the replicated state. A trim with `ACKED` that leaves gaps raises \
+                     `max-deleted-entry-id`, as `XDEL` does.";
 
 const ADD: Command = Command {
     name: "xadd",
