@@ -1,6 +1,8 @@
 #![cfg_attr(feature = "durable", doc = include_str!("../README.md"))]
 #![cfg_attr(not(feature = "durable"), doc = "An ordered in-memory key-value state machine.")]
 #![forbid(unsafe_code)]
+// Other crates show items of this one. Their links lead here if its pages are not built yet.
+#![doc(html_root_url = "https://docs.rs/kv-repl-store/latest")]
 
 mod base;
 pub mod collections;

@@ -1,6 +1,8 @@
 #![cfg_attr(feature = "file", doc = include_str!("../README.md"))]
 #![cfg_attr(not(feature = "file"), doc = "The encoding of a log entry, and its types.")]
 #![deny(unsafe_code)]
+// Other crates show items of this one. Their links lead here if its pages are not built yet.
+#![doc(html_root_url = "https://docs.rs/kv-wal/latest")]
 
 // The encoding of an entry, and what else works without files.
 #[doc(hidden)]
