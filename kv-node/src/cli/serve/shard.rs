@@ -9,7 +9,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use kv_repl::transport::Transport;
 use kv_repl::transport::shared::SharedPort;
-use kv_repl::{Replica, ReplicaConfig, StartError};
+use kv_repl::{Replica, ReplicaConfig, ReplicatedStore, StartError};
 use kv_server::node::Node;
 use kv_server::node::options::{SHARDS_COUNT_MAX, ShardOptions};
 use kv_server::node::shards::bus::Bus;
@@ -118,5 +118,8 @@ fn mark(marker: &Path, is_divided: bool) -> std::io::Result<()> {
 }
 
 async fn open(joins: bool, config: ReplicaConfig, over: impl Transport) -> Result<Replica<Store>, StartError> {
-    if joins { Replica::join(config, over).await } else { Replica::open(config, over).await }
+    // `Replica::open` is generic, and would compile the whole driver again in this crate.
+    let store =
+        if joins { ReplicatedStore::join(config, over).await? } else { ReplicatedStore::open(config, over).await? };
+    Ok(Replica::clone(&store))
 }
