@@ -257,6 +257,13 @@ pub async fn recover<S: StateMachine>(
     options: RecoverOptions,
     transport: impl Transport,
 ) -> Result<Recovered, RecoverError> {
+    recover_over::<S>(options, AnyTransport::new(transport)).await
+}
+
+async fn recover_over<S: StateMachine>(
+    options: RecoverOptions,
+    transport: AnyTransport,
+) -> Result<Recovered, RecoverError> {
     let RecoverOptions { dir, peers, give_up_from } = options;
     let locks = Arc::new(replace::lock(&dir)?);
     let mut last = None;
@@ -267,7 +274,8 @@ pub async fn recover<S: StateMachine>(
             survivor = blocking(&dir, &locks, |dir| Survivor::<S>::read_with(dir, true)).await?;
         }
         survivor.check_lost(give_up_from)?;
-        members::check(&survivor.plan, survivor.state.configuration(), &peers, &AnyTransport::new(transport)).await?;
+        members::check(&survivor.plan, survivor.state.configuration(), &peers, &transport).await?;
+        drop(transport);
         last = Some(survivor.plan.last);
         blocking(&dir, &locks, |dir| replace::write_new(dir, survivor)).await?;
     }
