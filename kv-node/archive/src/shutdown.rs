@@ -14,6 +14,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use kv_repl::Replica;
 use kv_repl::types::EntryId;
 use kv_store::{Index, Store};
@@ -51,7 +52,11 @@ impl Archiving {
     }
 
     /// Stops the replica, and uploads what the archive lacks. Call this when the clients are gone.
-    pub async fn shut_down(mut self) {
+    pub fn shut_down(self) -> BoxFuture<'static, ()> {
+        Box::pin(self.stop_and_upload())
+    }
+
+    async fn stop_and_upload(mut self) {
         let started = Instant::now();
         let confirmed = self.replica.summary().applied;
         // Without a copy, `finish` reports what is missing.

@@ -15,6 +15,7 @@ use std::time::Duration;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use hyper::body::Incoming;
 use hyper::header::{ALLOW, AUTHORIZATION, CACHE_CONTROL, CONTENT_TYPE, HeaderValue, WWW_AUTHENTICATE};
 use hyper::server::conn::http1;
@@ -61,7 +62,11 @@ struct Source {
 }
 
 /// Serves HTTP until it is dropped.
-pub async fn run(listener: TcpListener, node: Arc<Node>) {
+pub fn run(listener: TcpListener, node: Arc<Node>) -> BoxFuture<'static, ()> {
+    Box::pin(accept_all(listener, node))
+}
+
+async fn accept_all(listener: TcpListener, node: Arc<Node>) {
     let source = Arc::new(Source { disk: Disk::new(node.about.dir.clone()), overview: Mutex::default(), node });
     let mut connections = JoinSet::new();
     let mut has_failed = false;

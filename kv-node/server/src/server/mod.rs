@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::sync::OwnedSemaphorePermit;
@@ -80,9 +81,14 @@ async fn accept(listener: &Listener) -> io::Result<Stream> {
     }
 }
 
-/// Like [`run`], for one of the ports of `kv-node serve`.
+/// Like [`run`], for one of the ports of `kv-node serve`. The future is boxed, so that the sessions
+/// are compiled only in this crate, and not again in each one that polls it.
 #[doc(hidden)]
-pub async fn run_port(listener: Listener, port: Port, node: Arc<Node>, stop: CancellationToken) {
+pub fn run_port(listener: Listener, port: Port, node: Arc<Node>, stop: CancellationToken) -> BoxFuture<'static, ()> {
+    Box::pin(accept_clients(listener, port, node, stop))
+}
+
+async fn accept_clients(listener: Listener, port: Port, node: Arc<Node>, stop: CancellationToken) {
     let mut sessions = JoinSet::new();
     let closing = CancellationToken::new();
     let mut background = JoinSet::new();

@@ -99,7 +99,7 @@ pub(super) async fn start(
         // Dropping the set ends them.
         let mut running = tokio::task::JoinSet::new();
         running.spawn(bus.run().map(|()| "the connections to other shards have ended".to_owned()));
-        running.spawn(async move { shards.run().await });
+        running.spawn(shards.run());
         running.spawn(async move { match marking.follow_division(|is_divided| mark(&marker, is_divided)).await {} });
         running.join_next().await.expect("it has tasks").unwrap_or_else(|error| error.to_string())
     };

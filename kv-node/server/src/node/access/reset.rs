@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use kv_node_resp::Frame;
 use kv_node_util::hex::{hex, parse_hash};
 use tokio::task;
@@ -89,18 +90,20 @@ impl Request {
 }
 
 /// Carries out requests until it is dropped.
-pub async fn serve(access: Arc<Access>, dir: PathBuf) {
-    let mut logged = None;
-    loop {
-        sleep(LOOK_INTERVAL).await;
-        let failure = look(&access, &dir).await.err().map(|error| error.to_string());
-        if let Some(reason) = &failure
-            && failure != logged
-        {
-            warn!(%reason, "cannot carry out the request in the file {FILE} of the data directory");
+pub fn serve(access: Arc<Access>, dir: PathBuf) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let mut logged = None;
+        loop {
+            sleep(LOOK_INTERVAL).await;
+            let failure = look(&access, &dir).await.err().map(|error| error.to_string());
+            if let Some(reason) = &failure
+                && failure != logged
+            {
+                warn!(%reason, "cannot carry out the request in the file {FILE} of the data directory");
+            }
+            logged = failure;
         }
-        logged = failure;
-    }
+    })
 }
 
 async fn look(access: &Access, dir: &Path) -> io::Result<()> {

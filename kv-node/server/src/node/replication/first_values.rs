@@ -10,6 +10,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use kv_repl::{Consistency, Derived, DerivedCommand, ReadError, Replica};
 use kv_store::{Index, Op, Outcome, Store};
 use tokio::time::sleep;
@@ -28,7 +29,11 @@ const HOLD_TIME_MAX: Duration = Duration::from_millis(100);
 
 /// Applies `SetMemoryLimit` or `SetSetting`, unless there is a value. Returns `false` if it has
 /// given up.
-pub async fn set_if_unset(replica: &Replica<Store>, op: &Op<'_>) -> bool {
+pub fn set_if_unset<'a>(replica: &'a Replica<Store>, op: &'a Op<'_>) -> BoxFuture<'a, bool> {
+    Box::pin(set_with_retries(replica, op))
+}
+
+async fn set_with_retries(replica: &Replica<Store>, op: &Op<'_>) -> bool {
     let call = Bytes::from([vec![calls::FIRST_VALUE], op.encode().expect("within all limits")].concat());
     for attempt in 1..=ATTEMPTS_COUNT_MAX {
         if op.level() > 1 && replica.wait_ready(READY_TIME_MAX).await.is_err() {

@@ -7,6 +7,7 @@ use std::future::ready;
 use std::time::{Duration, Instant};
 
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use kv_repl::Replica;
 use kv_store::{HASH_FUNCTION_SETTING, HashFunction, MemoryFormula, Op, Space, Store};
 use tracing::info;
@@ -29,21 +30,23 @@ pub(crate) async fn switch(replica: &Replica<Store>) -> bool {
 }
 
 /// Waits until the cluster can switch, and does so if its store is small then.
-pub async fn switch_if_small(replica: Replica<Store>) {
-    let has_level = || Feature::FastHash.exists_at(replica.local(|store, _| store.level()));
-    let mut changes = replica.watch().filter(|summary| ready(summary.leader.is_some() && has_level())).boxed();
-    while changes.next().await.is_some() {
-        // This node's own state may be far behind.
-        let size = |store: &Store| (store.hash_function(), store.memory_bytes());
-        match replica.read(kv_repl::Consistency::Linearizable, size).await {
-            Ok((HashFunction::Sha256, bytes)) if bytes > SMALL_BYTES_MAX => {
-                return info!("this cluster has the slower state hash of earlier releases; see kv-node rehash");
+pub fn switch_if_small(replica: Replica<Store>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let has_level = || Feature::FastHash.exists_at(replica.local(|store, _| store.level()));
+        let mut changes = replica.watch().filter(|summary| ready(summary.leader.is_some() && has_level())).boxed();
+        while changes.next().await.is_some() {
+            // This node's own state may be far behind.
+            let size = |store: &Store| (store.hash_function(), store.memory_bytes());
+            match replica.read(kv_repl::Consistency::Linearizable, size).await {
+                Ok((HashFunction::Sha256, bytes)) if bytes > SMALL_BYTES_MAX => {
+                    return info!("this cluster has the slower state hash of earlier releases; see kv-node rehash");
+                }
+                Ok((HashFunction::Sha256, _)) if !switch(&replica).await => {}
+                Ok(_) => return,
+                Err(_) => {}
             }
-            Ok((HashFunction::Sha256, _)) if !switch(&replica).await => {}
-            Ok(_) => return,
-            Err(_) => {}
         }
-    }
+    })
 }
 
 /// How long the switch takes on this machine, judging by samples from all over the store.

@@ -32,6 +32,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::calls::Failure;
@@ -103,16 +104,18 @@ impl Shards {
     }
 
     /// Does the work of this node for its shard. Returns only if the node must stop, and says why.
-    pub async fn run(&self) -> String {
-        self.started_at.get_or_init(Instant::now);
-        if let Err(reason) = self.check_other_nodes().await {
-            return reason;
-        }
-        tokio::select! {
-            reason = self.steward.run(self) => reason,
-            never = self.store_members() => match never {},
-            never = self.tell_listeners() => match never {},
-        }
+    pub fn run(self: Arc<Self>) -> BoxFuture<'static, String> {
+        Box::pin(async move {
+            self.started_at.get_or_init(Instant::now);
+            if let Err(reason) = self.check_other_nodes().await {
+                return reason;
+            }
+            tokio::select! {
+                reason = self.steward.run(self.host()) => reason,
+                never = self.store_members() => match never {},
+                never = self.tell_listeners() => match never {},
+            }
+        })
     }
 
     /// Whether this node has [asked the other shards](membership::check_in) what it has missed.

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::future::BoxFuture;
 use kv_repl::Stats;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -157,8 +158,10 @@ impl Counts {
 
 /// Records the history of a node and the figures of its shard, and logs its conditions, until it is
 /// dropped.
-pub async fn record(node: Arc<Node>) {
-    tokio::join!(record_samples(&node), board::record(&node));
+pub fn record(node: Arc<Node>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        tokio::join!(record_samples(&node), board::record(&node));
+    })
 }
 
 async fn record_samples(node: &Node) {
