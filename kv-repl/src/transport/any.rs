@@ -13,10 +13,10 @@ use super::Transport;
 use super::mux::Inlet;
 
 /// A transport whose type is forgotten.
-pub(crate) struct AnyTransport(pub(super) Box<dyn Connections>);
+pub struct AnyTransport(pub(super) Box<dyn Connections>);
 
 /// A connection whose type is forgotten.
-pub(crate) struct AnyStream {
+pub struct AnyStream {
     pub(super) io: Box<dyn Stream>,
     /// Present if the connection is monitored: both of its ends have a heartbeat below the stream.
     /// It changes whenever the peer falls silent.
@@ -47,15 +47,26 @@ impl<T: Transport> Connections for T {
 }
 
 impl AnyTransport {
-    pub(crate) fn new(transport: impl Transport) -> AnyTransport {
+    /// Boxes a transport.
+    pub fn new(transport: impl Transport) -> AnyTransport {
         AnyTransport(Box::new(transport))
     }
 
-    pub(crate) async fn connect(&self, address: &str) -> io::Result<AnyStream> {
+    /// See [`Transport::connect`].
+    ///
+    /// # Errors
+    ///
+    /// The peer cannot be reached.
+    pub async fn connect(&self, address: &str) -> io::Result<AnyStream> {
         self.0.connect(address).await
     }
 
-    pub(crate) async fn accept(&self) -> io::Result<AnyStream> {
+    /// See [`Transport::accept`].
+    ///
+    /// # Errors
+    ///
+    /// The connection failed at once.
+    pub async fn accept(&self) -> io::Result<AnyStream> {
         self.0.accept().await
     }
 }

@@ -5,7 +5,9 @@ use std::io;
 
 use tokio::io::{AsyncRead, AsyncWrite};
 
-pub(crate) mod any;
+// For kv-node only.
+#[doc(hidden)]
+pub mod any;
 #[cfg(any(feature = "tcp", all(unix, feature = "unix")))]
 mod lazy;
 pub mod memory;

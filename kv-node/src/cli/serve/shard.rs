@@ -8,6 +8,7 @@ use clap::Args;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use kv_repl::transport::Transport;
+use kv_repl::transport::any::AnyTransport;
 use kv_repl::transport::shared::SharedPort;
 use kv_repl::{Replica, ReplicaConfig, ReplicatedStore, StartError};
 use kv_server::node::Node;
@@ -89,7 +90,7 @@ pub(super) async fn start(
     let is_undivided = move || weak.upgrade().is_some_and(|shards| !shards.needs_option());
     let replica = open(joins, config, port.lenient_group(options.shard, is_undivided)).await?;
     let bus = Bus {
-        transport: Arc::new(port.group(BUS_GROUP)),
+        transport: Arc::new(AnyTransport::new(port.group(BUS_GROUP))),
         shards: Arc::clone(&shards),
         store: replica.clone().into(),
         describe: Box::new(move || described.whole_shard()),

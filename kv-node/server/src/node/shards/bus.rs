@@ -21,23 +21,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{SinkExt, StreamExt};
-use kv_repl::transport::Transport;
+use kv_repl::transport::any::{AnyStream, AnyTransport};
 use kv_repl::{Consistency, ReplicatedStore};
 use kv_store::Index;
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
-use tokio_util::codec::{Framed, LengthDelimitedCodec};
+use tokio_util::codec::LengthDelimitedCodec;
 use tracing::{debug, info, warn};
 
 use super::Shards;
 use super::answer::check_caller;
 use super::host::Host;
-use super::link::{Frames, IDLE_MAX, Stream};
+use super::link::{Frames, IDLE_MAX};
 use super::map::Shard;
 use super::recent::{self, Recent};
 use super::reports::Noted;
@@ -85,8 +85,8 @@ struct Report {
 }
 
 /// This node's end of the bus.
-pub struct Bus<T> {
-    pub transport: Arc<T>,
+pub struct Bus {
+    pub transport: Arc<AnyTransport>,
     pub shards: Arc<Shards>,
     pub store: ReplicatedStore,
     /// Returns [`Shard::whole`] of this node.
@@ -99,9 +99,13 @@ struct Source {
     recent: watch::Sender<Recent>,
 }
 
-impl<T: Transport> Bus<T> {
+impl Bus {
     /// Never returns.
-    pub async fn run(self) {
+    pub fn run(self) -> BoxFuture<'static, ()> {
+        Box::pin(self.serve())
+    }
+
+    async fn serve(self) {
         let shard = watch::Sender::new(self.shards.own((self.describe)()));
         let source = Source { shard, recent: watch::Sender::default() };
         let transport = Arc::clone(&self.transport);
@@ -166,8 +170,8 @@ impl<T: Transport> Bus<T> {
     }
 
     /// Serves one follower.
-    async fn report(&self, stream: T::Stream, source: &Source) -> io::Result<()> {
-        let mut frames = framed(Box::new(stream) as Box<dyn Stream>, HELLO_BYTES_MAX);
+    async fn report(&self, stream: AnyStream, source: &Source) -> io::Result<()> {
+        let mut frames = framed(stream, HELLO_BYTES_MAX);
         let hello: Hello = serde_json::from_slice(&receive(&mut frames).await?)?;
         frames.codec_mut().set_max_frame_length(FRAME_BYTES_MAX);
         if hello.calls {
@@ -383,8 +387,8 @@ impl Shards {
     }
 }
 
-async fn dial<T: Transport>(transport: Arc<T>, address: String, card: Card) -> io::Result<Frames> {
-    let mut frames = framed(Box::new(within(transport.connect(&address)).await?) as Box<dyn Stream>, FRAME_BYTES_MAX);
+async fn dial(transport: Arc<AnyTransport>, address: String, card: Card) -> io::Result<Frames> {
+    let mut frames = framed(within(transport.connect(&address)).await?, FRAME_BYTES_MAX);
     let hello = Hello { calls: true, card: Some(card), ..Hello::default() };
     within(frames.send(Bytes::from(serde_json::to_vec(&hello)?))).await?;
     Ok(frames)
@@ -397,11 +401,11 @@ async fn answer_calls(shards: Arc<Shards>, caller: Option<Card>, mut frames: Fra
     Ok(())
 }
 
-fn framed<S: AsyncRead + AsyncWrite>(stream: S, bytes_max: usize) -> Framed<S, LengthDelimitedCodec> {
+fn framed(stream: AnyStream, bytes_max: usize) -> Frames {
     LengthDelimitedCodec::builder().max_frame_length(bytes_max).new_framed(stream)
 }
 
-async fn receive<S: AsyncRead + Unpin>(frames: &mut Framed<S, LengthDelimitedCodec>) -> io::Result<Bytes> {
+async fn receive(frames: &mut Frames) -> io::Result<Bytes> {
     within(async { Ok(frames.next().await.ok_or(ErrorKind::UnexpectedEof)??.freeze()) }).await
 }
 

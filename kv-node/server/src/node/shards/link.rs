@@ -10,9 +10,9 @@ use futures::stream::FuturesUnordered;
 use futures::{SinkExt, StreamExt};
 use kv_node_resp::Frame;
 use kv_repl::Role;
+use kv_repl::transport::any::AnyStream;
 use kv_store::{Corruption, Index, Outcome, ReadView, Store};
 use parking_lot::Mutex;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
@@ -36,11 +36,7 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 /// must not hide the others.
 const HEAD_START: Duration = Duration::from_millis(100);
 
-pub(super) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
-
-impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
-
-pub(super) type Frames = Framed<Box<dyn Stream>, LengthDelimitedCodec>;
+pub(super) type Frames = Framed<AnyStream, LengthDelimitedCodec>;
 
 /// Opens a connection for calls to a peer address, for the caller with this card.
 pub(super) type Dial = Box<dyn Fn(String, Card) -> BoxFuture<'static, io::Result<Frames>> + Send + Sync>;
