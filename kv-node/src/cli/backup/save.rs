@@ -265,7 +265,7 @@ fn begin(client: &mut Client, args: &SaveArgs, format: Option<RdbFormat>) -> Res
 /// The shard of a node; `None` if its cluster is not sharded.
 fn ask_for_shard(client: &mut Client, args: &SaveArgs) -> Result<Option<SavedShard>, SaveError> {
     let status = match client.call(&["KV.SHARD", "STATUS"]) {
-        Ok(Frame::Bulk(json)) => serde_json::from_slice::<ShardStatus>(&json).ok(),
+        Ok(Frame::Bulk(json)) => ShardStatus::from_json(&json),
         Err(ClientError::Refused { text, .. }) if text.starts_with("ERR ") => return Ok(None),
         Ok(_) | Err(ClientError::Refused { .. }) => None,
         Err(error) => return Err(error.into()),

@@ -177,7 +177,7 @@ impl Source {
         client.replies.bulk_bytes_max = BULK_BYTES_MAX;
         client.call(&["PING"]).map_err(of_redis)?;
         let Ok(Frame::Bulk(status)) = client.call(&["KV.STATUS"]) else { return Ok(client) };
-        let is_unsharded = serde_json::from_slice::<NodeStatus>(&status).is_ok_and(|status| status.shard.is_none());
+        let is_unsharded = NodeStatus::from_json(&status).is_some_and(|status| status.shard.is_none());
         match self.refuses_kv.or((!is_unsharded).then_some(USE_BACKUP)) {
             Some(advice) => Err(Error::Fatal(format!("{} is a kv-node: {advice}", server.address))),
             None => Ok(client),

@@ -461,7 +461,7 @@ impl Target {
 
 fn has(client: &mut Client, feature: Feature) -> Result<bool, Error> {
     let Frame::Bulk(status) = client.call(&["KV.STATUS"])? else { return Ok(false) };
-    let level = serde_json::from_slice::<NodeStatus>(&status).ok().and_then(|status| status.store_level);
+    let level = NodeStatus::from_json(&status).and_then(|status| status.store_level);
     Ok(level.is_some_and(|level| feature.exists_at(level)))
 }
 

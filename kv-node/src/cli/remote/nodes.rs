@@ -67,7 +67,7 @@ pub(crate) fn ask(address: &str, access: &Access) -> Result<NodeStatus, ClientEr
     let mut client = Client::connect_with(address, STATUS_TIME_MAX, access)?;
     match client.call(&["KV.STATUS"])? {
         Frame::Bulk(json) => {
-            serde_json::from_slice(&json).map_err(|_| client.nonsense("status format not recognized by this release"))
+            NodeStatus::from_json(&json).ok_or_else(|| client.nonsense("status format not recognized by this release"))
         }
         _ => Err(client.nonsense("the status is not a string")),
     }

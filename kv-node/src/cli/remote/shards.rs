@@ -59,7 +59,7 @@ pub(crate) struct Fleet<'a> {
 fn ask(address: &str, access: &Access) -> Result<ShardStatus, ClientError> {
     let mut client = Client::connect_with(address, STATUS_TIME_MAX, access)?;
     let Frame::Bulk(json) = client.call(&["KV.SHARD", "STATUS"])? else { return Err(client.nonsense("not a string")) };
-    serde_json::from_slice(&json).map_err(|_| client.nonsense("status format not recognized by this release"))
+    ShardStatus::from_json(&json).ok_or_else(|| client.nonsense("status format not recognized by this release"))
 }
 
 impl<'a> Fleet<'a> {

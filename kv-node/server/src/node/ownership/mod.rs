@@ -175,7 +175,7 @@ impl Ownership {
     /// The same for the value of [`SLOTS_SETTING`].
     pub fn of_setting(text: &[u8]) -> Option<Ownership> {
         let mut lines = str::from_utf8(text).ok()?.split('\n').skip(1);
-        let ownership = serde_json::from_str(lines.next()?).ok()?;
+        let ownership = serde_json::from_slice(lines.next()?.as_bytes()).ok()?;
         let hand_over = lines.next().and_then(HandOver::parse).unwrap_or_default();
         Some(Ownership { last_released: hand_over.released, last_gained: hand_over.gained, ..ownership })
     }

@@ -172,6 +172,12 @@ pub struct PeerAddress {
 }
 
 impl NodeStatus {
+    /// Parses the reply to `KV.STATUS`. Callers in other crates share this one copy of the parser.
+    #[doc(hidden)]
+    pub fn from_json(json: &[u8]) -> Option<NodeStatus> {
+        serde_json::from_slice(json).ok()
+    }
+
     /// The current status of `node`.
     pub fn of(node: &Node) -> NodeStatus {
         let status: ReplicaStatus = node.backend.status();

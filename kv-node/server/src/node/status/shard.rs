@@ -48,6 +48,12 @@ pub struct ShardStatus {
 }
 
 impl ShardStatus {
+    /// Parses the reply to `KV.SHARD STATUS`. Callers in other crates share this one copy of the
+    /// parser.
+    pub fn from_json(json: &[u8]) -> Option<ShardStatus> {
+        serde_json::from_slice(json).ok()
+    }
+
     pub(crate) async fn of(node: &Node, shards: &Shards) -> ShardStatus {
         let host = shards.host();
         let current = timeout(CURRENT_WITHIN, host.current()).await.ok().and_then(Result::ok);
