@@ -29,6 +29,7 @@ use std::thread::available_parallelism;
 use std::time::Duration;
 
 use clap::Args;
+use futures::FutureExt;
 use kv_node_archive::{Archive, Archiving};
 use kv_repl::transport::tcp::Tcp;
 use kv_repl::{NodeId, Replica, ReplicaConfig, StartError};
@@ -356,7 +357,7 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
     monitoring.spawn(history::record(node.clone()));
     monitoring.spawn(kv_server::node::access::reset::serve(Arc::clone(&node.access), node.about.dir.clone()));
     let stop = CancellationToken::new();
-    monitoring.spawn(service_manager::feed_watchdog());
+    monitoring.spawn(service_manager::feed_watchdog().boxed());
     service_manager::show("loading data from disk");
     let mut opening = pin!(start_replica(args, id, &node, peers));
     // If the data takes longer to read, clients may connect meanwhile and get `-LOADING`.
@@ -376,11 +377,11 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
     backend.set_ready(replica.clone());
     node.access.reload_rules();
     if is_reachable && !node.access.always_authenticates() {
-        tokio::spawn(warn_if_open(node.clone(), replica.clone()));
+        tokio::spawn(warn_if_open(node.clone(), replica.clone()).boxed());
     }
-    tokio::spawn(args.first_settings.clone().apply(replica.clone(), is_restored, node.shards.clone()));
+    tokio::spawn(args.first_settings.clone().apply(replica.clone(), is_restored, node.shards.clone()).boxed());
     tokio::spawn(switch_if_small(replica.clone()));
-    monitoring.spawn(defrag::run(replica.clone().into()));
+    monitoring.spawn(defrag::run(replica.clone().into()).boxed());
     let mut archiving = node.options.archive.as_ref().map(|archive| archive.start(&replica, node.turns.clone()));
     info!(id, clients = node.client_address(), peers = node.about.peer_address, "ready");
     service_manager::ready(&format!("node {id}, clients at {}", node.client_address()));

@@ -99,9 +99,11 @@ pub(super) async fn start(
     let duty = async move {
         // Dropping the set ends them.
         let mut running = tokio::task::JoinSet::new();
-        running.spawn(bus.run().map(|()| "the connections to other shards have ended".to_owned()));
+        running.spawn(bus.run().map(|()| "the connections to other shards have ended".to_owned()).boxed());
         running.spawn(shards.run());
-        running.spawn(async move { match marking.follow_division(|is_divided| mark(&marker, is_divided)).await {} });
+        running.spawn(
+            async move { match marking.follow_division(|is_divided| mark(&marker, is_divided)).await {} }.boxed(),
+        );
         running.join_next().await.expect("it has tasks").unwrap_or_else(|error| error.to_string())
     };
     Ok((replica, duty.boxed()))

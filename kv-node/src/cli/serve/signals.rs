@@ -2,6 +2,7 @@
 
 use std::io;
 
+use futures::FutureExt;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -49,8 +50,8 @@ impl Signals {
                     info!("SIGHUP: reloading certificates and passwords. The log goes to standard error");
                     // In a task, because a disk that hangs must not keep the node from stopping.
                     match self.is_ready {
-                        true => self.reloads.spawn(service_manager::reload()),
-                        false => self.reloads.spawn(watched_files::read_again()),
+                        true => self.reloads.spawn(service_manager::reload().boxed()),
+                        false => self.reloads.spawn(watched_files::read_again().boxed()),
                     };
                 }
                 Some(_) = self.reloads.join_next() => {}

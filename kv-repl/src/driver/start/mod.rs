@@ -184,10 +184,10 @@ impl<S: StateMachine> Replica<S> {
         identity.origin = origin;
         let answers = Answers::new(config.id, &identity.listed, phase, config.ignores_other_clusters);
         let gate = Arc::new(Gate::new(answers, &configuration));
-        tasks.spawn(gate::keep(gate.clone(), shared.clone(), configuration));
+        tasks.spawn(gate::keep(gate.clone(), shared.clone(), configuration).boxed());
         let (context, links) = connect(&config, identity, transport, peer_events, &shared, gate.clone(), tasks);
         spawn_watchers(&context.tasks, &shared, &core, &booted.checkpoints, common.as_deref(), &config);
-        context.tasks.spawn(given_up::remove(booted.given_up, booted.node.me, shared.clone()));
+        context.tasks.spawn(given_up::remove(booted.given_up, booted.node.me, shared.clone()).boxed());
         booted.halting.into_iter().for_each(|halting| context.tasks.spawn(rescue::start(halting, &shared, &core)));
         let inner = Inner {
             me: booted.node.me,
@@ -257,9 +257,9 @@ fn spawn_watchers<S: StateMachine>(
 ) {
     let reserve = common.map_or_else(|| Reserve::new(&config.dir), |common| common.reserve.clone());
     shared.is_short_of_disk.store(reserve.released.lock().is_some(), Ordering::Release);
-    tasks.spawn(disk::watch(shared.clone(), checkpoints.clone(), core.clone(), reserve, config.clone()));
+    tasks.spawn(disk::watch(shared.clone(), checkpoints.clone(), core.clone(), reserve, config.clone()).boxed());
     let turn = common.map(|common| common.audit_turn.clone());
-    tasks.spawn(crate::driver::auditor::run(shared.clone(), core.clone(), config.audit_bytes_per_second, turn));
+    tasks.spawn(crate::driver::auditor::run(shared.clone(), core.clone(), config.audit_bytes_per_second, turn).boxed());
 }
 
 fn show_boot<S: StateMachine>(shared: &Shared<S>, is_diverged: bool, checkpoint: EntryId, checkpoints: &CheckpointDir) {
