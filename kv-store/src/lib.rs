@@ -50,6 +50,8 @@ pub use types::string::put::{Condition, PutManyCondition};
 #[doc(hidden)]
 pub use base::hand_over::HandOver;
 #[doc(hidden)]
+pub use base::integer::parse_integer;
+#[doc(hidden)]
 pub use base::limits::TRANSACTION_WEIGHT_MAX;
 #[doc(hidden)]
 pub use base::slots::{SLOTS_COUNT, SLOTS_SETTING, Slots, SlotsError, hash_tag, slot_of};
