@@ -61,6 +61,8 @@ pub use keyspace::results::Prepared;
 pub use op::apply::sequence::Parts;
 #[doc(hidden)]
 pub use op::effects::{Effect, NewExpiry};
+#[doc(hidden)]
+pub use types::stream::STREAM_NAME_BYTES_MAX;
 
 // The earlier paths of items that are documented in the module of their topic.
 #[doc(hidden)]

@@ -225,6 +225,13 @@ impl<'a> Consumer<'a> {
     /// Stands for the owner of [released](crate::GroupOp::Release) entries.
     pub const NOBODY: Consumer<'static> = Consumer { name: b"", seen_ms: 0, active_ms: None };
 
+    /// Whether a name and a time, of a consumer or of its pending entry, are those of
+    /// [`NOBODY`](Self::NOBODY). A client's consumer can have the empty name too.
+    #[doc(hidden)]
+    pub fn is_nobody(name: &[u8], time_ms: u64) -> bool {
+        name == Consumer::NOBODY.name && time_ms == Consumer::NOBODY.seen_ms
+    }
+
     pub(crate) fn encode(self) -> Vec<u8> {
         encode(|out| out.number(self.seen_ms).optional(self.active_ms, Fields::number))
     }

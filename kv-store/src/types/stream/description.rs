@@ -79,7 +79,7 @@ impl StreamRef<'_> {
 /// A time of a consumer or of its pending entry, on a clock that is ahead by `by_ms`. Released
 /// entries have no consumer, and the time zero marks them.
 pub(crate) fn shifted_time(consumer: &[u8], at_ms: u64, by_ms: i64) -> u64 {
-    if consumer.is_empty() && at_ms == 0 { 0 } else { at_ms.saturating_add_signed(by_ms) }
+    if Consumer::is_nobody(consumer, at_ms) { at_ms } else { at_ms.saturating_add_signed(by_ms) }
 }
 
 impl StreamEdit {

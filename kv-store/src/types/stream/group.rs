@@ -19,7 +19,7 @@
 
 use super::group_editor::{GroupEditor, Room};
 use super::op::require;
-use super::{NAME_BYTES_MAX, StreamRef};
+use super::{STREAM_NAME_BYTES_MAX, StreamRef};
 use crate::base::fields::{Fields, Source};
 use crate::base::kind::Kind;
 use crate::base::limits::{OUTCOME_BYTES_MAX, OpError};
@@ -383,7 +383,7 @@ impl<'a> GroupOp<'a> {
         name: &[u8],
         now_ms: u64,
     ) -> Result<Outcome, Outcome> {
-        require(name.len().max(self.consumer().len()) <= NAME_BYTES_MAX, StreamError::NameTooLong)?;
+        require(name.len().max(self.consumer().len()) <= STREAM_NAME_BYTES_MAX, StreamError::NameTooLong)?;
         let stream = StreamRef::of(entry.live(key))?;
         let exists = stream.exists();
         let group = stream.group(name);

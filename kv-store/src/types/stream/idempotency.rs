@@ -7,7 +7,7 @@ use sha2::{Digest, Sha256};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::op::require;
-use super::{NAME_BYTES_MAX, StreamRef, VALID, end_of};
+use super::{STREAM_NAME_BYTES_MAX, StreamRef, VALID, end_of};
 use crate::base::ranks::split_mix;
 use crate::base::stream_id::StreamId;
 use crate::keyspace::editor::Editor;
@@ -83,7 +83,7 @@ impl IdempotencyKey<'_> {
     }
 
     pub(super) fn check(self) -> Result<(), StreamError> {
-        require(self.producer.len().max(self.message.len()) <= NAME_BYTES_MAX, StreamError::NameTooLong)
+        require(self.producer.len().max(self.message.len()) <= STREAM_NAME_BYTES_MAX, StreamError::NameTooLong)
     }
 
     /// About the size of its two records.

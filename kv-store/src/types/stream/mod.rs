@@ -26,7 +26,7 @@ pub use removal::References;
 
 const VALID: &str = "records are checked when they are loaded";
 /// Longest name of a group, consumer, producer or message. Records store names several times.
-const NAME_BYTES_MAX: usize = 1024;
+pub const STREAM_NAME_BYTES_MAX: usize = 1024;
 /// A claim looks at so many pending entries for each one that it may take.
 const LOOKS_PER_CLAIM: u64 = 10;
 /// [`GroupOp::ReadOrClaim`] looks at so many at least, because it has no cursor.

@@ -32,7 +32,7 @@ pub(crate) fn add_piece(out: &mut KeyCommands<'_>, piece: &StreamPiece) {
             add_to_group(out, "DESTROY", b"temporary", &[]);
         }
         StreamPiece::Consumer { group, name, seen_ms, active_ms, pending } => {
-            if !is_nobody(name, *seen_ms) || active_ms.is_some() {
+            if !Consumer::is_nobody(name, *seen_ms) || active_ms.is_some() {
                 add_to_group(out, "CREATECONSUMER", group, &[name]);
             }
             pending.iter().for_each(|one| deliver(out, group, name, *one));
@@ -75,7 +75,7 @@ fn add_group_edit(out: &mut KeyCommands<'_>, group: &[u8], edit: &GroupEdit) {
         }
         GroupEdit::Destroyed => add_to_group(out, "DESTROY", group, &[]),
         // `XNACK` follows, and creates it.
-        GroupEdit::Consumer { name, seen_ms, .. } if is_nobody(name, *seen_ms) && can_release(out) => {}
+        GroupEdit::Consumer { name, seen_ms, .. } if Consumer::is_nobody(name, *seen_ms) && can_release(out) => {}
         GroupEdit::Consumer { name, is_new: true, .. } => add_to_group(out, "CREATECONSUMER", group, &[name]),
         GroupEdit::Consumer { is_new: false, .. } => {}
         GroupEdit::ConsumerRemoved(name) => add_to_group(out, "DELCONSUMER", group, &[name]),
@@ -96,7 +96,7 @@ fn deliver(out: &mut KeyCommands<'_>, group: &[u8], consumer: &[u8], pending: (S
     let count = signed(deliveries_count);
     let claim: [&[u8]; 12] =
         [b"XCLAIM", key, group, consumer, b"0", &id, b"TIME", &time, b"RETRYCOUNT", &count, b"FORCE", b"JUSTID"];
-    if is_nobody(consumer, delivered_ms) && can_release(out) {
+    if Consumer::is_nobody(consumer, delivered_ms) && can_release(out) {
         let release: [&[u8]; 10] = [b"XNACK", key, group, b"FAIL", b"IDS", b"1", &id, b"RETRYCOUNT", &count, b"FORCE"];
         out.add_with_fallback(&release, &claim);
     } else {
@@ -107,11 +107,6 @@ fn deliver(out: &mut KeyCommands<'_>, group: &[u8], consumer: &[u8], pending: (S
 /// Whether the receiver has `XNACK`. A replica with the newest dialect is `kv-node import`.
 fn can_release(out: &KeyCommands<'_>) -> bool {
     out.dialect() == Dialect::Redis8
-}
-
-/// Whether a consumer's name and a time of it are those of the owner of released entries.
-pub(super) fn is_nobody(name: &[u8], time_ms: u64) -> bool {
-    name == Consumer::NOBODY.name && time_ms == Consumer::NOBODY.seen_ms
 }
 
 fn configure(out: &mut KeyCommands<'_>, seconds: u64, count: u64) {

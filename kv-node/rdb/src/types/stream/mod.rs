@@ -7,14 +7,14 @@ pub(super) mod read;
 pub(crate) mod write;
 
 use kv_store::description::{Piece, StreamPiece};
-use kv_store::{Deduplication, Edit, KEY_OVERHEAD_BYTES, Kind, OpError, StreamEdit, VALUE_BYTES_MAX};
+use kv_store::{
+    Deduplication, Edit, KEY_OVERHEAD_BYTES, Kind, OpError, STREAM_NAME_BYTES_MAX, StreamEdit, VALUE_BYTES_MAX,
+};
 
 use super::{KindCommands, flat};
 use crate::fetch::BOUNDED_COUNT_MAX;
 use crate::ops::Unfit;
 
-/// The store's limit for the name of a consumer group, consumer, producer or message.
-const NAME_BYTES_MAX: usize = 1024;
 /// One batch of an import may have so many [`pending_bytes`].
 pub const PENDING_BYTES_MAX: usize = 256 << 20;
 
@@ -64,7 +64,7 @@ pub(super) fn admit_edit(edit: &StreamEdit) -> Result<bool, Unfit> {
 
 fn check_name(name: &[u8]) -> Result<(), Unfit> {
     match name.len() {
-        ..=NAME_BYTES_MAX => Ok(()),
+        ..=STREAM_NAME_BYTES_MAX => Ok(()),
         bytes => Err(Unfit::Unsupported(format!("a group or consumer with a name of {bytes} bytes"))),
     }
 }
@@ -95,5 +95,5 @@ pub fn is_for_idempotency(piece: &Piece) -> bool {
 
 /// Whether `XADD` takes this idempotency key. If it does not, there is no need to remember it.
 pub fn can_be_repeated(producer: &[u8], message: &[u8]) -> bool {
-    [producer, message].iter().all(|name| (1..=NAME_BYTES_MAX).contains(&name.len()))
+    [producer, message].iter().all(|name| (1..=STREAM_NAME_BYTES_MAX).contains(&name.len()))
 }

@@ -15,9 +15,8 @@ use std::mem::take;
 
 use bytes::Bytes;
 use kv_store::description::{Piece, StreamPiece};
-use kv_store::{Deduplication, GroupEdit, StreamEdit, StreamId};
+use kv_store::{Consumer, Deduplication, GroupEdit, StreamEdit, StreamId};
 
-use super::commands::is_nobody;
 use super::{can_be_repeated, piece};
 use crate::read::gathered::PIECE_COUNT_MAX;
 use crate::read::packed::{Packed, Packing};
@@ -138,7 +137,7 @@ impl<E: From<ReadError>> Reader<'_, E> {
             let active_ms = match version {
                 3.. => reader.input.optional_time()?,
                 // This is how this server writes the owner of released entries.
-                _ if is_nobody(&name, seen_ms) => None,
+                _ if Consumer::is_nobody(&name, seen_ms) => None,
                 _ => Some(seen_ms),
             };
             let count = reader.input.length()?;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kv_node_resp::Frame;
-use kv_store::{IdempotencyKey, StreamError, StreamOp, StreamRef};
+use kv_store::{IdempotencyKey, STREAM_NAME_BYTES_MAX, StreamError, StreamOp, StreamRef};
 
 use super::{STREAM, id, reply};
 use crate::command::args::Arguments;
@@ -14,9 +14,6 @@ use crate::node::replication::levels::Feature;
 use crate::spec::flags::{REMOVE_FAST, WRITE_FAST};
 use crate::spec::keys::{self, Keys};
 use crate::spec::{Argument, CommandError, Handling};
-
-/// As in the records of the store.
-const NAME_BYTES_MAX: usize = 1024;
 
 const PRODUCER: Argument = Argument::string("pid");
 const MESSAGE: Argument = Argument::string("iid");
@@ -102,9 +99,9 @@ impl<'a> Once<'a> {
 fn name(given: &Bytes, if_empty: impl FnOnce() -> String) -> Result<&Bytes, CommandError> {
     match given.len() {
         0 => Err(CommandError::other(format!("ERR {}", if_empty()))),
-        1..=NAME_BYTES_MAX => Ok(given),
+        1..=STREAM_NAME_BYTES_MAX => Ok(given),
         _ => Err(CommandError::other(format!(
-            "ERR a producer or idempotent ID exceeds the limit of {NAME_BYTES_MAX} bytes"
+            "ERR a producer or idempotent ID exceeds the limit of {STREAM_NAME_BYTES_MAX} bytes"
         ))),
     }
 }
