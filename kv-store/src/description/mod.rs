@@ -36,4 +36,5 @@ pub use self::strings::Strings;
 pub use self::value::{Value, builds_a_key, complete, describe, losses};
 pub use self::written::{Ttls, Written, expiry_set_by, is_expiry};
 pub use crate::types::loss::{Fact, Loss, Path};
+pub use crate::types::piece::{Chunker, ELEMENTS_COUNT_MAX};
 pub use crate::types::piece::{Extent, Piece, StreamPiece, Visit};

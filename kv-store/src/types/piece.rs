@@ -8,8 +8,9 @@ use crate::base::stream_id::StreamId;
 use crate::keyspace::journal::mutation::Edit;
 use crate::storage::stream_records::Deduplication;
 
-/// Most elements in one piece or op, and most bytes unless it has only one.
-pub(crate) const ELEMENTS_COUNT_MAX: usize = 1000;
+/// Most elements in one piece or op, and most bytes unless it has only one. An import is resumed by
+/// the number of its ops, also by another release, so these limits stay.
+pub const ELEMENTS_COUNT_MAX: usize = 1000;
 pub(crate) const ELEMENTS_BYTES_MAX: usize = 64 << 10;
 
 /// A part of a value, or a change of one. Most pieces are edits of the journal. The others say
@@ -86,23 +87,51 @@ impl Extent {
     }
 }
 
+/// Gathers items into chunks that keep the limits of a piece or op.
+#[derive(Debug)]
+pub struct Chunker<T> {
+    items: Vec<T>,
+    bytes: usize,
+}
+
+impl<T> Default for Chunker<T> {
+    fn default() -> Self {
+        Chunker { items: Vec::new(), bytes: 0 }
+    }
+}
+
+impl<T> Chunker<T> {
+    /// Adds an item of so many bytes. Returns the earlier items if it does not fit beside them.
+    #[must_use]
+    pub fn push(&mut self, item: T, bytes: usize) -> Option<Vec<T>> {
+        let is_full = self.items.len() == ELEMENTS_COUNT_MAX || self.bytes + bytes > ELEMENTS_BYTES_MAX;
+        let full = if is_full { self.flush() } else { None };
+        self.items.push(item);
+        self.bytes += bytes;
+        full
+    }
+
+    /// Takes the items that wait, if there are any.
+    pub fn flush(&mut self) -> Option<Vec<T>> {
+        self.bytes = 0;
+        if self.items.is_empty() { None } else { Some(take(&mut self.items)) }
+    }
+}
+
 /// Divides items so that each piece or op keeps its limits.
 pub(crate) fn in_chunks<T, E>(
     items: impl Iterator<Item = T>,
     size: impl Fn(&T) -> usize,
     mut visit: impl FnMut(Vec<T>) -> Result<(), E>,
 ) -> Result<(), E> {
-    let mut chunk = Vec::new();
-    let mut bytes = 0;
+    let mut chunker = Chunker::default();
     for item in items {
-        if chunk.len() == ELEMENTS_COUNT_MAX || !chunk.is_empty() && bytes + size(&item) > ELEMENTS_BYTES_MAX {
-            visit(take(&mut chunk))?;
-            bytes = 0;
+        let bytes = size(&item);
+        if let Some(full) = chunker.push(item, bytes) {
+            visit(full)?;
         }
-        bytes += size(&item);
-        chunk.push(item);
     }
-    if chunk.is_empty() { Ok(()) } else { visit(chunk) }
+    chunker.flush().map_or(Ok(()), visit)
 }
 
 /// Divides the names or values of an edit so that each op keeps its limits.

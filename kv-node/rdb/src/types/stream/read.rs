@@ -14,11 +14,10 @@
 use std::mem::take;
 
 use bytes::Bytes;
-use kv_store::description::{Piece, StreamPiece};
+use kv_store::description::{ELEMENTS_COUNT_MAX, Piece, StreamPiece};
 use kv_store::{Consumer, Deduplication, GroupEdit, StreamEdit, StreamId};
 
 use super::{can_be_repeated, piece};
-use crate::read::gathered::PIECE_COUNT_MAX;
 use crate::read::packed::{Packed, Packing};
 use crate::read::{ReadError, Reader};
 
@@ -169,7 +168,7 @@ impl<E: From<ReadError>> Reader<'_, E> {
         };
         let mut owned = Vec::new();
         for _ in 0..count {
-            if owned.len() == PIECE_COUNT_MAX {
+            if owned.len() == ELEMENTS_COUNT_MAX {
                 self.piece(owner_of(take(&mut owned)))?;
             }
             let found = pending.binary_search_by_key(&id_of(self.input.array()?), |(id, ..)| *id);
