@@ -52,9 +52,11 @@ fn call(words: &Arguments<'_>, names: &Names, raises: bool) -> Result<Value> {
     run.check()?;
     let _reservation = run.memory.reserve(lua, words.string_bytes())?;
     let reply = match request(&words.values) {
-        Ok(request) => {
-            run.host()?.borrow_mut().call(&request, run.refuses_writes.get()).map_err(|reason| run.stop(reason))?
-        }
+        Ok(request) => run
+            .host()?
+            .borrow_mut()
+            .call(&request, run.refuses_writes.get(), run.protocol.get())
+            .map_err(|reason| run.stop(reason))?,
         Err(refusal) => Frame::error(refusal),
     };
     let value = match reply {

@@ -56,7 +56,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_node_resp::Frame;
+use kv_node_resp::{Frame, Protocol};
 use kv_node_util::hex::{hex, parse_byte};
 use sha1::{Digest as _, Sha1};
 
@@ -158,9 +158,9 @@ impl Library {
 
 /// What a script can ask of the server.
 pub trait Host {
-    /// Runs a command, which must not write if `is_read_only` is set. If it returns an error, the
-    /// script has to end.
-    fn call(&mut self, request: &[Bytes], is_read_only: bool) -> Result<Frame, &'static str>;
+    /// Runs a command, which must not write if `is_read_only` is set. The script expects the reply
+    /// of this protocol. If it returns an error, the script has to end.
+    fn call(&mut self, request: &[Bytes], is_read_only: bool, protocol: Protocol) -> Result<Frame, &'static str>;
 
     /// Whether the user of the script may run a command; `None` if there is no such command.
     fn may_call(&self, request: &[Bytes]) -> Option<bool>;

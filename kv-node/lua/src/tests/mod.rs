@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_node_resp::Frame;
+use kv_node_resp::{Frame, Protocol};
 
 use super::{Call, Engine, Host, KillSwitch, Limits};
 
@@ -20,7 +20,7 @@ const PATIENT: Limits = Limits { time_max: Duration::from_secs(600), memory_byte
 struct Words;
 
 impl Host for Words {
-    fn call(&mut self, request: &[Bytes], _: bool) -> Result<Frame, &'static str> {
+    fn call(&mut self, request: &[Bytes], _: bool, _: Protocol) -> Result<Frame, &'static str> {
         match &request[0][..] {
             b"stop" => Err("ERR no more"),
             _ => Ok(Frame::Array(request.iter().cloned().map(Frame::Bulk).collect())),

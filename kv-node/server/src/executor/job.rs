@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kv_node_lua::{Call, Callee, Engine, Host};
-use kv_node_resp::Frame;
+use kv_node_resp::{Frame, Protocol};
 use kv_store::{Outcome, Space};
 use tokio::runtime::Handle;
 
@@ -219,7 +219,7 @@ impl Running {
 }
 
 impl Host for Running {
-    fn call(&mut self, request: &[Bytes], is_read_only: bool) -> Result<Frame, &'static str> {
+    fn call(&mut self, request: &[Bytes], is_read_only: bool, protocol: Protocol) -> Result<Frame, &'static str> {
         let request = self.client.node.catalog.resolve(request);
         let checked = command::check_in_script(request, is_read_only).map_err(str::to_owned);
         if let Err(refusal) = checked.and_then(|()| command::check_permissions_in_script(&self.client, request)) {
@@ -228,7 +228,10 @@ impl Host for Running {
         if self.client.node.monitors.has_any() {
             self.client.node.monitors.show(self.client.database, "lua", request);
         }
-        let reply = match self.run(request) {
+        let of_connection = std::mem::replace(&mut self.client.protocol, protocol);
+        let result = self.run(request);
+        self.client.protocol = of_connection;
+        let reply = match result {
             Ok(reply) => {
                 self.unit.script_has_run(request);
                 let reply = reply.unwrap_or(Frame::error(command::NOT_IN_SCRIPT));
