@@ -8,6 +8,7 @@ use crate::checkpoint::{self, CheckpointMeta, reseal};
 use crate::keyspace::store::Store;
 use crate::op::Op;
 use crate::outcome::Outcome;
+use crate::types::json::{Binary, BinaryRef};
 
 /// Applies entries made of `data`: one byte by which the clock advances, two bytes with the length
 /// of a command, and the command. Checks that each command that decodes has only this encoding,
@@ -71,6 +72,18 @@ pub fn exercise_outcome(data: &[u8]) {
         let mut bytes = Vec::new();
         outcome.encode(&mut bytes);
         assert_eq!(bytes, data, "an outcome has one encoding");
+    }
+}
+
+/// Parses a JSON text. Checks that its value is valid, and that its text reads back as the same one.
+///
+/// # Panics
+///
+/// If a check fails, which is a bug in this crate.
+pub fn exercise_json(data: &[u8]) {
+    if let Ok(value) = Binary::parse(data) {
+        assert_eq!(BinaryRef::new(value.as_ref().as_bytes()), Some(value.as_ref()));
+        assert_eq!(Binary::parse(&value.json().to_text()), Ok(value));
     }
 }
 

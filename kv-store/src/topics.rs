@@ -70,6 +70,17 @@ pub mod values {
         };
     }
 
+    pub mod json {
+        //! JSON documents. [`JsonRef`] reads one, and has an example.
+
+        #[doc(hidden)]
+        pub use crate::types::json::{
+            Binary, BinaryRef, JsonChange, JsonOp, JsonPiece, ParseError, Path, PathRef, Printer, Step, Style, TooLong,
+            Writer,
+        };
+        pub use crate::types::json::{DEPTH_MAX, DOCUMENT_BYTES_MAX, JsonKind, JsonRef, NAME_BYTES_MAX, Number};
+    }
+
     pub mod hyperloglog {
         //! HyperLogLogs: strings that estimate a number of distinct elements. [`HyperLogLogOp`] has
         //! an example.

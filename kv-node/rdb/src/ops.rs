@@ -20,6 +20,8 @@ pub enum Unfit {
     Limit(#[from] OpError),
     #[error("{0} is not supported")]
     Unsupported(String),
+    #[error("its type needs a cluster whose upgrade is complete")]
+    TooNew,
 }
 
 /// Builds one key.
@@ -92,8 +94,8 @@ impl Builder {
     fn add_ops(&mut self, piece: &Piece) -> Result<(), Unfit> {
         // At the time zero, a relative expiry time is its TTL.
         piece.for_each_op(&self.key, self.level, 0, &mut |op: Op<'_>| {
-            if op.level() > self.level && is_for_idempotency(piece) {
-                return Ok(());
+            if op.level() > self.level {
+                return if is_for_idempotency(piece) { Ok(()) } else { Err(Unfit::TooNew) };
             }
             let encoded = op.in_space(self.space).encode()?;
             if encoded.len() > BULK_BYTES_MAX {

@@ -17,6 +17,8 @@ pub enum Kind {
     SortedSet,
     /// Entries in the order of their ids, and consumer groups: see [`StreamRef`](crate::StreamRef).
     Stream,
+    /// A JSON document: see [`JsonRef`](crate::values::json::JsonRef).
+    Json,
 }
 
 /// How the store keeps the elements of a type. Storage knows only these, so a new type that can use
@@ -35,12 +37,18 @@ pub(crate) enum Layout {
     ScoredNames,
     /// Values with ascending ids, and [further records](crate::storage::stream_records).
     Records,
+    /// Values in the order of their keys, to which the type gives a meaning.
+    Keyed,
 }
 
 impl Kind {
+    /// Files and outcomes have six bits for a kind.
+    pub(crate) const COUNT_MAX: usize = 64;
+
     /// All kinds, each at the position `kind as u8`.
     #[doc(hidden)]
-    pub const ALL: [Kind; 6] = [Kind::String, Kind::Hash, Kind::List, Kind::Set, Kind::SortedSet, Kind::Stream];
+    pub const ALL: [Kind; 7] =
+        [Kind::String, Kind::Hash, Kind::List, Kind::Set, Kind::SortedSet, Kind::Stream, Kind::Json];
 
     /// The kind that `kind as u8` stands for.
     pub(crate) fn of_byte(byte: u8) -> Option<Kind> {
@@ -57,13 +65,18 @@ impl Kind {
             Kind::Set => "set",
             Kind::SortedSet => "zset",
             Kind::Stream => "stream",
+            Kind::Json => "ReJSON-RL",
         }
     }
 
     /// Its name for people.
     #[doc(hidden)]
     pub fn full_name(self) -> &'static str {
-        if self == Kind::SortedSet { "sorted set" } else { self.name() }
+        match self {
+            Kind::SortedSet => "sorted set",
+            Kind::Json => "JSON document",
+            Kind::String | Kind::Hash | Kind::List | Kind::Set | Kind::Stream => self.name(),
+        }
     }
 
     pub(crate) const fn layout(self) -> Layout {
@@ -74,6 +87,7 @@ impl Kind {
             Kind::Set => Layout::Names,
             Kind::SortedSet => Layout::ScoredNames,
             Kind::Stream => Layout::Records,
+            Kind::Json => Layout::Keyed,
         }
     }
 
@@ -82,6 +96,8 @@ impl Kind {
         matches!(self.layout(), Layout::NamedValues)
     }
 }
+
+const _: () = assert!(Kind::ALL.len() <= Kind::COUNT_MAX);
 
 /// A key holds a value of another [`Kind`] than the one that was asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

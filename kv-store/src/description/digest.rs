@@ -44,7 +44,7 @@ impl Shift {
         match piece {
             Piece::String { deadline_ms, .. } => *deadline_ms = deadline_ms.map(|at_ms| self.time(at_ms)),
             Piece::Stream(piece) if self.by_ms != 0 => piece.shift(self.by_ms, self.now_ms),
-            Piece::Stream(_) => {}
+            Piece::Stream(_) | Piece::Json(_) => {}
             Piece::Edit(edit) => match edit {
                 Edit::Expiry(at_ms, source) | Edit::FieldExpiry(_, at_ms, source) => {
                     *at_ms = at_ms.map(|at_ms| self.time(at_ms));
@@ -93,6 +93,7 @@ enum Fact {
     Deduplication = 14,
     Counters = 15,
     Remembered = 16,
+    Json = 17,
 }
 
 fn term<'a>(fact: Fact, numbers: &[u64], texts: impl IntoIterator<Item = &'a [u8]>) -> u128 {
@@ -110,7 +111,7 @@ fn optional(number: Option<u64>) -> [u64; 2] {
 #[derive(Debug)]
 pub struct Terms {
     now_ms: u64,
-    /// The number of list elements so far.
+    /// The number of list elements, or of pieces of a document, so far.
     rank: u64,
     deduplication: Deduplication,
 }
@@ -130,6 +131,10 @@ impl Terms {
         match piece {
             Piece::String { value, deadline_ms } => visit(term(Fact::String, &optional(*deadline_ms), [&value[..]])),
             Piece::Stream(piece) => self.add_of_stream(piece, visit),
+            Piece::Json(piece) => {
+                visit(term(Fact::Json, &[self.rank], [piece.as_bytes()]));
+                self.rank += 1;
+            }
             Piece::Edit(Edit::Stream(edit)) => self.add_stream_edit(edit, visit),
             Piece::Edit(Edit::Expiry(at_ms, _)) => visit(term(Fact::Expiry, &optional(*at_ms), [])),
             Piece::Edit(Edit::Fields(fields)) => {

@@ -3,6 +3,7 @@
 
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
+use super::digest::{Shift, digest};
 use super::value::Value;
 use crate::base::stream_id::StreamId;
 use crate::storage::value::StoredValueRef;
@@ -71,6 +72,12 @@ impl Sum {
             Value::Stream(stream) => self.add_stream(stream),
             Value::String(bytes) => {
                 self.add(&[], [bytes]);
+                0
+            }
+            // That release has no such type, but two later shards use this while a third one runs it.
+            Value::Json(_) => {
+                let extent = if self.count_max == 1 { Extent::Outline } else { Extent::Whole };
+                self.total = digest(stored, extent, Shift { now_ms: 0, by_ms: self.shift_ms }, 0);
                 0
             }
         };

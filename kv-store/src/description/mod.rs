@@ -31,9 +31,9 @@ mod written;
 
 pub use self::digest::{Shift, Terms, digest};
 pub use self::first_digest::first_digest;
-pub use self::ops::{describe_replacement, ops_of};
+pub use self::ops::{describe_replacement, ops_of, partial};
 pub use self::strings::Strings;
-pub use self::value::{Value, builds_a_key, complete, describe, losses};
+pub use self::value::{Value, builds_a_key, changes_in, complete, describe, losses};
 pub use self::written::{Ttls, Written, expiry_set_by, is_expiry};
 pub use crate::types::loss::{Fact, Loss, Path};
 pub use crate::types::piece::{Chunker, ELEMENTS_COUNT_MAX};

@@ -13,7 +13,7 @@ const PUBLIC_LEVEL: u16 = 5;
 impl Mutation {
     /// Calls `visit` with ops that repeat the mutation. An expiry time that was given as a TTL is
     /// one again, counted from `now_ms`. The ops need at most [level 4](Op#levels) unless a stream
-    /// has idempotency keys, and those on strings in space 0 at most level 2.
+    /// has idempotency keys or the value is a JSON document, and those on strings in space 0 at most level 2.
     ///
     /// # Errors
     ///
@@ -61,4 +61,17 @@ pub fn describe_replacement<E>(stored: Option<StoredValueRef<'_>>, visit: Visit<
         visit(Piece::Edit(Edit::Removed))?;
     }
     stored.map_or(Ok(()), |stored| describe(stored, Extent::Whole, visit))
+}
+
+/// An edit that changes a part of its key, with no more than a copy of that key needs. `None` if it
+/// replaces or removes the key.
+pub fn partial(edit: Edit) -> Option<Edit> {
+    match edit {
+        Edit::Replaced(stored, source) => {
+            let changes = stored.changes()?.clone();
+            Some(Edit::Replaced(stored.as_ref().to_stored().with_changes(changes), source))
+        }
+        Edit::Removed | Edit::Expired | Edit::Copied { .. } => None,
+        edit => Some(edit),
+    }
 }

@@ -8,6 +8,7 @@ use kv_wal::Index;
 
 use super::*;
 use crate::base::kind::Kind;
+use crate::types::json::{Binary, JsonChange, JsonPiece, PathRef};
 use crate::types::piece::{ELEMENTS_BYTES_MAX, ELEMENTS_COUNT_MAX};
 use crate::{
     Deduplication, Edit, End, ExpirySource, GroupEdit, IdShift, IdempotencyKey, ListEdit, NewId, Op, Outcome,
@@ -108,9 +109,17 @@ impl Facts {
                 vec![Piece::Edit(Edit::Scores(scored.collect()))]
             }
             Kind::Stream => self.stream(count as u64),
+            Kind::Json => self.document(count),
         };
         pieces.push(Piece::Edit(Edit::Expiry(self.time(), ExpirySource::Fixed)));
         pieces
+    }
+
+    fn document(&mut self, count: usize) -> Vec<Piece> {
+        let member = |at| format!(r#""{at}:{}":[{},"{}"]"#, self.number(0), self.number(1), self.number(2));
+        let text = format!("{{{}}}", (0..count).map(member).collect::<Vec<_>>().join(","));
+        let value = Binary::parse(text.as_bytes()).unwrap();
+        vec![Piece::Json(JsonPiece::new(PathRef::ROOT, JsonChange::set(value.as_ref())))]
     }
 
     fn stream(&mut self, count: u64) -> Vec<Piece> {

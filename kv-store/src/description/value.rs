@@ -14,6 +14,7 @@ use crate::op::collection::CollectionOp;
 use crate::storage::value::StoredValueRef;
 use crate::types::hash::HashRef;
 use crate::types::hash::op::HashOp;
+use crate::types::json::{JsonPiece, JsonRef};
 use crate::types::list::ListRef;
 use crate::types::list::op::ListOp;
 use crate::types::loss::Loss;
@@ -37,6 +38,7 @@ pub enum Value<'a> {
     Set(SetRef<'a>),
     SortedSet(SortedSetRef<'a>),
     Stream(StreamRef<'a>),
+    Json(JsonRef<'a>),
 }
 
 impl<'a> Value<'a> {
@@ -52,6 +54,7 @@ impl<'a> Value<'a> {
             Kind::Set => SetRef::of(present).map(Value::Set),
             Kind::SortedSet => SortedSetRef::of(present).map(Value::SortedSet),
             Kind::Stream => StreamRef::of(present).map(Value::Stream),
+            Kind::Json => JsonRef::of(stored).map(Value::Json),
         };
         value.expect("a collection comes with its elements")
     }
@@ -65,6 +68,7 @@ impl<'a> Value<'a> {
             Value::Set(set) => set.len(),
             Value::SortedSet(set) => set.len(),
             Value::Stream(stream) => stream.len(),
+            Value::Json(document) => document.len(),
         }
     }
 
@@ -79,7 +83,7 @@ impl<'a> Value<'a> {
             Value::Stream(_) => "stream",
             Value::String(bytes) if parse_integer(bytes).is_some() => "int",
             Value::String(bytes) if bytes.len() <= EMBEDDED_BYTES_MAX => "embstr",
-            Value::String(_) => "raw",
+            Value::String(_) | Value::Json(_) => "raw",
         }
     }
 
@@ -106,7 +110,12 @@ impl<'a> Value<'a> {
     fn with_expiring_elements(self) -> Option<HashRef<'a>> {
         match self {
             Value::Hash(hash) => hash.has_expiry_times().then_some(hash),
-            Value::String(_) | Value::List(_) | Value::Set(_) | Value::SortedSet(_) | Value::Stream(_) => None,
+            Value::String(_)
+            | Value::List(_)
+            | Value::Set(_)
+            | Value::SortedSet(_)
+            | Value::Stream(_)
+            | Value::Json(_) => None,
         }
     }
 
@@ -117,7 +126,7 @@ impl<'a> Value<'a> {
             Value::Hash(hash) => Some(hash.describe_names(names, with_ttl)),
             Value::Set(set) => Some(set.describe_names(names)),
             Value::SortedSet(set) => Some(set.describe_names(names)),
-            Value::String(_) | Value::List(_) | Value::Stream(_) => None,
+            Value::String(_) | Value::List(_) | Value::Stream(_) | Value::Json(_) => None,
         }
     }
 }
@@ -138,10 +147,26 @@ pub fn describe<E>(stored: StoredValueRef<'_>, extent: Extent, visit: Visit<'_, 
         Value::Set(set) => set.describe(extent, visit)?,
         Value::SortedSet(set) => set.describe(extent, visit)?,
         Value::Stream(stream) => stream.describe(extent, visit)?,
+        Value::Json(document) => {
+            if extent == Extent::Whole {
+                document.describe(&mut |piece| visit(Piece::Json(piece)))?;
+            }
+        }
     }
     match stored.deadline_ms {
         Some(at_ms) => visit(Piece::Edit(Edit::Expiry(Some(at_ms), ExpirySource::Fixed))),
         None => Ok(()),
+    }
+}
+
+/// The pieces that an edit stands for, if it has the whole value only because [`Edit`] has no
+/// variant for its changes.
+pub fn changes_in(edit: &Edit) -> Option<Vec<Piece>> {
+    let Edit::Replaced(stored, _) = edit else { return None };
+    let changes = stored.changes()?;
+    match stored.kind {
+        Kind::Json => Some(JsonPiece::all_in(changes).map(Piece::Json).collect()),
+        Kind::String | Kind::Hash | Kind::List | Kind::Set | Kind::SortedSet | Kind::Stream => None,
     }
 }
 
@@ -150,8 +175,8 @@ pub fn complete(edits: Vec<Edit>, stored: StoredValueRef<'_>) -> Vec<Piece> {
     match Value::of(stored) {
         Value::Hash(hash) => hash.complete(edits),
         Value::Stream(stream) => stream.complete(edits),
-        Value::String(_) | Value::List(_) | Value::Set(_) | Value::SortedSet(_) => {
-            edits.into_iter().map(Piece::Edit).collect()
+        Value::String(_) | Value::List(_) | Value::Set(_) | Value::SortedSet(_) | Value::Json(_) => {
+            edits.into_iter().flat_map(|edit| changes_in(&edit).unwrap_or_else(|| vec![Piece::Edit(edit)])).collect()
         }
     }
 }
@@ -161,7 +186,7 @@ pub fn losses(kind: Kind) -> &'static [Loss] {
     match kind {
         Kind::Hash => crate::types::hash::losses::ALL,
         Kind::Stream => crate::types::stream::losses::ALL,
-        Kind::String | Kind::List | Kind::Set | Kind::SortedSet => &[],
+        Kind::String | Kind::List | Kind::Set | Kind::SortedSet | Kind::Json => &[],
     }
 }
 
@@ -176,6 +201,7 @@ pub fn builds_a_key(op: &Op<'_>) -> bool {
             CollectionOp::Set(op) => op.builds(),
             CollectionOp::SortedSet(op) => op.builds(),
             CollectionOp::Stream { op, .. } => op.builds(),
+            CollectionOp::Json(op) => op.builds(),
             CollectionOp::Park(_)
             | CollectionOp::HyperLogLog(_)
             | CollectionOp::Require(_)
@@ -206,6 +232,7 @@ impl Piece {
                 visit(put(key, value, deadline_ms.map_or(Expiry::None, Expiry::At)))
             }
             Piece::Stream(piece) => StreamOp::building(piece, level).map_or(Ok(()), |op| visit(op.on(key))),
+            Piece::Json(piece) => visit(piece.op().on(key)),
         }
     }
 }
@@ -216,6 +243,9 @@ pub(super) fn ops_of_edit<E>(key: &[u8], edit: &Edit, level: u16, now_ms: u64, v
         (Some(at_ms), ExpirySource::Relative) => Expiry::In(at_ms.saturating_sub(now_ms)),
         (Some(at_ms), ExpirySource::Kept | ExpirySource::Fixed) => Expiry::At(at_ms),
     };
+    if let Some(pieces) = changes_in(edit) {
+        return pieces.iter().try_for_each(|piece| piece.for_each_op(key, level, now_ms, visit));
+    }
     match edit {
         Edit::Replaced(stored, source) => {
             super::describe_replacement(Some(stored.as_ref()), &mut |piece| match piece {
@@ -237,7 +267,9 @@ pub(super) fn ops_of_edit<E>(key: &[u8], edit: &Edit, level: u16, now_ms: u64, v
             Kind::Hash => HashOp::removing(names, |op| visit(op.on(key))),
             Kind::Set => SetOp::removing(names, |op| visit(op.on(key))),
             Kind::SortedSet => SortedSetOp::removing(names, |op| visit(op.on(key))),
-            Kind::String | Kind::List | Kind::Stream => unreachable!("a {} has no named elements", kind.name()),
+            Kind::String | Kind::List | Kind::Stream | Kind::Json => {
+                unreachable!("a {} has no named elements", kind.name())
+            }
         },
         Edit::RanksRemoved(ranks) => visit(SortedSetOp::removing_ranks(ranks).on(key)),
         Edit::List(edit) => ListOp::repeating(edit, |op| visit(op.on(key))),

@@ -34,6 +34,15 @@ pub(crate) enum Content {
     Large(LargeBuf),
 }
 
+impl Content {
+    pub(crate) fn elements(&self) -> Elements<'_> {
+        match self {
+            Content::Packed(bytes) => Elements::Packed(bytes),
+            Content::Large(collection) => Elements::Large(collection.as_ref()),
+        }
+    }
+}
+
 pub(crate) struct Editor {
     pub(crate) content: Content,
     pub(crate) is_changed: bool,
@@ -93,10 +102,7 @@ impl Editor {
     }
 
     pub(crate) fn elements(&self) -> Elements<'_> {
-        match &self.content {
-            Content::Packed(bytes) => Elements::Packed(bytes),
-            Content::Large(collection) => Elements::Large(collection.as_ref()),
-        }
+        self.content.elements()
     }
 
     /// Fills an empty set or sorted set with distinct members. Only the latter has scores. It stops
@@ -269,7 +275,7 @@ impl Editor {
         for (rank, (key, value)) in (0..).zip(packed::entries(bytes)) {
             match packed::kind(bytes).layout() {
                 Layout::Sequence => large.insert(&(FIRST_LABEL + rank * LABEL_STEP).to_be_bytes(), value),
-                Layout::ScoredNames | Layout::Records => large.insert(key, value),
+                Layout::ScoredNames | Layout::Records | Layout::Keyed => large.insert(key, value),
                 Layout::Bytes | Layout::NamedValues | Layout::Names => large.insert(&name_key(key), value),
             }
         }

@@ -1,12 +1,13 @@
 //! What the ops of all types of collections have in common.
 //!
 //! ```text
-//! op := kind:u8  op, as the file of its type has it
+//! op := 1 to 4  op of a hash, list, set or sorted set, as the file of its type has it
 //!     | 5  optional(time:varint)  op of a stream
 //!     | 0  op of `parking`
 //!     | 6  op of a HyperLogLog
 //!     | 7  requirement
 //!     | 8  conditional op of a string
+//!     | 9  op of a JSON document
 //! optional(x) := 0 | 1 x
 //! ```
 
@@ -14,7 +15,6 @@ use super::Op;
 use super::effects::{Effect, NewExpiry};
 use crate::base::expiry::Expiry;
 use crate::base::fields::{Fields, Source};
-use crate::base::kind::Kind;
 use crate::base::limits::OpError;
 use crate::base::space::Space;
 use crate::base::wire::{Counter, Sink};
@@ -22,6 +22,7 @@ use crate::keyspace::applying::Applying;
 use crate::outcome::Outcome;
 use crate::types::hash::op::HashOp;
 use crate::types::hyperloglog::op::HyperLogLogOp;
+use crate::types::json::JsonOp;
 use crate::types::list::op::ListOp;
 use crate::types::parking::ParkOp;
 use crate::types::requirement::Requirement;
@@ -31,11 +32,17 @@ use crate::types::sorted_set::SortedSetOp;
 use crate::types::stream::{GroupOp, StreamOp};
 use crate::types::string::conditional::ConditionalOp;
 
-/// These stand in place of a kind.
-const PARKING: u8 = Kind::String as u8;
+/// The first byte of each op.
+const PARKING: u8 = 0;
+const HASH: u8 = 1;
+const LIST: u8 = 2;
+const SET: u8 = 3;
+const SORTED_SET: u8 = 4;
+const STREAM: u8 = 5;
 const HYPERLOGLOG: u8 = 6;
 const REQUIREMENT: u8 = 7;
 const CONDITIONAL: u8 = 8;
+const JSON: u8 = 9;
 
 /// An op on a collection: see [`Op::Collection`]. `on` of each type makes the whole op.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,6 +72,9 @@ pub enum CollectionOp<'a> {
     Require(Requirement<'a>),
     /// On a string, depending on its value.
     Conditional(ConditionalOp<'a>),
+    /// On a JSON document.
+    #[doc(hidden)]
+    Json(JsonOp<'a>),
 }
 
 impl<'a> CollectionOp<'a> {
@@ -86,35 +96,34 @@ impl<'a> CollectionOp<'a> {
 
     fn write_fields<S: Sink>(&self, out: &mut Fields<'_, S>) {
         match self {
-            CollectionOp::Hash(op) => op.write(out.u8(Kind::Hash as u8)),
-            CollectionOp::List(op) => op.write(out.u8(Kind::List as u8)),
-            CollectionOp::Set(op) => op.write(out.u8(Kind::Set as u8)),
-            CollectionOp::SortedSet(op) => op.write(out.u8(Kind::SortedSet as u8)),
-            CollectionOp::Stream { op, at_ms } => op.write(out.u8(Kind::Stream as u8).optional(*at_ms, Fields::number)),
+            CollectionOp::Hash(op) => op.write(out.u8(HASH)),
+            CollectionOp::List(op) => op.write(out.u8(LIST)),
+            CollectionOp::Set(op) => op.write(out.u8(SET)),
+            CollectionOp::SortedSet(op) => op.write(out.u8(SORTED_SET)),
+            CollectionOp::Stream { op, at_ms } => op.write(out.u8(STREAM).optional(*at_ms, Fields::number)),
             CollectionOp::Park(op) => op.write(out.u8(PARKING)),
             CollectionOp::HyperLogLog(op) => op.write(out.u8(HYPERLOGLOG)),
             CollectionOp::Require(op) => op.write(out.u8(REQUIREMENT)),
             CollectionOp::Conditional(op) => op.write(out.u8(CONDITIONAL)),
+            CollectionOp::Json(op) => op.write(out.u8(JSON)),
         }
     }
 
     pub(crate) fn read(from: &mut Source<'_, 'a>) -> Result<CollectionOp<'a>, OpError> {
-        let found = from.u8()?;
-        match found {
-            HYPERLOGLOG => return Ok(CollectionOp::HyperLogLog(HyperLogLogOp::read(from.u8()?, from)?)),
-            REQUIREMENT => return Ok(CollectionOp::Require(Requirement::read(from.u8()?, from)?)),
-            CONDITIONAL => return Ok(CollectionOp::Conditional(ConditionalOp::read(from.u8()?, from)?)),
-            _ => {}
-        }
-        Ok(match Kind::of_byte(found).ok_or(OpError::UnknownFlags { found })? {
-            Kind::Hash => CollectionOp::Hash(HashOp::read(from.u8()?, from)?),
-            Kind::List => CollectionOp::List(ListOp::read(from.u8()?, from)?),
-            Kind::Set => CollectionOp::Set(SetOp::read(from.u8()?, from)?),
-            Kind::SortedSet => CollectionOp::SortedSet(SortedSetOp::read(from.u8()?, from)?),
-            Kind::Stream => {
+        Ok(match from.u8()? {
+            HASH => CollectionOp::Hash(HashOp::read(from.u8()?, from)?),
+            LIST => CollectionOp::List(ListOp::read(from.u8()?, from)?),
+            SET => CollectionOp::Set(SetOp::read(from.u8()?, from)?),
+            SORTED_SET => CollectionOp::SortedSet(SortedSetOp::read(from.u8()?, from)?),
+            STREAM => {
                 CollectionOp::Stream { at_ms: from.optional(Source::number)?, op: StreamOp::read(from.u8()?, from)? }
             }
-            Kind::String => CollectionOp::Park(ParkOp::read(from.u8()?, from)?),
+            PARKING => CollectionOp::Park(ParkOp::read(from.u8()?, from)?),
+            HYPERLOGLOG => CollectionOp::HyperLogLog(HyperLogLogOp::read(from.u8()?, from)?),
+            REQUIREMENT => CollectionOp::Require(Requirement::read(from.u8()?, from)?),
+            CONDITIONAL => CollectionOp::Conditional(ConditionalOp::read(from.u8()?, from)?),
+            JSON => CollectionOp::Json(JsonOp::read(from.u8()?, from)?),
+            found => return Err(OpError::UnknownFlags { found }),
         })
     }
 
@@ -128,7 +137,7 @@ impl<'a> CollectionOp<'a> {
             CollectionOp::Park(op) => op.level(),
             CollectionOp::HyperLogLog(op) => op.level(),
             CollectionOp::Require(_) => 5,
-            CollectionOp::Conditional(_) => 6,
+            CollectionOp::Conditional(_) | CollectionOp::Json(_) => 6,
         }
     }
 
@@ -141,6 +150,7 @@ impl<'a> CollectionOp<'a> {
             CollectionOp::Stream { op, .. } => op.reach(),
             CollectionOp::Park(op) => op.reach(),
             CollectionOp::HyperLogLog(op) => op.reach(),
+            CollectionOp::Json(op) => op.reach(),
         }
     }
 
@@ -169,7 +179,9 @@ impl<'a> CollectionOp<'a> {
             CollectionOp::List(_) | CollectionOp::Set(_) | CollectionOp::SortedSet(_) | CollectionOp::Stream { .. } => {
                 None
             }
-            CollectionOp::Park(_) | CollectionOp::HyperLogLog(_) | CollectionOp::Require(_) => None,
+            CollectionOp::Park(_) | CollectionOp::HyperLogLog(_) | CollectionOp::Require(_) | CollectionOp::Json(_) => {
+                None
+            }
         }
     }
 
@@ -203,6 +215,7 @@ impl<'a> CollectionOp<'a> {
             CollectionOp::Set(op) => Some(op.command_name()),
             CollectionOp::SortedSet(op) => Some(op.command_name()),
             CollectionOp::Stream { op, .. } => Some(op.command_name()),
+            CollectionOp::Json(op) => Some(op.command_name()),
             CollectionOp::HyperLogLog(_) => Some("PFADD"),
             CollectionOp::Conditional(ConditionalOp::Put { .. }) => Some("SET"),
             CollectionOp::Conditional(ConditionalOp::Delete(_)) => Some("DELEX"),
@@ -238,6 +251,7 @@ impl<'a> CollectionOp<'a> {
             CollectionOp::HyperLogLog(op) => op.apply(entry, key),
             CollectionOp::Require(op) => op.apply(entry.live(key)),
             CollectionOp::Conditional(op) => op.apply(entry, key),
+            CollectionOp::Json(op) => op.apply(entry, key),
         };
         applied.unwrap_or_else(|failure| failure)
     }
@@ -310,5 +324,12 @@ impl<'a> ConditionalOp<'a> {
     /// The op for the string of this key.
     pub fn on(self, key: &'a [u8]) -> Op<'a> {
         CollectionOp::Conditional(self).on(key)
+    }
+}
+
+impl<'a> JsonOp<'a> {
+    /// The op for the document of this key.
+    pub fn on(self, key: &'a [u8]) -> Op<'a> {
+        CollectionOp::Json(self).on(key)
     }
 }

@@ -24,7 +24,7 @@
 //! Failed      := tag 17  op:varint  one
 //!
 //! pair        := flags:u8  index:varint  op:varint  created:varint  [deadline:varint]  bytes(value)
-//!                                                          flags: bit 0 has a deadline, bits 1-3 kind
+//!                                                          flags: bit 0 has a deadline, bits 1-6 kind
 //! bytes(x)    := length:varint  x
 //! ```
 //!
@@ -229,7 +229,7 @@ impl Source<'_> {
     }
 
     fn stored(&mut self) -> Option<StoredValue> {
-        let flags = self.flags(0b1111)?;
+        let flags = self.flags(0b111_1111)?;
         let has_expiry = flags & 1 != 0;
         let kind = Kind::of_byte(flags >> 1)?;
         let version = Version::read(&mut self.reader)?;

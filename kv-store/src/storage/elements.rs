@@ -143,7 +143,7 @@ fn named_entries(bytes: &[u8]) -> impl Iterator<Item = Entry<'_>> {
 fn prefix_bytes(kind: Kind) -> usize {
     match kind.layout() {
         Layout::NamedValues | Layout::Names => NAME_HASH_BYTES,
-        Layout::Bytes | Layout::Sequence | Layout::ScoredNames | Layout::Records => 0,
+        Layout::Bytes | Layout::Sequence | Layout::ScoredNames | Layout::Records | Layout::Keyed => 0,
     }
 }
 

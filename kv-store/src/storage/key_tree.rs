@@ -36,7 +36,7 @@ impl Footprint {
     #[inline]
     pub(crate) fn of(stored: &StoredValueRef<'_>) -> Footprint {
         let elements_count = stored.large().map_or(0, |large| match large.kind().layout() {
-            Layout::Names => large.len(),
+            Layout::Names | Layout::Keyed => large.len(),
             Layout::ScoredNames => 2 * large.len(),
             Layout::NamedValues => large.len() + large.expired_count(u64::MAX),
             Layout::Bytes | Layout::Sequence | Layout::Records => 0,

@@ -19,7 +19,16 @@ pub(super) const HEADER_BYTES: usize = 2;
 
 /// A collection without elements.
 pub(crate) fn empty(kind: Kind) -> &'static [u8] {
-    &[[0, 0], [1, 0], [2, 0], [3, 0], [4, 0], [5, 0]][kind as usize]
+    static ALL: [[u8; HEADER_BYTES]; Kind::ALL.len()] = {
+        let mut all = [[0; HEADER_BYTES]; Kind::ALL.len()];
+        let mut at = 0;
+        while at < all.len() {
+            all[at][0] = at as u8;
+            at += 1;
+        }
+        all
+    };
+    &ALL[kind as usize]
 }
 
 pub(crate) fn kind(packed: &[u8]) -> Kind {
@@ -72,6 +81,7 @@ pub(crate) fn is_valid(packed: &[u8]) -> bool {
             None | Some(Layout::Bytes | Layout::Records) => false,
             Some(Layout::NamedValues) => are_distinct(0),
             Some(Layout::Sequence) => entries.iter().all(|(key, _)| key.is_empty()),
+            Some(Layout::Keyed) => entries.is_sorted_by(|a, b| a.0 < b.0),
             Some(Layout::Names) => has_no_values && are_distinct(0),
             Some(Layout::ScoredNames) => {
                 let has_scores = entries.iter().all(|(key, _)| Score::split_key(key).is_some());

@@ -335,6 +335,9 @@ pub(crate) enum Held {
     /// Each with the time at which it was read, which hides the fields that had expired.
     Inline(Box<[u8]>, u64),
     Body(Body, u64),
+    /// The changes that have made the value from the previous one, as its type encodes them. The
+    /// value itself may have been dropped.
+    Changed(Bytes, Option<Box<Held>>),
 }
 
 impl PartialEq for StoredValue {
@@ -365,11 +368,24 @@ impl StoredValue {
         self.as_ref().is_expired(clock_ms)
     }
 
+    /// Notes the changes that have made the value from the previous one.
+    pub(crate) fn with_changes(self, changes: Bytes) -> StoredValue {
+        StoredValue { held: Some(Box::new(Held::Changed(changes, self.held))), ..self }
+    }
+
+    pub(crate) fn changes(&self) -> Option<&Bytes> {
+        if let Some(Held::Changed(changes, _)) = self.held.as_deref() { Some(changes) } else { None }
+    }
+
     /// Borrows the pair.
     pub fn as_ref(&self) -> StoredValueRef<'_> {
         let pair = StoredValueRef::new(&self.value, self.version, self.created, self.deadline_ms);
         // The public fields may have been changed.
-        match self.held.as_deref() {
+        let held = match self.held.as_deref() {
+            Some(Held::Changed(_, value)) => value.as_deref(),
+            held => held,
+        };
+        match held {
             Some(Held::Body(Body::Chunks(chunks), _)) if std::ptr::eq(chunks.as_ref(), pair.value) => {
                 pair.with_chunks(chunks)
             }

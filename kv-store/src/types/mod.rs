@@ -3,6 +3,7 @@
 pub(crate) mod generic;
 pub(crate) mod hash;
 pub(crate) mod hyperloglog;
+pub(crate) mod json;
 pub(crate) mod list;
 pub(crate) mod loss;
 pub(crate) mod parking;

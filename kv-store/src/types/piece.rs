@@ -7,6 +7,7 @@ use bytes::Bytes;
 use crate::base::stream_id::StreamId;
 use crate::keyspace::journal::mutation::Edit;
 use crate::storage::stream_records::Deduplication;
+use crate::types::json::JsonPiece;
 
 /// Most elements in one piece or op, and most bytes unless it has only one. An import is resumed by
 /// the number of its ops, also by another release, so these limits stay.
@@ -28,6 +29,8 @@ pub enum Piece {
     },
     /// A fact about a stream.
     Stream(StreamPiece),
+    /// A part of a JSON document, or a change of one.
+    Json(JsonPiece),
 }
 
 /// What the journal's edits cannot say of a stream.

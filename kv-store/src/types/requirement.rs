@@ -111,7 +111,7 @@ impl<'a> Requirement<'a> {
                         Kind::Hash => HashRef::of(stored)?.get(name).is_some(),
                         Kind::Set => SetRef::of(stored)?.contains(name),
                         Kind::SortedSet => SortedSetRef::of(stored)?.score(name).is_some(),
-                        Kind::String | Kind::List | Kind::Stream => return Err(WrongType),
+                        _ => return Err(WrongType),
                     }
             }
             Requirement::Field { field, value } => HashRef::of(stored)?.get(field) == Some(value),

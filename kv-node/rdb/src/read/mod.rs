@@ -14,7 +14,7 @@
 
 pub(crate) mod gathered;
 pub(crate) mod input;
-mod module;
+pub(crate) mod module;
 pub(crate) mod packed;
 #[cfg(test)]
 mod tests;
@@ -28,6 +28,7 @@ use kv_store::description::Piece;
 
 use self::gathered::Gathered;
 use self::input::Input;
+use self::module::ModuleType;
 use self::packed::{Packed, Packing};
 use crate::checksum::crc64;
 use crate::types;
@@ -40,9 +41,9 @@ const FIRST_VERSION_WITH_CHECKSUM: u16 = 5;
 /// From this version on, Redis leaves out the checksum of the payloads that it logs and replicates.
 const FIRST_VERSION_WITH_RAW_PAYLOADS: u16 = 15;
 
-/// The codes of values that are not read. Only its module can find the end of the first one.
+/// The codes of values that no type has for itself. Only its module can find the end of the first one.
 const OPAQUE_MODULE: u8 = 6;
-const MODULE: u8 = 7;
+pub(crate) const MODULE: u8 = 7;
 const ARRAY: u8 = 28;
 /// The greatest code of a value in the versions that are read.
 const REDIS_CODE_MAX: u8 = 32;
@@ -288,12 +289,14 @@ impl<E: From<ReadError>> Reader<'_, E> {
         }
         match code {
             MODULE => {
-                let what = module::describe_value(&mut self.input)?;
-                module::skip_data(&mut self.input)?;
-                self.part(Part::Unsupported(&what))
+                let id = ModuleType(self.input.length()?);
+                if !types::read_of_module(self, id)? {
+                    self.part(Part::Unsupported(&id.describe_value()))?;
+                }
+                Ok(module::skip_data(&mut self.input)?)
             }
             OPAQUE_MODULE => {
-                let what = module::describe_value(&mut self.input)?;
+                let what = ModuleType(self.input.length()?).describe_value();
                 Err(self.input.unsupported(what).into())
             }
             ARRAY if self.knows(code) => {
@@ -304,7 +307,7 @@ impl<E: From<ReadError>> Reader<'_, E> {
         }
     }
 
-    fn part(&mut self, part: Part<'_>) -> Result<(), E> {
+    pub(crate) fn part(&mut self, part: Part<'_>) -> Result<(), E> {
         (self.visit)(Item::Part(part))
     }
 

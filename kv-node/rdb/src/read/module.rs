@@ -1,4 +1,4 @@
-//! Skips and names the data that the store has no type for: those of modules, and arrays.
+//! The data of modules, and arrays. What the store has no type for is skipped and named.
 //!
 //! ```text
 //! id   := length: nine characters of six bits, and ten bits of a version
@@ -10,14 +10,39 @@ use super::input::Input;
 
 const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 
-/// Reads an id, and describes the values that have it.
-pub(super) fn describe_value(input: &mut Input<'_>) -> Result<String, ReadError> {
-    Ok(format!("a value of the module type {}", read_name(input)?))
+const VERSION_BITS: u32 = 10;
+/// Precedes a string in the data.
+pub(crate) const STRING: u8 = 5;
+/// Ends the data.
+pub(crate) const END: u8 = 0;
+
+/// The id of a module's type, with the version of its encoding.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ModuleType(pub(crate) u64);
+
+impl ModuleType {
+    /// The name must have nine characters of the alphabet.
+    pub(crate) fn new(name: &str, version: u16) -> ModuleType {
+        let digits = name.bytes().filter_map(|letter| ALPHABET.iter().position(|other| *other == letter));
+        ModuleType(digits.fold(0, |id, digit| id << 6 | digit as u64) << VERSION_BITS | u64::from(version))
+    }
+
+    pub(crate) fn name(self) -> String {
+        (1..=9).map(|place| char::from(ALPHABET[(self.0 >> (64 - 6 * place)) as usize & 63])).collect()
+    }
+
+    pub(crate) fn version(self) -> u16 {
+        (self.0 % (1 << VERSION_BITS)) as u16
+    }
+
+    pub(super) fn describe_value(self) -> String {
+        format!("a value of the module type {}", self.name())
+    }
 }
 
 /// Skips what a module stores beside the keys, and describes it.
 pub(super) fn skip_state(input: &mut Input<'_>) -> Result<String, ReadError> {
-    let name = read_name(input)?;
+    let name = ModuleType(input.length()?).name();
     skip_data(input).map(|()| format!("the state of the module type {name}"))
 }
 
@@ -56,9 +81,4 @@ pub(super) fn skip_array(input: &mut Input<'_>) -> Result<&'static str, ReadErro
         }
     }
     Ok("a value of the type array")
-}
-
-fn read_name(input: &mut Input<'_>) -> Result<String, ReadError> {
-    let id = input.length()?;
-    Ok((1..=9).map(|place| char::from(ALPHABET[(id >> (64 - 6 * place)) as usize & 63])).collect())
 }

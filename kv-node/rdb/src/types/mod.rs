@@ -5,6 +5,7 @@
 //! compile until it has an answer to each, and the tests name what else it lacks.
 
 pub(crate) mod hash;
+mod json;
 mod list;
 mod set;
 mod sorted_set;
@@ -16,12 +17,13 @@ mod tests;
 use std::io;
 
 use bytes::Bytes;
-use kv_store::description::{Piece, Value};
+use kv_store::description::{Piece, Value, changes_in};
 use kv_store::{Edit, Kind, StoredValueRef};
 
 use crate::commands::KeyCommands;
 use crate::fetch::Reading;
 use crate::ops::Unfit;
+use crate::read::module::ModuleType;
 use crate::read::{ReadError, Reader};
 use crate::write::Dialect;
 use crate::write::encoder::Encoder;
@@ -51,7 +53,8 @@ pub(crate) struct KindCommands {
 }
 
 /// [`Kind`] cannot be matched exhaustively here, so a test checks that each has its row.
-static KINDS: &[KindCommands] = &[string::KIND, hash::KIND, list::KIND, set::KIND, sorted_set::KIND, stream::KIND];
+static KINDS: &[KindCommands] =
+    &[string::KIND, hash::KIND, list::KIND, set::KIND, sorted_set::KIND, stream::KIND, json::KIND];
 
 /// The type for which `TYPE` replies with this name.
 pub(crate) fn named(name: &str) -> Option<&'static KindCommands> {
@@ -68,6 +71,12 @@ pub(crate) fn read<E: From<ReadError>>(reader: &mut Reader<'_, E>, code: u8) -> 
         || stream::read::read(reader, code)?)
 }
 
+/// Reads the data of a module's value, but not their end. Returns `false`, and has read nothing, if
+/// no type has the id.
+pub(crate) fn read_of_module<E: From<ReadError>>(reader: &mut Reader<'_, E>, id: ModuleType) -> Result<bool, E> {
+    json::read(reader, id)
+}
+
 /// The plain encodings are written: a server packs small collections itself, by its own settings.
 pub(crate) fn encoding(stored: StoredValueRef<'_>, dialect: Dialect) -> Encoding {
     match Value::of(stored) {
@@ -77,6 +86,7 @@ pub(crate) fn encoding(stored: StoredValueRef<'_>, dialect: Dialect) -> Encoding
         Value::Set(_) => set::ENCODING,
         Value::SortedSet(_) => sorted_set::ENCODING,
         Value::Stream(stream) => stream::write::encoding(stream, dialect),
+        Value::Json(_) => json::ENCODING,
     }
 }
 
@@ -89,6 +99,7 @@ pub(crate) fn write(out: &mut Encoder<'_>, stored: StoredValueRef<'_>, dialect: 
         Value::Set(set) => set::write(out, set),
         Value::SortedSet(set) => sorted_set::write(out, set),
         Value::Stream(stream) => stream::write::write(out, stream, dialect),
+        Value::Json(document) => json::write(out, document),
     }
 }
 
@@ -98,7 +109,7 @@ pub(crate) fn admit(piece: &Piece) -> Result<bool, Unfit> {
     match piece {
         Piece::Edit(Edit::Stream(edit)) => stream::admit_edit(edit),
         Piece::Stream(piece) => stream::admit(piece),
-        Piece::Edit(_) | Piece::String { .. } => Ok(true),
+        Piece::Edit(_) | Piece::String { .. } | Piece::Json(_) => Ok(true),
     }
 }
 
@@ -107,6 +118,7 @@ pub fn data_bytes(piece: &Piece) -> usize {
     let edit = match piece {
         Piece::String { value, .. } => return value.len(),
         Piece::Stream(_) => return 0,
+        Piece::Json(piece) => return piece.parts().1.added_bytes(),
         Piece::Edit(edit) => edit,
     };
     match edit {
@@ -126,10 +138,14 @@ pub(crate) fn add_piece(out: &mut KeyCommands<'_>, piece: &Piece) {
         Piece::Edit(edit) => add_edit(out, edit),
         Piece::String { value, deadline_ms } => string::set(out, value, *deadline_ms, false),
         Piece::Stream(piece) => stream::commands::add_piece(out, piece),
+        Piece::Json(piece) => json::add_piece(out, piece),
     }
 }
 
 pub(crate) fn add_edit(out: &mut KeyCommands<'_>, edit: &Edit) {
+    if let Some(pieces) = changes_in(edit) {
+        return pieces.iter().for_each(|piece| add_piece(out, piece));
+    }
     match edit {
         Edit::Replaced(stored, _) => out.replace(stored.as_ref()),
         Edit::Removed | Edit::Expired => out.add("DEL", &[]),
@@ -156,7 +172,9 @@ fn remove_names(out: &mut KeyCommands<'_>, kind: Kind, names: &[Bytes]) {
 pub(crate) fn add_at_once(out: &mut KeyCommands<'_>, stored: StoredValueRef<'_>, if_absent: bool) -> bool {
     match Value::of(stored) {
         Value::String(bytes) => string::set(out, bytes, stored.deadline_ms, if_absent),
-        Value::Hash(_) | Value::List(_) | Value::Set(_) | Value::SortedSet(_) | Value::Stream(_) => return false,
+        Value::Hash(_) | Value::List(_) | Value::Set(_) | Value::SortedSet(_) | Value::Stream(_) | Value::Json(_) => {
+            return false;
+        }
     }
     true
 }
@@ -164,14 +182,16 @@ pub(crate) fn add_at_once(out: &mut KeyCommands<'_>, stored: StoredValueRef<'_>,
 pub(crate) fn complete(out: &mut KeyCommands<'_>, stored: StoredValueRef<'_>) {
     match Value::of(stored) {
         Value::Stream(stream) => stream::commands::complete(out, stream),
-        Value::String(_) | Value::Hash(_) | Value::List(_) | Value::Set(_) | Value::SortedSet(_) => {}
+        Value::String(_) | Value::Hash(_) | Value::List(_) | Value::Set(_) | Value::SortedSet(_) | Value::Json(_) => {}
     }
 }
 
 pub(crate) fn have_all_elements_expired(stored: StoredValueRef<'_>, now_ms: u64) -> bool {
     match Value::of(stored) {
         Value::Hash(hash) => hash::has_expired(hash, now_ms),
-        Value::String(_) | Value::List(_) | Value::Set(_) | Value::SortedSet(_) | Value::Stream(_) => false,
+        Value::String(_) | Value::List(_) | Value::Set(_) | Value::SortedSet(_) | Value::Stream(_) | Value::Json(_) => {
+            false
+        }
     }
 }
 

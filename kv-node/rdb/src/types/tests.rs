@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 
 use kv_store::description::{Extent, StreamPiece, describe};
+use kv_store::values::json::{Binary, JsonChange, JsonPiece, PathRef};
 use kv_store::{
     Deduplication, End, Expiry, ExpirySource, GroupEdit, Index, ListEdit, Op, Score, Space, Store, StreamEdit, StreamId,
 };
@@ -27,6 +28,10 @@ fn sample(kind: Kind) -> Option<Vec<Piece>> {
         Kind::Set => vec![Edit::Members(vec!["b".into(), "a".into()])],
         Kind::SortedSet => vec![Edit::Scores(vec![("m".into(), Score::ONE)])],
         Kind::Stream => return Some(stream_sample()),
+        Kind::Json => {
+            let value = Binary::parse(br#"{"b":[1,0.1],"a":"\n"}"#).unwrap();
+            return Some(vec![Piece::Json(JsonPiece::new(PathRef::ROOT, JsonChange::set(value.as_ref())))]);
+        }
         _ => return None,
     };
     Some(edits.into_iter().map(Piece::Edit).collect())

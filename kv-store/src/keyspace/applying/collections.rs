@@ -79,7 +79,7 @@ impl Applying<'_> {
                 self.remove_emptied(key, &editor.take_report());
             } else if editor.is_changed {
                 let report = editor.take_report();
-                self.write(key, Draft { value: value_of(editor), deadline_ms }, report);
+                self.write(key, Draft { value: value_of(editor.content), deadline_ms }, report);
             }
             return Ok(result);
         }
@@ -103,6 +103,13 @@ impl Applying<'_> {
         Ok(result)
     }
 
+    /// Makes a changed copy of its collection the value of `key`, which keeps its expiry time. The
+    /// memory limit must allow it.
+    pub(crate) fn write_copy(&mut self, key: &[u8], content: Content, report: Report) {
+        let deadline_ms = self.live(key).and_then(|stored| stored.deadline_ms);
+        self.write(key, Draft { value: value_of(content), deadline_ms }, report);
+    }
+
     /// Makes a new collection the value of `key`, without an expiry time. Returns its length.
     pub(crate) fn replace(&mut self, key: &[u8], notices: Notices, editor: Editor) -> Result<Outcome, Outcome> {
         let len = editor.elements().len();
@@ -114,7 +121,7 @@ impl Applying<'_> {
             0 => drop(self.remove(key, DEL)),
             _ => self.write(
                 key,
-                Draft { value: value_of(editor), deadline_ms: None },
+                Draft { value: value_of(editor.content), deadline_ms: None },
                 Report::replacement(notices, ExpirySource::Fixed),
             ),
         }
@@ -122,8 +129,8 @@ impl Applying<'_> {
     }
 }
 
-fn value_of(editor: Editor) -> Value<'static> {
-    match editor.content {
+fn value_of(content: Content) -> Value<'static> {
+    match content {
         Content::Packed(bytes) => Value::Inline(bytes),
         Content::Large(LargeBuf::Flat(flat)) => Value::Inline(flat.into_bytes()),
         Content::Large(LargeBuf::Trees(collection)) => Value::Shared(Body::Collection(collection)),

@@ -21,6 +21,8 @@ pub(crate) struct Report {
     pub(super) is_replacement: bool,
     /// If there are none, the whole value is recorded.
     edits: Vec<Edit>,
+    /// What is noted in that whole value, for readers that need only the difference.
+    changes: Option<Bytes>,
     expiry: ExpirySource,
 }
 
@@ -37,7 +39,12 @@ impl Report {
 
     /// The key gets these edits.
     pub(crate) fn of_edits(notices: Notices, edits: Vec<Edit>) -> Report {
-        Report { notices, fields: Vec::new(), is_replacement: false, edits, expiry: ExpirySource::Kept }
+        Report { notices, fields: Vec::new(), is_replacement: false, edits, changes: None, expiry: ExpirySource::Kept }
+    }
+
+    /// The key gets changes for which [`Edit`] has no variant, as its type encodes them.
+    pub(crate) fn of_changes(notices: Notices, changes: Option<Bytes>) -> Report {
+        Report { changes, ..Report::of_edits(notices, Vec::new()) }
     }
 
     pub(crate) fn about_fields(self, fields: Vec<Bytes>) -> Report {
@@ -63,8 +70,12 @@ impl Applying<'_> {
             return;
         }
         if report.edits.is_empty() {
-            let whole = self.live(key).map(|stored| Edit::Replaced(stored.to_stored_with_elements(), report.expiry));
-            self.store.record_edit(key, whole.unwrap_or(Edit::Removed));
+            let edit = match (self.live(key).map(|stored| stored.to_stored_with_elements()), report.changes) {
+                (Some(whole), Some(changes)) => Edit::Replaced(whole.with_changes(changes), report.expiry),
+                (Some(whole), None) => Edit::Replaced(whole, report.expiry),
+                (None, _) => Edit::Removed,
+            };
+            self.store.record_edit(key, edit);
         }
         let space = self.space();
         let key = owned(key);

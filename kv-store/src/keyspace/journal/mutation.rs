@@ -61,7 +61,8 @@ pub enum Mutation {
 /// A change of one key: see [`Mutation`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Edit {
-    /// The key has this value and expiry time. A collection comes with its elements.
+    /// The key has this value and expiry time. A collection comes with its elements. Each change of
+    /// a JSON document is reported so; a large one shares its memory with the store.
     Replaced(StoredValue, ExpirySource),
     /// The key was deleted or evicted.
     Removed,
@@ -215,6 +216,8 @@ impl From<Expiry> for ExpirySource {
 
 /// About the memory of an element in an edit, beside its bytes.
 const ITEM_BYTES: usize = 48;
+/// About what a large value with its changes does not share with the value that follows it.
+const UNSHARED_BYTES: usize = 16 << 10;
 
 impl Mutation {
     /// About how much memory it keeps. A whole value counts although the store may share it.
@@ -233,7 +236,10 @@ impl Edit {
         let each = |item: &Bytes| ITEM_BYTES + item.len();
         let fields = |fields: &[(Bytes, Bytes)]| fields.iter().map(|(name, value)| each(name) + each(value)).sum();
         let contents = match self {
-            Edit::Replaced(stored, _) => stored.as_ref().size_bytes() as usize,
+            Edit::Replaced(stored, _) => {
+                let whole_bytes = stored.as_ref().size_bytes() as usize;
+                stored.changes().map_or(whole_bytes, |changes| changes.len() + whole_bytes.min(UNSHARED_BYTES))
+            }
             Edit::Removed
             | Edit::Expired
             | Edit::Expiry(..)
@@ -306,8 +312,13 @@ impl Store {
         // A stream that is restored consumer by consumer is reported whole only once.
         all.reverse();
         all.dedup_by(|earlier, later| match (&*earlier, &*later) {
-            (Mutation::Key { space, key, edit }, Mutation::Key { space: at, key: name, edit: Edit::Replaced(..) }) => {
-                (space, key) == (at, name) && matches!(edit, Edit::Stream(_) | Edit::Replaced(_, ExpirySource::Kept))
+            (
+                Mutation::Key { space, key, edit },
+                Mutation::Key { space: at, key: name, edit: Edit::Replaced(new, _) },
+            ) => {
+                (space, key) == (at, name)
+                    && new.changes().is_none()
+                    && matches!(edit, Edit::Stream(_) | Edit::Replaced(_, ExpirySource::Kept))
             }
             _ => false,
         });

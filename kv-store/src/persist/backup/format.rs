@@ -41,6 +41,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::backup::{BackupError, BackupSummary};
 use crate::base::kind::Kind;
+use crate::base::limits::VALUE_BYTES_MAX;
 use crate::base::space::Space;
 use crate::base::wire::Reader;
 use crate::keyspace::item::Item;
@@ -82,7 +83,7 @@ impl Content {
         // The highest bits of the value's length tell strings, collections and elements apart.
         let (key, value, form, deadline_ms) = match *item {
             Item::Pair(key, stored) if stored.kind() == Kind::String => (key, stored.value, 0, stored.deadline_ms),
-            Item::Pair(key, stored) => (key, stored.stored_bytes(), (stored.kind() as u32) << 28, stored.deadline_ms),
+            Item::Pair(key, stored) => (key, stored.stored_bytes(), form_of(stored.kind()), stored.deadline_ms),
             Item::Element(key, value, deadline_ms) => (key, value, 1 << 31, deadline_ms),
         };
         if space != Space::SYSTEM {
@@ -101,6 +102,13 @@ impl Content {
         let Content { pairs_count, bytes, hash, .. } = self;
         BackupSummary { pairs_count, bytes, hash: hash.finalize().into(), ..header }
     }
+}
+
+/// The bits for a kind beside the length of a value: its lower three from bit 28 on, and its higher
+/// three from bit 25 on.
+fn form_of(kind: Kind) -> u32 {
+    const { assert!(VALUE_BYTES_MAX < 1 << 25 && Kind::COUNT_MAX == 1 << 6) };
+    (kind as u32 & 7) << 28 | (kind as u32 >> 3) << 25
 }
 
 /// Encodes the fields of the header, and returns its checksum too.

@@ -39,6 +39,7 @@ impl CollectionBuilder {
             Layout::NamedValues => is_named(),
             _ if deadline_ms.is_some() => false,
             Layout::Bytes => false,
+            Layout::Keyed => true,
             Layout::Names => is_named() && value.is_empty(),
             Layout::Sequence => key.len() == size_of::<u64>(),
             Layout::ScoredNames => Score::split_key(key).is_some() && value.is_empty(),

@@ -51,7 +51,7 @@ pub(super) fn index_entry<'k>(kind: Kind, key: &'k [u8], element: &StoredValueRe
             element.deadline_ms.map(|deadline_ms| ([&deadline_ms.to_be_bytes(), key].concat(), &[][..]))
         }
         Layout::Records => stream_records::owned_key_of(key, element.value).map(|key| (key, &[][..])),
-        Layout::Bytes | Layout::Sequence | Layout::Names => None,
+        Layout::Bytes | Layout::Sequence | Layout::Names | Layout::Keyed => None,
     }
 }
 
@@ -69,7 +69,7 @@ pub(super) fn number_of(kind: Kind, key: &[u8]) -> Option<Number> {
     match kind.layout() {
         Layout::Sequence => Some((u64::from_be_bytes(key.try_into().ok()?), 0)),
         Layout::Records => StreamId::of_key(key).map(|id| (id.ms, id.sequence)),
-        Layout::Bytes | Layout::NamedValues | Layout::Names | Layout::ScoredNames => None,
+        Layout::Bytes | Layout::NamedValues | Layout::Names | Layout::ScoredNames | Layout::Keyed => None,
     }
 }
 

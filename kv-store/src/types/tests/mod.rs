@@ -90,7 +90,7 @@ fn slices(names: &[Vec<u8>]) -> Vec<&[u8]> {
 
 fn add<'a>(kind: Kind, key: &'a [u8], names: Vec<&'a [u8]>) -> Op<'a> {
     match kind {
-        Kind::String | Kind::Stream => Op::Append { key, value: names[0] },
+        Kind::String | Kind::Stream | Kind::Json => Op::Append { key, value: names[0] },
         Kind::Hash => {
             HashOp::Set { fields: names.into_iter().map(|name| (name, &b"v"[..])).collect(), if_absent: false }.on(key)
         }
@@ -107,7 +107,7 @@ fn add<'a>(kind: Kind, key: &'a [u8], names: Vec<&'a [u8]>) -> Op<'a> {
 fn shrink(replica: &mut Replica, kind: Kind, count: u64) -> Outcome {
     let names = numbers(count as usize);
     replica.run(&match kind {
-        Kind::String | Kind::Stream | Kind::Hash => HashOp::Remove { fields: slices(&names) }.on(b"k"),
+        Kind::String | Kind::Stream | Kind::Json | Kind::Hash => HashOp::Remove { fields: slices(&names) }.on(b"k"),
         Kind::List => ListOp::Pop { end: End::Front, count, others: vec![] }.on(b"k"),
         Kind::Set => SetOp::Pop { count, seed: 1 }.on(b"k"),
         Kind::SortedSet => SortedSetOp::Pop { end: End::Back, count, others: vec![] }.on(b"k"),

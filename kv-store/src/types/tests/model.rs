@@ -308,7 +308,7 @@ impl Model {
 
 fn value_of(stored: StoredValueRef<'_>) -> Value {
     match stored.kind() {
-        Kind::Stream => unreachable!("it has a model of its own"),
+        Kind::Stream | Kind::Json => unreachable!("it has a model of its own"),
         Kind::String => Value::String(stored.value.to_vec()),
         Kind::Hash => {
             let hash = HashRef::of(Some(stored)).unwrap();

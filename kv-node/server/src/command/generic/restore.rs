@@ -18,7 +18,7 @@ use crate::command::table::Command;
 use crate::command::{Action, integer};
 use crate::node::client::Client;
 use crate::node::replication::errors::reply_to_write;
-use crate::node::replication::levels::Feature;
+use crate::node::replication::levels::{Feature, TOO_NEW};
 use crate::spec::flags::WRITE;
 use crate::spec::keys::{self, Keys};
 use crate::spec::{Argument, Category, CommandError, Handling};
@@ -212,6 +212,7 @@ impl From<Unfit> for CommandError {
         match unfit {
             Unfit::Limit(OpError::TooLong { .. }) => CommandError::ValueLimit(TOO_LARGE),
             Unfit::Limit(limit) => limit.into(),
+            Unfit::TooNew => CommandError::TooNew(TOO_NEW.into()),
             Unfit::Unsupported(_) => CommandError::other(format!("{BAD_FORMAT}: {unfit}")),
         }
     }

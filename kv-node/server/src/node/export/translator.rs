@@ -99,9 +99,7 @@ impl Translator {
             Mutation::Key { edit: Edit::Copied { space: Space::SYSTEM, .. }, .. } => {
                 return Err(TranslationError::NoEquivalent);
             }
-            Mutation::Key { edit: Edit::Replaced(ref stored, _), .. }
-                if stored.as_ref().size_bytes() > BACKLOG_BYTES_MAX as u64 =>
-            {
+            Mutation::Key { edit: ref edit @ Edit::Replaced(..), .. } if edit.bytes() > BACKLOG_BYTES_MAX => {
                 return Err(TranslationError::TooLarge);
             }
             Mutation::Key { space, ref key, ref edit } => {

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_node_util::blocking::block;
-use kv_store::description::{Extent, Piece, Shift, Visit, complete, describe_replacement};
+use kv_store::description::{Extent, Piece, Shift, Visit, complete, describe_replacement, partial};
 use kv_store::{Edit, Mutation, Op, ReadView, Slots, Space, StoredValue, StoredValueRef, slot_of};
 use tokio::sync::mpsc;
 
@@ -231,8 +231,7 @@ impl<'a> Transfer<'a> {
                             self.note(source, None);
                         }
                     }
-                    Edit::Replaced(..) | Edit::Removed | Edit::Expired => self.note(key, None),
-                    edit => self.note(key, Some(edit)),
+                    edit => self.note(key, partial(edit)),
                 },
                 Mutation::Cleared(Space::ZERO) | Mutation::ClearedAll | Mutation::Swapped(..) => {
                     return Err(Failure::interrupted("the source was flushed"));

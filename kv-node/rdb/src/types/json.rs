@@ -1,0 +1,155 @@
+//! JSON documents. Redis and Valkey have them as a type of a module, whose data is the JSON text.
+
+use std::io;
+
+use kv_node_resp::Frame;
+use kv_store::Kind;
+use kv_store::description::Piece;
+use kv_store::values::json::{Binary, JsonChange, JsonKind, JsonPiece, JsonRef, Number, PathRef, Step, Writer};
+
+use super::{Encoding, KindCommands};
+use crate::commands::{Command, KeyCommands, Receiver, text};
+use crate::fetch::Reading;
+use crate::read::module::{END, ModuleType, STRING};
+use crate::read::{MODULE, Part, ReadError, Reader};
+use crate::write::encoder::Encoder;
+
+const VERSION: u16 = 3;
+/// This version has the same text, and then the name of an index that nothing uses.
+const VERSION_WITH_INDEX: u16 = 2;
+
+pub(super) const ENCODING: Encoding = Encoding { code: MODULE, version: 8 };
+
+pub(super) const KIND: KindCommands = KindCommands {
+    kind: Kind::Json,
+    removal: None,
+    // No command tells a size on which all servers agree, so every reading takes the whole document.
+    length: "EXISTS",
+    bounded_length_max: 1,
+    fetch,
+    fetch_outline: |_| {},
+};
+
+pub(super) fn read<E: From<ReadError>>(reader: &mut Reader<'_, E>, id: ModuleType) -> Result<bool, E> {
+    if id.name() != Kind::Json.name() {
+        return Ok(false);
+    }
+    if ![VERSION, VERSION_WITH_INDEX].contains(&id.version()) {
+        let what = format!("a value of the module type {} in its version {}", id.name(), id.version());
+        return reader.part(Part::Unsupported(&what)).map(|()| true);
+    }
+    let is_string = reader.input.length()? == u64::from(STRING);
+    reader.input.require(is_string, "JSON document")?;
+    match reader.element()?.map(|text| Binary::parse(&text)) {
+        Some(Ok(value)) => value.json().describe(&mut |piece| reader.piece(Piece::Json(piece)))?,
+        Some(Err(error)) => reader.part(Part::Unsupported(&format!("a JSON document with the error \"{error}\"")))?,
+        None => {}
+    }
+    Ok(true)
+}
+
+pub(super) fn write(out: &mut Encoder<'_>, document: JsonRef<'_>) -> io::Result<()> {
+    out.lengths([ModuleType::new(Kind::Json.name(), VERSION).0, STRING.into()])?;
+    out.string(&document.to_text())?;
+    out.byte(END)
+}
+
+pub(super) fn add_piece(out: &mut KeyCommands<'_>, piece: &JsonPiece) {
+    let (plain, change) = piece.parts();
+    let path = &path_text(plain)[..];
+    match change {
+        JsonChange::Set { value, if_present: None } => out.add("JSON.SET", &[path, &value.json().to_text()]),
+        JsonChange::Extend(members) => set_members(out, plain, members.json()),
+        JsonChange::Remove => out.add("JSON.DEL", &[path]),
+        JsonChange::Append(more) => {
+            let quoted = Binary::of(|out| out.string(more.as_bytes())).json().to_text();
+            out.add("JSON.STRAPPEND", &[path, &quoted]);
+        }
+        JsonChange::Insert { index, items } => {
+            let items = items.json().children().map(|(_, item)| item.to_text());
+            let rest: Vec<Vec<u8>> = index.map(text).into_iter().chain(items).collect();
+            let arguments: Vec<&[u8]> = [path].into_iter().chain(rest.iter().map(Vec::as_slice)).collect();
+            out.add(if index.is_some() { "JSON.ARRINSERT" } else { "JSON.ARRAPPEND" }, &arguments);
+        }
+        JsonChange::Pop(index) => out.add("JSON.ARRPOP", &[path, &text(index)]),
+        JsonChange::Trim { first, last } => out.add("JSON.ARRTRIM", &[path, &text(first), &text(last)]),
+        JsonChange::Set { .. }
+        | JsonChange::Merge(_)
+        | JsonChange::Clear
+        | JsonChange::Toggle
+        | JsonChange::Add(_)
+        | JsonChange::Multiply(_) => unreachable!("a piece has no condition, and computes nothing"),
+    }
+}
+
+/// `JSON.MERGE` would drop the members that are `null`.
+fn set_members(out: &mut KeyCommands<'_>, object: PathRef<'_>, members: JsonRef<'_>) {
+    for (name, value) in members.children() {
+        let path = path_text(object.join(Step::Member(name)).as_ref());
+        let elements = [out.key, &path, &value.to_text()];
+        match out.receiver {
+            // A cluster takes each triple after the one before it, so it can get many at once.
+            Receiver::Cluster { .. } => {
+                (out.out)(Command { space: out.space, words: &[b"JSON.MSET"], elements: &elements, fallback: None });
+            }
+            Receiver::Replica(_) => out.add("JSON.SET", &elements[1..]),
+        }
+    }
+}
+
+/// A plain path as JSONPath, with only the two escapes that every server reads.
+fn path_text(path: PathRef<'_>) -> Vec<u8> {
+    let mut out = b"$".to_vec();
+    for step in path.steps() {
+        match step {
+            Step::Item(index) => out.extend(format!("[{index}]").bytes()),
+            Step::Member(name) => {
+                out.extend(b"[\"");
+                for &byte in name {
+                    if matches!(byte, b'"' | b'\\') {
+                        out.push(b'\\');
+                    }
+                    out.push(byte);
+                }
+                out.extend(b"\"]");
+            }
+        }
+    }
+    out
+}
+
+fn fetch(reading: &mut Reading) {
+    reading.ask("JSON.GET", Vec::new(), |reading, reply| {
+        let Frame::Bulk(text) = reply else { return };
+        let Ok(value) = Binary::parse(text) else {
+            // It differs from every document that can be stored here.
+            return reading.add(Piece::String { value: text.clone(), deadline_ms: None });
+        };
+        let Ok(()) = Binary::of(|out| write_comparable(out, value.json())).json().describe(&mut |piece| {
+            reading.add(Piece::Json(piece));
+            Ok::<_, std::convert::Infallible>(())
+        });
+    });
+}
+
+/// After the same commands, servers may differ in the order of members, and in whether a whole
+/// number has a fraction of zero.
+fn write_comparable(out: &mut Writer, value: JsonRef<'_>) {
+    match (value.kind(), value.number()) {
+        (kind @ JsonKind::Array, _) => {
+            out.container(kind, |out| value.children().for_each(|(_, item)| write_comparable(out, item)));
+        }
+        (kind @ JsonKind::Object, _) => out.container(kind, |out| {
+            let mut members: Vec<_> = value.children().collect();
+            members.sort_unstable_by_key(|(name, _)| *name);
+            for (name, member) in members {
+                out.name(name);
+                write_comparable(out, member);
+            }
+        }),
+        (_, Some(number)) if number.integer().is_none() && number.to_double().fract() == 0.0 => {
+            out.number(Number::of_integer(number.to_double() as i128).unwrap_or(number));
+        }
+        _ => out.copy(value),
+    }
+}

@@ -1,0 +1,158 @@
+//! A copy of a document that an op changes.
+//!
+//! The copy takes O(1), and shares with the store what it does not change. So an op that fails
+//! halfway has changed nothing, and the memory limit sees its exact result.
+
+use bytes::Bytes;
+
+use super::node::{INLINE_BYTES_MAX, Prefix};
+use super::op::JsonChange;
+use super::path::PathRef;
+use super::read::{Form, JsonRef};
+use super::splice::Splice;
+use super::store::NodeWriter;
+use super::{JsonKind, JsonPiece};
+use crate::base::kind::Kind;
+use crate::keyspace::editor::Content;
+use crate::outcome::Outcome;
+use crate::storage::digest::Secret;
+use crate::storage::elements::Elements;
+use crate::storage::large::LargeBuf;
+use crate::storage::packed;
+use crate::storage::value::StoredValueRef;
+
+const _: () = assert!(INLINE_BYTES_MAX + 8 <= packed::BYTES_MAX);
+
+/// By so much a draft may exceed the memory limit while it is changed.
+const SLACK_BYTES: u64 = 64 << 10;
+/// Most steps along paths that the changes of one document take together.
+const STEPS_COUNT_MAX: usize = 1 << 23;
+
+pub(super) struct Draft {
+    /// `None` if the key is absent.
+    content: Option<Content>,
+    secret: Secret,
+    room_bytes: u64,
+    steps_count: usize,
+    pub(super) is_changed: bool,
+    /// The pieces that repeat its changes. `None` if the journal needs the whole document, or
+    /// nothing.
+    changes: Option<Vec<u8>>,
+}
+
+impl Draft {
+    /// The memory limit has room for a document of `room_bytes`.
+    pub(super) fn of(
+        stored: Option<StoredValueRef<'_>>,
+        secret: &Secret,
+        room_bytes: u64,
+        wants_changes: bool,
+    ) -> Result<Draft, Outcome> {
+        let mut content = match Elements::of(stored, Kind::Json)? {
+            _ if stored.is_none() => None,
+            Elements::Packed(bytes) => Some(Content::Packed(bytes.to_vec())),
+            Elements::Large(large) => Some(Content::Large(large.to_buf(secret))),
+        };
+        if let Some(Content::Large(LargeBuf::Trees(trees))) = &mut content
+            && secret.is_stopped()
+        {
+            trees.stop_hashing();
+        }
+        let changes = (wants_changes && matches!(content, Some(Content::Large(_)))).then(Vec::new);
+        let room_bytes = room_bytes.saturating_add(SLACK_BYTES);
+        Ok(Draft { content, secret: secret.clone(), room_bytes, steps_count: 0, is_changed: false, changes })
+    }
+
+    pub(super) fn root(&self) -> Option<JsonRef<'_>> {
+        self.content.as_ref().map(|content| JsonRef::root(content.elements()))
+    }
+
+    pub(super) fn at(&self, path: PathRef<'_>) -> Option<JsonRef<'_>> {
+        self.root()?.at(path)
+    }
+
+    /// Whether the root is an array or object without entries.
+    pub(super) fn is_emptied(&self) -> bool {
+        self.root().is_some_and(|root| matches!(root.kind(), JsonKind::Array | JsonKind::Object) && root.is_empty())
+    }
+
+    /// What it counts against the memory limit; `None` if the key is absent.
+    pub(super) fn size_bytes(&self) -> Option<u64> {
+        self.content.as_ref().map(|content| content.elements().size_bytes())
+    }
+
+    /// Replaces the document by a binary value, or by none.
+    pub(super) fn set_root(&mut self, value: Option<&[u8]>) -> Result<(), Outcome> {
+        self.is_changed = true;
+        self.changes = None;
+        self.content = match value {
+            None => None,
+            Some(value) if value.len() <= INLINE_BYTES_MAX => {
+                let mut bytes = packed::empty(Kind::Json).to_vec();
+                packed::splice(&mut bytes, 0..0, Some((b"", value)));
+                Some(Content::Packed(bytes))
+            }
+            Some(value) => {
+                let mut elements = LargeBuf::new(Kind::Json, &self.secret);
+                NodeWriter::create(&mut elements, self.room_bytes, Prefix::ROOT.0, value)?;
+                Some(Content::Large(elements))
+            }
+        };
+        Ok(())
+    }
+
+    /// Counts a walk along a path, and fails if the op has made too many.
+    pub(super) fn count_walk(&mut self, path: PathRef<'_>) -> Result<(), Outcome> {
+        self.steps_count += 1 + path.steps().count() + path.as_bytes().len() / 256;
+        if self.steps_count > STEPS_COUNT_MAX { Err(Outcome::TooLarge) } else { Ok(()) }
+    }
+
+    /// Changes the value at a path, which must exist.
+    pub(super) fn splice(&mut self, mut path: PathRef<'_>, splice: Splice<'_>) -> Result<(), Outcome> {
+        self.is_changed = true;
+        let mut node = match self.root().expect("the path exists").0 {
+            Form::Inline(bytes) => return self.set_root(Some(&splice.applied(bytes, path))),
+            Form::Node(node) => node,
+        };
+        // Below the last node on the path, the value in its slot is replaced as a whole.
+        let child;
+        let mut splice = splice;
+        while let Some((step, rest)) = path.split_first() {
+            match JsonRef(Form::Node(node)).child(step).expect("the path exists").0 {
+                Form::Node(next) => node = next,
+                Form::Inline(bytes) => {
+                    child = splice.applied(bytes, rest);
+                    splice = Splice::replacing(step, &child, || node.header().len);
+                    break;
+                }
+            }
+            path = rest;
+        }
+        let prefix = node.prefix.0.to_vec();
+        let header = node.header().with_own_page();
+        let Some(Content::Large(elements)) = &mut self.content else { unreachable!("only a large document has nodes") };
+        NodeWriter::new(elements, self.room_bytes, &prefix, header).apply(splice)
+    }
+
+    /// Notes for the journal what has just been done.
+    pub(super) fn record(&mut self, path: PathRef<'_>, change: JsonChange<'_>) {
+        // In a copy, a removal that leaves the root empty would remove the key.
+        if self.changes.is_some() && change == JsonChange::Remove && self.is_emptied() {
+            self.changes = None;
+        }
+        if let Some(changes) = &mut self.changes {
+            JsonPiece::append(path, change, changes);
+        }
+    }
+
+    /// The new value unless the key is removed, and the changes for the journal.
+    pub(super) fn finish(self) -> Option<(Content, Option<Bytes>)> {
+        let content = match self.content? {
+            Content::Large(LargeBuf::Trees(trees)) => {
+                Content::Large(trees.to_flat_if_small().map_or(LargeBuf::Trees(trees), LargeBuf::Flat))
+            }
+            content => content,
+        };
+        Some((content, self.changes.map(Bytes::from)))
+    }
+}
