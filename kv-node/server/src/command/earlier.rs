@@ -43,7 +43,7 @@ pub(super) fn lacks_rule(rule: &[u8]) -> bool {
     names_in(rule).any(|name| !has_command(&name))
 }
 
-/// The commands, and the categories of absent ones, that an ACL rule or selector names.
+/// The commands, and the categories of modules, that an ACL rule or selector names.
 pub(super) fn names_in(rule: &[u8]) -> impl Iterator<Item = String> {
     let rules = match rule {
         [b'(', rules @ .., b')'] => rules.split(|byte| *byte == b' ').collect(),
@@ -57,7 +57,8 @@ fn name_in(rule: &[u8]) -> Option<String> {
     let name = String::from_utf8_lossy(name).to_ascii_lowercase();
     // What follows the bar is a subcommand, or else a first argument, as in `+select|0`.
     let names = [Some(name.as_str()), name.split_once('|').map(|(command, _)| command)];
-    let is_accepted = |name: &&str| catalog().find_any(name.as_bytes()).is_some() || is_absent(name);
+    let is_accepted =
+        |name: &&str| catalog().find_any(name.as_bytes()).is_some() || is_absent(name) || *name == "@json";
     names.into_iter().flatten().find(is_accepted).map(str::to_owned)
 }
 

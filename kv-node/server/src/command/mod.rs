@@ -17,6 +17,7 @@ mod generic;
 mod geo;
 mod http;
 mod hyperloglog;
+mod json;
 mod kv;
 mod pubsub;
 pub(crate) mod read;
@@ -48,6 +49,8 @@ use crate::spec::{CommandError, Flags, Group, Handling, Request, Spec};
 
 pub(crate) use self::action::{Action, Derive, Reply, Report, Scope, SessionAction, Write};
 pub(crate) use self::function::Libraries;
+#[cfg(any(test, feature = "testing"))]
+pub use self::json::exercise_path;
 pub use self::kv::import::hold_clock;
 pub(crate) use self::kv::watch::{next_message, permitted_message};
 pub(crate) use self::pubsub::{

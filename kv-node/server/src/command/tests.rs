@@ -6,6 +6,7 @@ mod cluster;
 mod documentation;
 mod expiry;
 mod hashes;
+mod json;
 mod limits;
 mod pages;
 mod passwords;

@@ -13,6 +13,7 @@ pub enum Group {
     Stream,
     Geo,
     HyperLogLog,
+    Json,
     Transactions,
     Scripting,
     Connection,
@@ -36,6 +37,7 @@ impl Group {
             Group::Stream => Some(Category::Stream),
             Group::Geo => Some(Category::Geo),
             Group::HyperLogLog => Some(Category::HyperLogLog),
+            Group::Json => Some(Category::Json),
             Group::Connection => Some(Category::Connection),
             Group::Scripting => Some(Category::Scripting),
             Group::Server | Group::Cluster | Group::PubSub => None,
@@ -55,6 +57,7 @@ impl Group {
             Group::Stream => "stream",
             Group::Geo => "geo",
             Group::HyperLogLog => "hyperloglog",
+            Group::Json => "json",
             Group::Transactions => "transactions",
             Group::Scripting => "scripting",
             Group::Connection => "connection",
@@ -89,11 +92,12 @@ pub enum Category {
     Connection,
     Transaction,
     Scripting,
+    Json,
 }
 
 impl Category {
     /// The categories of Redis, in its order.
-    pub(crate) const ALL: [Category; 21] = [
+    pub(crate) const ALL: [Category; 22] = [
         Category::Keyspace,
         Category::Read,
         Category::Write,
@@ -115,6 +119,7 @@ impl Category {
         Category::Connection,
         Category::Transaction,
         Category::Scripting,
+        Category::Json,
     ];
 
     /// The category of this name, in lower case.
@@ -146,6 +151,7 @@ impl Category {
             Category::Connection => "connection",
             Category::Transaction => "transaction",
             Category::Scripting => "scripting",
+            Category::Json => "json",
         }
     }
 }

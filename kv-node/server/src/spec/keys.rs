@@ -153,6 +153,11 @@ impl Keys {
         Keys::fixed(used, 1, -1, 2)
     }
 
+    /// The first of every three arguments.
+    pub(crate) const fn triples(used: KeyFlags) -> Keys {
+        Keys::fixed(used, 1, -1, 3)
+    }
+
     /// So many keys as the item at `count_at` says, and after it.
     pub(crate) const fn counted(used: KeyFlags, count_at: usize) -> Keys {
         Keys([Some(KeyGroup { used, place: KeyPositions::Counted { count_at, step: 1 } }), None, None])

@@ -46,7 +46,11 @@ impl Commands {
         let name = &rule[1..];
         let command = catalog.find_any(name.as_bytes());
         let with_argument = name.split_once('|').filter(|(_, argument)| adds && is_word(argument));
-        if command.is_none() && (is_absent(name) || with_argument.is_some_and(|(name, _)| is_absent(name))) {
+        // Releases that lacked a command have stored rules with any word after its name.
+        let takes_no_argument = |name: &str| {
+            is_absent(name) && catalog.find(name.as_bytes()).is_none_or(|command| !command.subcommands.is_empty())
+        };
+        if command.is_none() && (is_absent(name) || with_argument.is_some_and(|(name, _)| takes_no_argument(name))) {
             // The rule is only kept, for a release that has the command.
         } else if let Some(category) = name.strip_prefix('@') {
             if category == "all" {

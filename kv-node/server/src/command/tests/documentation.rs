@@ -20,6 +20,7 @@ const FAMILIES: &[(&str, &str)] = &[
     ("stream", "streams"),
     ("geo", "geo"),
     ("hyperloglog", "HyperLogLog"),
+    ("json", "JSON"),
     ("generic", "keys, expiry"),
     ("transactions", "transactions"),
     ("scripting", "scripts"),

@@ -118,6 +118,8 @@ fn class_of(name: &str) -> u8 {
         _ => match name.as_bytes()[0] {
             first @ (b'l' | b's' | b'h' | b'z') => first,
             b'x' => b't',
+            // Redis has JSON as a module.
+            b'j' => b'd',
             _ => b'g',
         },
     }

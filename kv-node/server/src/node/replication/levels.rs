@@ -68,6 +68,8 @@ pub enum Feature {
     ShardRoster,
     /// HighwayHash in the sums of the state hash.
     FastHash,
+    /// JSON documents.
+    Json,
 }
 
 impl Feature {
@@ -78,7 +80,7 @@ impl Feature {
             Feature::Databases | Feature::NewerCommands | Feature::Eviction | Feature::WholeTransactions => 4,
             Feature::Parts | Feature::LoggedElements | Feature::TracedJobs | Feature::Shards => 5,
             Feature::BackupSettings | Feature::HeldClock | Feature::MemoryFormulas | Feature::Redis8Commands => 5,
-            Feature::DatabaseRules => 6,
+            Feature::DatabaseRules | Feature::Json => 6,
             Feature::Redis8Notifications | Feature::NewerForms => 6,
             Feature::PortableIdempotency | Feature::ShardRoster | Feature::FastHash => 6,
         }

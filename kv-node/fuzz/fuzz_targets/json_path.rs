@@ -1,0 +1,8 @@
+//! Parses arbitrary bytes as a path of the JSON commands, and runs it on a document.
+
+#![no_main]
+
+use kv_server::command::exercise_path;
+use libfuzzer_sys::fuzz_target;
+
+fuzz_target!(|data: &[u8]| exercise_path(data));
