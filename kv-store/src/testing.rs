@@ -75,7 +75,8 @@ pub fn exercise_outcome(data: &[u8]) {
     }
 }
 
-/// Parses a JSON text. Checks that its value is valid, and that its text reads back as the same one.
+/// Parses a JSON text. Checks that its value is valid, and that its text reads back as the same
+/// one.
 ///
 /// # Panics
 ///

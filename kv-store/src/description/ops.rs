@@ -13,7 +13,8 @@ const PUBLIC_LEVEL: u16 = 5;
 impl Mutation {
     /// Calls `visit` with ops that repeat the mutation. An expiry time that was given as a TTL is
     /// one again, counted from `now_ms`. The ops need at most [level 4](Op#levels) unless a stream
-    /// has idempotency keys or the value is a JSON document, and those on strings in space 0 at most level 2.
+    /// has idempotency keys or the value is a JSON document, and those on strings in space 0 at
+    /// most level 2.
     ///
     /// # Errors
     ///

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
+use super::ops::partial;
 use super::value::Value;
 use crate::keyspace::journal::mutation::{Edit, ExpirySource, Mutation};
 use crate::storage::value::StoredValueRef;
@@ -92,6 +93,9 @@ impl Written {
     /// Adds the next edit. Returns the memory that it adds to the [TTLs](Written::ttls).
     pub fn add(&mut self, edit: Edit) -> usize {
         match edit {
+            Edit::Replaced(ref stored, _) if stored.changes().is_some() => {
+                partial(edit).into_iter().for_each(|changes| self.add_in_order(changes));
+            }
             Edit::Replaced(_, ExpirySource::Kept) | Edit::Bytes(..) | Edit::RanksRemoved(_) | Edit::Copied { .. } => {
                 self.forget_elements();
             }

@@ -39,8 +39,8 @@ pub enum MemoryFormula {
     /// The same, and what indexes take:
     ///
     /// - The key and 16 bytes if a key has an expiry time, and again if one of its fields has one.
-    /// - 12 bytes for each element of a large hash, set or JSON document; 24 for a field with an expiry time, and
-    ///   for a member of a large sorted set.
+    /// - 12 bytes for each element of a large hash, set or JSON document; 24 for a field with an
+    ///   expiry time, and for a member of a large sorted set.
     ///
     /// A write is admitted by its size under `V1`, so the last one may exceed the limit by its
     /// share of this. Setting the expiry time of a key is never refused.

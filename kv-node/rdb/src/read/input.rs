@@ -89,6 +89,11 @@ impl<'a> Input<'a> {
 
     /// A string, or its length if it was too long and has been skipped.
     pub(crate) fn string_or_length(&mut self) -> Result<Result<Vec<u8>, u64>, ReadError> {
+        self.string_up_to(STRING_BYTES_MAX)
+    }
+
+    /// The same with another limit.
+    pub(crate) fn string_up_to(&mut self, bytes_max: u64) -> Result<Result<Vec<u8>, u64>, ReadError> {
         let text = |number: i32| Ok(Ok(number.to_string().into_bytes()));
         let (stored_bytes, expanded_bytes) = match self.byte()? {
             0xc0 => return text(i8::from_le_bytes(self.array()?).into()),
@@ -98,7 +103,7 @@ impl<'a> Input<'a> {
             first => (self.length_from(first)?, None),
         };
         let length = stored_bytes.max(expanded_bytes.unwrap_or(0));
-        if length > STRING_BYTES_MAX {
+        if length > bytes_max {
             return self.skip(stored_bytes).map(|()| Err(length));
         }
         let stored = self.bytes(stored_bytes as usize)?;

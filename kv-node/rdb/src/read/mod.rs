@@ -41,7 +41,8 @@ const FIRST_VERSION_WITH_CHECKSUM: u16 = 5;
 /// From this version on, Redis leaves out the checksum of the payloads that it logs and replicates.
 const FIRST_VERSION_WITH_RAW_PAYLOADS: u16 = 15;
 
-/// The codes of values that no type has for itself. Only its module can find the end of the first one.
+/// The codes of values that no type has for itself. Only its module can find the end of the first
+/// one.
 const OPAQUE_MODULE: u8 = 6;
 pub(crate) const MODULE: u8 = 7;
 const ARRAY: u8 = 28;

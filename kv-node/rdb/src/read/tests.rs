@@ -79,6 +79,7 @@ fn shown(piece: &Piece) -> String {
             format!("{}+{}", deduplication.added_count, deduplication.repeated_count)
         }
         Piece::Edit(other) => panic!("no description has {other:?}"),
+        Piece::Json(piece) => format!("{piece:?}"),
     }
 }
 

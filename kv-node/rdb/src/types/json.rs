@@ -5,7 +5,9 @@ use std::io;
 use kv_node_resp::Frame;
 use kv_store::Kind;
 use kv_store::description::Piece;
-use kv_store::values::json::{Binary, JsonChange, JsonKind, JsonPiece, JsonRef, Number, PathRef, Step, Writer};
+use kv_store::values::json::{
+    Binary, DOCUMENT_BYTES_MAX, JsonChange, JsonKind, JsonPiece, JsonRef, Number, PathRef, Step, Writer,
+};
 
 use super::{Encoding, KindCommands};
 use crate::commands::{Command, KeyCommands, Receiver, text};
@@ -18,12 +20,16 @@ const VERSION: u16 = 3;
 /// This version has the same text, and then the name of an index that nothing uses.
 const VERSION_WITH_INDEX: u16 = 2;
 
+/// The longest text of a document that can be stored. An escape takes six bytes.
+const TEXT_BYTES_MAX: u64 = 6 * DOCUMENT_BYTES_MAX;
+
 pub(super) const ENCODING: Encoding = Encoding { code: MODULE, version: 8 };
 
 pub(super) const KIND: KindCommands = KindCommands {
     kind: Kind::Json,
     removal: None,
-    // No command tells a size on which all servers agree, so every reading takes the whole document.
+    // No command tells a size on which all servers agree, so every reading takes the whole
+    // document.
     length: "EXISTS",
     bounded_length_max: 1,
     fetch,
@@ -40,11 +46,12 @@ pub(super) fn read<E: From<ReadError>>(reader: &mut Reader<'_, E>, id: ModuleTyp
     }
     let is_string = reader.input.length()? == u64::from(STRING);
     reader.input.require(is_string, "JSON document")?;
-    match reader.element()?.map(|text| Binary::parse(&text)) {
-        Some(Ok(value)) => value.json().describe(&mut |piece| reader.piece(Piece::Json(piece)))?,
-        Some(Err(error)) => reader.part(Part::Unsupported(&format!("a JSON document with the error \"{error}\"")))?,
-        None => {}
-    }
+    let unsupported = match reader.input.string_up_to(TEXT_BYTES_MAX)?.map(|text| Binary::parse(&text)) {
+        Ok(Ok(value)) => return value.json().describe(&mut |piece| reader.piece(Piece::Json(piece))).map(|()| true),
+        Ok(Err(error)) => format!("a JSON document with the error \"{error}\""),
+        Err(length) => format!("a JSON document of {length} bytes"),
+    };
+    reader.part(Part::Unsupported(&unsupported))?;
     Ok(true)
 }
 

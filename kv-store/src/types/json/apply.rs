@@ -7,11 +7,11 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::binary::{Binary, BinaryRef, JsonKind, Number, Token, Writer};
-use super::draft::Draft;
+use super::binary::{Binary, BinaryRef, Entries, JsonKind, Number, Token, Writer};
+use super::draft::{Draft, Usage};
 use super::op::{JsonChange, JsonOp};
 use super::path::{PathRef, Step, rank_of};
-use super::read::JsonRef;
+use super::read::{Form, JsonRef};
 use super::splice::Splice;
 use crate::base::limits::{OP_BYTES_MAX, OUTCOME_BYTES_MAX};
 use crate::keyspace::applying::Applying;
@@ -91,7 +91,7 @@ fn set_many<'k>(
     let keys = [key].into_iter().chain(others.iter().copied()).chain(std::iter::repeat(key));
     let mut drafts = Vec::new();
     let mut places = BTreeMap::new();
-    let mut outcome = Outcome::Done;
+    let mut used = Usage::default();
     for (key, (path, value)) in keys.zip(values) {
         let place = match places.entry(key) {
             Entry::Occupied(place) => *place.get(),
@@ -100,11 +100,11 @@ fn set_many<'k>(
                 *place.insert(drafts.len() - 1)
             }
         };
-        if !drafts[place].1.set(*path, *value)? {
-            outcome = Outcome::NotDone;
+        if !drafts[place].1.sharing(&mut used, |draft| draft.set(*path, *value))? {
+            return Ok((Outcome::NotDone, Vec::new()));
         }
     }
-    Ok((outcome, drafts))
+    Ok((Outcome::Done, drafts))
 }
 
 /// Fails if the drafts together grow the state beyond the memory limit.
@@ -182,7 +182,7 @@ impl Draft {
             JsonChange::Set { value, if_present: Some(must_exist) } => {
                 self.at(path).is_some() == must_exist && self.set(path, value)?
             }
-            JsonChange::Extend(members) => self.extend(path, members.json())?,
+            JsonChange::Extend(members) => self.extend(path, members)?,
             JsonChange::Merge(patch) => self.merge(path, patch.json())?,
             JsonChange::Remove => self.remove(path)?,
             JsonChange::Clear => self.clear(path)?,
@@ -254,13 +254,23 @@ impl Draft {
         Ok(true)
     }
 
-    fn extend(&mut self, path: PathRef<'_>, members: JsonRef<'_>) -> Result<bool, Outcome> {
-        if members.kind() != JsonKind::Object || self.at(path).map(JsonRef::kind) != Some(JsonKind::Object) {
+    fn extend(&mut self, path: PathRef<'_>, members: BinaryRef<'_>) -> Result<bool, Outcome> {
+        let Token::Content(kind @ JsonKind::Object, content) = Token::of(members.0) else { return Ok(false) };
+        if self.at(path).map(JsonRef::kind) != Some(kind) {
             return Ok(false);
         }
-        for (name, value) in members.children() {
-            self.set(path.join(Step::Member(name)).as_ref(), Binary::of(|out| out.copy(value)).as_ref())?;
+        // A small object soon becomes a node, which takes all other members in one step.
+        let mut rest = Entries::of(kind, content);
+        while let Some(JsonRef(Form::Inline(_))) = self.at(path)
+            && let Some((name, value)) = rest.next()
+        {
+            self.count_walk(path)?;
+            self.splice(path, Splice::Put(name, value))?;
         }
+        if !rest.rest.is_empty() {
+            self.splice(path, Splice::PutAll(rest))?;
+        }
+        self.record(path, JsonChange::Extend(members));
         Ok(true)
     }
 
@@ -328,7 +338,8 @@ impl Draft {
     }
 }
 
-/// The new value of a number or boolean; `None` if the value has another type than the change needs.
+/// The new value of a number or boolean; `None` if the value has another type than the change
+/// needs.
 ///
 /// IEEE 754 defines the sum and the product of doubles exactly, so all replicas get the same bits.
 fn computed(change: JsonChange<'_>, value: JsonRef<'_>) -> Result<Option<Binary>, Outcome> {

@@ -12,7 +12,7 @@
 
 use std::cmp::Ordering;
 
-use super::{DEPTH_MAX, NAME_BYTES_MAX};
+use super::{DEPTH_MAX, NAME_BYTES_MAX, extra_levels};
 use crate::base::wire::{Reader, Sink};
 
 const NULL: u8 = 0;
@@ -124,7 +124,7 @@ impl<'a> Token<'a> {
             ARRAY => Some(Token::Content(JsonKind::Array, read_bytes(reader)?)),
             OBJECT => Some(Token::Content(JsonKind::Object, read_bytes(reader)?)),
             NODE => reader.varint().map(Token::Node),
-            ..TAGS_END => None,
+            first if first < TAGS_END => None,
             first => {
                 let mut bytes = [first; 8];
                 bytes[1..].copy_from_slice(reader.bytes(7)?);
@@ -242,7 +242,7 @@ impl<'a> BinaryRef<'a> {
         self.0
     }
 
-    /// How many arrays and objects it has within each other.
+    /// Its levels, as [`DEPTH_MAX`] counts them.
     pub(super) fn depth(self) -> usize {
         checked_depth(&mut Reader::new(self.0), DEPTH_MAX + 1).unwrap_or(usize::MAX)
     }
@@ -260,10 +260,12 @@ fn checked_depth(reader: &mut Reader<'_>, depth_max: usize) -> Option<usize> {
     let mut inner = Reader::new(content);
     let mut deepest = 0;
     while inner.remaining() > 0 {
-        if kind == JsonKind::Object {
-            read_bytes(&mut inner).filter(|name| name.len() <= NAME_BYTES_MAX && str::from_utf8(name).is_ok())?;
+        let name = if kind == JsonKind::Object { read_bytes(&mut inner)? } else { b"" };
+        if name.len() > NAME_BYTES_MAX || str::from_utf8(name).is_err() {
+            return None;
         }
-        deepest = deepest.max(checked_depth(&mut inner, inner_depth_max)?);
+        let extra = extra_levels(name.len());
+        deepest = deepest.max(extra + checked_depth(&mut inner, inner_depth_max.checked_sub(extra)?)?);
     }
     Some(deepest + 1)
 }

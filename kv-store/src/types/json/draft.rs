@@ -11,7 +11,7 @@ use super::path::PathRef;
 use super::read::{Form, JsonRef};
 use super::splice::Splice;
 use super::store::NodeWriter;
-use super::{JsonKind, JsonPiece};
+use super::{DOCUMENT_BYTES_MAX, JsonKind, JsonPiece};
 use crate::base::kind::Kind;
 use crate::keyspace::editor::Content;
 use crate::outcome::Outcome;
@@ -23,16 +23,25 @@ use crate::storage::value::StoredValueRef;
 
 const _: () = assert!(INLINE_BYTES_MAX + 8 <= packed::BYTES_MAX);
 
-/// By so much a draft may exceed the memory limit while it is changed.
+/// By so much a draft may exceed the memory limit while it is changed, and its changes its size.
 const SLACK_BYTES: u64 = 64 << 10;
-/// Most steps along paths that the changes of one document take together.
+/// Most steps along paths that the changes of one op take together.
 const STEPS_COUNT_MAX: usize = 1 << 23;
+
+/// What the drafts of one op have used together.
+#[derive(Default)]
+pub(super) struct Usage {
+    grown_bytes: u64,
+    steps_count: usize,
+}
 
 pub(super) struct Draft {
     /// `None` if the key is absent.
     content: Option<Content>,
     secret: Secret,
     room_bytes: u64,
+    /// Its part of [`Usage::grown_bytes`].
+    grown_bytes: u64,
     steps_count: usize,
     pub(super) is_changed: bool,
     /// The pieces that repeat its changes. `None` if the journal needs the whole document, or
@@ -60,7 +69,15 @@ impl Draft {
         }
         let changes = (wants_changes && matches!(content, Some(Content::Large(_)))).then(Vec::new);
         let room_bytes = room_bytes.saturating_add(SLACK_BYTES);
-        Ok(Draft { content, secret: secret.clone(), room_bytes, steps_count: 0, is_changed: false, changes })
+        Ok(Draft {
+            content,
+            secret: secret.clone(),
+            room_bytes,
+            grown_bytes: 0,
+            steps_count: 0,
+            is_changed: false,
+            changes,
+        })
     }
 
     pub(super) fn root(&self) -> Option<JsonRef<'_>> {
@@ -99,6 +116,26 @@ impl Draft {
             }
         };
         Ok(())
+    }
+
+    /// Makes a change within what other drafts have left of the limits. All of them together may
+    /// grow by as much as one document.
+    pub(super) fn sharing<T>(
+        &mut self,
+        used: &mut Usage,
+        change: impl FnOnce(&mut Draft) -> Result<T, Outcome>,
+    ) -> Result<T, Outcome> {
+        let before_bytes = self.size_bytes().unwrap_or(0);
+        let room_bytes = self.room_bytes;
+        self.room_bytes =
+            room_bytes.saturating_sub(used.grown_bytes - self.grown_bytes).max(before_bytes + SLACK_BYTES);
+        self.steps_count = used.steps_count;
+        let result = change(self)?;
+        let grown_bytes = self.size_bytes().unwrap_or(0).saturating_sub(before_bytes);
+        self.room_bytes = room_bytes;
+        self.grown_bytes += grown_bytes;
+        *used = Usage { grown_bytes: used.grown_bytes + grown_bytes, steps_count: self.steps_count };
+        if used.grown_bytes > DOCUMENT_BYTES_MAX { Err(Outcome::TooLarge) } else { Ok(result) }
     }
 
     /// Counts a walk along a path, and fails if the op has made too many.
@@ -143,6 +180,9 @@ impl Draft {
         if let Some(changes) = &mut self.changes {
             JsonPiece::append(path, change, changes);
         }
+        // Each piece repeats its path, so they can be much longer than the document.
+        let bytes_max = self.size_bytes().unwrap_or(0) + SLACK_BYTES;
+        self.changes.take_if(|changes| changes.len() as u64 > bytes_max);
     }
 
     /// The new value unless the key is removed, and the changes for the journal.

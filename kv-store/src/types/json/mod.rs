@@ -40,9 +40,15 @@ pub use self::path::{Path, PathRef, Step};
 pub use self::print::{Printer, Style, TooLong};
 pub use self::read::JsonRef;
 
-/// Most arrays and objects within each other.
+/// Most arrays and objects within each other. A name counts as one more level for each full KiB,
+/// which bounds the length of a path.
 pub const DEPTH_MAX: usize = 256;
 /// Longest name of a member, in bytes.
 pub const NAME_BYTES_MAX: usize = 64 << 10;
 /// Largest document, as the memory limit counts it.
 pub const DOCUMENT_BYTES_MAX: u64 = 128 << 20;
+
+/// The levels that a name of this length counts, beside that of its object.
+fn extra_levels(name_bytes: usize) -> usize {
+    name_bytes >> 10
+}

@@ -44,8 +44,8 @@ pub enum JsonOp<'a> {
         /// The change, which says what the outcome is.
         change: JsonChange<'a>,
     },
-    /// Sets values one after the other (Redis: JSON.MSET). The outcome is `NotDone` if any was left
-    /// out for want of a parent, and otherwise `Done`.
+    /// Sets values one after the other, all or none (Redis: JSON.MSET). The outcome is `NotDone` if
+    /// any has no parent, and otherwise `Done`.
     SetMany {
         /// The keys of the second and later values. Those without one are for the op's own key.
         others: Vec<&'a [u8]>,
@@ -132,7 +132,7 @@ impl<'a> JsonOp<'a> {
 
     /// Whether it would put a value deeper than [`DEPTH_MAX`].
     pub fn is_too_deep(&self) -> bool {
-        let exceeds = |path: &PathRef<'_>, depth: usize| path.steps().count().saturating_add(depth) > DEPTH_MAX;
+        let exceeds = |path: &PathRef<'_>, depth: usize| path.depth().saturating_add(depth) > DEPTH_MAX;
         match self {
             JsonOp::At { path, change } => change.value().is_some_and(|value| exceeds(path, value.depth())),
             JsonOp::AtEach { paths, change } => {
@@ -144,7 +144,8 @@ impl<'a> JsonOp<'a> {
 
     pub(crate) fn reach(&self) -> Reach<'_, 'a> {
         match self {
-            JsonOp::At { change: JsonChange::Trim { .. }, .. } | JsonOp::AtEach { .. } => Reach::SLOW,
+            JsonOp::At { change: JsonChange::Merge(_) | JsonChange::Pop(_) | JsonChange::Trim { .. }, .. }
+            | JsonOp::AtEach { .. } => Reach::SLOW,
             JsonOp::At { .. } => Reach { scattered_count: 1, ..Reach::QUICK },
             JsonOp::SetMany { others, .. } => Reach { others, ..Reach::QUICK },
         }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use thiserror::Error;
 
 use super::binary::{Binary, Entries, JsonKind, Number, Writer};
-use super::{DEPTH_MAX, NAME_BYTES_MAX};
+use super::{DEPTH_MAX, NAME_BYTES_MAX, extra_levels};
 
 const TOO_DEEP: &str = "recursion limit exceeded";
 const NAME_TOO_LONG: &str = "the name of a member exceeds 64 KiB";
@@ -120,10 +120,8 @@ impl<'a> Parser<'a> {
             if self.out.0.len() > start && !self.accept(b",") {
                 return Err(if is_object { "expected `,` or `}`" } else { "expected `,` or `]`" });
             }
-            if is_object {
-                self.name()?;
-            }
-            self.value(depth_max)?;
+            let name_bytes = if is_object { self.name()? } else { 0 };
+            self.value(depth_max.checked_sub(extra_levels(name_bytes)).ok_or(TOO_DEEP)?)?;
         }
         if is_object {
             self.merge_repeated_names(start);
@@ -132,19 +130,20 @@ impl<'a> Parser<'a> {
         Ok(())
     }
 
-    /// Reads a name, and the colon after it.
-    fn name(&mut self) -> Parsed {
+    /// Reads a name, and the colon after it. Returns the length of the name.
+    fn name(&mut self) -> Parsed<usize> {
         if self.peek() != Some(b'"') {
             return Err("key must be a string");
         }
         self.out.name(b"");
         let start = self.out.0.len();
         self.characters()?;
-        if self.out.0.len() - start > NAME_BYTES_MAX {
+        let length = self.out.0.len() - start;
+        if length > NAME_BYTES_MAX {
             return Err(NAME_TOO_LONG);
         }
         self.out.close(start);
-        if self.accept_after_space(b':') { Ok(()) } else { Err("expected `:`") }
+        if self.accept_after_space(b':') { Ok(length) } else { Err("expected `:`") }
     }
 
     /// The members of the object begin at `start` of the output.

@@ -8,8 +8,8 @@
 //!
 //! So the bytes of a path begin with those of its ancestors, and items sort by their indexes.
 
-use super::NAME_BYTES_MAX;
 use super::binary::read_bytes;
+use super::{NAME_BYTES_MAX, extra_levels};
 use crate::base::wire::{Reader, Sink};
 
 const FROM_END: u8 = 9;
@@ -83,6 +83,11 @@ impl<'a> PathRef<'a> {
     pub fn steps(self) -> impl Iterator<Item = Step<'a>> {
         let mut reader = Reader::new(self.0);
         std::iter::from_fn(move || read_step(&mut reader))
+    }
+
+    /// How many levels lie above its value, as [`DEPTH_MAX`](super::DEPTH_MAX) counts them.
+    pub(super) fn depth(self) -> usize {
+        self.steps().map(|step| if let Step::Member(name) = step { 1 + extra_levels(name.len()) } else { 1 }).sum()
     }
 
     /// The path to a child.

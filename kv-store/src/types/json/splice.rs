@@ -11,6 +11,8 @@ use crate::base::wire::Sink;
 pub(super) enum Splice<'a> {
     /// The member with this name gets this value. A new member is the last one.
     Put(&'a [u8], &'a [u8]),
+    /// The same for several members. Only a node takes this.
+    PutAll(Entries<'a>),
     /// The member with this name, which is present, is removed.
     Remove(&'a [u8]),
     /// The items of these ranks are replaced by this sequence of values.
@@ -60,6 +62,7 @@ impl<'a> Splice<'a> {
                 encoded_name.bytes(name);
                 replaced(find_member(entries, name).map_or(end, |(entry, _)| entry), &[&encoded_name, value])
             }
+            Splice::PutAll(_) => unreachable!("only a node takes it"),
             Splice::Remove(name) => replaced(find_member(entries, name).map_or(end, |(entry, _)| entry), &[]),
             Splice::Items(ranks, values) => replaced(find_items(content, ranks), &[values]),
             Splice::Append(text) => replaced(end, &[text]),

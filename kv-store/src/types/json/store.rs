@@ -36,26 +36,22 @@ impl<'w> NodeWriter<'w> {
     /// Stores a binary string, array or object as a node. No key may have its prefix yet.
     pub(super) fn create(elements: &'w mut LargeBuf, room_bytes: u64, prefix: &'w [u8], value: &[u8]) -> Written {
         let Token::Content(kind, content) = Token::of(value) else { unreachable!("a long value has content") };
-        let mut node = NodeWriter::new(elements, room_bytes, prefix, Header::empty(kind));
-        match kind {
-            JsonKind::Object => Entries::of(kind, content).try_for_each(|(name, value)| node.put_member(name, value)),
-            JsonKind::Array => node.splice_items(0..0, content),
-            _ => node.append(content),
-        }?;
-        node.finish()
+        let splice = match kind {
+            JsonKind::Object => Splice::PutAll(Entries::of(kind, content)),
+            JsonKind::Array => Splice::Items(0..0, content),
+            _ => Splice::Append(content),
+        };
+        NodeWriter::new(elements, room_bytes, prefix, Header::empty(kind)).apply(splice)
     }
 
     pub(super) fn apply(mut self, splice: Splice<'_>) -> Written {
         match splice {
             Splice::Put(name, value) => self.put_member(name, value)?,
+            Splice::PutAll(mut members) => members.try_for_each(|(name, value)| self.put_member(name, value))?,
             Splice::Remove(name) => self.remove_member(name),
             Splice::Items(ranks, values) => self.splice_items(ranks, values)?,
             Splice::Append(text) => self.append(text)?,
         }
-        self.finish()
-    }
-
-    fn finish(mut self) -> Written {
         let key = self.prefix.header();
         let header = self.header.encode();
         if self.get(&key) == Some(&header) { Ok(()) } else { self.put(&key, &header) }

@@ -12,14 +12,18 @@ pub(super) mod reads;
 mod reply;
 pub(super) mod writes;
 
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
 use kv_node_resp::Frame;
 use kv_node_util::blocking::block;
 use kv_store::VALUE_BYTES_MAX;
 use kv_store::values::json::{Binary, Number};
 
-use self::path::Query;
 #[cfg(any(test, feature = "testing"))]
 pub use self::path::exercise as exercise_path;
+use self::path::{Budget, Query};
+use super::CountedView;
 use super::table::Command;
 use crate::node::client::Client;
 use crate::node::replication::levels::Feature;
@@ -45,12 +49,26 @@ const QUICK_BYTES_MAX: usize = 64 << 10;
 
 /// Parses the path of a request. Without one, it is the legacy root. Every command begins so, and
 /// is thus refused until the cluster has the type.
-fn query(client: &Client, path: Option<&bytes::Bytes>) -> Result<Query, CommandError> {
+fn query(client: &Client, path: Option<&Bytes>) -> Result<Query, CommandError> {
     client.node.replication.require(Feature::Json)?;
     let Some(text) = path else { return Ok(Query::LEGACY_ROOT) };
     // Compiling a regular expression can take long.
     let is_quick = text.len() <= QUICK_BYTES_MAX && !text.contains(&b'~');
     if is_quick { Query::parse(text) } else { block(|| Query::parse(text)) }
+}
+
+/// The budget of a request with these paths on these keys.
+fn budget<'a>(
+    view: &CountedView<'_>,
+    keys: impl IntoIterator<Item = &'a Bytes>,
+    queries: impl IntoIterator<Item = &'a Query>,
+) -> Budget {
+    if queries.into_iter().all(|query| query.plain().is_some()) {
+        return Budget::for_documents_of(0);
+    }
+    let database = view.database();
+    let documents = BTreeSet::from_iter(keys).into_iter().filter_map(|key| database.get(key));
+    Budget::for_documents_of(documents.map(|stored| stored.size_bytes()).sum())
 }
 
 fn parse_value(text: &[u8]) -> Result<Binary, CommandError> {

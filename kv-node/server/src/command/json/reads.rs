@@ -1,5 +1,6 @@
 //! The commands that read JSON documents.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -8,8 +9,8 @@ use kv_store::StoredValueRef;
 use kv_store::values::json::{JsonKind, JsonRef, Printer, Style, TooLong};
 
 use super::errors::{self, NO_KEY, REPLY_TOO_LONG, TOO_MUCH_WORK, WRONG_TYPE, type_name};
-use super::path::{Query, TooMuchWork, are_equal, position};
-use super::{JSON, PATH, VALUE, number_frame, parse_value, query};
+use super::path::{Budget, Query, TooMuchWork, are_equal, position};
+use super::{JSON, PATH, VALUE, budget, number_frame, parse_value, query};
 use crate::command::args::Arguments;
 use crate::command::collection::{KEY, bulk};
 use crate::command::read::Cost;
@@ -24,6 +25,8 @@ const READS: Command = Command { arity: -2, flags: READ, arguments: &[KEY, PATH.
 
 /// About so many bytes of a document take as long to read as one key.
 const BYTES_PER_KEY: u64 = 64;
+/// The depth that the cost of an indented text assumes.
+const INDENTS_PER_LINE: usize = 16;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
@@ -136,14 +139,16 @@ fn document<'a>(view: &'a CountedView<'_>, key: &[u8]) -> Answer<Option<JsonRef<
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Extent {
     Surface,
-    Content,
+    /// All, and each byte gives about so many bytes of the reply.
+    Content(usize),
 }
 
 fn cost_in(stored: Option<StoredValueRef<'_>>, query: &Query, extent: Extent) -> usize {
     let Some(stored) = stored else { return 1 };
     let all = 1 + (stored.size_bytes() / BYTES_PER_KEY) as usize;
-    match query.plain() {
-        None if query.is_linear() => all.saturating_mul(4),
+    let factor = if let Extent::Content(factor) = extent { factor } else { 1 };
+    let cost = match query.plain() {
+        None if query.is_linear() => 4 * all,
         None => LONG,
         Some(_) if extent == Extent::Surface => 1,
         Some(path) if path.is_root() || stored.is_packed() => all,
@@ -151,7 +156,8 @@ fn cost_in(stored: Option<StoredValueRef<'_>>, query: &Query, extent: Extent) ->
             let value = JsonRef::of(stored).ok().and_then(|root| root.at(path));
             1 + (value.map_or(0, JsonRef::estimated_bytes) / BYTES_PER_KEY) as usize
         }
-    }
+    };
+    cost.saturating_mul(factor)
 }
 
 /// What a request reads: each of these paths in each of these keys.
@@ -161,6 +167,10 @@ struct Wanted {
 }
 
 impl Wanted {
+    fn budget(&self, view: &CountedView<'_>) -> Budget {
+        budget(view, &self.keys, &self.queries)
+    }
+
     fn read(self, extent: Extent, run: impl FnOnce(&CountedView<'_>, &Wanted) -> Answer + Send + 'static) -> Action {
         let wanted = Arc::new(self);
         let measured = Arc::clone(&wanted);
@@ -190,10 +200,13 @@ fn get(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     if queries.is_empty() {
         queries.push(query(client, None)?);
     }
-    Ok(Wanted { keys: vec![request[1].clone()], queries }.read(Extent::Content, move |view, wanted| {
+    let extent = Extent::Content(1 + INDENTS_PER_LINE * indent.len() + newline.len() + space.len());
+    Ok(Wanted { keys: vec![request[1].clone()], queries }.read(extent, move |view, wanted| {
         let Some(root) = document(view, &wanted.keys[0])? else { return Ok(Frame::Null) };
         let style = Style { indent: &indent, newline: &newline, space: &space };
-        text_of(root, &wanted.queries, style, view.copied_bytes_max)?.map(Frame::Bulk).map_err(errors::no_path)
+        text_of(root, &wanted.queries, &mut wanted.budget(view), style, view.copied_bytes_max)?
+            .map(Frame::Bulk)
+            .map_err(errors::no_path)
     }))
 }
 
@@ -201,15 +214,16 @@ fn get(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
 fn text_of<'q>(
     root: JsonRef<'_>,
     queries: &'q [Query],
+    budget: &mut Budget,
     style: Style<'_>,
     bytes_max: usize,
 ) -> Answer<Result<Bytes, &'q Query>> {
     let is_legacy = queries.iter().all(|query| query.is_legacy);
     let mut found = Vec::with_capacity(queries.len());
-    let mut named = std::collections::BTreeSet::new();
+    let mut named = BTreeSet::new();
     let mut left_count = bytes_max / size_of::<JsonRef<'_>>();
     for query in queries.iter().filter(|query| queries.len() == 1 || named.insert(&query.text)) {
-        let values = query.values(root)?;
+        let values = query.values(root, budget)?;
         if is_legacy && values.is_empty() {
             return Ok(Err(query));
         }
@@ -232,11 +246,12 @@ fn text_of<'q>(
 fn get_many(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let (path, keys) = request[1..].split_last().expect("the arity says so");
     let wanted = Wanted { keys: keys.to_vec(), queries: vec![query(client, Some(path))?] };
-    Ok(wanted.read(Extent::Content, |view, wanted| {
+    Ok(wanted.read(Extent::Content(1), |view, wanted| {
+        let budget = &mut wanted.budget(view);
         let mut left_bytes = view.copied_bytes_max;
         let text = |key: &Bytes| {
             let Ok(Some(root)) = document(view, key) else { return Ok(Frame::Null) };
-            let Ok(text) = text_of(root, &wanted.queries, Style::default(), left_bytes)? else {
+            let Ok(text) = text_of(root, &wanted.queries, budget, Style::default(), left_bytes)? else {
                 return Ok(Frame::Null);
             };
             left_bytes -= text.len();
@@ -298,7 +313,8 @@ impl Inspection {
             let query = &wanted.queries[0];
             let Some(root) = document(view, &wanted.keys[0])? else { return Ok(wrap((absent.key)(query))) };
             let room = &mut Room(view.copied_bytes_max);
-            let mut replies = query.values(root)?.into_iter().map(|value| each(value, query, room));
+            let mut replies =
+                query.values(root, &mut wanted.budget(view))?.into_iter().map(|value| each(value, query, room));
             let reply = if query.is_legacy {
                 replies.next().unwrap_or_else(|| Ok((absent.path)(query)))?
             } else {
@@ -338,7 +354,7 @@ fn lengths(client: &mut Client, request: &[Bytes], kind: JsonKind) -> Result<Act
 
 fn names(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let absent = Absent { path: Absent::NULL.path, ..Absent::USUAL };
-    Inspection::of(client, &request[1..], Extent::Content, absent)?.run_on(JsonKind::Object, |object, room| {
+    Inspection::of(client, &request[1..], Extent::Content(1), absent)?.run_on(JsonKind::Object, |object, room| {
         let name = |(name, _): (&[u8], _)| room.take(name.len()).map(|()| bulk(name));
         object.children().map(name).collect::<Answer<_>>().map(Frame::Array)
     })
@@ -349,7 +365,7 @@ fn find_item(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandEr
         return Err(CommandError::Arity("json.arrindex"));
     }
     let absent = Absent { key: errors::no_path, path: errors::no_path };
-    let inspection = Inspection::of(client, &request[1..3], Extent::Content, absent)?;
+    let inspection = Inspection::of(client, &request[1..3], Extent::Content(1), absent)?;
     let wanted = parse_value(&request[3])?;
     let start = request.get(4).map_or(Ok(0), |start| integer(start))?;
     let stop = request.get(5).map_or(Ok(0), |stop| integer(stop))?;
@@ -364,7 +380,7 @@ fn find_item(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandEr
 
 fn as_frames(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let absent = Absent { path: errors::no_path, ..Absent::NULL };
-    let inspection = Inspection::of(client, &request[1..], Extent::Content, absent)?;
+    let inspection = Inspection::of(client, &request[1..], Extent::Content(1), absent)?;
     inspection.run(std::convert::identity, |value, _, room| frame_of(value, room))
 }
 
@@ -393,6 +409,6 @@ fn frame_of(value: JsonRef<'_>, room: &mut Room) -> Answer {
 
 fn sizes(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let key = |query: &Query| if query.is_legacy { Frame::Integer(0) } else { Frame::Array(Vec::new()) };
-    let inspection = Inspection::of(client, &request[2..], Extent::Content, Absent { key, path: errors::no_path })?;
+    let inspection = Inspection::of(client, &request[2..], Extent::Content(1), Absent { key, path: errors::no_path })?;
     inspection.run(std::convert::identity, |value, _, _| Ok(Frame::count(value.size_bytes())))
 }

@@ -8,9 +8,9 @@ use kv_store::values::json::{
 use kv_store::{Outcome, Space};
 
 use super::errors::{self, NO_KEY, NOT_AT_ROOT, NOT_FINITE, NOT_PLAIN, OVERFLOW, TOO_LARGE, WRONG_TYPE};
-use super::path::{Query, TooMuchWork};
+use super::path::{Budget, Query, TooMuchWork};
 use super::reply::ReplyForm;
-use super::{INDEX, JSON, PATH, VALUE, parse_value, query, within_limit};
+use super::{INDEX, JSON, PATH, VALUE, budget, parse_value, query, within_limit};
 use crate::command::action::Derived;
 use crate::command::args::{Arguments, Keyword};
 use crate::command::collection::KEY;
@@ -166,7 +166,8 @@ fn set(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     write(client, &request[1], query, JsonChange::Set { value: value.as_ref(), if_present })
 }
 
-/// A value as `FPHA` makes it: an array of only numbers, one of which is a double, has only doubles.
+/// A value as `FPHA` makes it: an array of only numbers, one of which is a double, has only
+/// doubles.
 fn with_vectors(value: JsonRef<'_>, precision: &Bytes) -> Result<Binary, CommandError> {
     fn write(out: &mut Writer, value: JsonRef<'_>, greatest: f64) -> Option<()> {
         let kind @ (JsonKind::Array | JsonKind::Object) = value.kind() else {
@@ -247,7 +248,7 @@ fn write(client: &Client, key: &Bytes, query: Query, change: JsonChange<'_>) -> 
     let owned = JsonPiece::new(PathRef::ROOT, change);
     Ok(Action::derive(space, move |view| {
         let (_, change) = owned.parts();
-        let paths = paths_of(view, &key, &query)?;
+        let paths = paths_of(view, &key, &query, &mut budget(view, [&key], [&query]))?;
         let may_add = matches!(change, JsonChange::Merge(_) | JsonChange::Set { if_present: None | Some(false), .. });
         if may_add && paths.is_empty() && view.get(&key).is_some() {
             return Err(CommandError::other(NOT_PLAIN));
@@ -272,8 +273,8 @@ fn document<'a>(view: &'a CountedView<'_>, key: &[u8]) -> Result<Option<JsonRef<
 }
 
 /// The plain paths of the matches. An absent key has none.
-fn paths_of(view: &CountedView<'_>, key: &[u8], query: &Query) -> Result<Vec<Path>, CommandError> {
-    let matches = document(view, key)?.map(|root| query.matches(root)).transpose()?.unwrap_or_default();
+fn paths_of(view: &CountedView<'_>, key: &[u8], query: &Query, budget: &mut Budget) -> Result<Vec<Path>, CommandError> {
+    let matches = document(view, key)?.map(|root| query.matches(root, budget)).transpose()?.unwrap_or_default();
     Ok(matches.into_iter().map(|found| found.path).collect())
 }
 
@@ -305,12 +306,13 @@ fn set_many(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandErr
     }
     let space = client.database;
     Ok(Action::derive(space, move |view| {
+        let budget = &mut budget(view, triples.iter().map(|triple| &triple.0), triples.iter().map(|triple| &triple.1));
         let mut resolved = Vec::new();
         let mut written_bytes = 0;
         for (key, query, value) in &triples {
             let mut paths = match query.plain() {
                 Some(path) => vec![path.into()],
-                None => paths_of(view, key, query)?,
+                None => paths_of(view, key, query, budget)?,
             };
             if paths.is_empty() {
                 return Err(CommandError::other(if view.get(key).is_some() { NOT_PLAIN } else { NOT_AT_ROOT }));
@@ -340,7 +342,8 @@ fn raise(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError>
     let space = client.database;
     let protocol = client.protocol;
     Ok(Action::derive(space, move |view| {
-        let matches = query.matches(document(view, &key)?.ok_or(CommandError::other(NO_KEY))?)?;
+        let root = document(view, &key)?.ok_or(CommandError::other(NO_KEY))?;
+        let matches = query.matches(root, &mut budget(view, [&key], [&query]))?;
         if matches.len() > JsonOp::PATHS_COUNT_MAX {
             return Err(CommandError::ValueLimit(TOO_LARGE));
         }

@@ -135,6 +135,7 @@ fn effects_of_writes() {
         ("JSON.SET k . [[1,2.0],[1,2]] FPHA FP32", "[[1.0,2.0],[1,2]]"),
         ("JSON.MSET k $.x {} k $.x.y 1 k $..a 0", r#"{"a":0,"b":{"a":0,"s":"é"},"n":7,"x":{"y":1}}"#),
         (r#"JSON.MERGE k $ {"a":null,"b":{"c":{"d":null}},"n":[]}"#, r#"{"b":{"a":true,"s":"é","c":{}},"n":[]}"#),
+        ("JSON.MSET k $.n 1 k $.x.y 1", r#"{"a":[1,2.5,"x"],"b":{"a":true,"s":"é"},"n":7}"#),
         ("JSON.DEL k $.a[?(@<3)]", r#"{"a":["x"],"b":{"a":true,"s":"é"},"n":7}"#),
         ("JSON.NUMPOWBY k n 3", r#"{"a":[1,2.5,"x"],"b":{"a":true,"s":"é"},"n":343}"#),
         ("JSON.FORGET k $.*", "$-1"),

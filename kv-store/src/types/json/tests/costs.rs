@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::base::work::hashed_bytes;
-use crate::description::{Piece, changes_in};
+use crate::description::{Piece, Written, changes_in};
 use crate::keyspace::journal::mutation::Mutation;
 
 /// The most bytes that one of some small changes hashes, in a document with so many records.
@@ -44,4 +44,45 @@ fn a_change_hashes_about_as_much_in_a_document_that_is_a_hundred_times_as_large(
 fn a_double_takes_eight_bytes() {
     let doubles: Vec<f64> = (1..=1536).map(|at| f64::from(at).sin() / 40.0).collect();
     assert_eq!(binary(&format!("{doubles:?}")).0.len(), 3 + 8 * 1536);
+}
+
+#[test]
+fn the_journal_has_the_whole_document_if_its_changes_would_be_longer() {
+    let name = "n".repeat(9000);
+    let mut replica = Replica::with(&format!(r#"{{"{name}":{{}}}}"#));
+    replica.store.record_mutations(true);
+    let members: Vec<String> = (0..300).map(|at| format!(r#""{at}":{at}"#)).collect();
+    replica.change(&name, JsonChange::Merge(binary(&format!("{{{}}}", members[..2].join(","))).as_ref()));
+    replica.run(&Op::Append { key: b"other", value: b"v" });
+    let patch = binary(&format!("{{{}}}", members.join(",")));
+    replica.change(&name, JsonChange::Merge(patch.as_ref()));
+    let pieces_count = |mutation| match mutation {
+        Mutation::Key { key, edit, .. } if key == KEY => Some(changes_in(&edit).map(|pieces| pieces.len())),
+        _ => None,
+    };
+    assert_eq!(Vec::from_iter(replica.store.take_mutations().into_iter().filter_map(pieces_count)), [Some(2), None]);
+}
+
+#[test]
+fn the_final_value_of_a_large_document_is_its_changes() {
+    let mut replica = Replica::with(&numbers(500));
+    let mut copy = Replica::with(&numbers(500));
+    replica.store.record_mutations(true);
+    replica.set("7", "null");
+    replica.change("", JsonChange::Pop(0));
+    let mut written = Written::default();
+    for mutation in replica.store.take_mutations() {
+        let Mutation::Key { edit, .. } = mutation else { panic!("{mutation:?}") };
+        written.add(edit);
+    }
+    let mut ops_count = 0;
+    for edit in written.final_edits(replica.store.get(KEY).unwrap()) {
+        let mutation = Mutation::Key { space: Default::default(), key: KEY.into(), edit };
+        let mut run = |op: Op<'_>| {
+            ops_count += 1;
+            if copy.run(&op).is_failure() { Err(()) } else { Ok(()) }
+        };
+        mutation.for_each_op(0, &mut run).unwrap();
+    }
+    assert_eq!((ops_count, copy.text()), (2, replica.text()));
 }

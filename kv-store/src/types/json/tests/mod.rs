@@ -160,6 +160,12 @@ fn depth_and_growth_have_limits() {
     let items = binary("[[]]");
     assert_eq!(replica.change(&deepest, JsonChange::Insert { index: None, items: items.as_ref() }), Outcome::TooLarge);
 
+    let name = "n".repeat(NAME_BYTES_MAX);
+    let mut replica = Replica::with(&format!(r#"{{"{name}":{{"{name}":0}}}}"#));
+    let inner = format!("{name}/{name}");
+    assert_eq!(replica.set(&inner, &format!(r#"{{"{name}":{{"{name}":0}}}}"#)), Outcome::TooLarge);
+    assert_eq!(replica.set(&inner, &format!(r#"{{"{name}":0}}"#)), Outcome::Done);
+
     let mut replica = Replica::with(&numbers(40));
     let paths: Vec<Path> = (0..40).map(|index| path(&index.to_string())).collect();
     let long = Binary::of(|out| out.string(&vec![b'x'; 1 << 20]));
@@ -198,6 +204,7 @@ fn several_keys_are_set_together_or_not_at_all() {
     assert_eq!(set(&mut replica, b"string", PathRef::ROOT), Outcome::WrongType);
     assert_eq!(set(&mut replica, b"new", member.as_ref()), Outcome::NoSource);
     assert_eq!(set(&mut replica, KEY, missing.as_ref()), Outcome::NotDone);
+    assert_eq!(replica.text().unwrap(), "{}");
     assert_eq!(set(&mut replica, b"new", PathRef::ROOT), Outcome::Done);
     assert_eq!(replica.text().unwrap(), r#"{"a":1}"#);
     assert_eq!(JsonRef::of(replica.store.get(b"new").unwrap()).unwrap().to_text(), b"1");

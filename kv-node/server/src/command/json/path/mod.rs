@@ -22,7 +22,7 @@ use bytes::Bytes;
 use kv_store::values::json::{Binary, Path, PathRef, Step};
 use regex::bytes::{Regex, RegexBuilder};
 
-pub(super) use self::select::{TooMuchWork, are_equal, position};
+pub(super) use self::select::{Budget, TooMuchWork, are_equal, position};
 use crate::spec::{CommandError, quote};
 
 /// Most bytes of a compiled regular expression. Matching takes time in proportion to this and to
@@ -164,7 +164,8 @@ pub fn exercise(data: &[u8]) {
     let text = br#"{"a":[1,2.5,"b",{"a":null,"b":[true,[]]}],"b":{"a":"^a","c":-3},"":"abc"}"#;
     let document = Binary::parse(text).expect("it is JSON");
     let Ok(query) = Query::parse(&Bytes::copy_from_slice(data)) else { return };
-    let (Ok(values), Ok(matches)) = (query.values(document.json()), query.matches(document.json())) else { return };
+    let Ok(matches) = query.matches(document.json(), &mut Budget::for_documents_of(0)) else { return };
+    let values = query.values(document.json(), &mut Budget::for_documents_of(0)).expect("it does no more work");
     assert_eq!(values.len(), matches.len());
     for (value, found) in values.into_iter().zip(matches) {
         assert_eq!(document.json().at(found.path.as_ref()).map(|at| at.to_text()), Some(value.to_text()));

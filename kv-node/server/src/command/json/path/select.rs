@@ -1,7 +1,7 @@
 //! Finds the matches of a path in a document.
 //!
 //! Each segment turns the list of matches into the next one. A path such as `$..*..*..*` would take
-//! ages, so the work has a budget in proportion to the size of the document.
+//! ages, so the work has a budget in proportion to the size of the documents.
 
 use std::cmp::Ordering;
 
@@ -10,7 +10,7 @@ use regex::bytes::Regex;
 
 use super::{Form, Operand, Query, Relation, Segment, Selector, Test, compile};
 
-/// The budget counts visits of values: so many, and so many more for each byte of the document.
+/// A request may visit so many values, and so many more for each byte of its documents.
 const VISITS_COUNT_MIN: u64 = 1 << 22;
 const VISITS_PER_BYTE: u64 = 8;
 /// What compiling a pattern from the document counts.
@@ -24,6 +24,15 @@ pub(crate) struct TooMuchWork;
 
 type Selected<T = ()> = Result<T, TooMuchWork>;
 
+/// How many more values the paths of a request may visit.
+pub(crate) struct Budget(u64);
+
+impl Budget {
+    pub(crate) fn for_documents_of(bytes: u64) -> Budget {
+        Budget(VISITS_COUNT_MIN + VISITS_PER_BYTE * bytes)
+    }
+}
+
 #[derive(Clone)]
 pub(crate) struct Match<'a> {
     pub(crate) value: JsonRef<'a>,
@@ -33,17 +42,17 @@ pub(crate) struct Match<'a> {
 
 impl Query {
     /// The values that match, in the order of the document.
-    pub(crate) fn values<'a>(&self, root: JsonRef<'a>) -> Selected<Vec<JsonRef<'a>>> {
+    pub(crate) fn values<'a>(&self, root: JsonRef<'a>, budget: &mut Budget) -> Selected<Vec<JsonRef<'a>>> {
         let Form::Segments(segments) = &self.form else {
             return Ok(self.plain().and_then(|path| root.at(path)).into_iter().collect());
         };
-        Search::new(root).values(segments, root)
+        Search { root, budget, compiled: None }.values(segments, root)
     }
 
     /// The same with their plain paths.
-    pub(crate) fn matches<'a>(&self, root: JsonRef<'a>) -> Selected<Vec<Match<'a>>> {
+    pub(crate) fn matches<'a>(&self, root: JsonRef<'a>, budget: &mut Budget) -> Selected<Vec<Match<'a>>> {
         let path = match &self.form {
-            Form::Segments(segments) => return Search::new(root).run(segments, root, true),
+            Form::Segments(segments) => return Search { root, budget, compiled: None }.run(segments, root, true),
             Form::Plain(path) => path.clone(),
             Form::Root => Path::default(),
         };
@@ -51,9 +60,9 @@ impl Query {
     }
 }
 
-struct Search<'a> {
+struct Search<'a, 'b> {
     root: JsonRef<'a>,
-    visits_left: u64,
+    budget: &'b mut Budget,
     /// The last pattern that was found in the document.
     compiled: Option<(Vec<u8>, Option<Regex>)>,
 }
@@ -94,13 +103,9 @@ fn has_children(value: JsonRef<'_>) -> bool {
     matches!(value.kind(), JsonKind::Array | JsonKind::Object)
 }
 
-impl<'a> Search<'a> {
-    fn new(root: JsonRef<'a>) -> Search<'a> {
-        Search { root, visits_left: VISITS_COUNT_MIN + VISITS_PER_BYTE * root.estimated_bytes(), compiled: None }
-    }
-
+impl<'a> Search<'a, '_> {
     fn spend(&mut self, visits_count: u64) -> Selected {
-        self.visits_left = self.visits_left.checked_sub(visits_count).ok_or(TooMuchWork)?;
+        self.budget.0 = self.budget.0.checked_sub(visits_count).ok_or(TooMuchWork)?;
         Ok(())
     }
 

@@ -8,7 +8,9 @@ const SHOP: &str = r#"{"books":[{"id":1,"price":8.5,"title":"Moby","tags":["sea"
 /// The matches as JSON texts, or the error.
 fn found(document: &str, path: &str) -> String {
     let document = Binary::parse(document.as_bytes()).unwrap();
-    match Query::parse(&Bytes::copy_from_slice(path.as_bytes())).map(|query| query.values(document.json())) {
+    match Query::parse(&Bytes::copy_from_slice(path.as_bytes()))
+        .map(|query| query.values(document.json(), &mut Budget::for_documents_of(0)))
+    {
         Ok(Ok(values)) => values.iter().map(|value| format!("{value:?}")).collect::<Vec<_>>().join(" "),
         Ok(Err(TooMuchWork)) => "too much work".to_owned(),
         Err(error) => error.to_string(),
