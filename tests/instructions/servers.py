@@ -4,7 +4,8 @@
 Fails if a count is over a tenth above the one in tests/testdata/server_instructions.json, which is
 that of `cargo build --profile bench -p kv-node`. A busy machine makes smaller batches, so a row
 that is too high is measured again. Checkpoints and the kernel's work are not counted, and valgrind
-hides SHA instructions.
+hides SHA instructions. It also fails if a request on a JSON document of 10 MB costs the leader over
+three times as much as on one of 1 KB.
 """
 
 import argparse
@@ -57,14 +58,33 @@ ROWS = {
     "get-pipelined": Row(["GET", KEY], 40960, 16),
     "hset": Row(["HSET", "h", KEY, "v"]),
     "zadd": Row(["ZADD", "z", "__rand_int__", KEY]),
+    "hget": Row(["HGET", "h", KEY]),
     "increx": Row(["INCREX", "m:__rand_int__", "UBOUND", "1000", "EX", "600", "ENX"]),
     "limiter": Row(["EVAL", LIMITER, "1", "n:__rand_int__"]),
     "job-script": Row(["EVAL", JOB, "1", "id", VALUE], 1920),
 }
 
+# The number of records in documents of 1 KB and of 10 MB. A request on the large one may cost so many times as much.
+DOCUMENTS = {"small": 10, "large": 100_000}
+LARGE_FACTOR_MAX = 3
+for size, records_count in DOCUMENTS.items():
+    record = f"$.users[{records_count * 2 // 3}]"
+    ROWS[f"json-get-{size}"] = Row(["JSON.GET", size, f"{record}.name"])
+    ROWS[f"json-set-{size}"] = Row(["JSON.SET", size, f"{record}.name", '"user __rand_int__"'])
+    ROWS[f"json-incr-{size}"] = Row(["JSON.NUMINCRBY", size, f"{record}.visits", "1"])
+# Appends would soon make one small document large, so they go to many.
+ROWS["json-append-small"] = Row(["JSON.ARRAPPEND", "small:__rand_int__", "$.users", "7"])
+ROWS["json-append-large"] = Row(["JSON.ARRAPPEND", "large", "$.users", "7"])
+
 
 def run(*words: object) -> str:
     return subprocess.run([str(word) for word in words], capture_output=True, text=True, timeout=600, check=False).stdout
+
+
+def document(records_count: int) -> str:
+    users = [{"id": at, "name": f"user number {at:08}", "visits": 10, "score": 0.25, "email": f"u{at:08}@example.com"}
+             for at in range(records_count)]
+    return json.dumps({"title": "users", "users": users}, separators=(",", ":"))
 
 
 def free_ports(count: int) -> list[int]:
@@ -132,6 +152,18 @@ class Cluster:
         if "requests per second" not in run("redis-benchmark", "-p", self.port, *options, *row.command):
             sys.exit(f"{row.command[0]} has failed")
 
+    def store_documents(self) -> None:
+        for size, records_count in DOCUMENTS.items():
+            words = ["redis-cli", "-p", str(self.port), "-x", "JSON.SET", size, "$"]
+            subprocess.run(words, input=document(records_count), capture_output=True, text=True, check=True)
+        # Under valgrind, the large one may take longer than a write waits.
+        deadline = time.monotonic() + START_SECONDS_MAX
+        while run("redis-cli", "-p", self.port, "EXISTS", *DOCUMENTS).strip() != str(len(DOCUMENTS)):
+            if time.monotonic() > deadline:
+                sys.exit("the documents were not stored")
+            time.sleep(0.5)
+        self.load(Row(["COPY", "small", "small:__rand_int__"], 64_000, 16))
+
     def measure(self, row: Row) -> dict[str, collections.Counter[str]]:
         for pid in self.counted.values():
             run("callgrind_control", "--zero", pid)
@@ -156,9 +188,12 @@ def main() -> int:
     args = parser.parse_args()
     recorded = json.loads(RECORDED.read_text())
     names, failed_count = args.rows or list(ROWS), 0
+    measured: dict[str, dict[str, int]] = {}
     with contextlib.ExitStack() as stack:
         cluster = Cluster(args.program, stack)
         cluster.load(FILL)
+        if any(name.startswith("json-") for name in names):
+            cluster.store_documents()
         for name in names:
             row = ROWS[name]
             cluster.load(row)  # It creates the keys.
@@ -169,8 +204,11 @@ def main() -> int:
                     recorded[name] = counts
                 if has_passed := is_within(counts, recorded[name]):
                     break
+            measured[name] = counts
+            if name.endswith("-large") and (small := measured.get(name.replace("-large", "-small"))):
+                has_passed &= counts["leader"] <= LARGE_FACTOR_MAX * small["leader"]
             failed_count += not has_passed
-            print(f"{'ok' if has_passed else 'FAILED':6} {name:14} {counts}, recorded {recorded[name]}", flush=True)
+            print(f"{'ok' if has_passed else 'FAILED':6} {name:18} {counts}, recorded {recorded[name]}", flush=True)
             for function, count in costs["leader"].most_common(args.top):
                 print(f"{count // row.requests_count:14,}  {function[:140]}")
     if args.update:
