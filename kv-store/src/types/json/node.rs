@@ -14,7 +14,7 @@
 //! So a node with all its descendants is one range of keys.
 //!
 //! An array is a counted B-tree, whose top page is in the header. A page of height 0 is a sequence
-//! of [slots](super::binary). A higher one is a sequence of *links*: `id:varint  count:varint`.
+//! of [slots](super::binary). A higher one is a sequence of *links*: `id:u64  count:u32`.
 //!
 //! The sizes below are part of the replicated state machine. Unit tests have smaller ones.
 
@@ -30,7 +30,7 @@ pub(super) const INLINE_BYTES_MAX: usize = if cfg!(test) { 60 } else { 2000 };
 /// Most bytes of a page of slots, unless it has only one.
 pub(super) const SLOTS_BYTES_MAX: usize = if cfg!(test) { 24 } else { 1024 };
 /// Most bytes of a page of links.
-pub(super) const LINKS_BYTES_MAX: usize = if cfg!(test) { 12 } else { 256 };
+pub(super) const LINKS_BYTES_MAX: usize = 12 * if cfg!(test) { 3 } else { 32 };
 pub(super) const CHUNK_BYTES: usize = if cfg!(test) { 16 } else { 2048 };
 
 const HEADER: u8 = 0;
@@ -141,15 +141,17 @@ pub(super) struct Link {
 
 impl Link {
     /// Takes a link from the front of a page.
+    #[inline]
     pub(super) fn take(page: &mut &[u8]) -> Option<Link> {
-        let mut reader = Reader::new(page);
-        let link = Link { id: reader.varint()?, count: reader.varint()? };
-        *page = &page[page.len() - reader.remaining()..];
-        Some(link)
+        let (id, rest) = page.split_first_chunk()?;
+        let (count, rest) = rest.split_first_chunk()?;
+        *page = rest;
+        Some(Link { id: u64::from_le_bytes(*id), count: u32::from_le_bytes(*count).into() })
     }
 
     pub(super) fn write(self, page: &mut Vec<u8>) {
-        page.number(self.id).varint(self.count);
+        page.put(&self.id.to_le_bytes());
+        page.put(&u32::try_from(self.count).expect("a document has fewer items").to_le_bytes());
     }
 }
 

@@ -145,26 +145,33 @@ impl<'w> NodeWriter<'w> {
     }
 
     /// A page after the change of the items below it. It may be too long, or empty.
-    fn spliced(&mut self, page: &[u8], height: u8, ranks: Range<u64>, values: &[u8]) -> Written<Vec<u8>> {
+    fn spliced(&mut self, page: &[u8], height: u8, ranks: Range<u64>, mut values: &[u8]) -> Written<Vec<u8>> {
         if height == 0 {
             return self.spliced_slots(page, ranks, values);
         }
-        let mut links = Vec::with_capacity(page.len() + 16);
-        let mut values = Some(values);
+        // The new items go below the link in which the range begins, or else below the last one.
         let mut rest = page;
         let mut first = 0;
+        let mut after = page;
+        while let Some(link) = Link::take(&mut after)
+            && first + link.count <= ranks.start
+            && !after.is_empty()
+        {
+            first += link.count;
+            rest = after;
+        }
+        let mut links = Vec::with_capacity(page.len() + 16);
+        links.put(&page[..page.len() - rest.len()]);
         while let Some(link) = Link::take(&mut rest) {
             let end = first + link.count;
-            let own = ranks.start.clamp(first, end) - first..ranks.end.clamp(first, end) - first;
-            // The new items go where the range begins, or else to the end.
-            let added = values.take_if(|_| ranks.start < end || rest.is_empty());
-            if added.is_none() && own.is_empty() {
-                link.write(&mut links);
-            } else {
-                self.splice_below(link, height - 1, own, added.unwrap_or_default(), &mut links)?;
+            let own = ranks.start.max(first) - first..ranks.end.min(end) - first;
+            self.splice_below(link, height - 1, own, std::mem::take(&mut values), &mut links)?;
+            if ranks.end <= end {
+                break;
             }
             first = end;
         }
+        links.put(rest);
         Ok(links)
     }
 
