@@ -74,9 +74,8 @@ impl Sum {
                 self.add(&[], [bytes]);
                 0
             }
-            // That release has no such type, but two later shards use this while a third one runs
-            // it.
-            Value::Json(_) => {
+            // That release has no other type, but later shards use this while any shard runs it.
+            _ => {
                 let extent = if self.count_max == 1 { Extent::Outline } else { Extent::Whole };
                 self.total = digest(stored, extent, Shift { now_ms: 0, by_ms: self.shift_ms }, 0);
                 0

@@ -57,8 +57,7 @@ fn name_in(rule: &[u8]) -> Option<String> {
     let name = String::from_utf8_lossy(name).to_ascii_lowercase();
     // What follows the bar is a subcommand, or else a first argument, as in `+select|0`.
     let names = [Some(name.as_str()), name.split_once('|').map(|(command, _)| command)];
-    let is_accepted =
-        |name: &&str| catalog().find_any(name.as_bytes()).is_some() || is_absent(name) || *name == "@json";
+    let is_accepted = |name: &&str| catalog().find_any(name.as_bytes()).is_some() || is_absent(name);
     names.into_iter().flatten().find(is_accepted).map(str::to_owned)
 }
 

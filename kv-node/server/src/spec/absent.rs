@@ -16,13 +16,13 @@ const COMMANDS: &str = "\
     trimslots vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr \
     vsim";
 
-/// Those of the modules that Redis 8 ships with, but for JSON.
-const CATEGORIES: [&str; 7] = ["search", "timeseries", "bloom", "cuckoo", "cms", "topk", "tdigest"];
-/// What the commands of its modules begin with. Any such name is accepted, also a `json.` that is
-/// no command.
+/// Those of the modules that Redis 8 ships with.
+const CATEGORIES: [&str; 8] = ["search", "json", "timeseries", "bloom", "cuckoo", "cms", "topk", "tdigest"];
+/// What the commands of those modules begin with.
 const MODULES: [&str; 8] = ["ft.", "json.", "ts.", "bf.", "cf.", "cms.", "topk.", "tdigest."];
 
-/// Whether this name in lower case is such a command, or such a category after `@`.
+/// Whether this name in lower case is such a command, or such a category after `@`. The
+/// node may have it by now: earlier releases lack it then.
 pub(crate) fn is_absent(name: &str) -> bool {
     // Rules are stored as text, in which other characters have a meaning.
     let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._".contains(&byte));

@@ -50,14 +50,15 @@ impl Commands {
         let takes_no_argument = |name: &str| {
             is_absent(name) && catalog.find(name.as_bytes()).is_none_or(|command| !command.subcommands.is_empty())
         };
-        if command.is_none() && (is_absent(name) || with_argument.is_some_and(|(name, _)| takes_no_argument(name))) {
+        let category = name.strip_prefix('@').and_then(|category| Category::named(category.as_bytes()));
+        let is_unknown = command.is_none() && category.is_none();
+        if is_unknown && (is_absent(name) || with_argument.is_some_and(|(name, _)| takes_no_argument(name))) {
             // The rule is only kept, for a release that has the command.
-        } else if let Some(category) = name.strip_prefix('@') {
-            if category == "all" {
-                *self = Commands::new(adds);
-                return Ok(());
-            }
-            let category = Category::named(category.as_bytes()).ok_or(RuleError::Unknown)?;
+        } else if name == "@all" {
+            *self = Commands::new(adds);
+            return Ok(());
+        } else if name.starts_with('@') {
+            let category = category.ok_or(RuleError::Unknown)?;
             catalog
                 .by_number()
                 .iter()

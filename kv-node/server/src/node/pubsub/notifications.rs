@@ -115,11 +115,11 @@ fn class_of(name: &str) -> u8 {
         "set" | "setrange" | "setbit" | "incrby" | "incrbyfloat" | "append" | "pfadd" => b'$',
         "rpush" | "rpop" | "sortstore" => b'l',
         "geosearchstore" | "georadiusstore" => b'z',
+        // The events of Redis' modules are named like their commands.
+        _ if name.contains('.') => b'd',
         _ => match name.as_bytes()[0] {
             first @ (b'l' | b's' | b'h' | b'z') => first,
             b'x' => b't',
-            // Redis has JSON as a module.
-            b'j' => b'd',
             _ => b'g',
         },
     }
