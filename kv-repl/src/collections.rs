@@ -1,8 +1,9 @@
-//! Lists, hashes, sets, sorted sets, streams, job queues and Pub/Sub channels of a
+//! Lists, hashes, sets, sorted sets, streams, job queues, JSON documents and Pub/Sub channels of a
 //! [`ReplicatedStore`](crate::ReplicatedStore).
 //!
-//! `store.list(key)`, `hash`, `set`, `sorted_set`, `stream`, `queue` and `channel` return handles.
-//! Each method returns a future of `Result<R, StoreError>`, shown as `S::Output<R>`. With a
+//! `store.list(key)`, `hash`, `set`, `sorted_set`, `stream`, `queue`, `document` and `channel`
+//! return handles. Each method returns a future of `Result<R, StoreError>`, shown as
+//! `S::Output<R>`. With a
 //! [`blocking::ReplicatedStore`](crate::blocking::ReplicatedStore), it returns the result itself. A
 //! key of another type, the memory limit and an element of another type are errors.
 //!
@@ -37,16 +38,17 @@
 //! | write only while holding a lock | the same, with [`MutexGuard::fence`](crate::concurrency::MutexGuard::fence) |
 //! | read the cluster's time, for a score that says when a job is due | [`clock_ms`](crate::Replica::clock_ms) |
 //! | get the result of a step | [`TransactionOutcome::result`](crate::TransactionOutcome::result) |
+//! | read or change one value in a JSON document | [`Document`], whose `member` returns a [`Part`] |
 //! | learn which elements have changed | [`watch_elements`](crate::ReplicatedStore::watch_elements) |
 //!
 //! Queues, conditions on elements and `Hash::insert_with_ttl` need [store level
-//! 5](crate::Op#levels), and the rest level 4. During an upgrade from an older release, they fail
-//! with [`StoreError::Refused`](crate::StoreError::Refused).
+//! 5](crate::Op#levels), documents level 6, and the rest level 4. During an upgrade from an older
+//! release, they fail with [`StoreError::Refused`](crate::StoreError::Refused).
 
 #[doc(inline)]
 pub use kv_store::collections::{
-    AsElement, Check, Codec, Collection, Delivery, ElementError, Entry, Hash, List, Planner, Queue, Reader, Runner,
-    Set, SortedSet, Step, StepError, Stream, kind,
+    AsElement, Check, Codec, Collection, Delivery, Document, ElementError, Entry, Hash, List, Part, Planner, Queue,
+    Reader, Runner, Set, SortedSet, Step, StepError, Stream, kind,
 };
 #[doc(no_inline)]
 pub use kv_store::{journal::Edit, values::stream::StreamId};

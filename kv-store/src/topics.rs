@@ -71,7 +71,9 @@ pub mod values {
     }
 
     pub mod json {
-        //! JSON documents. [`JsonRef`] reads one, and has an example.
+        //! JSON documents. [`JsonRef`] reads one from a store or a view, and has an example.
+        //!
+        //! To write one, use the handle [`Document`](crate::collections::Document).
 
         #[doc(hidden)]
         pub use crate::types::json::{

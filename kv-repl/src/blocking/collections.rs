@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kv_store::collections::{Collection, Hash, List, Queue, Set, SortedSet, Stream, kind};
+use kv_store::collections::{Collection, Document, Hash, List, Queue, Set, SortedSet, Stream, kind};
 use kv_store::collections::{Reader, Runner, Step, StepError, Wait};
 use kv_store::{ReadView, StoredValue};
 
@@ -35,6 +35,11 @@ impl ReplicatedStore {
     /// The stream of a key.
     pub fn stream(&self, key: impl AsRef<[u8]>) -> Stream<Self> {
         Collection::new(self.clone(), key, kind::Stream)
+    }
+
+    /// The JSON document of a key.
+    pub fn document(&self, key: impl AsRef<[u8]>) -> Document<Self> {
+        Collection::new(self.clone(), key, kind::Document)
     }
 
     /// The job queue of a key. A job that is not acknowledged within `visibility_timeout` is

@@ -116,6 +116,29 @@ impl<T: Serialize> From<Json<T>> for Bytes {
 /// assert_eq!(outbox.pop_front().await?, Some(Mail { to: "ada".into() }));
 #[doc = include_str!("../doc/store_end.md")]
 /// ```
+///
+/// In a [`Document`](crate::collections::Document), a part can be read and changed alone, also by
+/// the `JSON.*` commands of a Redis client:
+///
+/// ```
+#[doc = include_str!("../doc/store.md")]
+/// #[derive(Debug, PartialEq, serde::Serialize, serde::Deserialize)]
+/// struct Run {
+///     cost: f64,
+///     steps: Vec<String>,
+/// }
+///
+/// let run = store.document("run:7").with(json::codec::<Run>());
+/// run.set_new(&Run { cost: 0.0, steps: Vec::new() }).await?;
+///
+/// let cost = run.member("cost").with(json::codec::<f64>());
+/// let steps = run.member("steps").with(json::codec::<Vec<String>>());
+/// let pay = cost.plan().increment(&0.25)?;
+/// let record = steps.plan().push("fetch".into())?;
+/// assert!(store.transact(&Transaction::new().step(&pay).step(&record)).await?.is_done());
+/// assert_eq!(run.get().await?, Some(Run { cost: 0.25, steps: vec!["fetch".into()] }));
+#[doc = include_str!("../doc/store_end.md")]
+/// ```
 #[cfg(feature = "store")]
 pub fn codec<T: Serialize + DeserializeOwned>() -> kv_store::collections::Codec<T> {
     kv_store::collections::Codec::new(|value| Ok(stored::to_vec(value)?), |json| Ok(stored::read(json)?))

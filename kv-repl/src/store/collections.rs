@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use kv_store::ReadView;
 use kv_store::Space;
 use kv_store::collections::{Attempt, Reader, Runner, Step, StepError, Wait};
-use kv_store::collections::{Collection, Hash, List, Queue, Set, SortedSet, Stream, kind};
+use kv_store::collections::{Collection, Document, Hash, List, Queue, Set, SortedSet, Stream, kind};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Channel, ReplicatedStore, StoreError};
@@ -43,6 +43,11 @@ impl ReplicatedStore {
     /// The stream of a key.
     pub fn stream(&self, key: impl AsRef<[u8]>) -> Stream<Self> {
         Collection::new(self.clone(), key, kind::Stream)
+    }
+
+    /// The JSON document of a key.
+    pub fn document(&self, key: impl AsRef<[u8]>) -> Document<Self> {
+        Collection::new(self.clone(), key, kind::Document)
     }
 
     /// The job queue of a key. A job that is not acknowledged within `visibility_timeout` is

@@ -39,7 +39,7 @@ pub enum StoreError {
     Read(#[from] ReadError),
     /// The store could not execute the op, for the reason in this outcome. Nothing has changed.
     /// [`Outcome::Invalid`] means that the cluster is below the op's feature level.
-    #[error("the store could not execute the op: {:?}{}", .0, advice(.0))]
+    #[error("the store could not execute the op: {:?}{}", .0, .0.advice())]
     Refused(Outcome),
     /// An element does not fit the codec of its collection.
     #[error(transparent)]
@@ -53,14 +53,5 @@ impl From<StepError> for StoreError {
             StepError::Element(error) => error.into(),
             StepError::Refused(outcome) => StoreError::Refused(outcome),
         }
-    }
-}
-
-fn advice(outcome: &Outcome) -> &'static str {
-    match outcome {
-        Outcome::Invalid => "; it needs a higher feature level: start or upgrade all members, and let the level rise",
-        Outcome::WrongType => "; the key holds a value of another type",
-        Outcome::OutOfMemory => "; the store is at its memory limit: delete keys, or raise the limit",
-        _ => "",
     }
 }

@@ -9,6 +9,7 @@ mod concurrency;
 mod databases;
 mod disks;
 mod divergence;
+mod documents;
 mod durations;
 mod expiry;
 mod failures;

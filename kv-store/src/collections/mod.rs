@@ -1,8 +1,9 @@
-//! Handles of lists, hashes, sets, sorted sets, streams and queues, with typed elements.
+//! Typed handles of lists, hashes, sets, sorted sets, streams, queues and JSON documents.
 //!
-//! A store makes them: `store.list(key)`, `hash`, `set`, `sorted_set`, `stream` and `queue`. A
-//! handle is only a key, so it is cheap to make and to clone. An absent key is an empty collection.
-//! All are the types of Redis, and `redis-cli` can read them if the store is served on a port.
+//! A store makes them: `store.list(key)`, `hash`, `set`, `sorted_set`, `stream`, `queue` and
+//! `document`. A handle is only a key, so it is cheap to make and to clone. An absent key is an
+//! empty collection. All are the types of Redis, and `redis-cli` can read them if the store is
+//! served on a port.
 //!
 //! The methods are the same for every store. Their return type `S::Output<R>` is:
 //!
@@ -40,6 +41,7 @@
 //! ```
 
 mod codec;
+mod document;
 mod hash;
 mod list;
 mod queue;
@@ -64,6 +66,7 @@ use crate::outcome::Outcome;
 use crate::storage::value::StoredValueRef;
 
 pub use self::codec::{AsElement, Codec, ElementError};
+pub use self::document::{Document, Part};
 pub use self::hash::Hash;
 pub use self::list::List;
 pub use self::queue::{Delivery, Queue};
@@ -89,6 +92,9 @@ pub mod kind {
     /// See [`Stream`](super::Stream).
     #[derive(Clone, Copy, Debug)]
     pub struct Stream;
+    /// See [`Document`](super::Document).
+    #[derive(Clone, Copy, Debug)]
+    pub struct Document;
     /// See [`Queue`](super::Queue).
     #[derive(Clone, Copy, Debug)]
     pub struct Queue {
@@ -98,7 +104,7 @@ pub mod kind {
 }
 
 /// The collection of one key in the store `S`, with elements of type `T`. Use it by its aliases:
-/// [`List`], [`Hash`](type@Hash), [`Set`], [`SortedSet`], [`Stream`] and [`Queue`].
+/// [`List`], [`Hash`](type@Hash), [`Set`], [`SortedSet`], [`Stream`], [`Queue`] and [`Document`].
 pub struct Collection<S, T, K> {
     store: S,
     key: Bytes,

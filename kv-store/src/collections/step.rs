@@ -29,8 +29,28 @@ pub enum StepError {
     #[error(transparent)]
     Element(#[from] ElementError),
     /// The store could not execute the op, for the reason in this outcome. Nothing has changed.
-    #[error("the store could not execute the op: {0:?}")]
+    #[error("the store could not execute the op: {:?}{}", .0, .0.advice())]
     Refused(Outcome),
+}
+
+impl Outcome {
+    /// What the message of an error adds to the name of a failure.
+    #[doc(hidden)]
+    pub fn advice(&self) -> &'static str {
+        match self {
+            Outcome::Invalid => {
+                "; it needs a higher feature level: start or upgrade all members, and let the level rise"
+            }
+            Outcome::WrongType => "; the key holds a value of another type, or the part of its document does",
+            Outcome::OutOfMemory => "; the store is at its memory limit: delete keys, or raise the limit",
+            Outcome::NoSource => "; a key or a part of a document is absent, or a requirement does not hold",
+            Outcome::Overflow => "; a number or an index is out of range",
+            Outcome::NotANumber => "; a value is not a number, or the result would not be finite",
+            Outcome::TooLarge => "; a value would be too large, or the op exceeds another limit",
+            Outcome::Failed { outcome, .. } => outcome.advice(),
+            _ => "",
+        }
+    }
 }
 
 impl From<Outcome> for StepError {

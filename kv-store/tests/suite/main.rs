@@ -3,6 +3,8 @@
 mod changes;
 mod collections;
 mod commands;
+#[cfg(feature = "durable")]
+mod documents;
 mod history;
 mod model;
 pub mod random;

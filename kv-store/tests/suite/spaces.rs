@@ -132,7 +132,7 @@ fn run_history(seed: u64, entries_count: u64) -> Store {
             assert!(contents(&store.space(*space)) == contents(plain), "seed {seed}, entry {index}, space {space}");
             assert_eq!(store.expiring_count_in(*space), plain.expiring_count());
         }
-        assert_eq!(store.memory_bytes(), twin.0.values().map(|store| store.memory_bytes()).sum());
+        assert_eq!(store.memory_bytes(), twin.0.values().map(|store| store.memory_bytes()).sum::<u64>());
         follow(&mut store, &mut copy);
         assert!(copy == live(&store), "seed {seed}, entry {index}: the events are incomplete");
         if index.get() % 25 == 0 {

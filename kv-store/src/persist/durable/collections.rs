@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use super::shared::lock;
 use super::{DurableError, DurableStore};
 use crate::collections::{Attempt, Reader, Runner, Step, StepError, Wait};
-use crate::collections::{Collection, Hash, List, Queue, Set, SortedSet, Stream, kind};
+use crate::collections::{Collection, Document, Hash, List, Queue, Set, SortedSet, Stream, kind};
 use crate::keyspace::read_view::ReadView;
 
 /// Wakes the calls that wait for a write.
@@ -53,6 +53,11 @@ impl DurableStore {
     /// The stream of a key.
     pub fn stream(&self, key: impl AsRef<[u8]>) -> Stream<Self> {
         Collection::new(self.clone(), key, kind::Stream)
+    }
+
+    /// The JSON document of a key.
+    pub fn document(&self, key: impl AsRef<[u8]>) -> Document<Self> {
+        Collection::new(self.clone(), key, kind::Document)
     }
 
     /// The job queue of a key. A job that is not acknowledged within `visibility_timeout` is

@@ -39,7 +39,7 @@ pub enum DurableError {
     OutOfMemory,
     /// The caller: the store could not execute the op, for the reason in this outcome. Nothing has
     /// changed.
-    #[error("the store could not execute the op: {0:?}")]
+    #[error("the store could not execute the op: {:?}{}", .0, .0.advice())]
     Refused(Outcome),
     /// The disk: there is no room. Nothing was written, and the store can still be used.
     #[error("the disk is full: cannot write {path}. Free some space and retry", path = .path.display())]

@@ -1,0 +1,79 @@
+//! JSON documents with the types of serde. kv-store tests what each method does.
+
+use kv_repl::transport::memory::MemoryNetwork;
+use kv_repl::{Outcome, ReplicaConfig, ReplicatedStore, StoreError, Transaction, json};
+use serde::{Deserialize, Serialize};
+
+use crate::{Cluster, PATIENCE};
+
+type Result = std::result::Result<(), Box<dyn std::error::Error + Send + Sync>>;
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Run {
+    cost: f64,
+    steps: Vec<Option<String>>,
+    weights: Vec<(f64, f32)>,
+}
+
+fn config(dir: &std::path::Path) -> ReplicaConfig {
+    let mut config = ReplicaConfig::new(1, dir, [(1, "here")]);
+    config.log_segment_bytes = 1 << 20;
+    config.write_timeout = PATIENCE;
+    config.read_timeout = PATIENCE;
+    config
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_document_is_changed_through_a_follower_and_outlives_the_leader() -> Result {
+    let mut cluster = Cluster::start(64 << 20).await;
+    let leader = cluster.leader().await;
+    let [store, other] = [1, 2].map(|offset| ReplicatedStore::from(cluster.node((leader + offset) % 3).clone()));
+    let run = store.document("run").with(json::codec::<Run>());
+    // Floats of all magnitudes, and enough of them for the large form.
+    let bits = (1..400_u64).map(|nth| nth.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+    let weights = bits.map(|bits| (f64::from_bits(bits), f32::from_bits(bits as u32)));
+    let weights = weights.filter(|(double, single)| double.is_finite() && single.is_finite()).collect();
+    let first = Run { cost: 0.1, steps: Vec::new(), weights };
+    assert!(run.set_new(&first).await? && !run.set_new(&Run::default()).await?);
+
+    let cost = run.member("cost").with(json::codec::<f64>());
+    let steps = run.member("steps").with(json::codec::<Vec<Option<String>>>());
+    let pay = cost.plan().increment(&0.2)?;
+    let record = steps.plan().push(Some("fetch".into()))?;
+    let outcome = store.transact(&Transaction::new().step(&pay).step(&record)).await?;
+    assert_eq!((outcome.result(0, &pay)?, outcome.result(1, &record)?), (Some(0.1 + 0.2), Some(1)));
+    assert_eq!((steps.push(None).await?, steps.pop().await?), (2, Some(None)));
+    assert!(matches!(cost.set(&f64::NAN).await, Err(StoreError::Element(_))));
+    assert_eq!(run.member("absent").increment("1").await, Err(StoreError::Refused(Outcome::NoSource)));
+    cluster.expect_equal_states().await;
+
+    cluster.stop(leader).await;
+    let expected = Run { cost: 0.1 + 0.2, steps: vec![Some("fetch".into())], ..first };
+    assert_eq!(other.document("run").with(json::codec()).get().await?, Some(expected));
+    Ok(())
+}
+
+#[test]
+fn a_program_without_async_code_has_documents() -> Result {
+    let dir = tempfile::tempdir()?;
+    let store = kv_repl::blocking::ReplicatedStore::open(config(dir.path()), MemoryNetwork::new().transport("here"))?;
+    let run = store.document("run").with(json::codec::<Run>());
+    run.set(&Run::default())?;
+    run.merge(r#"{"cost": 2.5}"#)?;
+    assert_eq!(run.get()?, Some(Run { cost: 2.5, ..Run::default() }));
+    store.shutdown();
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_write_names_the_feature_level_until_the_cluster_has_it() -> Result {
+    let dir = tempfile::tempdir()?;
+    let mut config = config(dir.path());
+    config.raises_level = false;
+    let store = ReplicatedStore::open(config, MemoryNetwork::new().transport("here")).await?;
+    let error = store.document("d").set("{}").await.expect_err("the level is too low");
+    assert!(error.to_string().contains("it needs a higher feature level"), "{error}");
+    assert_eq!(store.document("d").get().await?, None);
+    store.shutdown().await;
+    Ok(())
+}
