@@ -7,6 +7,7 @@
 //! - `KV_SEEDS=n` runs the seeds 1 to n, with a progress bar.
 
 mod collections;
+mod documents;
 mod keys;
 mod locks;
 #[cfg(feature = "planted")]
@@ -54,10 +55,10 @@ fn find(seed: u64, settings: &Settings) -> Result<Report, String> {
     let result = catch_unwind(|| match std::env::var_os("KV_TRACE") {
         Some(path) if number("KV_SEED").is_some() => {
             let file = File::create(&path).unwrap_or_else(|error| panic!("KV_TRACE: {}: {error}", path.display()));
-            run_traced(StoreWorkload::default(), seed, settings, BufWriter::new(file))
+            run_traced(StoreWorkload::for_seed(seed), seed, settings, BufWriter::new(file))
         }
         Some(_) => panic!("KV_TRACE traces a single seed: set KV_SEED too"),
-        None => run(StoreWorkload::default(), seed, settings),
+        None => run(StoreWorkload::for_seed(seed), seed, settings),
     });
     result.map_err(|panic| panic.downcast_ref::<String>().cloned().unwrap_or_else(|| "no message".to_owned()))
 }
@@ -153,6 +154,8 @@ fn confirmed_writes_survive_faults_and_the_cluster_recovers() {
         threads(),
         simulated / took
     );
+    let [small_count, large_count] = documents::reads_counts();
+    println!("{small_count} reads of small JSON documents, {large_count} of large ones");
     assert!(all.operations > 0, "no operation was answered");
     if count < SEEDS_FOR_COVERAGE {
         return;
@@ -162,6 +165,7 @@ fn confirmed_writes_survive_faults_and_the_cluster_recovers() {
     assert!(all.concurrent > all.operations / 20, "too few operations were concurrent");
     assert!(all.scripts > all.operations / 200, "too few scripts were answered");
     assert_eq!(collections::never_large(), [], "types of which no large collection was read");
+    assert!(small_count.min(large_count) > count, "too few documents of one form were read");
     assert!(all.leased > 0, "no read was answered by a lease");
     assert!(all.leases as f64 > simulated / 2.0, "too few TTLs were checked");
     assert!(all.delivered as f64 > simulated, "too few messages were delivered");

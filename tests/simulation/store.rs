@@ -7,6 +7,7 @@
 //! | locks | set a key that expires, if it is absent; extend and release it if it is still theirs |
 //! | groups | change several keys by one transaction, also under the condition that nothing that they have read has changed |
 //! | [collections](crate::collections) | add, pop, move, remove and read elements; deliver and acknowledge stream entries; delete and overwrite their keys |
+//! | [documents](crate::documents) | change and read values in JSON documents, which grow into the large form |
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,13 +22,14 @@ use kv_store::{
 
 use crate::collections::model::{Action, Collections, Command, Element, Type, Value};
 use crate::collections::{self, CollectionClients, TYPES};
+use crate::documents::{self, DocumentClients, FIRST_DOCUMENT, model::Document, model::Json};
 use crate::keys::{Change, Expected, Expiry, Keys, Seen, SeenPair, Write};
 
 const REGISTERS: u64 = 6;
 const COUNTERS: u64 = 2;
 const LOCKS: u64 = 2;
 const GROUPS: u64 = 2;
-/// All objects from this one on are collections.
+/// The objects from this one to [`FIRST_DOCUMENT`] are collections.
 pub(crate) const FIRST_COLLECTION: u64 = REGISTERS + COUNTERS + LOCKS + GROUPS;
 const GROUP_KEYS: usize = 3;
 /// The key that counts messages.
@@ -39,6 +41,8 @@ const CROWD_KEYS: u64 = 400;
 const CROWD_ONCE_IN: u64 = 200;
 /// One in so many ops of the first kind of noise chooses the function of the sums instead.
 const REHASH_ONCE_IN: u64 = 3;
+/// One in so many operations is on a document, in a run that has them.
+const DOCUMENT_ONCE_IN: u64 = 7;
 const DEADLINE_MS_MAX: u64 = 25_000;
 /// Some locks expire while their holder still uses them, some while a leader is elected.
 const LOCK_MS: [u64; 4] = [30, 300, 900, 5000];
@@ -55,6 +59,7 @@ pub(crate) struct StoreWorkload {
     /// Whether the keys that never change were set.
     has_settled: bool,
     collections: CollectionClients,
+    documents: Option<DocumentClients>,
 }
 
 /// The model of one object.
@@ -73,6 +78,7 @@ pub(crate) enum Input {
     Look,
     Change(Change),
     Collection(Command),
+    Document(documents::model::Command),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -101,6 +107,14 @@ pub(crate) enum Output {
     /// A write has found another type.
     WrongType,
     ReadOfWrongType,
+    /// The value at a path of a document.
+    Part(Option<Json>),
+    /// The result of a change at each path of a document that exists.
+    Results(Vec<Json>),
+    /// A write has found no document.
+    NoDocument,
+    /// An array has no such index.
+    OutOfRange,
     /// An outcome that no correct store returns for these operations.
     Other(Outcome),
 }
@@ -130,7 +144,7 @@ impl Strings {
             // The answers are not used: `explain` knows better.
             Input::Look => (state.clone(), Output::Done(true)),
             Input::Change(change) => (state.after_unknown(change), Output::Done(true)),
-            Input::Collection(_) => unreachable!("collections have their own model"),
+            Input::Collection(_) | Input::Document(_) => unreachable!("they have their own models"),
         }
     }
 
@@ -153,23 +167,28 @@ impl Strings {
 impl Model for Object {
     type Input = Input;
     type Output = Output;
-    /// Each object uses one of the two.
-    type State = (Keys, Collections);
+    /// Each object uses one of the three.
+    type State = (Keys, Collections, Document);
 
-    fn apply((keys, collections): &Self::State, input: &Input) -> (Self::State, Output) {
-        if let Input::Collection(command) = input {
-            let (collections, output) = collections.after(command);
-            return ((Keys::default(), collections), output);
+    fn apply((keys, collections, document): &Self::State, input: &Input) -> (Self::State, Output) {
+        let mut next = Self::State::default();
+        let output;
+        match input {
+            Input::Collection(command) => (next.1, output) = collections.after(command),
+            Input::Document(command) => (next.2, output) = document.after(command),
+            _ => (next.0, output) = Strings::apply(keys, input),
         }
-        let (keys, output) = Strings::apply(keys, input);
-        ((keys, Collections::default()), output)
+        (next, output)
     }
 
-    fn explain((keys, collections): &Self::State, input: &Input, output: &Output) -> Option<Self::State> {
-        Some(match input {
-            Input::Collection(command) => (Keys::default(), collections.after_answer(command, output)?),
-            _ => (Strings::explain(keys, input, output)?, Collections::default()),
-        })
+    fn explain((keys, collections, document): &Self::State, input: &Input, output: &Output) -> Option<Self::State> {
+        let mut next = Self::State::default();
+        match input {
+            Input::Collection(command) => next.1 = collections.after_answer(command, output)?,
+            Input::Document(command) => next.2 = document.after_answer(command, output)?,
+            _ => next.0 = Strings::explain(keys, input, output)?,
+        }
+        Some(next)
     }
 
     fn time(output: &Output) -> Option<u64> {
@@ -183,6 +202,7 @@ impl Model for Object {
     fn is_read(input: &Input) -> bool {
         match input {
             Input::Collection(command) => command.action.is_read(),
+            Input::Document(command) => command.is_read(),
             _ => matches!(input, Input::Get | Input::Look),
         }
     }
@@ -203,7 +223,7 @@ fn op(key: &[u8], input: &Input) -> Option<Bytes> {
         Op::Put { key, value: value.as_bytes(), condition, deadline, want_previous }.encode()
     };
     let encoded = match input {
-        Input::Get | Input::Look | Input::Change(_) | Input::Collection(_) => return None,
+        Input::Get | Input::Look | Input::Change(_) | Input::Collection(_) | Input::Document(_) => return None,
         Input::Put(value) => put(value, Condition::Always, true),
         Input::PutIfAbsent(value) => put(value, Condition::IfAbsent, false),
         Input::Append(value) => Op::Append { key, value: value.as_bytes() }.encode(),
@@ -293,6 +313,11 @@ fn request(random: &mut Random, object: u64, change: Change, op: Option<Bytes>) 
 }
 
 impl StoreWorkload {
+    /// Only even seeds have documents. The odd ones in `testdata/seeds.txt` need runs without them.
+    pub(crate) fn for_seed(seed: u64) -> StoreWorkload {
+        StoreWorkload { documents: seed.is_multiple_of(2).then(DocumentClients::default), ..StoreWorkload::default() }
+    }
+
     /// Only registers and counters.
     #[cfg(feature = "planted")]
     pub(crate) fn simple() -> StoreWorkload {
@@ -364,6 +389,11 @@ impl Workload for StoreWorkload {
     type Model = Object;
 
     fn next(&mut self, random: &mut Random) -> Request<Input> {
+        if let Some(documents) = &mut self.documents
+            && random.once_in(DOCUMENT_ONCE_IN)
+        {
+            return documents.next(random);
+        }
         let others = if self.is_simple { 0 } else { LOCKS + GROUPS + TYPES.len() as u64 };
         let object = random.below(REGISTERS + COUNTERS + others);
         if let Some(nth) = object.checked_sub(FIRST_COLLECTION) {
@@ -389,6 +419,9 @@ impl Workload for StoreWorkload {
     fn note_answer(&mut self, object: u64, output: &Output) {
         self.time_ms = self.time_ms.max(Object::time(output).unwrap_or_default());
         self.collections.note_answer(object, output);
+        if let Some(documents) = &mut self.documents {
+            documents.note_answer(object, output);
+        }
         if let Output::Seen(seen) = output {
             self.last_seen.insert(object, seen.clone());
         }
@@ -504,6 +537,7 @@ impl Workload for StoreWorkload {
                 Some(Outcome::Integer(time_ms)) => Output::Changed(held, Some(*time_ms as u64)),
                 _ => Output::Changed(held, None),
             },
+            Outcome::Popped { elements, .. } if documents::are_results(&elements) => documents::results(&elements),
             Outcome::Popped { key, elements, scores } => collections::popped(key, &elements, &scores),
             Outcome::Integers(ref counts) => match counts[..] {
                 [Some(added), Some(changed)] => Output::Scored { added, changed },
@@ -511,6 +545,8 @@ impl Workload for StoreWorkload {
             },
             Outcome::Stream(outcome) => collections::streams::output(outcome),
             Outcome::WrongType => Output::WrongType,
+            Outcome::NoSource => Output::NoDocument,
+            Outcome::Overflow => Output::OutOfRange,
             Outcome::Failed { .. } => Output::Undone,
             Outcome::Invalid => Output::Refused,
             other => Output::Other(other),
@@ -531,12 +567,14 @@ impl Workload for StoreWorkload {
                 Output::Seen(Seen { time_ms: view.clock_ms(), pairs, sum: view.range_digest(&first, Some(&end)).sum })
             }
             Input::Collection(read) => collections::look(store, object, read),
+            Input::Document(read) => documents::look(store, object, read),
             _ => Output::Value(view.get(&key(object, 0)).map(|pair| pair.value_bytes())),
         }
     }
 
     fn last_read(object: u64) -> Input {
         match object {
+            FIRST_DOCUMENT.. => Input::Document(documents::model::Command::Read(Vec::new())),
             FIRST_COLLECTION.. => Input::Collection(Command { key: 0, of: Type::String, action: Action::ReadAll }),
             _ if object < REGISTERS + COUNTERS => Input::Get,
             _ => Input::Look,
