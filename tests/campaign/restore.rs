@@ -58,6 +58,7 @@ fn read(address: SocketAddr) -> Option<Data> {
             "set" => [format!("PEXPIRETIME {key}"), format!("SORT_RO {key}")],
             "zset" => [format!("PEXPIRETIME {key}"), format!("ZRANGE {key} 0 -1 WITHSCORES")],
             "stream" => [format!("XPENDING {key} workers"), format!("XRANGE {key} - +")],
+            "ReJSON-RL" => [format!("PEXPIRETIME {key}"), format!("JSON.GET {key}")],
             _ => [format!("PEXPIRETIME {key}"), format!("GET {key}")],
         });
         let contents = ask(requests.collect())?;

@@ -7,6 +7,7 @@ mod ballast;
 mod bank;
 mod caches;
 mod collections;
+mod documents;
 mod feeds;
 mod jobs;
 mod lists;
@@ -37,6 +38,8 @@ pub(crate) enum Kind {
     Locks,
     /// A hash, a set and a sorted set that are written together
     Collections,
+    /// JSON documents that grow, with plain paths and filters
+    Json,
     /// Queues with BLMOVE, and without --drop-in with BLPOP
     Lists,
     /// With --drop-in, a queue whose workers fetch as Celery does
@@ -65,6 +68,7 @@ impl Kind {
             Kind::Collections | Kind::Lists | Kind::Streams | Kind::Pubsub => system != System::Release,
             // Redis Cluster does not tell a client that the slot of an absent key has left.
             Kind::Caches => system == System::This || (system == System::Redis && !options.is_sharded()),
+            Kind::Json => system == System::This,
             Kind::Jobs => options.is_drop_in(),
             Kind::Watches => system != System::Redis && !options.is_sharded(),
             Kind::Ballast => options.is_sharded(),
@@ -82,6 +86,7 @@ impl Kind {
             Kind::Bank => Box::new(bank::Bank::default()),
             Kind::Locks => Box::new(locks::Locks::default()),
             Kind::Collections => Box::new(collections::Collections::default()),
+            Kind::Json => Box::new(documents::Documents::default()),
             Kind::Caches => Box::new(caches::Caches::default()),
             Kind::Lists => Box::new(lists::Lists::new(!options.is_drop_in())),
             Kind::Jobs => Box::new(jobs::Jobs::default()),
@@ -179,6 +184,7 @@ pub(crate) fn test_checkers() -> usize {
     bank::test_checker(&mut cases);
     locks::test_checker(&mut cases);
     collections::test_checker(&mut cases);
+    documents::test_checker(&mut cases);
     caches::test_checker(&mut cases);
     lists::test_checker(&mut cases);
     jobs::test_checker(&mut cases);
