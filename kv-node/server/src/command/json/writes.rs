@@ -1,5 +1,7 @@
 //! The commands that change JSON documents.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use kv_node_resp::{Frame, Protocol};
 use kv_store::values::json::{
@@ -348,12 +350,16 @@ fn raise(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError>
             return Err(CommandError::ValueLimit(TOO_LARGE));
         }
         let mut results = Vec::new();
+        // A value that matches twice is raised twice, as the other commands change it twice.
+        let mut latest = BTreeMap::new();
         for found in &matches {
-            let power = found.value.number().map(|base| power(base, exponent)).transpose()?;
-            results.push(match power {
-                Some(power) => Binary::of(|out| out.number(power)),
-                None => Binary::of(Writer::null),
-            });
+            let Some(stored) = found.value.number() else {
+                results.push(Binary::of(Writer::null));
+                continue;
+            };
+            let number = latest.entry(found.path.as_ref()).or_insert(stored);
+            *number = power(*number, exponent)?;
+            results.push(Binary::of(|out| out.number(*number)));
         }
         let values = matches.iter().zip(&results).filter(|(_, result)| result.json().number().is_some());
         let values = values.map(|(found, result)| (found.path.as_ref(), result.as_ref())).collect();
@@ -368,7 +374,9 @@ fn power(base: Number, exponent: Number) -> Result<Number, CommandError> {
     match base.integer().zip(exponent.integer()) {
         Some((base, exponent)) => {
             let exact = u32::try_from(exponent).ok().and_then(|exponent| base.checked_pow(exponent));
-            exact.and_then(Number::of_integer).ok_or(CommandError::other(OVERFLOW))
+            // As in Redis, a power must fit in a signed integer.
+            let signed = exact.and_then(|exact| i64::try_from(exact).ok());
+            signed.map(Number::from).ok_or(CommandError::other(OVERFLOW))
         }
         None => Number::of_double(base.to_double().powf(exponent.to_double())).ok_or(CommandError::other(NOT_FINITE)),
     }

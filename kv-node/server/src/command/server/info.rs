@@ -48,6 +48,11 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
     ..Command::DEFAULT
 }];
 
+/// Tools such as Redis Insight offer JSON only if the server lists this module.
+pub(super) const JSON_MODULE_NAME: &str = "ReJSON";
+/// The version of Redis 8.8, whose commands and paths a node has.
+pub(super) const JSON_MODULE_VERSION: i64 = 80800;
+
 /// What the sections are made from.
 struct Facts<'a> {
     node: &'a Node,
@@ -66,7 +71,7 @@ const SECTIONS: [(&str, Section); 14] = [
     ("Stats", stats),
     ("Replication", replication),
     ("CPU", processor),
-    ("Modules", |_, _| {}),
+    ("Modules", modules),
     ("Errorstats", errors),
     ("Commandstats", commands),
     ("Latencystats", latencies),
@@ -122,6 +127,11 @@ fn line(text: &mut Vec<u8>, line: std::fmt::Arguments<'_>) {
 
 fn field(text: &mut Vec<u8>, name: &str, value: impl std::fmt::Display) {
     line(text, format_args!("{name}:{value}"));
+}
+
+fn modules(text: &mut Vec<u8>, _: &Facts<'_>) {
+    let rest = "api=1,filters=0,usedby=[],using=[],options=[]";
+    field(text, "module", format_args!("name={JSON_MODULE_NAME},ver={JSON_MODULE_VERSION},{rest}"));
 }
 
 fn server(text: &mut Vec<u8>, Facts { node, is_sentinel, .. }: &Facts<'_>) {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use kv_node_resp::Frame;
 use tracing::warn;
 
-use super::info::files;
+use super::info::{JSON_MODULE_NAME, JSON_MODULE_VERSION, files};
 use crate::backend::since_1970_ms;
 use crate::command::Action;
 use crate::command::table::{Command, help};
@@ -71,14 +71,14 @@ pub(crate) const COMMANDS: &[Command] = &[
         handling: Handling::NOT_IN_SCRIPTS,
         arity: -2,
         flags: Flags::empty(),
-        summary: "Exists for compatibility: modules are not supported.",
+        summary: "Exists for compatibility: modules cannot be loaded.",
         subcommands: &[
             Command {
                 name: "module|list",
                 handling: Handling::NOT_IN_SCRIPTS,
                 tips: &["nondeterministic_output_order"],
-                summary: "Returns an empty list.",
-                run: |_, _| Ok(Action::Reply(Frame::Array(Vec::new()))),
+                summary: "Names the module of Redis whose commands are built in: JSON.",
+                run: |_, _| Ok(Action::Reply(Frame::Array(vec![json_module()]))),
                 ..MODULE
             },
             Command {
@@ -94,6 +94,15 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..MODULE
     },
 ];
+
+fn json_module() -> Frame {
+    Frame::map([
+        ("name", Frame::text(JSON_MODULE_NAME)),
+        ("ver", Frame::Integer(JSON_MODULE_VERSION)),
+        ("path", Frame::text("")),
+        ("args", Frame::Array(Vec::new())),
+    ])
+}
 
 /// Writes a checkpoint, also if the client disconnects meanwhile.
 async fn save(node: Arc<Node>) -> Result<(), CommandError> {

@@ -116,6 +116,7 @@ fn replies_of_writes() {
             ("JSON.NUMMULTBY k .a[*] 2", "5.0"),
             ("JSON.NUMMULTBY k n 1e308", "-ERR result is not a number"),
             ("JSON.NUMPOWBY k $.a[*] 2", "[1,6.25,null]"),
+            ("JSON.NUMPOWBY k $['n','n'] 2", "[49,2401]"),
             ("JSON.STRAPPEND k b.s \"s\"", ":3"),
             ("JSON.ARRAPPEND k $..a 1 {}", "*2 :5 $-1"),
             ("JSON.ARRAPPEND k b 1", "-ERR Path 'b' does not exist or not an array"),
@@ -143,6 +144,18 @@ fn effects_of_writes() {
         let replies = replies_of(TestBackend::new(), &["SELECT 3", DOCUMENT, request, "JSON.GET k"]);
         assert_eq!(replies.rsplit_once(' ').unwrap().1, expected, "{request}");
     }
+}
+
+#[test]
+fn a_power_of_integers_must_fit_in_a_signed_one() {
+    let requests = ["JSON.SET k $ 2", "JSON.NUMPOWBY k . 63", "JSON.NUMPOWBY k . 62"];
+    assert_eq!(replies_of(TestBackend::new(), &requests), "+OK -ERR numeric overflow 4611686018427387904");
+}
+
+#[test]
+fn the_module_is_listed_for_tools_that_look_for_it() {
+    assert_eq!(replies_of(TestBackend::new(), &["MODULE LIST"]), "*1 *8 name ReJSON ver :80800 path  args *0");
+    assert!(replies_of(TestBackend::new(), &["INFO modules"]).starts_with("# Modules module:name=ReJSON,ver=80800,"));
 }
 
 #[test]

@@ -261,7 +261,7 @@ fn checkpoints_are_written_on_request() {
     );
     let saved: u64 = talk("LASTSAVE\r\n")[1..].trim_end().parse().expect("a number");
     assert!(saved > 1_700_000_000);
-    check(&["MODULE LIST", "module load x"], "*0\r\n-ERR unknown subcommand 'load'. Try MODULE HELP.\r\n");
+    check(&["module load x"], "-ERR unknown subcommand 'load'. Try MODULE HELP.\r\n");
 }
 
 /// What StackExchange.Redis, Redis Insight and others send when they connect.
