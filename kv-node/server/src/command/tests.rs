@@ -7,6 +7,7 @@ mod documentation;
 mod expiry;
 mod hashes;
 mod json;
+mod json_model;
 mod limits;
 mod pages;
 mod passwords;
