@@ -7,9 +7,12 @@
     redis, rq, kombu     the suites of redis-py, RQ and kombu, on a follower and on Redis 7.4
     redis-cluster        the suite of redis-py in cluster mode, on three shards and on a Redis Cluster 7.4
     glide-cluster        our own tests with the cluster client of Valkey GLIDE, on three shards and on a Valkey Cluster 9.1
+    json-resp2, json-resp3, json-cluster-resp2, json-cluster-resp3
+                         redis-py's tests of JSON, on a follower and on three shards; no control has the module
 
 It fails if a test passes only on the control and is not in suites.txt, or if a test in that file passes. For the
-clusters, the file must also list the tests that fail on both.
+clusters, the file must also list the tests that fail on both. Without a control, it must list every test that fails or is
+skipped.
 The libraries' suites come from their source packages, and stay below target/. They expect fixed ports, so each run
 has a network namespace of its own.
 """
@@ -46,7 +49,7 @@ class Suite:
     package: str | None
     # The arguments of pytest.
     arguments: list
-    # The keys in SERVERS of the control, and of kv.
+    # The keys in SERVERS of the control, which may be None, and of kv.
     servers: tuple = ("redis", "kv")
     # Whether suites.txt must also list the tests that fail on both.
     lists_all: bool = False
@@ -57,6 +60,16 @@ REDIS_PY = [f"tests/test_{name}.py" for name in (
     "cache", "commands", "credentials", "encoding", "function", "hash", "keyspace_notifications", "lock", "pipeline", "pubsub",
     "scripting")]
 REDIS_PY_MARKS = "not redismod and not replica and not ssl and not cp_integration"
+
+
+def json_suite(server, protocol):
+    url = f"redis://localhost:{CLUSTER_PORT if server == 'shards' else PORT}/0"
+    on_shards = ["-m", "not onlynoncluster", f"--redis-cluster-nodes={NODES}"] if server == "shards" else []
+    return Suite("redis", [
+        "tests/test_json.py", "-p", "any_version", f"--protocol={protocol}", f"--redis-url={url}", f"--redis-mod-url={url}", *on_shards,
+    ], (None, server))
+
+
 SUITES = {
     "redis": Suite("redis", [
         *sorted([*REDIS_PY, "tests/test_connection_pool.py", "tests/test_monitor.py"]), "-m", f"not onlycluster and {REDIS_PY_MARKS}"]),
@@ -67,6 +80,8 @@ SUITES = {
         "-m", f"not onlynoncluster and {REDIS_PY_MARKS}", f"--redis-url=redis://localhost:{CLUSTER_PORT}/0",
         f"--redis-cluster-nodes={NODES}"], ("redis-cluster", "shards"), lists_all=True),
     "glide-cluster": Suite(None, [HERE / "glide_cluster.py"], ("valkey-cluster", "shards"), lists_all=True),
+    **{f"json-resp{protocol}": json_suite("kv", protocol) for protocol in (2, 3)},
+    **{f"json-cluster-resp{protocol}": json_suite("shards", protocol) for protocol in (2, 3)},
 }
 
 
@@ -171,6 +186,8 @@ def outcomes(python, name, server, more=()):
     report.unlink(missing_ok=True)
     pytest = [python, "-m", "pytest", "-q", "--timeout=60", f"--junitxml={report}", "-o", f"cache_dir={cache}", *suite.arguments, *more]
     environment = {**os.environ, "PATH": f"{python.parent}:{os.environ['PATH']}", "KV_NODE_BINARY": os.path.abspath(binary(ROOT))}
+    if "any_version" in suite.arguments:
+        environment["PYTHONPATH"] = str(HERE)
     with open(log, "a" if more else "w") as output:
         subprocess.run(["unshare", "--net", "--map-root-user", sys.executable, os.path.abspath(__file__), "--inside", server, *pytest],
                        cwd=source(python, suite.package) if suite.package else HERE, env=environment, stdout=output, stderr=output,
@@ -201,18 +218,20 @@ def compare(python, name):
     suite = SUITES[name]
     if suite.package:
         source(python, suite.package)
+    has_control = suite.servers[0] is not None
     with ThreadPoolExecutor() as pool:
-        theirs, ours = pool.map(lambda server: outcomes(python, name, server), suite.servers)
-    wanted, passed = having("passed", theirs), set(having("passed", ours))
-    problems = [] if wanted else ["no test passes on the control"]
+        theirs, ours = pool.map(lambda server: outcomes(python, name, server) if server else {}, suite.servers)
+    wanted = having("passed", theirs) if has_control else list(ours)
+    passed = set(having("passed", ours))
+    problems = [] if wanted else ["no test passes on the control" if has_control else "no test has run"]
     if not suite.package:
         problems += [f"does not pass on the control: {test}" for test in theirs if test not in wanted]
-    elif not passed.issuperset(wanted):
+    elif has_control and not passed.issuperset(wanted):
         # Some tests of the libraries depend on timing, so a failure gets a second run.
         passed.update(having("passed", outcomes(python, name, suite.servers[1], ["--last-failed"])))
     failed, listed = [test for test in wanted if test not in passed], exceptions(name)
-    print(f"{name}: {len(wanted) - len(failed)} of the {len(wanted)} tests that pass on the control, where "
-          f"{len(having('failed', theirs))} more fail and {len(having('skipped', theirs))} are skipped", flush=True)
+    of_control = f"that pass on the control, where {len(having('failed', theirs))} more fail and {len(having('skipped', theirs))} are skipped"
+    print(f"{name}: {len(wanted) - len(failed)} of the {len(wanted)} tests {of_control if has_control else 'pass'}", flush=True)
     if suite.lists_all:
         failed += [test for test in having("failed", ours) if test not in passed and test not in wanted]
     for pattern, reason in listed.items():
