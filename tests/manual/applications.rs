@@ -1,4 +1,4 @@
-//! The pages for authors of applications: the tutorial, and the recipes for Redis clients.
+//! The pages for authors of applications: the tutorial, the recipes for Redis clients, and JSON.
 
 use super::machine::{Site, Terminal};
 use super::pages::Page;
@@ -48,15 +48,25 @@ fn the_tutorial_works() {
     page.expect_end();
 }
 
-/// A comment behind a command is its reply.
 #[test]
 fn the_recipes_get_the_replies_that_they_show() {
+    let headings = ["Distributed locks", "Fencing tokens", "Rate limits"].into_iter().chain(["Idempotent writes"; 3]);
+    check_replies("patterns.md", headings);
+}
+
+#[test]
+fn the_example_of_json_gets_the_replies_that_it_shows() {
+    check_replies("json.md", ["Example"]);
+}
+
+/// Runs the blocks of a page, which have these headings. A comment behind a command is its reply.
+fn check_replies(name: &'static str, headings: impl IntoIterator<Item = &'static str>) {
     require(&["bash", "redis-cli"]);
-    let (home, mut page) = (super::home(), Page::read("patterns.md"));
+    let (home, mut page) = (super::home(), Page::read(name));
     let site = Site::for_clusters(home.path(), "first");
     let mut terminal = Terminal::open(&site, 1);
     terminal.run("kv-node cluster --nodes 1");
-    for heading in ["Distributed locks", "Fencing tokens", "Rate limits"].into_iter().chain(["Idempotent writes"; 3]) {
+    for heading in headings {
         let mut commands = String::new();
         for line in page.next(heading).split_inclusive('\n') {
             commands.push_str(line);
