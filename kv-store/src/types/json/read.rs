@@ -14,6 +14,8 @@ use crate::storage::value::StoredValueRef;
 /// A JSON document or a value in it, borrowed from a store or a view. The members of an object are
 /// in the order in which they were added.
 ///
+/// To write one, use a [`Document`](crate::collections::Document).
+///
 /// ```
 /// # use kv_store::values::json::{Binary, JsonChange, JsonOp, PathRef};
 /// use kv_store::values::json::JsonRef;
