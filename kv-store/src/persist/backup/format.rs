@@ -35,6 +35,8 @@
 //! checkpoint.
 //!
 //! Version 3 adds settings. Its first block is of kind 4, and has them as a checkpoint does.
+//!
+//! Version 4 adds JSON documents. It has settings only if bit 1 of `limited` is set.
 
 use kv_wal::{EntryId, Index, Term};
 use sha2::{Digest as _, Sha256};
@@ -45,13 +47,20 @@ use crate::base::limits::VALUE_BYTES_MAX;
 use crate::base::space::Space;
 use crate::base::wire::Reader;
 use crate::keyspace::item::Item;
+use crate::keyspace::read_view::ReadView;
+use crate::storage::value::StoredValueRef;
 
 /// The newest version of this format. This release reads all versions.
-pub const FORMAT_VERSION: u32 = 3;
-/// The version for a backup without settings.
+pub const FORMAT_VERSION: u32 = 4;
+/// The version for a backup with settings, and without JSON documents.
+const FORMAT_VERSION_SETTINGS: u32 = 3;
+/// The version for a backup without either.
 const FORMAT_VERSION_EXTENDED: u32 = 2;
 /// The version for a state with nothing of level 4, which every release reads.
 const FORMAT_VERSION_PLAIN: u32 = 1;
+
+/// The bit of `limited` that announces settings, from version 4 on.
+const HAS_SETTINGS: u8 = 2;
 
 pub(super) const MAGIC: [u8; 8] = *b"KVBACKUP";
 pub(super) const HEADER_BYTES: usize = 81;
@@ -111,21 +120,32 @@ fn form_of(kind: Kind) -> u32 {
     (kind as u32 & 7) << 28 | (kind as u32 >> 3) << 25
 }
 
-/// Encodes the fields of the header, and returns its checksum too.
-pub(super) fn header(summary: &BackupSummary, is_extended: bool, has_settings: bool) -> ([u8; HEADER_BYTES], u32) {
+/// The lowest version that holds the live pairs of a view. O(keys).
+fn version_for(view: &ReadView, has_settings: bool) -> u32 {
+    let is_new = |(_, stored): (&[u8], StoredValueRef<'_>)| stored.kind() as u8 > Kind::Stream as u8;
+    let has_new_kind = view.is_extended && view.spaces().any(|(space, _)| view.space(space).iter().any(is_new));
+    match (has_new_kind, has_settings, view.is_extended) {
+        (true, ..) => FORMAT_VERSION,
+        (false, true, _) => FORMAT_VERSION_SETTINGS,
+        (false, false, true) => FORMAT_VERSION_EXTENDED,
+        (false, false, false) => FORMAT_VERSION_PLAIN,
+    }
+}
+
+/// Encodes the header for a backup of `view`, and returns its checksum too.
+pub(super) fn header(summary: &BackupSummary, view: &ReadView, has_settings: bool) -> ([u8; HEADER_BYTES], u32) {
     let mut header = [0; HEADER_BYTES];
     header[..8].copy_from_slice(&MAGIC);
-    let version = match (has_settings, is_extended) {
-        (true, _) => FORMAT_VERSION,
-        (false, true) => FORMAT_VERSION_EXTENDED,
-        (false, false) => FORMAT_VERSION_PLAIN,
-    };
+    let version = version_for(view, has_settings);
     header[8..12].copy_from_slice(&version.to_le_bytes());
     header[16..24].copy_from_slice(&summary.last.term.get().to_le_bytes());
     header[24..32].copy_from_slice(&summary.last.index.get().to_le_bytes());
     header[32..40].copy_from_slice(&summary.clock_ms.to_le_bytes());
     header[40..48].copy_from_slice(&summary.memory_limit_bytes.unwrap_or(0).to_le_bytes());
     header[48] = u8::from(summary.memory_limit_bytes.is_some());
+    if has_settings && version > FORMAT_VERSION_SETTINGS {
+        header[48] |= HAS_SETTINGS;
+    }
     header[49..].copy_from_slice(&summary.cluster);
     let crc = header_checksum(&header);
     header[12..16].copy_from_slice(&crc.to_le_bytes());
@@ -167,9 +187,11 @@ pub(super) fn read_header(header: &[u8; HEADER_BYTES]) -> Result<Header, BackupE
     let index = number();
     let clock_ms = number();
     let limit_bytes = number();
-    let memory_limit_bytes = match (reader.u8(), limit_bytes) {
-        (Some(0), 0) => None,
-        (Some(1), bytes) => Some(bytes),
+    let flags = reader.u8().expect("the header is longer");
+    let settings_flag = if version > FORMAT_VERSION_SETTINGS { flags & HAS_SETTINGS } else { 0 };
+    let memory_limit_bytes = match (flags - settings_flag, limit_bytes) {
+        (0, 0) => None,
+        (1, bytes) => Some(bytes),
         _ => return Err(damaged),
     };
     let cluster = reader.array().expect("the header ends with it");
@@ -180,7 +202,7 @@ pub(super) fn read_header(header: &[u8; HEADER_BYTES]) -> Result<Header, BackupE
         summary,
         crc,
         is_extended: version >= FORMAT_VERSION_EXTENDED,
-        has_settings: version == FORMAT_VERSION,
+        has_settings: version == FORMAT_VERSION_SETTINGS || settings_flag != 0,
     })
 }
 

@@ -10,8 +10,9 @@ use crate::backup::format::{HEADER_BYTES, KIND_PAIRS};
 use crate::base::expiry::Expiry;
 use crate::keyspace::store::Store;
 use crate::op::Op;
+use crate::types::json::{Binary, JsonChange, JsonOp, PathRef};
 use crate::types::string::put::Condition;
-use crate::{Outcome, Version};
+use crate::{Outcome, Space, Version};
 
 const LAST: EntryId = EntryId::new(Term::new(3), Index::new(4));
 const CLUSTER: [u8; 32] = [5; 32];
@@ -88,6 +89,32 @@ fn only_the_chosen_settings_are_kept_and_every_bit_of_them_counts() {
 }
 
 #[test]
+fn only_a_backup_with_a_json_document_has_version_4() {
+    let mut store = store(7);
+    store.set_level(Store::LEVEL_MAX);
+    let value = Binary::parse(b"[1]").unwrap();
+    let document = JsonOp::At { path: PathRef::ROOT, change: JsonChange::set(value.as_ref()) };
+    let steps = [
+        (Op::SetSetting { name: b"kept", value: Some(b"value"), is_rule: false }, [1, 3]),
+        (document.on(b"document").in_space(Space::new(3)), [4, 4]),
+        (Op::SetMemoryLimit { bytes: None }, [4, 4]),
+        (Op::ClearAll, [2, 3]),
+    ];
+    for (index, (op, versions)) in (5..).zip(steps) {
+        assert!(!store.apply(Index::new(index), 900, &op.encode().unwrap()).is_failure());
+        for (names, version) in [&[][..], &[&b"kept"[..]]].into_iter().zip(versions) {
+            let last = EntryId::new(Term::new(3), Index::new(index));
+            let file: Vec<u8> = Backup::new(store.view(), last, CLUSTER).with_settings(names).flatten().collect();
+            assert_eq!(file[8], version, "{op:?}");
+            let (restored, _) = read(&mut &file[..], [9; 32]).unwrap();
+            assert_eq!(restored.setting(b"kept").is_some(), !names.is_empty());
+            assert_eq!(restored.memory_limit_bytes(), store.memory_limit_bytes());
+            assert_eq!(restored.total_len_and_bytes(), store.total_len_and_bytes());
+        }
+    }
+}
+
+#[test]
 fn the_hash_covers_keys_values_and_deadlines_and_no_more() {
     let hash_of = |indexes: std::ops::Range<u64>, key: &[u8], value: &[u8], deadline| {
         let mut store = Store::new([7; 32]);
@@ -155,10 +182,10 @@ fn other_files_and_other_versions_are_refused_by_name() {
         assert!(matches!(verify(&mut &foreign[..]), Err(BackupError::NotABackup)));
     }
     let mut newer = bytes_of(&store(7));
-    newer[8] = 4;
+    newer[8] = 5;
     assert!(matches!(verify(&mut &newer[..]), Err(BackupError::Damaged { offset: 0 })), "only the number differs");
     newer[20] ^= 1;
-    assert!(matches!(verify(&mut &newer[..]), Err(BackupError::UnknownVersion { found: 4 })));
+    assert!(matches!(verify(&mut &newer[..]), Err(BackupError::UnknownVersion { found: 5 })));
 }
 
 /// Golden bytes: a later release must read them.

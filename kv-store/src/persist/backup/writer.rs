@@ -18,7 +18,8 @@ use crate::storage::digest::RangeDigest;
 
 /// The bytes of a backup, as an iterator of pieces. Each has about 64 KiB, or one longer pair. They
 /// are made when they are asked for, so a backup takes no memory but for its view, and may be
-/// written as slowly as its destination is.
+/// written as slowly as its destination is. The first piece takes a look at the type of every key,
+/// because a backup has the oldest format that holds them.
 ///
 /// Each pair is verified against the state hash on the way. If the memory of the view is corrupt,
 /// the last piece is missing, so that no reader accepts the backup. Check
@@ -182,7 +183,7 @@ impl Iterator for Backup {
         match mem::replace(&mut self.next, Next::Nothing) {
             Next::Header => {
                 self.next = Next::Pairs(Vec::new(), 0);
-                let (header, crc) = format::header(&self.header, self.view.is_extended, self.settings.is_some());
+                let (header, crc) = format::header(&self.header, &self.view, self.settings.is_some());
                 (self.header_crc, self.crc) = (crc, crc);
                 let mut piece = header.to_vec();
                 if let Some(settings) = &self.settings {
