@@ -1,6 +1,9 @@
 //! What level 6 of the store changes, before and after a cluster of 6d95db43 has reached it.
 
-use crate::cluster::{Release, eventually};
+use std::process::Command;
+
+use crate::cluster::resp::{Connection, Reply, Request, several, words};
+use crate::cluster::{Release, eventually, run_kv_node};
 use crate::nodes::{Nodes, ask};
 
 /// Commands that have an op of their own from level 6 on, and their last reply.
@@ -41,4 +44,57 @@ fn conditional_writes_work_beside_6d95db43_and_a_small_store_switches_its_hash_a
     // A restart applies the switch again, at its place in the log.
     nodes.replace(3, Release::Today);
     check(&nodes, 3);
+}
+
+/// `[1]`, as `DUMP` returns it.
+const PAYLOAD: &[u8] =
+    b"\x07\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\x05\x03[1]\x00\x08\x00\x8a\xf6\x47\x24\x5e\x67\x61\x83";
+const TOO_NEW: &str = "until the rolling upgrade is complete";
+
+/// A write alone, in a transaction with another one, and in a script.
+fn in_each_way(write: &Request) -> [Vec<Request>; 3] {
+    let script = [words("EVAL return(redis.call(unpack(ARGV))) 0"), write.clone()].concat();
+    [vec![write.clone()], [several("MULTI; SET other 1"), vec![write.clone(), words("EXEC")]].concat(), vec![script]]
+}
+
+#[test]
+fn json_documents_wait_for_the_upgrade_from_6d95db43_which_refuses_their_backups_by_version() {
+    let mut nodes = Nodes::start_all_patient(Release::Of6d95db43);
+    nodes.replace(1, Release::Today);
+    nodes.replace(2, Release::Today);
+    let address = nodes.addresses()[0].clone();
+    let restore = [words("RESTORE j 0"), vec![PAYLOAD.to_vec()]].concat();
+    let replace = [restore.clone(), words("REPLACE")].concat();
+    let writes = [restore, replace, words("JSON.SET j $ [1]"), words("JSON.MSET j $..a 1")];
+    for leader in [3, 2] {
+        nodes.lead(leader);
+        let mut client = Connection::open(&address).expect("the node listens");
+        for requests in writes.iter().flat_map(in_each_way) {
+            let replies = client.ask_all(&requests);
+            let shown = format!("{replies:?}");
+            // An old leader runs a script with its own errors.
+            let is_clear = shown.contains(TOO_NEW) || leader == 3 && requests[0][0] == b"EVAL";
+            assert!(replies.last().is_some_and(Reply::is_error) && is_clear, "leader {leader}: {shown}");
+            assert_eq!(client.ask("EXISTS j other").integer(), Some(0), "leader {leader}: {shown}");
+        }
+    }
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+    let file = dir.path().join("file").display().to_string();
+    let value = &PAYLOAD[1..PAYLOAD.len() - 10];
+    std::fs::write(&file, [b"REDIS0008\x07\x01j", value, b"\xff", &[0; 8]].concat()).expect("written");
+    let output = run_kv_node(&["import", &file, "--addr", &address]);
+    assert!(!output.status.success() && String::from_utf8_lossy(&output.stderr).contains(TOO_NEW), "{output:?}");
+    nodes.expect_equal();
+
+    nodes.replace(3, Release::Today);
+    nodes.upgrade();
+    let mut client = Connection::open(&address).expect("the node listens");
+    for (write, is_refused) in [(&writes[0], true), (&words("DEL j"), false)] {
+        assert!(!client.ask_all(std::slice::from_ref(write))[0].is_error());
+        assert!(run_kv_node(&["backup", "--addr", &address, "--to", &file, "--force"]).status.success());
+        let mut old = Command::new(Release::Of6d95db43.kv_node());
+        let output = old.args(["backup", "verify", &file]).output().expect("kv-node runs");
+        assert_eq!(output.status.success(), !is_refused, "{output:?}");
+        assert_eq!(String::from_utf8_lossy(&output.stderr).contains("format version 4"), is_refused, "{output:?}");
+    }
 }

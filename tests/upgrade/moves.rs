@@ -89,6 +89,43 @@ fn shards_of_6d95db43_are_upgraded_one_after_the_other_while_a_slot_moves() {
     }
 }
 
+#[test]
+fn a_json_document_does_not_move_to_a_shard_of_6d95db43_until_that_is_upgraded() {
+    let mut shards = Shards::start(Release::Of6d95db43);
+    let upgrade_nodes = |shards: &mut Shards, shard: usize| {
+        for id in 1..=3 {
+            shards.all[shard].stop(id);
+            shards.run(shard, id, Release::Today);
+            shards.all[shard].leader();
+        }
+    };
+    upgrade_nodes(&mut shards, 0);
+    shards.finalize(0);
+    shards.expect_soon(0, "JSON.SET {b}json $ [1]", "ok");
+    let try_move = |shards: &Shards| {
+        run_kv_node(&["shard", "move", &SLOT.to_string(), "--to", "2", "--addr", &shards.all[0].address(1)])
+    };
+    let expect_refusal = |shards: &Shards| {
+        let output = try_move(shards);
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(
+            said.contains("rolled back: the target cannot store a key: it may run an earlier release"),
+            "{output:?}"
+        );
+        shards.expect_soon(1, "DBSIZE", "0");
+        shards.expect_soon(0, "JSON.GET {b}json", "[1]");
+        READS.iter().for_each(|(request, reply)| shards.expect_soon(0, request, reply));
+    };
+    expect_refusal(&shards);
+    upgrade_nodes(&mut shards, 1);
+    expect_refusal(&shards);
+
+    shards.finalize(1);
+    let output = try_move(&shards);
+    assert!(output.status.success(), "{output:?}");
+    shards.expect_soon(1, "JSON.GET {b}json", "[1]");
+}
+
 /// Two shards of three nodes, numbered from 0.
 struct Shards {
     all: [Cluster; 2],

@@ -95,6 +95,8 @@ fn restore(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandErro
             let bytes_max = (EXPANSION_MAX * payload.len() + SMALL_BYTES_MAX).min(VALUE_BYTES_MAX);
             let parse = || collection(&key, deadline, &payload, level, bytes_max);
             match if payload.len() > SMALL_BYTES_MAX { block(parse) } else { parse() } {
+                // A leader of an earlier release would call the payload corrupt.
+                Err(error @ CommandError::TooNew(_)) => Err(error),
                 Err(limit) if limit.is_limit() => Ok(derive(client.database, key, deadline, payload, level, replaces)),
                 Err(error) => refuse(key, error, replaces),
                 Ok(ops) => rebuild(&key, decode_all(&ops)?, replaces)

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_store::description::{Extent, Shift};
-use kv_store::{Op, Outcome, ReadView, Slots, slot_of};
+use kv_store::{Op, Outcome, ReadView, Slots, Store, slot_of};
 use tokio::time::sleep;
 use tracing::{info, warn};
 
@@ -25,6 +25,7 @@ const PAGE_BYTES_MAX: u64 = 256 << 10;
 const LAG_IGNORED_MS: u64 = 50;
 /// The hand-over waits for the lag, and TTLs grow by it. With a larger one, the move fails.
 const LAG_MS_MAX: u64 = 1000;
+const CANNOT_STORE: &str = "the target cannot store a key: it may run an earlier release, or wait for kv-node upgrade";
 
 pub(in crate::node::shards) async fn answer(host: &dyn Host, Message { head, items }: Message<Request>) -> Reply {
     match head {
@@ -160,17 +161,19 @@ async fn write(host: &dyn Host, attempt: Attempt, ops: &[Bytes]) -> Result<(), F
     if !ops.is_empty() && host.is_short_of_disk() {
         return Err(Failure::Refused("the target's disk is full".to_owned()));
     }
+    // A submission would fail in a way that the source retries forever. A node without a store
+    // reports the level 0.
+    let level = host.store_level();
+    if (1..Store::LEVEL_MAX).contains(&level) && ops.iter().any(|op| Op::level_of(op) > level) {
+        return Err(Failure::Refused(CANNOT_STORE.to_owned()));
+    }
     if !ops.is_empty() && host.ownership().is_some_and(|own| !own.sealed().is_empty()) {
         set_seal(host, attempt, None).await?;
     }
     for outcome in host.submit_while(ops, check).await? {
         match outcome {
             Outcome::OutOfMemory => return Err(Failure::Refused("the target has reached its memory limit".to_owned())),
-            Outcome::Invalid | Outcome::TooLarge => {
-                return Err(Failure::Refused(
-                    "the target cannot store a key: it may run an earlier release".to_owned(),
-                ));
-            }
+            Outcome::Invalid | Outcome::TooLarge => return Err(Failure::Refused(CANNOT_STORE.to_owned())),
             _ => {}
         }
     }
