@@ -77,7 +77,7 @@ fn damage_and_what_does_not_fit_are_found_before_the_first_write() {
         (&aof_of(&several("SET k v; SHUTDOWN")), "the command \"SHUTDOWN\" is not supported".into()),
         (b"BZh91AY&SY", "it is compressed with bzip2".into()),
         (&[&bytes[..], set, b"\0\0"].concat(), format!("corrupt at offset {}", bytes.len() + 27)),
-        (&[set, b"*1\r\n$8\r\nJSON.SET\r\n"].concat(), "the command \"JSON.SET\" is not supported".into()),
+        (&[set, b"*1\r\n$6\r\nBF.ADD\r\n"].concat(), "the command \"BF.ADD\" is not supported".into()),
     ] {
         fs::write(&damaged, content).expect("written");
         assert!(import(&address, &[&damaged], 1, &expected).contains("nothing was written"));

@@ -8,6 +8,7 @@ mod files;
 mod forms;
 mod idempotency;
 pub(crate) mod importer;
+mod json;
 mod live;
 mod manual;
 mod restore;

@@ -14,8 +14,8 @@ const WITHOUT_TYPES: [&str; 6] = [
     "kv-node/server/src/node/export/",
     "kv-node/server/src/executor/",
 ];
-/// The file that rewrites the commands of Redis has to know them.
-const REWRITING: &str = "kv-node/src/cli/import/rewrite.rs";
+/// The module that rewrites the commands of Redis has to know them.
+const REWRITING: &str = "kv-node/src/cli/import/rewrite";
 /// The most files that name hashes.
 const HASH_FILES_COUNT_MAX: usize = 20;
 
@@ -155,7 +155,7 @@ fn what_copies_values_names_no_type() {
     let kinds = kinds();
     let commands = commands(|family| !GENERAL_FAMILIES.contains(&family));
     let is_checked = |code: &&Code| WITHOUT_TYPES.iter().any(|folder| code.name.starts_with(folder));
-    let files = product.iter().filter(is_checked).filter(|code| code.name != REWRITING);
+    let files = product.iter().filter(is_checked).filter(|code| !code.name.starts_with(REWRITING));
     let naming = listed(files, |code| code.names_of_types(&kinds, &commands));
     assert!(naming.is_empty(), "these files must read the description, and name no type:\n{}", naming.join("\n"));
 }

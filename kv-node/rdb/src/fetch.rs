@@ -162,7 +162,7 @@ impl Reading {
 
 /// Whether an error reply means that the key has just been replaced or removed.
 pub fn means_changed(error: &str) -> bool {
-    ["WRONGTYPE", "NOGROUP", "ERR no such"].iter().any(|start| error.starts_with(start))
+    ["WRONGTYPE", "NOGROUP", "ERR no such", "Existing key has wrong"].iter().any(|start| error.starts_with(start))
 }
 
 /// The true expiry time for a reply that counts from `start_ms`, and may be [held](crate::held).

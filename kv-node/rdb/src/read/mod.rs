@@ -262,7 +262,11 @@ impl<E: From<ReadError>> Reader<'_, E> {
                     (self.visit)(Item::Property { name: &name, value: &value })?;
                 }
                 FUNCTION => (self.visit)(Item::Library(&self.input.string()?))?,
-                MODULE_STATE => (self.visit)(Item::Unsupported(&module::skip_state(&mut self.input)?))?,
+                MODULE_STATE => {
+                    if let Some(what) = module::skip_state(&mut self.input)? {
+                        (self.visit)(Item::Unsupported(&what))?;
+                    }
+                }
                 TEMPLATE if !self.is_valkey => self.templates.read(&mut self.input)?,
                 KEY_METADATA if self.is_valkey => {
                     self.input.skip_string()?;
@@ -294,7 +298,7 @@ impl<E: From<ReadError>> Reader<'_, E> {
                 if !types::read_of_module(self, id)? {
                     self.part(Part::Unsupported(&id.describe_value()))?;
                 }
-                Ok(module::skip_data(&mut self.input)?)
+                Ok(module::skip_data(&mut self.input).map(drop)?)
             }
             OPAQUE_MODULE => {
                 let what = ModuleType(self.input.length()?).describe_value();

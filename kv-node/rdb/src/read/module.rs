@@ -40,10 +40,14 @@ impl ModuleType {
     }
 }
 
-/// Skips what a module stores beside the keys, and describes it.
-pub(super) fn skip_state(input: &mut Input<'_>) -> Result<String, ReadError> {
+/// Skips what a module stores beside the keys, and describes it unless it is empty. A module that
+/// is loaded but unused, such as search, may write its counts of zero into every file.
+pub(super) fn skip_state(input: &mut Input<'_>) -> Result<Option<String>, ReadError> {
     let name = ModuleType(input.length()?).name();
-    skip_data(input).map(|()| format!("the state of the module type {name}"))
+    // A number, which says whether the state precedes or follows the keys.
+    input.skip_lengths(2)?;
+    let has_content = skip_data(input)?;
+    Ok(has_content.then(|| format!("the state of the module type {name}")))
 }
 
 pub(super) fn skip_key_metadata(input: &mut Input<'_>) -> Result<&'static str, ReadError> {
@@ -54,16 +58,18 @@ pub(super) fn skip_key_metadata(input: &mut Input<'_>) -> Result<&'static str, R
     Ok("metadata that a module has attached to a key")
 }
 
-pub(super) fn skip_data(input: &mut Input<'_>) -> Result<(), ReadError> {
+/// Returns whether the data have anything but integers that are zero.
+pub(super) fn skip_data(input: &mut Input<'_>) -> Result<bool, ReadError> {
+    let mut has_content = false;
     loop {
-        match input.length()? {
-            0 => return Ok(()),
-            1 | 2 => input.skip_lengths(1)?,
-            3 => _ = input.array::<4>()?,
-            4 => _ = input.array::<8>()?,
-            5 => input.skip_string()?,
+        has_content |= match input.length()? {
+            0 => return Ok(has_content),
+            1 | 2 => input.length()? != 0,
+            3 => input.array::<4>().map(|_| true)?,
+            4 => input.array::<8>().map(|_| true)?,
+            5 => input.skip_string().map(|()| true)?,
             _ => return Err(input.corrupt("module data")),
-        }
+        };
     }
 }
 

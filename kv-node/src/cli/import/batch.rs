@@ -8,6 +8,7 @@ use kv_node_rdb::position::Stage;
 use kv_node_resp::{Frame, encode_request};
 
 use super::error::{Error, code_of};
+use super::rewrite::json;
 use super::shown;
 use crate::cli::client::Client;
 
@@ -75,11 +76,15 @@ impl Batch {
                 _ => {}
             }
         }
-        let failures = requests(&self.commands).zip(replies.iter().skip(1)).filter_map(|(request, reply)| {
-            // Each shard of a Redis Cluster deletes its own copy of a library.
-            let Frame::Error(text) = reply else { return None };
-            (!text.starts_with("ERR Library not found")).then(|| failure(&request, text))
-        });
+        let failures =
+            requests(&self.commands).zip(replies.iter().skip(1)).filter_map(|(request, reply)| match reply {
+                // Each shard of a Redis Cluster deletes its own copy of a library.
+                Frame::Error(text) if !text.starts_with("ERR Library not found") => Some(failure(&request, text)),
+                Frame::Null if json::must_set(&request) => {
+                    Some(failure(&request, "the parent of its path does not exist"))
+                }
+                _ => None,
+            });
         Ok(Answer::Applied(failures.collect()))
     }
 }

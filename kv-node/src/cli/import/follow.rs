@@ -18,6 +18,7 @@ use super::error::Error;
 use super::link::{Idle, Link, Start};
 use super::load::{Loader, OnUnfit, Options, Tally};
 use super::rewrite::is;
+use super::rewrite::json::JsonModule;
 use super::shards::{Primary, position_text};
 use super::source::{Server, Source, field, replication_offset};
 use super::spool::Spooled;
@@ -52,6 +53,7 @@ struct Shard {
     link: Link,
     /// For requests, which a link cannot make.
     primary: Primary,
+    json_module: JsonModule,
 }
 
 pub(super) fn dry_run(source: &Source, mut target: Option<Target>) -> Result<(), Error> {
@@ -237,7 +239,9 @@ impl<'a> Follower<'a> {
         self.loader.target().commit().map(|()| None)
     }
 
-    fn open_shard(&mut self, primary: Primary, opened: Option<(Link, Start)>) -> Result<Option<Error>, Error> {
+    fn open_shard(&mut self, mut primary: Primary, opened: Option<(Link, Start)>) -> Result<Option<Error>, Error> {
+        let is_kv = self.source.is_kv(&mut primary.client)?;
+        let json_module = if is_kv { JsonModule::Redis8 } else { JsonModule::of_server(&mut primary.client)? };
         let number = self.shards.len();
         let address = &primary.server.address;
         let stream = self.replication().streams.get(number).cloned();
@@ -263,7 +267,7 @@ impl<'a> Follower<'a> {
                 ))));
             }
         }
-        self.shards.push(Shard { link, primary });
+        self.shards.push(Shard { link, primary, json_module });
         // The streams of earlier shards wait during the snapshot of the next one.
         if self.replication().streams.len() < self.replication().shards_count {
             self.catch_up_once()?;
@@ -333,7 +337,7 @@ impl<'a> Follower<'a> {
 
     /// `None` while the source does not know it.
     fn lag(&mut self) -> Result<Option<Lag>, Error> {
-        if let [Shard { link, primary }] = &mut self.shards[..]
+        if let [Shard { link, primary, .. }] = &mut self.shards[..]
             && let Some(backlog) = &mut link.backlog
         {
             return backlog.measure(&mut primary.client);
@@ -364,6 +368,7 @@ impl<'a> Follower<'a> {
         for number in 0..count {
             has_more |= self.shards[number].link.receive(waits && count == 1)?;
             self.loader.database = self.replication().streams[number].database;
+            self.loader.json_module = self.shards[number].json_module;
             while let Some((recorded, bytes)) = self.shards[number].link.next_command()? {
                 if let (true, Recorded::Command(words) | Recorded::TooLarge { start: words, .. }) =
                     (is_sharded, &recorded)

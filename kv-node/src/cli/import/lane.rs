@@ -11,7 +11,7 @@ use kv_store::{Slots, slot_of};
 
 use super::batch::{Batch, Gathered};
 use super::error::Error;
-use super::rewrite::is;
+use super::rewrite::{DIVISIBLE, is};
 use super::source::BULK_BYTES_MAX;
 use crate::cli::client::Client;
 use crate::cli::remote::access::Access;
@@ -125,9 +125,7 @@ pub(super) fn by_slot(command: Vec<Bytes>) -> Result<Vec<Part>, Vec<Bytes>> {
     if keys.iter().all(|key| slot_of(key) == slot_of(&keys[0])) {
         return Ok(vec![(keys.into_iter().next(), command)]);
     }
-    // Redis passes `MSETNX` on only if it has set all keys.
-    let forms = [("DEL", "DEL", 1), ("UNLINK", "DEL", 1), ("MSET", "SET", 2), ("MSETNX", "SET", 2)];
-    let Some((_, name, count)) = forms.into_iter().find(|(name, ..)| is(&command[0], name)) else {
+    let Some((_, name, count)) = DIVISIBLE.into_iter().find(|(name, ..)| is(&command[0], name)) else {
         return Err(command);
     };
     Ok(command[1..].chunks(count).map(|words| (Some(words[0].clone()), [&[name.into()], words].concat())).collect())

@@ -14,6 +14,7 @@ use kv_store::{KEY_OVERHEAD_BYTES, Space};
 
 use super::error::Error;
 use super::parser::Parser;
+use super::rewrite::json::JsonModule;
 use super::rewrite::{IDS_LEFT_OUT, Rewritten, is, is_removal, rewrite};
 use super::sorter::Sorter;
 use super::target::Target;
@@ -83,6 +84,8 @@ pub(super) struct Loader {
     pub(super) tally: Tally,
     /// The database of the next command.
     pub(super) database: u64,
+    /// What has run the next command, if that changes a JSON document.
+    pub(super) json_module: JsonModule,
     /// The replication id and offset in the last snapshot.
     pub(super) stream_start: (Option<String>, Option<u64>),
     /// The key that is being read, unless it is skipped.
@@ -148,6 +151,14 @@ impl Loader {
                 self.stream_start.1 = str::from_utf8(value).ok().and_then(|text| text.parse().ok());
                 Ok(())
             }
+            Item::Property { name: b"valkey-ver", .. } => {
+                self.json_module = JsonModule::Valkey;
+                Ok(())
+            }
+            Item::Property { name: b"redis-ver", value } if self.json_module != JsonModule::Valkey => {
+                self.json_module = JsonModule::of_redis(&String::from_utf8_lossy(value));
+                Ok(())
+            }
             Item::Property { .. } => Ok(()),
             Item::Unsupported(what) => self.unfit(format!("{what} is not supported")),
         })?;
@@ -157,7 +168,7 @@ impl Loader {
     /// Loads a command of an AOF or a replication stream. Returns whether it concerns data.
     pub(super) fn command(&mut self, command: Vec<Bytes>) -> Result<bool, Error> {
         self.tally.removals_count += u64::from(is_removal(&command[0]));
-        match rewrite(command, now_ms(), self.options.hold) {
+        match rewrite(command, now_ms(), self.options.hold, self.json_module) {
             Rewritten::Nothing => return Ok(false),
             Rewritten::Select(database) => {
                 self.database = database;

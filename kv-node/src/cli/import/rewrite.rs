@@ -3,11 +3,14 @@
 //! Most stay as they are. Expiry times become absolute and [held](kv_node_rdb::held). Redis passes
 //! on only what has taken effect, so conditions can be left out, also those of newer releases.
 
+pub(super) mod json;
+
 use bytes::Bytes;
 use kv_node_rdb::held::Hold;
 use kv_node_rdb::ops::can_be_repeated;
 use kv_node_resp::parse_integer;
 
+use self::json::JsonModule;
 use super::shown;
 
 /// `HSETEX KEEPTTL`, which is also how Redis 8 replicates `HINCRBYFLOAT`.
@@ -17,6 +20,11 @@ for i = 1, #ARGV, 2 do
   redis.call('HSET', KEYS[1], ARGV[i], ARGV[i + 1])
   if at > 0 then redis.call('HPEXPIREAT', KEYS[1], string.format('%.0f', at), 'FIELDS', 1, ARGV[i]) end
 end";
+
+/// The commands that can be divided among shards, each with the command for one key and the number
+/// of its arguments. Redis passes `MSETNX` on only if it has set all keys.
+pub(super) const DIVISIBLE: [(&str, &str, usize); 5] =
+    [("DEL", "DEL", 1), ("UNLINK", "DEL", 1), ("MSET", "SET", 2), ("MSETNX", "SET", 2), ("JSON.MSET", "JSON.MSET", 3)];
 
 /// The warning if the cluster is too old for the commands that record idempotency keys.
 pub(super) const IDS_LEFT_OUT: &str = "warning: the ids of XADD IDMP and the settings of XCFGSET are left out, so a \
@@ -45,7 +53,10 @@ pub(super) enum Rewritten {
 }
 
 /// `now_ms` is the start of a TTL. Only releases before Redis 7 pass these on.
-pub(super) fn rewrite(command: Vec<Bytes>, now_ms: u64, hold: Hold) -> Rewritten {
+pub(super) fn rewrite(command: Vec<Bytes>, now_ms: u64, hold: Hold, module: JsonModule) -> Rewritten {
+    if let Some(commands) = module.rewrite(&command) {
+        return Rewritten::Commands(commands);
+    }
     let name = command[0].clone();
     let malformed = || Rewritten::Unfit(format!("the command {} has unexpected arguments", shown(&name)));
     try_rewrite(&name.to_ascii_uppercase(), command, Clock { now_ms, hold }).unwrap_or_else(malformed)
@@ -254,13 +265,17 @@ mod tests {
         ] {
             let expected =
                 expected.replace('@', &Hold::Shift.stored(3000).to_string()).split("; ").map(words).collect();
-            assert_eq!(rewrite(words(command), 1000, Hold::Shift), Rewritten::Commands(expected), "{command}");
+            assert_eq!(
+                rewrite(words(command), 1000, Hold::Shift, JsonModule::Redis8),
+                Rewritten::Commands(expected),
+                "{command}"
+            );
         }
     }
 
     #[test]
     fn an_idempotent_entry_is_added_only_where_redis_has_given_it_an_id() {
-        let rewritten = |command: &str| rewrite(words(command), 0, Hold::None);
+        let rewritten = |command: &str| rewrite(words(command), 0, Hold::None, JsonModule::Redis8);
         for once in ["IDMP p *", "idmpauto p"] {
             let with_key = words(&format!("KV.XADD k {once} MAXLEN = 5 1-1 f *"));
             let expected = Rewritten::AddOnce { with_key, plain: words("XADD k MAXLEN = 5 1-1 f *") };
@@ -278,7 +293,10 @@ mod tests {
     #[test]
     fn malformed_commands_do_not_fit() {
         for command in ["SET k v PX", "SET k v NEW", "MSETEX 9 k", "HSETEX k FIELDS", "SELECT -1", "XTRIM k MAXLEN"] {
-            assert!(matches!(rewrite(words(command), 0, Hold::None), Rewritten::Unfit(_)), "{command}");
+            assert!(
+                matches!(rewrite(words(command), 0, Hold::None, JsonModule::Redis8), Rewritten::Unfit(_)),
+                "{command}"
+            );
         }
     }
 }
