@@ -11,7 +11,7 @@ use super::{Redis, Workload, connect, is_valkey, run, temporary_directory};
 use crate::cluster::{Cluster, PATIENCE, require, run_kv_node};
 
 #[track_caller]
-fn backup(arguments: &[&str], to: &Path) -> String {
+pub(super) fn backup(arguments: &[&str], to: &Path) -> String {
     let output =
         run_kv_node(&[&["backup"], arguments, &["--force", "--to", to.to_str().expect("a plain path")]].concat());
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));

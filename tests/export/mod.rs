@@ -10,6 +10,7 @@
 
 mod contents;
 mod files;
+mod json;
 mod keys;
 mod replicas;
 

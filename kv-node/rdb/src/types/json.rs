@@ -14,6 +14,7 @@ use crate::commands::{Command, KeyCommands, Receiver, text};
 use crate::fetch::Reading;
 use crate::read::module::{END, ModuleType, STRING};
 use crate::read::{MODULE, Part, ReadError, Reader};
+use crate::write::Dialect;
 use crate::write::encoder::Encoder;
 
 const VERSION: u16 = 3;
@@ -104,7 +105,21 @@ fn set_members(out: &mut KeyCommands<'_>, object: PathRef<'_>, members: JsonRef<
     }
 }
 
-/// A plain path as JSONPath, with only the two escapes that every server reads.
+/// Whether the receiver is certain to read the paths in the commands for a piece. Modules differ
+/// in escapes: that of Valkey refuses a control character, and a name that ends with a backslash.
+pub(super) fn is_understood(dialect: Dialect, piece: &JsonPiece) -> bool {
+    let is_simple = |name: &[u8]| !name.iter().any(|byte| matches!(byte, ..b' ' | b'"' | b'\\'));
+    let (path, change) = piece.parts();
+    let has_simple_members = match change {
+        JsonChange::Extend(members) => members.json().children().all(|(name, _)| is_simple(name)),
+        _ => true,
+    };
+    let has_simple_path = path.steps().all(|step| !matches!(step, Step::Member(name) if !is_simple(name)));
+    // Among replicas, only the importer of another cluster asks for this dialect.
+    dialect == Dialect::Redis8 || has_simple_path && has_simple_members
+}
+
+/// A plain path as JSONPath.
 fn path_text(path: PathRef<'_>) -> Vec<u8> {
     let mut out = b"$".to_vec();
     for step in path.steps() {

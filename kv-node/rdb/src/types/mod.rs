@@ -143,7 +143,11 @@ pub(crate) fn add_piece(out: &mut KeyCommands<'_>, piece: &Piece) {
 }
 
 pub(crate) fn add_edit(out: &mut KeyCommands<'_>, edit: &Edit) {
-    if let Some(pieces) = changes_in(edit) {
+    let is_understood = |piece: &Piece| match piece {
+        Piece::Json(piece) => json::is_understood(out.dialect(), piece),
+        Piece::Edit(_) | Piece::String { .. } | Piece::Stream(_) => true,
+    };
+    if let Some(pieces) = changes_in(edit).filter(|pieces| pieces.iter().all(is_understood)) {
         return pieces.iter().for_each(|piece| add_piece(out, piece));
     }
     match edit {

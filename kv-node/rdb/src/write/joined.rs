@@ -10,8 +10,8 @@ use kv_store::{ReadView, Slots, Space, StoredValueRef, slot_of};
 
 use super::encoder::Encoder;
 use super::{
-    Dialect, END, LIBRARY_PREFIX, Sizes, VERSION_OF_FUNCTIONS, VERSION_OF_SIZES, write_head, write_pair,
-    write_selection,
+    Dialect, END, LIBRARY_PREFIX, Sizes, VERSION_OF_FUNCTIONS, VERSION_OF_SIZES, needs_json_module, write_head,
+    write_pair, write_selection,
 };
 use crate::types;
 
@@ -19,6 +19,7 @@ use crate::types;
 pub struct Plan {
     dialect: Dialect,
     version: u16,
+    needs_module: bool,
     sizes: BTreeMap<Space, Sizes>,
     /// The function libraries of the last shard. All shards have them in common.
     libraries: Vec<Vec<u8>>,
@@ -33,7 +34,7 @@ pub struct Joined<'a> {
 
 impl Plan {
     pub fn new(dialect: Dialect) -> Plan {
-        Plan { dialect, version: VERSION_OF_SIZES, sizes: BTreeMap::new(), libraries: Vec::new() }
+        Plan { dialect, version: VERSION_OF_SIZES, needs_module: false, sizes: BTreeMap::new(), libraries: Vec::new() }
     }
 
     /// Measures the keys that a shard has in these slots.
@@ -42,6 +43,7 @@ impl Plan {
         self.libraries = system.prefix(LIBRARY_PREFIX).map(|(_, library)| library.value.to_vec()).collect();
         visit_keys(shard, slots, |space, _, stored| {
             self.version = self.version.max(types::encoding(stored, self.dialect).version);
+            self.needs_module |= needs_json_module(stored);
             let sizes = self.sizes.entry(space).or_default();
             sizes.keys_count += 1;
             sizes.expiring_count += u64::from(stored.deadline_ms.is_some());
@@ -53,7 +55,7 @@ impl Plan {
     pub fn begin(self, out: &mut dyn Write) -> io::Result<Joined<'_>> {
         let version = if self.libraries.is_empty() { self.version } else { self.version.max(VERSION_OF_FUNCTIONS) };
         let mut out = Encoder::new(out);
-        write_head(&mut out, version, self.libraries.iter().map(Vec::as_slice))?;
+        write_head(&mut out, version, self.needs_module, self.libraries.iter().map(Vec::as_slice))?;
         Ok(Joined { plan: self, out, selected: None })
     }
 }

@@ -1,8 +1,8 @@
 //! Writes RDB files and `DUMP` payloads.
 //!
 //! ```text
-//! file    := magic and version  function*  (database  sizes  (expiry time?  type  key  value)*)*
-//!            end  checksum
+//! file    := magic and version  property?  function*
+//!            (database  sizes  (expiry time?  type  key  value)*)*  end  checksum
 //! payload := type  value  version:u16  checksum
 //! ```
 //!
@@ -16,7 +16,7 @@ pub(crate) mod listpack;
 
 use std::io::{self, Write};
 
-use kv_store::{ReadView, Space, StoredValueRef};
+use kv_store::{Kind, ReadView, Space, StoredValueRef};
 
 use self::encoder::Encoder;
 use crate::types;
@@ -24,6 +24,13 @@ pub use crate::types::stream::write::has_deduplication;
 
 /// Function libraries are stored in the system space, under this and their name.
 pub const LIBRARY_PREFIX: &[u8] = b"function:";
+
+/// A property that servers ignore. It follows the version of a file that has JSON documents.
+const NEEDS_MODULE: &[u8] = b"\xfa\x0fkv-needs-module\x04json";
+/// The length of the magic and the version.
+const MAGIC_BYTES: usize = 9;
+/// So many bytes at the start of a file say which servers load it.
+pub const HEAD_BYTES: usize = MAGIC_BYTES + NEEDS_MODULE.len();
 
 const FUNCTION: u8 = 245;
 const SIZES: u8 = 251;
@@ -71,6 +78,15 @@ impl Snapshot {
         Snapshot { view, dialect, has_keys: true }
     }
 
+    /// Whether only a server with the JSON module loads the file. O(keys).
+    pub fn needs_json_module(&self) -> bool {
+        self.databases().any(|space| self.view.space(space).iter().any(|(_, stored)| needs_json_module(stored)))
+    }
+
+    fn databases(&self) -> impl Iterator<Item = Space> {
+        self.view.spaces().map(|(space, _)| space).filter(|space| self.has_keys && *space != Space::SYSTEM)
+    }
+
     /// Writes the file in small parts, so `out` should have a buffer. The bytes are the same each
     /// time.
     pub fn write(&self, out: &mut dyn Write) -> io::Result<()> {
@@ -78,10 +94,12 @@ impl Snapshot {
         let libraries = || system.prefix(LIBRARY_PREFIX).map(|(_, library)| library.value);
         let mut version = if libraries().next().is_some() { VERSION_OF_FUNCTIONS } else { VERSION_OF_SIZES };
         let mut databases = Vec::new();
-        for (space, _) in self.view.spaces().filter(|(space, _)| self.has_keys && *space != Space::SYSTEM) {
+        let mut needs_module = false;
+        for space in self.databases() {
             let mut sizes = Sizes::default();
             for (_, stored) in &self.view.space(space) {
                 version = version.max(types::encoding(stored, self.dialect).version);
+                needs_module |= needs_json_module(stored);
                 sizes.keys_count += 1;
                 sizes.expiring_count += u64::from(stored.deadline_ms.is_some());
             }
@@ -89,7 +107,7 @@ impl Snapshot {
         }
 
         let out = &mut Encoder::new(out);
-        write_head(out, version, libraries())?;
+        write_head(out, version, needs_module, libraries())?;
         for (space, sizes) in databases {
             write_selection(out, space, sizes)?;
             for (key, stored) in &self.view.space(space) {
@@ -105,10 +123,14 @@ impl Snapshot {
 fn write_head<'a>(
     out: &mut Encoder<'_>,
     version: u16,
+    needs_module: bool,
     mut libraries: impl Iterator<Item = &'a [u8]>,
 ) -> io::Result<()> {
     let magic = if version < VERSION_OF_VALKEY { format!("REDIS{version:04}") } else { format!("VALKEY{version:03}") };
     out.raw(magic.as_bytes())?;
+    if needs_module {
+        out.raw(NEEDS_MODULE)?;
+    }
     libraries.try_for_each(|source| out.byte(FUNCTION).and_then(|()| out.string(source)))
 }
 
@@ -160,8 +182,18 @@ fn write_payload(out: &mut Encoder<'_>, stored: StoredValueRef<'_>, dialect: Dia
 
 /// The version of a file that begins with these bytes.
 pub fn version_of(file: &[u8]) -> Option<u16> {
-    let magic = std::str::from_utf8(file.get(..9)?).ok()?;
+    let magic = std::str::from_utf8(file.get(..MAGIC_BYTES)?).ok()?;
     magic.strip_prefix("REDIS").or(magic.strip_prefix("VALKEY"))?.parse().ok()
+}
+
+/// Whether a server needs the JSON module for a value.
+pub fn needs_json_module(stored: StoredValueRef<'_>) -> bool {
+    stored.kind() == Kind::Json
+}
+
+/// Whether a file that was written here and begins with these bytes needs the JSON module.
+pub fn file_needs_json_module(file: &[u8]) -> bool {
+    file.get(MAGIC_BYTES..HEAD_BYTES) == Some(NEEDS_MODULE)
 }
 
 /// The servers that load a file of a version that is written here.

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use clap::{Args, ValueEnum};
 use kv_node_rdb::crc64_after;
 use kv_node_rdb::write::joined::Plan;
-use kv_node_rdb::write::{Dialect, Snapshot, readers_of, version_of};
+use kv_node_rdb::write::{Dialect, HEAD_BYTES, Snapshot, file_needs_json_module, readers_of, version_of};
 use kv_store::{ReadView, backup};
 use serde_json::json;
 
@@ -14,8 +14,7 @@ use super::directory::ShardFiles;
 use super::save::{SaveError, Saved, write_to};
 use super::saved_shard::SavedShard;
 
-/// The magic and the version.
-const HEAD_BYTES: usize = 9;
+const MODULE_NOTE: &str = "needs    the JSON module: a server without it cannot load this file";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum RdbFormat {
@@ -52,6 +51,7 @@ pub(super) struct ConvertArgs {
 pub(super) struct RdbSummary {
     origin: Origin,
     version: u16,
+    needs_json_module: bool,
     bytes: u64,
 }
 
@@ -98,15 +98,19 @@ impl RdbFormat {
 
 impl RdbSummary {
     pub(super) fn text(&self, as_json: bool) -> String {
-        let RdbSummary { origin, version, bytes } = self;
+        let RdbSummary { origin, version, needs_json_module, bytes } = self;
         let (mut json, state) = match origin {
             Origin::State { index, .. } => (json!({ "index": index }), format!("index {index}")),
             Origin::AllShards { count } => (json!({ "shards_count": count }), format!("all {count} shards")),
         };
         json["rdb_version"] = (*version).into();
+        json["needs_json_module"] = (*needs_json_module).into();
         json["file_bytes"] = (*bytes).into();
         let readers = readers_of(*version);
         let mut text = format!("state    {state}\nfile     {bytes} bytes\nformat   RDB {version}, for {readers}");
+        if *needs_json_module {
+            text = format!("{text}\n{MODULE_NOTE}");
+        }
         if let Some(shard) = self.shard() {
             shard.add_to(&mut json);
             text = format!("{text}\n{}", shard.line());
@@ -193,7 +197,7 @@ impl<W> Check<W> {
     /// The checksum of bytes that end with their own checksum is zero.
     fn finish(self, origin: Origin) -> Result<RdbSummary, SaveError> {
         let version = version_of(&self.head).filter(|_| self.sum == 0).ok_or(SaveError::InvalidRdb)?;
-        Ok(RdbSummary { origin, version, bytes: self.bytes })
+        Ok(RdbSummary { origin, version, needs_json_module: file_needs_json_module(&self.head), bytes: self.bytes })
     }
 }
 

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use kv_node_rdb::commands::text;
-use kv_node_rdb::write::{Dialect, LIBRARY_PREFIX};
+use kv_node_rdb::write::{Dialect, LIBRARY_PREFIX, needs_json_module};
 use kv_repl::Applied;
 use kv_store::{Edit, Index, Mutation, ReadView, Space};
 use thiserror::Error;
@@ -25,6 +25,8 @@ pub(crate) struct Translator {
     dialect: Dialect,
     /// Whether the first part was taken, which has what the snapshot could not hold.
     has_begun: bool,
+    /// Whether any command so far needs the JSON module.
+    pub(crate) needs_json_module: bool,
     waiting: VecDeque<Applied>,
     commands: Commands,
 }
@@ -47,7 +49,7 @@ impl Translator {
                 commands.add_for_key((space, key), dialect, |key| key.complete(stored));
             }
         }
-        Translator { index, dialect, has_begun: false, waiting: VecDeque::new(), commands }
+        Translator { index, dialect, has_begun: false, needs_json_module: false, waiting: VecDeque::new(), commands }
     }
 
     /// Whether all entries are translated.
@@ -103,6 +105,8 @@ impl Translator {
                 return Err(TranslationError::TooLarge);
             }
             Mutation::Key { space, ref key, ref edit } => {
+                self.needs_json_module |=
+                    matches!(edit, Edit::Replaced(stored, _) if needs_json_module(stored.as_ref()));
                 out.add_for_key((space, key), self.dialect, |key| key.add_edit(edit));
             }
         }

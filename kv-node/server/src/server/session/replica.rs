@@ -10,8 +10,8 @@
 //! because every node applies the whole log.
 
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -73,6 +73,7 @@ enum Lost {
 /// What the parts of a connection share.
 struct Link<'a> {
     node: &'a Node,
+    address: String,
     handshake: Handshake,
     /// Whether the replica knows offsets, as all do that send `PSYNC`.
     acknowledges: bool,
@@ -82,6 +83,7 @@ struct Link<'a> {
     loaded: Notify,
     /// Is notified when this node has made sure that it is up to date.
     current: Notify,
+    module_warning: Once,
 }
 
 /// Serves a client that has sent `request`, until the connection has to end.
@@ -149,7 +151,29 @@ impl<'a> Link<'a> {
         let tail = store.tail_of_mutations(BACKLOG_BYTES_MAX);
         let loaded = Notify::new();
         let current = Notify::new();
-        Ok(Link { node, handshake, acknowledges, tail, attached, loaded, current })
+        let address = client.connection.endpoints.client.clone();
+        Ok(Link {
+            node,
+            address,
+            handshake,
+            acknowledges,
+            tail,
+            attached,
+            loaded,
+            current,
+            module_warning: Once::new(),
+        })
+    }
+
+    /// A replica neither names its modules nor reports a command that has failed.
+    fn warn_of_json_module(&self) {
+        self.module_warning.call_once(|| {
+            warn!(
+                replica = self.address,
+                "sending JSON documents to a Redis replica: unless it has the JSON module, it refuses the snapshot or \
+                 lacks these keys"
+            );
+        });
     }
 
     async fn send(&self, output: &mut (impl AsyncWrite + Unpin)) -> Result<(), Lost> {
@@ -159,6 +183,10 @@ impl<'a> Link<'a> {
         let snapshot = Snapshot { view: view.clone(), dialect, has_keys: !is_functions_only };
         if self.acknowledges {
             self.write(output, format!("+FULLRESYNC {} 0\r\n", random_id()).as_bytes()).await?;
+        }
+        let searched = Large::new(snapshot.clone());
+        if spawn_blocking(move || searched.needs_json_module()).await? {
+            self.warn_of_json_module();
         }
         self.send_file(output, snapshot).await?;
         if is_rdb_only {
@@ -208,6 +236,9 @@ impl<'a> Link<'a> {
                     let part;
                     (part, translator) = spawn_blocking(move || (translator.next_part(), translator)).await?;
                     let (commands, index) = part?;
+                    if translator.needs_json_module {
+                        self.warn_of_json_module();
+                    }
                     self.attached.expect(offset + commands.len() as u64, index);
                     commands
                 }
