@@ -41,6 +41,24 @@ fn collection_changes(round: usize) -> Vec<Request> {
     changes.concat()
 }
 
+/// Every kind of change of a large JSON document, and of a packed one. The workload may have left
+/// any value at their roots.
+fn document_changes(round: usize) -> Vec<Request> {
+    let changes = [("large:j", 600), ("packed:j", 4)].map(|(key, count)| {
+        let items = (0..count).map(|n| format!("{n}.{round}1")).collect::<Vec<_>>().join(",");
+        let text = "text".repeat(count);
+        several(&format!(
+            "JSON.MERGE {key} $ {{\"a\":[{items}],\"n\":3,\"s\":\"\",\"b\":true,\"r{round}\":{{\"n\":1}}}}; \
+             JSON.ARRINSERT {key} $.a 2 null; JSON.ARRAPPEND {key} $.a [1]; JSON.ARRPOP {key} $.a 1; \
+             JSON.ARRTRIM {key} $.a 1 -1; JSON.DEL {key} $.a[?(@>500)]; JSON.CLEAR {key} $.a[-1]; \
+             JSON.STRAPPEND {key} $.s \"{text}\"; JSON.TOGGLE {key} $.b; JSON.NUMINCRBY {key} $..n 0.1; \
+             JSON.NUMMULTBY {key} $.n 3; JSON.NUMPOWBY {key} $.n 0.5; COPY {key} {key}:copy REPLACE; \
+             JSON.MSET {key} $.m 1 {key}:copy $.a[0] 2; EXPIRE {key}:copy 100000"
+        ))
+    });
+    changes.concat()
+}
+
 /// A script that is loaded after each round, and its SHA-1.
 const LOADED: [&str; 2] = ["return(7)", "bc70ae583496ef68242126e5f723b4224435af02"];
 
@@ -112,9 +130,8 @@ fn run_workload(cluster: &Cluster, seed: u64) -> Vec<Value> {
         );
         for database in DATABASES {
             eventually("changes of large values", || {
-                without_errors(
-                    select(cluster, 1, database)?.ask_all(&[several(LARGE), collection_changes(round)].concat()),
-                )
+                let changes = [several(LARGE), collection_changes(round), document_changes(round)].concat();
+                without_errors(select(cluster, 1, database)?.ask_all(&changes))
             });
             await_short_deadlines(cluster, database);
         }
@@ -195,7 +212,12 @@ fn dump_database(cluster: &Cluster, id: usize, database: &'static str) -> Dump {
     eventually("the keys of a node", || {
         let mut connection = select(cluster, id, database)?;
         let keys = connection.ask("KEYS *");
-        let reads = reads_of(&mut connection, &keys);
+        let mut reads = reads_of(&mut connection, &keys);
+        for (read, kind) in reads.iter_mut().zip(ask_of_each_key(&mut connection, &keys, "TYPE")) {
+            if kind.text().as_deref() == Some("ReJSON-RL") {
+                read[0] = "JSON.GET".into();
+            }
+        }
         let (values, deadlines) = (connection.ask_all(&reads), ask_of_each_key(&mut connection, &keys, "PEXPIRETIME"));
         if let Some(error) = values.iter().chain(&deadlines).chain([&keys]).find(|reply| reply.is_error()) {
             return Err(format!("{error:?}"));

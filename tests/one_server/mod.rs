@@ -3,6 +3,7 @@
 
 mod collections;
 mod eviction;
+mod json;
 mod messages;
 mod queues;
 mod watches;

@@ -26,6 +26,8 @@ fn a_large_cluster_switches_its_hash_on_request_beside_scripts_and_marks() {
     let estimate = command(&["rehash"]);
     assert!(estimate.contains("pauses all requests") && estimate.contains("nothing was changed"), "{estimate}");
 
+    let document = format!("[{}1]", "0.5,".repeat(10_000));
+    redis::cmd("JSON.SET").arg(("document", "$", document)).exec(&mut client).expect("confirmed");
     let mark: u64 = redis::cmd("KV.MARK").query(&mut client).expect("confirmed");
     let hash_at_mark = |client: &mut redis::Connection| {
         redis::cmd("KV.HASH").arg((mark, "AUDIT")).query::<redis::Value>(client).expect("it is kept")
@@ -42,6 +44,7 @@ fn a_large_cluster_switches_its_hash_on_request_beside_scripts_and_marks() {
         assert!(switched.contains("has the faster state hash now"), "{switched}");
     });
     assert_eq!(hash_at_mark(&mut client), before);
+    assert_eq!(redis::cmd("JSON.ARRINSERT").arg(("document", ".", 5000, 7)).query(&mut client), Ok(10_002));
     cluster.expect_match();
 
     // The node starts from a checkpoint with the new sums.

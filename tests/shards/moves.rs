@@ -171,6 +171,59 @@ fn commands_transactions_scripts_and_pops_count_once_while_their_slot_moves() {
     assert_eq!(cluster.command("verify").matches("MATCH").count(), 2);
 }
 
+/// Makes the same changes in two JSON documents, of which only the first one moves.
+fn change_documents(client: &mut Following, staying: &mut Connection, number: u64) {
+    let changes = format!(
+        "JSON.ARRINSERT # $.a 5000 {number}; JSON.ARRPOP # $.a 9; JSON.NUMINCRBY # $.a[20:22] 0.1; \
+         JSON.SET # $.m{number} {{}}; JSON.DEL # $.m{}; JSON.STRAPPEND # $.s \"{number}\"",
+        number / 2
+    );
+    for change in changes.split("; ") {
+        let reply = client.call_all(&[&change.replace('#', "{b}a").split(' ').collect::<Vec<_>>()]);
+        assert_eq!(reply, staying.ask(&change.replace('#', "c")), "{change}");
+    }
+}
+
+#[test]
+fn a_large_json_document_moves_as_its_changes() {
+    const DOCUMENT_BYTES: u64 = 80_000;
+    let cluster = Sharded::start(&[1, 1]);
+    let mut client = Following(cluster.connect(0, 0));
+    let mut staying = cluster.connect(0, 0);
+    let document = format!(r#"{{"s":"","a":[{}1]}}"#, "0.5,".repeat(DOCUMENT_BYTES as usize / 8));
+    for key in ["{b}a", "c"] {
+        client.call_all(&[&["JSON.SET", key, "$", &document]]);
+    }
+    cluster.add_ballast(0, "b");
+
+    // The document is the first key. At this rate, the next one is not due for hours.
+    assert_eq!(cluster.ask(0, 0, &format!("KV.SHARD MOVE {SLOT} 2 1")), "+OK");
+    let await_more_than = |bytes: u64| {
+        let sent = || cluster.status(0, 0)["progress"]["bytes_sent"].as_u64();
+        eventually("a round", || sent().filter(|sent| *sent > bytes).ok_or("nothing more was sent"))
+    };
+    let copied_bytes = await_more_than(DOCUMENT_BYTES);
+    let mut sent_bytes = copied_bytes;
+    for number in 0..10 {
+        change_documents(&mut client, &mut staying, number);
+        sent_bytes = await_more_than(sent_bytes);
+    }
+    assert!(sent_bytes - copied_bytes < DOCUMENT_BYTES / 10, "{copied_bytes} bytes, and then {sent_bytes}");
+    cluster.command("shard cancel");
+
+    std::thread::scope(|scope| {
+        let moving = scope.spawn(|| [2, 1, 2].map(|to| cluster.command(&format!("shard move {SLOT} --to {to}"))));
+        for number in (10..).take_while(|_| !moving.is_finished()) {
+            change_documents(&mut client, &mut staying, number);
+        }
+    });
+    assert!(cluster.ask(1, 0, "JSON.GET {b}a") == cluster.ask(0, 0, "JSON.GET c"));
+    for shard in 0..2 {
+        let log = std::fs::read_to_string(cluster.dir.path().join(format!("{shard}-0.log"))).expect("readable");
+        assert!(!log.contains("copy of moving keys differs"), "{log}");
+    }
+}
+
 #[test]
 fn clients_that_wait_or_watch_learn_of_the_move() {
     let cluster = Sharded::start(&[1, 1]);

@@ -4,7 +4,7 @@ use kv_store::Kind;
 
 use super::replies::{self, Reader};
 use super::writer::Form;
-use super::{forms, streams};
+use super::{forms, json, streams};
 
 const GENERATORS: &[(Kind, &[Form])] = &[
     (Kind::String, forms::STRINGS),
@@ -13,6 +13,7 @@ const GENERATORS: &[(Kind, &[Form])] = &[
     (Kind::Set, forms::SETS),
     (Kind::SortedSet, forms::SORTED_SETS),
     (Kind::Stream, streams::FORMS),
+    (Kind::Json, json::FORMS),
 ];
 
 /// Sends the commands that show a value, and notes their replies.
@@ -25,6 +26,7 @@ const READERS: &[(Kind, Read)] = &[
     (Kind::Set, replies::set),
     (Kind::SortedSet, replies::sorted_set),
     (Kind::Stream, replies::stream),
+    (Kind::Json, replies::json),
 ];
 
 fn row<T: Copy>(table: &[(Kind, T)], kind: Kind) -> Option<T> {

@@ -7,7 +7,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `kinds` | for each kind, how its values are written and read |
-//! | `writer`, `forms`, `streams` | the generator |
+//! | `writer`, `forms`, `streams`, `json` | the generator |
 //! | `facts`, `description`, `replies` | what a server shows of a value, as named facts |
 //! | `comparison`, `losses` | the differences, and which of them belong to a declared loss |
 
@@ -15,12 +15,14 @@ mod comparison;
 mod description;
 mod facts;
 mod forms;
+mod json;
 mod kinds;
 mod losses;
 mod replies;
 mod streams;
 mod writer;
 
+use kv_store::Kind;
 use kv_store::description::Path;
 
 use self::comparison::Comparison;
@@ -135,23 +137,34 @@ fn await_replicas(node: &mut Connection, replicas: &mut [Connection]) {
     }
 }
 
-/// A value reaches a replica in its snapshot, as a whole afterwards, or change by change. The data
-/// of a real Redis is brought back to a node, in the file that Redis saves.
+/// These servers are built without the JSON module, so they could not load a document.
 #[test]
 fn replicas_keep_values() {
+    let servers = [
+        ("Redis 7.4", redis_server(), [Path::Redis7Whole, Path::Redis7Changes]),
+        ("Redis 8", newer::REDIS, [Path::Redis8Whole, Path::Redis8Changes]),
+    ];
+    // A snapshot is a file, so the test of files covers the crowded values.
+    check_replicas(&servers, &[CROWDED, Kind::Json.name()]);
+}
+
+#[test]
+fn an_import_from_another_cluster_keeps_json_documents() {
+    let others: Vec<&str> = Kind::ALL.into_iter().filter(|kind| *kind != Kind::Json).map(Kind::name).collect();
+    check_replicas(&[], &others);
+}
+
+/// A value reaches these servers and an importer in a snapshot, as a whole afterwards, or change by
+/// change. The data of a real Redis is brought back to a node, in the file that Redis saves.
+fn check_replicas(servers: &[(&str, &str, [Path; 2])], left_out: &[&str]) {
     let source = one_node();
     let shards = Sharded::start(&[1, 1]);
     let from = source.address(1);
     let shard = shards.address(0, 0);
     let mut node = connect(&from);
-    // A snapshot is a file, so the other test covers the crowded values.
-    let mut values = write_values(&mut node, 0, &[CROWDED]);
+    let mut values = write_values(&mut node, 0, left_out);
 
-    let servers = [
-        ("Redis 7.4", redis_server(), [Path::Redis7Whole, Path::Redis7Changes]),
-        ("Redis 8", newer::REDIS, [Path::Redis8Whole, Path::Redis8Changes]),
-    ];
-    let replicas = servers.map(|(_, program, _)| replica_of(&from, program));
+    let replicas: Vec<Redis> = servers.iter().map(|(_, program, _)| replica_of(&from, program)).collect();
     let mut importer = Importer::start(&shard, &["--from", &format!("redis://{from}")]);
     importer.await_text("following");
     let mut followers: Vec<Connection> = replicas.iter().map(Redis::connect).chain([connect(&shard)]).collect();
@@ -163,7 +176,7 @@ fn replicas_keep_values() {
     let keys = some().zip(&twins).map(|(value, twin)| [&value.key[..], &twin.key]);
     copy_by_dump(&mut connect(&from), &mut node, "KV.DUMP", keys);
     values.extend(twins);
-    values.extend(write_values(&mut node, 1, &[CROWDED]));
+    values.extend(write_values(&mut node, 1, left_out));
     await_replicas(&mut node, &mut followers);
     assert_eq!(syncs_count(), followers.len(), "a resync would hide a wrong command");
     drop(importer);
@@ -177,7 +190,7 @@ fn replicas_keep_values() {
     };
     compare("an import", &shard, [Path::Redis8Rdb, Path::ImportChanges]);
     let target = one_node();
-    for ((name, _, paths), redis) in servers.into_iter().zip(&replicas) {
+    for (&(name, _, paths), redis) in servers.iter().zip(&replicas) {
         import(&target.address(1), &[&redis.save(), "--flush"], 0, "imported");
         compare(&format!("{name} as a replica"), &target.address(1), paths);
     }
@@ -185,7 +198,7 @@ fn replicas_keep_values() {
 }
 
 /// A value, and a change that leaves its length as it is.
-const CHANGES: [(&str, &str); 14] = [
+const CHANGES: [(&str, &str); 17] = [
     ("SET # a", "SET # b"),
     ("SADD # a; PEXPIREAT # 7000000000000", "PEXPIREAT # 7000000000001"),
     ("SADD # a b", "SREM # a; SADD # c"),
@@ -200,6 +213,9 @@ const CHANGES: [(&str, &str); 14] = [
     ("XADD # 1 f v; XGROUP CREATE # g 0; XCLAIM # g c 0 1 TIME 5 FORCE", "XCLAIM # g c 0 1 TIME 6 JUSTID"),
     ("XADD # 1 f v; XGROUP CREATE # g 0; XCLAIM # g c 0 1 TIME 5 FORCE", "XCLAIM # g c 0 1 TIME 5"),
     ("XADD # 1 f v; XGROUP CREATE # g 0; XCLAIM # g c 0 1 FORCE; XDEL # 1", "XACK # g 1"),
+    ("JSON.SET # $ [1]", "JSON.SET # $[0] 1.0"),
+    ("JSON.SET # $ [0.0]", "JSON.SET # $[0] -0.0"),
+    (r#"JSON.SET # $ {"a":1,"b":2}"#, "JSON.DEL # $.a; JSON.SET # $.a 1"),
 ];
 
 /// The other tests can fail, even on a path with many losses.

@@ -103,6 +103,10 @@ pub(super) fn sorted_set(reader: &mut Reader<'_>) {
     reader.add_ordered("ZRANGE # 0 -1 WITHSCORES");
 }
 
+pub(super) fn json(reader: &mut Reader<'_>) {
+    reader.add(&["JSON.GET #", "JSON.RESP #", "JSON.TYPE # $..*", "JSON.STRLEN # $..*", "JSON.OBJLEN # $..*"]);
+}
+
 pub(super) fn stream(reader: &mut Reader<'_>) {
     reader.add(&["XLEN #"]);
     reader.add_ordered("XRANGE # - +");

@@ -86,11 +86,12 @@ impl Writer<'_> {
     }
 }
 
-/// Writes values of every kind, in all forms but some. Each round has other keys and values.
+/// Writes values of every kind, in all forms. `left_out` has names of forms and of kinds. Each
+/// round has other keys and values.
 pub(super) fn write_values(server: &mut Connection, round: u64, left_out: &[&str]) -> Vec<Value> {
     let random = &mut Rng::with_seed(seed().wrapping_mul(2).wrapping_add(round));
     let forms = Kind::ALL.into_iter().flat_map(|kind| forms_of(kind).iter().map(move |form| (kind, form)));
-    let forms = forms.filter(|(_, (name, ..))| !left_out.contains(name));
+    let forms = forms.filter(|(kind, (name, ..))| !left_out.contains(name) && !left_out.contains(&kind.name()));
     let forms: Vec<_> = forms.flat_map(|(kind, form)| std::iter::repeat_n((kind, form), form.1)).collect();
     let with_empty_key = random.usize(..forms.len());
     let mut values = Vec::new();
