@@ -246,7 +246,7 @@ fn the_modules_of_each_crate_are_layers() {
 
 /// The published crates, each with its folder and the others that it may depend on. A row names
 /// only rows above it, so that dependencies go one way.
-pub(crate) const CRATES: [(&str, &str, &str); 10] = [
+pub(crate) const CRATES: [(&str, &str, &str); 11] = [
     ("kv-wal", "kv-wal", ""),
     ("kv-store", "kv-store", "kv-wal"),
     ("kv-repl", "kv-repl", "kv-wal kv-store"),
@@ -254,11 +254,12 @@ pub(crate) const CRATES: [(&str, &str, &str); 10] = [
     ("kv-node-resp", "kv-node/resp", "kv-store kv-node-util"),
     ("kv-node-rdb", "kv-node/rdb", "kv-store kv-node-util kv-node-resp"),
     ("kv-node-lua", "kv-node/lua", "kv-store kv-node-util kv-node-resp"),
+    ("kv-node-search", "kv-node/search", "kv-store kv-node-util kv-node-resp"),
     ("kv-node-archive", "kv-node/archive", "kv-wal kv-store kv-repl kv-node-util"),
     (
         "kv-server",
         "kv-node/server",
-        "kv-wal kv-store kv-repl kv-node-util kv-node-resp kv-node-rdb kv-node-lua kv-node-archive",
+        "kv-wal kv-store kv-repl kv-node-util kv-node-resp kv-node-rdb kv-node-lua kv-node-search kv-node-archive",
     ),
     (
         "kv-node",

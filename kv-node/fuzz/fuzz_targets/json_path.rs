@@ -2,7 +2,7 @@
 
 #![no_main]
 
-use kv_server::command::exercise_path;
+use kv_node_search::path::exercise;
 use libfuzzer_sys::fuzz_target;
 
-fuzz_target!(|data: &[u8]| exercise_path(data));
+fuzz_target!(|data: &[u8]| exercise(data));

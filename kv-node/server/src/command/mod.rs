@@ -49,8 +49,6 @@ use crate::spec::{CommandError, Flags, Group, Handling, Request, Spec};
 
 pub(crate) use self::action::{Action, Derive, Reply, Report, Scope, SessionAction, Write};
 pub(crate) use self::function::Libraries;
-#[cfg(any(test, feature = "testing"))]
-pub use self::json::exercise_path;
 pub use self::kv::import::hold_clock;
 pub(crate) use self::kv::watch::{next_message, permitted_message};
 pub(crate) use self::pubsub::{

@@ -4,6 +4,8 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use kv_node_resp::Frame;
+use kv_node_search::SearchError;
+use kv_node_search::path::TooMuchWork;
 use kv_store::{OpError, WrongType};
 use thiserror::Error;
 
@@ -91,6 +93,21 @@ pub enum CommandError {
 impl From<WrongType> for CommandError {
     fn from(_: WrongType) -> Self {
         CommandError::WrongType
+    }
+}
+
+impl From<SearchError> for CommandError {
+    fn from(error: SearchError) -> Self {
+        match error {
+            SearchError::Mistake(_) => CommandError::other(error.to_string()),
+            SearchError::Limit(text) => CommandError::ValueLimit(text),
+        }
+    }
+}
+
+impl From<TooMuchWork> for CommandError {
+    fn from(excess: TooMuchWork) -> Self {
+        SearchError::from(excess).into()
     }
 }
 

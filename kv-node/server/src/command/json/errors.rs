@@ -1,9 +1,8 @@
 //! The errors of the JSON commands, in the words of Redis where it has them.
 
 use kv_node_resp::Frame;
+use kv_node_search::path::Query;
 use kv_store::values::json::{JsonKind, JsonRef};
-
-use super::path::Query;
 
 /// Redis' module has only the sentence, and its other commands only the code. Clients look for
 /// either.
@@ -16,13 +15,10 @@ pub(super) const OVERFLOW: &str = "ERR numeric overflow";
 pub(super) const NOT_FINITE: &str = "ERR result is not a number";
 
 pub(super) const TOO_DEEP: &str = "ERR recursion limit exceeded: a JSON document has at most 256 levels";
-pub(super) const NAME_TOO_LONG: &str = "ERR the name of a JSON member exceeds the limit of 64 KiB";
 pub(super) const VALUE_TOO_LONG: &str =
     "ERR the JSON value exceeds the limit of 16 MiB for one command: add its parts with several commands";
 pub(super) const TOO_LARGE: &str = "ERR the write exceeds a limit of JSON documents: 128 MiB for a document, and \
      250,000 matches or 32 MiB for one command; nothing was written";
-pub(super) const TOO_MUCH_WORK: &str =
-    "ERR the path has too many matches, or visits too many values: use a narrower one";
 pub(super) const REPLY_TOO_LONG: &str =
     "ERR the JSON values exceed the size limit of replies (--max-request-memory): ask for a part at a time";
 

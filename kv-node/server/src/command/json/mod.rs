@@ -7,7 +7,6 @@
 //! the first match of a read, or for the last match that a write has changed.
 
 mod errors;
-mod path;
 pub(super) mod reads;
 mod reply;
 pub(super) mod writes;
@@ -16,13 +15,11 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use kv_node_resp::Frame;
+use kv_node_search::path::{Budget, NAME_TOO_LONG, Query};
 use kv_node_util::blocking::block;
 use kv_store::VALUE_BYTES_MAX;
 use kv_store::values::json::{Binary, Number};
 
-#[cfg(any(test, feature = "testing"))]
-pub use self::path::exercise as exercise_path;
-use self::path::{Budget, Query};
 use super::CountedView;
 use super::table::Command;
 use crate::node::client::Client;
@@ -54,7 +51,7 @@ fn query(client: &Client, path: Option<&Bytes>) -> Result<Query, CommandError> {
     let Some(text) = path else { return Ok(Query::LEGACY_ROOT) };
     // Compiling a regular expression can take long.
     let is_quick = text.len() <= QUICK_BYTES_MAX && !text.contains(&b'~');
-    if is_quick { Query::parse(text) } else { block(|| Query::parse(text)) }
+    Ok(if is_quick { Query::parse(text) } else { block(|| Query::parse(text)) }?)
 }
 
 /// The budget of a request with these paths on these keys.
@@ -75,7 +72,7 @@ fn parse_value(text: &[u8]) -> Result<Binary, CommandError> {
     let parsed = if text.len() <= QUICK_BYTES_MAX { Binary::parse(text) } else { block(|| Binary::parse(text)) };
     match parsed {
         Ok(value) => within_limit(value),
-        Err(error) if error.is_own_limit() => Err(CommandError::ValueLimit(errors::NAME_TOO_LONG)),
+        Err(error) if error.is_own_limit() => Err(CommandError::ValueLimit(NAME_TOO_LONG)),
         Err(error) => Err(CommandError::other(format!("ERR {error}"))),
     }
 }

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_node_resp::{Frame, Protocol};
+use kv_node_search::path::{Budget, Query, TooMuchWork, are_equal, position};
 use kv_store::StoredValueRef;
 use kv_store::values::json::{JsonKind, JsonRef, Printer, Style, TooLong};
 
-use super::errors::{self, NO_KEY, REPLY_TOO_LONG, TOO_MUCH_WORK, WRONG_TYPE, type_name};
-use super::path::{Budget, Query, TooMuchWork, are_equal, position};
+use super::errors::{self, NO_KEY, REPLY_TOO_LONG, WRONG_TYPE, type_name};
 use super::{JSON, PATH, VALUE, budget, number_frame, parse_value, query};
 use crate::command::args::Arguments;
 use crate::command::collection::{KEY, bulk};
@@ -121,10 +121,8 @@ pub(crate) const COMMANDS: &[Command] = &[
 /// A reply, or the error that takes its place.
 type Answer<T = Frame> = Result<T, Frame>;
 
-impl From<TooMuchWork> for Frame {
-    fn from(_: TooMuchWork) -> Frame {
-        Frame::error(TOO_MUCH_WORK)
-    }
+fn too_much_work(excess: TooMuchWork) -> Frame {
+    CommandError::from(excess).into_frame()
 }
 
 fn too_long(_: TooLong) -> Frame {
@@ -223,11 +221,11 @@ fn text_of<'q>(
     let mut named = BTreeSet::new();
     let mut left_count = bytes_max / size_of::<JsonRef<'_>>();
     for query in queries.iter().filter(|query| queries.len() == 1 || named.insert(&query.text)) {
-        let values = query.values(root, budget)?;
+        let values = query.values(root, budget).map_err(too_much_work)?;
         if is_legacy && values.is_empty() {
             return Ok(Err(query));
         }
-        left_count = left_count.checked_sub(values.len()).ok_or(TooMuchWork)?;
+        left_count = left_count.checked_sub(values.len()).ok_or_else(|| too_much_work(TooMuchWork))?;
         found.push((&query.text[..], values));
     }
     let print = |printer: &mut Printer<'_>, values: Vec<JsonRef<'_>>| {
@@ -313,8 +311,11 @@ impl Inspection {
             let query = &wanted.queries[0];
             let Some(root) = document(view, &wanted.keys[0])? else { return Ok(wrap((absent.key)(query))) };
             let room = &mut Room(view.copied_bytes_max);
-            let mut replies =
-                query.values(root, &mut wanted.budget(view))?.into_iter().map(|value| each(value, query, room));
+            let mut replies = query
+                .values(root, &mut wanted.budget(view))
+                .map_err(too_much_work)?
+                .into_iter()
+                .map(|value| each(value, query, room));
             let reply = if query.is_legacy {
                 replies.next().unwrap_or_else(|| Ok((absent.path)(query)))?
             } else {

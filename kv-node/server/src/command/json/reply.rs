@@ -1,12 +1,12 @@
 //! The replies to writes.
 
 use kv_node_resp::{Frame, Protocol};
+use kv_node_search::path::Query;
 use kv_store::Outcome;
 use kv_store::values::json::{Binary, BinaryRef, JsonChange, JsonKind, JsonRef, Writer};
 
 use super::errors::{self, NO_KEY, NOT_AT_ROOT, NOT_FINITE, OUT_OF_BOUNDS, OVERFLOW, TOO_LARGE, WRONG_TYPE};
 use super::number_frame;
-use super::path::Query;
 use crate::node::replication::errors::reply_to_write;
 
 /// How the outcome of a change becomes a reply.

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kv_node_resp::{Frame, Protocol};
+use kv_node_search::path::{Budget, Query};
 use kv_store::values::json::{
     Binary, BinaryRef, JsonChange, JsonKind, JsonOp, JsonPiece, JsonRef, Number, Path, PathRef, Writer,
 };
 use kv_store::{Outcome, Space};
 
 use super::errors::{self, NO_KEY, NOT_AT_ROOT, NOT_FINITE, NOT_PLAIN, OVERFLOW, TOO_LARGE, WRONG_TYPE};
-use super::path::{Budget, Query, TooMuchWork};
 use super::reply::ReplyForm;
 use super::{INDEX, JSON, PATH, VALUE, budget, parse_value, query, within_limit};
 use crate::command::action::Derived;
@@ -262,12 +262,6 @@ fn write(client: &Client, key: &Bytes, query: Query, change: JsonChange<'_>) -> 
 
 fn checked(op: JsonOp<'_>) -> Result<JsonOp<'_>, CommandError> {
     if op.is_too_deep() { Err(CommandError::ValueLimit(errors::TOO_DEEP)) } else { Ok(op) }
-}
-
-impl From<TooMuchWork> for CommandError {
-    fn from(_: TooMuchWork) -> CommandError {
-        CommandError::ValueLimit(errors::TOO_MUCH_WORK)
-    }
 }
 
 fn document<'a>(view: &'a CountedView<'_>, key: &[u8]) -> Result<Option<JsonRef<'a>>, CommandError> {

@@ -4,9 +4,8 @@ use std::cmp::Ordering;
 
 use kv_store::values::json::{Binary, NAME_BYTES_MAX};
 
-use super::{Operand, Relation, Segment, Selector, Test, compile};
-use crate::command::json::errors::NAME_TOO_LONG;
-use crate::spec::CommandError;
+use super::{NAME_TOO_LONG, Operand, Relation, Segment, Selector, Test, compile};
+use crate::error::{Result, SearchError, mistake};
 
 const TEXT_BYTES_MAX: usize = 1 << 20;
 /// Most filters, parentheses and negations within each other.
@@ -24,11 +23,9 @@ const RELATIONS: [(&str, Relation); 6] = [
     (">", Relation::Order(Ordering::Greater, false)),
 ];
 
-type Parsed<T> = Result<T, CommandError>;
-
-pub(super) fn segments(text: &[u8], is_legacy: bool) -> Parsed<Vec<Segment>> {
+pub(super) fn segments(text: &[u8], is_legacy: bool) -> Result<Vec<Segment>> {
     if text.len() > TEXT_BYTES_MAX {
-        return Err(CommandError::ValueLimit(TOO_COMPLEX));
+        return Err(SearchError::Limit(TOO_COMPLEX));
     }
     let text = str::from_utf8(text).map_err(|error| syntax_error(error.valid_up_to(), "UTF-8"))?;
     let mut parser =
@@ -41,8 +38,8 @@ pub(super) fn segments(text: &[u8], is_legacy: bool) -> Parsed<Vec<Segment>> {
     if parser.rest.trim_start().is_empty() { Ok(segments) } else { Err(parser.expected("`.` or `[`")) }
 }
 
-fn syntax_error(offset: usize, expected: &str) -> CommandError {
-    CommandError::other(format!("ERR Error occurred on position {} of the path: expected {expected}", offset + 1))
+fn syntax_error(offset: usize, expected: &str) -> SearchError {
+    mistake(format!("Error occurred on position {} of the path: expected {expected}", offset + 1))
 }
 
 struct Parser<'a> {
@@ -53,7 +50,7 @@ struct Parser<'a> {
 }
 
 impl<'a> Parser<'a> {
-    fn expected(&self, what: &str) -> CommandError {
+    fn expected(&self, what: &str) -> SearchError {
         syntax_error(self.length - self.rest.len(), what)
     }
 
@@ -72,7 +69,7 @@ impl<'a> Parser<'a> {
         taken
     }
 
-    fn segments(&mut self) -> Parsed<Vec<Segment>> {
+    fn segments(&mut self) -> Result<Vec<Segment>> {
         let mut segments = Vec::new();
         loop {
             let is_recursive = self.accept("..");
@@ -88,7 +85,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    fn bare_selector(&mut self) -> Parsed<Selector> {
+    fn bare_selector(&mut self) -> Result<Selector> {
         if self.accept("*") {
             return Ok(Selector::Wildcard);
         }
@@ -101,7 +98,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    fn bracketed_selectors(&mut self) -> Parsed<Vec<Selector>> {
+    fn bracketed_selectors(&mut self) -> Result<Vec<Selector>> {
         let mut selectors = vec![self.selector()?];
         while self.accept_after_space(",") {
             selectors.push(self.selector()?);
@@ -109,7 +106,7 @@ impl<'a> Parser<'a> {
         if self.accept("]") { Ok(selectors) } else { Err(self.expected("`,` or `]`")) }
     }
 
-    fn selector(&mut self) -> Parsed<Selector> {
+    fn selector(&mut self) -> Result<Selector> {
         if self.accept_after_space("*") {
             return Ok(Selector::Wildcard);
         }
@@ -131,7 +128,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    fn index(&mut self) -> Parsed<Option<i64>> {
+    fn index(&mut self) -> Result<Option<i64>> {
         self.rest = self.rest.trim_start();
         match self.take_while(|next| next.is_ascii_digit() || next == '-') {
             "" => Ok(None),
@@ -140,7 +137,7 @@ impl<'a> Parser<'a> {
     }
 
     /// Reads a string in either kind of quotes, if one is next.
-    fn string(&mut self) -> Parsed<Option<String>> {
+    fn string(&mut self) -> Result<Option<String>> {
         let Some(quote) = ["\"", "'"].into_iter().find(|quote| self.accept(quote)) else { return Ok(None) };
         let mut string = String::new();
         loop {
@@ -171,9 +168,9 @@ impl<'a> Parser<'a> {
         character
     }
 
-    fn nested(&mut self, parse: fn(&mut Self) -> Parsed<Test>) -> Parsed<Test> {
+    fn nested(&mut self, parse: fn(&mut Self) -> Result<Test>) -> Result<Test> {
         if self.nesting == NESTING_MAX {
-            return Err(CommandError::ValueLimit(TOO_COMPLEX));
+            return Err(SearchError::Limit(TOO_COMPLEX));
         }
         self.nesting += 1;
         let test = parse(self);
@@ -181,15 +178,15 @@ impl<'a> Parser<'a> {
         test
     }
 
-    fn any(&mut self) -> Parsed<Test> {
+    fn any(&mut self) -> Result<Test> {
         self.separated("||", Parser::all).map(Test::Any)
     }
 
-    fn all(&mut self) -> Parsed<Test> {
+    fn all(&mut self) -> Result<Test> {
         self.separated("&&", Parser::test).map(Test::All)
     }
 
-    fn separated(&mut self, operator: &str, parse: fn(&mut Self) -> Parsed<Test>) -> Parsed<Vec<Test>> {
+    fn separated(&mut self, operator: &str, parse: fn(&mut Self) -> Result<Test>) -> Result<Vec<Test>> {
         let mut tests = vec![parse(self)?];
         while self.accept_after_space(operator) {
             tests.push(parse(self)?);
@@ -197,7 +194,7 @@ impl<'a> Parser<'a> {
         Ok(tests)
     }
 
-    fn test(&mut self) -> Parsed<Test> {
+    fn test(&mut self) -> Result<Test> {
         if self.accept_after_space("!") {
             return Ok(Test::Not(Box::new(self.nested(Parser::test)?)));
         }
@@ -215,18 +212,18 @@ impl<'a> Parser<'a> {
         }
     }
 
-    fn pattern(&mut self, left: Operand) -> Parsed<Test> {
+    fn pattern(&mut self, left: Operand) -> Result<Test> {
         self.rest = self.rest.trim_start();
         let Some(pattern) = self.string()? else { return Ok(Test::MatchesFound(left, self.operand()?)) };
         self.patterns_count += 1;
         if self.patterns_count > PATTERNS_COUNT_MAX {
-            return Err(CommandError::ValueLimit(TOO_COMPLEX));
+            return Err(SearchError::Limit(TOO_COMPLEX));
         }
         let invalid = || self.expected("a valid regular expression, without look-around or backreferences");
         Ok(Test::Matches(left, compile(&pattern).ok_or_else(invalid)?))
     }
 
-    fn operand(&mut self) -> Parsed<Operand> {
+    fn operand(&mut self) -> Result<Operand> {
         if self.accept_after_space("@") {
             return self.segments().map(Operand::Relative);
         }
@@ -242,6 +239,6 @@ impl<'a> Parser<'a> {
     }
 }
 
-fn named(name: String) -> Parsed<Selector> {
-    if name.len() <= NAME_BYTES_MAX { Ok(Selector::Name(name)) } else { Err(CommandError::ValueLimit(NAME_TOO_LONG)) }
+fn named(name: String) -> Result<Selector> {
+    if name.len() <= NAME_BYTES_MAX { Ok(Selector::Name(name)) } else { Err(SearchError::Limit(NAME_TOO_LONG)) }
 }

@@ -22,21 +22,23 @@ use bytes::Bytes;
 use kv_store::values::json::{Binary, Path, PathRef, Step};
 use regex::bytes::{Regex, RegexBuilder};
 
-pub(super) use self::select::{Budget, TooMuchWork, are_equal, position};
-use crate::spec::{CommandError, quote};
+pub use self::select::{Budget, Match, TooMuchWork, are_equal, position};
+use crate::error::{SearchError, shown};
+
+/// The error for a member's name that is too long, in a path or in a value.
+pub const NAME_TOO_LONG: &str = "ERR the name of a JSON member exceeds the limit of 64 KiB";
 
 /// Most bytes of a compiled regular expression. Matching takes time in proportion to this and to
 /// the length of the text.
 const PATTERN_BYTES_MAX: usize = 1 << 20;
-/// So much of a path is shown in an error.
-const SHOWN_BYTES_MAX: usize = 256;
 
 /// A parsed path.
 #[derive(Debug)]
-pub(super) struct Query {
+pub struct Query {
     /// As the client wrote it.
-    pub(super) text: Bytes,
-    pub(super) is_legacy: bool,
+    pub text: Bytes,
+    /// Whether it is no JSONPath, and so has one result.
+    pub is_legacy: bool,
     form: Form,
 }
 
@@ -94,16 +96,18 @@ enum Relation {
 }
 
 impl Query {
-    pub(super) const LEGACY_ROOT: Query = Query { text: Bytes::from_static(b"."), is_legacy: true, form: Form::Root };
+    /// The default path of commands.
+    pub const LEGACY_ROOT: Query = Query { text: Bytes::from_static(b"."), is_legacy: true, form: Form::Root };
 
-    pub(super) fn parse(text: &Bytes) -> Result<Query, CommandError> {
+    /// Parses a path in either syntax.
+    pub fn parse(text: &Bytes) -> Result<Query, SearchError> {
         let is_legacy = !matches!(text[..], [b'$'] | [b'$', b'.' | b'[', ..]);
         let form = if text == "." || text == "$" { Form::Root } else { Form::of(parse::segments(text, is_legacy)?) };
         Ok(Query { text: Bytes::copy_from_slice(text), is_legacy, form })
     }
 
     /// Its names and indexes, if it has nothing else. It then has at most one match.
-    pub(super) fn plain(&self) -> Option<PathRef<'_>> {
+    pub fn plain(&self) -> Option<PathRef<'_>> {
         match &self.form {
             Form::Root => Some(PathRef::ROOT),
             Form::Plain(path) => Some(path.as_ref()),
@@ -112,19 +116,20 @@ impl Query {
     }
 
     /// Whether it visits each value of a document at most a few times.
-    pub(super) fn is_linear(&self) -> bool {
+    pub fn is_linear(&self) -> bool {
         let Form::Segments(segments) = &self.form else { return true };
         let is_simple =
             |segment: &Segment| matches!(&segment.selectors[..], [one] if !matches!(one, Selector::Filter(_)));
         segments.iter().all(is_simple) && segments.iter().filter(|segment| segment.is_recursive).count() <= 1
     }
 
-    pub(super) fn shown(&self) -> String {
-        quote(&self.text, SHOWN_BYTES_MAX)
+    /// Its text, for an error.
+    pub fn shown(&self) -> String {
+        shown(&self.text)
     }
 
-    /// As JSONPath.
-    pub(super) fn shown_with_root(&self) -> String {
+    /// Its text as JSONPath, for an error.
+    pub fn shown_with_root(&self) -> String {
         match self.text[..] {
             _ if !self.is_legacy => self.shown(),
             [b'.'] => "$".to_owned(),

@@ -9,6 +9,7 @@ use kv_store::values::json::{JsonKind, JsonRef, Number, Path, Step};
 use regex::bytes::Regex;
 
 use super::{Form, Operand, Query, Relation, Segment, Selector, Test, compile};
+use crate::error::SearchError;
 
 /// A request may visit so many values, and so many more for each byte of its documents.
 const VISITS_COUNT_MIN: u64 = 1 << 22;
@@ -20,37 +21,46 @@ const MATCHES_BYTES_MAX: usize = 256 << 20;
 
 /// A path has exceeded its budget.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct TooMuchWork;
+pub struct TooMuchWork;
+
+impl From<TooMuchWork> for SearchError {
+    fn from(_: TooMuchWork) -> SearchError {
+        SearchError::Limit("ERR the path has too many matches, or visits too many values: use a narrower one")
+    }
+}
 
 type Selected<T = ()> = Result<T, TooMuchWork>;
 
 /// How many more values the paths of a request may visit.
-pub(crate) struct Budget(u64);
+pub struct Budget(u64);
 
 impl Budget {
-    pub(crate) fn for_documents_of(bytes: u64) -> Budget {
+    /// The budget for documents of this size together.
+    pub fn for_documents_of(bytes: u64) -> Budget {
         Budget(VISITS_COUNT_MIN + VISITS_PER_BYTE * bytes)
     }
 }
 
+/// A value that a path selects.
 #[derive(Clone)]
-pub(crate) struct Match<'a> {
-    pub(crate) value: JsonRef<'a>,
+pub struct Match<'a> {
+    /// The value.
+    pub value: JsonRef<'a>,
     /// It has no negative indexes, unless the query is plain.
-    pub(crate) path: Path,
+    pub path: Path,
 }
 
 impl Query {
     /// The values that match, in the order of the document.
-    pub(crate) fn values<'a>(&self, root: JsonRef<'a>, budget: &mut Budget) -> Selected<Vec<JsonRef<'a>>> {
+    pub fn values<'a>(&self, root: JsonRef<'a>, budget: &mut Budget) -> Selected<Vec<JsonRef<'a>>> {
         let Form::Segments(segments) = &self.form else {
             return Ok(self.plain().and_then(|path| root.at(path)).into_iter().collect());
         };
         Search { root, budget, compiled: None }.values(segments, root)
     }
 
-    /// The same with their plain paths.
-    pub(crate) fn matches<'a>(&self, root: JsonRef<'a>, budget: &mut Budget) -> Selected<Vec<Match<'a>>> {
+    /// The values that match, with their plain paths.
+    pub fn matches<'a>(&self, root: JsonRef<'a>, budget: &mut Budget) -> Selected<Vec<Match<'a>>> {
         let path = match &self.form {
             Form::Segments(segments) => return Search { root, budget, compiled: None }.run(segments, root, true),
             Form::Plain(path) => path.clone(),
@@ -285,13 +295,13 @@ fn any<T>(all: impl IntoIterator<Item = T>, mut holds: impl FnMut(T) -> Selected
 }
 
 /// An index of an array as one that counts from its beginning.
-pub(crate) fn position(index: i64, array: JsonRef<'_>) -> i64 {
+pub fn position(index: i64, array: JsonRef<'_>) -> i64 {
     if index < 0 { index.saturating_add_unsigned(array.len()).max(0) } else { index }
 }
 
 /// Whether two values are equal, whatever the order of their members. It takes at most as long as
 /// reading `stored`, which must be part of a document.
-pub(crate) fn are_equal(stored: JsonRef<'_>, other: JsonRef<'_>, numbers: fn(Number, Number) -> bool) -> bool {
+pub fn are_equal(stored: JsonRef<'_>, other: JsonRef<'_>, numbers: fn(Number, Number) -> bool) -> bool {
     if stored.kind() != other.kind() {
         return false;
     }
