@@ -44,6 +44,8 @@ pub use storage::value::{StoredValue, StoredValueRef};
 #[cfg(feature = "durable")]
 pub use topics::durable;
 pub use topics::{integrity, journal, limits, memory, transactions, values};
+#[doc(hidden)]
+pub use types::generic::spaces::SCHEMA_PREFIX;
 pub use types::string::put::{Condition, PutManyCondition};
 
 // For kv-repl and kv-node only.

@@ -187,3 +187,18 @@ fn too_many_changes_of_a_space_are_one_event() {
     let events: Vec<_> = store.events_mut().unwrap().iter().collect();
     assert!(matches!(events[..], [Event::Unlisted { space: Space::ZERO, are_added: false }]), "{events:?}");
 }
+
+#[test]
+fn clearing_space_0_removes_its_schemas_from_level_6_on() {
+    let put = |key| Op::Append { key, value: b"v" }.in_space(Space::SYSTEM);
+    let cases =
+        [(6, Op::Clear, 1), (6, Op::ClearAll, 1), (6, Op::Clear.in_space(Space::new(1)), 2), (5, Op::ClearAll, 2)];
+    for (level, clear, left_count) in cases {
+        let mut store = Store::new([7; 32]);
+        store.set_level(level);
+        for (index, op) in (1..).zip([&put(b"schema:a"), &put(b"schemas"), &clear]) {
+            store.apply(Index::new(index), 0, &op.encode().unwrap());
+        }
+        assert_eq!(store.space(Space::SYSTEM).len(), left_count, "{clear:?} at level {level}");
+    }
+}

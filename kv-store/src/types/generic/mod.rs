@@ -4,4 +4,4 @@ mod copy;
 mod expiry;
 mod reads;
 mod remove;
-mod spaces;
+pub(crate) mod spaces;

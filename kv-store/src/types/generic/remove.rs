@@ -1,6 +1,7 @@
 //! Removes keys, ranges, and all keys.
 
 use crate::base::limits::DELETE_RANGE_MAX;
+use crate::base::space::Space;
 use crate::keyspace::applying::Applying;
 use crate::keyspace::applying::report::DEL;
 use crate::keyspace::journal::mutation::Mutation;
@@ -33,6 +34,9 @@ impl Applying<'_> {
     pub(crate) fn clear(&mut self) -> Outcome {
         let cleared = self.space();
         self.drop_parked(|space| space == cleared);
+        if cleared == Space::ZERO {
+            self.drop_schemas();
+        }
         self.store.clear();
         self.store.journal.record(|| Mutation::Cleared(self.store.state.selected));
         self.changes += 1;

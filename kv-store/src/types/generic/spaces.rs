@@ -3,11 +3,31 @@
 use crate::base::space::Space;
 use crate::keyspace::applying::Applying;
 use crate::keyspace::journal::mutation::Mutation;
+use crate::keyspace::read_view::end_of_prefix;
 use crate::outcome::Outcome;
 
+/// The keys of [`Space::SYSTEM`] with this prefix describe the keys of space 0, as the definitions
+/// of search indexes do. An op that clears space 0 removes them too.
+pub const SCHEMA_PREFIX: &[u8] = b"schema:";
+const SCHEMAS_SINCE: u16 = 6;
+
 impl Applying<'_> {
+    pub(super) fn drop_schemas(&mut self) {
+        if self.level() < SCHEMAS_SINCE {
+            return;
+        }
+        self.in_space(Space::SYSTEM, |entry| {
+            let end = end_of_prefix(SCHEMA_PREFIX);
+            let names = entry.store.stored_range(SCHEMA_PREFIX, end.as_deref()).map(|(name, _)| name.to_vec());
+            for name in names.collect::<Vec<_>>() {
+                entry.remove(&name, &[]);
+            }
+        });
+    }
+
     pub(crate) fn clear_all(&mut self) -> Outcome {
         self.drop_parked(|_| true);
+        self.drop_schemas();
         let spaces: Vec<Space> = self.store.spaces().map(|(space, _)| space).collect();
         for space in spaces.into_iter().filter(|space| *space != Space::SYSTEM) {
             self.in_space(space, |entry| entry.store.clear());
