@@ -5,6 +5,7 @@
 #![forbid(unsafe_code)]
 
 pub mod blocking;
+pub mod earth;
 pub mod glob;
 pub mod hex;
 pub mod home;

@@ -6,9 +6,10 @@
 
 use std::ops::{Bound, Range};
 
+use kv_node_util::earth::{EARTH_RADIUS_M, RADIANS_PER_DEGREE, distance_along_meridian_m};
 use kv_store::{Score, SortedRange, SortedSetRef};
 
-use super::cell::{Cell, EARTH_RADIUS_M, Point, RADIANS_PER_DEGREE, STEP_MAX};
+use super::cell::{Cell, Point, STEP_MAX};
 
 /// Half of the equator in the Web Mercator projection.
 const HALF_EQUATOR_M: f64 = 20_037_726.37;
@@ -62,7 +63,8 @@ impl Area {
             Shape::Circle { radius } => Some(self.center.distance_m(point)).filter(|m| *m <= radius * self.unit_m),
             Shape::Box { width, height } => {
                 let abreast = Point { longitude: self.center.longitude, ..point };
-                let is_within = point.distance_along_meridian_m(self.center) <= height * self.unit_m / 2.0
+                let is_within = distance_along_meridian_m(point.latitude, self.center.latitude)
+                    <= height * self.unit_m / 2.0
                     && point.distance_m(abreast) <= width * self.unit_m / 2.0;
                 is_within.then(|| self.center.distance_m(point))
             }

@@ -8,15 +8,10 @@
 
 use std::ops::Range;
 
+use kv_node_util::earth::{self, LATITUDE_MAX, LONGITUDE_MAX};
 use kv_store::Score;
 
 pub(super) const STEP_MAX: u32 = 26;
-pub(super) const EARTH_RADIUS_M: f64 = 6_372_797.560_856;
-pub(super) const RADIANS_PER_DEGREE: f64 = std::f64::consts::PI / 180.0;
-
-const LONGITUDE_MAX: f64 = 180.0;
-/// The limit of the Web Mercator projection.
-const LATITUDE_MAX: f64 = 85.051_128_78;
 
 /// A position, in degrees.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -60,22 +55,8 @@ impl Point {
         (1..=10).map(|place| char::from(DIGITS[(hash >> (52 - 5 * place)) as usize & 31])).chain(['0']).collect()
     }
 
-    /// The great-circle distance, by the haversine formula.
     pub(super) fn distance_m(self, other: Point) -> f64 {
-        let across = ((other.longitude * RADIANS_PER_DEGREE - self.longitude * RADIANS_PER_DEGREE) / 2.0).sin();
-        if across == 0.0 {
-            return self.distance_along_meridian_m(other);
-        }
-        let from = self.latitude * RADIANS_PER_DEGREE;
-        let to = other.latitude * RADIANS_PER_DEGREE;
-        let along = ((to - from) / 2.0).sin();
-        let haversine = along * along + from.cos() * to.cos() * across * across;
-        // Rounding can take it above 1 for opposite points.
-        2.0 * EARTH_RADIUS_M * haversine.min(1.0).sqrt().asin()
-    }
-
-    pub(super) fn distance_along_meridian_m(self, other: Point) -> f64 {
-        EARTH_RADIUS_M * (other.latitude * RADIANS_PER_DEGREE - self.latitude * RADIANS_PER_DEGREE).abs()
+        earth::distance_m([self.longitude, self.latitude], [other.longitude, other.latitude])
     }
 }
 

@@ -7,6 +7,7 @@ pub(super) mod search;
 
 use bytes::Bytes;
 use kv_node_resp::Frame;
+use kv_node_util::earth;
 use kv_store::{Outcome, ScoreCondition, SortedSetOp, SortedSetRef};
 
 use self::cell::Point;
@@ -138,11 +139,7 @@ fn point(longitude: &[u8], latitude: &[u8]) -> Result<Point, CommandError> {
 }
 
 fn unit_m(unit: &[u8]) -> Result<f64, CommandError> {
-    let units = [("m", 1.0), ("km", 1000.0), ("ft", 0.3048), ("mi", 1609.34)];
-    let named = units.into_iter().find(|(name, _)| unit.eq_ignore_ascii_case(name.as_bytes()));
-    named
-        .map(|(_, meters)| meters)
-        .ok_or(CommandError::other("ERR unsupported unit provided. please use M, KM, FT, MI"))
+    earth::unit_m(unit).ok_or(CommandError::other("ERR unsupported unit provided. please use M, KM, FT, MI"))
 }
 
 /// With four decimals. Redis scales it before it rounds.

@@ -1,6 +1,8 @@
 //! The area of Valkey's `BYPOLYGON`. Its edges are straight in longitude and latitude.
 
-use super::cell::{Point, RADIANS_PER_DEGREE};
+use kv_node_util::earth::RADIANS_PER_DEGREE;
+
+use super::cell::Point;
 use super::point;
 use crate::command::args::Arguments;
 use crate::spec::CommandError;
