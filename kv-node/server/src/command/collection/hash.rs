@@ -9,7 +9,7 @@ use super::{COUNT, KEY, LINEAR, PER_ELEMENT, PER_RANGE, RANDOM, UNORDERED, bulk,
 use crate::command::read::TOO_MANY_ELEMENTS;
 use crate::command::string::numbers::{OUT_OF_RANGE, decimal};
 use crate::command::table::Command;
-use crate::command::{Action, integer};
+use crate::command::{Action, CountedView, integer};
 use crate::node::client::Client;
 use crate::node::replication::errors::reply_to_write;
 use crate::spec::flags::{READ, READ_FAST, REMOVE_FAST, WRITE_FAST};
@@ -291,4 +291,9 @@ fn random_fields(client: &mut Client, request: &[Bytes]) -> Result<Action, Comma
         let by_rank = hash.by_rank();
         Ok(Sample::reply(sample, hash.len(), |rank| by_rank(rank).map(|(field, value)| (bulk(field), bulk(value)))))
     })
+}
+
+/// The value of a field; `None` also if the key has another type.
+pub(in crate::command) fn field_of<'a>(view: &'a CountedView<'_>, key: &[u8], field: &[u8]) -> Option<&'a [u8]> {
+    HashRef::of(view.get(key)).ok()?.get(field)
 }

@@ -5,9 +5,10 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use kv_node_resp::{Frame, parse_integer};
-use kv_store::{End, HashRef, Kind, ListOp, ListRef, OP_KEYS_MAX, Origin, Score, SetRef, SortedSetRef, WrongType};
+use kv_store::{End, Kind, ListOp, ListRef, OP_KEYS_MAX, Origin, Score, SetRef, SortedSetRef, WrongType};
 
 use crate::command::args::Arguments;
+use crate::command::collection::hash::field_of;
 use crate::command::collection::{KEY, bulk, cost_of, parse_score};
 use crate::command::read::TOO_MANY_ELEMENTS;
 use crate::command::table::Command;
@@ -213,8 +214,6 @@ fn look_up<'a>(view: &'a CountedView<'_>, pattern: &[u8], element: &'a [u8]) -> 
     let after = &pattern[star + 1..];
     match after.windows(2).position(|two| two == b"->").filter(|arrow| arrow + 2 < after.len()) {
         None => Some(view.string(&[before, element, after].concat()).ok()??.value),
-        Some(arrow) => {
-            HashRef::of(view.get(&[before, element, &after[..arrow]].concat())).ok()?.get(&after[arrow + 2..])
-        }
+        Some(arrow) => field_of(view, &[before, element, &after[..arrow]].concat(), &after[arrow + 2..]),
     }
 }
