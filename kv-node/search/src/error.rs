@@ -26,3 +26,8 @@ pub(crate) fn mistake(text: impl Into<String>) -> SearchError {
 pub(crate) fn shown(text: &[u8]) -> String {
     String::from_utf8_lossy(&text[..text.len().min(SHOWN_BYTES_MAX)]).into_owned()
 }
+
+/// The error for something that Redis has, or that nobody has.
+pub(crate) fn unsupported(kind: &str, name: &[u8]) -> SearchError {
+    mistake(format!("the {kind} '{}' is not supported", shown(name)))
+}

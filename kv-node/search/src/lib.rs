@@ -1,10 +1,47 @@
-//! JSONPath.
+//! JSONPath, and the search of hashes and JSON documents.
 //!
 //! This crate is internal to kv-node. Any release may change or remove any of its items.
+//!
+//! A search is a function of a read view, a [`Definition`] and a request. It reads every key under
+//! the prefixes of the definition, so its result is as current as the view. The crate knows no
+//! sockets, no replication and no users.
+//!
+//! ```text
+//! request -> options, query -> scan -> hits -> search:    sort, page, fields -> reply
+//!                               ^          `-> aggregate: rows, steps        -> reply
+//! view, definition -> documents'
+//! ```
 
 #![forbid(unsafe_code)]
 
+mod aggregate;
+mod best;
+mod budget;
+pub mod catalog;
+mod definition;
+mod document;
 mod error;
+mod geo;
+mod info;
+mod options;
 pub mod path;
+mod query;
+mod reader;
+mod reply;
+mod scan;
+mod scoring;
+mod search;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+#[cfg(test)]
+mod tests;
+mod text;
+mod value;
+mod vector;
+mod words;
 
+pub use aggregate::{Paging, Rows};
+pub use budget::Limits;
+pub use definition::Definition;
 pub use error::SearchError;
+pub use scan::Index;

@@ -30,7 +30,7 @@ pub const NAME_TOO_LONG: &str = "ERR the name of a JSON member exceeds the limit
 
 /// Most bytes of a compiled regular expression. Matching takes time in proportion to this and to
 /// the length of the text.
-const PATTERN_BYTES_MAX: usize = 1 << 20;
+pub(crate) const PATTERN_BYTES_MAX: usize = 1 << 20;
 
 /// A parsed path.
 #[derive(Debug)]

@@ -39,6 +39,10 @@ impl Budget {
     pub fn for_documents_of(bytes: u64) -> Budget {
         Budget(VISITS_COUNT_MIN + VISITS_PER_BYTE * bytes)
     }
+
+    pub(crate) fn left_count(&self) -> u64 {
+        self.0
+    }
 }
 
 /// A value that a path selects.

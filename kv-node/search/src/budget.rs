@@ -1,0 +1,74 @@
+//! The time and memory of one request. A request that exceeds either fails as a whole.
+
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+
+use crate::error::{Result, SearchError};
+
+/// The clock is read after so many steps. A step is a few nanoseconds of work.
+const STEPS_PER_CHECK: usize = 1 << 14;
+
+const TOO_LONG: SearchError = SearchError::Limit(
+    "ERR Timeout limit was reached: the search has no result; give it a longer TIMEOUT, or give its index a narrower \
+     PREFIX",
+);
+pub(crate) const TOO_LARGE: SearchError = SearchError::Limit(
+    "ERR the search exceeds the memory limit of a request (--max-request-memory): ask for fewer results or fields",
+);
+
+/// What a request may take.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// The time of a request without `TIMEOUT`.
+    pub time_default: Duration,
+    /// The time of a request with a longer `TIMEOUT`, or with `TIMEOUT 0`.
+    pub time_max: Duration,
+    /// The memory for intermediate results and the reply.
+    pub bytes_max: usize,
+}
+
+pub(crate) struct Budget {
+    deadline: Instant,
+    steps_count: Cell<usize>,
+    left_bytes: Cell<usize>,
+}
+
+impl Budget {
+    pub(crate) fn new(limits: Limits, timeout: Option<Duration>) -> Budget {
+        let time = match timeout {
+            None => limits.time_default,
+            Some(Duration::ZERO) => limits.time_max,
+            Some(timeout) => timeout.min(limits.time_max),
+        };
+        Budget { deadline: Instant::now() + time, steps_count: Cell::new(0), left_bytes: Cell::new(limits.bytes_max) }
+    }
+
+    pub(crate) fn spend(&self, steps_count: usize) -> Result {
+        let total = self.steps_count.get().saturating_add(steps_count);
+        if total < STEPS_PER_CHECK {
+            self.steps_count.set(total);
+            return Ok(());
+        }
+        self.steps_count.set(0);
+        if Instant::now() < self.deadline { Ok(()) } else { Err(TOO_LONG) }
+    }
+
+    pub(crate) fn left_bytes(&self) -> usize {
+        self.left_bytes.get()
+    }
+
+    /// Checks that there is room for something that is dropped at once.
+    pub(crate) fn check_room(&self, bytes: usize) -> Result {
+        if bytes <= self.left_bytes() { self.spend(bytes / 16) } else { Err(TOO_LARGE) }
+    }
+
+    pub(crate) fn hold(&self, bytes: usize) -> Result {
+        self.check_room(bytes)?;
+        self.left_bytes.set(self.left_bytes() - bytes);
+        Ok(())
+    }
+
+    pub(crate) fn release(&self, bytes: usize) {
+        self.left_bytes.set(self.left_bytes() + bytes);
+    }
+}

@@ -1,0 +1,83 @@
+//! The words in the text fields of one document.
+
+use std::ops::Range;
+
+use super::Word;
+use crate::budget::Budget;
+use crate::definition::{Definition, FieldKind, Flag};
+use crate::document::Document;
+use crate::error::Result;
+use crate::text::{for_each_word, is_form_of};
+
+/// So many positions lie between two values of a field, so that no phrase spans them.
+const GAP_COUNT: usize = 100;
+
+#[derive(Default)]
+pub(crate) struct Tokens {
+    /// The words in lower case, one after the other.
+    text: Vec<u8>,
+    all: Vec<Token>,
+    /// The sum of the weights of all tokens.
+    pub(crate) length: f64,
+}
+
+pub(crate) struct Token {
+    bytes: Range<usize>,
+    pub(super) field: usize,
+    /// Stop words have none, and the count goes on from one field to the next.
+    pub(super) position: usize,
+    pub(super) weight: f64,
+    is_stemmed: bool,
+}
+
+/// What has a frequency of its own in scores: a word, or all other forms of a stem.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Term {
+    Word(Vec<u8>),
+    Forms(Vec<u8>),
+}
+
+impl Tokens {
+    pub(crate) fn of(document: &Document<'_>, definition: &Definition, budget: &Budget) -> Result<Tokens> {
+        let mut tokens = Tokens::default();
+        let mut position = 0;
+        for (at, field) in definition.fields.iter().enumerate().filter(|(_, field)| field.has_words()) {
+            let FieldKind::Text { weight } = field.kind else { continue };
+            let is_stemmed = !field.has(Flag::NoStem);
+            for (rank, value) in document.scalars(&field.source, budget)?.into_iter().enumerate() {
+                let text = value.text().unwrap_or_default();
+                // A word and its separator take at least two bytes.
+                let count_max = tokens.all.len() + text.len().div_ceil(2);
+                budget.check_room(count_max * size_of::<Token>())?;
+                position += if rank > 0 { GAP_COUNT } else { 0 };
+                for_each_word(&text, |word| {
+                    if !definition.is_stop_word(word) {
+                        let bytes = tokens.text.len()..tokens.text.len() + word.len();
+                        tokens.text.extend_from_slice(word);
+                        tokens.all.push(Token { bytes, field: at, position, weight, is_stemmed });
+                        tokens.length += weight;
+                        position += 1;
+                    }
+                });
+            }
+        }
+        Ok(tokens)
+    }
+
+    /// Visits each token that a word of the query finds in any field, with its term. A token can
+    /// have two terms: itself, and the forms of its stem.
+    pub(crate) fn find(&self, word: &Word, budget: &Budget, mut visit: impl FnMut(&Token, Term)) -> Result {
+        for token in &self.all {
+            let text = &self.text[token.bytes.clone()];
+            budget.spend(1 + text.len() * word.pattern.steps_count())?;
+            let stem = word.stem.as_ref().filter(|_| token.is_stemmed);
+            if word.pattern.matches(text) || stem.is_some_and(|stem| stem == text) {
+                visit(token, Term::Word(text.into()));
+            }
+            if let Some(stem) = stem.filter(|stem| is_form_of(text, stem)) {
+                visit(token, Term::Forms(stem.clone()));
+            }
+        }
+        Ok(())
+    }
+}

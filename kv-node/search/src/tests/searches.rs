@@ -1,0 +1,113 @@
+//! The order and the content of the replies of `FT.SEARCH` and `FT.INFO`.
+
+use kv_node_resp::Protocol;
+
+use super::{Bench, shown, words};
+use crate::Definition;
+
+#[test]
+fn pages_are_sorted_and_ties_break_by_key() {
+    let documents = ["d n 10 t b", "c n 9 t C", "b n 9 t a", "a t D"];
+    let bench = Bench::new("SCHEMA n NUMERIC t TEXT SORTABLE t AS raw TEXT", &documents);
+    assert_eq!(bench.search("* NOCONTENT"), "[4 a b c d]");
+    assert_eq!(bench.search("* SORTBY n RETURN 0"), "[4 b c d a]");
+    assert_eq!(bench.search("* SORTBY n DESC NOCONTENT"), "[4 d b c a]");
+    assert_eq!(bench.search("* SORTBY t LIMIT 1 2 RETURN 4 t AS u none"), "[4 d {u=b} c {u=C}]");
+    assert_eq!(bench.search("* SORTBY raw LIMIT 0 1"), "[4 c {raw=C n=9 t=C}]");
+    assert_eq!(bench.search("* LIMIT 0 0"), "[4]");
+    assert_eq!(bench.search("* SORTBY x"), "ERR Property `x` not loaded nor in schema");
+
+    let many: Vec<String> = (0..500).map(|at| format!("k{at:03} n {}", at * 7 % 100)).collect();
+    let bench = Bench::new("SCHEMA n NUMERIC", &many.iter().map(String::as_str).collect::<Vec<_>>());
+    assert_eq!(bench.search("* SORTBY n DESC LIMIT 3 3 NOCONTENT"), "[500 k357 k457 k014]");
+}
+
+#[test]
+fn scores_are_those_of_bm25() {
+    let scores = |bench: &Bench, query: &str| {
+        let reply = bench.search(&format!("'{query}' WITHSCORES NOCONTENT DIALECT 2"));
+        let rounded = |word: &str| word.parse::<f64>().map_or(word.to_owned(), |score| format!("{score:.3}"));
+        reply.trim_end_matches(']').split(' ').skip(1).map(rounded).collect::<Vec<_>>().join(" ")
+    };
+    // ln(1.2) for the word that both have, and ln(2) for the other.
+    let bench = Bench::new("SCHEMA t TEXT", &["a t 'foo baz'", "b t 'foo bar'"]);
+    assert_eq!(scores(&bench, "foo ~bar"), "b 0.875 a 0.182");
+    assert_eq!(scores(&bench, "bar | baz=>{$weight:2}"), "a 1.386 b 0.693");
+    // The lengths are 4 and 2, and the frequencies 3 and 1.
+    let bench = Bench::new("SCHEMA t TEXT WEIGHT 3 u TEXT", &["a t foo u bar", "b u 'foo bar'"]);
+    assert_eq!(scores(&bench, "foo"), "a 0.267 b 0.211");
+}
+
+#[test]
+fn the_nearest_vectors_are_exact_for_each_metric() {
+    let documents =
+        [r#"a {"v":[1,0],"g":"x"}"#, r#"b {"v":[3,4],"g":"y"}"#, r#"c {"v":[0,2],"g":"y"}"#, r#"d {"v":[1]}"#];
+    let bench = |metric: &str| {
+        let schema =
+            format!("ON JSON SCHEMA $.g AS g TAG $.v AS v VECTOR HNSW 6 TYPE INT8 DIM 2 DISTANCE_METRIC {metric}");
+        Bench::new(&schema, &documents)
+    };
+    let ask = |metric, query: &str| {
+        bench(metric).search(&format!(r#"'{query}' RETURN 1 d PARAMS 4 k 2 q "\x00\x01" DIALECT 2"#))
+    };
+    assert_eq!(ask("L2", "*=>[KNN $k @v $q AS d]"), "[2 c {d=1} a {d=2}]");
+    assert_eq!(ask("IP", "*=>[KNN 9 @v $q EF_RUNTIME 1]=>{$YIELD_DISTANCE_AS: d}"), "[3 b {d=-3} c {d=-1} a {d=1}]");
+    assert_eq!(ask("COSINE", "(@g:{y})=>[KNN 9 @v $q AS d]"), "[2 c {d=0} b {d=0.20000000298}]");
+    assert_eq!(ask("L2", "(@g:{x})=>[KNN 1 @v $q AS d]"), "[1 a {d=2}]");
+    assert_eq!(ask("COSINE", "@v:[VECTOR_RANGE 0.2 $q]"), "[2 b {} c {}]");
+    assert_eq!(ask("L2", "@g:{y} | @v:[VECTOR_RANGE 1 $q]=>{$yield_distance_as:d}"), "[2 b {} c {d=1}]");
+    assert!(ask("L2", "*=>[KNN 1 @v $k]").contains("blob size (1) does not match index's expected size (2)"));
+}
+
+#[test]
+fn json_is_returned_whole_or_by_path() {
+    let bench =
+        Bench::new("ON JSON SCHEMA $.n AS n NUMERIC", &[r#"a {"n":1735689600.123456,"o":{"s":"x"},"l":[7,8]}"#]);
+    assert_eq!(
+        bench.search("* RETURN 7 n $.o $.o.s AS s $.l[*] l"),
+        r#"[1 a {n=1735689600.123456 $.o={"s":"x"} s=x $.l[*]=7}]"#
+    );
+    assert_eq!(bench.search("*"), r#"[1 a {$={"n":1735689600.123456,"o":{"s":"x"},"l":[7,8]}}]"#);
+    assert_eq!(
+        shown(bench.index().search(&words("* WITHSCORES RETURN 1 $.l"), Protocol::Resp3)),
+        "{attributes=[] format=STRING results=[{id=a score=1 extra_attributes={$.l=[7,8]} values=[]}] total_results=1 \
+         warning=[]}"
+    );
+}
+
+#[test]
+fn info_has_the_schema_and_names_a_document_that_does_not_fit() {
+    let schema = "PREFIX 1 k STOPWORDS 0 SCHEMA t AS u text nostem weight 2 sortable n NUMERIC \
+                  v VECTOR HNSW 8 DIM 2 M 4 TYPE float16 DISTANCE_METRIC ip";
+    let bench = Bench::new(schema, &["k1 n 1", "k2 n x"]);
+    assert_eq!(
+        shown(bench.index().info(Protocol::Resp2)),
+        "{index_name=i index_options=[] index_definition={key_type=HASH prefixes=[k] default_score=1} attributes=[\
+         [identifier t attribute u type TEXT WEIGHT 2 SORTABLE NOSTEM] [identifier n attribute n type NUMERIC] \
+         [identifier v attribute v type VECTOR algorithm HNSW data_type FLOAT16 dim 2 distance_metric IP M 4 \
+         ef_construction 200]] num_docs=1 hash_indexing_failures=1 indexing=0 percent_indexed=1 stopwords_list=[] \
+         Index Errors={indexing failures=1 last indexing error=the value of 'n' is no valid NUMERIC \
+         last indexing error key=k2}}"
+    );
+    assert!(shown(bench.index().info(Protocol::Resp3)).contains("type=TEXT WEIGHT=2 flags=[SORTABLE NOSTEM]}"));
+}
+
+#[test]
+fn an_option_that_is_not_supported_is_named() {
+    for (schema, named) in [
+        ("FILTER @n>1 SCHEMA n NUMERIC", "FILTER"),
+        ("skipinitialscan SCHEMA n NUMERIC", "skipinitialscan"),
+        ("LANGUAGE german SCHEMA t TEXT", "german"),
+        ("SCHEMA t TEXT PHONETIC dm:en", "PHONETIC"),
+        ("SCHEMA s GEOSHAPE", "GEOSHAPE"),
+        ("SCHEMA v VECTOR SVS-VAMANA 0", "SVS-VAMANA"),
+    ] {
+        let error = Definition::parse(b"i", &words(schema)).unwrap_err().to_string();
+        assert!(error.ends_with(&format!("'{named}' is not supported")), "{error}");
+    }
+    let bench = Bench::new("SCHEMA t TEXT", &[]);
+    assert_eq!(bench.search("x SCORER TFIDF SORTBY t"), "[0]", "no result depends on the scorer");
+    for (options, named) in [("HIGHLIGHT", "HIGHLIGHT"), ("SCORER TFIDF", "TFIDF"), ("DIALECT 3", "3")] {
+        assert!(bench.search(&format!("x {options}")).ends_with(&format!("'{named}' is not supported")));
+    }
+}

@@ -1,0 +1,173 @@
+//! Vectors and their distances.
+//!
+//! A sum has a fixed number of lanes, which are added up in a fixed order. The compiler can then
+//! use any vector instructions, and every CPU gets the same bits.
+
+use std::ops::{Add, Mul, Sub};
+
+const LANES_COUNT: usize = 16;
+
+/// How a number of a vector is encoded, always little-endian.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Element {
+    Float32,
+    Float64,
+    Float16,
+    BFloat16,
+    Int8,
+    UInt8,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Metric {
+    /// The square of the Euclidean distance.
+    L2,
+    /// One minus the inner product.
+    InnerProduct,
+    /// One minus the cosine of the angle.
+    Cosine,
+}
+
+/// What the vectors of a field have in common.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Shape {
+    pub(crate) element: Element,
+    pub(crate) dimensions_count: usize,
+    pub(crate) metric: Metric,
+}
+
+/// Only `FLOAT64` is computed in double precision.
+#[derive(Debug)]
+pub(crate) enum Vector {
+    Single(Vec<f32>),
+    Double(Vec<f64>),
+}
+
+impl Element {
+    pub(crate) const NAMES: [(&str, Element); 6] = [
+        ("FLOAT32", Element::Float32),
+        ("FLOAT64", Element::Float64),
+        ("FLOAT16", Element::Float16),
+        ("BFLOAT16", Element::BFloat16),
+        ("INT8", Element::Int8),
+        ("UINT8", Element::UInt8),
+    ];
+
+    fn bytes(self) -> usize {
+        match self {
+            Element::Float64 => 8,
+            Element::Float32 => 4,
+            Element::Float16 | Element::BFloat16 => 2,
+            Element::Int8 | Element::UInt8 => 1,
+        }
+    }
+}
+
+impl Metric {
+    pub(crate) const NAMES: [(&str, Metric); 3] =
+        [("L2", Metric::L2), ("IP", Metric::InnerProduct), ("COSINE", Metric::Cosine)];
+
+    /// The vectors must have the same shape.
+    pub(crate) fn distance(self, a: &Vector, b: &Vector) -> f64 {
+        match (a, b) {
+            (Vector::Single(a), Vector::Single(b)) => f64::from(self.between(a, b) as f32),
+            (Vector::Double(a), Vector::Double(b)) => self.between(a, b),
+            _ => unreachable!("the vectors of a field have one precision"),
+        }
+    }
+
+    fn between<T: Float>(self, a: &[T], b: &[T]) -> f64 {
+        let product = |a: &[T], b: &[T]| sum(a, b, |a, b| a * b);
+        match self {
+            Metric::L2 => sum(a, b, |a, b| (a - b) * (a - b)),
+            Metric::InnerProduct => 1.0 - product(a, b),
+            Metric::Cosine => 1.0 - (product(a, b) / (product(a, a) * product(b, b)).sqrt()).clamp(-1.0, 1.0),
+        }
+    }
+}
+
+impl Shape {
+    pub(crate) fn bytes(self) -> usize {
+        self.dimensions_count * self.element.bytes()
+    }
+
+    /// `None` if the bytes have another length.
+    pub(crate) fn decode(self, bytes: &[u8]) -> Option<Vector> {
+        fn all<const N: usize, T>(bytes: &[u8], decode: impl Fn([u8; N]) -> T) -> Vec<T> {
+            bytes.as_chunks().0.iter().map(|number| decode(*number)).collect()
+        }
+        (bytes.len() == self.bytes()).then(|| match self.element {
+            Element::Float64 => Vector::Double(all(bytes, f64::from_le_bytes)),
+            Element::Float32 => Vector::Single(all(bytes, f32::from_le_bytes)),
+            Element::Float16 => Vector::Single(all(bytes, |number| widen(u16::from_le_bytes(number)))),
+            Element::BFloat16 => Vector::Single(all(bytes, |[low, high]| f32::from_le_bytes([0, 0, low, high]))),
+            Element::Int8 => Vector::Single(all(bytes, |[byte]| byte.cast_signed().into())),
+            Element::UInt8 => Vector::Single(all(bytes, |[byte]| byte.into())),
+        })
+    }
+
+    /// `None` if there are too many or too few numbers.
+    pub(crate) fn of_numbers(self, numbers: Vec<f64>) -> Option<Vector> {
+        (numbers.len() == self.dimensions_count).then(|| match self.element {
+            Element::Float64 => Vector::Double(numbers),
+            _ => Vector::Single(numbers.into_iter().map(|number| number as f32).collect()),
+        })
+    }
+}
+
+trait Float: Copy + Default + Add<Output = Self> + Sub<Output = Self> + Mul<Output = Self> + Into<f64> {}
+
+impl Float for f32 {}
+
+impl Float for f64 {}
+
+/// The sum of a term for each dimension.
+fn sum<T: Float>(a: &[T], b: &[T], term: impl Fn(T, T) -> T) -> f64 {
+    let (a_blocks, a_rest) = a.as_chunks::<LANES_COUNT>();
+    let (b_blocks, b_rest) = b.as_chunks::<LANES_COUNT>();
+    let mut lanes = [T::default(); LANES_COUNT];
+    for (a, b) in a_blocks.iter().zip(b_blocks) {
+        for at in 0..LANES_COUNT {
+            lanes[at] = lanes[at] + term(a[at], b[at]);
+        }
+    }
+    let rest = a_rest.iter().zip(b_rest).map(|(a, b)| term(*a, *b));
+    lanes.into_iter().chain(rest).map(Into::into).sum()
+}
+
+/// Converts a number of IEEE 754's half precision.
+fn widen(bits: u16) -> f32 {
+    const EXPONENT: u16 = 0x7c00;
+    /// 2 to the power of the difference between the biases of the two exponents.
+    const RESCALE: f32 = f32::from_bits((127 + 112) << 23);
+    let shifted = u32::from(bits & 0x7fff) << 13;
+    let magnitude = match bits & EXPONENT {
+        EXPONENT => f32::from_bits(shifted | f32::INFINITY.to_bits()),
+        _ => f32::from_bits(shifted) * RESCALE,
+    };
+    if bits >> 15 == 0 { magnitude } else { -magnitude }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn half_precision_is_widened_exactly() {
+        let bits = [0x3c00, 0xc000, 0x7bff, 0x0001, 0x3555, 0xfc00];
+        assert_eq!(bits.map(widen), [1.0, -2.0, 65504.0, 1.0 / 16_777_216.0, 1365.0 / 4096.0, f32::NEG_INFINITY]);
+        assert!(widen(0x7e00).is_nan());
+    }
+
+    proptest! {
+        /// Small integers have exact sums in any order.
+        #[test]
+        fn lanes_add_up_every_dimension_once(pairs in prop::collection::vec((-99i16..99, -99i16..99), 0..70)) {
+            let (a, b): (Vec<f32>, Vec<f32>) = pairs.iter().map(|(a, b)| (f32::from(*a), f32::from(*b))).unzip();
+            let squares: f64 = pairs.iter().map(|(a, b)| f64::from(a - b).powi(2)).sum();
+            prop_assert_eq!(Metric::L2.distance(&Vector::Single(a), &Vector::Single(b)), squares);
+        }
+    }
+}
