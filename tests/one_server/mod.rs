@@ -6,6 +6,7 @@ mod eviction;
 mod json;
 mod messages;
 mod queues;
+mod search;
 mod watches;
 
 use std::collections::BTreeSet;

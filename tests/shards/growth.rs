@@ -89,6 +89,9 @@ fn an_unsharded_cluster_grows_into_shards_and_shrinks_back_under_load() {
     cluster.expect_refusal("shard rebalance --yes", &["move or delete them first"]);
     assert!(cluster.ask(0, 0, "KV.SHARD MOVE 1 2").contains("must be confirmed"));
     assert_eq!(shown(&mut selected, "DEL other"), ":1");
+    assert_eq!(cluster.ask(0, 0, "FT.CREATE index SCHEMA t TEXT"), "+OK");
+    cluster.expect_refusal("shard rebalance --yes", &["the search index 'index' exists"]);
+    assert_eq!(cluster.ask(0, 0, "FT.DROPINDEX index"), "+OK");
 
     cluster.wait_until_complete();
     let writer = cluster.start_writer();
@@ -100,6 +103,7 @@ fn an_unsharded_cluster_grows_into_shards_and_shrinks_back_under_load() {
     cluster.command("shard rebalance --yes");
     assert!(worker.join().expect("it has ended").starts_with("-CROSSSLOT"));
     assert!(cluster.ask(0, 0, "MSET a:1 1 b:1 2").starts_with("-CROSSSLOT"));
+    assert!(cluster.ask(0, 0, "FT.SEARCH index *").contains("not available on a sharded cluster"));
     assert!(shown(&mut selected, "SET b 1").contains("only database 0"));
     cluster.expect_soon(0, 0, "HELLO 2", "cluster");
     cluster.expect_soon(0, 0, &format!("SCARD {}", KEYS[2]), "-MOVED");

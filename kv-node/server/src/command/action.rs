@@ -178,6 +178,12 @@ impl Action {
         Action::Derive(Box::new(Derive { read, write: Box::new(write) }))
     }
 
+    /// Notes that a [`Derive`] reads the search index that its request names.
+    pub(super) fn of_index(self) -> Action {
+        let Action::Derive(derive) = self else { return self };
+        Action::Derive(Box::new(Derive { read: derive.read.of_index(), ..*derive }))
+    }
+
     /// The ops of a [`Derive`] on the keys of `space`.
     pub(super) fn encode_all<'a>(
         space: Space,

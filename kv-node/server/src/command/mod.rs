@@ -23,6 +23,7 @@ mod pubsub;
 pub(crate) mod read;
 mod read_only;
 mod scripting;
+mod search;
 mod server;
 pub(crate) mod slots;
 mod stream;

@@ -11,6 +11,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use kv_node_resp::Frame;
+use kv_node_search::catalog::key_of;
 use kv_node_util::blocking::block;
 use kv_store::{Failure, Kind, Op, Outcome, ReadView, Space, StoredValueRef, WrongType};
 
@@ -165,6 +166,8 @@ enum Extent {
     Elements,
     /// The read needs more than the keys that its request names.
     State,
+    /// The whole database, and the definition of the search index in the first argument.
+    Index,
 }
 
 impl Read {
@@ -238,6 +241,16 @@ impl Read {
         Read { extent: Extent::State, ..self }
     }
 
+    /// A read of the search index that its request names.
+    pub(super) fn of_index(self) -> Read {
+        Read { extent: Extent::Index, ..self }
+    }
+
+    /// The key of the system space that it reads beside the keys of its database, if any.
+    pub(crate) fn system_key(&self, request: Request<'_>) -> Option<Bytes> {
+        request.args.get(1).filter(|_| self.extent == Extent::Index).map(|name| key_of(name).into())
+    }
+
     /// A read whose reply depends on the time.
     pub(super) fn timed(self) -> Read {
         Read { tells_time: true, ..self }
@@ -245,7 +258,7 @@ impl Read {
 
     /// The keys that it reads; `None` if its request does not name them.
     pub(crate) fn keys(&self, request: Request<'_>) -> Option<Vec<Bytes>> {
-        request.keys().filter(|_| self.extent != Extent::State)
+        request.keys().filter(|_| !matches!(self.extent, Extent::State | Extent::Index))
     }
 
     /// Reads the state, and returns the reply.
@@ -278,7 +291,7 @@ impl LoggedRead {
         let get = |key| match self.read.extent {
             Extent::Part(first, last) => Op::GetRange { key, first, last },
             Extent::Values => Op::Get { key },
-            Extent::Elements | Extent::State => Op::GetElements { key },
+            Extent::Elements | Extent::State | Extent::Index => Op::GetElements { key },
         };
         let clock = self.read.tells_time.then_some(Op::Clock);
         self.keys.iter().map(move |key| get(key).in_space(self.read.space)).chain(clock)

@@ -12,7 +12,9 @@ use super::generic::{dump, expiry, keyspace, migrate, object, restore, sort};
 use super::kv::{admin, backup, import, members, rehash, skip, watch};
 use super::server::{acl, command_info, config, info, process, replicas, saving, sentinel, slow, sync};
 use super::string::{self, bitfield, bits, conditional, lcs, numbers, put};
-use super::{Action, Handler, cluster, function, geo, hyperloglog, json, pubsub, scripting, stream, transaction};
+use super::{
+    Action, Handler, cluster, function, geo, hyperloglog, json, pubsub, scripting, search, stream, transaction,
+};
 use crate::node::client::Client;
 use crate::spec::keys::{Keys, Reach};
 use crate::spec::{Catalog, CommandError, Flags, Group, Handling, Spec};
@@ -93,6 +95,7 @@ static FAMILIES: &[&[Command]] = &[
     hyperloglog::COMMANDS,
     json::reads::COMMANDS,
     json::writes::COMMANDS,
+    search::COMMANDS,
     admin::COMMANDS,
     backup::COMMANDS,
     import::COMMANDS,

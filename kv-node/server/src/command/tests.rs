@@ -16,6 +16,7 @@ mod recipes;
 mod refusals;
 mod replies;
 mod scripts;
+mod search;
 mod server;
 mod strings;
 mod transactions;

@@ -333,6 +333,9 @@ impl OnDraft<'_> {
             Some(keys) => keys.into_iter().for_each(|key| draft.read(read.space, key)),
             None => draft.read_all(read.space),
         }
+        if let Some(key) = read.system_key(request) {
+            draft.read(Space::SYSTEM, key);
+        }
         if let Some(preparation) = read.preparation.take().filter(|_| draft.waited < WAIT_TIME_MAX) {
             let started = Instant::now();
             Handle::current().block_on(preparation);

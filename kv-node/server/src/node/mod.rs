@@ -46,6 +46,7 @@ use tokio::sync::Semaphore;
 use self::access::Access;
 use self::blocking::parking::Parking;
 use self::blocking::waiters::Waiters;
+use self::clients::aggregations::Aggregations;
 use self::clients::buffers::Buffers;
 use self::clients::connections::Connections;
 use self::clients::cursors::Cursors;
@@ -126,6 +127,7 @@ pub struct Node {
     pub(crate) monitors: Arc<Monitors>,
     pub(crate) pause: Pause,
     pub(crate) cursors: Cursors,
+    pub(crate) aggregations: Aggregations,
     /// One permit for each client that may still connect.
     pub(crate) client_permits: Arc<Semaphore>,
     /// One permit for each backup that clients may still begin.
@@ -188,6 +190,7 @@ impl Node {
                 monitors: Arc::new(Monitors::new(connections.clone())),
                 pause: Pause::default(),
                 cursors: Cursors::default(),
+                aggregations: Aggregations::new(options.request_bytes_max),
                 client_permits: Arc::new(Semaphore::new(options.clients_count_max.min(Semaphore::MAX_PERMITS))),
                 backup_permits: Arc::new(Semaphore::new(BACKUPS_COUNT_MAX)),
                 slow: Slow::default(),

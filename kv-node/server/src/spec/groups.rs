@@ -14,6 +14,7 @@ pub enum Group {
     Geo,
     HyperLogLog,
     Json,
+    Search,
     Transactions,
     Scripting,
     Connection,
@@ -38,6 +39,7 @@ impl Group {
             Group::Geo => Some(Category::Geo),
             Group::HyperLogLog => Some(Category::HyperLogLog),
             Group::Json => Some(Category::Json),
+            Group::Search => Some(Category::Search),
             Group::Connection => Some(Category::Connection),
             Group::Scripting => Some(Category::Scripting),
             Group::Server | Group::Cluster | Group::PubSub => None,
@@ -58,6 +60,7 @@ impl Group {
             Group::Geo => "geo",
             Group::HyperLogLog => "hyperloglog",
             Group::Json => "json",
+            Group::Search => "search",
             Group::Transactions => "transactions",
             Group::Scripting => "scripting",
             Group::Connection => "connection",
@@ -93,11 +96,12 @@ pub enum Category {
     Transaction,
     Scripting,
     Json,
+    Search,
 }
 
 impl Category {
     /// The categories of Redis, in its order.
-    pub(crate) const ALL: [Category; 22] = [
+    pub(crate) const ALL: [Category; 23] = [
         Category::Keyspace,
         Category::Read,
         Category::Write,
@@ -120,6 +124,7 @@ impl Category {
         Category::Transaction,
         Category::Scripting,
         Category::Json,
+        Category::Search,
     ];
 
     /// The category of this name, in lower case.
@@ -152,6 +157,7 @@ impl Category {
             Category::Transaction => "transaction",
             Category::Scripting => "scripting",
             Category::Json => "json",
+            Category::Search => "search",
         }
     }
 }

@@ -36,7 +36,7 @@ use subtle::{Choice, ConstantTimeEq};
 pub use databases::restricts_databases;
 pub(crate) use log::{Context, Refusals, Refused};
 pub(crate) use rights::Denied;
-pub(crate) use selector::Selector;
+pub(crate) use selector::{Selector, Use};
 pub use text::{Lines, has_spaces, merge_selectors};
 
 /// The user of connections that have not logged in.

@@ -61,6 +61,27 @@ impl Users {
     ) -> Result<(), Denied> {
         self.get(user).map_or(Err(Denied::Command(command.name)), |user| user.check(command, request, database))
     }
+
+    /// Whether a user may send this request, and with it use all keys of database 0 that have one
+    /// of these prefixes. One selector must allow all of that.
+    pub(crate) fn check_prefixes(
+        &self,
+        user: &[u8],
+        command: &'static Spec,
+        request: &[Bytes],
+        prefixes: &[Bytes],
+        used: Use,
+    ) -> Result<(), Denied> {
+        let mut nearest = Denied::Command(command.name);
+        let selectors = self.get(user).into_iter().flat_map(|user| &user.selectors);
+        for selector in selectors.filter(|selector| selector.check(command, request, Space::ZERO).is_ok()) {
+            match prefixes.iter().find(|prefix| !selector.allows_prefix(prefix, used)) {
+                None => return Ok(()),
+                Some(prefix) => nearest = Denied::Key(prefix.clone()),
+            }
+        }
+        Err(nearest)
+    }
 }
 
 impl User {
@@ -92,7 +113,7 @@ impl Selector {
             }
         }
         if let Some(prefix) = read_prefix(command, request)
-            && !self.allows_prefix(&prefix)
+            && !self.allows_prefix(&prefix, Use { reads: true, writes: false })
         {
             return Err(Denied::Key(prefix));
         }

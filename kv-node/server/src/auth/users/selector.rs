@@ -70,9 +70,8 @@ impl Selector {
         self.keys.iter().any(|allowed| allowed.is_for(used) && glob::matches(&allowed.pattern, key))
     }
 
-    /// Whether all keys that begin with `prefix` may be read. A pattern must say so in plain words.
-    pub(super) fn allows_prefix(&self, prefix: &[u8]) -> bool {
-        let used = Use { reads: true, writes: false };
+    /// Whether all keys that begin with `prefix` may be used. A pattern must say so in plain words.
+    pub(super) fn allows_prefix(&self, prefix: &[u8], used: Use) -> bool {
         self.keys.iter().filter(|allowed| allowed.is_for(used)).any(|allowed| {
             let plain = allowed.pattern.strip_suffix(b"*");
             plain.is_some_and(|plain| prefix.starts_with(plain) && !plain.iter().any(|byte| b"*?[\\".contains(byte)))

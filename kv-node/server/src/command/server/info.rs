@@ -48,10 +48,9 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
     ..Command::DEFAULT
 }];
 
-/// Tools such as Redis Insight offer JSON only if the server lists this module.
-pub(super) const JSON_MODULE_NAME: &str = "ReJSON";
-/// The version of Redis 8.8, whose commands and paths a node has.
-pub(super) const JSON_MODULE_VERSION: i64 = 80800;
+/// The modules of Redis whose commands are built in, with the versions that they follow. Libraries
+/// and tools use these commands only if the server lists the module.
+pub(super) const MODULES: [(&str, i64); 2] = [("ReJSON", 80800), ("search", 80000)];
 
 /// What the sections are made from.
 struct Facts<'a> {
@@ -131,7 +130,9 @@ fn field(text: &mut Vec<u8>, name: &str, value: impl std::fmt::Display) {
 
 fn modules(text: &mut Vec<u8>, _: &Facts<'_>) {
     let rest = "api=1,filters=0,usedby=[],using=[],options=[]";
-    field(text, "module", format_args!("name={JSON_MODULE_NAME},ver={JSON_MODULE_VERSION},{rest}"));
+    for (name, version) in MODULES {
+        field(text, "module", format_args!("name={name},ver={version},{rest}"));
+    }
 }
 
 fn server(text: &mut Vec<u8>, Facts { node, is_sentinel, .. }: &Facts<'_>) {

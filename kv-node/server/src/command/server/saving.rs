@@ -8,7 +8,7 @@ use bytes::Bytes;
 use kv_node_resp::Frame;
 use tracing::warn;
 
-use super::info::{JSON_MODULE_NAME, JSON_MODULE_VERSION, files};
+use super::info::{MODULES, files};
 use crate::backend::since_1970_ms;
 use crate::command::Action;
 use crate::command::table::{Command, help};
@@ -77,8 +77,8 @@ pub(crate) const COMMANDS: &[Command] = &[
                 name: "module|list",
                 handling: Handling::NOT_IN_SCRIPTS,
                 tips: &["nondeterministic_output_order"],
-                summary: "Names the module of Redis whose commands are built in: JSON.",
-                run: |_, _| Ok(Action::Reply(Frame::Array(vec![json_module()]))),
+                summary: "Names the modules of Redis whose commands are built in: JSON and search.",
+                run: |_, _| Ok(Action::Reply(Frame::Array(MODULES.map(module).into()))),
                 ..MODULE
             },
             Command {
@@ -95,10 +95,10 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
 ];
 
-fn json_module() -> Frame {
+fn module((name, version): (&str, i64)) -> Frame {
     Frame::map([
-        ("name", Frame::text(JSON_MODULE_NAME)),
-        ("ver", Frame::Integer(JSON_MODULE_VERSION)),
+        ("name", Frame::text(name)),
+        ("ver", Frame::Integer(version)),
         ("path", Frame::text("")),
         ("args", Frame::Array(Vec::new())),
     ])

@@ -21,6 +21,7 @@ const FAMILIES: &[(&str, &str)] = &[
     ("geo", "geo"),
     ("hyperloglog", "HyperLogLog"),
     ("json", "JSON"),
+    ("search", "search"),
     ("generic", "keys, expiry"),
     ("transactions", "transactions"),
     ("scripting", "scripts"),

@@ -12,12 +12,11 @@ const DOCUMENT: &str = r#"JSON.SET k $ {"a":[1,2.5,"x"],"b":{"a":true,"s":"é"},
 const NO_KEY: &str = "-ERR could not perform this operation on a key that doesn't exist";
 
 /// The replies to requests whose words are separated by spaces, as one line without the lengths of
-/// strings. A `~` in a script stands for a space.
-fn replies_of(backend: TestBackend, requests: &[&str]) -> String {
+/// strings.
+pub(super) fn replies_of(backend: TestBackend, requests: &[&str]) -> String {
     let mut sent = Vec::new();
     for request in requests {
-        let words: Vec<String> = request.split(' ').map(|word| word.replace('~', " ")).collect();
-        encode_request(&words, &mut sent);
+        encode_request(&request.split(' ').collect::<Vec<_>>(), &mut sent);
     }
     let received = talk_to(Arc::new(backend), &sent);
     let is_length = |line: &&str| line.strip_prefix('$').is_some_and(|length| length.parse::<u32>().is_ok());
@@ -154,7 +153,10 @@ fn a_power_of_integers_must_fit_in_a_signed_one() {
 
 #[test]
 fn the_module_is_listed_for_tools_that_look_for_it() {
-    assert_eq!(replies_of(TestBackend::new(), &["MODULE LIST"]), "*1 *8 name ReJSON ver :80800 path  args *0");
+    assert_eq!(
+        replies_of(TestBackend::new(), &["MODULE LIST"]),
+        "*2 *8 name ReJSON ver :80800 path  args *0 *8 name search ver :80000 path  args *0"
+    );
     assert!(replies_of(TestBackend::new(), &["INFO modules"]).starts_with("# Modules module:name=ReJSON,ver=80800,"));
 }
 
@@ -167,8 +169,8 @@ fn a_key_of_another_type_is_refused() {
 
 #[test]
 fn a_script_gets_the_replies_of_its_own_protocol() {
-    let script = |first: &str| format!("EVAL {first}return~type(redis.call('JSON.NUMINCRBY','k','$..n',1)) 1 k");
-    let requests = ["HELLO 3", DOCUMENT, &script(""), &script("redis.setresp(3)~"), "JSON.GET k n"];
+    let script = |first: &str| format!("EVAL {first}return\ttype(redis.call('JSON.NUMINCRBY','k','$..n',1)) 1 k");
+    let requests = ["HELLO 3", DOCUMENT, &script(""), &script("redis.setresp(3)\t"), "JSON.GET k n"];
     assert!(replies_of(TestBackend::new(), &requests).ends_with("+OK string table 9"));
 }
 

@@ -71,7 +71,7 @@ fn users() {
     check(&["ACL LIST"], "*1\r\n$34\r\nuser default on nopass ~* &* +@all\r\n");
     check(&["ACL GETUSER x", "ACL CAT x"], "$-1\r\n-ERR Unknown category 'x'\r\n");
     assert!(talk("ACL CAT transaction\r\n").contains("\r\nexec\r\n"));
-    assert!(talk("ACL CAT\r\n").starts_with("*22\r\n$8\r\nkeyspace\r\n"));
+    assert!(talk("ACL CAT\r\n").starts_with("*23\r\n$8\r\nkeyspace\r\n"));
 }
 
 #[test]

@@ -31,7 +31,7 @@ const USED_COUNT_MAX: usize = 1 << 12;
 /// Most bytes of keys for each of the two kinds.
 const KEYS_BYTES_MAX: usize = 16 << 20;
 /// Cursors stay below this, because some clients keep numbers as doubles.
-const CURSOR_MAX: u64 = 1 << 53;
+pub(super) const CURSOR_MAX: u64 = 1 << 53;
 /// How long another node may take to tell the key of a cursor.
 const CALL_TIME_MAX: Duration = Duration::from_secs(1);
 

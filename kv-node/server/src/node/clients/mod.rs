@@ -1,6 +1,7 @@
 //! The client connections of a node: their registry, their memory, and what they hold between
 //! requests. A session's own state is [`Client`](crate::node::client::Client).
 
+pub(crate) mod aggregations;
 pub(crate) mod buffers;
 pub mod connections;
 pub(crate) mod counts;

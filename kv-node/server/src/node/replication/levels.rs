@@ -70,6 +70,8 @@ pub enum Feature {
     FastHash,
     /// JSON documents.
     Json,
+    /// The definitions of search indexes, which a flush removes.
+    Search,
 }
 
 impl Feature {
@@ -80,7 +82,7 @@ impl Feature {
             Feature::Databases | Feature::NewerCommands | Feature::Eviction | Feature::WholeTransactions => 4,
             Feature::Parts | Feature::LoggedElements | Feature::TracedJobs | Feature::Shards => 5,
             Feature::BackupSettings | Feature::HeldClock | Feature::MemoryFormulas | Feature::Redis8Commands => 5,
-            Feature::DatabaseRules | Feature::Json => 6,
+            Feature::DatabaseRules | Feature::Json | Feature::Search => 6,
             Feature::Redis8Notifications | Feature::NewerForms => 6,
             Feature::PortableIdempotency | Feature::ShardRoster | Feature::FastHash => 6,
         }

@@ -1,0 +1,89 @@
+//! The `FT.*` commands together with the other features of the server.
+
+use super::json::replies_of;
+use crate::backend::testing::TestBackend;
+use crate::node::replication::levels::TOO_NEW;
+
+const CREATE: &str = "FT.CREATE i PREFIX 1 k: SCHEMA n NUMERIC";
+const ALL: &str = "FT.SEARCH i * NOCONTENT";
+
+/// The replies to these requests, on an index with two documents.
+fn replies(requests: &[&str]) -> String {
+    let setup = ["HSET k:1 n 1", CREATE, "HSET k:2 n 2", "HSET other n 3", "PING"];
+    let all = replies_of(TestBackend::new(), &[&setup, requests].concat());
+    all.strip_prefix(":1 +OK :1 :1 +PONG ").unwrap_or_else(|| panic!("{all}")).to_owned()
+}
+
+#[test]
+fn an_index_is_created_listed_and_dropped() {
+    assert_eq!(replies(&[CREATE, "FT._LIST", ALL]), "-Index already exists *1 i *3 :2 k:1 k:2");
+    let dropped = replies(&["FT.DROPINDEX i", "DBSIZE", "FT._LIST", "FT.DROPINDEX i", "FT.INFO i", ALL]);
+    assert_eq!(dropped, "+OK :3 *0 -Unknown index name -Unknown index name -ERR i: no such index");
+    assert_eq!(replies(&["HSET k:3 n unfit", "FT.DROPINDEX i dd", "KEYS *"]), ":1 +OK *2 k:3 other");
+    assert_eq!(replies(&["FT.CREATE j SCHEMA n SHAPE", "FT._LIST"]).rsplit_once("supported ").unwrap().1, "*1 i");
+}
+
+#[test]
+fn a_flush_of_database_0_drops_its_indexes() {
+    for flush in ["FLUSHDB", "FLUSHALL", "EVAL return\tredis.call('FLUSHDB') 0"] {
+        assert_eq!(replies(&[flush, "FT._LIST", CREATE, ALL]), "+OK *0 +OK *1 :0", "{flush}");
+    }
+    assert_eq!(replies(&["MULTI", "FLUSHALL", CREATE, "EXEC", "FT._LIST"]), "+OK +QUEUED +QUEUED *2 +OK +OK *1 i");
+    assert_eq!(
+        replies(&["SELECT 1", "FLUSHDB", "HSET k:9 n 9", "SWAPDB 0 1", "SELECT 0", ALL]),
+        "+OK +OK :1 +OK +OK *2 :1 k:9"
+    );
+    assert!(replies(&["SELECT 1", ALL]).contains("on db != 0"));
+}
+
+#[test]
+fn a_search_sees_the_writes_before_it_and_none_after_it() {
+    assert_eq!(replies(&["DEL k:1", ALL, "RENAME other k:3", ALL]), ":1 *2 :1 k:2 +OK *3 :2 k:2 k:3");
+    let queued = replies(&["MULTI", "DEL k:1", ALL, "DEL k:2", "EXEC", ALL]);
+    assert_eq!(queued, "+OK +QUEUED +QUEUED +QUEUED *3 :1 *2 :1 k:2 :1 *1 :0");
+    let script = "EVAL redis.call('HSET','k:1','n',7)\treturn\tredis.call('FT.SEARCH','i','@n:[7,7]') 0";
+    assert_eq!(replies(&[script]), "*3 :1 k:1 *2 n 7");
+    assert_eq!(replies(&["EVAL_RO return\tredis.call('FT.SEARCH','i','*')[1] 0"]), ":2");
+}
+
+#[test]
+fn a_limit_discards_the_index_of_its_transaction() {
+    let discarded =
+        replies(&["CONFIG SET maxmemory 1", "MULTI", "FT.DROPINDEX i", "SETRANGE large 999 x", "EXEC", "FT._LIST"]);
+    assert!(discarded.contains("OOM") && discarded.ends_with(" *1 i"), "{discarded}");
+    assert_eq!(replies(&["CONFIG SET maxmemory 1", "FT.SEARCH i * LIMIT 0 0", "FT.DROPINDEX i DD"]), "+OK *1 :2 +OK");
+}
+
+#[test]
+fn every_command_needs_permission_for_all_keys_of_the_index() {
+    let as_user = |rules: &str, request: &str| {
+        let user = format!("ACL SETUSER u on nopass {rules}");
+        replies_of(TestBackend::new(), &[CREATE, &user, "AUTH u x", request]).split_off("+OK +OK +OK ".len())
+    };
+    let denied = "-NOPERM No permissions to access a key";
+    for request in [ALL, "FT.AGGREGATE i *", "FT.INFO i", "FT.DROPINDEX i", "FT.CREATE j PREFIX 1 k: SCHEMA n TAG"] {
+        for rules in ["+@search ~k:1*", "+@search %W~k:*", "+@search ~j:* (+get ~k:*)"] {
+            assert_eq!(as_user(rules, request), denied, "{rules}: {request}");
+        }
+        assert!(!as_user("+@search %R~k*", request).starts_with('-'), "{request}");
+        assert!(as_user("+@all -@search ~*", request).starts_with("-NOPERM User u"), "{request}");
+    }
+    assert_eq!(as_user("+@search %R~k:*", "FT.DROPINDEX i DD"), denied);
+    assert_eq!(as_user("+@search ~k:*", "FT.DROPINDEX i DD"), "+OK");
+    assert_eq!(as_user("+@search ~k:*", "FT.CREATE j SCHEMA n TAG"), denied);
+    assert_eq!(as_user("+@search ~j:*", "FT._LIST"), "*0");
+    assert!(as_user("+@all ~j:*", "EVAL return(redis.call('FT.SEARCH','i','*')) 0").starts_with(denied));
+}
+
+#[test]
+fn a_cursor_is_refused_in_a_transaction() {
+    let refused = replies(&["MULTI", "FT.AGGREGATE i * WITHCURSOR", "EXEC"]);
+    assert!(refused.ends_with("cursors are not available in a transaction or script"), "{refused}");
+}
+
+#[test]
+fn until_the_upgrade_is_complete_the_commands_say_so() {
+    for request in [CREATE, ALL, "FT._LIST", "FT.DROPINDEX i"] {
+        assert_eq!(replies_of(TestBackend::at_level(5), &[request]), format!("-{TOO_NEW}"));
+    }
+}
