@@ -59,6 +59,11 @@ fn the_example_of_json_gets_the_replies_that_it_shows() {
     check_replies("json.md", ["Example"]);
 }
 
+#[test]
+fn the_example_of_search_gets_the_replies_that_it_shows() {
+    check_replies("search.md", ["Example"]);
+}
+
 /// Runs the blocks of a page, which have these headings. A comment behind a command is its reply.
 fn check_replies(name: &'static str, headings: impl IntoIterator<Item = &'static str>) {
     require(&["bash", "redis-cli"]);

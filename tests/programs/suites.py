@@ -9,6 +9,8 @@
     glide-cluster        our own tests with the cluster client of Valkey GLIDE, on three shards and on a Valkey Cluster 9.1
     json-resp2, json-resp3, json-cluster-resp2, json-cluster-resp3
                          redis-py's tests of JSON, on a follower and on three shards; no control has the module
+    search-resp2, search-resp3
+                         redis-py's tests of search, on a follower and without a control
 
 It fails if a test passes only on the control and is not in suites.txt, or if a test in that file passes. For the
 clusters, the file must also list the tests that fail on both. Without a control, it must list every test that fails or is
@@ -62,11 +64,11 @@ REDIS_PY = [f"tests/test_{name}.py" for name in (
 REDIS_PY_MARKS = "not redismod and not replica and not ssl and not cp_integration"
 
 
-def json_suite(server, protocol):
+def module_suite(module, server, protocol):
     url = f"redis://localhost:{CLUSTER_PORT if server == 'shards' else PORT}/0"
     on_shards = ["-m", "not onlynoncluster", f"--redis-cluster-nodes={NODES}"] if server == "shards" else []
     return Suite("redis", [
-        "tests/test_json.py", "-p", "any_version", f"--protocol={protocol}", f"--redis-url={url}", f"--redis-mod-url={url}", *on_shards,
+        f"tests/test_{module}.py", "-p", "any_version", f"--protocol={protocol}", f"--redis-url={url}", f"--redis-mod-url={url}", *on_shards,
     ], (None, server))
 
 
@@ -80,8 +82,9 @@ SUITES = {
         "-m", f"not onlynoncluster and {REDIS_PY_MARKS}", f"--redis-url=redis://localhost:{CLUSTER_PORT}/0",
         f"--redis-cluster-nodes={NODES}"], ("redis-cluster", "shards"), lists_all=True),
     "glide-cluster": Suite(None, [HERE / "glide_cluster.py"], ("valkey-cluster", "shards"), lists_all=True),
-    **{f"json-resp{protocol}": json_suite("kv", protocol) for protocol in (2, 3)},
-    **{f"json-cluster-resp{protocol}": json_suite("shards", protocol) for protocol in (2, 3)},
+    **{f"json-resp{protocol}": module_suite("json", "kv", protocol) for protocol in (2, 3)},
+    **{f"json-cluster-resp{protocol}": module_suite("json", "shards", protocol) for protocol in (2, 3)},
+    **{f"search-resp{protocol}": module_suite("search", "kv", protocol) for protocol in (2, 3)},
 }
 
 
@@ -210,7 +213,7 @@ def having(wanted, results):
 def exceptions(name):
     """The patterns of suites.txt, each with its reason."""
     rows = (line.split(None, 2) for line in (HERE / "suites.txt").read_text().splitlines() if line and not line.startswith("#"))
-    return {pattern: reason for suite, pattern, reason in rows if suite == name}
+    return {pattern: reason for suite, pattern, reason in rows if fnmatch.fnmatch(name, suite)}
 
 
 def compare(python, name):
