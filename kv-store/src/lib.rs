@@ -44,8 +44,6 @@ pub use storage::value::{StoredValue, StoredValueRef};
 #[cfg(feature = "durable")]
 pub use topics::durable;
 pub use topics::{integrity, journal, limits, memory, transactions, values};
-#[doc(hidden)]
-pub use types::generic::spaces::SCHEMA_PREFIX;
 pub use types::string::put::{Condition, PutManyCondition};
 
 // For kv-repl and kv-node only.
@@ -58,11 +56,15 @@ pub use base::limits::TRANSACTION_WEIGHT_MAX;
 #[doc(hidden)]
 pub use base::slots::{SLOTS_COUNT, SLOTS_SETTING, Slots, SlotsError, hash_tag, slot_of};
 #[doc(hidden)]
+pub use keyspace::reservation::{Rates, Reservation, SCHEMA_PREFIX};
+#[doc(hidden)]
 pub use keyspace::results::Prepared;
 #[doc(hidden)]
 pub use op::apply::sequence::Parts;
 #[doc(hidden)]
 pub use op::effects::{Effect, NewExpiry};
+#[doc(hidden)]
+pub use storage::tree::{ChangedKey, Excerpt};
 #[doc(hidden)]
 pub use types::stream::STREAM_NAME_BYTES_MAX;
 

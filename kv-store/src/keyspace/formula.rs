@@ -64,7 +64,8 @@ impl MemoryFormula {
 
 impl ReadView {
     /// The size of all spaces that counts against the memory limit, by the
-    /// [formula](ReadView::memory_formula) in force. It is the same on every replica.
+    /// [formula](ReadView::memory_formula) in force. It is the same on every replica. In a server,
+    /// it includes what is reserved for search indexes.
     pub fn memory_bytes(&self) -> u64 {
         self.memory_bytes_by(self.memory_formula())
     }
@@ -72,19 +73,19 @@ impl ReadView {
     /// The same by any formula.
     #[doc(hidden)]
     pub fn memory_bytes_by(&self, formula: MemoryFormula) -> u64 {
-        let own = self.tree.total();
-        let (others, others_surcharge_bytes) = self.others.summary();
-        let bytes = own.bytes + others.bytes + (own.count + others.count) * KEY_OVERHEAD_BYTES;
-        match formula {
-            MemoryFormula::V1 => bytes,
-            MemoryFormula::V2 => bytes + self.tree.surcharge_bytes() + others_surcharge_bytes,
-        }
+        let surcharge_bytes = match formula {
+            MemoryFormula::V1 => 0,
+            MemoryFormula::V2 => self.tree.surcharge_bytes() + self.others.summary().1,
+        };
+        self.data_bytes() + surcharge_bytes + self.reserved_bytes()
     }
 
     /// The size that tells whether a write has grown the state. It is that of
     /// [`MemoryFormula::V1`], so that keys can get an expiry time at the memory limit.
     pub fn data_bytes(&self) -> u64 {
-        self.memory_bytes_by(MemoryFormula::V1)
+        let own = self.tree.total();
+        let (others, _) = self.others.summary();
+        own.bytes + others.bytes + (own.count + others.count) * KEY_OVERHEAD_BYTES
     }
 
     /// The formula in force.

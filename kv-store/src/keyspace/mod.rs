@@ -16,6 +16,7 @@ pub(crate) mod mutate;
 pub(crate) mod page;
 pub(crate) mod read_view;
 pub(crate) mod rehash;
+pub(crate) mod reservation;
 pub(crate) mod results;
 pub(crate) mod settings;
 pub(crate) mod store;

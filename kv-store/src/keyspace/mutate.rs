@@ -20,7 +20,7 @@ use crate::storage::expiry::{Due, ExpiryIndex, Subject};
 use crate::storage::key_tree::Footprint;
 use crate::storage::large::element::NAME_HASH_BYTES;
 use crate::storage::large::{LargeBuf, LargeRef};
-use crate::storage::tree::Observe;
+use crate::storage::tree::{Change, Observe};
 use crate::storage::value::{Body, KEY_OVERHEAD_BYTES, StoredValue, StoredValueRef};
 
 impl Store {
@@ -60,7 +60,7 @@ impl Store {
             }
         });
         let observe = record.as_mut().map(|record| record as Observe<'_>);
-        let replaced = self.state.tree.overwrite(key, stored, clock_ms, observe);
+        let replaced = self.state.change_key(key, |tree| tree.overwrite(key, stored, clock_ms, observe));
         let due = replaced.unwrap_or_default();
         self.expiry.change(key, due, stored.due());
         self.report_if_expired(key, due, &expired_fields) || replaced.is_none()
@@ -72,7 +72,7 @@ impl Store {
         if let Some(recorder) = &mut self.journal.recorder {
             recorder.changed_in_place(self.state.selected, key, || self.state.get(key).expect("the key is live"));
         }
-        self.state.tree.change_body(key, |body| {
+        self.change_body(key, |body| {
             let Body::Chunks(mut chunks) = body else { unreachable!("the value is chunked") };
             change(&mut chunks);
             (Body::Chunks(chunks), Some(version))
@@ -104,7 +104,7 @@ impl Store {
         let mut new = old;
         if let Some(large) = flat {
             new.version = changed.version;
-            self.state.tree.insert(key, new.with_large(large.as_ref(), 0));
+            self.state.change_key(key, |tree| tree.insert(key, new.with_large(large.as_ref(), 0)));
         }
         self.expiry.change(key, due, changed.due);
         if let Some(recorder) = &mut self.journal.recorder {
@@ -121,7 +121,7 @@ impl Store {
     ) -> Option<LargeBuf> {
         let has_sums = self.has_sums();
         let mut flat = None;
-        self.state.tree.change_body(key, |body| {
+        self.change_body(key, |body| {
             let Body::Collection(mut trees) = body else { unreachable!("the value is a large collection") };
             if !has_sums {
                 trees.stop_hashing();
@@ -131,6 +131,10 @@ impl Store {
             (Body::Collection(trees), version)
         });
         flat
+    }
+
+    fn change_body(&mut self, key: &[u8], change: impl Change) {
+        self.state.change_key(key, |tree| tree.change_body(key, change));
     }
 
     /// Removes and returns the pair of `key`, even if it has expired. Also says whether it has not.
@@ -146,7 +150,7 @@ impl Store {
         let removed = (stored.to_stored(), live.is_some());
         self.expiry.change(key, footprint.due, Due::default());
         self.report_if_expired(key, footprint.due, &expired_fields);
-        self.state.tree.remove_present(key, footprint);
+        self.state.change_key(key, |tree| tree.remove_present(key, footprint));
         Some(removed)
     }
 
@@ -155,6 +159,7 @@ impl Store {
         self.before_change_of_all();
         self.record_all(self.state.selected, Recording::Removed);
         self.state.tree = self.state.tree.emptied();
+        self.state.count_reserved();
         self.expiry = ExpiryIndex::new();
     }
 
@@ -166,6 +171,7 @@ impl Store {
         self.record_all(b, Recording::Removed);
         self.exchange_expiry(b, b);
         self.state.exchange(b, b);
+        self.state.count_reserved();
         self.state.is_extended = true;
         self.record_all(a, Recording::Added);
         self.record_all(b, Recording::Added);

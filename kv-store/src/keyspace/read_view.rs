@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kv_wal::Index;
 
+use super::reservation::Reserved;
 use super::settings::Settings;
 use crate::base::kind::Kind;
 use crate::base::slots::{Slots, slot_of};
@@ -14,7 +15,7 @@ use crate::base::space::{Space, SpaceMap};
 use crate::storage::digest::{RangeDigest, Secret, spaces_hash, state_hash, with_spaces};
 use crate::storage::key_tree::KeyTree;
 use crate::storage::packed;
-use crate::storage::tree::{self, Range, Tree};
+use crate::storage::tree::{self, Excerpt, Range, Tree};
 use crate::storage::value::{StoredValue, StoredValueRef};
 
 /// While the [system space](Space::SYSTEM) has this key, the replicated clock stands still, so
@@ -70,6 +71,8 @@ pub struct ReadView {
     pub(crate) has_level_5_settings: bool,
     /// `None` if there are no settings.
     pub(crate) settings: Option<Arc<Settings>>,
+    /// `None` if no memory is reserved.
+    pub(crate) reserved: Option<Arc<Reserved>>,
 }
 
 impl ReadView {
@@ -116,6 +119,7 @@ impl ReadView {
             memory_limit_bytes,
             has_level_5_settings: false,
             settings: None,
+            reserved: None,
         }
     }
 
@@ -288,6 +292,12 @@ impl ReadView {
     /// and knows how many keys are left.
     pub fn stored_range(&self, from: &[u8], to: Option<&[u8]>) -> Range<'_> {
         self.tree.range(from, to)
+    }
+
+    /// The stored keys that begin with `prefix`, in O(log n).
+    #[doc(hidden)]
+    pub fn excerpt(&self, prefix: &[u8]) -> Excerpt {
+        self.tree.excerpt(prefix, end_of_prefix(prefix).as_deref())
     }
 
     /// The stored key with `rank` keys before it, and its value, in O(log n).

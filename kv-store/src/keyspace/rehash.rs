@@ -49,6 +49,7 @@ impl Store {
             // Its checkpoints have the newest version, and so have those of a store that loads one.
             is_extended: true,
             settings: self.state.settings.clone(),
+            reserved: None,
             ..self.state
         };
         let state = replace(&mut self.state, emptied);

@@ -83,7 +83,8 @@ impl Store {
     }
 
     /// A store with the given state, and the expiry times of space 0 and of the others.
-    pub(crate) fn of_state(state: ReadView, expiry: ExpiryIndex, other_expiry: SpaceMap<ExpiryIndex>) -> Self {
+    pub(crate) fn of_state(mut state: ReadView, expiry: ExpiryIndex, other_expiry: SpaceMap<ExpiryIndex>) -> Self {
+        state.count_reserved();
         Store {
             state,
             expiry,

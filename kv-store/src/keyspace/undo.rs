@@ -149,8 +149,8 @@ impl Store {
         let due = stored.map_or_else(Due::default, |stored| stored.due());
         self.expiry.change(key, present.unwrap_or_default().due, due);
         match (stored, present) {
-            (Some(stored), _) => self.state.tree.insert(key, stored),
-            (None, Some(present)) => self.state.tree.remove_present(key, present),
+            (Some(stored), _) => self.state.change_key(key, |tree| tree.insert(key, stored)),
+            (None, Some(present)) => self.state.change_key(key, |tree| tree.remove_present(key, present)),
             (None, None) => {}
         }
     }

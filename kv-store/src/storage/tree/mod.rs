@@ -25,6 +25,7 @@ mod cache;
 mod change;
 mod compact;
 mod drain;
+mod excerpt;
 mod fill;
 mod filter;
 mod hashing;
@@ -53,6 +54,7 @@ use sorted::{Keyed, Sorted};
 
 pub(crate) use build::{Builder, UnsortedBuilder};
 pub(crate) use change::Change;
+pub use excerpt::{ChangedKey, Excerpt};
 pub(crate) use insert::Observe;
 pub(crate) use large::Large;
 pub(crate) use prefetch::prefetch_all;

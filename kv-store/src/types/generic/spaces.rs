@@ -4,11 +4,9 @@ use crate::base::space::Space;
 use crate::keyspace::applying::Applying;
 use crate::keyspace::journal::mutation::Mutation;
 use crate::keyspace::read_view::end_of_prefix;
+use crate::keyspace::reservation::SCHEMA_PREFIX;
 use crate::outcome::Outcome;
 
-/// The keys of [`Space::SYSTEM`] with this prefix describe the keys of space 0, as the definitions
-/// of search indexes do. An op that clears space 0 removes them too.
-pub const SCHEMA_PREFIX: &[u8] = b"schema:";
 const SCHEMAS_SINCE: u16 = 6;
 
 impl Applying<'_> {

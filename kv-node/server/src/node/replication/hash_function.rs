@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use kv_repl::Replica;
-use kv_store::{HASH_FUNCTION_SETTING, HashFunction, MemoryFormula, Op, Space, Store};
+use kv_store::{HASH_FUNCTION_SETTING, HashFunction, Op, Space, Store};
 use tracing::info;
 
 use super::first_values::set_if_unset;
@@ -36,7 +36,7 @@ pub fn switch_if_small(replica: Replica<Store>) -> BoxFuture<'static, ()> {
         let mut changes = replica.watch().filter(|summary| ready(summary.leader.is_some() && has_level())).boxed();
         while changes.next().await.is_some() {
             // This node's own state may be far behind.
-            let size = |store: &Store| (store.hash_function(), store.memory_bytes());
+            let size = |store: &Store| (store.hash_function(), store.memory_bytes() - store.reserved_bytes());
             match replica.read(kv_repl::Consistency::Linearizable, size).await {
                 Ok((HashFunction::Sha256, bytes)) if bytes > SMALL_BYTES_MAX => {
                     return info!("this cluster has the slower state hash of earlier releases; see kv-node rehash");
@@ -51,7 +51,7 @@ pub fn switch_if_small(replica: Replica<Store>) -> BoxFuture<'static, ()> {
 
 /// How long the switch takes on this machine, judging by samples from all over the store.
 pub(crate) fn estimate_pause(store: &Store) -> Duration {
-    let total_bytes = store.memory_bytes_by(MemoryFormula::V1);
+    let total_bytes = store.data_bytes();
     let spaces: Vec<(Space, u64)> = store.spaces().map(|(space, digest)| (space, digest.count)).collect();
     let slice_bytes = SAMPLE_BYTES / SLICES_COUNT / spaces.len().max(1) as u64;
     let started = Instant::now();

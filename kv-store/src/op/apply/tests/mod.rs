@@ -5,6 +5,7 @@ mod expiry;
 mod large;
 mod levels;
 mod memory;
+mod reservations;
 mod sequences;
 mod settings;
 mod transactions;
