@@ -1,23 +1,30 @@
 #!/usr/bin/env python3
-"""Times searches on one node, with made-up hashes: 30 words of 10,000, a tag, a number and a vector.
+"""Times searches on made-up hashes, with 30 words of 10,000, a rare word, a tag and a number, or with a vector.
 
+    pip install faiss-cpu
     benches/search.py target/release/kv-node
 
-It prints the median of five runs of each request. The node's data are in a temporary directory.
+It compares the ten nearest vectors with `IndexFlat` of faiss, and selective queries on two sizes of an index. The two sides take
+turns on one core, and each figure is a median. It also times how long a node takes to build its tables, as it does after each start.
+The nodes' data are in temporary directories.
 """
 
 import argparse
 import contextlib
+import os
 import random
 import socket
 import statistics
-import struct
 import subprocess
 import tempfile
 import time
 
+import faiss
+import numpy
+
 BATCH_COUNT = 500
-RUNS_COUNT = 5
+# What each selective query finds, whatever the size of the index.
+HITS_COUNT = 100
 
 
 class Connection:
@@ -54,44 +61,131 @@ def connect(port):
             time.sleep(0.2)
 
 
-def measure(connection, documents_count, dimensions_count):
+class Node:
+    def __init__(self, program, stack):
+        with contextlib.ExitStack() as sockets:
+            port, peer_port = (sockets.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(2))
+        directory = stack.enter_context(tempfile.TemporaryDirectory())
+        peer = f"127.0.0.1:{peer_port}"
+        self.process = subprocess.Popen([program, "serve", "--id=1", f"--peers=1={peer}", f"--peer-listen={peer}",
+                                         f"--listen=127.0.0.1:{port}", f"--dir={directory}", "--audit-bytes-per-second=0",
+                                         "--script-timeout-ms=50000", "--checkpoint-log-bytes=100gb"], stderr=subprocess.DEVNULL)
+        stack.callback(self.process.wait)
+        stack.callback(self.process.kill)
+        self.connection = connect(port)
+
+    def ask(self, *words):
+        return self.connection.ask_all([words])[0]
+
+    def figure(self, name):
+        info = self.ask("FT.INFO", "i")
+        return int(info[info.index(name.encode()) + 1])
+
+    def memory_bytes(self):
+        with open(f"/proc/{self.process.pid}/status") as status:
+            return next(int(line.split()[1]) * 1024 for line in status if line.startswith("RssAnon"))
+
+    def fill(self, name, schema, count, fields_of):
+        """Writes documents, and then prints a row about the building of their tables."""
+        for first in range(0, count, BATCH_COUNT):
+            self.connection.ask_all([["HSET", f"doc:{at}", *fields_of(at)] for at in range(first, min(first + BATCH_COUNT, count))])
+        before_bytes = self.memory_bytes()
+        started = time.perf_counter()
+        self.ask("FT.CREATE", "i", "PREFIX", 1, "doc:", "SCHEMA", *schema.split())
+        while self.figure("docs_outside_tables") > 0:
+            if time.perf_counter() - started > 600:
+                raise SystemExit("the tables do not get all documents")
+            time.sleep(0.1)
+        seconds = time.perf_counter() - started
+        real, reserved = (self.memory_bytes() - before_bytes) / 1e6, self.figure("reserved_bytes") / 1e6
+        print(f"| {count:,} {name} | {seconds:.1f} | {count / seconds:,.0f} | {reserved:,.0f} | {real:,.0f} |", flush=True)
+
+
+@contextlib.contextmanager
+def one_core(*nodes):
+    cores = os.sched_getaffinity(0)
+    for node in nodes:
+        for thread in os.listdir(f"/proc/{node.process.pid}/task"):
+            with contextlib.suppress(ProcessLookupError):
+                os.sched_setaffinity(int(thread), {min(cores)})
+    os.sched_setaffinity(0, {min(cores)})
+    yield
+    os.sched_setaffinity(0, cores)
+
+
+def compare(name, one, other, runs_count):
+    """A row with the times of two functions of a number, and the ratio of the first to the second."""
+    def milliseconds(work, run):
+        started = time.perf_counter()
+        work(run)
+        return (time.perf_counter() - started) * 1000
+
+    pairs = [(milliseconds(one, run), milliseconds(other, run)) for run in range(runs_count)]
+    times = " | ".join(f"{statistics.median(side):.2f}" for side in zip(*pairs, strict=True))
+    return f"| {name} | {times} | {statistics.median(first / second for first, second in pairs):.2f} |"
+
+
+def nearest(node, count, dimensions_count, metric):
+    vectors = numpy.random.default_rng(1).standard_normal((count, dimensions_count), dtype=numpy.float32)
+    schema = f"tag TAG v VECTOR FLAT 6 TYPE FLOAT32 DIM {dimensions_count} DISTANCE_METRIC {metric}"
+    node.fill(f"vectors, `{metric}`", schema, count, lambda at: ["tag", at % (count // HITS_COUNT), "v", vectors[at].tobytes()])
+    flat = faiss.IndexFlat(dimensions_count, faiss.METRIC_L2 if metric == "L2" else faiss.METRIC_INNER_PRODUCT)
+    if metric == "COSINE":
+        faiss.normalize_L2(vectors)
+    flat.add(vectors)
+
+    def ours(run, among="*"):
+        return node.ask("FT.SEARCH", "i", f"{among}=>[KNN 10 @v $v]", "NOCONTENT", "PARAMS", 2, "v", vectors[run].tobytes(), "DIALECT", 2)[1:]
+
+    def theirs(run):
+        return [b"doc:%d" % at for at in flat.search(vectors[run:run + 1], 10)[1][0]]
+
+    if set(ours(0)) != set(theirs(0)):
+        raise SystemExit("faiss has found other neighbors")
+    with one_core(node):
+        return [compare(f"KNN, `{metric}`", ours, theirs, 41),
+                compare(f"the same among {HITS_COUNT} with a tag", lambda run: ours(run, f"@tag:{{{run}}}"), theirs, 41)]
+
+
+def selective(nodes, counts):
     words = ["".join(random.choices("abcdefghijklmnopqrstuvwxyz", k=random.randint(3, 9))) for _ in range(10_000)]
-    vectors = [struct.pack(f"<{dimensions_count}f", *(random.random() for _ in range(dimensions_count))) for _ in range(1000)]
-    schema = f"text TEXT tag TAG number NUMERIC v VECTOR FLAT 6 TYPE FLOAT32 DIM {dimensions_count} DISTANCE_METRIC COSINE"
-    connection.ask_all([f"FT.CREATE i PREFIX 1 doc: SCHEMA {schema}".split()])
-    for first in range(0, documents_count, BATCH_COUNT):
-        connection.ask_all([
-            ["HSET", f"doc:{at}", "text", " ".join(random.choices(words, k=30)), "tag", at % 1000, "number", at, "v", random.choice(vectors)]
-            for at in range(first, min(first + BATCH_COUNT, documents_count))])
-    for name, query in [("tag", "@tag:{7}"), ("range", "@number:[100 199]"), ("word", words[0]), ("KNN", "*=>[KNN 10 @v $v]"),
-                        ("KNN with a tag", "@tag:{7}=>[KNN 10 @v $v]")]:
-        times = []
-        for _ in range(RUNS_COUNT):
-            started = time.perf_counter()
-            [reply] = connection.ask_all([["FT.SEARCH", "i", query, "NOCONTENT", "PARAMS", 2, "v", vectors[0], "DIALECT", 2, "TIMEOUT", 0]])
-            times.append(time.perf_counter() - started)
-        print(f"{name:16} {statistics.median(times) * 1000:8.1f} ms, {int(reply[0])} results", flush=True)
+    for node, count in zip(nodes, counts, strict=True):
+        def fields_of(at, groups_count=count // HITS_COUNT):
+            return ["text", f"{' '.join(random.choices(words, k=30))} rare{at % groups_count}", "tag", at % groups_count,
+                    "number", at % groups_count]
+
+        node.fill("texts", "text TEXT tag TAG number NUMERIC", count, fields_of)
+    queries = [("a tag", "@tag:{%d}"), ("a numeric range", "@number:[%d]"), ("a word, with scores", "rare%d"),
+               ("a tag and a wide range", "@number:[0 inf] @tag:{%d}")]
+
+    def search(node, query):
+        def run(number):
+            if int(node.ask("FT.SEARCH", "i", query % number, "DIALECT", 2)[0]) != HITS_COUNT:
+                raise SystemExit(f"{query} has found other documents")
+        return run
+
+    with one_core(*nodes):
+        return [compare(name, *(search(node, query) for node in nodes), min(counts) // HITS_COUNT) for name, query in queries]
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("program", help="kv-node")
-    parser.add_argument("--documents", type=int, default=100_000)
+    parser.add_argument("--documents", type=int, default=100_000, help="the larger index has ten times as many")
     parser.add_argument("--dimensions", type=int, default=768)
     arguments = parser.parse_args()
     random.seed(1)
+    faiss.omp_set_num_threads(1)
+    counts = [10 * arguments.documents, arguments.documents]
+    print("| documents | seconds | documents a second | reserved MB | real MB |\n|---|--:|--:|--:|--:|")
+    rows = ["", "| query | kv, ms | faiss, ms | ratio |", "|---|--:|--:|--:|"]
+    for metric in ["L2", "COSINE"]:
+        with contextlib.ExitStack() as stack:
+            rows += nearest(Node(arguments.program, stack), arguments.documents, arguments.dimensions, metric)
+    rows += ["", f"| query | ms on {counts[0]:,} | ms on {counts[1]:,} | ratio |", "|---|--:|--:|--:|"]
     with contextlib.ExitStack() as stack:
-        port, peer_port = (stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(2))
-    with tempfile.TemporaryDirectory() as directory:
-        peer = f"127.0.0.1:{peer_port}"
-        node = subprocess.Popen([arguments.program, "serve", "--id=1", f"--peers=1={peer}", f"--peer-listen={peer}",
-                                 f"--listen=127.0.0.1:{port}", f"--dir={directory}", "--audit-bytes-per-second=0",
-                                 "--checkpoint-log-bytes=100gb"], stderr=subprocess.DEVNULL)
-        try:
-            measure(connect(port), arguments.documents, arguments.dimensions)
-        finally:
-            node.kill()
-            node.wait()
+        rows += selective([Node(arguments.program, stack) for _ in counts], counts)
+    print("\n".join(rows))
 
 
 if __name__ == "__main__":

@@ -32,7 +32,7 @@ fn connect(cluster: &Cluster, id: usize) -> Connection {
 }
 
 /// Sends requests that are separated by semicolons. Returns the last reply as text.
-fn last(connection: &mut Connection, requests: &str) -> String {
+pub(crate) fn last(connection: &mut Connection, requests: &str) -> String {
     format!("{:?}", connection.ask_all(&several(requests)).last().expect("a reply"))
 }
 

@@ -38,6 +38,10 @@ fn a_search_sees_every_confirmed_write_through_a_failover_and_a_restore() {
         let answer = || Some(last(&mut connect(cluster, id), COUNT)).filter(|reply| !reply.starts_with('-'));
         assert_eq!(eventually("an answer", || answer().ok_or("an error")), "*[:38]");
     }
+    for id in 1..=3 {
+        let info = || Some(last(&mut connect(&cluster, id), "FT.INFO i"));
+        eventually("the tables", || info().filter(|info| info.ends_with("docs_outside_tables, :0]")).ok_or("none"));
+    }
     cluster.expect_match();
 }
 

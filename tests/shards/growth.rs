@@ -89,9 +89,8 @@ fn an_unsharded_cluster_grows_into_shards_and_shrinks_back_under_load() {
     cluster.expect_refusal("shard rebalance --yes", &["move or delete them first"]);
     assert!(cluster.ask(0, 0, "KV.SHARD MOVE 1 2").contains("must be confirmed"));
     assert_eq!(shown(&mut selected, "DEL other"), ":1");
-    assert_eq!(cluster.ask(0, 0, "FT.CREATE index SCHEMA t TEXT"), "+OK");
-    cluster.expect_refusal("shard rebalance --yes", &["the search index 'index' exists"]);
-    assert_eq!(cluster.ask(0, 0, "FT.DROPINDEX index"), "+OK");
+    assert_eq!(cluster.ask(0, 0, "FT.CREATE index PREFIX 1 doc: SCHEMA t TEXT"), "+OK");
+    assert_eq!(KEYS.map(|tag| cluster.ask(0, 0, &format!("HSET doc:{{{tag}}} t x"))), [":1"; 3]);
 
     cluster.wait_until_complete();
     let writer = cluster.start_writer();
@@ -103,7 +102,7 @@ fn an_unsharded_cluster_grows_into_shards_and_shrinks_back_under_load() {
     cluster.command("shard rebalance --yes");
     assert!(worker.join().expect("it has ended").starts_with("-CROSSSLOT"));
     assert!(cluster.ask(0, 0, "MSET a:1 1 b:1 2").starts_with("-CROSSSLOT"));
-    assert!(cluster.ask(0, 0, "FT.SEARCH index *").contains("not available on a sharded cluster"));
+    assert_eq!(cluster.connect(1, 0).ask("FT.SEARCH index x").items()[0].integer(), Some(3));
     assert!(shown(&mut selected, "SET b 1").contains("only database 0"));
     cluster.expect_soon(0, 0, "HELLO 2", "cluster");
     cluster.expect_soon(0, 0, &format!("SCARD {}", KEYS[2]), "-MOVED");

@@ -16,6 +16,7 @@ mod obstacles;
 mod operations;
 mod overview;
 mod requests;
+mod search;
 mod upgrade;
 mod writer;
 

@@ -9,8 +9,7 @@ use crate::error::{Result, SearchError};
 const STEPS_PER_CHECK: usize = 1 << 14;
 
 const TOO_LONG: SearchError = SearchError::Limit(
-    "ERR Timeout limit was reached: the search has no result; give it a longer TIMEOUT, or give its index a narrower \
-     PREFIX",
+    "ERR Timeout limit was reached: the search has no result; give it a longer TIMEOUT, or a narrower query",
 );
 pub(crate) const TOO_LARGE: SearchError = SearchError::Limit(
     "ERR the search exceeds the memory limit of a request (--max-request-memory): ask for fewer results or fields",
@@ -28,7 +27,7 @@ pub struct Limits {
 }
 
 pub(crate) struct Budget {
-    deadline: Instant,
+    deadline: Option<Instant>,
     steps_count: Cell<usize>,
     left_bytes: Cell<usize>,
 }
@@ -40,7 +39,16 @@ impl Budget {
             Some(Duration::ZERO) => limits.time_max,
             Some(timeout) => timeout.min(limits.time_max),
         };
-        Budget { deadline: Instant::now() + time, steps_count: Cell::new(0), left_bytes: Cell::new(limits.bytes_max) }
+        Budget { deadline: Some(Instant::now() + time), ..Budget::untimed(limits.bytes_max) }
+    }
+
+    pub(crate) fn untimed(bytes_max: usize) -> Budget {
+        Budget { deadline: None, steps_count: Cell::new(0), left_bytes: Cell::new(bytes_max) }
+    }
+
+    /// A budget with the same deadline, and memory of its own.
+    pub(crate) fn beside(&self, bytes_max: usize) -> Budget {
+        Budget { deadline: self.deadline, ..Budget::untimed(bytes_max) }
     }
 
     pub(crate) fn spend(&self, steps_count: usize) -> Result {
@@ -50,7 +58,7 @@ impl Budget {
             return Ok(());
         }
         self.steps_count.set(0);
-        if Instant::now() < self.deadline { Ok(()) } else { Err(TOO_LONG) }
+        if self.deadline.is_none_or(|deadline| Instant::now() < deadline) { Ok(()) } else { Err(TOO_LONG) }
     }
 
     pub(crate) fn left_bytes(&self) -> usize {

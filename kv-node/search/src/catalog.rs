@@ -1,71 +1,110 @@
 //! The definitions in the system space of a state.
 //!
 //! ```text
-//! schema:search:NAME := 1  (bytes:u32  word)*        the words of FT.CREATE after the name
+//! schema:search:NAME := reservation  1  (bytes:u32  word)*    the words of FT.CREATE after the name
 //! ```
 //!
-//! The store removes these keys when database 0 is flushed.
+//! The store counts the [`Reservation`] against the memory limit, and removes these keys when
+//! database 0 is flushed.
 
 use bytes::Bytes;
-use kv_store::{ReadView, SCHEMA_PREFIX, Space, end_of_prefix};
+use kv_store::memory::KEY_OVERHEAD_BYTES;
+use kv_store::{ReadView, Reservation, Space, end_of_prefix};
 
 use crate::definition::Definition;
 use crate::error::{Result, SearchError, mistake, shown};
-use crate::words::Words;
+use crate::tables::rates_of;
 
 const VERSION: u8 = 1;
 const NAME_BYTES_MAX: usize = 1024;
 const DEFINITION_BYTES_MAX: usize = 1 << 20;
-/// The system space does not count toward `maxmemory`, so all definitions together have a limit.
+/// Shards exchange all definitions in one message.
 const TOTAL_BYTES_MAX: u64 = 16 << 20;
+/// Each prefix adds to the work of a node, also while its keys do not change.
+const PREFIXES_COUNT_MAX: usize = 4096;
 
 const TOO_LARGE: SearchError = SearchError::Limit(
-    "ERR the index exceeds a limit: 1 KiB for its name, 1 MiB for its definition, and 16 MiB for all definitions",
+    "ERR the index exceeds a limit: 1 KiB for its name, 1 MiB for its definition, and 16 MiB and 4,096 prefixes for all \
+     definitions",
 );
+const NO_ROOM: SearchError = SearchError::Limit(
+    "OOM the index does not fit into 'maxmemory': raise that limit, or give the index a narrower PREFIX or fewer fields",
+);
+
+/// How the keys of definitions in the system space begin.
+pub const KEY_PREFIX: &[u8] = b"schema:search:";
 
 /// The key of a definition in the system space.
 pub fn key_of(name: &[u8]) -> Vec<u8> {
-    [SCHEMA_PREFIX, b"search:", name].concat()
+    [KEY_PREFIX, name].concat()
 }
 
 /// The names of all indexes, in order.
 pub fn names(state: &ReadView) -> Vec<Bytes> {
-    let prefix = key_of(b"");
-    state.space(Space::SYSTEM).prefix(&prefix).map(|(key, _)| Bytes::copy_from_slice(&key[prefix.len()..])).collect()
+    let system = state.space(Space::SYSTEM);
+    system.prefix(KEY_PREFIX).map(|(key, _)| Bytes::copy_from_slice(&key[KEY_PREFIX.len()..])).collect()
+}
+
+pub(crate) fn stored<'a>(state: &'a ReadView, name: &[u8]) -> Option<&'a [u8]> {
+    Some(state.get_in(Space::SYSTEM, &key_of(name))?.value)
 }
 
 /// The definition of an index; `None` if there is no such index.
 pub fn find(state: &ReadView, name: &[u8]) -> Result<Option<Definition>> {
-    let Some(stored) = state.get_in(Space::SYSTEM, &key_of(name)) else { return Ok(None) };
-    let definition = decode(&stored.value_bytes()).and_then(|words| Definition::parse(name, &words).ok());
+    let Some(stored) = stored(state, name) else { return Ok(None) };
+    let definition = decode(stored).and_then(|words| Definition::parse(name, &words).ok());
     let newer = || mistake(format!("the index '{}' was created by a newer release: use one of its nodes", shown(name)));
     definition.map(Some).ok_or_else(newer)
 }
 
-/// The prefixes of an index, without the work of parsing its fields; `None` if they are unknown.
-pub fn prefixes(state: &ReadView, name: &[u8]) -> Option<Vec<Bytes>> {
-    let words = decode(&state.get_in(Space::SYSTEM, &key_of(name))?.value_bytes())?;
-    Some(Definition::without_fields(name, &mut Words::new(&words)).ok()?.prefixes)
+/// The words of `FT.CREATE` after the name; `None` if there is no such index, or they are unknown.
+pub fn words(state: &ReadView, name: &[u8]) -> Option<Vec<Bytes>> {
+    decode(stored(state, name)?)
 }
 
-/// The value to store for the words of `FT.CREATE` after the name. Fails unless there is room.
-pub fn encode(state: &ReadView, name: &[u8], words: &[Bytes]) -> Result<Vec<u8>> {
-    let prefix = key_of(b"");
-    let stored = state.space(Space::SYSTEM).range_digest(&prefix, end_of_prefix(&prefix).as_deref());
+/// The prefixes of an index, without the work of parsing it; `None` if they are unknown.
+pub fn prefixes(state: &ReadView, name: &[u8]) -> Option<Vec<Bytes>> {
+    Some(Reservation::decode(stored(state, name)?)?.0.prefixes)
+}
+
+pub(crate) fn reservation_of(definition: &Definition) -> Reservation {
+    Reservation { prefixes: definition.distinct_prefixes().into_iter().cloned().collect(), rates: rates_of(definition) }
+}
+
+/// The memory that is reserved in a state for a definition as it is stored.
+pub(crate) fn reserved_bytes_of(stored: &[u8], state: &ReadView) -> u64 {
+    Reservation::decode(stored).map_or(0, |(reservation, _)| reservation.bytes_in(state))
+}
+
+/// Fails unless the words of `FT.CREATE` after the name are few enough to be parsed.
+pub fn check_size(name: &[u8], words: &[Bytes]) -> Result {
     let bytes: usize = words.iter().map(|word| size_of::<u32>() + word.len()).sum();
-    if name.len() > NAME_BYTES_MAX || bytes > DEFINITION_BYTES_MAX || stored.bytes + bytes as u64 > TOTAL_BYTES_MAX {
-        return Err(TOO_LARGE);
-    }
-    let mut value = vec![VERSION];
-    for word in words {
+    if name.len() > NAME_BYTES_MAX || bytes > DEFINITION_BYTES_MAX { Err(TOO_LARGE) } else { Ok(()) }
+}
+
+/// The value to store for a new definition. Fails unless the state has room for it and for its
+/// tables, without evicting anything.
+pub fn encode(state: &ReadView, definition: &Definition) -> Result<Vec<u8>> {
+    let reservation = reservation_of(definition);
+    let mut value = reservation.encode();
+    value.push(VERSION);
+    for word in &definition.words {
         value.extend((word.len() as u32).to_le_bytes());
         value.extend_from_slice(word);
     }
-    Ok(value)
+    let others = state.space(Space::SYSTEM).range_digest(KEY_PREFIX, end_of_prefix(KEY_PREFIX).as_deref());
+    let prefixes_count: usize = names(state).iter().filter_map(|name| prefixes(state, name)).map(|all| all.len()).sum();
+    let bytes = (key_of(&definition.name).len() + value.len()) as u64;
+    if others.bytes + bytes > TOTAL_BYTES_MAX || prefixes_count + reservation.prefixes.len() > PREFIXES_COUNT_MAX {
+        return Err(TOO_LARGE);
+    }
+    let needed_bytes = state.memory_bytes() + bytes + KEY_OVERHEAD_BYTES + reservation.bytes_in(state);
+    if state.memory_limit_bytes().is_some_and(|limit| needed_bytes > limit) { Err(NO_ROOM) } else { Ok(value) }
 }
 
-fn decode(value: &Bytes) -> Option<Vec<Bytes>> {
-    let mut rest = value.strip_prefix(&[VERSION])?;
+fn decode(value: &[u8]) -> Option<Vec<Bytes>> {
+    let value = Bytes::copy_from_slice(Reservation::decode(value)?.1.strip_prefix(&[VERSION])?);
+    let mut rest = &value[..];
     let mut words = Vec::new();
     while !rest.is_empty() {
         let (length, after) = rest.split_first_chunk()?;
@@ -84,13 +123,14 @@ mod tests {
     #[test]
     fn a_definition_has_one_encoding() {
         let words = ["SCHEMA", "t", "TAG"].map(Bytes::from);
-        let state = ReadView::of_pairs(0, []);
-        let value = Bytes::from(encode(&state, b"i", &words).unwrap());
-        assert_eq!(key_of(b"i"), b"schema:search:i");
-        assert_eq!(value, &b"\x01\x06\0\0\0SCHEMA\x01\0\0\0t\x03\0\0\0TAG"[..]);
+        let definition = Definition::parse(b"i", &words).unwrap();
+        let value = encode(&ReadView::of_pairs(0, []), &definition).unwrap();
+        let (_, rest) = Reservation::decode(&value).unwrap();
+        assert_eq!(key_of(b"i"), [kv_store::SCHEMA_PREFIX, b"search:i"].concat());
+        assert_eq!(rest, b"\x01\x06\0\0\0SCHEMA\x01\0\0\0t\x03\0\0\0TAG");
         assert_eq!(decode(&value).unwrap(), words);
-        assert_eq!(decode(&value.slice(..value.len() - 1)), None);
-        assert_eq!(decode(&Bytes::from_static(b"\x02")), None);
-        assert_eq!(encode(&state, &[b'i'; NAME_BYTES_MAX + 1], &words), Err(TOO_LARGE));
+        assert_eq!(decode(&value[..value.len() - 1]), None);
+        assert_eq!(decode(&[&value[..value.len() - rest.len()], b"\x02"].concat()), None);
+        assert_eq!(check_size(&[b'i'; NAME_BYTES_MAX + 1], &words), Err(TOO_LARGE));
     }
 }

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use kv_store::values::json::{JsonKind, JsonRef, Printer, Style};
-use kv_store::{HashRef, StoredValueRef};
+use kv_store::{HashRef, StoredValueRef, Version};
 
 use crate::budget::{Budget, TOO_LARGE};
 use crate::definition::{Definition, Field, FieldKind, Flag, Property, Source};
@@ -26,6 +26,7 @@ const VISIT_STEPS_COUNT: usize = 8;
 #[derive(Clone, Copy)]
 pub(crate) struct Document<'a> {
     pub(crate) key: &'a [u8],
+    pub(crate) version: Version,
     content: Content<'a>,
     size_bytes: u64,
 }
@@ -50,7 +51,7 @@ impl<'a> Document<'a> {
             true => Content::Json(JsonRef::of(stored).ok()?),
             false => Content::Fields(HashRef::of(Some(stored)).ok()?),
         };
-        Some(Document { key, content, size_bytes: stored.size_bytes() })
+        Some(Document { key, version: stored.version, content, size_bytes: stored.size_bytes() })
     }
 
     /// The value of a field, or the matches of a path.
@@ -86,9 +87,32 @@ impl<'a> Document<'a> {
         Ok(scalars)
     }
 
+    pub(crate) fn has_empty_text(&self, field: &Field, budget: &Budget) -> Result<bool> {
+        Ok(self.scalars(&field.source, budget)?.into_iter().filter_map(Stored::text).any(|text| text.is_empty()))
+    }
+
+    /// Whether this holds for a tag of a field. It gets each as queries compare it.
+    pub(crate) fn any_tag(
+        &self,
+        field: &Field,
+        budget: &Budget,
+        mut holds: impl FnMut(&[u8]) -> Result<bool>,
+    ) -> Result<bool> {
+        let FieldKind::Tag { separator } = field.kind else { return Ok(false) };
+        for text in self.scalars(&field.source, budget)?.into_iter().filter_map(Stored::text) {
+            for tag in text.split(|byte| Some(*byte) == separator) {
+                let tag = if separator.is_some() { tag.trim_ascii() } else { tag };
+                if holds(&if field.has(Flag::CaseSensitive) { tag.into() } else { fold(tag) })? {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
+    }
+
     /// The first field whose value does not fit its type, if any.
     pub(crate) fn unfit_field<'d>(&self, definition: &'d Definition, budget: &Budget) -> Result<Option<&'d Field>> {
-        for field in definition.fields.iter().filter(|field| !field.has(Flag::NoIndex) || field.has(Flag::Sortable)) {
+        for field in definition.fields.iter().filter(|field| field.is_checked()) {
             let values = match field.kind {
                 FieldKind::Vector { .. } => self.find(&field.source, budget)?,
                 _ => self.scalars(&field.source, budget)?,

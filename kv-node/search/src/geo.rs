@@ -24,6 +24,10 @@ impl Position {
         Position::of(&text[..middle], &text[middle + 1..])
     }
 
+    pub(crate) fn latitude(self) -> f64 {
+        self.0[1]
+    }
+
     fn of(longitude: &[u8], latitude: &[u8]) -> Option<Position> {
         let longitude = parse_number(longitude).filter(|degrees| degrees.abs() <= LONGITUDE_MAX)?;
         let latitude = parse_number(latitude).filter(|degrees| degrees.abs() <= LATITUDE_MAX)?;
@@ -38,6 +42,14 @@ impl Circle {
         let radius = radius.ok_or_else(|| mistake("Invalid GeoFilter radius"))?;
         let unit_m = earth::unit_m(unit).ok_or_else(|| mistake("Invalid GeoFilter unit"))?;
         Ok(Circle { center, radius_m: radius * unit_m })
+    }
+
+    /// A southern and a northern latitude, between which are all of its positions.
+    pub(crate) fn latitudes(&self) -> [f64; 2] {
+        /// Far more than the rounding errors of a distance, even for opposite points.
+        const MARGIN_DEGREES: f64 = 1e-4;
+        let degrees = self.radius_m / earth::distance_along_meridian_m(0.0, 1.0) + MARGIN_DEGREES;
+        [self.center.latitude() - degrees, self.center.latitude() + degrees]
     }
 
     pub(crate) fn contains(&self, position: Position) -> bool {

@@ -4,49 +4,112 @@ use bytes::Bytes;
 use kv_node_resp::{Frame, Protocol};
 
 use crate::budget::Budget;
+use crate::catalog;
 use crate::definition::{Definition, Field, FieldKind, Flag, name_in};
 use crate::error::{Result, shown};
-use crate::scan::Index;
-use crate::value::show_number;
+use crate::index::{Index, in_order};
+use crate::parts::{Part, PartRow};
+use crate::tables::Key;
+use crate::value::{Value, show_number};
 use crate::vector::{Element, Metric};
 
 type Entries = Vec<(&'static str, Frame)>;
 
-impl Index {
-    /// Answers `FT.INFO`. It counts the documents.
-    pub fn info(&self, protocol: Protocol) -> Result<Frame> {
-        let definition = &self.definition;
-        let budget = &Budget::new(self.limits, None);
-        let mut indexed_count = 0u64;
-        let mut failed_count = 0u64;
-        let mut last_failure = None;
-        self.for_each_document(budget, &mut |document| {
+/// The figures of an index.
+#[derive(Default)]
+pub(crate) struct Census {
+    indexed_count: u64,
+    failed_count: u64,
+    /// The documents that every search reads, because the tables do not have them.
+    unlisted_count: u64,
+    reserved_bytes: u64,
+    tables_bytes: u64,
+    /// The last key with a value that does not fit, and what is wrong with it.
+    last_failure: Option<(Bytes, Bytes)>,
+}
+
+impl Census {
+    pub(crate) fn of(index: &Index) -> Result<Census> {
+        let definition = &index.definition;
+        let budget = &Budget::new(index.limits, None);
+        let reserved_bytes = catalog::reservation_of(definition).bytes_in(&index.database);
+        let mut census = Census { reserved_bytes, tables_bytes: index.tables_bytes() as u64, ..Census::default() };
+        let mut keys = None;
+        let mut known: Option<Key> = None;
+        let found = index.look_up(budget, |lookup| Ok((lookup.indexed_count(), lookup.unfit())))?;
+        if let Some(((indexed_count, (failed_count, last_unfit)), mut unknown)) = found {
+            census.indexed_count = indexed_count;
+            census.failed_count = failed_count;
+            // Only the document says which of its values does not fit.
+            unknown.extend(last_unfit.clone());
+            keys = Some(in_order(unknown));
+            known = last_unfit;
+        }
+        index.for_each_document(keys.as_deref(), budget, &mut |document| {
+            let is_new = u64::from(known.as_deref() != Some(document.key));
+            census.unlisted_count += is_new;
             match document.unfit_field(definition, budget)? {
-                None => indexed_count += 1,
+                None => census.indexed_count += is_new,
                 Some(field) => {
-                    failed_count += 1;
-                    last_failure = Some((document.key, field));
+                    let text = format!("the value of '{}' is no valid {}", shown(&field.name), field.kind.name());
+                    census.failed_count += is_new;
+                    census.last_failure = Some((Bytes::copy_from_slice(document.key), text.into()));
                 }
             }
             Ok(())
         })?;
+        Ok(census)
+    }
+
+    fn figures(&mut self) -> [&mut u64; 5] {
+        let Census { indexed_count, failed_count, unlisted_count, reserved_bytes, tables_bytes, .. } = self;
+        [indexed_count, failed_count, unlisted_count, reserved_bytes, tables_bytes]
+    }
+
+    /// One row: the figures, and under the last key that has failed, why it has.
+    pub(crate) fn into_part(mut self) -> Part {
+        let values = self.figures().map(|figure| Value::Number(*figure as f64)).into();
+        let key = self.last_failure.as_ref().map(|(key, _)| key.clone()).unwrap_or_default();
+        let properties = self.last_failure.map(|(key, text)| (key, Value::Text(text))).into_iter().collect();
+        Part { total_count: 1, rows: vec![PartRow { key, values, properties, ..PartRow::default() }] }
+    }
+
+    pub(crate) fn of_part(part: &Part) -> Census {
+        let mut census = Census::default();
+        for row in &part.rows {
+            for (figure, value) in census.figures().into_iter().zip(&row.values) {
+                *figure += value.number().unwrap_or_default() as u64;
+            }
+            if let Some((key, Value::Text(text))) = row.properties.first() {
+                census.last_failure = Some((key.clone(), text.clone()));
+            }
+        }
+        census
+    }
+
+    pub(crate) fn reply(self, definition: &Definition, protocol: Protocol) -> Frame {
         let attributes = definition.fields.iter().map(|field| attribute(field, protocol)).collect();
         let mut entries = vec![
             ("index_name", Frame::Bulk(definition.name.clone())),
             ("index_options", Frame::Array(Vec::new())),
             ("index_definition", keys_of(definition)),
             ("attributes", Frame::Array(attributes)),
-            ("num_docs", Frame::count(indexed_count)),
-            ("hash_indexing_failures", Frame::count(failed_count)),
-            // A search sees every write, so nothing is ever waiting to be indexed.
+            ("num_docs", Frame::count(self.indexed_count)),
+            ("hash_indexing_failures", Frame::count(self.failed_count)),
+            // A search sees every write, so no client has to wait for the tables.
             ("indexing", Frame::Integer(0)),
             ("percent_indexed", double(1.0)),
         ];
         if let Some(words) = &definition.stop_words {
             entries.push(("stopwords_list", Frame::Array(words.iter().map(|word| bulk(word)).collect())));
         }
-        entries.push(("Index Errors", errors(failed_count, last_failure)));
-        Ok(map(entries))
+        entries.extend([
+            ("Index Errors", errors(self.failed_count, self.last_failure)),
+            ("reserved_bytes", Frame::count(self.reserved_bytes)),
+            ("tables_bytes", Frame::count(self.tables_bytes)),
+            ("docs_outside_tables", Frame::count(self.unlisted_count)),
+        ]);
+        map(entries)
     }
 }
 
@@ -58,12 +121,12 @@ fn keys_of(definition: &Definition) -> Frame {
     ])
 }
 
-fn errors(count: u64, last: Option<(&[u8], &Field)>) -> Frame {
-    let text = |field: &Field| format!("the value of '{}' is no valid {}", shown(&field.name), field.kind.name());
+fn errors(count: u64, last: Option<(Bytes, Bytes)>) -> Frame {
+    let (key, text) = last.unzip();
     map(vec![
         ("indexing failures", Frame::count(count)),
-        ("last indexing error", last.map_or(simple("N/A"), |(_, field)| Frame::text(text(field)))),
-        ("last indexing error key", last.map_or(simple("N/A"), |(key, _)| bulk(key))),
+        ("last indexing error", text.map_or(simple("N/A"), Frame::Bulk)),
+        ("last indexing error key", key.map_or(simple("N/A"), Frame::Bulk)),
     ])
 }
 

@@ -2,14 +2,14 @@
 //!
 //! This crate is internal to kv-node. Any release may change or remove any of its items.
 //!
-//! A search is a function of a read view, a [`Definition`] and a request. It reads every key under
-//! the prefixes of the definition, so its result is as current as the view. The crate knows no
-//! sockets, no replication and no users.
+//! A search is a function of a read view, a [`Definition`] and a request, so its result is as
+//! current as the view. The tables of an [`Indexer`] only narrow down which documents it reads. The
+//! crate knows no sockets, no replication and no users.
 //!
 //! ```text
 //! request -> options, query -> scan -> hits -> search:    sort, page, fields -> reply
-//!                               ^          `-> aggregate: rows, steps        -> reply
-//! view, definition -> documents'
+//!                               ^          |-> aggregate: rows, steps        -> reply
+//! view, tables -> documents ----'          `-> parts of shards, merged       -> the same
 //! ```
 
 #![forbid(unsafe_code)]
@@ -22,15 +22,19 @@ mod definition;
 mod document;
 mod error;
 mod geo;
+mod index;
 mod info;
 mod options;
+mod parts;
 pub mod path;
+mod planted;
 mod query;
 mod reader;
 mod reply;
 mod scan;
 mod scoring;
 mod search;
+mod tables;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 #[cfg(test)]
@@ -44,4 +48,6 @@ pub use aggregate::{Paging, Rows};
 pub use budget::Limits;
 pub use definition::Definition;
 pub use error::SearchError;
-pub use scan::Index;
+pub use index::{Index, Searchable};
+pub use parts::{Parts, Question};
+pub use tables::{Indexer, Progress};

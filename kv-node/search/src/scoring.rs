@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::budget::Budget;
+use crate::definition::{Definition, FieldKind};
 use crate::error::Result;
 use crate::query::{Query, Term, Tokens};
 
@@ -11,19 +12,26 @@ const K1: f64 = 1.2;
 /// How much the length of a document counts against it.
 const B: f64 = 0.75;
 
-/// What scores need to know about all documents of an index.
+/// Counts of some documents. They are integers, so their order does not matter.
 #[derive(Default)]
-pub(crate) struct Statistics {
-    documents_count: u64,
-    total_length: f64,
+pub(crate) struct Counts {
+    pub(crate) documents_count: u64,
+    /// By the place of their field.
+    pub(crate) tokens_counts: BTreeMap<usize, u64>,
     /// How many documents have each term that the query finds.
-    frequencies: BTreeMap<Term, u64>,
+    pub(crate) frequencies: BTreeMap<Term, u64>,
 }
 
-impl Statistics {
+/// What scores need to know about all documents of an index.
+pub(crate) struct Statistics {
+    counts: Counts,
+    total_length: f64,
+}
+
+impl Counts {
     pub(crate) fn add_document(&mut self, tokens: &Tokens, query: &Query, budget: &Budget) -> Result {
         self.documents_count += 1;
-        self.total_length += tokens.length;
+        tokens.words().for_each(|(field, _)| *self.tokens_counts.entry(field).or_default() += 1);
         let mut terms = BTreeSet::new();
         budget.spend(query.words.len())?;
         for word in &query.words {
@@ -31,12 +39,21 @@ impl Statistics {
         }
         for term in terms {
             if !self.frequencies.contains_key(&term) {
-                let (Term::Word(text) | Term::Forms(text)) = &term;
-                budget.hold(2 * size_of::<Term>() + text.len())?;
+                budget.hold(2 * size_of::<Term>() + term.text().len())?;
             }
             *self.frequencies.entry(term).or_default() += 1;
         }
         Ok(())
+    }
+}
+
+impl Statistics {
+    pub(crate) fn of(counts: Counts, definition: &Definition) -> Statistics {
+        let length = |(field, count): (&usize, &u64)| match definition.fields[*field].kind {
+            FieldKind::Text { weight } => weight * *count as f64,
+            _ => 0.0,
+        };
+        Statistics { total_length: counts.tokens_counts.iter().map(length).sum(), counts }
     }
 
     /// `frequency` and `length` count each token with the weight of its field.
@@ -44,8 +61,8 @@ impl Statistics {
         if frequency == 0.0 {
             return 0.0;
         }
-        let all = self.documents_count as f64;
-        let with_term = self.frequencies.get(term).copied().unwrap_or(0) as f64;
+        let all = self.counts.documents_count as f64;
+        let with_term = self.counts.frequencies.get(term).copied().unwrap_or(0) as f64;
         let rarity = (1.0 + (all - with_term + 0.5) / (with_term + 0.5)).ln();
         let relative_length = length * all / self.total_length;
         rarity * frequency * (K1 + 1.0) / (frequency + K1 * (1.0 - B + B * relative_length))

@@ -5,14 +5,17 @@ use bytes::Bytes;
 use kv_node_resp::{Frame, Protocol};
 
 use crate::best::Best;
-use crate::budget::Budget;
-use crate::definition::{Definition, Property};
+use crate::budget::{Budget, Limits};
+use crate::definition::{Definition, FieldKind, Property};
 use crate::error::{Result, SearchError, mistake, shown};
+use crate::index::Index;
 use crate::options::{Options, Proximity};
+use crate::parts::{Part, PartRow};
 use crate::path::PATTERN_BYTES_MAX;
 use crate::query::{Node, Parser, Query};
 use crate::reply::{self, Found, Properties};
-use crate::scan::{Hit, Index, Scan};
+use crate::scan::{Hit, Scan};
+use crate::tables::{Order, Wanted};
 use crate::value::Value;
 use crate::words::{Words, without_at};
 
@@ -139,50 +142,118 @@ impl<'a> Request<'a> {
         }
         Ok(inputs)
     }
-
-    fn found(&self, hit: &Hit<'_>, inputs: &[(Bytes, Input)], budget: &Budget) -> Result<Found> {
-        budget.hold(size_of::<Found>() + hit.document.key.len())?;
-        let mut found = Found { key: Some(Bytes::copy_from_slice(hit.document.key)), ..Found::default() };
-        found.score = self.has_scores.then_some(hit.score);
-        if self.has_no_content {
-            return Ok(found);
-        }
-        let mut properties = Properties::new();
-        for (name, input) in inputs {
-            let value = input.of(hit, budget)?;
-            budget.hold(size_of::<Frame>() + name.len() + value.size_bytes())?;
-            properties.push((name.clone(), value));
-        }
-        if self.returned.is_none() {
-            let mut whole = hit.document.whole(budget)?;
-            whole.retain(|(name, _)| inputs.iter().all(|(other, _)| other != name));
-            budget.hold(reply::size_bytes(&whole))?;
-            properties.extend(whole);
-        }
-        found.properties = Some(properties);
-        Ok(found)
-    }
 }
 
-impl Index {
-    /// Answers `FT.SEARCH`. The words are those after the name of the index.
-    pub fn search(&self, words: &[Bytes], protocol: Protocol) -> Result<Frame> {
+/// A request that is understood, with its budget.
+pub(crate) struct Search<'a> {
+    request: Request<'a>,
+    pub(crate) query: Query,
+    pub(crate) budget: Budget,
+    order: Input,
+    is_descending: bool,
+    inputs: Vec<(Bytes, Input)>,
+}
+
+impl<'a> Search<'a> {
+    pub(crate) fn new(words: &'a [Bytes], definition: &Definition, limits: Limits) -> Result<Search<'a>> {
         let mut words = Words::new(words);
         let text = words.value()?;
         let request = Request::read(words)?;
-        let budget = &Budget::new(self.limits, request.options.timeout);
-        let query = &request.query(text, &self.definition, budget)?;
-        let (order, is_descending) = request.order(query, &self.definition)?;
-        let inputs = request.inputs(query, &self.definition, budget)?;
+        let budget = Budget::new(limits, request.options.timeout);
+        let query = request.query(text, definition, &budget)?;
+        let (order, is_descending) = request.order(&query, definition)?;
+        let inputs = request.inputs(&query, definition, &budget)?;
+        Ok(Search { request, query, budget, order, is_descending, inputs })
+    }
 
-        let needs_scores = request.count > 0 && (request.has_scores || matches!(order, Input::Score));
-        let mut best = Best::new(request.offset.saturating_add(request.count), is_descending, budget);
-        let mut total_count = 0;
-        Scan { index: self, query, options: &request.options, budget, needs_scores }.for_each_hit(&mut |hit| {
+    pub(crate) fn answer(&self, index: &Index, protocol: Protocol) -> Result<Frame> {
+        let scan = self.scan(index)?;
+        let (total_count, best) = self.best(&scan, self.page_end())?;
+        let page = best.skip(self.request.offset).map(|hit| {
+            self.budget.hold(size_of::<Found>() + hit.document.key.len())?;
+            Ok(self.found(Bytes::copy_from_slice(hit.document.key), hit.score, self.properties(&hit)?))
+        });
+        Ok(reply::results(total_count as usize, page.collect::<Result<_>>()?, protocol))
+    }
+
+    /// A row for each hit that can be on the page, with its rank and its score. Of the nearest
+    /// documents of a shard, any can be.
+    pub(crate) fn part(&self, index: &Index) -> Result<Part> {
+        let scan = self.scan(index)?;
+        let (total_count, best) =
+            self.best(&scan, self.query.nearest.map_or(self.page_end(), |nearest| nearest.count))?;
+        let row = |hit: Hit<'_>| {
+            let rank = self.order.of(&hit, &self.budget)?;
+            self.budget.hold(2 * rank.size_bytes())?;
+            let values = vec![rank, Value::Number(hit.score)];
+            Ok(PartRow { values, properties: self.properties(&hit)?, ..PartRow::of(&hit, &self.query, &self.budget)? })
+        };
+        Ok(Part { total_count, rows: best.map(row).collect::<Result<_>>()? })
+    }
+
+    pub(crate) fn answer_from(&self, Part { total_count, mut rows }: Part, protocol: Protocol) -> Frame {
+        fn value(row: &PartRow, at: usize) -> &Value {
+            row.values.get(at).unwrap_or(&Value::Absent)
+        }
+        rows.sort_by(|a, b| value(a, 0).sort_order(value(b, 0), self.is_descending).then_with(|| a.key.cmp(&b.key)));
+        let page = rows.into_iter().skip(self.request.offset).take(self.request.count).map(|row| {
+            let score = value(&row, 1).number().unwrap_or_default();
+            self.found(row.key, score, row.properties)
+        });
+        reply::results(total_count as usize, page.collect(), protocol)
+    }
+
+    fn page_end(&self) -> usize {
+        self.request.offset.saturating_add(self.request.count)
+    }
+
+    fn scan<'s>(&'s self, index: &'s Index) -> Result<Scan<'s>> {
+        let Request { count, has_scores, options, order, .. } = &self.request;
+        let is_by_score = matches!(self.order, Input::Score);
+        let field = order.as_ref().and_then(|(name, _)| index.definition.position(name));
+        let wanted = match field.filter(|at| matches!(index.definition.fields[*at].kind, FieldKind::Numeric)) {
+            // Without words, all scores are equal.
+            _ if *count == 0 || is_by_score && self.query.words.is_empty() => {
+                Wanted::First(self.page_end(), Order::Key)
+            }
+            Some(field) => Wanted::First(self.page_end(), Order::Number { field, is_descending: self.is_descending }),
+            None => Wanted::All,
+        };
+        Scan::new(index, &self.query, options, &self.budget, *count > 0 && (*has_scores || is_by_score), wanted)
+    }
+
+    /// The number of all hits, and the first ones.
+    fn best<'s>(&self, scan: &'s Scan<'_>, count: usize) -> Result<(u64, impl Iterator<Item = Hit<'s>> + use<'s>)> {
+        let mut best = Best::new(count, self.is_descending, &self.budget);
+        let mut total_count = scan.unread_count;
+        scan.for_each_hit(&mut |hit| {
             total_count += 1;
-            best.add(order.of(&hit, budget)?, hit)
+            best.add(self.order.of(&hit, &self.budget)?, hit)
         })?;
-        let page = best.finish().skip(request.offset).map(|hit| request.found(&hit, &inputs, budget));
-        Ok(reply::results(total_count, page.collect::<Result<_>>()?, protocol))
+        Ok((total_count, best.finish()))
+    }
+
+    fn properties(&self, hit: &Hit<'_>) -> Result<Properties> {
+        let mut properties = Properties::new();
+        if self.request.has_no_content {
+            return Ok(properties);
+        }
+        for (name, input) in &self.inputs {
+            let value = input.of(hit, &self.budget)?;
+            self.budget.hold(size_of::<Frame>() + name.len() + value.size_bytes())?;
+            properties.push((name.clone(), value));
+        }
+        if self.request.returned.is_none() {
+            let mut whole = hit.document.whole(&self.budget)?;
+            whole.retain(|(name, _)| self.inputs.iter().all(|(other, _)| other != name));
+            self.budget.hold(reply::size_bytes(&whole))?;
+            properties.extend(whole);
+        }
+        Ok(properties)
+    }
+
+    fn found(&self, key: Bytes, score: f64, properties: Properties) -> Found {
+        let score = self.request.has_scores.then_some(score);
+        Found { key: Some(key), score, properties: (!self.request.has_no_content).then_some(properties) }
     }
 }

@@ -5,9 +5,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_node_resp::Protocol;
 use kv_store::values::json::{Binary, JsonChange, JsonOp, PathRef};
-use kv_store::{Index as LogIndex, Store};
+use kv_store::{Index as LogIndex, Op, Space, Store};
 
-use crate::{Definition, Index, Limits};
+use crate::{Definition, Index, Indexer, Limits, Searchable as _, catalog};
 
 const SCHEMA: &str = "ON JSON SCHEMA $.t AS t TEXT INDEXEMPTY $.g AS g TAG INDEXMISSING $.n AS n NUMERIC $.p AS p GEO \
                       $.v AS v VECTOR FLAT 6 TYPE INT8 DIM 2 DISTANCE_METRIC COSINE";
@@ -18,7 +18,8 @@ const DOCUMENTS: [&str; 3] = [
 ];
 
 /// Takes any bytes as a query and the words that follow it, with a line break between two words,
-/// and runs them as a search and as an aggregation in both dialects.
+/// and runs them as a search and as an aggregation in both dialects. A search must have the same result
+/// with tables as without.
 ///
 /// # Panics
 ///
@@ -34,12 +35,21 @@ pub fn exercise(data: &[u8]) {
     let schema: Vec<Bytes> = SCHEMA.split(' ').map(Bytes::from).collect();
     let time = Duration::from_secs(1);
     let limits = Limits { time_default: time, time_max: time, bytes_max: 1 << 20 };
-    let index = Index::new(&store, Definition::parse(b"i", &schema).expect("it is valid"), limits);
+    let definition = || Definition::parse(b"i", &schema).expect("it is valid");
+    let stored = catalog::encode(&store, &definition()).expect("there is room");
+    let put = Op::Append { key: &catalog::key_of(b"i"), value: &stored }.in_space(Space::SYSTEM).encode();
+    store.apply(LogIndex::new(DOCUMENTS.len() as u64 + 1), 0, &put.expect("it is short"));
+    let indexer = Indexer::default();
+    indexer.work(store.view(), usize::MAX, time);
+    let scanned = Index::new(&store, definition(), limits);
+    let index = Index::new(&store, definition(), limits).with_tables(&indexer);
     let given: Vec<Bytes> = data.split(|byte| *byte == b'\n').map(Bytes::copy_from_slice).collect();
     _ = Definition::parse(b"i", &given);
     for dialect in ["1", "2"] {
         let words = [&given[..], &["PARAMS", "2", "x", "12", "DIALECT", dialect].map(Bytes::from)].concat();
-        _ = index.search(&words, Protocol::Resp2);
+        if let [Ok(found), Ok(expected)] = [&index, &scanned].map(|index| index.search(&words, Protocol::Resp2)) {
+            assert_eq!(found, expected);
+        }
         _ = index.aggregate(&words).map(|mut rows| rows.take(usize::MAX, Protocol::Resp3));
     }
 }

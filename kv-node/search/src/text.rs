@@ -64,10 +64,16 @@ pub(crate) fn stem(word: &[u8]) -> Vec<u8> {
     }
 }
 
+/// The stem of a word of a document, if the word is another form of that.
+pub(crate) fn stem_of_form(word: &[u8]) -> Option<Vec<u8>> {
+    let stem = (word.len() >= STEMMED_BYTES_MIN).then(|| stem(word));
+    stem.filter(|stem| stem != word && stem.first() == word.first())
+}
+
 /// Whether a word of a document is another form of this stem.
 pub(crate) fn is_form_of(word: &[u8], wanted: &[u8]) -> bool {
-    // Stemming keeps the first letter, and that rules out most words quickly.
-    word.len() >= STEMMED_BYTES_MIN && word.first() == wanted.first() && word != wanted && stem(word) == wanted
+    // The first letter rules out most words quickly.
+    word.first() == wanted.first() && stem_of_form(word).is_some_and(|stem| stem == wanted)
 }
 
 /// What a word or a tag must look like.

@@ -67,7 +67,7 @@ impl Value {
             return self.is_null().cmp(&other.is_null());
         }
         let order = match (self, other, self.number().zip(other.number())) {
-            (_, _, Some((a, b))) => a.partial_cmp(&b).unwrap_or_else(|| a.is_nan().cmp(&b.is_nan())),
+            (_, _, Some((a, b))) => Value::order_of_numbers(a, b),
             (Value::Text(a), Value::Text(b), _) => a.cmp(b),
             (Value::List(a), Value::List(b), _) => {
                 let mut orders = a.iter().zip(b).map(|(a, b)| a.sort_order(b, false));
@@ -76,6 +76,10 @@ impl Value {
             _ => self.kind_rank().cmp(&other.kind_rank()),
         };
         if is_descending { order.reverse() } else { order }
+    }
+
+    pub(crate) fn order_of_numbers(a: f64, b: f64) -> Ordering {
+        a.partial_cmp(&b).unwrap_or_else(|| a.is_nan().cmp(&b.is_nan()))
     }
 
     fn kind_rank(&self) -> u8 {

@@ -3,7 +3,7 @@
 //! A sum has a fixed number of lanes, which are added up in a fixed order. The compiler can then
 //! use any vector instructions, and every CPU gets the same bits.
 
-use std::ops::{Add, Mul, Sub};
+use std::ops::{Add, Mul, Range, Sub};
 
 const LANES_COUNT: usize = 16;
 
@@ -43,6 +43,71 @@ pub(crate) enum Vector {
     Double(Vec<f64>),
 }
 
+/// The numbers of a vector, borrowed.
+#[derive(Clone, Copy)]
+pub(crate) enum Numbers<'a> {
+    Single(&'a [f32]),
+    Double(&'a [f64]),
+}
+
+const ONE_PRECISION: &str = "the vectors of a field have one precision";
+
+impl Vector {
+    pub(crate) fn numbers(&self) -> Numbers<'_> {
+        match self {
+            Vector::Single(numbers) => Numbers::Single(numbers),
+            Vector::Double(numbers) => Numbers::Double(numbers),
+        }
+    }
+
+    pub(crate) fn append(&mut self, more: Numbers<'_>) {
+        match (self, more) {
+            (Vector::Single(numbers), Numbers::Single(more)) => numbers.extend_from_slice(more),
+            (Vector::Double(numbers), Numbers::Double(more)) => numbers.extend_from_slice(more),
+            _ => unreachable!("{ONE_PRECISION}"),
+        }
+    }
+
+    pub(crate) fn overwrite(&mut self, start: usize, new: Numbers<'_>) {
+        match (self, new) {
+            (Vector::Single(numbers), Numbers::Single(new)) => numbers[start..][..new.len()].copy_from_slice(new),
+            (Vector::Double(numbers), Numbers::Double(new)) => numbers[start..][..new.len()].copy_from_slice(new),
+            _ => unreachable!("{ONE_PRECISION}"),
+        }
+    }
+
+    pub(crate) fn split_off_last(&mut self, count: usize) -> Vector {
+        match self {
+            Vector::Single(numbers) => Vector::Single(numbers.split_off(numbers.len() - count)),
+            Vector::Double(numbers) => Vector::Double(numbers.split_off(numbers.len() - count)),
+        }
+    }
+
+    pub(crate) fn capacity_bytes(&self) -> usize {
+        match self {
+            Vector::Single(numbers) => numbers.capacity() * size_of::<f32>(),
+            Vector::Double(numbers) => numbers.capacity() * size_of::<f64>(),
+        }
+    }
+}
+
+impl<'a> Numbers<'a> {
+    pub(crate) fn part(self, range: Range<usize>) -> Numbers<'a> {
+        match self {
+            Numbers::Single(numbers) => Numbers::Single(&numbers[range]),
+            Numbers::Double(numbers) => Numbers::Double(&numbers[range]),
+        }
+    }
+
+    /// The square of the length.
+    pub(crate) fn square(self) -> f64 {
+        match self {
+            Numbers::Single(numbers) => product(numbers, numbers),
+            Numbers::Double(numbers) => product(numbers, numbers),
+        }
+    }
+}
+
 impl Element {
     pub(crate) const NAMES: [(&str, Element); 6] = [
         ("FLOAT32", Element::Float32),
@@ -67,21 +132,21 @@ impl Metric {
     pub(crate) const NAMES: [(&str, Metric); 3] =
         [("L2", Metric::L2), ("IP", Metric::InnerProduct), ("COSINE", Metric::Cosine)];
 
-    /// The vectors must have the same shape.
-    pub(crate) fn distance(self, a: &Vector, b: &Vector) -> f64 {
+    /// The vectors must have the same shape. `squares` returns the product of their
+    /// [squares](Numbers::square).
+    pub(crate) fn distance(self, a: Numbers<'_>, b: Numbers<'_>, squares: impl FnOnce() -> f64) -> f64 {
         match (a, b) {
-            (Vector::Single(a), Vector::Single(b)) => f64::from(self.between(a, b) as f32),
-            (Vector::Double(a), Vector::Double(b)) => self.between(a, b),
-            _ => unreachable!("the vectors of a field have one precision"),
+            (Numbers::Single(a), Numbers::Single(b)) => f64::from(self.between(a, b, squares) as f32),
+            (Numbers::Double(a), Numbers::Double(b)) => self.between(a, b, squares),
+            _ => unreachable!("{ONE_PRECISION}"),
         }
     }
 
-    fn between<T: Float>(self, a: &[T], b: &[T]) -> f64 {
-        let product = |a: &[T], b: &[T]| sum(a, b, |a, b| a * b);
+    fn between<T: Float>(self, a: &[T], b: &[T], squares: impl FnOnce() -> f64) -> f64 {
         match self {
             Metric::L2 => sum(a, b, |a, b| (a - b) * (a - b)),
             Metric::InnerProduct => 1.0 - product(a, b),
-            Metric::Cosine => 1.0 - (product(a, b) / (product(a, a) * product(b, b)).sqrt()).clamp(-1.0, 1.0),
+            Metric::Cosine => 1.0 - (product(a, b) / squares().sqrt()).clamp(-1.0, 1.0),
         }
     }
 }
@@ -89,6 +154,16 @@ impl Metric {
 impl Shape {
     pub(crate) fn bytes(self) -> usize {
         self.dimensions_count * self.element.bytes()
+    }
+
+    /// The size of a [`Vector`] of this shape.
+    pub(crate) fn decoded_bytes(self) -> usize {
+        self.dimensions_count * self.element.bytes().max(size_of::<f32>())
+    }
+
+    /// A vector of its precision, without numbers.
+    pub(crate) fn empty(self) -> Vector {
+        if self.element == Element::Float64 { Vector::Double(Vec::new()) } else { Vector::Single(Vec::new()) }
     }
 
     /// `None` if the bytes have another length.
@@ -120,6 +195,10 @@ trait Float: Copy + Default + Add<Output = Self> + Sub<Output = Self> + Mul<Outp
 impl Float for f32 {}
 
 impl Float for f64 {}
+
+fn product<T: Float>(a: &[T], b: &[T]) -> f64 {
+    sum(a, b, |a, b| a * b)
+}
 
 /// The sum of a term for each dimension.
 fn sum<T: Float>(a: &[T], b: &[T], term: impl Fn(T, T) -> T) -> f64 {
@@ -167,7 +246,7 @@ mod tests {
         fn lanes_add_up_every_dimension_once(pairs in prop::collection::vec((-99i16..99, -99i16..99), 0..70)) {
             let (a, b): (Vec<f32>, Vec<f32>) = pairs.iter().map(|(a, b)| (f32::from(*a), f32::from(*b))).unzip();
             let squares: f64 = pairs.iter().map(|(a, b)| f64::from(a - b).powi(2)).sum();
-            prop_assert_eq!(Metric::L2.distance(&Vector::Single(a), &Vector::Single(b)), squares);
+            prop_assert_eq!(Metric::L2.distance(Numbers::Single(&a), Numbers::Single(&b), || 0.0), squares);
         }
     }
 }

@@ -16,11 +16,15 @@ use kv_node_resp::{Frame, Protocol};
 use self::plan::{Plan, Step};
 use self::reducers::Reducer;
 use self::request::Request;
-use crate::budget::Budget;
+use crate::budget::{Budget, Limits};
+use crate::definition::Definition;
 use crate::error::Result;
-use crate::query::Parser;
+use crate::index::Index;
+use crate::parts::{Part, PartRow};
+use crate::query::{Parser, Query};
 use crate::reply::{self, Found, Properties};
-use crate::scan::{Hit, Index, Scan};
+use crate::scan::{Hit, Scan};
+use crate::tables::Wanted;
 use crate::value::Value;
 use crate::words::Words;
 
@@ -50,20 +54,51 @@ struct Row {
     whole: Properties,
 }
 
-impl Index {
-    /// Answers `FT.AGGREGATE`. The words are those after the name of the index.
-    pub fn aggregate(&self, words: &[Bytes]) -> Result<Rows> {
+/// A request that is understood, with its budget.
+pub(crate) struct Aggregation<'a> {
+    request: Request<'a>,
+    pub(crate) query: Query,
+    pub(crate) budget: Budget,
+    plan: Plan,
+}
+
+impl<'a> Aggregation<'a> {
+    pub(crate) fn new(words: &'a [Bytes], definition: &Definition, limits: Limits) -> Result<Aggregation<'a>> {
         let mut words = Words::new(words);
         let text = words.value()?;
         let request = Request::read(words)?;
-        let options = &request.options;
-        let budget = &Budget::new(self.limits, options.timeout);
-        let query = &Parser::new(text, &self.definition, options, budget).parse()?;
-        let plan = Plan::new(&request, query, &self.definition, budget)?;
+        let budget = Budget::new(limits, request.options.timeout);
+        let query = Parser::new(text, definition, &request.options, &budget).parse()?;
+        let plan = Plan::new(&request, &query, definition, &budget)?;
+        Ok(Aggregation { request, query, budget, plan })
+    }
 
+    pub(crate) fn answer(&self, index: &Index) -> Result<Rows> {
+        self.run_steps(self.rows(index, |_, row| Ok(row))?)
+    }
+
+    /// The rows before the first step.
+    pub(crate) fn part(&self, index: &Index) -> Result<Part> {
+        let rows = self.rows(index, |hit, Row { values, whole }| {
+            Ok(PartRow { values, properties: whole, ..PartRow::of(hit, &self.query, &self.budget)? })
+        })?;
+        Ok(Part { total_count: rows.len() as u64, rows })
+    }
+
+    pub(crate) fn answer_from(&self, part: Part) -> Result<Rows> {
+        self.run_steps(part.rows.into_iter().map(|row| Row { values: row.values, whole: row.properties }).collect())
+    }
+
+    fn rows<T>(&self, index: &Index, convert: impl Fn(&Hit<'_>, Row) -> Result<T>) -> Result<Vec<T>> {
+        let Aggregation { request, query, budget, plan } = self;
         let mut rows = Vec::new();
-        let scan = Scan { index: self, query, options, budget, needs_scores: request.has_scores };
-        scan.for_each_hit(&mut |hit| Row::of(&hit, &plan, budget).map(|row| rows.push(row)))?;
+        let scan = Scan::new(index, query, &request.options, budget, request.has_scores, Wanted::All)?;
+        scan.for_each_hit(&mut |hit| convert(&hit, Row::of(&hit, plan, budget)?).map(|row| rows.push(row)))?;
+        Ok(rows)
+    }
+
+    fn run_steps(&self, mut rows: Vec<Row>) -> Result<Rows> {
+        let Aggregation { request, budget, plan, .. } = self;
         let mut total_count = rows.len();
         for step in &plan.steps {
             let before_count = rows.len();

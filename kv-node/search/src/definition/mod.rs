@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kv_store::{Excerpt, ReadView, Slots, hash_tag, slot_of};
 
 use crate::error::Result;
 use crate::path;
@@ -17,10 +18,14 @@ const STOP_WORDS: [&str; 33] = [
     "on", "or", "such", "that", "the", "their", "then", "there", "these", "they", "this", "to", "was", "will", "with",
 ];
 
+const STOP_WORD_BYTES_MAX: usize = 5;
+
 /// The definition of an index.
 #[derive(Debug)]
 pub struct Definition {
     pub(crate) name: Bytes,
+    /// Those of `FT.CREATE` after the name.
+    pub(crate) words: Vec<Bytes>,
     pub(crate) is_json: bool,
     /// At least one, as they were given.
     pub(crate) prefixes: Vec<Bytes>,
@@ -119,6 +124,11 @@ impl Field {
         self.flags.contains(&flag)
     }
 
+    /// Whether its values must fit its type.
+    pub(crate) fn is_checked(&self) -> bool {
+        !self.has(Flag::NoIndex) || self.has(Flag::Sortable)
+    }
+
     /// Whether a query can find its words.
     pub(crate) fn has_words(&self) -> bool {
         matches!(self.kind, FieldKind::Text { .. }) && !self.has(Flag::NoIndex)
@@ -142,6 +152,36 @@ impl Definition {
         &self.prefixes
     }
 
+    /// The name of the index.
+    pub fn name(&self) -> &Bytes {
+        &self.name
+    }
+
+    /// The words of `FT.CREATE` after the name.
+    pub fn words(&self) -> &[Bytes] {
+        &self.words
+    }
+
+    /// The slots that can have its documents. A prefix with a hash tag has one.
+    pub fn slots(&self) -> Slots {
+        let slot = |prefix: &Bytes| hash_tag(prefix).map(|_| slot_of(prefix));
+        self.prefixes.iter().map(slot).collect::<Option<_>>().unwrap_or_else(Slots::all)
+    }
+
+    /// The prefixes in order, without those that begin with another one.
+    pub(crate) fn distinct_prefixes(&self) -> Vec<&Bytes> {
+        let mut prefixes: Vec<&Bytes> = self.prefixes.iter().collect();
+        prefixes.sort_unstable();
+        prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter));
+        prefixes
+    }
+
+    /// The keys under its prefixes.
+    pub(crate) fn excerpt(&self, database: &ReadView) -> Excerpt {
+        let parts = self.distinct_prefixes().into_iter().map(|prefix| database.excerpt(prefix));
+        parts.fold(Excerpt::default(), Excerpt::followed_by)
+    }
+
     /// The place of the field with this name.
     pub(crate) fn position(&self, name: &[u8]) -> Option<usize> {
         self.fields.iter().position(|field| field.name == name)
@@ -163,6 +203,7 @@ impl Definition {
     pub(crate) fn is_stop_word(&self, word: &[u8]) -> bool {
         match &self.stop_words {
             Some(words) => words.contains(word),
+            None if word.len() > STOP_WORD_BYTES_MAX => false,
             None => STOP_WORDS.binary_search_by(|stop_word| stop_word.as_bytes().cmp(word)).is_ok(),
         }
     }

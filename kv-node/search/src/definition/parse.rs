@@ -23,8 +23,20 @@ const GRAPH_DEFAULTS: [usize; 2] = [16, 200];
 impl Definition {
     /// Parses the words after the name.
     pub fn parse(name: &[u8], words: &[Bytes]) -> Result<Definition> {
+        let mut definition = Definition {
+            name: Bytes::copy_from_slice(name),
+            words: words.to_vec(),
+            is_json: false,
+            prefixes: Vec::new(),
+            score: 1.0,
+            stop_words: None,
+            fields: Vec::new(),
+        };
         let mut words = Words::new(words);
-        let mut definition = Definition::without_fields(name, &mut words)?;
+        definition.read_options(&mut words)?;
+        if definition.prefixes.is_empty() {
+            definition.prefixes.push(Bytes::new());
+        }
         let mut filtered_count = 0;
         while !words.is_empty() {
             let field = read_field(&mut words, definition.is_json)?;
@@ -38,23 +50,6 @@ impl Definition {
             definition.fields.push(field);
         }
         if definition.fields.is_empty() { Err(mistake("Fields arguments are missing")) } else { Ok(definition) }
-    }
-
-    /// Reads the words before the first field.
-    pub(crate) fn without_fields(name: &[u8], words: &mut Words<'_>) -> Result<Definition> {
-        let mut definition = Definition {
-            name: Bytes::copy_from_slice(name),
-            is_json: false,
-            prefixes: Vec::new(),
-            score: 1.0,
-            stop_words: None,
-            fields: Vec::new(),
-        };
-        definition.read_options(words)?;
-        if definition.prefixes.is_empty() {
-            definition.prefixes.push(Bytes::new());
-        }
-        Ok(definition)
     }
 
     /// Reads up to and including `SCHEMA`.

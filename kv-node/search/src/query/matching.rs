@@ -8,12 +8,13 @@ use std::ops::RangeBounds as _;
 
 use super::{Node, Query, Term, Tokens, Word};
 use crate::budget::Budget;
-use crate::definition::{Definition, FieldKind, Flag};
+use crate::definition::{Definition, Flag};
 use crate::document::{Document, Stored};
 use crate::error::Result;
 use crate::options::Proximity;
 use crate::scoring::Statistics;
-use crate::text::{Pattern, fold};
+use crate::text::Pattern;
+use crate::vector::Numbers;
 
 /// The score of a part if it matches.
 type Score = Option<f64>;
@@ -63,7 +64,9 @@ impl<'a> Matcher<'a> {
         let values = self.document.find(&self.definition.fields[probe.field].source, self.budget)?;
         self.budget.spend(values.len() * probe.shape.dimensions_count)?;
         let vectors = values.into_iter().filter_map(|value| value.vector(probe.shape));
-        Ok(vectors.map(|vector| probe.shape.metric.distance(&probe.vector, &vector)).reduce(f64::min))
+        let to = probe.vector.numbers();
+        let distance = |from: Numbers<'_>| probe.shape.metric.distance(to, from, || to.square() * from.square());
+        Ok(vectors.map(|vector| distance(vector.numbers())).reduce(f64::min))
     }
 
     fn node(&mut self, node: &Node, positions: Positions<'_>) -> Result<Score> {
@@ -77,7 +80,7 @@ impl<'a> Matcher<'a> {
             Node::Nothing => false,
             Node::Everything => true,
             Node::Not(part) => self.node(part, None)?.is_none(),
-            Node::Empty(field) => self.has(*field, |value| value.text().is_some_and(|text| text.is_empty()))?,
+            Node::Empty(field) => self.document.has_empty_text(&self.definition.fields[*field], self.budget)?,
             Node::Tags { field, exact, patterns } => self.has_tag(*field, exact, patterns)?,
             Node::Range(field, range) => {
                 self.has(*field, |value| value.number().is_some_and(|n| range.contains(&n)))?
@@ -87,9 +90,7 @@ impl<'a> Matcher<'a> {
             }
             Node::Missing(field) => self.document.find(&self.definition.fields[*field].source, self.budget)?.is_empty(),
             Node::Within { probe, radius } => {
-                // A distance in single precision may have been rounded up beyond an equal radius.
-                let radius = radius.max(f64::from(*radius as f32));
-                self.distances[*probe] = self.distance(*probe)?.filter(|distance| *distance <= radius);
+                self.distances[*probe] = self.distance(*probe)?.filter(|distance| *distance <= radius_for(*radius));
                 self.distances[*probe].is_some()
             }
         };
@@ -182,23 +183,22 @@ impl<'a> Matcher<'a> {
 
     fn has_tag(&self, field: usize, exact: &BTreeSet<Vec<u8>>, patterns: &[Pattern]) -> Result<bool> {
         let field = &self.definition.fields[field];
-        let FieldKind::Tag { separator } = field.kind else { unreachable!("the parser has checked the type") };
-        for value in self.document.scalars(&field.source, self.budget)? {
-            let Some(text) = value.text() else { continue };
-            for tag in text.split(|byte| Some(*byte) == separator) {
-                let tag = if separator.is_some() { tag.trim_ascii() } else { tag };
-                let tag = if field.has(Flag::CaseSensitive) { tag.into() } else { fold(tag) };
-                if exact.contains(&tag[..]) {
+        self.document.any_tag(field, self.budget, |tag| {
+            if exact.contains(tag) {
+                return Ok(true);
+            }
+            for pattern in patterns.iter().filter(|_| !tag.is_empty() || field.has(Flag::IndexEmpty)) {
+                self.budget.spend(1 + tag.len() * pattern.steps_count())?;
+                if pattern.matches(tag) {
                     return Ok(true);
                 }
-                for pattern in patterns.iter().filter(|_| !tag.is_empty() || field.has(Flag::IndexEmpty)) {
-                    self.budget.spend(1 + tag.len() * pattern.steps_count())?;
-                    if pattern.matches(&tag) {
-                        return Ok(true);
-                    }
-                }
             }
-        }
-        Ok(false)
+            Ok(false)
+        })
     }
+}
+
+/// A distance in single precision may have been rounded up beyond an equal radius.
+pub(crate) fn radius_for(radius: f64) -> f64 {
+    radius.max(f64::from(radius as f32))
 }

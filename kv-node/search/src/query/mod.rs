@@ -28,7 +28,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
-pub(crate) use self::matching::Matcher;
+pub(crate) use self::matching::{Matcher, radius_for};
 pub(crate) use self::parse::Parser;
 pub(crate) use self::tokens::{Term, Tokens};
 use crate::geo::Circle;
@@ -75,17 +75,17 @@ pub(crate) enum Node {
 
 pub(crate) struct Word {
     /// Whether it is looked for in each field.
-    fields: Rc<[bool]>,
-    pattern: Pattern,
+    pub(crate) fields: Rc<[bool]>,
+    pub(crate) pattern: Pattern,
     /// Set if it finds the other forms of the word too.
-    stem: Option<Vec<u8>>,
+    pub(crate) stem: Option<Vec<u8>>,
 }
 
 /// A vector to which the distance of a field is measured.
 pub(crate) struct Probe {
-    field: usize,
+    pub(crate) field: usize,
     shape: Shape,
-    vector: Vector,
+    pub(crate) vector: Vector,
     /// The property that has the distance.
     pub(crate) name: Option<Bytes>,
 }

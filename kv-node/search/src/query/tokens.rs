@@ -37,6 +37,13 @@ pub(crate) enum Term {
     Forms(Vec<u8>),
 }
 
+impl Term {
+    pub(crate) fn text(&self) -> &[u8] {
+        let (Term::Word(text) | Term::Forms(text)) = self;
+        text
+    }
+}
+
 impl Tokens {
     pub(crate) fn of(document: &Document<'_>, definition: &Definition, budget: &Budget) -> Result<Tokens> {
         let mut tokens = Tokens::default();
@@ -62,6 +69,11 @@ impl Tokens {
             }
         }
         Ok(tokens)
+    }
+
+    /// All words in order, each with the place of its field.
+    pub(crate) fn words(&self) -> impl Iterator<Item = (usize, &[u8])> {
+        self.all.iter().map(|token| (token.field, &self.text[token.bytes.clone()]))
     }
 
     /// Visits each token that a word of the query finds in any field, with its term. A token can

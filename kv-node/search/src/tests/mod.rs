@@ -4,16 +4,17 @@ mod aggregations;
 mod limits;
 mod queries;
 mod searches;
+mod tables;
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use kv_node_resp::{Frame, Protocol, split_words};
 use kv_store::values::json::{Binary, JsonChange, JsonOp, PathRef};
-use kv_store::{HashOp, Op, Store};
+use kv_store::{HashOp, Op, Space, Store};
 
 use crate::error::Result;
-use crate::{Definition, Index, Limits};
+use crate::{Definition, Index, Indexer, Limits, Progress, Searchable as _, catalog};
 
 const LIMITS: Limits =
     Limits { time_default: Duration::from_secs(600), time_max: Duration::from_secs(600), bytes_max: 64 << 20 };
@@ -22,6 +23,7 @@ const LIMITS: Limits =
 struct Bench {
     store: Store,
     schema: Vec<Bytes>,
+    indexer: Indexer,
     applied_count: u64,
     limits: Limits,
 }
@@ -54,9 +56,16 @@ fn shown(result: Result<Frame>) -> String {
 impl Bench {
     /// Each document is a key, followed by a JSON text or by fields with their values.
     fn new(schema: &str, documents: &[&str]) -> Bench {
-        let mut bench = Bench { store: Store::new([7; 32]), schema: words(schema), applied_count: 0, limits: LIMITS };
+        let store = Store::new([7; 32]);
+        let mut bench =
+            Bench { store, schema: words(schema), indexer: Indexer::default(), applied_count: 0, limits: LIMITS };
         bench.store.set_level(Store::LEVEL_MAX);
+        if let Ok(definition) = Definition::parse(b"i", &bench.schema) {
+            let value = catalog::encode(&bench.store, &definition).unwrap();
+            bench.apply(&Op::Append { key: &catalog::key_of(b"i"), value: &value }.in_space(Space::SYSTEM));
+        }
         documents.iter().for_each(|document| bench.put(document));
+        bench.catch_up();
         bench
     }
 
@@ -77,8 +86,16 @@ impl Bench {
         assert!(!self.store.apply(kv_store::Index::new(self.applied_count), 0, &op.encode().unwrap()).is_failure());
     }
 
+    fn catch_up(&self) {
+        while self.indexer.work(self.store.view(), 1000, LIMITS.time_max) == Progress::Behind {}
+    }
+
+    fn definition(&self) -> Definition {
+        Definition::parse(b"i", &self.schema).expect("the schema is valid")
+    }
+
     fn index(&self) -> Index {
-        Index::new(&self.store, Definition::parse(b"i", &self.schema).expect("the schema is valid"), self.limits)
+        Index::new(&self.store, self.definition(), self.limits).with_tables(&self.indexer)
     }
 
     fn search(&self, line: &str) -> String {

@@ -148,5 +148,5 @@ fn only_fitting_keys_of_the_type_and_prefixes_are_documents() {
     let documents = ["p:1 n 1", "p:q:2 n 2", "p:3 n three", r#"p:4 {"n":4}"#, "r:5 n 5", "s:6 n 6"];
     let bench = Bench::new("PREFIX 3 r: p:q: p: SCHEMA n NUMERIC", &documents);
     bench.check("", &[("*", "p:1 p:q:2 r:5"), ("-@n:[1 2]", "r:5")]);
-    assert_eq!(bench.index().keys().unwrap(), [&b"p:1"[..], b"p:q:2", b"r:5"]);
+    assert!(bench.index().keys().unwrap().iter().map(|(key, _)| *key).eq([&b"p:1"[..], b"p:q:2", b"r:5"]));
 }

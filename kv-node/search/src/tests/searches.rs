@@ -4,6 +4,7 @@ use kv_node_resp::Protocol;
 
 use super::{Bench, shown, words};
 use crate::Definition;
+use crate::Searchable as _;
 
 #[test]
 fn pages_are_sorted_and_ties_break_by_key() {
@@ -87,7 +88,8 @@ fn info_has_the_schema_and_names_a_document_that_does_not_fit() {
          [identifier v attribute v type VECTOR algorithm HNSW data_type FLOAT16 dim 2 distance_metric IP M 4 \
          ef_construction 200]] num_docs=1 hash_indexing_failures=1 indexing=0 percent_indexed=1 stopwords_list=[] \
          Index Errors={indexing failures=1 last indexing error=the value of 'n' is no valid NUMERIC \
-         last indexing error key=k2}}"
+         last indexing error key=k2} \
+         reserved_bytes=10912 tables_bytes=10604 docs_outside_tables=0}"
     );
     assert!(shown(bench.index().info(Protocol::Resp3)).contains("type=TEXT WEIGHT=2 flags=[SORTABLE NOSTEM]}"));
 }

@@ -8,7 +8,7 @@ use crate::node::shards::calls::Failure;
 use crate::node::shards::{common, unreached};
 use crate::spec::{Handling, Request};
 
-pub(super) const COMMANDS: [&str; 7] = [
+pub(super) const COMMANDS: [&str; 9] = [
     "acl|setuser",
     "acl|deluser",
     "config|set",
@@ -16,6 +16,8 @@ pub(super) const COMMANDS: [&str; 7] = [
     "function|delete",
     "function|flush",
     "function|restore",
+    "ft.create",
+    "ft.dropindex",
 ];
 
 /// A request with such a change, on a sharded cluster.

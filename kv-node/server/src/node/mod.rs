@@ -8,9 +8,9 @@
 //! | [`replication`] | the backend |
 //! | [`clients`] | replication |
 //! | [`access`] | replication, clients |
-//! | [`jobs`] | replication |
+//! | [`jobs`], [`indexes`] | replication |
 //! | [`pubsub`], [`blocking`], [`eviction`] | replication, access, clients |
-//! | [`sentinel`], [`shards`] | replication, access, Pub/Sub |
+//! | [`sentinel`], [`shards`] | replication, access, Pub/Sub, indexes |
 //! | [`export`] | the store |
 //!
 //! Above them, a [`client`] has the whole node, and [`status`] reports on all of it.
@@ -22,6 +22,7 @@ pub mod client;
 pub mod clients;
 pub(crate) mod eviction;
 pub mod export;
+pub(crate) mod indexes;
 pub(crate) mod jobs;
 pub mod options;
 pub mod ownership;
@@ -56,6 +57,7 @@ use self::clients::pause::Pause;
 use self::eviction::Eviction;
 use self::export::Replicas;
 use self::export::backups::BACKUPS_COUNT_MAX;
+use self::indexes::Indexes;
 use self::jobs::{Jobs, Order};
 use self::options::{About, FollowerMode, NodeOptions, split_address};
 use self::process::Process;
@@ -106,6 +108,7 @@ pub struct Node {
     #[doc(hidden)]
     pub access: Arc<Access>,
     pub(crate) jobs: Jobs,
+    pub(crate) indexes: Arc<Indexes>,
     pub(crate) pubsub: Arc<PubSub>,
     pub(crate) waiters: Waiters,
     pub(crate) parking: Parking,
@@ -168,6 +171,7 @@ impl Node {
         let replication = Arc::new(Replication::new(backend.clone(), &options));
         let access = Arc::new(Access::new(replication.clone(), connections.clone(), catalog, &options));
         let pubsub = Arc::new(PubSub::new(replication.clone(), access.clone(), connections.clone(), presence.clone()));
+        let indexes = Arc::new(Indexes::new(replication.clone(), options.request_bytes_max));
         let client_address = options.advertised_address.as_ref().unwrap_or(&about.client_address).clone();
         let limits = Limits { time_max: options.script_time_max, memory_bytes_max: options.request_bytes_max };
         let node = Arc::new_cyclic(|me: &Weak<Node>| {
@@ -179,10 +183,9 @@ impl Node {
                 parking: Parking::new(replication.clone(), access.clone(), connections.clone(), options.parks_pops),
                 eviction: Arc::new(Eviction::new(replication.clone(), access.clone())),
                 sentinel: Sentinel::new(replication.clone(), pubsub.clone(), &options, client_address),
-                shards: options
-                    .shard
-                    .clone()
-                    .map(|shard| Arc::new(Shards::new(shard, replication.clone(), access.clone(), pubsub.clone()))),
+                shards: options.shard.clone().map(|shard| {
+                    Arc::new(Shards::new(shard, replication.clone(), access.clone(), pubsub.clone(), indexes.clone()))
+                }),
                 replicas: Replicas::default(),
                 scripts: ScriptCache::default(),
                 turns: Arc::default(),
@@ -209,6 +212,7 @@ impl Node {
                 replication,
                 access,
                 pubsub,
+                indexes,
                 presence,
                 connections,
                 counters,
@@ -248,6 +252,7 @@ impl Node {
             self.presence.run(&self.replication),
             self.pubsub.run(),
             self.parking.run(),
+            Arc::clone(&self.indexes).run(),
             self.access.prove_logins(|| self.shards.as_ref().is_none_or(|shards| shards.has_checked_in())),
             self.pubsub.timeline.record(),
             self.replication.watch_availability(on_down),

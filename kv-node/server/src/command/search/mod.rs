@@ -3,39 +3,29 @@
 //! A search is a long read of the whole state, like `KEYS`. It names no keys, and its index is
 //! known only in that state. So it checks the user's key permissions when it runs.
 
-use std::sync::Arc;
-use std::time::Duration;
+mod caller;
+mod sharded;
 
 use bytes::Bytes;
 use kv_node_resp::{Frame, parse_integer};
-use kv_node_search::{Definition, Index, Limits, catalog as indexes};
+use kv_node_search::{Searchable, catalog as indexes};
 use kv_store::{Op, PutManyCondition, ReadView, Space};
 
+use self::caller::{Caller, DELETES, READS};
 use super::args::Arguments;
 use super::table::{Command, help};
-use super::{Action, LONG, Read, catalog};
-use crate::auth::users::{Context, Denied, Use};
-use crate::node::Node;
-use crate::node::access::rules::Rules;
+use super::{Action, LONG, Read};
+use crate::auth::users::Context;
 use crate::node::client::Client;
-use crate::node::clients::aggregations::Owner;
-use crate::node::clients::connections::Connection;
-use crate::node::clients::list::connection_line;
-use crate::node::replication::levels::Feature;
+use crate::node::shards::calls::Inquiry;
 use crate::spec::flags::{ANY_TIME, READ, REMOVE, WRITE};
-use crate::spec::{Argument, CommandError, Flags, Group, Handling, Spec, quote};
+use crate::spec::{Argument, CommandError, Flags, Group, Handling};
 
-/// The longest `TIMEOUT`. Meanwhile, writes copy what the view of the search shares with them.
-const TIME_MAX: Duration = Duration::from_secs(60);
 /// So many keys are deleted by one op.
 const DELETED_COUNT_MAX: usize = 256;
 
-const READS: Use = Use { reads: true, writes: false };
-const DELETES: Use = Use { reads: true, writes: true };
-
 /// Clients match these texts exactly.
 const EXISTS: &str = "Index already exists";
-const UNKNOWN: &str = "Unknown index name";
 const NO_CURSOR: &str = "Cursor not found";
 
 /// `since` is the version of Redis that has brought the module into its distribution.
@@ -44,7 +34,7 @@ const SEARCH: Command = Command {
     flags: READ,
     handling: Handling::AWAITS_LEVEL,
     since: "8.0.0",
-    complexity: "O(size of the documents under the prefixes of the index)",
+    complexity: "O(size of the documents that it finds)",
     ..Command::DEFAULT
 };
 const CURSOR: Command = Command { flags: READ.union(Flags::NOSCRIPT), complexity: "O(rows)", ..SEARCH };
@@ -88,6 +78,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "ft.info",
         arity: 2,
+        complexity: "O(size of the definition)",
         summary: "Returns the definition of an index, and counts its documents.",
         arguments: &[INDEX],
         run: info,
@@ -144,77 +135,17 @@ pub(super) const COMMANDS: &[Command] = &[
     },
 ];
 
-/// What a request needs of its client when it runs.
-struct Caller {
-    node: Arc<Node>,
-    /// A read or a job runs only under the rules that its request was checked against.
-    rules: Arc<Rules>,
-    user: Bytes,
-    user_since: kv_store::Index,
-    connection: Arc<Connection>,
-    context: Context,
-    command: &'static Spec,
-    request: Vec<Bytes>,
-}
+/// Makes the reply to a request on an index.
+trait Finish: FnOnce(&Caller, &dyn Searchable) -> Result<Frame, CommandError> + Send + 'static {}
 
-impl Caller {
-    /// Every command begins so, and is thus refused where there are no indexes.
-    fn of(client: &Client, request: &[Bytes]) -> Result<Caller, CommandError> {
-        client.node.replication.require(Feature::Search)?;
-        if client.rules.is_divided() {
-            return Err(CommandError::other("ERR search is not available on a sharded cluster"));
-        }
-        if client.database != Space::ZERO {
-            return Err(CommandError::other("ERR Cannot create or use an index on db != 0: use SELECT 0"));
-        }
-        let context = match (client.in_script, client.in_transaction_or_script) {
-            (true, _) => Context::Script,
-            (false, true) => Context::Transaction,
-            (false, false) => Context::TopLevel,
-        };
-        Ok(Caller {
-            node: Arc::clone(&client.node),
-            rules: Arc::clone(&client.rules),
-            user: client.login.user.clone(),
-            user_since: client.login.since,
-            connection: Arc::clone(&client.connection),
-            context,
-            command: catalog().resolve(request).known()?,
-            request: request.to_vec(),
-        })
-    }
+impl<F: FnOnce(&Caller, &dyn Searchable) -> Result<Frame, CommandError> + Send + 'static> Finish for F {}
 
-    fn may_use(&self, prefixes: &[Bytes], used: Use) -> Result<(), Denied> {
-        if self.rules.has_acl {
-            self.rules.check_prefixes(&self.user, self.command, &self.request, prefixes, used)?;
-        }
-        Ok(())
+fn ask(client: &Client, request: &[Bytes], inquiry: Inquiry, finish: impl Finish) -> Result<Action, CommandError> {
+    let caller = Caller::of(client, request)?;
+    if caller.is_sharded() && caller.context == Context::TopLevel {
+        return sharded::ask(caller, inquiry, finish);
     }
-
-    /// An error unless the user may use all keys with these prefixes.
-    fn check(&self, prefixes: &[Bytes], used: Use) -> Result<(), CommandError> {
-        self.may_use(prefixes, used).map_err(|denied| {
-            let client = connection_line(catalog(), &self.connection);
-            self.node.access.refusals.note(&denied, self.context, &self.user, client);
-            CommandError::Denied(denied.text(&self.user))
-        })
-    }
-
-    /// The index that the request names, if there is one.
-    fn open(&self, state: &ReadView, used: Use) -> Result<Option<Index>, CommandError> {
-        let Some(definition) = indexes::find(state, &self.request[1])? else { return Ok(None) };
-        self.check(definition.prefixes(), used)?;
-        // Writes wait while a transaction or script runs.
-        let time_default = self.node.replication.script_time_max_in(state);
-        let time_max = if self.context == Context::TopLevel { TIME_MAX.max(time_default) } else { time_default };
-        let limits = Limits { time_default, time_max, bytes_max: self.node.options.request_bytes_max };
-        Ok(Some(Index::new(state, definition, limits)))
-    }
-
-    fn open_for_query(&self, state: &ReadView) -> Result<Index, CommandError> {
-        let unknown = || CommandError::other(format!("ERR {}: no such index", quote(&self.request[1], 128)));
-        self.open(state, READS)?.ok_or_else(unknown)
-    }
+    read(move |state| finish(&caller, &caller.open(state, READS)?))
 }
 
 /// Reads an index and its documents.
@@ -225,14 +156,15 @@ fn read(run: impl FnOnce(&ReadView) -> Result<Frame, CommandError> + Send + 'sta
 
 fn create(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let caller = Caller::of(client, request)?;
+    if caller.is_sharded() {
+        return sharded::create(caller);
+    }
     Ok(Action::derive(Space::SYSTEM, move |view| {
-        let (name, words) = caller.request[1..].split_first().ok_or(CommandError::Syntax)?;
-        let key = indexes::key_of(name);
+        let key = indexes::key_of(caller.name());
         if view.state().get_in(Space::SYSTEM, &key).is_some() {
             return Err(CommandError::other(EXISTS));
         }
-        let value = indexes::encode(view.state(), name, words)?;
-        caller.check(Definition::parse(name, words)?.prefixes(), READS)?;
+        let value = indexes::encode(view.state(), &caller.new_definition()?)?;
         let put = Op::PutMany { pairs: vec![(&key, &value)], condition: PutManyCondition::Always };
         Ok((Action::encode_all(Space::SYSTEM, [put])?, Frame::OK))
     }))
@@ -245,14 +177,18 @@ fn drop_index(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandE
     // redis-py has sent an empty word in place of `DD`.
     options.accept("");
     options.end()?;
+    if caller.is_sharded() {
+        return sharded::drop_index(caller, deletes_documents);
+    }
     let action = Action::derive(if deletes_documents { Space::ZERO } else { Space::SYSTEM }, move |view| {
         let index = caller.open(view.state(), if deletes_documents { DELETES } else { READS })?;
-        let index = index.ok_or(CommandError::other(UNKNOWN))?;
-        let key = indexes::key_of(&caller.request[1]);
+        let key = indexes::key_of(caller.name());
         let mut ops = Action::encode_all(Space::SYSTEM, [Op::Delete { keys: vec![&key] }])?;
         if deletes_documents {
             let keys = index.keys()?;
-            let batches = keys.chunks(DELETED_COUNT_MAX).map(|keys| Op::Delete { keys: keys.to_vec() });
+            let batches = keys
+                .chunks(DELETED_COUNT_MAX)
+                .map(|keys| Op::Delete { keys: keys.iter().map(|(key, _)| *key).collect() });
             ops.extend(Action::encode_all(Space::ZERO, batches)?);
         }
         Ok((ops, Frame::OK))
@@ -275,22 +211,18 @@ fn list(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
 }
 
 fn info(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let caller = Caller::of(client, request)?;
     let protocol = client.protocol;
-    read(move |state| Ok(caller.open(state, READS)?.ok_or(CommandError::other(UNKNOWN))?.info(protocol)?))
+    ask(client, request, Inquiry::Info, move |_, index| Ok(index.info(protocol)?))
 }
 
 fn search(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let caller = Caller::of(client, request)?;
     let protocol = client.protocol;
-    read(move |state| Ok(caller.open_for_query(state)?.search(&caller.request[2..], protocol)?))
+    ask(client, request, Inquiry::Search, move |caller, index| Ok(index.search(&caller.request[2..], protocol)?))
 }
 
 fn aggregate(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let caller = Caller::of(client, request)?;
     let protocol = client.protocol;
-    read(move |state| {
-        let index = caller.open_for_query(state)?;
+    ask(client, request, Inquiry::Aggregate, move |caller, index| {
         let mut rows = index.aggregate(&caller.request[2..])?;
         let Some(paging) = rows.paging else { return Ok(rows.take(usize::MAX, protocol)) };
         caller.check_cursor_context()?;
@@ -299,7 +231,7 @@ fn aggregate(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandEr
             return Ok(Frame::Array(vec![first, Frame::Integer(0)]));
         }
         let prefixes = index.definition().prefixes().to_vec();
-        let id = caller.node.aggregations.open(caller.owner(&caller.request[1]), prefixes, rows, paging);
+        let id = caller.node.aggregations.open(caller.owner(caller.name()), prefixes, rows, paging);
         let id = id.ok_or(CommandError::other(
             "ERR the open cursors of this node exceed their limit (--max-request-memory): read or delete some",
         ))?;
@@ -312,10 +244,6 @@ impl Caller {
     fn check_cursor_context(&self) -> Result<(), CommandError> {
         let refusal = CommandError::other("ERR cursors are not available in a transaction or script");
         if self.context == Context::TopLevel { Ok(()) } else { Err(refusal) }
-    }
-
-    fn owner(&self, index: &[u8]) -> Owner {
-        Owner { user: self.user.clone(), user_since: self.user_since, index: Bytes::copy_from_slice(index) }
     }
 
     /// The id in a request of `FT.CURSOR`, if the cursor is the user's.

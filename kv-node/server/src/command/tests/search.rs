@@ -55,6 +55,29 @@ fn a_limit_discards_the_index_of_its_transaction() {
 }
 
 #[test]
+fn an_index_that_does_not_fit_is_refused_and_evicts_nothing() {
+    let large = "SETRANGE other:1 99999 x";
+    let limit = "CONFIG SET maxmemory 150000 maxmemory-policy allkeys-random";
+    let refused =
+        replies(&[large, limit, "FT.CREATE j SCHEMA t TEXT", "FT.CREATE k PREFIX 1 k: SCHEMA t TEXT", "DBSIZE"]);
+    assert!(
+        refused.starts_with(":100000 +OK -OOM the index does not fit") && refused.ends_with(" +OK :4"),
+        "{refused}"
+    );
+
+    // From then on, its share of each key counts.
+    let filled = [
+        "FT.CREATE j SCHEMA t TEXT",
+        large,
+        "CONFIG SET maxmemory 150000",
+        "SET more 1",
+        "FT.DROPINDEX j",
+        "SET more 1",
+    ];
+    assert!(replies(&filled).ends_with("'maxmemory'. +OK +OK"));
+}
+
+#[test]
 fn every_command_needs_permission_for_all_keys_of_the_index() {
     let as_user = |rules: &str, request: &str| {
         let user = format!("ACL SETUSER u on nopass {rules}");

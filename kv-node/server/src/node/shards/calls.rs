@@ -66,6 +66,31 @@ pub(crate) enum Request {
     /// The items are those of [`common`](crate::node::shards::common), or none if `digest` stands
     /// for them. Answer: `Done`, with the other side's items if they differ.
     Exchange { digest: Option<u64> },
+    /// The items are the name of an index, so many words of its definition, and those of the
+    /// request. Answer: `Searched` with the shard's part, or `Error`.
+    Search {
+        inquiry: Inquiry,
+        #[serde(with = "as_text")]
+        slots: Slots,
+        definition_count: usize,
+    },
+}
+
+/// What a shard is asked about its documents of an index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Inquiry {
+    Search,
+    Aggregate,
+    Info,
+    /// Whether it has the memory for a new index.
+    Room,
+    /// Only which entry it has applied.
+    Position,
+    /// To delete those that no entry after this one has written.
+    Delete {
+        until: u64,
+    },
 }
 
 /// One try at a move.
@@ -90,6 +115,16 @@ pub(crate) enum Answer {
     Digests {
         at_ms: u64,
         clock_ms: u64,
+    },
+    /// It is about these slots, in a state that has this entry.
+    Searched {
+        #[serde(with = "as_text")]
+        slots: Slots,
+        applied: u64,
+    },
+    /// The reply to the client whose request has caused the call.
+    Error {
+        text: String,
     },
 }
 

@@ -95,13 +95,6 @@ pub(super) fn check_databases(own: &Ownership, state: &ReadView) -> Result<(), F
     Err(Failure::Refused(format!("database {number} has keys, but shards have only database 0: {advice}")))
 }
 
-/// An error while the cluster has a search index. Its programs would stop working.
-fn check_indexes(state: &ReadView) -> Result<(), Failure> {
-    let Some(name) = kv_node_search::catalog::names(state).pop() else { return Ok(()) };
-    let name = name.escape_ascii();
-    Err(Failure::Refused(format!("the search index '{name}' exists, but shards have no search: drop it first")))
-}
-
 /// Empties the other databases of a divided shard. It has them from a backup of an earlier time.
 pub(super) async fn discard_databases(host: &dyn Host) -> Result<(), Failure> {
     let state = host.current().await?;
@@ -165,7 +158,6 @@ impl Shards {
             self.check_all_have_option().await?;
             let divide = |own: &mut Ownership, state: &ReadView| {
                 check_databases(own, state)?;
-                check_indexes(state)?;
                 own.is_undivided = false;
                 Ok(())
             };

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
 use super::Shards;
-use super::answer::answer;
+use super::answer::{answer, check_caller};
 use super::calls::{Answer, Failure, Greeting, Message, Reply, Request};
 use super::host::{CALL_TIME_MAX, Changes, Host, Memory, Route, starting};
 use crate::auth::users::Users;
@@ -57,9 +57,27 @@ impl Line {
     }
 }
 
-/// The unused connection to each shard.
+/// The unused connections to each shard. Each search that runs at the same time needs one.
 #[derive(Default)]
-pub(super) struct Idle(Mutex<BTreeMap<u64, Line>>);
+pub(super) struct Idle(Mutex<BTreeMap<u64, Vec<Line>>>);
+
+impl Idle {
+    const COUNT_MAX: usize = 32;
+
+    /// Closes those that are not usable.
+    fn take(&self, shard: u64, is_usable: impl Fn(&Line) -> bool) -> Option<Line> {
+        std::iter::from_fn(|| self.0.lock().get_mut(&shard)?.pop()).find(is_usable)
+    }
+
+    fn put(&self, shard: u64, line: Line) {
+        let mut all = self.0.lock();
+        let lines = all.entry(shard).or_default();
+        lines.retain(|line| line.used_at.elapsed() < IDLE_MAX / 2);
+        if lines.len() < Idle::COUNT_MAX {
+            lines.push(Line { used_at: Instant::now(), ..line });
+        }
+    }
+}
 
 impl Shards {
     pub(crate) fn host(&self) -> &dyn Host {
@@ -69,6 +87,10 @@ impl Shards {
     /// Answers the call of another shard.
     pub(super) async fn answer(&self, caller: Option<&Card>, request: Bytes) -> Bytes {
         let reply = match Message::decode(request) {
+            Ok(request @ Message { head: Request::Search { .. }, .. }) => match self.admit_search(caller) {
+                Ok(()) => self.answer_search(request).await,
+                Err(failure) => Err(failure),
+            },
             Ok(request) => answer(self, caller, request).await,
             Err(failure) => Err(failure),
         };
@@ -76,6 +98,13 @@ impl Shards {
             Ok(Message { head, items }) => Message { head: Ok::<_, Failure>(head), items }.encode(),
             Err(failure) => Message::from(Err::<Answer, _>(failure)).encode(),
         }
+    }
+
+    fn admit_search(&self, caller: Option<&Card>) -> Result<(), Failure> {
+        if !self.is_leader() {
+            return Err(Failure::NotLeader);
+        }
+        check_caller(self, &*self.host().ownership().ok_or_else(starting)?, caller)
     }
 
     async fn connect(&self, address: &str) -> Result<Line, Failure> {
@@ -99,8 +128,7 @@ impl Shards {
             let is_fresh = line.used_at.elapsed() < IDLE_MAX / 2 && self.host().card().as_ref() == Some(&line.caller);
             is_fresh && is_leader && route.addresses.contains(&line.address) && line.leads_to(route)
         };
-        let idle = self.idle.0.lock().remove(&route.shard);
-        let mut idle = idle.filter(is_usable);
+        let mut idle = self.idle.take(route.shard, is_usable);
         let mut addresses = route.addresses.iter();
         let mut connecting = FuturesUnordered::new();
         let mut failure = Failure::interrupted("its address is unknown: list it in --shard-peers");
@@ -130,7 +158,7 @@ impl Shards {
             match exchange(&mut line.frames, bytes.clone()).await {
                 Ok(Err(Failure::NotLeader)) => failure = Failure::interrupted("it has no leader"),
                 Ok(reply) => {
-                    self.idle.0.lock().insert(route.shard, Line { used_at: Instant::now(), ..line });
+                    self.idle.put(route.shard, line);
                     return reply;
                 }
                 Err(error) => {

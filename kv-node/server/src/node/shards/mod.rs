@@ -21,6 +21,7 @@ pub mod moves;
 mod planted;
 mod recent;
 mod reports;
+pub(crate) mod search;
 pub(crate) mod steward;
 mod stored_members;
 #[cfg(test)]
@@ -33,6 +34,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::calls::Failure;
@@ -44,6 +46,7 @@ use self::reports::Reports;
 use self::steward::Steward;
 use crate::node::access::Access;
 use crate::node::access::rules::Rules;
+use crate::node::indexes::Indexes;
 use crate::node::options::ShardOptions;
 use crate::node::ownership::{Ownership, SlotState};
 use crate::node::pubsub::PubSub;
@@ -65,6 +68,9 @@ pub struct Shards {
     replication: Arc<Replication>,
     access: Arc<Access>,
     pubsub: Arc<PubSub>,
+    indexes: Arc<Indexes>,
+    /// One permit for each part of a search that may run.
+    searches: Arc<Semaphore>,
     pub(crate) steward: Steward,
     pub(crate) census: Census,
     /// Whether all nodes of this shard must run with `--shard`.
@@ -85,6 +91,7 @@ impl Shards {
         replication: Arc<Replication>,
         access: Arc<Access>,
         pubsub: Arc<PubSub>,
+        indexes: Arc<Indexes>,
     ) -> Shards {
         Shards {
             needs_option: AtomicBool::new(options.starts_divided),
@@ -92,6 +99,8 @@ impl Shards {
             replication,
             access,
             pubsub,
+            indexes,
+            searches: Arc::new(Semaphore::new(std::thread::available_parallelism().map_or(2, |count| count.get() + 1))),
             steward: Steward::default(),
             census: Census::default(),
             memory: Memory::default(),

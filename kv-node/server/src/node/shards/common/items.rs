@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kv_node_resp::parse_integer;
+use kv_node_search::catalog;
 use kv_store::{Failure as OnFailure, Op, PutManyCondition, ReadView, SLOTS_SETTING, Space, end_of_prefix};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
@@ -29,7 +30,7 @@ const STAMP: &[u8] = b"stamp:";
 const USER: &[u8] = b"user:";
 const SETTING: &[u8] = b"setting:";
 const MEMORY_LIMIT: &[u8] = b"maxmemory";
-const KEY_PREFIXES: [&[u8]; 3] = [b"function:", b"function-name/", directory::PREFIX.as_bytes()];
+const KEY_PREFIXES: [&[u8]; 4] = [b"function:", b"function-name/", directory::PREFIX.as_bytes(), catalog::KEY_PREFIX];
 
 /// The greater one wins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,4 +1,4 @@
-//! What all shards have in common: users, functions and settings.
+//! What all shards have in common: users, functions, settings and the definitions of search indexes.
 //!
 //! A client changes these [`items`] on any shard. Its node first takes the items of all other
 //! shards ([`catch_up`]). Then it makes the change, stamps it above all that it knows, and sends
@@ -62,7 +62,7 @@ async fn merge(host: &dyn Host, theirs: &Items, mut how: Merge) -> Result<Items,
         match host.submit(ops, rules).await?.into_iter().find(is_refusal) {
             None if !taken.is_empty() => {
                 let items: Vec<_> = taken.keys().collect();
-                info!(?items, "took changes of users, functions or settings from another shard");
+                info!(?items, "took changes of users, functions, settings or indexes from another shard");
                 how = Merge::Newer;
             }
             None | Some(Outcome::OtherRules) => {}

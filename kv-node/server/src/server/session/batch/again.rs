@@ -140,6 +140,7 @@ fn once_more(
         Planned::Reply(frame) => Err(frame),
         Planned::PendingWork(step) => Ok(step),
         Planned::Transaction(executed) => plan_transaction(&then, executed),
-        Planned::Session(_) => unreachable!("it was a write or a read"),
+        // It was a read of this shard, and now needs all shards.
+        Planned::Session(_) => Err(Frame::error("TRYAGAIN the cluster has just been divided; nothing was read")),
     }
 }

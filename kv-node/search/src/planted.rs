@@ -1,0 +1,29 @@
+//! Mistakes that the property test switches on one by one, to show that it finds them. In other
+//! builds this code does nothing.
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Mistake {
+    /// A search does not read the keys that were written after the tables' excerpt.
+    NewKeysIgnored,
+    /// A search believes the tables about a document of which something has expired.
+    ExpiryIgnored,
+    /// The columns keep the values of a document that has changed.
+    OldValuesKept,
+    /// A document counts as a match if it has the words of a phrase anywhere.
+    PhraseTakenForExact,
+    /// A page by a number ends within a tie, in the order of ids.
+    TiesCut,
+}
+
+#[cfg(test)]
+thread_local! {
+    pub(crate) static PLANTED: std::cell::Cell<Option<Mistake>> = const { std::cell::Cell::new(None) };
+}
+
+pub(crate) fn is(mistake: Mistake) -> bool {
+    #[cfg(test)]
+    let planted = PLANTED.get();
+    #[cfg(not(test))]
+    let planted = None;
+    planted == Some(mistake)
+}

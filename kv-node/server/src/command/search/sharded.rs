@@ -1,0 +1,126 @@
+//! The `FT.*` commands on a divided shard, which answers for [all shards](crate::node::shards::search).
+//!
+//! Definitions are among what shards have in [common](crate::node::shards::common): the session
+//! takes the others' changes before `FT.CREATE` and `FT.DROPINDEX`, and spreads these afterwards.
+
+use kv_node_resp::Frame;
+use kv_node_search::{Parts, catalog as indexes};
+use kv_node_util::blocking::block;
+use kv_store::{Condition, Expiry, Op, Outcome, ReadView, Space};
+
+use super::caller::{Caller, DELETES, READS};
+use super::{EXISTS, Finish};
+use crate::auth::users::Context;
+use crate::command::Action;
+use crate::node::replication::errors;
+use crate::node::shards::Shards;
+use crate::node::shards::calls::{Failure, Inquiry};
+use crate::spec::CommandError;
+
+const NOT_NESTED: &str = "ERR on a sharded cluster, a transaction or script cannot create or drop an index";
+
+/// An error reply.
+struct Refusal(Frame);
+
+impl<E: Into<CommandError>> From<E> for Refusal {
+    fn from(error: E) -> Refusal {
+        Refusal(error.into().into_frame())
+    }
+}
+
+fn wait(answer: impl Future<Output = Result<Frame, Refusal>> + Send + 'static) -> Result<Action, CommandError> {
+    Action::wait(async move { Ok(answer.await.unwrap_or_else(|Refusal(reply)| reply)) })
+}
+
+/// `effect` says what has happened if some shard has not answered.
+fn refusal(failure: Failure, code: &str, effect: &str) -> Refusal {
+    Refusal(match failure {
+        Failure::Refused(text) => Frame::error(text),
+        other => Frame::error(format!("{code} {other}; {effect}")),
+    })
+}
+
+impl Caller {
+    fn shards(&self) -> &Shards {
+        self.node.shards.as_ref().expect("the caller is on a shard")
+    }
+
+    /// A state of this shard with every confirmed write. The caller gets its rules.
+    async fn current(&mut self) -> Result<ReadView, Refusal> {
+        let replication = &self.node.replication;
+        replication.backend.barrier().await.map_err(|error| Refusal(errors::read_error(replication, error)))?;
+        let state = replication.local_view();
+        self.follow_rules(&state)?;
+        Ok(state)
+    }
+
+    /// Replicates an op on the definitions, under the caller's rules.
+    async fn submit(&self, op: Op<'_>) -> Result<Outcome, Refusal> {
+        let op = op.in_space(Space::SYSTEM).encode()?.into();
+        self.node.replication.submit(vec![op], self.rules.version).await.remove(0).map_err(Refusal)
+    }
+
+    fn check_top_level(&self) -> Result<(), CommandError> {
+        if self.context == Context::TopLevel { Ok(()) } else { Err(CommandError::other(NOT_NESTED)) }
+    }
+}
+
+pub(super) fn ask(mut caller: Caller, inquiry: Inquiry, finish: impl Finish) -> Result<Action, CommandError> {
+    wait(async move {
+        let (definition, limits) = {
+            let state = caller.current().await?;
+            (caller.definition(&state, READS)?, caller.node.indexes.limits(&state))
+        };
+        let answers = caller.shards().ask_all(inquiry, &definition, &caller.request[2..]).await;
+        let answers = answers.map_err(|failure| refusal(failure, "TRYAGAIN", "nothing was read"))?;
+        let parts = Parts::new(definition, limits, answers.into_iter().map(|answer| answer.part).collect());
+        Ok(block(|| finish(&caller, &parts))?)
+    })
+}
+
+pub(super) fn create(mut caller: Caller) -> Result<Action, CommandError> {
+    caller.check_top_level()?;
+    wait(async move {
+        let key = indexes::key_of(caller.name());
+        loop {
+            let state = caller.current().await?;
+            if state.get_in(Space::SYSTEM, &key).is_some() {
+                return Err(CommandError::other(EXISTS).into());
+            }
+            let definition = caller.new_definition()?;
+            let value = &indexes::encode(&state, &definition)?;
+            drop(state);
+            let room = caller.shards().ask_all(Inquiry::Room, &definition, &[]).await;
+            room.map_err(|failure| refusal(failure, "TRYAGAIN", "nothing was written"))?;
+            let condition = Condition::IfAbsent;
+            let put = Op::Put { key: &key, value, condition, deadline: Expiry::None, want_previous: false };
+            match caller.submit(put).await? {
+                Outcome::OtherRules | Outcome::NotDone => {}
+                outcome => return Ok(errors::reply_to_write(outcome)),
+            }
+        }
+    })
+}
+
+pub(super) fn drop_index(mut caller: Caller, deletes_documents: bool) -> Result<Action, CommandError> {
+    caller.check_top_level()?;
+    wait(async move {
+        let key = indexes::key_of(caller.name());
+        let mut has_documents = deletes_documents;
+        loop {
+            let state = caller.current().await?;
+            let definition = caller.definition(&state, if deletes_documents { DELETES } else { READS })?;
+            drop(state);
+            if std::mem::take(&mut has_documents) {
+                let effect = "the index still exists, and some of its documents may be deleted: repeat the command";
+                let deleted = caller.shards().delete_documents(&definition).await;
+                deleted.map_err(|failure| refusal(failure, "ERR", effect))?;
+            }
+            match caller.submit(Op::Delete { keys: vec![&key] }).await? {
+                Outcome::OtherRules => {}
+                Outcome::Count(_) => return Ok(Frame::OK),
+                outcome => return Ok(errors::reply_to_write(outcome)),
+            }
+        }
+    })
+}
