@@ -27,6 +27,9 @@ fn the_procedures_of_migrating_work() {
     std::fs::write(redis.path("redis.conf"), "maxmemory 1gb\n").expect("written");
     source.ask("ACL SETUSER ada on >secret +get");
     run(page.next("Settings and users"), "imported 1 users");
+    // The page has these steps before those for files. They run later, because they pause Redis.
+    let [follow, compare, cut_over] = [(); 3].map(|()| page.next("From a server"));
+    let with_sentinel = page.next("With Sentinel");
     source.ask_all(&several("SET greeting hello EX 9000; RPUSH jobs a b"));
     run(page.next("From a file"), "imported 2 keys");
     source.ask("SADD tags red");
@@ -35,15 +38,14 @@ fn the_procedures_of_migrating_work() {
 
     node.ask("FLUSHALL");
     // The reader leaves the last command running, and goes on in another terminal.
-    let follow = page.next("From a server");
     let wait = "until grep -q 'lag 0 ' log; do kill -0 $! || break; sleep 0.02; done; cat log";
     run(format!("touch log\n{} >log 2>&1 &\n{wait}", follow.trim_end()), "lag 0 bytes");
-    run(page.next("From a server"), "both sides are equal");
+    run(compare, "both sides are equal");
     source.ask("LPOP jobs");
-    run(page.next("From a server"), "the cutover is complete");
+    run(cut_over, "the cutover is complete");
     expect_equal(&mut source, &mut node, Streams::Exactly);
     run("wait; cat log".to_owned(), "has taken over");
-    run(page.next("With Sentinel"), "OK");
+    run(with_sentinel, "OK");
 
     node.ask("FLUSHALL");
     source.ask_all(&several("CLIENT UNPAUSE; LPOP jobs"));
