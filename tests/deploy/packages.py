@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Makes the packages of the crates, and checks them without compiling anything.
+"""Makes the packages of the crates, and checks them without compiling anything. It also runs documents.py.
 
 `.ci/nightly packages` also builds each crate from its package.
 """
@@ -10,6 +10,8 @@ import sys
 import tarfile
 import tomllib
 from pathlib import Path
+
+import documents
 
 ROOT = Path(__file__).resolve().parents[2]
 WORKSPACE = tomllib.loads((ROOT / "Cargo.toml").read_text("utf-8"))
@@ -97,6 +99,7 @@ def main():
     subprocess.run([ROOT / "deploy/publish", "package", "--no-verify"], check=True)
     problems = [f"{name}: {problem}" for name in names for problem in package_problems(name)]
     problems += [f"kv-server: {problem}" for problem in embedding_problems()]
+    problems += [f"documents: {problem}" for problem in documents.problems_of_new_documents()]
     if problems:
         sys.exit("\n".join(problems))
     print(f"{len(names)} packages are complete")
