@@ -4,8 +4,8 @@
 #     - job_name: kv
 #       static_configs:
 #         - targets: ["10.0.0.1:9100", "10.0.0.2:9100", "10.0.0.3:9100"]   # --http of each node
-#       # If the cluster has a password. Any user with +info will do.
-#       basic_auth: {username: default, password_file: /etc/prometheus/kv-password}
+#       # If the cluster has a password. This user needs only +info: see Users in docs/security.md.
+#       basic_auth: {username: prometheus, password_file: /etc/prometheus/kv-password}
 #       # If the nodes have --client-cert:
 #       # scheme: https
 #       # tls_config: {ca_file: /etc/prometheus/kv-authority.pem}

@@ -20,6 +20,7 @@ fn the_services_of_compose_are_a_cluster() {
         assert!(ports.iter().all(|port| port.starts_with("127.0.0.1:") && port.ends_with(&for_clients)), "{ports:?}");
         assert_eq!(volumes, [format!("{name}:{}", image.volume)], "each node has a volume of its own");
         assert!(!at(&file, &format!("volumes.{name}")).is_badvalue(), "the volume of {name} is not declared");
+        assert_eq!(text(service, "environment.KV_DROP_IN"), "true", "the image leaves it to the deployment");
         let variables = at(service, "environment").as_hash().expect("variables").keys();
         let variables = variables.map(|key| key.as_str().expect("a name"));
         let variables = variables.map(|key| (key.to_owned(), text(service, &format!("environment.{key}")))).collect();

@@ -60,7 +60,10 @@ fn run_a_cluster(backup: &mut Page, site: &Site, password: &mut String) -> Value
     let [mut setup, mut configuration, mut monitoring] =
         ["setup.md", "configuration.md", "monitoring.md"].map(Page::read);
     let mut one = Terminal::open(site, 1);
-    one.run(&setup.next("Bootstrap a cluster"));
+    let prepare = setup.next("Prepare the machines");
+    assert!(prepare.contains("-m 640 -g kv /dev/stdin /etc/kv/password"), "the unit's user must read it: {prepare}");
+    // The user of the tests stands in for both root and kv.
+    one.run(&prepare.replace("sudo ", "").replace(" -o kv", "").replace(" -g kv", ""));
     *password = std::fs::read_to_string(site.home(1).join("settings/password")).expect("the page has made it");
     (1..=4).for_each(|number| equip(site, number, password));
     let start = setup.next("Bootstrap a cluster");
@@ -70,7 +73,9 @@ fn run_a_cluster(backup: &mut Page, site: &Site, password: &mut String) -> Value
     two.run(&for_machine(2, &start));
     three.run(&for_machine(3, &start));
     wait_until_ready(&mut one, 1);
-    assert_eq!(ask(&mut one, "set greeting hello"), "OK");
+    let printed = one.run(&setup.next("Try it"));
+    assert!(printed.contains("leader") && printed.trim_end().ends_with("\nOK"), "{printed}");
+    assert_eq!(ask(&mut one, "set shop:1 book"), "OK");
 
     one.stop_nodes();
     let printed = one.run(&configuration.next("Flags, environment variables and the configuration file"));
@@ -107,7 +112,6 @@ fn the_procedures_of_operations_work() {
     let (home, mut page, mut password) = (home(), Page::read("backup.md"), String::new());
     let first = Site::new(home.path(), "first");
     let expected = run_a_cluster(&mut page, &first, &mut password);
-    page.next(shards::SHARDED_BACKUP);
 
     let second = Site::new(home.path(), "second");
     equip(&second, 1, &password);
@@ -117,6 +121,9 @@ fn the_procedures_of_operations_work() {
         one.run(&page.next("Restore a backup"));
         wait_until_ready(&mut one, 1);
         assert_eq!(hash(&mut one), expected, "the new cluster has the same data");
+        assert_eq!(ask(&mut one, "del shop:1 greeting"), "2");
+        one.run(&page.next("Restore keys into a running cluster"));
+        assert_eq!(ask(&mut one, "keys '*'"), "shop:1", "only the keys with the prefix are back");
     }
     let third = Site::new(home.path(), "third");
     let mut machines = with_archive(&mut page, &third, &password);
@@ -130,6 +137,7 @@ fn the_procedures_of_operations_work() {
     machines[0].run(&page.next("Disaster recovery"));
     wait_until_ready(&mut machines[0], 1);
     assert_eq!(hash(&mut machines[0]), expected, "the surviving disk has all data");
+    page.next(shards::SHARDED_BACKUP);
     page.expect_end();
 }
 
@@ -199,8 +207,16 @@ fn the_procedures_of_security_work() {
         let mut one = Terminal::open(&site, 1);
         one.run("kv-node cluster --nodes 1 --dir one");
         let printed = one.run(&page.next("Protected mode"));
-        assert_eq!(printed.split_whitespace().collect::<Vec<_>>(), ["OK", "protected-mode", "yes"]);
+        assert_eq!(printed.split_whitespace().collect::<Vec<_>>(), ["OK", "protected-mode", "no"]);
         one.run(&page.next("Users"));
+        one.run(&page.next("Turn off the default user"));
+        let shop = "REDISCLI_AUTH=$(cat shop.password) redis-cli -p 7001 --user shop";
+        assert_eq!(one.run(&format!("{shop} ping")).trim(), "PONG");
+        assert_eq!(one.run(&format!("{shop} set shop:1 book")).trim(), "OK");
+        // The metrics need the same permission as INFO.
+        assert!(include_str!("../../deploy/prometheus/alerts.yml").contains("{username: prometheus,"));
+        let info = one.run("REDISCLI_AUTH=$(cat prometheus.password) redis-cli -p 7001 --user prometheus info server");
+        assert!(info.contains("redis_version:"), "{info}");
         let refused = one.run(
             "redis-cli -p 7001 get shop:1; REDISCLI_AUTH=$(cat shop.password) redis-cli -p 7001 --user shop get other",
         );

@@ -7,6 +7,15 @@ use crate::cluster::{eventually, require};
 
 /// The section of `docs/backup.md` that this test runs.
 pub(super) const SHARDED_BACKUP: &str = "Back up a sharded cluster";
+/// The sections before it, which another test runs.
+const UNSHARDED_BACKUP: [&str; 6] = [
+    "Backups",
+    "Restore a backup",
+    "Restore keys into a running cluster",
+    "Archive",
+    "Point-in-time recovery",
+    "Disaster recovery",
+];
 
 /// Commands for machine 4 as its reader changes them for another one of its shard.
 fn for_second_shard(number: usize, text: &str) -> String {
@@ -48,7 +57,9 @@ fn the_runbooks_of_shards_work() {
     let [restore_first, restore_second, check] = [(); 3].map(|()| page.next("Restore all shards"));
     page.expect_end();
     let mut backups = Page::read("backup.md");
-    backups.next("Backups");
+    for heading in UNSHARDED_BACKUP {
+        backups.next(heading);
+    }
     let back_up = backups.next(SHARDED_BACKUP);
 
     let home = home();

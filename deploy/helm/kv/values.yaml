@@ -30,10 +30,10 @@ readinessDelaySeconds: 35
 
 # Memory request and limit of a node, in Mi or Gi; at least 512Mi.
 memory: 2Gi
-# Limit for the data, such as 1gb; "0" for none. Defaults to half of the memory limit. This and the policy apply at
-# bootstrap only: later, use CONFIG SET.
+# Limit for the data, such as 1gb; "0" for none. Defaults to half of the memory limit. It applies at bootstrap only:
+# later, use CONFIG SET.
 maxmemory: ""
-# Which keys are evicted at that limit.
+# Which keys are evicted at that limit. It applies at bootstrap, and after a restore that has brought no policy.
 maxmemoryPolicy: noeviction
 # Other resources of a node. A memory request or limit here overrides `memory`.
 resources:
@@ -58,8 +58,9 @@ auth:
   password: ""
   # Also accepted, while the clients move to a new `password`.
   previousPassword: ""
-  # ACL users with their rules, such as {shop: "on #SHA256_OF_THE_PASSWORD ~shop:* +@read +@write"}. After each
-  # installation and upgrade, a Job replaces the rules of these users. It deletes none: set a user to "off" instead.
+  # ACL users with their rules, such as {shop: "on #SHA256_OF_THE_PASSWORD ~shop:* +@read +@write +@connection
+  # -@dangerous"}. After each installation and upgrade, a Job replaces the rules of these users. It deletes none: set a
+  # user to "off" instead.
   users: {}
   # A Secret with more users in its key users.acl, one `user NAME RULES` on each line.
   existingUsersSecret: ""
