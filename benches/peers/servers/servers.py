@@ -44,9 +44,14 @@ REQUESTS = {
     "HSET": ["HSET", "hash", f"field:{RANDOM}", VALUE.decode()],
     "ZADD": ["ZADD", "sorted", RANDOM, f"member:{RANDOM}"],
     "XADD": ["XADD", "stream", "*", "field", VALUE.decode()],
-    "script": ["EVAL", RATE_LIMITER, 1, f"user:{RANDOM}", 1_000_000_000, 60],
+    "rate limiter": ["EVAL", RATE_LIMITER, 1, f"user:{RANDOM}", 1_000_000_000, 60],
     "job script": ["EVAL", JOB, 5, "id", f"job:{RANDOM}", "waiting", "done", "events", RANDOM],
 }
+
+
+def find(program, package, variable):
+    """The program that a variable names, or the one that `.ci/setup` has installed, or the one in PATH."""
+    return os.environ.get(variable) or shutil.which(program, path=f"/usr/local/lib/{package}/bin") or program
 
 
 class Server:
@@ -129,7 +134,7 @@ class Kv(RedisLike):
 
     @classmethod
     def version(cls):
-        return "kv " + call(["git", "-C", ROOT, "describe", "--always", "--dirty"]).strip()
+        return call([binary(ROOT), "--version"]).strip()
 
     def __init__(self, place, nodes, keys):
         self.cluster = self.cluster_type(ROOT, nodes, place, NO_AUDIT + self.options)
@@ -247,7 +252,7 @@ class Redis(RedisLike):
 
 class Valkey(Redis):
     name, title, packages = "valkey", "Valkey, synced", "valkey-server"
-    programs = [os.environ.get("VALKEY_SERVER", "valkey-server"), "redis-benchmark"]
+    programs = [find("valkey-server", "valkey-9.1", "VALKEY_SERVER"), "redis-benchmark"]
 
 
 class ReplicatedValkey(Valkey):
@@ -292,7 +297,7 @@ class ReplicatedValkey(Valkey):
 class Etcd(Server):
     """h2load speaks gRPC to it, as its own clients do. All requests are for one key, which spares etcd some work."""
     name, title, packages = "etcd", "etcd, majority-synced", "etcd-server nghttp2-client"
-    programs = ["etcd", "h2load"]
+    programs = [find("etcd", "kubernetes", "ETCD"), "h2load"]
     grows = ("clients", "nodes")
     commands = ("SET", "GET")
     key = b"key:000000000001"
@@ -305,7 +310,7 @@ class Etcd(Server):
         try:
             for name, (clients, peers) in urls.items():
                 self.processes.append(start(
-                    self.dir, "etcd", "--name", name, "--data-dir", f"{self.dir}/{name}",
+                    self.dir, self.programs[0], "--name", name, "--data-dir", f"{self.dir}/{name}",
                     "--logger", "zap", "--log-level", "error",
                     "--listen-client-urls", clients, "--advertise-client-urls", clients, "--listen-peer-urls", peers,
                     "--initial-advertise-peer-urls", peers, "--initial-cluster", everyone,
