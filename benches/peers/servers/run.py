@@ -2,22 +2,25 @@
 """Measures this store beside Valkey, Redis and etcd, and prints tables for docs/benchmarks.md.
 
     benches/peers/servers/run.py                   throughput, latency, and what each request costs
-    benches/peers/servers/run.py --page            every table of that page and its chart, in about 90 minutes
+    benches/peers/servers/run.py --page            writes the main tables of that page, its chart, and the README's figures
+    benches/peers/servers/run.py --long            prints its other tables: large data, memory and shards
     benches/peers/servers/run.py --grow clients    how they change with 1 to 1,024 clients
     benches/peers/servers/run.py --grow nodes      ... with 1, 3, 5 and 7 nodes
     benches/peers/servers/run.py --grow keys       ... with ten thousand to ten million keys
     benches/peers/servers/run.py --failures        memory, restarts, lost followers and failover
     benches/peers/servers/run.py --chart FILE      also draws the throughput as an SVG file
 
-The servers get their load in turns, each while the others are idle, and every write is
-synced before it is confirmed. A server that is not installed is skipped. REDIS_SERVER
-and VALKEY_SERVER name other programs than those in PATH.
+The servers get their load in turns, each while the others are idle, and every write is synced before
+it is confirmed. A round that the control measurement finds disturbed is repeated, and the run fails if
+the machine does not get quiet. A server that is not installed is skipped, but `--page` needs all of its
+servers. KV_NODE_BINARY, VALKEY_SERVER, REDIS_SERVER and ETCD name other programs.
 """
 
 import argparse
 import contextlib
 import datetime
-import itertools
+import functools
+import json
 import os
 import platform
 import resource
@@ -26,18 +29,42 @@ import statistics
 import subprocess
 import sys
 import tempfile
+import time
 from typing import NamedTuple
 
 import chart
 import costs
 import failures
+import page
 import shapes
-from servers import REQUESTS, ROOT, SERVERS, VALUE, Valkey, binary, call
+import tables
+from rounds import Control, Machine, NeverQuiet
+from servers import REQUESTS, ROOT, SERVERS, VALUE, Kv, Valkey, binary, call
+
+sys.path.append(str(ROOT / "benches"))
+import failover
 
 KEYS = 1_000_000
+BY_NAME = {server.name: server for server in SERVERS}
 # The rows of the chart, if they are measured.
 HEADLINE = ("SET, 256 clients", "SET, 64 clients, pipeline of 16", "GET, 64 clients")
-# The shapes of data in the memory table of `--page`. All of them would take twice as long.
+# The columns and rows of `--page`.
+PAGE_SERVERS = {"kv": "kv", "kv1": "kv, one node", "valkey": "Valkey", "waitaof": "`WAITAOF`", "etcd": "etcd"}
+README_SERVERS = {"kv": "kv", "valkey": "one Valkey", "waitaof": "Valkey, two replicas, `WAITAOF`", "etcd": "etcd, three nodes"}
+README_ROWS = ("SET, 256 clients", "SET, 1 client", "GET, 64 clients", "GET, 1 client")
+VARIANTS = {
+    "zones": ({"zones": "2 ms"}, ("SET, 1 client", "SET, 64 clients", "GET, 1 client", "rate limiter, 64 clients", "job script, 64 clients")),
+    "leases": ({"short-lease": "`--short-lease-reads`", "lease": "`--lease-reads`"}, ("GET, 1 client", "GET, 64 clients")),
+}
+# For each row: the server, the signal, and whether there is load.
+FAILOVERS = {
+    "is killed": (Kv, signal.SIGKILL, False),
+    "is killed under load": (Kv, signal.SIGKILL, True),
+    "is killed, with `--short-lease-reads`": (BY_NAME["short-lease"], signal.SIGKILL, False),
+    "hangs": (Kv, signal.SIGSTOP, False),
+    "hangs under load": (Kv, signal.SIGSTOP, True),
+}
+# The shapes of data in the memory table of `--long`. All of them would take twice as long.
 PAGE_SHAPES = ("strings of 1 byte, keys of 7", "strings of 100 bytes", "strings of 17,000 bytes", "strings of 1 byte with TTLs, keys of 64",
                "strings after churn", "hashes of 3 fields", "hashes of 1 field with a TTL", "hashes of 130 fields with TTLs",
                "lists of 10 elements", "one list", "sets of 200 members", "one sorted set", "streams of 5 entries with a group", "one stream")
@@ -79,17 +106,6 @@ def cases(grow):
     ]
 
 
-class Sample(NamedTuple):
-    """Requests a second, their latencies, and what one request costs the leader, or all processes together."""
-    rate: float
-    p50_ms: float
-    p99_ms: float
-    cpu_us: float
-    leader_cpu_us: float
-    written_bytes: float
-    system_calls: float
-
-
 def prepare(server, case, seconds):
     """Warms up. Returns how many requests take so many seconds, and the system calls for each."""
     at_once = case.clients * case.pipeline
@@ -108,68 +124,52 @@ def take_turn(server, case, count, calls, place):
     before = costs.used(server.pids(), leader, place)
     speed = server.load(case, count)
     costs.wait_until_idle(server.pids())
+    say(f"{case.name}: {server.name}: {speed[0]:,.0f} a second")
     spent = (now - then for now, then in zip(costs.used(server.pids(), leader, place), before))
-    return Sample(*speed, *(cost / count for cost in spent), calls)
+    return tables.Sample(*speed, *(cost / count for cost in spent), calls)
 
 
-def run(servers, rows, rounds, seconds, place):
-    """Returns the samples of each server and row. The turns of a row are close in time, because machines drift."""
-    samples = {(server, case): [] for server in servers for case in rows if server.takes(case)}
-    for (nodes, keys), group in itertools.groupby(rows, key=lambda case: (case.nodes, case.keys)):
+def measure(servers, rows, options, control, place):
+    """Returns the rounds of each row, in the form that tables.py takes."""
+    results = {}
+    for nodes, keys in dict.fromkeys((case.nodes, case.keys) for case in rows):
+        group = [case for case in rows if (case.nodes, case.keys) == (nodes, keys)]
         with contextlib.ExitStack() as stack:
-            running = {server: stack.enter_context(server(place, nodes, keys)) for server in servers}
-            for case in group:
-                plans = {server: prepare(running[server], case, seconds) for server in servers if (server, case) in samples}
-                for number, server in itertools.product(range(rounds), plans):
-                    sample = take_turn(running[server], case, *plans[server], place)
-                    samples[server, case].append(sample)
-                    say(f"{case.name}: round {number + 1}: {server.name}: {sample.rate:,.0f} a second")
-    return samples
+            running = [stack.enter_context(server(place, nodes, keys)) for server in servers]
+            for server in running:
+                costs.wait_until_idle(server.pids())
+            turns = {
+                case.name: {server.name: functools.partial(take_turn, server, case, *prepare(server, case, options.seconds), place)
+                            for server in running if server.takes(case)}
+                for case in group
+            }
+            results |= control.measure(turns, options.rounds)
+    return {case.name: results[case.name] for case in rows}
 
 
-def summary(samples):
-    """One sample with the median speed and the mean costs: a checkpoint happens in few turns, and must count."""
-    figures = Sample(*zip(*samples))
-    medians = Sample(*map(statistics.median, figures))
-    means = {cost: statistics.fmean(getattr(figures, cost)) for cost in ("cpu_us", "leader_cpu_us", "written_bytes")}
-    return medians._replace(**means)
+def measure_failovers(rounds, control, place):
+    """Returns the seconds and the terms of each failover, for each row."""
+    def take_one(server, failure, is_loaded):
+        first = failover.term(server.cluster)
+        seconds = failover.fail_over(server.cluster, failure, is_loaded)
+        costs.wait_until_idle(server.pids())
+        return seconds, failover.term(server.cluster) - first
+
+    results = {}
+    # The nodes adapt their timeouts to past failures, so each row has a new cluster.
+    for row, (server, failure, is_loaded) in FAILOVERS.items():
+        with server(place, 3, 0) as running:
+            played = control.measure({row: {"kv": functools.partial(take_one, running, failure, is_loaded)}}, rounds)
+        results[row] = [one["kv"] for one in played[row]]
+    return results
 
 
-def ratio(samples, others):
-    """Median, lowest and highest ratio of the rates in one round."""
-    ratios = [one.rate / other.rate for one, other in zip(samples, others)]
-    return f"{statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
-
-
-def print_table(corner, heads, rows, cells):
-    """`cells` gives those of one row."""
-    print(f"| {corner} |", " | ".join(heads), "|\n|---|" + "--:|" * len(heads))
-    for case in rows:
-        print(f"| {case.name} |", " | ".join(cells(case)), "|")
-    print()
-
-
-def print_rates(servers, rows, results, samples):
-    """Requests a second, and how the first server compares with the others."""
-    first, *others = servers
-
-    def cells(case):
-        rates = [results[server, case].rate if (server, case) in results else 0 for server in servers]
-        yield from ("" if not rate else f"**{rate:,.0f}**" if rate == max(rates) else f"{rate:,.0f}" for rate in rates)
-        for other in others:
-            yield ratio(samples[first, case], samples[other, case]) if (other, case) in samples else ""
-
-    heads = [server.title for server in servers] + [f"{first.name} / {other.name}" for other in others]
-    print_table("requests a second", heads, rows, cells)
-
-
-def print_figures(corner, servers, rows, results, form):
-    """A table of some fields of each sample. A figure that could not be measured is a dash."""
-    def cell(sample):
-        return form.format_map(sample._asdict()).replace("nan", "-") if sample else ""
-
-    print_table(corner, [server.title for server in servers], rows,
-                lambda case: (cell(results.get((server, case))) for server in servers))
+def draw(path, results, base):
+    rates = {}
+    for row in [row for row in results if row in HEADLINE] or results:
+        shown = tables.middle_round(results[row], next(iter(results[row][0])), base)
+        rates[row] = {server.title: shown[server.name].rate for server in SERVERS if server.name in shown}
+    chart.draw(path, rates)
 
 
 def machine(directory, servers):
@@ -179,23 +179,59 @@ def machine(directory, servers):
     memory = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") / 2**30
     file_system = call(["df", "--output=fstype", directory]).split()[-1]
     versions = ", ".join(server.version() for server in servers)
-    return (f"{datetime.date.today()}: {os.cpu_count()} cores of {processor}, {memory:.0f} GB, {file_system}, "
-            f"Linux {platform.release()}. {versions}.")
+    return (f"Measured on {datetime.date.today()} with {os.cpu_count()} cores of {processor}, {memory:.0f} GB of memory, {file_system} "
+            f"and Linux {platform.release().partition('-')[0]}.\nThe servers were {versions}.")
 
 
-def measure_page(rounds, seconds):
-    """Runs all measurements of docs/benchmarks.md in its order, with one build."""
-    here = ["benches/peers/servers/run.py", "--rounds", rounds, "--seconds", seconds, "--only", "kv"]
+def measure_page(options, control, place):
+    """Prints each table when it is measured, but changes the pages only after the last one."""
+    began = time.monotonic()
+    servers = [BY_NAME[name] for name in PAGE_SERVERS]
+    if missing := [f"{server.name} needs {server.packages}" for server in servers if not server.is_installed()]:
+        sys.exit("not installed: " + "; ".join(missing))
+    parts = {}
+
+    def add(name, part):
+        parts[name] = part
+        print(f"{name}:\n\n{part}\n", flush=True)
+
+    def columns(*names):
+        return {name: PAGE_SERVERS[name] for name in names}
+
+    for name, part in tables.instructions(json.loads((ROOT / "tests/testdata/server_instructions.json").read_text())).items():
+        add(name, part)
+    rows = chosen_cases(options)
+    results = measure(servers, rows, options, control, place)
+    add("throughput", tables.throughput(results, PAGE_SERVERS, "valkey"))
+    add("latency", tables.latency(results, columns("kv", "valkey"), "valkey"))
+    add("costs", tables.costs(results, columns("kv", "valkey", "etcd")))
+    for name, (titles, row_names) in VARIANTS.items():
+        compared = [Kv, *(BY_NAME[variant] for variant in titles)]
+        add(name, tables.variants(measure(compared, [case for case in rows if case.name in row_names], options, control, place), titles))
+    failovers = measure_failovers(2 * options.rounds + 1, control, place)
+    add("failover", tables.failover(failovers))
+    add("run", f"{machine(place, [Kv, Valkey, BY_NAME['etcd']])}\n"
+               f"Each workload had {options.rounds} rounds with turns of {options.seconds:g} s, "
+               f"and the run took {(time.monotonic() - began) / 60:.0f} minutes.\n{control.summary()}")
+    page.update(ROOT / "benches/peers/README.md", {"costs": parts.pop("costs")})
+    page.update(ROOT / "docs/benchmarks.md", parts)
+    page.update(ROOT / "README.md", {"speed": speed_for_readme(results, failovers)})
+    draw(ROOT / "docs/images/throughput.svg", results, "valkey")
+
+
+def speed_for_readme(results, failovers):
+    shown = {row: [{name: one[name] for name in README_SERVERS if name in one} for one in results[row]] for row in README_ROWS}
+    ms = {row: f"{1000 * statistics.median(seconds for seconds, _ in pairs):,.0f} ms" for row, pairs in failovers.items()}
+    return (f"{tables.throughput(shown, README_SERVERS, 'valkey')}\n\n"
+            f"Writes pause for {ms['is killed']} when the leader is killed, and for {ms['hangs']} when it hangs. "
+            f"Under full load, the pauses are {ms['is killed under load']} and {ms['hangs under load']}.")
+
+
+def measure_long(rounds):
+    """Runs the other measurements of docs/benchmarks.md in its order, with one build."""
     data_types = ["benches/peers/servers/data_types.py", "--server", Valkey.programs[0], "--rounds", rounds]
-    failover = ["benches/failover.py", "--rounds", 8, "--load-seconds", 0]
     commands = [
-        [*here, "kv1", "valkey", "waitaof", "etcd", "--chart", "docs/images/throughput.svg"],
-        [*here, "zones", "--rows", "1 client", "SET, 64 clients", "script, 64 clients"],
-        [*here, "short-lease", "lease", "valkey", "--rows", "GET, 1 client", "GET, 64 clients"],
         [*data_types, "libraries", "huge", "growth", "expiry", "eviction", "fanout"],
-        failover,
-        [*failover, "--loaded"],
-        [*failover, "--", "--short-lease-reads"],
         [*data_types, "--rest", 12, "--shapes", f"^({'|'.join(PAGE_SHAPES)})$", "memory"],
         [*data_types, "--rest", 12, "scale"],
         [*data_types, "--rest", 12, "--keys", KEYS, "scale"],
@@ -215,30 +251,7 @@ def say(line):
     print(line, file=sys.stderr, flush=True)
 
 
-def arguments():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    table = parser.add_mutually_exclusive_group()
-    table.add_argument("--grow", choices=["clients", "nodes", "keys"], help="what grows from row to row")
-    table.add_argument("--failures", action="store_true", help="memory, restarts, lost followers and failover")
-    table.add_argument("--page", action="store_true", help="every table of docs/benchmarks.md, and its chart")
-    parser.add_argument("--only", nargs="+", choices=[server.name for server in SERVERS], help="only these servers")
-    parser.add_argument("--rows", nargs="+", metavar="TEXT", help="only the rows whose names end with one of these")
-    parser.add_argument("--chart", metavar="FILE", help="draw the throughput as an SVG file")
-    parser.add_argument("--rounds", type=int, default=5, help="turns of each server for each row (default: 5)")
-    parser.add_argument("--seconds", type=float, default=3, help="time for each row and turn (default: 3)")
-    return parser.parse_args()
-
-
-def main():
-    options = arguments()
-    # Servers and files are removed also when this program is asked to end.
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, lambda number, _: sys.exit(128 + number))
-    if options.page:
-        return measure_page(options.rounds, options.seconds)
-    # For 1,024 clients.
-    files_max = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+def compare(options, control, place):
     wanted = options.only or [server.name for server in SERVERS if server.is_default]
     needed = "keys" if options.failures else options.grow or "clients"
     servers = [server for server in SERVERS if server.name in wanted and needed in server.grows]
@@ -247,25 +260,68 @@ def main():
         servers.remove(server)
     if not servers:
         sys.exit("nothing to measure")
-    place = os.environ.get("PEERS_DIR") or ROOT / "target"
-    os.makedirs(place, exist_ok=True)
     print(machine(place, servers), "\n")
-    with tempfile.TemporaryDirectory(prefix="servers-", dir=place) as directory:
-        if options.failures:
-            return failures.compare(servers, Case("SET", "SET"), options.rounds, options.seconds, directory)
-        rows = [case for case in cases(options.grow) if case.name.endswith(tuple(options.rows or [""]))]
-        rows = [case for case in rows if servers[0].takes(case)]
-        samples = run(servers, rows, options.rounds, options.seconds, directory)
-    results = {key: summary(found) for key, found in samples.items()}
-    print_rates(servers, rows, results, samples)
-    print_figures("p50 and p99, ms", servers, rows, results, "{p50_ms:.2f}, {p99_ms:.2f}")
-    print_figures("CPU time of the leader, us", servers, rows, results, "{leader_cpu_us:.1f}")
-    print_figures("CPU time, bytes written, system calls", servers, rows, results,
-                  "{cpu_us:.1f} us, {written_bytes:,.0f} B, {system_calls:.1f}")
+    if options.failures:
+        failures.compare(servers, Case("SET", "SET"), options.rounds, options.seconds, place)
+        return
+    rows = [case for case in chosen_cases(options) if servers[0].takes(case)]
+    results = measure(servers, rows, options, control, place)
+    titles = {server.name: server.title for server in servers}
+    others = list(titles)[1:]
+    base = "valkey" if "valkey" in others else next(iter(others), None)
+    print("Requests per second:", tables.throughput(results, titles, base),
+          "Latency in ms, and CPU time of the leader in µs:", tables.latency(results, titles, base),
+          "Costs of a request in all processes:", tables.costs(results, titles), control.summary(), sep="\n\n")
     if options.chart:
-        rates = {case.name: {server.title: results[server, case].rate for server in servers if (server, case) in results}
-                 for case in [case for case in rows if case.name in HEADLINE] or rows}
-        chart.draw(options.chart, rates)
+        draw(options.chart, results, base)
+
+
+def chosen_cases(options):
+    rows = [case for case in cases(options.grow) if case.name.endswith(tuple(options.rows or [""]))]
+    return [case._replace(keys=min(case.keys, options.keys or case.keys)) for case in rows]
+
+
+def arguments():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    table = parser.add_mutually_exclusive_group()
+    table.add_argument("--grow", choices=["clients", "nodes", "keys"], help="what grows from row to row")
+    table.add_argument("--failures", action="store_true", help="memory, restarts, lost followers and failover")
+    table.add_argument("--page", action="store_true", help="write the main tables of docs/benchmarks.md")
+    table.add_argument("--long", action="store_true", help="print its other tables, which take over an hour")
+    parser.add_argument("--only", nargs="+", choices=[server.name for server in SERVERS], help="only these servers")
+    parser.add_argument("--rows", nargs="+", metavar="TEXT", help="only the rows whose names end with one of these")
+    parser.add_argument("--chart", metavar="FILE", help="draw the throughput as an SVG file")
+    parser.add_argument("--rounds", type=int, default=3, help="turns of each server for each row (default: %(default)s)")
+    parser.add_argument("--seconds", type=float, default=1, help="time for each row and turn (default: %(default)s)")
+    parser.add_argument("--keys", type=int, help="at most so many keys, for a quick trial")
+    parser.add_argument("--patience", type=float, default=6, metavar="MINUTES",
+                        help="the most time for repeating disturbed rounds (default: %(default)s)")
+    parser.add_argument("--no-control", action="store_true", help="accept disturbed rounds")
+    options = parser.parse_args()
+    if options.page and (options.only or options.rows or options.chart):
+        parser.error("--page chooses its servers, rows and chart itself")
+    return options
+
+
+def main():
+    options = arguments()
+    # Servers and files are removed also when this program is asked to end.
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, lambda number, _: sys.exit(128 + number))
+    if options.long:
+        measure_long(options.rounds)
+        return
+    # For 1,024 clients.
+    files_max = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    parent = os.environ.get("PEERS_DIR") or ROOT / "target"
+    os.makedirs(parent, exist_ok=True)
+    with tempfile.TemporaryDirectory(prefix="servers-", dir=parent) as place:
+        control = Control(Machine(place), 60 * options.patience, say, is_strict=not options.no_control)
+        try:
+            (measure_page if options.page else compare)(options, control, place)
+        except NeverQuiet as error:
+            sys.exit(f"FAILED: {error}. No page was changed. Stop other programs, or allow more time with --patience.")
 
 
 if __name__ == "__main__":

@@ -1,0 +1,131 @@
+"""Turns measurements into the tables of the manual.
+
+`results` has a list of rounds for each row, and a round has a sample for each server, by its name.
+"""
+
+import math
+import statistics
+from typing import NamedTuple
+
+from page import table
+
+# The rows of the recorded instructions, by their names in tests/instructions/servers.py.
+INSTRUCTIONS = {
+    "get": "`GET`",
+    "get-pipelined": "`GET`, pipeline of 16",
+    "set": "`SET`",
+    "set-pipelined": "`SET`, pipeline of 16",
+    "hget": "`HGET`",
+    "hset": "`HSET`",
+    "zadd": "`ZADD`",
+    "increx": "`INCREX`",
+    "limiter": "rate limiter",
+    "job-script": "job script",
+}
+JSON_INSTRUCTIONS = {"get": "`JSON.GET`", "set": "`JSON.SET`", "incr": "`JSON.NUMINCRBY`", "append": "`JSON.ARRAPPEND`"}
+
+
+class Sample(NamedTuple):
+    """Requests a second, their latencies, and what one request costs the leader, or all processes together."""
+    rate: float
+    p50_ms: float
+    p99_ms: float
+    cpu_us: float
+    leader_cpu_us: float
+    written_bytes: float
+    system_calls: float
+
+
+def label(row):
+    """The name of a row, with its command as code."""
+    command = row.replace(",", " ").split()[0]
+    return row.replace(command, f"`{command}`", 1) if command.isupper() else row
+
+
+def figure(value, form):
+    """A figure that could not be measured is an empty cell."""
+    return "" if math.isnan(value) else format(value, form)
+
+
+def middle_round(rounds, server, base):
+    """The round with the median ratio of two rates. Medians of single rates could contradict that ratio."""
+    def key(one):
+        return one[server].rate / (one[base].rate if base in one else 1)
+
+    return sorted(rounds, key=key)[(len(rounds) - 1) // 2]
+
+
+def ratio(rounds, server, base):
+    """The median, lowest and highest ratio of two rates within a round."""
+    if server not in rounds[0] or base not in rounds[0]:
+        return ""
+    ratios = [one[server].rate / one[base].rate for one in rounds]
+    return f"{statistics.median_low(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
+
+
+def throughput(results, titles, base):
+    """`titles` has the heading of each server. The first server is compared with `base`."""
+    first = next(iter(titles))
+    rows = []
+    for row, rounds in results.items():
+        rates = {server: sample.rate for server, sample in middle_round(rounds, first, base).items()}
+        cells = {server: f"**{rate:,.0f}**" if rate == max(rates.values()) else f"{rate:,.0f}" for server, rate in rates.items()}
+        rows.append([label(row), *([ratio(rounds, first, base)] if base else []), *(cells.get(server) for server in titles)])
+    return table(["workload", *([f"{titles[first]} / {titles[base]}"] if base else []), *titles.values()], rows)
+
+
+def latency(results, titles, base):
+    """The latencies are from the round that `throughput` shows. The median CPU time leaves out a rare checkpoint."""
+    def cells(rounds, server):
+        if server not in rounds[0]:
+            return ["", "", ""]
+        sample = middle_round(rounds, next(iter(titles)), base)[server]
+        cpu_us = statistics.median(one[server].leader_cpu_us for one in rounds)
+        return [figure(sample.p50_ms, ".2f"), figure(sample.p99_ms, ".2f"), figure(cpu_us, ".1f")]
+
+    heads = [head for title in titles.values() for head in (f"{title}: p50", "p99", "CPU")]
+    rows = [[label(row), *(cell for server in titles for cell in cells(rounds, server))] for row, rounds in results.items()]
+    return table(["workload", *heads], rows)
+
+
+def costs(results, titles):
+    """The costs of all processes are means, so that every checkpoint counts."""
+    def cell(rounds, server, field, form):
+        return figure(statistics.fmean(getattr(one[server], field) for one in rounds), form) if server in rounds[0] else ""
+
+    fields = [("CPU, µs", "cpu_us", ".1f"), ("bytes", "written_bytes", ",.0f"), ("syscalls", "system_calls", ".1f")]
+    heads = [title if position else f"{what}: {title}" for what, _, _ in fields for position, title in enumerate(titles.values())]
+    rows = [[label(row), *(cell(rounds, server, field, form) for _, field, form in fields for server in titles)]
+            for row, rounds in results.items()]
+    return table(["workload", *heads], rows)
+
+
+def variants(results, titles):
+    """Only ratios to the default settings, whose rates stand in `throughput`."""
+    rows = [[label(row), *(ratio(rounds, server, "kv") for server in titles)] for row, rounds in results.items()]
+    return table(["workload", *(f"{title} / default" for title in titles.values())], rows)
+
+
+def failover(results):
+    """A result is a pair of seconds and elections."""
+    rows = []
+    for row, pairs in results.items():
+        times, elections = zip(*pairs)
+        rows.append([row, *(f"{1000 * of(times):,.0f}" for of in (statistics.median, min, max)), f"{statistics.fmean(elections):.1f}"])
+    return table(["the leader", "median", "min", "max", "terms per failover"], rows)
+
+
+def instructions(recorded):
+    def cell(name, role):
+        count = recorded[name][role]
+        return f"{round(count, -3 if count >= 100_000 else -2):,}"
+
+    roles = ("leader", "follower")
+    sizes = {"small": "1 KB", "large": "10 MB"}
+    plain = [[title, *(cell(name, role) for role in roles)] for name, title in INSTRUCTIONS.items()]
+    documents = [[title, *(cell(f"json-{name}-{size}", role) for role in roles for size in sizes)]
+                 for name, title in JSON_INSTRUCTIONS.items()]
+    return {
+        "instructions": table(["request", *roles], plain),
+        "json-instructions": table(["request", *(f"{role}, {size}" for role in roles for size in sizes.values())], documents),
+    }
