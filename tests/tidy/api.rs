@@ -278,6 +278,18 @@ fn no_example_or_guide_uses_a_hidden_name() {
     assert!(found.is_empty(), "use the documented paths and the handles: {found:#?}");
 }
 
+/// The README of kv-repl is a doc test, so its code compiles and runs.
+#[test]
+fn the_code_on_the_front_page_is_part_of_a_doc_test() {
+    let example = |page: &str| {
+        let text = read(&root().join(page));
+        let block = text.split("```").find_map(|part| part.strip_prefix("rust\n")).expect("an example");
+        block.lines().map(str::trim).collect::<Vec<_>>().join("\n")
+    };
+    let shown = example("README.md");
+    assert!(example("kv-repl/README.md").contains(&shown), "the first example of kv-repl/README.md lacks:\n{shown}");
+}
+
 #[test]
 fn hidden_names_are_recognized() {
     let hidden = Hidden::find();
