@@ -11,6 +11,7 @@
                          redis-py's tests of JSON, on a follower and on three shards; no control has the module
     search-resp2, search-resp3
                          redis-py's tests of search, on a follower and without a control
+    redisvl              RedisVL's integration tests that need no model and no network service, in the same way
 
 It fails if a test passes only on the control and is not in suites.txt, or if a test in that file passes. For the
 clusters, the file must also list the tests that fail on both. Without a control, it must list every test that fails or is
@@ -41,7 +42,6 @@ REDIS = "/usr/local/lib/redis-7.4/bin/redis-server"
 VALKEY = "/usr/local/lib/valkey-9.1/bin/valkey-server"
 PORT = 6379
 CLUSTER_PORT = 16379
-REQUIREMENTS = HERE / "suites-requirements.txt"
 PLACE = INSTALLED / "suites"
 
 
@@ -55,6 +55,8 @@ class Suite:
     servers: tuple = ("redis", "kv")
     # Whether suites.txt must also list the tests that fail on both.
     lists_all: bool = False
+    # The packages of its virtual environment.
+    requirements: pathlib.Path = HERE / "suites-requirements.txt"
 
 
 # The other files of redis-py test its modules, its other clients, or no server at all.
@@ -85,12 +87,15 @@ SUITES = {
     **{f"json-resp{protocol}": module_suite("json", "kv", protocol) for protocol in (2, 3)},
     **{f"json-cluster-resp{protocol}": module_suite("json", "shards", protocol) for protocol in (2, 3)},
     **{f"search-resp{protocol}": module_suite("search", "kv", protocol) for protocol in (2, 3)},
+    "redisvl": Suite("redisvl", ["tests/integration", "-p", "redisvl_plugin", "-o", "log_cli=false"], (None, "kv"),
+                     requirements=HERE / "redisvl-requirements.txt"),
 }
 
 
-def source(python, package):
+def source(python, suite):
     """Downloads a suite in the version that is installed. Returns its directory."""
-    pinned = next(line for line in REQUIREMENTS.read_text().split() if line.startswith(f"{package}=="))
+    package = suite.package
+    pinned = next(line for line in suite.requirements.read_text().split() if line.startswith(f"{package}=="))
     place = PLACE / pinned.replace("==", "-")
     if not place.exists():
         subprocess.run([python, "-m", "pip", "download", "-q", "--no-deps", "--no-binary", package, "-d", PLACE, pinned], check=True)
@@ -189,11 +194,11 @@ def outcomes(python, name, server, more=()):
     report.unlink(missing_ok=True)
     pytest = [python, "-m", "pytest", "-q", "--timeout=60", f"--junitxml={report}", "-o", f"cache_dir={cache}", *suite.arguments, *more]
     environment = {**os.environ, "PATH": f"{python.parent}:{os.environ['PATH']}", "KV_NODE_BINARY": os.path.abspath(binary(ROOT))}
-    if "any_version" in suite.arguments:
+    if "-p" in suite.arguments:
         environment["PYTHONPATH"] = str(HERE)
     with open(log, "a" if more else "w") as output:
         subprocess.run(["unshare", "--net", "--map-root-user", sys.executable, os.path.abspath(__file__), "--inside", server, *pytest],
-                       cwd=source(python, suite.package) if suite.package else HERE, env=environment, stdout=output, stderr=output,
+                       cwd=source(python, suite) if suite.package else HERE, env=environment, stdout=output, stderr=output,
                        check=True)
     return {f"{case.get('classname')}.{case.get('name')}": outcome(case) for case in ElementTree.parse(report).iter("testcase")}
 
@@ -216,11 +221,12 @@ def exceptions(name):
     return {pattern: reason for suite, pattern, reason in rows if fnmatch.fnmatch(name, suite)}
 
 
-def compare(python, name):
+def compare(name):
     """Prints the result of a suite, and returns whether it is as expected."""
     suite = SUITES[name]
+    python = install_python(suite.requirements)
     if suite.package:
-        source(python, suite.package)
+        source(python, suite)
     has_control = suite.servers[0] is not None
     with ThreadPoolExecutor() as pool:
         theirs, ours = pool.map(lambda server: outcomes(python, name, server) if server else {}, suite.servers)
@@ -253,9 +259,8 @@ def main():
         return inside(*sys.argv[2:])
     if not set(sys.argv[1:]) <= set(SUITES):
         sys.exit(__doc__)
-    python = install_python(REQUIREMENTS)
-    PLACE.mkdir(exist_ok=True)
-    results = [compare(python, name) for name in sys.argv[1:] or SUITES]
+    PLACE.mkdir(parents=True, exist_ok=True)
+    results = [compare(name) for name in sys.argv[1:] or SUITES]
     sys.exit(not all(results))
 
 
