@@ -43,7 +43,7 @@ fn short_string(text: &str) -> Vec<u8> {
     [&[text.len() as u8], text.as_bytes()].concat()
 }
 
-fn module_id(id: u64) -> Vec<u8> {
+pub(super) fn module_id(id: u64) -> Vec<u8> {
     [&[0x81], &id.to_be_bytes()[..]].concat()
 }
 
@@ -81,7 +81,7 @@ fn check_results(node: &mut Connection, column: usize) -> Result<(), String> {
 }
 
 #[track_caller]
-fn import_bytes(address: &str, parts: &[Vec<u8>], code: i32, text: &str) {
+pub(super) fn import_bytes(address: &str, parts: &[Vec<u8>], code: i32, text: &str) {
     let file = NamedTempFile::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a file");
     fs::write(&file, parts.concat()).expect("written");
     import(address, &[&file.path().display().to_string(), "--flush"], code, text);

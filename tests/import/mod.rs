@@ -8,6 +8,7 @@ mod files;
 mod forms;
 mod idempotency;
 pub(crate) mod importer;
+mod indexes;
 mod json;
 mod live;
 mod manual;

@@ -264,7 +264,8 @@ pub(crate) const CRATES: [(&str, &str, &str); 11] = [
     (
         "kv-node",
         "kv-node",
-        "kv-wal kv-store kv-repl kv-node-util kv-node-resp kv-node-rdb kv-node-lua kv-node-archive kv-server",
+        "kv-wal kv-store kv-repl kv-node-util kv-node-resp kv-node-rdb kv-node-lua kv-node-search kv-node-archive \
+         kv-server",
     ),
 ];
 

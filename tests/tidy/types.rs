@@ -20,8 +20,8 @@ const REWRITING: &str = "kv-node/src/cli/import/rewrite";
 const HASH_FILES_COUNT_MAX: usize = 20;
 
 /// The families of commands that belong to no type. The system keeps its own data in strings.
-const GENERAL_FAMILIES: [&str; 8] =
-    ["strings", "keys, expiry", "transactions", "scripts", "connection", "server", "cluster", "pub/sub"];
+const GENERAL_FAMILIES: [&str; 9] =
+    ["strings", "keys, expiry", "transactions", "scripts", "connection", "server", "cluster", "pub/sub", "search"];
 /// The variants of `Edit` that every type has.
 const GENERAL_EDITS: [&str; 5] = ["Replaced", "Removed", "Expired", "Copied", "Expiry"];
 /// What belongs to one type, but does not begin with its name.

@@ -75,7 +75,9 @@ pub enum Item<'a> {
     },
     /// The source text of a function library.
     Library(&'a [u8]),
-    /// Data of a module that is not the value of a key, with a description.
+    /// The server had search indexes. Their format is private to the module, and is skipped.
+    Indexes,
+    /// Other data of a module that is not the value of a key, with a description.
     Unsupported(&'a str),
     /// Begins a key. Its parts follow, and then [`Item::KeyEnd`].
     Key {
@@ -262,11 +264,11 @@ impl<E: From<ReadError>> Reader<'_, E> {
                     (self.visit)(Item::Property { name: &name, value: &value })?;
                 }
                 FUNCTION => (self.visit)(Item::Library(&self.input.string()?))?,
-                MODULE_STATE => {
-                    if let Some(what) = module::skip_state(&mut self.input)? {
-                        (self.visit)(Item::Unsupported(&what))?;
-                    }
-                }
+                MODULE_STATE => match module::skip_state(&mut self.input)?.as_deref() {
+                    Some(module::INDEXES) => (self.visit)(Item::Indexes)?,
+                    Some(name) => (self.visit)(Item::Unsupported(&format!("the state of the module type {name}")))?,
+                    None => {}
+                },
                 TEMPLATE if !self.is_valkey => self.templates.read(&mut self.input)?,
                 KEY_METADATA if self.is_valkey => {
                     self.input.skip_string()?;

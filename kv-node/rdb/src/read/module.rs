@@ -10,6 +10,9 @@ use super::input::Input;
 
 const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 
+/// The type whose state has the search indexes of Redis.
+pub(super) const INDEXES: &str = "ft_index0";
+
 const VERSION_BITS: u32 = 10;
 /// Precedes a string in the data.
 pub(crate) const STRING: u8 = 5;
@@ -40,14 +43,14 @@ impl ModuleType {
     }
 }
 
-/// Skips what a module stores beside the keys, and describes it unless it is empty. A module that
+/// Skips what a module stores beside the keys, and names its type unless it is empty. A module that
 /// is loaded but unused, such as search, may write its counts of zero into every file.
 pub(super) fn skip_state(input: &mut Input<'_>) -> Result<Option<String>, ReadError> {
     let name = ModuleType(input.length()?).name();
     // A number, which says whether the state precedes or follows the keys.
     input.skip_lengths(2)?;
     let has_content = skip_data(input)?;
-    Ok(has_content.then(|| format!("the state of the module type {name}")))
+    Ok(has_content.then_some(name))
 }
 
 pub(super) fn skip_key_metadata(input: &mut Input<'_>) -> Result<&'static str, ReadError> {

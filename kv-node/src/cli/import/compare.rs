@@ -14,7 +14,7 @@ use super::load::Keys;
 use super::shards::Primary;
 use super::source::{Source, databases_in_use};
 use super::target::Target;
-use super::{now_ms, reconnecting, shown};
+use super::{indexes, now_ms, reconnecting, shown};
 use crate::cli::client::Client;
 use crate::cli::print_line;
 
@@ -89,7 +89,7 @@ pub(super) struct Comparer<'a> {
     measured: Keys,
 }
 
-/// Prints the keys that differ, and fails if there are any.
+/// Prints the keys and search indexes that differ, and fails if there are any.
 pub(super) fn run(source: &Source, target: &mut Target) -> Result<(), Error> {
     source.primaries()?;
     let mut comparer = Comparer::new(source);
@@ -102,7 +102,10 @@ pub(super) fn run(source: &Source, target: &mut Target) -> Result<(), Error> {
                 comparer.different(target, differences.into_iter().map(|one| one.key).collect(), Depth::Whole)?;
         }
     }
-    verdict(&differences).inspect(|()| print_line(format_args!("compared {keys_count} keys: both sides are equal")))
+    let of_indexes = indexes::compare(source, target);
+    verdict(&differences).and(of_indexes)?;
+    print_line(format_args!("compared {keys_count} keys: both sides are equal"));
+    Ok(())
 }
 
 /// Prints differences, and fails if there are any.

@@ -63,7 +63,8 @@ pub(super) fn import(args: &ImportArgs, path: &Path, mut target: Option<Target>)
         }
     };
     let hold = if holds { Hold::Shift } else { Hold::None };
-    let options = Options { limits, on_unfit: OnUnfit::Skip, hold, merges: args.merge, began_ms: Some(began_ms) };
+    let options =
+        Options { on_unfit: OnUnfit::Skip, hold, merges: args.merge, began_ms: Some(began_ms), ..check.options };
     let mut loader = Loader::new(options, Some(target));
     loader.unfit_keys = check.unfit_keys;
     let finished = read_all(&mut inputs, &mut loader, "importing").and_then(|_| loader.target().finish(holds));

@@ -15,6 +15,8 @@ use kv_node_resp::Recorded;
 
 use super::backlog::{Backlog, Lag};
 use super::error::Error;
+use super::indexes::change::Change;
+use super::indexes::{self, Poller};
 use super::link::{Idle, Link, Start};
 use super::load::{Loader, OnUnfit, Options, Tally};
 use super::rewrite::is;
@@ -46,6 +48,7 @@ pub(super) struct Follower<'a> {
     begins_count: u32,
     /// When it has last printed its lag, with that and the number of commands.
     reported: Option<(Instant, (Lag, u64))>,
+    poller: Poller,
 }
 
 /// The connections to one server.
@@ -59,6 +62,7 @@ struct Shard {
 pub(super) fn dry_run(source: &Source, mut target: Option<Target>) -> Result<(), Error> {
     let limits = target.as_mut().map(Target::limits).transpose()?.unwrap_or_default();
     let mut loader = Loader::new(Options { limits, ..Options::default() }, None);
+    indexes::check(source, &mut loader)?;
     for primary in source.primaries()? {
         Link::open(primary.client, &source.psync_command, None)?.0.load_snapshot(
             &mut loader,
@@ -84,10 +88,20 @@ impl<'a> Follower<'a> {
         require_room(&mut target)?;
         let limits = target.limits()?;
         source.primaries()?.iter_mut().try_for_each(Primary::check_slots)?;
+        let is_resumed = matches!(target.stage, Stage::Replicating(_));
+        let lists_indexes = indexes::probe(source, !is_resumed && !args.skip_unsupported)?;
         target.claim().and_then(|()| require_room(&mut target))?;
         let on_unfit = if args.skip_unsupported { OnUnfit::List } else { OnUnfit::Stop };
-        let loader = Loader::new(Options { limits, on_unfit, ..Options::default() }, Some(target));
-        Ok(Follower { args, source, loader, shards: Vec::new(), begins_count: 0, reported: None })
+        let loader = Loader::new(Options { limits, on_unfit, lists_indexes, ..Options::default() }, Some(target));
+        Ok(Follower {
+            args,
+            source,
+            loader,
+            shards: Vec::new(),
+            begins_count: 0,
+            reported: None,
+            poller: Poller::default(),
+        })
     }
 
     /// Follows until it fails, or another importer takes over.
@@ -145,6 +159,15 @@ impl<'a> Follower<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Copies the definitions that the stream has not carried, such as one after a skipped
+    /// `FT.ALTER`. Those that do not fit were skipped before, or are still to come in the stream.
+    pub(super) fn repair_indexes(&mut self) -> Result<(), Error> {
+        let on_unfit = std::mem::replace(&mut self.loader.options.on_unfit, OnUnfit::List);
+        let copied = indexes::copy(self.source, &mut self.loader);
+        self.loader.options.on_unfit = on_unfit;
+        copied
     }
 
     /// Ends the import.
@@ -255,6 +278,8 @@ impl<'a> Follower<'a> {
             }
             (Start::Snapshot { id, offset }, None) => {
                 print_line(format_args!("loading a snapshot of {address}"));
+                // The snapshot is older than these definitions, so the stream misses no change.
+                indexes::copy(self.source, &mut self.loader)?;
                 let slots = position_text(&primary.slots).into();
                 self.load_snapshot(&mut link, Stream { slots, replication_id: id.into(), offset, database: 0 })?;
             }
@@ -321,6 +346,10 @@ impl<'a> Follower<'a> {
     fn report(&mut self) -> Result<(), Error> {
         if self.reported.is_some_and(|(at, _)| at.elapsed() < REPORT_INTERVAL) {
             return Ok(());
+        }
+        // The stream of a kv has no definitions.
+        if let [Shard { link: Link { backlog: Some(_), .. }, primary, .. }] = &mut self.shards[..] {
+            self.poller.poll([&mut primary.client], self.source, &mut self.loader)?;
         }
         let measured_at = Instant::now();
         let Some(lag) = self.lag()? else { return Ok(()) };
@@ -404,6 +433,14 @@ impl<'a> Follower<'a> {
         if is_any(&["FLUSHALL", "FLUSHDB", "SFLUSH"]) && self.replication().shards_count > 1 {
             self.loader.target().abandon()?;
             return Err(Error::fatal("a shard of the Redis Cluster was flushed: start the import over with --flush"));
+        }
+        let deletes_documents = matches!(Change::of(command), Some(Change::Drop { deletes_documents: true, .. }));
+        if deletes_documents && self.replication().shards_count > 1 {
+            self.loader.target().abandon()?;
+            return Err(Error::fatal(
+                "a shard of the Redis Cluster has dropped an index with its documents: start the import over with \
+                 --flush",
+            ));
         }
         Ok(())
     }

@@ -13,6 +13,7 @@ use kv_server::command::catalog;
 use kv_store::{KEY_OVERHEAD_BYTES, Space};
 
 use super::error::Error;
+use super::indexes::change::Change;
 use super::parser::Parser;
 use super::rewrite::json::JsonModule;
 use super::rewrite::{IDS_LEFT_OUT, Rewritten, is, is_removal, rewrite};
@@ -23,6 +24,8 @@ use crate::cli::{print_error, print_line};
 
 /// Most lines about what does not fit.
 const LISTED_COUNT_MAX: usize = 1000;
+const UNREADABLE_INDEXES: &str = "the search indexes of the snapshot (module type ft_index0) cannot be read from RDB: \
+    use --from with a user who may run FT._LIST and FT.INFO, or run FT.CREATE on the cluster afterwards";
 
 /// The settings of a cluster that decide what fits.
 #[derive(Clone, Copy)]
@@ -55,6 +58,8 @@ pub(super) struct Options {
     pub(super) hold: Hold,
     /// Whether the cluster may have the keys already.
     pub(super) merges: bool,
+    /// Whether the source answers `FT._LIST`, so that its indexes are not needed from a snapshot.
+    pub(super) lists_indexes: bool,
     /// Keys with an earlier expiry time count as expired. By default, it is the present time.
     pub(super) began_ms: Option<u64>,
 }
@@ -68,6 +73,7 @@ pub(super) struct Tally {
     pub(super) keys_count: u64,
     expired_count: u64,
     libraries_count: u64,
+    pub(super) indexes_count: u64,
     pub(super) commands_count: u64,
     /// The part of them that Redis may have sent for an expiry or an eviction.
     pub(super) removals_count: u64,
@@ -160,6 +166,8 @@ impl Loader {
                 Ok(())
             }
             Item::Property { .. } => Ok(()),
+            Item::Indexes if self.options.lists_indexes => Ok(()),
+            Item::Indexes => self.unfit(UNREADABLE_INDEXES.to_owned()),
             Item::Unsupported(what) => self.unfit(format!("{what} is not supported")),
         })?;
         self.pass_on_values().map(|()| length)
@@ -182,6 +190,7 @@ impl Loader {
             }
             Rewritten::Idempotency(command) => self.run_for_idempotency(command)?,
             Rewritten::Restore { key, deadline_ms, payload } => self.replace(&key, deadline_ms, Some(&payload))?,
+            Rewritten::Index(change) => self.change_index(&change)?,
             Rewritten::Unfit(what) => self.unfit(what)?,
         }
         self.tally.commands_count += 1;
@@ -365,6 +374,14 @@ impl Loader {
         }
     }
 
+    fn change_index(&mut self, change: &Change) -> Result<(), Error> {
+        match (change.why_unfit(self.database), &mut self.target) {
+            (Some(what), _) => self.unfit(what),
+            (None, Some(target)) => target.add_separate(|target| change.apply(target)),
+            (None, None) => Ok(()),
+        }
+    }
+
     /// Checks a command, and notes its keys. Returns its database, unless it does not fit.
     fn admit(&mut self, command: &[Bytes]) -> Result<Option<u64>, Error> {
         let parser = self.parser.get_or_insert_with(|| Parser::new(self.options.limits.databases_count));
@@ -384,7 +401,7 @@ impl Loader {
         self.unfit(format!("database {database}: the cluster has only {count}; start its nodes with more --databases"))
     }
 
-    fn unfit(&mut self, what: String) -> Result<(), Error> {
+    pub(super) fn unfit(&mut self, what: String) -> Result<(), Error> {
         self.tally.unfit_count += 1;
         match self.options.on_unfit {
             OnUnfit::Stop => return Err(Error::unless_skipped(&what)),
@@ -408,7 +425,11 @@ impl std::fmt::Display for Tally {
         if self.expired_count > 0 {
             write!(f, " ({} of them expired)", self.expired_count)?;
         }
-        let others = [(self.libraries_count, "function libraries"), (self.commands_count, "commands")];
+        let others = [
+            (self.libraries_count, "function libraries"),
+            (self.indexes_count, "search indexes"),
+            (self.commands_count, "commands"),
+        ];
         others.iter().filter(|(count, _)| *count > 0).try_for_each(|(count, name)| write!(f, ", {count} {name}"))
     }
 }

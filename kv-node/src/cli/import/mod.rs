@@ -6,7 +6,7 @@
 //! scan, notices <- Redis --+                   +-> commands -------+
 //! ```
 //!
-//! [`cutover`] ends the last two.
+//! [`cutover`] ends the last two. The definitions of search [`indexes`] take a way of their own.
 
 mod backlog;
 mod batch;
@@ -16,6 +16,7 @@ mod digest;
 mod error;
 mod files;
 mod follow;
+mod indexes;
 mod input;
 mod lane;
 mod link;

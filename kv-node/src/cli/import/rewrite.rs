@@ -11,6 +11,7 @@ use kv_node_rdb::ops::can_be_repeated;
 use kv_node_resp::parse_integer;
 
 use self::json::JsonModule;
+use super::indexes::change::Change;
 use super::shown;
 
 /// `HSETEX KEEPTTL`, which is also how Redis 8 replicates `HINCRBYFLOAT`.
@@ -49,6 +50,7 @@ pub(super) enum Rewritten {
         deadline_ms: Option<u64>,
         payload: Bytes,
     },
+    Index(Change),
     Unfit(String),
 }
 
@@ -56,6 +58,9 @@ pub(super) enum Rewritten {
 pub(super) fn rewrite(command: Vec<Bytes>, now_ms: u64, hold: Hold, module: JsonModule) -> Rewritten {
     if let Some(commands) = module.rewrite(&command) {
         return Rewritten::Commands(commands);
+    }
+    if let Some(change) = Change::of(&command) {
+        return Rewritten::Index(change);
     }
     let name = command[0].clone();
     let malformed = || Rewritten::Unfit(format!("the command {} has unexpected arguments", shown(&name)));

@@ -16,6 +16,7 @@ use super::compare::{Comparer, Difference, Host, Scan, verdict};
 use super::cutover::Migration;
 use super::digest::{Depth, Knows};
 use super::error::Error;
+use super::indexes::{self, Poller};
 use super::load::{Keys, Loader, OnUnfit, Options};
 use super::notices::Notices;
 use super::shards::Primary;
@@ -44,11 +45,13 @@ pub(super) struct Copier<'a> {
     drained: Vec<Option<String>>,
     /// Copied again during this comparison.
     repaired: Option<Keys>,
+    poller: Poller,
 }
 
 pub(super) fn dry_run(source: &Source, mut target: Option<Target>) -> Result<(), Error> {
     let limits = target.as_mut().map(Target::limits).transpose()?.unwrap_or_default();
     let mut copier = Copier::with(source, Loader::new(Options { limits, ..Options::default() }, None), false);
+    indexes::check(source, &mut copier.loader)?;
     copier.connect()?;
     copier.copy_all()?;
     copier.loader.tally.keys_count = copier.copied_count;
@@ -69,6 +72,7 @@ impl<'a> Copier<'a> {
             primary.check_slots()?;
             primary.client.call(&["SCAN", "0", "COUNT", "1"])?;
         }
+        let lists_indexes = indexes::probe(source, !args.skip_unsupported)?;
         target.claim().and_then(|()| require_room(&mut target))?;
         let has_copied = matches!(target.stage, Stage::Copying { .. });
         if !has_copied {
@@ -77,7 +81,7 @@ impl<'a> Copier<'a> {
             target.commit()?;
         }
         let on_unfit = if args.skip_unsupported { OnUnfit::List } else { OnUnfit::Stop };
-        let loader = Loader::new(Options { limits, on_unfit, ..Options::default() }, Some(target));
+        let loader = Loader::new(Options { limits, on_unfit, lists_indexes, ..Options::default() }, Some(target));
         Ok(Copier { may_flush: args.flush, ..Copier::with(source, loader, has_copied) })
     }
 
@@ -94,6 +98,7 @@ impl<'a> Copier<'a> {
             pinged: Instant::now(),
             drained,
             repaired,
+            poller: Poller::default(),
         }
     }
 
@@ -140,6 +145,7 @@ impl<'a> Copier<'a> {
             self.copy_all()?;
         }
         self.copy_functions()?;
+        indexes::copy(self.source, &mut self.loader)?;
         self.loader.target().commit()?;
         print_line(format_args!("copied {} keys", self.copied_count));
         Ok(())
@@ -254,6 +260,8 @@ impl Host for Copier<'_> {
     fn keep_up(&mut self) -> Result<(), Error> {
         if self.pinged.elapsed() > REPORT_INTERVAL {
             self.primaries.iter_mut().try_for_each(|(primary, _)| primary.client.call(&["PING"]).map(drop))?;
+            let clients = self.primaries.iter_mut().map(|(primary, _)| &mut primary.client);
+            self.poller.poll(clients, self.source, &mut self.loader)?;
             self.pinged = Instant::now();
         }
         let keys = self.notices.as_ref().map(Notices::take).transpose()?.unwrap_or_default();
@@ -295,6 +303,7 @@ impl Migration for Copier<'_> {
         let mut comparer = Comparer::new(self.source);
         let keys_count = comparer.search(self)?.keys_count;
         self.copy_functions().and_then(|()| self.loader.target().commit())?;
+        indexes::copy(self.source, &mut self.loader)?;
         let repaired = self.repaired.take().unwrap_or_default();
         let mut differences = comparer.different(self, repaired, Depth::Whole)?;
         // The given connections have been idle meanwhile.

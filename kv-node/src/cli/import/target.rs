@@ -204,6 +204,39 @@ impl Target {
         Ok(())
     }
 
+    /// Makes a change that cannot be part of a batch, after all that was added. A resumed import
+    /// may repeat it, but no earlier one.
+    pub(super) fn add_separate(&mut self, change: impl FnOnce(&mut Target) -> Result<(), Error>) -> Result<(), Error> {
+        if self.skips_item() {
+            return Ok(());
+        }
+        self.commit()?;
+        change(self)?;
+        self.stage.items_count().into_iter().for_each(|count| *count += 1);
+        Ok(())
+    }
+
+    /// Like [`Target::retry`], in database 0, and also while a batch is under way.
+    pub(super) fn retry_between_batches<T>(
+        &mut self,
+        mut work: impl FnMut(&mut Client) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        self.settle_all()?;
+        self.retry(|client| {
+            client.call(&["SELECT", "0"])?;
+            work(client)
+        })
+    }
+
+    /// Reports what the cluster has refused, which stops the import unless it skips such things.
+    pub(super) fn skip_or_stop(&self, what: &str) -> Result<(), Error> {
+        if !self.skips_failures {
+            return Err(Error::unless_skipped(what));
+        }
+        print_error(what);
+        Ok(())
+    }
+
     pub(super) fn add_op(&mut self, op: Vec<u8>) -> Result<(), Error> {
         if self.skips_item() {
             return Ok(());
@@ -239,11 +272,7 @@ impl Target {
         )?;
         let parts = if self.lanes[0].slots.is_some() { by_slot(command) } else { Ok(vec![(None, command)]) };
         if let Err(command) = &parts {
-            let what = failure(command, "its keys are in several slots");
-            if !self.skips_failures {
-                return Err(Error::unless_skipped(&what));
-            }
-            print_error(what);
+            self.skip_or_stop(&failure(command, "its keys are in several slots"))?;
         }
         for (key, mut words) in parts.into_iter().flatten() {
             let mut lanes =
@@ -426,10 +455,7 @@ impl Target {
     fn send_in_halves(&mut self, lane: usize, batch: Batch, error: &str) -> Result<(), Error> {
         let Batch { expected, next, mut commands, bytes, .. } = batch;
         if let [Command { words, .. }] = &commands[..] {
-            if !self.skips_failures {
-                return Err(Error::unless_skipped(&failure(words, error)));
-            }
-            print_error(failure(words, error));
+            self.skip_or_stop(&failure(words, error))?;
             self.lanes[lane].post(Batch::new(expected, next, Gathered::default()));
             return self.settle(lane);
         }

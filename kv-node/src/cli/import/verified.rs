@@ -92,6 +92,7 @@ impl Migration for Verified<'_> {
 
     fn prepare(&mut self) -> Result<(), Error> {
         self.follower.catch_up()?;
+        self.follower.repair_indexes()?;
         let Some(comparer) = &mut self.comparer else { return Ok(()) };
         print_line("comparing all keys before Redis is paused");
         self.follower.loader.changed = Some(Keys::new());

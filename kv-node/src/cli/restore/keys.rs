@@ -13,6 +13,7 @@ use kv_store::description::{Extent, describe};
 use kv_store::{ReadView, Slots, Space, StoredValueRef, slot_of};
 use parking_lot::Mutex;
 
+use super::indexes::Indexes;
 use super::router::{Route, Router};
 use super::temporary;
 use crate::cli::remote::client::{Client, ClientError};
@@ -35,13 +36,14 @@ pub(super) struct Transfer<'a> {
     pub(super) replaces: bool,
 }
 
-/// What has become of the keys.
+/// What has become of the keys, and of the search indexes on them.
 #[derive(Debug, Default)]
 pub(super) struct Copied {
     pub(super) restored: u64,
     /// The cluster has a key of the same name.
     pub(super) kept: u64,
     pub(super) expired: u64,
+    pub(super) indexes: Indexes,
     /// Why it has stopped early.
     pub(super) failure: Option<String>,
 }
@@ -53,8 +55,15 @@ enum Fate {
 }
 
 impl Transfer<'_> {
-    /// Copies the keys in these slots, and adds their fates to `copied`.
+    /// Copies the keys in these slots, and then the search indexes. Adds their fates to `copied`.
     pub(super) fn run(&self, state: &ReadView, slots: &Slots, copied: &mut Copied) {
+        self.copy_keys(state, slots, copied);
+        if copied.failure.is_none() {
+            copied.failure = copied.indexes.copy(state, self.prefix, self.router.route(Space::ZERO, 0)).err();
+        }
+    }
+
+    fn copy_keys(&self, state: &ReadView, slots: &Slots, copied: &mut Copied) {
         let spaces = state.spaces().map(|(space, _)| space).filter(|space| *space != Space::SYSTEM);
         let databases: Vec<(Space, ReadView)> = spaces.map(|space| (space, state.space(space))).collect();
         let pairs =

@@ -4,6 +4,7 @@
 //! A new cluster begins in protected mode, whatever the old one had: unless it is given users, its
 //! data would otherwise be open to all who reach the port.
 
+mod indexes;
 mod keys;
 mod router;
 mod settings;
@@ -25,6 +26,7 @@ use kv_server::node::shards::common::items::forgetting_ops;
 use kv_store::{Index, Slots, Store};
 use serde_json::json;
 
+use self::indexes::Indexes;
 use self::keys::{Copied, Transfer};
 use self::router::Router;
 use super::archive::{
@@ -191,11 +193,19 @@ fn to_cluster(args: &RestoreArgs, nodes: &str, prefix: &[u8]) -> Result<Option<F
     let transfer = Transfer { router, prefix, replaces: args.replace };
     let mut copied = Copied::default();
     let findings = copy(args, &transfer, &mut copied).map_err(|error| format!("nothing was restored: {error}"))?;
-    let Copied { restored, kept, expired, failure } = copied;
+    let Copied { restored, kept, expired, indexes, failure } = copied;
     if args.json {
-        print_line(json!({ "restored": restored, "kept": kept, "expired": expired }));
+        let mut json = json!({ "restored": restored, "kept": kept, "expired": expired });
+        if !indexes.is_empty() {
+            json["indexes"] = json!({ "restored": indexes.restored, "kept": indexes.kept });
+        }
+        print_line(json);
     } else {
         print_line(format_args!("keys restored: {restored}, kept because they exist: {kept}, expired: {expired}"));
+        if !indexes.is_empty() {
+            let Indexes { restored, kept, .. } = indexes;
+            print_line(format_args!("search indexes restored: {restored}, kept because they exist: {kept}"));
+        }
     }
     failure.map_or(Ok(findings), |failure| Err(format!("stopped at {failure}. It is safe to run the command again")))
 }

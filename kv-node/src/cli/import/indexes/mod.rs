@@ -1,0 +1,221 @@
+//! Gives the cluster the search indexes of the source.
+//!
+//! A snapshot has them in a format that is private to the module. So they are read with `FT._LIST`
+//! and `FT.INFO`, at some time after the snapshot has begun. The stream then repeats the
+//! [changes](change) since the snapshot. Each of those replaces or removes an index whatever the
+//! cluster has, so both sides end up equal. A source without such a stream is [polled](Poller).
+
+pub(super) mod change;
+mod info;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use kv_node_resp::Frame;
+
+use self::change::{Change, why_unfit};
+use super::error::Error;
+use super::load::Loader;
+use super::source::Source;
+use super::target::Target;
+use super::{reconnecting, shown};
+use crate::cli::client::{Client, ClientError};
+use crate::cli::{print_error, print_line};
+
+type Names = BTreeSet<Bytes>;
+
+/// The indexes of a source.
+#[derive(Default)]
+struct Indexes {
+    /// The words of `FT.CREATE` after each name; `None` if the cluster cannot create the index.
+    definitions: BTreeMap<Bytes, Option<Vec<Bytes>>>,
+    /// What does not fit.
+    unfit: Vec<String>,
+}
+
+/// Returns whether the source lists its indexes. With `must_fit`, fails unless all of them fit.
+pub(super) fn probe(source: &Source, must_fit: bool) -> Result<bool, Error> {
+    let Some(indexes) = Indexes::of_source(source)? else { return Ok(false) };
+    if must_fit && !indexes.unfit.is_empty() {
+        let all = indexes.unfit.join("\n");
+        return Err(Error::Fatal(format!("{all}; nothing was written. --skip-unsupported imports the rest")));
+    }
+    Ok(true)
+}
+
+/// Counts the indexes for a dry run, and lists what does not fit.
+pub(super) fn check(source: &Source, loader: &mut Loader) -> Result<(), Error> {
+    let Some(indexes) = Indexes::of_source(source)? else { return Ok(()) };
+    loader.options.lists_indexes = true;
+    indexes.report(loader)
+}
+
+/// Creates, replaces and drops indexes of the cluster, until it has those of the source. It leaves
+/// an index alone if the source has one of that name that does not fit.
+pub(super) fn copy(source: &Source, loader: &mut Loader) -> Result<(), Error> {
+    if !loader.options.lists_indexes {
+        return Ok(());
+    }
+    let indexes = reconnecting(|| Indexes::of_source(source))?;
+    let indexes = indexes.ok_or_else(|| Error::fatal("Redis no longer answers FT._LIST"))?;
+    indexes.report(loader)?;
+    let target = loader.target();
+    for (change, _) in indexes.differences(target)? {
+        // An importer that another one has replaced stops here.
+        target.commit()?;
+        change.apply(target)?;
+        if let Change::Drop { name, .. } = change {
+            print_line(format_args!("dropped the search index {}, which Redis does not have", shown(&name)));
+        }
+    }
+    Ok(())
+}
+
+/// Prints the indexes that differ, and fails if there are any. Those that do not fit do not count.
+pub(super) fn compare(source: &Source, target: &mut Target) -> Result<(), Error> {
+    let Some(indexes) = reconnecting(|| Indexes::of_source(source))? else { return Ok(()) };
+    indexes.unfit.iter().for_each(|what| print_line(format_args!("does not fit: {what}")));
+    let differences = indexes.differences(target)?;
+    for (Change::Create { name, .. } | Change::Drop { name, .. }, how) in &differences {
+        print_line(format_args!("the search index {} {how}", shown(name)));
+    }
+    match differences.len() {
+        0 => Ok(()),
+        count => Err(Error::Fatal(format!("{count} search indexes differ"))),
+    }
+}
+
+/// Copies the indexes whenever the names on either side have changed. `FT.INFO` can be too slow
+/// to ask all the time.
+#[derive(Default)]
+pub(super) struct Poller {
+    /// The names of the source and of the cluster at the last copy.
+    copied: Option<[Names; 2]>,
+}
+
+impl Poller {
+    /// `clients` are connected to the primaries of the source.
+    pub(super) fn poll<'a>(
+        &mut self,
+        clients: impl IntoIterator<Item = &'a mut Client>,
+        source: &Source,
+        loader: &mut Loader,
+    ) -> Result<(), Error> {
+        if !loader.options.lists_indexes {
+            return Ok(());
+        }
+        let mut theirs = Names::new();
+        for client in clients {
+            // The client may have selected another database.
+            let _refusal = call(client, &["SELECT".into(), "0".into()])?;
+            theirs.extend(names(client)?.unwrap_or_default());
+        }
+        let ours = names_in_cluster(loader.target())?;
+        if self.copied != Some([theirs.clone(), ours]) {
+            copy(source, loader)?;
+            self.copied = Some([theirs, names_in_cluster(loader.target())?]);
+        }
+        Ok(())
+    }
+}
+
+impl Indexes {
+    /// `None` if the source has no search, or does not permit `FT._LIST`.
+    fn of_source(source: &Source) -> Result<Option<Indexes>, Error> {
+        let mut indexes = Indexes::default();
+        for mut primary in source.primaries()? {
+            let client = &mut primary.client;
+            let listed = match names(client)? {
+                Ok(listed) => listed,
+                Err(refusal) => {
+                    if refusal.starts_with("NOPERM") {
+                        print_error("warning: search indexes are left out, because the user may not run FT._LIST");
+                    }
+                    return Ok(None);
+                }
+            };
+            for name in listed {
+                if !indexes.definitions.contains_key(&name) {
+                    indexes.add(client, name)?;
+                }
+            }
+        }
+        Ok(Some(indexes))
+    }
+
+    fn add(&mut self, client: &mut Client, name: Bytes) -> Result<(), Error> {
+        let words = definition(client, &name)?;
+        // It may have been dropped meanwhile.
+        if words.is_err() && names(client)?.is_ok_and(|listed| !listed.contains(&name)) {
+            return Ok(());
+        }
+        let unfit = match &words {
+            Ok(words) => why_unfit(&name, words),
+            Err(cause) => Some(format!("the search index {}: {cause}", shown(&name))),
+        };
+        for (command, what) in [("FT.SYNDUMP", "synonyms"), ("FT.ALIASLIST", "aliases")] {
+            if matches!(call(client, &[command.into(), name.clone()])?, Ok(Frame::Array(all)) if !all.is_empty()) {
+                self.unfit.push(format!("the {what} of the search index {} are not supported", shown(&name)));
+            }
+        }
+        self.definitions.insert(name, words.ok().filter(|_| unfit.is_none()));
+        self.unfit.extend(unfit);
+        Ok(())
+    }
+
+    fn report(&self, loader: &mut Loader) -> Result<(), Error> {
+        loader.tally.indexes_count = self.definitions.values().flatten().count() as u64;
+        self.unfit.iter().try_for_each(|what| loader.unfit(what.clone()))
+    }
+
+    /// The changes that the cluster needs, each with its reason.
+    fn differences(&self, target: &mut Target) -> Result<Vec<(Change, &'static str)>, Error> {
+        let present = names_in_cluster(target)?;
+        let mut all = Vec::new();
+        for name in present.iter().filter(|name| !self.definitions.contains_key(*name)) {
+            all.push((Change::Drop { name: name.clone(), deletes_documents: false }, "is only in the cluster"));
+        }
+        for (name, words) in &self.definitions {
+            let Some(words) = words else { continue };
+            let create = Change::Create { name: name.clone(), words: words.clone() };
+            if !present.contains(name) {
+                all.push((create, "is only in Redis"));
+            } else if target.retry_between_batches(|client| definition(client, name))?.as_ref() != Ok(words) {
+                all.push((create, "has another definition"));
+            }
+        }
+        Ok(all)
+    }
+}
+
+/// The reply, or the text of an error that another attempt would get too.
+fn call(client: &mut Client, request: &[Bytes]) -> Result<Result<Frame, String>, Error> {
+    let error = match client.call(request) {
+        Ok(reply) => return Ok(Ok(reply)),
+        Err(error) => error,
+    };
+    let text = if let ClientError::Refused { text, .. } = &error { Some(text.clone()) } else { None };
+    match (Error::from(error), text) {
+        (Error::Fatal(_), Some(text)) => Ok(Err(text)),
+        (error, _) => Err(error),
+    }
+}
+
+/// The names of the indexes of a server, or its refusal.
+fn names(client: &mut Client) -> Result<Result<Names, String>, Error> {
+    match call(client, &["FT._LIST".into()])? {
+        Ok(reply) => Ok(Ok(info::texts(&reply).ok_or_else(|| client.nonsense("not a reply to FT._LIST"))?)),
+        Err(refusal) => Ok(Err(refusal)),
+    }
+}
+
+/// A cluster that has no search yet has no indexes.
+fn names_in_cluster(target: &mut Target) -> Result<Names, Error> {
+    Ok(target.retry_between_batches(names)?.unwrap_or_default())
+}
+
+/// The words of `FT.CREATE` after the name, or why they are unknown.
+fn definition(client: &mut Client, name: &Bytes) -> Result<Result<Vec<Bytes>, String>, Error> {
+    let reply = call(client, &["FT.INFO".into(), name.clone()])?;
+    Ok(reply.map_err(|refusal| format!("FT.INFO has failed: {refusal}")).and_then(|reply| info::words(&reply)))
+}
