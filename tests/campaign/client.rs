@@ -196,14 +196,17 @@ impl<'a> Client<'a> {
 
     /// Sends a request whose words are separated by blanks.
     pub(crate) fn call(&mut self, request: &str) -> Call<Reply> {
-        let requests = [words(request)];
+        self.call_words(words(request))
+    }
+
+    pub(crate) fn call_words(&mut self, request: Vec<&str>) -> Call<Reply> {
+        let requests = [request];
         self.at_owner(&requests, |client| client.pipeline(&requests, Wire::exchange))
     }
 
     /// `arguments` begins with the number of keys.
     pub(crate) fn eval(&mut self, script: &str, arguments: &str) -> Call<Reply> {
-        let requests = [[vec!["EVAL", script], words(arguments)].concat()];
-        self.at_owner(&requests, |client| client.pipeline(&requests, Wire::exchange))
+        self.call_words([vec!["EVAL", script], words(arguments)].concat())
     }
 
     /// Runs the requests in a transaction. Returns the reply of `EXEC`.

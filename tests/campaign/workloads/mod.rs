@@ -14,6 +14,7 @@ mod lists;
 mod locks;
 mod objects;
 mod pairs;
+mod search;
 mod streams;
 mod writes;
 
@@ -40,6 +41,8 @@ pub(crate) enum Kind {
     Collections,
     /// JSON documents that grow, with plain paths and filters
     Json,
+    /// Searches by tag, number, word and KNN, among hashes and JSON documents that change
+    Search,
     /// Queues with BLMOVE, and without --drop-in with BLPOP
     Lists,
     /// With --drop-in, a queue whose workers fetch as Celery does
@@ -68,7 +71,7 @@ impl Kind {
             Kind::Collections | Kind::Lists | Kind::Streams | Kind::Pubsub => system != System::Release,
             // Redis Cluster does not tell a client that the slot of an absent key has left.
             Kind::Caches => system == System::This || (system == System::Redis && !options.is_sharded()),
-            Kind::Json => system == System::This,
+            Kind::Json | Kind::Search => system == System::This,
             Kind::Jobs => options.is_drop_in(),
             Kind::Watches => system != System::Redis && !options.is_sharded(),
             Kind::Ballast => options.is_sharded(),
@@ -87,6 +90,7 @@ impl Kind {
             Kind::Locks => Box::new(locks::Locks::default()),
             Kind::Collections => Box::new(collections::Collections::default()),
             Kind::Json => Box::new(documents::Documents::default()),
+            Kind::Search => Box::new(search::Searches::default()),
             Kind::Caches => Box::new(caches::Caches::default()),
             Kind::Lists => Box::new(lists::Lists::new(!options.is_drop_in())),
             Kind::Jobs => Box::new(jobs::Jobs::default()),
@@ -185,6 +189,7 @@ pub(crate) fn test_checkers() -> usize {
     locks::test_checker(&mut cases);
     collections::test_checker(&mut cases);
     documents::test_checker(&mut cases);
+    search::test_checker(&mut cases);
     caches::test_checker(&mut cases);
     lists::test_checker(&mut cases);
     jobs::test_checker(&mut cases);
