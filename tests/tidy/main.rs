@@ -2,6 +2,7 @@
 
 mod api;
 mod layers;
+mod lists;
 mod plain;
 mod tasks;
 mod types;
