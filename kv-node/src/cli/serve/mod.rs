@@ -1,5 +1,6 @@
 //! `kv-node serve`: runs one node until it is told to stop.
 
+mod args;
 pub(super) mod budgets;
 pub(super) mod client_tls;
 pub(super) mod data_directory;
@@ -28,7 +29,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::thread::available_parallelism;
 use std::time::Duration;
 
-use clap::Args;
 use futures::FutureExt;
 use kv_node_archive::{Archive, Archiving};
 use kv_repl::transport::tcp::Tcp;
@@ -38,7 +38,7 @@ use kv_server::http;
 use kv_server::monitor::counters::EARLIER_CORRUPTIONS;
 use kv_server::node::Node;
 use kv_server::node::access::protection::is_loopback;
-use kv_server::node::options::{About, CLIENTS_COUNT_MAX, FollowerMode, NodeOptions};
+use kv_server::node::options::{About, FollowerMode, NodeOptions};
 use kv_server::node::replication::hash_function::switch_if_small;
 use kv_server::node::status::history;
 use kv_store::Store;
@@ -49,25 +49,18 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+pub(super) use self::args::ServeArgs;
 use self::client_tls::{ClientTlsArgs, ClientTlsError};
-use self::drop_in::DropIn;
-use self::election_timeout::ElectionTimeout;
-use self::first_settings::FirstSettings;
 use self::listen::ListenAddress;
 use self::open_files::{TooFewFiles, make_room};
-use self::own_id::{OwnId, OwnIdError};
+use self::own_id::OwnIdError;
 use self::password_file::PasswordFileError;
-use self::peer_tls::{PeerTlsArgs, PeerTlsError};
-use self::protected_mode::{ProtectedMode, warn_if_open};
+use self::peer_tls::PeerTlsError;
+use self::protected_mode::warn_if_open;
 use self::signals::Signals;
-use super::archive::ArchiveArgs;
-use super::log::{self, LogFormat};
-use super::print_error;
-use super::settings::units::{bytes, some_bytes, some_milliseconds};
 use super::settings::unknown_variables;
+use super::{log, print_error};
 use servers::Server;
-
-const AFTER_HELP: &str = "Sizes accept kb, mb or gb, and durations ms, s, m or h: 64MiB, 10s.";
 
 /// If the data is read within this time, clients first connect to a node that is ready.
 const QUIET_START_MAX: Duration = Duration::from_millis(250);
@@ -76,169 +69,12 @@ const REPLAY_TIME_MIN: Duration = Duration::from_millis(100);
 /// How long it waits for that checkpoint, and the rate that it expects.
 const LAST_CHECKPOINT_TIME_MAX: Duration = Duration::from_secs(5);
 const CHECKPOINT_BYTES_PER_SECOND: f64 = 200e6;
-const THREADS_MAX: i64 = 1024;
 /// How long a client waits while the node knows that it cannot serve. Short, so that the client
 /// tries another node soon.
 const HOPELESS_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a sync may hang before a node that disconnects its clients gives up its disk. They
 /// should be on another node before their own timeout, which is often 5 seconds.
 const STALL_TIME_MAX: Duration = Duration::from_secs(2);
-
-// Each flag is also a variable and a key in a file: see `settings`. A comment for documentation
-// would replace what the help says of the command.
-#[derive(Debug, Args)]
-#[command(after_help = AFTER_HELP)]
-pub(super) struct ServeArgs {
-    /// Configuration file (TOML). Flags and environment variables override it; see
-    /// docs/kv-node.toml for an example
-    #[arg(long, value_name = "FILE")]
-    config: Option<PathBuf>,
-    /// This node's id in --peers, or its host there, which lets all nodes share one configuration
-    #[arg(long, value_parser = OwnId::parse)]
-    pub(super) id: OwnId,
-    /// Data directory; created if it does not exist
-    #[arg(long)]
-    pub(super) dir: PathBuf,
-    /// Address for clients: HOST:PORT, or PORT for all interfaces
-    #[arg(long, value_name = "ADDR", value_parser = ListenAddress::parse)]
-    pub(super) listen: ListenAddress,
-    /// Address at which remote clients and `kv-node status` reach this node, if it differs from
-    /// --listen. If --listen is all interfaces, the host defaults to this node's host in --peers
-    #[arg(long, value_name = "HOST[:PORT]")]
-    advertise: Option<String>,
-    /// Address for peers: HOST:PORT, or PORT for all interfaces
-    #[arg(long, value_name = "ADDR", value_parser = ListenAddress::parse)]
-    pub(super) peer_listen: ListenAddress,
-    /// Address for monitoring over HTTP: the status page, /livez, /readyz and /metrics. HOST:PORT,
-    /// or PORT for all interfaces. Off by default
-    #[arg(long, value_name = "ADDR", value_parser = ListenAddress::parse)]
-    pub(super) http: Option<ListenAddress>,
-    /// Every node, including this one, with its peer address: 1=ADDR,2=ADDR,3=ADDR
-    #[arg(long, value_name = "ID=ADDR,...", required = true, value_delimiter = ',', value_parser = parse_peer)]
-    pub(super) peers: Vec<(u64, String)>,
-    /// Join an existing cluster: wait until `kv-node member add` adds this node. --peers must list
-    /// this node and at least one member. Has no effect on later starts
-    #[arg(long)]
-    join: bool,
-    #[command(flatten)]
-    pub(super) shard: Option<shard::ShardArgs>,
-    #[command(flatten)]
-    pub(super) peer_tls: Option<PeerTlsArgs>,
-    #[command(flatten)]
-    pub(super) client_tls: Option<ClientTlsArgs>,
-    /// File with the password that clients must send with AUTH. During a password rotation it may
-    /// have two lines, both valid. It is reloaded when it changes
-    #[arg(long, value_name = "FILE")]
-    pub(super) password_file: Option<PathBuf>,
-    /// How long a write or read waits for a leader before it fails. Keep it below the clients'
-    /// timeout (often 5 seconds), after which they retry the request
-    #[arg(long, value_name = "MS", default_value = "4s", value_parser = some_milliseconds)]
-    write_timeout_ms: u64,
-    /// What a follower does with a request that needs the leader. Use the same value on all nodes
-    #[arg(long, value_name = "MODE", value_enum, default_value_t)]
-    follower_mode: FollowerMode,
-    /// As leader, serve reads under a lease, without a round trip to a quorum. This is faster, but
-    /// relies on clocks that run at the same rate, and slows failover: see docs/configuration.md
-    #[arg(long)]
-    lease_reads: bool,
-    /// The same under a lease of 32 ms that reads renew, so that a dead leader is still replaced
-    /// within 100 ms. A pause of the clock by 8 ms can then make a read stale
-    #[arg(long, conflicts_with = "lease_reads")]
-    short_lease_reads: bool,
-    /// How long a follower waits for its leader before it starts an election. auto replaces a dead
-    /// leader at once, and adapts to the network otherwise. With a duration of 500ms or more, it
-    /// always waits between that and twice as long. Use the same value on all nodes
-    #[arg(long, value_name = "MS", default_value = "auto", value_parser = ElectionTimeout::parse)]
-    election_timeout_ms: ElectionTimeout,
-    /// Answer PING with an error while this node cannot serve clients, for example without a
-    /// quorum. For load balancers that check with PING
-    #[arg(long)]
-    strict_ping: bool,
-    /// Report this node as a primary in INFO, ROLE and HELLO, also while it is a follower. For
-    /// clients behind a load balancer that refuse a replica, such as Valkey GLIDE. Set it on all
-    /// nodes, and give clients one address. Not with --shard or --follower-mode redirect
-    #[arg(long)]
-    report_as_primary: bool,
-    /// Maximum number of client connections; fewer if the open file limit is too low
-    #[arg(long, value_name = "COUNT", default_value_t = CLIENTS_COUNT_MAX as u32, value_parser = clap::value_parser!(u32).range(1..))]
-    pub(super) max_clients: u32,
-    /// Threads that serve clients and peers. The log, checkpoints and scripts have their own.
-    /// Defaults to half the number of CPUs
-    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=THREADS_MAX))]
-    threads: Option<u16>,
-    #[command(flatten)]
-    pub(super) first_settings: FirstSettings,
-    #[command(flatten)]
-    pub(super) protected_mode: ProtectedMode,
-    /// Output buffer limit: maximum bytes of unread replies per client. A client that keeps sending
-    /// requests beyond it is disconnected. auto is 256mb, or 1/16 of the cgroup's memory limit
-    /// if that is less
-    #[arg(long, value_name = "BYTES", default_value = "auto", value_parser = budgets::of_one_client)]
-    max_unread_bytes: u64,
-    /// Output buffer limit for all clients together. auto is 1gb, or 1/8 of the cgroup's memory
-    /// limit if that is less
-    #[arg(long, value_name = "BYTES", default_value = "auto", value_parser = budgets::of_all_clients)]
-    max_unread_bytes_total: u64,
-    /// Memory for one request: for its replies, and in a script also for Lua and for its writes.
-    /// auto is 512mb, or 1/4 of the cgroup's memory limit if that is less
-    #[arg(long, value_name = "BYTES", default_value = "auto", value_parser = budgets::of_one_request)]
-    max_request_memory: u64,
-    /// Number of databases that clients can SELECT. Use the same on all nodes
-    #[arg(long, value_name = "COUNT", default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=i64::from(i32::MAX)))]
-    databases: u32,
-    #[command(flatten)]
-    pub(super) drop_in: DropIn,
-    /// Address on which this node is a Redis Sentinel and nothing else: HOST:PORT, or PORT for all
-    /// interfaces. Off by default
-    #[arg(long, value_name = "ADDR", value_parser = ListenAddress::parse)]
-    pub(super) sentinel_listen: Option<ListenAddress>,
-    #[command(flatten)]
-    unix_socket: unix_socket::UnixSocket,
-    /// Master name that Sentinel clients ask for
-    #[arg(long, value_name = "NAME", default_value = "mymaster")]
-    sentinel_name: String,
-    /// Script timeout. A script that exceeds it is aborted and writes nothing. CONFIG SET
-    /// script-timeout-ms overrides it on all nodes
-    #[arg(long, value_name = "MS", default_value = "5s", value_parser = some_milliseconds)]
-    script_timeout_ms: u64,
-    /// Write a checkpoint after this much log. A large data set waits for a log of half its size,
-    /// or of its full size if the disk has plenty of space. The log takes up to three times as much
-    #[arg(long, value_name = "BYTES", default_value = "64mb", value_parser = some_bytes)]
-    pub(super) checkpoint_log_bytes: u64,
-    /// Rate at which the log and the checkpoints are scrubbed, to detect and repair disk corruption
-    /// while the node runs. 0 disables scrubbing
-    #[arg(long, value_name = "BYTES", default_value = "256kb", value_parser = bytes)]
-    scrub_bytes_per_second: u64,
-    /// Rate at which the data in memory is audited, to detect and repair corruption such as a
-    /// flipped bit. 0 disables the audit
-    #[arg(long, value_name = "BYTES", default_value = "4mb", value_parser = bytes)]
-    audit_bytes_per_second: u64,
-    #[command(flatten)]
-    pub(super) archive: ArchiveArgs,
-    /// Log format: text, or JSON with one object per line
-    #[arg(long, value_name = "FORMAT", value_enum, default_value_t)]
-    log_format: LogFormat,
-    /// Keep a rollback possible during a rolling upgrade: write nothing that the previous release
-    /// cannot read until `kv-node upgrade` is run. Set it on every node
-    #[arg(long)]
-    hold_upgrade: bool,
-    /// Use this data directory although it is a stale copy. Only use this if all nodes were
-    /// restored from copies and no newer data exists: writes acknowledged after the copy was taken
-    /// are lost
-    #[arg(long)]
-    trust_older_copy: bool,
-    /// Serve clients although nodes in --peers belong to another cluster. This risks split brain:
-    /// each cluster may acknowledge writes that the other never sees
-    #[arg(long)]
-    ignore_other_clusters: bool,
-    /// Largest size of a log segment: a multiple of 4096, from 64 KiB to 1 GiB
-    #[arg(long, value_name = "BYTES", default_value = "64mb", value_parser = bytes)]
-    pub(super) log_segment_bytes: u64,
-    /// With this much data, a node that needs a checkpoint from the leader restarts to load it, so
-    /// it never holds the data twice; 0 for never
-    #[arg(long, value_name = "BYTES", default_value = "64mb", value_parser = bytes)]
-    pub(super) catch_up_restart_bytes: u64,
-}
 
 /// Why a node does not run: one line, which says what to do.
 #[derive(Debug, Error)]
