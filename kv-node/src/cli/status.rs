@@ -20,6 +20,10 @@ use super::{addresses, print_error, print_line};
 
 pub(super) use kv_server::node::status::conditions::CLOCK_DIFFERENCE_MS_MAX;
 
+/// The reason of a candidate that knew of no leader, as after the start of a cluster. Its present
+/// tense would read like a problem of a node that has long been the leader.
+const NO_LEADER_HEARD: &str = "this node has not heard from a leader";
+
 #[derive(Debug, Args)]
 pub(super) struct StatusArgs {
     /// Client address of any node, for example 127.0.0.1:7001, or a comma-separated list
@@ -136,10 +140,12 @@ fn leader(nodes: &[NodeReport]) -> Option<&NodeReport> {
     nodes.iter().filter(|node| node.role.as_deref() == Some("leader")).max_by_key(|node| node.term)
 }
 
+/// Why the leader was elected. It reports the reason that it had as a candidate.
 fn last_election(nodes: &[NodeReport]) -> Option<String> {
     let leader = leader(nodes)?;
     // Older releases do not send the reason.
-    let reason = leader.role_reason.as_ref().filter(|reason| !reason.is_empty())?;
+    let reason = leader.role_reason.as_deref().filter(|reason| !reason.is_empty())?;
+    let reason = if reason == NO_LEADER_HEARD { "the cluster had no leader until then" } else { reason };
     Some(format!("node {} was elected in term {}: {reason}", leader.id, cell(leader.term)))
 }
 
@@ -291,7 +297,28 @@ fn cell(value: Option<impl Display>) -> String {
 
 #[cfg(test)]
 mod tests {
+    use kv_repl::NodeId;
+    use kv_repl::raft::Cause;
+
     use super::*;
+
+    #[test]
+    fn the_last_election_is_described_as_past() {
+        let mut node = NodeReport::unknown(1, "127.0.0.1:7101".to_owned());
+        node.role = Some("leader".to_owned());
+        node.term = Some(2);
+        let leader = Some(NodeId::new(3));
+        let silence = Some(std::time::Duration::from_millis(400));
+        for (cause, reason) in [
+            (Cause::LeaderSilent { leader: None, silence: None }, "the cluster had no leader until then"),
+            (Cause::LeaderSilent { leader: None, silence }, "the cluster had no leader until then"),
+            (Cause::LeaderSilent { leader, silence }, "the leader, node 3, was silent for 400 ms"),
+            (Cause::HandedOver { leader }, "node 3 transferred its leadership"),
+        ] {
+            node.role_reason = Some(cause.to_string());
+            assert_eq!(last_election(&[node.clone()]), Some(format!("node 1 was elected in term 2: {reason}")));
+        }
+    }
 
     #[test]
     fn times_have_two_units() {
