@@ -30,19 +30,19 @@ pub(super) const ABOUT_UNDECIDED: &str = "An older release wrote these entries f
 
 #[derive(Debug, Args)]
 pub(super) struct ArchiveArgs {
-    /// Archive for point-in-time recovery: a directory that all nodes share, or s3://BUCKET/PREFIX.
-    /// Set it on every node
+    /// Archive all writes in this place. It is a directory that all nodes share, or
+    /// s3://BUCKET/PREFIX. Set it on every node.
     #[arg(long, value_name = "ADDRESS", value_parser = Address::parse)]
     archive: Option<Address>,
-    /// How long a write may wait until it is uploaded to the archive
+    /// Upload each write to the archive within this time.
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = time)]
     archive_interval: Duration,
-    /// Time between full copies in the archive. A restore starts from the last full copy before its
-    /// target
+    /// Put a full copy of the data into the archive this often. A restore starts from the last full
+    /// copy before its target.
     #[arg(long, value_name = "TIME", default_value = "24h", value_parser = time)]
     archive_copy_interval: Duration,
-    /// Retention period of the archive, such as 7d. Objects that only older states need are
-    /// deleted. By default, nothing is deleted
+    /// Keep the states of this period, such as 7d. Objects that only older states need are deleted.
+    /// By default, nothing is deleted.
     #[arg(long, value_name = "TIME", value_parser = time)]
     archive_keep: Option<Duration>,
 }

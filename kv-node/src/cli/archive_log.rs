@@ -16,26 +16,26 @@ use super::print_error;
 
 #[derive(Debug, Args)]
 pub(super) struct LogArgs {
-    /// Archive address, as given to `kv-node serve --archive`
+    /// Read this archive. Give it as for `kv-node serve --archive`.
     #[arg(value_name = "ARCHIVE", value_parser = Address::parse)]
     archive: Address,
-    /// List writes from this time on, such as "2026-05-01 12:00:00" (UTC). This also saves
-    /// replaying older parts of the archive
+    /// List the writes from this time on. A time such as "2026-05-01 12:00:00" is in UTC. This
+    /// option also saves replaying older parts of the archive.
     #[arg(long, value_name = "TIME", value_parser = parse_moment)]
     from_time: Option<u64>,
-    /// List writes up to this time
+    /// List the writes up to this time.
     #[arg(long, value_name = "TIME", value_parser = parse_moment)]
     to_time: Option<u64>,
-    /// Only keys that match this glob pattern, and writes to whole databases
+    /// List only the keys that match this glob pattern. Writes to whole databases are listed too.
     #[arg(long, value_name = "PATTERN")]
     key: Option<String>,
-    /// Only these kinds of writes
+    /// List only these kinds of writes.
     #[arg(long, value_name = "KIND,...", value_enum, value_delimiter = ',')]
     kind: Vec<WriteKind>,
-    /// History to read, if the archive holds several for these times
+    /// Read this history of the archive. It is needed if the archive holds several for these times.
     #[arg(long, value_name = "NAME")]
     history: Option<String>,
-    /// Print one JSON object per line
+    /// Print one JSON object on each line.
     #[arg(long)]
     json: bool,
 }

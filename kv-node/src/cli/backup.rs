@@ -37,15 +37,15 @@ pub(super) struct BackupArgs {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Verify every byte of a backup or an archive, and show its contents. Exits with 1 if anything
-    /// is corrupt, missing or undecided
+    /// Verify every byte of a backup or an archive. The command also shows the contents. It exits
+    /// with 1 if anything is corrupt, missing or undecided.
     Verify(VerifyArgs),
-    /// Show the contents of a backup or an archive without reading all of it
+    /// Show the contents of a backup or an archive without reading it all.
     Inspect(FileArgs),
-    /// List the writes in an archive by time, key and kind
+    /// List the writes in an archive by time, key and kind.
     Log(super::archive_log::LogArgs),
-    /// Convert a backup to an RDB file for Redis or Valkey. Loads the backup, or one shard at a
-    /// time, into memory
+    /// Convert a backup to an RDB file for Redis or Valkey. The command loads the backup into
+    /// memory, one shard at a time.
     Convert(ConvertArgs),
 }
 
@@ -53,19 +53,19 @@ enum Action {
 struct VerifyArgs {
     #[command(flatten)]
     file: FileArgs,
-    /// For an archive with undecided entries: a data directory of the archived cluster, of any age.
-    /// It is only read
+    /// Decide an archive's undecided entries with this directory. It is a data directory of the
+    /// archived cluster, of any age, and is only read.
     #[arg(long, value_name = "DIR")]
     secret_from: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]
 struct FileArgs {
-    /// Backup file written by `kv-node backup`, - for standard input, the directory of
-    /// --all-shards, or an archive address as given to `kv-node serve --archive`
+    /// Read this backup or archive. It is a file that `kv-node backup` has written, - for standard
+    /// input, the directory of --all-shards, or an archive as given to `kv-node serve --archive`.
     #[arg(value_name = "FILE|DIR|ARCHIVE")]
     file: PathBuf,
-    /// Print JSON
+    /// Print the result as JSON.
     #[arg(long)]
     json: bool,
 }

@@ -22,14 +22,15 @@ const OF_THIS_MACHINE: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
 #[derive(Debug, Args)]
 pub(super) struct CertArgs {
-    /// Host names and IP addresses at which clients and peers reach the nodes. localhost, 127.0.0.1
-    /// and ::1 are always included
+    /// Make the certificate valid for these hosts. List the names and IP addresses at which clients
+    /// and peers reach the nodes. It always includes localhost, 127.0.0.1 and ::1.
     #[arg(value_name = "HOST", value_delimiter = ',', value_parser = issue::host)]
     hosts: Vec<String>,
-    /// Output directory. If it has a CA from an earlier run, that CA signs the certificate
+    /// Write the files to this directory. If it has a CA from an earlier run, that CA signs the
+    /// certificate.
     #[arg(long, default_value = "./kv-certs")]
     dir: PathBuf,
-    /// Base name of the files NAME.pem and NAME.key. Existing files are never overwritten
+    /// Name the files NAME.pem and NAME.key. Existing files are never overwritten.
     #[arg(long, default_value = "node", value_parser = files::name)]
     name: String,
 }

@@ -32,24 +32,26 @@ const LEADER_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Args)]
 pub(super) struct ClusterArgs {
-    /// Number of nodes; with --shards, of each shard
+    /// Start this many nodes. With --shards, each shard has this many.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=7))]
     pub(super) nodes: u16,
-    /// Divide the keys among this many shards, each with its own nodes. Clients must then use the
-    /// protocol of Redis Cluster
+    /// Divide the keys among this many shards. Each has its own nodes. Clients must then use the
+    /// protocol of Redis Cluster.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=14))]
     shards: Option<u16>,
-    /// Data directory for all nodes; a later start with the same directory keeps the data
+    /// Keep the data of all nodes in this directory. A later start with the same directory
+    /// continues with that data.
     #[arg(long, default_value = "./kv-cluster")]
     pub(super) dir: PathBuf,
-    /// Client port of the first node. The others use the next ports, and each peer port is 100
-    /// higher
+    /// Give the first node this port. It is for clients. The others use the next ports, and each
+    /// peer port is 100 higher.
     #[arg(long, default_value_t = 7001, value_parser = clap::value_parser!(u16).range(1..=65_400))]
     pub(super) port: u16,
-    /// HTTP port of the first node, for the status page and metrics. The others use the next ports
+    /// Serve the status page and metrics on this port. It is that of the first node, and the others
+    /// use the next ports.
     #[arg(long, value_name = "PORT", overrides_with = "http_port", value_parser = clap::value_parser!(u16).range(1..=65_500))]
     http_port: Option<u16>,
-    /// Start the nodes with --drop-in, so that they behave as programs written for Redis expect
+    /// Behave as programs written for Redis expect. This starts the nodes with --drop-in.
     #[arg(long, overrides_with = "drop_in")]
     drop_in: bool,
     #[command(flatten)]

@@ -20,17 +20,18 @@ pub(super) struct ConfigArgs {
 
 #[derive(Debug, Subcommand)]
 enum ConfigCommand {
-    /// Validate a configuration file. Reports errors with their line numbers, and exits with 1 if
-    /// there are any. For a redis.conf, names the equivalent of each directive, and converts it
+    /// Validate a configuration file, or convert a redis.conf. The command reports each error with
+    /// its line, and exits with 1 if there is one. For a redis.conf, it names the equivalent of
+    /// each directive.
     Check {
-        /// Configuration file, as for `kv-node serve --config`
+        /// Check this file. It is a file for `kv-node serve --config`, or a redis.conf.
         file: PathBuf,
-        /// For a redis.conf: write the equivalent TOML file there. It must not exist
+        /// Write the TOML equivalent of a redis.conf to this file. The file must not exist.
         #[arg(long, value_name = "FILE")]
         to: Option<PathBuf>,
     },
-    /// Print the settings that `kv-node serve` would use with the same options, and the source of
-    /// each
+    /// Print the settings in effect, and the source of each. They are those that `kv-node serve`
+    /// would use with the same options.
     Print(Box<PrintArgs>),
 }
 

@@ -10,8 +10,8 @@ use super::{addresses, print_error, print_line};
 
 #[derive(Debug, Args)]
 pub(super) struct HealthArgs {
-    /// Client address of the node, for example 127.0.0.1:7001. With a comma-separated list, all
-    /// must be healthy
+    /// Check the node at this client address. An example is 127.0.0.1:7001. With a comma-separated
+    /// list, all nodes must be healthy.
     #[arg(long, value_name = "ADDR")]
     addr: String,
     #[command(flatten)]

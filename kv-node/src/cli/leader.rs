@@ -17,12 +17,15 @@ pub(super) struct LeaderArgs {
 
 #[derive(Debug, Subcommand)]
 enum LeaderCommand {
-    /// Transfer leadership to another node, for example before maintenance on the leader's machine
+    /// Transfer leadership to another node. Do so before maintenance on the leader's machine, for
+    /// example.
     Transfer {
-        /// Id of the new leader. Defaults to the most up-to-date follower
+        /// Make the node with this id the leader. The default is the most up-to-date follower.
         #[arg(value_parser = clap::value_parser!(u64).range(1..))]
         id: Option<u64>,
-        /// Client address of any node of the cluster
+        /// Connect to the node at this client address. Any node of the cluster will do, such as
+        /// 127.0.0.1:7001. With a comma-separated list, the command also works while some nodes are
+        /// down.
         #[arg(long, value_name = "ADDR")]
         addr: String,
         #[command(flatten)]

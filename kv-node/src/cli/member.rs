@@ -32,45 +32,51 @@ pub(super) struct MemberArgs {
 
 #[derive(Debug, Subcommand)]
 enum MemberCommand {
-    /// List the nodes of the cluster, and whether they vote
+    /// List the nodes of the cluster, and whether they vote.
     List {
-        /// Client address of any node of the cluster, or a comma-separated list
+        /// Connect to the node at this client address. Any node of the cluster will do, such as
+        /// 127.0.0.1:7001. With a comma-separated list, the command also works while some nodes are
+        /// down.
         #[arg(long, value_name = "ADDR")]
         addr: String,
-        /// Print JSON
+        /// Print the result as JSON.
         #[arg(long)]
         json: bool,
         #[command(flatten)]
         access: Access,
     },
-    /// Add a node that was started with --join, or promote a learner. Returns when the node has
-    /// caught up and is a voter
+    /// Add a node that was started with --join, or promote a learner. The command returns when the
+    /// node has caught up and is a voter.
     Add {
-        /// The node's id and peer address
+        /// Add the node with this id and peer address.
         #[arg(value_name = "ID=ADDR", value_parser = parse_peer)]
         node: (u64, String),
-        /// Client address of any node of the cluster, or a comma-separated list
+        /// Connect to the node at this client address. Any node of the cluster will do, such as
+        /// 127.0.0.1:7001. With a comma-separated list, the command also works while some nodes are
+        /// down.
         #[arg(long, value_name = "ADDR")]
         addr: String,
         /// Add the node as a learner, or demote a voter. A learner replicates the log and serves
-        /// clients, but never votes
+        /// clients, but never votes.
         #[arg(long)]
         learner: bool,
         #[command(flatten)]
         access: Access,
     },
-    /// Remove a node; stop it afterwards
+    /// Remove a node from the cluster. Stop the node afterwards.
     Remove {
-        /// The node's id
+        /// Remove the node with this id.
         id: u64,
-        /// Client address of any node of the cluster, or a comma-separated list
+        /// Connect to the node at this client address. Any node of the cluster will do, such as
+        /// 127.0.0.1:7001. With a comma-separated list, the command also works while some nodes are
+        /// down.
         #[arg(long, value_name = "ADDR")]
         addr: String,
         #[command(flatten)]
         access: Access,
     },
-    /// Make these nodes the voters, and remove all others. Run it before you start the new nodes
-    /// and stop the removed ones. It is safe to repeat
+    /// Make these nodes the voters, and remove all others. Run the command before you start the new
+    /// nodes and stop the removed ones. It is safe to repeat.
     Set(SetArgs),
 }
 

@@ -31,15 +31,17 @@ type Voters = BTreeMap<u64, String>;
 
 #[derive(Debug, Args)]
 pub(super) struct SetArgs {
-    /// All voters, with their peer addresses
+    /// List all voters here, with their ids and peer addresses.
     #[arg(value_name = "ID=ADDR,...", value_parser = parse_voters)]
     voters: Voters,
-    /// Client address of any node of the cluster, or a comma-separated list
+    /// Connect to the node at this client address. Any node of the cluster will do, such as
+    /// 127.0.0.1:7001. With a comma-separated list, the command also works while some nodes are
+    /// down.
     #[arg(long, value_name = "ADDR")]
     addr: String,
-    /// File with the list that is deployed now. If it is missing, there is no cluster yet and
-    /// nothing is done. If it has the same list, a failure is only a warning, so that it does not
-    /// block the repair of a cluster
+    /// Read the list that is deployed now from this file. If the file is missing, there is no
+    /// cluster yet and nothing is done. If it has the same list, a failure is only a warning, so
+    /// that it does not block the repair of a cluster.
     #[arg(long, value_name = "FILE")]
     deployed: Option<PathBuf>,
     #[command(flatten)]

@@ -27,19 +27,20 @@ pub(super) struct RecoverArgs {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Show what a data directory contains and what a recovery would lose. Changes nothing
+    /// Show what a data directory holds, and what a recovery would lose. The command changes
+    /// nothing.
     Plan(DirArgs),
-    /// Create a new single-node cluster from a data directory. The old files are kept in a
-    /// subdirectory
+    /// Create a new cluster of one node from a data directory. The old files are kept in a
+    /// subdirectory.
     Apply(ApplyArgs),
 }
 
 #[derive(Debug, Args)]
 struct DirArgs {
-    /// Data directory of a stopped node
+    /// Use this data directory of a stopped node.
     #[arg(long)]
     dir: PathBuf,
-    /// Print JSON
+    /// Print the result as JSON.
     #[arg(long)]
     json: bool,
 }
@@ -48,11 +49,12 @@ struct DirArgs {
 struct ApplyArgs {
     #[command(flatten)]
     dir: DirArgs,
-    /// If the log is corrupt, or the node has halted: discard this entry and all later ones.
-    /// `recover plan` shows the index
+    /// Discard this log entry and all later ones. This is needed if the log is corrupt, or if the
+    /// node has halted. `kv-node recover plan` shows the index.
     #[arg(long, value_name = "INDEX")]
     give_up_from: Option<u64>,
-    /// Peer addresses of the old nodes, if `recover plan` does not show them
+    /// Look for the old nodes at these peer addresses. This is needed if `kv-node recover plan`
+    /// does not show them.
     #[arg(long, value_name = "ID=ADDR,...", value_delimiter = ',', value_parser = parse_peer)]
     peers: Vec<(u64, String)>,
     #[command(flatten)]

@@ -18,11 +18,11 @@ const PATIENCE_FACTOR: u32 = 10;
 
 #[derive(Debug, Args)]
 pub(super) struct RehashArgs {
-    /// Client address of any node of the cluster. In a sharded cluster, only the shard of that node
-    /// is switched
+    /// Connect to the node at this client address. Any node of the cluster will do. In a sharded
+    /// cluster, only the shard of that node is switched.
     #[arg(long, value_name = "ADDR")]
     addr: String,
-    /// Switch now. Without this option, the command only estimates the pause
+    /// Switch now, instead of only estimating the pause.
     #[arg(long)]
     yes: bool,
     #[command(flatten)]

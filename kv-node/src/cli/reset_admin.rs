@@ -22,13 +22,14 @@ const NAME_BYTES_MAX: usize = 1024;
 
 #[derive(Debug, Args)]
 pub(super) struct ResetAdminArgs {
-    /// The user, who is created if necessary. Any name except default
+    /// Make this user an administrator. The user is created if necessary, and may have any name
+    /// except default.
     #[arg(value_name = "USER", value_parser = user_name)]
     name: String,
-    /// Data directory of a running node
+    /// Use the running node with this data directory.
     #[arg(long)]
     dir: PathBuf,
-    /// How long to wait for the node
+    /// Wait this long for the node.
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = time)]
     timeout: Duration,
 }

@@ -15,12 +15,14 @@ const ANSWER_TIME_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Args)]
 pub(super) struct SkipEntryArgs {
-    /// Log index of the entry, as `kv-node status` shows it
+    /// Skip the log entry with this index. `kv-node status` shows it.
     index: u64,
-    /// Client address of any node of the cluster
+    /// Connect to the node at this client address. Any node of the cluster will do, such as
+    /// 127.0.0.1:7001. With a comma-separated list, the command also works while some nodes are
+    /// down.
     #[arg(long, value_name = "ADDR")]
     addr: String,
-    /// Only show what would be dropped
+    /// Show what would be dropped, and change nothing.
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]

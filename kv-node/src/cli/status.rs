@@ -26,13 +26,16 @@ const NO_LEADER_HEARD: &str = "this node has not heard from a leader";
 
 #[derive(Debug, Args)]
 pub(super) struct StatusArgs {
-    /// Client address of any node, for example 127.0.0.1:7001, or a comma-separated list
+    /// Connect to the node at this client address. Any node of the cluster will do, such as
+    /// 127.0.0.1:7001. With a comma-separated list, the command also works while some nodes are
+    /// down.
     #[arg(long, value_name = "ADDR")]
     addr: String,
-    /// Print JSON
+    /// Print the result as JSON.
     #[arg(long)]
     json: bool,
-    /// Exit with 1 if there is no leader, or if a node cannot serve clients
+    /// Exit with 1 unless the cluster is healthy. It is healthy if it has a leader and every node
+    /// can serve clients.
     #[arg(long)]
     check: bool,
     #[command(flatten)]

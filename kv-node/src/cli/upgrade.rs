@@ -12,8 +12,8 @@ use super::{addresses, print_error, print_line};
 
 #[derive(Debug, Args)]
 pub(super) struct UpgradeArgs {
-    /// Client address of any node of the cluster. In a sharded cluster, only the shard of that node
-    /// is upgraded
+    /// Connect to the node at this client address. Any node of the cluster will do. In a sharded
+    /// cluster, only the shard of that node is upgraded.
     #[arg(long, value_name = "ADDR")]
     addr: String,
     #[command(flatten)]

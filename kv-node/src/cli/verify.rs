@@ -43,13 +43,15 @@ const COULD_NOT_TELL: u8 = 2;
 
 #[derive(Debug, Args)]
 pub(super) struct VerifyArgs {
-    /// Client address of any node, for example 127.0.0.1:7001
+    /// Connect to the node at this client address. Any node of the cluster will do, such as
+    /// 127.0.0.1:7001. With a comma-separated list, the command also works while some nodes are
+    /// down.
     #[arg(long, value_name = "ADDR")]
     addr: String,
-    /// Print JSON
+    /// Print the result as JSON.
     #[arg(long)]
     json: bool,
-    /// In a sharded cluster, verify only the shard of --addr
+    /// Verify only the shard of --addr.
     #[arg(long)]
     this_shard: bool,
     #[command(flatten)]

@@ -18,30 +18,31 @@ const MODULE_NOTE: &str = "needs    the JSON module: a server without it cannot 
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum RdbFormat {
-    /// RDB for Redis. Valkey loads it too, unless a hash has field TTLs
+    /// Redis reads it, and Valkey unless fields have TTLs
     Rdb,
-    /// RDB for Redis 8.6 and later, with the ids that streams remember for XADD IDMP
+    /// Redis 8.6 and later read it, with the ids of XADD IDMP
     Redis8Rdb,
-    /// RDB for Valkey 9
+    /// Valkey 9 reads it
     ValkeyRdb,
 }
 
 #[derive(Clone, Debug, Args)]
 pub(super) struct ConvertArgs {
-    /// Backup file written by `kv-node backup`, - for standard input, or the directory of
-    /// --all-shards, whose shards become one file
+    /// Convert this backup. It is a file that `kv-node backup` has written, - for standard input,
+    /// or the directory of --all-shards, whose shards become one file.
     #[arg(value_name = "FILE|DIR")]
     file: PathBuf,
-    /// Output file, or - for standard output. The file appears only once it is complete
+    /// Write the result to this file. It appears only once it is complete. Use - for standard
+    /// output.
     #[arg(long, value_name = "FILE")]
     pub(super) to: PathBuf,
-    /// Format of the output
+    /// Write this variant of RDB.
     #[arg(long, value_enum, default_value = "rdb")]
     format: RdbFormat,
-    /// Overwrite the file if it exists
+    /// Overwrite the file if it exists.
     #[arg(long)]
     force: bool,
-    /// Print JSON
+    /// Print the result as JSON.
     #[arg(long)]
     pub(super) json: bool,
 }

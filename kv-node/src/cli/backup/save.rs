@@ -45,33 +45,36 @@ const CONVERT_ALL_SHARDS: &str =
 
 #[derive(Clone, Debug, Args)]
 pub(super) struct SaveArgs {
-    /// Client address of any node, for example 127.0.0.1:7001
+    /// Connect to the node at this client address. Any node of the cluster will do, such as
+    /// 127.0.0.1:7001.
     #[arg(long, value_name = "ADDR", required = true)]
     addr: Option<String>,
-    /// Output file, or - for standard output. The file appears only once it is complete
+    /// Write the backup to this file. It appears only once it is complete. Use - for standard
+    /// output.
     #[arg(long, value_name = "FILE", required = true)]
     to: Option<PathBuf>,
-    /// Back up every shard of a sharded cluster. --to is then a directory, with a file for each.
-    /// Without it, only the shard of --addr is saved
+    /// Back up every shard of a sharded cluster. The value of --to is then a directory, which gets
+    /// a file for each shard. Without this option, only the shard of --addr is saved.
     #[arg(long, conflicts_with_all = ["stale", "format"])]
     all_shards: bool,
-    /// Also save the users, with their password hashes, to this file
+    /// Also save the users to this file. It includes their password hashes.
     #[arg(long, value_name = "FILE")]
     pub(super) users_to: Option<PathBuf>,
-    /// Write an RDB file for Redis or Valkey, instead of a backup for `kv-node restore`
+    /// Write an RDB file for Redis or Valkey. By default, the file is a backup for `kv-node
+    /// restore`.
     #[arg(long, value_enum)]
     format: Option<RdbFormat>,
-    /// Overwrite the file if it exists
+    /// Overwrite the file if it exists.
     #[arg(long)]
     pub(super) force: bool,
-    /// Back up this node's local state, which may be stale. Works without a quorum
+    /// Back up this node's local state, which may be stale. This works without a quorum.
     #[arg(long)]
     stale: bool,
-    /// Throttle the backup to this rate, such as 20mb, to limit its impact on clients. Unlimited by
-    /// default
+    /// Throttle the backup to this rate, such as 20mb. This limits its impact on clients. By
+    /// default, there is no limit.
     #[arg(long, value_name = "BYTES", value_parser = some_bytes)]
     bytes_per_second: Option<u64>,
-    /// Print JSON
+    /// Print the result as JSON.
     #[arg(long)]
     pub(super) json: bool,
     #[command(flatten)]

@@ -40,43 +40,44 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Args)]
 pub(super) struct BenchArgs {
-    /// Client addresses of one or more nodes. Connections are spread over them. Of a sharded
-    /// cluster, any node is enough
+    /// Connect to the nodes at these client addresses. The connections are spread over them. For a
+    /// sharded cluster, any one node is enough.
     #[arg(long, value_name = "ADDR,...", value_delimiter = ',', required = true)]
     addr: Vec<String>,
-    /// Number of clients. Each has one connection, or one to each shard
+    /// Run this many clients. Each has one connection, or one to each shard.
     #[arg(long, value_name = "COUNT", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     clients: u32,
-    /// Pipeline depth: requests that a client sends before it waits for the replies
+    /// Send this many requests at a time. A client then waits for all their replies.
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pipeline: u32,
-    /// Size of each value, such as 100 or 4kb
+    /// Use values of this size. It may have a unit, as in 4kb.
     #[arg(long, value_name = "SIZE", default_value = "100", value_parser = value_bytes)]
     value_size: usize,
-    /// Percentage of requests that are reads; the rest are writes
+    /// Send this percentage of reads. The other requests are writes.
     #[arg(long, value_name = "PERCENT", default_value = "50", value_parser = percent)]
     reads: u8,
-    /// Send READONLY first, so that nodes serve reads from their local state, which may be stale
+    /// Send READONLY first. The nodes then serve reads from their local state, which may be stale.
     #[arg(long)]
     readonly: bool,
-    /// Follow the writes of each pipeline with WAITAOF, and count them when the primary and this
-    /// many replicas have synced them. For comparisons with Redis: this server always syncs first
+    /// Follow the writes of each pipeline with WAITAOF. They then count when the primary and this
+    /// many replicas have synced them. This is for comparisons with Redis: kv always syncs before
+    /// it replies.
     #[arg(long, value_name = "REPLICAS")]
     wait_aof: Option<u8>,
-    /// Number of distinct keys. Each request uses a random one
+    /// Use this many distinct keys. Each request uses a random one.
     #[arg(long, value_name = "COUNT", default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
     keys: u64,
-    /// How long to run, such as 30s or 5m; a bare number means seconds
+    /// Run for this long, such as 5m. A bare number means seconds.
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = seconds)]
     duration: u64,
-    /// Total number of requests to send, instead of running for --duration
+    /// Send this many requests, instead of running for --duration.
     #[arg(long, value_name = "COUNT", conflicts_with = "duration", value_parser = clap::value_parser!(u64).range(1..))]
     requests: Option<u64>,
-    /// Maximum requests per second, across all clients. Latency is measured from each request's
-    /// scheduled time
+    /// Send at most this many requests a second, from all clients together. Latency is then
+    /// measured from the time at which each request was due.
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
     rate: Option<u64>,
-    /// Print JSON
+    /// Print the result as JSON.
     #[arg(long)]
     json: bool,
     #[command(flatten)]

@@ -29,12 +29,13 @@ use super::{print_error, print_line};
 pub(super) struct DoctorArgs {
     #[command(flatten)]
     settings: ServeArgs,
-    /// Client addresses of running nodes, to check for clock skew and version differences
+    /// Also check the running nodes at these addresses. They are client addresses. The check finds
+    /// clock skew and different versions.
     #[arg(long, value_name = "ADDR,...", value_delimiter = ',')]
     addr: Vec<String>,
     #[command(flatten)]
     tls: TlsAccess,
-    /// Print JSON
+    /// Print the result as JSON.
     #[arg(long)]
     json: bool,
 }

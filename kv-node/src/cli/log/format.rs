@@ -8,10 +8,10 @@ use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 /// The form of log lines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(in crate::cli) enum LogFormat {
-    /// Human-readable text.
+    /// Each line is text for people to read
     #[default]
     Text,
-    /// One JSON object per line.
+    /// Each line is a JSON object
     Json,
 }
 

@@ -49,60 +49,62 @@ const NO_USERS: &str = "the archive has no users at this point, so none were res
 
 #[derive(Debug, Args)]
 pub(super) struct RestoreArgs {
-    /// Backup file written by `kv-node backup`, - for standard input, the directory of
-    /// --all-shards, or an archive address as given to `kv-node serve --archive`
+    /// Restore this backup or archive. It is a file that `kv-node backup` has written, - for
+    /// standard input, the directory of --all-shards, or an archive as given to `kv-node serve
+    /// --archive`.
     #[arg(value_name = "FILE|DIR|ARCHIVE")]
     file: PathBuf,
-    /// The shard to take from the directory of --all-shards. A file or an archive is refused unless
-    /// it is of this shard
+    /// Restore this shard of a sharded cluster. It is taken from the directory of --all-shards. A
+    /// file or an archive is refused unless it is of this shard.
     #[arg(long, value_name = "NUMBER")]
     shard: Option<u64>,
-    /// Data directory of the new node; must be empty or not exist
+    /// Create the new node's data directory here. It must be empty or not exist.
     #[arg(long, required_unless_present = "into")]
     dir: Option<PathBuf>,
-    /// Id of the new node
+    /// Give the new node this id.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     id: u64,
-    /// Archives only: restore up to and including this log index. Defaults to the latest state
+    /// Restore an archive up to and including this log index. The default is the latest state.
     #[arg(long, value_name = "INDEX", conflicts_with = "to_time")]
     to_index: Option<u64>,
-    /// Archives only: restore to this point in time, such as "2026-05-01 12:00:00" (UTC) or
-    /// 2026-05-01T14:00:00+02:00
+    /// Restore an archive to this point in time. Examples are "2026-05-01 12:00:00", which is in
+    /// UTC, and 2026-05-01T14:00:00+02:00.
     #[arg(long, value_name = "TIME", value_parser = parse_moment)]
     to_time: Option<u64>,
-    /// History to restore, if the archive holds several clusters or one that was rolled back: a
-    /// prefix of a name that `kv-node backup inspect ARCHIVE` shows. Not needed if only one of them
-    /// covers --to-time or --to-index
+    /// Restore this history of the archive. An archive has several if it holds several clusters, or
+    /// one that was rolled back. Give a prefix of a name that `kv-node backup inspect ARCHIVE`
+    /// shows. It is not needed if only one history covers --to-time or --to-index.
     #[arg(long, value_name = "NAME")]
     history: Option<String>,
-    /// For an archive with undecided entries: a data directory of the archived cluster, of any age.
-    /// It decides all of them, and is only read
+    /// Decide all undecided entries of an archive with this directory. It is a data directory of
+    /// the archived cluster, of any age, and is only read.
     #[arg(long, value_name = "DIR")]
     secret_from: Option<PathBuf>,
-    /// Archives only: restore the state even if it may be wrong, and exit with 3 in that case.
-    /// Undecided entries are applied
+    /// Restore an archive even if its state may be wrong. Undecided entries are then applied, and
+    /// the exit status is 3.
     #[arg(long)]
     allow_unverified: bool,
-    /// Undecided entries to skip
+    /// Skip these undecided entries.
     #[arg(long, value_name = "INDEX", value_delimiter = ',', requires = "allow_unverified")]
     skip_entry: Vec<u64>,
-    /// Give the new cluster the users in this file, which `kv-node backup --users-to` has written
+    /// Give the new cluster the users in this file. `kv-node backup --users-to` writes such a file.
     #[arg(long, value_name = "FILE")]
     users_from: Option<PathBuf>,
-    /// Archives only: give the new cluster the users of the restored state
+    /// Give the new cluster the users of the restored state. Only an archive has them.
     #[arg(long, conflicts_with = "users_from")]
     with_users: bool,
-    /// Instead of making a data directory, copy the keys of --prefix into the running cluster at
-    /// this client address
+    /// Copy keys into the running cluster at this address. It is a client address. The command then
+    /// copies the keys of --prefix, and makes no data directory.
     #[arg(long, value_name = "ADDR,...", requires = "prefix", conflicts_with_all = ["dir", "id", "users_from", "with_users"])]
     into: Option<String>,
-    /// With --into: the prefix of the keys to copy, in all databases; "" for all keys
+    /// With --into, copy the keys that have this prefix. It applies to all databases. Use "" for
+    /// all keys.
     #[arg(long, conflicts_with = "dir")]
     prefix: Option<OsString>,
-    /// With --into: overwrite keys that exist. By default they are kept
+    /// With --into, overwrite the keys that exist. By default, they are kept.
     #[arg(long, conflicts_with = "dir")]
     replace: bool,
-    /// Print JSON
+    /// Print the result as JSON.
     #[arg(long)]
     json: bool,
     #[command(flatten)]

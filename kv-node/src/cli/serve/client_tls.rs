@@ -14,14 +14,16 @@ use crate::cli::shell::option;
 
 #[derive(Debug, Args)]
 pub(crate) struct ClientTlsArgs {
-    /// Require TLS for clients and --http, with this certificate (PEM). It must be valid for the
-    /// host that clients connect to, and is reloaded when it changes
+    /// Require TLS for clients and --http, and present this server certificate (PEM). It is the
+    /// node's own certificate, not that of a client. It must be valid for the host that clients
+    /// connect to, and is reloaded when it changes.
     #[arg(long, value_name = "FILE", required = false, requires = "client_key")]
     client_cert: PathBuf,
-    /// Private key of --client-cert (PEM)
+    /// Read the private key of the server certificate from this file (PEM).
     #[arg(long, value_name = "FILE", required = false, requires = "client_cert")]
     client_key: PathBuf,
-    /// Require a client certificate signed by this CA (PEM). Does not apply to --http
+    /// Require each client to present a certificate that this CA has signed (PEM). This does not
+    /// apply to --http.
     #[arg(long, value_name = "FILE", requires = "client_cert")]
     client_authority: Option<PathBuf>,
 }

@@ -13,27 +13,27 @@ pub(in crate::cli) const PARTS: [&str; 5] =
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct DropIn {
-    /// Behave as programs written for Redis expect. Turns on the next five settings; turn one off
-    /// with, for example, --hide-cluster=no. Recommended
+    /// Behave as programs written for Redis expect. This is recommended. It turns on the next five
+    /// settings. To turn one of them off, write --hide-cluster=no, for example.
     #[arg(long)]
     pub(in crate::cli) drop_in: bool,
-    /// Deliver the elements of blocking pops at least once: if this node dies before it has
-    /// replied, they return to their queue. By default they are lost then, as in Redis
+    /// Deliver the elements of blocking pops at least once. If this node dies before it has
+    /// replied, they return to their queue. By default they are lost then, as in Redis.
     #[arg(long, switch = ())]
     at_least_once_pops: Option<bool>,
-    /// Name the server "redis" in HELLO, for clients that insist on it, such as redis-py with
-    /// client-side caching
+    /// Name the server "redis" in HELLO. Some clients insist on that, such as redis-py with
+    /// client-side caching.
     #[arg(long, switch = ())]
     announce_as_redis: Option<bool>,
-    /// Make CLIENT LIST return the clients of all nodes
+    /// Make CLIENT LIST return the clients of all nodes.
     #[arg(long, switch = ())]
     list_all_clients: Option<bool>,
-    /// While this node cannot serve, close connections in place of replying CLUSTERDOWN or UNKNOWN
-    /// to commands on keys, so that clients reconnect to another node
+    /// Close connections while this node cannot serve them. Clients then reconnect to another node.
+    /// By default, their commands on keys get the error CLUSTERDOWN or UNKNOWN.
     #[arg(long, switch = ())]
     disconnect_when_unavailable: Option<bool>,
-    /// Answer CLUSTER with an error, as a standalone Redis does. Has no effect with
-    /// --follower-mode redirect
+    /// Answer CLUSTER with an error, as a standalone Redis does. This has no effect with
+    /// --follower-mode redirect.
     #[arg(long, switch = ())]
     hide_cluster: Option<bool>,
 }

@@ -22,16 +22,16 @@ const LEVEL_TIME_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Debug, Args)]
 pub(in crate::cli) struct FirstSettings {
-    /// Memory limit for the data, such as 100mb or 1gb; 0 for no limit. Applies at bootstrap only;
-    /// later, CONFIG SET maxmemory changes it on all nodes
+    /// Limit the size of the data. Give a size such as 100mb or 1gb, or 0 for no limit. This
+    /// applies only at bootstrap. Later, CONFIG SET maxmemory changes the limit on all nodes.
     #[arg(long, value_name = "SIZE", default_value = "0", value_parser = bytes)]
     pub(in crate::cli) max_memory: u64,
-    /// Which keys are evicted at the memory limit, such as allkeys-lru. Applies at bootstrap, and
-    /// after a restore that has brought no policy; later, use CONFIG SET
+    /// Evict keys by this policy at the memory limit. An example is allkeys-lru. This applies at
+    /// bootstrap, and after a restore that has brought no policy. Later, use CONFIG SET.
     #[arg(long, value_name = "POLICY", default_value = "noeviction", value_parser = policy)]
     maxmemory_policy: EvictionPolicy,
-    /// Classes of keyspace notifications, such as Ex. Applies at bootstrap, and after a restore
-    /// that has brought none; later, use CONFIG SET
+    /// Send these classes of keyspace notifications, such as Ex. This applies at bootstrap, and
+    /// after a restore that has brought no classes. Later, use CONFIG SET.
     #[arg(long, value_name = "CLASSES", default_value = "", value_parser = classes)]
     notify_keyspace_events: String,
 }

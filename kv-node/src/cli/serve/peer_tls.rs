@@ -15,14 +15,14 @@ use crate::cli::shell::option;
 /// The three options are given together, or none of them.
 #[derive(Debug, Args)]
 pub(crate) struct PeerTlsArgs {
-    /// Use mutual TLS between nodes, with this certificate (PEM). It must be valid for this node's
-    /// host in --peers
+    /// Use mutual TLS with this certificate (PEM). It protects the connections between nodes, and
+    /// must be valid for this node's host in --peers.
     #[arg(long, value_name = "FILE", required = false, requires_all = ["peer_key", "peer_authority"])]
     peer_cert: PathBuf,
-    /// Private key of --peer-cert (PEM)
+    /// Read the key of --peer-cert from this file (PEM).
     #[arg(long, value_name = "FILE", required = false, requires = "peer_cert")]
     peer_key: PathBuf,
-    /// CA that signed the certificates of all nodes (PEM)
+    /// Verify the peers with this CA (PEM). It must have signed the certificates of all nodes.
     #[arg(long, value_name = "FILE", required = false, requires = "peer_cert")]
     peer_authority: PathBuf,
 }

@@ -27,12 +27,12 @@ pub(in crate::cli) const MARKER: &str = "sharded";
 /// The two options are given together, or neither.
 #[derive(Debug, Args)]
 pub(in crate::cli) struct ShardArgs {
-    /// The number of this node's shard, in a cluster whose keys are divided among several. --peers
-    /// lists the nodes of this shard
+    /// Run this node in the shard with this number. The keys of the cluster are then divided among
+    /// several shards, and --peers lists the nodes of this one.
     #[arg(long, value_name = "NUMBER", required = false, requires = "shard_peers", value_parser = clap::value_parser!(u64).range(1..=SHARDS_COUNT_MAX))]
     shard: u64,
-    /// Peer addresses of every shard, each with the shard's number: 1=ADDR,1=ADDR,2=ADDR,2=ADDR.
-    /// Use the same list on all nodes
+    /// Find the shards at these peer addresses. Each address has the number of its shard, as in
+    /// 1=ADDR,1=ADDR,2=ADDR,2=ADDR. Use the same list on all nodes.
     #[arg(long, value_name = "SHARD=ADDR,...", required = false, requires = "shard", value_delimiter = ',', value_parser = parse_peer)]
     shard_peers: Vec<(u64, String)>,
 }

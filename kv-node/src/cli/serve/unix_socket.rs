@@ -12,10 +12,11 @@ const BACKLOG: u32 = 1024;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct UnixSocket {
-    /// Also accept clients on a Unix socket at this path, without TLS. Off by default
+    /// Also accept clients on a Unix socket at this path. It does not use TLS. By default, there is
+    /// no such socket.
     #[arg(long, value_name = "PATH")]
     unix_socket: Option<PathBuf>,
-    /// Permissions of that socket, in octal
+    /// Give the Unix socket these permissions, in octal.
     #[arg(long, value_name = "MODE", default_value = "700", value_parser = parse_mode)]
     unix_socket_mode: u32,
 }

@@ -40,68 +40,71 @@ pub(super) struct ShardArgs {
 
 #[derive(Debug, Subcommand)]
 enum ShardCommand {
-    /// Show the leader, slots and size of every shard, and the moves under way
+    /// Show the leader, slots and size of every shard. The command also shows the moves that are
+    /// under way.
     Status {
-        /// Print JSON
+        /// Print the result as JSON.
         #[arg(long)]
         json: bool,
-        /// Exit with 1 if a shard is unavailable or halted, or a slot has no owner or two
+        /// Exit with 1 if a shard or a slot has a problem. That is so if a shard is unavailable or
+        /// halted, or if a slot has no owner or two.
         #[arg(long)]
         check: bool,
         #[command(flatten)]
         cluster: Cluster,
     },
-    /// Make an unsharded cluster shard 1, in place. Then restart its nodes one by one with --shard
+    /// Turn an unsharded cluster into shard 1, in place. Then restart its nodes one by one with
+    /// --shard.
     Enable(Cluster),
-    /// Make the last shard unsharded again. Then restart its nodes one by one without --shard
+    /// Make the last shard unsharded again. Then restart its nodes one by one without --shard.
     Disable(Cluster),
-    /// Add a shard that was started with a new --shard number. It has no slots until a rebalance
+    /// Add a shard that was started with a new --shard number. It has no slots until a rebalance.
     Add {
-        /// The shard's number, with each of its peer addresses
+        /// Add the shard at these peer addresses, each with its number.
         #[arg(value_name = "SHARD=ADDR,...", required = true, value_delimiter = ',', value_parser = parse_peer)]
         peers: Vec<(u64, String)>,
         #[command(flatten)]
         cluster: Cluster,
     },
-    /// Move all slots of a shard to the others, and remove it; stop its nodes afterwards
+    /// Move all slots of a shard to the others, and remove it. Stop its nodes afterwards.
     Remove {
-        /// The shard's number
+        /// Use the shard with this number.
         shard: u64,
-        /// Remove a shard that is lost for good. Its slots go to the others without keys. Stop its
-        /// machines first
+        /// Remove a shard that is lost for good. Its slots go to the other shards without their
+        /// keys. Stop its machines first.
         #[arg(long)]
         give_up_keys: bool,
         #[command(flatten)]
         moving: Moving,
     },
-    /// Move slots to a shard
+    /// Move slots to a shard.
     Move {
-        /// The slots, such as 0-99,200
+        /// List the slots here, as in 0-99,200.
         slots: Slots,
-        /// The number of the shard that gets them
+        /// Give the slots to the shard with this number.
         #[arg(long, value_name = "SHARD")]
         to: u64,
         #[command(flatten)]
         moving: Moving,
     },
-    /// Move slots until all shards have equally many
+    /// Move slots until all shards have equally many.
     Rebalance(Moving),
-    /// Roll back the moves that are under way
+    /// Roll back the moves that are under way.
     Cancel(Cluster),
-    /// Give a shard slots that no shard has, after a disaster. They begin without keys, unless
-    /// that shard has kept them
+    /// After a disaster, give a shard the slots that no shard has. They begin without keys, unless
+    /// that shard has kept them.
     Assign {
-        /// The slots, such as 0-99,200
+        /// List the slots here, as in 0-99,200.
         slots: Slots,
-        /// The number of the shard that gets them
+        /// Give the slots to the shard with this number.
         #[arg(long, value_name = "SHARD")]
         to: u64,
         #[command(flatten)]
         cluster: Cluster,
     },
-    /// Delete the keys that a shard keeps but does not serve
+    /// Delete the keys that a shard keeps but does not serve.
     Discard {
-        /// The shard's number
+        /// Use the shard with this number.
         shard: u64,
         #[command(flatten)]
         cluster: Cluster,
@@ -110,7 +113,8 @@ enum ShardCommand {
 
 #[derive(Debug, Args)]
 struct Cluster {
-    /// Client address of any node of any shard, or a comma-separated list
+    /// Connect to the node at this client address. Any node of any shard will do. With a
+    /// comma-separated list, the command also works while some nodes are down.
     #[arg(long, value_name = "ADDR")]
     addr: String,
     #[command(flatten)]
@@ -119,13 +123,14 @@ struct Cluster {
 
 #[derive(Debug, Args)]
 struct Moving {
-    /// Print the plan, and move nothing
+    /// Print the plan, and move nothing.
     #[arg(long)]
     dry_run: bool,
-    /// Copy keys at this rate at most, such as 20mb. Unlimited by default
+    /// Copy keys at this rate at most, such as 20mb. By default, there is no limit.
     #[arg(long, value_name = "BYTES", value_parser = some_bytes)]
     bytes_per_second: Option<u64>,
-    /// Do not ask before the first move of a cluster that was unsharded
+    /// Do not ask for confirmation. The command asks only before the first move of a cluster that
+    /// was unsharded.
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
