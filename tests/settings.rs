@@ -58,6 +58,68 @@ fn flags_go_before_variables_and_variables_before_the_file() {
     assert_eq!(values(&text(&printed.stdout)), values(&lines), "{}", text(&printed.stderr));
 }
 
+/// Runs `kv-node config print` with a file that has the required settings and `more`. Returns its
+/// output with single spaces, or its error.
+fn print(more: &str, flags: &[&str], variables: &[(&str, &str)]) -> Result<String, String> {
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("temporary directory");
+    let path = dir.path().join("node.toml");
+    let file = format!("id = 1\ndir = 'd'\nlisten = 7001\npeer-listen = 7101\npeers = ['1=h:1']\n{more}");
+    std::fs::write(&path, file).expect("written");
+    let output = config(&[&["print", "--config", path.to_str().expect("a plain path")], flags].concat(), variables);
+    if !output.status.success() {
+        return Err(text(&output.stderr));
+    }
+    Ok(text(&output.stdout).split_whitespace().collect::<Vec<_>>().join(" "))
+}
+
+#[test]
+fn an_alias_is_the_same_setting_as_a_flag_a_variable_and_a_key() {
+    for (first, alias, others) in [
+        ("client-cert", "server-cert", "client-key = 'k'"),
+        ("client-key", "server-key", "server-cert = 'c'"),
+        ("max-memory", "maxmemory", ""),
+        ("max-clients", "maxclients", ""),
+        ("write-timeout-ms", "request-timeout-ms", ""),
+        ("http", "http-listen", ""),
+        ("sentinel-name", "sentinel-master-name", ""),
+    ] {
+        let variable = |name: &str| format!("KV_{}", name.to_uppercase().replace('-', "_"));
+        let expect = |keys: String, flags: &[&str], variables: &[(&str, &str)], source: &str| {
+            let printed = print(&format!("{others}\n{keys}"), flags, variables).expect("the settings are valid");
+            assert!(printed.contains(&format!(" {first} = 5 # {source} ")), "{first} from {source}: {printed}");
+        };
+        expect(format!("{alias} = 5"), &[], &[], "file");
+        for (upper, lower) in [(alias, first), (first, alias)] {
+            let flag = format!("--{upper}");
+            expect(format!("{lower} = 6"), &[], &[(&variable(upper), "5"), (&variable(lower), "")], &variable(upper));
+            expect(format!("{lower} = 6"), &[&flag, "5"], &[(&variable(lower), "7")], &flag);
+        }
+    }
+}
+
+#[test]
+fn both_names_of_a_setting_must_have_the_same_value() {
+    let with_both = |value: &str| {
+        [
+            (print(&format!("max-memory = 5\nmaxmemory = {value}"), &[], &[]), "line 7: max-memory and maxmemory"),
+            (print("", &["--max-memory=5", "--maxmemory", value], &[]), "--max-memory and --maxmemory"),
+            (print("", &[], &[("KV_MAX_MEMORY", "5"), ("KV_MAXMEMORY", value)]), "KV_MAX_MEMORY and KV_MAXMEMORY"),
+        ]
+    };
+    for (printed, names) in with_both("5") {
+        assert!(printed.expect(names).contains(" max-memory = 5 # "), "{names}");
+    }
+    for (printed, names) in with_both("6") {
+        let error = printed.expect_err(names);
+        let cause = format!("{names} are two names of one setting, but have the different values \"5\" and \"6\"");
+        assert!(error.contains(&cause), "{error}");
+    }
+    let error = print("", &[], &[("KV_MAXCLIENTS", "0")]).expect_err("it is too low");
+    assert!(error.contains("variable KV_MAXCLIENTS"), "{error}");
+    let error = print("server-cert = 'c'", &[], &[]).expect_err("the key is missing");
+    assert!(error.contains("--client-key is also named --server-key"), "{error}");
+}
+
 #[test]
 fn drop_in_turns_on_the_settings_that_are_not_set() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("temporary directory");
@@ -77,9 +139,11 @@ fn drop_in_turns_on_the_settings_that_are_not_set() {
 /// Kubernetes sets `KV_PORT` for a Service named kv.
 #[test]
 fn unknown_variables_are_reported_and_ignored() {
-    let variables = vec![("KV_PORT".to_owned(), "tcp://10.0.0.1:7001".to_owned())];
+    let variables = [("KV_PORT", "tcp://10.0.0.1:7001"), ("KV_MAXCLIENTS", "100")];
+    let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
     let cluster = Cluster::start_with(Setup { variables, ..Setup::default() });
     assert!(cluster.log(1).contains("KV_PORT"), "{}", cluster.log(1));
+    assert!(!cluster.log(1).contains("KV_MAXCLIENTS"), "an alias is known: {}", cluster.log(1));
 }
 
 #[test]

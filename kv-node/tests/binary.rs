@@ -31,5 +31,16 @@ fn shells_and_manuals_know_its_commands() {
 
     run(&["man", "--to", dir.path().to_str().expect("a plain path")]);
     let page = std::fs::read_to_string(dir.path().join("kv-node-serve.1")).expect("a page for each command");
-    assert!(page.contains(r"\-\-listen"), "{page}");
+    for text in [r"\-\-listen", "PASSWORDS AND TLS", r"also named \-\-server\-cert"] {
+        assert!(page.contains(text), "{text} is not in\n{page}");
+    }
+}
+
+#[test]
+fn the_help_is_brief_or_complete_and_needs_no_file() {
+    assert!(run(&["--help"]).contains("Commands to inspect a cluster:\n  status "));
+    let brief = run(&["serve", "--config", "missing.toml", "-h"]);
+    assert!(brief.lines().count() <= 24 && brief.contains("--peers") && !brief.contains("--archive"), "{brief}");
+    let full = run(&["help", "serve"]);
+    assert!(full.contains("--archive") && full.contains("[env: KV_PEERS]") && full.contains("--maxmemory]"), "{full}");
 }

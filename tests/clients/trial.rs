@@ -40,6 +40,7 @@ impl Trial {
         let mut shell = Command::new("sh");
         shell.args(["-c", &format!("exec {command} --dir data --port {port}")]).current_dir(home);
         shell.envs([("KV_HTTP", "127.0.0.1:1"), ("KV_JOIN", "true"), ("KV_ADVERTISE", "nowhere:1")]);
+        shell.env("KV_HTTP_LISTEN", "127.0.0.1:1");
         shell.env("KV_CONFIG", "missing.toml").stdin(Stdio::null()).stdout(Stdio::piped());
         let mut child = shell.spawn().expect("it starts");
         let output = BufReader::new(child.stdout.take().expect("piped"));

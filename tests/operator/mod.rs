@@ -2,6 +2,7 @@
 //! doctor` and `kv-node bench`.
 
 mod access;
+mod node_file;
 mod openssl;
 mod rehash;
 mod spellings;

@@ -130,10 +130,10 @@ impl Names {
         let help = String::from_utf8(run_kv_node(&[words, &["--help"]].concat()).stdout).expect("text");
         let place = |kind: &str| [&[kind], words].concat().join(" ");
         // Other lines may mention flags, too.
-        let options = help.lines().map(str::trim_start).filter(|line| line.starts_with('-'));
+        let options = help.lines().filter(|line| line.starts_with("  -") || line.starts_with("      -"));
         self.add(&place("flag"), options.filter_map(|line| line.split([' ', '[']).find(|word| word.starts_with("--"))));
         self.add(&place("variable"), help.split("[env: ").skip(1).filter_map(|rest| rest.split([']', '=']).next()));
-        let listed = help.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
+        let listed = help.split("\n\n").filter(|section| section.starts_with("Commands")).flat_map(str::lines);
         let names = listed.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
         for name in names.filter(|name| !name.is_empty() && *name != "help") {
             self.add_help(&[words, &[name]].concat());

@@ -2,21 +2,21 @@
 
 use std::process::ExitCode;
 
-use clap::{Args, CommandFactory};
+use clap::Args;
 use clap_complete::{Shell, generate};
 
-use super::{Cli, print_bytes};
+use super::{help, print_bytes};
 
 #[derive(Debug, Args)]
 pub(super) struct CompletionsArgs {
-    /// Shell to generate completions for
+    /// Print the script for this shell: bash, elvish, fish, powershell or zsh.
     #[arg(value_enum, ignore_case = true)]
     shell: Shell,
 }
 
 pub(super) fn run(args: &CompletionsArgs) -> ExitCode {
     let mut script = Vec::new();
-    generate(args.shell, &mut Cli::command(), "kv-node", &mut script);
+    generate(args.shell, &mut help::for_completions(), "kv-node", &mut script);
     print_bytes(&script);
     ExitCode::SUCCESS
 }

@@ -14,6 +14,7 @@ use super::serve::listen::ListenAddress;
 use super::serve::own_id::OwnId;
 use super::serve::parse_peer;
 use super::serve::peer_tls::expect_host_names;
+use super::settings::aliases::alias_of;
 use super::settings::units::bytes;
 
 type Settings = BTreeMap<String, String>;
@@ -39,7 +40,8 @@ pub(super) fn warnings(settings: &Settings) -> Vec<String> {
     let pairs = [("client-cert", "client-key"), ("peer-cert", "peer-key"), ("shard", "shard-peers")];
     let alone = pairs.into_iter().flat_map(|(certificate, key)| [(certificate, key), (key, certificate)]);
     let alone = alone.filter(|(one, other)| settings.contains_key(*one) && !settings.contains_key(*other));
-    unreadable.chain(alone.map(|(one, other)| format!("{one} is set without {other}"))).collect()
+    let named = |name: &str| alias_of(name).map_or_else(|| name.to_owned(), |alias| format!("{name} ({alias})"));
+    unreadable.chain(alone.map(|(one, other)| format!("{} is set without {}", named(one), named(other)))).collect()
 }
 
 fn own_shard(settings: &Settings) -> Option<String> {

@@ -4,15 +4,15 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use clap::{Args, CommandFactory};
+use clap::Args;
 use clap_mangen::{Man, generate_to};
 
-use super::{Cli, print_bytes, print_error, print_line};
+use super::{help, print_bytes, print_error, print_line};
 
 #[derive(Debug, Args)]
 pub(super) struct ManArgs {
-    /// Write a man page for each command to this directory, such as ~/.local/share/man/man1. It is
-    /// created if it does not exist
+    /// Write a man page for each command to this directory. A usual place is
+    /// ~/.local/share/man/man1. The directory is created if it does not exist.
     #[arg(long, value_name = "DIR")]
     to: Option<PathBuf>,
 }
@@ -33,14 +33,14 @@ pub(super) fn run(args: &ManArgs) -> ExitCode {
 
 fn print() -> io::Result<()> {
     let mut page = Vec::new();
-    Man::new(Cli::command()).render(&mut page)?;
+    Man::new(help::for_manual()).render(&mut page)?;
     print_bytes(&page);
     Ok(())
 }
 
 fn write(dir: &Path) -> io::Result<()> {
     std::fs::create_dir_all(dir)?;
-    generate_to(Cli::command(), dir)?;
+    generate_to(help::for_manual(), dir)?;
     print_line(format_args!("wrote kv-node.1 and a page for each command to {}", dir.display()));
     Ok(())
 }

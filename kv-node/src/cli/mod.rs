@@ -14,6 +14,7 @@ mod config_check;
 mod doctor;
 mod handshake;
 mod health;
+mod help;
 mod import;
 mod leader;
 mod log;
@@ -45,7 +46,7 @@ use clap::{FromArgMatches, Parser, Subcommand};
 
 use self::settings::Words;
 
-/// A replicated key-value server that any Redis client can use.
+/// kv-node is a replicated key-value server that any Redis client can use.
 #[derive(Debug, Parser)]
 #[command(name = "kv-node", version = env!("KV_NODE_VERSION"), arg_required_else_help = true)]
 pub struct Cli {
@@ -55,75 +56,80 @@ pub struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Start a local cluster, with one process per node
+    /// Start a local cluster, with one process for each node. It is meant for trials and
+    /// development.
     Cluster(cluster::ClusterArgs),
-    /// Run one node
+    /// Run one node of a cluster.
     Serve(Box<serve::ServeArgs>),
-    /// Validate a configuration file, or print the settings in effect
+    /// Validate a configuration file, or print the settings in effect.
     Config(config::ConfigArgs),
-    /// Benchmark a running cluster, and print throughput and latency
+    /// Measure the throughput and latency of a running cluster.
     Bench(Box<bench::BenchArgs>),
-    /// Check this machine and the node's configuration, and suggest fixes. Exits with 1 if a
-    /// problem would prevent the node from running
+    /// Check this machine and a node's settings, and suggest fixes. The exit status is 1 if a
+    /// problem would prevent the node from running.
     Doctor(Box<doctor::DoctorArgs>),
-    /// Show the role, log positions and state hash of every node
+    /// Show the role, log positions and state hash of every node.
     Status(status::StatusArgs),
-    /// Check whether a node can serve clients. If not, prints why and exits with 1
+    /// Check whether a node can serve clients. If it cannot, the command prints the reason and
+    /// exits with 1.
     Health(health::HealthArgs),
-    /// List, add, remove, promote or demote cluster members
+    /// List, add, remove, promote or demote the members of a cluster.
     Member(member::MemberArgs),
-    /// Show, add or remove the shards of a sharded cluster, and move slots between them
+    /// Show, add or remove shards, and move slots between them.
     Shard(shard::ShardArgs),
-    /// Transfer leadership to another node
+    /// Transfer leadership to another node.
     Leader(leader::LeaderArgs),
-    /// Finalize a rolling upgrade: enable all features that the nodes support. Older releases
-    /// cannot read the data afterwards
+    /// Finalize a rolling upgrade. This enables all features that the nodes support. Older releases
+    /// cannot read the data afterwards.
     Upgrade(upgrade::UpgradeArgs),
-    /// Switch a large store of an earlier release to the faster state hash, after an estimate of
-    /// the pause
+    /// Switch the data of an earlier release to the faster state hash. Only a large store needs
+    /// this command. It first estimates how long the cluster will pause.
     Rehash(rehash::RehashArgs),
-    /// Back up a running cluster to a file
+    /// Back up a running cluster, or examine a backup or an archive.
     Backup(backup::BackupArgs),
-    /// Restore a backup or an archive (point-in-time recovery) to a data directory for a new
-    /// cluster
+    /// Restore a backup, or a point in time from an archive. The result is a data directory for a
+    /// new cluster. With --into, the command copies keys into a running cluster instead.
     Restore(Box<restore::RestoreArgs>),
-    /// Import the data of Redis into a running cluster: from an RDB file, an AOF, or a live server
+    /// Import the data of Redis into a running cluster. The source is an RDB file, an AOF or a live
+    /// server.
     Import(Box<import::ImportArgs>),
-    /// Disaster recovery: create a new cluster from a surviving data directory after a majority of
-    /// the disks is lost
+    /// Create a new cluster after a majority of the disks is lost. The cluster begins with the data
+    /// in one surviving data directory.
     Recover(recover::RecoverArgs),
-    /// Let the cluster go on without a log entry that crashes every node. `kv-node status` names it
+    /// Continue without a log entry that crashes every node. `kv-node status` names that entry.
     SkipEntry(skip_entry::SkipEntryArgs),
-    /// After a password was lost: make a user an administrator, and print its new password. Needs
-    /// the data directory of a running node
+    /// Regain access after a password was lost. The command makes a user an administrator, and
+    /// prints its new password. It needs the data directory of a running node.
     ResetAdmin(reset_admin::ResetAdminArgs),
-    /// Check that all nodes hold the same state, or list the keys that differ
+    /// Check that all nodes hold the same data. If they do not, the command lists the keys that
+    /// differ.
     Verify(verify::VerifyArgs),
-    /// Generate a test CA and TLS certificates
+    /// Generate a CA and TLS certificates for tests.
     Cert(cert::CertArgs),
-    /// Print a shell completion script
+    /// Print a script that completes commands and options in a shell.
     Completions(completions::CompletionsArgs),
-    /// Print the man page, or write man pages for all commands
+    /// Print the man page, or write man pages for all commands.
     Man(man::ManArgs),
 }
 
-/// Runs the program as it was started: with its command line, and the settings that `kv-node serve`
-/// takes from variables and from a file.
+/// Runs the program as it was started: with its command line, and the settings that variables and a
+/// file add to it.
 pub fn main() -> ExitCode {
-    let line = match Words::complete(std::env::args_os().collect()) {
+    let program = settings::command();
+    let line = match Words::complete(std::env::args_os().collect(), &program) {
         Ok(line) => line,
         Err(error) => {
             print_error(error);
             return ExitCode::FAILURE;
         }
     };
-    let matches = settings::command().try_get_matches_from(&line.words);
-    let matches = matches.unwrap_or_else(|error| settings::with_variable_named(error, &line.words).exit());
+    let matches = help::for_terminal(program, settings::is_given(&line.words, "-h")).try_get_matches_from(&line.words);
+    let matches = matches.unwrap_or_else(|error| settings::with_tips(error, &line.words).exit());
     let mut cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     if let Command::Config(args) = &mut cli.command
         && let Some(print) = matches.subcommand().and_then(|(_, config)| config.subcommand_matches("print"))
     {
-        args.show(settings::effective(print, &line.from_file));
+        args.show(settings::effective(print, &line));
     }
     // Manual pages and certificates are for other users, too.
     if !matches!(cli.command, Command::Man(_) | Command::Cert(_)) {

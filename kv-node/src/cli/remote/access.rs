@@ -15,30 +15,30 @@ use rustls::{ClientConfig, ClientConnection, StreamOwned};
 
 use crate::cli::shell::{join, option, quote};
 
-const DEFAULT_USER: &str = "default";
+pub(crate) const DEFAULT_USER: &str = "default";
 
 /// The files are read for each connection, so that an error belongs to an address.
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct Access {
     #[command(flatten)]
     tls: TlsAccess,
-    /// Password file. If it has two passwords, both are tried
+    /// Use the password in this file. If the file has two passwords, both are tried.
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
-    /// User to authenticate as, with the password in --password-file
+    /// Log in as this user, with the password in --password-file.
     #[arg(long, value_name = "NAME", default_value = DEFAULT_USER, requires = "password_file")]
     user: String,
 }
 
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct TlsAccess {
-    /// Connect over TLS, and verify the nodes' certificates with this CA (PEM)
+    /// Connect over TLS, and verify the nodes' certificates with this CA (PEM).
     #[arg(long, value_name = "FILE")]
     tls_authority: Option<PathBuf>,
-    /// Client certificate, if the nodes require one (PEM)
+    /// Present this client certificate (PEM), if the nodes require one.
     #[arg(long, value_name = "FILE", requires = "tls_key", requires = "tls_authority")]
     tls_cert: Option<PathBuf>,
-    /// Private key of --tls-cert (PEM)
+    /// Read the private key of --tls-cert from this file (PEM).
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_key: Option<PathBuf>,
 }

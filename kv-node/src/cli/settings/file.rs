@@ -1,7 +1,7 @@
 //! Reads settings from a TOML file, also if an editor has saved it in another encoding or with
 //! typographic quotes. Each problem is reported with its line.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
 
@@ -10,9 +10,10 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
+use super::aliases::{alias_of, expect_same, first_name};
 use super::{is_flag, settings};
 
-/// The values of settings, as they would stand after a flag.
+/// The values of settings, as they would stand after a flag, under their first names.
 pub(in crate::cli) type Values = BTreeMap<String, String>;
 
 /// Why a file cannot be used: all problems, so that they can be corrected at once.
@@ -86,26 +87,34 @@ fn line_of(text: &str, position: usize) -> usize {
 
 fn values(text: &str, table: &DeTable<'_>, serve: &Command) -> Result<Values, Vec<Problem>> {
     let mut values = Values::new();
+    let mut written = BTreeSet::new();
     let mut problems = Vec::new();
     for (key, value) in table {
         let name = key.get_ref().to_lowercase().replace('_', "-");
-        let cause = match value_of(&name, value, serve) {
-            Ok(_) if values.contains_key(&name) => format!("{name} is set twice"),
-            Ok(value) => {
-                values.insert(name, value);
-                continue;
-            }
-            Err(cause) => cause,
+        let added = match value_of(&name, value, serve) {
+            Ok(_) if written.contains(&name) => Err(format!("{name} is set twice")),
+            Ok(value) => add(&mut values, &name, value),
+            Err(cause) => Err(cause),
         };
+        written.insert(name);
+        let Err(cause) = added else { continue };
         problems.push(Problem { line: line_of(text, key.span().start), cause });
     }
     problems.sort_by_key(|problem| problem.line);
     if problems.is_empty() { Ok(values) } else { Err(problems) }
 }
 
+/// Adds a value, unless the setting has another one under its other name.
+fn add(values: &mut Values, name: &str, value: String) -> Result<(), String> {
+    let first = first_name(name);
+    let Some(earlier) = values.insert(first.to_owned(), value.clone()) else { return Ok(()) };
+    let other = if name == first { alias_of(first).unwrap_or(first) } else { first };
+    expect_same((other.to_owned(), earlier.into()), (name.to_owned(), value.into())).map_err(|error| error.to_string())
+}
+
 /// The value of a setting, if it is valid.
 fn value_of(name: &str, value: &Spanned<DeValue<'_>>, serve: &Command) -> Result<String, String> {
-    let Some(setting) = settings(serve).find(|setting| setting.get_long() == Some(name)) else {
+    let Some(setting) = settings(serve).find(|setting| setting.get_long() == Some(first_name(name))) else {
         let is_section = value.get_ref().is_table();
         return Err(if is_section {
             format!("unexpected section [{name}]: settings must be at the top level")
@@ -210,6 +219,8 @@ mod tests {
         for (text, expected) in [
             (&b"id = 1\nmax-client = 5"[..], "2: unknown setting max-client; did you mean max-clients?"),
             (b"MAX_CLIENTS = 1\nmax-clients = 2", "2: max-clients is set twice"),
+            (b"http = 1\nhttp-listen = 2", "2: http and http-listen are two names of one setting, but have the diff"),
+            (b"maxclients = 0", "1: invalid value '0' for '--max-clients <COUNT>'"),
             (b"\n[serve]\nid = 1", "2: unexpected section [serve]"),
             (b"config = 'x'", "1: unknown setting config"),
             (b"id = 1\n\ndir = caf\xe9", "0: line 3 is not UTF-8"),

@@ -3,7 +3,11 @@
 //!
 //! The flags of `serve` are the only list of settings. clap reads the variables. What the file sets
 //! is added to the flags, unless a flag or a variable sets it too. So the same rules hold for all.
+//!
+//! The commands that connect to a cluster read the same file: see [`connection`].
 
+pub(super) mod aliases;
+mod connection;
 mod file;
 pub(super) mod redis_conf;
 pub(super) mod redis_toml;
@@ -12,23 +16,48 @@ pub(super) mod units;
 use std::collections::BTreeSet;
 use std::env;
 use std::ffi::{OsStr, OsString};
+use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use clap::builder::{BoolishValueParser, Resettable};
-use clap::error::{ContextKind, ContextValue};
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, CommandFactory, Id};
 
+use self::aliases::{ALIASES, alias_of, flag_in_use, variable_in_use};
 pub(super) use self::file::{FileError, read};
 use super::serve::{ServeArgs, drop_in};
 
 /// The flag that names the file. It is no setting itself.
 const FILE: &str = "config";
 
+/// Why the settings cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SettingsError {
+    #[error("{0}")]
+    File(#[from] FileError),
+    #[error(
+        "{} and {} are two names of one setting, but have the different values {:?} and {:?}: remove one of them",
+        names[0], names[1], values[0], values[1]
+    )]
+    TwoValues { names: [String; 2], values: [OsString; 2] },
+    #[error("cannot connect with the settings of {}: {cause}", path.display())]
+    Connection { path: PathBuf, cause: String },
+}
+
 /// The command `serve`, whose flags are the settings.
 pub(super) fn serve() -> Command {
-    super::spellings::accept_all(ServeArgs::augment_args(Command::new("serve")))
+    aliases::accept_all(super::spellings::accept_all(ServeArgs::augment_args(Command::new("serve"))))
+}
+
+fn has_option(command: &Command, name: &str) -> bool {
+    command.get_arguments().any(|option| option.get_long() == Some(name))
+}
+
+/// Whether the command has all flags of `serve`.
+pub(super) fn takes_settings(command: &Command) -> bool {
+    has_option(command, "peer-listen")
 }
 
 /// All settings of the command `serve`.
@@ -49,7 +78,8 @@ pub(super) fn variables_of_one_node() -> Vec<String> {
         true => setting.get_long() == Some("join"),
         false => setting.get_default_values().is_empty(),
     };
-    settings(&serve).filter(belongs_to_one).filter_map(Arg::get_long).chain([FILE]).map(variable).collect()
+    let names = settings(&serve).filter(belongs_to_one).filter_map(Arg::get_long);
+    names.flat_map(|name| [name].into_iter().chain(alias_of(name))).chain([FILE]).map(variable).collect()
 }
 
 /// The value of a variable. An empty one counts as none: many tools cannot remove a variable.
@@ -65,7 +95,8 @@ const OF_COMMANDS: [&str; 6] = ["addr", "user", "tls-authority", "tls-cert", "tl
 pub(super) fn command() -> Command {
     let with_variables = |command: Command| command.mut_args(with_variable);
     let config = |config: Command| config.mut_subcommand("print", with_variables);
-    super::spellings::accept_all(super::Cli::command()).mut_subcommands(|command| match command.get_name() {
+    let program = connection::accept_file(aliases::accept_all(super::spellings::accept_all(super::Cli::command())));
+    program.mut_subcommands(|command| match command.get_name() {
         "serve" => with_variables(command),
         "config" => config(command),
         "doctor" => with_variables(with_variables_of_commands(command)),
@@ -102,7 +133,7 @@ fn is_part_of_drop_in(setting: &Arg) -> bool {
 }
 
 fn with_variable(setting: Arg) -> Arg {
-    let Some(variable) = setting.get_long().map(variable) else { return setting };
+    let Some(variable) = setting.get_long().map(variable_in_use) else { return setting };
     let setting = if is_flag(&setting) { setting.value_parser(BoolishValueParser::new()) } else { setting };
     if env::var_os(&variable).is_some_and(|value| value.is_empty()) {
         return setting;
@@ -119,55 +150,115 @@ pub(super) struct Words {
 }
 
 impl Words {
-    /// Adds the settings of the file that `words` or a variable names, if there is one.
-    pub(super) fn complete(mut words: Vec<OsString>) -> Result<Words, FileError> {
-        let mut from_file = BTreeSet::new();
-        let names: Vec<&[u8]> = words.iter().skip(1).take(2).map(|word| word.as_bytes()).collect();
-        let takes_settings = matches!(names[..], [b"serve" | b"doctor", ..] | [b"config", b"print"]);
-        if let Some(path) = given(&words, FILE).or_else(|| value_of(&variable(FILE))).filter(|_| takes_settings) {
-            let serve = serve();
-            for (name, value) in read(Path::new(&path), &serve)? {
-                if given(&words, &name).is_some() || value_of(&variable(&name)).is_some() {
-                    continue;
-                }
-                let is_flag = settings(&serve).any(|setting| setting.get_long() == Some(&name) && is_flag(setting));
-                match (is_flag && !drop_in::PARTS.contains(&&*name), &*value) {
-                    (false, _) => words.push(format!("--{name}={value}").into()),
-                    (true, "true") => words.push(format!("--{name}").into()),
-                    (true, _) => continue,
-                }
-                from_file.insert(name);
-            }
+    /// Adds what the file sets, if `words` or a variable names one. `program` is [`command`].
+    pub(super) fn complete(words: Vec<OsString>, program: &Command) -> Result<Words, SettingsError> {
+        let mut line = Words { words, from_file: BTreeSet::new() };
+        if is_given(&line.words, "-h") || is_given(&line.words, "--help") {
+            return Ok(line);
         }
-        Ok(Words { words, from_file })
+        aliases::merge_flags(&mut line.words)?;
+        let (command, end) = subcommand(program, &line.words);
+        let added = if takes_settings(command) {
+            line.settings_of_file()?
+        } else if has_option(command, FILE) {
+            connection::options(&line.words, command)?
+        } else {
+            return Ok(line);
+        };
+        // Not at the end, where they could follow a `--`, or a flag that lacks its value.
+        line.words.splice(end..end, added);
+        Ok(line)
+    }
+
+    /// The flags for the settings that only the file sets.
+    fn settings_of_file(&mut self) -> Result<Vec<OsString>, SettingsError> {
+        aliases::check_variables()?;
+        let mut flags = Vec::new();
+        let Some(path) = given(&self.words, FILE).or_else(|| value_of(&variable(FILE))) else { return Ok(flags) };
+        let serve = serve();
+        for (name, value) in read(Path::new(&path), &serve)? {
+            if flag_in_use(&self.words, &name).is_some() || value_of(&variable_in_use(&name)).is_some() {
+                continue;
+            }
+            let is_flag = settings(&serve).any(|setting| setting.get_long() == Some(&name) && is_flag(setting));
+            match (is_flag && !drop_in::PARTS.contains(&&*name), &*value) {
+                (false, _) => flags.push(format!("--{name}={value}").into()),
+                (true, "true") => flags.push(format!("--{name}").into()),
+                (true, _) => continue,
+            }
+            self.from_file.insert(name);
+        }
+        Ok(flags)
     }
 }
 
-/// The value of a flag on the command line; empty for a flag without one. clap takes no value that
-/// begins with `--`, so every such word is a flag.
+/// The subcommand that `words` begin with, and the place of the first word after its name.
+fn subcommand<'a>(program: &'a Command, words: &[OsString]) -> (&'a Command, usize) {
+    let mut command = program;
+    let mut end = 1;
+    while let Some(below) = words.get(end).and_then(|word| command.find_subcommand(word)) {
+        command = below;
+        end += 1;
+    }
+    (command, end)
+}
+
+/// The words that can be flags: those before a `--`.
+fn flags(words: &[OsString]) -> impl Iterator<Item = &OsString> {
+    words.iter().take_while(|word| *word != "--")
+}
+
+/// Whether the command line has a flag that takes no value, such as `-h`.
+pub(super) fn is_given(words: &[OsString], flag: &str) -> bool {
+    flags(words).any(|word| word == flag)
+}
+
+/// The value of a flag on the command line; empty for a flag without one.
 fn given(words: &[OsString], name: &str) -> Option<OsString> {
+    find_flag(words, name).map(|(_, value)| value)
+}
+
+/// The words of a flag and its value, and that value. clap takes no value that begins with `--`, so
+/// every such word is a flag.
+fn find_flag(words: &[OsString], name: &str) -> Option<(Range<usize>, OsString)> {
     let flag = format!("--{name}");
-    words.iter().enumerate().find_map(|(place, word)| match word.as_bytes().strip_prefix(flag.as_bytes())? {
-        [] => Some(words.get(place + 1).cloned().unwrap_or_default()),
-        [b'=', value @ ..] => Some(OsStr::from_bytes(value).to_owned()),
+    flags(words).enumerate().find_map(|(place, word)| match word.as_bytes().strip_prefix(flag.as_bytes())? {
+        [] => Some((place..words.len().min(place + 2), words.get(place + 1).cloned().unwrap_or_default())),
+        [b'=', value @ ..] => Some((place..place + 1, OsStr::from_bytes(value).to_owned())),
         _ => None,
     })
 }
 
-/// Adds to an error of clap, which names only the flag, that the value is from a variable.
-pub(super) fn with_variable_named(mut error: clap::Error, words: &[OsString]) -> clap::Error {
-    let Some(ContextValue::String(flag)) = error.get(ContextKind::InvalidArg) else { return error };
-    let name = flag.trim_start_matches('-').split(' ').next().unwrap_or_default();
-    let variable = variable(name);
-    if given(words, name).is_none() && value_of(&variable).is_some() {
-        let tip = format!("the value comes from the environment variable {variable}").into();
-        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip]));
+/// Adds what an error of clap leaves out, because it names only flags, and only by their first
+/// names.
+pub(super) fn with_tips(mut error: clap::Error, words: &[OsString]) -> clap::Error {
+    let flags = match error.get(ContextKind::InvalidArg) {
+        Some(ContextValue::String(flag)) => vec![flag.clone()],
+        Some(ContextValue::Strings(flags)) => flags.clone(),
+        _ => return error,
+    };
+    let is_missing = error.kind() == ErrorKind::MissingRequiredArgument;
+    let mut tips = Vec::new();
+    for name in flags.iter().filter_map(|flag| flag.trim_start_matches('-').split(' ').next()) {
+        let variable = variable_in_use(name);
+        if !is_missing && flag_in_use(words, name).is_none() && value_of(&variable).is_some() {
+            tips.push(format!("the value comes from the environment variable {variable}").into());
+        }
+        if let Some(alias) = alias_of(name) {
+            tips.push(format!("--{name} is also named --{alias}").into());
+        }
+        if is_missing && name == "addr" {
+            tips.push("--config FILE takes the address from the configuration file of a node".into());
+        }
+    }
+    if !tips.is_empty() {
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(tips));
     }
     error
 }
 
 /// The settings in force as the lines of a file, each with where it comes from.
-pub(super) fn effective(matches: &ArgMatches, from_file: &BTreeSet<String>) -> Vec<String> {
+pub(super) fn effective(matches: &ArgMatches, Words { words, from_file }: &Words) -> Vec<String> {
     let serve = serve();
     let line = |setting: &Arg| {
         let name = setting.get_long().expect("each setting has a name");
@@ -177,8 +268,8 @@ pub(super) fn effective(matches: &ArgMatches, from_file: &BTreeSet<String>) -> V
         let Some(source) = matches.value_source(id) else { return format!("# {name} is not set") };
         let source = match source {
             ValueSource::CommandLine if from_file.contains(origin) => "file".to_owned(),
-            ValueSource::CommandLine => format!("--{origin}"),
-            ValueSource::EnvVariable => variable(origin),
+            ValueSource::CommandLine => format!("--{}", flag_in_use(words, origin).unwrap_or(origin)),
+            ValueSource::EnvVariable => variable_in_use(origin),
             _ => "default".to_owned(),
         };
         let value = if is_flag(setting) {
@@ -208,7 +299,7 @@ fn as_toml(value: &str) -> String {
 pub(super) fn unknown_variables() -> Vec<String> {
     let serve = serve();
     let names = settings(&serve).filter_map(Arg::get_long).chain([FILE, "log"]).chain(OF_COMMANDS);
-    let known: BTreeSet<String> = names.map(variable).collect();
+    let known: BTreeSet<String> = names.chain(ALIASES.map(|(_, alias)| alias)).map(variable).collect();
     let all = env::vars_os().filter_map(|(name, _)| name.into_string().ok());
     all.filter(|name| name.starts_with("KV_") && !known.contains(name)).collect()
 }
@@ -224,6 +315,44 @@ mod tests {
         {
             assert_eq!(given(&words, name), value.map(OsString::from), "{name}");
         }
+    }
+
+    #[test]
+    fn every_command_that_connects_takes_its_address_from_the_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("node.toml");
+        std::fs::write(&path, "listen = 7005\npassword-file = '/secret'").unwrap();
+        let complete = |line: &str| {
+            let words = line.split(' ').map(|word| if word == "FILE" { path.clone().into() } else { word.into() });
+            let words = Words::complete(words.collect(), &command()).unwrap().words;
+            command().try_get_matches_from(&words).unwrap_or_else(|error| panic!("{line}: {error}"));
+            ["addr", "password-file"].map(|name| given(&words, name).unwrap_or_default())
+        };
+        for line in [
+            "status",
+            "health",
+            "verify",
+            "bench",
+            "upgrade",
+            "rehash",
+            "skip-entry 7",
+            "leader transfer 2",
+            "member list",
+            "member add 4=h:4",
+            "member remove 4",
+            "member set 1=h:1",
+            "shard status",
+            "shard rebalance",
+            "shard move 0-9 --to 2",
+            "backup --to f",
+            "import dump.rdb",
+        ] {
+            assert_eq!(complete(&format!("kv-node {line} --config FILE")), ["127.0.0.1:7005", "/secret"], "{line}");
+        }
+        assert_eq!(complete("kv-node import --config FILE -- --addr"), ["127.0.0.1:7005", "/secret"]);
+        assert_eq!(complete("kv-node status --addr h:1 --config FILE"), ["h:1", "/secret"]);
+        assert_eq!(complete("kv-node status --config FILE --password-file=p"), ["127.0.0.1:7005", "p"]);
+        assert_eq!(complete("kv-node restore f --into h:1 --prefix a --config FILE"), ["", "/secret"]);
     }
 
     /// The page would otherwise forget a setting, or show another default.

@@ -1,0 +1,52 @@
+//! What the help shows where. Names are separated by spaces, in the order in which they are shown.
+
+/// The commands by task. Each task completes the words "Commands to".
+pub(super) const COMMANDS: &[(&str, &str)] = &[
+    ("set up and run nodes", "cluster serve config doctor cert"),
+    ("inspect a cluster", "status health verify bench"),
+    ("change a cluster", "member leader shard upgrade rehash"),
+    ("back up and move data", "backup restore import"),
+    ("repair a cluster", "recover skip-entry reset-admin"),
+    ("set up a shell", "completions man"),
+];
+
+/// The settings of a node under their headings.
+pub(super) const SETTINGS: &[(&str, &str)] = &[
+    ("This node", "config id dir listen advertise unix-socket unix-socket-mode threads"),
+    ("Cluster and shards", "peer-listen peers join shard shard-peers"),
+    (
+        "Passwords and TLS",
+        "password-file protected-mode client-cert client-key client-authority peer-cert peer-key peer-authority",
+    ),
+    (
+        "Compatibility with Redis",
+        "drop-in at-least-once-pops announce-as-redis list-all-clients disconnect-when-unavailable hide-cluster \
+         databases notify-keyspace-events",
+    ),
+    ("Load balancers and Sentinel", "follower-mode strict-ping report-as-primary sentinel-listen sentinel-name"),
+    (
+        "Memory and client limits",
+        "max-memory maxmemory-policy max-clients max-request-memory max-unread-bytes max-unread-bytes-total \
+         catch-up-restart-bytes",
+    ),
+    ("Timeouts and leases", "write-timeout-ms script-timeout-ms election-timeout-ms lease-reads short-lease-reads"),
+    ("Monitoring", "http log-format"),
+    ("Disk and integrity", "checkpoint-log-bytes log-segment-bytes scrub-bytes-per-second audit-bytes-per-second"),
+    ("Archive for point-in-time recovery", "archive archive-interval archive-copy-interval archive-keep"),
+    ("Upgrades and disaster recovery", "hold-upgrade trust-older-copy ignore-other-clusters"),
+];
+
+/// The options in `-h` of the commands that have too many for a screen.
+pub(super) const COMMON_OPTIONS: &[(&str, &str)] = &[
+    ("cluster", "nodes shards dir port http-port drop-in password-file"),
+    ("serve", "config id dir listen peer-listen peers join password-file drop-in max-memory http"),
+    ("config print", "config id dir listen peer-listen peers"),
+    ("doctor", "config id dir listen peer-listen peers addr json"),
+    ("bench", "addr config password-file clients pipeline value-size reads duration json"),
+    ("backup", "addr config password-file to all-shards"),
+    ("restore", "dir id shard to-time users-from into prefix json"),
+    ("import", "addr config from dry-run cut-over"),
+];
+
+/// The options that `-h` of the other commands leaves out.
+pub(super) const RARE_OPTIONS: [&str; 4] = ["tls-authority", "tls-cert", "tls-key", "user"];
