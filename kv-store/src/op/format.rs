@@ -1,4 +1,4 @@
-//! The encoding of an op. Only this file and `decode.rs` know it.
+//! The encoding of an op. `decode.rs` reads it, and each type encodes its own ops.
 //!
 //! ```text
 //! op               := version:u8 (2)  body

@@ -58,11 +58,13 @@ const RECONNECT_PAUSE: Duration = Duration::from_millis(250);
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("input").required(true).args(["file", "from", "finish"]))]
 pub(super) struct ImportArgs {
-    /// RDB file, AOF file, or AOF directory with a manifest. It may be compressed with gzip or
-    /// zstd. - is standard input
+    /// Import this RDB file, AOF file or AOF directory. A directory needs a manifest. A file may be
+    /// compressed with gzip or zstd. Use - for standard input.
     #[arg(value_name = "FILE|DIR")]
     file: Option<PathBuf>,
-    /// Client address of any node, for example 127.0.0.1:7001, or a comma-separated list
+    /// Connect to the node at this client address. Any node of the cluster will do, such as
+    /// 127.0.0.1:7001. With a comma-separated list, the command also works while some nodes are
+    /// down.
     #[arg(long, value_name = "ADDR", required_unless_present = "dry_run")]
     addr: Option<String>,
     #[command(flatten)]

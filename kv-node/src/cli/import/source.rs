@@ -22,24 +22,24 @@ pub(super) const SILENCE_TIME_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Args)]
 pub(super) struct SourceArgs {
-    /// Follow this Redis as its replica: redis://USER:PASSWORD@HOST:PORT, or rediss:// for TLS.
-    /// Only the host is required. Repeat it for the replicas that may become its primary. For a
-    /// Redis Cluster, name any of its nodes
+    /// Follow this Redis as its replica. Give redis://USER:PASSWORD@HOST:PORT, or rediss:// for
+    /// TLS. Only the host is required. Repeat the option for the replicas that may become its
+    /// primary. For a Redis Cluster, name any of its nodes.
     #[arg(long, value_name = "URL")]
     from: Vec<String>,
-    /// File with the password of Redis, which keeps it out of the process list
+    /// Read the password of Redis from this file, which keeps it out of the process list.
     #[arg(long, value_name = "FILE", requires = "from")]
     from_password_file: Option<PathBuf>,
-    /// CA that verifies the certificate of a rediss:// server (PEM)
+    /// Verify the certificate of a rediss:// server with this CA (PEM).
     #[arg(long, value_name = "FILE", requires = "from")]
     from_tls_authority: Option<PathBuf>,
-    /// Client certificate, if Redis requires one (PEM)
+    /// Present this client certificate (PEM), if Redis requires one.
     #[arg(long, value_name = "FILE", requires_all = ["from_tls_key", "from_tls_authority"])]
     from_tls_cert: Option<PathBuf>,
-    /// Private key of --from-tls-cert (PEM)
+    /// Read the private key of --from-tls-cert from this file (PEM).
     #[arg(long, value_name = "FILE", requires = "from_tls_cert")]
     from_tls_key: Option<PathBuf>,
-    /// Name under which Redis offers PSYNC, if it was renamed
+    /// Call PSYNC by this name, if Redis has renamed it.
     #[arg(long, value_name = "NAME", default_value = "PSYNC", requires = "from")]
     psync_command: String,
 }
