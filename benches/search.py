@@ -97,7 +97,7 @@ class Node:
                 raise SystemExit("the tables do not get all documents")
             time.sleep(0.1)
         seconds = time.perf_counter() - started
-        real, reserved = (self.memory_bytes() - before_bytes) / 1e6, self.figure("reserved_bytes") / 1e6
+        real, reserved = (self.memory_bytes() - before_bytes) / 1e6, self.figure("memory_reserved") / 1e6
         print(f"| {count:,} {name} | {seconds:.1f} | {count / seconds:,.0f} | {reserved:,.0f} | {real:,.0f} |", flush=True)
 
 

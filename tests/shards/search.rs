@@ -49,7 +49,7 @@ fn any_node_answers_for_all_shards_or_not_at_all() {
     cluster.kill(2, 0);
     let refusal = cluster.ask(1, 0, COUNT);
     assert!(refusal.starts_with("-TRYAGAIN") && refusal.contains("shard 3"), "{refusal}");
-    assert!(cluster.ask(1, 0, "FT.DROPINDEX i DD").contains("the index still exists"));
+    assert!(cluster.ask(1, 0, "FT.DROPINDEX i DD").contains("the index may still exist"));
     cluster.run(2, 0);
     cluster.expect_soon(1, 0, COUNT, "26");
 

@@ -177,8 +177,8 @@ const LAYERS: [(&str, &str); 4] = [
     ("kv-node/server/src", "backend spec auth monitor node command executor server http embedded testing"),
     (
         "kv-node/server/src/node",
-        "options calls process ownership replication clients access jobs pubsub blocking eviction sentinel shards export \
-         Node client status",
+        "options calls process ownership replication clients access jobs indexes pubsub blocking eviction sentinel shards \
+         export Node client status",
     ),
 ];
 

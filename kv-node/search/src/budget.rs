@@ -11,7 +11,8 @@ const STEPS_PER_CHECK: usize = 1 << 14;
 const TOO_LONG: SearchError = SearchError::Limit(
     "ERR Timeout limit was reached: the search has no result; give it a longer TIMEOUT, or a narrower query",
 );
-pub(crate) const TOO_LARGE: SearchError = SearchError::Limit(
+/// The error of a request that needs more memory than its limit.
+pub const TOO_LARGE: SearchError = SearchError::Limit(
     "ERR the search exceeds the memory limit of a request (--max-request-memory): ask for fewer results or fields",
 );
 

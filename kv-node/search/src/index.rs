@@ -122,7 +122,7 @@ impl Index {
         // A request must not fail for memory that it would not need without the tables.
         let budget = &budget.beside(self.limits.bytes_max / 2);
         let excerpt = self.definition.excerpt(&self.database);
-        let tables = shared.tables.read();
+        let Some(tables) = shared.read() else { return Ok(None) };
         let lookup = Lookup::new(&tables, &excerpt, self.database.clock_ms(), self.hidden.as_ref(), budget);
         let found = lookup.and_then(|lookup| Ok((ask(&lookup)?, lookup.unknown)));
         drop(tables);
@@ -135,7 +135,7 @@ impl Index {
 
     /// The memory of its tables.
     pub(crate) fn tables_bytes(&self) -> usize {
-        self.tables.as_ref().map_or(0, |shared| shared.tables.read().size_bytes())
+        self.tables.as_ref().and_then(|shared| shared.read()).map_or(0, |tables| tables.size_bytes())
     }
 }
 

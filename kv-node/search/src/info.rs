@@ -105,8 +105,8 @@ impl Census {
         }
         entries.extend([
             ("Index Errors", errors(self.failed_count, self.last_failure)),
-            ("reserved_bytes", Frame::count(self.reserved_bytes)),
-            ("tables_bytes", Frame::count(self.tables_bytes)),
+            ("memory_reserved", Frame::count(self.reserved_bytes)),
+            ("memory_used", Frame::count(self.tables_bytes)),
             ("docs_outside_tables", Frame::count(self.unlisted_count)),
         ]);
         map(entries)

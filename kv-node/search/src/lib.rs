@@ -45,7 +45,7 @@ mod vector;
 mod words;
 
 pub use aggregate::{Paging, Rows};
-pub use budget::Limits;
+pub use budget::{Limits, TOO_LARGE};
 pub use definition::Definition;
 pub use error::SearchError;
 pub use index::{Index, Searchable};

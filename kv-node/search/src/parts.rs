@@ -50,7 +50,7 @@ pub(crate) struct Part {
 #[derive(Default)]
 pub(crate) struct PartRow {
     pub(crate) key: Bytes,
-    /// That of `KNN`.
+    /// The distance to the vector of `KNN`.
     pub(crate) distance: Value,
     pub(crate) values: Vec<Value>,
     pub(crate) properties: Properties,

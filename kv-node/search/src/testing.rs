@@ -18,8 +18,8 @@ const DOCUMENTS: [&str; 3] = [
 ];
 
 /// Takes any bytes as a query and the words that follow it, with a line break between two words,
-/// and runs them as a search and as an aggregation in both dialects. A search must have the same result
-/// with tables as without.
+/// and runs them as a search and as an aggregation in both dialects. A search must have the same
+/// result with tables as without.
 ///
 /// # Panics
 ///

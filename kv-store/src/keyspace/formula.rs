@@ -77,11 +77,17 @@ impl ReadView {
             MemoryFormula::V1 => 0,
             MemoryFormula::V2 => self.tree.surcharge_bytes() + self.others.summary().1,
         };
-        self.data_bytes() + surcharge_bytes + self.reserved_bytes()
+        self.growing_bytes() + surcharge_bytes
     }
 
-    /// The size that tells whether a write has grown the state. It is that of
+    /// The size that tells whether a transaction has grown the state. It is that of
     /// [`MemoryFormula::V1`], so that keys can get an expiry time at the memory limit.
+    #[doc(hidden)]
+    pub fn growing_bytes(&self) -> u64 {
+        self.data_bytes() + self.reserved_bytes()
+    }
+
+    /// The size of the keys and values by [`MemoryFormula::V1`], without any search indexes.
     pub fn data_bytes(&self) -> u64 {
         let own = self.tree.total();
         let (others, _) = self.others.summary();

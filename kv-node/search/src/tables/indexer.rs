@@ -11,12 +11,19 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kv_store::{Excerpt, ReadView};
-use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::postings::Id;
 use super::{Allowance, Tables};
 use crate::catalog;
 use crate::definition::Definition;
+
+/// While the indexer waits for the searches that have the tables, new ones wait too. So it gives up
+/// after some time, lets them run twice as long, and then waits longer.
+const PATIENCE_MIN: Duration = Duration::from_millis(50);
+const PATIENCE_MAX: Duration = Duration::from_secs(1);
+/// Long searches must not starve it, so it works as long as it has waited, up to this time.
+const STEP_TIME_MAX: Duration = Duration::from_millis(100);
 
 /// The tables of all indexes of a node.
 #[derive(Default)]
@@ -31,15 +38,22 @@ pub struct Indexer {
 pub enum Progress {
     /// No document has changed.
     Idle,
-    /// Documents have changed, and the tables have them now.
-    Updated,
-    /// Work is left.
+    /// Documents have changed. More work may be possible in a moment.
+    Busy,
+    /// Work is left, and can go on at once.
     Behind,
 }
 
 pub(crate) struct SharedTables {
     definition: Definition,
-    pub(crate) tables: RwLock<Tables>,
+    tables: RwLock<Tables>,
+}
+
+impl SharedTables {
+    /// `None` if the indexer keeps them for unusually long.
+    pub(crate) fn read(&self) -> Option<RwLockReadGuard<'_, Tables>> {
+        self.tables.try_read_for(2 * PATIENCE_MAX)
+    }
 }
 
 struct Builder {
@@ -51,6 +65,8 @@ struct Builder {
     refused_bytes: Option<usize>,
     /// Postponed documents take turns, so that a large one holds up no other.
     next_postponed: Id,
+    /// When it last gave up waiting for searches, and after how long.
+    gave_up: Option<(Instant, Duration)>,
 }
 
 #[derive(Clone)]
@@ -66,6 +82,9 @@ impl Indexer {
     pub fn work(&self, state: ReadView, steps_count: usize, step_time: Duration) -> Progress {
         let mut builders = self.builders.lock();
         self.follow_definitions(&mut builders, &state);
+        // A pass of an earlier call ends at an earlier state.
+        let least =
+            if builders.values().any(|builder| builder.pass.is_some()) { Progress::Busy } else { Progress::Idle };
         builders.values_mut().for_each(|builder| builder.begin_pass(&state));
         // A view makes all writes copy, and an excerpt only those to its keys.
         drop(state);
@@ -73,7 +92,7 @@ impl Indexer {
             let mut steps = (0..steps_count).map(|_| builder.step(step_time));
             steps.find(|progress| *progress != Progress::Behind).unwrap_or(Progress::Behind)
         };
-        builders.values_mut().map(work).max().unwrap_or(Progress::Idle)
+        builders.values_mut().map(work).fold(least, Progress::max)
     }
 
     /// Whether it has no tables.
@@ -109,7 +128,7 @@ impl Indexer {
 impl Builder {
     fn new(stored: Bytes, definition: Definition) -> Builder {
         let shared = Arc::new(SharedTables { tables: RwLock::new(Tables::new(&definition)), definition });
-        Builder { stored, shared, pass: None, refused_bytes: None, next_postponed: 0 }
+        Builder { stored, shared, pass: None, refused_bytes: None, next_postponed: 0, gave_up: None }
     }
 
     fn begin_pass(&mut self, state: &ReadView) {
@@ -135,17 +154,19 @@ impl Builder {
             (tables.excerpt.clone(), has_room_for_postponed(&tables, pass.allowance))
         };
         let mut changes = before.changes_to(&pass.target).peekable();
-        if changes.peek().is_none() && !may_resume {
+        let has_changes = changes.peek().is_some();
+        if !has_changes && !may_resume {
             // This frees the nodes that the state has replaced. No search has to wait for that.
-            if let Some(mut tables) = shared.tables.try_write() {
-                tables.excerpt = pass.target.clone();
-            }
+            let Some(mut tables) = shared.tables.try_write() else { return Progress::Busy };
+            tables.excerpt = pass.target.clone();
             return Progress::Idle;
         }
-        // Long searches must not starve it, so it works at least as long as it has waited.
         let asked_at = Instant::now();
-        let mut tables = shared.tables.write();
-        let deadline = Instant::now() + time.max(asked_at.elapsed());
+        let Some(mut tables) = self.lock(&shared) else {
+            self.pass = Some(pass.clone());
+            return Progress::Busy;
+        };
+        let deadline = Instant::now() + time.max(asked_at.elapsed().min(STEP_TIME_MAX));
         for change in changes {
             tables.change(change, &shared.definition, pass.allowance);
             if tables.exceed(pass.allowance) {
@@ -162,11 +183,23 @@ impl Builder {
         tables.excerpt = pass.target.clone();
         let progress = self.resume(&mut tables, &pass, deadline);
         RwLockWriteGuard::unlock_fair(tables);
-        progress
+        if has_changes { progress.max(Progress::Busy) } else { progress }
+    }
+
+    fn lock<'a>(&mut self, shared: &'a SharedTables) -> Option<RwLockWriteGuard<'a, Tables>> {
+        let patience = match self.gave_up {
+            Some((at, waited)) if at.elapsed() < 2 * waited => return shared.tables.try_write(),
+            Some((_, waited)) => (2 * waited).min(PATIENCE_MAX),
+            None => PATIENCE_MIN,
+        };
+        let tables = shared.tables.try_write_for(patience);
+        self.gave_up = tables.is_none().then(|| (Instant::now(), patience));
+        tables
     }
 
     /// Lists postponed documents, until one does not fit.
     fn resume(&mut self, tables: &mut Tables, pass: &Pass, deadline: Instant) -> Progress {
+        let mut progress = Progress::Idle;
         while has_room_for_postponed(tables, pass.allowance) {
             let next = tables.postponed.range(self.next_postponed..).next().or(tables.postponed.min());
             let id = next.expect("a document is postponed");
@@ -177,8 +210,9 @@ impl Builder {
             if Instant::now() >= deadline {
                 return Progress::Behind;
             }
+            progress = Progress::Busy;
         }
-        Progress::Updated
+        progress
     }
 
     /// Empties tables that are too large. Mostly, many of their documents have been deleted.

@@ -71,7 +71,7 @@ impl<'a> Lookup<'a> {
             if count > changes_count_max {
                 return Err(TOO_LARGE);
             }
-            budget.spend(64)?;
+            budget.spend(1024)?;
             directory.id(change.key).map_or(Ok(()), |id| outdated.add_id(id, budget))?;
             if change.after.is_some() && !planted::is(Mistake::NewKeysIgnored) {
                 add_unknown(change.key.into())?;
@@ -175,10 +175,9 @@ impl<'a> Lookup<'a> {
         unranked.add(several, self.budget)?;
         let unranked = unranked.within(ids);
         let ranked = ranks.range(0..=u64::MAX);
-        let first = match is_descending {
-            true => self.first_of(ranked.rev(), count, &(ids - &unranked))?,
-            false => self.first_of(ranked, count, &(ids - &unranked))?,
-        };
+        let ids = &(ids - &unranked);
+        let first =
+            if is_descending { self.first_of(ranked.rev(), count, ids)? } else { self.first_of(ranked, count, ids)? };
         Ok(first.map(|first| first | unranked))
     }
 

@@ -87,7 +87,7 @@ impl Bench {
     }
 
     fn catch_up(&self) {
-        while self.indexer.work(self.store.view(), 1000, LIMITS.time_max) == Progress::Behind {}
+        while self.indexer.work(self.store.view(), 1000, LIMITS.time_max) != Progress::Idle {}
     }
 
     fn definition(&self) -> Definition {

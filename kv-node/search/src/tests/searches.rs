@@ -89,7 +89,7 @@ fn info_has_the_schema_and_names_a_document_that_does_not_fit() {
          ef_construction 200]] num_docs=1 hash_indexing_failures=1 indexing=0 percent_indexed=1 stopwords_list=[] \
          Index Errors={indexing failures=1 last indexing error=the value of 'n' is no valid NUMERIC \
          last indexing error key=k2} \
-         reserved_bytes=10912 tables_bytes=10604 docs_outside_tables=0}"
+         memory_reserved=10912 memory_used=10604 docs_outside_tables=0}"
     );
     assert!(shown(bench.index().info(Protocol::Resp3)).contains("type=TEXT WEIGHT=2 flags=[SORTABLE NOSTEM]}"));
 }

@@ -13,7 +13,7 @@ use kv_store::{
 
 use super::{Bench, LIMITS, shown, words};
 use crate::planted::{Mistake, PLANTED};
-use crate::{Index, Parts, Question, Searchable};
+use crate::{Index, Parts, Progress, Question, Searchable};
 
 const HASH_SCHEMA: &str = "PREFIX 3 a: c: a:1 SCHEMA t TEXT INDEXEMPTY u TEXT WEIGHT 0.3 NOSTEM g TAG INDEXMISSING \
                            n NUMERIC p GEO v VECTOR FLAT 6 TYPE INT8 DIM 2 DISTANCE_METRIC COSINE";
@@ -217,7 +217,7 @@ fn answer(index: &dyn Searchable, question: Question, words: &[Bytes]) -> String
         Question::Info => index.info(Protocol::Resp2),
     });
     assert!(!reply.starts_with("ERR"), "{words:?}: {reply}");
-    reply.split(" reserved_bytes").next().expect("there is a first part").to_owned()
+    reply.split(" memory_reserved").next().expect("there is a first part").to_owned()
 }
 
 /// The first request of a history whose result the tables change.
@@ -294,7 +294,7 @@ impl Bench {
     #[track_caller]
     fn check_memory(&self, real_bytes: &mut i64) {
         *real_bytes += allocation_counter::measure(|| self.catch_up()).bytes_current;
-        let [estimated, reserved] = ["tables_bytes", "reserved_bytes"].map(|name| self.figure(name));
+        let [estimated, reserved] = ["memory_used", "memory_reserved"].map(|name| self.figure(name));
         assert_eq!(reserved, self.store.reserved_bytes() as i64);
         assert!(*real_bytes <= estimated && estimated <= reserved * 13 / 10, "{real_bytes}, {estimated}, {reserved}");
     }
@@ -324,7 +324,7 @@ fn usual_documents_fit_into_the_reserved_memory() {
     }
     bench.check_memory(&mut real_bytes);
     assert_eq!(bench.figure("docs_outside_tables"), 0);
-    assert!(real_bytes > bench.figure("reserved_bytes") / 3, "{real_bytes}");
+    assert!(real_bytes > bench.figure("memory_reserved") / 3, "{real_bytes}");
 }
 
 #[test]
@@ -371,4 +371,28 @@ fn the_work_of_a_selective_query_does_not_follow_the_size_of_the_index() {
     for request in requests {
         assert!(!bench.search(request).starts_with("ERR"), "{request}");
     }
+}
+
+#[test]
+fn the_indexer_is_not_idle_before_it_has_the_last_state() {
+    let mut bench = Bench::new("SCHEMA n NUMERIC", &[]);
+    bench.put("k1 n 1");
+    let work = |bench: &Bench| bench.indexer.work(bench.store.view(), 1, Duration::ZERO);
+    assert_eq!(work(&bench), Progress::Behind);
+    bench.put("k2 n 2");
+    while work(&bench) != Progress::Idle {}
+    assert_eq!(bench.figure("docs_outside_tables"), 0);
+}
+
+#[test]
+fn a_search_that_keeps_the_tables_holds_up_neither_the_indexer_nor_other_searches() {
+    let mut bench = Bench::new("SCHEMA n NUMERIC", &["k1 n 1"]);
+    bench.put("k2 n 2");
+    let shared = bench.indexer.tables_of(&bench.definition()).expect("it has tables");
+    let kept = shared.read();
+    assert_eq!(bench.indexer.work(bench.store.view(), 9, LIMITS.time_max), Progress::Busy);
+    assert_eq!((bench.search("* NOCONTENT"), bench.figure("docs_outside_tables")), ("[2 k1 k2]".to_owned(), 1));
+    drop(kept);
+    bench.catch_up();
+    assert_eq!(bench.figure("docs_outside_tables"), 0);
 }

@@ -233,7 +233,7 @@ impl Tip {
 
         let (form, commands) = self.add_in_first_form(draft, case)?;
         let after = if form == Form::Parts { self.usage_after_parts(draft, before) } else { Usage::of(&self.state) };
-        let has_grown = after.data_bytes > before.data_bytes;
+        let has_grown = after.growing_bytes > before.growing_bytes;
         let is_full = case.checks_memory() && has_grown && after.memory_bytes > ceiling_bytes.max(before.memory_bytes);
         // The keys that an entry evicts depend on its index.
         let has_evicted = evicts && after.evicted_count > before.evicted_count;
@@ -275,10 +275,11 @@ impl Tip {
     /// An estimate of what the replicas use after the parts of a job.
     fn usage_after_parts(&self, draft: &Draft, before: Usage) -> Usage {
         let makes_room = self.state.writes_evict() && !self.state.eviction_policy().is_volatile();
-        let growth_bytes = if makes_room { 0 } else { draft.growth_bytes() };
+        let more_reserved_bytes = draft.state().reserved_bytes().saturating_sub(self.state.reserved_bytes());
+        let growth_bytes = if makes_room { 0 } else { draft.growth_bytes() + more_reserved_bytes };
         Usage {
             memory_bytes: before.memory_bytes + growth_bytes,
-            data_bytes: before.data_bytes + growth_bytes,
+            growing_bytes: before.growing_bytes + growth_bytes,
             ..before
         }
     }
@@ -334,7 +335,7 @@ impl Tip {
 #[derive(Clone, Copy)]
 struct Usage {
     memory_bytes: u64,
-    data_bytes: u64,
+    growing_bytes: u64,
     evicted_count: u64,
 }
 
@@ -342,7 +343,7 @@ impl Usage {
     fn of(state: &Store) -> Usage {
         Usage {
             memory_bytes: state.memory_bytes(),
-            data_bytes: state.data_bytes(),
+            growing_bytes: state.growing_bytes(),
             evicted_count: state.evicted_count(),
         }
     }

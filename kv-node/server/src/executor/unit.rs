@@ -47,12 +47,12 @@ enum Script {
 #[derive(Clone, Copy)]
 struct Sizes {
     memory_bytes: u64,
-    data_bytes: u64,
+    growing_bytes: u64,
 }
 
 impl Sizes {
     fn of(draft: &Draft) -> Sizes {
-        Sizes { memory_bytes: draft.state().memory_bytes(), data_bytes: draft.state().data_bytes() }
+        Sizes { memory_bytes: draft.state().memory_bytes(), growing_bytes: draft.state().growing_bytes() }
     }
 }
 
@@ -95,7 +95,7 @@ impl Unit {
             let most = &mut self.sizes_max;
             most.memory_bytes =
                 most.memory_bytes.saturating_add(after.memory_bytes.saturating_sub(before.memory_bytes));
-            most.data_bytes += after.data_bytes.saturating_sub(before.data_bytes);
+            most.growing_bytes += after.growing_bytes.saturating_sub(before.growing_bytes);
         }
     }
 
@@ -108,7 +108,7 @@ impl Unit {
     /// Returns the draft, or an error if the unit does not fit into the memory limit.
     pub(super) fn end(self) -> Result<Draft, Frame> {
         let sizes = Sizes::of(&self.draft);
-        if sizes.memory_bytes <= self.sizes_max.memory_bytes || sizes.data_bytes <= self.sizes_max.data_bytes {
+        if sizes.memory_bytes <= self.sizes_max.memory_bytes || sizes.growing_bytes <= self.sizes_max.growing_bytes {
             Ok(self.draft)
         } else {
             Err(reply_to_write(Outcome::OutOfMemory))

@@ -52,7 +52,7 @@ impl Indexes {
         loop {
             match progress {
                 Progress::Idle => sleep(IDLE_PAUSE).await,
-                Progress::Updated => sleep(BUSY_PAUSE).await,
+                Progress::Busy => sleep(BUSY_PAUSE).await,
                 Progress::Behind => {}
             }
             let has_work = |state: &ReadView| {

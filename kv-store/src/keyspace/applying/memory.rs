@@ -20,6 +20,7 @@
 use super::Applying;
 use crate::keyspace::eviction::{BUDGET_SINCE, ceiling_above};
 use crate::keyspace::store::Store;
+use crate::outcome::Outcome;
 use crate::storage::value::KEY_OVERHEAD_BYTES;
 
 /// What the memory limit means for one entry. The default is no limit.
@@ -60,6 +61,24 @@ impl Applying<'_> {
     pub(crate) fn exceeds_budget(&self) -> bool {
         let kept_bytes = self.shared_bytes.min(self.copied_bytes) as u64;
         self.limits.budget_bytes.is_some_and(|budget| self.store.memory_bytes() + kept_bytes > budget)
+    }
+
+    /// Runs an op that can move keys to where memory is reserved for them, although it adds no
+    /// data. It is undone if the limit has no room for that.
+    pub(crate) fn moving_keys(&mut self, run: impl FnOnce(&mut Self) -> Outcome) -> Outcome {
+        let reserved_bytes = self.store.reserved_bytes();
+        if reserved_bytes == 0 || self.limits.op_bytes.is_none() {
+            return run(self);
+        }
+        let savepoint = self.store.savepoint();
+        let changes = self.changes;
+        let outcome = run(self);
+        if self.store.reserved_bytes() <= reserved_bytes || self.may_grow_by(0) {
+            return outcome;
+        }
+        self.store.restore(savepoint);
+        self.changes = changes;
+        Outcome::OutOfMemory
     }
 
     /// The limit refuses any value for `key` that is larger than this.

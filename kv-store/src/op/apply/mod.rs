@@ -124,7 +124,7 @@ impl Applying<'_> {
             Op::DeleteRange { from, to } => self.delete_range(from, *to),
             Op::Clear => self.clear(),
             Op::ClearAll => self.clear_all(),
-            Op::SwapSpaces { a, b } => self.swap_spaces(*a, *b),
+            Op::SwapSpaces { a, b } => self.moving_keys(|entry| entry.swap_spaces(*a, *b)),
             Op::InSpace { space, op } => self.in_space(*space, |entry| entry.run(op)),
             Op::ChangeBits { key, steps } => self.change_bits(key, steps),
             Op::CombineBits { key, operator, sources } => self.combine_bits(key, *operator, sources),
@@ -141,9 +141,11 @@ impl Applying<'_> {
                 let deadline_ms = self.store.now_ms().saturating_add_signed(*after_ms);
                 self.set_expiry(key, (Some(deadline_ms), ExpirySource::Relative), *condition, *want_value)
             }
-            Op::Copy { from, to, if_absent, remove_source } => self.copy(from, (None, to), *if_absent, *remove_source),
+            Op::Copy { from, to, if_absent, remove_source } => {
+                self.moving_keys(|entry| entry.copy(from, (None, to), *if_absent, *remove_source))
+            }
             Op::CopyToSpace { from, space, to, if_absent, remove_source } => {
-                self.copy(from, (Some(*space), to), *if_absent, *remove_source)
+                self.moving_keys(|entry| entry.copy(from, (Some(*space), to), *if_absent, *remove_source))
             }
             Op::Get { key } => self.get(key),
             Op::GetElements { key } => self.get_elements(key),

@@ -62,7 +62,7 @@ impl Applying<'_> {
 
     /// Returns the outcome of each op, or that of a transaction that must be undone.
     fn run_within_limits(&mut self, ops: &[Op<'_>], failure: Failure) -> Result<Vec<Outcome>, Outcome> {
-        let data_bytes = self.store.data_bytes();
+        let growing_bytes = self.store.growing_bytes();
         let final_limit_bytes = match failure {
             Failure::Undo | Failure::GoOn => None,
             Failure::GoOnWithinLimits => std::mem::replace(&mut self.limits.op_bytes, self.limits.budget_bytes),
@@ -92,7 +92,7 @@ impl Applying<'_> {
             outcomes.push(outcome);
         }
         if final_limit_bytes
-            .is_some_and(|limit| self.store.memory_bytes() > limit && self.store.data_bytes() > data_bytes)
+            .is_some_and(|limit| self.store.memory_bytes() > limit && self.store.growing_bytes() > growing_bytes)
         {
             return Err(Outcome::OutOfMemory);
         }

@@ -7,12 +7,17 @@
 
 use std::cmp::Ordering;
 use std::ops::Range as Positions;
+use std::ptr;
 
 use triomphe::Arc;
 
 use super::leaf::Leaf;
 use super::{Node, Subtree, Tree};
 use crate::storage::value::StoredValueRef;
+
+/// After so many pairs that had to be compared byte by byte, a comparison reports one although it
+/// is equal. Its caller can then stop.
+const EQUAL_COUNT_MAX: usize = 1024;
 
 /// The stored keys of some ranges at one moment, including expired keys and fields. Unlike a view,
 /// it keeps no other keys in memory, and makes no writes to them copy anything.
@@ -94,8 +99,8 @@ impl Excerpt {
         self.pieces.iter().map(count).sum()
     }
 
-    /// The keys that differ in `after`, in order. A large value that the two do not share is among
-    /// them even if it is equal.
+    /// The keys that differ in `after`, in order. Equal values that the two do not share can be
+    /// among them: all large ones, and a few others.
     pub fn changes_to<'a>(&'a self, after: &'a Excerpt) -> impl Iterator<Item = ChangedKey<'a>> {
         Comparison { before: Unread::of(self), after: Unread::of(after) }
     }
@@ -224,10 +229,17 @@ impl<'a> Iterator for Comparison<'a> {
     type Item = ChangedKey<'a>;
 
     fn next(&mut self) -> Option<ChangedKey<'a>> {
+        let mut equal_count = 0;
         loop {
             self.reach_pairs();
             let (order, is_same) = match (self.before.pair(), self.after.pair()) {
-                (Some(before), Some(after)) if is_same(before, after) => (Ordering::Equal, true),
+                (Some((before, at)), Some((after, other_at))) if ptr::eq(before.record(at), after.record(other_at)) => {
+                    (Ordering::Equal, true)
+                }
+                (Some(before), Some(after)) if is_equal(before, after) => {
+                    equal_count += 1;
+                    (Ordering::Equal, equal_count < EQUAL_COUNT_MAX)
+                }
                 (Some((before, at)), Some((after, other_at))) => (before.key(at).cmp(after.key(other_at)), false),
                 (_, None) => (Ordering::Less, false),
                 (None, _) => (Ordering::Greater, false),
@@ -244,10 +256,8 @@ impl<'a> Iterator for Comparison<'a> {
 }
 
 /// Versions would not do: a fork gives its own writes the versions that other writes get later.
-fn is_same((before, at): (&Leaf, usize), (after, other_at): (&Leaf, usize)) -> bool {
-    let record = before.record(at);
-    let other = after.record(other_at);
-    std::ptr::eq(record, other) || record == other && !before.stored(at).1.has_body()
+fn is_equal((before, at): (&Leaf, usize), (after, other_at): (&Leaf, usize)) -> bool {
+    before.record(at) == after.record(other_at) && !before.stored(at).1.has_body()
 }
 
 #[cfg(test)]
@@ -312,6 +322,17 @@ mod tests {
     }
 
     #[test]
+    fn a_comparison_of_equal_trees_that_share_nothing_can_be_stopped() {
+        let stored = StoredValueRef::new(b"", Version::default(), Index::ZERO, None);
+        let [one, other] = [(); 2].map(|()| {
+            let mut tree = Tree::new(None);
+            (0..3000u32).for_each(|key| _ = tree.insert(&key.to_be_bytes(), stored));
+            tree.excerpt(b"", None)
+        });
+        assert_eq!([&one, &other].map(|after| one.changes_to(after).count()), [0, 2]);
+    }
+
+    #[test]
     fn a_comparison_opens_only_the_leaves_around_a_change() {
         let mut tree = Tree::new(None);
         let stored = StoredValueRef::new(b"", Version::default(), Index::ZERO, None);
@@ -324,7 +345,7 @@ mod tests {
         loop {
             comparison.reach_pairs();
             let [Some(one), Some(other)] = [comparison.before.pair(), comparison.after.pair()] else { break };
-            if is_same(one, other) {
+            if is_equal(one, other) {
                 comparison.before.take_pair();
             }
             comparison.after.take_pair();

@@ -1,4 +1,4 @@
-//! The `FT.*` commands on a divided shard, which answers for [all shards](crate::node::shards::search).
+//! The `FT.*` commands on a divided shard, which [asks all shards](crate::node::shards::search).
 //!
 //! Definitions are among what shards have in [common](crate::node::shards::common): the session
 //! takes the others' changes before `FT.CREATE` and `FT.DROPINDEX`, and spreads these afterwards.
@@ -6,12 +6,13 @@
 use kv_node_resp::Frame;
 use kv_node_search::{Parts, catalog as indexes};
 use kv_node_util::blocking::block;
-use kv_store::{Condition, Expiry, Op, Outcome, ReadView, Space};
+use kv_store::{Condition, Expiry, Failure as OnFailure, Op, Outcome, ReadView, Space, Version};
 
 use super::caller::{Caller, DELETES, READS};
 use super::{EXISTS, Finish};
 use crate::auth::users::Context;
 use crate::command::Action;
+use crate::node::clients::watched::{unchanged, version_of};
 use crate::node::replication::errors;
 use crate::node::shards::Shards;
 use crate::node::shards::calls::{Failure, Inquiry};
@@ -32,11 +33,11 @@ fn wait(answer: impl Future<Output = Result<Frame, Refusal>> + Send + 'static) -
     Action::wait(async move { Ok(answer.await.unwrap_or_else(|Refusal(reply)| reply)) })
 }
 
-/// `effect` says what has happened if some shard has not answered.
-fn refusal(failure: Failure, code: &str, effect: &str) -> Refusal {
+/// The reply if shards have not answered, and nothing was changed.
+fn refusal(failure: Failure, effect: &str) -> Refusal {
     Refusal(match failure {
         Failure::Refused(text) => Frame::error(text),
-        other => Frame::error(format!("{code} {other}; {effect}")),
+        other => Frame::error(format!("TRYAGAIN {other}; {effect}")),
     })
 }
 
@@ -54,9 +55,9 @@ impl Caller {
         Ok(state)
     }
 
-    /// Replicates an op on the definitions, under the caller's rules.
+    /// Replicates an op under the caller's rules.
     async fn submit(&self, op: Op<'_>) -> Result<Outcome, Refusal> {
-        let op = op.in_space(Space::SYSTEM).encode()?.into();
+        let op = op.encode()?.into();
         self.node.replication.submit(vec![op], self.rules.version).await.remove(0).map_err(Refusal)
     }
 
@@ -69,10 +70,10 @@ pub(super) fn ask(mut caller: Caller, inquiry: Inquiry, finish: impl Finish) -> 
     wait(async move {
         let (definition, limits) = {
             let state = caller.current().await?;
-            (caller.definition(&state, READS)?, caller.node.indexes.limits(&state))
+            (block(|| caller.definition(&state, READS))?, caller.node.indexes.limits(&state))
         };
         let answers = caller.shards().ask_all(inquiry, &definition, &caller.request[2..]).await;
-        let answers = answers.map_err(|failure| refusal(failure, "TRYAGAIN", "nothing was read"))?;
+        let answers = answers.map_err(|failure| refusal(failure, "nothing was read"))?;
         let parts = Parts::new(definition, limits, answers.into_iter().map(|answer| answer.part).collect());
         Ok(block(|| finish(&caller, &parts))?)
     })
@@ -87,14 +88,14 @@ pub(super) fn create(mut caller: Caller) -> Result<Action, CommandError> {
             if state.get_in(Space::SYSTEM, &key).is_some() {
                 return Err(CommandError::other(EXISTS).into());
             }
-            let definition = caller.new_definition()?;
-            let value = &indexes::encode(&state, &definition)?;
+            let definition = block(|| caller.new_definition())?;
+            let value = &block(|| indexes::encode(&state, &definition))?;
             drop(state);
             let room = caller.shards().ask_all(Inquiry::Room, &definition, &[]).await;
-            room.map_err(|failure| refusal(failure, "TRYAGAIN", "nothing was written"))?;
+            room.map_err(|failure| refusal(failure, "nothing was written"))?;
             let condition = Condition::IfAbsent;
             let put = Op::Put { key: &key, value, condition, deadline: Expiry::None, want_previous: false };
-            match caller.submit(put).await? {
+            match caller.submit(put.in_space(Space::SYSTEM)).await? {
                 Outcome::OtherRules | Outcome::NotDone => {}
                 outcome => return Ok(errors::reply_to_write(outcome)),
             }
@@ -106,21 +107,36 @@ pub(super) fn drop_index(mut caller: Caller, deletes_documents: bool) -> Result<
     caller.check_top_level()?;
     wait(async move {
         let key = indexes::key_of(caller.name());
-        let mut has_documents = deletes_documents;
-        loop {
-            let state = caller.current().await?;
-            let definition = caller.definition(&state, if deletes_documents { DELETES } else { READS })?;
-            drop(state);
-            if std::mem::take(&mut has_documents) {
-                let effect = "the index still exists, and some of its documents may be deleted: repeat the command";
-                let deleted = caller.shards().delete_documents(&definition).await;
-                deleted.map_err(|failure| refusal(failure, "ERR", effect))?;
-            }
-            match caller.submit(Op::Delete { keys: vec![&key] }).await? {
-                Outcome::OtherRules => {}
-                Outcome::Count(_) => return Ok(Frame::OK),
-                outcome => return Ok(errors::reply_to_write(outcome)),
-            }
+        let state = caller.current().await?;
+        let definition = block(|| caller.definition(&state, if deletes_documents { DELETES } else { READS }))?;
+        let version = version_of(&state, Space::SYSTEM, &key);
+        drop(state);
+        if !deletes_documents {
+            return remove(&mut caller, &key, version).await;
         }
+        // No error may make a client believe that nothing has happened.
+        let partly = |reason: &str| {
+            Frame::error(format!("ERR some documents may be deleted, and the index may still exist: {reason}"))
+        };
+        Ok(match caller.shards().delete_documents(&definition).await {
+            Ok(()) => remove(&mut caller, &key, version).await.unwrap_or_else(|_| partly("this shard has no leader")),
+            Err(failure) => partly(&failure.to_string()),
+        })
     })
+}
+
+/// Removes a definition, unless another client has dropped it meanwhile.
+async fn remove(caller: &mut Caller, key: &[u8], version: Version) -> Result<Frame, Refusal> {
+    loop {
+        let conditions = vec![unchanged(Space::SYSTEM, key, version)];
+        let then = vec![Op::Delete { keys: vec![key] }.in_space(Space::SYSTEM)];
+        match caller
+            .submit(Op::Transaction { conditions, then, otherwise: Vec::new(), failure: OnFailure::Undo })
+            .await?
+        {
+            Outcome::OtherRules => drop(caller.current().await?),
+            Outcome::Transaction { .. } => return Ok(Frame::OK),
+            outcome => return Err(Refusal(errors::reply_to_write(outcome))),
+        }
+    }
 }

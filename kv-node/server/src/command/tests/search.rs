@@ -78,6 +78,16 @@ fn an_index_that_does_not_fit_is_refused_and_evicts_nothing() {
 }
 
 #[test]
+fn at_the_memory_limit_no_key_moves_into_an_index() {
+    let full = ["SELECT 1", "MSET k:7 v k:8 v k:9 v", "SELECT 0", "CONFIG SET maxmemory 1"];
+    for request in ["RENAME other k:3", "SWAPDB 0 1", "EVAL return\tredis.call('RENAME','other','k:3') 0"] {
+        let refused = replies(&[&full[..], &[request, ALL]].concat());
+        assert!(refused.contains("OOM") && refused.ends_with(" *3 :2 k:1 k:2"), "{request}: {refused}");
+    }
+    assert!(replies(&[&full[..], &["RENAME k:1 j:1", ALL]].concat()).ends_with("+OK *2 :1 k:2"));
+}
+
+#[test]
 fn every_command_needs_permission_for_all_keys_of_the_index() {
     let as_user = |rules: &str, request: &str| {
         let user = format!("ACL SETUSER u on nopass {rules}");

@@ -11,11 +11,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
+use futures::future::join_all;
 use futures::stream::FuturesUnordered;
-use kv_node_search::{Definition, Index as SearchIndex, Question, SearchError, catalog};
-use kv_store::{Failure as OnFailure, Index, Op, Outcome, ReadView, Slots, Space, Version};
+use kv_node_search::{Definition, Index as SearchIndex, Limits, Question, SearchError, TOO_LARGE, catalog};
+use kv_store::{Failure as OnFailure, Index, Op, Outcome, Slots, Space, Version};
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::calls::{Answer, Failure, Inquiry, Message, Reply, Request};
 use super::directory::registered;
@@ -26,7 +27,7 @@ use crate::node::clients::watched::unchanged;
 /// The pause before a node asks again. It doubles up to the second one.
 const RETRY_PAUSE: Duration = Duration::from_millis(5);
 const RETRY_PAUSE_MAX: Duration = Duration::from_millis(200);
-/// A request gets so many rounds, however long each takes.
+/// A request gets so many rounds, unless they take longer than any search may.
 const ROUNDS_COUNT_MIN: usize = 3;
 /// How often a node that waits for an answer looks whether it still hears from that shard.
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
@@ -62,7 +63,9 @@ impl Shards {
         definition: &Definition,
         words: &[Bytes],
     ) -> Result<Vec<Covered>, Failure> {
-        self.cover(definition.slots(), &Call { inquiry, definition, words }).await
+        // Every shard reserves some memory for an index, even without documents.
+        let slots = if inquiry == Inquiry::Room { Slots::all() } else { definition.slots() };
+        self.cover(slots, &Call { inquiry, definition, words }).await
     }
 
     /// Deletes the documents of an index in all shards, but for those that are written meanwhile.
@@ -71,21 +74,32 @@ impl Shards {
         let started = Instant::now();
         let mut left = definition.slots();
         for round in 1.. {
-            let mut failure = None;
-            for found in self.cover(left.clone(), &Call { inquiry: Inquiry::Position, definition, words: &[] }).await? {
-                let call = Call { inquiry: Inquiry::Delete { until: found.applied }, definition, words: &[] };
-                match self.ask(found.shard, &found.slots, &call).await {
-                    Ok(deleted) => left = &left - &deleted.slots,
-                    Err(refusal @ Failure::Refused(_)) => return Err(refusal),
-                    Err(other) => failure = Some(other),
-                }
+            let positions =
+                self.cover(left.clone(), &Call { inquiry: Inquiry::Position, definition, words: &[] }).await?;
+            for deleted in join_all(positions.iter().map(|position| self.delete_until(position, definition))).await {
+                left = &left - &deleted?;
             }
             if left.is_empty() {
                 break;
             }
-            pause(round, started, &left, failure).await?;
+            self.pause(round, started, &left, None).await?;
         }
         Ok(())
+    }
+
+    /// Returns the slots in which a shard has deleted the documents. The others have left it.
+    async fn delete_until(&self, position: &Covered, definition: &Definition) -> Result<Slots, Failure> {
+        let started = Instant::now();
+        let call = Call { inquiry: Inquiry::Delete { until: position.applied }, definition, words: &[] };
+        let mut round = 0;
+        loop {
+            round += 1;
+            match self.ask(position.shard, &position.slots, &call).await {
+                Ok(deleted) => return Ok(deleted.slots),
+                Err(refusal @ Failure::Refused(_)) => return Err(refusal),
+                Err(failure) => self.pause(round, started, &position.slots, Some(failure)).await?,
+            }
+        }
     }
 
     async fn cover(&self, mut left: Slots, call: &Call<'_>) -> Result<Vec<Covered>, Failure> {
@@ -107,6 +121,9 @@ impl Shards {
                     Ok(answer) if !answer.slots.is_empty() && (&answer.slots - &left).is_empty() => {
                         left = &left - &answer.slots;
                         answers.push(answer);
+                        if answers.iter().map(|answer| answer.part.len()).sum::<usize>() > self.limits().bytes_max {
+                            return Err(Failure::Refused(TOO_LARGE.to_string()));
+                        }
                     }
                     Ok(_) => {}
                     Err(refusal @ Failure::Refused(_)) => return Err(refusal),
@@ -116,7 +133,7 @@ impl Shards {
             if left.is_empty() {
                 break;
             }
-            pause(round, started, &left, failure).await?;
+            self.pause(round, started, &left, failure).await?;
         }
         Ok(answers)
     }
@@ -126,10 +143,10 @@ impl Shards {
         let head = Request::Search { inquiry, slots: slots.clone(), definition_count: definition.words().len() };
         let items = [std::slice::from_ref(definition.name()), definition.words(), words].concat();
         let request = Message { head, items };
+        let time_max = self.limits().time_max + PAUSE_MAX;
         let reply = if shard == self.options.shard {
-            self.answer_search(request).await
+            timeout(time_max, self.answer_search(request)).await.unwrap_or_else(|late| Err(Failure::interrupted(late)))
         } else {
-            let time_max = self.indexes.limits(&self.local()).time_max + PAUSE_MAX;
             tokio::select! {
                 reply = self.host().call(shard, request, time_max) => reply,
                 () = self.silence_of(shard) => Err(Failure::interrupted("it has no leader, or cannot be reached")),
@@ -145,6 +162,27 @@ impl Shards {
         }
     }
 
+    fn limits(&self) -> Limits {
+        self.replication.backend.with_state(|state| self.indexes.limits(state))
+    }
+
+    /// Waits before the next round. Fails if the request has taken too long.
+    async fn pause(
+        &self,
+        round: usize,
+        started: Instant,
+        left: &Slots,
+        failure: Option<Failure>,
+    ) -> Result<(), Failure> {
+        let time_max = if round < ROUNDS_COUNT_MIN { self.limits().time_max } else { PAUSE_MAX };
+        if started.elapsed() > time_max {
+            let reason = failure.map(|failure| format!(" ({failure})")).unwrap_or_default();
+            return Err(Failure::Busy(format!("no shard has answered for {} of the slots{reason}", left.len())));
+        }
+        sleep(RETRY_PAUSE.saturating_mul(1 << round.min(8)).min(RETRY_PAUSE_MAX)).await;
+        Ok(())
+    }
+
     async fn silence_of(&self, shard: u64) {
         sleep(LOOK_INTERVAL).await;
         while self.hears_from(shard) {
@@ -158,8 +196,12 @@ impl Shards {
         if items.len() <= definition_count {
             return Err(Failure::malformed());
         }
-        let turn = Arc::clone(&self.searches).acquire_owned().await.expect("it is never closed");
-        let (state, applied) = self.current_with_time().await?;
+        let applied = self.catch_up_with_time().await?;
+        let turn = match inquiry {
+            Inquiry::Room | Inquiry::Position => None,
+            _ => Arc::clone(&self.searches).acquire_owned().await.ok(),
+        };
+        let state = self.local();
         let own = self.host().live_in(&state)?;
         if !self.has_checked_in() {
             return Err(starting());
@@ -178,7 +220,12 @@ impl Shards {
             if inquiry == Inquiry::Room {
                 catalog::encode(&state, &definition)?;
             }
-            answer(&indexes.open(&state, definition, indexes.limits(&state)).in_slots(&served), inquiry, words)
+            let mut limits = indexes.limits(&state);
+            // `FT.DROPINDEX` has no `TIMEOUT`.
+            if matches!(inquiry, Inquiry::Delete { .. }) {
+                limits.time_default = limits.time_max;
+            }
+            answer(&indexes.open(&state, definition, limits).in_slots(&served), inquiry, words)
         });
         let items = match work.await.map_err(Failure::interrupted)? {
             Ok(Work::Part(part)) => vec![part],
@@ -188,19 +235,17 @@ impl Shards {
         Ok(Message { head: Answer::Searched { slots, applied: applied.get() }, items })
     }
 
-    /// A state with every confirmed write, in which what has expired by now is absent. The entry
-    /// is not before the last of those writes, and not after the state.
-    async fn current_with_time(&self) -> Result<(ReadView, Index), Failure> {
+    /// Waits until this node has every confirmed write, and what has expired by now is absent.
+    /// Returns an entry that it has applied, and that is not before the last of those writes.
+    async fn catch_up_with_time(&self) -> Result<Index, Failure> {
         let backend = &self.replication.backend;
         let applied = backend.barrier().await.map_err(Failure::interrupted)?;
         let now_ms = backend.clock_ms();
-        let state = self.local();
-        if backend.next_deadline_ms().is_none_or(|deadline_ms| deadline_ms > now_ms) || state.clock_ms() >= now_ms {
-            return Ok((self.local(), applied));
+        let (clock_ms, rules) = backend.with_state(|state| (state.clock_ms(), state.rules()));
+        if clock_ms < now_ms && backend.next_deadline_ms().is_some_and(|deadline_ms| deadline_ms <= now_ms) {
+            self.replication.advance_clock(rules).await.map_err(|_| Failure::interrupted("it has no leader"))?;
         }
-        let advanced = self.replication.advance_clock(state.rules()).await;
-        advanced.map_err(|_| Failure::interrupted("it has no leader"))?;
-        Ok((self.local(), applied))
+        Ok(applied)
     }
 
     /// Deletes the documents that still have these versions, unless slots have moved.
@@ -247,14 +292,4 @@ fn answer(index: &SearchIndex, inquiry: Inquiry, words: &[Bytes]) -> Result<Work
     };
     let part = index.part(question, words)?;
     if part.len() > PART_BYTES_MAX { Err(SearchError::Limit(PART_TOO_LARGE)) } else { Ok(Work::Part(part)) }
-}
-
-/// Waits before the next round. Fails if the request has taken too long.
-async fn pause(round: usize, started: Instant, left: &Slots, failure: Option<Failure>) -> Result<(), Failure> {
-    if round >= ROUNDS_COUNT_MIN && started.elapsed() > PAUSE_MAX {
-        let reason = failure.map(|failure| format!(" ({failure})")).unwrap_or_default();
-        return Err(Failure::Busy(format!("no shard has answered for {} of the slots{reason}", left.len())));
-    }
-    sleep(RETRY_PAUSE.saturating_mul(1 << round.min(8)).min(RETRY_PAUSE_MAX)).await;
-    Ok(())
 }

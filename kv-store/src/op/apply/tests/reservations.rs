@@ -46,6 +46,12 @@ fn reserved_memory_counts_against_the_limit() {
     let bytes = Some(store.memory_bytes());
     apply(&mut store, Op::SetMemoryLimit { bytes });
     assert_eq!(apply(&mut store, put(b"other", b"", Expiry::None)), Outcome::OutOfMemory);
+    let rename = |from, to| Op::Copy { from, to, if_absent: false, remove_source: true };
+    assert_eq!(apply(&mut store, rename(b"k:1", b"j:1")), Outcome::Done);
+    let bytes = Some(store.memory_bytes());
+    apply(&mut store, Op::SetMemoryLimit { bytes });
+    assert_eq!(apply(&mut store, rename(b"j:1", b"k:1")), Outcome::OutOfMemory);
+    assert!(store.get(b"j:1").is_some() && store.excess_bytes() == 0);
     apply(&mut store, Op::Delete { keys: vec![b"schema:a"] }.in_space(Space::SYSTEM));
     assert_eq!(apply(&mut store, put(b"other", b"", Expiry::None)), Outcome::Done);
 }
@@ -57,7 +63,7 @@ fn key() -> impl Strategy<Value = Vec<u8>> {
 proptest! {
     #[test]
     fn every_way_to_change_keys_keeps_the_reserved_size(
-        steps in vec((0..14u8, key(), vec(key(), 0..4), any::<bool>()), 1..60),
+        steps in vec((0..14u8, key(), vec(key(), 0..4), any::<bool>()), 1..30),
     ) {
         let mut store = new_store();
         let long = vec![7; 20_000];

@@ -1,4 +1,4 @@
-//! What all shards have in common: users, functions, settings and the definitions of search indexes.
+//! What all shards have in common: users, functions, settings and search indexes.
 //!
 //! A client changes these [`items`] on any shard. Its node first takes the items of all other
 //! shards ([`catch_up`]). Then it makes the change, stamps it above all that it knows, and sends
