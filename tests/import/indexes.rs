@@ -178,7 +178,9 @@ fn assert_defined(node: &mut Connection, name: &str, definition: &str) {
     assert!(!node.ask(&format!("FT.CREATE twin {definition}")).is_error());
     let [found, expected] = [name, "twin"].map(|name| node.ask(&format!("FT.INFO {name}")));
     node.ask("FT.DROPINDEX twin");
-    assert_eq!(found.items().get(2..), Some(&expected.items()[2..]), "{name}");
+    // The last two figures say how far the node has got with the tables.
+    let same = 2..expected.items().len() - 4;
+    assert_eq!(found.items().get(same.clone()), Some(&expected.items()[same]), "{name}");
 }
 
 fn run(node: &mut Connection, requests: &str) {

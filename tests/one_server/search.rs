@@ -17,13 +17,17 @@ fn a_search_sees_every_confirmed_write_through_a_failover_and_a_restore() {
     let alive = [leader % 3 + 1, (leader + 1) % 3 + 1];
     let [writer, reader] = &mut alive.map(|id| connect(&cluster, id));
     assert_eq!(last(writer, "FT.CREATE i ON JSON PREFIX 1 k SCHEMA $.g AS g TAG"), "+OK");
+    let mut cursor = None;
     for count in 1..=40 {
         assert_eq!(last(writer, &format!(r#"JSON.SET k{count} $ {{"g":"x"}}"#)), "+OK");
         if count == 20 {
+            cursor = reader.ask("FT.AGGREGATE i * LOAD 1 __key WITHCURSOR COUNT 19").items()[1].integer();
             cluster.kill(leader);
         }
         assert_eq!(last(reader, COUNT), format!("*[:{count}]"));
     }
+    let rest = last(reader, &format!("FT.CURSOR READ i {}", cursor.expect("an id")));
+    assert_eq!(rest, r#"*[*[:20, *[$"__key", $"k9"]], :0]"#);
     assert_eq!(
         last(writer, "DEL k1; MULTI; JSON.SET k2 $.g \"y\"; FT.SEARCH i @g:{x} LIMIT 0 0; EXEC"),
         "*[+OK, *[:38]]"

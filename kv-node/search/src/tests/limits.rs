@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 
-use super::Bench;
+use super::{Bench, LIMITS};
+use crate::Limits;
 use crate::testing::exercise;
 
 fn many() -> Bench {
@@ -31,6 +32,26 @@ fn the_memory_of_a_search_follows_its_page() {
     assert_eq!(bench.search("* SORTBY t LIMIT 0 2 NOCONTENT"), "[2000 k0 k1]");
     assert!(bench.search("* LIMIT 0 2000").contains("exceeds the memory limit"));
     assert!(bench.aggregate("* LOAD *").contains("exceeds the memory limit"));
+}
+
+/// With no time at all, a request fails as soon as it has counted enough work to look at the clock.
+#[test]
+fn work_that_does_not_follow_the_number_of_documents_counts_too() {
+    let items = vec!["[]"; 5000].join(",");
+    let tags = ",".repeat(2000);
+    let mut bench = Bench::new("ON JSON SCHEMA $.n AS n NUMERIC $.g AS g TAG SEPARATOR , INDEXEMPTY", &[]);
+    bench.put(&format!(r#"k {{"g":"{tags}","items":[{items}]}}"#));
+    bench.limits.time_default = Duration::ZERO;
+    assert_eq!(bench.search("* NOCONTENT"), "[1 k]");
+    for request in [
+        format!("'@n:[$x $x]' PARAMS 2 x {}1", "0".repeat(20_000)),
+        format!("@g:{{{}}} NOCONTENT", ["x*"; 20].join("|")),
+        "* RETURN 1 $..absent".to_owned(),
+    ] {
+        assert!(bench.search(&request).starts_with("ERR Timeout"), "{}", &request[..20]);
+    }
+    bench.limits = Limits { bytes_max: 64 << 10, ..LIMITS };
+    assert!(bench.search(&format!("* RETURN 1 ${}", ".a".repeat(1000))).contains("exceeds the memory limit"));
 }
 
 #[test]

@@ -49,7 +49,7 @@ fn a_search_sees_the_writes_before_it_and_none_after_it() {
 #[test]
 fn a_limit_discards_the_index_of_its_transaction() {
     let discarded =
-        replies(&["CONFIG SET maxmemory 1", "MULTI", "FT.DROPINDEX i", "SETRANGE large 999 x", "EXEC", "FT._LIST"]);
+        replies(&["CONFIG SET maxmemory 1", "MULTI", "FT.DROPINDEX i", "SETRANGE large 99999 x", "EXEC", "FT._LIST"]);
     assert!(discarded.contains("OOM") && discarded.ends_with(" *1 i"), "{discarded}");
     assert_eq!(replies(&["CONFIG SET maxmemory 1", "FT.SEARCH i * LIMIT 0 0", "FT.DROPINDEX i DD"]), "+OK *1 :2 +OK");
 }
