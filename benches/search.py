@@ -95,7 +95,8 @@ class Node:
         while self.figure("docs_outside_tables") > 0:
             if time.perf_counter() - started > 600:
                 raise SystemExit("the tables do not get all documents")
-            time.sleep(0.1)
+            # Each look reads the documents that are outside.
+            time.sleep(max(0.1, (time.perf_counter() - started) / 20))
         seconds = time.perf_counter() - started
         real, reserved = (self.memory_bytes() - before_bytes) / 1e6, self.figure("memory_reserved") / 1e6
         print(f"| {count:,} {name} | {seconds:.1f} | {count / seconds:,.0f} | {reserved:,.0f} | {real:,.0f} |", flush=True)

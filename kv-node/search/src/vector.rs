@@ -5,7 +5,12 @@
 
 use std::ops::{Add, Mul, Range, Sub};
 
+use prefetch_index::prefetch_index;
+
 const LANES_COUNT: usize = 16;
+/// A sum asks for the memory so far ahead of its second vector, which mostly has the next row of a
+/// table there. The processor's own prefetching stops at each page.
+const PREFETCH_BYTES: usize = 2048;
 
 /// How a number of a vector is encoded, always little-endian.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -206,6 +211,7 @@ fn sum<T: Float>(a: &[T], b: &[T], term: impl Fn(T, T) -> T) -> f64 {
     let (b_blocks, b_rest) = b.as_chunks::<LANES_COUNT>();
     let mut lanes = [T::default(); LANES_COUNT];
     for (a, b) in a_blocks.iter().zip(b_blocks) {
+        prefetch_index(b, PREFETCH_BYTES / size_of::<T>());
         for at in 0..LANES_COUNT {
             lanes[at] = lanes[at] + term(a[at], b[at]);
         }

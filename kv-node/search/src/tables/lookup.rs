@@ -67,8 +67,9 @@ impl<'a> Lookup<'a> {
         let mut add_unknown = |key: Key| budget.hold(KEY_BYTES + key.len()).map(|()| unknown.push(key));
         // Beyond that, a scan is cheaper, and holds up no step of the indexer.
         let changes_count_max = directory.count() + 64;
+        let new_count = excerpt.count().saturating_sub(tables.excerpt.count()) as usize;
         for (count, change) in tables.excerpt.changes_to(excerpt).enumerate() {
-            if count > changes_count_max {
+            if count.max(new_count) > changes_count_max {
                 return Err(TOO_LARGE);
             }
             budget.spend(1024)?;

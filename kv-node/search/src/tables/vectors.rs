@@ -15,8 +15,8 @@ const LOOKUP_ROWS_COUNT: u64 = 16;
 /// A document has a row for each of its vectors. The rows have no gaps.
 pub(super) struct Vectors {
     shape: Shape,
-    /// A power of two, so that a block has no spare capacity when it is full.
-    block_rows_count: usize,
+    /// A block has 2 to this power of rows, so that it has no spare capacity when it is full.
+    block_rows_log: u32,
     blocks: Vec<Vector>,
     rows: Vec<Row>,
     /// Each document, with the number of a row in the place of an id.
@@ -33,13 +33,13 @@ struct Row {
 
 impl Vectors {
     pub(super) fn new(shape: Shape) -> Vectors {
-        let block_rows_count = 1 << (BLOCK_BYTES_MAX / shape.decoded_bytes()).max(1).ilog2();
+        let block_rows_log = (BLOCK_BYTES_MAX / shape.decoded_bytes()).max(1).ilog2();
         let rows_by_id = Ordered::default();
-        Vectors { shape, block_rows_count, blocks: Vec::new(), rows: Vec::new(), rows_by_id, extra_count: 0 }
+        Vectors { shape, block_rows_log, blocks: Vec::new(), rows: Vec::new(), rows_by_id, extra_count: 0 }
     }
 
     pub(super) fn add(&mut self, vector: &Vector, id: Id) {
-        if self.rows.len().is_multiple_of(self.block_rows_count) {
+        if self.place(self.rows.len()).1 == 0 {
             self.blocks.push(self.shape.empty());
         }
         self.blocks.last_mut().expect("a block has room").append(vector.numbers());
@@ -55,14 +55,14 @@ impl Vectors {
         self.extra_count -= usize::from(self.has(id));
         let last = self.blocks.last_mut().expect("there is a row").split_off_last(self.shape.dimensions_count);
         self.rows.swap_remove(at);
-        if self.rows.len().is_multiple_of(self.block_rows_count) {
+        if self.place(self.rows.len()).1 == 0 {
             self.blocks.pop();
         }
         if let Some(moved) = self.rows.get(at) {
             self.rows_by_id.edit(Edit::Remove, moved.id, self.rows.len() as u32);
             self.rows_by_id.edit(Edit::Add, moved.id, at as u32);
-            let start = at % self.block_rows_count * self.shape.dimensions_count;
-            self.blocks[at / self.block_rows_count].overwrite(start, last.numbers());
+            let (block, start) = self.place(at);
+            self.blocks[block].overwrite(start, last.numbers());
         }
     }
 
@@ -74,9 +74,15 @@ impl Vectors {
         self.rows_by_id.range(id..=id).map(|(_, at)| at as usize)
     }
 
+    /// The block of a row, and where its numbers begin there.
+    fn place(&self, at: usize) -> (usize, usize) {
+        let block = at >> self.block_rows_log;
+        (block, (at - (block << self.block_rows_log)) * self.shape.dimensions_count)
+    }
+
     fn numbers(&self, at: usize) -> Numbers<'_> {
-        let start = at % self.block_rows_count * self.shape.dimensions_count;
-        self.blocks[at / self.block_rows_count].numbers().part(start..start + self.shape.dimensions_count)
+        let (block, start) = self.place(at);
+        self.blocks[block].numbers().part(start..start + self.shape.dimensions_count)
     }
 
     /// Those of these documents that have a vector, each with the distance of its nearest one.
@@ -109,7 +115,7 @@ impl Vectors {
     }
 
     pub(super) fn size_bytes(&self) -> usize {
-        let full_bytes = self.blocks.len().saturating_sub(1) * self.block_rows_count * self.shape.decoded_bytes();
+        let full_bytes = (self.blocks.len().saturating_sub(1) << self.block_rows_log) * self.shape.decoded_bytes();
         let lists_bytes = self.blocks.capacity() * size_of::<Vector>() + self.rows.capacity() * size_of::<Row>();
         full_bytes + self.blocks.last().map_or(0, Vector::capacity_bytes) + lists_bytes + self.rows_by_id.size_bytes()
     }
