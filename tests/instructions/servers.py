@@ -192,9 +192,10 @@ def main() -> int:
     with contextlib.ExitStack() as stack:
         cluster = Cluster(args.program, stack)
         cluster.load(FILL)
-        if any(name.startswith("json-") for name in names):
-            cluster.store_documents()
+        first_json = next((name for name in names if name.startswith("json-")), None)
         for name in names:
+            if name == first_json:
+                cluster.store_documents()
             row = ROWS[name]
             cluster.load(row)  # It creates the keys.
             for _ in range(ATTEMPTS_COUNT):
