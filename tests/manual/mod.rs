@@ -81,6 +81,8 @@ fn run_a_cluster(backup: &mut Page, site: &Site, password: &mut String) -> Value
     let printed = one.run(&configuration.next("Flags, environment variables and the configuration file"));
     assert!(printed.contains("password-file = "), "{printed}");
     wait_until_ready(&mut one, 1);
+    let printed = one.run(&configuration.next("Connect with a node's file"));
+    assert!(printed.contains("leader"), "{printed}");
     let findings = one.run(&setup.next("Check a machine"));
     assert!(findings.contains("this node is running (pid ") && !findings.contains("PROBLEM"), "{findings}");
 
