@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 # How many times slower than usual a probe may be, and what share of one core other programs may use.
 CPU_FACTOR_MAX = 1.5
-DISK_FACTOR_MAX = 2
+DISK_FACTOR_MAX = 3
 OTHERS_CORES_MAX = 0.15
 FIRST_PROBES_COUNT = 9
 PAUSE_SECONDS = 1

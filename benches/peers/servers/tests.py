@@ -68,7 +68,7 @@ class Rounds(unittest.TestCase):
         self.assertEqual("".join(self.machine.turns), "abbaabbaab")
 
     def test_each_kind_of_disturbance_repeats_the_whole_round_in_its_order(self):
-        for trouble, reason in ({"cpu": 2}, "the CPU took 2.0"), ({"disk": 3}, "a sync took 3.0"), ({"others": 1}, "used 50%"):
+        for trouble, reason in ({"cpu": 2}, "the CPU took 2.0"), ({"disk": 4}, "a sync took 4.0"), ({"others": 1}, "used 50%"):
             with self.subTest(reason):
                 self.assertEqual(self.measure(during(30, 32, **trouble)), QUIET)
                 self.assertEqual("".join(self.machine.turns[10:]), "ba")
@@ -76,21 +76,21 @@ class Rounds(unittest.TestCase):
                 self.assertIn(reason, self.lines[0])
 
     def test_small_variations_are_accepted(self):
-        self.measure(during(30, 32, cpu=1.2, disk=1.5, others=0.1))
+        self.measure(during(30, 32, cpu=1.2, disk=2.5, others=0.1))
         self.assertEqual(self.control.repeated_count, 0)
 
     def test_a_slow_start_is_found_afterwards(self):
-        machine = FakeMachine(during(0, 15, disk=3))
+        machine = FakeMachine(during(0, 15, disk=4))
         results = Control(machine, 300, lambda _: None).measure({"row": {name: machine.turn(name) for name in "ab"}}, 9)
         self.assertEqual(results["row"], 9 * [{"a": "quiet", "b": "quiet"}])
 
     def test_a_repetition_waits_for_the_end_of_the_disturbance(self):
-        self.assertEqual(self.measure(during(90, 250, disk=3)), QUIET)
+        self.assertEqual(self.measure(during(90, 250, disk=4)), QUIET)
         self.assertEqual(self.control.repeated_count, 1)
 
     def test_a_lasting_disturbance_fails_in_bounded_time_and_never_becomes_usual(self):
-        with self.assertRaisesRegex(NeverQuiet, "a sync took 3.0"):
-            self.measure(during(90, math.inf, disk=3))
+        with self.assertRaisesRegex(NeverQuiet, "a sync took 4.0"):
+            self.measure(during(90, math.inf, disk=4))
         self.assertEqual(self.machine.time, 100 + 300)
 
     def test_a_busy_machine_fails_before_the_first_turn(self):
@@ -110,7 +110,7 @@ class Rounds(unittest.TestCase):
         self.assertLess(machine.time, 10 + 60 + 11)
 
     def test_without_the_control_the_summary_says_so(self):
-        self.assertNotEqual(self.measure(during(30, 32, disk=3), is_strict=False), QUIET)
+        self.assertNotEqual(self.measure(during(30, 32, disk=4), is_strict=False), QUIET)
         self.assertIn("was off", self.control.summary())
 
 
