@@ -4,7 +4,7 @@
 //! takes the others' changes before `FT.CREATE` and `FT.DROPINDEX`, and spreads these afterwards.
 
 use kv_node_resp::Frame;
-use kv_node_search::{Parts, catalog as indexes};
+use kv_node_search::{Definition, Parts, catalog as indexes};
 use kv_node_util::blocking::block;
 use kv_store::{Condition, Expiry, Failure as OnFailure, Op, Outcome, ReadView, Space, Version};
 
@@ -112,21 +112,24 @@ pub(super) fn drop_index(mut caller: Caller, deletes_documents: bool) -> Result<
         let version = version_of(&state, Space::SYSTEM, &key);
         drop(state);
         if !deletes_documents {
-            return remove(&mut caller, &key, version).await;
+            return remove(&mut caller, &definition, version).await;
         }
         // No error may make a client believe that nothing has happened.
         let partly = |reason: &str| {
             Frame::error(format!("ERR some documents may be deleted, and the index may still exist: {reason}"))
         };
         Ok(match caller.shards().delete_documents(&definition).await {
-            Ok(()) => remove(&mut caller, &key, version).await.unwrap_or_else(|_| partly("this shard has no leader")),
+            Ok(()) => {
+                remove(&mut caller, &definition, version).await.unwrap_or_else(|_| partly("it could not be dropped"))
+            }
             Err(failure) => partly(&failure.to_string()),
         })
     })
 }
 
 /// Removes a definition, unless another client has dropped it meanwhile.
-async fn remove(caller: &mut Caller, key: &[u8], version: Version) -> Result<Frame, Refusal> {
+async fn remove(caller: &mut Caller, definition: &Definition, version: Version) -> Result<Frame, Refusal> {
+    let key = &indexes::key_of(definition.name());
     loop {
         let conditions = vec![unchanged(Space::SYSTEM, key, version)];
         let then = vec![Op::Delete { keys: vec![key] }.in_space(Space::SYSTEM)];
@@ -134,7 +137,10 @@ async fn remove(caller: &mut Caller, key: &[u8], version: Version) -> Result<Fra
             .submit(Op::Transaction { conditions, then, otherwise: Vec::new(), failure: OnFailure::Undo })
             .await?
         {
-            Outcome::OtherRules => drop(caller.current().await?),
+            Outcome::OtherRules => {
+                caller.current().await?;
+                caller.check(definition.prefixes(), READS)?;
+            }
             Outcome::Transaction { .. } => return Ok(Frame::OK),
             outcome => return Err(Refusal(errors::reply_to_write(outcome))),
         }
