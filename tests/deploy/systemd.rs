@@ -129,6 +129,14 @@ fn the_unit_gives_a_node_time_and_files() {
     assert!(files > kv_node::CLIENTS_COUNT_MAX + 1000, "fewer clients could connect than by default");
 }
 
+#[test]
+fn the_unit_lets_a_node_write_where_the_example_does() {
+    let unit = Unit(read("systemd/kv-node.service"));
+    let example = read("../docs/kv-node.toml");
+    assert!(example.contains(&format!("dir = \"/var/lib/{}\"", unit.get("StateDirectory"))));
+    assert!(example.contains(&format!("unix-socket = \"/run/{}/", unit.get("RuntimeDirectory"))));
+}
+
 /// `systemd-analyze` knows every setting of the unit, and each has a valid value.
 #[test]
 fn systemd_accepts_the_unit() {
