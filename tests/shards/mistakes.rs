@@ -46,10 +46,12 @@ impl Sharded {
 fn a_shard_that_comes_back_empty_serves_nothing_until_its_keys_return_or_are_given_up() {
     let mut cluster = Sharded::start(&[1, 1]);
     assert_eq!([cluster.ask(1, 0, "SET a kept"), cluster.ask(0, 0, "ACL SETUSER ada on nopass")], ["+OK"; 2]);
+    assert_eq!(cluster.ask(0, 0, "FT.CREATE i SCHEMA n NUMERIC"), "+OK");
     let data = cluster.take_data(1);
     cluster.run(1, 0);
     cluster.expect_fault(0, "shard 2 has come back empty");
-    for request in ["GET a", "SETNX a again", "DBSIZE", "SCAN 0"] {
+    let of_indexes = ["FT.SEARCH i *", "FT.AGGREGATE i *", "FT.INFO i", "FT._LIST"];
+    for request in [["GET a", "SETNX a again", "DBSIZE", "SCAN 0"], of_indexes].concat() {
         assert!(cluster.ask(1, 0, request).starts_with("-CLUSTERDOWN"), "{request}");
     }
     assert!(cluster.ask(1, 0, "AUTH ada any").starts_with("-WRONGPASS"));
@@ -66,6 +68,7 @@ fn a_shard_that_comes_back_empty_serves_nothing_until_its_keys_return_or_are_giv
     cluster.expect_fault(0, "shard 2 has come back empty");
     assert!(cluster.command("shard assign 8192-16383 --to 2").contains("its keys are given up"));
     assert_eq!([cluster.ask(1, 0, "EXISTS a"), cluster.ask(1, 0, "AUTH ada any")], [":0", "+OK"]);
+    cluster.expect_soon(1, 0, "FT.INFO i", "num_docs");
     cluster.expect_order();
 }
 

@@ -31,6 +31,8 @@ pub(crate) const MOVING: &str = "TRYAGAIN the slot is being moved; nothing was w
 /// The commands that read or delete all keys, and so would pass lost ones off as absent.
 const OF_ALL_KEYS: [&str; 9] =
     ["dbsize", "keys", "scan", "randomkey", "flushall", "flushdb", "sync", "psync", "kv.watch"];
+/// The commands that would do the same with the definitions of search indexes.
+const OF_INDEXES: [&str; 4] = ["ft.search", "ft.aggregate", "ft.info", "ft._list"];
 
 /// Refuses a request that this node must not run. It does nothing in an unsharded cluster.
 pub(super) fn check(client: &mut Client, command: &Spec, request: &[Bytes]) -> Result<(), CommandError> {
@@ -162,6 +164,7 @@ fn check_keyless(client: &Client, command: &Spec) -> Result<(), CommandError> {
         || client.rules.ownership.as_ref().is_none_or(|own| own.incoming.is_some() || own.paused().is_some());
     let keeps_keys = || client.rules.ownership.as_ref().is_some_and(|own| !own.withheld.is_empty());
     let outside = || client.rules.ownership.as_ref().and_then(|own| own.confirmed_stage().advice());
+    let may_have_lost_data = || !client.rules.has_served && !is_not_added(&client.rules);
     match command.name {
         // The change would spread if the shard is added later.
         name if common::COMMANDS.contains(&name)
@@ -169,7 +172,7 @@ fn check_keyless(client: &Client, command: &Spec) -> Result<(), CommandError> {
         {
             Err(CommandError::other(format!("ERR this shard {advice}; nothing was changed")))
         }
-        name if !client.rules.has_served && OF_ALL_KEYS.contains(&name) && !is_not_added(&client.rules) => {
+        name if may_have_lost_data() && (OF_ALL_KEYS.contains(&name) || OF_INDEXES.contains(&name)) => {
             Err(CommandError::other(
                 "CLUSTERDOWN this shard is empty, and may have lost its keys: see kv-node shard status",
             ))
