@@ -9,7 +9,7 @@ use std::env;
 use std::process::Command;
 
 /// What the program is made from, seen from this package.
-const SOURCES: [&str; 22] = [
+const SOURCES: [&str; 24] = [
     "build.rs",
     "src",
     "Cargo.toml",
@@ -22,6 +22,8 @@ const SOURCES: [&str; 22] = [
     "rdb/Cargo.toml",
     "resp/src",
     "resp/Cargo.toml",
+    "search/src",
+    "search/Cargo.toml",
     "server/src",
     "server/Cargo.toml",
     "util/src",

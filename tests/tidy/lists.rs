@@ -1,7 +1,8 @@
-//! Lists in the documentation that repeat what the source has: threads, subcommands, and the parts
-//! of the nightly tests. Each must name all of them, and nothing else.
+//! Lists that repeat what the source has: threads, subcommands, crates, and the parts of the
+//! nightly tests. Each must name all of them, and nothing else.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use crate::plain::product_files;
 use crate::{root, without_tests};
@@ -121,4 +122,15 @@ fn the_page_on_testing_lists_every_nightly_part() {
     let functions: Names = script.lines().filter_map(|line| line.strip_suffix("() {")).map(str::to_owned).collect();
     expect_same("`parts` in .ci/nightly", &parts, &functions);
     expect_same("the nightly parts in docs/testing.md", &first_column("docs/testing.md", "| nightly part |"), &parts);
+}
+
+#[test]
+fn the_version_of_kv_node_depends_on_every_crate_of_the_product() {
+    let script = read("kv-node/build.rs");
+    let paths = script.lines().filter_map(|line| line.strip_prefix("    \"")?.strip_suffix("src\","));
+    let name = |directory: &Path| directory.canonicalize().expect("it exists").display().to_string();
+    let listed: Names = paths.map(|path| name(&root().join("kv-node").join(path))).collect();
+    let roots = product_files().into_iter().filter(|path| path.ends_with("src/lib.rs"));
+    let crates: Names = roots.filter_map(|path| Some(name(path.parent()?.parent()?))).collect();
+    expect_same("`SOURCES` in kv-node/build.rs", &listed, &crates);
 }
