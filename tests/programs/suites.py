@@ -77,7 +77,7 @@ def module_suite(module, server, protocol):
 SUITES = {
     "redis": Suite("redis", [
         *sorted([*REDIS_PY, "tests/test_connection_pool.py", "tests/test_monitor.py"]), "-m", f"not onlycluster and {REDIS_PY_MARKS}"]),
-    "rq": Suite("rq", ["tests"]),
+    "rq": Suite("rq", ["tests", "-p", "rq_plugin"]),
     "kombu": Suite("kombu", ["t/integration/test_redis.py", "t/integration/test_redis_brpop_qos.py"]),
     "redis-cluster": Suite("redis", [
         *REDIS_PY, *(f"tests/test_{name}.py" for name in ("cluster", "cluster_transaction", "command_parser", "command_policies")),

@@ -1,0 +1,16 @@
+"""A plugin for pytest that keeps the workers of RQ's tests from holding up the suite."""
+
+import functools
+import multiprocessing
+
+from redis.client import PubSubWorkerThread
+
+# A worker unsubscribes, and then stops the thread that reads its channel. If that thread gets the reply first, it reads again for a minute.
+# RQ waits only a second for it, but `stop` of redis-py 8.2 waits without a limit. So tests would time out at random, also on Redis.
+PubSubWorkerThread.stop = functools.partialmethod(PubSubWorkerThread.stop, timeout=0)
+
+
+def pytest_unconfigure():
+    """A test that fails can leave workers behind, for which Python would wait at its exit."""
+    for worker in multiprocessing.active_children():
+        worker.kill()
