@@ -22,6 +22,10 @@ const RESTART_TIME_MAX: Duration = Duration::from_secs(60);
 /// Replies can repeat a value until they have gigabytes. The client hangs up after this much.
 const READ_BYTES_MAX: u64 = 500 << 20;
 
+/// A pipeline has no time limit, and each word can name a whole collection. A union of so many
+/// takes seconds, and the client waits only a minute.
+const PIPELINE_WORDS_MAX: usize = 4000;
+
 /// These stop or reconfigure a node, connect to another server, or end the order of requests and
 /// replies. None of them takes data.
 const LEFT_OUT: &str = "acl client config debug failover hello migrate monitor psubscribe psync punsubscribe quit \
@@ -169,7 +173,7 @@ fn wrapped(request: &Request, random: &mut Rng) -> Vec<Request> {
             .collect()
     };
     match random.u8(..3) {
-        0 => (0..count.min(30)).map(numbered).collect(),
+        0 => (0..count.min((PIPELINE_WORDS_MAX / request.len()).clamp(1, 30))).map(numbered).collect(),
         1 => [words("MULTI")].into_iter().chain((0..count).map(numbered)).chain([words("EXEC")]).collect(),
         _ => vec![[vec![b"EVAL".to_vec(), REPEAT.into()], words(&format!("0 {count}")), request.clone()].concat()],
     }
