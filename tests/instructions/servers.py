@@ -2,10 +2,10 @@
 """Counts the instructions that a whole optimized leader and follower need for each request.
 
 Fails if a count is over a tenth above the one in tests/testdata/server_instructions.json, which is
-that of `cargo build --profile bench -p kv-node`; the rows of HGET and JSON are those of
-`cargo install`. A busy machine makes smaller batches, so a row that is too high is measured again.
-Checkpoints and the kernel's work are not counted, and valgrind hides SHA instructions. It also fails
-if a request on a JSON document of 10 MB costs the leader over three times as much as on one of 1 KB.
+that of `cargo build --release -p kv-node`. A busy machine makes smaller batches, so a row that is too
+high is measured again. Checkpoints and the kernel's work are not counted, and valgrind hides SHA
+instructions. It also fails if a request on a JSON document of 10 MB costs the leader over three times
+as much as on one of 1 KB.
 """
 
 import argparse
