@@ -2,12 +2,20 @@
 
 import functools
 import multiprocessing
+import os
 
 from redis.client import PubSubWorkerThread
 
 # A worker unsubscribes, and then stops the thread that reads its channel. If that thread gets the reply first, it reads again for a minute.
 # RQ waits only a second for it, but `stop` of redis-py 8.2 waits without a limit. So tests would time out at random, also on Redis.
 PubSubWorkerThread.stop = functools.partialmethod(PubSubWorkerThread.stop, timeout=0)
+
+
+def pytest_configure(config):
+    """The workers that tests start as programs import this file too."""
+    place = config.cache.mkdir("site")
+    (place / "sitecustomize.py").write_text(f"import {__name__}\n")
+    os.environ["PYTHONPATH"] += f"{os.pathsep}{place}"
 
 
 def pytest_unconfigure():
