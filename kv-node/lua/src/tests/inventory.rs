@@ -89,7 +89,7 @@ const COUNTED: &[(&str, &str, &str)] = &[
     ("coroutine.wrap", "fork(coroutine.wrap)", TIME),
     ("coroutine.create", "fork(function(f) return function(n) coroutine.resume(coroutine.create(f), n) end end)", TIME),
     ("cjson.encode", "cjson.encode(many(long('a')))", MEMORY),
-    ("cjson.encode", "cjson.encode_sparse_array(false, 0) or cjson.encode({[2^50] = 1})", TIME),
+    ("cjson.encode", "cjson.encode_sparse_array(false, 0) or cjson.encode({[2^31 - 1] = 1})", TIME),
     ("cjson.encode", "cjson.encode_max_depth(1e9), cjson.encode(nested(1e5))", "excessive nesting"),
     ("cjson.decode", "cjson.decode_max_depth(1e9), cjson.decode(long('{\"a\":'))", "too many nested"),
     ("cmsgpack.pack", "cmsgpack.pack(many(long('a')))", MEMORY),
