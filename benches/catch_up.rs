@@ -52,6 +52,8 @@ impl Cluster {
         let mut config = ReplicaConfig::new(id, self.home(node), self.peers.clone());
         // Checkpoints are written only by `Cluster::checkpoint`.
         config.checkpoint_log_bytes = u64::MAX;
+        // A whole batch waits at once, which takes long in an unoptimized build on a busy machine.
+        config.write_timeout = Duration::from_secs(120);
         let opened = self.runtime.block_on(async {
             let listener = TcpListener::bind(address).expect("the port is free");
             ReplicatedStore::open(config, Tcp::new(listener).expect("within a runtime")).await
