@@ -3,6 +3,7 @@
 use std::fmt;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
+use std::time::Duration;
 
 use super::PATIENCE;
 
@@ -30,6 +31,12 @@ impl Connection {
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(PATIENCE))?;
         Ok(Connection { stream: BufReader::new(stream) })
+    }
+
+    /// Waits so long for each reply.
+    pub(crate) fn with_patience(self, patience: Duration) -> Connection {
+        self.stream.get_ref().set_read_timeout(Some(patience)).expect("it is not zero");
+        self
     }
 
     /// Sends requests at once, and returns their replies.

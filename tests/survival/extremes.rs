@@ -22,9 +22,10 @@ const RESTART_TIME_MAX: Duration = Duration::from_secs(60);
 /// Replies can repeat a value until they have gigabytes. The client hangs up after this much.
 const READ_BYTES_MAX: u64 = 500 << 20;
 
-/// A pipeline has no time limit, and each word can name a whole collection. A union of so many
-/// takes seconds, and the client waits only a minute.
-const PIPELINE_WORDS_MAX: usize = 4000;
+/// Pipelines and transactions have no time limit, so they name the filled key only so often. A
+/// union of so many collections takes seconds, as in Redis, and minutes without optimization.
+const MENTIONS_COUNT_MAX: usize = 4000;
+const PATIENCE: Duration = Duration::from_secs(900);
 
 /// These stop or reconfigure a node, connect to another server, or end the order of requests and
 /// replies. None of them takes data.
@@ -96,7 +97,7 @@ struct Drawing {
 }
 
 impl Drawing {
-    fn add_all(&mut self, of: &Reply) {
+    fn add_all(&mut self, of: &Reply, is_one_of_many: bool) {
         let arguments = fields(of).get("arguments").map_or(&[][..], |all| all.items());
         let mut count_at = None;
         for argument in arguments {
@@ -111,7 +112,7 @@ impl Drawing {
                 if !token.is_empty() && (round == 0 || flags.contains("multiple_token")) {
                     self.request.push(token.into_bytes());
                 }
-                self.add(argument, count > 3);
+                self.add(argument, is_one_of_many || count > 3);
             }
             // Most requests are valid only if such a number is right.
             if let Some(at) = count_at.take() {
@@ -125,7 +126,7 @@ impl Drawing {
         let (name, kind) = (text_of(argument, "name"), text_of(argument, "type"));
         let word = match &kind[..] {
             "pure-token" => return,
-            "block" => return self.add_all(argument),
+            "block" => return self.add_all(argument, is_one_of_many),
             "oneof" => {
                 let choices = fields(argument)["arguments"].items();
                 let choice = &choices[self.random.usize(..choices.len())];
@@ -163,9 +164,11 @@ fn table(client: &mut Connection) -> Vec<(String, Reply)> {
 }
 
 /// The requests that send this one alone, many times in `MULTI`, or many times in a script.
-fn wrapped(request: &Request, random: &mut Rng) -> Vec<Request> {
+fn wrapped(Drawing { request, source, .. }: &Drawing, random: &mut Rng) -> Vec<Request> {
     let bytes: usize = request.iter().map(|word| word.len() + 100).sum();
     let count = [2, 30, 500][random.usize(..3)].min((20 << 20) / bytes).max(1);
+    let mentions_count = request.iter().filter(|word| *word == source.as_bytes()).count();
+    let rounds = 0..count.min(MENTIONS_COUNT_MAX / mentions_count.max(1)).max(1);
     let numbered = |round: usize| -> Request {
         request
             .iter()
@@ -173,8 +176,8 @@ fn wrapped(request: &Request, random: &mut Rng) -> Vec<Request> {
             .collect()
     };
     match random.u8(..3) {
-        0 => (0..count.min((PIPELINE_WORDS_MAX / request.len()).clamp(1, 30))).map(numbered).collect(),
-        1 => [words("MULTI")].into_iter().chain((0..count).map(numbered)).chain([words("EXEC")]).collect(),
+        0 => rounds.take(30).map(numbered).collect(),
+        1 => [words("MULTI")].into_iter().chain(rounds.map(numbered)).chain([words("EXEC")]).collect(),
         _ => vec![[vec![b"EVAL".to_vec(), REPEAT.into()], words(&format!("0 {count}")), request.clone()].concat()],
     }
 }
@@ -188,9 +191,15 @@ fn reset(client: &mut Connection, source: &str, fill: &str) {
     );
     let request = [vec![b"EVAL".to_vec(), script.into()], words(&format!("2 {source} original-{source}"))].concat();
     if client.ask_all(std::slice::from_ref(&request))[0].is_error() {
-        let replies = client.ask_all(&[words("FLUSHALL"), request]);
-        assert!(!replies[1].is_error(), "{replies:?}");
+        // The memory was full, or the machine too busy for the usual time limit.
+        let [longer, usual] = [50_000, 5000].map(|ms| words(&format!("CONFIG SET script-timeout-ms {ms}")));
+        let replies = client.ask_all(&[words("FLUSHALL"), longer, request, usual]);
+        assert!(!replies.iter().any(Reply::is_error), "{replies:?}");
     }
+}
+
+fn connect(cluster: &Cluster, id: usize) -> Connection {
+    Connection::open(&cluster.address(id)).expect("it listens").with_patience(PATIENCE)
 }
 
 fn peak_bytes(pid: u32) -> u64 {
@@ -201,14 +210,14 @@ fn peak_bytes(pid: u32) -> u64 {
 
 fn run(seed: u64, count: usize) {
     say(&format!("KV_SEED={seed}"));
-    let arguments = "--max-memory=64mb --max-request-memory=64mb --write-timeout-ms=50000";
+    let arguments = format!("--max-memory=64mb --max-request-memory=64mb --write-timeout-ms={}", PATIENCE.as_millis());
     let arguments = arguments.split(' ').map(str::to_owned).collect();
     let mut cluster =
         Cluster::start_with(Setup { arguments, memory_cap_bytes: Some(MEMORY_CAP_BYTES), ..Setup::default() });
     cluster.await_databases(&[1, 2, 3]);
     let term = |cluster: &Cluster| cluster.ask(cluster.leader()).expect("it answers")["term"].clone();
     let (first_term, mut random) = (term(&cluster), Rng::with_seed(seed));
-    let mut clients = [1, 2, 3].map(|id| Connection::open(&cluster.address(id)).expect("it listens"));
+    let mut clients = [1, 2, 3].map(|id| connect(&cluster, id));
     let (mut table, mut answered_count) = (table(&mut clients[0]), 0);
     random.shuffle(&mut table);
     for (name, docs) in table.iter().cycle().take(count) {
@@ -219,15 +228,16 @@ fn run(seed: u64, count: usize) {
         let client = &mut clients[id - 1];
         reset(client, source, fill);
         let mut drawing = Drawing { random: random.fork(), source: (*source).to_owned(), request: words(name) };
-        drawing.add_all(docs);
-        let (requests, started) = (wrapped(&drawing.request, &mut random), Instant::now());
+        drawing.add_all(docs, false);
+        let requests = wrapped(&drawing, &mut random);
         let shown = format!("{} x {:.200}", requests.len(), show_request(&drawing.request));
+        let started = Instant::now();
         client.send(&requests);
         let mut left_bytes = READ_BYTES_MAX;
         let discard = |_| client.discard(&mut left_bytes).unwrap_or_else(|error| panic!("{error} after {shown}"));
         match requests.iter().map(discard).collect::<Option<Vec<bool>>>() {
             Some(errors) => answered_count += usize::from(errors.last() == Some(&false)),
-            None => *client = Connection::open(&cluster.address(id)).expect("it listens"),
+            None => *client = connect(&cluster, id),
         }
         if started.elapsed() > Duration::from_secs(2) {
             say(&format!("{:.1?} for {shown}", started.elapsed()));
