@@ -40,12 +40,11 @@ pub(super) fn log_confirmation(before: &Ownership, kept: &Slots, yielded: &Slots
 
 /// Returns the slots whose keys it deletes, because other shards have later ones.
 fn keep_slots(own: &mut Ownership, survey: &Survey) -> Slots {
-    let mut yielded = Slots::default();
-    for other in &survey.standings {
-        let preceding = if other.is_live { other.ownership.claim() } else { preceding(&other.ownership, own) };
-        yielded = &yielded | &(&own.claim() & &preceding);
-    }
     let known = survey.live().fold(Claims::default(), |known, other| known.merged(&other.claims));
+    let live = slots_of_live(survey, &(&held(own).slots() - &held(own).beaten_by(&known)));
+    let unconfirmed = survey.standings.iter().filter(|other| !other.is_live);
+    let taken = unconfirmed.fold(live.clone(), |all, other| &all | &preceding(&other.ownership, own));
+    let yielded = &own.claim() & &taken;
     let kept = &own.claim() - &yielded;
     // Another shard may have newer keys of these.
     let doubtful = &kept & &(&known.held_by(CONTESTED) | &survey.lost_slots(&known));
@@ -55,7 +54,6 @@ fn keep_slots(own: &mut Ownership, survey: &Survey) -> Slots {
     let claim = claim.merged(&known.next(&claim.beaten_by(&known), own.shard));
 
     // A live shard that was put back may have earlier keys than the backup.
-    let live = survey.live().fold(Slots::default(), |all, other| &all | &other.claim());
     let newer = &live & &held(own).later_than(&known);
     let yielded = &yielded - &newer;
 
@@ -70,6 +68,13 @@ fn keep_slots(own: &mut Ownership, survey: &Survey) -> Slots {
     yielded
 }
 
+/// The slots that live shards have, or are handing over. `latest` are those for which the backup
+/// has the latest claim: they have arrived, even if their source has not heard that yet.
+fn slots_of_live(survey: &Survey, latest: &Slots) -> Slots {
+    let arrived = survey.live().fold(latest.clone(), |left, other| &left - &other.sealed());
+    survey.live().fold(Slots::default(), |all, other| &(&all | &other.slots) | &(&other.claim() - &arrived))
+}
+
 /// The slots for which the backup of another unconfirmed shard is later than that of this one.
 fn preceding(other: &Ownership, own: &Ownership) -> Slots {
     if (other.epoch, other.shard) > (own.epoch, own.shard) {
@@ -82,4 +87,77 @@ fn preceding(other: &Ownership, own: &Ownership) -> Slots {
 /// The claims of a backup to its own slots.
 fn held(backup: &Ownership) -> Claims {
     backup.claims.only(&(&backup.claim() & &backup.claims.held_by(backup.shard)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::ownership::{Incoming, Outgoing, Phase};
+    use crate::node::shards::calls::Standing;
+
+    fn slot() -> Slots {
+        "7".parse().expect("valid")
+    }
+
+    /// A shard that owns the slot, which has been with these shards. It is the last of them.
+    fn owner(path: &[u64]) -> Ownership {
+        let moved = |claims: Claims, shard: &u64| claims.next(&slot(), *shard);
+        let claims = path[1..].iter().fold(Claims::first(&slot(), path[0]), moved);
+        Ownership { shard: path[path.len() - 1], slots: slot(), claims, ..Ownership::default() }
+    }
+
+    fn without_slot(own: Ownership) -> Ownership {
+        Ownership { slots: Slots::default(), ..own }
+    }
+
+    /// The same shard while it waits for the target's answer.
+    fn releasing(own: Ownership, to: u64) -> Ownership {
+        let outgoing = Outgoing {
+            to,
+            slots: slot(),
+            bytes_per_second: None,
+            attempt: 1,
+            phase: Phase::Released { not_before_ms: 0 },
+            is_sealed: true,
+            announced_ms: None,
+        };
+        Ownership { outgoing: Some(outgoing), ..without_slot(own) }
+    }
+
+    /// What becomes of the slot in a backup.
+    fn fate(mut backup: Ownership, live: &[Ownership]) -> &'static str {
+        let mut survey = Survey::default();
+        let standing = |other: &Ownership| Standing { ownership: other.clone(), is_live: true, registered: Vec::new() };
+        survey.standings.extend(live.iter().map(standing));
+        keep_slots(&mut backup, &survey);
+        match [backup.slots, backup.withheld, backup.leftovers].map(|slots| slots == slot()) {
+            [true, false, false] => "served",
+            [false, true, false] => "withheld",
+            [false, false, true] => "deleted",
+            several => panic!("{several:?}"),
+        }
+    }
+
+    #[test]
+    fn a_backup_keeps_a_slot_whose_source_has_not_heard_of_the_arrival() {
+        let source = releasing(owner(&[1]), 2);
+        let informed = Ownership { claims: owner(&[1, 2]).claims, ..source.clone() };
+        let target = Ownership { shard: 2, ..without_slot(owner(&[1, 2, 3])) };
+        assert_eq!(fate(owner(&[1, 2, 3]), &[source.clone(), target]), "served", "the target has passed it on");
+        assert_eq!(fate(owner(&[1, 2]), &[source]), "served");
+        assert_eq!(fate(owner(&[1, 2]), &[informed]), "served", "it has heard the claim, but not the answer");
+    }
+
+    #[test]
+    fn a_backup_gives_way_to_a_later_hand_over_and_to_any_owner() {
+        assert_eq!(fate(owner(&[2]), &[releasing(owner(&[2, 1]), 2)]), "deleted", "it is on its way back");
+        assert_eq!(fate(owner(&[2]), &[releasing(owner(&[2, 1]), 3)]), "deleted");
+        assert_eq!(fate(owner(&[1, 2]), &[owner(&[1])]), "withheld", "the source was put back, and serves it");
+
+        let seal = Some(owner(&[1, 2]).claims);
+        let incoming = Some(Incoming { from: 1, attempt: 1, slots: slot(), seal });
+        let target = Ownership { shard: 2, incoming, ..without_slot(owner(&[1])) };
+        let both = [releasing(owner(&[1]), 2), target];
+        assert_eq!(fate(owner(&[1, 2, 3]), &both), "withheld", "both were put back, and the target will take it");
+    }
 }

@@ -344,6 +344,7 @@ pub(in crate::node::shards) async fn finish(
         true => Survey::take(host, own).await?,
         false => Survey::default(),
     };
+    let roster = &own.roster;
     let end = |own: &mut Ownership, _: &ReadView| {
         own.outgoing.take_if(|stored| stored == outgoing).ok_or_else(replaced)?;
         if own.has_epochs() {
@@ -354,6 +355,11 @@ pub(in crate::node::shards) async fn finish(
         own.leftovers = &own.leftovers | &(slots - &unowned);
         own.note_release(slots, *to, host.clock_ms());
         if !unowned.is_empty() {
+            // A restored shard may keep these slots. It asks only after its seat is stored here.
+            survey.check_settled()?;
+            if own.roster != *roster {
+                return Err(Failure::Busy("the shards have changed".to_owned()));
+            }
             own.gain_unowned(&unowned, survey.newest_epoch());
             own.failure = Some("the target has lost its copy".to_owned());
         }

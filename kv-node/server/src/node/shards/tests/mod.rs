@@ -6,6 +6,7 @@
 //! clocks are wrong by minutes, and slots move all the time. The [`checks`] run meanwhile.
 
 mod checks;
+mod hand_over;
 mod mistakes;
 mod operator;
 mod process;
@@ -23,13 +24,17 @@ const BLUNDERS_COUNT: usize = 3;
 /// Founds a cluster, and makes these mistakes one after the other. Returns what has happened, or
 /// the violations.
 fn simulate(seed: u64, blunders: &[Blunder]) -> Result<Counts, String> {
+    simulate_scenario(seed, async |world| play(world, blunders).await)
+}
+
+fn simulate_scenario(seed: u64, scenario: impl AsyncFnOnce(&Arc<World>)) -> Result<Counts, String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     runtime.block_on(async {
         let world = World::new(seed);
         tokio::select! {
             biased;
             () = checks::watch(&world) => {}
-            () = play(&world, blunders) => {}
+            () = scenario(&world) => {}
         }
         world.end().map_err(|story| {
             format!("{story}\nseed {seed} failed\nagain: KV_SEED={seed} cargo test -p kv-server --lib shards::tests")

@@ -178,7 +178,8 @@ impl State {
         let arriving = own.incoming.as_ref().map(|incoming| incoming.slots.clone()).unwrap_or_default();
         let known = &(&own.claim() | &own.leftovers) | &arriving;
         if let Some((key, _)) = state.stored().find(|(key, _)| !known.contains(slot_of(key))) {
-            self.violations.push(format!("shard {} has the stray key {}", own.shard, key.escape_ascii()));
+            let (slot, key, before) = (slot_of(key), key.escape_ascii(), &shard.ownership);
+            self.violations.push(format!("the key {key} of slot {slot} is stray\nbefore: {before:?}\nafter: {own:?}"));
         }
         (shard.ownership, *shard.rules.lock()) = (own, state.rules());
         shard.note_served();
