@@ -38,7 +38,7 @@ use crate::driver::handle::replica::room;
 use crate::driver::host::Host;
 use crate::driver::lock::{DerivedCommand, Grant};
 use crate::driver::machines::Machines;
-use crate::driver::peers::connection::{PeerEvent, PeerSet};
+use crate::driver::peers::connection::{Greeting, PeerEvent, PeerSet};
 use crate::driver::peers::handshake::Identity;
 use crate::driver::reads::{Consistency, ReadRequest, Ready};
 use crate::driver::receipts::Receipts;
@@ -301,6 +301,17 @@ impl<S: StateMachine> SimNode<S> {
     /// The peers that it has started to dial since the last call.
     pub(crate) fn take_dialed(&self) -> Vec<NodeId> {
         self.wires.take_dialed()
+    }
+
+    /// Its greeting, if it is a member that dials a peer which does not dial it. That peer may know
+    /// it as removed, and then dials back. Other greetings change nothing: no node moves.
+    pub(crate) fn greeting_to(&self, peer: &Self) -> Option<PeerEvent> {
+        let member = self.me();
+        let is_one_way = self.task.link(peer.me().id).is_some() && peer.task.link(member.id).is_none();
+        (is_one_way && self.core().configuration().is_member(member)).then(|| PeerEvent::Greeted {
+            peer: Greeting { member, is_empty: false, client_address: String::new(), refusal: oneshot::channel().0 },
+            address: address_of(member.id),
+        })
     }
 
     /// Delivers an event of a connection.

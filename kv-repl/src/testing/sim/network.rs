@@ -168,6 +168,10 @@ impl<W: Workload> Simulation<W> {
         self.network.connections += 1;
         let (connection, level_max) = (self.network.connections, self.machines[to].level_max);
         self.notify(from, PeerEvent::Connected { peer, connection, level_max });
+        let nodes = self.machines[from].node.as_ref().zip(self.machines[to].node.as_ref());
+        if let Some(greeting) = nodes.and_then(|(dialer, peer)| dialer.greeting_to(peer)) {
+            self.notify(to, greeting);
+        }
     }
 
     /// Whether both nodes run, belong to the same cluster, and have a feature level in common.
