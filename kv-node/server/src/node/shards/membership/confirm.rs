@@ -5,7 +5,7 @@ use kv_store::Slots;
 use tracing::{info, warn};
 
 use super::survey::Survey;
-use crate::node::ownership::{CONTESTED, Claims, Ownership, Stage};
+use crate::node::ownership::{CONTESTED, Claims, Incoming, Outgoing, Ownership, Phase, Stage};
 use crate::node::shards::calls::Failure;
 use crate::node::shards::common;
 use crate::node::shards::host::Host;
@@ -41,7 +41,10 @@ pub(super) fn log_confirmation(before: &Ownership, kept: &Slots, yielded: &Slots
 /// Returns the slots whose keys it deletes, because other shards have later ones.
 fn keep_slots(own: &mut Ownership, survey: &Survey) -> Slots {
     let known = survey.live().fold(Claims::default(), |known, other| known.merged(&other.claims));
-    let live = slots_of_live(survey, &(&held(own).slots() - &held(own).beaten_by(&known)));
+    let latest = &held(own).slots() - &held(own).beaten_by(&known);
+    // A source still names the slots that it has released, until it hears that they have arrived.
+    let of_live = |other: &Ownership| &other.claim() - &(&latest & &arrived(other, own, survey));
+    let live = survey.live().fold(Slots::default(), |all, other| &all | &of_live(other));
     let unconfirmed = survey.standings.iter().filter(|other| !other.is_live);
     let taken = unconfirmed.fold(live.clone(), |all, other| &all | &preceding(&other.ownership, own));
     let yielded = &own.claim() & &taken;
@@ -68,11 +71,19 @@ fn keep_slots(own: &mut Ownership, survey: &Survey) -> Slots {
     yielded
 }
 
-/// The slots that live shards have, or are handing over. `latest` are those for which the backup
-/// has the latest claim: they have arrived, even if their source has not heard that yet.
-fn slots_of_live(survey: &Survey, latest: &Slots) -> Slots {
-    let arrived = survey.live().fold(latest.clone(), |left, other| &left - &other.sealed());
-    survey.live().fold(Slots::default(), |all, other| &(&all | &other.slots) | &(&other.claim() - &arrived))
+/// The slots that a source has released, and that have reached this backup since. The target of the
+/// move is the witness: a claim alone may be from a history that the other shards have forgotten.
+fn arrived(source: &Ownership, backup: &Ownership, survey: &Survey) -> Slots {
+    let Some(Outgoing { to, slots, attempt, phase: Phase::Released { .. }, .. }) = &source.outgoing else {
+        return Slots::default();
+    };
+    let has_ended = |target: &&Ownership| {
+        let is_this_move = |incoming: &Incoming| (incoming.from, incoming.attempt) == (source.shard, *attempt);
+        target.attempts.get(&source.shard) >= Some(attempt) && !target.incoming.as_ref().is_some_and(is_this_move)
+    };
+    let mut all = survey.standings.iter().map(|other| &other.ownership).chain([backup]);
+    let target = all.find(|shard| shard.shard == *to).filter(has_ended);
+    target.map_or_else(Slots::default, |target| slots - &held(backup).later_than(&target.claims))
 }
 
 /// The slots for which the backup of another unconfirmed shard is later than that of this one.
@@ -92,18 +103,19 @@ fn held(backup: &Ownership) -> Claims {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::ownership::{Incoming, Outgoing, Phase};
     use crate::node::shards::calls::Standing;
 
     fn slot() -> Slots {
         "7".parse().expect("valid")
     }
 
-    /// A shard that owns the slot, which has been with these shards. It is the last of them.
+    /// A shard that owns the slot, which has been with these shards. It is the last of them. Each
+    /// move was the first attempt of its source.
     fn owner(path: &[u64]) -> Ownership {
         let moved = |claims: Claims, shard: &u64| claims.next(&slot(), *shard);
         let claims = path[1..].iter().fold(Claims::first(&slot(), path[0]), moved);
-        Ownership { shard: path[path.len() - 1], slots: slot(), claims, ..Ownership::default() }
+        let attempts = path.iter().rev().skip(1).take(1).map(|source| (*source, 1)).collect();
+        Ownership { shard: path[path.len() - 1], slots: slot(), claims, attempts, ..Ownership::default() }
     }
 
     fn without_slot(own: Ownership) -> Ownership {
@@ -111,12 +123,12 @@ mod tests {
     }
 
     /// The same shard while it waits for the target's answer.
-    fn releasing(own: Ownership, to: u64) -> Ownership {
+    fn releasing(own: Ownership, to: u64, attempt: u64) -> Ownership {
         let outgoing = Outgoing {
             to,
             slots: slot(),
             bytes_per_second: None,
-            attempt: 1,
+            attempt,
             phase: Phase::Released { not_before_ms: 0 },
             is_sealed: true,
             announced_ms: None,
@@ -138,26 +150,35 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_backup_keeps_a_slot_whose_source_has_not_heard_of_the_arrival() {
-        let source = releasing(owner(&[1]), 2);
-        let informed = Ownership { claims: owner(&[1, 2]).claims, ..source.clone() };
-        let target = Ownership { shard: 2, ..without_slot(owner(&[1, 2, 3])) };
-        assert_eq!(fate(owner(&[1, 2, 3]), &[source.clone(), target]), "served", "the target has passed it on");
-        assert_eq!(fate(owner(&[1, 2]), &[source]), "served");
-        assert_eq!(fate(owner(&[1, 2]), &[informed]), "served", "it has heard the claim, but not the answer");
+    /// A shard without the slot that has a complete copy from this one.
+    fn sealed(shard: u64, from: u64) -> Ownership {
+        let incoming = Some(Incoming { from, attempt: 1, slots: slot(), seal: Some(Claims::default()) });
+        Ownership { shard, incoming, attempts: [(from, 1)].into(), ..Ownership::default() }
     }
 
     #[test]
-    fn a_backup_gives_way_to_a_later_hand_over_and_to_any_owner() {
-        assert_eq!(fate(owner(&[2]), &[releasing(owner(&[2, 1]), 2)]), "deleted", "it is on its way back");
-        assert_eq!(fate(owner(&[2]), &[releasing(owner(&[2, 1]), 3)]), "deleted");
-        assert_eq!(fate(owner(&[1, 2]), &[owner(&[1])]), "withheld", "the source was put back, and serves it");
+    fn a_backup_keeps_a_slot_whose_source_has_not_heard_of_the_arrival() {
+        let source = || releasing(owner(&[1]), 2, 1);
+        assert_eq!(fate(owner(&[1, 2]), &[source()]), "served");
+        let informed = Ownership { claims: owner(&[1, 2]).claims, ..source() };
+        assert_eq!(fate(owner(&[1, 2]), &[informed, sealed(3, 2)]), "served", "its next move has not ended");
+        let target = Ownership { claims: owner(&[1, 2, 3]).claims, ..without_slot(owner(&[1, 2])) };
+        assert_eq!(fate(owner(&[1, 2, 3]), &[source(), target]), "served", "the target has passed it on");
+    }
 
-        let seal = Some(owner(&[1, 2]).claims);
-        let incoming = Some(Incoming { from: 1, attempt: 1, slots: slot(), seal });
-        let target = Ownership { shard: 2, incoming, ..without_slot(owner(&[1])) };
-        let both = [releasing(owner(&[1]), 2), target];
-        assert_eq!(fate(owner(&[1, 2, 3]), &both), "withheld", "both were put back, and the target will take it");
+    #[test]
+    fn a_backup_gives_way_to_a_later_move() {
+        assert_eq!(fate(owner(&[2]), &[releasing(owner(&[2, 1]), 2, 1)]), "deleted", "it is on its way back");
+        assert_eq!(fate(owner(&[2]), &[releasing(owner(&[2, 1]), 3, 1)]), "deleted");
+    }
+
+    #[test]
+    fn a_backup_withholds_a_slot_whose_move_the_others_have_forgotten() {
+        let source = |attempt| releasing(owner(&[1]), 2, attempt);
+        assert_eq!(fate(owner(&[1, 2]), &[owner(&[1])]), "withheld", "the source serves it again");
+        assert_eq!(fate(owner(&[1, 2]), &[source(2)]), "withheld", "the source has served it, and moves it again");
+        assert_eq!(fate(owner(&[1, 2, 3]), &[source(1), sealed(2, 1)]), "withheld", "the target will take it");
+        let target = Ownership { incoming: None, ..sealed(2, 1) };
+        assert_eq!(fate(owner(&[1, 2, 3]), &[source(1), target]), "withheld", "the source will take it back");
     }
 }

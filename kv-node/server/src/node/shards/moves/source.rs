@@ -355,8 +355,7 @@ pub(in crate::node::shards) async fn finish(
         own.leftovers = &own.leftovers | &(slots - &unowned);
         own.note_release(slots, *to, host.clock_ms());
         if !unowned.is_empty() {
-            // A restored shard may keep these slots. It asks only after its seat is stored here.
-            survey.check_settled()?;
+            // A target that was restored meanwhile may keep them. It stores its seat here first.
             if own.roster != *roster {
                 return Err(Failure::Busy("the shards have changed".to_owned()));
             }
