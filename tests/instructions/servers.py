@@ -15,6 +15,7 @@ import json
 import os
 import re
 import socket
+import statistics
 import subprocess
 import sys
 import tempfile
@@ -173,6 +174,10 @@ class Cluster:
         return {role: own_costs(max(self.dir.glob(f"{role}.*"), key=os.path.getmtime)) for role in self.counted}
 
 
+def per_request(costs: dict[str, collections.Counter[str]], row: Row) -> dict[str, int]:
+    return {role: one.total() // row.requests_count for role, one in costs.items()}
+
+
 def is_within(counts: dict[str, int], recorded: dict[str, int]) -> bool:
     """A follower has next to no work for reads, so its margin is a share of the leader's count."""
     floor = recorded["leader"] // 10
@@ -184,7 +189,7 @@ def main() -> int:
     parser.add_argument("program", type=Path, help="kv-node")
     parser.add_argument("rows", nargs="*", help=f"of: {' '.join(ROWS)}")
     parser.add_argument("--top", type=int, default=0, help="list so many of the leader's costliest functions")
-    parser.add_argument("--update", action="store_true", help="record the counts")
+    parser.add_argument("--update", action="store_true", help="record the median of three counts, and check against that")
     args = parser.parse_args()
     recorded = json.loads(RECORDED.read_text())
     names, failed_count = args.rows or list(ROWS), 0
@@ -198,11 +203,12 @@ def main() -> int:
                 cluster.store_documents()
             row = ROWS[name]
             cluster.load(row)  # It creates the keys.
+            if args.update:
+                rounds = [per_request(cluster.measure(row), row) for _ in range(ATTEMPTS_COUNT)]
+                recorded[name] = {role: statistics.median_low(one[role] for one in rounds) for role in cluster.counted}
             for _ in range(ATTEMPTS_COUNT):
                 costs = cluster.measure(row)
-                counts = {role: one.total() // row.requests_count for role, one in costs.items()}
-                if args.update:
-                    recorded[name] = counts
+                counts = per_request(costs, row)
                 if has_passed := is_within(counts, recorded[name]):
                     break
             measured[name] = counts
