@@ -374,6 +374,18 @@ impl Cluster {
         }
     }
 
+    /// Waits until a new cluster has stored the settings that it chooses itself. Its leader holds
+    /// other writes for each of them, so one that loses its quorum then appends nothing.
+    pub fn await_first_settings(&self) {
+        let mut client = resp::Connection::open(&self.address(self.leader())).expect("the leader listens");
+        for (request, value) in [("KV.REHASH DRYRUN", "highway128"), ("CONFIG GET maxmemory-formula", "2")] {
+            eventually(request, || match client.ask(request) {
+                reply if reply.items().get(1).and_then(resp::Reply::text).as_deref() == Some(value) => Ok(()),
+                reply => Err(format!("{reply:?}")),
+            });
+        }
+    }
+
     /// Waits until all nodes have applied the same index.
     pub fn settle(&self) -> u64 {
         eventually("all nodes at one applied index", || {

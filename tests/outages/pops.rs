@@ -17,6 +17,7 @@ fn pop_without_quorum(cluster: &Cluster, [leader, one, other]: [usize; 3]) -> Co
     let mut client = connect(cluster, leader);
     // The first write of a node opens its session.
     assert_eq!(ask(&mut client, "RPUSH jobs 1 2"), ":2");
+    cluster.await_first_settings();
     cluster.settle();
     [one, other].into_iter().for_each(|id| cluster.pause(id));
     client.send(&[words("BLPOP jobs 0")]);
