@@ -13,6 +13,7 @@ mod process;
 mod world;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use self::mistakes::Blunder;
@@ -71,13 +72,15 @@ fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is not a number: {text}")))
 }
 
+/// The first `count` seeds, or the one in `KV_SEED`.
+fn seeds(count: u64) -> Range<u64> {
+    number("KV_SEED").map_or(0..count, |seed| seed..seed + 1)
+}
+
 #[test]
 #[expect(clippy::print_stdout, reason = "prints the report")]
 fn no_mistake_of_an_operator_gives_a_slot_two_owners() {
-    let seeds = match number("KV_SEED") {
-        Some(seed) => seed..seed + 1,
-        None => 0..number("KV_SEEDS").unwrap_or(Blunder::ALL.len() as u64),
-    };
+    let seeds = seeds(number("KV_SEEDS").unwrap_or(Blunder::ALL.len() as u64));
     let mut all = BTreeMap::<&str, u64>::new();
     for seed in seeds.clone() {
         let counts = simulate(seed, &blunders_of(seed)).unwrap_or_else(|failure| panic!("{failure}"));
