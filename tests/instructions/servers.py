@@ -119,7 +119,7 @@ class Cluster:
         self.program = program
         self.dir = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         ports = free_ports(6)
-        self.port = ports[0]
+        self.port, self.follower_port = ports[:2]
         peers = ",".join(f"{number}=127.0.0.1:{port}" for number, port in enumerate(ports[3:], 1))
         self.counted: dict[str, int] = {}
         for number, role in enumerate(["leader", "follower", None], 1):
@@ -165,10 +165,20 @@ class Cluster:
             time.sleep(0.5)
         self.load(Row(["COPY", "small", "small:__rand_int__"], 64_000, 16))
 
+    def await_follower(self) -> None:
+        """The third node is enough for a quorum, so the follower under valgrind may be far behind. A read waits for it."""
+        deadline = time.monotonic() + START_SECONDS_MAX
+        while run("redis-cli", "-p", self.follower_port, "EXISTS", "absent").strip() != "0":
+            if time.monotonic() > deadline:
+                sys.exit("the follower has not caught up")
+            time.sleep(0.5)
+
     def measure(self, row: Row) -> dict[str, collections.Counter[str]]:
+        self.await_follower()
         for pid in self.counted.values():
             run("callgrind_control", "--zero", pid)
         self.load(row)
+        self.await_follower()
         for pid in self.counted.values():
             run("callgrind_control", "--dump", pid)
         return {role: own_costs(max(self.dir.glob(f"{role}.*"), key=os.path.getmtime)) for role in self.counted}
