@@ -95,12 +95,13 @@ fn the_background_thread_removes_expired_pairs_while_there_are_no_writes() {
 /// ever.
 #[test]
 fn heavy_status_does_not_deadlock_with_writes() {
+    const WRITES_COUNT: u32 = 3000;
     let fixture = Fixture::new();
     let (store, _) = fixture.open(SMALL).unwrap();
-    let (ended, all) = std::sync::mpsc::channel();
+    let (progress, steps) = std::sync::mpsc::channel();
     let store = Arc::new(store);
     let is_done = Arc::new(std::sync::atomic::AtomicBool::new(false));
-    let (asked, done, asked_ended) = (store.clone(), is_done.clone(), ended.clone());
+    let (asked, done, asked_ended) = (store.clone(), is_done.clone(), progress.clone());
     std::thread::spawn(move || {
         while !done.load(Ordering::Relaxed) {
             asked.status();
@@ -108,11 +109,14 @@ fn heavy_status_does_not_deadlock_with_writes() {
         asked_ended.send(())
     });
     std::thread::spawn(move || {
-        (0..3000_u32).for_each(|number| store.put(b"key", &number.to_le_bytes()).unwrap());
+        for number in 0..WRITES_COUNT {
+            store.put(b"key", &number.to_le_bytes()).unwrap();
+            progress.send(()).unwrap();
+        }
         is_done.store(true, Ordering::Relaxed);
-        ended.send(())
     });
-    for _ in 0..2 {
-        all.recv_timeout(std::time::Duration::from_secs(120)).expect("no deadlock");
+    // Each write is a step, and so is the end of the other thread.
+    for _ in 0..=WRITES_COUNT {
+        steps.recv_timeout(std::time::Duration::from_secs(120)).expect("no deadlock");
     }
 }
