@@ -82,6 +82,14 @@ def run(*words: object) -> str:
     return subprocess.run([str(word) for word in words], capture_output=True, text=True, timeout=600, check=False).stdout
 
 
+def await_reply(port: int, command: list[str], expected: int, failure: str) -> None:
+    deadline = time.monotonic() + START_SECONDS_MAX
+    while run("redis-cli", "-p", port, *command).strip() != str(expected):
+        if time.monotonic() > deadline:
+            sys.exit(failure)
+        time.sleep(0.5)
+
+
 def document(records_count: int) -> str:
     users = [{"id": at, "name": f"user number {at:08}", "visits": 10, "score": 0.25, "email": f"u{at:08}@example.com"}
              for at in range(records_count)]
@@ -158,20 +166,12 @@ class Cluster:
             words = ["redis-cli", "-p", str(self.port), "-x", "JSON.SET", size, "$"]
             subprocess.run(words, input=document(records_count), capture_output=True, text=True, check=True)
         # Under valgrind, the large one may take longer than a write waits.
-        deadline = time.monotonic() + START_SECONDS_MAX
-        while run("redis-cli", "-p", self.port, "EXISTS", *DOCUMENTS).strip() != str(len(DOCUMENTS)):
-            if time.monotonic() > deadline:
-                sys.exit("the documents were not stored")
-            time.sleep(0.5)
+        await_reply(self.port, ["EXISTS", *DOCUMENTS], len(DOCUMENTS), "the documents were not stored")
         self.load(Row(["COPY", "small", "small:__rand_int__"], 64_000, 16))
 
     def await_follower(self) -> None:
         """The third node is enough for a quorum, so the follower under valgrind may be far behind. A read waits for it."""
-        deadline = time.monotonic() + START_SECONDS_MAX
-        while run("redis-cli", "-p", self.follower_port, "EXISTS", "absent").strip() != "0":
-            if time.monotonic() > deadline:
-                sys.exit("the follower has not caught up")
-            time.sleep(0.5)
+        await_reply(self.follower_port, ["EXISTS", "absent"], 0, "the follower has not caught up")
 
     def measure(self, row: Row) -> dict[str, collections.Counter[str]]:
         self.await_follower()
