@@ -14,6 +14,7 @@ pub enum Release {
     Of18e0686,
     Of70b3a89b,
     Of6d95db43,
+    OfAfaa303f,
     Today,
 }
 
@@ -35,13 +36,19 @@ impl Release {
             Release::Of18e0686 => (4, 3),
             Release::Of70b3a89b => (5, 4),
             Release::Of6d95db43 => (6, 5),
+            Release::OfAfaa303f => (6, 6),
             Release::Today => (Levels::REPLICATION_MAX, <Store as StateMachine>::LEVEL_MAX),
         }
     }
 
+    /// Whether it supports this level of the store.
+    pub fn has_store_level(self, level: u16) -> bool {
+        self.levels().1 >= level
+    }
+
     /// A program in `KV_RELEASE_BINARIES` if it is there, and otherwise in `target/releases`.
     fn program(self, name: &str) -> PathBuf {
-        let commit = format!("{self:?}").replace("Of", "");
+        let commit = format!("{self:?}").replace("Of", "").to_lowercase();
         let given = std::env::var_os("KV_RELEASE_BINARIES").map(|dir| std::path::absolute(dir).expect("a path"));
         let built = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("releases");
         let mut paths = given.into_iter().chain([built]).map(|dir| dir.join(format!("{name}-{commit}")));
