@@ -29,6 +29,11 @@ impl Release {
         self.program("groups-node")
     }
 
+    /// Path of `tests/upgrade/store_replay.rs`, built with the crates of this earlier release.
+    pub fn store_replay(self) -> PathBuf {
+        self.program("store-replay")
+    }
+
     /// The highest feature levels that it supports: of replication, and of the store.
     pub fn levels(self) -> (u16, u16) {
         match self {
