@@ -65,7 +65,7 @@ impl MemoryFormula {
 impl ReadView {
     /// The size of all spaces that counts against the memory limit, by the
     /// [formula](ReadView::memory_formula) in force. It is the same on every replica. In a server,
-    /// it includes what is reserved for search indexes.
+    /// it includes what is reserved for search indexes, since [level 6](crate::Op#levels).
     pub fn memory_bytes(&self) -> u64 {
         self.memory_bytes_by(self.memory_formula())
     }

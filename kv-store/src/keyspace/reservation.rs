@@ -9,7 +9,8 @@
 //! ```
 //!
 //! The reserved size is a function of the state, so it is the same on all replicas, and is in no
-//! hash and no file. Each write keeps it up to date.
+//! hash and no file. Each write keeps it up to date, but it counts only from level 6 on: release
+//! 0.1.3 restores backups with such keys, and reserves nothing for them.
 
 use std::sync::Arc;
 
@@ -23,6 +24,9 @@ use crate::storage::key_tree::KeyTree;
 /// The keys of [`Space::SYSTEM`] with this prefix describe the keys of space 0, as the definitions
 /// of search indexes do. An op that clears space 0 removes them too.
 pub const SCHEMA_PREFIX: &[u8] = b"schema:";
+
+/// Below this level, schemas are ordinary keys.
+pub(crate) const SCHEMAS_SINCE: u16 = 6;
 
 const VERSION: u8 = 1;
 
@@ -144,10 +148,14 @@ impl Reserved {
 }
 
 impl ReadView {
-    /// The part of [`memory_bytes`](ReadView::memory_bytes) that is reserved.
+    /// The part of [`memory_bytes`](ReadView::memory_bytes) that is reserved. It is 0 below
+    /// level 6.
     #[doc(hidden)]
     pub fn reserved_bytes(&self) -> u64 {
-        self.reserved.as_ref().map_or(0, |reserved| reserved.bytes)
+        match &self.reserved {
+            Some(reserved) if self.system_level >= SCHEMAS_SINCE => reserved.bytes,
+            _ => 0,
+        }
     }
 
     /// Each change of one key in the selected space goes through here.

@@ -7,7 +7,7 @@
 //! | 3 | 0.1.1 | `SetSetting`, `UnderRules` |
 //! | 4 | 0.1.2 | spaces; collections; `Publish`; eviction; chunked values; ops on bits; `PutManyUntil`; two `Failure`s; two conditions; transactions of more than 65,536 ops |
 //! | 5 | 0.1.3 | `Part`; `GetElements`; `Rebuild`; `Requirement`; HyperLogLogs; the ops and options of Redis 8 on hashes, streams, bits and sorted sets; decimal sums that are rounded; the budget of an entry; writes that evict; ranges of members in sorted sets with several scores |
-//! | 6 | 0.1.4 | JSON documents; `HashFunction::Highway`; `ConditionalOp`; `StreamOp::AddAnew` and `RestoreDeduplication`; `StreamOp::Deduplicate` in a `Rebuild`; Redis' hash for automatic idempotency keys; eviction that leaves the keys of leases and locks |
+//! | 6 | 0.1.4 | JSON documents; `HashFunction::Highway`; `ConditionalOp`; `StreamOp::AddAnew` and `RestoreDeduplication`; `StreamOp::Deduplicate` in a `Rebuild`; Redis' hash for automatic idempotency keys; eviction that leaves the keys of leases and locks; reserved memory |
 
 use super::Op;
 use super::condition::{Failure, Target};

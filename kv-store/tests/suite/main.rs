@@ -10,6 +10,7 @@ mod model;
 pub mod random;
 #[cfg(feature = "durable")]
 mod releases;
+mod restored;
 mod spaces;
 mod twin;
 

@@ -240,9 +240,9 @@ impl Draft {
             self.state.stop_hashing();
         }
         self.index = self.index.next();
-        self.state.set_level(if is_lowered { op.level() } else { level });
+        self.state.set_op_level(if is_lowered { op.level() } else { level });
         let (outcome, weight) = self.state.apply_and_weigh(self.index, 0, &encoded);
-        self.state.set_level(level);
+        self.state.set_op_level(level);
         let mutations = self.state.take_mutations();
         if self.state.changes_count() == changes_count {
             return outcome;

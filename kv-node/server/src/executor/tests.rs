@@ -13,8 +13,8 @@ use kv_repl::transport::memory::MemoryNetwork;
 use kv_repl::types::Levels;
 use kv_repl::{COMMAND_BYTES_MAX, Replica, ReplicaConfig, Role};
 use kv_store::{
-    BitField, BitStep, Condition, Expiry, ExpiryCondition, FieldChange, FieldOverflow, Index, Op, Outcome, Space,
-    Store, StoredValueRef,
+    BitField, BitStep, Comparison, Condition, ConditionalOp, Expiry, ExpiryCondition, FieldChange, FieldOverflow,
+    Index, Op, Outcome, Rates, Reservation, Space, Store, StoredValueRef,
 };
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
@@ -326,6 +326,24 @@ fn store_with(op: &Op<'_>) -> Store {
 fn write(draft: &mut Draft, op: &Op<'_>, keys: &[&'static str]) {
     let keys = keys.iter().map(|key| Bytes::from_static(key.as_bytes())).collect();
     assert!(!draft.apply(op.encode().expect("within the limits").into(), Space::ZERO, || Some(keys)).is_failure());
+}
+
+#[test]
+fn reserved_memory_does_not_refuse_a_conditional_write_below_level_6() {
+    let rates = Rates { base_bytes: 1 << 30, key_bytes: 0, factor: 0, scaled_bytes_max: 0 };
+    let schema = Reservation { prefixes: vec![Bytes::new()], rates }.encode();
+    let mut store = store_with(&Op::Append { key: b"schema:a", value: &schema }.in_space(Space::SYSTEM));
+    store.apply(Index::new(2), 1000, &Op::SetMemoryLimit { bytes: Some(1000) }.encode().expect("short"));
+    store.set_level(5);
+
+    let mut tip = Tip::new(store, Index::new(2), 1000);
+    let mut draft = tip.draft(512 << 20);
+    draft.limit_each_op(true);
+    let comparison = Comparison { operand: b"old", is_by_digest: false, wants_equal: false };
+    let op = ConditionalOp::Put { comparison, value: b"new", deadline: Expiry::None, want_previous: false };
+    write(&mut draft, &op.on(b"k"), &["k"]);
+    assert!(draft.has_written());
+    assert!(tip.add(&draft, Guard::Lock).is_ok());
 }
 
 #[test]

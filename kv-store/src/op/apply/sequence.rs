@@ -72,7 +72,13 @@ impl Store {
             let pieces = (0..=u8::MAX).map_while(|piece| self.get_in(Space::SYSTEM, &key_of(number, piece)));
             pieces.map(|stored| stored.value_bytes()).reduce(|all, next| [all, next].concat().into())
         };
-        (0..count).map(read).collect::<Option<_>>().map(Parts)
+        let mut parts: Vec<Bytes> = (0..count).map(read).collect::<Option<_>>()?;
+
+        // A backup can bring a part of a later level, in which an earlier release finds no ops.
+        if self.system_level < Store::LEVEL_MAX {
+            parts.retain(|part| Op::level_of(part) <= self.system_level);
+        }
+        Some(Parts(parts))
     }
 
     /// Removes the parts that wait. This is for a [`fork`](Store::fork) that gets the

@@ -78,9 +78,9 @@ impl AppliedState {
 
     fn apply_op(&mut self, entry: &Entry, level: u16) -> Outcome {
         let known = self.store.level();
-        self.store.set_level(level.min(known));
+        self.store.set_op_level(level.min(known));
         let outcome = self.store.apply(entry.index(), entry.stamp_ms(), &entry.payload());
-        self.store.set_level(known);
+        self.store.set_op_level(known);
         outcome
     }
 }

@@ -4,10 +4,8 @@ use crate::base::space::Space;
 use crate::keyspace::applying::Applying;
 use crate::keyspace::journal::mutation::Mutation;
 use crate::keyspace::read_view::end_of_prefix;
-use crate::keyspace::reservation::SCHEMA_PREFIX;
+use crate::keyspace::reservation::{SCHEMA_PREFIX, SCHEMAS_SINCE};
 use crate::outcome::Outcome;
-
-const SCHEMAS_SINCE: u16 = 6;
 
 impl Applying<'_> {
     pub(super) fn drop_schemas(&mut self) {

@@ -96,6 +96,8 @@ proptest! {
         }
         let mut file = Vec::new();
         checkpoint::write_owned(store.view(), &CheckpointMeta::default(), &mut file).unwrap();
-        prop_assert_eq!(checkpoint::read(&mut &file[..]).unwrap().0.reserved_bytes(), store.reserved_bytes());
+        let (mut loaded, _) = checkpoint::read(&mut &file[..]).unwrap();
+        loaded.set_level(Store::LEVEL_MAX);
+        prop_assert_eq!(loaded.reserved_bytes(), store.reserved_bytes());
     }
 }
