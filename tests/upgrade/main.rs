@@ -17,7 +17,9 @@ mod level_5;
 mod level_6;
 mod moves;
 mod nodes;
+mod random_logs;
 mod shards;
+mod store_replay;
 mod writer;
 
 use cluster::{Release, run_kv_node};
