@@ -37,4 +37,4 @@ finish() {
 
 # shellcheck disable=SC2034 # The scripts that source this file use it.
 # The release that a rolling upgrade to this one starts from.
-previous_release=6d95db43
+previous_release=afaa303f

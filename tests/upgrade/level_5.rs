@@ -31,7 +31,7 @@ fn a_range_of_members_is_removed_as_70b3a89b_does_until_the_upgrade() {
 }
 
 /// Commands that have an op of their own from level 5 on, and their last reply.
-const WITH_NEW_OPS: [(&str, &str); 4] = [
+pub(crate) const WITH_NEW_OPS: [(&str, &str); 4] = [
     ("DEL p q; PFADD p a b; PFADD q c; PFMERGE q p; PFCOUNT q", "3"),
     ("DEL l; RPUSH l 2 1; SORT l STORE l; LRANGE l 0 -1", "[1 2]"),
     ("DEL h; MULTI; HSET h f 1; HGET h f; PFADD p z; EXEC", "[1 1 1]"),
@@ -57,7 +57,7 @@ fn commands_with_new_ops_work_beside_70b3a89b() {
 }
 
 /// Commands that are refused or wrong below level 5, and their last reply.
-const ONLY_AT_LEVEL_5: [(&str, &str); 7] = [
+pub(crate) const ONLY_AT_LEVEL_5: [(&str, &str); 7] = [
     (REMOVAL, "[a d e]"),
     (
         "DEL h; HSETEX h EX 9000 FIELDS 2 f 1 g 2; HGETEX h PERSIST FIELDS 1 g; HGETDEL h FIELDS 1 f; HTTL h FIELDS 2 f g",
@@ -72,13 +72,18 @@ const ONLY_AT_LEVEL_5: [(&str, &str); 7] = [
 
 #[test]
 fn all_commands_of_6d95db43_work_during_its_upgrade() {
-    let mut nodes = Nodes::start_all_patient(Release::Of6d95db43);
+    expect_replies_beside(Release::Of6d95db43, 1, &[&WITH_NEW_OPS[..], &ONLY_AT_LEVEL_5].concat());
+}
+
+/// Expects the last reply to each group of requests, under an old leader and under one of today.
+pub(crate) fn expect_replies_beside(old: Release, database: u32, cases: &[(&str, &str)]) {
+    let mut nodes = Nodes::start_all_patient(old);
     nodes.replace(1, Release::Today);
     nodes.replace(2, Release::Today);
     for (leader, through) in [(3, 1), (1, 3), (1, 2)] {
         nodes.lead(leader);
-        let client = &mut nodes.client(through, 1);
-        for (requests, reply) in WITH_NEW_OPS.into_iter().chain(ONLY_AT_LEVEL_5) {
+        let client = &mut nodes.client(through, database);
+        for &(requests, reply) in cases {
             assert_eq!(ask(client, requests), reply, "{requests}: through {through}, leader {leader}");
         }
         nodes.expect_equal();

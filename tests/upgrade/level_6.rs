@@ -1,9 +1,11 @@
-//! What level 6 of the store changes, before and after a cluster of 6d95db43 has reached it.
+//! What level 6 of the store changes, before and after a cluster of 6d95db43 has reached it. A
+//! cluster of afaa303f has it from the start.
 
 use std::process::Command;
 
 use crate::cluster::resp::{Connection, Reply, Request, several, words};
 use crate::cluster::{Release, eventually, run_kv_node};
+use crate::level_5::{self, ONLY_AT_LEVEL_5, expect_replies_beside};
 use crate::nodes::{Nodes, ask};
 
 /// Commands that have an op of their own from level 6 on, and their last reply.
@@ -44,6 +46,28 @@ fn conditional_writes_work_beside_6d95db43_and_a_small_store_switches_its_hash_a
     // A restart applies the switch again, at its place in the log.
     nodes.replace(3, Release::Today);
     check(&nodes, 3);
+}
+
+/// Commands that are refused below level 6, and their last reply.
+const ONLY_AT_LEVEL_6: [(&str, &str); 10] = [
+    (r#"JSON.SET j:1 $ {"n":1,"a":[]}; JSON.ARRAPPEND j:1 $.a 0.1; JSON.GET j:1"#, r#"{"n":1,"a":[0.1]}"#),
+    ("FT.CREATE i ON JSON PREFIX 1 j: SCHEMA $.n AS n NUMERIC; FT.SEARCH i * NOCONTENT", "[1 j:1]"),
+    (r#"MULTI; JSON.MSET j:2 $ {"n":0}; FT.SEARCH i * SORTBY n NOCONTENT; EXEC"#, "[ok [2 j:2 j:1]]"),
+    ("EVAL return(redis.call('json.numincrby','j:2','$..n',5)) 0; FT.SEARCH i @n>4 NOCONTENT DIALECT 2", "[1 j:2]"),
+    // The keys fit below this limit, but not together with the memory that the index reserves.
+    ("CONFIG SET maxmemory 6000; SET limited 1; EXISTS limited", "0"),
+    ("FT.DROPINDEX i DD; SET limited 1; CONFIG SET maxmemory 0; DEL limited j:1 j:2", "1"),
+    ("DEL s; KV.XADD s IDMP p m 4102444800000-1 f 1; XADD s IDMP p m * f 1", "4102444800000-1"),
+    ("SET k 13; MULTI; EVAL return(1) 0; BITCOUNT k 1; EXEC", "[1 4]"),
+    ("ACL SETUSER restricted db=0; ACL DELUSER restricted", "1"),
+    ("CONFIG SET notify-keyspace-events KoS", "ok"),
+];
+
+#[test]
+fn all_commands_of_afaa303f_work_during_its_upgrade() {
+    let cases = [&level_5::WITH_NEW_OPS[..], &ONLY_AT_LEVEL_5, &WITH_NEW_OPS, &ONLY_AT_LEVEL_6].concat();
+    // Indexes cover only database 0.
+    expect_replies_beside(Release::OfAfaa303f, 0, &cases);
 }
 
 /// `[1]`, as `DUMP` returns it.

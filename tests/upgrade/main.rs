@@ -47,6 +47,11 @@ fn a_cluster_of_6d95db43_is_upgraded_node_by_node_and_a_node_can_go_back() {
 }
 
 #[test]
+fn a_cluster_of_afaa303f_is_upgraded_node_by_node_and_a_node_can_go_back() {
+    upgrade_node_by_node(Release::OfAfaa303f);
+}
+
+#[test]
 fn a_cluster_of_31b17bd_is_upgraded_by_replacing_its_machines() {
     replace_machines(Release::Of31b17bd);
 }
@@ -64,6 +69,11 @@ fn a_cluster_of_70b3a89b_is_upgraded_by_replacing_its_machines() {
 #[test]
 fn a_cluster_of_6d95db43_is_upgraded_by_replacing_its_machines() {
     replace_machines(Release::Of6d95db43);
+}
+
+#[test]
+fn a_cluster_of_afaa303f_is_upgraded_by_replacing_its_machines() {
+    replace_machines(Release::OfAfaa303f);
 }
 
 #[test]

@@ -35,13 +35,28 @@ const READS: [(&str, &str); 10] = [
     ("CLUSTER COUNTKEYSINSLOT 3300", "38"),
 ];
 
+/// For a release with store level 6. The document replaces a key, so the count above still holds.
+const DOCUMENT_WRITES: [&str; 2] =
+    [r#"DEL {b}ballast0; JSON.SET {b}json $ {"n":7}"#, "FT.CREATE index ON JSON SCHEMA $.n AS n NUMERIC"];
+/// The index has no prefix, so each shard has to ask the other one.
+const SEARCH: (&str, &str) = ("FT.SEARCH index @n>6 DIALECT 2", r#"[1 {b}json [$ {"n":7}]]"#);
+
 /// The other shard must understand these too.
 const NEWER_CHANGES: [&str; 2] = ["ACL SETUSER restricted db=0", "CONFIG SET notify-keyspace-events Eo"];
 
 #[test]
 fn shards_of_6d95db43_are_upgraded_one_after_the_other_while_a_slot_moves() {
-    let old = Release::Of6d95db43;
+    upgrade_while_a_slot_moves(Release::Of6d95db43);
+}
+
+#[test]
+fn shards_of_afaa303f_are_upgraded_one_after_the_other_while_a_slot_moves() {
+    upgrade_while_a_slot_moves(Release::OfAfaa303f);
+}
+
+fn upgrade_while_a_slot_moves(old: Release) {
     let mut shards = Shards::start(old);
+    let first_id = old.has_store_level(6).then(|| shards.await_id());
     let addresses = shards.all.iter().flat_map(|shard| [1, 2, 3].map(|id| shard.address(id)));
     let writer = Writer::start(addresses, KEYS);
     writer.expect_more();
@@ -54,7 +69,7 @@ fn shards_of_6d95db43_are_upgraded_one_after_the_other_while_a_slot_moves() {
     }
     shards.finalize(0);
 
-    // The shards now differ in their release and in their feature level.
+    // The shards now differ in their release and in their feature level if today has a new one.
     for _ in 0..2 {
         shards.finish_move();
         shards.start_move(u32::MAX.into());
@@ -62,21 +77,21 @@ fn shards_of_6d95db43_are_upgraded_one_after_the_other_while_a_slot_moves() {
     }
     shards.finish_move();
     (0..2).for_each(|from| shards.expect_changes_to_spread(from));
-    for request in NEWER_CHANGES {
-        let reply = ask(&mut shards.all[0].client(1), request);
-        assert!(reply.contains("until the rolling upgrade is complete"), "{request}: {reply}");
+    if old.has_store_level(6) {
+        NEWER_CHANGES.into_iter().for_each(|request| shards.expect_soon(0, request, "ok"));
+        shards.expect_soon(1, "ACL DELUSER restricted", "1");
+    } else {
+        for request in NEWER_CHANGES {
+            let reply = ask(&mut shards.all[0].client(1), request);
+            assert!(reply.contains("until the rolling upgrade is complete"), "{request}: {reply}");
+        }
+        assert!(shards.all.iter().all(|shard| ownership(shard)["roster"].is_null()));
     }
-
-    assert!(shards.all.iter().all(|shard| ownership(shard)["roster"].is_null()));
 
     shards.upgrade_nodes(1, &writer);
     shards.finalize(1);
-    eventually("one id on both shards", || {
-        match shards.all.each_ref().map(|shard| ownership(shard)["roster"].clone()) {
-            [first, second] if first["id"].is_string() && first == second => Ok(()),
-            rosters => Err(format!("{rosters:?}")),
-        }
-    });
+    let id = shards.await_id();
+    assert!(first_id.is_none_or(|first| first == id), "the cluster has a new id: {id}");
     NEWER_CHANGES.into_iter().for_each(|request| shards.expect_soon(0, request, "ok"));
     shards.finish_move();
     writer.expect_more();
@@ -131,11 +146,13 @@ struct Shards {
     all: [Cluster; 2],
     /// The shard that has the moving slot, or is about to get it.
     target: usize,
+    /// The release that has bootstrapped the shards.
+    old: Release,
 }
 
 impl Shards {
     fn start(release: Release) -> Shards {
-        let mut shards = Shards { all: [(); 2].map(|()| Cluster::prepare(Setup::default())), target: 0 };
+        let mut shards = Shards { all: [(); 2].map(|()| Cluster::prepare(Setup::default())), target: 0, old: release };
         for shard in 0..2 {
             (1..=3).for_each(|id| shards.run(shard, id, release));
         }
@@ -144,6 +161,9 @@ impl Shards {
         let requests: Vec<_> = WRITES.split("; ").map(words).chain(ballast.map(|set| words(&set))).collect();
         let replies = shards.connect(0).ask_all(&requests);
         assert!(!replies.iter().any(|reply| reply.is_error()), "{replies:?}");
+        if release.has_store_level(6) {
+            DOCUMENT_WRITES.into_iter().for_each(|request| shards.expect_soon(0, request, "ok"));
+        }
         shards
     }
 
@@ -165,6 +185,16 @@ impl Shards {
             reply if reply == expected => Ok(()),
             reply => Err(reply),
         });
+    }
+
+    /// Waits until both shards have the same roster. Returns the id of the cluster.
+    fn await_id(&self) -> String {
+        eventually("one id on both shards", || {
+            match self.all.each_ref().map(|shard| ownership(shard)["roster"].clone()) {
+                [first, second] if first["id"].is_string() && first == second => Ok(first["id"].to_string()),
+                rosters => Err(format!("{rosters:?}")),
+            }
+        })
     }
 
     /// Restarts the nodes of a shard with today's release, the leader last.
@@ -205,6 +235,10 @@ impl Shards {
         eventually("the end of the move", || if self.has_move_ended() { Ok(()) } else { Err("it goes on") });
         READS.iter().for_each(|(request, reply)| self.expect_soon(self.target, request, reply));
         self.expect_soon(1 - self.target, "DBSIZE", "1");
+        if self.old.has_store_level(6) {
+            let (request, reply) = SEARCH;
+            (0..2).for_each(|shard| self.expect_soon(shard, request, reply));
+        }
     }
 
     fn finalize(&self, shard: usize) {

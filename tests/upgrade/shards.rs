@@ -13,6 +13,10 @@ const WRITES: &str = "RPUSH #list x y; SADD #set x; ZADD #zset 1.5 x; HSET #hash
     XADD #stream * f x; XGROUP CREATE #stream g 0; XREADGROUP GROUP g c STREAMS #stream >";
 const READS: [&str; 5] =
     ["LRANGE #list 0 -1", "SMEMBERS #set", "ZRANGE #zset 0 -1 WITHSCORES", "HGETALL #hash", "XPENDING #stream g"];
+/// Further requests for a release that has JSON documents and search.
+const DOCUMENT_WRITES: &str = "JSON.SET #json $ {\"n\":1,\"a\":[]}; JSON.NUMINCRBY #json $.n 2; \
+    JSON.ARRAPPEND #json $.a 0.1; FT.CREATE #index ON JSON PREFIX 1 #json SCHEMA $.n AS n NUMERIC";
+const DOCUMENT_READS: [&str; 2] = ["JSON.GET #json $", "FT.SEARCH #index @n>2 DIALECT 2"];
 
 #[test]
 fn a_cluster_of_70b3a89b_is_imported_into_shards_while_clients_write() {
@@ -24,7 +28,17 @@ fn a_cluster_of_6d95db43_is_imported_into_shards_while_clients_write() {
     import_into_shards(Release::Of6d95db43);
 }
 
+#[test]
+fn a_cluster_of_afaa303f_is_imported_into_shards_while_clients_write() {
+    import_into_shards(Release::OfAfaa303f);
+}
+
 fn import_into_shards(release: Release) {
+    let (writes, reads) = if release.has_store_level(6) {
+        (format!("{WRITES}; {DOCUMENT_WRITES}"), [&READS[..], &DOCUMENT_READS].concat())
+    } else {
+        (WRITES.to_owned(), READS.to_vec())
+    };
     let old = Nodes::start_all_patient(release);
     let mut shards = [(); 2].map(|()| Cluster::prepare_one());
     run_shards(&mut shards);
@@ -40,10 +54,10 @@ fn import_into_shards(release: Release) {
     // Some keys of each kind come with the snapshot, and some with the stream of commands.
     let mut writer = Writer::start(old.addresses(), release);
     writer.expect_more();
-    ask(&mut source, &WRITES.replace('#', TAGS[0]));
+    ask(&mut source, &writes.replace('#', TAGS[0]));
     let mut importer = Importer::start(&address, &["--from", &url]);
     importer.await_text("following");
-    TAGS.iter().for_each(|tag| drop(ask(&mut source, &WRITES.replace('#', tag))));
+    TAGS.iter().for_each(|tag| drop(ask(&mut source, &writes.replace('#', tag))));
     writer.expect_more();
     let written = writer.stop();
     import(&["--from", &url, "--compare"]);
@@ -52,7 +66,7 @@ fn import_into_shards(release: Release) {
 
     let mut clients = shards.each_ref().map(|shard| shard.client(1));
     for (client, tag) in clients.iter_mut().zip(TAGS) {
-        for read in READS.map(|read| read.replace('#', tag)) {
+        for read in reads.iter().map(|read| read.replace('#', tag)) {
             let expected = ask(&mut source, &read);
             assert!(expected.starts_with('[') && expected != "[]", "{read}: {expected}");
             assert_eq!(ask(client, &read), expected, "{read}");
