@@ -49,9 +49,7 @@ fn every_name_in_the_interface_of_earlier_releases_still_exists() {
     // Some fields of `INFO` appear only after a checkpoint.
     redis::cmd("SAVE").exec(&mut client).expect("a checkpoint");
     // Some metrics appear only on the leader, or after a while.
-    let wanted = ["31b17bd", "18e0686", "70b3a89b", "6d95db43"]
-        .map(|commit| std::fs::read_to_string(file_of(commit, "interface.txt")));
-    let wanted = wanted.map(|list| list.expect("it is there")).concat();
+    let wanted = lists_of(&["31b17bd", "18e0686", "70b3a89b", "6d95db43", "afaa303f"], "interface.txt");
     let is_of_stopped_node = |line: &&str| line.starts_with("recover ") || line.starts_with("doctor ");
     eventually("all names of a running cluster", || {
         offered.add_report("status", &["status", "--addr", &address]);
@@ -92,7 +90,7 @@ fn every_name_in_the_interface_of_earlier_shards_still_exists() {
     }
     redis::cmd("KV.SHARD").arg(("MOVE", 3300, 2, 100)).exec(&mut source).expect("it begins");
     eventually("a copy", || if ownership(&shards[1])["incoming"].is_null() { Err("none") } else { Ok(()) });
-    let wanted = std::fs::read_to_string(file_of("6d95db43", "interface-shards.txt")).expect("it is there");
+    let wanted = lists_of(&["6d95db43", "afaa303f"], "interface-shards.txt");
     eventually("all names of shards", || {
         offered.add_report("status", &["status", "--addr", &address]);
         offered.add_report("shard status", &["shard", "status", "--addr", &address]);
@@ -104,6 +102,11 @@ fn every_name_in_the_interface_of_earlier_shards_still_exists() {
     });
     offered.save("interface-shards.txt");
     assert!(wanted.lines().count() > 100, "the list is whole");
+}
+
+/// The lines that this file has in any of these releases.
+fn lists_of(commits: &[&str], name: &str) -> String {
+    commits.iter().map(|commit| std::fs::read_to_string(file_of(commit, name)).expect("it is there")).collect()
 }
 
 /// Names as `interface.txt` lists them: where each is found, and the name.

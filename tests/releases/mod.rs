@@ -6,12 +6,13 @@ mod api;
 mod api_18e0686;
 mod api_6d95db43;
 mod api_70b3a89b;
+mod api_afaa303f;
+mod data;
 mod data_18e0686;
-mod data_6d95db43;
 mod data_70b3a89b;
 mod interface;
 mod log;
-mod shards_6d95db43;
+mod shards;
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -135,8 +136,8 @@ fn expect_transcript<'a>(client: &mut Connection, lines: impl Iterator<Item = &'
     }
 }
 
-/// Repeats the idempotent writes to a small stream of 6d95db43, which must add nothing. Its ids are
-/// in the year 2100, so it remembers them until then.
+/// Repeats the idempotent writes to a small stream, which must add nothing. Its ids are in the year
+/// 2100, so it remembers them until then.
 fn expect_remembered_ids(client: &mut Connection, key: &str) {
     for (option, sequence) in [("IDMP producer m3", 5), ("IDMPAUTO auto", 6)] {
         let reply = client.ask(&format!("XADD {key} {option} * n auto"));

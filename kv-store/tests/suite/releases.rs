@@ -90,19 +90,39 @@ fn a_durable_store_of_70b3a89b_opens_completely() {
     }
 }
 
-/// The checkpoint and the log after it have the same: the ops of level 5, and the work of a queue.
-/// Each ends with a held clock, and between the two parts of a sequence.
 #[test]
 fn a_durable_store_of_6d95db43_opens_completely() {
-    let dir = unpack("6d95db43");
+    open_and_continue("6d95db43", 132, 265, "e4e04db926c176e9c15d976746dd38d7a71c0223eeb954ed975bd9b074490e14");
+}
+
+/// The checkpoint uses SHA-256, and an entry after it switches to HighwayHash.
+#[test]
+fn a_durable_store_of_afaa303f_opens_completely() {
+    let state_hash = "9af4f7b6a4064556bc3313e55a3c2d9e395a098b1bdefe240c89b14fc818ec05";
+    let dir = open_and_continue("afaa303f", 91, 184, state_hash);
+
+    let (store, _) = DurableStore::open(&dir.path().join("store"), options()).expect("it opens");
+    for key in ["json:small:1", "json:large:1", "json:small:2", "json:large:2"] {
+        let document = store.document(key);
+        let note = document.member("items").item(-1).member("note").get().expect("a document");
+        assert_eq!(note.expect("it is there"), r#""last""#, "{key}");
+        let visits = document.member("visits").with(Codec::<u64>::text());
+        assert_eq!(visits.increment(&1).expect("it takes a write"), 8, "{key}");
+    }
+}
+
+/// The checkpoint and the log after it have the same: the ops of the release's level, and the work
+/// of a queue. Each ends with a held clock, and between the two parts of a sequence.
+fn open_and_continue(commit: &str, first_checkpoint: u64, last: u64, state_hash: &str) -> TempDir {
+    let dir = unpack(commit);
     let open = || DurableStore::open(&dir.path().join("store"), options()).expect("it opens");
-    for checkpoint in [132, 265] {
+    for checkpoint in [first_checkpoint, last] {
         let (store, recovered) = open();
         assert!(!recovered.log.is_damaged() && recovered.damaged_checkpoints.is_empty(), "{recovered:?}");
-        assert_eq!((recovered.last, recovered.checkpoint), (Index::new(265), Some(Index::new(checkpoint))));
+        assert_eq!((recovered.last, recovered.checkpoint), (Index::new(last), Some(Index::new(checkpoint))));
         let view = store.view();
         let hash = crate::hex(&view.digest_with(&view.audit()));
-        assert_eq!(hash, "e4e04db926c176e9c15d976746dd38d7a71c0223eeb954ed975bd9b074490e14", "as 6d95db43 computed");
+        assert_eq!(hash, state_hash, "as {commit} computed");
         assert_eq!(StreamRef::of(view.get(b"stream:large:2")).expect("a stream").remembered().count(), 51);
         store.checkpoint().expect("the disk works");
         store.close().expect("the disk works");
@@ -121,6 +141,7 @@ fn a_durable_store_of_6d95db43_opens_completely() {
         assert!(queue.ack(&job).expect("it takes a write"));
     }
     assert_eq!(queue.len().expect("a queue"), 1);
+    dir
 }
 
 /// A temporary directory that has the store of a release in `store`.

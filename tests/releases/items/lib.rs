@@ -34,3 +34,6 @@ pub mod release_70b3a89b {}
 
 #[doc = include_str!("../6d95db43/items.md")]
 pub mod release_6d95db43 {}
+
+#[doc = include_str!("../afaa303f/items.md")]
+pub mod release_afaa303f {}
