@@ -6,6 +6,7 @@ mod cutover;
 mod data;
 mod files;
 mod forms;
+mod grants;
 mod idempotency;
 pub(crate) mod importer;
 mod indexes;

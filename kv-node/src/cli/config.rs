@@ -7,9 +7,11 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 
+use super::redis_files::conf::{RedisConf, is_redis_conf};
+use super::redis_files::read_lines;
 use super::serve::ServeArgs;
-use super::settings::redis_conf::RedisConf;
-use super::settings::{read, redis_toml, serve};
+use super::settings::redis_access::Access;
+use super::settings::{read, redis_conf, redis_toml, serve};
 use super::{print_error, print_line};
 
 #[derive(Debug, Args)]
@@ -55,10 +57,20 @@ impl ConfigArgs {
 
 /// Explains and converts the file, if it is a configuration of Redis.
 fn convert_redis_conf(file: &Path, to: Option<&Path>) -> Option<ExitCode> {
-    let text = kv_wal::text::decode(&std::fs::read(file).ok()?).ok()?;
-    let conf = RedisConf::parse(&String::from_utf8_lossy(&text))?;
-    conf.explain().for_each(print_line);
-    let toml = redis_toml::of(&conf);
+    let lines = read_lines(file).ok().filter(|lines| is_redis_conf(lines))?;
+    let conf = RedisConf::parse(lines, file);
+    redis_conf::explain(&conf).for_each(print_line);
+    let access = match Access::of(&conf) {
+        Ok(access) => access,
+        Err(errors) => {
+            for error in errors.lines().chain(["nothing was converted"]) {
+                print_error(format_args!("{}: {error}", file.display()));
+            }
+            return Some(ExitCode::FAILURE);
+        }
+    };
+
+    let toml = redis_toml::of(&conf, &access);
     let Some(to) = to else {
         print_line(format_args!("\n{toml}"));
         print_error(format_args!(
@@ -67,12 +79,24 @@ fn convert_redis_conf(file: &Path, to: Option<&Path>) -> Option<ExitCode> {
         ));
         return Some(ExitCode::FAILURE);
     };
-    if let Err(error) = File::create_new(to).and_then(|mut file| file.write_all(toml.as_bytes())) {
+    if let Err(error) = create(to, &toml) {
         print_error(format_args!("cannot create {}: {error}", to.display()));
         return Some(ExitCode::FAILURE);
     }
+    for warning in &access.warnings {
+        print_error(format_args!("{}: warning: {warning}", to.display()));
+    }
     print_line(format_args!("wrote {}: check its addresses, and start a node with --config", to.display()));
     Some(ExitCode::SUCCESS)
+}
+
+/// Leaves no partial file, which could have an address and lack the password.
+fn create(path: &Path, text: &str) -> std::io::Result<()> {
+    let written = File::create_new(path)?.write_all(text.as_bytes());
+    if written.is_err() {
+        std::fs::remove_file(path)?;
+    }
+    written
 }
 
 pub(super) fn run(args: &ConfigArgs) -> ExitCode {

@@ -22,6 +22,7 @@ mod man;
 mod member;
 mod member_set;
 mod recover;
+mod redis_files;
 mod rehash;
 mod remote;
 mod reset_admin;

@@ -1,15 +1,16 @@
 //! Users beside a backup. They have a file of their own, in the format of `ACL LIST`, so that a
 //! backup can be handed on without the hashes of passwords.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
-use bytes::Bytes;
 use kv_node_resp::Frame;
 use kv_server::auth::users::{DEFAULT_USER, User, Users, merge_selectors};
 use kv_server::command::catalog;
 use kv_store::Index;
 
-use crate::cli::acl_text::require_plain_spaces;
+use crate::cli::acl_text::{require_plain_spaces, require_space_after_passwords};
+use crate::cli::redis_files::{Line, read_lines};
 use crate::cli::remote::client::{Client, ClientError};
 
 /// The users of a running cluster, as the contents of their file.
@@ -24,36 +25,39 @@ pub(in crate::cli) fn fetch(client: &mut Client) -> Result<Vec<u8>, ClientError>
 
 /// Reads a file of users. Returns them as the store keeps them.
 pub(super) fn read(path: &Path) -> Result<Vec<u8>, String> {
-    let file = std::fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
-    let file = kv_wal::text::decode(&file).map_err(|error| format!("{}: {error}", path.display()))?;
-    parse(&file).map(|users| users.encode()).map_err(|error| format!("{}: {error}", path.display()))
+    let lines = read_lines(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+    parse(&lines).map(|users| users.encode()).map_err(|error| format!("{}: {error}", path.display()))
 }
 
-fn parse(file: &[u8]) -> Result<Users, String> {
+fn parse(lines: &[Line]) -> Result<Users, String> {
     let mut users = Users::initial(Index::ZERO);
-    let mut has_any = false;
-    for (line, number) in file.split(|byte| *byte == b'\n').zip(1..) {
-        let words = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
-        let words: Vec<Bytes> = words.map(Bytes::copy_from_slice).collect();
+    let mut places = BTreeMap::new();
+    for line @ Line { place, text } in lines {
+        let words = line.plain_words();
         // A backup's own lines have this form. Their names and patterns may have any character.
         if !words.get(2).is_some_and(|state| state == "on" || state == "off") || words[0] != "user" {
-            require_plain_spaces(line, number)?;
+            require_plain_spaces(text, place)?;
         }
         let (name, rules) = match &words[..] {
             [] => continue,
             [first, name, rules @ ..] if first == "user" => (name, rules),
-            _ => return Err(format!("line {number} does not begin with `user NAME`")),
+            _ => return Err(format!("{place} does not begin with `user NAME`")),
         };
+        if let Some(first) = places.insert(name.clone(), place) {
+            return Err(format!("{place} repeats the user of {first}. Put all its rules on one line"));
+        }
+        require_space_after_passwords(text, place)?;
+
         let mut user = User::new();
-        for rule in merge_selectors(rules).map_err(|_| format!("line {number} has an unmatched parenthesis"))? {
+        for rule in merge_selectors(rules).map_err(|_| format!("{place} has an unmatched parenthesis"))? {
             if let Err(error) = user.apply(catalog(), &rule) {
-                require_plain_spaces(line, number)?;
-                return Err(format!("line {number}: {error}"));
+                require_plain_spaces(text, place)?;
+                return Err(format!("{place}: {error}"));
             }
         }
-        (*users.entry(name), has_any) = (user, true);
+        *users.entry(name) = user;
     }
-    if has_any { Ok(users) } else { Err("the file has no users".to_owned()) }
+    if places.is_empty() { Err("the file has no users".to_owned()) } else { Ok(users) }
 }
 
 /// Whether these users, as the store keeps them, let in clients that have no password. A password
@@ -66,6 +70,11 @@ pub(super) fn are_open(users: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::redis_files::split_lines;
+
+    fn parse(file: &[u8]) -> Result<Users, String> {
+        super::parse(&split_lines(file))
+    }
 
     #[test]
     fn a_default_user_without_a_password_is_noticed() {

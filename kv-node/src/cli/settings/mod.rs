@@ -9,6 +9,7 @@
 pub(super) mod aliases;
 mod connection;
 mod file;
+pub(super) mod redis_access;
 pub(super) mod redis_conf;
 pub(super) mod redis_toml;
 pub(super) mod units;

@@ -2,9 +2,10 @@
 //!
 //! It repeats no values, because some are passwords.
 
-use kv_node_resp::split_words;
+use std::collections::BTreeSet;
 
 use self::Advice::{Absent, Needless, Setting};
+use crate::cli::redis_files::conf::{Directive, RedisConf};
 
 #[derive(Clone, Copy)]
 enum Advice {
@@ -49,9 +50,9 @@ const DIRECTIVES: &[(&str, Advice)] = &[
         Advice::Other("CONFIG SET, on each node after each start"),
     ),
     ("user aclfile", Advice::Other("kv-node import --users with this file, once for the cluster")),
-    ("rename-command", Advice::Other("ACL SETUSER with a rule that forbids the command")),
+    ("rename-command", Advice::Other("kv-node import --users with this file, which denies the command")),
     ("loglevel", Advice::Other("the environment variable KV_LOG")),
-    ("include", Advice::Other("one file, flags and environment variables; check the included file too")),
+    ("include", Needless("the included directives are converted with the others")),
     (
         "replica-serve-stale-data slave-serve-stale-data",
         Advice::Other("READONLY, on the connections that accept stale reads"),
@@ -85,6 +86,7 @@ const DIRECTIVES: &[(&str, Advice)] = &[
     ("timeout", Advice::Other("CONFIG SET, once for the cluster")),
     ("unixsocket", Setting("unix-socket", "")),
     ("unixsocketperm", Setting("unix-socket-mode", "")),
+    ("unixsocketgroup", Absent("the socket belongs to the group of the node")),
     ("loadmodule", Absent("modules are not supported")),
     (
         "proto-max-bulk-len client-query-buffer-limit acllog-max-len tracking-table-max-keys",
@@ -92,78 +94,28 @@ const DIRECTIVES: &[(&str, Advice)] = &[
     ),
     ("tls-key-file-pass tls-client-key-file-pass", Absent("key files must not be encrypted")),
     ("tls-*", Absent("the protocols, ciphers and sessions of TLS are not configurable")),
-    ("acl-pubsub-default", Absent("new users have no channels")),
+    ("acl-pubsub-default", Absent("new users have no channels; imported users keep theirs")),
     ("locale-collate", Absent("strings are compared as bytes")),
     ("bind-source-addr socket-mark-id hide-user-data-from-log", Absent("it is not configurable")),
 ];
 
-/// The directives of a `redis.conf`.
-pub(in crate::cli) struct RedisConf {
-    /// In the order of their first lines. Each has the values of its last one.
-    directives: Vec<Directive>,
-}
-
-struct Directive {
-    line: usize,
-    name: String,
-    values: Vec<String>,
-}
-
-impl RedisConf {
-    /// `None` if the text is no `redis.conf`.
-    pub(in crate::cli) fn parse(text: &str) -> Option<RedisConf> {
-        let lines = text.lines().map(str::trim).zip(1..);
-        let mut directives = Vec::<Directive>::new();
-        for (text, line) in lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#')) {
-            let (name, value) = text.split_once(char::is_whitespace).unwrap_or((text, ""));
-            if name.contains('=') || value.trim_start().starts_with('=') {
-                return None;
+/// A line for each directive, at its first place.
+pub(in crate::cli) fn explain(conf: &RedisConf) -> impl Iterator<Item = String> {
+    let mut names = BTreeSet::new();
+    let firsts = conf.directives.iter().filter(move |directive| names.insert(directive.name.clone()));
+    firsts.map(|Directive { place, name, .. }| {
+        let is_off = ["no", "0", ""].iter().any(|off| conf.is(name, off));
+        let advice = match advice(name) {
+            Some(Setting("client-authority", _)) if !conf.requires_client_certificates() => {
+                Some(Needless("leave client-authority unset, because it would require a certificate of every client"))
             }
-            let words = split_words(value.as_bytes()).unwrap_or_default();
-            let values = words.iter().map(|word| String::from_utf8_lossy(word).into_owned()).collect();
-            match directives.iter_mut().find(|known| known.name.eq_ignore_ascii_case(name)) {
-                Some(known) => known.values = values,
-                None => directives.push(Directive { line, name: name.to_ascii_lowercase(), values }),
-            }
-        }
-        directives.iter().any(|directive| advice(&directive.name).is_some()).then_some(RedisConf { directives })
-    }
-
-    /// The first value of a directive.
-    pub(super) fn value(&self, name: &str) -> Option<&str> {
-        self.directives.iter().find(|directive| directive.name == name)?.values.first().map(String::as_str)
-    }
-
-    pub(super) fn is(&self, name: &str, value: &str) -> bool {
-        self.value(name).is_some_and(|found| found.eq_ignore_ascii_case(value))
-    }
-
-    pub(super) fn tls_port(&self) -> Option<u16> {
-        self.value("tls-port")?.parse().ok().filter(|port| *port > 0)
-    }
-
-    /// Redis asks for them by default.
-    pub(super) fn requires_client_certificates(&self) -> bool {
-        !self.is("tls-auth-clients", "no") && !self.is("tls-auth-clients", "optional")
-    }
-
-    /// A line for each directive.
-    pub(in crate::cli) fn explain(&self) -> impl Iterator<Item = String> {
-        self.directives.iter().map(|Directive { line, name, .. }| {
-            let is_off = ["no", "0", ""].iter().any(|off| self.is(name, off));
-            let advice = match advice(name) {
-                Some(Setting("client-authority", _)) if !self.requires_client_certificates() => Some(Needless(
-                    "leave client-authority unset, because it would require a certificate of every client",
-                )),
-                Some(Setting("protected-mode" | "listen", _)) if name != "tls-port" => advice(name),
-                Some(Setting(..) | Absent(_)) if is_off && name != "tcp-keepalive" => {
-                    Some(Needless("it is turned off"))
-                }
-                advice => advice,
-            };
-            format!("line {line}: {name}: {}", describe(advice))
-        })
-    }
+            Some(Setting("protected-mode" | "listen", _)) if name != "tls-port" => advice(name),
+            Some(Setting("password-file", _)) if conf.value(name).is_some() => advice(name),
+            Some(Setting(..) | Absent(_)) if is_off && name != "tcp-keepalive" => Some(Needless("it is turned off")),
+            advice => advice,
+        };
+        format!("{place}: {name}: {}", describe(advice))
+    })
 }
 
 fn advice(name: &str) -> Option<Advice> {

@@ -20,6 +20,11 @@ pub(crate) struct Commands {
     first_arguments: Vec<(u16, Bytes)>,
 }
 
+/// Whether a node has a command of this name. Rules can also name commands that it lacks.
+pub fn has_command(catalog: &Catalog, name: &str) -> bool {
+    catalog.find(name.as_bytes()).is_some()
+}
+
 fn is_word(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
 }
@@ -27,6 +32,10 @@ fn is_word(text: &str) -> bool {
 impl Commands {
     pub(super) fn new(all: bool) -> Commands {
         Commands { begins_with_all: all, rules: Vec::new(), allowed: Vec::new(), first_arguments: Vec::new() }
+    }
+
+    pub(super) fn allow_all(&self) -> bool {
+        self.begins_with_all && !self.allowed.contains(&false)
     }
 
     /// Whether a request of this command is allowed. Everyone may log in and leave.

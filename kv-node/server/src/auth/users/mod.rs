@@ -33,11 +33,12 @@ use kv_store::Index;
 use sha2::{Digest, Sha256};
 use subtle::{Choice, ConstantTimeEq};
 
+pub use commands::has_command;
 pub use databases::restricts_databases;
 pub(crate) use log::{Context, Refusals, Refused};
 pub(crate) use rights::Denied;
 pub(crate) use selector::{Selector, Use};
-pub use text::{Lines, has_spaces, merge_selectors};
+pub use text::{Lines, RuleError, has_spaces, merge_selectors};
 
 /// The user of connections that have not logged in.
 pub const DEFAULT_USER: &[u8] = b"default";
@@ -138,9 +139,14 @@ impl User {
         }
     }
 
+    /// Whether the user may run every command, on all keys, channels and databases.
+    pub fn is_unrestricted(&self) -> bool {
+        self.selectors.iter().any(Selector::allows_all)
+    }
+
     /// Whether this is the hash of a valid password. The time it takes does not depend on how much
     /// of it is right.
-    pub(crate) fn has_password(&self, hash: &[u8; 32]) -> bool {
+    pub fn has_password(&self, hash: &[u8; 32]) -> bool {
         let compare = |found: Choice, valid: &[u8; 32]| found | valid.ct_eq(hash);
         self.passwords.iter().fold(Choice::from(0), compare).into()
     }

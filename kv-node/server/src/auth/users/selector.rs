@@ -66,6 +66,10 @@ impl Selector {
         Selector { commands: Commands::new(true), keys, channels: vec![star()], databases: Databases::All }
     }
 
+    pub(super) fn allows_all(&self) -> bool {
+        self.commands.allow_all() && Selector { commands: Commands::new(true), ..self.clone() } == Selector::all()
+    }
+
     pub(super) fn allows_key(&self, key: &[u8], used: Use) -> bool {
         self.keys.iter().any(|allowed| allowed.is_for(used) && glob::matches(&allowed.pattern, key))
     }
