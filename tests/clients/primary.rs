@@ -86,6 +86,14 @@ fn every_node_reports_as_primary_and_operators_see_the_true_roles() {
         let has_role = |id: usize| status["nodes"][id - 1]["role"] == if id == leader { "leader" } else { "follower" };
         if (1..=3).all(has_role) { Ok(()) } else { Err(status.to_string()) }
     });
+
+    // A new leader changes no role that clients see, so they need not read the roles again.
+    let [mut client, mut listener] = [(); 2].map(|()| connect(&cluster.address(1)));
+    listener.ask_all(&several("SUBSCRIBE __Booksleeve_MasterChanged; SUBSCRIBE +switch-master"));
+    for _ in 0..2 {
+        eventually("a transfer", || client.ask("SENTINEL FAILOVER mymaster").text().ok_or("refused"));
+        assert_eq!(text(&listener.receive().items()[1]), "+switch-master");
+    }
 }
 
 #[test]

@@ -97,7 +97,8 @@ const MORE_FORMS: &[&str] = &[
     "KV.SHARD MOVE|ADD 1 2",
     "KV.SHARD ASSIGN|FORGET|REPLACE 1",
     "KV.WAITREDIS 0 1",
-    "SENTINEL HELP|MASTERS|MYID",
+    "SENTINEL HELP|MASTERS|MYID|PRIMARIES",
+    "SENTINEL GET-PRIMARY-ADDR-BY-NAME|PRIMARY mymaster",
     "SENTINEL CKQUORUM|FAILOVER|GET-MASTER-ADDR-BY-NAME|MASTER|REPLICAS|SENTINELS|SLAVES mymaster",
     "REPLCONF capa eof",
     // These forms are refused. Others would end the replies: `tests/export` has them.

@@ -48,7 +48,9 @@ fn a_node_is_a_sentinel_on_its_sentinel_port() {
     cluster.pause(other);
     let replica = format!("slave {} ", cluster.address(other));
     await_event(&mut listener, "+sdown", &replica);
-    assert!(fields(&sentinel.ask("SENTINEL REPLICAS mymaster"), "flags").iter().any(|flags| flags.contains("s_down")));
+    let replicas = sentinel.ask("SENTINEL REPLICAS mymaster");
+    let down_count = fields(&replicas, "flags").iter().filter(|flags| flags.contains("s_down")).count();
+    assert!(down_count > 0 && fields(&replicas, "s-down-time").len() == down_count, "{replicas:?}");
     cluster.resume(other);
     await_event(&mut listener, "-sdown", &replica);
 

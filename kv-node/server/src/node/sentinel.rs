@@ -8,12 +8,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::join_all;
 use kv_node_util::hex::hex;
-use kv_repl::{NodeId, Role};
+use kv_repl::{NodeId, Role, StatusSummary};
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -57,9 +57,13 @@ pub(crate) struct Sentinel {
     name: String,
     port: Option<u16>,
     client_address: String,
+    /// Whether clients see this node as a primary, whichever node leads.
+    reports_as_primary: bool,
     /// Cancelled by the first Sentinel client. Until then no peer is probed.
     unwanted: CancellationToken,
     peer_health: Mutex<BTreeMap<NodeId, Health>>,
+    /// When each member that is down was first seen so.
+    down_since: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -75,10 +79,17 @@ impl Sentinel {
         options: &NodeOptions,
         client_address: String,
     ) -> Sentinel {
-        let name = options.sentinel_name.clone();
-        let port = options.sentinel_port;
-        let (unwanted, peer_health) = Default::default();
-        Sentinel { replication, pubsub, name, port, client_address, unwanted, peer_health }
+        Sentinel {
+            replication,
+            pubsub,
+            name: options.sentinel_name.clone(),
+            port: options.sentinel_port,
+            client_address,
+            reports_as_primary: options.reports_as_primary,
+            unwanted: CancellationToken::new(),
+            peer_health: Mutex::default(),
+            down_since: Mutex::default(),
+        }
     }
 
     /// The members, as this node knows them.
@@ -135,6 +146,7 @@ impl Sentinel {
         loop {
             join_all(self.replication.backend.status().peers.iter().map(|peer| self.probe(peer.id))).await;
             let members = self.members();
+            self.note_down_members(&members);
             if let Some(leader) = members.iter().find(|member| member.is_leader) {
                 let master = format!("{} {} {}", self.name, leader.host, leader.port);
                 for Member { id, host, port, is_up, .. } in members.iter().filter(|member| !member.is_leader) {
@@ -146,6 +158,17 @@ impl Sentinel {
             }
             sleep(PROBE_INTERVAL).await;
         }
+    }
+
+    fn note_down_members(&self, members: &[Member]) {
+        let down_since = &mut *self.down_since.lock();
+        let down = members.iter().filter(|member| !member.is_up).map(|member| member.id);
+        *down_since = down.map(|id| (id, down_since.get(&id).copied().unwrap_or_else(Instant::now))).collect();
+    }
+
+    /// How long the probes have found a member down.
+    pub(crate) fn down_time(&self, id: NodeId) -> Duration {
+        self.down_since.lock().get(&id).map_or(Duration::ZERO, Instant::elapsed)
     }
 
     async fn probe(&self, peer: NodeId) {
@@ -168,14 +191,25 @@ impl Sentinel {
     /// Tells subscribers of each new leader.
     async fn announce_leaders(&self) {
         let mut known: Option<Member> = None;
+        // A leader that is elected again has described itself as a replica in between.
+        let mut announced_term = None;
         loop {
             sleep(LOOK_INTERVAL).await;
-            let leader = self.replication.backend.replica().and_then(|replica| replica.summary().leader);
-            if leader.is_none() || leader == known.as_ref().map(|known| known.id) {
+            let summary = self.replication.backend.replica().map(|replica| replica.summary());
+            let Some(StatusSummary { leader: Some(leader), term, .. }) = summary else {
+                announced_term = None;
+                continue;
+            };
+            if announced_term == Some(term) {
                 continue;
             }
-            let Some(new) = self.members().into_iter().find(|member| member.is_leader) else { continue };
-            if let Some(old) = known.replace(new.clone()) {
+            let Some(new) = self.members().into_iter().find(|member| member.id == leader) else { continue };
+            announced_term = Some(term);
+
+            if !self.reports_as_primary {
+                self.pubsub.announce_primary(&new.host, new.port);
+            }
+            if let Some(old) = known.replace(new.clone()).filter(|old| old.id != new.id) {
                 let name = &self.name;
                 self.pubsub
                     .announce(SWITCH_CHANNEL, format!("{name} {} {} {} {}", old.host, old.port, new.host, new.port));

@@ -265,6 +265,12 @@ pub(super) fn is_on(word: &Bytes) -> Result<bool, CommandError> {
     }
 }
 
+/// Whether a client may name another connection. As on a separate Sentinel, a client of the
+/// Sentinel port sees only the connections to that port.
+pub(super) fn can_see(client: &Client, other: &Connection) -> bool {
+    !client.connection.is_sentinel() || other.is_sentinel()
+}
+
 fn list(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     client.publish();
     let connections = &client.node.connections;
@@ -284,8 +290,10 @@ fn list(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
             connections.all().into_iter().filter(is_listed).collect()
         }
     };
-    let lines: String = listed.iter().map(|connection| connection_line(catalog(), connection)).collect();
-    if request.len() > 2 || !client.node.options.lists_all_clients || client.in_transaction_or_script {
+    let visible = listed.iter().filter(|connection| can_see(client, connection));
+    let lines: String = visible.map(|connection| connection_line(catalog(), connection)).collect();
+    let covers_cluster = client.node.options.lists_all_clients && !client.connection.is_sentinel();
+    if request.len() > 2 || !covers_cluster || client.in_transaction_or_script {
         return Ok(Action::Reply(Frame::verbatim(lines)));
     }
     let node = Arc::clone(&client.node);
@@ -301,7 +309,7 @@ fn kill(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
     let connections = &client.node.connections;
     let mut killed_count = 0;
     let mut kills_caller = false;
-    for connection in connections.all().iter().filter(|connection| filter.matches(connection)) {
+    for connection in connections.all().iter().filter(|one| can_see(client, one) && filter.matches(one)) {
         if connection.id == client.id() {
             // It still gets the reply.
             kills_caller |= !filter.spares_caller;
@@ -352,7 +360,7 @@ fn unblock(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandErro
         _ => return Err(CommandError::other("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")),
     };
     let other = u64::try_from(integer(&request[2])?).ok().and_then(|id| client.node.connections.get(id));
-    Ok(Action::Reply(Frame::Integer(other.is_some_and(|other| other.unblock(how)).into())))
+    Ok(Action::Reply(Frame::Integer(other.is_some_and(|other| can_see(client, &other) && other.unblock(how)).into())))
 }
 
 /// Whether a text has no spaces or special characters, as Redis requires of client and library

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::Bytes;
 use kv_node_resp::Frame;
 
-use super::client::is_on;
+use super::client::{can_see, is_on};
 use crate::command::Action;
 use crate::command::args::{Arguments, Keyword};
 use crate::command::blocked::copies;
@@ -53,8 +53,8 @@ impl Options {
                 }
                 b"REDIRECT" => {
                     match u64::try_from(words.integer()?).ok().and_then(|id| client.node.connections.get(id)) {
-                        Some(other) => options.redirect = Some(other.id),
-                        None => return refuse("The client ID you want redirect to does not exist"),
+                        Some(other) if can_see(client, &other) => options.redirect = Some(other.id),
+                        _ => return refuse("The client ID you want redirect to does not exist"),
                     }
                 }
                 b"PREFIX" => options.prefixes.extend(copies(words.several(1)?)),
@@ -123,8 +123,12 @@ pub(super) fn switch(client: &mut Client, request: &[Bytes]) -> Result<Action, C
             prefixes: Default::default(),
             held: Default::default(),
         });
-        client.node.pubsub.listeners.lock().caches.add(&cache, mode);
-        client.node.pubsub.listeners.follow_caches();
+        // A Sentinel has no keys. Its clients must not learn the names of any, nor be disconnected
+        // with the caches when the node loses its leader.
+        if !client.connection.is_sentinel() {
+            client.node.pubsub.listeners.lock().caches.add(&cache, mode);
+            client.node.pubsub.listeners.follow_caches();
+        }
         cache
     });
     *cache.prefixes.lock() = prefixes;

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use kv_node_resp::Frame;
 use tokio::time::timeout;
 
-use crate::command::Action;
 use crate::command::table::{Command, help};
+use crate::command::{Action, catalog, may_send};
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::node::sentinel::Member;
@@ -31,6 +31,23 @@ const NAMED: Command = Command {
     ..Command::DEFAULT
 };
 const PLAIN: Command = Command { arity: 2, arguments: &[], ..NAMED };
+const MASTER_ADDRESS: Command = Command {
+    name: "sentinel|get-master-addr-by-name",
+    summary: "Returns the host and port of the leader, or nil if there is none.",
+    run: |client, request| match check_name(client, request) {
+        Ok(()) => describe(client, request, leader_address),
+        Err(_) => Ok(Action::Reply(Frame::NullArray)),
+    },
+    ..NAMED
+};
+const MASTER: Command = Command {
+    name: "sentinel|master",
+    summary: "Describes the leader.",
+    run: |client, request| describe(client, request, master),
+    ..NAMED
+};
+const MASTERS: Command =
+    Command { name: "sentinel|masters", summary: "Describes the leader, in a list of one.", run: masters, ..PLAIN };
 const REPLICAS: Command = Command {
     name: "sentinel|replicas",
     since: "5.0.0",
@@ -51,27 +68,12 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
 }];
 
 const SUBCOMMANDS: &[Command] = &[
-    Command {
-        name: "sentinel|get-master-addr-by-name",
-        summary: "Returns the host and port of the leader, or nil if there is none.",
-        run: |client, request| match check_name(client, request) {
-            Ok(()) => describe(client, request, leader_address),
-            Err(_) => Ok(Action::Reply(Frame::NullArray)),
-        },
-        ..NAMED
-    },
-    Command {
-        name: "sentinel|master",
-        summary: "Describes the leader.",
-        run: |client, request| describe(client, request, master),
-        ..NAMED
-    },
-    Command {
-        name: "sentinel|masters",
-        summary: "Describes the leader, in a list of one.",
-        run: |client, request| describe(client, request, |seen| Frame::Array(vec![master(seen)])),
-        ..PLAIN
-    },
+    MASTER_ADDRESS,
+    MASTER,
+    MASTERS,
+    Command { name: "sentinel|get-primary-addr-by-name", since: "8.0.0", ..MASTER_ADDRESS },
+    Command { name: "sentinel|primary", since: "8.0.0", ..MASTER },
+    Command { name: "sentinel|primaries", since: "8.0.0", ..MASTERS },
     REPLICAS,
     Command { name: "sentinel|slaves", since: "2.8.0", summary: "The old name of SENTINEL REPLICAS.", ..REPLICAS },
     Command {
@@ -104,7 +106,8 @@ const SUBCOMMANDS: &[Command] = &[
     Command { name: "sentinel|help", since: "6.2.0", summary: "Returns this help text.", run: help, ..PLAIN },
 ];
 
-/// Whether the Sentinel port has this command.
+/// Whether the Sentinel port has this command. It lacks those of Valkey's Sentinel that would reach
+/// the users, the data clients or the process, which both ports share.
 pub(in crate::command) fn has_command(command: &Spec) -> bool {
     const WHOLE: [&str; 13] = [
         "auth",
@@ -121,8 +124,27 @@ pub(in crate::command) fn has_command(command: &Spec) -> bool {
         "subscribe",
         "unsubscribe",
     ];
-    const PARTS: [&str; 6] =
-        ["acl|whoami", "client|getname", "client|id", "client|info", "client|setinfo", "client|setname"];
+    const PARTS: [&str; 19] = [
+        "acl|cat",
+        "acl|genpass",
+        "acl|help",
+        "acl|whoami",
+        "client|caching",
+        "client|getname",
+        "client|getredir",
+        "client|help",
+        "client|id",
+        "client|info",
+        "client|kill",
+        "client|list",
+        "client|no-evict",
+        "client|reply",
+        "client|setinfo",
+        "client|setname",
+        "client|tracking",
+        "client|trackinginfo",
+        "client|unblock",
+    ];
     PARTS.contains(&command.name) || command.name.split('|').next().is_some_and(|name| WHOLE.contains(&name))
 }
 
@@ -174,6 +196,24 @@ fn describe(client: &Client, request: &[Bytes], reply: fn(&Seen) -> Frame) -> Re
         let applied = status.applied.get();
         Ok(reply(&Seen { node, is_on_sentinel_port, leader, followers, voters_count, term, applied }))
     })
+}
+
+fn masters(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    if let Some(port) = client.node.options.sentinel_port
+        && mistakes_node_for_sentinel(client)
+    {
+        return Err(CommandError::other(format!("ERR this is the client port: the Sentinel port is {port}")));
+    }
+    describe(client, request, |seen| Frame::Array(vec![master(seen)]))
+}
+
+/// StackExchange.Redis sends `SENTINEL MASTERS` to every server. It takes one that answers for a
+/// Sentinel without data, unless `INFO` then shows another mode.
+fn mistakes_node_for_sentinel(client: &Client) -> bool {
+    // Frameworks append their own names after a hyphen.
+    let is_library = client.connection.names().library.split(|byte| *byte == b'-').next() == Some(b"SE.Redis");
+    let info = ["info", "server"].map(Bytes::from);
+    is_library && !client.connection.is_sentinel() && may_send(client, catalog().resolve(&info)) == Some(false)
 }
 
 fn fail_over(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
@@ -236,7 +276,8 @@ fn master(seen: &Seen) -> Frame {
 fn replicas(seen: &Seen) -> Frame {
     let (host, port) = seen.leader_address();
     let replica = |member: &Member| {
-        let more: [(&str, &dyn ToString); 6] = [
+        let down_ms = seen.node.sentinel.down_time(member.id).as_millis();
+        let mut more: Vec<(&str, &dyn ToString)> = vec![
             ("role-reported", &"slave"),
             ("master-link-status", if member.is_up && seen.leader.is_some() { &"ok" } else { &"err" }),
             ("master-host", &host),
@@ -245,6 +286,10 @@ fn replicas(seen: &Seen) -> Frame {
             // A read on any node waits until it has this entry.
             ("slave-repl-offset", &seen.applied),
         ];
+        // rueidis avoids a replica with this field, and does not read the flags.
+        if !member.is_up {
+            more.push(("s-down-time", &down_ms));
+        }
         instance(format!("{}:{}", member.host, member.port), "slave", Some(member), &more)
     };
     Frame::Array(seen.followers.iter().map(replica).collect())

@@ -143,7 +143,7 @@ impl PubSub {
                 self.catch_up_with_cluster().await;
             }
         };
-        tokio::join!(deliver, check);
+        tokio::join!(deliver, check, self.send_primaries());
     }
 
     fn dispatch(&self) {

@@ -5,9 +5,12 @@ pub(crate) mod listeners;
 pub mod notifications;
 pub(crate) mod subscription_start;
 pub(crate) mod subscriptions;
+mod topology;
 pub(crate) mod tracking;
 
 use std::sync::Arc;
+
+use tokio::sync::watch;
 
 use self::listeners::Listeners;
 use self::subscription_start::Timeline;
@@ -23,6 +26,8 @@ pub(crate) struct PubSub {
     presence: Presence,
     pub(crate) listeners: Listeners,
     pub(crate) timeline: Arc<Timeline>,
+    /// The address in the newest announcement of the [`topology`].
+    announced_primary: watch::Sender<Option<String>>,
 }
 
 impl PubSub {
@@ -33,6 +38,8 @@ impl PubSub {
         presence: Presence,
     ) -> PubSub {
         let timeline = Arc::new(Timeline::new(Arc::clone(&replication)));
-        PubSub { replication, access, connections, presence, listeners: Listeners::default(), timeline }
+        let listeners = Listeners::default();
+        let announced_primary = watch::Sender::new(None);
+        PubSub { replication, access, connections, presence, listeners, timeline, announced_primary }
     }
 }

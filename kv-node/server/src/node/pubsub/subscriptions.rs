@@ -146,7 +146,12 @@ impl Subscribers {
         all.map(|(_, subscriber)| &subscriber.connection)
     }
 
-    fn of(&self, topic: &Bytes) -> impl Iterator<Item = &Subscriber> {
+    /// The connections that have subscribed to a channel by its name.
+    pub(super) fn of_channel(&self, name: &str) -> impl Iterator<Item = &Arc<Connection>> {
+        self.of(&Kind::Channel.topic(name.as_bytes())).map(|subscriber| &subscriber.connection)
+    }
+
+    fn of(&self, topic: &Bytes) -> impl Iterator<Item = &Subscriber> + use<'_> {
         self.0.range((topic.clone(), 0)..=(topic.clone(), u64::MAX)).map(|(_, subscriber)| subscriber)
     }
 

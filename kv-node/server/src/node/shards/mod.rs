@@ -14,6 +14,7 @@ pub(crate) mod directory;
 pub(crate) mod figures;
 pub mod growth;
 pub(crate) mod host;
+mod leaders;
 mod link;
 pub mod map;
 pub(crate) mod membership;
@@ -123,6 +124,7 @@ impl Shards {
                 reason = self.steward.run(self.host()) => reason,
                 never = self.store_members() => match never {},
                 never = self.tell_listeners() => match never {},
+                never = self.announce_other_leaders() => match never {},
             }
         })
     }
