@@ -3,12 +3,14 @@
 mod caching;
 mod encrypted;
 mod habits;
+mod handshakes;
 mod libraries;
 mod password;
 mod primary;
 mod protected;
 mod renewal;
 mod rights;
+pub(crate) mod roles;
 mod rounds;
 mod scripts;
 mod sentinel;

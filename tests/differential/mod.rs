@@ -19,6 +19,7 @@ pub(crate) mod requests;
 mod rules;
 mod samples;
 pub(crate) mod scripts;
+mod sentinel;
 mod table;
 mod ways;
 

@@ -7,6 +7,7 @@ use std::process::{Child, Command};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::Sharded;
+use crate::clients::roles::RoleListener;
 use crate::cluster::{eventually, free_port_block, kv_node, require};
 
 fn run(program: &str, arguments: &[&str]) -> Result<String, String> {
@@ -32,6 +33,19 @@ fn libraries_and_tools_find_all_shards() {
     let benchmark =
         run("redis-benchmark", &["--cluster", "-p", &port, "-q", "-n", "300", "-c", "6", "-t", "set,lpush"]);
     assert!(benchmark.as_ref().is_ok_and(|text| text.contains("LPUSH: ") && !text.contains("rror")), "{benchmark:?}");
+}
+
+#[test]
+fn the_nodes_of_all_shards_announce_a_new_primary() {
+    let mut cluster = Sharded::start(&[3, 1]);
+    let old = cluster.leader(0);
+    let followers = [1, 2].map(|step| cluster.address(0, (old + step) % 3));
+    let listeners = [&cluster.address(1, 0), &followers[0], &followers[1]].map(|address| RoleListener::pair(address));
+
+    cluster.kill(0, old);
+    for mut listener in listeners.into_iter().flatten() {
+        listener.await_primary(&followers);
+    }
 }
 
 #[test]
