@@ -59,6 +59,8 @@ pub(crate) use types::{configuration, entries, levels};
 
 // For kv-node only.
 #[doc(hidden)]
+pub use driver::caller::{Caller, has_caller_given_up, on_behalf_of};
+#[doc(hidden)]
 pub use driver::error::EntriesError;
 #[doc(hidden)]
 pub use driver::handle::log_end::LogEnd;

@@ -6,8 +6,9 @@ use crate::{is_test, root, rust_files, without_tests};
 
 /// The files and folders of kv-repl's driver, each with those that it may import. A row names only
 /// rows above it, so that there are no circles. To read the driver, read it in this order.
-const DRIVER: [(&str, &[&str]); 31] = [
+const DRIVER: [(&str, &[&str]); 32] = [
     ("audit", &[]),
+    ("caller", &[]),
     ("traits", &["audit"]),
     ("obstacle", &[]),
     ("lease", &[]),
@@ -57,6 +58,7 @@ const DRIVER: [(&str, &[&str]); 31] = [
     (
         "event_loop",
         &[
+            "caller",
             "checkpoint",
             "config",
             "error",
@@ -81,6 +83,7 @@ const DRIVER: [(&str, &[&str]); 31] = [
         &[
             "audit",
             "auditor",
+            "caller",
             "changes",
             "checkpoint",
             "config",

@@ -45,6 +45,10 @@ pub enum WriteError {
     /// happen.
     #[error("this node has stopped; the write was not applied")]
     Stopped,
+    /// The client on whose behalf the task writes has given up. The write will not happen.
+    #[doc(hidden)]
+    #[error("the client has given up; the write was not applied")]
+    GivenUp,
 }
 
 /// Why a read was not answered.

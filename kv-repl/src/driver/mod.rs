@@ -17,6 +17,7 @@
 
 pub(crate) mod audit;
 mod auditor;
+pub(crate) mod caller;
 pub(crate) mod changes;
 pub(crate) mod checkpoint;
 pub(crate) mod config;

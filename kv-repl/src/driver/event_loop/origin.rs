@@ -23,6 +23,7 @@ use kv_wal::take_within;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
+use crate::driver::caller::{self, Caller};
 use crate::driver::shared::Answer;
 use crate::driver::state::replicated::{SessionCommand, session_payload};
 use crate::message::Proposal;
@@ -48,7 +49,7 @@ pub(crate) struct Submission<O> {
 }
 
 /// Holds the commands of a submission. It decides the race between the client, which may give them
-/// up, and the event loop, which sends them.
+/// up, and the event loop, which sends them. A [`Caller`] that has given up counts as `give_up`.
 ///
 /// ```text
 ///  Queued --take--> Taken --give_up--> Abandoned
@@ -63,9 +64,11 @@ enum Stage {
     Queued {
         commands: Vec<(Kind, Bytes)>,
         _room: OwnedSemaphorePermit,
+        caller: Option<Arc<dyn Caller>>,
     },
     Taken {
         at: Instant,
+        caller: Option<Arc<dyn Caller>>,
     },
     GivenUp,
     Abandoned,
@@ -73,20 +76,22 @@ enum Stage {
 
 impl Ticket {
     pub(crate) fn new(commands: Vec<(Kind, Bytes)>, room: OwnedSemaphorePermit) -> Ticket {
-        Ticket(Arc::new(Mutex::new(Stage::Queued { commands, _room: room })))
+        Ticket(Arc::new(Mutex::new(Stage::Queued { commands, _room: room, caller: caller::current() })))
     }
 
     /// Takes the commands, unless the submission was given up. From now on they may be executed.
     fn take(&self) -> Option<Vec<(Kind, Bytes)>> {
         let mut stage = self.0.lock();
-        match &mut *stage {
-            Stage::Queued { commands, .. } => {
-                let commands = mem::take(commands);
-                *stage = Stage::Taken { at: Instant::now() };
-                Some(commands)
-            }
-            _ => None,
+        let Stage::Queued { commands, caller, .. } = &mut *stage else { return None };
+        let now = Instant::now();
+        if caller.as_ref().is_some_and(|caller| caller.has_given_up(now)) {
+            *stage = Stage::GivenUp;
+            return None;
         }
+
+        let commands = mem::take(commands);
+        *stage = Stage::Taken { at: now, caller: caller.take() };
+        Some(commands)
     }
 
     /// Gives the submission up. Returns true if it was not taken yet: then it will never be
@@ -101,7 +106,7 @@ impl Ticket {
     /// When the submission was taken, unless it was given up.
     pub(crate) fn taken_at(&self) -> Option<Instant> {
         match *self.0.lock() {
-            Stage::Taken { at } => Some(at),
+            Stage::Taken { at, .. } => Some(at),
             _ => None,
         }
     }
@@ -112,7 +117,10 @@ impl Ticket {
     }
 
     fn is_abandoned(&self) -> bool {
-        matches!(*self.0.lock(), Stage::Abandoned)
+        match &*self.0.lock() {
+            Stage::Taken { caller: Some(caller), .. } => caller.has_given_up(Instant::now()),
+            stage => matches!(stage, Stage::Abandoned),
+        }
     }
 }
 
@@ -337,6 +345,8 @@ impl Origin {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+
     use tokio::sync::Semaphore;
 
     use super::*;
@@ -436,6 +446,30 @@ mod tests {
         origin.send_again(NOW);
         origin.answered(NOW, 5);
         assert_eq!(origin.bytes, 0);
+    }
+
+    #[tokio::test]
+    async fn the_commands_of_a_caller_that_has_given_up_are_neither_taken_nor_sent_again() {
+        #[derive(Debug)]
+        struct Switch(AtomicBool);
+        impl Caller for Switch {
+            fn has_given_up(&self, _: Instant) -> bool {
+                self.0.load(Ordering::Relaxed)
+            }
+        }
+        let switch = Arc::new(Switch(false.into()));
+        let [sent, queued] = caller::on_behalf_of(switch.clone(), async { [1, 1].map(submission) }).await;
+        let mut origin = origin();
+        assert_eq!(origin.take(&sent), Some(1..2));
+        origin.sent(NOW, 1);
+
+        switch.0.store(true, Ordering::Relaxed);
+        assert_eq!(origin.take(&queued), None);
+        assert!(queued.give_up(), "it is certainly not executed");
+        origin.take(&submission(1));
+        origin.send_again(NOW);
+        let kinds: Vec<Kind> = origin.unsent(1 << 20).iter().map(|command| command.kind).collect();
+        assert_eq!(kinds, [kind::SKIP, kind::COMMAND]);
     }
 
     /// The next leader lacks its entry, and may have another state than it was derived from.

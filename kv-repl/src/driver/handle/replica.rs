@@ -14,6 +14,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::slow::{is_logged, log_slow_read, log_slow_write};
+use crate::driver::caller::has_caller_given_up;
 use crate::driver::changes::{self, Change};
 use crate::driver::config::COMMAND_BYTES_MAX;
 use crate::driver::error::{ChangesError, ReadError, ReplicaCheckpointError, WriteError};
@@ -217,6 +218,7 @@ impl<S: StateMachine> Replica<S> {
             Err(error) => Err(*error),
             Ok(answers) => match answers.next() {
                 Some(Answer::Outcome(outcome, index)) => Ok(map(outcome, index)),
+                Some(Answer::Skipped) => Err(WriteError::GivenUp),
                 _ => Err(WriteError::Unknown),
             },
         };
@@ -256,6 +258,7 @@ impl<S: StateMachine> Replica<S> {
         match result {
             Some(Ok(answers)) => Ok(answers),
             _ if !ticket.give_up() => Err(WriteError::Unknown),
+            Some(Err(_)) if has_caller_given_up() => Err(WriteError::GivenUp),
             Some(Err(stopped)) => Err(stopped),
             None => Err(self.refusal()),
         }
