@@ -177,7 +177,7 @@ const LAYERS: [(&str, &str); 4] = [
         "planted types message codec raft transport driver groups store topics collections json blocking concurrency \
          testing guides",
     ),
-    ("kv-node/server/src", "backend spec auth monitor node command executor server http embedded testing"),
+    ("kv-node/server/src", "system backend spec auth monitor node command executor server http embedded testing"),
     (
         "kv-node/server/src/node",
         "options calls process ownership replication clients access jobs indexes pubsub blocking eviction sentinel shards \

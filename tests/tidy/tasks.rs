@@ -27,6 +27,7 @@ const STARTED: &[(&str, &[&str])] = &[
             "kv-node/archive/src/shutdown.rs",
             "kv-node/archive/src/upkeep.rs",
             "kv-node/archive/src/writer.rs",
+            "kv-node/server/src/auth/handshakes.rs",
             "kv-node/server/src/command/kv/admin.rs",
             "kv-node/server/src/command/kv/backup.rs",
             "kv-node/server/src/command/kv/rehash.rs",

@@ -21,6 +21,7 @@ pub mod monitor;
 pub mod node;
 #[doc(hidden)]
 pub mod spec;
+mod system;
 
 pub mod embedded;
 pub mod server;

@@ -15,10 +15,9 @@ use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
+use crate::auth::handshakes::Handshakes;
 use crate::auth::refused_tls::RefusedTls;
 
-/// How long a handshake may take.
-const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(10);
 /// How long, and how much, a refused client may send before its connection is closed.
 const PARTING_TIME_MAX: Duration = Duration::from_secs(1);
 const PARTING_BYTES_MAX: u64 = 1 << 16;
@@ -27,6 +26,9 @@ const PARTING_BYTES_MAX: u64 = 1 << 16;
 #[derive(Clone)]
 pub struct ClientTls {
     acceptors: Arc<RwLock<Acceptors>>,
+    client_handshakes: Arc<Handshakes>,
+    /// Separate, so that a liveness probe does not wait behind a crowd of clients.
+    monitor_handshakes: Arc<Handshakes>,
     pub(crate) refused: Arc<RefusedTls>,
 }
 
@@ -42,7 +44,12 @@ impl ClientTls {
     /// Shows these certificates to clients. With `authorities`, clients must show one of theirs.
     pub fn new(certificates: &[u8], key: &[u8], authorities: Option<&[u8]>) -> Result<ClientTls, TlsError> {
         let acceptors = Arc::new(RwLock::new(Acceptors::new(certificates, key, authorities)?));
-        Ok(ClientTls { acceptors, refused: Arc::default() })
+        Ok(ClientTls {
+            acceptors,
+            client_handshakes: Arc::new(Handshakes::new()),
+            monitor_handshakes: Arc::new(Handshakes::new()),
+            refused: Arc::default(),
+        })
     }
 
     /// Uses these files for new connections. If there is an error, the former ones stay in force.
@@ -60,13 +67,13 @@ impl ClientTls {
     /// Encrypts the connection of a client.
     pub(crate) async fn accept_client(&self, stream: TcpStream) -> io::Result<Encrypted> {
         let acceptor = self.acceptors.read().clients.clone();
-        accept(acceptor, stream).await
+        accept(&self.client_handshakes, acceptor, stream).await
     }
 
     /// Encrypts a connection for HTTP.
     pub(crate) async fn accept_monitor(&self, stream: TcpStream) -> io::Result<Encrypted> {
         let acceptor = self.acceptors.read().monitors.clone();
-        accept(acceptor, stream).await
+        accept(&self.monitor_handshakes, acceptor, stream).await
     }
 }
 
@@ -87,8 +94,8 @@ impl Acceptors {
     }
 }
 
-async fn accept(acceptor: TlsAcceptor, stream: TcpStream) -> io::Result<Encrypted> {
-    match timeout(HANDSHAKE_TIME_MAX, acceptor.accept(stream).into_fallible()).await? {
+async fn accept(handshakes: &Handshakes, acceptor: TlsAcceptor, stream: TcpStream) -> io::Result<Encrypted> {
+    match handshakes.run(stream, |stream| Box::new(acceptor.accept(stream).into_fallible())).await? {
         Ok(stream) => Ok(Encrypted { stream, is_flushed: true }),
         Err((error, stream)) => {
             // If the client has gone, there is nothing left to do.
@@ -113,6 +120,12 @@ async fn part(mut stream: TcpStream) -> io::Result<()> {
 pub(crate) struct Encrypted {
     stream: TlsStream<TcpStream>,
     is_flushed: bool,
+}
+
+impl Encrypted {
+    pub(crate) fn socket(&self) -> &TcpStream {
+        self.stream.get_ref().0
+    }
 }
 
 impl AsyncRead for Encrypted {

@@ -1,6 +1,7 @@
 //! Who may connect, and what they may do: users, passwords and certificates.
 
 pub mod client_tls;
+mod handshakes;
 pub mod passwords;
 mod refused_tls;
 pub mod users;

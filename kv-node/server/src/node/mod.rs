@@ -50,6 +50,7 @@ use self::blocking::waiters::Waiters;
 use self::clients::aggregations::Aggregations;
 use self::clients::buffers::Buffers;
 use self::clients::connections::Connections;
+use self::clients::crowd::Crowd;
 use self::clients::cursors::Cursors;
 use self::clients::list::own_lines;
 use self::clients::monitors::Monitors;
@@ -129,6 +130,7 @@ pub struct Node {
     pub(crate) buffers: Arc<Buffers>,
     pub(crate) monitors: Arc<Monitors>,
     pub(crate) pause: Pause,
+    pub(crate) crowd: Crowd,
     pub(crate) cursors: Cursors,
     pub(crate) aggregations: Aggregations,
     /// One permit for each client that may still connect.
@@ -192,6 +194,7 @@ impl Node {
                 buffers: Arc::new(Buffers::new(connections.clone(), &options)),
                 monitors: Arc::new(Monitors::new(connections.clone())),
                 pause: Pause::default(),
+                crowd: Crowd::new(),
                 cursors: Cursors::default(),
                 aggregations: Aggregations::new(options.request_bytes_max),
                 client_permits: Arc::new(Semaphore::new(options.clients_count_max.min(Semaphore::MAX_PERMITS))),

@@ -5,6 +5,7 @@ pub(crate) mod aggregations;
 pub(crate) mod buffers;
 pub mod connections;
 pub(crate) mod counts;
+pub(crate) mod crowd;
 pub(crate) mod cursors;
 pub(crate) mod lease;
 pub(crate) mod list;

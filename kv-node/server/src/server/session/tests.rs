@@ -520,3 +520,23 @@ async fn a_stop_waits_only_for_a_slow_worker_that_has_not_gone_on() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_request_overtakes_a_crowd_that_has_just_connected() {
+    let node = node(Arc::new(TestBackend::new()), NodeOptions::default());
+    for greeting in ["INFO", "COMMAND INFO get", "CLIENT LIST", "CONFIG GET timeout", "SENTINEL MASTERS"] {
+        let mut crowd: Vec<Talk> = (1..=60).map(|id| Talk::of(id, Arc::clone(&node))).collect();
+        for talk in &mut crowd {
+            talk.send(format!("{greeting}\r\n").as_bytes()).await;
+        }
+        let mut last = Talk::of(61, Arc::clone(&node));
+        last.send(b"PING\r\n").await;
+        last.expect("+PONG\r\n").await;
+
+        crowd.retain_mut(|talk| talk.near.read_u8().now_or_never().is_none());
+        assert!(crowd.len() > 30, "only {} clients still wait for {greeting}", crowd.len());
+        for mut talk in crowd {
+            talk.near.read_u8().await.expect("each gets its reply");
+        }
+    }
+}

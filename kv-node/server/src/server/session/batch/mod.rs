@@ -51,6 +51,7 @@ use crate::monitor::slow::Kind;
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::node::clients::buffers::{Buffer, Share};
+use crate::node::clients::crowd::takes_turns;
 use crate::node::clients::lease::PopLease;
 use crate::node::jobs::{REPLIES_BYTES_MAX, Work};
 use crate::node::replication::staleness::Staleness;
@@ -250,6 +251,9 @@ impl<'a> Batch<'a> {
             if client.has_confirmations && !command::is_confirmed_by_mail(client, request) {
                 // The session sends them first.
                 return Next::Wait;
+            }
+            if request.command.is_some_and(takes_turns) {
+                Box::pin(client.node.crowd.await_turn()).await;
             }
             if client.awaits_check_in {
                 Box::pin(self.await_check_in(client, request)).await;
