@@ -84,13 +84,13 @@ fn a_delivered_element_stays_gone_and_a_shutdown_is_no_timeout() {
 fn a_job_returns_if_the_node_ends_its_workers_connections() {
     let mut cluster = start(&["--drop-in", super::PATIENT]);
     let [leader, follower, _] = roles(&cluster);
-    assert_eq!(ask(&mut connect(&cluster, leader), "ACL SETUSER worker on nopass ~* +@all"), "+OK");
+    let mut producer = connect(&cluster, leader);
+    assert_eq!(ask(&mut producer, "ACL SETUSER worker on nopass ~* +@all"), "+OK");
 
     // In one pipeline with the pop, so the copy cannot be deleted before. The attempt is repeated
     // if this machine has stalled the node between the two requests.
-    let interrupt = |cluster: &mut Cluster, job: &str, request: &str| {
+    let mut interrupt = |cluster: &mut Cluster, job: &str, request: &str| {
         eventually(request, || {
-            let mut producer = connect(cluster, leader);
             producer.ask("DEL jobs");
             assert_eq!(ask(&mut producer, &format!("RPUSH jobs {job}")), ":1");
             let [mut popper, _recorder] = [(); 2].map(|()| log_in(cluster, follower));
@@ -114,6 +114,31 @@ fn a_job_returns_if_the_node_ends_its_workers_connections() {
     popper.send(&["BRPOP jobs 0", "CLIENT KILL USER default", "QUIT"].map(words));
     other.await_end();
     assert_eq!(ask(&mut connect(&cluster, leader), "BRPOP jobs 1.5"), "*-1");
+}
+
+/// Behind a load balancer, a worker has connections to several nodes, and drops all of them when
+/// one breaks.
+#[test]
+fn a_job_returns_if_its_worker_leaves_when_another_member_is_lost() {
+    let faults: [fn(&mut Cluster, usize); 3] = [Cluster::stop, Cluster::kill, |cluster, id| cluster.pause(id)];
+    for fault in faults {
+        let mut cluster = start(&["--drop-in", super::PATIENT]);
+        let [leader, staying, lost] = roles(&cluster);
+        let mut producer = connect(&cluster, leader);
+        assert_eq!(ask(&mut producer, "RPUSH jobs 1 2 3"), ":3");
+        // The nodes call each other meanwhile, and so learn which members serve.
+        assert_eq!(ask(&mut producer, "BLPOP none 1"), "*-1");
+
+        fault(&mut cluster, lost);
+        let [mut busy, mut leaving] = [(); 2].map(|()| connect(&cluster, staying));
+        assert_eq!(ask(&mut busy, "BLPOP jobs 0"), r#"*[$"jobs", $"1"]"#);
+        assert_eq!(ask(&mut leaving, "BLPOP jobs 0"), r#"*[$"jobs", $"2"]"#);
+        // In a healthy cluster, both copies would be deleted by the end of this wait.
+        assert_eq!(ask(&mut producer, "BLPOP none 0.2"), "*-1");
+        assert_eq!(ask(&mut leaving, "QUIT"), "+OK");
+        drop(leaving);
+        expect_jobs(&cluster, leader, r#"*[$"2", $"3"]"#);
+    }
 }
 
 fn log_in(cluster: &Cluster, id: usize) -> Connection {

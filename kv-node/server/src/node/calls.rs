@@ -18,3 +18,4 @@ pub(crate) const HEALTH: u8 = 19;
 pub(crate) const FIRST_VALUE: u8 = 20;
 pub(crate) const SPREAD: u8 = 21;
 pub(crate) const FIGURES: u8 = 25;
+pub(crate) const STOPPING: u8 = 26;

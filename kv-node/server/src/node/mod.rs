@@ -298,6 +298,10 @@ impl Node {
             [calls::FIRST_VALUE, op @ ..] => self.replication.answer_about_first_value(op).await,
             [calls::SPREAD] if let Some(shards) = &self.shards => shards.answer_spread().await,
             [calls::FAILOVER] => self.sentinel.hand_over().await,
+            [calls::STOPPING] => {
+                self.parking.await_workers_of_stopping_member().await;
+                Bytes::new()
+            }
             [calls::KEY_USES, hashes @ ..] => {
                 self.eviction.uses.add_remote(hashes);
                 Bytes::new()

@@ -156,7 +156,7 @@ fn wait(
     let until = deadline((seconds.get() * 1000.0).ceil() as i64)?;
     // An element that is moved stays stored anyway.
     let lease = (moving.is_none() && !client.in_transaction_or_script)
-        .then(|| client.node.parking.lease(client.login.user.clone()));
+        .then(|| client.node.parking.lease(client.login.user.clone(), &client.connection));
     let op = match (moving, &lease) {
         (Some(op), _) => op,
         (None, None) => pop_op(pop, kind),

@@ -11,7 +11,8 @@
 //! | at least once | `parked:` node, random | the last byte | returns |
 //!
 //! At least once, a copy also returns if the node ends a connection or loses its quorum before the
-//! deletion, because the worker may not have recorded its job.
+//! deletion, because the worker may not have recorded its job. The same holds if the worker leaves
+//! when another [member](super::members) is lost.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -24,6 +25,7 @@ use kv_store::{OP_KEYS_MAX, Op, Outcome, ParkOp, Parked, Space};
 use tokio::time::{Instant, sleep};
 use tracing::info;
 
+use super::members::Members;
 use crate::node::access::Access;
 use crate::node::clients::connections::{Connection, Connections};
 use crate::node::clients::lease::{AT_LEAST_ONCE, AT_MOST_ONCE, PopLease, PopLeases, REACTION_TIME};
@@ -39,6 +41,7 @@ pub(crate) struct Parking {
     replication: Arc<Replication>,
     access: Arc<Access>,
     connections: Arc<Connections>,
+    members: Members,
     /// Distinguishes this run of the node from earlier ones.
     process: u64,
     is_at_least_once: bool,
@@ -51,11 +54,12 @@ impl Parking {
         connections: Arc<Connections>,
         is_at_least_once: bool,
     ) -> Parking {
-        Parking { replication, access, connections, process: fastrand::u64(..), is_at_least_once }
+        let members = Members::new(Arc::clone(&replication.backend), Arc::clone(&connections.leases));
+        Parking { replication, access, connections, members, process: fastrand::u64(..), is_at_least_once }
     }
 
     /// A lease for one pop of this user.
-    pub(crate) fn lease(&self, user: Bytes) -> PopLease {
+    pub(crate) fn lease(&self, user: Bytes, connection: &Connection) -> PopLease {
         let node = self.replication.id().get().to_be_bytes();
         let random = fastrand::u128(..).to_be_bytes();
         let name = Bytes::from(if self.is_at_least_once {
@@ -63,7 +67,7 @@ impl Parking {
         } else {
             [AT_MOST_ONCE, &node, &self.process.to_be_bytes(), &random].concat()
         });
-        PopLease::new(self.leases(), name, user)
+        PopLease::new(self.leases(), name, user, Arc::clone(&connection.recipient))
     }
 
     /// Deletes the copies that were delivered, and returns those that were not, for ever.
@@ -87,25 +91,51 @@ impl Parking {
             let mut first_seen = HashMap::new();
             loop {
                 sleep(SWEEP_INTERVAL).await;
+                // Some copies may be held for their connections.
+                if self.leases().has_deliveries() {
+                    self.leases().news.notify_one();
+                }
                 self.sweep(&mut first_seen).await;
             }
         };
-        tokio::join!(release, sweep);
+        let watch = async {
+            if self.is_at_least_once {
+                self.members.watch().await;
+            }
+        };
+        tokio::join!(release, sweep, watch);
     }
 
     /// Prepares for a stop. The jobs that a crash would return now will return. The copies of older
-    /// ones may be gone, so it waits a moment for their workers, and delivers no more meanwhile.
+    /// ones may be gone, here and on other nodes, so it waits a moment for their workers. It
+    /// delivers no more meanwhile.
     pub(crate) async fn begin_stop(&self) {
         self.leases().begin_stop();
-        let all = self.connections.all();
-        let slow: Vec<_> = all.iter().filter(|one| may_be_recording(one) && one.idle() >= REACTION_TIME).collect();
-        if !slow.is_empty() {
-            for connection in &all {
+        if self.is_at_least_once {
+            for connection in self.connections.all() {
                 connection.end_waits();
             }
+            tokio::join!(self.members.announce_stop(), self.await_slow_workers());
         }
-        while slow.iter().any(|one| may_be_recording(one)) {
+    }
+
+    /// Another member is about to close its connections, which workers of this node may need to
+    /// record their jobs. Returns when it may do so.
+    pub(crate) async fn await_workers_of_stopping_member(&self) {
+        self.leases().note_lost_member();
+        self.await_slow_workers().await;
+    }
+
+    /// Waits for the workers whose copies may be gone although they have not gone on.
+    async fn await_slow_workers(&self) {
+        let is_slow = |one: &Arc<Connection>| may_be_recording(one) && one.idle() >= REACTION_TIME;
+        let mut slow = self.connections.all();
+        slow.retain(is_slow);
+        // A worker that goes on may fetch its next job between two looks.
+        let until = Instant::now() + DRAIN_TIME;
+        while !slow.is_empty() && Instant::now() < until {
             sleep(REACTION_TIME).await;
+            slow.retain(is_slow);
         }
     }
 
@@ -125,6 +155,9 @@ impl Parking {
     /// Deletes the copies that were delivered `until` then, unless a request since their delivery
     /// has found no quorum: that may have been the write that records the job.
     async fn release_recorded(&self, until: Instant) {
+        if self.leases().has_doubts_until(until) {
+            self.members.check_serving().await;
+        }
         if !self.follow_earlier_writes().await {
             return self.leases().interrupt_until(until);
         }
@@ -145,7 +178,7 @@ impl Parking {
         let (names, outcomes) = loop {
             // First, because other rules may end connections, and so interrupt deliveries.
             let rules = self.access.reload_rules().version;
-            let names = self.leases().delivered_until(until);
+            let names = self.leases().settle_until(until);
             let outcomes = self.replication.submit(deletions(&names), rules).await;
             if !outcomes.iter().any(|outcome| matches!(outcome, Ok(Outcome::OtherRules))) {
                 break (names, outcomes);

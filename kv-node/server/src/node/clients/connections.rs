@@ -18,7 +18,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use tracing::warn;
 
-use super::lease::{PopLease, PopLeases};
+use super::lease::{PopLease, PopLeases, Recipient};
 use super::mailbox::{Gate, Letter, MAILBOX_BYTES_MAX};
 use super::signal::Signal;
 use crate::auth::users::DEFAULT_USER;
@@ -117,7 +117,9 @@ impl Connections {
 
 impl Drop for Listed<'_> {
     fn drop(&mut self) {
-        self.connections.open.lock().remove(&self.id);
+        if let Some(connection) = self.connections.open.lock().remove(&self.id) {
+            connection.recipient.leave();
+        }
     }
 }
 
@@ -178,6 +180,7 @@ pub(crate) struct Connection {
     has_more_input: AtomicBool,
     /// The lease of the pop whose reply the session has not taken yet.
     pub(crate) lease: Mutex<Option<PopLease>>,
+    pub(crate) recipient: Arc<Recipient>,
 }
 
 /// What a session is doing. Only the session itself writes it.
@@ -259,6 +262,7 @@ impl Connection {
             mailbox: Mailbox::new(signal),
             has_more_input: AtomicBool::new(false),
             lease: Mutex::default(),
+            recipient: Arc::default(),
             activity: Activity {
                 last_ms: AtomicU64::new(0),
                 blocked_time: BlockedTime::default(),

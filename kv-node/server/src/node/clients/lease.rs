@@ -10,10 +10,16 @@
 //! A worker records its job soon after the reply, often over another connection. The node cannot
 //! tell which connections belong to one worker, only that they have the same user. So ending any
 //! connection *interrupts* all deliveries to its user, as a crash would.
+//!
+//! Behind a load balancer, the worker's other connections may be on another node. If that
+//! [member is lost](crate::node::blocking::members), the worker drops them all. So for some
+//! seconds, a copy stays until its connection goes on, and returns if the connection ends instead.
 
 use std::collections::{HashMap, HashSet};
 use std::mem;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -28,6 +34,29 @@ pub(crate) const AT_MOST_ONCE: &[u8] = b"popped:";
 /// The time that a worker has to record its job, as Celery does with its next write, or to notice
 /// that one of its connections has ended.
 pub(crate) const REACTION_TIME: Duration = Duration::from_millis(20);
+/// For so long after the loss of a member, that may be why a connection ends.
+const LOSS_TIME: Duration = Duration::from_secs(5);
+/// How long a copy then waits for its connection to go on. A load balancer needs 3.6 seconds to
+/// give up a frozen node, and after five the leader would return the copy.
+const HOLD_TIME_MAX: Duration = Duration::from_secs(4);
+
+/// What the connection of a pop does afterwards. Only its session writes this.
+#[derive(Debug, Default)]
+pub(crate) struct Recipient {
+    requests_count: AtomicU64,
+    has_left: AtomicBool,
+}
+
+impl Recipient {
+    /// It has sent a request on data, so it has dealt with its earlier jobs.
+    pub(crate) fn go_on(&self) {
+        self.requests_count.store(self.requests_count.load(Relaxed) + 1, Relaxed);
+    }
+
+    pub(crate) fn leave(&self) {
+        self.has_left.store(true, Relaxed);
+    }
+}
 
 /// The leases of a node.
 #[derive(Debug, Default)]
@@ -47,6 +76,8 @@ struct Book {
     interruptions: HashMap<Bytes, Instant>,
     /// The number of listeners that are stopping. Meanwhile all users count as interrupted.
     stopping_count: usize,
+    /// When another member has last stopped, or was lost.
+    member_lost_at: Option<Instant>,
     /// Whether a lease was abandoned whose pop may have been executed.
     has_abandoned: bool,
 }
@@ -55,6 +86,20 @@ struct Book {
 struct Delivery {
     user: Bytes,
     at: Instant,
+    recipient: Arc<Recipient>,
+    /// The recipient's count at the delivery.
+    requests_count: u64,
+}
+
+impl Delivery {
+    fn has_recipient_left(&self) -> bool {
+        self.recipient.has_left.load(Relaxed)
+    }
+
+    /// Whether nothing shows yet that the worker has dealt with its job.
+    fn is_in_doubt(&self) -> bool {
+        self.has_recipient_left() || self.recipient.requests_count.load(Relaxed) == self.requests_count
+    }
 }
 
 impl PopLeases {
@@ -68,10 +113,33 @@ impl PopLeases {
         self.book.lock().has_abandoned
     }
 
-    /// The names of the leases that were delivered up to this time.
-    pub(crate) fn delivered_until(&self, time: Instant) -> Vec<Bytes> {
-        let book = self.book.lock();
-        book.delivered.iter().filter(|(_, delivery)| delivery.at <= time).map(|(name, _)| name.clone()).collect()
+    /// Whether the copy of any delivery is not deleted yet.
+    pub(crate) fn has_deliveries(&self) -> bool {
+        !self.book.lock().delivered.is_empty()
+    }
+
+    /// Whether the loss of a member would matter to a delivery up to this time.
+    pub(crate) fn has_doubts_until(&self, time: Instant) -> bool {
+        self.book.lock().delivered.values().any(|delivery| delivery.at <= time && delivery.is_in_doubt())
+    }
+
+    pub(crate) fn note_lost_member(&self) {
+        self.book.lock().member_lost_at = Some(Instant::now());
+    }
+
+    /// Decides about the deliveries up to this time. Returns the names of the copies to delete.
+    pub(crate) fn settle_until(&self, time: Instant) -> Vec<Bytes> {
+        let mut book = self.book.lock();
+        let is_member_lost = book.member_lost_at.is_some_and(|at| at.elapsed() < LOSS_TIME);
+        if is_member_lost {
+            book.abandon(Delivery::has_recipient_left);
+        }
+
+        let is_held = |name: &[u8], delivery: &Delivery| {
+            is_member_lost && is_at_least_once(name) && delivery.is_in_doubt() && delivery.at.elapsed() < HOLD_TIME_MAX
+        };
+        let settled = book.delivered.iter().filter(|(name, delivery)| delivery.at <= time && !is_held(name, delivery));
+        settled.map(|(name, _)| name.clone()).collect()
     }
 
     /// Ends delivered leases. Their copies return unless they have been deleted.
@@ -127,12 +195,13 @@ pub(crate) struct PopLease {
     /// The name of the parked copy. It is empty once the lease is confirmed or discarded.
     pub(crate) name: Bytes,
     user: Bytes,
+    recipient: Arc<Recipient>,
 }
 
 impl PopLease {
-    pub(crate) fn new(leases: &Arc<PopLeases>, name: Bytes, user: Bytes) -> PopLease {
+    pub(crate) fn new(leases: &Arc<PopLeases>, name: Bytes, user: Bytes, recipient: Arc<Recipient>) -> PopLease {
         leases.book.lock().held.insert(name.clone());
-        PopLease { leases: Arc::clone(leases), name, user }
+        PopLease { leases: Arc::clone(leases), name, user, recipient }
     }
 
     pub(crate) fn is_at_least_once(&self) -> bool {
@@ -151,7 +220,8 @@ impl PopLease {
             book.has_abandoned = true;
             return;
         }
-        book.delivered.insert(name, Delivery { user, at: now });
+        let requests_count = self.recipient.requests_count.load(Relaxed);
+        book.delivered.insert(name, Delivery { user, at: now, recipient: Arc::clone(&self.recipient), requests_count });
         drop(book);
         self.leases.news.notify_one();
     }
@@ -179,8 +249,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_interruption_concerns_one_user_for_a_moment() {
         let leases = Arc::<PopLeases>::default();
-        let deliver =
-            |name: &'static str, user: &'static str| PopLease::new(&leases, name.into(), user.into()).confirm();
+        let deliver = |name: &'static str, user: &'static str| {
+            PopLease::new(&leases, name.into(), user.into(), Arc::default()).confirm()
+        };
         deliver("parked:before", "ada");
         deliver("parked:other", "bob");
         deliver("popped:before", "ada");
@@ -189,13 +260,46 @@ mod tests {
         deliver("popped:after", "ada");
         tokio::time::advance(REACTION_TIME).await;
         deliver("parked:later", "ada");
-        let mut kept = leases.delivered_until(Instant::now());
+        let mut kept = leases.settle_until(Instant::now());
         kept.sort();
         assert_eq!(kept, ["parked:later", "parked:other", "popped:after", "popped:before"]);
 
         leases.begin_stop();
         deliver("parked:stopping", "bob");
         leases.end_stop();
-        assert_eq!(leases.delivered_until(Instant::now()).len(), 2, "only those of at most once are left");
+        assert_eq!(leases.settle_until(Instant::now()).len(), 2, "only those of at most once are left");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn after_the_loss_of_a_member_a_copy_waits_for_what_its_connection_does() {
+        let leases = Arc::<PopLeases>::default();
+        let deliver = |name: &'static str| {
+            let recipient = Arc::<Recipient>::default();
+            PopLease::new(&leases, name.into(), "ada".into(), recipient.clone()).confirm();
+            recipient
+        };
+        let deleted = || {
+            let names = leases.settle_until(Instant::now());
+            leases.forget(&names);
+            names
+        };
+        deliver("parked:healthy").leave();
+        assert_eq!(deleted(), ["parked:healthy"]);
+
+        let [leaving, going_on, _] = ["parked:leaving", "parked:going on", "parked:busy"].map(deliver);
+        leases.note_lost_member();
+        deliver("popped:at most once").leave();
+        assert_eq!(deleted(), ["popped:at most once"]);
+
+        leaving.leave();
+        going_on.go_on();
+        assert_eq!(deleted(), ["parked:going on"]);
+        assert!(!leases.holds(b"parked:leaving"), "it returns");
+
+        tokio::time::advance(HOLD_TIME_MAX).await;
+        assert_eq!(deleted(), ["parked:busy"]);
+        tokio::time::advance(LOSS_TIME - HOLD_TIME_MAX).await;
+        deliver("parked:later").leave();
+        assert_eq!(deleted(), ["parked:later"]);
     }
 }

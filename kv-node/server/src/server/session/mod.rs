@@ -247,6 +247,9 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
     async fn answer(&mut self, received: &Received, lists: &mut Lists) -> Result<(), End> {
         self.client.connection.activity.is_idle.store(false, Relaxed);
         self.client.connection.activity.has_fetched.store(false, Relaxed);
+        if received.requests.iter().any(|request| request.get().command.is_some_and(fence::uses_data)) {
+            self.client.connection.recipient.go_on();
+        }
         let inherited = self.refusal.take();
         let fence = Fence::new(inherited.as_ref().map(|(refusal, _)| refusal.clone()));
         let mut batch = Batch::new(&received.requests, &self.client, fence, lists);
