@@ -120,7 +120,8 @@ fn row(node: &NodeReport) -> [String; COLUMNS] {
         cell(node.committed),
         cell(node.applied),
         hash.map_or_else(|| "-".to_owned(), |(hash, index)| format!("{} @ {index}", hash.get(..16).unwrap_or(hash))),
-        cell(node.lag),
+        // A node without a leader cannot know that it lacks nothing.
+        cell(node.lag.filter(|lag| *lag > 0 || node.leader.is_some())),
         cell(node.uptime_s.map(show_seconds)),
         cell(node.version.as_ref()),
         cell(node.disk_free_bytes.map(in_gib)),
@@ -130,6 +131,7 @@ fn row(node: &NodeReport) -> [String; COLUMNS] {
 /// The role to show: a follower without a vote is a learner.
 fn role(node: &NodeReport) -> &str {
     match (node.role.as_deref(), node.member.as_deref()) {
+        (None, _) if node.refusal.is_some() => "refused",
         (None, _) => "unreachable",
         _ if node.removed == Some(true) => "removed",
         (Some("follower"), Some("learner")) => "learner",
@@ -170,6 +172,9 @@ fn can_serve(node: &NodeReport) -> bool {
 }
 
 fn problems(node: &NodeReport) -> Option<String> {
+    if let Some(refusal) = &node.refusal {
+        return Some(format!("node {} runs, but its status is unknown: {refusal}", node.id));
+    }
     let problems = node.problems.as_ref().filter(|problems| !problems.is_empty())?;
     Some(format!("node {} cannot serve clients: {}", node.id, problems.join("; ")))
 }

@@ -73,6 +73,15 @@ impl ClientError {
         let kinds = [ConnectionRefused, ConnectionReset, HostUnreachable, NetworkUnreachable, TimedOut, UnexpectedEof];
         matches!(self, ClientError::Connection { source, .. } if kinds.contains(&source.kind()))
     }
+
+    /// Whether a node runs at the address, but the login, a certificate or the request was refused.
+    pub(crate) fn is_refusal(&self) -> bool {
+        match self {
+            ClientError::Refused { .. } => true,
+            ClientError::Connection { source, .. } => source.kind() == io::ErrorKind::InvalidData,
+            ClientError::Nonsense { .. } => false,
+        }
+    }
 }
 
 impl Client {

@@ -24,6 +24,9 @@ pub(crate) struct NodeReport {
     pub(crate) addr: Option<String>,
     pub(crate) peer_addr: String,
     pub(crate) reachable: bool,
+    /// Why a node that runs has not told its status, such as a wrong password or certificate.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) refusal: Option<String>,
     pub(crate) pid: Option<u32>,
     pub(crate) role: Option<String>,
     pub(crate) member: Option<String>,
@@ -88,10 +91,31 @@ pub(crate) fn discover(address: &str, access: &Access) -> Result<Vec<NodeReport>
         asked.insert(next.clone());
         match ask(&next, access) {
             Ok(status) if status.id == id => add_report(&mut reports, status, &next),
+            Err(error) if error.is_refusal() => {
+                reports.entry(id).and_modify(|report| report.refusal = Some(error.to_string()));
+            }
             _ => {}
         }
     }
-    Ok(reports.into_values().collect())
+
+    let mut reports: Vec<NodeReport> = reports.into_values().collect();
+    correct_lags(&mut reports);
+    Ok(reports)
+}
+
+/// A node that is cut off does not know what it lacks, but the others do. Nodes that serve keep
+/// their own figure, because under load each is asked at another commit index.
+fn correct_lags(reports: &mut [NodeReport]) {
+    let commits: Vec<_> = reports.iter().map(|report| (report.cluster_id.clone(), report.committed)).collect();
+    for report in reports {
+        let serves = report.leader.is_some() && report.problems.as_ref().is_none_or(Vec::is_empty);
+        let of_cluster =
+            commits.iter().filter(|(cluster, _)| report.cluster_id.is_none() || *cluster == report.cluster_id);
+        let committed = of_cluster.filter_map(|(_, committed)| *committed).max();
+        if !serves && let Some((committed, applied)) = committed.zip(report.applied) {
+            report.lag = report.lag.max(Some(committed.saturating_sub(applied)));
+        }
+    }
 }
 
 fn next_to_ask(reports: &BTreeMap<u64, NodeReport>, asked: &BTreeSet<String>) -> Option<(u64, String)> {
@@ -119,6 +143,7 @@ impl NodeReport {
             addr: Some(address.to_owned()),
             peer_addr: status.peer_addr,
             reachable: true,
+            refusal: None,
             pid: Some(status.pid),
             role: Some(status.role),
             member: status.member,
@@ -163,6 +188,7 @@ impl NodeReport {
             addr: None,
             peer_addr,
             reachable: false,
+            refusal: None,
             pid: None,
             role: None,
             member: None,
