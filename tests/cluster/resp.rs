@@ -72,6 +72,11 @@ impl Connection {
         self.ask_all(&[request.iter().map(|word| word.as_bytes().to_vec()).collect()]).remove(0)
     }
 
+    /// Closes the sending side, as `nc -N` does.
+    pub(crate) fn half_close(&self) {
+        self.stream.get_ref().shutdown(std::net::Shutdown::Write).expect("it is connected");
+    }
+
     /// Reads until the server closes the connection. Returns the number of bytes.
     pub(crate) fn await_end(mut self) -> usize {
         let mut rest = Vec::new();

@@ -3,7 +3,9 @@
 mod disks;
 mod messages;
 mod pops;
+mod readiness;
 mod sentinel;
+mod stalls;
 
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 

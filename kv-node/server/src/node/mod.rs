@@ -238,16 +238,12 @@ impl Node {
         // Eviction can block its task for a while. The set ends it with this one.
         let mut apart = tokio::task::JoinSet::new();
         apart.spawn(Arc::clone(&self.eviction).run());
+        apart.spawn(Arc::clone(&self).watch_availability());
         let pass_on_panic = async {
             if let Some(Err(error)) = apart.join_next().await
                 && let Ok(panic) = error.try_into_panic()
             {
                 std::panic::resume_unwind(panic);
-            }
-        };
-        let on_down = |obstacle| {
-            if self.options.disconnects_when_unavailable {
-                self.connections.disconnect_users_of_data(obstacle);
             }
         };
         tokio::join!(
@@ -258,9 +254,17 @@ impl Node {
             Arc::clone(&self.indexes).run(),
             self.access.prove_logins(|| self.shards.as_ref().is_none_or(|shards| shards.has_checked_in())),
             self.pubsub.timeline.record(),
-            self.replication.watch_availability(on_down),
             self.sentinel.run()
         );
+    }
+
+    async fn watch_availability(self: Arc<Node>) {
+        let on_down = |obstacle| {
+            if self.options.disconnects_when_unavailable {
+                self.connections.disconnect_users_of_data(obstacle);
+            }
+        };
+        self.replication.watch_availability(on_down).await;
     }
 
     /// Counts a command that has run in a transaction or script. It has no latency of its own.

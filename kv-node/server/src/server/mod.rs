@@ -8,6 +8,7 @@
 //! wrong.
 
 mod assemble;
+mod backlog;
 pub(crate) mod session;
 
 use std::io;
@@ -27,6 +28,7 @@ use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
+use self::backlog::Backlog;
 use crate::auth::client_tls::ClientTls;
 use crate::monitor::counters::increment;
 use crate::node::Node;
@@ -34,6 +36,7 @@ use crate::node::access::protection::is_loopback;
 use crate::node::access::rules::LOOK_INTERVAL;
 use crate::node::client::Client;
 use crate::node::clients::connections::{Endpoints, PROBE_AFTER, Port};
+use crate::node::replication::stalls::Moment;
 
 /// How long sessions may take to finish when the server stops.
 const STOP_TIME_MAX: Duration = Duration::from_secs(5);
@@ -96,7 +99,9 @@ async fn accept_clients(listener: Listener, port: Port, node: Arc<Node>, stop: C
     let mut has_failed = false;
     let mut look = interval(LOOK_INTERVAL);
     look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut backlog = Backlog::new();
     loop {
+        backlog.look(&listener);
         let accepted = tokio::select! {
             accepted = accept(&listener) => accepted,
             _ = look.tick() => {
@@ -115,7 +120,10 @@ async fn accept_clients(listener: Listener, port: Port, node: Arc<Node>, stop: C
             Ok(stream) => {
                 has_failed = false;
                 match Arc::clone(&node.client_permits).try_acquire_owned() {
-                    Ok(place) => drop(sessions.spawn(serve(stream, port, Arc::clone(&node), closing.clone(), place))),
+                    Ok(place) => {
+                        let opened_at = backlog.opened_at(&node.replication);
+                        sessions.spawn(serve(stream, port, opened_at, Arc::clone(&node), closing.clone(), place));
+                    }
                     Err(_) => refuse(&stream, &node),
                 }
             }
@@ -157,24 +165,32 @@ fn prepare(stream: &TcpStream) -> io::Result<()> {
     SockRef::from(stream).set_tcp_keepalive(&probes)
 }
 
-fn endpoints(stream: &TcpStream, port: Port) -> Endpoints {
+fn endpoints(stream: &TcpStream, port: Port, opened_at: Moment) -> Endpoints {
     let text = |address: io::Result<SocketAddr>| address.map(|address| address.to_string()).unwrap_or_default();
     Endpoints {
         client: text(stream.peer_addr()),
         local: text(stream.local_addr()),
         descriptor: stream.as_raw_fd(),
         port,
+        opened_at,
     }
 }
 
 /// Like Redis, it gives the path of the socket and port 0 for both ends.
-fn unix_endpoints(stream: &UnixStream, port: Port) -> Endpoints {
+fn unix_endpoints(stream: &UnixStream, port: Port, opened_at: Moment) -> Endpoints {
     let path = stream.local_addr().ok().and_then(|address| Some(format!("{}:0", address.as_pathname()?.display())));
     let path = path.unwrap_or_default();
-    Endpoints { client: path.clone(), local: path, descriptor: stream.as_raw_fd(), port }
+    Endpoints { client: path.clone(), local: path, descriptor: stream.as_raw_fd(), port, opened_at }
 }
 
-async fn serve(stream: Stream, port: Port, node: Arc<Node>, stop: CancellationToken, _place: OwnedSemaphorePermit) {
+async fn serve(
+    stream: Stream,
+    port: Port,
+    opened_at: Moment,
+    node: Arc<Node>,
+    stop: CancellationToken,
+    _place: OwnedSemaphorePermit,
+) {
     // Behind a load balancer, `CLIENT TRACKING ... REDIRECT` can name a client of another node.
     // That must fail, and not reach a stranger.
     let id = increment(&node.counters.connection_ids) * NODE_IDS + node.replication.id().get() % NODE_IDS;
@@ -182,10 +198,12 @@ async fn serve(stream: Stream, port: Port, node: Arc<Node>, stop: CancellationTo
     let (endpoints, is_local) = match &stream {
         Either::Left(stream) => match prepare(stream) {
             // A client that has disconnected has no address, and counts as one from elsewhere.
-            Ok(()) => (endpoints(stream, port), stream.peer_addr().is_ok_and(|address| is_loopback(&address))),
+            Ok(()) => {
+                (endpoints(stream, port, opened_at), stream.peer_addr().is_ok_and(|address| is_loopback(&address)))
+            }
             Err(error) => return debug!(%error, id, "the client disconnected immediately"),
         },
-        Either::Right(stream) => (unix_endpoints(stream, port), true),
+        Either::Right(stream) => (unix_endpoints(stream, port, opened_at), true),
     };
     increment(&node.counters.connections_open);
     let mut client = Client::with_endpoints(id, endpoints, Arc::clone(&node));

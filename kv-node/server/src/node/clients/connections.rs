@@ -24,6 +24,7 @@ use super::signal::Signal;
 use crate::auth::users::DEFAULT_USER;
 use crate::monitor::slow::BlockedTime;
 use crate::node::clients::mailbox::Mailbox;
+use crate::node::replication::stalls::Moment;
 
 /// TCP keepalive probes a silent client after this time, as in Redis, so that one that has vanished
 /// does not keep its connection.
@@ -133,6 +134,8 @@ pub(crate) struct Endpoints {
     /// The file descriptor.
     pub(crate) descriptor: i32,
     pub(crate) port: Port,
+    /// When the client connected; an earlier time if it may have waited long to be accepted.
+    pub(crate) opened_at: Moment,
 }
 
 /// What a node is to the clients of a port.

@@ -13,7 +13,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_node_resp::Frame;
-use kv_repl::{CALL_BYTES_MAX, CallError, Consistency, NodeId, Receipt, ReceiptId, Receipts, Replica, Role};
+use kv_repl::{
+    CALL_BYTES_MAX, CallError, Consistency, NodeId, Receipt, ReceiptId, Receipts, Replica, Role, WriteError,
+    has_caller_given_up,
+};
 use kv_store::Store;
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
@@ -78,6 +81,9 @@ impl Jobs {
         let mut replies = Vec::new();
         let mut attempts = 0;
         let refusal = loop {
+            if has_caller_given_up() && !jobs[replies.len()..].iter().all(Job::is_read_only) {
+                break errors::write_error(&self.replication, WriteError::GivenUp);
+            }
             let done = self.attempt(&jobs, &replies).await;
             attempts = if done.replies.is_empty() { attempts + 1 } else { 0 };
             replies.extend(done.replies);

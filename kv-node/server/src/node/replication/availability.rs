@@ -57,9 +57,17 @@ impl Availability {
 
 impl Replication {
     /// Keeps [`Availability`] up to date, and calls `on_down` whenever the node goes down. Never
-    /// returns.
+    /// returns. It needs a task of its own: one that waits for the state would look like a stall.
     pub(crate) async fn watch_availability(&self, on_down: impl Fn(Obstacle)) {
-        tokio::join!(self.probe_after_failures(), self.follow_obstacles(on_down));
+        self.stalls.note_working(std::time::Instant::now());
+        tokio::join!(self.probe_after_failures(), self.follow_obstacles(on_down), self.prove_catching_up());
+    }
+
+    /// Ends a [stall](super::stalls) if the node works again, without waiting for the next look.
+    pub(crate) fn end_stall_if_working(&self, now: std::time::Instant) {
+        if self.stalls.is_stalled(now) && self.lasting_obstacle().is_none() {
+            self.stalls.note_working(now);
+        }
     }
 
     async fn probe_after_failures(&self) {
@@ -80,8 +88,16 @@ impl Replication {
         let mut lasted = Duration::ZERO;
         loop {
             sleep(LOOK_INTERVAL).await;
-            let Some(replica) = self.backend.replica() else { continue };
             let obstacle = self.lasting_obstacle();
+            if obstacle.is_none() {
+                self.stalls.note_working(std::time::Instant::now());
+            }
+            // A node with a full disk does not follow the leader either.
+            if self.backend.obstacle().is_some_and(|any| any != Obstacle::CatchingUp) || !self.has_caught_up() {
+                self.catch_up.void();
+            }
+
+            let Some(replica) = self.backend.replica() else { continue };
             lasted = obstacle.map_or(Duration::ZERO, |_| lasted + LOOK_INTERVAL);
             let obstacle = obstacle.filter(|_| lasted >= DOWN_AFTER_MIN.max(replica.write_timeout() / 2));
             let was_down = self.availability.is_down.swap(obstacle.is_some(), Relaxed);

@@ -31,6 +31,7 @@ pub(crate) fn write_error(replication: &Replication, error: WriteError) -> Frame
         WriteError::DiskFull => DISK_FULL.into(),
         WriteError::Diverged => DIVERGED.into(),
         WriteError::Stopped => STOPPING.into(),
+        WriteError::GivenUp => GIVEN_UP.into(),
         // An error without a line here may come from a write that was made.
         other => return Frame::error(format!("UNKNOWN the write may or may not have been applied: {other}")),
     };
@@ -71,6 +72,7 @@ pub(crate) const WAIT_CUT_SHORT: &str = "CLOSING the connection ends";
 const DISK_FULL: &str = "MISCONF this node's log cannot grow, because its disk is full or too many files are open: \
      free disk space, or use another node";
 const DIVERGED: &str = "CLUSTERDOWN this node's state has diverged from the majority: use another node";
+const GIVEN_UP: &str = "CLUSTERDOWN this node was paused or had no leader, and the client has closed the connection";
 const STOPPING: &str = "CLUSTERDOWN this node is shutting down";
 
 /// Why a request found no leader in time, as far as the node knows.

@@ -2,6 +2,7 @@
 //! about the cluster. All other services build on it.
 
 pub(crate) mod availability;
+mod catch_up;
 pub(crate) mod errors;
 pub mod first_values;
 pub(crate) mod followers;
@@ -11,6 +12,7 @@ mod preparation;
 pub(crate) mod presence;
 pub mod settings;
 pub(crate) mod staleness;
+pub(crate) mod stalls;
 mod submit;
 
 use std::sync::atomic::{AtomicBool, AtomicU16};
@@ -21,14 +23,18 @@ use kv_repl::{NodeId, ReplicatedStore};
 use kv_store::{ReadView, Store};
 
 use self::availability::Availability;
+use self::catch_up::CatchUp;
 use self::preparation::Preparations;
 use self::staleness::Confirmed;
+use self::stalls::Stalls;
 use crate::backend::Backend;
 use crate::node::options::NodeOptions;
 
 pub struct Replication {
     pub(crate) backend: Arc<dyn Backend>,
     pub(crate) availability: Availability,
+    pub(crate) stalls: Arc<Stalls>,
+    catch_up: CatchUp,
     pub(crate) started: Instant,
     id: OnceLock<NodeId>,
     /// The highest feature level of the store that this node has seen.
@@ -44,10 +50,13 @@ pub struct Replication {
 
 impl Replication {
     pub(crate) fn new(backend: Arc<dyn Backend>, options: &NodeOptions) -> Replication {
+        let started = Instant::now();
         Replication {
+            catch_up: CatchUp::new(backend.is_loading()),
             backend,
             availability: Availability::default(),
-            started: Instant::now(),
+            stalls: Arc::new(Stalls::new(started)),
+            started,
             id: OnceLock::new(),
             level: AtomicU16::new(1),
             is_old_cluster: AtomicBool::new(false),

@@ -28,9 +28,13 @@ pub(crate) fn checks(node: &Node) -> Vec<Check> {
     let is_stopping = node.is_stopping.load(Relaxed);
     let is_loading = node.backend.is_loading();
     let mut checks = check(&node.backend.status(), is_stopping, is_loading);
-    if node.replication.availability.is_timing_out() && checks.iter().all(|check| check.problem.is_none()) {
+    if checks.iter().all(|check| check.problem.is_none()) {
         let data = checks.iter_mut().find(|check| check.name == "data").expect("it is among them");
-        data.problem = Some("requests on this node time out".to_owned());
+        if !node.replication.has_caught_up() {
+            data.problem = Some(Obstacle::CatchingUp.to_string());
+        } else if node.replication.availability.is_timing_out() {
+            data.problem = Some("requests on this node time out".to_owned());
+        }
     }
     if let Some(shards) = &node.shards {
         let problem = if node.access.reload_rules().ownership.is_none() {

@@ -26,7 +26,9 @@ mod input;
 mod order;
 mod outbox;
 mod replica;
+mod sender;
 mod socket;
+mod stream;
 #[cfg(test)]
 mod tests;
 mod waiting;
@@ -40,7 +42,7 @@ use std::{io, mem};
 
 use bytes::Bytes;
 use kv_node_resp::{Frame, Oversized, Protocol, RequestError};
-use tokio::io::{AsyncRead, AsyncWrite};
+use kv_repl::on_behalf_of;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
@@ -53,6 +55,7 @@ use fence::Fence;
 use input::Received;
 use outbox::{Bound, Reply};
 use socket::{Event, Interest, Mail, Socket};
+use stream::ClientStream;
 
 /// Most bytes of a client's requests that wait while the replies of all clients together are above
 /// their limit, or behind a request that waits.
@@ -68,12 +71,15 @@ const PIPELINE_TIME_MAX: Duration = Duration::from_millis(250);
 /// Serves one connection until the client disconnects or violates the protocol, or the server
 /// disconnects it, or `stop` is cancelled. In the last case the current batch is finished, and its
 /// replies are sent.
-pub(crate) async fn serve<S: AsyncRead + AsyncWrite>(stream: S, client: Client, stop: CancellationToken) {
+pub(crate) async fn serve<S: ClientStream>(stream: S, client: Client, stop: CancellationToken) {
     let node = Arc::clone(&client.node);
     let connection = Arc::clone(&client.connection);
     let listed = node.connections.add(Arc::clone(&connection));
     // In a box, because spawning a task copies its future several times.
-    let mut session = Box::pin(Session { socket: Socket::new(stream, &client), client, refusal: None }.serve());
+    let mut session = Box::pin({
+        let socket = Socket::new(stream, &client);
+        on_behalf_of(socket.sender.clone(), Session { socket, client, refusal: None }.serve())
+    });
     connection.signal.run(session.as_mut(), &stop).await;
     drop(session);
     drop(listed);
@@ -111,7 +117,7 @@ struct Session<S> {
     refusal: Option<(Frame, usize)>,
 }
 
-impl<S: AsyncRead + AsyncWrite> Session<S> {
+impl<S: ClientStream> Session<S> {
     async fn serve(mut self) {
         let end = if self.is_refused().await { End::Disconnected } else { self.run().await };
         match end {
@@ -253,6 +259,9 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
         let inherited = self.refusal.take();
         let fence = Fence::new(inherited.as_ref().map(|(refusal, _)| refusal.clone()));
         let mut batch = Batch::new(&received.requests, &self.client, fence, lists);
+        if self.socket.sender.is_in_doubt(batch.began) {
+            Box::pin(self.socket.sender.resolve(&self.client.node, received, &mut self.socket.inbox)).await;
+        }
         let mut next = self.run_batch(&mut batch, false).await?;
         while next == Next::Wait {
             next = self.resume(&mut batch).await?;

@@ -9,11 +9,13 @@ use std::task::Poll;
 use std::time::Duration;
 
 use kv_node_resp::Protocol;
-use tokio::io::{AsyncRead, AsyncWrite, ReadHalf, WriteHalf, copy, sink};
+use tokio::io::{AsyncWrite, copy, sink};
 use tokio::time::{sleep, timeout};
 
 use super::input::{Inbox, poll_discard};
 use super::outbox::{Outbox, Reply};
+use super::sender::Sender;
+use super::stream::{ClientStream, Half, split};
 use crate::node::client::Client;
 use crate::node::clients::connections::Connection;
 
@@ -26,8 +28,9 @@ const LINGER_TIME_MAX: Duration = Duration::from_secs(1);
 
 pub(super) struct Socket<S> {
     pub(super) connection: Arc<Connection>,
-    pub(super) inbox: Inbox<ReadHalf<S>>,
-    pub(super) outbox: Outbox<WriteHalf<S>>,
+    pub(super) inbox: Inbox<Half<S>>,
+    pub(super) outbox: Outbox<Half<S>>,
+    pub(super) sender: Arc<Sender>,
     /// The source that is polled first. They take turns, so that none can starve another.
     turn: Source,
 }
@@ -88,20 +91,21 @@ impl Source {
     }
 }
 
-impl<S: AsyncRead + AsyncWrite> Socket<S> {
+impl<S: ClientStream> Socket<S> {
     pub(super) fn new(stream: S, client: &Client) -> Self {
-        let (input, output) = tokio::io::split(stream);
+        let (input, output, observed) = split(stream);
         Socket {
             connection: Arc::clone(&client.connection),
             inbox: Inbox::new(input, client),
             outbox: Outbox::new(output, client),
+            sender: Arc::new(Sender::new(observed, client)),
             turn: Source::Output,
         }
     }
 
     /// Waits for the next event. Cancel safe.
     pub(super) async fn event(&mut self, interest: Interest) -> Event {
-        let Socket { connection, inbox, outbox, turn } = self;
+        let Socket { connection, inbox, outbox, turn, .. } = self;
         // Replies rarely wait, so the timers for that are in a box.
         let mut sending = if outbox.is_empty() { None } else { Some(Box::pin(send(outbox, interest.standstill))) };
         let mut mail = pin!(mail(connection, interest.mail));

@@ -137,7 +137,7 @@ pub(super) struct Batch<'a> {
     transactions: Vec<(usize, Vec<u16>)>,
     /// How many requests are counted in the histograms of their commands.
     counted: usize,
-    began: Instant,
+    pub(super) began: Instant,
     pub(super) fence: Fence,
     /// Whether it may have changed keys since the last replies were taken.
     has_written: bool,

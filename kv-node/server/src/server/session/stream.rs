@@ -1,0 +1,99 @@
+//! The stream of a connection, which its inbox, its outbox and its
+//! [`Sender`](super::sender::Sender) share.
+
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll};
+
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::{TcpStream, UnixStream};
+use tokio_util::either::Either;
+
+use crate::auth::client_tls::Encrypted;
+use crate::system::has_peer_closed;
+
+pub(crate) trait ClientStream: AsyncRead + AsyncWrite + Unpin + Send + 'static {
+    /// Whether the client has closed at least its sending side, even if some input is unread.
+    fn is_closed(&self) -> bool;
+}
+
+impl ClientStream for TcpStream {
+    fn is_closed(&self) -> bool {
+        has_peer_closed(self)
+    }
+}
+
+impl ClientStream for UnixStream {
+    fn is_closed(&self) -> bool {
+        has_peer_closed(self)
+    }
+}
+
+impl ClientStream for Encrypted {
+    fn is_closed(&self) -> bool {
+        has_peer_closed(self.socket())
+    }
+}
+
+impl<L: ClientStream, R: ClientStream> ClientStream for Either<L, R> {
+    fn is_closed(&self) -> bool {
+        match self {
+            Either::Left(stream) => stream.is_closed(),
+            Either::Right(stream) => stream.is_closed(),
+        }
+    }
+}
+
+/// Only reading shows the end of this stream.
+#[cfg(test)]
+impl ClientStream for tokio::io::DuplexStream {
+    fn is_closed(&self) -> bool {
+        false
+    }
+}
+
+/// One direction of a stream.
+pub(super) struct Half<S>(Arc<Mutex<S>>);
+
+/// A stream that any thread can look at, without keeping it open.
+pub(super) type Observed = Weak<Mutex<dyn ClientStream>>;
+
+pub(super) fn split<S: ClientStream>(stream: S) -> (Half<S>, Half<S>, Observed) {
+    let shared = Arc::new(Mutex::new(stream));
+    let observed = Arc::downgrade(&shared);
+    (Half(Arc::clone(&shared)), Half(shared), observed)
+}
+
+impl<S: ClientStream> AsyncRead for Half<S> {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.0.lock()).poll_read(cx, buf)
+    }
+}
+
+impl<S: ClientStream> AsyncWrite for Half<S> {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut *self.0.lock()).poll_write(cx, buf)
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut *self.0.lock()).poll_write_vectored(cx, bufs)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.0.lock().is_write_vectored()
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.0.lock()).poll_flush(cx)
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.0.lock()).poll_shutdown(cx)
+    }
+}
