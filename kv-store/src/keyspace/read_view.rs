@@ -69,9 +69,9 @@ pub struct ReadView {
     /// Whether the feature level lets settings choose the slots and the
     /// [`MemoryFormula`](crate::MemoryFormula).
     pub(crate) has_level_5_settings: bool,
-    /// The feature level at which the keys of the system space are interpreted. A backup can bring
-    /// keys of a later level, which must have no effect yet.
-    pub(crate) system_level: u16,
+    /// The feature level of the store, also while one op runs at another. It decides what the keys
+    /// of the system space mean, because a backup can bring keys of a later level.
+    pub(crate) own_level: u16,
     /// `None` if there are no settings.
     pub(crate) settings: Option<Arc<Settings>>,
     /// `None` if no memory is reserved.
@@ -121,7 +121,7 @@ impl ReadView {
             clock_ms,
             memory_limit_bytes,
             has_level_5_settings: false,
-            system_level: 1,
+            own_level: 1,
             settings: None,
             reserved: None,
         }

@@ -153,7 +153,7 @@ impl ReadView {
     #[doc(hidden)]
     pub fn reserved_bytes(&self) -> u64 {
         match &self.reserved {
-            Some(reserved) if self.system_level >= SCHEMAS_SINCE => reserved.bytes,
+            Some(reserved) if self.own_level >= SCHEMAS_SINCE => reserved.bytes,
             _ => 0,
         }
     }

@@ -136,11 +136,11 @@ impl Store {
     /// [`Op::level`]: crate::Op::level
     pub fn set_level(&mut self, level: u16) {
         self.set_op_level(level);
-        self.state.system_level = level;
+        self.state.own_level = level;
     }
 
-    /// Like [`Store::set_level`], for an op that runs at another level than the store has. Reserved
-    /// memory and waiting parts keep the meaning that they have at the store's own level.
+    /// Like [`Store::set_level`], for an op that runs at another level than the store has. The ops
+    /// of the store's own level stay known, and reservations and waiting parts keep their meaning.
     #[doc(hidden)]
     pub fn set_op_level(&mut self, level: u16) {
         assert!((1..=Store::LEVEL_MAX).contains(&level), "this release does not support feature level {level}");

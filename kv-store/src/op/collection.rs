@@ -136,7 +136,7 @@ impl<'a> CollectionOp<'a> {
             CollectionOp::Stream { op, .. } => op.level(),
             CollectionOp::Park(op) => op.level(),
             CollectionOp::HyperLogLog(op) => op.level(),
-            CollectionOp::Require(_) => 5,
+            CollectionOp::Require(op) => op.level(),
             CollectionOp::Conditional(_) | CollectionOp::Json(_) => 6,
         }
     }

@@ -99,6 +99,15 @@ impl<'a> Requirement<'a> {
         })
     }
 
+    /// A release cannot decode a kind that it does not have.
+    pub(crate) fn level(&self) -> u16 {
+        let Requirement::Member { kind, .. } = self else { return 5 };
+        match kind {
+            Kind::String | Kind::Hash | Kind::List | Kind::Set | Kind::SortedSet | Kind::Stream => 5,
+            Kind::Json => 6,
+        }
+    }
+
     pub(crate) fn apply(&self, stored: Option<StoredValueRef<'_>>) -> Result<Outcome, Outcome> {
         if self.holds(stored)? { Ok(Outcome::Done) } else { Err(Outcome::NoSource) }
     }

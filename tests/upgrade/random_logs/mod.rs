@@ -40,6 +40,7 @@ fn level_6_applies_them_as_afaa303f_does() {
 #[test]
 fn they_show_that_afaa303f_differs_at_level_5() {
     let difference = random_log(1, 5).difference_to(Release::OfAfaa303f).expect("a difference");
+    assert!(difference.starts_with("the restore of a backup"), "{difference}");
     assert!(difference.contains("OfAfaa303f: hash"), "the release has not answered: {difference}");
 }
 

@@ -69,7 +69,9 @@ impl Store {
     fn apply_entry(&mut self, index: Index, stamp_ms: u64, command: &[u8], weight: Option<&mut u64>) -> Outcome {
         self.advance_clock(stamp_ms);
         let Ok(op) = Op::decode(command) else { return Outcome::Invalid };
-        if self.level() < Store::LEVEL_MAX && op.level() > self.level() {
+        // A `DurableStore` of 0.1.4 has logged requirements on JSON documents as ops of level 5.
+        let known_level = self.level().max(self.own_level);
+        if known_level < Store::LEVEL_MAX && op.level() > known_level {
             return Outcome::Invalid;
         }
         let (rules, op, weight) = match op {

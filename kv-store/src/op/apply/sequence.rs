@@ -75,8 +75,8 @@ impl Store {
         let mut parts: Vec<Bytes> = (0..count).map(read).collect::<Option<_>>()?;
 
         // A backup can bring a part of a later level, in which an earlier release finds no ops.
-        if self.system_level < Store::LEVEL_MAX {
-            parts.retain(|part| Op::level_of(part) <= self.system_level);
+        if self.own_level < Store::LEVEL_MAX {
+            parts.retain(|part| Op::level_of(part) <= self.own_level);
         }
         Some(Parts(parts))
     }

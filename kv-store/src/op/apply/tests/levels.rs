@@ -74,3 +74,16 @@ fn undoing_keeps_the_level() {
     assert!(replica.run(op).is_failure());
     assert_eq!(replica.run(Op::Clock), Outcome::Integer(1000));
 }
+
+#[test]
+fn a_requirement_on_a_json_document_is_unknown_below_level_6() {
+    let requirement = crate::Requirement::Member { kind: crate::Kind::Json, name: b"a", is_present: true };
+    let command = requirement.on(b"k").encode().unwrap();
+    let mut store = Store::new([7; 32]);
+    store.set_level(5);
+    assert_eq!(store.apply(Index::new(1), 0, &command), Outcome::Invalid);
+    store.set_level(6);
+    assert_eq!(store.apply(Index::new(2), 0, &command), Outcome::WrongType);
+    store.set_op_level(5);
+    assert_eq!(store.apply(Index::new(3), 0, &command), Outcome::WrongType, "as in a durable log of 0.1.4");
+}
