@@ -21,7 +21,7 @@ use clap::Parser;
 use criterion::{BenchmarkId, Criterion, SamplingMode, Throughput};
 use kv_node::cli::{Cli, run};
 use mimalloc::MiMalloc;
-use rustix::process::{Signal, getppid, set_parent_process_death_signal};
+use rustix::process::getppid;
 
 use self::kit::{Cluster, Setup};
 use self::load::{Load, Verb, fill};
@@ -57,7 +57,8 @@ fn main() -> ExitCode {
 /// Runs a node. If the bench is interrupted, the node ends and removes the cluster's directory.
 fn serve() -> ExitCode {
     let bench = getppid();
-    set_parent_process_death_signal(Some(Signal::TERM)).expect("Linux has it");
+    #[cfg(target_os = "linux")]
+    rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::TERM)).expect("Linux has it");
     let status = run(Cli::parse());
     if getppid() != bench {
         let dir = std::env::args().skip_while(|word| word != "--dir").nth(1).expect("the kit names it");

@@ -39,7 +39,10 @@ fn main() {
         lua_src::Build::new().opt_level("0").build(lua_src::Lua51);
     } else {
         println!("cargo::rerun-if-changed=build.rs");
-        patch();
+        // On Windows, an error here would hide that of kv-wal, which says what to do.
+        if env::var_os("CARGO_CFG_UNIX").is_some() {
+            patch();
+        }
     }
 }
 

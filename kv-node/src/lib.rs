@@ -2,6 +2,9 @@
 #![forbid(unsafe_code)]
 
 pub mod cli;
+// For the binary only.
+#[doc(hidden)]
+pub mod system;
 
 #[cfg(feature = "testing")]
 #[doc(inline)]

@@ -2,6 +2,7 @@
 //! [Your own state machine]: guides::state_machine
 //! [Upgrade a state machine]: guides::state_machine_upgrade
 //! [Locks and leader election]: guides::locks
+//! [Lifecycle and failures]: guides::lifecycle
 //! [Runtimes and blocking code]: guides::runtimes
 //! [Multi-Raft]: guides::multi_raft
 //! [Disaster recovery]: guides::disaster_recovery
@@ -29,6 +30,7 @@ mod planted;
 pub mod raft;
 #[cfg(feature = "store")]
 mod store;
+mod system;
 #[cfg(feature = "testing")]
 pub mod testing;
 mod topics;

@@ -5,6 +5,8 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
 
+use crate::system::is_unsupported;
+
 /// "Bad file descriptor" on every Unix. Some network file systems return it when a directory is
 /// synced.
 const EBADF: i32 = 9;
@@ -68,21 +70,23 @@ pub fn sync(dir: &Path) -> io::Result<()> {
 fn cannot_be_synced(error: &io::Error) -> bool {
     // "Read-only file system" is a real error: ext4 returns it after its journal has failed, and
     // names may be lost then.
-    let is_unable = matches!(error.kind(), io::ErrorKind::InvalidInput | io::ErrorKind::Unsupported);
+    let is_unable = error.kind() == io::ErrorKind::InvalidInput || is_unsupported(error);
     is_unable || error.raw_os_error() == Some(EBADF)
 }
 
 #[cfg(test)]
 mod tests {
+    use rustix::io::Errno;
+
     use super::*;
 
     #[test]
     fn only_unsupported_directory_syncs_are_ignored() {
-        // EINVAL, EOPNOTSUPP and ENOSYS, EBADF; then EROFS, EIO, ENOSPC, EDQUOT.
-        for (errno, is_passed_over) in
-            [(22, true), (95, true), (38, true), (9, true), (30, false), (5, false), (28, false), (122, false)]
-        {
-            assert_eq!(cannot_be_synced(&io::Error::from_raw_os_error(errno)), is_passed_over, "{errno}");
+        for errno in [Errno::INVAL, Errno::OPNOTSUPP, Errno::NOTSUP, Errno::NOSYS, Errno::BADF] {
+            assert!(cannot_be_synced(&errno.into()), "{errno}");
+        }
+        for errno in [Errno::ROFS, Errno::IO, Errno::NOSPC, Errno::DQUOT] {
+            assert!(!cannot_be_synced(&errno.into()), "{errno}");
         }
         // File systems like /proc refuse every sync.
         if Path::new("/proc/self").exists() {

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use crate::directory;
 use crate::map::Mapping;
+use crate::system::files;
 
 /// Files, directories and randomness.
 pub trait Fs: Debug + Send + Sync {
@@ -196,8 +197,8 @@ impl Fs for RealFs {
         let count = if fs::read_dir(dir)?.next().is_some() { 1 } else { usize::MAX };
         let absolute = fs::canonicalize(dir)?;
         absolute.ancestors().skip(1).take(count).try_for_each(|above| match self.sync_dir(above) {
-            // A directory that we cannot read was not created by us.
-            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+            // A directory that we cannot read or change was not created by us.
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied || files::is_sealed(above) => Ok(()),
             result => result,
         })
     }
@@ -232,15 +233,10 @@ impl Fs for RealFs {
     }
 
     fn open_direct(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        #[cfg(any(target_os = "linux", target_os = "android"))]
-        {
-            // Some file systems do not support direct reads. Then read through the cache.
-            let flags = rustix::fs::OFlags::DIRECT.bits().cast_signed();
-            if let Ok(file) = fs::File::options().read(true).custom_flags(flags).open(path) {
-                return Ok(Arc::new(file));
-            }
+        match files::open_direct(path) {
+            Some(file) => Ok(Arc::new(file)),
+            None => self.open_read(path),
         }
-        self.open_read(path)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -299,23 +295,16 @@ impl File for fs::File {
         self.sync_data()
     }
 
-    #[cfg(any(target_os = "linux", target_os = "android"))]
     fn take_room(&self, bytes: u64) -> io::Result<()> {
-        use rustix::io::Errno;
-        match rustix::fs::fallocate(self, rustix::fs::FallocateFlags::KEEP_SIZE, 0, bytes) {
-            Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL) => Ok(()),
-            taken => Ok(taken?),
-        }
+        files::take_room(self, bytes)
     }
 
     fn give_back_room(&self) -> io::Result<()> {
         self.set_len(self.bytes()?)
     }
 
-    #[cfg(any(target_os = "linux", target_os = "android"))]
     fn forget_cached(&self) {
-        // If the system ignores it, it reclaims the memory later.
-        let _ = rustix::fs::fadvise(self, 0, None, rustix::fs::Advice::DontNeed);
+        files::forget_cached(self, 0, None);
     }
 
     fn map(&self) -> io::Result<Arc<dyn Region>> {

@@ -4,89 +4,97 @@
 // Other crates show items of this one. Their links lead here if its pages are not built yet.
 #![doc(html_root_url = "https://docs.rs/kv-wal/latest")]
 
+// All modules that use files are for Unix only, so that no other error follows this one.
+#[cfg(all(not(unix), feature = "file"))]
+compile_error!("kv needs Linux or macOS; on Windows, use WSL");
+
 // The encoding of an entry, and what else works without files.
+#[cfg(unix)]
 #[doc(hidden)]
 pub mod directory;
 mod limit;
 pub mod record;
+#[cfg(unix)]
+#[doc(hidden)]
+pub mod system;
 #[doc(hidden)]
 pub mod text;
 
 // The public face: `log` is the place to start reading.
-#[cfg(feature = "file")]
+#[cfg(all(unix, feature = "file"))]
 mod error;
-#[cfg(feature = "file")]
+#[cfg(all(unix, feature = "file"))]
 mod log;
-#[cfg(feature = "file")]
+#[cfg(all(unix, feature = "file"))]
 mod options;
-#[cfg(feature = "file")]
+#[cfg(all(unix, feature = "file"))]
 mod reader;
-#[cfg(feature = "file")]
+#[cfg(all(unix, feature = "file"))]
 mod stats;
 
 // Writing: changes are staged as batches, and written to segments that were prepared ahead.
-#[cfg(feature = "file")]
+#[cfg(all(unix, feature = "file"))]
 mod pool;
-#[cfg(feature = "file")]
+#[cfg(all(unix, feature = "file"))]
 mod staged;
-#[cfg(feature = "file")]
+#[cfg(all(unix, feature = "file"))]
 mod writer;
 
 // Opening: segments are loaded and walked, and their batches judged and replayed.
-#[cfg(feature = "file")]
+#[cfg(all(unix, feature = "file"))]
 mod load;
-#[cfg(feature = "file")]
+#[cfg(all(unix, feature = "file"))]
 mod open;
-#[cfg(feature = "file")]
+#[cfg(all(unix, feature = "file"))]
 mod recovery;
-#[cfg(feature = "file")]
+#[cfg(all(unix, feature = "file"))]
 mod walk;
-#[cfg(feature = "file")]
+#[cfg(all(unix, feature = "file"))]
 mod window;
 
 // What both share: the bytes on disk, the files, and where each entry is.
-#[cfg(feature = "file")]
+#[cfg(all(unix, feature = "file"))]
 mod catalog;
-#[cfg(feature = "file")]
+#[cfg(all(unix, feature = "file"))]
 mod damage;
-#[cfg(feature = "file")]
+#[cfg(all(unix, feature = "file"))]
 mod format;
-#[cfg(feature = "file")]
+#[cfg(all(unix, feature = "file"))]
 pub mod fs;
-#[cfg(feature = "file")]
+#[cfg(all(unix, feature = "file"))]
 mod map;
-#[cfg(feature = "file")]
+#[cfg(all(unix, feature = "file"))]
 mod segment;
 
 // Files beside the log, such as checkpoints.
-#[cfg(feature = "file")]
+#[cfg(all(unix, feature = "file"))]
 mod new_file;
 
 // For embedders: a thread with group commit, verification in the background, a look at a directory.
-#[cfg(feature = "file")]
+#[cfg(all(unix, feature = "file"))]
 mod scan;
-#[cfg(feature = "file")]
+#[cfg(all(unix, feature = "file"))]
 mod scrub;
-#[cfg(feature = "file")]
+#[cfg(all(unix, feature = "file"))]
 mod ticket;
-#[cfg(feature = "file")]
+#[cfg(all(unix, feature = "file"))]
 mod wal;
 
 // Tests.
-#[cfg(all(feature = "file", any(test, feature = "testing")))]
+#[cfg(all(unix, feature = "file", any(test, feature = "testing")))]
 mod exercise;
 #[cfg(feature = "planted")]
 #[doc(hidden)]
 pub mod planted;
-#[cfg(all(feature = "file", not(feature = "planted")))]
+#[cfg(all(unix, feature = "file", not(feature = "planted")))]
 mod planted;
-#[cfg(all(feature = "file", any(test, feature = "testing")))]
+#[cfg(all(unix, feature = "file", any(test, feature = "testing")))]
 mod simulated_disk;
-#[cfg(all(test, feature = "file"))]
+#[cfg(all(unix, test, feature = "file"))]
 mod tests;
 
 /// A simulated disk, and helpers for tests of this crate and of programs that use it.
-#[cfg(all(feature = "file", any(test, feature = "testing")))]
+#[cfg(all(unix, feature = "file", any(test, feature = "testing")))]
 pub mod testing {
     pub use crate::exercise::{exercise, reseal};
     pub use crate::simulated_disk::{SimFs, random};
@@ -95,7 +103,7 @@ pub mod testing {
 pub use crate::limit::take_within;
 pub use crate::record::{Entry, EntryId, Index, Kind, Term};
 
-#[cfg(feature = "file")]
+#[cfg(all(unix, feature = "file"))]
 pub use crate::{
     error::{Damage, Error, LogId},
     format::{BATCH_BYTES_MAX, STATE_BYTES_MAX},
@@ -113,6 +121,6 @@ pub use crate::{
 };
 
 // Other names of the same types.
-#[cfg(feature = "file")]
+#[cfg(all(unix, feature = "file"))]
 #[doc(hidden)]
 pub use {CorruptRegion as Flaw, Damage as CorruptEntries};

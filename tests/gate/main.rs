@@ -7,6 +7,7 @@
 mod cluster;
 
 mod durability;
+mod portable;
 mod replication;
 mod roles;
 mod tools;

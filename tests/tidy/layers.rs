@@ -53,7 +53,10 @@ const DRIVER: [(&str, &[&str]); 32] = [
         &["audit", "auditor", "error", "events", "host", "machines", "shared", "state", "stats", "threads", "traits"],
     ),
     ("rescue", &["checkpoint", "events", "halt", "shared", "traits"]),
-    ("workers", &["checkpoint", "events", "halt", "receipts", "shared", "state", "threads", "traits"]),
+    (
+        "workers",
+        &["audit", "auditor", "checkpoint", "events", "halt", "receipts", "shared", "state", "threads", "traits"],
+    ),
     ("peers", &["config", "events", "obstacle", "shared", "state", "status", "threads", "traits"]),
     (
         "event_loop",
@@ -171,11 +174,14 @@ fn the_driver_has_no_circles() {
 /// The modules in these folders, from the bottom up. Each may import only those before it. So the
 /// services of a node, which come before `Node`, get what they need and not the whole node.
 const LAYERS: [(&str, &str); 4] = [
-    ("kv-store/src", "base storage outcome keyspace types op description collections persist topics testing"),
+    (
+        "kv-store/src",
+        "system defrag base storage outcome keyspace types op description collections persist topics testing",
+    ),
     (
         "kv-repl/src",
-        "planted types message codec raft transport driver groups store topics collections json blocking concurrency \
-         testing guides",
+        "planted system types message codec raft transport driver groups store topics collections json blocking \
+         concurrency testing guides",
     ),
     ("kv-node/server/src", "system backend spec auth monitor node command executor server http embedded testing"),
     (
@@ -253,7 +259,7 @@ pub(crate) const CRATES: [(&str, &str, &str); 11] = [
     ("kv-wal", "kv-wal", ""),
     ("kv-store", "kv-store", "kv-wal"),
     ("kv-repl", "kv-repl", "kv-wal kv-store"),
-    ("kv-node-util", "kv-node/util", ""),
+    ("kv-node-util", "kv-node/util", "kv-wal"),
     ("kv-node-resp", "kv-node/resp", "kv-store kv-node-util"),
     ("kv-node-rdb", "kv-node/rdb", "kv-store kv-node-util kv-node-resp"),
     ("kv-node-lua", "kv-node/lua", "kv-store kv-node-util kv-node-resp"),

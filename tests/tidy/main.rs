@@ -136,6 +136,18 @@ fn unsafe_is_in_one_file() {
     }
 }
 
+/// Each crate keeps what differs between operating systems in its `src/system.rs`.
+#[test]
+fn only_one_module_of_a_crate_knows_the_operating_system() {
+    let marks = ["target_os", "target_vendor", "is_linux", "os::linux", "\"/proc", "\"/sys/"];
+    for path in plain::product_files().iter().filter(|path| !path.ends_with("src/system.rs")) {
+        let text = std::fs::read_to_string(path).expect("utf-8 source");
+        for mark in marks {
+            assert!(!without_tests(&text).contains(mark), "{}: move the use of {mark} to system.rs", path.display());
+        }
+    }
+}
+
 /// Whether `text` has the words of a quoted message in order. `...` and upper-case words stand for
 /// its variable parts.
 fn has_message(text: &str, quoted: &str) -> bool {

@@ -338,7 +338,10 @@ mod tests {
         let (name, folder) = (format!("{cluster}/1/entries/a"), dir.path().join(&cluster));
         place.put(&name, Bytes::new()).await.expect("written");
         assert_eq!(folder.metadata().expect("it is there").permissions().mode() & 0o777, 0o700);
-        std::fs::write(folder.join(std::ffi::OsStr::from_bytes(b"latin-\xe9")), "").expect("written");
+        // The file system of macOS refuses names that are not UTF-8.
+        if cfg!(target_os = "linux") {
+            std::fs::write(folder.join(std::ffi::OsStr::from_bytes(b"latin-\xe9")), "").expect("written");
+        }
         std::fs::write(dir.path().join("line\nbreak"), "").expect("written");
         symlink(dir.path(), dir.path().join("cycle")).expect("linked");
         assert_eq!(place.list("").await.expect("listed"), [name]);

@@ -21,6 +21,12 @@ pub(crate) fn has_backlog(listener: impl AsFd) -> bool {
     events(listener).contains(PollFlags::IN)
 }
 
+/// Whether a socket that does not listen can share its address with one that does.
+#[cfg(feature = "testing")]
+pub(crate) fn can_share_address() -> bool {
+    kv_wal::system::is_linux()
+}
+
 /// Asks the kernel, because what the runtime knows is outdated after a pause.
 fn events(socket: impl AsFd) -> PollFlags {
     let mut sockets = [PollFd::new(&socket, PollFlags::IN | PEER_CLOSED)];

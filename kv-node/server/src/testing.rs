@@ -43,6 +43,7 @@ use tokio::runtime::{Builder, Runtime};
 use crate::backend::wall_clock_ms;
 use crate::embedded::{self, Server};
 use crate::node::options::NodeOptions;
+use crate::system::can_share_address;
 
 /// How long a method waits before it panics.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -68,7 +69,8 @@ pub struct TestCluster {
 struct TestNode {
     address: SocketAddr,
     /// Keeps the port while the node is down. It does not listen, so connections are refused.
-    _port: Socket,
+    /// Only Linux lets it stay open after the first start.
+    port: Option<Socket>,
     log: MemoryLog,
     is_partitioned: bool,
     running: Option<Running>,
@@ -99,7 +101,7 @@ impl TestCluster {
         let node = |_| {
             let port = bind((Ipv4Addr::LOCALHOST, 0).into());
             let address = port.local_addr().ok().and_then(|address| address.as_socket()).expect("it is bound");
-            TestNode { address, _port: port, log: MemoryLog::default(), is_partitioned: false, running: None }
+            TestNode { address, port: Some(port), log: MemoryLog::default(), is_partitioned: false, running: None }
         };
         let mut cluster = TestCluster {
             nodes: (0..count).map(node).collect(),
@@ -194,6 +196,10 @@ impl TestCluster {
     }
 
     fn run(&mut self, node: usize, transport: impl Transport) {
+        if !can_share_address() {
+            drop(self.nodes[node].port.take());
+        }
+
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime");
         let config = self.config(node);
         let (log, options, socket) = (self.nodes[node].log.clone(), self.options.clone(), bind(self.address(node)));
@@ -269,7 +275,6 @@ fn peer_address(node: usize) -> String {
     format!("node{node}")
 }
 
-/// Sockets that do not listen can share their address with one that does.
 fn bind(address: SocketAddr) -> Socket {
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None).expect("a socket");
     socket.set_reuse_address(true).and_then(|()| socket.bind(&address.into())).expect("a free port");

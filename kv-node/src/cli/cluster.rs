@@ -436,6 +436,10 @@ mod tests {
     fn any_directory_name_reaches_the_nodes_unchanged() {
         let dir = tempfile::tempdir().unwrap();
         for name in [&b"-dashed"[..], b"caf\xe9", b"with space"] {
+            // The file system of macOS refuses names that are not UTF-8.
+            if cfg!(target_vendor = "apple") && !name.is_ascii() {
+                continue;
+            }
             let home = dir.path().join(OsStr::from_bytes(name));
             let plans = plan(&args(1, &home, &[])).unwrap();
             let words = std::iter::once(OsString::from("kv-node")).chain(plans[0].arguments.clone());

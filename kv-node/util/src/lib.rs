@@ -10,5 +10,6 @@ pub mod glob;
 pub mod hex;
 pub mod home;
 pub mod memory;
+pub mod system;
 pub mod units;
 pub mod utc;

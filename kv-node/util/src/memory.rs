@@ -3,30 +3,51 @@
 use std::fs;
 use std::path::Path;
 
-/// The text of `/proc/self/status`; empty where there is none.
-pub fn process_status() -> String {
-    std::fs::read_to_string("/proc/self/status").unwrap_or_default()
+use crate::system::{CGROUP_ROOT, Usage, read_proc};
+
+/// The resident memory of the process.
+#[derive(Clone, Copy, Debug)]
+pub struct Resident {
+    /// The present size. Without `/proc`, the peak stands in for it.
+    pub used_bytes: u64,
+    /// The largest size so far.
+    pub peak_bytes: u64,
 }
 
-/// The memory that the process uses; 0 on systems that do not tell.
+impl Resident {
+    /// Asks the system.
+    pub fn now() -> Resident {
+        let status = read_proc("self/status").unwrap_or_default();
+        let peak_bytes = bytes_in(&status, "VmHWM:").unwrap_or_else(|| Usage::now().peak_bytes);
+        Resident { used_bytes: bytes_in(&status, "VmRSS:").unwrap_or(peak_bytes), peak_bytes }
+    }
+}
+
+/// The memory that the process uses: see [`Resident::used_bytes`].
 pub fn process_memory_bytes() -> u64 {
-    process_bytes(&process_status(), "VmRSS:")
+    Resident::now().used_bytes
 }
 
-/// A size in the kernel's status of the process; 0 on systems without one.
-pub fn process_bytes(status: &str, name: &str) -> u64 {
-    let kib = status.lines().find_map(|line| line.strip_prefix(name));
-    kib.and_then(|kib| kib.trim().trim_end_matches("kB").trim_end().parse::<u64>().ok()).unwrap_or(0) << 10
-}
-
-/// The resident memory that the kernel cannot take back. It can drop the pages of the mapped log.
+/// The resident memory that the kernel cannot take back; 0 on systems that do not tell. The kernel
+/// can drop the pages of the mapped log.
 pub fn anonymous_bytes() -> u64 {
-    process_bytes(&process_status(), "RssAnon:")
+    read_proc("self/status").and_then(|status| bytes_in(&status, "RssAnon:")).unwrap_or(0)
+}
+
+/// The memory of the machine, if the system tells.
+pub fn machine_bytes() -> Option<u64> {
+    bytes_in(&read_proc("meminfo")?, "MemTotal:")
 }
 
 /// The lowest memory limit of this process's control group and of those above it.
 pub fn cgroup_limit_bytes() -> Option<u64> {
-    limit_in(Path::new("/sys/fs/cgroup"), &fs::read_to_string("/proc/self/cgroup").ok()?)
+    limit_in(Path::new(CGROUP_ROOT), &read_proc("self/cgroup")?)
+}
+
+/// A size in a text with lines such as `VmRSS: 2048 kB`.
+fn bytes_in(text: &str, name: &str) -> Option<u64> {
+    let line = text.lines().find_map(|line| line.strip_prefix(name))?;
+    line.trim().strip_suffix(" kB")?.parse::<u64>().ok()?.checked_mul(1024)
 }
 
 /// `groups` has lines such as `0::/system.slice/kv.service`, or `4:memory:/docker/1f` in version 1.
@@ -48,6 +69,13 @@ fn limit_in(root: &Path, groups: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn sizes_are_found_by_name() {
+        let text = "MemFree: 1 kB\nMemTotal:\t    2048 kB\n";
+        assert_eq!(bytes_in(text, "MemTotal:"), Some(2 << 20));
+        assert_eq!(bytes_in(text, "VmRSS:"), None);
+    }
 
     #[test]
     fn the_lowest_limit_above_the_process_counts() {

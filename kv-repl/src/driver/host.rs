@@ -9,6 +9,7 @@ use kv_wal::fs::{Fs, RealFs};
 
 use crate::driver::config::StartError;
 use crate::driver::traits::BoxError;
+pub(crate) use crate::system::monotonic;
 
 /// The services of the machine.
 pub(crate) trait Host: Debug + Send + Sync + 'static {
@@ -31,23 +32,6 @@ pub(crate) trait Host: Debug + Send + Sync + 'static {
 
     /// The files other than the log.
     fn fs(&self) -> Arc<dyn Fs>;
-}
-
-/// Time since a fixed moment. This clock goes on while the machine is suspended, if the system has
-/// such a clock, because a lease must expire then.
-pub(crate) fn monotonic() -> Duration {
-    #[cfg(any(target_os = "linux", target_os = "android"))]
-    {
-        let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-        Duration::new(now.tv_sec.unsigned_abs(), now.tv_nsec.unsigned_abs() as u32)
-    }
-    #[cfg(not(any(target_os = "linux", target_os = "android")))]
-    {
-        use std::sync::LazyLock;
-        use std::time::Instant;
-        static BEGUN: LazyLock<Instant> = LazyLock::new(Instant::now);
-        BEGUN.elapsed()
-    }
 }
 
 /// The machine of this process. Needs a tokio runtime.

@@ -13,10 +13,7 @@ use parking_lot::{Condvar, Mutex};
 use tracing::{Span, error};
 
 use crate::driver::events::{CoreSender, NodeEvent};
-
-/// Such a thread gets a third of the time of another one that wants the same processor.
-#[cfg(any(target_os = "linux", target_os = "android"))]
-const BACKGROUND_NICE: i32 = 5;
+pub(crate) use crate::system::lower_priority;
 
 /// Starts a thread that runs `work`, within the caller's span. If `work` fails or panics, the node
 /// stops with a reason that begins with `what`.
@@ -50,13 +47,6 @@ pub(crate) fn spawn_background(
         lower_priority();
         work()
     })
-}
-
-/// Lets the other threads run before this one, if there are too few processors.
-pub(crate) fn lower_priority() {
-    // On Linux this is the priority of one thread. Without it, the work is done all the same.
-    #[cfg(any(target_os = "linux", target_os = "android"))]
-    let _ = rustix::process::nice(BACKGROUND_NICE);
 }
 
 /// Waits until a thread has ended, and everything that it used is released.

@@ -21,6 +21,7 @@ use tokio::time::{sleep, timeout};
 use super::Transport;
 use super::lazy::Lazy;
 use super::names::Names;
+use crate::system::limit_unacknowledged;
 
 /// When to try the next address of a name, if the ones before it have not answered.
 const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(250);
@@ -35,7 +36,6 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// A connection ends when so many probes have no answer, or when sent data is not acknowledged for
 /// as long as they take.
 const PROBES: u32 = 3;
-#[cfg(target_os = "linux")]
 const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(5 + 2 * 3);
 
 /// Connections over TCP; addresses are `host:port`.
@@ -118,8 +118,7 @@ fn prepared(stream: TcpStream) -> io::Result<TcpStream> {
     let socket = SockRef::from(&stream);
     let probes = TcpKeepalive::new().with_time(PROBE_AFTER).with_interval(PROBE_INTERVAL).with_retries(PROBES);
     socket.set_tcp_keepalive(&probes)?;
-    #[cfg(target_os = "linux")]
-    socket.set_tcp_user_timeout(Some(UNACKNOWLEDGED_MAX))?;
+    limit_unacknowledged(&socket, UNACKNOWLEDGED_MAX)?;
     Ok(stream)
 }
 

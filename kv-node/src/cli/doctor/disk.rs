@@ -5,6 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use kv_node_util::system::read_proc;
 use kv_wal::fs::{File, Fs, RealFs};
 
 use super::Finding;
@@ -48,7 +49,7 @@ pub(super) fn check(args: &ServeArgs) -> Vec<Finding> {
             return vec![Finding::problem("directory", found, "fix its path or ownership, or choose another --dir")];
         }
     };
-    let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
+    let mounts = read_proc("self/mountinfo").unwrap_or_default();
     let mount = Mount::of(&place, &mounts);
     let times = match time_syncs(&place) {
         Ok(times) => times,

@@ -1,29 +1,17 @@
 //! What the machine allows a node: open files and memory. Also finds the node that runs already.
 
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use kv_node_util::memory::cgroup_limit_bytes;
+use kv_node_util::memory::{cgroup_limit_bytes, machine_bytes};
 
 use super::Finding;
 use super::disk::in_mib;
 use crate::cli::serve::{ServeArgs, open_files};
+use crate::system::lock_holder;
 
-/// The process id of the node that runs with this directory, if there is one. It holds a lock,
-/// which the system lists.
+/// The process id of the node that runs with this directory, if there is one; 0 if it is unknown.
 pub(super) fn running_node(dir: &Path) -> Option<u32> {
-    let lock = std::fs::metadata(dir.join("log/LOCK")).ok()?;
-    holder(&std::fs::read_to_string("/proc/locks").ok()?, lock.ino())
-}
-
-/// The process that holds the lock of a file in the contents of `/proc/locks`, with lines such as
-/// `1: FLOCK  ADVISORY  WRITE 812 fd:01:5242 0 EOF`. It is 0 if it runs in another container.
-fn holder(locks: &str, inode: u64) -> Option<u32> {
-    locks.lines().find_map(|line| {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        let [_, "FLOCK", _, _, process, file, ..] = words[..] else { return None };
-        (file.rsplit(':').next()?.parse() == Ok(inode)).then(|| process.parse().unwrap_or(0))
-    })
+    lock_holder(&dir.join("log/LOCK"))
 }
 
 pub(super) fn open_files(args: &ServeArgs) -> Finding {
@@ -40,16 +28,11 @@ pub(super) fn open_files(args: &ServeArgs) -> Finding {
 }
 
 pub(super) fn memory(args: &ServeArgs) -> Finding {
-    let Some(total) = std::fs::read_to_string("/proc/meminfo").ok().and_then(|text| total_bytes(&text)) else {
+    let Some(total) = machine_bytes() else {
         return Finding::skipped("memory", "cannot determine the amount of memory", "check it manually");
     };
     let limit = cgroup_limit_bytes();
     judge_memory(total.min(limit.unwrap_or(u64::MAX)), args.data_bytes().max(args.first_settings.max_memory))
-}
-
-fn total_bytes(meminfo: &str) -> Option<u64> {
-    let line = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
-    line.trim().strip_suffix(" kB")?.parse::<u64>().ok()?.checked_mul(1024)
 }
 
 fn judge_memory(limit: u64, data: u64) -> Finding {
@@ -72,14 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lock_tells_the_process() {
-        let locks = "1: POSIX  ADVISORY  WRITE 7 fd:01:5242 0 EOF\n2: FLOCK  ADVISORY  WRITE 812 fd:01:5242 0 EOF\n";
-        assert_eq!((holder(locks, 5242), holder(locks, 242)), (Some(812), None));
-    }
-
-    #[test]
     fn the_data_must_fit_twice() {
-        assert_eq!(total_bytes("MemFree: 1 kB\nMemTotal:       2048 kB\n"), Some(2 << 20));
         let judged = |data: u64| judge_memory(100, data).level;
         assert_eq!([judged(50), judged(51), judged(101)], [Level::Ok, Level::Warning, Level::Problem]);
     }

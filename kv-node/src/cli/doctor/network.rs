@@ -34,10 +34,9 @@ pub(super) async fn ports(args: &ServeArgs, running: Option<u32>) -> Vec<Finding
                 held.push((option, (address, listeners)));
             }
             (Err(error), Some(process)) if error.kind() == io::ErrorKind::AddrInUse => {
-                findings.push(Finding::ok(
-                    PORTS,
-                    format!("{option} {address} is in use, and this node is running (pid {process})"),
-                ));
+                let pid = if process == 0 { String::new() } else { format!(" (pid {process})") };
+                findings
+                    .push(Finding::ok(PORTS, format!("{option} {address} is in use, and this node is running{pid}")));
             }
             (Err(error), _) => {
                 let twice = held.iter().find(|(_, (other, _))| other.port() == address.port()).map(taken_by);

@@ -7,6 +7,8 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use thiserror::Error;
 use tracing::{info, warn};
 
+use crate::system::raise_open_files;
+
 /// Files kept for connections between nodes, checkpoints, and the program itself.
 const OWN_FILES: u64 = 160;
 /// The limit is raised further by this if possible, because the log grows with the data.
@@ -55,11 +57,10 @@ fn raise(before: Rlimit, wanted: u64) -> u64 {
     let Some(current) = before.current.filter(|current| *current < wanted) else {
         return before.current.unwrap_or(u64::MAX);
     };
-    let raised = before.maximum.map_or(wanted, |maximum| wanted.min(maximum)).max(current);
-    match setrlimit(Resource::Nofile, Rlimit { current: Some(raised), ..before }) {
-        Ok(()) => raised,
-        Err(_) => current,
-    }
+    let raised = before.maximum.map_or(wanted, |maximum| wanted.min(maximum));
+    raise_open_files(current, raised, |limit| {
+        setrlimit(Resource::Nofile, Rlimit { current: Some(limit), ..before }).is_ok()
+    })
 }
 
 /// Clients get the rest, but at least a quarter: the node rarely needs all of its own part.

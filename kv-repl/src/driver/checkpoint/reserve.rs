@@ -13,6 +13,8 @@ use std::time::Instant;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use crate::system;
+
 const NAME: &str = "reserve";
 
 pub(crate) struct Reserve {
@@ -39,18 +41,10 @@ impl Reserve {
     }
 
     /// Takes this much room, without writing it.
-    #[cfg(any(target_os = "linux", target_os = "android"))]
     pub(crate) fn make(&self, bytes: u64) -> io::Result<()> {
         let file = fs::File::create(&self.path)?;
-        let taken = rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes);
         // A part of it would not be enough for a segment.
-        taken.or_else(|error| fs::remove_file(&self.path).and(Err(error.into())))
-    }
-
-    /// Other systems have no such call.
-    #[cfg(not(any(target_os = "linux", target_os = "android")))]
-    pub(crate) fn make(&self, _bytes: u64) -> io::Result<()> {
-        Err(io::ErrorKind::Unsupported.into())
+        system::allocate(&file, bytes).or_else(|error| fs::remove_file(&self.path).and(Err(error)))
     }
 
     /// Gives the room back. The empty file is made if there was no reserve.
@@ -65,7 +59,7 @@ impl Reserve {
     }
 }
 
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(test)]
 mod tests {
     use super::*;
 

@@ -6,9 +6,11 @@
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read};
+use std::num::NonZeroU64;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use kv_wal::system::files::forget_cached;
 use rustix::io::Errno;
 
 use super::directory::CheckpointDir;
@@ -82,15 +84,9 @@ impl Read for FromDisk<'_> {
 /// Removes a part of a file from the page cache. If the system cannot do that, it reads what it has
 /// in memory.
 fn forget(file: &File, offset: u64, bytes: usize) {
-    #[cfg(any(target_os = "linux", target_os = "android"))]
-    {
-        let bytes = std::num::NonZeroU64::new(bytes as u64);
-        if bytes.is_some() {
-            let _ = rustix::fs::fadvise(file, offset, bytes, rustix::fs::Advice::DontNeed);
-        }
+    if let Some(bytes) = NonZeroU64::new(bytes as u64) {
+        forget_cached(file, offset, Some(bytes));
     }
-    #[cfg(not(any(target_os = "linux", target_os = "android")))]
-    let _ = (file, offset, bytes);
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_node_resp::Frame;
-use kv_node_util::memory::{process_bytes, process_status};
+use kv_node_util::memory::Resident;
 use kv_store::description::Value;
 use kv_store::{EvictionPolicy, KEY_OVERHEAD_BYTES, Space, StoredValueRef};
 
@@ -195,8 +195,7 @@ fn stats(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
         let (keys_count, bytes) = node.backend.with_state(|view| (view.total_len_and_bytes().0, view.memory_bytes()));
         let libraries = node.backend.with_state(Libraries::of);
         let spaces: Vec<Space> = node.backend.with_state(|view| view.spaces().map(|(space, _)| space).collect());
-        let status = process_status();
-        let [used_bytes, peak_bytes] = ["VmRSS:", "VmHWM:"].map(|name| process_bytes(&status, name));
+        let Resident { used_bytes, peak_bytes } = Resident::now();
         let percentage = |part: u64, whole: u64| {
             Frame::Double((100.0 * part.min(whole) as f64 / whole.max(1) as f64).to_string().into())
         };

@@ -13,7 +13,8 @@ use bytes::Bytes;
 use kv_node_resp::Frame;
 use kv_node_util::blocking::block;
 use kv_node_util::hex::hex;
-use kv_node_util::memory::{process_bytes, process_status};
+use kv_node_util::memory::{Resident, machine_bytes};
+use kv_node_util::system::Usage;
 use kv_repl::{NodeId, ReplicaStatus, Role, Stats};
 use kv_store::{Index, Space};
 
@@ -31,9 +32,6 @@ use crate::node::status::role_name;
 use crate::spec::flags::ANY_TIME;
 use crate::spec::{Argument, Category, CommandError, Group};
 use crate::{REDIS_VERSION, SERVER_NAME};
-
-/// Units of the processor times in `/proc`: Linux tells programs hundredths of a second.
-const TICKS_PER_SECOND: f64 = 100.0;
 
 pub(crate) const COMMANDS: &[Command] = &[Command {
     name: "info",
@@ -172,20 +170,18 @@ fn clients(text: &mut Vec<u8>, Facts { node, .. }: &Facts<'_>) {
 fn memory(text: &mut Vec<u8>, Facts { node, .. }: &Facts<'_>) {
     let MemoryStatus { formula, bytes_by_formula, limit_bytes } = MemoryStatus::of(node);
     let limit_bytes = limit_bytes.unwrap_or(0);
-    let status = process_status();
-    for (names, kernel_name) in [(["used_memory", "used_memory_human"], "VmRSS:"), (PEAK, "VmHWM:")] {
-        let used_bytes = process_bytes(&status, kernel_name);
-        field(text, names[0], used_bytes);
-        field(text, names[1], in_mib(used_bytes));
+    let Resident { used_bytes, peak_bytes } = Resident::now();
+    for (name, bytes) in
+        [("used_memory", used_bytes), ("used_memory_peak", peak_bytes), ("used_memory_rss", used_bytes)]
+    {
+        field(text, name, bytes);
+        field(text, &format!("{name}_human"), in_mib(bytes));
     }
-    let resident_bytes = process_bytes(&status, "VmRSS:");
-    field(text, "used_memory_rss", resident_bytes);
-    field(text, "used_memory_rss_human", in_mib(resident_bytes));
     // As in Redis, it is the quotient of the two fields above, which are the same here.
     field(text, "mem_fragmentation_ratio", "1.00");
     field(text, "mem_clients_normal", node.buffers.bytes());
     field(text, "mem_allocator", "mimalloc");
-    let system_bytes = process_bytes(&std::fs::read_to_string("/proc/meminfo").unwrap_or_default(), "MemTotal:");
+    let system_bytes = machine_bytes().unwrap_or(0);
     field(text, "total_system_memory", system_bytes);
     field(text, "total_system_memory_human", in_mib(system_bytes));
     let counts = node.backend.with_state(|view| Libraries::of(view).counts());
@@ -205,8 +201,6 @@ fn memory(text: &mut Vec<u8>, Facts { node, .. }: &Facts<'_>) {
 fn in_mib(bytes: u64) -> String {
     format!("{:.2}M", bytes as f64 / f64::from(1 << 20))
 }
-
-const PEAK: [&str; 2] = ["used_memory_peak", "used_memory_peak_human"];
 
 /// The fields of RDB are about checkpoints, and those of the AOF about the log.
 fn persistence(text: &mut Vec<u8>, Facts { node, status, stats, .. }: &Facts<'_>) {
@@ -293,12 +287,9 @@ fn replication(text: &mut Vec<u8>, Facts { node, status, .. }: &Facts<'_>) {
 }
 
 fn processor(text: &mut Vec<u8>, _: &Facts<'_>) {
-    let status = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    // The name of the program, in parentheses, may have spaces. The state follows it.
-    let fields: Vec<&str> = status.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
-    for (name, place) in [("used_cpu_sys", 12), ("used_cpu_user", 11)] {
-        let ticks: f64 = fields.get(place).and_then(|ticks| ticks.parse().ok()).unwrap_or(0.0);
-        field(text, name, format_args!("{:.6}", ticks / TICKS_PER_SECOND));
+    let usage = Usage::now();
+    for (name, time) in [("used_cpu_sys", usage.system_time), ("used_cpu_user", usage.user_time)] {
+        field(text, name, format_args!("{:.6}", time.as_secs_f64()));
     }
 }
 
