@@ -137,7 +137,7 @@ impl Draw<'_> {
                 let created = self.store.get(key).map(|stored| stored.created).unwrap_or_default();
                 Requirement::Deliveries { group: self.group(), id: self.id_in(key), count: self.count(), created }
             }
-_ => Requirement::Member { kind, name, is_present: self.flag() },
+            _ => Requirement::Member { kind, name, is_present: self.flag() },
         };
         requirement.on(key)
     }
