@@ -55,11 +55,14 @@ fn a_thawed_node_refuses_the_writes_of_closed_connections_only() {
     let cluster = start_with_data();
     let [leader, follower, other] = roles(&cluster);
     for frozen in [follower, leader] {
-        let mut pool: Vec<Connection> = (0..WRITES.len() + 2).map(|_| connect(&cluster, frozen)).collect();
+        let mut pool: Vec<Connection> = (0..WRITES.len() + 3).map(|_| connect(&cluster, frozen)).collect();
         for connection in &mut pool {
             assert_eq!(ask(connection, "SET order new"), "+OK");
         }
-        let [mut patient, mut long] = [(); 2].map(|()| pool.remove(0));
+        let [mut patient, mut long, mut busy] = [(); 3].map(|()| pool.remove(0));
+        // This batch goes on for more than a second after the pause, and a write waits behind it.
+        busy.send(&several("PING; WAIT 5 0"));
+        busy.receive();
 
         cluster.pause(frozen);
         patient.send(&[words("SET patient 1")]);
@@ -67,7 +70,8 @@ fn a_thawed_node_refuses_the_writes_of_closed_connections_only() {
         long.send(&vec![words("SET order pending"); 12_000]);
         let mut closed = send_writes(|| pool.remove(0));
         closed.extend(send_writes(|| connect(&cluster, frozen)));
-        closed.push(long);
+        busy.send(&[words("SET order pending")]);
+        closed.extend([long, busy]);
         closed.iter().for_each(Connection::half_close);
         assert_eq!(ask(&mut connect(&cluster, other), "SET order paid"), "+OK");
         sleep(STALL_TIME);

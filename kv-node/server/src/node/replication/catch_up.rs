@@ -56,15 +56,29 @@ impl Replication {
     pub(super) async fn prove_catching_up(&self) {
         loop {
             *self.catch_up.proof.lock() = None;
-            while self.backend.barrier().await.is_err() {
+            while !self.read_without_stall().await {
                 sleep(RETRY_PAUSE).await;
             }
 
             let now = Instant::now();
-            self.stalls.note_working(now);
             let proof = Proof { at: self.stalls.moment(now), checkpoint_progress: self.checkpoint_progress() };
             *self.catch_up.proof.lock() = Some(proof);
             self.catch_up.voided.notified().await;
+        }
+    }
+
+    /// Whether a read succeeds. One that a stall has interrupted may be of an old state, and is
+    /// made again.
+    async fn read_without_stall(&self) -> bool {
+        loop {
+            let began = self.stalls.moment(Instant::now());
+            if self.backend.barrier().await.is_err() {
+                return false;
+            }
+            self.stalls.note_working(Instant::now());
+            if !self.stalls.has_stall_ended_since(began) {
+                return true;
+            }
         }
     }
 

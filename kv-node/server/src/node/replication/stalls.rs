@@ -46,7 +46,11 @@ impl Stalls {
 
     /// Whether the node is stalled, or has been after this moment.
     pub(crate) fn has_stalled_since(&self, since: Moment, now: Instant) -> bool {
-        self.is_stalled(now) || self.ended_at.load(Acquire) > since
+        self.is_stalled(now) || self.has_stall_ended_since(since)
+    }
+
+    pub(crate) fn has_stall_ended_since(&self, since: Moment) -> bool {
+        self.ended_at.load(Acquire) > since
     }
 
     /// Whether the node is stalled, or has been within this time.

@@ -266,6 +266,7 @@ impl<S: ClientStream> Session<S> {
         while next == Next::Wait {
             next = self.resume(&mut batch).await?;
         }
+        self.socket.sender.end_batch();
         match (inherited, batch.fence.take_refusal()) {
             (Some((refusal, count)), _) => self.refuse_batches(refusal, count - 1),
             (None, Some(refusal)) if next == Next::Requests => Box::pin(self.fence_pipeline(refusal)).await,

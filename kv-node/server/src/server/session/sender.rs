@@ -31,8 +31,8 @@ use crate::node::Node;
 use crate::node::client::Client;
 use crate::node::replication::stalls::Stalls;
 
-/// Requests that are read this long after a stall count as sent after it. A node that needed longer
-/// to get to all its sockets would be stalled again.
+/// Requests that an idle session reads this long after a stall count as sent after it. A node that
+/// needed longer to get to all its sockets would be stalled again.
 const DOUBT_TIME: Duration = Duration::from_secs(1);
 /// How often a session waits for the rest of a pipeline. A client that still sends then is alive.
 const READ_AHEAD_ROUNDS_MAX: usize = 20;
@@ -48,8 +48,8 @@ pub(super) struct Sender {
 
 impl Caller for Sender {
     fn has_given_up(&self, now: Instant) -> bool {
-        if self.is_in_doubt(now) && self.stream.upgrade().is_none_or(|stream| stream.lock().is_closed()) {
-            self.has_given_up.store(true, Relaxed);
+        if self.is_in_doubt(now) {
+            self.give_up_if_closed();
         }
         self.has_given_up.load(Relaxed)
     }
@@ -63,6 +63,20 @@ impl Sender {
 
     pub(super) fn is_in_doubt(&self, now: Instant) -> bool {
         self.stalls.has_stalled_since(self.trusted_at.load(Relaxed), now)
+    }
+
+    /// Call this before the last replies of a batch are sent. If the batch has outlasted a stall,
+    /// old requests may wait behind it, however long ago the stall ended.
+    pub(super) fn end_batch(&self) {
+        if self.stalls.has_stall_ended_since(self.trusted_at.load(Relaxed)) {
+            self.give_up_if_closed();
+        }
+    }
+
+    fn give_up_if_closed(&self) {
+        if self.stream.upgrade().is_none_or(|stream| stream.lock().is_closed()) {
+            self.has_given_up.store(true, Relaxed);
+        }
     }
 
     /// Decides about a client in doubt, before the `received` requests run.
