@@ -110,6 +110,7 @@ impl Parking {
     /// ones may be gone, here and on other nodes, so it waits a moment for their workers. It
     /// delivers no more meanwhile.
     pub(crate) async fn begin_stop(&self) {
+        self.leases().lift_holds(DRAIN_TIME);
         self.leases().begin_stop();
         if self.is_at_least_once {
             for connection in self.connections.all() {

@@ -89,6 +89,17 @@ struct Delivery {
     recipient: Arc<Recipient>,
     /// The recipient's count at the delivery.
     requests_count: u64,
+    hold: Hold,
+}
+
+/// Whether a copy stays longer because a member is lost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Hold {
+    None,
+    /// Otherwise it would be deleted by now.
+    Held,
+    /// It is deleted next, whatever happens.
+    Lifted,
 }
 
 impl Delivery {
@@ -98,7 +109,7 @@ impl Delivery {
 
     /// Whether nothing shows yet that the worker has dealt with its job.
     fn is_in_doubt(&self) -> bool {
-        self.has_recipient_left() || self.recipient.requests_count.load(Relaxed) == self.requests_count
+        self.hold != Hold::Lifted && self.recipient.requests_count.load(Relaxed) == self.requests_count
     }
 }
 
@@ -132,14 +143,29 @@ impl PopLeases {
         let mut book = self.book.lock();
         let is_member_lost = book.member_lost_at.is_some_and(|at| at.elapsed() < LOSS_TIME);
         if is_member_lost {
-            book.abandon(Delivery::has_recipient_left);
+            book.abandon(|delivery| delivery.is_in_doubt() && delivery.has_recipient_left());
         }
 
-        let is_held = |name: &[u8], delivery: &Delivery| {
-            is_member_lost && is_at_least_once(name) && delivery.is_in_doubt() && delivery.at.elapsed() < HOLD_TIME_MAX
-        };
-        let settled = book.delivered.iter().filter(|(name, delivery)| delivery.at <= time && !is_held(name, delivery));
-        settled.map(|(name, _)| name.clone()).collect()
+        let mut settled = Vec::new();
+        for (name, delivery) in book.delivered.iter_mut().filter(|(_, delivery)| delivery.at <= time) {
+            let may_hold = is_member_lost && is_at_least_once(name) && delivery.at.elapsed() < HOLD_TIME_MAX;
+            if may_hold && delivery.is_in_doubt() {
+                delivery.hold = Hold::Held;
+            } else {
+                settled.push(name.clone());
+            }
+        }
+        settled
+    }
+
+    /// Gives up the held copies of this age whose workers are still there, and those whose workers
+    /// have gone on. Otherwise the next stop of a rolling restart would repeat all running jobs.
+    pub(crate) fn lift_holds(&self, age_min: Duration) {
+        for delivery in self.book.lock().delivered.values_mut().filter(|delivery| delivery.hold == Hold::Held) {
+            if !delivery.is_in_doubt() || delivery.at.elapsed() >= age_min && !delivery.has_recipient_left() {
+                delivery.hold = Hold::Lifted;
+            }
+        }
     }
 
     /// Ends delivered leases. Their copies return unless they have been deleted.
@@ -179,7 +205,9 @@ impl PopLeases {
 impl Book {
     fn abandon(&mut self, is_interrupted: impl Fn(&Delivery) -> bool) {
         let count = self.delivered.len();
-        self.delivered.retain(|name, delivery| !(is_at_least_once(name) && is_interrupted(delivery)));
+        self.delivered.retain(|name, delivery| {
+            !is_at_least_once(name) || delivery.hold == Hold::Lifted || !is_interrupted(delivery)
+        });
         self.has_abandoned |= self.delivered.len() < count;
     }
 }
@@ -221,7 +249,10 @@ impl PopLease {
             return;
         }
         let requests_count = self.recipient.requests_count.load(Relaxed);
-        book.delivered.insert(name, Delivery { user, at: now, recipient: Arc::clone(&self.recipient), requests_count });
+        book.delivered.insert(
+            name,
+            Delivery { user, at: now, recipient: Arc::clone(&self.recipient), requests_count, hold: Hold::None },
+        );
         drop(book);
         self.leases.news.notify_one();
     }
@@ -293,6 +324,7 @@ mod tests {
 
         leaving.leave();
         going_on.go_on();
+        going_on.leave();
         assert_eq!(deleted(), ["parked:going on"]);
         assert!(!leases.holds(b"parked:leaving"), "it returns");
 
@@ -301,5 +333,14 @@ mod tests {
         tokio::time::advance(LOSS_TIME - HOLD_TIME_MAX).await;
         deliver("parked:later").leave();
         assert_eq!(deleted(), ["parked:later"]);
+
+        leases.note_lost_member();
+        deliver("parked:running");
+        tokio::time::advance(REACTION_TIME).await;
+        deliver("parked:fresh");
+        assert!(deleted().is_empty());
+        leases.lift_holds(REACTION_TIME);
+        leases.begin_stop();
+        assert_eq!(deleted(), ["parked:running"], "a stop returns only the fresh one");
     }
 }
