@@ -3,6 +3,7 @@
 
     tests/programs/outages.py
     tests/programs/outages.py --route sentinel --framework celery --fault 'cut-off leader'
+    tests/programs/outages.py --route haproxy --framework celery --fault 'rolling restart' --restarts 100
     tests/programs/outages.py --defaults --pause 0.2 --route haproxy --route redis --fault 'no quorum'
 
 All frameworks share one cluster, each with a producer and two workers. They reach it through the
@@ -80,7 +81,7 @@ def start_servers(stack, route, place, arguments):
         if route == "redis":
             return server, types.SimpleNamespace(ports=[server.port], master_name=None)
         return server, types.SimpleNamespace(ports=[server.start_sentinel(stack, place)], master_name="mymaster")
-    cluster = FaultyCluster(run.ROOT, place, shlex.split(arguments.server_options), FAULT_SECONDS)
+    cluster = FaultyCluster(run.ROOT, place, shlex.split(arguments.server_options), FAULT_SECONDS, arguments.restarts)
     stack.callback(cluster.close, keep_logs=arguments.keep)
     if route == "haproxy":
         return cluster, types.SimpleNamespace(ports=[start_haproxy(stack, place, cluster)], master_name=None)
@@ -195,6 +196,7 @@ def main():
                         help="default: all, but closed connections only with --defaults or Redis")
     parser.add_argument("--pause", type=float, default=0.05, metavar="SECONDS",
                         help="the pause after each enqueue (default: %(default)s)")
+    parser.add_argument("--restarts", type=int, default=3, help="the restarts of a rolling restart (default: %(default)s)")
     parser.add_argument("--server-options", default="--drop-in --strict-ping", help="default: %(default)s")
     parser.add_argument("--keep", action="store_true", help="keep the tallies and the logs")
     arguments = parser.parse_args()

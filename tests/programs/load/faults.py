@@ -1,5 +1,6 @@
 """A cluster whose links can be cut and whose disks can stall, for outages.py."""
 
+import itertools
 import os
 import pathlib
 import signal
@@ -14,7 +15,8 @@ from relay import Relay
 class FaultyCluster(Cluster):
     """Each fault returns when it is over. It returns the Unix time from which a quorum was reachable."""
 
-    def __init__(self, root, place, options, seconds):
+    def __init__(self, root, place, options, seconds, restarts_count=3):
+        self.restarts_count = restarts_count
         self.seconds, self.links, self.library = seconds, {}, pathlib.Path(place, "slow_sync.so")
         self.sentinel_ports = {node: free_port() for node in (1, 2, 3)}
         subprocess.run(["cc", "-shared", "-fPIC", "-o", self.library, root / "tests/outages/slow_sync.c"], check=True)
@@ -69,7 +71,7 @@ class FaultyCluster(Cluster):
 
     def restart_in_turn(self):
         began = time.time()
-        for node in self.ports:
+        for node in itertools.islice(itertools.cycle(self.ports), self.restarts_count):
             process = self.processes.pop(node)
             process.terminate()
             process.wait()
