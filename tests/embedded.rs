@@ -9,6 +9,7 @@ use kv_node::embedded::{Options, Server, serve};
 use kv_node::testing::TestCluster;
 use kv_repl::concurrency::{Election, Lease, Mutex};
 use kv_repl::transport::memory::MemoryNetwork;
+use kv_repl::transport::tcp::Tcp;
 use kv_repl::{BackupInfo, NodeId, Replica, ReplicaConfig, ReplicatedStore, Role, Store};
 use redis::{Commands, Connection, RedisResult};
 use tempfile::TempDir;
@@ -239,4 +240,28 @@ async fn the_clock_of_a_test_server_moves_only_on_request() {
     let (again, ()) = tokio::join!(queue.take(PATIENCE), async { server.advance(Duration::from_millis(1)) });
     assert_eq!(again.expect("taken").expect("its time is up").deliveries_count(), 2);
     assert_eq!(client.exists("session"), Ok(false));
+}
+
+/// The runtime has one thread, so no task ends between the drop and the next call.
+#[tokio::test]
+async fn a_dropped_store_and_server_leave_their_ports_and_directory_free() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut peers = SocketAddr::from(([127, 0, 0, 1], 0));
+    let mut clients = peers;
+    for round in 1..=3 {
+        let listener = std::net::TcpListener::bind(peers).expect("the port is free");
+        peers = listener.local_addr().expect("bound");
+        let mut config = ReplicaConfig::new(1, dir.path(), [(1, peers.to_string())]);
+        config.write_timeout = PATIENCE;
+        let store = ReplicatedStore::open(config, Tcp::new(listener).expect("a transport")).await.expect("it opens");
+        assert_eq!(store.increment(b"rounds", 1).await, Ok(round));
+
+        clients = serve(&store, Options::new(clients.to_string())).await.expect("it listens").address();
+        let _server = serve(&store, Options::new(clients.to_string())).await.expect("the first one was dropped");
+        drop(store);
+
+        let mut client = tokio::net::TcpStream::connect(clients).await.expect("it connects");
+        client.write_all(b"INCR other\r\n").await.expect("sent");
+        assert_eq!(client.read_u8().await.expect("a reply"), b':', "the server keeps its node alive");
+    }
 }

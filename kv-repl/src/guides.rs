@@ -29,6 +29,11 @@ pub mod state_machine_upgrade {}
 #[cfg(feature = "store")]
 pub mod locks {}
 
+#[doc = include_str!("../guides/lifecycle.md")]
+///
+/// Reference: [`Replica::stopped`](crate::Replica::stopped), [`health`](crate::health).
+pub mod lifecycle {}
+
 #[doc = include_str!("../guides/runtimes.md")]
 ///
 /// Reference: [`ReplicaConfig::own_runtime`](crate::ReplicaConfig::own_runtime),

@@ -373,6 +373,7 @@ fn is_able(replica: &Replica<Store>) -> bool {
         Some(
             Obstacle::Diverged
                 | Obstacle::Halted
+                | Obstacle::Stopped
                 | Obstacle::Removed
                 | Obstacle::OlderCopy
                 | Obstacle::NoData

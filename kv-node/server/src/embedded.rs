@@ -39,12 +39,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
+use kv_repl::ReplicatedStore;
 use kv_repl::types::Member;
-use kv_repl::{Replica, ReplicatedStore};
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
-use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::auth::passwords::Passwords;
@@ -58,6 +58,8 @@ use crate::{http, server};
 
 /// How often the servers exchange their addresses, so that they find one that has moved.
 const ADDRESSES_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a new server waits for the ports of dropped ones, whose runtime may be busy.
+const PORTS_CLOSE_WITHIN: Duration = Duration::from_secs(5);
 
 /// Where and how a store is served. The [module](self) has an example.
 #[derive(Clone)]
@@ -131,7 +133,22 @@ pub struct Server {
     http_address: Option<SocketAddr>,
     stop: CancellationToken,
     tasks: JoinSet<()>,
+    /// The tasks that own a port.
+    listening: Vec<AbortHandle>,
     _served: Served,
+    /// Keeps the node alive. The tasks must not, because they end only some time after a drop.
+    _store: ReplicatedStore,
+}
+
+/// The tasks of dropped servers that may still own a port.
+static CLOSING: Mutex<Vec<AbortHandle>> = Mutex::new(Vec::new());
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        let mut closing = CLOSING.lock();
+        closing.append(&mut self.listening);
+        closing.retain(|task| !task.is_finished());
+    }
 }
 
 /// The nodes of this process that have a server. A second one would take over the calls from other
@@ -187,7 +204,20 @@ pub async fn serve(store: &ReplicatedStore, options: Options) -> io::Result<Serv
 
 async fn bind(address: &str) -> io::Result<TcpListener> {
     let named = |error: io::Error| io::Error::new(error.kind(), format!("cannot listen on {address}: {error}"));
-    TcpListener::bind(address).await.map_err(named)
+    match TcpListener::bind(address).await {
+        Err(error) if error.kind() == ErrorKind::AddrInUse => {
+            // After a timeout, the second attempt reports the port.
+            let _ = timeout(PORTS_CLOSE_WITHIN, dropped_ports_closed()).await;
+            TcpListener::bind(address).await.map_err(named)
+        }
+        bound => bound.map_err(named),
+    }
+}
+
+async fn dropped_ports_closed() {
+    while !CLOSING.lock().iter().all(AbortHandle::is_finished) {
+        sleep(Duration::from_millis(1)).await;
+    }
 }
 
 pub(crate) async fn start(
@@ -200,7 +230,7 @@ pub(crate) async fn start(
     let address = clients.local_addr()?;
     let http_address = monitors.as_ref().map(TcpListener::local_addr).transpose()?;
     let advertised = options.advertised_address.clone().unwrap_or_else(|| address.to_string());
-    let embedded = Arc::new(Embedded::new(Replica::clone(store), &advertised));
+    let embedded = Arc::new(Embedded::new(store.for_background(), &advertised));
     let about =
         About { client_address: address.to_string(), peer_address: String::new(), dir: PathBuf::from(store.dir()) };
     let node = Node::with_options(Arc::new(ServerBackend::embedded(Arc::clone(&embedded))), about, options);
@@ -208,13 +238,14 @@ pub(crate) async fn start(
 
     let stop = CancellationToken::new();
     let mut tasks = JoinSet::new();
-    tasks.spawn(server::run(clients, Arc::clone(&node), stop.clone()));
+    let mut listening = vec![tasks.spawn(server::run(clients, Arc::clone(&node), stop.clone()))];
     if let Some(listener) = monitors {
-        tasks.spawn(stop.clone().run_until_cancelled_owned(http::run(listener, Arc::clone(&node))).map(drop));
+        let monitoring = stop.clone().run_until_cancelled_owned(http::run(listener, Arc::clone(&node)));
+        listening.push(tasks.spawn(monitoring.map(drop)));
         tasks.spawn(stop.clone().run_until_cancelled_owned(history::record(node)).map(drop));
     }
-    tasks.spawn(follow(store.clone(), embedded, stop.clone()));
-    Ok(Server { address, http_address, stop, tasks, _served: served })
+    tasks.spawn(follow(store.for_background().into(), embedded, stop.clone()));
+    Ok(Server { address, http_address, stop, tasks, listening, _served: served, _store: store.clone() })
 }
 
 /// Keeps the addresses of the other servers, and stops this one with its node.

@@ -125,7 +125,7 @@ impl Observer {
                     return Some(Err(error.into()));
                 }
             }
-            let leader = self.election.leader_in(&store.local(|state, _| state.view()));
+            let leader = self.election.leader_in(&store.health().try_local(|state, _| state.view()).ok()?);
             if self.reported.as_ref() != Some(&leader) {
                 self.reported = Some(leader.clone());
                 return Some(Ok(leader));

@@ -154,7 +154,8 @@ impl QueueKey {
     /// Reads this node's own state, which has the key because this node has confirmed its write.
     fn turn(&self, queue: &Queue) -> Result<Turn, LeaseError> {
         let store = self.lease.store();
-        let turn = queue.turn(&store.local(|state, _| state.view()), &self.key);
+        let view = store.health().try_local(|state, _| state.view()).map_err(|_| LeaseError::Stopped)?;
+        let turn = queue.turn(&view, &self.key);
         if store.is_diverged() {
             return Err(StoreError::Read(ReadError::Diverged).into());
         }
@@ -166,7 +167,7 @@ impl QueueKey {
     async fn wait_for_removal(&self, key: &[u8]) -> Result<(), LeaseError> {
         let store = self.lease.store();
         let mut tracker = store.track_key(Space::ZERO, key).with_removals();
-        while store.local(|state, _| state.get(key).is_some()) && !store.is_diverged() {
+        while store.health().try_local(|state, _| state.get(key).is_some()) == Ok(true) && !store.is_diverged() {
             tokio::select! {
                 () = tracker.written() => {}
                 reason = self.lease.loss_of(Some(&self.key)) => return Err(reason),

@@ -87,7 +87,7 @@ fn verify<S: StateMachine>(
     bytes_max: u64,
 ) -> Option<Result<AuditedSlice, StateCorruption>> {
     let verified = catch_unwind(AssertUnwindSafe(|| {
-        let audit = shared.look().machine.audit(from, bytes_max)?;
+        let audit = shared.look_if_whole()?.machine.audit(from, bytes_max)?;
         Some(audit())
     }));
     // A corrupt length, for example, fails a bounds check.

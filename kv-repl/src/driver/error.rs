@@ -31,8 +31,9 @@ pub enum WriteError {
     #[error("the disk is full; the write was not applied")]
     DiskFull,
     /// The write was sent to the leader. It may or may not be executed, now or later; this node
-    /// cannot tell.
-    #[error("timed out waiting for an acknowledgement; the write may or may not have been applied")]
+    /// cannot tell. The write has timed out, or the node has stopped or failed meanwhile:
+    /// [`Health::obstacle`](crate::health::Health::obstacle) tells these apart.
+    #[error("the write was not acknowledged; it may or may not have been applied")]
     Unknown,
     /// The command is longer than [`COMMAND_BYTES_MAX`].
     #[error("the command is longer than {COMMAND_BYTES_MAX} bytes")]
@@ -227,6 +228,10 @@ pub enum MembershipError {
     /// committed before, the next leader carries it out.
     #[error("this node is not running")]
     Stopped,
+    /// This node was removed from its cluster before it saw the outcome. The request may still be
+    /// carried out: repeat it on a member.
+    #[error("this node was removed from its cluster; the request may still be carried out, so repeat it on a member")]
+    Removed,
 }
 
 /// Why the feature level was not raised.

@@ -30,7 +30,7 @@ pub enum Obstacle {
     CatchingUp,
     /// The node knows no leader: it cannot reach a majority, or an election is under way.
     NoLeader,
-    /// The node has stopped. Only [`Replica::wait_ready`](crate::Replica::wait_ready) reports this.
+    /// The node has stopped or failed. [`Replica::stopped`](crate::Replica::stopped) says why.
     Stopped,
     /// Nodes in the list of peers belong to another cluster, and this node's cluster has no
     /// majority of the list. Clients would take both for one. See

@@ -3,6 +3,7 @@
 
 mod comparison;
 mod idle;
+mod lifecycle;
 mod pending;
 mod time;
 
@@ -19,6 +20,7 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::block_in_place;
 
+use self::lifecycle::Lifecycle;
 use self::pending::PendingWrites;
 use self::time::SharedTime;
 use crate::driver::changes::Changes;
@@ -38,6 +40,7 @@ use crate::raft::{Cause, Role};
 use crate::types::{Configuration, EntryId, Index, NodeId, Term};
 
 pub(crate) use self::comparison::Comparison;
+pub(crate) use self::lifecycle::Stage;
 pub(crate) use self::pending::{Answer, LARGE_OUTCOME_BYTES};
 
 /// The number of marks that are kept with their states.
@@ -76,18 +79,16 @@ pub(crate) struct Shared<S: StateMachine> {
     pub(crate) is_forming: AtomicBool,
     /// Whether this node has bootstrapped its cluster since it was started.
     pub(crate) has_bootstrapped: AtomicBool,
-    /// Whether this node was removed from the cluster, as far as it knows.
-    pub(crate) is_removed: AtomicBool,
+    pub(crate) lifecycle: Lifecycle,
     /// See [`Replica::allow_block_in_place`](crate::Replica::allow_block_in_place).
     pub(crate) may_block_in_place: AtomicBool,
-    /// Whether the node has been told to stop, or ends by itself.
-    pub(crate) is_ending: AtomicBool,
     /// Whether the node stops because of its disk, and should be opened again.
     pub(crate) starts_again: AtomicBool,
     /// The last mark at which the state was known to be the majority's; zero if there was none.
     agreed: AtomicU64,
     /// The state hashes at the last marks.
     hashes: Mutex<VecDeque<(Index, [u8; 32])>>,
+    pub(crate) digest_cost: DigestCost,
     /// The role and positions of the core after its last turn.
     pub(crate) core: watch::Sender<CoreView>,
     /// Notifies of every change of the core's or the state's position.
@@ -122,6 +123,18 @@ pub(crate) struct Shared<S: StateMachine> {
     pub(crate) time: SharedTime,
     /// Why the node has stopped; an empty reason if it was asked to. `None` while it runs.
     pub(crate) stopped: watch::Sender<Option<String>>,
+}
+
+/// Decides where and when the state hash is computed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DigestCost {
+    /// The state machine has a digest of its own, which any thread may ask for.
+    Low,
+    /// The digest saves the whole state. Only the applier's thread computes it, at marks.
+    High {
+        /// The state hash at the node's start, unless saving has failed.
+        at_start: Option<(Index, [u8; 32])>,
+    },
 }
 
 thread_local! {
@@ -239,12 +252,12 @@ impl<S: StateMachine> Shared<S> {
             is_diverged: AtomicBool::new(false),
             is_forming: AtomicBool::new(false),
             has_bootstrapped: AtomicBool::new(false),
-            is_removed: AtomicBool::new(false),
+            lifecycle: Lifecycle::default(),
             may_block_in_place: AtomicBool::new(false),
-            is_ending: AtomicBool::new(false),
             starts_again: AtomicBool::new(false),
             agreed: AtomicU64::new(0),
             hashes: Mutex::new(VecDeque::new()),
+            digest_cost: DigestCost::Low,
             core: watch::Sender::new(CoreView {
                 role: Role::Follower,
                 term: Term::ZERO,
@@ -303,6 +316,12 @@ impl<S: StateMachine> Shared<S> {
         })
     }
 
+    /// Like [`Shared::look`], but `None` if the state is poisoned.
+    pub(crate) fn look_if_whole(&self) -> Option<RwLockReadGuard<'_, Replicated<S>>> {
+        let state = self.look();
+        if self.lifecycle.is(Stage::Poisoned) { None } else { Some(state) }
+    }
+
     /// Keeps changes from now on, up to this many bytes.
     pub(crate) fn keeping_changes(self, bytes_max: usize) -> Self {
         Shared { changes: Arc::new(Changes::new(self.applied().next(), bytes_max)), ..self }
@@ -311,7 +330,7 @@ impl<S: StateMachine> Shared<S> {
     /// Publishes the position of the core. Waiters on `core` are only woken by changes of
     /// leadership.
     pub(crate) fn see_core(&self, now: CoreView) {
-        self.is_removed.store(now.obstacle == Some(Obstacle::Removed), Ordering::Release);
+        self.lifecycle.set_removed(now.obstacle == Some(Obstacle::Removed));
         self.core.send_if_modified(|core| {
             let leadership = |view: &CoreView| (view.role, view.term, view.leader, view.transfer_to);
             let has_changed = leadership(core) != leadership(&now);
@@ -352,7 +371,27 @@ impl<S: StateMachine> Shared<S> {
         let core = self.core.borrow();
         // An applied entry is committed, even if the core has not published that yet.
         let committed = core.committed.max(applied);
-        StatusSummary { role: core.role, term: core.term, leader: core.leader, committed, applied }
+        let (role, leader) = self.leadership(&core);
+        StatusSummary { role, term: core.term, leader, committed, applied }
+    }
+
+    /// The role of this node, and its leader. The core's last view does not count after its end.
+    pub(crate) fn leadership(&self, core: &CoreView) -> (Role, Option<NodeId>) {
+        if self.lifecycle.has_reached(Stage::Stopped) { (Role::Follower, None) } else { (core.role, core.leader) }
+    }
+
+    /// The applied index, and the newest state hash that takes no long work, with its index.
+    pub(crate) fn applied_and_hash(&self) -> (Index, Option<(Index, [u8; 32])>) {
+        let noted = match self.digest_cost {
+            DigestCost::High { at_start } => self.last_hash().or(at_start),
+            DigestCost::Low => {
+                if let Some(state) = self.look_if_whole() {
+                    return (state.applied.index, Some((state.applied.index, state.state_hash())));
+                }
+                self.last_hash()
+            }
+        };
+        (self.applied(), noted)
     }
 
     /// When data in the state expires next.
@@ -437,6 +476,11 @@ impl<S: StateMachine> Shared<S> {
 
     /// The node stops: drops everything that waits for an answer.
     pub(crate) fn close(&self) {
+        self.lifecycle.advance(Stage::Stopped);
+        for peer in self.peers.lock().values_mut() {
+            peer.connected = None;
+        }
+
         self.pending.lock().clear();
         self.waiting_reads.lock().clear();
         self.receipts.forget();
@@ -502,7 +546,6 @@ impl<S: StateMachine> Shared<S> {
     }
 
     /// The last mark, and the state hash there.
-    #[cfg(feature = "testing")]
     pub(crate) fn last_hash(&self) -> Option<(Index, [u8; 32])> {
         self.hashes.lock().back().copied()
     }
@@ -520,11 +563,11 @@ fn keep<T>(kept: &mut VecDeque<T>, max: usize, new: T) -> Option<T> {
 }
 
 /// The mark for the present state.
-pub(crate) fn mark_of<S: StateMachine>(state: &Replicated<S>) -> Mark<S> {
+pub(crate) fn mark_of<S: StateMachine>(state: &Replicated<S>, hash: [u8; 32]) -> Mark<S> {
     let blob: Bytes = state.blob();
     Mark {
         index: state.applied.index,
-        hash: state.state_hash(),
+        hash,
         blob_hash: crate::driver::state::replicated::blob_hash(&blob),
         view: state.machine.view(),
     }

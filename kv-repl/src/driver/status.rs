@@ -45,7 +45,9 @@ pub struct ReplicaStatus {
     pub leader_committed: Index,
     /// The last entry that it has applied.
     pub applied: Index,
-    /// The last entry that `state_hash` covers.
+    /// The last entry that `state_hash` covers. With the default
+    /// [digest](crate::StateMachine::digest), or after a panic in `apply`, it is that of the last
+    /// comparison or of the node's start. Index and hash are zero if the node has no such hash.
     pub hash_index: Index,
     /// The hash of the replicated state.
     pub state_hash: [u8; 32],

@@ -1,12 +1,13 @@
 //! The traits that an embedder implements: the state machine and, if it brings its own, the log.
 //! The transport is in [`crate::transport`].
 
+pub(crate) mod digest;
+
 use std::error::Error;
 use std::ops::Range;
 use std::{fmt, io};
 
 use bytes::Bytes;
-use sha2::{Digest, Sha256};
 
 use crate::driver::audit::Audit;
 use crate::types::{Entry, EntryId, Index, Term};
@@ -22,7 +23,8 @@ use crate::types::{Entry, EntryId, Index, Term};
 /// `apply` must be deterministic: the same commands in the same order give the same state, outcomes
 /// and digest on every machine. It must not read a clock, a random source or an unordered map. For
 /// an unknown command it returns an outcome that says so: the command may come from a node of a
-/// newer release. A panic stops the node, and then every other node that applies the same command.
+/// newer release. A panic stops the node, and then every other node that applies the same command:
+/// see [the lifecycle](crate::guides::lifecycle).
 ///
 /// `apply` may be slow, but must not wait for anything that waits for this node. Commands that take
 /// microseconds are applied on the runtime's thread, slower ones on a separate thread. `save` and
@@ -157,13 +159,19 @@ pub trait StateMachine: Sized + Send + Sync + 'static {
     /// different ones. The replicas compare their digests while commands are written, every ten
     /// seconds by default.
     ///
-    /// By default, this is the SHA-256 of the bytes that [`StateMachine::save`] writes. Commands
-    /// wait while it is computed: a state machine with more than a few megabytes should update its
-    /// digest with each command instead.
+    /// By default, this is the SHA-256 of the bytes that [`StateMachine::save`] writes. A node
+    /// computes that at its start and for each comparison, off the runtime. If `save` fails, the
+    /// node logs the error and misses that comparison. Commands wait meanwhile: a state machine
+    /// with more than a few megabytes should update its digest with each command instead.
+    ///
+    /// A digest of your own must be quick: it also runs on the runtime, and for each
+    /// [`status`](crate::Replica::status).
+    ///
+    /// # Panics
+    ///
+    /// If your program calls the default itself, and `save` fails.
     fn digest(&self) -> [u8; 32] {
-        let mut hash = Hashing(Sha256::new());
-        Self::save(&self.view(), &mut hash).expect("a hash takes everything");
-        hash.0.finalize().into()
+        digest::of_saved_bytes(self)
     }
 
     /// Prepares to verify about `bytes_max` of the state in memory, for example against checksums.
@@ -221,20 +229,6 @@ pub trait StateMachine: Sized + Send + Sync + 'static {
     /// kind [`Unsupported`](io::ErrorKind::Unsupported): the node then refuses to start, and leaves
     /// the file unchanged.
     fn load(input: &mut dyn io::Read) -> Result<Self, BoxError>;
-}
-
-/// Hashes what is written to it.
-struct Hashing(Sha256);
-
-impl io::Write for Hashing {
-    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
-        self.0.update(data);
-        Ok(data.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
 }
 
 /// An error of an embedder's log or state machine.
@@ -532,6 +526,8 @@ pub(crate) fn term_at<R: LogReader>(reader: &R, id: EntryId) -> Option<Term> {
 
 #[cfg(test)]
 mod tests {
+    use sha2::{Digest, Sha256};
+
     use super::*;
     use crate::driver::test_util::Counter;
 

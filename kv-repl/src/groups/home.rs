@@ -36,7 +36,7 @@ use crate::driver::traits::LogError;
 
 /// The directory with the log, and that with a directory for each group.
 const LOG: &str = "log";
-const GROUPS: &str = "groups";
+pub(super) const GROUPS: &str = "groups";
 /// What follows the number in the name of a directory that is being removed.
 const REMOVED: &str = "removed";
 /// What follows the number in the name of a tombstone, before the id of the cluster.

@@ -28,6 +28,7 @@ use crate::driver::config::{ReplicaConfig, StartError};
 use crate::driver::handle::replica::Replica;
 use crate::driver::machines::{MachineFactory, Machines};
 use crate::driver::start::group::{BootstrapRules, Common, wait_for_end};
+use crate::driver::start::in_use::{InUse, Wanted, locked_here};
 use crate::driver::start::restore::RestoreError;
 use crate::driver::state::bootstrap::hex;
 use crate::driver::traits::{Log, LogError, StateMachine};
@@ -125,6 +126,7 @@ pub struct Groups<T: Transport> {
     common: Arc<Common>,
     threads: Vec<JoinHandle<()>>,
     running: Mutex<BTreeMap<u64, Running>>,
+    _wanted: Arc<Wanted>,
 }
 
 /// A group that was started, whatever its state machine is.
@@ -153,16 +155,35 @@ impl<T: Transport> Groups<T> {
     ///
     /// The directory is in use or cannot be written, or it has the log of a single node.
     pub async fn open(config: &ReplicaConfig, transport: T) -> Result<Groups<T>, StartError> {
+        let groups_dir = config.dir.join(home::GROUPS);
+        let (wanted, in_use) = InUse::by_call(&groups_dir);
+        if in_use.has_rival_in(&groups_dir) {
+            return Err(locked_here(&config.dir).into());
+        }
+        // If the earlier log does not close, its lock refuses the directory.
+        let _ = timeout(LOG_ENDS_WITHIN, wait_for_end(&groups_dir)).await;
+
         let dir = config.dir.clone();
         let segment_bytes = config.log_segment_bytes;
-        let opened = spawn_blocking(move || Home::open(&dir, segment_bytes)).await;
+        let opened = in_use.blocking(move || Home::open(&dir, segment_bytes)).await;
         let home = Arc::new(opened.map_err(|panic| StartError::Other(panic.into()))??);
+        home.log.hold(in_use);
+
         let mut scrubber = home.log.scrubber();
         let started = Common::start(config, home.log.sealer(), Box::new(move |bytes_max| scrubber.step(bytes_max)));
         let (common, threads) = started.map_err(|error| StartError::Other(error.into()))?;
         let port = MuxPort::new(AnyTransport::new(transport));
         let common = Arc::new(common);
-        Ok(Groups { home, segment_bytes, port, transport: PhantomData, common, threads, running: Mutex::default() })
+        Ok(Groups {
+            home,
+            segment_bytes,
+            port,
+            transport: PhantomData,
+            common,
+            threads,
+            running: Mutex::default(),
+            _wanted: wanted,
+        })
     }
 
     /// Starts this node's part of a group. The call is the same on the first start and on every
@@ -291,8 +312,9 @@ impl<T: Transport> Groups<T> {
             None => refused.contains(&hex(&cluster)),
         });
         let weak = node.clone();
-        let shown =
-            Box::new(move || weak.upgrade().map_or(Shown::Stopped, |inner| Shown::of(&Replica { inner }.status())));
+        let shown = Box::new(move || {
+            weak.upgrade().map_or(Shown::Stopped, |inner| Shown::of(&Replica::background(inner).status()))
+        });
         let stop = Box::new(move || stop(node.clone()).boxed());
         self.running.lock().insert(group, Running { stop, is_apart_from, machine: TypeId::of::<S>(), shown });
         Ok(replica)
@@ -361,6 +383,7 @@ impl<T: Transport> Groups<T> {
         let id = id.into();
         let file = file.to_owned();
         wait_for_end(&dir).await;
+        let (_wanted, in_use) = InUse::by_call(&dir);
         let restore = move || {
             // The group cannot start meanwhile.
             let part = home.claim(group);
@@ -370,7 +393,7 @@ impl<T: Transport> Groups<T> {
             }
             Replica::<S>::restore_from(&dir, id, &file)
         };
-        spawn_blocking(restore).await.map_err(|panic| RestoreError::State(panic.into()))?
+        in_use.blocking(restore).await.map_err(|panic| RestoreError::State(panic.into()))?
     }
 
     /// Stops a group on this node, and removes this node's copy of it. Does nothing if the group is
@@ -428,7 +451,8 @@ impl<T: Transport> Groups<T> {
         // All handles may have been dropped just before.
         wait_for_end(&self.home.directory(group)).await;
         let home = self.home.clone();
-        spawn_blocking(move || remove(&home, group)).await?.map_err(io_error)
+        let (_wanted, in_use) = InUse::by_call(&home.directory(group));
+        in_use.blocking(move || remove(&home, group)).await?.map_err(io_error)
     }
 
     /// Stops all groups of this node. When this returns, the directory and the port are free,
@@ -457,7 +481,7 @@ impl<T: Transport> Groups<T> {
 /// Stops a node, if there is still a handle to it. Otherwise it stops by itself.
 async fn stop<S: StateMachine>(node: Weak<crate::driver::handle::replica::Inner<S>>) {
     if let Some(inner) = node.upgrade() {
-        Replica { inner }.shutdown().await;
+        Replica::background(inner).shutdown().await;
     }
 }
 

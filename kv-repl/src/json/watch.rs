@@ -169,7 +169,8 @@ impl<K: Serialize + DeserializeOwned, V: Serialize + DeserializeOwned> TypedStor
         // It begins before the state is read, so no change is missing between them.
         let watch = self.watch();
         self.store.barrier(Consistency::Linearizable).await.map_err(StoreError::from)?;
-        let (view, applied) = self.store.local(|store, applied| (store.view(), applied));
+        let (view, applied) =
+            self.store.health().try_local(|store, applied| (store.view(), applied)).map_err(StoreError::from)?;
         Ok((self.all_in(&view), watch.after(applied)))
     }
 

@@ -43,7 +43,7 @@ impl ReplicatedStore {
     /// The id of this store. A node that has not joined its cluster yet may have another one, so an
     /// id that `is_unexpected` is confirmed by a linearizable read.
     pub(super) async fn store_id(&self, is_unexpected: impl FnOnce(StoreId) -> bool) -> Result<StoreId, StoreError> {
-        let local = self.replica.local(|store, _| store.store_id());
+        let local = self.health().try_local(|store, _| store.store_id())?;
         if is_unexpected(local) { Ok(self.view().await?.store_id()) } else { Ok(local) }
     }
 
@@ -52,7 +52,7 @@ impl ReplicatedStore {
         // A look at the state can wait for a slow op.
         let seen = &self.replica.inner.store_level_seen;
         if needed > seen.load(Relaxed) {
-            seen.fetch_max(self.replica.local(|store, _| store.level()), Relaxed);
+            seen.fetch_max(self.replica.inner.shared.look().machine.level(), Relaxed);
         }
         needed > seen.load(Relaxed)
     }

@@ -61,11 +61,11 @@ impl ReplicatedStore {
     pub async fn watch_elements(&self, key: &[u8]) -> Result<(Option<StoredValue>, ElementWatch), StoreError> {
         self.barrier(Consistency::Linearizable).await?;
         let entries = self.entries_of_key(Bytes::copy_from_slice(key));
-        let stored = self.local(|store, _| {
+        let stored = self.health().try_local(|store, _| {
             // The state has them. After an error, the watch reports it again.
             drop(entries.take());
             store.get(key).map(|stored| stored.to_stored_with_elements())
-        });
+        })?;
         let stopped = self.inner.shared.stopped.subscribe();
         Ok((stored, ElementWatch { entries, ready: VecDeque::new(), stopped, is_over: false }))
     }

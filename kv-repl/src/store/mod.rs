@@ -22,6 +22,7 @@ use kv_store::{Backup, Store};
 
 use crate::driver::handle::replica::Replica;
 use crate::driver::machines::Machines;
+use crate::driver::shared::Stage;
 use crate::transport::any::AnyTransport;
 
 pub use self::channel::{Channel, MessageError, Subscription};
@@ -100,6 +101,9 @@ impl ReplicatedStore {
     /// memory. Returns the next position, or `None` at the end. If the state stays in use for a
     /// millisecond, it does nothing and returns `position`.
     pub fn compact(&self, position: u64, bytes: u32) -> Option<u64> {
+        if self.inner.shared.lifecycle.is(Stage::Poisoned) {
+            return None;
+        }
         self.replica.rearrange(|store| store.compact(position, bytes)).unwrap_or(Some(position))
     }
 
@@ -138,6 +142,10 @@ impl ReplicatedStore {
     /// # Ok::<(), Box<dyn std::error::Error>>(()) })
     /// # }
     /// ```
+    ///
+    /// # Panics
+    ///
+    /// If the state is poisoned, as [`Replica::local`] does.
     pub fn backup(&self) -> Backup {
         let cluster = self.replica.cluster().unwrap_or_default();
         self.replica.local_at(|store, last| Backup::new(store.view(), last, cluster))

@@ -2,25 +2,34 @@
 
 use std::collections::HashSet;
 use std::fmt;
+use std::time::Duration;
 
 use bytes::Bytes;
 use kv_store::Space;
+use tokio::sync::watch;
+use tokio::time::sleep;
 
 use super::ReplicatedStore;
 use super::history::Subscription;
 use super::subscribers::Selection;
 use crate::types::Index;
 
+/// Keeps a loop around [`KeyTracker::written`] from spinning after the node has stopped.
+const STOPPED_PAUSE: Duration = Duration::from_millis(100);
+
 /// Notices every write of one key on this node, but no removal. Unlike a version, it also shows
 /// that an absent key was present meanwhile. It keeps no values, and so works for any length of
 /// time.
-pub struct KeyTracker(Subscription);
+pub struct KeyTracker {
+    subscription: Subscription,
+    stopped: watch::Receiver<Option<String>>,
+}
 
 impl KeyTracker {
     /// From now on, removing the key counts as writing it.
     #[must_use]
     pub fn with_removals(self) -> KeyTracker {
-        self.0.include_removals();
+        self.subscription.include_removals();
         self
     }
 
@@ -28,17 +37,24 @@ impl KeyTracker {
     /// [`ReplicatedStore::track_key`]. `None` if one has, or if the node has received a whole
     /// state.
     pub fn unwritten_until(&self) -> Option<Index> {
-        let (next, was_written) = self.0.next();
+        let (next, was_written) = self.subscription.next();
         (!was_written).then(|| next.prev())
     }
 
     /// Waits until [`unwritten_until`](KeyTracker::unwritten_until) would return `None`, and then
     /// tracks the key anew. Cancel safe.
+    ///
+    /// It also returns shortly after the node has stopped. The next read of the key then fails.
     pub async fn written(&mut self) {
         while self.unwritten_until().is_some() {
-            self.0.news.notified().await;
+            tokio::select! {
+                biased;
+                () = self.subscription.news.notified() => continue,
+                _ = self.stopped.wait_for(Option::is_some) => {}
+            }
+            return sleep(STOPPED_PAUSE).await;
         }
-        self.0.skip();
+        self.subscription.skip();
     }
 }
 
@@ -65,7 +81,8 @@ impl ReplicatedStore {
     /// ```
     pub fn track_key(&self, space: Space, key: &[u8]) -> KeyTracker {
         let selection = Selection { space, key: Bytes::copy_from_slice(key), is_prefix: false };
-        KeyTracker(self.with_history(|history| history.subscribe(selection, false)))
+        let subscription = self.with_history(|history| history.subscribe(selection, false));
+        KeyTracker { subscription, stopped: self.inner.shared.stopped.subscribe() }
     }
 
     /// Whether an entry after `last` that this node has applied has written any of these keys. It

@@ -8,6 +8,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 // For kv-node only.
 #[doc(hidden)]
 pub mod any;
+pub(crate) mod closable;
 #[cfg(any(feature = "tcp", all(unix, feature = "unix")))]
 mod lazy;
 pub mod memory;

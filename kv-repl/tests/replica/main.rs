@@ -20,6 +20,7 @@ mod handle;
 mod lease;
 mod ledger;
 mod levels;
+mod lifecycle;
 mod log;
 mod membership;
 mod own_disk;

@@ -199,7 +199,7 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
     // If the data takes longer to read, clients may connect meanwhile and get `-LOADING`.
     let opened = timeout(QUIET_START_MAX, &mut opening).await;
     let mut server = Server::start(clients, sentinels, socket, &node, &stop);
-    let (replica, duty) = match opened {
+    let (owner, duty) = match opened {
         Ok(opened) => opened?,
         Err(_) => tokio::select! {
             opened = &mut opening => opened?,
@@ -210,6 +210,8 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
             failure = server.failure() => return Err(ServeError::Stopped(failure)),
         },
     };
+    // The tasks of the server must be able to wind down after a panic in the store.
+    let replica = owner.for_background();
     backend.set_ready(replica.clone());
     node.access.reload_rules();
     if is_reachable && !node.access.always_authenticates() {

@@ -92,7 +92,7 @@ pub(super) async fn start(
     let bus = Bus {
         transport: Arc::new(AnyTransport::new(port.group(BUS_GROUP))),
         shards: Arc::clone(&shards),
-        store: replica.clone().into(),
+        store: replica.for_background().into(),
         describe: Box::new(move || described.whole_shard()),
     };
     let marking = Arc::clone(&shards);

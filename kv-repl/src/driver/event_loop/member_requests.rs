@@ -43,9 +43,12 @@ fn encode(proposed: Proposed) -> Bytes {
         Err(MembershipError::NeverAMember { id }) => (code::NEVER_A_MEMBER, id.get(), 0),
         Err(MembershipError::LastVoter { id }) => (code::LAST_VOTER, id.get(), 0),
         Err(MembershipError::Invalid) => (code::INVALID, 0, 0),
-        Err(MembershipError::TryAgain | MembershipError::Superseded | MembershipError::Stopped) => {
-            (code::TRY_AGAIN, 0, 0)
-        }
+        Err(
+            MembershipError::TryAgain
+            | MembershipError::Superseded
+            | MembershipError::Stopped
+            | MembershipError::Removed,
+        ) => (code::TRY_AGAIN, 0, 0),
     };
     let mut out = BytesMut::with_capacity(17);
     out.put_u8(code);

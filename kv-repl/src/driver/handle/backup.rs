@@ -76,7 +76,8 @@ impl<S: StateMachine> Backups<'_, S> {
     }
 
     /// Like [`Backups::write_to`], with this node's [own state](crate::Replica::local), which may
-    /// lack confirmed writes. Use it if the cluster has no quorum.
+    /// lack confirmed writes. Use it if the cluster has no quorum. A
+    /// [poisoned](crate::guides::lifecycle) state is refused, and `file` stays as it is.
     ///
     /// # Errors
     ///
@@ -94,7 +95,7 @@ impl<S: StateMachine> Backups<'_, S> {
     }
 
     fn state_to_back_up(&self) -> Result<(S::View, BackupInfo), BackupError> {
-        let state = self.replica.inner.shared.look();
+        let state = self.replica.inner.shared.look_if_whole().ok_or(ReadError::Stopped)?;
         if !self.replica.inner.shared.may_serve() {
             return Err(ReadError::Diverged.into());
         }

@@ -5,14 +5,20 @@ use std::sync::atomic::Ordering;
 use super::topics::Health;
 use crate::driver::audit::StateCorruption;
 use crate::driver::auditor::stop_corrupt;
+use crate::driver::error::ReadError;
 use crate::driver::obstacle::Obstacle;
+use crate::driver::shared::{Looking, Stage};
 use crate::driver::traits::StateMachine;
+use crate::types::Index;
 
 impl<S: StateMachine> Health<'_, S> {
     /// Why this node cannot answer reads and writes at present, if it knows a reason.
     pub fn obstacle(&self) -> Option<Obstacle> {
         if self.is_diverged() {
             return Some(Obstacle::Diverged);
+        }
+        if self.replica.inner.shared.lifecycle.has_reached(Stage::Stopped) {
+            return Some(Obstacle::Stopped);
         }
         if self.replica.inner.shared.is_halted() {
             return Some(Obstacle::Halted);
@@ -30,6 +36,17 @@ impl<S: StateMachine> Health<'_, S> {
             true => self.replica.inner.shared.is_behind().then_some(Obstacle::CatchingUp),
         };
         obstacle.or(closed).or_else(passing)
+    }
+
+    /// Like [`Replica::local`](crate::Replica::local), for code that must outlast a failure.
+    ///
+    /// # Errors
+    ///
+    /// [`ReadError::Stopped`] if the state is [poisoned](crate::guides::lifecycle).
+    pub fn try_local<T>(&self, look: impl FnOnce(&S, Index) -> T) -> Result<T, ReadError> {
+        let state = self.replica.inner.shared.look_if_whole().ok_or(ReadError::Stopped)?;
+        let _looking = Looking::begin();
+        Ok(look(&state.machine, state.applied.index))
     }
 
     /// Whether the state of this node differs from the majority's. Such a node refuses reads and

@@ -6,7 +6,9 @@ use tokio::time::timeout;
 use super::topics::Members;
 use crate::driver::error::TransferError;
 use crate::driver::events::NodeEvent;
+use crate::driver::shared::Stage;
 use crate::driver::traits::StateMachine;
+use crate::raft::TransferRefused;
 use crate::types::NodeId;
 
 impl<S: StateMachine> Members<'_, S> {
@@ -34,15 +36,23 @@ impl<S: StateMachine> Members<'_, S> {
         let to = self.hand_over(to).await?;
         let mut core = self.replica.inner.shared.core.subscribe();
         let decided = core.wait_for(|core| core.transfer_to.is_none() && core.leader.is_some());
-        let leader = match timeout(self.replica.inner.write_timeout, decided).await {
-            Ok(Ok(core)) => core.leader,
-            _ => None,
+        let leader = tokio::select! {
+            biased;
+            decided = timeout(self.replica.inner.write_timeout, decided) => match decided {
+                Ok(Ok(core)) => core.leader,
+                _ => None,
+            },
+            _ = self.replica.stopped() => return Err(TransferError::Stopped),
         };
         if leader == Some(to) { Ok(to) } else { Err(TransferError::Failed { to, leader }) }
     }
 
     /// Begins a transfer of leadership, and returns the target.
     pub(super) async fn hand_over(self, to: Option<NodeId>) -> Result<NodeId, TransferError> {
+        if self.replica.cluster().is_none() && self.replica.inner.shared.lifecycle.is(Stage::Running) {
+            return Err(TransferRefused::NotLeader { leader: None }.into());
+        }
+
         let (reply, answer) = oneshot::channel();
         self.replica.inner.core.tell(NodeEvent::Transfer { to, reply });
         Ok(answer.await.map_err(|_| TransferError::Stopped)??)

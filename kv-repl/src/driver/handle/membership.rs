@@ -1,7 +1,6 @@
 //! The calls that add and remove members. Each request becomes an entry in the log: see
 //! `state::members`. A follower passes it on to the leader: see `event_loop::member_requests`.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,6 +11,7 @@ use super::topics::Members;
 use crate::driver::error::{CallError, LevelError, MembershipError};
 use crate::driver::event_loop::member_requests;
 use crate::driver::events::NodeEvent;
+use crate::driver::shared::Stage;
 use crate::driver::state::members::{DesiredMember, DesiredMembers};
 use crate::driver::state::replicated::Replicated;
 use crate::driver::traits::StateMachine;
@@ -145,14 +145,23 @@ impl<S: StateMachine> Members<'_, S> {
             if let Some(done) = outcome(&shared.state.read(), entry.index, id, before.as_ref(), &wanted, connected) {
                 return done;
             }
-            // It gets no more entries, but the others tell it.
-            let leaves = id == self.replica.inner.me.id && place == Place::Removed;
-            if leaves && shared.is_removed.load(Ordering::Acquire) {
+
+            // A removed node gets no more entries, so it would never see the outcome. It gets them
+            // again if it has asked to be added, and the request was committed.
+            let is_removed = shared.lifecycle.is(Stage::Removed);
+            let is_own = id == self.replica.inner.me.id;
+            let leaves = is_own && place == Place::Removed;
+            if is_removed && leaves {
                 return Ok(());
             }
+            if is_removed && !is_own {
+                return Err(MembershipError::Removed);
+            }
+
             tokio::select! {
                 _ = moved.changed() => {}
                 _ = stopped.wait_for(Option::is_some) => return Err(MembershipError::Stopped),
+                () = sleep_until(told_by), if is_removed => return Err(MembershipError::Removed),
                 // Older releases do not tell it.
                 () = sleep_until(told_by), if leaves && shared.core.borrow().leader != Some(id) => {
                     return Err(MembershipError::NotLeader { leader: shared.core.borrow().leader });

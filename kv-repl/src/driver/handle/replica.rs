@@ -23,7 +23,7 @@ use crate::driver::events::{CoreSender, NodeEvent};
 use crate::driver::host::{Host, RealHost, monotonic};
 use crate::driver::peers::gate::Gate;
 use crate::driver::reads::{Consistency, ReadRequest};
-use crate::driver::shared::{Answer, Looking, Shared};
+use crate::driver::shared::{Answer, Looking, Shared, Stage};
 use crate::driver::state::bootstrap::BootstrapRecord;
 use crate::driver::state::replicated::COMMAND_HEADER_BYTES;
 use crate::driver::stats::Stats;
@@ -31,13 +31,14 @@ use crate::driver::status::{ReplicaStatus, StatusSummary};
 use crate::driver::traits::{StateMachine, StoredEntries};
 use crate::message::PROPOSAL_BYTES_MAX;
 use crate::raft::Role;
+use crate::transport::closable::CloseOnDrop;
 use crate::types::{EntryId, Index, Kind, Levels, Member, NodeId, kind};
 
 const _: () = assert!(COMMAND_BYTES_MAX + COMMAND_HEADER_BYTES <= PROPOSAL_BYTES_MAX, "every command can be proposed");
 
 /// A node of the cluster, running in this process. Cloning it costs a reference count. The node
 /// runs until [`Replica::shutdown`], until the last clone is dropped, or until it fails (see
-/// [`Replica::stopped`]).
+/// [`Replica::stopped`]). [The lifecycle](crate::guides::lifecycle) says what its calls do then.
 ///
 /// This example runs a cluster of one node with the ledger from the documentation of
 /// [`StateMachine`]:
@@ -70,6 +71,14 @@ const _: () = assert!(COMMAND_BYTES_MAX + COMMAND_HEADER_BYTES <= PROPOSAL_BYTES
 /// ```
 pub struct Replica<S: StateMachine> {
     pub(crate) inner: Arc<Inner<S>>,
+    /// `None` in a [background handle](Replica::for_background).
+    owner: Option<Arc<Owner<S>>>,
+}
+
+/// Stops the node, and frees its port, when the program drops its last handle.
+struct Owner<S: StateMachine> {
+    inner: Arc<Inner<S>>,
+    _listening: CloseOnDrop,
 }
 
 pub(crate) struct Inner<S: StateMachine> {
@@ -144,10 +153,10 @@ impl Drop for StopOnDrop<'_> {
     }
 }
 
-impl<S: StateMachine> Drop for Inner<S> {
+impl<S: StateMachine> Drop for Owner<S> {
     fn drop(&mut self) {
-        self.shared.is_ending.store(true, Ordering::Release);
-        self.core.tell(NodeEvent::Stop);
+        self.inner.shared.lifecycle.advance(Stage::Stopping);
+        self.inner.core.tell(NodeEvent::Stop);
     }
 }
 
@@ -159,13 +168,27 @@ impl<S: StateMachine> fmt::Debug for Replica<S> {
 
 impl<S: StateMachine> Clone for Replica<S> {
     fn clone(&self) -> Self {
-        Replica { inner: self.inner.clone() }
+        Replica { inner: self.inner.clone(), owner: self.owner.clone() }
     }
 }
 
 impl<S: StateMachine> Replica<S> {
-    pub(crate) fn new(inner: Inner<S>) -> Replica<S> {
-        Replica { inner: Arc::new(inner) }
+    pub(crate) fn new(inner: Inner<S>, listening: CloseOnDrop) -> Replica<S> {
+        let inner = Arc::new(inner);
+        Replica { owner: Some(Arc::new(Owner { inner: inner.clone(), _listening: listening })), inner }
+    }
+
+    pub(crate) fn background(inner: Arc<Inner<S>>) -> Replica<S> {
+        Replica { inner, owner: None }
+    }
+
+    /// A handle for tasks that end with the node, such as those of a server. It does not keep the
+    /// node running. Its [`local`](Replica::local) also shows a poisoned state, so that those tasks
+    /// can wind down: they must not serve that state.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_background(&self) -> Replica<S> {
+        Replica::background(self.inner.clone())
     }
 
     /// Replicates a command, and returns its outcome when this node has applied it:
@@ -277,7 +300,7 @@ impl<S: StateMachine> Replica<S> {
     /// As for [`Replica::barrier`].
     pub async fn read<T>(&self, consistency: Consistency, look: impl FnOnce(&S) -> T) -> Result<T, ReadError> {
         self.barrier(consistency).await?;
-        Ok(self.local(|machine, _| look(machine)))
+        self.health().try_local(|machine, _| look(machine))
     }
 
     /// Waits until [`Replica::local`] on this node sees every write that any node has confirmed
@@ -316,12 +339,17 @@ impl<S: StateMachine> Replica<S> {
     pub fn is_current(&self) -> bool {
         let shared = &self.inner.shared;
         let has_lease = shared.lease.needed(monotonic()).is_some_and(|index| index <= shared.applied());
-        has_lease && shared.may_serve() && self.inner.gate.is_open()
+        has_lease && !shared.lifecycle.has_reached(Stage::Stopped) && shared.may_serve() && self.inner.gate.is_open()
     }
 
     /// Reads this node's own state, with the index of the last entry in it. The state may be older
     /// than that of other nodes by any time: use [`Replica::read`] if it must be current. Commands
     /// wait while `look` runs.
+    ///
+    /// # Panics
+    ///
+    /// If the state is [poisoned](crate::guides::lifecycle), as after a panic in `apply`.
+    /// [`Health::try_local`](crate::health::Health::try_local) returns an error instead.
     pub fn local<T>(&self, look: impl FnOnce(&S, Index) -> T) -> T {
         self.local_at(|machine, last| look(machine, last.index))
     }
@@ -337,15 +365,22 @@ impl<S: StateMachine> Replica<S> {
     /// Like [`local`](Replica::local), with the whole id of the last entry.
     pub(crate) fn local_at<T>(&self, look: impl FnOnce(&S, EntryId) -> T) -> T {
         let state = self.inner.shared.look();
+        let is_refused = self.owner.is_some() && self.inner.shared.lifecycle.is(Stage::Poisoned);
+        assert!(!is_refused, "the state is poisoned, because this node failed while applying a command; open it again");
+
         let _looking = Looking::begin();
         look(&state.machine, state.applied)
     }
 
     /// Changes the layout of the state in memory. Nothing that can be read or hashed may change.
-    /// `None` if the state is busy: a waiting writer holds up new readers.
+    /// `None` if the state is poisoned, or busy: a waiting writer holds up new readers.
     #[cfg(feature = "store")]
     pub(crate) fn rearrange<T>(&self, rearrange: impl FnOnce(&mut S) -> T) -> Option<T> {
-        Some(rearrange(&mut self.inner.shared.state.try_write_for(Duration::from_millis(1))?.machine))
+        let mut state = self.inner.shared.state.try_write_for(Duration::from_millis(1))?;
+        if self.inner.shared.lifecycle.is(Stage::Poisoned) {
+            return None;
+        }
+        Some(rearrange(&mut state.machine))
     }
 
     /// The identity of the cluster, if this node belongs to one.
@@ -381,7 +416,8 @@ impl<S: StateMachine> Replica<S> {
     }
 
     /// A stream of this node's role, term, leader and positions: the current ones first, then each
-    /// change. Changes that follow each other quickly are combined. The stream ends with the node.
+    /// change. Changes that follow each other quickly are combined. The stream ends with the node,
+    /// whose last role is that of a follower without a leader.
     pub fn watch(&self) -> BoxStream<'static, StatusSummary> {
         let shared = self.inner.shared.clone();
         let moved = shared.moved.subscribe();
@@ -394,8 +430,11 @@ impl<S: StateMachine> Replica<S> {
                     return Some((now, (shared, moved, stopped, Some(now))));
                 }
                 tokio::select! {
-                    _ = moved.changed() => {}
-                    _ = stopped.wait_for(Option::is_some) => return None,
+                    _ = moved.changed() => continue,
+                    _ = stopped.wait_for(Option::is_some) => {}
+                }
+                if shared.summary() == now {
+                    return None;
                 }
             }
         })
@@ -457,32 +496,31 @@ impl<S: StateMachine> Replica<S> {
     /// The role, positions, state hash and peers of this node. The positions of log and state are
     /// read one after the other, so those of the log may be newer.
     pub fn status(&self) -> ReplicaStatus {
-        let state = self.inner.shared.look();
-        let hash_index = state.applied.index;
-        let state_hash = state.state_hash();
-        drop(state);
+        let (applied, hash) = self.inner.shared.applied_and_hash();
+        let (hash_index, state_hash) = hash.unwrap_or((Index::ZERO, [0; 32]));
         // Not while `core` is borrowed: a second borrow could wait for a writer that waits for the
         // first one.
         let obstacle = self.health().obstacle();
         let core = self.inner.shared.core.borrow().clone();
         let now = monotonic();
-        let leading_to = (core.role == Role::Leader).then_some(core.last);
+        let (role, leader) = self.inner.shared.leadership(&core);
+        let leading_to = (role == Role::Leader).then_some(core.last);
         let peers = self.inner.shared.peers.lock();
         let peers = peers.iter().filter(|(_, view)| !view.is_removed);
         let peers = peers.map(|(id, view)| view.status(*id, now, leading_to));
         ReplicaStatus {
             me: self.inner.me,
-            role: core.role,
+            role,
             cause: core.cause,
             term: core.term,
-            leader: core.leader,
+            leader,
             base: core.base,
             // What is applied is committed, even if the event loop has not shown that yet.
-            last: core.last.max(hash_index),
+            last: core.last.max(applied),
             durable: core.durable,
-            committed: core.committed.max(hash_index),
-            leader_committed: core.leader_committed.max(hash_index),
-            applied: hash_index,
+            committed: core.committed.max(applied),
+            leader_committed: core.leader_committed.max(applied),
+            applied,
             hash_index,
             state_hash,
             cluster: self.cluster(),
@@ -514,13 +552,16 @@ impl<S: StateMachine> Replica<S> {
     ///
     /// The node stops even if the caller does not wait for the end of this call.
     pub async fn shutdown(&self) {
-        self.inner.shared.is_ending.store(true, Ordering::Release);
+        self.inner.shared.lifecycle.advance(Stage::Stopping);
         let stop = StopOnDrop(&self.inner.core);
         let mut core = self.inner.shared.core.subscribe();
         let is_leader = core.borrow().role == Role::Leader;
         if is_leader && self.members().hand_over(None).await.is_ok() {
             // The node stops in any case, so the result does not matter.
-            let _ = timeout(self.inner.write_timeout, core.wait_for(|core| core.transfer_to.is_none())).await;
+            tokio::select! {
+                _ = timeout(self.inner.write_timeout, core.wait_for(|core| core.transfer_to.is_none())) => {}
+                _ = self.stopped() => {}
+            }
         }
         drop(stop);
         self.stopped().await;

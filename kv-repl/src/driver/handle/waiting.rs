@@ -1,7 +1,6 @@
 //! How long a request waits, and the obstacle that keeps a node from answering it.
 
 use std::pin::Pin;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
@@ -12,6 +11,7 @@ use crate::driver::host::monotonic;
 use crate::driver::obstacle::Obstacle;
 use crate::driver::readiness::{LevelRise, NotReady};
 use crate::driver::reads::Consistency;
+use crate::driver::shared::Stage;
 use crate::driver::traits::StateMachine;
 
 /// How long a node that can answer requests waits for the cluster to raise its feature level: if it
@@ -57,7 +57,10 @@ impl<S: StateMachine> Replica<S> {
             Ok(Ok(())) => {
                 // Without the level it is ready too.
                 let _ = timeout(within.saturating_sub(started.elapsed()), self.until_level_rises()).await;
-                return Ok(());
+                if !self.inner.shared.lifecycle.has_reached(Stage::Stopped) {
+                    return Ok(());
+                }
+                Obstacle::Stopped
             }
             Ok(Err(obstacle)) => obstacle,
             // A leader may have been found just now, and the state not be up to date.
@@ -76,7 +79,7 @@ impl<S: StateMachine> Replica<S> {
             std::future::pending::<()>().await;
         }
         while self.barrier(Consistency::Linearizable).await.is_err() {
-            if self.inner.shared.is_removed.load(Ordering::Acquire) {
+            if self.inner.shared.lifecycle.is(Stage::Removed) {
                 return Err(Obstacle::Removed);
             }
             sleep(LOOK_AGAIN_MIN).await;
@@ -158,7 +161,7 @@ impl<S: StateMachine> Replica<S> {
         mut answer: Pin<&mut impl Future<Output = T>>,
         may_give_up: impl Fn() -> bool,
     ) -> Option<T> {
-        let is_removed = self.inner.shared.is_removed.load(Ordering::Acquire);
+        let is_removed = self.inner.shared.lifecycle.is(Stage::Removed);
         let mut patience = if is_removed { Duration::ZERO } else { self.inner.hopeless_timeout };
         loop {
             let look_at = now.checked_add(patience).map_or(deadline, |at| at.min(deadline));

@@ -9,6 +9,7 @@
 //!    acknowledged entries or a vote: it is beyond repair, and must begin again as a new member.
 
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -16,6 +17,7 @@ use tracing::{info, warn};
 
 use super::bootstrap;
 use super::group::BootstrapRules;
+use super::in_use::InUse;
 use super::restored::Restored;
 use super::resume::{Unused, bootstrap_entry, resume};
 use crate::driver::checkpoint::directory::CheckpointDir;
@@ -25,13 +27,14 @@ use crate::driver::halt::Halting;
 use crate::driver::host::{Host, RealHost};
 use crate::driver::machines::Machines;
 use crate::driver::rescue;
+use crate::driver::shared::DigestCost;
 use crate::driver::state::bootstrap::BootstrapRecord;
 use crate::driver::state::epochs::LastEpochs;
 use crate::driver::state::members::DesiredMembers;
 use crate::driver::state::node_state::NodeState;
 use crate::driver::state::replicated::Replicated;
 use crate::driver::state::slew::Slew;
-use crate::driver::traits::{Log, LogCorruption, LogError, LogReader, StateMachine, term_at};
+use crate::driver::traits::{Log, LogCorruption, LogError, LogReader, StateMachine, digest, term_at};
 use crate::levels::{EPOCHS_SINCE, Levels};
 use crate::raft::Lost;
 use crate::types::{Configuration, Entry, EntryId, Incarnation, Index, Member, NodeId, kind};
@@ -56,6 +59,7 @@ pub(crate) struct Booted<S, L> {
     pub(crate) restored: Option<Restored>,
     pub(crate) rules: BootstrapRules,
     pub(crate) halting: Option<Halting>,
+    pub(crate) digest_cost: DigestCost,
 }
 
 impl<S: StateMachine, L> Booted<S, L> {
@@ -105,14 +109,29 @@ pub(crate) async fn read_disk<S: StateMachine, L: Log>(
     log: L,
     inherited: Option<Inherited>,
     machines: &Arc<Machines<S>>,
+    in_use: &InUse,
 ) -> Result<Boot<S, L>, StartError> {
     let machines = machines.clone();
     let config = config.clone();
     let host: Arc<dyn Host> = Arc::new(RealHost);
-    let booted =
-        tokio::task::spawn_blocking(move || config.span().in_scope(|| boot(&config, log, inherited, &machines, &host)))
-            .await;
-    booted.map_err(|panic| StartError::Other(Box::new(panic)))?
+    let read = move || {
+        let mut found = config.span().in_scope(|| boot(&config, log, inherited, &machines, &host))?;
+        if let Boot::Ready(booted) = &mut found {
+            booted.digest_cost = digest_cost(&booted.state);
+        }
+        Ok(found)
+    };
+    in_use.blocking(read).await.map_err(|panic| StartError::Other(Box::new(panic)))?
+}
+
+/// Computes the state hash once: only that shows whether the state machine has a digest of its own.
+fn digest_cost<S: StateMachine>(state: &Replicated<S>) -> DigestCost {
+    match catch_unwind(AssertUnwindSafe(|| digest::observe(|| state.state_hash()))) {
+        Ok(observed) if !observed.has_saved => DigestCost::Low,
+        Ok(observed) => DigestCost::High { at_start: observed.result.ok().map(|hash| (state.applied.index, hash)) },
+        // The node starts all the same, and fails if a comparison meets the same panic.
+        Err(_) => DigestCost::High { at_start: None },
+    }
 }
 
 /// Like [`read_disk`], but on this thread.
@@ -191,6 +210,7 @@ pub(crate) fn boot<S: StateMachine, L: Log>(
         restored: None,
         rules: BootstrapRules::default(),
         halting,
+        digest_cost: DigestCost::Low,
     };
     booted.restored = bootstrap::unfinished(config, &booted).map_err(failed)?;
     Ok(Boot::Ready(Box::new(booted)))

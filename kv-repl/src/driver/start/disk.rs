@@ -158,7 +158,7 @@ impl Savings {
 }
 
 fn measure<S: StateMachine>(shared: &Shared<S>, dir: &CheckpointDir, segment_bytes: u64) -> Option<DiskSpace> {
-    let view = shared.look().machine.view();
+    let view = shared.look_if_whole()?.machine.view();
     let needed_bytes = 2 * dir.needed_bytes::<S>(&view) + segment_bytes;
     Some(DiskSpace { free_bytes: dir.free_bytes()?, needed_bytes })
 }

@@ -7,12 +7,11 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use kv_wal::fs::RealFs;
-use tokio::task::spawn_blocking;
 use tracing::warn;
 
 use super::adopt::adopt;
 use super::boot::{Boot, Inherited, read_disk};
-use super::in_use::wait_for_earlier;
+use super::in_use::{InUse, wait_for_earlier};
 use super::open::{interrupted, set_aside, unneeded_later};
 use super::resume::bootstrap_entry;
 use crate::driver::auditor::Turn;
@@ -137,12 +136,13 @@ impl<S: StateMachine> Replica<S> {
         config.validate()?;
         let home = config.dir.clone();
         wait_for_earlier(&home, machines.have_homes()).await;
+        let (_wanted, in_use) = InUse::by_call(&home);
         let old = log.clone();
         let dir = home.clone();
         let open = move || adopt(&dir, &old).and_then(|()| Ok(old(false)?));
-        let part = spawn_blocking(open).await.map_err(|panic| StartError::Other(panic.into()))??;
+        let part = in_use.blocking(open).await.map_err(|panic| StartError::Other(panic.into()))??;
         let interrupted = interrupted(&home, &part);
-        let mut booted = match read_disk(&config, part, interrupted, &machines).await? {
+        let mut booted = match read_disk(&config, part, interrupted, &machines, &in_use).await? {
             Boot::Ready(booted) => booted,
             Boot::BeyondRepair { reason, inherited: None } => return Err(StartError::Damaged(reason)),
             Boot::BeyondRepair { reason, inherited: Some(inherited) } => {
@@ -151,12 +151,12 @@ impl<S: StateMachine> Replica<S> {
                     let path = copy_aside(&log(false)?, &dir, &inherited)?;
                     Ok((path, log(true)?, inherited))
                 };
-                let (path, part, inherited) = blocking(renew).await?;
+                let (path, part, inherited) = blocking(&in_use, renew).await?;
                 warn!(
                     group = config.group, %reason, copy = %path.display(),
                     "this group's log was set aside; its node rejoins as a new member"
                 );
-                match read_disk(&config, part, Some(inherited), &machines).await? {
+                match read_disk(&config, part, Some(inherited), &machines, &in_use).await? {
                     Boot::Ready(booted) => booted,
                     Boot::BeyondRepair { reason, .. } => return Err(StartError::Damaged(reason)),
                 }
@@ -169,9 +169,10 @@ impl<S: StateMachine> Replica<S> {
 }
 
 async fn blocking<T: Send + 'static>(
+    in_use: &InUse,
     work: impl FnOnce() -> Result<T, LogError> + Send + 'static,
 ) -> Result<T, StartError> {
-    Ok(spawn_blocking(work).await.map_err(|panic| StartError::Other(panic.into()))??)
+    Ok(in_use.blocking(work).await.map_err(|panic| StartError::Other(panic.into()))??)
 }
 
 /// Copies a group's part of the log to a log of its own, which is durable when this returns its

@@ -1,16 +1,20 @@
 //! The directories that nodes of this process use. A node that is started in the directory of an
 //! earlier one waits until that has ended, if it has been told to stop: the program need not know
-//! when the last handle is dropped.
+//! when the last handle is dropped. It also waits for the work on the disk that a cancelled call
+//! has left running.
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use tokio::task::{JoinError, spawn_blocking};
 use tokio::time::{Instant, sleep};
 use tracing::warn;
+
+use crate::driver::traits::LogError;
 
 /// Tells whether a node has been told to stop, or is ending by itself.
 pub(super) trait MayEnd: Send + Sync {
@@ -30,20 +34,74 @@ struct Used {
 
 static USED: Mutex<Vec<Used>> = Mutex::new(Vec::new());
 
-/// A node uses this directory until this is dropped.
-#[derive(Debug)]
-pub(super) struct InUse {
-    _ended: watch::Sender<()>,
+/// A node or a call uses this directory until the last clone of this is dropped.
+#[derive(Clone, Debug)]
+pub(crate) struct InUse {
+    ended: watch::Sender<()>,
+}
+
+/// Held by the future of a call. When it is dropped, the call's use of the directory is ending.
+pub(crate) struct Wanted;
+
+impl MayEnd for Wanted {
+    fn is_ending(&self) -> bool {
+        false
+    }
+}
+
+impl Used {
+    fn has_ended(&self) -> bool {
+        self.ended.has_changed().is_err()
+    }
+
+    fn is_ending(&self) -> bool {
+        self.node.upgrade().is_none_or(|node| node.is_ending())
+    }
 }
 
 impl InUse {
     pub(super) fn begin(dir: &Path, node: Weak<dyn MayEnd>) -> InUse {
+        let dir = canonical(dir);
         let (sender, ended) = watch::channel(());
         let mut used = USED.lock();
-        used.retain(|used| used.ended.has_changed().is_ok() || used.node.strong_count() > 0);
-        used.push(Used { dir: canonical(dir), node, ended });
-        InUse { _ended: sender }
+        used.retain(|used| !used.has_ended() || used.node.strong_count() > 0);
+        used.push(Used { dir, node, ended });
+        InUse { ended: sender }
     }
+
+    /// Begins the use of a directory by a call that can be cancelled.
+    pub(crate) fn by_call(dir: &Path) -> (Arc<Wanted>, InUse) {
+        let wanted = Arc::new(Wanted);
+        let in_use = InUse::begin(dir, Arc::downgrade(&wanted) as Weak<dyn MayEnd>);
+        (wanted, in_use)
+    }
+
+    /// Runs work that blocks. If the future is dropped, the directory stays in use until the work
+    /// is done, and its result is dropped.
+    pub(crate) async fn blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, JoinError> {
+        let in_use = self.clone();
+        let (result, _in_use) = spawn_blocking(move || (work(), in_use)).await?;
+        Ok(result)
+    }
+
+    /// Whether another node or call of this process uses `dir` or a directory in it, and goes on.
+    pub(crate) fn has_rival_in(&self, dir: &Path) -> bool {
+        let dir = canonical(dir);
+        let own = self.ended.subscribe();
+        let is_rival = |used: &Used| !used.ended.same_channel(&own) && !used.has_ended() && !used.is_ending();
+        USED.lock().iter().any(|used| used.dir.starts_with(&dir) && is_rival(used))
+    }
+}
+
+/// The error for a directory whose log this process itself has locked.
+pub(crate) fn locked_here(dir: &Path) -> LogError {
+    LogError::new(format!(
+        "{} is locked: a node of this process still uses it; call `shutdown` on that node, or drop all of its handles",
+        dir.display()
+    ))
 }
 
 /// Waits for earlier nodes in this directory that are about to end. Does not wait for one that
@@ -53,13 +111,18 @@ impl InUse {
 /// of its own keeps its files open until then.
 pub(super) async fn wait_for_earlier(dir: &Path, with_state: bool) {
     let dir = canonical(dir);
-    let is_ending = |used: &&Used| used.dir == dir && used.node.upgrade().is_none_or(|node| node.is_ending());
-    let both = |used: &Used| (used.ended.clone(), used.node.clone());
-    let earlier: Vec<_> = USED.lock().iter().filter(is_ending).map(both).collect();
+    let is_earlier = |used: &&Used| used.dir == dir && used.is_ending();
     let deadline = Instant::now() + STATE_DROPPED_WITHIN;
-    for (mut ended, node) in earlier {
-        // Nothing is ever sent: this returns when the sender is dropped.
+
+    // One at a time: a cancelled call may still start a node, which then ends too.
+    let next = || USED.lock().iter().filter(is_earlier).find(|used| !used.has_ended()).map(|used| used.ended.clone());
+    while let Some(mut ended) = next() {
+        // Nothing is ever sent: this returns when the senders are dropped.
         while ended.changed().await.is_ok() {}
+    }
+
+    let nodes: Vec<_> = USED.lock().iter().filter(is_earlier).map(|used| used.node.clone()).collect();
+    for node in nodes {
         while with_state && node.strong_count() > 0 {
             if Instant::now() >= deadline {
                 warn!(
@@ -73,7 +136,9 @@ pub(super) async fn wait_for_earlier(dir: &Path, with_state: bool) {
     }
 }
 
-/// The same path for each spelling of a directory, if it exists.
+/// One path for each spelling of a directory, also before it is created.
 fn canonical(dir: &Path) -> PathBuf {
-    fs::canonicalize(dir).unwrap_or_else(|_| dir.to_owned())
+    let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
+    let through = |above: &Path| Some(fs::canonicalize(above).ok()?.join(dir.strip_prefix(above).ok()?));
+    dir.ancestors().find_map(through).unwrap_or_else(|| dir.clone())
 }

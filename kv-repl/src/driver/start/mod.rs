@@ -16,7 +16,7 @@ mod disk;
 mod file_log;
 mod given_up;
 pub(crate) mod group;
-mod in_use;
+pub(crate) mod in_use;
 mod old_names;
 mod open;
 pub(crate) mod recover;
@@ -59,7 +59,7 @@ use crate::driver::peers::gate::{self, Answers, Gate, Phase};
 use crate::driver::peers::setup::{connect, identify};
 use crate::driver::peers::tasks::Tasks;
 use crate::driver::rescue;
-use crate::driver::shared::Shared;
+use crate::driver::shared::{DigestCost, Shared, Stage};
 use crate::driver::state::bootstrap::{BootstrapRecord, Bootstrapping, marked, short};
 use crate::driver::state::node_state::NodeState;
 use crate::driver::state::replicated::Replicated;
@@ -142,16 +142,17 @@ impl<S: StateMachine> Replica<S> {
     ) -> Result<Replica<S>, StartError> {
         config.validate()?;
         let own_runtime = config.own_runtime;
-        let opening = async move {
+        let (_wanted, in_use) = InUse::by_call(&config.dir);
+        let opening = |transport, in_use: InUse| async move {
             wait_for_earlier(&config.dir, machines.have_homes()).await;
             adopt::refuse_with_own_log(&config.dir, &log)?;
-            let booted = boot::read_disk(&config, log, None, &machines).await?;
+            let booted = boot::read_disk(&config, log, None, &machines, &in_use).await?;
             match booted {
                 Boot::Ready(booted) => Ok(Replica::run(config, *booted, transport, None)),
                 Boot::BeyondRepair { reason, .. } => Err(StartError::Damaged(reason)),
             }
         };
-        if own_runtime { runtime::open(opening).await } else { opening.await }
+        if own_runtime { runtime::open(transport, in_use, opening).await } else { opening(transport, in_use).await }
     }
 
     /// Starts a node with the data that was read from its disk. `common` is what it shares with
@@ -162,8 +163,7 @@ impl<S: StateMachine> Replica<S> {
         transport: AnyTransport,
         common: Option<Arc<Common>>,
     ) -> Replica<S> {
-        let span = config.span();
-        let within = span.clone().entered();
+        let span = config.span().entered();
         let (peer_events, peers) = mpsc::channel(PEER_EVENTS);
         let (submissions, submitted) = mpsc::channel(SUBMISSIONS);
         let (reads, read) = mpsc::channel(READS);
@@ -176,7 +176,7 @@ impl<S: StateMachine> Replica<S> {
         let origin = origin(&booted);
         // A restored node may still give up its own cluster.
         let bootstrap = booted.bootstrap.filter(|_| phase != Phase::Waiting);
-        let shared = shared(booted.state, booted.log.reader().last().index, &config);
+        let shared = shared(booted.state, booted.log.reader().last().index, booted.digest_cost, &config);
         show_boot(&shared, booted.node.is_diverged, booted.checkpoint, &booted.checkpoints);
         let (cluster, cluster_seen) = watch::channel(bootstrap.as_ref().map(BootstrapRecord::cluster_id));
         let tasks = Tasks::of(core.clone());
@@ -185,6 +185,7 @@ impl<S: StateMachine> Replica<S> {
         let answers = Answers::new(config.id, &identity.listed, phase, config.ignores_other_clusters);
         let gate = Arc::new(Gate::new(answers, &configuration));
         tasks.spawn(gate::keep(gate.clone(), shared.clone(), configuration).boxed());
+        let (transport, listening) = transport.closable();
         let (context, links) = connect(&config, identity, transport, peer_events, &shared, gate.clone(), tasks);
         spawn_watchers(&context.tasks, &shared, &core, &booted.checkpoints, common.as_deref(), &config);
         context.tasks.spawn(given_up::remove(booted.given_up, booted.node.me, shared.clone()).boxed());
@@ -232,14 +233,19 @@ impl<S: StateMachine> Replica<S> {
             core,
             common,
         };
-        drop(within);
-        tokio::spawn(node.run(inboxes, in_use).instrument(span));
-        Replica::new(inner)
+        tokio::spawn(node.run(inboxes, in_use).instrument(span.exit()));
+        Replica::new(inner, listening)
     }
 }
 
-fn shared<S: StateMachine>(state: Replicated<S>, last: Index, config: &ReplicaConfig) -> Arc<Shared<S>> {
-    let shared = Shared::new(state).keeping_changes(config.changes_bytes_max);
+fn shared<S: StateMachine>(
+    state: Replicated<S>,
+    last: Index,
+    digest_cost: DigestCost,
+    config: &ReplicaConfig,
+) -> Arc<Shared<S>> {
+    let mut shared = Shared::new(state).keeping_changes(config.changes_bytes_max);
+    shared.digest_cost = digest_cost;
     shared.core.send_modify(|core| (core.last, core.durable) = (last, last));
     #[cfg(feature = "testing")]
     config.manual_clock.iter().for_each(|clock| _ = shared.time.manual.set(clock.clone()));
@@ -280,7 +286,7 @@ fn origin<S: StateMachine, L: Log>(booted: &Booted<S, L>) -> Option<[u8; 32]> {
 
 impl<S: StateMachine> MayEnd for Shared<S> {
     fn is_ending(&self) -> bool {
-        self.is_ending.load(Ordering::Acquire)
+        self.lifecycle.has_reached(Stage::Stopping)
     }
 }
 
@@ -320,6 +326,7 @@ impl<S: StateMachine, L: Log> Node<S, L> {
         // The core asserts its invariants. If one fails, this node stops, but its process goes on.
         let ended = AssertUnwindSafe(self.run_to_end(inboxes)).catch_unwind().await;
         ending.reason = ended.unwrap_or_else(|panic| Some(format!("core: {}", panicked(&*panic))));
+        ending.shared.lifecycle.advance(Stage::Stopped);
         tasks.shutdown().await;
         drop((ending, tasks));
         // The state is dropped too, unless the program still has a handle.
@@ -421,8 +428,13 @@ impl<S: StateMachine, L: Log> Node<S, L> {
                 let ended = AssertUnwindSafe(task.run(inboxes)).catch_unwind().await;
                 drop(stop_scrubbing);
                 let reason = ended.unwrap_or_else(|panic| Some(format!("core: {}", panicked(&*panic))));
-                shared.is_ending.store(true, Ordering::Release);
+                shared.lifecycle.advance(Stage::Stopped);
                 join_all(threads).await;
+
+                // The applier can fail after the event loop was told to stop.
+                if reason.is_none() && shared.lifecycle.is(Stage::Poisoned) {
+                    return Some("apply: the state machine failed while the node was stopping".to_owned());
+                }
                 reason
             }
             Err(error) => Some(error.to_string()),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use tracing::warn;
 
 use super::boot::{Boot, Inherited, read_disk};
-use super::in_use::wait_for_earlier;
+use super::in_use::{InUse, locked_here, wait_for_earlier};
 use super::{MACHINES, addresses, given_up, recover, restore, runtime};
 use crate::driver::config::{ReplicaConfig, StartError};
 use crate::driver::handle::replica::Replica;
@@ -94,31 +94,33 @@ impl<S: StateMachine> Replica<S> {
     ) -> Result<Self, StartError> {
         config.validate()?;
         let own_runtime = config.own_runtime;
-        let opening = Self::open_here(config, transport, machines);
-        if own_runtime { runtime::open(opening).await } else { opening.await }
+        let (_wanted, in_use) = InUse::by_call(&config.dir.join(CHECKPOINTS));
+        let opening = |transport, in_use| Self::open_here(config, transport, machines, in_use);
+        if own_runtime { runtime::open(transport, in_use, opening).await } else { opening(transport, in_use).await }
     }
 
     async fn open_here(
         mut config: ReplicaConfig,
         transport: AnyTransport,
         machines: Arc<Machines<S>>,
+        in_use: InUse,
     ) -> Result<Self, StartError> {
         let home = config.dir.clone();
         if restore::is_unfinished(&home) || recover::is_unfinished(&home) {
             return Err(StartError::Unfinished { path: home });
         }
-        config.dir = home.join("checkpoints");
+        config.dir = home.join(CHECKPOINTS);
         wait_for_earlier(&config.dir, machines.have_homes() || config.reopens_to_catch_up_from_bytes.is_some()).await;
-        let log = open_log(&home, &config).await?;
+        let log = open_log(&home, &config, &in_use).await?;
         let interrupted = interrupted(&home, &log);
-        let mut booted = match read_disk(&config, log, interrupted, &machines).await? {
+        let mut booted = match read_disk(&config, log, interrupted, &machines, &in_use).await? {
             Boot::Ready(booted) => booted,
             Boot::BeyondRepair { reason, inherited: None } => return Err(StartError::Damaged(reason)),
             Boot::BeyondRepair { reason, inherited: Some(inherited) } => {
                 let path = set_aside(&home, &home.join("log"), &inherited)?;
                 warn!(%reason, log = %path.display(), "the log was set aside; this node rejoins as a new member");
-                let log = open_log(&home, &config).await?;
-                match read_disk(&config, log, Some(inherited), &machines).await? {
+                let log = open_log(&home, &config, &in_use).await?;
+                match read_disk(&config, log, Some(inherited), &machines, &in_use).await? {
                     Boot::Ready(booted) => booted,
                     Boot::BeyondRepair { reason, .. } => return Err(StartError::Damaged(reason)),
                 }
@@ -129,27 +131,28 @@ impl<S: StateMachine> Replica<S> {
     }
 }
 
+const CHECKPOINTS: &str = "checkpoints";
 /// A node that is hardly used needs little disk space.
 const FIRST_SEGMENT_BYTES: u64 = 1 << 20;
 
-async fn open_log(home: &Path, config: &ReplicaConfig) -> Result<kv_wal::Log, StartError> {
+async fn open_log(home: &Path, config: &ReplicaConfig, in_use: &InUse) -> Result<kv_wal::Log, StartError> {
     let dir = home.join("log");
     let mut options = kv_wal::Options::default().with_segment_bytes(config.log_segment_bytes);
     options.first_segment_bytes = Some(FIRST_SEGMENT_BYTES);
-    let home = home.to_owned();
+    let own_home = home.to_owned();
     let peers = config.peers.clone();
     let open = move || {
         let opened = kv_wal::Log::open(&dir, options)?;
-        if let Err(error) = addresses::store(&home, &peers) {
+        if let Err(error) = addresses::store(&own_home, &peers) {
             warn!(%error, "could not save the peer list; it is needed only for disaster recovery");
         }
         Ok::<_, kv_wal::Error>(opened)
     };
-    let opened = tokio::task::spawn_blocking(open);
-    let (log, recovery) = opened
-        .await
-        .map_err(|panic| StartError::Other(BoxError::from(panic)))?
-        .map_err(|error| StartError::Log(LogError::new(error)))?;
+    let opened = in_use.blocking(open).await.map_err(|panic| StartError::Other(BoxError::from(panic)))?;
+    let (log, recovery) = opened.map_err(|error| match error {
+        kv_wal::Error::Locked { .. } if in_use.has_rival_in(&config.dir) => locked_here(home),
+        error => LogError::new(error),
+    })?;
     if recovery.is_damaged() {
         warn!(%recovery, "the log is corrupt");
     }

@@ -4,7 +4,7 @@
 use sha2::{Digest, Sha256};
 
 use crate::driver::peers::handshake::origin_of;
-use crate::driver::traits::{BoxError, StateMachine};
+use crate::driver::traits::{BoxError, StateMachine, digest};
 use crate::levels::{EPOCHS_SINCE, Levels};
 use crate::types::EntryId;
 
@@ -80,7 +80,8 @@ impl<S: StateMachine> SavedState<S> {
             None => at_lowest_level(machine)?,
         };
         let has_plain_digest = || S::create([0; 32]).digest() == S::create([0xff; 32]).digest();
-        let fingerprint = fingerprint.or_else(|| has_plain_digest().then(|| machine.digest()));
+        let plain_digest = || has_plain_digest().then(|| machine.digest());
+        let fingerprint = digest::observe(|| fingerprint.or_else(plain_digest)).result?;
 
         let mut hash = Sha256::new();
         hash.update(b"kv-repl origin 1");
@@ -107,12 +108,13 @@ fn at_lowest_level<S: StateMachine>(mut machine: S) -> Result<(S, u16), BoxError
         machine.view()
     };
     let views: Vec<S::View> = (1..=S::LEVEL_MAX).map(view_at).collect();
-    let whole = machine.digest();
+    let whole = digest::observe(|| machine.digest()).result?;
     drop(machine);
     for (view, level) in views.into_iter().zip(1..) {
         // The second copy is what a node gets from a checkpoint of the first.
         let candidate = reload::<S>(view, level)?;
-        if reload::<S>(candidate.view(), S::LEVEL_MAX)?.digest() == whole {
+        let copy = reload::<S>(candidate.view(), S::LEVEL_MAX)?;
+        if digest::observe(|| copy.digest()).result? == whole {
             return Ok((candidate, level));
         }
     }

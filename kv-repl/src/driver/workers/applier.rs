@@ -11,18 +11,21 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
+use parking_lot::RwLockWriteGuard;
 use tracing::{error, info, warn};
 
+use crate::driver::audit::StateCorruption;
+use crate::driver::auditor::stop_corrupt;
 use crate::driver::checkpoint::directory::CheckpointDir;
 use crate::driver::checkpoint::pieces::Received;
 use crate::driver::checkpoint::writer::Checkpointer;
 use crate::driver::events::{CheckpointReply, CoreSender, NodeEvent};
 use crate::driver::halt::Watch;
 use crate::driver::receipts::ReceiptReader;
-use crate::driver::shared::{Answer, LARGE_OUTCOME_BYTES, Mark, Shared, mark_of};
+use crate::driver::shared::{Answer, DigestCost, LARGE_OUTCOME_BYTES, Mark, Shared, Stage, mark_of};
 use crate::driver::state::bootstrap::short;
 use crate::driver::state::replicated::{Effect, Replicated, command_in};
-use crate::driver::traits::{LogReader, StateMachine};
+use crate::driver::traits::{LogReader, StateMachine, digest};
 use crate::planted::{self, Mistake};
 use crate::raft::Agreed;
 use crate::types::{Entries, Entry, Index, NodeId, kind};
@@ -115,6 +118,11 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
     /// Committed entries are unreadable, checkpoints with a wrong state cannot be removed, or the
     /// state machine cannot store its data. So this node has to stop.
     pub(crate) fn work(&mut self, task: ApplyTask<S>) -> Result<(), String> {
+        // The failure that has poisoned the state is stopping the node already.
+        if self.shared.lifecycle.is(Stage::Poisoned) {
+            return Ok(());
+        }
+
         match task {
             ApplyTask::Entries(entries) => {
                 if self.applies() {
@@ -147,6 +155,11 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
         }
         self.checkpointer.write_if_due(&self.reader);
         Ok(())
+    }
+
+    /// Whether a mark may take any time.
+    pub(crate) fn has_slow_marks(&self) -> bool {
+        self.shared.digest_cost != DigestCost::Low
     }
 
     fn applies(&self) -> bool {
@@ -197,6 +210,7 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
             let chunk = first..Index::new(first.get() + CHUNK_ENTRIES as u64);
             let mut watch = Watch::begin(shared.halting.get().map(|halting| &**halting), chunk, is_risky);
             let mut state = shared.state.write();
+            let change = shared.lifecycle.begin_change();
             let started = Instant::now();
             let observer = shared.observation.observer();
             if let Some(observer) = observer {
@@ -216,7 +230,7 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
                 match &effect {
                     Effect::Mark { waiting, releases } => {
                         state.commit()?;
-                        released.extend(self.note_mark(&state, waiting.is_some() && releases.is_none()));
+                        released.extend(self.note_mark(&mut state, waiting.is_some() && releases.is_none()));
                         released.extend(releases.and_then(|index| self.shared.take_mark(index)));
                     }
                     Effect::Agreed(agreed) if self.is_only_voter(&state) => self.compare_with_own_past(*agreed),
@@ -240,20 +254,14 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
             {
                 self.shared.observation.end();
             }
+            change.finish();
             drop(state);
             watch.end(applied);
-            let counters = &self.shared.counters;
-            counters.commands_executed.add(commands);
-            counters.entries_applied.add(effects.len() as u64);
-            counters.entry_bytes_applied.add(log_bytes);
+            shared.counters.commands_executed.add(commands);
+            shared.counters.entries_applied.add(effects.len() as u64);
+            shared.counters.entry_bytes_applied.add(log_bytes);
             self.checkpointer.applied(effects.len() as u64, log_bytes, started.elapsed());
-            // A wrong state may have passed over a command that the others have executed.
-            if !self.shared.may_serve() {
-                self.receipts.skip();
-            }
-            self.receipts.deliver();
-            self.shared.advance_applied(applied);
-            self.shared.changes.applied(applied.next());
+            self.publish(applied);
             self.see_deadline(deadline_ms, stamp_ms);
             self.deliver(&mut effects);
         }
@@ -262,6 +270,17 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
             self.checkpointer.want(self.shared.applied());
         }
         Ok(())
+    }
+
+    /// Tells receipts, reads and streams that the entries up to `applied` are in the state.
+    fn publish(&mut self, applied: Index) {
+        // A wrong state may have passed over a command that the others have executed.
+        if !self.shared.may_serve() {
+            self.receipts.skip();
+        }
+        self.receipts.deliver();
+        self.shared.advance_applied(applied);
+        self.shared.changes.applied(applied.next());
     }
 
     /// An outcome can keep a value that the state has replaced. So one for another node is dropped
@@ -290,13 +309,9 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
 
     /// Notes the state hash, and tells the core. The state itself is kept only if a client has
     /// requested the mark. Returns the mark that had to make room for it.
-    fn note_mark(&self, state: &Replicated<S>, is_wanted: bool) -> Option<Mark<S>> {
-        let (hash, oldest) = if is_wanted {
-            let mark = mark_of(state);
-            (mark.hash, self.shared.note_mark(mark))
-        } else {
-            (state.state_hash(), None)
-        };
+    fn note_mark(&self, state: &mut RwLockWriteGuard<'_, Replicated<S>>, is_wanted: bool) -> Option<Mark<S>> {
+        let hash = self.state_hash(state)?;
+        let oldest = if is_wanted { self.shared.note_mark(mark_of(state, hash)) } else { None };
         self.shared.note_hash(state.applied.index, hash);
         // A state that differs may be replaced by a copy of the leader's, and a copy is no second
         // opinion. So its hash is reported only when the majority's is known.
@@ -304,6 +319,25 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
             self.core.tell(NodeEvent::Marked(state.applied.index, hash));
         }
         oldest
+    }
+
+    /// The hash of the state; `None` if the state machine cannot save itself for that.
+    fn state_hash(&self, state: &mut RwLockWriteGuard<'_, Replicated<S>>) -> Option<[u8; 32]> {
+        let hash = |state: &Replicated<S>| digest::observe(|| state.state_hash()).result;
+        let hashed = if self.has_slow_marks() {
+            // A reader that waited for the lock would block its runtime.
+            RwLockWriteGuard::unlocked(state, || hash(&self.shared.state.read()))
+        } else {
+            hash(state)
+        };
+
+        if let Err(error) = &hashed {
+            match StateCorruption::within(error) {
+                Some(corruption) => stop_corrupt(&self.shared, &self.core, corruption),
+                None => error!(%error, "could not save the state to hash it; this node misses a comparison"),
+            }
+        }
+        hashed.ok()
     }
 
     fn is_only_voter(&self, state: &Replicated<S>) -> bool {

@@ -102,7 +102,9 @@ impl<S: StateMachine, R: LogReader> ApplyQueue<S, R> {
         self.release_up_to(durable);
         if self.common.unfinished.load(Ordering::Acquire) == 0 {
             let mut timed = self.common.applier.lock();
-            if timed.is_brief(count(&pieces)) && !pieces.iter().flatten().any(is_slow::<S>) {
+            let has_slow_marks = timed.applier.has_slow_marks();
+            let needs_thread = |entry: &Entry| is_slow::<S>(entry) || (has_slow_marks && entry.kind() == kind::MARK);
+            if timed.is_brief(count(&pieces)) && !pieces.iter().flatten().any(needs_thread) {
                 return timed.work(ApplyTask::Entries(pieces), false);
             }
         }

@@ -42,6 +42,7 @@ use tracing::warn;
 use self::group::Group;
 use self::record::{Content, GroupState, Record};
 use self::summary::Summaries;
+use crate::driver::start::in_use::InUse;
 use crate::driver::traits::{Log, LogCorruption, LogError, LogReader, LogScrubber};
 use crate::planted::{self, Mistake};
 use crate::types::{Entry, EntryId, Index};
@@ -88,6 +89,8 @@ struct Writer {
     unreadable: Arc<RwLock<Vec<Range<Index>>>>,
     /// A write has found the disk full since the log was last compacted for a removal.
     was_full: bool,
+    /// The last field, so that it is dropped after the log's lock.
+    in_use: Option<InUse>,
 }
 
 impl SharedLog {
@@ -99,6 +102,11 @@ impl SharedLog {
         known: &BTreeSet<u64>,
     ) -> Result<SharedLog, LogError> {
         Ok(SharedLog(Arc::new(Mutex::new(recovery::open(fs, dir, options, known)?))))
+    }
+
+    /// Keeps the directory in use until the log is closed.
+    pub(super) fn hold(&self, in_use: InUse) {
+        self.0.lock().in_use = Some(in_use);
     }
 
     /// The log of this group, which is empty if the group is new.

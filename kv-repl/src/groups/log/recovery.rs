@@ -53,6 +53,7 @@ pub(super) fn open(
         summaries: Summaries::new(recent),
         unreadable: Arc::default(),
         was_full: false,
+        in_use: None,
     };
     for group in &replayed.beyond_repair {
         writer.write(*group, vec![writer.groups[group].restated()])?;

@@ -29,6 +29,7 @@ use tracing::debug;
 pub(crate) use self::trunk::Inlet;
 use self::trunk::{Running, Trunk};
 use super::any::{AnyStream, AnyTransport, Connections};
+use super::closable::CloseOnDrop;
 use super::request::{self, BACKLOG, UNNAMED_MAX};
 
 /// Most accepted trunks. Further peers get a connection for each group.
@@ -45,6 +46,7 @@ pub(crate) struct MuxPort(Arc<Port>);
 
 struct Port {
     inner: Arc<AnyTransport>,
+    _listening: CloseOnDrop,
     groups: Arc<Backlogs>,
     /// Held by the group that accepts for all.
     accepting: tokio::sync::Mutex<()>,
@@ -78,8 +80,10 @@ struct GroupTransport {
 
 impl MuxPort {
     pub(crate) fn new(inner: AnyTransport) -> MuxPort {
+        let (inner, listening) = inner.closable();
         MuxPort(Arc::new(Port {
             inner: Arc::new(inner),
+            _listening: listening,
             groups: Arc::default(),
             accepting: tokio::sync::Mutex::default(),
             unnamed: Arc::new(Semaphore::new(UNNAMED_MAX)),

@@ -77,6 +77,7 @@ fn begin(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError>
 fn has_data(node: &Node) -> Result<(), ReadError> {
     match node.backend.obstacle() {
         Some(Obstacle::Diverged) => Err(ReadError::Diverged),
+        Some(Obstacle::Stopped) => Err(ReadError::Stopped),
         Some(Obstacle::NotFounded | Obstacle::NoData | Obstacle::Restoring | Obstacle::OtherBackup) => {
             Err(ReadError::NoLeader)
         }

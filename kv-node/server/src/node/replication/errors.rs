@@ -93,6 +93,7 @@ pub(crate) fn obstacle(replication: &Replication) -> Cow<'static, str> {
         }
         Some(Obstacle::DiskFull) => DISK_FULL,
         Some(Obstacle::DiskStalled) => "CLUSTERDOWN this node's disk has stalled: use another node",
+        Some(Obstacle::Stopped) => STOPPING,
         Some(Obstacle::Diverged) => DIVERGED,
         Some(Obstacle::Halted) => {
             "CLUSTERDOWN this node has halted at a log entry that it cannot apply: see kv-node status"
