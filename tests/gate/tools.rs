@@ -7,7 +7,7 @@ use redis::Commands;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::cluster::http::get;
-use crate::cluster::{benches, eventually, free_port_block, kv_node};
+use crate::cluster::{benches, cargo, eventually, free_port_block, kv_node};
 
 /// `kv-node cluster` starts three nodes, names ports, leader and status page, stops all with
 /// Ctrl-C, and finds its data again.
@@ -87,16 +87,27 @@ fn connect(port: u16) -> redis::Connection {
     eventually("a connection", || client.get_connection().map_err(|error| error.to_string()))
 }
 
-/// Every bench builds, runs, and reports throughput for its rows. Each row is measured with as few
-/// iterations as possible, because the figures do not matter here.
+/// The arguments that `cargo bench-quick` passes to each bench.
+fn quick_bench_arguments() -> Vec<String> {
+    let output = cargo().current_dir(env!("CARGO_MANIFEST_DIR")).arg("--list").output().expect("cargo runs");
+    let commands = String::from_utf8_lossy(&output.stdout);
+    let alias = commands.lines().find(|line| line.contains("bench-quick")).expect("cargo knows the alias");
+    let (for_cargo, for_benches) = alias.split_once(" -- ").expect("the alias has arguments for the benches");
+    assert!(for_cargo.contains("env.KV_BENCH_BRIEF="), "the alias does not ask for small data: {alias}");
+    for_benches.split_whitespace().map(str::to_owned).collect()
+}
+
+/// Every bench builds, runs as in `cargo bench-quick`, and reports throughput for its rows. Each
+/// row is measured with as few iterations as possible, because the figures do not matter here.
 #[test]
 fn heavy_every_bench_reports_throughput() {
     // Not where `cargo bench` keeps its results, which the next run is compared with.
     let results = tempfile::tempdir().expect("temporary directory");
+    let arguments = quick_bench_arguments();
     let mut running = Vec::new();
     for (bench, program) in benches() {
         let mut command = Command::new(program);
-        command.args(["--bench", "--quick", "--noplot", "--measurement-time", "0.001"]);
+        command.args(["--bench", "--measurement-time", "0.001"]).args(&arguments);
         command.current_dir(env!("CARGO_MANIFEST_DIR"));
         command.env("KV_BENCH_BRIEF", "1").env("CRITERION_HOME", results.path());
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -109,4 +120,8 @@ fn heavy_every_bench_reports_throughput() {
         assert!(output.status.success(), "{bench}: {text}\n{}", String::from_utf8_lossy(&output.stderr));
         assert!(text.contains("thrpt:"), "{bench} reports no throughput:\n{text}");
     }
+
+    let row = results.path().join("raft_core_of_3_in_memory_nothing_durable/commands_proposed_at_once/1");
+    assert!(row.join("quick/estimates.json").is_file(), "the report is not where the manual says");
+    assert!(!row.join("base").exists(), "a quick run has replaced the baseline of `cargo bench`");
 }
