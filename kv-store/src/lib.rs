@@ -7,12 +7,15 @@
 mod base;
 pub mod collections;
 #[doc(hidden)]
+pub mod defrag;
+#[doc(hidden)]
 pub mod description;
 mod keyspace;
 mod op;
 mod outcome;
 mod persist;
 mod storage;
+mod system;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 mod topics;
@@ -61,6 +64,8 @@ pub use keyspace::reservation::{Rates, Reservation, SCHEMA_PREFIX};
 pub use keyspace::results::Prepared;
 #[doc(hidden)]
 pub use op::apply::sequence::Parts;
+#[doc(hidden)]
+pub use op::builder::trial::Trial;
 #[doc(hidden)]
 pub use op::effects::{Effect, NewExpiry};
 #[doc(hidden)]

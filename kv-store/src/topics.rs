@@ -78,7 +78,7 @@ pub mod values {
         #[doc(hidden)]
         pub use crate::types::json::{
             Binary, BinaryRef, JsonChange, JsonOp, JsonPiece, ParseError, Path, PathRef, Printer, Step, Style, TooLong,
-            Writer,
+            Writer, are_equal,
         };
         pub use crate::types::json::{DEPTH_MAX, DOCUMENT_BYTES_MAX, JsonKind, JsonRef, NAME_BYTES_MAX, Number};
     }

@@ -1,12 +1,14 @@
 //! The handles of a JSON document, and of a part of one.
 
 use std::fmt;
+use std::ops::{Bound, RangeBounds};
 
 use bytes::Bytes;
 
-use super::{AsElement, Codec, Collection, ElementError, Planner, Reader, Runner, Step, StepError};
+use super::{AsElement, Check, Codec, Collection, ElementError, Planner, Reader, Runner, Step, StepError};
 use super::{any, is_done, kind};
 use crate::outcome::Outcome;
+use crate::types::json::condition::{Expected, PartCondition};
 use crate::types::json::{self, Binary, BinaryRef, JsonChange, JsonKind, JsonOp, JsonRef, Path};
 use crate::types::json::{DEPTH_MAX, NAME_BYTES_MAX};
 
@@ -48,9 +50,32 @@ pub type Document<S, T = Bytes> = Collection<S, T, kind::Document>;
 /// | [`Outcome::TooLarge`] | the document would exceed its [limit](crate::values::json::DOCUMENT_BYTES_MAX) |
 /// | [`ElementError`] | a text is not JSON, a name is too long, or values are nested too deeply |
 ///
-/// A transaction is undone if a step other than `remove` finds no key. If only the value is absent
-/// or of another type, the other steps can take effect: check the
-/// [result](crate::TransactionOutcome::result) of the step.
+/// Make a transaction on parts [strict](crate::Transaction::strict). Otherwise its other steps take
+/// effect even if a value is absent or of another type, and only the
+/// [result](crate::TransactionOutcome::result) of that step says so.
+///
+#[cfg_attr(feature = "durable", doc = "```")]
+#[cfg_attr(not(feature = "durable"), doc = "```ignore")]
+/// use kv_store::collections::Codec;
+/// use kv_store::{DurableOptions, DurableStore, Transaction};
+///
+/// # let dir = tempfile::tempdir()?;
+/// let (store, _) = DurableStore::open(dir.path(), DurableOptions::default())?;
+/// store.document("ada").set(r#"{"balance": 50}"#)?;
+/// store.document("bob").set("{}")?;
+/// let balance = |name| store.document(name).member("balance").with(Codec::<i64>::text());
+///
+/// let is_covered = balance("ada").if_in_range(30..)?;
+/// let debit = balance("ada").plan().increment(&-30)?;
+/// let credit = balance("bob").plan().increment(&30)?;
+/// let transfer = Transaction::new().strict().only_if(&is_covered).step(&debit).step(&credit);
+/// assert!(store.transact(&transfer).is_err(), "there is no balance to add to");
+///
+/// balance("bob").set(&0)?;
+/// assert!(store.transact(&transfer)?.is_done());
+/// assert!(!store.transact(&transfer)?.is_done(), "only 20 are left");
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 pub struct Part<S, T = Bytes> {
     /// Private, because its methods change the whole key.
     document: Document<S, T>,
@@ -251,6 +276,44 @@ impl<S: Reader, T: Send + 'static> Part<S, T> {
             let root = stored.map(JsonRef::of).transpose()?;
             Ok(read(root.and_then(|root| root.at(path.as_ref())), codec)?)
         })
+    }
+}
+
+/// Conditions for [`Transaction::only_if`](crate::Transaction::only_if). The transaction fails if
+/// the key is present and is no document.
+impl<S, T> Part<S, T> {
+    /// The condition that the value is present, even as `null`.
+    pub fn if_present(&self) -> Result<Check, StepError> {
+        self.check(Expected::Present)
+    }
+
+    /// The condition that the value or its whole document is absent.
+    pub fn if_absent(&self) -> Result<Check, StepError> {
+        self.check(Expected::Absent)
+    }
+
+    /// The condition that the value equals this one. The order of members does not matter, and 1
+    /// equals 1.0.
+    pub fn if_value(&self, value: &(impl AsElement<T> + ?Sized)) -> Result<Check, StepError> {
+        self.check(Expected::Value(self.encode(value)?))
+    }
+
+    /// The condition that the value is a number in this range.
+    pub fn if_in_range(&self, range: impl RangeBounds<T>) -> Result<Check, StepError>
+    where
+        T: AsElement<T>,
+    {
+        let number = |limit: &T| self.encode(limit)?.json().number().ok_or_else(|| invalid("a bound is not a number"));
+        let bound = |bound: Bound<&T>| match bound {
+            Bound::Included(limit) => number(limit).map(Bound::Included),
+            Bound::Excluded(limit) => number(limit).map(Bound::Excluded),
+            Bound::Unbounded => Ok(Bound::Unbounded),
+        };
+        self.check(Expected::Between(bound(range.start_bound())?, bound(range.end_bound())?))
+    }
+
+    fn check(&self, expected: Expected) -> Result<Check, StepError> {
+        Ok(Check::part(PartCondition { key: self.document.key.clone(), path: self.path.clone()?, expected }))
     }
 }
 

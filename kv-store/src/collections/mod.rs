@@ -33,7 +33,7 @@
 //! // Moves job 7 if it is still due.
 //! let is_due = due.if_score(&7, ..=2000.0)?;
 //! let (remove, push) = (due.plan().remove(&7)?, ready.plan().push_back(&7)?);
-//! let transaction = Transaction::new().only_if(&is_due).step(&remove).step(&push);
+//! let transaction = Transaction::new().strict().only_if(&is_due).step(&remove).step(&push);
 //! assert_eq!(store.transact(&transaction)?.result(1, &push)?, Some(1));
 //! assert!(!store.transact(&transaction)?.is_done());
 //! assert_eq!(ready.pop_front()?, Some(7));

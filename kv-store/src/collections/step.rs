@@ -17,6 +17,7 @@ use crate::op::Op;
 use crate::op::builder::{Transaction, TransactionOutcome};
 use crate::op::collection::CollectionOp;
 use crate::outcome::Outcome;
+use crate::types::json::condition::PartCondition;
 use crate::types::requirement::Requirement;
 
 /// Why a call of a handle failed. A store turns it into its own error.
@@ -43,7 +44,9 @@ impl Outcome {
             }
             Outcome::WrongType => "; the key holds a value of another type, or the part of its document does",
             Outcome::OutOfMemory => "; the store is at its memory limit: delete keys, or raise the limit",
-            Outcome::NoSource => "; a key or a part of a document is absent, or a requirement does not hold",
+            Outcome::NoSource => {
+                "; a key or a part of a document is absent, an element is missing, or a requirement does not hold"
+            }
             Outcome::Overflow => "; a number or an index is out of range",
             Outcome::NotANumber => "; a value is not a number, or the result would not be finite",
             Outcome::TooLarge => "; a value would be too large, or the op exceeds another limit",
@@ -76,12 +79,17 @@ enum Checked {
     KeyPresent(Bytes),
     /// An encoded [`Requirement`], and the only store in which it can hold.
     Element(Bytes, Option<StoreId>),
+    Part(Box<PartCondition>),
 }
 
 impl Check {
     /// Requires that a key is present.
     pub fn key_present(key: &[u8]) -> Check {
         Check(Checked::KeyPresent(Bytes::copy_from_slice(key)))
+    }
+
+    pub(super) fn part(condition: PartCondition) -> Check {
+        Check(Checked::Part(Box::new(condition)))
     }
 
     pub(super) fn element(key: &[u8], requirement: Requirement<'_>) -> Result<Check, StepError> {
@@ -192,6 +200,7 @@ impl<'a> Transaction<'a> {
     pub fn only_if(self, check: &'a Check) -> Self {
         match &check.0 {
             Checked::KeyPresent(key) => self.if_present(key),
+            Checked::Part(condition) => self.if_part(condition),
             Checked::Element(command, store) => {
                 let Op::Collection { key, op: CollectionOp::Require(requirement) } = decoded(command) else {
                     unreachable!("a check has a requirement")

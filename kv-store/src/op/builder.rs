@@ -4,6 +4,8 @@
 //! so that the outcome shows which condition did not hold. Conditions on elements are its first
 //! ops.
 
+pub(crate) mod trial;
+
 use std::time::Duration;
 
 use super::Op;
@@ -15,6 +17,7 @@ use crate::keyspace::store_id::StoreId;
 use crate::outcome::Outcome;
 use crate::storage::digest::RangeDigest;
 use crate::storage::value::StoredValue;
+use crate::types::json::condition::PartCondition;
 use crate::types::requirement::Requirement;
 use crate::types::string::put::Condition;
 
@@ -22,7 +25,8 @@ use crate::types::string::put::Condition;
 const TTL_MS_MAX: u64 = 1000 * 365 * 24 * 3600 * 1000;
 
 /// A transaction: if all conditions hold, its ops run in order, with no other op in between. If an
-/// op fails, none of them has changed anything. [`Op::Transaction`] can do more.
+/// op fails, none of them has changed anything. An op that finds nothing to change does not fail,
+/// unless the transaction is [strict](Transaction::strict). [`Op::Transaction`] can do more.
 ///
 /// ```
 /// use kv_store::{Index, Store, Transaction, TransactionOutcome, Version};
@@ -45,7 +49,10 @@ pub struct Transaction<'a> {
     requirements: Vec<(usize, Op<'a>)>,
     /// The conditions that hold in one store only, each with its position among all conditions.
     stores: Vec<(usize, StoreId)>,
+    /// The conditions on parts of documents, each with its position among all conditions.
+    parts: Vec<(usize, &'a PartCondition)>,
     ops: Vec<Op<'a>>,
+    is_strict: bool,
 }
 
 /// The outcome of a [`Transaction`].
@@ -73,10 +80,10 @@ pub enum TransactionOutcome {
     Refused {
         /// The position of a condition that did not hold, from 0, in the order in which they were
         /// added. Those on keys are checked first, then those on
-        /// [ranges](Transaction::if_unchanged), then those on elements.
+        /// [ranges](Transaction::if_unchanged), then those on elements, then those on documents.
         condition: usize,
-        /// The version of that condition's key; 0.0 if it was absent, and for a range or an
-        /// element.
+        /// The version of that condition's key; 0.0 if it was absent, and for a range, an
+        /// element or a part of a document.
         version: Version,
     },
 }
@@ -110,6 +117,29 @@ impl<'a> Transaction<'a> {
     /// A transaction without conditions and ops.
     pub fn new() -> Self {
         Transaction::default()
+    }
+
+    /// Makes every op of the transaction fail if it finds nothing, so that none takes effect. The
+    /// error has [`Outcome::Failed`], with the position of the op and [`Outcome::NoSource`]. For a
+    /// part of a document that has another type, it has [`Outcome::WrongType`].
+    ///
+    /// | op | fails without |
+    /// |---|---|
+    /// | `increment` and `push` of a [`Part`](crate::collections::Part) | its number or array |
+    /// | `set`, `set_new` and `merge` of a part | its parent |
+    /// | `remove`, every `pop`, `List::set`, `move_front_to` | the element |
+    /// | `delete`, `clear`, `expire_in` | the key |
+    ///
+    /// Other ops are unchanged: they may create their key or element, find it present, or trim an
+    /// empty range. So are ops in other [spaces](Op::InSpace), whose effects are not checked.
+    ///
+    /// The store first tries such a transaction on a copy of its state, which costs a read. It
+    /// begins again if a key that the result depends on is written meanwhile.
+    /// [`Part`](crate::collections::Part) has an example.
+    #[must_use]
+    pub fn strict(mut self) -> Self {
+        self.is_strict = true;
+        self
     }
 
     /// Requires that the key has this value.
@@ -148,14 +178,23 @@ impl<'a> Transaction<'a> {
     /// Requires that an element of the collection of `key` is as `requirement` says.
     #[must_use]
     pub fn if_element(mut self, key: &'a [u8], requirement: Requirement<'a>) -> Self {
-        self.requirements.push((self.conditions.len() + self.requirements.len(), requirement.on(key)));
+        self.requirements.push((self.conditions_count(), requirement.on(key)));
         self
     }
 
     /// Like [`Transaction::if_element`], for an element that was read from this store.
     pub(crate) fn if_element_in(mut self, store: StoreId, key: &'a [u8], requirement: Requirement<'a>) -> Self {
-        self.stores.push((self.conditions.len() + self.requirements.len(), store));
+        self.stores.push((self.conditions_count(), store));
         self.if_element(key, requirement)
+    }
+
+    pub(crate) fn if_part(mut self, condition: &'a PartCondition) -> Self {
+        self.parts.push((self.conditions_count(), condition));
+        self
+    }
+
+    fn conditions_count(&self) -> usize {
+        self.conditions.len() + self.requirements.len() + self.parts.len()
     }
 
     /// Whether it settles a [`Delivery`](crate::collections::Delivery), which only the store of
@@ -257,14 +296,24 @@ impl<'a> Transaction<'a> {
     }
 
     /// The op that executes this transaction. [`Transaction::outcome`] reads its outcome.
+    ///
+    /// # Panics
+    ///
+    /// If it has a condition on a part of a document, or is [strict](Transaction::strict) and has
+    /// an op that can find nothing. No op expresses these: pass it to `transact` of a store.
     pub fn to_op(&self) -> Op<'a> {
+        assert!(!self.needs_trial(), "only `transact` executes strict transactions and conditions on documents");
+        self.to_op_with(&self.ops)
+    }
+
+    fn to_op_with(&self, ops: &[Op<'a>]) -> Op<'a> {
         let read = |compare: &Compare<'a>| match compare.target {
             Target::Value(_) => Op::Get { key: compare.key },
             _ => without_value(compare.key),
         };
         Op::Transaction {
             conditions: self.conditions.clone(),
-            then: self.requirements.iter().map(|(_, op)| op).chain(&self.ops).cloned().collect(),
+            then: self.requirements.iter().map(|(_, op)| op).chain(ops).cloned().collect(),
             otherwise: self.conditions.iter().map(read).collect(),
             failure: Failure::Undo,
         }
@@ -303,8 +352,15 @@ impl<'a> Transaction<'a> {
         let range = || Some((self.conditions.iter().position(is_range)?, Version::default()));
         let refused = refused.or_else(range);
         let Some((condition, version)) = refused else { return Err(Outcome::Transaction { held, outcomes }) };
-        let among_all = |position, (before, _): &(usize, _)| position + usize::from(*before <= position);
-        Ok(TransactionOutcome::Refused { condition: self.requirements.iter().fold(condition, among_all), version })
+        Ok(TransactionOutcome::Refused { condition: self.position_among_all(condition), version })
+    }
+
+    /// The position among all conditions of the one that is at `position` among those on keys.
+    fn position_among_all(&self, position: usize) -> usize {
+        let mut others: Vec<usize> = self.requirements.iter().map(|(other, _)| *other).collect();
+        others.extend(self.parts.iter().map(|(other, _)| other));
+        others.sort_unstable();
+        others.into_iter().fold(position, |position, other| position + usize::from(other <= position))
     }
 }
 

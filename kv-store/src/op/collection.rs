@@ -15,6 +15,7 @@ use super::Op;
 use super::effects::{Effect, NewExpiry};
 use crate::base::expiry::Expiry;
 use crate::base::fields::{Fields, Source};
+use crate::base::kind::Kind;
 use crate::base::limits::OpError;
 use crate::base::space::Space;
 use crate::base::wire::{Counter, Sink};
@@ -22,7 +23,7 @@ use crate::keyspace::applying::Applying;
 use crate::outcome::Outcome;
 use crate::types::hash::op::HashOp;
 use crate::types::hyperloglog::op::HyperLogLogOp;
-use crate::types::json::JsonOp;
+use crate::types::json::{JsonChange, JsonOp};
 use crate::types::list::op::ListOp;
 use crate::types::parking::ParkOp;
 use crate::types::requirement::Requirement;
@@ -169,6 +170,39 @@ impl<'a> CollectionOp<'a> {
         if let CollectionOp::Park(ParkOp::Pop { name, .. } | ParkOp::Return { name }) = self {
             visit(Effect::Key(Space::SYSTEM, name, NewExpiry::None));
         }
+    }
+
+    /// Whether it is in the table of [`Transaction::strict`](crate::Transaction::strict).
+    pub(super) fn can_find_nothing(&self) -> bool {
+        match self {
+            CollectionOp::Hash(op) => matches!(op, HashOp::Remove { .. }),
+            CollectionOp::List(op) => {
+                matches!(op, ListOp::Pop { .. } | ListOp::Move { .. } | ListOp::Replace { .. } | ListOp::Remove { .. })
+            }
+            CollectionOp::Set(op) => matches!(op, SetOp::Remove { .. } | SetOp::Pop { .. } | SetOp::Move { .. }),
+            CollectionOp::SortedSet(op) => matches!(op, SortedSetOp::Remove { .. } | SortedSetOp::Pop { .. }),
+            CollectionOp::Stream { op, .. } => matches!(op, StreamOp::Remove { .. }),
+            CollectionOp::Json(JsonOp::At { path, change: JsonChange::Set { .. } | JsonChange::Merge(_) }) => {
+                !path.is_root()
+            }
+            CollectionOp::Json(op) => matches!(op, JsonOp::At { .. }),
+            CollectionOp::Park(_)
+            | CollectionOp::HyperLogLog(_)
+            | CollectionOp::Require(_)
+            | CollectionOp::Conditional(_) => false,
+        }
+    }
+
+    /// The requirement that holds exactly if this op finds its element, if there is one.
+    pub(super) fn requirement(&self) -> Option<Requirement<'a>> {
+        let (kind, names) = match self {
+            CollectionOp::Hash(HashOp::Remove { fields }) => (Kind::Hash, fields),
+            CollectionOp::Set(SetOp::Remove { members }) => (Kind::Set, members),
+            CollectionOp::SortedSet(SortedSetOp::Remove { members }) => (Kind::SortedSet, members),
+            _ => return None,
+        };
+        let [name] = names[..] else { return None };
+        Some(Requirement::Member { kind, name, is_present: true })
     }
 
     /// The expiry time that it gives, if it has one.

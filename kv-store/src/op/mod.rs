@@ -11,6 +11,7 @@ pub(crate) mod collection;
 pub(crate) mod condition;
 pub(crate) mod decode;
 pub(crate) mod effects;
+mod fast_hash;
 pub(crate) mod format;
 pub(crate) mod level;
 pub(crate) mod limits;

@@ -7,15 +7,15 @@ use kv_store::collections::Codec;
 use kv_store::values::json::{DEPTH_MAX, NAME_BYTES_MAX};
 use kv_store::{DurableError, DurableOptions, DurableStore, Outcome, Transaction, VALUE_BYTES_MAX};
 
-type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
+pub(crate) type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-fn open(dir: &Path) -> Result<DurableStore> {
+pub(crate) fn open(dir: &Path) -> Result<DurableStore> {
     let mut options = DurableOptions::default();
     options.segment_bytes = 1 << 20;
     Ok(DurableStore::open(dir, options)?.0)
 }
 
-fn numbers() -> Codec<Vec<u64>> {
+pub(crate) fn numbers() -> Codec<Vec<u64>> {
     Codec::new(|all| Ok(serde_json::to_vec(all)?), |text| Ok(serde_json::from_slice(text)?))
 }
 

@@ -12,7 +12,11 @@ pub mod random;
 mod releases;
 mod restored;
 mod spaces;
+#[cfg(feature = "durable")]
+mod strict;
 mod twin;
+#[cfg(feature = "durable")]
+mod upkeep;
 
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()

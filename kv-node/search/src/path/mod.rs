@@ -22,8 +22,9 @@ use bytes::Bytes;
 use kv_store::values::json::{Binary, Path, PathRef, Step};
 use regex::bytes::{Regex, RegexBuilder};
 
-pub use self::select::{Budget, Match, TooMuchWork, are_equal, position};
+pub use self::select::{Budget, Match, TooMuchWork, position};
 use crate::error::{SearchError, shown};
+pub use kv_store::values::json::are_equal;
 
 /// The error for a member's name that is too long, in a path or in a value.
 pub const NAME_TOO_LONG: &str = "ERR the name of a JSON member exceeds the limit of 64 KiB";

@@ -5,7 +5,7 @@
 
 use std::cmp::Ordering;
 
-use kv_store::values::json::{JsonKind, JsonRef, Number, Path, Step};
+use kv_store::values::json::{JsonKind, JsonRef, Path, Step, are_equal};
 use regex::bytes::Regex;
 
 use super::{Form, Operand, Query, Relation, Segment, Selector, Test, compile};
@@ -301,27 +301,4 @@ fn any<T>(all: impl IntoIterator<Item = T>, mut holds: impl FnMut(T) -> Selected
 /// An index of an array as one that counts from its beginning.
 pub fn position(index: i64, array: JsonRef<'_>) -> i64 {
     if index < 0 { index.saturating_add_unsigned(array.len()).max(0) } else { index }
-}
-
-/// Whether two values are equal, whatever the order of their members. It takes at most as long as
-/// reading `stored`, which must be part of a document.
-pub fn are_equal(stored: JsonRef<'_>, other: JsonRef<'_>, numbers: fn(Number, Number) -> bool) -> bool {
-    if stored.kind() != other.kind() {
-        return false;
-    }
-    match stored.kind() {
-        JsonKind::Null => true,
-        JsonKind::Boolean => stored.boolean() == other.boolean(),
-        JsonKind::Number => stored.number().zip(other.number()).is_some_and(|(a, b)| numbers(a, b)),
-        JsonKind::String => stored.len() == other.len() && stored.string() == other.string(),
-        JsonKind::Array => {
-            let mut others = other.items_from(0);
-            let is_next = |item| others.next().is_some_and(|other| are_equal(item, other, numbers));
-            stored.items_from(0).all(is_next) && others.next().is_none()
-        }
-        JsonKind::Object => {
-            let has = |(name, other)| stored.member(name).is_some_and(|member| are_equal(member, other, numbers));
-            other.children().all(has) && stored.len() == other.len()
-        }
-    }
 }

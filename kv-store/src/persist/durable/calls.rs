@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::shared::read;
+use super::shared::{read, write};
 use super::{DurableError, DurableStore};
 use crate::base::expiry::Expiry;
 use crate::base::kind::Kind;
@@ -13,6 +13,7 @@ use crate::keyspace::page::Page;
 use crate::keyspace::read_view::end_of_prefix;
 use crate::keyspace::store_id::StoreId;
 use crate::op::Op;
+use crate::op::builder::trial::Trial;
 use crate::op::builder::{Transaction, TransactionOutcome};
 use crate::outcome::Outcome;
 use crate::storage::value::StoredValue;
@@ -171,7 +172,39 @@ impl DurableStore {
         {
             return Ok(refusal);
         }
-        Ok(transaction.outcome(self.apply(&transaction.to_op())?)?)
+        if !transaction.needs_trial() {
+            return Ok(transaction.outcome(self.apply(&transaction.to_op())?)?);
+        }
+
+        let beside_others = read(&self.inner.writers);
+        if let Some(outcome) = self.attempt(transaction)? {
+            return Ok(outcome);
+        }
+        drop(beside_others);
+
+        // A busy writer could win every race. Without writers, only an expiry is a conflict.
+        let _alone = write(&self.inner.writers);
+        loop {
+            if let Some(outcome) = self.attempt(transaction)? {
+                return Ok(outcome);
+            }
+        }
+    }
+
+    /// Tries a transaction, and then executes it. `None` if its keys have changed in between.
+    fn attempt(&self, transaction: &Transaction<'_>) -> Result<Option<TransactionOutcome>, DurableError> {
+        let shared = &self.inner.shared;
+        shared.commit.state().check()?;
+        let applied = read(&shared.applied);
+        let mut fork = applied.store.fork();
+        let index = applied.last.next();
+        drop(applied);
+        fork.advance_clock((shared.clock)());
+
+        match transaction.try_on(fork, index)? {
+            Trial::Ended(result) => Ok(Some(result?)),
+            Trial::Passed(op) => Ok(transaction.outcome_after_trial(self.submit_op(&op)?).transpose()?),
+        }
     }
 
     pub(super) fn store_id(&self) -> StoreId {

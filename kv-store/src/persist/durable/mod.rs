@@ -24,13 +24,14 @@ mod shared;
 
 use std::fmt;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, RwLock};
 use std::thread::JoinHandle;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use kv_wal::Index;
 use kv_wal::fs::{Fs, RealFs};
 
+use crate::defrag;
 use crate::keyspace::eviction::BUDGET_SINCE;
 use crate::keyspace::leases::{PINNED_SINCE, RESERVED_PREFIX};
 use crate::keyspace::read_view::ReadView;
@@ -55,6 +56,8 @@ const _: () = assert!(crate::base::limits::OP_BYTES_MAX + kv_wal::record::HEADER
 ///
 /// let mut options = DurableOptions::default();
 /// options.checkpoint_log_bytes = 256 << 20; // fewer checkpoints, longer openings
+/// options.uses_fast_hash = true;
+/// options.defragments = true;
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -75,6 +78,15 @@ pub struct DurableOptions {
     /// that came after them. If `false`, opening such a store fails with an error that names the
     /// lost entries.
     pub give_up_lost: bool,
+    /// Switch to the [faster state hash](crate::integrity::HashFunction::Highway), which makes
+    /// writes cheaper, unless a function has been chosen. The opening that switches reads all data
+    /// once more. The store keeps the function, and releases before 0.1.4 cannot open it. Off by
+    /// default.
+    pub uses_fast_hash: bool,
+    /// Move the data to new allocations while the process has much more memory than its stores
+    /// need, so that the allocator can return pages to the system. This takes at most a tenth of a
+    /// core, and has no effect without `in_background`. Off by default.
+    pub defragments: bool,
 }
 
 impl Default for DurableOptions {
@@ -84,6 +96,8 @@ impl Default for DurableOptions {
             segment_bytes: 16 << 20,
             in_background: true,
             give_up_lost: false,
+            uses_fast_hash: false,
+            defragments: false,
         }
     }
 }
@@ -147,6 +161,8 @@ pub struct DurableStore {
 struct Inner {
     shared: Arc<Shared>,
     background: Mutex<Option<JoinHandle<()>>>,
+    /// Writes share this lock, and take it first. After a conflict, a transaction holds it alone.
+    writers: RwLock<()>,
 }
 
 impl DurableStore {
@@ -185,7 +201,26 @@ impl DurableStore {
         let recovered = opened.recovered.clone();
         let shared = Shared::new(opened, options.checkpoint_log_bytes, options.in_background, clock);
         let background = if options.in_background { Some(background::start(&shared)?) } else { None };
-        Ok((DurableStore { inner: Arc::new(Inner { shared, background: Mutex::new(background) }) }, recovered))
+        let inner = Inner { shared, background: Mutex::new(background), writers: RwLock::new(()) };
+        let store = DurableStore { inner: Arc::new(inner) };
+
+        if options.uses_fast_hash {
+            store.switch_to_fast_hash()?;
+        }
+        if options.defragments && options.in_background {
+            let shared = Arc::downgrade(&store.inner.shared);
+            defrag::register(shared).map_err(|error| DurableError::Thread(Arc::new(error)))?;
+        }
+        Ok((store, recovered))
+    }
+
+    fn switch_to_fast_hash(&self) -> Result<(), DurableError> {
+        let Some(op) = self.view().fast_hash_op() else { return Ok(()) };
+        match self.apply(&op) {
+            // A store on a full disk can still be read. The next opening tries again.
+            Ok(_) | Err(DurableError::DiskFull { .. }) => Ok(()),
+            Err(error) => Err(error),
+        }
     }
 
     /// Applies an op, and returns when it is durable and visible to reads. Concurrent calls share
@@ -195,6 +230,11 @@ impl DurableStore {
     ///
     /// See the variants of [`DurableError`].
     pub fn apply(&self, op: &Op<'_>) -> Result<Outcome, DurableError> {
+        let _beside_others = read(&self.inner.writers);
+        self.submit_op(op)
+    }
+
+    fn submit_op(&self, op: &Op<'_>) -> Result<Outcome, DurableError> {
         let mut outcomes = self.submit_ops(vec![op.encode()?], self.level_for(std::slice::from_ref(op)))?;
         Ok(outcomes.pop().expect("an outcome for each op"))
     }
@@ -212,6 +252,7 @@ impl DurableStore {
         if ops.is_empty() {
             return Ok(Vec::new());
         }
+        let _beside_others = read(&self.inner.writers);
         self.submit_ops(ops.iter().map(Op::encode).collect::<Result<_, _>>()?, self.level_for(ops))
     }
 

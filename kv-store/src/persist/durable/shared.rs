@@ -14,6 +14,8 @@ use super::collections::Writes;
 use super::commit::{Commit, CommitState};
 use super::journal::{AppliedState, Journal, WriteRequest};
 use super::recovery::Opened;
+use crate::defrag::Compactable;
+use crate::keyspace::formula::MemoryFormula;
 
 /// Returns the time in milliseconds since the Unix epoch.
 pub(super) type Clock = Box<dyn Fn() -> u64 + Send + Sync>;
@@ -249,5 +251,15 @@ impl Shared {
             // Another clone has closed the store.
             (_, None) => Ok(()),
         }
+    }
+}
+
+impl Compactable for Shared {
+    fn data_bytes(&self) -> u64 {
+        read(&self.applied).store.memory_bytes_by(MemoryFormula::V2)
+    }
+
+    fn compact(&self, position: u64, bytes: u32) -> Option<u64> {
+        self.applied.write().ok()?.store.compact(position, bytes)
     }
 }

@@ -19,6 +19,7 @@
 
 mod apply;
 mod binary;
+pub(crate) mod condition;
 mod description;
 mod draft;
 mod node;
@@ -33,6 +34,7 @@ mod store;
 mod tests;
 
 pub use self::binary::{Binary, BinaryRef, JsonKind, Number, Writer};
+pub use self::condition::are_equal;
 pub use self::description::JsonPiece;
 pub use self::op::{JsonChange, JsonOp};
 pub use self::parse::ParseError;

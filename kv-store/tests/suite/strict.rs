@@ -1,0 +1,167 @@
+//! Strict transactions and conditions on parts of documents, on a durable store.
+
+use std::ops::Bound;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use kv_store::collections::Codec;
+use kv_store::values::stream::StreamId;
+use kv_store::{DurableError, Op, Outcome, Transaction, TransactionOutcome};
+
+use crate::documents::{Result, numbers, open};
+
+#[track_caller]
+fn failure(result: std::result::Result<TransactionOutcome, DurableError>) -> (u32, Outcome) {
+    match result {
+        Err(DurableError::Refused(Outcome::Failed { op, outcome })) => (op, *outcome),
+        other => panic!("no op has failed: {other:?}"),
+    }
+}
+
+#[test]
+fn a_step_that_finds_nothing_undoes_all() -> Result {
+    let dir = tempfile::tempdir()?;
+    let store = open(dir.path())?;
+    store.document("d").set(r#"{"balance": 50, "empty": [], "word": "x"}"#)?;
+    store.list("list").push_back("a")?;
+    let document = store.document("d").plan();
+    let absent = document.member("absent");
+    let debit = document.member("balance").increment("-30")?;
+
+    let misses = [
+        absent.increment("30")?.untyped(),
+        absent.remove()?.untyped(),
+        absent.member("below").set("1")?.untyped(),
+        absent.member("below").set_new("1")?.untyped(),
+        absent.member("below").merge("{}")?.untyped(),
+        absent.with(numbers()).push(1)?.untyped(),
+        document.member("empty").with(numbers()).pop()?.untyped(),
+        store.hash("none").plan().remove("a")?.untyped(),
+        store.set("none").plan().remove("a")?.untyped(),
+        store.set("none").plan().pop()?.untyped(),
+        store.sorted_set("none").plan().remove("a")?.untyped(),
+        store.sorted_set("none").plan().pop_first()?.untyped(),
+        store.stream("none").plan().remove(StreamId::MAX)?.untyped(),
+        store.list("list").plan().set(5, "b")?.untyped(),
+        store.list("list").plan().remove("b")?.untyped(),
+        store.list("none").plan().pop_front()?.untyped(),
+        store.list("none").plan().move_front_to(&store.list("list"))?.untyped(),
+        store.list("none").plan().clear()?.untyped(),
+        store.list("none").plan().expire_in(Duration::from_secs(9))?.untyped(),
+    ];
+    for miss in &misses {
+        let result = store.transact(&Transaction::new().strict().step(&debit).step(miss));
+        assert_eq!(failure(result), (1, Outcome::NoSource), "{miss:?}");
+        assert!(store.transact(&Transaction::new().step(miss))?.is_done(), "{miss:?}");
+    }
+
+    let mistyped = document.member("word").increment("30")?;
+    let result = store.transact(&Transaction::new().step(&debit).step(&mistyped).strict());
+    assert_eq!(failure(result), (1, Outcome::WrongType));
+    assert_eq!(store.document("d").member("balance").get()?.expect("present"), "50");
+    Ok(())
+}
+
+#[test]
+fn a_step_finds_what_the_earlier_ones_have_left() -> Result {
+    let dir = tempfile::tempdir()?;
+    let store = open(dir.path())?;
+    store.document("template").set(r#"{"n": 1}"#)?;
+    let set = store.set("set").plan();
+    let is_new = set.if_absent("a")?;
+    let insert = set.insert("a")?;
+    let remove = set.remove("a")?;
+    let number = store.document("d").plan().member("n").with(Codec::<u64>::text());
+    let keep = number.set_new(&7)?;
+    let add = number.increment(&1)?;
+
+    let copy = Op::Copy { from: b"template", to: b"d", if_absent: false, remove_source: false };
+    let all = Transaction::new().strict().only_if(&is_new).step(&insert).step(&remove).op(copy).step(&keep).step(&add);
+    assert_eq!(failure(store.transact(&all.clone().step(&remove))), (5, Outcome::NoSource));
+    assert_eq!(failure(store.transact(&all.clone().increment(b"d", 1))), (5, Outcome::WrongType));
+    assert_eq!(store.document("d").get()?, None);
+
+    let done = store.transact(&all)?;
+    assert_eq!(
+        (done.result(1, &remove)?, done.result(3, &keep)?, done.result(4, &add)?),
+        (Some(true), Some(false), Some(2))
+    );
+
+    store.apply(&Op::SetMemoryLimit { bytes: Some(1) })?;
+    assert!(matches!(store.transact(&all), Err(DurableError::OutOfMemory)));
+    Ok(())
+}
+
+#[test]
+fn conditions_on_parts_hold_or_are_named() -> Result {
+    let dir = tempfile::tempdir()?;
+    let store = open(dir.path())?;
+    let document = store.document("d");
+    document.set(r#"{"n": 30, "big": 9007199254740993, "nil": null, "o": {"a": 1, "b": [2]}}"#)?;
+    let number = |name| document.member(name).with(Codec::<i64>::text());
+    let has_no_member = store.set("none").if_absent("a")?;
+
+    for (check, holds) in [
+        (number("nil").if_present()?, true),
+        (number("nil").if_absent()?, false),
+        (number("other").if_present()?, false),
+        (store.document("none").member("n").if_absent()?, true),
+        (document.member("other").if_value("null")?, false),
+        (document.member("o").if_value(r#"{"b": [2.0], "a": 1}"#)?, true),
+        (document.member("o").if_value(r#"{"a": 1}"#)?, false),
+        (document.member("o").member("b").item(-1).if_value("2")?, true),
+        (number("n").if_in_range(30..=30)?, true),
+        (number("n").if_in_range(29..31)?, true),
+        (number("n").if_in_range(..30)?, false),
+        (number("n").if_in_range((Bound::Excluded(30), Bound::Unbounded))?, false),
+        (number("big").if_in_range(..=1 << 53)?, false),
+        (number("nil").if_in_range(..)?, false),
+    ] {
+        let transaction = Transaction::new().if_present(b"d").only_if(&check).only_if(&has_no_member).put(b"ran", b"");
+        let outcome = store.transact(&transaction)?;
+        assert_eq!(matches!(outcome, TransactionOutcome::Refused { condition: 1, .. }), !holds, "{check:?}");
+        assert_eq!(store.delete(b"ran")?, holds, "{check:?}");
+
+        let outcome = store.transact(&transaction.if_present(b"none"))?;
+        assert!(matches!(outcome, TransactionOutcome::Refused { condition: 3, .. }), "{outcome:?}");
+    }
+
+    store.put(b"string", b"{}")?;
+    let result = store.transact(&Transaction::new().only_if(&store.document("string").member("n").if_absent()?));
+    assert!(matches!(result, Err(DurableError::Refused(Outcome::WrongType))), "{result:?}");
+    Ok(())
+}
+
+/// A member comes and goes. Each transaction that is done must have found it.
+#[test]
+fn a_concurrent_write_cannot_make_a_step_miss() -> Result {
+    let dir = tempfile::tempdir()?;
+    let store = open(dir.path())?;
+    store.document("d").set(r#"{"other": 0}"#)?;
+    let number = store.document("d").member("n");
+    let add = number.plan().increment("1")?;
+    let has_ended = AtomicBool::new(false);
+
+    let outcomes: Vec<_> = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while !has_ended.load(Ordering::Relaxed) {
+                number.remove().expect("durable");
+                number.set("0").and_then(|()| number.set("1")).expect("durable");
+            }
+        });
+        let results = std::iter::repeat_with(|| store.transact(&Transaction::new().strict().step(&add)));
+        let outcomes = results.filter_map(std::result::Result::ok).take(40).collect();
+        has_ended.store(true, Ordering::Relaxed);
+        outcomes
+    });
+    for outcome in outcomes {
+        assert!(outcome.result(0, &add)?.is_some());
+    }
+    Ok(())
+}
+
+#[test]
+#[should_panic(expected = "only `transact` executes")]
+fn a_strict_transaction_does_not_become_a_lenient_op() {
+    Transaction::new().strict().delete(b"k").to_op();
+}

@@ -1,0 +1,61 @@
+//! The faster hash and defragmentation as options of a durable store.
+
+use std::time::{Duration, Instant};
+
+use kv_store::integrity::{HASH_FUNCTION_SETTING, HashFunction};
+use kv_store::{DurableOptions, DurableStore, Op};
+
+use crate::documents::{Result, open};
+
+fn options() -> DurableOptions {
+    let mut options = DurableOptions::default();
+    options.segment_bytes = 1 << 20;
+    options.uses_fast_hash = true;
+    options.defragments = true;
+    options
+}
+
+#[test]
+fn the_option_switches_the_hash_unless_one_was_chosen() -> Result {
+    let dir = tempfile::tempdir()?;
+    open(dir.path())?.put(b"k", b"v")?;
+    assert_eq!(open(dir.path())?.view().hash_function(), HashFunction::Sha256);
+
+    let digest = DurableStore::open(dir.path(), options())?.0.view().digest();
+    for source in ["log", "checkpoint"] {
+        let store = open(dir.path())?;
+        assert_eq!((store.view().hash_function(), store.view().digest()), (HashFunction::Highway, digest), "{source}");
+        store.checkpoint()?;
+    }
+
+    open(dir.path())?.apply(&Op::SetSetting { name: HASH_FUNCTION_SETTING, value: Some(b"sha256"), is_rule: false })?;
+    assert_eq!(DurableStore::open(dir.path(), options())?.0.view().hash_function(), HashFunction::Sha256);
+    Ok(())
+}
+
+#[test]
+fn data_is_moved_when_memory_is_wasted() -> Result {
+    let dir = tempfile::tempdir()?;
+    let (store, _) = DurableStore::open(dir.path(), options())?;
+    store.put(b"k", b"v")?;
+    let address = || store.view().get(b"k").expect("present").value.as_ptr();
+
+    // Linux reports the ballast. On other systems, only data that has shrunk counts as waste.
+    let _ballast = std::hint::black_box(vec![1_u8; 32 << 20]);
+    let first = address();
+    let in_other_space = |op: Op<'_>| store.apply(&op.in_space(kv_store::Space::new(1)));
+    let started = Instant::now();
+    while address() == first {
+        assert!(started.elapsed() < Duration::from_secs(60), "nothing was moved");
+        if store.view().data_bytes() > 1 << 20 {
+            in_other_space(Op::Clear)?;
+        } else {
+            for key in [b"a", b"b", b"c"] {
+                in_other_space(Op::SetRange { key, offset: 7 << 20, value: b"v" })?;
+            }
+        }
+        std::thread::sleep(Duration::from_millis(1200));
+    }
+    assert_eq!(store.get(b"k").expect("present"), "v");
+    Ok(())
+}
