@@ -74,7 +74,7 @@ impl App {
                 // deposed.
                 let is_due = self.scheduled.if_score(&job, ..=now)?;
                 let (remove, push) = (self.scheduled.plan().remove(&job)?, self.ready.plan().push(&job)?);
-                let transaction = leadership.transaction().only_if(&is_due).step(&remove).step(&push);
+                let transaction = leadership.transaction().strict().only_if(&is_due).step(&remove).step(&push);
                 if let TransactionOutcome::Refused { condition: 0, .. } = self.store.transact(&transaction).await? {
                     return Err("the scheduler's write was fenced off".into());
                 }
@@ -96,7 +96,7 @@ impl App {
     async fn complete(&self, delivery: &Delivery<Job>) -> Result<bool> {
         let name = delivery.value()?.name;
         let (ack, count) = (self.ready.plan().ack(delivery)?, self.store.hash("runs").plan().increment(&name, 1)?);
-        let is_done = self.store.transact(&Transaction::new().step(&ack).step(&count)).await?.is_done();
+        let is_done = self.store.transact(&Transaction::new().strict().step(&ack).step(&count)).await?.is_done();
         if is_done {
             println!("node {} has completed {name:?}, in delivery {}", self.node, delivery.deliveries_count());
         }

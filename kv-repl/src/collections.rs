@@ -23,7 +23,7 @@
 //! while let Some(job) = orders.take(Duration::from_millis(10)).await? {
 //!     // `plan` makes writes into steps. The transaction is refused if the job was delivered again.
 //!     let (ack, ship) = (orders.plan().ack(&job)?, shipped.plan().insert(&job.value()?)?);
-//!     if !store.transact(&Transaction::new().step(&ack).step(&ship)).await?.is_done() {
+//!     if !store.transact(&Transaction::new().strict().step(&ack).step(&ship)).await?.is_done() {
 //!         println!("another worker has taken over job {:?}", job.id());
 //!     }
 //! }
@@ -35,8 +35,10 @@
 //! |---|---|
 //! | wait for an element | `List::wait_pop_front`, `SortedSet::wait_pop_first`, `Stream::wait_after`, `Queue::take` |
 //! | write if a field or member is as expected | [`Transaction::only_if`](crate::Transaction::only_if), with `Hash::if_value`, `Set::if_absent`, `SortedSet::if_score` and their like |
+//! | write if a part of a document is as expected | the same, with `Part::if_value`, `if_in_range`, `if_present` and `if_absent` |
 //! | write only while holding a lock | the same, with [`MutexGuard::fence`](crate::concurrency::MutexGuard::fence) |
 //! | read the cluster's time, for a score that says when a job is due | [`clock_ms`](crate::Replica::clock_ms) |
+//! | undo all steps if one finds nothing | [`Transaction::strict`](crate::Transaction::strict) |
 //! | get the result of a step | [`TransactionOutcome::result`](crate::TransactionOutcome::result) |
 //! | read or change one value in a JSON document | [`Document`], whose `member` returns a [`Part`] |
 //! | learn which elements have changed | [`watch_elements`](crate::ReplicatedStore::watch_elements) |

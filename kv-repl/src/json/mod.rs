@@ -135,7 +135,7 @@ impl<T: Serialize> From<Json<T>> for Bytes {
 /// let steps = run.member("steps").with(json::codec::<Vec<String>>());
 /// let pay = cost.plan().increment(&0.25)?;
 /// let record = steps.plan().push("fetch".into())?;
-/// assert!(store.transact(&Transaction::new().step(&pay).step(&record)).await?.is_done());
+/// assert!(store.transact(&Transaction::new().strict().step(&pay).step(&record)).await?.is_done());
 /// assert_eq!(run.get().await?, Some(Run { cost: 0.25, steps: vec!["fetch".into()] }));
 #[doc = include_str!("../doc/store_end.md")]
 /// ```

@@ -39,6 +39,7 @@ pub struct TypedTransaction {
     /// The store of the collections.
     store: Option<ReplicatedStore>,
     steps: Vec<Part>,
+    is_strict: bool,
     /// The first step that could not be added.
     error: Option<TypedError>,
 }
@@ -72,6 +73,12 @@ impl TypedTransaction {
     /// A transaction without conditions and writes.
     pub fn new() -> Self {
         TypedTransaction::default()
+    }
+
+    /// Makes the whole transaction fail if a write finds nothing: see [`Transaction::strict`].
+    pub fn strict(mut self) -> Self {
+        self.is_strict = true;
+        self
     }
 
     /// Requires that the key has this [version](TypedStore::get_versioned). An absent key has
@@ -152,7 +159,8 @@ impl TypedTransaction {
     }
 
     fn untyped(&self) -> Transaction<'_> {
-        self.steps.iter().fold(Transaction::new(), |transaction, part| match part {
+        let empty = if self.is_strict { Transaction::new().strict() } else { Transaction::new() };
+        self.steps.iter().fold(empty, |transaction, part| match part {
             Part::Check(check) => transaction.only_if(check),
             Part::Step(step) => transaction.step(step),
             Part::Key(key, action) => match action {

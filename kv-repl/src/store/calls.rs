@@ -31,13 +31,19 @@ impl ReplicatedStore {
     }
 
     pub(super) async fn apply_encoded(&self, command: Bytes, level: u16) -> Result<Outcome, StoreError> {
+        self.require_level(level).await?;
+        Ok(self.replica.write(command).await?)
+    }
+
+    /// Waits for a level that a new cluster is about to raise.
+    pub(super) async fn require_level(&self, level: u16) -> Result<(), StoreError> {
         if self.is_below(level) {
             Box::pin(self.replica.wait_ready(self.replica.inner.write_timeout)).await.map_err(unsent)?;
             if self.is_below(level) {
                 return Err(StoreError::Refused(Outcome::Invalid));
             }
         }
-        Ok(self.replica.write(command).await?)
+        Ok(())
     }
 
     /// The id of this store. A node that has not joined its cluster yet may have another one, so an
@@ -227,7 +233,7 @@ impl ReplicatedStore {
     /// # Errors
     ///
     /// As for [`ReplicatedStore::put`]. Also if an op failed, or if the transaction exceeds a
-    /// limit; nothing has changed then.
+    /// limit, or is [contended](StoreError::Contended); nothing has changed then.
     pub async fn transact(&self, transaction: &Transaction<'_>) -> Result<TransactionOutcome, StoreError> {
         let is_refused = |store| transaction.refusal_by(store).is_some();
         if transaction.is_bound_to_store()
@@ -235,6 +241,10 @@ impl ReplicatedStore {
         {
             return Ok(refusal);
         }
+        if transaction.needs_trial() {
+            return Box::pin(self.transact_with_trials(transaction)).await;
+        }
+
         let mut op = transaction.to_op();
         if self.is_below(op.level()) {
             // A node that has just started knows neither the level nor the time.

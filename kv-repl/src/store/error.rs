@@ -44,6 +44,11 @@ pub enum StoreError {
     /// An element does not fit the codec of its collection.
     #[error(transparent)]
     Element(#[from] ElementError),
+    /// A [strict](crate::Transaction::strict) transaction, or one with a condition on a document,
+    /// found its keys changed by other writes at every attempt within the write timeout. Nothing
+    /// has changed. On the leader this is unlikely, because it holds the other writes back.
+    #[error("other writes kept changing the keys of the transaction; nothing was written: retry, or use the leader")]
+    Contended,
 }
 
 impl From<StepError> for StoreError {

@@ -12,6 +12,7 @@ mod recent;
 mod subscribers;
 mod tail;
 mod tracker;
+mod trials;
 mod watch;
 
 use std::fmt;

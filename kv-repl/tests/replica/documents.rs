@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Cluster, PATIENCE};
 
-type Result = std::result::Result<(), Box<dyn std::error::Error + Send + Sync>>;
+pub(crate) type Result = std::result::Result<(), Box<dyn std::error::Error + Send + Sync>>;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Run {
@@ -15,7 +15,7 @@ struct Run {
     weights: Vec<(f64, f32)>,
 }
 
-fn config(dir: &std::path::Path) -> ReplicaConfig {
+pub(crate) fn config(dir: &std::path::Path) -> ReplicaConfig {
     let mut config = ReplicaConfig::new(1, dir, [(1, "here")]);
     config.log_segment_bytes = 1 << 20;
     config.write_timeout = PATIENCE;
@@ -50,6 +50,34 @@ async fn a_document_is_changed_through_a_follower_and_outlives_the_leader() -> R
     cluster.stop(leader).await;
     let expected = Run { cost: 0.1 + 0.2, steps: vec![Some("fetch".into())], ..first };
     assert_eq!(other.document("run").with(json::codec()).get().await?, Some(expected));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn strict_transfers_through_all_nodes_neither_lose_nor_overdraw() -> Result {
+    let cluster = Cluster::start(64 << 20).await;
+    let stores = [0, 1, 2].map(|node| ReplicatedStore::from(cluster.node(node).clone()));
+    stores[0].document("from").set(r#"{"balance": 320}"#).await?;
+    stores[0].document("to").set("{}").await?;
+    let [from, to] = ["from", "to"].map(|key| stores[0].document(key).member("balance").with(json::codec::<i64>()));
+    let is_covered = from.if_in_range(30..)?;
+    let debit = from.plan().increment(&-30)?;
+    let credit = to.plan().increment(&30)?;
+    let transfer = Transaction::new().strict().only_if(&is_covered).step(&debit).step(&credit);
+
+    let missed = StoreError::Refused(Outcome::Failed { op: 1, outcome: Box::new(Outcome::NoSource) });
+    for store in &stores {
+        assert_eq!(store.transact(&transfer).await, Err(missed.clone()));
+    }
+    let typed = json::TypedTransaction::new().strict().step(&debit).step(&credit);
+    assert!(json::TypedStore::<u64, u64>::new(&stores[1], "typed:").transact(typed).await.is_err());
+    assert_eq!(from.get().await?, Some(320));
+
+    to.set(&0).await?;
+    let outcomes = futures::future::try_join_all((0..18).map(|nth| stores[nth % 3].transact(&transfer))).await?;
+    assert_eq!(outcomes.iter().filter(|outcome| outcome.is_done()).count(), 10);
+    assert_eq!((from.get().await?, to.get().await?), (Some(20), Some(300)));
+    cluster.expect_equal_states().await;
     Ok(())
 }
 
