@@ -3,6 +3,16 @@
 //!
 //! The dialing node requires a certificate for the host in the address. The accepting node requires
 //! any certificate of the authority. rustls provides TLS 1.3 and 1.2.
+//!
+//! # The crypto provider
+//!
+//! This module uses the provider that your program has installed with
+//! [`install_default`](rustls::crypto::CryptoProvider::install_default), or else ring.
+//!
+//! The feature `tls` enables rustls' feature `ring`. If your program also depends on rustls with
+//! its default features, rustls has two providers, and `ClientConfig::builder()` panics until one
+//! is installed. So call `rustls::crypto::aws_lc_rs::default_provider().install_default()` at the
+//! start of `main`.
 
 mod certificate;
 mod config;

@@ -87,7 +87,13 @@ pub fn describe(certificates: &[u8]) -> Result<CertificateInfo, TlsError> {
     Ok(parse(&read_chain(certificates)?[0])?.info)
 }
 
+/// The provider that the program has installed, or else ring. This installs none, so that the
+/// program can still do so.
 fn provider() -> Arc<CryptoProvider> {
+    if let Some(installed) = CryptoProvider::get_default() {
+        return installed.clone();
+    }
+
     #[expect(deprecated, reason = "the provider with post-quantum key exchange takes minutes and more tools to build")]
     let provider = rustls::crypto::ring::default_provider();
     Arc::new(provider)
