@@ -7,7 +7,7 @@
 //! The other files test what starts an election (`detection`), nodes that join and leave
 //! (`members`), reads by a lease (`lease`), TLS between nodes (`encrypted`), damage of the disks
 //! (`scrub`), a wrong clock (`clocks`), streams and listeners (`messages`), and what programs build
-//! on a store: counters, locks and limiters (`guards`).
+//! on a store: counters, locks and limiters (`guards`). `priority` tests the preferred leader.
 
 mod checker;
 mod clocks;
@@ -17,6 +17,7 @@ mod guards;
 mod lease;
 mod members;
 mod messages;
+mod priority;
 mod scrub;
 
 use std::process::{Child, Command, Stdio};

@@ -112,7 +112,7 @@ const STARTED: &[(&str, &[&str])] = &[
             "kv-repl/src/groups/mod.rs",
             "kv-node/server/src/node/export/backups.rs",
             "kv-node/server/src/node/replication/preparation.rs",
-            "kv-node/src/cli/serve/defrag.rs",
+            "kv-store/src/defrag.rs",
         ],
     ),
     (

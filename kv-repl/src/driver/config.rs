@@ -29,6 +29,8 @@ pub(crate) const VOTERS_MAX: usize = 7;
 /// | `changes_bytes_max`, `watch_bytes_max` | 16 MiB |
 /// | `compare_interval` | 10 s |
 /// | `raises_level`, `balances_leaders` | `true` |
+/// | `leader_priority`, `leader_priority_delay` | 0, and 10 s |
+/// | `uses_fast_hash`, `defragments` | `false`. Turn both on for a key-value store |
 /// | `own_runtime`, `trusts_older_copy`, `ignores_other_clusters` | `false` |
 ///
 /// Any timeout may be `Duration::MAX`, which means decades.
@@ -122,6 +124,33 @@ pub struct ReplicaConfig {
     /// connection to a voter ends or begins. Set this to false on all nodes to place the leaders
     /// yourself. It has no effect outside `Groups`.
     pub balances_leaders: bool,
+    /// How much this node is preferred as the leader. A leader hands over to the voter with the
+    /// highest priority above its own that has been healthy and caught up for
+    /// `leader_priority_delay`. Elections ignore priorities, so any voter can win one.
+    ///
+    /// A leader that [`Members::transfer_leadership`](crate::members::Members::transfer_leadership)
+    /// or `transfer_to_successor` has chosen ignores priorities until the next election. So does a
+    /// leader of release 0.1.4, and one that such a leader has handed over to. `balances_leaders`
+    /// only moves a leader among the voters of the highest priority. Priorities need replication
+    /// level 6.
+    pub leader_priority: u8,
+    /// How long a voter of a higher priority must have been healthy and caught up before this node
+    /// hands over to it. The time doubles with each such transfer, up to five minutes, until there
+    /// has been none for ten minutes.
+    pub leader_priority_delay: Duration,
+    /// Whether this node, as the leader of a key-value store, switches it to the faster function of
+    /// the state hash, which makes writes cheaper. It waits until all members support that, and
+    /// keeps a function that has been chosen. Set it on all nodes.
+    ///
+    /// The switch pauses the cluster while every node reads all its data, so a store of more than
+    /// 8 MiB is left alone. Switch that one at a time of your choice, with the op that
+    /// `kv_store::integrity::HashFunction` shows.
+    pub uses_fast_hash: bool,
+    /// Whether the data of a key-value store is moved to new allocations while the process has much
+    /// more memory than its stores need, so that the allocator can return pages to the system. This
+    /// takes at most a tenth of a core for the whole process. On other systems than Linux, it only
+    /// happens after the data has shrunk.
+    pub defragments: bool,
     /// Runs this node on a tokio runtime of its own, with two threads. Use this if your program may
     /// block the runtime in which it opens the node, for example with slow computations or blocking
     /// calls: otherwise the node misses heartbeats meanwhile, and loses its leadership.
@@ -199,6 +228,10 @@ impl ReplicaConfig {
             log_segment_bytes: 64 << 20,
             raises_level: true,
             balances_leaders: true,
+            leader_priority: 0,
+            leader_priority_delay: Duration::from_secs(10),
+            uses_fast_hash: false,
+            defragments: false,
             own_runtime: false,
             outcome_bytes_max: u64::MAX,
             halts_at_fatal_entries: false,

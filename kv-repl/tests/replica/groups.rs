@@ -2,6 +2,7 @@
 
 mod corruption;
 mod life;
+mod priority;
 mod sharing;
 
 use std::collections::BTreeMap;

@@ -29,7 +29,10 @@ pub(super) const SETTINGS: &[(&str, &str)] = &[
         "max-memory maxmemory-policy max-clients max-request-memory max-unread-bytes max-unread-bytes-total \
          catch-up-restart-bytes",
     ),
-    ("Timeouts and leases", "write-timeout-ms script-timeout-ms election-timeout-ms lease-reads short-lease-reads"),
+    (
+        "Timeouts, elections and leases",
+        "write-timeout-ms script-timeout-ms election-timeout-ms leader-priority lease-reads short-lease-reads",
+    ),
     ("Monitoring", "http log-format"),
     ("Disk and integrity", "checkpoint-log-bytes log-segment-bytes scrub-bytes-per-second audit-bytes-per-second"),
     ("Archive for point-in-time recovery", "archive archive-interval archive-copy-interval archive-keep"),

@@ -94,6 +94,11 @@ pub(in crate::cli) struct ServeArgs {
     /// nodes.
     #[arg(long, value_name = "MS", default_value = "auto", value_parser = ElectionTimeout::parse)]
     pub(super) election_timeout_ms: ElectionTimeout,
+    /// Prefer this node as the leader, with a priority up to 255. A leader hands over to a voter of
+    /// a higher priority that has been healthy and caught up for ten seconds. A node without this
+    /// option has priority 0.
+    #[arg(long, value_name = "NUMBER")]
+    pub(super) leader_priority: Option<u8>,
     /// Answer PING with an error while this node cannot serve clients, for example without a
     /// quorum. This is for load balancers that check with PING.
     #[arg(long)]

@@ -4,7 +4,6 @@ mod args;
 pub(super) mod budgets;
 pub(super) mod client_tls;
 pub(super) mod data_directory;
-mod defrag;
 pub(super) mod drop_in;
 mod election_timeout;
 mod first_settings;
@@ -39,7 +38,6 @@ use kv_server::monitor::counters::EARLIER_CORRUPTIONS;
 use kv_server::node::Node;
 use kv_server::node::access::protection::is_loopback;
 use kv_server::node::options::{About, FollowerMode, NodeOptions};
-use kv_server::node::replication::hash_function::switch_if_small;
 use kv_server::node::status::history;
 use kv_store::Store;
 use thiserror::Error;
@@ -218,8 +216,6 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
         tokio::spawn(warn_if_open(node.clone(), replica.clone()).boxed());
     }
     tokio::spawn(args.first_settings.clone().apply(replica.clone(), is_restored, node.shards.clone()).boxed());
-    tokio::spawn(switch_if_small(replica.clone()));
-    monitoring.spawn(defrag::run(replica.clone().into()).boxed());
     let mut archiving = node.options.archive.as_ref().map(|archive| archive.start(&replica, node.turns.clone()));
     info!(id, clients = node.client_address(), peers = node.about.peer_address, "ready");
     service_manager::ready(&format!("node {id}, clients at {}", node.client_address()));
@@ -320,6 +316,9 @@ async fn start_replica(
     config.halts_at_fatal_entries = true;
     config.reopens_to_catch_up_from_bytes = Some(args.catch_up_restart_bytes).filter(|bytes| *bytes > 0);
     config.raises_level = !args.hold_upgrade;
+    config.uses_fast_hash = true;
+    config.defragments = true;
+    config.leader_priority = args.leader_priority.unwrap_or(0);
     config.raft = args.election_timeout_ms.raft_options(args.lease_reads || args.short_lease_reads);
     config.raft.short_lease = args.short_lease_reads;
     if args.drop_in.disconnects() {

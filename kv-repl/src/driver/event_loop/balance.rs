@@ -8,6 +8,8 @@
 //! asked for that. This ends when the voters change, because the preferred leader may then be
 //! another one. It also ends when a connection to a voter changes: a node that shuts down hands
 //! over too, and must get its groups back.
+//!
+//! [Priorities](super::priority) come first: no leader hands over to a voter that is outranked.
 
 use std::time::Duration;
 
@@ -95,13 +97,18 @@ impl Balance {
 
 impl<S: StateMachine, R: LogReader> Task<S, R> {
     pub(super) fn see_role(&mut self, now: Duration, role: Role) {
+        self.priority.see_role();
         if let Some(balance) = &mut self.balance {
             balance.see_role(now, role, self.raft.cause(), self.raft.configuration().voters());
+            if self.priority.may_balance(self.raft.term()) {
+                balance.pinned_among = None;
+            }
         }
     }
 
     /// The connection to a peer has begun or ended.
     pub(super) fn see_connection(&mut self, now: Duration, peer: Member) {
+        self.priority.forget(peer);
         if let Some(balance) = &mut self.balance
             && self.raft.configuration().voter(peer.id).is_some()
         {
@@ -109,8 +116,22 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         }
     }
 
+    /// Whether this leader would hand over to `voter` if priorities allowed it.
+    pub(super) fn balances_to(&self, voter: Member) -> bool {
+        self.balancing_transfer().is_some_and(|(preferred, _)| preferred == voter)
+    }
+
+    /// Whether this node leads, and a transfer would disturb nothing that is under way.
+    pub(super) fn is_free_to_transfer(&self) -> bool {
+        self.may_append() && self.raft.transfer_to().is_none() && self.raft.is_configuration_committed()
+    }
+
     /// The node that this leader should hand over to, and when.
     fn next_transfer(&self) -> Option<(Member, Duration)> {
+        self.balancing_transfer().filter(|(preferred, _)| !self.priority.is_outranked(*preferred))
+    }
+
+    fn balancing_transfer(&self) -> Option<(Member, Duration)> {
         let balance = self.balance.as_ref().filter(|_| self.raft.role() == Role::Leader)?;
         let due_at = balance.deadline()?;
         let preferred = balance.preferred(self.raft.configuration().voters())?;
@@ -127,7 +148,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             balance.see_voters(now, self.raft.configuration().voters());
         }
         let Some((preferred, _)) = self.next_transfer().filter(|(_, at)| now >= *at) else { return };
-        let is_free = self.may_append() && self.raft.transfer_to().is_none() && self.raft.is_configuration_committed();
+        let is_free = self.is_free_to_transfer();
         let Some(balance) = &mut self.balance else { return };
         if is_free && self.raft.can_succeed(preferred) {
             balance.transferred(now);

@@ -5,6 +5,14 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
+use tracing::debug;
+
+use super::Task;
+use crate::driver::traits::{LogReader, StateMachine};
+use crate::message::Proposal;
+use crate::types::kind;
+
 /// The pause before a failed proposal is tried again.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// The least pause before a quiet leader looks again whether its entries are applied.
@@ -57,6 +65,30 @@ impl Clock {
     pub(super) fn failed(&mut self, now: Duration) {
         self.not_before = now + RETRY_PAUSE;
         self.at = Some(self.not_before);
+    }
+}
+
+impl<S: StateMachine, R: LogReader> Task<S, R> {
+    /// Appends entries if data has expired and no other entry is on its way.
+    pub(super) fn advance_clock(&mut self, now: Duration) {
+        self.clock.rest();
+        let (stamp_ms, Some(left)) = self.show_time() else { return };
+        let is_idle = self.shared.applied() == self.raft.last().index;
+        if !self.may_append() {
+            return;
+        }
+        if !is_idle && self.raft.is_resting() {
+            self.clock.await_apply(now, left);
+        }
+        if !is_idle || !self.clock.is_due(now, left) {
+            return;
+        }
+        let count = self.clock.entries_count(self.shared.next_deadline_ms().unwrap_or(u64::MAX), stamp_ms);
+        let entries = vec![Proposal { kind: kind::CLOCK, payload: Bytes::new() }; count];
+        if let Err(error) = self.raft.propose(now, stamp_ms, &entries) {
+            debug!(?error, "could not propose an entry that advances the clock");
+            self.clock.failed(now);
+        }
     }
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use tracing::{debug, info, warn};
 
 use super::Task;
+use super::priority::Notice;
 use super::time::parts_of;
 use crate::driver::checkpoint::transfer::SnapshotTask;
 use crate::driver::events::NodeEvent;
@@ -190,7 +191,10 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
                 self.handle_read_clock_reply(from, reply)
             }
             PeerEvent::Message { message: Message::Removed(notice), .. } => self.handle_removal(&notice),
-            PeerEvent::Message { from, message: Message::Call(call) } => self.handle_call(from, call),
+            PeerEvent::Message { from, message: Message::Call(call) } => match Notice::decode(&call.request) {
+                Some((term, notice)) => self.handle_notice(now, from, term, notice),
+                None => self.handle_call(from, call),
+            },
             PeerEvent::Message { from, message: Message::CallReply(reply) } => self.calls.answered(from, reply),
             PeerEvent::Message { from, message: Message::HeldBlocks(held) } => {
                 self.tell_snapshots(SnapshotTask::HeldBlocks { from, held });
@@ -203,7 +207,12 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             PeerEvent::Message { from, message } if !self.takes_part() => {
                 self.introductions.overhear(from, &message);
             }
-            PeerEvent::Message { from, message } => self.raft.handle_message(now, from, message),
+            PeerEvent::Message { from, message } => {
+                if let Message::TimeoutNow(order) = &message {
+                    self.see_timeout_now(order.term);
+                }
+                self.raft.handle_message(now, from, message);
+            }
             // The connection belongs to a link that was dropped meanwhile, or the peer is too old.
             PeerEvent::Connected { peer, connection, level_max }
                 if !self.is_compatible(level_max) || self.link(peer.id).is_none_or(|link| connection <= link.since) => {
@@ -275,6 +284,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             TransferRefused::NotAnotherVoter { .. } if chosen.is_none() => TransferRefused::NoSuccessor,
             refused => refused,
         })?;
+        self.see_transfer_request(to);
         // The caller reads the published status next.
         self.show_core();
         Ok(to)

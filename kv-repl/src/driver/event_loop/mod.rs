@@ -30,6 +30,7 @@ pub(crate) mod member_requests;
 pub(crate) mod origin;
 mod outputs;
 mod peer_set;
+mod priority;
 mod removals;
 mod returning;
 mod time;
@@ -55,6 +56,7 @@ use self::log_lock::LockState;
 use self::marks::Marks;
 use self::origin::{Origin, Submission};
 use self::peer_set::Settling;
+use self::priority::Priority;
 use self::removals::Removals;
 use self::returning::Returning;
 use self::time::ClusterTime;
@@ -154,6 +156,7 @@ pub(crate) struct Task<S: StateMachine, R: LogReader> {
     raising: Raising,
     /// Spreads the leaders of groups over the nodes. Only a group has it.
     balance: Option<Balance>,
+    priority: Priority,
     removals: Removals,
     marks: Marks,
     origin: Origin,
@@ -195,6 +198,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             introductions: Introductions::new(&node, config, config.levels::<S>(), epochs),
             raising: Raising::new(config.raises_level),
             balance: config.group.filter(|_| config.balances_leaders).map(|group| Balance::new(group, &config.raft)),
+            priority: Priority::new(config),
             removals: Removals::new(desired),
             marks: Marks::new(config.compare_interval),
             origin: Origin::new(node.me.id, nonce),
@@ -386,6 +390,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             self.clock_deadline(),
             self.settling.deadline(),
             self.balance_deadline(),
+            self.offer_deadline(),
             // While there are heartbeats, their turns are enough for these.
             self.hand_over_deadline().filter(|_| self.raft.is_resting()),
             self.epoch_deadline().filter(|_| self.raft.is_resting()),
@@ -407,6 +412,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         self.advance_clock(now);
         self.begin_lock();
         self.settle_members(now);
+        self.advance_priority(now);
         self.share_disk_room(now);
         self.balance_leaders(now);
         self.pump_reads(now);
@@ -459,28 +465,6 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
                 debug!(?error, "could not propose a state hash comparison");
             }
             self.marks.made(now, self.raft.last().index);
-        }
-    }
-
-    /// Appends entries if data has expired and no other entry is on its way.
-    fn advance_clock(&mut self, now: Duration) {
-        self.clock.rest();
-        let (stamp_ms, Some(left)) = self.show_time() else { return };
-        let is_idle = self.shared.applied() == self.raft.last().index;
-        if !self.may_append() {
-            return;
-        }
-        if !is_idle && self.raft.is_resting() {
-            self.clock.await_apply(now, left);
-        }
-        if !is_idle || !self.clock.is_due(now, left) {
-            return;
-        }
-        let count = self.clock.entries_count(self.shared.next_deadline_ms().unwrap_or(u64::MAX), stamp_ms);
-        let entries = vec![Proposal { kind: kind::CLOCK, payload: Bytes::new() }; count];
-        if let Err(error) = self.raft.propose(now, stamp_ms, &entries) {
-            debug!(?error, "could not propose an entry that advances the clock");
-            self.clock.failed(now);
         }
     }
 

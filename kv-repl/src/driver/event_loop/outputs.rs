@@ -25,6 +25,9 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             Output::Send { .. } if self.has_withdrawn => {}
             Output::Send { to, message } => {
                 self.show_lease();
+                if let Message::TimeoutNow(order) = &message {
+                    self.announce_timeout_now(to, order.term);
+                }
                 self.send(to, message);
             }
             Output::Write(write) => {

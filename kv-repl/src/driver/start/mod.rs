@@ -27,6 +27,8 @@ mod runtime;
 pub(crate) mod saved;
 #[cfg(feature = "testing")]
 pub(crate) mod simulated;
+#[cfg(feature = "store")]
+mod store_upkeep;
 
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::Ordering;
@@ -266,6 +268,10 @@ fn spawn_watchers<S: StateMachine>(
     tasks.spawn(disk::watch(shared.clone(), checkpoints.clone(), core.clone(), reserve, config.clone()).boxed());
     let turn = common.map(|common| common.audit_turn.clone());
     tasks.spawn(crate::driver::auditor::run(shared.clone(), core.clone(), config.audit_bytes_per_second, turn).boxed());
+    #[cfg(feature = "store")]
+    for task in store_upkeep::tasks(shared, core, config) {
+        tasks.spawn(task);
+    }
 }
 
 fn show_boot<S: StateMachine>(shared: &Shared<S>, is_diverged: bool, checkpoint: EntryId, checkpoints: &CheckpointDir) {

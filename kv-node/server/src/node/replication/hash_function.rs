@@ -1,22 +1,15 @@
 //! Switches a cluster to the faster function of its state hash.
 //!
 //! The entry that does so pauses all requests while every node reads all its data. So only a small
-//! store switches by itself.
+//! store switches by itself: see [`kv_repl::ReplicaConfig::uses_fast_hash`].
 
-use std::future::ready;
 use std::time::{Duration, Instant};
 
-use futures::StreamExt;
-use futures::future::BoxFuture;
 use kv_repl::Replica;
 use kv_store::{HASH_FUNCTION_SETTING, HashFunction, Op, Space, Store};
-use tracing::info;
 
 use super::first_values::set_if_unset;
-use super::levels::Feature;
 
-/// A store of this size pauses for about a fifth of a second on a slow processor.
-const SMALL_BYTES_MAX: u64 = 8 << 20;
 /// The estimate times the audit of so many slices of each space, of at most this size in all.
 const SLICES_COUNT: u64 = 16;
 const SAMPLE_BYTES: u64 = 16 << 20;
@@ -27,26 +20,6 @@ const SWITCH_PER_AUDIT: f64 = 1.6;
 pub(crate) async fn switch(replica: &Replica<Store>) -> bool {
     let value = Some(HashFunction::Highway.name().as_bytes());
     set_if_unset(replica, &Op::SetSetting { name: HASH_FUNCTION_SETTING, value, is_rule: false }).await
-}
-
-/// Waits until the cluster can switch, and does so if its store is small then.
-pub fn switch_if_small(replica: Replica<Store>) -> BoxFuture<'static, ()> {
-    Box::pin(async move {
-        let has_level = || Feature::FastHash.exists_at(replica.local(|store, _| store.level()));
-        let mut changes = replica.watch().filter(|summary| ready(summary.leader.is_some() && has_level())).boxed();
-        while changes.next().await.is_some() {
-            // This node's own state may be far behind.
-            let size = |store: &Store| (store.hash_function(), store.memory_bytes() - store.reserved_bytes());
-            match replica.read(kv_repl::Consistency::Linearizable, size).await {
-                Ok((HashFunction::Sha256, bytes)) if bytes > SMALL_BYTES_MAX => {
-                    return info!("this cluster has the slower state hash of earlier releases; see kv-node rehash");
-                }
-                Ok((HashFunction::Sha256, _)) if !switch(&replica).await => {}
-                Ok(_) => return,
-                Err(_) => {}
-            }
-        }
-    })
 }
 
 /// How long the switch takes on this machine, judging by samples from all over the store.

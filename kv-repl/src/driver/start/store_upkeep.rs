@@ -1,0 +1,126 @@
+//! The background work of a node whose state machine is the key-value store: the switch to the
+//! faster state hash, and defragmentation. It holds no handle, so it keeps no node running.
+
+use std::any::Any;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use kv_store::defrag::{self, Compactable};
+use kv_store::{MemoryFormula, Store};
+use tokio::time::sleep;
+use tracing::{info, warn};
+
+use crate::driver::config::ReplicaConfig;
+use crate::driver::events::CoreSender;
+use crate::driver::handle::log_lock::LockRequest;
+use crate::driver::lock::DerivedCommand;
+use crate::driver::shared::{Shared, Stage};
+use crate::driver::traits::StateMachine;
+use crate::raft::Role;
+
+/// The switch pauses a store of this size for about a fifth of a second on a slow processor.
+const SMALL_BYTES_MAX: u64 = 8 << 20;
+/// How long other writes wait for the leader's check at most.
+const HOLD_TIME_MAX: Duration = Duration::from_millis(100);
+/// The least time between two looks at the state.
+const LOOK_INTERVAL: Duration = Duration::from_millis(10);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// The tasks that the settings ask for. Other state machines have none.
+pub(super) fn tasks<S: StateMachine>(
+    shared: &Arc<Shared<S>>,
+    core: &CoreSender,
+    config: &ReplicaConfig,
+) -> Vec<BoxFuture<'static, ()>> {
+    let mut tasks = Vec::new();
+    let Some(shared) = (shared as &dyn Any).downcast_ref::<Arc<Shared<Store>>>() else { return tasks };
+
+    if config.uses_fast_hash {
+        tasks.push(switch_if_small(shared.clone(), core.clone()).boxed());
+    }
+    if config.defragments {
+        tasks.push(defragment(shared.clone()).boxed());
+    }
+    tasks
+}
+
+/// Where a store stands with the switch to the faster hash.
+enum Switch {
+    Chosen,
+    LevelTooLow,
+    TooLarge,
+    Possible(DerivedCommand),
+}
+
+impl Switch {
+    fn of(shared: &Shared<Store>) -> Switch {
+        let store = &shared.look().machine;
+        match store.fast_hash_op() {
+            None => Switch::Chosen,
+            Some(op) if store.level() < op.level() => Switch::LevelTooLow,
+            Some(_) if store.memory_bytes() - store.reserved_bytes() > SMALL_BYTES_MAX => Switch::TooLarge,
+            Some(op) => Switch::Possible(DerivedCommand::new(op.encode().expect("within all limits"))),
+        }
+    }
+}
+
+async fn switch_if_small(shared: Arc<Shared<Store>>, core: CoreSender) {
+    let mut moved = shared.moved.subscribe();
+    loop {
+        let view = shared.core.borrow().clone();
+        let is_current = view.leader.is_some() && shared.applied() >= view.leader_committed;
+        match Switch::of(&shared) {
+            Switch::Chosen => return,
+            Switch::TooLarge if is_current => {
+                return info!("this cluster has the slower state hash of earlier releases; see kv-node rehash");
+            }
+            Switch::Possible(_) if view.role == Role::Leader => {
+                let is_forming = shared.is_forming.load(Ordering::Acquire);
+                if !is_forming && switch_as_leader(&shared, &core).await.is_some() {
+                    sleep(RETRY_PAUSE).await;
+                }
+            }
+            // The sender is part of `shared`, so this cannot fail.
+            _ => drop(moved.changed().await),
+        }
+        sleep(LOOK_INTERVAL).await;
+    }
+}
+
+/// Returns `None` if it has appended nothing. With the end of the log locked, no other write can
+/// choose a function or grow the store between the check and the switch.
+async fn switch_as_leader(shared: &Arc<Shared<Store>>, core: &CoreSender) -> Option<()> {
+    let (lock, granted) = LockRequest::send(core, HOLD_TIME_MAX, None);
+    granted.await.ok()?;
+    let Switch::Possible(command) = Switch::of(shared) else { return None };
+    lock.append(shared, vec![command]).await.ok().map(drop)
+}
+
+/// The store of a node, for as long as the node runs.
+struct RunningStore(Arc<Shared<Store>>);
+
+impl Compactable for RunningStore {
+    fn data_bytes(&self) -> u64 {
+        self.0.look().machine.memory_bytes_by(MemoryFormula::V2)
+    }
+
+    fn compact(&self, position: u64, bytes: u32) -> Option<u64> {
+        // A writer that waits holds up the readers.
+        match self.0.state.try_write_for(Duration::from_millis(1)) {
+            Some(_) if self.0.lifecycle.is(Stage::Poisoned) => None,
+            Some(mut state) => state.machine.compact(position, bytes),
+            None => Some(position),
+        }
+    }
+}
+
+async fn defragment(shared: Arc<Shared<Store>>) {
+    let store: Arc<dyn Compactable> = Arc::new(RunningStore(shared));
+    match defrag::register(Arc::downgrade(&store)) {
+        Ok(()) => std::future::pending().await,
+        Err(error) => warn!(%error, "could not start a thread; this node does not defragment its memory"),
+    }
+}

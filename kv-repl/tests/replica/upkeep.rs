@@ -1,0 +1,70 @@
+//! The faster hash and defragmentation as settings of a replicated store.
+
+use std::time::Duration;
+
+use kv_repl::transport::memory::MemoryNetwork;
+use kv_repl::{Op, Replica, ReplicatedStore};
+use kv_store::Store;
+use kv_store::integrity::{HASH_FUNCTION_SETTING, HashFunction};
+
+use crate::documents::{Result, config};
+use crate::eventually;
+
+#[tokio::test]
+async fn a_small_store_switches_its_hash_once_it_has_the_level() -> Result {
+    let dir = tempfile::tempdir()?;
+    let mut config = config(dir.path());
+    config.uses_fast_hash = true;
+    config.raises_level = false;
+    let store = ReplicatedStore::from(Replica::<Store>::open(config, MemoryNetwork::new().transport("here")).await?);
+    store.put(b"k", b"v").await?;
+    assert_eq!(store.view().await?.hash_function(), HashFunction::Sha256);
+
+    store.members().raise_level().await?;
+    let is_fast = || store.local(|state, _| state.hash_function() == HashFunction::Highway);
+    eventually("the faster hash", || is_fast().then_some(())).await;
+    store.shutdown().await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_large_store_and_a_chosen_function_are_left_alone() -> Result {
+    let large = Op::SetRange { key: b"large", offset: 8 << 20, value: b"v" };
+    let chosen = Op::SetSetting { name: HASH_FUNCTION_SETTING, value: Some(b"sha256"), is_rule: false };
+    for op in [large, chosen] {
+        let dir = tempfile::tempdir()?;
+        for uses_fast_hash in [false, true] {
+            let mut config = config(dir.path());
+            config.uses_fast_hash = uses_fast_hash;
+            let store = ReplicatedStore::open(config, MemoryNetwork::new().transport("here")).await?;
+            store.put(b"k", b"v").await?;
+            tokio::time::sleep(Duration::from_millis(200)).await;
+            assert_eq!(store.view().await?.hash_function(), HashFunction::Sha256, "{op:?}");
+
+            store.apply(&op).await?;
+            store.shutdown().await;
+        }
+    }
+    Ok(())
+}
+
+/// kv-store tests the systems that do not report the resident memory.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn data_is_moved_when_memory_is_wasted() -> Result {
+    let dir = tempfile::tempdir()?;
+    let mut config = config(dir.path());
+    config.defragments = true;
+    // Data that a comparison of the states still refers to stays in place.
+    config.compare_interval = crate::NEVER;
+    let store = ReplicatedStore::open(config, MemoryNetwork::new().transport("here")).await?;
+    store.put(b"k", b"v").await?;
+    let address = || store.local(|state, _| state.get(b"k").expect("present").value.as_ptr());
+    let first = address();
+
+    let _ballast = std::hint::black_box(vec![1_u8; 32 << 20]);
+    eventually("the value is moved", || (address() != first).then_some(())).await;
+    assert_eq!(store.get(b"k").await?.expect("present"), "v");
+    store.shutdown().await;
+    Ok(())
+}
