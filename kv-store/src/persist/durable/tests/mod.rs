@@ -30,6 +30,8 @@ pub(super) const SMALL: DurableOptions = DurableOptions {
     segment_bytes: 64 << 10,
     in_background: false,
     give_up_lost: false,
+    uses_fast_hash: false,
+    defragments: false,
 };
 
 /// A directory, and a clock that the test sets.
