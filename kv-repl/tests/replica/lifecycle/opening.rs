@@ -3,6 +3,7 @@
 //! These tests have one thread, so no task of the earlier node runs before the next call begins.
 
 use std::net::{SocketAddr, TcpListener};
+use std::path::Path;
 
 use futures::future::LocalBoxFuture;
 use futures::{FutureExt, TryFutureExt};
@@ -48,6 +49,15 @@ fn boxed<'a>(opening: impl Future<Output = Result<Replica<Store>, StartError>> +
     opening.ok_into().boxed_local()
 }
 
+/// A cluster of one node, which elects itself soon after each of its many starts.
+fn single(dir: &Path) -> ReplicaConfig {
+    let mut config = config(1, dir, &PEERS[..1]);
+    config.raft.heartbeat_interval /= 20;
+    config.raft.election_timeout_min /= 20;
+    config.raft.election_timeout_max /= 20;
+    config
+}
+
 /// A free port, which stays the same after its first use.
 struct Port(SocketAddr);
 
@@ -76,7 +86,7 @@ async fn end(node: ReplicatedStore, trap: &Trap, state: State) {
 #[tokio::test]
 async fn a_node_opens_at_once_after_an_earlier_one_or_a_cancelled_call() {
     let dir = tempfile::tempdir().expect("temporary directory");
-    let mut config = config(1, dir.path(), &PEERS[..1]);
+    let mut config = single(dir.path());
     let mut port = Port::new();
     for (name, open) in ON_FILES {
         for state in ENDED {
@@ -100,7 +110,7 @@ async fn a_cancelled_first_start_leaves_the_port_and_the_directory_free() {
     for (name, open) in ON_FILES.into_iter().chain(ON_OWN_LOG) {
         for own_runtime in [false, true] {
             let dir = tempfile::tempdir().expect("temporary directory");
-            let mut config = config(1, dir.path(), &PEERS[..1]);
+            let mut config = single(dir.path());
             config.own_runtime = own_runtime;
 
             cancel(open(config.clone(), port.bind()), 1).await;
@@ -112,7 +122,7 @@ async fn a_cancelled_first_start_leaves_the_port_and_the_directory_free() {
 #[tokio::test]
 async fn a_node_that_still_runs_is_not_taken_for_another_process() {
     let dir = tempfile::tempdir().expect("temporary directory");
-    let config = config(1, dir.path(), &PEERS[..1]);
+    let config = single(dir.path());
     let node = ReplicatedStore::open(config.clone(), Port::new().bind()).await.expect("it starts");
     for (name, open) in ON_FILES {
         let refused = open(config.clone(), Port::new().bind()).await.expect_err(name);
@@ -128,7 +138,7 @@ async fn a_node_that_still_runs_is_not_taken_for_another_process() {
 #[tokio::test]
 async fn a_group_starts_at_once_after_an_earlier_one_or_a_cancelled_call() {
     let dir = tempfile::tempdir().expect("temporary directory");
-    let config = config(1, dir.path(), &PEERS[..1]);
+    let config = single(dir.path());
     let mut port = Port::new();
     // Each round drops the groups without a shutdown.
     for (name, start) in IN_GROUPS {
@@ -154,7 +164,7 @@ async fn a_group_starts_at_once_after_an_earlier_one_or_a_cancelled_call() {
 #[tokio::test]
 async fn a_group_is_removed_and_restored_after_cancelled_calls() {
     let dir = tempfile::tempdir().expect("temporary directory");
-    let config = config(1, dir.path(), &PEERS[..1]);
+    let config = single(dir.path());
     let file = dir.path().join("backup");
     let mut port = Port::new();
     for state in ENDED {
