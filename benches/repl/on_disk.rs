@@ -31,9 +31,14 @@ pub(crate) async fn start(dir: &Path) -> Vec<Replica<Store>> {
     nodes
 }
 
-/// A put of a value under one of a million keys.
+/// One of a million keys.
+pub(crate) fn key(number: u64) -> String {
+    format!("key:{:012}", number.wrapping_mul(7919) % 1_000_000)
+}
+
+/// A put of a value under the key of this number.
 pub(crate) fn put(number: u64) -> Bytes {
-    let key = format!("key:{:012}", number.wrapping_mul(7919) % 1_000_000);
+    let key = key(number);
     let value = [number as u8; VALUE_BYTES];
     let (condition, deadline) = (Condition::Always, Deadline::None);
     let op = Op::Put { key: key.as_bytes(), value: &value, condition, deadline, want_previous: false };

@@ -10,28 +10,21 @@ use kv_peers::{Content, Depth, LOGS, Recovered, scratch, settle};
 /// Bytes of all payloads in a log. The environment variable `PEERS_LOG_BYTES` sets another number.
 const LOG_BYTES: u64 = 1 << 30;
 
-fn open(criterion: &mut Criterion) {
-    for_each_content(|name, content| measure(criterion, "recover_open", name, content, Depth::Open));
-}
-
-fn open_and_read_all(criterion: &mut Criterion) {
-    for_each_content(|name, content| measure(criterion, "recover_open_and_read_all", name, content, Depth::ReadAll));
-}
-
-fn for_each_content(mut measure: impl FnMut(&str, Content)) {
+fn recover(criterion: &mut Criterion) {
     let bytes = std::env::var("PEERS_LOG_BYTES").map_or(LOG_BYTES, |bytes| bytes.parse().expect("a number of bytes"));
     for (name, payload_bytes) in [("256B", 256), ("4KiB", 4 << 10)] {
-        measure(name, Content::of(payload_bytes, bytes));
+        for log in &LOGS {
+            measure(criterion, log, name, Content::of(payload_bytes, bytes));
+        }
     }
 }
 
-fn measure(criterion: &mut Criterion, group: &str, payload_name: &str, content: Content, depth: Depth) {
-    let mut group = criterion.benchmark_group(group);
-    group.throughput(Throughput::Bytes(content.bytes())).sampling_mode(SamplingMode::Flat);
-    for log in &LOGS {
-        // Written lazily, because criterion does not call the closure of a row that is filtered
-        // out.
-        let mut filled = None;
+fn measure(criterion: &mut Criterion, log: &Recovered, payload_name: &str, content: Content) {
+    // Written lazily, because criterion does not call the closure of a row that is filtered out.
+    let mut filled = None;
+    for (group, depth) in [("recover_open", Depth::Open), ("recover_open_and_read_all", Depth::ReadAll)] {
+        let mut group = criterion.benchmark_group(group);
+        group.throughput(Throughput::Bytes(content.bytes())).sampling_mode(SamplingMode::Flat);
         group.bench_function(BenchmarkId::new(payload_name, log.name), |bencher| {
             let dir = filled.get_or_insert_with(|| {
                 let dir = scratch(env!("CARGO_TARGET_TMPDIR"));
@@ -41,8 +34,8 @@ fn measure(criterion: &mut Criterion, group: &str, payload_name: &str, content: 
             });
             bencher.iter_custom(|openings| (0..openings).map(|_| time(log, dir.path(), content, depth)).sum());
         });
+        group.finish();
     }
-    group.finish();
 }
 
 /// Closing the log is not timed.
@@ -57,6 +50,6 @@ fn time(log: &Recovered, dir: &Path, content: Content, depth: Depth) -> Duration
 criterion_group! {
     name = benches;
     config = Criterion::default().sample_size(10).measurement_time(Duration::from_secs(10));
-    targets = open, open_and_read_all
+    targets = recover
 }
 criterion_main!(benches);

@@ -17,7 +17,9 @@ use kv_peers::maps::{Kind, MAPS, Map, Write, key};
 
 use self::setting::setting;
 
-/// Number of random writes and keys that are prepared, and then used over and over.
+/// Number of random writes and keys that are prepared, and then used over and over. Each sample
+/// continues where the previous one ended, because a short one would otherwise find its keys in the
+/// processor's cache.
 const PREPARED: usize = 500_000;
 const SCANNED: usize = 100;
 
@@ -44,10 +46,10 @@ impl Filled {
         self.map.write(self.writes, write);
     }
 
-    /// Makes `count` writes, repeating the prepared ones.
-    fn write_all(&mut self, prepared: &[Write], count: u64) -> Duration {
+    /// Makes these writes, and returns their time.
+    fn write_all<'a>(&mut self, writes: impl Iterator<Item = &'a Write>) -> Duration {
         let begun = Instant::now();
-        for write in prepared.iter().cycle().take(count as usize) {
+        for write in writes {
             self.write(write);
         }
         begun.elapsed()
@@ -99,9 +101,10 @@ fn operations_on(criterion: &mut Criterion, keys: u64, value_bytes: u64) {
 
 fn reads(group: &mut BenchmarkGroup<'_, WallTime>, how: &str, filled: &Filled, numbers: &[u64]) {
     let keys: Vec<[u8; 16]> = numbers.iter().map(|number| key(*number)).collect();
-    let each = |count: u64, read: &dyn Fn(&[u8]) -> usize| {
+    let mut keys = keys.iter().cycle();
+    let mut each = |count: u64, read: &dyn Fn(&[u8]) -> usize| {
         let begun = Instant::now();
-        black_box(keys.iter().cycle().take(count as usize).map(|key| read(key)).sum::<usize>());
+        black_box(keys.by_ref().take(count as usize).map(|key| read(key)).sum::<usize>());
         begun.elapsed()
     };
     let get = |key: &[u8]| filled.map.get(key).unwrap_or_default();
@@ -112,8 +115,9 @@ fn reads(group: &mut BenchmarkGroup<'_, WallTime>, how: &str, filled: &Filled, n
 
 fn overwrites(group: &mut BenchmarkGroup<'_, WallTime>, how: &str, filled: &mut Filled, numbers: &[u64]) {
     let writes = filled.puts(numbers.iter().copied());
+    let mut writes = writes.iter().cycle();
     group.bench_function(BenchmarkId::new(format!("overwrite_{how}"), filled.kind.name), |bencher| {
-        bencher.iter_custom(|count| filled.write_all(&writes, count));
+        bencher.iter_custom(|count| filled.write_all(writes.by_ref().take(count as usize)));
     });
     if filled.map.view().is_none() {
         return;
@@ -121,13 +125,13 @@ fn overwrites(group: &mut BenchmarkGroup<'_, WallTime>, how: &str, filled: &mut 
     // One view that exists all the time, and a new one every thousand writes.
     let view = filled.map.view();
     group.bench_function(BenchmarkId::new(format!("overwrite_{how}_under_a_view"), filled.kind.name), |bencher| {
-        bencher.iter_custom(|count| filled.write_all(&writes, count));
+        bencher.iter_custom(|count| filled.write_all(writes.by_ref().take(count as usize)));
     });
     drop(view);
     group.bench_function(BenchmarkId::new(format!("overwrite_{how}_a_view_every_1000"), filled.kind.name), |bencher| {
         bencher.iter_custom(|count| {
             let (mut view, begun) = (None, Instant::now());
-            for (number, write) in writes.iter().cycle().take(count as usize).enumerate() {
+            for (number, write) in writes.by_ref().take(count as usize).enumerate() {
                 if number.is_multiple_of(1000) {
                     view = filled.map.view();
                 }
@@ -139,19 +143,22 @@ fn overwrites(group: &mut BenchmarkGroup<'_, WallTime>, how: &str, filled: &mut 
     });
 }
 
-/// Adds and removes keys at the same rate, so that the size of the map does not change.
+/// Adds new keys and removes the oldest ones, so that the size of the map does not change.
 fn comings_and_goings(group: &mut BenchmarkGroup<'_, WallTime>, filled: &mut Filled) {
-    let new = || (0..PREPARED as u64).map(|number| filled.keys + number);
-    let puts = filled.puts(new());
-    let removals: Vec<Write> = new().map(|number| (filled.kind.remove)(&key(number))).collect();
+    let mut oldest = 0;
     for (name, is_put) in [("put_new", true), ("delete", false)] {
         group.bench_function(BenchmarkId::new(name, filled.kind.name), |bencher| {
             bencher.iter_custom(|count| {
                 let mut took = Duration::ZERO;
                 for from in (0..count as usize).step_by(PREPARED) {
-                    let part = (count as usize - from).min(PREPARED);
-                    let put = filled.write_all(&puts[..part], part as u64);
-                    let removed = filled.write_all(&removals[..part], part as u64);
+                    let part = (count as usize - from).min(PREPARED) as u64;
+                    let numbers = oldest..oldest + part;
+                    oldest = numbers.end;
+                    let puts = filled.puts(numbers.clone().map(|number| filled.keys + number));
+                    let removals: Vec<Write> = numbers.map(|number| (filled.kind.remove)(&key(number))).collect();
+
+                    let put = filled.write_all(puts.iter());
+                    let removed = filled.write_all(removals.iter());
                     took += if is_put { put } else { removed };
                 }
                 took

@@ -24,15 +24,19 @@ struct ManyThreads {
     _wal: Wal,
 }
 
-/// A log without a thread that writes.
-pub fn start_log(dir: &Path, _: Shape) -> Box<dyn Rival> {
-    let (log, _) = Log::open(dir, options()).expect("log opens");
+/// A log without a thread that writes. `PREPARE_AHEAD` is the option of that name.
+pub fn start_log<const PREPARE_AHEAD: bool>(dir: &Path, _: Shape) -> Box<dyn Rival> {
+    let mut options = options();
+    options.prepare_ahead = PREPARE_AHEAD;
+    let (log, _) = Log::open(dir, options).expect("log opens");
     Box::new(OneThread { log: Mutex::new((log, BytesMut::new())), odometer: Odometer::default() })
 }
 
-/// A log with a thread that writes.
-pub fn start_wal(dir: &Path, _: Shape) -> Box<dyn Rival> {
-    let (wal, _) = Wal::open(dir, options()).expect("log opens");
+/// A log with a thread that writes. `PREPARE_AHEAD` is the option of that name.
+pub fn start_wal<const PREPARE_AHEAD: bool>(dir: &Path, _: Shape) -> Box<dyn Rival> {
+    let mut options = options();
+    options.prepare_ahead = PREPARE_AHEAD;
+    let (wal, _) = Wal::open(dir, options).expect("log opens");
     Box::new(ManyThreads { handle: wal.handle(), odometer: Odometer::default(), _wal: wal })
 }
 

@@ -8,11 +8,13 @@
 //!   truncate old entries after as many bytes. Compression is off, and payloads cannot be
 //!   compressed.
 //! - An engine is used as its documentation recommends, including its means for concurrent
-//!   appenders.
+//!   appenders. An engine without group commit gets it from this crate.
 
+pub mod clusters;
 pub mod cores;
 pub mod fjall;
 pub mod floor;
+mod group_commit;
 pub mod kv_wal;
 pub mod maps;
 pub mod nodes;
@@ -31,6 +33,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use tempfile::TempDir;
+
+/// The allocator of kv-node. The one of glibc would slow down the libraries that allocate most.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Bytes of a segment of each log.
 pub const SEGMENT_BYTES: u64 = 64 << 20;
@@ -113,7 +119,7 @@ pub struct Odometer {
 
 /// Engines for one appending thread. kv-wal runs without its writer thread.
 pub const ALONE: [Engine; 6] = [
-    Engine { name: "kv-wal", start: kv_wal::start_log },
+    Engine { name: "kv-wal", start: kv_wal::start_log::<true> },
     RAFT_ENGINE,
     OKAYWAL,
     REDB,
@@ -122,7 +128,7 @@ pub const ALONE: [Engine; 6] = [
 ];
 /// Engines for many appending threads. kv-wal runs with its writer thread, which groups appends.
 pub const TOGETHER: [Engine; 5] =
-    [Engine { name: "kv-wal", start: kv_wal::start_wal }, RAFT_ENGINE, OKAYWAL, REDB, FJALL];
+    [Engine { name: "kv-wal", start: kv_wal::start_wal::<true> }, RAFT_ENGINE, OKAYWAL, REDB, FJALL];
 /// Logs to measure the recovery of.
 pub const LOGS: [Recovered; 3] = [
     Recovered { name: "kv-wal", fill: kv_wal::fill, open: kv_wal::open },

@@ -33,6 +33,8 @@ struct Counter {
 /// An empty log.
 pub fn start(dir: &Path, _: Shape) -> Box<dyn Rival> {
     let configuration = Configuration::default_for(dir)
+        // The largest payload fits, so each append is one write.
+        .buffer_bytes(128 << 10)
         .preallocate_bytes(SEGMENT_BYTES as u32)
         .checkpoint_after_bytes(SEGMENT_BYTES - MARGIN_BYTES);
     Box::new(OkayWal { log: configuration.open(LogVoid).expect("log opens") })

@@ -1,5 +1,5 @@
-//! redb: a B-tree with one writer at a time; an append is a transaction of its own. Keys ascend, as
-//! in a log.
+//! redb: a B-tree with one writer at a time. Concurrent appends share a transaction. Keys ascend,
+//! as in a log.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use redb::{Database, Durability, TableDefinition, WriteTransaction};
 
+use crate::group_commit::{Batches, GroupCommit};
 use crate::{Odometer, Rival, Shape};
 
 const TABLE: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
@@ -20,7 +21,7 @@ struct Redb {
 /// An empty table.
 pub fn start(dir: &Path, _: Shape) -> Box<dyn Rival> {
     let database = Database::create(dir.join("redb")).expect("database opens");
-    Box::new(Redb { database, last: AtomicU64::new(0), odometer: Odometer::default() })
+    GroupCommit::start(Redb { database, last: AtomicU64::new(0), odometer: Odometer::default() })
 }
 
 impl Redb {
@@ -31,14 +32,21 @@ impl Redb {
     }
 }
 
-impl Rival for Redb {
-    fn append_synced(&self, _: usize, payload: &Bytes) {
+impl Batches for Redb {
+    fn commit_synced(&self, payloads: &[Bytes]) {
         let transaction = self.begin();
-        if self.odometer.is_full(payload.len()) {
-            transaction.delete_table(TABLE).expect("dropped");
+        for payload in payloads {
+            if self.odometer.is_full(payload.len()) {
+                transaction.delete_table(TABLE).expect("dropped");
+            }
         }
-        let key = self.last.fetch_add(1, Ordering::Relaxed) + 1;
-        transaction.open_table(TABLE).expect("table opens").insert(key, &payload[..]).expect("inserted");
+
+        let mut table = transaction.open_table(TABLE).expect("table opens");
+        for payload in payloads {
+            let key = self.last.fetch_add(1, Ordering::Relaxed) + 1;
+            table.insert(key, &payload[..]).expect("inserted");
+        }
+        drop(table);
         transaction.commit().expect("committed");
     }
 }

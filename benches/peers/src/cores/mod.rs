@@ -6,8 +6,7 @@
 //!
 //! - Nothing is durable: each write is reported as durable immediately.
 //! - Messages are passed as values, in the order in which they were sent. Nothing is encoded.
-//! - A batch is proposed as a whole with the core's own method for it, before any output is
-//!   processed.
+//! - A batch is proposed in one call, and its commands share one buffer.
 //! - Logs are kept in memory, and truncated after the same number of entries for each core.
 
 pub mod kv_repl;

@@ -2,7 +2,8 @@
 
 use std::collections::VecDeque;
 
-use raft::eraftpb::{Entry, Message};
+use bytes::Bytes;
+use raft::eraftpb::{Entry, Message, MessageType};
 use raft::storage::MemStorage;
 use raft::{Config, RawNode, StateRole, Storage};
 use slog::{Discard, Logger, o};
@@ -17,6 +18,8 @@ struct Three {
     leader: usize,
 }
 
+/// `skip_bcast_commit` stays off, like `commit_delay_max` of kv-repl, because all three cores are
+/// to apply a batch before the next one.
 fn node(id: u64) -> RawNode<MemStorage> {
     let config = Config {
         id,
@@ -24,6 +27,7 @@ fn node(id: u64) -> RawNode<MemStorage> {
         heartbeat_tick: 3,
         max_size_per_msg: 1 << 20,
         max_inflight_msgs: 256,
+        batch_append: true,
         pre_vote: true,
         check_quorum: true,
         ..Config::default()
@@ -47,6 +51,13 @@ fn commands(entries: &[Entry]) -> u64 {
     entries.iter().filter(|entry| !entry.data.is_empty()).count() as u64
 }
 
+/// One proposal of `count` commands that share a buffer, as those of kv-repl do. `RawNode::propose`
+/// makes the same message, but only for one command in a buffer of its own.
+fn proposal(from: u64, count: usize) -> Message {
+    let entry = Entry { data: Bytes::from_static(&[7; COMMAND_BYTES]), ..Entry::default() };
+    Message { msg_type: MessageType::MsgPropose, from, entries: vec![entry; count].into(), ..Message::default() }
+}
+
 impl Three {
     fn settle(&mut self) {
         (0..3).for_each(|node| self.drain(node));
@@ -63,20 +74,19 @@ impl Three {
     fn drain(&mut self, at: usize) {
         let node = &mut self.nodes[at];
         while node.has_ready() {
-            let store = node.raft.raft_log.store.clone();
             let mut ready = node.ready();
             self.flying.extend(ready.take_messages());
             self.applied += commands(&ready.take_committed_entries());
             if !ready.entries().is_empty() {
-                store.wl().append(ready.entries()).expect("they follow the last");
+                node.store().wl().append(ready.entries()).expect("they follow the last");
             }
             if let Some(hard_state) = ready.hs() {
-                store.wl().set_hardstate(hard_state.clone());
+                node.store().wl().set_hardstate(hard_state.clone());
             }
             self.flying.extend(ready.take_persisted_messages());
             let mut light = node.advance(ready);
             if let Some(commit) = light.commit_index() {
-                store.wl().mut_hard_state().set_commit(commit);
+                node.store().wl().mut_hard_state().set_commit(commit);
             }
             self.flying.extend(light.take_messages());
             self.applied += commands(&light.take_committed_entries());
@@ -88,9 +98,8 @@ impl Three {
 impl Cores for Three {
     fn commit(&mut self, count: usize) {
         let goal = self.applied + 3 * count as u64;
-        for _ in 0..count {
-            self.nodes[self.leader].propose(Vec::new(), vec![7; COMMAND_BYTES]).expect("it leads");
-        }
+        let leader = &mut self.nodes[self.leader];
+        leader.step(proposal(leader.raft.id, count)).expect("it leads");
         self.settle();
         assert_eq!(self.applied, goal, "all three have applied them");
         for node in &self.nodes {

@@ -14,7 +14,8 @@ struct Std(BTreeMap<Vec<u8>, Vec<u8>>);
 impl Map for Std {
     fn write(&mut self, _number: u64, write: &Write) {
         match write {
-            Write::Put(key, value) => drop(self.0.insert(key.clone(), value.clone())),
+            // An overwrite reuses the memory of the old value.
+            Write::Put(key, value) => self.0.entry(key.clone()).or_default().clone_from(value),
             Write::Remove(key) => drop(self.0.remove(key)),
             Write::Command(_) => unreachable!("no command is made for it"),
         }

@@ -8,7 +8,7 @@
 //! - No byte leaves the process, and a command is a reference-counted buffer. openraft's requests
 //!   are calls, while kv-repl still encodes and checks its messages, because its transport is a
 //!   byte stream.
-//! - A batch is submitted as a whole with the crate's own method for it, and only then awaited.
+//! - A batch is submitted in one call, and the client receives the result of each command.
 //! - The state machines count commands. Each crate truncates its log by its own rule, after
 //!   snapshots of that count.
 

@@ -17,11 +17,10 @@ use crate::maps::key;
 pub const KEYS: u64 = 1_000_000;
 
 /// The stores to compare, kv-store first.
-pub const STORES: [Engine; 4] = [
+pub const STORES: [Engine; 3] = [
     Engine { name: "kv-store", start: kv_store::start },
     Engine { name: "redb", start: redb::start },
     Engine { name: "fjall", start: fjall::start },
-    Engine { name: "fjall_shared_sync", start: fjall::start_sharing },
 ];
 
 /// Draws keys, for all threads.

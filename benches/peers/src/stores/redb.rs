@@ -1,4 +1,4 @@
-//! redb: one transaction for each put, one after the other. Each is durable when it has committed.
+//! redb: concurrent puts share a transaction, which is durable when it has committed.
 
 use std::path::Path;
 
@@ -6,6 +6,7 @@ use bytes::Bytes;
 use redb::{Database, Durability, TableDefinition};
 
 use super::Keys;
+use crate::group_commit::{Batches, GroupCommit};
 use crate::{Rival, Shape};
 
 const TABLE: TableDefinition<&[u8], &[u8]> = TableDefinition::new("pairs");
@@ -17,15 +18,19 @@ struct Redb {
 
 pub(super) fn start(dir: &Path, _: Shape) -> Box<dyn Rival> {
     let database = Database::create(dir.join("redb")).expect("database opens");
-    Box::new(Redb { database, keys: Keys::default() })
+    GroupCommit::start(Redb { database, keys: Keys::default() })
 }
 
-impl Rival for Redb {
-    fn append_synced(&self, _: usize, value: &Bytes) {
+impl Batches for Redb {
+    fn commit_synced(&self, values: &[Bytes]) {
         let mut transaction = self.database.begin_write().expect("transaction begins");
         transaction.set_durability(Durability::Immediate).expect("the default");
-        let key = self.keys.draw();
-        transaction.open_table(TABLE).expect("table opens").insert(&key[..], &value[..]).expect("inserted");
+
+        let mut table = transaction.open_table(TABLE).expect("table opens");
+        for value in values {
+            table.insert(&self.keys.draw()[..], &value[..]).expect("inserted");
+        }
+        drop(table);
         transaction.commit().expect("committed");
     }
 }

@@ -2,11 +2,13 @@
 
 use std::collections::VecDeque;
 use std::fmt::Debug;
+use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 
-use openraft::storage::{LogFlushed, RaftLogStorage};
-use openraft::{Entry, LogId, LogState, OptionalSend, RaftLogReader, StorageError, Vote};
+use openraft::storage::{IOFlushed, RaftLogStorage};
+use openraft::type_config::alias::{EntryOf, LogIdOf, VoteOf};
+use openraft::{LogState, OptionalSend, RaftLogReader};
 use parking_lot::RwLock;
 
 use super::Types;
@@ -14,9 +16,9 @@ use super::Types;
 #[derive(Default)]
 struct Content {
     /// The last truncated entry. The other entries follow it without a gap.
-    purged: Option<LogId<u64>>,
-    entries: VecDeque<Entry<Types>>,
-    vote: Option<Vote<u64>>,
+    purged: Option<LogIdOf<Types>>,
+    entries: VecDeque<EntryOf<Types>>,
+    vote: Option<VoteOf<Types>>,
 }
 
 impl Content {
@@ -34,7 +36,7 @@ impl RaftLogReader<Types> for MemoryLog {
     async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: R,
-    ) -> Result<Vec<Entry<Types>>, StorageError<u64>> {
+    ) -> io::Result<Vec<EntryOf<Types>>> {
         let content = self.0.read();
         let first = content.first();
         let offset = |index: u64| (index.saturating_sub(first) as usize).min(content.entries.len());
@@ -50,12 +52,16 @@ impl RaftLogReader<Types> for MemoryLog {
         };
         Ok(content.entries.range(start..end).cloned().collect())
     }
+
+    async fn read_vote(&mut self) -> io::Result<Option<VoteOf<Types>>> {
+        Ok(self.0.read().vote)
+    }
 }
 
 impl RaftLogStorage<Types> for MemoryLog {
     type LogReader = MemoryLog;
 
-    async fn get_log_state(&mut self) -> Result<LogState<Types>, StorageError<u64>> {
+    async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
         let content = self.0.read();
         let last_log_id = content.entries.back().map(|entry| entry.log_id).or(content.purged);
         Ok(LogState { last_purged_log_id: content.purged, last_log_id })
@@ -65,33 +71,29 @@ impl RaftLogStorage<Types> for MemoryLog {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<(), StorageError<u64>> {
+    async fn save_vote(&mut self, vote: &VoteOf<Types>) -> io::Result<()> {
         self.0.write().vote = Some(*vote);
         Ok(())
     }
 
-    async fn read_vote(&mut self) -> Result<Option<Vote<u64>>, StorageError<u64>> {
-        Ok(self.0.read().vote)
-    }
-
-    async fn append<I>(&mut self, entries: I, callback: LogFlushed<Types>) -> Result<(), StorageError<u64>>
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry<Types>> + OptionalSend,
+        I: IntoIterator<Item = EntryOf<Types>> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         self.0.write().entries.extend(entries);
-        callback.log_io_completed(Ok(()));
+        callback.io_completed(Ok(()));
         Ok(())
     }
 
-    async fn truncate(&mut self, from: LogId<u64>) -> Result<(), StorageError<u64>> {
+    async fn truncate_after(&mut self, last: Option<LogIdOf<Types>>) -> io::Result<()> {
         let mut content = self.0.write();
-        let kept = from.index - content.first();
+        let kept = last.map_or(0, |last| last.index + 1) - content.first();
         content.entries.truncate(kept as usize);
         Ok(())
     }
 
-    async fn purge(&mut self, upto: LogId<u64>) -> Result<(), StorageError<u64>> {
+    async fn purge(&mut self, upto: LogIdOf<Types>) -> io::Result<()> {
         let mut content = self.0.write();
         let count = (upto.index + 1 - content.first()) as usize;
         let count = count.min(content.entries.len());

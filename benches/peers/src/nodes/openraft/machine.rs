@@ -1,10 +1,11 @@
 //! A state machine that counts commands.
 
-use openraft::storage::RaftStateMachine;
-use openraft::{
-    BasicNode, Entry, EntryPayload, LogId, OptionalSend, RaftSnapshotBuilder, Snapshot, SnapshotMeta, StorageError,
-    StoredMembership,
-};
+use std::io;
+
+use futures::{Stream, TryStreamExt};
+use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
+use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot, SnapshotMeta, StoredMembership};
 
 use super::Types;
 
@@ -12,45 +13,39 @@ use super::Types;
 #[derive(Clone, Default)]
 pub(super) struct Counter {
     count: u64,
-    applied: Option<LogId<u64>>,
-    membership: StoredMembership<u64, BasicNode>,
-    snapshot: Option<(SnapshotMeta<u64, BasicNode>, u64)>,
+    applied: Option<LogIdOf<Types>>,
+    membership: StoredMembershipOf<Types>,
+    snapshot: Option<SnapshotOf<Types, u64>>,
 }
 
 impl Counter {
-    fn take_snapshot(&self) -> (SnapshotMeta<u64, BasicNode>, u64) {
-        let meta = SnapshotMeta {
-            last_log_id: self.applied,
-            last_membership: self.membership.clone(),
-            snapshot_id: self.applied.map_or(0, |id| id.index).to_string(),
-        };
-        (meta, self.count)
+    fn take_snapshot(&self) -> SnapshotOf<Types, u64> {
+        let meta = SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() };
+        Snapshot { meta, snapshot: self.count }
     }
 }
 
 impl RaftSnapshotBuilder<Types> for Counter {
-    async fn build_snapshot(&mut self) -> Result<Snapshot<Types>, StorageError<u64>> {
-        let (meta, count) = self.take_snapshot();
-        Ok(Snapshot { meta, snapshot: Box::new(count) })
+    type SnapshotData = u64;
+
+    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<Types, u64>> {
+        Ok(self.take_snapshot())
     }
 }
 
 impl RaftStateMachine<Types> for Counter {
+    type SnapshotData = u64;
     type SnapshotBuilder = Counter;
 
-    async fn applied_state(
-        &mut self,
-    ) -> Result<(Option<LogId<u64>>, StoredMembership<u64, BasicNode>), StorageError<u64>> {
+    async fn applied_state(&mut self) -> io::Result<(Option<LogIdOf<Types>>, StoredMembershipOf<Types>)> {
         Ok((self.applied, self.membership.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<u64>, StorageError<u64>>
+    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry<Types>> + OptionalSend,
-        I::IntoIter: OptionalSend,
+        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + OptionalSend,
     {
-        let mut outcomes = Vec::new();
-        for entry in entries {
+        while let Some((entry, responder)) = entries.try_next().await? {
             self.applied = Some(entry.log_id);
             match entry.payload {
                 EntryPayload::Blank => {}
@@ -59,9 +54,11 @@ impl RaftStateMachine<Types> for Counter {
                     self.membership = StoredMembership::new(Some(entry.log_id), membership);
                 }
             }
-            outcomes.push(self.count);
+            if let Some(responder) = responder {
+                responder.send(self.count);
+            }
         }
-        Ok(outcomes)
+        Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> Counter {
@@ -69,22 +66,15 @@ impl RaftStateMachine<Types> for Counter {
         self.clone()
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> Result<Box<u64>, StorageError<u64>> {
-        Ok(Box::new(0))
-    }
-
-    async fn install_snapshot(
-        &mut self,
-        meta: &SnapshotMeta<u64, BasicNode>,
-        snapshot: Box<u64>,
-    ) -> Result<(), StorageError<u64>> {
-        (self.count, self.applied, self.membership) = (*snapshot, meta.last_log_id, meta.last_membership.clone());
-        self.snapshot = Some((meta.clone(), *snapshot));
+    async fn install_snapshot(&mut self, meta: &SnapshotMetaOf<Types>, count: u64) -> io::Result<()> {
+        self.count = count;
+        self.applied = meta.last_log_id;
+        self.membership = meta.last_membership.clone();
+        self.snapshot = Some(self.take_snapshot());
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<Types>>, StorageError<u64>> {
-        let snapshot = self.snapshot.clone();
-        Ok(snapshot.map(|(meta, count)| Snapshot { meta, snapshot: Box::new(count) }))
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<Types, u64>>> {
+        Ok(self.snapshot.clone())
     }
 }

@@ -1,4 +1,4 @@
-//! openraft 0.9, with a log and a state machine, which its users have to write.
+//! openraft 0.10, with a log and a state machine, which its users have to write.
 
 mod log;
 mod machine;
@@ -10,6 +10,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures::TryStreamExt;
+use openraft::raft::WriteOption;
 use openraft::{Config, Raft, SnapshotPolicy};
 use tokio::runtime::Runtime;
 
@@ -19,10 +21,10 @@ use self::network::Network;
 use super::{COMMAND_BYTES, Nodes};
 
 /// A command. openraft requires `Display` for its log lines.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct Command(Bytes);
 
-impl fmt::Debug for Command {
+impl fmt::Display for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} bytes", self.0.len())
     }
@@ -33,30 +35,35 @@ openraft::declare_raft_types!(
     pub Types:
         D = Command,
         R = u64,
-        SnapshotData = u64,
+        Node = (),
 );
+
+type Node = Raft<Types, Counter>;
 
 struct Running {
     runtime: Runtime,
-    nodes: Vec<Raft<Types>>,
+    nodes: Vec<Node>,
     leader: usize,
 }
 
-/// The same timeouts and batch sizes as kv-repl, and a log that is truncated as early as those of
-/// the cores.
+/// The timeouts of kv-repl, and the batch sizes of openraft's own benchmark. Entries replace
+/// heartbeats, and a follower that is some batches behind does not need a snapshot.
 fn config() -> Config {
     let config = Config {
         election_timeout_min: 500,
         election_timeout_max: 1000,
         heartbeat_interval: 100,
         max_payload_entries: 1024,
+        purge_batch_size: 1024,
+        heartbeat_min_interval: Some(100),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(8192),
+        max_in_snapshot_log_to_keep: 8192,
         ..Config::default()
     };
     config.validate().expect("the settings make sense")
 }
 
-async fn start_nodes() -> Vec<Raft<Types>> {
+async fn start_nodes() -> Vec<Node> {
     let (network, config) = (Network::default(), Arc::new(config()));
     let mut nodes = Vec::new();
     for id in 1..=3 {
@@ -84,14 +91,18 @@ pub fn start() -> Box<dyn Nodes> {
     Box::new(Running { runtime, nodes, leader })
 }
 
-async fn commit(leader: &Raft<Types>, count: usize) {
-    let mut waiting = Vec::with_capacity(count);
-    for _ in 0..count {
-        let command = Command(Bytes::from_static(&[7; COMMAND_BYTES]));
-        waiting.push(leader.client_write_ff(command).await.expect("the node runs"));
+async fn commit(leader: &Node, count: usize) {
+    let command = Command(Bytes::from_static(&[7; COMMAND_BYTES]));
+    if count == 1 {
+        // This call saves the allocations of a batch.
+        leader.client_write(command).await.expect("it leads");
+        return;
     }
-    for answer in waiting {
-        answer.await.expect("the node runs").expect("it leads");
+
+    let commands = std::iter::repeat_n(command, count);
+    let mut results = leader.client_write_many(commands, WriteOption::default()).await.expect("the node runs");
+    while let Some(result) = results.try_next().await.expect("the node runs") {
+        result.expect("it leads");
     }
 }
 

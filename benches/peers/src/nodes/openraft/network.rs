@@ -4,20 +4,21 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::Arc;
 
-use openraft::error::{Fatal, RPCError, RaftError, RemoteError, ReplicationClosed, StreamingError};
-use openraft::network::{RPCOption, RaftNetwork, RaftNetworkFactory};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
-use openraft::{BasicNode, OptionalSend, Raft, Snapshot, Vote};
+use openraft::OptionalSend;
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
+use openraft::raft::{AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse};
+use openraft::type_config::alias::{SnapshotOf, VoteOf};
 use parking_lot::RwLock;
 
-use super::Types;
+use super::{Node, Types};
 
 /// The nodes, by id.
 #[derive(Clone, Default)]
-pub(super) struct Network(Arc<RwLock<BTreeMap<u64, Raft<Types>>>>);
+pub(super) struct Network(Arc<RwLock<BTreeMap<u64, Node>>>);
 
 impl Network {
-    pub(super) fn add(&self, id: u64, node: Raft<Types>) {
+    pub(super) fn add(&self, id: u64, node: Node) {
         self.0.write().insert(id, node);
     }
 }
@@ -25,50 +26,43 @@ impl Network {
 impl RaftNetworkFactory<Types> for Network {
     type Network = Connection;
 
-    async fn new_client(&mut self, target: u64, _node: &BasicNode) -> Connection {
-        Connection { target, network: self.clone() }
+    async fn new_client(&mut self, target: u64, _node: &()) -> Connection {
+        Connection(self.0.read()[&target].clone())
     }
 }
 
 /// Calls one node.
-pub(super) struct Connection {
-    target: u64,
-    network: Network,
-}
+pub(super) struct Connection(Node);
 
-impl Connection {
-    fn node(&self) -> Raft<Types> {
-        self.network.0.read()[&self.target].clone()
-    }
-}
+impl RaftNetworkV2<Types> for Connection {
+    type SnapshotData = u64;
 
-impl RaftNetwork<Types> for Connection {
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<Types>,
         _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<u64>, RPCError<u64, BasicNode, RaftError<u64>>> {
-        let answer = self.node().append_entries(request).await;
-        answer.map_err(|error| RPCError::RemoteError(RemoteError::new(self.target, error)))
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
+        let answer = self.0.append_entries(request).await;
+        answer.map_err(|error| RPCError::Unreachable(Unreachable::new(&error)))
     }
 
     async fn vote(
         &mut self,
-        request: VoteRequest<u64>,
+        request: VoteRequest<Types>,
         _option: RPCOption,
-    ) -> Result<VoteResponse<u64>, RPCError<u64, BasicNode, RaftError<u64>>> {
-        let answer = self.node().vote(request).await;
-        answer.map_err(|error| RPCError::RemoteError(RemoteError::new(self.target, error)))
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        let answer = self.0.vote(request).await;
+        answer.map_err(|error| RPCError::Unreachable(Unreachable::new(&error)))
     }
 
     async fn full_snapshot(
         &mut self,
-        vote: Vote<u64>,
-        snapshot: Snapshot<Types>,
+        vote: VoteOf<Types>,
+        snapshot: SnapshotOf<Types, u64>,
         _cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
-    ) -> Result<SnapshotResponse<u64>, StreamingError<Types, Fatal<u64>>> {
-        let answer = self.node().install_full_snapshot(vote, snapshot).await;
-        answer.map_err(|error| StreamingError::RemoteError(RemoteError::new(self.target, error)))
+    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        let answer = self.0.install_full_snapshot(vote, snapshot).await;
+        answer.map_err(|error| StreamingError::Unreachable(Unreachable::new(&error)))
     }
 }
