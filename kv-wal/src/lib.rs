@@ -14,7 +14,6 @@ compile_error!("kv needs Linux or macOS; on Windows, use WSL");
 pub mod directory;
 mod limit;
 pub mod record;
-#[cfg(unix)]
 #[doc(hidden)]
 pub mod system;
 #[doc(hidden)]

@@ -3,7 +3,6 @@
 //! Syncs need nothing here. On macOS, `sync_data` and `sync_all` of the standard library are
 //! `F_FULLFSYNC`, which also empties the cache of the drive.
 
-use std::io;
 use std::sync::LazyLock;
 
 /// Whether to use the calls and files that only Linux has. All our crates ask this function.
@@ -20,16 +19,17 @@ pub fn is_linux() -> bool {
 }
 
 /// Whether the file system does not support the call that has failed.
-pub(crate) fn is_unsupported(error: &io::Error) -> bool {
+#[cfg(unix)]
+pub(crate) fn is_unsupported(error: &std::io::Error) -> bool {
     /// On macOS it differs from `EOPNOTSUPP`, and the standard library has no kind for it.
     const APPLE_ENOTSUP: i32 = 45;
 
-    error.kind() == io::ErrorKind::Unsupported
+    error.kind() == std::io::ErrorKind::Unsupported
         || (cfg!(target_vendor = "apple") && error.raw_os_error() == Some(APPLE_ENOTSUP))
 }
 
 /// Calls on files.
-#[cfg(feature = "file")]
+#[cfg(all(unix, feature = "file"))]
 #[cfg_attr(
     not(any(target_os = "linux", target_os = "android")),
     expect(unused_variables, reason = "only Linux has most of these calls")
