@@ -28,6 +28,9 @@ jobs:
       options: --privileged --init
     steps:
       - uses: actions/checkout@v4
+        with:
+          # The upgrade tests build earlier releases from their commits.
+          fetch-depth: 0
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
       # .ci/setup installs Redis 7.4 with it.
@@ -37,6 +40,20 @@ jobs:
       - run: .ci/run
       - if: github.event_name == 'schedule'
         run: .ci/nightly
+
+  platforms:
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [macos-latest, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      # The default of macOS is 256 open files.
+      - run: ulimit -Sn 10240 && cargo test-fast
+      - run: cargo test --workspace --no-fail-fast --test=crash --test=kill
 
   advisories:
     runs-on: ubuntu-24.04

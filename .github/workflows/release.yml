@@ -15,17 +15,32 @@ jobs:
   build:
     strategy:
       matrix:
-        # The oldest runners, so that the binaries need no newer glibc than 2.35.
-        runner: [ubuntu-22.04, ubuntu-22.04-arm]
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 60
+    container:
+      # The binaries must need no newer glibc than 2.35, which this image has.
+      image: ubuntu:22.04
+      # tests/deploy/artifacts creates a network namespace.
+      options: --privileged --init
+    defaults:
+      run:
+        shell: bash
     steps:
+      # The checkout is a repository only if git is there before it.
+      - run: |
+          apt-get update
+          DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends \
+            build-essential ca-certificates curl dpkg-dev git iproute2 python3 redis-tools
       - uses: actions/checkout@v4
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: |
+          curl --proto '=https' --fail --silent --show-error https://sh.rustup.rs | sh -s -- -y --default-toolchain none
+          echo "$HOME/.cargo/bin" >>"$GITHUB_PATH"
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component llvm-tools
-      - run: sudo apt-get update && sudo apt-get install --yes --no-install-recommends redis-tools dpkg-dev
       - run: cargo install cargo-cyclonedx --locked --version '^0.5'
       - run: deploy/release "$GITHUB_REF_NAME"
-      - run: sudo tests/deploy/artifacts
+      - run: tests/deploy/artifacts
       - uses: actions/upload-artifact@v4
         with:
           name: ${{ matrix.runner }}
