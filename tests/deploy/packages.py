@@ -12,6 +12,7 @@ import tomllib
 from pathlib import Path
 
 import documents
+import readmes
 
 ROOT = Path(__file__).resolve().parents[2]
 WORKSPACE = tomllib.loads((ROOT / "Cargo.toml").read_text("utf-8"))
@@ -66,6 +67,8 @@ def package_problems(name):
             yield f"it lacks {licence}"
     if "README.md" not in files:
         yield "it lacks README.md"
+    else:
+        yield from readmes.problems(name, files)
     folders = {path.split("/")[0] for path in files if "/" in path}
     for folder in sorted(folders - {"src", "tests", "testdata", "examples", "guides"}):
         yield f"it contains the folder {folder}"
