@@ -84,6 +84,8 @@ fn a_line_that_redis_refuses_is_an_error_with_its_number() {
         "user",
         "user admin off",
         "user b +@all -flushal",
+        "user b +@all -json.dell",
+        "user b +@all -ft.dropindx",
         "user b (+@all -@dangerus)",
         "user b +@all -select|1",
         "user b (+get",
@@ -229,6 +231,7 @@ fn converted_settings_admit_no_client_that_redis_refuses() {
         assert_eq!(toml.lines().find_map(|line| line.strip_prefix(setting)?.strip_prefix(" = ")), expected, "{conf}");
     }
     for (conf, error) in [
+        ("user a on +gett", "line 1: "),
         ("tls-port 7001", "line 1: tls-port needs tls-cert-file"),
         (TLS, "line 1: tls-port needs tls-ca-cert-file"),
         ("bind 127.0.0.1,::1", "line 1: bind takes"),

@@ -2,11 +2,16 @@
 
 use bytes::Bytes;
 use kv_node_resp::split_words;
-use kv_server::auth::users::{RuleError, User, has_spaces, merge_selectors, restricts_databases};
+use kv_server::auth::users::{RuleError, User, has_command, has_spaces, merge_selectors, restricts_databases};
 use kv_server::command::catalog;
 
 use super::Place;
 use super::directives::is_module_name;
+
+/// The commands of Redis' search module that a node lacks, without `ft.`.
+const OTHER_SEARCH_COMMANDS: &str = "add aliasadd aliasdel aliasupdate alter config debug del dictadd dictdel dictdump \
+    drop explain explaincli get hybrid mget profile safeadd spellcheck sugadd sugdel sugget suglen synadd syndump \
+    synupdate tagvals";
 
 /// What the rules of all users depend on.
 #[derive(Default)]
@@ -52,6 +57,17 @@ impl Declared {
             }
         }
         Ok(Declared { place: place.clone(), name: name.clone(), rules, user, unsupported: converter.unsupported })
+    }
+
+    /// Fails if the user is allowed a command or category that Redis would not know either.
+    pub(in crate::cli) fn check_spelling(&self) -> Result<(), String> {
+        for rule in &self.unsupported {
+            let name = String::from_utf8_lossy(&rule[1..]).to_ascii_lowercase();
+            if !may_be_of_module(name.split_once('|').map_or(&name, |(command, _)| command)) {
+                return Err(format!("{}: {}", self.place, RuleError::Unknown));
+            }
+        }
+        Ok(())
     }
 
     /// The rules that say what the user may do, without those on how it logs in.
@@ -115,6 +131,7 @@ impl Converter<'_> {
                 self.unsupported.push(rule.clone());
                 Ok(None)
             }
+            [b'-', name @ ..] if !self.context.is_from_server && is_misspelled(name) => Err(RuleError::Unknown),
             [b'-', name @ ..] if try_rule(rule) == Err(RuleError::Unknown) => {
                 self.convert_unknown_denial(&String::from_utf8_lossy(name).to_ascii_lowercase())
             }
@@ -125,7 +142,7 @@ impl Converter<'_> {
     /// A command that a node lacks needs no denial. But a misspelled name must not pass for one.
     fn convert_unknown_denial(&self, name: &str) -> Result<Option<Bytes>, RuleError> {
         let command = name.split_once('|').map_or(name, |(command, _)| command);
-        if !self.context.is_from_server && !is_module_name(command) && name != "@array" {
+        if !self.context.is_from_server && !may_be_of_module(command) {
             return Err(RuleError::Unknown);
         }
 
@@ -133,6 +150,24 @@ impl Converter<'_> {
         let is_argument = try_rule(format!("+{name}").as_bytes()).is_ok();
         Ok(is_argument.then(|| format!("-{command}").into()))
     }
+}
+
+/// Whether a module may have this command or category.
+fn may_be_of_module(name: &str) -> bool {
+    is_module_name(name) || name == "@array"
+}
+
+/// Whether a name only looks like that of a command of JSON or search. A node would store a rule
+/// for it, which has no effect.
+fn is_misspelled(name: &[u8]) -> bool {
+    let name = String::from_utf8_lossy(name).to_ascii_lowercase();
+    let command = name.split('|').next().unwrap_or_default();
+    let is_known_elsewhere = match command.split_once('.') {
+        Some(("json", _)) => false,
+        Some(("ft", rest)) => rest.starts_with('_') || OTHER_SEARCH_COMMANDS.split(' ').any(|other| other == rest),
+        _ => true,
+    };
+    !is_known_elsewhere && !has_command(catalog(), command)
 }
 
 fn try_rule(rule: &[u8]) -> Result<(), RuleError> {

@@ -39,6 +39,11 @@ impl Access {
     /// Fails if Redis would not start with this configuration.
     pub(in crate::cli) fn of(conf: &RedisConf) -> Result<Access, String> {
         let users = RedisUsers::of_conf(conf)?;
+        // A module can bring commands and categories of any name.
+        if conf.last("loadmodule").is_none() {
+            users.declared.iter().try_for_each(|user| user.check_spelling())?;
+        }
+
         let mut access = Access { password: password(&users), ..Access::default() };
         if access.password == Some(Password::New) {
             access.warnings.push(
@@ -70,13 +75,13 @@ impl Access {
             return Ok(());
         }
 
-        let file = conf.value("tls-ca-cert-file");
+        let file = conf.path("tls-ca-cert-file");
         if conf.value("tls-ca-cert-dir").is_some() {
             self.warnings.push("put the certificates of tls-ca-cert-dir into the file that client-authority names");
         } else if file.is_none() {
             return lacks("tls-ca-cert-file or tls-ca-cert-dir, unless tls-auth-clients is no");
         }
-        self.authority = Some(file.unwrap_or(AUTHORITY_FILE).to_owned());
+        self.authority = Some(file.map_or(AUTHORITY_FILE.to_owned(), |file| file.display().to_string()));
         Ok(())
     }
 

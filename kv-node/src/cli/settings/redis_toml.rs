@@ -23,7 +23,7 @@ const SCRIPT_TIMEOUT_MS: u64 = 5000;
 pub(in crate::cli) fn of(conf: &RedisConf, access: &Access) -> String {
     let number = |name| conf.value(name)?.parse::<u64>().ok().filter(|number| *number > 0);
     let size = |name| bytes(conf.value(name)?).filter(|bytes| *bytes > 0).map(|bytes| bytes.to_string());
-    let path = |name| access.tls_port.and(conf.value(name)).map(quoted);
+    let path = |name| access.tls_port.and(conf.path(name)).map(|path| quoted(&path.to_string_lossy()));
     let policy = conf.value("maxmemory-policy").and_then(|name| EvictionPolicy::of_name(name.as_bytes()));
     let classes = conf.value("notify-keyspace-events").and_then(|text| Classes::parse(text.as_bytes()));
     let timeout_ms = number("busy-reply-threshold").or(number("lua-time-limit"));
