@@ -131,10 +131,14 @@ impl<'a> Transaction<'a> {
     /// | `delete`, `clear`, `expire_in` | the key |
     ///
     /// Other ops are unchanged: they may create their key or element, find it present, or trim an
-    /// empty range. So are ops in other [spaces](Op::InSpace), whose effects are not checked.
+    /// empty range. So are ops in other [spaces](Op::InSpace), whose effects are not checked. A
+    /// swap or a copy from another space is [`Outcome::Invalid`] before an op of the table. If the
+    /// transaction itself gives a key an expiry time that has passed, a miss can go unnoticed.
     ///
     /// The store first tries such a transaction on a copy of its state, which costs a read. It
-    /// begins again if a key that the result depends on is written meanwhile.
+    /// begins again if a key that the result depends on is written meanwhile. A `DurableStore` or a
+    /// leader then holds all other writes back. A follower cannot, and gives up after its write
+    /// timeout, so run transactions on hot keys on the leader.
     /// [`Part`](crate::collections::Part) has an example.
     #[must_use]
     pub fn strict(mut self) -> Self {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kv_store::collections::Codec;
 use kv_store::values::stream::StreamId;
-use kv_store::{DurableError, Op, Outcome, Transaction, TransactionOutcome};
+use kv_store::{DurableError, Op, Outcome, Space, Transaction, TransactionOutcome};
 
 use crate::documents::{Result, numbers, open};
 
@@ -54,6 +54,9 @@ fn a_step_that_finds_nothing_undoes_all() -> Result {
         assert_eq!(failure(result), (1, Outcome::NoSource), "{miss:?}");
         assert!(store.transact(&Transaction::new().step(miss))?.is_done(), "{miss:?}");
     }
+
+    let swap = Op::SwapSpaces { a: Space::ZERO, b: Space::new(1) };
+    assert_eq!(failure(store.transact(&Transaction::new().strict().op(swap).step(&debit))), (0, Outcome::Invalid));
 
     let mistyped = document.member("word").increment("30")?;
     let result = store.transact(&Transaction::new().step(&debit).step(&mistyped).strict());

@@ -6,7 +6,7 @@
 //! the caller begins again.
 //!
 //! An op that removes a field or a member is preceded by a requirement instead. Other writes to
-//! its key are then no conflict, and a field that expires is noticed, which changes no version.
+//! its key are then no conflict.
 
 use std::collections::BTreeSet;
 
@@ -73,7 +73,7 @@ impl<'a> Transaction<'a> {
         fork.stop_hashing();
         let tried_count = self.ops.iter().rposition(|op| self.must_find(op)).map_or(0, |last| last + 1);
         for (position, op) in (0..).zip(&self.ops[..tried_count]) {
-            let outcome = fork.apply(index, 0, &op.encode()?);
+            let outcome = if crosses_spaces(op) { Outcome::Invalid } else { fork.apply(index, 0, &op.encode()?) };
             if let Some(failure) = strict_failure(op, outcome, &fork) {
                 return Ok(Trial::Ended(Err(Outcome::Failed { op: position, outcome: Box::new(failure) })));
             }
@@ -209,5 +209,13 @@ fn reads_other_keys(op: &Op<'_>) -> bool {
     match op {
         Op::Collection { op, .. } => op.reach().replaces,
         op => matches!(op, Op::Copy { .. } | Op::CopyToSpace { .. } | Op::CombineBits { .. } | Op::Rebuild { .. }),
+    }
+}
+
+/// Whether it may bring keys from another space, which no guard covers.
+fn crosses_spaces(op: &Op<'_>) -> bool {
+    match op {
+        Op::InSpace { op, .. } => matches!(**op, Op::CopyToSpace { .. } | Op::SwapSpaces { .. }),
+        op => matches!(op, Op::SwapSpaces { .. }),
     }
 }

@@ -195,11 +195,12 @@ impl DurableStore {
     fn attempt(&self, transaction: &Transaction<'_>) -> Result<Option<TransactionOutcome>, DurableError> {
         let shared = &self.inner.shared;
         shared.commit.state().check()?;
+        // In the log, so that no later read finds a key that the trial has missed.
+        shared.remove_expired()?;
         let applied = read(&shared.applied);
-        let mut fork = applied.store.fork();
+        let fork = applied.store.fork();
         let index = applied.last.next();
         drop(applied);
-        fork.advance_clock((shared.clock)());
 
         match transaction.try_on(fork, index)? {
             Trial::Ended(result) => Ok(Some(result?)),

@@ -112,3 +112,14 @@ fn an_opened_store_knows_the_size_of_its_log() {
     // The first batch holds only the secret, and each batch has a header of its own.
     assert!(found <= before && found * 10 >= before * 9, "{found} of {before}");
 }
+
+#[test]
+fn a_key_that_a_strict_transaction_has_found_expired_is_gone() {
+    let fixture = Fixture::new();
+    let now_ms = fixture.now_ms.clone();
+    let store = expiring(&fixture, Box::new(move || now_ms.load(Ordering::Relaxed)), 1);
+    assert_eq!(store.view().len(), 1);
+    fixture.at(1_010);
+    assert!(store.transact(&crate::Transaction::new().strict().delete(b"0000")).is_err());
+    assert_eq!(store.view().len(), 0);
+}
