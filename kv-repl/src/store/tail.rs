@@ -230,7 +230,8 @@ impl Tail {
     ///
     /// As for [`take`](Tail::take).
     pub fn take_with_state(&self) -> Result<(Vec<Applied>, Store, Index), TailError> {
-        self.store.replica.local(|store, applied| Ok((self.take()?, store.fork(), applied)))
+        let taken = self.store.replica.health().try_local(|store, applied| Ok((self.take()?, store.fork(), applied)));
+        taken.unwrap_or(Err(TailError::OtherState))
     }
 
     /// Why it has ended, if it has.

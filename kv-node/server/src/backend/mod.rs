@@ -344,7 +344,7 @@ impl Backend for Replica<Store> {
     }
 
     fn fork(&self) -> Option<(Store, Index)> {
-        Some(self.local(|store, applied| (store.fork(), applied)))
+        self.health().try_local(|store, applied| (store.fork(), applied)).ok()
     }
 
     fn replica(&self) -> Option<&Replica<Store>> {
@@ -352,7 +352,8 @@ impl Backend for Replica<Store> {
     }
 
     fn backup(&self) -> Option<Backup> {
-        Some(ReplicatedStore::from(self.clone()).backup())
+        let backup = ReplicatedStore::from(self.for_background()).backup();
+        (!self.health().is_poisoned()).then_some(backup)
     }
 
     fn watch_prefix(&self, prefix: &[u8]) -> Option<Watch> {

@@ -49,6 +49,13 @@ impl<S: StateMachine> Health<'_, S> {
         Ok(look(&state.machine, state.applied.index))
     }
 
+    /// Whether the state may have half of a command. If not, every earlier look has seen a whole
+    /// one.
+    #[doc(hidden)]
+    pub fn is_poisoned(&self) -> bool {
+        self.replica.inner.shared.lifecycle.is(Stage::Poisoned)
+    }
+
     /// Whether the state of this node differs from the majority's. Such a node refuses reads and
     /// writes and does not lead, but goes on voting. It gets the state from the leader, and serves
     /// again when a comparison has shown that both are equal. Until then,

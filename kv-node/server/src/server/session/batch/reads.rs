@@ -46,8 +46,10 @@ impl Batch<'_> {
         }
         let mut is_current = false;
         let mut read_some = |view: &ReadView| {
-            // The reads may have been checked against other users than those of this state.
-            is_current = view.rules() == client.rules.version;
+            // The reads may have been checked against other users than those of this state. After
+            // a panic in apply, their next attempt is refused.
+            let is_poisoned = node.backend.replica().is_some_and(|replica| replica.health().is_poisoned());
+            is_current = view.rules() == client.rules.version && !is_poisoned;
             if is_current {
                 self.read_some(node, view, count);
             }
