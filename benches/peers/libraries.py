@@ -22,7 +22,7 @@ BENCHES = {
     "commit": (ROUNDS, 0.5, "."),
     "replicated": (ROUNDS, 2, "."),
     "wal": (ROUNDS, 3, "appender/256B|threads_(8|64)/"),
-    "durable": (ROUNDS, 1, "."),
+    "durable": (ROUNDS, 1.5, "."),
     "recover": (1, 0.5, "."),
     "store": (1, 0.5, "uniform|put_new|delete"),
 }
@@ -54,7 +54,7 @@ def measure(program, rounds, seconds, pattern, environment):
     for _ in range(rounds):
         with tempfile.TemporaryDirectory() as results:
             command = [program, "--bench", "--noplot", "--sample-size=10", "--nresamples=1001", pattern,
-                       f"--warm-up-time={min(seconds, 0.15)}", f"--measurement-time={seconds}"]
+                       f"--warm-up-time={min(seconds / 3, 0.6)}", f"--measurement-time={seconds}"]
             subprocess.run(command, check=True, stdout=sys.stderr, env={**environment, "CRITERION_HOME": results})
 
             for path in Path(results).rglob("new/sample.json"):
