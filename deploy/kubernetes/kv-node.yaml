@@ -108,7 +108,7 @@ metadata:
     app.kubernetes.io/instance: kv
     app.kubernetes.io/name: kv-node
   annotations:
-    checksum/pod: "ff1c40ed94219074"
+    checksum/pod: "4f6811762e8e2204"
 spec:
   serviceName: kv-nodes
   replicas: 3
