@@ -6,8 +6,8 @@
 //!
 //! # The crypto provider
 //!
-//! This module uses the provider that your program has installed with
-//! [`install_default`](rustls::crypto::CryptoProvider::install_default), or else ring.
+//! This module uses the provider that your program has installed with rustls'
+//! `CryptoProvider::install_default`, or else ring.
 //!
 //! The feature `tls` enables rustls' feature `ring`. If your program also depends on rustls with
 //! its default features, rustls has two providers, and `ClientConfig::builder()` panics until one
