@@ -9,9 +9,9 @@ use crate::{is_test, root, sources, without_tests};
 const WITHOUT_TYPES: [&str; 6] = [
     "kv-node/src/cli/restore/",
     "kv-node/src/cli/import/",
-    "kv-node/server/src/node/shards/",
-    "kv-node/server/src/node/status/",
-    "kv-node/server/src/node/export/",
+    "kv-node/server/src/shards/",
+    "kv-node/server/src/status/",
+    "kv-node/server/src/export/",
     "kv-node/server/src/executor/",
 ];
 /// The module that rewrites the commands of Redis has to know them.

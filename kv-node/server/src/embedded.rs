@@ -47,13 +47,13 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use crate::access::protection::is_loopback;
 use crate::auth::passwords::Passwords;
 use crate::backend::embedded::Embedded;
 use crate::backend::server::ServerBackend;
 use crate::node::Node;
-use crate::node::access::protection::is_loopback;
-use crate::node::options::{About, NodeOptions};
-use crate::node::status::history;
+use crate::options::{About, NodeOptions};
+use crate::status::history;
 use crate::{http, server};
 
 /// How often the servers exchange their addresses, so that they find one that has moved.

@@ -1,26 +1,51 @@
 #![doc = include_str!("../README.md")]
 #![forbid(unsafe_code)]
+#![allow(rustdoc::private_intra_doc_links, reason = "the pages of the hidden modules are for contributors")]
 
 // The command line uses the hidden modules. They are no API: any release may change them.
 #[doc(hidden)]
-#[allow(rustdoc::private_intra_doc_links, reason = "its pages are for contributors")]
+pub mod access;
+#[doc(hidden)]
 pub mod auth;
 #[doc(hidden)]
-#[allow(rustdoc::private_intra_doc_links, reason = "its pages are for contributors")]
 pub mod backend;
 #[doc(hidden)]
-#[allow(rustdoc::private_intra_doc_links, reason = "its pages are for contributors")]
+pub mod clients;
+#[doc(hidden)]
 pub mod command;
-mod executor;
+#[doc(hidden)]
+pub mod export;
 #[doc(hidden)]
 pub mod http;
 #[doc(hidden)]
 pub mod monitor;
 #[doc(hidden)]
-#[allow(rustdoc::private_intra_doc_links, reason = "its pages are for contributors")]
 pub mod node;
 #[doc(hidden)]
+pub mod options;
+#[doc(hidden)]
+pub mod ownership;
+#[doc(hidden)]
+pub mod pubsub;
+#[doc(hidden)]
+pub mod replication;
+#[doc(hidden)]
+pub mod shards;
+#[doc(hidden)]
 pub mod spec;
+#[doc(hidden)]
+pub mod status;
+
+mod assemble;
+mod blocking;
+mod calls;
+mod eviction;
+mod executor;
+mod indexes;
+mod jobs;
+mod process;
+mod sentinel;
+mod session;
 mod system;
 
 pub mod embedded;
@@ -37,15 +62,15 @@ pub use kv_node_resp::REDIS_VERSION;
 #[doc(inline)]
 pub use node::Node;
 #[doc(inline)]
-pub use node::options::{About, CLIENTS_COUNT_MAX, FollowerMode, NodeOptions};
+pub use options::{About, CLIENTS_COUNT_MAX, FollowerMode, NodeOptions};
 #[doc(inline)]
-pub use node::status::conditions::Condition;
+pub use status::conditions::Condition;
 #[doc(inline)]
-pub use node::status::import::ImportStatus;
+pub use status::import::ImportStatus;
 #[doc(inline)]
-pub use node::status::memory::MemoryStatus;
+pub use status::memory::MemoryStatus;
 #[doc(inline)]
-pub use node::status::{NodeStatus, PeerAddress};
+pub use status::{NodeStatus, PeerAddress};
 
 /// The Redis serialization protocol (RESP), versions 2 and 3.
 ///

@@ -42,7 +42,7 @@ use tokio::runtime::{Builder, Runtime};
 
 use crate::backend::wall_clock_ms;
 use crate::embedded::{self, Server};
-use crate::node::options::NodeOptions;
+use crate::options::NodeOptions;
 use crate::system::can_share_address;
 
 /// How long a method waits before it panics.

@@ -107,7 +107,7 @@ fn show(args: &FileArgs, read: fn(&Path) -> Result<Contents, BackupError>, depth
 pub(super) fn open(path: &Path) -> io::Result<Box<dyn Read>> {
     let input: Box<dyn Read> =
         if is_standard(path) { Box::new(io::stdin().lock()) } else { Box::new(File::open(path)?) };
-    kv_repl::ReplicatedStore::open_backup(input, &kv_server::node::replication::settings::KEPT)
+    kv_repl::ReplicatedStore::open_backup(input, &kv_server::replication::settings::KEPT)
 }
 
 /// Whether a path stands for standard input or output.

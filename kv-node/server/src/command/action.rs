@@ -25,9 +25,9 @@ use super::pubsub::Subscribed;
 use super::read::CountedView;
 use super::transaction::{Executed, not_allowed};
 use crate::command::Read;
+use crate::jobs::Work;
 use crate::node::client::Client;
-use crate::node::jobs::Work;
-use crate::node::replication::levels::Feature;
+use crate::replication::levels::Feature;
 use crate::spec::{CommandError, Request};
 
 /// What has to be done for a request.

@@ -1,7 +1,7 @@
 //! A client that waits for elements.
 //!
 //! It waits on its own node, which logs nothing meanwhile. When that node has applied an element,
-//! and it is the client's [turn](crate::node::blocking::waiters), it submits an ordinary op. If
+//! and it is the client's [turn](crate::blocking::waiters), it submits an ordinary op. If
 //! another node's client was faster, it waits again. So that op takes effect at most once, like any
 //! write.
 
@@ -15,14 +15,14 @@ use kv_store::{Kind, Outcome, StreamOutcome};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{catalog, check_permissions, slots};
+use crate::blocking::waiters::{QueuePosition, Wanted};
+use crate::clients::connections::{Connection, UNBLOCKED, Unblocked};
+use crate::clients::transaction::UsedSlots;
 use crate::node::Node;
-use crate::node::blocking::waiters::{QueuePosition, Wanted};
 use crate::node::client::Client;
-use crate::node::clients::connections::{Connection, UNBLOCKED, Unblocked};
-use crate::node::clients::transaction::UsedSlots;
-use crate::node::ownership::SlotState;
-use crate::node::pubsub::tracking::{Cache, OwnWrites};
-use crate::node::replication::errors::{WAIT_CUT_SHORT, read_error};
+use crate::ownership::SlotState;
+use crate::pubsub::tracking::{Cache, OwnWrites};
+use crate::replication::errors::{WAIT_CUT_SHORT, read_error};
 use crate::spec::CommandError;
 
 /// How often a waiting client makes sure that its node still follows a leader.

@@ -14,10 +14,10 @@ use super::table::{Command, help};
 use super::{Action, integer};
 use crate::node::Node;
 use crate::node::client::Client;
-use crate::node::options::{FollowerMode, split_address};
-use crate::node::ownership::SlotState;
-use crate::node::replication::staleness::Staleness;
-use crate::node::shards::map::{Member, Shard, long_id, unavailable_slots};
+use crate::options::{FollowerMode, split_address};
+use crate::ownership::SlotState;
+use crate::replication::staleness::Staleness;
+use crate::shards::map::{Member, Shard, long_id, unavailable_slots};
 use crate::spec::flags::{ANY_TIME, ANY_TIME_FAST};
 use crate::spec::{Argument, Category, CommandError, Flags, Group, Handling, Request, Spec};
 

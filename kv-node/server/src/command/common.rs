@@ -1,11 +1,11 @@
-//! The requests that change what all shards have in [common](crate::node::shards::common).
+//! The requests that change what all shards have in [common](crate::shards::common).
 
 use kv_node_resp::Frame;
 
 use crate::node::Node;
 use crate::node::client::Client;
-use crate::node::shards::calls::Failure;
-use crate::node::shards::{common, unreached};
+use crate::shards::calls::Failure;
+use crate::shards::{common, unreached};
 use crate::spec::{Handling, Request};
 
 pub(super) const COMMANDS: [&str; 9] = [

@@ -3,7 +3,7 @@
 
 use super::catalog;
 use crate::node::client::Client;
-use crate::node::replication::levels::Feature;
+use crate::replication::levels::Feature;
 use crate::spec::{CommandError, is_absent};
 
 const COMMANDS: &str = "\

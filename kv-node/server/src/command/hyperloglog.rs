@@ -8,7 +8,7 @@ use crate::command::collection::KEY;
 use crate::command::table::Command;
 use crate::command::{Action, Read};
 use crate::node::client::Client;
-use crate::node::replication::errors::reply_to_write;
+use crate::replication::errors::reply_to_write;
 use crate::spec::flags::{READ, WRITE, WRITE_FAST};
 use crate::spec::keys::{self, KeyFlags, Keys};
 use crate::spec::{Argument, CommandError, Group, Handling};

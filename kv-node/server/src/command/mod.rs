@@ -42,10 +42,10 @@ use kv_store::{ReadView, Space};
 
 use self::generic::keyspace::database;
 use crate::auth::users::Context;
+use crate::clients::list::connection_line;
+use crate::clients::pause::Paused;
 use crate::node::client::Client;
-use crate::node::clients::list::connection_line;
-use crate::node::clients::pause::Paused;
-use crate::node::replication::errors;
+use crate::replication::errors;
 use crate::spec::{CommandError, Flags, Group, Handling, Request, Spec};
 
 pub(crate) use self::action::{Action, Derive, Reply, Report, Scope, SessionAction, Write};

@@ -1,5 +1,5 @@
 //! Pub/sub. `PUBLISH` is an op, so all nodes see all messages in one order, and each
-//! [hands them](crate::node::pubsub::listeners) to its own subscribers.
+//! [hands them](crate::pubsub::listeners) to its own subscribers.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,11 +14,11 @@ use kv_store::{Index, Op, Outcome};
 use super::action::SessionAction;
 use super::table::{Command, help, misused_subcommand};
 use super::{Action, catalog, may_send};
+use crate::clients::mailbox::Letter;
 use crate::node::client::Client;
-use crate::node::clients::mailbox::Letter;
-use crate::node::pubsub::subscription_start::Start;
-use crate::node::pubsub::subscriptions::{Kind, SWITCH_CHANNEL, Subscriber};
-use crate::node::replication::errors::reply_to_write;
+use crate::pubsub::subscription_start::Start;
+use crate::pubsub::subscriptions::{Kind, SWITCH_CHANNEL, Subscriber};
+use crate::replication::errors::reply_to_write;
 use crate::spec::flags::ANY_TIME;
 use crate::spec::keys::{KeyFlags, Keys, Reach};
 use crate::spec::{Argument, CommandError, Flags, Group, Handling, Request, Spec};

@@ -18,8 +18,8 @@ use kv_store::{Failure, Kind, Op, Outcome, ReadView, Space, StoredValueRef, Wron
 use crate::backend::Backend;
 use crate::monitor::counters::Lookups;
 use crate::node::Node;
-use crate::node::replication::errors::reply_to_write;
-use crate::node::replication::levels::Feature;
+use crate::replication::errors::reply_to_write;
+use crate::replication::levels::Feature;
 use crate::spec::Request;
 
 /// The number of keys of a read that looks at all of them, or takes long for another reason.

@@ -14,11 +14,11 @@ use kv_store::{Condition, Expiry, Op, Outcome, ReadView, Space, VALUE_BYTES_MAX,
 
 use super::table::{Command, help};
 use super::{Action, Libraries, Read};
+use crate::jobs::{Work, keys_count};
 use crate::node::Node;
 use crate::node::client::Client;
-use crate::node::jobs::{Work, keys_count};
-use crate::node::replication::errors::reply_to_write;
-use crate::node::replication::levels::Feature;
+use crate::replication::errors::reply_to_write;
+use crate::replication::levels::Feature;
 use crate::spec::keys::{self, Keys};
 use crate::spec::{Argument, CommandError, Flags, Group, Handling, Request, Spec};
 

@@ -2,7 +2,7 @@
 //! node's shard. The errors are those of Redis Cluster.
 //!
 //! The slots are among the rules that a request is checked against. If others are in force when its
-//! work is done, it is checked again. An [undivided](crate::node::shards::growth) shard refuses
+//! work is done, it is checked again. An [undivided](crate::shards::growth) shard refuses
 //! nothing.
 
 use bytes::Bytes;
@@ -10,16 +10,16 @@ use kv_node_resp::{Frame, Protocol};
 use kv_store::{Outcome, Space, hash_tag, slot_of};
 
 use super::common;
+use crate::access::rules::Rules;
+use crate::clients::transaction::{Transaction, UsedSlots};
+use crate::clients::watched::Watches;
+use crate::jobs::{Item, Work};
 use crate::node::Node;
-use crate::node::access::rules::Rules;
 use crate::node::client::Client;
-use crate::node::clients::transaction::{Transaction, UsedSlots};
-use crate::node::clients::watched::Watches;
-use crate::node::jobs::{Item, Work};
-use crate::node::ownership::{SlotState, Stage};
-use crate::node::replication::errors;
-use crate::node::replication::staleness::Staleness;
-use crate::node::shards::map::Owner;
+use crate::ownership::{SlotState, Stage};
+use crate::replication::errors;
+use crate::replication::staleness::Staleness;
+use crate::shards::map::Owner;
 use crate::spec::keys::KeyFlags;
 use crate::spec::{CommandError, Flags, Handling, Request, Spec};
 

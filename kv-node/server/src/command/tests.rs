@@ -34,8 +34,8 @@ use crate::backend::Backend;
 use crate::backend::testing::{PATIENCE, TestBackend};
 use crate::node::Node;
 use crate::node::client::Client;
-use crate::node::options::{About, NodeOptions};
-use crate::server::session;
+use crate::options::{About, NodeOptions};
+use crate::session;
 
 /// A node with this backend.
 pub(crate) fn node(backend: Arc<impl Backend>, options: NodeOptions) -> Arc<Node> {

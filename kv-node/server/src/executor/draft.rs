@@ -14,9 +14,9 @@ use kv_store::{
 
 use super::final_values::final_values;
 use super::writes::Writes;
-use crate::node::clients::watched::{unchanged, version_of};
-use crate::node::jobs::trace::ReadKeys;
-use crate::node::replication::levels::{Feature, can_lower};
+use crate::clients::watched::{unchanged, version_of};
+use crate::jobs::trace::ReadKeys;
+use crate::replication::levels::{Feature, can_lower};
 
 /// Most bytes of the ops of a job. The leader appends them in one step, between two heartbeats.
 pub(super) const OPS_BYTES_MAX: usize = 128 << 20;

@@ -8,7 +8,7 @@ use kv_store::description::{Strings, ops_of};
 use kv_store::{Mutation, Op, OpError, ReadView, Space, Store};
 
 use super::writes::Writes;
-use crate::node::replication::levels::Feature;
+use crate::replication::levels::Feature;
 
 /// Ops that turn `before` into `after`. They must also do so in any state that differs from
 /// `before` only in keys that were not read.

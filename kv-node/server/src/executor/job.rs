@@ -13,15 +13,15 @@ use tokio::runtime::Handle;
 
 use super::draft::{Draft, Excess};
 use super::unit::Unit;
+use crate::access::login::Login;
+use crate::access::rules::Rules;
 use crate::command::{self, CountedView, Derive, Libraries, Read, Report, Scope, SessionAction, Write, slots};
+use crate::jobs::trace::Trace;
+use crate::jobs::{Item, Job, Work, keys_count, script_of};
 use crate::node::Node;
-use crate::node::access::login::Login;
-use crate::node::access::rules::Rules;
 use crate::node::client::Client;
-use crate::node::jobs::trace::Trace;
-use crate::node::jobs::{Item, Job, Work, keys_count, script_of};
-use crate::node::replication::errors;
-use crate::node::replication::levels::TOO_NEW;
+use crate::replication::errors;
+use crate::replication::levels::TOO_NEW;
 use crate::spec::{CommandError, Flags, Request};
 
 /// After waiting this long for other nodes, a job does without them, because all other jobs wait

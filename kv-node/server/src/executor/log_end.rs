@@ -26,9 +26,9 @@ use super::round::{Ran, Round};
 use super::settling::{Settled, hold_max};
 use super::task::{Answer, Queues, Task};
 use super::tip::Tip;
+use crate::jobs::Rest;
 use crate::node::Node;
-use crate::node::jobs::Rest;
-use crate::node::replication::errors;
+use crate::replication::errors;
 
 /// The pause between rounds that do not count, after the first few.
 const RETRY_PAUSE: Duration = Duration::from_millis(25);

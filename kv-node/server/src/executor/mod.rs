@@ -11,7 +11,7 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `task` | the [jobs](crate::node::jobs) that wait |
+//! | `task` | the [jobs](crate::jobs) that wait |
 //! | `log_end`, `round`, `settling` | the rounds of the leader: their order, one of them, and its replies |
 //! | `returning` | the short wait before such a round, for the clients of the last one |
 //! | `own_state` | the rounds of any other node: for read-only scripts, or if no leader can be called |
@@ -45,9 +45,9 @@ use tokio::runtime::Handle;
 use self::job::Runner;
 use self::log_end::Rounds;
 use self::task::Queues;
+use crate::jobs::Order;
 use crate::node::Node;
-use crate::node::jobs::Order;
-use crate::node::replication::levels::Feature;
+use crate::replication::levels::Feature;
 
 /// Scripts may call functions within functions, 200 deep, and each may take some kilobytes.
 const STACK_BYTES: usize = 64 << 20;

@@ -18,11 +18,11 @@ use super::job::{Discarded, Runner};
 use super::plan::Guard;
 use super::task::Task;
 use super::tip::{Tip, refusal};
+use crate::access::rules::Rules;
+use crate::jobs::Rest;
+use crate::jobs::trace::{JobTrace, Trace};
 use crate::node::Node;
-use crate::node::access::rules::Rules;
-use crate::node::jobs::Rest;
-use crate::node::jobs::trace::{JobTrace, Trace};
-use crate::node::replication::errors;
+use crate::replication::errors;
 
 /// A round starts no more jobs after this time.
 const RUN_TIME_MAX: Duration = Duration::from_millis(20);

@@ -27,7 +27,7 @@
 
 use kv_store::{Failure, Store};
 
-use crate::node::replication::levels::Feature;
+use crate::replication::levels::Feature;
 
 /// How much later than the tip the time of an entry is taken to be at most, with and without a lock
 /// on the end of the log.
@@ -148,7 +148,7 @@ mod tests {
     use super::*;
     use crate::executor::draft::Draft;
     use crate::executor::tip::Tip;
-    use crate::node::replication::errors::reply_to_write;
+    use crate::replication::errors::reply_to_write;
 
     /// Guard, whether the ops depend on time, and the forms at the newest level.
     const FORMS: [(Guard, bool, &[Form]); 6] = [

@@ -12,11 +12,11 @@ use super::job::{Discarded, Runner};
 use super::plan::Guard;
 use super::task::{Kept, Task};
 use super::tip::{Commands, Tip};
+use crate::access::rules::Rules;
+use crate::jobs::trace::{JobTrace, ReadKeys, Trace};
+use crate::jobs::wire;
 use crate::node::Node;
-use crate::node::access::rules::Rules;
-use crate::node::jobs::trace::{JobTrace, ReadKeys, Trace};
-use crate::node::jobs::wire;
-use crate::node::replication::errors;
+use crate::replication::errors;
 
 /// A round starts no more jobs after this time. A job that takes longer is a slow one.
 const RUN_TIME_MAX: Duration = Duration::from_millis(10);

@@ -9,9 +9,9 @@ use kv_store::Outcome;
 use super::round::Ran;
 use super::task::{Answer, Kept, Task};
 use super::tip::refusal;
+use crate::jobs::{REPLIES_BYTES_MAX, Rest};
 use crate::node::Node;
-use crate::node::jobs::{REPLIES_BYTES_MAX, Rest};
-use crate::node::replication::errors;
+use crate::replication::errors;
 
 /// How long other writes wait for a round. It doubles, up to three times, with each round that does
 /// not count, because a busy machine may not run this thread at once.

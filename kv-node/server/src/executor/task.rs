@@ -11,7 +11,7 @@ use kv_store::Term;
 use tokio::sync::oneshot;
 
 use super::draft::Draft;
-use crate::node::jobs::{Done, Job, Order, Rest, RunAt};
+use crate::jobs::{Done, Job, Order, Rest, RunAt};
 
 /// What is kept of a job whose round did not count, so that it need not run again.
 pub(super) enum Kept {

@@ -24,11 +24,11 @@ use super::draft::Draft;
 use super::plan::Guard;
 use super::tip::Tip;
 use crate::auth::users::DEFAULT_USER;
+use crate::jobs::{Job, Work};
 use crate::node::Node;
 use crate::node::client::Client;
-use crate::node::jobs::{Job, Work};
-use crate::node::options::{About, NodeOptions};
-use crate::server::session;
+use crate::options::{About, NodeOptions};
+use crate::session;
 
 const ADDRESSES: [(u64, &str); 3] = [(1, "1"), (2, "2"), (3, "3")];
 /// Increments a key without `INCR`, so that only isolation makes it right.

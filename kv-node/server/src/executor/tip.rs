@@ -18,10 +18,10 @@ use kv_store::{Compare, Failure, Index, Op, OpError, Outcome, ReadView, Space, S
 
 use super::draft::{Draft, OPS_BYTES_MAX};
 use super::plan::{Case, Form, Guard, Memory};
+use crate::jobs::Work;
 use crate::node::Node;
-use crate::node::jobs::Work;
-use crate::node::replication::errors::reply_to_write;
-use crate::node::replication::levels::Feature;
+use crate::replication::errors::reply_to_write;
+use crate::replication::levels::Feature;
 
 /// What [`Op::encode_under`] adds to a command at most.
 const RULES_BYTES_MAX: usize = 11;

@@ -20,7 +20,7 @@ use kv_node_resp::Frame;
 use kv_store::Outcome;
 
 use super::draft::Draft;
-use crate::node::replication::errors::reply_to_write;
+use crate::replication::errors::reply_to_write;
 use crate::spec::{Flags, Request};
 
 /// The requests of one job, while they run.

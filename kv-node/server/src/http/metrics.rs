@@ -9,15 +9,15 @@ use kv_repl::{ReplicaStatus, Role, Stats};
 use super::Source;
 use super::text::Page;
 use crate::backend::since_1970_ms;
+use crate::clients::counts::Clients;
 use crate::command;
 use crate::monitor::certificates;
 use crate::monitor::counters::memory_corruptions;
 use crate::node::Node;
-use crate::node::clients::counts::Clients;
-use crate::node::shards::map::unavailable_slots;
-use crate::node::status::conditions;
-use crate::node::status::health::{checks, is_disk_full, lag_entries};
-use crate::node::status::import::{ImportStatus, STATES};
+use crate::shards::map::unavailable_slots;
+use crate::status::conditions;
+use crate::status::health::{checks, is_disk_full, lag_entries};
+use crate::status::import::{ImportStatus, STATES};
 
 /// All metrics of a node. It holds no lock for longer than it takes to copy some numbers.
 pub(super) async fn page(source: &Source) -> String {

@@ -33,9 +33,9 @@ use tracing::{debug, warn};
 use self::disk::Disk;
 use crate::auth::users::DEFAULT_USER;
 use crate::node::Node;
-use crate::node::status::health::{Check, checks};
-use crate::node::status::overview::ClusterOverview;
 use crate::server::ACCEPT_PAUSE;
+use crate::status::health::{Check, checks};
+use crate::status::overview::ClusterOverview;
 
 /// Most connections at a time. Further ones wait until one of these ends.
 const CONNECTIONS_MAX: usize = 32;

@@ -1,37 +1,21 @@
-//! The services that the client connections of a node share.
+//! A node: the services that its client connections share.
 //!
 //! Each service holds the services that it uses, and none holds the [`Node`], which only puts them
 //! together. `tests/tidy/layers.rs` keeps them in this order:
 //!
 //! | service | uses |
 //! |---|---|
-//! | [`replication`] | the backend |
-//! | [`clients`] | replication |
-//! | [`access`] | replication, clients |
-//! | [`jobs`], [`indexes`] | replication |
-//! | [`pubsub`], [`blocking`], [`eviction`] | replication, access, clients |
-//! | [`sentinel`], [`shards`] | replication, access, Pub/Sub, indexes |
-//! | [`export`] | the store |
+//! | `replication` | the backend |
+//! | `clients` | replication |
+//! | `access` | replication, clients |
+//! | `jobs`, `indexes` | replication |
+//! | `pubsub`, `blocking`, `eviction` | replication, access, clients |
+//! | `sentinel`, `shards` | replication, access, Pub/Sub, indexes |
+//! | `export` | the store |
 //!
-//! Above them, a [`client`] has the whole node, and [`status`] reports on all of it.
+//! Above them, a [`client`] has the whole node, and `status` reports on all of it.
 
-pub mod access;
-pub(crate) mod blocking;
-mod calls;
 pub mod client;
-pub mod clients;
-pub(crate) mod eviction;
-pub mod export;
-pub(crate) mod indexes;
-pub(crate) mod jobs;
-pub mod options;
-pub mod ownership;
-pub(crate) mod process;
-pub mod pubsub;
-pub mod replication;
-pub(crate) mod sentinel;
-pub mod shards;
-pub mod status;
 
 use std::sync::atomic::AtomicBool;
 use std::sync::mpsc::Receiver;
@@ -44,39 +28,41 @@ use kv_node_lua::{KillSwitch, Limits, ScriptCache};
 use kv_node_resp::Frame;
 use tokio::sync::Semaphore;
 
-use self::access::Access;
-use self::blocking::parking::Parking;
-use self::blocking::waiters::Waiters;
-use self::clients::aggregations::Aggregations;
-use self::clients::buffers::Buffers;
-use self::clients::connections::Connections;
-use self::clients::crowd::Crowd;
-use self::clients::cursors::Cursors;
-use self::clients::list::own_lines;
-use self::clients::monitors::Monitors;
-use self::clients::pause::Pause;
-use self::eviction::Eviction;
-use self::export::Replicas;
-use self::export::backups::BACKUPS_COUNT_MAX;
-use self::indexes::Indexes;
-use self::jobs::{Jobs, Order};
-use self::options::{About, FollowerMode, NodeOptions, split_address};
-use self::process::Process;
-use self::pubsub::PubSub;
-use self::replication::Replication;
-use self::replication::levels::Feature;
-use self::replication::presence::Presence;
-use self::sentinel::Sentinel;
-use self::shards::Shards;
-use self::shards::map::Shard;
-use self::status::board::Board;
-use self::status::conditions::Incidents;
-use self::status::history::History;
+use crate::access::Access;
 use crate::backend::{Backend, wall_clock_ms};
+use crate::blocking::parking::Parking;
+use crate::blocking::waiters::Waiters;
+use crate::calls;
+use crate::clients::aggregations::Aggregations;
+use crate::clients::buffers::Buffers;
+use crate::clients::connections::Connections;
+use crate::clients::crowd::Crowd;
+use crate::clients::cursors::Cursors;
+use crate::clients::list::own_lines;
+use crate::clients::monitors::Monitors;
+use crate::clients::pause::Pause;
+use crate::eviction::Eviction;
+use crate::export::Replicas;
+use crate::export::backups::BACKUPS_COUNT_MAX;
+use crate::indexes::Indexes;
+use crate::jobs::{Jobs, Order};
 use crate::monitor::counters::Counters;
 use crate::monitor::latencies::Latencies;
 use crate::monitor::slow::Slow;
+use crate::options::{About, FollowerMode, NodeOptions, split_address};
+use crate::process::Process;
+use crate::pubsub::PubSub;
+use crate::replication::Replication;
+use crate::replication::levels::Feature;
+use crate::replication::presence::Presence;
+use crate::sentinel::Sentinel;
+use crate::shards::Shards;
+use crate::shards::map::Shard;
 use crate::spec::Catalog;
+use crate::status::board::Board;
+use crate::status::conditions::Incidents;
+use crate::status::history::History;
+use crate::status::overview;
 
 /// A node: its replicated store, how it was started, and what its client connections share.
 ///
@@ -292,7 +278,7 @@ impl Node {
         match &request[..] {
             [calls::KILL_SCRIPT] => self.jobs.answer_kill(),
             [calls::LOG_POSITIONS] => self.replication.answer_about_logs().await,
-            [calls::OVERVIEW] => status::overview::answer_call(&self).await,
+            [calls::OVERVIEW] => overview::answer_call(&self).await,
             [calls::FIGURES] => self.board.answer_call(),
             [calls::CURSOR, cursor @ ..] => self.cursors.answer_call(cursor).unwrap_or_default(),
             [calls::PRESENCE, counts @ ..] => self.presence.answer_call(counts),

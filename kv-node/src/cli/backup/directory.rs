@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use kv_node_archive::HistoryId;
-use kv_server::node::ownership::Ownership;
+use kv_server::ownership::Ownership;
 use kv_store::{Slots, Store, backup};
 
 use super::contents::read_shard;
@@ -172,7 +172,7 @@ fn are_of_one_cluster(one: &Ownership, other: &Ownership) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use kv_server::node::ownership::{Outgoing, Phase};
+    use kv_server::ownership::{Outgoing, Phase};
 
     use super::*;
 

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use kv_server::node::ownership::Ownership;
+use kv_server::ownership::Ownership;
 use kv_store::{ReadView, SLOTS_COUNT, Slots};
 use serde_json::{Value, json};
 

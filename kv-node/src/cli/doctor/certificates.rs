@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_repl::transport::tls::{TlsError, client_config, server_config};
-use kv_server::node::options::split_address;
+use kv_server::options::split_address;
 use rustls::pki_types::UnixTime;
 use rustls::time_provider::TimeProvider;
 use rustls::{ClientConfig, ServerConfig};

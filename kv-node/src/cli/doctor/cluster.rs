@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use kv_node_resp::Frame;
 use kv_repl::types::Levels;
 use kv_server::backend::wall_clock_ms;
-use kv_server::node::status::NodeStatus;
+use kv_server::status::NodeStatus;
 use kv_store::Store;
 
 use super::{Finding, is_loopback};

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use kv_node_resp::{Recorded, RecordedDecoder, encode_request};
-use kv_server::node::export::IDEMPOTENCY_CAPABILITY;
+use kv_server::export::IDEMPOTENCY_CAPABILITY;
 
 use super::backlog::Backlog;
 use super::error::Error;

@@ -10,7 +10,7 @@ use kv_server::backend::server::ServerBackend;
 use kv_server::command::{catalog, syntax_error};
 use kv_server::node::Node;
 use kv_server::node::client::Client;
-use kv_server::node::options::{About, NodeOptions};
+use kv_server::options::{About, NodeOptions};
 use kv_server::spec::Group;
 use kv_store::{KEY_BYTES_MAX, Space, VALUE_BYTES_MAX};
 use tokio::runtime::{Builder, Runtime};

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use kv_node_resp::Frame;
-use kv_server::node::access::protection;
-use kv_server::node::replication::settings::{IDLE_TIMEOUT, SCRIPT_TIMEOUT};
+use kv_server::access::protection;
+use kv_server::replication::settings::{IDLE_TIMEOUT, SCRIPT_TIMEOUT};
 
 use super::error::Error;
 use super::shown;

@@ -1,7 +1,7 @@
 //! The nodes of a Redis Cluster, and the slots of its primaries.
 
 use kv_node_resp::Frame;
-use kv_server::node::options::join_address;
+use kv_server::options::join_address;
 use kv_store::{SLOTS_COUNT, Slots, slot_of};
 
 use super::error::Error;

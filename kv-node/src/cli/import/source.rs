@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use kv_node_resp::Frame;
 use kv_node_util::hex::parse_byte;
-use kv_server::node::status::NodeStatus;
+use kv_server::status::NodeStatus;
 use parking_lot::Mutex;
 
 use super::error::{Error, code_of};

@@ -9,7 +9,7 @@
 use std::time::{Duration, Instant};
 
 use kv_node_resp::Frame;
-use kv_server::node::options::join_address;
+use kv_server::options::join_address;
 
 use super::error::Error;
 use super::shards::{Primary, Topology};

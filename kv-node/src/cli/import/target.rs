@@ -23,8 +23,8 @@ use kv_node_rdb::ops::PENDING_BYTES_MAX;
 use kv_node_rdb::position::{Position, Stage};
 use kv_node_resp::Frame;
 use kv_server::command::hold_clock;
-use kv_server::node::replication::levels::Feature;
-use kv_server::node::status::NodeStatus;
+use kv_server::replication::levels::Feature;
+use kv_server::status::NodeStatus;
 use kv_store::{Effect, Op, Space};
 
 use super::batch::{Answer, Batch, Command, Gathered, failure};

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use clap::Args;
 use kv_repl::transport::tls::client_config;
 use kv_server::auth::passwords::PasswordFile;
-use kv_server::node::options::split_address;
+use kv_server::options::split_address;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 

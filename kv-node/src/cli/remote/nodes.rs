@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use kv_node_archive::ArchiveStatus;
 use kv_node_resp::Frame;
-use kv_server::node::status::NodeStatus;
-use kv_server::node::status::conditions::Condition;
-use kv_server::node::status::memory::MemoryStatus;
+use kv_server::status::NodeStatus;
+use kv_server::status::conditions::Condition;
+use kv_server::status::memory::MemoryStatus;
 use serde::Serialize;
 
 use super::access::Access;

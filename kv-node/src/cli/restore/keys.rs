@@ -8,7 +8,7 @@ use std::thread;
 use kv_node_rdb::commands::{Command, KeyCommands, Receiver, has_expired, signed, text};
 use kv_node_resp::Frame;
 use kv_server::backend::wall_clock_ms;
-use kv_server::node::replication::levels::TOO_NEW;
+use kv_server::replication::levels::TOO_NEW;
 use kv_store::description::{Extent, describe};
 use kv_store::{ReadView, Slots, Space, StoredValueRef, slot_of};
 use parking_lot::Mutex;

@@ -19,10 +19,10 @@ use std::process::ExitCode;
 use clap::Args;
 use kv_node_archive::{Address, Findings, Hints, History, ReadError, Reader, Restored, Seen, Target};
 use kv_repl::{BoxError, Replica, RestoreError, SavedState};
+use kv_server::access::protection::BOOTSTRAP_MARK;
 use kv_server::auth::users::SETTING;
-use kv_server::node::access::protection::BOOTSTRAP_MARK;
-use kv_server::node::replication::levels::Feature;
-use kv_server::node::shards::common::items::forgetting_ops;
+use kv_server::replication::levels::Feature;
+use kv_server::shards::common::items::forgetting_ops;
 use kv_store::{Index, Slots, Store};
 use serde_json::json;
 

@@ -1,8 +1,8 @@
 //! The settings that a restored cluster begins with.
 
 use kv_repl::{BoxError, SavedState};
-use kv_server::node::replication::levels::Feature;
-use kv_server::node::replication::settings::KEPT;
+use kv_server::replication::levels::Feature;
+use kv_server::replication::settings::KEPT;
 use kv_store::{Op, Outcome, ReadView, Store};
 use sha2::{Digest, Sha256};
 

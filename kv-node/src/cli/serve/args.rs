@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use kv_server::node::options::{CLIENTS_COUNT_MAX, FollowerMode};
+use kv_server::options::{CLIENTS_COUNT_MAX, FollowerMode};
 
 use super::client_tls::ClientTlsArgs;
 use super::drop_in::DropIn;

@@ -32,13 +32,13 @@ use futures::FutureExt;
 use kv_node_archive::{Archive, Archiving};
 use kv_repl::transport::tcp::Tcp;
 use kv_repl::{NodeId, Replica, ReplicaConfig, StartError};
+use kv_server::access::protection::is_loopback;
 use kv_server::backend::server::ServerBackend;
 use kv_server::http;
 use kv_server::monitor::counters::EARLIER_CORRUPTIONS;
 use kv_server::node::Node;
-use kv_server::node::access::protection::is_loopback;
-use kv_server::node::options::{About, FollowerMode, NodeOptions};
-use kv_server::node::status::history;
+use kv_server::options::{About, FollowerMode, NodeOptions};
+use kv_server::status::history;
 use kv_store::Store;
 use thiserror::Error;
 use tokio::net::TcpListener;
@@ -189,7 +189,7 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
     // Answers from the first moment to the last.
     let mut monitoring: JoinSet<()> = monitors.into_iter().map(|listener| http::run(listener, node.clone())).collect();
     monitoring.spawn(history::record(node.clone()));
-    monitoring.spawn(kv_server::node::access::reset::serve(Arc::clone(&node.access), node.about.dir.clone()));
+    monitoring.spawn(kv_server::access::reset::serve(Arc::clone(&node.access), node.about.dir.clone()));
     let stop = CancellationToken::new();
     monitoring.spawn(service_manager::feed_watchdog().boxed());
     service_manager::show("loading data from disk");

@@ -4,8 +4,8 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use kv_node_archive::Archiving;
+use kv_server::clients::connections::Port;
 use kv_server::node::Node;
-use kv_server::node::clients::connections::Port;
 use kv_server::server;
 use tokio::net::{TcpListener, UnixListener};
 use tokio::task::JoinSet;

@@ -12,9 +12,9 @@ use kv_repl::transport::any::AnyTransport;
 use kv_repl::transport::shared::SharedPort;
 use kv_repl::{Replica, ReplicaConfig, ReplicatedStore, StartError};
 use kv_server::node::Node;
-use kv_server::node::options::{SHARDS_COUNT_MAX, ShardOptions};
-use kv_server::node::shards::bus::Bus;
-use kv_server::node::shards::growth::await_division;
+use kv_server::options::{SHARDS_COUNT_MAX, ShardOptions};
+use kv_server::shards::bus::Bus;
+use kv_server::shards::growth::await_division;
 use kv_store::Store;
 
 use super::parse_peer;

@@ -1,6 +1,6 @@
 //! The configuration file of a node that takes the place of a Redis.
 
-use kv_server::node::pubsub::notifications::Classes;
+use kv_server::pubsub::notifications::Classes;
 use kv_store::EvictionPolicy;
 
 use super::redis_access::{Access, Password};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kv_server::node::ownership::as_text;
+use kv_server::ownership::as_text;
 use kv_store::Slots;
 use serde::Serialize;
 

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use indicatif::HumanBytes;
-use kv_server::node::options::join_address;
-use kv_server::node::ownership::{CONTESTED, Outgoing, Ownership, Stage, as_text};
-use kv_server::node::shards::map::Member;
-use kv_server::node::shards::moves::progress::Progress;
+use kv_server::options::join_address;
+use kv_server::ownership::{CONTESTED, Outgoing, Ownership, Stage, as_text};
+use kv_server::shards::map::Member;
+use kv_server::shards::moves::progress::Progress;
 use kv_store::Slots;
 use serde::Serialize;
 

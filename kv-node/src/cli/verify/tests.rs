@@ -5,7 +5,7 @@ use std::sync::Arc;
 use kv_repl::Mark;
 use kv_server::backend::testing::TestBackend;
 use kv_server::node::Node;
-use kv_server::node::options::About;
+use kv_server::options::About;
 use kv_server::server;
 use kv_store::{Condition, Expiry, Op, Store};
 use tokio::net::TcpListener;

@@ -8,13 +8,13 @@ use super::{
     COUNT, DESTINATION, KEY, KEYS_COUNT, LIST, MultiPop, PER_ELEMENT, SORTED_SET, end, list, parse_score, reply_to_pop,
     slices, sorted_set,
 };
+use crate::blocking::waiters::Wanted;
+use crate::clients::lease::PopLease;
 use crate::command::Action;
 use crate::command::blocked::{Blocked, copies, deadline};
 use crate::command::table::Command;
-use crate::node::blocking::waiters::Wanted;
 use crate::node::client::Client;
-use crate::node::clients::lease::PopLease;
-use crate::node::replication::errors::WAIT_CUT_SHORT;
+use crate::replication::errors::WAIT_CUT_SHORT;
 use crate::spec::flags::{REMOVE_FAST, WRITE};
 use crate::spec::keys::{self, Keys};
 use crate::spec::{Argument, CommandError, Flags};

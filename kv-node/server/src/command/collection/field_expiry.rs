@@ -12,7 +12,7 @@ use crate::command::generic::expiry::TIMES;
 use crate::command::table::Command;
 use crate::command::{Action, Read, earlier};
 use crate::node::client::Client;
-use crate::node::replication::errors::reply_to_write;
+use crate::replication::errors::reply_to_write;
 use crate::spec::flags::{READ_FAST, REMOVE_FAST, WRITE_FAST};
 use crate::spec::keys::{self, Keys};
 use crate::spec::{Argument, CommandError, quote};

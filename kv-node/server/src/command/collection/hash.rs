@@ -11,7 +11,7 @@ use crate::command::string::numbers::{OUT_OF_RANGE, decimal};
 use crate::command::table::Command;
 use crate::command::{Action, CountedView, integer};
 use crate::node::client::Client;
-use crate::node::replication::errors::reply_to_write;
+use crate::replication::errors::reply_to_write;
 use crate::spec::flags::{READ, READ_FAST, REMOVE_FAST, WRITE_FAST};
 use crate::spec::keys::{self, Keys};
 use crate::spec::{Argument, CommandError, Group};

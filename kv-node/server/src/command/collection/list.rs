@@ -12,7 +12,7 @@ use crate::command::args::Arguments;
 use crate::command::table::Command;
 use crate::command::{Action, integer};
 use crate::node::client::Client;
-use crate::node::replication::errors::reply_to_write;
+use crate::replication::errors::reply_to_write;
 use crate::spec::flags::{READ, READ_FAST, REMOVE, REMOVE_FAST, WRITE, WRITE_FAST};
 use crate::spec::keys::{self, Keys};
 use crate::spec::{Argument, CommandError};

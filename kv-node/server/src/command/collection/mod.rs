@@ -21,7 +21,7 @@ use super::blocked::copies;
 use super::table::Command;
 use super::{Action, CountedView, Read, integer};
 use crate::command::read::Cost;
-use crate::node::replication::errors::reply_to_write;
+use crate::replication::errors::reply_to_write;
 use crate::spec::keys::Keys;
 use crate::spec::{Argument, CommandError, Group};
 

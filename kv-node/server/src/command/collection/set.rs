@@ -14,7 +14,7 @@ use crate::command::string::one_if_done;
 use crate::command::table::Command;
 use crate::command::{Action, CountedView};
 use crate::node::client::Client;
-use crate::node::replication::errors::reply_to_write;
+use crate::replication::errors::reply_to_write;
 use crate::spec::flags::{READ, READ_FAST, REMOVE_FAST, WRITE, WRITE_FAST};
 use crate::spec::keys::{self, Keys};
 use crate::spec::{Argument, CommandError};

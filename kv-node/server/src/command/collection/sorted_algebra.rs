@@ -11,7 +11,7 @@ use super::{
 use crate::command::args::{Arguments, Keyword};
 use crate::command::table::Command;
 use crate::command::{Action, integer};
-use crate::node::replication::errors::reply_to_write;
+use crate::replication::errors::reply_to_write;
 use crate::spec::flags::{READ, WRITE};
 use crate::spec::keys::{self, Keys};
 use crate::spec::{Argument, CommandError};

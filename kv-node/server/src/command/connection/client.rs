@@ -10,14 +10,14 @@ use tokio::time::Instant;
 
 use super::filter::{FILTERS, Filter, id_of};
 use super::tracking;
+use crate::clients::connections::{Connection, Unblocked};
+use crate::clients::list::{connection_line, lines_of_other_nodes};
+use crate::clients::pause::Paused;
 use crate::command::action::SessionAction;
 use crate::command::args::Keyword;
 use crate::command::table::{Command, help};
 use crate::command::{Action, catalog, integer};
 use crate::node::client::{Client, Replies};
-use crate::node::clients::connections::{Connection, Unblocked};
-use crate::node::clients::list::{connection_line, lines_of_other_nodes};
-use crate::node::clients::pause::Paused;
 use crate::spec::flags::{ADMIN_OUTSIDE, ANY_TIME, OUTSIDE};
 use crate::spec::{Argument, CommandError, Flags, Group, Handling, keys, quote};
 

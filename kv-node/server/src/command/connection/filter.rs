@@ -6,10 +6,10 @@ use bytes::Bytes;
 use kv_node_resp::parse_integer;
 
 use crate::auth::users::Users;
+use crate::clients::connections::{Connection, is_subscriber};
+use crate::clients::list::flags;
 use crate::command::args::{Arguments, Keyword};
 use crate::command::integer;
-use crate::node::clients::connections::{Connection, is_subscriber};
-use crate::node::clients::list::flags;
 use crate::spec::{Argument, CommandError, quote};
 
 const TYPES: &[Argument] = &[

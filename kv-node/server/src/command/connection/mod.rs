@@ -16,8 +16,8 @@ use crate::auth::users::DEFAULT_USER;
 use crate::command::action::SessionAction;
 use crate::command::args::Arguments;
 use crate::node::client::{Client, Replies};
-use crate::node::pubsub::subscriptions::Subscriptions;
-use crate::node::replication::staleness::Staleness;
+use crate::pubsub::subscriptions::Subscriptions;
+use crate::replication::staleness::Staleness;
 use crate::spec::flags::ANY_TIME_FAST;
 use crate::spec::keys::Reach;
 use crate::spec::secrets::follows;
@@ -113,7 +113,7 @@ pub(super) const COMMANDS: &[Command] = &[
 
 fn ping(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let is_health_check = !client.in_transaction_or_script && !client.connection.is_sentinel();
-    if let Some(refusal) = crate::node::status::health::ping_refusal(&client.node).filter(|_| is_health_check) {
+    if let Some(refusal) = crate::status::health::ping_refusal(&client.node).filter(|_| is_health_check) {
         return Ok(Action::Reply(Frame::error(refusal)));
     }
     let is_subscriber = !client.subscriptions.is_empty() && client.protocol == Protocol::Resp2;

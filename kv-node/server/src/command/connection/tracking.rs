@@ -1,4 +1,4 @@
-//! `CLIENT TRACKING` and its like: see [`tracking`](crate::node::pubsub::tracking).
+//! `CLIENT TRACKING` and its like: see [`tracking`](crate::pubsub::tracking).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -11,8 +11,8 @@ use crate::command::Action;
 use crate::command::args::{Arguments, Keyword};
 use crate::command::blocked::copies;
 use crate::node::client::Client;
-use crate::node::pubsub::tracking::{Cache, Mode, Tracking};
-use crate::node::replication::levels::Feature;
+use crate::pubsub::tracking::{Cache, Mode, Tracking};
+use crate::replication::levels::Feature;
 use crate::spec::{Argument, CommandError, Flags, Group, Request, Spec};
 
 /// Most prefixes of a connection. Each is compared with each key that changes.

@@ -15,8 +15,8 @@ use crate::command::table::Command;
 use crate::command::{Action, Read, integer};
 use crate::node::client::Client;
 use crate::node::client::flush::reply_to_flush;
-use crate::node::ownership::Ownership;
-use crate::node::replication::errors::reply_to_write;
+use crate::ownership::Ownership;
+use crate::replication::errors::reply_to_write;
 use crate::spec::flags::{READ, READ_FAST, REMOVE, REMOVE_FAST, WRITE};
 use crate::spec::keys::{self, Keys, Reach};
 use crate::spec::{Argument, Category, CommandError, Group};
@@ -356,11 +356,11 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
+    use crate::access::rules::Rules;
     use crate::backend::testing::TestBackend;
     use crate::command::tests::node;
-    use crate::node::access::rules::Rules;
-    use crate::node::options::NodeOptions;
-    use crate::node::ownership::{Incoming, Outgoing, Phase};
+    use crate::options::NodeOptions;
+    use crate::ownership::{Incoming, Outgoing, Phase};
 
     /// A quick read runs while no entry is applied, so it must not pass over a million keys.
     #[test]

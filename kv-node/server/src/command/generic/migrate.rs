@@ -17,15 +17,15 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::dump::serialize;
+use crate::access::rules::Rules;
+use crate::clients::watched::unchanged;
 use crate::command::args::Arguments;
 use crate::command::slots;
 use crate::command::table::Command;
 use crate::command::{Action, integer};
 use crate::node::Node;
-use crate::node::access::rules::Rules;
 use crate::node::client::Client;
-use crate::node::clients::watched::unchanged;
-use crate::node::replication::errors::reply_to_write;
+use crate::replication::errors::reply_to_write;
 use crate::spec::flags::REMOVE;
 use crate::spec::keys::{self, Keys};
 use crate::spec::secrets::follows;

@@ -1,7 +1,7 @@
 //! `SCAN`: returns all keys in order, a few with each call.
 //!
 //! A scan returns every key that exists during the whole scan, whichever nodes get its calls. It
-//! returns no key twice, unless no node knows its [cursor](crate::node::clients::cursors) any more.
+//! returns no key twice, unless no node knows its [cursor](crate::clients::cursors) any more.
 //! Then it starts over, because any other position could leave out keys.
 
 use std::sync::{Arc, OnceLock};
@@ -12,10 +12,10 @@ use kv_node_resp::Frame;
 use kv_node_util::glob;
 use kv_store::ReadView;
 
+use crate::clients::cursors::ask_for_cursor;
 use crate::command::args::Arguments;
 use crate::command::{Action, Read, integer};
 use crate::node::client::Client;
-use crate::node::clients::cursors::ask_for_cursor;
 use crate::spec::CommandError;
 
 /// Most keys that one call visits, even if its `COUNT` is higher.

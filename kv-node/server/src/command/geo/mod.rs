@@ -16,7 +16,7 @@ use super::args::Arguments;
 use super::collection::{KEY, PER_ELEMENT, parse_score, read};
 use super::table::Command;
 use crate::node::client::Client;
-use crate::node::replication::errors::reply_to_write;
+use crate::replication::errors::reply_to_write;
 use crate::spec::flags::{READ, WRITE};
 use crate::spec::keys::{self, Keys};
 use crate::spec::{Argument, CommandError, Group};

@@ -23,7 +23,7 @@ use kv_store::values::json::{Binary, Number};
 use super::CountedView;
 use super::table::Command;
 use crate::node::client::Client;
-use crate::node::replication::levels::Feature;
+use crate::replication::levels::Feature;
 use crate::spec::keys::Keys;
 use crate::spec::{Argument, CommandError, Group, Handling};
 

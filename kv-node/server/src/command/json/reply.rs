@@ -7,7 +7,7 @@ use kv_store::values::json::{Binary, BinaryRef, JsonChange, JsonKind, JsonRef, W
 
 use super::errors::{self, NO_KEY, NOT_AT_ROOT, NOT_FINITE, OUT_OF_BOUNDS, OVERFLOW, TOO_LARGE, WRONG_TYPE};
 use super::number_frame;
-use crate::node::replication::errors::reply_to_write;
+use crate::replication::errors::reply_to_write;
 
 /// How the outcome of a change becomes a reply.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -18,11 +18,11 @@ use crate::command::table::Command;
 use crate::command::{Action, integer};
 use crate::node::Node;
 use crate::node::client::Client;
-use crate::node::replication::errors;
-use crate::node::status::NodeStatus;
+use crate::replication::errors;
 use crate::spec::flags::ADMIN;
 use crate::spec::keys::Reach;
 use crate::spec::{Argument, CommandError, Flags, Group, Handling};
+use crate::status::NodeStatus;
 
 /// What these commands have in common. All except `KV.STATUS` need a replica that has read its
 /// data.

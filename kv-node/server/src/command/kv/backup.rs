@@ -15,11 +15,11 @@ use super::admin::OWN;
 use crate::command::Action;
 use crate::command::args::Arguments;
 use crate::command::table::Command;
+use crate::export::backups::{BACKUPS_COUNT_MAX, Failure, OpenBackup};
 use crate::node::Node;
 use crate::node::client::Client;
-use crate::node::export::backups::{BACKUPS_COUNT_MAX, Failure, OpenBackup};
-use crate::node::replication::levels::Feature;
-use crate::node::replication::{errors, settings};
+use crate::replication::levels::Feature;
+use crate::replication::{errors, settings};
 use crate::spec::keys::Reach;
 use crate::spec::{Argument, CommandError, Handling};
 

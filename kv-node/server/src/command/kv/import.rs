@@ -24,9 +24,9 @@ use crate::command::read::LONG;
 use crate::command::table::Command;
 use crate::command::{Action, Derive, Read, catalog, check_permissions_in, integer, not_allowed};
 use crate::node::client::Client;
-use crate::node::ownership::SlotState;
-use crate::node::replication::errors::reply_to_write;
-use crate::node::replication::levels::Feature;
+use crate::ownership::SlotState;
+use crate::replication::errors::reply_to_write;
+use crate::replication::levels::Feature;
 use crate::spec::keys::Reach;
 use crate::spec::{Argument, CommandError, Flags, Handling};
 

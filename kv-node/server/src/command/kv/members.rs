@@ -15,14 +15,14 @@ use kv_store::Index;
 use tokio::time::timeout;
 
 use super::admin::OWN;
+use crate::access::login::Login;
 use crate::backend::Membership;
 use crate::command::table::Command;
 use crate::command::{Action, integer};
 use crate::node::Node;
-use crate::node::access::login::Login;
 use crate::node::client::Client;
-use crate::node::options::split_address;
-use crate::node::replication::levels::Feature;
+use crate::options::split_address;
+use crate::replication::levels::Feature;
 use crate::spec::{Argument, CommandError, Handling};
 
 /// How long a client waits for a change. The change continues after that.

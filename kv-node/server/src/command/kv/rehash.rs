@@ -11,8 +11,8 @@ use crate::command::Action;
 use crate::command::args::Arguments;
 use crate::command::table::Command;
 use crate::node::client::Client;
-use crate::node::replication::hash_function::{estimate_pause, switch};
-use crate::node::replication::levels::Feature;
+use crate::replication::hash_function::{estimate_pause, switch};
+use crate::replication::levels::Feature;
 use crate::spec::{Argument, CommandError};
 
 pub(crate) const COMMANDS: &[Command] = &[Command {

@@ -12,8 +12,8 @@ use crate::command::Action;
 use crate::command::args::Arguments;
 use crate::command::table::Command;
 use crate::node::client::Client;
-use crate::node::status::halt::describe;
 use crate::spec::{Argument, CommandError, Handling};
+use crate::status::halt::describe;
 
 /// Most entries of each list in the reply.
 const LISTED_COUNT_MAX: usize = 1000;

@@ -14,7 +14,7 @@ use crate::command::args::Arguments;
 use crate::command::table::Command;
 use crate::command::{Action, catalog, check_permissions_in};
 use crate::node::client::{Client, KeyWatch};
-use crate::node::replication::errors;
+use crate::replication::errors;
 use crate::spec::keys::Reach;
 use crate::spec::{Argument, CommandError};
 

@@ -6,16 +6,16 @@ use bytes::Bytes;
 use kv_node_search::{Definition, Index, Limits, catalog as indexes};
 use kv_store::{ReadView, Space};
 
+use crate::access::rules::Rules;
 use crate::auth::users::{Context, Denied, Use};
+use crate::clients::aggregations::Owner;
+use crate::clients::connections::Connection;
+use crate::clients::list::connection_line;
 use crate::command::catalog;
 use crate::node::Node;
-use crate::node::access::rules::Rules;
 use crate::node::client::Client;
-use crate::node::clients::aggregations::Owner;
-use crate::node::clients::connections::Connection;
-use crate::node::clients::list::connection_line;
-use crate::node::ownership::SlotState;
-use crate::node::replication::levels::Feature;
+use crate::ownership::SlotState;
+use crate::replication::levels::Feature;
 use crate::spec::{CommandError, Spec, quote};
 
 pub(super) const READS: Use = Use { reads: true, writes: false };

@@ -17,7 +17,7 @@ use super::table::{Command, help};
 use super::{Action, LONG, Read};
 use crate::auth::users::Context;
 use crate::node::client::Client;
-use crate::node::shards::calls::Inquiry;
+use crate::shards::calls::Inquiry;
 use crate::spec::flags::{ANY_TIME, READ, REMOVE, WRITE};
 use crate::spec::{Argument, CommandError, Flags, Group, Handling};
 

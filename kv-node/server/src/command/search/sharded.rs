@@ -1,6 +1,6 @@
-//! The `FT.*` commands on a divided shard, which [asks all shards](crate::node::shards::search).
+//! The `FT.*` commands on a divided shard, which [asks all shards](crate::shards::search).
 //!
-//! Definitions are among what shards have in [common](crate::node::shards::common): the session
+//! Definitions are among what shards have in [common](crate::shards::common): the session
 //! takes the others' changes before `FT.CREATE` and `FT.DROPINDEX`, and spreads these afterwards.
 
 use kv_node_resp::Frame;
@@ -11,11 +11,11 @@ use kv_store::{Condition, Expiry, Failure as OnFailure, Op, Outcome, ReadView, S
 use super::caller::{Caller, DELETES, READS};
 use super::{EXISTS, Finish};
 use crate::auth::users::Context;
+use crate::clients::watched::{unchanged, version_of};
 use crate::command::Action;
-use crate::node::clients::watched::{unchanged, version_of};
-use crate::node::replication::errors;
-use crate::node::shards::Shards;
-use crate::node::shards::calls::{Failure, Inquiry};
+use crate::replication::errors;
+use crate::shards::Shards;
+use crate::shards::calls::{Failure, Inquiry};
 use crate::spec::CommandError;
 
 const NOT_NESTED: &str = "ERR on a sharded cluster, a transaction or script cannot create or drop an index";

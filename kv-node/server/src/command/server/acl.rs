@@ -8,6 +8,7 @@ use kv_node_resp::Frame;
 use kv_node_util::hex::hex;
 use kv_store::Space;
 
+use crate::access::change::{self, Changed};
 use crate::auth::users::{
     DEFAULT_USER, Refused, Selector, User, Users, has_spaces, merge_selectors, restricts_databases,
 };
@@ -15,9 +16,8 @@ use crate::backend::wall_clock_ms;
 use crate::command::table::{Command, help};
 use crate::command::{Action, catalog, earlier, integer};
 use crate::node::Node;
-use crate::node::access::change::{self, Changed};
 use crate::node::client::Client;
-use crate::node::replication::levels::Feature;
+use crate::replication::levels::Feature;
 use crate::spec::flags::{ADMIN_OUTSIDE, ANY_TIME, OUTSIDE};
 use crate::spec::{Argument, Category, CommandError, Flags, Group, Handling, Spec, quote};
 

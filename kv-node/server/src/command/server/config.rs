@@ -17,18 +17,18 @@ use kv_store::{
 };
 use tokio::time::timeout;
 
+use crate::access::protection::{self, yes_or_no};
+use crate::clients::connections::PROBE_AFTER;
 use crate::command::Action;
 use crate::command::slots;
 use crate::command::table::{Command, help};
 use crate::node::Node;
-use crate::node::access::protection::{self, yes_or_no};
 use crate::node::client::Client;
-use crate::node::clients::connections::PROBE_AFTER;
-use crate::node::options::split_address;
-use crate::node::pubsub::notifications::{Classes, LETTERS};
-use crate::node::replication::errors::reply_to_write;
-use crate::node::replication::levels::Feature;
-use crate::node::replication::settings::{IDLE_TIMEOUT, SCRIPT_TIMEOUT, SCRIPT_TIMEOUT_MS_MAX};
+use crate::options::split_address;
+use crate::pubsub::notifications::{Classes, LETTERS};
+use crate::replication::errors::reply_to_write;
+use crate::replication::levels::Feature;
+use crate::replication::settings::{IDLE_TIMEOUT, SCRIPT_TIMEOUT, SCRIPT_TIMEOUT_MS_MAX};
 use crate::spec::flags::{ADMIN_OUTSIDE, ANY_TIME};
 use crate::spec::secrets::follows;
 use crate::spec::{Argument, CommandError, Flags, Group, Handling, quote};

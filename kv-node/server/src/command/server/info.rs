@@ -19,18 +19,18 @@ use kv_repl::{NodeId, ReplicaStatus, Role, Stats};
 use kv_store::{Index, Space};
 
 use super::saving::last_save_s;
+use crate::clients::connections::is_subscriber;
 use crate::command::table::Command;
 use crate::command::{Action, Libraries};
 use crate::monitor::counters::memory_corruptions;
 use crate::node::Node;
 use crate::node::client::Client;
-use crate::node::clients::connections::is_subscriber;
-use crate::node::options::split_address;
-use crate::node::pubsub::subscriptions::Kind;
-use crate::node::status::memory::MemoryStatus;
-use crate::node::status::role_name;
+use crate::options::split_address;
+use crate::pubsub::subscriptions::Kind;
 use crate::spec::flags::ANY_TIME;
 use crate::spec::{Argument, Category, CommandError, Group};
+use crate::status::memory::MemoryStatus;
+use crate::status::role_name;
 use crate::{REDIS_VERSION, SERVER_NAME};
 
 pub(crate) const COMMANDS: &[Command] = &[Command {

@@ -4,12 +4,12 @@ use bytes::Bytes;
 use kv_node_resp::Frame;
 use tracing::info;
 
+use crate::clients::monitors::Monitor;
 use crate::command::action::SessionAction;
 use crate::command::args::Arguments;
 use crate::command::table::Command;
 use crate::command::{Action, not_allowed};
 use crate::node::client::Client;
-use crate::node::clients::monitors::Monitor;
 use crate::spec::flags::{ADMIN_OUTSIDE, READ_FAST};
 use crate::spec::keys::Reach;
 use crate::spec::{Argument, CommandError, Flags, Group};

@@ -9,15 +9,15 @@ use kv_repl::Role;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
+use crate::clients::connections::{UNBLOCKED, Unblocked};
 use crate::command::kv::admin::OWN;
 use crate::command::table::Command;
 use crate::command::{Action, integer};
 use crate::node::Node;
 use crate::node::client::Client;
-use crate::node::clients::connections::{UNBLOCKED, Unblocked};
-use crate::node::options::split_address;
-use crate::node::replication::errors;
-use crate::node::replication::followers::Copies;
+use crate::options::split_address;
+use crate::replication::errors;
+use crate::replication::followers::Copies;
 use crate::spec::{Argument, Category, CommandError, Flags, Group, Handling};
 
 /// Pauses between two looks at the logs of the other nodes. Most have a write a moment after the

@@ -13,7 +13,7 @@ use crate::command::table::{Command, help};
 use crate::command::{Action, catalog, may_send};
 use crate::node::Node;
 use crate::node::client::Client;
-use crate::node::sentinel::Member;
+use crate::sentinel::Member;
 use crate::spec::{Argument, Category, CommandError, Flags, Group, Spec};
 
 /// How long a request waits for an election. Then the client is better off with the next node.

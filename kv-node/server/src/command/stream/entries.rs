@@ -13,7 +13,7 @@ use crate::command::args::{Arguments, Keyword};
 use crate::command::collection::{KEY, PER_ELEMENT, RANDOM, read};
 use crate::command::table::Command;
 use crate::node::client::Client;
-use crate::node::replication::errors::reply_to_write;
+use crate::replication::errors::reply_to_write;
 use crate::spec::flags::{READ_FAST, REMOVE, REMOVE_FAST, WRITE_FAST};
 use crate::spec::keys::{self, Keys};
 use crate::spec::{Argument, CommandError, Handling};

@@ -13,7 +13,7 @@ use crate::command::args::Arguments;
 use crate::command::collection::{KEY, PER_ELEMENT, RANDOM, at_least};
 use crate::command::table::{Command, help, misused_subcommand};
 use crate::node::client::Client;
-use crate::node::replication::errors::reply_to_write;
+use crate::replication::errors::reply_to_write;
 use crate::spec::flags::{ANY_TIME, REMOVE, REMOVE_FAST, WRITE};
 use crate::spec::keys::{self, Keys};
 use crate::spec::{Argument, CommandError};

@@ -10,7 +10,7 @@ use crate::command::collection::KEY;
 use crate::command::table::Command;
 use crate::command::{Action, catalog, check_permissions};
 use crate::node::client::Client;
-use crate::node::replication::levels::Feature;
+use crate::replication::levels::Feature;
 use crate::spec::flags::{REMOVE_FAST, WRITE_FAST};
 use crate::spec::keys::{self, Keys};
 use crate::spec::{Argument, CommandError, Handling};

@@ -15,7 +15,7 @@ use kv_store::{Delivery, Outcome, References, StreamEntry, StreamError, StreamId
 
 use super::collection::bulk;
 use super::table::Command;
-use crate::node::replication::errors::reply_to_write;
+use crate::replication::errors::reply_to_write;
 use crate::spec::keys::Keys;
 use crate::spec::{Argument, CommandError, Group};
 

@@ -11,15 +11,15 @@ use super::{
     ALL, CONSUMER, COUNT, END, GROUP, ID, START, STREAM, delivery_frame, encode_entry, end, entry_frame, id,
     no_key_or_group, reply, start,
 };
+use crate::blocking::waiters::{KeyChanges, Wanted};
 use crate::command::Action;
 use crate::command::args::Arguments;
 use crate::command::blocked::{Blocked, Woken, copies, deadline};
 use crate::command::collection::{KEY, PER_RANGE, cost_of, cost_of_up_to, encoded_array, read, read_many, slices};
 use crate::command::read::TOO_MANY_ELEMENTS;
 use crate::command::table::Command;
-use crate::node::blocking::waiters::{KeyChanges, Wanted};
 use crate::node::client::Client;
-use crate::node::replication::errors::reply_to_write;
+use crate::replication::errors::reply_to_write;
 use crate::spec::flags::{READ, REMOVE};
 use crate::spec::keys::{self, Keys};
 use crate::spec::{Argument, CommandError, Flags};

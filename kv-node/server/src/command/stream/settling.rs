@@ -10,7 +10,7 @@ use crate::command::args::{Arguments, Keyword};
 use crate::command::collection::{KEY, PER_ELEMENT, at_least};
 use crate::command::table::Command;
 use crate::node::client::Client;
-use crate::node::replication::errors::reply_to_write;
+use crate::replication::errors::reply_to_write;
 use crate::spec::flags::REMOVE_FAST;
 use crate::spec::keys::{self, KeyFlags, Keys};
 use crate::spec::{Argument, CommandError, quote};

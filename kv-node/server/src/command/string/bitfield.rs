@@ -9,7 +9,7 @@ use super::bits::{READ_BITS, WRITE_BITS, check_offset};
 use crate::command::args::Keyword;
 use crate::command::table::Command;
 use crate::command::{Action, Read, integer};
-use crate::node::replication::errors::reply_to_write;
+use crate::replication::errors::reply_to_write;
 use crate::spec::keys::{self, Keys, Reach};
 use crate::spec::{Argument, CommandError};
 

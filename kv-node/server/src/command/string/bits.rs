@@ -14,7 +14,7 @@ use crate::command::args::Keyword;
 use crate::command::table::Command;
 use crate::command::{Action, REDIS_VALUE_BYTES_MAX, Read, earlier, integer};
 use crate::node::client::Client;
-use crate::node::replication::errors::reply_to_write;
+use crate::replication::errors::reply_to_write;
 use crate::spec::flags::{READ, WRITE};
 use crate::spec::keys::{self, Keys};
 use crate::spec::{Argument, CommandError, Group};

@@ -14,7 +14,7 @@ use kv_store::{Op, Outcome, PutManyCondition, StoredValueRef};
 use super::table::Command;
 use super::{Action, REDIS_VALUE_BYTES_MAX, Read, integer};
 use crate::node::client::Client;
-use crate::node::replication::errors::reply_to_write;
+use crate::replication::errors::reply_to_write;
 use crate::spec::flags::{READ, READ_FAST, WRITE, WRITE_FAST};
 use crate::spec::keys::{self, Keys};
 use crate::spec::{Argument, CommandError, Group};

@@ -8,7 +8,7 @@ use super::{KEY, WRITE_ONE};
 use crate::command::table::Command;
 use crate::command::{Action, integer};
 use crate::node::client::Client;
-use crate::node::replication::errors::reply_to_write;
+use crate::replication::errors::reply_to_write;
 use crate::spec::{Argument, CommandError};
 
 pub(crate) const COMMANDS: &[Command] = &[

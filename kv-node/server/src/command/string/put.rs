@@ -11,7 +11,7 @@ use crate::command::args::Arguments;
 use crate::command::generic::expiry::{TIMES, Unit};
 use crate::command::table::Command;
 use crate::node::client::Client;
-use crate::node::replication::errors::reply_to_write;
+use crate::replication::errors::reply_to_write;
 use crate::spec::flags::{REMOVE_FAST, WRITE};
 use crate::spec::keys::{self, Keys, Reach};
 use crate::spec::{Argument, CommandError};

@@ -7,7 +7,7 @@ use kv_store::Index;
 use super::{Connected, check, node, talk, until, until_blocked};
 use crate::backend::testing::TestBackend;
 use crate::node::Node;
-use crate::node::options::NodeOptions;
+use crate::options::NodeOptions;
 
 fn new_node() -> Arc<Node> {
     node(Arc::new(TestBackend::new()), NodeOptions::default())

@@ -7,7 +7,7 @@ use kv_node_util::hex::hex;
 use super::{Connected, check, node, talk, talk_with};
 use crate::backend::Backend;
 use crate::backend::testing::TestBackend;
-use crate::node::options::{FollowerMode, NodeOptions};
+use crate::options::{FollowerMode, NodeOptions};
 
 #[test]
 fn the_leader_has_all_slots() {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{check, talk_to};
 use crate::backend::testing::TestBackend;
-use crate::node::replication::levels::TOO_NEW;
+use crate::replication::levels::TOO_NEW;
 
 #[test]
 fn hgetdel_returns_and_deletes_fields() {

@@ -6,7 +6,7 @@ use kv_node_resp::encode_request;
 
 use super::talk_to;
 use crate::backend::testing::TestBackend;
-use crate::node::replication::levels::TOO_NEW;
+use crate::replication::levels::TOO_NEW;
 
 const DOCUMENT: &str = r#"JSON.SET k $ {"a":[1,2.5,"x"],"b":{"a":true,"s":"é"},"n":7}"#;
 const NO_KEY: &str = "-ERR could not perform this operation on a key that doesn't exist";

@@ -7,7 +7,7 @@ use kv_store::{KEY_BYTES_MAX, Store, VALUE_BYTES_MAX};
 use super::talk_to;
 use crate::backend::Backend;
 use crate::backend::testing::TestBackend;
-use crate::node::options::NodeOptions;
+use crate::options::NodeOptions;
 
 const OOM: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 const ABORTED: &str = "-EXECABORT Transaction discarded because of: ";

@@ -6,7 +6,7 @@ use super::{converse, node, talk_to, talk_with};
 use crate::auth::passwords::Passwords;
 use crate::backend::testing::TestBackend;
 use crate::command::catalog;
-use crate::node::options::NodeOptions;
+use crate::options::NodeOptions;
 
 const REQUIRED: &str = "-NOAUTH Authentication required.\r\n";
 const WRONG: &str = "-WRONGPASS invalid username-password pair or user is disabled.\r\n";

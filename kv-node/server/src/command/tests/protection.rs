@@ -6,13 +6,13 @@ use tokio::io::duplex;
 use tokio_util::sync::CancellationToken;
 
 use super::{Connected, node};
+use crate::access::protection::{BOOTSTRAP_MARK, REFUSAL};
 use crate::backend::testing::TestBackend;
 use crate::command::catalog;
 use crate::node::Node;
-use crate::node::access::protection::{BOOTSTRAP_MARK, REFUSAL};
 use crate::node::client::Client;
-use crate::node::options::NodeOptions;
-use crate::server::session;
+use crate::options::NodeOptions;
+use crate::session;
 
 const OLD_MARK: [u8; 8] = [0; 8];
 

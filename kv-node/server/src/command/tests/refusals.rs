@@ -6,7 +6,7 @@ use kv_repl::{ReadError, WriteError};
 
 use super::{Connected, converse, node, talk_to, talk_with, until_blocked};
 use crate::backend::testing::TestBackend;
-use crate::node::options::NodeOptions;
+use crate::options::NodeOptions;
 
 fn refusing_once(call: usize, write: WriteError, read: ReadError) -> Arc<TestBackend> {
     let mut backend = TestBackend::new();

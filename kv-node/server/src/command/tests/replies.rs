@@ -11,7 +11,7 @@ use super::{check, talk, talk_to, talk_with};
 use crate::backend::server::ServerBackend;
 use crate::backend::testing::TestBackend;
 use crate::command::catalog;
-use crate::node::options::NodeOptions;
+use crate::options::NodeOptions;
 use crate::spec::Flags;
 
 #[test]

@@ -9,7 +9,7 @@ use proptest::sample::select;
 
 use super::{check, converse, exchange, node, talk, talk_to};
 use crate::backend::testing::TestBackend;
-use crate::node::options::NodeOptions;
+use crate::options::NodeOptions;
 
 /// Runs the requests of a file, the lines that begin with `> `, and compares all replies.
 #[track_caller]

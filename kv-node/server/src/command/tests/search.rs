@@ -2,7 +2,7 @@
 
 use super::json::replies_of;
 use crate::backend::testing::TestBackend;
-use crate::node::replication::levels::TOO_NEW;
+use crate::replication::levels::TOO_NEW;
 
 const CREATE: &str = "FT.CREATE i PREFIX 1 k: SCHEMA n NUMERIC";
 const ALL: &str = "FT.SEARCH i * NOCONTENT";

@@ -6,7 +6,7 @@ use kv_repl::{ReadError, WriteError};
 
 use super::{Connected, check, node, talk, talk_to};
 use crate::backend::testing::TestBackend;
-use crate::node::options::NodeOptions;
+use crate::options::NodeOptions;
 
 /// Every request is slow enough for this limit.
 const LOG_ALL: &str = "CONFIG SET slowlog-log-slower-than 0";

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::users::{last, new_node, set_user};
 use super::{Connected, node};
 use crate::backend::testing::TestBackend;
-use crate::node::options::NodeOptions;
+use crate::options::NodeOptions;
 
 const DENIED: &str = "-NOPERM No permissions to access database";
 const ADA: &str = "ada on nopass ~* &* +@all db=2,1";

@@ -10,7 +10,7 @@ use crate::auth::passwords::Passwords;
 use crate::backend::testing::TestBackend;
 use crate::command::catalog;
 use crate::node::Node;
-use crate::node::options::NodeOptions;
+use crate::options::NodeOptions;
 use crate::spec::{Flags, Spec};
 
 const OK: &str = "+OK\r\n";

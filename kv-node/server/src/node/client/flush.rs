@@ -7,10 +7,10 @@ use kv_node_resp::Frame;
 use kv_store::{Index, Outcome, Space};
 use tracing::info;
 
-use crate::node::access::Access;
+use crate::access::Access;
+use crate::clients::connections::Connection;
 use crate::node::client::Client;
-use crate::node::clients::connections::Connection;
-use crate::node::replication::errors::reply_to_write;
+use crate::replication::errors::reply_to_write;
 
 /// Makes the reply to `FLUSHALL` or `FLUSHDB`, and logs the command if it was executed, or may be.
 pub(crate) fn reply_to_flush(client: &Client, command: &'static str) -> impl FnOnce(Outcome) -> Frame + use<> {

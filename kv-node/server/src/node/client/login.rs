@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use kv_store::Space;
 
+use crate::access::login::Login;
+use crate::access::rules::Rules;
 use crate::node::Node;
-use crate::node::access::login::Login;
-use crate::node::access::rules::Rules;
 use crate::node::client::Client;
 use crate::spec::CommandError;
 

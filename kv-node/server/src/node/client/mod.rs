@@ -12,17 +12,17 @@ use kv_repl::Watch;
 use kv_store::Space;
 use tokio::time::Interval;
 
+use crate::access::login::Login;
+use crate::access::rules::Rules;
+use crate::clients::connections::{Connection, Endpoints};
+use crate::clients::transaction::{Transaction, UsedSlots};
+use crate::clients::watched::Watches;
+use crate::export::Handshake;
+use crate::export::backups::OpenBackup;
 use crate::node::Node;
-use crate::node::access::login::Login;
-use crate::node::access::rules::Rules;
-use crate::node::clients::connections::{Connection, Endpoints};
-use crate::node::clients::transaction::{Transaction, UsedSlots};
-use crate::node::clients::watched::Watches;
-use crate::node::export::Handshake;
-use crate::node::export::backups::OpenBackup;
-use crate::node::pubsub::subscriptions::Subscriptions;
-use crate::node::pubsub::tracking::Tracking;
-use crate::node::replication::staleness::Staleness;
+use crate::pubsub::subscriptions::Subscriptions;
+use crate::pubsub::tracking::Tracking;
+use crate::replication::staleness::Staleness;
 
 /// The memory of a subscription, beside its name.
 const SUBSCRIPTION_BYTES: usize = 200;
@@ -36,9 +36,9 @@ pub struct Client {
     /// Whether the client has to give a password before it can do anything else.
     pub(crate) needs_auth: bool,
     /// Whether it runs on another machine, and the node does not know yet whether it may serve it:
-    /// see [`protection`](crate::node::access::protection).
+    /// see [`protection`](crate::access::protection).
     pub(crate) admission_pending: bool,
-    /// Whether its node has yet to [check in](crate::node::shards::membership::check_in) with the
+    /// Whether its node has yet to [check in](crate::shards::membership::check_in) with the
     /// other shards.
     pub(crate) awaits_check_in: bool,
     /// The user of the connection.
@@ -69,7 +69,7 @@ pub struct Client {
     pub(crate) script_slots: UsedSlots,
     /// Its running `KV.WATCH`.
     pub(crate) key_watch: Option<KeyWatch>,
-    pub(crate) monitor: Option<crate::node::clients::monitors::Monitor>,
+    pub(crate) monitor: Option<crate::clients::monitors::Monitor>,
     /// The backup that it reads.
     pub(crate) backup: Option<Arc<OpenBackup>>,
     /// Its `REPLCONF` options.

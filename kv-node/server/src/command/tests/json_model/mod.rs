@@ -20,7 +20,7 @@ use self::paths::{Path, index};
 use self::values::{children, pick, text};
 use super::{Connected, node};
 use crate::backend::testing::TestBackend;
-use crate::node::options::NodeOptions;
+use crate::options::NodeOptions;
 
 const SEEDS_COUNT: u64 = 2;
 const STEPS_COUNT: usize = 300;

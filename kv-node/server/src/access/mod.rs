@@ -1,0 +1,66 @@
+//! Applies the users and protected mode to the clients of a running node.
+
+pub(crate) mod audit;
+pub(crate) mod change;
+mod earlier;
+pub(crate) mod login;
+pub(crate) mod login_checks;
+pub mod protection;
+pub mod reset;
+pub(crate) mod rules;
+
+use std::sync::Arc;
+
+use self::audit::FailedLogins;
+use self::earlier::EarlierUsers;
+use self::login_checks::LoginChecks;
+use self::protection::Protection;
+use self::rules::CurrentRules;
+use crate::auth::client_tls::ClientTls;
+use crate::auth::passwords::Passwords;
+use crate::auth::users::Refusals;
+use crate::clients::connections::Connections;
+use crate::options::NodeOptions;
+use crate::replication::Replication;
+use crate::spec::Catalog;
+
+pub struct Access {
+    has_fixed_users: bool,
+    replication: Arc<Replication>,
+    connections: Arc<Connections>,
+    pub(crate) catalog: &'static Catalog,
+    /// The password file of the user `default`.
+    passwords: Option<Passwords>,
+    tls: Option<ClientTls>,
+    pub(crate) rules: CurrentRules,
+    pub(crate) earlier_users: EarlierUsers,
+    /// The entries of `ACL LOG`.
+    pub(crate) refusals: Refusals,
+    pub(crate) failed_logins: FailedLogins,
+    protection: Protection,
+    login_checks: LoginChecks,
+}
+
+impl Access {
+    pub(crate) fn new(
+        replication: Arc<Replication>,
+        connections: Arc<Connections>,
+        catalog: &'static Catalog,
+        options: &NodeOptions,
+    ) -> Access {
+        Access {
+            has_fixed_users: options.has_fixed_users,
+            replication,
+            connections,
+            catalog,
+            passwords: options.passwords.clone(),
+            tls: options.tls.clone(),
+            rules: CurrentRules::default(),
+            earlier_users: EarlierUsers::default(),
+            refusals: Refusals::default(),
+            failed_logins: FailedLogins::default(),
+            protection: Protection::default(),
+            login_checks: LoginChecks::default(),
+        }
+    }
+}

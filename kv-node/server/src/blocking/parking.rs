@@ -1,0 +1,263 @@
+//! Returns the elements of blocking pops that their clients did not get.
+//!
+//! A pop [parks](ParkOp) a copy of its elements under a name that a [`PopLease`] holds. When the
+//! reply has been written, the node deletes the copy. A copy that no lease holds returns to its
+//! queue. The two kinds of delivery differ in what counts as written, and in what happens after a
+//! crash:
+//!
+//! | delivery | name | written | the copy of a dead process |
+//! |---|---|---|---|
+//! | at most once | `popped:` node, process, random | the first byte | is deleted |
+//! | at least once | `parked:` node, random | the last byte | returns |
+//!
+//! At least once, a copy also returns if the node ends a connection or loses its quorum before the
+//! deletion, because the worker may not have recorded its job. The same holds if the worker leaves
+//! when another [member](super::members) is lost.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kv_repl::Role;
+use kv_store::{OP_KEYS_MAX, Op, Outcome, ParkOp, Parked, Space};
+use tokio::time::{Instant, sleep};
+use tracing::info;
+
+use super::members::Members;
+use crate::access::Access;
+use crate::clients::connections::{Connection, Connections};
+use crate::clients::lease::{AT_LEAST_ONCE, AT_MOST_ONCE, PopLease, PopLeases, REACTION_TIME};
+use crate::replication::Replication;
+
+const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
+/// How long after an at-least-once delivery a node that stops waits for the worker.
+pub(crate) const DRAIN_TIME: Duration = Duration::from_millis(500);
+/// The leader takes another node for dead if a copy of it stays for this long.
+const PARKED_TIME_MAX: Duration = Duration::from_secs(5);
+
+pub(crate) struct Parking {
+    replication: Arc<Replication>,
+    access: Arc<Access>,
+    connections: Arc<Connections>,
+    members: Members,
+    /// Distinguishes this run of the node from earlier ones.
+    process: u64,
+    is_at_least_once: bool,
+}
+
+impl Parking {
+    pub(crate) fn new(
+        replication: Arc<Replication>,
+        access: Arc<Access>,
+        connections: Arc<Connections>,
+        is_at_least_once: bool,
+    ) -> Parking {
+        let members = Members::new(Arc::clone(&replication.backend), Arc::clone(&connections.leases));
+        Parking { replication, access, connections, members, process: fastrand::u64(..), is_at_least_once }
+    }
+
+    /// A lease for one pop of this user.
+    pub(crate) fn lease(&self, user: Bytes, connection: &Connection) -> PopLease {
+        let node = self.replication.id().get().to_be_bytes();
+        let random = fastrand::u128(..).to_be_bytes();
+        let name = Bytes::from(if self.is_at_least_once {
+            [AT_LEAST_ONCE, &node, &random].concat()
+        } else {
+            [AT_MOST_ONCE, &node, &self.process.to_be_bytes(), &random].concat()
+        });
+        PopLease::new(self.leases(), name, user, Arc::clone(&connection.recipient))
+    }
+
+    /// Deletes the copies that were delivered, and returns those that were not, for ever.
+    pub(crate) async fn run(&self) {
+        let release = async {
+            loop {
+                self.leases().news.notified().await;
+                let until = Instant::now();
+                // One entry then deletes many.
+                sleep(REACTION_TIME).await;
+                if self.is_at_least_once {
+                    self.release_recorded(until).await;
+                } else {
+                    while !self.release(until).await {
+                        sleep(SWEEP_INTERVAL).await;
+                    }
+                }
+            }
+        };
+        let sweep = async {
+            let mut first_seen = HashMap::new();
+            loop {
+                sleep(SWEEP_INTERVAL).await;
+                // Some copies may be held for their connections.
+                if self.leases().has_deliveries() {
+                    self.leases().news.notify_one();
+                }
+                self.sweep(&mut first_seen).await;
+            }
+        };
+        let watch = async {
+            if self.is_at_least_once {
+                self.members.watch().await;
+            }
+        };
+        tokio::join!(release, sweep, watch);
+    }
+
+    /// Prepares for a stop. The jobs that a crash would return now will return. The copies of older
+    /// ones may be gone, here and on other nodes, so it waits a moment for their workers. It
+    /// delivers no more meanwhile.
+    pub(crate) async fn begin_stop(&self) {
+        self.leases().lift_holds(DRAIN_TIME);
+        self.leases().begin_stop();
+        if self.is_at_least_once {
+            for connection in self.connections.all() {
+                connection.end_waits();
+            }
+            tokio::join!(self.members.announce_stop(), self.await_slow_workers());
+        }
+    }
+
+    /// Another member is about to close its connections, which workers of this node may need to
+    /// record their jobs. Returns when it may do so.
+    pub(crate) async fn await_workers_of_stopping_member(&self) {
+        self.leases().note_lost_member();
+        self.await_slow_workers().await;
+    }
+
+    /// Waits for the workers whose copies may be gone although they have not gone on.
+    async fn await_slow_workers(&self) {
+        let is_slow = |one: &Arc<Connection>| may_be_recording(one) && one.idle() >= REACTION_TIME;
+        let mut slow = self.connections.all();
+        slow.retain(is_slow);
+        // A worker that goes on may fetch its next job between two looks.
+        let until = Instant::now() + DRAIN_TIME;
+        while !slow.is_empty() && Instant::now() < until {
+            sleep(REACTION_TIME).await;
+            slow.retain(is_slow);
+        }
+    }
+
+    /// Settles all copies, after the last connection has ended.
+    pub(crate) async fn end_stop(&self) {
+        self.leases().end_stop();
+        self.release(Instant::now()).await;
+        if self.leases().has_abandoned() && self.follow_earlier_writes().await {
+            self.sweep(&mut HashMap::new()).await;
+        }
+    }
+
+    fn leases(&self) -> &Arc<PopLeases> {
+        &self.connections.leases
+    }
+
+    /// Deletes the copies that were delivered `until` then, unless a request since their delivery
+    /// has found no quorum: that may have been the write that records the job.
+    async fn release_recorded(&self, until: Instant) {
+        if self.leases().has_doubts_until(until) {
+            self.members.check_serving().await;
+        }
+        if !self.follow_earlier_writes().await {
+            return self.leases().interrupt_until(until);
+        }
+        if let Some(failed_at) = self.replication.availability.last_failure() {
+            self.leases().interrupt_until(failed_at);
+        }
+        self.release(until).await;
+    }
+
+    /// Returns `true` when each earlier write of this node is applied, or never will be.
+    async fn follow_earlier_writes(&self) -> bool {
+        self.replication.advance_clock(self.access.reload_rules().version).await.is_ok()
+    }
+
+    /// Returns whether it has deleted the copies that were delivered `until` then. If not, those
+    /// that may be delivered again are left to return.
+    async fn release(&self, until: Instant) -> bool {
+        let (names, outcomes) = loop {
+            // First, because other rules may end connections, and so interrupt deliveries.
+            let rules = self.access.reload_rules().version;
+            let names = self.leases().settle_until(until);
+            let outcomes = self.replication.submit(deletions(&names), rules).await;
+            if !outcomes.iter().any(|outcome| matches!(outcome, Ok(Outcome::OtherRules))) {
+                break (names, outcomes);
+            }
+        };
+        let is_done = outcomes.iter().all(|outcome| matches!(outcome, Ok(Outcome::Count(_))));
+        if is_done || self.is_at_least_once {
+            self.leases().forget(&names);
+        }
+        is_done
+    }
+
+    /// Returns or deletes the copies that no process will deliver.
+    async fn sweep(&self, first_seen: &mut HashMap<Bytes, Instant>) {
+        let copies = self.replication.backend.with_state(|state| state.space(Space::SYSTEM));
+        let mut returns = Vec::new();
+        let mut dead = Vec::new();
+        let mut seen = HashMap::new();
+        let ranges = [(AT_LEAST_ONCE, b"parked;"), (AT_MOST_ONCE, b"popped;")];
+        for (name, copy) in ranges.iter().flat_map(|(from, to)| copies.range(from, Some(*to))) {
+            let since = first_seen.get(name).copied().unwrap_or_else(Instant::now);
+            let name = Bytes::copy_from_slice(name);
+            match (self.fate_of(&name, since), Parked::of(copy)) {
+                (Fate::Return, Some(from)) => {
+                    returns.push(encode(&ParkOp::Return { name: &name }.on(from.key).in_space(from.space)));
+                }
+                (Fate::Delete, _) => dead.push(name.clone()),
+                _ => {}
+            }
+            seen.insert(name, since);
+        }
+        *first_seen = seen;
+        drop(copies);
+        let outcomes =
+            self.replication.submit([returns, deletions(&dead)].concat(), self.access.reload_rules().version).await;
+        let count = outcomes.iter().filter(|outcome| matches!(outcome, Ok(Outcome::Done))).count();
+        if count > 0 {
+            info!(pops = count, "returned the elements of undelivered pops to their queues");
+        }
+    }
+
+    /// What this node does with a copy that it has seen `since` then.
+    fn fate_of(&self, name: &[u8], since: Instant) -> Fate {
+        let (kind, rest) = name.split_at(AT_LEAST_ONCE.len());
+        let Some((node, rest)) = rest.split_first_chunk() else { return Fate::Stay };
+        let node = u64::from_be_bytes(*node);
+        let is_overdue = || since.elapsed() >= PARKED_TIME_MAX && self.replication.backend.role() == Role::Leader;
+        let is_member =
+            || self.replication.backend.status().configuration.members().any(|member| member.id.get() == node);
+        match (kind, node == self.replication.id().get()) {
+            (_, true) if self.leases().holds(name) => Fate::Stay,
+            (AT_MOST_ONCE, true) if !rest.starts_with(&self.process.to_be_bytes()) => Fate::Delete,
+            (_, true) => Fate::Return,
+            (AT_LEAST_ONCE, false) if is_overdue() => Fate::Return,
+            (AT_MOST_ONCE, false) if is_overdue() && !is_member() => Fate::Delete,
+            (_, false) => Fate::Stay,
+        }
+    }
+}
+
+/// Whether a worker has fetched a job lately, and has not gone on to its next request.
+fn may_be_recording(connection: &Connection) -> bool {
+    connection.activity.has_fetched.load(Relaxed) && connection.idle() < DRAIN_TIME
+}
+
+enum Fate {
+    Stay,
+    Return,
+    Delete,
+}
+
+fn deletions(names: &[Bytes]) -> Vec<Bytes> {
+    let delete = |names: &[Bytes]| {
+        encode(&Op::Delete { keys: names.iter().map(|name| &name[..]).collect() }.in_space(Space::SYSTEM))
+    };
+    names.chunks(OP_KEYS_MAX / 16).map(delete).collect()
+}
+
+fn encode(op: &Op<'_>) -> Bytes {
+    op.encode().expect("it is within all limits").into()
+}

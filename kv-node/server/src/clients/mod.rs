@@ -1,0 +1,18 @@
+//! The client connections of a node: their registry, their memory, and what they hold between
+//! requests. A session's own state is [`Client`](crate::node::client::Client).
+
+pub(crate) mod aggregations;
+pub(crate) mod backlog;
+pub(crate) mod buffers;
+pub mod connections;
+pub(crate) mod counts;
+pub(crate) mod crowd;
+pub(crate) mod cursors;
+pub(crate) mod lease;
+pub(crate) mod list;
+pub(crate) mod mailbox;
+pub(crate) mod monitors;
+pub(crate) mod pause;
+pub(crate) mod signal;
+pub(crate) mod transaction;
+pub(crate) mod watched;

@@ -1,0 +1,108 @@
+//! Jobs: scripts, and other requests that compute their writes from the state.
+//!
+//! Here they are made, sent to the leader (`route`, `wire`), and queued for the thread of the
+//! [executor](crate::executor).
+
+mod queue;
+mod route;
+pub(crate) mod trace;
+pub(crate) mod wire;
+
+use bytes::Bytes;
+use kv_node_lua::Call;
+use kv_node_resp::{Protocol, parse_integer};
+use kv_store::{Index, Space};
+
+use self::trace::Trace;
+use crate::clients::watched::Watched;
+use crate::spec::CommandError;
+
+pub(crate) use self::queue::{Done, Order, Rest, RunAt};
+pub(crate) use self::route::Jobs;
+
+/// Once the replies to a client's jobs take this much memory, they are sent before more jobs run.
+pub(crate) const REPLIES_BYTES_MAX: usize = 4 << 20;
+
+/// Work for the executor, with the protocol for the reply, and the user whose work it is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Job {
+    pub(crate) work: Work,
+    pub(crate) protocol: Protocol,
+    pub(crate) user: Bytes,
+    /// When that user was added, as in [`User::since`](crate::auth::users::User::since).
+    pub(crate) user_since: Index,
+}
+
+impl Job {
+    /// Whether it has only scripts that cannot write.
+    pub(crate) fn is_read_only(&self) -> bool {
+        self.work.items.iter().all(|item| match item {
+            Item::Request(request) if request[0].eq_ignore_ascii_case(b"evalsha_ro") => true,
+            Item::Request(request) if request[0].eq_ignore_ascii_case(b"fcall_ro") => true,
+            Item::Request(request) => {
+                script_of(request).is_some_and(|script| script.is_read_only || script.options().no_writes)
+            }
+            Item::Reply(_) | Item::Database(_) => true,
+        })
+    }
+
+    /// Whether it uses another database than 0, which earlier releases do not know.
+    pub(crate) fn uses_databases(&self) -> bool {
+        self.work.items.iter().any(|item| matches!(item, Item::Database(_)))
+            || self.work.watched.iter().any(|watched| watched.space != Space::ZERO)
+    }
+}
+
+/// Requests that the [executor](crate::executor) runs with no others in between.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Work {
+    /// The requests, or their replies.
+    pub(crate) items: Vec<Item>,
+    /// The versions that these keys must still have.
+    pub(crate) watched: Vec<Watched>,
+    /// No entry after this one may have changed those of them that were absent.
+    pub(crate) absent_until: Option<Index>,
+    /// Whether the reply is an array with one item for each request.
+    pub(crate) is_transaction: bool,
+    pub(crate) trace: Trace,
+}
+
+/// A part of a [`Work`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Item {
+    /// A request.
+    Request(Vec<Bytes>),
+    /// The reply to a request that needs no data, in the bytes for its client. The node of the
+    /// client has made it, because it depends on that node.
+    Reply(Bytes),
+    /// The next requests are in this database; the first ones are in 0. It has no reply.
+    Database(Space),
+}
+
+impl Work {
+    /// One request by itself.
+    pub(crate) fn one(database: Space, request: Vec<Bytes>) -> Work {
+        let selection = (database != Space::ZERO).then_some(Item::Database(database));
+        Work { items: selection.into_iter().chain([Item::Request(request)]).collect(), ..Work::default() }
+    }
+}
+
+/// The script of a request, if it is `EVAL` or `EVAL_RO`.
+pub(crate) fn script_of(request: &[Bytes]) -> Option<Call<'_>> {
+    let is_read_only = request[0].eq_ignore_ascii_case(b"eval_ro");
+    if !is_read_only && !request[0].eq_ignore_ascii_case(b"eval") {
+        return None;
+    }
+    let (keys, arguments) = request.get(3..)?.split_at(keys_count(request).ok()?);
+    Some(Call { text: &request[1], keys, arguments, is_read_only, function: None })
+}
+
+/// The number of keys of a request such as `EVAL script numkeys key... arg...`.
+pub(crate) fn keys_count(request: &[Bytes]) -> Result<usize, CommandError> {
+    let count = usize::try_from(parse_integer(&request[2]).ok_or(CommandError::NotAnInteger)?)
+        .map_err(|_| CommandError::other("ERR Number of keys can't be negative"))?;
+    if count > request.len() - 3 {
+        return Err(CommandError::other("ERR Number of keys can't be greater than number of args"));
+    }
+    Ok(count)
+}

@@ -1,0 +1,337 @@
+//! Gets the jobs of a client to the node that runs them, each exactly once.
+//!
+//! A follower calls the leader. If no answer comes, the receipts in its own log say which jobs were
+//! executed, with their replies, and the end of the term says that no others will be. It sends
+//! those to the next leader, so a failover is only a pause. If only the connection broke, it
+//! cancels the jobs first. While the cluster has a node of an earlier release there are no
+//! receipts, and a lost answer is `UNKNOWN`.
+
+use std::future::pending;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use kv_node_resp::Frame;
+use kv_repl::{
+    CALL_BYTES_MAX, CallError, Consistency, NodeId, Receipt, ReceiptId, Receipts, Replica, Role, WriteError,
+    has_caller_given_up,
+};
+use kv_store::Store;
+use parking_lot::Mutex;
+use tokio::time::{sleep, timeout};
+
+use super::queue::{JobQueue, StartExecutor};
+use crate::backend::Backend;
+use crate::backend::CallRefused;
+use crate::calls;
+use crate::jobs::{Done, Job, REPLIES_BYTES_MAX, Rest, RunAt, wire};
+use crate::monitor::counters::Counters;
+use crate::replication::levels::{Feature, TOO_NEW};
+use crate::replication::{Replication, errors};
+
+/// How often jobs are sent without any of them being executed.
+const ATTEMPTS_MAX: u32 = 1000;
+/// The pause between two attempts grows by a millisecond each time, up to this.
+const PAUSE_MAX: Duration = Duration::from_millis(20);
+/// The pause between two attempts to cancel jobs.
+const CANCEL_PAUSE: Duration = Duration::from_millis(100);
+
+const UNKNOWN: &str = "UNKNOWN not acknowledged in time: the command may or may not have been executed";
+const NOT_UNDERSTOOD: &str = "ERR the leader does not know this request; nothing was written";
+
+/// The calls with jobs that got `UNKNOWN`, and may still be executed by their leader.
+#[derive(Default)]
+struct Unanswered {
+    calls: Mutex<Vec<(NodeId, ReceiptId)>>,
+    /// One connection at a time cancels them, for all.
+    turn: tokio::sync::Mutex<()>,
+}
+
+/// Sends jobs to where they run, and answers the calls of other nodes about jobs.
+pub(crate) struct Jobs {
+    replication: Arc<Replication>,
+    counters: Arc<Counters>,
+    unanswered: Unanswered,
+    executor: OnceLock<JobQueue>,
+    start_executor: StartExecutor,
+}
+
+impl Jobs {
+    pub(crate) fn new(replication: Arc<Replication>, counters: Arc<Counters>, start_executor: StartExecutor) -> Jobs {
+        Jobs { replication, counters, unanswered: Unanswered::default(), executor: OnceLock::new(), start_executor }
+    }
+
+    /// The executor's thread starts with the first job.
+    fn executor(&self) -> &JobQueue {
+        self.executor.get_or_init(|| JobQueue::start(&self.start_executor))
+    }
+
+    /// Runs consecutive jobs of one client, and returns a reply for each.
+    pub(crate) async fn execute(&self, jobs: impl Into<Arc<[Job]>>) -> Vec<Frame> {
+        self.execute_within(jobs.into(), usize::MAX).await
+    }
+
+    /// Runs the first of a client's jobs, until their replies have grown large.
+    pub(crate) async fn execute_some(&self, jobs: &Arc<[Job]>) -> Vec<Frame> {
+        self.execute_within(Arc::clone(jobs), REPLIES_BYTES_MAX).await
+    }
+
+    async fn execute_within(&self, jobs: Arc<[Job]>, bytes_max: usize) -> Vec<Frame> {
+        let mut replies = Vec::new();
+        let mut attempts = 0;
+        let refusal = loop {
+            if has_caller_given_up() && !jobs[replies.len()..].iter().all(Job::is_read_only) {
+                break errors::write_error(&self.replication, WriteError::GivenUp);
+            }
+            let done = self.attempt(&jobs, &replies).await;
+            attempts = if done.replies.is_empty() { attempts + 1 } else { 0 };
+            replies.extend(done.replies);
+            if replies.len() >= jobs.len() {
+                replies.truncate(jobs.len());
+                return replies;
+            } else if done.rest == Rest::Unknown {
+                break Frame::error(UNKNOWN);
+            } else if let Some(refusal) = replies.last().filter(|reply| errors::is_retryable_refusal(reply)) {
+                break refusal.clone();
+            } else if replies.iter().map(Frame::size_bytes).sum::<usize>() > bytes_max {
+                return replies;
+            } else if attempts == ATTEMPTS_MAX {
+                break Frame::error("TRYAGAIN other clients change the same keys all the time; nothing was written");
+            }
+            sleep(Duration::from_millis(attempts.saturating_sub(1).into()).min(PAUSE_MAX)).await;
+            // This waits for a leader.
+            if let Err(error) = self.replication.backend.barrier().await {
+                break errors::write_error(&self.replication, errors::for_write(error));
+            }
+        };
+        replies.resize(jobs.len(), refusal);
+        replies
+    }
+
+    /// Sends the jobs that have no reply yet to where they run.
+    async fn attempt(&self, jobs: &Arc<[Job]>, replies: &[Frame]) -> Done {
+        let left = &jobs[replies.len()..];
+        if let Some(first) = left.iter().position(Job::uses_databases) {
+            let refusal = match self.replication.has_for_certain(Feature::Databases).await {
+                Ok(true) => None,
+                Ok(false) => Some(Frame::error(TOO_NEW)),
+                Err(refusal) => Some(refusal),
+            };
+            match (refusal, first) {
+                (None, _) => {}
+                (Some(refusal), 0) => return Done { replies: vec![refusal], rest: Rest::NotExecuted },
+                (Some(_), _) => return Box::pin(self.attempt(&jobs[..replies.len() + first].into(), replies)).await,
+            }
+        }
+        let called = match self.replication.backend.replica() {
+            _ if left.iter().all(Job::is_read_only) => None,
+            None => self.call_without_receipts(left).await,
+            Some(replica) => match replica.summary() {
+                now if now.role == Role::Leader => {
+                    return self.executor().run(jobs, replies, RunAt::LogEnd(None)).await;
+                }
+                now if now.leader.is_none() => return Done::without_replies(Rest::NotExecuted),
+                _ => match replica.expect_receipts() {
+                    Some(receipts) => {
+                        let call = (receipts.leader(), receipts.id());
+                        let done = self.call_with_receipts(replica, receipts, left).await;
+                        if done
+                            .as_ref()
+                            .is_some_and(|done| done.rest == Rest::Unknown && done.replies.len() < left.len())
+                        {
+                            let mut unanswered = self.unanswered.calls.lock();
+                            unanswered.retain(|(_, earlier)| earlier.term() >= call.1.term());
+                            unanswered.push(call);
+                        }
+                        done
+                    }
+                    None => self.call_without_receipts(left).await,
+                },
+            },
+        };
+        let Some(done) = called else { return self.executor().run(jobs, replies, RunAt::OwnState).await };
+        self.counters.jobs_forwarded.fetch_add(done.replies.len() as u64, Relaxed);
+        if done.rest == Rest::Unknown {
+            let unanswered = left.len().saturating_sub(done.replies.len()) as u64;
+            self.counters.jobs_forwarded.fetch_add(unanswered, Relaxed);
+            self.counters.jobs_unanswered.fetch_add(unanswered, Relaxed);
+        }
+        done
+    }
+
+    /// Returns `None` if the leader cannot be called.
+    async fn call_without_receipts(&self, jobs: &[Job]) -> Option<Done> {
+        match self.replication.backend.call_leader(Box::new(|| wire::encode_jobs(jobs, None))).await {
+            Ok(answer) => match wire::decode_replies(answer) {
+                Some(replies) if replies.len() == jobs.len() => Some(Done { replies, rest: Rest::NotExecuted }),
+                _ => Some(not_understood(jobs)),
+            },
+            Err(CallRefused::NotSent) => None,
+            Err(CallRefused::Unknown) => Some(Done::without_replies(Rest::Unknown)),
+        }
+    }
+
+    /// Returns `None` if the jobs are too large for a call.
+    async fn call_with_receipts(&self, replica: &Replica<Store>, mut receipts: Receipts, jobs: &[Job]) -> Option<Done> {
+        let leader = receipts.leader();
+        let id = receipts.id();
+        // A script may wait for another one, and run twice.
+        let patience = replica.write_timeout().saturating_add(self.replication.script_time_max().saturating_mul(3));
+        let mut logged = Vec::new();
+        let wrap = |request| self.replication.backend.wrap_call(request);
+        // A leader that hangs answers nothing, and its connection stays.
+        let term_ended = async {
+            if read_receipts(&mut receipts, &mut logged, usize::MAX).await == Rest::Unknown {
+                pending::<()>().await;
+            }
+        };
+        let answer = tokio::select! {
+            biased;
+            answer = replica.call_within(leader, wrap(wire::encode_jobs(jobs, Some(id))), patience) => answer,
+            () = term_ended => return Some(Done { replies: logged, rest: Rest::NotExecuted }),
+            () = quorum_lost(replica) => return Some(Done { replies: logged, rest: Rest::Unknown }),
+        };
+        let mut done = match answer {
+            Ok(answer) => wire::decode_done(answer).unwrap_or_else(|| not_understood(jobs)),
+            Err(CallError::TooLarge) => return None,
+            Err(error) if error.may_have_arrived() => Done::without_replies(Rest::Unknown),
+            Err(_) => Done::without_replies(Rest::NotExecuted),
+        };
+        if done.rest == Rest::Unknown && done.replies.len() < jobs.len() {
+            done.rest = tokio::select! {
+                biased;
+                rest = read_receipts(&mut receipts, &mut logged, jobs.len()) => rest,
+                () = cancel(&*self.replication.backend, replica, leader, id, patience) => read_applied_receipts(&mut receipts, &mut logged),
+                () = quorum_lost(replica) => Rest::Unknown,
+                () = sleep(patience) => Rest::Unknown,
+            };
+            done.replies.extend(logged.into_iter().skip(done.replies.len()));
+        }
+        Some(done)
+    }
+
+    /// Makes sure that no job that has got `UNKNOWN` is appended after this node's next write.
+    /// Returns false if its leader cannot be reached in time, and no later term has begun.
+    pub(crate) async fn cancel_unanswered_jobs(&self) -> bool {
+        let Some(replica) = self.replication.backend.replica() else { return true };
+        let first = || self.unanswered.calls.lock().first().copied();
+        let all_ended = async {
+            let _turn = self.unanswered.turn.lock().await;
+            while let Some((leader, id)) = first() {
+                let term_ended = async {
+                    while replica.summary().term <= id.term() {
+                        sleep(CANCEL_PAUSE).await;
+                    }
+                };
+                tokio::select! {
+                    biased;
+                    () = term_ended => {}
+                    () = cancel(&*self.replication.backend, replica, leader, id, replica.write_timeout()) => {}
+                }
+                self.unanswered.calls.lock().retain(|(_, other)| *other != id);
+            }
+        };
+        timeout(replica.write_timeout(), all_ended).await.is_ok()
+    }
+
+    /// Stops the script that runs, on the leader if not here.
+    pub(crate) async fn kill_script(&self) -> Frame {
+        let is_killed = self.executor().switch.kill()
+            || match self.replication.backend.call_leader(Box::new(|| Bytes::from_static(&[calls::KILL_SCRIPT]))).await
+            {
+                Ok(answer) => answer == *wire::KILLED,
+                Err(CallRefused::NotSent) => false,
+                Err(CallRefused::Unknown) => {
+                    return Frame::error("UNKNOWN the leader did not answer in time: the script may still run");
+                }
+            };
+        reply_to_kill(is_killed)
+    }
+
+    /// Stops the script that runs on this node. A transaction cannot wait for the leader.
+    pub(crate) fn kill_local_script(&self) -> Frame {
+        reply_to_kill(self.executor().switch.kill())
+    }
+
+    #[cfg(test)]
+    pub(crate) fn running_script(&self) -> u64 {
+        self.executor().switch.running()
+    }
+
+    /// Answers another node's call to kill the running script.
+    pub(crate) fn answer_kill(&self) -> Bytes {
+        if self.executor().switch.kill() { Bytes::from_static(wire::KILLED) } else { Bytes::new() }
+    }
+
+    /// Runs the jobs that another node has sent.
+    pub(crate) async fn answer_jobs(&self, request: Bytes) -> Bytes {
+        let Some((jobs, receipts)) = wire::decode_jobs(request) else { return Bytes::new() };
+        let jobs: Arc<[Job]> = jobs.into();
+        match receipts {
+            Some(_) if self.replication.backend.replica().is_none() => Bytes::new(),
+            Some(_) => wire::encode_done(&self.executor().run(&jobs, &[], RunAt::LogEnd(receipts)).await, &jobs),
+            None => wire::encode_replies(self.execute(Arc::clone(&jobs)).await.iter().zip(&*jobs), CALL_BYTES_MAX),
+        }
+    }
+}
+
+/// Adds the replies in receipts to `replies`, until there are `count` of them or no more can come.
+/// Cancel safe.
+async fn read_receipts(receipts: &mut Receipts, replies: &mut Vec<Frame>, count: usize) -> Rest {
+    while replies.len() < count {
+        if let Some(rest) = take_receipt(receipts.next().await, replies) {
+            return rest;
+        }
+    }
+    Rest::NotExecuted
+}
+
+/// Adds the replies in receipts to `replies` after [`cancel`], when all receipts have arrived.
+fn read_applied_receipts(receipts: &mut Receipts, replies: &mut Vec<Frame>) -> Rest {
+    let rest = std::iter::from_fn(|| receipts.try_next()).find_map(|receipt| take_receipt(receipt, replies));
+    rest.unwrap_or(Rest::NotExecuted)
+}
+
+/// Returns what holds for the other jobs, if no receipt can follow.
+fn take_receipt(receipt: Receipt, replies: &mut Vec<Frame>) -> Option<Rest> {
+    match receipt {
+        Receipt::Executed(note) => {
+            replies.extend(wire::decode_replies(note).expect("a leader has encoded them"));
+            None
+        }
+        Receipt::TermEnded => Some(Rest::NotExecuted),
+        Receipt::Unknown => Some(Rest::Unknown),
+    }
+}
+
+/// Returns when the leader will execute nothing more for `id`, and this node has applied all that
+/// it has executed. If that node no longer leads, the barrier waits for a later term.
+async fn cancel(backend: &dyn Backend, replica: &Replica<Store>, leader: NodeId, id: ReceiptId, patience: Duration) {
+    loop {
+        let answer = replica.call_within(leader, backend.wrap_call(wire::encode_jobs(&[], Some(id))), patience).await;
+        let is_cancelled = answer.ok().and_then(wire::decode_done).is_some_and(|done| done.rest == Rest::NotExecuted);
+        if is_cancelled && replica.barrier(Consistency::Linearizable).await.is_ok() {
+            return;
+        }
+        sleep(CANCEL_PAUSE).await;
+    }
+}
+
+/// Returns when this node has known no leader for as long as a write waits for one.
+async fn quorum_lost(replica: &Replica<Store>) {
+    const LOOKS: u32 = 8;
+    let mut misses = 0;
+    while misses < LOOKS {
+        sleep(replica.write_timeout() / LOOKS).await;
+        misses = if replica.summary().leader.is_some() { 0 } else { misses + 1 };
+    }
+}
+
+fn not_understood(jobs: &[Job]) -> Done {
+    Done { replies: vec![Frame::error(NOT_UNDERSTOOD); jobs.len()], rest: Rest::NotExecuted }
+}
+
+fn reply_to_kill(is_killed: bool) -> Frame {
+    if is_killed { Frame::OK } else { Frame::error("NOTBUSY No scripts in execution right now.") }
+}

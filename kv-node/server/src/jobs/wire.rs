@@ -1,0 +1,275 @@
+//! The bytes of work that a node hands to the leader, and of the replies.
+//!
+//! ```text
+//! work    := version:u8 (1)  many(job)                 of the user default
+//!          | version:u8 (2)  many(bytes(user)  since:u64  job)
+//!          | version:u8 (4)  receipt id:32 x u8  many(bytes(user)  since:u64  job)
+//! answer  := replies                    to versions 1 and 2: one for each job
+//!          | rest:u8  replies           to version 4: the other jobs were not executed (0), or may be (1)
+//! note    := replies                    of a receipt: those since the last receipt
+//! kill    := version:u8 (0): stops the script that runs
+//! job     := protocol:u8 (2, 3)  is transaction:u8  many(watched)  many(item)
+//! item    := kind:u8 (0)  many(bytes)   a request
+//!          | kind:u8 (1)  bytes         the reply to one
+//!          | kind:u8 (2)  space:u32     the database of the next requests
+//!          | kind:u8 (3)  space:u32  watched      a watched key of another database than 0
+//!          | kind:u8 (4)  index:u64     until when the absent watched keys were unchanged
+//!          | kind:u8 (5)  reads:u8      the reply is to have a trace, with the keys of reads or without
+//! watched := bytes  index:u64  op:u32
+//! replies := many(bytes), each as the client gets it
+//! many(x) := count:u32  count x x
+//! bytes   := length:u32  length x u8
+//! ```
+//!
+//! Numbers are little-endian. A cluster in which a node knows no version 2 has no other users.
+//! Kinds 2 to 4 need store level 4, and kind 5 needs level 5.
+//! Version 4 needs replication level 5. Without jobs, it cancels the work with that receipt id.
+
+use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
+use kv_node_resp::{Frame, Protocol};
+use kv_repl::{CALL_BYTES_MAX, ReceiptId};
+use kv_store::{Index, Space, Version};
+
+use crate::auth::users::DEFAULT_USER;
+use crate::clients::watched::Watched;
+use crate::jobs::trace::Trace;
+use crate::jobs::{Done, Item, Job, Rest, Work};
+
+const VERSION: u8 = 1;
+const VERSION_WITH_USERS: u8 = 2;
+const VERSION_WITH_RECEIPTS: u8 = 4;
+const REQUEST: u8 = 0;
+const REPLY: u8 = 1;
+const DATABASE: u8 = 2;
+const WATCHED: u8 = 3;
+const ABSENT_UNTIL: u8 = 4;
+const TRACE: u8 = 5;
+
+/// Takes the place of a reply that does not fit into an answer or a receipt.
+const TOO_LARGE: &[u8] = b"-UNKNOWN the command has run, but its reply is too large to be forwarded by the leader\r\n";
+
+/// The answer to a call to kill the running script, if there was one.
+pub(crate) const KILLED: &[u8] = &[1];
+
+pub(crate) fn encode_jobs(jobs: &[Job], receipts: Option<ReceiptId>) -> Bytes {
+    let mut out = BytesMut::new();
+    let has_users = receipts.is_some() || jobs.iter().any(|job| &job.user[..] != DEFAULT_USER);
+    match receipts {
+        Some(id) => {
+            out.put_u8(VERSION_WITH_RECEIPTS);
+            out.put_slice(&id.to_bytes());
+        }
+        None => out.put_u8(if has_users { VERSION_WITH_USERS } else { VERSION }),
+    }
+    put_many(&mut out, jobs, |out, job| {
+        if has_users {
+            put_bytes(out, &job.user);
+            out.put_u64_le(job.user_since.get());
+        }
+        out.put_u8(job.protocol.number() as u8);
+        put_work(out, &job.work);
+    });
+    out.freeze()
+}
+
+/// The jobs; `None` if these bytes are none, or of a newer version.
+pub(crate) fn decode_jobs(mut bytes: Bytes) -> Option<(Vec<Job>, Option<ReceiptId>)> {
+    let (has_users, receipts) = match bytes.try_get_u8().ok()? {
+        VERSION => (false, None),
+        VERSION_WITH_USERS => (true, None),
+        VERSION_WITH_RECEIPTS => {
+            let id = ReceiptId::from_bytes(bytes.first_chunk()?);
+            bytes.advance(ReceiptId::BYTES);
+            (true, Some(id))
+        }
+        _ => return None,
+    };
+    let jobs = take_many(&mut bytes, |from| take_job(from, has_users)).ok()?;
+    (bytes.is_empty() && (receipts.is_some() || !jobs.is_empty())).then_some((jobs, receipts))
+}
+
+fn take_job(from: &mut Bytes, has_user: bool) -> Result<Job, TryGetError> {
+    let (user, user_since) = if has_user {
+        (take_bytes(from)?, Index::new(from.try_get_u64_le()?))
+    } else {
+        (Bytes::from_static(DEFAULT_USER), Index::ZERO)
+    };
+    let protocol = if from.try_get_u8()? == 3 { Protocol::Resp3 } else { Protocol::Resp2 };
+    Ok(Job { work: take_work(from)?, protocol, user, user_since })
+}
+
+fn put_work(out: &mut BytesMut, work: &Work) {
+    let (in_zero, elsewhere): (Vec<_>, Vec<_>) = work.watched.iter().partition(|one| one.space == Space::ZERO);
+    out.put_u8(work.is_transaction.into());
+    put_many(out, &in_zero, |out, watched| put_watched(out, watched));
+    let is_traced = work.trace != Trace::None;
+    out.put_u32_le(
+        (usize::from(is_traced) + elsewhere.len() + work.absent_until.iter().len() + work.items.len()) as u32,
+    );
+    for watched in elsewhere {
+        out.put_u8(WATCHED);
+        out.put_u32_le(watched.space.get());
+        put_watched(out, watched);
+    }
+    if let Some(index) = work.absent_until {
+        out.put_u8(ABSENT_UNTIL);
+        out.put_u64_le(index.get());
+    }
+    if is_traced {
+        out.put_slice(&[TRACE, (work.trace == Trace::ReadsAndWrites).into()]);
+    }
+    for item in &work.items {
+        match item {
+            Item::Request(request) => {
+                out.put_u8(REQUEST);
+                put_many(out, request, put_bytes);
+            }
+            Item::Reply(reply) => {
+                out.put_u8(REPLY);
+                put_bytes(out, reply);
+            }
+            Item::Database(space) => {
+                out.put_u8(DATABASE);
+                out.put_u32_le(space.get());
+            }
+        }
+    }
+}
+
+fn take_work(from: &mut Bytes) -> Result<Work, TryGetError> {
+    let is_transaction = from.try_get_u8()? != 0;
+    let watched = take_many(from, |from| take_watched(Space::ZERO, from))?;
+    let mut work = Work { watched, is_transaction, ..Work::default() };
+    for _ in 0..from.try_get_u32_le()? {
+        match from.try_get_u8()? {
+            REPLY => work.items.push(Item::Reply(take_bytes(from)?)),
+            DATABASE => work.items.push(Item::Database(Space::new(from.try_get_u32_le()?))),
+            WATCHED => work.watched.push(take_watched(Space::new(from.try_get_u32_le()?), from)?),
+            TRACE => work.trace = if from.try_get_u8()? == 0 { Trace::Writes } else { Trace::ReadsAndWrites },
+            ABSENT_UNTIL => work.absent_until = Some(Index::new(from.try_get_u64_le()?)),
+            _ => work.items.push(Item::Request(take_many(from, take_bytes)?)),
+        }
+    }
+    Ok(work)
+}
+
+fn put_watched(out: &mut BytesMut, watched: &Watched) {
+    put_bytes(out, &watched.key);
+    out.put_u64_le(watched.version.index.get());
+    out.put_u32_le(watched.version.op);
+}
+
+fn take_watched(space: Space, from: &mut Bytes) -> Result<Watched, TryGetError> {
+    let key = take_bytes(from)?;
+    Ok(Watched {
+        space,
+        key,
+        version: Version { index: Index::new(from.try_get_u64_le()?), op: from.try_get_u32_le()? },
+    })
+}
+
+/// Encodes replies, each with its job. Those that would exceed `bytes_max` become errors.
+pub(crate) fn encode_replies<'a>(replies: impl Iterator<Item = (&'a Frame, &'a Job)>, bytes_max: usize) -> Bytes {
+    let mut out = BytesMut::new();
+    put_replies(&mut out, replies, bytes_max);
+    out.freeze()
+}
+
+fn put_replies<'a>(out: &mut BytesMut, replies: impl Iterator<Item = (&'a Frame, &'a Job)>, bytes_max: usize) {
+    let replies: Vec<_> = replies.collect();
+    let bytes_max = bytes_max.saturating_sub(replies.len() * (4 + TOO_LARGE.len()));
+    put_many(out, &replies, |out, (reply, job)| {
+        let reply = reply.to_bytes(job.protocol);
+        let fits = reply.len() <= TOO_LARGE.len() || out.len() + reply.len() <= bytes_max;
+        put_bytes(out, &if fits { reply } else { Bytes::from_static(TOO_LARGE) });
+    });
+}
+
+pub(crate) fn encode_done(done: &Done, jobs: &[Job]) -> Bytes {
+    let mut out = BytesMut::new();
+    out.put_u8(u8::from(done.rest == Rest::Unknown));
+    put_replies(&mut out, done.replies.iter().zip(jobs), CALL_BYTES_MAX);
+    out.freeze()
+}
+
+pub(crate) fn decode_done(mut bytes: Bytes) -> Option<Done> {
+    let rest = if bytes.try_get_u8().ok()? == 0 { Rest::NotExecuted } else { Rest::Unknown };
+    Some(Done { replies: decode_replies(bytes)?, rest })
+}
+
+pub(crate) fn decode_replies(mut bytes: Bytes) -> Option<Vec<Frame>> {
+    take_many(&mut bytes, |from| take_bytes(from).map(Frame::Encoded)).ok()
+}
+
+fn put_many<T>(out: &mut BytesMut, many: &[T], put: impl Fn(&mut BytesMut, &T)) {
+    out.put_u32_le(many.len() as u32);
+    many.iter().for_each(|one| put(out, one));
+}
+
+fn put_bytes(out: &mut BytesMut, bytes: &Bytes) {
+    out.put_u32_le(bytes.len() as u32);
+    out.put_slice(bytes);
+}
+
+fn take_many<T>(from: &mut Bytes, take: impl Fn(&mut Bytes) -> Result<T, TryGetError>) -> Result<Vec<T>, TryGetError> {
+    // The count is not trusted: memory is taken as items arrive.
+    let count = from.try_get_u32_le()?;
+    (0..count).map(|_| take(from)).collect()
+}
+
+fn take_bytes(from: &mut Bytes) -> Result<Bytes, TryGetError> {
+    let length = from.try_get_u32_le()? as usize;
+    if from.len() < length {
+        return Err(TryGetError { requested: length, available: from.len() });
+    }
+    Ok(from.split_to(length))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn jobs_and_replies_arrive_as_they_were() {
+        let words = |words: &[&'static str]| words.iter().map(|word| Bytes::from_static(word.as_bytes())).collect();
+        let version = Version { index: Index::new(7), op: 3 };
+        let work = Work {
+            trace: Trace::ReadsAndWrites,
+            items: vec![
+                Item::Database(Space::new(3)),
+                Item::Request(words(&["GET", ""])),
+                Item::Reply(Bytes::from_static(b"+PONG\r\n")),
+            ],
+            watched: [0, 2].map(|number| Watched { space: Space::new(number), key: "key".into(), version }).into(),
+            absent_until: Some(Index::new(9)),
+            is_transaction: true,
+        };
+        let default = || Bytes::from_static(DEFAULT_USER);
+        let mut jobs = vec![
+            Job { work, protocol: Protocol::Resp3, user: default(), user_since: Index::ZERO },
+            Job { work: Work::default(), protocol: Protocol::Resp2, user: default(), user_since: Index::ZERO },
+        ];
+        let id = ReceiptId::from_bytes(&[5; ReceiptId::BYTES]);
+        // Older releases know only the first versions.
+        for (user, since, receipts, version) in [
+            (default(), 0, None, VERSION),
+            (Bytes::from_static(b"ada"), 7, None, VERSION_WITH_USERS),
+            (default(), 0, Some(id), VERSION_WITH_RECEIPTS),
+        ] {
+            (jobs[1].user, jobs[1].user_since) = (user, Index::new(since));
+            let bytes = encode_jobs(&jobs, receipts);
+            assert_eq!((decode_jobs(bytes.clone()), bytes[0]), (Some((jobs.clone(), receipts)), version));
+            for end in 0..bytes.len() {
+                assert_eq!(decode_jobs(bytes.slice(..end)), None, "cut to {end} bytes");
+            }
+        }
+        let encoded = |reply: &'static [u8]| Frame::Encoded(Bytes::from_static(reply));
+        let done = Done { replies: vec![Frame::Null, Frame::Integer(5)], rest: Rest::Unknown };
+        let replies = vec![encoded(b"_\r\n"), encoded(b":5\r\n")];
+        assert_eq!(decode_done(encode_done(&done, &jobs)), Some(Done { replies, rest: Rest::Unknown }));
+
+        let replies = [Frame::Bulk(vec![0; 1000].into()), Frame::Integer(5)];
+        let note = encode_replies(replies.iter().zip(&jobs), 1000);
+        assert_eq!(decode_replies(note), Some(vec![encoded(TOO_LARGE), encoded(b":5\r\n")]));
+    }
+}

@@ -1,0 +1,45 @@
+//! Pub/Sub, keyspace notifications and client-side caching: all messages that the node pushes to
+//! its clients because of what it applies.
+
+pub(crate) mod listeners;
+pub mod notifications;
+pub(crate) mod subscription_start;
+pub(crate) mod subscriptions;
+mod topology;
+pub(crate) mod tracking;
+
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+use self::listeners::Listeners;
+use self::subscription_start::Timeline;
+use crate::access::Access;
+use crate::clients::connections::Connections;
+use crate::replication::Replication;
+use crate::replication::presence::Presence;
+
+pub(crate) struct PubSub {
+    replication: Arc<Replication>,
+    access: Arc<Access>,
+    connections: Arc<Connections>,
+    presence: Presence,
+    pub(crate) listeners: Listeners,
+    pub(crate) timeline: Arc<Timeline>,
+    /// The address in the newest announcement of the [`topology`].
+    announced_primary: watch::Sender<Option<String>>,
+}
+
+impl PubSub {
+    pub(crate) fn new(
+        replication: Arc<Replication>,
+        access: Arc<Access>,
+        connections: Arc<Connections>,
+        presence: Presence,
+    ) -> PubSub {
+        let timeline = Arc::new(Timeline::new(Arc::clone(&replication)));
+        let listeners = Listeners::default();
+        let announced_primary = watch::Sender::new(None);
+        PubSub { replication, access, connections, presence, listeners, timeline, announced_primary }
+    }
+}

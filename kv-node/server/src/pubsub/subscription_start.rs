@@ -1,0 +1,133 @@
+//! Where in the log a subscription begins.
+//!
+//! It must get every message that is published after `SUBSCRIBE` has arrived. A read index cannot
+//! tell which those are: it is taken later, and so covers some of them. Instead, a message is left
+//! out only if there is proof that it is older:
+//!
+//! | proof | leaves out |
+//! |---|---|
+//! | its entry was durable on this node on arrival | what is not applied yet, also after a restart |
+//! | the leader had committed it before arrival | what this node has missed while it lagged |
+//!
+//! An entry that is not durable yet may have arrived together with the request, and after it. The
+//! leader is asked only if a message comes before this node is known to be up to date.
+//!
+//! ```text
+//! call   := 18  age in microseconds:u64
+//! answer := an index that was committed at least that long ago:u64
+//! ```
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures::FutureExt;
+use kv_repl::{LogEnd, Role};
+use kv_store::Index;
+use parking_lot::Mutex;
+use tokio::time::{sleep, timeout};
+
+use crate::calls;
+use crate::clients::mailbox::Gate;
+use crate::replication::Replication;
+
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
+/// The samples cover a minute.
+const SAMPLES_COUNT_MAX: usize = 600;
+/// The age in a call is raised by this, and a slower answer does not count.
+const CALL_TIME_MAX: Duration = Duration::from_millis(500);
+
+/// The commit index of this node at recent moments, the oldest first.
+pub(crate) struct Timeline {
+    replication: Arc<Replication>,
+    samples: Mutex<VecDeque<(Instant, Index)>>,
+}
+
+impl Timeline {
+    pub(super) fn new(replication: Arc<Replication>) -> Timeline {
+        Timeline { replication, samples: Mutex::default() }
+    }
+
+    fn sampled_before(&self, age: Duration) -> Index {
+        self.samples.lock().iter().rev().find(|(at, _)| at.elapsed() >= age).map_or(Index::ZERO, |(_, index)| *index)
+    }
+
+    pub(crate) fn answer_call(&self, age_us: &[u8]) -> Option<Bytes> {
+        let age = Duration::from_micros(u64::from_le_bytes(age_us.try_into().ok()?));
+        Some(Bytes::copy_from_slice(&self.sampled_before(age).get().to_le_bytes()))
+    }
+
+    /// Samples the commit index, for ever.
+    pub(crate) async fn record(&self) {
+        loop {
+            sleep(SAMPLE_INTERVAL).await;
+            let committed =
+                self.replication.backend.replica().map_or(Index::ZERO, |replica| replica.summary().committed);
+            let samples = &mut *self.samples.lock();
+            if samples.len() == SAMPLES_COUNT_MAX {
+                samples.pop_front();
+            }
+            samples.push_back((Instant::now(), committed));
+        }
+    }
+
+    /// An index that was committed before `moment`; 0 if none is known.
+    async fn committed_before(&self, moment: Instant) -> Index {
+        if let Some(index) = self.ask_for_committed(moment).await {
+            return index;
+        }
+        // This waits for a leader, and for the connections to it.
+        match self.replication.backend.barrier().await {
+            Ok(_) => self.ask_for_committed(moment).await.unwrap_or(Index::ZERO),
+            Err(_) => Index::ZERO,
+        }
+    }
+
+    async fn ask_for_committed(&self, moment: Instant) -> Option<Index> {
+        if self.replication.backend.role() == Role::Leader {
+            return Some(self.sampled_before(moment.elapsed() + SAMPLE_INTERVAL));
+        }
+        let asked_at = Instant::now();
+        let age_us = (asked_at.duration_since(moment) + CALL_TIME_MAX).as_micros() as u64;
+        let call = move || [&[calls::COMMITTED_BEFORE][..], &age_us.to_le_bytes()].concat().into();
+        let answer = timeout(CALL_TIME_MAX, self.replication.backend.call_leader(Box::new(call))).await.ok()?.ok()?;
+        // An earlier release answers nothing.
+        let index = answer[..].try_into().map_or(0, u64::from_le_bytes);
+        (asked_at.elapsed() <= CALL_TIME_MAX).then_some(Index::new(index))
+    }
+}
+
+/// The beginning of the subscriptions of one request.
+pub(crate) struct Start {
+    handled_at: Instant,
+    log_end: LogEnd,
+    committed_before: Gate,
+}
+
+/// What a subscription does with a message.
+pub(super) enum Verdict {
+    Skip,
+    Deliver(Option<Gate>),
+}
+
+impl Start {
+    pub(crate) fn now(timeline: &Arc<Timeline>) -> Arc<Start> {
+        // The request may have waited in its socket while this process was paused. But sockets are
+        // read between two samples, and the last sample may be from just after the pause.
+        let arrived_after =
+            timeline.samples.lock().iter().nth_back(2).map_or(timeline.replication.started, |(at, _)| *at);
+        let log_end = timeline.replication.backend.replica().map(|replica| replica.log_end());
+        let timeline = Arc::clone(timeline);
+        let committed_before = async move { timeline.committed_before(arrived_after).await }.boxed().shared();
+        Arc::new(Start { handled_at: Instant::now(), log_end: log_end.unwrap_or_default(), committed_before })
+    }
+
+    /// Judges the message of this entry. All that was committed before `current_at` was delivered.
+    pub(super) fn judge(&self, replication: &Replication, index: Index, current_at: Option<Instant>) -> Verdict {
+        if replication.backend.replica().is_some_and(|replica| replica.had_entry(self.log_end, index)) {
+            return Verdict::Skip;
+        }
+        Verdict::Deliver(current_at.is_none_or(|at| at < self.handled_at).then(|| self.committed_before.clone()))
+    }
+}

@@ -1,0 +1,203 @@
+//! Channels and patterns: those of one connection, and who on this node has subscribed to each.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use kv_node_resp::Frame;
+use kv_node_util::glob;
+use kv_store::{Index, slot_of};
+
+use super::PubSub;
+use crate::clients::connections::Connection;
+use crate::clients::mailbox::Letter;
+use crate::pubsub::subscription_start::{Start, Verdict};
+use crate::replication::presence::Present;
+
+/// The channel on which a Sentinel announces a new leader.
+pub(crate) const SWITCH_CHANNEL: &str = "+switch-master";
+
+/// The kind of a subscription. It is also the first byte of its
+/// [topic](crate::replication::presence).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Kind {
+    Channel,
+    Pattern,
+    ShardChannel,
+}
+
+impl Kind {
+    pub(crate) fn topic(self, name: &[u8]) -> Bytes {
+        [&[self as u8], name].concat().into()
+    }
+}
+
+/// What a connection has subscribed to.
+#[derive(Default)]
+pub(crate) struct Subscriptions {
+    by_kind: [BTreeMap<Bytes, Subscription>; 3],
+    /// The length of all names.
+    pub(crate) bytes: usize,
+    /// The version of the users that have permitted all of them.
+    pub(crate) permitted_by: Index,
+}
+
+/// Ends when it is dropped.
+struct Subscription {
+    pubsub: Arc<PubSub>,
+    topic: Bytes,
+    connection: u64,
+    source: Source,
+    /// For a shard channel: the epoch of its slot at first.
+    epoch: u64,
+    _present: Option<Present>,
+}
+
+/// Where the messages of a subscription come from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Source {
+    Log,
+    /// This node, as a Sentinel. No client can publish them, and they need no quorum.
+    Sentinel,
+}
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        self.pubsub.listeners.lock().subscribers(self.source).0.remove(&(self.topic.clone(), self.connection));
+    }
+}
+
+impl Subscriptions {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.by_kind.iter().all(BTreeMap::is_empty)
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.by_kind.iter().map(BTreeMap::len).sum()
+    }
+
+    pub(crate) fn names(&self, kind: Kind) -> impl ExactSizeIterator<Item = &Bytes> {
+        self.by_kind[kind as usize].keys()
+    }
+
+    pub(crate) fn has(&self, kind: Kind, name: &[u8]) -> bool {
+        self.by_kind[kind as usize].contains_key(name)
+    }
+
+    /// The shard channels, each with the epoch that its slot had at the subscription.
+    pub(crate) fn shard_channels(&self) -> impl Iterator<Item = (&Bytes, u64)> {
+        self.by_kind[Kind::ShardChannel as usize].iter().map(|(name, subscription)| (name, subscription.epoch))
+    }
+
+    /// Whether any of them gets messages of the log.
+    pub(crate) fn follow_log(&self) -> bool {
+        self.by_kind.iter().flat_map(BTreeMap::values).any(|subscription| subscription.source == Source::Log)
+    }
+
+    pub(crate) fn add(&mut self, pubsub: &Arc<PubSub>, subscriber: &Subscriber, kind: Kind, name: &[u8]) {
+        let topic = kind.topic(name);
+        let connection = &subscriber.connection;
+        let is_announced = connection.is_sentinel() || kind == Kind::Channel && name == SWITCH_CHANNEL.as_bytes();
+        let source = if is_announced { Source::Sentinel } else { Source::Log };
+        self.by_kind[kind as usize].entry(topic.slice(1..)).or_insert_with(|| {
+            self.bytes += name.len();
+            pubsub.listeners.lock().subscribers(source).0.insert((topic.clone(), connection.id), subscriber.clone());
+            let _present = (!connection.is_sentinel()).then(|| pubsub.presence.add(topic.clone()));
+            let epoch =
+                if kind == Kind::ShardChannel { pubsub.access.rules.current().epoch_of(slot_of(name)) } else { 0 };
+            Subscription { pubsub: Arc::clone(pubsub), topic, connection: connection.id, source, epoch, _present }
+        });
+    }
+
+    pub(crate) fn remove(&mut self, kind: Kind, name: &[u8]) {
+        if self.by_kind[kind as usize].remove(name).is_some() {
+            self.bytes -= name.len();
+        }
+    }
+}
+
+#[derive(Clone)]
+pub(crate) struct Subscriber {
+    pub(crate) connection: Arc<Connection>,
+    pub(crate) start: Arc<Start>,
+}
+
+/// The subscribers on this node, by topic and id.
+#[derive(Default)]
+pub(crate) struct Subscribers(BTreeMap<(Bytes, u64), Subscriber>);
+
+/// A message for subscribers.
+pub(crate) struct Published<'a> {
+    pub(super) index: Index,
+    pub(super) kind: Kind,
+    pub(super) channel: &'a Bytes,
+    pub(super) text: &'a Bytes,
+}
+
+impl Subscribers {
+    pub(super) fn connections(&self) -> impl Iterator<Item = &Arc<Connection>> {
+        self.0.values().map(|subscriber| &subscriber.connection)
+    }
+
+    pub(super) fn connections_of(&self, kind: Kind) -> impl Iterator<Item = &Arc<Connection>> {
+        let all = self.0.iter().filter(move |((topic, _), _)| topic[0] == kind as u8);
+        all.map(|(_, subscriber)| &subscriber.connection)
+    }
+
+    /// The connections that have subscribed to a channel by its name.
+    pub(super) fn of_channel(&self, name: &str) -> impl Iterator<Item = &Arc<Connection>> {
+        self.of(&Kind::Channel.topic(name.as_bytes())).map(|subscriber| &subscriber.connection)
+    }
+
+    fn of(&self, topic: &Bytes) -> impl Iterator<Item = &Subscriber> + use<'_> {
+        self.0.range((topic.clone(), 0)..=(topic.clone(), u64::MAX)).map(|(_, subscriber)| subscriber)
+    }
+
+    /// The topics of all patterns, each once.
+    fn patterns(&self) -> impl Iterator<Item = &Bytes> {
+        let after = |topic: Bytes, id| {
+            self.0.range((Bound::Excluded((topic, id)), Bound::Unbounded)).next().map(|((topic, _), _)| topic)
+        };
+        let first = after(Bytes::from_static(&[Kind::Pattern as u8]), 0);
+        std::iter::successors(first, move |topic| after((*topic).clone(), u64::MAX))
+            .take_while(|topic| topic[0] == Kind::Pattern as u8)
+    }
+
+    /// Gives a message to all whom it concerns. See [`Start::judge`] for `current_at`.
+    pub(super) fn deliver(&self, pubsub: &PubSub, message: &Published<'_>, current_at: Option<Instant>) {
+        let Published { index, kind, channel, text } = *message;
+        let send = |topic: &Bytes, what: &'static str, pattern: Option<Bytes>| {
+            let mut letter = None;
+            for Subscriber { connection, start } in self.of(topic) {
+                let Verdict::Deliver(gate) = start.judge(&pubsub.replication, index, current_at) else { continue };
+                let items =
+                    || [Bytes::from(what)].into_iter().chain(pattern.clone()).chain([channel.clone(), text.clone()]);
+                let letter =
+                    letter.get_or_insert_with(|| Letter::at(index, Frame::Push(items().map(Frame::Bulk).collect())));
+                pubsub.connections.post_behind(gate, connection, letter);
+            }
+        };
+        if kind == Kind::ShardChannel {
+            return send(&kind.topic(channel), "smessage", None);
+        }
+        send(&kind.topic(channel), "message", None);
+        for topic in self.patterns().filter(|topic| glob::matches(&topic[1..], channel)) {
+            send(topic, "pmessage", Some(topic.slice(1..)));
+        }
+    }
+}
+
+impl PubSub {
+    /// How many subscriptions on all nodes get a message to this channel.
+    pub(crate) fn receivers_count(&self, kind: Kind, channel: &[u8]) -> u64 {
+        let mut count = self.presence.count(&kind.topic(channel));
+        if kind == Kind::Channel {
+            self.presence.visit(&[Kind::Pattern as u8], |topic, more| {
+                count += if glob::matches(&topic[1..], channel) { more } else { 0 };
+            });
+        }
+        count
+    }
+}

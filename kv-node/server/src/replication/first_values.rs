@@ -1,0 +1,123 @@
+//! Gives a setting its first value, without overwriting one that a client sets at the same moment.
+//!
+//! No op sets a value only if there is none. So the leader checks and writes while it has locked
+//! the end of the log.
+//!
+//! ```text
+//! call := 20  op            answer := is settled:u8
+//! ```
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use kv_repl::{Consistency, Derived, DerivedCommand, ReadError, Replica};
+use kv_store::{Index, Op, Outcome, Store};
+use tokio::time::sleep;
+
+use super::Replication;
+use crate::backend::Backend;
+use crate::calls;
+
+/// How often a node tries to apply a setting. Each time it waits for a leader.
+const ATTEMPTS_COUNT_MAX: usize = 10;
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// How long it waits each time for the feature level that has settings.
+const READY_TIME_MAX: Duration = Duration::from_secs(10);
+/// How long other writes wait for the leader's check at most.
+const HOLD_TIME_MAX: Duration = Duration::from_millis(100);
+
+/// Applies `SetMemoryLimit` or `SetSetting`, unless there is a value. Returns `false` if it has
+/// given up.
+pub fn set_if_unset<'a>(replica: &'a Replica<Store>, op: &'a Op<'_>) -> BoxFuture<'a, bool> {
+    Box::pin(set_with_retries(replica, op))
+}
+
+async fn set_with_retries(replica: &Replica<Store>, op: &Op<'_>) -> bool {
+    let call = Bytes::from([vec![calls::FIRST_VALUE], op.encode().expect("within all limits")].concat());
+    for attempt in 1..=ATTEMPTS_COUNT_MAX {
+        if op.level() > 1 && replica.wait_ready(READY_TIME_MAX).await.is_err() {
+            continue;
+        }
+        let command = match replica.read(Consistency::Linearizable, |store| command_for(store, op)).await {
+            Ok(None) | Err(ReadError::Stopped) => return true,
+            Ok(Some(command)) => command,
+            Err(_) => continue,
+        };
+        let is_settled = match Backend::call_leader(replica, Box::new(|| call.clone())).await.as_deref() {
+            Ok([is_settled]) => *is_settled == 1,
+            Err(_) if attempt < ATTEMPTS_COUNT_MAX => set_as_leader(replica, op).await,
+            // The leader is of an earlier release.
+            _ => replica.write(command).await == Ok(Outcome::Done),
+        };
+        if is_settled {
+            return true;
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+    false
+}
+
+impl Replication {
+    pub(crate) async fn answer_about_first_value(&self, op: &[u8]) -> Bytes {
+        let is_settled = match (self.backend.replica(), Op::decode(op)) {
+            (Some(replica), Ok(op)) => set_as_leader(replica, &op).await,
+            _ => false,
+        };
+        vec![u8::from(is_settled)].into()
+    }
+}
+
+/// Returns whether the setting certainly has a value now.
+async fn set_as_leader(replica: &Replica<Store>, op: &Op<'_>) -> bool {
+    let Ok(lock) = replica.lock_log(HOLD_TIME_MAX).await else { return false };
+    let Some(command) = replica.local(|store, _| command_for(store, op)) else { return true };
+    matches!(lock.append(vec![DerivedCommand::new(command)]).await[..], [Derived::Executed(Outcome::Done)])
+}
+
+/// `None` if there is nothing to set.
+fn command_for(store: &Store, op: &Op<'_>) -> Option<Bytes> {
+    let is_unset = match op {
+        Op::SetSetting { name, is_rule: false, .. } => store.setting(name).is_none(),
+        Op::SetMemoryLimit { .. } => store.memory_limit_bytes().is_none(),
+        _ => false,
+    };
+    let encoded = op.encode().ok().filter(|_| is_unset)?;
+    Some(Bytes::from(match store.rules() {
+        Index::ZERO => encoded,
+        // There are users already, and every op has to name them.
+        users => Op::encode_under(users, &encoded),
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_repl::ReplicaConfig;
+    use kv_repl::transport::memory::MemoryNetwork;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_simultaneous_change_is_not_overwritten() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut config = ReplicaConfig::new(1, dir.path(), [(1, "1")]);
+        config.log_segment_bytes = 1 << 20;
+        let replica = Replica::<Store>::open(config, MemoryNetwork::new().transport("1")).await.unwrap();
+        let set = |bytes| replica.write(Bytes::from(Op::SetMemoryLimit { bytes }.encode().unwrap()));
+        let limit = || replica.local(|store, _| store.memory_limit_bytes());
+        let first = Op::SetMemoryLimit { bytes: Some(1) };
+        assert!(set_if_unset(&replica, &first).await);
+        assert_eq!(limit(), Some(1));
+        for yields_count in 0..10 {
+            set(None).await.unwrap();
+            let client = async {
+                for _ in 0..yields_count {
+                    tokio::task::yield_now().await;
+                }
+                set(Some(2)).await
+            };
+            assert_eq!(tokio::join!(set_if_unset(&replica, &first), client), (true, Ok(Outcome::Done)));
+            assert_eq!(limit(), Some(2), "{yields_count}");
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! This node's access to the replicated store: submitting ops, waiting for reads, and what it knows
+//! about the cluster. All other services build on it.
+
+pub(crate) mod availability;
+mod catch_up;
+pub(crate) mod errors;
+pub mod first_values;
+pub(crate) mod followers;
+pub mod hash_function;
+pub mod levels;
+mod preparation;
+pub(crate) mod presence;
+pub mod settings;
+pub(crate) mod staleness;
+pub(crate) mod stalls;
+mod submit;
+
+use std::sync::atomic::{AtomicBool, AtomicU16};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use kv_repl::{NodeId, ReplicatedStore};
+use kv_store::{ReadView, Store};
+
+use self::availability::Availability;
+use self::catch_up::CatchUp;
+use self::preparation::Preparations;
+use self::staleness::Confirmed;
+use self::stalls::Stalls;
+use crate::backend::Backend;
+use crate::options::NodeOptions;
+
+pub struct Replication {
+    pub(crate) backend: Arc<dyn Backend>,
+    pub(crate) availability: Availability,
+    pub(crate) stalls: Arc<Stalls>,
+    catch_up: CatchUp,
+    pub(crate) started: Instant,
+    id: OnceLock<NodeId>,
+    /// The highest feature level of the store that this node has seen.
+    level: AtomicU16,
+    /// True once a request has waited in vain for the feature level of a new cluster.
+    is_old_cluster: AtomicBool,
+    confirmed: Confirmed,
+    preparations: Preparations,
+    lease_reads: bool,
+    /// The script timeout, unless the cluster has a setting for it.
+    script_time_default: Duration,
+}
+
+impl Replication {
+    pub(crate) fn new(backend: Arc<dyn Backend>, options: &NodeOptions) -> Replication {
+        let started = Instant::now();
+        Replication {
+            catch_up: CatchUp::new(backend.is_loading()),
+            backend,
+            availability: Availability::default(),
+            stalls: Arc::new(Stalls::new(started)),
+            started,
+            id: OnceLock::new(),
+            level: AtomicU16::new(1),
+            is_old_cluster: AtomicBool::new(false),
+            confirmed: Confirmed::default(),
+            preparations: Preparations::default(),
+            lease_reads: options.lease_reads,
+            script_time_default: options.script_time_max,
+        }
+    }
+
+    /// The replicated store, if the backend is one.
+    pub(crate) fn store(&self) -> Option<ReplicatedStore> {
+        self.backend.replica().cloned().map(ReplicatedStore::from)
+    }
+
+    /// The state of this node, which may be out of date. Apply goes on while it is read.
+    pub(crate) fn local_view(&self) -> ReadView {
+        self.backend.with_state(ReadView::clone)
+    }
+
+    /// Briefly reads the local store, if the backend is a replica.
+    pub(crate) fn with_store<T>(&self, look: impl FnOnce(&Store) -> T) -> Option<T> {
+        self.backend.replica().map(|replica| replica.local(|store, _| look(store)))
+    }
+
+    pub(crate) fn id(&self) -> NodeId {
+        *self.id.get_or_init(|| self.backend.status().me.id)
+    }
+
+    /// The id of the Raft cluster in hexadecimal, once this node knows it.
+    pub(crate) fn cluster_id(&self) -> Option<String> {
+        self.backend.status().cluster.map(|id| kv_node_util::hex::hex(&id))
+    }
+
+    pub(crate) fn uptime(&self) -> Duration {
+        self.started.elapsed()
+    }
+}

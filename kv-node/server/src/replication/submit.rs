@@ -1,0 +1,66 @@
+//! Replicates the ops of this node.
+
+use bytes::Bytes;
+use kv_node_resp::Frame;
+use kv_store::{Index, Op, Outcome};
+
+use super::Replication;
+use crate::replication::errors;
+use crate::replication::levels::TOO_NEW;
+
+impl Replication {
+    /// Replicates ops in this order, which were checked against the users of this version. Returns
+    /// an outcome or an error reply for each. The outcome is [`Outcome::OtherRules`] if others were
+    /// in force: then this is that of all later ones too.
+    pub(crate) async fn submit(&self, ops: Vec<Bytes>, users: Index) -> Vec<Result<Outcome, Frame>> {
+        self.submit_with_entries(ops, users, None).await
+    }
+
+    /// The same, and adds the indexes of their entries to `entries`.
+    pub(crate) async fn submit_with_entries(
+        &self,
+        mut ops: Vec<Bytes>,
+        users: Index,
+        entries: Option<&mut Vec<Index>>,
+    ) -> Vec<Result<Outcome, Frame>> {
+        if ops.is_empty() {
+            return Vec::new();
+        }
+        let known = match self.known_among(&ops).await {
+            Ok(known) => known,
+            Err(refusal) => return vec![Err(refusal); ops.len()],
+        };
+        if let Some(known) = &known {
+            ops = ops.into_iter().zip(known).filter_map(|(op, is_known)| is_known.then_some(op)).collect();
+        }
+        if let Some(op) = ops.first().filter(|op| self.is_worth_preparing(op)) {
+            Box::pin(self.prepare_everywhere(op)).await;
+        }
+        if users != Index::ZERO {
+            ops.iter_mut().for_each(|op| *op = Op::encode_under(users, op).into());
+        }
+        let outcomes = match entries {
+            None => self.backend.submit(ops).await,
+            Some(entries) => {
+                let results = self.backend.submit_with_indexes(ops).await;
+                entries.extend(results.iter().flatten().map(|(_, index)| *index));
+                results.into_iter().map(|result| result.map(|(outcome, _)| outcome)).collect()
+            }
+        };
+        let mut outcomes =
+            outcomes.into_iter().map(|outcome| outcome.map_err(|error| errors::write_error(self, error)));
+        let Some(known) = known else { return outcomes.collect() };
+        let outcome = |is_known| match is_known {
+            true => outcomes.next().expect("one outcome for each op"),
+            false => Err(Frame::error(TOO_NEW)),
+        };
+        known.into_iter().map(outcome).collect()
+    }
+
+    /// Advances the replicated clock. Only an entry can say that time has passed, and this one
+    /// changes nothing else.
+    pub(crate) async fn advance_clock(&self, users: Index) -> Result<(), Frame> {
+        let op = Op::Get { key: b"" }.encode().expect("within all limits");
+        self.submit(vec![op.into()], users).await.remove(0).map(drop)
+    }
+}

@@ -1,0 +1,254 @@
+//! Reads the requests of a connection, and queues them in batches.
+
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::io;
+use std::mem::{self, MaybeUninit};
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll, ready};
+
+use bytes::{Bytes, BytesMut};
+use kv_node_resp::{Oversized, RequestDecoder, RequestError};
+use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
+
+use crate::clients::buffers::{Buffer, Share};
+use crate::node::client::Client;
+use crate::spec::{Catalog, OwnedRequest};
+
+/// Most requests of a batch.
+const BATCH_REQUESTS_MAX: usize = 4096;
+/// A batch ends when its requests have this many bytes together.
+const BATCH_BYTES_MAX: usize = 4 << 20;
+/// Initial size of the read buffer.
+pub(super) const READ_BUFFER_BYTES: usize = 16 << 10;
+/// A read buffer that has grown beyond this is released when it is empty.
+const KEPT_BUFFER_BYTES_MAX: usize = 256 << 10;
+/// Between two batches, a connection keeps lists with room for at most so many requests.
+pub(super) const KEPT_REQUESTS_MAX: usize = 32;
+
+/// The requests that have arrived and have not been run, and the connection that they come from.
+pub(super) struct Inbox<R> {
+    input: R,
+    buffer: BytesMut,
+    decoder: RequestDecoder,
+    catalog: &'static Catalog,
+    /// What the decoder has taken from the buffer for the next batch.
+    wire_bytes: usize,
+    /// Batches in order. There is more than one only while too many replies wait, or a request
+    /// does.
+    waiting: VecDeque<Received>,
+    waiting_bytes: usize,
+    /// The empty list of an earlier batch, for the next one.
+    spare: Vec<OwnedRequest>,
+    has_ended: bool,
+    is_locked: bool,
+    /// The memory of complete requests, whether they wait, run or are kept by the client's state.
+    held_bytes: usize,
+    share: Share,
+}
+
+impl<R: AsyncRead + Unpin> Inbox<R> {
+    pub(super) fn new(input: R, client: &Client) -> Self {
+        let mut decoder = RequestDecoder::default();
+        decoder.lock(client.needs_auth);
+        Inbox {
+            input,
+            buffer: BytesMut::with_capacity(READ_BUFFER_BYTES),
+            decoder,
+            catalog: client.node.catalog,
+            wire_bytes: 0,
+            waiting: VecDeque::new(),
+            waiting_bytes: 0,
+            spare: Vec::new(),
+            has_ended: false,
+            is_locked: client.needs_auth,
+            held_bytes: 0,
+            share: Share::new(&client.node.buffers, &client.connection, Buffer::Requests),
+        }
+    }
+
+    /// Whether no more requests follow on this connection.
+    pub(super) fn has_ended(&self) -> bool {
+        self.has_ended
+    }
+
+    /// Whether the client has yet to give its first password. Then only short requests are
+    /// accepted, and each is a batch of its own.
+    pub(super) fn is_locked(&self) -> bool {
+        self.is_locked
+    }
+
+    /// Whether a part of a request has arrived behind the waiting batches.
+    pub(super) fn is_within_request(&self) -> bool {
+        !self.buffer.is_empty() || self.decoder.is_within_request()
+    }
+
+    /// The number of waiting batches.
+    pub(super) fn batches_count(&self) -> usize {
+        self.waiting.len()
+    }
+
+    /// The memory of the waiting batches.
+    pub(super) fn bytes(&self) -> usize {
+        self.waiting_bytes
+    }
+
+    /// The bytes of all requests since the last call.
+    pub(super) fn take_received_bytes(&mut self) -> u64 {
+        self.decoder.take_taken_bytes()
+    }
+
+    /// Takes the first waiting batch. It counts as memory of the connection until it is released.
+    pub(super) fn pop(&mut self) -> Option<Received> {
+        let received = self.waiting.pop_front()?;
+        self.waiting_bytes -= received.held_bytes();
+        Some(received)
+    }
+
+    /// Takes back a batch that has been run.
+    pub(super) fn release(&mut self, mut requests: Vec<OwnedRequest>, client: &Client) {
+        requests.clear();
+        if requests.capacity() <= KEPT_REQUESTS_MAX {
+            self.spare = requests;
+        }
+        rewind(&mut self.buffer);
+        self.held_bytes = self.waiting_bytes + client.held_bytes();
+        self.report();
+        if self.is_locked && !client.needs_auth {
+            self.is_locked = false;
+            self.decoder.lock(false);
+        }
+    }
+
+    /// Goes on as if the client had closed its sending side.
+    pub(super) fn end(&mut self) {
+        self.queue(Received { end: Some(end_of_input()), ..Received::default() });
+    }
+
+    /// Waits for one request, and queues it as a batch with the others that have arrived. After the
+    /// end of the input it is never ready, and discards further input.
+    pub(super) fn poll_receive(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        if self.has_ended {
+            return poll_discard(&mut self.input, context);
+        }
+        let mut next = ready!(self.poll_request(context));
+        let count_max = if self.is_locked { 1 } else { BATCH_REQUESTS_MAX };
+        let mut received = Received { requests: mem::take(&mut self.spare), ..Received::default() };
+        loop {
+            match next {
+                Ok(Ok(args)) => {
+                    received.bytes += args.iter().map(Bytes::len).sum::<usize>();
+                    received.arguments_count += args.len();
+                    received.requests.push(OwnedRequest::new(self.catalog, args));
+                }
+                Ok(Err(oversized)) => received.oversized = Some(oversized),
+                Err(error) => received.end = Some(error),
+            }
+            if received.is_cut() || received.requests.len() >= count_max || received.bytes >= BATCH_BYTES_MAX {
+                break;
+            }
+            let Poll::Ready(arrived) = self.poll_request(context) else { break };
+            next = arrived;
+        }
+        received.wire_bytes = mem::take(&mut self.wire_bytes);
+        self.held_bytes += received.held_bytes();
+        self.report();
+        self.queue(received);
+        Poll::Ready(())
+    }
+
+    /// Waits for the next request, without queueing it. `None` if there is no valid one.
+    pub(super) async fn next_request(&mut self) -> Option<Vec<Bytes>> {
+        poll_fn(|context| self.poll_request(context)).await.ok()?.ok()
+    }
+
+    /// The connection. All requests are dropped.
+    pub(super) fn into_input(self) -> R {
+        self.input
+    }
+
+    /// A client may disconnect in the middle of a request. That is no protocol error.
+    fn poll_request(&mut self, context: &mut Context<'_>) -> Poll<Result<Result<Vec<Bytes>, Oversized>, RequestError>> {
+        loop {
+            if !self.buffer.is_empty() {
+                let before = self.buffer.len();
+                let is_skipping = self.decoder.is_skipping();
+                let request = self.decoder.decode_or_skip(&mut self.buffer)?;
+                self.wire_bytes += if is_skipping { 0 } else { before - self.buffer.len() };
+                match request {
+                    Some(request) => return Poll::Ready(Ok(request)),
+                    None if self.decoder.is_within_request() => self.report(),
+                    None => {}
+                }
+            }
+            self.buffer.reserve(1);
+            if ready!(pin!(self.input.read_buf(&mut self.buffer)).poll(context))? == 0 {
+                return Poll::Ready(Err(end_of_input()));
+            }
+        }
+    }
+
+    fn queue(&mut self, received: Received) {
+        self.has_ended = received.end.is_some();
+        self.waiting_bytes += received.held_bytes();
+        self.waiting.push_back(received);
+    }
+
+    fn report(&mut self) {
+        self.share.set(self.held_bytes + self.decoder.held_bytes() + self.buffer.len());
+    }
+}
+
+/// Requests that arrived together, and the error or end of input after them, if any.
+#[derive(Default)]
+pub(super) struct Received {
+    pub(super) requests: Vec<OwnedRequest>,
+    /// Length of all arguments.
+    bytes: usize,
+    arguments_count: usize,
+    /// Their length with all that was between them. Their arguments keep that in memory too.
+    wire_bytes: usize,
+    /// The request behind these, if it is too large.
+    pub(super) oversized: Option<Oversized>,
+    pub(super) end: Option<RequestError>,
+}
+
+impl Received {
+    /// Memory that the requests take. The room that an earlier batch has left in their list does
+    /// not count.
+    pub(super) fn held_bytes(&self) -> usize {
+        let places_count = self.requests.capacity().min(2 * self.requests.len());
+        let lists_bytes = size_of::<Received>() + places_count * size_of::<OwnedRequest>();
+        self.wire_bytes.max(self.bytes + self.arguments_count * size_of::<Bytes>()) + lists_bytes
+    }
+
+    /// Whether an oversized request or the end of the input follows the requests.
+    pub(super) fn is_cut(&self) -> bool {
+        self.end.is_some() || self.oversized.is_some()
+    }
+}
+
+fn end_of_input() -> RequestError {
+    RequestError::Connection(io::ErrorKind::UnexpectedEof.into())
+}
+
+/// Lets the next requests begin at the start of a read buffer that nothing uses any more. That part
+/// is in the processor's cache, and the end of the buffer would cut a batch in two.
+pub(super) fn rewind(buffer: &mut BytesMut) {
+    if buffer.is_empty() && buffer.try_reclaim(buffer.capacity() + 1) && buffer.capacity() > KEPT_BUFFER_BYTES_MAX {
+        *buffer = BytesMut::with_capacity(READ_BUFFER_BYTES);
+    }
+}
+
+/// Reads and drops all input. It is never ready: if the client has disconnected, sending the
+/// replies fails.
+#[cold]
+pub(super) fn poll_discard(input: &mut (impl AsyncRead + Unpin), context: &mut Context<'_>) -> Poll<()> {
+    let mut bytes = [MaybeUninit::uninit(); 8 << 10];
+    loop {
+        let mut buffer = ReadBuf::uninit(&mut bytes);
+        if ready!(Pin::new(&mut *input).poll_read(context, &mut buffer)).is_err() || buffer.filled().is_empty() {
+            return Poll::Pending;
+        }
+    }
+}

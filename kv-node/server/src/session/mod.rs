@@ -1,0 +1,517 @@
+//! One connection: requests in, replies out, in order.
+//!
+//! A session takes all requests that have arrived, without waiting for more, and runs them as one
+//! batch ([`batch`]). The replies are sent in the order of the requests, at the end of the batch
+//! or before a request that waits ([`outbox`]).
+//!
+//! Many clients send a long pipeline completely before they read the first reply. So when the
+//! socket accepts no more replies, they wait here, and the session continues to read requests:
+//!
+//! ```text
+//! replies that wait    requests
+//! none, or few         run as they arrive
+//! above a limit        wait, too: the client may have sent all of them, and read next
+//! above a limit        too many wait: the client is disconnected
+//! ```
+//!
+//! The memory of all connections together is limited by [`buffers`](crate::clients::buffers).
+//!
+//! Most clients send one request at a time, so a batch has to be cheap. A session keeps its lists
+//! and buffers from one batch to the next. It waits for its [`socket`] in one place, other tasks
+//! wake it through one [signal](crate::clients::signal), and rare waits are boxed futures.
+
+mod batch;
+mod fence;
+mod input;
+mod order;
+mod outbox;
+mod replica;
+mod sender;
+mod socket;
+mod stream;
+#[cfg(test)]
+mod tests;
+mod waiting;
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+use std::{io, mem};
+
+use bytes::Bytes;
+use kv_node_resp::{Frame, Oversized, Protocol, RequestError};
+use kv_repl::on_behalf_of;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+use crate::access::protection::Admission;
+use crate::command::{listening_check, may_listen, next_message, permitted_message};
+use crate::node::client::Client;
+use batch::{Batch, Lists, Next};
+use fence::Fence;
+use input::Received;
+use outbox::{Bound, Reply};
+use socket::{Event, Interest, Mail, Socket};
+use stream::ClientStream;
+
+/// Most bytes of a client's requests that wait while the replies of all clients together are above
+/// their limit, or behind a request that waits.
+const WAITING_BYTES_MAX: usize = 1 << 20;
+/// How long a request still waits after the end of the input. A client that has only closed its
+/// sending side looks like one that is gone.
+const HANGUP_TIME: Duration = Duration::from_secs(1);
+/// A pipeline has ended when no request follows for this time.
+const PIPELINE_PAUSE: Duration = Duration::from_millis(10);
+/// How long a refusal waits for the end of its pipeline. Then the connection ends.
+const PIPELINE_TIME_MAX: Duration = Duration::from_millis(250);
+
+/// Serves one connection until the client disconnects or violates the protocol, or the server
+/// disconnects it, or `stop` is cancelled. In the last case the current batch is finished, and its
+/// replies are sent.
+pub(crate) async fn serve<S: ClientStream>(stream: S, client: Client, stop: CancellationToken) {
+    let node = Arc::clone(&client.node);
+    let connection = Arc::clone(&client.connection);
+    let listed = node.connections.add(Arc::clone(&connection));
+    // In a box, because spawning a task copies its future several times.
+    let mut session = Box::pin({
+        let socket = Socket::new(stream, &client);
+        on_behalf_of(socket.sender.clone(), Session { socket, client, refusal: None }.serve())
+    });
+    connection.signal.run(session.as_mut(), &stop).await;
+    drop(session);
+    drop(listed);
+    node.pubsub.report_lost_invalidations(&connection);
+}
+
+/// How a connection ends.
+#[derive(Debug)]
+enum End {
+    /// At once, without the waiting replies.
+    Now,
+    /// At once, because its replies exceed this limit.
+    Overrun(Bound),
+    /// At once, because its user may no longer listen.
+    Denied,
+    /// After all replies have been sent.
+    Answered,
+    /// After all replies have been sent, but the client may still be sending.
+    Disconnected,
+    /// After all replies have been sent, it serves the Redis replica that has sent this request.
+    Replica(Box<[Bytes]>),
+}
+
+impl From<io::Error> for End {
+    fn from(_: io::Error) -> End {
+        End::Now
+    }
+}
+
+/// The task of one connection. An error of one of its methods says how the connection ends.
+struct Session<S> {
+    client: Client,
+    socket: Socket<S>,
+    /// The reply to the writes of so many of the waiting batches: see [`fence`].
+    refusal: Option<(Frame, usize)>,
+}
+
+impl<S: ClientStream> Session<S> {
+    async fn serve(mut self) {
+        let end = if self.is_refused().await { End::Disconnected } else { self.run().await };
+        match end {
+            End::Now => {}
+            End::Overrun(bound) => {
+                self.interrupt();
+                let client = self.client.id();
+                let limit = bound.name();
+                warn!(client, limit, "disconnected a client: output buffer limit exceeded");
+            }
+            End::Denied => self.interrupt(),
+            End::Answered | End::Disconnected | End::Replica(_) => Box::pin(self.leave(end)).await,
+        }
+    }
+
+    fn interrupt(&self) {
+        self.client.node.connections.interrupt(&self.client.connection);
+    }
+
+    /// Whether protected mode refuses the client. Then it has been told.
+    async fn is_refused(&mut self) -> bool {
+        if !self.client.admission_pending {
+            return false;
+        }
+        match self.client.node.access.admit().await {
+            Admission::Admitted => self.client.admission_pending = false,
+            Admission::Undecided => {}
+            Admission::Refused => {
+                let node = &self.client.node;
+                let refusal = Reply::refusal(&self.client);
+                node.access.log_refused(&self.client.connection.endpoints.client);
+                node.counters.note(&refusal.frame);
+                // The client may have disconnected; ignore the error.
+                let _ = self.socket.outbox.put(&mut vec![refusal]);
+                return true;
+            }
+        }
+        false
+    }
+
+    async fn run(&mut self) -> End {
+        let mut lists = Lists::default();
+        loop {
+            let result = if self.socket.outbox.exceeded().is_none()
+                && let Some(received) = self.socket.inbox.pop()
+            {
+                self.answer(&received, &mut lists).await.and_then(|()| self.end_batch(received, &mut lists))
+            } else {
+                let interest = self.begin_idle();
+                let event = if self.sends_changes() {
+                    Box::pin(self.event_or_change(interest)).await
+                } else {
+                    self.socket.event(interest).await
+                };
+                self.handle(event)
+            };
+            if let Err(end) = result {
+                return end;
+            }
+        }
+    }
+
+    /// Notes that no batch runs, and returns what the session waits for meanwhile.
+    fn begin_idle(&self) -> Interest {
+        let client = &self.client;
+        let is_idle = self.socket.outbox.is_empty() && !client.expects_messages();
+        client.connection.activity.is_idle.store(is_idle, Relaxed);
+        let is_listening = client.protocol == Protocol::Resp3
+            || !client.subscriptions.is_empty()
+            || client.monitor.is_some()
+            || client.has_confirmations;
+        // A batch may have used up the signal's turn. A client that keeps sending would then win.
+        let requests = !client.connection.signal.is_stopped();
+        Interest { requests, mail: if is_listening { Mail::Always } else { Mail::Never }, ..Interest::ALL }
+    }
+
+    /// Whether messages of `KV.WATCH` are sent. A client that does not read them gets no more,
+    /// until its watch ends.
+    fn sends_changes(&self) -> bool {
+        self.client.key_watch.is_some()
+            && self.client.protocol == Protocol::Resp3
+            && self.socket.outbox.exceeded().is_none()
+    }
+
+    /// Waits for an event, or sends the next message of `KV.WATCH`.
+    async fn event_or_change(&mut self, interest: Interest) -> Event {
+        let message = tokio::select! {
+            event = self.socket.event(interest) => return event,
+            message = next_message(&mut self.client.key_watch) => message,
+        };
+        let message = Reply::unasked(permitted_message(&mut self.client, message), self.client.protocol);
+        if self.socket.outbox.put(&mut vec![message]).is_ok() { Event::Sent } else { Event::Broken }
+    }
+
+    /// Handles an event that has come while no request runs.
+    fn handle(&mut self, event: Event) -> Result<(), End> {
+        match event {
+            Event::Broken => return Err(End::Now),
+            Event::Stopped => return Err(self.end_when_stopped()),
+            Event::Standstill if self.socket.outbox.is_total_exceeded() => return Err(End::Overrun(Bound::AllClients)),
+            Event::Mail => self.send_mail()?,
+            Event::Received | Event::Sent | Event::Standstill => {}
+        }
+        match self.overrun() {
+            Some(bound) => Err(End::Overrun(bound)),
+            None => Ok(()),
+        }
+    }
+
+    /// A listener that has lost a message is not waited for: it may have stopped reading.
+    fn end_when_stopped(&self) -> End {
+        let connection = &self.client.connection;
+        if connection.signal.is_killed() || connection.mailbox.is_closed() { End::Now } else { End::Answered }
+    }
+
+    /// The limit that the client violates, if any: its replies are above it, and too many requests
+    /// wait behind them.
+    fn overrun(&self) -> Option<Bound> {
+        let inbox = &self.socket.inbox;
+        // A client that has sent everything reads next.
+        if inbox.has_ended() || inbox.batches_count() < 2 {
+            return None;
+        }
+        let bound = self.socket.outbox.exceeded()?;
+        let bytes_max = match bound {
+            Bound::Client => self.client.node.options.unread_bytes_max / 4,
+            Bound::AllClients => WAITING_BYTES_MAX,
+        };
+        (inbox.bytes() > bytes_max).then_some(bound)
+    }
+
+    /// Runs a batch, and sends the replies or queues them.
+    async fn answer(&mut self, received: &Received, lists: &mut Lists) -> Result<(), End> {
+        self.client.connection.activity.is_idle.store(false, Relaxed);
+        self.client.connection.activity.has_fetched.store(false, Relaxed);
+        if received.requests.iter().any(|request| request.get().command.is_some_and(fence::uses_data)) {
+            self.client.connection.recipient.go_on();
+        }
+        let inherited = self.refusal.take();
+        let fence = Fence::new(inherited.as_ref().map(|(refusal, _)| refusal.clone()));
+        let mut batch = Batch::new(&received.requests, &self.client, fence, lists);
+        if self.socket.sender.is_in_doubt(batch.began) {
+            Box::pin(self.socket.sender.resolve(&self.client.node, received, &mut self.socket.inbox)).await;
+        }
+        let mut next = self.run_batch(&mut batch, false).await?;
+        while next == Next::Wait {
+            next = self.resume(&mut batch).await?;
+        }
+        self.socket.sender.end_batch();
+        match (inherited, batch.fence.take_refusal()) {
+            (Some((refusal, count)), _) => self.refuse_batches(refusal, count - 1),
+            (None, Some(refusal)) if next == Next::Requests => Box::pin(self.fence_pipeline(refusal)).await,
+            (None, _) => {}
+        }
+        let mut result = match next {
+            Next::Abort => return Err(End::Now),
+            Next::Close => Err(End::Disconnected),
+            Next::Replicate(slot) => Err(End::Replica(received.requests[slot].get().args.into())),
+            Next::Requests | Next::Wait => Ok(()),
+        };
+        if result.is_ok() && received.is_cut() {
+            // Nothing else may send the confirmations before the connection ends.
+            self.put(&mut batch)?;
+            Box::pin(self.send_confirmations()).await?;
+            result = self.answer_rest(received, batch.ready);
+        }
+        let sent = self.put(&mut batch);
+        self.count_bytes();
+        sent.and(result)
+    }
+
+    /// Adds the reply to what follows the requests of a batch: an oversized request, or the end of
+    /// the input.
+    fn answer_rest(&mut self, received: &Received, replies: &mut Vec<Reply>) -> Result<(), End> {
+        match &received.end {
+            Some(error @ RequestError::Protocol(_)) => {
+                replies.push(Reply::unasked(Frame::error(format!("ERR {error}")), self.client.protocol));
+                Err(End::Disconnected)
+            }
+            Some(RequestError::Connection(_)) => Err(End::Answered),
+            None => {
+                if let Some(oversized) = &received.oversized {
+                    replies.extend(self.refuse(oversized));
+                }
+                Ok(())
+            }
+        }
+    }
+
+    /// The reply to a request that is too large, if the client wants replies.
+    fn refuse(&mut self, oversized: &Oversized) -> Option<Reply> {
+        if let Some(transaction) = &mut self.client.transaction {
+            transaction.is_refused = true;
+        }
+        self.client.publish();
+        let frame = Frame::error(oversized.to_string());
+        self.client.node.counters.note(&frame);
+        self.client.takes_reply().then(|| Reply::unasked(frame, self.client.protocol))
+    }
+
+    /// Releases the memory of a batch that has been answered.
+    fn end_batch(&mut self, received: Received, lists: &mut Lists) -> Result<(), End> {
+        let Socket { connection, inbox, outbox, .. } = &mut self.socket;
+        if let Some(transaction) = &mut self.client.transaction {
+            transaction.held_bytes += received.held_bytes();
+        }
+        lists.clear();
+        inbox.release(received.requests, &self.client);
+        connection.activity.unread_bytes.store(outbox.bytes(), Relaxed);
+        if inbox.batches_count() > 0 && connection.signal.is_stopped() { Err(self.end_when_stopped()) } else { Ok(()) }
+    }
+
+    /// Sends the replies of a batch that has stopped, and runs it up to its next wait.
+    async fn resume(&mut self, batch: &mut Batch<'_>) -> Result<Next, End> {
+        self.put(batch)?;
+        batch.permit = None;
+        self.send_confirmations().await?;
+        let is_waiting = !batch.waits_for_room();
+        if !is_waiting {
+            Box::pin(self.await_room(batch)).await?;
+        }
+        let is_popping = batch.waits_for_element();
+        let next = self.run_batch(batch, is_waiting).await?;
+        // Invalidations go ahead of the reply to a pop, which no client caches. A worker must not
+        // find values in its cache that are older than its job.
+        let has_invalidations = batch.has_invalidations && self.client.protocol == Protocol::Resp3;
+        if is_popping && batch.ready.len() == 1 && has_invalidations {
+            self.send_mail()?;
+        }
+        Ok(next)
+    }
+
+    /// Waits until the client has read enough for a batch to go on.
+    async fn await_room(&mut self, batch: &mut Batch<'_>) -> Result<(), End> {
+        while self.socket.outbox.exceeded().is_some() {
+            self.client.connection.activity.unread_bytes.store(self.socket.outbox.bytes(), Relaxed);
+            let event = self.socket.event(Interest { mail: Mail::Never, ..Interest::ALL }).await;
+            self.handle(event)?;
+            if event == Event::Standstill {
+                batch.count_shared_collections(&self.client);
+            }
+        }
+        if self.client.connection.signal.is_killed() { Err(End::Now) } else { Ok(()) }
+    }
+
+    /// Runs a batch up to its next wait.
+    ///
+    /// Meanwhile earlier replies are sent, because this may take as long as an election. If a
+    /// request waits, further requests are read too: only that shows whether the client is gone.
+    async fn run_batch(&mut self, batch: &mut Batch<'_>, is_waiting: bool) -> Result<Next, End> {
+        let Session { client, socket, .. } = self;
+        let is_popping = batch.waits_for_element();
+        let is_subscriber = !client.subscriptions.is_empty();
+        let protocol = client.protocol;
+        // Messages pass only a blocked request.
+        let mail = if is_popping && protocol == Protocol::Resp3 { Mail::WhileBlocked } else { Mail::Never };
+        let needs_permissions = mail != Mail::Never && (is_subscriber || client.monitor.is_some());
+        let mut may_listen = needs_permissions.then(|| Box::new(listening_check(client)));
+        let may_read = (is_waiting || is_subscriber) && !socket.inbox.is_locked();
+        let mut interest = Interest { requests: false, mail, standstill: is_waiting, stop: true };
+        socket.connection.set_more_input(socket.inbox.batches_count() > 0);
+        let mut running = pin!(batch.run(client));
+        let mut hangup = pin!(async {
+            // A client that is gone must not take an element.
+            if !is_popping {
+                Box::pin(sleep(HANGUP_TIME)).await;
+            }
+        });
+        let mut may_hang_up = is_waiting;
+        loop {
+            let has_ended = socket.inbox.has_ended();
+            interest.requests = may_read && !has_ended && socket.inbox.bytes() < WAITING_BYTES_MAX;
+            let event = tokio::select! {
+                biased;
+                next = &mut running => return Ok(next),
+                event = socket.event(interest) => event,
+                () = &mut hangup, if may_hang_up && has_ended => {
+                    may_hang_up = false;
+                    socket.connection.hang_up();
+                    continue;
+                }
+            };
+            match event {
+                Event::Received => socket.connection.set_more_input(true),
+                Event::Broken => socket.outbox.clear(),
+                Event::Standstill if socket.outbox.is_total_exceeded() => return Err(End::Overrun(Bound::AllClients)),
+                Event::Sent | Event::Standstill => {}
+                Event::Mail => {
+                    if may_listen.as_mut().is_some_and(|may_listen| !may_listen()) {
+                        return Err(End::Denied);
+                    }
+                    let mut letters = socket.letters(protocol);
+                    socket.outbox.put(&mut letters)?;
+                }
+                Event::Stopped if socket.connection.signal.is_killed() => return Err(End::Now),
+                Event::Stopped => {
+                    interest.stop = false;
+                    socket.connection.end_waits();
+                }
+            }
+        }
+    }
+
+    /// Takes the replies of a batch, and sends them or queues them.
+    fn put(&mut self, batch: &mut Batch<'_>) -> Result<(), End> {
+        let replies = &mut *batch.ready;
+        // In one write with the replies. A connection that may not listen ends with its next mail.
+        if mem::take(&mut batch.has_invalidations)
+            && self.client.protocol == Protocol::Resp3
+            && may_listen(&mut self.client)
+        {
+            replies.extend(self.socket.letters(Protocol::Resp3));
+        }
+        let Socket { connection, inbox, outbox, .. } = &mut self.socket;
+        // A client whose input has ended may be gone, although writing to it succeeds.
+        let lease = connection.lease.lock().take();
+        match lease.filter(|lease| !(inbox.has_ended() && lease.is_at_least_once())) {
+            Some(lease) => {
+                connection.activity.has_fetched.store(lease.is_at_least_once(), Relaxed);
+                outbox.put_popped(replies, lease)?;
+            }
+            None => outbox.put(replies)?,
+        }
+        if let Some(tracking) = &mut self.client.tracking {
+            tracking.repeat_invalidations(&self.client.node.pubsub);
+        }
+        Ok(())
+    }
+
+    /// Sends the mailbox if it may have replies.
+    async fn send_confirmations(&mut self) -> Result<(), End> {
+        if !mem::take(&mut self.client.has_confirmations) {
+            return Ok(());
+        }
+        self.client.connection.mailbox.open_gates().await;
+        self.send_mail()
+    }
+
+    /// Sends the letters that may be sent.
+    fn send_mail(&mut self) -> Result<(), End> {
+        if !may_listen(&mut self.client) {
+            self.interrupt();
+            return Err(End::Now);
+        }
+        let is_sent = if self.client.connection.mailbox.is_closed() {
+            false
+        } else {
+            let mut letters = self.socket.letters(self.client.protocol);
+            self.socket.outbox.put(&mut letters).is_ok()
+        };
+        self.count_bytes();
+        if is_sent { Ok(()) } else { Err(End::Now) }
+    }
+
+    fn count_bytes(&mut self) {
+        let counters = &self.client.node.counters;
+        counters.received_bytes.fetch_add(self.socket.inbox.take_received_bytes(), Relaxed);
+        counters.sent_bytes.fetch_add(self.socket.outbox.take_sent_bytes(), Relaxed);
+    }
+
+    /// Reads what the client sends before it can know of a refusal, and extends the refusal to
+    /// that. A pipeline that is too long for this ends the connection.
+    async fn fence_pipeline(&mut self, refusal: Frame) {
+        let started = Instant::now();
+        let bytes_max = self.client.node.options.unread_bytes_max / 4;
+        let inbox = &mut self.socket.inbox;
+        while !inbox.has_ended() && !inbox.is_locked() {
+            if timeout(PIPELINE_PAUSE, poll_fn(|context| inbox.poll_receive(context))).await.is_err() {
+                break;
+            }
+            if (inbox.bytes() > bytes_max || started.elapsed() > PIPELINE_TIME_MAX) && !inbox.has_ended() {
+                inbox.end();
+            }
+        }
+        self.refuse_batches(refusal, 0);
+    }
+
+    /// Refuses the writes of the waiting batches, and of at least the next `count` ones. If the
+    /// input then ends within a request, the pipeline goes on, and so does the refusal.
+    fn refuse_batches(&mut self, refusal: Frame, count: usize) {
+        let inbox = &self.socket.inbox;
+        let count = count.max(inbox.batches_count()).max(inbox.is_within_request().into());
+        self.refusal = (count > 0).then_some((refusal, count));
+    }
+
+    /// Sends the waiting replies. Then it closes the connection, or serves the client as a replica.
+    async fn leave(self, end: End) {
+        let Session { client, mut socket, .. } = self;
+        if let End::Replica(request) = end {
+            if socket.send_all().await {
+                Box::pin(replica::serve(client, request.into(), socket.inbox, socket.outbox.into_output())).await;
+            }
+        } else {
+            socket.close(matches!(end, End::Disconnected), &client.node.counters.sent_bytes).await;
+        }
+    }
+}

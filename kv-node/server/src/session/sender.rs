@@ -1,0 +1,119 @@
+//! Whether the client still wants the requests that it has sent.
+//!
+//! A client that gets no reply closes its connection, and goes on at another node. If its old
+//! request ran after that, it could undo a confirmed write. But a client may also close right after
+//! sending, and expect its request to run. A [stall](crate::replication::stalls) of the node
+//! tells the two apart:
+//!
+//! ```text
+//! trusted --the node stalls--> in doubt --the connection is closed--> given up
+//!    ^                            |
+//!    '--a batch begins after the stall, and the connection is open
+//! ```
+//!
+//! No write of a client that has given up is sent to a leader, for the first time or again.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::{Duration, Instant};
+
+use futures::FutureExt;
+use kv_repl::Caller;
+use tokio::io::AsyncRead;
+use tokio::time::sleep;
+
+use super::PIPELINE_PAUSE;
+use super::input::{Inbox, READ_BUFFER_BYTES, Received};
+use super::stream::Observed;
+use crate::node::Node;
+use crate::node::client::Client;
+use crate::replication::stalls::Stalls;
+
+/// Requests that an idle session reads this long after a stall count as sent after it. A node that
+/// needed longer to get to all its sockets would be stalled again.
+const DOUBT_TIME: Duration = Duration::from_secs(1);
+/// How often a session waits for the rest of a pipeline. A client that still sends then is alive.
+const READ_AHEAD_ROUNDS_MAX: usize = 20;
+
+#[derive(Debug)]
+pub(super) struct Sender {
+    stalls: Arc<Stalls>,
+    stream: Observed,
+    /// Stalls up to this moment do not concern its requests.
+    trusted_at: AtomicU64,
+    has_given_up: AtomicBool,
+}
+
+impl Caller for Sender {
+    fn has_given_up(&self, now: Instant) -> bool {
+        if self.is_in_doubt(now) {
+            self.give_up_if_closed();
+        }
+        self.has_given_up.load(Relaxed)
+    }
+}
+
+impl Sender {
+    pub(super) fn new(stream: Observed, client: &Client) -> Sender {
+        let stalls = Arc::clone(&client.node.replication.stalls);
+        Sender { stalls, stream, trusted_at: client.connection.endpoints.opened_at.into(), has_given_up: false.into() }
+    }
+
+    pub(super) fn is_in_doubt(&self, now: Instant) -> bool {
+        self.stalls.has_stalled_since(self.trusted_at.load(Relaxed), now)
+    }
+
+    /// Call this before the last replies of a batch are sent. If the batch has outlasted a stall,
+    /// old requests may wait behind it, however long ago the stall ended.
+    pub(super) fn end_batch(&self) {
+        if self.stalls.has_stall_ended_since(self.trusted_at.load(Relaxed)) {
+            self.give_up_if_closed();
+        }
+    }
+
+    fn give_up_if_closed(&self) {
+        if self.stream.upgrade().is_none_or(|stream| stream.lock().is_closed()) {
+            self.has_given_up.store(true, Relaxed);
+        }
+    }
+
+    /// Decides about a client in doubt, before the `received` requests run.
+    pub(super) async fn resolve(&self, node: &Node, received: &Received, inbox: &mut Inbox<impl AsyncRead + Unpin>) {
+        let now = Instant::now();
+        node.replication.end_stall_if_working(now);
+
+        if self.stalls.has_stalled_within(DOUBT_TIME, now) {
+            // What follows a login cannot be read before it has succeeded.
+            if self.has_given_up(now) || inbox.is_locked() {
+                return;
+            }
+            if received.held_bytes() >= READ_BUFFER_BYTES || inbox.is_within_request() {
+                read_ahead(inbox, node.options.unread_bytes_max / 8).await;
+            }
+            if inbox.has_ended() || self.has_given_up(now) {
+                self.has_given_up.store(true, Relaxed);
+            }
+        }
+        self.trusted_at.store(self.stalls.moment(now), Relaxed);
+    }
+}
+
+/// Reads the rest of a pipeline. If that did not fit into the socket, the client's machine still
+/// holds it, and the end of the input behind it.
+async fn read_ahead(inbox: &mut Inbox<impl AsyncRead + Unpin>, bytes_max: usize) {
+    let wants_more = |inbox: &Inbox<_>| !inbox.has_ended() && inbox.bytes() < bytes_max;
+    for _ in 0..READ_AHEAD_ROUNDS_MAX {
+        if !wants_more(inbox) {
+            return;
+        }
+        sleep(PIPELINE_PAUSE).await;
+
+        let count = inbox.batches_count();
+        while wants_more(inbox) && poll_fn(|context| inbox.poll_receive(context)).now_or_never().is_some() {}
+        if inbox.batches_count() == count && !inbox.is_within_request() {
+            return;
+        }
+    }
+}

@@ -1,0 +1,218 @@
+//! Both directions of a connection, and the one place where a session waits for them.
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::Poll;
+use std::time::Duration;
+
+use kv_node_resp::Protocol;
+use tokio::io::{AsyncWrite, copy, sink};
+use tokio::time::{sleep, timeout};
+
+use super::input::{Inbox, poll_discard};
+use super::outbox::{Outbox, Reply};
+use super::sender::Sender;
+use super::stream::{ClientStream, Half, split};
+use crate::clients::connections::Connection;
+use crate::node::client::Client;
+
+/// While the replies of all clients together are above their limit, a client that neither reads nor
+/// sends for this time is disconnected, so that a few hanging clients do not block all others.
+const STANDSTILL_TIME_MAX: Duration = Duration::from_secs(10);
+/// How long the server still reads from a client that it disconnects, before it closes the
+/// connection.
+const LINGER_TIME_MAX: Duration = Duration::from_secs(1);
+
+pub(super) struct Socket<S> {
+    pub(super) connection: Arc<Connection>,
+    pub(super) inbox: Inbox<Half<S>>,
+    pub(super) outbox: Outbox<Half<S>>,
+    pub(super) sender: Arc<Sender>,
+    /// The source that is polled first. They take turns, so that none can starve another.
+    turn: Source,
+}
+
+/// The events that a session waits for. Waiting replies are always sent.
+#[derive(Clone, Copy)]
+pub(super) struct Interest {
+    pub(super) requests: bool,
+    pub(super) mail: Mail,
+    pub(super) standstill: bool,
+    pub(super) stop: bool,
+}
+
+impl Interest {
+    pub(super) const ALL: Interest = Interest { requests: true, mail: Mail::Always, standstill: true, stop: true };
+}
+
+/// When letters may be sent. They always wait until the outbox is empty.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mail {
+    Never,
+    WhileBlocked,
+    Always,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Event {
+    /// The inbox has another batch.
+    Received,
+    /// The socket has accepted some replies.
+    Sent,
+    /// Sending has failed.
+    Broken,
+    /// Replies wait, and nothing has happened for [`STANDSTILL_TIME_MAX`].
+    Standstill,
+    /// The mailbox has a letter to send.
+    Mail,
+    /// The session is stopped or killed.
+    Stopped,
+}
+
+#[derive(Clone, Copy)]
+enum Source {
+    Output,
+    Signal,
+    Input,
+}
+
+impl Source {
+    const COUNT: usize = 3;
+
+    fn next(self) -> Source {
+        match self {
+            Source::Output => Source::Signal,
+            Source::Signal => Source::Input,
+            Source::Input => Source::Output,
+        }
+    }
+}
+
+impl<S: ClientStream> Socket<S> {
+    pub(super) fn new(stream: S, client: &Client) -> Self {
+        let (input, output, observed) = split(stream);
+        Socket {
+            connection: Arc::clone(&client.connection),
+            inbox: Inbox::new(input, client),
+            outbox: Outbox::new(output, client),
+            sender: Arc::new(Sender::new(observed, client)),
+            turn: Source::Output,
+        }
+    }
+
+    /// Waits for the next event. Cancel safe.
+    pub(super) async fn event(&mut self, interest: Interest) -> Event {
+        let Socket { connection, inbox, outbox, turn, .. } = self;
+        // Replies rarely wait, so the timers for that are in a box.
+        let mut sending = if outbox.is_empty() { None } else { Some(Box::pin(send(outbox, interest.standstill))) };
+        let mut mail = pin!(mail(connection, interest.mail));
+        poll_fn(|context| {
+            for _ in 0..Source::COUNT {
+                let polled = match (*turn, &mut sending) {
+                    (Source::Output, Some(sending)) => sending.as_mut().poll(context),
+                    (Source::Output, None) if interest.mail != Mail::Never => mail.as_mut().poll(context),
+                    (Source::Signal, _) if interest.stop && connection.signal.is_stopped() => {
+                        Poll::Ready(Event::Stopped)
+                    }
+                    (Source::Input, _) if interest.requests => inbox.poll_receive(context).map(|()| Event::Received),
+                    _ => Poll::Pending,
+                };
+                *turn = turn.next();
+                if polled.is_ready() {
+                    return polled;
+                }
+            }
+            Poll::Pending
+        })
+        .await
+    }
+
+    /// Takes the letters that may be sent.
+    pub(super) fn letters(&self, protocol: Protocol) -> Vec<Reply> {
+        self.connection.mailbox.take(protocol).map(|frame| Reply::unasked(frame, protocol)).collect()
+    }
+
+    /// Sends the waiting replies. Returns `false` if the client does not take them.
+    pub(super) async fn send_all(&mut self) -> bool {
+        while !self.outbox.is_empty() {
+            if send(&mut self.outbox, true).await != Event::Sent {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Sends the waiting replies, and closes the connection. Adds to `sent_bytes`.
+    pub(super) async fn close(self, lingers: bool, sent_bytes: &AtomicU64) {
+        let mut outbox = self.outbox;
+        let mut input = self.inbox.into_input();
+        while !outbox.is_empty() {
+            let event = tokio::select! {
+                event = send(&mut outbox, true) => event,
+                // A client that sends everything before it reads must be able to finish.
+                () = poll_fn(|context| poll_discard(&mut input, context)) => continue,
+            };
+            if event == Event::Broken || event == Event::Standstill && outbox.is_total_exceeded() {
+                return;
+            }
+        }
+        sent_bytes.fetch_add(outbox.take_sent_bytes(), Relaxed);
+        // The client may have disconnected; ignore the error.
+        let _ = outbox.shutdown().await;
+        if lingers {
+            // Closing a socket with unread input resets the connection, and the client may never
+            // see the last replies.
+            let _ = timeout(LINGER_TIME_MAX, copy(&mut input, &mut sink())).await;
+        }
+    }
+}
+
+/// Waits until the socket accepts some replies. Cancel safe.
+async fn send(outbox: &mut Outbox<impl AsyncWrite + Unpin>, reports_standstill: bool) -> Event {
+    tokio::select! {
+        biased;
+        sent = outbox.send_some() => if sent.is_ok() { Event::Sent } else { Event::Broken },
+        () = sleep(STANDSTILL_TIME_MAX), if reports_standstill => Event::Standstill,
+    }
+}
+
+/// Waits until the mailbox has a letter that may be sent. Cancel safe.
+async fn mail(connection: &Connection, when: Mail) -> Event {
+    let is_open = || when == Mail::Always || connection.is_blocked();
+    if poll_fn(|_| if is_open() { connection.mailbox.poll() } else { Poll::Pending }).await {
+        Box::pin(connection.mailbox.open_gates()).await;
+    }
+    Event::Mail
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+    use tokio::io::AsyncWriteExt;
+
+    use super::*;
+    use crate::backend::testing::TestBackend;
+    use crate::clients::mailbox::Letter;
+    use crate::command::tests::node;
+    use crate::options::NodeOptions;
+
+    #[tokio::test]
+    async fn sources_that_are_always_ready_take_turns() {
+        let client = Client::new(1, node(Arc::new(TestBackend::new()), NodeOptions::default()));
+        let (mut near, far) = tokio::io::duplex(1024);
+        let mut socket = Socket::new(far, &client);
+        client.node.connections.post(&client.connection, &Letter::new(Vec::new()));
+        client.connection.signal.stop();
+        for _ in 0..3 {
+            near.write_all(b"PING\r\n").await.unwrap();
+            let events = [(); 3].map(|()| socket.event(Interest::ALL).now_or_never());
+            assert_eq!(events, [Event::Mail, Event::Stopped, Event::Received].map(Some));
+        }
+        near.write_all(b"PING\r\n").await.unwrap();
+        let nothing = Interest { requests: false, mail: Mail::WhileBlocked, standstill: true, stop: false };
+        assert_eq!(socket.event(nothing).now_or_never(), None);
+    }
+}

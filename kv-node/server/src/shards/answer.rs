@@ -1,0 +1,66 @@
+//! Answers the calls of other shards, as far as the caller may make them.
+
+use super::calls::{Answer, Failure, Message, Reply, Request};
+use super::common;
+use super::host::{Host, starting, unconfirmed};
+use super::membership::{answer_greeting, gossip, seats};
+use super::moves::target;
+use super::planted::{self, Mistake};
+use crate::ownership::{Card, Ownership, Stage};
+
+/// `caller` is absent for a node of release 0.1.3.
+pub(super) async fn answer(host: &dyn Host, caller: Option<&Card>, request: Message<Request>) -> Reply {
+    match (request.head, caller) {
+        (Request::Greet, _) => answer_greeting(host, caller),
+        _ if !host.is_leader() => Err(Failure::NotLeader),
+        (Request::Meet { roster, claims }, Some(caller)) => gossip::answer_meet(host, caller, &roster, &claims).await,
+        (Request::Admit { addresses }, Some(caller)) => seats::answer_admission(host, caller, addresses).await,
+        (Request::Warn { ancestor, slots }, Some(caller)) => {
+            gossip::answer_warning(host, caller, &ancestor, &slots).await
+        }
+        (head, _) => answer_member(host, caller, Message { head, items: request.items }).await,
+    }
+}
+
+async fn answer_member(host: &dyn Host, caller: Option<&Card>, request: Message<Request>) -> Reply {
+    let own = match request.head {
+        Request::Describe | Request::Probe { .. } | Request::Exchange { .. } | Request::Begin(_) => {
+            host.current_ownership().await?
+        }
+        // These belong to an attempt that has begun.
+        _ => host.ownership().ok_or_else(starting)?,
+    };
+    let is_describe = request.head == Request::Describe;
+    match host.stage_of(&own) {
+        Stage::New | Stage::NotAdded | Stage::Lost if is_describe => {}
+        Stage::Restored if is_describe && is_related(host, &own, caller) => {}
+        _ => check_caller(host, &own, caller)?,
+    }
+    match request.head {
+        Request::Probe { shard } => seats::probe(host, &own, shard).await.map(|()| Answer::Done.into()),
+        Request::Exchange { digest } => common::answer_exchange(host, digest, &request.items).await,
+        _ => target::answer(host, request).await,
+    }
+}
+
+fn is_related(host: &dyn Host, own: &Ownership, caller: Option<&Card>) -> bool {
+    own.roster.is_none() || caller.zip(host.card()).is_some_and(|(caller, me)| caller.is_related_to(&me))
+}
+
+/// An error unless both this shard and the caller belong to one cluster.
+pub(super) fn check_caller(host: &dyn Host, own: &Ownership, caller: Option<&Card>) -> Result<(), Failure> {
+    match (host.stage_of(own), &own.roster) {
+        (Stage::Unidentified, _) => Ok(()),
+        (Stage::Member | Stage::Joining, Some(roster)) => {
+            let is_admitted = caller.is_some_and(|caller| roster.admits(caller));
+            if is_admitted || planted::is(Mistake::AddressTakenForIdentity) {
+                Ok(())
+            } else {
+                Err(gossip::stranger(host, caller))
+            }
+        }
+        (stage, _) => Err(stage
+            .advice()
+            .map_or_else(unconfirmed, |advice| Failure::Busy(format!("shard {} {advice}", own.shard)))),
+    }
+}

@@ -1,0 +1,99 @@
+//! Finds out who is at an address. A greeting tells nothing but that, so anybody gets one.
+
+use futures::future::join_all;
+
+use crate::ownership::{Card, Stage};
+use crate::shards::calls::{Answer, Failure, Greeting, Reply, Request, Standing, Verdict};
+use crate::shards::host::{CALL_TIME_MAX, Expected, Host, Route, starting};
+
+/// The nodes that have answered at some addresses.
+#[derive(Default)]
+pub(super) struct Answers {
+    pub(super) found: Vec<Found>,
+    /// Whether a node of release 0.1.3 has answered. It does not say who it is.
+    pub(super) has_earlier_release: bool,
+}
+
+/// A Raft cluster that has answered.
+pub(super) struct Found {
+    pub(super) addresses: Vec<String>,
+    pub(super) card: Card,
+    pub(super) verdict: Option<Verdict>,
+}
+
+/// Greets all these addresses at once.
+pub(super) async fn greet(host: &dyn Host, addresses: &[String]) -> Answers {
+    let greetings = join_all(addresses.iter().map(|address| host.greet(address))).await;
+    let mut answers = Answers::default();
+    for (address, greeting) in addresses.iter().zip(greetings) {
+        match greeting {
+            Ok(Some(greeting)) => answers.add(address, greeting),
+            Ok(None) => answers.has_earlier_release = true,
+            Err(_) => {}
+        }
+    }
+    answers
+}
+
+impl Answers {
+    fn add(&mut self, address: &str, Greeting { card, verdict }: Greeting) {
+        let Some(known) = self.found.iter_mut().find(|known| known.card.raft == card.raft) else {
+            return self.found.push(Found { addresses: vec![address.to_owned()], card, verdict });
+        };
+        known.addresses.push(address.to_owned());
+        if progress(&card, verdict) > progress(&known.card, known.verdict) {
+            (known.card, known.verdict) = (card, verdict);
+        }
+    }
+
+    pub(super) fn of_shard(&self, shard: u64) -> impl Iterator<Item = &Found> {
+        self.found.iter().filter(move |found| found.card.shard == shard)
+    }
+}
+
+/// Orders the greetings of one shard's nodes. One that is loading or lagging shows less.
+fn progress(card: &Card, verdict: Option<Verdict>) -> impl Ord + use<> {
+    let given_generation = match verdict {
+        Some(Verdict::Yours { generation }) => generation,
+        _ => 0,
+    };
+    (given_generation, verdict.is_some(), card.stage.is_live(), card.stage != Stage::Starting, card.store_level)
+}
+
+impl Found {
+    pub(super) fn route(&self) -> Route<'_> {
+        Route { shard: self.card.shard, addresses: self.addresses.clone(), expected: Expected::Raft(&self.card.raft) }
+    }
+
+    /// Its current state, which must still have the stage of its card. A card may be out of date.
+    pub(super) async fn describe(&self, host: &dyn Host) -> Result<Standing, Failure> {
+        let shard = self.card.shard;
+        let answer = host.send(self.route(), Request::Describe.into(), CALL_TIME_MAX).await;
+        let standing = answer.map_err(|failure| silent(shard, &failure))?.into_standing()?;
+        if standing.ownership.stage(&self.card.raft) != self.card.stage {
+            return Err(Failure::Busy(format!("shard {shard} is changing its stage")));
+        }
+        Ok(standing)
+    }
+}
+
+pub(super) fn silent(shard: u64, failure: &Failure) -> Failure {
+    Failure::Interrupted(format!("shard {shard} does not answer: {failure}"))
+}
+
+pub(in crate::shards) fn answer_greeting(host: &dyn Host, caller: Option<&Card>) -> Reply {
+    let card = host.card().ok_or_else(starting)?;
+    let own = host.ownership().filter(|_| card.generation.is_some());
+    let verdict = own.zip(caller).map(|(own, caller)| match own.seat(caller.shard) {
+        Some(seat) if seat.is_held_by(&caller.raft) => Verdict::Yours { generation: seat.generation },
+        Some(seat) if seat.is_held() => Verdict::Taken,
+        _ => Verdict::Free,
+    });
+    if let Some(caller) = caller {
+        host.note_stranger(caller);
+        if caller.stage == Stage::Member && !host.options().peers.contains_key(&caller.shard) {
+            *host.memory().search.unlisted.lock() = Some(caller.clone());
+        }
+    }
+    Ok(Answer::Greeting(Box::new(Greeting { card, verdict })).into())
+}

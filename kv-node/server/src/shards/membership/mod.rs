@@ -1,0 +1,46 @@
+//! Who belongs to a sharded cluster, and how a shard comes to serve slots in it.
+//!
+//! Each shard stores the [`Roster`] of its cluster, and the latest [`Claims`] to all slots. Both
+//! only grow, and the shards merge them by [`gossip`]. A shard is known by the id of its Raft
+//! cluster, which no wipe and no restore keeps. Its [`Stage`] follows from what it has stored:
+//!
+//! ```text
+//!              all founders are new            no other shard has its slots
+//!   New ----------------------------> Joining -----------------------------> Member
+//!    |                                   ^                                   ^ |  ^
+//!    |   Restored -----------------------+                                   | |  | all shards are
+//!    |      all others are restored, or a member                             | |  | upgraded
+//!    |      admits it because its predecessor is silent                      | | Unidentified
+//!    |                                                                       | |
+//!    +--> NotAdded --- shard add --------------------------------------------+ |
+//!    +--> Lost ------- shard assign -----------------------------------------+ |
+//!    a cluster answers                                                       | |
+//!                      Removed, Replaced --- shard add ----------------------+ |
+//!                         ^                                                    |
+//!                         +--- its seat has changed; it keeps its keys --------+
+//! ```
+//!
+//! | file | job |
+//! |---|---|
+//! | [`joining`] | a shard without a seat looks for one |
+//! | [`founding`] | new, restored or upgraded shards make a roster |
+//! | [`confirm`] | a shard with a seat makes sure of its slots |
+//! | [`seats`] | members add, admit and remove shards |
+//! | [`check_in`] | a node asks the other shards before it serves |
+//!
+//! [`Roster`]: crate::ownership::Roster
+//! [`Claims`]: crate::ownership::Claims
+//! [`Stage`]: crate::ownership::Stage
+
+pub(crate) mod check_in;
+pub(super) mod confirm;
+mod founding;
+pub(super) mod gossip;
+mod greeting;
+pub(super) mod joining;
+pub(crate) mod seats;
+pub(crate) mod strangers;
+pub(super) mod survey;
+mod unidentified;
+
+pub(super) use self::greeting::answer_greeting;

@@ -1,0 +1,237 @@
+//! Shards: several Raft clusters that divide the slots of Redis Cluster among them.
+//!
+//! A shard's slots are a [rule](crate::ownership) of its replicated state, and change only by
+//! [`moves`], or when [`membership`] finds that another shard has them. So a request takes effect
+//! only where its slot is owned. Where a node sends clients for other slots comes over the [`bus`],
+//! and may be stale: that costs a client a redirect, never a write.
+
+mod answer;
+pub mod bus;
+pub(crate) mod calls;
+pub mod census;
+pub mod common;
+pub(crate) mod directory;
+pub(crate) mod figures;
+pub mod growth;
+pub(crate) mod host;
+mod leaders;
+mod link;
+pub mod map;
+pub(crate) mod membership;
+pub mod moves;
+mod planted;
+mod recent;
+mod reports;
+pub(crate) mod search;
+pub(crate) mod steward;
+mod stored_members;
+#[cfg(test)]
+mod tests;
+
+use std::convert::Infallible;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep, timeout};
+
+use self::calls::Failure;
+use self::census::Census;
+use self::host::{Host, Memory};
+use self::link::{Dial, Idle};
+use self::map::Owner;
+use self::reports::Reports;
+use self::steward::Steward;
+use crate::access::Access;
+use crate::access::rules::Rules;
+use crate::indexes::Indexes;
+use crate::options::ShardOptions;
+use crate::ownership::{Ownership, SlotState};
+use crate::pubsub::PubSub;
+use crate::replication::Replication;
+use crate::replication::levels::Feature;
+
+/// How long a request waits for a hand-over. Only a shard without a quorum makes it that long.
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// How often a node looks at its state meanwhile.
+const PAUSE_INTERVAL: Duration = Duration::from_millis(1);
+/// How long a request waits for the node to check in. That takes less, even if no shard answers.
+const CHECK_IN_TIME_MAX: Duration = Duration::from_secs(8);
+/// For this long after its start, a node without a leader expects to get one.
+const START_TIME: Duration = Duration::from_secs(3);
+
+/// What a node of a sharded cluster knows of all shards.
+pub struct Shards {
+    pub(crate) options: ShardOptions,
+    replication: Arc<Replication>,
+    access: Arc<Access>,
+    pubsub: Arc<PubSub>,
+    indexes: Arc<Indexes>,
+    /// One permit for each part of a search that may run.
+    searches: Arc<Semaphore>,
+    pub(crate) steward: Steward,
+    pub(crate) census: Census,
+    /// Whether all nodes of this shard must run with `--shard`.
+    needs_option: AtomicBool,
+    memory: Memory,
+    reports: Reports,
+    dial: OnceLock<Dial>,
+    idle: Idle,
+    /// When the replica had loaded its data.
+    started_at: OnceLock<Instant>,
+    /// The requests that wait take turns to look at the state.
+    looking: tokio::sync::Mutex<()>,
+}
+
+impl Shards {
+    pub(crate) fn new(
+        options: ShardOptions,
+        replication: Arc<Replication>,
+        access: Arc<Access>,
+        pubsub: Arc<PubSub>,
+        indexes: Arc<Indexes>,
+    ) -> Shards {
+        Shards {
+            needs_option: AtomicBool::new(options.starts_divided),
+            options,
+            replication,
+            access,
+            pubsub,
+            indexes,
+            searches: Arc::new(Semaphore::new(std::thread::available_parallelism().map_or(2, |count| count.get() + 1))),
+            steward: Steward::default(),
+            census: Census::default(),
+            memory: Memory::default(),
+            reports: Reports::default(),
+            dial: OnceLock::new(),
+            idle: Idle::default(),
+            started_at: OnceLock::new(),
+            looking: tokio::sync::Mutex::default(),
+        }
+    }
+
+    /// Does the work of this node for its shard. Returns only if the node must stop, and says why.
+    pub fn run(self: Arc<Self>) -> BoxFuture<'static, String> {
+        Box::pin(async move {
+            self.started_at.get_or_init(Instant::now);
+            if let Err(reason) = self.check_other_nodes().await {
+                return reason;
+            }
+            tokio::select! {
+                reason = self.steward.run(self.host()) => reason,
+                never = self.store_members() => match never {},
+                never = self.tell_listeners() => match never {},
+                never = self.announce_other_leaders() => match never {},
+            }
+        })
+    }
+
+    /// Whether this node has [asked the other shards](membership::check_in) what it has missed.
+    pub(crate) fn has_checked_in(&self) -> bool {
+        self.memory.gate.is_open()
+    }
+
+    /// Waits until this node has checked in, which needs a leader. A request that does not
+    /// `need_leader` itself waits for one only right after the node's start.
+    pub(crate) async fn await_check_in(&self, needs_leader: bool) {
+        if self.replication.backend.is_loading() || needs_leader && self.replication.backend.barrier().await.is_err() {
+            return;
+        }
+        let is_starting = || self.started_at.get().is_none_or(|at| at.elapsed() < START_TIME);
+        let checked_in = async {
+            while !self.has_checked_in() && (needs_leader || is_starting() || self.knows_leader()) {
+                let _turn = self.looking.lock().await;
+                if !self.has_checked_in() {
+                    sleep(PAUSE_INTERVAL).await;
+                }
+            }
+        };
+        let _ = timeout(CHECK_IN_TIME_MAX, checked_in).await;
+        self.access.reload_rules();
+    }
+
+    /// Waits until this node knows rules under which requests need not pause. Returns `false` if
+    /// that takes too long.
+    pub(crate) async fn await_handover(&self) -> bool {
+        self.await_end_of(|rules| rules.ownership.as_ref().is_some_and(|own| own.paused().is_some())).await
+    }
+
+    /// Whether the options of this node give the cluster its first settings. A shard that comes
+    /// later takes those of the others. It waits until this shard is live.
+    pub async fn is_first(&self) -> bool {
+        let is_live = |own: &Ownership| own.confirmed_stage().is_live();
+        let rules = self.access.rules.wait_for(|rules| rules.ownership.as_ref().is_some_and(is_live)).await;
+        let is_founder = rules.ownership.as_ref().is_some_and(|own| own.founders.contains(&own.shard));
+        is_founder && !common::items::has_settings(&self.local())
+    }
+
+    /// Waits while a slot is released to this shard, and this node does not serve it yet.
+    pub(crate) async fn await_arrival(&self, slot: u16) {
+        let is_due = |rules: &Rules| {
+            rules.state_of(slot) == SlotState::Arriving
+                && self.owner(slot, rules.ownership.as_ref()) == Owner::ThisShardSoon
+        };
+        if is_due(&*self.access.fetch_rules().await) {
+            self.await_end_of(is_due).await;
+        }
+    }
+
+    /// Returns `false` if it takes too long until this node knows rules of which this is not true.
+    async fn await_end_of(&self, holds: impl Fn(&Rules) -> bool) -> bool {
+        let over = async {
+            while holds(&self.access.reload_rules()) {
+                tokio::select! {
+                    _ = self.access.rules.wait_for(|rules| !holds(rules)) => {}
+                    () = async { let _turn = self.looking.lock().await; sleep(PAUSE_INTERVAL).await } => {}
+                }
+            }
+        };
+        timeout(PAUSE_MAX, over).await.is_ok()
+    }
+
+    /// When slots have left, subscribers and client-side caches get no more news of them here.
+    async fn tell_listeners(&self) -> Infallible {
+        let mut before = self.access.rules.current();
+        loop {
+            let now = self.access.rules.wait_for(|rules| rules.version != before.version).await;
+            if before.ownership.as_ref().is_some_and(|before| before.has_lost_slots(now.ownership.as_ref())) {
+                self.pubsub.report_lost_slots();
+            }
+            before = now;
+        }
+    }
+
+    /// Spreads a change for a follower of release 0.1.3. Names the shards that have not confirmed;
+    /// empty if all have.
+    pub(crate) async fn answer_spread(&self) -> Bytes {
+        unreached(Ok(Vec::new()), common::spread(self).await).unwrap_or_default().into()
+    }
+
+    /// Whether all other shards have a feature. One that came after shards needs their reports.
+    pub(crate) fn do_others_have(&self, feature: Feature) -> bool {
+        let Some(own) = self.host().ownership() else { return true };
+        let known = if own.roster.is_some() { Feature::ShardRoster } else { Feature::Shards };
+        let level_of = |number| self.reports.read().get(&number).map_or(0, |shard| shard.store_level);
+        let mut others = directory::registered(&self.local(), &own).into_iter().filter(|shard| *shard != own.shard);
+        feature.level() <= known.level() || others.all(|number| feature.exists_at(level_of(number)))
+    }
+}
+
+/// Names these shards in a message.
+fn names(shards: &[u64]) -> String {
+    shards.iter().map(|shard| format!("shard {shard}")).collect::<Vec<_>>().join(", ")
+}
+
+/// Names the shards that may not have a change, from the results of [`common::catch_up`] before it
+/// and [`common::spread`] after it. One that has not answered before may have a change that beats
+/// it.
+pub(crate) fn unreached(before: Result<Vec<u64>, Failure>, after: Result<Vec<u64>, Failure>) -> Option<String> {
+    let (Ok(mut shards), Ok(after)) = (before, after) else { return Some("the other shards".to_owned()) };
+    shards.extend(after);
+    shards.sort_unstable();
+    shards.dedup();
+    (!shards.is_empty()).then(|| names(&shards))
+}

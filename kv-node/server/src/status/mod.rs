@@ -1,0 +1,260 @@
+//! The status of a node as JSON: the reply to `KV.STATUS`, which `kv-node status` and `kv-node
+//! verify` read.
+
+pub(crate) mod board;
+pub mod conditions;
+pub(crate) mod halt;
+pub(crate) mod health;
+pub mod history;
+pub(crate) mod import;
+pub mod memory;
+pub(crate) mod overview;
+pub mod shard;
+mod totals;
+pub(crate) mod usage;
+
+use std::collections::BTreeMap;
+
+use kv_node_archive::ArchiveStatus;
+use kv_node_util::hex::hex;
+use kv_repl::{Obstacle, ReplicaStatus, Role};
+use serde::{Deserialize, Serialize};
+
+use crate::node::Node;
+use crate::status::conditions::Condition;
+use crate::status::health::{is_disk_full, lag_entries, problems};
+
+/// The status of a node, as the node itself reports it.
+///
+/// ```
+/// let json = r#"{"id":1,"addr":"127.0.0.1:7001","peer_addr":"127.0.0.1:7101","pid":7,
+///     "role":"leader","member":"voter","term":2,"leader":1,"last":9,"committed":9,"applied":9,
+///     "hash_index":9,"state_hash":"00ff","cluster_id":null,"version":"0.1.0","peers":[]}"#;
+/// let status: kv_server::NodeStatus = serde_json::from_str(json)?;
+/// assert_eq!((status.id, status.role.as_str()), (1, "leader"));
+/// # Ok::<(), serde_json::Error>(())
+/// ```
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct NodeStatus {
+    /// The id of the node.
+    pub id: u64,
+    /// Its address for clients.
+    pub addr: String,
+    /// Its address for the other nodes.
+    pub peer_addr: String,
+    /// Its process id.
+    pub pid: u32,
+    /// `leader`, `follower`, `candidate` or `pre_candidate`; `loading` while the node reads its
+    /// data.
+    pub role: String,
+    /// `voter` or `learner`; `None` if the node is not a member of a cluster.
+    pub member: Option<String>,
+    /// Whether the node was removed from its cluster, as far as it knows.
+    #[serde(default)]
+    pub removed: bool,
+    /// Its current term.
+    pub term: u64,
+    /// The id of the leader, if the node knows one.
+    pub leader: Option<u64>,
+    /// Index of the last entry in its log.
+    pub last: u64,
+    /// Index of the last entry that it knows to be committed.
+    pub committed: u64,
+    /// Index of the last entry that it has applied.
+    pub applied: u64,
+    /// The index up to which `state_hash` covers the state.
+    pub hash_index: u64,
+    /// The hash of the replicated state, in hexadecimal.
+    pub state_hash: String,
+    /// The id of its cluster, in hexadecimal; `None` before the cluster is bootstrapped.
+    pub cluster_id: Option<String>,
+    /// The version of `kv-node`.
+    pub version: String,
+    /// The other nodes.
+    pub peers: Vec<PeerAddress>,
+    /// The feature level of the cluster, which all its members support.
+    #[serde(default = "first_level")]
+    pub feature_level: u16,
+    /// The highest feature level that this node supports.
+    #[serde(default = "first_level")]
+    pub feature_level_known: u16,
+    /// The feature level of the cluster's store. `None` from older releases.
+    #[serde(default)]
+    pub store_level: Option<u16>,
+    /// The highest feature level of the store that this node supports. `None` from older releases.
+    #[serde(default)]
+    pub store_level_known: Option<u16>,
+    /// Ids of the members that keep the cluster from a higher level, because they are unreachable
+    /// or run an older release.
+    #[serde(default)]
+    pub upgrade_held_by: Vec<u64>,
+    /// Whether, as the leader, it raises the level only when `kv-node upgrade` asks for it. `None`
+    /// from older releases.
+    #[serde(default)]
+    pub upgrade_on_request: Option<bool>,
+    /// How far the clock of its machine is ahead of those of a majority of the nodes, in
+    /// milliseconds; negative if it is behind.
+    #[serde(default)]
+    pub clock_ahead_ms: i64,
+    /// Whether its state differs from the majority's. It serves no one until it has the same state
+    /// again.
+    #[serde(default)]
+    pub state_differs: bool,
+    /// Whether, as the leader, it knows that the nodes have different states and that no majority
+    /// has the same one.
+    #[serde(default)]
+    pub states_undecided: bool,
+    /// How many entries it has not applied that the leader has committed.
+    #[serde(default)]
+    pub lag: u64,
+    /// How long it has been running, in seconds.
+    #[serde(default)]
+    pub uptime_s: u64,
+    /// Why it has its role. On a leader, this is the reason of the last election.
+    #[serde(default)]
+    pub role_reason: String,
+    /// Why it cannot serve clients, one sentence for each reason; empty if it can.
+    #[serde(default)]
+    pub problems: Vec<String>,
+    /// The free space on the disk of its data directory, in bytes; `None` if it is unknown.
+    #[serde(default)]
+    pub disk_free_bytes: Option<u64>,
+    /// How far the archive of the cluster is; `None` if the node keeps none.
+    #[serde(default)]
+    pub archive: Option<ArchiveStatus>,
+    /// The size of its data; `None` from older releases.
+    #[serde(default)]
+    pub memory: Option<memory::MemoryStatus>,
+    /// The unfinished import, if there is one.
+    #[serde(default)]
+    pub import: Option<import::ImportStatus>,
+    /// The space that it needs to go on for long: two checkpoints and a log segment. With less, it
+    /// may soon refuse writes.
+    #[serde(default)]
+    pub disk_needed_bytes: Option<u64>,
+    /// Whether its disk is full, so that it accepts at most commands that remove data.
+    #[serde(default)]
+    pub disk_full: bool,
+    /// Which clients need neither a password nor a certificate: `nobody`, `loopback` (those on its
+    /// own machine, as the cluster is in protected mode) or `anyone`. `None` while the node has no
+    /// state, and from older releases.
+    #[serde(default)]
+    pub open_to: Option<String>,
+    /// What needs an operator, beside its `problems`. `None` from older releases.
+    #[serde(default)]
+    pub conditions: Option<Vec<Condition>>,
+    /// The members in its configuration by id: `voter` or `learner`. `None` from older releases.
+    #[serde(default)]
+    pub members: Option<BTreeMap<u64, String>>,
+    /// The number of its shard, in a sharded cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shard: Option<u64>,
+}
+
+/// The level of releases whose status has no such field.
+fn first_level() -> u16 {
+    1
+}
+
+/// What a node knows of one of the others, in [`NodeStatus::peers`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct PeerAddress {
+    /// The id of the other node.
+    pub id: u64,
+    /// Its address for clients; `None` until it has connected once.
+    pub addr: Option<String>,
+    /// Its address for the other nodes.
+    pub peer_addr: String,
+    /// Whether the connection to it is open.
+    pub connected: bool,
+}
+
+impl NodeStatus {
+    /// Parses the reply to `KV.STATUS`. Callers in other crates share this one copy of the parser.
+    #[doc(hidden)]
+    pub fn from_json(json: &[u8]) -> Option<NodeStatus> {
+        serde_json::from_slice(json).ok()
+    }
+
+    /// The current status of `node`.
+    pub fn of(node: &Node) -> NodeStatus {
+        let status: ReplicaStatus = node.backend.status();
+        NodeStatus {
+            id: status.me.id.get(),
+            addr: node.client_address().to_owned(),
+            peer_addr: node.about.peer_address.clone(),
+            pid: std::process::id(),
+            role: if node.backend.is_loading() { "loading" } else { role_name(status.role) }.to_owned(),
+            member: member_name(&status).map(str::to_owned),
+            removed: status.obstacle == Some(Obstacle::Removed),
+            term: status.term.get(),
+            leader: status.leader.map(|id| id.get()),
+            last: status.last.get(),
+            committed: status.committed.get(),
+            applied: status.applied.get(),
+            hash_index: status.hash_index.get(),
+            state_hash: hex(&status.state_hash),
+            cluster_id: status.cluster.map(|id| hex(&id)),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            peers: status
+                .peers
+                .iter()
+                .map(|peer| PeerAddress {
+                    id: peer.id.get(),
+                    addr: peer.client_address.clone(),
+                    peer_addr: peer.peer_address.clone(),
+                    connected: peer.connected,
+                })
+                .collect(),
+            feature_level: status.configuration.levels().replication,
+            feature_level_known: status.levels_known.replication,
+            store_level: Some(status.configuration.levels().machine),
+            store_level_known: Some(status.levels_known.machine),
+            upgrade_held_by: status.level_held_by.iter().map(|id| id.get()).collect(),
+            upgrade_on_request: Some(node.options.holds_upgrade),
+            clock_ahead_ms: status.clock_ahead_ms,
+            state_differs: node.backend.obstacle() == Some(Obstacle::Diverged),
+            states_undecided: status.states_undecided,
+            lag: lag_entries(&status),
+            uptime_s: node.replication.uptime().as_secs(),
+            role_reason: status.cause.to_string(),
+            problems: problems(node),
+            memory: Some(memory::MemoryStatus::of(node)),
+            import: import::ImportStatus::of(node),
+            archive: node.options.archive.as_ref().map(|archive| archive.status()),
+            disk_free_bytes: status.disk.map(|disk| disk.free_bytes),
+            disk_needed_bytes: status.disk.map(|disk| disk.needed_bytes),
+            disk_full: is_disk_full(node, &status),
+            open_to: node.access.open_to().map(|open_to| open_to.name().to_owned()),
+            conditions: Some(conditions::of(node)),
+            members: Some(members(&status)),
+            shard: node.options.shard.as_ref().map(|options| options.shard),
+        }
+    }
+}
+
+fn members(status: &ReplicaStatus) -> BTreeMap<u64, String> {
+    // Voters last: a voter that has lost its disk is a learner too, until it has caught up.
+    let learners = status.configuration.learners().iter().map(|learner| (learner.id, "learner"));
+    let all = learners.chain(status.configuration.all_voters().map(|voter| (voter.id, "voter")));
+    all.map(|(id, place)| (id.get(), place.to_owned())).collect()
+}
+
+fn member_name(status: &ReplicaStatus) -> Option<&'static str> {
+    let is_voter = status.configuration.is_voter(status.me);
+    // The log of a removed node may still name it.
+    let is_member = status.configuration.is_member(status.me) && status.obstacle != Some(Obstacle::Removed);
+    is_member.then_some(if is_voter { "voter" } else { "learner" })
+}
+
+/// The name of a role in the status and in `INFO`.
+pub(crate) fn role_name(role: Role) -> &'static str {
+    match role {
+        Role::Follower => "follower",
+        Role::PreCandidate => "pre_candidate",
+        Role::Candidate => "candidate",
+        Role::Leader => "leader",
+    }
+}
