@@ -9,9 +9,9 @@ mod types;
 
 use std::path::{Path, PathBuf};
 
-/// The most lines of a source file. Split a longer one by topic.
+/// The most lines of code in a source file. Split a longer one by topic.
 const FILE_LINES_MAX: usize = 600;
-/// The most lines of a function outside of tests.
+/// The most lines of code in a function outside of tests.
 const FUNCTION_LINES_MAX: usize = 80;
 /// The most columns of a comment.
 const COMMENT_COLUMNS_MAX: usize = 100;
@@ -43,10 +43,15 @@ fn sources() -> Vec<PathBuf> {
     found
 }
 
+/// Blank lines and comments do not count, so that no limit makes code dense.
+fn code_lines_count<'a>(lines: impl Iterator<Item = &'a str>) -> usize {
+    lines.map(str::trim_start).filter(|line| !line.is_empty() && !line.starts_with("//")).count()
+}
+
 #[test]
 fn no_file_is_too_long() {
     for path in sources() {
-        let lines = std::fs::read_to_string(&path).expect("utf-8 source").lines().count();
+        let lines = code_lines_count(std::fs::read_to_string(&path).expect("utf-8 source").lines());
         assert!(lines <= FILE_LINES_MAX, "{}: {lines} lines, limit {FILE_LINES_MAX}", path.display());
     }
 }
@@ -106,7 +111,8 @@ fn no_function_is_too_long() {
                 continue;
             }
             let end = format!("{}}}", " ".repeat(indent));
-            let count = 2 + lines[first + 1..].iter().position(|line| *line == end).expect("a closing brace");
+            let last = first + lines[first..].iter().position(|line| *line == end).expect("a closing brace");
+            let count = code_lines_count(lines[first..=last].iter().copied());
             let place = format!("{}:{}", path.display(), first + 1);
             if count > FUNCTION_LINES_MAX {
                 long.push(format!("{place}: {count} lines"));
