@@ -7,7 +7,7 @@
 //!
 //! This program is also the node: it starts itself with the arguments of `kv-node serve`.
 
-#[path = "../tests/cluster/mod.rs"]
+#[path = "../tests/support/cluster/mod.rs"]
 mod kit;
 #[path = "cluster/load.rs"]
 mod load;

@@ -21,7 +21,7 @@ jobs:
     container:
       # The binaries must need no newer glibc than 2.35, which this image has.
       image: ubuntu:22.04
-      # tests/deploy/artifacts creates a network namespace.
+      # tests/operations/deploy/artifacts creates a network namespace.
       options: --privileged --init
     defaults:
       run:
@@ -40,7 +40,7 @@ jobs:
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component llvm-tools
       - run: cargo install cargo-cyclonedx --locked --version '^0.5'
       - run: deploy/release "$GITHUB_REF_NAME"
-      - run: tests/deploy/artifacts
+      - run: tests/operations/deploy/artifacts
       - uses: actions/upload-artifact@v4
         with:
           name: ${{ matrix.runner }}

@@ -1,5 +1,5 @@
 //! Tests the `kv-node` binary. The whole-system tests use the same binary, which cargo builds for
-//! this test: see `tests/cluster/binary.rs` in the root package.
+//! this test: see `tests/support/cluster/binary.rs` in the root package.
 
 use std::process::Command;
 

@@ -19,7 +19,7 @@
 //! | `inspection`, `restore` | what must hold of the servers at the end |
 //! | `report` | results and their tables |
 
-#[path = "../cluster/mod.rs"]
+#[path = "../support/cluster/mod.rs"]
 mod cluster;
 
 mod client;

@@ -7,11 +7,11 @@ use std::process::{Child, Command};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::Sharded;
-use crate::clients::roles::RoleListener;
 use crate::cluster::{eventually, free_port_block, kv_node, require};
+use crate::redis::clients::roles::RoleListener;
 
 fn run(program: &str, arguments: &[&str]) -> Result<String, String> {
-    let clients = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/clients");
+    let clients = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/redis/clients");
     let mut command = Command::new(program);
     command.env("PYTHONPATH", clients.join("site-packages")).env("PYTHONDONTWRITEBYTECODE", "1").current_dir(clients);
     let output = command.args(arguments).output().expect("it runs");

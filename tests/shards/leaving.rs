@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 use super::{Sharded, shown};
 use crate::cluster::resp::{Connection, words};
 use crate::cluster::{eventually, free_port};
-use crate::differential::redis_server;
+use crate::redis::differential::redis_server;
 
 struct Primary(Child);
 

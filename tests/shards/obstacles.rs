@@ -8,7 +8,7 @@ use super::moves::SLOT;
 use super::{Sharded, shown};
 use crate::cluster::eventually;
 use crate::cluster::resp::{Reply, words};
-use crate::survival::full_disk::SmallDisk;
+use crate::guarantees::survival::full_disk::SmallDisk;
 
 #[test]
 fn a_move_leaves_the_reserve_of_a_full_disk_to_deletions() {

@@ -5,8 +5,8 @@ use serde_json::{Value, json};
 use super::Sharded;
 use super::moves::SLOT;
 use crate::cluster::{eventually, free_port};
-use crate::http::browser::{Browser, Look};
-use crate::http::page::overview;
+use crate::operations::http::browser::{Browser, Look};
+use crate::operations::http::page::overview;
 
 fn expect_in_status(cluster: &Sharded, text: &str) {
     eventually(text, || {

@@ -20,7 +20,7 @@ impl Sharded {
     }
 
     fn search(&self, shard: usize, node: usize, request: &str) -> String {
-        crate::one_server::last(&mut self.connect(shard, node), request)
+        crate::guarantees::one_server::last(&mut self.connect(shard, node), request)
     }
 }
 
@@ -106,7 +106,7 @@ fn permissions_memory_expiry_flushes_and_scripts_hold_on_all_shards() {
     let mut client = cluster.connect(0, 0);
     let queued = ["MULTI", &format!("HSET {here} n 2"), "FT.SEARCH own * LIMIT 0 0", COUNT, "FT.DROPINDEX i"];
     assert!(queued.iter().all(|request| shown(&mut client, request).starts_with('+')));
-    let replies = crate::one_server::last(&mut client, "EXEC");
+    let replies = crate::guarantees::one_server::last(&mut client, "EXEC");
     assert!(replies.starts_with("*[:1, *[:1], -ERR a transaction or script can use an index only if"), "{replies}");
     assert!(replies.ends_with("cannot create or drop an index]"), "{replies}");
 

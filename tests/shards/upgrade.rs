@@ -1,5 +1,5 @@
 //! The steps of a rolling upgrade on a sharded cluster. Each node restarts with the same program;
-//! `tests/upgrade/moves.rs` starts from an earlier release.
+//! `tests/releases/upgrade/moves.rs` starts from an earlier release.
 
 use serde_json::Value;
 

@@ -27,7 +27,7 @@ use parking_lot::Mutex;
 use self::store::StoreWorkload;
 
 /// With this many seeds every kind of fault must have happened, and the like. Then those in
-/// `testdata/seeds.txt` run too.
+/// `seeds.txt` run too.
 const SEEDS_FOR_COVERAGE: u64 = 100;
 /// How many seeds run by default.
 const SEEDS: u64 = if cfg!(debug_assertions) { 2 } else { SEEDS_FOR_COVERAGE };
@@ -36,9 +36,9 @@ fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is not a number: {text}")))
 }
 
-/// The seeds in `testdata/seeds.txt`, which have found defects. Each line has a seed and its cause.
+/// The seeds in `seeds.txt`, which have found defects. Each line has a seed and its cause.
 fn known_seeds() -> Vec<u64> {
-    let lines = include_str!("../testdata/seeds.txt").lines().filter(|line| !line.starts_with('#'));
+    let lines = include_str!("seeds.txt").lines().filter(|line| !line.starts_with('#'));
     lines.filter_map(|line| line.split_whitespace().next()?.parse().ok()).collect()
 }
 
@@ -160,7 +160,7 @@ fn confirmed_writes_survive_faults_and_the_cluster_recovers() {
     if count < SEEDS_FOR_COVERAGE {
         return;
     }
-    assert!(seeds.len() as u64 > count, "testdata/seeds.txt has seeds");
+    assert!(seeds.len() as u64 > count, "seeds.txt has seeds");
     assert_eq!(all.missing(), [], "kinds of faults that never happened");
     assert!(all.concurrent > all.operations / 20, "too few operations were concurrent");
     assert!(all.scripts > all.operations / 200, "too few scripts were answered");

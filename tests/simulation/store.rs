@@ -313,7 +313,7 @@ fn request(random: &mut Random, object: u64, change: Change, op: Option<Bytes>) 
 }
 
 impl StoreWorkload {
-    /// Only even seeds have documents. The odd ones in `testdata/seeds.txt` need runs without them.
+    /// Only even seeds have documents. The odd ones in `seeds.txt` need runs without them.
     pub(crate) fn for_seed(seed: u64) -> StoreWorkload {
         StoreWorkload { documents: seed.is_multiple_of(2).then(DocumentClients::default), ..StoreWorkload::default() }
     }

@@ -198,7 +198,7 @@ def measure_page(options, control, place):
     def columns(*names):
         return {name: PAGE_SERVERS[name] for name in names}
 
-    for name, part in tables.instructions(json.loads((ROOT / "tests/testdata/server_instructions.json").read_text())).items():
+    for name, part in tables.instructions(json.loads((ROOT / "tests/guarantees/instructions/server_instructions.json").read_text())).items():
         add(name, part)
     rows = chosen_cases(options)
     results = measure(servers, rows, options, control, place)

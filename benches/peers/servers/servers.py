@@ -18,7 +18,7 @@ import time
 import urllib.request
 
 ROOT = pathlib.Path(__file__).resolve().parents[3]
-sys.path.insert(0, str(ROOT / "tests" / "programs"))
+sys.path.insert(0, str(ROOT / "tests/redis/programs"))
 from cluster import Cluster, binary, free_port  # noqa: E402
 from delay import DistantCluster  # noqa: E402
 

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from page import table
 
-# The rows of the recorded instructions, by their names in tests/instructions/servers.py.
+# The rows of the recorded instructions, by their names in tests/guarantees/instructions/servers.py.
 INSTRUCTIONS = {
     "get": "`GET`",
     "get-pipelined": "`GET`, pipeline of 16",

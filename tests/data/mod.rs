@@ -1,0 +1,9 @@
+//! Every way into and out of a cluster keeps its data.
+
+pub(crate) mod archive;
+mod backup;
+mod copies;
+mod export;
+mod import;
+mod recover;
+mod values;

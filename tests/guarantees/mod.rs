@@ -1,0 +1,8 @@
+//! The guarantees hold while real nodes are killed, paused, cut off or starved.
+
+mod failover;
+mod hostile;
+mod network;
+pub(crate) mod one_server;
+mod outages;
+pub(crate) mod survival;

@@ -1,0 +1,96 @@
+#!/usr/bin/env python3
+"""Checks the READMEs as a user of a registry sees them. packages.py calls `problems`, which compiles nothing.
+
+As a program, it runs the first example of each README in a new crate that has only the dependencies listed there.
+Our crates come from their packages, so run `deploy/publish package` first.
+"""
+
+import os
+import re
+import shutil
+import subprocess
+import tarfile
+import tempfile
+import tomllib
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[3]
+VERSION = tomllib.loads((ROOT / "Cargo.toml").read_text("utf-8"))["workspace"]["package"]["version"]
+GUIDE = re.compile(r"https://docs\.rs/kv-repl/[^/]+/kv_repl/guides/(\w+)/")
+
+
+def first_block(readme, language):
+    block = re.search(rf"(?ms)^```{language}\n(.*?)^```", readme)
+    return block[1] if block else ""
+
+
+def link_problems(readme, files):
+    prose = re.sub(r"(?ms)^```.*?^```", "", readme)
+    headings = re.findall(r"(?m)^#+ (.*)", prose)
+    anchors = {"#" + re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+    for link in re.findall(r"\]\(([^)]+)\)", prose) + re.findall(r"(?m)^\[[^]]+\]: (\S+)", prose):
+        if guide := GUIDE.match(link):
+            if f"pub mod {guide[1]} ".encode() not in files["src/guides.rs"]:
+                yield f"its README links to {link}, but there is no such guide"
+        elif link not in anchors and not link.startswith("https://"):
+            yield f"its README links to {link}, which a registry does not have"
+
+
+def dependency_problems(name, readme, manifest):
+    listed = tomllib.loads(first_block(readme, "toml")).get("dependencies", {})
+    if name not in listed or not f"{VERSION}.".startswith(f"{listed[name]}."):
+        yield f"its README lacks the dependency on {name} in this version"
+
+    example = first_block(readme, "rust")
+    for crate in sorted({*manifest["dependencies"], *manifest["dev-dependencies"]} - {*listed}):
+        if re.search(rf"(?<![\w:]){crate.replace('-', '_')}::", example):
+            yield f"the first example of its README uses {crate}, which is not among the dependencies there"
+
+
+def problems(name, files):
+    """What is wrong with the README among these files of a package."""
+    readme = files["README.md"].decode()
+    manifest = tomllib.loads(files["Cargo.toml"].decode())
+    yield from link_problems(readme, files)
+
+    if "bin" in manifest:
+        if f"cargo install {name}" not in readme:
+            yield f"its README lacks `cargo install {name}`"
+    elif not manifest["package"]["description"].startswith("Internal"):
+        yield from dependency_problems(name, readme, manifest)
+
+
+def run_example(readme, packages, crate):
+    (crate / "src").mkdir(parents=True)
+    (crate / "src/main.rs").write_text(first_block(readme, "rust"), "utf-8")
+    manifest = ["[package]", f'name = "{crate.name}"', 'edition = "2024"', first_block(readme, "toml"), "[patch.crates-io]"]
+    manifest += [f"{name} = {{ path = '{path}' }}" for name, path in packages.items()]
+    (crate / "Cargo.toml").write_text("\n".join(manifest), "utf-8")
+
+    # With the workspace's versions, settings and build directory, most dependencies are not compiled again.
+    shutil.copy(ROOT / "Cargo.lock", crate)
+    settings = {"CARGO_TARGET_DIR": "target", "CARGO_PROFILE_DEV_DEBUG": "false", "CARGO_PROFILE_DEV_LTO": "off"}
+    command = ["cargo", "run", "--quiet", "--manifest-path", crate / "Cargo.toml"]
+    subprocess.run(command, cwd=ROOT, env=settings | os.environ, check=True)
+
+
+def main():
+    with tempfile.TemporaryDirectory() as work:
+        packages = {}
+        for path in sorted((ROOT / "target/package").glob(f"*-{VERSION}.crate")):
+            with tarfile.open(path) as package:
+                package.extractall(work)
+            packages[path.stem.removesuffix(f"-{VERSION}")] = Path(work, path.stem)
+
+        count = 0
+        for name, path in packages.items():
+            readme = (path / "README.md").read_text("utf-8")
+            if first_block(readme, "rust"):
+                run_example(readme, packages, Path(work, f"example-of-{name}"))
+                count += 1
+        assert count >= 3, "packages are missing: run `deploy/publish package`"
+        print(f"{count} passed, 0 failed")
+
+
+if __name__ == "__main__":
+    main()

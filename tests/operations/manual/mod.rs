@@ -1,0 +1,233 @@
+//! The procedures of the manual are run as they stand there, against real nodes: the commands are
+//! taken from the pages. Only addresses, directories and the time of a restore are changed.
+
+mod applications;
+mod halted;
+pub(crate) mod machine;
+pub(crate) mod pages;
+mod shards;
+
+use std::path::Path;
+
+use machine::{Site, Terminal, for_machine};
+use pages::Page;
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::cluster::{eventually, require};
+
+/// Logs in like the first command under "Bootstrap a cluster", which every machine needs.
+const WITH_PASSWORD: &str = "export KV_PASSWORD_FILE=/etc/kv/password";
+
+fn home() -> TempDir {
+    tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("temporary directory")
+}
+
+/// Gives a machine what its operator has copied there: the password, and the example of a file with
+/// settings.
+fn equip(site: &Site, number: usize, password: &str) {
+    let settings = site.home(number).join("settings");
+    std::fs::create_dir_all(&settings).expect("made");
+    std::fs::write(settings.join("password"), password).expect("written");
+    let example = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/kv-node.toml");
+    let example = std::fs::read_to_string(example).expect("the example is there");
+    std::fs::write(settings.join("kv-node.toml"), site.here(number, &for_machine(number, &example))).expect("written");
+}
+
+/// Waits until a node can serve clients.
+fn wait_until_ready(terminal: &mut Terminal<'_>, number: usize) {
+    eventually("a node that can serve clients", || {
+        let health = terminal.run(&format!("kv-node health --addr 10.0.0.{number}:7001 || true"));
+        if health.contains("can serve clients") { Ok(()) } else { Err(health) }
+    });
+}
+
+/// Sends a request to the node of machine 1, as the page has set the password.
+fn ask(terminal: &mut Terminal<'_>, request: &str) -> String {
+    let words = format!("REDISCLI_AUTH=$(cat /etc/kv/password) redis-cli -h 10.0.0.1 -p 7001 {request}");
+    terminal.run(&words).trim().to_owned()
+}
+
+/// The hash of all keys, values and deadlines of the cluster that machine 1 belongs to.
+fn hash(terminal: &mut Terminal<'_>) -> Value {
+    let summary = terminal.run("kv-node backup --addr 10.0.0.1:7001 --to /backup/compared --force --json");
+    let summary: Value = serde_json::from_str(summary.trim()).unwrap_or_else(|error| panic!("{error}: {summary}"));
+    summary["hash"].clone()
+}
+
+/// Starts the cluster of the manual, uses it, and makes a backup. Returns the hash of its data.
+fn run_a_cluster(backup: &mut Page, site: &Site, password: &mut String) -> Value {
+    let [mut setup, mut configuration, mut monitoring] =
+        ["setup.md", "configuration.md", "monitoring.md"].map(Page::read);
+    let mut one = Terminal::open(site, 1);
+    let prepare = setup.next("Prepare the machines");
+    assert!(prepare.contains("-m 640 -g kv /dev/stdin /etc/kv/password"), "the unit's user must read it: {prepare}");
+    // The user of the tests stands in for both root and kv.
+    one.run(&prepare.replace("sudo ", "").replace(" -o kv", "").replace(" -g kv", ""));
+    *password = std::fs::read_to_string(site.home(1).join("settings/password")).expect("the page has made it");
+    (1..=4).for_each(|number| equip(site, number, password));
+    let start = setup.next("Bootstrap a cluster");
+    assert!(start.contains(WITH_PASSWORD), "{start}");
+    let [mut two, mut three, mut four] = [2, 3, 4].map(|number| Terminal::open(site, number));
+    one.run(&start);
+    two.run(&for_machine(2, &start));
+    three.run(&for_machine(3, &start));
+    wait_until_ready(&mut one, 1);
+    let printed = one.run(&setup.next("Try it"));
+    assert!(printed.contains("leader") && printed.trim_end().ends_with("\nOK"), "{printed}");
+    assert_eq!(ask(&mut one, "set shop:1 book"), "OK");
+
+    one.stop_nodes();
+    let printed = one.run(&configuration.next("Flags, environment variables and the configuration file"));
+    assert!(printed.contains("password-file = "), "{printed}");
+    wait_until_ready(&mut one, 1);
+    let printed = one.run(&configuration.next("Connect with a node's file"));
+    assert!(printed.contains("leader"), "{printed}");
+    let findings = one.run(&setup.next("Check a machine"));
+    assert!(findings.contains("this node is running (pid ") && !findings.contains("PROBLEM"), "{findings}");
+
+    four.run(WITH_PASSWORD);
+    four.run(&setup.next("Add, replace and remove a node"));
+    two.stop_nodes();
+    // A node names the removed one until it has applied the removal. That gives status 2.
+    let verify = "kv-node verify --addr 10.0.0.1:7001";
+    eventually("answers of all nodes", || {
+        let verified = one.run(&format!("{verify} || echo status $?"));
+        if verified.contains("status 2") { Err(verified) } else { Ok(()) }
+    });
+    let verified = one.run(verify);
+    assert!(verified.contains("3 of 3 nodes hold the same state"), "{verified}");
+
+    let load = monitoring.next("Load tests").replace("--duration 1m", "--duration 1s");
+    // Node 2 was removed.
+    one.run(&load.replace("10.0.0.2", "10.0.0.3"));
+    one.run(&backup.next("Backups"));
+    for page in [setup, configuration, monitoring] {
+        page.expect_end();
+    }
+    hash(&mut one)
+}
+
+#[test]
+fn the_procedures_of_operations_work() {
+    require(&["bash", "redis-cli", "openssl"]);
+    let (home, mut page, mut password) = (home(), Page::read("backup.md"), String::new());
+    let first = Site::new(home.path(), "first");
+    let expected = run_a_cluster(&mut page, &first, &mut password);
+
+    let second = Site::new(home.path(), "second");
+    equip(&second, 1, &password);
+    {
+        let mut one = Terminal::open(&second, 1);
+        one.run(WITH_PASSWORD);
+        one.run(&page.next("Restore a backup"));
+        wait_until_ready(&mut one, 1);
+        assert_eq!(hash(&mut one), expected, "the new cluster has the same data");
+        assert_eq!(ask(&mut one, "del shop:1 greeting"), "2");
+        one.run(&page.next("Restore keys into a running cluster"));
+        assert_eq!(ask(&mut one, "keys '*'"), "shop:1", "only the keys with the prefix are back");
+    }
+    let third = Site::new(home.path(), "third");
+    let mut machines = with_archive(&mut page, &third, &password);
+    restore_a_time(&mut page, home.path(), &mut machines[0], &password);
+
+    let expected = hash(&mut machines[0]);
+    machines.iter_mut().for_each(Terminal::kill_nodes);
+    for lost in [2, 3] {
+        std::fs::remove_dir_all(third.home(lost).join("data")).expect("removed");
+    }
+    machines[0].run(&page.next("Disaster recovery"));
+    wait_until_ready(&mut machines[0], 1);
+    assert_eq!(hash(&mut machines[0]), expected, "the surviving disk has all data");
+    page.next(shards::SHARDED_BACKUP);
+    page.expect_end();
+}
+
+/// Starts three nodes that keep an archive.
+fn with_archive<'a>(page: &mut Page, site: &'a Site, password: &str) -> [Terminal<'a>; 3] {
+    let start = page.next("Archive");
+    (1..=3).for_each(|number| equip(site, number, password));
+    let mut machines = [1, 2, 3].map(|number| Terminal::open(site, number));
+    for terminal in &mut machines {
+        terminal.run(WITH_PASSWORD);
+        terminal.run(&start);
+    }
+    wait_until_ready(&mut machines[0], 1);
+    machines
+}
+
+/// Waits until the archive has what was written so far.
+fn wait_for_archive(one: &mut Terminal<'_>) {
+    let last: u64 = ask(one, "kv.mark").parse().expect("an index");
+    eventually("the archive has it", || {
+        let status = one.run("kv-node status --addr 10.0.0.1:7001 --json");
+        let status: Value = serde_json::from_str(status.trim()).expect("JSON");
+        let nodes = status["nodes"].as_array().expect("nodes");
+        let has_it = nodes.iter().any(|node| node["archive"]["last"].as_u64() >= Some(last));
+        if has_it { Ok(()) } else { Err(format!("{last}: {status:#}")) }
+    });
+}
+
+/// Restores the archive to the time between two writes, in a new cluster.
+fn restore_a_time(page: &mut Page, home: &Path, one: &mut Terminal<'_>, password: &str) {
+    ask(one, "set greeting hello");
+    wait_for_archive(one);
+    let seconds = |one: &mut Terminal<'_>| -> u64 {
+        ask(one, "time").lines().next().and_then(|line| line.parse().ok()).expect("seconds")
+    };
+    let time = seconds(one) + 1;
+    eventually("that time passes", || if seconds(one) > time { Ok(()) } else { Err("not yet") });
+    ask(one, "set later value");
+    wait_for_archive(one);
+    let time = one.run(&format!("date -u -d @{time} '+%F %T'"));
+
+    let site = Site::new(home, "fourth");
+    equip(&site, 1, password);
+    let mut new = Terminal::open(&site, 1);
+    new.run(WITH_PASSWORD);
+    let restore = page.next("Point-in-time recovery");
+    assert!(restore.contains("2026-05-01 12:00:00"), "{restore}");
+    new.run(&restore.replace("2026-05-01 12:00:00", time.trim()));
+    wait_until_ready(&mut new, 1);
+    assert_eq!(ask(&mut new, "keys '*'"), "greeting", "what was written later is not there");
+    assert_eq!(ask(&mut new, "get greeting"), "hello");
+}
+
+#[test]
+fn the_other_pages_for_operators_have_no_commands() {
+    for name in ["consistency.md", "upgrade.md"] {
+        Page::read(name).expect_end();
+    }
+}
+
+#[test]
+fn the_procedures_of_security_work() {
+    require(&["bash", "redis-cli", "openssl"]);
+    let (home, mut page) = (home(), Page::read("security.md"));
+    let site = Site::for_clusters(home.path(), "first");
+    {
+        let mut one = Terminal::open(&site, 1);
+        one.run("kv-node cluster --nodes 1 --dir one");
+        let printed = one.run(&page.next("Protected mode"));
+        assert_eq!(printed.split_whitespace().collect::<Vec<_>>(), ["OK", "protected-mode", "no"]);
+        one.run(&page.next("Users"));
+        one.run(&page.next("Turn off the default user"));
+        let shop = "REDISCLI_AUTH=$(cat shop.password) redis-cli -p 7001 --user shop";
+        assert_eq!(one.run(&format!("{shop} ping")).trim(), "PONG");
+        assert_eq!(one.run(&format!("{shop} set shop:1 book")).trim(), "OK");
+        // The metrics need the same permission as INFO.
+        assert!(include_str!("../../../deploy/prometheus/alerts.yml").contains("{username: prometheus,"));
+        let info = one.run("REDISCLI_AUTH=$(cat prometheus.password) redis-cli -p 7001 --user prometheus info server");
+        assert!(info.contains("redis_version:"), "{info}");
+        let refused = one.run(
+            "redis-cli -p 7001 get shop:1; REDISCLI_AUTH=$(cat shop.password) redis-cli -p 7001 --user shop get other",
+        );
+        assert!(refused.contains("NOAUTH") && refused.contains("NOPERM"), "{refused}");
+    }
+    let (mut one, mut other) = (Terminal::open(&site, 1), Terminal::open(&site, 1));
+    let printed = one.run(&page.next("Set up TLS"));
+    assert!(printed.contains("authority.pem"), "{printed}");
+    let printed = other.run(&page.next("Set up TLS"));
+    assert!(printed.starts_with("OK\n") && printed.contains("leader"), "{printed}");
+    page.expect_end();
+}

@@ -1,0 +1,8 @@
+//! What operators use: the command line, settings, monitoring, deployment files and the manual.
+
+mod deploy;
+mod embedded;
+pub(crate) mod http;
+pub(crate) mod manual;
+mod operator;
+mod settings;
