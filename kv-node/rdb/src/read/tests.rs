@@ -1,5 +1,5 @@
-//! Encodings that today's Redis no longer writes, and corrupt input. `tests/data/import` has the data
-//! of a real server.
+//! Encodings that today's Redis no longer writes, and corrupt input. `tests/data/import` has the
+//! data of a real server.
 
 use kv_store::description::StreamPiece;
 use kv_store::{Edit, ListEdit, StreamEdit};
