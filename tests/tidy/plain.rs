@@ -167,6 +167,21 @@ fn comments_without_subject(text: &str) -> Vec<usize> {
     lines
 }
 
+/// Finds the strings that begin with the code of a refusal.
+fn refusals_as_text(text: &str) -> Vec<usize> {
+    let starts = ["\"CLUSTERDOWN ", "\"LOADING ", "\"TRYAGAIN ", "\"UNKNOWN ", "\"MOVED ", "\"CROSSSLOT "];
+    let has_one = |line: &str| starts.iter().any(|start| line.contains(start));
+    (1..).zip(text.lines()).filter(|(_, line)| has_one(line)).map(|(number, _)| number).collect()
+}
+
+/// A session would let the writes behind such an error run, although clients send them again.
+#[test]
+fn the_server_makes_no_refusal_of_text() {
+    let mut files = product_files();
+    files.retain(|path| path.starts_with(root().join("kv-node/server")));
+    check(files, refusals_as_text, "make a `Refusal`, as with `Code::TryAgain.because(..)`");
+}
+
 #[test]
 fn one_let_binds_one_thing() {
     check(product_files(), tuples_of_values, "write one `let` for each value");
@@ -199,6 +214,7 @@ fn each_rule_finds_its_mistakes_and_nothing_else() {
         (thens_as_statements, "let a = 1;\n(a == b).then(|| {\n    f();\n});", &[2]),
         (thens_as_statements, "let _ = flag.then(|| f());", &[1]),
         (thens_as_statements, "let a = flag.then(|| f());\nself.a = flag.then(f);\nflag.then(f)", &[]),
+        (refusals_as_text, "error(\"ERR no\");\nerror(format!(\"TRYAGAIN {why}\"));", &[2]),
         (arms_on_bools, "match flag {\n    true => a,\n    false if b => c,\n    _ => d,\n}", &[2, 3]),
         (arms_on_bools, "match result {\n    Ok(true) => a,\n    _ => true,\n}", &[]),
         (comments_without_subject, "/// The same.\na: u8,\n/// Those that it has read.\nb: u8,", &[1, 3]),

@@ -61,6 +61,7 @@ fn call(words: &Arguments<'_>, names: &Names, raises: bool) -> Result<Value> {
     };
     let value = match reply {
         Frame::Error(text) if raises => return Err(raise_reply(text)),
+        Frame::Refused(refusal) if raises => return Err(raise_reply(refusal.to_string())),
         reply => names.to_lua(lua, reply, run)?,
     };
     pace::adjust(lua, run).map(|()| value)

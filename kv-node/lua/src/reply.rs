@@ -103,6 +103,7 @@ impl Names {
         match reply {
             Frame::Simple(text) => self.wrap(lua, &self.ok, lua.create_string(&*text)?),
             Frame::Error(text) => self.wrap(lua, &self.err, lua.create_string(&*text)?),
+            Frame::Refused(refusal) => self.wrap(lua, &self.err, lua.create_string(refusal.to_string())?),
             Frame::Integer(number) => Ok(Value::Integer(number)),
             Frame::Bulk(text) => lua.create_string(text).map(Value::String),
             Frame::Null | Frame::NullArray => Ok(if is_new { Value::Nil } else { Value::Boolean(false) }),

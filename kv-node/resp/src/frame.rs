@@ -10,6 +10,8 @@ use std::borrow::Cow;
 use bytes::{BufMut, Bytes, BytesMut};
 use tokio_util::codec::Encoder;
 
+use crate::refusal::{Effect, Refusal};
+
 /// The protocol version of a connection. Connections begin with 2, and change it with `HELLO`. See
 /// the example of [`Frame`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -77,6 +79,9 @@ pub enum Frame {
     },
     /// A whole reply that is encoded already, for the protocol of its client.
     Encoded(Bytes),
+    /// An error that the server itself acts upon. A client reads it as a [`Frame::Error`].
+    #[doc(hidden)]
+    Refused(Refusal),
 }
 
 impl Protocol {
@@ -120,10 +125,17 @@ impl Frame {
         )
     }
 
-    /// Whether it says that a write may or may not be executed.
+    /// The refusal, if it is one.
+    #[doc(hidden)]
+    #[inline]
+    pub fn refusal(&self) -> Option<&Refusal> {
+        if let Frame::Refused(refusal) = self { Some(refusal) } else { None }
+    }
+
+    /// Whether it is a refusal that leaves the outcome of its request unknown.
     #[doc(hidden)]
     pub fn is_unknown(&self) -> bool {
-        self.error_code() == Some(b"UNKNOWN")
+        matches!(self, Frame::Refused(Refusal { effect: Effect::Unknown | Effect::ReplyLost, .. }))
     }
 
     /// Whether it is an array, and no null.
@@ -156,6 +168,7 @@ impl Frame {
     pub fn error_code(&self) -> Option<&[u8]> {
         let text = match self {
             Frame::Error(text) => text.as_bytes(),
+            Frame::Refused(refusal) => refusal.code.word().as_bytes(),
             Frame::Encoded(reply) => reply.strip_prefix(b"-")?,
             _ => return None,
         };
@@ -167,6 +180,7 @@ impl Frame {
         match self {
             Frame::Simple(text) => put_line(out, b'+', text),
             Frame::Error(text) => put_line(out, b'-', text),
+            Frame::Refused(refusal) => put_line(out, b'-', &refusal.to_string()),
             Frame::Integer(number) => put_number(out, b':', *number),
             Frame::Bulk(bytes) => put_bulk(out, bytes),
             Frame::Null | Frame::NullArray if protocol == Protocol::Resp3 => out.put_slice(b"_\r\n"),
@@ -210,6 +224,7 @@ impl Frame {
         let content = match self {
             Frame::Integer(_) | Frame::Null | Frame::NullArray | Frame::Boolean(_) => 0,
             Frame::Simple(text) | Frame::Error(text) | Frame::Double(text) | Frame::BigNumber(text) => text.len(),
+            Frame::Refused(refusal) => refusal.reason.len(),
             Frame::Bulk(bytes) | Frame::Encoded(bytes) | Frame::Verbatim { text: bytes, .. } => of(bytes),
             Frame::Array(items) | Frame::Set(items) | Frame::Push(items) | Frame::Several(items) => {
                 items.iter().map(|item| item.measure(of)).sum()
@@ -386,6 +401,11 @@ mod tests {
         check(Frame::BigNumber("-12".into()), "$3\r\n-12\r\n", "(-12\r\n");
         let verbatim = Frame::Verbatim { format: *b"txt", text: Bytes::from_static(b"a\nb") };
         check(verbatim, "$3\r\na\nb\r\n", "=7\r\ntxt:a\nb\r\n");
+    }
+
+    #[test]
+    fn a_frame_is_one_word_larger_than_a_value() {
+        assert_eq!(size_of::<Frame>(), size_of::<Bytes>() + size_of::<usize>());
     }
 
     #[test]

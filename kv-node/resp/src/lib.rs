@@ -11,6 +11,7 @@
 mod codec;
 mod frame;
 mod inline;
+mod refusal;
 mod reply;
 
 use std::io::Write;
@@ -22,6 +23,7 @@ pub use codec::{Oversized, Recorded, RecordedDecoder};
 pub use frame::{Frame, Protocol, ReplyEncoder};
 pub use inline::split_words;
 pub use kv_store::parse_integer;
+pub use refusal::{Code, Effect, Refusal};
 pub use reply::{ReplyError, ReplyReader};
 
 /// The version of Redis that the server reports. Clients use it to decide which features they can

@@ -78,7 +78,7 @@ async fn attempt(
     let op = Op::SetSetting { name: SETTING, value: Some(&text), is_rule: true };
     let op = op.encode().map_err(|error| CommandError::from(error).into_frame())?;
     let outcome = access.replication.submit(vec![op.into()], users.version).await.remove(0);
-    if outcome.as_ref().is_err_and(|refusal| refusal.error_code() == Some(&b"UNKNOWN"[..])) {
+    if outcome.as_ref().is_err_and(Frame::is_unknown) {
         log_change(users, &changed, by, false);
     }
     match outcome? {

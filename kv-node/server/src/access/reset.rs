@@ -115,8 +115,10 @@ async fn look(access: &Access, dir: &Path) -> io::Result<()> {
         request.apply(users);
         Ok(Frame::OK)
     };
-    if let Frame::Error(reason) = change_as_owner(access, change).await {
-        return Err(io::Error::other(reason.into_owned()));
+    match change_as_owner(access, change).await {
+        Frame::Error(reason) => return Err(io::Error::other(reason.into_owned())),
+        Frame::Refused(refusal) => return Err(io::Error::other(refusal)),
+        _ => {}
     }
     warn!(user = request.user, "kv-node reset-admin has given a user a new password and all permissions");
     // If the file is another one by now, its command must not take the removal for success.

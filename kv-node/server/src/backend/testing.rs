@@ -48,7 +48,7 @@ pub struct TestBackend {
     /// The errors that every write and read gets, if set.
     refusal: Option<(WriteError, ReadError)>,
     /// The same for only the call with this number, from 0.
-    pub refuses_once: Option<(usize, WriteError, ReadError)>,
+    refuses_once: Mutex<Option<(usize, WriteError, ReadError)>>,
     /// Writes are confirmed while this has a permit.
     confirmations: Semaphore,
     is_short_of_disk: AtomicBool,
@@ -102,7 +102,7 @@ impl TestBackend {
             clock,
             calls: Mutex::default(),
             refusal: None,
-            refuses_once: None,
+            refuses_once: Mutex::default(),
             confirmations: Semaphore::new(1),
             is_short_of_disk: false.into(),
             hides_replica: false,
@@ -154,6 +154,11 @@ impl TestBackend {
         backend
     }
 
+    /// Refuses the call with this number, from 0.
+    pub fn refuse_once(&self, call: usize, write: WriteError, read: ReadError) {
+        *self.refuses_once.lock() = Some((call, write, read));
+    }
+
     pub fn confirm(&self) {
         self.confirmations.add_permits(1);
     }
@@ -175,7 +180,7 @@ impl TestBackend {
     /// Returns the errors of this call, if it is refused.
     fn note_call(&self, ops_count: usize) -> Option<(WriteError, ReadError)> {
         let calls = &mut *self.calls.lock();
-        let once = self.refuses_once.filter(|(number, ..)| *number == calls.len());
+        let once = self.refuses_once.lock().filter(|(number, ..)| *number == calls.len());
         calls.push(ops_count);
         self.refusal.or(once.map(|(_, write, read)| (write, read)))
     }

@@ -177,7 +177,7 @@ impl Blocked {
             let node = &self.client.node;
             if self.has_several_slots {
                 node.access.rules.wait_for(|rules| !rules.is_undivided()).await;
-                return Frame::error(slots::CROSSSLOT);
+                return Frame::Refused(slots::CROSSSLOT);
             }
             let Some(slot) = self.slot else { return std::future::pending().await };
             let rules = node.access.rules.wait_for(|rules| slots::has_left(rules, slot)).await;
@@ -187,7 +187,7 @@ impl Blocked {
             biased;
             how = unblocked => match how {
                 Ok(Unblocked::Error) => Err(Frame::error(UNBLOCKED)),
-                Ok(Unblocked::Closing) => Err(Frame::error(WAIT_CUT_SHORT)),
+                Ok(Unblocked::Closing) => Err(Frame::Refused(WAIT_CUT_SHORT)),
                 Ok(Unblocked::Timeout) | Err(_) => Ok(Woken::Unblocked),
             },
             () = sleep_until(self.until.unwrap_or_else(Instant::now)), if self.until.is_some() => Ok(Woken::Timeout),
@@ -233,7 +233,7 @@ impl Blocked {
                 self.check_permissions()?;
             }
             if self.has_several_slots && !self.client.rules.is_undivided() {
-                return Err(Frame::error(slots::CROSSSLOT));
+                return Err(Frame::Refused(slots::CROSSSLOT));
             }
             let mut own = self.cache.as_ref().map(|cache| OwnWrites::begin(&node.pubsub, cache));
             let entries = own.as_mut().map(|own| &mut own.entries);

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv_node_resp::Frame;
+use kv_node_resp::{Code, Frame};
 use kv_repl::{NodeId, Obstacle, ReplicaStatus, Role};
 use kv_store::{Index, ReadView, SLOTS_COUNT, slot_of};
 
@@ -186,7 +186,7 @@ pub(super) fn redirect(client: &Client, request: Request<'_>) -> Option<CommandE
     let own = node.whole_shard();
     let is_served = node.shards.is_none() || client.rules.state_of(slot) == SlotState::Served;
     let leader = own.master().filter(|leader| !leader.is_me && is_served)?;
-    Some(CommandError::other(format!("MOVED {slot} {}:{}", leader.host, leader.port)))
+    Some(Code::Moved.because(format!("{slot} {}:{}", leader.host, leader.port)).into())
 }
 
 fn info(node: &Node) -> String {

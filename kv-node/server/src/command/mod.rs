@@ -37,7 +37,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use kv_node_lua::Digest;
-use kv_node_resp::{Frame, parse_integer};
+use kv_node_resp::{Code, Frame, parse_integer};
 use kv_store::{ReadView, Space};
 
 use self::generic::keyspace::database;
@@ -312,12 +312,13 @@ fn check(client: &Client, request: Request<'_>) -> Result<&'static Spec, Command
         return Err(CommandError::other("READONLY You can't write against a read only replica."));
     }
     if client.node.backend.is_loading() && !command.flags.contains(Flags::LOADING) {
-        return Err(CommandError::Loading);
+        let reason = "this node is still loading its data from disk; retry shortly";
+        return Err(CommandError::NotReady(Code::Loading.because(reason)));
     }
     // The commands of a refused `MULTI` would run one by one. They are refused themselves.
     let is_bracket = command.group == Group::Transactions && command.keys.is_none();
     if client.admission_pending && !is_about_node(command) && !is_bracket {
-        return Err(CommandError::Other(errors::obstacle(&client.node.replication)));
+        return Err(CommandError::Refused(errors::obstacle(&client.node.replication)));
     }
     let backend = &client.node.backend;
     if backend.is_short_of_disk() && command.flags.contains(Flags::DENYOOM) {

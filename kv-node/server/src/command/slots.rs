@@ -6,7 +6,7 @@
 //! nothing.
 
 use bytes::Bytes;
-use kv_node_resp::{Frame, Protocol};
+use kv_node_resp::{Code, Effect, Frame, Refusal};
 use kv_store::{Outcome, Space, hash_tag, slot_of};
 
 use super::common;
@@ -17,17 +17,16 @@ use crate::jobs::{Item, Work};
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::ownership::{SlotState, Stage};
-use crate::replication::errors;
+use crate::replication::errors::{self, MOVING};
 use crate::replication::staleness::Staleness;
 use crate::shards::map::Owner;
 use crate::spec::keys::KeyFlags;
 use crate::spec::{CommandError, Flags, Handling, Request, Spec};
 
-const NEEDS_OPTION: &str = "CLUSTERDOWN this node belongs to a shard, but runs without --shard";
+const NEEDS_OPTION: &str = "this node belongs to a shard, but runs without --shard";
 const READERS_OF_MAP: [&str; 3] = ["cluster|slots", "cluster|shards", "cluster|nodes"];
-pub(super) const CROSSSLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
-/// The reply if a hand-over takes too long. The executor also has it for a job that meets one.
-pub(crate) const MOVING: &str = "TRYAGAIN the slot is being moved; nothing was written";
+pub(super) const CROSSSLOT: Refusal =
+    Refusal::new(Code::CrossSlot, "Keys in request don't hash to the same slot", Effect::NotApplied);
 /// The commands that read or delete all keys, and so would pass lost ones off as absent.
 const OF_ALL_KEYS: [&str; 9] =
     ["dbsize", "keys", "scan", "randomkey", "flushall", "flushdb", "sync", "psync", "kv.watch"];
@@ -39,14 +38,13 @@ pub(super) fn check(client: &mut Client, command: &Spec, request: &[Bytes]) -> R
     if client.node.shards.is_none() {
         // The node is about to stop, or is replaying the log of an earlier time.
         let is_refused = client.rules.is_divided() && uses_data(command);
-        return if is_refused { Err(CommandError::other(NEEDS_OPTION)) } else { Ok(()) };
+        return if is_refused { Err(Code::ClusterDown.because(NEEDS_OPTION).into()) } else { Ok(()) };
     }
     if client.awaits_check_in && needs_check_in(client, command) {
-        let refusal = CommandError::Other(errors::obstacle(&client.node.replication));
         if command.handling.contains(Handling::RUNS_QUEUED) {
             (client.transaction, client.watched) = Default::default();
         }
-        return Err(refusal);
+        return Err(errors::obstacle(&client.node.replication).into());
     }
     if client.rules.is_undivided() {
         take_census(client, command, request);
@@ -66,7 +64,7 @@ pub(super) fn check(client: &mut Client, command: &Spec, request: &[Bytes]) -> R
         UsedSlots::Several if is_of_script => {
             return Err(CommandError::other("ERR Script attempted to access keys that do not hash to the same slot"));
         }
-        UsedSlots::Several => return Err(CommandError::other(CROSSSLOT)),
+        UsedSlots::Several => return Err(CROSSSLOT.into()),
     };
     let state = client.rules.state_of(slot);
     if state == SlotState::Paused && is_of_script {
@@ -143,7 +141,7 @@ fn check_transaction(client: &mut Client) -> Result<(), CommandError> {
         Some(UsedSlots::One(slot)) => check_slot(&client.node, &client.rules, slot)?,
         // An import sends commands of all slots together. Each is checked again when it runs.
         Some(UsedSlots::Several) if client.transaction.as_ref().is_some_and(is_of_import) => {}
-        Some(UsedSlots::Several) => return Err(CommandError::other(CROSSSLOT)),
+        Some(UsedSlots::Several) => return Err(CROSSSLOT.into()),
     }
     // This node would not have seen a write while the slot was elsewhere.
     let was_elsewhere = |(slot, epoch): (&u16, &u64)| {
@@ -173,16 +171,15 @@ fn check_keyless(client: &Client, command: &Spec) -> Result<(), CommandError> {
             Err(CommandError::other(format!("ERR this shard {advice}; nothing was changed")))
         }
         name if may_have_lost_data() && (OF_ALL_KEYS.contains(&name) || OF_INDEXES.contains(&name)) => {
-            Err(CommandError::other(
-                "CLUSTERDOWN this shard is empty, and may have lost its keys: see kv-node shard status",
-            ))
+            let reason = "this shard is empty, and may have lost its keys: see kv-node shard status";
+            Err(Code::ClusterDown.because(reason).into())
         }
         "flushall" | "flushdb" if keeps_keys() => Err(CommandError::other(
             "ERR this shard keeps keys of slots that it does not serve: see kv-node shard status; nothing was deleted",
         )),
-        "flushall" | "flushdb" if is_moving() => Err(CommandError::other(MOVING)),
+        "flushall" | "flushdb" if is_moving() => Err(MOVING.into()),
         "kv.import" if is_moving() || client.rules.ownership.as_ref().is_some_and(|own| own.outgoing.is_some()) => {
-            Err(CommandError::other(MOVING))
+            Err(MOVING.into())
         }
         _ => Ok(()),
     }
@@ -196,13 +193,13 @@ fn is_not_added(rules: &Rules) -> bool {
 pub(super) fn check_slot(node: &Node, rules: &Rules, slot: u16) -> Result<(), CommandError> {
     let owner = match (rules.state_of(slot), &node.shards) {
         (SlotState::Served, _) | (_, None) => return Ok(()),
-        (SlotState::Paused, _) => return Err(CommandError::other(MOVING)),
+        (SlotState::Paused, _) => return Err(MOVING.into()),
         (_, Some(shards)) => shards.owner(slot, rules.ownership.as_ref()),
     };
     Err(match owner {
-        Owner::Node(host, port) => CommandError::other(format!("MOVED {slot} {host}:{port}")),
-        Owner::ThisShardSoon => CommandError::other(MOVING),
-        Owner::Unknown => CommandError::other("CLUSTERDOWN Hash slot not served"),
+        Owner::Node(host, port) => Code::Moved.because(format!("{slot} {host}:{port}")).into(),
+        Owner::ThisShardSoon => MOVING.into(),
+        Owner::Unknown => Code::ClusterDown.because("Hash slot not served").into(),
     })
 }
 
@@ -218,7 +215,7 @@ pub(crate) fn check_work(node: &Node, rules: &Rules, work: &Work) -> Result<(), 
             UsedSlots::None => {}
             UsedSlots::One(slot) => check_slot(node, rules, slot)?,
             // It was checked before the shard was divided.
-            UsedSlots::Several => return Err(CommandError::other(CROSSSLOT)),
+            UsedSlots::Several => return Err(CROSSSLOT.into()),
         }
     }
     work.watched.iter().try_for_each(|one| check_slot(node, rules, slot_of(&one.key)))
@@ -289,8 +286,7 @@ pub(super) async fn submit(
 
 /// Whether this is the executor's reply to a job that has met a hand-over.
 pub(crate) fn is_moving(reply: &Frame) -> bool {
-    reply.error_code() == Some(b"TRYAGAIN")
-        && reply.to_bytes(Protocol::Resp2)[1..].trim_ascii_end() == MOVING.as_bytes()
+    reply.refusal().is_some_and(|refusal| refusal.code == Code::SlotMoving)
 }
 
 /// The slots of a valid request.

@@ -56,7 +56,7 @@ impl Runner {
         job: &Job,
     ) -> Result<(Draft, Frame), Discarded> {
         // The client's node sends it again, or to another shard.
-        let moving = || Discarded(Frame::error(slots::MOVING));
+        let moving = || Discarded(Frame::Refused(errors::MOVING));
         slots::check_work(node, users, &job.work).map_err(|_| moving())?;
         draft.traces_reads = job.work.trace == Trace::ReadsAndWrites;
         let watched = &job.work.watched;

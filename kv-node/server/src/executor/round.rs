@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use kv_node_resp::Frame;
+use kv_node_resp::{Frame, Refusal};
 use kv_repl::{DerivedCommand, LogLock};
 use kv_store::{Index, Op, Store};
 
@@ -16,7 +16,6 @@ use crate::access::rules::Rules;
 use crate::jobs::trace::{JobTrace, ReadKeys, Trace};
 use crate::jobs::wire;
 use crate::node::Node;
-use crate::replication::errors;
 
 /// A round starts no more jobs after this time. A job that takes longer is a slow one.
 const RUN_TIME_MAX: Duration = Duration::from_millis(10);
@@ -83,9 +82,12 @@ impl<'a> Round<'a> {
                 self.is_full = true;
                 break;
             }
+
+            // The client sends the jobs behind such a refusal again, so they must not run.
             let before = ran.last().map(|ran| &ran.reply).or(task.replies.last());
             let mut reads = ReadKeys::default();
-            let (mut reply, commands) = match before.filter(|reply| errors::is_retryable_refusal(reply)) {
+            let (mut reply, commands) = match before.filter(|reply| reply.refusal().is_some_and(Refusal::is_retryable))
+            {
                 Some(refusal) => (refusal.clone(), None),
                 None => self.run_job(runner, task, number, held_bytes, &mut reads),
             };

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use kv_node_resp::Frame;
+use kv_node_resp::{Code, Effect, Frame};
 use kv_repl::{Derived, Obstacle, WriteError};
 use kv_store::Outcome;
 
@@ -98,7 +98,8 @@ fn settle(
     } else if task.failed_rounds > 0 && node.backend.obstacle() == Some(Obstacle::DiskFull) {
         task.refuse(&errors::write_error(&node.replication, WriteError::DiskFull));
     } else if task.failed_rounds >= FAILED_ROUNDS_MAX || task.failed_rounds > 3 && hold_max(&task) > LONG_HOLD {
-        task.refuse(&Frame::error("TRYAGAIN the leader could not append to its log; nothing was written"));
+        let refusal = Code::TryAgain.because("the leader could not append to its log");
+        task.refuse(&Frame::Refused(refusal.with(Effect::NotWritten)));
     } else {
         return Some(task);
     }

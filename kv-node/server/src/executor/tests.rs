@@ -126,6 +126,24 @@ async fn until(is_so: impl Fn() -> bool) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_job_runs_behind_a_refusal_but_all_run_behind_a_script_with_its_words() {
+    let cluster = Cluster::start(NodeOptions::default()).await;
+    let text = "TRYAGAIN the import is at another position; nothing was written";
+    let imitation = format!("return {{err='{text}'}}");
+    let increment = job(&["EVAL", INCREMENT, "0"]);
+    let jobs = [job(&["EVAL", &imitation, "0"]), increment.clone(), job(&["KV.IMPORT", "a", "b"]), increment];
+
+    for (count, node) in (1..).zip(&cluster.nodes) {
+        let replies = node.jobs.execute(jobs.clone()).await;
+        let are_refusals: Vec<bool> = replies.iter().map(|reply| reply.refusal().is_some()).collect();
+        assert_eq!(are_refusals, [false, false, true, true], "{replies:?}");
+        let expected = format!("-{text}\r\n:{count}\r\n-{text}\r\n-{text}\r\n");
+        assert_eq!(Frame::Several(replies).to_bytes(Protocol::Resp3), expected);
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_leader_logs_the_ops_of_a_script_without_conditions() {
     let cluster = Cluster::start(NodeOptions::default()).await;
     let follower = (cluster.leader().await + 1) % 3;

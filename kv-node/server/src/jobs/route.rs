@@ -12,10 +12,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_node_resp::Frame;
+use kv_node_resp::{Code, Effect, Frame, Refusal};
 use kv_repl::{
-    CALL_BYTES_MAX, CallError, Consistency, NodeId, Receipt, ReceiptId, Receipts, Replica, Role, WriteError,
-    has_caller_given_up,
+    CallError, Consistency, NodeId, Receipt, ReceiptId, Receipts, Replica, Role, WriteError, has_caller_given_up,
 };
 use kv_store::Store;
 use parking_lot::Mutex;
@@ -37,7 +36,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(20);
 /// The pause between two attempts to cancel jobs.
 const CANCEL_PAUSE: Duration = Duration::from_millis(100);
 
-const UNKNOWN: &str = "UNKNOWN not acknowledged in time: the command may or may not have been executed";
+const UNKNOWN: &str = "not acknowledged in time: the command may or may not have been executed";
 const NOT_UNDERSTOOD: &str = "ERR the leader does not know this request; nothing was written";
 
 /// The calls with jobs that got `UNKNOWN`, and may still be executed by their leader.
@@ -91,13 +90,14 @@ impl Jobs {
                 replies.truncate(jobs.len());
                 return replies;
             } else if done.rest == Rest::Unknown {
-                break Frame::error(UNKNOWN);
-            } else if let Some(refusal) = replies.last().filter(|reply| errors::is_retryable_refusal(reply)) {
-                break refusal.clone();
+                break errors::unknown(UNKNOWN);
+            } else if let Some(last) = replies.last().filter(|last| last.refusal().is_some_and(Refusal::is_retryable)) {
+                break last.clone();
             } else if replies.iter().map(Frame::size_bytes).sum::<usize>() > bytes_max {
                 return replies;
             } else if attempts == ATTEMPTS_MAX {
-                break Frame::error("TRYAGAIN other clients change the same keys all the time; nothing was written");
+                let refusal = Code::TryAgain.because("other clients change the same keys all the time");
+                break Frame::Refused(refusal.with(Effect::NotWritten));
             }
             sleep(Duration::from_millis(attempts.saturating_sub(1).into()).min(PAUSE_MAX)).await;
             // This waits for a leader.
@@ -163,7 +163,7 @@ impl Jobs {
     /// Returns `None` if the leader cannot be called.
     async fn call_without_receipts(&self, jobs: &[Job]) -> Option<Done> {
         match self.replication.backend.call_leader(Box::new(|| wire::encode_jobs(jobs, None))).await {
-            Ok(answer) => match wire::decode_replies(answer) {
+            Ok(answer) => match wire::decode_answer(answer) {
                 Some(replies) if replies.len() == jobs.len() => Some(Done { replies, rest: Rest::NotExecuted }),
                 _ => Some(not_understood(jobs)),
             },
@@ -243,7 +243,7 @@ impl Jobs {
                 Ok(answer) => answer == *wire::KILLED,
                 Err(CallRefused::NotSent) => false,
                 Err(CallRefused::Unknown) => {
-                    return Frame::error("UNKNOWN the leader did not answer in time: the script may still run");
+                    return errors::unknown("the leader did not answer in time: the script may still run");
                 }
             };
         reply_to_kill(is_killed)
@@ -270,8 +270,11 @@ impl Jobs {
         let jobs: Arc<[Job]> = jobs.into();
         match receipts {
             Some(_) if self.replication.backend.replica().is_none() => Bytes::new(),
-            Some(_) => wire::encode_done(&self.executor().run(&jobs, &[], RunAt::LogEnd(receipts)).await, &jobs),
-            None => wire::encode_replies(self.execute(Arc::clone(&jobs)).await.iter().zip(&*jobs), CALL_BYTES_MAX),
+            Some(_) => {
+                let done = self.executor().run(&jobs, &[], RunAt::LogEnd(receipts)).await;
+                wire::encode_answer(&done.replies, Some(done.rest), &jobs)
+            }
+            None => wire::encode_answer(&self.execute(Arc::clone(&jobs)).await, None, &jobs),
         }
     }
 }
@@ -296,8 +299,8 @@ fn read_applied_receipts(receipts: &mut Receipts, replies: &mut Vec<Frame>) -> R
 /// Returns what holds for the other jobs, if no receipt can follow.
 fn take_receipt(receipt: Receipt, replies: &mut Vec<Frame>) -> Option<Rest> {
     match receipt {
-        Receipt::Executed(note) => {
-            replies.extend(wire::decode_replies(note).expect("a leader has encoded them"));
+        Receipt::Executed(mut note) => {
+            replies.extend(wire::decode_replies(&mut note).expect("a leader has encoded them"));
             None
         }
         Receipt::TermEnded => Some(Rest::NotExecuted),

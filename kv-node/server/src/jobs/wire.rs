@@ -4,8 +4,8 @@
 //! work    := version:u8 (1)  many(job)                 of the user default
 //!          | version:u8 (2)  many(bytes(user)  since:u64  job)
 //!          | version:u8 (4)  receipt id:32 x u8  many(bytes(user)  since:u64  job)
-//! answer  := replies                    to versions 1 and 2: one for each job
-//!          | rest:u8  replies           to version 4: the other jobs were not executed (0), or may be (1)
+//! answer  := replies  types             to versions 1 and 2: one for each job
+//!          | rest:u8  replies  types    to version 4: the other jobs were not executed (0), or may be (1)
 //! note    := replies                    of a receipt: those since the last receipt
 //! kill    := version:u8 (0): stops the script that runs
 //! job     := protocol:u8 (2, 3)  is transaction:u8  many(watched)  many(item)
@@ -17,6 +17,7 @@
 //!          | kind:u8 (5)  reads:u8      the reply is to have a trace, with the keys of reads or without
 //! watched := bytes  index:u64  op:u32
 //! replies := many(bytes), each as the client gets it
+//! types   := (code:u8  effect:u8) for each reply: those of a refusal, or zeros
 //! many(x) := count:u32  count x x
 //! bytes   := length:u32  length x u8
 //! ```
@@ -24,9 +25,12 @@
 //! Numbers are little-endian. A cluster in which a node knows no version 2 has no other users.
 //! Kinds 2 to 4 need store level 4, and kind 5 needs level 5.
 //! Version 4 needs replication level 5. Without jobs, it cancels the work with that receipt id.
+//!
+//! Releases before 0.1.5 send no types, and ignore them. A note needs none: it ends with a job that
+//! has written, and no job runs behind a refusal that clients retry.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
-use kv_node_resp::{Frame, Protocol};
+use kv_node_resp::{Code, Effect, Frame, Protocol, Refusal};
 use kv_repl::{CALL_BYTES_MAX, ReceiptId};
 use kv_store::{Index, Space, Version};
 
@@ -34,6 +38,7 @@ use crate::auth::users::DEFAULT_USER;
 use crate::clients::watched::Watched;
 use crate::jobs::trace::Trace;
 use crate::jobs::{Done, Item, Job, Rest, Work};
+use crate::replication::errors::MOVING;
 
 const VERSION: u8 = 1;
 const VERSION_WITH_USERS: u8 = 2;
@@ -185,20 +190,59 @@ fn put_replies<'a>(out: &mut BytesMut, replies: impl Iterator<Item = (&'a Frame,
     });
 }
 
-pub(crate) fn encode_done(done: &Done, jobs: &[Job]) -> Bytes {
+/// Only the answer to version 4 has a `rest`.
+pub(crate) fn encode_answer(replies: &[Frame], rest: Option<Rest>, jobs: &[Job]) -> Bytes {
     let mut out = BytesMut::new();
-    out.put_u8(u8::from(done.rest == Rest::Unknown));
-    put_replies(&mut out, done.replies.iter().zip(jobs), CALL_BYTES_MAX);
+    out.extend(rest.map(|rest| u8::from(rest == Rest::Unknown)));
+    put_replies(&mut out, replies.iter().zip(jobs), CALL_BYTES_MAX - 2 * replies.len());
+    for reply in replies {
+        out.put_slice(&reply.refusal().map_or([0, 0], |refusal| [refusal.code as u8, refusal.effect as u8]));
+    }
     out.freeze()
 }
 
 pub(crate) fn decode_done(mut bytes: Bytes) -> Option<Done> {
     let rest = if bytes.try_get_u8().ok()? == 0 { Rest::NotExecuted } else { Rest::Unknown };
-    Some(Done { replies: decode_replies(bytes)?, rest })
+    Some(Done { replies: decode_answer(bytes)?, rest })
 }
 
-pub(crate) fn decode_replies(mut bytes: Bytes) -> Option<Vec<Frame>> {
-    take_many(&mut bytes, |from| take_bytes(from).map(Frame::Encoded)).ok()
+/// Decodes replies and their types. A refusal of an unknown type stays an ordinary error.
+pub(crate) fn decode_answer(mut bytes: Bytes) -> Option<Vec<Frame>> {
+    let mut replies = decode_replies(&mut bytes)?;
+    let (types, _) = bytes.as_chunks();
+
+    for (position, reply) in replies.iter_mut().enumerate() {
+        if let Frame::Encoded(encoded) = reply
+            && let Some(refusal) = refusal_in(encoded, types.get(position))
+        {
+            *reply = Frame::Refused(refusal);
+        }
+    }
+    Some(replies)
+}
+
+fn refusal_in(reply: &[u8], numbers: Option<&[u8; 2]>) -> Option<Refusal> {
+    if let Some(&[code, effect]) = numbers {
+        return Refusal::decode(Code::from_number(code)?, Effect::from_number(effect)?, reply);
+    }
+
+    // The leader is of a release before 0.1.5, whose refusals have only their texts.
+    let retryable = [Code::ClusterDown, Code::Loading, Code::TryAgain].into_iter().find_map(|code| {
+        Refusal::decode(code, Effect::NotWritten, reply).or_else(|| Refusal::decode(code, Effect::NotRead, reply))
+    });
+    match retryable {
+        Some(refusal) => Some(if refusal.reason == MOVING.reason { MOVING } else { refusal }),
+        None => Refusal::decode(Code::Unknown, Effect::Unknown, reply)
+            .filter(|refusal| refusal.reason.contains("may or may not have been")),
+    }
+}
+
+pub(crate) fn decode_replies(from: &mut Bytes) -> Option<Vec<Frame>> {
+    let frame = |reply: Bytes| match &reply[..] {
+        TOO_LARGE if let Some(lost) = Refusal::decode(Code::Unknown, Effect::ReplyLost, &reply) => Frame::Refused(lost),
+        _ => Frame::Encoded(reply),
+    };
+    take_many(from, |from| take_bytes(from).map(frame)).ok()
 }
 
 fn put_many<T>(out: &mut BytesMut, many: &[T], put: impl Fn(&mut BytesMut, &T)) {
@@ -264,12 +308,54 @@ mod tests {
             }
         }
         let encoded = |reply: &'static [u8]| Frame::Encoded(Bytes::from_static(reply));
-        let done = Done { replies: vec![Frame::Null, Frame::Integer(5)], rest: Rest::Unknown };
+        let answer = encode_answer(&[Frame::Null, Frame::Integer(5)], Some(Rest::Unknown), &jobs);
         let replies = vec![encoded(b"_\r\n"), encoded(b":5\r\n")];
-        assert_eq!(decode_done(encode_done(&done, &jobs)), Some(Done { replies, rest: Rest::Unknown }));
+        assert_eq!(decode_done(answer), Some(Done { replies, rest: Rest::Unknown }));
 
         let replies = [Frame::Bulk(vec![0; 1000].into()), Frame::Integer(5)];
-        let note = encode_replies(replies.iter().zip(&jobs), 1000);
-        assert_eq!(decode_replies(note), Some(vec![encoded(TOO_LARGE), encoded(b":5\r\n")]));
+        let noted = decode_replies(&mut encode_replies(replies.iter().zip(&jobs), 1000)).unwrap();
+        assert!(noted[0].is_unknown() && noted[0].to_bytes(Protocol::Resp2) == TOO_LARGE);
+        assert_eq!(noted[1], encoded(b":5\r\n"));
+    }
+
+    fn job() -> Job {
+        Job { work: Work::default(), protocol: Protocol::Resp2, user: Bytes::new(), user_since: Index::ZERO }
+    }
+
+    #[test]
+    fn a_refusal_arrives_with_its_type_and_an_error_with_the_same_text_without_one() {
+        for (code, effect) in (1..=9).flat_map(|code| (1..=6).map(move |effect| (code, effect))) {
+            let refusal = Code::from_number(code).unwrap().because("why").with(Effect::from_number(effect).unwrap());
+            let error = Frame::Encoded(format!("-{refusal}\r\n").into());
+            let replies = vec![error.clone(), Frame::Refused(refusal)];
+            let mut answer = encode_answer(&replies, None, &[job(), job()]);
+            assert_eq!(decode_answer(answer.clone()), Some(replies));
+
+            // Earlier releases stop before the types.
+            assert_eq!(decode_replies(&mut answer), Some(vec![error; 2]));
+            assert_eq!(answer[..], [0, 0, code, effect]);
+        }
+    }
+
+    #[test]
+    fn the_refusals_of_an_earlier_leader_are_recognized() {
+        let unknown = Some((Code::Unknown, Effect::Unknown));
+        for (text, expected) in [
+            ("TRYAGAIN the slot is being moved; nothing was written", Some((Code::SlotMoving, Effect::NotWritten))),
+            (
+                "TRYAGAIN the leader could not append to its log; nothing was written",
+                Some((Code::TryAgain, Effect::NotWritten)),
+            ),
+            ("CLUSTERDOWN this node is shutting down; nothing was read", Some((Code::ClusterDown, Effect::NotRead))),
+            ("UNKNOWN not acknowledged in time: the write may or may not have been applied", unknown),
+            ("UNKNOWN no confirmation in time: the write may or may not have been applied", unknown),
+            ("UNKNOWN order; nothing was charged", None),
+            ("TRYAGAIN out of stock; nothing was reserved", None),
+        ] {
+            let answer = encode_replies([(&Frame::error(text), &job())].into_iter(), usize::MAX);
+            let reply = decode_answer(answer).unwrap().remove(0);
+            assert_eq!(reply.refusal().map(|refusal| (refusal.code, refusal.effect)), expected, "{text}");
+            assert_eq!(reply.to_bytes(Protocol::Resp2), format!("-{text}\r\n"));
+        }
     }
 }

@@ -5,7 +5,7 @@
 
 use std::borrow::Cow;
 
-use kv_node_resp::{Frame, Protocol};
+use kv_node_resp::{Code, Effect, Frame, Refusal};
 use kv_repl::{NodeId, Obstacle, ReadError, ReplicaStatus, WriteError};
 use kv_store::{HyperLogLogError, Outcome};
 
@@ -15,27 +15,35 @@ use super::Replication;
 pub(crate) fn aborted(error: Frame) -> Frame {
     match error {
         Frame::Error(text) => Frame::error(format!("EXECABORT Transaction discarded because of: {text}")),
+        Frame::Refused(refusal) => aborted(Frame::error(refusal.to_string())),
         other => other,
     }
 }
 
 /// The reply to a write that was not confirmed.
 pub(crate) fn write_error(replication: &Replication, error: WriteError) -> Frame {
-    let reason = match error {
+    let refusal = match error {
         WriteError::Unknown => {
             replication.availability.note_failure();
-            return Frame::error("UNKNOWN not acknowledged in time: the write may or may not have been applied");
+            return unknown("not acknowledged in time: the write may or may not have been applied");
         }
-        WriteError::TooLarge => "ERR the command is too large to be replicated".into(),
+        WriteError::TooLarge => {
+            return Frame::error("ERR the command is too large to be replicated; nothing was written");
+        }
         WriteError::NoLeader => obstacle(replication),
-        WriteError::DiskFull => DISK_FULL.into(),
-        WriteError::Diverged => DIVERGED.into(),
-        WriteError::Stopped => STOPPING.into(),
-        WriteError::GivenUp => GIVEN_UP.into(),
+        WriteError::DiskFull => Code::DiskFull.because(DISK_FULL),
+        WriteError::Diverged => Code::ClusterDown.because(DIVERGED),
+        WriteError::Stopped => Code::ClusterDown.because(STOPPING),
+        WriteError::GivenUp => Code::ClusterDown.because(GIVEN_UP),
         // An error without a line here may come from a write that was made.
-        other => return Frame::error(format!("UNKNOWN the write may or may not have been applied: {other}")),
+        other => return unknown(format!("the write may or may not have been applied: {other}")),
     };
-    Frame::error(format!("{reason}; nothing was written"))
+    Frame::Refused(refusal.with(Effect::NotWritten))
+}
+
+/// The reply to a request that may or may not have been applied.
+pub(crate) fn unknown(reason: impl Into<Cow<'static, str>>) -> Frame {
+    Frame::Refused(Code::Unknown.because(reason))
 }
 
 /// The error of a write that was not made, because a read before it failed.
@@ -49,73 +57,67 @@ pub(crate) fn for_write(error: ReadError) -> WriteError {
 
 /// The reply to a read that failed.
 pub(crate) fn read_error(replication: &Replication, error: ReadError) -> Frame {
-    let reason = match error {
+    let refusal = match error {
         ReadError::NoLeader => obstacle(replication),
-        ReadError::Diverged => DIVERGED.into(),
-        ReadError::Stopped => STOPPING.into(),
+        ReadError::Diverged => Code::ClusterDown.because(DIVERGED),
+        ReadError::Stopped => Code::ClusterDown.because(STOPPING),
         other => return Frame::error(format!("ERR {other}; nothing was read")),
     };
-    Frame::error(format!("{reason}; nothing was read"))
-}
-
-/// Whether this reply to a script or transaction makes its client send the whole pipeline again.
-/// The jobs behind it must then get the same.
-pub(crate) fn is_retryable_refusal(reply: &Frame) -> bool {
-    matches!(reply.error_code(), Some(b"CLUSTERDOWN" | b"LOADING" | b"TRYAGAIN"))
-        && reply.to_bytes(Protocol::Resp2).ends_with(b"; nothing was written\r\n")
+    Frame::Refused(refusal.with(Effect::NotRead))
 }
 
 /// Stands for the reply to a request that was still waiting when its connection had to end. It is
 /// never sent.
-pub(crate) const WAIT_CUT_SHORT: &str = "CLOSING the connection ends";
+pub(crate) const WAIT_CUT_SHORT: Refusal = Refusal::new(Code::Closing, "the connection ends", Effect::NotApplied);
 
-const DISK_FULL: &str = "MISCONF this node's log cannot grow, because its disk is full or too many files are open: \
+/// The reply if a hand-over takes too long. The executor also has it for a job that meets one.
+pub(crate) const MOVING: Refusal = Refusal::new(Code::SlotMoving, "the slot is being moved", Effect::NotWritten);
+
+const DISK_FULL: &str = "this node's log cannot grow, because its disk is full or too many files are open: \
      free disk space, or use another node";
-const DIVERGED: &str = "CLUSTERDOWN this node's state has diverged from the majority: use another node";
-const GIVEN_UP: &str = "CLUSTERDOWN this node was paused or had no leader, and the client has closed the connection";
-const STOPPING: &str = "CLUSTERDOWN this node is shutting down";
+const DIVERGED: &str = "this node's state has diverged from the majority: use another node";
+const GIVEN_UP: &str = "this node was paused or had no leader, and the client has closed the connection";
+const STOPPING: &str = "this node is shutting down";
 
 /// Why a request found no leader in time, as far as the node knows.
-pub(crate) fn obstacle(replication: &Replication) -> Cow<'static, str> {
+pub(crate) fn obstacle(replication: &Replication) -> Refusal {
     replication.availability.note_failure();
     let status = replication.backend.status();
-    let reason = match status.obstacle.or(status.cluster.is_none().then_some(Obstacle::NotFounded)) {
-        Some(Obstacle::NotFounded) => {
-            "LOADING this node is not in a cluster yet: start every node in its --peers list or, if it was started \
-             with --join, add it with kv-node member add"
+    let obstacle = status.obstacle.or(status.cluster.is_none().then_some(Obstacle::NotFounded));
+
+    let loading = |reason| Code::Loading.because(reason);
+    let down = |reason| Code::ClusterDown.because(reason);
+    match obstacle.unwrap_or(Obstacle::NoLeader) {
+        Obstacle::NotFounded => loading(
+            "this node is not in a cluster yet: start every node in its --peers list or, if it was started with \
+             --join, add it with kv-node member add",
+        ),
+        Obstacle::NoData => loading("this node has no data yet: it is waiting for a snapshot from the leader"),
+        Obstacle::CatchingUp => loading("this node is still catching up with the leader: retry, or use another node"),
+        Obstacle::Removed => {
+            Code::ClusterDown.because(format!("this node was removed from its cluster: use {}", others(&status)))
         }
-        Some(Obstacle::NoData) => "LOADING this node has no data yet: it is waiting for a snapshot from the leader",
-        Some(Obstacle::CatchingUp) => {
-            "LOADING this node is still catching up with the leader: retry, or use another node"
+        Obstacle::DiskFull => Code::DiskFull.because(DISK_FULL),
+        Obstacle::DiskStalled => down("this node's disk has stalled: use another node"),
+        Obstacle::Stopped => down(STOPPING),
+        Obstacle::Diverged => down(DIVERGED),
+        Obstacle::Halted => down("this node has halted at a log entry that it cannot apply: see kv-node status"),
+        Obstacle::OlderCopy => {
+            down("this node's data directory is a stale copy (see its log for what to do): use another node")
         }
-        Some(Obstacle::Removed) => {
-            return format!("CLUSTERDOWN this node was removed from its cluster: use {}", others(&status)).into();
+        Obstacle::Restoring => loading(
+            "this node was restored, and is waiting for the rest of its new cluster: start every node in its \
+             --peers list",
+        ),
+        Obstacle::OtherBackup => {
+            down("the nodes were restored from different backups: restore the same one on every node")
         }
-        Some(Obstacle::DiskFull) => DISK_FULL,
-        Some(Obstacle::DiskStalled) => "CLUSTERDOWN this node's disk has stalled: use another node",
-        Some(Obstacle::Stopped) => STOPPING,
-        Some(Obstacle::Diverged) => DIVERGED,
-        Some(Obstacle::Halted) => {
-            "CLUSTERDOWN this node has halted at a log entry that it cannot apply: see kv-node status"
-        }
-        Some(Obstacle::OlderCopy) => {
-            "CLUSTERDOWN this node's data directory is a stale copy (see its log for what to do): use another node"
-        }
-        Some(Obstacle::Restoring) => {
-            "LOADING this node was restored, and is waiting for the rest of its new cluster: start every node in its \
-             --peers list"
-        }
-        Some(Obstacle::OtherBackup) => {
-            "CLUSTERDOWN the nodes were restored from different backups: restore the same one on every node"
-        }
-        Some(Obstacle::OtherCluster) => {
-            "CLUSTERDOWN nodes in this node's --peers list belong to another cluster (its log names them): correct \
-             --peers or --dir"
-        }
-        Some(Obstacle::CheckingPeers) => "LOADING this node is still checking its --peers: retry",
-        _ => "CLUSTERDOWN no leader: could not reach a quorum in time",
-    };
-    reason.into()
+        Obstacle::OtherCluster => down(
+            "nodes in this node's --peers list belong to another cluster (its log names them): correct --peers or --dir",
+        ),
+        Obstacle::CheckingPeers => loading("this node is still checking its --peers: retry"),
+        _ => down("no leader: could not reach a quorum in time"),
+    }
 }
 
 /// The addresses of the members that this node is connected to, for its clients.

@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_node_resp::Frame;
+use kv_node_resp::{Effect::NotWritten, Frame};
 use kv_repl::WriteError;
 use kv_store::{CollectionOp, Effect, Failure, Op, Space, Store};
 
@@ -121,10 +121,10 @@ impl Replication {
 
     /// A node that cannot serve does not know the level, and names its obstacle instead.
     pub(crate) fn too_new(&self) -> CommandError {
-        CommandError::TooNew(match self.backend.status().obstacle {
-            Some(_) => format!("{}; nothing was written", errors::obstacle(self)).into(),
-            None => TOO_NEW.into(),
-        })
+        match self.backend.status().obstacle {
+            Some(_) => CommandError::NotReady(errors::obstacle(self).with(NotWritten)),
+            None => CommandError::TooNew(TOO_NEW.into()),
+        }
     }
 
     /// Whether the cluster may be new, and about to raise its feature level.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use kv_repl::transport::memory::MemoryNetwork;
-use kv_repl::{ChangesError, Replica, ReplicaConfig, ReplicatedStore};
+use kv_repl::{ChangesError, ReadError, Replica, ReplicaConfig, ReplicatedStore, WriteError};
 use kv_store::{Index, Space, Store};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, split};
 use tokio::time::timeout;
@@ -444,7 +444,11 @@ async fn a_watch_from_another_cluster_ends_however_often_its_wait_is_dropped() {
 /// A node with at-least-once pops, and a worker that has fetched the only job. Nothing deletes or
 /// returns its copy yet.
 async fn fetch_job(options: NodeOptions) -> (Arc<Node>, Talk) {
-    let node = node(Arc::new(TestBackend::new()), NodeOptions { parks_pops: true, ..options });
+    fetch_job_from(Arc::new(TestBackend::new()), options).await
+}
+
+async fn fetch_job_from(backend: Arc<TestBackend>, options: NodeOptions) -> (Arc<Node>, Talk) {
+    let node = node(backend, NodeOptions { parks_pops: true, ..options });
     let mut worker = Talk::to(Arc::clone(&node));
     worker.send(b"RPUSH jobs a\r\nBRPOP jobs 0\r\n").await;
     worker.expect(":1\r\n*2\r\n$4\r\njobs\r\n$1\r\na\r\n").await;
@@ -494,10 +498,13 @@ async fn a_fetched_job_returns_if_a_request_has_found_no_quorum_since() {
 
 #[tokio::test]
 async fn a_fetched_job_returns_if_the_node_closes_instead_of_refusing_a_write() {
-    let (node, _worker) = fetch_job(NodeOptions { disconnects_when_unavailable: true, ..NodeOptions::default() }).await;
+    let backend = Arc::new(TestBackend::new());
+    let options = NodeOptions { disconnects_when_unavailable: true, ..NodeOptions::default() };
+    let (node, _worker) = fetch_job_from(Arc::clone(&backend), options).await;
     let mut recorder = Talk::of(2, Arc::clone(&node));
     // No request has missed a quorum, as when a shard does not serve a slot.
-    recorder.send(b"EVAL \"return {err='CLUSTERDOWN not served; nothing was written'}\" 0\r\n").await;
+    backend.refuse_once(backend.calls().len(), WriteError::Diverged, ReadError::Diverged);
+    recorder.send(b"INCR done\r\n").await;
     assert_eq!(recorder.rest().await, "");
     assert!(has_job_returned(&node).await);
 }

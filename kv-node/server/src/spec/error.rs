@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use kv_node_resp::Frame;
+use kv_node_resp::{Frame, Refusal};
 use kv_node_search::SearchError;
 use kv_node_search::path::TooMuchWork;
 use kv_store::{OpError, WrongType};
@@ -55,9 +55,12 @@ pub enum CommandError {
     /// The user may not do this.
     #[error("NOPERM {0}")]
     Denied(String),
-    /// The command needs the data, which is still being read.
-    #[error("LOADING this node is still loading its data from disk; retry shortly")]
-    Loading,
+    /// This node does not serve the request, for example because another shard has its keys.
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+    /// The command needs the data or the feature level, which this node does not have yet.
+    #[error(transparent)]
+    NotReady(Refusal),
     /// The command adds data, and the last room on the disk is kept for others.
     #[error(
         "MISCONF this node's disk is full, so it accepts only commands that remove data: free disk space, or use \
@@ -120,7 +123,7 @@ impl CommandError {
     /// client, that undoes the whole transaction or script.
     pub(crate) fn is_limit(&self) -> bool {
         match self {
-            Self::Loading
+            Self::NotReady(_)
             | Self::NoDiskSpace
             | Self::NoDiskSpaceAnywhere
             | Self::Op(_)
@@ -138,13 +141,17 @@ impl CommandError {
             | Self::NoPassword
             | Self::WrongPassword
             | Self::Denied(_)
+            | Self::Refused(_)
             | Self::PausedSlot
             | Self::Other(_) => false,
         }
     }
 
     pub(crate) fn into_frame(self) -> Frame {
-        Frame::error(self.to_string())
+        match self {
+            Self::Refused(refusal) | Self::NotReady(refusal) => Frame::Refused(refusal),
+            other => Frame::error(other.to_string()),
+        }
     }
 
     pub(crate) fn unknown(request: &[Bytes]) -> Self {

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use kv_node_resp::{Code, Refusal};
 use kv_repl::{Obstacle, ReplicaStatus};
 
 use crate::node::Node;
@@ -58,21 +59,17 @@ pub(crate) fn problems(node: &Node) -> Vec<String> {
 ///
 /// Libraries also send it when they connect. They retry after `LOADING`, but Celery exits after
 /// `CLUSTERDOWN`.
-pub(crate) fn ping_refusal(node: &Node) -> Option<String> {
-    let refusal = refusal_of_ping(node)?;
-    Some(if node.options.disconnects_when_unavailable {
-        refusal.replacen("CLUSTERDOWN", "LOADING", 1)
-    } else {
-        refusal
-    })
-}
+pub(crate) fn ping_refusal(node: &Node) -> Option<Refusal> {
+    let mut refusal = match node.backend.obstacle() {
+        Some(Obstacle::Removed) => errors::obstacle(&node.replication),
+        _ if node.options.has_strict_ping => Code::ClusterDown.because(problems(node).into_iter().next()?),
+        _ => return None,
+    };
 
-fn refusal_of_ping(node: &Node) -> Option<String> {
-    if node.backend.obstacle() == Some(Obstacle::Removed) {
-        return Some(errors::obstacle(&node.replication).into_owned());
+    if node.options.disconnects_when_unavailable && refusal.code == Code::ClusterDown {
+        refusal.code = Code::Loading;
     }
-    let problem = node.options.has_strict_ping.then(|| problems(node))?.into_iter().next()?;
-    Some(format!("CLUSTERDOWN {problem}"))
+    Some(refusal)
 }
 
 /// How many committed entries a node has not applied yet.

@@ -183,7 +183,7 @@ fn wait(
         // Its elements would only return, and be delivered twice.
         if lease.as_ref().is_some_and(PopLease::is_at_least_once) && blocked.connection.is_ended_by_node() {
             lease.into_iter().for_each(PopLease::discard);
-            return Ok(Frame::error(WAIT_CUT_SHORT));
+            return Ok(Frame::Refused(WAIT_CUT_SHORT));
         }
         let taken = blocked.take(&wanted, &op).await;
         match (&taken, lease) {

@@ -114,7 +114,7 @@ pub(super) const COMMANDS: &[Command] = &[
 fn ping(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let is_health_check = !client.in_transaction_or_script && !client.connection.is_sentinel();
     if let Some(refusal) = crate::status::health::ping_refusal(&client.node).filter(|_| is_health_check) {
-        return Ok(Action::Reply(Frame::error(refusal)));
+        return Ok(Action::Reply(Frame::Refused(refusal)));
     }
     let is_subscriber = !client.subscriptions.is_empty() && client.protocol == Protocol::Resp2;
     match request {

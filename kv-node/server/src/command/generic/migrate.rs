@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use kv_node_rdb::write::{Dialect, has_deduplication};
-use kv_node_resp::{Frame, LINE_BYTES_MAX, Protocol, ReplyReader, parse_integer};
+use kv_node_resp::{Code, Frame, LINE_BYTES_MAX, Protocol, ReplyReader, parse_integer};
 use kv_node_util::blocking::block;
 use kv_store::{Failure, Op, Outcome, ReadView, Space, Version, slot_of};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
@@ -199,7 +199,8 @@ impl Migration {
             if !slots::still_passes(&self.rules, &self.node.access.rules_of(&view), &self.keys) {
                 // The next attempt is checked against the new ones.
                 self.node.access.reload_rules();
-                return Err(Frame::error("TRYAGAIN the ACL users or the slots have changed meanwhile: send it again"));
+                let reason = "the ACL users or the slots have changed meanwhile: send it again";
+                return Err(Frame::Refused(Code::TryAgain.because(reason)));
             }
             work(&view).map_err(CommandError::into_frame)
         })

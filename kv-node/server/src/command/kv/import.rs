@@ -11,7 +11,7 @@ use bytes::Bytes;
 use kv_node_rdb::held::release;
 use kv_node_rdb::ops::{PENDING_BYTES_MAX, pending_bytes};
 use kv_node_rdb::position::POSITION_KEY;
-use kv_node_resp::Frame;
+use kv_node_resp::{Code, Effect::NotWritten, Frame, Refusal};
 use kv_store::description::{Piece, Value, builds_a_key};
 use kv_store::{
     CLOCK_HOLD_KEY, CollectionOp, Compare, Condition, Edit, Effect, Expiry, ExpiryCondition, Failure, GroupOp, Op,
@@ -30,7 +30,7 @@ use crate::replication::levels::Feature;
 use crate::spec::keys::Reach;
 use crate::spec::{Argument, CommandError, Flags, Handling};
 
-const OTHER_POSITION: &str = "TRYAGAIN the import is at another position; nothing was written";
+const OTHER_POSITION: Refusal = Refusal::new(Code::TryAgain, "the import is at another position", NotWritten);
 const TOO_MANY_PENDING: &str = "ERR the pending entries of the batch exceed the size limit; nothing was written";
 /// One step of the search for held expiry times ends after so many keys and fields, or bytes of
 /// them. Values count too, as they do against the size limit of the batch that changes their expiry
@@ -145,7 +145,7 @@ fn import(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError
     // Only versions can be compared in other spaces. If this node lags, the condition fails.
     let stored = client.node.backend.with_state(position);
     if stored.0 != *expected {
-        return Err(CommandError::other(OTHER_POSITION));
+        return Err(OTHER_POSITION.into());
     }
     let target = Target::VersionIn(Space::SYSTEM, stored.1);
     let conditions = vec![Compare { key: POSITION_KEY, target, relation: Relation::Equal }];
@@ -154,7 +154,7 @@ fn import(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError
     let failure = if adds_nothing { Failure::UndoWithoutMemoryLimit } else { Failure::Undo };
     Action::write(&Op::Transaction { conditions, then, otherwise: Vec::new(), failure }, |outcome| match outcome {
         Outcome::Transaction { held: true, .. } => Frame::OK,
-        Outcome::Transaction { held: false, .. } => Frame::error(OTHER_POSITION),
+        Outcome::Transaction { held: false, .. } => Frame::Refused(OTHER_POSITION),
         refused => reply_to_write(refused),
     })
 }
@@ -164,7 +164,7 @@ fn guard_transaction(expected: Bytes, next: &[u8]) -> Result<Action, CommandErro
     let op = set_position(next).encode()?;
     let write = move |found| match found == Frame::Bulk(expected) {
         true => Ok((vec![op.into()], Frame::OK)),
-        false => Err(CommandError::other(OTHER_POSITION)),
+        false => Err(OTHER_POSITION.into()),
     };
     Ok(Action::Derive(Box::new(Derive { read: read_position(), write: Box::new(write) })))
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_node_resp::Frame;
+use kv_node_resp::{Code, Effect, Frame};
 use kv_repl::raft::TransferRefused;
 use kv_repl::types::Configuration;
 use kv_repl::{LevelError, MembershipError, NodeId, Role, TransferError};
@@ -186,10 +186,8 @@ async fn check_now(node: &Node, login: &Login, request: &[Bytes]) -> Result<(), 
         return Ok(());
     }
     if node.backend.barrier().await.is_err() {
-        return Err(CommandError::other(
-            "TRYAGAIN no leader confirmed in time that this user has permission to change the membership; nothing was \
-             changed",
-        ));
+        let reason = "no leader confirmed in time that this user has permission to change the membership";
+        return Err(Code::TryAgain.because(reason).with(Effect::NotChanged).into());
     }
     login.check(&node.access, &node.access.reload_rules(), request)
 }
@@ -202,7 +200,7 @@ fn node_id(argument: &[u8]) -> Result<NodeId, CommandError> {
 fn refused(node: &Node, error: MembershipError) -> CommandError {
     CommandError::other(match error {
         MembershipError::NotLeader { .. } => format!("NOTLEADER {error}"),
-        MembershipError::TryAgain => format!("TRYAGAIN {error}"),
+        MembershipError::TryAgain => return Code::TryAgain.because(error.to_string()).into(),
         MembershipError::NeverAMember { .. } => {
             format!("ERR {error}: {}", members(&node.backend.status().configuration))
         }

@@ -11,6 +11,7 @@ use crate::command::Action;
 use crate::command::args::Arguments;
 use crate::command::table::Command;
 use crate::node::client::Client;
+use crate::replication::errors;
 use crate::replication::hash_function::{estimate_pause, switch};
 use crate::replication::levels::Feature;
 use crate::spec::{Argument, CommandError};
@@ -35,7 +36,7 @@ fn rehash(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError
     Action::wait(async move {
         let replica = node.backend.replica().ok_or(CommandError::other("ERR this node has no log"))?;
         if !is_dry_run {
-            return Ok(if switch(replica).await { Frame::OK } else { Frame::error(UNCONFIRMED) });
+            return Ok(if switch(replica).await { Frame::OK } else { errors::unknown(UNCONFIRMED) });
         }
         let store = replica.local(|store, _| store.fork());
         let function = store.hash_function();
@@ -52,4 +53,4 @@ fn rehash(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError
     })
 }
 
-const UNCONFIRMED: &str = "UNKNOWN the switch may still be running; KV.REHASH DRYRUN shows the function";
+const UNCONFIRMED: &str = "the switch may still be running; KV.REHASH DRYRUN shows the function";

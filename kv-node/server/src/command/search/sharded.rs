@@ -3,7 +3,7 @@
 //! Definitions are among what shards have in [common](crate::shards::common): the session
 //! takes the others' changes before `FT.CREATE` and `FT.DROPINDEX`, and spreads these afterwards.
 
-use kv_node_resp::Frame;
+use kv_node_resp::{Code, Effect, Frame};
 use kv_node_search::{Definition, Parts, catalog as indexes};
 use kv_node_util::blocking::block;
 use kv_store::{Condition, Expiry, Failure as OnFailure, Op, Outcome, ReadView, Space, Version};
@@ -20,24 +20,23 @@ use crate::spec::CommandError;
 
 const NOT_NESTED: &str = "ERR on a sharded cluster, a transaction or script cannot create or drop an index";
 
-/// An error reply.
-struct Refusal(Frame);
+struct ErrorReply(Frame);
 
-impl<E: Into<CommandError>> From<E> for Refusal {
-    fn from(error: E) -> Refusal {
-        Refusal(error.into().into_frame())
+impl<E: Into<CommandError>> From<E> for ErrorReply {
+    fn from(error: E) -> ErrorReply {
+        ErrorReply(error.into().into_frame())
     }
 }
 
-fn wait(answer: impl Future<Output = Result<Frame, Refusal>> + Send + 'static) -> Result<Action, CommandError> {
-    Action::wait(async move { Ok(answer.await.unwrap_or_else(|Refusal(reply)| reply)) })
+fn wait(answer: impl Future<Output = Result<Frame, ErrorReply>> + Send + 'static) -> Result<Action, CommandError> {
+    Action::wait(async move { Ok(answer.await.unwrap_or_else(|ErrorReply(reply)| reply)) })
 }
 
 /// The reply if shards have not answered, and nothing was changed.
-fn refusal(failure: Failure, effect: &str) -> Refusal {
-    Refusal(match failure {
+fn refusal(failure: Failure, effect: Effect) -> ErrorReply {
+    ErrorReply(match failure {
         Failure::Refused(text) => Frame::error(text),
-        other => Frame::error(format!("TRYAGAIN {other}; {effect}")),
+        other => Frame::Refused(Code::TryAgain.because(other.to_string()).with(effect)),
     })
 }
 
@@ -47,18 +46,18 @@ impl Caller {
     }
 
     /// A state of this shard with every confirmed write. The caller gets its rules.
-    async fn current(&mut self) -> Result<ReadView, Refusal> {
+    async fn current(&mut self) -> Result<ReadView, ErrorReply> {
         let replication = &self.node.replication;
-        replication.backend.barrier().await.map_err(|error| Refusal(errors::read_error(replication, error)))?;
+        replication.backend.barrier().await.map_err(|error| ErrorReply(errors::read_error(replication, error)))?;
         let state = replication.local_view();
         self.follow_rules(&state)?;
         Ok(state)
     }
 
     /// Replicates an op under the caller's rules.
-    async fn submit(&self, op: Op<'_>) -> Result<Outcome, Refusal> {
+    async fn submit(&self, op: Op<'_>) -> Result<Outcome, ErrorReply> {
         let op = op.encode()?.into();
-        self.node.replication.submit(vec![op], self.rules.version).await.remove(0).map_err(Refusal)
+        self.node.replication.submit(vec![op], self.rules.version).await.remove(0).map_err(ErrorReply)
     }
 
     fn check_top_level(&self) -> Result<(), CommandError> {
@@ -73,7 +72,7 @@ pub(super) fn ask(mut caller: Caller, inquiry: Inquiry, finish: impl Finish) -> 
             (block(|| caller.definition(&state, READS))?, caller.node.indexes.limits(&state))
         };
         let answers = caller.shards().ask_all(inquiry, &definition, &caller.request[2..]).await;
-        let answers = answers.map_err(|failure| refusal(failure, "nothing was read"))?;
+        let answers = answers.map_err(|failure| refusal(failure, Effect::NotRead))?;
         let parts = Parts::new(definition, limits, answers.into_iter().map(|answer| answer.part).collect());
         Ok(block(|| finish(&caller, &parts))?)
     })
@@ -92,7 +91,7 @@ pub(super) fn create(mut caller: Caller) -> Result<Action, CommandError> {
             let value = &block(|| indexes::encode(&state, &definition))?;
             drop(state);
             let room = caller.shards().ask_all(Inquiry::Room, &definition, &[]).await;
-            room.map_err(|failure| refusal(failure, "nothing was written"))?;
+            room.map_err(|failure| refusal(failure, Effect::NotWritten))?;
             let condition = Condition::IfAbsent;
             let put = Op::Put { key: &key, value, condition, deadline: Expiry::None, want_previous: false };
             match caller.submit(put.in_space(Space::SYSTEM)).await? {
@@ -128,7 +127,7 @@ pub(super) fn drop_index(mut caller: Caller, deletes_documents: bool) -> Result<
 }
 
 /// Removes a definition, unless another client has dropped it meanwhile.
-async fn remove(caller: &mut Caller, definition: &Definition, version: Version) -> Result<Frame, Refusal> {
+async fn remove(caller: &mut Caller, definition: &Definition, version: Version) -> Result<Frame, ErrorReply> {
     let key = &indexes::key_of(definition.name());
     loop {
         let conditions = vec![unchanged(Space::SYSTEM, key, version)];
@@ -142,7 +141,7 @@ async fn remove(caller: &mut Caller, definition: &Definition, version: Version) 
                 caller.check(definition.prefixes(), READS)?;
             }
             Outcome::Transaction { .. } => return Ok(Frame::OK),
-            outcome => return Err(Refusal(errors::reply_to_write(outcome))),
+            outcome => return Err(ErrorReply(errors::reply_to_write(outcome))),
         }
     }
 }

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_node_resp::{Frame, parse_integer};
+use kv_node_resp::{Code, Frame, parse_integer};
 use kv_node_util::glob;
 use kv_node_util::units::parse_bytes;
 use kv_store::{
@@ -292,7 +292,9 @@ fn set(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
             let outcomes = slots::submit(&node, &rules, &[], ops.into_iter().map(Bytes::from).collect()).await;
             let failure = outcomes.into_iter().find(|outcome| *outcome != Ok(Outcome::Done));
             Ok(match failure.unwrap_or(Ok(Outcome::Done)) {
-                Ok(Outcome::OtherRules) => Frame::error("TRYAGAIN the ACL users have changed meanwhile: send it again"),
+                Ok(Outcome::OtherRules) => {
+                    Frame::Refused(Code::TryAgain.because("the ACL users have changed meanwhile: send it again"))
+                }
                 Ok(outcome) => finish(&node, outcome),
                 Err(refusal) => refusal,
             })

@@ -9,8 +9,8 @@ use crate::backend::testing::TestBackend;
 use crate::options::NodeOptions;
 
 fn refusing_once(call: usize, write: WriteError, read: ReadError) -> Arc<TestBackend> {
-    let mut backend = TestBackend::new();
-    backend.refuses_once = Some((call, write, read));
+    let backend = TestBackend::new();
+    backend.refuse_once(call, write, read);
     Arc::new(backend)
 }
 
@@ -75,9 +75,23 @@ fn a_node_that_disconnects_still_says_why() {
 
 #[test]
 fn the_errors_of_a_script_are_not_refusals() {
-    let sent = b"EVAL \"return redis.error_reply('CLUSTERDOWN mine')\" 0\r\nEVAL \"return {err='UNKNOWN job'}\" 0\r\nINCR n\r\n";
-    let replies = talk_with(Arc::new(TestBackend::new()), disconnecting(), sent);
-    assert_eq!(replies, "-CLUSTERDOWN mine\r\n-UNKNOWN job\r\n:1\r\n");
+    let backend = Arc::new(TestBackend::new());
+    for text in [
+        "CLUSTERDOWN mine",
+        "UNKNOWN job",
+        "UNKNOWN order; nothing was charged",
+        "UNKNOWN not acknowledged in time: the write may or may not have been applied",
+        "CLUSTERDOWN this node is shutting down; nothing was written",
+        "TRYAGAIN the slot is being moved; nothing was written",
+    ] {
+        let sent = format!(
+            "EVAL \"redis.call('set','n',0) return redis.error_reply('{text}')\" 0\r\n\
+             EVAL \"return redis.call('incr','n')\" 0\r\nINCR n\r\n"
+        );
+        for options in [NodeOptions::default(), disconnecting()] {
+            assert_eq!(talk_with(Arc::clone(&backend), options, sent.as_bytes()), format!("-{text}\r\n:1\r\n:2\r\n"));
+        }
+    }
 }
 
 #[tokio::test]
@@ -119,14 +133,4 @@ fn a_node_can_pass_for_a_standalone_redis() {
     let options = NodeOptions { hides_cluster: true, ..NodeOptions::default() };
     let replies = talk_with(Arc::new(TestBackend::new()), options, b"CLUSTER INFO\r\ncluster slots\r\nREADONLY\r\n");
     assert_eq!(replies, "-ERR This instance has cluster support disabled\r\n".repeat(2) + "+OK\r\n");
-}
-
-/// Scripts of one pipeline run together, on the leader.
-#[test]
-fn no_script_runs_behind_one_that_was_refused() {
-    let refusal = "TRYAGAIN later; nothing was written";
-    let sent =
-        format!("EVAL \"return {{err='{refusal}'}}\" 0\r\nEVAL \"return redis.call('incr','n')\" 0\r\nGET n\r\n");
-    let replies = talk_to(Arc::new(TestBackend::new()), sent.as_bytes());
-    assert_eq!(replies, format!("-{refusal}\r\n-{refusal}\r\n$-1\r\n"));
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kv_node_resp::{Frame, Protocol};
+use kv_node_resp::{Code, Effect, Frame, Protocol};
 use kv_store::Space;
 
 use super::plan::{Planned, plan, plan_transaction};
@@ -141,6 +141,8 @@ fn once_more(
         Planned::PendingWork(step) => Ok(step),
         Planned::Transaction(executed) => plan_transaction(&then, executed),
         // It was a read of this shard, and now needs all shards.
-        Planned::Session(_) => Err(Frame::error("TRYAGAIN the cluster has just been divided; nothing was read")),
+        Planned::Session(_) => {
+            Err(Frame::Refused(Code::TryAgain.because("the cluster has just been divided").with(Effect::NotRead)))
+        }
     }
 }

@@ -37,7 +37,7 @@ use kv_store::{Outcome, Space};
 use tokio::sync::OwnedSemaphorePermit;
 
 pub(super) use self::lists::Lists;
-use kv_node_resp::Frame;
+use kv_node_resp::{Code, Frame};
 
 use self::plan::{Planned, plan};
 use self::writes::Submitted;
@@ -413,9 +413,9 @@ impl<'a> Batch<'a> {
 
     fn reply_at_once(&mut self, client: &mut Client, slot: usize, frame: Frame) {
         let is_watch = self.requests[slot].get().command.is_some_and(|command| command.name == "watch");
-        client.watched.is_incomplete |= match frame.error_code().filter(|_| is_watch) {
-            Some(b"CLUSTERDOWN" | b"LOADING") => true,
-            Some(b"MOVED" | b"CROSSSLOT") => client.node.shards.is_some(),
+        client.watched.is_incomplete |= match frame.refusal().map(|refusal| refusal.code).filter(|_| is_watch) {
+            Some(Code::ClusterDown | Code::Loading) => true,
+            Some(Code::Moved | Code::CrossSlot) => client.node.shards.is_some(),
             _ => false,
         };
         self.replies[slot].frame = frame;
@@ -423,7 +423,11 @@ impl<'a> Batch<'a> {
     }
 
     fn see_refusals(&mut self, node: &Node, slots: Range<usize>) {
-        slots.for_each(|slot| self.fence.see(&node.options, slot, self.requests[slot].get(), &self.replies[slot]));
+        for slot in slots {
+            if let Some(refusal) = self.replies[slot].frame.refusal() {
+                self.fence.see(&node.options, slot, self.requests[slot].get(), refusal);
+            }
+        }
     }
 
     /// Refuses the work that waits behind the fence.

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use kv_node_resp::Frame;
+use kv_node_resp::{Code, Effect, Frame};
 use kv_repl::Role;
 use kv_store::Outcome;
 
@@ -26,8 +26,7 @@ use crate::spec::Request;
 const LOGGED_KEYS_MAX: usize = 64;
 const LOGGED_COST_MAX: usize = 4096;
 
-const REPLY_LOST: &str =
-    "UNKNOWN the command has run, but the replies before it exceed the size limit (--max-request-memory)";
+const REPLY_LOST: &str = "the command has run, but the replies before it exceed the size limit (--max-request-memory)";
 
 const TOO_MANY_REPLIES: &str =
     "ERR the replies before this one exceed the size limit (--max-request-memory); nothing was written";
@@ -102,7 +101,11 @@ impl Batch<'_> {
                 self.permit = Some(node.buffers.admit_read(cost >= LONG).await);
             }
             let has_room = self.copied_bytes <= node.options.request_bytes_max;
-            self.replies[slot].frame = if has_room { reply(outcome) } else { Frame::error(REPLY_LOST) };
+            self.replies[slot].frame = if has_room {
+                reply(outcome)
+            } else {
+                Frame::Refused(Code::Unknown.because(REPLY_LOST).with(Effect::ReplyLost))
+            };
             self.copied_bytes += self.replies[slot].frame.owned_bytes();
         }
     }
