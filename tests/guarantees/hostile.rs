@@ -8,7 +8,9 @@ use std::process::Command;
 
 use redis::Commands;
 
-use crate::cluster::{Cluster, PATIENCE, Setup, eventually, free_port, kv_node, require, run_kv_node};
+use crate::cluster::{
+    Cluster, PATIENCE, Process, Setup, eventually, free_port, kv_node, require, run_kv_node, value_of,
+};
 
 /// Sends bytes, and reads until the server closes the connection.
 fn exchange(address: &str, bytes: &[u8]) -> String {
@@ -166,25 +168,19 @@ fn a_node_of_another_cluster_is_refused_with_the_reason() {
     let mut theirs = Cluster::start();
     theirs.stop(3);
     ours.stop(3);
-    let value = |cluster: &Cluster, flag: &str| {
-        let arguments = cluster.arguments(3);
-        arguments[arguments.iter().position(|word| word == flag).expect("given") + 1].clone()
-    };
-    let log = std::fs::File::create(ours.dir(3).join("../stranger.log")).expect("log file");
-    let mut stranger = Command::new(kv_node())
-        .args(["serve", "--id", "3", "--dir", &value(&theirs, "--dir"), "--listen", &value(&ours, "--listen")])
-        .args(["--peer-listen", &value(&ours, "--peer-listen"), "--peers", &value(&ours, "--peers")])
-        .stderr(log)
-        .spawn()
-        .expect("kv-node starts");
+
+    let [our_dir, their_dir] = [&ours, &theirs].map(|cluster| value_of(cluster.arguments(3), "--dir"));
+    let arguments = ours.arguments(3).iter().map(|word| word.replace(our_dir, their_dir));
+    let log = ours.dir(3).with_file_name("stranger.log");
+    let stranger = Process::start_logged(Command::new(kv_node()).args(arguments), &log);
     eventually("the refusal in both logs", || {
-        let told = std::fs::read_to_string(ours.dir(3).join("../stranger.log")).unwrap_or_default();
+        let told = std::fs::read_to_string(&log).unwrap_or_default();
         let noticed = ours.log(1) + &ours.log(2);
         let named = told.contains("belongs to cluster") && noticed.contains("belongs to cluster");
         if named { Ok(()) } else { Err(told) }
     });
-    stranger.kill().expect("it runs");
-    stranger.wait().expect("it ends");
+    drop(stranger);
+
     for cluster in [&ours, &theirs] {
         let _: () = cluster.client(1).set("still", "served").expect("two of three confirm");
     }

@@ -15,12 +15,12 @@ mod log;
 mod shards;
 
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use tempfile::TempDir;
 
 use crate::cluster::resp::{Connection, Reply};
-use crate::cluster::{eventually, free_port, kv_node, run_kv_node};
+use crate::cluster::{Process, Serve, eventually, kv_node, run_kv_node};
 
 /// The data is of a node that was killed with -9. It has small log segments, a checkpoint, removed
 /// keys, and writes after the checkpoint.
@@ -149,9 +149,10 @@ fn text(bytes: Vec<u8>) -> String {
     bytes.into_iter().map(char::from).collect()
 }
 
+/// Dropping it kills the node, as that of the old release was killed.
 struct Node {
     port: u16,
-    child: Child,
+    _process: Process,
 }
 
 impl Node {
@@ -160,17 +161,11 @@ impl Node {
     }
 
     fn start_with(dir: &Path, options: &[&str]) -> Node {
-        let (port, peer_port) = (free_port(), free_port());
+        let serve = Serve::alone(dir);
         let mut command = Command::new(kv_node());
-        command.args(["serve", "--id=1"]).arg("--dir").arg(dir).arg(format!("--listen=127.0.0.1:{port}"));
-        command.arg(format!("--peer-listen=127.0.0.1:{peer_port}")).arg(format!("--peers=1=127.0.0.1:{peer_port}"));
-        command
-            .args(options)
-            .arg("--log-segment-bytes=65536")
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null());
-        Node { port, child: command.spawn().expect("kv-node starts") }
+        command.args(serve.arguments()).args(options).arg("--log-segment-bytes=65536");
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        Node { port: serve.listen.port(), _process: Process::start(&mut command) }
     }
 
     fn address(&self) -> String {
@@ -180,12 +175,5 @@ impl Node {
     fn client(&self) -> redis::Connection {
         let client = redis::Client::open(format!("redis://{}/", self.address())).expect("an address");
         eventually("a connection", || client.get_connection())
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        // Killed, as the node of the old release was.
-        drop((self.child.kill(), self.child.wait()));
     }
 }

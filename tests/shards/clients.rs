@@ -2,12 +2,10 @@
 
 use std::fs::File;
 use std::path::Path;
-use std::process::{Child, Command};
-
-use rustix::process::{Pid, Signal, kill_process};
+use std::process::Command;
 
 use super::Sharded;
-use crate::cluster::{eventually, free_port_block, kv_node, require};
+use crate::cluster::{Process, eventually, free_port_block, kv_node, require};
 use crate::redis::clients::roles::RoleListener;
 
 fn run(program: &str, arguments: &[&str]) -> Result<String, String> {
@@ -55,24 +53,12 @@ fn one_command_starts_a_sharded_cluster() {
     let mut command = Command::new(kv_node());
     command.args(["cluster", "--shards=3", "--nodes=1", &format!("--port={port}"), "--dir"]).arg(dir.path());
     let output = dir.path().join("output");
-    let stop = Stop(command.stdout(File::create(&output).expect("writable")).spawn().expect("it starts"));
+    let _cluster = Process::start_supervisor(command.stdout(File::create(&output).expect("writable")));
     eventually("the leaders", || {
         let text = std::fs::read_to_string(&output).expect("readable");
         if text.contains("leader of shard 3: node 3 ") { Ok(()) } else { Err(text) }
     });
     for (words, expected) in [(["set", "a", "1"].as_slice(), "OK\n"), (&["get", "a"], "1\n")] {
         assert_eq!(run("redis-cli", &[&["-c", "-p", &port.to_string()], words].concat()).as_deref(), Ok(expected));
-    }
-    drop(stop);
-}
-
-/// Ends `kv-node cluster` so that it stops its nodes.
-struct Stop(Child);
-
-impl Drop for Stop {
-    fn drop(&mut self) {
-        // It may have exited by itself.
-        let _ = kill_process(Pid::from_child(&self.0), Signal::TERM);
-        self.0.wait().expect("it was started");
     }
 }

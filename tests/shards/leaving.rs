@@ -1,31 +1,18 @@
 //! The steps of `docs/leaving.md` that take a sharded cluster to a Redis Cluster.
 
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use super::{Sharded, shown};
 use crate::cluster::resp::{Connection, words};
-use crate::cluster::{eventually, free_port};
+use crate::cluster::{Process, eventually, free_port};
 use crate::redis::differential::redis_server;
 
-struct Primary(Child);
-
-impl Primary {
-    fn start(dir: &Path, [port, bus]: [u16; 2]) -> Primary {
-        let options =
-            format!("--port {port} --bind 127.0.0.1 --cluster-enabled yes --cluster-port {bus} --appendonly no");
-        let mut command = Command::new(redis_server());
-        command.args(options.split(' ')).args(["--save", "", "--dir"]).arg(dir);
-        Primary(command.stdin(Stdio::null()).stdout(Stdio::null()).spawn().expect("it starts"))
-    }
-}
-
-impl Drop for Primary {
-    fn drop(&mut self) {
-        // It may have ended by itself.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+fn start_primary(dir: &Path, [port, bus]: [u16; 2]) -> Process {
+    let options = format!("--port {port} --bind 127.0.0.1 --cluster-enabled yes --cluster-port {bus} --appendonly no");
+    let mut command = Command::new(redis_server());
+    command.args(options.split(' ')).args(["--save", "", "--dir"]).arg(dir);
+    Process::start(command.stdin(Stdio::null()).stdout(Stdio::null()))
 }
 
 fn ask(port: u16, request: &str) -> String {
@@ -46,7 +33,7 @@ fn each_shard_becomes_a_primary_of_a_redis_cluster() {
     let ports = [(); 2].map(|()| [free_port(), free_port()]);
     let dirs = [0, 1].map(|shard| cluster.dir.path().join(format!("redis-{shard}")));
     dirs.iter().for_each(|dir| std::fs::create_dir(dir).expect("it is made"));
-    let start_all = || [0, 1].map(|shard| Primary::start(&dirs[shard], ports[shard]));
+    let start_all = || [0, 1].map(|shard| start_primary(&dirs[shard], ports[shard]));
 
     let empty = start_all();
     for (shard, [port, _]) in ports.into_iter().enumerate() {

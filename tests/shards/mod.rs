@@ -21,15 +21,15 @@ mod upgrade;
 mod writer;
 
 use std::fs::File;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
 use self::writer::Writer;
 use crate::cluster::resp::{Connection, Reply, words};
-use crate::cluster::{ELECTION_TIMEOUT_MS, eventually, free_port, kv_node, run_kv_node};
+use crate::cluster::{ELECTION_TIMEOUT_MS, Process, Serve, eventually, free_port, kv_node, loopback, run_kv_node};
 
 /// Keys of the first, second and third of three shards.
 const KEYS: [&str; 3] = ["b", "c", "a"];
@@ -45,23 +45,7 @@ struct Node {
     peer_port: u16,
     /// Differs from `peer_port` if a relay is in between.
     peer_listen_port: u16,
-    process: Option<Child>,
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        self.kill();
-    }
-}
-
-impl Node {
-    fn kill(&mut self) {
-        if let Some(mut process) = self.process.take() {
-            // It may have exited by itself.
-            let _ = process.kill();
-            process.wait().expect("it was started");
-        }
-    }
+    process: Option<Process>,
 }
 
 impl Sharded {
@@ -104,43 +88,39 @@ impl Sharded {
 
     fn run_with(&mut self, shard: usize, node: usize, options: &[String]) {
         self.kill(shard, node);
-        let peers = (1..).zip(&self.nodes[shard]).map(|(id, node)| format!("{id}=127.0.0.1:{}", node.peer_port));
-        let (dir, own) = (self.dir.path().join(format!("{shard}-{node}")), &self.nodes[shard][node]);
+
+        let own = &self.nodes[shard][node];
+        let dir = self.dir.path().join(format!("{shard}-{node}"));
+        let serve = Serve {
+            id: node + 1,
+            dir: &dir,
+            listen: loopback(own.port),
+            peer_listen: loopback(own.peer_listen_port),
+            peers: (1..).zip(self.nodes[shard].iter().map(|peer| loopback(peer.peer_port))).collect(),
+        };
         let mut command = Command::new(kv_node());
-        command.args([
-            "serve",
-            "--drop-in",
-            "--disconnect-when-unavailable=no",
-            "--election-timeout-ms",
-            ELECTION_TIMEOUT_MS,
-        ]);
-        command.args([format!("--id={}", node + 1), format!("--peers={}", peers.collect::<Vec<_>>().join(","))]);
-        command.args([
-            format!("--listen=127.0.0.1:{}", own.port),
-            format!("--peer-listen=127.0.0.1:{}", own.peer_listen_port),
-        ]);
-        command.args(["--write-timeout-ms=20s", "--dir"]).arg(&dir).args(options);
-        let log = File::create(dir.with_extension("log")).expect("writable");
-        let process = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn();
-        self.nodes[shard][node].process = Some(process.expect("it starts"));
+        command.args(serve.arguments()).env("KV_ELECTION_TIMEOUT_MS", ELECTION_TIMEOUT_MS);
+        command.args(["--drop-in", "--disconnect-when-unavailable=no", "--write-timeout-ms=20s"]).args(options);
+
+        // The log has only the lines of the newest start.
+        let log = dir.with_extension("log");
+        File::create(&log).expect("writable");
+        self.nodes[shard][node].process = Some(Process::start_logged(&mut command, &log));
     }
 
     fn kill(&mut self, shard: usize, node: usize) {
-        self.nodes[shard][node].kill();
+        self.nodes[shard][node].process = None;
     }
 
     /// Stops a node as an operator does.
     fn stop(&mut self, shard: usize, node: usize) {
         self.signal(shard, node, Signal::TERM);
-        let process = self.nodes[shard][node].process.as_mut().expect("it runs");
-        let status = eventually("its exit", || process.try_wait().expect("it was started").ok_or("it runs"));
+        let status = self.nodes[shard][node].process.take().expect("it runs").await_exit();
         assert!(status.success(), "{status}");
-        self.nodes[shard][node].process = None;
     }
 
     fn signal(&self, shard: usize, node: usize, signal: Signal) {
-        let process = self.nodes[shard][node].process.as_ref().expect("it runs");
-        kill_process(Pid::from_child(process), signal).expect("it runs");
+        self.nodes[shard][node].process.as_ref().expect("it runs").signal(signal);
     }
 
     fn expect_in_log(&self, shard: usize, node: usize, text: &str) {

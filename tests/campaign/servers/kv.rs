@@ -6,8 +6,8 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use super::{Process, Server, Servers};
-use crate::cluster::free_port;
+use super::{Server, Servers};
+use crate::cluster::{Process, Serve, free_port};
 use crate::hosts::execute;
 use crate::wire::{probe, probe_json};
 
@@ -32,10 +32,10 @@ impl Servers<'_> {
     /// `peers` are the hosts of the node's own shard, and `everyone` those of all shards.
     fn add_serve(&self, command: &mut Command, host: usize, dir: &Path, peers: &[usize], everyone: &[usize]) {
         let Server { id, shard, address, second_address, has_shard_option, .. } = self.servers[&host];
-        let peers: Vec<String> = peers.iter().map(|peer| self.as_peer(*peer)).collect();
-        command.args(["serve", "--id", &id.to_string(), "--peers", &peers.join(",")]);
-        command.args(["--listen", &address.to_string(), "--peer-listen", &second_address.to_string()]);
-        command.arg("--dir").arg(dir).args(NODE_SETTINGS.split(' '));
+        let peers = peers.iter().map(|peer| (self.servers[peer].id, self.servers[peer].second_address)).collect();
+        let serve = Serve { id, dir, listen: address, peer_listen: second_address, peers };
+
+        command.args(serve.arguments()).args(NODE_SETTINGS.split(' '));
         command.args(self.is_drop_in.then_some("--drop-in"));
         if has_shard_option {
             command.args(["--shard", &shard.to_string(), "--shard-peers", &self.as_shard_peers(everyone)]);
@@ -72,7 +72,7 @@ impl Servers<'_> {
             execute(restore.arg("restore").arg(self.archive(shard)).arg(format!("--id={id}")).arg("--dir").arg(&dir))?;
             let mut command = Command::new(&self.program);
             self.add_serve(&mut command, *host, &dir, &[*host], &hosts);
-            Ok(Process::start(&mut command, &dir.with_extension("log")))
+            Ok(Process::start_logged(&mut command, &dir.with_extension("log")))
         };
         hosts.iter().map(start).collect()
     }

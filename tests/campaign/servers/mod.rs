@@ -7,41 +7,22 @@ pub(crate) mod outsiders;
 pub(crate) mod redis;
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::{self};
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::path::PathBuf;
+use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
-use crate::cluster::{PATIENCE, free_port};
+use crate::cluster::{PATIENCE, Process, free_port};
 use crate::entrance::{Entrance, Layout};
 use crate::hosts::{Hosts, execute};
 use crate::options::{Options, System};
 
 pub(crate) const SHARD_SIZE: usize = 3;
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(200);
-
-/// A process that ends when it is dropped.
-pub(crate) struct Process(Child);
-
-impl Process {
-    pub(crate) fn start(command: &mut Command, log: &Path) -> Process {
-        let log = File::options().create(true).append(true).open(log).expect("a log file");
-        command.stdin(Stdio::null()).stdout(log.try_clone().expect("a handle")).stderr(log);
-        Process(command.spawn().expect("the server starts"))
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        // It may have ended by itself.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 struct Server {
     /// No other server of the run has it, in any shard.
@@ -163,7 +144,7 @@ impl<'a> Servers<'a> {
     pub(crate) fn run(&mut self, host: usize) {
         let mut command = if self.is_redis { self.redis_command(host) } else { self.node_command(host) };
         let server = self.servers.get_mut(&host).expect("a planned server");
-        server.process = Some(Process::start(&mut command, &self.dir.join(format!("node{}.log", server.id))));
+        server.process = Some(Process::start_logged(&mut command, &self.dir.join(format!("node{}.log", server.id))));
     }
 
     /// Stops a node, and starts it with or without `--shard`. It keeps that through later faults.
@@ -181,7 +162,7 @@ impl<'a> Servers<'a> {
 
     pub(crate) fn signal(&self, host: usize, signal: Signal) {
         if let Some(process) = &self.servers[&host].process {
-            kill_process(Pid::from_child(&process.0), signal).expect("the child exists");
+            process.signal(signal);
         }
     }
 
@@ -201,7 +182,7 @@ impl<'a> Servers<'a> {
         let stopping: Vec<_> = hosts.iter().filter_map(|host| Some((*host, self.take_process(*host)?))).collect();
         for (host, mut process) in stopping {
             let id = self.servers[&host].id;
-            let status = self.await_that(&format!("node {id} stops"), |_| process.0.try_wait().expect("a child"))?;
+            let status = self.await_that(&format!("node {id} stops"), |_| process.exit_status())?;
             if !status.success() {
                 return Err(format!("node {id} ended with {status} after SIGTERM"));
             }
@@ -224,7 +205,7 @@ impl<'a> Servers<'a> {
     pub(crate) fn supervise(&mut self) -> Result<(), String> {
         for host in self.members() {
             let Some(Server { id, process: Some(process), .. }) = self.servers.get_mut(&host) else { continue };
-            match process.0.try_wait().expect("a child") {
+            match process.exit_status() {
                 Some(status) if self.is_redis && status.code() == Some(1) => self.run(host),
                 Some(status) => {
                     let violation = format!("node {id} ended by itself with {status}");

@@ -7,9 +7,9 @@ use std::process::Command;
 
 use serde_json::Value;
 
+use super::Servers;
 use super::kv::NODE_SETTINGS;
-use super::{Process, Servers};
-use crate::cluster::free_port;
+use crate::cluster::{Process, Serve, free_port};
 use crate::hosts::execute;
 
 /// A node that is not in the layout, such as a copy or a node of another cluster.
@@ -52,18 +52,17 @@ impl Servers<'_> {
     /// Its `--shard-peers` lists `fellows`, which include it, and the `listed` members.
     pub(crate) fn run_outsider(&self, node: &Outsider, fellows: &[Outsider], listed: &[usize]) -> Process {
         let own = fellows.iter().filter(|fellow| fellow.shard == node.shard);
-        let peers: Vec<String> = own.map(|peer| format!("{}={}", peer.id, peer.peer_address)).collect();
+        let peers = own.map(|peer| (peer.id, peer.peer_address)).collect();
+        let serve = Serve { id: node.id, dir: &node.dir, listen: node.address, peer_listen: node.peer_address, peers };
         let mut shard_peers: Vec<String> = fellows.iter().map(Outsider::as_shard_peer).collect();
         shard_peers.extend(listed.iter().map(|host| self.as_shard_peers(&[*host])));
         let mut command = match node.host {
             Some(host) => self.hosts.command(host, &self.program),
             None => Command::new(&self.program),
         };
-        command.args(["serve", "--id", &node.id.to_string(), "--peers", &peers.join(",")]);
-        command.args(["--listen", &node.address.to_string(), "--peer-listen", &node.peer_address.to_string()]);
+        command.args(serve.arguments()).args(NODE_SETTINGS.split(' '));
         command.args(["--shard", &node.shard.to_string(), "--shard-peers", &shard_peers.join(",")]);
-        command.arg("--dir").arg(&node.dir).args(NODE_SETTINGS.split(' '));
-        Process::start(&mut command, &node.dir.with_extension("log"))
+        Process::start_logged(&mut command, &node.dir.with_extension("log"))
     }
 
     /// Copies the data directories and the archive of a stopped shard. Returns the copy's path.

@@ -8,7 +8,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use kv_store::SLOTS_COUNT;
 
-use super::{Process, Server, Servers};
+use super::{Server, Servers};
+use crate::cluster::Process;
 use crate::wire::probe;
 
 /// The most durable settings of Redis.
@@ -41,7 +42,7 @@ impl Servers<'_> {
         let settings = format!("{}sentinel monitor main {master} 2\n{SENTINEL_SETTINGS}", listen(second_address));
         fs::write(&file, settings).expect("written");
         let mut command = self.hosts.command(host, &self.program);
-        self.sentinels.push(Process::start(command.arg(&file).arg("--sentinel"), &file.with_extension("log")));
+        self.sentinels.push(Process::start_logged(command.arg(&file).arg("--sentinel"), &file.with_extension("log")));
     }
 
     fn configuration(&self, host: usize) -> PathBuf {

@@ -15,19 +15,19 @@ mod keys;
 mod replicas;
 
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use tempfile::TempDir;
 
 use crate::cluster::resp::{Connection, Reply, Request, several, words};
-use crate::cluster::{Cluster, eventually, free_port};
+use crate::cluster::{Cluster, Process, eventually, free_port};
 use crate::redis::differential::redis_server;
 use crate::redis::differential::requests::Requests;
 
 /// A server that ends at the first replicated command that fails, and checks all that it loads.
 struct Redis {
     port: u16,
-    child: Child,
+    _process: Process,
     dir: TempDir,
 }
 
@@ -64,7 +64,7 @@ impl Redis {
         );
         let mut command = Command::new(program);
         command.args(options.split(' ')).args(["--save", ""]).current_dir(dir.path());
-        Redis { port, child: command.stdin(Stdio::null()).spawn().expect("the server starts"), dir }
+        Redis { port, _process: Process::start(command.stdin(Stdio::null())), dir }
     }
 
     /// Waits until it has loaded its data.
@@ -81,17 +81,6 @@ impl Redis {
 
     fn has_field_ttls(&self) -> bool {
         !self.connect().ask("COMMAND INFO hexpire").items()[0].items().is_empty()
-    }
-}
-
-impl Drop for Redis {
-    fn drop(&mut self) {
-        // It may have ended by itself.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-        if std::thread::panicking() {
-            crate::cluster::say(&self.log().lines().take(60).collect::<Vec<_>>().join("\n"));
-        }
     }
 }
 

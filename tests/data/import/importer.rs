@@ -3,19 +3,19 @@
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use tempfile::NamedTempFile;
 
-use crate::cluster::{PATIENCE, eventually, kv_node, say};
+use crate::cluster::{PATIENCE, Process, eventually, kv_node};
 
 /// A `kv-node import` in the background. Dropping it kills it.
 pub(crate) struct Importer {
-    child: Child,
+    child: Process,
     log: NamedTempFile,
 }
 
@@ -25,23 +25,20 @@ impl Importer {
         let output = || File::options().append(true).open(log.path()).expect("opened");
         let mut command = Command::new(kv_node());
         command.args(["import", "--addr", address]).args(arguments);
-        Importer {
-            child: command.stdin(Stdio::null()).stdout(output()).stderr(output()).spawn().expect("it runs"),
-            log,
-        }
+        Importer { child: Process::start(command.stdin(Stdio::null()).stdout(output()).stderr(output())), log }
     }
 
     pub(super) fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.child), signal).expect("it runs");
+        self.child.signal(signal);
     }
 
     pub(super) fn has_ended(&mut self) -> bool {
-        self.child.try_wait().expect("a child").is_some()
+        self.child.exit_status().is_some()
     }
 
     /// Waits for its end, and returns its exit code.
     pub(super) fn await_end(&mut self) -> Option<i32> {
-        eventually("its end", || self.child.try_wait().expect("a child").ok_or("it runs")).code()
+        self.child.await_exit().code()
     }
 
     pub(super) fn printed(&self) -> String {
@@ -55,17 +52,6 @@ impl Importer {
             assert!(printed.contains(text) || !has_ended, "the import has ended without {text:?}");
             if printed.contains(text) { Ok(()) } else { Err(printed) }
         });
-    }
-}
-
-impl Drop for Importer {
-    fn drop(&mut self) {
-        // It may have ended by itself.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-        if std::thread::panicking() {
-            say(&format!("--- the importer\n{}", fs::read_to_string(self.log.path()).unwrap_or_default()));
-        }
     }
 }
 

@@ -1,17 +1,17 @@
 //! A real Redis to import from.
 
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use tempfile::TempDir;
 
 use crate::cluster::resp::{Connection, several};
-use crate::cluster::{eventually, free_port};
+use crate::cluster::{Process, eventually, free_port};
 use crate::redis::differential::redis_server;
 
 pub(crate) struct Redis {
     pub(super) port: u16,
-    child: Child,
+    _process: Process,
     dir: TempDir,
 }
 
@@ -33,8 +33,8 @@ impl Redis {
         );
         let mut command = Command::new(program);
         command.args(options.split_whitespace()).args(["--save", ""]).arg("--dir").arg(dir.path());
-        let child = command.stdin(Stdio::null()).stdout(Stdio::null()).spawn().expect("redis-server starts");
-        let redis = Redis { port, child, dir };
+        let process = Process::start(command.stdin(Stdio::null()).stdout(Stdio::null()));
+        let redis = Redis { port, _process: process, dir };
         redis.connect();
         redis
     }
@@ -49,8 +49,8 @@ impl Redis {
         );
         std::fs::write(&file, settings).expect("written");
         let mut command = Command::new(other_program().unwrap_or_else(|| redis_server().to_owned()));
-        let child = command.arg(file).arg("--sentinel").stdin(Stdio::null()).stdout(Stdio::null()).spawn();
-        Redis { port, child: child.expect("it starts"), dir }
+        command.arg(file).arg("--sentinel").stdin(Stdio::null()).stdout(Stdio::null());
+        Redis { port, _process: Process::start(&mut command), dir }
     }
 
     /// The three primaries of a Redis Cluster.
@@ -114,13 +114,5 @@ impl Redis {
             let info = self.connect().ask(request).text().unwrap_or_default();
             if texts.iter().all(|text| info.contains(text)) { Ok(()) } else { Err(info) }
         });
-    }
-}
-
-impl Drop for Redis {
-    fn drop(&mut self) {
-        // It may have ended by itself.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }

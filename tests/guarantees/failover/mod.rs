@@ -20,11 +20,11 @@ mod messages;
 mod priority;
 mod scrub;
 
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::cluster::{Cluster, Setup, eventually, require, say};
+use crate::cluster::{Cluster, Process, Setup, eventually, require, say};
 
 const VALUE_BYTES: usize = 128;
 /// A client must not get an error because this machine is busy.
@@ -83,7 +83,7 @@ fn clients_of_a_follower_see_a_pause_and_no_error() {
 }
 
 /// `redis-benchmark`, which ends with an error at the first error reply.
-struct Load(Child);
+struct Load(Process);
 
 impl Load {
     fn start(address: &str, values: u64) -> Load {
@@ -91,14 +91,14 @@ impl Load {
         let mut command = Command::new("redis-benchmark");
         command.args(["-p", port, "-t", "set", "-c", "64", "-P", "16", "-r", "1000000", "-q"]);
         command.args(["-n", &values.to_string(), "-d", &VALUE_BYTES.to_string()]);
-        Load(command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it runs"))
+        Load(Process::start(command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped())))
     }
 
     /// Waits until it ends, and expects no error.
     fn finish(&mut self) {
         let started = Instant::now();
         let status = loop {
-            if let Some(status) = self.0.try_wait().expect("it can be waited for") {
+            if let Some(status) = self.0.exit_status() {
                 break status;
             }
             assert!(started.elapsed() < Duration::from_secs(600), "redis-benchmark does not end");
@@ -107,14 +107,6 @@ impl Load {
         let output = std::mem::take(&mut self.0.stderr).map(std::io::read_to_string);
         let errors = output.and_then(Result::ok).unwrap_or_default();
         assert!(status.success() && errors.is_empty(), "redis-benchmark ended with {status}: {errors}");
-    }
-}
-
-impl Drop for Load {
-    fn drop(&mut self) {
-        // It may have ended by itself.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
     }
 }
 

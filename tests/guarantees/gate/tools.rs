@@ -1,13 +1,13 @@
 //! Promises about the commands that a user types.
 
 use std::io::{BufRead, BufReader};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use redis::Commands;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
 use crate::cluster::http::get;
-use crate::cluster::{benches, cargo, eventually, free_port_block, kv_node};
+use crate::cluster::{Process, benches, cargo, eventually, free_port_block, kv_node};
 
 /// `kv-node cluster` starts three nodes, names ports, leader and status page, stops all with
 /// Ctrl-C, and finds its data again.
@@ -40,14 +40,14 @@ fn one_command_starts_three_nodes() {
     }
 }
 
-struct Running(Child);
+struct Running(Process);
 
 impl Running {
     fn start(dir: &std::path::Path, port: u16, http_port: u16) -> Running {
         let mut command = Command::new(kv_node());
         command.arg("cluster").arg("--dir").arg(dir).args(["--port", &port.to_string()]);
         command.args(["--http-port", &http_port.to_string()]);
-        Running(command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().expect("kv-node starts"))
+        Running(Process::start_supervisor(command.stdin(Stdio::null()).stdout(Stdio::piped())))
     }
 
     fn read_until_leader(&mut self) -> String {
@@ -66,19 +66,9 @@ impl Running {
     }
 
     fn interrupt(&mut self) {
-        kill_process(Pid::from_child(&self.0), Signal::INT).expect("it runs");
-        let status = self.0.wait().expect("it ends");
+        self.0.signal(Signal::INT);
+        let status = self.0.await_exit();
         assert!(status.success(), "{status} after Ctrl-C");
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        if matches!(self.0.try_wait(), Ok(None)) {
-            // Its own children end when it is asked to end.
-            let _ = kill_process(Pid::from_child(&self.0), Signal::TERM);
-            let _ = self.0.wait();
-        }
     }
 }
 

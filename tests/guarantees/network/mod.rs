@@ -8,24 +8,22 @@ use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
 use serde_json::Value;
 
-use crate::cluster::{Cluster, eventually, free_port, kv_node, run_kv_node};
+use crate::cluster::{Cluster, Process, eventually, free_port, kv_node, run_kv_node, value_of};
 
 /// A node that does not belong to the `Cluster` of the test. Dropping it ends the process.
 struct Extra {
-    child: Child,
+    _process: Process,
     log: PathBuf,
 }
 
 impl Extra {
     fn start(arguments: &[String], log: PathBuf) -> Extra {
-        let stderr = File::create(&log).expect("log file");
-        let mut command = Command::new(kv_node());
-        command.args(arguments).stdin(Stdio::null()).stdout(Stdio::null()).stderr(stderr);
-        Extra { child: command.spawn().expect("kv-node starts"), log }
+        File::create(&log).expect("an empty log");
+        Extra { _process: Process::start_logged(Command::new(kv_node()).args(arguments), &log), log }
     }
 
     /// Waits for a line in its log that contains all these words.
@@ -38,20 +36,8 @@ impl Extra {
     }
 }
 
-impl Drop for Extra {
-    fn drop(&mut self) {
-        // It may have ended by itself.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
 fn loopback() -> String {
     format!("127.0.0.1:{}", free_port())
-}
-
-fn value_of<'a>(arguments: &'a [String], option: &str) -> &'a str {
-    &arguments[arguments.iter().position(|word| word == option).expect("given") + 1]
 }
 
 /// The arguments of a node, with other values for some of them.

@@ -9,11 +9,12 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use super::Single;
+use crate::cluster::value_of;
 
 /// Makes the node write a line to its log, by a connection to its peer port that is not from a
 /// node.
 fn cause_a_line(node: &Single) {
-    let address = node.arguments.iter().find_map(|word| word.strip_prefix("--peer-listen=")).expect("it is given");
+    let address = value_of(&node.arguments, "--peer-listen");
     let mut stranger = TcpStream::connect(address).expect("the node listens");
     // The node may close the connection at once.
     drop(stranger.write_all(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"));
@@ -25,7 +26,7 @@ fn a_node_keeps_running_when_the_reader_of_its_log_ends() {
     let mut node = Single::new(&[]);
     let mut command = node.command();
     node.start(command.stderr(Stdio::piped()));
-    let log = node.child.as_mut().and_then(|child| child.stderr.take()).expect("a pipe");
+    let log = node.process.as_mut().and_then(|child| child.stderr.take()).expect("a pipe");
     let mut lines = BufReader::new(log).lines();
     let first = lines.next().expect("it logs").expect("text");
     assert!(first.contains("INFO"), "{first}");

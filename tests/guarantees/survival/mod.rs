@@ -18,20 +18,20 @@ mod places;
 mod wrong_state;
 
 use std::path::Path;
-use std::process::{Child, Command, ExitStatus, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Command, ExitStatus, Stdio};
+use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use tempfile::TempDir;
 
-use crate::cluster::{Cluster, PATIENCE, eventually, free_port, kv_node, run_kv_node};
+use crate::cluster::{Cluster, PATIENCE, Process, Serve, eventually, kv_node, run_kv_node};
 
 /// A cluster of one node.
 struct Single {
+    process: Option<Process>,
     dir: TempDir,
     port: u16,
     arguments: Vec<String>,
-    child: Option<Child>,
 }
 
 impl Single {
@@ -43,15 +43,10 @@ impl Single {
 
     /// The same with its data in the directory `home`.
     fn at(home: &Path, dir: TempDir, more: &[&str]) -> Single {
-        let (port, peer_port) = (free_port(), free_port());
-        let mut arguments = vec!["serve".to_owned(), "--id=1".to_owned(), format!("--dir={}", home.display())];
-        arguments.push(format!("--peer-listen=127.0.0.1:{peer_port}"));
-        arguments.push(format!("--peers=1=127.0.0.1:{peer_port}"));
+        let serve = Serve::alone(home);
+        let mut arguments = serve.arguments();
         arguments.extend(more.iter().map(|word| (*word).to_owned()));
-        if !more.iter().any(|word| word.starts_with("--listen=")) {
-            arguments.push(format!("--listen=127.0.0.1:{port}"));
-        }
-        Single { dir, port, arguments, child: None }
+        Single { process: None, dir, port: serve.listen.port(), arguments }
     }
 
     fn command(&self) -> Command {
@@ -61,7 +56,7 @@ impl Single {
     }
 
     fn start(&mut self, command: &mut Command) {
-        self.child = Some(command.spawn().expect("kv-node starts"));
+        self.process = Some(Process::start(command));
     }
 
     fn connection(&self) -> redis::Connection {
@@ -77,30 +72,11 @@ impl Single {
     }
 
     fn signal(&self, signal: Signal) {
-        let child = self.child.as_ref().expect("it was started");
-        kill_process(Pid::from_child(child), signal).expect("it runs");
+        self.process.as_ref().expect("it was started").signal(signal);
     }
 
     fn wait(&mut self) -> ExitStatus {
-        let mut child = self.child.take().expect("it was started");
-        let started = Instant::now();
-        while started.elapsed() < PATIENCE {
-            if let Some(status) = child.try_wait().expect("it can be waited for") {
-                return status;
-            }
-            std::thread::sleep(Duration::from_millis(5));
-        }
-        drop((child.kill(), child.wait()));
-        panic!("the node does not end");
-    }
-}
-
-impl Drop for Single {
-    fn drop(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            // It may have ended by itself.
-            drop((child.kill(), child.wait()));
-        }
+        self.process.take().expect("it was started").await_exit()
     }
 }
 

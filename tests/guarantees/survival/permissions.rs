@@ -34,8 +34,8 @@ fn everything_that_holds_data_is_created_private() {
     let home = tempfile::tempdir().expect("temporary directory");
     let [data, archive, backup, restored] =
         ["data", "archive", "backup", "restored"].map(|name| home.path().join(name).display().to_string());
-    let mut node = Single::new(&[&format!("--archive={archive}")]);
-    node.arguments[2] = format!("--dir={data}");
+    let mut node =
+        Single::at(data.as_ref(), tempfile::tempdir().expect("a directory"), &[&format!("--archive={archive}")]);
     node.start(without_umask(&node.arguments).stderr(Stdio::null()));
     node.serves();
     eventually("an object in the archive", || {

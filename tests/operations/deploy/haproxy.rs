@@ -2,15 +2,18 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use serde_json::Value;
 
 use crate::cluster::resp::Connection;
-use crate::cluster::{Cluster, Setup, eventually, free_port, require, run_kv_node};
+use crate::cluster::{Cluster, Process, Setup, eventually, free_port, require, run_kv_node};
 
-struct Haproxy(Child, u16);
+struct Haproxy {
+    _process: Process,
+    port: u16,
+}
 
 impl Haproxy {
     fn start(cluster: &Cluster) -> Haproxy {
@@ -22,15 +25,13 @@ impl Haproxy {
         fs::write(&path, config).expect("written");
         let mut command = Command::new("haproxy");
         command.arg("-db").arg("-f").arg(path).env("KV_PASSWORD", "secret");
-        Haproxy(
-            command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("it starts"),
-            port,
-        )
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        Haproxy { _process: Process::start(&mut command), port }
     }
 
     /// A new connection and the status of the node that it reaches, if any.
     fn connect(&self) -> Option<(Connection, Value)> {
-        let mut connection = Connection::open(&format!("127.0.0.1:{}", self.1)).ok()?;
+        let mut connection = Connection::open(&format!("127.0.0.1:{}", self.port)).ok()?;
         connection.try_ask("AUTH secret").ok()?;
         let status = connection.try_ask("KV.STATUS").ok()?.text()?;
         Some((connection, serde_json::from_str(&status).ok()?))
@@ -56,12 +57,6 @@ impl Haproxy {
             let reached: BTreeSet<Option<u64>> = (0..12).map(|_| self.reached()).collect();
             if reached.iter().eq(expected) { Ok(()) } else { Err(format!("{reached:?}")) }
         });
-    }
-}
-
-impl Drop for Haproxy {
-    fn drop(&mut self) {
-        drop((self.0.kill(), self.0.wait()));
     }
 }
 

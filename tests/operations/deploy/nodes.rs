@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Output, Stdio};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use tempfile::TempDir;
 
 use super::image::Image;
-use crate::cluster::{eventually, free_port, kv_node, say};
+use crate::cluster::{Process, eventually, free_port, kv_node, say};
 
 /// What a package says of one node.
 pub(crate) struct Container {
@@ -31,7 +31,7 @@ pub(crate) struct Nodes {
     /// Ports in a container, and those of this machine for them.
     ports: BTreeMap<u16, u16>,
     containers: Vec<Container>,
-    running: Vec<Child>,
+    running: Vec<Process>,
 }
 
 impl Nodes {
@@ -45,9 +45,8 @@ impl Nodes {
             let password = PathBuf::from(nodes.here(number, &nodes.containers[number].password_file));
             std::fs::create_dir_all(password.parent().expect("a directory")).expect("made");
             std::fs::write(password, PASSWORD).expect("written");
-            let log = std::fs::File::create(nodes.dir.path().join(format!("{number}.log"))).expect("a file");
-            let mut command = nodes.command(number, &arguments);
-            nodes.running.push(command.stdout(Stdio::null()).stderr(log).spawn().expect("it starts"));
+            let log = nodes.dir.path().join(format!("{number}.log"));
+            nodes.running.push(Process::start_logged(&mut nodes.command(number, &arguments), &log));
         }
         nodes
     }
@@ -123,10 +122,10 @@ impl Nodes {
     /// Stops all nodes as a container is stopped.
     pub(crate) fn stop(mut self) {
         for child in &self.running {
-            kill_process(Pid::from_child(child), Signal::TERM).expect("it runs");
+            child.signal(Signal::TERM);
         }
         for (number, mut child) in std::mem::take(&mut self.running).into_iter().enumerate() {
-            let status = child.wait().expect("it ends");
+            let status = child.await_exit();
             assert!(status.success(), "{status}:\n{}", self.log(number));
         }
     }
@@ -134,12 +133,10 @@ impl Nodes {
 
 impl Drop for Nodes {
     fn drop(&mut self) {
-        for (number, child) in self.running.iter_mut().enumerate() {
-            // It may have ended by itself.
-            drop((child.kill(), child.wait()));
-            if std::thread::panicking() {
-                let log = std::fs::read_to_string(self.dir.path().join(format!("{number}.log"))).unwrap_or_default();
-                say(&format!("--- log of node {}\n{log}", number + 1));
+        self.running.clear();
+        if std::thread::panicking() {
+            for number in 0..self.containers.len() {
+                say(&format!("--- log of node {}\n{}", number + 1, self.log(number)));
             }
         }
     }

@@ -3,12 +3,12 @@
 use std::io::ErrorKind;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
 use super::{STOP_SECONDS, read, seconds};
-use crate::cluster::{PATIENCE, free_port, kv_node, require};
+use crate::cluster::{PATIENCE, Process, free_port, kv_node, require};
 
 /// The lines of a unit.
 struct Unit(String);
@@ -27,7 +27,7 @@ impl Unit {
 
 /// A node, and the socket at which systemd would hear of it.
 struct Service {
-    child: Child,
+    child: Process,
     messages: UnixDatagram,
 }
 
@@ -46,7 +46,7 @@ impl Service {
         command.stderr(std::fs::File::create(dir.join("log")).expect("a file"));
         let watchdog = seconds(unit.get("WatchdogSec")) * 1_000_000;
         command.env("NOTIFY_SOCKET", &socket).env("WATCHDOG_USEC", watchdog.to_string());
-        Service { child: command.spawn().expect("it starts"), messages }
+        Service { child: Process::start(&mut command), messages }
     }
 
     /// Waits for a message with this line, and returns the lines before it.
@@ -64,17 +64,6 @@ impl Service {
             }
             before.extend(lines);
         }
-    }
-
-    fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.child), signal).expect("it runs");
-    }
-}
-
-impl Drop for Service {
-    fn drop(&mut self) {
-        // It may have ended by itself.
-        drop((self.child.kill(), self.child.wait()));
     }
 }
 
@@ -107,15 +96,15 @@ fn systemd_hears_when_the_node_is_ready_reloads_and_stops() {
 
     assert!(unit.get("ExecReload").contains("kill -HUP $MAINPID"));
     std::fs::write(&password, "second").expect("written");
-    service.signal(Signal::HUP);
+    service.child.signal(Signal::HUP);
     service.expect("RELOADING=1");
     service.expect("READY=1");
     ping(port, "second").expect("the password in force is that of the file");
     assert!(ping(port, "first").is_err());
 
-    service.signal(Signal::TERM);
+    service.child.signal(Signal::TERM);
     service.expect("STOPPING=1");
-    let status = service.child.wait().expect("it ends");
+    let status = service.child.await_exit();
     assert!(status.success(), "{status}");
 }
 

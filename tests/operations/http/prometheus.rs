@@ -5,7 +5,7 @@ use std::fs;
 use std::io::Write;
 use std::net::TcpStream;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use serde_json::Value;
 use tempfile::TempDir;
@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use super::{deploy, run};
 use crate::cluster::http::{exchange, get, parse};
 use crate::cluster::shards::{await_all_slots, shard_arguments};
-use crate::cluster::{Cluster, Setup, eventually, free_port, require};
+use crate::cluster::{Cluster, Process, Setup, eventually, free_port, require};
 
 /// Expects that `promtool` accepts this, without a remark.
 fn promtool(arguments: &[&str], input: &str) {
@@ -67,7 +67,7 @@ pub(super) fn expect_alert(metrics: &str, condition: &str) {
 
 /// A server that scrapes the nodes of a cluster five times a second.
 struct Prometheus {
-    child: Child,
+    _process: Process,
     port: u16,
     _files: TempDir,
 }
@@ -95,7 +95,7 @@ impl Prometheus {
         command.arg(format!("--storage.tsdb.path={}", files.path().join("data").display()));
         command.arg(format!("--web.listen-address=127.0.0.1:{port}"));
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-        Prometheus { child: command.spawn().expect("it starts"), port, _files: files }
+        Prometheus { _process: Process::start(&mut command), port, _files: files }
     }
 
     /// What its API answers at this path.
@@ -109,13 +109,6 @@ impl Prometheus {
         let encoded: String = expression.bytes().map(|byte| format!("%{byte:02x}")).collect();
         let answer = self.get(&format!("query?query={encoded}"))?;
         Ok(answer["data"]["result"].as_array().cloned().unwrap_or_default())
-    }
-}
-
-impl Drop for Prometheus {
-    fn drop(&mut self) {
-        // It may have ended by itself.
-        drop((self.child.kill(), self.child.wait()));
     }
 }
 

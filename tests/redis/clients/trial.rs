@@ -4,11 +4,9 @@
 use std::io::{BufRead, BufReader};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Output, Stdio};
 
-use rustix::process::{Pid, Signal, kill_process};
-
-use crate::cluster::{eventually, free_port_block, kv_node, require};
+use crate::cluster::{Process, eventually, free_port_block, kv_node, require};
 
 /// Makes certificates in a directory whose name needs quotes.
 fn cert(home: &Path, arguments: &[&str]) -> Output {
@@ -29,7 +27,7 @@ fn printed<'a>(lines: &'a [String], words: &str) -> &'a str {
 
 /// `kv-node cluster`, and what it prints until its last line.
 struct Trial {
-    child: Child,
+    child: Process,
     lines: Vec<String>,
 }
 
@@ -42,7 +40,7 @@ impl Trial {
         shell.envs([("KV_HTTP", "127.0.0.1:1"), ("KV_JOIN", "true"), ("KV_ADVERTISE", "nowhere:1")]);
         shell.env("KV_HTTP_LISTEN", "127.0.0.1:1");
         shell.env("KV_CONFIG", "missing.toml").stdin(Stdio::null()).stdout(Stdio::piped());
-        let mut child = shell.spawn().expect("it starts");
+        let mut child = Process::start_supervisor(&mut shell);
         let output = BufReader::new(child.stdout.take().expect("piped"));
         let mut trial = Trial { child, lines: Vec::new() };
         for line in output.lines().map_while(Result::ok) {
@@ -53,14 +51,6 @@ impl Trial {
             }
         }
         panic!("the cluster ended before it had a leader: {:#?}", trial.lines);
-    }
-}
-
-impl Drop for Trial {
-    fn drop(&mut self) {
-        // It stops its nodes when it is asked to end.
-        let _ = kill_process(Pid::from_child(&self.child), Signal::TERM);
-        let _ = self.child.wait();
     }
 }
 

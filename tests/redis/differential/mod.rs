@@ -25,12 +25,12 @@ mod ways;
 
 use std::fmt::Write as _;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use tempfile::TempDir;
 
 use crate::cluster::resp::{Connection, Reply, Request, show_request, words};
-use crate::cluster::{Cluster, eventually, free_port, missing, say};
+use crate::cluster::{Cluster, Process, eventually, free_port, missing, say};
 use requests::{FORMS, NEWER_FORMS, Requests};
 use rules::{DIFFERENT, agree};
 use scripts::sent_by;
@@ -64,7 +64,7 @@ pub(crate) fn redis_server() -> &'static str {
 /// A Redis with the limits of this server.
 struct Redis {
     port: u16,
-    child: Child,
+    _process: Process,
     _dir: TempDir,
 }
 
@@ -80,20 +80,12 @@ impl Redis {
         let mut command = Command::new(program);
         // Redis looks for timeouts that have passed `hz` times a second.
         command.args(options.split(' ')).args(["--hz", "500"]).args(["--save", ""]).arg("--dir").arg(dir.path());
-        let child = command.stdin(Stdio::null()).stdout(Stdio::null()).spawn().expect("redis-server starts");
-        Redis { port, child, _dir: dir }
+        let process = Process::start(command.stdin(Stdio::null()).stdout(Stdio::null()));
+        Redis { port, _process: process, _dir: dir }
     }
 
     fn connect(&self) -> Connection {
         eventually("a connection to Redis", || Connection::open(&format!("127.0.0.1:{}", self.port)))
-    }
-}
-
-impl Drop for Redis {
-    fn drop(&mut self) {
-        // It may have ended by itself.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

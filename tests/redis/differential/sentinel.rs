@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use super::Redis;
 use super::newer::VALKEY;
 use crate::cluster::resp::{Connection, Reply, several, words};
-use crate::cluster::{Cluster, eventually, free_port, missing};
+use crate::cluster::{Cluster, Process, eventually, free_port, missing};
 
 const SAME_REPLIES: &str = "PING; ROLE; AUTH default any; ACL WHOAMI; CLIENT SETNAME web; CLIENT GETNAME; \
     CLIENT SETINFO lib-name any; CLIENT NO-EVICT ON; CLIENT REPLY ON; CLIENT CACHING YES; CLIENT GETREDIR; \
@@ -33,8 +33,8 @@ fn start_valkey(master: &str) -> Redis {
     let settings = format!("bind 127.0.0.1\nport {port}\nsentinel monitor mymaster {} 1\n", master.replace(':', " "));
     std::fs::write(&path, settings).expect("writable");
 
-    let child = Command::new(VALKEY).arg(path).arg("--sentinel").stdout(Stdio::null()).spawn().expect("it starts");
-    Redis { port, child, _dir: dir }
+    let process = Process::start(Command::new(VALKEY).arg(path).arg("--sentinel").stdout(Stdio::null()));
+    Redis { port, _process: process, _dir: dir }
 }
 
 /// The commands in the table of `docs/sentinel.md`, such as `ACL LIST`.

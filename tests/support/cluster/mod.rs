@@ -11,6 +11,7 @@ mod binary;
 pub mod certificates;
 pub mod damage;
 pub mod http;
+mod launch;
 pub mod memory;
 mod ports;
 mod relay;
@@ -18,15 +19,17 @@ mod release;
 pub mod resp;
 pub mod shards;
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
+use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
 pub use binary::{benches, cargo, kv_node};
+pub use launch::{Process, Serve, loopback, value_of};
 pub use ports::{free_port, free_port_block};
 pub use relay::Relay;
 pub use release::Release;
@@ -72,23 +75,22 @@ struct Node {
     client_port: u16,
     arguments: Vec<String>,
     clock_offset: i64,
-    child: Option<Child>,
+    process: Option<Process>,
 }
 
 impl Node {
-    fn new(id: usize, dir: &Path, peer_port: u16, peers: &[String], more: &[String]) -> Node {
+    fn new(id: usize, dir: &Path, peer_port: u16, peers: Vec<(usize, SocketAddr)>, more: &[String]) -> Node {
         let client_port = free_port();
-        let mut arguments = vec!["serve".into(), "--id".into(), id.to_string()];
-        arguments.extend(["--dir".into(), dir.join(format!("node{id}")).display().to_string()]);
-        arguments.extend(["--listen".into(), format!("127.0.0.1:{client_port}")]);
-        arguments.extend(["--peer-listen".into(), format!("127.0.0.1:{peer_port}")]);
-        arguments.extend(["--peers".into(), peers.join(",")]);
+        let dir = &dir.join(format!("node{id}"));
+        let serve = Serve { id, dir, listen: loopback(client_port), peer_listen: loopback(peer_port), peers };
+
+        let mut arguments = serve.arguments();
         if !more.iter().any(|argument| argument == "--log-segment-bytes") {
             // Small files, because every start of a node creates two.
             arguments.extend(["--log-segment-bytes".into(), (4 << 20).to_string()]);
         }
         arguments.extend(more.iter().cloned());
-        Node { id, client_port, arguments, clock_offset: 0, child: None }
+        Node { id, client_port, arguments, clock_offset: 0, process: None }
     }
 }
 
@@ -110,7 +112,7 @@ impl Cluster {
     pub fn prepare_one() -> Cluster {
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("temporary directory");
         let peer_port = free_port();
-        let node = Node::new(1, dir.path(), peer_port, &[format!("1=127.0.0.1:{peer_port}")], &[]);
+        let node = Node::new(1, dir.path(), peer_port, vec![(1, loopback(peer_port))], &[]);
         Cluster {
             dir,
             nodes: vec![node],
@@ -145,9 +147,8 @@ impl Cluster {
                     relays.push(Relay::start(id, other, peer_ports[other - 1]));
                     relays.last().expect("just pushed").port()
                 };
-                let peers: Vec<String> =
-                    (1..=3).map(seen_from).zip(1..).map(|(port, id)| format!("{id}=127.0.0.1:{port}")).collect();
-                Node::new(id, dir.path(), peer_ports[id - 1], &peers, &setup.arguments)
+                let peers = (1..).zip((1..=3).map(seen_from).map(loopback)).collect();
+                Node::new(id, dir.path(), peer_ports[id - 1], peers, &setup.arguments)
             })
             .collect();
         nodes.iter_mut().zip(setup.clock_offsets).for_each(|(node, offset)| node.clock_offset = offset);
@@ -161,8 +162,9 @@ impl Cluster {
         let (id, peer_port) = (self.nodes.len() + 1, free_port());
         let me = format!("{id}=127.0.0.1:{peer_port}");
         let status = self.ask(known).expect("it runs");
-        let peers = [me.clone(), format!("{known}={}", status["peer_addr"].as_str().expect("an address"))];
-        self.nodes.push(Node::new(id, self.dir.path(), peer_port, &peers, &["--join".into()]));
+        let known_address = status["peer_addr"].as_str().and_then(|text| text.parse().ok()).expect("an address");
+        let peers = vec![(id, loopback(peer_port)), (known, known_address)];
+        self.nodes.push(Node::new(id, self.dir.path(), peer_port, peers, &["--join".into()]));
         self.run(id);
         // Later starts do not need the option.
         self.nodes[id - 1].arguments.retain(|argument| argument != "--join");
@@ -204,10 +206,9 @@ impl Cluster {
 
     /// The same with another program, such as that of an earlier [`Release`].
     pub fn run_program(&mut self, id: usize, program: &Path, more: &[&str]) {
-        let log_path = self.dir.path().join(format!("node{id}.log"));
-        let log = std::fs::File::options().create(true).append(true).open(log_path).expect("log file");
+        let log = self.dir.path().join(format!("node{id}.log"));
         let node = &mut self.nodes[id - 1];
-        assert!(node.child.is_none(), "node {id} is running");
+        assert!(node.process.is_none(), "node {id} is running");
         let mut command = Command::new(program);
         if let Some(bytes) = self.memory_cap_bytes {
             command = Command::new("sh");
@@ -219,18 +220,12 @@ impl Cluster {
         if !self.fast_failover {
             command.env("KV_ELECTION_TIMEOUT_MS", ELECTION_TIMEOUT_MS);
         }
-        command
-            .args(&node.arguments)
-            .args(more)
-            .envs(self.variables.iter().cloned())
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(log);
+        command.args(&node.arguments).args(more).envs(self.variables.iter().cloned());
         if node.clock_offset != 0 {
             command.env("LD_PRELOAD", find_clock_library().unwrap_or_else(|| missing("libfaketime")));
             command.env("FAKETIME", format!("{:+}", node.clock_offset)).env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
         }
-        node.child = Some(command.spawn().expect("kv-node starts"));
+        node.process = Some(Process::start_logged(&mut command, &log));
     }
 
     /// The log of a node.
@@ -240,56 +235,39 @@ impl Cluster {
 
     /// Ends a node as a power cut would.
     pub fn kill(&mut self, id: usize) {
-        self.signal(id, Signal::KILL);
+        self.process(id).signal(Signal::KILL);
         self.wait(id);
     }
 
     /// Asks a node to end and expects it to do so cleanly.
     pub fn stop(&mut self, id: usize) {
-        self.signal(id, Signal::TERM);
+        self.process(id).signal(Signal::TERM);
         let status = self.wait(id);
         assert!(status.success(), "node {id} ended with {status} after SIGTERM:\n{}", self.log(id));
     }
 
     /// Whether a node has ended by itself. Then it can be started again.
     pub fn has_ended(&mut self, id: usize) -> bool {
-        let child = &mut self.nodes[id - 1].child;
-        child.take_if(|child| child.try_wait().expect("child can be waited for").is_some()).is_some()
+        self.nodes[id - 1].process.take_if(|process| process.exit_status().is_some()).is_some()
     }
 
     /// Waits for a node to end by itself.
     pub fn wait(&mut self, id: usize) -> ExitStatus {
-        let mut child = self.nodes[id - 1].child.take().expect("the node is running");
-        let started = Instant::now();
-        loop {
-            if let Some(status) = child.try_wait().expect("child can be waited for") {
-                return status;
-            }
-            if started.elapsed() > PATIENCE {
-                child.kill().expect("child can be killed");
-                panic!("node {id} did not end:\n{}", self.log(id));
-            }
-            std::thread::sleep(Duration::from_millis(10));
-        }
+        self.nodes[id - 1].process.take().expect("the node is running").await_exit()
     }
 
     /// Stops the processor time of a node. Its connections stay open.
     pub fn pause(&self, id: usize) {
-        self.signal(id, Signal::STOP);
-        // On a busy machine, its other threads run on until one of them has taken the signal.
-        let child = Pid::from_child(self.nodes[id - 1].child.as_ref().expect("the node is running"));
-        let stopped = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
-        waitid(WaitId::Pid(child), stopped).expect("the child can be waited for");
+        self.process(id).pause();
     }
 
     /// Lets a paused node go on.
     pub fn resume(&self, id: usize) {
-        self.signal(id, Signal::CONT);
+        self.process(id).signal(Signal::CONT);
     }
 
-    fn signal(&self, id: usize, signal: Signal) {
-        let child = self.nodes[id - 1].child.as_ref().expect("the node is running");
-        kill_process(Pid::from_child(child), signal).expect("the child exists");
+    fn process(&self, id: usize) -> &Process {
+        self.nodes[id - 1].process.as_ref().expect("the node is running")
     }
 
     /// Cuts the cables between two nodes, both ways.
@@ -309,7 +287,7 @@ impl Cluster {
 
     /// The process of a running node.
     pub fn pid(&self, id: usize) -> u32 {
-        self.nodes[id - 1].child.as_ref().expect("the node is running").id()
+        self.process(id).id()
     }
 
     /// Repairs the cables between two nodes.
@@ -346,7 +324,7 @@ impl Cluster {
 
     /// Waits until one running node is the leader and all others follow it. Returns its id.
     pub fn leader(&self) -> usize {
-        let running: Vec<usize> = self.nodes.iter().filter(|node| node.child.is_some()).map(|node| node.id).collect();
+        let running: Vec<usize> = self.nodes.iter().filter(|node| node.process.is_some()).map(|node| node.id).collect();
         self.leader_among(&running)
     }
 
@@ -423,16 +401,13 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        let failed = std::thread::panicking();
+        // The nodes end before their directory is removed.
         for node in &mut self.nodes {
-            if let Some(mut child) = node.child.take() {
-                // It may have ended by itself.
-                let _ = child.kill();
-                let _ = child.wait();
-            }
+            node.process = None;
         }
-        if failed {
-            for id in 1..=3 {
+
+        if std::thread::panicking() {
+            for id in 1..=self.nodes.len() {
                 let log = self.log(id);
                 let tail: Vec<&str> = log.lines().rev().take(25).collect();
                 say(&format!("--- end of the log of node {id}"));

@@ -1,37 +1,54 @@
-//! Free ports on loopback.
+//! Free ports on loopback. They are below the kernel's range for outgoing connections, so that none
+//! of those takes a port while its node is down.
+//!
+//! Several test programs run at once. Each claims a block of TCP ports before it hands them out, by
+//! holding the UDP port with the block's first number until it exits.
 
-use std::net::TcpListener;
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::net::{TcpListener, UdpSocket};
+use std::ops::Range;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// A free port, different for each caller. It is below the kernel's range for outgoing connections,
-/// so that none of them takes it before the node does.
+use super::loopback;
+
+const BLOCK_PORTS_COUNT: u16 = 200;
+/// The distance between the client port and the peer port of a node of `kv-node cluster`.
+const PEER_PORT_OFFSET: u16 = 100;
+
+/// A free port, different for each caller.
 pub fn free_port() -> u16 {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    const FIRST: u16 = 10_000;
-    const COUNT: u16 = 10_000;
-    let start = (std::process::id() % 100) as u16 * 100;
-    for _ in 0..COUNT {
-        let port = FIRST + (start + NEXT.fetch_add(1, Ordering::Relaxed) % COUNT) % COUNT;
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
-            return port;
-        }
-    }
-    panic!("no free port from {FIRST} on");
+    static NEXT: AtomicUsize = AtomicUsize::new(0);
+    candidates(10_000..26_000, 1, &NEXT).find(|port| is_available(*port)).expect("a free port")
 }
 
 /// The first of three free ports, such that the ports 100 higher are free, too, as `kv-node
 /// cluster` needs them.
 pub fn free_port_block() -> u16 {
-    // Also below the kernel's range for outgoing connections, and different for each caller.
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    let start = 20_000 + (std::process::id() % 50) as u16 * 200;
-    for _ in 0..200 {
-        let port = start + NEXT.fetch_add(3, Ordering::Relaxed) % 99;
-        let wanted = (port..port + 3).chain(port + 100..port + 103);
-        let bound: Result<Vec<TcpListener>, _> = wanted.map(|port| TcpListener::bind(("127.0.0.1", port))).collect();
-        if bound.is_ok() {
-            return port;
-        }
+    static NEXT: AtomicUsize = AtomicUsize::new(0);
+    candidates(26_000..32_000, 4, &NEXT)
+        .filter(|first| first % BLOCK_PORTS_COUNT < PEER_PORT_OFFSET)
+        .find(|first| (*first..first + 3).all(|port| is_available(port) && is_available(port + PEER_PORT_OFFSET)))
+        .expect("a block of free ports")
+}
+
+/// Goes once around the range, from where the last caller has stopped.
+fn candidates(range: Range<u16>, step: usize, next: &AtomicUsize) -> impl Iterator<Item = u16> {
+    // The nodes of a test program that was killed may still dial its ports, so begin elsewhere.
+    let offset = std::process::id() as usize * usize::from(BLOCK_PORTS_COUNT);
+    let count = range.len();
+    (0..count / step).map(move |_| range.start + ((offset + next.fetch_add(step, Ordering::Relaxed)) % count) as u16)
+}
+
+/// Whether this process has or gets the port's block, and nothing listens on the port.
+fn is_available(port: u16) -> bool {
+    static CLAIMS: Mutex<BTreeMap<u16, UdpSocket>> = Mutex::new(BTreeMap::new());
+
+    let block = port - port % BLOCK_PORTS_COUNT;
+    if let Entry::Vacant(entry) = CLAIMS.lock().expect("no holder panics").entry(block) {
+        let Ok(claim) = UdpSocket::bind(loopback(block)) else { return false };
+        entry.insert(claim);
     }
-    panic!("no block of free ports above {start}");
+    TcpListener::bind(loopback(port)).is_ok()
 }

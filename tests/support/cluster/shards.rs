@@ -1,14 +1,13 @@
 //! Makes several clusters the shards of one.
 
-use super::{Cluster, eventually};
+use super::{Cluster, eventually, value_of};
 
 /// The arguments that make the nodes of `shards[shard]` a shard. Its number is one higher.
 pub fn shard_arguments(shards: &[Cluster], shard: usize) -> [String; 2] {
     let mut peers = Vec::new();
     for (number, cluster) in (1..).zip(shards) {
         for node in &cluster.nodes {
-            let mut arguments = node.arguments.iter().skip_while(|argument| *argument != "--peer-listen");
-            peers.push(format!("{number}={}", arguments.nth(1).expect("it has a peer address")));
+            peers.push(format!("{number}={}", value_of(&node.arguments, "--peer-listen")));
         }
     }
     [format!("--shard={}", shard + 1), format!("--shard-peers={}", peers.join(","))]

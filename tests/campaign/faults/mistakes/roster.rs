@@ -7,9 +7,9 @@ use std::slice;
 
 use super::{USER, ask, check_lacks, check_map_lacks, ensure, key_in, refuses, shard_status};
 use crate::cluster::PATIENCE;
+use crate::cluster::Process;
 use crate::faults::Faults;
 use crate::resharding::{Freedom, MOVES};
-use crate::servers::Process;
 use crate::servers::outsiders::Outsider;
 use crate::slots::QUIET_SLOT;
 
