@@ -14,8 +14,8 @@ import sys
 import time
 
 ROOT = pathlib.Path(__file__).resolve().parents[1]
-sys.path.insert(0, str(ROOT / "tests/redis/programs"))
-from cluster import Cluster  # noqa: E402
+sys.path.insert(0, str(ROOT / "tests/support"))
+from launcher import Cluster  # noqa: E402
 
 # A leader that is back within a second makes its election needless, and the nodes then wait longer.
 OUTAGE_SECONDS = 1.5

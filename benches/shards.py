@@ -17,8 +17,8 @@ import threading
 import time
 
 ROOT = pathlib.Path(__file__).resolve().parents[1]
-sys.path.insert(0, str(ROOT / "tests/redis/programs"))
-from cluster import binary, free_port  # noqa: E402
+sys.path.insert(0, str(ROOT / "tests/support"))
+from launcher import binary, free_port  # noqa: E402
 
 # This hash tag has slot 0, which the first shard has.
 KEY = "{06S}:__rand_int__"

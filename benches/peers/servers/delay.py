@@ -1,6 +1,6 @@
 """A cluster whose nodes reach each other through relays that delay every byte."""
 
-from cluster import Cluster
+from launcher import Cluster
 from relay import Relay
 
 

@@ -18,9 +18,9 @@ import time
 import urllib.request
 
 ROOT = pathlib.Path(__file__).resolve().parents[3]
-sys.path.insert(0, str(ROOT / "tests/redis/programs"))
-from cluster import Cluster, binary, free_port  # noqa: E402
+sys.path.insert(0, str(ROOT / "tests/support"))
 from delay import DistantCluster  # noqa: E402
+from launcher import Cluster, binary, free_port  # noqa: E402
 
 VALUE = b"v" * 128
 SECONDS_MAX = 120

@@ -30,8 +30,9 @@ import threading
 import time
 import types
 
+sys.path.insert(1, str(pathlib.Path(__file__).resolve().parents[2] / "support"))
 import run
-from cluster import free_port
+from launcher import free_port
 from load import targets
 from load.faults import FaultyCluster, RestartedRedis
 from queue_failover import BACKLOG, Clients

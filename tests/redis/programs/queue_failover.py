@@ -38,6 +38,7 @@ import sys
 import tempfile
 import time
 
+sys.path.insert(1, str(pathlib.Path(__file__).resolve().parents[2] / "support"))
 import run
 from load import targets
 

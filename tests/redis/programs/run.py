@@ -26,7 +26,8 @@ import sys
 import threading
 import time
 
-from cluster import Cluster, binary
+sys.path.insert(1, str(pathlib.Path(__file__).resolve().parents[2] / "support"))
+from launcher import Cluster, binary
 from sharded import sharded_cluster
 
 HERE = pathlib.Path(__file__).resolve().parent

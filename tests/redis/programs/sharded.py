@@ -7,7 +7,7 @@ import subprocess
 import tempfile
 import time
 
-from cluster import binary
+from launcher import binary
 
 NODES = 9
 PEER_PORT_OFFSET = 100

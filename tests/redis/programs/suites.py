@@ -34,7 +34,8 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from xml.etree import ElementTree
 
-from cluster import Cluster, binary
+sys.path.insert(1, str(pathlib.Path(__file__).resolve().parents[2] / "support"))
+from launcher import Cluster, binary
 from run import HERE, INSTALLED, ROOT, install_python
 from sharded import NODES, sharded_cluster
 

@@ -7,7 +7,7 @@ import signal
 import subprocess
 import time
 
-from cluster import Cluster, free_port
+from launcher import Cluster, free_port
 from load.targets import ask, kill, start, start_redis, wait_until
 from relay import Relay
 

@@ -10,7 +10,7 @@ import socket
 import subprocess
 import time
 
-from cluster import Cluster, free_port
+from launcher import Cluster, free_port
 from run import kill_group
 
 

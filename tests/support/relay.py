@@ -6,7 +6,7 @@ import socket
 import threading
 import time
 
-from cluster import free_port
+from launcher import free_port
 
 
 class Relay:
