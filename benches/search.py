@@ -12,15 +12,19 @@ The nodes' data are in temporary directories.
 import argparse
 import contextlib
 import os
+import pathlib
 import random
 import socket
 import statistics
-import subprocess
-import tempfile
+import sys
 import time
 
 import faiss
 import numpy
+
+ROOT = pathlib.Path(__file__).resolve().parents[1]
+sys.path.insert(0, str(ROOT / "tests/support"))
+from launcher import Cluster
 
 BATCH_COUNT = 500
 # What each selective query finds, whatever the size of the index.
@@ -63,16 +67,10 @@ def connect(port):
 
 class Node:
     def __init__(self, program, stack):
-        with contextlib.ExitStack() as sockets:
-            port, peer_port = (sockets.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(2))
-        directory = stack.enter_context(tempfile.TemporaryDirectory())
-        peer = f"127.0.0.1:{peer_port}"
-        self.process = subprocess.Popen([program, "serve", "--id=1", f"--peers=1={peer}", f"--peer-listen={peer}",
-                                         f"--listen=127.0.0.1:{port}", f"--dir={directory}", "--audit-bytes-per-second=0",
-                                         "--script-timeout-ms=50000", "--checkpoint-log-bytes=100gb"], stderr=subprocess.DEVNULL)
-        stack.callback(self.process.wait)
-        stack.callback(self.process.kill)
-        self.connection = connect(port)
+        options = ["--audit-bytes-per-second=0", "--script-timeout-ms=50000", "--checkpoint-log-bytes=100gb"]
+        cluster = stack.enter_context(contextlib.closing(Cluster(ROOT, 1, options=options, program=program)))
+        self.process = cluster.processes[1]
+        self.connection = connect(cluster.ports[1])
 
     def ask(self, *words):
         return self.connection.ask_all([words])[0]

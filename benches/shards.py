@@ -12,13 +12,12 @@ import socket
 import statistics
 import subprocess
 import sys
-import tempfile
 import threading
 import time
 
 ROOT = pathlib.Path(__file__).resolve().parents[1]
 sys.path.insert(0, str(ROOT / "tests/support"))
-from launcher import binary, free_port  # noqa: E402
+from launcher import Cluster, binary  # noqa: E402
 
 # This hash tag has slot 0, which the first shard has.
 KEY = "{06S}:__rand_int__"
@@ -28,9 +27,8 @@ ROUND_REQUESTS = 8000
 
 
 class Node:
-    def __init__(self, shard):
-        self.shard, self.port, self.peer = shard, free_port(), f"127.0.0.1:{free_port()}"
-        self.process = None
+    def __init__(self, shard, port, process):
+        self.shard, self.port, self.process = shard, port, process
 
     def ask(self, request):
         with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", self.port), timeout=30) as connection:
@@ -54,19 +52,18 @@ class Node:
 @contextlib.contextmanager
 def running(sizes, is_sharded=True, directory=None):
     """Shards with so many nodes each."""
-    nodes = [Node(shard) for shard, size in enumerate(sizes, 1) for _ in range(size)]
-    everyone = ",".join(f"{node.shard}={node.peer}" for node in nodes)
-    with tempfile.TemporaryDirectory(prefix="kv-shards-", dir=directory) as place, contextlib.ExitStack() as stack:
-        for node in nodes:
-            own = [other for other in nodes if other.shard == node.shard]
-            peers = ",".join(f"{number}={other.peer}" for number, other in enumerate(own, 1))
-            options = ["--shard", str(node.shard), "--shard-peers", everyone] if is_sharded else []
-            node.process = stack.enter_context(subprocess.Popen(
-                [binary(ROOT), "serve", "--id", str(own.index(node) + 1), "--dir", f"{place}/{node.port}", "--peers", peers,
-                 "--listen", f"127.0.0.1:{node.port}", "--peer-listen", node.peer, *options],
-                stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL,
-            ))
-            stack.callback(node.process.kill)
+    with contextlib.ExitStack() as stack:
+        shards = {shard: stack.enter_context(contextlib.closing(Cluster(ROOT, size, directory, starts=False)))
+                  for shard, size in enumerate(sizes, 1)}
+        everyone = ",".join(f"{shard}={peer}" for shard, cluster in shards.items() for peer in cluster.peers.values())
+
+        nodes = []
+        for shard, cluster in shards.items():
+            cluster.options = ["--shard", str(shard), "--shard-peers", everyone] if is_sharded else []
+            for number, port in cluster.ports.items():
+                cluster.start(number)
+                nodes.append(Node(shard, port, cluster.processes[number]))
+
         for node in nodes:
             until(lambda: "cluster_slots_ok:16384" in node.ask("CLUSTER INFO"))
         yield nodes

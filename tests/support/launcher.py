@@ -1,8 +1,10 @@
-"""A cluster of kv-node processes on free ports of this machine."""
+"""The launcher of the tests and benchmarks in Python: clusters of kv-node processes on free ports of this machine."""
 
+import contextlib
 import functools
 import json
 import os
+import random
 import shutil
 import socket
 import subprocess
@@ -10,35 +12,43 @@ import tempfile
 import time
 
 TAKEN_PORTS = set()
+# The nodes of `sharded_cluster`, and the distance between the client port and the peer port of each.
+NODES = 9
+PEER_PORT_OFFSET = 100
 
 
 class Cluster:
-    def __init__(self, root, count=3, place=None, options=()):
-        """Starts `count` nodes with their data below the directory `place`, and more `options` for `kv-node serve`."""
+    def __init__(self, root, count=3, place=None, options=(), program=None, starts=True):
+        """Starts `count` nodes with their data below the directory `place`, and more `options` for `kv-node serve`.
+
+        `program` replaces the one that `binary` finds. Without `starts`, the nodes only get their addresses.
+        """
         self.options = options
-        self.binary = binary(root)
+        self.binary = program or binary(root)
         self.dir = tempfile.mkdtemp(prefix="kv-nodes-", dir=place)
         self.ports = {node: free_port() for node in range(1, count + 1)}
-        self.peers = ",".join(f"{node}=127.0.0.1:{free_port()}" for node in self.ports)
+        self.peers = {node: f"127.0.0.1:{free_port()}" for node in self.ports}
         self.processes = {}
+        if not starts:
+            return
+
         try:
             self.restart()
         except BaseException as error:
             self.close(keep_logs=isinstance(error, TimeoutError))
             raise
 
-    def start(self, node):
-        log = open(f"{self.dir}/node{node}.log", "a")
-        listen = self.peers.split(",")[node - 1].split("=")[1]
+    def start(self, node, wrapper=()):
+        """`wrapper` is a command that runs the node, such as valgrind."""
         peers, options, environment = self.settings(node)
-        self.processes[node] = subprocess.Popen(
-            [self.binary, "serve", "--id", str(node), "--dir", f"{self.dir}/node{node}",
-             "--listen", f"127.0.0.1:{self.ports[node]}", "--peer-listen", listen, "--peers", peers, *options],
-            stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=environment,
-        )
+        serve = serve_command(self.binary, node, f"{self.dir}/node{node}", f"127.0.0.1:{self.ports[node]}", self.peers[node], peers)
+        with open(f"{self.dir}/node{node}.log", "a") as log:
+            self.processes[node] = subprocess.Popen(
+                [*wrapper, *serve, *options], stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=environment,
+            )
 
     def settings(self, node):
-        """The list of peers, further options and the environment of a node."""
+        """The addresses of the peers, further options and the environment of a node."""
         return self.peers, self.options, None
 
     def status(self, node):
@@ -90,6 +100,37 @@ class Cluster:
             shutil.rmtree(self.dir)
 
 
+def serve_command(program, node, directory, listen, peer_listen, peers):
+    """The command line of a node. `peers` has the address of each member, by its id."""
+    members = ",".join(f"{member}={address}" for member, address in peers.items())
+    return [program, "serve", f"--id={node}", f"--dir={directory}", f"--listen={listen}", f"--peer-listen={peer_listen}", f"--peers={members}"]
+
+
+@contextlib.contextmanager
+def sharded_cluster(root, port=None):
+    """Three shards of three nodes, as `kv-node cluster` starts them.
+
+    Yields the addresses of the first shard's nodes, and the directory with the logs. `port` is that of the first node.
+    """
+    port, directory = port or free_port_block(), tempfile.mkdtemp(prefix="kv-shards-")
+    with open(f"{directory}/cluster.log", "w") as log:
+        process = subprocess.Popen(
+            [binary(root), "cluster", "--shards=3", "--drop-in", f"--port={port}", f"--dir={directory}/data"],
+            stdin=subprocess.DEVNULL, stdout=log, stderr=log,
+        )
+    try:
+        until = time.monotonic() + 60
+        check = [binary(root), "shard", "status", "--check", f"--addr=127.0.0.1:{port}"]
+        while subprocess.run(check, capture_output=True, check=False).returncode != 0:
+            if time.monotonic() > until or process.poll() is not None:
+                raise TimeoutError(f"the shards do not start; see {directory}")
+            time.sleep(0.2)
+        yield [f"redis://127.0.0.1:{port + node}/0" for node in range(3)], directory
+    finally:
+        process.terminate()
+        process.wait()
+
+
 @functools.cache
 def binary(root):
     """The program that KV_NODE_BINARY names, or a release build."""
@@ -108,3 +149,14 @@ def free_port():
         if port not in TAKEN_PORTS:
             TAKEN_PORTS.add(port)
             return port
+
+
+def free_port_block():
+    """The first client port of a cluster whose ports are all free, and below the ephemeral ones."""
+    while True:
+        first = random.randrange(20_000, 30_000)
+        with contextlib.suppress(OSError):
+            for port in range(first, first + NODES):
+                socket.create_server(("127.0.0.1", port)).close()
+                socket.create_server(("127.0.0.1", port + PEER_PORT_OFFSET)).close()
+            return first

@@ -12,13 +12,13 @@ class DistantCluster(Cluster):
         super().__init__(*arguments)
 
     def settings(self, node):
-        peers = self.peers.split(",")
-        for other, peer in enumerate(peers, 1):
+        peers = dict(self.peers)
+        for other, peer in self.peers.items():
             if other not in self.relays:
                 self.relays[other] = Relay(int(peer.rpartition(":")[2]), self.ROUND_TRIP_SECONDS / 2)
             if other != node:
-                peers[other - 1] = f"{other}=127.0.0.1:{self.relays[other].port}"
-        return ",".join(peers), self.options, None
+                peers[other] = f"127.0.0.1:{self.relays[other].port}"
+        return peers, self.options, None
 
     def close(self, keep_logs=False):
         super().close(keep_logs)

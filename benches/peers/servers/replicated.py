@@ -9,8 +9,11 @@ import json
 import pathlib
 import socket
 import subprocess
+import sys
 import time
 
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[3] / "tests/support"))
+from launcher import serve_command
 from servers import ROOT, Valkey, binary, kill, start
 
 MACHINES = (1, 2, 3)
@@ -188,11 +191,9 @@ class Kv(Machines):
         peers = {other: f"127.0.{other}.{machine}" for other in MACHINES}
         for ip in peers.values():
             configure_network("ip", "route", "add", "local", ip, "dev", "lo", "src", address(machine))
-        return [[
-            binary(ROOT), "serve", "--drop-in", "--id", machine, "--dir", self.directory(machine, "kv"),
-            "--listen", f"{address(machine)}:{PORT}", "--peer-listen", f"0.0.0.0:{PEER_PORTS + machine}",
-            "--peers", ",".join(f"{other}={ip}:{PEER_PORTS + other}" for other, ip in peers.items()),
-        ]]
+        serve = serve_command(binary(ROOT), machine, self.directory(machine, "kv"), f"{address(machine)}:{PORT}",
+                              f"0.0.0.0:{PEER_PORTS + machine}", {other: f"{ip}:{PEER_PORTS + other}" for other, ip in peers.items()})
+        return [[*serve, "--drop-in"]]
 
     def primary_named_by(self, machine):
         return json.loads(ask(machine, "KV.STATUS") or "{}").get("leader")

@@ -14,14 +14,16 @@ import contextlib
 import json
 import os
 import re
-import socket
 import statistics
 import subprocess
 import sys
-import tempfile
 import time
 from pathlib import Path
 from typing import NamedTuple
+
+ROOT = Path(__file__).resolve().parents[3]
+sys.path.insert(1, str(ROOT / "tests/support"))
+import launcher
 
 RECORDED = Path(__file__).parent / "server_instructions.json"
 MARGIN = 1.1
@@ -96,11 +98,6 @@ def document(records_count: int) -> str:
     return json.dumps({"title": "users", "users": users}, separators=(",", ":"))
 
 
-def free_ports(count: int) -> list[int]:
-    with contextlib.ExitStack() as stack:
-        return [stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(count)]
-
-
 def own_costs(profile: Path) -> collections.Counter[str]:
     """The instructions of each function in a file of callgrind, without those of its callees."""
     names: dict[str, str] = {}
@@ -125,23 +122,18 @@ class Cluster:
 
     def __init__(self, program: Path, stack: contextlib.ExitStack) -> None:
         self.program = program
-        self.dir = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        ports = free_ports(6)
-        self.port, self.follower_port = ports[:2]
-        peers = ",".join(f"{number}=127.0.0.1:{port}" for number, port in enumerate(ports[3:], 1))
+        options = ["--election-timeout-ms=5000", "--audit-bytes-per-second=0", "--checkpoint-log-bytes=100gb"]
+        nodes = stack.enter_context(contextlib.closing(launcher.Cluster(ROOT, options=options, program=program, starts=False)))
+        self.dir = Path(nodes.dir)
+        self.port, self.follower_port = nodes.ports[1], nodes.ports[2]
+
         self.counted: dict[str, int] = {}
-        for number, role in enumerate(["leader", "follower", None], 1):
-            words = [program, "serve", "--id", number, "--dir", self.dir / str(number), "--peers", peers]
-            words += ["--listen", f"127.0.0.1:{ports[number - 1]}", "--peer-listen", f"127.0.0.1:{ports[number + 2]}"]
-            words += ["--election-timeout-ms=5000", "--audit-bytes-per-second=0", "--checkpoint-log-bytes=100gb"]
-            if role:
-                output = f"--callgrind-out-file={self.dir}/{role}"
-                words = ["valgrind", "--tool=callgrind", "--fair-sched=yes", "--trace-children=yes", output, *words]
-            node = subprocess.Popen([str(word) for word in words], stderr=subprocess.DEVNULL)
-            stack.callback(node.wait)
-            stack.callback(node.kill)
-            if role:
-                self.counted[role] = node.pid
+        for number, role in enumerate(["leader", "follower"], 1):
+            output = f"--callgrind-out-file={self.dir}/{role}"
+            nodes.start(number, ["valgrind", "--tool=callgrind", "--fair-sched=yes", "--trace-children=yes", output])
+            self.counted[role] = nodes.processes[number].pid
+        nodes.start(3)
+
         self.await_readiness()
         # Under valgrind, nearly every request would count as slow.
         run("redis-cli", "-p", self.port, "CONFIG", "SET", "slowlog-log-slower-than", -1)

@@ -27,8 +27,7 @@ import threading
 import time
 
 sys.path.insert(1, str(pathlib.Path(__file__).resolve().parents[2] / "support"))
-from launcher import Cluster, binary
-from sharded import sharded_cluster
+from launcher import Cluster, binary, sharded_cluster
 
 HERE = pathlib.Path(__file__).resolve().parent
 ROOT = HERE.parents[2]

@@ -35,9 +35,8 @@ from concurrent.futures import ThreadPoolExecutor
 from xml.etree import ElementTree
 
 sys.path.insert(1, str(pathlib.Path(__file__).resolve().parents[2] / "support"))
-from launcher import Cluster, binary
+from launcher import NODES, Cluster, binary, sharded_cluster
 from run import HERE, INSTALLED, ROOT, install_python
-from sharded import NODES, sharded_cluster
 
 REDIS = "/usr/local/lib/redis-7.4/bin/redis-server"
 VALKEY = "/usr/local/lib/valkey-9.1/bin/valkey-server"

@@ -23,13 +23,13 @@ class FaultyCluster(Cluster):
         super().__init__(root, place=place, options=options)
 
     def settings(self, node):
-        peers = []
-        for other, peer in enumerate(self.peers.split(","), 1):
+        peers = {}
+        for other, peer in self.peers.items():
             if other != node and (node, other) not in self.links:
                 self.links[node, other] = Relay(int(peer.rpartition(":")[2]))
-            peers.append(peer if other == node else f"{other}=127.0.0.1:{self.links[node, other].port}")
+            peers[other] = peer if other == node else f"127.0.0.1:{self.links[node, other].port}"
         options = [*self.options, f"--sentinel-listen=127.0.0.1:{self.sentinel_ports[node]}"]
-        return ",".join(peers), options, dict(os.environ, LD_PRELOAD=str(self.library), SYNC_DIR=self.dir)
+        return peers, options, dict(os.environ, LD_PRELOAD=str(self.library), SYNC_DIR=self.dir)
 
     def follower(self):
         return self.leader() % 3 + 1
