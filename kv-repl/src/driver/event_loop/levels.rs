@@ -27,8 +27,9 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_millis(200);
 pub(crate) struct Raising {
     /// Whether the leader raises the level by itself, and not only on request.
     pub(crate) is_automatic: bool,
-    /// A caller has requested a higher level.
-    is_wanted: bool,
+    /// The levels that all members supported at a caller's request. A member that is upgraded after
+    /// the cluster has reached them needs another request.
+    wanted: Levels,
     /// The callers that wait until the connected members have reported their levels.
     requests: Vec<oneshot::Sender<Result<Levels, LevelError>>>,
     look_at: Duration,
@@ -41,7 +42,7 @@ impl Raising {
     pub(crate) fn new(is_automatic: bool) -> Raising {
         Raising {
             is_automatic,
-            is_wanted: false,
+            wanted: Levels::FIRST,
             requests: Vec::new(),
             look_at: Duration::ZERO,
             pause: RETRY_PAUSE,
@@ -92,13 +93,13 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
 
     /// Drops a request, because another node is the leader now.
     pub(crate) fn drop_level_request(&mut self) {
-        self.raising.is_wanted = false;
+        self.raising.wanted = Levels::FIRST;
     }
 
     /// When to check again.
     pub(crate) fn level_deadline(&self) -> Option<Duration> {
         let could_rise = !self.raft.configuration().levels().covers(self.introductions.own_levels());
-        let is_wanted = self.raising.is_automatic || self.raising.is_wanted;
+        let is_wanted = self.raising.is_automatic || !self.raft.configuration().levels().covers(self.raising.wanted);
         let is_due = could_rise && is_wanted && self.raft.role() == Role::Leader && self.next_levels().is_some();
         is_due.then_some(self.raising.look_at)
     }
@@ -147,7 +148,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         let held_by = self.level_held_by();
         match self.next_levels() {
             Some(next) => {
-                self.raising.is_wanted = true;
+                self.raising.wanted = self.introductions.common_levels(self.raft.configuration());
                 Ok(next)
             }
             None if held_by.is_empty() => Ok(now),

@@ -395,6 +395,13 @@ impl<S: StateMachine> Replica<S> {
         self.inner.shared.has_bootstrapped.load(Ordering::Acquire)
     }
 
+    /// Whether the bootstrap record in this node's state names its disk. Unlike
+    /// [`Replica::has_bootstrapped`], this stays true after a restart.
+    #[doc(hidden)]
+    pub fn is_founder(&self) -> bool {
+        self.inner.shared.look().bootstrap.as_ref().is_some_and(|record| record.configuration.is_voter(self.inner.me))
+    }
+
     /// The [mark](crate::ReplicaConfig::founding_mark) with which the cluster was bootstrapped;
     /// random bytes if it was bootstrapped without one. `None` while this node has no state of a
     /// cluster.
