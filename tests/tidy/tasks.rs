@@ -116,7 +116,7 @@ const STARTED: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "nothing else: the node serves on, without its HTTP port, first settings, reloads or the like",
+        "nothing else: the node serves on, without its HTTP port, reloads or the like",
         &["kv-node/src/cli/serve/mod.rs", "kv-node/src/cli/serve/signals.rs", "kv-node/src/cli/serve/watched_files.rs"],
     ),
     ("the next look at its keys fails", &["kv-node/src/cli/import/notices.rs"]),

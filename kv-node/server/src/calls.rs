@@ -19,3 +19,4 @@ pub(crate) const FIRST_VALUE: u8 = 20;
 pub(crate) const SPREAD: u8 = 21;
 pub(crate) const FIGURES: u8 = 25;
 pub(crate) const STOPPING: u8 = 26;
+pub(crate) const FIRST_SETTINGS: u8 = 27;

@@ -14,7 +14,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
+use futures::FutureExt;
+use futures::future::{BoxFuture, join};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tokio::sync::OwnedSemaphorePermit;
@@ -91,7 +92,8 @@ async fn accept_clients(listener: Listener, port: Port, node: Arc<Node>, stop: C
     let mut sessions = JoinSet::new();
     let closing = CancellationToken::new();
     let mut background = JoinSet::new();
-    background.spawn(Arc::clone(&node).serve_in_background());
+    let ready = Arc::clone(&node.replication).hold_until_ready();
+    background.spawn(join(ready, Arc::clone(&node).serve_in_background()).map(drop));
     let mut has_failed = false;
     let mut look = interval(LOOK_INTERVAL);
     look.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -18,7 +18,6 @@ use tracing::error;
 use crate::access::Access;
 use crate::auth::users::{SETTING, Users};
 use crate::ownership::{Ownership, SlotState};
-use crate::replication::levels::Feature;
 
 /// Time between two looks at the store.
 pub(crate) const LOOK_INTERVAL: Duration = Duration::from_millis(100);
@@ -157,11 +156,8 @@ impl Access {
     /// Reads the rules that are in force now, anywhere, if that is known within a moment. A refusal
     /// waits for this: a node that lags may not know yet that the user may do it.
     pub(crate) async fn fetch_rules(&self) -> Arc<Rules> {
-        // In a new cluster, it may not even know that the feature level has risen.
-        if self.replication.has(Feature::Settings) || self.replication.may_be_new() {
-            // Without a leader, what this node knows has to do.
-            let _ = timeout(NEWEST_WITHIN, self.replication.backend.barrier()).await;
-        }
+        // Without a leader, what this node knows has to do.
+        let _ = timeout(NEWEST_WITHIN, self.replication.backend.barrier()).await;
         self.reload_rules()
     }
 }

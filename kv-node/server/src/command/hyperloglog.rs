@@ -11,7 +11,7 @@ use crate::node::client::Client;
 use crate::replication::errors::reply_to_write;
 use crate::spec::flags::{READ, WRITE, WRITE_FAST};
 use crate::spec::keys::{self, KeyFlags, Keys};
-use crate::spec::{Argument, CommandError, Group, Handling};
+use crate::spec::{Argument, CommandError, Group};
 
 /// Counting one HyperLogLog takes about as long as reading so many keys.
 const COUNT_COST: usize = 32;
@@ -28,7 +28,6 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "pfadd",
         flags: WRITE_FAST,
-        handling: Handling::AWAITS_LEVEL,
         keys: Keys::one(keys::INSERT),
         complexity: "O(log n + elements)",
         summary: "Adds elements to a HyperLogLog.",
@@ -49,7 +48,6 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "pfmerge",
         flags: WRITE,
-        handling: Handling::AWAITS_LEVEL,
         keys: Keys::one(keys::INSERT.union(KeyFlags::ACCESS)).then(keys::READ, 2, -1),
         summary: "Adds the elements of other HyperLogLogs to one.",
         arguments: &[Argument::key("destkey"), Argument::key("sourcekey").at(1).optional_multiple()],

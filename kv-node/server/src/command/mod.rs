@@ -37,7 +37,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use kv_node_lua::Digest;
-use kv_node_resp::{Code, Frame, parse_integer};
+use kv_node_resp::{Code, Effect, Frame, parse_integer};
 use kv_store::{ReadView, Space};
 
 use self::generic::keyspace::database;
@@ -320,6 +320,10 @@ fn check(client: &Client, request: Request<'_>) -> Result<&'static Spec, Command
     if client.admission_pending && !is_about_node(command) && !is_bracket {
         return Err(CommandError::Refused(errors::obstacle(&client.node.replication)));
     }
+    if client.node.replication.is_bootstrapping() && needs_bootstrap(client, command) {
+        let effect = if command.may_write() { Effect::NotWritten } else { Effect::NotRead };
+        return Err(CommandError::Refused(errors::obstacle(&client.node.replication).with(effect)));
+    }
     let backend = &client.node.backend;
     if backend.is_short_of_disk() && command.flags.contains(Flags::DENYOOM) {
         let is_everywhere = backend.is_cluster_short_of_disk();
@@ -327,6 +331,12 @@ fn check(client: &Client, request: Request<'_>) -> Result<&'static Spec, Command
     }
     pubsub::check(client, command)?;
     Ok(command)
+}
+
+/// Whether a request needs the level and the settings of a new cluster. That of a job, whose client
+/// has no id, comes from a node that has them.
+fn needs_bootstrap(client: &Client, command: &Spec) -> bool {
+    client.id() != 0 && (slots::uses_data(command) || command.group == Group::Scripting)
 }
 
 /// Whether a request has to wait while these are paused. Commands about clients never do, so that

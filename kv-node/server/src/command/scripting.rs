@@ -80,7 +80,6 @@ pub(super) const COMMANDS: &[Command] = &[
         subcommands: &[
             Command {
                 name: "script|load",
-                handling: Handling::AWAITS_LEVEL,
                 arity: 3,
                 tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
                 complexity: "O(length of the script)",
@@ -110,7 +109,6 @@ pub(super) const COMMANDS: &[Command] = &[
             },
             Command {
                 name: "script|flush",
-                handling: Handling::AWAITS_LEVEL,
                 arity: -2,
                 flags: Flags::NOSCRIPT,
                 tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],

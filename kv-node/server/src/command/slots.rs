@@ -80,7 +80,7 @@ pub(super) fn check(client: &mut Client, command: &Spec, request: &[Bytes]) -> R
     if is_sort(command) { check_patterns(&request[2..], slot) } else { Ok(()) }
 }
 
-fn uses_data(command: &Spec) -> bool {
+pub(super) fn uses_data(command: &Spec) -> bool {
     command.may_write() || command.flags.contains(Flags::READONLY)
 }
 

@@ -49,7 +49,7 @@ pub(super) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "exec",
-        handling: Handling::AT_ONCE.union(Handling::RUNS_QUEUED).union(Handling::AWAITS_LEVEL),
+        handling: Handling::AT_ONCE.union(Handling::RUNS_QUEUED),
         flags: Flags::NOSCRIPT.union(Flags::LOADING).union(Flags::STALE).union(Flags::SKIP_SLOWLOG),
         since: "1.2.0",
         complexity: "Depends on the queued commands",

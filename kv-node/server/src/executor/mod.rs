@@ -37,7 +37,6 @@ mod writes;
 
 use std::sync::mpsc::Receiver;
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
 
 use kv_node_lua::{Engine, KillSwitch, Limits};
 use tokio::runtime::Handle;
@@ -47,13 +46,9 @@ use self::log_end::Rounds;
 use self::task::Queues;
 use crate::jobs::Order;
 use crate::node::Node;
-use crate::replication::levels::Feature;
 
 /// Scripts may call functions within functions, 200 deep, and each may take some kilobytes.
 const STACK_BYTES: usize = 64 << 20;
-/// How long the first job waits for the level of [`Feature::Jobs`].
-const LEVEL_TIME_MAX: Duration = Duration::from_secs(2);
-const LEVEL_PAUSE: Duration = Duration::from_millis(5);
 
 /// Starts the thread. It ends when no more orders can arrive.
 pub(crate) fn start(node: Weak<Node>, arrivals: Receiver<Order>, switch: Arc<KillSwitch>, limits: Limits) {
@@ -70,26 +65,11 @@ fn serve(mut runner: Runner, node: &Weak<Node>, runtime: &Handle, arrivals: Rece
     let _context = runtime.enter();
     let mut queues = Queues::new(arrivals);
     let mut rounds = Rounds::default();
-    let mut has_waited = false;
     while rounds.wait(&mut queues) {
         let Some(node) = node.upgrade() else { return };
-        if !std::mem::replace(&mut has_waited, true) {
-            wait_for_level(&node);
-        }
         rounds.step(&mut queues, &mut runner, &node, runtime);
         if !queues.on_own_state.is_empty() {
             own_state::run_round(&mut queues.on_own_state, &mut runner, &node, runtime);
         }
-    }
-}
-
-/// A new cluster raises its feature level right after its start. Until this node has applied that,
-/// its state would refuse commands such as `EXPIRE`.
-fn wait_for_level(node: &Node) {
-    let until = Instant::now() + LEVEL_TIME_MAX;
-    while node.backend.fork().is_some_and(|(state, _)| !Feature::Jobs.exists_at(state.level()))
-        && Instant::now() < until
-    {
-        std::thread::sleep(LEVEL_PAUSE);
     }
 }

@@ -15,6 +15,7 @@
 //!
 //! Above them, a [`client`] has the whole node, and `status` reports on all of it.
 
+pub mod bootstrap;
 pub mod client;
 
 use std::sync::atomic::AtomicBool;
@@ -286,6 +287,14 @@ impl Node {
             [calls::COMMITTED_BEFORE, age @ ..] => self.pubsub.timeline.answer_call(age).unwrap_or_default(),
             [calls::HEALTH] => self.sentinel.answer_about_health(),
             [calls::FIRST_VALUE, op @ ..] => self.replication.answer_about_first_value(op).await,
+            [calls::FIRST_SETTINGS] => self
+                .replication
+                .bootstrap
+                .options
+                .get()
+                .filter(|_| self.replication.is_bootstrapping())
+                .cloned()
+                .unwrap_or_default(),
             [calls::SPREAD] if let Some(shards) = &self.shards => shards.answer_spread().await,
             [calls::FAILOVER] => self.sentinel.hand_over().await,
             [calls::STOPPING] => {

@@ -10,37 +10,33 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
-use kv_repl::{Consistency, Derived, DerivedCommand, ReadError, Replica};
-use kv_store::{Index, Op, Outcome, Store};
+use kv_repl::{Consistency, Derived, DerivedCommand, Replica};
+use kv_store::{HASH_FUNCTION_SETTING, Index, Op, Outcome, Store};
 use tokio::time::sleep;
 
 use super::Replication;
 use crate::backend::Backend;
 use crate::calls;
 
+/// The setting that ends the bootstrap. After it, only the hash function still gets a first value.
+pub(crate) const BOOTSTRAPPED: &[u8] = b"bootstrapped";
 /// How often a node tries to apply a setting. Each time it waits for a leader.
 const ATTEMPTS_COUNT_MAX: usize = 10;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// How long it waits each time for the feature level that has settings.
-const READY_TIME_MAX: Duration = Duration::from_secs(10);
 /// How long other writes wait for the leader's check at most.
 const HOLD_TIME_MAX: Duration = Duration::from_millis(100);
 
-/// Applies `SetMemoryLimit` or `SetSetting`, unless there is a value. Returns `false` if it has
-/// given up.
-pub fn set_if_unset<'a>(replica: &'a Replica<Store>, op: &'a Op<'_>) -> BoxFuture<'a, bool> {
-    Box::pin(set_with_retries(replica, op))
+pub(crate) fn setting<'a>(name: &'a [u8], value: &'a str) -> Op<'a> {
+    Op::SetSetting { name, value: Some(value.as_bytes()), is_rule: false }
 }
 
-async fn set_with_retries(replica: &Replica<Store>, op: &Op<'_>) -> bool {
+/// Applies `SetMemoryLimit` or `SetSetting`, unless there is a value. Returns `false` if it has
+/// given up.
+pub(crate) async fn set_if_unset(replica: &Replica<Store>, op: &Op<'_>) -> bool {
     let call = Bytes::from([vec![calls::FIRST_VALUE], op.encode().expect("within all limits")].concat());
     for attempt in 1..=ATTEMPTS_COUNT_MAX {
-        if op.level() > 1 && replica.wait_ready(READY_TIME_MAX).await.is_err() {
-            continue;
-        }
         let command = match replica.read(Consistency::Linearizable, |store| command_for(store, op)).await {
-            Ok(None) | Err(ReadError::Stopped) => return true,
+            Ok(None) => return true,
             Ok(Some(command)) => command,
             Err(_) => continue,
         };
@@ -77,9 +73,12 @@ async fn set_as_leader(replica: &Replica<Store>, op: &Op<'_>) -> bool {
 
 /// `None` if there is nothing to set.
 fn command_for(store: &Store, op: &Op<'_>) -> Option<Bytes> {
+    let is_new = store.setting(BOOTSTRAPPED).is_none();
     let is_unset = match op {
-        Op::SetSetting { name, is_rule: false, .. } => store.setting(name).is_none(),
-        Op::SetMemoryLimit { .. } => store.memory_limit_bytes().is_none(),
+        Op::SetSetting { name, is_rule: false, .. } => {
+            (is_new || *name == HASH_FUNCTION_SETTING) && store.setting(name).is_none()
+        }
+        Op::SetMemoryLimit { .. } => is_new && store.memory_limit_bytes().is_none(),
         _ => false,
     };
     let encoded = op.encode().ok().filter(|_| is_unset)?;
@@ -119,5 +118,12 @@ mod tests {
             assert_eq!(tokio::join!(set_if_unset(&replica, &first), client), (true, Ok(Outcome::Done)));
             assert_eq!(limit(), Some(2), "{yields_count}");
         }
+
+        // After the bootstrap, even a value that a client has removed stays so.
+        replica.wait_ready(Duration::from_secs(60)).await.unwrap();
+        assert!(set_if_unset(&replica, &setting(BOOTSTRAPPED, "")).await);
+        set(None).await.unwrap();
+        assert!(set_as_leader(&replica, &first).await);
+        assert_eq!(limit(), None);
     }
 }

@@ -5,10 +5,9 @@
 
 use std::time::{Duration, Instant};
 
-use kv_repl::Replica;
 use kv_store::{HASH_FUNCTION_SETTING, HashFunction, Op, Space, Store};
 
-use super::first_values::set_if_unset;
+use super::first_values::setting;
 
 /// The estimate times the audit of so many slices of each space, of at most this size in all.
 const SLICES_COUNT: u64 = 16;
@@ -16,10 +15,9 @@ const SAMPLE_BYTES: u64 = 16 << 20;
 /// The switch verifies the old sums as an audit does, and also builds the trees and the new sums.
 const SWITCH_PER_AUDIT: f64 = 1.6;
 
-/// Returns whether the cluster certainly has the faster function now.
-pub(crate) async fn switch(replica: &Replica<Store>) -> bool {
-    let value = Some(HashFunction::Highway.name().as_bytes());
-    set_if_unset(replica, &Op::SetSetting { name: HASH_FUNCTION_SETTING, value, is_rule: false }).await
+/// The op that chooses the faster function.
+pub(crate) fn op() -> Op<'static> {
+    setting(HASH_FUNCTION_SETTING, HashFunction::Highway.name())
 }
 
 /// How long the switch takes on this machine, judging by samples from all over the store.

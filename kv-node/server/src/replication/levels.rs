@@ -20,7 +20,7 @@ use super::Replication;
 use crate::replication::errors;
 use crate::spec::CommandError;
 
-/// How long a request waits for the feature level that a new cluster is about to raise.
+/// How long a request waits for the feature level that an upgraded cluster is about to raise.
 const LEVEL_TIME_MAX: Duration = Duration::from_secs(5);
 
 pub const TOO_NEW: &str = "ERR this command is not available until the rolling upgrade is complete: 'kv-node status' shows \
@@ -29,8 +29,6 @@ pub const TOO_NEW: &str = "ERR this command is not available until the rolling u
 /// Something that a [level of the store](kv_store::Op#levels) has brought.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature {
-    /// All ops that the jobs of release 0.1.1 use.
-    Jobs,
     /// Settings of the cluster, and ACL users.
     Settings,
     /// Other databases than 0, and the system space with its scripts and functions.
@@ -77,7 +75,6 @@ pub enum Feature {
 impl Feature {
     pub fn level(self) -> u16 {
         match self {
-            Feature::Jobs => 2,
             Feature::Settings => 3,
             Feature::Databases | Feature::NewerCommands | Feature::Eviction | Feature::WholeTransactions => 4,
             Feature::Parts | Feature::LoggedElements | Feature::TracedJobs | Feature::Shards => 5,
@@ -122,20 +119,8 @@ impl Replication {
     /// A node that cannot serve does not know the level, and names its obstacle instead.
     pub(crate) fn too_new(&self) -> CommandError {
         match self.backend.status().obstacle {
-            Some(_) => CommandError::NotReady(errors::obstacle(self).with(NotWritten)),
-            None => CommandError::TooNew(TOO_NEW.into()),
-        }
-    }
-
-    /// Whether the cluster may be new, and about to raise its feature level.
-    pub(crate) fn may_be_new(&self) -> bool {
-        !self.is_old_cluster.load(Relaxed) && !self.has(Feature::NewerCommands)
-    }
-
-    /// Waits for the feature level of a new cluster. In an older one, only the first call waits.
-    pub(crate) async fn await_first_level(&self) {
-        if self.may_be_new() && self.has_for_certain(Feature::NewerCommands).await == Ok(false) {
-            self.is_old_cluster.store(true, Relaxed);
+            None if !self.is_bootstrapping() => CommandError::TooNew(TOO_NEW.into()),
+            _ => CommandError::NotReady(errors::obstacle(self).with(NotWritten)),
         }
     }
 

@@ -2,9 +2,10 @@
 //! about the cluster. All other services build on it.
 
 pub(crate) mod availability;
+pub(crate) mod bootstrap;
 mod catch_up;
 pub(crate) mod errors;
-pub mod first_values;
+pub(crate) mod first_values;
 pub(crate) mod followers;
 pub mod hash_function;
 pub mod levels;
@@ -15,7 +16,7 @@ pub(crate) mod staleness;
 pub(crate) mod stalls;
 mod submit;
 
-use std::sync::atomic::{AtomicBool, AtomicU16};
+use std::sync::atomic::AtomicU16;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -23,6 +24,7 @@ use kv_repl::{NodeId, ReplicatedStore};
 use kv_store::{ReadView, Store};
 
 use self::availability::Availability;
+use self::bootstrap::Bootstrap;
 use self::catch_up::CatchUp;
 use self::preparation::Preparations;
 use self::staleness::Confirmed;
@@ -39,8 +41,7 @@ pub struct Replication {
     id: OnceLock<NodeId>,
     /// The highest feature level of the store that this node has seen.
     level: AtomicU16,
-    /// True once a request has waited in vain for the feature level of a new cluster.
-    is_old_cluster: AtomicBool,
+    pub(crate) bootstrap: Bootstrap,
     confirmed: Confirmed,
     preparations: Preparations,
     lease_reads: bool,
@@ -59,7 +60,7 @@ impl Replication {
             started,
             id: OnceLock::new(),
             level: AtomicU16::new(1),
-            is_old_cluster: AtomicBool::new(false),
+            bootstrap: Bootstrap::default(),
             confirmed: Confirmed::default(),
             preparations: Preparations::default(),
             lease_reads: options.lease_reads,

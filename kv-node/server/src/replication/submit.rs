@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use kv_node_resp::Frame;
+use kv_repl::WriteError;
 use kv_store::{Index, Op, Outcome};
 
 use super::Replication;
@@ -25,6 +26,9 @@ impl Replication {
     ) -> Vec<Result<Outcome, Frame>> {
         if ops.is_empty() {
             return Vec::new();
+        }
+        if self.is_bootstrapping() {
+            return vec![Err(errors::write_error(self, WriteError::NoLeader)); ops.len()];
         }
         let known = match self.known_among(&ops).await {
             Ok(known) => known,

@@ -49,7 +49,7 @@ use crate::access::Access;
 use crate::access::rules::Rules;
 use crate::indexes::Indexes;
 use crate::options::ShardOptions;
-use crate::ownership::{Ownership, SlotState};
+use crate::ownership::SlotState;
 use crate::pubsub::PubSub;
 use crate::replication::Replication;
 use crate::replication::levels::Feature;
@@ -120,6 +120,7 @@ impl Shards {
             if let Err(reason) = self.check_other_nodes().await {
                 return reason;
             }
+            self.replication.until_bootstrapped().await;
             tokio::select! {
                 reason = self.steward.run(self.host()) => reason,
                 never = self.store_members() => match never {},
@@ -157,15 +158,6 @@ impl Shards {
     /// that takes too long.
     pub(crate) async fn await_handover(&self) -> bool {
         self.await_end_of(|rules| rules.ownership.as_ref().is_some_and(|own| own.paused().is_some())).await
-    }
-
-    /// Whether the options of this node give the cluster its first settings. A shard that comes
-    /// later takes those of the others. It waits until this shard is live.
-    pub async fn is_first(&self) -> bool {
-        let is_live = |own: &Ownership| own.confirmed_stage().is_live();
-        let rules = self.access.rules.wait_for(|rules| rules.ownership.as_ref().is_some_and(is_live)).await;
-        let is_founder = rules.ownership.as_ref().is_some_and(|own| own.founders.contains(&own.shard));
-        is_founder && !common::items::has_settings(&self.local())
     }
 
     /// Waits while a slot is released to this shard, and this node does not serve it yet.

@@ -57,9 +57,6 @@ bitflags! {
         const NOT_PAUSED = 1 << 7;
         /// Allowed before the protected-mode check completes.
         const ABOUT_NODE = 1 << 8;
-        /// It would do less below the newest feature level, so it waits until a new cluster has
-        /// that.
-        const AWAITS_LEVEL = 1 << 9;
         /// It changes which messages the connection gets, so those applied so far are delivered
         /// first.
         const AWAITS_MESSAGES = 1 << 10;

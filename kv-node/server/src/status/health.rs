@@ -6,6 +6,7 @@ use kv_node_resp::{Code, Refusal};
 use kv_repl::{Obstacle, ReplicaStatus};
 
 use crate::node::Node;
+use crate::replication::bootstrap::UNFINISHED;
 use crate::replication::errors;
 
 /// A node that lacks more entries is still catching up, and its reads would wait. Under load, a
@@ -33,6 +34,8 @@ pub(crate) fn checks(node: &Node) -> Vec<Check> {
         let data = checks.iter_mut().find(|check| check.name == "data").expect("it is among them");
         if !node.replication.has_caught_up() {
             data.problem = Some(Obstacle::CatchingUp.to_string());
+        } else if node.replication.is_bootstrapping() {
+            data.problem = Some(UNFINISHED.to_owned());
         } else if node.replication.availability.is_timing_out() {
             data.problem = Some("requests on this node time out".to_owned());
         }

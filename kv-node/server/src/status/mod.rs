@@ -181,12 +181,15 @@ impl NodeStatus {
     /// The current status of `node`.
     pub fn of(node: &Node) -> NodeStatus {
         let status: ReplicaStatus = node.backend.status();
+        // A script that has waited for a leader expects a cluster that survives the loss of a node.
+        let is_loading =
+            node.backend.is_loading() || status.role == Role::Leader && node.replication.is_bootstrapping();
         NodeStatus {
             id: status.me.id.get(),
             addr: node.client_address().to_owned(),
             peer_addr: node.about.peer_address.clone(),
             pid: std::process::id(),
-            role: if node.backend.is_loading() { "loading" } else { role_name(status.role) }.to_owned(),
+            role: if is_loading { "loading" } else { role_name(status.role) }.to_owned(),
             member: member_name(&status).map(str::to_owned),
             removed: status.obstacle == Some(Obstacle::Removed),
             term: status.term.get(),

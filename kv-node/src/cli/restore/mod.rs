@@ -21,6 +21,7 @@ use kv_node_archive::{Address, Findings, Hints, History, ReadError, Reader, Rest
 use kv_repl::{BoxError, Replica, RestoreError, SavedState};
 use kv_server::access::protection::BOOTSTRAP_MARK;
 use kv_server::auth::users::SETTING;
+use kv_server::node::bootstrap::RESTORED;
 use kv_server::replication::levels::Feature;
 use kv_server::shards::common::items::forgetting_ops;
 use kv_store::{Index, Slots, Store};
@@ -155,6 +156,7 @@ fn to_directory(args: &RestoreArgs, dir: &Path) -> Result<Option<Findings>, Rest
         machine.set_level(1);
         machine.replace_settings(b"");
         let mut saved = SavedState::of_backup(machine, &summary);
+        settings::store(&mut saved, RESTORED, b"", false)?;
         kept.iter()
             .try_for_each(|(name, value)| settings::add(&mut saved, name.as_bytes(), value.as_bytes(), false))?;
         if let Some(users) = of_file.or(of_archive) {

@@ -14,6 +14,13 @@ pub(super) fn kept_of(state: &ReadView) -> Vec<(String, String)> {
 
 /// A rule has to come last.
 pub(super) fn add(saved: &mut SavedState<Store>, name: &[u8], value: &[u8], is_rule: bool) -> Result<(), BoxError> {
+    // Nodes that were restored with different values must not form one cluster.
+    saved.fingerprint = saved.fingerprint.map(|data| Sha256::digest([&data[..], value].concat()).into());
+    store(saved, name, value, is_rule)
+}
+
+/// Like [`add`], for a setting in which the nodes of one cluster may differ.
+pub(super) fn store(saved: &mut SavedState<Store>, name: &[u8], value: &[u8], is_rule: bool) -> Result<(), BoxError> {
     let state = &mut saved.state;
     let op = Op::SetSetting { name, value: Some(value), is_rule };
     state.machine.set_level(Feature::Settings.level());
@@ -21,7 +28,5 @@ pub(super) fn add(saved: &mut SavedState<Store>, name: &[u8], value: &[u8], is_r
         return Err("the users and settings exceed their total size limit".into());
     }
     saved.level = Some(Feature::Settings.level());
-    // Nodes that were restored with different values must not form one cluster.
-    saved.fingerprint = saved.fingerprint.map(|data| Sha256::digest([&data[..], value].concat()).into());
     Ok(())
 }

@@ -36,7 +36,7 @@ use kv_server::access::protection::is_loopback;
 use kv_server::backend::server::ServerBackend;
 use kv_server::http;
 use kv_server::monitor::counters::EARLIER_CORRUPTIONS;
-use kv_server::node::Node;
+use kv_server::node::{Node, bootstrap};
 use kv_server::options::{About, FollowerMode, NodeOptions};
 use kv_server::status::history;
 use kv_store::Store;
@@ -171,7 +171,6 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
     let (id, peer_address) = args.id.find(&args.peers)?;
     let mut options = args.node_options()?;
     make_directory(&args.dir)?;
-    let is_restored = args.dir.join("checkpoints/restored").exists();
     let clients = listen("--listen", &args.listen).await?;
     let sentinels = listen_if_set("--sentinel-listen", &args.sentinel_listen).await?;
     let (socket, _socket_file) = args.unix_socket.listen().await.map_err(ServeError::UnixSocket)?.unzip();
@@ -184,6 +183,8 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
     let about =
         About { client_address: args.listen.to_string(), peer_address: peer_address.to_owned(), dir: args.dir.clone() };
     let node = Node::with_options(backend.clone(), about, options);
+    let first_settings = args.first_settings.without_defaults();
+    bootstrap::begin(&node, &first_settings);
     args.drop_in.set_defaults(&node.slow);
     let shutdown = node.process.shutdown.get_or_init(CancellationToken::new);
     // Answers from the first moment to the last.
@@ -215,7 +216,6 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
     if is_reachable && !node.access.always_authenticates() {
         tokio::spawn(warn_if_open(node.clone(), replica.clone()).boxed());
     }
-    tokio::spawn(args.first_settings.clone().apply(replica.clone(), is_restored, node.shards.clone()).boxed());
     let mut archiving = node.options.archive.as_ref().map(|archive| archive.start(&replica, node.turns.clone()));
     info!(id, clients = node.client_address(), peers = node.about.peer_address, "ready");
     service_manager::ready(&format!("node {id}, clients at {}", node.client_address()));
@@ -229,6 +229,7 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
         failure = replica.stopped() => Some(failure.unwrap_or_else(|| "the replica exited".to_owned())),
         failure = server.failure() => Some(failure),
         failure = duty => Some(failure),
+        never = bootstrap::complete(&node, &replica, &first_settings).then(|()| std::future::pending()) => never,
         never = servers::watch_archive(archiving.as_mut()) => match never {},
     };
     info!("stopping");
@@ -330,6 +331,7 @@ async fn start_replica(
     // No command subscribes to changes yet, so none are kept.
     config.changes_bytes_max = 0;
     let transport = Tcp::new(listener.into_std()?)?;
+    bootstrap::mark_if_new(&args.dir).map_err(|source| ServeError::Directory { path: args.dir.clone(), source })?;
     let started = match &args.peer_tls {
         Some(files) => {
             shard::start(node, args.join, config, files.encrypt_and_follow(transport, args.peers.len())?).await

@@ -35,7 +35,6 @@ const FUNCTION: Command =
     Command { arity: 2, flags: Flags::NOSCRIPT, group: Group::Scripting, since: "7.0.0", ..Command::DEFAULT };
 const CHANGE: Command = Command {
     flags: Flags::WRITE.union(Flags::NOSCRIPT),
-    handling: Handling::AWAITS_LEVEL,
     tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
     complexity: "O(functions)",
     ..FUNCTION
@@ -44,7 +43,7 @@ const FCALL: Command = Command {
     name: "fcall",
     arity: -3,
     flags: Flags::NOSCRIPT.union(Flags::STALE).union(Flags::SKIP_MONITOR).union(Flags::NO_MANDATORY_KEYS),
-    handling: Handling::MAY_WRITE.union(Handling::AWAITS_LEVEL),
+    handling: Handling::MAY_WRITE,
     keys: Keys::counted(keys::READ_AND_CHANGE, 2),
     complexity: "Depends on the function",
     summary: "Calls a function.",
@@ -64,7 +63,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "fcall_ro",
         flags: FCALL.flags.union(Flags::READONLY),
-        handling: Handling::AWAITS_LEVEL,
+        handling: Handling::empty(),
         keys: Keys::counted(keys::READ, 2),
         summary: "Calls a function that has the flag no-writes.",
         differs: "",

@@ -20,7 +20,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "kv.dump",
         categories: Some(&[]),
-        handling: Handling::NOT_IN_SCRIPTS.union(Handling::AWAITS_LEVEL),
+        handling: Handling::NOT_IN_SCRIPTS,
         since: "0.1.4",
         summary: "Like DUMP, with the idempotent ids of a stream. Needs Redis 8.6 to be restored then.",
         differs: "",

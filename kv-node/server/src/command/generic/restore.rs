@@ -21,7 +21,7 @@ use crate::replication::errors::reply_to_write;
 use crate::replication::levels::{Feature, TOO_NEW};
 use crate::spec::flags::WRITE;
 use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, Category, CommandError, Handling};
+use crate::spec::{Argument, Category, CommandError};
 
 const BAD_FORMAT: &str = "ERR Bad data format";
 const TOO_LARGE: &str = "ERR the value is too large to be replicated at once: use kv-node import";
@@ -37,7 +37,6 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
     name: "restore",
     arity: -4,
     flags: WRITE,
-    handling: Handling::AWAITS_LEVEL,
     keys: Keys::one(keys::REPLACE),
     categories: Some(&[Category::Keyspace, Category::Dangerous]),
     since: "2.6.0",

@@ -16,7 +16,7 @@ use crate::command::{Action, CountedView, Derive, Read};
 use crate::node::client::Client;
 use crate::spec::flags::{READ, WRITE};
 use crate::spec::keys::{self, Keys, Reach};
-use crate::spec::{Argument, Category, CommandError, Handling};
+use crate::spec::{Argument, Category, CommandError};
 
 const BY: Argument = Argument::pattern("by-pattern").after("BY").at(1).optional();
 const LIMIT: Argument =
@@ -47,7 +47,6 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "sort",
         flags: WRITE,
-        handling: Handling::AWAITS_LEVEL,
         keys: SORT_RO.keys.then_found(keys::REPLACE, |request| Sort::read(request).ok()?.store_at),
         since: "1.0.0",
         summary: "Returns or stores the elements of a list, set or sorted set in order.",

@@ -19,7 +19,7 @@ use crate::command::table::Command;
 use crate::node::client::Client;
 use crate::spec::flags::WRITE;
 use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, CommandError, Handling, quote};
+use crate::spec::{Argument, CommandError, quote};
 
 const RADIUS: Argument = Argument::double("radius");
 const FROM: Argument = Argument::one_of(
@@ -57,8 +57,7 @@ const STORE: Argument = Argument::one_of(
 )
 .optional();
 
-const SEARCH: Command =
-    Command { handling: Handling::AWAITS_LEVEL, complexity: "O(log n + members near the area)", ..GEO };
+const SEARCH: Command = Command { complexity: "O(log n + members near the area)", ..GEO };
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command {

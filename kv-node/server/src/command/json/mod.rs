@@ -25,12 +25,11 @@ use super::table::Command;
 use crate::node::client::Client;
 use crate::replication::levels::Feature;
 use crate::spec::keys::Keys;
-use crate::spec::{Argument, CommandError, Group, Handling};
+use crate::spec::{Argument, CommandError, Group};
 
 /// `since` is the version of Redis that has brought the module into its distribution.
 const JSON: Command = Command {
     group: Group::Json,
-    handling: Handling::AWAITS_LEVEL,
     keys: Keys::ONE,
     since: "8.0.0",
     complexity: "O(log n + size of the values at the path) for a plain path, else O(size of the document)",

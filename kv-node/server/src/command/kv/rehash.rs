@@ -12,7 +12,8 @@ use crate::command::args::Arguments;
 use crate::command::table::Command;
 use crate::node::client::Client;
 use crate::replication::errors;
-use crate::replication::hash_function::{estimate_pause, switch};
+use crate::replication::first_values::set_if_unset;
+use crate::replication::hash_function::{estimate_pause, op};
 use crate::replication::levels::Feature;
 use crate::spec::{Argument, CommandError};
 
@@ -36,7 +37,7 @@ fn rehash(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError
     Action::wait(async move {
         let replica = node.backend.replica().ok_or(CommandError::other("ERR this node has no log"))?;
         if !is_dry_run {
-            return Ok(if switch(replica).await { Frame::OK } else { errors::unknown(UNCONFIRMED) });
+            return Ok(if set_if_unset(replica, &op()).await { Frame::OK } else { errors::unknown(UNCONFIRMED) });
         }
         let store = replica.local(|store, _| store.fork());
         let function = store.hash_function();

@@ -19,7 +19,7 @@ use crate::auth::users::Context;
 use crate::node::client::Client;
 use crate::shards::calls::Inquiry;
 use crate::spec::flags::{ANY_TIME, READ, REMOVE, WRITE};
-use crate::spec::{Argument, CommandError, Flags, Group, Handling};
+use crate::spec::{Argument, CommandError, Flags, Group};
 
 /// So many keys are deleted by one op.
 const DELETED_COUNT_MAX: usize = 256;
@@ -32,7 +32,6 @@ const NO_CURSOR: &str = "Cursor not found";
 const SEARCH: Command = Command {
     group: Group::Search,
     flags: READ,
-    handling: Handling::AWAITS_LEVEL,
     since: "8.0.0",
     complexity: "O(size of the documents that it finds)",
     ..Command::DEFAULT

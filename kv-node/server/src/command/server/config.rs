@@ -63,7 +63,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
         Command {
             name: "config|set",
             secrets: |request, at| PASSWORDS_OF_REDIS.iter().any(|name| follows(request, at, name, 1)),
-            handling: Handling::NOT_IN_SCRIPTS.union(Handling::AWAITS_LEVEL),
+            handling: Handling::NOT_IN_SCRIPTS,
             tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
             arity: -4,
             complexity: "O(settings)",

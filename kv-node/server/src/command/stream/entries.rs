@@ -65,7 +65,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "kv.xadd",
         categories: Some(&[]),
-        handling: Handling::NOT_IN_SCRIPTS.union(Handling::AWAITS_LEVEL),
+        handling: Handling::NOT_IN_SCRIPTS,
         since: "0.1.4",
         summary: "Repeats an XADD with IDMP or IDMPAUTO as Redis logs it, with the id that it has got there.",
         differs: "",

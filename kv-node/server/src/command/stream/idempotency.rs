@@ -43,7 +43,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "kv.xidmprecord",
         categories: Some(&[]),
-        handling: Handling::NOT_IN_SCRIPTS.union(Handling::AWAITS_LEVEL),
+        handling: Handling::NOT_IN_SCRIPTS,
         since: "0.1.4",
         summary: "Like XIDMPRECORD, even if the entry is deleted or another one has the idempotent id.",
         run: |client, request| require_as(client, "xidmprecord", request).and_then(|()| record(request, false)),

@@ -245,6 +245,11 @@ impl<'a> Batch<'a> {
         if let Some(wait) = self.wait.take() {
             self.end_wait(client, wait).await;
         }
+        if client.node.replication.is_bootstrapping()
+            && !self.requests.iter().all(|one| command::is_for_anyone(one.get()))
+        {
+            Box::pin(client.node.replication.await_bootstrap()).await;
+        }
         client.awaits_check_in = client.node.shards.as_ref().is_some_and(|shards| !shards.has_checked_in());
         while self.replies.len() < self.requests.len() && self.fence.closes_at.is_none() {
             let request = self.requests[self.replies.len()].get();
@@ -450,9 +455,6 @@ impl<'a> Batch<'a> {
         if request.has_handling(Handling::CHANGES_USER) || request.has_handling(Handling::AWAITS_EARLIER) {
             self.finish(client, self.replies.len()).await;
         }
-        if request.has_handling(Handling::AWAITS_LEVEL) {
-            node.replication.await_first_level().await;
-        }
         if request.has_handling(Handling::AWAITS_MESSAGES) && !client.needs_auth {
             self.finish(client, self.replies.len()).await;
             if command::ends_subscriptions(client, request) && !mem::replace(&mut self.has_messages, true) {
@@ -593,7 +595,6 @@ fn is_ready(client: &Client, request: Request<'_>) -> bool {
     node.pause.paused().is_none()
         && node.access.rules.version() == client.rules.version
         && !request.command.is_some_and(|command| command.handling.intersects(waiting))
-        && !(request.has_handling(Handling::AWAITS_LEVEL) && node.replication.may_be_new())
         && !command::is_refused(client, request)
         && again::unsettled(client, request).is_none()
 }

@@ -1,0 +1,191 @@
+//! Completes a new or restored cluster before it serves clients.
+//!
+//! ```text
+//! marker file | bootstrap record | level | first settings | setting `bootstrapped` | no marker: serve
+//! ```
+//!
+//! Every step can be repeated, and every founder takes all of them, so any node may be killed at
+//! any time. The marker tells a new cluster from one of an earlier release, which lacks that
+//! setting too. The setting keeps a late founder from undoing the change of a client.
+//!
+//! ```text
+//! call := 27            answer := FirstSettings in JSON, or nothing once the node serves
+//! ```
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::Path;
+use std::sync::atomic::Ordering::Release;
+
+use bytes::Bytes;
+use kv_repl::types::{Levels, Member};
+use kv_repl::{NodeId, Replica};
+use kv_store::{EVICTION_SETTING, MEMORY_FORMULA_SETTING, MemoryFormula, NOTICES_SETTING, Op, Space, Store};
+use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
+use tracing::{info, warn};
+
+use super::Node;
+use crate::calls;
+use crate::pubsub::notifications::Classes;
+use crate::replication::bootstrap::LOOK_INTERVAL;
+use crate::replication::first_values::{BOOTSTRAPPED, set_if_unset, setting};
+use crate::replication::hash_function;
+use crate::replication::levels::Feature;
+use crate::shards::common::items::has_settings;
+
+/// The content of a restored node's marker. It is also a setting of the restored state, for the
+/// nodes that begin empty beside it.
+pub const RESTORED: &[u8] = b"restored";
+const MARKER: &str = "checkpoints/bootstrapping";
+/// If a low level stays for so many looks although all founders are connected, an earlier release
+/// keeps it there.
+const LOOKS_COUNT_MAX: usize = 200;
+
+const _: () = assert!(
+    Levels::REPLICATION_MAX == 6 && Store::LEVEL_MAX == 6,
+    "with --hold-upgrade, a new cluster must stop at the previous release's levels, unless its data needs more"
+);
+
+/// The settings that a node's options give a new cluster. `None` stands for the default.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct FirstSettings {
+    pub memory_limit_bytes: Option<u64>,
+    pub policy: Option<String>,
+    pub classes: Option<String>,
+}
+
+/// Marks a data directory that is empty or restored. Call it before the replica opens it.
+pub fn mark_if_new(dir: &Path) -> io::Result<()> {
+    let is_restored = dir.join("checkpoints/restored").exists();
+    let mut files = fs::read_dir(dir.join("log")).into_iter().flatten().flatten();
+    if !is_restored && files.any(|file| file.path().extension().is_some_and(|end| end == "wal")) {
+        return Ok(());
+    }
+
+    kv_wal::directory::create(&dir.join("checkpoints"))?;
+    let mut marker = File::create(dir.join(MARKER))?;
+    marker.write_all(if is_restored { RESTORED } else { b"" })?;
+    marker.sync_all()?;
+    kv_wal::directory::sync(&dir.join("checkpoints"))
+}
+
+/// Holds the clients of a node back, until [`complete`] lets them in.
+pub fn begin(node: &Node, own: &FirstSettings) {
+    let bootstrap = &node.replication.bootstrap;
+    bootstrap.options.get_or_init(|| serde_json::to_vec(own).expect("it has only numbers and strings").into());
+    bootstrap.is_pending.store(true, Release);
+}
+
+/// Takes the steps that remain, if the cluster is new.
+pub async fn complete(node: &Node, replica: &Replica<Store>, own: &FirstSettings) {
+    let has = |name| replica.local(|store, _| store.setting(name).is_some());
+    let path = node.about.dir.join(MARKER);
+    let marker = fs::read(&path).ok();
+
+    // An earlier release leaves no marker, even if it was stopped before the bootstrap.
+    let is_first_start = marker.is_some() || replica.status().cluster.is_none() || replica.has_bootstrapped();
+    node.replication.bootstrap.is_pending.store(is_first_start, Release);
+    await_leader(node).await;
+
+    let is_restored = has(RESTORED) || marker.as_deref() == Some(RESTORED);
+    let is_founder = replica.has_bootstrapped() || replica.is_founder() && replica.local(|store, _| is_unused(store));
+    if is_first_start && (is_restored || is_founder) {
+        await_level(node, replica).await;
+        while !has(BOOTSTRAPPED) && !store_settings(node, replica, own, is_restored).await {
+            await_leader(node).await;
+        }
+    } else if has(RESTORED) && !has(BOOTSTRAPPED) {
+        // An earlier release has served this state, so no empty node may take it for a new one.
+        set_if_unset(replica, &setting(BOOTSTRAPPED, "")).await;
+    } else if *own != FirstSettings::default() {
+        info!("--maxmemory, --maxmemory-policy and --notify-keyspace-events apply at bootstrap only. Use CONFIG SET");
+    }
+
+    // A marker that stays only makes the next start wait for a leader.
+    let _ = fs::remove_file(path);
+    node.replication.bootstrap.is_pending.store(false, Release);
+}
+
+/// Whether no earlier release has run the cluster since this node was marked.
+fn is_unused(store: &Store) -> bool {
+    store.setting(MEMORY_FORMULA_SETTING).is_none() && store.spaces().all(|(space, _)| space == Space::SYSTEM)
+}
+
+async fn await_leader(node: &Node) {
+    while node.backend.barrier().await.is_err() {
+        sleep(LOOK_INTERVAL).await;
+    }
+}
+
+/// Waits for the highest level that all founders support. The store gets there in one step, from
+/// at most the level of a restored state.
+async fn await_level(node: &Node, replica: &Replica<Store>) {
+    let is_settled =
+        |store: &Store, _| store.level() > Feature::Settings.level() || store.setting(BOOTSTRAPPED).is_some();
+    let mut looks_count = 0;
+
+    while looks_count < LOOKS_COUNT_MAX && !replica.local(is_settled) {
+        // This overrides `--hold-upgrade`. It fails on a follower, and while a founder is away.
+        if replica.members().raise_level().await.is_err() {
+            sleep(LOOK_INTERVAL).await;
+        }
+        await_leader(node).await;
+
+        let status = replica.status();
+        let connected_count = status.peers.iter().filter(|peer| peer.connected).count();
+        let is_anyone_away = status.configuration.members().count() > connected_count + 1;
+        let leader_decides = match status.leader.filter(|leader| *leader != status.me.id) {
+            Some(leader) => ask(node, leader).await.is_some(),
+            None => false,
+        };
+        looks_count = if is_anyone_away || leader_decides { 0 } else { looks_count + 1 };
+    }
+}
+
+/// Returns whether all are stored. Where the options of founders differ, the lowest id wins.
+async fn store_settings(node: &Node, replica: &Replica<Store>, own: &FirstSettings, is_restored: bool) -> bool {
+    let mut founders = Vec::new();
+    // The settings of a restored shard are those of its whole cluster, even the absent ones.
+    if node.shards.is_none() || !node.backend.with_state(has_settings) {
+        for Member { id, .. } in replica.status().configuration.members() {
+            founders.extend(if id == node.replication.id() { Some(own.clone()) } else { ask(node, id).await });
+        }
+    }
+
+    let level = replica.local(|store, _| store.level());
+    let mut ops = Vec::new();
+    ops.extend(founders.iter().find_map(|one| Some(setting(EVICTION_SETTING, one.policy.as_ref()?))));
+    if let Some(classes) = founders.iter().find_map(|one| one.classes.as_ref()) {
+        let feature = Classes::parse(classes.as_bytes()).and_then(|classes| classes.feature());
+        if feature.unwrap_or(Feature::Settings).exists_at(level) {
+            ops.push(setting(NOTICES_SETTING, classes));
+        } else {
+            warn!("could not apply --notify-keyspace-events: it needs a complete upgrade. Use CONFIG SET after it");
+        }
+    }
+    if !is_restored {
+        let limit_bytes = founders.iter().find_map(|one| one.memory_limit_bytes);
+        ops.extend(limit_bytes.map(|bytes| Op::SetMemoryLimit { bytes: Some(bytes) }));
+        ops.extend(Feature::FastHash.exists_at(level).then(hash_function::op));
+        // Older founders keep their formula: the cluster may be full by the time of its upgrade.
+        if Feature::MemoryFormulas.exists_at(level) {
+            ops.push(setting(MEMORY_FORMULA_SETTING, MemoryFormula::V2.name()));
+        }
+    }
+    ops.extend(Feature::Settings.exists_at(level).then(|| setting(BOOTSTRAPPED, "")));
+
+    for op in &ops {
+        if op.level() > level {
+            warn!("could not apply --maxmemory-policy: it needs a complete upgrade. Use CONFIG SET after it");
+        } else if !set_if_unset(replica, op).await {
+            return false;
+        }
+    }
+    true
+}
+
+/// The options of another founder; `None` if it is away, serves already, or runs an earlier release.
+async fn ask(node: &Node, id: NodeId) -> Option<FirstSettings> {
+    serde_json::from_slice(&node.backend.call_node(id, Bytes::from_static(&[calls::FIRST_SETTINGS])).await.ok()?).ok()
+}

@@ -1,0 +1,66 @@
+//! Holds clients back until a new cluster is complete. For `kv-node serve`, that is when it has its
+//! [level and first settings](crate::node::bootstrap). A program that embeds the server chooses the
+//! settings itself, so its clients wait only for the level.
+
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::{Acquire, Release};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::{sleep, timeout};
+
+use super::Replication;
+
+pub(crate) const UNFINISHED: &str = "the cluster is still bootstrapping: it needs every node in its --peers list";
+pub(crate) const LOOK_INTERVAL: Duration = Duration::from_millis(10);
+/// How long one call of `wait_ready` may take. It covers the time for which that expects a level.
+const READY_TIME_MAX: Duration = Duration::from_secs(3600);
+
+#[derive(Default)]
+pub(crate) struct Bootstrap {
+    pub(crate) is_pending: AtomicBool,
+    /// The first settings in this node's options, as it tells them to the other founders. An
+    /// embedded server has none.
+    pub(crate) options: OnceLock<Bytes>,
+}
+
+impl Replication {
+    pub(crate) fn is_bootstrapping(&self) -> bool {
+        self.bootstrap.is_pending.load(Acquire)
+    }
+
+    pub(crate) async fn until_bootstrapped(&self) {
+        while self.is_bootstrapping() {
+            sleep(LOOK_INTERVAL).await;
+        }
+    }
+
+    /// The wait of a request. Without a leader, it gives up as soon as a read would.
+    pub(crate) async fn await_bootstrap(&self) {
+        let Some(replica) = self.backend.replica() else { return };
+        tokio::select! {
+            _ = timeout(replica.write_timeout(), self.until_bootstrapped()) => {}
+            Err(_) = self.backend.barrier() => {}
+        }
+    }
+
+    /// If another program's replica has yet to apply its first level, this holds clients back at
+    /// once. The future lets them in.
+    pub(crate) fn hold_until_ready(self: Arc<Self>) -> impl Future<Output = ()> {
+        let replica = self.backend.replica().filter(|_| self.bootstrap.options.get().is_none()).cloned();
+        if let Some(replica) = &replica {
+            // After a restart, the log has the level before the store does.
+            let is_new = self.backend.level() == 1 || replica.has_bootstrapped();
+            self.bootstrap.is_pending.store(is_new && replica.local(|store, _| store.level()) == 1, Release);
+        }
+
+        async move {
+            let Some(replica) = replica else { return };
+            while self.is_bootstrapping() && replica.wait_ready(READY_TIME_MAX).await.is_err() {
+                sleep(LOOK_INTERVAL).await;
+            }
+            self.bootstrap.is_pending.store(false, Release);
+        }
+    }
+}
