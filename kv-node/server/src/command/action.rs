@@ -127,7 +127,7 @@ impl Action {
         match self {
             Action::Reply(reply) => scope.reply(reply),
             Action::Report(report) => scope.report(report),
-            Action::Write(write) if !S::IS_JOB && client.node.replication.must_lower(&write.op) => {
+            Action::Write(write) if !S::IS_JOB && super::earlier::must_lower(&client.node, &write.op) => {
                 scope.execute(work())
             }
             Action::Write(write) => scope.write(write),

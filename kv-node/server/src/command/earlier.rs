@@ -1,7 +1,11 @@
-//! What earlier releases know. Until a cluster is upgraded, a node may know only the commands of
-//! release 0.1.1, or only the forms of release 0.1.3.
+//! What serves only a cluster below the newest level. Until it is upgraded, a node may know only
+//! the commands of release 0.1.1 or the forms of release 0.1.3, and its store may lack ops.
+
+use kv_store::{CollectionOp, Effect, Op, Space};
 
 use super::catalog;
+use crate::auth::users::restricts_databases;
+use crate::node::Node;
 use crate::node::client::Client;
 use crate::replication::levels::Feature;
 use crate::spec::{CommandError, is_absent};
@@ -26,7 +30,7 @@ const COMMANDS: &str = "\
     setex setnx setrange slowlog slowlog|get slowlog|help slowlog|len slowlog|reset strlen subscribe substr swapdb \
     time touch ttl type unlink unsubscribe unwatch wait waitaof watch";
 
-/// Whether that release has the command or subcommand of this name in lower case.
+/// Whether release 0.1.1 has the command or subcommand of this name in lower case.
 pub(super) fn has_command(name: &str) -> bool {
     COMMANDS.split(' ').any(|known| known == name)
 }
@@ -38,13 +42,71 @@ pub(super) fn allow_newer_form(client: &Client) -> Result<(), CommandError> {
     if client.in_transaction_or_script { client.node.replication.require(Feature::NewerForms) } else { Ok(()) }
 }
 
+/// Whether the cluster does not know an op yet, but can do without it.
+pub(super) fn must_lower(node: &Node, op: &[u8]) -> bool {
+    !node.replication.knows(op) && Op::decode(op).is_ok_and(|op| can_lower(&op, node.backend.level()))
+}
+
+/// Whether a cluster at this level can do without an op that it does not know: every leader has its
+/// command, and the ops of that level can describe its result.
+pub(crate) fn can_lower(op: &Op<'_>, level: u16) -> bool {
+    if Feature::NewerCommands.exists_at(level) {
+        let op = if let Op::InSpace { op, .. } = op { op } else { op };
+        return matches!(
+            op,
+            Op::Rebuild { .. } | Op::Collection { op: CollectionOp::HyperLogLog(_) | CollectionOp::Conditional(_), .. }
+        );
+    }
+    // It may change only strings in database 0.
+    let mut can_lower = match op {
+        Op::Rebuild { ops, .. } => matches!(ops[..], [Op::Put { .. }]),
+        _ => !matches!(op, Op::InSpace { .. } | Op::Collection { .. }),
+    };
+    op.for_each_effect(&mut |effect| {
+        can_lower &=
+            matches!(effect, Effect::Key(Space::ZERO, ..) | Effect::Range(Space::ZERO, ..) | Effect::AllSpaces);
+    });
+    can_lower
+}
+
+/// Whether an op is newer than the executor, which ran its command in release 0.1.2.
+pub(super) fn replaces_job(op: &[u8]) -> bool {
+    Op::level_of(op) > Feature::NewerCommands.level()
+}
+
+/// Whether the memory limit could refuse some ops of a transaction and let others pass, because the
+/// cluster is not upgraded yet. The executor decides for all of them at every level.
+pub(super) fn may_be_split(node: &Node) -> bool {
+    !node.replication.has(Feature::WholeTransactions)
+        && node.backend.with_state(|view| view.memory_limit_bytes().is_some())
+}
+
+/// The level that the cluster certainly has, among those that differ in what a value can keep.
+pub(super) fn known_level(client: &Client) -> u16 {
+    let features = [Feature::PortableIdempotency, Feature::Redis8Commands];
+    let newest = features.into_iter().find(|feature| client.node.replication.has(*feature));
+    newest.unwrap_or(Feature::NewerCommands).level()
+}
+
+/// What the cluster needs to store a rule, if not every release accepts it.
+pub(super) fn feature_of(rule: &[u8]) -> Option<Feature> {
+    if restricts_databases(rule) {
+        return Some(Feature::DatabaseRules);
+    }
+    let is_new = |name: String| catalog().find_any(name.as_bytes()).is_some_and(|command| command.since == "0.1.4");
+    if names_in(rule).any(is_new) {
+        return Some(Feature::PortableIdempotency);
+    }
+    lacks_rule(rule).then_some(Feature::NewerCommands)
+}
+
 /// Whether an ACL rule or selector names a command or category that only later releases accept.
-pub(super) fn lacks_rule(rule: &[u8]) -> bool {
+fn lacks_rule(rule: &[u8]) -> bool {
     names_in(rule).any(|name| !has_command(&name))
 }
 
 /// The commands, and the categories of modules, that an ACL rule or selector names.
-pub(super) fn names_in(rule: &[u8]) -> impl Iterator<Item = String> {
+fn names_in(rule: &[u8]) -> impl Iterator<Item = String> {
     let rules = match rule {
         [b'(', rules @ .., b')'] => rules.split(|byte| *byte == b' ').collect(),
         _ => vec![rule],

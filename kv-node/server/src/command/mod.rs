@@ -11,7 +11,7 @@ mod cluster;
 mod collection;
 pub(crate) mod common;
 mod connection;
-mod earlier;
+pub(crate) mod earlier;
 mod function;
 mod generic;
 mod geo;
@@ -215,7 +215,7 @@ fn receive_locked(client: &mut Client, request: Request<'_>) -> Handled {
 /// Why the handler of a request refuses it, whatever the state of the node is.
 pub fn syntax_error(client: &mut Client, request: Request<'_>) -> Option<Frame> {
     let action = request.known().and_then(|command| match command.accepts(request.args.len()) {
-        true => table::handler_of(command)(client, request.args),
+        true => table::run(command, client, request.args),
         false => Err(CommandError::Arity(command.name)),
     });
     // Some commands look at their keys before their options, as in Redis.
@@ -272,7 +272,7 @@ pub(crate) fn dispatch(client: &mut Client, request: Request<'_>) -> Handled {
             if client.node.eviction.uses.are_wanted() {
                 note_use(client, command, request);
             }
-            let action = table::handler_of(command)(client, request.args);
+            let action = table::run(command, client, request.args);
             // A client without an id repeats a request that was shown already.
             if client.node.monitors.has_any() && client.id() != 0 {
                 client.node.monitors.show(client.database, &client.connection.endpoints.client, request);

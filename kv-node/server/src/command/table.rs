@@ -30,6 +30,7 @@ impl Command {
         arity: 1,
         flags: Flags::empty(),
         handling: Handling::empty(),
+        needs: None,
         keys: Keys::NONE,
         reach: Reach::Keys,
         secrets: |_, _| false,
@@ -116,8 +117,12 @@ pub fn catalog() -> &'static Catalog {
     &TABLE.0
 }
 
-pub(super) fn handler_of(command: &Spec) -> Handler {
-    TABLE.1[usize::from(command.number)]
+/// Calls the handler of a command, if the cluster has the feature that its row names.
+pub(super) fn run(command: &Spec, client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    if let Some(feature) = command.needs {
+        client.node.replication.require(feature)?;
+    }
+    TABLE.1[usize::from(command.number)](client, request)
 }
 
 /// The handler of containers. It is never called: without a subcommand the number of arguments is

@@ -28,7 +28,7 @@ use crate::jobs::{Item, Work};
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::replication::errors::{self, reply_to_write};
-use crate::replication::levels::{self, Feature};
+use crate::replication::levels::Feature;
 use crate::spec::keys::{self, Keys};
 use crate::spec::{Argument, CommandError, Flags, Group, Handling, Request, Spec};
 
@@ -175,7 +175,7 @@ fn combine(
     let has_ops = parts.iter().any(|(_, part)| matches!(part, Part::Write(_)));
     let has_work = parts.iter().any(|(_, part)| matches!(part, Part::Work(_)));
     let absent_until = absent_until.filter(|_| node.replication.has(Feature::WholeTransactions));
-    let needs_leader = has_work || has_ops && (absent_until.is_some() || may_be_split(node));
+    let needs_leader = has_work || has_ops && (absent_until.is_some() || earlier::may_be_split(node));
     if !needs_leader {
         if !has_ops {
             return Ok(TransactionStep::Read(read(without_spaces(parts), watched.clone())));
@@ -236,7 +236,7 @@ fn measure_elements(parts: &[(Space, Part)], node: &Node) -> Result<Option<usize
 
 /// Whether a part can write much more than its own bytes, as a `PFADD` does.
 fn is_costly((_, part): &(Space, Part)) -> bool {
-    matches!(part, Part::Write(write) if levels::replaces_job(&write.op))
+    matches!(part, Part::Write(write) if earlier::replaces_job(&write.op))
 }
 
 /// Whether a transaction with reads of collections or costly writes could exceed a limit of the
@@ -262,7 +262,7 @@ fn parts(client: &mut Client, transaction: &Transaction) -> (Result<Vec<(Space, 
         let space = client.database;
         match Part::of(client, catalog().resolve(request), &mut effects) {
             // The ops of `RESTORE` can be much larger than its request, so not all are kept.
-            Ok(Part::Write(write)) if levels::replaces_job(&write.op) => {
+            Ok(Part::Write(write)) if earlier::replaces_job(&write.op) => {
                 ops_bytes += write.op.len();
                 let is_kept = ops_bytes <= COMMAND_BYTES_MAX;
                 Ok((space, if is_kept { Part::Write(write) } else { Part::Work(Item::Request(request.clone())) }))
@@ -328,13 +328,6 @@ fn read(mut parts: Vec<Part>, watched: Watches) -> Read {
         Frame::Array(parts.into_iter().map(|part| part.read(view)).collect())
     });
     if tells_time { read.timed().of_state() } else { read.of_state() }
-}
-
-/// Whether the memory limit could refuse some ops of a transaction and let others pass, because the
-/// cluster is not upgraded yet. The executor decides for all of them at every level.
-fn may_be_split(node: &Node) -> bool {
-    !node.replication.has(Feature::WholeTransactions)
-        && node.backend.with_state(|view| view.memory_limit_bytes().is_some())
 }
 
 /// A command of a transaction.

@@ -15,8 +15,9 @@ use kv_store::{
 use super::final_values::final_values;
 use super::writes::Writes;
 use crate::clients::watched::{unchanged, version_of};
+use crate::command::earlier::can_lower;
 use crate::jobs::trace::ReadKeys;
-use crate::replication::levels::{Feature, can_lower};
+use crate::replication::levels::Feature;
 
 /// Most bytes of the ops of a job. The leader appends them in one step, between two heartbeats.
 pub(super) const OPS_BYTES_MAX: usize = 128 << 20;

@@ -1,10 +1,10 @@
-//! What the cluster can do at its feature level. No other file of the server knows the numbers.
+//! What the cluster can do at its feature level.
 //!
 //! During a rolling upgrade, a request that needs a higher level takes one of three ways:
 //!
 //! | it needs | way |
 //! |---|---|
-//! | an op that [earlier ones can replace](can_lower) | the leader runs it, and logs the result |
+//! | an op that earlier ones can replace (`command::earlier`) | the leader runs it, and logs the result |
 //! | a faster path | it takes the slower one |
 //! | anything else | it is refused with [`TOO_NEW`] |
 
@@ -14,82 +14,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_node_resp::{Effect::NotWritten, Frame};
 use kv_repl::WriteError;
-use kv_store::{CollectionOp, Effect, Failure, Op, Space, Store};
+use kv_store::{Failure, Op, Store};
 
 use super::Replication;
 use crate::replication::errors;
 use crate::spec::CommandError;
+pub use crate::spec::feature::Feature;
 
 /// How long a request waits for the feature level that an upgraded cluster is about to raise.
 const LEVEL_TIME_MAX: Duration = Duration::from_secs(5);
 
 pub const TOO_NEW: &str = "ERR this command is not available until the rolling upgrade is complete: 'kv-node status' shows \
      which node is not upgraded yet; nothing was written";
-
-/// Something that a [level of the store](kv_store::Op#levels) has brought.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Feature {
-    /// Settings of the cluster, and ACL users.
-    Settings,
-    /// Other databases than 0, and the system space with its scripts and functions.
-    Databases,
-    /// The commands that release 0.1.1 does not know (`command::earlier`).
-    NewerCommands,
-    Eviction,
-    /// Transactions that say how the memory limit applies to them, and that watch absent keys.
-    WholeTransactions,
-    /// Writes that span entries.
-    Parts,
-    /// Reads of collections in the log.
-    LoggedElements,
-    /// Jobs that report what they have read and written.
-    TracedJobs,
-    /// Settings in backups.
-    BackupSettings,
-    /// A clock that stands still during an import.
-    HeldClock,
-    /// The choice of the formula for `maxmemory`.
-    MemoryFormulas,
-    /// The commands and options of Redis 8 that the leader runs.
-    Redis8Commands,
-    /// A store that knows which slots it owns.
-    Shards,
-    /// Users that are restricted to some databases.
-    DatabaseRules,
-    /// The classes of keyspace notifications that came with Redis 8.
-    Redis8Notifications,
-    /// Forms of commands that release 0.1.3 takes for syntax errors, although it has their ops.
-    NewerForms,
-    /// The idempotency keys of streams in imports, and the commands for them.
-    PortableIdempotency,
-    /// The id and the roster of a sharded cluster, and an epoch for each slot.
-    ShardRoster,
-    /// HighwayHash in the sums of the state hash.
-    FastHash,
-    /// JSON documents.
-    Json,
-    /// The definitions of search indexes, which a flush removes.
-    Search,
-}
-
-impl Feature {
-    pub fn level(self) -> u16 {
-        match self {
-            Feature::Settings => 3,
-            Feature::Databases | Feature::NewerCommands | Feature::Eviction | Feature::WholeTransactions => 4,
-            Feature::Parts | Feature::LoggedElements | Feature::TracedJobs | Feature::Shards => 5,
-            Feature::BackupSettings | Feature::HeldClock | Feature::MemoryFormulas | Feature::Redis8Commands => 5,
-            Feature::DatabaseRules | Feature::Json | Feature::Search => 6,
-            Feature::Redis8Notifications | Feature::NewerForms => 6,
-            Feature::PortableIdempotency | Feature::ShardRoster | Feature::FastHash => 6,
-        }
-    }
-
-    /// Whether a store at this level has it.
-    pub fn exists_at(self, level: u16) -> bool {
-        level >= self.level()
-    }
-}
 
 impl Replication {
     pub(crate) fn has(&self, feature: Feature) -> bool {
@@ -141,11 +77,6 @@ impl Replication {
         Ok((present < needed).then(|| ops.iter().map(|op| Op::level_of(op) <= present).collect()))
     }
 
-    /// Whether the cluster does not know an op yet, but can do without it.
-    pub(crate) fn must_lower(&self, op: &[u8]) -> bool {
-        !self.knows(op) && Op::decode(op).is_ok_and(|op| can_lower(&op, self.level.load(Relaxed)))
-    }
-
     /// What happens to a transaction of a client if one of its ops fails.
     pub(crate) fn transaction_failure(&self) -> Failure {
         if self.has(Feature::WholeTransactions) { Failure::GoOnWithinLimits } else { Failure::GoOn }
@@ -169,31 +100,4 @@ impl Replication {
         }
         Ok(self.read_level())
     }
-}
-
-/// Whether a cluster at this level can do without an op that it does not know: every leader has its
-/// command, and the ops of that level can describe its result.
-pub(crate) fn can_lower(op: &Op<'_>, level: u16) -> bool {
-    if Feature::NewerCommands.exists_at(level) {
-        let op = if let Op::InSpace { op, .. } = op { op } else { op };
-        return matches!(
-            op,
-            Op::Rebuild { .. } | Op::Collection { op: CollectionOp::HyperLogLog(_) | CollectionOp::Conditional(_), .. }
-        );
-    }
-    // It may change only strings in database 0.
-    let mut can_lower = match op {
-        Op::Rebuild { ops, .. } => matches!(ops[..], [Op::Put { .. }]),
-        _ => !matches!(op, Op::InSpace { .. } | Op::Collection { .. }),
-    };
-    op.for_each_effect(&mut |effect| {
-        can_lower &=
-            matches!(effect, Effect::Key(Space::ZERO, ..) | Effect::Range(Space::ZERO, ..) | Effect::AllSpaces);
-    });
-    can_lower
-}
-
-/// Whether an op is newer than the executor, which ran its command in release 0.1.2.
-pub(crate) fn replaces_job(op: &[u8]) -> bool {
-    Op::level_of(op) > Feature::NewerCommands.level()
 }

@@ -77,6 +77,7 @@ fn numbered<H: Copy>(row: &Spec<H>, handlers: &mut Vec<H>) -> Spec {
         arity: row.arity,
         flags: row.flags,
         handling: row.handling,
+        needs: row.needs,
         keys: row.keys,
         reach: row.reach,
         secrets: row.secrets,

@@ -4,6 +4,7 @@ mod absent;
 mod argument;
 mod catalog;
 mod error;
+pub(crate) mod feature;
 pub(crate) mod flags;
 mod groups;
 pub(crate) mod keys;

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::feature::Feature;
 use super::keys::{KeyFlags, Keys, Reach};
 use super::secrets::Secrets;
 use super::{Argument, Category, CommandError, Flags, Group, Handling};
@@ -20,6 +21,9 @@ pub struct Spec<H: 'static = ()> {
     pub(crate) flags: Flags,
     /// What the flags of Redis do not say.
     pub(crate) handling: Handling,
+    /// It is refused until the cluster has this feature. The level of its ops is checked in any
+    /// case, when they are submitted.
+    pub(crate) needs: Option<Feature>,
     /// Which arguments are keys.
     pub keys: Keys,
     pub(crate) reach: Reach,

@@ -41,6 +41,7 @@ const CHANGE: Command = Command {
 };
 const FCALL: Command = Command {
     name: "fcall",
+    needs: Some(Feature::NewerCommands),
     arity: -3,
     flags: Flags::NOSCRIPT.union(Flags::STALE).union(Flags::SKIP_MONITOR).union(Flags::NO_MANDATORY_KEYS),
     handling: Handling::MAY_WRITE,
@@ -173,7 +174,6 @@ const SUBCOMMANDS: &[Command] = &[
 ];
 
 fn call(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    client.node.replication.require(Feature::NewerCommands)?;
     Ok(Action::Execute(Box::new(Work::one(client.database, request.to_vec()))))
 }
 

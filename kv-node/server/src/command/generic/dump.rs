@@ -11,6 +11,7 @@ use crate::command::stream::idempotency::require_as;
 use crate::command::string::KEY;
 use crate::command::table::Command;
 use crate::command::{Action, REDIS_VALUE_BYTES_MAX};
+use crate::replication::levels::Feature;
 use crate::spec::flags::READ;
 use crate::spec::keys::Keys;
 use crate::spec::{CommandError, Handling};
@@ -19,6 +20,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     DUMP,
     Command {
         name: "kv.dump",
+        needs: Some(Feature::PortableIdempotency),
         categories: Some(&[]),
         handling: Handling::NOT_IN_SCRIPTS,
         since: "0.1.4",

@@ -13,12 +13,13 @@ use kv_store::description::Piece;
 use kv_store::{Condition, Expiry, Op, OpError, Origin, Outcome, Space, VALUE_BYTES_MAX};
 
 use crate::command::args::Arguments;
+use crate::command::earlier::known_level;
 use crate::command::string::KEY;
 use crate::command::table::Command;
 use crate::command::{Action, integer};
 use crate::node::client::Client;
 use crate::replication::errors::reply_to_write;
-use crate::replication::levels::{Feature, TOO_NEW};
+use crate::replication::levels::TOO_NEW;
 use crate::spec::flags::WRITE;
 use crate::spec::keys::{self, Keys};
 use crate::spec::{Argument, Category, CommandError};
@@ -104,13 +105,6 @@ fn restore(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandErro
         }
         Err(error) => refuse(key, error, replaces),
     }
-}
-
-/// The level that the cluster certainly has, among those that differ in what a value can keep.
-fn known_level(client: &Client) -> u16 {
-    let features = [Feature::PortableIdempotency, Feature::Redis8Commands];
-    let newest = features.into_iter().find(|feature| client.node.replication.has(*feature));
-    newest.unwrap_or(Feature::NewerCommands).level()
 }
 
 fn rebuild(key: &[u8], ops: Vec<Op<'_>>, replaces: bool) -> Result<Action, CommandError> {

@@ -22,7 +22,6 @@ use kv_store::values::json::{Binary, Number};
 
 use super::CountedView;
 use super::table::Command;
-use crate::node::client::Client;
 use crate::replication::levels::Feature;
 use crate::spec::keys::Keys;
 use crate::spec::{Argument, CommandError, Group};
@@ -30,6 +29,7 @@ use crate::spec::{Argument, CommandError, Group};
 /// `since` is the version of Redis that has brought the module into its distribution.
 const JSON: Command = Command {
     group: Group::Json,
+    needs: Some(Feature::Json),
     keys: Keys::ONE,
     since: "8.0.0",
     complexity: "O(log n + size of the values at the path) for a plain path, else O(size of the document)",
@@ -43,10 +43,8 @@ const INDEX: Argument = Argument::integer("index");
 /// A longer text is parsed while another thread serves the other connections.
 const QUICK_BYTES_MAX: usize = 64 << 10;
 
-/// Parses the path of a request. Without one, it is the legacy root. Every command begins so, and
-/// is thus refused until the cluster has the type.
-fn query(client: &Client, path: Option<&Bytes>) -> Result<Query, CommandError> {
-    client.node.replication.require(Feature::Json)?;
+/// Parses the path of a request. Without one, it is the legacy root.
+fn query(path: Option<&Bytes>) -> Result<Query, CommandError> {
     let Some(text) = path else { return Ok(Query::LEGACY_ROOT) };
     // Compiling a regular expression can take long.
     let is_quick = text.len() <= QUICK_BYTES_MAX && !text.contains(&b'~');

@@ -56,19 +56,19 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "json.strlen",
         summary: "Returns the lengths of JSON strings, in bytes.",
-        run: |client, request| lengths(client, request, JsonKind::String),
+        run: |_, request| lengths(request, JsonKind::String),
         ..READS
     },
     Command {
         name: "json.arrlen",
         summary: "Returns the lengths of JSON arrays.",
-        run: |client, request| lengths(client, request, JsonKind::Array),
+        run: |_, request| lengths(request, JsonKind::Array),
         ..READS
     },
     Command {
         name: "json.objlen",
         summary: "Returns the numbers of members of JSON objects.",
-        run: |client, request| lengths(client, request, JsonKind::Object),
+        run: |_, request| lengths(request, JsonKind::Object),
         ..READS
     },
     Command { name: "json.objkeys", summary: "Returns the names of the members of JSON objects.", run: names, ..READS },
@@ -104,6 +104,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             },
             Command {
                 name: "json.debug|help",
+                needs: None,
                 arity: 2,
                 flags: Flags::LOADING.union(Flags::STALE),
                 keys: Keys::NONE,
@@ -182,7 +183,7 @@ impl Wanted {
     }
 }
 
-fn get(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+fn get(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let [mut indent, mut newline, mut space] = <[Bytes; 3]>::default();
     let mut queries: Vec<Query> = Vec::new();
     let mut arguments = Arguments::new(&request[2..]);
@@ -192,11 +193,11 @@ fn get(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
             b"NEWLINE" => newline = arguments.value()?.clone(),
             b"SPACE" => space = arguments.value()?.clone(),
             b"NOESCAPE" => {}
-            _ => queries.push(query(client, Some(argument.written))?),
+            _ => queries.push(query(Some(argument.written))?),
         }
     }
     if queries.is_empty() {
-        queries.push(query(client, None)?);
+        queries.push(query(None)?);
     }
     let extent = Extent::Content(1 + INDENTS_PER_LINE * indent.len() + newline.len() + space.len());
     Ok(Wanted { keys: vec![request[1].clone()], queries }.read(extent, move |view, wanted| {
@@ -241,9 +242,9 @@ fn text_of<'q>(
     text.map(|text| Ok(text.into())).map_err(too_long)
 }
 
-fn get_many(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+fn get_many(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let (path, keys) = request[1..].split_last().expect("the arity says so");
-    let wanted = Wanted { keys: keys.to_vec(), queries: vec![query(client, Some(path))?] };
+    let wanted = Wanted { keys: keys.to_vec(), queries: vec![query(Some(path))?] };
     Ok(wanted.read(Extent::Content(1), |view, wanted| {
         let budget = &mut wanted.budget(view);
         let mut left_bytes = view.copied_bytes_max;
@@ -293,11 +294,11 @@ struct Inspection {
 
 impl Inspection {
     /// Reads `key [path]`.
-    fn of(client: &Client, arguments: &[Bytes], extent: Extent, absent: Absent) -> Result<Inspection, CommandError> {
+    fn of(arguments: &[Bytes], extent: Extent, absent: Absent) -> Result<Inspection, CommandError> {
         if arguments.len() > 2 {
             return Err(CommandError::Syntax);
         }
-        Ok(Inspection { key: arguments[0].clone(), query: query(client, arguments.get(1))?, extent, absent })
+        Ok(Inspection { key: arguments[0].clone(), query: query(arguments.get(1))?, extent, absent })
     }
 
     /// `each` makes the reply for a match, and `wrap` may change the whole reply.
@@ -342,31 +343,30 @@ impl Inspection {
 fn types(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let wrap =
         if client.protocol == Protocol::Resp3 { |reply| Frame::Array(vec![reply]) } else { std::convert::identity };
-    let inspection = Inspection::of(client, &request[1..], Extent::Surface, Absent::NULL)?;
+    let inspection = Inspection::of(&request[1..], Extent::Surface, Absent::NULL)?;
     inspection.run(wrap, |value, _, _| Ok(Frame::Bulk(type_name(value).into())))
 }
 
-fn lengths(client: &mut Client, request: &[Bytes], kind: JsonKind) -> Result<Action, CommandError> {
+fn lengths(request: &[Bytes], kind: JsonKind) -> Result<Action, CommandError> {
     let absent =
         if kind == JsonKind::Object { Absent { path: Absent::NULL.path, ..Absent::USUAL } } else { Absent::USUAL };
-    Inspection::of(client, &request[1..], Extent::Surface, absent)?
-        .run_on(kind, |value, _| Ok(Frame::count(value.len())))
+    Inspection::of(&request[1..], Extent::Surface, absent)?.run_on(kind, |value, _| Ok(Frame::count(value.len())))
 }
 
-fn names(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+fn names(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let absent = Absent { path: Absent::NULL.path, ..Absent::USUAL };
-    Inspection::of(client, &request[1..], Extent::Content(1), absent)?.run_on(JsonKind::Object, |object, room| {
+    Inspection::of(&request[1..], Extent::Content(1), absent)?.run_on(JsonKind::Object, |object, room| {
         let name = |(name, _): (&[u8], _)| room.take(name.len()).map(|()| bulk(name));
         object.children().map(name).collect::<Answer<_>>().map(Frame::Array)
     })
 }
 
-fn find_item(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+fn find_item(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     if request.len() > 6 {
         return Err(CommandError::Arity("json.arrindex"));
     }
     let absent = Absent { key: errors::no_path, path: errors::no_path };
-    let inspection = Inspection::of(client, &request[1..3], Extent::Content(1), absent)?;
+    let inspection = Inspection::of(&request[1..3], Extent::Content(1), absent)?;
     let wanted = parse_value(&request[3])?;
     let start = request.get(4).map_or(Ok(0), |start| integer(start))?;
     let stop = request.get(5).map_or(Ok(0), |stop| integer(stop))?;
@@ -379,9 +379,9 @@ fn find_item(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandEr
     })
 }
 
-fn as_frames(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+fn as_frames(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let absent = Absent { path: errors::no_path, ..Absent::NULL };
-    let inspection = Inspection::of(client, &request[1..], Extent::Content(1), absent)?;
+    let inspection = Inspection::of(&request[1..], Extent::Content(1), absent)?;
     inspection.run(std::convert::identity, |value, _, room| frame_of(value, room))
 }
 
@@ -408,8 +408,8 @@ fn frame_of(value: JsonRef<'_>, room: &mut Room) -> Answer {
     Ok(Frame::Array(frames))
 }
 
-fn sizes(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+fn sizes(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let key = |query: &Query| if query.is_legacy { Frame::Integer(0) } else { Frame::Array(Vec::new()) };
-    let inspection = Inspection::of(client, &request[2..], Extent::Content(1), Absent { key, path: errors::no_path })?;
+    let inspection = Inspection::of(&request[2..], Extent::Content(1), Absent { key, path: errors::no_path })?;
     inspection.run(std::convert::identity, |value, _, _| Ok(Frame::count(value.size_bytes())))
 }

@@ -64,7 +64,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "json.merge",
         summary: "Applies a merge patch to JSON values.",
         run: |client, request| {
-            let query = query(client, Some(&request[2]))?;
+            let query = query(Some(&request[2]))?;
             write(client, &request[1], query, JsonChange::Merge(parse_value(&request[3])?.as_ref()))
         },
         ..ADDS
@@ -130,7 +130,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         run: |client, request| {
             let index = request.get(3).map_or(Ok(-1), |index| integer(index))?;
             Arguments::new(request.get(4..).unwrap_or_default()).end()?;
-            write(client, &request[1], query(client, request.get(2))?, JsonChange::Pop(index))
+            write(client, &request[1], query(request.get(2))?, JsonChange::Pop(index))
         },
         ..REMOVES
     },
@@ -141,7 +141,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         arguments: &[KEY, PATH, Argument::integer("start"), Argument::integer("stop")],
         run: |client, request| {
             let change = JsonChange::Trim { first: integer(&request[3])?, last: integer(&request[4])? };
-            write(client, &request[1], query(client, Some(&request[2]))?, change)
+            write(client, &request[1], query(Some(&request[2]))?, change)
         },
         ..REMOVES
     },
@@ -150,11 +150,11 @@ pub(crate) const COMMANDS: &[Command] = &[
 /// For `key [path]`.
 fn without_value(client: &Client, request: &[Bytes], change: JsonChange<'_>) -> Result<Action, CommandError> {
     Arguments::new(request.get(3..).unwrap_or_default()).end()?;
-    write(client, &request[1], query(client, request.get(2))?, change)
+    write(client, &request[1], query(request.get(2))?, change)
 }
 
 fn set(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let query = query(client, Some(&request[2]))?;
+    let query = query(Some(&request[2]))?;
     let mut value = parse_value(&request[3])?;
     let mut if_present = None;
     let mut options = Arguments::new(&request[4..]);
@@ -207,7 +207,7 @@ fn calculate(
     request: &[Bytes],
     change: fn(Number) -> JsonChange<'static>,
 ) -> Result<Action, CommandError> {
-    write(client, &request[1], query(client, Some(&request[2]))?, change(parse_number(&request[3])?))
+    write(client, &request[1], query(Some(&request[2]))?, change(parse_number(&request[3])?))
 }
 
 fn parse_number(text: &[u8]) -> Result<Number, CommandError> {
@@ -220,7 +220,7 @@ fn append_text(client: &mut Client, request: &[Bytes]) -> Result<Action, Command
         [path, value] => (Some(path), value),
         _ => return Err(CommandError::Arity("json.strappend")),
     };
-    let query = query(client, path)?;
+    let query = query(path)?;
     let value = parse_value(value)?;
     let Some(text) = value.json().string() else {
         return Ok(Action::Reply(errors::other_type(JsonKind::String, value.json())));
@@ -229,7 +229,7 @@ fn append_text(client: &mut Client, request: &[Bytes]) -> Result<Action, Command
 }
 
 fn insert(client: &Client, request: &[Bytes], index: Option<i64>, texts: &[Bytes]) -> Result<Action, CommandError> {
-    let query = query(client, Some(&request[2]))?;
+    let query = query(Some(&request[2]))?;
     let items = texts.iter().map(|text| parse_value(text)).collect::<Result<Vec<_>, _>>()?;
     let write_items = |out: &mut Writer| items.iter().for_each(|item| out.binary(item.as_ref()));
     let items = within_limit(Binary::of(|out| out.container(JsonKind::Array, write_items)))?;
@@ -293,7 +293,7 @@ fn derived(
 
 fn set_many(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let (triples, []) = request[1..].as_chunks() else { return Err(CommandError::Arity("json.mset")) };
-    let parse = |[key, path, value]: &[Bytes; 3]| Ok((key.clone(), query(client, Some(path))?, parse_value(value)?));
+    let parse = |[key, path, value]: &[Bytes; 3]| Ok((key.clone(), query(Some(path))?, parse_value(value)?));
     let triples = triples.iter().map(parse).collect::<Result<Vec<_>, CommandError>>()?;
     let reply = |outcome| ReplyForm::Status.reply(outcome, &Query::LEGACY_ROOT, Protocol::Resp2);
     let plain = triples.iter().map(|(key, query, value)| Some((&key[..], (query.plain()?, value.as_ref()))));
@@ -333,7 +333,7 @@ fn op_of_triples<'a>((mut keys, values): (Vec<&'a [u8]>, Vec<(PathRef<'a>, Binar
 /// Replicas might round a power differently, so the leader computes it.
 fn raise(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let key = request[1].clone();
-    let query = query(client, Some(&request[2]))?;
+    let query = query(Some(&request[2]))?;
     let exponent = parse_number(&request[3])?;
     let space = client.database;
     let protocol = client.protocol;

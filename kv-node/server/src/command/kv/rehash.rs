@@ -19,6 +19,7 @@ use crate::spec::{Argument, CommandError};
 
 pub(crate) const COMMANDS: &[Command] = &[Command {
     name: "kv.rehash",
+    needs: Some(Feature::FastHash),
     arity: -1,
     since: "0.1.4",
     complexity: "O(bytes stored)",
@@ -32,7 +33,6 @@ fn rehash(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError
     let mut options = Arguments::new(&request[1..]);
     let is_dry_run = options.accept("DRYRUN");
     options.end()?;
-    client.node.replication.require(Feature::FastHash)?;
     let node = Arc::clone(&client.node);
     Action::wait(async move {
         let replica = node.backend.replica().ok_or(CommandError::other("ERR this node has no log"))?;

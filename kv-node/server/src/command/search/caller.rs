@@ -41,7 +41,6 @@ pub(super) struct Caller {
 impl Caller {
     /// Every command begins so, and is thus refused where there are no indexes.
     pub(super) fn of(client: &Client, request: &[Bytes]) -> Result<Caller, CommandError> {
-        client.node.replication.require(Feature::Search)?;
         if !client.node.other_shards_have(Feature::Search) {
             return Err(client.node.replication.too_new());
         }

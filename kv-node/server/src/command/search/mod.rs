@@ -17,6 +17,7 @@ use super::table::{Command, help};
 use super::{Action, LONG, Read};
 use crate::auth::users::Context;
 use crate::node::client::Client;
+use crate::replication::levels::Feature;
 use crate::shards::calls::Inquiry;
 use crate::spec::flags::{ANY_TIME, READ, REMOVE, WRITE};
 use crate::spec::{Argument, CommandError, Flags, Group};
@@ -31,6 +32,7 @@ const NO_CURSOR: &str = "Cursor not found";
 /// `since` is the version of Redis that has brought the module into its distribution.
 const SEARCH: Command = Command {
     group: Group::Search,
+    needs: Some(Feature::Search),
     flags: READ,
     since: "8.0.0",
     complexity: "O(size of the documents that it finds)",
@@ -123,6 +125,7 @@ pub(super) const COMMANDS: &[Command] = &[
             },
             Command {
                 name: "ft.cursor|help",
+                needs: None,
                 arity: 2,
                 flags: ANY_TIME,
                 summary: "Returns this help text.",

@@ -9,9 +9,7 @@ use kv_node_util::hex::hex;
 use kv_store::Space;
 
 use crate::access::change::{self, Changed};
-use crate::auth::users::{
-    DEFAULT_USER, Refused, Selector, User, Users, has_spaces, merge_selectors, restricts_databases,
-};
+use crate::auth::users::{DEFAULT_USER, Refused, Selector, User, Users, has_spaces, merge_selectors};
 use crate::backend::wall_clock_ms;
 use crate::command::table::{Command, help};
 use crate::command::{Action, catalog, earlier, integer};
@@ -256,7 +254,7 @@ fn set_user(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandErr
         let text = format!("ERR Unmatched parenthesis in acl selector starting at '{}'.", quote(&begun, 128));
         CommandError::other(text)
     })?;
-    let new_rules = rules.iter().filter_map(|rule| Some((shown(rule), feature_of(rule)?)));
+    let new_rules = rules.iter().filter_map(|rule| Some((shown(rule), earlier::feature_of(rule)?)));
     let new_rule = new_rules.min_by_key(|(_, feature)| Reverse(feature.level()));
     let node = Arc::clone(&client.node);
     let apply = move |user: &mut User| {
@@ -273,18 +271,6 @@ fn set_user(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandErr
         }
         Ok(Frame::OK)
     })
-}
-
-/// What the cluster needs to store a rule, if not every release accepts it.
-fn feature_of(rule: &[u8]) -> Option<Feature> {
-    if restricts_databases(rule) {
-        return Some(Feature::DatabaseRules);
-    }
-    let is_new = |name: String| catalog().find_any(name.as_bytes()).is_some_and(|command| command.since == "0.1.4");
-    if earlier::names_in(rule).any(is_new) {
-        return Some(Feature::PortableIdempotency);
-    }
-    earlier::lacks_rule(rule).then_some(Feature::NewerCommands)
 }
 
 /// `CONFIG SET requirepass`. It needs the permission for the `ACL SETUSER` that it stands for.

@@ -42,6 +42,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     RECORD,
     Command {
         name: "kv.xidmprecord",
+        needs: Some(Feature::PortableIdempotency),
         categories: Some(&[]),
         handling: Handling::NOT_IN_SCRIPTS,
         since: "0.1.4",
@@ -63,14 +64,13 @@ const RECORD: Command = Command {
     ..STREAM
 };
 
-/// For the `KV.` form of a command, which copies idempotency keys: all nodes must know it, and the
-/// user needs the permission for the command of Redis too.
+/// For the `KV.` form of a command, which copies idempotency keys: the user needs the permission
+/// for the command of Redis too.
 pub(in crate::command) fn require_as(
     client: &Client,
     name: &'static str,
     request: &[Bytes],
 ) -> Result<(), CommandError> {
-    client.node.replication.require(Feature::PortableIdempotency)?;
     let plain = [&[name.into()], &request[1..]].concat();
     check_permissions(client, catalog().resolve(&plain))
 }

@@ -40,13 +40,14 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "delifeq",
+        needs: Some(Feature::Redis8Commands),
         arity: 3,
         flags: REMOVE_FAST,
         keys: Keys::one(keys::REMOVE),
         since: "9.0.0",
         summary: "Deletes a key if it has this value.",
         arguments: &[KEY, VALUE],
-        run: |client, request| delete_if(client, &request[1], Comparison::equal(&request[2]), reply_to_comparison),
+        run: |_, request| delete_if(&request[1], Comparison::equal(&request[2]), reply_to_comparison),
         ..WRITE_ONE
     },
     Command {
@@ -67,6 +68,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "increx",
+        needs: Some(Feature::Redis8Commands),
         arity: -2,
         since: "8.8.0",
         summary: "Increments a number within bounds, and sets its TTL.",
@@ -138,19 +140,14 @@ fn delex(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError>
             Err(_) => Frame::error(NOT_A_STRING),
         }));
     };
-    delete_if(client, key, comparison, |outcome| match outcome {
+    client.node.replication.require(Feature::Redis8Commands)?;
+    delete_if(key, comparison, |outcome| match outcome {
         Outcome::WrongType => Frame::error(NOT_A_STRING),
         outcome => reply_to_comparison(outcome),
     })
 }
 
-fn delete_if(
-    client: &Client,
-    key: &[u8],
-    comparison: Comparison<'_>,
-    reply: fn(Outcome) -> Frame,
-) -> Result<Action, CommandError> {
-    client.node.replication.require(Feature::Redis8Commands)?;
+fn delete_if(key: &[u8], comparison: Comparison<'_>, reply: fn(Outcome) -> Frame) -> Result<Action, CommandError> {
     Action::write_present(&ConditionalOp::Delete(comparison).on(key), key, Outcome::Count(0), reply)
 }
 
@@ -206,9 +203,8 @@ fn increment_of(mut arguments: Arguments<'_>) -> Result<BoundedIncrement, Comman
     Ok(BoundedIncrement { by, is_integer: !is_float, least, greatest, saturates, deadline, if_no_expiry: if_none })
 }
 
-fn increx(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+fn increx(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let increment = increment_of(Arguments::new(&request[2..]))?;
-    client.node.replication.require(Feature::Redis8Commands)?;
     let is_integer = increment.is_integer;
     let frame_of = move |number: Decimal| match number.to_integer() {
         Some(number) if is_integer => Frame::Integer(number),
