@@ -55,19 +55,20 @@ pub struct FirstSettings {
     pub classes: Option<String>,
 }
 
-/// Marks a data directory that is empty or restored. Call it before the replica opens it.
-pub fn mark_if_new(dir: &Path) -> io::Result<()> {
+/// Marks a data directory that is empty or restored, before the replica opens it. Returns whether
+/// it is.
+pub fn mark_if_new(dir: &Path) -> io::Result<bool> {
     let is_restored = dir.join("checkpoints/restored").exists();
     let mut files = fs::read_dir(dir.join("log")).into_iter().flatten().flatten();
     if !is_restored && files.any(|file| file.path().extension().is_some_and(|end| end == "wal")) {
-        return Ok(());
+        return Ok(false);
     }
 
     kv_wal::directory::create(&dir.join("checkpoints"))?;
     let mut marker = File::create(dir.join(MARKER))?;
     marker.write_all(if is_restored { RESTORED } else { b"" })?;
     marker.sync_all()?;
-    kv_wal::directory::sync(&dir.join("checkpoints"))
+    kv_wal::directory::sync(&dir.join("checkpoints")).map(|()| true)
 }
 
 /// Holds the clients of a node back, until [`complete`] lets them in.
@@ -91,9 +92,9 @@ pub async fn complete(node: &Node, replica: &Replica<Store>, own: &FirstSettings
     let is_restored = has(RESTORED) || marker.as_deref() == Some(RESTORED);
     let is_founder = replica.has_bootstrapped() || replica.is_founder() && replica.local(|store, _| is_unused(store));
     if is_first_start && (is_restored || is_founder) {
-        await_level(node, replica).await;
+        await_founders(node, replica).await;
         while !has(BOOTSTRAPPED) && !store_settings(node, replica, own, is_restored).await {
-            await_leader(node).await;
+            sleep(LOOK_INTERVAL).await;
         }
     } else if has(RESTORED) && !has(BOOTSTRAPPED) {
         // An earlier release has served this state, so no empty node may take it for a new one.
@@ -118,28 +119,28 @@ async fn await_leader(node: &Node) {
     }
 }
 
-/// Waits for the highest level that all founders support. The store gets there in one step, from
-/// at most the level of a restored state.
-async fn await_level(node: &Node, replica: &Replica<Store>) {
-    let is_settled =
-        |store: &Store, _| store.level() > Feature::Settings.level() || store.setting(BOOTSTRAPPED).is_some();
+/// Waits until all founders are connected, and the cluster has the highest level that they support.
+async fn await_founders(node: &Node, replica: &Replica<Store>) {
     let mut looks_count = 0;
-
-    while looks_count < LOOKS_COUNT_MAX && !replica.local(is_settled) {
+    while looks_count < LOOKS_COUNT_MAX && replica.local(|store, _| store.setting(BOOTSTRAPPED).is_none()) {
         // This overrides `--hold-upgrade`. It fails on a follower, and while a founder is away.
-        if replica.members().raise_level().await.is_err() {
-            sleep(LOOK_INTERVAL).await;
-        }
-        await_leader(node).await;
+        let _ = replica.members().raise_level().await;
 
         let status = replica.status();
         let connected_count = status.peers.iter().filter(|peer| peer.connected).count();
         let is_anyone_away = status.configuration.members().count() > connected_count + 1;
+        // The store gets its level in one step, from at most that of a restored state.
+        if !is_anyone_away && replica.local(|store, _| store.level()) > Feature::Settings.level() {
+            return;
+        }
+
         let leader_decides = match status.leader.filter(|leader| *leader != status.me.id) {
             Some(leader) => ask(node, leader).await.is_some(),
             None => false,
         };
         looks_count = if is_anyone_away || leader_decides { 0 } else { looks_count + 1 };
+        sleep(LOOK_INTERVAL).await;
+        await_leader(node).await;
     }
 }
 

@@ -46,7 +46,7 @@ pub struct NodeStatus {
     /// Its process id.
     pub pid: u32,
     /// `leader`, `follower`, `candidate` or `pre_candidate`; `loading` while the node reads its
-    /// data.
+    /// data, and while a leader completes the bootstrap.
     pub role: String,
     /// `voter` or `learner`; `None` if the node is not a member of a cluster.
     pub member: Option<String>,

@@ -331,7 +331,10 @@ async fn start_replica(
     // No command subscribes to changes yet, so none are kept.
     config.changes_bytes_max = 0;
     let transport = Tcp::new(listener.into_std()?)?;
-    bootstrap::mark_if_new(&args.dir).map_err(|source| ServeError::Directory { path: args.dir.clone(), source })?;
+    let is_new =
+        bootstrap::mark_if_new(&args.dir).map_err(|source| ServeError::Directory { path: args.dir.clone(), source })?;
+    // A leader of an earlier release would hold a new cluster at the first level.
+    config.raft.campaigns_at_start |= is_new && args.hold_upgrade;
     let started = match &args.peer_tls {
         Some(files) => {
             shard::start(node, args.join, config, files.encrypt_and_follow(transport, args.peers.len())?).await
