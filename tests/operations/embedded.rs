@@ -265,3 +265,28 @@ async fn a_dropped_store_and_server_leave_their_ports_and_directory_free() {
         assert_eq!(client.read_u8().await.expect("a reply"), b':', "the server keeps its node alive");
     }
 }
+
+#[test]
+fn the_first_request_to_a_new_store_may_need_the_newest_level() {
+    let runtime = Runtime::new().expect("a runtime");
+    let dir = tempfile::tempdir().expect("a directory");
+    let network = MemoryNetwork::new();
+    let open = |(id, address): (u64, &str)| {
+        let mut config = ReplicaConfig::new(id, dir.path().join(address), PEERS);
+        (config.write_timeout, config.read_timeout, config.hopeless_timeout) = (PATIENCE, PATIENCE, PATIENCE);
+        runtime.block_on(async { ReplicatedStore::open(config, network.transport(address)).await }).expect("it opens")
+    };
+    let first = open(PEERS[0]);
+    let server = runtime.block_on(serve(&first, Options::new("127.0.0.1:0"))).expect("it listens");
+
+    // The request is there before the cluster is.
+    let mut client = connect(&format!("redis://{}", server.address()));
+    client.send_packed_command(&redis::cmd("DELIFEQ").arg(&["k", "v"]).get_packed_command()).expect("it is sent");
+    let _others = [PEERS[1], PEERS[2]].map(open);
+    assert_eq!(client.recv_response(), Ok(redis::Value::Int(0)));
+
+    let cluster = TestCluster::start(3);
+    for node in 0..3 {
+        assert_eq!(call(&mut connect(&cluster.url(node)), &["DELIFEQ", "k", "v"]), Ok(0));
+    }
+}

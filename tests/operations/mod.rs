@@ -1,5 +1,6 @@
 //! What operators use: the command line, settings, monitoring, deployment files and the manual.
 
+pub(crate) mod bootstrap;
 mod deploy;
 mod embedded;
 pub(crate) mod http;

@@ -21,6 +21,7 @@ use tempfile::TempDir;
 
 use crate::cluster::resp::{Connection, Reply};
 use crate::cluster::{Process, Serve, eventually, kv_node, run_kv_node};
+use crate::operations::bootstrap::{OPTIONS, settings};
 
 /// The data is of a node that was killed with -9. It has small log segments, a checkpoint, removed
 /// keys, and writes after the checkpoint.
@@ -51,6 +52,26 @@ fn data_of_a_node_of_31b17bd_is_read_completely() {
         // The node also accepts writes. This one is undone for the second start.
         redis::cmd("SET").arg("new").arg("value").exec(&mut client).expect("confirmed");
         redis::cmd("DEL").arg("new").exec(&mut client).expect("confirmed");
+    }
+}
+
+#[test]
+fn no_cluster_of_a_release_takes_first_settings_or_a_level_that_it_holds() {
+    for (commit, level) in [("31b17bd", 1), ("18e0686", 3), ("70b3a89b", 4), ("6d95db43", 5), ("afaa303f", 6)] {
+        let unpacked = unpack(commit, "node");
+        let dir = unpacked.path().join("node");
+        let before = settings(&Node::start_with(&dir, &["--hold-upgrade"]).address());
+
+        // With the marker, today's release has made the directory, and was rolled back at once.
+        for is_marked in [false, true] {
+            if is_marked {
+                std::fs::write(dir.join("checkpoints/bootstrapping"), "").expect("it is written");
+            }
+            let node = Node::start_with(&dir, &OPTIONS);
+            assert_eq!(settings(&node.address()), before, "{commit}");
+            let status: String = redis::cmd("KV.STATUS").query(&mut node.client()).expect("it answers");
+            assert!(status.contains(&format!(r#""store_level":{level}"#)), "{commit}: {status}");
+        }
     }
 }
 

@@ -23,6 +23,36 @@ fn a_shard_waits_for_all_others_and_a_later_one_gets_no_slots() {
 }
 
 #[test]
+fn held_shards_that_restart_before_they_meet_agree_on_their_first_settings() {
+    let mut cluster = Sharded::prepare(&[1, 1]);
+    let run = |cluster: &mut Sharded, shard: usize| {
+        let own = [
+            ["--maxmemory=100mb", "--maxmemory-policy=allkeys-lru"],
+            ["--maxmemory=200mb", "--notify-keyspace-events=Ex"],
+        ];
+        let mut options = cluster.shard_options(shard, 2);
+        options.extend(own[shard].into_iter().chain(["--hold-upgrade"]).map(str::to_owned));
+        cluster.run_with(shard, 0, &options);
+    };
+    for shard in 0..2 {
+        run(&mut cluster, shard);
+        cluster.leader(shard);
+        cluster.kill(shard, 0);
+    }
+
+    (0..2).for_each(|shard| run(&mut cluster, shard));
+    cluster.wait_until_complete();
+    // This may come before the first shard has heard of the classes.
+    cluster.expect_soon(0, 0, "CONFIG SET notify-keyspace-events Kg", "+OK");
+    for shard in 0..2 {
+        assert!(cluster.ask(shard, 0, "CONFIG GET notify-keyspace-events").contains("gK"));
+        assert!(cluster.ask(shard, 0, "CONFIG GET maxmemory-policy").contains("allkeys-lru"));
+    }
+    let [first, second] = [0, 1].map(|shard| cluster.ask(shard, 0, "CONFIG GET maxmemory"));
+    assert!(first == second && (first.contains("104857600") || first.contains("209715200")), "{first} {second}");
+}
+
+#[test]
 fn a_node_refuses_data_that_is_not_that_of_its_shard() {
     let mut cluster = Sharded::prepare(&[1, 1]);
     cluster.run_with(0, 0, &[]);

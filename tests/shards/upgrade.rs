@@ -6,6 +6,7 @@ use serde_json::Value;
 use super::Sharded;
 use super::moves::SLOT;
 use crate::cluster::eventually;
+use crate::operations::bootstrap::found_at_first_level;
 
 const ADVICE: &str = "run kv-node upgrade";
 
@@ -63,11 +64,14 @@ fn heavy_every_node_is_restarted_while_clients_write_and_a_slot_moves() {
     assert_eq!(cluster.command("verify").matches("MATCH").count(), 3);
 }
 
-/// A new cluster that holds its upgrade stays at the first feature level, which has no shards.
+/// Earlier releases have left a new cluster that holds its upgrade at a level without shards.
 #[test]
 fn an_upgrade_is_finalized_on_each_shard() {
     let mut cluster = Sharded::prepare(&[1, 1]);
-    (0..2).for_each(|shard| cluster.run_holding(shard, 0));
+    for shard in 0..2 {
+        found_at_first_level(&[cluster.dir.path().join(format!("{shard}-0"))]);
+        cluster.run_holding(shard, 0);
+    }
     for shard in 0..2 {
         eventually(ADVICE, || {
             let (Ok(output) | Err(output)) = cluster.try_command_at(shard, "status");

@@ -4,6 +4,7 @@ use std::thread;
 
 use super::text;
 use crate::cluster::{Cluster, Setup, eventually, run_kv_node};
+use crate::operations::bootstrap::found_at_first_level;
 
 /// It reads all keys, and so depends on their sum.
 const SCRIPT: &str = "local count = #redis.call('keys', 'big*') return redis.call('incrby', 'total', count)";
@@ -13,6 +14,7 @@ const KEYS_COUNT: u64 = 10;
 #[test]
 fn a_large_cluster_switches_its_hash_on_request_beside_scripts_and_marks() {
     let mut cluster = Cluster::prepare(Setup::default());
+    found_at_first_level(&[1, 2, 3].map(|id| cluster.dir(id)));
     (1..=3).for_each(|id| cluster.run_with(id, &["--hold-upgrade"]));
     let follower = cluster.leader() % 3 + 1;
     let (mut client, address) = (cluster.client(follower), cluster.address(follower));

@@ -7,6 +7,7 @@
 #[path = "../../support/cluster/mod.rs"]
 mod cluster;
 mod forms;
+mod founders;
 mod groups;
 mod groups_node;
 #[expect(dead_code, reason = "the tests of imports use the rest")]

@@ -295,6 +295,11 @@ impl Cluster {
         self.cables(one, other).for_each(Relay::heal);
     }
 
+    /// The cables between all nodes.
+    pub fn relays(&self) -> &[Relay] {
+        &self.relays
+    }
+
     fn cables(&self, one: usize, other: usize) -> impl Iterator<Item = &Relay> {
         assert!(!self.relays.is_empty(), "the cluster was started without cables");
         self.relays.iter().filter(move |relay| relay.joins(one, other))

@@ -1,0 +1,56 @@
+//! Nodes of two releases bootstrap one cluster.
+
+use crate::cluster::{Cluster, Release, Setup, eventually};
+use crate::nodes::ask;
+
+#[test]
+fn founders_of_31b17bd_and_of_today_form_a_cluster() {
+    found_beside(Release::Of31b17bd);
+}
+
+#[test]
+fn founders_of_18e0686_and_of_today_form_a_cluster() {
+    found_beside(Release::Of18e0686);
+}
+
+#[test]
+fn founders_of_70b3a89b_and_of_today_form_a_cluster() {
+    found_beside(Release::Of70b3a89b);
+}
+
+#[test]
+fn founders_of_6d95db43_and_of_today_form_a_cluster() {
+    found_beside(Release::Of6d95db43);
+}
+
+#[test]
+fn founders_of_afaa303f_and_of_today_form_a_cluster() {
+    found_beside(Release::OfAfaa303f);
+}
+
+/// In the first round, the old node writes the bootstrap record, and usually leads.
+fn found_beside(old: Release) {
+    for (old_id, options) in [(1, &["--maxmemory=1gb"][..]), (3, &["--maxmemory=1gb", "--hold-upgrade"])] {
+        let mut cluster = Cluster::prepare(Setup::default());
+        cluster.run_program(old_id, &old.kv_node(), &[]);
+        for id in (1..=3).filter(|id| *id != old_id) {
+            cluster.run_with(id, &[options, &["--election-timeout-ms=4000"]].concat());
+        }
+        expect(&cluster, 2, old, "[maxmemory 1073741824]");
+
+        // From now on it is an existing cluster, which holds its upgrade and keeps its settings.
+        if options.contains(&"--hold-upgrade") {
+            assert_eq!(ask(&mut cluster.client(2), "CONFIG SET maxmemory 0"), "ok");
+            cluster.stop(old_id);
+            cluster.run_with(old_id, options);
+            expect(&cluster, old_id, old, "[maxmemory 0]");
+        }
+    }
+}
+
+fn expect(cluster: &Cluster, id: usize, levels: Release, limit: &str) {
+    let mut client = cluster.client(id);
+    eventually("a write", || redis::cmd("DEL").arg("absent").exec(&mut client));
+    assert_eq!(ask(&mut client, "CONFIG GET maxmemory"), limit);
+    assert_eq!(cluster.ask(id).expect("it answers")["store_level"], levels.levels().1);
+}
