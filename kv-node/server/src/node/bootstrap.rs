@@ -186,7 +186,7 @@ async fn store_settings(node: &Node, replica: &Replica<Store>, own: &FirstSettin
     true
 }
 
-/// The options of another founder; `None` if it is away, serves already, or runs an earlier release.
+/// A founder's options; `None` if it is away, serves already, or runs an earlier release.
 async fn ask(node: &Node, id: NodeId) -> Option<FirstSettings> {
     serde_json::from_slice(&node.backend.call_node(id, Bytes::from_static(&[calls::FIRST_SETTINGS])).await.ok()?).ok()
 }
