@@ -86,7 +86,7 @@ fn prepare(servers: &mut Servers, stage: &Stage, all: &[Running], system: System
         servers.found_redis_cluster()?;
     }
     servers.await_that("the cluster starts", |servers| servers.is_whole().then_some(()))?;
-    // A new cluster refuses newer commands until it has raised its feature level.
+    // A new cluster of an earlier release refuses newer commands at first.
     let newest = if system == System::This { "LPOP absent" } else { "SET padding 1 EX 1000" };
     let tally = Tally::default();
     let mut client = Client::new(stage, &tally, "setup".into(), 0);

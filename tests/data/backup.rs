@@ -161,7 +161,6 @@ fn a_backup_becomes_a_new_cluster() {
 fn backup_with(value: &str) -> (Cluster, String) {
     let mut old = Cluster::start_one();
     let _: () = old.client(1).set("key", value).expect("confirmed");
-    old.await_databases(&[1]);
     let _: () = old.client(1).rpush("jobs", value).expect("confirmed");
     let file = old.dir(0).with_file_name("backup").display().to_string();
     backup(&old, 1, &file);
@@ -182,7 +181,6 @@ fn run_monitored(cluster: &mut Cluster, id: usize) -> u16 {
 
 /// Expects that a node refuses writes and a read with this error.
 fn expect_error(cluster: &Cluster, id: usize, code: &str, reason: &str) {
-    // The node does not know yet that its cluster will have the feature level of the last two.
     for request in ["SET key refused", "GET key", "RPUSH jobs refused", "PFADD visitors refused"] {
         let words: Vec<&str> = request.split(' ').collect();
         let error = redis::cmd(words[0]).arg(&words[1..]).exec(&mut cluster.client(id)).expect_err("refused");
@@ -234,7 +232,7 @@ fn a_restored_cluster_has_the_settings_of_the_old_one() {
     };
     let mut old = Cluster::prepare_one();
     old.run_with(1, &["--maxmemory-policy=allkeys-lru", "--notify-keyspace-events=Ex"]);
-    old.await_databases(&[1]);
+    old.leader();
     redis::cmd("CONFIG").arg(&["SET", "script-timeout-ms", "900"]).exec(&mut old.client(1)).expect("confirmed");
     await_settings(&old, &expected);
     let file = old.dir(0).with_file_name("backup").display().to_string();
@@ -243,7 +241,7 @@ fn a_restored_cluster_has_the_settings_of_the_old_one() {
     let mut new = Cluster::prepare_one();
     restore(&new, 1, &file);
     new.run_with(1, &["--maxmemory-policy=volatile-ttl"]);
-    new.await_databases(&[1]);
+    new.leader();
     await_settings(&new, &expected);
 
     // The options fill in what a backup lacks.

@@ -110,7 +110,6 @@ fn a_backup_during_a_move_is_converted_and_restored_with_each_key_once() {
     assert_eq!(cluster.ask(0, 0, "KV.SHARD CANCEL"), ":1");
 
     let unsharded = Cluster::start_one();
-    unsharded.await_databases(&[1]);
     expect_output(&format!("backup convert {all} --to {rdb}"), "all 2 shards");
     run(&format!("import {rdb} --addr {}", unsharded.address(1))).expect("it is imported");
     let mut client = Connection::open(&unsharded.address(1)).expect("it runs");

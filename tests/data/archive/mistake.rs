@@ -55,7 +55,7 @@ fn run(client: &mut Connection, requests: &[&str]) -> Vec<Reply> {
 /// A cluster of one node with an archive, which has its first full copy.
 fn start(archive: &str) -> Cluster {
     let cluster = start_one(&[&["--archive", archive], &OPTIONS[..]].concat(), &[]);
-    cluster.await_databases(&[1]);
+    cluster.leader();
     archived(&cluster, &[1], &state(&cluster, 1)["index"]);
     cluster
 }

@@ -67,7 +67,7 @@ fn transactions_that_look_at_all_keys_are_restored() {
 #[test]
 fn a_state_without_the_recorded_hash_is_refused() {
     let (cluster, archive) = start();
-    cluster.await_databases(&[1]);
+    cluster.leader();
     let _: () = cluster.client(1).set("key", "value").expect("confirmed");
     let last = state(&cluster, 1);
     archived(&cluster, &[1], &last["index"]);

@@ -71,7 +71,6 @@ fn every_copy_has_the_same_state_after_every_command() {
     let arguments = ["--archive", archive, "--archive-interval", "100ms", "--checkpoint-log-bytes", "20kb"];
     let mut cluster = Cluster::start_with(Setup { arguments: arguments.map(str::to_owned).into(), ..Setup::default() });
     archived(&cluster, &[1, 2, 3], &Value::from(1));
-    cluster.await_databases(&[1, 2, 3]);
 
     let states = run_workload(&cluster, seed);
     let (last, expected) = (states.last().expect("a round"), dump(&cluster, cluster.leader()));

@@ -84,11 +84,8 @@ impl Redis {
     }
 }
 
-/// Waits until the node has databases. `Cluster::await_databases` deletes a key of the workload.
 fn connect(cluster: &Cluster, id: usize) -> Connection {
-    eventually("a write to database 15", || {
-        redis::pipe().cmd("SELECT").arg(15).del("never written").exec(&mut cluster.client(id))
-    });
+    eventually("a read", || redis::cmd("DBSIZE").exec(&mut cluster.client(id)));
     Connection::open(&cluster.address(id)).expect("the node listens")
 }
 

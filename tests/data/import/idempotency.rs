@@ -82,7 +82,6 @@ fn run(arguments: &[&str]) {
 #[test]
 fn files_scans_and_payloads_of_redis_have_the_ids() {
     let (redis, cluster) = (redis_8("--appendonly yes --aof-use-rdb-preamble no"), Cluster::start());
-    cluster.await_databases(&[1, 2, 3]);
     let follower = cluster.leader() % 3 + 1;
     let (mut source, mut node, address) = (redis.connect(), connect(&cluster, follower), cluster.address(follower));
     let (jobs, url) = (Jobs::add(&mut source, "jobs"), redis.url());

@@ -23,7 +23,6 @@ fn await_progress(node: &mut Connection) {
 #[test]
 fn a_migration_under_writes_survives_the_loss_of_the_leader_and_of_the_importer() {
     let (redis, mut cluster, is_stopped) = (Redis::start(""), Cluster::start(), AtomicBool::new(false));
-    cluster.await_databases(&[1, 2, 3]);
     let (leader, url) = (cluster.leader(), redis.url());
     let (from, survivor) = (["--from", &url], leader % 3 + 1);
     let (address, mut node) = (cluster.address(survivor), connect(&cluster, survivor));

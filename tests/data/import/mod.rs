@@ -25,9 +25,7 @@ use crate::cluster::resp::Connection;
 use crate::cluster::{Cluster, run_kv_node};
 
 pub(crate) fn one_node() -> Cluster {
-    let cluster = Cluster::start_one();
-    cluster.await_databases(&[1]);
-    cluster
+    Cluster::start_one()
 }
 
 fn connect(cluster: &Cluster, id: usize) -> Connection {

@@ -23,7 +23,6 @@ fn last(node: &mut Connection, requests: &[Request]) -> String {
 #[test]
 fn every_type_is_restored_through_a_follower() {
     let (redis, cluster) = (Redis::start(""), Cluster::start());
-    cluster.await_databases(&[1, 2, 3]);
     let (mut source, mut node) = (redis.connect(), connect(&cluster, cluster.leader() % 3 + 1));
     fill(&mut source, 4);
     for database in DATABASES {

@@ -48,7 +48,6 @@ fn the_keys_of_one_redis_are_divided_among_the_shards() {
 fn an_import_follows_the_leader_of_nodes_that_all_report_as_primary() {
     let source = Cluster::start_with(Setup { arguments: vec!["--report-as-primary".into()], ..Setup::default() });
     let cluster = Sharded::start(&[1, 1]);
-    source.await_databases(&[1, 2, 3]);
     let leader = source.leader();
     let [of_follower, of_leader] = [leader % 3 + 1, leader].map(|id| format!("redis://{}", source.address(id)));
     let mut importer = Importer::start(&cluster.address(0, 0), &["--from", &of_follower, "--from", &of_leader]);

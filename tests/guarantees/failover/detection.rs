@@ -15,7 +15,7 @@ fn start(arguments: &[&str]) -> Cluster {
 /// Kills the leader, writes through a follower, and starts the node again. Returns whether a
 /// follower has ever given a leader up because of its connections.
 fn fail_over(cluster: &mut Cluster) -> bool {
-    cluster.await_databases(&[1, 2, 3]);
+    (1..=3).for_each(|id| cluster.await_writes(id));
     let leader = cluster.leader();
     let mut client = cluster.client(leader % 3 + 1);
     cluster.kill(leader);

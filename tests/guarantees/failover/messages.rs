@@ -12,9 +12,7 @@ const PATIENT: &str = "--write-timeout-ms=600000";
 
 fn start(cables: bool, more: &[&str]) -> Cluster {
     let arguments = [PATIENT].iter().chain(more).map(|word| (*word).to_owned()).collect();
-    let cluster = Cluster::start_with(Setup { cables, arguments, ..Setup::default() });
-    cluster.await_databases(&[1, 2, 3]);
-    cluster
+    Cluster::start_with(Setup { cables, arguments, ..Setup::default() })
 }
 
 /// A client that has sent these requests, which are separated by semicolons.
@@ -143,7 +141,7 @@ fn a_parked_job_returns_to_its_queue_after_a_restore() {
     let mut cluster = Cluster::prepare_one();
     let archive = sub_dir(&cluster, "archive").display().to_string();
     cluster.run_with(1, &[PATIENT, "--at-least-once-pops", "--archive", &archive, "--archive-interval=100ms"]);
-    cluster.await_databases(&[1]);
+    cluster.leader();
     archived(&cluster, &[1], &Value::from(1));
     let mut producer = client(&cluster, 1, &format!("RPUSH jobs {} last", "x".repeat(JOB_BYTES)));
     let await_length = |client: &mut Connection, expected: &str| {
@@ -166,7 +164,7 @@ fn a_parked_job_returns_to_its_queue_after_a_restore() {
     let mut restored = Cluster::prepare_one();
     restore(&archive, &restored.dir(1), &["--to-index", &parked.to_string()], &[]);
     restored.run_with(1, &[PATIENT]);
-    restored.await_databases(&[1]);
+    restored.leader();
     let mut worker = client(&restored, 1, "PING");
     await_length(&mut worker, ":2");
     assert_eq!(worker.ask("LPOP jobs").text().map(|job| job.len()), Some(JOB_BYTES));

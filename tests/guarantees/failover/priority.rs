@@ -11,7 +11,6 @@ const BEYOND_DELAY: Duration = Duration::from_secs(12);
 fn the_preferred_node_leads_after_its_restart_but_not_after_a_sentinel_failover() {
     let arguments = vec!["--election-timeout-ms=3000".to_owned()];
     let mut cluster = Cluster::start_with(Setup { arguments, ..Setup::default() });
-    cluster.await_first_settings();
     let preferred = cluster.leader();
     cluster.stop(preferred);
     cluster.run_with(preferred, &["--leader-priority=5"]);

@@ -89,7 +89,6 @@ fn cut_off_follower_catches_up() {
 #[test]
 fn cut_off_leader_confirms_nothing() {
     let cluster = Cluster::start_with(Setup { cables: true, arguments: short_write_timeout(), ..Setup::default() });
-    cluster.await_first_settings();
     let old = cluster.leader();
     let others: Vec<usize> = (1..=3).filter(|id| *id != old).collect();
     let mut client = cluster.client(old);

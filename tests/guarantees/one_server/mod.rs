@@ -21,9 +21,7 @@ const PATIENT: [&str; 4] = ["--write-timeout-ms", "50000", "--script-timeout-ms"
 
 fn start(more: &[&str]) -> Cluster {
     let arguments = PATIENT.iter().chain(more).map(|word| (*word).to_owned()).collect();
-    let cluster = Cluster::start_with(Setup { arguments, ..Setup::default() });
-    cluster.await_databases(&[1, 2, 3]);
-    cluster
+    Cluster::start_with(Setup { arguments, ..Setup::default() })
 }
 
 fn connect(cluster: &Cluster, id: usize) -> Connection {
@@ -180,7 +178,7 @@ fn a_script_that_is_loaded_as_soon_as_a_cluster_is_ready_outlasts_a_restart() {
     let sha = connect(&node, 1).ask("SCRIPT LOAD return(1)").text().expect("a SHA-1");
     node.kill(1);
     node.run(1);
-    node.await_databases(&[1]);
+    node.await_writes(1);
     assert_eq!(last(&mut connect(&node, 1), &format!("EVALSHA {sha} 0")), ":1");
 }
 
@@ -188,7 +186,7 @@ fn a_script_that_is_loaded_as_soon_as_a_cluster_is_ready_outlasts_a_restart() {
 fn a_transaction_may_have_many_commands_and_read_large_values() {
     let mut node = Cluster::prepare_one();
     node.run_with(1, &PATIENT);
-    node.await_databases(&[1]);
+    node.leader();
     let mut client = node.client(1);
     let mut many = redis::pipe();
     (0..70_000).for_each(|number| _ = many.set(number, 1));
@@ -241,7 +239,6 @@ fn a_script_and_a_bit_in_database_1_outlast_a_failover_the_memory_limit_and_a_re
     restored.run_with(1, &PATIENT);
     assert_eq!(last(&mut connect(&restored, 1), &format!("SCRIPT EXISTS {sha}")), "*[:1]");
     assert_eq!(last(&mut connect(&restored, 1), &format!("EVALSHA {sha} 1 early; DEL early")), ":1");
-    restored.await_databases(&[1]);
     for mut client in [client, connect(&restored, 1)] {
         assert_eq!(client.ask_all(&[words("SELECT 0"), words("DBSIZE")])[1].integer(), Some(0));
         assert_eq!(last(&mut client, "SELECT 1; BITCOUNT bits"), format!(":{count}"));

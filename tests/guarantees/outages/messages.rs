@@ -21,7 +21,7 @@ fn a_restarted_node_delivers_no_old_messages() {
     let mut subscriber = connect(&cluster, follower);
     subscriber.ask("SUBSCRIBE news");
     (1..=3).filter(|id| *id != follower).for_each(|id| cluster.run(id));
-    cluster.await_databases(&[leader]);
+    cluster.await_writes(leader);
     connect(&cluster, leader).ask("PUBLISH news new");
     assert_eq!(format!("{:?}", subscriber.receive()), NEW);
 

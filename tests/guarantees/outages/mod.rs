@@ -21,9 +21,7 @@ fn start(arguments: &[&str]) -> Cluster {
 
 fn start_with(setup: Setup, arguments: &[&str]) -> Cluster {
     let arguments = arguments.iter().map(|word| (*word).to_owned()).collect();
-    let cluster = Cluster::start_with(Setup { arguments, cables: true, ..setup });
-    cluster.await_databases(&[1, 2, 3]);
-    cluster
+    Cluster::start_with(Setup { arguments, cables: true, ..setup })
 }
 
 /// The leader, and the two followers.

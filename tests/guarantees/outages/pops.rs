@@ -17,7 +17,6 @@ fn pop_without_quorum(cluster: &Cluster, [leader, one, other]: [usize; 3]) -> Co
     let mut client = connect(cluster, leader);
     // The first write of a node opens its session.
     assert_eq!(ask(&mut client, "RPUSH jobs 1 2"), ":2");
-    cluster.await_first_settings();
     cluster.settle();
     [one, other].into_iter().for_each(|id| cluster.pause(id));
     client.send(&[words("BLPOP jobs 0")]);
@@ -64,7 +63,7 @@ fn a_delivered_element_stays_gone_and_a_shutdown_is_no_timeout() {
     // Usually before the copy of the element is deleted.
     cluster.kill(follower);
     cluster.run(follower);
-    cluster.await_databases(&[follower]);
+    cluster.await_writes(follower);
 
     let mut worker = connect(&cluster, follower);
     worker.send(&[words("BLPOP none 0"), words("DEL jobs")]);
@@ -99,7 +98,7 @@ fn a_job_returns_if_the_node_ends_its_workers_connections() {
             if request == "SHUTDOWN" {
                 cluster.wait(follower);
                 cluster.run(follower);
-                cluster.await_databases(&[follower]);
+                cluster.await_writes(follower);
             }
             let returned = ask(&mut producer, "BRPOP jobs 5");
             if returned.contains(job) { Ok(()) } else { Err(format!("the job is lost: {returned}")) }

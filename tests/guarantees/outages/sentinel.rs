@@ -20,7 +20,7 @@ fn await_event(listener: &mut Connection, channel: &str, text: &str) {
 fn a_node_is_a_sentinel_on_its_sentinel_port() {
     let (mut cluster, ports) = (Cluster::prepare(Setup::default()), [(); 3].map(|()| free_port()));
     (1..=3).for_each(|id| cluster.run_with(id, &[PATIENT, &format!("--sentinel-listen=127.0.0.1:{}", ports[id - 1])]));
-    cluster.await_databases(&[1, 2, 3]);
+    cluster.leader();
     let [leader, me, other] = roles(&cluster);
     let open = || Connection::open(&format!("127.0.0.1:{}", ports[me - 1])).expect("it listens");
     let (mut sentinel, mut listener, mut application) = (open(), open(), connect(&cluster, me));

@@ -23,7 +23,6 @@ const WRITES: [&str; 7] = [
 
 fn start_with_data() -> Cluster {
     let cluster = start(&[PATIENT]);
-    cluster.await_first_settings();
     assert_eq!(ask(&mut connect(&cluster, 1), "RPUSH jobs one"), ":1");
     cluster
 }

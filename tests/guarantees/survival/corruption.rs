@@ -87,7 +87,7 @@ fn a_flipped_bit_on_a_follower_and_on_the_leader_is_repaired() {
 fn a_single_node_repairs_itself_from_its_checkpoint_and_its_log() {
     let (mut cluster, http_port) = (Cluster::prepare_one(), free_port());
     cluster.run_with(1, &[&format!("--http=127.0.0.1:{http_port}")]);
-    cluster.await_databases(&[1]);
+    cluster.leader();
     // A large value is stored apart from its key, so all of its copies in memory are hit.
     for (count, padding, before) in [(1, 0, KEY), (2, 100_000, "")] {
         write(&cluster, 1, &value(padding));

@@ -214,7 +214,6 @@ fn run(seed: u64, count: usize) {
     let arguments = arguments.split(' ').map(str::to_owned).collect();
     let mut cluster =
         Cluster::start_with(Setup { arguments, memory_cap_bytes: Some(MEMORY_CAP_BYTES), ..Setup::default() });
-    cluster.await_databases(&[1, 2, 3]);
     let term = |cluster: &Cluster| cluster.ask(cluster.leader()).expect("it answers")["term"].clone();
     let (first_term, mut random) = (term(&cluster), Rng::with_seed(seed));
     let mut clients = [1, 2, 3].map(|id| connect(&cluster, id));
@@ -254,7 +253,7 @@ fn run(seed: u64, count: usize) {
         cluster.kill(id);
         let started = Instant::now();
         cluster.run(id);
-        cluster.await_databases(&[id]);
+        cluster.await_writes(id);
         assert!(started.elapsed() < RESTART_TIME_MAX, "node {id}");
     }
     cluster.settle();

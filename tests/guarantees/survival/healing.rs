@@ -115,7 +115,6 @@ const FORMS: [(&str, usize); 3] = [("packed", 10), ("large", 300), ("equal", 300
 #[test]
 fn collections_with_a_wrong_element_are_named_and_replaced() {
     let mut cluster = Cluster::start();
-    cluster.await_databases(&[1]);
     lead(&cluster, 1);
     for (form, count) in FORMS {
         let names: String = (100..100 + count).map(|name| format!(" {name}")).collect();

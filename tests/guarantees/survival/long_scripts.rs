@@ -23,7 +23,6 @@ fn with_jobs(count: usize, batch_count: usize, padding_bytes: usize) -> (Cluster
     let mut cluster = Cluster::prepare(Setup { arguments, ..Setup::default() });
     let archive = sub_dir(&cluster, "archive").display().to_string();
     (1..=3).for_each(|id| cluster.run_with(id, &["--archive", &archive]));
-    cluster.await_databases(&[1, 2, 3]);
     let follower = cluster.leader() % 3 + 1;
     let mut client = Connection::open(&cluster.address(follower)).expect("it listens");
     assert!(!client.ask("CONFIG SET script-timeout-ms 600000").is_error());

@@ -18,13 +18,7 @@ fn full_memory_refuses_writes_until_something_is_deleted() {
     let arguments = ["--max-memory", "1mb"].map(str::to_owned).to_vec();
     let mut cluster = Cluster::start_with(Setup { arguments, ..Setup::default() });
     let [mut one, mut two] = [1, 2].map(|id| cluster.client(id));
-    eventually("the limit of a new cluster", || match limit(&mut one) {
-        0 => Err("none yet"),
-        bytes => {
-            assert_eq!(bytes, 1 << 20);
-            Ok(())
-        }
-    });
+    assert_eq!(limit(&mut one), 1 << 20);
 
     let value = vec![7_u8; 100_000];
     let refused = (0..100).find_map(|key| one.set::<_, _, ()>(key, &value).err()).expect("the limit is reached");
@@ -57,12 +51,7 @@ fn a_cache_refuses_no_write_also_after_its_limit_is_lowered() {
     let mut cluster = Cluster::prepare_one();
     cluster.run_with(1, &["--max-memory=100mb", "--maxmemory-policy=allkeys-lru", "--write-timeout-ms=50000"]);
     let mut client = cluster.client(1);
-    eventually("the policy of a new cluster", || {
-        match redis::cmd("CONFIG").arg("GET").arg("maxmemory-policy").query::<(String, String)>(&mut client) {
-            Ok((_, policy)) if policy == "allkeys-lru" => Ok(()),
-            other => Err(format!("{other:?}")),
-        }
-    });
+    cluster.leader();
     client.set::<_, _, ()>("source", vec![7_u8; 4 << 20]).expect("confirmed");
     for (round, limit) in ["100mb", "20mb"].into_iter().enumerate() {
         let mut writes = redis::pipe();
@@ -133,7 +122,6 @@ fn memory_returns_to_the_system_after_scattered_deletions() {
 fn a_follower_with_much_data_restarts_to_load_a_checkpoint() {
     let arguments = ["--catch-up-restart-bytes=1mb", "--log-segment-bytes", "1mb"].map(str::to_owned).to_vec();
     let mut cluster = Cluster::start_with(Setup { arguments, ..Setup::default() });
-    cluster.await_databases(&[1, 2, 3]);
     let leader = cluster.leader();
     let (mut client, behind) = (cluster.client(leader), leader % 3 + 1);
     let mut write = |round: u8| {

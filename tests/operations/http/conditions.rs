@@ -58,7 +58,7 @@ impl Observed<'_> {
 fn the_memory_limit_and_a_repaired_disk_are_reported_everywhere() {
     let (mut cluster, port) = (Cluster::prepare_one(), free_port());
     cluster.run_with(1, &["--http", &format!("127.0.0.1:{port}"), "--scrub-bytes-per-second", "64mb"]);
-    cluster.await_databases(&[1]);
+    cluster.leader();
     let (mut client, mut node) = (cluster.client(1), Observed::new(&cluster, port));
     client.set::<_, _, ()>("marked", "<a marked value>").expect("confirmed");
     redis::cmd("CONFIG").arg(&["SET", "maxmemory", "100kb"]).exec(&mut client).expect("confirmed");

@@ -179,7 +179,6 @@ fn the_page_shows_the_cluster_in_a_browser() {
 /// Sets a memory limit, and makes 40 keys of four types in database 1. Returns a blocked client and
 /// a subscriber.
 pub(super) fn use_all_types(cluster: &Cluster) -> [redis::Connection; 2] {
-    cluster.await_databases(&[1]);
     let mut requests = redis::pipe();
     requests.cmd("CONFIG").arg(&["SET", "maxmemory", "16mb"]).cmd("SELECT").arg(1);
     for number in 0..10 {

@@ -23,7 +23,7 @@ fn the_procedure_for_halted_nodes_works() {
     let mut cluster = Cluster::prepare(Setup { arguments, memory_cap_bytes: Some(600 << 20), ..Setup::default() });
     let archive = sub_dir(&cluster, "archive").display().to_string();
     (1..=3).for_each(|id| cluster.run_with(id, &["--archive", &archive]));
-    cluster.await_databases(&[1, 2, 3]);
+    cluster.leader();
     let members: Vec<_> = (0..200).map(|score| (score, format!("{score:060000}"))).collect();
     for some in members.chunks(10) {
         cluster.client(1).zadd_multiple::<_, _, _, ()>("ranking", some).expect("confirmed");

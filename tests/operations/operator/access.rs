@@ -20,7 +20,6 @@ fn log_in(cluster: &Cluster, id: usize, login: &str) -> RedisResult<Connection> 
 #[test]
 fn idle_connections_outlive_their_password_and_the_log_has_no_secrets() {
     let cluster = Cluster::start();
-    cluster.await_databases(&[1, 2, 3]);
     let mut admin = cluster.client(1);
     let mut status = Command::new(kv_node());
     let status = status.args(["status", "--addr", &cluster.address(1)]).env("KV_USER", "other").output();
@@ -54,7 +53,6 @@ fn idle_connections_outlive_their_password_and_the_log_has_no_secrets() {
 #[test]
 fn the_owner_of_a_directory_resets_a_lost_password() {
     let mut cluster = Cluster::start();
-    cluster.await_databases(&[1, 2, 3]);
     let follower = cluster.leader() % 3 + 1;
     let mut client = cluster.client(1);
     client.set::<_, _, ()>("key", "value").expect("confirmed");

@@ -157,7 +157,6 @@ fn bench_counts_a_write_by_the_reply_to_waitaof_if_asked() {
     let address = cluster.address(1);
     let load = ["bench", "--addr", &address, "--requests", "20", "--pipeline", "4", "--reads", "0", "--json"];
     let bench = || run_kv_node(&[&load[..], &["--wait-aof", "0"]].concat());
-    cluster.await_databases(&[1]);
     assert_eq!(json(&bench())["latency_us"]["writes"]["count"], 20);
     redis::cmd("ACL").arg(&["SETUSER", "default", "-waitaof"]).exec(&mut cluster.client(1)).expect("confirmed");
     let refused: serde_json::Value = serde_json::from_slice(&bench().stdout).expect("a report");

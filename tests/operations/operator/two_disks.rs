@@ -11,7 +11,6 @@ fn status_names_recover_only_when_no_leader_can_come() {
     let all = [3, 2, 1].map(|id| cluster.address(id)).join(",");
     let run = |command: &[&str]| run_kv_node(&[command, &["--addr", &all]].concat());
     eventually("three healthy nodes", || run(&["health"]).status.success().then_some(()).ok_or("not yet"));
-    cluster.await_databases(&[1, 2, 3]);
 
     cluster.kill(3);
     cluster.leader();

@@ -10,7 +10,7 @@ fn redis_py_caches_values_of_a_node_that_announces_redis() {
     let mut cluster = Cluster::start();
     cluster.kill(1);
     cluster.run_with(1, &["--announce-as-redis"]);
-    cluster.await_databases(&[1, 2, 3]);
+    cluster.await_writes(1);
     cluster.leader();
     let run = |ids: [usize; 2]| {
         let here = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/redis/clients");

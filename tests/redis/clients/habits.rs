@@ -13,7 +13,6 @@ fn connect(cluster: &Cluster, id: usize) -> Connection {
 
 fn one_node() -> (Cluster, Connection) {
     let cluster = Cluster::start_one();
-    cluster.await_databases(&[1]);
     let client = connect(&cluster, 1);
     (cluster, client)
 }
@@ -32,7 +31,7 @@ fn a_unix_socket_is_served_and_replaced_after_a_crash() {
         let mut reply = [0; 8];
         socket.write_all(b"ECHO hi\r\n").and_then(|()| socket.read_exact(&mut reply[..1])).expect("a reply");
         assert_eq!(path.metadata().expect("it is there").permissions().mode() & 0o777, 0o770);
-        cluster.await_databases(&[1]);
+        cluster.leader();
         assert!(connect(&cluster, 1).ask("CLIENT LIST").text().is_some_and(|list| list.contains("kv.sock:0")));
         cluster.kill(1);
     }
@@ -41,7 +40,6 @@ fn a_unix_socket_is_served_and_replaced_after_a_crash() {
 #[test]
 fn timeout_and_requirepass_hold_on_all_nodes() {
     let cluster = Cluster::start();
-    cluster.await_databases(&[1, 2, 3]);
     let [mut subscriber, mut blocked, idle] = [2, 2, 2].map(|id| connect(&cluster, id));
     subscriber.ask("SUBSCRIBE news");
     blocked.send(&[words("BLPOP queue 0")]);

@@ -96,7 +96,7 @@ fn libraries_get_the_replies_that_they_need_to_connect() {
         cluster.run_with(id, &["--drop-in", "--write-timeout-ms=50s", "--sentinel-listen", sentinel]);
     }
     cluster.run_with(3, &["--drop-in", "--write-timeout-ms=50s"]);
-    cluster.await_databases(&[1, 2, 3]);
+    cluster.leader();
 
     assert!(ADDED_RULES.iter().all(|rules| include_str!("../../../docs/clients.md").contains(&format!("`{rules}`"))));
     let [for_sentinel, for_dotnet] = ADDED_RULES;

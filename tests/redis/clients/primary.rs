@@ -49,7 +49,6 @@ fn every_node_reports_as_primary_and_operators_see_the_true_roles() {
         let http = format!("--http=127.0.0.1:{}", http_ports[id - 1]);
         cluster.run_with(id, &["--report-as-primary", "--write-timeout-ms=50s", &sentinel, &http]);
     }
-    cluster.await_databases(&[1, 2, 3]);
     let leader = cluster.leader();
     for id in 1..=3 {
         let mut client = connect(&cluster.address(id));

@@ -45,7 +45,6 @@ fn take(client: &mut Connection, way: usize) -> Option<i64> {
 fn each_number_is_taken_once_beside_plain_writes_failures_and_a_failover() {
     let arguments = ["--write-timeout-ms=60000", "--max-memory=1gb"].map(str::to_owned).to_vec();
     let mut cluster = Cluster::start_with(Setup { arguments, ..Setup::default() });
-    cluster.await_databases(&[1, 2, 3]);
     let leader = cluster.leader();
     let (is_over, counts) = (AtomicBool::new(false), [const { AtomicUsize::new(0) }; 12]);
     // `WATCH` may never succeed under this load, but nothing else starves.
@@ -83,7 +82,6 @@ fn each_number_is_taken_once_beside_plain_writes_failures_and_a_failover() {
 #[test]
 fn a_library_keeps_its_variables_until_it_is_loaded_again() {
     let cluster = Cluster::start_one();
-    cluster.await_databases(&[1]);
     let mut client = Connection::open(&cluster.address(1)).expect("it listens");
     let library = b"#!lua name=l\nlocal n = 0 redis.register_function('next', function() n = n + 1 return n end)";
     let load = [words("FUNCTION LOAD REPLACE"), vec![library.to_vec()]].concat();

@@ -32,12 +32,8 @@ fn other_clients_are_served_while_a_script_never_ends() {
     let cluster = start(&["--script-timeout-ms", "600000", "--write-timeout-ms", "600000"]);
     let leader = cluster.leader();
     let follower = leader % 3 + 1;
-    // A new cluster does not do so at once.
-    eventually("a follower hands scripts to the leader", || {
-        eval(&cluster, follower, "redis.log(redis.LOG_WARNING, 'handed over')").map_err(|error| error.to_string())?;
-        let log = cluster.log(leader);
-        if log.contains("handed over") { Ok(()) } else { Err(log) }
-    });
+    eval(&cluster, follower, "redis.log(redis.LOG_WARNING, 'handed over')").expect("it runs");
+    eventually("the line in the leader's log", || cluster.log(leader).find("handed over").ok_or("none"));
     let endless = "redis.call('INCR', 'n')
                    redis.log(redis.LOG_WARNING, 'it has begun')
                    while true do redis.call('INCR', 'n') end";
@@ -109,7 +105,6 @@ fn a_library_function_cannot_end_or_hang_the_node() {
     }
 }
 
-/// The first script of a new cluster may come before the cluster knows newer commands.
 #[test]
 fn the_first_script_may_set_a_deadline() {
     let cluster = start(&[]);

@@ -14,7 +14,6 @@ const ROUNDS: usize = 20;
 #[test]
 fn functions_hyperloglogs_and_geo_searches_survive_a_failover() {
     let (redis, mut cluster) = (Redis::start(), Cluster::start());
-    cluster.await_databases(&[1, 2, 3]);
     let leader = cluster.leader();
     let mut kv = Connection::open(&cluster.address(leader % 3 + 1)).expect("the node listens");
     let mut redis = redis.connect();

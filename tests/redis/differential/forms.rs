@@ -113,7 +113,6 @@ struct Comparison<'a> {
 impl Comparison<'_> {
     fn run(program: &str, samples: &Samples) -> Differences {
         let (server, node) = (start_server(program), Cluster::start_one());
-        node.await_databases(&[1]);
         let mut comparison = Comparison { program, server, node, samples, found: Differences::new() };
         comparison.compare_rows();
         let [theirs, ours] = comparison.connect().each_mut().map(grammars);

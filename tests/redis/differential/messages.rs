@@ -84,7 +84,6 @@ fn transcript([mut listener, mut writer]: [Connection; 2], hello: &str, listen: 
 #[test]
 fn listeners_on_another_node_get_the_messages_of_redis() {
     let (redis, cluster) = (Redis::start(), Cluster::start());
-    cluster.await_databases(&[1, 2, 3]);
     for (hello, listen, write) in [
         ("HELLO 2", SUBSCRIPTIONS, MESSAGES),
         ("HELLO 3", SUBSCRIPTIONS, MESSAGES),
@@ -113,7 +112,6 @@ fn listeners_on_another_node_get_the_messages_of_redis() {
 #[test]
 fn listeners_get_the_notifications_of_redis_8() {
     let (redis, cluster) = (start_server(REDIS), Cluster::start());
-    cluster.await_databases(&[1, 2, 3]);
     let connect = |id| Connection::open(&cluster.address(id)).expect("the node listens");
     for write in [REPLACEMENTS, FIELD_CHANGES] {
         let expected = transcript([redis.connect(), redis.connect()], "HELLO 2", "PSUBSCRIBE __*", write);
@@ -137,7 +135,7 @@ fn listeners_get_the_notifications_of_redis_8() {
 fn a_new_cluster_begins_with_classes_of_redis_8() {
     let mut node = Cluster::prepare_one();
     node.run_with(1, &["--notify-keyspace-events=oE"]);
-    node.await_databases(&[1]);
+    node.leader();
     let mut kv = Connection::open(&node.address(1)).expect("the node listens");
     eventually("the first value", || {
         kv.ask("CONFIG GET notify-keyspace-events").items()[1].text().filter(|text| text == "oE").ok_or("none")

@@ -105,7 +105,7 @@ impl Pair {
     fn start_with(arguments: &[&str]) -> Pair {
         let (server, mut node) = (Redis::start(), Cluster::prepare_one());
         node.run_with(1, arguments);
-        node.await_databases(&[1]);
+        node.leader();
         let kv = Connection::open(&node.address(1)).expect("the node listens");
         Pair { redis: server.connect(), kv, server, node }
     }
@@ -155,7 +155,6 @@ fn run_family(forms: &'static [&'static str]) {
 
 fn run_up_to(last_seed: u64, requests: impl Fn(u64) -> Requests, pipelines: usize) {
     let (redis, cluster) = (Redis::start(), Cluster::start());
-    cluster.await_databases(&[1, 2, 3]);
     let seeds = match number("KV_DIFFERENTIAL_SEED") {
         Some(seed) => seed..=seed,
         None => 1..=number("KV_DIFFERENTIAL_SEEDS").unwrap_or(last_seed),

@@ -48,7 +48,6 @@ struct Pair {
 impl Pair {
     fn start(program: &str) -> Pair {
         let (server, cluster) = (start_server(program), Cluster::start());
-        cluster.await_databases(&[1, 2, 3]);
         let kv = Connection::open(&cluster.address(cluster.leader() % 3 + 1)).expect("the node listens");
         Pair { server: server.connect(), kv, cluster, _server: server }
     }
@@ -184,7 +183,6 @@ fn the_commands_of_valkey_9() {
 #[test]
 fn an_entry_is_added_once_across_a_failover_and_a_restart() {
     let mut cluster = Cluster::start();
-    cluster.await_databases(&[1, 2, 3]);
     let (leader, add) = (cluster.leader(), "XADD jobs IDMP producer first * to ada");
     let ask = |cluster: &Cluster, id, request: &str| {
         let reply = || {
@@ -216,7 +214,6 @@ fn an_entry_is_added_once_across_a_failover_and_a_restart() {
 #[test]
 fn a_blocked_consumer_claims_what_becomes_idle_or_is_released() {
     let cluster = Cluster::start();
-    cluster.await_databases(&[1, 2, 3]);
     let [mut first, mut second] = [1, 2].map(|id| Connection::open(&cluster.address(id)).expect("the node listens"));
     first.ask_all(&several("XADD s 1 a 1; XGROUP CREATE s g 0; XREADGROUP GROUP g first STREAMS s >"));
     let count_of = |reply: Reply| reply.items()[0].items()[1].items()[0].items()[3].integer();

@@ -56,7 +56,7 @@ fn the_sentinel_port_accepts_what_valkey_accepts_and_reaches_no_data() {
     let mut cluster = Cluster::prepare_one();
     let address = format!("127.0.0.1:{}", free_port());
     cluster.run_with(1, &["--drop-in", "--sentinel-listen", &address]);
-    cluster.await_databases(&[1]);
+    cluster.leader();
     let valkey = start_valkey(&cluster.address(1));
     let mut theirs = valkey.connect();
     let mut ours = Connection::open(&address).expect("it listens");

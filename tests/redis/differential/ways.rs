@@ -61,7 +61,7 @@ pub(super) fn four_ways(forms: &[&str], random: Requests, small: &[Request], sta
     let mut node = Cluster::prepare_one();
     // The log is read at the end. On a slow machine, the time of applying it would truncate it.
     node.run_with(1, &["--write-timeout-ms=50000", "--script-timeout-ms=50000", "--checkpoint-log-bytes=8gb"]);
-    node.await_databases(&[1]);
+    node.leader();
     let mut kv = Connection::open(&node.address(1)).expect("the node listens");
     let (mut failures, mut logged) = (Vec::new(), Vec::new());
     for request in requests(&mut kv, forms, random, small) {

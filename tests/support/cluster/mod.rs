@@ -347,26 +347,9 @@ impl Cluster {
         })
     }
 
-    /// Waits until these nodes of a new cluster are at the feature level that brings databases and
-    /// replicated scripts. That is a moment after the first election.
-    pub fn await_databases(&self, ids: &[usize]) {
-        for id in ids {
-            eventually("a write to database 1", || {
-                redis::pipe().cmd("SELECT").arg(1).del("absent").exec(&mut self.client(*id))
-            });
-        }
-    }
-
-    /// Waits until a new cluster has stored the settings that it chooses itself. Its leader holds
-    /// other writes for each of them, so one that loses its quorum then appends nothing.
-    pub fn await_first_settings(&self) {
-        let mut client = resp::Connection::open(&self.address(self.leader())).expect("the leader listens");
-        for (request, value) in [("KV.REHASH DRYRUN", "highway128"), ("CONFIG GET maxmemory-formula", "2")] {
-            eventually(request, || match client.ask(request) {
-                reply if reply.items().get(1).and_then(resp::Reply::text).as_deref() == Some(value) => Ok(()),
-                reply => Err(format!("{reply:?}")),
-            });
-        }
+    /// Waits until a node that was restarted takes writes again.
+    pub fn await_writes(&self, id: usize) {
+        eventually("a write", || redis::cmd("DEL").arg("absent").exec(&mut self.client(id)));
     }
 
     /// Waits until all nodes have applied the same index.
