@@ -164,6 +164,50 @@ fn an_archive_names_its_shard_and_a_time_chooses_its_history() {
 }
 
 #[test]
+fn keys_are_restored_by_slot_under_new_names_or_as_a_dry_run() {
+    let cluster = Sharded::start_with_roster(&[1, 1]);
+    let all = cluster.path("all");
+    for (shard, request) in [(0, "RPUSH b 1 2"), (0, "SET {b}state x EX 9000"), (0, "SADD c x"), (1, "RPUSH a x")] {
+        assert!(!cluster.ask(shard, 0, request).starts_with('-'));
+    }
+    assert_eq!(cluster.ask(0, 0, "FT.CREATE index SCHEMA t TAG"), "+OK");
+    cluster.command(&format!("backup --all-shards --to {all}"));
+    assert_eq!(cluster.ask(0, 0, "FT.DROPINDEX index"), "+OK");
+    (0..2).for_each(|shard| cluster.expect_soon(shard, 0, "FLUSHALL", "+OK"));
+    assert_eq!(cluster.ask(0, 0, "RPUSH b 3"), ":1");
+    let restore = |options: &str| format!("restore {all} --into {} {options}", cluster.address(0, 0));
+    let sizes = || [0, 1].map(|shard| cluster.ask(shard, 0, "DBSIZE"));
+
+    expect_output(&restore("--prefix= --dry-run"), "would keep key b of db0");
+    let indexes = json!({ "restored": 1, "kept": 0 });
+    assert_eq!(
+        report(&restore("--prefix= --dry-run --replace")),
+        json!({ "dry_run": true, "restored": 4, "replaced": 1, "kept": 0, "expired": 0, "indexes": indexes })
+    );
+    assert_eq!(sizes(), [":1", ":0"]);
+
+    // The saved names select the keys, and the new names decide where they go.
+    assert_eq!(report(&restore(&format!("--slots {SLOT} --add-prefix {{a}}")))["restored"], 2);
+    assert_eq!(["LLEN {a}b", "PERSIST {a}{b}state"].map(|request| cluster.ask(1, 0, request)), [":2", ":1"]);
+    assert_eq!(report(&restore("--prefix b --add-prefix {b}:old:"))["restored"], 1);
+    assert_eq!(cluster.ask(0, 0, "LMOVE {b}:old:b b RIGHT LEFT"), "2");
+    assert!(!cluster.ask(0, 0, "FT._LIST").contains("index"));
+
+    let counts = json!({ "restored": 1, "kept": 1, "expired": 0, "indexes": indexes });
+    assert_eq!(report(&restore(&format!("--slots {SLOT}"))), counts);
+    assert_eq!(sizes(), [":3", ":2"]);
+    for prefix in ["old:", "{", "{}"] {
+        assert_eq!(report(&restore(&format!("--prefix= --add-prefix {prefix}")))["restored"], 4);
+    }
+
+    expect_refusal(&restore("--shard 1 --slots 8191-16383"), "lacks the slots 8192-16383");
+    assert_eq!(report(&restore("--shard 2 --slots 8192-16383"))["restored"], 1);
+    expect_refusal(&restore("--slots="), "expected slots");
+    expect_refusal(&restore("--dry-run"), "--prefix");
+    expect_refusal(&format!("restore {all} --dir {} --dry-run", cluster.path("new")), "cannot be used");
+}
+
+#[test]
 fn bench_loads_every_shard_and_deletes_its_keys() {
     let cluster = Sharded::start(&[1, 1]);
     let load = "--clients 3 --pipeline 4 --keys 100 --requests 400";

@@ -101,6 +101,7 @@ fn run_a_cluster(backup: &mut Page, site: &Site, password: &mut String) -> Value
     let load = monitoring.next("Load tests").replace("--duration 1m", "--duration 1s");
     // Node 2 was removed.
     one.run(&load.replace("10.0.0.2", "10.0.0.3"));
+    assert_eq!(ask(&mut one, "rpush jobs 1 2"), "2");
     one.run(&backup.next("Backups"));
     for page in [setup, configuration, monitoring] {
         page.expect_end();
@@ -123,9 +124,14 @@ fn the_procedures_of_operations_work() {
         one.run(&page.next("Restore a backup"));
         wait_until_ready(&mut one, 1);
         assert_eq!(hash(&mut one), expected, "the new cluster has the same data");
-        assert_eq!(ask(&mut one, "del shop:1 greeting"), "2");
+        assert_eq!(ask(&mut one, "del shop:1 greeting jobs"), "3");
         one.run(&page.next("Restore keys into a running cluster"));
         assert_eq!(ask(&mut one, "keys '*'"), "shop:1", "only the keys with the prefix are back");
+
+        assert_eq!(["flushall", "rpush jobs 3"].map(|request| ask(&mut one, request)), ["OK", "1"]);
+        one.run("export REDISCLI_AUTH=$(cat /etc/kv/password)");
+        assert!(one.run(&page.next("Undo a FLUSHALL")).contains("would keep key jobs"));
+        assert_eq!(["lrange jobs 0 -1", "dbsize"].map(|request| ask(&mut one, request)), ["1\n2\n3", "3"]);
     }
     let third = Site::new(home.path(), "third");
     let mut machines = with_archive(&mut page, &third, &password);

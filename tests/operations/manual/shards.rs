@@ -8,10 +8,11 @@ use crate::cluster::{eventually, require};
 /// The section of `docs/backup.md` that this test runs.
 pub(super) const SHARDED_BACKUP: &str = "Back up a sharded cluster";
 /// The sections before it, which another test runs.
-const UNSHARDED_BACKUP: [&str; 6] = [
+const UNSHARDED_BACKUP: [&str; 7] = [
     "Backups",
     "Restore a backup",
     "Restore keys into a running cluster",
+    "Undo a FLUSHALL",
     "Archive",
     "Point-in-time recovery",
     "Disaster recovery",

@@ -28,7 +28,13 @@ impl Indexes {
     }
 
     /// Creates the indexes of a state whose prefixes overlap this one. The error names the index.
-    pub(super) fn copy(&mut self, state: &ReadView, prefix: &[u8], route: Route<'_>) -> Result<(), String> {
+    pub(super) fn copy(
+        &mut self,
+        state: &ReadView,
+        prefix: &[u8],
+        route: Route<'_>,
+        is_dry_run: bool,
+    ) -> Result<(), String> {
         for name in catalog::names(state) {
             let failed = |cause: &dyn std::fmt::Display| format!("search index {}: {cause}", name.escape_ascii());
             let Some((prefixes, words)) = catalog::prefixes(state, &name).zip(catalog::words(state, &name)) else {
@@ -38,11 +44,20 @@ impl Indexes {
             if !overlaps || !self.seen.insert(name.clone()) {
                 continue;
             }
+            if is_dry_run {
+                if exists(route, &name).map_err(|error| failed(&error))? {
+                    self.kept += 1;
+                } else {
+                    self.restored += 1;
+                }
+                continue;
+            }
+
             match route.call(&[&["FT.CREATE".into(), name.clone()], &words[..]].concat()) {
                 Ok(_) => self.restored += 1,
                 Err(ClientError::Refused { text, .. }) if text.contains("Index already exists") => self.kept += 1,
                 // It has not reached every shard yet, and spreads by itself.
-                Err(ClientError::Refused { .. }) if exists(route, &name) => self.restored += 1,
+                Err(ClientError::Refused { .. }) if matches!(exists(route, &name), Ok(true)) => self.restored += 1,
                 Err(error) => return Err(failed(&error)),
             }
         }
@@ -50,6 +65,6 @@ impl Indexes {
     }
 }
 
-fn exists(route: Route<'_>, name: &Bytes) -> bool {
-    matches!(route.call(&["FT._LIST"]), Ok(Frame::Array(names)) if names.contains(&Frame::Bulk(name.clone())))
+fn exists(route: Route<'_>, name: &Bytes) -> Result<bool, ClientError> {
+    Ok(matches!(route.call(&["FT._LIST"])?, Frame::Array(names) if names.contains(&Frame::Bulk(name.clone()))))
 }

@@ -3,6 +3,7 @@
 //! Each key appears whole or not at all. A collection is built under a temporary name, with small
 //! requests, and then renamed.
 
+use std::collections::BTreeSet;
 use std::thread;
 
 use kv_node_rdb::commands::{Command, KeyCommands, Receiver, has_expired, signed, text};
@@ -25,6 +26,8 @@ const REQUEST_BYTES: usize = 1 << 20;
 const REQUEST_WORDS_COUNT: usize = 4096;
 /// A temporary key that an interrupted restore leaves behind expires after this time.
 const TEMPORARY_MS: u64 = 24 * 3600 * 1000;
+/// A dry run names so many of the keys that exist.
+const EXISTING_COUNT_MAX: usize = 20;
 const LOST: &str = "the temporary key was evicted or deleted while it was built";
 
 type Words = Vec<Vec<u8>>;
@@ -33,33 +36,79 @@ type Words = Vec<Vec<u8>>;
 pub(super) struct Transfer<'a> {
     pub(super) router: Router<'a>,
     pub(super) prefix: &'a [u8],
+    /// The slots of the saved names.
+    pub(super) slots: Slots,
+    /// What the name in the cluster has before the saved name.
+    pub(super) added_prefix: &'a [u8],
     pub(super) replaces: bool,
+    pub(super) is_dry_run: bool,
 }
 
 /// What has become of the keys, and of the search indexes on them.
 #[derive(Debug, Default)]
 pub(super) struct Copied {
     pub(super) restored: u64,
+    /// How many of the restored keys exist in the cluster. Only a dry run knows that.
+    pub(super) replaced: u64,
     /// The cluster has a key of the same name.
     pub(super) kept: u64,
     pub(super) expired: u64,
+    /// The first of the kept or replaced keys, with their databases.
+    pub(super) existing: BTreeSet<(u32, Vec<u8>)>,
+    /// The slots that the saved states have.
+    pub(super) slots: Slots,
     pub(super) indexes: Indexes,
     /// Why it has stopped early.
     pub(super) failure: Option<String>,
 }
 
+#[derive(Clone, Copy)]
 enum Fate {
     Restored,
+    Replaced,
     Kept,
     Expired,
+}
+
+impl Copied {
+    fn add(&mut self, fate: Fate, space: Space, key: Vec<u8>) {
+        match fate {
+            Fate::Restored => self.restored += 1,
+            Fate::Replaced => {
+                self.restored += 1;
+                self.replaced += 1;
+            }
+            Fate::Kept => self.kept += 1,
+            Fate::Expired => self.expired += 1,
+        }
+
+        if matches!(fate, Fate::Replaced | Fate::Kept) {
+            self.existing.insert((space.get(), key));
+            if self.existing.len() > EXISTING_COUNT_MAX {
+                self.existing.pop_last();
+            }
+        }
+    }
+}
+
+/// The value of `--slots`. An empty list is refused, because it may be an unset variable.
+pub(super) fn parse_slots(text: &str) -> Result<Slots, String> {
+    match text.parse::<Slots>() {
+        Ok(slots) if slots.is_empty() => Err("expected slots, but the list is empty".to_owned()),
+        parsed => parsed.map_err(|error| error.to_string()),
+    }
 }
 
 impl Transfer<'_> {
     /// Copies the keys in these slots, and then the search indexes. Adds their fates to `copied`.
     pub(super) fn run(&self, state: &ReadView, slots: &Slots, copied: &mut Copied) {
-        self.copy_keys(state, slots, copied);
-        if copied.failure.is_none() {
-            copied.failure = copied.indexes.copy(state, self.prefix, self.router.route(Space::ZERO, 0)).err();
+        copied.slots = &copied.slots | slots;
+        self.copy_keys(state, &(slots & &self.slots), copied);
+
+        // The saved indexes are defined on the saved names.
+        if copied.failure.is_none() && self.added_prefix.is_empty() {
+            let route = self.router.route(Space::ZERO, 0);
+            copied.failure = copied.indexes.copy(state, self.prefix, route, self.is_dry_run).err();
         }
     }
 
@@ -73,12 +122,11 @@ impl Transfer<'_> {
         let next = || if copied.lock().failure.is_some() { None } else { pairs.lock().next() };
         let work = || {
             while let Some((space, (key, stored))) = next() {
-                let fate = self.copy(space, key, stored);
+                let key = [self.added_prefix, key].concat();
+                let fate = self.copy(space, &key, stored);
                 let mut copied = copied.lock();
                 match fate {
-                    Ok(Fate::Restored) => copied.restored += 1,
-                    Ok(Fate::Kept) => copied.kept += 1,
-                    Ok(Fate::Expired) => copied.expired += 1,
+                    Ok(fate) => copied.add(fate, space, key),
                     Err(error) => copied.failure = Some(format!("key {} of db{space}: {error}", key.escape_ascii())),
                 }
             }
@@ -91,13 +139,21 @@ impl Transfer<'_> {
             return Ok(Fate::Expired);
         }
         let route = self.router.route(space, slot_of(key));
+        if self.is_dry_run {
+            return Ok(match route.call(&[b"EXISTS", key])? {
+                Frame::Integer(0) => Fate::Restored,
+                _ if self.replaces => Fate::Replaced,
+                _ => Fate::Kept,
+            });
+        }
+
         if let [request] = &requests(space, key, stored, |key| _ = key.add_at_once(stored, !self.replaces))[..] {
             return Ok(if route.call(&request.words)? == Frame::Null { Fate::Kept } else { Fate::Restored });
         }
         if !self.replaces && route.call(&[b"EXISTS", key])? != Frame::Integer(0) {
             return Ok(Fate::Kept);
         }
-        let temporary = temporary::name(self.prefix, key);
+        let temporary = temporary::name(&[self.added_prefix, self.prefix].concat(), key);
         let mut builder = Builder { route, key: &temporary, expires: false, waiting: None };
         let fate = builder
             .build(space, stored)

@@ -6,6 +6,7 @@
 
 mod indexes;
 mod keys;
+mod report;
 mod router;
 mod settings;
 mod temporary;
@@ -16,7 +17,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use clap::Args;
+use clap::{ArgGroup, Args};
 use kv_node_archive::{Address, Findings, Hints, History, ReadError, Reader, Restored, Seen, Target};
 use kv_repl::{BoxError, Replica, RestoreError, SavedState};
 use kv_server::access::protection::BOOTSTRAP_MARK;
@@ -25,9 +26,7 @@ use kv_server::node::bootstrap::RESTORED;
 use kv_server::replication::levels::Feature;
 use kv_server::shards::common::items::forgetting_ops;
 use kv_store::{Index, Slots, Store};
-use serde_json::json;
 
-use self::indexes::Indexes;
 use self::keys::{Copied, Transfer};
 use self::router::Router;
 use super::archive::{
@@ -49,6 +48,7 @@ const NO_USERS: &str = "the archive has no users at this point, so none were res
      --password-file, give it to the new ones";
 
 #[derive(Debug, Args)]
+#[command(group = ArgGroup::new("selection").multiple(true))]
 pub(super) struct RestoreArgs {
     /// Restore this backup or archive. It is a file that `kv-node backup` has written, - for
     /// standard input, the directory of --all-shards, or an archive as given to `kv-node serve
@@ -95,13 +95,25 @@ pub(super) struct RestoreArgs {
     #[arg(long, conflicts_with = "users_from")]
     with_users: bool,
     /// Copy keys into the running cluster at this address. It is a client address. The command then
-    /// copies the keys of --prefix, and makes no data directory.
-    #[arg(long, value_name = "ADDR,...", requires = "prefix", conflicts_with_all = ["dir", "id", "users_from", "with_users"])]
+    /// copies the keys of --prefix and --slots, and makes no data directory.
+    #[arg(long, value_name = "ADDR,...", requires = "selection", conflicts_with_all = ["dir", "id", "users_from", "with_users"])]
     into: Option<String>,
     /// With --into, copy the keys that have this prefix. It applies to all databases. Use "" for
     /// all keys.
-    #[arg(long, conflicts_with = "dir")]
+    #[arg(long, group = "selection", conflicts_with = "dir")]
     prefix: Option<OsString>,
+    /// With --into, copy only the keys of these slots. List them as in 0-99,200. The slot is that
+    /// of the saved name.
+    #[arg(long, group = "selection", conflicts_with = "dir", value_parser = keys::parse_slots)]
+    slots: Option<Slots>,
+    /// With --into, put this before the name of each key. A hash tag in it decides the slot of all
+    /// new names. No search index is created then.
+    #[arg(long, value_name = "PREFIX", conflicts_with = "dir")]
+    add_prefix: Option<OsString>,
+    /// With --into, write nothing. The command counts the keys that it would copy, and names some
+    /// of those that exist.
+    #[arg(long, conflicts_with = "dir")]
+    dry_run: bool,
     /// With --into, overwrite the keys that exist. By default, they are kept.
     #[arg(long, conflicts_with = "dir")]
     replace: bool,
@@ -116,9 +128,9 @@ pub(super) struct RestoreArgs {
 type Read = (Contents, Option<Findings>);
 
 pub(super) fn run(args: &RestoreArgs) -> ExitCode {
-    let restored = match (&args.dir, &args.into, &args.prefix) {
-        (Some(dir), ..) => to_directory(args, dir).map_err(|error| format!("nothing was restored: {error}")),
-        (None, Some(nodes), Some(prefix)) => to_cluster(args, nodes, prefix.as_bytes()),
+    let restored = match (&args.dir, &args.into) {
+        (Some(dir), _) => to_directory(args, dir).map_err(|error| format!("nothing was restored: {error}")),
+        (None, Some(nodes)) => to_cluster(args, nodes),
         _ => unreachable!("clap requires one of them"),
     };
     match restored.map(|findings| findings.as_ref().and_then(doubts)) {
@@ -192,26 +204,27 @@ fn to_directory(args: &RestoreArgs, dir: &Path) -> Result<Option<Findings>, Rest
     Ok(findings)
 }
 
-fn to_cluster(args: &RestoreArgs, nodes: &str, prefix: &[u8]) -> Result<Option<Findings>, String> {
+fn to_cluster(args: &RestoreArgs, nodes: &str) -> Result<Option<Findings>, String> {
     let router = Router::new(addresses::choose(nodes, &args.access), &args.access);
-    let transfer = Transfer { router, prefix, replaces: args.replace };
+    let transfer = Transfer {
+        router,
+        prefix: args.prefix.as_deref().unwrap_or_default().as_bytes(),
+        slots: args.slots.clone().unwrap_or_else(Slots::all),
+        added_prefix: args.add_prefix.as_deref().unwrap_or_default().as_bytes(),
+        replaces: args.replace,
+        is_dry_run: args.dry_run,
+    };
     let mut copied = Copied::default();
     let findings = copy(args, &transfer, &mut copied).map_err(|error| format!("nothing was restored: {error}"))?;
-    let Copied { restored, kept, expired, indexes, failure } = copied;
-    if args.json {
-        let mut json = json!({ "restored": restored, "kept": kept, "expired": expired });
-        if !indexes.is_empty() {
-            json["indexes"] = json!({ "restored": indexes.restored, "kept": indexes.kept });
-        }
-        print_line(json);
-    } else {
-        print_line(format_args!("keys restored: {restored}, kept because they exist: {kept}, expired: {expired}"));
-        if !indexes.is_empty() {
-            let Indexes { restored, kept, .. } = indexes;
-            print_line(format_args!("search indexes restored: {restored}, kept because they exist: {kept}"));
-        }
+    copied.print(args.dry_run, args.json);
+    if let Some(failure) = copied.failure {
+        return Err(format!("stopped at {failure}. It is safe to run the command again"));
     }
-    failure.map_or(Ok(findings), |failure| Err(format!("stopped at {failure}. It is safe to run the command again")))
+
+    match args.slots.as_ref().map(|wanted| wanted - &copied.slots).filter(|missing| !missing.is_empty()) {
+        Some(missing) => Err(format!("the saved state lacks the slots {missing}: use another shard or another time")),
+        None => Ok(findings),
+    }
 }
 
 /// Returns an error only before the first key is copied. Later failures are in `copied`.
@@ -233,7 +246,7 @@ fn copy(args: &RestoreArgs, transfer: &Transfer<'_>, copied: &mut Copied) -> Res
         return Ok(None);
     }
     let (state, (Contents { shard, .. }, findings)) = load(args, [0; 32])?;
-    if let Some(shard) = shard.as_ref().filter(|_| args.shard.is_none()) {
+    if let Some(shard) = shard.as_ref().filter(|_| args.shard.is_none() && args.slots.is_none()) {
         shard.warn_if_partial(if findings.is_some() { USE_ALL_ARCHIVES } else { USE_ALL_SHARDS });
     }
     transfer.run(&state, &shard.as_ref().map_or_else(Slots::all, SavedShard::complete_slots), copied);
