@@ -139,7 +139,13 @@ impl Shards {
         self.needs_option.load(Relaxed)
     }
 
-    /// Calls `record` whenever that changes, and once at first.
+    /// Whether this node has just started or has been without a leader, so that its shard may have
+    /// become undivided without it.
+    pub fn may_have_missed_disable(&self) -> bool {
+        !self.has_checked_in()
+    }
+
+    /// Calls `record` whenever the shard is divided or undivided, and once at first.
     pub async fn follow_division(&self, record: impl Fn(bool) -> std::io::Result<()>) -> Infallible {
         let mut known = None;
         loop {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use kv_server::options::split_address;
 
 use super::Finding;
-use crate::cli::serve::ServeArgs;
+use crate::cli::serve::{ServeArgs, shard};
 use crate::cli::settings::unknown_variables;
 
 const CHECK: &str = "settings";
@@ -15,7 +15,11 @@ pub(super) fn check(args: &ServeArgs) -> Vec<Finding> {
         Ok((id, _)) => peers(id, &args.peers),
         Err(error) => vec![Finding::problem(CHECK, error.to_string(), "set --id to this node's id in --peers")],
     };
-    if let Err(found) = crate::cli::serve::shard::options(args.shard.as_ref(), &args.peers, &args.dir) {
+    let sharding = match &args.shard {
+        Some(given) => shard::options(Some(given), &args.peers, &args.dir).map(drop),
+        None => shard::check_unmarked(&args.dir),
+    };
+    if let Err(found) = sharding {
         findings.push(Finding::problem(CHECK, found, "correct --shard and --shard-peers: see docs/sharding.md"));
     }
     if let Err(found) = args.check_reported_role() {

@@ -335,13 +335,12 @@ async fn start_replica(
         bootstrap::mark_if_new(&args.dir).map_err(|source| ServeError::Directory { path: args.dir.clone(), source })?;
     // A leader of an earlier release would hold a new cluster at the first level.
     config.raft.campaigns_at_start |= is_new && args.hold_upgrade;
-    let started = match &args.peer_tls {
+    match &args.peer_tls {
         Some(files) => {
             shard::start(node, args.join, config, files.encrypt_and_follow(transport, args.peers.len())?).await
         }
         None => shard::start(node, args.join, config, transport).await,
-    };
-    Ok(started?)
+    }
 }
 
 impl ServeArgs {

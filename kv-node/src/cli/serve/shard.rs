@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use clap::Args;
 use futures::FutureExt;
@@ -10,19 +11,25 @@ use futures::future::BoxFuture;
 use kv_repl::transport::Transport;
 use kv_repl::transport::any::AnyTransport;
 use kv_repl::transport::shared::SharedPort;
-use kv_repl::{Replica, ReplicaConfig, ReplicatedStore, StartError};
+use kv_repl::{Consistency, Replica, ReplicaConfig, ReplicatedStore, StartError};
 use kv_server::node::Node;
 use kv_server::options::{SHARDS_COUNT_MAX, ShardOptions};
+use kv_server::ownership::Ownership;
 use kv_server::shards::bus::Bus;
 use kv_server::shards::growth::await_division;
 use kv_store::Store;
+use tokio::time::{Instant, sleep, timeout};
+use tracing::{info, warn};
 
-use super::parse_peer;
+use super::{ServeError, parse_peer};
 
 /// On the peer port, the bus is this group. The Raft cluster has the number of its shard.
 const BUS_GROUP: u64 = 0;
-/// The empty file in the directory of a node that must not start without `--shard`.
+/// The empty file in the directory of a node that must not serve without `--shard`.
 pub(in crate::cli) const MARKER: &str = "sharded";
+/// How long a node with that file and without `--shard` waits for a leader.
+const LEADERLESS_MAX: Duration = Duration::from_secs(10);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// The two options are given together, or neither.
 #[derive(Debug, Args)]
@@ -55,10 +62,7 @@ pub(in crate::cli) fn options(
     dir: &Path,
 ) -> Result<Option<ShardOptions>, String> {
     let Some(&ShardArgs { shard, ref shard_peers }) = args else {
-        return match dir.join(MARKER).is_file() {
-            true => Err(format!("{} has the data of a shard: start the node with --shard", dir.display())),
-            false => Ok(None),
-        };
+        return if has_run_divided(dir) { Ok(None) } else { check_unmarked(dir).map(|()| None) };
     };
     let mut peers = BTreeMap::<u64, Vec<String>>::new();
     shard_peers.iter().for_each(|(number, address)| peers.entry(*number).or_default().push(address.clone()));
@@ -71,24 +75,56 @@ pub(in crate::cli) fn options(
     Ok(Some(ShardOptions { shard, peers, is_listed, starts_divided }))
 }
 
+/// An error if the directory was last used by a divided shard.
+pub(in crate::cli) fn check_unmarked(dir: &Path) -> Result<(), String> {
+    if dir.join(MARKER).is_file() { Err(needs_option(dir)) } else { Ok(()) }
+}
+
+fn needs_option(dir: &Path) -> String {
+    format!("{} has the data of a shard: start the node with --shard", dir.display())
+}
+
+/// Whether the directory is that of a member of a divided shard. Only such a node can have missed
+/// `kv-node shard disable`. A new or restored one must not form a cluster with unsharded nodes.
+fn has_run_divided(dir: &Path) -> bool {
+    dir.join(MARKER).is_file() && dir.join("log").exists() && !dir.join("checkpoints/restored").exists()
+}
+
 /// Starts the replica of a node. In a sharded cluster, it shares its transport with the bus.
 pub(super) async fn start(
     node: &Arc<Node>,
     joins: bool,
     config: ReplicaConfig,
     transport: impl Transport,
-) -> Result<(Replica<Store>, Duty), StartError> {
+) -> Result<(Replica<Store>, Duty), ServeError> {
+    let dir = config.dir.clone();
+    let marker = dir.join(MARKER);
     let (Some(shards), Some(options)) = (node.shards.clone(), &node.options.shard) else {
+        let replica = open(joins, config, transport).await?;
+        if marker.is_file() {
+            let confirmed = tokio::select! {
+                confirmed = confirm_undivided(&replica, &dir) => confirmed.map_err(ServeError::Shard),
+                failure = replica.stopped() => Err(stop_error(&replica, failure)),
+            };
+            if let Err(error) = confirmed {
+                replica.shutdown().await;
+                return Err(error);
+            }
+            mark(&marker, false).map_err(|source| ServeError::Directory { path: dir, source })?;
+        }
+
         let node = Arc::clone(node);
         let duty = async move { await_division(&node.replication, &node.access).await };
-        return Ok((open(joins, config, transport).await?, duty.boxed()));
+        return Ok((replica, duty.boxed()));
     };
     let port = SharedPort::new(transport);
-    let marker = config.dir.join(MARKER);
     let described = Arc::clone(node);
     let weak = Arc::downgrade(&shards);
-    let is_undivided = move || weak.upgrade().is_some_and(|shards| !shards.needs_option());
-    let replica = open(joins, config, port.lenient_group(options.shard, is_undivided)).await?;
+    let may_be_undivided = move || {
+        let Some(shards) = weak.upgrade() else { return false };
+        !shards.needs_option() || shards.may_have_missed_disable() && has_run_divided(&dir)
+    };
+    let replica = open(joins, config, port.lenient_group(options.shard, may_be_undivided)).await?;
     let bus = Bus {
         transport: Arc::new(AnyTransport::new(port.group(BUS_GROUP))),
         shards: Arc::clone(&shards),
@@ -107,6 +143,33 @@ pub(super) async fn start(
         running.join_next().await.expect("it has tasks").unwrap_or_else(|error| error.to_string())
     };
     Ok((replica, duty.boxed()))
+}
+
+/// Catches up with the other nodes, and succeeds if the shard has become undivided meanwhile.
+/// Clients get `-LOADING` until then.
+async fn confirm_undivided(replica: &Replica<Store>, dir: &Path) -> Result<(), String> {
+    warn!("this node has the data of a shard but no --shard: it serves only if sharding was disabled meanwhile");
+    let mut led_at = Instant::now();
+    while !matches!(timeout(LEADERLESS_MAX, replica.barrier(Consistency::Linearizable)).await, Ok(Ok(_))) {
+        if replica.summary().leader.is_some() {
+            led_at = Instant::now();
+        } else if led_at.elapsed() >= LEADERLESS_MAX {
+            return Err(format!("{}. No leader has confirmed that sharding was disabled", needs_option(dir)));
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+
+    if !replica.local(|store, _| Ownership::of(store)).is_some_and(|own| own.is_undivided) {
+        return Err(needs_option(dir));
+    }
+    info!("sharding was disabled while this node was away, and it has caught up");
+    Ok(())
+}
+
+/// A replica that is far behind stops in order to catch up.
+fn stop_error(replica: &Replica<Store>, failure: Option<String>) -> ServeError {
+    let reason = failure.unwrap_or_else(|| "the replica exited".to_owned());
+    if replica.starts_again() { ServeError::MustRestart(reason) } else { ServeError::Stopped(reason) }
 }
 
 /// The change is durable: a marker that returned after a power loss would keep the node from
