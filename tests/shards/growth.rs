@@ -121,6 +121,92 @@ fn an_unsharded_cluster_grows_into_shards_and_shrinks_back_under_load() {
 }
 
 #[test]
+fn enable_names_the_clients_that_detect_the_mode() {
+    let mut cluster = Sharded::start_unsharded(&[3]);
+    cluster.expect_soon(0, 0, "HSET setting of another", ":");
+    assert!(!cluster.command("shard enable").contains("warning"));
+
+    let mut clients = [0, 1, 2].map(|node| cluster.connect(0, node));
+    clients[0].ask("SELECT 2");
+    clients[0].ask(r#"SET setting {"Name":"photos","UUID":"7","Storage":"file","BlockSize":4096}"#);
+    clients[1].ask("CLIENT SETINFO LIB-NAME rueidis");
+    clients[2].ask("CLIENT SETNAME shop(SE.Redis-v2.6.0)");
+    let output = cluster.command("shard enable");
+    for part in ["rueidis is connected from 127.0.0.1.", "StackExchange.Redis", r#"2 has the JuiceFS volume "photos""#]
+    {
+        assert!(output.contains(part), "{part}: {output}");
+    }
+    // The warnings come in time.
+    assert!(cluster.ask(0, 0, "CLUSTER INFO").contains("disabled"));
+
+    assert_eq!(cluster.ask(0, 0, "ACL SETUSER default -mget"), "+OK");
+    cluster.stop(0, 2);
+    clients[0].ask("CLIENT SETINFO lib-name SE.Redis-suffix");
+    let output = eventually("a leader", || cluster.try_command("shard enable"));
+    for part in ["cannot check the clients of node 3", "cannot check for JuiceFS", "StackExchange.Redis"] {
+        assert!(output.contains(part), "{part}: {output}");
+    }
+}
+
+#[test]
+fn heavy_a_client_that_was_told_standalone_is_woken_by_the_first_move() {
+    let mut cluster = Sharded::start_unsharded(&[1, 1]);
+    cluster.command("shard enable");
+    cluster.restart_undivided(0, &cluster.shard_options(0, 1));
+    let mut subscriber = cluster.connect(0, 0);
+    subscriber.ask("SUBSCRIBE __Booksleeve_MasterChanged");
+    cluster.run(1, 0);
+    cluster.add(1);
+
+    // A new leader is announced five times. Only the move can cause a further message.
+    let newcomer = Some(cluster.address(1, 0));
+    let mut await_message = || while subscriber.receive().items()[2].text() != newcomer {};
+    (0..5).for_each(|_| await_message());
+    assert!(cluster.ask(0, 0, "INFO server").contains("redis_mode:standalone"));
+
+    cluster.command("shard move 16383 --to 2 --yes");
+    await_message();
+    assert!(cluster.ask(0, 0, "INFO server").contains("redis_mode:cluster"));
+    while !cluster.ask(0, 0, "CLUSTER NODES").contains("connected 16383") {
+        await_message();
+    }
+}
+
+#[test]
+fn nodes_that_have_missed_disable_catch_up_with_and_without_the_option() {
+    let mut cluster = Sharded::start(&[5]);
+    let markers = [0, 1, 2, 3, 4].map(|node| cluster.dir.path().join(format!("0-{node}/sharded")));
+    let await_unmarked = |node: usize| eventually("no marker", || markers[node].metadata().err().ok_or("it exists"));
+    for node in [3, 4] {
+        eventually("the marker", || markers[node].metadata());
+        cluster.stop(0, node);
+    }
+
+    cluster.expect_soon(0, 0, "KV.SHARD DISABLE", "+OK");
+    (0..3).for_each(|node| drop(await_unmarked(node)));
+    (0..3).for_each(|node| cluster.run_with(0, node, &[]));
+    cluster.expect_soon(0, 0, "MSET a 1 b 2", "+OK");
+
+    cluster.run(0, 3);
+    cluster.run_with(0, 4, &[]);
+    for node in [3, 4] {
+        cluster.expect_soon(0, node, "EXISTS a b", ":2");
+        await_unmarked(node);
+    }
+    cluster.expect_in_log(0, 4, "sharding was disabled while this node was away");
+}
+
+#[test]
+fn heavy_a_node_that_has_lost_the_option_exits_and_starts_with_it() {
+    let mut cluster = Sharded::start(&[3]);
+    eventually("the marker", || cluster.dir.path().join("0-2/sharded").metadata());
+    cluster.run_with(0, 2, &[]);
+    cluster.expect_in_log(0, 2, "start the node with --shard");
+    cluster.run(0, 2);
+    cluster.expect_soon(0, 2, "SET a 1", "+OK");
+}
+
+#[test]
 fn a_node_that_gets_the_option_too_early_stops_and_the_others_go_on() {
     let mut cluster = Sharded::start_unsharded(&[3]);
     cluster.run(0, 0);

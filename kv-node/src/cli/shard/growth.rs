@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 use kv_node_resp::Frame;
 use kv_server::shards::census::Sighting;
 
-use super::{Cluster, Moving, check};
+use super::{Cluster, Moving, check, detecting_clients};
 use crate::cli::remote::client::{Client, ClientError};
 use crate::cli::remote::shards::{ANSWER_TIME_MAX, ASK_AGAIN_AFTER, Fleet, ShardError};
-use crate::cli::{addresses, print_line};
+use crate::cli::{addresses, print_error, print_line};
 
 /// How long the nodes may take to record that they can run without `--shard`.
 const RECORDING_TIME_MAX: Duration = Duration::from_secs(10);
@@ -31,6 +31,11 @@ pub(super) fn enable(cluster: &Cluster) -> Result<(), ShardError> {
         "this cluster is shard {shard}: restart its nodes one by one with --shard {shard} --shard-peers \
          {shard}=ADDR,{shard}=ADDR,..., which lists the addresses of --peers"
     ));
+
+    // Clients notice nothing until the nodes restart, so the warnings come in time.
+    for warning in detecting_clients::warnings(&mut client, &cluster.access) {
+        print_error(format_args!("warning: {warning}"));
+    }
     Ok(())
 }
 

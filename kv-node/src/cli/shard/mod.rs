@@ -3,6 +3,7 @@
 //! The plan is made here, and each of its moves is carried out by a shard. If this program ends,
 //! the running move is finished, and the same command goes on with the rest.
 
+mod detecting_clients;
 mod growth;
 mod plan;
 mod repair;
@@ -54,7 +55,7 @@ enum ShardCommand {
         cluster: Cluster,
     },
     /// Turn an unsharded cluster into shard 1, in place. Then restart its nodes one by one with
-    /// --shard.
+    /// --shard. The command warns about clients that would switch to cluster mode by themselves.
     Enable(Cluster),
     /// Make the last shard unsharded again. Then restart its nodes one by one without --shard.
     Disable(Cluster),
