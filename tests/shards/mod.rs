@@ -17,6 +17,7 @@ mod operations;
 mod overview;
 mod requests;
 mod search;
+mod turns;
 mod upgrade;
 mod writer;
 

@@ -4,8 +4,7 @@ use kv_node_resp::Frame;
 
 use crate::node::Node;
 use crate::node::client::Client;
-use crate::shards::calls::Failure;
-use crate::shards::{common, unreached};
+use crate::shards::common::change::Change;
 use crate::spec::{Handling, Request};
 
 pub(super) const COMMANDS: [&str; 9] = [
@@ -24,8 +23,9 @@ pub(super) const COMMANDS: [&str; 9] = [
 pub(crate) struct CommonChange {
     /// If the request is `EXEC`: the positions of the changes in its transaction.
     queued: Vec<usize>,
-    /// The shards that did not answer before the change.
-    silent: Result<Vec<u64>, Failure>,
+    /// Whether it drops an index with its documents. That would hold a turn for too long.
+    deletes_documents: bool,
+    begun: Option<Change>,
 }
 
 fn is_change(request: Request<'_>) -> bool {
@@ -47,22 +47,30 @@ impl CommonChange {
             }
             _ => return None,
         };
-        (!super::is_refused(client, request)).then_some(CommonChange { queued, silent: Ok(Vec::new()) })
+        let deletes_documents = request.command.is_some_and(|command| command.name == "ft.dropindex")
+            && request.args.get(2).is_some_and(|option| option.eq_ignore_ascii_case(b"dd"));
+        (!super::is_refused(client, request)).then_some(CommonChange { queued, deletes_documents, begun: None })
     }
 
     pub(crate) async fn begin(&mut self, node: &Node) {
-        if let Some(shards) = &node.shards {
-            self.silent = common::catch_up(shards.host()).await;
-        }
+        let Some(shards) = &node.shards else { return };
+        let host = shards.host();
+        let change = if self.deletes_documents { Change::begin_removal(host).await } else { Change::begin(host).await };
+        self.begun = Some(change);
+        node.access.reload_rules();
     }
 
-    /// Sends the change to the other shards. If one may not have it, the reply becomes an error.
+    /// Sends the change to the other shards. If it may not count on all, the reply becomes an
+    /// error.
     pub(crate) async fn end(self, node: &Node, reply: &mut Frame) {
         let is_made = if self.queued.is_empty() { reply.error_code().is_none() } else { reply.is_array() };
-        let Some(shards) = node.shards.as_ref().filter(|_| is_made) else { return };
-        let Some(missing) = unreached(self.silent, common::spread(shards.host()).await) else { return };
-        let error =
-            Frame::error(format!("ERR the change is made, but has not reached {missing} yet: that happens by itself"));
+        let Some((shards, change)) = node.shards.as_ref().zip(self.begun) else { return };
+        if !is_made {
+            return change.cancel(shards.host()).await;
+        }
+
+        let Err(unconfirmed) = change.finish(shards.host()).await else { return };
+        let error = Frame::error(format!("ERR {unconfirmed}"));
         if self.queued.is_empty() {
             *reply = error;
         } else if let Some(mut replies) = reply.items() {

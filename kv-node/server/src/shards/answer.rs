@@ -39,6 +39,7 @@ async fn answer_member(host: &dyn Host, caller: Option<&Card>, request: Message<
     match request.head {
         Request::Probe { shard } => seats::probe(host, &own, shard).await.map(|()| Answer::Done.into()),
         Request::Exchange { digest } => common::answer_exchange(host, digest, &request.items).await,
+        Request::Turn(call) => common::turns::answer(host, call).await,
         _ => target::answer(host, request).await,
     }
 }

@@ -66,6 +66,8 @@ pub(crate) enum Request {
     /// The items are those of [`common`](crate::shards::common), or none if `digest` stands
     /// for them. Answer: `Done`, with the other side's items if they differ.
     Exchange { digest: Option<u64> },
+    /// Orders the changes of those items. Releases before 0.1.5 do not know it.
+    Turn(TurnCall),
     /// The items are the name of an index, so many words of its definition, and those of the
     /// request. Answer: `Searched` with the shard's part, or `Error`.
     Search {
@@ -74,6 +76,18 @@ pub(crate) enum Request {
         slots: Slots,
         definition_count: usize,
     },
+}
+
+/// What a node asks about the [turns](crate::shards::common::turns) of changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum TurnCall {
+    /// Answer: `FirstShard`.
+    Locate,
+    /// Answer: `Turn` with a new ticket, or with none if the caller has to ask again.
+    Take,
+    /// Answer: `Turn` with the ticket of the last turn that has begun.
+    End { ticket: u64 },
 }
 
 /// What a shard is asked about its documents of an index.
@@ -115,6 +129,13 @@ pub(crate) enum Answer {
     Digests {
         at_ms: u64,
         clock_ms: u64,
+    },
+    /// The lowest number among the shards of the cluster.
+    FirstShard {
+        number: u64,
+    },
+    Turn {
+        ticket: Option<u64>,
     },
     /// It is about these slots, in a state that has this entry.
     Searched {
@@ -184,6 +205,12 @@ impl Failure {
     pub(crate) fn malformed() -> Failure {
         Failure::interrupted("another shard has sent a message that this release does not understand")
     }
+
+    /// Whether the other side does not know a call. Every release sends exactly this value then, so
+    /// its text is part of the format.
+    pub(crate) fn is_malformed(&self) -> bool {
+        *self == Failure::malformed()
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -231,6 +258,12 @@ impl<T: Serialize + DeserializeOwned> Message<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_refusal_of_an_unknown_call_is_that_of_earlier_releases() {
+        let sent = r#"{"interrupted":"another shard has sent a message that this release does not understand"}"#;
+        assert!(serde_json::from_str::<Failure>(sent).unwrap().is_malformed());
+    }
 
     /// Golden bytes: shards of neighbouring releases exchange them.
     #[test]

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::calls::{Failure, Greeting, Message, Reply, Request};
+use super::common::turns::Queue;
 use super::directory;
 use super::membership::check_in::Gate;
 use super::membership::joining::Search;
@@ -76,7 +77,8 @@ pub(crate) trait Host: Send + Sync {
     /// Succeeds if the nodes of this shard can read this text of the users.
     fn check_users(&self, text: &[u8]) -> Result<(), Failure>;
 
-    /// The peer addresses in the last report of another shard, its leader first.
+    /// The peer addresses in the last report of another shard, its leader first. For this shard, it
+    /// is the address of the leader, if that is another node.
     fn reported_addresses(&self, shard: u64) -> Vec<String>;
 
     /// Whether this node gets the reports of another shard, and that has a leader.
@@ -98,6 +100,7 @@ pub(crate) struct Memory {
     pub(super) search: Search,
     /// Is held during a merge of users, functions and settings.
     pub(super) merging: tokio::sync::Mutex<()>,
+    pub(super) turns: Queue,
     /// Is held during a merge of rosters and claims.
     pub(super) hearing: tokio::sync::Mutex<()>,
 }

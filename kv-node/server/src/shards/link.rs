@@ -284,7 +284,12 @@ impl Host for Shards {
     }
 
     fn reported_addresses(&self, shard: u64) -> Vec<String> {
-        self.reports.addresses_of(shard)
+        if shard != self.options.shard {
+            return self.reports.addresses_of(shard);
+        }
+        let status = self.replication.backend.status();
+        let leader = status.peers.iter().filter(|peer| Some(peer.id) == status.leader);
+        leader.map(|peer| peer.peer_address.clone()).collect()
     }
 
     fn hears_from(&self, shard: u64) -> bool {

@@ -15,6 +15,8 @@ pub(super) enum Mistake {
     LateWritesAccepted,
     /// The source's leader does not compare its frozen state with the majority's.
     UnconfirmedStateReleased,
+    /// A change is confirmed although another turn has begun during its own.
+    LostTurnConfirmed,
     /// A shard believes whoever answers at an address, and whoever calls it.
     AddressTakenForIdentity,
     /// An empty shard takes the seat of its number, and its first slots.

@@ -119,6 +119,11 @@ pub(super) fn of(state: &ReadView, now_ms: Option<u64>) -> Result<(Items, Items)
     Ok((all, unstamped))
 }
 
+/// Whether a merge has stored stamps, but not the rule with which it ends.
+pub(super) fn has_unclosed_merge(state: &ReadView) -> bool {
+    state.space(Space::SYSTEM).prefix(STAMP).any(|(_, stored)| stored.version.index > state.rules())
+}
+
 pub(super) fn keep_newer(items: &mut Items, others: Items) {
     for (name, other) in others {
         if items.get(&name).is_none_or(|item| item.stamp < other.stamp) {
@@ -269,6 +274,7 @@ mod tests {
             let (items, _) = of(&store_with(ops[..count].to_vec()), Some(99)).unwrap();
             assert!(items.values().all(|item| item.stamp.changed <= 5), "after {count} ops: {items:?}");
             assert!(count < ops.len() || items == taken);
+            assert_eq!(has_unclosed_merge(&store_with(ops[..count].to_vec())), (1..ops.len()).contains(&count));
         }
     }
 

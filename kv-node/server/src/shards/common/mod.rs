@@ -3,12 +3,15 @@
 //! A client changes these [`items`] on any shard. Its node first takes the items of all other
 //! shards ([`catch_up`]). Then it makes the change, stamps it above all that it knows, and sends
 //! its items to the others ([`spread`]), where the greater stamp wins. So a change that begins
-//! after another was confirmed wins, whatever the clocks say.
+//! after another was confirmed wins, whatever the clocks say. Concurrent ones
+//! [take turns](change).
 //!
 //! A shard that was out of reach catches up when it [checks in](super::membership::check_in), and
 //! from its neighbour, with which it compares a digest every second.
 
+pub(crate) mod change;
 pub mod items;
+pub(super) mod turns;
 
 use std::convert::Infallible;
 use std::time::Duration;

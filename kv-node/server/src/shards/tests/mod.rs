@@ -10,6 +10,7 @@ mod hand_over;
 mod mistakes;
 mod operator;
 mod process;
+mod turns;
 mod world;
 
 use std::collections::BTreeMap;
