@@ -22,6 +22,7 @@ const STARTED: &[(&str, &[&str])] = &[
             "kv-node/archive/src/hashes.rs",
             "kv-node/archive/src/lib.rs",
             "kv-node/archive/src/place/directory.rs",
+            "kv-node/archive/src/quiet.rs",
             "kv-node/archive/src/shutdown.rs",
             "kv-node/archive/src/upkeep.rs",
             "kv-node/archive/src/writer.rs",

@@ -28,6 +28,8 @@ pub struct History {
     pub(crate) hashes: Vec<HashName>,
     /// The entries after which the slots of a shard were recorded, in order.
     pub(crate) slots: Vec<Index>,
+    /// Entries with a time at which they were still the last one, in order.
+    pub(crate) quiet: Vec<Point>,
     /// For each piece, the one that leads furthest among it and those before it.
     furthest: Vec<usize>,
 }
@@ -72,6 +74,7 @@ impl History {
                 Object::Piece(piece) => history.pieces.push(piece),
                 Object::Hash(hash) => history.hashes.push(hash),
                 Object::Slots(index) => history.slots.push(index),
+                Object::Quiet(point) => history.quiet.push(point),
                 Object::Part(copy, _) => history.parts.push((copy, object)),
                 Object::Whole(copy) => {
                     history.copies.push(copy);
@@ -84,6 +87,7 @@ impl History {
             history.pieces.sort();
             history.hashes.sort();
             history.slots.sort();
+            history.quiet.sort();
             history.compare_pieces();
         }
         histories
@@ -136,10 +140,12 @@ impl History {
         spans
     }
 
-    /// The last point that the entries after `from` lead to.
+    /// The last point that the entries after `from` lead to, at the latest time that it held.
     fn end_after(&self, from: Point) -> Point {
-        self.pieces_after(from.index)
-            .fold(from, |to, piece| Point { index: piece.last.index, clock_ms: to.clock_ms.max(piece.clock_ms) })
+        let end = self
+            .pieces_after(from.index)
+            .fold(from, |to, piece| Point { index: piece.last.index, clock_ms: to.clock_ms.max(piece.clock_ms) });
+        self.quiet.iter().rfind(|quiet| quiet.index == end.index).map_or(end, |quiet| end.max(*quiet))
     }
 
     /// The last entry, if no state with it can be restored: entries before it are missing.
@@ -198,6 +204,14 @@ pub(crate) mod tests {
             assert_eq!(found, expected, "copies {copies:?}, pieces {pieces:?}");
             assert!(spans.iter().all(|span| span.to.clock_ms == span.to.index.get() * 10));
         }
+    }
+
+    #[test]
+    fn a_quiet_time_extends_only_the_span_that_ends_with_its_entry() {
+        let mut history = history(&[5, 20], &[(6, 12), (21, 25)]);
+        let quiet = [(12, 130), (12, 140), (20, 205), (26, 900)];
+        history.quiet = quiet.map(|(index, clock_ms)| Point { index: Index::new(index), clock_ms }).to_vec();
+        assert_eq!(history.spans().iter().map(|span| span.to.clock_ms).collect::<Vec<_>>(), [140, 250]);
     }
 
     #[test]

@@ -9,6 +9,7 @@
 //! | `turns` | which node writes |
 //! | `writer`, `copy` | entries and copies of the state, on their way to the archive |
 //! | `hashes` | state hashes, by which a restore checks itself |
+//! | `quiet`, `slots` | records that nothing was written, and of the slots of a shard |
 //! | `survey` | where the archive ends, and whether its newest state can be restored |
 //! | `upkeep`, `retention` | checks the archive at intervals; removes what is too old |
 //! | `shutdown` | the last entries of a node that stops |
@@ -42,6 +43,8 @@ mod hashes;
 mod names;
 #[cfg(feature = "storage")]
 mod place;
+#[cfg(feature = "storage")]
+mod quiet;
 #[cfg(feature = "storage")]
 mod ranges;
 #[cfg(feature = "storage")]
@@ -90,7 +93,7 @@ pub use {
     names::HistoryId,
     place::{Address, Location, PlaceError},
     ranges::{Hints, Undecided},
-    reader::{ReadError, Reader, Restored, Seen, Verified},
+    reader::{ReadError, Reader, Restored, Seen, Verified, shards::SlotsAt, summarize},
     replay::Findings,
     shutdown::Archiving,
     target::Target,

@@ -7,6 +7,7 @@
 //! CLUSTER/HISTORY/copies/INDEX-TERM-TIME-RUN/whole        written last
 //! CLUSTER/HISTORY/hashes/INDEX-TERM-STATE                 empty: the name has the state hash
 //! CLUSTER/HISTORY/slots/INDEX                             the slots of a shard after that entry
+//! CLUSTER/HISTORY/quiet/INDEX-TIME                        empty: still the last entry at TIME
 //! ```
 //!
 //! Numbers have leading zeros, so that names sort as numbers do. TIME is the replicated clock in
@@ -19,6 +20,8 @@ use kv_node_util::hex::{hex, parse_hash};
 use kv_repl::types::EntryId;
 use kv_store::{Index, Term};
 
+use super::Point;
+
 /// The object that makes a copy whole.
 const WHOLE: &str = "whole";
 /// The folders of a history.
@@ -26,6 +29,7 @@ pub(super) const ENTRIES: &str = "entries";
 pub(super) const COPIES: &str = "copies";
 const HASHES: &str = "hashes";
 const SLOTS: &str = "slots";
+const QUIET: &str = "quiet";
 
 /// A sequence of entries without a contradiction. A cluster begins another one when its data was
 /// set back to an older copy.
@@ -70,6 +74,7 @@ pub(crate) enum Object {
     Whole(CopyName),
     Hash(HashName),
     Slots(Index),
+    Quiet(Point),
 }
 
 impl HistoryId {
@@ -124,6 +129,7 @@ impl Object {
                 Object::Hash(HashName { last: EntryId::new(term, index), hash })
             }
             (SLOTS, None) => Object::Slots(Index::new(number(10)?)),
+            (QUIET, None) => Object::Quiet(Point { index: Index::new(number(10)?), clock_ms: number(10)? }),
             _ => return None,
         };
         // Another spelling of the same numbers would be another object.
@@ -155,6 +161,7 @@ impl fmt::Display for Object {
             }
             Object::Part(copy, number) => write!(f, "{copy}/{number:06}"),
             Object::Whole(copy) => write!(f, "{copy}/{WHOLE}"),
+            Object::Quiet(Point { index, clock_ms }) => write!(f, "{QUIET}/{:020}-{clock_ms:015}", index.get()),
             Object::Slots(index) => write!(f, "{SLOTS}/{:020}", index.get()),
             Object::Hash(HashName { last: EntryId { index, term }, hash }) => {
                 write!(f, "{HASHES}/{:020}-{:010}-{}", index.get(), term.get(), hex(hash))
@@ -177,6 +184,7 @@ mod tests {
                 Object::Piece(piece),
                 "entries/00000000000000000007-00000000000000000900-0000000003-001700000000000-ffffffffffffffff",
             ),
+            (Object::Quiet(copy.point()), "quiet/00000000000000000900-001700000000000"),
             (Object::Part(copy, 12), "copies/00000000000000000900-0000000003-001700000000000-00000000000000ab/000012"),
             (Object::Whole(copy), "copies/00000000000000000900-0000000003-001700000000000-00000000000000ab/whole"),
             (

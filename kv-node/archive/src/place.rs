@@ -150,6 +150,17 @@ impl Address {
         }
     }
 
+    /// The address of a folder in this place.
+    pub(crate) fn join(&self, folder: &str) -> Address {
+        match self {
+            Address::Directory(path) => Address::Directory(path.join(folder)),
+            Address::Bucket { bucket, prefix } => {
+                let prefix = format!("{prefix}/{folder}").trim_start_matches('/').to_owned();
+                Address::Bucket { bucket: bucket.clone(), prefix }
+            }
+        }
+    }
+
     /// Opens the archive, for a node if `writes` is set and otherwise for a command that reads it.
     /// Nothing is read or written yet, except that a node creates a missing directory.
     pub(crate) fn open(&self, writes: bool) -> Result<Location, PlaceError> {

@@ -3,6 +3,8 @@
 //!
 //! A program for the command line calls this, so it blocks. Some objects are fetched ahead.
 
+pub(crate) mod shards;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
 use std::ops::RangeInclusive;
@@ -12,11 +14,11 @@ use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use kv_repl::types::EntryId;
 use kv_repl::{Replay, ReplayError};
-use kv_store::{Backup, BackupError, BackupSummary, Index, ReadView, SLOTS_SETTING, Store, backup};
+use kv_store::{Backup, BackupError, BackupSummary, Index, ReadView, Store, backup};
 use thiserror::Error;
 use tokio::runtime::Runtime;
 
-use super::format::{Copy, FormatError, Part, Piece, SlotsRecord};
+use super::format::{Copy, FormatError, Part, Piece};
 use super::names::{CopyName, Object, PieceName};
 use super::place::{Address, Location, PlaceError, reason};
 use super::ranges::{Hints, Machine, Undecided};
@@ -111,29 +113,6 @@ impl Reader {
         Ok(History::of_names(names.iter().map(String::as_str)))
     }
 
-    /// The latest known value of [`SLOTS_SETTING`], which is empty for an unsharded cluster. It
-    /// reads one small object.
-    pub fn slots_setting(&self, id: HistoryId, history: &History) -> Result<Bytes, ReadError> {
-        let copy = history.copies.last();
-        if let Some(index) = history.slots.last().filter(|index| copy.is_none_or(|copy| copy.last.index < **index)) {
-            return self.read_slots(id, *index);
-        }
-        let Some(whole) = copy.copied().map(Object::Whole) else { return Ok(Bytes::new()) };
-        let object = self.runtime.block_on(self.get(id, whole))?;
-        let copy = Copy::decode(object).map_err(|error| self.unusable(id, whole, error))?;
-        let mut store = Store::new([0; 32]);
-        if !store.replace_settings(&copy.settings) {
-            return Err(self.damaged(id, whole, "malformed settings"));
-        }
-        Ok(store.setting(SLOTS_SETTING).cloned().unwrap_or_default())
-    }
-
-    fn read_slots(&self, id: HistoryId, index: Index) -> Result<Bytes, ReadError> {
-        let name = Object::Slots(index);
-        let record = SlotsRecord::decode(self.runtime.block_on(self.get(id, name))?);
-        record.map(|record| record.setting).map_err(|error| self.unusable(id, name, error))
-    }
-
     /// Computes a state. The secret is that of the new cluster. `seen` gets each corrupt object
     /// that was not needed, because another one has the same.
     pub fn restore(
@@ -144,14 +123,7 @@ impl Reader {
         (secret, hints): ([u8; 32], &Hints),
         seen: &mut Seen,
     ) -> Result<Restored, ReadError> {
-        let mut copies = target.copies(history)?.into_iter().peekable();
-        let replay = loop {
-            let copy = copies.next().expect("the last copy returns its error");
-            match self.load(id, copy, secret, hints) {
-                Err(error) if error.is_damage() && copies.peek().is_some() => seen.problems.push(error),
-                replay => break replay?,
-            }
-        };
+        let replay = self.load_best(id, history, target, (secret, hints), seen)?;
         let mut state = Replaying::new(replay, &history.hashes, Compared::Last);
         self.follow(id, history, &mut state, target, seen)?;
         let mut store = state.store().fork();
@@ -355,6 +327,25 @@ impl Reader {
         stream::iter(names).map(fetch).buffered(AHEAD).boxed()
     }
 
+    /// Loads the last intact copy from which the target can be computed.
+    fn load_best(
+        &self,
+        id: HistoryId,
+        history: &History,
+        target: Target,
+        (secret, hints): ([u8; 32], &Hints),
+        seen: &mut Seen,
+    ) -> Result<Replay<Machine>, ReadError> {
+        let mut copies = target.copies(history)?.into_iter().peekable();
+        loop {
+            let copy = copies.next().expect("the last copy returns its error");
+            match self.load(id, copy, secret, hints) {
+                Err(error) if error.is_damage() && copies.peek().is_some() => seen.problems.push(error),
+                replay => return replay,
+            }
+        }
+    }
+
     /// Loads a copy of the state, to which later entries can be applied.
     /// It has the secret of the hints, or else this one.
     fn load(
@@ -481,7 +472,7 @@ fn take(from: &mut Bytes, out: &mut [u8]) -> io::Result<usize> {
 }
 
 /// What a backup of this state would contain.
-fn summarize(state: &ReadView, last: EntryId, id: HistoryId) -> BackupSummary {
+pub fn summarize(state: &ReadView, last: EntryId, id: HistoryId) -> BackupSummary {
     backup::verify(&mut Made::of(state, last, id)).expect("a new backup is whole")
 }
 

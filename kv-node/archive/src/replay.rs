@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 
 use kv_repl::types::{Entry, EntryId};
 use kv_repl::{Replay, ReplayError};
-use kv_store::{Index, ReadView, Store};
+use kv_store::{Index, ReadView, SLOTS_SETTING, Store};
 
 use super::names::HashName;
 use super::ranges::{Machine, Undecided, settle};
 use super::writes::Write;
+use super::{Point, SlotsAt};
 
 /// Which of the recorded hashes are compared. Each takes O(1) under a secret of zeros, and O(n)
 /// under any other.
@@ -29,6 +30,8 @@ pub(super) struct Replaying<'a> {
     differs_at: Vec<Index>,
     /// Gets the writes of each entry, if the machine lists them.
     pub(super) visit: Option<Visit<'a>>,
+    /// The last state with each value of the slots, if these are wanted.
+    pub(super) slots: Option<Vec<SlotsAt>>,
 }
 
 type Visit<'a> = Box<dyn FnMut(&Write) + 'a>;
@@ -45,7 +48,16 @@ pub struct Findings {
 
 impl<'a> Replaying<'a> {
     pub(super) fn new(replay: Replay<Machine>, hashes: &'a [HashName], compared: Compared) -> Self {
-        Replaying { replay, hashes, compared, pending: None, matches_at: None, differs_at: Vec::new(), visit: None }
+        Replaying {
+            replay,
+            hashes,
+            compared,
+            pending: None,
+            matches_at: None,
+            differs_at: Vec::new(),
+            visit: None,
+            slots: None,
+        }
     }
 
     pub(super) fn last(&self) -> EntryId {
@@ -58,6 +70,7 @@ impl<'a> Replaying<'a> {
 
     pub(super) fn apply(&mut self, entry: &Entry) -> Result<(), ReplayError> {
         self.replay.apply(entry)?;
+        self.note_slots();
         if let Some((visit, writes)) = self.visit.as_mut().zip(self.replay.machine().writes.as_ref()) {
             writes.iter().filter(|write| write.at.index == entry.index()).for_each(visit);
         }
@@ -68,6 +81,14 @@ impl<'a> Replaying<'a> {
             }
         }
         Ok(())
+    }
+
+    pub(super) fn note_slots(&mut self) {
+        let Some(all) = &mut self.slots else { return };
+        let setting = self.replay.machine().store.setting(SLOTS_SETTING).cloned().unwrap_or_default();
+        let point = Point { index: self.replay.last().index, clock_ms: self.replay.clock_ms() };
+        all.pop_if(|last| last.setting == setting);
+        all.push(SlotsAt { point, setting });
     }
 
     /// Two nodes may have recorded a hash for the same entry.

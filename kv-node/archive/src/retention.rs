@@ -56,6 +56,8 @@ fn unneeded(histories: &BTreeMap<HistoryId, History>, current: HistoryId, base: 
         let objects = objects.chain(hashes.map(|hash| Object::Hash(*hash)));
         let slots = history.slots.iter().filter(|index| is_past || **index <= base.last.index);
         let objects = objects.chain(slots.map(|index| Object::Slots(*index)));
+        let quiet = history.quiet.iter().filter(|point| is_past || point.index < base.last.index);
+        let objects = objects.chain(quiet.map(|point| Object::Quiet(*point)));
         unneeded.extend(objects.map(|object| (*id, object)));
     }
     unneeded

@@ -1,14 +1,31 @@
 //! Records the slots of a shard in its archive, so that a reader can tell which part of a cluster
 //! the archive holds. A full copy has them too, but it may be a day old.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use kv_repl::Replica;
 use kv_store::{Index, SLOTS_SETTING, Store};
+use tokio::time::sleep;
 
 use super::format::SlotsRecord;
 use super::names::{HistoryId, Object};
 use super::place::Location;
 use super::writer::WriteError;
+
+/// How often the writer looks for a change of the slots between two uploads.
+const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Returns when the slots of a shard may have changed after the entry `archived`. Such a change is
+/// uploaded early, because `kv-node shard move` waits for it.
+pub(super) async fn changed_after(replica: &Replica<Store>, archived: Index) {
+    loop {
+        sleep(LOOK_INTERVAL).await;
+        if replica.local(|store, _| store.setting(SLOTS_SETTING).is_some() && store.rules() > archived) {
+            return;
+        }
+    }
+}
 
 #[derive(Default)]
 pub(super) struct SlotsRecorder {

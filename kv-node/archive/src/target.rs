@@ -40,7 +40,7 @@ pub enum TargetError {
 
 impl Target {
     /// Whether the state after a point is not beyond the target.
-    fn allows(self, point: Point) -> bool {
+    pub fn allows(self, point: Point) -> bool {
         match self {
             Target::Newest => true,
             Target::Index(index) => point.index <= index,

@@ -11,6 +11,7 @@ use tracing::{info, warn};
 use super::hashes::Hashes;
 use super::names::HistoryId;
 use super::place::Location;
+use super::quiet::QuietRecorder;
 use super::slots::SlotsRecorder;
 use super::survey::Survey;
 use super::turns::Position;
@@ -29,6 +30,7 @@ const RETENTION_PAUSE_MAX: Duration = Duration::from_secs(3600);
 pub(super) struct Upkeep {
     pub(super) hashes: Hashes,
     pub(super) slots: SlotsRecorder,
+    pub(super) quiet: QuietRecorder,
     /// The running check. It returns the entry that the archive had to have, and what it found.
     checking: JoinSet<Result<(Index, Survey), WriteError>>,
     check_at: Option<Instant>,

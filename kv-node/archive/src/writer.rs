@@ -28,7 +28,7 @@ use super::place::{Location, PlaceError, reason};
 use super::survey::Survey;
 use super::turns::{Position, REPORT_PAUSE};
 use super::upkeep::Upkeep;
-use super::{Archive, Problem, copy};
+use super::{Archive, Problem, copy, slots};
 
 /// Most bytes of entries in an object. A single entry may be longer.
 pub(super) const PIECE_BYTES: usize = 8 << 20;
@@ -148,11 +148,15 @@ async fn write_in_turn(
         }
         if is_my_turn {
             writer.freeze_if_due();
+            let before = writer.last;
             has_more = writer.write_entries().await?;
             writer.send_copy_if_reached();
             upkeep.slots.upload(replica, &writer.place, writer.history, writer.last.index).await?;
             upkeep.hashes.upload(&writer.place, writer.history, writer.last.index).await?;
             upkeep.hashes.begin_if_due(replica, archive.options.interval);
+            if writer.last == before {
+                upkeep.quiet.upload(replica, &writer.place, writer.history, writer.last.index).await?;
+            }
         } else if writer.copying.sending.is_empty() {
             info!("this node is no longer the archive writer");
             return Ok(());
@@ -171,7 +175,10 @@ async fn write_in_turn(
         upkeep.retain(archive, &writer.place, writer.history, replica.clock_ms());
         is_current = is_my_turn && upkeep.check(archive, &writer.place, writer.history, writer.position());
         if !has_more && is_current == is_my_turn {
-            archive.pause(archive.options.interval).await;
+            tokio::select! {
+                () = archive.pause(archive.options.interval) => {}
+                () = slots::changed_after(replica, writer.last.index), if is_my_turn => {}
+            }
         }
     }
 }
