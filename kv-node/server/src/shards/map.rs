@@ -195,6 +195,16 @@ pub(crate) fn unavailable_slots(map: &[Shard]) -> Slots {
     map.iter().filter(|shard| shard.has_leader).fold(Slots::all(), |left, shard| &left - &shard.slots)
 }
 
+/// The shards that have slots and no archive, if another shard has an archive.
+pub(crate) fn unarchived_shards(map: &[Shard]) -> Vec<u64> {
+    let has_archive = |shard: &Shard| shard.figures.as_ref()?.has_archive;
+    if !map.iter().any(|shard| has_archive(shard) == Some(true)) {
+        return Vec::new();
+    }
+    let unarchived = map.iter().filter(|shard| has_archive(shard) == Some(false) && !shard.slots.is_empty());
+    unarchived.map(|shard| shard.number).collect()
+}
+
 /// Gives each slot to the newest report that has it, or else to the shard that it was released to.
 fn resolve(mut all: Vec<Shard>) -> Vec<Shard> {
     let mut free = Slots::all();

@@ -32,6 +32,8 @@ const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Share {
+    /// Release 0.1.4 does not report it.
+    has_archive: Option<bool>,
     clients: Clients,
     moving: Option<Moving>,
 }
@@ -81,6 +83,7 @@ pub(super) async fn record(node: &Node) {
         }
         let before = node.board.share.lock().moving.clone();
         let own = Share {
+            has_archive: Some(node.options.archive.is_some()),
             clients: Clients::of(&node.connections),
             moving: Moving::of(node, before.as_ref(), sampled_at.elapsed()),
         };
@@ -105,6 +108,7 @@ impl Figures {
             memory_limit_bytes: view.memory_limit_bytes(),
             writes_per_s: node.history.writes_per_second(),
             clients: Clients::sum(shares.iter().map(|share| &share.clients)),
+            has_archive: shares.iter().filter_map(|share| share.has_archive).max(),
             moving: shares.into_iter().find_map(|share| share.moving),
         }
     }

@@ -21,7 +21,7 @@ use crate::monitor::certificates::{self, Port};
 use crate::monitor::counters::memory_corruptions;
 use crate::node::Node;
 use crate::ownership::{CONTESTED, Ownership, Stage};
-use crate::shards::map::unavailable_slots;
+use crate::shards::map::{unarchived_shards, unavailable_slots};
 use crate::status::halt;
 use crate::status::health::is_disk_full;
 use crate::status::import::ImportStatus;
@@ -65,6 +65,7 @@ const ALL: &[Rule] = &[
     Rule("client_limit", WARNING, client_limit),
     Rule("archive_behind", WARNING, archive_behind),
     Rule("archive_problem", WARNING, archive_problem),
+    Rule("shard_unarchived", WARNING, shard_unarchived),
     Rule("slots_unavailable", CRITICAL, slots_unavailable),
     Rule("slots_contested", CRITICAL, slots_contested),
     Rule("shard_halted", CRITICAL, shard_halted),
@@ -128,6 +129,7 @@ struct Facts {
     clients_count: u64,
     clients_count_max: u64,
     archive: ArchiveStatus,
+    unarchived_shards: Vec<u64>,
     halt: Option<Halt>,
     import: Option<ImportStatus>,
 }
@@ -169,6 +171,7 @@ impl Facts {
             clients_count: node.counters.connections_open.load(Relaxed),
             clients_count_max: node.options.clients_count_max as u64,
             archive: node.options.archive.as_ref().map(|archive| archive.status()).unwrap_or_default(),
+            unarchived_shards: host.map(|_| unarchived_shards(&node.shard_map())).unwrap_or_default(),
             halt: node.backend.replica().and_then(Replica::halt),
             import: ImportStatus::of(node),
             status,
@@ -325,6 +328,10 @@ fn archive_problem(Facts { id, archive, .. }: &Facts) -> Option<String> {
     archive.problem.as_ref().map(|problem| format!("node {id} has a problem with the archive: {problem}"))
 }
 
+fn shard_unarchived(facts: &Facts) -> Option<String> {
+    joined(facts.unarchived_shards.iter().map(|shard| unarchived_text(*shard)))
+}
+
 fn joined(parts: impl Iterator<Item = String>) -> Option<String> {
     parts.reduce(|all, next| format!("{all}; {next}"))
 }
@@ -333,6 +340,13 @@ fn joined(parts: impl Iterator<Item = String>) -> Option<String> {
 
 pub const UNDECIDED_TEXT: &str = "the nodes have different states, and no majority agrees: start the nodes that \
      are down. kv-node verify lists the keys";
+
+pub fn unarchived_text(shard: u64) -> String {
+    format!(
+        "shard {shard} has no archive, so point-in-time recovery does not cover its keys: restart its nodes with the \
+         --archive of the other shards"
+    )
+}
 
 pub fn disk_full_text(id: u64) -> String {
     format!("the disk of node {id} is full: free space on it, or delete data")

@@ -25,6 +25,9 @@ pub struct ShardStatus {
     pub is_leader: bool,
     /// Absent until the shard has confirmed it.
     pub ownership: Option<Ownership>,
+    /// The entry of the last change to the ownership or the users. Absent from release 0.1.4.
+    #[serde(default)]
+    pub rules_index: Option<u64>,
     /// The shards that may have slots.
     pub registered: Vec<u64>,
     /// That of the last move that this node has led.
@@ -67,6 +70,7 @@ impl ShardStatus {
             is_leader: host.is_leader(),
             registered: ownership.as_ref().map(|own| registered(&state, own)).unwrap_or_default(),
             ownership,
+            rules_index: Some(state.rules().get()),
             progress: shards.steward.progress.lock().clone(),
             keys: state.len(),
             memory_bytes: state.memory_bytes(),

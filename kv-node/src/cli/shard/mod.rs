@@ -3,6 +3,7 @@
 //! The plan is made here, and each of its moves is carried out by a shard. If this program ends,
 //! the running move is finished, and the same command goes on with the rest.
 
+mod archives;
 mod detecting_clients;
 mod growth;
 mod plan;
@@ -315,6 +316,7 @@ impl Moving {
         for Move { slots, from, to } in plan {
             print_line(format_args!("  {slots} from shard {from} to shard {to}"));
         }
+        let archived = archives::check_targets(fleet, plan, &self.cluster.access);
         if let Some(shard) = fleet.undivided.filter(|_| !plan.is_empty()) {
             growth::divide(self, fleet, shard)?;
         }
@@ -325,6 +327,9 @@ impl Moving {
             let slots = &one.slots;
             let details = details.unwrap_or_default();
             print_line(format_args!("{number} of {}: moved {slots} to shard {}{details}", plan.len(), one.to));
+        }
+        if !self.dry_run {
+            archives::await_uploads(fleet, &archived, &self.cluster.access);
         }
         Ok(())
     }
