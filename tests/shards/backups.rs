@@ -10,32 +10,32 @@ use crate::cluster::resp::Connection;
 use crate::cluster::{Cluster, eventually, run_kv_node};
 
 /// Runs `kv-node` with these words. Returns all its output, as an error if it has failed.
-fn run(words: &str) -> Result<String, String> {
+pub(super) fn run(words: &str) -> Result<String, String> {
     let output = run_kv_node(&words.split(' ').collect::<Vec<_>>());
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     if output.status.success() { Ok(text) } else { Err(text) }
 }
 
 #[track_caller]
-fn expect_output(words: &str, part: &str) {
+pub(super) fn expect_output(words: &str, part: &str) {
     let output = run(words);
     assert!(output.as_ref().is_ok_and(|text| text.contains(part)), "{words}: {output:?}");
 }
 
 #[track_caller]
-fn expect_refusal(words: &str, part: &str) {
+pub(super) fn expect_refusal(words: &str, part: &str) {
     let output = run(words);
     assert!(output.as_ref().is_err_and(|text| text.contains(part)), "{words}: {output:?}");
 }
 
 #[track_caller]
-fn report(words: &str) -> Value {
+pub(super) fn report(words: &str) -> Value {
     let text = run(&format!("{words} --json")).expect("it succeeds");
     serde_json::from_str(&text).expect(&text)
 }
 
 impl Sharded {
-    fn path(&self, name: &str) -> String {
+    pub(super) fn path(&self, name: &str) -> String {
         self.dir.path().join(name).display().to_string()
     }
 

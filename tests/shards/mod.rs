@@ -1,6 +1,7 @@
 //! Sharded clusters of real processes.
 
 mod answers;
+mod archives;
 mod backups;
 mod bus;
 mod clients;

@@ -1,14 +1,12 @@
 //! Archives on the command line: the options of `kv-node serve`, and what `kv-node backup` and
 //! `kv-node restore` do with the address of an archive.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
 use kv_node_archive::{Address, ArchiveOptions, Hints, History, HistoryId, Point, Reader, Span, Undecided, Verified};
 use kv_node_util::hex::hex;
-use kv_node_util::utc::Utc;
 use kv_repl::{BoxError, Replica};
 use kv_store::{Index, Store};
 use serde_json::{Value, json};
@@ -31,7 +29,7 @@ pub(super) const ABOUT_UNDECIDED: &str = "An older release wrote these entries f
 #[derive(Debug, Args)]
 pub(super) struct ArchiveArgs {
     /// Archive all writes in this place. It is a directory that all nodes share, or
-    /// s3://BUCKET/PREFIX. Set it on every node.
+    /// s3://BUCKET/PREFIX. Set it on every node of every shard.
     #[arg(long, value_name = "ADDRESS", value_parser = Address::parse)]
     archive: Option<Address>,
     /// Upload each write to the archive within this time.
@@ -63,30 +61,6 @@ pub(super) fn address_of(path: &Path) -> Result<Option<Address>, String> {
     match path.to_str().filter(|text| text.contains("://")) {
         Some(text) => Address::parse(text).map(Some),
         None => Ok(path.is_dir().then(|| Address::Directory(path.to_owned()))),
-    }
-}
-
-/// Chooses a history by the beginning of its name. If that leaves several, it takes the only one
-/// that `covers` what the user has asked for.
-pub(super) fn choose(
-    histories: BTreeMap<HistoryId, History>,
-    name: Option<&str>,
-    covers: impl Fn(&History) -> bool,
-) -> Result<(HistoryId, History), String> {
-    let is_chosen = |id: &HistoryId| name.is_none_or(|name| id.to_string().starts_with(&name.to_ascii_lowercase()));
-    let mut chosen: Vec<(HistoryId, History)> = histories.into_iter().filter(|(id, _)| is_chosen(id)).collect();
-    if chosen.len() > 1 && chosen.iter().any(|(_, history)| covers(history)) {
-        chosen.retain(|(_, history)| covers(history));
-    }
-    match (chosen.len(), name) {
-        (1, _) => Ok(chosen.remove(0)),
-        (0, None) => Err("no archive found".to_owned()),
-        (0, Some(name)) => Err(format!("the archive has no history {name}")),
-        _ => {
-            let names: Vec<String> =
-                chosen.iter().map(|(id, history)| format!("\n  {id}  {}", range(history))).collect();
-            Err(format!("the archive has several histories; choose one with --history:{}", names.concat()))
-        }
     }
 }
 
@@ -242,14 +216,6 @@ fn to_json(id: HistoryId, history: &History, spans: &[Span], verified: &Verified
         "undecided": undecided_to_json(&verified.undecided),
         "hash_matches_at": verified.matches_at.map(Index::get),
     })
-}
-
-fn range(history: &History) -> String {
-    let spans = history.spans();
-    match (spans.first(), spans.last()) {
-        (Some(first), Some(last)) => format!("from {} to {}", Utc(first.from.clock_ms), Utc(last.to.clock_ms)),
-        _ => "no restorable state".to_owned(),
-    }
 }
 
 /// A time as people and programs write it: `2026-05-01 12:00`, RFC 3339, or milliseconds since 1970

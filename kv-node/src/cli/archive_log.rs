@@ -11,7 +11,8 @@ use kv_node_util::utc::Utc;
 use kv_repl::BoxError;
 use serde_json::json;
 
-use super::archive::{choose, parse_moment};
+use super::archive::parse_moment;
+use super::archive_choice::Choice;
 use super::print_error;
 
 #[derive(Debug, Args)]
@@ -56,7 +57,8 @@ fn list(args: &LogArgs) -> Result<(), BoxError> {
     let overlaps = |span: &Span| span.from.clock_ms <= *times.end() && span.to.clock_ms >= *times.start();
     let has_times = args.from_time.is_some() || args.to_time.is_some();
     let covers = |history: &History| has_times && history.spans().iter().any(overlaps);
-    let (id, history) = choose(reader.histories()?, args.history.as_deref(), covers)?;
+    let choice = Choice { name: args.history.as_deref(), shard: None, is_by_time: has_times };
+    let (id, history) = choice.history(&reader, covers)?;
     let mut out = BufWriter::new(io::stdout().lock());
     let mut printed = Ok(());
     reader.writes(id, &history, times, &mut |write| {

@@ -3,6 +3,7 @@
 mod acl_text;
 mod addresses;
 mod archive;
+mod archive_choice;
 mod archive_log;
 mod backup;
 mod bench;

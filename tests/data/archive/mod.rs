@@ -4,6 +4,7 @@ mod bucket;
 mod copies;
 mod damage;
 mod doctor;
+mod histories;
 mod keep;
 mod mistake;
 mod replay;

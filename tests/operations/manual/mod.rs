@@ -146,6 +146,7 @@ fn the_procedures_of_operations_work() {
     wait_until_ready(&mut machines[0], 1);
     assert_eq!(hash(&mut machines[0]), expected, "the surviving disk has all data");
     page.next(shards::SHARDED_BACKUP);
+    page.next(shards::SHARDED_ARCHIVE);
     page.expect_end();
 }
 

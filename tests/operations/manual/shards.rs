@@ -5,9 +5,10 @@ use super::pages::Page;
 use super::{home, wait_until_ready};
 use crate::cluster::{eventually, require};
 
-/// The section of `docs/backup.md` that this test runs.
+/// The sections of `docs/backup.md` that this test runs.
 pub(super) const SHARDED_BACKUP: &str = "Back up a sharded cluster";
-/// The sections before it, which another test runs.
+pub(super) const SHARDED_ARCHIVE: &str = "Archive a sharded cluster";
+/// The sections before them, which another test runs.
 const UNSHARDED_BACKUP: [&str; 7] = [
     "Backups",
     "Restore a backup",
@@ -39,6 +40,20 @@ fn expect_values(terminal: &mut Terminal<'_>, expected: [&str; 2]) {
     });
 }
 
+/// Runs the commands that restore both shards, as soon as the archive covers a time.
+fn restore_the_present(terminal: &mut Terminal<'_>, commands: &str) {
+    let now_ms = std::time::UNIX_EPOCH.elapsed().expect("after 1970").as_millis() as u64;
+    let time_ms = eventually("a time that both histories cover", || {
+        let text = terminal.run("kv-node backup inspect s3://my-bucket/kv --json || true");
+        let shown: serde_json::Value = serde_json::from_str(text.trim()).unwrap_or_default();
+        let times = |end: &str| [0, 1].map(|at| shown["histories"][at]["states"][0][end]["clock_ms"].as_u64());
+        let from_ms = times("from").into_iter().max().flatten();
+        times("to").into_iter().min().flatten().filter(|to_ms| Some(*to_ms) >= from_ms.max(Some(now_ms))).ok_or(text)
+    });
+    let output = terminal.run(&commands.replace("2026-05-01 12:00:00", &time_ms.to_string()));
+    assert_eq!(output.matches("with 8192 of 16384 slots").count(), 3, "{output}");
+}
+
 fn lose(site: &Site, number: usize, terminal: &mut Terminal<'_>) {
     terminal.kill_nodes();
     std::fs::remove_dir_all(site.home(number).join("data")).expect("removed");
@@ -62,6 +77,7 @@ fn the_runbooks_of_shards_work() {
         backups.next(heading);
     }
     let back_up = backups.next(SHARDED_BACKUP);
+    let restore_a_time = backups.next(SHARDED_ARCHIVE);
 
     let home = home();
     let site = Site::new(home.path(), "production");
@@ -72,13 +88,14 @@ fn the_runbooks_of_shards_work() {
     first[0].run("redis-cli -h 10.0.0.1 -p 7001 mset b first a second");
 
     first[0].run(&enable);
-    restart_one_by_one(&mut first, &start_sharded);
+    restart_one_by_one(&mut first, &start_sharded.replace("--drop-in", "--drop-in --archive s3://my-bucket/kv"));
     assert!(first[0].run(&look).contains("shard 1 is undivided"));
     (4..).zip(&mut second).for_each(|(number, terminal)| drop(terminal.run(&for_second_shard(number, &start_second))));
     wait_until_ready(&mut second[0], 4);
-    first[0].run(&add);
+    assert!(first[0].run(&add).contains("shard 2 has archived the moved keys"));
     assert_eq!(second[0].run("redis-cli -h 10.0.0.4 -p 7001 get a").trim(), "second");
     Terminal::open(&site, 7).run(&back_up);
+    restore_the_present(&mut Terminal::open(&site, 8), &restore_a_time);
 
     // A drill beside production, and the same steps after a disaster.
     {

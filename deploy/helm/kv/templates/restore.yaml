@@ -7,11 +7,15 @@
 {{- end -}}
 {{- end -}}
 {{- $from := .Values.restore.from -}}
+{{- $args := .Values.restore.args -}}
 {{- if or (not .shard) (eq $from "-") -}}
-{{- else if not (hasPrefix "/backup/" $from) -}}
+{{- else if hasPrefix "/backup/" $from -}}
+{{- $from = printf "%s/shard-%v.backup" (trimSuffix "/" $from) .shard -}}
+{{- else if regexMatch "--(to-index|secret-from|skip-entry)" (join " " $args) -}}
+{{- /* These options concern the log of one shard. */ -}}
 {{- $from = include "kv.archiveOf" (list $from .shard) -}}
 {{- else -}}
-{{- $from = printf "%s/shard-%v.backup" (trimSuffix "/" $from) .shard -}}
+{{- $args = concat $args (list "--all-shards" "--shard" (toString .shard)) -}}
 {{- end -}}
 {{ include "kv.pod" . }}
 {{- with include "kv.serviceAccount" . }}
@@ -26,7 +30,7 @@ restartPolicy: Never
 containers:
   - name: restore
     {{- include "kv.container" . | nindent 4 }}
-    args: {{ concat (list "restore" $from) .Values.restore.args (list "--id" "1" "--dir" "/data/node") | toJson }}
+    args: {{ concat (list "restore" $from) $args (list "--id" "1" "--dir" "/data/node") | toJson }}
     {{- if eq .Values.restore.from "-" }}
     stdin: true
     stdinOnce: true

@@ -12,6 +12,7 @@
 //! all shards have the store level that has brought them.
 
 mod claims;
+mod restored;
 mod roster;
 
 use std::collections::BTreeMap;

@@ -4,6 +4,7 @@
 //! A new cluster begins in protected mode, whatever the old one had: unless it is given users, its
 //! data would otherwise be open to all who reach the port.
 
+mod all_shards;
 mod indexes;
 mod keys;
 mod report;
@@ -18,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{ArgGroup, Args};
-use kv_node_archive::{Address, Findings, Hints, History, ReadError, Reader, Restored, Seen, Target};
+use kv_node_archive::{Address, Findings, Hints, History, HistoryId, ReadError, Reader, Restored, Seen, Target};
 use kv_repl::{BoxError, Replica, RestoreError, SavedState};
 use kv_server::access::protection::BOOTSTRAP_MARK;
 use kv_server::auth::users::SETTING;
@@ -30,8 +31,9 @@ use kv_store::{Index, Slots, Store};
 use self::keys::{Copied, Transfer};
 use self::router::Router;
 use super::archive::{
-    ABOUT_UNDECIDED, address_of, choose, hash_line, parse_moment, read_secret, undecided_lines, undecided_to_json,
+    ABOUT_UNDECIDED, address_of, hash_line, parse_moment, read_secret, undecided_lines, undecided_to_json,
 };
+use super::archive_choice::Choice;
 use super::backup::{Contents, SavedShard, ShardFiles, open};
 use super::remote::access::Access;
 use super::serve::shard::MARKER;
@@ -43,7 +45,8 @@ const UNVERIFIED: u8 = 3;
 const OPEN_USERS: &str = "the restored user default needs no password: start every node with --password-file, or \
      anyone who reaches the port is let in";
 const USE_ALL_SHARDS: &str = "For the whole cluster, use the directory that kv-node backup --all-shards writes";
-const USE_ALL_ARCHIVES: &str = "For the whole cluster, run the command with the archive of each shard";
+const USE_ALL_ARCHIVES: &str = "For the whole cluster, add --all-shards or, if each shard has an archive of its own, \
+     run the command with the archive of each shard";
 const NO_USERS: &str = "the archive has no users at this point, so none were restored. If the old nodes had \
      --password-file, give it to the new ones";
 
@@ -55,10 +58,14 @@ pub(super) struct RestoreArgs {
     /// --archive`.
     #[arg(value_name = "FILE|DIR|ARCHIVE")]
     file: PathBuf,
-    /// Restore this shard of a sharded cluster. It is taken from the directory of --all-shards. A
-    /// file or an archive is refused unless it is of this shard.
+    /// Restore this shard of a sharded cluster. It is taken from the directory of --all-shards, or
+    /// from an archive that the shards share. The file or archive of another shard is refused.
     #[arg(long, value_name = "NUMBER")]
     shard: Option<u64>,
+    /// Restore all shards from their archive, with each slot in one of them. --dir gets the data
+    /// directories shard-1, shard-2 and so on. With --shard, --dir becomes that of one shard.
+    #[arg(long, conflicts_with_all = ["to_index", "secret_from", "skip_entry"])]
+    all_shards: bool,
     /// Create the new node's data directory here. It must be empty or not exist.
     #[arg(long, required_unless_present = "into")]
     dir: Option<PathBuf>,
@@ -74,7 +81,8 @@ pub(super) struct RestoreArgs {
     to_time: Option<u64>,
     /// Restore this history of the archive. An archive has several if it holds several clusters, or
     /// one that was rolled back. Give a prefix of a name that `kv-node backup inspect ARCHIVE`
-    /// shows. It is not needed if only one history covers --to-time or --to-index.
+    /// shows. It is not needed if only one history covers --to-index, or if only one covers
+    /// --to-time and no other was written beside it.
     #[arg(long, value_name = "NAME")]
     history: Option<String>,
     /// Decide all undecided entries of an archive with this directory. It is a data directory of
@@ -129,11 +137,13 @@ type Read = (Contents, Option<Findings>);
 
 pub(super) fn run(args: &RestoreArgs) -> ExitCode {
     let restored = match (&args.dir, &args.into) {
-        (Some(dir), _) => to_directory(args, dir).map_err(|error| format!("nothing was restored: {error}")),
+        (Some(dir), _) if args.all_shards => all_shards::to_directories(args, dir),
+        (Some(dir), _) => to_directory(args, dir, |secret| load(args, secret))
+            .map_err(|error| format!("nothing was restored: {error}")),
         (None, Some(nodes)) => to_cluster(args, nodes),
         _ => unreachable!("clap requires one of them"),
     };
-    match restored.map(|findings| findings.as_ref().and_then(doubts)) {
+    match restored {
         Ok(None) => ExitCode::SUCCESS,
         Ok(Some(doubts)) => {
             print_error(format_args!("the restored state may be wrong: {doubts}"));
@@ -146,13 +156,18 @@ pub(super) fn run(args: &RestoreArgs) -> ExitCode {
     }
 }
 
-fn to_directory(args: &RestoreArgs, dir: &Path) -> Result<Option<Findings>, RestoreError> {
+/// Saves the state that `load` reads with the new secret. Returns why that may be wrong.
+fn to_directory(
+    args: &RestoreArgs,
+    dir: &Path,
+    load: impl FnOnce([u8; 32]) -> Result<(Store, Read), BoxError>,
+) -> Result<Option<String>, RestoreError> {
     let mut read = None;
     let mut warning = None;
     let mut kept = Vec::new();
     Replica::<Store>::restore_saved(dir, args.id, Some(BOOTSTRAP_MARK), |secret| {
         let of_file = args.users_from.as_deref().map(users::read).transpose()?;
-        let (mut machine, (contents, findings)) = load(args, secret)?;
+        let (mut machine, (contents, findings)) = load(secret)?;
         let summary = contents.summary;
         let of_archive = machine.setting(SETTING).filter(|_| args.with_users).map(|users| users.to_vec());
         kept = settings::kept_of(&machine);
@@ -201,10 +216,10 @@ fn to_directory(args: &RestoreArgs, dir: &Path) -> Result<Option<Findings>, Rest
              nodes, this one with: {program} serve --id {id} --dir {dir} --peers ALL_NODES{shard} ..."
         ));
     }
-    Ok(findings)
+    Ok(findings.as_ref().and_then(doubts))
 }
 
-fn to_cluster(args: &RestoreArgs, nodes: &str) -> Result<Option<Findings>, String> {
+fn to_cluster(args: &RestoreArgs, nodes: &str) -> Result<Option<String>, String> {
     let router = Router::new(addresses::choose(nodes, &args.access), &args.access);
     let transfer = Transfer {
         router,
@@ -215,7 +230,7 @@ fn to_cluster(args: &RestoreArgs, nodes: &str) -> Result<Option<Findings>, Strin
         is_dry_run: args.dry_run,
     };
     let mut copied = Copied::default();
-    let findings = copy(args, &transfer, &mut copied).map_err(|error| format!("nothing was restored: {error}"))?;
+    let doubts = copy(args, &transfer, &mut copied).map_err(|error| format!("nothing was restored: {error}"))?;
     copied.print(args.dry_run, args.json);
     if let Some(failure) = copied.failure {
         return Err(format!("stopped at {failure}. It is safe to run the command again"));
@@ -223,12 +238,21 @@ fn to_cluster(args: &RestoreArgs, nodes: &str) -> Result<Option<Findings>, Strin
 
     match args.slots.as_ref().map(|wanted| wanted - &copied.slots).filter(|missing| !missing.is_empty()) {
         Some(missing) => Err(format!("the saved state lacks the slots {missing}: use another shard or another time")),
-        None => Ok(findings),
+        None => Ok(doubts),
     }
 }
 
 /// Returns an error only before the first key is copied. Later failures are in `copied`.
-fn copy(args: &RestoreArgs, transfer: &Transfer<'_>, copied: &mut Copied) -> Result<Option<Findings>, BoxError> {
+fn copy(args: &RestoreArgs, transfer: &Transfer<'_>, copied: &mut Copied) -> Result<Option<String>, BoxError> {
+    if args.all_shards {
+        return all_shards::for_each_part(args, |state, slots| {
+            match state {
+                Ok(state) => transfer.run(&state, slots, copied),
+                Err(error) => copied.failure = Some(format!("the slots {slots}: {error}")),
+            }
+            copied.failure.is_none()
+        });
+    }
     if args.shard.is_none()
         && let Some(all) = ShardFiles::open(&args.file)?
     {
@@ -250,7 +274,7 @@ fn copy(args: &RestoreArgs, transfer: &Transfer<'_>, copied: &mut Copied) -> Res
         shard.warn_if_partial(if findings.is_some() { USE_ALL_ARCHIVES } else { USE_ALL_SHARDS });
     }
     transfer.run(&state, &shard.as_ref().map_or_else(Slots::all, SavedShard::complete_slots), copied);
-    Ok(findings)
+    Ok(findings.as_ref().and_then(doubts))
 }
 
 /// `findings` are those of an archive's replay.
@@ -326,27 +350,47 @@ fn refuse_options_of_archives(args: &RestoreArgs) -> Result<(), BoxError> {
     Ok(())
 }
 
+impl RestoreArgs {
+    fn target(&self) -> Target {
+        match (self.to_index, self.to_time) {
+            (Some(index), _) => Target::Index(Index::new(index)),
+            (None, Some(clock_ms)) => Target::Time(clock_ms),
+            (None, None) => Target::Newest,
+        }
+    }
+
+    fn choice(&self) -> Choice<'_> {
+        Choice { name: self.history.as_deref(), shard: self.shard, is_by_time: self.to_time.is_some() }
+    }
+}
+
 fn replay(archive: &Address, args: &RestoreArgs, secret: [u8; 32]) -> Result<(Store, Read), BoxError> {
-    let target = match (args.to_index, args.to_time) {
-        (Some(index), _) => Target::Index(Index::new(index)),
-        (None, Some(clock_ms)) => Target::Time(clock_ms),
-        (None, None) => Target::Newest,
-    };
+    let target = args.target();
     let reader = Reader::open(archive)?;
-    let covers = |history: &History| target != Target::Newest && target.is_in(history);
-    let (id, history) = choose(reader.histories()?, args.history.as_deref(), covers)?;
+    let (id, history) = args.choice().history(&reader, |history| target != Target::Newest && target.is_in(history))?;
+    replay_history(&reader, (id, &history), target, args, secret)
+}
+
+fn replay_history(
+    reader: &Reader,
+    (id, history): (HistoryId, &History),
+    target: Target,
+    args: &RestoreArgs,
+    secret: [u8; 32],
+) -> Result<(Store, Read), BoxError> {
     let mut seen = Seen::default();
     let hints = Hints {
         secret: args.secret_from.as_deref().map(|dir| read_secret(dir, id)).transpose()?,
         skipped: args.skip_entry.iter().copied().map(Index::new).collect(),
         ..Hints::default()
     };
-    let Restored { store, summary, findings } = reader.restore(id, &history, target, (secret, &hints), &mut seen)?;
+    let Restored { store, summary, findings } = reader.restore(id, history, target, (secret, &hints), &mut seen)?;
     for problem in &seen.problems {
         print_error(format_args!("{problem}; nothing is lost, because other objects hold the same data"));
     }
     if let Some(doubts) = doubts(&findings).filter(|_| !args.allow_unverified) {
-        let advice = "Restore an earlier state with --to-index, or accept this one with --allow-unverified";
+        let option = if args.all_shards { "--to-time" } else { "--to-index" };
+        let advice = format!("Restore an earlier state with {option}, or accept this one with --allow-unverified");
         return Err(format!("the state may be wrong: {doubts}.\n{advice}").into());
     }
     let shard = SavedShard::of(&store);

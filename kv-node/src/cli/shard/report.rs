@@ -124,8 +124,10 @@ impl Report {
         let unowned = &self.unserved - &self.contested;
         if !unowned.is_empty() && self.is_complete() {
             faults.push(format!(
-                "no available shard has the slots {unowned}: restore later backups, or give up their keys with kv-node \
-                 shard assign"
+                "no available shard has the slots {unowned}: restore later backups, or give them an owner without their \
+                 keys with `kv-node shard assign {unowned} --to SHARD`. An archive of a shard that had them at an \
+                 earlier time can then bring the keys back: `kv-node restore ARCHIVE --shard SHARD --to-time TIME \
+                 --into ADDR --slots {unowned}`"
             ));
         }
         faults

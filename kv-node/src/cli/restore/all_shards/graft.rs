@@ -1,0 +1,40 @@
+//! Replaces the keys of some slots in a restored state by those of another state.
+
+use kv_repl::BoxError;
+use kv_store::description::{Extent, describe};
+use kv_store::{Index, Op, Outcome, ReadView, Slots, Store, slot_of};
+
+/// The changes count as a part of the entry `last`.
+pub(super) fn replace_keys(store: &mut Store, last: Index, slots: &Slots, from: &ReadView) -> Result<(), BoxError> {
+    let before = store.view();
+    let mut run = |op: Op<'_>| apply(store, last, op);
+
+    // The shard may have filled the room of these keys since they left.
+    run(Op::SetMemoryLimit { bytes: None })?;
+
+    // A move that was copying or deleting the keys has left some of them.
+    for (key, _) in before.stored_range(b"", None).filter(|(key, _)| slots.contains(slot_of(key))) {
+        run(Op::Delete { keys: vec![key] })?;
+    }
+    for (key, stored) in from.iter().filter(|(key, _)| slots.contains(slot_of(key))) {
+        describe(stored, Extent::Whole, &mut |piece| {
+            piece.for_each_op(key, Store::LEVEL_MAX, before.clock_ms(), &mut run)
+        })?;
+    }
+
+    run(Op::SetMemoryLimit { bytes: before.memory_limit_bytes() })
+}
+
+/// Applies an op as a part of the entry `last`, at whatever level it needs.
+pub(super) fn apply(store: &mut Store, last: Index, op: Op<'_>) -> Result<(), BoxError> {
+    store.set_level(Store::LEVEL_MAX);
+    let op = Op::UnderRules { rules: store.rules(), op: Box::new(op) };
+    match store.apply(last, 0, &op.encode()?) {
+        refusal @ (Outcome::Invalid
+        | Outcome::TooLarge
+        | Outcome::OutOfMemory
+        | Outcome::OtherRules
+        | Outcome::WrongType) => Err(format!("the slots of a move cannot be stored: {refusal:?}").into()),
+        _ => Ok(()),
+    }
+}
