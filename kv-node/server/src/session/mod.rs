@@ -50,9 +50,9 @@ use tracing::warn;
 use crate::access::protection::Admission;
 use crate::command::{listening_check, may_listen, next_message, permitted_message};
 use crate::node::client::Client;
-use batch::{Batch, Lists, Next};
+use batch::{Batch, Next, Record};
 use fence::Fence;
-use input::Received;
+use input::{KEPT_REQUESTS_MAX, Received};
 use outbox::{Bound, Reply};
 use socket::{Event, Interest, Mail, Socket};
 use stream::ClientStream;
@@ -151,7 +151,7 @@ impl<S: ClientStream> Session<S> {
                 node.access.log_refused(&self.client.connection.endpoints.client);
                 node.counters.note(&refusal.frame);
                 // The client may have disconnected; ignore the error.
-                let _ = self.socket.outbox.put(&mut vec![refusal]);
+                let _ = self.socket.outbox.put([refusal]);
                 return true;
             }
         }
@@ -159,12 +159,12 @@ impl<S: ClientStream> Session<S> {
     }
 
     async fn run(&mut self) -> End {
-        let mut lists = Lists::default();
+        let mut records = Vec::new();
         loop {
             let result = if self.socket.outbox.exceeded().is_none()
                 && let Some(received) = self.socket.inbox.pop()
             {
-                self.answer(&received, &mut lists).await.and_then(|()| self.end_batch(received, &mut lists))
+                self.answer(&received, &mut records).await.and_then(|()| self.end_batch(received, &mut records))
             } else {
                 let interest = self.begin_idle();
                 let event = if self.sends_changes() {
@@ -209,7 +209,7 @@ impl<S: ClientStream> Session<S> {
             message = next_message(&mut self.client.key_watch) => message,
         };
         let message = Reply::unasked(permitted_message(&mut self.client, message), self.client.protocol);
-        if self.socket.outbox.put(&mut vec![message]).is_ok() { Event::Sent } else { Event::Broken }
+        if self.socket.outbox.put([message]).is_ok() { Event::Sent } else { Event::Broken }
     }
 
     /// Handles an event that has come while no request runs.
@@ -250,59 +250,60 @@ impl<S: ClientStream> Session<S> {
     }
 
     /// Runs a batch, and sends the replies or queues them.
-    async fn answer(&mut self, received: &Received, lists: &mut Lists) -> Result<(), End> {
+    async fn answer(&mut self, received: &Received, records: &mut Vec<Record>) -> Result<(), End> {
         self.client.connection.activity.is_idle.store(false, Relaxed);
         self.client.connection.activity.has_fetched.store(false, Relaxed);
         if received.requests.iter().any(|request| request.get().command.is_some_and(fence::uses_data)) {
             self.client.connection.recipient.go_on();
         }
+
         let inherited = self.refusal.take();
         let fence = Fence::new(inherited.as_ref().map(|(refusal, _)| refusal.clone()));
-        let mut batch = Batch::new(&received.requests, &self.client, fence, lists);
+        let mut batch = Batch::new(&received.requests, &self.client, fence, records);
         if self.socket.sender.is_in_doubt(batch.began) {
             Box::pin(self.socket.sender.resolve(&self.client.node, received, &mut self.socket.inbox)).await;
         }
+
         let mut next = self.run_batch(&mut batch, false).await?;
         while next == Next::Wait {
             next = self.resume(&mut batch).await?;
         }
         self.socket.sender.end_batch();
+
         match (inherited, batch.fence.take_refusal()) {
             (Some((refusal, count)), _) => self.refuse_batches(refusal, count - 1),
             (None, Some(refusal)) if next == Next::Requests => Box::pin(self.fence_pipeline(refusal)).await,
             (None, _) => {}
         }
-        let mut result = match next {
+
+        let after = match next {
             Next::Abort => return Err(End::Now),
             Next::Close => Err(End::Disconnected),
-            Next::Replicate(slot) => Err(End::Replica(received.requests[slot].get().args.into())),
+            Next::Replicate(position) => Err(End::Replica(received.requests[position].get().args.into())),
             Next::Requests | Next::Wait => Ok(()),
         };
+        let mut result = self.put(&mut batch).and(after);
         if result.is_ok() && received.is_cut() {
-            // Nothing else may send the confirmations before the connection ends.
-            self.put(&mut batch)?;
-            Box::pin(self.send_confirmations()).await?;
-            result = self.answer_rest(received, batch.ready);
+            result = Box::pin(self.answer_rest(received)).await;
         }
-        let sent = self.put(&mut batch);
         self.count_bytes();
-        sent.and(result)
+        result
     }
 
-    /// Adds the reply to what follows the requests of a batch: an oversized request, or the end of
-    /// the input.
-    fn answer_rest(&mut self, received: &Received, replies: &mut Vec<Reply>) -> Result<(), End> {
+    /// Answers what follows the requests of a batch: an oversized request, or the end of the input.
+    async fn answer_rest(&mut self, received: &Received) -> Result<(), End> {
+        // Nothing else may send the confirmations before the connection ends.
+        self.send_confirmations().await?;
+
         match &received.end {
             Some(error @ RequestError::Protocol(_)) => {
-                replies.push(Reply::unasked(Frame::error(format!("ERR {error}")), self.client.protocol));
+                self.socket.outbox.put([Reply::unasked(Frame::error(format!("ERR {error}")), self.client.protocol)])?;
                 Err(End::Disconnected)
             }
             Some(RequestError::Connection(_)) => Err(End::Answered),
             None => {
-                if let Some(oversized) = &received.oversized {
-                    replies.extend(self.refuse(oversized));
-                }
-                Ok(())
+                let reply = received.oversized.as_ref().and_then(|oversized| self.refuse(oversized));
+                Ok(self.socket.outbox.put(reply)?)
             }
         }
     }
@@ -319,12 +320,15 @@ impl<S: ClientStream> Session<S> {
     }
 
     /// Releases the memory of a batch that has been answered.
-    fn end_batch(&mut self, received: Received, lists: &mut Lists) -> Result<(), End> {
+    fn end_batch(&mut self, received: Received, records: &mut Vec<Record>) -> Result<(), End> {
         let Socket { connection, inbox, outbox, .. } = &mut self.socket;
         if let Some(transaction) = &mut self.client.transaction {
             transaction.held_bytes += received.held_bytes();
         }
-        lists.clear();
+        records.clear();
+        if records.capacity() > KEPT_REQUESTS_MAX {
+            *records = Vec::new();
+        }
         inbox.release(received.requests, &self.client);
         connection.activity.unread_bytes.store(outbox.bytes(), Relaxed);
         if inbox.batches_count() > 0 && connection.signal.is_stopped() { Err(self.end_when_stopped()) } else { Ok(()) }
@@ -343,8 +347,8 @@ impl<S: ClientStream> Session<S> {
         let next = self.run_batch(batch, is_waiting).await?;
         // Invalidations go ahead of the reply to a pop, which no client caches. A worker must not
         // find values in its cache that are older than its job.
-        let has_invalidations = batch.has_invalidations && self.client.protocol == Protocol::Resp3;
-        if is_popping && batch.ready.len() == 1 && has_invalidations {
+        let has_invalidations = batch.has_invalidations(&self.client) && self.client.protocol == Protocol::Resp3;
+        if is_popping && batch.ready().len() == 1 && has_invalidations {
             self.send_mail()?;
         }
         Ok(next)
@@ -409,8 +413,7 @@ impl<S: ClientStream> Session<S> {
                     if may_listen.as_mut().is_some_and(|may_listen| !may_listen()) {
                         return Err(End::Denied);
                     }
-                    let mut letters = socket.letters(protocol);
-                    socket.outbox.put(&mut letters)?;
+                    socket.send_letters(protocol)?;
                 }
                 Event::Stopped if socket.connection.signal.is_killed() => return Err(End::Now),
                 Event::Stopped => {
@@ -423,15 +426,16 @@ impl<S: ClientStream> Session<S> {
 
     /// Takes the replies of a batch, and sends them or queues them.
     fn put(&mut self, batch: &mut Batch<'_>) -> Result<(), End> {
-        let replies = &mut *batch.ready;
         // In one write with the replies. A connection that may not listen ends with its next mail.
-        if mem::take(&mut batch.has_invalidations)
+        let has_letters = batch.has_invalidations(&self.client)
             && self.client.protocol == Protocol::Resp3
-            && may_listen(&mut self.client)
-        {
-            replies.extend(self.socket.letters(Protocol::Resp3));
-        }
+            && may_listen(&mut self.client);
+        let letters = if has_letters { self.socket.letters(Protocol::Resp3) } else { Vec::new() };
+
         let Socket { connection, inbox, outbox, .. } = &mut self.socket;
+        outbox.reserve(batch.ready());
+        let replies = batch.take_ready().chain(letters);
+
         // A client whose input has ended may be gone, although writing to it succeeds.
         let lease = connection.lease.lock().take();
         match lease.filter(|lease| !(inbox.has_ended() && lease.is_at_least_once())) {
@@ -441,6 +445,7 @@ impl<S: ClientStream> Session<S> {
             }
             None => outbox.put(replies)?,
         }
+
         if let Some(tracking) = &mut self.client.tracking {
             tracking.repeat_invalidations(&self.client.node.pubsub);
         }
@@ -459,15 +464,10 @@ impl<S: ClientStream> Session<S> {
     /// Sends the letters that may be sent.
     fn send_mail(&mut self) -> Result<(), End> {
         if !may_listen(&mut self.client) {
-            self.interrupt();
-            return Err(End::Now);
+            return Err(End::Denied);
         }
-        let is_sent = if self.client.connection.mailbox.is_closed() {
-            false
-        } else {
-            let mut letters = self.socket.letters(self.client.protocol);
-            self.socket.outbox.put(&mut letters).is_ok()
-        };
+        let is_sent =
+            !self.client.connection.mailbox.is_closed() && self.socket.send_letters(self.client.protocol).is_ok();
         self.count_bytes();
         if is_sent { Ok(()) } else { Err(End::Now) }
     }

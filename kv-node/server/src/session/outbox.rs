@@ -169,16 +169,18 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
         !self.is_empty() && UNREAD_BYTES_TOTAL.load(Relaxed) > self.total_bytes_max
     }
 
-    /// Takes replies. Sends as much as the socket accepts at once, and keeps the rest.
-    pub(super) fn put(&mut self, replies: &mut Vec<Reply>) -> io::Result<()> {
-        self.send_at = self.bytes() + SEND_BYTES_MIN;
+    /// Makes room for replies that are about to be put, so that the buffer grows only once.
+    pub(super) fn reserve<'a>(&mut self, replies: impl Iterator<Item = &'a Reply>) {
         if self.is_empty() {
-            let likely_bytes = replies.iter().map(|reply| value_bytes(&reply.frame) + FRAME_OVERHEAD_BYTES);
+            let likely_bytes = replies.map(|reply| value_bytes(&reply.frame) + FRAME_OVERHEAD_BYTES);
             self.tail.reserve(likely_bytes.filter(|bytes| *bytes < SHARED_BYTES_MIN).sum::<usize>().min(PIECE_BYTES));
         }
-        for reply in replies.drain(..) {
-            self.encode(reply.frame, reply.protocol)?;
-        }
+    }
+
+    /// Takes replies. Sends as much as the socket accepts at once, and keeps the rest.
+    pub(super) fn put(&mut self, replies: impl IntoIterator<Item = Reply>) -> io::Result<()> {
+        self.send_at = self.bytes() + SEND_BYTES_MIN;
+        replies.into_iter().try_for_each(|reply| self.encode(reply.frame, reply.protocol))?;
         self.write_ready()?;
         self.count();
         Ok(())
@@ -186,7 +188,7 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
 
     /// The same for replies of which the first is that to a pop with this lease. The lease is
     /// confirmed in the same step as the write, so no error or cancellation can come between them.
-    pub(super) fn put_popped(&mut self, replies: &mut Vec<Reply>, lease: PopLease) -> io::Result<()> {
+    pub(super) fn put_popped(&mut self, replies: impl Iterator<Item = Reply>, lease: PopLease) -> io::Result<()> {
         if !lease.is_at_least_once() {
             self.leases.push((lease, self.bytes() + 1));
             return self.put(replies);
@@ -396,7 +398,7 @@ mod tests {
         let client = Client::new(1, node(Arc::new(TestBackend::new()), NodeOptions::default()));
         let mut outbox = Outbox::new(tokio::io::sink(), &client);
         let mut keeps_buffer = |bytes: usize| {
-            outbox.put(&mut vec![Reply::unasked(Frame::Bulk(vec![0; bytes].into()), Protocol::Resp2)]).unwrap();
+            outbox.put([Reply::unasked(Frame::Bulk(vec![0; bytes].into()), Protocol::Resp2)]).unwrap();
             assert!(outbox.is_empty());
             outbox.tail.capacity() > 0
         };

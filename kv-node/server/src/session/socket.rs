@@ -135,6 +135,12 @@ impl<S: ClientStream> Socket<S> {
         self.connection.mailbox.take(protocol).map(|frame| Reply::unasked(frame, protocol)).collect()
     }
 
+    pub(super) fn send_letters(&mut self, protocol: Protocol) -> std::io::Result<()> {
+        let letters = self.letters(protocol);
+        self.outbox.reserve(letters.iter());
+        self.outbox.put(letters)
+    }
+
     /// Sends the waiting replies. Returns `false` if the client does not take them.
     pub(super) async fn send_all(&mut self) -> bool {
         while !self.outbox.is_empty() {

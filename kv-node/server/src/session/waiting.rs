@@ -21,11 +21,11 @@ pub(super) async fn later(client: &mut Client, request: Request<'_>, answer: Box
             return error.into_frame();
         }
     }
-    if client.is_unsettled && is_pop(request) {
-        if let Err(refusal) = Box::pin(order::settle(client)).await {
-            return refusal;
-        }
-        client.is_unsettled = false;
+    if client.is_unsettled
+        && is_pop(request)
+        && let Err(refusal) = Box::pin(order::settle(client)).await
+    {
+        return refusal;
     }
     answer.await
 }
@@ -59,7 +59,7 @@ pub(super) async fn watch(client: &mut Client, request: Request<'_>) -> Frame {
 }
 
 /// Whether protected mode lets a client of another machine in, or the node does not know it yet.
-pub(super) async fn admit(client: &mut Client) -> bool {
+pub(super) async fn passes_protection(client: &mut Client) -> bool {
     match client.node.access.admit_for_certain().await {
         Admission::Admitted => client.admission_pending = false,
         // The request is refused, and the connection stays.

@@ -3,8 +3,7 @@
 use kv_node_util::blocking::block;
 use kv_store::{ReadView, Space};
 
-use super::again::Outdated;
-use super::{Batch, PendingWork};
+use super::{Batch, Step};
 use crate::command::read::needs_time;
 use crate::command::{CountedView, LONG, QUICK_COST_MAX, Read};
 use crate::jobs::REPLIES_BYTES_MAX;
@@ -15,35 +14,36 @@ use crate::replication::staleness::Staleness;
 use crate::spec::Request;
 
 impl Batch<'_> {
-    /// Runs all reads up to the next work of another kind. All accept the same staleness.
+    /// Runs all reads up to the next step of another kind. All accept the same staleness.
     pub(super) async fn read(&mut self, client: &mut Client, accepted: Staleness) {
         let node = &*client.node;
-        let mut count = 0;
-        while let Some((_, PendingWork::Read { read, staleness, .. })) = self.steps.get_mut(count)
-            && *staleness == accepted
-        {
-            if let Some(preparation) = read.preparation.take() {
+        let end = self.end_of(|step| matches!(step, Step::Read(_, staleness) if *staleness == accepted));
+        for record in &mut self.records[self.done..end] {
+            if let Some(Step::Read(read, _)) = &mut record.step
+                && let Some(preparation) = read.preparation.take()
+            {
                 preparation.await;
             }
-            count += 1;
         }
+
         let waited = node.replication.wait_for_state(accepted).await;
         let mut waited = waited.map_err(|error| errors::read_error(&node.replication, error));
-        let needs_time = waited.is_ok() && needs_time(&*node.backend, self.reads(count));
+        let needs_time = waited.is_ok() && needs_time(&*node.backend, self.reads(end));
         if needs_time && accepted == Staleness::None {
             waited = Box::pin(node.replication.advance_clock(client.rules.version)).await;
         }
         if let Err(refusal) = waited {
-            self.steps.drain(..count).for_each(|(slot, _)| self.replies[slot].frame = refusal.clone());
-            return;
+            return self.refuse_until(end, &refusal);
         }
+
         // Reads that accept an old state need no entry: they use this node's clock.
         let is_late = needs_time && accepted != Staleness::None;
-        let cost = self.reads(count).fold(0usize, |cost, (read, _)| cost.saturating_add(read.estimate(node)));
+        let cost = self.reads(end).fold(0usize, |cost, (read, _)| cost.saturating_add(read.estimate(node)));
         let is_long = is_late || cost > QUICK_COST_MAX;
-        if is_long && !self.reads(count).all(|(read, _)| read.is_on_strings()) {
+        if is_long && !self.reads(end).all(|(read, _)| read.is_on_strings()) {
             self.permit = Some(Box::pin(node.buffers.admit_read(cost >= LONG)).await);
         }
+
         let mut is_current = false;
         let mut read_some = |view: &ReadView| {
             // The reads may have been checked against other users than those of this state. After
@@ -51,7 +51,7 @@ impl Batch<'_> {
             let is_poisoned = node.backend.replica().is_some_and(|replica| replica.health().is_poisoned());
             is_current = view.rules() == client.rules.version && !is_poisoned;
             if is_current {
-                self.read_some(node, view, count);
+                self.read_some(node, view, end);
             }
         };
         if is_long {
@@ -62,44 +62,36 @@ impl Batch<'_> {
         } else {
             node.backend.read(&mut read_some);
         }
+
         if !is_current {
-            let outdated = self.take_outdated_reads(count);
-            Box::pin(self.handle_again(client, outdated)).await;
+            Box::pin(self.handle_again(client, true)).await;
         } else if accepted == Staleness::None {
             client.confirm_login();
         }
     }
 
-    /// The first `count` steps, which are reads, with their requests.
-    fn reads(&self, count: usize) -> impl Iterator<Item = (&Read, Request<'_>)> + Clone {
-        (0..count).map(|at| match &self.steps[at] {
-            (slot, PendingWork::Read { read, .. }) => (read, self.requests[*slot].get()),
-            _ => unreachable!("not among the reads"),
+    /// The reads before `end`, with their requests.
+    fn reads(&self, end: usize) -> impl Iterator<Item = (&Read, Request<'_>)> + Clone {
+        let records = self.records[self.done..end].iter().zip(&self.requests[self.done..]);
+        records.filter_map(|(record, request)| match &record.step {
+            Some(Step::Read(read, _)) => Some((read, request.get())),
+            _ => None,
         })
     }
 
-    /// Runs up to `count` reads, until their replies have grown large. The others stay steps.
-    fn read_some(&mut self, node: &Node, view: &ReadView, count: usize) {
-        view.prefetch(self.reads(count).flat_map(|(read, request)| likely_keys(read, request)).take(QUICK_COST_MAX));
+    /// Runs the reads before `end`, until their replies have grown large. The others stay steps.
+    fn read_some(&mut self, node: &Node, view: &ReadView, end: usize) {
+        view.prefetch(self.reads(end).flat_map(|(read, request)| likely_keys(read, request)).take(QUICK_COST_MAX));
+
         let view = CountedView::new(view, node).after(self.copied_bytes);
-        for _ in 0..count {
-            let Some((slot, PendingWork::Read { read, .. })) = self.steps.pop_front() else {
-                unreachable!("not among the reads")
-            };
-            self.replies[slot].frame = read.run(&view);
+        for record in &mut self.records[self.done..end] {
+            let Some(Step::Read(read, _)) = record.step.take() else { continue };
+            record.reply.frame = read.run(&view);
             if view.copied_bytes() > self.copied_bytes + REPLIES_BYTES_MAX {
                 break;
             }
         }
         self.copied_bytes = view.copied_bytes();
-    }
-
-    fn take_outdated_reads(&mut self, count: usize) -> Vec<Outdated> {
-        let outdated = |(slot, step)| match step {
-            PendingWork::Read { again, staleness, .. } => Outdated { slot, again, staleness },
-            _ => unreachable!("not among the reads"),
-        };
-        self.steps.drain(..count).map(outdated).collect()
     }
 }
 

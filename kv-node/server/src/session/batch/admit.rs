@@ -1,0 +1,261 @@
+//! Admits the requests of a batch one by one: each waits for what must come before it, is handled,
+//! and gets its record.
+
+use std::mem;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Instant;
+
+use kv_node_resp::{Code, Frame};
+
+use super::{Batch, Next, Record, Wait, again};
+use crate::clients::crowd::takes_turns;
+use crate::command::common::CommonChange;
+use crate::command::{self, SessionAction, Subscribed, slots};
+use crate::node::client::Client;
+use crate::session::fence;
+use crate::session::outbox::Reply;
+use crate::session::waiting::{passes_protection, watch};
+use crate::spec::{Handling, Request};
+
+impl Batch<'_> {
+    /// Admits the requests that have no record yet. Returns what happens to the connection if the
+    /// batch stops at one of them.
+    pub(super) async fn admit(&mut self, client: &mut Client) -> Option<Next> {
+        if client.node.replication.is_bootstrapping()
+            && !self.requests.iter().all(|one| command::is_for_anyone(one.get()))
+        {
+            Box::pin(client.node.replication.await_bootstrap()).await;
+        }
+        client.awaits_check_in = client.node.shards.as_ref().is_some_and(|shards| !shards.has_checked_in());
+
+        while self.fence.closes_at.is_none() {
+            let request = self.requests.get(self.records.len())?.get();
+            if client.has_confirmations && !command::is_confirmed_by_mail(client, request) {
+                // The session sends them first.
+                return Some(Next::Wait);
+            }
+
+            if request.command.is_some_and(takes_turns) {
+                Box::pin(client.node.crowd.await_turn()).await;
+            }
+            if client.awaits_check_in {
+                Box::pin(self.await_check_in(client, request)).await;
+            }
+            if client.admission_pending && !command::is_for_anyone(request) && !passes_protection(client).await {
+                self.finish(client).await;
+                self.records.push(Record::new(Reply::refusal(client), client.database));
+                return Some(Next::Close);
+            }
+
+            if !is_ready(client, request) {
+                if is_paused(client, request) {
+                    self.finish(client).await;
+                    self.wait = Some(Wait::Pause);
+                    return Some(Next::Wait);
+                }
+                self.prepare(client, request).await;
+                if client.is_removed() {
+                    return Some(Next::Close);
+                }
+            }
+
+            if let Some(change) = CommonChange::of(client, request) {
+                Box::pin(self.begin_common_change(client, change)).await;
+            }
+            if let Some(next) = self.handle(client, request).await {
+                return Some(next);
+            }
+        }
+        None
+    }
+
+    /// Handles the next request. Returns what happens to the connection if the batch stops there.
+    async fn handle(&mut self, client: &mut Client, request: Request<'_>) -> Option<Next> {
+        let uses_data = request.command.is_some_and(fence::uses_data);
+        if uses_data {
+            client.connection.activity.uses_data.store(true, Relaxed);
+        }
+        // The other requests are timed with their steps, or are only queued.
+        let started = (client.transaction.is_none() && !uses_data).then(Instant::now);
+
+        let position = self.records.len();
+        self.records.push(Record::new(Reply::unasked(Frame::Null, client.protocol), client.database));
+        let record = &mut self.records[position];
+        let (command, action) = record.plan(client, request);
+        record.reply.command = command;
+        // `HELLO` and `CLIENT REPLY` apply to their own replies.
+        record.reply.protocol = client.protocol;
+        record.is_wanted = client.takes_reply();
+        if let Some(action) = action {
+            return Box::pin(self.serve_session(client, position, action)).await;
+        }
+
+        let subscribed = record.executed.as_mut().map(|executed| mem::take(&mut executed.effects.subscribed_before));
+        if record.step.is_none() {
+            if let Some(started) = started.filter(|_| command.is_some()) {
+                let requests = &self.requests[position..=position];
+                client.node.slow.log(started.elapsed(), requests, || client.connection.address_and_name());
+            }
+            client.watched.is_incomplete |= is_failed_watch(client, request, &record.reply.frame);
+            self.see_refusals(client, position..position + 1);
+        }
+
+        if self.common_change.is_some() {
+            Box::pin(self.end_common_change(client, position)).await;
+        }
+        if let Some(before) = subscribed
+            && (!before.is_empty() || client.database != self.records[position].database)
+        {
+            return Box::pin(self.settle_transaction(client, position, before)).await;
+        }
+        None
+    }
+
+    async fn serve_session(&mut self, client: &mut Client, position: usize, action: SessionAction) -> Option<Next> {
+        // The pending requests do not run before an abort: they came from the same web page.
+        if !matches!(action, SessionAction::Abort) {
+            // This request must not be timed with their steps.
+            let last = self.records.pop();
+            self.finish(client).await;
+            self.records.extend(last);
+        }
+
+        let record = &mut self.records[position];
+        match action {
+            SessionAction::Wait(answer) => {
+                self.wait = Some(Wait::Reply(answer));
+                Some(Next::Wait)
+            }
+            SessionAction::Watch => {
+                let started = Instant::now();
+                record.reply.frame = watch(client, self.requests[position].get()).await;
+                self.see_refusals(client, position..position + 1);
+                self.count(&client.node, position + 1, started.elapsed());
+                None
+            }
+            SessionAction::Close(frame) => {
+                record.reply.frame = frame;
+                Some(Next::Close)
+            }
+            SessionAction::Replicate => {
+                record.is_wanted = false;
+                Some(Next::Replicate(position))
+            }
+            SessionAction::Abort => Some(Next::Abort),
+        }
+    }
+
+    /// Runs a transaction whose commands have changed the subscriptions or the database while
+    /// `EXEC` handled them. That counts only if the transaction is executed.
+    async fn settle_transaction(&mut self, client: &mut Client, at: usize, before: Vec<Subscribed>) -> Option<Next> {
+        self.finish(client).await;
+
+        let record = &self.records[at];
+        let is_database_unknown = client.database != record.database && record.reply.frame.is_unknown();
+        if !record.reply.frame.is_array() {
+            if !before.is_empty() {
+                command::restore_subscriptions(client, before);
+            }
+            client.database = record.database;
+        }
+        is_database_unknown.then_some(Next::Close)
+    }
+
+    /// Does what must happen before a request is handled. All requests that wait together were
+    /// checked for the same user, against the same users.
+    async fn prepare(&mut self, client: &mut Client, request: Request<'_>) {
+        let node = Arc::clone(&client.node);
+        if request.has_handling(Handling::CHANGES_USER) || request.has_handling(Handling::AWAITS_EARLIER) {
+            self.finish(client).await;
+        }
+        if request.has_handling(Handling::AWAITS_MESSAGES) && !client.needs_auth {
+            self.finish(client).await;
+            if command::ends_subscriptions(client, request) && !mem::replace(&mut self.has_messages, true) {
+                self.await_last_messages(client).await;
+            }
+            node.pubsub.catch_up_with_messages();
+        }
+
+        if self.skip_done() == self.records.len() {
+            client.follow_rules();
+        }
+        if command::is_refused(client, request) {
+            // Another node may have allowed it meanwhile.
+            self.finish(client).await;
+            node.access.fetch_rules().await;
+            client.follow_rules();
+        }
+        Box::pin(self.await_slots(client, request)).await;
+    }
+
+    /// Delivers what was published before the next request, which ends subscriptions. A
+    /// `SUBSCRIBE` behind it would miss messages meanwhile, so this gives way to further requests.
+    async fn await_last_messages(&mut self, client: &Client) {
+        if self.requests[self.records.len()..].iter().all(|request| command::ends_subscriptions(client, request.get()))
+        {
+            tokio::select! {
+                biased;
+                () = client.connection.more_input() => {}
+                () = client.node.pubsub.catch_up_with_cluster() => {}
+            }
+        }
+    }
+
+    /// Waits until the node has checked in, if the next request depends on that. The requests of
+    /// one batch wait together.
+    async fn await_check_in(&mut self, client: &mut Client, request: Request<'_>) {
+        let Some(shards) = client.node.shards.clone() else { return };
+        let needs_leader = request.command.is_some_and(|command| slots::needs_check_in(client, command));
+        let may_pass = command::is_for_anyone(request) && !command::is_login(request);
+        if may_pass || self.check_in_wait >= Some(needs_leader) {
+            return;
+        }
+
+        self.check_in_wait = Some(needs_leader);
+        self.finish(client).await;
+        shards.await_check_in(needs_leader).await;
+        client.awaits_check_in = !shards.has_checked_in();
+        client.follow_rules();
+    }
+
+    /// Takes the changes of the other shards, so that the next request comes after them.
+    async fn begin_common_change(&mut self, client: &mut Client, mut change: CommonChange) {
+        self.finish(client).await;
+        change.begin(&client.node).await;
+        client.follow_rules();
+        self.common_change = Some(Box::new(change));
+    }
+
+    /// If the request at `position` was such a change, its reply waits until all shards have it.
+    pub(super) async fn end_common_change(&mut self, client: &mut Client, position: usize) {
+        let Some(change) = self.common_change.take() else { return };
+        self.finish(client).await;
+        change.end(&client.node, &mut self.records[position].reply.frame).await;
+    }
+}
+
+pub(super) fn is_paused(client: &Client, request: Request<'_>) -> bool {
+    !client.needs_auth && client.node.pause.paused().is_some_and(|paused| command::is_paused(client, request, paused))
+}
+
+/// Whether nothing has to happen before a request is handled, as is usual.
+fn is_ready(client: &Client, request: Request<'_>) -> bool {
+    let node = &client.node;
+    let waiting = Handling::CHANGES_USER | Handling::AWAITS_MESSAGES | Handling::AWAITS_EARLIER;
+    node.pause.paused().is_none()
+        && node.access.rules.version() == client.rules.version
+        && !request.command.is_some_and(|command| command.handling.intersects(waiting))
+        && !command::is_refused(client, request)
+        && again::unsettled(client, request).is_none()
+}
+
+/// Whether a `WATCH` has not reached its keys, so that the next transaction must not run.
+fn is_failed_watch(client: &Client, request: Request<'_>, reply: &Frame) -> bool {
+    let is_unserved = match reply.refusal().map(|refusal| refusal.code) {
+        Some(Code::ClusterDown | Code::Loading) => true,
+        Some(Code::Moved | Code::CrossSlot) => client.node.shards.is_some(),
+        _ => false,
+    };
+    is_unserved && request.command.is_some_and(|command| command.name == "watch")
+}

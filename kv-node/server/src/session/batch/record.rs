@@ -1,0 +1,125 @@
+//! All that a batch knows of one request, and the [`Scope`] that turns its action into a step.
+//!
+//! ```text
+//! handled --> Read, Job ----------------> no step: the reply is final
+//!    ^   '--> Write --> Answer ---------^
+//!    |          |
+//!    '------ Outdated
+//! ```
+
+use kv_node_resp::Frame;
+use kv_store::{Outcome, Space};
+
+use crate::command::{self, Executed, Handled, Read, Report, Scope, SessionAction, TransactionStep, Write};
+use crate::jobs::Work;
+use crate::node::client::Client;
+use crate::replication::staleness::Staleness;
+use crate::session::outbox::Reply;
+use crate::spec::Request;
+
+/// With its request, a record has all that is needed to handle that once more, although the
+/// connection may have gone on since.
+pub(in crate::session) struct Record {
+    /// What is left to do for the reply.
+    pub(super) step: Option<Step>,
+    pub(super) reply: Reply,
+    /// Whether the client wants the reply: see `CLIENT REPLY`.
+    pub(super) is_wanted: bool,
+    /// The database that was selected before the request.
+    pub(super) database: Space,
+    /// The transaction, if the request is `EXEC`.
+    pub(super) executed: Option<Box<Executed>>,
+}
+
+pub(super) enum Step {
+    Read(Read, Staleness),
+    Write(Write),
+    Job(Work),
+    /// The op has been applied, and its outcome shares collections with the store. The reply is
+    /// made when there is room for it, at this estimated cost.
+    Answer(command::Reply, Outcome, usize),
+    /// The op has had no effect, because other rules were in force than it was checked against.
+    Outdated,
+}
+
+impl Record {
+    pub(super) fn new(reply: Reply, database: Space) -> Record {
+        Record { step: None, reply, is_wanted: true, database, executed: None }
+    }
+
+    /// Calls the handler of the request, which gives the record a step or a reply. Returns the
+    /// number of the command unless it was refused or queued, and what only the session can do.
+    pub(super) fn plan(&mut self, client: &mut Client, request: Request<'_>) -> (Option<u16>, Option<SessionAction>) {
+        let Handled { action, command, has_tracked_script } = command::receive(client, request);
+        let scope = &mut Pipelined { record: self, client, has_tracked_script };
+        match action {
+            Ok(action) => (command, action.run(scope, client, request)),
+            Err(error) => (command, scope.refuse(error)),
+        }
+    }
+
+    /// Whether the request has yet to take effect.
+    pub(super) fn is_pending(&self) -> bool {
+        !matches!(self.step, None | Some(Step::Answer(..)))
+    }
+
+    pub(super) fn will_write(&self) -> bool {
+        matches!(self.step, Some(Step::Write(_) | Step::Job(_)))
+    }
+
+    pub(super) fn end_with(&mut self, frame: Frame) {
+        self.step = None;
+        self.reply.frame = frame;
+    }
+}
+
+struct Pipelined<'a> {
+    record: &'a mut Record,
+    client: &'a Client,
+    has_tracked_script: bool,
+}
+
+impl Scope for Pipelined<'_> {
+    type Output = Option<SessionAction>;
+
+    fn reply(&mut self, reply: Frame) -> Self::Output {
+        self.record.reply.frame = reply;
+        None
+    }
+
+    fn report(&mut self, report: Report) -> Self::Output {
+        Some(SessionAction::Wait(Box::pin(async move { report() })))
+    }
+
+    fn write(&mut self, write: Write) -> Self::Output {
+        self.record.step = Some(Step::Write(write));
+        None
+    }
+
+    fn read(&mut self, read: Read) -> Self::Output {
+        self.record.step = Some(Step::Read(read, self.client.staleness()));
+        None
+    }
+
+    fn execute(&mut self, mut work: Work) -> Self::Output {
+        if let Some(tracking) = &self.client.tracking {
+            work.trace = tracking.trace(&self.client.node.pubsub, self.has_tracked_script);
+        }
+        self.record.step = Some(Step::Job(work));
+        None
+    }
+
+    fn transaction(&mut self, executed: Box<Executed>) -> Self::Output {
+        self.has_tracked_script = executed.effects.has_tracked_script;
+        match self.record.executed.insert(executed).step.take().expect("EXEC has planned a step") {
+            TransactionStep::Reply(frame) => self.reply(frame),
+            TransactionStep::Write(write) => self.write(write),
+            TransactionStep::Read(read) => self.read(read),
+            TransactionStep::Execute(work) => self.execute(work),
+        }
+    }
+
+    fn session(&mut self, action: SessionAction) -> Self::Output {
+        Some(action)
+    }
+}
