@@ -326,8 +326,13 @@ fn check(client: &Client, request: Request<'_>) -> Result<&'static Spec, Command
     }
     let backend = &client.node.backend;
     if backend.is_short_of_disk() && command.flags.contains(Flags::DENYOOM) {
-        let is_everywhere = backend.is_cluster_short_of_disk();
-        return Err(if is_everywhere { CommandError::NoDiskSpaceAnywhere } else { CommandError::NoDiskSpace });
+        let reason = if backend.is_cluster_short_of_disk() {
+            "no quorum has free disk space, so the cluster accepts only commands that remove data: free disk space"
+        } else {
+            "this node's disk is full, so it accepts only commands that remove data: free disk space, or use \
+             another node"
+        };
+        return Err(CommandError::NotReady(Code::DiskFull.because(reason).with(Effect::NotWritten)));
     }
     pubsub::check(client, command)?;
     Ok(command)

@@ -58,21 +58,9 @@ pub enum CommandError {
     /// This node does not serve the request, for example because another shard has its keys.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// The command needs the data or the feature level, which this node does not have yet.
+    /// The command needs what this node lacks for now: its data, the feature level or disk space.
     #[error(transparent)]
     NotReady(Refusal),
-    /// The command adds data, and the last room on the disk is kept for others.
-    #[error(
-        "MISCONF this node's disk is full, so it accepts only commands that remove data: free disk space, or use \
-         another node; nothing was written"
-    )]
-    NoDiskSpace,
-    /// The same for the disks of so many nodes that another node could not take it either.
-    #[error(
-        "MISCONF no quorum has free disk space, so the cluster accepts only commands that remove data: free disk \
-         space; nothing was written"
-    )]
-    NoDiskSpaceAnywhere,
     /// A script has used a key whose slot is being handed over. Its job has to run again.
     #[error("ERR Script attempted to access a non local key in a cluster node")]
     PausedSlot,
@@ -123,13 +111,7 @@ impl CommandError {
     /// client, that undoes the whole transaction or script.
     pub(crate) fn is_limit(&self) -> bool {
         match self {
-            Self::NotReady(_)
-            | Self::NoDiskSpace
-            | Self::NoDiskSpaceAnywhere
-            | Self::Op(_)
-            | Self::ValueLimit(_)
-            | Self::LoadLimit(_)
-            | Self::TooNew(_) => true,
+            Self::NotReady(_) | Self::Op(_) | Self::ValueLimit(_) | Self::LoadLimit(_) | Self::TooNew(_) => true,
             Self::Unknown { .. }
             | Self::UnknownSubcommand { .. }
             | Self::Arity(_)
