@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kv_node_resp::Frame;
+use kv_node_resp::{Frame, Refusal};
 use kv_repl::ReadError;
 use kv_store::Outcome;
 use tokio::runtime::Handle;
@@ -19,8 +19,8 @@ use super::plan::Guard;
 use super::task::Task;
 use super::tip::{Tip, refusal};
 use crate::access::rules::Rules;
-use crate::jobs::Rest;
 use crate::jobs::trace::{JobTrace, Trace};
+use crate::jobs::{Job, Rest};
 use crate::node::Node;
 use crate::replication::errors;
 
@@ -62,7 +62,11 @@ pub(super) fn run_round(waiting: &mut VecDeque<Task>, runner: &mut Runner, node:
             JobResult::Conflict => return task.end(Rest::NotExecuted),
             JobResult::Unknown => return task.end(Rest::Unknown),
         }
-        if task.next_job().is_some() {
+
+        // The client sends the jobs behind such a refusal again, so they must not write.
+        let is_fenced = task.replies.last().and_then(Frame::refusal).is_some_and(Refusal::is_retryable)
+            && !task.jobs().iter().all(Job::is_read_only);
+        if task.next_job().is_some() && !is_fenced {
             waiting.push_front(task);
         } else {
             task.end(Rest::NotExecuted);
@@ -74,7 +78,7 @@ pub(super) fn run_round(waiting: &mut VecDeque<Task>, runner: &mut Runner, node:
 }
 
 fn refuse(task: Task, node: &Node, error: ReadError) {
-    let refusal = match task.jobs().iter().all(|job| job.is_read_only()) {
+    let refusal = match task.jobs().iter().all(Job::is_read_only) {
         true => errors::read_error(&node.replication, error),
         false => errors::write_error(&node.replication, errors::for_write(error)),
     };
