@@ -2,6 +2,7 @@
 
 mod bits;
 mod clients;
+mod clock;
 mod cluster;
 mod documentation;
 mod expiry;
@@ -30,6 +31,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::clock::pause_clock;
 use crate::backend::Backend;
 use crate::backend::testing::{PATIENCE, TestBackend};
 use crate::node::Node;
@@ -65,6 +67,7 @@ fn exchange(backend: Arc<impl Backend>, options: NodeOptions, sent: &[u8]) -> Ve
 
 /// Sends these bytes at once over a new connection, and returns all replies.
 async fn converse(node: Arc<Node>, sent: &[u8]) -> Vec<u8> {
+    pause_clock();
     let (mut near, far) = tokio::io::duplex(sent.len().max(8 << 20));
     near.write_all(sent).await.unwrap();
     near.shutdown().await.unwrap();
@@ -106,6 +109,7 @@ struct Connected(DuplexStream);
 
 impl Connected {
     fn to(node: &Arc<Node>, id: u64) -> Connected {
+        pause_clock();
         let (near, far) = tokio::io::duplex(1 << 20);
         tokio::spawn(session::serve(far, Client::new(id, Arc::clone(node)), CancellationToken::new()));
         Connected(near)

@@ -17,7 +17,7 @@ use super::input::{READ_BUFFER_BYTES, rewind};
 use crate::backend::testing::{PATIENCE, TestBackend};
 use crate::blocking::parking::DRAIN_TIME;
 use crate::clients::lease::REACTION_TIME;
-use crate::command::tests::node;
+use crate::command::tests::{node, pause_clock};
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::options::{About, NodeOptions};
@@ -46,6 +46,7 @@ impl Talk {
     }
 
     fn of(id: u64, node: Arc<Node>) -> Talk {
+        pause_clock();
         let (near, far) = tokio::io::duplex(SOCKET_BYTES);
         let stop = CancellationToken::new();
         let session = tokio::spawn(super::serve(far, Client::new(id, node), stop.clone()));
@@ -223,6 +224,7 @@ async fn what_clients_send_is_limited_in_total() {
 
 #[tokio::test]
 async fn an_oversized_request_gets_an_error_that_names_the_limit() {
+    pause_clock();
     let (near, far) = tokio::io::duplex(1 << 20);
     let (stop, node) = (CancellationToken::new(), node(Arc::new(TestBackend::new()), NodeOptions::default()));
     let mut talk = Talk { near, session: tokio::spawn(super::serve(far, Client::new(1, node), stop.clone())), stop };

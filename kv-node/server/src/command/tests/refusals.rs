@@ -1,10 +1,15 @@
 //! What a refusal means for the requests behind it.
 
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::{Context, Wake, Waker};
+use std::time::Duration;
 
 use kv_repl::{ReadError, WriteError};
+use tokio::time::sleep;
 
-use super::{Connected, converse, node, talk_to, talk_with, until_blocked};
+use super::{Connected, converse, node, talk_to, talk_with, until, until_blocked};
+use crate::backend::Backend;
 use crate::backend::testing::TestBackend;
 use crate::options::NodeOptions;
 
@@ -101,6 +106,72 @@ async fn a_refusal_covers_a_pipeline_of_many_batches_and_not_the_retry() {
     let mut client = Connected::to(&node, 1);
     client.check(&["INCR n"; 20_000].join("\r\n"), &refusal.repeat(20_000)).await;
     client.check("INCR n", ":1\r\n").await;
+}
+
+#[tokio::test]
+async fn a_pipeline_that_goes_on_and_on_behind_a_refusal_is_cut() {
+    let node = node(refusing_once(0, WriteError::NoLeader, ReadError::NoLeader), NodeOptions::default());
+    let mut client = Connected::to(&node, 1);
+    client.send("INCR n").await;
+    sleep(Duration::from_millis(5)).await;
+
+    // A machine that stalls does not end the pipeline.
+    std::thread::sleep(Duration::from_millis(300));
+    for _ in 0..100 {
+        if node.connections.all().is_empty() {
+            break;
+        }
+        client.send("INCR n").await;
+        sleep(Duration::from_millis(5)).await;
+    }
+
+    let replies = client.read_to_end().await;
+    assert!(replies.lines().count() > 30 && replies.lines().all(|line| line.starts_with("-CLUSTERDOWN")), "{replies}");
+    Connected::to(&node, 2).check("GET n", "$-1\r\n").await;
+}
+
+/// Without a log to lock, each script is submitted by itself.
+#[test]
+fn no_script_runs_behind_one_that_was_refused() {
+    let backend = Arc::new(TestBackend::without_replica());
+    backend.refuse_once(2, WriteError::Stopped, ReadError::Stopped);
+    let sent = "EVAL \"return redis.call('incr','n')\" 0\r\n".repeat(2) + "GET n\r\n";
+    let refusal = "-CLUSTERDOWN this node is shutting down; nothing was written\r\n";
+    assert_eq!(talk_to(Arc::clone(&backend), sent.as_bytes()), refusal.repeat(2) + "$-1\r\n");
+    assert_eq!(backend.calls(), [0, 0, 1, 0], "the write of the first script was refused");
+}
+
+#[tokio::test]
+async fn a_poisoned_state_is_not_served() {
+    struct Panics;
+    impl Wake for Panics {
+        fn wake(self: Arc<Self>) {
+            panic!("a failure within apply");
+        }
+    }
+
+    let backend = TestBackend::new();
+    let replica = Arc::new(backend.replica().unwrap().for_background());
+    let node = node(Arc::clone(&replica), NodeOptions::default());
+    let mut client = Connected::to(&node, 1);
+    client.check("SET a whole", "+OK\r\n").await;
+
+    // A watch is woken while the state is being changed.
+    let mut watch = replica.watch_prefix(b"a").unwrap();
+    let mut change = pin!(watch.next());
+    assert!(change.as_mut().poll(&mut Context::from_waker(&Waker::from(Arc::new(Panics)))).is_pending());
+    client.send("SET a torn").await;
+    until(|| replica.health().is_poisoned()).await;
+    client.expect("-UNKNOWN").await;
+
+    let script = "EVAL_RO \"return redis.call('get','a')\" 0";
+    for mode in ["READWRITE", "READONLY"] {
+        for request in ["GET a", "KEYS *", "SET b 1", "MULTI\r\nGET a\r\nEXEC", script] {
+            let replies = converse(Arc::clone(&node), format!("{mode}\r\n{request}\r\n").as_bytes()).await;
+            let replies = String::from_utf8(replies).unwrap();
+            assert!(replies.lines().last().unwrap().starts_with("-CLUSTERDOWN"), "{mode}, {request}: {replies}");
+        }
+    }
 }
 
 #[tokio::test]
