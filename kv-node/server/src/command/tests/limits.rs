@@ -6,7 +6,7 @@ use kv_store::{KEY_BYTES_MAX, Store, VALUE_BYTES_MAX};
 
 use super::talk_to;
 use crate::backend::Backend;
-use crate::backend::testing::TestBackend;
+use crate::backend::testing::{PATIENCE, TestBackend};
 use crate::options::NodeOptions;
 
 const OOM: &str = "OOM command not allowed when used memory > 'maxmemory'.";
@@ -248,7 +248,7 @@ fn an_element_that_a_script_writes_many_times_counts_once() {
 fn the_fields_that_a_script_gives_a_ttl_count_as_its_memory() {
     let script = "local long = string.rep('x', 2^16) for i = 1, 400 do local f = i .. long \
         redis.call('hset','h',f,1) redis.call('hexpire','h',9,'FIELDS',1,f) redis.call('hdel','h',f) end";
-    let options = NodeOptions { request_bytes_max: 16 << 20, ..NodeOptions::default() };
+    let options = NodeOptions { request_bytes_max: 16 << 20, script_time_max: PATIENCE, ..NodeOptions::default() };
     let reply = super::talk_with(node(Store::LEVEL_MAX), options, request(["EVAL", script, "0"]).as_bytes());
     assert!(reply.starts_with('-') && reply.contains("too much memory"), "{reply}");
 }
