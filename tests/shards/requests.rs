@@ -109,7 +109,7 @@ fn a_move_waits_for_an_undelivered_pop_and_takes_its_element_along() {
     assert_eq!(cluster.ask(0, 0, "RPUSH b next"), ":1");
 
     drop(worker);
-    cluster.expect_soon(1, 0, "LLEN b", ":2");
+    cluster.expect_soon(1, 0, "LINDEX b 1", "next");
     assert_eq!(cluster.ask(1, 0, "LPOP b"), "job");
 }
 
