@@ -68,6 +68,10 @@ pub struct Ownership {
     /// What live shards of the original have told a restored shard before it could serve.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<Warning>,
+    /// Present if this restored shard was refused because its predecessor answered: the digest of
+    /// that shard's keys at the time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub refused_at: Option<u64>,
     /// Whether it has all slots, and takes every request that an unsharded cluster takes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_undivided: bool,
@@ -168,6 +172,21 @@ impl Ownership {
         Ownership { shard, slots: share.unwrap_or_default(), founders, ..Ownership::default() }
     }
 
+    /// That of an unsharded Raft cluster that becomes shard 1. `restored` is the roster in the backup
+    /// from which it was restored. Nothing else goes into it, so a restore can make the same for a
+    /// backup from before that step.
+    pub fn undivided(raft: String, restored: Option<Roster>) -> Ownership {
+        let origins = restored.into_iter().flat_map(|roster| [roster.id].into_iter().chain(roster.origins));
+        Ownership {
+            roster: Some(Roster::new(&raft, origins, [(1, Seat::first(raft.clone(), Vec::new()))].into())),
+            confirmed_by: Some(raft),
+            epoch: 1,
+            claims: Claims::first(&Slots::all(), 1),
+            is_undivided: true,
+            ..Ownership::founding(1, vec![1])
+        }
+    }
+
     /// `None` if the state is not that of a shard.
     pub fn of(state: &ReadView) -> Option<Ownership> {
         Ownership::of_setting(state.setting(SLOTS_SETTING)?)
@@ -182,7 +201,7 @@ impl Ownership {
     }
 
     /// The op that stores it.
-    pub(crate) fn to_op(&self) -> Bytes {
+    pub fn to_op(&self) -> Bytes {
         let mut text = format!("{}\n{}", self.slots, serde_json::to_string(self).expect("its keys are numbers"));
         let hand_over = self.hand_over();
         if self.has_epochs() && hand_over != HandOver::default() {
@@ -334,6 +353,7 @@ impl Ownership {
         self.last_released = None;
         self.last_gained = None;
         self.waiting = None;
+        self.refused_at = None;
     }
 
     /// Takes slots from a state with this epoch, under a claim. It withholds those to which it

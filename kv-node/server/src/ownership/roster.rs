@@ -76,6 +76,9 @@ pub struct Card {
     pub(crate) origins: Vec<String>,
     /// The generation of its seat, if it holds one.
     pub(crate) generation: Option<u64>,
+    /// Whether it serves or withholds any slot. Release 0.1.4 does not say.
+    #[serde(default)]
+    pub(crate) has_slots: Option<bool>,
 }
 
 impl Seat {
@@ -94,6 +97,11 @@ impl Seat {
 
     pub(crate) fn is_held_by(&self, raft: &str) -> bool {
         !self.is_removed && self.holder.as_deref() == Some(raft)
+    }
+
+    /// Whether it was made together with the roster. A later one is made with addresses.
+    pub(crate) fn is_founding(&self) -> bool {
+        self.generation == 1 && self.addresses.is_empty()
     }
 
     /// Whether `shard add` has made it, and the new shard has not answered yet.
@@ -149,6 +157,12 @@ impl Roster {
         card.lineage().filter(|_| is_copy).find(is_ours)
     }
 
+    /// Whether the backup of a restored shard is of this cluster, or of one that it descends from.
+    pub(crate) fn descends_from(&self, restored: &Card) -> bool {
+        let is_ours = |id: &String| *id == self.id || self.origins.contains(id) || self.is_held_by(restored.shard, id);
+        restored.lineage().next().is_some_and(is_ours)
+    }
+
     /// Keeps the later one of each seat. Returns the numbers that have another generation now.
     pub fn merge(&mut self, seats: &BTreeMap<u64, Seat>) -> Vec<u64> {
         let mut reassigned = Vec::new();
@@ -199,6 +213,12 @@ impl Card {
         self.cluster.iter().chain(&self.origins)
     }
 
+    /// The card of a node that only asks who is at an address. The callee draws no conclusion from
+    /// it, and does not report it as a stranger.
+    pub(crate) fn incognito(self) -> Card {
+        Card { stage: Stage::Starting, cluster: None, origins: Vec::new(), generation: None, ..self }
+    }
+
     /// Whether the data of both shards descends from one cluster.
     pub(crate) fn is_related_to(&self, other: &Card) -> bool {
         if self.cluster.is_none() || other.cluster.is_none() {
@@ -247,6 +267,7 @@ mod tests {
                 cluster: Some(if is_ours { roster.id.clone() } else { "other".to_owned() }),
                 origins: Vec::new(),
                 generation,
+                has_slots: None,
             };
             assert_eq!(roster.admits(&card), expected, "{card:?}");
         }

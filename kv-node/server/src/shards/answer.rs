@@ -3,7 +3,7 @@
 use super::calls::{Answer, Failure, Message, Reply, Request};
 use super::common;
 use super::host::{Host, starting, unconfirmed};
-use super::membership::{answer_greeting, gossip, seats};
+use super::membership::{admission, answer_greeting, gossip, seats};
 use super::moves::target;
 use super::planted::{self, Mistake};
 use crate::ownership::{Card, Ownership, Stage};
@@ -14,7 +14,9 @@ pub(super) async fn answer(host: &dyn Host, caller: Option<&Card>, request: Mess
         (Request::Greet, _) => answer_greeting(host, caller),
         _ if !host.is_leader() => Err(Failure::NotLeader),
         (Request::Meet { roster, claims }, Some(caller)) => gossip::answer_meet(host, caller, &roster, &claims).await,
-        (Request::Admit { addresses }, Some(caller)) => seats::answer_admission(host, caller, addresses).await,
+        (Request::Admit { addresses, application }, Some(caller)) => {
+            admission::answer(host, caller, addresses, application).await
+        }
         (Request::Warn { ancestor, slots }, Some(caller)) => {
             gossip::answer_warning(host, caller, &ancestor, &slots).await
         }

@@ -36,6 +36,7 @@ use tracing::{debug, info, warn};
 
 use super::Shards;
 use super::answer::check_caller;
+use super::calls::KeysDigest;
 use super::host::Host;
 use super::link::{Frames, IDLE_MAX};
 use super::map::Shard;
@@ -82,6 +83,9 @@ struct Report {
     after: Option<u64>,
     /// In the first report: the other shards, in case that the follower cannot reach one.
     others: Vec<Shard>,
+    /// Release 0.1.4 does not send it.
+    #[serde(default)]
+    keys: Option<KeysDigest>,
 }
 
 /// This node's end of the bus.
@@ -212,7 +216,9 @@ impl Bus {
                     after = timeout(HEARTBEAT_INTERVAL, barrier).await.ok().and_then(Result::ok);
                     recent.mark_changed();
                 }
-                let report = Report { shard: own, after: after.map(Index::get), others: std::mem::take(&mut others) };
+                let keys = Some(self.shards.host().keys_digest());
+                let report =
+                    Report { shard: own, after: after.map(Index::get), others: std::mem::take(&mut others), keys };
                 bodies.push((REPORT, serde_json::to_vec(&report)?.into()));
             } else if let Some(after) = &mut after {
                 for (index, messages) in recent.borrow().after(*after).take(ENTRIES_AT_ONCE) {
@@ -273,7 +279,7 @@ impl Bus {
             let mut frame = receive(&mut frames).await?;
             match frame.try_get_u8() {
                 Ok(REPORT) => {
-                    let Report { shard, after, others } = serde_json::from_slice(&frame)?;
+                    let Report { shard, after, others, keys } = serde_json::from_slice(&frame)?;
                     if shard.number != number || !self.shards.belongs(&shard) {
                         return Err(invalid(format!(
                             "the node belongs to shard {} of {}",
@@ -281,6 +287,7 @@ impl Bus {
                         )));
                     }
                     *was_heard = true;
+                    self.shards.host().note_keys(number, keys);
                     led_at = if shard.has_leader { Instant::now() } else { led_at };
                     let heard = others.into_iter().filter(|other| other.is_live && self.shards.belongs(other));
                     heard.for_each(|other| self.shards.reports.fill_in(other));

@@ -20,11 +20,16 @@ pub(crate) enum Request {
     /// Answer: `Standing`.
     Describe,
     /// Both shards note what the other knows. Answer: `Standing`, or `Seat` if one of them has lost
-    /// its seat.
+    /// its seat, or `Rival` if each has given up the other.
     Meet { roster: Roster, claims: Claims },
     /// A restored shard asks for the seat of its number, or a removed one for its former seat.
-    /// Answer: `Done`.
-    Admit { addresses: Vec<String> },
+    /// Answer: `Done`, or `Occupied`.
+    Admit {
+        addresses: Vec<String>,
+        /// Absent if the caller is of release 0.1.4, which does not know `Occupied`.
+        #[serde(default)]
+        application: Option<Application>,
+    },
     /// Answer: `Done` if no node of the Raft cluster that holds this seat answers for a while.
     Probe { shard: u64 },
     /// Tells a copy that its original is live, and serves these slots. Answer: `Done`.
@@ -90,6 +95,23 @@ pub(crate) enum TurnCall {
     End { ticket: u64 },
 }
 
+/// Whether a restored shard has asked for its seat before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Application {
+    First,
+    /// It was refused when the keys of the seat's holder had this digest.
+    RefusedAt(u64),
+}
+
+/// Shows whether the keys of a shard have changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct KeysDigest {
+    pub(crate) digest: u64,
+    /// The state of a node without a leader may be of any age.
+    pub(crate) has_leader: bool,
+}
+
 /// What a shard is asked about its documents of an index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -124,6 +146,16 @@ pub(crate) enum Answer {
         shard: u64,
         seat: Seat,
     },
+    /// The holder of the seat answers, and its keys have this digest.
+    Occupied {
+        reason: String,
+        digest: u64,
+    },
+    /// What the callee knew before it stopped serving the contested slots.
+    Rival {
+        roster: Roster,
+        claims: Claims,
+    },
     /// They describe the keys at `at_ms`, which is at least the requested time and the target's
     /// replicated clock. `clock_ms` is the time that its next entry would have.
     Digests {
@@ -155,6 +187,9 @@ pub(crate) struct Greeting {
     pub(crate) card: Card,
     /// Absent unless the node's shard has a seat.
     pub(crate) verdict: Option<Verdict>,
+    /// Only for a caller that has a seat. Release 0.1.4 does not send it.
+    #[serde(default)]
+    pub(crate) keys: Option<KeysDigest>,
 }
 
 /// What a roster says about the number of a caller.

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use kv_store::{Op, Outcome, ReadView, Slots, Space};
+use kv_store::{Op, Outcome, ReadView, Space};
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
@@ -32,7 +32,7 @@ use super::moves::source::parked;
 use crate::access::Access;
 use crate::access::rules::Rules;
 use crate::calls;
-use crate::ownership::{Claims, Ownership, Roster, Seat};
+use crate::ownership::Ownership;
 use crate::replication::Replication;
 use crate::replication::levels::Feature;
 
@@ -55,21 +55,33 @@ pub(crate) async fn enable(replication: &Replication) -> Result<u64, Failure> {
             Some(own) if !own.is_undivided => return Err(Failure::Refused("this is a shard already".to_owned())),
             restored => restored.and_then(|own| own.roster),
         };
-        let origins = restored.into_iter().flat_map(|roster| [roster.id].into_iter().chain(roster.origins));
-        let first = Ownership {
-            roster: Some(Roster::new(&raft, origins, [(1, Seat::first(raft.clone(), Vec::new()))].into())),
-            confirmed_by: Some(raft),
-            epoch: 1,
-            claims: Claims::first(&Slots::all(), 1),
-            is_undivided: true,
-            ..Ownership::founding(1, vec![1])
-        };
+        let first = Ownership::undivided(raft, restored);
         match replication.submit(vec![first.to_op()], rules).await.remove(0) {
             Ok(Outcome::Done) => info!("this cluster is shard 1 now, and its nodes can restart with --shard"),
             Ok(Outcome::OtherRules) => {}
             refusal => return Err(Failure::Interrupted(format!("the slots cannot be stored: {refusal:?}"))),
         }
     }
+}
+
+/// Makes the last shard of a cluster undivided.
+pub(crate) async fn disable(host: &dyn Host) -> Result<(), Failure> {
+    let undivide = |own: &mut Ownership, _: &ReadView| {
+        check_member(host, own)?;
+        let reason = match own.roster.as_ref().map(|roster| roster.registered().find(|other| *other != own.shard)) {
+            None => "the upgrade is not complete: see kv-node status".to_owned(),
+            Some(Some(other)) => format!("shard {other} is still in the cluster: use kv-node shard remove"),
+            Some(None) if !own.has_all_slots() || own.outgoing.is_some() => {
+                "the shard does not serve all slots: see kv-node shard status".to_owned()
+            }
+            Some(None) => {
+                own.is_undivided = true;
+                return Ok(());
+            }
+        };
+        Err(Failure::Refused(reason))
+    };
+    host.update(undivide).await
 }
 
 /// The other databases than 0 that have keys, with the number of these. The elements of a parked
@@ -190,26 +202,6 @@ impl Shards {
             return Err(Failure::Refused(format!("node {id} {problem}")));
         }
         Ok(())
-    }
-
-    /// Makes the last shard of a cluster undivided.
-    pub(crate) async fn disable(&self) -> Result<(), Failure> {
-        let undivide = |own: &mut Ownership, _: &ReadView| {
-            check_member(self, own)?;
-            let reason = match own.roster.as_ref().map(|roster| roster.registered().find(|other| *other != own.shard)) {
-                None => "the upgrade is not complete: see kv-node status".to_owned(),
-                Some(Some(other)) => format!("shard {other} is still in the cluster: use kv-node shard remove"),
-                Some(None) if !own.has_all_slots() || own.outgoing.is_some() => {
-                    "the shard does not serve all slots: see kv-node shard status".to_owned()
-                }
-                Some(None) => {
-                    own.is_undivided = true;
-                    return Ok(());
-                }
-            };
-            Err(Failure::Refused(reason))
-        };
-        self.host().update(undivide).await
     }
 
     /// An error if this node has got `--shard` by mistake, and would found a shard in an unsharded

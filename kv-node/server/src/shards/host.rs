@@ -15,6 +15,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::calls::{Failure, Greeting, Message, Reply, Request};
 use super::common::turns::Queue;
 use super::directory;
+use super::membership::admission::Admissions;
 use super::membership::check_in::Gate;
 use super::membership::joining::Search;
 use super::membership::strangers::Strangers;
@@ -85,7 +86,7 @@ pub(crate) trait Host: Send + Sync {
     fn hears_from(&self, shard: u64) -> bool;
 
     /// Asks who is at an address. `None` if that is a node of release 0.1.3.
-    fn greet<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<Option<Greeting>, Failure>>;
+    fn greet<'a>(&'a self, address: &'a str, caller: Card) -> BoxFuture<'a, Result<Option<Greeting>, Failure>>;
 
     /// Asks the leader among the nodes that a route accepts. Others get nothing but a greeting.
     fn send<'a>(&'a self, route: Route<'a>, request: Message<Request>, time_max: Duration) -> BoxFuture<'a, Reply>;
@@ -98,6 +99,7 @@ pub(crate) struct Memory {
     pub(crate) gate: Gate,
     pub(crate) strangers: Strangers,
     pub(super) search: Search,
+    pub(super) admissions: Admissions,
     /// Is held during a merge of users, functions and settings.
     pub(super) merging: tokio::sync::Mutex<()>,
     pub(super) turns: Queue,
@@ -184,6 +186,7 @@ impl dyn Host + '_ {
             cluster: own.roster.as_ref().map(|roster| roster.id.clone()),
             origins,
             generation: own.seat(own.shard).filter(|seat| seat.is_held_by(&raft)).map(|seat| seat.generation),
+            has_slots: Some(!own.claim().is_empty() || !own.withheld.is_empty()),
             raft,
         })
     }

@@ -107,8 +107,8 @@ impl Shards {
         check_caller(self, &*self.host().ownership().ok_or_else(starting)?, caller)
     }
 
-    async fn connect(&self, address: &str) -> Result<Line, Failure> {
-        let (dial, caller) = self.dial.get().zip(self.host().card()).ok_or_else(starting)?;
+    async fn connect(&self, address: &str, caller: Option<Card>) -> Result<Line, Failure> {
+        let (dial, caller) = self.dial.get().zip(caller).ok_or_else(starting)?;
         let failed = |error| Failure::Interrupted(format!("{address}: {error}"));
         let mut frames = dial(address.to_owned(), caller.clone()).await.map_err(failed)?;
         let callee = match exchange(&mut frames, Message::from(Request::Greet).encode()).await.map_err(failed)? {
@@ -136,7 +136,7 @@ impl Shards {
             let connected = match idle.take() {
                 Some(line) => Ok(line),
                 None => {
-                    connecting.extend(addresses.next().map(|address| self.connect(address)));
+                    connecting.extend(addresses.next().map(|address| self.connect(address, self.host().card())));
                     match timeout(HEAD_START, connecting.next()).await {
                         Ok(Some(connected)) => connected,
                         Ok(None) => return Err(failure),
@@ -296,9 +296,9 @@ impl Host for Shards {
         self.reports.led_term_of(shard).is_some()
     }
 
-    fn greet<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<Option<Greeting>, Failure>> {
+    fn greet<'a>(&'a self, address: &'a str, caller: Card) -> BoxFuture<'a, Result<Option<Greeting>, Failure>> {
         Box::pin(async move {
-            Ok(timeout(CALL_TIME_MAX, self.connect(address)).await.map_err(Failure::interrupted)??.callee)
+            Ok(timeout(CALL_TIME_MAX, self.connect(address, Some(caller))).await.map_err(Failure::interrupted)??.callee)
         })
     }
 

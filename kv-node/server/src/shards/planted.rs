@@ -31,6 +31,14 @@ pub(super) enum Mistake {
     CopyDialsOriginal,
     /// A shard changes a setting without asking the others for their stamps.
     StampedWithoutAsking,
+    /// An added shard keeps the users and settings that its cluster lacks.
+    NewcomerKeepsItems,
+    /// A restored shard does not store that it was refused.
+    RefusalForgotten,
+    /// A shard from a copy of the cluster gets a seat by itself.
+    DescendantAdmitted,
+    /// No shard looks for others that serve its slots.
+    RivalsIgnored,
 }
 
 #[cfg(test)]

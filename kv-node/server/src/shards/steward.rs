@@ -14,7 +14,7 @@ use super::calls::Failure;
 use super::common;
 use super::growth::NOT_ENABLED;
 use super::host::{CALL_TIME_MAX, Host};
-use super::membership::{check_in, confirm, gossip, joining};
+use super::membership::{check_in, confirm, gossip, joining, rivals};
 use super::moves::progress::Progress;
 use super::moves::{claim, orders, source, target};
 use crate::ownership::{Ownership, Phase, Stage};
@@ -55,6 +55,7 @@ impl Steward {
             never = tidy(host) => match never {},
             never = check_in::run(host) => match never {},
             never = gossip::run(host) => match never {},
+            never = rivals::run(host) => match never {},
             never = common::run(host) => match never {},
         }
     }
@@ -156,7 +157,10 @@ async fn found(host: &dyn Host) -> Result<(), Failure> {
         return Ok(());
     }
     if state.total_len_and_bytes().0 > 0 {
-        return Err(Failure::Refused(format!("this node has the keys of an unsharded cluster: {NOT_ENABLED}")));
+        return Err(Failure::Refused(format!(
+            "this node has the keys of an unsharded cluster. If that cluster was sharded later, restore its backup again \
+             with --shard 1. If it has never had shards, {NOT_ENABLED}"
+        )));
     }
     host.replace(&Ownership::founding(options.shard, options.numbers()), state.rules()).await.map(drop)
 }

@@ -122,6 +122,7 @@ struct Facts {
     /// The ownership of this node's shard, if it has confirmed that.
     ownership: Option<Ownership>,
     strangers: Vec<String>,
+    conflicts: Vec<String>,
     /// Whether no other shard has answered since this node started.
     is_isolated: bool,
     /// Why the move that this node leads does not go on.
@@ -157,6 +158,7 @@ impl Facts {
             unavailable_slots: own.map(|_| unavailable_slots(&node.shard_map())).unwrap_or_default(),
             ownership: rules.ownership.clone(),
             strangers: host.map(|host| host.strangers()).unwrap_or_default(),
+            conflicts: host.map(|host| host.conflicts()).unwrap_or_default(),
             is_isolated: host.is_some_and(|host| host.memory().gate.is_isolated()),
             move_obstacle: moving.and_then(|shards| shards.steward.progress.lock().obstacle.clone()),
             id: status.me.id,
@@ -194,7 +196,9 @@ fn slots_unavailable(Facts { unavailable_slots: slots, .. }: &Facts) -> Option<S
 fn slots_contested(facts: &Facts) -> Option<String> {
     let own = facts.ownership.as_ref().filter(|own| own.confirmed_stage().is_live())?;
     let slots = &own.withheld | &own.claims.held_by(CONTESTED);
-    (!slots.is_empty()).then(|| format!("two shards have claimed the slots {slots}: see kv-node shard status"))
+    let own =
+        (!slots.is_empty()).then(|| format!("two shards have claimed the slots {slots}: see kv-node shard status"));
+    joined(own.into_iter().chain(facts.conflicts.iter().cloned()))
 }
 
 /// A shard that was never added, or was emptied and removed, affects no client.

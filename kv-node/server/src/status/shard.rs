@@ -42,6 +42,9 @@ pub struct ShardStatus {
     /// A sentence about each shard outside of the cluster that this node has met lately.
     #[serde(default)]
     pub strangers: Vec<String>,
+    /// The sentences about those strangers that claim the cluster's slots, or are halted with keys.
+    #[serde(default)]
+    pub conflicts: Vec<String>,
     /// Whether this node would refuse to start without `--shard`.
     #[serde(default)]
     pub needs_option: bool,
@@ -77,6 +80,7 @@ impl ShardStatus {
             map: node.shard_map(),
             stage: Some(host.stage()),
             strangers: host.strangers(),
+            conflicts: host.conflicts(),
             needs_option: shards.needs_option(),
             census: is_undivided.then(|| shards.census.findings(&node.connections, other_databases(&state))),
         }

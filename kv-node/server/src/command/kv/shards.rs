@@ -13,7 +13,7 @@ use crate::command::table::{Command, help};
 use crate::node::client::Client;
 use crate::options::{SHARDS_COUNT_MAX, split_address};
 use crate::shards::calls::Failure;
-use crate::shards::membership::seats;
+use crate::shards::membership::{admission, seats};
 use crate::shards::moves::orders;
 use crate::shards::{Shards, growth};
 use crate::spec::{Argument, CommandError, Handling};
@@ -73,7 +73,23 @@ const SUBCOMMANDS: &[Command] = &[
         arity: -4,
         summary: "Adds a shard to the cluster, or changes its peer addresses.",
         arguments: &[NUMBER, Argument::string("peer-address").multiple()],
-        run: add,
+        run: |client, request| {
+            let (shard, addresses) = parse_peers(request)?;
+            order(client, async move |shards| seats::add(shards.host(), shard, &addresses).await.map(|()| Frame::OK))
+        },
+        ..SHARD
+    },
+    Command {
+        name: "kv.shard|admit",
+        arity: -4,
+        summary: "Admits a restored shard that was refused, and gives up the keys of its predecessor.",
+        arguments: &[NUMBER, Argument::string("peer-address").multiple()],
+        run: |client, request| {
+            let (shard, addresses) = parse_peers(request)?;
+            order(client, async move |shards| {
+                admission::admit(shards.host(), shard, &addresses).await.map(|()| Frame::OK)
+            })
+        },
         ..SHARD
     },
     Command {
@@ -132,7 +148,7 @@ const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "kv.shard|disable",
         summary: "Makes the last shard of a cluster undivided, so that its nodes may run without --shard.",
-        run: |client, _| order(client, async |shards| shards.disable().await.map(|()| Frame::OK)),
+        run: |client, _| order(client, async |shards| growth::disable(shards.host()).await.map(|()| Frame::OK)),
         ..SHARD
     },
     Command { name: "kv.shard|help", summary: "Returns this help text.", run: help, ..SHARD },
@@ -187,7 +203,8 @@ fn begin_move(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandE
     order(client, async move |shards| orders::begin_move(shards.host(), &slots, to, rate).await.map(|()| Frame::OK))
 }
 
-fn add(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+/// The number and the peer addresses of a shard.
+fn parse_peers(request: &[Bytes]) -> Result<(u64, Vec<String>), CommandError> {
     let shard = parse(&request[2], "shard")?;
     let addresses: Vec<String> =
         request[3..].iter().map(|address| parse(address, "address")).collect::<Result<_, _>>()?;
@@ -199,5 +216,5 @@ fn add(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     {
         return Err(CommandError::other("ERR expected the shard's peer addresses, each as HOST:PORT"));
     }
-    order(client, async move |shards| seats::add(shards.host(), shard, &addresses).await.map(|()| Frame::OK))
+    Ok((shard, addresses))
 }

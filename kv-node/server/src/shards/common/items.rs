@@ -44,7 +44,7 @@ pub(super) struct Stamp {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Item {
     pub(super) stamp: Stamp,
-    value: Option<Bytes>,
+    pub(super) value: Option<Bytes>,
 }
 
 pub(super) type Items = BTreeMap<Bytes, Item>;

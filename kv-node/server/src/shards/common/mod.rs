@@ -10,6 +10,7 @@
 //! from its neighbour, with which it compares a digest every second.
 
 pub(crate) mod change;
+pub(super) mod inheritance;
 pub mod items;
 pub(super) mod turns;
 
@@ -25,10 +26,11 @@ use tracing::{debug, info};
 use self::items::{Item, Items};
 use super::calls::{Answer, Failure, Message, Reply, Request};
 use super::directory::registered;
-use super::host::{CALL_TIME_MAX, Host, Route};
+use super::host::{CALL_TIME_MAX, Host};
 use super::membership::seats::check_member;
 use super::planted::{self, Mistake};
 use crate::auth::users::SETTING;
+use crate::ownership::{Ownership, Stage};
 
 const COMPARE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -39,8 +41,8 @@ enum Merge {
     /// The same, right after a client's change. That gets the present time as its stamp, if this is
     /// greater: it then also beats earlier changes on shards that cannot be reached.
     AfterChange,
-    /// The items of the other shard win.
-    Theirs,
+    /// The items of the other shard win, while this one is still in this stage.
+    Theirs(Stage),
 }
 
 /// Stamps this shard's changes, and takes some of `theirs`. Returns the items.
@@ -48,9 +50,16 @@ async fn merge(host: &dyn Host, theirs: &Items, mut how: Merge) -> Result<Items,
     let _alone = host.memory().merging.lock().await;
     loop {
         let state = host.current().await?;
+        if let Merge::Theirs(stage) = how
+            && Ownership::of(&state).is_none_or(|own| host.stage_of(&own) != stage)
+        {
+            return Err(Failure::Busy("another node has taken this step".to_owned()));
+        }
+
         let (own, unstamped) = items::of(&state, (how == Merge::AfterChange).then(|| host.clock_ms()))?;
         let wins = |(name, item): &(&Bytes, &Item)| {
-            own.get(*name).is_none_or(|own| own.stamp < item.stamp || how == Merge::Theirs && own.stamp != item.stamp)
+            own.get(*name)
+                .is_none_or(|own| own.stamp < item.stamp || matches!(how, Merge::Theirs(_)) && own.stamp != item.stamp)
         };
         let taken: Items = theirs.iter().filter(wins).map(|(name, item)| (name.clone(), item.clone())).collect();
         if taken.is_empty() && unstamped.is_empty() {
@@ -91,12 +100,6 @@ pub(super) async fn answer_exchange(host: &dyn Host, digest: Option<u64>, theirs
     let items = merge(host, &items::decode(theirs)?, Merge::Newer).await?;
     let items = if digest == Some(items::digest(&items)) { Vec::new() } else { items::encode(&items) };
     Ok(Message { head: Answer::Done, items })
-}
-
-/// Takes the items of another shard, for a shard that joins its cluster.
-pub(super) async fn inherit(host: &dyn Host, from: Route<'_>) -> Result<(), Failure> {
-    let answer = host.send(from, Request::Exchange { digest: None }.into(), CALL_TIME_MAX).await?;
-    merge(host, &items::decode(&answer.items)?, Merge::Theirs).await.map(drop)
 }
 
 /// The other shards of the cluster, if this one belongs to it.

@@ -5,9 +5,9 @@ use kv_store::Slots;
 use tracing::{info, warn};
 
 use super::survey::Survey;
-use crate::ownership::{CONTESTED, Claims, Incoming, Outgoing, Ownership, Phase, Stage};
+use crate::ownership::{CONTESTED, Claims, Incoming, Outgoing, Ownership, Phase, Seat, Stage};
 use crate::shards::calls::Failure;
-use crate::shards::common;
+use crate::shards::common::inheritance::{Heir, inherit};
 use crate::shards::host::Host;
 
 pub(in crate::shards) async fn confirm(host: &dyn Host, own: &Ownership) -> Result<(), Failure> {
@@ -16,7 +16,8 @@ pub(in crate::shards) async fn confirm(host: &dyn Host, own: &Ownership) -> Resu
     // Otherwise this shard would spread its own users and settings, or their absence.
     if let Some(live) = survey.live().next() {
         let own = host.current_ownership().await?;
-        common::inherit(host, host.route(&own, live.shard)).await?;
+        let heir = if own.seat(own.shard).is_some_and(Seat::is_founding) { Heir::Founder } else { Heir::Newcomer };
+        inherit(host, Stage::Joining, heir, host.route(&own, live.shard)).await?;
     }
     let confirm = |own: &mut Ownership, _: &_| {
         if own.stage(&raft) != Stage::Joining {

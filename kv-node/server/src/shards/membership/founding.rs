@@ -11,6 +11,7 @@ use futures::future::{join_all, try_join_all};
 use tokio::time::sleep;
 use tracing::info;
 
+use super::admission;
 use super::greeting::{Answers, Found, greet};
 use super::joining::resume_slots;
 use crate::ownership::{Card, Claims, Ownership, Roster, Seat, Stage};
@@ -153,6 +154,10 @@ fn missing(host: &dyn Host, answers: &Answers, shard: u64) -> Failure {
         Some(Stage::NotAdded | Stage::Lost) => {
             "has belonged to a cluster: restore the shards, or stop all and empty their directories"
         }
+        Some(Stage::Member) if host.stage() == Stage::Restored => &format!(
+            "belongs to another sharded cluster than this backup: correct --shard-peers, or {}",
+            admission::advice(host.options().shard, host.options().own_addresses())
+        ),
         Some(_) => "belongs to another sharded cluster: correct --shard-peers",
     };
     Failure::Interrupted(format!("shard {shard} {reason}"))

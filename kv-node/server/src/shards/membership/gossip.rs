@@ -15,7 +15,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tracing::{debug, info, warn};
 
 use super::greeting::greet;
-use super::{founding, joining, seats};
+use super::{founding, joining, rivals, seats};
 use crate::ownership::{CONTESTED, Card, Claims, Ownership, Roster, Seat, Stage, Warning};
 use crate::replication::levels::Feature;
 use crate::shards::calls::{Answer, Failure, Reply, Request};
@@ -244,12 +244,22 @@ pub(in crate::shards) async fn answer_meet(host: &dyn Host, caller: &Card, roste
         (Stage::Starting | Stage::New | Stage::Restored, _) | (_, None) => return Err(unconfirmed()),
         _ if planted::is(Mistake::AddressTakenForIdentity) => {}
         (_, Some(ours)) if ours.id != roster.id => return Err(stranger(host, Some(caller))),
+        (Stage::Member, Some(ours)) if !ours.admits(caller) && has_given_up(host, caller, roster) => {
+            host.note_stranger(caller);
+            rivals::contest(host, caller, roster, claims).await?;
+            return Ok(Answer::Rival { roster: ours.clone(), claims: own.claims.clone() }.into());
+        }
         (Stage::Member | Stage::Joining, Some(ours)) if !ours.admits(caller) => return seat_of(&own, caller.shard),
         _ => {}
     }
     hear(host, &[Heard::All(roster, Some(claims))]).await?;
     let own = host.current_ownership().await?;
     if host.stage_of(&own).is_outside() { seat_of(&own, own.shard) } else { describe(host).await }
+}
+
+/// Whether a caller with this roster serves, and has taken the seat from this shard.
+fn has_given_up(host: &dyn Host, caller: &Card, roster: &Roster) -> bool {
+    caller.stage == Stage::Member && host.card().is_some_and(|me| !roster.admits(&me))
 }
 
 /// The refusal of a caller that does not belong to this cluster.

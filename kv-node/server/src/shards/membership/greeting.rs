@@ -2,7 +2,7 @@
 
 use futures::future::join_all;
 
-use crate::ownership::{Card, Stage};
+use crate::ownership::{Card, Ownership, Stage};
 use crate::shards::calls::{Answer, Failure, Greeting, Reply, Request, Standing, Verdict};
 use crate::shards::host::{CALL_TIME_MAX, Expected, Host, Route, starting};
 
@@ -23,11 +23,25 @@ pub(super) struct Found {
 
 /// Greets all these addresses at once.
 pub(super) async fn greet(host: &dyn Host, addresses: &[String]) -> Answers {
-    let greetings = join_all(addresses.iter().map(|address| host.greet(address))).await;
+    greet_as(host, host.card(), addresses).await
+}
+
+/// Like [`greet`], but shows this card.
+pub(super) async fn greet_as(host: &dyn Host, card: Option<Card>, addresses: &[String]) -> Answers {
     let mut answers = Answers::default();
+    let Some(card) = card else { return answers };
+
+    let greetings = join_all(addresses.iter().map(|address| host.greet(address, card.clone()))).await;
     for (address, greeting) in addresses.iter().zip(greetings) {
         match greeting {
-            Ok(Some(greeting)) => answers.add(address, greeting),
+            Ok(Some(greeting)) => {
+                let Card { shard, raft, .. } = &greeting.card;
+                let is_holder = |own: &Ownership| own.seat(*shard).is_some_and(|seat| seat.is_held_by(raft));
+                if greeting.keys.is_some() && host.ownership().as_deref().is_some_and(is_holder) {
+                    host.note_keys(*shard, greeting.keys);
+                }
+                answers.add(address, greeting);
+            }
             Ok(None) => answers.has_earlier_release = true,
             Err(_) => {}
         }
@@ -36,7 +50,7 @@ pub(super) async fn greet(host: &dyn Host, addresses: &[String]) -> Answers {
 }
 
 impl Answers {
-    fn add(&mut self, address: &str, Greeting { card, verdict }: Greeting) {
+    fn add(&mut self, address: &str, Greeting { card, verdict, .. }: Greeting) {
         let Some(known) = self.found.iter_mut().find(|known| known.card.raft == card.raft) else {
             return self.found.push(Found { addresses: vec![address.to_owned()], card, verdict });
         };
@@ -95,5 +109,6 @@ pub(in crate::shards) fn answer_greeting(host: &dyn Host, caller: Option<&Card>)
             *host.memory().search.unlisted.lock() = Some(caller.clone());
         }
     }
-    Ok(Answer::Greeting(Box::new(Greeting { card, verdict })).into())
+    let keys = matches!(verdict, Some(Verdict::Yours { .. })).then(|| host.keys_digest());
+    Ok(Answer::Greeting(Box::new(Greeting { card, verdict, keys })).into())
 }

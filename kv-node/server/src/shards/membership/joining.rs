@@ -1,27 +1,19 @@
 //! How a shard without a seat looks for one.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::time::Instant;
 use tracing::{info, warn};
 
+use super::admission::ask_for_seat;
 use super::greeting::{Answers, Found, greet};
 use super::{founding, unidentified};
 use crate::ownership::{Card, Ownership, Stage, Waiting};
 use crate::replication::levels::Feature;
-use crate::shards::calls::{Failure, Request, Verdict};
-use crate::shards::common;
+use crate::shards::calls::{Failure, Verdict};
+use crate::shards::common::inheritance::{Heir, inherit};
 use crate::shards::host::{Host, starting};
 use crate::shards::planted::{self, Mistake};
-
-/// A member watches the predecessor for some seconds before it answers.
-pub(super) const ADMISSION_TIME_MAX: Duration = Duration::from_secs(15);
-
-/// A restored shard stops asking when its predecessor has answered for this long. A copy that was
-/// forgotten would otherwise take the seat at the next restart of that.
-const REFUSED_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// What a node has seen while its shard has no seat.
 #[derive(Default)]
@@ -29,8 +21,6 @@ pub(crate) struct Search {
     /// The last member of a cluster that has called, and is not in `--shard-peers`. If all founders
     /// come back empty, only a shard that was added later knows that they have served.
     pub(super) unlisted: Mutex<Option<Card>>,
-    /// When the seat was first refused because its holder answers.
-    refused_at: Mutex<Option<Instant>>,
 }
 
 /// Takes one step towards a seat. An error says what the shard waits for.
@@ -48,7 +38,11 @@ pub(in crate::shards) async fn look_for_seat(host: &dyn Host) -> Result<(), Fail
     answers.found.retain(|found| found.card.shard != own.shard);
     answers.found.sort_by_key(|found| !found.card.stage.is_live());
 
-    let is_for_me = |found: &&Found| me.stage != Stage::Restored || found.card.is_related_to(&me);
+    let is_for_me = |found: &&Found| {
+        me.stage != Stage::Restored
+            || found.card.is_related_to(&me)
+            || matches!(found.verdict, Some(Verdict::Yours { .. }))
+    };
     let seated: Vec<&Found> = answers.found.iter().filter(|found| found.verdict.is_some()).filter(is_for_me).collect();
     if !Feature::ShardRoster.exists_at(me.store_level) && (!seated.is_empty() || own.roster.is_some()) {
         return Err(Failure::Refused("the cluster is upgraded, but this shard is not: see kv-node status".to_owned()));
@@ -66,9 +60,9 @@ pub(in crate::shards) async fn look_for_seat(host: &dyn Host) -> Result<(), Fail
         }
         Stage::New if seated.is_empty() => founding::found(host, &own, &answers).await,
         Stage::Restored if seated.is_empty() => founding::found_again(host, &own, &me, &answers).await,
-        Stage::Restored => ask_for_seat(host, &seated).await,
+        Stage::Restored => ask_for_seat(host, &own, &seated).await,
         Stage::New if planted::is(Mistake::EmptyShardServes) && seated[0].verdict == Some(Verdict::Taken) => {
-            ask_for_seat(host, &seated).await
+            ask_for_seat(host, &own, &seated).await
         }
         Stage::New | Stage::NotAdded | Stage::Lost | Stage::Unidentified if !seated.is_empty() => {
             wait(host, me.stage, &seated).await
@@ -95,13 +89,17 @@ async fn take_seat(host: &dyn Host, stage: Stage, found: &Found) -> Result<(), F
     let roster = roster.ok_or_else(|| Failure::Busy("another shard has taken the seat of this one".to_owned()))?;
     let is_confirmed = !matches!(stage, Stage::New | Stage::Restored);
     if is_confirmed {
-        common::inherit(host, found.route()).await?;
+        let heir = if stage == Stage::Unidentified { Heir::Founder } else { Heir::Newcomer };
+        inherit(host, stage, heir, found.route()).await?;
     }
     let take = |own: &mut Ownership, _: &_| {
         match own.stage(&raft) {
             now if now != stage => return Ok(()),
             Stage::New => *own = Ownership::founding(own.shard, theirs.founders.clone()),
-            Stage::Restored => resume_slots(own),
+            Stage::Restored => {
+                own.founders.clone_from(&theirs.founders);
+                resume_slots(own);
+            }
             _ => {
                 own.founders.clone_from(&theirs.founders);
                 own.epoch = own.epoch.max(theirs.epoch);
@@ -122,32 +120,6 @@ pub(super) fn resume_slots(own: &mut Ownership) {
     let resumed = &own.withheld & &own.claims.held_by(own.shard);
     own.withheld = &own.withheld - &resumed;
     own.slots = &own.slots | &resumed;
-}
-
-/// Asks a member to put this restored shard in the place of its predecessor.
-async fn ask_for_seat(host: &dyn Host, seated: &[&Found]) -> Result<(), Failure> {
-    let first = seated[0];
-    if let Some(other) = seated.iter().find(|other| other.card.cluster != first.card.cluster) {
-        let [first, other] = [&first.card, &other.card];
-        return Err(Failure::Refused(format!("{first} and {other} belong to two clusters: correct --shard-peers")));
-    }
-    let refused_at = &host.memory().search.refused_at;
-    if refused_at.lock().is_some_and(|at| at.elapsed() > REFUSED_TIME_MAX) {
-        let advice = "stop that, and then restart the nodes of this one";
-        return Err(Failure::Refused(format!("the shard that this one would replace has kept answering: {advice}")));
-    }
-    let request = Request::Admit { addresses: host.options().own_addresses().to_vec() };
-    let mut result = Ok(());
-    for sponsor in seated {
-        result = host.send(sponsor.route(), request.clone().into(), ADMISSION_TIME_MAX).await.map(drop);
-        if matches!(result, Ok(()) | Err(Failure::Refused(_))) {
-            if result.is_err() && sponsor.verdict == Some(Verdict::Taken) {
-                refused_at.lock().get_or_insert_with(Instant::now);
-            }
-            break;
-        }
-    }
-    result
 }
 
 /// Notes that this empty shard has found clusters, but no seat. It is ready then, and serves

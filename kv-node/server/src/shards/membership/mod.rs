@@ -10,7 +10,7 @@
 //!    |                                   ^                                   ^ |  ^
 //!    |   Restored -----------------------+                                   | |  | all shards are
 //!    |      all others are restored, or a member                             | |  | upgraded
-//!    |      admits it because its predecessor is silent                      | | Unidentified
+//!    |      admits it, by itself or for shard admit                          | | Unidentified
 //!    |                                                                       | |
 //!    +--> NotAdded --- shard add --------------------------------------------+ |
 //!    +--> Lost ------- shard assign -----------------------------------------+ |
@@ -25,19 +25,23 @@
 //! | [`joining`] | a shard without a seat looks for one |
 //! | [`founding`] | new, restored or upgraded shards make a roster |
 //! | [`confirm`] | a shard with a seat makes sure of its slots |
-//! | [`seats`] | members add, admit and remove shards |
+//! | [`seats`] | members add and remove shards |
+//! | [`admission`] | a restored shard takes the place of its predecessor |
+//! | [`strangers`], [`rivals`] | members report shards without a seat, and look for those that serve their slots |
 //! | [`check_in`] | a node asks the other shards before it serves |
 //!
 //! [`Roster`]: crate::ownership::Roster
 //! [`Claims`]: crate::ownership::Claims
 //! [`Stage`]: crate::ownership::Stage
 
+pub(crate) mod admission;
 pub(crate) mod check_in;
 pub(super) mod confirm;
 mod founding;
 pub(super) mod gossip;
 mod greeting;
 pub(super) mod joining;
+pub(super) mod rivals;
 pub(crate) mod seats;
 pub(crate) mod strangers;
 pub(super) mod survey;

@@ -1,4 +1,4 @@
-//! How a member changes the roster: for an operator's order, or for a restored shard.
+//! How a member changes the roster for an operator's order.
 //!
 //! A seat is taken from its holder only by that holder's own order, or while no shard can reach it.
 
@@ -7,17 +7,16 @@ use std::time::Duration;
 use futures::future::join_all;
 use kv_store::ReadView;
 use tokio::time::{Instant, sleep};
-use tracing::{info, warn};
+use tracing::warn;
 
-use super::gossip::{look_at, stranger, tell_all};
+use super::admission::ADMISSION_TIME_MAX;
+use super::gossip::{look_at, tell_all};
 use super::greeting::{Found, greet};
-use super::joining::ADMISSION_TIME_MAX;
 use crate::ownership::{Card, Ownership, Roster, Seat, Stage};
 use crate::replication::levels::Feature;
-use crate::shards::calls::{Answer, Failure, Reply, Request};
+use crate::shards::calls::{Failure, Request};
 use crate::shards::directory::{self, registered};
 use crate::shards::host::{Host, starting, unconfirmed};
-use crate::shards::planted::{self, Mistake};
 use crate::shards::{common, names};
 
 /// A shard counts as silent after so many greetings, with a pause between them. A node that
@@ -37,6 +36,7 @@ pub(crate) async fn add(host: &dyn Host, shard: u64, addresses: &[String]) -> Re
         Stage::Removed if shard == own.shard => ask_to_return(host, &own, addresses).await?,
         _ => {
             check_member(host, &own)?;
+            check_number(host, &own, shard, addresses).await?;
             let before = own.seat(shard);
             let seat = match before {
                 Some(seat) if !seat.is_removed && seat.addresses == addresses => seat.clone(),
@@ -62,10 +62,31 @@ pub(crate) async fn add(host: &dyn Host, shard: u64, addresses: &[String]) -> Re
     }
 }
 
+/// An error if the number belongs to a shard that runs, but not at these addresses.
+async fn check_number(host: &dyn Host, own: &Ownership, shard: u64, addresses: &[String]) -> Result<(), Failure> {
+    let Some(seat) = own.seat(shard).filter(|seat| seat.is_held()) else { return Ok(()) };
+    let is_holder = |found: &&Found| seat.is_held_by(&found.card.raft);
+    if greet(host, addresses).await.found.iter().any(|found| is_holder(&found)) {
+        return Ok(());
+    }
+
+    let elsewhere = greet(host, &host.route(own, shard).addresses).await;
+    match elsewhere.found.iter().find(is_holder) {
+        // It has started between the two greetings.
+        Some(holder) if holder.addresses.iter().any(|address| addresses.contains(address)) => Ok(()),
+        Some(holder) => Err(Failure::Refused(format!(
+            "nothing was added: the number belongs to {}, which does not answer at these addresses. Start a new shard \
+             with empty directories and an unused number",
+            holder.card
+        ))),
+        None => Ok(()),
+    }
+}
+
 async fn ask_to_return(host: &dyn Host, own: &Ownership, addresses: &[String]) -> Result<(), Failure> {
     let mut result = Err(Failure::Refused("the cluster has no other shard".to_owned()));
     for shard in own.other_holders() {
-        let request = Request::Admit { addresses: addresses.to_vec() };
+        let request = Request::Admit { addresses: addresses.to_vec(), application: None };
         result = host.send(host.route(own, shard), request.into(), ADMISSION_TIME_MAX).await.map(drop);
         if result.is_ok() {
             break;
@@ -92,7 +113,7 @@ pub(super) async fn seat_added(host: &dyn Host, roster: &Roster, Found { address
     true
 }
 
-fn is_reserved_for(seat: &Seat, addresses: &[String]) -> bool {
+pub(super) fn is_reserved_for(seat: &Seat, addresses: &[String]) -> bool {
     seat.is_reserved() && addresses.iter().any(|address| seat.addresses.contains(address))
 }
 
@@ -161,39 +182,8 @@ pub(crate) async fn replace_lost(host: &dyn Host, shard: u64) -> Result<bool, Fa
     Ok(true)
 }
 
-pub(in crate::shards) async fn answer_admission(host: &dyn Host, caller: &Card, addresses: Vec<String>) -> Reply {
-    let own = host.current_ownership().await?;
-    let me = host.card().filter(|me| me.generation.is_some()).ok_or_else(unconfirmed)?;
-    let is_related = caller.is_related_to(&me) || planted::is(Mistake::EmptyShardServes);
-    if !is_related || caller.shard == me.shard {
-        return Err(stranger(host, Some(caller)));
-    }
-    let shard = caller.shard;
-    let holder = Some(caller.raft.clone());
-    let not_added = || Failure::Refused(format!("shard {shard} is not in the cluster: use kv-node shard add"));
-    let before = own.seat(shard).ok_or_else(not_added)?;
-    let is_restored = caller.stage == Stage::Restored || planted::is(Mistake::EmptyShardServes);
-    let seat = if before.is_held_by(&caller.raft) {
-        before.clone()
-    } else if is_restored && before.is_held() {
-        if !planted::is(Mistake::PredecessorIgnored) {
-            check_silent(host, &own, shard).await?;
-        }
-        before.next(holder, addresses)
-    } else if is_restored && is_reserved_for(before, &addresses) {
-        Seat { holder, ..before.clone() }
-    } else if caller.stage == Stage::Removed && before.holder == holder {
-        before.next(holder, addresses)
-    } else {
-        return Err(not_added());
-    };
-    replace_seat(host, shard, Some(before), seat).await?;
-    info!("{caller} is admitted to the cluster");
-    Ok(Answer::Done.into())
-}
-
 /// An error if this or any other shard can reach the holder of a seat.
-async fn check_silent(host: &dyn Host, own: &Ownership, shard: u64) -> Result<(), Failure> {
+pub(super) async fn check_silent(host: &dyn Host, own: &Ownership, shard: u64) -> Result<(), Failure> {
     let others = own.other_holders().into_iter().filter(|other| *other != shard);
     let ask = |other| host.send(host.route(own, other), Request::Probe { shard }.into(), PROBE_TIME_MAX);
     let (here, elsewhere) = tokio::join!(probe(host, own, shard), join_all(others.map(ask)));
@@ -221,7 +211,12 @@ pub(in crate::shards) async fn probe(host: &dyn Host, own: &Ownership, shard: u6
 }
 
 /// Stores a seat, unless the present one differs from `before`.
-async fn replace_seat(host: &dyn Host, shard: u64, before: Option<&Seat>, seat: Seat) -> Result<(), Failure> {
+pub(super) async fn replace_seat(
+    host: &dyn Host,
+    shard: u64,
+    before: Option<&Seat>,
+    seat: Seat,
+) -> Result<(), Failure> {
     let raft = host.raft()?;
     let replace = |own: &mut Ownership, _: &ReadView| {
         if own.seat(shard) != before || !matches!(own.stage(&raft), Stage::Member | Stage::Joining) {

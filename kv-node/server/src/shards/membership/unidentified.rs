@@ -11,7 +11,7 @@ use super::founding::other_founders;
 use super::survey::{Survey, describe};
 use crate::ownership::{Claims, Ownership};
 use crate::shards::calls::{Failure, Standing};
-use crate::shards::common;
+use crate::shards::common::inheritance::{Heir, inherit};
 use crate::shards::host::Host;
 
 pub(super) async fn confirm(host: &dyn Host, stored: &Ownership) -> Result<(), Failure> {
@@ -28,7 +28,10 @@ pub(super) async fn confirm(host: &dyn Host, stored: &Ownership) -> Result<(), F
         } else if live.founders != own.founders {
             return Err(Failure::Refused(format!("shard {} belongs to another sharded cluster", live.shard)));
         }
-        common::inherit(host, host.route(stored, live.shard)).await?;
+        // Without a roster, nothing shows whether a restored shard comes alone.
+        let is_added = !own.has_served() && own.slots.is_empty();
+        let heir = if is_added { Heir::Newcomer } else { Heir::Founder };
+        inherit(host, host.stage_of(stored), heir, host.route(stored, live.shard)).await?;
     }
     let claim = own.claim();
     let survey = match &live {

@@ -141,20 +141,30 @@ pub(super) fn setting_of(process: &Process) -> u64 {
     state.setting(IDLE_TIMEOUT.as_bytes()).and_then(|text| parse_integer(text)).map_or(0, i64::unsigned_abs)
 }
 
-/// Does what `CONFIG SET` does. Returns whether all shards have confirmed it.
-pub(super) async fn change_setting(process: &Process, value: u64) -> bool {
+/// Does what a session does around a change of users or settings. Returns whether all shards have
+/// confirmed it.
+pub(super) async fn change_on_all_shards(process: &Process, change: impl FnOnce()) -> bool {
     let before = common::catch_up(process).await;
-    let value = value.to_string();
-    let op = Op::SetSetting { name: IDLE_TIMEOUT.as_bytes(), value: Some(value.as_bytes()), is_rule: false };
     if process.current().await.is_err() {
         return false;
     }
-    process.apply(&op.encode().expect("valid"), process.local().rules());
-    // A user comes and goes with it, so that equal values get different stamps.
-    let users = if value.ends_with(['0', '2', '4', '6', '8']) { "1\nuser ada 0 on" } else { "1" };
-    let op = Op::SetSetting { name: users::SETTING, value: Some(users.as_bytes()), is_rule: true };
-    process.apply(&op.encode().expect("valid"), process.local().rules());
+    change();
     unreached(before, common::spread(process).await).is_none()
+}
+
+/// Does what `CONFIG SET` does. Returns whether all shards have confirmed it.
+pub(super) async fn change_setting(process: &Process, value: u64) -> bool {
+    let change = || {
+        let value = value.to_string();
+        let op = Op::SetSetting { name: IDLE_TIMEOUT.as_bytes(), value: Some(value.as_bytes()), is_rule: false };
+        process.apply(&op.encode().expect("valid"), process.local().rules());
+
+        // A user comes and goes with it, so that equal values get different stamps.
+        let users = if value.ends_with(['0', '2', '4', '6', '8']) { "1\nuser ada 0 on" } else { "1" };
+        let op = Op::SetSetting { name: users::SETTING, value: Some(users.as_bytes()), is_rule: true };
+        process.apply(&op.encode().expect("valid"), process.local().rules());
+    };
+    change_on_all_shards(process, change).await
 }
 
 /// Raises a setting, one change after the other, each time on any shard.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use futures::future::join_all;
 use kv_store::Slots;
 use tokio::time::{sleep, timeout};
 
@@ -14,7 +15,8 @@ use super::process::{Disk, Process, Purpose};
 use super::world::World;
 use crate::ownership::Stage;
 use crate::shards::host::Host;
-use crate::shards::membership::seats;
+use crate::shards::membership::{admission, seats};
+use crate::shards::moves::orders;
 
 /// Long enough for a shard to do what it must not.
 const OBSERVATION_TIME: Duration = Duration::from_secs(5);
@@ -32,10 +34,11 @@ pub(super) enum Blunder {
     ReuseAddress,
     ReuseNumber,
     CutOff,
+    GiveUpEachOther,
 }
 
 impl Blunder {
-    pub(super) const ALL: [Blunder; 11] = [
+    pub(super) const ALL: [Blunder; 12] = [
         Blunder::Wipe,
         Blunder::PutBack,
         Blunder::RestoreOne,
@@ -47,6 +50,7 @@ impl Blunder {
         Blunder::ReuseAddress,
         Blunder::ReuseNumber,
         Blunder::CutOff,
+        Blunder::GiveUpEachOther,
     ];
 
     pub(super) async fn make(self, world: &Arc<World>) {
@@ -67,6 +71,7 @@ impl Blunder {
             Blunder::ReuseAddress => reuse_address(world, &victim).await,
             Blunder::ReuseNumber => reuse_number(world, &victim).await,
             Blunder::CutOff => cut_off(world, &victim).await,
+            Blunder::GiveUpEachOther => give_up_each_other(world, &victim).await,
         }
     }
 }
@@ -214,7 +219,19 @@ async fn restore_beside_predecessor(world: &Arc<World>, victim: &Process) {
         sleep(Duration::from_millis(5)).await;
     }
     abandon(world, victim);
-    let find = async || candidates.iter().position(|one| one.host().stage() == Stage::Member).ok_or("none");
+
+    // If the predecessor has confirmed writes meanwhile, an operator has to admit one.
+    let find = async || {
+        sleep(OBSERVATION_TIME).await;
+        if let Some(winner) = candidates.iter().position(|one| one.host().stage() == Stage::Member) {
+            return Ok(winner);
+        }
+        let admit = async |candidate: &Arc<Process>| {
+            let through = other_than(world, victim.shard());
+            admission::admit(through.host(), victim.shard(), candidate.options.own_addresses()).await
+        };
+        Err(format!("{:?}", join_all(candidates.iter().map(admit)).await))
+    };
     let winner = until(world, "a restored shard is admitted", find).await;
     sleep(OBSERVATION_TIME).await;
     world.stop(&candidates[1 - winner]);
@@ -352,4 +369,41 @@ async fn cut_off(world: &Arc<World>, victim: &Process) {
     sleep(OBSERVATION_TIME).await;
     victim.is_cut_off.store(false, Relaxed);
     world.pause(2000).await;
+}
+
+/// During a partition, each side gives up the other, and takes its slots. Then they meet.
+async fn give_up_each_other(world: &Arc<World>, victim: &Process) {
+    super::operator::repair(world).await;
+    victim.is_cut_off.store(true, Relaxed);
+    victim.is_shunned.store(true, Relaxed);
+    world.production.lock().remove(&victim.shard());
+    world.expectations.lock().accept(&victim.own().claim(), Loss::Keys);
+
+    let through = other_than(world, victim.shard());
+    until(world, "shard remove by force", async || seats::forget(through.host(), victim.shard()).await).await;
+    for shard in victim.own().other_holders() {
+        until(world, "shard remove by force", async || seats::forget(victim.host(), shard).await).await;
+    }
+    let take_all = async || {
+        let _ = orders::want(victim.host(), &Slots::all()).await;
+        victim.own().has_all_slots().then_some(()).ok_or("it lacks some slots")
+    };
+    until(world, "shard assign", take_all).await;
+    super::operator::repair(world).await;
+
+    world.expectations.lock().is_resting = true;
+    victim.is_cut_off.store(false, Relaxed);
+    let shared = async || {
+        let served = shards(world).iter().fold(Slots::default(), |all, one| &all | &one.own().slots);
+        Some(&served & &victim.own().slots).filter(|slots| !slots.is_empty()).map_or(Ok(()), Err)
+    };
+    until(world, "both sides serve", shared).await;
+    sleep(OBSERVATION_TIME).await;
+    let is_reported = |process: &Process| !process.host().conflicts().is_empty();
+    expect(world, is_reported(victim) && is_reported(&through), "a rival is not reported");
+
+    world.stop(victim);
+    world.expectations.lock().may_lose_slots = true;
+    super::operator::repair(world).await;
+    add(world, victim.shard()).await;
 }

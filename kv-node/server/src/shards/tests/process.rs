@@ -106,6 +106,29 @@ impl Process {
         self.host().ownership().unwrap_or_default()
     }
 
+    pub(super) fn raft_id(&self) -> String {
+        self.disk.lock().raft.clone()
+    }
+
+    pub(super) fn roster_id(&self) -> Option<String> {
+        self.own().roster.as_ref().map(|roster| roster.id.clone())
+    }
+
+    /// Whether another shard has a seat in the roster of this one.
+    pub(super) fn seats(&self, other: &Process) -> bool {
+        self.own().seat(other.shard()).is_some_and(|seat| seat.is_held_by(&other.raft_id()))
+    }
+
+    /// Whether another shard is in the `--shard-peers` of this one.
+    pub(super) fn lists(&self, other: &Process) -> bool {
+        self.options.peers.get(&other.shard()).is_some_and(|addresses| addresses[0] == other.address())
+    }
+
+    /// Whether this shard knows the address of another one.
+    pub(super) fn finds(&self, other: &Process) -> bool {
+        self.host().route(&self.own(), other.shard()).addresses.iter().any(|address| address == other.address())
+    }
+
     /// Whether it is a member that answers clients.
     pub(super) fn serves(&self) -> bool {
         self.memory.gate.is_open() && !self.is_shunned.load(Relaxed) && self.host().stage() == Stage::Member
@@ -157,6 +180,10 @@ impl Process {
             if reply.is_ok() {
                 checks::check_answer(&answering.world, purpose, &answering, &head);
             }
+            if let (Ok(Message { head: Answer::Occupied { .. }, .. }), Some(caller)) = (&reply, caller) {
+                let holder = answering.own().seat(caller.shard).and_then(|seat| seat.holder.clone());
+                answering.world.refusals.lock().insert((caller.raft, holder.unwrap_or_default()));
+            }
             drop(sender.send(reply));
         });
         reply
@@ -194,7 +221,7 @@ impl Host for Process {
     }
 
     fn cluster(&self) -> Option<String> {
-        Some(self.disk.lock().raft.clone())
+        Some(self.raft_id())
     }
 
     fn store_level(&self) -> u16 {
@@ -271,10 +298,10 @@ impl Host for Process {
         !self.is_cut_off.load(Relaxed) && self.world.running().iter().any(is_it)
     }
 
-    fn greet<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<Option<Greeting>, Failure>> {
+    fn greet<'a>(&'a self, address: &'a str, caller: Card) -> BoxFuture<'a, Result<Option<Greeting>, Failure>> {
         Box::pin(async move {
             let callee = self.dial(address).await?;
-            match answer_greeting(callee.host(), self.host().card().as_ref())?.head {
+            match answer_greeting(callee.host(), Some(&caller))?.head {
                 Answer::Greeting(greeting) => Ok(Some(*greeting)),
                 _ => Err(Failure::malformed()),
             }

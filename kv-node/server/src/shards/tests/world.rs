@@ -1,6 +1,6 @@
 //! The machines of a simulation, its random numbers, and its story.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -27,19 +27,37 @@ pub(super) struct World {
     /// The shards that the operator has in production.
     pub(super) production: Mutex<Addresses>,
     pub(super) expectations: Mutex<Expectations>,
+    /// The Raft clusters of each restored shard that was refused, and of its predecessor.
+    pub(super) refusals: Mutex<BTreeSet<(String, String)>>,
     counts: Mutex<Counts>,
     story: Mutex<Vec<String>>,
     violations: Mutex<Vec<String>>,
 }
 
+pub(super) fn options_of(shard: u64, peers: &Addresses) -> ShardOptions {
+    let peers = peers.iter().map(|(shard, address)| (*shard, vec![address.clone()])).collect();
+    ShardOptions { shard, peers, is_listed: true, starts_divided: true }
+}
+
 impl World {
     pub(super) fn new(seed: u64) -> Arc<World> {
-        let (running, production, expectations, counts, story, violations) = Default::default();
+        let (running, production, expectations, refusals, counts, story, violations) = Default::default();
         let mut random = fastrand::Rng::with_seed(seed);
         let mishaps = random.choice([0, 2, 8]).unwrap_or_default();
         let random = Mutex::new(random);
         let started = Instant::now();
-        Arc::new(World { started, random, mishaps, running, production, expectations, counts, story, violations })
+        Arc::new(World {
+            started,
+            random,
+            mishaps,
+            running,
+            production,
+            expectations,
+            refusals,
+            counts,
+            story,
+            violations,
+        })
     }
 
     /// Starts a shard that is told of the shards at these addresses, its own among them.
@@ -50,8 +68,7 @@ impl World {
         purpose: Purpose,
         disk: Disk,
     ) -> Arc<Process> {
-        let peers = peers.iter().map(|(shard, address)| (*shard, vec![address.clone()])).collect();
-        self.start_with(ShardOptions { shard, peers, is_listed: true, starts_divided: true }, purpose, disk)
+        self.start_with(options_of(shard, peers), purpose, disk)
     }
 
     /// Starts a shard with the options of one that has stopped.

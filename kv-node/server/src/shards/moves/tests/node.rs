@@ -222,9 +222,9 @@ impl Host for Node {
         self.world.with(shard, |Shard { cluster, .. }| cluster.processes().any(|process| cluster.is_leader(process)))
     }
 
-    fn greet<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<Option<Greeting>, Failure>> {
+    fn greet<'a>(&'a self, address: &'a str, caller: Card) -> BoxFuture<'a, Result<Option<Greeting>, Failure>> {
         let shard = address.parse().expect("a number");
-        let reply = self.world.deliver((self as &dyn Host).card(), shard, Request::Greet.into());
+        let reply = self.world.deliver(Some(caller), shard, Request::Greet.into());
         Box::pin(async move {
             match timeout(CALL_TIME_MAX, reply).await.map_err(Failure::interrupted)??.head {
                 Answer::Greeting(greeting) => Ok(Some(*greeting)),
