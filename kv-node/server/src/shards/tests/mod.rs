@@ -4,9 +4,14 @@
 //! as if its Raft cluster worked, so that it can be wiped, copied and put back; the simulation of
 //! [moves](super::moves) has the faults within a shard. Calls are lost or repeated, writes fail,
 //! clocks are wrong by minutes, and slots move all the time. The [`checks`] run meanwhile.
+//!
+//! [`mistakes`] has a list of known mistakes, and makes them under load. [`acts`] draws plain acts at
+//! random, to find the mistakes that no list has.
 
+mod acts;
 mod checks;
 mod hand_over;
+mod ledger;
 mod mistakes;
 mod operator;
 mod process;
@@ -106,6 +111,7 @@ fn the_simulation_finds_planted_mistakes() {
         (Mistake::NoCheckIn, Blunder::ReuseNumber, "has two owners"),
         (Mistake::PredecessorIgnored, Blunder::RestoreBesidePredecessor, "while its predecessor answers"),
         (Mistake::CopyDialsOriginal, Blunder::RunCopy, "has dialed the original"),
+        (Mistake::RivalsIgnored, Blunder::GiveUpEachOther, "both sides serve"),
         (Mistake::StampedWithoutAsking, Blunder::CutOff, "after the change to"),
     ] {
         PLANTED.set(Some(mistake));
@@ -120,4 +126,36 @@ fn the_simulation_finds_planted_mistakes() {
         }
     }
     assert!(missed.is_empty(), "{}", missed.join("\n"));
+}
+
+#[test]
+#[expect(clippy::print_stdout, reason = "prints the report")]
+fn after_random_acts_nothing_is_lost_unless_the_check_fails() {
+    let mut all = Counts::new();
+    for seed in seeds(number("KV_SEEDS").unwrap_or(4)) {
+        for (name, count) in simulate_scenario(seed, acts::play).unwrap_or_else(|failure| panic!("{failure}")) {
+            *all.entry(name).or_default() += count;
+        }
+    }
+    println!("{all:#?}");
+    assert!(all.contains_key("passed checks") && all.contains_key("failed checks"));
+}
+
+#[test]
+#[expect(clippy::print_stdout, reason = "prints the report")]
+fn heavy_random_acts_find_planted_mistakes() {
+    for (mistake, symptom) in [
+        (Mistake::NewcomerKeepsItems, "has become"),
+        (Mistake::RefusalForgotten, "is lost"),
+        (Mistake::DescendantAdmitted, "is lost"),
+        (Mistake::RivalsIgnored, "has two owners"),
+    ] {
+        PLANTED.set(Some(mistake));
+        let is_found = |seed: &u64| simulate_scenario(*seed, acts::play).is_err_and(|story| story.contains(symptom));
+        let seed = (0..200).find(is_found).unwrap_or_else(|| panic!("{mistake:?} was not found"));
+        println!("{mistake:?} is found with seed {seed}");
+
+        PLANTED.set(None);
+        simulate_scenario(seed, acts::play).unwrap_or_else(|failure| panic!("{failure}"));
+    }
 }
