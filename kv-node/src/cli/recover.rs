@@ -17,6 +17,8 @@ use thiserror::Error;
 
 use super::serve::parse_peer;
 use super::serve::peer_tls::{PeerTlsArgs, PeerTlsError};
+use super::serve::shard::MARKER;
+use super::shell::quote;
 use super::{print_error, print_line};
 
 #[derive(Debug, Args)]
@@ -103,16 +105,18 @@ fn apply(args: &ApplyArgs) -> Result<(), ApplyError> {
         print_line(report::recovered_to_json(id, last, &old_files));
         return Ok(());
     }
+
+    let shard = if dir.join(MARKER).is_file() { " --shard NUMBER --shard-peers ALL_SHARDS" } else { "" };
     print_line(format_args!(
         "recovered: {} is a new single-node cluster, with every entry up to index {}, term {}\n\
          the old files are in {}\n\
-         start it with: kv-node serve --id {id} --dir {} --peers {id}=HOST:PORT ...\n\
+         start it with: kv-node serve --id {id} --dir {} --peers {id}=HOST:PORT{shard} ...\n\
          then add other nodes, each with an empty directory: kv-node serve --join, kv-node member add",
         dir.display(),
         last.index,
         last.term,
         old_files.display(),
-        dir.display(),
+        quote(dir.as_os_str()),
     ));
     Ok(())
 }

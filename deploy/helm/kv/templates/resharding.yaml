@@ -63,7 +63,7 @@ spec:
 {{- $before := list }}
 {{- $after := list }}
 {{- range $higher }}
-{{- $args := list "shard" "remove" (printf "$(SHARD_%d)" .) }}
+{{- $args := list "shard" "remove" (printf "$(SHARD_%d)" .) "--if-exists" }}
 {{- $before = append $before (dict "name" (printf "remove-%d" .) "through" 1 "args" $args "drains" true) }}
 {{- end }}
 {{- range include "kv.shards" . | fromJsonArray }}

@@ -54,6 +54,8 @@ pub(crate) struct Fleet<'a> {
     pub(crate) undivided: Option<u64>,
     /// What the answers have said about strangers.
     pub(crate) strangers: BTreeSet<String>,
+    /// The part of `strangers` that makes a check fail.
+    pub(crate) conflicts: BTreeSet<String>,
 }
 
 fn ask(address: &str, access: &Access) -> Result<ShardStatus, ClientError> {
@@ -78,6 +80,7 @@ impl<'a> Fleet<'a> {
             replaced: (status.stage == Some(Stage::Replaced)).then_some(status.shard),
             undivided: None,
             strangers: BTreeSet::new(),
+            conflicts: BTreeSet::new(),
         };
         fleet.learn(&status, address);
         fleet.outsiders.extend(status.stage.filter(|stage| stage.is_outside()).map(|stage| (status.shard, stage)));
@@ -100,6 +103,7 @@ impl<'a> Fleet<'a> {
             self.undivided = self.undivided.or(own.is_undivided.then_some(own.shard));
         }
         self.strangers.extend(status.strangers.iter().cloned());
+        self.conflicts.extend(status.conflicts.iter().cloned());
         for shard in &status.map {
             let members = shard.members.iter().filter(|member| member.port > 0);
             let addresses = members.map(|member| join_address(&member.host, member.port));

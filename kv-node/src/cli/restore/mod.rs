@@ -5,6 +5,7 @@
 //! data would otherwise be open to all who reach the port.
 
 mod all_shards;
+mod first_shard;
 mod indexes;
 mod keys;
 mod report;
@@ -60,6 +61,7 @@ pub(super) struct RestoreArgs {
     file: PathBuf,
     /// Restore this shard of a sharded cluster. It is taken from the directory of --all-shards, or
     /// from an archive that the shards share. The file or archive of another shard is refused.
+    /// One from before `kv-node shard enable` restores shard 1.
     #[arg(long, value_name = "NUMBER")]
     shard: Option<u64>,
     /// Restore all shards from their archive, with each slot in one of them. --dir gets the data
@@ -210,7 +212,8 @@ fn to_directory(
         let program = program();
         let id = args.id;
         let dir = quote(dir.as_os_str());
-        let shard = shard.map(|shard| format!(" --shard {shard} --shard-peers ALL_SHARDS")).unwrap_or_default();
+        let shard =
+            shard.or(args.shard).map(|shard| format!(" --shard {shard} --shard-peers ALL_SHARDS")).unwrap_or_default();
         print_line(format_args!(
             "restored. Restore the same state on the other nodes, or leave their directories empty. Then start all \
              nodes, this one with: {program} serve --id {id} --dir {dir} --peers ALL_NODES{shard} ..."
@@ -310,7 +313,7 @@ fn doubts(findings: &Findings) -> Option<String> {
 
 /// Reads one state, which gets this secret.
 fn load(args: &RestoreArgs, secret: [u8; 32]) -> Result<(Store, Read), BoxError> {
-    let (store, (contents, findings)) = if let Some(all) = ShardFiles::open(&args.file)? {
+    let (mut store, (mut contents, findings)) = if let Some(all) = ShardFiles::open(&args.file)? {
         let file = all.choose(args.shard)?;
         for problem in all.problems() {
             print_error(format_args!("warning: the directory is not a backup of a whole cluster: {problem}"));
@@ -321,11 +324,15 @@ fn load(args: &RestoreArgs, secret: [u8; 32]) -> Result<(Store, Read), BoxError>
     } else {
         read_file(&args.file, args, secret)?
     };
+    first_shard::convert(&mut store, &mut contents, args.shard)?;
     match (args.shard, &contents.shard) {
         (Some(wanted), Some(found)) if found.number() != wanted => {
             Err(format!("--shard is {wanted}, but this is {found}").into())
         }
-        (Some(wanted), None) => Err(format!("--shard is {wanted}, but this state is not that of a shard").into()),
+        (Some(wanted), None) => {
+            Err(format!("--shard is {wanted}, but this state is not that of a shard: it can only become shard 1")
+                .into())
+        }
         _ => Ok((store, (contents, findings))),
     }
 }

@@ -68,6 +68,15 @@ enum ShardCommand {
         #[command(flatten)]
         cluster: Cluster,
     },
+    /// Admit a restored shard that the cluster has refused. It replaces the shard with its number,
+    /// whose keys are given up. Stop the machines of that shard first.
+    Admit {
+        /// Admit the shard at these peer addresses, each with its number.
+        #[arg(value_name = "SHARD=ADDR,...", required = true, value_delimiter = ',', value_parser = parse_peer)]
+        peers: Vec<(u64, String)>,
+        #[command(flatten)]
+        cluster: Cluster,
+    },
     /// Move all slots of a shard to the others, and remove it. Stop its nodes afterwards.
     Remove {
         /// Use the shard with this number.
@@ -76,6 +85,9 @@ enum ShardCommand {
         /// keys. Stop its machines first.
         #[arg(long)]
         give_up_keys: bool,
+        /// Succeed even if the cluster has never had this shard.
+        #[arg(long)]
+        if_exists: bool,
         #[command(flatten)]
         moving: Moving,
     },
@@ -147,8 +159,16 @@ pub(super) fn run(args: &ShardArgs) -> ExitCode {
         ShardCommand::Enable(cluster) => growth::enable(cluster),
         ShardCommand::Disable(cluster) => growth::disable(cluster),
         ShardCommand::Add { peers, cluster } => add(cluster, peers),
-        ShardCommand::Remove { shard, give_up_keys: true, moving } => repair::give_up(moving, *shard),
-        ShardCommand::Remove { shard, moving, .. } => remove(moving, *shard),
+        ShardCommand::Admit { peers, cluster } => repair::admit(cluster, peers),
+        ShardCommand::Remove { shard, give_up_keys, if_exists, moving } => {
+            moving.cluster.discover().and_then(|fleet| {
+                let is_unknown = fleet.roster.as_ref().is_some_and(|roster| !roster.seats.contains_key(shard));
+                check(!is_unknown || *if_exists, || {
+                    format!("nothing was removed: the cluster has never had a shard {shard}")
+                })?;
+                if *give_up_keys { repair::give_up(moving, fleet, *shard) } else { remove(moving, fleet, *shard) }
+            })
+        }
         ShardCommand::Move { slots, to, moving } => gather(moving, slots, *to),
         ShardCommand::Rebalance(moving) => moving.cluster.discover().and_then(|mut fleet| {
             let plan = plan::balance(&moving.owned(&mut fleet)?, None);
@@ -188,13 +208,9 @@ fn status(cluster: &Cluster, as_json: bool, checks: bool) -> Result<(), ShardErr
 
 fn add(cluster: &Cluster, peers: &[(u64, String)]) -> Result<(), ShardError> {
     let mut fleet = cluster.discover()?;
-    let shard = peers[0].0;
-    check(peers.iter().all(|(one, _)| *one == shard), || "add one shard at a time".to_owned())?;
+    let shard = one_shard(peers)?;
     let through = fleet.any_available(None)?;
-    let number = shard.to_string();
-    let arguments: Vec<&str> =
-        ["ADD", &number].into_iter().chain(peers.iter().map(|(_, address)| &address[..])).collect();
-    if let Err(error) = fleet.order(through, &arguments) {
+    if let Err(error) = order_with_peers(&mut fleet, through, "ADD", peers) {
         let is_reserved =
             fleet.status(through).and_then(|status| status.ownership).is_some_and(|own| is_reserved(&own, shard));
         let advice = format!("start it, add it again with the right addresses, or use kv-node shard remove {shard}");
@@ -208,6 +224,24 @@ fn add(cluster: &Cluster, peers: &[(u64, String)]) -> Result<(), ShardError> {
     let advice = if count == 0 { ": give it some with kv-node shard rebalance" } else { "" };
     print_line(format_args!("shard {shard} is in the cluster, and has {count} slots{advice}"));
     Ok(())
+}
+
+/// The number that all these peers have.
+fn one_shard(peers: &[(u64, String)]) -> Result<u64, ShardError> {
+    let shard = peers[0].0;
+    check(peers.iter().all(|(one, _)| *one == shard), || "add one shard at a time".to_owned())?;
+    Ok(shard)
+}
+
+fn order_with_peers(
+    fleet: &mut Fleet<'_>,
+    through: u64,
+    order: &str,
+    peers: &[(u64, String)],
+) -> Result<Frame, ShardError> {
+    let number = peers[0].0.to_string();
+    let addresses = peers.iter().map(|(_, address)| &address[..]);
+    fleet.order(through, &[order, &number].into_iter().chain(addresses).collect::<Vec<_>>())
 }
 
 fn is_reserved(own: &Ownership, shard: u64) -> bool {
@@ -238,8 +272,7 @@ fn gather(moving: &Moving, slots: &Slots, to: u64) -> Result<(), ShardError> {
     moving.carry_out(&mut fleet, &plan::gather(&owned, slots, to))
 }
 
-fn remove(moving: &Moving, shard: u64) -> Result<(), ShardError> {
-    let mut fleet = moving.cluster.discover()?;
+fn remove(moving: &Moving, mut fleet: Fleet<'_>, shard: u64) -> Result<(), ShardError> {
     if fleet.roster.as_ref().and_then(|roster| roster.seats.get(&shard)).is_some_and(Seat::is_reserved) {
         // It has never answered, so it has no keys.
         if moving.dry_run {

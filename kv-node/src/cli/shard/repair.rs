@@ -7,12 +7,29 @@ use kv_node_resp::Frame;
 use kv_server::ownership::Stage;
 use kv_store::Slots;
 
-use super::{Cluster, Moving, await_idle, check, plan};
+use super::{Cluster, Moving, await_idle, check, one_shard, order_with_peers, plan};
 use crate::cli::print_line;
 use crate::cli::remote::shards::{ASK_AGAIN_AFTER, Fleet, ShardError};
 
 /// How long the target of a move may take to end it when its source is gone.
 const SETTLING_TIME_MAX: Duration = Duration::from_secs(30);
+
+/// Puts a restored shard in the place of its predecessor.
+pub(super) fn admit(cluster: &Cluster, peers: &[(u64, String)]) -> Result<(), ShardError> {
+    let mut fleet = cluster.discover()?;
+    let shard = one_shard(peers)?;
+    check(fleet.roster.is_some(), || "nothing was admitted: --addr must be a node of a live shard".to_owned())?;
+
+    let through = fleet.any_available(Some(shard))?;
+    order_with_peers(&mut fleet, through, "ADMIT", peers)?;
+
+    let status = fleet.await_status(shard).map_err(|_| {
+        ShardError::Other(format!("shard {shard} is admitted, but does not serve yet: its log says what it waits for"))
+    })?;
+    let count = status.ownership.map_or(0, |own| own.slots.len());
+    print_line(format_args!("shard {shard} is admitted, and has {count} slots"));
+    Ok(())
+}
 
 pub(super) fn assign(cluster: &Cluster, slots: &Slots, to: u64) -> Result<(), ShardError> {
     let mut fleet = cluster.discover()?;
@@ -81,8 +98,7 @@ fn await_moves_from_gone(fleet: &mut Fleet<'_>, slots: &Slots) -> Result<Slots, 
 }
 
 /// Removes a shard that does not answer, and gives its slots to the others.
-pub(super) fn give_up(moving: &Moving, shard: u64) -> Result<(), ShardError> {
-    let mut fleet = moving.cluster.discover()?;
+pub(super) fn give_up(moving: &Moving, mut fleet: Fleet<'_>, shard: u64) -> Result<(), ShardError> {
     let through = fleet.any_available(Some(shard))?;
     let reported = fleet.await_status(through)?.map.into_iter().find(|one| one.number == shard).map(|one| one.slots);
     let answers = fleet.status(shard).is_some_and(|status| status.stage != Some(Stage::Removed));

@@ -28,6 +28,8 @@ pub(in crate::cli) struct Report {
     /// The id of the sharded cluster, once it has one.
     cluster: Option<String>,
     strangers: Vec<String>,
+    /// The strangers that claim the cluster's slots, or are halted with keys.
+    conflicts: Vec<String>,
     /// The shard that was asked first, if its successor is available.
     #[serde(skip)]
     replaced: Option<u64>,
@@ -92,6 +94,7 @@ impl Report {
             overlapping,
             cluster: fleet.roster.as_ref().map(|roster| roster.id.clone()),
             strangers: fleet.strangers.iter().cloned().collect(),
+            conflicts: fleet.conflicts.iter().cloned().collect(),
             replaced: fleet.replaced.filter(|shard| !fleet.outsiders.contains_key(shard)),
         }
     }
@@ -111,6 +114,7 @@ impl Report {
         faults.extend(
             self.replaced.zip(Stage::Replaced.advice()).map(|(shard, advice)| format!("shard {shard} {advice}")),
         );
+        faults.extend(self.conflicts.iter().cloned());
         if !self.overlapping.is_empty() {
             faults.push(format!("two shards serve the slots {}: they cannot reach each other", self.overlapping));
         }
@@ -138,7 +142,7 @@ impl Report {
         let mut lines = table(["shard", "leader", "keys", "memory", "slots", "ranges"], &rows);
         lines.extend(self.shards.iter().flat_map(ShardReport::unreachable_lines));
         lines.extend(self.shards.iter().filter_map(ShardReport::remark));
-        lines.extend(self.strangers.iter().cloned());
+        lines.extend(self.strangers.iter().filter(|text| !self.conflicts.contains(text)).cloned());
         lines.extend(self.faults());
         if !self.unserved.is_empty() && !self.is_complete() {
             lines.push(format!("no available shard has the slots {}", self.unserved));
