@@ -10,7 +10,7 @@ use crate::operations::bootstrap::found_at_first_level;
 
 impl Sharded {
     /// Starts the first shard as an unsharded cluster.
-    fn start_unsharded(sizes: &[usize]) -> Sharded {
+    pub(super) fn start_unsharded(sizes: &[usize]) -> Sharded {
         let mut cluster = Sharded::prepare(sizes);
         (0..sizes[0]).for_each(|node| cluster.run_with(0, node, &[]));
         (0..sizes[0]).for_each(|node| cluster.expect_soon(0, node, "DEL none", ":0"));
@@ -61,7 +61,7 @@ impl Sharded {
         }
     }
 
-    fn expect_refusal(&self, words: &str, parts: &[&str]) {
+    pub(super) fn expect_refusal(&self, words: &str, parts: &[&str]) {
         let output = self.try_command(words).expect_err("it is refused");
         parts.iter().for_each(|part| assert!(output.contains(part), "{part}: {output}"));
     }

@@ -7,16 +7,17 @@ use std::process::Command;
 use rustix::process::Signal;
 
 use super::Sharded;
+use super::advice::advised;
 use super::moves::SLOT;
 use crate::cluster::{eventually, run_kv_node};
 
 impl Sharded {
-    fn data_of(&self, shard: usize) -> PathBuf {
+    pub(super) fn data_of(&self, shard: usize) -> PathBuf {
         self.dir.path().join(format!("{shard}-0"))
     }
 
     /// Kills a shard of one node, and moves its directory aside. Returns where that is now.
-    fn take_data(&mut self, shard: usize) -> PathBuf {
+    pub(super) fn take_data(&mut self, shard: usize) -> PathBuf {
         self.kill(shard, 0);
         let aside = self.dir.path().join(format!("aside-{}", fastrand::u64(..)));
         std::fs::rename(self.data_of(shard), &aside).expect("it is moved");
@@ -29,15 +30,15 @@ impl Sharded {
         self.run(shard, 0);
     }
 
-    /// Waits until `shard status --check` fails with this text.
-    fn expect_fault(&self, through: usize, text: &str) {
+    /// Waits until `shard status --check` fails with this text. Returns its output.
+    pub(super) fn expect_fault(&self, through: usize, text: &str) -> String {
         eventually(text, || match self.try_command_at(through, "shard status --check") {
-            Err(report) if report.contains(text) => Ok(()),
+            Err(report) if report.contains(text) => Ok(report),
             other => Err(format!("{other:?}")),
-        });
+        })
     }
 
-    fn expect_order(&self) {
+    pub(super) fn expect_order(&self) {
         eventually("a passed check", || self.try_command("shard status --check"));
     }
 }
@@ -103,46 +104,14 @@ fn a_shard_that_is_put_back_keeps_the_keys_of_moved_slots_and_serves_none() {
         assert_ne!(reply, "old");
         if reply.starts_with("-MOVED") { Ok(()) } else { Err(reply) }
     });
-    cluster.expect_fault(1, "shard 1 keeps keys of the slots 3300, which another shard serves");
+    let report = cluster.expect_fault(1, "shard 1 keeps keys of the slots 3300, which another shard serves");
     cluster.expect_soon(0, 0, "KV.STATUS", "slots_contested");
     assert!(cluster.ask(0, 0, "FLUSHALL").contains("nothing was deleted"));
     assert_eq!(cluster.ask(0, 0, "DBSIZE"), ":1");
-    cluster.command("shard discard 1");
+    cluster.command(&advised("shard discard", &report));
     cluster.expect_soon(0, 0, "DBSIZE", ":0");
     cluster.expect_order();
     cluster.wait_until_complete();
-}
-
-/// The third node of the test is the restored second shard, on another machine.
-#[test]
-fn a_restored_shard_waits_for_its_predecessor_which_then_serves_no_more() {
-    let mut cluster = Sharded::prepare(&[1, 1, 1]);
-    let options = [0, 1].map(|shard| cluster.shard_options(shard, 2));
-    (0..2).for_each(|shard| cluster.run_with(shard, 0, &options[shard]));
-    cluster.expect_soon(1, 0, "SET a saved", "+OK");
-    let [file, dir] = [cluster.dir.path().join("backup"), cluster.data_of(2)].map(|path| path.display().to_string());
-    cluster.try_command_at(1, &format!("backup --to {file}")).expect("a backup");
-    assert!(run_kv_node(&["restore", &file, "--dir", &dir]).status.success());
-    let [first, restored] = [0, 2].map(|shard| cluster.nodes[shard][0].peer_port);
-    cluster.run_with(
-        2,
-        0,
-        &["--shard=2".to_owned(), format!("--shard-peers=1=127.0.0.1:{first},2=127.0.0.1:{restored}")],
-    );
-    cluster.expect_in_log(2, 0, "still answers: stop its machines first");
-    assert!(cluster.ask(2, 0, "GET a").starts_with("-CLUSTERDOWN"));
-    assert_eq!(cluster.ask(1, 0, "SET a later"), "+OK");
-
-    cluster.kill(1, 0);
-    cluster.expect_soon(2, 0, "GET a", "saved");
-    cluster.run_with(1, 0, &options[1]);
-    eventually("its retirement", || {
-        assert_ne!(cluster.ask(1, 0, "GET a"), "later");
-        Some(cluster.status(1, 0)).filter(|status| status["stage"] == "replaced").ok_or("it does not know")
-    });
-    assert_eq!(cluster.ask(1, 0, "DBSIZE"), ":1");
-    cluster.expect_fault(1, "shard 2 was replaced");
-    cluster.expect_soon(0, 0, "GET a", &cluster.address(2, 0));
 }
 
 #[test]
@@ -180,8 +149,9 @@ fn a_dead_shard_stays_in_the_map_and_blocks_no_move_until_it_is_removed() {
     let removal = "shard remove 3 --give-up-keys";
     assert!(cluster.try_command(removal).is_err_and(|refusal| refusal.contains("stop its machines first")));
     assert!(cluster.ask(0, 0, "KV.SHARD FORGET 3").contains("still answers"));
-    (2..=3)
-        .for_each(|shard| cluster.expect_in_log(0, 0, &format!("stored the members of another shard shard={shard}")));
+    for shard in 2..=3 {
+        cluster.expect_in_log(0, 0, &format!("stored the members of another shard shard={shard}"));
+    }
     cluster.kill(2, 0);
     cluster.command(&format!("shard move {SLOT} --to 2"));
 

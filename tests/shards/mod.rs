@@ -1,5 +1,7 @@
 //! Sharded clusters of real processes.
 
+mod admission;
+mod advice;
 mod answers;
 mod archives;
 mod backups;
@@ -125,12 +127,13 @@ impl Sharded {
         self.nodes[shard][node].process.as_ref().expect("it runs").signal(signal);
     }
 
-    fn expect_in_log(&self, shard: usize, node: usize, text: &str) {
+    /// Returns the log, once it has this text.
+    fn expect_in_log(&self, shard: usize, node: usize, text: &str) -> String {
         let path = self.dir.path().join(format!("{shard}-{node}.log"));
         eventually(text, || {
             let log = std::fs::read_to_string(&path).expect("readable");
-            if log.contains(text) { Ok(()) } else { Err(log) }
-        });
+            if log.contains(text) { Ok(log) } else { Err(log) }
+        })
     }
 
     pub(crate) fn address(&self, shard: usize, node: usize) -> String {
