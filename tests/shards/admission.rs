@@ -234,4 +234,7 @@ fn a_number_in_use_cannot_be_added_and_an_unknown_one_cannot_be_removed() {
     // Deployments add all shards after each change.
     cluster.add(0);
     cluster.add(1);
+
+    cluster.kill(1, 0);
+    cluster.expect_refusal(&add, &["the number belongs to shard 2"]);
 }

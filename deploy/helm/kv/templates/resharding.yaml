@@ -63,7 +63,11 @@ spec:
 {{- $before := list }}
 {{- $after := list }}
 {{- range $higher }}
-{{- $args := list "shard" "remove" (printf "$(SHARD_%d)" .) "--if-exists" }}
+{{- $args := list "shard" "remove" (printf "$(SHARD_%d)" .) }}
+{{- /* An upgrade can fail before it adds its shard. Images before 0.1.5 lack this flag, and do not need it. */}}
+{{- if not (regexMatch "^v?0\\.1\\.[0-4]\\b" (toString $.Values.image.tag)) }}
+{{- $args = append $args "--if-exists" }}
+{{- end }}
 {{- $before = append $before (dict "name" (printf "remove-%d" .) "through" 1 "args" $args "drains" true) }}
 {{- end }}
 {{- range include "kv.shards" . | fromJsonArray }}

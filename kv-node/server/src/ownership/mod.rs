@@ -69,7 +69,7 @@ pub struct Ownership {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<Warning>,
     /// Present if this restored shard was refused because its predecessor answered: the digest of
-    /// that shard's keys at the time.
+    /// that shard's keys at the time, or 0 if they may have changed since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refused_at: Option<u64>,
     /// Whether it has all slots, and takes every request that an unsharded cluster takes.

@@ -287,7 +287,7 @@ impl Bus {
                         )));
                     }
                     *was_heard = true;
-                    self.shards.host().note_keys(number, keys);
+                    self.shards.host().note_keys(number, &shard.cluster, keys);
                     led_at = if shard.has_leader { Instant::now() } else { led_at };
                     let heard = others.into_iter().filter(|other| other.is_live && self.shards.belongs(other));
                     heard.for_each(|other| self.shards.reports.fill_in(other));

@@ -108,8 +108,8 @@ pub(crate) enum Application {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct KeysDigest {
     pub(crate) digest: u64,
-    /// The state of a node without a leader may be of any age.
-    pub(crate) has_leader: bool,
+    /// The replicated clock of that state. A node that lags has an earlier one.
+    pub(crate) clock_ms: u64,
 }
 
 /// What a shard is asked about its documents of an index.
@@ -146,7 +146,7 @@ pub(crate) enum Answer {
         shard: u64,
         seat: Seat,
     },
-    /// The holder of the seat answers, and its keys have this digest.
+    /// The caller has to store this refusal, with the digest of the keys of the seat's holder.
     Occupied {
         reason: String,
         digest: u64,

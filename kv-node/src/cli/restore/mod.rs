@@ -324,15 +324,17 @@ fn load(args: &RestoreArgs, secret: [u8; 32]) -> Result<(Store, Read), BoxError>
     } else {
         read_file(&args.file, args, secret)?
     };
-    first_shard::convert(&mut store, &mut contents, args.shard)?;
+    if args.dir.is_some() {
+        first_shard::convert(&mut store, &mut contents, args.shard)?;
+    }
     match (args.shard, &contents.shard) {
         (Some(wanted), Some(found)) if found.number() != wanted => {
             Err(format!("--shard is {wanted}, but this is {found}").into())
         }
-        (Some(wanted), None) => {
-            Err(format!("--shard is {wanted}, but this state is not that of a shard: it can only become shard 1")
-                .into())
-        }
+        (Some(wanted), None) => Err(format!(
+            "--shard is {wanted}, but this state is not that of a shard: with --dir, it can only become shard 1"
+        )
+        .into()),
         _ => Ok((store, (contents, findings))),
     }
 }

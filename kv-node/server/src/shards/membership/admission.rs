@@ -11,7 +11,8 @@
 //! | any other cluster | | | in doubt |
 //!
 //! The first refusal has a digest of the predecessor's keys. The sponsor compares that with the last
-//! digest that it has heard. It keeps that only in memory, so after a power cut it is in doubt.
+//! digest that it has heard. It keeps that only in memory, so after a power cut it is in doubt. Once
+//! the two have differed, the refusal is final.
 
 use std::collections::BTreeMap;
 use std::hash::Hash;
@@ -38,32 +39,45 @@ pub(super) const ADMISSION_TIME_MAX: Duration = Duration::from_secs(15);
 /// otherwise take the seat when an idle predecessor restarts.
 const REFUSED_TIME_MAX: Duration = Duration::from_secs(60);
 
+/// Stands for the digest in a refusal that only an operator can lift.
+const FINAL: u64 = 0;
+
 /// What a node remembers for admissions.
 #[derive(Default)]
 pub(crate) struct Admissions {
-    /// On a member: the last digest of each other shard's keys.
-    digests: Mutex<BTreeMap<u64, u64>>,
+    /// On a member: the newest digest of each other shard's keys.
+    digests: Mutex<BTreeMap<u64, Heard>>,
     /// On a restored shard: when this node was first refused a seat that has a holder.
     refused_since: Mutex<Option<Instant>>,
+}
+
+struct Heard {
+    raft: String,
+    keys: KeysDigest,
+    /// When a node of that shard has last sent a digest.
+    at: Instant,
 }
 
 impl dyn Host + '_ {
     /// The digest of this shard's keys. It differs between Raft clusters.
     pub(in crate::shards) fn keys_digest(&self) -> KeysDigest {
-        let databases: Vec<_> = self.local().spaces().filter(|(space, _)| *space != Space::SYSTEM).collect();
+        let state = self.local();
+        let databases: Vec<_> = state.spaces().filter(|(space, _)| *space != Space::SYSTEM).collect();
         let mut hasher = Xxh3::new();
         (self.cluster(), databases).hash(&mut hasher);
-        KeysDigest { digest: hasher.digest(), has_leader: self.knows_leader() }
+        KeysDigest { digest: hasher.digest(), clock_ms: state.clock_ms() }
     }
 
     /// Remembers what the holder of a seat has said about its keys.
-    pub(in crate::shards) fn note_keys(&self, shard: u64, keys: Option<KeysDigest>) {
+    pub(in crate::shards) fn note_keys(&self, shard: u64, raft: &str, keys: Option<KeysDigest>) {
         let mut digests = self.memory().admissions.digests.lock();
-        match keys {
-            Some(keys) if keys.has_leader || !digests.contains_key(&shard) => digests.insert(shard, keys.digest),
-            Some(_) => return,
-            None => digests.remove(&shard),
-        };
+        let known = digests.remove(&shard).filter(|known| known.raft == raft).map(|known| known.keys);
+
+        // A node of release 0.1.4 sends no digest, and the last one would go out of date.
+        if let Some(keys) = keys {
+            let keys = known.filter(|known| known.clock_ms > keys.clock_ms).unwrap_or(keys);
+            digests.insert(shard, Heard { raft: raft.to_owned(), keys, at: Instant::now() });
+        }
     }
 }
 
@@ -113,7 +127,8 @@ pub(super) async fn ask_for_seat(host: &dyn Host, own: &Ownership, seated: &[&Fo
 async fn store_refusal(host: &dyn Host, digest: u64) -> Result<(), Failure> {
     let store = |own: &mut Ownership, _: &_| {
         if host.stage_of(own) == Stage::Restored && !planted::is(Mistake::RefusalForgotten) {
-            own.refused_at.get_or_insert(digest);
+            let is_unchanged = own.refused_at.is_none_or(|first| first == digest);
+            own.refused_at = Some(if is_unchanged { digest } else { FINAL });
         }
         Ok(())
     };
@@ -183,19 +198,24 @@ async fn objection(
         return None;
     }
 
+    let asked_at = Instant::now();
     let silence = check_silent(host, own, shard).await;
-    let digest = host.memory().admissions.digests.lock().get(&shard).copied();
-    match (silence, application) {
+    let digests = host.memory().admissions.digests.lock();
+    let heard = digests.get(&shard).filter(|heard| own.seat(shard).is_some_and(|seat| seat.is_held_by(&heard.raft)));
+
+    let (reason, digest) = match (silence, application) {
+        // If only other shards reach the holder, this one misses its writes.
         (Err(Failure::Refused(reason)), Some(_)) => {
-            Some(Ok(Answer::Occupied { reason, digest: digest.unwrap_or_default() }.into()))
+            (reason, heard.filter(|heard| heard.at >= asked_at).map_or(FINAL, |heard| heard.keys.digest))
         }
-        (Err(failure), _) => Some(Err(failure)),
-        (Ok(()), Some(Application::RefusedAt(then))) if digest != Some(then) => {
+        (Err(failure), _) => return Some(Err(failure)),
+        (Ok(()), Some(Application::RefusedAt(then))) if heard.is_none_or(|heard| heard.keys.digest != then) => {
             let reason = "it was refused before, and its predecessor may have confirmed writes since";
-            Some(Err(in_doubt(reason, shard, addresses)))
+            (in_doubt(reason, shard, addresses).to_string(), FINAL)
         }
-        (Ok(()), _) => None,
-    }
+        (Ok(()), _) => return None,
+    };
+    Some(Ok(Answer::Occupied { reason, digest }.into()))
 }
 
 /// Gives a seat to the restored shard at these addresses, on an operator's order. The predecessor

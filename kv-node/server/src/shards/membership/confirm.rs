@@ -65,8 +65,11 @@ fn keep_slots(own: &mut Ownership, survey: &Survey) -> Slots {
     own.claims = known;
     own.withheld = &(&own.withheld | &doubtful) | &newer;
     own.gain(&served, survey.newest_epoch(), &claim);
+
+    // A shard that joins a live cluster must not stop the slots of the others.
+    let is_founder = own.seat(own.shard).is_some_and(Seat::is_founding);
     let id = own.roster.as_ref().map(|roster| roster.id.clone());
-    if let Some(warning) = own.warning.take().filter(|warning| Some(&warning.cluster) != id.as_ref()) {
+    if let Some(warning) = own.warning.take().filter(|warning| is_founder && Some(&warning.cluster) != id.as_ref()) {
         own.hear_claims(&own.claims.present(&warning.slots, CONTESTED));
     }
     yielded
@@ -104,6 +107,7 @@ fn held(backup: &Ownership) -> Claims {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ownership::{Roster, Warning};
     use crate::shards::calls::Standing;
 
     fn slot() -> Slots {
@@ -165,6 +169,16 @@ mod tests {
         assert_eq!(fate(owner(&[1, 2]), &[informed, sealed(3, 2)]), "served", "its next move has not ended");
         let target = Ownership { claims: owner(&[1, 2, 3]).claims, ..without_slot(owner(&[1, 2])) };
         assert_eq!(fate(owner(&[1, 2, 3]), &[source(), target]), "served", "the target has passed it on");
+    }
+
+    #[test]
+    fn only_a_founder_heeds_the_warning_of_its_original() {
+        let first = Seat::first("raft".to_owned(), Vec::new());
+        for (seat, expected) in [(first.next(first.holder.clone(), Vec::new()), "served"), (first, "withheld")] {
+            let roster = Some(Roster::new("raft", [], [(1, seat)].into()));
+            let warning = Some(Warning { cluster: "original".to_owned(), slots: slot() });
+            assert_eq!(fate(Ownership { roster, warning, ..owner(&[1]) }, &[]), expected);
+        }
     }
 
     #[test]

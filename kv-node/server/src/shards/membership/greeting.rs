@@ -38,7 +38,7 @@ pub(super) async fn greet_as(host: &dyn Host, card: Option<Card>, addresses: &[S
                 let Card { shard, raft, .. } = &greeting.card;
                 let is_holder = |own: &Ownership| own.seat(*shard).is_some_and(|seat| seat.is_held_by(raft));
                 if greeting.keys.is_some() && host.ownership().as_deref().is_some_and(is_holder) {
-                    host.note_keys(*shard, greeting.keys);
+                    host.note_keys(*shard, raft, greeting.keys);
                 }
                 answers.add(address, greeting);
             }

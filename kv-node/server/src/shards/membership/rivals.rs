@@ -28,11 +28,12 @@ pub(in crate::shards) async fn run(host: &dyn Host) -> Infallible {
         let Some(own) = host.ownership().filter(|own| host.stage_of(own) == Stage::Member) else { continue };
         let Some(roster) = own.roster.as_ref().filter(|_| !planted::is(Mistake::RivalsIgnored)) else { continue };
 
-        // A seat that still has its first holder has no rival.
+        // While the first holder of a seat does not answer, gossip looks at its addresses.
+        let is_missed = |shard: u64| {
+            own.seat(shard).is_some_and(|seat| seat.is_held() && seat.generation == 1) && !host.hears_from(shard)
+        };
         let mut shards: BTreeSet<u64> = roster.seats.keys().copied().chain(host.options().numbers()).collect();
-        shards.retain(|shard| {
-            *shard != own.shard && own.seat(*shard).is_none_or(|seat| !seat.is_held() || seat.generation > 1)
-        });
+        shards.retain(|shard| *shard != own.shard && !is_missed(*shard));
         join_all(shards.into_iter().map(|shard| look_at(host, &own, roster, shard))).await;
     }
 }

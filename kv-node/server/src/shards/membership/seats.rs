@@ -62,25 +62,22 @@ pub(crate) async fn add(host: &dyn Host, shard: u64, addresses: &[String]) -> Re
     }
 }
 
-/// An error if the number belongs to a shard that runs, but not at these addresses.
+/// An error if the number belongs to a shard that is not at these addresses. While that is down and
+/// no other one answers there, they may be its next ones.
 async fn check_number(host: &dyn Host, own: &Ownership, shard: u64, addresses: &[String]) -> Result<(), Failure> {
     let Some(seat) = own.seat(shard).filter(|seat| seat.is_held()) else { return Ok(()) };
-    let is_holder = |found: &&Found| seat.is_held_by(&found.card.raft);
-    if greet(host, addresses).await.found.iter().any(|found| is_holder(&found)) {
+    let is_holder = |found: &Found| seat.is_held_by(&found.card.raft);
+    let mut others = host.route(own, shard).addresses;
+    others.retain(|address| !addresses.contains(address));
+
+    let given = greet(host, addresses).await.found;
+    if given.iter().any(is_holder) || given.is_empty() && !greet(host, &others).await.found.iter().any(is_holder) {
         return Ok(());
     }
-
-    let elsewhere = greet(host, &host.route(own, shard).addresses).await;
-    match elsewhere.found.iter().find(is_holder) {
-        // It has started between the two greetings.
-        Some(holder) if holder.addresses.iter().any(|address| addresses.contains(address)) => Ok(()),
-        Some(holder) => Err(Failure::Refused(format!(
-            "nothing was added: the number belongs to {}, which does not answer at these addresses. Start a new shard \
-             with empty directories and an unused number",
-            holder.card
-        ))),
-        None => Ok(()),
-    }
+    Err(Failure::Refused(format!(
+        "nothing was added: the number belongs to shard {shard} of the cluster, which does not answer at these \
+         addresses. A new shard needs empty directories and an unused number"
+    )))
 }
 
 async fn ask_to_return(host: &dyn Host, own: &Ownership, addresses: &[String]) -> Result<(), Failure> {

@@ -69,6 +69,13 @@ impl dyn Host + '_ {
         let raft = meeting.card.as_ref().map(|card| card.raft.clone()).unwrap_or_default();
         let mut all = self.memory().strangers.0.lock();
         all.retain(|_, known| known.at.elapsed() < REMEMBERED_TIME);
+
+        // A node that lags does not know yet that its shard has lost its seat.
+        let is_outside = all.get(&raft).and_then(Meeting::stage).is_some_and(Stage::is_outside);
+        if is_outside && meeting.stage() == Some(Stage::Member) {
+            return;
+        }
+
         let before = all.remove(&raft);
         meeting.is_listed |= before.as_ref().is_some_and(|before| before.is_listed);
 

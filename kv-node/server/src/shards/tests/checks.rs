@@ -21,8 +21,8 @@ use crate::auth::users;
 use crate::ownership::SlotState;
 use crate::replication::settings::IDLE_TIMEOUT;
 use crate::shards::calls::Request;
+use crate::shards::common::change::Change;
 use crate::shards::host::Host;
-use crate::shards::{common, unreached};
 
 const KEYS_COUNT: u64 = 12;
 
@@ -144,12 +144,12 @@ pub(super) fn setting_of(process: &Process) -> u64 {
 /// Does what a session does around a change of users or settings. Returns whether all shards have
 /// confirmed it.
 pub(super) async fn change_on_all_shards(process: &Process, change: impl FnOnce()) -> bool {
-    let before = common::catch_up(process).await;
+    let begun = Change::begin(process).await;
     if process.current().await.is_err() {
         return false;
     }
     change();
-    unreached(before, common::spread(process).await).is_none()
+    begun.finish(process).await.is_ok()
 }
 
 /// Does what `CONFIG SET` does. Returns whether all shards have confirmed it.
