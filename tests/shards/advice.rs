@@ -24,7 +24,7 @@ pub(super) fn advised(command: &str, text: &str) -> String {
     let found = text.split_once(&format!("kv-node {command}")).or_else(|| text.split_once(&format!(" {command} --")));
     let (before, _) = found.unwrap_or_else(|| panic!("{command} is not advised in: {text}"));
     let (_, rest) =
-        text[before.len()..].lines().next().and_then(|line| line.split_once(command)).expect("it was found");
+        text[before.len()..].split(['\n', '`']).next().and_then(|line| line.split_once(command)).expect("it was found");
 
     let is_argument = |word: &&str| word.starts_with(|first: char| matches!(first, '-' | '/' | '0'..='9' | 'A'..='Z'));
     let arguments = rest.split_whitespace().take_while(is_argument).map(|word| word.trim_end_matches([',', '.']));

@@ -9,6 +9,7 @@ use kv_store::Slots;
 use serde_json::Value;
 
 use super::Sharded;
+use super::advice::advised;
 use super::backups::{expect_output, expect_refusal, report, run};
 use super::moves::SLOT;
 use crate::cluster::{eventually, run_kv_node};
@@ -249,9 +250,8 @@ fn all_shards_are_restored_with_all_keys_at_any_moment_of_their_moves() {
     });
     let advice =
         advice.replace("SHARD", "1").replace("TIME", &first.to_string()).replace("ADDR", &restored.address(0, 0));
-    let commands: Vec<&str> = advice.split('`').filter_map(|part| part.strip_prefix("kv-node ")).collect();
-    restored.command(commands[0]);
-    assert_eq!(report(&commands[1].replace("ARCHIVE", &cut))["restored"], KEYS_COUNT);
+    restored.command(&advised("shard assign", &advice));
+    assert_eq!(report(&advised("restore", &advice).replace("ARCHIVE", &cut))["restored"], KEYS_COUNT);
     assert_eq!(restored.moved_value(0, &advice), 0);
 }
 

@@ -324,7 +324,8 @@ fn load(args: &RestoreArgs, secret: [u8; 32]) -> Result<(Store, Read), BoxError>
     } else {
         read_file(&args.file, args, secret)?
     };
-    if args.dir.is_some() {
+    // With --into, the keys of all slots would be copied, and not only those of shard 1.
+    if args.dir.is_some() || args.slots.is_some() {
         first_shard::convert(&mut store, &mut contents, args.shard)?;
     }
     match (args.shard, &contents.shard) {
