@@ -125,7 +125,11 @@ pub fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let matches = help::for_terminal(program, settings::is_given(&line.words, "-h")).try_get_matches_from(&line.words);
+
+    // The layout of the help would take most of the time of a start, and only a message needs it.
+    let matches = program.try_get_matches_from(&line.words).or_else(|_| {
+        help::for_terminal(settings::command(), settings::is_given(&line.words, "-h")).try_get_matches_from(&line.words)
+    });
     let matches = matches.unwrap_or_else(|error| settings::with_tips(error, &line.words).exit());
     let mut cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     if let Command::Config(args) = &mut cli.command
