@@ -72,7 +72,7 @@ fn requests(criterion: &mut Criterion) {
     let is_brief = std::env::var_os("KV_BENCH_BRIEF").is_some();
     let program = Some(std::env::current_exe().expect("this program has a path"));
     let arguments = vec!["--log-segment-bytes".to_owned(), (64 << 20).to_string()];
-    let cluster = Cluster::start_with(Setup { program, arguments, fast_failover: true, ..Setup::default() });
+    let cluster = Cluster::start_with(Setup { program, arguments, ..Setup::default() });
     let address = cluster.address(cluster.leader());
     let mut group = criterion.benchmark_group("cluster_of_3_majority_synced");
     group.sampling_mode(SamplingMode::Flat);

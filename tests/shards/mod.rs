@@ -42,6 +42,8 @@ const KEYS: [&str; 3] = ["b", "c", "a"];
 pub(crate) struct Sharded {
     nodes: Vec<Vec<Node>>,
     dir: TempDir,
+    /// Whether nodes start as with [`crate::cluster::Setup::steady`].
+    is_steady: bool,
 }
 
 struct Node {
@@ -60,14 +62,24 @@ impl Sharded {
             Node { port: free_port(), peer_port, peer_listen_port: peer_port, process: None }
         };
         let nodes = sizes.iter().map(|size| (0..*size).map(node).collect()).collect();
-        Sharded { nodes, dir: tempfile::tempdir().expect("a directory") }
+        Sharded { nodes, dir: tempfile::tempdir().expect("a directory"), is_steady: false }
     }
 
     pub(crate) fn start(sizes: &[usize]) -> Sharded {
-        let mut cluster = Sharded::prepare(sizes);
-        cluster.all().into_iter().for_each(|(shard, node)| cluster.run(shard, node));
-        cluster.wait_until_complete();
-        cluster
+        Sharded::prepare(sizes).into_running()
+    }
+
+    /// For a test whose assertions hold only without an unplanned election.
+    fn start_steady(sizes: &[usize]) -> Sharded {
+        Sharded { is_steady: true, ..Sharded::prepare(sizes) }.into_running()
+    }
+
+    fn into_running(mut self) -> Sharded {
+        for (shard, node) in self.all() {
+            self.run(shard, node);
+        }
+        self.wait_until_complete();
+        self
     }
 
     fn all(&self) -> Vec<(usize, usize)> {
@@ -103,7 +115,10 @@ impl Sharded {
             peers: (1..).zip(self.nodes[shard].iter().map(|peer| loopback(peer.peer_port))).collect(),
         };
         let mut command = Command::new(kv_node());
-        command.args(serve.arguments()).env("KV_ELECTION_TIMEOUT_MS", ELECTION_TIMEOUT_MS);
+        if self.is_steady {
+            command.env("KV_ELECTION_TIMEOUT_MS", ELECTION_TIMEOUT_MS);
+        }
+        command.args(serve.arguments());
         command.args(["--drop-in", "--disconnect-when-unavailable=no", "--write-timeout-ms=20s"]).args(options);
 
         // The log has only the lines of the newest start.

@@ -9,7 +9,7 @@ const UNREACHABLE: &str = "became unreachable";
 
 fn start(arguments: &[&str]) -> Cluster {
     let arguments = arguments.iter().map(|word| (*word).to_owned()).collect();
-    Cluster::start_with(Setup { arguments, fast_failover: true, ..Setup::default() })
+    Cluster::start_with(Setup { arguments, ..Setup::default() })
 }
 
 /// Kills the leader, writes through a follower, and starts the node again. Returns whether a

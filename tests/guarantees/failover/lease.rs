@@ -8,7 +8,7 @@ use crate::cluster::{Cluster, Setup};
 #[test]
 fn a_leader_that_stood_still_gives_no_old_value() {
     let arguments = vec!["--lease-reads".into()];
-    let cluster = Cluster::start_with(Setup { arguments, fast_failover: true, ..Setup::default() });
+    let cluster = Cluster::start_with(Setup { arguments, ..Setup::default() });
     for number in 1..=5_u32 {
         let old = cluster.leader();
         let mut reader = cluster.client(old);

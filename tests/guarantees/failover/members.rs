@@ -57,7 +57,7 @@ fn expect_member(cluster: &Cluster, id: usize, expected: &str) {
 /// A new node that knows only one other joins, and then the leader is removed. No write is lost.
 #[test]
 fn a_new_node_can_replace_the_leader() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::start_steady();
     let leader = cluster.leader();
     let others: Vec<usize> = (1..=3).filter(|id| *id != leader).collect();
     set(&cluster, leader, "before");
@@ -99,7 +99,7 @@ fn invalid_changes_of_members_are_refused() {
 
 #[test]
 fn leadership_is_given_to_the_requested_node() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::start_steady();
     let leader = cluster.leader();
     let (next, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     let through = cluster.address(third);
@@ -190,7 +190,7 @@ fn a_removed_node_refuses_requests_and_names_the_others() {
 #[test]
 fn a_removed_node_sends_clients_of_a_redis_cluster_on() {
     let arguments = ["--follower-mode", "redirect"].map(str::to_owned).to_vec();
-    let cluster = Cluster::start_with(Setup { arguments, ..Setup::default() });
+    let cluster = Cluster::start_with(Setup { arguments, ..Setup::steady() });
     let leader = cluster.leader();
     let removed = leader % 3 + 1;
     kv_node(&["member", "remove", &removed.to_string(), "--addr", &cluster.address(leader)]);

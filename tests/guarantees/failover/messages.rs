@@ -12,7 +12,7 @@ const PATIENT: &str = "--write-timeout-ms=600000";
 
 fn start(cables: bool, more: &[&str]) -> Cluster {
     let arguments = [PATIENT].iter().chain(more).map(|word| (*word).to_owned()).collect();
-    Cluster::start_with(Setup { cables, arguments, ..Setup::default() })
+    Cluster::start_with(Setup { cables, arguments, ..Setup::steady() })
 }
 
 /// A client that has sent these requests, which are separated by semicolons.

@@ -35,7 +35,7 @@ fn clients_of_a_follower_see_a_pause_and_no_error() {
     require(&["redis-benchmark"]);
     let values: u64 = if cfg!(debug_assertions) { 20_000 } else { 1_000_000 };
     let arguments = vec![PATIENT_WRITES.to_owned()];
-    let mut cluster = Cluster::start_with(Setup { arguments, fast_failover: true, ..Setup::default() });
+    let mut cluster = Cluster::start_with(Setup { arguments, ..Setup::default() });
     let leader = cluster.leader();
     let entry = leader % 3 + 1;
     let survivors: Vec<usize> = (1..=3).filter(|id| *id != leader).collect();

@@ -55,7 +55,7 @@ fn no_majority_no_confirmation() {
 /// again, it has all of them.
 #[test]
 fn cut_off_follower_catches_up() {
-    let cluster = Cluster::start_with(Setup { cables: true, arguments: short_write_timeout(), ..Setup::default() });
+    let cluster = Cluster::start_with(Setup { cables: true, arguments: short_write_timeout(), ..Setup::steady() });
     let leader = cluster.leader();
     let follower = other_than(leader);
     let third = 6 - leader - follower;
@@ -88,7 +88,7 @@ fn cut_off_follower_catches_up() {
 /// when it is connected again.
 #[test]
 fn cut_off_leader_confirms_nothing() {
-    let cluster = Cluster::start_with(Setup { cables: true, arguments: short_write_timeout(), ..Setup::default() });
+    let cluster = Cluster::start_with(Setup { cables: true, arguments: short_write_timeout(), ..Setup::steady() });
     let old = cluster.leader();
     let others: Vec<usize> = (1..=3).filter(|id| *id != old).collect();
     let mut client = cluster.client(old);

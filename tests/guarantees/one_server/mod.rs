@@ -21,7 +21,7 @@ const PATIENT: [&str; 4] = ["--write-timeout-ms", "50000", "--script-timeout-ms"
 
 fn start(more: &[&str]) -> Cluster {
     let arguments = PATIENT.iter().chain(more).map(|word| (*word).to_owned()).collect();
-    Cluster::start_with(Setup { arguments, ..Setup::default() })
+    Cluster::start_with(Setup { arguments, ..Setup::steady() })
 }
 
 fn connect(cluster: &Cluster, id: usize) -> Connection {

@@ -8,7 +8,7 @@ use super::{PATIENT, ask, connect, roles, start_with};
 use crate::cluster::{Cluster, Setup, eventually};
 
 /// A cluster whose syncs `slow_sync.c` delays, and the directory that controls it.
-fn start(fast_failover: bool, arguments: &[&str]) -> (Cluster, TempDir) {
+fn start(setup: Setup, arguments: &[&str]) -> (Cluster, TempDir) {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("temporary directory");
     let (library, source) =
         (dir.path().join("sync.so"), concat!(env!("CARGO_MANIFEST_DIR"), "/tests/guarantees/outages/slow_sync.c"));
@@ -17,12 +17,12 @@ fn start(fast_failover: bool, arguments: &[&str]) -> (Cluster, TempDir) {
     );
     let variables = [("LD_PRELOAD", &*library), ("SYNC_DIR", dir.path()), ("SYNC_MS", "1500".as_ref())];
     let variables = variables.map(|(name, value)| (name.to_owned(), value.display().to_string())).into();
-    (start_with(Setup { variables, fast_failover, ..Setup::default() }, arguments), dir)
+    (start_with(Setup { variables, ..setup }, arguments), dir)
 }
 
 #[test]
 fn a_node_with_a_stalled_disk_is_not_ready_and_says_why() {
-    let (cluster, dir) = start(false, &["--drop-in", "--strict-ping"]);
+    let (cluster, dir) = start(Setup::steady(), &["--drop-in", "--strict-ping"]);
     // A follower, then the leader.
     for role in [1, 0] {
         let roles = roles(&cluster);
@@ -44,7 +44,7 @@ fn a_node_with_a_stalled_disk_is_not_ready_and_says_why() {
 
 #[test]
 fn a_leader_is_elected_although_a_sync_outlasts_the_timeout() {
-    let (mut cluster, dir) = start(true, &[PATIENT]);
+    let (mut cluster, dir) = start(Setup::default(), &[PATIENT]);
     let [leader, follower, _] = roles(&cluster);
     std::fs::write(dir.path().join("slow"), "").expect("writable");
     cluster.kill(leader);

@@ -16,7 +16,7 @@ use crate::cluster::{Cluster, Setup, eventually};
 const PATIENT: &str = "--write-timeout-ms=50s";
 
 fn start(arguments: &[&str]) -> Cluster {
-    start_with(Setup::default(), arguments)
+    start_with(Setup::steady(), arguments)
 }
 
 fn start_with(setup: Setup, arguments: &[&str]) -> Cluster {

@@ -18,7 +18,7 @@ fn await_event(listener: &mut Connection, channel: &str, text: &str) {
 
 #[test]
 fn a_node_is_a_sentinel_on_its_sentinel_port() {
-    let (mut cluster, ports) = (Cluster::prepare(Setup::default()), [(); 3].map(|()| free_port()));
+    let (mut cluster, ports) = (Cluster::prepare(Setup::steady()), [(); 3].map(|()| free_port()));
     (1..=3).for_each(|id| cluster.run_with(id, &[PATIENT, &format!("--sentinel-listen=127.0.0.1:{}", ports[id - 1])]));
     cluster.leader();
     let [leader, me, other] = roles(&cluster);

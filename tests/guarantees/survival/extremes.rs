@@ -213,7 +213,7 @@ fn run(seed: u64, count: usize) {
     let arguments = format!("--max-memory=64mb --max-request-memory=64mb --write-timeout-ms={}", PATIENCE.as_millis());
     let arguments = arguments.split(' ').map(str::to_owned).collect();
     let mut cluster =
-        Cluster::start_with(Setup { arguments, memory_cap_bytes: Some(MEMORY_CAP_BYTES), ..Setup::default() });
+        Cluster::start_with(Setup { arguments, memory_cap_bytes: Some(MEMORY_CAP_BYTES), ..Setup::steady() });
     let term = |cluster: &Cluster| cluster.ask(cluster.leader()).expect("it answers")["term"].clone();
     let (first_term, mut random) = (term(&cluster), Rng::with_seed(seed));
     let mut clients = [1, 2, 3].map(|id| connect(&cluster, id));

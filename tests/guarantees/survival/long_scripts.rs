@@ -20,7 +20,7 @@ fn eval(script: &str, arguments: &str) -> Vec<Vec<u8>> {
 /// A cluster with an archive and a queue, and a connection to a follower.
 fn with_jobs(count: usize, batch_count: usize, padding_bytes: usize) -> (Cluster, String, usize, Connection) {
     let arguments = ["--archive-interval=100ms", "--write-timeout-ms=50000"].map(str::to_owned).to_vec();
-    let mut cluster = Cluster::prepare(Setup { arguments, ..Setup::default() });
+    let mut cluster = Cluster::prepare(Setup { arguments, ..Setup::steady() });
     let archive = sub_dir(&cluster, "archive").display().to_string();
     (1..=3).for_each(|id| cluster.run_with(id, &["--archive", &archive]));
     let follower = cluster.leader() % 3 + 1;

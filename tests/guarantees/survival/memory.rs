@@ -121,7 +121,7 @@ fn memory_returns_to_the_system_after_scattered_deletions() {
 #[test]
 fn a_follower_with_much_data_restarts_to_load_a_checkpoint() {
     let arguments = ["--catch-up-restart-bytes=1mb", "--log-segment-bytes", "1mb"].map(str::to_owned).to_vec();
-    let mut cluster = Cluster::start_with(Setup { arguments, ..Setup::default() });
+    let mut cluster = Cluster::start_with(Setup { arguments, ..Setup::steady() });
     let leader = cluster.leader();
     let (mut client, behind) = (cluster.client(leader), leader % 3 + 1);
     let mut write = |round: u8| {

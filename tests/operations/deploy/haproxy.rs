@@ -99,7 +99,7 @@ fn the_checks_outlast_an_election_and_find_a_frozen_node_within_four_seconds() {
 #[test]
 fn a_failover_closes_only_the_connections_to_the_old_leader() {
     require(&["haproxy"]);
-    let mut cluster = Cluster::prepare(Setup { fast_failover: true, ..Setup::default() });
+    let mut cluster = Cluster::prepare(Setup::default());
     let password = password_option(&cluster);
     let options = [&password, "--drop-in", "--strict-ping", "--report-as-primary"];
     (1..=3).for_each(|id| cluster.run_with(id, &options));

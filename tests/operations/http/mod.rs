@@ -84,7 +84,7 @@ fn a_node_without_a_majority_lives_but_is_not_ready() {
 
 #[test]
 fn metrics_show_what_the_nodes_do() {
-    let mut cluster = Cluster::prepare(Setup::default());
+    let mut cluster = Cluster::prepare(Setup::steady());
     let ports = [1, 2, 3].map(|id| run(&mut cluster, id));
     let leader = cluster.leader();
     let mut client = cluster.client(leader);

@@ -21,7 +21,7 @@ pub(crate) fn overview(port: u16) -> Value {
 
 #[test]
 fn any_node_shows_all_nodes() {
-    let mut cluster = Cluster::prepare(Setup::default());
+    let mut cluster = Cluster::prepare(Setup::steady());
     let ports = [1, 2, 3].map(|id| run(&mut cluster, id));
     let leader = cluster.leader();
     let mut client = cluster.client(leader);
@@ -127,7 +127,7 @@ fn expect_all_parts(browser: &mut Browser, cluster: &Cluster, leader: usize) {
 #[test]
 fn the_page_shows_the_cluster_in_a_browser() {
     let mut browser = Browser::start();
-    let mut cluster = Cluster::prepare(Setup::default());
+    let mut cluster = Cluster::prepare(Setup::steady());
     let ports = [1, 2, 3].map(|_| free_port());
     for id in 1..=3 {
         // The user chooses this text, so it must stay text.
@@ -211,7 +211,7 @@ fn the_page_shows_data_and_clients() {
 /// The indexes of a restored cluster begin at about 10^15.
 #[test]
 fn a_follower_without_data_lags_only_by_the_entries_since_a_restore() {
-    let (old, mut cluster) = (Cluster::start_one(), Cluster::prepare(Setup::default()));
+    let (old, mut cluster) = (Cluster::start_one(), Cluster::prepare(Setup::steady()));
     let [file, dir] = [old.dir(0), cluster.dir(1)].map(|path| path.display().to_string());
     for command in [["backup", "--addr", &old.address(1), "--to", &file], ["restore", &file, "--dir", &dir, "--json"]] {
         assert!(run_kv_node(&command).status.success(), "{command:?}");

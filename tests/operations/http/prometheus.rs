@@ -128,7 +128,7 @@ fn with_variables(expression: &str) -> String {
 #[test]
 fn the_dashboard_shows_a_running_cluster() {
     require(&["prometheus"]);
-    let mut cluster = Cluster::prepare(Setup::default());
+    let mut cluster = Cluster::prepare(Setup::steady());
     let ports = [1, 2, 3].map(|id| run(&mut cluster, id));
     let leader = cluster.leader();
     let (mut client, server) = (cluster.client(leader), Prometheus::start(&[("kv", &ports)]));
@@ -198,7 +198,7 @@ fn the_dashboard_shows_every_shard() {
 #[test]
 fn the_exporter_for_redis_reads_every_node() {
     require(&["prometheus-redis-exporter"]);
-    let (cluster, port) = (Cluster::start(), free_port());
+    let (cluster, port) = (Cluster::start_steady(), free_port());
     redis::cmd("SET").arg("key").arg("value").exec(&mut cluster.client(1)).expect("confirmed");
     cluster.settle();
     let leader = cluster.leader();

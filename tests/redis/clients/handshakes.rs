@@ -90,7 +90,7 @@ fn replay(address: &str, steps: &str) -> Result<(), String> {
 
 #[test]
 fn libraries_get_the_replies_that_they_need_to_connect() {
-    let mut cluster = Cluster::prepare(Setup::default());
+    let mut cluster = Cluster::prepare(Setup::steady());
     let sentinels = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));
     for (id, sentinel) in (1..).zip(&sentinels) {
         cluster.run_with(id, &["--drop-in", "--write-timeout-ms=50s", "--sentinel-listen", sentinel]);

@@ -65,7 +65,7 @@ fn port(cluster: &Cluster, id: usize) -> String {
 
 fn start(follower_mode: &str) -> Cluster {
     let arguments = vec!["--follower-mode".to_owned(), follower_mode.to_owned()];
-    let cluster = Cluster::start_with(Setup { arguments, ..Setup::default() });
+    let cluster = Cluster::start_with(Setup { arguments, ..Setup::steady() });
     // Clients learn the addresses of all nodes from any of them.
     for id in 1..=3 {
         eventually("the addresses of all nodes", || {
@@ -80,7 +80,7 @@ fn start(follower_mode: &str) -> Cluster {
 
 #[test]
 fn programs_work_with_every_node() {
-    run_scripts("single", &Cluster::start());
+    run_scripts("single", &Cluster::start_steady());
 }
 
 /// Whether followers forward or redirect, clients of a Redis Cluster find all nodes.
@@ -104,7 +104,7 @@ fn libraries_connect_with_tls_in_the_usual_ways() {
     let tls = ["--client-cert", &cert, "--client-key", &key, "--client-authority", &trusted];
     let arguments =
         [&tls[..], &["--password-file", &password]].concat().iter().map(|word| (*word).to_owned()).collect();
-    let mut cluster = Cluster::prepare(Setup { arguments, ..Setup::default() });
+    let mut cluster = Cluster::prepare(Setup { arguments, ..Setup::steady() });
     (1..=3).for_each(|id| cluster.run(id));
     let access = ["--tls-authority", &trusted, "--tls-cert", &client_cert, "--tls-key", &client_key];
     let address = cluster.address(1);

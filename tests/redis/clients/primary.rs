@@ -41,7 +41,7 @@ fn expect_primary(replies: &[Reply]) {
 
 #[test]
 fn every_node_reports_as_primary_and_operators_see_the_true_roles() {
-    let mut cluster = Cluster::prepare(Setup::default());
+    let mut cluster = Cluster::prepare(Setup::steady());
     let sentinel_ports = [(); 3].map(|()| free_port());
     let http_ports = [(); 3].map(|()| free_port());
     for id in 1..=3 {
@@ -97,7 +97,7 @@ fn every_node_reports_as_primary_and_operators_see_the_true_roles() {
 
 #[test]
 fn drop_in_does_not_report_as_primary() {
-    let cluster = Cluster::start_with(Setup { arguments: vec!["--drop-in".into()], ..Setup::default() });
+    let cluster = Cluster::start_with(Setup { arguments: vec!["--drop-in".into()], ..Setup::steady() });
     let mut follower = connect(&cluster.address(cluster.leader() % 3 + 1));
     assert_eq!(text(&follower.ask("ROLE").items()[0]), "slave");
 }

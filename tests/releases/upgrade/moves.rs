@@ -152,7 +152,7 @@ struct Shards {
 
 impl Shards {
     fn start(release: Release) -> Shards {
-        let mut shards = Shards { all: [(); 2].map(|()| Cluster::prepare(Setup::default())), target: 0, old: release };
+        let mut shards = Shards { all: [(); 2].map(|()| Cluster::prepare(Setup::steady())), target: 0, old: release };
         for shard in 0..2 {
             (1..=3).for_each(|id| shards.run(shard, id, release));
         }

@@ -28,7 +28,7 @@ impl Nodes {
     fn start_all_with(old: Release, variables: &[(&str, &str)]) -> Nodes {
         let arguments = vec!["--checkpoint-log-bytes=12000".to_owned()];
         let variables = variables.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect();
-        let mut nodes = Nodes { cluster: Cluster::prepare(Setup { arguments, variables, ..Setup::default() }), old };
+        let mut nodes = Nodes { cluster: Cluster::prepare(Setup { arguments, variables, ..Setup::steady() }), old };
         (1..=3).for_each(|id| nodes.start(id, old));
         nodes.leader();
         nodes.expect_level_of(old);

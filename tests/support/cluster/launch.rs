@@ -64,6 +64,8 @@ pub struct Process {
 
 impl Process {
     pub fn start(command: &mut Command) -> Process {
+        // A node would warn of this variable, which is for the tests.
+        command.env_remove("KV_NODE_BINARY");
         let child = command.spawn().unwrap_or_else(|error| panic!("{command:?} does not start: {error}"));
         Process { child, signal_on_drop: Signal::KILL }
     }

@@ -54,10 +54,18 @@ pub struct Setup {
     pub program: Option<PathBuf>,
     /// Additional variables for every node.
     pub variables: Vec<(String, String)>,
-    /// Uses the default election timeout. Otherwise it is [`ELECTION_TIMEOUT_MS`].
-    pub fast_failover: bool,
+    /// Replaces the default failover by [`ELECTION_TIMEOUT_MS`]: see [`Setup::steady`].
+    pub is_steady: bool,
     /// The address space of each node. An allocation beyond it ends the process.
     pub memory_cap_bytes: Option<u64>,
+}
+
+impl Setup {
+    /// For a test whose assertions hold only without an unplanned election, such as those about the
+    /// role of a node. With the default failover, a stall of 200 ms can change the leader.
+    pub fn steady() -> Setup {
+        Setup { is_steady: true, ..Setup::default() }
+    }
 }
 
 pub struct Cluster {
@@ -66,7 +74,7 @@ pub struct Cluster {
     relays: Vec<Relay>,
     program: Option<PathBuf>,
     variables: Vec<(String, String)>,
-    fast_failover: bool,
+    is_steady: bool,
     memory_cap_bytes: Option<u64>,
 }
 
@@ -100,6 +108,11 @@ impl Cluster {
         Cluster::start_with(Setup::default())
     }
 
+    /// Three nodes with [`Setup::steady`], founded, with a leader.
+    pub fn start_steady() -> Cluster {
+        Cluster::start_with(Setup::steady())
+    }
+
     /// A cluster of one node.
     pub fn start_one() -> Cluster {
         let mut cluster = Cluster::prepare_one();
@@ -119,7 +132,7 @@ impl Cluster {
             relays: Vec::new(),
             program: None,
             variables: Vec::new(),
-            fast_failover: true,
+            is_steady: false,
             memory_cap_bytes: None,
         }
     }
@@ -152,8 +165,8 @@ impl Cluster {
             })
             .collect();
         nodes.iter_mut().zip(setup.clock_offsets).for_each(|(node, offset)| node.clock_offset = offset);
-        let Setup { program, variables, fast_failover, memory_cap_bytes, .. } = setup;
-        Cluster { dir, nodes, relays, program, variables, fast_failover, memory_cap_bytes }
+        let Setup { program, variables, is_steady, memory_cap_bytes, .. } = setup;
+        Cluster { dir, nodes, relays, program, variables, is_steady, memory_cap_bytes }
     }
 
     /// Starts one more node, which knows only the node `known`, and waits until it is added.
@@ -217,7 +230,7 @@ impl Cluster {
             // for threads.
             command.args(["-c", &capped]).arg(program).env("MALLOC_ARENA_MAX", "1");
         }
-        if !self.fast_failover {
+        if self.is_steady {
             command.env("KV_ELECTION_TIMEOUT_MS", ELECTION_TIMEOUT_MS);
         }
         command.args(&node.arguments).args(more).envs(self.variables.iter().cloned());
