@@ -3,7 +3,7 @@
 
 use redis::cmd;
 
-use crate::cluster::{Cluster, Setup, eventually};
+use crate::cluster::{Cluster, Setup, eventually, usually};
 
 const UNREACHABLE: &str = "became unreachable";
 
@@ -26,9 +26,8 @@ fn fail_over(cluster: &mut Cluster) -> bool {
 
 #[test]
 fn closed_connections_start_an_election() {
-    let mut cluster = start(&[]);
     // On a slow machine the timeout may come first.
-    eventually("an election that is due to the connections", || fail_over(&mut cluster).then_some(()).ok_or("none"));
+    usually("an election that is due to the connections", || fail_over(&mut start(&[])).then_some(()).ok_or("none"));
 }
 
 #[test]

@@ -1,20 +1,21 @@
-//! `--leader-priority`. kv-repl tests the rules in detail, with a shorter delay.
+//! `--leader-priority`. kv-repl tests the rules in detail.
 
 use std::time::Duration;
 
 use crate::cluster::{Cluster, Setup, eventually};
 
-/// Longer than a leader waits before its first transfer by priority.
-const BEYOND_DELAY: Duration = Duration::from_secs(12);
+/// The wait before a leader's first transfer by priority. Only a debug build can shorten it.
+const DELAY: Duration = Duration::from_secs(if cfg!(debug_assertions) { 1 } else { 10 });
 
 #[test]
 fn the_preferred_node_leads_after_its_restart_but_not_after_a_sentinel_failover() {
     let arguments = vec!["--election-timeout-ms=3000".to_owned()];
-    let mut cluster = Cluster::start_with(Setup { arguments, ..Setup::default() });
+    let variables = vec![("KV_TEST_PRIORITY_DELAY_MS".to_owned(), DELAY.as_millis().to_string())];
+    let mut cluster = Cluster::start_with(Setup { arguments, variables, ..Setup::default() });
     let preferred = cluster.leader();
     cluster.stop(preferred);
-    cluster.run_with(preferred, &["--leader-priority=5"]);
     let interim = cluster.leader();
+    cluster.run_with(preferred, &["--leader-priority=5"]);
     eventually("the preferred leader", || match cluster.leader() {
         leader if leader == preferred => Ok(()),
         leader => Err(leader),
@@ -26,6 +27,6 @@ fn the_preferred_node_leads_after_its_restart_but_not_after_a_sentinel_failover(
     eventually("a failover", || {
         redis::cmd("SENTINEL").arg(&["FAILOVER", "mymaster"]).exec(&mut cluster.client(preferred))
     });
-    std::thread::sleep(BEYOND_DELAY);
+    std::thread::sleep(DELAY + Duration::from_secs(2));
     assert_ne!(cluster.leader(), preferred);
 }

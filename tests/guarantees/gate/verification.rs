@@ -41,7 +41,7 @@ fn verify_says_match() {
 #[test]
 fn verify_names_what_differs() {
     let arguments = vec!["--checkpoint-log-bytes".to_owned(), "100000".to_owned()];
-    let mut cluster = Cluster::start_with(Setup { arguments, ..Setup::default() });
+    let mut cluster = Cluster::start_with(Setup { arguments, ..Setup::default() }.without_comparisons());
     let mut client = cluster.client(1);
     let (faults, mut round) = (["only on node 3", "zz changed on node 3"], 0);
     let file = eventually("a checkpoint on node 3", || {
@@ -51,18 +51,15 @@ fn verify_names_what_differs() {
         round += 1;
         newest_checkpoint(&cluster.dir(3)).ok_or("none yet")
     });
-    // The nodes compare by themselves too, and may have replaced the data before `verify` looks.
-    let found = (0..5).find_map(|_| {
-        cluster.settle();
-        cluster.stop(3);
-        add_faults(newest_checkpoint(&cluster.dir(3)).as_ref().unwrap_or(&file), &faults);
-        cluster.run(3);
-        cluster.leader();
-        cluster.settle();
-        let (code, json) = cluster.verify(1);
-        (code == 1).then_some(json)
-    });
-    let json = found.expect("verify sees the difference");
+
+    cluster.settle();
+    cluster.stop(3);
+    add_faults(newest_checkpoint(&cluster.dir(3)).as_ref().unwrap_or(&file), &faults);
+    cluster.run(3);
+    cluster.leader();
+    cluster.settle();
+    let (code, json) = cluster.verify(1);
+    assert_eq!(code, 1, "verify sees the difference: {json:#}");
     assert_eq!(json["match"], Value::Bool(false), "{json:#}");
     let text = json["differences"].to_string();
     for key in faults {

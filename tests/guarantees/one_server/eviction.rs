@@ -2,7 +2,7 @@
 
 use super::{connect, last, start};
 use crate::cluster::resp::{Connection, several};
-use crate::cluster::{Cluster, eventually};
+use crate::cluster::{Cluster, eventually, usually};
 
 const LIMIT_BYTES: u64 = 200_000;
 /// About 350 keys with such a value fit.
@@ -56,7 +56,7 @@ fn every_policy_keeps_the_limit_on_all_nodes() {
 
 /// They are the oldest writes, so only their reads on the follower can save them.
 fn keys_that_are_read_stay(client: &mut Connection, policy: &str) {
-    eventually("a run in which the leader has heard of the reads", || {
+    usually("a run in which the leader has heard of the reads", || {
         begin(client, policy);
         each(client, 0..20, "SET hot:# VALUE");
         for round in 0..16 {
@@ -65,7 +65,8 @@ fn keys_that_are_read_stay(client: &mut Connection, policy: &str) {
             await_limit(client);
         }
         assert!(count(client, "*") > 300, "no more than needed is evicted");
-        Some(count(client, "hot:*")).filter(|left| *left >= 18).ok_or(policy)
+        let left = count(client, "hot:*");
+        if left >= 18 { Ok(()) } else { Err(format!("{policy} has kept {left}")) }
     });
 }
 

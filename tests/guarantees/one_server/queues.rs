@@ -2,7 +2,7 @@
 
 use super::{connect, last, start};
 use crate::cluster::resp::{Connection, several};
-use crate::cluster::{Cluster, eventually};
+use crate::cluster::{Cluster, eventually, usually};
 
 fn await_blocked(cluster: &Cluster, id: usize, count: usize) {
     let mut client = connect(cluster, id);
@@ -50,10 +50,10 @@ fn clients_of_a_node_are_served_in_order(cluster: &Cluster, near: usize, far: us
 }
 
 /// The leader applies a push first, so its client would always win a race. The order between nodes
-/// is a hint that a busy machine may miss, so this tries again.
+/// is a hint that a busy machine may miss.
 fn clients_of_all_nodes_are_served_in_order(cluster: &Cluster, nodes: [usize; 3]) {
     let mut producer = connect(cluster, nodes[2]);
-    eventually("three rounds in the order of arrival", || {
+    usually("three rounds in the order of arrival", || {
         (0..3).try_for_each(|_| {
             let mut waiting = nodes.map(|id| blocked(cluster, id, 1, "BLPOP fair 0"));
             for job in ["a", "b", "c"] {

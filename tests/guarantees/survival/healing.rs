@@ -12,11 +12,11 @@ use serde_json::Value;
 use super::lead;
 use super::wrong_state::add_faults;
 use crate::cluster::resp::{Connection, Reply, several};
-use crate::cluster::{Cluster, eventually, run_kv_node};
+use crate::cluster::{COMPARE_INTERVAL_VARIABLE, Cluster, Setup, eventually, run_kv_node};
 
 /// Three nodes with the same data, each of which has all of it in a checkpoint.
 fn with_data() -> Cluster {
-    let cluster = Cluster::start_steady();
+    let cluster = Cluster::start_with(Setup::steady().without_comparisons());
     let mut client = cluster.client(cluster.leader());
     (0..100).for_each(|key| client.set(format!("key {key}"), format!("<value-{key}>")).expect("confirmed"));
     cluster.settle();
@@ -42,14 +42,7 @@ fn figure(cluster: &Cluster, id: usize, name: &str) -> u64 {
 
 #[test]
 fn a_leader_with_a_wrong_state_steps_down_and_gets_the_right_one() {
-    // The others may find the fault before the node leads.
-    assert!((0..5).any(|_| a_wrong_leader_is_replaced()), "no node ever led with a wrong state");
-}
-
-/// Returns false if the node did not lead with its wrong state.
-fn a_wrong_leader_is_replaced() -> bool {
     let mut cluster = with_data();
-    // Every leader begins with a comparison. So the next one is that of node 3.
     lead(&cluster, 1);
     cluster.client(1).incr::<_, _, u64>("count", 1).expect("confirmed");
     cluster.settle();
@@ -57,23 +50,21 @@ fn a_wrong_leader_is_replaced() -> bool {
     cluster.stop(3);
     run_wrong(&mut cluster, 3);
     cluster.leader();
-    // It may lead for a moment only.
-    run_kv_node(&["leader", "transfer", "3", "--addr", &cluster.address(1)]);
+    lead(&cluster, 3);
+
     let mut client = cluster.client(1);
     eventually("the state is replaced", || {
-        // Each comparison needs an entry that was written since the last one.
-        let written = client.incr::<_, _, u64>("count", 1);
-        if figure(&cluster, 3, "states_replaced") > 0 { Ok(()) } else { Err(format!("{written:?}")) }
+        let marked = redis::cmd("KV.MARK").exec(&mut client);
+        if figure(&cluster, 3, "states_replaced") > 0 { Ok(()) } else { Err(format!("{marked:?}")) }
     });
     let reason = "cause=this node's state has diverged from the majority";
-    if !cluster.log(3).lines().any(|line| line.contains("role=Follower") && line.contains(reason)) {
-        return false;
-    }
+    let log = cluster.log(3);
+    assert!(log.lines().any(|line| line.contains("role=Follower") && line.contains(reason)), "{log}");
+
     let mut client = cluster.client(3);
     eventually("it serves clients again", || client.set::<_, _, ()>("again", 1));
     assert_eq!(client.exists("fault of node 3"), Ok(false));
     cluster.expect_match();
-    true
 }
 
 #[test]
@@ -114,7 +105,7 @@ const FORMS: [(&str, usize); 3] = [("packed", 10), ("large", 300), ("equal", 300
 
 #[test]
 fn collections_with_a_wrong_element_are_named_and_replaced() {
-    let mut cluster = Cluster::start_steady();
+    let mut cluster = Cluster::start_with(Setup::steady().without_comparisons());
     lead(&cluster, 1);
     for (form, count) in FORMS {
         let names: String = (100..100 + count).map(|name| format!(" {name}")).collect();
@@ -127,24 +118,22 @@ fn collections_with_a_wrong_element_are_named_and_replaced() {
         }
     }
     let right = collections(&cluster, 1);
-    // The nodes compare by themselves too, and may have replaced the state before `verify` looks.
-    let found = (0..5).find_map(|_| {
-        cluster.settle();
-        redis::cmd("SAVE").exec(&mut cluster.client(3)).expect("a checkpoint is written");
-        cluster.stop(3);
-        let checkpoint = newest_checkpoint(&cluster.dir(3)).expect("a checkpoint");
-        alter_checkpoint(&checkpoint, spoil_collections).expect("a sound checkpoint");
-        cluster.run(3);
-        cluster.leader();
-        cluster.settle();
-        let (code, json) = cluster.verify(1);
-        eventually("the state is replaced", || match cluster.verify(1) {
-            (0, _) => Ok(()),
-            (code, json) => Err(format!("exit status {code}: {json:#}")),
-        });
-        (code == 1).then_some(json)
+
+    cluster.settle();
+    redis::cmd("SAVE").exec(&mut cluster.client(3)).expect("a checkpoint is written");
+    cluster.stop(3);
+    let checkpoint = newest_checkpoint(&cluster.dir(3)).expect("a checkpoint");
+    alter_checkpoint(&checkpoint, spoil_collections).expect("a sound checkpoint");
+    cluster.run(3);
+    cluster.leader();
+    cluster.settle();
+    let (code, json) = cluster.verify(1);
+    eventually("the state is replaced", || match cluster.verify(1) {
+        (0, _) => Ok(()),
+        (code, json) => Err(format!("exit status {code}: {json:#}")),
     });
-    let json = found.expect("verify sees the difference");
+
+    assert_eq!(code, 1, "verify sees the difference: {json:#}");
     let differences = json["differences"].as_array().expect("a list");
     assert!(differences.iter().all(|difference| difference["node"] == 3), "{json:#}");
     let mut named: Vec<&str> = differences.iter().filter_map(|difference| difference["key"].as_str()).collect();
@@ -196,32 +185,25 @@ fn spoil_collections(store: &mut Store) {
 
 #[test]
 fn without_a_majority_of_equal_states_none_is_replaced() {
-    assert!((0..5).any(|_| different_states_stay()), "a majority had compared its states before");
-}
-
-/// Returns false if the log has the right hash of an entry after the checkpoints. Then the nodes
-/// know which state is right.
-fn different_states_stay() -> bool {
+    // After a comparison, the log would have the right hash, and tell which state is right.
     let mut cluster = with_data();
     // Without followers, the last one adds nothing to the log.
     let leader = cluster.leader();
     (1..=3).filter(|id| *id != leader).for_each(|id| cluster.kill(id));
     cluster.kill(leader);
+
+    cluster.set_variable(COMPARE_INTERVAL_VARIABLE, "500");
     (1..=2).for_each(|id| run_wrong(&mut cluster, id));
     cluster.run(3);
     cluster.leader();
-    let is_undecided = eventually("the status says it", || {
-        if (1..=3).any(|id| cluster.ask(id).is_some_and(|status| status["state_differs"] == true)) {
-            return Ok(false);
-        }
+    eventually("the status says it", || {
+        assert!(!(1..=3).any(|id| cluster.ask(id).is_some_and(|status| status["state_differs"] == true)));
         let written = cluster.client(1).incr::<_, _, u64>("count", 1);
         let output = run_kv_node(&["status", "--addr", &cluster.address(1)]);
         let status = String::from_utf8_lossy(&output.stdout).into_owned();
-        if status.contains("no majority agrees") { Ok(true) } else { Err(format!("{written:?}: {status}")) }
+        if status.contains("no majority agrees") { Ok(()) } else { Err(format!("{written:?}: {status}")) }
     });
-    if !is_undecided {
-        return false;
-    }
+
     let leader = cluster.ask(cluster.leader()).expect("it answers");
     assert_eq!(leader["states_undecided"], Value::Bool(true), "{leader:#}");
     for id in 1..=3 {
@@ -229,7 +211,6 @@ fn different_states_stay() -> bool {
         assert_eq!(client.exists(format!("fault of node {id}")), Ok(id != 3), "node {id} has its state");
         assert_eq!(figure(&cluster, id, "states_replaced"), 0);
     }
-    true
 }
 
 /// Flips a bit in every copy of these values in the log of a stopped node.
@@ -248,24 +229,24 @@ fn spoil_log(node: &Path, values: impl Iterator<Item = String>) {
 /// The newest entries of a log are damaged, so that the node cannot know what it has acknowledged.
 #[test]
 fn a_log_that_was_given_up_is_removed_when_it_is_not_needed() {
-    let mut cluster = Cluster::start_steady();
+    let mut cluster = Cluster::start_with(Setup::steady().without_comparisons());
     let given_up = cluster.dir(3).join("log.given-up-1");
-    // If another entry has followed the damaged ones, the log is repaired instead.
-    let is_given_up = (0..5).any(|round| {
-        let mut client = cluster.client(cluster.leader());
-        let value = |number| format!("<value-{round}-{number}>");
-        (0..50).for_each(|key| client.set(format!("key {key}"), value(key)).expect("confirmed"));
-        cluster.settle();
-        cluster.kill(3);
-        spoil_log(&cluster.dir(3), (0..50).map(value));
-        cluster.run(3);
-        cluster.leader();
-        given_up.exists()
-    });
-    assert!(is_given_up, "the damaged log was never set aside");
+
+    // If the mark of a comparison followed the damaged entries, the log would be repaired instead.
+    let mut client = cluster.client(cluster.leader());
+    let value = |number| format!("<value-{number}>");
+    (0..50).for_each(|key| client.set(format!("key {key}"), value(key)).expect("confirmed"));
+    cluster.settle_on_disks();
+    cluster.kill(3);
+    spoil_log(&cluster.dir(3), (0..50).map(value));
+    cluster.run(3);
+    cluster.leader();
+    assert!(given_up.exists(), "the damaged log is set aside");
+
     let mut client = cluster.client(3);
     eventually("the log is removed", || {
         client.incr::<_, _, u64>("count", 1).map_err(|error| error.to_string())?;
+        redis::cmd("KV.MARK").exec(&mut client).map_err(|error| error.to_string())?;
         redis::cmd("SAVE").exec(&mut client).map_err(|error| error.to_string())?;
         if given_up.exists() { Err("it is there".to_owned()) } else { Ok(()) }
     });

@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::cluster::resp::Connection;
-use crate::cluster::{Cluster, Process, Setup, eventually, free_port, require, run_kv_node};
+use crate::cluster::{Cluster, Process, Setup, eventually, free_port, require, run_kv_node, usually};
 
 struct Haproxy {
     _process: Process,
@@ -105,8 +105,8 @@ fn a_failover_closes_only_the_connections_to_the_old_leader() {
     (1..=3).for_each(|id| cluster.run_with(id, &options));
     let proxy = Haproxy::start(&cluster);
     for fault in ["freeze", "kill", "stop"] {
-        // A busy machine can stall the other nodes too, so one clean failover is enough.
-        eventually(&format!("a failover after a {fault}"), || {
+        // A busy machine can stall the other nodes too.
+        usually(&format!("a failover after a {fault}"), || {
             proxy.expect_routes(&[Some(1), Some(2), Some(3)]);
             let (to_leader, leader) = proxy.connect_where("role", "leader");
             let others: Vec<u64> = (1..=3).filter(|id| *id != leader as u64).collect();

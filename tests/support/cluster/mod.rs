@@ -41,6 +41,9 @@ pub const PATIENCE: Duration = Duration::from_secs(60);
 /// failover takes up to twice as long.
 pub const ELECTION_TIMEOUT_MS: &str = "1500";
 
+/// Sets the time between two comparisons of the states in a debug build.
+pub const COMPARE_INTERVAL_VARIABLE: &str = "KV_TEST_COMPARE_INTERVAL_MS";
+
 /// How a cluster is started.
 #[derive(Clone, Default)]
 pub struct Setup {
@@ -65,6 +68,12 @@ impl Setup {
     /// role of a node. With the default failover, a stall of 200 ms can change the leader.
     pub fn steady() -> Setup {
         Setup { is_steady: true, ..Setup::default() }
+    }
+
+    /// The nodes of a debug build compare their states only when the test asks for it.
+    pub fn without_comparisons(mut self) -> Setup {
+        self.variables.push((COMPARE_INTERVAL_VARIABLE.into(), "3600000".into()));
+        self
     }
 }
 
@@ -204,6 +213,11 @@ impl Cluster {
         let node = &mut self.nodes[id - 1];
         node.client_port = client_port;
         node.arguments = arguments.iter().map(|word| (*word).to_owned()).collect();
+    }
+
+    /// Sets a variable for the nodes that start from now on.
+    pub fn set_variable(&mut self, name: &str, value: &str) {
+        self.variables.push((name.into(), value.into()));
     }
 
     /// Starts a node that is not running.
@@ -432,6 +446,22 @@ pub fn eventually<T, E: std::fmt::Display>(what: &str, mut attempt: impl FnMut()
             Err(error) if started.elapsed() > PATIENCE => panic!("{what}: not within {PATIENCE:?}: {error}"),
             Err(_) => std::thread::sleep(Duration::from_millis(25)),
         }
+    }
+}
+
+/// Checks what the product only does its best for, and a stall of the machine can spoil. Unlike
+/// with [`eventually`], one lucky attempt of many is not enough: most attempts must succeed.
+pub fn usually<E: std::fmt::Display>(what: &str, mut attempt: impl FnMut() -> Result<(), E>) {
+    const FAILURES_COUNT_MAX: usize = 4;
+
+    let mut successes_count = 0;
+    let mut failures = Vec::new();
+    while successes_count <= failures.len() {
+        match attempt() {
+            Ok(()) => successes_count += 1,
+            Err(error) => failures.push(error.to_string()),
+        }
+        assert!(failures.len() <= FAILURES_COUNT_MAX, "{what}: {successes_count} successes, and {failures:?}");
     }
 }
 

@@ -320,6 +320,8 @@ async fn start_replica(
     config.uses_fast_hash = true;
     config.defragments = true;
     config.leader_priority = args.leader_priority.unwrap_or(0);
+    config.leader_priority_delay = time_for_tests("KV_TEST_PRIORITY_DELAY_MS").unwrap_or(config.leader_priority_delay);
+    config.compare_interval = time_for_tests("KV_TEST_COMPARE_INTERVAL_MS").unwrap_or(config.compare_interval);
     config.raft = args.election_timeout_ms.raft_options(args.lease_reads || args.short_lease_reads);
     config.raft.short_lease = args.short_lease_reads;
     if args.drop_in.disconnects() {
@@ -341,6 +343,12 @@ async fn start_replica(
         }
         None => shard::start(node, args.join, config, transport).await,
     }
+}
+
+/// A time that is no setting, and that a test would have to race. Only a debug build reads it.
+fn time_for_tests(variable: &str) -> Option<Duration> {
+    let text = std::env::var(variable).ok().filter(|_| cfg!(debug_assertions))?;
+    text.parse().ok().map(Duration::from_millis)
 }
 
 impl ServeArgs {
