@@ -26,8 +26,7 @@ use parking_lot::Mutex;
 
 use self::store::StoreWorkload;
 
-/// With this many seeds every kind of fault must have happened, and the like. Then those in
-/// `seeds.txt` run too.
+/// With this many seeds every kind of fault must have happened, and the like.
 const SEEDS_FOR_COVERAGE: u64 = 100;
 /// How many seeds run by default.
 const SEEDS: u64 = if cfg!(debug_assertions) { 2 } else { SEEDS_FOR_COVERAGE };
@@ -144,8 +143,7 @@ fn confirmed_writes_survive_faults_and_the_cluster_recovers() {
     }
     let count = number("KV_SEEDS").unwrap_or(SEEDS);
     let started = Instant::now();
-    let known = if count < SEEDS_FOR_COVERAGE { Vec::new() } else { known_seeds() };
-    let seeds: Vec<u64> = known.into_iter().chain(1..=count).collect();
+    let seeds: Vec<u64> = (1..=count).collect();
     let all = run_seeds(&seeds, |_| {});
     let (simulated, took) = (all.simulated.as_secs_f64(), started.elapsed().as_secs_f64());
     println!(
@@ -160,7 +158,6 @@ fn confirmed_writes_survive_faults_and_the_cluster_recovers() {
     if count < SEEDS_FOR_COVERAGE {
         return;
     }
-    assert!(seeds.len() as u64 > count, "seeds.txt has seeds");
     assert_eq!(all.missing(), [], "kinds of faults that never happened");
     assert!(all.concurrent > all.operations / 20, "too few operations were concurrent");
     assert!(all.scripts > all.operations / 200, "too few scripts were answered");
@@ -171,6 +168,17 @@ fn confirmed_writes_survive_faults_and_the_cluster_recovers() {
     assert!(all.delivered as f64 > simulated, "too few messages were delivered");
     assert!(all.reused_bytes > 0, "every checkpoint was sent in full");
     assert!(all.operations as f64 > simulated * 20.0, "too few operations were answered");
+}
+
+#[test]
+fn the_regression_seeds_pass() {
+    if number("KV_SHRINK").or(number("KV_SEED")).is_some() {
+        return;
+    }
+
+    let seeds = known_seeds();
+    assert!(!seeds.is_empty(), "seeds.txt has seeds");
+    assert!(run_seeds(&seeds, |_| {}).operations > 0, "no operation was answered");
 }
 
 /// Damage of a disk is often repaired before a restart needs the data.
