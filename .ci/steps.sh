@@ -4,19 +4,30 @@ set -uo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit 1
 # Everything is built once here: what helps with a second build only costs time.
 export RUST_BACKTRACE=0 CARGO_TERM_COLOR=never CARGO_INCREMENTAL=0
+# Cargo would split a path with spaces, so it finds .ci/timed by its name.
+export "CARGO_TARGET_$(rustc --print host-tuple | tr a-z- A-Z_)_RUNNER=timed" PATH="$PATH:$PWD/.ci"
 logs=$(mktemp -d)
 trap 'kill $(jobs -p) 2>/dev/null; rm -r "$logs"' EXIT
 
 # step SECONDS COMMAND...: runs the command with this time limit.
 # Its output goes to a file, because a process that a test has left behind would keep a pipe open.
 step() {
-  local limit=$1 started=$SECONDS output status=ok
+  local limit=$1 started=$SECONDS output status=ok cpu TIMEFORMAT='%0U + %0S'
   shift
   output=$(mktemp -p "$logs" step.XXXXXX) || exit 1
   echo "==> $*"
-  timeout --kill-after=10 "$limit" "$@" >"$output" 2>&1 || status=FAILED
+  cpu=$({ time timeout --kill-after=10 "$limit" "$@" >"$output" 2>&1; } 2>&1) || status=FAILED
   cat "$output"
-  printf '%-6s %4d s  %s\n' "$status" $((SECONDS - started)) "$*" | tee -a "$logs/steps"
+  printf '%-6s %4d s, %4d s of CPU  %s\n' "$status" $((SECONDS - started)) $((${cpu##*$'\n'})) "$*" | tee -a "$logs/steps"
+}
+
+# Keeps the time of each step and test in target/times, and prints the slowest tests.
+record_times() {
+  mkdir -p target/times
+  cp "$logs/steps" target/times/steps.txt
+  sed -nE 's/^test (.*) \.\.\. .*<([0-9.]+)s>$/\2 s  \1/p' "$logs"/step.* | LC_ALL=C sort -rn >target/times/tests.txt
+  echo "==> the slowest tests, of all in target/times/tests.txt"
+  head -20 target/times/tests.txt
 }
 
 # The last line is 'N passed, N failed', of steps and tests together. The exit status is 1 if anything failed.
@@ -25,6 +36,7 @@ finish() {
   if grep -ah '^skipped: ' "$logs"/step.* | grep -av '^skipped: power loss on '; then
     echo "FAILED         CI does not allow the skipped tests above" >>"$logs/steps"
   fi
+  record_times
   echo "==> all steps, in $SECONDS s"
   cat "$logs/steps"
   # Test programs without libtest end with a line like the one that is printed here.

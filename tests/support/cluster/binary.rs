@@ -23,13 +23,13 @@ pub fn benches() -> Vec<(String, PathBuf)> {
     build("--bench=*")
 }
 
-/// Cargo, as if it were run by hand. The variables that cargo sets for a test would make it run
-/// build scripts again, and then rebuild many crates.
+/// Cargo, as if it were run by hand. The variables that cargo and `.ci/timed` set for a test would
+/// make it run build scripts again, and then rebuild many crates.
 pub fn cargo() -> Command {
     let mut command = Command::new(env!("CARGO"));
     for (name, _) in std::env::vars_os() {
         let is_of_package = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
-        if name.to_str().is_some_and(|name| is_of_package(name) || name == "OUT_DIR") {
+        if name.to_str().is_some_and(|name| is_of_package(name) || ["OUT_DIR", "RUSTC_BOOTSTRAP"].contains(&name)) {
             command.env_remove(name);
         }
     }
