@@ -5,7 +5,8 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit 1
 # Everything is built once here: what helps with a second build only costs time.
 export RUST_BACKTRACE=0 CARGO_TERM_COLOR=never CARGO_INCREMENTAL=0
 # Cargo would split a path with spaces, so it finds .ci/timed by its name.
-export "CARGO_TARGET_$(rustc --print host-tuple | tr a-z- A-Z_)_RUNNER=timed" PATH="$PATH:$PWD/.ci"
+runner_variable=CARGO_TARGET_$(rustc --print host-tuple | tr a-z- A-Z_)_RUNNER
+export "$runner_variable=timed" PATH="$PATH:$PWD/.ci"
 logs=$(mktemp -d)
 trap 'kill $(jobs -p) 2>/dev/null; rm -r "$logs"' EXIT
 

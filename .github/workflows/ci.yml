@@ -38,8 +38,29 @@ jobs:
         with:
           init-shell: none
       - run: .ci/run
-      - if: github.event_name == 'schedule'
-        run: .ci/nightly
+
+  nightly:
+    if: github.event_name == 'schedule'
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [simulation, heavy, extremes, instructions, imports, upgrades, peers, outside, packages, fuzz, programs,
+          suites, chart, campaign, resharding, growth, mistakes, site, platforms, portable]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: .ci/nightly ${{ matrix.part }}
 
   platforms:
     strategy:

@@ -115,13 +115,18 @@ fn the_readme_of_kv_node_lists_every_subcommand() {
 }
 
 #[test]
-fn the_page_on_testing_lists_every_nightly_part() {
+fn the_page_on_testing_and_the_workflow_list_every_nightly_part() {
     let script = read(".ci/nightly");
     let list = script.split("\nparts=(").nth(1).and_then(|rest| rest.split(')').next()).expect("a list of parts");
     let parts: Names = list.split_whitespace().map(str::to_owned).collect();
     let functions: Names = script.lines().filter_map(|line| line.strip_suffix("() {")).map(str::to_owned).collect();
     expect_same("`parts` in .ci/nightly", &parts, &functions);
     expect_same("the nightly parts in docs/testing.md", &first_column("docs/testing.md", "| nightly part |"), &parts);
+
+    let workflow = read(".github/workflows/ci.yml");
+    let list = workflow.split(" part: [").nth(1).and_then(|rest| rest.split(']').next()).expect("a list of jobs");
+    let jobs: Names = list.split(',').map(|name| name.trim().to_owned()).collect();
+    expect_same("the nightly jobs in .github/workflows/ci.yml", &jobs, &parts);
 }
 
 #[test]

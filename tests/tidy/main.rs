@@ -24,8 +24,8 @@ fn rust_files(directory: &Path, found: &mut Vec<PathBuf>) {
     for entry in std::fs::read_dir(directory).expect("readable directory") {
         let path = entry.expect("readable entry").path();
         if path.is_dir() {
-            // Skips the files of builds.
-            if path.file_name().is_some_and(|name| name != "target") {
+            // Skips the files of builds, and installed libraries.
+            if !["target", "node_modules", "site-packages"].iter().any(|name| path.ends_with(name)) {
                 rust_files(&path, found);
             }
         } else if path.extension().is_some_and(|e| e == "rs") {
