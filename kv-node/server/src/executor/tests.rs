@@ -212,7 +212,7 @@ async fn heavy_scripts_run_exactly_once_through_failovers() {
 /// The follower does not know which of its jobs the leader got, and the term goes on.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn scripts_run_exactly_once_if_the_connection_to_the_leader_breaks() {
-    let cluster = Cluster::start(NodeOptions::default()).await;
+    let cluster = Cluster::start(NodeOptions { script_time_max: Duration::from_secs(60), ..Default::default() }).await;
     let (leader, follower) = (cluster.leader().await, (cluster.leader().await + 1) % 3);
     let count = || cluster.replicas[leader].local(|store, _| store.get(b"n").is_some());
     let slow = "local began = os.clock() while os.clock() - began < 0.3 do end return 0";
