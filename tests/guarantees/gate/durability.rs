@@ -6,7 +6,7 @@ use std::time::Duration;
 use redis::Commands;
 
 use crate::cluster::{Cluster, Setup, eventually};
-use crate::replication::other_than;
+use crate::replication::{other_than, read_numbered};
 
 /// A shorter time until a node reports a write as not confirmed, so that the tests are quick.
 fn short_write_timeout() -> Vec<String> {
@@ -72,9 +72,7 @@ fn cut_off_follower_catches_up() {
     let term = cluster.ask(leader).expect("it answers")["term"].clone();
     cluster.heal(follower, leader);
     cluster.heal(follower, third);
-    for key in 0..200 {
-        assert_eq!(cluster.client(follower).get::<_, Option<u64>>(format!("key {key}")).expect("readable"), Some(key));
-    }
+    assert_eq!(read_numbered::<u64>(&cluster, follower, "key", 200), Vec::from_iter(0..200));
     cluster.settle();
     assert_eq!(
         cluster.ask(leader).expect("it answers")["term"],

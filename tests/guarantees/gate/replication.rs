@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use kv_wal::{Entry, Index};
-use redis::Commands;
+use redis::{Commands, FromRedisValue};
 
 use crate::cluster::{Cluster, Setup, eventually};
 
@@ -47,10 +47,7 @@ fn catch_up_from_the_log() {
         let _: () = client.set(format!("missed {key}"), key).expect("two of three confirm");
     }
     cluster.run(absent);
-    let mut late = cluster.client(absent);
-    for key in 0..500 {
-        assert_eq!(late.get::<_, Option<u64>>(format!("missed {key}")).expect("readable"), Some(key));
-    }
+    assert_eq!(read_numbered::<u64>(&cluster, absent, "missed", 500), Vec::from_iter(0..500));
     cluster.settle();
     assert!(checkpoints(&cluster, absent).is_empty(), "it needed no checkpoint");
     cluster.expect_match();
@@ -82,9 +79,8 @@ fn catch_up_from_a_checkpoint() {
         if seen.len() >= 3 { Ok(()) } else { Err(format!("{} after {written} writes", seen.len())) }
     });
     cluster.run(absent);
-    let mut late = cluster.client(absent);
-    for key in 0..written.min(700) {
-        assert_eq!(late.get::<_, Vec<u8>>(format!("key {key}")).expect("readable"), value);
+    for found in read_numbered::<Vec<u8>>(&cluster, absent, "key", written.min(700)) {
+        assert_eq!(found, value);
     }
     cluster.settle();
     let received = cluster.log(absent).contains("restored the state from a received checkpoint");
@@ -124,6 +120,15 @@ fn every_key_on_every_node() {
         assert_eq!(present, count);
     }
     cluster.expect_match();
+}
+
+/// The values of the keys `NAME 0`, `NAME 1` and so on, from one pipeline to a node.
+pub(crate) fn read_numbered<T: FromRedisValue>(cluster: &Cluster, id: usize, name: &str, count: u64) -> Vec<T> {
+    let mut reads = redis::pipe();
+    for number in 0..count {
+        reads.get(format!("{name} {number}"));
+    }
+    reads.query(&mut cluster.client(id)).expect("each key has a value")
 }
 
 pub(crate) fn other_than(leader: usize) -> usize {
