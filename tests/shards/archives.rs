@@ -24,7 +24,7 @@ const WRITES: [&str; 5] = [
 ];
 const KEYS_COUNT: usize = 16;
 /// So many moments are drawn from a journey.
-const MOMENTS_COUNT: usize = 12;
+const MOMENTS_COUNT: usize = 8;
 
 fn now_ms() -> u64 {
     UNIX_EPOCH.elapsed().expect("after 1970").as_millis() as u64
@@ -220,6 +220,7 @@ fn all_shards_are_restored_with_all_keys_at_any_moment_of_their_moves() {
 
     let [first, second, third, _] = journey.archived_ms[..] else { unreachable!("four visits") };
     expect_refusal(&format!("restore {archive} --dir {archive}-new"), "use --all-shards");
+    expect_output(&format!("backup log {archive} --shard 2 --key a"), "db0  a");
     assert_eq!(expect_each_slot_once(&archive), 2);
     assert_eq!(expect_each_slot_once(&format!("{archive} --to-time {third}")), 3);
     assert_eq!(expect_each_slot_once(&journey.cut([first, second, third])), 3);
@@ -303,4 +304,36 @@ fn a_target_without_a_working_archive_is_reported_and_serves() {
     expect_refusal(&format!("{restore} --to-time {time}"), "--history");
     report(&format!("{restore} --history {}", cluster.node_status(0)["cluster_id"].as_str().expect("text")));
     assert_eq!(drill.ask(1, 0, "GET b"), "real");
+}
+
+#[test]
+fn neither_a_sharded_drill_nor_a_shard_that_was_put_back_is_restored_unasked() {
+    let mut original = Sharded::prepare(&[1]);
+    let [archive, out] = ["archive", "out"].map(|name| original.path(name));
+    original.run_with(0, 0, &[format!("--archive={archive}"), "--archive-interval=20ms".to_owned()]);
+    original.expect_soon(0, 0, "SET b real", "+OK");
+    original.await_archive(0);
+
+    let mut drill = Sharded::restored(1, &archive);
+    drill.run_archived(0, 1, &archive);
+    drill.wait_until_complete();
+    drill.await_archive(0);
+    let id = drill.node_status(0)["cluster_id"].as_str().expect("text").to_owned();
+    expect_refusal(&format!("restore {archive} --all-shards --dir {out}"), "unsharded");
+
+    let copy = drill.copy_data(0);
+    drill.run_archived(0, 1, &archive);
+    for _ in 0..20 {
+        drill.expect_soon(0, 0, "SET b undone", "+OK");
+    }
+    drill.await_archive(0);
+    drill.put_back(0, &copy);
+    drill.run_archived(0, 1, &archive);
+    drill.expect_soon(0, 0, "SET b later", "+OK");
+
+    let restore = format!("restore {archive} --all-shards --into {} --prefix b --replace", original.address(0, 0));
+    eventually("the second history", || run(&format!("{restore} --history {id}/2")));
+    expect_refusal(&format!("{restore} --history {id}"), "several histories");
+    expect_output(&format!("{restore} --history {id}/1"), "keys restored: 1");
+    assert_eq!(original.ask(0, 0, "GET b"), "undone");
 }

@@ -24,7 +24,15 @@ impl Sharded {
         aside
     }
 
-    fn put_back(&mut self, shard: usize, data: &Path) {
+    /// Stops a shard of one node, and copies its directory. Returns where the copy is.
+    pub(super) fn copy_data(&mut self, shard: usize) -> PathBuf {
+        self.stop(shard, 0);
+        let copy = self.dir.path().join("copy");
+        assert!(Command::new("cp").arg("-a").args([&self.data_of(shard), &copy]).status().expect("cp runs").success());
+        copy
+    }
+
+    pub(super) fn put_back(&mut self, shard: usize, data: &Path) {
         self.take_data(shard);
         std::fs::rename(data, self.data_of(shard)).expect("it is moved");
         self.run(shard, 0);
@@ -90,9 +98,7 @@ fn the_only_founder_comes_back_empty_and_hears_of_that_from_a_later_shard() {
 fn a_shard_that_is_put_back_keeps_the_keys_of_moved_slots_and_serves_none() {
     let mut cluster = Sharded::start(&[1, 1]);
     assert_eq!(cluster.ask(0, 0, "SET b old"), "+OK");
-    cluster.stop(0, 0);
-    let copy = cluster.dir.path().join("copy");
-    assert!(Command::new("cp").arg("-a").args([&cluster.data_of(0), &copy]).status().expect("cp runs").success());
+    let copy = cluster.copy_data(0);
     cluster.run(0, 0);
     cluster.wait_until_complete();
     cluster.command(&format!("shard move {SLOT} --to 2"));

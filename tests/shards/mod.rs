@@ -171,7 +171,9 @@ impl Sharded {
     fn expect_soon(&self, shard: usize, node: usize, request: &str, part: &str) {
         eventually(request, || {
             let reply = self.ask(shard, node, request);
-            if reply.contains(part) { Ok(()) } else { Err(reply) }
+            // An integer is also a part of the address in a redirect.
+            let matches = if part.starts_with(':') { reply == part } else { reply.contains(part) };
+            if matches { Ok(()) } else { Err(reply) }
         });
     }
 

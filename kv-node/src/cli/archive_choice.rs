@@ -58,7 +58,7 @@ impl Choice<'_> {
         // The caller checks the shard of the state, and says which one it has found.
         match self.among(if wanted.is_empty() { of_other_shards } else { wanted }) {
             Err(list) if self.shard.is_none() && numbers.len() > 1 => {
-                Err(format!("{list}\nTo restore a sharded cluster, use --all-shards, or --shard for one shard").into())
+                Err(format!("{list}\nChoose one shard with --shard. To restore all of them, use --all-shards").into())
             }
             chosen => Ok(chosen?),
         }

@@ -13,6 +13,7 @@ use serde_json::json;
 
 use super::archive::parse_moment;
 use super::archive_choice::Choice;
+use super::backup::SavedShard;
 use super::print_error;
 
 #[derive(Debug, Args)]
@@ -36,6 +37,9 @@ pub(super) struct LogArgs {
     /// Read this history of the archive. It is needed if the archive holds several for these times.
     #[arg(long, value_name = "NAME")]
     history: Option<String>,
+    /// Read the history of this shard. It is needed if several shards share the archive.
+    #[arg(long, value_name = "NUMBER")]
+    shard: Option<u64>,
     /// Print one JSON object on each line.
     #[arg(long)]
     json: bool,
@@ -57,8 +61,15 @@ fn list(args: &LogArgs) -> Result<(), BoxError> {
     let overlaps = |span: &Span| span.from.clock_ms <= *times.end() && span.to.clock_ms >= *times.start();
     let has_times = args.from_time.is_some() || args.to_time.is_some();
     let covers = |history: &History| has_times && history.spans().iter().any(overlaps);
-    let choice = Choice { name: args.history.as_deref(), shard: None, is_by_time: has_times };
+    let choice = Choice { name: args.history.as_deref(), shard: args.shard, is_by_time: has_times };
     let (id, history) = choice.history(&reader, covers)?;
+    if let Some(wanted) = args.shard {
+        let found = SavedShard::of_setting(&reader.slots_setting(id, &history)?).map_or(1, |shard| shard.number());
+        if found != wanted {
+            return Err(format!("it has no history of shard {wanted}").into());
+        }
+    }
+
     let mut out = BufWriter::new(io::stdout().lock());
     let mut printed = Ok(());
     reader.writes(id, &history, times, &mut |write| {

@@ -304,3 +304,8 @@ securityContext: {{- toYaml .Values.securityContext | nindent 2 }}
 {{- end -}}
 {{- end -}}
 {{- end }}
+
+{{- /* Not empty if the image is pinned to a release before 0.1.5, which lacks some flags. */}}
+{{- define "kv.hasEarlierImage" -}}
+{{- regexFind "^v?0\\.1\\.[0-4]\\b" .Values.image.tag -}}
+{{- end }}

@@ -64,8 +64,8 @@ spec:
 {{- $after := list }}
 {{- range $higher }}
 {{- $args := list "shard" "remove" (printf "$(SHARD_%d)" .) }}
-{{- /* An upgrade can fail before it adds its shard. Images before 0.1.5 lack this flag, and do not need it. */}}
-{{- if not (regexMatch "^v?0\\.1\\.[0-4]\\b" (toString $.Values.image.tag)) }}
+{{- /* An upgrade can fail before it has added its shard. */}}
+{{- if not (include "kv.hasEarlierImage" $) }}
 {{- $args = append $args "--if-exists" }}
 {{- end }}
 {{- $before = append $before (dict "name" (printf "remove-%d" .) "through" 1 "args" $args "drains" true) }}

@@ -11,7 +11,7 @@
 {{- if or (not .shard) (eq $from "-") -}}
 {{- else if hasPrefix "/backup/" $from -}}
 {{- $from = printf "%s/shard-%v.backup" (trimSuffix "/" $from) .shard -}}
-{{- else if regexMatch "--(to-index|secret-from|skip-entry)" (join " " $args) -}}
+{{- else if or (include "kv.hasEarlierImage" .) (regexMatch "--(to-index|secret-from|skip-entry)" (join " " $args)) -}}
 {{- /* These options concern the log of one shard. */ -}}
 {{- $from = include "kv.archiveOf" (list $from .shard) -}}
 {{- else -}}

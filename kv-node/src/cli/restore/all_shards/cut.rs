@@ -8,6 +8,7 @@ use kv_node_util::utc::Utc;
 use kv_repl::BoxError;
 use kv_server::ownership::{Ownership, Roster};
 
+use super::LAG_MS_MAX;
 use crate::cli::archive_choice::{Candidate, Choice, period_ms};
 
 const NOT_SHARDED: &str = "the archive has no state of a sharded cluster at the recovery target: see kv-node backup \
@@ -29,6 +30,7 @@ pub(super) struct State<'a> {
 }
 
 /// A sharded cluster at the recovery target.
+#[derive(Default)]
 pub(super) struct Cut<'a> {
     /// The shards to restore, by their numbers. There is at least one.
     pub(super) shards: BTreeMap<u64, State<'a>>,
@@ -36,6 +38,10 @@ pub(super) struct Cut<'a> {
     pub(super) former: Vec<State<'a>>,
     /// The shards of the cluster of which the archive has no state by then.
     pub(super) absent: Vec<u64>,
+    /// The shards to restore whose state is that of a predecessor, because the archive has no other.
+    pub(super) superseded: Vec<u64>,
+    /// A sentence about each history that cannot be read, and may belong to the cluster.
+    pub(super) unreadable: Vec<String>,
     /// The seats of the shards to restore. A cluster of release 0.1.3 has no roster.
     pub(super) roster: Option<Roster>,
 }
@@ -62,6 +68,10 @@ impl<'a> Source<'a> {
         self.history.spans().iter().rfind(|span| target.allows(span.from)).map(|span| span.to)
     }
 
+    fn describe(&self, error: &ReadError) -> String {
+        format!("the history {} cannot be read: {error}", self.id)
+    }
+
     fn served(&self, setting: &[u8]) -> Option<Ownership> {
         Ownership::of_setting(setting).filter(|own| own.has_served_in(&hex(&self.id.cluster)))
     }
@@ -75,10 +85,15 @@ impl<'a> Source<'a> {
 
 impl<'a> Cut<'a> {
     pub(super) fn find(sources: &'a [Source<'a>], target: Target, choice: &Choice<'_>) -> Result<Cut<'a>, BoxError> {
+        let mut unreadable = Vec::new();
         let mut states = Vec::new();
-        for (_, state) in choose_cluster(sources, target, choice)? {
-            states.extend(state?);
+        for (source, state) in choose_cluster(sources, target, choice, &mut unreadable)? {
+            match state {
+                Ok(state) => states.extend(state),
+                Err(error) => unreadable.push(source.describe(&error)),
+            }
         }
+        let states = choose_histories(states, target, choice)?;
 
         let mut roster = states.iter().filter_map(|state| state.ownership.roster.clone()).reduce(|mut all, one| {
             all.merge(&one.seats);
@@ -89,23 +104,20 @@ impl<'a> Cut<'a> {
             None => Cut::by_numbers(states, target, choice)?,
         };
         if cut.shards.is_empty() {
-            return Err(NOT_SHARDED.into());
+            return Err(unreadable.first().map_or(NOT_SHARDED, String::as_str).into());
         }
         cut.check_ends(target)?;
 
         if let Some(roster) = &mut roster {
             roster.keep_only(|shard| cut.shards.contains_key(&shard));
         }
-        cut.roster = roster;
-        Ok(cut)
+        Ok(Cut { unreadable, roster, ..cut })
     }
 
     /// A number belongs to the holder of its seat or, until that has served, to its predecessor.
     fn by_roster(mut states: Vec<State<'a>>, roster: &Roster, target: Target) -> Cut<'a> {
-        states.sort_by_cached_key(|State { source, ownership, .. }| {
-            let is_holder = roster.is_held_by(ownership.shard, &hex(&source.id.cluster));
-            (is_holder, source.end(target).map(|end| end.clock_ms))
-        });
+        let is_holder = |state: &State<'_>| roster.is_held_by(state.ownership.shard, &hex(&state.source.id.cluster));
+        states.sort_by_cached_key(|state| (is_holder(state), state.source.end(target).map(|end| end.clock_ms)));
         let mut absent: Vec<u64> = roster.registered().filter(|shard| roster.seats[shard].is_held()).collect();
 
         let mut shards = BTreeMap::new();
@@ -119,7 +131,8 @@ impl<'a> Cut<'a> {
             }
         }
         absent.retain(|shard| !shards.contains_key(shard));
-        Cut { shards, former, absent, roster: None }
+        let superseded = shards.iter().filter(|(_, state)| !is_holder(state)).map(|(shard, _)| *shard).collect();
+        Cut { shards, former, absent, superseded, ..Cut::default() }
     }
 
     /// Without a roster, only their times tell two histories of one number apart.
@@ -130,7 +143,7 @@ impl<'a> Cut<'a> {
             candidates.push(candidate(&[state.source], target, state));
         }
 
-        let mut cut = Cut { shards: BTreeMap::new(), former: Vec::new(), absent: Vec::new(), roster: None };
+        let mut cut = Cut::default();
         for (shard, candidates) in numbered {
             let state = choice.among(candidates).map_err(|error| {
                 format!("restore shard {shard} with --shard in place of --all-shards, because {error}")
@@ -156,24 +169,42 @@ impl<'a> Cut<'a> {
     }
 }
 
-fn choose_cluster<'a>(sources: &'a [Source<'a>], target: Target, choice: &Choice<'_>) -> Result<Group<'a>, BoxError> {
+/// The group is empty if the choice is an unsharded cluster.
+fn choose_cluster<'a>(
+    sources: &'a [Source<'a>],
+    target: Target,
+    choice: &Choice<'_>,
+    unreadable: &mut Vec<String>,
+) -> Result<Group<'a>, BoxError> {
     let mut groups = BTreeMap::<Option<String>, Group<'a>>::new();
+    let mut candidates = Vec::new();
     for source in sources {
         // Damage to the entries of another cluster must not prevent the restore.
         let state = source.last_state(target);
         let ownership = match &state {
             Ok(Some(state)) => Some(state.ownership.clone()),
-            _ => source.served(&source.reader.slots_setting(source.id, &source.history)?),
+            _ => match source.reader.slots_setting(source.id, &source.history) {
+                Ok(setting) => {
+                    if choice.names(source.id) && is_unsharded(source, &setting, sources) {
+                        let remark = "  unsharded".to_owned();
+                        candidates.push(Candidate { remark, ..candidate(&[source], target, Group::new()) });
+                    }
+                    source.served(&setting)
+                }
+                Err(error) => {
+                    unreadable.push(source.describe(&error));
+                    None
+                }
+            },
         };
         if let Some(ownership) = ownership {
             groups.entry(ownership.roster.map(|roster| roster.id)).or_default().push((source, state));
         }
     }
     if groups.is_empty() {
-        return Err(NOT_SHARDED.into());
+        return Ok(Group::new());
     }
 
-    let mut candidates = Vec::new();
     for group in groups.into_values() {
         let sources: Vec<&Source<'_>> = group.iter().map(|(source, _)| *source).collect();
         if sources.iter().any(|source| choice.names(source.id)) {
@@ -182,6 +213,35 @@ fn choose_cluster<'a>(sources: &'a [Source<'a>], target: Target, choice: &Choice
         }
     }
     Ok(choice.among(candidates)?)
+}
+
+/// Whether a history that ends with this setting of the slots is that of an unsharded cluster.
+fn is_unsharded(source: &Source<'_>, setting: &[u8], all: &[Source<'_>]) -> bool {
+    if let Some(own) = Ownership::of_setting(setting) {
+        return own.is_undivided && source.served(setting).is_none();
+    }
+
+    // An added shard has no such setting either, but only in its first moments.
+    let periods = period_ms([&source.history]).zip(period_ms(all.iter().map(|one| &one.history)));
+    periods.is_some_and(|(own, whole)| own.start() == whole.start() || own.end() - own.start() > LAG_MS_MAX)
+}
+
+/// Keeps one state of each Raft cluster. One that was started from an old copy has several histories.
+fn choose_histories<'a>(states: Vec<State<'a>>, target: Target, choice: &Choice<'_>) -> Result<Vec<State<'a>>, String> {
+    let mut clusters = BTreeMap::<_, Vec<_>>::new();
+    for state in states {
+        let remark = format!("  shard {}", state.ownership.shard);
+        let candidates = clusters.entry(state.source.id.cluster).or_default();
+        candidates.push(Candidate { remark, ..candidate(&[state.source], target, state) });
+    }
+
+    let choose = |mut candidates: Vec<Candidate<State<'a>>>| {
+        if candidates.iter().any(|one| choice.names(one.id)) {
+            candidates.retain(|one| choice.names(one.id));
+        }
+        choice.among(candidates)
+    };
+    clusters.into_values().map(choose).collect()
 }
 
 fn candidate<T>(sources: &[&Source<'_>], target: Target, value: T) -> Candidate<T> {

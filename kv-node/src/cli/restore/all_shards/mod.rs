@@ -123,6 +123,9 @@ impl Plan<'_> {
                 "warning: the archive has no state of shard {shard} by then, so the restored cluster does without it"
             ));
         }
+        for shard in &self.cut.superseded {
+            print_error(format_args!("warning: shard {shard} was replaced, and the archive has only its predecessor"));
+        }
         for (shard, state) in &self.cut.shards {
             if let Some(end) = state.source.end(Target::Newest).filter(|end| self.is_old(end.clock_ms)) {
                 print_error(format_args!("warning: the archive of shard {shard} ends before the others, at {end}"));
@@ -138,11 +141,15 @@ impl Plan<'_> {
 
     /// The slots that lack their keys, or more than their last writes.
     fn doubts(&self) -> Doubts {
-        let mut found = Vec::new();
-        let mut missing = self.cut.shards.values().fold(Slots::all(), |left, state| &left - &state.ownership.withheld);
-        for Part { slots, from, is_in_place, .. } in &self.parts {
+        let mut found = self.cut.unreadable.clone();
+
+        // A data directory keeps the keys of withheld slots, but --into does not copy them.
+        let keepers = self.cut.shards.values().filter(|_| self.args.dir.is_some());
+        let mut missing = keepers.fold(Slots::all(), |left, state| &left - &state.ownership.withheld);
+        for Part { slots, from, is_in_place, shard } in &self.parts {
             missing = &missing - slots;
-            if !is_in_place && !self.cut.absent.is_empty() && self.is_old(from.point.clock_ms) {
+            let has_successor = self.cut.superseded.contains(shard) || !is_in_place && !self.cut.absent.is_empty();
+            if has_successor && self.is_old(from.point.clock_ms) {
                 found.push(format!(
                     "the archive lacks the writes to the slots {slots} after {}",
                     Utc(from.point.clock_ms)
@@ -168,6 +175,12 @@ impl Plan<'_> {
                 graft::replace_keys(&mut store, summary.last.index, &part.slots, &earlier)?;
                 summary = summarize(&store, summary.last, state.source.id);
             }
+        }
+
+        if store.memory_limit_bytes().is_some_and(|limit| store.memory_bytes() > limit) {
+            print_error(format_args!(
+                "warning: shard {shard} exceeds maxmemory. With an eviction policy, it evicts keys once it runs"
+            ));
         }
 
         let settling = state.ownership.clone().settling_op(&slots, self.cut.roster.clone());
