@@ -97,6 +97,15 @@ fn keys_of_every_type_move_whole_and_nothing_shows_twice() {
         cluster.ask(1, 0, "GET {b}string5").starts_with("-MOVED")
             && cluster.ask(1, 0, "FLUSHALL").starts_with("-TRYAGAIN")
     );
+
+    // Clients repeat the whole pipeline after such a reply, also if a script has passed it on.
+    for call in ["call", "pcall"] {
+        let script = format!("EVAL redis.call('incr','a');return(redis.{call}('flushall')) 1 a");
+        let replies = cluster.connect(1, 0).ask_all(&[words(&script), words("INCR a")]);
+        assert!(replies.iter().all(|reply| format!("{reply:?}").contains("TRYAGAIN")), "{replies:?}");
+        assert_eq!(cluster.ask(1, 0, "EXISTS a"), ":0");
+    }
+
     assert!(cluster.command("shard status").contains("shard 1 moves the slots 3300 to shard 2: copying"));
     assert!(cluster.command("shard cancel").contains("rolled back 1"));
     cluster.expect_soon(1, 0, "DBSIZE", ":0");

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kv_node_lua::{Call, Callee, Engine, Host};
-use kv_node_resp::{Frame, Protocol};
+use kv_node_resp::{Code, Effect, Frame, Protocol, Refusal};
 use kv_store::{Outcome, Space};
 use tokio::runtime::Handle;
 
@@ -72,7 +72,8 @@ impl Runner {
         client.protocol = job.protocol;
         self.engine.set_time_max(node.replication.script_time_max_in(draft.state()));
         let unit = Unit::begin(draft, job.work.is_transaction);
-        let running = Rc::new(RefCell::new(Running { client, unit, limit: None, has_met_paused_slot: false }));
+        let running =
+            Rc::new(RefCell::new(Running { client, unit, limit: None, refusal: None, has_met_paused_slot: false }));
         let replies = self.run_work(&running, &job.work);
         let Running { unit, has_met_paused_slot, .. } =
             Rc::into_inner(running).expect("the engine keeps no host").into_inner();
@@ -180,13 +181,27 @@ impl Runner {
             client.database
         };
         let reply = self.engine.run(script, Rc::<RefCell<Running>>::clone(running));
-        let Running { client, unit, limit, .. } = &mut *running.borrow_mut();
+        let Running { client, unit, limit, refusal, .. } = &mut *running.borrow_mut();
         // A script selects a database only for itself.
         client.database = database;
         client.in_script = false;
         unit.end_script();
-        limit.take().map_or(reply, Err)
+
+        let passed_on = refusal.take().and_then(|refusal| as_passed_on(&refusal, reply.as_ref().ok()?));
+        limit.take().or(passed_on).map_or(reply, Err)
     }
+}
+
+/// Gives a script's reply the type of a refusal, if the script has failed with that very refusal.
+/// Clients send it again then, so its writes must be discarded, and those behind it refused.
+fn as_passed_on(refusal: &Refusal, reply: &Frame) -> Option<Frame> {
+    if !matches!(reply, Frame::Error(text) if text.starts_with(&refusal.to_string())) {
+        return None;
+    }
+
+    // This one can last for a whole move, so the job does not wait for its end.
+    let code = if refusal.code == Code::SlotMoving { Code::TryAgain } else { refusal.code };
+    Refusal::decode(code, Effect::NotApplied, &reply.to_bytes(Protocol::Resp2)).map(Frame::Refused)
 }
 
 /// A job while it runs. It runs the commands of its scripts, in the name of its client.
@@ -198,6 +213,8 @@ struct Running {
     unit: Unit,
     /// The reply, if a limit has stopped the script.
     limit: Option<Frame>,
+    /// The last retryable refusal that the script has got. Lua sees only its text.
+    refusal: Option<Refusal>,
     /// Whether a command has used a key whose slot is being handed over.
     has_met_paused_slot: bool,
 }
@@ -243,6 +260,12 @@ impl Host for Running {
                 "ERR Script killed: it hit a limit"
             })?,
         };
+
+        if let Frame::Refused(refusal) = &reply
+            && refusal.is_retryable()
+        {
+            self.refusal = Some(refusal.clone());
+        }
         match self.unit.draft.excess() {
             None => Ok(reply),
             Some(Excess::Written) => Err("ERR Script killed: its writes exceed the size limit; nothing was written"),

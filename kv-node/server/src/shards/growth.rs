@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use kv_node_resp::Frame;
 use kv_store::{Op, Outcome, ReadView, Space};
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
@@ -59,6 +60,7 @@ pub(crate) async fn enable(replication: &Replication) -> Result<u64, Failure> {
         match replication.submit(vec![first.to_op()], rules).await.remove(0) {
             Ok(Outcome::Done) => info!("this cluster is shard 1 now, and its nodes can restart with --shard"),
             Ok(Outcome::OtherRules) => {}
+            Err(Frame::Refused(refusal)) => return Err(Failure::interrupted(refusal)),
             refusal => return Err(Failure::Interrupted(format!("the slots cannot be stored: {refusal:?}"))),
         }
     }

@@ -248,6 +248,7 @@ impl Host for Shards {
             self.access.reload_rules();
             let failure = |refusal| match refusal {
                 Frame::Error(text) => Failure::interrupted(text),
+                Frame::Refused(refusal) => Failure::interrupted(refusal),
                 other => Failure::Interrupted(format!("{other:?}")),
             };
             outcomes.into_iter().map(|outcome| outcome.map_err(failure)).collect()

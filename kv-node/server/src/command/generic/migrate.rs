@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use kv_node_rdb::write::{Dialect, has_deduplication};
-use kv_node_resp::{Code, Frame, LINE_BYTES_MAX, Protocol, ReplyReader, parse_integer};
+use kv_node_resp::{Code, Effect, Frame, LINE_BYTES_MAX, Protocol, ReplyReader, parse_integer};
 use kv_node_util::blocking::block;
 use kv_store::{Failure, Op, Outcome, ReadView, Space, Version, slot_of};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
@@ -171,6 +171,9 @@ impl Migration {
         while !left.is_empty() {
             let (requests, sent) = match self.read(|view| self.next_batch(view, &mut left, may_be_new)) {
                 Ok(batch) => batch,
+                Err(Frame::Refused(refusal)) if has_sent => {
+                    return outcome.and(Err(Frame::Refused(refusal.with(Effect::Unknown))));
+                }
                 Err(error) => return outcome.and(Err(error)),
             };
             has_sent |= !sent.is_empty();

@@ -4,7 +4,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv_node_resp::{Code, Frame};
+use kv_node_resp::{Code, Effect, Frame};
 use kv_store::Slots;
 
 use super::admin::OWN;
@@ -179,6 +179,8 @@ fn order<F: Future<Output = Result<Frame, Failure>> + Send + 'static>(
 fn error_of(failure: Failure) -> CommandError {
     match failure {
         Failure::Refused(reason) => CommandError::other(format!("ERR {reason}")),
+        // Every order can be repeated.
+        Failure::Interrupted(reason) => Code::TryAgain.because(reason).with(Effect::Unknown).into(),
         _ => Code::TryAgain.because(failure.to_string()).into(),
     }
 }
