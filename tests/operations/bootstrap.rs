@@ -161,8 +161,8 @@ fn founders_that_are_killed_between_two_settings_agree_and_never_undo_a_change()
     expect_complete(&cluster, 2, DEFAULTS);
 }
 
-#[test]
-fn clients_wait_for_a_founder_that_is_lost_before_the_level_rises() {
+/// Two founders, whose third one was lost before the level rose.
+fn start_without_a_founder() -> Cluster {
     let arguments = vec!["--write-timeout-ms=500".to_owned()];
     let mut cluster = Cluster::prepare(Setup { arguments, ..Setup::default() });
     found_at_first_level(&[1, 2, 3].map(|id| cluster.dir(id)));
@@ -172,6 +172,22 @@ fn clients_wait_for_a_founder_that_is_lost_before_the_level_rises() {
     }
 
     cluster.client(1);
+    cluster
+}
+
+#[test]
+fn a_lost_founder_can_be_removed() {
+    let cluster = start_without_a_founder();
+    eventually("the removal", || {
+        let output = run_kv_node(&["member", "remove", "3", "--addr", &cluster.address(1)]);
+        if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
+    });
+    expect_complete(&cluster, 2, CHOSEN);
+}
+
+#[test]
+fn clients_wait_for_a_founder_that_is_lost_before_the_level_rises() {
+    let mut cluster = start_without_a_founder();
     let mut client = Connection::open(&cluster.address(1)).expect("it listens");
     for request in ["SET k v", "GET k", "HSET h f v", "SCRIPT LOAD return(1)", "CONFIG SET maxmemory 0"] {
         eventually(request, || {
@@ -184,6 +200,7 @@ fn clients_wait_for_a_founder_that_is_lost_before_the_level_rises() {
 
     fs::remove_dir_all(cluster.dir(3)).expect("it is removed");
     cluster.run_with(3, &OPTIONS);
+    expect_complete(&cluster, 3, CHOSEN);
     expect_complete(&cluster, 1, CHOSEN);
 }
 

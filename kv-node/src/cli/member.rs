@@ -176,7 +176,8 @@ pub(super) fn ask_the_leader(through: &str, access: &Access, request: &[String])
 /// The client address of the leader.
 pub(super) fn find_leader(through: &str, access: &Access) -> Result<String, LeaderError> {
     let nodes = discover(addresses::choose(through, access), access)?;
-    let leaders = nodes.iter().filter(|node| node.role.as_deref() == Some("leader"));
+    // During the bootstrap, the role of the leader is `loading`.
+    let leaders = nodes.iter().filter(|node| node.leader == Some(node.id));
     // A leader of an earlier term may not know yet that it was replaced.
     leaders.max_by_key(|node| node.term).and_then(|node| node.addr.clone()).ok_or(LeaderError::NoLeader)
 }

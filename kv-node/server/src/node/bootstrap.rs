@@ -96,11 +96,23 @@ pub async fn complete(node: &Node, replica: &Replica<Store>, own: &FirstSettings
         while !has(BOOTSTRAPPED) && !store_settings(node, replica, own, is_restored).await {
             sleep(LOOK_INTERVAL).await;
         }
-    } else if has(RESTORED) && !has(BOOTSTRAPPED) {
-        // An earlier release has served this state, so no empty node may take it for a new one.
+    } else if !has(BOOTSTRAPPED)
+        && (has(RESTORED) || has(MEMORY_FORMULA_SETTING) && marker.is_some() && replica.is_founder())
+    {
+        // Only the last step is missing, or an earlier release has served this state. No other node
+        // may take it for a new one.
         set_if_unset(replica, &setting(BOOTSTRAPPED, "")).await;
-    } else if *own != FirstSettings::default() {
-        info!("--maxmemory, --maxmemory-policy and --notify-keyspace-events apply at bootstrap only. Use CONFIG SET");
+    } else {
+        // This empty node may replace a founder that was lost during the bootstrap.
+        while is_first_start && !has(BOOTSTRAPPED) && is_leader_bootstrapping(node, replica).await {
+            sleep(LOOK_INTERVAL).await;
+        }
+        await_leader(node).await;
+        if *own != FirstSettings::default() {
+            info!(
+                "--maxmemory, --maxmemory-policy and --notify-keyspace-events apply at bootstrap only. Use CONFIG SET"
+            );
+        }
     }
 
     // A marker that stays only makes the next start wait for a leader.
@@ -134,10 +146,7 @@ async fn await_founders(node: &Node, replica: &Replica<Store>) {
             return;
         }
 
-        let leader_decides = match status.leader.filter(|leader| *leader != status.me.id) {
-            Some(leader) => ask(node, leader).await.is_some(),
-            None => false,
-        };
+        let leader_decides = is_leader_bootstrapping(node, replica).await;
         looks_count = if is_anyone_away || leader_decides { 0 } else { looks_count + 1 };
         sleep(LOOK_INTERVAL).await;
         await_leader(node).await;
@@ -146,15 +155,20 @@ async fn await_founders(node: &Node, replica: &Replica<Store>) {
 
 /// Returns whether all are stored. Where the options of founders differ, the lowest id wins.
 async fn store_settings(node: &Node, replica: &Replica<Store>, own: &FirstSettings, is_restored: bool) -> bool {
+    let level = replica.local(|store, _| store.level());
     let mut founders = Vec::new();
     // The settings of a restored shard are those of its whole cluster, even the absent ones.
     if node.shards.is_none() || !node.backend.with_state(has_settings) {
         for Member { id, .. } in replica.status().configuration.members() {
-            founders.extend(if id == node.replication.id() { Some(own.clone()) } else { ask(node, id).await });
+            match if id == node.replication.id() { Ok(Some(own.clone())) } else { ask(node, id).await } {
+                Ok(options) => founders.extend(options),
+                Err(Away) if Feature::Shards.exists_at(level) => return false,
+                // The first releases take no calls.
+                Err(Away) => {}
+            }
         }
     }
 
-    let level = replica.local(|store, _| store.level());
     let mut ops = Vec::new();
     ops.extend(founders.iter().find_map(|one| Some(setting(EVICTION_SETTING, one.policy.as_ref()?))));
     if let Some(classes) = founders.iter().find_map(|one| one.classes.as_ref()) {
@@ -186,7 +200,17 @@ async fn store_settings(node: &Node, replica: &Replica<Store>, own: &FirstSettin
     true
 }
 
-/// A founder's options; `None` if it is away, serves already, or runs an earlier release.
-async fn ask(node: &Node, id: NodeId) -> Option<FirstSettings> {
-    serde_json::from_slice(&node.backend.call_node(id, Bytes::from_static(&[calls::FIRST_SETTINGS])).await.ok()?).ok()
+/// Whether another node leads, and does not serve yet.
+async fn is_leader_bootstrapping(node: &Node, replica: &Replica<Store>) -> bool {
+    let Some(leader) = replica.status().leader.filter(|leader| *leader != node.replication.id()) else { return false };
+    matches!(ask(node, leader).await, Ok(Some(_)))
+}
+
+/// A node has not answered.
+struct Away;
+
+/// A founder's options; `None` if it serves already, or runs an earlier release.
+async fn ask(node: &Node, id: NodeId) -> Result<Option<FirstSettings>, Away> {
+    let answer = node.backend.call_node(id, Bytes::from_static(&[calls::FIRST_SETTINGS])).await.map_err(|_| Away)?;
+    Ok(serde_json::from_slice(&answer).ok())
 }

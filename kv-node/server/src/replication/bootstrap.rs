@@ -50,8 +50,7 @@ impl Replication {
     pub(crate) fn hold_until_ready(self: Arc<Self>) -> impl Future<Output = ()> {
         let replica = self.backend.replica().filter(|_| self.bootstrap.options.get().is_none()).cloned();
         if let Some(replica) = &replica {
-            // After a restart, the log has the level before the store does.
-            let is_new = self.backend.level() == 1 || replica.has_bootstrapped();
+            let is_new = replica.status().cluster.is_none() || replica.has_bootstrapped();
             self.bootstrap.is_pending.store(is_new && replica.local(|store, _| store.level()) == 1, Release);
         }
 

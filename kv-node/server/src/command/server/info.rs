@@ -206,7 +206,8 @@ fn in_mib(bytes: u64) -> String {
 fn persistence(text: &mut Vec<u8>, Facts { node, status, stats, .. }: &Facts<'_>) {
     let verdict = |has_failed| if has_failed { "err" } else { "ok" };
     let last_save = verdict(node.process.has_save_failed.load(Relaxed));
-    field(text, "loading", u8::from(status.cluster.is_none() || node.backend.is_loading()));
+    let is_loading = status.cluster.is_none() || node.backend.is_loading() || node.replication.is_bootstrapping();
+    field(text, "loading", u8::from(is_loading));
     field(text, "async_loading", 0);
     field(text, "rdb_changes_since_last_save", status.applied.get().saturating_sub(status.checkpoint.index.get()));
     field(text, "rdb_bgsave_in_progress", u8::from(node.counters.saves_running.load(Relaxed) > 0));

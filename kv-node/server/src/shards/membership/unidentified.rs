@@ -29,8 +29,7 @@ pub(super) async fn confirm(host: &dyn Host, stored: &Ownership) -> Result<(), F
             return Err(Failure::Refused(format!("shard {} belongs to another sharded cluster", live.shard)));
         }
         // Without a roster, nothing shows whether a restored shard comes alone.
-        let is_added = !own.has_served() && own.slots.is_empty();
-        let heir = if is_added { Heir::Newcomer } else { Heir::Founder };
+        let heir = if own.has_served() { Heir::Founder } else { Heir::Newcomer };
         inherit(host, host.stage_of(stored), heir, host.route(stored, live.shard)).await?;
     }
     let claim = own.claim();
