@@ -1,8 +1,8 @@
 //! Completes a new or restored cluster before it serves clients.
 //!
 //! ```text
-//! marker file | bootstrap record | level | first settings | setting `bootstrapped` | no marker: serve
-//! ```
+//! marker file | bootstrap record | level | first settings | setting `bootstrapped` | no marker:
+//! serve ```
 //!
 //! Every step can be repeated, and every founder takes all of them, so any node may be killed at
 //! any time. The marker tells a new cluster from one of an earlier release, which lacks that
@@ -103,11 +103,9 @@ pub async fn complete(node: &Node, replica: &Replica<Store>, own: &FirstSettings
         // may take it for a new one.
         set_if_unset(replica, &setting(BOOTSTRAPPED, "")).await;
     } else {
-        // This empty node may replace a founder that was lost during the bootstrap.
-        while is_first_start && !has(BOOTSTRAPPED) && is_leader_bootstrapping(node, replica).await {
-            sleep(LOOK_INTERVAL).await;
+        if is_first_start {
+            await_other_founders(node, replica).await;
         }
-        await_leader(node).await;
         if *own != FirstSettings::default() {
             info!(
                 "--maxmemory, --maxmemory-policy and --notify-keyspace-events apply at bootstrap only. Use CONFIG SET"
@@ -151,6 +149,23 @@ async fn await_founders(node: &Node, replica: &Replica<Store>) {
         sleep(LOOK_INTERVAL).await;
         await_leader(node).await;
     }
+}
+
+/// Waits while the others bootstrap the cluster. This empty node may replace a lost founder.
+async fn await_other_founders(node: &Node, replica: &Replica<Store>) {
+    // No node can be asked at the first level. In a new cluster, that rises once this node votes.
+    for _ in 0..LOOKS_COUNT_MAX {
+        if !replica.local(|store, _| store.level() == 1 && is_unused(store)) {
+            break;
+        }
+        sleep(LOOK_INTERVAL).await;
+    }
+
+    let is_open = || replica.local(|store, _| store.setting(BOOTSTRAPPED).is_none());
+    while is_open() && is_leader_bootstrapping(node, replica).await {
+        sleep(LOOK_INTERVAL).await;
+    }
+    await_leader(node).await;
 }
 
 /// Returns whether all are stored. Where the options of founders differ, the lowest id wins.

@@ -99,7 +99,7 @@ impl<'a> Cut<'a> {
             all.merge(&one.seats);
             all
         });
-        let mut cut = match &roster {
+        let cut = match &roster {
             Some(roster) => Cut::by_roster(states, roster, target),
             None => Cut::by_numbers(states, target, choice)?,
         };
