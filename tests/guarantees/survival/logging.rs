@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use super::Single;
 use crate::cluster::value_of;
+use crate::operations::bootstrap::found_at_first_level;
 
 /// Makes the node write a line to its log, by a connection to its peer port that is not from a
 /// node.
@@ -92,18 +93,30 @@ fn a_log_level_with_a_typing_error_is_refused() {
 }
 
 #[test]
-fn a_slow_request_logs_what_it_waited_for() {
-    // The other node is never started.
+fn a_node_without_a_cluster_says_so() {
     let mut node = Single::new(&["--peers=2=127.0.0.1:1"]);
-    let log = node.dir.path().join("log");
+    node.start(node.command().stderr(Stdio::null()));
+    let mut client = node.connection();
+    crate::cluster::eventually("the end of its start", || redis::cmd("PING").exec(&mut client));
+    let refusal = redis::cmd("SET").arg("k").arg("v").exec(&mut client).expect_err("there is no cluster");
+    assert!(refusal.to_string().contains("is not in a cluster yet"), "{refusal}");
+}
+
+#[test]
+fn a_slow_request_logs_what_it_waited_for() {
+    // The other node is never started again.
+    let mut node = Single::new(&["--peers=2=127.0.0.1:1"]);
+    let other = tempfile::tempdir().expect("a directory");
+    found_at_first_level(&[value_of(&node.arguments, "--dir").into(), other.path().to_owned()]);
+
+    let log = other.path().join("lines");
     let mut command = node.command();
     node.start(command.env("KV_LOG", "debug").stderr(File::create(&log).expect("a file")));
     let mut client = node.connection();
     crate::cluster::eventually("the end of its start", || redis::cmd("PING").exec(&mut client));
-    let refused = redis::cmd("SET").arg("k").arg("v").exec(&mut client).expect_err("there is no cluster");
-    assert!(refused.to_string().contains("is not in a cluster yet"), "{refused}");
-    redis::cmd("GET").arg("k").exec(&mut client).expect_err("there is no cluster");
     crate::cluster::eventually("two lines", || {
+        redis::cmd("SET").arg("k").arg("v").exec(&mut client).expect_err("there is no quorum");
+        redis::cmd("GET").arg("k").exec(&mut client).expect_err("there is no quorum");
         let text = std::fs::read_to_string(&log).expect("it is there");
         if text.contains("slow write") && text.contains("slow read") { Ok(()) } else { Err(text) }
     });
