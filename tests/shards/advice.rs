@@ -36,7 +36,8 @@ impl Sharded {
         loopback(self.nodes[shard][node].peer_port).to_string()
     }
 
-    /// Starts the first node of a shard with an advised command line, whose placeholders it fills in.
+    /// Starts the first node of a shard with an advised command line, whose placeholders it fills
+    /// in.
     pub(super) fn run_advised(&mut self, shard: usize, line: &str) {
         let own = self.peer_address(shard, 0);
         let all: Vec<String> =

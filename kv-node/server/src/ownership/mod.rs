@@ -172,9 +172,9 @@ impl Ownership {
         Ownership { shard, slots: share.unwrap_or_default(), founders, ..Ownership::default() }
     }
 
-    /// That of an unsharded Raft cluster that becomes shard 1. `restored` is the roster in the backup
-    /// from which it was restored. Nothing else goes into it, so a restore can make the same for a
-    /// backup from before that step.
+    /// That of an unsharded Raft cluster that becomes shard 1. `restored` is the roster in the
+    /// backup from which it was restored. Nothing else goes into it, so a restore can make the same
+    /// for a backup from before that step.
     pub fn undivided(raft: String, restored: Option<Roster>) -> Ownership {
         let origins = restored.into_iter().flat_map(|roster| [roster.id].into_iter().chain(roster.origins));
         Ownership {

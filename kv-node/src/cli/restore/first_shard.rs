@@ -9,12 +9,14 @@ use kv_store::{Outcome, Store};
 use crate::cli::backup::{Contents, SavedShard};
 
 /// Gives the state of an unsharded cluster the roster that `shard enable` has given or would give
-/// that cluster. So its later shards recognize it, and other clusters do not. `wanted` is `--shard`.
+/// that cluster. So its later shards recognize it, and other clusters do not. `wanted` is
+/// `--shard`.
 pub(super) fn convert(store: &mut Store, contents: &mut Contents, wanted: Option<u64>) -> Result<(), BoxError> {
     let raft = hex(&contents.summary.cluster);
     let restored = match Ownership::of(store) {
         None if wanted == Some(1) => None,
-        // An unsharded cluster that was restored from an undivided shard still has that one's roster.
+        // An unsharded cluster that was restored from an undivided shard still has that one's
+        // roster.
         Some(own)
             if own.is_undivided && own.confirmed_by.as_ref() != Some(&raft) && wanted.unwrap_or(own.shard) == 1 =>
         {

@@ -10,9 +10,9 @@
 //! | this cluster or an ancestor | silent | yes, and keys may have changed | in doubt |
 //! | any other cluster | | | in doubt |
 //!
-//! The first refusal has a digest of the predecessor's keys. The sponsor compares that with the last
-//! digest that it has heard. It keeps that only in memory, so after a power cut it is in doubt. Once
-//! the two have differed, the refusal is final.
+//! The first refusal has a digest of the predecessor's keys. The sponsor compares that with the
+//! last digest that it has heard. It keeps that only in memory, so after a power cut it is in
+//! doubt. Once the two have differed, the refusal is final.
 
 use std::collections::BTreeMap;
 use std::hash::Hash;

@@ -128,7 +128,8 @@ impl Meeting {
 
 /// Why a stranger is in conflict with the cluster of this roster; `None` if it is not.
 fn conflict(roster: &Roster, card: &Card, is_listed: bool) -> Option<&'static str> {
-    // Release 0.1.4 does not say whether it has slots. Most shards are drained before their removal.
+    // Release 0.1.4 does not say whether it has slots. Most shards are drained before their
+    // removal.
     let has_slots = card.has_slots.unwrap_or(card.stage != Stage::Removed);
     let cluster = card.cluster.as_ref().filter(|_| has_slots)?;
     let is_related = card.lineage().any(|id| *id == roster.id || roster.origins.contains(id));

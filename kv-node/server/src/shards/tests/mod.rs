@@ -5,8 +5,8 @@
 //! [moves](super::moves) has the faults within a shard. Calls are lost or repeated, writes fail,
 //! clocks are wrong by minutes, and slots move all the time. The [`checks`] run meanwhile.
 //!
-//! [`mistakes`] has a list of known mistakes, and makes them under load. [`acts`] draws plain acts at
-//! random, to find the mistakes that no list has.
+//! [`mistakes`] has a list of known mistakes, and makes them under load. [`acts`] draws plain acts
+//! at random, to find the mistakes that no list has.
 
 mod acts;
 mod checks;

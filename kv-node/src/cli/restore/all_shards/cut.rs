@@ -38,7 +38,8 @@ pub(super) struct Cut<'a> {
     pub(super) former: Vec<State<'a>>,
     /// The shards of the cluster of which the archive has no state by then.
     pub(super) absent: Vec<u64>,
-    /// The shards to restore whose state is that of a predecessor, because the archive has no other.
+    /// The shards to restore whose state is that of a predecessor, because the archive has no
+    /// other.
     pub(super) superseded: Vec<u64>,
     /// A sentence about each history that cannot be read, and may belong to the cluster.
     pub(super) unreadable: Vec<String>,
@@ -226,7 +227,8 @@ fn is_unsharded(source: &Source<'_>, setting: &[u8], all: &[Source<'_>]) -> bool
     periods.is_some_and(|(own, whole)| own.start() == whole.start() || own.end() - own.start() > LAG_MS_MAX)
 }
 
-/// Keeps one state of each Raft cluster. One that was started from an old copy has several histories.
+/// Keeps one state of each Raft cluster. One that was started from an old copy has several
+/// histories.
 fn choose_histories<'a>(states: Vec<State<'a>>, target: Target, choice: &Choice<'_>) -> Result<Vec<State<'a>>, String> {
     let mut clusters = BTreeMap::<_, Vec<_>>::new();
     for state in states {
