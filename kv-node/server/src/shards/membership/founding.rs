@@ -7,15 +7,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures::future::{join_all, try_join_all};
+use futures::future::try_join_all;
 use tokio::time::sleep;
 use tracing::info;
 
 use super::admission;
-use super::greeting::{Answers, Found, greet};
+use super::greeting::{Answers, Found};
 use super::joining::resume_slots;
 use crate::ownership::{Card, Claims, Ownership, Roster, Seat, Stage};
-use crate::replication::levels::Feature;
 use crate::shards::calls::{Failure, Standing};
 use crate::shards::directory::{self, registered};
 use crate::shards::host::{Host, starting};
@@ -104,40 +103,7 @@ fn later_shards(host: &dyn Host, own: &Ownership, others: &[Standing]) -> Vec<u6
     host.options().numbers().into_iter().filter(|shard| !is_known(*shard)).collect()
 }
 
-/// Gives an id to a cluster of release 0.1.3, if all its shards are upgraded.
-pub(super) async fn identify(host: &dyn Host) -> Result<(), Failure> {
-    let own = host.current_ownership().await?;
-    let me = host.card().ok_or_else(starting)?;
-    let shards = registered(&host.local(), &own);
-    check_lowest(&own, shards.iter().copied())?;
-    let upgraded = async |shard: u64| {
-        let answers = greet(host, &host.route(&own, shard).addresses).await;
-        let is_upgraded = |Found { card, .. }: &&Found| {
-            card.stage == Stage::Unidentified
-                && Feature::ShardRoster.exists_at(card.store_level)
-                && card.is_related_to(&me)
-        };
-        let candidates: Vec<&Found> = answers.of_shard(shard).filter(is_upgraded).collect();
-        let standings = join_all(candidates.iter().map(|found| found.describe(host))).await;
-        let agrees = |standing: &Result<Standing, Failure>| standing.as_ref().is_ok_and(|one| one.registered == shards);
-        let agreeing: Vec<_> = candidates.into_iter().zip(standings).filter(|(_, standing)| agrees(standing)).collect();
-        match &agreeing[..] {
-            [] => Err(Failure::Busy(format!("shard {shard} is not upgraded yet, or does not answer"))),
-            [(found, _)] => {
-                let addresses = directory::entry(&host.local(), shard).unwrap_or_default();
-                Ok((shard, Seat::first(found.card.raft.clone(), addresses)))
-            }
-            [(one, _), (other, _), ..] => {
-                Err(Failure::Refused(format!("{} and {} both answer: stop one", one.card, other.card)))
-            }
-        }
-    };
-    let others = shards.iter().copied().filter(|shard| *shard != own.shard);
-    let seats = try_join_all(others.map(upgraded)).await?.into_iter().collect();
-    store_roster(host, Stage::Unidentified, Vec::new(), seats).await
-}
-
-fn check_lowest(own: &Ownership, shards: impl Iterator<Item = u64>) -> Result<(), Failure> {
+pub(super) fn check_lowest(own: &Ownership, shards: impl Iterator<Item = u64>) -> Result<(), Failure> {
     match shards.min().filter(|lowest| *lowest < own.shard) {
         Some(lowest) => Err(Failure::Busy(format!("shard {lowest} has to make the roster: see its log"))),
         None => Ok(()),
@@ -164,7 +130,7 @@ fn missing(host: &dyn Host, answers: &Answers, shard: u64) -> Failure {
 }
 
 /// Stores a roster with these seats of other shards, unless this shard has left its stage.
-async fn store_roster(
+pub(super) async fn store_roster(
     host: &dyn Host,
     stage: Stage,
     origins: Vec<String>,

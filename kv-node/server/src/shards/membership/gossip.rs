@@ -12,10 +12,10 @@ use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use kv_store::Slots;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
-use tracing::{debug, info, warn};
+use tracing::{debug, warn};
 
 use super::greeting::greet;
-use super::{founding, joining, rivals, seats};
+use super::{rivals, seats, unidentified};
 use crate::ownership::{CONTESTED, Card, Claims, Ownership, Roster, Seat, Stage, Warning};
 use crate::replication::levels::Feature;
 use crate::shards::calls::{Answer, Failure, Reply, Request};
@@ -27,7 +27,7 @@ use crate::shards::planted::{self, Mistake};
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 const TURN_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause before a shard that has not answered is tried again.
-const RETRY_PAUSE: Duration = Duration::from_millis(250);
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// What a shard tells all others at once. The seats and claims that it has only heard are not
 /// part of it.
@@ -49,7 +49,7 @@ pub(in crate::shards) async fn run(host: &dyn Host) -> Infallible {
     tokio::select! {
         biased;
         never = visit_all(host) => never,
-        never = await_id(host) => never,
+        never = unidentified::await_id(host) => never,
     }
 }
 
@@ -123,25 +123,6 @@ pub(super) async fn look_at(host: &dyn Host, own: &Ownership, shard: u64) {
             if let Err(failure) = host.send(found.route(), request.into(), CALL_TIME_MAX).await {
                 debug!(reason = %failure, "cannot tell a restored copy that its original is live");
             }
-        }
-    }
-}
-
-/// Gives an upgraded cluster its id, and a shard that it has never added its place outside.
-async fn await_id(host: &dyn Host) -> Infallible {
-    let mut logged = None;
-    loop {
-        sleep(RETRY_PAUSE).await;
-        let may_have_id = host.is_leader() && Feature::ShardRoster.exists_at(host.store_level());
-        let Some(own) = host.ownership().filter(|own| may_have_id && host.stage_of(own) == Stage::Unidentified) else {
-            continue;
-        };
-        let is_registered = registered(&host.local(), &own).contains(&own.shard);
-        let result = if is_registered { founding::identify(host).await } else { joining::look_for_seat(host).await };
-        if let Err(failure) = result
-            && logged.replace(failure.clone()).as_ref() != Some(&failure)
-        {
-            info!(reason = %failure, "the sharded cluster has no id yet");
         }
     }
 }

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use tracing::{info, warn};
 
 use super::admission::ask_for_seat;
-use super::greeting::{Answers, Found, greet};
+use super::greeting::{Found, greet};
 use super::{founding, unidentified};
 use crate::ownership::{Card, Ownership, Stage, Waiting};
 use crate::replication::levels::Feature;
@@ -55,7 +55,7 @@ pub(in crate::shards) async fn look_for_seat(host: &dyn Host) -> Result<(), Fail
         return take_seat(host, me.stage, found).await;
     }
     match me.stage {
-        Stage::New | Stage::Restored if seated.is_empty() && lacks_ids(&own, &me, &answers) => {
+        Stage::New | Stage::Restored if seated.is_empty() && unidentified::lacks_ids(&own, &me, &answers) => {
             unidentified::confirm(host, &own).await
         }
         Stage::New if seated.is_empty() => founding::found(host, &own, &answers).await,
@@ -69,16 +69,6 @@ pub(in crate::shards) async fn look_for_seat(host: &dyn Host) -> Result<(), Fail
         }
         _ => Ok(()),
     }
-}
-
-/// Whether the cluster of a shard cannot have an id yet.
-fn lacks_ids(own: &Ownership, me: &Card, answers: &Answers) -> bool {
-    let is_behind = |card: &Card| {
-        card.stage == Stage::Unidentified
-            || card.stage != Stage::Starting && !Feature::ShardRoster.exists_at(card.store_level)
-    };
-    let is_any_behind = is_behind(me) || answers.found.iter().any(|found| is_behind(&found.card));
-    own.roster.is_none() && (answers.has_earlier_release || is_any_behind)
 }
 
 /// Stores the roster of a shard that shows this one in its seat.

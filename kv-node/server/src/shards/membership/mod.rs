@@ -29,6 +29,7 @@
 //! | [`admission`] | a restored shard takes the place of its predecessor |
 //! | [`strangers`], [`rivals`] | members report shards without a seat, and look for those that serve their slots |
 //! | [`check_in`] | a node asks the other shards before it serves |
+//! | [`unidentified`] | what only a cluster with a shard of release 0.1.3 needs |
 //!
 //! [`Roster`]: crate::ownership::Roster
 //! [`Claims`]: crate::ownership::Claims

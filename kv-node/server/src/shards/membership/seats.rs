@@ -12,12 +12,13 @@ use tracing::warn;
 use super::admission::ADMISSION_TIME_MAX;
 use super::gossip::{look_at, tell_all};
 use super::greeting::{Found, greet};
+use super::unidentified::set_in_directory;
 use crate::ownership::{Card, Ownership, Roster, Seat, Stage};
 use crate::replication::levels::Feature;
 use crate::shards::calls::{Failure, Request};
-use crate::shards::directory::{self, registered};
+use crate::shards::directory::registered;
 use crate::shards::host::{Host, starting, unconfirmed};
-use crate::shards::{common, names};
+use crate::shards::names;
 
 /// A shard counts as silent after so many greetings, with a pause between them. A node that
 /// restarts at once does not.
@@ -225,19 +226,6 @@ pub(super) async fn replace_seat(
     host.amend(replace).await
 }
 
-/// The roster of a cluster without an id is its directory. Returns the shards that have not heard
-/// of the change.
-async fn set_in_directory(host: &dyn Host, shard: u64, addresses: &[String]) -> Result<Vec<u64>, Failure> {
-    let check = |own: &Ownership, _: &ReadView| match host.stage_of(own) {
-        Stage::Unidentified if shard == own.shard && addresses.is_empty() => check_empty(own),
-        Stage::Unidentified => Ok(()),
-        _ => Err(Failure::Busy("the cluster has just got its id".to_owned())),
-    };
-    common::catch_up(host).await?;
-    host.submit_while(&[directory::entry_op(shard, addresses)], check).await?;
-    common::spread(host).await
-}
-
 /// An error unless a shard with this ownership takes orders.
 pub(in crate::shards) fn check_member(host: &dyn Host, own: &Ownership) -> Result<(), Failure> {
     match host.stage_of(own) {
@@ -249,7 +237,7 @@ pub(in crate::shards) fn check_member(host: &dyn Host, own: &Ownership) -> Resul
     }
 }
 
-fn check_empty(own: &Ownership) -> Result<(), Failure> {
+pub(super) fn check_empty(own: &Ownership) -> Result<(), Failure> {
     let reason = if !own.withheld.is_empty() {
         "keeps keys of slots that it does not serve: see kv-node shard status"
     } else if !own.is_empty() {

@@ -1,19 +1,30 @@
-//! Makes a new or restored shard live in a cluster that has no id, because one of its shards is not
-//! upgraded from release 0.1.3. Such a cluster believes whoever answers at an address.
+//! What serves only a cluster that has no id, because one of its shards is not upgraded from
+//! release 0.1.3. Such a cluster believes whoever answers at an address.
 
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 
-use futures::future::join_all;
-use kv_store::Slots;
+use futures::future::{join_all, try_join_all};
+use kv_store::{ReadView, Slots};
+use tokio::time::sleep;
+use tracing::info;
 
 use super::confirm::log_confirmation;
-use super::founding::other_founders;
+use super::founding::{check_lowest, other_founders, store_roster};
+use super::gossip::RETRY_PAUSE;
+use super::greeting::{Answers, Found, greet};
+use super::joining;
+use super::seats::check_empty;
 use super::survey::{Survey, describe};
-use crate::ownership::{Claims, Ownership};
+use crate::ownership::{Card, Claims, Ownership, Seat, Stage};
+use crate::replication::levels::Feature;
 use crate::shards::calls::{Failure, Standing};
+use crate::shards::common;
 use crate::shards::common::inheritance::{Heir, inherit};
-use crate::shards::host::Host;
+use crate::shards::directory::{self, registered};
+use crate::shards::host::{Host, starting};
 
+/// Makes a new or restored shard live.
 pub(super) async fn confirm(host: &dyn Host, stored: &Ownership) -> Result<(), Failure> {
     let listed: BTreeSet<u64> = host.options().numbers().into_iter().filter(|shard| *shard != stored.shard).collect();
     let answers = join_all(listed.into_iter().map(|shard| describe(host, stored, shard))).await;
@@ -73,4 +84,79 @@ fn precedes(other: &Standing, own: &Ownership, has_inherited: bool) -> Result<bo
         }
         (false, false, _) => Ok(false),
     }
+}
+
+/// Whether the cluster of a shard cannot have an id yet.
+pub(super) fn lacks_ids(own: &Ownership, me: &Card, answers: &Answers) -> bool {
+    let is_behind = |card: &Card| {
+        card.stage == Stage::Unidentified
+            || card.stage != Stage::Starting && !Feature::ShardRoster.exists_at(card.store_level)
+    };
+    let is_any_behind = is_behind(me) || answers.found.iter().any(|found| is_behind(&found.card));
+    own.roster.is_none() && (answers.has_earlier_release || is_any_behind)
+}
+
+/// The roster of a cluster without an id is its directory. Returns the shards that have not heard
+/// of the change.
+pub(super) async fn set_in_directory(host: &dyn Host, shard: u64, addresses: &[String]) -> Result<Vec<u64>, Failure> {
+    let check = |own: &Ownership, _: &ReadView| match host.stage_of(own) {
+        Stage::Unidentified if shard == own.shard && addresses.is_empty() => check_empty(own),
+        Stage::Unidentified => Ok(()),
+        _ => Err(Failure::Busy("the cluster has just got its id".to_owned())),
+    };
+    common::catch_up(host).await?;
+    host.submit_while(&[directory::entry_op(shard, addresses)], check).await?;
+    common::spread(host).await
+}
+
+/// Gives an upgraded cluster its id, and a shard that it has never added its place outside.
+pub(super) async fn await_id(host: &dyn Host) -> Infallible {
+    let mut logged = None;
+    loop {
+        sleep(RETRY_PAUSE).await;
+        let may_have_id = host.is_leader() && Feature::ShardRoster.exists_at(host.store_level());
+        let Some(own) = host.ownership().filter(|own| may_have_id && host.stage_of(own) == Stage::Unidentified) else {
+            continue;
+        };
+        let is_registered = registered(&host.local(), &own).contains(&own.shard);
+        let result = if is_registered { identify(host).await } else { joining::look_for_seat(host).await };
+        if let Err(failure) = result
+            && logged.replace(failure.clone()).as_ref() != Some(&failure)
+        {
+            info!(reason = %failure, "the sharded cluster has no id yet");
+        }
+    }
+}
+
+/// Gives an id to a cluster of release 0.1.3, if all its shards are upgraded.
+async fn identify(host: &dyn Host) -> Result<(), Failure> {
+    let own = host.current_ownership().await?;
+    let me = host.card().ok_or_else(starting)?;
+    let shards = registered(&host.local(), &own);
+    check_lowest(&own, shards.iter().copied())?;
+    let upgraded = async |shard: u64| {
+        let answers = greet(host, &host.route(&own, shard).addresses).await;
+        let is_upgraded = |Found { card, .. }: &&Found| {
+            card.stage == Stage::Unidentified
+                && Feature::ShardRoster.exists_at(card.store_level)
+                && card.is_related_to(&me)
+        };
+        let candidates: Vec<&Found> = answers.of_shard(shard).filter(is_upgraded).collect();
+        let standings = join_all(candidates.iter().map(|found| found.describe(host))).await;
+        let agrees = |standing: &Result<Standing, Failure>| standing.as_ref().is_ok_and(|one| one.registered == shards);
+        let agreeing: Vec<_> = candidates.into_iter().zip(standings).filter(|(_, standing)| agrees(standing)).collect();
+        match &agreeing[..] {
+            [] => Err(Failure::Busy(format!("shard {shard} is not upgraded yet, or does not answer"))),
+            [(found, _)] => {
+                let addresses = directory::entry(&host.local(), shard).unwrap_or_default();
+                Ok((shard, Seat::first(found.card.raft.clone(), addresses)))
+            }
+            [(one, _), (other, _), ..] => {
+                Err(Failure::Refused(format!("{} and {} both answer: stop one", one.card, other.card)))
+            }
+        }
+    };
+    let others = shards.iter().copied().filter(|shard| *shard != own.shard);
+    let seats = try_join_all(others.map(upgraded)).await?.into_iter().collect();
+    store_roster(host, Stage::Unidentified, Vec::new(), seats).await
 }
