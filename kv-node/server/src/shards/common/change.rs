@@ -20,6 +20,7 @@ use super::turns::{Turn, first_shard};
 use super::{Merge, catch_up, catch_up_with, closing_op, merge, others, send_all};
 use crate::shards::calls::{Answer, Failure, Request, TurnCall};
 use crate::shards::host::{CALL_TIME_MAX, Host};
+use crate::shards::planted::{self, Mistake};
 use crate::shards::unreached;
 
 /// A change that has begun. If it is dropped, its turn ends after a time limit.
@@ -68,7 +69,9 @@ impl Change {
         let mut poll = Poll::of(host).await?;
         self.order = poll.take_turn(host).await;
 
-        poll.silent.extend(catch_up_with(host, &poll.answering).await?);
+        if !planted::is(Mistake::StampedWithoutAsking) {
+            poll.silent.extend(catch_up_with(host, &poll.answering).await?);
+        }
         let state = host.current().await?;
         if items::has_unclosed_merge(&state) {
             // Another node may still submit the same merge, which would undo this change. If the

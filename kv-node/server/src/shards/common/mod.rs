@@ -28,7 +28,6 @@ use super::calls::{Answer, Failure, Message, Reply, Request};
 use super::directory::registered;
 use super::host::{CALL_TIME_MAX, Host};
 use super::membership::seats::check_member;
-use super::planted::{self, Mistake};
 use crate::auth::users::SETTING;
 use crate::ownership::{Ownership, Stage};
 
@@ -111,9 +110,6 @@ async fn others(host: &dyn Host) -> Result<Vec<u64>, Failure> {
 
 /// Takes the newer items of all other shards. Returns those that have not answered.
 pub(crate) async fn catch_up(host: &dyn Host) -> Result<Vec<u64>, Failure> {
-    if planted::is(Mistake::StampedWithoutAsking) {
-        return Ok(Vec::new());
-    }
     catch_up_with(host, &others(host).await?).await
 }
 
