@@ -220,7 +220,7 @@ fn all_shards_are_restored_with_all_keys_at_any_moment_of_their_moves() {
 
     let [first, second, third, _] = journey.archived_ms[..] else { unreachable!("four visits") };
     expect_refusal(&format!("restore {archive} --dir {archive}-new"), "use --all-shards");
-    expect_output(&format!("backup log {archive} --shard 2 --key a"), "db0  a");
+    expect_output(&format!("backup log {archive} --shard 2 --key *end"), "db0  {a}end");
     assert_eq!(expect_each_slot_once(&archive), 2);
     assert_eq!(expect_each_slot_once(&format!("{archive} --to-time {third}")), 3);
     assert_eq!(expect_each_slot_once(&journey.cut([first, second, third])), 3);

@@ -123,7 +123,7 @@ fn an_unsharded_cluster_grows_into_shards_and_shrinks_back_under_load() {
 #[test]
 fn enable_names_the_clients_that_detect_the_mode() {
     let mut cluster = Sharded::start_unsharded(&[3]);
-    cluster.expect_soon(0, 0, "HSET setting of another", ":");
+    cluster.expect_soon(0, 0, "HMSET setting of another", "+OK");
     assert!(!cluster.command("shard enable").contains("warning"));
 
     let mut clients = [0, 1, 2].map(|node| cluster.connect(0, node));
