@@ -50,7 +50,7 @@ async fn every_node_can_call_every_other_and_itself() {
 /// The longest requests and answers cross in both directions, and the leader's heartbeats arrive
 /// meanwhile. A busy machine can cause an election, too, but not in most rounds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn long_calls_delay_no_heartbeat() {
+async fn heavy_long_calls_delay_no_heartbeat() {
     let cluster = cluster(PATIENCE).await;
     (0..3).for_each(|node| cluster.node(node).serve_calls(|_, request| Box::pin(async { request })));
     let longest = Bytes::from(vec![7; CALL_BYTES_MAX]);

@@ -210,7 +210,7 @@ fn heavy_a_replica_always_equals_its_log_whatever_its_own_disk_has() {
 
 /// A wrong state is on the disk too, and must not come back when the node has got the right one.
 #[test]
-fn a_wrong_state_is_replaced_on_its_own_disk() {
+fn heavy_a_wrong_state_is_replaced_on_its_own_disk() {
     let disks = Disks::default();
     (1..=4).for_each(|seed| simulate(seed, &disks, true));
 }

@@ -33,7 +33,7 @@ fn every_command_is_the_same_in_four_ways_on_small_values() {
 }
 
 #[test]
-fn every_command_is_the_same_in_four_ways_on_large_values() {
+fn heavy_every_command_is_the_same_in_four_ways_on_large_values() {
     on_strings(100_000);
 }
 

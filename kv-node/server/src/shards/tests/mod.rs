@@ -102,7 +102,7 @@ fn no_mistake_of_an_operator_gives_a_slot_two_owners() {
 
 #[test]
 #[expect(clippy::print_stdout, reason = "prints the report")]
-fn the_simulation_finds_planted_mistakes() {
+fn heavy_the_simulation_finds_planted_mistakes() {
     let mut missed = Vec::new();
     for (mistake, blunder, symptom) in [
         (Mistake::AddressTakenForIdentity, Blunder::ReuseAddress, "of another cluster has answered"),
