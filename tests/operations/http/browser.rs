@@ -113,7 +113,12 @@ impl Browser {
         self.call("Emulation.setDeviceMetricsOverride", size);
         let scheme = json!({ "features": [{ "name": "prefers-color-scheme", "value": look.scheme }] });
         self.call("Emulation.setEmulatedMedia", scheme);
-        self.call("Page.navigate", json!({ "url": format!("http://127.0.0.1:{port}{path}") }));
+
+        // Chromium gives up a navigation when any network interface changes, and does not retry.
+        eventually("the page", || {
+            let result = self.call("Page.navigate", json!({ "url": format!("http://127.0.0.1:{port}{path}") }));
+            if result["errorText"].is_null() { Ok(()) } else { Err(result) }
+        });
     }
 
     /// A picture of the page (PNG), down to the end of this element.
