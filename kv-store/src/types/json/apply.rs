@@ -10,6 +10,7 @@ use bytes::Bytes;
 use super::binary::{Binary, BinaryRef, Entries, JsonKind, Number, Token, Writer};
 use super::draft::{Draft, Usage};
 use super::op::{JsonChange, JsonOp};
+use super::page::OpenPage;
 use super::path::{PathRef, Step, rank_of};
 use super::read::{Form, JsonRef};
 use super::splice::Splice;
@@ -142,11 +143,19 @@ impl Draft {
         let covers = matches!(change, JsonChange::Set { .. } | JsonChange::Remove | JsonChange::Clear);
         let mut results = vec![None; paths.len()];
         let mut left_bytes = OUTCOME_BYTES_MAX - RESULT_OVERHEAD_BYTES;
+        let computes = matches!(change, JsonChange::Add(_) | JsonChange::Multiply(_) | JsonChange::Toggle);
+        let mut page = None;
         for at in order_of(paths, covers) {
-            results[at] = self.change(paths[at], change, left_bytes)?;
+            results[at] = if computes && paths.len() > 1 {
+                self.compute(&mut page, paths[at], change, left_bytes)?
+            } else {
+                self.change(paths[at], change, left_bytes)?
+            };
             let result_bytes = results[at].as_ref().map_or(0, |result| result.0.len() + RESULT_OVERHEAD_BYTES);
             left_bytes = left_bytes.checked_sub(result_bytes).ok_or(Outcome::TooLarge)?;
         }
+        self.close_page(page);
+
         let results = results.into_iter().flatten();
         Ok(match change {
             JsonChange::Set { .. } | JsonChange::Extend(_) | JsonChange::Merge(_) => {
@@ -189,6 +198,53 @@ impl Draft {
             _ => return self.change_with_result(path, change, bytes_max),
         };
         Ok(is_made.then_some(Binary(Vec::new())))
+    }
+
+    /// Does what [`Draft::change`] does for a number or boolean, but in an open page if it can.
+    fn compute<'p>(
+        &mut self,
+        page: &mut Option<OpenPage<'p>>,
+        path: PathRef<'p>,
+        change: JsonChange<'_>,
+        bytes_max: usize,
+    ) -> Result<Option<Binary>, Outcome> {
+        if let Some(result) = self.compute_in_page(page, path, change)? {
+            return Ok(Some(result));
+        }
+
+        self.close_page(page.take());
+        *page = self.open_page(path);
+        if let Some(result) = self.compute_in_page(page, path, change)? {
+            return Ok(Some(result));
+        }
+
+        *page = None;
+        self.change(path, change, bytes_max)
+    }
+
+    /// Returns `None`, and changes nothing, unless the page has the value and room for the result.
+    fn compute_in_page(
+        &mut self,
+        page: &mut Option<OpenPage<'_>>,
+        path: PathRef<'_>,
+        change: JsonChange<'_>,
+    ) -> Result<Option<Binary>, Outcome> {
+        let Some(page) = page else { return Ok(None) };
+        let Some(place) = page.find(path) else { return Ok(None) };
+
+        // Walks count as they do without a page, because their limit decides the outcome.
+        let new = match computed(change, BinaryRef(place.value).json()) {
+            Ok(Some(new)) => new,
+            Ok(None) => return self.count_walk(path).map(|()| Some(Binary::of(Writer::null))),
+            Err(failure) => return self.count_walk(path).and(Err(failure)),
+        };
+        let Some(replacement) = page.replacement(&place, &new.0) else { return Ok(None) };
+        self.count_walk(path)?;
+        self.count_walk(path)?;
+
+        page.replace(replacement);
+        self.record(path, JsonChange::set(new.as_ref()));
+        Ok(Some(new))
     }
 
     fn change_with_result(

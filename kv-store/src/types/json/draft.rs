@@ -5,8 +5,9 @@
 
 use bytes::Bytes;
 
-use super::node::{INLINE_BYTES_MAX, Prefix};
+use super::node::{INLINE_BYTES_MAX, Prefix, SLOTS_BYTES_MAX};
 use super::op::JsonChange;
+use super::page::OpenPage;
 use super::path::PathRef;
 use super::read::{Form, JsonRef};
 use super::splice::Splice;
@@ -169,6 +170,25 @@ impl Draft {
         let header = node.header().with_own_page();
         let Some(Content::Large(elements)) = &mut self.content else { unreachable!("only a large document has nodes") };
         NodeWriter::new(elements, self.room_bytes, &prefix, header).apply(splice)
+    }
+
+    /// Opens the page with the value at a path. Near a limit it opens none, so that each change is
+    /// checked against that limit.
+    pub(super) fn open_page<'p>(&self, path: PathRef<'p>) -> Option<OpenPage<'p>> {
+        if self.size_bytes()? + SLOTS_BYTES_MAX as u64 > self.room_bytes.min(DOCUMENT_BYTES_MAX) {
+            return None;
+        }
+        OpenPage::at(self.root()?, path)
+    }
+
+    /// Stores the changes of a page. The draft must not have changed since that was opened.
+    pub(super) fn close_page(&mut self, page: Option<OpenPage<'_>>) {
+        let Some(page) = page.filter(|page| page.is_changed) else { return };
+        let Some(Content::Large(elements)) = &mut self.content else { unreachable!("only a large document has pages") };
+        self.is_changed = true;
+        if elements.as_ref().get(&page.key).is_none_or(|stored| stored.value != page.slots) {
+            elements.insert(&page.key, &page.slots);
+        }
     }
 
     /// Notes for the journal what has just been done.

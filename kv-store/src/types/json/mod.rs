@@ -14,6 +14,7 @@
 //! | `parse`, `print` | JSON text |
 //! | `node`, `read` | the elements of a large document; values in either form |
 //! | `splice`, `store`, `draft` | the four basic changes: in a binary value, in nodes, in a document |
+//! | `page` | many changes in one page of an array |
 //! | `op`, `apply` | the ops: their bytes, and what they do |
 //! | `description` | a document as pieces |
 
@@ -24,6 +25,7 @@ mod description;
 mod draft;
 mod node;
 mod op;
+mod page;
 mod parse;
 mod path;
 mod print;

@@ -234,6 +234,24 @@ impl<'a> Node<'a> {
         Items { node: self, height, links, slots: page }
     }
 
+    /// The key, the first rank and the slots of the page with an item. `None` if there is no such
+    /// item, or the header has it.
+    pub(super) fn page_with(self, rank: u64) -> Option<(Vec<u8>, u64, &'a [u8])> {
+        let Header { height, mut page, .. } = self.header();
+        let mut first_rank = 0;
+        let mut id = None;
+        for _ in 0..height {
+            let mut link = Link::take(&mut page)?;
+            while first_rank + link.count <= rank {
+                first_rank += link.count;
+                link = Link::take(&mut page)?;
+            }
+            page = self.page(link.id);
+            id = Some(link.id);
+        }
+        Some((self.prefix.numbered(id?), first_rank, page))
+    }
+
     fn page(self, id: u64) -> &'a [u8] {
         self.elements.get(&self.prefix.numbered(id)).expect("a link has its page").value
     }

@@ -1,5 +1,9 @@
 //! The cost of a change follows the change, and not the document.
 
+use proptest::collection::vec;
+use proptest::prelude::*;
+use proptest::sample::select;
+
 use super::*;
 use crate::base::work::hashed_bytes;
 use crate::description::{Piece, Written, changes_in};
@@ -85,4 +89,56 @@ fn the_final_value_of_a_large_document_is_its_changes() {
         mutation.for_each_op(0, &mut run).unwrap();
     }
     assert_eq!((ops_count, copy.text()), (2, replica.text()));
+}
+
+/// Runs one op for all these paths, and on another replica one for each, in the same order. Checks
+/// that the states are equal, and returns how many bytes the two have hashed.
+fn hashed_together_and_apart(text: &str, mut paths: Vec<Path>, change: JsonChange<'_>) -> [u64; 2] {
+    paths.sort_by(|a, b| b.as_ref().cmp(&a.as_ref()));
+    let together = vec![JsonOp::AtEach { paths: paths.iter().map(Path::as_ref).collect(), change }];
+    let apart = paths.iter().map(|path| JsonOp::At { path: path.as_ref(), change }).collect();
+
+    let [together, apart] = [together, apart].map(|ops| {
+        let mut replica = Replica::with(text);
+        let bytes = hashed_bytes(|| {
+            for op in ops {
+                assert!(!replica.store.apply(Index::new(9), 0, &op.on(KEY).encode().unwrap()).is_failure());
+            }
+        });
+        (bytes, (replica.text(), replica.store.memory_bytes(), replica.store.digest()))
+    });
+    assert_eq!(together.1, apart.1, "{change:?} in {text}");
+    [together.0, apart.0]
+}
+
+#[test]
+fn a_page_is_stored_once_for_all_its_numbers() {
+    let text = format!("[{}]", ["1"; 1200].join(","));
+    let paths = (0..1200).map(|index| path(&index.to_string())).collect();
+    let [together, apart] = hashed_together_and_apart(&text, paths, JsonChange::Add(1.into()));
+    assert!(5 * together < apart, "{together} and {apart} bytes");
+}
+
+fn rows() -> impl Strategy<Value = Vec<String>> {
+    let node = format!(r#"{{"n":63,"a":{}}}"#, numbers(50));
+    let rows = ["1", "63", "9000", "0.5", "true", "null", r#"{"n":63}"#, r#"{"a":[1,63],"n":true}"#, "[[2],63]", &node];
+    vec(select(rows.map(String::from).to_vec()), 40)
+}
+
+fn paths_in_rows() -> impl Strategy<Value = Vec<Path>> {
+    let below = select(vec!["", "", "n", "a/0", "a/1", "a/-1", "a/40", "0/0", "1"]);
+    let steps = (select(vec!["x", "y"]), -2..42, below);
+    vec(steps.prop_map(|(array, index, below)| path(&format!("{array}/{index}/{below}"))), 200..300)
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
+    /// The pages are replicated state, and earlier releases have stored each change by itself.
+    #[test]
+    fn changes_in_open_pages_give_the_same_pages(rows in rows(), paths in paths_in_rows(), change in 0..4usize) {
+        let half = Number::of_double(0.5).unwrap();
+        let changes = [JsonChange::Add(1.into()), JsonChange::Add(half), JsonChange::Multiply(0.into()), JsonChange::Toggle];
+        hashed_together_and_apart(&format!(r#"{{"x":[{0}],"y":[{0}]}}"#, rows.join(",")), paths, changes[change]);
+    }
 }
