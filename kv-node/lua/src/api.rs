@@ -2,18 +2,18 @@
 
 use std::rc::Rc;
 
-use bytes::Bytes;
 use kv_node_resp::{Frame, Protocol};
 use kv_node_util::hex::hex;
-use mlua::{Lua, MultiValue, Result, Table, Value, Variadic};
+use mlua::{Lua, Result, Table, Value, Variadic};
 use sha1::{Digest, Sha1};
 use tracing::{debug, info, warn};
 
 use super::arguments::{Arguments, native};
 use super::error::{lossy, raise_reply, shortened};
+use super::pace;
 use super::reply::{Names, line};
+use super::request::Request;
 use super::run::Run;
-use super::{number, pace};
 
 /// The levels of `redis.log`, from 0.
 const LEVELS: [&str; 4] = ["LOG_DEBUG", "LOG_VERBOSE", "LOG_NOTICE", "LOG_WARNING"];
@@ -24,26 +24,6 @@ const REPLICATION: [(&str, i64); 5] =
 /// A longer message of `redis.log` is cut off.
 const LOG_BYTES_MAX: usize = 16 << 10;
 
-/// A word of a command; `None` if the script gave something else than a string or number.
-fn word(value: &Value) -> Option<Bytes> {
-    match *value {
-        Value::String(ref text) => Some(Bytes::copy_from_slice(&text.as_bytes())),
-        Value::Integer(number) if number.unsigned_abs() < 100_000_000_000_000_000 => Some(number.to_string().into()),
-        Value::Integer(number) => Some(number::argument(number as f64).into()),
-        Value::Number(number) => Some(number::argument(number).into()),
-        _ => None,
-    }
-}
-
-/// The request that a script has given word by word.
-fn request(words: &MultiValue) -> std::result::Result<Vec<Bytes>, &'static str> {
-    if words.is_empty() {
-        return Err("ERR Please specify at least one argument for this redis lib call");
-    }
-    let words: Option<Vec<Bytes>> = words.iter().map(word).collect();
-    words.ok_or("ERR Lua redis lib command arguments must be strings or integers")
-}
-
 /// `redis.call(command, ...)`, which raises errors, and `redis.pcall`, which returns them.
 fn call(words: &Arguments<'_>, names: &Names, raises: bool) -> Result<Value> {
     let lua = words.lua;
@@ -51,15 +31,16 @@ fn call(words: &Arguments<'_>, names: &Names, raises: bool) -> Result<Value> {
     // One command can take as long as millions of instructions.
     run.check()?;
     let _reservation = run.memory.reserve(lua, words.string_bytes())?;
-    let reply = match request(&words.values) {
-        Ok(request) => run
-            .host()?
-            .borrow_mut()
-            .call(&request, run.refuses_writes.get(), run.protocol.get())
-            .map_err(|reason| run.stop(reason))?,
-        Err(refusal) => Frame::error(refusal),
+
+    let mut request = run.request.take();
+    let reply = match request.read(&words.values) {
+        Ok(request) => run.host()?.borrow_mut().call(request, run.refuses_writes.get(), run.protocol.get()),
+        Err(refusal) => Ok(Frame::error(refusal)),
     };
-    let value = match reply {
+    request.clear();
+    run.request.set(request);
+
+    let value = match reply.map_err(|reason| run.stop(reason))? {
         Frame::Error(text) if raises => return Err(raise_reply(text)),
         Frame::Refused(refusal) if raises => return Err(raise_reply(refusal.to_string())),
         reply => names.to_lua(lua, reply, run)?,
@@ -175,8 +156,9 @@ fn set_repl(lua: &Lua, values: Variadic<Value>) -> Result<()> {
 fn acl_check_cmd(words: &Arguments<'_>) -> Result<bool> {
     let _reservation = words.run.memory.reserve(words.lua, words.string_bytes())?;
     words.run.check()?;
-    let request = request(&words.values).map_err(raise_reply)?;
-    let may_call = words.run.host()?.borrow().may_call(&request);
+    let mut request = Request::default();
+    let request = request.read(&words.values).map_err(raise_reply)?;
+    let may_call = words.run.host()?.borrow().may_call(request);
     may_call.ok_or_else(|| raise_reply("ERR Invalid command passed to redis.acl_check_cmd()"))
 }
 

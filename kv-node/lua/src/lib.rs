@@ -41,6 +41,7 @@ mod packing;
 mod pattern;
 mod random;
 mod reply;
+mod request;
 mod run;
 mod strings;
 mod tables;

@@ -15,6 +15,7 @@ use super::error::{Failure, Raised, size_of_error};
 use super::library::Registry;
 use super::memory::Memory;
 use super::random::Random;
+use super::request::Request;
 use super::{Limits, SharedHost, json};
 
 /// The work between two checks of the clock. The unit is about that of looking at one byte.
@@ -68,7 +69,9 @@ pub(super) struct Run {
     pub(super) thrown: RefCell<Thrown>,
     /// What runs its commands.
     pub(super) host: RefCell<Option<SharedHost>>,
-    /// Whether those that write are refused.
+    /// The memory for its next command.
+    pub(super) request: Cell<Request>,
+    /// Whether commands that write are refused.
     pub(super) refuses_writes: Cell<bool>,
     /// Why the script has to end.
     stopped: RefCell<Option<Raised>>,
@@ -94,6 +97,7 @@ impl Run {
             read_only: RefCell::default(),
             thrown: RefCell::default(),
             host: RefCell::new(None),
+            request: Cell::default(),
             refuses_writes: Cell::new(true),
             stopped: RefCell::new(None),
             failure: RefCell::new(None),
