@@ -40,6 +40,11 @@ pub mod lifecycle {}
 /// [`blocking`](crate::blocking).
 pub mod runtimes {}
 
+#[doc = include_str!("../guides/security.md")]
+///
+/// Reference: [`transport`](crate::transport).
+pub mod security {}
+
 #[doc = include_str!("../guides/multi-raft.md")]
 ///
 /// Reference: [`Groups`](crate::Groups).

@@ -4,6 +4,7 @@
 //! [Locks and leader election]: guides::locks
 //! [Lifecycle and failures]: guides::lifecycle
 //! [Runtimes and blocking code]: guides::runtimes
+//! [Secure the connections]: guides::security
 //! [Multi-Raft]: guides::multi_raft
 //! [Disaster recovery]: guides::disaster_recovery
 //!

@@ -12,6 +12,9 @@ pub(crate) mod closable;
 #[cfg(any(feature = "tcp", all(unix, feature = "unix")))]
 mod lazy;
 pub mod memory;
+// For kv-node only.
+#[doc(hidden)]
+pub mod mismatch;
 pub(crate) mod mux;
 #[cfg(feature = "tcp")]
 mod names;

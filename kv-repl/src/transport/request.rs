@@ -7,12 +7,17 @@
 //!
 //! With version 1, everything after that belongs to the group. With version 2 the number is zero,
 //! and the connection carries the streams of all groups: see `mux`.
+//!
+//! A port without TLS answers a TLS handshake with "kvgroup", so that the dialing node can tell it
+//! from a node that is stopping.
 
 use std::io;
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
+
+use super::mismatch::{Mismatch, TLS_ALERT, begins_tls};
 
 const MAGIC: &[u8; 7] = b"kvgroup";
 const ONE_GROUP: u8 = 1;
@@ -64,8 +69,11 @@ where
         stream.flush().await?;
         stream.read_u8().await
     };
-    let answer = timeout(REQUEST_TIMEOUT, asking).await?;
-    answer.map_err(|error| if error.kind() == io::ErrorKind::UnexpectedEof { not_shared(address) } else { error })
+    match timeout(REQUEST_TIMEOUT, asking).await? {
+        Ok(TLS_ALERT) => Err(Mismatch::DialerIsPlain.into()),
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Err(not_shared(address)),
+        answer => answer,
+    }
 }
 
 pub(super) fn no_group(address: &str, group: u64) -> io::Error {
@@ -107,6 +115,12 @@ pub(super) async fn answer_to(
     takes_all: bool,
     has: impl FnOnce(u64) -> bool,
 ) -> io::Result<Option<u64>> {
+    if begins_tls(request) {
+        stream.write_all(MAGIC).await?;
+        stream.flush().await?;
+        return Err(Mismatch::AcceptorIsPlain.into());
+    }
+
     let Some([version, group @ ..]) = request.strip_prefix(MAGIC) else {
         return Err(io::Error::other("it does not name a group"));
     };

@@ -233,11 +233,17 @@ impl<T: Transport> Transport for LenientPort<T> {
             }
             stream = port.inner.connect(address).await?;
         }
-        Ok(Rewound { unread: Bytes::new(), stream })
+        Ok(Rewound::new(&[], stream))
     }
 
     async fn accept(&self) -> io::Result<Self::Stream> {
         self.0.next_connection().await
+    }
+}
+
+impl<S> Rewound<S> {
+    pub(super) fn new(unread: &[u8], stream: S) -> Rewound<S> {
+        Rewound { unread: Bytes::copy_from_slice(unread), stream }
     }
 }
 

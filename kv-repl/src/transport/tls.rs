@@ -1,8 +1,9 @@
-//! TLS over any other transport, with certificates on both sides. Only nodes with a certificate of
-//! the cluster's authority get as far as the greeting.
+//! TLS over any other transport. Only nodes that have the cluster's key, or a certificate of its
+//! authority, get as far as the greeting. See the [guide](crate::guides::security).
 //!
-//! The dialing node requires a certificate for the host in the address. The accepting node requires
-//! any certificate of the authority. rustls provides TLS 1.3 and 1.2.
+//! - With [cluster keys](Tls::with_keys), all nodes share one secret, and use TLS 1.3.
+//! - With [certificates](Tls::new), the dialing node requires one for the host in the address. The
+//!   accepting node requires any certificate of the authority. rustls provides TLS 1.3 and 1.2.
 //!
 //! # The crypto provider
 //!
@@ -16,33 +17,33 @@
 
 mod certificate;
 mod config;
+mod control;
+mod handshake;
+mod key;
+mod pinned;
+mod stream;
+#[cfg(test)]
+mod tests;
 mod verify;
 
 use std::collections::VecDeque;
 use std::io;
-use std::pin::Pin;
-use std::sync::Arc;
-use std::task::{Context, Poll};
-use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use parking_lot::RwLock;
-use rustls::pki_types::ServerName;
 use thiserror::Error;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{Mutex, oneshot};
-use tokio::time::timeout;
-use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tracing::debug;
 
 pub use self::certificate::CertificateInfo;
-pub use self::config::{client_config, describe, server_config};
+pub use self::config::{client_config, describe, describe_chain, server_config};
+use self::control::Credentials;
+pub use self::control::TlsControl;
+pub use self::key::{ClusterKeyError, ClusterKeys};
+pub use self::stream::TlsStream;
 use super::Transport;
 
-/// How long a handshake may take.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Handshakes of accepted connections at a time, at most. Another one ends the oldest, so that
 /// silent connections cannot keep nodes out.
 const HANDSHAKES_MAX: usize = 64;
@@ -121,7 +122,7 @@ type Handshake<S> = BoxFuture<'static, io::Result<TlsStream<S>>>;
 /// ```
 pub struct Tls<T: Transport> {
     inner: T,
-    certificates: TlsCertificates,
+    control: TlsControl,
     handshakes: Mutex<Handshakes<T::Stream>>,
 }
 
@@ -132,39 +133,47 @@ struct Handshakes<S> {
     oldest: VecDeque<oneshot::Sender<()>>,
 }
 
-/// An encrypted connection.
-///
-/// ```
-#[doc = include_str!("../doc/tls.md")]
-/// # tokio::runtime::Runtime::new()?.block_on(async {
-/// let (a, b) = (tls("a", &network)?, tls("b", &network)?);
-/// let (mut out, mut into) = tokio::try_join!(a.connect("b"), b.accept())?;
-/// out.write_all(b"hello").await?;
-/// out.flush().await?;
-/// assert_eq!(into.read_u8().await?, b'h');
-/// # Ok::<(), Box<dyn std::error::Error>>(()) })
-/// # }
-/// ```
-#[derive(Debug)]
-pub struct TlsStream<S>(tokio_rustls::TlsStream<S>);
-
 impl<T: Transport> Tls<T> {
-    /// Encrypts the connections of `inner`.
+    /// Encrypts the connections of `inner`, and authenticates the nodes by their certificates.
     ///
     /// # Errors
     ///
     /// The certificates or the key cannot be used.
     pub fn new(inner: T, files: &TlsFiles<'_>) -> Result<Tls<T>, TlsError> {
-        Ok(Tls {
-            inner,
-            certificates: TlsCertificates(Arc::new(RwLock::new(InForce::new(files)?))),
-            handshakes: Mutex::new(Handshakes { running: FuturesUnordered::new(), oldest: VecDeque::new() }),
-        })
+        Ok(Tls::with_credentials(inner, Credentials::of_files(files)?))
+    }
+
+    /// Encrypts the connections of `inner`, and authenticates the nodes by a key that they share.
+    /// See [`TlsControl`] for an example.
+    ///
+    /// # Errors
+    ///
+    /// The installed crypto provider lacks TLS 1.3.
+    pub fn with_keys(inner: T, keys: &ClusterKeys) -> Result<Tls<T>, TlsError> {
+        Ok(Tls::with_credentials(inner, Credentials::of_keys(keys)?))
+    }
+
+    /// Also talks to peers that use no TLS, so that the nodes of a running cluster can get it one
+    /// by one. **The node is unprotected** until [`TlsControl::end_transition`] is called.
+    #[must_use]
+    pub fn in_transition(self) -> Tls<T> {
+        self.control.begin_transition();
+        self
+    }
+
+    /// A handle that replaces the keys, or ends the transition, later.
+    pub fn control(&self) -> TlsControl {
+        self.control.clone()
     }
 
     /// The certificates in force, to replace them later.
     pub fn certificates(&self) -> TlsCertificates {
-        self.certificates.clone()
+        TlsCertificates(self.control())
+    }
+
+    fn with_credentials(inner: T, credentials: Credentials) -> Tls<T> {
+        let handshakes = Mutex::new(Handshakes { running: FuturesUnordered::new(), oldest: VecDeque::new() });
+        Tls { inner, control: TlsControl::new(credentials), handshakes }
     }
 }
 
@@ -181,52 +190,26 @@ impl<T: Transport> Tls<T> {
 /// # }
 /// ```
 #[derive(Clone)]
-pub struct TlsCertificates(Arc<RwLock<InForce>>);
+pub struct TlsCertificates(TlsControl);
 
 impl TlsCertificates {
-    /// Uses these files for new connections. Those that are open stay as they are.
+    /// Uses these files for new connections. Those that are open stay as they are, unless they rely
+    /// on a cluster key.
     ///
     /// # Errors
     ///
     /// The certificates or the key cannot be used. The former ones stay in force.
     pub fn replace(&self, files: &TlsFiles<'_>) -> Result<(), TlsError> {
-        let replaced = InForce::new(files)?;
-        *self.0.write() = replaced;
+        self.0.replace(Credentials::of_files(files)?);
         Ok(())
     }
-}
-
-struct InForce {
-    acceptor: TlsAcceptor,
-    connector: TlsConnector,
-}
-
-impl InForce {
-    fn new(files: &TlsFiles<'_>) -> Result<InForce, TlsError> {
-        let client = client_config(files.authorities, Some((files.certificates, files.key)))?;
-        let server = server_config(files.certificates, files.key, Some(files.authorities))?;
-        Ok(InForce { acceptor: TlsAcceptor::from(Arc::new(server)), connector: TlsConnector::from(Arc::new(client)) })
-    }
-}
-
-/// The host in `host:port` or `[host]:port`.
-fn host_of(address: &str) -> &str {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host)
-}
-
-async fn in_time<S>(handshake: impl Future<Output = io::Result<S>>) -> io::Result<S> {
-    timeout(HANDSHAKE_TIMEOUT, handshake).await.map_err(io::Error::from)?
 }
 
 impl<T: Transport> Transport for Tls<T> {
     type Stream = TlsStream<T::Stream>;
 
     async fn connect(&self, address: &str) -> io::Result<TlsStream<T::Stream>> {
-        let host = ServerName::try_from(host_of(address).to_owned()).map_err(io::Error::other)?;
-        let stream = self.inner.connect(address).await?;
-        let connector = self.certificates.0.read().connector.clone();
-        Ok(TlsStream(in_time(connector.connect(host, stream)).await?.into()))
+        handshake::connect(&self.control, &self.inner, address).await
     }
 
     async fn accept(&self) -> io::Result<TlsStream<T::Stream>> {
@@ -235,7 +218,7 @@ impl<T: Transport> Transport for Tls<T> {
         loop {
             tokio::select! {
                 accepted = self.inner.accept() => {
-                    let handshake = self.certificates.0.read().acceptor.accept(accepted?);
+                    let handshake = handshake::accept(self.control(), accepted?);
                     let (keep, mut dropped) = oneshot::channel();
                     oldest.retain(|keep: &oneshot::Sender<()>| !keep.is_closed());
                     oldest.push_back(keep);
@@ -244,7 +227,7 @@ impl<T: Transport> Transport for Tls<T> {
                     }
                     running.push(Box::pin(async move {
                         tokio::select! {
-                            shaken = in_time(handshake) => Ok(TlsStream(shaken?.into())),
+                            shaken = handshake => shaken,
                             _ = &mut dropped => Err(io::ErrorKind::TimedOut.into()),
                         }
                     }));
@@ -252,47 +235,9 @@ impl<T: Transport> Transport for Tls<T> {
                 Some(shaken) = running.next() => match shaken {
                     Ok(stream) => return Ok(stream),
                     // TLS itself has told the other end.
-                    Err(error) => debug!(
-                        %error,
-                        "refused a connection: no certificate signed by the cluster's CA, or the TLS handshake failed"
-                    ),
+                    Err(error) => debug!(%error, "refused a connection: the TLS handshake failed"),
                 },
             }
-        }
-    }
-}
-
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for TlsStream<S> {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(cx, buf)
-    }
-}
-
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for TlsStream<S> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(cx, buf)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(cx)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_host_is_the_address_without_its_port() {
-        for (address, host) in
-            [("db1.example:7101", "db1.example"), ("10.0.0.1:7101", "10.0.0.1"), ("[::1]:7101", "::1"), ("db1", "db1")]
-        {
-            assert_eq!(host_of(address), host);
-            assert!(ServerName::try_from(host.to_owned()).is_ok());
         }
     }
 }

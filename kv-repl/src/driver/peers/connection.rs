@@ -36,6 +36,7 @@ use crate::driver::state::members::DesiredMembers;
 use crate::driver::status::PeerProblem;
 use crate::message::Message;
 use crate::transport::any::{AnyStream, AnyTransport};
+use crate::transport::mismatch::Mismatch;
 use crate::types::{Member, NodeId};
 
 /// The time limit for connecting and greeting.
@@ -237,9 +238,10 @@ async fn serve(context: &Context, stream: AnyStream, number: u64, stranger: Owne
     let greeted = match timeout(GREETING_TIMEOUT, stream.next()).await {
         Ok(Some(Ok(Frame::Hello(hello)))) => Ok(hello),
         Ok(Some(Ok(_))) => Err("the first frame must be a handshake".to_owned()),
-        Ok(Some(Err(error))) => match end_with(error) {
-            Ok(()) => return,
-            Err(reason) => Err(reason),
+        Ok(Some(Err(error))) => match (Mismatch::in_greeting(stream.read_buffer()), end_with(error)) {
+            (Some(mismatch), _) => Err(mismatch.to_string()),
+            (None, Ok(())) => return,
+            (None, Err(reason)) => Err(reason),
         },
         Ok(None) | Err(_) => return,
     };
@@ -415,7 +417,7 @@ mod tests {
     use super::*;
     use crate::driver::peers::gate::{Answers, Phase};
     use crate::driver::state::bootstrap::BootstrapRecord;
-    use crate::message::{Forward, Proposal};
+    use crate::message::{Call, Forward, Proposal, TimeoutNow};
     use crate::transport::Transport;
     use crate::transport::memory::MemoryNetwork;
     use crate::types::{Configuration, Incarnation, Term, kind};
@@ -491,6 +493,57 @@ mod tests {
             silent.push(far);
         }
         dialing.abort();
+    }
+
+    /// Dials node 2, and answers as that node. Returns the link and the far end of its connection.
+    async fn connect(
+        context: Arc<Context>,
+        far_ends: &mut mpsc::Receiver<DuplexStream>,
+        events: &mut mpsc::Receiver<PeerEvent>,
+    ) -> (Link, Framed<DuplexStream, FrameCodec>) {
+        let (link, dialing) = dial(context, NodeId::new(2), vec!["two".to_owned()]);
+        tokio::spawn(dialing);
+
+        let mut far = Framed::new(far_ends.recv().await.expect("it dials"), FrameCodec::default());
+        assert!(matches!(far.next().await, Some(Ok(Frame::Hello(_)))));
+        far.send(Frame::Hello(identity(2).hello(NodeId::new(1)))).await.expect("it listens");
+        assert!(matches!(events.recv().await, Some(PeerEvent::Connected { .. })));
+        (link, far)
+    }
+
+    /// A failover waits for this event.
+    #[tokio::test(start_paused = true)]
+    async fn a_dead_peer_is_reported_as_unreachable_at_once() {
+        let (far_sender, mut far_ends) = mpsc::channel(8);
+        let (event_sender, mut events) = mpsc::channel(8);
+        let (_link, far) = connect(context(Pipes(far_sender), event_sender), &mut far_ends, &mut events).await;
+        // The dialer pauses after a connection that was brief.
+        sleep(Duration::from_secs(10)).await;
+
+        let died_at = Instant::now();
+        drop((far, far_ends));
+        assert!(matches!(events.recv().await, Some(PeerEvent::Disconnected { .. })));
+        assert!(matches!(events.recv().await, Some(PeerEvent::Unreachable { .. })));
+        assert_eq!(died_at.elapsed(), Duration::ZERO);
+    }
+
+    /// So a long call delays no heartbeat.
+    #[tokio::test(start_paused = true)]
+    async fn a_short_message_overtakes_a_call_that_is_being_sent() {
+        let (far_sender, mut far_ends) = mpsc::channel(8);
+        let (event_sender, mut events) = mpsc::channel(8);
+        let (link, mut far) = connect(context(Pipes(far_sender), event_sender), &mut far_ends, &mut events).await;
+
+        assert!(link.send(Message::Call(Call { id: 1, request: vec![7; 16 << 20].into() })));
+        assert!(matches!(far.next().await, Some(Ok(Frame::Piece { is_last: false, .. }))));
+
+        assert!(link.send(Message::TimeoutNow(TimeoutNow { term: Term::new(1) })));
+        loop {
+            match far.next().await.expect("it is open").expect("a frame") {
+                Frame::Message(Message::TimeoutNow(_)) => break,
+                frame => assert!(matches!(frame, Frame::Piece { is_last: false, .. }), "the call has ended first"),
+            }
+        }
     }
 
     /// One connection too many is closed at once, not after the time limit for greetings. The clock

@@ -2,6 +2,7 @@
 //! when the connection ends.
 
 use std::convert::Infallible;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Poll;
@@ -18,11 +19,13 @@ use super::bypass::Bypass;
 use super::connection::{Context, GREETING_TIMEOUT, Link, PeerEvent, REDIAL_WAIT};
 use super::gate::Answer;
 use super::handshake::{Relation, answer_in, waits_to_be_let_in};
+use super::problems::ProblemLog;
 use super::route::{Announced, Route};
 use crate::codec::pieces::LongMessages;
 use crate::codec::{Frame, FrameCodec, Hello, WireError};
 use crate::driver::status::PeerProblem;
 use crate::transport::any::AnyStream;
+use crate::transport::mismatch::Mismatch;
 use crate::types::{Member, NodeId};
 
 /// The pause between attempts doubles from `REDIAL_WAIT` up to this. A greeting from any peer ends
@@ -49,6 +52,7 @@ enum Ended {
     /// The bootstrap record was sent: connect again soon.
     Founded,
     Refused(String),
+    Mismatched(Mismatch),
     Failed(WireError),
     Closed,
     /// Another node answered at the address that a member had announced.
@@ -77,6 +81,8 @@ pub(crate) fn dial(
         greeted: None,
         missing_since: None,
         has_logged_move: false,
+        interruptions: ProblemLog::default(),
+        refusals: ProblemLog::default(),
         address: String::new(),
     };
     (link, dialer.run())
@@ -97,6 +103,10 @@ struct Dialer {
     /// The peer has not answered since then.
     missing_since: Option<Instant>,
     has_logged_move: bool,
+    /// Lost and failed connections. One restart of the peer can use up their lines.
+    interruptions: ProblemLog,
+    /// Refusals and mismatches, which the operator has to mend.
+    refusals: ProblemLog,
 }
 
 impl Dialer {
@@ -177,6 +187,7 @@ impl Dialer {
         match ended {
             Ended::Regreet | Ended::Founded => {}
             Ended::Refused(reason) => self.log_refused(&reason),
+            Ended::Mismatched(mismatch) => self.log_mismatch(mismatch),
             Ended::Failed(error) if was_connected => self.log_ended(&error.to_string()),
             Ended::Closed if was_connected => self.log_ended("closed by the peer"),
             Ended::Failed(error) => self.log_missing(&error.to_string()),
@@ -242,7 +253,8 @@ impl Dialer {
 
     /// Connects and exchanges greetings. Also returns the cluster in this node's greeting.
     async fn greet(&self) -> Result<(Framed<AnyStream, FrameCodec>, Hello, Option<[u8; 32]>), Ended> {
-        let stream = self.context.transport.connect(&self.address).await.map_err(|e| Ended::Failed(e.into()))?;
+        let stream =
+            self.context.transport.connect(&self.address).await.map_err(|error| ungreeted(error.into(), &[]))?;
         let mut stream = Framed::new(stream, FrameCodec::greeting());
         let hello = self.context.identity.read().hello(self.peer);
         let greeted_as = hello.cluster;
@@ -254,7 +266,7 @@ impl Dialer {
             }
             Some(Ok(Frame::Refused(reason))) => Err(Ended::Refused(reason)),
             Some(Ok(_)) => Err(Ended::Refused("it did not reply with a handshake".to_owned())),
-            Some(Err(error)) => Err(Ended::Failed(error)),
+            Some(Err(error)) => Err(ungreeted(error, stream.read_buffer())),
             None => Err(Ended::Closed),
         }
     }
@@ -321,11 +333,27 @@ impl Dialer {
     }
 }
 
+/// The end of a connection that has failed before the peer's greeting.
+fn ungreeted(error: WireError, received: &[u8]) -> Ended {
+    let of_transport = if let WireError::Io(error) = &error { Mismatch::of(error) } else { None };
+    match of_transport.or(Mismatch::in_greeting(received)) {
+        Some(mismatch) => Ended::Mismatched(mismatch),
+        None => match error {
+            // One end has refused the other's certificate, which does not mend itself.
+            WireError::Io(error) if error.kind() == io::ErrorKind::InvalidData => {
+                Ended::Refused(format!("the TLS handshake failed: {error}"))
+            }
+            error => Ended::Failed(error),
+        },
+    }
+}
+
 /// The reason for the status of the peer.
 fn problem_of(ended: &Ended) -> Option<PeerProblem> {
     let reason = match ended {
         Ended::Regreet | Ended::Founded => return None,
         Ended::Refused(reason) => return Some(PeerProblem::Refused { reason: reason.clone() }),
+        Ended::Mismatched(mismatch) => return Some(PeerProblem::Refused { reason: mismatch.to_string() }),
         Ended::Failed(error) => error.to_string(),
         Ended::Closed => "the peer closed the connection".to_owned(),
         Ended::NotTheMember(other) => format!("node {other} answers at its address"),
@@ -372,7 +400,7 @@ impl Dialer {
     /// would fill the log. The first one at an announced address always is.
     fn log_connected(&mut self, peer: Member, is_listed: bool, was_brief: bool) {
         let is_first_move = !is_listed && !std::mem::replace(&mut self.has_logged_move, true);
-        if was_brief && !is_first_move && self.note_problem(&format!("connected at {}", self.address)).is_none() {
+        if was_brief && !is_first_move && self.interruptions.note(&format!("connected at {}", self.address)).is_none() {
             return;
         }
         if is_listed {
@@ -386,14 +414,14 @@ impl Dialer {
         }
     }
 
-    fn log_ended(&self, how: &str) {
-        if let Some(repeats) = self.note_problem("connection closed") {
+    fn log_ended(&mut self, how: &str) {
+        if let Some(repeats) = self.interruptions.note("connection closed") {
             info!(peer = %self.peer, how, repeats, "connection lost; reconnecting");
         }
     }
 
-    fn log_refused(&self, reason: &str) {
-        let Some(repeats) = self.note_problem(reason) else { return };
+    fn log_refused(&mut self, reason: &str) {
+        let Some(repeats) = self.refusals.note(reason) else { return };
         if waits_to_be_let_in(reason) {
             info!(peer = %self.peer, address = self.address, reason, repeats, "waiting to be added to the cluster");
         } else {
@@ -401,20 +429,22 @@ impl Dialer {
         }
     }
 
+    fn log_mismatch(&mut self, mismatch: Mismatch) {
+        if let Some(repeats) = self.refusals.note(&mismatch.to_string()) {
+            warn!(peer = %self.peer, address = self.address, repeats, "no connection: {mismatch}");
+        }
+    }
+
     fn log_missing(&mut self, problem: &str) {
         let since = *self.missing_since.get_or_insert_with(Instant::now);
         let is_lasting = since.elapsed() >= MISSING_AFTER;
-        let Some(repeats) = self.note_problem(&format!("{is_lasting} {problem}")) else { return };
+        let Some(repeats) = self.interruptions.note(&format!("{is_lasting} {problem}")) else { return };
         if is_lasting {
             let seconds = since.elapsed().as_secs();
             warn!(peer = %self.peer, address = self.address, repeats, "no connection for {seconds} s: {problem}");
         } else {
             info!(peer = %self.peer, address = self.address, repeats, "not connected yet: {problem}");
         }
-    }
-
-    fn note_problem(&self, problem: &str) -> Option<u64> {
-        self.context.problems.note(Some(self.peer), problem)
     }
 }
 

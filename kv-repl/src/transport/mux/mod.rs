@@ -30,6 +30,7 @@ pub(crate) use self::trunk::Inlet;
 use self::trunk::{Running, Trunk};
 use super::any::{AnyStream, AnyTransport, Connections};
 use super::closable::CloseOnDrop;
+use super::mismatch::Mismatch;
 use super::request::{self, BACKLOG, UNNAMED_MAX};
 
 /// Most accepted trunks. Further peers get a connection for each group.
@@ -138,7 +139,10 @@ impl Attempt {
     async fn result(mut self) -> io::Result<Option<Arc<Trunk>>> {
         let outcome = self.0.wait_for(Option::is_some).await.map_err(|_| io::ErrorKind::ConnectionAborted)?;
         let result = &outcome.as_ref().expect("just waited for it").result;
-        result.as_ref().cloned().map_err(|error| io::Error::new(error.kind(), error.to_string()))
+        result.as_ref().cloned().map_err(|error| match Mismatch::of(error) {
+            Some(mismatch) => mismatch.into(),
+            None => io::Error::new(error.kind(), error.to_string()),
+        })
     }
 }
 

@@ -14,7 +14,7 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
 use super::TlsError;
 use super::certificate::{Certificate, CertificateInfo, PublicKey};
-use super::verify::{Authorities, Verifier};
+use super::verify::{Authorities, Verifier, has_signed};
 
 const KEY_TYPES: &str = "Supported are RSA with 2048 to 4096 bits, P-256, P-384 and Ed25519, but not P-521 or RSA-PSS. \
      Make a key with `openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256 -out new.key`, and a certificate \
@@ -87,9 +87,49 @@ pub fn describe(certificates: &[u8]) -> Result<CertificateInfo, TlsError> {
     Ok(parse(&read_chain(certificates)?[0])?.info)
 }
 
+/// Describes the first certificate of a PEM file, then its issuer, the issuer of that, and so on.
+/// Issuers are looked for in the rest of the file and in `authorities`. Of several certificates for
+/// one issuer, the one that expires last counts.
+///
+/// ```
+/// use kv_repl::transport::tls::describe_chain;
+///
+/// let pem = rcgen::generate_simple_self_signed(["db1".to_owned()])?.cert.pem();
+/// let end = describe_chain(pem.as_bytes(), None)?.iter().map(|one| one.not_after).min();
+/// assert!(end > Some(std::time::SystemTime::now()));
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+///
+/// # Errors
+///
+/// A file is not in PEM format, or the first certificate is missing or malformed.
+pub fn describe_chain(certificates: &[u8], authorities: Option<&[u8]>) -> Result<Vec<CertificateInfo>, TlsError> {
+    let mut all = read_chain(certificates)?;
+    all.extend(read_certificates("authorities", authorities.unwrap_or_default())?);
+    let mut last = parse(&all[0])?;
+    let mut others: Vec<_> = all[1..].iter().filter_map(|der| Certificate::parse(der)).collect();
+
+    let mut chain = vec![last.info];
+    while !has_issued(&last, &last) {
+        let issuers = others.iter().enumerate().filter(|(_, other)| has_issued(other, &last));
+        let Some((place, _)) = issuers.max_by_key(|(_, issuer)| issuer.info.not_after) else { break };
+        last = others.swap_remove(place);
+        chain.push(last.info);
+    }
+    Ok(chain)
+}
+
+/// The name is not enough: a new CA often has the name of the old one.
+fn has_issued(issuer: &Certificate<'_>, certificate: &Certificate<'_>) -> bool {
+    let algorithms = provider().signature_verification_algorithms.all.iter().copied();
+    let algorithms = algorithms.filter(|one| one.signature_alg_id().as_ref() == certificate.signature_algorithm);
+    issuer.subject == certificate.issuer
+        && has_signed(issuer.key, algorithms, certificate.signed, certificate.signature)
+}
+
 /// The provider that the program has installed, or else ring. This installs none, so that the
 /// program can still do so.
-fn provider() -> Arc<CryptoProvider> {
+pub(super) fn provider() -> Arc<CryptoProvider> {
     if let Some(installed) = CryptoProvider::get_default() {
         return installed.clone();
     }
@@ -99,7 +139,7 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(provider)
 }
 
-fn refused(error: impl Error) -> TlsError {
+pub(super) fn refused(error: impl Error) -> TlsError {
     TlsError::Refused(error.to_string())
 }
 

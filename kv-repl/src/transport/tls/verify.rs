@@ -76,7 +76,7 @@ impl Authorities {
     }
 }
 
-fn has_signed(
+pub(super) fn has_signed(
     key: PublicKey<'_>,
     algorithms: impl Iterator<Item = &'static dyn SignatureVerificationAlgorithm>,
     message: &[u8],

@@ -19,6 +19,7 @@ use super::{RecoverError, RecoveryPlan};
 use crate::codec::{Frame, FrameCodec, Hello};
 use crate::driver::peers::connection::GREETING_TIMEOUT;
 use crate::transport::any::AnyTransport;
+use crate::transport::mismatch::Unanswered;
 use crate::types::{Configuration, Incarnation, Member, NodeId};
 
 /// Greets in place of a node. No node has this id, so it is not taken for one.
@@ -59,10 +60,11 @@ pub(super) async fn check(
 
 /// Whether the member may run at this address: see the table at the top of this file.
 async fn runs(transport: &AnyTransport, cluster: [u8; 32], id: NodeId, address: &str) -> bool {
-    let stream = match timeout(GREETING_TIMEOUT, transport.connect(address)).await {
+    // A TLS handshake must reach its own timeout, which shows that the connection was accepted.
+    let stream = match timeout(3 * GREETING_TIMEOUT, transport.connect(address)).await {
         Ok(Ok(stream)) => stream,
-        // The other end answers, but not with the TLS that was expected.
-        Ok(Err(error)) => return error.kind() == io::ErrorKind::InvalidData,
+        // The other end accepts, but does not answer with the TLS that was expected.
+        Ok(Err(error)) => return error.kind() == io::ErrorKind::InvalidData || Unanswered::is_cause_of(&error),
         Err(_) => return false,
     };
     let greeting = async {
@@ -85,6 +87,7 @@ async fn runs(transport: &AnyTransport, cluster: [u8; 32], id: NodeId, address: 
 mod tests {
     use super::*;
     use crate::transport::memory::MemoryNetwork;
+    use crate::transport::tls::{ClusterKeys, Tls};
 
     const CLUSTER: [u8; 32] = [7; 32];
 
@@ -92,6 +95,19 @@ mod tests {
         let mut hello = Hello::new(1..=1, Member::new(NodeId::new(from), Incarnation::new(5)), VISITOR.id);
         hello.cluster = cluster;
         Frame::Hello(hello)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_member_that_does_not_complete_the_tls_handshake_may_run() {
+        let network = MemoryNetwork::new();
+        let keys = ClusterKeys::parse(ClusterKeys::generate().unwrap().as_bytes()).unwrap();
+        let caller = AnyTransport::new(Tls::with_keys(network.transport("caller"), &keys).unwrap());
+        let ask = || runs(&caller, CLUSTER, NodeId::new(2), "two");
+        assert!(!ask().await, "nothing listens");
+
+        let node = AnyTransport::new(network.transport("two"));
+        assert!(tokio::join!(ask(), async { drop(node.accept().await) }).0, "it closes the connection");
+        assert!(tokio::join!(ask(), node.accept()).0, "it is silent");
     }
 
     /// Every row of the table at the top of this file, for node 2. The clock moves only while all
