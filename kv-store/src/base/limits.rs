@@ -43,7 +43,7 @@ pub const TRANSACTION_VALUE_BYTES_MAX: usize = 64 << 20;
 /// Most bytes of large values that a transaction may have to copy: see [`Failure`](crate::Failure).
 pub const TRANSACTION_COPIED_BYTES_MAX: usize = 1 << 30;
 
-/// Ops of this total [weight](crate::Store::apply_and_weigh) keep the limits of a transaction.
+/// Ops of this total [weight](crate::Store::apply_decoded) keep the limits of a transaction.
 #[doc(hidden)]
 pub const TRANSACTION_WEIGHT_MAX: u64 = 1 << 20;
 

@@ -232,13 +232,9 @@ impl<'a> CollectionOp<'a> {
         }
     }
 
-    /// Whether it had another result below level 5.
     #[cfg(feature = "durable")]
-    pub(super) fn is_corrected_at_level_5(&self) -> bool {
-        match self {
-            CollectionOp::SortedSet(op) => op.has_member_range(),
-            op => matches!(op, CollectionOp::Hash(HashOp::IncrementDecimal { .. })),
-        }
+    pub(crate) fn adds_decimal(&self) -> bool {
+        matches!(self, CollectionOp::Hash(HashOp::IncrementDecimal { .. }))
     }
 
     /// See [`Op::command_name`].

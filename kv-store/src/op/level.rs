@@ -8,6 +8,7 @@
 //! | 4 | 0.1.2 | spaces; collections; `Publish`; eviction; chunked values; ops on bits; `PutManyUntil`; two `Failure`s; two conditions; transactions of more than 65,536 ops |
 //! | 5 | 0.1.3 | `Part`; `GetElements`; `Rebuild`; `Requirement`; HyperLogLogs; the ops and options of Redis 8 on hashes, streams, bits and sorted sets; decimal sums that are rounded; the budget of an entry; writes that evict; ranges of members in sorted sets with several scores |
 //! | 6 | 0.1.4 | JSON documents; `HashFunction::Highway`; `ConditionalOp`; `StreamOp::AddAnew` and `RestoreDeduplication`; `StreamOp::Deduplicate` in a `Rebuild`; Redis' hash for automatic idempotency keys; eviction that leaves the keys of leases and locks; reserved memory |
+//! | 7 | 0.1.5 | no op, and no other effect: it tells a server that all nodes understand its newer keys in the system space |
 
 use super::Op;
 use super::condition::{Failure, Target};
@@ -15,6 +16,9 @@ use crate::base::expiry::{Expiry, ExpiryCondition};
 use crate::keyspace::rehash::HASH_FUNCTION_SETTING;
 use crate::storage::digest::HashFunction;
 use crate::types::string::put::PutManyCondition;
+
+/// The highest level that has added an op, or has changed the effect of one.
+pub(crate) const OP_LEVEL_MAX: u16 = 6;
 
 /// Most ops of a transaction below level 4.
 const TRANSACTION_OPS_MAX_BEFORE: usize = 1 << 16;
@@ -80,45 +84,6 @@ impl Op<'_> {
             | Op::Scan { .. }
             | Op::Clear
             | Op::SetMemoryLimit { .. } => 1,
-        }
-    }
-
-    /// The lowest level at which the op has the effect that it has at the newest one.
-    #[cfg(feature = "durable")]
-    pub(crate) fn newest_effect_level(&self) -> u16 {
-        let corrected = if self.has_automatic_key() {
-            6
-        } else if self.is_corrected_at_level_5() {
-            5
-        } else {
-            1
-        };
-        self.level().max(corrected)
-    }
-
-    #[cfg(feature = "durable")]
-    fn has_automatic_key(&self) -> bool {
-        use crate::{CollectionOp, StreamOp};
-
-        match self {
-            Op::Collection {
-                op: CollectionOp::Stream { op: StreamOp::AddWith { once: Some(once), fields, .. }, .. },
-                ..
-            } => once.message == crate::IdempotencyKey::automatic_message(fields),
-            Op::InSpace { op, .. } | Op::UnderRules { op, .. } => op.has_automatic_key(),
-            Op::Transaction { then, otherwise, .. } => then.iter().chain(otherwise).any(Op::has_automatic_key),
-            _ => false,
-        }
-    }
-
-    #[cfg(feature = "durable")]
-    fn is_corrected_at_level_5(&self) -> bool {
-        match self {
-            Op::Collection { op, .. } => op.is_corrected_at_level_5(),
-            Op::IncrementDecimal { .. } => true,
-            Op::InSpace { op, .. } | Op::UnderRules { op, .. } => op.is_corrected_at_level_5(),
-            Op::Transaction { then, otherwise, .. } => then.iter().chain(otherwise).any(Op::is_corrected_at_level_5),
-            _ => false,
         }
     }
 }

@@ -21,6 +21,7 @@ use crate::keyspace::store::Store;
 use crate::op::Op;
 use crate::op::collection::CollectionOp;
 use crate::op::condition::Failure;
+use crate::op::level::OP_LEVEL_MAX;
 use crate::outcome::Outcome;
 use crate::types::string::conditional::ConditionalOp;
 
@@ -41,66 +42,85 @@ impl Store {
     /// Each command of a history needs an index of its own, and indexes must rise, because versions
     /// are made from them.
     pub fn apply(&mut self, index: Index, stamp_ms: u64, command: &[u8]) -> Outcome {
-        self.apply_entry(index, stamp_ms, command, None)
+        self.advance_clock(stamp_ms);
+        match Op::decode(command) {
+            Ok(op) => self.apply_entry(index, &op, command, None),
+            Err(_) => Outcome::Invalid,
+        }
     }
 
-    /// As [`Store::apply`], and also returns the weight of the op: how much of the limits of a
-    /// transaction it would use. Consecutive ops that weigh at most
-    /// [`TRANSACTION_WEIGHT_MAX`](crate::TRANSACTION_WEIGHT_MAX) together would not exceed the
-    /// limits on work and outcomes as one transaction either. An op that cannot be part of a
-    /// transaction weighs `u64::MAX`.
+    /// As [`Store::apply`] at the present time, for a caller that has decoded `command` into `op`.
+    ///
+    /// It also returns the weight of the op: how much of the limits of a transaction it would use.
+    /// Consecutive ops that weigh at most [`TRANSACTION_WEIGHT_MAX`](crate::TRANSACTION_WEIGHT_MAX)
+    /// together would not exceed the limits on work and outcomes as one transaction either. An op
+    /// that cannot be part of a transaction weighs `u64::MAX`.
     ///
     /// ```
     /// use kv_store::{Index, Op, Store, TRANSACTION_WEIGHT_MAX};
     ///
     /// let mut store = Store::new([7; 32]);
-    /// let small = Op::SetRange { key: b"k", offset: 0, value: b"v" }.encode()?;
-    /// let large = Op::SetRange { key: b"k", offset: 8 << 20, value: b"v" }.encode()?;
-    /// assert!(store.apply_and_weigh(Index::new(1), 0, &small).1 < 100);
-    /// assert!(store.apply_and_weigh(Index::new(2), 0, &large).1 > TRANSACTION_WEIGHT_MAX);
+    /// let small = Op::SetRange { key: b"k", offset: 0, value: b"v" };
+    /// let large = Op::SetRange { key: b"k", offset: 8 << 20, value: b"v" };
+    /// assert!(store.apply_decoded(Index::new(1), &small, &small.encode()?).1 < 100);
+    /// assert!(store.apply_decoded(Index::new(2), &large, &large.encode()?).1 > TRANSACTION_WEIGHT_MAX);
     /// # Ok::<(), kv_store::OpError>(())
     /// ```
     #[doc(hidden)]
-    pub fn apply_and_weigh(&mut self, index: Index, stamp_ms: u64, command: &[u8]) -> (Outcome, u64) {
+    pub fn apply_decoded(&mut self, index: Index, op: &Op<'_>, command: &[u8]) -> (Outcome, u64) {
+        self.advance_clock(0);
         let mut weight = u64::MAX;
-        (self.apply_entry(index, stamp_ms, command, Some(&mut weight)), weight)
+        (self.apply_entry(index, op, command, Some(&mut weight)), weight)
     }
 
-    fn apply_entry(&mut self, index: Index, stamp_ms: u64, command: &[u8], weight: Option<&mut u64>) -> Outcome {
+    /// As [`Store::apply`], and also returns the [weight](Store::apply_decoded) of the op.
+    #[deprecated(note = "use `apply_decoded`")]
+    #[doc(hidden)]
+    pub fn apply_and_weigh(&mut self, index: Index, stamp_ms: u64, command: &[u8]) -> (Outcome, u64) {
         self.advance_clock(stamp_ms);
-        let Ok(op) = Op::decode(command) else { return Outcome::Invalid };
+        let mut weight = u64::MAX;
+        match Op::decode(command) {
+            Ok(op) => (self.apply_entry(index, &op, command, Some(&mut weight)), weight),
+            Err(_) => (Outcome::Invalid, weight),
+        }
+    }
+
+    fn apply_entry(&mut self, index: Index, op: &Op<'_>, command: &[u8], weight: Option<&mut u64>) -> Outcome {
         // A `DurableStore` of 0.1.4 has logged requirements on JSON documents as ops of level 5.
         let known_level = self.level().max(self.own_level);
-        if known_level < Store::LEVEL_MAX && op.level() > known_level {
+        if known_level < OP_LEVEL_MAX && op.level() > known_level {
             return Outcome::Invalid;
         }
+
         let (rules, op, weight) = match op {
-            Op::UnderRules { rules, op } => (rules, *op, None),
+            Op::UnderRules { rules, op } => (*rules, &**op, None),
             op => (Index::ZERO, op, weight),
         };
         if !self.accepts_rules(rules) {
             return Outcome::OtherRules;
         }
+
         let mut entry = Applying::new(self, index);
-        let outcome = match op {
+        let outcome = match *op {
             Op::SetSetting { name, value, is_rule } => entry.set_setting(name, value, is_rule),
             Op::SetMemoryLimit { bytes } => entry.set_memory_limit(bytes),
             Op::Part { number, is_last: false, .. } => entry.keep_part(number, command),
-            Op::Part { number, ops, .. } => entry.run_parts(number, &ops),
-            Op::Transaction { conditions, then, otherwise, failure } => {
-                let held = entry.all_hold(&conditions);
+            Op::Part { number, ref ops, .. } => entry.run_parts(number, ops),
+            Op::Transaction { ref conditions, ref then, ref otherwise, failure } => {
+                let held = entry.all_hold(conditions);
                 let ops = if held { then } else { otherwise };
                 let may_be_refused = failure != Failure::UndoWithoutMemoryLimit;
-                entry.making_room(may_be_refused, |entry| entry.transaction(held, &ops, failure))
+                entry.making_room(may_be_refused, |entry| entry.transaction(held, ops, failure))
             }
-            op => {
-                let outcome = entry.making_room(!only_removes(&op), |entry| entry.run(&op));
+            _ => {
+                let outcome = entry.making_room(!only_removes(op), |entry| entry.run(op));
                 if let Some(weight) = weight {
                     *weight = entry.weight(&outcome);
                 }
                 outcome
             }
         };
+
         let changes = entry.changes;
         if let Some(recorder) = &mut self.journal.recorder {
             recorder.finish_entry(&self.state);

@@ -20,6 +20,7 @@ use crate::keyspace::applying::{Applying, Draft};
 use crate::keyspace::journal::mutation::ExpirySource;
 use crate::keyspace::store::Store;
 use crate::op::Op;
+use crate::op::level::OP_LEVEL_MAX;
 use crate::outcome::Outcome;
 
 const PREFIX: &[u8] = b"part:";
@@ -75,7 +76,7 @@ impl Store {
         let mut parts: Vec<Bytes> = (0..count).map(read).collect::<Option<_>>()?;
 
         // A backup can bring a part of a later level, in which an earlier release finds no ops.
-        if self.own_level < Store::LEVEL_MAX {
+        if self.own_level < OP_LEVEL_MAX {
             parts.retain(|part| Op::level_of(part) <= self.own_level);
         }
         Some(Parts(parts))

@@ -110,7 +110,7 @@ impl Applying<'_> {
         outcomes
     }
 
-    /// The [weight](crate::Store::apply_and_weigh) of the op that has run as the whole entry.
+    /// The [weight](crate::Store::apply_decoded) of the op that has run as the whole entry.
     pub(super) fn weight(&self, outcome: &Outcome) -> u64 {
         // Outside of a transaction, a write to a large value counts its whole length. That covers
         // the copy that it may need inside of one.

@@ -16,12 +16,12 @@
 //! release refuses versions that it does not know, before it changes anything. So it opens exactly
 //! those directories whose ops it knows.
 
-use crate::keyspace::store::Store;
+use crate::op::level::OP_LEVEL_MAX;
 
 /// The newest version that this release knows.
-pub(super) const VERSION_MAX: u8 = Store::LEVEL_MAX as u8;
+pub(super) const VERSION_MAX: u8 = OP_LEVEL_MAX as u8;
 
-const _: () = assert!(VERSION_MAX as u16 == Store::LEVEL_MAX, "a level fits into a byte");
+const _: () = assert!(VERSION_MAX as u16 == OP_LEVEL_MAX, "a level fits into a byte");
 
 const MAGIC: [u8; 4] = *b"KVDS";
 const BYTES: usize = 37;

@@ -7,6 +7,7 @@ use kv_wal::{Entry, EntryId, Index, Kind, Log, Term};
 use super::DurableError;
 use super::identity::Identity;
 use crate::keyspace::store::Store;
+use crate::op::level::OP_LEVEL_MAX;
 use crate::outcome::Outcome;
 
 /// A store without replication has no elections, so one term is enough.
@@ -22,7 +23,7 @@ const KIND_OP_6: Kind = Kind(4);
 /// Earlier releases wrote every op as [`KIND_OP`], and it must replay as they applied it.
 const LEVEL_OF_KIND_OP: u16 = 4;
 
-const _: () = assert!(Store::LEVEL_MAX == 6, "a new level needs a new kind of entry");
+const _: () = assert!(OP_LEVEL_MAX == 6, "a new level of ops needs a new kind of entry");
 
 pub(super) const fn id_of(index: Index) -> EntryId {
     EntryId::new(TERM, index)

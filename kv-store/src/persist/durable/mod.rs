@@ -8,6 +8,7 @@
 //! | `commit.rs` | group commit, done by the calling threads |
 //! | `checkpoints.rs` | the checkpoint files |
 //! | `identity.rs` | the secret of the state hash and the level of the ops, and their bytes |
+//! | `earlier.rs` | the lowest level at which ops can be logged |
 //! | `recovery.rs` | opening a directory, as decision tables |
 //! | `shared.rs`, `background.rs` | the steps of a checkpoint, and the thread that runs them |
 
@@ -16,6 +17,7 @@ mod calls;
 mod checkpoints;
 mod collections;
 mod commit;
+mod earlier;
 pub(crate) mod error;
 mod identity;
 mod journal;
@@ -32,8 +34,6 @@ use kv_wal::Index;
 use kv_wal::fs::{Fs, RealFs};
 
 use crate::defrag;
-use crate::keyspace::eviction::BUDGET_SINCE;
-use crate::keyspace::leases::{PINNED_SINCE, RESERVED_PREFIX};
 use crate::keyspace::read_view::ReadView;
 use crate::op::Op;
 use crate::outcome::Outcome;
@@ -256,15 +256,8 @@ impl DurableStore {
         self.submit_ops(ops.iter().map(Op::encode).collect::<Result<_, _>>()?, self.level_for(ops))
     }
 
-    /// The lowest level at which the ops have the effect that they have at the newest one.
     fn level_for(&self, ops: &[Op<'_>]) -> u16 {
-        let store = &read(&self.inner.shared.applied).store;
-        let of_state = match store.memory_limit_bytes() {
-            Some(_) if store.prefix(RESERVED_PREFIX).next().is_some() => PINNED_SINCE,
-            Some(_) => BUDGET_SINCE,
-            None => 1,
-        };
-        ops.iter().map(Op::newest_effect_level).fold(of_state, u16::max)
+        earlier::lowest_level_for(&read(&self.inner.shared.applied).store, ops)
     }
 
     /// The current state, in O(1). Later writes do not change the view.

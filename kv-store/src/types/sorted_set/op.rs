@@ -181,16 +181,6 @@ impl<'a> SortedSetOp<'a> {
         })
     }
 
-    /// Whether its effect depends on [`ANY_SCORES_SINCE`](super::ANY_SCORES_SINCE).
-    #[cfg(feature = "durable")]
-    pub(crate) fn has_member_range(&self) -> bool {
-        match self {
-            SortedSetOp::RemoveRange(range) => matches!(range, SortedRange::Members(..)),
-            SortedSetOp::Select { selection, .. } => matches!(selection.range, SortedRange::Members(..)),
-            _ => false,
-        }
-    }
-
     pub(crate) fn reach(&self) -> Reach<'_, 'a> {
         match self {
             SortedSetOp::Add { .. } | SortedSetOp::Increment { .. } | SortedSetOp::Remove { .. } => Reach::QUICK,

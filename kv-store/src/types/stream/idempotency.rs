@@ -18,7 +18,7 @@ use crate::storage::stream_records::{self, BY_AGE, DEDUPLICATION, Deduplication,
 /// With so many looks for each new key, at most a third of the keys have expired in the long run.
 const LOOKS_COUNT: usize = 3;
 /// The feature level from which a stream remembers an automatic message as Redis does.
-const PORTABLE_SINCE: u16 = 6;
+pub(crate) const PORTABLE_SINCE: u16 = 6;
 const AUTOMATIC_BYTES: usize = 16;
 
 impl<'a> StreamRef<'a> {

@@ -3,7 +3,7 @@
 pub(crate) mod description;
 mod group;
 mod group_editor;
-mod idempotency;
+pub(crate) mod idempotency;
 pub(crate) mod losses;
 mod op;
 mod removal;

@@ -8,7 +8,7 @@ use crate::keyspace::journal::mutation::ExpirySource;
 use crate::outcome::Outcome;
 
 /// Below this level, a decimal sum that is not exact is refused.
-const ROUNDED_SINCE: u16 = 5;
+pub(crate) const ROUNDED_SINCE: u16 = 5;
 
 impl Applying<'_> {
     pub(crate) fn increment(&mut self, key: &[u8], by: i64) -> Outcome {
