@@ -118,12 +118,38 @@ pub enum Mistake {
     LeaseRunsWhileQuiet,
     /// A quiet node stays so when a connection falls silent or ends.
     SilenceIgnoredWhileQuiet,
+    /// A request for a read index needs no round, although its sender and the leader are no quorum.
+    AnyRequestConfirmsItself,
+    /// A request for a read index counts as an answer to the leader's present round.
+    RequestConfirmsOtherReads,
+    /// A leader answers a follower's read before it has committed an entry of its term.
+    ReadBeforeFirstCommit,
+    /// A leader grants entries that are not on its own disk yet.
+    GrantBeforeSync,
+    /// A follower commits granted entries that are not on its own disk yet.
+    GrantUsedBeforeSync,
+    /// A follower gets a grant although it and the leader are no quorum.
+    GrantWithoutQuorum,
+    /// A leader grants before it has committed an entry of its term (Raft paper, figure 8).
+    GrantBeforeFirstCommit,
+    /// A leader grants although it serves reads by a lease.
+    GrantBesideLease,
+    /// A follower uses a grant that its leader has sent in an earlier term.
+    GrantOfEarlierTerm,
+    /// A node with a new disk uses a grant for its old one.
+    GrantForAnotherDisk,
+    /// A read index covers only the leader's commit index.
+    ReadIndexWithoutGrants,
+    /// A read is released at a granted index that may never be committed.
+    ReadBeforeGrantIsCommitted,
+    /// A receipt counts although its command has failed.
+    ReceiptOfFailedCommand,
 }
 
 impl Mistake {
     /// All mistakes.
     #[cfg(feature = "planted")]
-    pub const ALL: [Mistake; 51] = [
+    pub const ALL: [Mistake; 64] = [
         Mistake::VoteClearedOnStepDown,
         Mistake::FeedWithoutGap,
         Mistake::VoteBeforeSync,
@@ -175,6 +201,19 @@ impl Mistake {
         Mistake::LostEndOfGroupUnnoticed,
         Mistake::LeaseRunsWhileQuiet,
         Mistake::SilenceIgnoredWhileQuiet,
+        Mistake::AnyRequestConfirmsItself,
+        Mistake::RequestConfirmsOtherReads,
+        Mistake::ReadBeforeFirstCommit,
+        Mistake::GrantBeforeSync,
+        Mistake::GrantUsedBeforeSync,
+        Mistake::GrantWithoutQuorum,
+        Mistake::GrantBeforeFirstCommit,
+        Mistake::GrantBesideLease,
+        Mistake::GrantOfEarlierTerm,
+        Mistake::GrantForAnotherDisk,
+        Mistake::ReadIndexWithoutGrants,
+        Mistake::ReadBeforeGrantIsCommitted,
+        Mistake::ReceiptOfFailedCommand,
     ];
 }
 

@@ -145,9 +145,23 @@ fn mix_for_replication(mistake: Mistake) -> Option<&'static str> {
         // kv-repl/src/driver/workers/applier.rs.
         Mistake::ReplacedStateMixesIndexes => return None,
         // kv-repl/src/driver/receipts.rs.
-        Mistake::ReceiptAlone => return None,
+        Mistake::ReceiptAlone | Mistake::ReceiptOfFailedCommand => return None,
         // kv-repl/src/raft/tests/quiet.rs.
         Mistake::LeaseRunsWhileQuiet | Mistake::SilenceIgnoredWhileQuiet => return None,
+        // kv-repl/src/raft/tests/follower_reads.rs.
+        Mistake::AnyRequestConfirmsItself | Mistake::RequestConfirmsOtherReads | Mistake::ReadBeforeFirstCommit => {
+            return None;
+        }
+        // kv-repl/src/raft/tests/grants.rs.
+        Mistake::GrantBeforeSync
+        | Mistake::GrantUsedBeforeSync
+        | Mistake::GrantWithoutQuorum
+        | Mistake::GrantBeforeFirstCommit
+        | Mistake::GrantBesideLease
+        | Mistake::GrantOfEarlierTerm
+        | Mistake::GrantForAnotherDisk
+        | Mistake::ReadIndexWithoutGrants
+        | Mistake::ReadBeforeGrantIsCommitted => return None,
         // kv-repl/src/raft/tests/mend.rs.
         Mistake::UnreadableCountsAsDurable => return None,
         // kv-repl/src/testing/sim/scenarios/failover.rs.

@@ -9,12 +9,12 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use super::hello::{Hello, put_hello, take_hello};
 use super::take_bool;
 use crate::message::{
-    AppendEntries, AppendEntriesReply, AppendResult, Call, CallRefusal, CallReply, FetchEntries, FetchEntriesReply,
-    FetchResult, Forward, HeldBlocks, InstallSnapshot, InstallSnapshotReply, Introduce, IntroduceReply, LeaseWaiver,
-    Marked, Message, Proposal, ReadClock, ReadClockReply, ReadIndex, ReadIndexReply, Removed, SnapshotResult,
-    TimeoutNow, VoteReply, VoteRequest, WallClock,
+    AppendEntries, AppendEntriesReply, AppendResult, Call, CallRefusal, CallReply, CommitGrant, FetchEntries,
+    FetchEntriesReply, FetchResult, Forward, HeldBlocks, InstallSnapshot, InstallSnapshotReply, Introduce,
+    IntroduceReply, LeaseWaiver, Marked, Message, Proposal, ReadClock, ReadClockReply, ReadIndex, ReadIndexReply,
+    Removed, SnapshotResult, TimeoutNow, VoteReply, VoteRequest, WallClock,
 };
-use crate::types::{Entries, EntryId, Index, Kind, Term};
+use crate::types::{Entries, EntryId, Incarnation, Index, Kind, Term};
 
 /// The content of a frame.
 ///
@@ -87,6 +87,7 @@ mod tag {
     pub(super) const QUIET_HEARTBEAT_WITH_WAIVER: u8 = 44;
     pub(super) const APPEND_ENTRIES_WITH_SHORT_LEASE: u8 = 45;
     pub(super) const QUIET_HEARTBEAT_WITH_SHORT_LEASE: u8 = 46;
+    pub(super) const COMMIT_GRANT: u8 = 47;
 }
 
 /// Writes the head of `frame` and returns its tag. Entries are not part of the head.
@@ -137,6 +138,7 @@ fn put_message(message: &Message, out: &mut BytesMut) -> u8 {
         }
         Message::AppendEntries(append) => put_append(append, out),
         Message::AppendEntriesReply(reply) => put_append_reply(reply, out),
+        Message::CommitGrant(grant) => put_grant(grant, out),
         Message::InstallSnapshot(piece) => put_install(piece, out),
         Message::InstallSnapshotReply(reply) => put_install_reply(reply, out),
         Message::Marked(marked) => {
@@ -215,6 +217,7 @@ fn take_message(tag: u8, head: &mut Bytes) -> Option<Message> {
         | tag::APPEND_ENTRIES_WITH_SHORT_LEASE
         | tag::QUIET_HEARTBEAT_WITH_SHORT_LEASE => Message::AppendEntries(take_append(head, tag, true)?),
         tag::APPEND_ENTRIES_REPLY => Message::AppendEntriesReply(take_append_reply(head)?),
+        tag::COMMIT_GRANT => Message::CommitGrant(take_grant(head)?),
         tag::INSTALL_SNAPSHOT => Message::InstallSnapshot(take_install(head, false)?),
         tag::INSTALL_SNAPSHOT_SHORT => Message::InstallSnapshot(take_install(head, true)?),
         tag::INSTALL_SNAPSHOT_REPLY => Message::InstallSnapshotReply(take_install_reply(head)?),
@@ -336,6 +339,24 @@ fn take_waiver(head: &mut Bytes, tag: u8) -> Option<LeaseWaiver> {
         silence_us: head.try_get_u32_le().ok()?,
         asks_short_promise: matches!(tag, tag::APPEND_ENTRIES_WITH_SHORT_LEASE | tag::QUIET_HEARTBEAT_WITH_SHORT_LEASE),
     })
+}
+
+fn put_grant(grant: &CommitGrant, out: &mut BytesMut) -> u8 {
+    put_term(grant.term, out);
+    out.put_u64_le(grant.to.get());
+    put_index(grant.upto, out);
+    out.put_u8(u8::from(grant.read.is_some()));
+    out.put_u64_le(grant.read.unwrap_or_default());
+    tag::COMMIT_GRANT
+}
+
+fn take_grant(head: &mut Bytes) -> Option<CommitGrant> {
+    let term = take_term(head)?;
+    let to = Incarnation::new(head.try_get_u64_le().ok()?);
+    let upto = take_index(head)?;
+    let answers_read = take_bool(head)?;
+    let request = head.try_get_u64_le().ok()?;
+    Some(CommitGrant { term, to, upto, read: answers_read.then_some(request) })
 }
 
 fn put_append_reply(reply: &AppendEntriesReply, out: &mut BytesMut) -> u8 {

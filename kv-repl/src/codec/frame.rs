@@ -259,7 +259,10 @@ mod tests {
                 is_short,
             })
         };
+        let grant = CommitGrant { term: Term::new(4), to: Incarnation::new(6), upto: Index::new(7), read: None };
         let mut messages = vec![
+            Message::CommitGrant(grant),
+            Message::CommitGrant(CommitGrant { read: Some(77), ..grant }),
             Message::PreVote(vote),
             Message::PreVoteReply(reply),
             Message::RequestVote(vote),

@@ -1,8 +1,8 @@
 //! Linearizable reads that wait for the leader's confirmation. All reads that wait at the same time
 //! share one request.
 //!
-//! While a request is under way, new reads stay in their queue (see [`Pace`]). Otherwise each of
-//! them would cost a turn of the event loop, only to wait here.
+//! Reads that wait for the request before them (see [`Pace`]) stay in their queue. Otherwise each
+//! of them would cost a turn of the event loop, only to wait here.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -29,7 +29,7 @@ use crate::types::Index;
 pub enum Consistency {
     /// The read sees every write that was confirmed before it began. The leader asks a majority,
     /// once for all reads that wait at the same time (thesis, section 6.4). On a follower this
-    /// takes another round trip, to the leader.
+    /// takes another round trip, unless that follower and the leader are a majority.
     #[default]
     Linearizable,
     /// The same guarantee, but a leader with a valid lease answers without asking a majority. This
@@ -95,7 +95,7 @@ impl Reads {
         if self.waiting.len() >= WAITING_MAX {
             self.waiting.retain(|request| !request.reply.is_closed());
         }
-        self.waiting.len() < WAITING_MAX && !self.pace.must_wait(now)
+        self.waiting.len() < WAITING_MAX && self.pace.read_deadline(self.asked.len()).is_none_or(|at| now >= at)
     }
 
     /// Adds reads.
@@ -156,7 +156,7 @@ impl Reads {
     /// When to ask the core again, or to take reads although the last ones have no answer.
     pub(crate) fn deadline(&self) -> Option<Duration> {
         let retry_at = self.retry_at.filter(|_| !self.waiting.is_empty());
-        [retry_at, self.pace.deadline()].into_iter().flatten().min()
+        [retry_at, self.pace.read_deadline(self.asked.len())].into_iter().flatten().min()
     }
 }
 

@@ -9,17 +9,25 @@
 //! node that applies its log sees every command that was executed for the id, and knows when there
 //! can be no more. Then it can send the rest of its request to the next leader. This needs no
 //! replicated state, but a node that skips entries by a checkpoint learns nothing.
+//!
+//! A request may also come from outside the cluster. Then no node waits for its receipts, and each
+//! [keeps their notes](super::kept_notes) for a while.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Instant;
 
 use bytes::{Buf, BufMut, Bytes};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TryRecvError;
 
+use crate::driver::kept_notes::KeptNotes;
 use crate::planted::{self, Mistake};
-use crate::types::{Entry, NodeId, Term, kind};
+use crate::types::{Entry, Index, NodeId, Term, kind};
+
+/// Stands for the node in the id of a request from outside the cluster. No node has this id.
+const OUTSIDE: NodeId = NodeId::new(0);
 
 /// Names the receipts of one request to the leader of one term. Send it with the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -27,7 +35,7 @@ use crate::types::{Entry, NodeId, Term, kind};
 pub struct ReceiptId {
     term: Term,
     node: NodeId,
-    /// The nonce of the process, so that it takes no receipt of an earlier one.
+    /// The nonce of the process, so that it takes no receipt of an earlier one; or the owner.
     nonce: u64,
     number: u64,
 }
@@ -36,9 +44,25 @@ impl ReceiptId {
     /// The length of the encoding.
     pub const BYTES: usize = 32;
 
+    /// The id of a request from outside the cluster. Its owner must have the results of all its
+    /// requests with lower numbers: see [`Replica::kept_notes`](crate::Replica::kept_notes).
+    pub fn of_owner(term: Term, owner: u64, number: u64) -> ReceiptId {
+        ReceiptId { term, node: OUTSIDE, nonce: owner, number }
+    }
+
+    /// The owner, if the request is from outside the cluster.
+    pub fn owner(self) -> Option<u64> {
+        (self.node == OUTSIDE).then_some(self.nonce)
+    }
+
     /// The term whose leader may execute the request.
     pub fn term(self) -> Term {
         self.term
+    }
+
+    /// The node that waits for the receipts.
+    pub(crate) fn node(self) -> NodeId {
+        self.node
     }
 
     /// The encoding: term, node, nonce and number, each a little-endian `u64`.
@@ -66,6 +90,7 @@ pub enum Receipt {
     /// The term has ended. No further command was executed for the request, and none will be.
     TermEnded,
     /// This node cannot tell any more: it has stopped, has diverged, or has received a checkpoint.
+    /// Or a command has failed, so its note, which was written before, may be wrong.
     Unknown,
 }
 
@@ -121,6 +146,7 @@ struct Requests {
     /// The term of the last applied entry.
     term: Term,
     requests: BTreeMap<u64, (ReceiptId, mpsc::UnboundedSender<Receipt>)>,
+    kept: KeptNotes,
 }
 
 impl Expected {
@@ -137,13 +163,29 @@ impl Expected {
         Some(Receipts { id, leader, arriving, expected: Arc::clone(self) })
     }
 
-    /// All requests get [`Receipt::Unknown`].
+    /// All requests get [`Receipt::Unknown`], and no note is kept.
     pub(crate) fn forget(&self) {
-        self.0.lock().requests.clear();
+        let mut all = self.0.lock();
+        all.requests.clear();
+        all.kept = KeptNotes::default();
+    }
+
+    /// See [`KeptNotes::after`].
+    pub(crate) fn kept_notes(&self, owner: u64, last: Index) -> Option<Vec<Bytes>> {
+        self.0.lock().kept.after(owner, last, Instant::now())
     }
 }
 
-/// Finds the receipts for this process among the entries that it applies.
+/// What has become of the command in an entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Execution {
+    /// The state machine has got no command.
+    None,
+    Succeeded,
+    Failed,
+}
+
+/// Finds the receipts for this process, and those to keep, among the entries that it applies.
 pub(crate) struct ReceiptReader {
     expected: Arc<Expected>,
     me: NodeId,
@@ -152,30 +194,52 @@ pub(crate) struct ReceiptReader {
     has_term_changed: bool,
     /// The receipt in the last entry.
     open: Option<(ReceiptId, Bytes)>,
-    /// Receipts whose commands were executed, and that have not been delivered.
-    executed: Vec<(ReceiptId, Bytes)>,
+    /// Receipts whose commands were executed, and that have not been delivered. That of a failed
+    /// command has no note.
+    executed: Vec<(ReceiptId, Index, Option<Bytes>)>,
+    /// Whether it has seen an entry since its start, or since it has skipped some.
+    has_begun: bool,
+    /// It has seen the receipts of all commands after this entry. `None` once that is delivered.
+    complete_after: Option<Index>,
 }
 
 impl ReceiptReader {
     pub(crate) fn new(expected: Arc<Expected>, me: NodeId, nonce: u64) -> ReceiptReader {
         expected.0.lock().nonce = nonce;
-        ReceiptReader { expected, me, term: Term::ZERO, has_term_changed: false, open: None, executed: Vec::new() }
+        ReceiptReader {
+            expected,
+            me,
+            term: Term::ZERO,
+            has_term_changed: false,
+            open: None,
+            executed: Vec::new(),
+            has_begun: false,
+            complete_after: None,
+        }
     }
 
-    /// This entry was applied. `is_executed` says whether the state machine got a command.
-    pub(crate) fn see(&mut self, entry: &Entry, is_executed: bool) {
+    /// This entry was applied.
+    pub(crate) fn see(&mut self, entry: &Entry, execution: Execution) {
+        if !self.has_begun {
+            self.has_begun = true;
+            // It has not seen whether a first command has a receipt.
+            self.complete_after = Some(if execution == Execution::None { entry.index().prev() } else { entry.index() });
+        }
+
         // An entry of the same term at the next index is the one that its leader put there.
-        let is_its_command = is_executed && entry.term() == self.term;
-        if let Some(receipt) = self.open.take()
+        let is_its_command = execution != Execution::None && entry.term() == self.term;
+        if let Some((id, note)) = self.open.take()
             && (is_its_command || planted::is(Mistake::ReceiptAlone))
         {
-            self.executed.push(receipt);
+            let is_true = execution != Execution::Failed || planted::is(Mistake::ReceiptOfFailedCommand);
+            self.executed.push((id, entry.index(), is_true.then_some(note)));
         }
         self.has_term_changed |= entry.term() != self.term;
         self.term = entry.term();
         if entry.kind() == kind::RECEIPT {
             let payload = entry.payload();
-            let id = payload.first_chunk().map(ReceiptId::from_bytes).filter(|id| id.node == self.me);
+            let id =
+                payload.first_chunk().map(ReceiptId::from_bytes).filter(|id| id.node == self.me || id.node == OUTSIDE);
             self.open = id.map(|id| (id, payload.slice(ReceiptId::BYTES..)));
         }
     }
@@ -183,14 +247,27 @@ impl ReceiptReader {
     /// Tells the requests what the entries since the last call have shown. Call it before the
     /// entries count as applied, so that a barrier also waits for their receipts.
     pub(crate) fn deliver(&mut self) {
-        if self.executed.is_empty() && !self.has_term_changed {
+        if self.executed.is_empty() && !self.has_term_changed && self.complete_after.is_none() {
             return;
         }
         let mut all = self.expected.0.lock();
+        if let Some(last) = self.complete_after.take() {
+            all.kept.begin_after(last);
+        }
+
+        let mut now = None;
         // A receiver may be about to be dropped; ignore the errors.
-        for (id, note) in self.executed.drain(..) {
-            if let Some((_, request)) = all.requests.get(&id.number).filter(|(expected, _)| *expected == id) {
-                let _ = request.send(Receipt::Executed(note));
+        for (id, index, note) in self.executed.drain(..) {
+            if let Some(owner) = id.owner() {
+                all.kept.add((owner, id.number), index, note.as_deref(), *now.get_or_insert_with(Instant::now));
+                continue;
+            }
+            let Some((_, request)) = all.requests.get(&id.number).filter(|(expected, _)| *expected == id) else {
+                continue;
+            };
+            match note {
+                Some(note) => drop(request.send(Receipt::Executed(note))),
+                None => drop(all.requests.remove(&id.number)),
             }
         }
         if std::mem::take(&mut self.has_term_changed) {
@@ -204,6 +281,9 @@ impl ReceiptReader {
     /// The entries show nothing for certain: the state is wrong, or was replaced.
     pub(crate) fn skip(&mut self) {
         self.open = None;
+        self.executed.clear();
+        self.has_begun = false;
+        self.complete_after = None;
         self.expected.forget();
     }
 }
@@ -214,20 +294,20 @@ mod tests {
 
     use super::*;
     use crate::planted::assert_found;
-    use crate::types::{EntryId, Index, Kind};
+    use crate::types::{EntryId, Kind};
 
     const ME: NodeId = NodeId::new(2);
 
-    /// What a request in term 3 learns from entries, each with its term, its kind, and whether it
-    /// is executed.
-    fn learned(nonce: u64, entries: &[(u64, Kind, bool)]) -> Vec<Receipt> {
+    /// What a request in term 3 learns from entries, each with its term, its kind, and what has
+    /// become of its command.
+    fn learned(nonce: u64, entries: &[(u64, Kind, Execution)]) -> Vec<Receipt> {
         let expected = Arc::new(Expected::default());
         let mut reader = ReceiptReader::new(expected.clone(), ME, 7);
         let mut receipts = expected.add(ME, NodeId::new(1), Term::new(3)).expect("the term has not ended");
         let payload = [&ReceiptId { nonce, ..receipts.id() }.to_bytes()[..], b"note"].concat();
-        for (index, (term, kind, is_executed)) in (1..).zip(entries) {
+        for (index, (term, kind, execution)) in (1..).zip(entries) {
             let id = EntryId::new(Term::new(*term), Index::new(index));
-            reader.see(&Entry::encode(&mut BytesMut::new(), id, 0, *kind, &payload), *is_executed);
+            reader.see(&Entry::encode(&mut BytesMut::new(), id, 0, *kind, &payload), *execution);
             reader.deliver();
         }
         std::iter::from_fn(|| receipts.arriving.try_recv().ok()).collect()
@@ -236,13 +316,55 @@ mod tests {
     #[test]
     fn a_receipt_counts_only_with_its_command() {
         assert_found(Mistake::ReceiptAlone, "Executed", || {
-            let (receipt, executed) = ((3, kind::RECEIPT, false), Receipt::Executed("note".into()));
+            let (receipt, executed) = ((3, kind::RECEIPT, Execution::None), Receipt::Executed("note".into()));
             assert_eq!(learned(7, &[receipt]), []);
-            assert_eq!(learned(7, &[receipt, (3, kind::COMMAND, false)]), []);
-            assert_eq!(learned(7, &[receipt, (4, kind::COMMAND, true)]), [Receipt::TermEnded]);
-            let whole = [receipt, (3, kind::COMMAND, true), (4, kind::NOOP, false)];
+            assert_eq!(learned(7, &[receipt, (3, kind::COMMAND, Execution::None)]), []);
+            assert_eq!(learned(7, &[receipt, (4, kind::COMMAND, Execution::Succeeded)]), [Receipt::TermEnded]);
+            let whole = [receipt, (3, kind::COMMAND, Execution::Succeeded), (4, kind::NOOP, Execution::None)];
             assert_eq!(learned(7, &whole), [executed, Receipt::TermEnded]);
             assert_eq!(learned(8, &whole), [Receipt::TermEnded], "it is for another process");
+        });
+    }
+
+    #[test]
+    fn nothing_counts_from_the_receipt_of_a_failed_command_on() {
+        assert_found(Mistake::ReceiptOfFailedCommand, "TermEnded", || {
+            let receipt = (3, kind::RECEIPT, Execution::None);
+            let [good, bad] = [Execution::Succeeded, Execution::Failed].map(|execution| (3, kind::COMMAND, execution));
+            let entries = [receipt, good, receipt, bad, receipt, good, (4, kind::NOOP, Execution::None)];
+            assert_eq!(learned(7, &entries), [Receipt::Executed("note".into())]);
+        });
+    }
+
+    /// The notes that are kept for a request from outside, after a first entry and these.
+    fn kept(entries: &[(u64, Kind, Execution)]) -> Option<Vec<Bytes>> {
+        let expected = Arc::new(Expected::default());
+        let mut reader = ReceiptReader::new(expected.clone(), ME, 7);
+        let payload = [&ReceiptId::of_owner(Term::new(3), 9, 0).to_bytes()[..], b"note"].concat();
+        for (index, (term, kind, execution)) in
+            (1..).zip([&[(3, kind::COMMAND, Execution::Succeeded)], entries].concat())
+        {
+            let id = EntryId::new(Term::new(term), Index::new(index));
+            reader.see(&Entry::encode(&mut BytesMut::new(), id, 0, kind, &payload), execution);
+        }
+        reader.deliver();
+        assert_eq!(expected.kept_notes(9, Index::ZERO), None, "the first entry may have had a receipt");
+
+        let notes = expected.kept_notes(9, Index::new(1));
+        reader.skip();
+        assert_eq!(expected.kept_notes(9, Index::new(99)), None);
+        notes
+    }
+
+    #[test]
+    fn a_note_is_kept_only_if_its_command_has_succeeded() {
+        let receipt = (3, kind::RECEIPT, Execution::None);
+        assert_found(Mistake::ReceiptAlone, "note", || {
+            assert_eq!(kept(&[receipt, (4, kind::NOOP, Execution::None)]), Some(Vec::new()));
+            assert_eq!(kept(&[receipt, (3, kind::COMMAND, Execution::Succeeded)]), Some(vec!["note".into()]));
+        });
+        assert_found(Mistake::ReceiptOfFailedCommand, "note", || {
+            assert_eq!(kept(&[receipt, (3, kind::COMMAND, Execution::Failed)]), None);
         });
     }
 
@@ -253,7 +375,7 @@ mod tests {
         let mut receipts = expected.add(ME, NodeId::new(1), Term::new(3)).expect("the term has not ended");
         reader.skip();
         let later = EntryId::new(Term::new(4), Index::new(9));
-        reader.see(&Entry::encode(&mut BytesMut::new(), later, 0, kind::NOOP, b""), false);
+        reader.see(&Entry::encode(&mut BytesMut::new(), later, 0, kind::NOOP, b""), Execution::None);
         reader.deliver();
         assert_eq!(receipts.try_next(), Some(Receipt::Unknown));
         assert!(expected.add(ME, NodeId::new(1), Term::new(3)).is_none());

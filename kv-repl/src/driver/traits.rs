@@ -125,6 +125,12 @@ pub trait StateMachine: Sized + Send + Sync + 'static {
         0
     }
 
+    /// Whether a command with this outcome was refused. Then its receipt does not count.
+    #[doc(hidden)]
+    fn is_failure(_outcome: &Self::Outcome) -> bool {
+        false
+    }
+
     /// Advances the replicated clock to `stamp_ms`, for an entry without a command. A state machine
     /// in which data expires removes it here. By default, this does nothing.
     fn advance_clock(&mut self, _stamp_ms: u64) {}

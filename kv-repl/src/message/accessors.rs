@@ -21,6 +21,7 @@ impl Message {
             Message::ReadIndex(request) => request.term,
             Message::ReadIndexReply(reply) => reply.term,
             Message::Forward(forward) => forward.term,
+            Message::CommitGrant(grant) => grant.term,
             Message::Introduce(_)
             | Message::IntroduceReply(_)
             | Message::Call(_)
@@ -72,6 +73,7 @@ impl Message {
             Message::ReadIndex(_) => "ReadIndex",
             Message::ReadIndexReply(_) => "ReadIndexReply",
             Message::Forward(_) => "Forward",
+            Message::CommitGrant(_) => "CommitGrant",
             Message::Introduce(_) => "Introduce",
             Message::IntroduceReply(_) => "IntroduceReply",
             Message::Call(_) => "Call",

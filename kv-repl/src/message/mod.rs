@@ -6,6 +6,7 @@
 //! | RequestVote | candidate | voters | vote for me |
 //! | TimeoutNow | leader | a voter | start an election at once |
 //! | AppendEntries | leader | members | entries, commit index, heartbeat |
+//! | CommitGrant | leader | a voter whose clients wait | commit these entries once you have them on disk |
 //! | InstallSnapshot | leader | a member that is far behind | a piece of a checkpoint |
 //! | HeldBlocks | a member that is far behind | leader | blocks that I have already |
 //! | Marked | follower | leader | my state hash at a mark |
@@ -19,8 +20,8 @@
 //! | WallClock | any node | a node of an earlier release | my clock, and the time that I would stamp entries with |
 //! | Removed | any node | a removed node | you are no longer a member |
 //!
-//! Each but TimeoutNow, HeldBlocks, Marked, Forward, WallClock and Removed has an answer,
-//! `...Reply`. That to ChangeMember is a CallReply.
+//! Each but TimeoutNow, CommitGrant, HeldBlocks, Marked, Forward, WallClock and Removed has an
+//! answer, `...Reply`. That to ChangeMember is a CallReply.
 
 mod accessors;
 mod constructors;
@@ -29,7 +30,7 @@ mod waiver;
 
 use bytes::Bytes;
 
-use crate::types::{Entries, EntryId, Index, Kind, Term};
+use crate::types::{Entries, EntryId, Incarnation, Index, Kind, Term};
 
 pub use self::driver::{
     CALL_BYTES_MAX, Call, CallRefusal, CallReply, HeldBlocks, Introduce, IntroduceReply, ReadClock, ReadClockReply,
@@ -110,6 +111,9 @@ pub enum Message {
     ReadClock(ReadClock),
     /// Answer to [`Message::ReadClock`].
     ReadClockReply(ReadClockReply),
+    /// The leader has entries on its disk, so the receiver may commit them once it has too. Sent
+    /// since feature level 7.
+    CommitGrant(CommitGrant),
 }
 
 /// The fields of RequestVote and PreVote.
@@ -268,6 +272,31 @@ pub enum AppendResult {
     },
     /// The follower's term is later, so the sender of AppendEntries is no longer the leader.
     StaleTerm,
+}
+
+/// The fields of CommitGrant. The leader sends it only to a voter that is a quorum with it.
+///
+/// ```
+#[doc = include_str!("../doc/core.md")]
+/// let (mut raft, mut append) = (follower(), heartbeat());
+/// append.entries = vec![entry(1, 1)].into();
+/// let grant = CommitGrant { term: append.term, to: member(1).incarnation, upto: Index::new(1), read: None };
+/// raft.handle_message(NOW, member(2), Message::AppendEntries(append));
+/// raft.handle_message(NOW, member(2), Message::CommitGrant(grant));
+/// outputs(&mut raft); // the entry becomes durable
+/// assert_eq!(raft.committed(), Index::new(1));
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CommitGrant {
+    /// The leader's term.
+    pub term: Term,
+    /// The disk that the leader counts on. Any other disk of the receiver ignores the grant.
+    pub to: Incarnation,
+    /// The leader's log is durable up to here.
+    pub upto: Index,
+    /// The token of a [`ReadIndex`] that this answers. Its read may be done at `upto`, once that is
+    /// committed.
+    pub read: Option<u64>,
 }
 
 /// A piece of a checkpoint. Like a heartbeat, it also shows that the leader is alive.

@@ -48,7 +48,7 @@ impl Raft {
         if leader.reads.wants_round(self.now) && self.committed >= leader.first {
             leader.begin_round(self.now);
             leader.ask_quorum(self.now, self.configurations.effective(), self.me);
-            leader.reads.start_round(self.now, leader.round, self.committed);
+            leader.reads.start_round(self.now, leader.round, leader.read_index(self.committed));
         }
         if leader.ask_all_at.is_some_and(|at| self.now >= at) {
             leader.ask_all();

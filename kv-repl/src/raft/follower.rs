@@ -38,6 +38,8 @@ pub(super) struct Follower {
     pub(super) reads: AskedReads,
     /// Up to here the log equals the leader's. Zero until entries have been accepted.
     pub(super) matched: Index,
+    /// Entries up to here are committed once they are on this disk; see `grant`.
+    pub(super) granted: Index,
     /// The last index that was reported as durable.
     acknowledged: Index,
     /// Round and connection of the last AppendEntries that was accepted.
@@ -113,7 +115,8 @@ impl Raft {
         if !is_well_formed(&append) || !self.accept_leader(from, append.term, append.waiver) {
             return;
         }
-        self.leader_committed = self.leader_committed.max(append.committed);
+        let told_before = self.leader_committed;
+        self.leader_committed = told_before.max(append.committed);
         if self.is_damaged() && !planted::is(Mistake::DamagedAcknowledges) {
             return self.reply_to_append(from, round, connection, AppendResult::Alive);
         }
@@ -130,7 +133,9 @@ impl Raft {
         let State::Follower(follower) = &mut self.state else { return };
         let is_answered = follower.accepted(upto, self.committed, round, connection);
         let committed = self.committed.max(append.committed.min(follower.matched));
-        let is_news = is_empty && committed > self.committed;
+        // The leader's commit index is news even if this node has got there by a grant.
+        let known = if follower.granted > told_before { self.committed.min(told_before) } else { self.committed };
+        let is_news = is_empty && append.committed.min(follower.matched) > known;
         self.committed = committed;
         if append.is_quiet {
             self.begin_quiet();
@@ -167,7 +172,7 @@ impl Raft {
 
     /// Up to where the log equals the leader's and is durable. Zero while the term of the reply is
     /// not durable.
-    fn durable_match(&self) -> Index {
+    pub(super) fn durable_match(&self) -> Index {
         match &self.state {
             State::Follower(follower) if planted::is(Mistake::AcknowledgedBeforeSync) => follower.matched,
             State::Follower(follower) if self.writes.is_hard_state_durable() => {

@@ -45,6 +45,10 @@ pub(super) struct Leader {
     pub(super) reads: ReadQueue,
     /// First entry of this leader's term.
     pub(crate) first: Index,
+    /// The last entry that the clients of any follower wait for.
+    pub(super) awaited: Index,
+    /// The last entry that any follower was granted in this term; see `grant`.
+    pub(super) granted: Index,
     /// Number of the last round; see `read_index`. Every heartbeat is a round.
     pub(super) round: u64,
     pub(super) heartbeat_at: Duration,
@@ -130,6 +134,8 @@ impl Leader {
             peers: others.map(peer).collect(),
             reads: ReadQueue::default(),
             first: last.next(),
+            awaited: Index::ZERO,
+            granted: Index::ZERO,
             round: 0,
             heartbeat_at: raft.now,
             ask_all_at: None,
@@ -251,13 +257,15 @@ impl Raft {
     }
 
     /// Clients of `peer` wait for these entries, so it must hear at once when they are committed.
-    /// Other commit indexes reach a follower with the next entries, or soon after.
+    /// Other commit indexes reach a follower with the next entries, or soon after. From feature
+    /// level 7 on, `peer` may also get a [`CommitGrant`](crate::message::CommitGrant) for them.
     pub fn hurry(&mut self, peer: Member, last: Index) {
         self.has_input = true;
         if let State::Leader(leader) = &mut self.state
             && let Some(peer) = leader.peers.get_mut(&peer)
         {
             peer.awaited = peer.awaited.max(last);
+            leader.awaited = leader.awaited.max(last);
         }
     }
 
@@ -402,7 +410,7 @@ impl Raft {
         self.committed = reached;
     }
 
-    /// Answers the reads whose round a majority has answered.
+    /// Answers the reads whose round a majority has answered, and whose index is committed.
     pub(super) fn confirm_reads(&mut self) {
         let State::Leader(leader) = &mut self.state else { return };
         if !leader.reads.is_asking() && !leader.lease.is_asking() {
@@ -414,8 +422,9 @@ impl Raft {
             leader.round_trip = (leader.round_trip * 7 + (self.now - begun_at)) / 8;
         }
         let round = if planted::is(Mistake::ReadWithoutConfirmation) { u64::MAX } else { round };
+        let committed = self.committed_for_reads();
         while let State::Leader(leader) = &mut self.state
-            && let Some((index, readers)) = leader.reads.confirmed(self.now, round)
+            && let Some((index, readers)) = leader.reads.confirmed(self.now, round, committed)
         {
             if !leader.reads.is_asking() {
                 leader.ask_all_at = None;
@@ -432,6 +441,7 @@ impl Raft {
         self.confirm_reads();
         self.ask_for_reads();
         self.feed_followers();
+        self.send_grants();
         self.advance_transfer();
         // A single voter is a majority, and gets no reply that would confirm its reads.
         self.confirm_reads();

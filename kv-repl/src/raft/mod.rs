@@ -39,6 +39,7 @@
 // | `log`, `writes` | terms and newest entries; what is durable |
 // | `configurations`, `membership` | the configurations in the log; changing them |
 // | `read_index`, `asking`, `lease` | reads without a log entry |
+// | `grant` | a follower commits the entries that its clients wait for |
 // | `failover` | when a leader is given up; fast elections |
 // | `connections`, `quiet` | who is connected; rare heartbeats in an idle group |
 // | `transfer` | handing leadership over |
@@ -55,6 +56,7 @@ mod divergence;
 mod entry_repair;
 mod failover;
 mod follower;
+mod grant;
 mod io;
 mod leader;
 mod lease;
@@ -164,6 +166,7 @@ pub struct Raft {
     /// The stamp of the last entry.
     stamp_ms: u64,
     is_disk_full: bool,
+    is_any_disk_short: bool,
     last_token: u64,
     /// This replica's state differs from the majority's.
     is_diverged: bool,
@@ -242,6 +245,7 @@ impl Raft {
             connections: BTreeMap::new(),
             stamp_ms: boot.stamp_ms,
             is_disk_full: false,
+            is_any_disk_short: false,
             last_token,
             is_diverged: boot.is_diverged,
             needs_state: boot.is_diverged,
@@ -286,6 +290,7 @@ impl Raft {
             Message::TimeoutNow(order) => self.handle_timeout_now(from, order),
             Message::AppendEntries(append) => self.handle_append_entries(from, append),
             Message::AppendEntriesReply(reply) => self.handle_append_entries_reply(from, reply),
+            Message::CommitGrant(grant) => self.handle_commit_grant(from, grant),
             Message::InstallSnapshot(piece) => self.handle_install_snapshot(from, piece),
             Message::InstallSnapshotReply(reply) => self.handle_install_snapshot_reply(from, reply),
             Message::Marked(marked) => self.handle_marked_message(from, marked),
@@ -421,6 +426,7 @@ impl Raft {
         if let Some(write) = write {
             self.outputs.push_back(Output::Write(write));
         }
+        self.commit_granted();
         self.hand_out();
         self.log.shrink_tail(self.handed_out.min(self.writes.durable()), self.options.tail_bytes_max);
     }

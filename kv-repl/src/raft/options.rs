@@ -204,6 +204,11 @@ impl Options {
         }
     }
 
+    /// Whether this node can have a lease of either kind when it leads.
+    pub(super) fn serves_any_lease(&self) -> bool {
+        self.lease.is_some() && self.serves_lease_reads
+    }
+
     /// The long lease that this node has when it leads.
     pub(super) fn served_lease(&self) -> Option<Duration> {
         self.lease.filter(|_| self.serves_lease_reads && self.served_short_lease().is_none())

@@ -3,6 +3,8 @@
 //! Each request costs messages and wake-ups on every node, whatever it carries. While answers come
 //! soon, one request is under way at a time, and what gathers meanwhile goes with the next one. If
 //! the majority is far away, requests do not wait for each other: that would take too long.
+//!
+//! A request for reads costs no sync, so sharing it pays only if the majority is very near.
 
 use std::time::Duration;
 
@@ -11,6 +13,13 @@ use std::time::Duration;
 /// without waiting.
 const SOON: Duration = Duration::from_millis(10);
 
+/// The majority is very near if an answer takes less time than this.
+const VERY_NEAR: Duration = Duration::from_micros(500);
+/// One such answer counts for this long. Load delays the others, and then sharing pays most.
+const VERY_NEAR_FOR: Duration = Duration::from_secs(10);
+/// Otherwise reads wait only if so many of their requests are under way.
+const READS_IN_FLIGHT_MAX: usize = 8;
+
 /// The pace of the numbered requests of one kind.
 #[derive(Debug, Default)]
 pub(crate) struct Pace {
@@ -18,6 +27,10 @@ pub(crate) struct Pace {
     unanswered: Option<(u64, Duration)>,
     /// How long the last answer took.
     answer_time: Duration,
+    /// Until when the majority counts as very near.
+    very_near_until: Duration,
+    /// Whether the last answer came after that.
+    reads_overlap: bool,
 }
 
 impl Pace {
@@ -32,6 +45,10 @@ impl Pace {
     pub(crate) fn answered(&mut self, now: Duration, number: u64) {
         if let Some((_, sent_at)) = self.unanswered.take_if(|(first, _)| *first <= number) {
             self.answer_time = now.saturating_sub(sent_at);
+            if self.answer_time < VERY_NEAR {
+                self.very_near_until = now + VERY_NEAR_FOR;
+            }
+            self.reads_overlap = now >= self.very_near_until;
         }
     }
 
@@ -55,6 +72,11 @@ impl Pace {
     /// Until when the next request waits for an answer. From then on, no request waits.
     pub(crate) fn deadline(&self) -> Option<Duration> {
         self.unanswered.filter(|_| self.answer_time < SOON).map(|(_, sent_at)| sent_at + SOON)
+    }
+
+    /// Until when the next request for reads waits, while so many are under way.
+    pub(crate) fn read_deadline(&self, in_flight_count: usize) -> Option<Duration> {
+        self.deadline().filter(|_| !self.reads_overlap || in_flight_count >= READS_IN_FLIGHT_MAX)
     }
 }
 
@@ -89,6 +111,24 @@ mod tests {
         pace.answered(NOW + SOON + QUICK, 2);
         pace.sent(NOW + SOON * 2, 3);
         assert!(pace.must_wait(NOW + SOON * 2), "the last answer came soon");
+    }
+
+    #[test]
+    fn reads_wait_only_for_a_very_near_majority_or_for_many_requests() {
+        let mut pace = Pace::default();
+        let mut waits_after = |sent_at: Duration, took: Duration| {
+            pace.unanswered = None;
+            pace.sent(sent_at, 1);
+            pace.answered(sent_at + took, 1);
+            pace.sent(sent_at + took, 2);
+            [1, READS_IN_FLIGHT_MAX].map(|count| pace.read_deadline(count).is_some())
+        };
+
+        assert_eq!(waits_after(NOW, VERY_NEAR), [false, true]);
+        assert_eq!(waits_after(NOW + SOON, VERY_NEAR / 2), [true, true]);
+        assert_eq!(waits_after(NOW + SOON * 2, SOON / 2), [true, true], "the nodes are only busy");
+        assert_eq!(waits_after(NOW + VERY_NEAR_FOR * 2, SOON / 2), [false, true]);
+        assert_eq!(waits_after(NOW + VERY_NEAR_FOR * 3, SOON), [false, false]);
     }
 
     #[test]

@@ -54,6 +54,8 @@ pub(super) struct Peer {
     pub(super) sent_committed_at: Duration,
     /// Clients of the follower wait until it may apply the entries up to here.
     pub(super) awaited: Index,
+    /// It may commit the entries up to here by itself, once they are on its disk.
+    pub(super) granted: Index,
     /// When a newer commit index is sent, if there are no entries to send before.
     pub(super) tell_commit_at: Option<Duration>,
     /// If its state differs from the majority's, or did.
@@ -143,6 +145,7 @@ impl Peer {
             sent_committed: Index::ZERO,
             sent_committed_at: now,
             awaited: Index::ZERO,
+            granted: Index::ZERO,
             tell_commit_at: None,
             healing: None,
             catch_up: CatchUp { goal: last, since: now, is_done: false },
@@ -172,7 +175,8 @@ impl Peer {
         }
         let at = *self.tell_commit_at.get_or_insert(now.saturating_add(delay));
         let is_alone = committed == self.sent_committed.next() && now >= self.sent_committed_at.saturating_add(delay);
-        self.sent_committed < self.awaited || now >= at || is_alone
+        let known = self.sent_committed.max(self.granted.min(self.match_index));
+        known < self.awaited || now >= at || is_alone
     }
 
     /// Whether it is connected and has replied lately.

@@ -21,6 +21,13 @@
 //! follower asks the leader. Its own reader reads when the follower has applied the index that the
 //! leader names.
 //!
+//! The request of a follower was sent after its read came, like a reply to a round. So if it and
+//! the leader are a majority, rule 2 holds without a round. The request may have been delayed, so
+//! it confirms nothing but itself (decision 46).
+//!
+//! A follower may have committed more than the leader knows (see `grant`). So the index also covers
+//! all grants, and a read is answered only when it is known to be committed.
+//!
 //! # Three numbers
 //!
 //! | number | made by | answers |
@@ -36,6 +43,7 @@ use std::time::Duration;
 use super::io::Output;
 use super::{Pace, Raft, State};
 use crate::message::{Message, ReadIndex, ReadIndexReply};
+use crate::planted::{self, Mistake};
 use crate::types::{Index, Member};
 
 /// Where the answer to a read goes.
@@ -91,27 +99,27 @@ impl ReadQueue {
 
     /// Whether a round is due for the readers that wait.
     pub(super) fn wants_round(&self, now: Duration) -> bool {
-        self.is_waiting() && !self.pace.must_wait(now)
+        self.is_waiting() && self.round_at().is_none_or(|at| now >= at)
     }
 
     /// When a round is due for the readers that wait, if the one before is not answered earlier.
     pub(super) fn round_at(&self) -> Option<Duration> {
-        self.pace.deadline().filter(|_| self.is_waiting())
+        self.pace.read_deadline(self.rounds.len()).filter(|_| self.is_waiting())
     }
 
     /// Begins round `number` with all readers that wait.
-    pub(super) fn start_round(&mut self, now: Duration, number: u64, committed: Index) {
+    pub(super) fn start_round(&mut self, now: Duration, number: u64, index: Index) {
         assert!(self.rounds.back().is_none_or(|round| round.number < number), "each round has a new number");
         self.pace.sent(now, number);
         let readers = mem::take(&mut self.waiting);
-        self.rounds.push_back(Round { number, index: committed, readers, until: self.waiting_until });
+        self.rounds.push_back(Round { number, index, readers, until: self.waiting_until });
     }
 
     /// A majority has answered round `number` or a later one. Returns the readers of the oldest
-    /// round up to it, and the index to read at.
-    pub(super) fn confirmed(&mut self, now: Duration, number: u64) -> Option<(Index, Vec<Reader>)> {
+    /// round up to it, and the index to read at, if that is committed.
+    pub(super) fn confirmed(&mut self, now: Duration, number: u64, committed: Index) -> Option<(Index, Vec<Reader>)> {
         self.pace.answered(now, number);
-        let round = self.rounds.pop_front_if(|round| round.number <= number)?;
+        let round = self.rounds.pop_front_if(|round| round.number <= number && round.index <= committed)?;
         Some((round.index, round.readers))
     }
 
@@ -139,36 +147,66 @@ impl ReadQueue {
     }
 }
 
-/// The reads that wait on a follower for the leader's answer.
+/// The reads that wait on a follower, by the token of their request. Those tokens grow and all
+/// reads wait equally long, so the first read is the next to expire.
 #[derive(Default)]
 pub(super) struct AskedReads {
-    /// Token of the request -> token of the read, and its deadline.
-    asked: BTreeMap<u64, (u64, Duration)>,
+    /// The reads that wait for the leader's answer.
+    asked: BTreeMap<u64, AskedRead>,
+    /// The reads that were answered with a grant, and wait until its index is committed.
+    granted: BTreeMap<u64, (AskedRead, Index)>,
+}
+
+struct AskedRead {
+    token: u64,
+    deadline: Duration,
 }
 
 impl AskedReads {
-    pub(super) fn add(&mut self, request: u64, read: u64, deadline: Duration) {
-        self.asked.insert(request, (read, deadline));
+    pub(super) fn add(&mut self, request: u64, token: u64, deadline: Duration) {
+        self.asked.insert(request, AskedRead { token, deadline });
     }
 
     /// The token of the read that this request was sent for, if it still waits.
     pub(super) fn answered(&mut self, request: u64) -> Option<u64> {
-        self.asked.remove(&request).map(|(read, _)| read)
+        self.asked.remove(&request).map(|read| read.token)
     }
 
-    /// Tokens of requests grow and all wait equally long, so the first request is the next to
-    /// expire.
+    /// The read of this request may be done at `index`, once that is committed.
+    pub(super) fn granted(&mut self, request: u64, index: Index) {
+        if let Some(read) = self.asked.remove(&request) {
+            self.granted.insert(request, (read, index));
+        }
+    }
+
+    pub(super) fn has_granted(&self) -> bool {
+        !self.granted.is_empty()
+    }
+
+    /// Removes the oldest granted read if its index is committed. Returns its token and index.
+    fn committed(&mut self, committed: Index) -> Option<(u64, Index)> {
+        let first = self.granted.first_entry().filter(|first| first.get().1 <= committed)?;
+        let (read, index) = first.remove();
+        Some((read.token, index))
+    }
+
     pub(super) fn deadline(&self) -> Option<Duration> {
-        self.asked.first_key_value().map(|(_, (_, deadline))| *deadline)
+        let asked = self.asked.first_key_value().map(|(_, read)| read.deadline);
+        let Some((_, (granted, _))) = self.granted.first_key_value() else { return asked };
+        Some(asked.map_or(granted.deadline, |asked| asked.min(granted.deadline)))
     }
 
     pub(super) fn expired(&mut self, now: Duration) -> Option<u64> {
-        let first = self.asked.first_entry()?;
-        if first.get().1 <= now { Some(first.remove().0) } else { None }
+        if let Some(first) = self.granted.first_entry().filter(|first| first.get().0.deadline <= now) {
+            return Some(first.remove().0.token);
+        }
+        let first = self.asked.first_entry().filter(|first| first.get().deadline <= now)?;
+        Some(first.remove().token)
     }
 
     pub(super) fn into_tokens(self) -> impl Iterator<Item = u64> {
-        self.asked.into_values().map(|(read, _)| read)
+        let granted = self.granted.into_values().map(|(read, _)| read);
+        granted.chain(self.asked.into_values()).map(|read| read.token)
     }
 }
 
@@ -196,12 +234,53 @@ impl Raft {
 
     pub(super) fn handle_read_index(&mut self, from: Member, request: ReadIndex) {
         let deadline = self.now + self.options.election_timeout_max;
-        match &mut self.state {
-            State::Leader(leader) if request.term == self.hard_state.term => {
-                leader.reads.add(Reader::Peer(from, request.token), deadline);
-            }
-            _ => self.answer_reader(Reader::Peer(from, request.token), None),
+        let reader = Reader::Peer(from, request.token);
+        let is_quorum = self.is_quorum_with(from) || planted::is(Mistake::AnyRequestConfirmsItself);
+        let leader = match &mut self.state {
+            State::Leader(leader) if request.term == self.hard_state.term => leader,
+            _ => return self.answer_reader(reader, None),
+        };
+
+        if planted::is(Mistake::RequestConfirmsOtherReads)
+            && let Some(peer) = leader.peers.get_mut(&from)
+        {
+            peer.answered_round = leader.round;
         }
+
+        let has_committed = self.committed >= leader.first || planted::is(Mistake::ReadBeforeFirstCommit);
+        if is_quorum && has_committed {
+            let index = leader.read_index(self.committed);
+            if index <= self.committed_for_reads() {
+                return self.answer_reader(reader, Some(index));
+            }
+            if self.grant_read(from, request.token, index) {
+                return;
+            }
+        }
+
+        if let State::Leader(leader) = &mut self.state {
+            leader.reads.add(reader, deadline);
+        }
+    }
+
+    /// The last index at which a read may be released.
+    pub(super) fn committed_for_reads(&self) -> Index {
+        if planted::is(Mistake::ReadBeforeGrantIsCommitted) { Index::new(u64::MAX) } else { self.leader_committed() }
+    }
+
+    /// Answers a follower's reads whose granted index is known to be committed.
+    pub(super) fn release_granted_reads(&mut self) {
+        let committed = self.committed_for_reads();
+        while let State::Follower(follower) = &mut self.state
+            && let Some((token, index)) = follower.reads.committed(committed)
+        {
+            self.answer_reader(Reader::Local(token), Some(index));
+        }
+    }
+
+    /// Whether this node and `other` are a quorum of the configuration in force.
+    pub(super) fn is_quorum_with(&self, other: Member) -> bool {
+        self.configuration().is_majority(|voter| voter == self.me || voter == other)
     }
 
     pub(super) fn handle_read_index_reply(&mut self, from: Member, reply: ReadIndexReply) {
@@ -220,6 +299,10 @@ impl Raft {
             (Reader::Local(token), Some(index)) => self.outputs.push_back(Output::ReadReady { token, index }),
             (Reader::Local(token), None) => self.outputs.push_back(Output::ReadRejected { token }),
             (Reader::Peer(to, token), index) => {
+                // The reader needs the commit index too.
+                if let Some(index) = index {
+                    self.hurry(to, index);
+                }
                 let reply = ReadIndexReply { term: self.hard_state.term, token, index };
                 self.send(to, Message::ReadIndexReply(reply));
             }
@@ -274,6 +357,7 @@ mod tests {
 
     const NOW: Duration = Duration::ZERO;
     const SOON: Duration = Duration::from_secs(1);
+    const COMMITTED: Index = Index::new(20);
 
     #[test]
     fn waiting_readers_share_the_next_round() {
@@ -284,9 +368,9 @@ mod tests {
         queue.add(Reader::Local(3), SOON);
         assert!(!queue.wants_round(NOW), "the answer will come soon");
         assert!(queue.wants_round(SOON), "it may be lost");
-        assert_eq!(queue.confirmed(NOW, 4), None, "an answer to an older round");
-        assert_eq!(queue.confirmed(NOW, 5), Some((index(10), vec![Reader::Local(1), Reader::Local(2)])));
-        assert_eq!(queue.confirmed(NOW, 9), None, "a later reader waits for its own round");
+        assert_eq!(queue.confirmed(NOW, 4, COMMITTED), None, "an answer to an older round");
+        assert_eq!(queue.confirmed(NOW, 5, COMMITTED), Some((index(10), vec![Reader::Local(1), Reader::Local(2)])));
+        assert_eq!(queue.confirmed(NOW, 9, COMMITTED), None, "a later reader waits for its own round");
     }
 
     #[test]
@@ -296,9 +380,9 @@ mod tests {
         queue.start_round(NOW, 1, index(10));
         queue.add(Reader::Local(2), SOON);
         queue.start_round(NOW, 2, index(20));
-        assert_eq!(queue.confirmed(NOW, 2), Some((index(10), vec![Reader::Local(1)])));
-        assert_eq!(queue.confirmed(NOW, 2), Some((index(20), vec![Reader::Local(2)])));
-        assert_eq!(queue.confirmed(NOW, 2), None);
+        assert_eq!(queue.confirmed(NOW, 2, COMMITTED), Some((index(10), vec![Reader::Local(1)])));
+        assert_eq!(queue.confirmed(NOW, 2, COMMITTED), Some((index(20), vec![Reader::Local(2)])));
+        assert_eq!(queue.confirmed(NOW, 2, COMMITTED), None);
     }
 
     #[test]
@@ -320,7 +404,7 @@ mod tests {
         queue.add(Reader::Local(3), SOON * 3);
         assert_eq!(queue.deadline(), Some(SOON));
         assert_eq!(queue.expired(SOON), [Reader::Local(1)]);
-        assert_eq!(queue.confirmed(NOW, 1), None);
+        assert_eq!(queue.confirmed(NOW, 1, COMMITTED), None);
         assert_eq!(queue.deadline(), Some(SOON * 2));
         assert_eq!(queue.expired(SOON * 2), [Reader::Local(2), Reader::Local(3)], "they share the next round, or none");
         assert_eq!(queue.deadline(), None);

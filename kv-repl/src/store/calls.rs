@@ -9,7 +9,7 @@ use kv_store::{
     Version, end_of_prefix,
 };
 
-use super::{ReplicatedStore, StoreError};
+use super::{ReplicatedStore, StoreError, earlier};
 use crate::driver::error::WriteError;
 use crate::driver::obstacle::Obstacle;
 use crate::driver::readiness::NotReady;
@@ -54,7 +54,7 @@ impl ReplicatedStore {
     }
 
     /// Whether this node's state is below the level of an op. A level never falls.
-    fn is_below(&self, needed: u16) -> bool {
+    pub(super) fn is_below(&self, needed: u16) -> bool {
         // A look at the state can wait for a slow op.
         let seen = &self.replica.inner.store_level_seen;
         if needed > seen.load(Relaxed) {
@@ -247,11 +247,7 @@ impl ReplicatedStore {
 
         let mut op = transaction.to_op();
         if self.is_below(op.level()) {
-            // A node that has just started knows neither the level nor the time.
-            self.replica.barrier(Consistency::Linearizable).await?;
-        }
-        if self.is_below(op.level()) {
-            use_absolute_expiry(&mut op, self.replica.latest_clock_ms());
+            earlier::lower(self, &mut op).await?;
         }
         transaction.outcome(self.apply(&op).await?).map_err(StoreError::Refused)
     }
@@ -319,42 +315,5 @@ fn unsent(not_ready: NotReady) -> WriteError {
         Obstacle::Diverged => WriteError::Diverged,
         Obstacle::DiskFull => WriteError::DiskFull,
         _ => WriteError::NoLeader,
-    }
-}
-
-/// Replaces expiry times that count from the time of the entry. Older releases do not know them,
-/// and a new cluster refuses them until it knows the release of every node.
-fn use_absolute_expiry(op: &mut Op<'_>, now_ms: u64) {
-    match op {
-        Op::Put { deadline, .. } => {
-            if let Expiry::In(after_ms) = *deadline {
-                *deadline = Expiry::At(now_ms.saturating_add(after_ms));
-            }
-        }
-        &mut Op::ExpireIn { key, after_ms, condition, want_value } => {
-            let deadline = Some(now_ms.saturating_add_signed(after_ms));
-            *op = Op::SetDeadline { key, deadline, condition, want_value };
-        }
-        Op::Transaction { then, .. } => then.iter_mut().for_each(|op| use_absolute_expiry(op, now_ms)),
-        _ => {}
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_time_to_live_works_before_the_feature_level_rises() {
-        let ttl = Duration::from_secs(2);
-        let puts = Transaction::new().put(b"k", b"v").put_with_ttl(b"lock", b"", ttl).put(b"later", b"");
-        let mut op = puts.expire_in(b"later", ttl).to_op();
-        assert_eq!(op.level(), 2);
-        use_absolute_expiry(&mut op, 5_000);
-        assert_eq!(op.level(), 1);
-        let mut store = Store::new([7; 32]);
-        store.apply(crate::types::Index::new(1), 5_000, &op.encode().expect("within the limits"));
-        let deadline_ms = |key: &str| store.get(key.as_bytes()).map(|stored| stored.deadline_ms);
-        assert_eq!(["k", "lock", "later"].map(deadline_ms), [Some(None), Some(Some(7_000)), Some(Some(7_000))]);
     }
 }

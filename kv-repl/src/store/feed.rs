@@ -10,6 +10,7 @@ use tokio::sync::Notify;
 
 use super::ReplicatedStore;
 use super::history::History;
+use super::messages::owned_bytes;
 use crate::driver::shared::Shared;
 
 /// Most bytes of items that wait in a feed. Then they are dropped for a gap.
@@ -186,11 +187,8 @@ impl Waiting {
     fn push(&mut self, index: Index, item: FeedItem, cause: FeedCause) {
         self.bytes += size_of::<(Index, FeedItem, FeedCause)>()
             + match &item {
-                FeedItem::Message(Message::Published { channel, text, .. }) => channel.len() + text.len(),
-                FeedItem::Message(Message::Notice { key, .. }) | FeedItem::Changed(_, key) => key.len(),
-                FeedItem::Message(Message::FieldNotice { key, fields, .. }) => {
-                    key.len() + fields.iter().map(|field| size_of_val(field) + field.len()).sum::<usize>()
-                }
+                FeedItem::Message(message) => owned_bytes(message),
+                FeedItem::Changed(_, key) => key.len(),
                 _ => 0,
             };
         if self.bytes > BYTES_MAX {

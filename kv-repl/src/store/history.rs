@@ -20,11 +20,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use kv_store::{Event, KeyChange, Outcome, Recorded, Space, Store};
+use kv_store::{Event, KeyChange, Message, Outcome, Recorded, Space, Store};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::feed::Feeding;
+use super::messages::RecentMessages;
 use super::recent::Recent;
 use super::subscribers::{Selection, Subscriber, SubscriberId, Subscribers};
 use super::tail::Tailing;
@@ -63,6 +64,7 @@ pub(super) struct History {
 
 struct Kept {
     recent: Recent,
+    messages: RecentMessages,
     /// The first entry from which on all events are kept.
     from: Index,
     /// The first entry that has not been applied. `None` while nothing is kept.
@@ -99,6 +101,7 @@ impl Kept {
         self.from = self.from.max(passed);
         self.next = Some(next);
         self.recent.clear();
+        self.messages.restart_after(self.from.prev());
     }
 
     fn check(&self, from: Index) -> Result<(), ChangesError> {
@@ -143,6 +146,7 @@ impl History {
     pub(super) fn new(bytes_max: usize) -> History {
         let kept = Kept {
             recent: Recent::new(bytes_max),
+            messages: RecentMessages::default(),
             from: Index::ZERO,
             next: None,
             subscribers: Subscribers::default(),
@@ -180,6 +184,24 @@ impl History {
 
     pub(super) fn make_permanent(&self) {
         self.kept.lock().is_permanent = true;
+    }
+
+    pub(super) fn keep_messages(&self, bytes_max: usize) {
+        let mut kept = self.kept.lock();
+        kept.messages.set_limit(bytes_max);
+        kept.is_permanent = true;
+    }
+
+    /// See [`ReplicatedStore::messages_after`](super::ReplicatedStore::messages_after).
+    pub(super) fn messages_after(
+        &self,
+        last: Index,
+        mut is_wanted: impl FnMut(&Message) -> bool,
+    ) -> Option<(Vec<(Index, Message)>, Index)> {
+        let kept = self.kept.lock();
+        let applied = kept.next.filter(|_| !kept.is_wrong)?.prev();
+        let wanted = kept.messages.after(last)?.filter(|(_, message)| is_wanted(message));
+        Some((wanted.cloned().collect(), applied))
     }
 
     pub(super) fn add_feed(&self, feed: Feeding) {
@@ -351,6 +373,9 @@ impl Observer<Store> for History {
         let messages = state.machine.take_messages();
         if let Some(events) = state.machine.events_mut().filter(|_| !kept.is_wrong) {
             kept.feeds.retain(|feed| feed.add(index, events, &messages));
+        }
+        if !messages.is_empty() {
+            kept.messages.add(index, messages);
         }
         match state.machine.events_mut() {
             Some(events) if events.is_empty() => {}

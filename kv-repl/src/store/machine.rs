@@ -45,6 +45,10 @@ impl StateMachine for Store {
         outcome.encoded_bytes() as u64
     }
 
+    fn is_failure(outcome: &Outcome) -> bool {
+        outcome.is_failure()
+    }
+
     fn advance_clock(&mut self, stamp_ms: u64) {
         Store::advance_clock(self, stamp_ms);
     }

@@ -3,11 +3,13 @@
 mod calls;
 mod channel;
 mod collections;
+mod earlier;
 mod elements;
 mod error;
 mod feed;
 mod history;
 mod machine;
+mod messages;
 mod recent;
 mod subscribers;
 mod tail;

@@ -44,6 +44,9 @@ pub(crate) fn summary(message: &Message) -> String {
             FetchResult::Needless => "needless".to_owned(),
         },
         Message::ReadIndexReply(reply) => reply.index.map_or("no".to_owned(), |index| format!("read at {index}")),
+        Message::CommitGrant(grant) => {
+            format!("up to {}{}", grant.upto, if grant.read.is_some() { " and read there" } else { "" })
+        }
         Message::Marked(marked) => format!("mark {} {:02x}", marked.index, marked.hash[0]),
         Message::Call(call) | Message::ChangeMember(call) => format!("{:x}: {} bytes", call.id, call.request.len()),
         Message::CallReply(reply) => match &reply.answer {

@@ -16,11 +16,12 @@
 //! | 4 | 0.1.1 | nodes of kv-node do not vote while a leader may have a lease |
 //! | 5 | 0.1.2 | clocks are measured by round trips, and a TTL is never cut short; receipts; fast failover; quiet groups |
 //! | 6 | 0.1.3 | short leases |
+//! | 7 | 0.1.5 | followers commit by grants |
 
 use std::fmt;
 
 /// The highest level of replication that this release knows. The lowest is 1.
-pub(crate) const LEVEL_MAX: u16 = 6;
+pub(crate) const LEVEL_MAX: u16 = 7;
 
 /// Since this level the cluster remembers the last epoch of each disk.
 pub(crate) const EPOCHS_SINCE: u16 = 2;
@@ -54,6 +55,9 @@ pub(crate) const QUIET_SINCE: u16 = 5;
 /// Since this level a leader can ask its followers for a short promise.
 pub(crate) const SHORT_LEASES_SINCE: u16 = 6;
 
+/// Since this level a leader lets a follower commit the entries that its clients wait for.
+pub(crate) const GRANTS_SINCE: u16 = 7;
+
 /// The feature levels of a cluster: the highest that every member knows. They only rise.
 ///
 /// ```
@@ -80,6 +84,9 @@ impl Levels {
 
     /// The levels at which every cluster begins.
     pub(crate) const FIRST: Levels = Levels { replication: 1, machine: 1 };
+
+    /// No release supports higher levels.
+    pub(crate) const UNLIMITED: Levels = Levels { replication: u16::MAX, machine: u16::MAX };
 
     /// The levels that both sides know: the lower one of each.
     pub(crate) fn common(self, other: Levels) -> Levels {

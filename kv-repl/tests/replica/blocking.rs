@@ -24,7 +24,7 @@ const TYPES: [(&str, bool); 6] = [
 /// A blocking watch is an iterator.
 const OF_ITERATORS: [&str; 2] = ["next", "into_stream"];
 
-/// The signatures of the public functions in the sources, by type and name.
+/// The signatures of the documented public functions in the sources, by type and name.
 #[derive(Default)]
 struct Calls(BTreeMap<(String, String), String>);
 
@@ -42,7 +42,8 @@ impl Calls {
             let (head, body) = block.split_once('{').expect("a block");
             let mut words = head.split(|letter: char| !letter.is_alphanumeric());
             let Some(owner) = words.find(|word| TYPES.iter().any(|(name, _)| name == word)) else { continue };
-            for item in body.split("\n}").next().expect("its end").split("\n    pub ").skip(1) {
+            let body = body.split("\n}").next().expect("its end").replace("#[doc(hidden)]\n    pub ", "");
+            for item in body.split("\n    pub ").skip(1) {
                 let signature = item.split('{').next().expect("a body");
                 let Some((_, rest)) = signature.split_once("fn ") else { continue };
                 let name = rest.split(['(', '<']).next().expect("a name");

@@ -47,29 +47,17 @@ async fn every_node_can_call_every_other_and_itself() {
     }
 }
 
-/// The longest requests and answers cross in both directions, and the leader's heartbeats arrive
-/// meanwhile. A busy machine can cause an election, too, but not in most rounds.
+/// That heartbeats overtake them is tested on a single connection, without a clock.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn heavy_long_calls_delay_no_heartbeat() {
+async fn heavy_the_longest_requests_and_answers_cross_in_both_directions() {
     let cluster = cluster(PATIENCE).await;
     (0..3).for_each(|node| cluster.node(node).serve_calls(|_, request| Box::pin(async { request })));
     let longest = Bytes::from(vec![7; CALL_BYTES_MAX]);
 
-    let mut calm_count = 0;
-    for rounds_count in 1..=9 {
-        let leader = cluster.leader().await;
-        let term = cluster.node(leader).status().term;
-        let call = |number: usize| cluster.node(number % 3).call(id((number + 1 + number / 3) % 3), longest.clone());
-        for answer in join_all((0..6).map(call)).await {
-            assert!(answer.expect("answered") == longest);
-        }
-
-        calm_count += usize::from(cluster.node(leader).status().term == term);
-        if 2 * calm_count > rounds_count {
-            return;
-        }
+    let call = |number: usize| cluster.node(number % 3).call(id((number + 1 + number / 3) % 3), longest.clone());
+    for answer in join_all((0..6).map(call)).await {
+        assert!(answer.expect("answered") == longest);
     }
-    panic!("only {calm_count} rounds of long calls had no election");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

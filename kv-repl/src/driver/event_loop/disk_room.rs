@@ -36,10 +36,13 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
                 self.introductions.told_short(peer);
             }
         }
+        let is_any_short = self.is_any_disk_short();
+        self.raft.set_any_disk_short(is_any_short);
+
         let introductions = &self.introductions;
         let configuration = self.raft.configuration();
         // Without a majority, it is unknown what the disks of the others are like.
-        let is_cluster_short = self.is_any_disk_short()
+        let is_cluster_short = is_any_short
             && configuration.is_majority(|member| introductions.is_present(member))
             && !configuration.is_majority(|member| introductions.has_room(member));
         if self.shared.is_cluster_short_of_disk.load(Ordering::Acquire) != is_cluster_short {

@@ -86,7 +86,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             NodeEvent::AskLeader { request, reply } => self.ask_leader(now, request, reply),
             // The callers of these three requests may have given up.
             NodeEvent::RequestMember { id, wanted, reply } => drop(reply.send(self.propose_member(now, id, wanted))),
-            NodeEvent::RaiseLevel(reply) => self.raising.request(reply),
+            NodeEvent::RaiseLevel { limit, reply } => self.raising.request(limit, reply),
             NodeEvent::Transfer { to, reply } => drop(reply.send(self.transfer(now, to))),
             NodeEvent::AskedDurable(reply) => drop(reply.send(self.durable_logs())),
             NodeEvent::AskedCheckpoint(reply) => self.fail_unless(self.apply.push(ApplyTask::AskedCheckpoint(reply))),

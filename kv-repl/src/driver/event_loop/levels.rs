@@ -30,6 +30,8 @@ pub(crate) struct Raising {
     /// The levels that all members supported at a caller's request. A member that is upgraded after
     /// the cluster has reached them needs another request.
     wanted: Levels,
+    /// The highest levels that any request has allowed.
+    limit: Levels,
     /// The callers that wait until the connected members have reported their levels.
     requests: Vec<oneshot::Sender<Result<Levels, LevelError>>>,
     look_at: Duration,
@@ -43,6 +45,7 @@ impl Raising {
         Raising {
             is_automatic,
             wanted: Levels::FIRST,
+            limit: if is_automatic { Levels::UNLIMITED } else { Levels::FIRST },
             requests: Vec::new(),
             look_at: Duration::ZERO,
             pause: RETRY_PAUSE,
@@ -50,7 +53,8 @@ impl Raising {
         }
     }
 
-    pub(crate) fn request(&mut self, reply: oneshot::Sender<Result<Levels, LevelError>>) {
+    pub(crate) fn request(&mut self, limit: Levels, reply: oneshot::Sender<Result<Levels, LevelError>>) {
+        self.limit = self.limit.at_least(limit);
         self.requests.push(reply);
     }
 }
@@ -78,12 +82,16 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         level_max >= self.raft.configuration().levels().replication
     }
 
-    /// The levels that all members support, if they are higher than the present ones. A member that
-    /// is not connected counts as supporting none.
+    /// The highest allowed levels that all members support. A member that is not connected counts
+    /// as supporting none.
+    fn allowed_levels(&self) -> Levels {
+        self.introductions.common_levels(self.raft.configuration()).common(self.raising.limit)
+    }
+
+    /// The levels to go to, if they are higher than the present ones.
     fn next_levels(&self) -> Option<Levels> {
         let now = self.raft.configuration().levels();
-        let common = self.introductions.common_levels(self.raft.configuration());
-        let mut next = now.at_least(common);
+        let mut next = now.at_least(self.allowed_levels());
         // Nodes report the state machine's level only since the second replication level.
         if now.replication < EPOCHS_SINCE {
             next.machine = now.machine;
@@ -148,7 +156,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         let held_by = self.level_held_by();
         match self.next_levels() {
             Some(next) => {
-                self.raising.wanted = self.introductions.common_levels(self.raft.configuration());
+                self.raising.wanted = self.allowed_levels();
                 Ok(next)
             }
             None if held_by.is_empty() => Ok(now),

@@ -218,6 +218,11 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         match self.propose_at(now, granted.time, entries.iter().copied()) {
             Ok(last) => {
                 self.lock.appended = Some((AppendId(granted.number), last));
+                for (id, _) in commands.iter().filter_map(|derived| derived.receipt.as_ref()) {
+                    if let Some(caller) = self.raft.configuration().voter(id.node()) {
+                        self.raft.hurry(caller, last.index);
+                    }
+                }
                 on_appended(self.origin.sent_once(now, numbered));
             }
             Err(error) => debug!(?error, "could not propose derived commands"),

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use kv_wal::Index;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -118,6 +119,14 @@ impl<S: StateMachine> Replica<S> {
     #[doc(hidden)]
     pub fn expect_receipts(&self) -> Option<Receipts> {
         expect_receipts(&self.inner.shared, self.inner.me.id)
+    }
+
+    /// The notes in the receipts of an [owner](crate::ReceiptId::of_owner) whose commands this node
+    /// has applied after the entry `last`, in the order of the log. Those of its earlier requests
+    /// may be left out. `None` if this node does not have all others, or if a command has failed.
+    #[doc(hidden)]
+    pub fn kept_notes(&self, owner: u64, last: Index) -> Option<Vec<Bytes>> {
+        self.inner.shared.receipts.kept_notes(owner, last)
     }
 
     /// How long a write or call of this node waits: see

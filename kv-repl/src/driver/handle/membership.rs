@@ -76,11 +76,18 @@ impl<S: StateMachine> Members<'_, S> {
     ///
     /// See [`LevelError`].
     pub async fn raise_level(self) -> Result<Levels, LevelError> {
+        self.raise_level_up_to(Levels::UNLIMITED).await
+    }
+
+    /// As [`Members::raise_level`], but to `limit` at most. A leader that raises the level by
+    /// itself has no limit.
+    #[doc(hidden)]
+    pub async fn raise_level_up_to(self, limit: Levels) -> Result<Levels, LevelError> {
         // The state machine's level can only follow that of replication.
         loop {
             // Read first: the requested step may be applied before the answer arrives.
             let applied = self.replica.inner.shared.state.read().configuration().levels();
-            let levels = self.ask_to_raise().await?;
+            let levels = self.ask_to_raise(limit).await?;
             if applied == levels {
                 return Ok(levels);
             }
@@ -88,9 +95,9 @@ impl<S: StateMachine> Members<'_, S> {
         }
     }
 
-    async fn ask_to_raise(self) -> Result<Levels, LevelError> {
+    async fn ask_to_raise(self, limit: Levels) -> Result<Levels, LevelError> {
         let (reply, mut asked) = oneshot::channel();
-        self.replica.inner.core.tell(NodeEvent::RaiseLevel(reply));
+        self.replica.inner.core.tell(NodeEvent::RaiseLevel { limit, reply });
         loop {
             if let Ok(answer) = timeout(self.replica.inner.write_timeout, &mut asked).await {
                 return answer.map_err(|_| LevelError::NotRunning)?;

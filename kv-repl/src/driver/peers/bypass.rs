@@ -66,7 +66,10 @@ fn is_short(message: &Message) -> bool {
     let bytes: usize = match message {
         Message::AppendEntries(append) => append.entries.iter().map(|entry| entry.frame().len()).sum(),
         Message::Forward(forward) => forward.proposals.iter().map(|proposal| proposal.payload.len()).sum(),
-        Message::AppendEntriesReply(_) | Message::ReadIndex(_) | Message::ReadIndexReply(_) => 0,
+        Message::AppendEntriesReply(_)
+        | Message::CommitGrant(_)
+        | Message::ReadIndex(_)
+        | Message::ReadIndexReply(_) => 0,
         _ => return false,
     };
     bytes <= SHORT_BYTES_MAX

@@ -21,7 +21,7 @@ use crate::driver::checkpoint::pieces::Received;
 use crate::driver::checkpoint::writer::Checkpointer;
 use crate::driver::events::{CheckpointReply, CoreSender, NodeEvent};
 use crate::driver::halt::Watch;
-use crate::driver::receipts::ReceiptReader;
+use crate::driver::receipts::{Execution, ReceiptReader};
 use crate::driver::shared::{Answer, DigestCost, LARGE_OUTCOME_BYTES, Mark, Shared, Stage, mark_of};
 use crate::driver::state::bootstrap::short;
 use crate::driver::state::replicated::{Effect, Replicated, command_in};
@@ -240,7 +240,7 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
                     _ if entry.kind() == kind::COMMAND => self.shared.changes.pass_over(entry.index()),
                     _ => {}
                 }
-                self.receipts.see(entry, matches!(effect, Effect::Outcome { .. }));
+                self.receipts.see(entry, execution_of::<S>(&effect));
                 outcome_bytes += self.keep_if_awaited(&mut effect, &state.machine);
                 effects.push((entry.index(), effect));
                 log_bytes += entry.frame().len() as u64;
@@ -527,6 +527,14 @@ fn later_nonce(own: u64, seen: u64) -> u64 {
         return seen + 1;
     }
     ((seen >> 32) + 1) << 32 | own & u64::from(u32::MAX)
+}
+
+fn execution_of<S: StateMachine>(effect: &Effect<S::Outcome>) -> Execution {
+    match effect {
+        Effect::Outcome { outcome, .. } if S::is_failure(outcome) => Execution::Failed,
+        Effect::Outcome { .. } => Execution::Succeeded,
+        _ => Execution::None,
+    }
 }
 
 #[cfg(test)]

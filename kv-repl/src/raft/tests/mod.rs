@@ -7,6 +7,8 @@ mod asking;
 mod damage;
 mod driving;
 mod failover;
+mod follower_reads;
+mod grants;
 mod heal;
 mod lease;
 mod limits;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::sim::Sim;
 use crate::message::Proposal;
 use crate::raft::Options;
-use crate::types::{Configuration, Entry, Index, Member, kind};
+use crate::types::{Configuration, Entry, Index, Levels, Member, kind};
 
 /// Counts the events under faults. A run without them would prove nothing.
 #[derive(Debug, Default)]
@@ -15,6 +15,7 @@ pub(super) struct Counts {
     reads: u64,
     lease_reads: u64,
     transfers: u64,
+    grants: u64,
     /// Joint configurations committed.
     joint: usize,
     /// Members that lost their disks.
@@ -36,6 +37,9 @@ fn run(seed: u64) -> Counts {
     let spares = if seed.is_multiple_of(2) { 2 } else { 0 };
     let lease = seed.is_multiple_of(3).then(|| Duration::from_millis(450));
     let mut sim = Sim::with_options(voters, spares, seed, Options { lease, ..Options::default() });
+    if !seed.is_multiple_of(5) {
+        sim.found_at(Levels::REPLICATION_MAX);
+    }
     let mut counts = Counts::default();
     sim.faults = true;
     for number in 0..1500 {
@@ -46,6 +50,7 @@ fn run(seed: u64) -> Counts {
     counts.reads = sim.reads_answered;
     counts.lease_reads = sim.lease_reads;
     counts.transfers = sim.transfers;
+    counts.grants = sim.grants;
     counts.given_up = sim.given_up;
     counts.repaired = sim.repaired;
     counts.covered = sim.covered;
@@ -92,7 +97,8 @@ pub(super) fn disturb(sim: &mut Sim, number: u64, counts: &mut Counts) {
             let _ = sim.raft(leader).propose(now, 0, &[mark]);
         }
         61..=120 => {
-            sim.propose(if number.is_multiple_of(5) { node } else { leader }, &format!("command {number}"));
+            let proposer = if number.is_multiple_of(5) { node } else { leader };
+            sim.propose_for(proposer, Some(other), &format!("command {number}"));
         }
         121..=123 if sim.nodes[leader].raft.is_some() => {
             let (now, to) = (sim.now, sim.nodes[other].me.id);
@@ -204,6 +210,7 @@ fn heavy_safe_under_faults_and_live_after_them() {
         all.reads += counts.reads;
         all.lease_reads += counts.lease_reads;
         all.transfers += counts.transfers;
+        all.grants += counts.grants;
         all.joint += counts.joint;
         all.wiped += counts.wiped;
         all.spoiled += counts.spoiled;
@@ -222,6 +229,7 @@ fn heavy_safe_under_faults_and_live_after_them() {
         all.reads as usize / 20,
         all.lease_reads as usize / 4,
         all.transfers as usize,
+        all.grants as usize,
         all.agreed,
         all.joint,
         all.wiped,

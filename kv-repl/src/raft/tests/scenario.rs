@@ -9,11 +9,15 @@
 //! |---|---|
 //! | `nodes 3 [spares 1] [lease 400]` | starts a cluster, perhaps with spare nodes or a lease |
 //! | `nodes 3 commits 2` | commit indexes wait for entries for up to 2 ms |
+//! | `nodes 3 level 7` | the cluster begins at this feature level, without fast failover |
 //! | `elect 1` | `timeout 1`, `run`, and node 1 leads |
 //! | `timeout 1` | time passes until the next timeout of node 1 |
 //! | `beat 1 5` | does `timeout 1` and `run` 5 times |
 //! | `wait 600` | 600 ms pass, without a call to any node |
+//! | `tick 1` | node 1 does the work that is due now |
 //! | `propose 1 text` | proposes a command |
+//! | `forward 2 1 text` | node 1 proposes a command that a client of node 2 waits for |
+//! | `short 1` | node 1 hears that a disk is short of space |
 //! | `read 1`, `lease 1` | reads by ReadIndex, or from the lease |
 //! | `change 1 voters 1,2,3 [learners 4]` | changes the membership |
 //! | `transfer 1 2` | transfers leadership |
@@ -28,6 +32,7 @@
 //! | `wipe 1`, `lose 1 4..6` | restarts node 1 with an empty disk, or with unreadable entries |
 //! | `checkpoint 1` | node 1 writes a checkpoint, and truncates its log |
 //! | `leader 1`, `leader none` | asserts which node leads in the latest term |
+//! | `reads answered 2`, `reads waiting 0` | asserts a number of reads, on all nodes together |
 //! | `expect 1 FIELD VALUE` | asserts a value of node 1, for example `committed` or `match:2` |
 
 use std::fmt::Write;
@@ -65,6 +70,15 @@ fn run(name: &str, text: &str) -> String {
     written
 }
 
+/// Runs commands that semicolons separate, for their assertions alone.
+pub(super) fn play(commands: &str) -> Sim {
+    let mut scenario = Scenario { sim: Sim::manual(3, 0, Options::default()), name: "commands".to_owned() };
+    for command in commands.split(';') {
+        scenario.execute(command.trim());
+    }
+    scenario.sim
+}
+
 fn number(word: &str) -> u64 {
     word.parse().unwrap_or_else(|_| panic!("{word} is a number"))
 }
@@ -91,6 +105,13 @@ impl Scenario {
                     sim.trace.push("refused".to_owned());
                 }
             }
+            ["tick", one] => {
+                let now = sim.now;
+                sim.raft(node(one)).handle_timeout(now);
+                sim.drain(node(one));
+            }
+            ["forward", origin, one, text] => assert!(sim.propose_for(node(one), Some(node(origin)), text)),
+            ["short", one] => sim.raft(node(one)).set_any_disk_short(true),
             ["read", one] => sim.read(node(one)),
             ["lease", one] => {
                 let before = sim.lease_reads;
@@ -134,6 +155,10 @@ impl Scenario {
             ["checkpoint", one] => sim.checkpoint(node(one)),
             ["leader", "none"] => assert_eq!(sim.leader(), None, "{}: {command}", self.name),
             ["leader", one] => assert_eq!(sim.leader(), Some(node(one)), "{}: {command}", self.name),
+            ["reads", "answered", count] => assert_eq!(sim.reads_answered, number(count), "{}: {command}", self.name),
+            ["reads", "waiting", count] => {
+                assert_eq!(sim.reads_waiting() as u64, number(count), "{}: {command}", self.name);
+            }
             ["expect", one, field, value] => {
                 let found = self.field(node(one), field);
                 assert_eq!(found, value, "{}: {command}\n{}", self.name, self.sim.describe());
@@ -144,16 +169,21 @@ impl Scenario {
 
     fn begin(&mut self, count: usize, rest: &[&str]) {
         let mut spares = 0;
+        let mut level = None;
         let mut options = Options { commit_delay_max: Duration::ZERO, ..Options::default() };
         for pair in rest.chunks(2) {
             match pair {
                 ["spares", spare] => spares = number(spare) as usize,
+                ["level", first] => level = Some(number(first) as u16),
                 ["commits", ms] => options.commit_delay_max = Duration::from_millis(number(ms)),
                 ["lease", ms] => options.lease = Some(Duration::from_millis(number(ms))),
                 _ => panic!("{}: {pair:?}", self.name),
             }
         }
         self.sim = Sim::manual(count, spares, options);
+        if let Some(level) = level {
+            self.sim.found_at(level);
+        }
     }
 
     fn elect(&mut self, one: usize) {

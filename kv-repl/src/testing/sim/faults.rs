@@ -326,6 +326,10 @@ impl<W: Workload> Simulation<W> {
 
     /// Draws the duration of a write and its sync.
     pub(super) fn disk_latency(&mut self) -> Duration {
+        if let Some(delay) = self.network.fixed_delay {
+            return delay / 20;
+        }
+
         let is_slow = !self.is_calm && self.random.once_in(20);
         self.duration_below(if is_slow { SECOND / 4 } else { SECOND / 500 })
     }

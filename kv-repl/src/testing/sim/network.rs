@@ -26,6 +26,8 @@ pub(super) struct Network {
     pub(super) delays_one_in: u64,
     /// The delay of every reply with a clock, instead of a random one. Scenarios set it.
     pub(super) clock_reply_delay: Option<Duration>,
+    /// The delay of every message, instead of a random one. Disks are then much faster than that.
+    pub(super) fixed_delay: Option<Duration>,
     /// Whether messages that meet a cut are queued until it heals, as in the buffers of a
     /// connection. Otherwise they are lost.
     pub(super) queues_at_cuts: bool,
@@ -45,6 +47,7 @@ impl Network {
             duplicates_one_in: 0,
             delays_one_in: 0,
             clock_reply_delay: None,
+            fixed_delay: None,
             queues_at_cuts: seed % 3 == 1,
             queued: Vec::new(),
             outdated: Vec::new(),
@@ -128,7 +131,7 @@ impl<W: Workload> Simulation<W> {
     fn schedule_delivery(&mut self, from: Member, to: usize, message: Message) {
         let fixed = self.network.clock_reply_delay.filter(|_| matches!(message, Message::ReadClockReply(_)));
         let event = self.arrival(from, to, message);
-        if let Some(delay) = fixed {
+        if let Some(delay) = fixed.or(self.network.fixed_delay) {
             return self.plan(delay, event);
         }
         let is_late = self.happens(self.network.delays_one_in);

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use self::disk::{Disk, MaxByIndex, holds_id};
 use crate::message::{InstallSnapshot, Message, Proposal};
 use crate::raft::{Apply, LogRead, LogReadResult, Options, Output, Raft, Role, SendSnapshot, SnapshotProgress, Write};
-use crate::types::{Configuration, Entries, Entry, Incarnation, Index, Member, NodeId, Term, kind};
+use crate::types::{Configuration, Entries, Entry, Incarnation, Index, Levels, Member, NodeId, Term, kind};
 
 pub(crate) const STEP: Duration = Duration::from_millis(5);
 
@@ -65,6 +65,8 @@ pub(crate) struct Sim {
     pub(crate) checkpoint_pieces: u64,
     /// The entries that any node has applied, and so the cluster has committed.
     pub(crate) committed: Vec<Entry>,
+    /// The highest commit index of any node so far.
+    commit_index_max: Index,
     /// The configuration before any entry changes it.
     founders: Configuration,
     /// Replaced disks and the members that they belonged to: entries on them may have counted
@@ -82,6 +84,8 @@ pub(crate) struct Sim {
     pub(crate) agreed: usize,
     /// How often TimeoutNow was sent.
     pub(crate) transfers: u64,
+    /// How often CommitGrant was sent.
+    pub(crate) grants: u64,
     pub(crate) messages: u64,
     /// Lost entries that were repaired.
     pub(crate) repaired: u64,
@@ -143,6 +147,7 @@ impl Sim {
             is_monitored: false,
             checkpoint_pieces: 2,
             committed: Vec::new(),
+            commit_index_max: Index::ZERO,
             founders: Configuration::new((0..count).map(member).collect()),
             lost: Vec::new(),
             leaders: BTreeMap::new(),
@@ -154,6 +159,7 @@ impl Sim {
             lease_reads: 0,
             agreed: 0,
             transfers: 0,
+            grants: 0,
             messages: 0,
             repaired: 0,
             covered: 0,
@@ -161,6 +167,16 @@ impl Sim {
         };
         (0..count + spares).for_each(|node| sim.start(node));
         sim
+    }
+
+    /// Starts a new cluster again at this feature level. Its elections keep their timeouts.
+    pub(crate) fn found_at(&mut self, replication: u16) {
+        self.founders = self.founders.with_levels(Levels { replication, machine: 1 });
+        self.options.fast_failover = false;
+        for node in 0..self.nodes.len() {
+            self.crash(node);
+            self.start(node);
+        }
     }
 
     /// A number below `below`.
@@ -273,12 +289,21 @@ impl Sim {
 
     /// Proposes a command. Returns false if the node does not lead.
     pub(crate) fn propose(&mut self, node: usize, payload: &str) -> bool {
+        self.propose_for(node, None, payload)
+    }
+
+    /// As [`Sim::propose`], while a client of the node `origin` may wait for the command.
+    pub(crate) fn propose_for(&mut self, node: usize, origin: Option<usize>, payload: &str) -> bool {
         let now = self.now;
+        let origin = origin.map(|origin| self.nodes[origin].me);
         let Some(raft) = &mut self.nodes[node].raft else { return false };
         let payload = Bytes::copy_from_slice(payload.as_bytes());
-        let proposed = raft.propose(now, 1, &[Proposal { kind: kind::COMMAND, payload }]).is_ok();
+        let proposed = raft.propose(now, 1, &[Proposal { kind: kind::COMMAND, payload }]);
+        if let (Ok(last), Some(origin)) = (proposed, origin) {
+            raft.hurry(origin, last.index);
+        }
         self.drain(node);
-        proposed
+        proposed.is_ok()
     }
 
     /// Asks for a read, which must see all entries that are committed now.
@@ -442,6 +467,7 @@ impl Sim {
         loop {
             let Some(raft) = &mut self.nodes[node].raft else { return };
             let Some(output) = raft.poll_output() else { return raft.invariants() };
+            self.commit_index_max = self.commit_index_max.max(raft.committed());
             self.carry_out(node, output);
         }
     }
@@ -502,6 +528,7 @@ impl Sim {
             Output::ReadReady { token, index } => {
                 let must_see = self.reads.remove(&(node, token)).expect("asked once, answered once");
                 assert!(index >= must_see, "stale read: {index} after {must_see} was committed");
+                assert!(index <= self.commit_index_max, "a read at {index}, which is not committed");
                 self.reads_answered += 1;
                 self.note(node, &format!("reads at {index}"));
             }
@@ -560,6 +587,7 @@ impl Sim {
         let from = self.nodes[from].me;
         self.messages += 1;
         self.transfers += u64::from(matches!(message, Message::TimeoutNow(_)));
+        self.grants += u64::from(matches!(message, Message::CommitGrant(_)));
         if !self.faults {
             self.flying.push(Flying { at: self.now + STEP, from, to, message });
             return;

@@ -22,7 +22,7 @@ fn with_lease() -> Options {
 
 impl Cluster {
     /// Voters without random faults, which follow one leader. Every second seed has five.
-    fn stable(seed: u64, options: Options, serves_lease_reads: bool) -> Cluster {
+    pub(super) fn stable(seed: u64, options: Options, serves_lease_reads: bool) -> Cluster {
         let nodes = if seed.is_multiple_of(2) { 5 } else { 3 };
         let settings = Settings { nodes, clients: 1, noise: false, without: Fault::ALL.into(), ..Settings::default() };
         let mut cluster = Simulation::new(OnlyLeases, seed, settings).unwrap();

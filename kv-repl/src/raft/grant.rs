@@ -1,0 +1,143 @@
+//! Lets a follower commit the entries that its clients wait for (decision 47).
+//!
+//! ```text
+//!   follower  --Forward--.                        .--> on both disks: commits, applies, answers
+//!   leader                `--> AppendEntries -----+            `--acknowledges--> commits
+//!                              its own sync --> CommitGrant
+//! ```
+//!
+//! If the leader and one follower are a quorum, an entry of the leader's term is committed as soon
+//! as both have it on disk. A grant tells the follower that the leader has. So a write can be
+//! confirmed before the leader's commit index covers it, and the [read index](Leader::read_index)
+//! has to cover every grant instead.
+
+use super::leader::Leader;
+use super::progress::Progress;
+use super::{Raft, State};
+use crate::levels::GRANTS_SINCE;
+use crate::message::{CommitGrant, Message};
+use crate::planted::{self, Mistake};
+use crate::types::{Index, Member};
+
+impl Leader {
+    /// The index that covers every write that any node has confirmed. It may not be committed yet.
+    pub(super) fn read_index(&self, committed: Index) -> Index {
+        if planted::is(Mistake::ReadIndexWithoutGrants) { committed } else { committed.max(self.granted) }
+    }
+}
+
+impl Raft {
+    /// Whether the disk of any member is nearly full. Then this node grants nothing, because reads
+    /// would wait for a granted entry that no follower can store.
+    pub(crate) fn set_any_disk_short(&mut self, is_short: bool) {
+        self.has_input |= self.is_any_disk_short != is_short;
+        self.is_any_disk_short = is_short;
+    }
+
+    /// Grants each follower the entries that its clients wait for, as far as they are on this disk.
+    pub(super) fn send_grants(&mut self) {
+        while let Some((to, upto)) = self.due_grant() {
+            self.send_grant(to, upto, None);
+        }
+    }
+
+    fn due_grant(&self) -> Option<(Member, Index)> {
+        let State::Leader(leader) = &self.state else { return None };
+        if leader.awaited <= self.committed {
+            return None;
+        }
+
+        for (to, peer) in leader.peers.iter().filter(|(_, peer)| peer.awaited > self.committed) {
+            let upto = peer.awaited.min(self.grantable(leader, *to));
+            if upto > self.committed.max(peer.granted) {
+                return Some((*to, upto));
+            }
+        }
+        None
+    }
+
+    /// Answers a follower's request for a read index with a grant. Returns false if it gets none.
+    pub(super) fn grant_read(&mut self, to: Member, request: u64, index: Index) -> bool {
+        let State::Leader(leader) = &self.state else { return false };
+        if index > self.grantable(leader, to) {
+            return false;
+        }
+
+        // The other follower's disk may be quicker.
+        self.hurry(to, index);
+        self.send_grant(to, index, Some(request));
+        true
+    }
+
+    /// The last entry that a follower may be granted; zero if it gets no grants.
+    fn grantable(&self, leader: &Leader, to: Member) -> Index {
+        let Some(peer) = leader.peers.get(&to) else { return Index::ZERO };
+        if !self.is_safe_to_grant(leader, to) {
+            return Index::ZERO;
+        }
+
+        // Reads wait for a granted entry, so its commit must not depend on one follower.
+        let keeps_up = matches!(peer.progress, Progress::Replicate { .. }) && self.is_available(leader, to);
+        let is_dispensable = self.configuration().is_majority(|voter| voter != to && self.is_available(leader, voter));
+        if !keeps_up || !is_dispensable || self.is_any_disk_short {
+            return Index::ZERO;
+        }
+
+        let last_sent = peer.next_index.prev();
+        if planted::is(Mistake::GrantBeforeSync) { last_sent } else { last_sent.min(self.durable_and_sound()) }
+    }
+
+    fn is_safe_to_grant(&self, leader: &Leader, to: Member) -> bool {
+        let configuration = self.configuration();
+        let has_committed = self.committed >= leader.first || planted::is(Mistake::GrantBeforeFirstCommit);
+        let is_changing = configuration.is_joint() || !self.is_configuration_committed();
+        let is_quorum = self.is_quorum_with(to) || planted::is(Mistake::GrantWithoutQuorum);
+        let serves_lease = self.options.serves_any_lease() && !planted::is(Mistake::GrantBesideLease);
+
+        configuration.levels().replication >= GRANTS_SINCE
+            && has_committed
+            && !is_changing
+            && is_quorum
+            && !serves_lease
+    }
+
+    fn send_grant(&mut self, to: Member, upto: Index, read: Option<u64>) {
+        let State::Leader(leader) = &mut self.state else { return };
+        let peer = leader.peers.get_mut(&to).expect("only a peer is granted anything");
+        peer.granted = peer.granted.max(upto);
+        leader.granted = leader.granted.max(upto);
+
+        let grant = CommitGrant { term: self.hard_state.term, to: to.incarnation, upto, read };
+        self.send(to, Message::CommitGrant(grant));
+    }
+
+    pub(super) fn handle_commit_grant(&mut self, from: Member, grant: CommitGrant) {
+        let State::Follower(follower) = &mut self.state else { return };
+        let is_of_term = grant.term == self.hard_state.term || planted::is(Mistake::GrantOfEarlierTerm);
+        let is_for_this_disk = grant.to == self.me.incarnation || planted::is(Mistake::GrantForAnotherDisk);
+        if follower.leader != Some(from) || !is_of_term || !is_for_this_disk {
+            return;
+        }
+
+        follower.granted = follower.granted.max(grant.upto);
+        if let Some(request) = grant.read {
+            follower.reads.granted(request, grant.upto);
+        }
+    }
+
+    /// Commits the granted entries that are on this follower's disk, and releases the reads whose
+    /// index is known to be committed.
+    pub(super) fn commit_granted(&mut self) {
+        let State::Follower(follower) = &self.state else { return };
+        let has_granted_reads = follower.reads.has_granted();
+        if follower.granted > self.committed {
+            let is_early = planted::is(Mistake::GrantUsedBeforeSync);
+            let stored = if is_early { follower.matched } else { self.durable_match() };
+            self.committed = self.committed.max(follower.granted.min(stored));
+        }
+
+        if has_granted_reads {
+            self.release_granted_reads();
+        }
+    }
+}

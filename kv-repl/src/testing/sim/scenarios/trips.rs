@@ -1,0 +1,146 @@
+//! How many round trips between the nodes a request takes.
+
+use std::time::Duration;
+
+use super::OnlyLeases;
+use crate::driver::reads::Consistency;
+use crate::driver::start::simulated::WriteResult;
+use crate::raft::Options;
+use crate::testing::sim::{Event, Simulation, Workload};
+
+const TRIP: Duration = Duration::from_millis(4);
+/// Clients act so many times in each round trip.
+const TICKS_PER_TRIP: u32 = 20;
+const SAMPLES_COUNT: usize = 41;
+
+#[derive(Clone, Copy, Debug)]
+enum Request {
+    Read,
+    Write,
+}
+
+/// Returns whether a request has been answered.
+type Pending = Box<dyn FnMut() -> bool>;
+
+/// A cluster whose nodes are all one [`TRIP`] apart.
+struct Zones {
+    cluster: Simulation<OnlyLeases>,
+    leader: usize,
+    follower: usize,
+    /// Whether other clients send three requests in each round trip, at random.
+    is_busy: bool,
+    others: Vec<Pending>,
+}
+
+impl Zones {
+    fn of_three() -> Zones {
+        Zones::new(Simulation::stable(1, Options::default(), false))
+    }
+
+    fn new(mut cluster: Simulation<OnlyLeases>) -> Zones {
+        cluster.network.fixed_delay = Some(TRIP / 2);
+        cluster.events.retain(|_, event| !matches!(event, Event::Client { .. } | Event::Lease | Event::Publish));
+        // The nodes forget how near they were.
+        cluster.run_for(10);
+
+        let leader = cluster.leader().unwrap();
+        Zones { cluster, leader, follower: (leader + 1) % 3, is_busy: false, others: Vec::new() }
+    }
+
+    fn send(&mut self, node: usize, request: Request) -> Pending {
+        let running = self.cluster.machines[node].node.as_ref().unwrap();
+        let pending: Pending = match request {
+            Request::Read => {
+                let mut read = running.read(Consistency::Linearizable);
+                Box::new(move || read.try_recv().is_ok())
+            }
+            Request::Write => {
+                let mut write = running.submit(OnlyLeases.lease(u64::MAX, Duration::from_secs(600)).unwrap());
+                Box::new(move || matches!(write.poll(), Some(WriteResult::Done(_))))
+            }
+        };
+        self.cluster.run_turns(node);
+        pending
+    }
+
+    fn tick(&mut self) {
+        let until = self.cluster.now + TRIP / TICKS_PER_TRIP;
+        while self.cluster.events.first_key_value().is_some_and(|((at, _), _)| *at <= until) {
+            self.cluster.step();
+        }
+        self.cluster.now = until;
+
+        if self.is_busy && self.cluster.random.below(TICKS_PER_TRIP.into()) < 3 {
+            let node = self.cluster.random.below(3) as usize;
+            let request = if self.cluster.random.once_in(2) { Request::Read } else { Request::Write };
+            let pending = self.send(node, request);
+            self.others.push(pending);
+        }
+    }
+
+    /// The round trips until the answer; `None` if 500 are not enough.
+    fn wait(&mut self, pending: &mut Pending) -> Option<f64> {
+        for ticks in 0..500 * TICKS_PER_TRIP {
+            if pending() {
+                return Some(f64::from(ticks) / f64::from(TICKS_PER_TRIP));
+            }
+            self.tick();
+        }
+        None
+    }
+
+    fn trips(&mut self, node: usize, request: Request) -> Option<f64> {
+        let mut pending = self.send(node, request);
+        self.wait(&mut pending)
+    }
+
+    fn median(&mut self, node: usize, request: Request) -> f64 {
+        let mut samples = Vec::new();
+        for _ in 0..SAMPLES_COUNT {
+            for _ in 0..self.cluster.random.below((2 * TICKS_PER_TRIP).into()) {
+                self.tick();
+            }
+            samples.push(self.trips(node, request).expect("an answer"));
+        }
+        samples.sort_by(f64::total_cmp);
+        samples[SAMPLES_COUNT / 2]
+    }
+
+    /// Checks the median on the leader and on a follower. Each is at most `excess` above its count.
+    #[track_caller]
+    fn expect(&mut self, request: Request, counts: [f64; 2], excess: f64) {
+        let medians = [self.leader, self.follower].map(|node| self.median(node, request));
+        let is_met = medians.iter().zip(counts).all(|(median, count)| (count..=count + excess).contains(median));
+        assert!(is_met, "{request:?} takes {medians:?} round trips");
+    }
+}
+
+#[test]
+fn the_round_trips_of_three_voters() {
+    let mut zones = Zones::of_three();
+    for (is_busy, excess) in [(false, 0.1), (true, 0.6)] {
+        zones.is_busy = is_busy;
+        zones.expect(Request::Read, [1.0, 1.0], excess);
+        zones.expect(Request::Write, [1.0, 1.0], 2.0 * excess);
+    }
+}
+
+#[test]
+fn a_follower_among_five_voters_takes_two_round_trips() {
+    let mut zones = Zones::new(Simulation::stable(2, Options::default(), false));
+    zones.expect(Request::Read, [1.0, 2.0], 0.1);
+    zones.expect(Request::Write, [1.0, 2.0], 0.1);
+}
+
+#[test]
+fn a_read_does_not_wait_for_the_one_before() {
+    let mut zones = Zones::of_three();
+    for node in [zones.leader, zones.follower] {
+        // From this read the node learns the distance.
+        zones.trips(node, Request::Read);
+
+        let _before = zones.send(node, Request::Read);
+        zones.tick();
+        assert_eq!(zones.trips(node, Request::Read), Some(1.0));
+    }
+}
