@@ -8,7 +8,8 @@ use crate::error::{Result, SearchError};
 /// The clock is read after so many steps. A step is a few nanoseconds of work.
 const STEPS_PER_CHECK: usize = 1 << 14;
 
-const TOO_LONG: SearchError = SearchError::Limit(
+/// The error of a request that has no time left.
+pub const TOO_LONG: SearchError = SearchError::Limit(
     "ERR Timeout limit was reached: the search has no result; give it a longer TIMEOUT, or a narrower query",
 );
 /// The error of a request that needs more memory than its limit.
@@ -25,6 +26,19 @@ pub struct Limits {
     pub time_max: Duration,
     /// The memory for intermediate results and the reply.
     pub bytes_max: usize,
+    /// How long the request has waited for its turn. That is a part of its time.
+    pub waited: Duration,
+}
+
+impl Limits {
+    /// The whole time of a request with this `TIMEOUT`.
+    pub fn time(&self, timeout: Option<Duration>) -> Duration {
+        match timeout {
+            None => self.time_default,
+            Some(Duration::ZERO) => self.time_max,
+            Some(timeout) => timeout.min(self.time_max),
+        }
+    }
 }
 
 pub(crate) struct Budget {
@@ -35,12 +49,14 @@ pub(crate) struct Budget {
 
 impl Budget {
     pub(crate) fn new(limits: Limits, timeout: Option<Duration>) -> Budget {
-        let time = match timeout {
-            None => limits.time_default,
-            Some(Duration::ZERO) => limits.time_max,
-            Some(timeout) => timeout.min(limits.time_max),
-        };
-        Budget { deadline: Some(Instant::now() + time), ..Budget::untimed(limits.bytes_max) }
+        let left = limits.time(timeout).saturating_sub(limits.waited);
+        Budget { deadline: Some(Instant::now() + left), ..Budget::untimed(limits.bytes_max) }
+    }
+
+    /// The budget of a request that may have waited. Fails if that has taken all its time.
+    pub(crate) fn start(limits: Limits, timeout: Option<Duration>) -> Result<Budget> {
+        let is_late = !limits.waited.is_zero() && limits.waited >= limits.time(timeout);
+        if is_late { Err(TOO_LONG) } else { Ok(Budget::new(limits, timeout)) }
     }
 
     pub(crate) fn untimed(bytes_max: usize) -> Budget {

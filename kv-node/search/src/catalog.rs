@@ -13,10 +13,10 @@ use kv_store::{ReadView, Reservation, Space, end_of_prefix};
 
 use crate::definition::Definition;
 use crate::error::{Result, SearchError, mistake, shown};
-use crate::tables::rates_of;
+use crate::formula::Formula;
 
 const VERSION: u8 = 1;
-const NAME_BYTES_MAX: usize = 1024;
+pub(crate) const NAME_BYTES_MAX: usize = 1024;
 const DEFINITION_BYTES_MAX: usize = 1 << 20;
 /// Shards exchange all definitions in one message.
 const TOTAL_BYTES_MAX: u64 = 16 << 20;
@@ -54,7 +54,17 @@ pub fn find(state: &ReadView, name: &[u8]) -> Result<Option<Definition>> {
     let Some(stored) = stored(state, name) else { return Ok(None) };
     let definition = decode(stored).and_then(|words| Definition::parse(name, &words).ok());
     let newer = || mistake(format!("the index '{}' was created by a newer release: use one of its nodes", shown(name)));
-    definition.map(Some).ok_or_else(newer)
+    let definition = definition.ok_or_else(newer)?;
+
+    let rates = Reservation::decode(stored).map(|(reservation, _)| reservation.rates);
+    let formula = if rates == Some(Formula::V2.rates(&definition)) { Formula::V2 } else { Formula::V1 };
+    Ok(Some(definition.with_formula(formula)))
+}
+
+/// Whether a state has an alias or a definition that release 0.1.4 does not understand.
+pub fn has_newer_items(state: &ReadView) -> bool {
+    let is_newer = |name: &Bytes| matches!(find(state, name), Ok(Some(definition)) if definition.has_newer_words());
+    crate::aliases::all(state).next().is_some() || names(state).iter().any(is_newer)
 }
 
 /// The words of `FT.CREATE` after the name; `None` if there is no such index, or they are unknown.
@@ -68,7 +78,8 @@ pub fn prefixes(state: &ReadView, name: &[u8]) -> Option<Vec<Bytes>> {
 }
 
 pub(crate) fn reservation_of(definition: &Definition) -> Reservation {
-    Reservation { prefixes: definition.distinct_prefixes().into_iter().cloned().collect(), rates: rates_of(definition) }
+    let prefixes = definition.distinct_prefixes().into_iter().cloned().collect();
+    Reservation { prefixes, rates: definition.formula.rates(definition) }
 }
 
 /// The memory that is reserved in a state for a definition as it is stored.
@@ -82,8 +93,8 @@ pub fn check_size(name: &[u8], words: &[Bytes]) -> Result {
     if name.len() > NAME_BYTES_MAX || bytes > DEFINITION_BYTES_MAX { Err(TOO_LARGE) } else { Ok(()) }
 }
 
-/// The value to store for a new definition. Fails unless the state has room for it and for its
-/// tables, without evicting anything.
+/// The value to store for a definition, in place of any of the same name. Fails unless the state
+/// has room for it and for its tables, without evicting anything.
 pub fn encode(state: &ReadView, definition: &Definition) -> Result<Vec<u8>> {
     let reservation = reservation_of(definition);
     let mut value = reservation.encode();
@@ -92,17 +103,27 @@ pub fn encode(state: &ReadView, definition: &Definition) -> Result<Vec<u8>> {
         value.extend((word.len() as u32).to_le_bytes());
         value.extend_from_slice(word);
     }
-    let others = state.space(Space::SYSTEM).range_digest(KEY_PREFIX, end_of_prefix(KEY_PREFIX).as_deref());
-    let prefixes_count: usize = names(state).iter().filter_map(|name| prefixes(state, name)).map(|all| all.len()).sum();
-    let bytes = (key_of(&definition.name).len() + value.len()) as u64;
-    if others.bytes + bytes > TOTAL_BYTES_MAX || prefixes_count + reservation.prefixes.len() > PREFIXES_COUNT_MAX {
+
+    let key_bytes = key_of(&definition.name).len() as u64;
+    let replaced = stored(state, &definition.name);
+    let all = state.space(Space::SYSTEM).range_digest(KEY_PREFIX, end_of_prefix(KEY_PREFIX).as_deref());
+    let others_bytes = all.bytes - replaced.map_or(0, |replaced| key_bytes + replaced.len() as u64);
+    let others = names(state).into_iter().filter(|name| *name != definition.name);
+    let prefixes_count: usize = others.filter_map(|name| prefixes(state, &name)).map(|all| all.len()).sum();
+    if others_bytes + key_bytes + value.len() as u64 > TOTAL_BYTES_MAX
+        || prefixes_count + reservation.prefixes.len() > PREFIXES_COUNT_MAX
+    {
         return Err(TOO_LARGE);
     }
-    let needed_bytes = state.memory_bytes() + bytes + KEY_OVERHEAD_BYTES + reservation.bytes_in(state);
-    if state.memory_limit_bytes().is_some_and(|limit| needed_bytes > limit) { Err(NO_ROOM) } else { Ok(value) }
+
+    let memory_of =
+        |value: &[u8]| key_bytes + value.len() as u64 + KEY_OVERHEAD_BYTES + reserved_bytes_of(value, state);
+    let more_bytes = memory_of(&value).saturating_sub(replaced.map_or(0, memory_of));
+    let exceeds = |limit| more_bytes > 0 && state.memory_bytes() + more_bytes > limit;
+    if state.memory_limit_bytes().is_some_and(exceeds) { Err(NO_ROOM) } else { Ok(value) }
 }
 
-fn decode(value: &[u8]) -> Option<Vec<Bytes>> {
+pub(crate) fn decode(value: &[u8]) -> Option<Vec<Bytes>> {
     let value = Bytes::copy_from_slice(Reservation::decode(value)?.1.strip_prefix(&[VERSION])?);
     let mut rest = &value[..];
     let mut words = Vec::new();

@@ -208,6 +208,12 @@ impl<'a> Stored<'a> {
     }
 
     fn to_value(self, property: &Property, budget: &Budget) -> Result<Value> {
+        if let Stored::Json(value) = self
+            && let Some(boolean) = value.boolean().filter(|_| !property.spells_booleans)
+        {
+            return Ok(Value::of_condition(boolean));
+        }
+
         let text = match (self.text(), self) {
             (Some(text), _) if property.is_folded => Bytes::from(fold(&text).into_owned()),
             (Some(text), _) => Bytes::from(text.into_owned()),

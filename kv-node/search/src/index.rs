@@ -1,6 +1,7 @@
 //! The documents of a definition in one state.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use kv_node_resp::{Frame, Protocol};
@@ -12,7 +13,7 @@ use crate::definition::Definition;
 use crate::document::Document;
 use crate::error::Result;
 use crate::tables::{Indexer, Key, Lookup, SharedTables};
-use crate::{aggregate, info, search};
+use crate::{aggregate, info, search, tag_values};
 
 /// The steps of passing one key, and of looking one up.
 const KEY_STEPS_COUNT: usize = 16;
@@ -32,6 +33,9 @@ pub trait Searchable {
 
     /// Answers `FT.INFO`.
     fn info(&self, protocol: Protocol) -> Result<Frame>;
+
+    /// Answers `FT.TAGVALS`.
+    fn tag_values(&self, words: &[Bytes]) -> Result<Frame>;
 }
 
 /// The documents of a definition in one state.
@@ -55,6 +59,12 @@ impl Index {
     #[must_use]
     pub fn with_tables(self, indexer: &Indexer) -> Index {
         Index { tables: indexer.tables_of(&self.definition), ..self }
+    }
+
+    /// Counts this time, which a request has waited for its turn, toward its time limit.
+    #[must_use]
+    pub fn after_waiting(self, waited: Duration) -> Index {
+        Index { limits: Limits { waited, ..self.limits }, ..self }
     }
 
     /// The index of only the documents in these slots.
@@ -112,9 +122,19 @@ impl Index {
     /// Asks the tables. Returns the answer, and in order the keys that it leaves out because only
     /// the view knows them. Returns `None` if the caller has to read all documents.
     ///
-    /// The indexer waits meanwhile, so `ask` reads no documents.
+    /// The indexer waits meanwhile, so `ask` must be brief.
     pub(crate) fn look_up<T>(
         &self,
+        budget: &Budget,
+        ask: impl FnOnce(&Lookup<'_>) -> Result<T>,
+    ) -> Result<Option<(T, Vec<Key>)>> {
+        self.look_up_without(&[], budget, ask)
+    }
+
+    /// Asks the tables about all but some keys, which are in order.
+    pub(crate) fn look_up_without<T>(
+        &self,
+        excluded: &[Key],
         budget: &Budget,
         ask: impl FnOnce(&Lookup<'_>) -> Result<T>,
     ) -> Result<Option<(T, Vec<Key>)>> {
@@ -123,11 +143,11 @@ impl Index {
         let budget = &budget.beside(self.limits.bytes_max / 2);
         let excerpt = self.definition.excerpt(&self.database);
         let Some(tables) = shared.read() else { return Ok(None) };
-        let lookup = Lookup::new(&tables, &excerpt, self.database.clock_ms(), self.hidden.as_ref(), budget);
+        let lookup = Lookup::new(&tables, &excerpt, self.database.clock_ms(), self.hidden.as_ref(), excluded, budget);
         let found = lookup.and_then(|lookup| Ok((ask(&lookup)?, lookup.unknown)));
         drop(tables);
         match found {
-            Ok((answer, unknown)) => Ok(Some((answer, in_order(unknown)))),
+            Ok(found) => Ok(Some(found)),
             Err(error) if error == TOO_LARGE => Ok(None),
             Err(error) => Err(error),
         }
@@ -161,5 +181,9 @@ impl Searchable for Index {
 
     fn info(&self, protocol: Protocol) -> Result<Frame> {
         Ok(info::Census::of(self)?.reply(&self.definition, protocol))
+    }
+
+    fn tag_values(&self, words: &[Bytes]) -> Result<Frame> {
+        tag_values::part(self, words).map(tag_values::reply)
     }
 }

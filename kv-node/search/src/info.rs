@@ -1,4 +1,5 @@
-//! `FT.INFO`. Clients rebuild their schemas from it, partly by position, so the order is Redis'.
+//! `FT.INFO`. Clients read it partly by position, so the order is Redis', and our own figures are
+//! last. Releases of Redis differ in it: node-redis 4 expects that of RediSearch 2.4.
 
 use bytes::Bytes;
 use kv_node_resp::{Frame, Protocol};
@@ -8,12 +9,31 @@ use crate::catalog;
 use crate::definition::{Definition, Field, FieldKind, Flag, name_in};
 use crate::error::{Result, shown};
 use crate::index::{Index, in_order};
+use crate::language::Language;
 use crate::parts::{Part, PartRow};
 use crate::tables::Key;
 use crate::value::{Value, show_number};
 use crate::vector::{Element, Metric};
 
 type Entries = Vec<(&'static str, Frame)>;
+
+/// Redis' figures about its own data structures. They are always 0, and only hold their places.
+const FOREIGN_FIGURES: [&str; 14] = [
+    "max_doc_id",
+    "num_terms",
+    "num_records",
+    "inverted_sz_mb",
+    "vector_index_sz_mb",
+    "total_inverted_index_blocks",
+    "offset_vectors_sz_mb",
+    "doc_table_size_mb",
+    "sortable_values_size_mb",
+    "key_table_size_mb",
+    "records_per_doc_avg",
+    "bytes_per_record_avg",
+    "offsets_per_term_avg",
+    "offset_bits_per_record_avg",
+];
 
 /// The figures of an index.
 #[derive(Default)]
@@ -95,16 +115,25 @@ impl Census {
             ("index_definition", keys_of(definition)),
             ("attributes", Frame::Array(attributes)),
             ("num_docs", Frame::count(self.indexed_count)),
+        ];
+        for name in FOREIGN_FIGURES {
+            let is_double = name.ends_with("_mb") || name.ends_with("_avg");
+            entries.push((name, if is_double { double(0.0) } else { Frame::Integer(0) }));
+        }
+        entries.extend([
             ("hash_indexing_failures", Frame::count(self.failed_count)),
             // A search sees every write, so no client has to wait for the tables.
             ("indexing", Frame::Integer(0)),
             ("percent_indexed", double(1.0)),
-        ];
+            ("gc_stats", map(Vec::new())),
+            ("cursor_stats", map(Vec::new())),
+        ]);
         if let Some(words) = &definition.stop_words {
             entries.push(("stopwords_list", Frame::Array(words.iter().map(|word| bulk(word)).collect())));
         }
         entries.extend([
             ("Index Errors", errors(self.failed_count, self.last_failure)),
+            ("memory_formula", Frame::count(u64::from(definition.formula.number()))),
             ("memory_reserved", Frame::count(self.reserved_bytes)),
             ("memory_used", Frame::count(self.tables_bytes)),
             ("docs_outside_tables", Frame::count(self.unlisted_count)),
@@ -114,11 +143,15 @@ impl Census {
 }
 
 fn keys_of(definition: &Definition) -> Frame {
-    map(vec![
+    let mut entries = vec![
         ("key_type", simple(if definition.is_json { "JSON" } else { "HASH" })),
         ("prefixes", Frame::Array(definition.prefixes.iter().cloned().map(Frame::Bulk).collect())),
-        ("default_score", double(definition.score)),
-    ])
+    ];
+    if definition.language != Language::ENGLISH {
+        entries.push(("default_language", simple(definition.language.name())));
+    }
+    entries.push(("default_score", double(definition.score)));
+    map(entries)
 }
 
 fn errors(count: u64, last: Option<(Bytes, Bytes)>) -> Frame {

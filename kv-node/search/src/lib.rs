@@ -15,15 +15,19 @@
 #![forbid(unsafe_code)]
 
 mod aggregate;
+pub mod aliases;
 mod best;
 mod budget;
 pub mod catalog;
 mod definition;
 mod document;
 mod error;
+mod formula;
 mod geo;
+mod highlight;
 mod index;
 mod info;
+mod language;
 mod options;
 mod parts;
 pub mod path;
@@ -35,6 +39,7 @@ mod scan;
 mod scoring;
 mod search;
 mod tables;
+mod tag_values;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 #[cfg(test)]
@@ -45,9 +50,10 @@ mod vector;
 mod words;
 
 pub use aggregate::{Paging, Rows};
-pub use budget::{Limits, TOO_LARGE};
+pub use budget::{Limits, TOO_LARGE, TOO_LONG};
 pub use definition::Definition;
 pub use error::SearchError;
+pub use formula::Formula;
 pub use index::{Index, Searchable};
 pub use parts::{Parts, Question};
-pub use tables::{Indexer, Progress};
+pub use tables::{Figures, Indexer, Progress};

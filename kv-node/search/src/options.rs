@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::error::{Result, mistake, shown, unsupported};
+use crate::language::Language;
 use crate::words::{Words, is};
 
 /// How near to each other the words of an intersection must be.
@@ -22,6 +23,8 @@ pub(crate) struct Options {
     pub(crate) is_dialect_2: bool,
     parameters: BTreeMap<Bytes, Bytes>,
     pub(crate) is_verbatim: bool,
+    /// In which the words of the query are stemmed; `None` for that of the index.
+    pub(crate) language: Option<Language>,
     pub(crate) keeps_stop_words: bool,
     pub(crate) proximity: Proximity,
     /// The only fields in which words are found.
@@ -50,10 +53,12 @@ impl Options {
             b"INFIELDS" => self.fields = Some(words.list()?.to_vec()).filter(|fields| !fields.is_empty()),
             b"INKEYS" => self.keys = Some(words.list()?.iter().cloned().collect()),
             b"TIMEOUT" => self.timeout = Some(Duration::from_millis(words.count()? as u64)),
-            b"LANGUAGE" => words.english()?,
+            b"LANGUAGE" => self.language = Some(Language::named(words.value()?)?),
             b"SCORER" => self.other_scorer = Some(words.value()?.clone()).filter(|name| !is(name, "BM25STD")),
             // The count is always exact.
             b"WITHCOUNT" | b"WITHOUTCOUNT" => {}
+            // Valkey can return a part of a result. Here it is always whole.
+            b"ALLSHARDS" | b"SOMESHARDS" | b"CONSISTENT" | b"INCONSISTENT" => {}
             _ => return Err(words.unsupported()),
         }
         Ok(())

@@ -7,6 +7,8 @@
 //! text  := bytes:u32  bytes
 //! ```
 
+use std::time::Duration;
+
 use bytes::{Buf, BufMut, Bytes};
 use kv_node_resp::{Frame, Protocol};
 
@@ -20,6 +22,7 @@ use crate::query::Query;
 use crate::reply::{self, Properties};
 use crate::scan::Hit;
 use crate::search::Search;
+use crate::tag_values;
 use crate::value::Value;
 
 /// A request whose answer needs the documents of all shards.
@@ -28,9 +31,14 @@ pub enum Question {
     /// `FT.SEARCH`
     Search,
     /// `FT.AGGREGATE`
-    Aggregate,
+    Aggregate {
+        /// Whether the part may leave out rows, which release 0.1.4 does not understand.
+        may_reduce: bool,
+    },
     /// `FT.INFO`
     Info,
+    /// `FT.TAGVALS`
+    TagValues,
 }
 
 /// The parts that shards have made for one request, each of other documents.
@@ -47,7 +55,7 @@ pub(crate) struct Part {
     pub(crate) rows: Vec<PartRow>,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct PartRow {
     pub(crate) key: Bytes,
     /// The distance to the vector of `KNN`.
@@ -56,13 +64,28 @@ pub(crate) struct PartRow {
     pub(crate) properties: Properties,
 }
 
+impl Question {
+    /// The `TIMEOUT` among the words of a request, if they are valid and have one.
+    pub fn timeout(self, words: &[Bytes]) -> Option<Duration> {
+        match self {
+            Question::Search => Search::timeout(words),
+            Question::Aggregate { .. } => Aggregation::timeout(words),
+            Question::Info | Question::TagValues => None,
+        }
+    }
+}
+
 impl Index {
     /// The part of its documents in the answer to a request.
     pub fn part(&self, question: Question, words: &[Bytes]) -> Result<Bytes> {
         let part = match question {
             Question::Search => Search::new(words, &self.definition, self.limits)?.part(self)?,
-            Question::Aggregate => Aggregation::new(words, &self.definition, self.limits)?.part(self)?,
+            Question::Aggregate { may_reduce } => {
+                let aggregation = Aggregation::new(words, &self.definition, self.limits)?;
+                if may_reduce { aggregation.reduced_part(self)? } else { aggregation.whole_part(self)? }
+            }
             Question::Info => Census::of(self)?.into_part(),
+            Question::TagValues => tag_values::part(self, words)?,
         };
         Ok(part.encode())
     }
@@ -112,14 +135,22 @@ impl Searchable for Parts {
         let part = self.merge(None, &Budget::new(self.limits, None))?;
         Ok(Census::of_part(&part).reply(&self.definition, protocol))
     }
+
+    fn tag_values(&self, _words: &[Bytes]) -> Result<Frame> {
+        self.merge(None, &Budget::new(self.limits, None)).map(tag_values::reply)
+    }
 }
 
 impl PartRow {
     /// A row for a hit, without values.
-    pub(crate) fn of(hit: &Hit<'_>, query: &Query, budget: &Budget) -> Result<PartRow> {
-        budget.hold(size_of::<PartRow>() + hit.document.key.len())?;
+    pub(crate) fn of(hit: &Hit<'_>, query: &Query) -> PartRow {
         let distance = query.nearest.map_or(Value::Absent, |nearest| hit.distance(nearest.probe));
-        Ok(PartRow { key: Bytes::copy_from_slice(hit.document.key), distance, ..PartRow::default() })
+        PartRow { key: Bytes::copy_from_slice(hit.document.key), distance, ..PartRow::default() }
+    }
+
+    pub(crate) fn size_bytes(&self) -> usize {
+        let values_bytes: usize = self.values.iter().map(Value::size_bytes).sum();
+        size_of::<PartRow>() + self.key.len() + values_bytes + reply::size_bytes(&self.properties)
     }
 }
 
@@ -153,8 +184,7 @@ impl Part {
             for _ in 0..input.try_get_u32().ok()? {
                 row.properties.push((take_text(input)?, take_value(input)?));
             }
-            let bytes = size_of::<PartRow>() + size_of_val(&row.values[..]) + reply::size_bytes(&row.properties);
-            budget.hold(bytes.min(budget.left_bytes())).ok().filter(|()| budget.left_bytes() > 0)?;
+            budget.hold(row.size_bytes().min(budget.left_bytes())).ok().filter(|()| budget.left_bytes() > 0)?;
             self.rows.push(row);
         }
         input.is_empty().then_some(())

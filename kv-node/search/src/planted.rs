@@ -11,8 +11,14 @@ pub(crate) enum Mistake {
     OldValuesKept,
     /// A document counts as a match if it has the words of a phrase anywhere.
     PhraseTakenForExact,
-    /// A page by a number ends within a tie, in the order of ids.
+    /// A page by a field ends within a tie, in the order of ids.
     TiesCut,
+    /// A weight is multiplied by a count, where a scan adds it so many times.
+    WeightsMultiplied,
+    /// The rarity of a word counts the old values of changed documents too.
+    OutdatedWordsCounted,
+    /// A search uses the tables of the definition before an `FT.ALTER`.
+    AlterIgnored,
 }
 
 #[cfg(test)]

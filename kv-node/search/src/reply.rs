@@ -13,6 +13,7 @@ pub(crate) type Properties = Vec<(Bytes, Value)>;
 pub(crate) struct Found {
     pub(crate) key: Option<Bytes>,
     pub(crate) score: Option<f64>,
+    pub(crate) sort_key: Option<Frame>,
     pub(crate) properties: Option<Properties>,
 }
 
@@ -30,6 +31,7 @@ impl Found {
         let parts = [
             ("id", self.key.map(Frame::Bulk)),
             ("score", self.score.map(|score| Frame::Double(score.to_string().into()))),
+            ("sortkey", self.sort_key),
             ("extra_attributes", properties),
         ];
         parts.into_iter().filter_map(|(name, part)| Some((name, part?)))

@@ -8,7 +8,7 @@ use crate::index::{Index, in_order};
 use crate::options::Options;
 use crate::query::{Matcher, Query, Tokens};
 use crate::scoring::{Counts, Statistics};
-use crate::tables::{Candidates, Key, Wanted};
+use crate::tables::{Candidates, Groups, Key, Lookup, Wanted};
 use crate::value::Value;
 
 /// A document that a query has found.
@@ -33,10 +33,22 @@ pub(crate) struct Scan<'a> {
     budget: &'a Budget,
     /// The documents to read, in order; `None` for all.
     keys: Option<Vec<Key>>,
+    /// The keys that the tables have found to be hits, in order, with their scores.
+    decided: Vec<(Key, f64)>,
     /// Absent unless the scores of words are needed.
     statistics: Option<Statistics>,
     /// So many documents match beside the hits, but are not wanted.
     pub(crate) unread_count: u64,
+    /// The values of those documents, for [`Wanted::CountsBy`].
+    pub(crate) groups: Groups,
+}
+
+/// What the tables have answered.
+struct Answer {
+    candidates: Candidates,
+    statistics: Option<Statistics>,
+    /// The keys about which only the view can tell.
+    unknown: Vec<Key>,
 }
 
 impl<'a> Scan<'a> {
@@ -52,19 +64,21 @@ impl<'a> Scan<'a> {
         if let Some(scorer) = options.other_scorer.as_ref().filter(|_| needs_counts) {
             return Err(unsupported("scorer", scorer));
         }
-        let mut scan = Scan { index, query, options, budget, keys: None, statistics: None, unread_count: 0 };
-        let found = index.look_up(budget, |lookup| {
-            let counts = if needs_counts { lookup.counts(query)? } else { Counts::default() };
-            Ok((lookup.candidates(&index.definition, query, options, wanted)?, counts))
-        })?;
-        match found {
-            Some(((Candidates { keys, unread_count }, counts), unknown)) => {
-                if needs_counts {
-                    scan.statistics = Some(scan.complete(counts, &unknown)?);
-                }
-                scan.keys = keys.map(|keys| in_order([keys, unknown].concat()));
-                scan.unread_count = unread_count;
-            }
+
+        let mut scan = Scan {
+            index,
+            query,
+            options,
+            budget,
+            keys: None,
+            decided: Vec::new(),
+            statistics: None,
+            unread_count: 0,
+            groups: Groups::new(),
+        };
+        let answer = if needs_counts { scan.ask_with_statistics(wanted)? } else { scan.ask(wanted)? };
+        match answer {
+            Some(answer) => scan.follow(answer),
             None if needs_counts => scan.count_all()?,
             None => {}
         }
@@ -80,20 +94,72 @@ impl<'a> Scan<'a> {
     }
 
     fn for_each_match<'s>(&'s self, visit: &mut dyn FnMut(Hit<'s>) -> Result) -> Result {
-        let mut judge = |document| self.hit(document)?.map_or(Ok(()), &mut *visit);
-        self.index.for_each_document(self.keys.as_deref(), self.budget, &mut judge)
+        let mut decided = self.decided.iter().peekable();
+        self.index.for_each_document(self.keys.as_deref(), self.budget, &mut |document| match decided
+            .next_if(|(key, _)| **key == *document.key)
+        {
+            Some((_, score)) => visit(Hit { document, score: *score, distances: Vec::new() }),
+            None => self.hit(document)?.map_or(Ok(()), &mut *visit),
+        })
     }
 
-    /// Adds the documents that the tables have left out to their counts.
-    fn complete(&self, mut counts: Counts, unknown: &[Key]) -> Result<Statistics> {
+    fn ask(&self, wanted: Wanted) -> Result<Option<Answer>> {
         let definition = &self.index.definition;
-        self.index.for_each_document(Some(unknown), self.budget, &mut |document| {
+        let ask = |lookup: &Lookup<'_>| lookup.candidates(definition, self.query, self.options, None, wanted);
+        let found = self.index.look_up(self.budget, ask)?;
+        Ok(found.map(|(candidates, unknown)| Answer { candidates, statistics: None, unknown }))
+    }
+
+    /// The tables can rank only when the words of the unknown documents are counted. Those may be
+    /// many, so they are read between two lookups, while the indexer goes on. The second lookup
+    /// reads only what the indexer has changed meanwhile.
+    fn ask_with_statistics(&self, wanted: Wanted) -> Result<Option<Answer>> {
+        let definition = &self.index.definition;
+        let rank = |lookup: &Lookup<'_>, mut counts: Counts| {
+            self.count(&lookup.unknown, &mut counts)?;
+            lookup.count(self.query, &mut counts)?;
+            let statistics = Some(Statistics::of(counts, definition));
+            let candidates = lookup.candidates(definition, self.query, self.options, statistics.as_ref(), wanted)?;
+            Ok(Answer { candidates, statistics, unknown: Vec::new() })
+        };
+
+        let first = self.index.look_up(self.budget, |lookup| {
+            if lookup.unknown.is_empty() { rank(lookup, Counts::default()).map(Some) } else { Ok(None) }
+        })?;
+        let counted = match first {
+            Some((None, unknown)) => unknown,
+            Some((answer, _)) => return Ok(answer),
+            None => return Ok(None),
+        };
+
+        let mut counts = Counts::default();
+        self.count(&counted, &mut counts)?;
+        let second = self.index.look_up_without(&counted, self.budget, |lookup| rank(lookup, counts))?;
+        Ok(second.map(|(answer, unknown)| Answer { unknown: [counted, unknown].concat(), ..answer }))
+    }
+
+    /// Adds some documents to the counts. Their keys are in order.
+    fn count(&self, keys: &[Key], counts: &mut Counts) -> Result {
+        let definition = &self.index.definition;
+        self.index.for_each_document(Some(keys), self.budget, &mut |document| {
             if self.index.is_indexed(&document, self.budget)? {
                 counts.add_document(&Tokens::of(&document, definition, self.budget)?, self.query, self.budget)?;
             }
             Ok(())
-        })?;
-        Ok(Statistics::of(counts, definition))
+        })
+    }
+
+    fn follow(&mut self, Answer { candidates, statistics, unknown }: Answer) {
+        let Candidates { keys, scores, unread_count, groups } = candidates;
+        if let (Some(keys), Some(scores)) = (&keys, scores) {
+            self.decided = keys.iter().cloned().zip(scores).collect();
+            self.decided.sort_by(|(one, _), (other, _)| one.cmp(other));
+        }
+
+        self.keys = keys.map(|keys| in_order([keys, unknown].concat()));
+        self.statistics = statistics;
+        self.unread_count = unread_count;
+        self.groups = groups;
     }
 
     /// Counts the words of all documents, and keeps the keys of those that match.

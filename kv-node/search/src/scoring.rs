@@ -24,7 +24,8 @@ pub(crate) struct Counts {
 
 /// What scores need to know about all documents of an index.
 pub(crate) struct Statistics {
-    counts: Counts,
+    frequencies: BTreeMap<Term, u64>,
+    documents_count: f64,
     total_length: f64,
 }
 
@@ -53,18 +54,23 @@ impl Statistics {
             FieldKind::Text { weight } => weight * *count as f64,
             _ => 0.0,
         };
-        Statistics { total_length: counts.tokens_counts.iter().map(length).sum(), counts }
+        let total_length = counts.tokens_counts.iter().map(length).sum();
+        Statistics { frequencies: counts.frequencies, documents_count: counts.documents_count as f64, total_length }
+    }
+
+    /// The inverse document frequency of a term.
+    pub(crate) fn rarity(&self, term: &Term) -> f64 {
+        let with_term = self.frequencies.get(term).copied().unwrap_or(0) as f64;
+        (1.0 + (self.documents_count - with_term + 0.5) / (with_term + 0.5)).ln()
     }
 
     /// `frequency` and `length` count each token with the weight of its field.
-    pub(crate) fn score(&self, term: &Term, frequency: f64, length: f64) -> f64 {
+    #[inline]
+    pub(crate) fn score(&self, rarity: f64, frequency: f64, length: f64) -> f64 {
         if frequency == 0.0 {
             return 0.0;
         }
-        let all = self.counts.documents_count as f64;
-        let with_term = self.counts.frequencies.get(term).copied().unwrap_or(0) as f64;
-        let rarity = (1.0 + (all - with_term + 0.5) / (with_term + 0.5)).ln();
-        let relative_length = length * all / self.total_length;
+        let relative_length = length * self.documents_count / self.total_length;
         rarity * frequency * (K1 + 1.0) / (frequency + K1 * (1.0 - B + B * relative_length))
     }
 }

@@ -1,13 +1,16 @@
 //! `FT.SEARCH`: sorts the hits, and returns one page of them.
 
+use std::time::Duration;
+
 use bstr::ByteSlice as _;
 use bytes::Bytes;
 use kv_node_resp::{Frame, Protocol};
 
 use crate::best::Best;
 use crate::budget::{Budget, Limits};
-use crate::definition::{Definition, FieldKind, Property};
+use crate::definition::{Definition, Flag, Property};
 use crate::error::{Result, SearchError, mistake, shown};
+use crate::highlight::{Highlight, Markup, Summary};
 use crate::index::Index;
 use crate::options::{Options, Proximity};
 use crate::parts::{Part, PartRow};
@@ -27,6 +30,8 @@ struct Request<'a> {
     options: Options,
     has_no_content: bool,
     has_scores: bool,
+    has_sort_keys: bool,
+    markup: Markup<'a>,
     /// The names after `RETURN`, with their aliases.
     returned: Option<Vec<(&'a Bytes, Option<&'a Bytes>)>>,
     /// The name after `SORTBY`, and whether the order is descending.
@@ -89,6 +94,9 @@ impl<'a> Request<'a> {
             match &keyword[..] {
                 b"NOCONTENT" => request.has_no_content = true,
                 b"WITHSCORES" => request.has_scores = true,
+                b"WITHSORTKEYS" => request.has_sort_keys = true,
+                b"HIGHLIGHT" => request.markup.highlight = Some(Highlight::read(&mut words)?),
+                b"SUMMARIZE" => request.markup.summary = Some(Summary::read(&mut words)?),
                 b"RETURN" => request.returned = Some(words.aliased_list()?),
                 b"SORTBY" => request.order = Some((without_at(words.value()?), words.direction())),
                 b"LIMIT" => (request.offset, request.count) = read_limit(&mut words)?,
@@ -126,9 +134,17 @@ impl<'a> Request<'a> {
         Ok((input.ok_or_else(|| unknown_property(name))?, *is_descending))
     }
 
+    /// Whether `WITHSORTKEYS` shows a number as a text. Redis does that if it takes the sort key
+    /// from a whole hash that it returns.
+    fn has_sort_key_in_content(&self, definition: &Definition) -> bool {
+        let field = self.order.as_ref().and_then(|(name, _)| definition.field(name));
+        let returns_hash = !definition.is_json && self.returned.is_none() && !self.has_no_content;
+        returns_hash && field.is_some_and(|field| field.name == field.identifier && !field.has(Flag::Sortable))
+    }
+
     /// The properties that are returned by name. Without `RETURN`, these are the distances, and
     /// the sort key if the document does not have it under that name.
-    fn inputs(&self, query: &Query, definition: &Definition, budget: &Budget) -> Result<Vec<(Bytes, Input)>> {
+    fn inputs(&self, query: &Query, definition: &Definition, budget: &Budget) -> Result<Vec<Returned>> {
         let implied = || {
             let sort_key = self.order.iter().map(|(name, _)| name);
             let sort_key = sort_key.filter(|name| {
@@ -138,10 +154,18 @@ impl<'a> Request<'a> {
         };
         let mut inputs = Vec::new();
         for (name, alias) in self.returned.clone().unwrap_or_else(implied) {
-            inputs.push((alias.unwrap_or(name).clone(), Input::loaded(name, query, definition, budget)?));
+            let input = Input::loaded(name, query, definition, budget)?;
+            inputs.push(Returned { name: name.clone(), alias: alias.unwrap_or(name).clone(), input });
         }
         Ok(inputs)
     }
+}
+
+/// A property that is loaded by its name, and returned under its alias.
+struct Returned {
+    name: Bytes,
+    alias: Bytes,
+    input: Input,
 }
 
 /// A request that is understood, with its budget.
@@ -151,7 +175,8 @@ pub(crate) struct Search<'a> {
     pub(crate) budget: Budget,
     order: Input,
     is_descending: bool,
-    inputs: Vec<(Bytes, Input)>,
+    has_sort_key_in_content: bool,
+    inputs: Vec<Returned>,
 }
 
 impl<'a> Search<'a> {
@@ -159,19 +184,28 @@ impl<'a> Search<'a> {
         let mut words = Words::new(words);
         let text = words.value()?;
         let request = Request::read(words)?;
-        let budget = Budget::new(limits, request.options.timeout);
+        let budget = Budget::start(limits, request.options.timeout)?;
         let query = request.query(text, definition, &budget)?;
         let (order, is_descending) = request.order(&query, definition)?;
         let inputs = request.inputs(&query, definition, &budget)?;
-        Ok(Search { request, query, budget, order, is_descending, inputs })
+        request.markup.check(definition, &budget)?;
+        let has_sort_key_in_content = request.has_sort_key_in_content(definition);
+        Ok(Search { request, query, budget, order, is_descending, has_sort_key_in_content, inputs })
+    }
+
+    /// The `TIMEOUT` of a request, if it is valid and has one.
+    pub(crate) fn timeout(words: &[Bytes]) -> Option<Duration> {
+        Request::read(Words::new(words.get(1..)?)).ok()?.options.timeout
     }
 
     pub(crate) fn answer(&self, index: &Index, protocol: Protocol) -> Result<Frame> {
         let scan = self.scan(index)?;
         let (total_count, best) = self.best(&scan, self.page_end())?;
         let page = best.skip(self.request.offset).map(|hit| {
-            self.budget.hold(size_of::<Found>() + hit.document.key.len())?;
-            Ok(self.found(Bytes::copy_from_slice(hit.document.key), hit.score, self.properties(&hit)?))
+            let rank = if self.request.has_sort_keys { self.order.of(&hit, &self.budget)? } else { Value::Absent };
+            self.budget.hold(size_of::<Found>() + hit.document.key.len() + rank.size_bytes())?;
+            let properties = self.properties(&hit, &index.definition)?;
+            Ok(self.found(Bytes::copy_from_slice(hit.document.key), hit.score, &rank, properties))
         });
         Ok(reply::results(total_count as usize, page.collect::<Result<_>>()?, protocol))
     }
@@ -184,9 +218,13 @@ impl<'a> Search<'a> {
             self.best(&scan, self.query.nearest.map_or(self.page_end(), |nearest| nearest.count))?;
         let row = |hit: Hit<'_>| {
             let rank = self.order.of(&hit, &self.budget)?;
-            self.budget.hold(2 * rank.size_bytes())?;
+            self.budget.hold(size_of::<PartRow>() + hit.document.key.len() + 2 * rank.size_bytes())?;
             let values = vec![rank, Value::Number(hit.score)];
-            Ok(PartRow { values, properties: self.properties(&hit)?, ..PartRow::of(&hit, &self.query, &self.budget)? })
+            Ok(PartRow {
+                values,
+                properties: self.properties(&hit, &index.definition)?,
+                ..PartRow::of(&hit, &self.query)
+            })
         };
         Ok(Part { total_count, rows: best.map(row).collect::<Result<_>>()? })
     }
@@ -196,9 +234,10 @@ impl<'a> Search<'a> {
             row.values.get(at).unwrap_or(&Value::Absent)
         }
         rows.sort_by(|a, b| value(a, 0).sort_order(value(b, 0), self.is_descending).then_with(|| a.key.cmp(&b.key)));
-        let page = rows.into_iter().skip(self.request.offset).take(self.request.count).map(|row| {
+        let page = rows.into_iter().skip(self.request.offset).take(self.request.count).map(|mut row| {
             let score = value(&row, 1).number().unwrap_or_default();
-            self.found(row.key, score, row.properties)
+            let properties = std::mem::take(&mut row.properties);
+            self.found(row.key.clone(), score, value(&row, 0), properties)
         });
         reply::results(total_count as usize, page.collect(), protocol)
     }
@@ -211,14 +250,16 @@ impl<'a> Search<'a> {
         let Request { count, has_scores, options, order, .. } = &self.request;
         let is_by_score = matches!(self.order, Input::Score);
         let field = order.as_ref().and_then(|(name, _)| index.definition.position(name));
-        let wanted = match field.filter(|at| matches!(index.definition.fields[*at].kind, FieldKind::Numeric)) {
+        let order = match field {
             // Without words, all scores are equal.
-            _ if *count == 0 || is_by_score && self.query.words.is_empty() => {
-                Wanted::First(self.page_end(), Order::Key)
+            _ if *count == 0 || is_by_score && self.query.words.is_empty() => Some(Order::Key),
+            _ if is_by_score => Some(Order::Score),
+            Some(field) if matches!(self.order, Input::Scalar(_)) => {
+                Some(Order::Field { field, is_descending: self.is_descending })
             }
-            Some(field) => Wanted::First(self.page_end(), Order::Number { field, is_descending: self.is_descending }),
-            None => Wanted::All,
+            _ => None,
         };
+        let wanted = order.map_or(Wanted::All, |order| Wanted::First(self.page_end(), order));
         Scan::new(index, &self.query, options, &self.budget, *count > 0 && (*has_scores || is_by_score), wanted)
     }
 
@@ -233,27 +274,47 @@ impl<'a> Search<'a> {
         Ok((total_count, best.finish()))
     }
 
-    fn properties(&self, hit: &Hit<'_>) -> Result<Properties> {
+    fn properties(&self, hit: &Hit<'_>, definition: &Definition) -> Result<Properties> {
         let mut properties = Properties::new();
         if self.request.has_no_content {
             return Ok(properties);
         }
-        for (name, input) in &self.inputs {
-            let value = input.of(hit, &self.budget)?;
-            self.budget.hold(size_of::<Frame>() + name.len() + value.size_bytes())?;
-            properties.push((name.clone(), value));
+
+        let highlighter = self.request.markup.highlighter(hit.document, definition, &self.query, &self.budget)?;
+        let mut add = |name: &[u8], alias: Bytes, mut value: Value| {
+            if let Some(highlighter) = &highlighter {
+                highlighter.apply(name, &mut value)?;
+            }
+            self.budget.hold(size_of::<Frame>() + alias.len() + value.size_bytes())?;
+            properties.push((alias, value));
+            Result::Ok(())
+        };
+
+        for Returned { name, alias, input } in &self.inputs {
+            add(name, alias.clone(), input.of(hit, &self.budget)?)?;
         }
         if self.request.returned.is_none() {
-            let mut whole = hit.document.whole(&self.budget)?;
-            whole.retain(|(name, _)| self.inputs.iter().all(|(other, _)| other != name));
-            self.budget.hold(reply::size_bytes(&whole))?;
-            properties.extend(whole);
+            for (name, value) in hit.document.whole(&self.budget)? {
+                if self.inputs.iter().all(|returned| returned.alias != name) {
+                    add(&name, name.clone(), value)?;
+                }
+            }
         }
         Ok(properties)
     }
 
-    fn found(&self, key: Bytes, score: f64, properties: Properties) -> Found {
-        let score = self.request.has_scores.then_some(score);
-        Found { key: Some(key), score, properties: (!self.request.has_no_content).then_some(properties) }
+    fn found(&self, key: Bytes, score: f64, rank: &Value, properties: Properties) -> Found {
+        let Request { has_scores, has_sort_keys, has_no_content, order, .. } = &self.request;
+        let sort_key = || match rank {
+            _ if order.is_none() => Frame::Null,
+            Value::Numeral(_, text) if self.has_sort_key_in_content => Value::Text(text.clone()).to_sort_key(),
+            _ => rank.to_sort_key(),
+        };
+        Found {
+            key: Some(key),
+            score: has_scores.then_some(score),
+            sort_key: has_sort_keys.then(sort_key),
+            properties: (!has_no_content).then_some(properties),
+        }
     }
 }

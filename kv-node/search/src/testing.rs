@@ -34,7 +34,7 @@ pub fn exercise(data: &[u8]) {
     }
     let schema: Vec<Bytes> = SCHEMA.split(' ').map(Bytes::from).collect();
     let time = Duration::from_secs(1);
-    let limits = Limits { time_default: time, time_max: time, bytes_max: 1 << 20 };
+    let limits = Limits { time_default: time, time_max: time, bytes_max: 1 << 20, waited: Duration::ZERO };
     let definition = || Definition::parse(b"i", &schema).expect("it is valid");
     let stored = catalog::encode(&store, &definition()).expect("there is room");
     let put = Op::Append { key: &catalog::key_of(b"i"), value: &stored }.in_space(Space::SYSTEM).encode();

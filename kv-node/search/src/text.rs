@@ -1,15 +1,10 @@
 //! Splits text into words, and compares words with the patterns of a query.
 
 use std::borrow::Cow;
+use std::ops::Range;
 
 use bstr::ByteSlice as _;
 use kv_node_util::glob;
-use rust_stemmers::{Algorithm, Stemmer};
-
-/// A shorter word of a document is not stemmed.
-const STEMMED_BYTES_MIN: usize = 4;
-/// A longer word is no English one, and stemming it could take long.
-const STEMMED_BYTES_MAX: usize = 64;
 
 /// Whether a byte ends a word: all ASCII but for letters, digits, `_` and the backslash.
 pub(crate) fn is_separator(byte: u8) -> bool {
@@ -32,15 +27,17 @@ pub(crate) fn read_word(text: &[u8], word: &mut Vec<u8>) -> usize {
     at
 }
 
-/// Visits the words of a text, in lower case.
-pub(crate) fn for_each_word(mut text: &[u8], mut visit: impl FnMut(&[u8])) {
+/// Visits the words of a text, in lower case, each with its place there.
+pub(crate) fn for_each_word(text: &[u8], mut visit: impl FnMut(&[u8], Range<usize>)) {
     let mut word = Vec::new();
-    while let Some(start) = text.iter().position(|byte| !is_separator(*byte)) {
+    let mut end = 0;
+    while let Some(gap) = text[end..].iter().position(|byte| !is_separator(*byte)) {
+        let start = end + gap;
         word.clear();
-        text = &text[start + read_word(&text[start..], &mut word)..];
+        end = start + read_word(&text[start..], &mut word);
         word.make_ascii_lowercase();
         if !word.is_empty() {
-            visit(&fold(&word));
+            visit(&fold(&word), start..end);
         }
     }
 }
@@ -54,26 +51,6 @@ pub(crate) fn fold(text: &[u8]) -> Cow<'_, [u8]> {
         Ok(text) => text.chars().flat_map(char::to_lowercase).collect::<String>().into_bytes().into(),
         Err(_) => text.to_ascii_lowercase().into(),
     }
-}
-
-/// The English stem of a word in lower case.
-pub(crate) fn stem(word: &[u8]) -> Vec<u8> {
-    match str::from_utf8(word) {
-        Ok(word) if word.len() <= STEMMED_BYTES_MAX => Stemmer::create(Algorithm::English).stem(word).as_bytes().into(),
-        _ => word.into(),
-    }
-}
-
-/// The stem of a word of a document, if the word is another form of that.
-pub(crate) fn stem_of_form(word: &[u8]) -> Option<Vec<u8>> {
-    let stem = (word.len() >= STEMMED_BYTES_MIN).then(|| stem(word));
-    stem.filter(|stem| stem != word && stem.first() == word.first())
-}
-
-/// Whether a word of a document is another form of this stem.
-pub(crate) fn is_form_of(word: &[u8], wanted: &[u8]) -> bool {
-    // The first letter rules out most words quickly.
-    word.first() == wanted.first() && stem_of_form(word).is_some_and(|stem| stem == wanted)
 }
 
 /// What a word or a tag must look like.

@@ -9,6 +9,8 @@ use crate::words::parse_number;
 
 /// Redis shows a computed number with so many digits.
 const DIGITS_COUNT: i32 = 12;
+/// So many digits tell any two numbers apart.
+const ALL_DIGITS_COUNT: i32 = 17;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) enum Value {
@@ -110,6 +112,15 @@ impl Value {
         }
     }
 
+    /// What `WITHSORTKEYS` shows: a number after `#`, or a text after `$`.
+    pub(crate) fn to_sort_key(&self) -> Frame {
+        match (self.number(), self) {
+            (Some(number), _) => Frame::Bulk(format!("#{}", with_digits(number, ALL_DIGITS_COUNT)).into()),
+            (None, Value::Text(text)) => Frame::Bulk([b"$", &text[..]].concat().into()),
+            _ => Frame::Null,
+        }
+    }
+
     pub(crate) fn to_frame(&self) -> Frame {
         match self {
             Value::List(items) => Frame::Array(items.iter().map(Value::to_frame).collect()),
@@ -141,16 +152,20 @@ impl Eq for Value {}
 
 /// An integer with all its digits, and any other number as C's `%.12g` writes it.
 pub(crate) fn show_number(number: f64) -> String {
+    with_digits(number, DIGITS_COUNT)
+}
+
+fn with_digits(number: f64, digits_count: i32) -> String {
     if !number.is_finite() {
         return number.to_string().to_ascii_lowercase();
     }
     if number.fract() == 0.0 && number.abs() < i64::MAX as f64 {
         return (number as i64).to_string();
     }
-    let scientific = format!("{number:.*e}", DIGITS_COUNT as usize - 1);
+    let scientific = format!("{number:.*e}", digits_count as usize - 1);
     let (digits, exponent) = scientific.split_once('e').expect("the format has an exponent");
     let exponent: i32 = exponent.parse().expect("the exponent is an integer");
-    if (-4..DIGITS_COUNT).contains(&exponent) {
+    if (-4..digits_count).contains(&exponent) {
         scientific.parse::<f64>().expect("it is a number").to_string()
     } else {
         format!("{}e{exponent:+03}", digits.trim_end_matches('0').trim_end_matches('.'))

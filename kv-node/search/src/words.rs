@@ -20,6 +20,10 @@ impl<'a> Words<'a> {
         self.rest.is_empty()
     }
 
+    pub(crate) fn left_count(&self) -> usize {
+        self.rest.len()
+    }
+
     /// The next word in capitals; `None` at the end.
     pub(crate) fn keyword(&mut self) -> Option<Vec<u8>> {
         self.option = self.rest.split_off_first()?;
@@ -73,10 +77,9 @@ impl<'a> Words<'a> {
         !self.accept("ASC") && self.accept("DESC")
     }
 
-    /// Takes the value of `LANGUAGE`.
-    pub(crate) fn english(&mut self) -> Result {
-        let language = self.value()?;
-        if is(language, "english") { Ok(()) } else { Err(unsupported("language", language)) }
+    /// Takes the next two words if they are these keywords.
+    pub(crate) fn accept_both(&mut self, first: &str, second: &str) -> bool {
+        self.rest.get(1).is_some_and(|word| is(word, second)) && self.accept(first) && self.accept(second)
     }
 
     pub(crate) fn bad(&self, problem: &str) -> SearchError {

@@ -227,7 +227,7 @@ impl Parser<'_> {
             b"exists" => Err(wrong_count()),
             b"case" => arguments.try_into().map(Expression::Case).map_err(|_| wrong_count()),
             _ => match Function::named(name)? {
-                function if function.arguments_count() == arguments.len() => Ok(Expression::Call(function, arguments)),
+                function if function.takes(arguments.len()) => Ok(Expression::Call(function, arguments)),
                 _ => Err(wrong_count()),
             },
         }

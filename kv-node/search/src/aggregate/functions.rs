@@ -2,8 +2,10 @@
 
 use bstr::ByteSlice as _;
 use bytes::Bytes;
+use chrono::Datelike as _;
 
 use super::expression::number;
+use super::times::{self, Time, rounded_down};
 use crate::error::{Result, mistake, unsupported};
 use crate::text::fold;
 use crate::value::Value;
@@ -11,11 +13,17 @@ use crate::value::Value;
 pub(super) enum Function {
     /// The result is NaN unless the argument is a number.
     Math(fn(f64) -> f64),
+    /// The result is null unless the argument is a time.
+    Calendar(fn(Time) -> i64),
+    /// It has one argument, and may have a second one.
+    WithOption(fn(&[Value]) -> Result<Value>),
     /// With the number of its arguments.
     Other(usize, fn(&[Value]) -> Result<Value>),
 }
 
-static FUNCTIONS: [(&str, Function); 15] = [
+const DAY_S: i64 = 24 * 3600;
+
+static FUNCTIONS: [(&str, Function); 26] = [
     ("abs", Function::Math(f64::abs)),
     ("ceil", Function::Math(f64::ceil)),
     ("exp", Function::Math(f64::exp)),
@@ -31,6 +39,17 @@ static FUNCTIONS: [(&str, Function); 15] = [
     ("substr", Function::Other(3, substring)),
     ("to_number", Function::Other(1, |arguments| number(&arguments[0]).map(Value::Number))),
     ("to_str", Function::Other(1, |arguments| Ok(arguments[0].to_text().map_or(Value::Null, Value::Text)))),
+    ("timefmt", Function::WithOption(times::format)),
+    ("parsetime", Function::Other(2, times::parse)),
+    ("minute", Function::Calendar(|time| rounded_down(time, 60))),
+    ("hour", Function::Calendar(|time| rounded_down(time, 3600))),
+    ("day", Function::Calendar(|time| rounded_down(time, DAY_S))),
+    ("month", Function::Calendar(|time| rounded_down(time, DAY_S) - DAY_S * i64::from(time.day0()))),
+    ("dayofweek", Function::Calendar(|time| time.weekday().num_days_from_sunday().into())),
+    ("dayofmonth", Function::Calendar(|time| time.day().into())),
+    ("dayofyear", Function::Calendar(|time| time.ordinal0().into())),
+    ("monthofyear", Function::Calendar(|time| time.month0().into())),
+    ("year", Function::Calendar(|time| time.year().into())),
 ];
 
 impl Function {
@@ -39,19 +58,24 @@ impl Function {
         found.map(|(_, function)| function).ok_or_else(|| unsupported("function", name))
     }
 
-    pub(super) fn arguments_count(&self) -> usize {
-        if let Function::Other(count, _) = self { *count } else { 1 }
+    pub(super) fn takes(&self, arguments_count: usize) -> bool {
+        match self {
+            Function::Math(_) | Function::Calendar(_) => arguments_count == 1,
+            Function::WithOption(_) => matches!(arguments_count, 1 | 2),
+            Function::Other(count, _) => arguments_count == *count,
+        }
     }
 
     pub(super) fn call(&self, arguments: &[Value]) -> Result<Value> {
         match self {
             Function::Math(compute) => Ok(Value::Number(arguments[0].to_number().map_or(f64::NAN, compute))),
-            Function::Other(_, compute) => compute(arguments),
+            Function::Calendar(function) => Ok(times::compute(&arguments[0], *function)),
+            Function::WithOption(compute) | Function::Other(_, compute) => compute(arguments),
         }
     }
 }
 
-fn text(value: &Value) -> Result<&Bytes> {
+pub(super) fn text(value: &Value) -> Result<&Bytes> {
     if let Value::Text(text) = value {
         Ok(text)
     } else {

@@ -1,26 +1,28 @@
-//! `FT.AGGREGATE`: makes a row of each hit, and passes all rows through the steps of a plan.
+//! `FT.AGGREGATE`: makes a row of each hit, and streams the rows through the steps of a plan.
 
 mod expression;
 mod functions;
+mod part;
+mod pipeline;
 mod plan;
 mod reducers;
 mod request;
+mod times;
+mod witnesses;
 
-use std::cmp::Ordering;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kv_node_resp::{Frame, Protocol};
 
-use self::plan::{Plan, Step};
-use self::reducers::Reducer;
+use self::pipeline::Pipeline;
+use self::plan::{Head, Plan};
 use self::request::Request;
-use crate::budget::{Budget, Limits};
+use crate::budget::{Budget, Limits, TOO_LARGE};
 use crate::definition::Definition;
 use crate::error::Result;
 use crate::index::Index;
-use crate::parts::{Part, PartRow};
 use crate::query::{Parser, Query};
 use crate::reply::{self, Found, Properties};
 use crate::scan::{Hit, Scan};
@@ -46,12 +48,15 @@ pub struct Paging {
     pub idle_time_max: Option<Duration>,
 }
 
+/// It counts against the budget only while a step keeps it.
 #[derive(Default)]
 struct Row {
     /// By column. Those behind the last one are absent.
     values: Vec<Value>,
     /// What `LOAD *` has loaded.
     whole: Properties,
+    /// The memory of both.
+    content_bytes: usize,
 }
 
 /// A request that is understood, with its budget.
@@ -67,133 +72,93 @@ impl<'a> Aggregation<'a> {
         let mut words = Words::new(words);
         let text = words.value()?;
         let request = Request::read(words)?;
-        let budget = Budget::new(limits, request.options.timeout);
+        let budget = Budget::start(limits, request.options.timeout)?;
         let query = Parser::new(text, definition, &request.options, &budget).parse()?;
         let plan = Plan::new(&request, &query, definition, &budget)?;
         Ok(Aggregation { request, query, budget, plan })
     }
 
+    /// The `TIMEOUT` of a request, if it is valid and has one.
+    pub(crate) fn timeout(words: &[Bytes]) -> Option<Duration> {
+        Request::read(Words::new(words.get(1..)?)).ok()?.options.timeout
+    }
+
     pub(crate) fn answer(&self, index: &Index) -> Result<Rows> {
-        self.run_steps(self.rows(index, |_, row| Ok(row))?)
+        let scan = self.scan(index, self.plan.wanted())?;
+        let mut pipeline = Pipeline::new(&self.plan.steps, &self.budget);
+        scan.for_each_hit(&mut |hit| pipeline.push(Row::of(&hit, &self.plan, &self.budget)?, 1))?;
+        for counted in self.counted_rows(&scan) {
+            let (row, hits_count) = counted?;
+            pipeline.push(row, hits_count)?;
+        }
+
+        let is_page = matches!(self.plan.head(), Head::Page { .. });
+        self.rows_of(pipeline, if is_page { scan.unread_count as usize } else { 0 })
     }
 
-    /// The rows before the first step.
-    pub(crate) fn part(&self, index: &Index) -> Result<Part> {
-        let rows = self.rows(index, |hit, Row { values, whole }| {
-            Ok(PartRow { values, properties: whole, ..PartRow::of(hit, &self.query, &self.budget)? })
-        })?;
-        Ok(Part { total_count: rows.len() as u64, rows })
+    fn scan<'s>(&'s self, index: &'s Index, wanted: Wanted) -> Result<Scan<'s>> {
+        Scan::new(index, &self.query, &self.request.options, &self.budget, self.request.has_scores, wanted)
     }
 
-    pub(crate) fn answer_from(&self, part: Part) -> Result<Rows> {
-        self.run_steps(part.rows.into_iter().map(|row| Row { values: row.values, whole: row.properties }).collect())
-    }
-
-    fn rows<T>(&self, index: &Index, convert: impl Fn(&Hit<'_>, Row) -> Result<T>) -> Result<Vec<T>> {
-        let Aggregation { request, query, budget, plan } = self;
-        let mut rows = Vec::new();
-        let scan = Scan::new(index, query, &request.options, budget, request.has_scores, Wanted::All)?;
-        scan.for_each_hit(&mut |hit| convert(&hit, Row::of(&hit, plan, budget)?).map(|row| rows.push(row)))?;
-        Ok(rows)
-    }
-
-    fn run_steps(&self, mut rows: Vec<Row>) -> Result<Rows> {
-        let Aggregation { request, budget, plan, .. } = self;
-        let mut total_count = rows.len();
-        for step in &plan.steps {
-            let before_count = rows.len();
-            rows = run(step, rows, budget)?;
-            match step {
-                Step::Limit { .. } => total_count = before_count,
-                Step::Filter(_) | Step::Group { .. } => total_count = rows.len(),
-                Step::Apply(..) | Step::Sort(_) => {}
+    /// A row for each group that the tables have counted, with the number of its hits.
+    fn counted_rows(&self, scan: &Scan<'_>) -> impl Iterator<Item = Result<(Row, u64)>> {
+        let (column, groups) = match self.plan.head() {
+            Head::Counts { columns: [] } if scan.unread_count > 0 => (None, vec![(Value::Absent, scan.unread_count)]),
+            Head::Counts { columns: [column] } => (Some(*column), scan.groups.clone()),
+            _ => (None, Vec::new()),
+        };
+        groups.into_iter().map(move |(value, hits_count)| {
+            let mut row = Row::default();
+            if let Some(column) = column {
+                row.set(column, value, &self.budget)?;
             }
-        }
-        let rows = rows.into_iter().map(|row| row.into_properties(&plan.names, budget)).collect::<Result<_>>()?;
-        Ok(Rows { rows, total_count, paging: request.paging })
+            Ok((row, hits_count))
+        })
     }
-}
 
-fn run(step: &Step, mut rows: Vec<Row>, budget: &Budget) -> Result<Vec<Row>> {
-    match step {
-        Step::Apply(expression, column) => {
-            for row in &mut rows {
-                let value = expression.evaluate(row, budget)?;
-                row.set(*column, value, budget)?;
-            }
-        }
-        Step::Filter(expression) => {
-            let mut kept = Vec::new();
-            for row in rows {
-                if expression.evaluate(&row, budget)?.is_true() {
-                    kept.push(row);
-                }
-            }
-            rows = kept;
-        }
-        // The sort is stable, so ties keep the order of their keys or distances.
-        Step::Sort(columns) => {
-            budget.spend(rows.len().saturating_mul(columns.len() * 64))?;
-            rows.sort_by(|a, b| {
-                let order =
-                    |(column, is_descending): &(usize, bool)| a.get(*column).sort_order(b.get(*column), *is_descending);
-                columns.iter().map(order).find(|order| order.is_ne()).unwrap_or(Ordering::Equal)
-            });
-        }
-        Step::Limit { offset, count } => rows = rows.into_iter().skip(*offset).take(*count).collect(),
-        Step::Group { columns, reducers } => rows = group(&rows, columns, reducers, budget)?,
+    fn rows_of(&self, pipeline: Pipeline<'_>, omitted_count: usize) -> Result<Rows> {
+        let (rows, total_count) = pipeline.finish(omitted_count)?;
+        let rows = rows.into_iter().map(|row| row.into_properties(&self.plan.names, &self.budget));
+        Ok(Rows { rows: rows.collect::<Result<_>>()?, total_count, paging: self.request.paging })
     }
-    Ok(rows)
-}
-
-/// Makes one row of each group, in the order of their keys.
-fn group(rows: &[Row], columns: &[usize], reducers: &[Reducer], budget: &Budget) -> Result<Vec<Row>> {
-    let mut groups = BTreeMap::<Vec<&Value>, Vec<&Row>>::new();
-    for row in rows {
-        budget.hold((1 + columns.len()) * size_of::<&Value>())?;
-        budget.spend(columns.len() * 64)?;
-        groups.entry(columns.iter().map(|column| row.get(*column)).collect()).or_default().push(row);
-    }
-    let mut reduced = Vec::with_capacity(groups.len());
-    for (key, members) in groups {
-        budget.hold(size_of::<Row>())?;
-        let mut row = Row::default();
-        for value in key {
-            row.set(row.values.len(), if value.is_absent() { Value::Null } else { value.clone() }, budget)?;
-        }
-        for reducer in reducers {
-            budget.spend(members.len() * 64)?;
-            row.set(row.values.len(), reducer.reduce(&members), budget)?;
-        }
-        reduced.push(row);
-    }
-    Ok(reduced)
 }
 
 impl Row {
+    fn new(values: Vec<Value>, whole: Properties) -> Row {
+        let content_bytes = values.iter().map(Value::size_bytes).sum::<usize>() + reply::size_bytes(&whole);
+        Row { values, whole, content_bytes }
+    }
+
     fn of(hit: &Hit<'_>, plan: &Plan, budget: &Budget) -> Result<Row> {
-        let mut row = Row::default();
+        let mut row = Row::new(Vec::new(), if plan.loads_whole { hit.document.whole(budget)? } else { Vec::new() });
         for (column, input) in &plan.inputs {
             row.set(*column, input.of(hit, budget)?, budget)?;
         }
-        if plan.loads_whole {
-            row.whole = hit.document.whole(budget)?;
-        }
-        budget.hold(size_of::<Row>() + reply::size_bytes(&row.whole))?;
         Ok(row)
+    }
+
+    fn size_bytes(&self) -> usize {
+        size_of::<Row>() + self.content_bytes
     }
 
     fn get(&self, column: usize) -> &Value {
         self.values.get(column).unwrap_or(&Value::Absent)
     }
 
+    fn values_of(&self, columns: &[usize]) -> Vec<Value> {
+        columns.iter().map(|column| self.get(*column).clone()).collect()
+    }
+
     fn set(&mut self, column: usize, value: Value, budget: &Budget) -> Result {
-        budget.hold(value.size_bytes() + column.saturating_sub(self.values.len()) * size_of::<Value>())?;
         if column >= self.values.len() {
+            self.content_bytes += (column + 1 - self.values.len()) * size_of::<Value>();
             self.values.resize(column + 1, Value::Absent);
         }
+
+        budget.spend(value.size_bytes() / 16)?;
+        self.content_bytes = self.content_bytes + value.size_bytes() - self.values[column].size_bytes();
         self.values[column] = value;
-        Ok(())
+        if self.size_bytes() <= budget.left_bytes() { Ok(()) } else { Err(TOO_LARGE) }
     }
 
     fn into_properties(self, names: &[Bytes], budget: &Budget) -> Result<Properties> {

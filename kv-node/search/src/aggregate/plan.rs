@@ -15,6 +15,7 @@ use crate::definition::Definition;
 use crate::error::{Result, SearchError, mistake, shown};
 use crate::query::Query;
 use crate::search::{Input, PAGE_COUNT, unknown_property};
+use crate::tables::{Order, Wanted};
 use crate::words::without_at;
 
 const COLUMNS_COUNT_MAX: usize = 4096;
@@ -28,6 +29,8 @@ const TOO_COMPLEX: SearchError =
 pub(super) struct Plan {
     /// The columns that a hit fills.
     pub(super) inputs: Vec<(usize, Input)>,
+    /// The columns that a hit fills with the sort value of a field, each with the place of that.
+    sort_fields: Vec<(usize, usize)>,
     pub(super) loads_whole: bool,
     pub(super) steps: Vec<Step>,
     /// The names of the columns after the last step.
@@ -47,6 +50,25 @@ pub(super) enum Step {
         columns: Vec<usize>,
         reducers: Vec<Reducer>,
     },
+}
+
+/// What the first step that looks at several rows needs of them.
+pub(super) enum Head<'a> {
+    /// Only the first ones in the order of these columns.
+    Page {
+        order: &'a [(usize, bool)],
+        end: usize,
+    },
+    /// Only how many have the same values in these columns.
+    Counts {
+        columns: &'a [usize],
+    },
+    /// Only [some rows](super::witnesses) of each group.
+    Witnesses {
+        columns: &'a [usize],
+        reducers: &'a [Reducer],
+    },
+    Other,
 }
 
 struct Planner<'a> {
@@ -73,11 +95,65 @@ impl Plan {
         request.clauses.iter().try_for_each(|clause| planner.add(clause))?;
         let mut plan = planner.plan;
         // As in Redis, sorted rows without a limit are one page.
-        let last = plan.steps.iter().rfind(|step| !matches!(step, Step::Apply(..) | Step::Filter(_)));
+        let last = plan.steps.iter().rfind(|step| !step.is_on_one_row());
         if matches!(last, Some(Step::Sort(_))) && request.paging.is_none() {
             plan.steps.push(Step::Limit { offset: 0, count: PAGE_COUNT });
         }
         Ok(plan)
+    }
+
+    /// Only `APPLY` and `FILTER` come before the head.
+    pub(super) fn head(&self) -> Head<'_> {
+        let first = self.steps.iter().position(|step| !step.is_on_one_row()).unwrap_or(self.steps.len());
+        match &self.steps[first..] {
+            [step, ..] if let Some(end) = step.page_end() => Head::Page { order: &[], end },
+            [Step::Sort(order), next, ..] if let Some(end) = next.page_end() => Head::Page { order, end },
+            [Step::Group { columns, reducers }, ..] if reducers.iter().all(|one| matches!(one, Reducer::Count)) => {
+                Head::Counts { columns }
+            }
+            [Step::Group { columns, reducers }, ..] if !reducers.iter().any(Reducer::needs_all_rows) => {
+                Head::Witnesses { columns, reducers }
+            }
+            _ => Head::Other,
+        }
+    }
+
+    /// The hits of which the steps need rows.
+    pub(super) fn wanted(&self) -> Wanted {
+        if self.steps.first().is_some_and(Step::is_on_one_row) {
+            return Wanted::All;
+        }
+
+        let field_of = |column: usize| self.sort_fields.iter().find(|(other, _)| *other == column).map(|pair| pair.1);
+        let is_score =
+            |column: usize| self.inputs.iter().any(|pair| matches!(pair, (other, Input::Score) if *other == column));
+        match self.head() {
+            Head::Page { order: [], end } => Wanted::First(end, Order::Key),
+            Head::Page { order: &[(column, is_descending)], end } => match field_of(column) {
+                Some(field) => Wanted::First(end, Order::Field { field, is_descending }),
+                None if is_descending && is_score(column) => Wanted::First(end, Order::Score),
+                None => Wanted::All,
+            },
+            Head::Counts { columns: [] } => Wanted::First(0, Order::Key),
+            Head::Counts { columns: &[column] } => field_of(column).map_or(Wanted::All, Wanted::CountsBy),
+            Head::Page { .. } | Head::Counts { .. } | Head::Witnesses { .. } | Head::Other => Wanted::All,
+        }
+    }
+
+    /// The number of columns up to the last one that a hit fills.
+    pub(super) fn inputs_count(&self) -> usize {
+        self.inputs.iter().map(|(column, _)| column + 1).max().unwrap_or(0)
+    }
+}
+
+impl Step {
+    /// If it is a `LIMIT`, the number of rows up to the last one that it lets pass.
+    pub(super) fn page_end(&self) -> Option<usize> {
+        if let Step::Limit { offset, count } = self { Some(offset.saturating_add(*count)) } else { None }
+    }
+
+    fn is_on_one_row(&self) -> bool {
+        matches!(self, Step::Apply(..) | Step::Filter(_))
     }
 }
 
@@ -155,6 +231,7 @@ impl Planner<'_> {
     fn load(&mut self, name: &Bytes, input: Input) -> Result<usize> {
         let column = self.column_for(name)?;
         self.plan.inputs.retain(|(other, _)| *other != column);
+        self.plan.sort_fields.retain(|(other, _)| *other != column);
         self.plan.inputs.push((column, input));
         Ok(column)
     }
@@ -164,9 +241,13 @@ impl Planner<'_> {
         if let Some(column) = self.find(name)? {
             return Ok(column);
         }
-        match self.definition.field(name) {
+        match self.definition.position(name) {
             _ if self.groupings_count > 0 => Err(unknown_property(name)),
-            Some(field) if !self.plan.loads_whole => self.load(name, Input::Scalar(field.sort_property())),
+            Some(field) if !self.plan.loads_whole => {
+                let column = self.load(name, Input::Scalar(self.definition.fields[field].sort_property()))?;
+                self.plan.sort_fields.push((column, field));
+                Ok(column)
+            }
             None if !self.plan.loads_whole && name != "__key" => Err(unknown_property(name)),
             _ => self.load_named(name, None).and_then(|()| self.column_for(name)),
         }

@@ -6,22 +6,44 @@ use bytes::Bytes;
 
 use super::Row;
 use super::request::Reduction;
+use crate::budget::Budget;
 use crate::error::{Result, mistake, shown, unsupported};
 use crate::value::Value;
 use crate::words::{Words, parse_number};
 
 /// A number names a column.
+#[derive(Clone, Copy)]
 pub(super) enum Reducer {
     Count,
     CountDistinct(usize),
-    /// A function of the values that are numbers.
-    OfNumbers(usize, fn(&[f64]) -> f64),
+    Sum(usize),
+    Min(usize),
+    Max(usize),
+    Mean(usize),
+    StandardDeviation(usize),
     Quantile(usize, f64),
     /// The distinct values.
     List(usize),
     /// The value of the first row, in the order of another column if that is given, with whether
     /// the order is descending.
     First(usize, Option<(usize, bool)>),
+}
+
+/// What a reducer has kept of the rows of one group.
+pub(super) struct Accumulator {
+    reducer: Reducer,
+    /// The rows, or the numbers, that it has seen.
+    count: u64,
+    number: f64,
+    kept: Kept,
+}
+
+enum Kept {
+    Nothing,
+    Numbers(Vec<f64>),
+    Distinct(BTreeSet<Value>),
+    /// The value of the first row so far, and the value that orders it.
+    First(Box<[Value; 2]>),
 }
 
 impl Reducer {
@@ -36,11 +58,11 @@ impl Reducer {
         let reducer = match &reduction.function.to_ascii_uppercase()[..] {
             b"COUNT" => Reducer::Count,
             b"COUNT_DISTINCT" | b"COUNT_DISTINCTISH" => Reducer::CountDistinct(column(&mut words)?),
-            b"SUM" => Reducer::OfNumbers(column(&mut words)?, |all| all.iter().sum()),
-            b"MIN" => Reducer::OfNumbers(column(&mut words)?, |all| all.iter().copied().fold(f64::INFINITY, f64::min)),
-            b"MAX" => Reducer::OfNumbers(column(&mut words)?, |all| all.iter().copied().fold(-f64::INFINITY, f64::max)),
-            b"AVG" => Reducer::OfNumbers(column(&mut words)?, mean),
-            b"STDDEV" => Reducer::OfNumbers(column(&mut words)?, standard_deviation),
+            b"SUM" => Reducer::Sum(column(&mut words)?),
+            b"MIN" => Reducer::Min(column(&mut words)?),
+            b"MAX" => Reducer::Max(column(&mut words)?),
+            b"AVG" => Reducer::Mean(column(&mut words)?),
+            b"STDDEV" => Reducer::StandardDeviation(column(&mut words)?),
             b"QUANTILE" => {
                 let column = column(&mut words)?;
                 let share = words.value().ok().and_then(|share| parse_number(share));
@@ -57,30 +79,87 @@ impl Reducer {
         if words.is_empty() { Ok(reducer) } else { Err(bad()) }
     }
 
-    /// A group has at least one row.
-    pub(super) fn reduce(&self, rows: &[&Row]) -> Value {
-        let values = |column: usize| rows.iter().map(move |row| row.get(column)).filter(|value| !value.is_null());
-        let numbers = |column| values(column).filter_map(Value::to_number).collect::<Vec<f64>>();
-        match *self {
-            Reducer::Count => Value::Number(rows.len() as f64),
-            Reducer::CountDistinct(column) => Value::Number(BTreeSet::from_iter(values(column)).len() as f64),
-            Reducer::OfNumbers(column, function) => Value::Number(function(&numbers(column))),
-            Reducer::Quantile(column, share) => Value::Number(quantile(numbers(column), share)),
-            Reducer::List(column) => Value::List(BTreeSet::from_iter(values(column)).into_iter().cloned().collect()),
-            Reducer::First(column, order) => {
-                let least =
-                    |(by, is_descending)| rows.iter().min_by(|a, b| a.get(by).sort_order(b.get(by), is_descending));
-                match order.and_then(least).unwrap_or(&rows[0]).get(column) {
-                    Value::Absent => Value::Null,
-                    value => value.clone(),
-                }
-            }
-        }
+    /// Whether its result can depend on every row of a group. That of a sum also depends on their
+    /// order, because each addition rounds.
+    pub(super) fn needs_all_rows(&self) -> bool {
+        matches!(self, Reducer::Sum(_) | Reducer::Mean(_) | Reducer::StandardDeviation(_) | Reducer::Quantile(..))
+    }
+
+    pub(super) fn start(&self) -> Accumulator {
+        let number = match self {
+            Reducer::Min(_) => f64::INFINITY,
+            Reducer::Max(_) => f64::NEG_INFINITY,
+            _ => -0.0,
+        };
+        let kept = match self {
+            Reducer::StandardDeviation(_) | Reducer::Quantile(..) => Kept::Numbers(Vec::new()),
+            Reducer::CountDistinct(_) | Reducer::List(_) => Kept::Distinct(BTreeSet::new()),
+            Reducer::Count | Reducer::Sum(_) | Reducer::Mean(_) => Kept::Nothing,
+            Reducer::Min(_) | Reducer::Max(_) | Reducer::First(..) => Kept::Nothing,
+        };
+        Accumulator { reducer: *self, count: 0, number, kept }
     }
 }
 
-fn mean(all: &[f64]) -> f64 {
-    all.iter().sum::<f64>() / all.len() as f64
+impl Accumulator {
+    /// Only a count takes a row that stands for several hits.
+    pub(super) fn add(&mut self, row: &Row, hits_count: u64, budget: &Budget) -> Result {
+        match (self.reducer, &mut self.kept) {
+            (Reducer::Count, _) => self.count += hits_count,
+            // Unlike `f64::min`, this says which of 0 and -0 stays: the earlier one.
+            (Reducer::Min(column), _) if let Some(less) = row.get(column).to_number().filter(|n| *n < self.number) => {
+                self.number = less;
+            }
+            (Reducer::Max(column), _) if let Some(more) = row.get(column).to_number().filter(|n| *n > self.number) => {
+                self.number = more;
+            }
+            (Reducer::Sum(column) | Reducer::Mean(column), _) if let Some(number) = row.get(column).to_number() => {
+                self.number += number;
+                self.count += 1;
+            }
+            (Reducer::StandardDeviation(column) | Reducer::Quantile(column, _), Kept::Numbers(all)) => {
+                budget.hold(2 * size_of::<f64>())?;
+                all.extend(row.get(column).to_number());
+            }
+            (Reducer::CountDistinct(column) | Reducer::List(column), Kept::Distinct(all))
+                if !row.get(column).is_null() =>
+            {
+                let value = row.get(column);
+                budget.hold(size_of::<Value>() + value.size_bytes())?;
+                budget.release(all.replace(value.clone()).map_or(0, |equal| size_of::<Value>() + equal.size_bytes()));
+            }
+            (Reducer::First(column, order), kept) => {
+                let (rank, is_descending) = order.map_or((&Value::Absent, false), |(by, down)| (row.get(by), down));
+                if let Kept::First(first) = kept {
+                    if rank.sort_order(&first[1], is_descending).is_ge() {
+                        return Ok(());
+                    }
+                    budget.release(first.iter().map(Value::size_bytes).sum());
+                }
+                budget.hold(row.get(column).size_bytes() + rank.size_bytes())?;
+                *kept = Kept::First(Box::new([row.get(column).clone(), rank.clone()]));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// It must have got a row.
+    pub(super) fn finish(self) -> Value {
+        match (self.reducer, self.kept) {
+            (Reducer::Count, _) => Value::Number(self.count as f64),
+            (Reducer::Mean(_), _) => Value::Number(self.number / self.count as f64),
+            (_, Kept::Nothing) => Value::Number(self.number),
+            (Reducer::Quantile(_, share), Kept::Numbers(all)) => Value::Number(quantile(all, share)),
+            (_, Kept::Numbers(all)) => Value::Number(standard_deviation(&all)),
+            (Reducer::List(_), Kept::Distinct(all)) => Value::List(all.into_iter().collect()),
+            (_, Kept::Distinct(all)) => Value::Number(all.len() as f64),
+            (_, Kept::First(first)) => {
+                let [value, _] = *first;
+                value
+            }
+        }
+    }
 }
 
 /// The standard deviation of a sample.
@@ -88,7 +167,7 @@ fn standard_deviation(all: &[f64]) -> f64 {
     if all.len() < 2 {
         return 0.0;
     }
-    let mean = mean(all);
+    let mean = all.iter().sum::<f64>() / all.len() as f64;
     (all.iter().map(|number| (number - mean) * (number - mean)).sum::<f64>() / (all.len() - 1) as f64).sqrt()
 }
 

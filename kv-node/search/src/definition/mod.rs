@@ -9,6 +9,8 @@ use bytes::Bytes;
 use kv_store::{Excerpt, ReadView, Slots, hash_tag, slot_of};
 
 use crate::error::Result;
+use crate::formula::Formula;
+use crate::language::Language;
 use crate::path;
 use crate::vector::Shape;
 
@@ -33,7 +35,11 @@ pub struct Definition {
     pub(crate) score: f64,
     /// `None` stands for the default ones.
     pub(crate) stop_words: Option<BTreeSet<Vec<u8>>>,
+    pub(crate) language: Language,
     pub(crate) fields: Vec<Field>,
+    /// Whether `SCHEMA ADD` stands between two fields.
+    has_divider: bool,
+    pub(crate) formula: Formula,
 }
 
 #[derive(Debug)]
@@ -92,6 +98,8 @@ pub(crate) struct Property {
     pub(crate) is_numeric: bool,
     /// Whether it is converted to lower case.
     pub(crate) is_folded: bool,
+    /// Whether a boolean is `true` or `false`, and not the number 1 or 0.
+    pub(crate) spells_booleans: bool,
 }
 
 impl Flag {
@@ -135,13 +143,14 @@ impl Field {
     }
 
     /// The value by which it sorts and groups. As in Redis, that of a sortable field of a hash is
-    /// in lower case.
+    /// in lower case, and a boolean in a sortable field is a word.
     pub(crate) fn sort_property(&self) -> Property {
         let keeps_case = self.has(Flag::Unnormalized) || self.has(Flag::CaseSensitive);
         Property {
             source: self.source.clone(),
             is_numeric: matches!(self.kind, FieldKind::Numeric),
             is_folded: self.has(Flag::Sortable) && !keeps_case && matches!(self.source, Source::Field(_)),
+            spells_booleans: self.has(Flag::Sortable),
         }
     }
 }
@@ -160,6 +169,32 @@ impl Definition {
     /// The words of `FT.CREATE` after the name.
     pub fn words(&self) -> &[Bytes] {
         &self.words
+    }
+
+    /// The formula by which its memory is reserved.
+    pub fn formula(&self) -> Formula {
+        self.formula
+    }
+
+    /// The same definition with another formula.
+    #[must_use]
+    pub fn with_formula(self, formula: Formula) -> Definition {
+        Definition { formula, ..self }
+    }
+
+    /// The names by which queries call its fields.
+    pub fn field_names(&self) -> impl Iterator<Item = &Bytes> {
+        self.fields.iter().map(|field| &field.name)
+    }
+
+    /// Whether release 0.1.4 cannot parse its words.
+    pub fn has_newer_words(&self) -> bool {
+        self.language != Language::ENGLISH || self.has_divider
+    }
+
+    /// The language in which a text field is stemmed, if it is.
+    pub(crate) fn language_of(&self, field: &Field) -> Option<Language> {
+        (!field.has(Flag::NoStem)).then_some(self.language)
     }
 
     /// The slots that can have its documents. A prefix with a hash tag has one.
@@ -194,10 +229,15 @@ impl Definition {
     /// What `RETURN` and `LOAD` mean by a name: a field of the schema, a path, or a hash's field.
     pub(crate) fn property(&self, name: &Bytes) -> Result<Property> {
         if let Some(field) = self.field(name) {
-            return Ok(Property { is_folded: false, ..field.sort_property() });
+            return Ok(Property { is_folded: false, spells_booleans: false, ..field.sort_property() });
         }
         let is_path = self.is_json && name.starts_with(b"$");
-        Ok(Property { source: Source::new(name, is_path)?, is_numeric: false, is_folded: false })
+        Ok(Property {
+            source: Source::new(name, is_path)?,
+            is_numeric: false,
+            is_folded: false,
+            spells_booleans: false,
+        })
     }
 
     pub(crate) fn is_stop_word(&self, word: &[u8]) -> bool {

@@ -1,4 +1,4 @@
-//! Parses the words of `FT.CREATE`.
+//! Parses the words of `FT.CREATE` and `FT.ALTER`.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,10 @@ use bstr::ByteSlice as _;
 use bytes::Bytes;
 
 use super::{Definition, Field, FieldKind, Flag, Source};
+use crate::catalog;
 use crate::error::{Result, SearchError, mistake, shown, unsupported};
+use crate::formula::Formula;
+use crate::language::{Language, STEMMED_BYTES_MIN};
 use crate::text::fold;
 use crate::vector::{Element, Metric, Shape};
 use crate::words::{Words, is};
@@ -20,26 +23,59 @@ const TOO_MANY_FIELDS: SearchError =
 /// The defaults of Redis for `M` and `EF_CONSTRUCTION`.
 const GRAPH_DEFAULTS: [usize; 2] = [16, 200];
 
+/// An option of Valkey that earlier releases do not know. They must be able to read the definition,
+/// so it is stored in other words.
+struct Respelling {
+    /// The number of words after the option.
+    left_count: usize,
+    words_count: usize,
+    stored: &'static [&'static str],
+}
+
+impl Respelling {
+    /// For the option that was just read, and that changes no result.
+    fn omitting(words_count: usize, words: &Words<'_>) -> Respelling {
+        Respelling { left_count: words.left_count(), words_count, stored: &[] }
+    }
+}
+
+fn respelled(mut words: &[Bytes], respellings: &[Respelling]) -> Vec<Bytes> {
+    let mut all = Vec::with_capacity(words.len());
+    for Respelling { left_count, words_count, stored } in respellings {
+        let (read, left) = words.split_at(words.len() - left_count);
+        all.extend_from_slice(&read[..read.len() - words_count]);
+        all.extend(stored.iter().copied().map(Bytes::from));
+        words = left;
+    }
+    all.extend_from_slice(words);
+    all
+}
+
 impl Definition {
     /// Parses the words after the name.
-    pub fn parse(name: &[u8], words: &[Bytes]) -> Result<Definition> {
+    pub fn parse(name: &[u8], written: &[Bytes]) -> Result<Definition> {
         let mut definition = Definition {
             name: Bytes::copy_from_slice(name),
-            words: words.to_vec(),
+            words: Vec::new(),
             is_json: false,
             prefixes: Vec::new(),
             score: 1.0,
             stop_words: None,
+            language: Language::ENGLISH,
             fields: Vec::new(),
+            has_divider: false,
+            formula: Formula::V1,
         };
-        let mut words = Words::new(words);
-        definition.read_options(&mut words)?;
+        let mut words = Words::new(written);
+        let mut respellings = Vec::new();
+        definition.read_options(&mut words, &mut respellings)?;
         if definition.prefixes.is_empty() {
             definition.prefixes.push(Bytes::new());
         }
         let mut filtered_count = 0;
         while !words.is_empty() {
-            let field = read_field(&mut words, definition.is_json)?;
+            definition.has_divider |= !definition.fields.is_empty() && words.accept_both("SCHEMA", "ADD");
+            let field = read_field(&mut words, definition.is_json, &mut respellings)?;
             if definition.field(&field.name).is_some() {
                 return Err(mistake(format!("Duplicate field in schema - {}", shown(&field.name))));
             }
@@ -49,17 +85,54 @@ impl Definition {
             }
             definition.fields.push(field);
         }
+        definition.words = respelled(written, &respellings);
         if definition.fields.is_empty() { Err(mistake("Fields arguments are missing")) } else { Ok(definition) }
     }
 
+    /// The definition after `FT.ALTER` with these words after the name.
+    pub fn altered(self, written: &[Bytes]) -> Result<Definition> {
+        let mut words = Words::new(written);
+        match &words.keyword().unwrap_or_default()[..] {
+            b"SCHEMA" if words.accept("ADD") => self.with_fields(&written[2..]),
+            b"SCHEMA" => Err(mistake("Unknown action passed to ALTER SCHEMA")),
+            b"MEMORYFORMULA" => {
+                let formula = Formula::of_number(words.count()?).filter(|_| words.is_empty());
+                Ok(self.with_formula(formula.ok_or_else(|| words.bad("expected 1 or 2"))?))
+            }
+            _ => Err(words.unsupported()),
+        }
+    }
+
+    fn with_fields(self, fields: &[Bytes]) -> Result<Definition> {
+        let first = fields.first().ok_or_else(|| mistake("Fields arguments are missing"))?;
+        let last = self.fields.last().expect("a schema has a field");
+        let words = [&self.words[..], &Definition::divider(last.kind.name().as_bytes(), first), fields].concat();
+
+        catalog::check_size(&self.name, &words)?;
+        Ok(Definition::parse(&self.name, &words)?.with_formula(self.formula))
+    }
+
+    /// The words that must stand between a field of this type and one with this identifier. Mostly
+    /// there are none, but `weight` after a `TEXT` field would be read as an option of that.
+    pub fn divider(type_before: &[u8], identifier: &[u8]) -> Vec<Bytes> {
+        let (kind, options): (_, &[&str]) = match &type_before.to_ascii_uppercase()[..] {
+            b"TEXT" => (FieldKind::Text { weight: 1.0 }, &["PHONETIC", "NOSUFFIXTRIE", "WEIGHT"]),
+            b"TAG" => (FieldKind::Tag { separator: None }, &["SEPARATOR"]),
+            _ => (FieldKind::Numeric, &[]),
+        };
+        let flags = Flag::NAMES.iter().filter(|(_, flag)| flag.suits(&kind)).map(|(name, _)| name);
+        let is_option = flags.chain(options).any(|option| is(identifier, option));
+        if is_option { ["SCHEMA", "ADD"].map(Bytes::from).into() } else { Vec::new() }
+    }
+
     /// Reads up to and including `SCHEMA`.
-    fn read_options(&mut self, words: &mut Words<'_>) -> Result {
+    fn read_options(&mut self, words: &mut Words<'_>, respellings: &mut Vec<Respelling>) -> Result {
         loop {
             match &words.keyword().ok_or_else(|| mistake("No schema found"))?[..] {
                 b"SCHEMA" => return Ok(()),
                 b"ON" => self.is_json = one_of(&[("HASH", false), ("JSON", true)], "type of key", words.value()?)?,
                 b"PREFIX" => self.prefixes = words.list()?.to_vec(),
-                b"LANGUAGE" => words.english()?,
+                b"LANGUAGE" => self.language = Language::named(words.value()?)?,
                 b"SCORE" => {
                     self.score = words.number()?;
                     if !(0.0..=1.0).contains(&self.score) {
@@ -69,6 +142,17 @@ impl Definition {
                 b"STOPWORDS" => self.stop_words = Some(words.list()?.iter().map(|word| fold(word).into()).collect()),
                 // These only save memory in Redis, and change no result that this server gives.
                 b"MAXTEXTFIELDS" | b"NOHL" => {}
+                b"NOSTOPWORDS" => {
+                    self.stop_words = Some(BTreeSet::new());
+                    respellings.push(Respelling { stored: &["STOPWORDS", "0"], ..Respelling::omitting(1, words) });
+                }
+                b"WITHOFFSETS" => respellings.push(Respelling::omitting(1, words)),
+                b"MINSTEMSIZE" => {
+                    if words.count()? != STEMMED_BYTES_MIN {
+                        return Err(words.bad("only 4 is supported"));
+                    }
+                    respellings.push(Respelling::omitting(2, words));
+                }
                 _ => return Err(words.unsupported()),
             }
         }
@@ -79,7 +163,7 @@ fn one_of<T: Copy>(names: &[(&str, T)], kind: &str, word: &[u8]) -> Result<T> {
     names.iter().find(|(name, _)| is(word, name)).map(|(_, item)| *item).ok_or_else(|| unsupported(kind, word))
 }
 
-fn read_field(words: &mut Words<'_>, is_json: bool) -> Result<Field> {
+fn read_field(words: &mut Words<'_>, is_json: bool, respellings: &mut Vec<Respelling>) -> Result<Field> {
     let identifier = words.value()?.clone();
     let name = words.alias()?.unwrap_or(&identifier).clone();
     let invalid = |problem: String| mistake(format!("Invalid field type for field `{}`{problem}", shown(&name)));
@@ -95,6 +179,7 @@ fn read_field(words: &mut Words<'_>, is_json: bool) -> Result<Field> {
     loop {
         match &mut kind {
             FieldKind::Text { .. } if words.accept("PHONETIC") => return Err(words.unsupported()),
+            FieldKind::Text { .. } if words.accept("NOSUFFIXTRIE") => respellings.push(Respelling::omitting(1, words)),
             FieldKind::Text { weight } if words.accept("WEIGHT") => {
                 *weight = words.number()?;
                 if !(0.0..f64::INFINITY).contains(weight) {

@@ -12,6 +12,7 @@
 //! ```
 
 mod parse;
+mod pattern;
 mod select;
 #[cfg(test)]
 mod tests;
@@ -20,18 +21,15 @@ use std::cmp::Ordering;
 
 use bytes::Bytes;
 use kv_store::values::json::{Binary, Path, PathRef, Step};
-use regex::bytes::{Regex, RegexBuilder};
 
+pub(crate) use self::pattern::PATTERN_BYTES_MAX;
+use self::pattern::Pattern;
 pub use self::select::{Budget, Match, TooMuchWork, position};
 use crate::error::{SearchError, shown};
 pub use kv_store::values::json::are_equal;
 
 /// The error for a member's name that is too long, in a path or in a value.
 pub const NAME_TOO_LONG: &str = "ERR the name of a JSON member exceeds the limit of 64 KiB";
-
-/// Most bytes of a compiled regular expression. Matching takes time in proportion to this and to
-/// the length of the text.
-pub(crate) const PATTERN_BYTES_MAX: usize = 1 << 20;
 
 /// A parsed path.
 #[derive(Debug)]
@@ -74,7 +72,7 @@ enum Test {
     Exists(Operand),
     Compare(Operand, Relation, Operand),
     /// The right side is a pattern that was compiled with the path.
-    Matches(Operand, Regex),
+    Matches(Operand, Pattern),
     /// The right side finds patterns in the document.
     MatchesFound(Operand, Operand),
 }
@@ -152,11 +150,6 @@ impl Form {
         }
         Form::Plain(path)
     }
-}
-
-/// `None` if the pattern is invalid or too large.
-fn compile(pattern: &str) -> Option<Regex> {
-    RegexBuilder::new(pattern).size_limit(PATTERN_BYTES_MAX).build().ok()
 }
 
 /// Parses any bytes as a path, and runs it on a document. Checks that each match is the value at

@@ -4,13 +4,18 @@ use std::cmp::Ordering;
 
 use kv_store::values::json::{Binary, NAME_BYTES_MAX};
 
-use super::{NAME_TOO_LONG, Operand, Relation, Segment, Selector, Test, compile};
+use super::pattern::{Pattern, PatternError};
+use super::{NAME_TOO_LONG, Operand, Relation, Segment, Selector, Test};
 use crate::error::{Result, SearchError, mistake};
 
 const TEXT_BYTES_MAX: usize = 1 << 20;
 /// Most filters, parentheses and negations within each other.
 const NESTING_MAX: usize = 32;
 const PATTERNS_COUNT_MAX: usize = 16;
+/// Most memory of the compiled patterns of a path together.
+const PATTERNS_BYTES_MAX: usize = 16 << 20;
+const PATTERN_TOO_LARGE: &str =
+    r"ERR the regular expression is too large: use fewer repetitions, or ASCII classes such as [[:word:]] for \w";
 const TOO_COMPLEX: &str = "ERR the path exceeds a limit: 1 MiB, 32 levels of filters, or 16 regular expressions";
 
 /// An operator comes before those that it begins with.
@@ -28,8 +33,13 @@ pub(super) fn segments(text: &[u8], is_legacy: bool) -> Result<Vec<Segment>> {
         return Err(SearchError::Limit(TOO_COMPLEX));
     }
     let text = str::from_utf8(text).map_err(|error| syntax_error(error.valid_up_to(), "UTF-8"))?;
-    let mut parser =
-        Parser { length: text.len(), rest: &text[usize::from(!is_legacy)..], nesting: 0, patterns_count: 0 };
+    let mut parser = Parser {
+        length: text.len(),
+        rest: &text[usize::from(!is_legacy)..],
+        nesting: 0,
+        patterns_count: 0,
+        patterns_bytes: 0,
+    };
     let mut segments = Vec::new();
     if !parser.rest.starts_with(['.', '[']) {
         segments.push(Segment { is_recursive: false, selectors: vec![parser.bare_selector()?] });
@@ -47,6 +57,7 @@ struct Parser<'a> {
     rest: &'a str,
     nesting: usize,
     patterns_count: usize,
+    patterns_bytes: usize,
 }
 
 impl<'a> Parser<'a> {
@@ -219,8 +230,16 @@ impl<'a> Parser<'a> {
         if self.patterns_count > PATTERNS_COUNT_MAX {
             return Err(SearchError::Limit(TOO_COMPLEX));
         }
-        let invalid = || self.expected("a valid regular expression, without look-around or backreferences");
-        Ok(Test::Matches(left, compile(&pattern).ok_or_else(invalid)?))
+
+        let pattern = Pattern::compile(&pattern).map_err(|error| match error {
+            PatternError::Invalid => self.expected("a valid regular expression, without look-around or backreferences"),
+            PatternError::TooLarge => SearchError::Limit(PATTERN_TOO_LARGE),
+        })?;
+        self.patterns_bytes += pattern.size_bytes();
+        if self.patterns_bytes > PATTERNS_BYTES_MAX {
+            return Err(SearchError::Limit(PATTERN_TOO_LARGE));
+        }
+        Ok(Test::Matches(left, pattern))
     }
 
     fn operand(&mut self) -> Result<Operand> {

@@ -4,17 +4,22 @@
 //! ages, so the work has a budget in proportion to the size of the documents.
 
 use std::cmp::Ordering;
+use std::rc::Rc;
 
 use kv_store::values::json::{JsonKind, JsonRef, Path, Step, are_equal};
-use regex::bytes::Regex;
 
-use super::{Form, Operand, Query, Relation, Segment, Selector, Test, compile};
+use super::pattern::{PATTERN_BYTES_MAX, Pattern, PatternError};
+use super::{Form, Operand, Query, Relation, Segment, Selector, Test};
 use crate::error::SearchError;
 
 /// A request may visit so many values, and so many more for each byte of its documents.
 const VISITS_COUNT_MIN: u64 = 1 << 22;
 const VISITS_PER_BYTE: u64 = 8;
-/// What compiling a pattern from the document counts.
+/// Most steps of the regular expressions of a request. They take a few seconds at worst.
+const PATTERN_STEPS_COUNT_MAX: u64 = 1 << 28;
+/// So many of these steps take about as long as one visit.
+const PATTERN_STEPS_PER_VISIT: u64 = 4;
+/// What compiling a pattern from the document counts, beside its length and its compiled size.
 const COMPILING_VISITS_COUNT: u64 = 1 << 14;
 /// Most memory of one list of matches: about three million of them.
 const MATCHES_BYTES_MAX: usize = 256 << 20;
@@ -25,23 +30,33 @@ pub struct TooMuchWork;
 
 impl From<TooMuchWork> for SearchError {
     fn from(_: TooMuchWork) -> SearchError {
-        SearchError::Limit("ERR the path has too many matches, or visits too many values: use a narrower one")
+        SearchError::Limit(
+            "ERR the path has too many matches, or visits too many values: use a narrower one, or a shorter regular \
+             expression",
+        )
     }
 }
 
 type Selected<T = ()> = Result<T, TooMuchWork>;
 
-/// How many more values the paths of a request may visit.
-pub struct Budget(u64);
+/// How much more work the paths of a request may do.
+pub struct Budget {
+    visits_count: u64,
+    pattern_steps_count: u64,
+}
 
 impl Budget {
     /// The budget for documents of this size together.
     pub fn for_documents_of(bytes: u64) -> Budget {
-        Budget(VISITS_COUNT_MIN + VISITS_PER_BYTE * bytes)
+        Budget {
+            visits_count: VISITS_COUNT_MIN + VISITS_PER_BYTE * bytes,
+            pattern_steps_count: PATTERN_STEPS_COUNT_MAX,
+        }
     }
 
+    /// All work that is left, as visits.
     pub(crate) fn left_count(&self) -> u64 {
-        self.0
+        self.visits_count + self.pattern_steps_count / PATTERN_STEPS_PER_VISIT
     }
 }
 
@@ -78,7 +93,7 @@ struct Search<'a, 'b> {
     root: JsonRef<'a>,
     budget: &'b mut Budget,
     /// The last pattern that was found in the document.
-    compiled: Option<(Vec<u8>, Option<Regex>)>,
+    compiled: Option<(Vec<u8>, Option<Rc<Pattern>>)>,
 }
 
 /// The matches of one segment.
@@ -119,7 +134,7 @@ fn has_children(value: JsonRef<'_>) -> bool {
 
 impl<'a> Search<'a, '_> {
     fn spend(&mut self, visits_count: u64) -> Selected {
-        self.budget.0 = self.budget.0.checked_sub(visits_count).ok_or(TooMuchWork)?;
+        self.budget.visits_count = self.budget.visits_count.checked_sub(visits_count).ok_or(TooMuchWork)?;
         Ok(())
     }
 
@@ -219,7 +234,8 @@ impl<'a> Search<'a, '_> {
         Ok(())
     }
 
-    /// A comparison holds if it does for any match of each side. So none holds if a side has none.
+    /// A comparison holds if it does for any match of each side. If a side has none, only `!=`
+    /// holds.
     fn holds(&mut self, test: &Test, tested: JsonRef<'a>) -> Selected<bool> {
         self.spend(1)?;
         match test {
@@ -228,8 +244,12 @@ impl<'a> Search<'a, '_> {
             Test::Not(test) => Ok(!self.holds(test, tested)?),
             Test::Exists(operand) => Ok(!self.operand(operand, tested)?.is_empty()),
             Test::Compare(left, relation, right) => {
+                let left = self.operand(left, tested)?;
                 let right = self.operand(right, tested)?;
-                any(self.operand(left, tested)?, |left| any(&right, |right| self.compare(left, *relation, *right)))
+                if left.is_empty() || right.is_empty() {
+                    return Ok(matches!(relation, Relation::NotEqual));
+                }
+                any(left, |left| any(&right, |right| self.compare(left, *relation, *right)))
             }
             Test::Matches(left, pattern) => any(self.operand(left, tested)?, |text| self.is_match(pattern, text)),
             Test::MatchesFound(left, right) => {
@@ -253,7 +273,6 @@ impl<'a> Search<'a, '_> {
         }
     }
 
-    /// Only two numbers or two strings have an order.
     fn compare(&mut self, left: JsonRef<'_>, relation: Relation, right: JsonRef<'_>) -> Selected<bool> {
         let is_same_kind = left.kind() == right.kind();
         let bytes = if is_same_kind { left.estimated_bytes() + right.estimated_bytes() } else { 0 };
@@ -264,28 +283,50 @@ impl<'a> Search<'a, '_> {
             Relation::NotEqual => !is_equal(),
             Relation::Order(..) if !is_same_kind => false,
             Relation::Order(wanted, allows_equal) => {
-                let of_numbers = left.number().zip(right.number()).map(|(a, b)| a.compare(b));
-                let order = of_numbers.or_else(|| Some(left.string()?.cmp(&right.string()?)));
+                let order = order(left, right);
                 order == Some(wanted) || allows_equal && order == Some(Ordering::Equal)
             }
         })
     }
 
-    fn is_match(&mut self, pattern: &Regex, value: JsonRef<'_>) -> Selected<bool> {
+    fn is_match(&mut self, pattern: &Pattern, value: JsonRef<'_>) -> Selected<bool> {
         let text = value.string();
         self.spend(1 + text.as_ref().map_or(0, |text| text.len() as u64))?;
-        Ok(text.is_some_and(|text| pattern.is_match(&text)))
+        let Some(text) = text else { return Ok(false) };
+
+        let left_count = self.budget.pattern_steps_count.checked_sub(pattern.steps_count(text.len()));
+        self.budget.pattern_steps_count = left_count.ok_or(TooMuchWork)?;
+        Ok(pattern.is_match(&text))
     }
 
     /// `None` unless the value is a valid pattern.
-    fn compiled(&mut self, value: JsonRef<'_>) -> Selected<Option<Regex>> {
+    fn compiled(&mut self, value: JsonRef<'_>) -> Selected<Option<Rc<Pattern>>> {
         self.spend(1 + value.estimated_bytes() / 64)?;
-        let Some(pattern) = value.string() else { return Ok(None) };
-        if self.compiled.as_ref().is_none_or(|(last, _)| *last != *pattern) {
-            self.spend(COMPILING_VISITS_COUNT + 64 * pattern.len() as u64)?;
-            self.compiled = Some((pattern.to_vec(), str::from_utf8(&pattern).ok().and_then(compile)));
+        let Some(text) = value.string() else { return Ok(None) };
+
+        if self.compiled.as_ref().is_none_or(|(last, _)| *last != *text) {
+            self.spend(COMPILING_VISITS_COUNT + 64 * text.len() as u64)?;
+            let pattern = Pattern::compile(&String::from_utf8_lossy(&text));
+            let built_bytes = match &pattern {
+                Ok(pattern) => pattern.size_bytes(),
+                Err(PatternError::TooLarge) => PATTERN_BYTES_MAX,
+                Err(PatternError::Invalid) => 0,
+            };
+            self.spend(built_bytes as u64 / 8)?;
+            self.compiled = Some((text.to_vec(), pattern.ok().map(Rc::new)));
         }
-        Ok(self.compiled.as_ref().and_then(|(_, compiled)| compiled.clone()))
+        Ok(self.compiled.as_ref().and_then(|(_, pattern)| pattern.clone()))
+    }
+}
+
+/// The order of two values of one type. Arrays and objects have none.
+fn order(left: JsonRef<'_>, right: JsonRef<'_>) -> Option<Ordering> {
+    match left.kind() {
+        JsonKind::Null => Some(Ordering::Equal),
+        JsonKind::Boolean => Some(left.boolean()?.cmp(&right.boolean()?)),
+        JsonKind::Number => Some(left.number()?.compare(right.number()?)),
+        JsonKind::String => Some(left.string()?.cmp(&right.string()?)),
+        JsonKind::Array | JsonKind::Object => None,
     }
 }
 

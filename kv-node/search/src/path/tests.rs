@@ -72,7 +72,13 @@ fn filters() {
         ("@.isbn", "3"),
         ("!@.isbn", "1 2"),
         ("@.isbn == null", "3"),
-        ("@.isbn != 1", "3"),
+        ("@.isbn != 1", "1 2 3"),
+        ("@.isbn != null", "1 2"),
+        ("1 != @.none", "1 2 3"),
+        ("@.none == @.other", ""),
+        ("@.isbn <= null", "3"),
+        ("$['$é'] > false", "1 2 3"),
+        ("@.tags >= @.tags", ""),
         ("@.title > 'N'", "2 3"),
         ("@.title < 5", ""),
         ("@.tags[?(@ == 'sea')]", "1"),
@@ -114,6 +120,21 @@ fn no_path_takes_ages() {
     assert!(found("1", &format!("$[?{}", "(".repeat(100_000))).contains("exceeds a limit"));
     // A matcher that backtracks would try 2^64 ways.
     assert_eq!(found(&format!(r#"["{}b"]"#, "a".repeat(64)), "$[?(@ =~ '^(a+)+$')]"), "");
+}
+
+#[test]
+fn a_regular_expression_is_charged_its_size_times_that_of_the_text() {
+    let long = format!(r#"["{}"]"#, "lorem ipsu".repeat(40_000));
+    assert_eq!(found(&long, "$[?(@ =~ '.{900}needle')]"), "too much work");
+    assert_eq!(found(&format!("[{long},\".{{900}}needle\"]"), "$[0][?(@ =~ $[1])]"), "too much work");
+    // An anchored pattern looks only at the beginning.
+    assert_eq!(found(&long, "$[?(@ =~ '^.{900}needle')]"), "");
+}
+
+#[test]
+fn unicode_classes_can_be_repeated_up_to_a_limit() {
+    assert_eq!(found(r#"["ab","Émile_1","a b c"]"#, r"$[?(@ =~ '^\w{3,32}$')]"), r#""Émile_1""#);
+    assert!(found("[]", r"$[?(@ =~ '\w{5000}')]").starts_with("ERR the regular expression is too large"));
 }
 
 proptest! {

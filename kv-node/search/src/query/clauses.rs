@@ -112,7 +112,7 @@ impl<'a> Parser<'a> {
         let tag = if let Some(quoted) = self.reader.quoted()? {
             in_case(&unescape(quoted))
         } else if self.reader.take("$") {
-            in_case(self.options.parameter(&self.reader.word()?)?)
+            in_case(&unescape(self.options.parameter(&self.reader.word()?)?))
         } else {
             let written = self.reader.take_until(b"*|}")?;
             if written.is_empty() {

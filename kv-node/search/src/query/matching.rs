@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeBounds as _;
+use std::rc::Rc;
 
 use super::{Node, Query, Term, Tokens, Word};
 use crate::budget::Budget;
@@ -49,6 +50,25 @@ impl<'a> Matcher<'a> {
     /// The score of the document; `None` if it does not match.
     pub(crate) fn score(&mut self) -> Result<Score> {
         self.node(&self.query.filter, None)
+    }
+
+    /// The words of the query by which the document matches. They are neither negated, nor in an
+    /// alternative that fails.
+    pub(crate) fn matched_words(&mut self) -> Result<Vec<Rc<Word>>> {
+        let mut words = Vec::new();
+        let mut left = vec![&self.query.filter];
+        while let Some(node) = left.pop() {
+            if !node.has_words() || self.node(node, None)?.is_none() {
+                continue;
+            }
+            match node {
+                Node::Word(word) => words.push(Rc::clone(word)),
+                Node::All(parts, _) | Node::Any(parts) => left.extend(parts),
+                Node::Optional(part) | Node::Weighted(_, part) => left.push(part),
+                _ => {}
+            }
+        }
+        Ok(words)
     }
 
     pub(crate) fn tokens(&mut self) -> Result<&Tokens> {
@@ -114,34 +134,13 @@ impl<'a> Matcher<'a> {
                 lists.push(list);
             }
         }
-        if is_constrained && !self.are_near(&lists, proximity)? {
+        if is_constrained && !are_near(&lists, proximity, self.budget)? {
             return Ok(None);
         }
         if let Some(positions) = positions {
             positions.extend(lists.into_iter().flatten());
         }
         Ok(Some(total))
-    }
-
-    /// Whether one position of each sorted list can be chosen so that they are near enough.
-    fn are_near(&self, lists: &[Vec<usize>], proximity: Proximity) -> Result<bool> {
-        if lists.len() < 2 {
-            return Ok(true);
-        }
-        let first_from = |list: &Vec<usize>, from: usize| list.get(list.partition_point(|at| *at < from)).copied();
-        let starts = if proximity.is_in_order { &lists[..1] } else { lists };
-        for &start in starts.iter().flatten() {
-            self.budget.spend(16 * lists.len())?;
-            let end = match proximity.is_in_order {
-                true => lists[1..].iter().try_fold(start, |last, list| first_from(list, last + 1)),
-                false => lists.iter().try_fold(start, |last, list| Some(last.max(first_from(list, start)?))),
-            };
-            let between = end.map(|end| (end - start).saturating_sub(lists.len() - 1));
-            if between.is_some_and(|between| proximity.slop.is_none_or(|slop| between <= slop)) {
-                return Ok(true);
-            }
-        }
-        Ok(false)
     }
 
     fn any(&mut self, parts: &[Node], mut positions: Positions<'_>) -> Result<Score> {
@@ -172,7 +171,8 @@ impl<'a> Matcher<'a> {
             }
         })?;
         budget.check_room(positions.map_or(0, |positions| size_of_val(&positions[..])))?;
-        let score = |(term, frequency)| statistics.map_or(0.0, |all| all.score(&term, frequency, tokens.length));
+        let score =
+            |(term, frequency)| statistics.map_or(0.0, |all| all.score(all.rarity(&term), frequency, tokens.length));
         Ok(frequencies.into_iter().map(score).reduce(|a, b| a + b))
     }
 
@@ -196,6 +196,27 @@ impl<'a> Matcher<'a> {
             Ok(false)
         })
     }
+}
+
+/// Whether one position of each sorted list can be chosen so that they are near enough.
+pub(crate) fn are_near(lists: &[Vec<usize>], proximity: Proximity, budget: &Budget) -> Result<bool> {
+    if lists.len() < 2 {
+        return Ok(true);
+    }
+    let first_from = |list: &Vec<usize>, from: usize| list.get(list.partition_point(|at| *at < from)).copied();
+    let starts = if proximity.is_in_order { &lists[..1] } else { lists };
+    for &start in starts.iter().flatten() {
+        budget.spend(16 * lists.len())?;
+        let end = match proximity.is_in_order {
+            true => lists[1..].iter().try_fold(start, |last, list| first_from(list, last + 1)),
+            false => lists.iter().try_fold(start, |last, list| Some(last.max(first_from(list, start)?))),
+        };
+        let between = end.map(|end| (end - start).saturating_sub(lists.len() - 1));
+        if between.is_some_and(|between| proximity.slop.is_none_or(|slop| between <= slop)) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// A distance in single precision may have been rounded up beyond an equal radius.

@@ -28,7 +28,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
-pub(crate) use self::matching::{Matcher, radius_for};
+pub(crate) use self::matching::{Matcher, are_near, radius_for};
 pub(crate) use self::parse::Parser;
 pub(crate) use self::tokens::{Term, Tokens};
 use crate::geo::Circle;
@@ -95,6 +95,26 @@ pub(crate) struct Probe {
 pub(crate) struct Nearest {
     pub(crate) probe: usize,
     pub(crate) count: usize,
+}
+
+impl Node {
+    /// Whether a word is among its leaves.
+    pub(crate) fn has_words(&self) -> bool {
+        self.has_leaf(&|leaf| matches!(leaf, Node::Word(_)))
+    }
+
+    /// Whether all its leaves are words.
+    pub(crate) fn has_only_words(&self) -> bool {
+        !self.has_leaf(&|leaf| !matches!(leaf, Node::Word(_)))
+    }
+
+    fn has_leaf(&self, holds: &dyn Fn(&Node) -> bool) -> bool {
+        match self {
+            Node::All(parts, _) | Node::Any(parts) => parts.iter().any(|part| part.has_leaf(holds)),
+            Node::Not(part) | Node::Optional(part) | Node::Weighted(_, part) => part.has_leaf(holds),
+            leaf => holds(leaf),
+        }
+    }
 }
 
 impl Query {

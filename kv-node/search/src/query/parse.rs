@@ -7,8 +7,8 @@ use crate::budget::Budget;
 use crate::definition::{Definition, Flag};
 use crate::error::{Result, SearchError, mistake};
 use crate::options::{Options, Proximity};
-use crate::reader::Reader;
-use crate::text::{Pattern, fold, is_separator, stem};
+use crate::reader::{Reader, unescape};
+use crate::text::{Pattern, fold, is_separator};
 
 const NESTING_MAX: usize = 128;
 /// Comparing a word with a longer fuzzy word or glob could take long.
@@ -174,7 +174,8 @@ impl<'a> Parser<'a> {
             Pattern::Exact(word) if word.is_empty() => self.empty(scope).map(Some),
             Pattern::Exact(word) if !is_parameter && self.is_stop_word(&word) => Ok(None),
             Pattern::Exact(word) => {
-                let stem = (!self.options.is_verbatim).then(|| stem(&word));
+                let language = self.options.language.unwrap_or(self.definition.language);
+                let stem = (!self.options.is_verbatim).then(|| language.stem(&word));
                 self.word(Pattern::Exact(word), stem, scope).map(Some)
             }
             pattern => self.word(pattern, None, scope).map(Some),
@@ -234,7 +235,8 @@ impl<'a> Parser<'a> {
     fn word_or_parameter(&mut self) -> Result<Vec<u8>> {
         let is_parameter = self.reader.take("$");
         let word = self.reader.word()?;
-        Ok(fold(if is_parameter { self.options.parameter(&word)? } else { &word }).into_owned())
+        let word = if is_parameter { unescape(self.options.parameter(&word)?) } else { word };
+        Ok(fold(&word).into_owned())
     }
 
     fn is_stop_word(&self, word: &[u8]) -> bool {

@@ -1,11 +1,14 @@
 //! The values of one field in all documents, and how a document's values get there.
 
-use super::postings::{Dictionary, Edit, Id, Ordered, Postings, rank_of};
+use kv_store::values::json::JsonKind;
+
+use super::postings::{Dictionary, Edit, Id, List as _, Ordered, Postings, rank_of};
+use super::sorting::{SortText, SortTexts};
 use super::vectors::Vectors;
 use super::words::Words;
 use crate::budget::Budget;
 use crate::definition::{Definition, Field, FieldKind, Flag};
-use crate::document::Document;
+use crate::document::{Document, Stored};
 use crate::error::Result;
 use crate::query::Tokens;
 use crate::vector::Vector;
@@ -14,6 +17,7 @@ pub(super) struct Column {
     pub(super) values: Values,
     /// The documents without the field, if it has `INDEXMISSING`.
     pub(super) missing: Postings,
+    pub(super) sort_texts: Option<SortTexts>,
 }
 
 pub(super) enum Values {
@@ -43,32 +47,36 @@ enum Entry {
     Empty,
     Several,
     Tag(Vec<u8>),
+    SortText(SortText),
     Number(f64),
     Vector(Vector),
 }
 
 impl Column {
-    pub(super) fn new(field: &Field) -> Column {
+    pub(super) fn new(field: &Field, definition: &Definition) -> Column {
         let values = match field.kind {
             FieldKind::Numeric if field.is_checked() => {
                 Values::Numbers { ranks: Ordered::default(), several: Postings::default() }
             }
             _ if field.has(Flag::NoIndex) => Values::Ignored,
-            FieldKind::Text { .. } => Values::Words(Words::new(!field.has(Flag::NoStem))),
+            FieldKind::Text { .. } => Values::Words(Words::new(definition.language_of(field))),
             FieldKind::Tag { .. } => Values::Tags(Dictionary::default()),
             FieldKind::Vector { shape, .. } => Values::Vectors(Vectors::new(shape)),
             FieldKind::Geo => Values::Latitudes(Ordered::default()),
             FieldKind::Numeric => Values::Ignored,
         };
-        Column { values, missing: Postings::default() }
+        Column { values, missing: Postings::default(), sort_texts: SortTexts::of(field) }
     }
 
-    fn edit(&mut self, edit: Edit, entry: &Entry, id: Id) {
+    fn edit(&mut self, edit: Edit, entry: &Entry, id: Id, sort_bytes_max: usize) {
         match (entry, &mut self.values) {
             (Entry::Missing, _) => self.missing.edit(edit, id),
+            (Entry::SortText(text), _) if let Some(texts) = &mut self.sort_texts => {
+                texts.edit(edit, text, id, sort_bytes_max);
+            }
             (Entry::Empty, Values::Words(words)) => words.empty.edit(edit, id),
             (Entry::Several, Values::Numbers { several, .. }) => several.edit(edit, id),
-            (Entry::Tag(tag), Values::Tags(tags)) => _ = tags.edit(edit, tag, id),
+            (Entry::Tag(tag), Values::Tags(tags)) => _ = tags.edit(tag, |ids| ids.edit(edit, id)),
             (Entry::Number(number), Values::Numbers { ranks, .. } | Values::Latitudes(ranks)) => {
                 ranks.edit(edit, rank_of(*number), id);
             }
@@ -87,7 +95,7 @@ impl Column {
             Values::Latitudes(ranks) => ranks.size_bytes(),
             Values::Vectors(vectors) => vectors.size_bytes(),
         };
-        values_bytes + self.missing.size_bytes()
+        values_bytes + self.missing.size_bytes() + self.sort_texts.as_ref().map_or(0, SortTexts::size_bytes)
     }
 
     /// Visits what it would have of a document, but for words.
@@ -142,6 +150,7 @@ impl Content {
         }
         let mut entries = Vec::new();
         for (at, (field, column)) in definition.fields.iter().zip(columns).enumerate() {
+            let first = entries.len();
             column.read(field, document, budget, &mut |entry| {
                 let owned_bytes = match &entry {
                     Entry::Tag(tag) => tag.len(),
@@ -151,17 +160,60 @@ impl Content {
                 entries.push((at, entry));
                 budget.hold(2 * size_of::<(usize, Entry)>() + owned_bytes)
             })?;
+
+            if column.sort_texts.is_some() {
+                let tags = entries[first..].iter().filter_map(|(_, entry)| match entry {
+                    Entry::Tag(tag) => Some(&tag[..]),
+                    _ => None,
+                });
+                let text = SortText::of(document, field, &tags.take(2).collect::<Vec<_>>(), budget)?;
+                entries.extend(text.map(|text| (at, Entry::SortText(text))));
+            }
         }
         Ok(Some(Content { tokens: Tokens::of(document, definition, budget)?, entries }))
     }
 
-    pub(super) fn edit(&self, edit: Edit, columns: &mut [Column], id: Id) {
+    /// Whether two versions of a document have the same content, without reading their words.
+    pub(super) fn is_same(one: &Document<'_>, other: &Document<'_>, definition: &Definition) -> bool {
+        let budget = &Budget::untimed(usize::MAX);
+        definition.fields.iter().filter(|field| field.is_checked() || field.has(Flag::IndexMissing)).all(
+            |field| match (one.find(&field.source, budget), other.find(&field.source, budget)) {
+                (Ok(one), Ok(other)) => one.len() == other.len() && one.into_iter().zip(other).all(is_same_value),
+                _ => false,
+            },
+        )
+    }
+
+    pub(super) fn has_words(&self) -> bool {
+        self.tokens.words().next().is_some()
+    }
+
+    /// The sum of the weights of its tokens.
+    pub(super) fn length(&self) -> f64 {
+        self.tokens.length
+    }
+
+    /// The copies of sort texts may take `sort_bytes_max` in each column.
+    pub(super) fn edit(&self, edit: Edit, columns: &mut [Column], id: Id, sort_bytes_max: usize) {
         for (field, entry) in &self.entries {
-            columns[*field].edit(edit, entry, id);
+            columns[*field].edit(edit, entry, id, sort_bytes_max);
         }
-        for (field, word) in self.tokens.words() {
+        self.tokens.for_each_distinct(|field, word, positions| {
             let Values::Words(words) = &mut columns[field].values else { unreachable!("the field has words") };
-            words.edit(edit, word, id);
+            words.edit(edit, word, positions, id);
+        });
+    }
+}
+
+/// Whether no column can tell two values apart. An object fits no field, whatever it has.
+fn is_same_value((one, other): (Stored<'_>, Stored<'_>)) -> bool {
+    match (one, other) {
+        (Stored::Json(one), Stored::Json(other)) if one.kind() != other.kind() => false,
+        (Stored::Json(one), Stored::Json(other)) if one.kind() == JsonKind::Array => {
+            let mut items = one.items_from(0).map(Stored::Json).zip(other.items_from(0).map(Stored::Json));
+            one.len() == other.len() && items.all(is_same_value)
         }
+        (Stored::Bytes(one), Stored::Bytes(other)) => one == other,
+        _ => one.text() == other.text() && one.number().map(f64::to_bits) == other.number().map(f64::to_bits),
     }
 }

@@ -50,6 +50,16 @@ impl Directory {
         id
     }
 
+    /// Changes the expiry time of a document, which keeps its id.
+    pub(super) fn set_expiry(&mut self, key: &[u8], before_ms: Option<u64>, after_ms: Option<u64>) {
+        let id = self.id(key).expect("the document was added");
+        for (edit, expiry_ms) in [(Edit::Remove, before_ms), (Edit::Add, after_ms)] {
+            if let Some(expiry_ms) = expiry_ms {
+                self.expiries.edit(edit, expiry_ms, id);
+            }
+        }
+    }
+
     fn edit(&mut self, edit: Edit, key: &[u8], expiry_ms: Option<u64>, id: Id) {
         self.slots.edit(edit, slot_of(key), id);
         if let Some(expiry_ms) = expiry_ms {
@@ -67,6 +77,11 @@ impl Directory {
 
     pub(super) fn count(&self) -> usize {
         self.ids.len()
+    }
+
+    /// All ids are below this number, also those that are free again.
+    pub(super) fn ids_count(&self) -> usize {
+        self.keys.len()
     }
 
     pub(super) fn in_key_order(&self) -> impl Iterator<Item = Id> {

@@ -14,9 +14,10 @@ use kv_store::{Excerpt, ReadView};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::postings::Id;
-use super::{Allowance, Tables};
+use super::{Allowance, DOCUMENT_BYTES_MAX, Tables};
 use crate::catalog;
 use crate::definition::Definition;
+use crate::planted::{self, Mistake};
 
 /// While the indexer waits for the searches that have the tables, new ones wait too. So it gives up
 /// after some time, lets them run twice as long, and then waits longer.
@@ -26,8 +27,9 @@ const PATIENCE_MAX: Duration = Duration::from_secs(1);
 const STEP_TIME_MAX: Duration = Duration::from_millis(100);
 
 /// The tables of all indexes of a node.
-#[derive(Default)]
 pub struct Indexer {
+    /// The memory for reading one document while there is no memory limit.
+    document_bytes_max: usize,
     shared: Mutex<BTreeMap<Bytes, Arc<SharedTables>>>,
     /// By the name of their index. Only [`Indexer::work`] locks them.
     builders: Mutex<BTreeMap<Bytes, Builder>>,
@@ -44,9 +46,30 @@ pub enum Progress {
     Behind,
 }
 
+/// The state of the tables of one index, as of the last call of [`Indexer::work`].
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Figures {
+    /// The documents in the tables.
+    pub listed_count: u64,
+    /// The documents with a value that does not fit its field.
+    pub unfit_count: u64,
+    /// The documents that stay outside, because they are too large or the tables have no room.
+    pub outside_count: u64,
+    /// By how many keys the tables have yet to grow in their present pass.
+    pub pending_count: u64,
+    /// The memory of the tables.
+    pub used_bytes: u64,
+    /// The memory that counts against the memory limit.
+    pub reserved_bytes: u64,
+    /// When the last pass that has ended took its state; `None` while the tables are being built.
+    pub complete_as_of: Option<Instant>,
+}
+
 pub(crate) struct SharedTables {
     definition: Definition,
     tables: RwLock<Tables>,
+    /// Apart from the tables, so that a monitor never waits for those.
+    figures: Mutex<Figures>,
 }
 
 impl SharedTables {
@@ -61,6 +84,8 @@ struct Builder {
     stored: Bytes,
     shared: Arc<SharedTables>,
     pass: Option<Pass>,
+    /// The allowance of the last pass that has begun, and when it has.
+    latest: Option<(Allowance, Instant)>,
     /// The memory that was reserved when not even new tables fitted.
     refused_bytes: Option<usize>,
     /// Postponed documents take turns, so that a large one holds up no other.
@@ -76,7 +101,19 @@ struct Pass {
     is_from_empty: bool,
 }
 
+impl Default for Indexer {
+    fn default() -> Indexer {
+        Indexer::new(DOCUMENT_BYTES_MAX)
+    }
+}
+
 impl Indexer {
+    /// Without a memory limit, its tables get every document that a request with this much memory
+    /// can read.
+    pub fn new(document_bytes_max: usize) -> Indexer {
+        Indexer { document_bytes_max, shared: Mutex::default(), builders: Mutex::default() }
+    }
+
     /// Works towards a state, for up to `steps_count` steps on each index. A step changes at least
     /// one document, and searches on its index wait for it.
     pub fn work(&self, state: ReadView, steps_count: usize, step_time: Duration) -> Progress {
@@ -85,14 +122,21 @@ impl Indexer {
         // A pass of an earlier call ends at an earlier state.
         let least =
             if builders.values().any(|builder| builder.pass.is_some()) { Progress::Busy } else { Progress::Idle };
-        builders.values_mut().for_each(|builder| builder.begin_pass(&state));
+        builders.values_mut().for_each(|builder| builder.begin_pass(&state, self.document_bytes_max));
         // A view makes all writes copy, and an excerpt only those to its keys.
         drop(state);
         let work = |builder: &mut Builder| {
             let mut steps = (0..steps_count).map(|_| builder.step(step_time));
-            steps.find(|progress| *progress != Progress::Behind).unwrap_or(Progress::Behind)
+            let progress = steps.find(|progress| *progress != Progress::Behind).unwrap_or(Progress::Behind);
+            builder.publish_figures();
+            progress
         };
         builders.values_mut().map(work).fold(least, Progress::max)
+    }
+
+    /// The figures of each index that it has seen, in the order of their names.
+    pub fn figures(&self) -> Vec<(Bytes, Figures)> {
+        self.shared.lock().iter().map(|(name, shared)| (name.clone(), *shared.figures.lock())).collect()
     }
 
     /// Whether it has no tables.
@@ -109,14 +153,17 @@ impl Indexer {
     /// The tables for exactly this definition.
     pub(crate) fn tables_of(&self, definition: &Definition) -> Option<Arc<SharedTables>> {
         let shared = self.shared.lock().get(&definition.name).cloned();
-        shared.filter(|shared| shared.definition.words == definition.words)
+        shared.filter(|shared| {
+            let own = &shared.definition.words;
+            *own == definition.words || planted::is(Mistake::AlterIgnored) && definition.words.starts_with(own)
+        })
     }
 
     fn follow_definitions(&self, builders: &mut BTreeMap<Bytes, Builder>, state: &ReadView) {
         let mut earlier = mem::take(builders);
         for name in catalog::names(state) {
             let Some(stored) = catalog::stored(state, &name) else { continue };
-            let kept = earlier.remove(&name).filter(|builder| builder.stored == stored);
+            let kept = earlier.remove(&name).and_then(|builder| builder.kept_for(stored));
             let new = || Some(Builder::new(Bytes::copy_from_slice(stored), catalog::find(state, &name).ok()??));
             builders.extend(kept.or_else(new).map(|builder| (name, builder)));
         }
@@ -127,35 +174,72 @@ impl Indexer {
 
 impl Builder {
     fn new(stored: Bytes, definition: Definition) -> Builder {
-        let shared = Arc::new(SharedTables { tables: RwLock::new(Tables::new(&definition)), definition });
-        Builder { stored, shared, pass: None, refused_bytes: None, next_postponed: 0, gave_up: None }
+        let tables = RwLock::new(Tables::new(&definition));
+        let shared = Arc::new(SharedTables { tables, definition, figures: Mutex::default() });
+        Builder { stored, shared, pass: None, latest: None, refused_bytes: None, next_postponed: 0, gave_up: None }
     }
 
-    fn begin_pass(&mut self, state: &ReadView) {
+    /// `None` unless its tables suit this stored definition. Another formula changes only their
+    /// allowance.
+    fn kept_for(mut self, stored: &[u8]) -> Option<Builder> {
+        if self.stored != stored {
+            catalog::decode(stored).filter(|words| *words == self.shared.definition.words)?;
+            self.stored = Bytes::copy_from_slice(stored);
+        }
+        Some(self)
+    }
+
+    fn begin_pass(&mut self, state: &ReadView, document_bytes_max: usize) {
         if self.pass.is_some() {
             return;
         }
-        let reserved_bytes = catalog::reserved_bytes_of(&self.stored, state) as usize;
-        self.refused_bytes.take_if(|bytes| bytes.abs_diff(reserved_bytes) > *bytes / 4);
-        if self.refused_bytes.is_some() {
-            return;
-        }
+
         let target = self.shared.definition.excerpt(state);
-        let allowance = Allowance { reserved_bytes, keys_count: target.count() as usize };
-        let is_from_empty = self.shared.tables.read().directory.count() == 0;
-        self.pass = Some(Pass { target, allowance, is_from_empty });
+        let is_limited = state.memory_limit_bytes().is_some();
+        let reserved_bytes = catalog::reserved_bytes_of(&self.stored, state) as usize;
+        let document_bytes_max = if is_limited { DOCUMENT_BYTES_MAX } else { document_bytes_max };
+        let allowance =
+            Allowance { reserved_bytes, is_limited, keys_count: target.count() as usize, document_bytes_max };
+        self.latest = Some((allowance, Instant::now()));
+
+        self.refused_bytes.take_if(|bytes| !is_limited || bytes.abs_diff(reserved_bytes) > *bytes / 4);
+        if self.refused_bytes.is_none() {
+            let is_from_empty = self.shared.tables.read().directory.ids_count() == 0;
+            self.pass = Some(Pass { target, allowance, is_from_empty });
+        }
+    }
+
+    fn publish_figures(&self) {
+        let Some((allowance, began_at)) = self.latest else { return };
+        let tables = self.shared.tables.read();
+        let missing_count = (allowance.keys_count as u64).saturating_sub(tables.excerpt.count());
+        let is_refused = self.refused_bytes.is_some();
+
+        let mut figures = self.shared.figures.lock();
+        let earlier = figures.complete_as_of.filter(|_| !self.pass.as_ref().is_some_and(|pass| pass.is_from_empty));
+        *figures = Figures {
+            listed_count: tables.listed.len(),
+            unfit_count: tables.unfit.len(),
+            outside_count: if is_refused { missing_count } else { tables.unlisted.len() },
+            pending_count: if is_refused { 0 } else { missing_count },
+            used_bytes: tables.size_bytes() as u64,
+            reserved_bytes: allowance.reserved_bytes as u64,
+            complete_as_of: if self.pass.is_none() { Some(began_at) } else { earlier },
+        };
     }
 
     fn step(&mut self, time: Duration) -> Progress {
         let Some(pass) = self.pass.take() else { return Progress::Idle };
         let shared = Arc::clone(&self.shared);
-        let (before, may_resume) = {
+        // A memory limit can come or go while no document changes.
+        let (before, has_other_work) = {
             let tables = shared.tables.read();
-            (tables.excerpt.clone(), has_room_for_postponed(&tables, pass.allowance))
+            let is_misfit = tables.exceed(pass.allowance) || tables.is_limited != pass.allowance.is_limited;
+            (tables.excerpt.clone(), is_misfit || has_room_for_postponed(&tables, pass.allowance))
         };
         let mut changes = before.changes_to(&pass.target).peekable();
         let has_changes = changes.peek().is_some();
-        if !has_changes && !may_resume {
+        if !has_changes && !has_other_work {
             // This frees the nodes that the state has replaced. No search has to wait for that.
             let Some(mut tables) = shared.tables.try_write() else { return Progress::Busy };
             tables.excerpt = pass.target.clone();
@@ -166,6 +250,13 @@ impl Builder {
             self.pass = Some(pass.clone());
             return Progress::Busy;
         };
+        if tables.exceed(pass.allowance) {
+            return self.start_over(tables, pass.clone());
+        }
+        if mem::replace(&mut tables.is_limited, pass.allowance.is_limited) && !pass.allowance.is_limited {
+            tables.postponed = tables.unlisted.clone();
+        }
+
         let deadline = Instant::now() + time.max(asked_at.elapsed().min(STEP_TIME_MAX));
         for change in changes {
             tables.change(change, &shared.definition, pass.allowance);
@@ -183,6 +274,9 @@ impl Builder {
         tables.excerpt = pass.target.clone();
         let progress = self.resume(&mut tables, &pass, deadline);
         RwLockWriteGuard::unlock_fair(tables);
+        if progress == Progress::Behind {
+            self.pass = Some(pass.clone());
+        }
         if has_changes { progress.max(Progress::Busy) } else { progress }
     }
 
@@ -215,7 +309,8 @@ impl Builder {
         progress
     }
 
-    /// Empties tables that are too large. Mostly, many of their documents have been deleted.
+    /// Empties tables that are too large. Mostly, many of their documents have been deleted, or a
+    /// memory limit has been set.
     fn start_over(&mut self, mut tables: RwLockWriteGuard<'_, Tables>, pass: Pass) -> Progress {
         let _dropped_without_lock = mem::replace(&mut *tables, Tables::new(&self.shared.definition));
         drop(tables);

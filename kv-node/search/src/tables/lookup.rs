@@ -5,21 +5,28 @@ use std::collections::BTreeMap;
 use kv_store::{Excerpt, Slots};
 use roaring::RoaringBitmap;
 
+use super::collectors::{Collector, Groups};
 use super::column::Values;
-use super::postings::{Id, Union};
-use super::selection::{Selection, Selector, entries_count_max};
+use super::id_set::IdSet;
+use super::occurrences::Occurrences;
+use super::postings::{Id, List as _, Union};
+use super::scorer::Scorer;
+use super::selection::{Selection, Selector};
 use super::{Key, Tables};
 use crate::budget::{Budget, TOO_LARGE};
 use crate::definition::Definition;
 use crate::error::Result;
+use crate::index::in_order;
 use crate::options::Options;
 use crate::planted::{self, Mistake};
 use crate::query::{Nearest, Query, Term};
-use crate::scoring::Counts;
+use crate::scoring::{Counts, Statistics};
 use crate::value::Value;
 
 /// What a key in a list takes, beside its bytes.
 const KEY_BYTES: usize = 48;
+/// Looking up an id in the occurrences of a word costs as much as passing so many postings.
+const PROBE_POSTINGS_COUNT: usize = if cfg!(test) { 2 } else { 128 };
 
 pub(crate) struct Lookup<'a> {
     tables: &'a Tables,
@@ -28,7 +35,7 @@ pub(crate) struct Lookup<'a> {
     current: RoaringBitmap,
     /// The documents that the view may have otherwise, or must not find.
     outdated: RoaringBitmap,
-    /// The keys about which only the view can tell.
+    /// The keys about which only the view can tell, in order.
     pub(crate) unknown: Vec<Key>,
 }
 
@@ -37,28 +44,38 @@ pub(crate) struct Lookup<'a> {
 pub(crate) enum Wanted {
     All,
     First(usize, Order),
+    /// None, but how many have each value of a field.
+    CountsBy(usize),
 }
 
 #[derive(Clone, Copy)]
 pub(crate) enum Order {
     Key,
-    Number { field: usize, is_descending: bool },
+    Score,
+    Field { field: usize, is_descending: bool },
 }
 
+#[derive(Default)]
 pub(crate) struct Candidates {
     /// The documents to read, in any order. `None` if it is cheaper to read all.
     pub(crate) keys: Option<Vec<Key>>,
+    /// The scores of these documents, if the tables know all that a hit has.
+    pub(crate) scores: Option<Vec<f64>>,
     /// So many other documents match, but are not wanted.
     pub(crate) unread_count: u64,
+    /// The values of the unread documents, for [`Wanted::CountsBy`].
+    pub(crate) groups: Groups,
 }
 
 impl<'a> Lookup<'a> {
-    /// The view has this excerpt and this time, and must find nothing in the `hidden` slots.
+    /// The view has this excerpt and this time, and must find nothing in the `hidden` slots. The
+    /// `excluded` keys, which are in order, count as neither known nor unknown.
     pub(crate) fn new(
         tables: &'a Tables,
         excerpt: &Excerpt,
         clock_ms: u64,
         hidden: Option<&Slots>,
+        excluded: &[Key],
         budget: &'a Budget,
     ) -> Result<Lookup<'a>> {
         let directory = &tables.directory;
@@ -86,6 +103,12 @@ impl<'a> Lookup<'a> {
         for id in hidden.into_iter().flat_map(|hidden| directory.in_slots(hidden)) {
             outdated.add_id(id, budget)?;
         }
+        for id in excluded.iter().filter_map(|key| directory.id(key)) {
+            outdated.add_id(id, budget)?;
+        }
+
+        unknown.retain(|key| excluded.binary_search(key).is_err());
+        let unknown = in_order(unknown);
         let outdated = outdated.finish();
         Ok(Lookup { tables, budget, current: &tables.listed - &outdated, outdated, unknown })
     }
@@ -102,52 +125,164 @@ impl<'a> Lookup<'a> {
         (unfit.len(), unfit.iter().map(|id| self.tables.directory.key(id)).max().cloned())
     }
 
-    /// What scores need to know about the documents, without the unknown ones.
-    pub(crate) fn counts(&self, query: &Query) -> Result<Counts> {
-        let mut counts = Counts { documents_count: self.current.len(), ..Counts::default() };
-        let mut terms = BTreeMap::<Term, Union>::new();
-        for (field, column) in self.tables.columns.iter().enumerate() {
-            let Values::Words(words) = &column.values else { continue };
+    /// Visits the tags of a field that any document has, without the unknown ones.
+    pub(crate) fn for_each_tag(&self, field: usize, visit: &mut dyn FnMut(&[u8]) -> Result) -> Result {
+        let Values::Tags(tags) = &self.tables.columns[field].values else { return Ok(()) };
+        for (tag, postings) in tags.iter() {
+            if postings.count_among(&self.current, self.budget)? > 0 {
+                visit(tag)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds what scores need to know about the documents, without the unknown ones.
+    pub(crate) fn count(&self, query: &Query, counts: &mut Counts) -> Result {
+        counts.documents_count += self.current.len();
+        let mut terms = BTreeMap::<Term, Vec<&Occurrences>>::new();
+        for (field, words) in self.tables.words() {
             self.budget.spend(self.outdated.len() as usize)?;
-            counts.tokens_counts.insert(field, words.tokens_count_without(self.outdated.iter()));
+            *counts.tokens_counts.entry(field).or_default() += words.tokens_count_without(self.outdated.iter());
             for word in &query.words {
-                words.find(word, self.budget, |term, postings| {
-                    self.budget.hold(2 * size_of::<(Term, Union)>() + term.text().len() + postings.size_bytes())?;
-                    terms.entry(term).or_default().add(postings, self.budget)
+                words.find(word, self.budget, |term, occurrences| {
+                    self.budget.hold(4 * size_of::<(Term, Vec<&Occurrences>)>() + term.text().len())?;
+                    terms.entry(term).or_default().push(occurrences);
+                    Ok(())
                 })?;
             }
         }
-        counts.frequencies = terms.into_iter().map(|(term, ids)| (term, ids.within(&self.current).len())).collect();
-        Ok(counts)
+
+        for (term, mut lists) in terms {
+            // Several words of the query can find the same term.
+            lists.sort_unstable_by_key(|list| std::ptr::from_ref(*list));
+            lists.dedup_by_key(|list| std::ptr::from_ref(*list));
+            *counts.frequencies.entry(term).or_default() += self.documents_count_in(&lists)? as u64;
+        }
+        Ok(())
     }
 
-    /// The documents that may be among the wanted matches, without the unknown ones.
+    /// The number of current documents that are in any of these lists.
+    fn documents_count_in(&self, lists: &[&Occurrences]) -> Result<usize> {
+        let outdated_count = self.outdated.len() as usize;
+        let ids_count = self.tables.directory.ids_count();
+        let postings_count: usize = lists.iter().map(|list| list.count()).sum();
+        if let [list] = lists
+            && outdated_count * PROBE_POSTINGS_COUNT <= postings_count
+        {
+            self.budget.spend(outdated_count * PROBE_POSTINGS_COUNT)?;
+            let is_counted = |id: &Id| list.contains(*id) && !planted::is(Mistake::OutdatedWordsCounted);
+            return Ok(postings_count - self.outdated.iter().filter(is_counted).count());
+        }
+
+        // A bit for each document would cost more than a few postings.
+        if postings_count <= ids_count / 512 + outdated_count {
+            let mut ids = Vec::with_capacity(postings_count);
+            for list in lists {
+                list.for_each_id(|id| ids.push(id));
+            }
+            self.budget.spend(8 * postings_count)?;
+            ids.sort_unstable();
+            ids.dedup();
+            return Ok(ids.into_iter().filter(|id| !self.outdated.contains(*id)).count());
+        }
+
+        let mut ids = IdSet::with_room(ids_count);
+        for list in lists {
+            list.for_each_id(|id| ids.add(id));
+        }
+        self.budget.spend(postings_count)?;
+        Ok(ids.count() - self.outdated.iter().filter(|id| ids.contains(*id)).count())
+    }
+
+    /// The documents that may be among the wanted matches, without the unknown ones. There are
+    /// statistics if the caller needs the scores of words.
     pub(crate) fn candidates(
         &self,
         definition: &Definition,
         query: &Query,
         options: &Options,
+        statistics: Option<&Statistics>,
         wanted: Wanted,
     ) -> Result<Candidates> {
         let directory = &self.tables.directory;
         let selector = Selector { tables: self.tables, definition, query, budget: self.budget };
         let named = options.keys.as_ref().map(|keys| keys.iter().filter_map(|key| directory.id(key)));
         let named = named.map(|ids| ids.collect::<RoaringBitmap>() & &self.current);
-        let Selection { ids, is_exact } = selector.select(&query.filter, named.as_ref().unwrap_or(&self.current))?;
-        let fewer = match (query.nearest, wanted) {
-            _ if !is_exact => None,
-            (Some(nearest), _) => Some(self.nearest(&selector, nearest, &ids)?),
-            (None, Wanted::First(count, order)) if (count as u64) < ids.len() => self.first(count, order, &ids)?,
-            (None, _) => None,
+        let within = named.as_ref().unwrap_or(&self.current);
+
+        let ranked_count = match wanted {
+            _ if statistics.is_none() || query.nearest.is_some() => None,
+            Wanted::All => Some(usize::MAX),
+            Wanted::First(count, Order::Score) => Some(count),
+            Wanted::First(..) | Wanted::CountsBy(_) => None,
         };
-        let read = fewer.as_ref().unwrap_or(&ids);
-        if fewer.is_none() && ids.len() as usize > directory.count() * 2 / 3 {
-            return Ok(Candidates { keys: None, unread_count: 0 });
+        // Words alone are matched and scored in one pass.
+        if let Some(count) = ranked_count
+            && query.filter.has_only_words()
+            && let Some(scorer) = Scorer::new(&selector, &query.filter, within, false, statistics)?
+        {
+            return self.ranked(&selector, count, scorer);
         }
-        self.budget.hold(read.len() as usize * size_of::<Key>())?;
-        let keys = read.iter().map(|id| Key::clone(directory.key(id))).collect();
-        let unread_count = if query.nearest.is_some() { 0 } else { ids.len() - read.len() };
-        Ok(Candidates { keys: Some(keys), unread_count })
+
+        let Selection { ids, is_exact } = selector.select(&query.filter, within)?;
+        if let Some(count) = ranked_count
+            && is_exact
+            && let Some(scorer) = Scorer::new(&selector, &query.filter, &ids, true, statistics)?
+        {
+            return self.ranked(&selector, count, scorer);
+        }
+
+        let matches_count = ids.len();
+        let (groups, read) = if is_exact { self.narrow(&selector, wanted, ids)? } else { (Groups::new(), ids) };
+        let is_decided = is_exact && statistics.is_none() && query.probes.is_empty();
+        let is_most = read.len() == matches_count && read.len() as usize > directory.count() * 2 / 3;
+        if is_most && (query.words.is_empty() || !is_decided) {
+            return Ok(Candidates::default());
+        }
+
+        // Without statistics, words add nothing.
+        let score = if query.words.is_empty() { definition.score } else { definition.score * 0.0 };
+        Ok(Candidates {
+            keys: Some(self.keys(read.iter(), read.len() as usize)?),
+            scores: is_decided.then(|| vec![score; read.len() as usize]),
+            unread_count: if query.nearest.is_some() { 0 } else { matches_count - read.len() },
+            groups,
+        })
+    }
+
+    /// Leaves out the matches that are not wanted, as far as the columns can tell.
+    fn narrow(&self, selector: &Selector<'_>, wanted: Wanted, ids: RoaringBitmap) -> Result<(Groups, RoaringBitmap)> {
+        let collector = Collector { tables: self.tables, budget: self.budget };
+        let columns = &self.tables.columns;
+        let read = match (selector.query.nearest, wanted) {
+            (Some(nearest), _) => self.nearest(selector, nearest, &ids)?,
+            (None, Wanted::CountsBy(field)) => return collector.groups(&columns[field], ids),
+            (None, Wanted::First(count, Order::Key)) => collector.by_key(count, ids)?,
+            (None, Wanted::First(count, Order::Field { field, is_descending })) => {
+                collector.by_field(count, &columns[field], is_descending, ids)?
+            }
+            (None, Wanted::All | Wanted::First(_, Order::Score)) => ids,
+        };
+        Ok((Groups::new(), read))
+    }
+
+    fn ranked(&self, selector: &Selector<'_>, count: usize, scorer: Scorer<'_>) -> Result<Candidates> {
+        let collector = Collector { tables: self.tables, budget: self.budget };
+        let (matches_count, best) = collector.by_score(count, scorer, selector.definition.score)?;
+
+        // Only a read gives a hit its distances.
+        let is_decided = selector.query.probes.is_empty();
+        Ok(Candidates {
+            keys: Some(self.keys(best.iter().map(|(id, _)| *id), best.len())?),
+            scores: is_decided.then(|| best.iter().map(|(_, score)| *score).collect()),
+            unread_count: matches_count - best.len() as u64,
+            groups: Groups::new(),
+        })
+    }
+
+    fn keys(&self, ids: impl Iterator<Item = Id>, count: usize) -> Result<Vec<Key>> {
+        self.budget.hold(count * size_of::<(Key, Key, f64)>())?;
+        Ok(ids.map(|id| Key::clone(self.tables.directory.key(id))).collect())
     }
 
     fn nearest(&self, selector: &Selector<'_>, nearest: Nearest, ids: &RoaringBitmap) -> Result<RoaringBitmap> {
@@ -161,48 +296,5 @@ impl<'a> Lookup<'a> {
         let mut union = Union::default();
         distances.into_iter().take(nearest.count).try_for_each(|(id, _)| union.add_id(id, self.budget))?;
         Ok(union.finish())
-    }
-
-    /// Some of these documents, among which are the first ones of an order; `None` if it is
-    /// cheaper to read all.
-    fn first(&self, count: usize, order: Order, ids: &RoaringBitmap) -> Result<Option<RoaringBitmap>> {
-        let Order::Number { field, is_descending } = order else {
-            let ranked = (0..).zip(self.tables.directory.in_key_order());
-            return self.first_of(ranked, count, ids);
-        };
-        let Values::Numbers { ranks, several } = &self.tables.columns[field].values else { return Ok(None) };
-        // These sort by their first number, which the column does not know.
-        let mut unranked = Union::default();
-        unranked.add(several, self.budget)?;
-        let unranked = unranked.within(ids);
-        let ranked = ranks.range(0..=u64::MAX);
-        let ids = &(ids - &unranked);
-        let first =
-            if is_descending { self.first_of(ranked.rev(), count, ids)? } else { self.first_of(ranked, count, ids)? };
-        Ok(first.map(|first| first | unranked))
-    }
-
-    /// The first of these documents, and all that have the rank of the last one.
-    fn first_of(
-        &self,
-        ranked: impl Iterator<Item = (u64, Id)>,
-        count: usize,
-        ids: &RoaringBitmap,
-    ) -> Result<Option<RoaringBitmap>> {
-        let mut first = Union::default();
-        let mut found_count = 0;
-        let mut last_rank = None;
-        for (rank, id) in ranked.take(entries_count_max(ids)) {
-            if found_count >= count && (last_rank != Some(rank) || planted::is(Mistake::TiesCut)) {
-                return Ok(Some(first.finish()));
-            }
-            self.budget.spend(8)?;
-            if ids.contains(id) {
-                first.add_id(id, self.budget)?;
-                found_count += 1;
-                last_rank = Some(rank);
-            }
-        }
-        Ok((count == 0).then(RoaringBitmap::new))
     }
 }

@@ -1,5 +1,5 @@
-//! The tables that a node derives from the documents of an index. They only narrow down which
-//! documents a search reads.
+//! The tables that a node derives from the documents of an index. They match, rank and count
+//! documents, so that a search reads only those that it returns.
 //!
 //! The tables describe exactly the documents in their [`Excerpt`] of some state. A search may have
 //! any other state: a later one, an earlier one, or that of a script. So it compares the two, and
@@ -9,7 +9,7 @@
 //! ```text
 //! state --excerpt--> Indexer --changes--> Tables: directory, columns
 //!                                            |
-//! view ---excerpt--> changes ------------> Lookup --filter, order--> candidates --> scan
+//! view ---excerpt--> changes ------------> Lookup --select, score, collect--> candidates --> scan
 //! ```
 //!
 //! A document is in one of three sets:
@@ -18,51 +18,66 @@
 //! |---|---|---|
 //! | `listed` | yes | reads it if the columns say that it may be in the result |
 //! | `unfit` | no: a value does not fit its field | skips it |
-//! | `unlisted` | no: it is too large, or the reserved memory is used up | always reads it |
+//! | `unlisted` | no: it is too large, or a memory limit leaves no room | always reads it |
 
+mod collectors;
 mod column;
 mod directory;
+mod id_set;
 mod indexer;
 mod lookup;
+mod occurrences;
 mod postings;
+mod scorer;
 mod selection;
+mod sorting;
 mod vectors;
 mod words;
 
-use kv_store::{ChangedKey, Excerpt, Rates, StoredValueRef};
+use kv_store::{ChangedKey, Excerpt, StoredValueRef};
 use roaring::RoaringBitmap;
 
-use self::column::{Column, Content};
+pub(crate) use self::collectors::Groups;
+use self::column::{Column, Content, Values};
 use self::directory::Directory;
 pub(crate) use self::directory::Key;
 pub(crate) use self::indexer::SharedTables;
-pub use self::indexer::{Indexer, Progress};
+pub use self::indexer::{Figures, Indexer, Progress};
 pub(crate) use self::lookup::{Candidates, Lookup, Order, Wanted};
 use self::postings::{Edit, Id};
+pub(crate) use self::vectors::BLOCK_BYTES_MAX as VECTOR_BLOCK_BYTES_MAX;
+use self::words::Words;
 use crate::budget::Budget;
-use crate::definition::{Definition, Field, FieldKind, Flag};
+use crate::definition::Definition;
 use crate::document::Document;
 use crate::error::Result;
 use crate::planted::{self, Mistake};
 
-/// A document stays unlisted if reading it takes more memory, as a text of over 1 MiB does.
+/// Under a memory limit, a document stays unlisted if reading it takes more memory, as a text of
+/// over 1 MiB does.
 const DOCUMENT_BYTES_MAX: usize = if cfg!(test) { 64 << 10 } else { 32 << 20 };
 /// For the roots of the trees, and the definition.
-const BASE_BYTES: usize = 4096;
-const FIELD_BASE_BYTES: usize = 2048;
+pub(crate) const BASE_BYTES: usize = 4096;
+pub(crate) const FIELD_BASE_BYTES: usize = 2048;
 /// About what a short key takes in the directory.
-const KEY_BYTES: usize = 160;
+pub(crate) const KEY_BYTES: usize = 160;
+/// Tables with fewer ids are never rebuilt because most of them are free.
+const SPARE_IDS_COUNT: usize = if cfg!(test) { 256 } else { 1 << 16 };
 
 pub(crate) struct Tables {
     excerpt: Excerpt,
     directory: Directory,
     /// One for each field.
     columns: Vec<Column>,
+    /// The sum of the weights of the tokens of each listed document that has any, by its id.
+    lengths: Vec<f64>,
     listed: RoaringBitmap,
     unfit: RoaringBitmap,
     unlisted: RoaringBitmap,
     /// The unlisted documents that only wait for memory.
     postponed: RoaringBitmap,
+    /// Whether there was a memory limit in the last step.
+    is_limited: bool,
 }
 
 /// The memory that the tables have for a state.
@@ -70,37 +85,11 @@ pub(crate) struct Tables {
 struct Allowance {
     /// What counts against the memory limit.
     reserved_bytes: usize,
+    /// Without a memory limit, the tables take what they need.
+    is_limited: bool,
     keys_count: usize,
-}
-
-/// The formula for the memory that is reserved for the tables of a definition.
-pub(crate) fn rates_of(definition: &Definition) -> Rates {
-    /// For a longer key or tag.
-    const NAME_BYTES: usize = 128;
-    let mut base_bytes = BASE_BYTES;
-    let mut key_bytes = KEY_BYTES;
-    let mut factor = 1;
-    let mut scaled_bytes_max = 2 * NAME_BYTES;
-    let is_looked_at = |field: &&Field| !field.has(Flag::NoIndex) || matches!(field.kind, FieldKind::Numeric);
-    for field in definition.fields.iter().filter(is_looked_at) {
-        let (fixed_bytes, bytes_max) = match field.kind {
-            FieldKind::Text { .. } => (16, usize::MAX),
-            FieldKind::Tag { .. } => (64, NAME_BYTES),
-            FieldKind::Numeric | FieldKind::Geo => (48, 0),
-            FieldKind::Vector { shape, .. } => {
-                base_bytes += vectors::BLOCK_BYTES_MAX;
-                factor = factor.max(shape.decoded_bytes() / shape.bytes());
-                (64, shape.decoded_bytes())
-            }
-        };
-        let may_have_many = definition.is_json && field.identifier.contains(&b'*');
-        key_bytes += fixed_bytes;
-        scaled_bytes_max = scaled_bytes_max.saturating_add(if may_have_many { usize::MAX } else { bytes_max });
-    }
-    base_bytes += definition.fields.len() * FIELD_BASE_BYTES;
-    let [base_bytes, key_bytes, factor, scaled_bytes_max] =
-        [base_bytes, key_bytes, factor, scaled_bytes_max].map(|number| u32::try_from(number).unwrap_or(u32::MAX));
-    Rates { base_bytes, key_bytes, factor, scaled_bytes_max }
+    /// The memory for reading one document.
+    document_bytes_max: usize,
 }
 
 impl Tables {
@@ -108,31 +97,51 @@ impl Tables {
         Tables {
             excerpt: Excerpt::default(),
             directory: Directory::default(),
-            columns: definition.fields.iter().map(Column::new).collect(),
+            columns: definition.fields.iter().map(|field| Column::new(field, definition)).collect(),
+            lengths: Vec::new(),
             listed: RoaringBitmap::new(),
             unfit: RoaringBitmap::new(),
             unlisted: RoaringBitmap::new(),
             postponed: RoaringBitmap::new(),
+            is_limited: false,
         }
     }
 
     /// An upper estimate of their memory, in O(fields).
     pub(crate) fn size_bytes(&self) -> usize {
         let columns = self.columns.iter().map(|column| FIELD_BASE_BYTES + column.size_bytes());
-        BASE_BYTES + self.directory.size_bytes() + columns.sum::<usize>()
+        let lengths_bytes = self.lengths.capacity() * size_of::<f64>();
+        BASE_BYTES + self.directory.size_bytes() + lengths_bytes + columns.sum::<usize>()
+    }
+
+    /// The columns of words, each with the place of its field.
+    fn words(&self) -> impl Iterator<Item = (usize, &Words)> {
+        self.columns.iter().enumerate().filter_map(|(field, column)| match &column.values {
+            Values::Words(words) => Some((field, words)),
+            _ => None,
+        })
     }
 
     /// What the columns may still take. Every key needs a place in the directory, so that comes
     /// first, also for the keys that have yet to be added.
     fn room_bytes(&self, allowance: Allowance) -> Option<usize> {
+        if !allowance.is_limited {
+            return Some(usize::MAX);
+        }
+
         let key_bytes = self.directory.size_bytes().checked_div(self.directory.count()).unwrap_or(KEY_BYTES);
         let due_bytes = allowance.keys_count.saturating_sub(self.directory.count()) * key_bytes.min(2 * KEY_BYTES);
         (allowance.reserved_bytes + allowance.reserved_bytes / 5).checked_sub(self.size_bytes() + due_bytes)
     }
 
-    /// Whether they take more than 1.3 times the reserved memory.
+    /// Whether they take more than 1.3 times the reserved memory under a limit. Without one,
+    /// whether they have places for far more documents than are left.
     fn exceed(&self, allowance: Allowance) -> bool {
-        self.size_bytes() > allowance.reserved_bytes + allowance.reserved_bytes * 3 / 10
+        if allowance.is_limited {
+            self.size_bytes() > allowance.reserved_bytes + allowance.reserved_bytes * 3 / 10
+        } else {
+            self.directory.ids_count() > 4 * allowance.keys_count + SPARE_IDS_COUNT
+        }
     }
 
     /// The caller brings the excerpt up to date.
@@ -141,17 +150,25 @@ impl Tables {
             let stored: StoredValueRef<'_> = stored?;
             Some((Document::of(definition, change.key, stored)?, stored.next_expiry_ms()))
         };
-        if let Some((before, expiry_ms)) = document(change.before) {
+        let before = document(change.before);
+        let after = document(change.after);
+        if let (Some((before, before_ms)), Some((after, after_ms))) = (&before, &after)
+            && Content::is_same(before, after, definition)
+        {
+            return self.directory.set_expiry(change.key, *before_ms, *after_ms);
+        }
+
+        if let Some((before, expiry_ms)) = before {
             let id = self.directory.remove(change.key, expiry_ms);
             if self.listed.remove(id) && !planted::is(Mistake::OldValuesKept) {
-                let content = self.read(&before, definition).ok().flatten().expect("it was read before");
-                content.edit(Edit::Remove, &mut self.columns, id);
+                let content = self.read(&before, definition, usize::MAX).ok().flatten().expect("it was read before");
+                content.edit(Edit::Remove, &mut self.columns, id, 0);
             }
             for set in [&mut self.unfit, &mut self.unlisted, &mut self.postponed] {
                 set.remove(id);
             }
         }
-        if let Some((after, expiry_ms)) = document(change.after) {
+        if let Some((after, expiry_ms)) = after {
             let id = self.directory.add(change.key, expiry_ms);
             self.place(id, &after, definition, allowance);
         }
@@ -159,7 +176,7 @@ impl Tables {
 
     /// Puts a document into its set. Returns `false` if it is postponed.
     fn place(&mut self, id: Id, document: &Document<'_>, definition: &Definition, allowance: Allowance) -> bool {
-        match self.read(document, definition) {
+        match self.read(document, definition, allowance.document_bytes_max) {
             Ok(None) => self.unfit.insert(id),
             Err(_) => self.unlisted.insert(id),
             Ok(Some(content)) if self.list(id, &content, allowance) => self.listed.insert(id),
@@ -173,17 +190,25 @@ impl Tables {
         if self.room_bytes(allowance).is_none() {
             return false;
         }
-        content.edit(Edit::Add, &mut self.columns, id);
+
+        // The formula has no term for copies of sort texts, so they get a small share of it.
+        let share_bytes = allowance.reserved_bytes / 16 / self.columns.len();
+        content.edit(Edit::Add, &mut self.columns, id, if allowance.is_limited { share_bytes } else { usize::MAX });
+        if content.has_words() {
+            self.lengths.resize(self.lengths.len().max(id as usize + 1), 0.0);
+            self.lengths[id as usize] = content.length();
+        }
+
         let fits = self.room_bytes(allowance).is_some();
         if !fits {
-            content.edit(Edit::Remove, &mut self.columns, id);
+            content.edit(Edit::Remove, &mut self.columns, id, 0);
         }
         fits
     }
 
-    /// The result depends only on the document, so that it is the same when that is removed.
-    fn read(&self, document: &Document<'_>, definition: &Definition) -> Result<Option<Content>> {
-        Content::of(document, definition, &self.columns, &Budget::untimed(DOCUMENT_BYTES_MAX))
+    /// The content depends only on the document, so that it is the same when that is removed.
+    fn read(&self, document: &Document<'_>, definition: &Definition, bytes_max: usize) -> Result<Option<Content>> {
+        Content::of(document, definition, &self.columns, &Budget::untimed(bytes_max))
     }
 
     /// Tries to list a postponed document. Returns whether that has worked.

@@ -35,7 +35,15 @@ pub(super) fn allocated_bytes(bytes: usize) -> usize {
     (bytes + bytes / 8).next_multiple_of(16)
 }
 
-/// The documents that have one word or tag.
+/// What a [`Dictionary`] has for each term.
+pub(super) trait List: Default {
+    /// The number of its documents.
+    fn count(&self) -> usize;
+
+    fn size_bytes(&self) -> usize;
+}
+
+/// A set of documents, such as those with one tag.
 pub(super) enum Postings {
     /// In order.
     Few(Vec<Id>),
@@ -66,7 +74,8 @@ impl Postings {
                 ids.iter().chain([&id]).for_each(|id| many.add(*id));
                 *self = Postings::Many(many);
             }
-            (Postings::Few(ids), Edit::Add) if ids.last().is_none_or(|last| *last < id) => ids.push(id),
+            (Postings::Few(ids), Edit::Add) if ids.is_empty() => *ids = vec![id],
+            (Postings::Few(ids), Edit::Add) if ids.last().is_some_and(|last| *last < id) => ids.push(id),
             (Postings::Few(ids), _) => match (ids.binary_search(&id), edit) {
                 (Err(at), Edit::Add) => ids.insert(at, id),
                 (Ok(at), Edit::Remove) => {
@@ -88,7 +97,40 @@ impl Postings {
         }
     }
 
-    pub(super) fn size_bytes(&self) -> usize {
+    pub(super) fn contains(&self, id: Id) -> bool {
+        match self {
+            Postings::Few(ids) => ids.binary_search(&id).is_ok(),
+            Postings::Many(many) => many.ids.contains(id),
+        }
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = Id> {
+        let (few, many) = match self {
+            Postings::Few(ids) => (&ids[..], None),
+            Postings::Many(many) => (&[][..], Some(&many.ids)),
+        };
+        few.iter().copied().chain(many.into_iter().flatten())
+    }
+
+    /// How many of its documents are among these.
+    pub(super) fn count_among(&self, among: &RoaringBitmap, budget: &Budget) -> Result<u64> {
+        budget.spend(8 + self.size_bytes() / 4)?;
+        Ok(match self {
+            Postings::Few(ids) => ids.iter().filter(|id| among.contains(**id)).count() as u64,
+            Postings::Many(many) => many.ids.intersection_len(among),
+        })
+    }
+}
+
+impl List for Postings {
+    fn count(&self) -> usize {
+        match self {
+            Postings::Few(ids) => ids.len(),
+            Postings::Many(many) => many.count,
+        }
+    }
+
+    fn size_bytes(&self) -> usize {
         match self {
             Postings::Few(ids) => allocated_bytes(ids.capacity() * size_of::<Id>()),
             Postings::Many(many) => {
@@ -97,10 +139,6 @@ impl Postings {
                 size_of::<Many>() + (containers_count + 1) * CONTAINER_BYTES + values_bytes
             }
         }
-    }
-
-    fn is_empty(&self) -> bool {
-        matches!(self, Postings::Few(ids) if ids.is_empty())
     }
 }
 
@@ -154,27 +192,30 @@ impl Union {
 
 /// The words or tags of a field, with their documents.
 #[derive(Default)]
-pub(super) struct Dictionary {
-    terms: BTreeMap<Box<[u8]>, Postings>,
+pub(super) struct Dictionary<T = Postings> {
+    terms: BTreeMap<Box<[u8]>, T>,
     bytes: usize,
 }
 
-impl Dictionary {
-    /// Returns whether the term has come or gone by that.
-    pub(super) fn edit(&mut self, edit: Edit, term: &[u8], id: Id) -> bool {
-        let term_bytes = entry_bytes::<(Box<[u8]>, Postings)>() + allocated_bytes(term.len());
-        let Some(postings) = self.terms.get_mut(term) else {
-            if edit == Edit::Add {
-                let postings = Postings::Few(vec![id]);
-                self.bytes += term_bytes + postings.size_bytes();
-                self.terms.insert(term.into(), postings);
+impl<T: List> Dictionary<T> {
+    /// Changes the documents of a term. Returns whether the term has come or gone by that.
+    pub(super) fn edit(&mut self, term: &[u8], change: impl FnOnce(&mut T)) -> bool {
+        let term_bytes = entry_bytes::<(Box<[u8]>, T)>() + allocated_bytes(term.len());
+        let Some(list) = self.terms.get_mut(term) else {
+            let mut list = T::default();
+            change(&mut list);
+            if list.count() == 0 {
+                return false;
             }
-            return edit == Edit::Add;
+            self.bytes += term_bytes + list.size_bytes();
+            self.terms.insert(term.into(), list);
+            return true;
         };
-        self.bytes -= postings.size_bytes();
-        postings.edit(edit, id);
-        if !postings.is_empty() {
-            self.bytes += postings.size_bytes();
+
+        self.bytes -= list.size_bytes();
+        change(list);
+        if list.count() > 0 {
+            self.bytes += list.size_bytes();
             return false;
         }
         self.bytes -= term_bytes;
@@ -182,12 +223,22 @@ impl Dictionary {
         true
     }
 
-    pub(super) fn get(&self, term: &[u8]) -> Option<&Postings> {
+    pub(super) fn get(&self, term: &[u8]) -> Option<&T> {
         self.terms.get(term)
     }
 
+    /// The number of its terms.
+    pub(super) fn count(&self) -> usize {
+        self.terms.len()
+    }
+
+    /// All terms in order.
+    pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = (&[u8], &T)> {
+        self.terms.iter().map(|(term, list)| (&term[..], list))
+    }
+
     /// The terms that have to be compared with a pattern, in order.
-    pub(super) fn near(&self, pattern: &Pattern) -> impl Iterator<Item = (&[u8], &Postings)> {
+    pub(super) fn near<'a>(&'a self, pattern: &Pattern) -> impl Iterator<Item = (&'a [u8], &'a T)> {
         let (start, count_max) = match pattern {
             Pattern::Exact(text) => (&text[..], 1),
             Pattern::Prefix(text) => (&text[..], usize::MAX),

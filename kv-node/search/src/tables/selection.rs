@@ -7,12 +7,12 @@ use roaring::RoaringBitmap;
 
 use super::Tables;
 use super::column::Values;
-use super::postings::{Dictionary, Id, Ordered, Postings, Union, rank_of, ranks_between};
+use super::postings::{Dictionary, Id, List, Ordered, Postings, Union, rank_of, ranks_between};
+use super::scorer::Scorer;
 use crate::budget::Budget;
 use crate::definition::{Definition, Flag};
 use crate::error::Result;
 use crate::options::Proximity;
-use crate::planted::{self, Mistake};
 use crate::query::{Node, Query, Word, radius_for};
 use crate::text::Pattern;
 
@@ -58,9 +58,15 @@ impl Selector<'_> {
                 true => Selection::exact(within - part.ids),
                 false => Selection::undecided(within.clone()),
             }),
-            Node::All(parts, proximity) => self.all(parts, *proximity, within),
+            Node::All(parts, Proximity { slop: None, is_in_order: false }) => self.all(parts, within),
+            Node::All(..) if node.has_only_words() => self.by_occurrences(node, within),
+            Node::All(parts, _) => match self.all(parts, within)? {
+                all if all.is_exact && node.has_words() => self.by_occurrences(node, &all.ids),
+                all => Ok(all),
+            },
             Node::Any(parts) => self.any(parts, within),
-            Node::Word(word) => self.word(word, within),
+            Node::Word(word) if self.is_too_wide(word, within) => Ok(Selection::undecided(within.clone())),
+            Node::Word(_) => self.by_occurrences(node, within),
             Node::Missing(field) => self.postings(&column(field).missing, within),
             Node::Empty(field) if let Values::Words(words) = &column(field).values => {
                 self.postings(&words.empty, within)
@@ -75,7 +81,7 @@ impl Selector<'_> {
     }
 
     /// Each part selects among the documents that the earlier ones have left.
-    fn all(&self, parts: &[Node], proximity: Proximity, within: &RoaringBitmap) -> Result<Selection> {
+    fn all(&self, parts: &[Node], within: &RoaringBitmap) -> Result<Selection> {
         let mut parts: Vec<&Node> = parts.iter().collect();
         if parts.len() > 1 {
             self.budget.spend(parts.len() * PROBED_COUNT_MAX / 16)?;
@@ -87,15 +93,17 @@ impl Selector<'_> {
             let narrower = self.select(part, &all.ids)?;
             all = Selection { is_exact: all.is_exact && narrower.is_exact, ids: narrower.ids };
         }
-        let needs_positions = proximity != Proximity::default() && !planted::is(Mistake::PhraseTakenForExact);
-        Ok(if needs_positions || !all.is_exact { Selection::undecided(all.ids) } else { all })
+        Ok(if all.is_exact { all } else { Selection::undecided(all.ids) })
     }
 
     /// Parts whose cost does not depend on the documents that are left come first.
     fn cost(&self, node: &Node) -> usize {
         match node {
             Node::Tags { patterns, .. } if patterns.is_empty() => 0,
-            Node::Word(word) if matches!(word.pattern, Pattern::Exact(_)) => 0,
+            Node::Word(word) if let Pattern::Exact(text) = &word.pattern => {
+                let occurrences = self.tables.words().filter_map(|(_, words)| words.dictionary.get(text));
+                occurrences.map(List::count).sum::<usize>().min(PROBED_COUNT_MAX - 1)
+            }
             Node::Nothing | Node::Missing(_) | Node::Empty(_) => 0,
             Node::Weighted(_, part) => self.cost(part),
             Node::All(parts, _) => parts.iter().map(|part| self.cost(part)).min().unwrap_or(0),
@@ -125,16 +133,17 @@ impl Selector<'_> {
         Ok(Selection::exact(union.within(within)))
     }
 
-    fn word(&self, word: &Word, within: &RoaringBitmap) -> Result<Selection> {
-        let mut union = Union::default();
-        for (column, _) in self.tables.columns.iter().zip(&*word.fields).filter(|(_, is_searched)| **is_searched) {
-            let Values::Words(words) = &column.values else { continue };
-            if is_too_wide(&words.dictionary, &word.pattern, within) {
-                return Ok(Selection::undecided(within.clone()));
-            }
-            words.find(word, self.budget, |_, postings| union.add(postings, self.budget))?;
-        }
-        Ok(Selection::exact(union.within(within)))
+    fn by_occurrences(&self, node: &Node, within: &RoaringBitmap) -> Result<Selection> {
+        let left_bytes = self.budget.left_bytes();
+        let matches = Scorer::new(self, node, within, false, None)?.map(Scorer::matches).transpose()?;
+        self.budget.release(left_bytes - self.budget.left_bytes());
+
+        Ok(matches.map_or_else(|| Selection::undecided(within.clone()), Selection::exact))
+    }
+
+    fn is_too_wide(&self, word: &Word, within: &RoaringBitmap) -> bool {
+        let mut searched = self.tables.words().filter(|(field, _)| word.fields[*field]);
+        searched.any(|(_, words)| is_too_wide(&words.dictionary, &word.pattern, within))
     }
 
     fn tags(
@@ -208,6 +217,6 @@ pub(super) fn entries_count_max(ids: &RoaringBitmap) -> usize {
     (ids.len() as usize).saturating_mul(READ_ENTRIES_COUNT)
 }
 
-fn is_too_wide(dictionary: &Dictionary, pattern: &Pattern, within: &RoaringBitmap) -> bool {
+fn is_too_wide(dictionary: &Dictionary<impl List>, pattern: &Pattern, within: &RoaringBitmap) -> bool {
     dictionary.near(pattern).nth(entries_count_max(within)).is_some()
 }

@@ -8,7 +8,7 @@ use crate::error::Result;
 use crate::vector::{Numbers, Shape, Vector};
 
 /// The most that a block takes, unless one vector is larger.
-pub(super) const BLOCK_BYTES_MAX: usize = if cfg!(test) { 64 } else { 64 << 10 };
+pub(crate) const BLOCK_BYTES_MAX: usize = if cfg!(test) { 64 } else { 64 << 10 };
 /// Looking up the rows of a document costs as much as passing so many rows.
 const LOOKUP_ROWS_COUNT: u64 = 16;
 

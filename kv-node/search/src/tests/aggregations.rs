@@ -50,6 +50,18 @@ fn an_array_counts_as_its_first_item() {
 }
 
 #[test]
+fn a_boolean_is_a_number_unless_it_comes_from_a_sortable_field() {
+    let schema = "ON JSON SCHEMA $.ok AS ok TAG $.ok AS sorted TAG SORTABLE";
+    let bench = Bench::new(schema, &[r#"a {"ok":true}"#, r#"b {"ok":false}"#]);
+    assert_eq!(bench.aggregate("* LOAD 2 @sorted $.ok"), "[2 {sorted=1 $.ok=1} {sorted=0 $.ok=0}]");
+    assert_eq!(bench.aggregate("* LOAD 1 @__key FILTER !@ok"), "[1 {__key=b ok=0}]");
+    assert_eq!(bench.aggregate("* GROUPBY 0 REDUCE SUM 1 @ok AS n"), "[1 {n=1}]");
+    assert_eq!(bench.aggregate("* GROUPBY 1 @ok SORTBY 1 @ok"), "[2 {ok=0} {ok=1}]");
+    assert_eq!(bench.aggregate("* GROUPBY 1 @sorted SORTBY 1 @sorted"), "[2 {sorted=false} {sorted=true}]");
+    assert_eq!(bench.search("@ok:{true} RETURN 1 ok"), "[1 a {ok=1}]");
+}
+
+#[test]
 fn expressions_have_the_usual_precedence() {
     for (expression, expected) in [
         ("1 + 2 * 3 - 4 / 8", "6.5"),
@@ -65,8 +77,46 @@ fn expressions_have_the_usual_precedence() {
         let reply = sales().aggregate(&format!("* LIMIT 0 1 APPLY '{expression}' AS r PARAMS 2 p a+b"));
         assert!(reply.ends_with(&format!("r={expected}}}]")), "{expression}: {reply}");
     }
-    for (expression, error) in [("@g + 1", "Could not convert"), ("1 +", "Syntax error"), ("year(1)", "'year' is not")]
+    for (expression, error) in
+        [("@g + 1", "Could not convert"), ("1 +", "Syntax error"), ("split(1)", "'split' is not")]
     {
         assert!(sales().aggregate(&format!("* APPLY '{expression}' AS r")).contains(error), "{expression}");
     }
+}
+
+#[test]
+fn times_are_taken_apart_formatted_and_parsed_in_utc() {
+    let bench = Bench::new("SCHEMA at NUMERIC", &["k at 1700000001.5"]);
+    let result = |expression: &str| bench.aggregate(&format!("* APPLY '{expression}' AS r GROUPBY 1 @r"));
+    for (expression, expected) in [
+        ("minute(@at)", "1699999980"),
+        ("hour(@at)", "1699999200"),
+        ("day(@at)", "1699920000"),
+        ("month(@at)", "1698796800"),
+        ("dayofweek(@at)", "2"),
+        ("dayofmonth(@at)", "14"),
+        ("dayofyear(@at)", "317"),
+        ("monthofyear(@at)", "10"),
+        ("year(@at)", "2023"),
+        ("year(-1)", "nil"),
+        ("year(inf)", "nil"),
+        (r#"day("soon")"#, "nil"),
+        ("timefmt(@at)", "2023-11-14T22:13:21Z"),
+        ("timefmt(-1)", "1969-12-31T23:59:59Z"),
+        ("timefmt(1e300)", "nil"),
+        (r#"timefmt(@at, "%a %e %b, %Q %é %")"#, "Tue 14 Nov, %Q %é %"),
+        (r#"parsetime("2023-11-14", "%F")"#, "1699920000"),
+        (r#"parsetime("14.11.23 10:13 pm, or so", "%d.%m.%y %I:%M %p")"#, "1699999980"),
+        (r#"parsetime("2023-02-31", "%F")"#, "1677801600"),
+        (r#"parsetime("69-12-31", "%y-%m-%d")"#, "-86400"),
+        (r#"parsetime("10", "%H")"#, "-2209039200"),
+        (r#"parsetime("1700000000", "%s")"#, "1700000000"),
+        (r#"parsetime("soon", "%F")"#, "nil"),
+    ] {
+        assert_eq!(result(expression), format!("[1 {{r={expected}}}]"), "{expression}");
+    }
+
+    assert!(result("timefmt(1, 2)").ends_with("expected a string"));
+    assert!(result("year(1, 2)").starts_with("ERR Wrong number of arguments"));
+    assert!(result(&format!("timefmt(1, \"{}\")", "%c".repeat(513))).ends_with("at most 1,024 bytes"));
 }

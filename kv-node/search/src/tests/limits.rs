@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 
-use super::{Bench, LIMITS};
-use crate::Limits;
+use super::{Bench, LIMITS, words};
 use crate::testing::exercise;
+use crate::{Limits, Question};
 
 fn many() -> Bench {
     let mut bench = Bench::new("SCHEMA t TEXT", &[]);
@@ -23,6 +23,38 @@ fn a_request_without_time_left_has_no_result() {
     assert_eq!(bench.search("word7 NOCONTENT TIMEOUT 0"), "[1 k7]");
     bench.limits.time_max = Duration::ZERO;
     assert!(bench.search("word7 TIMEOUT 600000").starts_with("ERR Timeout limit was reached"));
+}
+
+#[test]
+fn the_time_of_a_request_includes_its_wait() {
+    let mut bench = Bench::new("SCHEMA t TEXT", &["k t x"]);
+    bench.limits.waited = Duration::from_secs(2);
+    assert!(bench.search("x TIMEOUT 2000").starts_with("ERR Timeout limit was reached"));
+    assert!(bench.aggregate("x TIMEOUT 1999").starts_with("ERR Timeout limit was reached"));
+    assert_eq!(bench.search("x NOCONTENT TIMEOUT 60000"), "[1 k]");
+
+    assert_eq!(Question::Search.timeout(&words("TIMEOUT RETURN 1 TIMEOUT TIMEOUT 7")), Some(Duration::from_millis(7)));
+    assert_eq!(Question::Aggregate { may_reduce: true }.timeout(&words("* LOAD 2 TIMEOUT 7")), None);
+}
+
+/// The tables have none of the documents.
+#[test]
+fn the_memory_of_an_aggregation_follows_its_result() {
+    let mut bench = many();
+    bench.limits.bytes_max = 32 << 10;
+    for (steps, expected) in [
+        ("LOAD * LIMIT 1 1", "[2000 {t=word1}]"),
+        ("APPLY upper(@t) AS u SORTBY 2 @u DESC MAX 1", "[2000 {t=word999 u=WORD999}]"),
+        ("APPLY strlen(@t) AS n FILTER @n>7 GROUPBY 1 @n REDUCE COUNT 0 AS c", "[1 {n=8 c=1000}]"),
+        ("APPLY strlen(@t) AS n GROUPBY 0 REDUCE MIN 1 @n AS a REDUCE MAX 1 @n AS z", "[1 {a=5 z=8}]"),
+        ("APPLY strlen(@t) AS n GROUPBY 0 REDUCE SUM 1 @n AS s REDUCE TOLIST 1 @n AS l", "[1 {s=14890 l=[5 6 7 8]}]"),
+    ] {
+        assert_eq!(bench.aggregate(&format!("* {steps}")), expected);
+        let part = bench.index().part(Question::Aggregate { may_reduce: true }, &words(&format!("* {steps}")));
+        assert_eq!(part.is_ok_and(|part| part.len() < 200), !steps.contains("SUM"), "{steps}");
+    }
+    assert!(bench.aggregate("* GROUPBY 1 @t").contains("exceeds the memory limit"));
+    assert!(bench.aggregate("* GROUPBY 0 REDUCE TOLIST 1 @t").contains("exceeds the memory limit"));
 }
 
 #[test]
@@ -110,4 +142,6 @@ const PIECES: &[&str] = &[
     "\nGROUPBY\n1\n@g",
     "\nSORTBY\n",
     "\nLIMIT\n1\n",
+    "\nHIGHLIGHT\nRETURN\n1\nt",
+    "\nSUMMARIZE\nLEN\n1",
 ];

@@ -1,28 +1,34 @@
 //! Requests on small stores, with their exact replies.
 
 mod aggregations;
+mod highlights;
 mod limits;
+mod memory;
 mod queries;
 mod searches;
 mod tables;
+mod work;
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use kv_node_resp::{Frame, Protocol, split_words};
 use kv_store::values::json::{Binary, JsonChange, JsonOp, PathRef};
-use kv_store::{HashOp, Op, Space, Store};
+use kv_store::{HashOp, Op, PutManyCondition, ReadView, Space, Store};
 
 use crate::error::Result;
 use crate::{Definition, Index, Indexer, Limits, Progress, Searchable as _, catalog};
 
-const LIMITS: Limits =
-    Limits { time_default: Duration::from_secs(600), time_max: Duration::from_secs(600), bytes_max: 64 << 20 };
+const LIMITS: Limits = Limits {
+    time_default: Duration::from_secs(600),
+    time_max: Duration::from_secs(600),
+    bytes_max: 64 << 20,
+    waited: Duration::ZERO,
+};
 
 /// A store with one index.
 struct Bench {
     store: Store,
-    schema: Vec<Bytes>,
     indexer: Indexer,
     applied_count: u64,
     limits: Limits,
@@ -33,11 +39,15 @@ fn words(line: &str) -> Vec<Bytes> {
     split_words(line.as_bytes()).expect("the quotes are balanced")
 }
 
+fn definition_in(state: &ReadView) -> Definition {
+    catalog::find(state, b"i").unwrap().expect("the index exists")
+}
+
 /// A reply on one line.
 fn show(frame: &Frame) -> String {
     let join = |items: Vec<String>| items.join(" ");
     match frame {
-        Frame::Array(items) => format!("[{}]", join(items.iter().map(show).collect())),
+        Frame::Array(items) | Frame::Set(items) => format!("[{}]", join(items.iter().map(show).collect())),
         Frame::Map(pairs) => {
             format!("{{{}}}", join(pairs.iter().map(|(k, v)| format!("{}={}", show(k), show(v))).collect()))
         }
@@ -57,16 +67,24 @@ impl Bench {
     /// Each document is a key, followed by a JSON text or by fields with their values.
     fn new(schema: &str, documents: &[&str]) -> Bench {
         let store = Store::new([7; 32]);
-        let mut bench =
-            Bench { store, schema: words(schema), indexer: Indexer::default(), applied_count: 0, limits: LIMITS };
+        let mut bench = Bench { store, indexer: Indexer::default(), applied_count: 0, limits: LIMITS };
         bench.store.set_level(Store::LEVEL_MAX);
-        if let Ok(definition) = Definition::parse(b"i", &bench.schema) {
-            let value = catalog::encode(&bench.store, &definition).unwrap();
-            bench.apply(&Op::Append { key: &catalog::key_of(b"i"), value: &value }.in_space(Space::SYSTEM));
-        }
+        bench.define(&Definition::parse(b"i", &words(schema)).expect("the schema is valid"));
         documents.iter().for_each(|document| bench.put(document));
         bench.catch_up();
         bench
+    }
+
+    fn define(&mut self, definition: &Definition) {
+        let key = catalog::key_of(b"i");
+        let value = catalog::encode(&self.store, definition).unwrap();
+        let put = Op::PutMany { pairs: vec![(&key, &value)], condition: PutManyCondition::Always };
+        self.apply(&put.in_space(Space::SYSTEM));
+    }
+
+    /// The line has the words of `FT.ALTER` after the name.
+    fn alter(&mut self, line: &str) {
+        self.define(&self.definition().altered(&words(line)).unwrap());
     }
 
     fn put(&mut self, document: &str) {
@@ -91,7 +109,7 @@ impl Bench {
     }
 
     fn definition(&self) -> Definition {
-        Definition::parse(b"i", &self.schema).expect("the schema is valid")
+        definition_in(&self.store)
     }
 
     fn index(&self) -> Index {

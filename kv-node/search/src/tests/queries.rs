@@ -38,6 +38,28 @@ fn words_are_folded_stemmed_and_split_at_punctuation() {
 }
 
 #[test]
+fn documents_are_stemmed_in_the_language_of_their_index() {
+    for (language, word, other_form) in [
+        ("German", "Ärzten", "arzt"),
+        ("german", "Kindern", "Kinder"),
+        ("french", "chevaux", "cheval"),
+        ("SPANISH", "canciones", "canción"),
+        ("russian", "Книгами", "книги"),
+        ("arabic", "الكتاب", "كتاب"),
+    ] {
+        let mut bench = Bench::new(&format!("LANGUAGE {language} SCHEMA t TEXT"), &[&format!("listed t {word}")]);
+        bench.put(&format!("changed t {word}"));
+        bench.check("", &[(other_form, "changed listed")]);
+        assert!(bench.search(&format!("{other_form} HIGHLIGHT")).contains(&format!("<b>{word}</b>")), "{word}");
+    }
+
+    let english = Bench::new("SCHEMA t TEXT", &["k t kind"]);
+    english.check("", &[("kindern", "")]);
+    english.check("LANGUAGE german", &[("kindern", "k")]);
+    english.check("LANGUAGE greek", &[("αντιθετε", "ERR the language 'greek' is not supported")]);
+}
+
+#[test]
 fn patterns_find_parts_of_words() {
     let cases = [("jum*", "b"), ("*ing", "a b"), ("*ow*", "a c"), ("w'?ox*s'", "c"), ("%brwn%", "a c"), ("%brn%", "")];
     texts().check("DIALECT 2", &cases);
@@ -95,6 +117,15 @@ fn a_parameter_is_never_parsed_as_a_query() {
     }
     bench.check("PARAMS 2 p Will DIALECT 2", &[("@t:$p dog", ""), ("@t:will dog", "a")]);
     bench.check("PARAMS 2 p Do DIALECT 2", &[("$p*", "a c"), ("$q", "ERR No such parameter `q`")]);
+}
+
+#[test]
+fn a_parameter_may_have_the_escapes_of_a_query() {
+    let bench = Bench::new("SCHEMA t TEXT g TAG", &[r"a t 'x\-y' g x-y", r"b g 'x\-y'", r"c g 'x\y'"]);
+    for (text, found) in [("x-y", "a"), (r"x\-y", "a"), (r"x\\-y", "b"), (r"x\y", "c"), (r"x\\y", "c")] {
+        bench.check(&format!("PARAMS 2 p '{text}' DIALECT 2"), &[("@g:{$p}", found)]);
+    }
+    bench.check(r"PARAMS 2 p 'x\-y' DIALECT 2", &[("@t:$p", "a"), ("@g:{$p*}", "a")]);
 }
 
 #[test]

@@ -24,6 +24,60 @@ fn pages_are_sorted_and_ties_break_by_key() {
 }
 
 #[test]
+fn sort_keys_have_the_marks_of_redis() {
+    let bench = Bench::new("SCHEMA n NUMERIC t TEXT SORTABLE", &["a n 12345678.123456789 t Tea", "b n 1e30", "c t x"]);
+    let numbers = "[3 a 1 #12345678.12345679 b 1 #1e+30 c 1 nil]";
+    assert_eq!(bench.search("* SORTBY n WITHSORTKEYS WITHSCORES NOCONTENT"), numbers);
+    assert_eq!(bench.search("* SORTBY t WITHSORTKEYS RETURN 1 t LIMIT 0 1"), "[3 a $tea {t=Tea}]");
+    assert_eq!(bench.search("* SORTBY n DESC WITHSORTKEYS LIMIT 0 1"), "[3 b $1e30 {n=1e30}]");
+    assert_eq!(bench.search("x WITHSORTKEYS NOCONTENT"), "[1 c nil]");
+    let reply = shown(bench.index().search(&words("x SORTBY t WITHSORTKEYS NOCONTENT"), Protocol::Resp3));
+    assert!(reply.contains("{id=c sortkey=$x values=[]}"), "{reply}");
+}
+
+#[test]
+fn the_tags_of_a_field_are_those_that_a_query_finds() {
+    let schema = "SCHEMA g TAG g AS c TAG CASESENSITIVE INDEXEMPTY g AS x TAG NOINDEX n NUMERIC";
+    let mut bench = Bench::new(schema, &["a g 'B, a,'", "b g gone", "c g unfit n x"]);
+    bench.put("b g b,new");
+    for (field, expected) in [
+        ("g", "[a b new]"),
+        ("c", "[ B a b new]"),
+        ("x", "[]"),
+        ("n", "ERR Not a tag field"),
+        ("o", "ERR No such field"),
+    ] {
+        assert_eq!(shown(bench.index().tag_values(&words(field))), expected);
+    }
+}
+
+#[test]
+fn added_fields_count_at_once_and_change_no_other_field() {
+    let mut bench = Bench::new("SCHEMA t TEXT", &["a t cats weight 3", "b t cats weight heavy", "c u cats"]);
+    bench.alter("schema add u TEXT NOSUFFIXTRIE");
+    assert_eq!(bench.definition().words(), words("SCHEMA t TEXT u TEXT"));
+    assert!(!bench.definition().has_newer_words());
+    bench.check("", &[("cat", "a b c")]);
+
+    bench.alter("SCHEMA ADD weight NUMERIC");
+    assert!(bench.definition().has_newer_words());
+    bench.check("", &[("cat", "a c"), ("@weight:[3 3]", "a")]);
+    bench.catch_up();
+    assert_eq!((bench.figure("hash_indexing_failures"), bench.figure("docs_outside_tables")), (1, 0));
+
+    for (line, error) in [
+        ("SCHEMA ADD t TAG", "Duplicate field in schema - t"),
+        ("SCHEMA ADD SORTABLE", "Invalid field type for field `SORTABLE`"),
+        ("SCHEMA ADD", "Fields arguments are missing"),
+        ("SCHEMA DEL t", "Unknown action passed to ALTER SCHEMA"),
+        ("SKIPINITIALSCAN SCHEMA ADD v TAG", "the option 'SKIPINITIALSCAN' is not supported"),
+        ("MEMORYFORMULA 3", "Bad arguments for MEMORYFORMULA: expected 1 or 2"),
+    ] {
+        assert_eq!(bench.definition().altered(&words(line)).unwrap_err().to_string(), format!("ERR {error}"));
+    }
+}
+
+#[test]
 fn scores_are_those_of_bm25() {
     let scores = |bench: &Bench, query: &str| {
         let reply = bench.search(&format!("'{query}' WITHSCORES NOCONTENT DIALECT 2"));
@@ -86,12 +140,29 @@ fn info_has_the_schema_and_names_a_document_that_does_not_fit() {
         "{index_name=i index_options=[] index_definition={key_type=HASH prefixes=[k] default_score=1} attributes=[\
          [identifier t attribute u type TEXT WEIGHT 2 SORTABLE NOSTEM] [identifier n attribute n type NUMERIC] \
          [identifier v attribute v type VECTOR algorithm HNSW data_type FLOAT16 dim 2 distance_metric IP M 4 \
-         ef_construction 200]] num_docs=1 hash_indexing_failures=1 indexing=0 percent_indexed=1 stopwords_list=[] \
+         ef_construction 200]] num_docs=1 max_doc_id=0 num_terms=0 num_records=0 inverted_sz_mb=0 \
+         vector_index_sz_mb=0 total_inverted_index_blocks=0 offset_vectors_sz_mb=0 doc_table_size_mb=0 \
+         sortable_values_size_mb=0 key_table_size_mb=0 records_per_doc_avg=0 bytes_per_record_avg=0 \
+         offsets_per_term_avg=0 offset_bits_per_record_avg=0 hash_indexing_failures=1 indexing=0 percent_indexed=1 \
+         gc_stats={} cursor_stats={} stopwords_list=[] \
          Index Errors={indexing failures=1 last indexing error=the value of 'n' is no valid NUMERIC \
          last indexing error key=k2} \
-         memory_reserved=10912 memory_used=10604 docs_outside_tables=0}"
+         memory_formula=1 memory_reserved=10912 memory_used=10604 docs_outside_tables=0}"
     );
     assert!(shown(bench.index().info(Protocol::Resp3)).contains("type=TEXT WEIGHT=2 flags=[SORTABLE NOSTEM]}"));
+}
+
+#[test]
+fn options_of_valkey_are_stored_in_words_that_every_release_reads() {
+    let schema =
+        "withoffsets PREFIX 1 k MINSTEMSIZE 4 NOSTOPWORDS SCHEMA t TEXT NOSUFFIXTRIE NOSTEM u TEXT NOSUFFIXTRIE";
+    let bench = Bench::new(schema, &["k t the"]);
+    assert_eq!(bench.definition().words(), words("PREFIX 1 k STOPWORDS 0 SCHEMA t TEXT NOSTEM u TEXT"));
+    assert_eq!(bench.search("the NOCONTENT SOMESHARDS inconsistent"), "[1 k]");
+    assert_eq!(bench.aggregate("the ALLSHARDS CONSISTENT LOAD 1 t"), "[1 {t=the}]");
+
+    let error = Definition::parse(b"i", &words("MINSTEMSIZE 6 SCHEMA t TEXT")).unwrap_err();
+    assert_eq!(error.to_string(), "ERR Bad arguments for MINSTEMSIZE: only 4 is supported");
 }
 
 #[test]
@@ -99,7 +170,7 @@ fn an_option_that_is_not_supported_is_named() {
     for (schema, named) in [
         ("FILTER @n>1 SCHEMA n NUMERIC", "FILTER"),
         ("skipinitialscan SCHEMA n NUMERIC", "skipinitialscan"),
-        ("LANGUAGE german SCHEMA t TEXT", "german"),
+        ("LANGUAGE chinese SCHEMA t TEXT", "chinese"),
         ("SCHEMA t TEXT PHONETIC dm:en", "PHONETIC"),
         ("SCHEMA s GEOSHAPE", "GEOSHAPE"),
         ("SCHEMA v VECTOR SVS-VAMANA 0", "SVS-VAMANA"),
@@ -109,7 +180,7 @@ fn an_option_that_is_not_supported_is_named() {
     }
     let bench = Bench::new("SCHEMA t TEXT", &[]);
     assert_eq!(bench.search("x SCORER TFIDF SORTBY t"), "[0]", "no result depends on the scorer");
-    for (options, named) in [("HIGHLIGHT", "HIGHLIGHT"), ("SCORER TFIDF", "TFIDF"), ("DIALECT 3", "3")] {
+    for (options, named) in [("WITHPAYLOADS", "WITHPAYLOADS"), ("SCORER TFIDF", "TFIDF"), ("DIALECT 3", "3")] {
         assert!(bench.search(&format!("x {options}")).ends_with(&format!("'{named}' is not supported")));
     }
 }

@@ -1,4 +1,4 @@
-//! Neither tables nor shards change a result, and tables keep to their memory.
+//! Neither tables nor shards change a result.
 
 use std::time::Duration;
 
@@ -11,19 +11,33 @@ use kv_store::{
     end_of_prefix,
 };
 
-use super::{Bench, LIMITS, shown, words};
+use super::{Bench, LIMITS, definition_in, shown, words};
 use crate::planted::{Mistake, PLANTED};
-use crate::{Index, Parts, Progress, Question, Searchable};
+use crate::{Index, Parts, Question, Searchable};
 
-const HASH_SCHEMA: &str = "PREFIX 3 a: c: a:1 SCHEMA t TEXT INDEXEMPTY u TEXT WEIGHT 0.3 NOSTEM g TAG INDEXMISSING \
+const HASH_SCHEMA: &str = "PREFIX 3 a: c: a:1 LANGUAGE german SCHEMA t TEXT INDEXEMPTY \
+                           u TEXT WEIGHT 0.3 NOSTEM SORTABLE g TAG INDEXMISSING \
                            n NUMERIC p GEO v VECTOR FLAT 6 TYPE INT8 DIM 2 DISTANCE_METRIC COSINE";
 const JSON_SCHEMA: &str = "ON JSON PREFIX 2 a: c: SCHEMA $.t AS t TEXT INDEXEMPTY $.u AS u TEXT WEIGHT 0.3 NOSTEM \
                            $.g AS g TAG INDEXMISSING $.n AS n NUMERIC $.p AS p GEO \
                            $.v[*] AS v VECTOR FLAT 6 TYPE INT8 DIM 2 DISTANCE_METRIC L2";
-const WORDS: [&str; 9] = ["run", "runs", "running", "cat", "Cats", "catalog", "dog", "the", "dying"];
+/// Its weights are added without rounding, and both text fields are stemmed.
+const ROUND_SCHEMA: &str = "PREFIX 2 a: c: SCORE 0.7 SCHEMA t TEXT INDEXEMPTY WEIGHT 2.5 u TEXT \
+                            g TAG INDEXMISSING SORTABLE n NUMERIC p GEO \
+                            v VECTOR FLAT 6 TYPE INT8 DIM 2 DISTANCE_METRIC IP";
+/// What `FT.ALTER` adds in a history, for hashes and for JSON. The words change matches and scores,
+/// and no tag fits the last field.
+const ADDED_FIELDS: [[&str; 2]; 3] = [
+    ["g AS h TEXT WEIGHT 2", "$.g AS h TEXT WEIGHT 2"],
+    ["other TEXT", "$.u AS w TEXT"],
+    ["g AS m NUMERIC", "$.g AS m NUMERIC"],
+];
+const WORDS: [&str; 10] = ["run", "runs", "running", "cat", "Cats", "catalog", "dog", "the", "dying", "Ärzte"];
 const TAGS: [&str; 5] = ["x", "X", "xy", "y", ""];
-const CLAUSES: [&str; 24] = [
+const CLAUSES: [&str; 35] = [
     "*",
+    "xy|y",
+    "arzt|ärzten",
     "run",
     "running",
     "cats",
@@ -34,6 +48,15 @@ const CLAUSES: [&str; 24] = [
     "%cut%",
     "\"cat dog\"",
     "(run dog)=>{$slop:1;$weight:2}",
+    "\"run running cats\"",
+    "\"dog dog\"",
+    "@u:\"cat the dog\"",
+    "(run|cats|dying|catalog)",
+    "((run|cat*) dog)=>{$slop:0;$inorder:true}",
+    "((cats dog) run -dying)=>{$slop:2}",
+    "((dog @g:{x}|cat) run ~cats)=>{$inorder:true}",
+    "(ru* run)=>{$weight:0.1}",
+    "(dog)=>{$weight:0}",
     "@t:\"\"",
     "@g:{x}",
     "@g:{y|xy}",
@@ -48,23 +71,54 @@ const CLAUSES: [&str; 24] = [
     "@p:[1 1 120 km]",
     "@v:[VECTOR_RANGE 1 $v]",
 ];
-const SEARCHES: [&str; 9] = [
+const SEARCHES: [&str; 18] = [
     "",
     "LIMIT 0 0",
     "NOCONTENT LIMIT 1 2",
     "SORTBY n LIMIT 0 2",
     "SORTBY n DESC LIMIT 1 2 RETURN 1 n",
     "SORTBY g LIMIT 0 3",
+    "SORTBY g DESC LIMIT 2 9 NOCONTENT",
+    "SORTBY u LIMIT 0 4 NOCONTENT",
+    "WITHSCORES NOCONTENT LIMIT 0 3",
+    "WITHSCORES NOCONTENT LIMIT 2 5 VERBATIM",
+    "WITHSCORES NOCONTENT SLOP 1",
+    "WITHSCORES NOCONTENT INFIELDS 1 t",
     "INKEYS 3 a:1 a:2 b:1",
     "WITHSCORES LIMIT 0 99",
     "WITHSCORES SORTBY n LIMIT 0 1",
+    "WITHSCORES NOCONTENT LANGUAGE german",
+    "SORTBY g LIMIT 0 2 WITHSORTKEYS HIGHLIGHT",
+    "LIMIT 0 2 RETURN 2 t u SUMMARIZE LEN 2 HIGHLIGHT FIELDS 1 t",
 ];
-const AGGREGATIONS: [&str; 3] = ["LOAD 2 __key n", "GROUPBY 1 @g REDUCE SUM 1 @n", "LOAD 1 __key ADDSCORES"];
+const AGGREGATIONS: [&str; 19] = [
+    "LOAD 2 __key n",
+    "GROUPBY 1 @g REDUCE SUM 1 @n",
+    "LOAD 1 __key ADDSCORES",
+    "LOAD 1 __key ADDSCORES SORTBY 2 @__score DESC MAX 3",
+    "LOAD * LIMIT 1 2",
+    "LOAD 1 __key SORTBY 2 @n DESC MAX 3",
+    "LOAD 1 __key SORTBY 2 @g ASC LIMIT 1 3 FILTER exists(@g)",
+    "LOAD 1 __key SORTBY 4 @g DESC @n ASC MAX 4 GROUPBY 0 REDUCE TOLIST 1 @__key",
+    "LOAD 1 __key FILTER exists(@n) APPLY -@n AS n SORTBY 1 @n",
+    "LOAD 1 __key FILTER exists(@n) LIMIT 1 2",
+    "GROUPBY 1 @g REDUCE COUNT 0",
+    "LOAD 1 __key GROUPBY 1 @u REDUCE COUNT 0 AS c SORTBY 2 @c DESC MAX 2",
+    "GROUPBY 0 REDUCE COUNT 0 LIMIT 0 1",
+    "GROUPBY 2 @n @g REDUCE COUNT 0",
+    "GROUPBY 1 @g REDUCE MIN 1 @n REDUCE COUNT 0 REDUCE MAX 1 @n",
+    "GROUPBY 0 REDUCE TOLIST 1 @n REDUCE COUNT_DISTINCT 1 @g REDUCE COUNT 0",
+    "GROUPBY 1 @n REDUCE FIRST_VALUE 1 @__key REDUCE FIRST_VALUE 4 @__key BY @g DESC",
+    "FILTER exists(@n) APPLY @n/@n AS r GROUPBY 0 REDUCE MAX 1 @r REDUCE FIRST_VALUE 3 @__key BY @r",
+    "FILTER exists(@n) APPLY floor(@n/2) AS half LOAD * GROUPBY 1 @half REDUCE COUNT 0",
+];
 
 /// A store, its lagging tables, and earlier views of it.
 struct World {
     bench: Bench,
     is_json: bool,
+    /// For each prefix.
+    keys_count: u16,
     random: Rng,
     clock_ms: u64,
     earlier: Vec<ReadView>,
@@ -73,8 +127,21 @@ struct World {
 impl World {
     fn new(seed: u64) -> World {
         let is_json = seed.is_multiple_of(2);
-        let bench = Bench::new(if is_json { JSON_SCHEMA } else { HASH_SCHEMA }, &[]);
-        World { bench, is_json, random: Rng::with_seed(seed), clock_ms: 1, earlier: Vec::new() }
+        let hash_schema = if seed % 4 == 1 { HASH_SCHEMA } else { ROUND_SCHEMA };
+        let bench = Bench::new(if is_json { JSON_SCHEMA } else { hash_schema }, &[]);
+        World { bench, is_json, keys_count: 30, random: Rng::with_seed(seed), clock_ms: 1, earlier: Vec::new() }
+    }
+
+    /// A world whose ids fill several windows of a scorer.
+    fn large(seed: u64) -> World {
+        let mut world = World { keys_count: 400, ..World::new(seed) };
+        for at in 0..300 {
+            let key = format!("c:{at}");
+            let op = world.put(key.as_bytes(), |op| op.encode().unwrap());
+            world.bench.applied_count += 1;
+            world.bench.store.apply(LogIndex::new(world.bench.applied_count), 0, &op);
+        }
+        world
     }
 
     fn pick(&mut self, all: &[&'static str]) -> &'static str {
@@ -83,7 +150,12 @@ impl World {
 
     fn text(&mut self) -> String {
         // A long text is more than the tables take.
-        let count = if self.random.u8(..60) == 0 { 900 } else { self.random.usize(..5) };
+        let count = match self.random.u16(..2 * self.keys_count) {
+            0 => 900,
+            1 => 300,
+            2..12 => 25,
+            _ => self.random.usize(..5),
+        };
         (0..count).map(|_| self.pick(&WORDS)).collect::<Vec<_>>().join(" ")
     }
 
@@ -93,7 +165,7 @@ impl World {
         let count = if self.is_json && self.random.u8(..4) == 0 { self.random.usize(..3) } else { 1 };
         let scalar = |_| match field {
             "t" | "u" => format!("\"{}\"", self.text()),
-            "g" if !self.is_json => format!("{}, {}", self.pick(&TAGS), self.pick(&TAGS)),
+            "g" if !self.is_json && self.random.bool() => format!("{}, {}", self.pick(&TAGS), self.pick(&TAGS)),
             "g" => format!("\"{}\"", self.pick(&TAGS)),
             "n" if self.random.u8(..20) == 0 => "\"unfit\"".to_owned(),
             "n" => self.pick(&numbers).to_owned(),
@@ -109,21 +181,41 @@ impl World {
         }
     }
 
-    fn op(&mut self) -> Vec<u8> {
-        let key = format!("{}{}", self.pick(&["a:", "a:", "b:", "c:"]), self.random.u8(..30)).into_bytes();
-        let key = &key[..];
+    /// Encodes an op that writes random values to most fields of a document.
+    fn put(&mut self, key: &[u8], encode: impl FnOnce(Op<'_>) -> Vec<u8>) -> Vec<u8> {
         let mut fields = Vec::new();
         for name in ["t", "u", "g", "n", "p", "v"] {
             if self.random.u8(..5) > 0 {
                 fields.push((name, self.value(name)));
             }
         }
-        let members = fields.iter().map(|(name, value)| format!("\"{name}\":{}", String::from_utf8_lossy(value)));
-        let json = Binary::parse(format!("{{{}}}", members.collect::<Vec<_>>().join(",")).as_bytes());
+
+        if self.is_json {
+            let members = fields.iter().map(|(name, value)| format!("\"{name}\":{}", String::from_utf8_lossy(value)));
+            let json = Binary::parse(format!("{{{}}}", members.collect::<Vec<_>>().join(",")).as_bytes()).unwrap();
+            return encode(JsonOp::At { path: PathRef::ROOT, change: JsonChange::set(json.as_ref()) }.on(key));
+        }
+        let fields = fields.iter().map(|(name, value)| (name.as_bytes(), &value[..]));
+        encode(HashOp::Set { fields: fields.chain([(&b"other"[..], &b""[..])]).collect(), if_absent: false }.on(key))
+    }
+
+    fn op(&mut self) -> Vec<u8> {
+        let key = format!("{}{}", self.pick(&["a:", "a:", "b:", "c:"]), self.random.u16(..self.keys_count));
+        let key = key.as_bytes();
+        let is_undone = self.random.u8(..10) == 0;
+        let encode = |op: Op<'_>| {
+            if !is_undone {
+                return op.encode().unwrap();
+            }
+            let then = vec![op, Op::Append { key: b"n", value: b"x" }, Op::Increment { key: b"n", by: 1 }];
+            let failure = Failure::Undo;
+            Op::Transaction { conditions: Vec::new(), then, otherwise: Vec::new(), failure }.encode().unwrap()
+        };
+
         let after_ms = self.random.i64(1..40);
         let end = end_of_prefix(key);
         let op = match self.random.u8(..100) {
-            0 => Op::SwapSpaces { a: Space::ZERO, b: Space::new(1) },
+            0 if self.keys_count < 100 => Op::SwapSpaces { a: Space::ZERO, b: Space::new(1) },
             1 => Op::DeleteRange { from: b"", to: end.as_deref() },
             2..5 => Op::Append { key, value: b"another type" },
             5..13 => Op::Delete { keys: vec![key] },
@@ -133,22 +225,13 @@ impl World {
                 HashOp::Expire { fields, deadline: Expiry::In(after_ms as u64), condition: ExpiryCondition::Always }
                     .on(key)
             }
-            _ if self.is_json => {
-                let value = json.as_ref().expect("it is JSON").as_ref();
-                JsonOp::At { path: PathRef::ROOT, change: JsonChange::set(value) }.on(key)
+            30..36 if !self.is_json => {
+                let field = self.pick(&["other", "u"]).as_bytes();
+                HashOp::Set { fields: vec![(field, self.pick(&WORDS).as_bytes())], if_absent: false }.on(key)
             }
-            _ => {
-                let fields = fields.iter().map(|(name, value)| (name.as_bytes(), &value[..]));
-                HashOp::Set { fields: fields.chain([(&b"other"[..], &b""[..])]).collect(), if_absent: false }.on(key)
-            }
+            _ => return self.put(key, encode),
         };
-        if self.random.u8(..10) > 0 {
-            return op.encode().unwrap();
-        }
-        let then = vec![op, Op::Append { key: b"n", value: b"x" }, Op::Increment { key: b"n", by: 1 }];
-        Op::Transaction { conditions: Vec::new(), then, otherwise: Vec::new(), failure: Failure::Undo }
-            .encode()
-            .unwrap()
+        encode(op)
     }
 
     fn write(&mut self, store: &mut Store, index: u64) {
@@ -181,6 +264,15 @@ impl World {
         }
     }
 
+    /// Adds the fields in the course of a history. The last one, after which few documents fit,
+    /// comes near its end.
+    fn alter_when_due(&mut self, view_number: usize, views_count: usize) {
+        let due = [views_count / 4, views_count / 2, views_count - 3];
+        if let Some(at) = due.iter().position(|number| *number == view_number) {
+            self.bench.alter(&format!("SCHEMA ADD {}", ADDED_FIELDS[at][usize::from(self.is_json)]));
+        }
+    }
+
     fn filter(&mut self, depth: usize) -> String {
         match self.random.u8(..if depth == 0 { 1 } else { 7 }) {
             0..3 => self.pick(&CLAUSES).to_owned(),
@@ -195,9 +287,10 @@ impl World {
         if self.random.u8(..4) == 0 {
             query = format!("({query})=>[KNN {} @v $v AS d]", self.random.u8(..5));
         }
-        let (question, options) = match self.random.u8(..12) {
+        let (question, options) = match self.random.u8(..16) {
             0 => (Question::Info, ""),
-            1 | 2 => (Question::Aggregate, self.pick(&AGGREGATIONS)),
+            1 => return (Question::TagValues, words("g")),
+            2..8 => (Question::Aggregate { may_reduce: true }, self.pick(&AGGREGATIONS)),
             _ => (Question::Search, self.pick(&SEARCHES)),
         };
         let options = words(&format!("{options} PARAMS 2 v \"\\x01\\x02\" DIALECT 2"));
@@ -205,7 +298,7 @@ impl World {
     }
 
     fn scanned(&self, view: &ReadView) -> Index {
-        Index::new(view, self.bench.definition(), LIMITS)
+        Index::new(view, definition_in(view), LIMITS)
     }
 }
 
@@ -213,8 +306,9 @@ impl World {
 fn answer(index: &dyn Searchable, question: Question, words: &[Bytes]) -> String {
     let reply = shown(match question {
         Question::Search => index.search(words, Protocol::Resp2),
-        Question::Aggregate => index.aggregate(words).map(|mut rows| rows.take(usize::MAX, Protocol::Resp2)),
+        Question::Aggregate { .. } => index.aggregate(words).map(|mut rows| rows.take(usize::MAX, Protocol::Resp2)),
         Question::Info => index.info(Protocol::Resp2),
+        Question::TagValues => index.tag_values(words),
     });
     assert!(!reply.starts_with("ERR"), "{words:?}: {reply}");
     reply.split(" memory_reserved").next().expect("there is a first part").to_owned()
@@ -222,8 +316,9 @@ fn answer(index: &dyn Searchable, question: Question, words: &[Bytes]) -> String
 
 /// The first request of a history whose result the tables change.
 fn first_difference(seed: u64) -> Option<String> {
-    let mut world = World::new(seed);
-    for _ in 0..60 {
+    let (mut world, views_count) = if seed % 5 == 4 { (World::large(seed), 15) } else { (World::new(seed), 60) };
+    for number in 0..views_count {
+        world.alter_when_due(number, views_count);
         let view = world.next_view();
         let slots: Slots = if world.random.u8(..4) == 0 { (4000..SLOTS_COUNT).collect() } else { Slots::all() };
         let scanned = world.scanned(&view).in_slots(&slots);
@@ -240,7 +335,7 @@ fn first_difference(seed: u64) -> Option<String> {
 }
 
 fn seeds() -> std::ops::Range<u64> {
-    0..std::env::var("KV_SEEDS").map_or(12, |count| count.parse().expect("KV_SEEDS is a number"))
+    0..std::env::var("KV_SEEDS").map_or(6, |count| count.parse().expect("KV_SEEDS is a number"))
 }
 
 #[test]
@@ -250,20 +345,30 @@ fn tables_change_no_result_under_writes_expiry_rollbacks_and_lag() {
     }
 }
 
+/// Each mistake has the seed with which its search begins. That only saves time.
 #[test]
 fn the_comparison_finds_each_planted_mistake() {
-    use Mistake::{ExpiryIgnored, NewKeysIgnored, OldValuesKept, PhraseTakenForExact, TiesCut};
-    for mistake in [NewKeysIgnored, ExpiryIgnored, OldValuesKept, PhraseTakenForExact, TiesCut] {
+    for (mistake, first_seed) in [
+        (Mistake::NewKeysIgnored, 0),
+        (Mistake::ExpiryIgnored, 0),
+        (Mistake::OldValuesKept, 0),
+        (Mistake::PhraseTakenForExact, 0),
+        (Mistake::TiesCut, 0),
+        (Mistake::WeightsMultiplied, 1),
+        (Mistake::OutdatedWordsCounted, 5),
+        (Mistake::AlterIgnored, 0),
+    ] {
         PLANTED.set(Some(mistake));
-        assert!((0..60).any(|seed| first_difference(seed).is_some()), "{mistake:?}");
+        assert!((first_seed..60).any(|seed| first_difference(seed).is_some()), "{mistake:?}");
     }
 }
 
-/// Only the scores of words differ: each shard computes them from its own documents.
+/// Only the scores of words differ: each shard computes them from its own documents. Some shards
+/// send all rows of an aggregation, as those of release 0.1.4 do.
 #[test]
 fn the_parts_of_shards_give_the_result_of_one_node() {
     let shards: [Slots; 3] = [0..3000, 3000..9000, 9000..SLOTS_COUNT].map(Iterator::collect);
-    for mut world in seeds().take(6).map(World::new) {
+    for mut world in seeds().take(3).map(World::new) {
         for _ in 0..80 {
             let view = world.next_view();
             let (question, mut words) = world.request();
@@ -273,126 +378,17 @@ fn the_parts_of_shards_give_the_result_of_one_node() {
             } else if question == Question::Search && !has("SORTBY") && !words[0].ends_with(b"AS d]") {
                 words.extend(["SORTBY", "n"].map(Bytes::from));
             }
-            let part =
-                |slots| world.scanned(&view).in_slots(slots).with_tables(&world.bench.indexer).part(question, &words);
+            let mut random = world.random.fork();
+            let part = |slots| {
+                let question = match question {
+                    Question::Aggregate { .. } => Question::Aggregate { may_reduce: random.u8(..4) > 0 },
+                    other => other,
+                };
+                world.scanned(&view).in_slots(slots).with_tables(&world.bench.indexer).part(question, &words)
+            };
             let parts = shards.iter().map(part).collect::<Result<_, _>>().unwrap();
-            let merged = answer(&Parts::new(world.bench.definition(), LIMITS, parts), question, &words);
+            let merged = answer(&Parts::new(definition_in(&view), LIMITS, parts), question, &words);
             assert_eq!(merged, answer(&world.scanned(&view), question, &words), "{question:?} {words:?}");
         }
     }
-}
-
-impl Bench {
-    fn figure(&self, name: &str) -> i64 {
-        let info = shown(self.index().info(Protocol::Resp2));
-        let (_, rest) = info.split_once(&format!(" {name}=")).expect("the figure exists");
-        rest.split([' ', '}']).next().and_then(|figure| figure.parse().ok()).expect("it is an integer")
-    }
-
-    /// Lets the tables catch up, and adds what that has allocated to `real_bytes`. Checks that
-    /// against their estimate, and this against the reserved memory.
-    #[track_caller]
-    fn check_memory(&self, real_bytes: &mut i64) {
-        *real_bytes += allocation_counter::measure(|| self.catch_up()).bytes_current;
-        let [estimated, reserved] = ["memory_used", "memory_reserved"].map(|name| self.figure(name));
-        assert_eq!(reserved, self.store.reserved_bytes() as i64);
-        assert!(*real_bytes <= estimated && estimated <= reserved * 13 / 10, "{real_bytes}, {estimated}, {reserved}");
-    }
-}
-
-#[test]
-fn usual_documents_fit_into_the_reserved_memory() {
-    let schema =
-        "PREFIX 1 doc: SCHEMA t TEXT id TAG g TAG n NUMERIC v VECTOR FLAT 6 TYPE INT8 DIM 64 DISTANCE_METRIC IP";
-    let mut bench = Bench::new(schema, &[]);
-    let mut random = Rng::with_seed(1);
-    let mut real_bytes = 0;
-    for at in 0..3000 {
-        let text: Vec<String> = (0..20).map(|_| format!("word{}s", random.u16(..1000))).collect();
-        let vector = "v".repeat(64);
-        bench.put(&format!(
-            "doc:{at} t '{}' id {:032x} g {} n {at} v {vector}",
-            text.join(" "),
-            random.u128(..),
-            at % 7
-        ));
-        if at % 100 == 0 {
-            // The excerpt would free nodes of the store, which are no memory of the tables.
-            std::mem::forget(bench.store.view());
-            bench.check_memory(&mut real_bytes);
-        }
-    }
-    bench.check_memory(&mut real_bytes);
-    assert_eq!(bench.figure("docs_outside_tables"), 0);
-    assert!(real_bytes > bench.figure("memory_reserved") / 3, "{real_bytes}");
-}
-
-#[test]
-fn documents_that_do_not_fit_are_read_until_there_is_room() {
-    let mut bench = Bench::new("SCHEMA t TEXT", &[]);
-    for at in 0..200 {
-        bench.put(&format!("k{at} t {}", (0..50).map(|word| format!("{at}w{word},")).collect::<String>()));
-    }
-    let mut real_bytes = 0;
-    bench.check_memory(&mut real_bytes);
-    assert!((100..200).contains(&bench.figure("docs_outside_tables")));
-    assert_eq!(bench.search("7w7|199w7 NOCONTENT"), "[2 k199 k7]");
-
-    bench.put(&format!("large other {}", "x".repeat(2 << 20)));
-    bench.check_memory(&mut real_bytes);
-    assert_eq!(bench.figure("docs_outside_tables"), 0);
-
-    bench.apply(&Op::DeleteRange { from: b"k1", to: None });
-    bench.check_memory(&mut real_bytes);
-    assert_eq!(bench.search("0w7|199w7 NOCONTENT"), "[1 k0]");
-}
-
-#[test]
-fn keys_that_are_too_long_for_the_reserved_memory_are_scanned() {
-    let mut bench = Bench::new("SCHEMA n NUMERIC", &[]);
-    (0..100).for_each(|at| bench.put(&format!("{at:02000} n {at}")));
-    bench.check_memory(&mut 0);
-    assert_eq!(bench.figure("docs_outside_tables"), 100);
-    assert_eq!(bench.search("@n:[5,9] LIMIT 0 0"), "[5]");
-}
-
-/// With no time at all, a request fails at its first look at the clock, after a fixed amount of
-/// work.
-#[test]
-fn the_work_of_a_selective_query_does_not_follow_the_size_of_the_index() {
-    let mut bench = Bench::new("SCHEMA t TEXT g TAG n NUMERIC", &[]);
-    (0..3000).for_each(|at| bench.put(&format!("k{at} t 'all w{}' g all,g{} n {at}", at % 500, at % 500)));
-    bench.limits.time_default = Duration::ZERO;
-    let requests =
-        ["w7", "@g:{g7}", "'@n:[7 12]'", "'@n:[0 inf] @g:{g7}'", "* SORTBY n DESC", "@g:{all} LIMIT 0 0", "'-@g:{g7}'"];
-    assert!(requests.iter().all(|request| bench.search(request).starts_with("ERR Timeout")));
-    bench.catch_up();
-    bench.put("k7 t changed");
-    for request in requests {
-        assert!(!bench.search(request).starts_with("ERR"), "{request}");
-    }
-}
-
-#[test]
-fn the_indexer_is_not_idle_before_it_has_the_last_state() {
-    let mut bench = Bench::new("SCHEMA n NUMERIC", &[]);
-    bench.put("k1 n 1");
-    let work = |bench: &Bench| bench.indexer.work(bench.store.view(), 1, Duration::ZERO);
-    assert_eq!(work(&bench), Progress::Behind);
-    bench.put("k2 n 2");
-    while work(&bench) != Progress::Idle {}
-    assert_eq!(bench.figure("docs_outside_tables"), 0);
-}
-
-#[test]
-fn a_search_that_keeps_the_tables_holds_up_neither_the_indexer_nor_other_searches() {
-    let mut bench = Bench::new("SCHEMA n NUMERIC", &["k1 n 1"]);
-    bench.put("k2 n 2");
-    let shared = bench.indexer.tables_of(&bench.definition()).expect("it has tables");
-    let kept = shared.read();
-    assert_eq!(bench.indexer.work(bench.store.view(), 9, LIMITS.time_max), Progress::Busy);
-    assert_eq!((bench.search("* NOCONTENT"), bench.figure("docs_outside_tables")), ("[2 k1 k2]".to_owned(), 1));
-    drop(kept);
-    bench.catch_up();
-    assert_eq!(bench.figure("docs_outside_tables"), 0);
 }
