@@ -1,0 +1,531 @@
+//! The bytes of a link between a proxy and a node.
+//!
+//! A link begins like any connection to the client port, with the request `KV.ATTACH hello`. An
+//! error reply ends it. Otherwise both sides go on with frames:
+//!
+//! ```text
+//! a new client                 a client that resumes            discovery
+//! hello -->                    hello -->                        hello -->
+//!   <-- attached, output         <-- ready                        <-- status
+//! input -->                    resume, item... -->                <-- status ...
+//!   <-- output ...               <-- attached, output
+//!                              input -->  ...
+//!
+//! hello    := version:u8 (1)  1:u8  bytes(user)  bytes(password)...                  discovery
+//!           | version:u8 (1)  2:u8  id:u64  attempt:u64  is remote:u8  resumes:u8    a client
+//! frame    := kind:u8  length:u32  body
+//!
+//! from the proxy
+//! 1 input  := acknowledged:u64  the client's bytes
+//! 2 end    :=                                         the client has closed its sending side
+//! 3 resume := offset:u64  silence in ms:u64  items:u64  has sent more:u8  token
+//! 4 item   := bytes(key)  value
+//!
+//! from the node
+//! 1 output   := following:u64  offset:u64  limit:u64  flags:u8  bytes(token)  change...
+//!               and behind the frame, so many following bytes for the client
+//! 2 ready    :=
+//! 3 attached := term:u64
+//! 4 move     :=                                       attach again, to the leader
+//! 5 close    := reason                                the final end; no reason if it is ordinary
+//! 6 status   := term:u64  leads:u8  bytes(cluster)  bytes(refusal)  bytes(address)  bytes(member)...
+//!
+//! flags    := 1: the token allows resuming  +  2: acknowledge this frame at once
+//! change   := 1:u8  bytes(key)  bytes(value)  |  2:u8  bytes(key)  |  3:u8  bytes(prefix)
+//! bytes    := length:u32  length x u8
+//! ```
+//!
+//! Numbers are little-endian. `acknowledged` counts the output frames of the link that the proxy
+//! has whole. `offset` is the place in the client's input from which a resumed link must send it
+//! again. The proxy sends no input beyond `limit`, so that a node need not buffer much to get to an
+//! acknowledgment. A node may close a link at any time, which means the same as `move`.
+
+use bytes::{BufMut, BytesMut};
+use thiserror::Error;
+
+const VERSION: u8 = 1;
+const HEAD_BYTES: usize = 5;
+
+/// Most bytes of the client in one input frame.
+pub const INPUT_BYTES_MAX: usize = 64 << 10;
+
+/// These bytes are no frame, or belong to a later release.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+#[error("a frame is malformed, too long, or of a newer release")]
+pub struct Malformed;
+
+/// A user, and the passwords to try.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Login {
+    /// Empty if the proxy has no login.
+    pub user: Vec<u8>,
+    /// There are two while a password is rotated.
+    pub passwords: Vec<Vec<u8>>,
+}
+
+/// The argument of `KV.ATTACH`.
+#[derive(Clone, PartialEq, Eq)]
+pub enum Hello {
+    /// Asks for the node's [`Status`], now and whenever it changes.
+    Discovery(Login),
+    /// Asks the leader to serve a client.
+    Client(ClientHello),
+}
+
+/// Says which client a link is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClientHello {
+    /// Random, secret, and the same on all links of the client.
+    pub id: u64,
+    /// Grows with each link of the client.
+    pub attempt: u64,
+    /// Whether the client runs on another machine than the proxy.
+    pub is_remote: bool,
+    /// Whether the proxy has a token.
+    pub resumes: bool,
+}
+
+/// A frame from the proxy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ToNode<'a> {
+    /// The next bytes of the client, if there are any.
+    Input {
+        /// How many output frames the proxy has.
+        acknowledged: u64,
+        /// At most [`INPUT_BYTES_MAX`].
+        bytes: &'a [u8],
+    },
+    /// No input follows, and the proxy will not resume the client.
+    End,
+    /// The last token, whose items follow in the order of their keys.
+    Resume {
+        /// The offset that came with the token. The input goes on there.
+        offset: u64,
+        /// The time since the token arrived.
+        silence_ms: u64,
+        /// How many items follow.
+        items_count: u64,
+        /// Whether any link has got input beyond the offset.
+        has_sent_more: bool,
+        /// As a node has sent it.
+        token: &'a [u8],
+    },
+    /// One item of the client's state.
+    Item {
+        /// Its name.
+        key: &'a [u8],
+        /// Its last value.
+        value: &'a [u8],
+    },
+}
+
+/// A frame from a node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ToProxy<'a> {
+    /// Bytes for the client follow.
+    Output(Output<'a>),
+    /// The node waits for the token.
+    Ready,
+    /// The node serves the client as the leader of this term.
+    Attached(u64),
+    /// The node cannot serve the client now.
+    Move,
+    /// The client's connection must end, for this reason.
+    Close(&'a str),
+    /// What the node knows of its cluster.
+    Status(Status),
+}
+
+/// Whole replies and messages follow, and this is how to resume behind them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Output<'a> {
+    /// How many bytes for the client follow the frame.
+    pub following_bytes: u64,
+    /// The input before this offset is not needed any more.
+    pub offset: u64,
+    /// The node takes input up to this offset.
+    pub limit: u64,
+    /// Whether another link can go on from here.
+    pub is_resumable: bool,
+    /// Whether the node waits for the acknowledgment even if the client sends nothing more.
+    pub wants_acknowledgment: bool,
+    /// Only nodes understand it.
+    pub token: &'a [u8],
+    /// Encoded [changes](Change) of the items.
+    pub changes: &'a [u8],
+}
+
+/// A change of the items that the proxy keeps for a client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Change<'a> {
+    /// Sets a key to a value.
+    Put(&'a [u8], &'a [u8]),
+    /// Removes a key.
+    Remove(&'a [u8]),
+    /// Removes all keys with this prefix.
+    RemovePrefix(&'a [u8]),
+}
+
+/// What a node tells discovery.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Status {
+    /// A later leader has a greater one.
+    pub term: u64,
+    /// Whether the node is the leader of that term.
+    pub leads: bool,
+    /// The identity of its cluster; empty while it has none.
+    pub cluster: String,
+    /// Why that cluster cannot be served through a proxy; empty if it can.
+    pub refusal: String,
+    /// The client address of the node; empty if the login was not accepted.
+    pub address: String,
+    /// The client addresses of the other members, if the login was accepted.
+    pub members: Vec<String>,
+}
+
+/// Reads the fields of a body, a token or an item.
+#[derive(Clone, Copy, Debug)]
+pub struct Fields<'a>(pub &'a [u8]);
+
+#[expect(clippy::missing_errors_doc, reason = "each fails if the bytes end too early")]
+impl<'a> Fields<'a> {
+    /// Reads one byte.
+    pub fn byte(&mut self) -> Result<u8, Malformed> {
+        self.0.split_off_first().copied().ok_or(Malformed)
+    }
+
+    /// Reads a byte that is 0 or 1.
+    pub fn flag(&mut self) -> Result<bool, Malformed> {
+        self.byte().and_then(|byte| if byte <= 1 { Ok(byte == 1) } else { Err(Malformed) })
+    }
+
+    /// Reads a `u64`.
+    pub fn number(&mut self) -> Result<u64, Malformed> {
+        self.array().map(u64::from_le_bytes)
+    }
+
+    /// Reads what [`put_bytes`] has written.
+    pub fn bytes(&mut self) -> Result<&'a [u8], Malformed> {
+        let length = u32::from_le_bytes(self.array()?) as usize;
+        self.0.split_off(..length).ok_or(Malformed)
+    }
+
+    /// Reads fields with `read` until no byte is left.
+    pub fn all<T>(mut self, mut read: impl FnMut(&mut Self) -> Result<T, Malformed>) -> Result<Vec<T>, Malformed> {
+        let mut all = Vec::new();
+        while !self.0.is_empty() {
+            all.push(read(&mut self)?);
+        }
+        Ok(all)
+    }
+
+    fn text(&mut self) -> Result<String, Malformed> {
+        String::from_utf8(self.bytes()?.to_vec()).map_err(|_| Malformed)
+    }
+
+    fn array<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
+        let (first, rest) = self.0.split_first_chunk().ok_or(Malformed)?;
+        self.0 = rest;
+        Ok(*first)
+    }
+}
+
+/// Writes bytes behind their length.
+pub fn put_bytes(out: &mut impl BufMut, bytes: &[u8]) {
+    out.put_u32_le(bytes.len() as u32);
+    out.put_slice(bytes);
+}
+
+impl Hello {
+    /// The whole request, in RESP.
+    pub fn to_request(&self) -> Vec<u8> {
+        let mut hello = vec![VERSION];
+        match self {
+            Hello::Discovery(Login { user, passwords }) => {
+                hello.put_u8(1);
+                for word in [user].into_iter().chain(passwords) {
+                    put_bytes(&mut hello, word);
+                }
+            }
+            Hello::Client(ClientHello { id, attempt, is_remote, resumes }) => {
+                hello.put_u8(2);
+                hello.put_u64_le(*id);
+                hello.put_u64_le(*attempt);
+                hello.put_slice(&[u8::from(*is_remote), u8::from(*resumes)]);
+            }
+        }
+        [format!("*2\r\n$9\r\nKV.ATTACH\r\n${}\r\n", hello.len()).as_bytes(), &hello, b"\r\n"].concat()
+    }
+
+    /// Reads the argument of the request.
+    ///
+    /// # Errors
+    ///
+    /// It is none, or of another version.
+    pub fn decode(argument: &[u8]) -> Result<Hello, Malformed> {
+        let mut fields = Fields(argument);
+        match (fields.byte()?, fields.byte()?) {
+            (VERSION, 1) => {
+                let user = fields.bytes()?.to_vec();
+                let passwords = fields.all(|fields| fields.bytes().map(<[u8]>::to_vec))?;
+                Ok(Hello::Discovery(Login { user, passwords }))
+            }
+            (VERSION, 2) => Ok(Hello::Client(ClientHello {
+                id: fields.number()?,
+                attempt: fields.number()?,
+                is_remote: fields.flag()?,
+                resumes: fields.flag()?,
+            })),
+            _ => Err(Malformed),
+        }
+    }
+}
+
+impl<'a> ToNode<'a> {
+    /// Appends the frame.
+    pub fn encode(self, out: &mut BytesMut) {
+        match self {
+            ToNode::Input { acknowledged, bytes } => put_frame(out, 1, |out| {
+                out.put_u64_le(acknowledged);
+                out.put_slice(bytes);
+            }),
+            ToNode::End => put_frame(out, 2, |_| {}),
+            ToNode::Resume { offset, silence_ms, items_count, has_sent_more, token } => put_frame(out, 3, |out| {
+                for number in [offset, silence_ms, items_count] {
+                    out.put_u64_le(number);
+                }
+                out.put_u8(has_sent_more.into());
+                out.put_slice(token);
+            }),
+            ToNode::Item { key, value } => put_frame(out, 4, |out| {
+                put_bytes(out, key);
+                out.put_slice(value);
+            }),
+        }
+    }
+
+    /// The frame at the start of `buffer` and its length, once it is whole.
+    ///
+    /// # Errors
+    ///
+    /// It is malformed, or its body has more than `bytes_max`.
+    pub fn decode(buffer: &'a [u8], bytes_max: usize) -> Result<Option<(ToNode<'a>, usize)>, Malformed> {
+        let Some((kind, body)) = first_frame(buffer, bytes_max)? else { return Ok(None) };
+        let mut fields = Fields(body);
+        let frame = match kind {
+            1 => ToNode::Input { acknowledged: fields.number()?, bytes: fields.0 },
+            2 => ToNode::End,
+            3 => ToNode::Resume {
+                offset: fields.number()?,
+                silence_ms: fields.number()?,
+                items_count: fields.number()?,
+                has_sent_more: fields.flag()?,
+                token: fields.0,
+            },
+            4 => ToNode::Item { key: fields.bytes()?, value: fields.0 },
+            _ => return Err(Malformed),
+        };
+        Ok(Some((frame, HEAD_BYTES + body.len())))
+    }
+}
+
+impl<'a> ToProxy<'a> {
+    /// Appends the frame.
+    pub fn encode(&self, out: &mut BytesMut) {
+        match self {
+            ToProxy::Output(output) => put_frame(out, 1, |out| {
+                out.put_u64_le(output.following_bytes);
+                out.put_u64_le(output.offset);
+                out.put_u64_le(output.limit);
+                out.put_u8(u8::from(output.is_resumable) | u8::from(output.wants_acknowledgment) << 1);
+                put_bytes(out, output.token);
+                out.put_slice(output.changes);
+            }),
+            ToProxy::Ready => put_frame(out, 2, |_| {}),
+            ToProxy::Attached(term) => put_frame(out, 3, |out| out.put_u64_le(*term)),
+            ToProxy::Move => put_frame(out, 4, |_| {}),
+            ToProxy::Close(reason) => put_frame(out, 5, |out| out.put_slice(reason.as_bytes())),
+            ToProxy::Status(status) => put_frame(out, 6, |out| {
+                out.put_u64_le(status.term);
+                out.put_u8(status.leads.into());
+                for text in [&status.cluster, &status.refusal, &status.address].into_iter().chain(&status.members) {
+                    put_bytes(out, text.as_bytes());
+                }
+            }),
+        }
+    }
+
+    /// The frame at the start of `buffer` and its length, once it is whole. The bytes that follow
+    /// an output frame do not count.
+    ///
+    /// # Errors
+    ///
+    /// It is malformed, or its body has more than `bytes_max`.
+    pub fn decode(buffer: &'a [u8], bytes_max: usize) -> Result<Option<(ToProxy<'a>, usize)>, Malformed> {
+        let Some((kind, body)) = first_frame(buffer, bytes_max)? else { return Ok(None) };
+        let mut fields = Fields(body);
+        let frame = match kind {
+            1 => {
+                let following_bytes = fields.number()?;
+                let offset = fields.number()?;
+                let limit = fields.number()?;
+                let flags = fields.byte()?;
+                ToProxy::Output(Output {
+                    following_bytes,
+                    offset,
+                    limit,
+                    is_resumable: flags & 1 != 0,
+                    wants_acknowledgment: flags & 2 != 0,
+                    token: fields.bytes()?,
+                    changes: fields.0,
+                })
+            }
+            2 => ToProxy::Ready,
+            3 => ToProxy::Attached(fields.number()?),
+            4 => ToProxy::Move,
+            5 => ToProxy::Close(str::from_utf8(body).map_err(|_| Malformed)?),
+            6 => ToProxy::Status(Status {
+                term: fields.number()?,
+                leads: fields.flag()?,
+                cluster: fields.text()?,
+                refusal: fields.text()?,
+                address: fields.text()?,
+                members: fields.all(Fields::text)?,
+            }),
+            _ => return Err(Malformed),
+        };
+        Ok(Some((frame, HEAD_BYTES + body.len())))
+    }
+}
+
+impl Output<'_> {
+    /// Sets `following_bytes` in the output frame at the start of `encoded`. A node knows that
+    /// number only when it has encoded the replies behind the frame.
+    pub fn set_following_bytes(encoded: &mut [u8], bytes: u64) {
+        encoded[HEAD_BYTES..][..size_of::<u64>()].copy_from_slice(&bytes.to_le_bytes());
+    }
+}
+
+impl<'a> Change<'a> {
+    /// Appends the change.
+    pub fn encode(self, out: &mut Vec<u8>) {
+        let (kind, key) = match self {
+            Change::Put(key, _) => (1, key),
+            Change::Remove(key) => (2, key),
+            Change::RemovePrefix(prefix) => (3, prefix),
+        };
+        out.put_u8(kind);
+        put_bytes(out, key);
+        if let Change::Put(_, value) = self {
+            put_bytes(out, value);
+        }
+    }
+
+    /// Reads the changes of an output frame.
+    ///
+    /// # Errors
+    ///
+    /// One of them is malformed.
+    pub fn decode_all(changes: &'a [u8]) -> Result<Vec<Change<'a>>, Malformed> {
+        Fields(changes).all(|fields| match (fields.byte()?, fields.bytes()?) {
+            (1, key) => Ok(Change::Put(key, fields.bytes()?)),
+            (2, key) => Ok(Change::Remove(key)),
+            (3, prefix) => Ok(Change::RemovePrefix(prefix)),
+            _ => Err(Malformed),
+        })
+    }
+}
+
+fn put_frame(out: &mut BytesMut, kind: u8, put_body: impl FnOnce(&mut BytesMut)) {
+    out.put_slice(&[kind, 0, 0, 0, 0]);
+    let start = out.len();
+    put_body(out);
+    let length = (out.len() - start) as u32;
+    out[start - size_of::<u32>()..start].copy_from_slice(&length.to_le_bytes());
+}
+
+/// The kind and the body of the first frame, once it is whole.
+fn first_frame(buffer: &[u8], bytes_max: usize) -> Result<Option<(u8, &[u8])>, Malformed> {
+    let Some(([kind, length @ ..], rest)) = buffer.split_first_chunk::<HEAD_BYTES>() else { return Ok(None) };
+    let length = u32::from_le_bytes(*length) as usize;
+    if length > bytes_max {
+        return Err(Malformed);
+    }
+    Ok(rest.get(..length).map(|body| (*kind, body)))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn frames_arrive_as_they_were_and_only_whole() {
+        let to_node = [
+            ToNode::Input { acknowledged: 7, bytes: b"PING\r\n" },
+            ToNode::End,
+            ToNode::Resume { offset: 1, silence_ms: 2, items_count: 3, has_sent_more: true, token: b"token" },
+            ToNode::Item { key: b"key", value: b"value" },
+        ];
+        for frame in to_node {
+            let mut out = BytesMut::new();
+            frame.encode(&mut out);
+            assert_eq!(ToNode::decode(&out, 100), Ok(Some((frame, out.len()))));
+            assert!((0..out.len()).all(|end| ToNode::decode(&out[..end], 100) == Ok(None)));
+        }
+
+        let status = Status { term: 3, leads: true, members: vec!["a:1".into(), "b:2".into()], ..Status::default() };
+        let to_proxy =
+            [ToProxy::Ready, ToProxy::Attached(4), ToProxy::Move, ToProxy::Close("why"), ToProxy::Status(status)];
+        for frame in to_proxy {
+            let mut out = BytesMut::new();
+            frame.encode(&mut out);
+            assert_eq!(ToProxy::decode(&out, 100), Ok(Some((frame, out.len()))));
+            assert!((0..out.len()).all(|end| ToProxy::decode(&out[..end], 100) == Ok(None)));
+        }
+    }
+
+    /// Proxies and nodes of different releases talk to each other.
+    #[test]
+    fn the_bytes_stay_the_same() {
+        let hello = Hello::Client(ClientHello { id: 1, attempt: 2, is_remote: false, resumes: true });
+        let request = b"*2\r\n$9\r\nKV.ATTACH\r\n$20\r\n\x01\x02\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\0\x01\r\n";
+        assert_eq!(hello.to_request(), request);
+        assert!(Hello::decode(&request[24..44]) == Ok(hello));
+
+        let all = [Change::Put(b"k", b"v"), Change::Remove(b"r"), Change::RemovePrefix(b"")];
+        let mut changes = Vec::new();
+        all.iter().for_each(|change| change.encode(&mut changes));
+        assert_eq!(changes, b"\x01\x01\0\0\0k\x01\0\0\0v\x02\x01\0\0\0r\x03\0\0\0\0");
+        assert_eq!(Change::decode_all(&changes).unwrap(), all);
+
+        let output = Output {
+            following_bytes: 0,
+            offset: 6,
+            limit: 7,
+            is_resumable: true,
+            wants_acknowledgment: true,
+            token: b"t",
+            changes: b"",
+        };
+        let mut out = BytesMut::new();
+        ToProxy::Output(output).encode(&mut out);
+        Output::set_following_bytes(&mut out, 5);
+        assert_eq!(out, b"\x01\x1e\0\0\0\x05\0\0\0\0\0\0\0\x06\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0\x03\x01\0\0\0t"[..]);
+    }
+
+    #[test]
+    fn a_long_frame_is_refused_before_its_body_arrives() {
+        assert_eq!(ToNode::decode(b"\x01\x65\0\0\0", 100), Err(Malformed));
+    }
+
+    proptest! {
+        #[test]
+        fn no_bytes_cause_a_panic(kind in 0u8..8, body in prop::collection::vec(0u8..4, 0..60)) {
+            let frame = [&[kind, body.len() as u8, 0, 0, 0][..], &body].concat();
+            let _ = (ToNode::decode(&frame, 100), ToProxy::decode(&frame, 100));
+            let _ = (Hello::decode(&body), Change::decode_all(&body));
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! The proxy of kv-node. It keeps the connections of an application open when a node fails.
+//!
+//! The proxy knows no commands and no Raft. It gives each client a *link* to the leader, and keeps
+//! what the next leader needs to go on: the input that has no final answer yet, and a token and
+//! items that only nodes understand.
+//!
+//! ```text
+//!                 .--------- discovery: one connection to each node, which tells who leads
+//!                 v
+//! client <--> relay <== link ==> leader
+//!               |
+//!               kept: input, token, items
+//! ```
+//!
+//! | file | job |
+//! |---|---|
+//! | [`frame`] | the bytes of a link, for both of its ends |
+//! | `discovery` | finds the leader, and follows changes of the members |
+//! | `relay` | moves the bytes of one client, over one link after the other |
+//! | `link` | opens a link, and buffers it |
+//! | `downstream`, `checkpoint` | what a relay keeps of its client, and of the nodes' frames |
+//! | `metrics`, `http` | what operators see |
+//!
+//! This crate is internal to kv-node. Any release may change or remove any of its items.
+
+#![forbid(unsafe_code)]
+
+mod checkpoint;
+mod discovery;
+mod downstream;
+pub mod frame;
+mod http;
+mod link;
+mod metrics;
+mod relay;
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpListener;
+use tokio::sync::{Semaphore, watch};
+use tokio_util::sync::CancellationToken;
+
+use self::checkpoint::SharedValues;
+use self::discovery::Leadership;
+use self::metrics::Metrics;
+use self::relay::Relay;
+
+/// Most links that are being opened at a time. More would overflow the leader's listen queue, and
+/// their connections would then wait a second.
+const OPENING_COUNT_MAX: usize = 256;
+/// How often the shared values that no client needs any more are dropped.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
+
+/// A connection to a client or to a node.
+pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
+
+impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Stream for S {}
+
+/// How the proxy reaches the nodes.
+pub trait Dialer: Send + Sync + 'static {
+    /// Connects to the client port at `address`.
+    fn dial<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Stream>>>;
+
+    /// The login with which the proxy asks for the addresses of the members. Clients never get it.
+    fn login(&self) -> io::Result<frame::Login> {
+        Ok(frame::Login::default())
+    }
+}
+
+/// The settings of a [`Proxy`].
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// The client addresses of some nodes. The proxy learns the others from them.
+    pub addresses: Vec<String>,
+    /// How long a client is kept without a leader that serves it.
+    pub pause_max: Duration,
+    /// When the buffers of all clients exceed this, each may only have a small one.
+    pub buffer_bytes_max: usize,
+}
+
+/// What the clients of a proxy share.
+pub struct Proxy {
+    options: Options,
+    dialer: Box<dyn Dialer>,
+    leadership: watch::Sender<Leadership>,
+    opening: Semaphore,
+    values: SharedValues,
+    metrics: Metrics,
+    stopping: CancellationToken,
+}
+
+impl Proxy {
+    /// A proxy that knows no leader until it is [run](Proxy::run).
+    pub fn new(options: Options, dialer: impl Dialer) -> Arc<Proxy> {
+        Arc::new(Proxy {
+            options,
+            dialer: Box::new(dialer),
+            leadership: watch::Sender::new(Leadership::Unknown("no node has answered yet".to_owned())),
+            opening: Semaphore::new(OPENING_COUNT_MAX),
+            values: SharedValues::default(),
+            metrics: Metrics::default(),
+            stopping: CancellationToken::new(),
+        })
+    }
+
+    /// Follows the cluster until the future is dropped.
+    pub fn run(self: Arc<Proxy>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let sweep = async {
+                loop {
+                    tokio::time::sleep(SWEEP_INTERVAL).await;
+                    self.values.sweep();
+                }
+            };
+            tokio::join!(discovery::run(&self), sweep);
+        })
+    }
+
+    /// Serves one client until its connection ends. `address` is for the log. A client that
+    /// `is_remote` is subject to the protected mode of the nodes.
+    pub fn serve(
+        self: Arc<Proxy>,
+        client: Box<dyn Stream>,
+        address: String,
+        is_remote: bool,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let _open = self.metrics.count_client();
+            Relay::new(&self, client, is_remote).run(&address).await;
+        })
+    }
+
+    /// Serves `/livez`, `/readyz` and `/metrics` until the future is dropped.
+    pub fn serve_http(self: Arc<Proxy>, listener: TcpListener) -> BoxFuture<'static, ()> {
+        http::run(listener, self).boxed()
+    }
+
+    /// Counts a client that the caller has refused, because there are too many.
+    pub fn count_refused_client(&self) {
+        self.metrics.refused_clients.fetch_add(1, Relaxed);
+    }
+
+    /// Takes no more requests. Each connection ends when those that it has taken are answered.
+    pub fn stop(&self) {
+        self.stopping.cancel();
+    }
+
+    /// Why the proxy cannot serve clients now, if it cannot.
+    pub fn problem(&self) -> Option<String> {
+        match &*self.leadership.borrow() {
+            _ if self.stopping.is_cancelled() => Some("the proxy is stopping".to_owned()),
+            Leadership::Known(_) => None,
+            Leadership::Unknown(reason) | Leadership::Refused(reason) => Some(reason.clone()),
+        }
+    }
+
+    /// Waits until the first nodes have answered. An error says why their cluster cannot be served.
+    ///
+    /// # Errors
+    ///
+    /// The cluster refuses proxies, for example because it is divided into shards.
+    pub async fn await_cluster(&self) -> Result<(), String> {
+        let mut leadership = self.leadership.subscribe();
+        let known = leadership.wait_for(|now| !matches!(now, Leadership::Unknown(_))).await;
+        match &*known.expect("the proxy has the sender") {
+            Leadership::Refused(reason) => Err(reason.clone()),
+            _ => Ok(()),
+        }
+    }
+}
