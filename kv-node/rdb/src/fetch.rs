@@ -14,6 +14,7 @@ use kv_store::description::Piece;
 
 use crate::held::release;
 pub use crate::types::hash::ELEMENT_EXPIRY_PROBE;
+pub use crate::types::json::DOCUMENT_COMMAND;
 use crate::types::stream::producers::Settings;
 pub use crate::types::stream::producers::{Producers, SETTINGS_REQUEST};
 use crate::types::{self, KindCommands};
@@ -73,6 +74,10 @@ pub struct Reading {
     pub is_foreign: bool,
     /// The length of the value, if its elements are left out.
     pub measured_length: Option<u64>,
+    /// Whether its value is the reply to [`DOCUMENT_COMMAND`].
+    pub is_document: bool,
+    /// Whether it is a document with a number that its pieces do not have exactly.
+    pub is_rounded: bool,
     pub producers: Producers,
     pub(crate) server: Server,
     pub(crate) scope: Scope,
@@ -87,6 +92,8 @@ impl Reading {
             type_name: String::new(),
             is_foreign: false,
             measured_length: None,
+            is_document: false,
+            is_rounded: false,
             producers: Producers::default(),
             server,
             scope,

@@ -25,3 +25,4 @@ mod types;
 pub mod write;
 
 pub use self::checksum::crc64_after;
+pub use self::types::json::first_rounded_number;

@@ -66,6 +66,7 @@ impl Builder {
     pub fn add(&mut self, part: Part<'_>) -> Result<(), Unfit> {
         let mut piece = match part {
             Part::Piece(piece) => piece,
+            Part::Rounded(_) => return Ok(()),
             Part::Unsupported(what) => return Err(Unfit::Unsupported(what.to_owned())),
         };
         if !types::admit(&piece)? {

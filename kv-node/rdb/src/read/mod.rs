@@ -33,6 +33,7 @@ use self::packed::{Packed, Packing};
 use crate::checksum::crc64;
 use crate::types;
 use crate::types::hash::Templates;
+pub use crate::types::json::read_text as read_document;
 
 const REDIS_VERSIONS: RangeInclusive<u16> = 1..=15;
 /// Valkey 9 has its own numbers for what it has added. Earlier releases write Redis' version 11.
@@ -50,6 +51,8 @@ const ARRAY: u8 = 28;
 const REDIS_CODE_MAX: u8 = 32;
 const VALKEY_CODE_MAX: u8 = 22;
 
+/// Redis Enterprise writes how recently a key in RAM was used.
+const RAM_RECENCY: u8 = 0x6b;
 const TEMPLATE: u8 = 0xf2;
 /// In Redis, data that modules attach to a key. In Valkey, the state of a slot migration.
 const KEY_METADATA: u8 = 0xf3;
@@ -94,6 +97,8 @@ pub enum Item<'a> {
 pub enum Part<'a> {
     /// A piece of its description. The expiry time of the key is not among them.
     Piece(Piece),
+    /// The text of the first number in a JSON document that its pieces do not have exactly.
+    Rounded(&'a str),
     /// The reader has skipped what this describes. The other parts of the value mean nothing.
     Unsupported(&'a str),
 }
@@ -194,6 +199,12 @@ impl<'a> Payload<'a> {
         self.typed_value.first() == Some(&types::string::ENCODING.code)
     }
 
+    /// Whether these bytes begin like a JSON document in an encoding that cannot be read.
+    pub fn is_unknown_document(bytes: &[u8]) -> bool {
+        let Some(mut rest) = bytes.strip_prefix(&[MODULE]) else { return false };
+        Input::new(&mut rest).length().is_ok_and(|id| types::json::has_unknown_version(ModuleType(id)))
+    }
+
     pub fn read<E: From<ReadError>>(self, visit: &mut dyn FnMut(Part<'_>) -> Result<(), E>) -> Result<(), E> {
         self.read_within(u64::MAX, visit)
     }
@@ -255,7 +266,7 @@ impl<E: From<ReadError>> Reader<'_, E> {
                     deadline_ms = Some(u64::from(u32::from_le_bytes(self.input.array()?)) * 1000);
                 }
                 FREQUENCY => _ = self.input.byte()?,
-                IDLE_TIME => self.input.skip_lengths(1)?,
+                IDLE_TIME | RAM_RECENCY => self.input.skip_lengths(1)?,
                 DATABASE_SIZES => self.input.skip_lengths(2)?,
                 SLOT_SIZES => self.input.skip_lengths(3)?,
                 PROPERTY => {
@@ -277,6 +288,8 @@ impl<E: From<ReadError>> Reader<'_, E> {
                 }
                 KEY_METADATA => (self.visit)(Item::Unsupported(module::skip_key_metadata(&mut self.input)?))?,
                 code => {
+                    // What follows an unknown opcode is no name.
+                    self.input.require(self.knows(code), "type of a value")?;
                     let name = self.input.string()?;
                     (self.visit)(Item::Key { database, name: &name, deadline_ms: deadline_ms.take() })?;
                     self.value(code)?;

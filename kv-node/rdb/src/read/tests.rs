@@ -22,6 +22,9 @@ const SAMPLES: &[(&[u8], &str)] = &[
     (b"\x16\x01\x09\x01a\x01b", "a=b a@9"),
     (b"\x18\x05\0\0\0\0\0\0\0\x02\x02\x01a\x01b\x00\x01c\x01d", "a=b c=d a@6"),
     (b"\x07\x81\x45\xe2\x52\x38\xdf\x91\x2c\x00\x02\x01\x05\x01a\x00", "a value of the module type ReJSON-RL in its version 0"),
+    (b"\x07\x81\x45\xe2\x52\x38\xdf\x91\x2c\x04\x05\x08\xa1\x61a\xd8\x48\x42\x01\xff\x00", r#"[] JSON.SET {"a":[1,-1]}"#),
+    (b"\x07\x81\x45\xe2\x52\x38\xdf\x91\x2c\x04\x05\x01\xa1\x00", r#"a JSON document with the error "invalid CBOR""#),
+    (b"\x07\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\x05\x08[1e-400]\x00", "1e-400 [] JSON.SET [0.0]"),
     (b"\x1d\x00\x0d\x0d\0\0\0\x02\0\x81a\x02\x81b\x02\xff\x0e\x0e\0\0\0\x03\0\x09\x01\x07\x01\x81x\x02\xff", "a=7 b=x"),
     (b"\x1f\x01\x02\x01a\x01b\xc0\x07\x01x", "a=7 b=x"),
     (b"\x1a\0\0\x05\0\0\0\0\0\x01\0\x09\x02\x01\x01p\x01\x01m\x05\0\x01\0", "empty end 9s*2 p/m=5-0 1+0"),
@@ -45,7 +48,7 @@ fn read(mut file: &[u8]) -> Result<String, ReadError> {
     read_file::<ReadError>(&mut file, &mut |item| {
         match item {
             Item::Part(Part::Piece(piece)) => words.push(shown(&piece)),
-            Item::Part(Part::Unsupported(what)) => words.push(what.to_owned()),
+            Item::Part(Part::Unsupported(what) | Part::Rounded(what)) => words.push(what.to_owned()),
             _ => {}
         }
         Ok(())
@@ -92,6 +95,13 @@ fn old_and_foreign_encodings_are_read() {
     assert_eq!(read(&file("VALKEY080", of_valkey)).unwrap(), "a=b c=d a@9");
     let newer = read(&file("REDIS0099", of_valkey)).unwrap_err();
     assert_eq!(newer.to_string(), "at offset 9: RDB version 99 is not supported");
+}
+
+#[test]
+fn the_opcode_of_redis_enterprise_is_skipped_and_an_unknown_one_is_named() {
+    let with_opcode = |opcode| read(&[&b"REDIS0012"[..], &[opcode], b"\x40\x43\0\x01k\x01v", &[END], &[0; 8]].concat());
+    assert_eq!(with_opcode(107).unwrap(), "v");
+    assert_eq!(with_opcode(108).unwrap_err().to_string(), "corrupt at offset 10: invalid type of a value");
 }
 
 #[test]

@@ -5,7 +5,7 @@
 //! compile until it has an answer to each, and the tests name what else it lacks.
 
 pub(crate) mod hash;
-mod json;
+pub(crate) mod json;
 mod list;
 mod set;
 mod sorted_set;

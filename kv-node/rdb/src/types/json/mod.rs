@@ -1,6 +1,11 @@
-//! JSON documents. Redis and Valkey have them as a type of a module, whose data is the JSON text.
+//! JSON documents. Redis and Valkey have them as a type of a module, whose data is one string: the
+//! JSON text, or since Redis 8.8 [CBOR](cbor).
 
-use std::io;
+mod cbor;
+mod half;
+mod rounding;
+
+use std::{fmt, io};
 
 use kv_node_resp::Frame;
 use kv_store::Kind;
@@ -9,6 +14,7 @@ use kv_store::values::json::{
     Binary, DOCUMENT_BYTES_MAX, JsonChange, JsonKind, JsonPiece, JsonRef, Number, PathRef, Step, Writer,
 };
 
+pub use self::rounding::first_rounded_number;
 use super::{Encoding, KindCommands};
 use crate::commands::{Command, KeyCommands, Receiver, text};
 use crate::fetch::Reading;
@@ -20,9 +26,13 @@ use crate::write::encoder::Encoder;
 const VERSION: u16 = 3;
 /// This version has the same text, and then the name of an index that nothing uses.
 const VERSION_WITH_INDEX: u16 = 2;
+const VERSION_WITH_CBOR: u16 = 4;
 
 /// The longest text of a document that can be stored. An escape takes six bytes.
 const TEXT_BYTES_MAX: u64 = 6 * DOCUMENT_BYTES_MAX;
+
+/// The command that returns the text of a document.
+pub const DOCUMENT_COMMAND: &str = "JSON.GET";
 
 pub(super) const ENCODING: Encoding = Encoding { code: MODULE, version: 8 };
 
@@ -41,19 +51,44 @@ pub(super) fn read<E: From<ReadError>>(reader: &mut Reader<'_, E>, id: ModuleTyp
     if id.name() != Kind::Json.name() {
         return Ok(false);
     }
-    if ![VERSION, VERSION_WITH_INDEX].contains(&id.version()) {
+    if has_unknown_version(id) {
         let what = format!("a value of the module type {} in its version {}", id.name(), id.version());
         return reader.part(Part::Unsupported(&what)).map(|()| true);
     }
+
     let is_string = reader.input.length()? == u64::from(STRING);
     reader.input.require(is_string, "JSON document")?;
-    let unsupported = match reader.input.string_up_to(TEXT_BYTES_MAX)?.map(|text| Binary::parse(&text)) {
-        Ok(Ok(value)) => return value.json().describe(&mut |piece| reader.piece(Piece::Json(piece))).map(|()| true),
-        Ok(Err(error)) => format!("a JSON document with the error \"{error}\""),
-        Err(length) => format!("a JSON document of {length} bytes"),
+    let text = match reader.input.string_up_to(TEXT_BYTES_MAX)? {
+        Ok(data) if id.version() == VERSION_WITH_CBOR => cbor::to_text(&data).map_err(with_error),
+        Ok(text) => Ok(text),
+        Err(length) => Err(format!("a JSON document of {length} bytes")),
     };
-    reader.part(Part::Unsupported(&unsupported))?;
+    match text {
+        Ok(text) => read_text(&text, &mut |part| reader.part(part))?,
+        Err(what) => reader.part(Part::Unsupported(&what))?,
+    }
     Ok(true)
+}
+
+/// Whether this is the type of documents, in an encoding that cannot be read.
+pub(crate) fn has_unknown_version(id: ModuleType) -> bool {
+    id.name() == Kind::Json.name() && ![VERSION_WITH_INDEX, VERSION, VERSION_WITH_CBOR].contains(&id.version())
+}
+
+/// Calls `visit` with the parts of the document that has this JSON text.
+pub fn read_text<E>(text: &[u8], visit: &mut dyn FnMut(Part<'_>) -> Result<(), E>) -> Result<(), E> {
+    let value = match Binary::parse(text) {
+        Ok(value) => value,
+        Err(error) => return visit(Part::Unsupported(&with_error(error))),
+    };
+    if let Some(number) = first_rounded_number(text) {
+        visit(Part::Rounded(number))?;
+    }
+    value.json().describe(&mut |piece| visit(Part::Piece(Piece::Json(piece))))
+}
+
+fn with_error(error: impl fmt::Display) -> String {
+    format!("a JSON document with the error \"{error}\"")
 }
 
 pub(super) fn write(out: &mut Encoder<'_>, document: JsonRef<'_>) -> io::Result<()> {
@@ -141,12 +176,14 @@ fn path_text(path: PathRef<'_>) -> Vec<u8> {
 }
 
 fn fetch(reading: &mut Reading) {
-    reading.ask("JSON.GET", Vec::new(), |reading, reply| {
+    reading.is_document = true;
+    reading.ask(DOCUMENT_COMMAND, Vec::new(), |reading, reply| {
         let Frame::Bulk(text) = reply else { return };
         let Ok(value) = Binary::parse(text) else {
             // It differs from every document that can be stored here.
             return reading.add(Piece::String { value: text.clone(), deadline_ms: None });
         };
+        reading.is_rounded = first_rounded_number(text).is_some();
         let Ok(()) = Binary::of(|out| write_comparable(out, value.json())).json().describe(&mut |piece| {
             reading.add(Piece::Json(piece));
             Ok::<_, std::convert::Infallible>(())
