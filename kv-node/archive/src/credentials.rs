@@ -14,6 +14,8 @@ use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::{Certificate, ClientConfigKey, ClientOptions};
 use thiserror::Error;
 
+use super::env_file;
+
 /// How long a server may send nothing, unless `AWS_READ_TIMEOUT` is set.
 const STALL_TIME_MAX: Duration = Duration::from_secs(30);
 
@@ -76,6 +78,16 @@ impl Settings {
     pub(super) fn of_process() -> Settings {
         let text = |(name, value): (OsString, OsString)| Some((name.into_string().ok()?, value.into_string().ok()?));
         Settings { variables: std::env::vars_os().filter_map(text).collect() }
+    }
+
+    /// Replaces all variables of S3 by those of a file, so that no credentials of two sources mix.
+    pub(super) fn with_file(mut self, path: Option<&Path>) -> Result<Settings, CredentialsError> {
+        let Some(path) = path else { return Ok(self) };
+        let of_file =
+            env_file::read(path).map_err(|source| CredentialsError::File { path: path.to_owned(), source })?;
+        self.variables.retain(|name, _| !name.starts_with(env_file::PREFIX));
+        self.variables.extend(of_file);
+        Ok(self)
     }
 
     /// A value without the line break that it may have brought from a file.

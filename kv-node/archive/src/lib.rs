@@ -3,7 +3,7 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | `place` | directories and buckets; `credentials` for the latter |
+//! | `place` | directories and buckets; `credentials` and `env_file` for the latter |
 //! | `names`, `format` | names and bytes of objects |
 //! | `catalog` | what can be restored, from the names |
 //! | `turns` | which node writes |
@@ -35,6 +35,8 @@ mod catalog;
 mod copy;
 #[cfg(feature = "s3")]
 mod credentials;
+#[cfg(feature = "storage")]
+pub mod env_file;
 #[cfg(feature = "storage")]
 mod format;
 #[cfg(feature = "storage")]

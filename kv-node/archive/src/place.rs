@@ -25,7 +25,12 @@ use self::directory::Directory;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Address {
     Directory(PathBuf),
-    Bucket { bucket: String, prefix: String },
+    Bucket {
+        bucket: String,
+        prefix: String,
+        /// A file whose variables replace those of S3 in the environment.
+        env_file: Option<PathBuf>,
+    },
 }
 
 /// An open archive.
@@ -144,9 +149,19 @@ impl Address {
                 if bucket.is_empty() || !bucket.chars().all(is_name) || prefix.contains(['?', '#']) {
                     return Err("expected s3://BUCKET/PREFIX".into());
                 }
-                Ok(Address::Bucket { bucket: bucket.to_owned(), prefix: prefix.trim_matches('/').to_owned() })
+                let prefix = prefix.trim_matches('/').to_owned();
+                Ok(Address::Bucket { bucket: bucket.to_owned(), prefix, env_file: None })
             }
             _ => Err(format!("{scheme}:// is not supported: use a directory or s3://BUCKET/PREFIX")),
+        }
+    }
+
+    /// This address with a file that has the variables of S3. A directory needs none.
+    #[must_use]
+    pub fn with_env_file(self, env_file: Option<PathBuf>) -> Address {
+        match self {
+            Address::Bucket { bucket, prefix, .. } => Address::Bucket { bucket, prefix, env_file },
+            directory @ Address::Directory(_) => directory,
         }
     }
 
@@ -154,9 +169,9 @@ impl Address {
     pub(crate) fn join(&self, folder: &str) -> Address {
         match self {
             Address::Directory(path) => Address::Directory(path.join(folder)),
-            Address::Bucket { bucket, prefix } => {
+            Address::Bucket { bucket, prefix, env_file } => {
                 let prefix = format!("{prefix}/{folder}").trim_start_matches('/').to_owned();
-                Address::Bucket { bucket: bucket.clone(), prefix }
+                Address::Bucket { bucket: bucket.clone(), prefix, env_file: env_file.clone() }
             }
         }
     }
@@ -177,7 +192,9 @@ impl Address {
         let store = match self {
             Address::Directory(path) => Store::Directory(Directory::open(path, creates)?),
             #[cfg(feature = "s3")]
-            Address::Bucket { bucket, prefix } => Store::Bucket(Bucket::open(bucket, prefix, patience)?),
+            Address::Bucket { bucket, prefix, env_file } => {
+                Store::Bucket(Bucket::open(bucket, prefix, env_file.as_deref(), patience)?)
+            }
             #[cfg(not(feature = "s3"))]
             Address::Bucket { .. } => return Err(PlaceError::NoS3),
         };
@@ -189,7 +206,7 @@ impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Address::Directory(path) => path.display().fmt(f),
-            Address::Bucket { bucket, prefix } => write!(f, "s3://{bucket}/{prefix}"),
+            Address::Bucket { bucket, prefix, .. } => write!(f, "s3://{bucket}/{prefix}"),
         }
     }
 }
@@ -292,7 +309,11 @@ mod tests {
 
     #[test]
     fn addresses_have_several_spellings() {
-        let bucket = |bucket: &str, prefix: &str| Address::Bucket { bucket: bucket.into(), prefix: prefix.into() };
+        let bucket = |bucket: &str, prefix: &str| Address::Bucket {
+            bucket: bucket.into(),
+            prefix: prefix.into(),
+            env_file: None,
+        };
         for (text, expected) in [
             ("/backup/kv", Address::Directory("/backup/kv".into())),
             ("archive", Address::Directory("archive".into())),

@@ -4,7 +4,7 @@
 //! each other. An unknown call is answered with no bytes.
 
 pub(crate) const KILL_SCRIPT: u8 = 0;
-/// Alone. If more bytes follow, it is a version of the format of jobs, like 1 and 4.
+/// Alone. If more bytes follow, it is a version of the format of jobs, like 1, 4 and 32.
 pub(crate) const LOG_POSITIONS: u8 = 2;
 pub(crate) const OVERVIEW: u8 = 3;
 pub(crate) const CURSOR: u8 = 5;
@@ -20,3 +20,4 @@ pub(crate) const SPREAD: u8 = 21;
 pub(crate) const FIGURES: u8 = 25;
 pub(crate) const STOPPING: u8 = 26;
 pub(crate) const FIRST_SETTINGS: u8 = 27;
+pub(crate) const CLIENT_KILL: u8 = 28;

@@ -54,6 +54,8 @@ pub mod server;
 pub mod testing;
 
 #[doc(inline)]
+pub use auth::peers::PeerProtection;
+#[doc(inline)]
 pub use backend::{AnswerCall, Backend, CallRefused, MakeCall, Membership};
 #[doc(inline)]
 pub use kv_node_archive::ArchiveStatus;

@@ -1,14 +1,19 @@
 //! How a node was started: its addresses and options.
 
+mod message_limit;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use kv_node_archive::Archive;
+use parking_lot::RwLock;
 
+pub use self::message_limit::MessageLimit;
 use crate::auth::client_tls::ClientTls;
 use crate::auth::passwords::Passwords;
+use crate::auth::peers::PeerSecurity;
 
 /// Default of [`NodeOptions::clients_count_max`].
 pub const CLIENTS_COUNT_MAX: usize = 10_000;
@@ -40,6 +45,9 @@ pub struct NodeOptions {
     pub unread_bytes_max: usize,
     /// The same for all clients together.
     pub unread_bytes_total_max: usize,
+    /// The limit on the messages that wait for one client. `CONFIG SET` changes it.
+    #[doc(hidden)]
+    pub message_limit: Arc<RwLock<MessageLimit>>,
     /// Address at which clients on other machines reach this node, if it differs from
     /// [`About::client_address`].
     pub advertised_address: Option<String>,
@@ -51,6 +59,9 @@ pub struct NodeOptions {
     /// How long a script may run, unless the cluster has a setting for it. Then it is stopped, and
     /// has written nothing.
     pub script_time_max: Duration,
+    /// How long readiness waits for the tables of the search indexes after a start, once the node
+    /// has caught up.
+    pub index_wait_time_max: Duration,
     /// How this node serves clients while it is a follower.
     pub follower_mode: FollowerMode,
     /// Whether a leader with a lease answers reads without asking other nodes.
@@ -87,15 +98,29 @@ pub struct NodeOptions {
     /// Whether the cluster's feature level rises only on request. The status tells it.
     #[doc(hidden)]
     pub holds_upgrade: bool,
-    /// Certificates for clients. With them, only encrypted connections are accepted.
+    /// What `KV.STATUS SETUP` reports of the command line.
+    #[doc(hidden)]
+    pub configured: Configured,
+    /// Certificates for clients.
     #[doc(hidden)]
     pub tls: Option<ClientTls>,
+    /// How the peer port is protected. The status tells it.
+    #[doc(hidden)]
+    pub peer_security: PeerSecurity,
     /// Clients must give one of these before anything else.
     #[doc(hidden)]
     pub passwords: Option<Passwords>,
     /// The archive of the cluster.
     #[doc(hidden)]
     pub archive: Option<Arc<Archive>>,
+}
+
+/// What the command line tells the server for `KV.STATUS SETUP`.
+#[derive(Clone, Debug, Default)]
+pub struct Configured {
+    /// The settings that should be equal on all nodes, by name.
+    pub settings: BTreeMap<String, String>,
+    pub archive_directory: Option<PathBuf>,
 }
 
 /// The shard of a node, and how it finds the others.
@@ -139,12 +164,14 @@ impl Default for NodeOptions {
             unread_bytes_max: 256 << 20,
             unread_bytes_total_max: 1 << 30,
             request_bytes_max: 512 << 20,
+            message_limit: Arc::default(),
             advertised_address: None,
             follower_mode: FollowerMode::Forward,
             lease_reads: false,
             has_strict_ping: false,
             databases_count: 16,
             script_time_max: Duration::from_secs(5),
+            index_wait_time_max: Duration::from_secs(60),
             parks_pops: false,
             lists_all_clients: false,
             announces_redis: false,
@@ -157,7 +184,9 @@ impl Default for NodeOptions {
             sentinel_port: None,
             sentinel_name: "mymaster".to_owned(),
             holds_upgrade: false,
+            configured: Configured::default(),
             tls: None,
+            peer_security: PeerSecurity::Unreported,
             passwords: None,
             archive: None,
         }

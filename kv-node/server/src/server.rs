@@ -30,6 +30,7 @@ use crate::access::rules::LOOK_INTERVAL;
 use crate::auth::client_tls::ClientTls;
 use crate::clients::backlog::{Backlog, Listener};
 use crate::clients::connections::{Endpoints, PROBE_AFTER, Port};
+use crate::clients::kill::NODE_IDS;
 use crate::monitor::counters::increment;
 use crate::node::Node;
 use crate::node::client::Client;
@@ -43,8 +44,6 @@ const STOP_TIME_MAX: Duration = Duration::from_secs(5);
 pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 const PROBE_INTERVAL: Duration = Duration::from_secs(100);
 const PROBES: u32 = 3;
-/// The last three digits of a client id are those of its node.
-const NODE_IDS: u64 = 1000;
 
 /// Serves clients until `stop` is cancelled and the sessions have ended.
 ///
@@ -122,7 +121,7 @@ async fn accept_clients(listener: Listener, port: Port, node: Arc<Node>, stop: C
                         let opened_at = backlog.opened_at(&node.replication);
                         sessions.spawn(serve(stream, port, opened_at, Arc::clone(&node), closing.clone(), place));
                     }
-                    Err(_) => refuse(&stream, &node),
+                    Err(_) => refuse(&stream, port, &node),
                 }
             }
             Err(error) => {
@@ -205,11 +204,21 @@ async fn serve(
     };
     increment(&node.counters.connections_open);
     let mut client = Client::with_endpoints(id, endpoints, Arc::clone(&node));
-    client.admission_pending = !is_local && !node.access.always_authenticates();
-    match (stream, &node.options.tls) {
+
+    let mut tls = node.options.tls.as_ref();
+    if let (Either::Left(stream), Some(offered)) = (&stream, tls)
+        && port != Port::TlsClients
+        && stop.run_until_cancelled(offered.is_plain(stream)).await == Some(true)
+    {
+        tls = None;
+    }
+
+    let is_authenticated = node.access.always_authenticates() || tls.is_some_and(ClientTls::asks_for_certificates);
+    client.admission_pending = !is_local && !is_authenticated;
+    match (stream, tls) {
         (Either::Left(stream), None) => session::serve(stream, client, stop).await,
         // In a box, so that other connections take no memory for it.
-        (stream, tls) => Box::pin(serve_other(tls.as_ref(), stream, client, stop)).await,
+        (stream, tls) => Box::pin(serve_other(tls, stream, client, stop)).await,
     }
     node.counters.connections_open.fetch_sub(1, Relaxed);
 }
@@ -229,12 +238,13 @@ async fn serve_other(tls: Option<&ClientTls>, stream: Stream, client: Client, st
 }
 
 /// Sends Redis' error for too many clients, without waiting for the client to read it.
-fn refuse(stream: &Stream, node: &Node) {
+fn refuse(stream: &Stream, port: Port, node: &Node) {
     const REFUSAL: &[u8] = b"-ERR max number of clients reached\r\n";
     increment(&node.counters.connections_refused);
+    let requires_tls = port == Port::TlsClients || node.options.tls.as_ref().is_some_and(|tls| !tls.is_optional);
     let written = match stream {
         // Without a handshake, the client could not read it.
-        Either::Left(_) if node.options.tls.is_some() => return,
+        Either::Left(_) if requires_tls => return,
         Either::Left(stream) => stream.try_write(REFUSAL),
         Either::Right(stream) => stream.try_write(REFUSAL),
     };

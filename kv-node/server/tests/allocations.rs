@@ -11,8 +11,10 @@ use std::time::Duration;
 use allocation_counter::{AllocationInfo, measure};
 use kv_repl::transport::memory::MemoryNetwork;
 use kv_repl::{Replica, ReplicaConfig};
+use kv_server::testing::{AROUND_JOB, TestCluster};
 use kv_server::{About, Node, server};
 use kv_store::Store;
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
@@ -68,4 +70,57 @@ fn a_request_allocates_and_copies_little() {
         assert!(rounds.iter().any(is_within), "{} at depth {depth}: {rounds:?}", words[0]);
     }
     runtime.block_on(replica.shutdown());
+}
+
+/// What a job queue does for one job.
+const JOB: &str = "local options = cmsgpack.unpack(cmsgpack.pack({attempts = 3, name = 'mail', to = ARGV[1]}))
+    local id = redis.call('INCR', KEYS[1])
+    redis.call('HSET', KEYS[2], 'id', id, 'options', cjson.encode(options))
+    redis.call('LPUSH', KEYS[3], id)
+    redis.call('RPOP', KEYS[3])
+    redis.call('ZADD', KEYS[4], id, ARGV[1])
+    redis.call('XADD', KEYS[5], 'MAXLEN', '~', 10000, '*', 'event', 'added', 'id', id)
+    return id";
+const LIMITER: &str = "local n = redis.call('INCR', KEYS[1])
+    if n == 1 then redis.call('EXPIRE', KEYS[1], 60) end
+    return n";
+
+/// This counts the executor's thread, from a job's request to its command. The first job of a round
+/// also copies the nodes of the tree that it changes.
+#[test]
+fn a_job_allocates_little() {
+    static COUNTS: Mutex<Vec<u64>> = Mutex::new(Vec::new());
+    let count = |job: &mut dyn FnMut()| {
+        let counted = measure(job);
+        COUNTS.lock().push(counted.count_total);
+    };
+    AROUND_JOB.set(count).expect("no other test sets it");
+    let cluster = TestCluster::start(1);
+    let mut client = redis::Client::open(cluster.url(0)).unwrap().get_connection().unwrap();
+
+    // The name, the request, and its most allocations. The last two travel as passengers.
+    let cases: [(_, &[&str], _); _] = [
+        ("job", &["EVAL", JOB, "5", "id", "job:1", "waiting", "done", "events", "ada"], 180),
+        ("rate limiter", &["EVAL", LIMITER, "1", "rate"], 24),
+        ("SET", &["SET", "session", "ada", "EX", "600"], 14),
+        ("GET", &["GET", "session"], 8),
+    ];
+    let mut pipeline = redis::pipe();
+    for (_, words, _) in cases.iter().chain(&cases) {
+        pipeline.cmd(words[0]).arg(&words[1..]);
+    }
+
+    let mut least = cases.map(|_| u64::MAX);
+    for _ in 0..ROUNDS_COUNT {
+        pipeline.exec(&mut client).unwrap();
+        let counts = std::mem::take(&mut *COUNTS.lock());
+        // Otherwise a job has run again, or the server has not read the pipeline as one batch.
+        if counts.len() == 2 * cases.len() {
+            for (least, count) in least.iter_mut().zip(&counts[cases.len()..]) {
+                *least = (*least).min(*count);
+            }
+        }
+    }
+    let is_within = cases.iter().zip(least).all(|((.., count_max), count)| count <= *count_max);
+    assert!(is_within, "{:?} take {least:?} allocations", cases.map(|(name, ..)| name));
 }

@@ -10,6 +10,7 @@ pub mod glob;
 pub mod hex;
 pub mod home;
 pub mod memory;
+pub mod mount;
 pub mod system;
 pub mod units;
 pub mod utc;

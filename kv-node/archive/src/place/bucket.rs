@@ -42,13 +42,18 @@ pub(super) struct Bucket {
 }
 
 impl Bucket {
-    pub(super) fn open(name: &str, prefix: &str, patience: Patience) -> Result<Bucket, PlaceError> {
+    pub(super) fn open(
+        name: &str,
+        prefix: &str,
+        env_file: Option<&std::path::Path>,
+        patience: Patience,
+    ) -> Result<Bucket, PlaceError> {
         #[expect(deprecated, reason = "as for the connections between nodes")]
         let provider = rustls::crypto::ring::default_provider();
         // The HTTP client takes the cryptography of the process. An error means that it has one
         // already.
         let _ = provider.install_default();
-        let settings = Settings::of_process();
+        let settings = Settings::of_process().with_file(env_file)?;
         let builder = settings
             .builder(name)?
             .with_http_connector(Connector { patience, stall_time_max: settings.stall_time_max()? })

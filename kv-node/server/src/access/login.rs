@@ -38,17 +38,19 @@ pub(crate) struct Login {
     unproven: Option<Proof>,
     /// The users that accepted the password, and the round that may prove it.
     checked: Option<(Arc<Rules>, Round)>,
+    /// Kept only for the client of a proxy, which logs in again on the next leader.
+    pub(crate) password: Option<Bytes>,
 }
 
 impl Login {
     /// The login of a connection that has not logged in.
     pub(crate) fn anonymous() -> Login {
-        Login { user: Bytes::from_static(DEFAULT_USER), since: Index::ZERO, unproven: Some(Proof::None), checked: None }
+        Login { unproven: Some(Proof::None), ..Login::known(Bytes::from_static(DEFAULT_USER), Index::ZERO) }
     }
 
     /// One that another node has checked.
     pub(crate) fn known(user: Bytes, since: Index) -> Login {
-        Login { user, since, unproven: None, checked: None }
+        Login { user, since, unproven: None, checked: None, password: None }
     }
 
     /// The users that accepted it have turned out to be current.
@@ -120,7 +122,8 @@ impl Access {
         let since = users.get(user).map_or(Index::ZERO, |user| user.since);
         let unproven = Some(Proof::Password(hash_of(password)));
         let checked = Some((Arc::clone(users), self.login_checks.request()));
-        Ok(Login { user: Bytes::copy_from_slice(user), since, unproven, checked })
+        let password = connection.attachment.is_some().then(|| Bytes::copy_from_slice(password));
+        Ok(Login { user: Bytes::copy_from_slice(user), since, unproven, checked, password })
     }
 
     /// Whether connections begin as those of the user `default`.

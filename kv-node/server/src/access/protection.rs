@@ -104,7 +104,7 @@ impl Access {
     /// Whether every client needs a password or a certificate, whatever the state of the cluster
     /// is.
     pub fn always_authenticates(&self) -> bool {
-        self.passwords.is_some() || self.tls.as_ref().is_some_and(ClientTls::asks_for_certificates)
+        self.passwords.is_some() || self.tls.as_ref().is_some_and(ClientTls::authenticates_all)
     }
 
     /// Which clients need neither a password nor a certificate, as far as this node knows; `None`

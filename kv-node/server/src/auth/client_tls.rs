@@ -21,6 +21,10 @@ use crate::auth::refused_tls::RefusedTls;
 /// How long, and how much, a refused client may send before its connection is closed.
 const PARTING_TIME_MAX: Duration = Duration::from_secs(1);
 const PARTING_BYTES_MAX: u64 = 1 << 16;
+/// The first byte of a TLS handshake. No request of RESP or HTTP begins with it.
+const TLS_HANDSHAKE: u8 = 22;
+/// A TLS client speaks at once. A client that is silent for this long gets a plain session.
+const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// The certificates in force. They can be replaced while the node runs.
 #[derive(Clone)]
@@ -30,6 +34,8 @@ pub struct ClientTls {
     /// Separate, so that a liveness probe does not wait behind a crowd of clients.
     monitor_handshakes: Arc<Handshakes>,
     pub(crate) refused: Arc<RefusedTls>,
+    /// Whether only the TLS port requires TLS, and the other ports accept both kinds of clients.
+    pub is_optional: bool,
 }
 
 #[derive(Clone)]
@@ -49,6 +55,7 @@ impl ClientTls {
             client_handshakes: Arc::new(Handshakes::new()),
             monitor_handshakes: Arc::new(Handshakes::new()),
             refused: Arc::default(),
+            is_optional: false,
         })
     }
 
@@ -59,7 +66,24 @@ impl ClientTls {
         Ok(())
     }
 
-    /// Whether clients must show a certificate.
+    /// Whether a new connection is served without TLS, if it is not one to the TLS port.
+    pub(crate) async fn is_plain(&self, stream: &TcpStream) -> bool {
+        if !self.is_optional {
+            return false;
+        }
+
+        // The session deals with a connection that has failed.
+        let mut first = [0];
+        let _ = timeout(SILENCE_MAX, stream.peek(&mut first)).await;
+        first != [TLS_HANDSHAKE]
+    }
+
+    /// Whether no client can connect over TCP without a certificate.
+    pub(crate) fn authenticates_all(&self) -> bool {
+        !self.is_optional && self.asks_for_certificates()
+    }
+
+    /// Whether clients that use TLS must show a certificate.
     pub(crate) fn asks_for_certificates(&self) -> bool {
         self.acceptors.read().asks_for_certificates
     }

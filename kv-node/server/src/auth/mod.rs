@@ -3,5 +3,6 @@
 pub mod client_tls;
 mod handshakes;
 pub mod passwords;
+pub mod peers;
 mod refused_tls;
 pub mod users;

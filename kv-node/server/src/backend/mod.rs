@@ -18,6 +18,9 @@ use kv_repl::{
 };
 use kv_store::{Backup, Corruption, Index, Outcome, ReadView, Store};
 
+/// How much of the newest messages a node keeps for the subscribers of a proxy.
+pub(crate) const KEPT_MESSAGES_BYTES_MAX: usize = 32 << 20;
+
 /// A replicated store. [`Replica<Store>`](Replica) implements it; [`Node`](crate::Node) runs on it.
 pub trait Backend: Send + Sync + 'static {
     /// Replicates ops in this order, and returns one result for each.

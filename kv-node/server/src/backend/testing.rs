@@ -199,12 +199,17 @@ impl Drop for TestBackend {
 
 impl Backend for TestBackend {
     fn submit(&self, ops: Vec<Bytes>) -> BoxFuture<'_, Vec<Result<Outcome, WriteError>>> {
+        let results = self.submit_with_indexes(ops);
+        Box::pin(async { results.await.into_iter().map(|result| Ok(result?.0)).collect() })
+    }
+
+    fn submit_with_indexes(&self, ops: Vec<Bytes>) -> BoxFuture<'_, Vec<Result<(Outcome, Index), WriteError>>> {
         let refusal = self.note_call(ops.len());
         Box::pin(async move {
             if let Some((error, _)) = refusal {
                 return vec![Err(error); ops.len()];
             }
-            let outcomes = self.replica.submit(ops).await;
+            let outcomes = self.replica.submit_with_indexes(ops).await;
             let _permit = self.confirmations.acquire().await;
             outcomes
         })

@@ -9,6 +9,7 @@
 //! |---|---|---|---|
 //! | at most once | `popped:` node, process, random | the first byte | is deleted |
 //! | at least once | `parked:` node, random | the last byte | returns |
+//! | the same through a proxy | `parked:` 0, client, request | acknowledged | waits for the client |
 //!
 //! At least once, a copy also returns if the node ends a connection or loses its quorum before the
 //! deletion, because the worker may not have recorded its job. The same holds if the worker leaves
@@ -27,8 +28,9 @@ use tracing::info;
 
 use super::members::Members;
 use crate::access::Access;
+use crate::clients::attachment::Attachment;
 use crate::clients::connections::{Connection, Connections};
-use crate::clients::lease::{AT_LEAST_ONCE, AT_MOST_ONCE, PopLease, PopLeases, REACTION_TIME};
+use crate::clients::lease::{AT_LEAST_ONCE, AT_MOST_ONCE, PopLease, PopLeases, REACTION_TIME, THROUGH_PROXY};
 use crate::replication::Replication;
 
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
@@ -36,6 +38,9 @@ const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) const DRAIN_TIME: Duration = Duration::from_millis(500);
 /// The leader takes another node for dead if a copy of it stays for this long.
 const PARKED_TIME_MAX: Duration = Duration::from_secs(5);
+/// The leader takes the client of a proxy for gone after this time. No node has its receipt by
+/// then, so it cannot get the element twice.
+const PROXIED_TIME_MAX: Duration = Duration::from_secs(90);
 
 pub(crate) struct Parking {
     replication: Arc<Replication>,
@@ -58,16 +63,36 @@ impl Parking {
         Parking { replication, access, connections, members, process: fastrand::u64(..), is_at_least_once }
     }
 
-    /// A lease for one pop of this user.
-    pub(crate) fn lease(&self, user: Bytes, connection: &Connection) -> PopLease {
+    /// A lease for the present pop of a connection. The client of a proxy needs none if an element
+    /// may be lost: it gets the reply from the receipt.
+    pub(crate) fn lease(&self, user: Bytes, connection: &Connection) -> Option<PopLease> {
         let node = self.replication.id().get().to_be_bytes();
         let random = fastrand::u128(..).to_be_bytes();
-        let name = Bytes::from(if self.is_at_least_once {
-            [AT_LEAST_ONCE, &node, &random].concat()
-        } else {
-            [AT_MOST_ONCE, &node, &self.process.to_be_bytes(), &random].concat()
+        let name = match (&connection.attachment, self.is_at_least_once) {
+            (None, true) => [AT_LEAST_ONCE, &node, &random].concat(),
+            (None, false) => [AT_MOST_ONCE, &node, &self.process.to_be_bytes(), &random].concat(),
+            (Some(attachment), true) => return Some(self.lease_of_request(attachment, connection)),
+            (Some(_), false) => return None,
+        };
+        Some(PopLease::new(self.leases(), name.into(), user, Arc::clone(&connection.recipient)))
+    }
+
+    /// The lease for the present request of a proxy's client. An earlier leader may have executed
+    /// it.
+    pub(crate) fn lease_of_request(&self, attachment: &Attachment, connection: &Connection) -> PopLease {
+        let name = proxied_name(attachment, attachment.first_request());
+        PopLease::new(self.leases(), name.into(), Bytes::new(), Arc::clone(&connection.recipient))
+    }
+
+    /// Deletes the copies that an earlier leader has left of pops before the request `answered`.
+    pub(crate) fn confirm_answered(&self, attachment: &Attachment, answered: u64) {
+        let [from, to] = [0, answered].map(|number| proxied_name(attachment, number));
+        let names: Vec<Bytes> = self.replication.backend.with_state(|state| {
+            state.space(Space::SYSTEM).range(&from, Some(&to)).map(|(name, _)| Bytes::copy_from_slice(name)).collect()
         });
-        PopLease::new(self.leases(), name, user, Arc::clone(&connection.recipient))
+        for name in names {
+            PopLease::new(self.leases(), name, Bytes::new(), Arc::default()).confirm();
+        }
     }
 
     /// Deletes the copies that were delivered, and returns those that were not, for ever.
@@ -226,11 +251,13 @@ impl Parking {
         let (kind, rest) = name.split_at(AT_LEAST_ONCE.len());
         let Some((node, rest)) = rest.split_first_chunk() else { return Fate::Stay };
         let node = u64::from_be_bytes(*node);
-        let is_overdue = || since.elapsed() >= PARKED_TIME_MAX && self.replication.backend.role() == Role::Leader;
+        let is_proxied = name.starts_with(THROUGH_PROXY);
+        let time_max = if is_proxied { PROXIED_TIME_MAX } else { PARKED_TIME_MAX };
+        let is_overdue = || since.elapsed() >= time_max && self.replication.backend.role() == Role::Leader;
         let is_member =
             || self.replication.backend.status().configuration.members().any(|member| member.id.get() == node);
         match (kind, node == self.replication.id().get()) {
-            (_, true) if self.leases().holds(name) => Fate::Stay,
+            (_, is_own) if (is_own || is_proxied) && self.leases().holds(name) => Fate::Stay,
             (AT_MOST_ONCE, true) if !rest.starts_with(&self.process.to_be_bytes()) => Fate::Delete,
             (_, true) => Fate::Return,
             (AT_LEAST_ONCE, false) if is_overdue() => Fate::Return,
@@ -238,6 +265,10 @@ impl Parking {
             (_, false) => Fate::Stay,
         }
     }
+}
+
+fn proxied_name(attachment: &Attachment, request: u64) -> Vec<u8> {
+    [THROUGH_PROXY, &attachment.id.to_be_bytes(), &request.to_be_bytes()].concat()
 }
 
 /// Whether a worker has fetched a job lately, and has not gone on to its next request.

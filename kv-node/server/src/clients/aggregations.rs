@@ -25,13 +25,14 @@ pub(crate) struct Aggregations {
     bytes_max: usize,
 }
 
-/// Only this user finds a cursor, and only under the name of its index.
-#[derive(PartialEq, Eq)]
+/// Only this user finds a cursor, and only under a name of its index.
 pub(crate) struct Owner {
     pub(crate) user: Bytes,
     /// Tells the user from a later one of the same name.
     pub(crate) user_since: Index,
-    pub(crate) index: Bytes,
+    /// The name in the request, and that of the index. They differ if the first is an alias, which
+    /// may move to another index while the cursor is open.
+    pub(crate) names: [Bytes; 2],
 }
 
 struct Cursor {
@@ -43,6 +44,13 @@ struct Cursor {
     /// Its memory when it was opened.
     bytes: usize,
     last_used: Instant,
+}
+
+impl Owner {
+    fn is(&self, other: &Owner) -> bool {
+        let is_same_user = self.user == other.user && self.user_since == other.user_since;
+        is_same_user && self.names.iter().any(|name| other.names.contains(name))
+    }
 }
 
 impl Cursor {
@@ -74,7 +82,7 @@ impl Aggregations {
     pub(crate) fn prefixes(&self, id: u64, owner: &Owner) -> Option<Vec<Bytes>> {
         let mut open = self.open.lock();
         open.retain(|_, cursor| !cursor.has_ended());
-        open.get(&id).filter(|cursor| cursor.owner == *owner).map(|cursor| cursor.prefixes.clone())
+        open.get(&id).filter(|cursor| cursor.owner.is(owner)).map(|cursor| cursor.prefixes.clone())
     }
 
     /// Returns the next rows, and whether more follow. A `count` also holds for later reads.

@@ -39,6 +39,8 @@ pub(crate) struct Buffers {
     /// Bound the replies that are being built, which are in no ledger yet. The slowest reads have
     /// their own, so that they hold up no others.
     reads: [Arc<Semaphore>; 2],
+    /// The turns of searches, which can take a minute each. No other read waits for them.
+    searches: Arc<Semaphore>,
     pub(crate) evicted_count: AtomicU64,
 }
 
@@ -61,6 +63,7 @@ impl Buffers {
             replies: Ledger::new(options.unread_bytes_total_max, true),
             requests: Ledger::new(requests_bytes_max, false),
             reads: [(); 2].map(|()| Arc::new(Semaphore::new(cores_count.max(READS_COUNT_MIN)))),
+            searches: Arc::new(Semaphore::new(cores_count.max(READS_COUNT_MIN))),
             evicted_count: AtomicU64::new(0),
         }
     }
@@ -80,12 +83,31 @@ impl Buffers {
     /// Waits until a read of many elements may build its reply.
     pub(crate) async fn admit_read(&self, is_slow: bool) -> OwnedSemaphorePermit {
         let permit = Arc::clone(&self.reads[usize::from(is_slow)]).acquire_owned().await.expect("it is never closed");
+        self.wait_for_evicted().await;
+        permit
+    }
+
+    /// Waits until a search may run. `None` if that takes all its time.
+    pub(crate) async fn admit_search(&self, time: impl FnOnce() -> Duration) -> Option<OwnedSemaphorePermit> {
+        let permit = take_turn(&self.searches, time).await?;
+        self.wait_for_evicted().await;
+        Some(permit)
+    }
+
+    async fn wait_for_evicted(&self) {
         let left = self.replies.left.notified();
         if self.replies.leaving_count.load(Relaxed) > 0 {
             let _ = timeout(LEAVING_TIME_MAX, left).await;
         }
-        permit
     }
+}
+
+/// Waits for a turn; `None` after the time, which is computed only if no turn is free.
+pub(crate) async fn take_turn(turns: &Arc<Semaphore>, time: impl FnOnce() -> Duration) -> Option<OwnedSemaphorePermit> {
+    if let Ok(turn) = Arc::clone(turns).try_acquire_owned() {
+        return Some(turn);
+    }
+    timeout(time(), Arc::clone(turns).acquire_owned()).await.ok()?.ok()
 }
 
 /// The id of a connection, and which of its buffers.

@@ -4,6 +4,7 @@
 //! this session writes, so a request costs no more for being observed.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -18,8 +19,9 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use tracing::warn;
 
+use super::attachment::{Attachment, Ending};
 use super::lease::{PopLease, PopLeases, Recipient};
-use super::mailbox::{Gate, Letter, MAILBOX_BYTES_MAX};
+use super::mailbox::{Gate, Letter};
 use super::signal::Signal;
 use crate::auth::users::DEFAULT_USER;
 use crate::clients::mailbox::Mailbox;
@@ -53,6 +55,15 @@ impl Connections {
         Listed { connections: self, id }
     }
 
+    /// Like [`add`](Connections::add), but returns the connection that has the same id, if any.
+    pub(crate) fn add_unless_present(&self, connection: &Arc<Connection>) -> Result<Listed<'_>, Arc<Connection>> {
+        match self.open.lock().entry(connection.id) {
+            Entry::Occupied(other) => return Err(Arc::clone(other.get())),
+            Entry::Vacant(place) => place.insert(Arc::clone(connection)),
+        };
+        Ok(Listed { connections: self, id: connection.id })
+    }
+
     /// All connections in the order of their ids.
     pub(crate) fn all(&self) -> Vec<Arc<Connection>> {
         self.open.lock().values().cloned().collect()
@@ -73,6 +84,9 @@ impl Connections {
     /// Call this before the node ends a connection: the jobs that its user has just fetched may not
     /// be recorded yet.
     pub(crate) fn interrupt(&self, connection: &Connection) {
+        if connection.attachment.as_ref().is_some_and(|attachment| attachment.is_moving()) {
+            return;
+        }
         let user = connection.names().user.clone();
         self.leases.interrupt(user);
     }
@@ -101,7 +115,7 @@ impl Connections {
     pub(crate) fn post_behind(&self, gate: Option<Gate>, connection: &Connection, letter: &Arc<Letter>) {
         if !connection.mailbox.put(letter, gate) && connection.mailbox.close() {
             self.end(connection.id);
-            warn!(client = connection.id, limit = MAILBOX_BYTES_MAX, "disconnected a client: too many unread messages");
+            warn!(client = connection.id, limit = %connection.mailbox.limit(), "disconnected a client: too many unread messages");
         }
     }
 
@@ -109,7 +123,7 @@ impl Connections {
     /// would cost it a timeout.
     pub(crate) fn disconnect_users_of_data(&self, obstacle: Obstacle) {
         let users = self.all().into_iter().filter(|one| one.activity.uses_data.load(Relaxed));
-        let count = users.filter(|one| self.kill(one.id)).count();
+        let count = users.filter(|one| one.move_at_once() || self.kill(one.id)).count();
         if count > 0 {
             warn!(clients = count, reason = %obstacle, "disconnected clients, so that they use another node");
         }
@@ -143,6 +157,8 @@ pub(crate) struct Endpoints {
 pub enum Port {
     #[default]
     Clients,
+    /// A server for clients that use TLS, beside a port that does not require it.
+    TlsClients,
     /// A Sentinel, without data.
     Sentinel,
 }
@@ -184,6 +200,8 @@ pub(crate) struct Connection {
     /// The lease of the pop whose reply the session has not taken yet.
     pub(crate) lease: Mutex<Option<PopLease>>,
     pub(crate) recipient: Arc<Recipient>,
+    /// Present if its client is behind a proxy.
+    pub(crate) attachment: Option<Box<Attachment>>,
 }
 
 /// What a session is doing. Only the session itself writes it.
@@ -223,6 +241,9 @@ pub(crate) struct Activity {
     pub(crate) is_idle: AtomicBool,
     /// Whether it has sent nothing since an at-least-once pop gave it a job.
     pub(crate) has_fetched: AtomicBool,
+    /// Whether another node has run jobs for it since its last `WAIT`. This node may not have
+    /// applied their writes.
+    pub(crate) has_remote_writes: AtomicBool,
 }
 
 /// The reply after `CLIENT UNBLOCK ... ERROR`.
@@ -266,6 +287,7 @@ impl Connection {
             has_more_input: AtomicBool::new(false),
             lease: Mutex::default(),
             recipient: Arc::default(),
+            attachment: None,
             activity: Activity {
                 last_ms: AtomicU64::new(0),
                 blocked_time: BlockedTime::default(),
@@ -286,12 +308,22 @@ impl Connection {
                 is_paused: AtomicBool::new(false),
                 is_idle: AtomicBool::new(false),
                 has_fetched: AtomicBool::new(false),
+                has_remote_writes: AtomicBool::new(false),
             },
         }
     }
 
     pub(crate) fn names(&self) -> MutexGuard<'_, Names> {
         self.names.lock()
+    }
+
+    /// Ends the session at once if its client is behind a proxy, which will resume it. Returns
+    /// whether it is.
+    pub(crate) fn move_at_once(&self) -> bool {
+        let Some(attachment) = &self.attachment else { return false };
+        attachment.end_with(Ending::Move);
+        self.signal.kill();
+        true
     }
 
     /// Forgets what `RESET` resets.

@@ -30,6 +30,8 @@ use tokio::time::Instant;
 /// How the name of a lease begins, by the kind of its delivery.
 pub(crate) const AT_LEAST_ONCE: &[u8] = b"parked:";
 pub(crate) const AT_MOST_ONCE: &[u8] = b"popped:";
+/// An at-least-once delivery to a client of a proxy. It names no node, because any may finish it.
+pub(crate) const THROUGH_PROXY: &[u8] = b"parked:\0\0\0\0\0\0\0\0";
 
 /// The time that a worker has to record its job, as Celery does with its next write, or to notice
 /// that one of its connections has ended.
@@ -212,8 +214,10 @@ impl Book {
     }
 }
 
+/// Whether a delivery can be interrupted. The client of a proxy keeps its connections whatever this
+/// node does.
 fn is_at_least_once(name: &[u8]) -> bool {
-    name.starts_with(AT_LEAST_ONCE)
+    name.starts_with(AT_LEAST_ONCE) && !name.starts_with(THROUGH_PROXY)
 }
 
 /// Keeps parked elements from returning while their reply is on its way.

@@ -2,17 +2,17 @@
 
 use std::sync::{Arc, OnceLock};
 use std::task::Poll;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, Shared};
 use kv_node_resp::{Frame, Protocol};
 use kv_store::Index;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
+use tokio::time::Instant;
 
 use super::signal::Signal;
-
-/// Most bytes of messages that wait for a client, as in Redis. Then it is disconnected.
-pub(crate) const MAILBOX_BYTES_MAX: usize = 32 << 20;
+use crate::options::MessageLimit;
 
 /// Holds up a letter, and those behind it, until it is ready. The letter is dropped unless its
 /// entry comes after the resulting index.
@@ -44,6 +44,8 @@ impl Letter {
 #[derive(Debug)]
 pub(crate) struct Mailbox {
     waiting: Mutex<Waiting>,
+    /// The limit of the node, from the start of the session on.
+    limit: OnceLock<Arc<RwLock<MessageLimit>>>,
     /// Wakes the session when the first letter arrives.
     signal: Arc<Signal>,
 }
@@ -52,19 +54,47 @@ pub(crate) struct Mailbox {
 struct Waiting {
     letters: Vec<(Arc<Letter>, Option<Gate>)>,
     bytes: usize,
+    /// Since when the bytes are above the soft limit.
+    high_since: Option<Instant>,
     is_closed: bool,
+}
+
+impl Waiting {
+    /// Whether the limit allows so many more bytes.
+    fn has_room(&mut self, bytes: usize, limit: MessageLimit) -> bool {
+        let is_above = |limit_bytes| limit_bytes > 0 && (self.bytes + bytes) as u64 > limit_bytes;
+        if is_above(limit.hard_bytes) {
+            return false;
+        }
+        if !is_above(limit.soft_bytes) {
+            self.high_since = None;
+            return true;
+        }
+
+        let now = Instant::now();
+        now - *self.high_since.get_or_insert(now) <= Duration::from_secs(limit.soft_s)
+    }
 }
 
 impl Mailbox {
     pub(crate) fn new(signal: Arc<Signal>) -> Mailbox {
-        Mailbox { waiting: Mutex::default(), signal }
+        Mailbox { waiting: Mutex::default(), limit: OnceLock::new(), signal }
+    }
+
+    /// Makes it follow this limit, which may change.
+    pub(crate) fn limit_by(&self, limit: &Arc<RwLock<MessageLimit>>) {
+        self.limit.get_or_init(|| Arc::clone(limit));
+    }
+
+    pub(super) fn limit(&self) -> MessageLimit {
+        self.limit.get().map_or_else(MessageLimit::default, |limit| *limit.read())
     }
 
     /// Returns `false` if it is full or closed.
     #[must_use]
     pub(crate) fn put(&self, letter: &Arc<Letter>, gate: Option<Gate>) -> bool {
         let waiting = &mut *self.waiting.lock();
-        if waiting.is_closed || waiting.bytes + letter.bytes > MAILBOX_BYTES_MAX {
+        if waiting.is_closed || !waiting.has_room(letter.bytes, self.limit()) {
             return false;
         }
         waiting.bytes += letter.bytes;
@@ -95,6 +125,7 @@ impl Mailbox {
         let waiting = &mut *self.waiting.lock();
         waiting.letters = Vec::new();
         waiting.bytes = 0;
+        waiting.high_since = None;
     }
 
     /// Ready when it has a letter. The result says whether a gate holds up the first one. Only the
@@ -121,6 +152,7 @@ impl Mailbox {
         let free_count = waiting.letters.iter().take_while(|(_, gate)| !gate.as_ref().is_some_and(is_shut)).count();
         let held = waiting.letters.split_off(free_count);
         waiting.bytes = held.iter().map(|(letter, _)| letter.bytes).sum();
+        waiting.high_since = None;
         let is_wanted = |(letter, gate): &(Arc<Letter>, Option<Gate>)| {
             gate.as_ref().and_then(Gate::peek).is_none_or(|before| letter.index > *before)
         };
@@ -132,4 +164,24 @@ impl Mailbox {
 
 fn is_shut(gate: &Gate) -> bool {
     gate.peek().is_none()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_soft_limit_counts_only_while_the_client_reads_nothing() {
+        let letter = Letter::new(vec![Frame::Bulk(vec![0; 1000].into())]);
+        let limit = MessageLimit { hard_bytes: 0, soft_bytes: 100, soft_s: 60 };
+        let mailbox = Mailbox::new(Arc::default());
+        mailbox.limit_by(&Arc::new(RwLock::new(limit)));
+        for (pause_s, reads, has_room) in [(0, false, true), (60, true, true), (100, false, true), (61, false, false)] {
+            tokio::time::advance(Duration::from_secs(pause_s)).await;
+            assert_eq!(mailbox.put(&letter, None), has_room, "after {pause_s} s");
+            if reads {
+                assert_eq!(mailbox.take(Protocol::Resp2).count(), 2);
+            }
+        }
+    }
 }

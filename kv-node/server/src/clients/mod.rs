@@ -2,12 +2,15 @@
 //! requests. A session's own state is [`Client`](crate::node::client::Client).
 
 pub(crate) mod aggregations;
+pub(crate) mod attachment;
 pub(crate) mod backlog;
 pub(crate) mod buffers;
 pub mod connections;
 pub(crate) mod counts;
 pub(crate) mod crowd;
 pub(crate) mod cursors;
+pub(crate) mod filter;
+pub(crate) mod kill;
 pub(crate) mod lease;
 pub(crate) mod list;
 pub(crate) mod mailbox;

@@ -31,8 +31,13 @@ pub(crate) struct Signal {
 }
 
 impl Signal {
-    /// Runs a session until it ends or is killed. Stops it when `shutdown` is cancelled.
-    pub(crate) async fn run(self: &Arc<Self>, mut session: Pin<&mut impl Future>, shutdown: &CancellationToken) {
+    /// Runs a session until it ends, or returns `None` when it is killed. Stops it when `shutdown`
+    /// is cancelled.
+    pub(crate) async fn run<F: Future>(
+        self: &Arc<Self>,
+        mut session: Pin<&mut F>,
+        shutdown: &CancellationToken,
+    ) -> Option<F::Output> {
         let waker = Waker::from(Arc::clone(self));
         let mut cancelled = pin!(shutdown.cancelled());
         poll_fn(|context| {
@@ -43,10 +48,12 @@ impl Signal {
             {
                 self.state.fetch_max(STOPPED, Release);
             }
-            let has_ended = session.as_mut().poll(context).is_ready();
-            if has_ended || self.is_killed() { Poll::Ready(()) } else { Poll::Pending }
+            match session.as_mut().poll(context) {
+                Poll::Pending if self.is_killed() => Poll::Ready(None),
+                polled => polled.map(Some),
+            }
         })
-        .await;
+        .await
     }
 
     /// Makes the session check what it waits for.
@@ -107,7 +114,7 @@ mod tests {
 
     /// Polls `run`, which must wait, and calls `cause`. Returns whether that has woken its task,
     /// and whether the next poll ends it.
-    fn effect_of(cause: impl FnOnce(), mut run: Pin<&mut impl Future<Output = ()>>) -> (bool, bool) {
+    fn effect_of(cause: impl FnOnce(), mut run: Pin<&mut impl Future>) -> (bool, bool) {
         let wakes = Arc::new(Wakes::default());
         let waker = Waker::from(Arc::clone(&wakes));
         assert!(run.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());

@@ -17,6 +17,8 @@ pub(crate) struct Transaction {
     pub(crate) held_bytes: usize,
     /// Whether a request may change the state.
     pub(crate) writes: bool,
+    /// Whether a request has a line in the audit log.
+    pub(crate) is_audited: bool,
     /// Whether a request was refused, so that nothing will be executed.
     pub(crate) is_refused: bool,
     /// The database of its last valid `SELECT`.

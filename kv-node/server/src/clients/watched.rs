@@ -35,6 +35,8 @@ pub(crate) struct Watches {
     pub(crate) held_bytes: usize,
     /// Whether a `WATCH` has failed. A transaction that was sent behind it must not run unguarded.
     pub(crate) is_incomplete: bool,
+    /// Whether a key may have been written before this node has begun to track it.
+    is_broken: bool,
 }
 
 type Watch = (Watched, Option<Arc<KeyTracker>>);
@@ -73,6 +75,21 @@ impl Watches {
         });
     }
 
+    /// Goes on with the keys that a client has watched on another node. No entry up to
+    /// `unwritten_until` had written any of them; `None` if one had.
+    pub(crate) fn resume(replication: &Replication, keys: Vec<Watched>, unwritten_until: Option<Index>) -> Watches {
+        let mut watches = Watches::default();
+        for watched in keys {
+            watches.add(replication, watched.space, &watched.key);
+            watches.keys.get_mut(&(watched.space, watched.key)).expect("it was added").0.version = watched.version;
+        }
+
+        let keys = watches.iter().map(|watched| (watched.space, &watched.key[..])).collect();
+        let checked = replication.store().zip(unwritten_until);
+        watches.is_broken = checked.is_none_or(|(store, until)| store.may_have_written(&keys, until));
+        watches
+    }
+
     pub(crate) fn clear(&mut self) {
         *self = Watches::default();
     }
@@ -82,6 +99,10 @@ impl Watches {
     }
 
     pub(crate) fn tracked(&self) -> Tracked {
+        if self.is_broken {
+            return Tracked::Written;
+        }
+
         let mut absent_until = None;
         for (watched, tracker) in self.keys.values() {
             match tracker.as_ref().map(|tracker| tracker.unwritten_until()) {

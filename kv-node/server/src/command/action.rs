@@ -9,7 +9,7 @@
 //! | report | made after the requests before it | made after the transaction | made at once |
 //! | write | submitted with its neighbors | an op of the transaction | applied to the draft |
 //! | read | after a barrier, or logged between writes | logged | from the draft |
-//! | derive; a write that must be lowered | a job | the transaction becomes a job | on the draft |
+//! | derive; a write that needs a job | a job | the transaction becomes a job | on the draft |
 //! | execute | a job | the transaction becomes a job | refused |
 //! | transaction | its write, read or job | cannot be queued | cannot be called |
 //! | subscribe | only made in `MULTI` | kept, with what undoes it | cannot be called |
@@ -28,7 +28,7 @@ use crate::command::Read;
 use crate::jobs::Work;
 use crate::node::client::Client;
 use crate::replication::levels::Feature;
-use crate::spec::{CommandError, Request};
+use crate::spec::{CommandError, Flags, Request};
 
 /// What has to be done for a request.
 pub(crate) enum Action {
@@ -59,10 +59,17 @@ pub(crate) enum SessionAction {
     Wait(BoxFuture<'static, Frame>),
     /// Reply, then close the connection.
     Close(Frame),
-    /// Serve the client as a Redis replica, after the earlier replies.
-    Replicate,
+    /// Go on with another protocol, after the earlier replies.
+    Switch(Peer),
     /// Close the connection at once, without a reply.
     Abort,
+}
+
+/// A client that does not go on with requests and replies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Peer {
+    RedisReplica,
+    Proxy,
 }
 
 pub(crate) type Report = Box<dyn FnOnce() -> Frame + Send>;
@@ -74,6 +81,15 @@ pub(crate) struct Write {
     pub(crate) reply: Reply,
     /// Set if its outcome shares collections with the store: the estimated cost of reading them.
     pub(crate) elements_cost: Option<usize>,
+}
+
+impl Write {
+    /// Whether the leader has to run it: because the cluster does not know its op yet, or because
+    /// the client of a proxy needs a receipt. Administrative commands are not resumed.
+    fn needs_job(&self, client: &Client, request: Request<'_>) -> bool {
+        client.attachment().is_some() && !request.has_flag(Flags::ADMIN)
+            || super::earlier::must_lower(&client.node, &self.op)
+    }
 }
 
 /// A write that no op can compute.
@@ -127,9 +143,7 @@ impl Action {
         match self {
             Action::Reply(reply) => scope.reply(reply),
             Action::Report(report) => scope.report(report),
-            Action::Write(write) if !S::IS_JOB && super::earlier::must_lower(&client.node, &write.op) => {
-                scope.execute(work())
-            }
+            Action::Write(write) if !S::IS_JOB && write.needs_job(client, request) => scope.execute(work()),
             Action::Write(write) => scope.write(write),
             Action::Read(read) => scope.read(read),
             Action::Derive(derive) => match client.node.replication.require(Feature::NewerCommands) {

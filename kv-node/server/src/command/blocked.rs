@@ -3,7 +3,7 @@
 //! It waits on its own node, which logs nothing meanwhile. When that node has applied an element,
 //! and it is the client's [turn](crate::blocking::waiters), it submits an ordinary op. If
 //! another node's client was faster, it waits again. So that op takes effect at most once, like any
-//! write.
+//! write. For the client of a proxy, each attempt is a job with a receipt instead.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,10 +14,12 @@ use kv_node_resp::Frame;
 use kv_store::{Kind, Outcome, StreamOutcome};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::{catalog, check_permissions, slots};
+use super::{Resuming, catalog, check_permissions, slots};
 use crate::blocking::waiters::{QueuePosition, Wanted};
+use crate::clients::attachment::Attachment;
 use crate::clients::connections::{Connection, UNBLOCKED, Unblocked};
 use crate::clients::transaction::UsedSlots;
+use crate::jobs::{Item, Job, Work};
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::ownership::SlotState;
@@ -57,6 +59,34 @@ pub(super) struct Blocked {
     slot: Option<u16>,
     /// Whether its keys are in several slots of an undivided shard.
     has_several_slots: bool,
+    /// The name under which its op parks a copy of the elements.
+    pub(super) parks_as: Option<Bytes>,
+}
+
+/// How an attempt to take elements has ended.
+pub(super) enum Taken {
+    Outcome(Outcome),
+    /// The reply of the job that has made the attempt.
+    Reply(Frame),
+}
+
+impl Taken {
+    pub(super) const NOTHING: Taken = Taken::Outcome(Outcome::NotDone);
+
+    pub(super) fn has_popped(&self) -> bool {
+        match self {
+            Taken::Outcome(outcome) => matches!(outcome, Outcome::Popped { .. }),
+            Taken::Reply(reply) => reply.error_code().is_none(),
+        }
+    }
+
+    pub(super) fn into_reply(self, reply: impl FnOnce(Outcome) -> Frame) -> Frame {
+        match self {
+            Taken::Outcome(Outcome::NotDone) => Frame::NullArray,
+            Taken::Outcome(outcome) => reply(outcome),
+            Taken::Reply(reply) => reply,
+        }
+    }
 }
 
 /// Why a wait has ended.
@@ -72,21 +102,26 @@ impl Blocked {
         let cache =
             client.tracking.as_ref().filter(|tracking| tracking.is_noloop).map(|tracking| Arc::clone(&tracking.cache));
         let database = client.database;
+        let protocol = client.protocol;
         let mut client = Client::in_name_of(client.login.clone(), Arc::clone(&client.rules), Arc::clone(&client.node));
         client.database = database;
+        client.protocol = protocol;
         let used = client.node.shards.as_ref().map(|_| slots::slots_of_request(catalog().resolve(request)));
         let slot = if let Some(UsedSlots::One(slot)) = used { Some(slot) } else { None };
         let has_several_slots = used == Some(UsedSlots::Several);
-        Blocked { until, request: copies(request), connection, client, cache, slot, has_several_slots }
+
+        let waited = connection.attachment.as_ref().map_or(Duration::ZERO, |attachment| attachment.begin_wait());
+        let until = until.map(|until| until.checked_sub(waited).unwrap_or_else(Instant::now));
+        Blocked { until, request: copies(request), connection, client, cache, slot, has_several_slots, parks_as: None }
     }
 
     pub(super) fn node(&self) -> Arc<Node> {
         Arc::clone(&self.client.node)
     }
 
-    /// Submits `op` once a key has an element. Returns its outcome, or `NotDone` if the wait has
-    /// ended without one.
-    pub(super) async fn take(&mut self, wanted: &Wanted, op: &Bytes) -> Result<Outcome, Frame> {
+    /// Submits `op` once a key has an element. Returns [`Taken::NOTHING`] if the wait has ended
+    /// without one.
+    pub(super) async fn take(&mut self, wanted: &Wanted, op: &Bytes) -> Result<Taken, Frame> {
         let node = self.node();
         // Taking needs no barrier, because the log decides. Finding nothing does.
         let mut is_current = wanted.kind != Kind::Stream && wanted.first_kind(&node.replication).is_none();
@@ -97,8 +132,8 @@ impl Blocked {
         }
         // The op tells of a wrong type, and a consumer counts as seen by it.
         if wanted.kind == Kind::Stream || wanted.first_kind(&node.replication).is_some_and(|kind| kind != wanted.kind) {
-            if let Some(outcome) = self.submit(op).await? {
-                return Ok(outcome);
+            if let Some(taken) = self.submit(op).await? {
+                return Ok(taken);
             }
             is_current = true;
         }
@@ -109,8 +144,8 @@ impl Blocked {
             if std::mem::take(&mut may_take_at_once)
                 && let Some(_claim) = place.turn().now_or_never()
             {
-                if let Some(outcome) = self.submit(op).await? {
-                    return Ok(outcome);
+                if let Some(taken) = self.submit(op).await? {
+                    return Ok(taken);
                 }
                 is_current = true;
             }
@@ -141,21 +176,21 @@ impl Blocked {
                     }
                     continue;
                 }
-                Woken::Unblocked => return Ok(Outcome::NotDone),
+                Woken::Unblocked => return Ok(Taken::NOTHING),
                 Woken::Timeout => {
                     if !is_current {
                         self.catch_up().await?;
                     }
                     // It may have been waiting only for its turn.
                     let may_take = wanted.is_there(&node.replication) && node.pause.paused().is_none();
-                    if may_take && let Some(outcome) = self.submit(op).await? {
-                        return Ok(outcome);
+                    if may_take && let Some(taken) = self.submit(op).await? {
+                        return Ok(taken);
                     }
-                    return Ok(Outcome::NotDone);
+                    return Ok(Taken::NOTHING);
                 }
             };
-            if let Some(outcome) = self.submit(op).await? {
-                return Ok(outcome);
+            if let Some(taken) = self.submit(op).await? {
+                return Ok(taken);
             }
             is_current = true;
         }
@@ -225,7 +260,11 @@ impl Blocked {
 
     /// Submits the op, if the user may still send it. `None` if it has found no element: this node
     /// then sees that too.
-    async fn submit(&mut self, op: &Bytes) -> Result<Option<Outcome>, Frame> {
+    async fn submit(&mut self, op: &Bytes) -> Result<Option<Taken>, Frame> {
+        if let Some(attachment) = &self.connection.attachment {
+            return Box::pin(self.run_as_job(attachment)).await;
+        }
+
         let node = self.node();
         loop {
             while self.slot.is_some_and(|slot| self.client.rules.state_of(slot) != SlotState::Served) {
@@ -247,10 +286,25 @@ impl Blocked {
                 Outcome::OtherRules => node.access.fetch_rules().await,
                 Outcome::NotDone => break,
                 Outcome::Stream(StreamOutcome::Delivered { streams, .. }) if streams.iter().all(Vec::is_empty) => break,
-                outcome => return Ok(Some(outcome)),
+                outcome => return Ok(Some(Taken::Outcome(outcome))),
             };
             self.check_permissions()?;
         }
         self.catch_up().await.map(|()| None)
+    }
+
+    /// Makes one attempt for the client of a proxy. In a job, the request does not wait.
+    async fn run_as_job(&self, attachment: &Attachment) -> Result<Option<Taken>, Frame> {
+        let Client { login, database, protocol, node, .. } = &self.client;
+        let mut work = Work { request: attachment.first_request(), ..Work::one(*database, self.request.clone()) };
+        work.items.splice(..0, self.parks_as.clone().map(Item::ParkAs));
+        let id = attachment.receipt_id(work.request);
+        let job = Job { work, protocol: *protocol, user: login.user.clone(), user_since: login.since };
+
+        let reply = node.jobs.execute_attached(&Arc::from([job]), id).await.remove(0);
+        match reply.refusal() {
+            Some(_) => Err(reply),
+            None => Ok((!Resuming::is_empty_attempt(&reply)).then_some(Taken::Reply(reply))),
+        }
     }
 }

@@ -7,7 +7,7 @@ use crate::node::client::Client;
 use crate::shards::common::change::Change;
 use crate::spec::{Handling, Request};
 
-pub(super) const COMMANDS: [&str; 9] = [
+pub(super) const COMMANDS: [&str; 13] = [
     "acl|setuser",
     "acl|deluser",
     "config|set",
@@ -16,7 +16,11 @@ pub(super) const COMMANDS: [&str; 9] = [
     "function|flush",
     "function|restore",
     "ft.create",
+    "ft.alter",
     "ft.dropindex",
+    "ft.aliasadd",
+    "ft.aliasupdate",
+    "ft.aliasdel",
 ];
 
 /// A request with such a change, on a sharded cluster.
@@ -55,7 +59,8 @@ impl CommonChange {
     pub(crate) async fn begin(&mut self, node: &Node) {
         let Some(shards) = &node.shards else { return };
         let host = shards.host();
-        let change = if self.deletes_documents { Change::begin_removal(host).await } else { Change::begin(host).await };
+        let change =
+            if self.deletes_documents { Change::begin_without_turn(host).await } else { Change::begin(host).await };
         self.begun = Some(change);
         node.access.reload_rules();
     }

@@ -22,6 +22,7 @@ mod kv;
 mod pubsub;
 pub(crate) mod read;
 mod read_only;
+mod resuming;
 mod scripting;
 mod search;
 mod server;
@@ -48,14 +49,16 @@ use crate::node::client::Client;
 use crate::replication::errors;
 use crate::spec::{CommandError, Flags, Group, Handling, Request, Spec};
 
-pub(crate) use self::action::{Action, Derive, Reply, Report, Scope, SessionAction, Write};
+pub(crate) use self::action::{Action, Derive, Peer, Reply, Report, Scope, SessionAction, Write};
 pub(crate) use self::function::Libraries;
 pub use self::kv::import::hold_clock;
 pub(crate) use self::kv::watch::{next_message, permitted_message};
 pub(crate) use self::pubsub::{
-    Subscribed, ends_subscriptions, is_confirmed_by_mail, listening_check, may_listen, restore_subscriptions,
+    Subscribed, ends_subscriptions, is_confirmed_by_mail, listening_check, may_listen, may_subscribe,
+    publish_subscriptions, restore_subscriptions,
 };
 pub(crate) use self::read::{CountedView, LONG, LoggedRead, QUICK_COST_MAX, Read, Sharing};
+pub(crate) use self::resuming::Resuming;
 pub(crate) use self::scripting::{NOT_IN_SCRIPT, check_in_script, with_loaded_script};
 pub use self::table::catalog;
 pub(crate) use self::transaction::{Executed, TransactionStep, not_allowed};
@@ -172,6 +175,10 @@ pub(crate) fn may_send(client: &Client, request: Request<'_>) -> Option<bool> {
 /// An error if the user may not run this script. Clients have sent it by its text or by its name,
 /// and the right to either will do, also if it is the right to this script only.
 pub(crate) fn check_permissions_to_script(client: &Client, request: Request<'_>) -> Result<(), CommandError> {
+    if !client.has_acl() {
+        return Ok(());
+    }
+
     let by_name =
         request.args[0].to_ascii_lowercase().iter().position(|byte| *byte == b'_').map_or("evalsha", |_| "evalsha_ro");
     let by_name = catalog().find(by_name.as_bytes()).ok_or(CommandError::Syntax)?;
@@ -269,7 +276,8 @@ pub(crate) fn dispatch(client: &mut Client, request: Request<'_>) -> Handled {
         _ => {
             let has_tracked_script =
                 client.tracking.is_some() && connection::tracking::note_request(client, command, request);
-            if client.node.eviction.uses.are_wanted() {
+            // A client without an id repeats a request that was counted, unless it runs a script.
+            if client.node.eviction.uses.are_wanted() && (client.id() != 0 || client.in_script) {
                 note_use(client, command, request);
             }
             let action = table::run(command, client, request.args);

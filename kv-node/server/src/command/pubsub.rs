@@ -16,8 +16,7 @@ use super::table::{Command, help, misused_subcommand};
 use super::{Action, catalog, may_send};
 use crate::clients::mailbox::Letter;
 use crate::node::client::Client;
-use crate::pubsub::subscription_start::Start;
-use crate::pubsub::subscriptions::{Kind, SWITCH_CHANNEL, Subscriber};
+use crate::pubsub::subscriptions::{Kind, SWITCH_CHANNEL};
 use crate::replication::errors::reply_to_write;
 use crate::spec::flags::ANY_TIME;
 use crate::spec::keys::{KeyFlags, Keys, Reach};
@@ -239,7 +238,7 @@ fn listening_requests(client: &Client) -> Vec<Vec<Bytes>> {
         [name_of(kind, "subscribe").into()].into_iter().chain(client.subscriptions.names(kind).cloned()).collect()
     };
     let monitor = client.monitor.as_ref().map(|_| vec![Bytes::from_static(b"monitor")]);
-    KINDS.into_iter().map(subscription).filter(|request| request.len() > 1).chain(monitor).collect()
+    Kind::ALL.into_iter().map(subscription).filter(|request| request.len() > 1).chain(monitor).collect()
 }
 
 fn permits(client: &Client, requests: &[Vec<Bytes>]) -> bool {
@@ -262,8 +261,6 @@ pub(crate) fn listening_check(client: &Client) -> impl FnMut() -> bool + use<> {
 pub(crate) fn ends_subscriptions(client: &Client, request: Request<'_>) -> bool {
     request.command.is_some_and(|command| command.name.ends_with("unsubscribe")) && client.subscriptions.follow_log()
 }
-
-const KINDS: [Kind; 3] = [Kind::Channel, Kind::Pattern, Kind::ShardChannel];
 
 fn name_of(kind: Kind, command: &str) -> String {
     ["", "p", "s"][kind as usize].to_owned() + command
@@ -289,8 +286,7 @@ fn subscribed_before(client: &Client, kind: Kind, names: &[Bytes]) -> Vec<Subscr
 /// Undoes the changes of a transaction that was not executed. `before` is in the order of its
 /// commands, so the first mention of a name counts.
 pub(crate) fn restore_subscriptions(client: &mut Client, before: Vec<Subscribed>) {
-    let subscriber =
-        Subscriber { connection: Arc::clone(&client.connection), start: Start::now(&client.node.pubsub.timeline) };
+    let subscriber = client.node.pubsub.subscriber(&client.connection);
     let mut restored = BTreeSet::new();
     for Subscribed { kind, name, was_present } in before {
         if !restored.insert((kind, name.clone())) {
@@ -313,8 +309,7 @@ fn subscribe(client: &mut Client, request: &[Bytes], kind: Kind) -> Result<Actio
         return Ok(confirm(client, vec![Frame::error("ERR too many subscriptions on this connection")], Vec::new()));
     }
     let before = subscribed_before(client, kind, names);
-    let subscriber =
-        Subscriber { connection: Arc::clone(&client.connection), start: Start::now(&client.node.pubsub.timeline) };
+    let subscriber = client.node.pubsub.subscriber(&client.connection);
     let add = |name: &Bytes| {
         client.subscriptions.add(&client.node.pubsub, &subscriber, kind, name);
         confirmation(client, kind, "subscribe", Some(name))
@@ -355,11 +350,23 @@ fn confirmation(client: &Client, kind: Kind, command: &str, name: Option<&Bytes>
     ])
 }
 
-/// Replies among the messages, once the other nodes count the subscriptions as they are now.
-fn confirm(client: &mut Client, replies: Vec<Frame>, before: Vec<Subscribed>) -> Action {
-    for (kind, shown) in KINDS.into_iter().zip(&client.connection.activity.subscriptions) {
+/// Shows the numbers of a connection's subscriptions to the others.
+pub(crate) fn publish_subscriptions(client: &Client) {
+    for (kind, shown) in Kind::ALL.into_iter().zip(&client.connection.activity.subscriptions) {
         shown.store(client.subscriptions.names(kind).len(), Relaxed);
     }
+}
+
+/// Whether a new connection may have these subscriptions.
+pub(crate) fn may_subscribe(client: &Client, all: &[(Kind, Bytes)]) -> bool {
+    let requests = all.iter().map(|(kind, name)| vec![name_of(*kind, "subscribe").into(), name.clone()]);
+    let bytes: usize = all.iter().map(|(_, name)| name.len()).sum();
+    all.len() <= COUNT_MAX && bytes <= BYTES_MAX && permits(client, &requests.collect::<Vec<_>>())
+}
+
+/// Replies among the messages, once the other nodes count the subscriptions as they are now.
+fn confirm(client: &mut Client, replies: Vec<Frame>, before: Vec<Subscribed>) -> Action {
+    publish_subscriptions(client);
     // The confirmations of a transaction are a part of its reply.
     let (mailed, direct) = if client.in_transaction_or_script { (Vec::new(), replies) } else { (replies, Vec::new()) };
     // A letter, so that later changes need not wait for this one: many clients count on a
@@ -399,7 +406,7 @@ fn publish(client: &mut Client, request: &[Bytes], kind: Kind) -> Result<Action,
 
 fn subscribed_names(client: &Client, kind: Kind) -> BTreeSet<Bytes> {
     let mut names = BTreeSet::new();
-    client.node.presence.visit(&[kind as u8], |topic, _| _ = names.insert(topic.slice(1..)));
+    client.node.pubsub.visit_subscribed(kind, |name, _| _ = names.insert(Bytes::copy_from_slice(name)));
     names
 }
 
@@ -423,7 +430,7 @@ fn reports_counts(client: &Client) -> bool {
 
 fn counts(client: &Client, request: &[Bytes], kind: Kind) -> Result<Action, CommandError> {
     let reports = reports_counts(client);
-    let count_of = |name: &Bytes| if reports { client.node.presence.count(&kind.topic(name)) } else { 0 };
+    let count_of = |name: &Bytes| if reports { client.node.pubsub.subscribers_count(kind, name) } else { 0 };
     let count = |name: &Bytes| [Frame::Bulk(name.clone()), Frame::count(count_of(name))];
     Ok(Action::Reply(Frame::Array(request[2..].iter().flat_map(count).collect())))
 }

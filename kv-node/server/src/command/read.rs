@@ -1,17 +1,18 @@
 //! Reads of the state, and reads at a position of the log.
 //!
-//! Most reads run on the state of this node, after a barrier. A read between two writes of a
-//! pipeline, or in a transaction, must see the first write and not the second one. It becomes ops
-//! in the log ([`LoggedRead`]). Their outcomes are the values of the keys it needs, and it then
-//! runs on a view that has only these. Large strings and collections are shared with the store.
+//! Most reads run on the state of this node, after a barrier. A read before a write of its
+//! pipeline or transaction must not see that write. So that both can be sent at once, it becomes
+//! ops in the log ([`LoggedRead`]). Their outcomes are the values of the keys it needs, and it
+//! then runs on a view with only these. Large strings and collections are shared with the store.
 
 use std::cell::Cell;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use kv_node_resp::Frame;
-use kv_node_search::catalog::key_of;
+use kv_node_search::{Question, aliases, catalog};
 use kv_node_util::blocking::block;
 use kv_store::{Failure, Kind, Op, Outcome, ReadView, Space, StoredValueRef, WrongType};
 
@@ -44,6 +45,8 @@ pub(crate) struct CountedView<'a> {
     copied_bytes: Cell<usize>,
     /// The limit of `copied_bytes`, above which further reads are refused.
     pub(super) copied_bytes_max: usize,
+    /// How long its searches have waited for their turn.
+    pub(crate) waited: Duration,
     lookups: &'a Lookups,
     found: Cell<u64>,
     missed: Cell<u64>,
@@ -57,6 +60,7 @@ impl<'a> CountedView<'a> {
             has_parts: false,
             copied_bytes: Cell::new(0),
             copied_bytes_max: node.options.request_bytes_max,
+            waited: Duration::ZERO,
             lookups: &node.counters.lookups,
             found: Cell::new(0),
             missed: Cell::new(0),
@@ -118,6 +122,8 @@ pub(crate) struct Read {
     pub(crate) space: Space,
     /// What should be done before it runs. It also works without.
     pub(crate) preparation: Option<BoxFuture<'static, ()>>,
+    /// Set if it is a search, which has a queue and a time limit of its own.
+    pub(crate) question: Option<Question>,
     extent: Extent,
     run: Box<dyn FnOnce(&CountedView<'_>) -> Frame + Send>,
 }
@@ -177,6 +183,7 @@ impl Read {
             tells_time: false,
             space: Space::ZERO,
             preparation: None,
+            question: None,
             extent: Extent::Values,
             run: Box::new(run),
         }
@@ -246,9 +253,15 @@ impl Read {
         Read { extent: Extent::Index, ..self }
     }
 
-    /// The key of the system space that it reads beside the keys of its database, if any.
-    pub(crate) fn system_key(&self, request: Request<'_>) -> Option<Bytes> {
-        request.args.get(1).filter(|_| self.extent == Extent::Index).map(|name| key_of(name).into())
+    /// The keys of the system space that it reads in a state, beside the keys of its database.
+    pub(crate) fn system_keys(&self, request: Request<'_>, state: &ReadView) -> Vec<Vec<u8>> {
+        let Some(name) = request.args.get(1).filter(|_| self.extent == Extent::Index) else { return Vec::new() };
+        let mut keys = vec![catalog::key_of(name)];
+        if state.get_in(Space::SYSTEM, &keys[0]).is_none() {
+            keys.push(aliases::key_of(name));
+            keys.extend(aliases::index_of(state, name).map(catalog::key_of));
+        }
+        keys
     }
 
     /// A read whose reply depends on the time.
@@ -259,6 +272,27 @@ impl Read {
     /// The keys that it reads; `None` if its request does not name them.
     pub(crate) fn keys(&self, request: Request<'_>) -> Option<Vec<Bytes>> {
         request.keys().filter(|_| !matches!(self.extent, Extent::State | Extent::Index))
+    }
+
+    /// The ops that read what it needs of its keys.
+    fn ops<'a>(&self, keys: &'a [Bytes]) -> impl Iterator<Item = Op<'a>> {
+        let get = |key| match self.extent {
+            Extent::Part(first, last) => Op::GetRange { key, first, last },
+            Extent::Values => Op::Get { key },
+            Extent::Elements | Extent::State | Extent::Index => Op::GetElements { key },
+        };
+        let clock = self.tells_time.then_some(Op::Clock);
+        keys.iter().map(move |key| get(key).in_space(self.space)).chain(clock)
+    }
+
+    /// One encoded op that reads what it needs of its keys, for a [`LoggedRead`].
+    pub(crate) fn op(&self, keys: &[Bytes], failure: Failure) -> Bytes {
+        let mut ops: Vec<Op<'_>> = self.ops(keys).collect();
+        let op = match ops.len() {
+            1 => ops.remove(0),
+            _ => Op::Transaction { conditions: Vec::new(), then: ops, otherwise: Vec::new(), failure },
+        };
+        op.encode().expect("reads of a few keys are within all limits").into()
     }
 
     /// Reads the state, and returns the reply.
@@ -288,26 +322,10 @@ impl LoggedRead {
 
     /// The ops that read what it needs. In a transaction they stand among others.
     pub(crate) fn ops(&self) -> impl Iterator<Item = Op<'_>> {
-        let get = |key| match self.read.extent {
-            Extent::Part(first, last) => Op::GetRange { key, first, last },
-            Extent::Values => Op::Get { key },
-            Extent::Elements | Extent::State | Extent::Index => Op::GetElements { key },
-        };
-        let clock = self.read.tells_time.then_some(Op::Clock);
-        self.keys.iter().map(move |key| get(key).in_space(self.read.space)).chain(clock)
+        self.read.ops(&self.keys)
     }
 
-    /// The ops as one.
-    pub(crate) fn op(&self, failure: Failure) -> Bytes {
-        let mut ops: Vec<Op<'_>> = self.ops().collect();
-        let op = match ops.len() {
-            1 => ops.remove(0),
-            _ => Op::Transaction { conditions: Vec::new(), then: ops, otherwise: Vec::new(), failure },
-        };
-        op.encode().expect("reads of a few keys are within all limits").into()
-    }
-
-    /// The reply, from the outcome of [`op`](LoggedRead::op).
+    /// The reply, from the outcome of [`Read::op`].
     pub(crate) fn reply(self, outcome: Outcome, node: &Node) -> Frame {
         match outcome {
             Outcome::Transaction { outcomes, .. } => self.reply_from(&mut outcomes.into_iter(), node, 0),

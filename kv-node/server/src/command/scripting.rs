@@ -109,6 +109,7 @@ pub(super) const COMMANDS: &[Command] = &[
             },
             Command {
                 name: "script|flush",
+                handling: Handling::AUDITED,
                 arity: -2,
                 flags: Flags::NOSCRIPT,
                 tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
@@ -123,6 +124,7 @@ pub(super) const COMMANDS: &[Command] = &[
             },
             Command {
                 name: "script|kill",
+                handling: Handling::AUDITED,
                 arity: 2,
                 tips: &["request_policy:all_shards", "response_policy:one_succeeded"],
                 flags: Flags::NOSCRIPT.union(Flags::ALLOW_BUSY),
@@ -159,7 +161,11 @@ pub(super) const COMMANDS: &[Command] = &[
 
 fn eval(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     keys_count(request)?;
-    client.node.scripts.add(&request[1], client.node.options.script_time_max).map_err(CommandError::other)?;
+    let digest =
+        client.node.scripts.add(&request[1], client.node.options.script_time_max).map_err(CommandError::other)?;
+    if let Some(attachment) = client.attachment() {
+        attachment.note_script(digest, &request[1]);
+    }
     Ok(Action::Execute(Box::new(Work::one(client.database, request.to_vec()))))
 }
 
@@ -167,7 +173,12 @@ fn eval_known(client: &mut Client, request: &[Bytes], name: &'static str) -> Res
     keys_count(request)?;
     let digest = Digest::parse(&request[1]).ok_or(CommandError::other(NO_SCRIPT))?;
     let request = match known_text(&client.node, digest) {
-        Some(text) => with_text(request, name, text),
+        Some(text) => {
+            if let Some(attachment) = client.attachment() {
+                attachment.note_script(digest, &text);
+            }
+            with_text(request, name, text)
+        }
         None if client.node.replication.has(Feature::Databases) => request.to_vec(),
         None => return Err(CommandError::other(NO_SCRIPT)),
     };

@@ -31,7 +31,7 @@ pub(super) const CROSSSLOT: Refusal =
 const OF_ALL_KEYS: [&str; 9] =
     ["dbsize", "keys", "scan", "randomkey", "flushall", "flushdb", "sync", "psync", "kv.watch"];
 /// The commands that would do the same with the definitions of search indexes.
-const OF_INDEXES: [&str; 4] = ["ft.search", "ft.aggregate", "ft.info", "ft._list"];
+const OF_INDEXES: [&str; 6] = ["ft.search", "ft.aggregate", "ft.info", "ft._list", "ft.tagvals", "ft.aliaslist"];
 
 /// Refuses a request that this node must not run. It does nothing in an unsharded cluster.
 pub(super) fn check(client: &mut Client, command: &Spec, request: &[Bytes]) -> Result<(), CommandError> {

@@ -9,7 +9,7 @@ use kv_node_resp::Frame;
 use super::collection::{blocking, field_expiry, hash, list, set, sorted_algebra, sorted_range, sorted_set};
 use super::connection::{self, client};
 use super::generic::{dump, expiry, keyspace, migrate, object, restore, sort};
-use super::kv::{admin, backup, import, members, rehash, skip, watch};
+use super::kv::{admin, attach, backup, import, members, rehash, skip, watch};
 use super::server::{acl, command_info, config, info, process, replicas, saving, sentinel, slow, sync};
 use super::string::{self, bitfield, bits, conditional, lcs, numbers, put};
 use super::{
@@ -98,6 +98,7 @@ static FAMILIES: &[&[Command]] = &[
     json::writes::COMMANDS,
     search::COMMANDS,
     admin::COMMANDS,
+    attach::COMMANDS,
     backup::COMMANDS,
     import::COMMANDS,
     members::COMMANDS,

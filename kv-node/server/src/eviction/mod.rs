@@ -23,11 +23,11 @@ use bytes::Bytes;
 use kv_node_util::blocking::block;
 use kv_repl::Role;
 use kv_store::{EvictionPolicy, KEY_OVERHEAD_BYTES, Op, Outcome, Space, Store, Version};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use tokio::time::{sleep, timeout};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use self::usage::{Measure, Usage};
+use self::usage::{Measure, Usage, logarithmic};
 use crate::access::Access;
 use crate::calls;
 use crate::replication::Replication;
@@ -97,16 +97,29 @@ pub(crate) struct Eviction {
     replication: Arc<Replication>,
     access: Arc<Access>,
     pub(crate) uses: Uses,
+    /// Only the leader has the table, under an LRU or LFU policy.
+    usage: RwLock<Option<Usage>>,
 }
 
 impl Eviction {
     pub(crate) fn new(replication: Arc<Replication>, access: Arc<Access>) -> Eviction {
-        Eviction { replication, access, uses: Uses::default() }
+        Eviction { replication, access, uses: Uses::default(), usage: RwLock::default() }
     }
 
     /// The policy, as this node knows it.
     pub(crate) fn policy(&self) -> EvictionPolicy {
         self.replication.with_store(Store::eviction_policy).unwrap_or_default()
+    }
+
+    pub(crate) fn counts_uses(&self) -> bool {
+        measure_of(self.policy()) == Some(Measure::Frequency)
+    }
+
+    /// How often a key was used, on the scale of Redis. Only the leader knows it.
+    pub(crate) fn frequency(&self, space: Space, key: &[u8]) -> u8 {
+        let usage = self.usage.read();
+        let counts = usage.as_ref().filter(|usage| usage.measure == Measure::Frequency);
+        logarithmic(counts.map_or(0, |usage| usage.of(hash_of(space, key))))
     }
 
     pub(crate) fn evicted_count(&self) -> u64 {
@@ -134,38 +147,42 @@ impl Eviction {
 
     /// Sends the uses of keys to the leader, or evicts as the leader, for ever.
     pub(crate) async fn run(self: Arc<Eviction>) {
-        let mut usage: Option<Usage> = None;
         loop {
             let look = |store: &Store| {
-                store.memory_limit_bytes()?;
-                let policy = Some(store.eviction_policy()).filter(|policy| *policy != EvictionPolicy::NoEviction)?;
-                Some((policy, store.total_len_and_bytes().0, store.excess_bytes() > 0))
+                let policy = store.eviction_policy();
+                let is_cache = store.memory_limit_bytes().is_some() && policy != EvictionPolicy::NoEviction;
+                self.uses.is_cache.store(is_cache, Relaxed);
+                // `OBJECT FREQ` needs the counts also without a limit.
+                let is_needed = is_cache || measure_of(policy) == Some(Measure::Frequency);
+                is_needed.then(|| (policy, store.total_len_and_bytes().0, is_cache && store.excess_bytes() > 0))
             };
             let found = self.replication.with_store(look).flatten();
             let measure = found.and_then(|(policy, ..)| measure_of(policy));
-            self.uses.is_cache.store(found.is_some(), Relaxed);
             self.uses.are_wanted.store(measure.is_some(), Relaxed);
             let uses = std::mem::take(&mut *self.uses.waiting.lock());
             let Some((_, keys_count, is_exceeded)) = found.filter(|_| self.replication.backend.role() == Role::Leader)
             else {
-                usage = None;
+                *self.usage.write() = None;
                 self.send_uses(uses).await;
                 sleep(if measure.is_some() { BUSY_INTERVAL } else { IDLE_INTERVAL }).await;
                 continue;
             };
-            usage = usage.filter(|usage| Some(usage.measure) == measure).or_else(|| measure.map(Usage::new));
-            if let Some(usage) = &mut usage {
-                let is_slow = usage.is_slow(keys_count, uses.len());
-                let add = || {
-                    usage.make_room(keys_count);
-                    uses.into_iter().for_each(|hash| usage.add(hash));
-                };
-                block_if(is_slow, add);
-            }
-            if !is_exceeded || !self.evict(usage.as_ref()).await {
+            self.add_uses(measure, keys_count, uses);
+            if !is_exceeded || !self.evict().await {
                 sleep(BUSY_INTERVAL).await;
             }
         }
+    }
+
+    fn add_uses(&self, measure: Option<Measure>, keys_count: u64, uses: Vec<u64>) {
+        let mut usage = self.usage.write();
+        *usage = usage.take().filter(|usage| Some(usage.measure) == measure).or_else(|| measure.map(Usage::new));
+        let Some(usage) = &mut *usage else { return };
+
+        block_if(usage.is_slow(keys_count, uses.len()), || {
+            usage.make_room(keys_count);
+            uses.into_iter().for_each(|hash| usage.add(hash));
+        });
     }
 
     async fn send_uses(&self, uses: Vec<u64>) {
@@ -176,10 +193,12 @@ impl Eviction {
     }
 
     /// One round. Returns whether it has evicted a key.
-    async fn evict(&self, usage: Option<&Usage>) -> bool {
+    async fn evict(&self) -> bool {
         let Some((store, _)) = self.replication.backend.fork() else { return false };
         let count = victims_count(&store);
-        let ops = block_if(count * SAMPLES_PER_KEY > SAMPLES_IN_PLACE_MAX, move || eviction_ops(&store, usage, count));
+        let ops = block_if(count * SAMPLES_PER_KEY > SAMPLES_IN_PLACE_MAX, move || {
+            eviction_ops(&store, self.usage.read().as_ref(), count)
+        });
         let outcomes = self.replication.submit(ops, self.access.reload_rules().version).await;
         outcomes.iter().any(|outcome| matches!(outcome, Ok(Outcome::Count(1..))))
     }

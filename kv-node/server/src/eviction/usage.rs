@@ -81,6 +81,20 @@ impl Usage {
     }
 }
 
+/// The counter that Redis has on average after so many uses, with its default `lfu-log-factor`.
+/// It begins at 5 with the use that creates the key, and its nth step takes `10 n + 1` uses.
+pub(super) fn logarithmic(uses_count: u32) -> u8 {
+    const FIRST: u8 = 5;
+    const FACTOR: u32 = 10;
+
+    let mut left = uses_count.saturating_sub(1);
+    for counter in FIRST..u8::MAX {
+        let Some(rest) = left.checked_sub(FACTOR * u32::from(counter - FIRST) + 1) else { return counter };
+        left = rest;
+    }
+    u8::MAX
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -96,6 +110,11 @@ mod tests {
             usage.make_room(100_000);
             assert!(expected.map(|key| usage.of(KEYS[key])).is_sorted_by(|a, b| a < b), "{measure:?}");
         }
+    }
+
+    #[test]
+    fn counts_are_shown_on_the_scale_of_redis() {
+        assert_eq!([0, 1, 2, 100, 1000, 100_000, 1_000_000].map(logarithmic), [5, 5, 6, 9, 19, 146, 255]);
     }
 
     #[test]

@@ -6,7 +6,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_node_archive::witness::Witness;
 use kv_repl::COMMAND_BYTES_MAX;
-use kv_store::description::is_expiry;
 use kv_store::{
     Compare, Effect, Index, Mutation, Op, OpError, Outcome, ReadView, Relation, Space, Store,
     TRANSACTION_CONDITIONS_MAX, TRANSACTION_OPS_MAX, TRANSACTION_WEIGHT_MAX, Target,
@@ -15,7 +14,7 @@ use kv_store::{
 use super::final_values::final_values;
 use super::writes::Writes;
 use crate::clients::watched::{unchanged, version_of};
-use crate::command::earlier::can_lower;
+use crate::command::earlier;
 use crate::jobs::trace::ReadKeys;
 use crate::replication::levels::Feature;
 
@@ -25,6 +24,9 @@ pub(super) const OPS_BYTES_MAX: usize = 128 << 20;
 const OP_NOTE_BYTES: usize = 64;
 /// About what the notes of a key take, beside its name.
 const KEY_NOTE_BYTES: usize = 200;
+/// Further keys that a job reads are copied, because each may keep a whole block of words in
+/// memory.
+const SHARED_KEYS_MAX: usize = 64;
 
 /// The state while a job runs on it.
 pub(super) struct Draft {
@@ -52,7 +54,7 @@ pub(super) struct Draft {
     /// The ops that have changed something; `None` once the log cannot take all of them.
     ops: Option<Vec<Bytes>>,
     ops_bytes: usize,
-    /// The total [weight](Store::apply_and_weigh) of the ops.
+    /// The total [weight](Store::apply_decoded) of the ops.
     weight: u64,
     has_written: bool,
     /// Whether it has started an idle time in a consumer group, which begins later on the replicas.
@@ -124,7 +126,8 @@ impl Draft {
 
     /// The state, as the next job may have it.
     pub(super) fn into_state(self) -> Store {
-        let mut state = self.state.fork();
+        let mut state = self.state;
+        state.record_mutations(false);
         state.clear_trial_limit();
         state
     }
@@ -205,6 +208,7 @@ impl Draft {
     /// The job reads this key. If it reads too many to note them, it counts as reading all.
     pub(super) fn read(&mut self, space: Space, key: Bytes) {
         let bytes = key.len() + KEY_NOTE_BYTES;
+        let key = if self.read_keys.len() < SHARED_KEYS_MAX { key } else { Bytes::copy_from_slice(&key) };
         if !self.read_keys.insert((space, key)) {
             return;
         }
@@ -222,10 +226,13 @@ impl Draft {
     }
 
     /// Applies an op of the job. Its request names these keys of `space`.
-    pub(super) fn apply(&mut self, encoded: Bytes, space: Space, keys: impl FnOnce() -> Option<Vec<Bytes>>) -> Outcome {
+    pub(super) fn apply<K>(&mut self, encoded: Bytes, space: Space, keys: impl FnOnce() -> K) -> Outcome
+    where
+        K: IntoIterator<Item = Bytes>,
+    {
         let Ok(mut op) = Op::decode(&encoded) else { return Outcome::Invalid };
         if !op.is_blind() {
-            for key in keys().unwrap_or_default() {
+            for key in keys() {
                 self.read(space, key);
             }
             op.for_each_effect(&mut |effect| match effect {
@@ -234,42 +241,44 @@ impl Draft {
                 Effect::Key(..) | Effect::Range(..) | Effect::AllSpaces | Effect::Message => {}
             });
         }
+
         let level = self.state.level();
         let changes_count = self.state.changes_count();
-        let is_lowered = level < Store::LEVEL_MAX && op.level() > level && can_lower(&op, level);
+        let is_lowered = earlier::is_lowered(&op, level);
         if self.skips_sums {
             self.state.stop_hashing();
         }
         self.index = self.index.next();
         self.state.set_op_level(if is_lowered { op.level() } else { level });
-        let (outcome, weight) = self.state.apply_and_weigh(self.index, 0, &encoded);
+        let (outcome, weight) = self.state.apply_decoded(self.index, &op, &encoded);
         self.state.set_op_level(level);
+
         let mutations = self.state.take_mutations();
         if self.state.changes_count() == changes_count {
             return outcome;
         }
         self.has_written = true;
         self.weight = self.weight.saturating_add(if outcome.is_failure() || is_lowered { u64::MAX } else { weight });
+
+        // The op must do the same on the replicas, although its entry may have a later time or
+        // longer TTLs.
+        let now_ms = self.state.now_ms();
+        let mut is_kept_as_it_is = false;
         if is_lowered {
-            // The result would have the expiry time of this copy, which is later on the replicas.
-            match op.without_condition(&outcome) {
-                Some(ops) => {
-                    for op in ops {
-                        self.keep(op.encode().expect("it is no longer").into());
-                    }
-                }
-                None => self.keep_result(&mutations),
+            if !earlier::lower(&op, &outcome, &mutations, level, now_ms, &mut |op| self.keep(op)) {
+                self.ops = None;
             }
+        } else if op.pin(&outcome, now_ms) {
+            self.keep(op.encode().expect("it was encoded before").into());
         } else {
-            // It must do the same on the replicas, although its entry may have a later time or
-            // longer TTLs.
-            if op.pin(&outcome, self.state.now_ms()) {
-                self.keep(op.encode().expect("it was encoded before").into());
-            } else {
-                self.keep(encoded.clone());
-            }
+            is_kept_as_it_is = true;
         }
         self.has_delivered |= op.postpone_deliveries(0, &mut || 0);
+        drop(op);
+        if is_kept_as_it_is {
+            self.keep(encoded);
+        }
+
         for mutation in mutations {
             self.held_bytes += if let Mutation::Published { .. } = mutation { mutation.bytes() } else { 0 };
             self.writes.add(mutation);
@@ -284,20 +293,6 @@ impl Draft {
         }
         if !self.fits_one_entry() && !self.fits_parts() {
             self.ops = None;
-        }
-    }
-
-    /// Keeps ops that describe the result of one that the cluster does not know yet.
-    fn keep_result(&mut self, mutations: &[Mutation]) {
-        // At earlier levels, only final values can.
-        if !Feature::NewerCommands.exists_at(self.state.level()) {
-            self.ops = None;
-        }
-        let now_ms = self.state.now_ms();
-        for mutation in mutations.iter().filter(|mutation| !is_expiry(mutation)) {
-            if mutation.for_each_op(now_ms, &mut |op| op.encode().map(|op| self.keep(op.into()))).is_err() {
-                self.ops = None;
-            }
         }
     }
 

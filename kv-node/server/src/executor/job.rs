@@ -3,30 +3,29 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use kv_node_lua::{Call, Callee, Engine, Host};
 use kv_node_resp::{Code, Effect, Frame, Protocol, Refusal};
-use kv_store::{Outcome, Space};
-use tokio::runtime::Handle;
+use kv_store::Space;
 
 use super::draft::{Draft, Excess};
+use super::scope::{Limit, OnDraft};
 use super::unit::Unit;
 use crate::access::login::Login;
 use crate::access::rules::Rules;
-use crate::command::{self, CountedView, Derive, Libraries, Read, Report, Scope, SessionAction, Write, slots};
+use crate::command::{self, Libraries, Scope, slots};
 use crate::jobs::trace::Trace;
-use crate::jobs::{Item, Job, Work, keys_count, script_of};
+use crate::jobs::{Address, Item, Job, PendingLines, Work, keys_count, script_of};
+use crate::monitor::audit::{AuditLine, Caller, Outcome, Via};
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::replication::errors;
-use crate::replication::levels::TOO_NEW;
 use crate::spec::{CommandError, Flags, Request};
 
-/// After waiting this long for other nodes, a job does without them, because all other jobs wait
-/// too.
-const WAIT_TIME_MAX: Duration = Duration::from_millis(500);
+/// Most lines of the audit log that wait for the end of a job. Further ones are written at once.
+const AUDITED_COUNT_MAX: usize = 1024;
 
 /// What jobs share while the thread lives.
 pub(super) struct Runner {
@@ -55,6 +54,7 @@ impl Runner {
         mut draft: Draft,
         job: &Job,
     ) -> Result<(Draft, Frame), Discarded> {
+        job.work.origin.keep(Vec::new());
         // The client's node sends it again, or to another shard.
         let moving = || Discarded(Frame::Refused(errors::MOVING));
         slots::check_work(node, users, &job.work).map_err(|_| moving())?;
@@ -72,16 +72,30 @@ impl Runner {
         client.protocol = job.protocol;
         self.engine.set_time_max(node.replication.script_time_max_in(draft.state()));
         let unit = Unit::begin(draft, job.work.is_transaction);
-        let running =
-            Rc::new(RefCell::new(Running { client, unit, limit: None, refusal: None, has_met_paused_slot: false }));
+        let running = Rc::new(RefCell::new(Running {
+            client,
+            unit,
+            limit: None,
+            refusal: None,
+            has_met_paused_slot: false,
+            address: job.work.origin.address.clone(),
+            audited: Vec::new(),
+        }));
         let replies = self.run_work(&running, &job.work);
-        let Running { unit, has_met_paused_slot, .. } =
+        let Running { unit, has_met_paused_slot, mut audited, .. } =
             Rc::into_inner(running).expect("the engine keeps no host").into_inner();
         if has_met_paused_slot {
             self.forget();
+            audited.into_iter().for_each(|(line, _)| line.cancel());
             return Err(moving());
         }
-        match replies.and_then(|replies| Ok((unit.end()?, replies))) {
+
+        let ended = replies.and_then(|replies| Ok((unit.end()?, replies)));
+        if ended.is_err() {
+            audited.iter_mut().for_each(|(_, outcome)| *outcome = Outcome::Aborted);
+        }
+        job.work.origin.keep(audited);
+        match ended {
             Ok((draft, replies)) if job.work.is_transaction => Ok((draft, Frame::Array(replies))),
             Ok((draft, mut replies)) => Ok((draft, replies.remove(0))),
             Err(error) => {
@@ -102,6 +116,10 @@ impl Runner {
                 }
                 Item::Database(space) => {
                     running.borrow_mut().client.database = *space;
+                    continue;
+                }
+                Item::ParkAs(name) => {
+                    running.borrow_mut().client.parks_as = Some(name.clone());
                     continue;
                 }
                 Item::Request(request) => request,
@@ -141,7 +159,10 @@ impl Runner {
         let result = running.run(request);
         running.unit.draft.traces_reads = traces_reads;
         match result {
-            Ok(reply) => Ok(reply.unwrap_or_else(command::not_allowed)),
+            Ok(reply) => {
+                running.unit.command_has_run(request);
+                Ok(reply.unwrap_or_else(command::not_allowed))
+            }
             Err(Limit(error)) => running.unit.meet_limit(error),
         }
     }
@@ -217,6 +238,9 @@ struct Running {
     refusal: Option<Refusal>,
     /// Whether a command has used a key whose slot is being handed over.
     has_met_paused_slot: bool,
+    address: Address,
+    /// The administrative commands that its scripts have called.
+    audited: PendingLines,
 }
 
 impl Running {
@@ -248,6 +272,21 @@ impl Host for Running {
         let of_connection = std::mem::replace(&mut self.client.protocol, protocol);
         let result = self.run(request);
         self.client.protocol = of_connection;
+        let caller = || Caller {
+            user: self.client.login.user.clone(),
+            address: self.address.text().map(str::to_owned),
+            database: self.client.database,
+            via: Via::Script,
+        };
+        if let Some(line) = AuditLine::of(request, caller) {
+            let reply = result.as_ref().ok().and_then(Option::as_ref);
+            let outcome = reply.map_or(Outcome::Error, Outcome::of);
+            if self.audited.len() < AUDITED_COUNT_MAX {
+                self.audited.push((line, outcome))
+            } else {
+                line.write(outcome)
+            }
+        }
         let reply = match result {
             Ok(reply) => {
                 self.unit.script_has_run(request);
@@ -277,93 +316,5 @@ impl Host for Running {
 
     fn may_call(&self, request: &[Bytes]) -> Option<bool> {
         command::may_send(&self.client, self.client.node.catalog.resolve(request))
-    }
-}
-
-/// A limit of the server has refused a command, with this error.
-struct Limit(Frame);
-
-/// The scope of a request in a job.
-struct OnDraft<'a> {
-    node: &'a Node,
-    draft: &'a mut Draft,
-    space: Space,
-    request: Request<'a>,
-}
-
-impl Scope for OnDraft<'_> {
-    type Output = Result<Option<Frame>, Limit>;
-
-    const IS_JOB: bool = true;
-
-    fn reply(&mut self, reply: Frame) -> Self::Output {
-        Ok(Some(reply))
-    }
-
-    fn report(&mut self, report: Report) -> Self::Output {
-        self.reply(report())
-    }
-
-    fn write(&mut self, write: Write) -> Self::Output {
-        self.apply(write.op).map(write.reply).map(Some)
-    }
-
-    fn read(&mut self, read: Read) -> Self::Output {
-        if self.draft.traces_reads && self.request.has_flag(Flags::READONLY) {
-            self.request.keys().iter().flatten().for_each(|key| self.draft.traced_reads.add(key));
-        }
-        Ok(Some(self.look(read)))
-    }
-
-    fn derive(&mut self, derive: Derive, _: impl FnOnce() -> Work) -> Self::Output {
-        let (ops, reply) = (derive.write)(self.look(derive.read)).map_err(|error| Limit(error.into_frame()))?;
-        for op in ops {
-            self.apply(op)?;
-            // Small ops can store a lot. The caller sees the excess and discards the job.
-            if self.draft.excess().is_some() {
-                break;
-            }
-        }
-        Ok(Some(reply))
-    }
-
-    fn execute(&mut self, _: Work) -> Self::Output {
-        Ok(None)
-    }
-
-    fn session(&mut self, _: SessionAction) -> Self::Output {
-        Ok(None)
-    }
-
-    fn refuse(&mut self, error: CommandError) -> Self::Output {
-        if error.is_limit() { Err(Limit(error.into_frame())) } else { self.reply(error.into_frame()) }
-    }
-}
-
-impl OnDraft<'_> {
-    fn apply(&mut self, op: Bytes) -> Result<Outcome, Limit> {
-        match self.draft.apply(op, self.space, || self.request.keys()) {
-            Outcome::Invalid => Err(Limit(Frame::error(TOO_NEW))),
-            limit @ (Outcome::OutOfMemory | Outcome::TooLarge) => Err(Limit(errors::reply_to_write(limit))),
-            outcome => Ok(outcome),
-        }
-    }
-
-    fn look(&mut self, mut read: Read) -> Frame {
-        let draft = &mut *self.draft;
-        let request = self.request;
-        match read.keys(request) {
-            Some(keys) => keys.into_iter().for_each(|key| draft.read(read.space, key)),
-            None => draft.read_all(read.space),
-        }
-        if let Some(key) = read.system_key(request) {
-            draft.read(Space::SYSTEM, key);
-        }
-        if let Some(preparation) = read.preparation.take().filter(|_| draft.waited < WAIT_TIME_MAX) {
-            let started = Instant::now();
-            Handle::current().block_on(preparation);
-            draft.waited += started.elapsed();
-        }
-        read.run(&CountedView::new(draft.state(), self.node))
     }
 }

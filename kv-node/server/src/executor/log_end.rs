@@ -230,7 +230,7 @@ impl Rounds {
             return self.confirm_reads(round, lock, tasks, queues, runtime);
         }
         let Round { mut tip, commands, .. } = round;
-        tip.end_round();
+        tip.end_round(commands.len());
         let (last, results) = lock.begin_append(commands);
         let goes_on = tip.is_exact() && rounds_count < CHAIN_ROUNDS_MAX;
         self.chain = goes_on.then_some(Chain { last, tip, rounds_count: rounds_count + 1 });

@@ -15,7 +15,8 @@
 //! | `log_end`, `round`, `settling` | the rounds of the leader: their order, one of them, and its replies |
 //! | `returning` | the short wait before such a round, for the clients of the last one |
 //! | `own_state` | the rounds of any other node: for read-only scripts, or if no leader can be called |
-//! | `job`, `unit` | runs one job, whole or not at all |
+//! | `job`, `passenger`, `unit` | runs one job, whole or not at all |
+//! | `scope` | runs one of its commands |
 //! | `draft`, `writes` | what a job has read and written |
 //! | `plan`, `tip`, `final_values` | the entries for a job's writes: which form they have, and their bytes |
 
@@ -24,9 +25,11 @@ mod final_values;
 mod job;
 mod log_end;
 mod own_state;
+mod passenger;
 mod plan;
 mod returning;
 mod round;
+mod scope;
 mod settling;
 mod task;
 #[cfg(test)]
@@ -46,6 +49,9 @@ use self::log_end::Rounds;
 use self::task::Queues;
 use crate::jobs::Order;
 use crate::node::Node;
+
+#[cfg(feature = "testing")]
+pub use self::round::AROUND_JOB;
 
 /// Scripts may call functions within functions, 200 deep, and each may take some kilobytes.
 const STACK_BYTES: usize = 64 << 20;

@@ -15,12 +15,13 @@ use kv_store::Outcome;
 use tokio::runtime::Handle;
 
 use super::job::{Discarded, Runner};
+use super::passenger;
 use super::plan::Guard;
 use super::task::Task;
 use super::tip::{Tip, refusal};
 use crate::access::rules::Rules;
 use crate::jobs::trace::{JobTrace, Trace};
-use crate::jobs::{Job, Rest};
+use crate::jobs::{Job, Passenger, Rest};
 use crate::node::Node;
 use crate::replication::errors;
 
@@ -37,6 +38,8 @@ enum JobResult {
     AdvancedClock,
     /// Something that it has read has changed.
     Conflict,
+    /// It is a passenger that has to run by itself.
+    Returned,
     /// Its write may or may not be executed.
     Unknown,
 }
@@ -59,7 +62,7 @@ pub(super) fn run_round(waiting: &mut VecDeque<Task>, runner: &mut Runner, node:
         match result {
             JobResult::Read(reply) | JobResult::Wrote(reply) => task.add_reply(reply),
             JobResult::AdvancedClock => {}
-            JobResult::Conflict => return task.end(Rest::NotExecuted),
+            JobResult::Conflict | JobResult::Returned => return task.end(Rest::NotExecuted),
             JobResult::Unknown => return task.end(Rest::Unknown),
         }
 
@@ -99,9 +102,13 @@ fn run_job(
     }
     let mut draft = tip.draft(node.options.request_bytes_max);
     draft.hold(task.replies_bytes);
-    let (draft, reply) = match runner.run(node, users, draft, job) {
-        Ok(ran) => ran,
-        Err(Discarded(reply)) => return JobResult::Read(reply),
+    let (draft, reply) = match job.work.passenger {
+        None => match runner.run(node, users, draft, job) {
+            Ok(ran) => ran,
+            Err(Discarded(reply)) => return JobResult::Read(reply),
+        },
+        Some(Passenger::Read) if let Some(ran) = passenger::run(node, users, draft, job, task.replies_bytes) => ran,
+        Some(_) => return JobResult::Returned,
     };
     let reply = match job.work.trace {
         Trace::None => reply,

@@ -9,12 +9,13 @@ use kv_repl::{DerivedCommand, LogLock};
 use kv_store::{Index, Op, Store};
 
 use super::job::{Discarded, Runner};
+use super::passenger;
 use super::plan::Guard;
 use super::task::{Kept, Task};
 use super::tip::{Commands, Tip};
 use crate::access::rules::Rules;
 use crate::jobs::trace::{JobTrace, ReadKeys, Trace};
-use crate::jobs::wire;
+use crate::jobs::{Job, Passenger, wire};
 use crate::node::Node;
 
 /// A round starts no more jobs after this time. A job that takes longer is a slow one.
@@ -23,6 +24,18 @@ const RUN_TIME_MAX: Duration = Duration::from_millis(10);
 const ROUND_BYTES_MAX: usize = 1 << 20;
 /// Most bytes of the replies in one receipt.
 const RECEIPT_BYTES_MAX: usize = 256 << 10;
+/// The further room in a receipt with passengers, so that none of their replies is ever lost.
+const PASSENGERS_BYTES_MAX: usize = 2 * Passenger::EARLIER_BYTES_MAX;
+/// Most bytes of the replies in one receipt for the client of a proxy, which has no other way to
+/// get a reply that was lost.
+const PROXIED_BYTES_MAX: usize = 8 << 20;
+
+/// Gets each job of a round as a function to call, on the executor's thread. A test counts the
+/// job's allocations with it.
+#[cfg(feature = "testing")]
+pub static AROUND_JOB: std::sync::OnceLock<AroundJob> = std::sync::OnceLock::new();
+#[cfg(feature = "testing")]
+type AroundJob = fn(&mut dyn FnMut());
 
 /// The jobs that have run under one lock.
 pub(super) struct Round<'a> {
@@ -43,6 +56,8 @@ pub(super) struct Round<'a> {
 pub(super) struct Ran {
     pub(super) reply: Frame,
     pub(super) has_command: bool,
+    /// Whether a receipt ends with its reply.
+    pub(super) ends_receipt: bool,
     /// The command that has to be executed for it to count: its own, or the last one that it has
     /// seen. The first one also confirms that this node leads.
     pub(super) command: usize,
@@ -74,7 +89,11 @@ impl<'a> Round<'a> {
         let mut ran = Vec::<Ran>::new();
         let mut receipted_count = task.receipted_count;
         let mut held_bytes = task.replies_bytes;
-        for number in task.replies.len()..task.jobs().len() {
+        let mut last_receipt_start = None;
+        let has_passengers = task.jobs().iter().any(Job::is_passenger);
+        let note_bytes_max = RECEIPT_BYTES_MAX + if has_passengers { PASSENGERS_BYTES_MAX } else { 0 };
+
+        for number in task.replies.len()..task.wanted_count {
             let is_slow = matches!(task.kept.get(&number), Some(Kept::Slow { .. }));
             // A job that has never run could be slow, and spoil the round again.
             let is_risk = self.is_retry && number >= task.tried_count && !self.commands.is_empty();
@@ -89,7 +108,14 @@ impl<'a> Round<'a> {
             let (mut reply, commands) = match before.filter(|reply| reply.refusal().is_some_and(Refusal::is_retryable))
             {
                 Some(refusal) => (refusal.clone(), None),
-                None => self.run_job(runner, task, number, held_bytes, &mut reads),
+                None if task.jobs()[number].is_passenger() => {
+                    let Some(result) = observed(|| self.run_passenger(task, number, held_bytes)) else {
+                        task.wanted_count = number;
+                        break;
+                    };
+                    result
+                }
+                None => observed(|| self.run_job(runner, task, number, held_bytes, &mut reads)),
             };
             task.tried_count = task.tried_count.max(number + 1);
             held_bytes += reply.size_bytes();
@@ -106,19 +132,46 @@ impl<'a> Round<'a> {
                 let written_at = has_command.then(|| lock.index_after(&self.commands));
                 reply = JobTrace { seen, written_at, reads }.append_to(reply, job.protocol);
             }
-            ran.push(Ran { reply, has_command, command: self.commands.len().saturating_sub(1) });
-            if let Some(id) = receipts {
-                let replies = task.replies.iter().chain(ran.iter().map(|ran| &ran.reply));
-                let note = wire::encode_replies(replies.zip(task.jobs()).skip(receipted_count), RECEIPT_BYTES_MAX);
-                self.commands_bytes += note.len();
-                self.commands.last_mut().expect("it was added").receipt = Some((id, note));
+            let command = self.commands.len().saturating_sub(1);
+            ran.push(Ran { reply, has_command, ends_receipt: false, command });
+            if receipts.is_some() {
+                self.write_receipt(task, &mut ran, receipted_count, note_bytes_max);
+                last_receipt_start = Some(receipted_count);
                 receipted_count = number + 1;
             }
             self.is_full |=
                 (has_command || self.tip.is_spoiled) && !self.tip.is_exact() || self.commands_bytes >= ROUND_BYTES_MAX;
             self.is_full |= is_slow || self.started.elapsed() >= RUN_TIME_MAX;
         }
+
+        // The passengers behind the last command count with it. With their replies in its receipt,
+        // a batch that ends with reads needs no more of the leader than its log.
+        if let Some(start) = last_receipt_start.filter(|_| !task.is_proxied()) {
+            let first = receipted_count - task.replies.len();
+            let behind = ran[first..].iter().zip(&task.jobs()[receipted_count..]);
+            let count = behind.take_while(|(ran, job)| job.is_passenger() && ran.reply.refusal().is_none()).count();
+            if count > 0 {
+                self.write_receipt(task, &mut ran[..first + count], start, note_bytes_max);
+            }
+        }
         ran
+    }
+
+    /// Sets the note in the last command's receipt: the replies of a task from its job `start` to
+    /// the last one that `ran`.
+    fn write_receipt(&mut self, task: &Task, ran: &mut [Ran], start: usize, bytes_max: usize) {
+        ran.last_mut().expect("the command has a job").ends_receipt = true;
+        let confirmed = &task.replies[start.min(task.replies.len())..];
+        let own = &ran[start.saturating_sub(task.replies.len())..];
+        let replies = confirmed.iter().chain(own.iter().map(|ran| &ran.reply)).zip(&task.jobs()[start..]);
+        let (_, note) = self.commands.last_mut().and_then(|last| last.receipt.as_mut()).expect("it has a receipt");
+
+        self.commands_bytes -= note.len();
+        *note = match task.is_proxied() {
+            true => wire::encode_numbered(replies, PROXIED_BYTES_MAX),
+            false => wire::encode_replies(replies, bytes_max),
+        };
+        self.commands_bytes += note.len();
     }
 
     fn add_command(&mut self, op: Bytes) {
@@ -126,6 +179,19 @@ impl<'a> Round<'a> {
         let command = if rules == Index::ZERO { op } else { Op::encode_under(rules, &op).into() };
         self.commands_bytes += command.len();
         self.commands.push(DerivedCommand::new(command));
+    }
+
+    /// Returns the reply to a passenger, and its command if it writes. `None` if it is returned.
+    fn run_passenger(&mut self, task: &Task, number: usize, held_bytes: usize) -> Option<(Frame, Option<Commands>)> {
+        // It may be what takes longer than other writes wait.
+        if task.failed_rounds > 1 {
+            return None;
+        }
+
+        let draft = self.tip.draft_in_place(self.node.options.request_bytes_max);
+        let (draft, reply) = passenger::run(self.node, &self.users, draft, &task.jobs()[number], held_bytes)?;
+        self.needs_time |= self.tip.needs_time(&draft);
+        Some((reply, self.tip.add_in_place(draft).ok()?))
     }
 
     /// Returns the reply to a job, and its commands if it writes.
@@ -175,6 +241,18 @@ impl<'a> Round<'a> {
         }
         (reply, commands)
     }
+}
+
+/// Runs a job within [`AROUND_JOB`], if a test has set that.
+fn observed<T>(run: impl FnOnce() -> T) -> T {
+    #[cfg(feature = "testing")]
+    if let Some(around) = AROUND_JOB.get() {
+        let mut run = Some(run);
+        let mut result = None;
+        around(&mut || result = run.take().map(|run| run()));
+        return result.expect("it calls its argument once");
+    }
+    run()
 }
 
 /// A job has met a limit. It does not run again, because that could take as long.

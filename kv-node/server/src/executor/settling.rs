@@ -78,11 +78,11 @@ fn settle(
     let is_unknown = ran.iter().any(|ran| ran.has_command && results[ran.command] == Derived::Unknown);
     let before = task.replies.len();
     let has_run = !ran.is_empty();
-    for Ran { reply, has_command, command } in ran {
+    for Ran { reply, has_command, ends_receipt, command } in ran {
         let Derived::Executed(outcome) = &results[command] else { break };
         let refused = (has_command && outcome.is_failure()).then(|| refusal(outcome.clone())).flatten();
         task.add_reply(refused.unwrap_or(reply));
-        if has_command {
+        if ends_receipt {
             task.receipted_count = task.replies.len();
         }
     }

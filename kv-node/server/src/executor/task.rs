@@ -24,10 +24,13 @@ pub(super) enum Kept {
 /// Consecutive jobs of one client. They run in this order.
 ///
 /// A task without jobs *cancels* the one with the same receipts. It ends with [`Rest::NotExecuted`]
-/// when this leader will commit nothing more for them.
+/// when this leader will commit nothing more for them. If the receipts have an owner, it cancels
+/// all earlier tasks of that owner.
 pub(super) struct Task {
     jobs: Arc<[Job]>,
     first: usize,
+    /// How many of its jobs are to run: all, or those before a returned passenger.
+    pub(super) wanted_count: usize,
     pub(super) place: RunAt,
     pub(super) arrived: Instant,
     /// The confirmed replies.
@@ -48,6 +51,7 @@ pub(super) struct Task {
 impl Task {
     fn new(Order { jobs, first, replies_bytes, place, arrived, done }: Order) -> Task {
         Task {
+            wanted_count: jobs.len() - first,
             jobs,
             first,
             place,
@@ -73,6 +77,11 @@ impl Task {
         if let RunAt::LogEnd(receipts) = self.place { receipts } else { None }
     }
 
+    /// Whether its client is behind a proxy.
+    pub(super) fn is_proxied(&self) -> bool {
+        self.receipts().is_some_and(|id| id.owner().is_some())
+    }
+
     pub(super) fn jobs(&self) -> &[Job] {
         &self.jobs[self.first..]
     }
@@ -87,7 +96,7 @@ impl Task {
 
     /// The first job without a confirmed reply.
     pub(super) fn next_job(&self) -> Option<&Job> {
-        self.jobs().get(self.replies.len())
+        self.jobs()[..self.wanted_count].get(self.replies.len())
     }
 
     pub(super) fn end(self, rest: Rest) {
@@ -166,19 +175,22 @@ impl Queues {
     /// Carries out the cancellations that wait. The whole log of `term` must be committed.
     pub(super) fn cancel(&mut self, term: Term) {
         let cancelling = self.at_log_end.iter().filter(|task| task.jobs().is_empty());
-        let ids: Vec<ReceiptId> = cancelling.filter_map(Task::receipts).collect();
+        let ids: BTreeSet<ReceiptId> = cancelling.filter_map(Task::receipts).collect();
         if ids.is_empty() {
             return;
         }
+        let owners: BTreeSet<u64> = ids.iter().filter_map(|id| id.owner()).collect();
+        let is_cancelled = |owner| owners.contains(&owner);
         for task in std::mem::take(&mut self.at_log_end) {
-            match task.receipts().is_some_and(|id| ids.contains(&id)) {
+            match task.receipts().is_some_and(|id| ids.contains(&id) || id.owner().is_some_and(is_cancelled)) {
                 true => task.end(Rest::NotExecuted),
                 false => self.at_log_end.push_back(task),
             }
         }
         // Tasks of earlier terms are refused anyway.
         self.cancelled.retain(|id| id.term() >= term);
-        self.cancelled.extend(ids);
+        // The tasks of an owner come from this process, so they cannot arrive late.
+        self.cancelled.extend(ids.into_iter().filter(|id| id.owner().is_none()));
     }
 
     fn add(&mut self, task: Task) {

@@ -1,5 +1,7 @@
 //! Jobs on three replicas in one process, and the commands that jobs become.
 
+mod pipelines;
+
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -342,8 +344,8 @@ fn store_with(op: &Op<'_>) -> Store {
 }
 
 fn write(draft: &mut Draft, op: &Op<'_>, keys: &[&'static str]) {
-    let keys = keys.iter().map(|key| Bytes::from_static(key.as_bytes())).collect();
-    assert!(!draft.apply(op.encode().expect("within the limits").into(), Space::ZERO, || Some(keys)).is_failure());
+    let keys = keys.iter().map(|key| Bytes::from_static(key.as_bytes()));
+    assert!(!draft.apply(op.encode().expect("within the limits").into(), Space::ZERO, || keys).is_failure());
 }
 
 #[test]

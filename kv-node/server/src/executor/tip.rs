@@ -32,6 +32,8 @@ const PART_BYTES: usize = 512 << 10;
 /// A tip that goes on after its round takes a snapshot when it has so many commands to apply again.
 const UNAPPLIED_COUNT_MAX: usize = 256;
 const UNAPPLIED_BYTES_MAX: usize = 1 << 20;
+/// It also takes one after a round with this many commands.
+const LARGE_ROUND_COUNT_MIN: usize = 8;
 
 const NO_CONDITION: &str = "ERR only the leader can write after reading all keys of a database other than 0, and this \
      request cannot be sent to it; nothing was written";
@@ -107,10 +109,15 @@ impl Tip {
         self.now_ms = now_ms;
     }
 
-    /// Ends a round. A new snapshot would make the next round copy each node again, so it is rare.
-    pub(super) fn end_round(&mut self) {
+    /// Ends a round that has so many commands.
+    ///
+    /// A new snapshot makes the next round copy the nodes again that all jobs change. But the old
+    /// one shares with the applied state every node that this round has changed, so apply would
+    /// have to copy these too. In a large round, they are more.
+    pub(super) fn end_round(&mut self, commands_count: usize) {
         let bytes: usize = self.unapplied.iter().map(|(.., command)| command.len()).sum();
-        if self.ahead.is_none() || self.unapplied.len() >= UNAPPLIED_COUNT_MAX || bytes >= UNAPPLIED_BYTES_MAX {
+        let is_far_behind = self.unapplied.len() >= UNAPPLIED_COUNT_MAX || bytes >= UNAPPLIED_BYTES_MAX;
+        if self.ahead.is_none() || is_far_behind || commands_count >= LARGE_ROUND_COUNT_MIN {
             self.catch_up();
         }
         self.before_expiry = None;

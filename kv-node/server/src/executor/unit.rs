@@ -14,6 +14,8 @@
 //! | other flags | | at the end |
 //! | none | can add data (`denyoom`) | that write must fit, and the whole script at the end |
 //! | none | cannot, like `DEL` | does not apply, so that a full queue can be drained |
+//!
+//! A single command that cannot add data is not checked at the end either, as outside of a job.
 
 use kv_node_lua::Options;
 use kv_node_resp::Frame;
@@ -77,6 +79,15 @@ impl Unit {
             && request.has_flag(Flags::WRITE)
         {
             self.decide(!request.has_flag(Flags::DENYOOM));
+        }
+    }
+
+    /// The unit consists of this request, which is no script, and no limit has refused its ops. A
+    /// pop that parks a copy still makes the state larger.
+    pub(super) fn command_has_run(&mut self, request: Request<'_>) {
+        let is_exempt = !self.is_transaction && !request.has_flag(Flags::DENYOOM) && !self.draft.will_evict();
+        if is_exempt && self.draft.is_limited() && self.draft.exempt() {
+            self.sizes_max.memory_bytes = u64::MAX;
         }
     }
 

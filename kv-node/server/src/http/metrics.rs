@@ -11,6 +11,7 @@ use super::text::Page;
 use crate::backend::since_1970_ms;
 use crate::clients::counts::Clients;
 use crate::command;
+use crate::indexes::IndexStatus;
 use crate::monitor::certificates;
 use crate::monitor::counters::memory_corruptions;
 use crate::node::Node;
@@ -43,6 +44,7 @@ pub(super) async fn page(source: &Source) -> String {
     let help = "Whether the disk is full. If so, the node refuses commands that add data, or all writes.";
     page.gauge("kv_disk_full", help, u8::from(is_disk_full(node, &status)));
     data(&mut page, node);
+    indexes(&mut page, node);
     archive(&mut page, node);
     import(&mut page, node);
     shards(&mut page, node);
@@ -61,7 +63,8 @@ fn about(page: &mut Page, node: &Node) {
     let holds = |name: &str| u8::from(present.iter().any(|condition| condition.name == name));
     let all = conditions::names().map(|(name, severity)| (name, severity, holds(name)));
     page.gauge_by_two(["kv_condition", "Whether a condition that needs an operator holds.", "name", "severity"], all);
-    let ends = certificates::in_use().into_iter().map(|(port, one)| (port.name(), since_1970_ms(one.not_after) / 1000));
+    let ends =
+        certificates::in_use().into_iter().map(|(port, one)| (port.name(), since_1970_ms(one.own.not_after) / 1000));
     let help = "When the certificate of a port expires, in seconds since the Unix epoch.";
     page.labelled("gauge", ["kv_certificate_expiry_timestamp_seconds", help, "port"], ends);
 }
@@ -134,6 +137,24 @@ fn data(page: &mut Page, node: &Node) {
     page.gauge("kv_memory_used_bytes", "Size of the data as it counts against maxmemory.", used_bytes);
     page.gauge("kv_memory_limit_bytes", "The setting maxmemory; 0 if there is no limit.", limit_bytes.unwrap_or(0));
     page.gauge("kv_process_memory_bytes", "Memory used by the process.", command::process_memory_bytes());
+}
+
+/// The tables of each search index on this node.
+fn indexes(page: &mut Page, node: &Node) {
+    let all = node.indexes.statuses();
+    let mut gauge = |name, help, value: fn(&IndexStatus) -> u64| {
+        page.labelled("gauge", [name, help, "index"], all.iter().map(|index| (&index.name, value(index))));
+    };
+
+    gauge("kv_search_documents", "Documents in the tables of a search index.", |index| index.documents);
+    gauge("kv_search_documents_invalid", "Documents with a value that does not fit its field.", |index| index.invalid);
+    gauge("kv_search_documents_outside", "Documents that stay outside of the tables.", |index| index.outside);
+    gauge("kv_search_keys_pending", "Keys that the tables have yet to get.", |index| index.pending);
+    gauge("kv_search_building", "Whether the tables are being built.", |index| index.is_building.into());
+    gauge("kv_search_memory_bytes", "Memory of the tables.", |index| index.memory_bytes);
+    gauge("kv_search_reserved_bytes", "Memory of the index that counts against maxmemory.", |index| {
+        index.reserved_bytes
+    });
 }
 
 /// All zero without an import.

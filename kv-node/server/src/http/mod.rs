@@ -94,7 +94,10 @@ async fn accept_all(listener: TcpListener, node: Arc<Node>) {
 
 /// Serves one connection, which is encrypted if those of clients are.
 async fn accept(stream: TcpStream, client: SocketAddr, source: Arc<Source>) {
-    let Some(tls) = &source.node.options.tls else { return converse(stream, client, &source).await };
+    let tls = match &source.node.options.tls {
+        Some(tls) if !tls.is_plain(&stream).await => tls,
+        _ => return converse(stream, client, &source).await,
+    };
     match tls.accept_monitor(stream).await {
         Ok(stream) => converse(stream, client, &source).await,
         Err(error) => debug!(%error, "refused an HTTP connection: TLS handshake failed"),

@@ -3,6 +3,8 @@
 //! Here they are made, sent to the leader (`route`, `wire`), and queued for the thread of the
 //! [executor](crate::executor).
 
+mod origin;
+mod passenger;
 mod queue;
 mod route;
 pub(crate) mod trace;
@@ -17,6 +19,8 @@ use self::trace::Trace;
 use crate::clients::watched::Watched;
 use crate::spec::CommandError;
 
+pub(crate) use self::origin::{Address, Origin, PendingLines};
+pub(crate) use self::passenger::Passenger;
 pub(crate) use self::queue::{Done, Order, Rest, RunAt};
 pub(crate) use self::route::Jobs;
 
@@ -34,16 +38,18 @@ pub(crate) struct Job {
 }
 
 impl Job {
-    /// Whether it has only scripts that cannot write.
+    pub(crate) fn is_passenger(&self) -> bool {
+        self.work.passenger.is_some()
+    }
+
+    fn without_address(&self) -> Job {
+        let mut job = self.clone();
+        job.work.origin = Origin::default();
+        job
+    }
+
     pub(crate) fn is_read_only(&self) -> bool {
-        self.work.items.iter().all(|item| match item {
-            Item::Request(request) if request[0].eq_ignore_ascii_case(b"evalsha_ro") => true,
-            Item::Request(request) if request[0].eq_ignore_ascii_case(b"fcall_ro") => true,
-            Item::Request(request) => {
-                script_of(request).is_some_and(|script| script.is_read_only || script.options().no_writes)
-            }
-            Item::Reply(_) | Item::Database(_) => true,
-        })
+        self.work.is_read_only()
     }
 
     /// Whether it uses another database than 0, which earlier releases do not know.
@@ -65,6 +71,10 @@ pub(crate) struct Work {
     /// Whether the reply is an array with one item for each request.
     pub(crate) is_transaction: bool,
     pub(crate) trace: Trace,
+    pub(crate) passenger: Option<Passenger>,
+    pub(crate) origin: Origin,
+    /// For the client of a proxy: the number of its request, which a receipt keeps with the reply.
+    pub(crate) request: u64,
 }
 
 /// A part of a [`Work`].
@@ -77,13 +87,40 @@ pub(crate) enum Item {
     Reply(Bytes),
     /// The next requests are in this database; the first ones are in 0. It has no reply.
     Database(Space),
+    /// The next request is a pop, which [parks](crate::blocking::parking) a copy of its elements
+    /// under this name. It has no reply, and is never sent to another node.
+    ParkAs(Bytes),
 }
 
 impl Work {
     /// One request by itself.
     pub(crate) fn one(database: Space, request: Vec<Bytes>) -> Work {
+        Work::of(database, [request])
+    }
+
+    /// Whether it is a plain read, or has only scripts that cannot write.
+    pub(crate) fn is_read_only(&self) -> bool {
+        if let Some(passenger) = self.passenger {
+            return passenger == Passenger::Read;
+        }
+
+        self.items.iter().all(|item| match item {
+            Item::Request(request) if request[0].eq_ignore_ascii_case(b"evalsha_ro") => true,
+            Item::Request(request) if request[0].eq_ignore_ascii_case(b"fcall_ro") => true,
+            Item::Request(request) => {
+                script_of(request).is_some_and(|script| script.is_read_only || script.options().no_writes)
+            }
+            Item::Reply(_) | Item::Database(_) | Item::ParkAs(_) => true,
+        })
+    }
+
+    /// Requests in one database.
+    pub(crate) fn of(database: Space, requests: impl IntoIterator<Item = Vec<Bytes>>) -> Work {
         let selection = (database != Space::ZERO).then_some(Item::Database(database));
-        Work { items: selection.into_iter().chain([Item::Request(request)]).collect(), ..Work::default() }
+        Work {
+            items: selection.into_iter().chain(requests.into_iter().map(Item::Request)).collect(),
+            ..Work::default()
+        }
     }
 }
 

@@ -50,7 +50,16 @@ impl JobQueue {
         let replies_bytes = earlier.iter().map(Frame::size_bytes).sum();
         let order = Order { jobs: Arc::clone(jobs), first, replies_bytes, place, arrived: Instant::now(), done };
         assert!(self.orders.send(order).is_ok(), "the executor runs");
-        result.await.expect("the executor ends every task")
+        let done = result.await.expect("the executor ends every task");
+
+        for (number, job) in jobs[first..].iter().enumerate() {
+            match done.replies.get(number) {
+                Some(reply) => job.work.origin.end(reply),
+                None if done.rest == Rest::NotExecuted => job.work.origin.keep(Vec::new()),
+                None => {}
+            }
+        }
+        done
     }
 }
 

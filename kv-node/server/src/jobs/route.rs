@@ -1,12 +1,15 @@
 //! Gets the jobs of a client to the node that runs them, each exactly once.
 //!
-//! A follower calls the leader. If no answer comes, the receipts in its own log say which jobs were
-//! executed, with their replies, and the end of the term says that no others will be. It sends
-//! those to the next leader, so a failover is only a pause. If only the connection broke, it
-//! cancels the jobs first. While the cluster has a node of an earlier release there are no
-//! receipts, and a lost answer is `UNKNOWN`.
+//! A follower calls the leader. The receipts in its own log say which jobs were executed, with
+//! their replies, and often do so before the leader answers. If no answer comes, the end of the
+//! term says that no other jobs will be executed. The follower sends those to the next leader, so a
+//! failover is only a pause. If only the connection broke, it cancels the jobs first. While the
+//! cluster has a node of an earlier release there are no receipts, and a lost answer is `UNKNOWN`.
+//!
+//! For the client of a proxy, the proxy has the follower's part. Its jobs run here or not at all.
 
 use std::future::pending;
+use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -52,13 +55,23 @@ pub(crate) struct Jobs {
     replication: Arc<Replication>,
     counters: Arc<Counters>,
     unanswered: Unanswered,
+    /// The last term whose leader has not understood passengers. A node that is upgraded restarts,
+    /// which ends its term.
+    term_without_passengers: AtomicU64,
     executor: OnceLock<JobQueue>,
     start_executor: StartExecutor,
 }
 
 impl Jobs {
     pub(crate) fn new(replication: Arc<Replication>, counters: Arc<Counters>, start_executor: StartExecutor) -> Jobs {
-        Jobs { replication, counters, unanswered: Unanswered::default(), executor: OnceLock::new(), start_executor }
+        Jobs {
+            replication,
+            counters,
+            unanswered: Unanswered::default(),
+            term_without_passengers: AtomicU64::new(0),
+            executor: OnceLock::new(),
+            start_executor,
+        }
     }
 
     /// The executor's thread starts with the first job.
@@ -71,9 +84,31 @@ impl Jobs {
         self.execute_within(jobs.into(), usize::MAX).await
     }
 
-    /// Runs the first of a client's jobs, until their replies have grown large.
+    /// Runs the first of a client's jobs, until their replies have grown large or a
+    /// [passenger](super::Passenger) is returned.
     pub(crate) async fn execute_some(&self, jobs: &Arc<[Job]>) -> Vec<Frame> {
         self.execute_within(Arc::clone(jobs), REPLIES_BYTES_MAX).await
+    }
+
+    /// Like [`execute_some`](Jobs::execute_some), for the client of a proxy. The jobs run only if
+    /// this node leads in the term of `id`, and are never sent again. If they get `UNKNOWN`, the
+    /// client has to resume, and then learns from its receipts what has happened.
+    pub(crate) async fn execute_attached(&self, jobs: &Arc<[Job]>, id: ReceiptId) -> Vec<Frame> {
+        if has_caller_given_up() {
+            return vec![errors::write_error(&self.replication, WriteError::GivenUp); jobs.len()];
+        }
+
+        let Done { mut replies, rest } = self.executor().run(jobs, &[], RunAt::LogEnd(Some(id))).await;
+        if rest == Rest::Unknown || replies.is_empty() && !jobs[0].is_passenger() {
+            replies.resize(jobs.len(), errors::unknown(UNKNOWN));
+        }
+        replies
+    }
+
+    /// Returns `true` when this leader has applied all that it will ever execute of the jobs that
+    /// it has got from the owner of `id`.
+    pub(crate) async fn cancel_attached(&self, id: ReceiptId) -> bool {
+        self.executor().run(&Arc::default(), &[], RunAt::LogEnd(Some(id))).await.rest == Rest::NotExecuted
     }
 
     async fn execute_within(&self, jobs: Arc<[Job]>, bytes_max: usize) -> Vec<Frame> {
@@ -93,7 +128,9 @@ impl Jobs {
                 break errors::unknown(UNKNOWN);
             } else if let Some(last) = replies.last().filter(|last| last.refusal().is_some_and(Refusal::is_retryable)) {
                 break last.clone();
-            } else if replies.iter().map(Frame::size_bytes).sum::<usize>() > bytes_max {
+            } else if jobs[replies.len()].is_passenger()
+                || replies.iter().map(Frame::size_bytes).sum::<usize>() > bytes_max
+            {
                 return replies;
             } else if attempts == ATTEMPTS_MAX {
                 let refusal = Code::TryAgain.because("other clients change the same keys all the time");
@@ -124,6 +161,13 @@ impl Jobs {
                 (Some(_), _) => return Box::pin(self.attempt(&jobs[..replies.len() + first].into(), replies)).await,
             }
         }
+        if let Some(first) = left.iter().position(Job::is_passenger).filter(|_| !self.takes_passengers()) {
+            return match first {
+                0 => Done::without_replies(Rest::NotExecuted),
+                _ => Box::pin(self.attempt(&jobs[..replies.len() + first].into(), replies)).await,
+            };
+        }
+
         let called = match self.replication.backend.replica() {
             _ if left.iter().all(Job::is_read_only) => None,
             None => self.call_without_receipts(left).await,
@@ -160,8 +204,20 @@ impl Jobs {
         done
     }
 
+    /// Whether the leader can run passengers, as far as this node knows.
+    pub(crate) fn takes_passengers(&self) -> bool {
+        let term = self.replication.backend.replica().map(|replica| replica.summary().term.get());
+        term > Some(self.term_without_passengers.load(Relaxed)) && self.replication.has(Feature::TracedJobs)
+    }
+
     /// Returns `None` if the leader cannot be called.
     async fn call_without_receipts(&self, jobs: &[Job]) -> Option<Done> {
+        // Without a receipt, a failover would leave the outcome of a passenger unknown.
+        let jobs = &jobs[..jobs.iter().position(Job::is_passenger).unwrap_or(jobs.len())];
+        if jobs.is_empty() {
+            return Some(Done::without_replies(Rest::NotExecuted));
+        }
+
         match self.replication.backend.call_leader(Box::new(|| wire::encode_jobs(jobs, None))).await {
             Ok(answer) => match wire::decode_answer(answer) {
                 Some(replies) if replies.len() == jobs.len() => Some(Done { replies, rest: Rest::NotExecuted }),
@@ -176,23 +232,32 @@ impl Jobs {
     async fn call_with_receipts(&self, replica: &Replica<Store>, mut receipts: Receipts, jobs: &[Job]) -> Option<Done> {
         let leader = receipts.leader();
         let id = receipts.id();
+        // A leader of an earlier release knows no addresses either.
+        let without_addresses: Vec<Job>;
+        let jobs = if self.takes_passengers() {
+            jobs
+        } else {
+            without_addresses = jobs.iter().map(Job::without_address).collect();
+            &without_addresses
+        };
+
         // A script may wait for another one, and run twice.
         let patience = replica.write_timeout().saturating_add(self.replication.script_time_max().saturating_mul(3));
         let mut logged = Vec::new();
         let wrap = |request| self.replication.backend.wrap_call(request);
-        // A leader that hangs answers nothing, and its connection stays.
-        let term_ended = async {
-            if read_receipts(&mut receipts, &mut logged, usize::MAX).await == Rest::Unknown {
-                pending::<()>().await;
-            }
-        };
         let answer = tokio::select! {
             biased;
             answer = replica.call_within(leader, wrap(wire::encode_jobs(jobs, Some(id))), patience) => answer,
-            () = term_ended => return Some(Done { replies: logged, rest: Rest::NotExecuted }),
+            () = settled_by_log(&mut receipts, &mut logged, jobs.len()) => {
+                return Some(Done { replies: logged, rest: Rest::NotExecuted });
+            }
             () = quorum_lost(replica) => return Some(Done { replies: logged, rest: Rest::Unknown }),
         };
         let mut done = match answer {
+            Ok(answer) if answer.is_empty() && jobs.iter().any(wire::needs_version_32) => {
+                self.term_without_passengers.fetch_max(id.term().get(), Relaxed);
+                Done::without_replies(Rest::NotExecuted)
+            }
             Ok(answer) => wire::decode_done(answer).unwrap_or_else(|| not_understood(jobs)),
             Err(CallError::TooLarge) => return None,
             Err(error) if error.may_have_arrived() => Done::without_replies(Rest::Unknown),
@@ -276,6 +341,20 @@ impl Jobs {
             }
             None => wire::encode_answer(&self.execute(Arc::clone(&jobs)).await, None, &jobs),
         }
+    }
+}
+
+/// Returns when the leader's answer could add nothing: the receipts have all `count` replies, or
+/// the term has ended. A leader that hangs answers nothing, and its connection stays. Cancel safe.
+async fn settled_by_log(receipts: &mut Receipts, replies: &mut Vec<Frame>, count: usize) {
+    let mut rest = read_receipts(receipts, replies, count).await;
+
+    // Only the answer has the type of a refusal, and a reply that is too large for a receipt.
+    if replies.len() == count && replies.iter().any(|reply| reply.error_code().is_some()) {
+        rest = read_receipts(receipts, replies, usize::MAX).await;
+    }
+    if rest == Rest::Unknown {
+        pending::<()>().await;
     }
 }
 

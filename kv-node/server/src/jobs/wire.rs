@@ -4,9 +4,11 @@
 //! work    := version:u8 (1)  many(job)                 of the user default
 //!          | version:u8 (2)  many(bytes(user)  since:u64  job)
 //!          | version:u8 (4)  receipt id:32 x u8  many(bytes(user)  since:u64  job)
+//!          | version:u8 (32) the same, with passengers or addresses
 //! answer  := replies  types             to versions 1 and 2: one for each job
-//!          | rest:u8  replies  types    to version 4: the other jobs were not executed (0), or may be (1)
+//!          | rest:u8  replies  types    to 4 and 32: the other jobs were not executed (0), or may be (1)
 //! note    := replies                    of a receipt: those since the last receipt
+//!          | (request:u64  bytes)...    the same for the client of a proxy
 //! kill    := version:u8 (0): stops the script that runs
 //! job     := protocol:u8 (2, 3)  is transaction:u8  many(watched)  many(item)
 //! item    := kind:u8 (0)  many(bytes)   a request
@@ -15,6 +17,8 @@
 //!          | kind:u8 (3)  space:u32  watched      a watched key of another database than 0
 //!          | kind:u8 (4)  index:u64     until when the absent watched keys were unchanged
 //!          | kind:u8 (5)  reads:u8      the reply is to have a trace, with the keys of reads or without
+//!          | kind:u8 (6)  writes:u8     the job is a passenger; only in version 32
+//!          | kind:u8 (7)  bytes         the address of the job's client; only in version 32
 //! watched := bytes  index:u64  op:u32
 //! replies := many(bytes), each as the client gets it
 //! types   := (code:u8  effect:u8) for each reply: those of a refusal, or zeros
@@ -26,8 +30,12 @@
 //! Kinds 2 to 4 need store level 4, and kind 5 needs level 5.
 //! Version 4 needs replication level 5. Without jobs, it cancels the work with that receipt id.
 //!
-//! Releases before 0.1.5 send no types, and ignore them. A note needs none: it ends with a job that
+//! Releases before 0.1.5 do not know version 32, and answer it with no bytes.
+//!
+//! Those releases also send no types, and ignore them. A note needs none: it ends with a job that
 //! has written, and no job runs behind a refusal that clients retry.
+
+use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
 use kv_node_resp::{Code, Effect, Frame, Protocol, Refusal};
@@ -37,18 +45,21 @@ use kv_store::{Index, Space, Version};
 use crate::auth::users::DEFAULT_USER;
 use crate::clients::watched::Watched;
 use crate::jobs::trace::Trace;
-use crate::jobs::{Done, Item, Job, Rest, Work};
+use crate::jobs::{Address, Done, Item, Job, Origin, Passenger, Rest, Work};
 use crate::replication::errors::MOVING;
 
 const VERSION: u8 = 1;
 const VERSION_WITH_USERS: u8 = 2;
 const VERSION_WITH_RECEIPTS: u8 = 4;
+const VERSION_WITH_PASSENGERS: u8 = 32;
 const REQUEST: u8 = 0;
 const REPLY: u8 = 1;
 const DATABASE: u8 = 2;
 const WATCHED: u8 = 3;
 const ABSENT_UNTIL: u8 = 4;
 const TRACE: u8 = 5;
+const PASSENGER: u8 = 6;
+const ADDRESS: u8 = 7;
 
 /// Takes the place of a reply that does not fit into an answer or a receipt.
 const TOO_LARGE: &[u8] = b"-UNKNOWN the command has run, but its reply is too large to be forwarded by the leader\r\n";
@@ -56,12 +67,17 @@ const TOO_LARGE: &[u8] = b"-UNKNOWN the command has run, but its reply is too la
 /// The answer to a call to kill the running script, if there was one.
 pub(crate) const KILLED: &[u8] = &[1];
 
+/// Whether releases before 0.1.5 do not understand a call with this job and a receipt id.
+pub(super) fn needs_version_32(job: &Job) -> bool {
+    job.is_passenger() || job.work.origin.address.text().is_some()
+}
+
 pub(crate) fn encode_jobs(jobs: &[Job], receipts: Option<ReceiptId>) -> Bytes {
     let mut out = BytesMut::new();
     let has_users = receipts.is_some() || jobs.iter().any(|job| &job.user[..] != DEFAULT_USER);
     match receipts {
         Some(id) => {
-            out.put_u8(VERSION_WITH_RECEIPTS);
+            out.put_u8(if jobs.iter().any(needs_version_32) { VERSION_WITH_PASSENGERS } else { VERSION_WITH_RECEIPTS });
             out.put_slice(&id.to_bytes());
         }
         None => out.put_u8(if has_users { VERSION_WITH_USERS } else { VERSION }),
@@ -72,7 +88,7 @@ pub(crate) fn encode_jobs(jobs: &[Job], receipts: Option<ReceiptId>) -> Bytes {
             out.put_u64_le(job.user_since.get());
         }
         out.put_u8(job.protocol.number() as u8);
-        put_work(out, &job.work);
+        put_work(out, &job.work, job.work.origin.address.text().filter(|_| receipts.is_some()));
     });
     out.freeze()
 }
@@ -82,7 +98,7 @@ pub(crate) fn decode_jobs(mut bytes: Bytes) -> Option<(Vec<Job>, Option<ReceiptI
     let (has_users, receipts) = match bytes.try_get_u8().ok()? {
         VERSION => (false, None),
         VERSION_WITH_USERS => (true, None),
-        VERSION_WITH_RECEIPTS => {
+        VERSION_WITH_RECEIPTS | VERSION_WITH_PASSENGERS => {
             let id = ReceiptId::from_bytes(bytes.first_chunk()?);
             bytes.advance(ReceiptId::BYTES);
             (true, Some(id))
@@ -103,14 +119,13 @@ fn take_job(from: &mut Bytes, has_user: bool) -> Result<Job, TryGetError> {
     Ok(Job { work: take_work(from)?, protocol, user, user_since })
 }
 
-fn put_work(out: &mut BytesMut, work: &Work) {
+fn put_work(out: &mut BytesMut, work: &Work, address: Option<&str>) {
     let (in_zero, elsewhere): (Vec<_>, Vec<_>) = work.watched.iter().partition(|one| one.space == Space::ZERO);
     out.put_u8(work.is_transaction.into());
     put_many(out, &in_zero, |out, watched| put_watched(out, watched));
     let is_traced = work.trace != Trace::None;
-    out.put_u32_le(
-        (usize::from(is_traced) + elsewhere.len() + work.absent_until.iter().len() + work.items.len()) as u32,
-    );
+    let options_count = usize::from(is_traced) + work.absent_until.iter().len() + work.passenger.iter().len();
+    out.put_u32_le((options_count + usize::from(address.is_some()) + elsewhere.len() + work.items.len()) as u32);
     for watched in elsewhere {
         out.put_u8(WATCHED);
         out.put_u32_le(watched.space.get());
@@ -122,6 +137,14 @@ fn put_work(out: &mut BytesMut, work: &Work) {
     }
     if is_traced {
         out.put_slice(&[TRACE, (work.trace == Trace::ReadsAndWrites).into()]);
+    }
+    if let Some(passenger) = work.passenger {
+        out.put_slice(&[PASSENGER, (passenger == Passenger::Write).into()]);
+    }
+    if let Some(address) = address {
+        out.put_u8(ADDRESS);
+        out.put_u32_le(address.len() as u32);
+        out.put_slice(address.as_bytes());
     }
     for item in &work.items {
         match item {
@@ -137,6 +160,7 @@ fn put_work(out: &mut BytesMut, work: &Work) {
                 out.put_u8(DATABASE);
                 out.put_u32_le(space.get());
             }
+            Item::ParkAs(_) => unreachable!("the client of a proxy is attached to the leader"),
         }
     }
 }
@@ -151,6 +175,13 @@ fn take_work(from: &mut Bytes) -> Result<Work, TryGetError> {
             DATABASE => work.items.push(Item::Database(Space::new(from.try_get_u32_le()?))),
             WATCHED => work.watched.push(take_watched(Space::new(from.try_get_u32_le()?), from)?),
             TRACE => work.trace = if from.try_get_u8()? == 0 { Trace::Writes } else { Trace::ReadsAndWrites },
+            PASSENGER => {
+                work.passenger = Some(if from.try_get_u8()? == 0 { Passenger::Read } else { Passenger::Write })
+            }
+            ADDRESS => {
+                let address = String::from_utf8_lossy(&take_bytes(from)?).into_owned();
+                work.origin = Origin::new(Address::Forwarded(Arc::new(address)));
+            }
             ABSENT_UNTIL => work.absent_until = Some(Index::new(from.try_get_u64_le()?)),
             _ => work.items.push(Item::Request(take_many(from, take_bytes)?)),
         }
@@ -190,7 +221,29 @@ fn put_replies<'a>(out: &mut BytesMut, replies: impl Iterator<Item = (&'a Frame,
     });
 }
 
-/// Only the answer to version 4 has a `rest`.
+/// Encodes the note for the client of a proxy. A reply that would exceed `bytes_max` stays empty.
+pub(crate) fn encode_numbered<'a>(replies: impl Iterator<Item = (&'a Frame, &'a Job)>, bytes_max: usize) -> Bytes {
+    let mut out = BytesMut::with_capacity(32);
+    for (reply, job) in replies {
+        out.put_u64_le(job.work.request);
+        out.put_u32_le(0);
+        let start = out.len();
+        if start + reply.size_bytes() <= bytes_max {
+            reply.encode(job.protocol, &mut out);
+        }
+
+        let length = (out.len() - start) as u32;
+        out[start - size_of::<u32>()..start].copy_from_slice(&length.to_le_bytes());
+    }
+    out.freeze()
+}
+
+/// The replies in such a note, each with the number of its request.
+pub(crate) fn decode_numbered(mut note: Bytes) -> impl Iterator<Item = (u64, Bytes)> {
+    std::iter::from_fn(move || Some((note.try_get_u64_le().ok()?, take_bytes(&mut note).ok()?)))
+}
+
+/// Only the answer to a call with a receipt id has a `rest`.
 pub(crate) fn encode_answer(replies: &[Frame], rest: Option<Rest>, jobs: &[Job]) -> Bytes {
     let mut out = BytesMut::new();
     out.extend(rest.map(|rest| u8::from(rest == Rest::Unknown)));
@@ -287,6 +340,9 @@ mod tests {
             watched: [0, 2].map(|number| Watched { space: Space::new(number), key: "key".into(), version }).into(),
             absent_until: Some(Index::new(9)),
             is_transaction: true,
+            passenger: None,
+            origin: Origin::default(),
+            request: 0,
         };
         let default = || Bytes::from_static(DEFAULT_USER);
         let mut jobs = vec![
@@ -299,7 +355,13 @@ mod tests {
             (default(), 0, None, VERSION),
             (Bytes::from_static(b"ada"), 7, None, VERSION_WITH_USERS),
             (default(), 0, Some(id), VERSION_WITH_RECEIPTS),
+            (default(), 0, Some(id), VERSION_WITH_PASSENGERS),
         ] {
+            if version == VERSION_WITH_PASSENGERS {
+                jobs[0].work.passenger = Some(Passenger::Write);
+                jobs[1].work.passenger = Some(Passenger::Read);
+                jobs[1].work.origin = Origin::new(Address::Forwarded(Arc::new("10.0.0.7:5000".into())));
+            }
             (jobs[1].user, jobs[1].user_since) = (user, Index::new(since));
             let bytes = encode_jobs(&jobs, receipts);
             assert_eq!((decode_jobs(bytes.clone()), bytes[0]), (Some((jobs.clone(), receipts)), version));

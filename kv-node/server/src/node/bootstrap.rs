@@ -1,8 +1,8 @@
 //! Completes a new or restored cluster before it serves clients.
 //!
 //! ```text
-//! marker file | bootstrap record | level | first settings | setting `bootstrapped` | no marker:
-//! serve ```
+//! marker file | bootstrap record | level | first settings | setting `bootstrapped` | no marker
+//! ```
 //!
 //! Every step can be repeated, and every founder takes all of them, so any node may be killed at
 //! any time. The marker tells a new cluster from one of an earlier release, which lacks that
@@ -18,6 +18,7 @@ use std::path::Path;
 use std::sync::atomic::Ordering::Release;
 
 use bytes::Bytes;
+use kv_node_search::catalog;
 use kv_repl::types::{Levels, Member};
 use kv_repl::{NodeId, Replica};
 use kv_store::{EVICTION_SETTING, MEMORY_FORMULA_SETTING, MemoryFormula, NOTICES_SETTING, Op, Space, Store};
@@ -42,8 +43,13 @@ const MARKER: &str = "checkpoints/bootstrapping";
 /// keeps it there.
 const LOOKS_COUNT_MAX: usize = 200;
 
+/// With `--hold-upgrade`, a new cluster stops at these levels of replication and of the store: the
+/// previous release's.
+const HELD_LEVEL: u16 = 6;
+const HELD_STORE_LEVEL: u16 = 6;
+
 const _: () = assert!(
-    Levels::REPLICATION_MAX == 6 && Store::LEVEL_MAX == 6,
+    Levels::REPLICATION_MAX == HELD_LEVEL + 1 && Store::LEVEL_MAX == HELD_STORE_LEVEL + 1,
     "with --hold-upgrade, a new cluster must stop at the previous release's levels, unless its data needs more"
 );
 
@@ -131,10 +137,15 @@ async fn await_leader(node: &Node) {
 
 /// Waits until all founders are connected, and the cluster has the highest level that they support.
 async fn await_founders(node: &Node, replica: &Replica<Store>) {
+    let mut held = Levels::default();
+    held.replication = HELD_LEVEL;
+    let needs_more = catalog::has_newer_items(&node.replication.local_view());
+    held.machine = if needs_more { Feature::NewerSearch.level() } else { HELD_STORE_LEVEL };
+
     let mut looks_count = 0;
     while looks_count < LOOKS_COUNT_MAX && replica.local(|store, _| store.setting(BOOTSTRAPPED).is_none()) {
-        // This overrides `--hold-upgrade`. It fails on a follower, and while a founder is away.
-        let _ = replica.members().raise_level().await;
+        // Only `--hold-upgrade` stops there. This fails on a follower, and while a founder is away.
+        let _ = replica.members().raise_level_up_to(held).await;
 
         let status = replica.status();
         let connected_count = status.peers.iter().filter(|peer| peer.connected).count();

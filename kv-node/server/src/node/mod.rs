@@ -30,15 +30,17 @@ use kv_node_resp::Frame;
 use tokio::sync::Semaphore;
 
 use crate::access::Access;
-use crate::backend::{Backend, wall_clock_ms};
+use crate::backend::{Backend, KEPT_MESSAGES_BYTES_MAX, wall_clock_ms};
 use crate::blocking::parking::Parking;
 use crate::blocking::waiters::Waiters;
 use crate::calls;
 use crate::clients::aggregations::Aggregations;
+use crate::clients::attachment::Attachments;
 use crate::clients::buffers::Buffers;
 use crate::clients::connections::Connections;
 use crate::clients::crowd::Crowd;
 use crate::clients::cursors::Cursors;
+use crate::clients::kill;
 use crate::clients::list::own_lines;
 use crate::clients::monitors::Monitors;
 use crate::clients::pause::Pause;
@@ -114,6 +116,7 @@ pub struct Node {
     pub turns: Arc<Turns>,
 
     pub(crate) connections: Arc<Connections>,
+    pub(crate) attachments: Attachments,
     pub(crate) buffers: Arc<Buffers>,
     pub(crate) monitors: Arc<Monitors>,
     pub(crate) pause: Pause,
@@ -160,7 +163,7 @@ impl Node {
         let replication = Arc::new(Replication::new(backend.clone(), &options));
         let access = Arc::new(Access::new(replication.clone(), connections.clone(), catalog, &options));
         let pubsub = Arc::new(PubSub::new(replication.clone(), access.clone(), connections.clone(), presence.clone()));
-        let indexes = Arc::new(Indexes::new(replication.clone(), options.request_bytes_max));
+        let indexes = Arc::new(Indexes::new(replication.clone(), &options));
         let client_address = options.advertised_address.as_ref().unwrap_or(&about.client_address).clone();
         let limits = Limits { time_max: options.script_time_max, memory_bytes_max: options.request_bytes_max };
         let node = Arc::new_cyclic(|me: &Weak<Node>| {
@@ -178,6 +181,7 @@ impl Node {
                 replicas: Replicas::default(),
                 scripts: ScriptCache::default(),
                 turns: Arc::default(),
+                attachments: Attachments::default(),
                 buffers: Arc::new(Buffers::new(connections.clone(), &options)),
                 monitors: Arc::new(Monitors::new(connections.clone())),
                 pause: Pause::default(),
@@ -209,7 +213,7 @@ impl Node {
             }
         });
         if let Some(store) = node.replication.store() {
-            store.keep_history();
+            store.keep_messages(KEPT_MESSAGES_BYTES_MAX);
         }
         let me = Arc::downgrade(&node);
         node.backend.serve_calls(Box::new(move |request| match me.upgrade() {
@@ -238,6 +242,7 @@ impl Node {
             self.presence.run(&self.replication),
             self.pubsub.run(),
             self.parking.run(),
+            self.attachments.follow_leadership(&*self.backend),
             Arc::clone(&self.indexes).run(),
             self.access.prove_logins(|| self.shards.as_ref().is_none_or(|shards| shards.has_checked_in())),
             self.pubsub.timeline.record(),
@@ -284,6 +289,9 @@ impl Node {
             [calls::CURSOR, cursor @ ..] => self.cursors.answer_call(cursor).unwrap_or_default(),
             [calls::PRESENCE, counts @ ..] => self.presence.answer_call(counts),
             [calls::CLIENT_LIST] => own_lines(self.catalog, &self.connections).into(),
+            [calls::CLIENT_KILL, ..] => {
+                kill::answer_call(&self.connections, &self.access.rules.current(), request.slice(1..))
+            }
             [calls::COMMITTED_BEFORE, age @ ..] => self.pubsub.timeline.answer_call(age).unwrap_or_default(),
             [calls::HEALTH] => self.sentinel.answer_about_health(),
             [calls::FIRST_VALUE, op @ ..] => self.replication.answer_about_first_value(op).await,

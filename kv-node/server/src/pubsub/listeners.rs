@@ -5,8 +5,9 @@
 //! ```
 //!
 //! A gap is never silent: if the feed has one, or the node cannot reach a leader, all of them are
-//! disconnected.
+//! disconnected. The clients of a proxy [resume](super::resuming) instead.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -14,7 +15,7 @@ use bytes::Bytes;
 use kv_node_resp::Frame;
 use kv_node_util::blocking::block;
 use kv_repl::{Feed, FeedCause, FeedItem};
-use kv_store::{Message, Space};
+use kv_store::{Index, Space};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::sleep;
@@ -23,7 +24,6 @@ use tracing::warn;
 use super::PubSub;
 use crate::clients::connections::Connection;
 use crate::clients::mailbox::Letter;
-use crate::pubsub::notifications;
 use crate::pubsub::subscriptions::{Kind, Published, Source, Subscribers};
 use crate::pubsub::tracking::Caches;
 
@@ -38,6 +38,8 @@ pub(crate) struct Listeners {
     /// The feed of applied messages, which is opened for the first listener.
     feed: OnceLock<Feed>,
     begun: Notify,
+    /// The messages of all entries up to this one are in the mailboxes.
+    delivered_until: AtomicU64,
 }
 
 #[derive(Default)]
@@ -52,6 +54,21 @@ pub(crate) struct Registry {
 impl Listeners {
     pub(crate) fn lock(&self) -> MutexGuard<'_, Registry> {
         self.registry.lock()
+    }
+
+    /// Keeps further messages from being delivered.
+    pub(super) fn take_turn(&self) -> MutexGuard<'_, ()> {
+        self.turn.try_lock().unwrap_or_else(|| block(|| self.turn.lock()))
+    }
+
+    /// The last entry whose messages were delivered. It changes no further while the registry is
+    /// locked, except across entries without messages.
+    pub(super) fn delivered_until(&self) -> Index {
+        Index::new(self.delivered_until.load(Ordering::Acquire))
+    }
+
+    fn have_delivered(&self, last: Index) {
+        self.delivered_until.fetch_max(last.get(), Ordering::Release);
     }
 
     /// Makes the feed report changed keys, if and only if a client tracks them.
@@ -147,34 +164,30 @@ impl PubSub {
     }
 
     fn dispatch(&self) {
+        self.dispatch_until(Index::ZERO);
+    }
+
+    /// Delivers all that the feed has. It has the items of all entries up to `last`.
+    pub(super) fn dispatch_until(&self, last: Index) {
         // A session checks the permissions of its subscriptions against the users, so they must be
         // as new as the items. Reading them can wait for a slow command, and must not hold the
         // registry meanwhile: other tasks wait for that lock without yielding their thread.
-        let _turn = self.listeners.turn.try_lock().unwrap_or_else(|| block(|| self.listeners.turn.lock()));
-        let items = self.listeners.feed.get().map(Feed::take_with_causes).unwrap_or_default();
+        let _turn = self.listeners.take_turn();
+        let Some((feed, replica)) = self.listeners.feed.get().zip(self.replication.backend.replica()) else { return };
+        // The feed has the items of an entry before that counts as applied.
+        let mut last = last.max(replica.summary().applied);
+        let items = feed.take_with_causes();
         if items.is_empty() {
-            return;
+            return self.listeners.have_delivered(last);
         }
+
         self.access.reload_rules();
         let registry = &mut *self.listeners.lock();
         for (index, item, cause) in items {
-            let deliver = |kind, channel: &Bytes, text: &Bytes| {
-                registry.of_log.deliver(self, &Published { index, kind, channel, text }, registry.current_at);
-            };
+            last = last.max(index);
             match item {
-                FeedItem::Message(Message::Published { channel, text, is_sharded }) => {
-                    let kind = if is_sharded { Kind::ShardChannel } else { Kind::Channel };
-                    deliver(kind, &channel, &text);
-                }
-                FeedItem::Message(Message::Notice { space, key, name, setting }) => {
-                    for (channel, text) in notifications::messages(&setting, space, &key, name) {
-                        deliver(Kind::Channel, &channel, &text);
-                    }
-                }
-                FeedItem::Message(Message::FieldNotice { space, key, name, fields, setting, .. }) => {
-                    notifications::for_each_field_message(&setting, space, &key, name, &fields, |channel, text| {
-                        deliver(Kind::Channel, &channel, &text);
-                    });
+                FeedItem::Message(message) => {
+                    registry.of_log.deliver_logged(self, index, &message, registry.current_at)
                 }
                 FeedItem::Changed(Space::SYSTEM, _) | FeedItem::AnyChanged(Space::SYSTEM) => {}
                 FeedItem::Changed(_, key) => {
@@ -185,12 +198,13 @@ impl PubSub {
                 _ => {}
             }
         }
+        self.listeners.have_delivered(last);
     }
 
     fn disconnect_listeners(&self, registry: &Registry, reason: &str) {
         let mut count = 0usize;
         for connection in registry.connections() {
-            if connection.mailbox.close() {
+            if connection.mailbox.close() && !connection.move_at_once() {
                 self.connections.end(connection.id);
                 count += 1;
             }

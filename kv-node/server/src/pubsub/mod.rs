@@ -3,6 +3,7 @@
 
 pub(crate) mod listeners;
 pub mod notifications;
+mod resuming;
 pub(crate) mod subscription_start;
 pub(crate) mod subscriptions;
 mod topology;

@@ -102,7 +102,10 @@ impl Timeline {
 pub(crate) struct Start {
     handled_at: Instant,
     log_end: LogEnd,
-    committed_before: Gate,
+    /// The messages up to this entry are left out in any case.
+    after: Index,
+    /// `None` on the leader, which cannot lag.
+    committed_before: Option<Gate>,
 }
 
 /// What a subscription does with a message.
@@ -120,14 +123,29 @@ impl Start {
         let log_end = timeline.replication.backend.replica().map(|replica| replica.log_end());
         let timeline = Arc::clone(timeline);
         let committed_before = async move { timeline.committed_before(arrived_after).await }.boxed().shared();
-        Arc::new(Start { handled_at: Instant::now(), log_end: log_end.unwrap_or_default(), committed_before })
+        let committed_before = Some(committed_before);
+        Arc::new(Start { log_end: log_end.unwrap_or_default(), committed_before, ..Start::at(Index::ZERO) })
+    }
+
+    /// For the client of a proxy. No gate holds up its messages, so it gets all of an entry at
+    /// once.
+    pub(super) fn on_leader(replication: &Replication) -> Arc<Start> {
+        let log_end = replication.backend.replica().map(|replica| replica.log_end());
+        Arc::new(Start { log_end: log_end.unwrap_or_default(), ..Start::at(Index::ZERO) })
+    }
+
+    /// For a subscription that gets exactly the messages after this entry.
+    pub(super) fn at(after: Index) -> Start {
+        Start { handled_at: Instant::now(), log_end: LogEnd::default(), after, committed_before: None }
     }
 
     /// Judges the message of this entry. All that was committed before `current_at` was delivered.
     pub(super) fn judge(&self, replication: &Replication, index: Index, current_at: Option<Instant>) -> Verdict {
-        if replication.backend.replica().is_some_and(|replica| replica.had_entry(self.log_end, index)) {
+        let was_there = || replication.backend.replica().is_some_and(|replica| replica.had_entry(self.log_end, index));
+        if index <= self.after || was_there() {
             return Verdict::Skip;
         }
-        Verdict::Deliver(current_at.is_none_or(|at| at < self.handled_at).then(|| self.committed_before.clone()))
+        let may_lag = current_at.is_none_or(|at| at < self.handled_at);
+        Verdict::Deliver(self.committed_before.as_ref().filter(|_| may_lag).cloned())
     }
 }

@@ -8,9 +8,9 @@ use std::time::Instant;
 use bytes::Bytes;
 use kv_node_resp::Frame;
 use kv_node_util::glob;
-use kv_store::{Index, slot_of};
+use kv_store::{Index, Message, Term, slot_of};
 
-use super::PubSub;
+use super::{PubSub, notifications};
 use crate::clients::connections::Connection;
 use crate::clients::mailbox::Letter;
 use crate::pubsub::subscription_start::{Start, Verdict};
@@ -18,6 +18,11 @@ use crate::replication::presence::Present;
 
 /// The channel on which a Sentinel announces a new leader.
 pub(crate) const SWITCH_CHANNEL: &str = "+switch-master";
+
+/// The first byte of the topics of subscribers behind a proxy. The term of their attachment
+/// follows, and then the usual topic. Only those of the present term count: the others have resumed
+/// on the new leader, although the old one may not have reported that.
+const PROXIED: u8 = 0xff;
 
 /// The kind of a subscription. It is also the first byte of its
 /// [topic](crate::replication::presence).
@@ -29,6 +34,8 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
+    pub(crate) const ALL: [Kind; 3] = [Kind::Channel, Kind::Pattern, Kind::ShardChannel];
+
     pub(crate) fn topic(self, name: &[u8]) -> Bytes {
         [&[self as u8], name].concat().into()
     }
@@ -42,6 +49,9 @@ pub(crate) struct Subscriptions {
     pub(crate) bytes: usize,
     /// The version of the users that have permitted all of them.
     pub(crate) permitted_by: Index,
+    /// For the client of a proxy: the topics that were added (`true`) or removed since the last
+    /// look.
+    pub(crate) changes: Option<Vec<(Bytes, bool)>>,
 }
 
 /// Ends when it is dropped.
@@ -103,8 +113,12 @@ impl Subscriptions {
         let source = if is_announced { Source::Sentinel } else { Source::Log };
         self.by_kind[kind as usize].entry(topic.slice(1..)).or_insert_with(|| {
             self.bytes += name.len();
+            if let Some(changes) = &mut self.changes {
+                changes.push((topic.clone(), true));
+            }
             pubsub.listeners.lock().subscribers(source).0.insert((topic.clone(), connection.id), subscriber.clone());
-            let _present = (!connection.is_sentinel()).then(|| pubsub.presence.add(topic.clone()));
+            let counted = connection.attachment.as_ref().map_or(topic.clone(), |own| proxied(own.term, &topic).into());
+            let _present = (!connection.is_sentinel()).then(|| pubsub.presence.add(counted));
             let epoch =
                 if kind == Kind::ShardChannel { pubsub.access.rules.current().epoch_of(slot_of(name)) } else { 0 };
             Subscription { pubsub: Arc::clone(pubsub), topic, connection: connection.id, source, epoch, _present }
@@ -112,8 +126,10 @@ impl Subscriptions {
     }
 
     pub(crate) fn remove(&mut self, kind: Kind, name: &[u8]) {
-        if self.by_kind[kind as usize].remove(name).is_some() {
-            self.bytes -= name.len();
+        let Some(removed) = self.by_kind[kind as usize].remove(name) else { return };
+        self.bytes -= name.len();
+        if let Some(changes) = &mut self.changes {
+            changes.push((removed.topic.clone(), false));
         }
     }
 }
@@ -137,6 +153,12 @@ pub(crate) struct Published<'a> {
 }
 
 impl Subscribers {
+    /// Only this subscriber, with these subscriptions.
+    pub(super) fn of_one(subscriber: &Subscriber, all: &[(Kind, Bytes)]) -> Subscribers {
+        let each = |(kind, name): &(Kind, Bytes)| ((kind.topic(name), subscriber.connection.id), subscriber.clone());
+        Subscribers(all.iter().map(each).collect())
+    }
+
     pub(super) fn connections(&self) -> impl Iterator<Item = &Arc<Connection>> {
         self.0.values().map(|subscriber| &subscriber.connection)
     }
@@ -165,6 +187,29 @@ impl Subscribers {
             .take_while(|topic| topic[0] == Kind::Pattern as u8)
     }
 
+    /// Gives what an entry has sent to all whom it concerns.
+    pub(super) fn deliver_logged(&self, pubsub: &PubSub, index: Index, message: &Message, current_at: Option<Instant>) {
+        let deliver = |kind, channel: &Bytes, text: &Bytes| {
+            self.deliver(pubsub, &Published { index, kind, channel, text }, current_at);
+        };
+        match message {
+            Message::Published { channel, text, is_sharded } => {
+                deliver(if *is_sharded { Kind::ShardChannel } else { Kind::Channel }, channel, text);
+            }
+            Message::Notice { space, key, name, setting } => {
+                for (channel, text) in notifications::messages(setting, *space, key, name) {
+                    deliver(Kind::Channel, &channel, &text);
+                }
+            }
+            Message::FieldNotice { space, key, name, fields, setting, .. } => {
+                notifications::for_each_field_message(setting, *space, key, name, fields, |channel, text| {
+                    deliver(Kind::Channel, &channel, &text);
+                });
+            }
+            _ => {}
+        }
+    }
+
     /// Gives a message to all whom it concerns. See [`Start::judge`] for `current_at`.
     pub(super) fn deliver(&self, pubsub: &PubSub, message: &Published<'_>, current_at: Option<Instant>) {
         let Published { index, kind, channel, text } = *message;
@@ -190,14 +235,49 @@ impl Subscribers {
 }
 
 impl PubSub {
+    /// A connection that subscribes now.
+    pub(crate) fn subscriber(&self, connection: &Arc<Connection>) -> Subscriber {
+        let start = match connection.attachment {
+            Some(_) => Start::on_leader(&self.replication),
+            None => Start::now(&self.timeline),
+        };
+        Subscriber { connection: Arc::clone(connection), start }
+    }
+
     /// How many subscriptions on all nodes get a message to this channel.
     pub(crate) fn receivers_count(&self, kind: Kind, channel: &[u8]) -> u64 {
-        let mut count = self.presence.count(&kind.topic(channel));
+        let mut count = self.subscribers_count(kind, channel);
         if kind == Kind::Channel {
-            self.presence.visit(&[Kind::Pattern as u8], |topic, more| {
-                count += if glob::matches(&topic[1..], channel) { more } else { 0 };
+            self.visit_subscribed(Kind::Pattern, |pattern, more| {
+                count += if glob::matches(pattern, channel) { more } else { 0 };
             });
         }
         count
     }
+
+    /// How many connections on all nodes have subscribed to this name.
+    pub(crate) fn subscribers_count(&self, kind: Kind, name: &[u8]) -> u64 {
+        let topic = kind.topic(name);
+        let proxied_count = self.proxied_topic(&topic).map_or(0, |topic| self.presence.count(&topic));
+        self.presence.count(&topic) + proxied_count
+    }
+
+    /// Calls `visit` with each name of a kind that has subscribers, and their number. One name may
+    /// come several times.
+    pub(crate) fn visit_subscribed(&self, kind: Kind, mut visit: impl FnMut(&[u8], u64)) {
+        let own = [kind as u8];
+        for prefix in [Some(&own[..]), self.proxied_topic(&own).as_deref()].into_iter().flatten() {
+            self.presence.visit(prefix, |topic, count| visit(&topic[prefix.len()..], count));
+        }
+    }
+
+    /// `None` if no subscriber is behind a proxy.
+    fn proxied_topic(&self, topic: &[u8]) -> Option<Vec<u8>> {
+        let replica = self.replication.backend.replica().filter(|_| self.presence.has_any_from(&[PROXIED]))?;
+        Some(proxied(replica.summary().term, topic))
+    }
+}
+
+fn proxied(term: Term, topic: &[u8]) -> Vec<u8> {
+    [&[PROXIED][..], &term.get().to_be_bytes(), topic].concat()
 }

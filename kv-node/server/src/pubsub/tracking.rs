@@ -159,9 +159,14 @@ impl Tracking {
         let caches = &mut pubsub.listeners.lock().caches;
         changed.iter().for_each(|key| caches.tell_and_forget(&pubsub.connections, &self.cache, key));
         if !is_complete || has_unlisted {
-            self.cache.tell(&pubsub.connections, None);
-            self.must_repeat_all = self.cache.connection.activity.redirect.load(Relaxed) > 0;
+            self.invalidate_all(pubsub);
         }
+    }
+
+    /// The client may have cached values that this node does not track.
+    pub(crate) fn invalidate_all(&mut self, pubsub: &PubSub) {
+        self.cache.tell(&pubsub.connections, None);
+        self.must_repeat_all = self.cache.connection.activity.redirect.load(Relaxed) > 0;
     }
 
     /// With `NOLOOP`, holds the invalidations of writes back.
@@ -333,6 +338,16 @@ impl Cache {
 }
 
 impl PubSub {
+    /// The client of a proxy has resumed. The invalidations that others have redirected to it
+    /// meanwhile are lost.
+    pub(crate) fn repeat_redirected_invalidations(&self, resumed: &Connection) {
+        for cache in self.listeners.lock().caches.live() {
+            if cache.connection.activity.redirect.load(Relaxed) == resumed.id as i64 {
+                cache.tell(&self.connections, None);
+            }
+        }
+    }
+
     /// A connection has ended. If it has not sent all invalidations, their clients are told.
     pub(crate) fn report_lost_invalidations(&self, ended: &Connection) {
         if ended.mailbox.has_undelivered() {

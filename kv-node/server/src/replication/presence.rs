@@ -117,6 +117,11 @@ impl Presence {
         self.0.tables.lock().all().filter_map(|counts| counts.get(topic)).sum()
     }
 
+    /// Whether any node has this topic, or one that sorts behind it.
+    pub(crate) fn has_any_from(&self, first: &[u8]) -> bool {
+        self.0.tables.lock().all().any(|counts| counts.last_key_value().is_some_and(|(last, _)| **last >= *first))
+    }
+
     /// Calls `visit` with each topic that begins with `prefix`, and its count: once for each node
     /// that has it.
     pub(crate) fn visit(&self, prefix: &[u8], mut visit: impl FnMut(&Bytes, u64)) {

@@ -29,10 +29,15 @@ pub(crate) enum Staleness {
 pub(crate) struct Confirmed(AtomicU64);
 
 impl Replication {
+    /// Whether this node can read without a barrier, because it leads and has a lease.
+    pub(crate) fn has_lease(&self) -> bool {
+        self.lease_reads && self.backend.is_current()
+    }
+
     /// Waits until the local state is as new as a connection wants it.
     pub(crate) async fn wait_for_state(&self, staleness: Staleness) -> Result<(), ReadError> {
         let age_ms = match staleness {
-            Staleness::None if self.lease_reads && self.backend.is_current() => return Ok(()),
+            Staleness::None if self.has_lease() => return Ok(()),
             Staleness::None => return self.backend.barrier().await.map(drop),
             Staleness::AtMost { age_ms } => age_ms,
             Staleness::Any => u64::MAX,

@@ -5,6 +5,7 @@
 //! | `CLUSTERDOWN`, `LOADING`, `TRYAGAIN` | writes are refused too |
 //! | `CLUSTERDOWN`, `UNKNOWN`, if the node disconnects | do not run: the connection closes first |
 //! | none, because a wait was cut short | the same |
+//! | any of these, or `MOVED`, to a client that can resume | the same: its proxy sends them again |
 //!
 //! Clients send a whole pipeline again after an error of the first row, so none of it may be
 //! written.
@@ -20,12 +21,14 @@ pub(super) struct Fence {
     refusal: Option<(usize, Frame)>,
     /// The first position that gets no reply.
     pub(super) closes_at: Option<usize>,
+    /// Whether the client is behind a proxy that can resume it.
+    is_resumable: bool,
 }
 
 impl Fence {
     /// For a batch that continues a pipeline with this refusal, if any.
-    pub(super) fn new(refusal: Option<Frame>) -> Fence {
-        Fence { refusal: refusal.map(|refusal| (0, refusal)), closes_at: None }
+    pub(super) fn new(refusal: Option<Frame>, is_resumable: bool) -> Fence {
+        Fence { refusal: refusal.map(|refusal| (0, refusal)), closes_at: None, is_resumable }
     }
 
     pub(super) fn is_open(&self) -> bool {
@@ -42,6 +45,7 @@ impl Fence {
         let Some(command) = request.command else { return };
         let closes = match refusal.code {
             Code::Closing => true,
+            code if self.is_resumable => refusal.is_retryable() || matches!(code, Code::Unknown | Code::Moved),
             // A client that lost its connection would run the script a second time.
             Code::Unknown if refusal.effect == Effect::ReplyLost && command.group == Group::Scripting => false,
             Code::ClusterDown | Code::Unknown => options.disconnects_when_unavailable && uses_data(command),

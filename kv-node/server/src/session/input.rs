@@ -11,7 +11,9 @@ use bytes::{Bytes, BytesMut};
 use kv_node_resp::{Oversized, RequestDecoder, RequestError};
 use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 
+use super::proxied::Frames;
 use crate::clients::buffers::{Buffer, Share};
+use crate::command::Resuming;
 use crate::node::client::Client;
 use crate::spec::{Catalog, OwnedRequest};
 
@@ -45,10 +47,12 @@ pub(super) struct Inbox<R> {
     /// The memory of complete requests, whether they wait, run or are kept by the client's state.
     held_bytes: usize,
     share: Share,
+    /// Present if the input is in the frames of a proxy.
+    frames: Option<Box<Frames>>,
 }
 
 impl<R: AsyncRead + Unpin> Inbox<R> {
-    pub(super) fn new(input: R, client: &Client) -> Self {
+    pub(super) fn new(input: R, client: &Client, frames: Option<Box<Frames>>) -> Self {
         let mut decoder = RequestDecoder::default();
         decoder.lock(client.needs_auth);
         Inbox {
@@ -64,7 +68,21 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
             is_locked: client.needs_auth,
             held_bytes: 0,
             share: Share::new(&client.node.buffers, &client.connection, Buffer::Requests),
+            frames,
         }
+    }
+
+    /// Only for the client of a proxy.
+    pub(super) fn frames(&mut self) -> &mut Frames {
+        self.frames.as_mut().expect("the client is attached")
+    }
+
+    /// Waits for the next frames of a proxy. The requests in them are decoded later.
+    pub(super) fn poll_frames(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let frames = self.frames.as_mut().expect("the client is attached");
+        ready!(frames.poll_receive(&mut self.input, &mut self.buffer, context));
+        self.report();
+        Poll::Ready(())
     }
 
     /// Whether no more requests follow on this connection.
@@ -126,23 +144,32 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
     }
 
     /// Waits for one request, and queues it as a batch with the others that have arrived. After the
-    /// end of the input it is never ready, and discards further input.
+    /// end of the input it is never ready, and discards further input. For the client of a proxy,
+    /// only [plain](Resuming::Plain) requests share a batch.
     pub(super) fn poll_receive(&mut self, context: &mut Context<'_>) -> Poll<()> {
         if self.has_ended {
             return poll_discard(&mut self.input, context);
         }
         let mut next = ready!(self.poll_request(context));
-        let count_max = if self.is_locked { 1 } else { BATCH_REQUESTS_MAX };
+        let mut count_max = if self.is_locked { 1 } else { BATCH_REQUESTS_MAX };
         let mut received = Received { requests: mem::take(&mut self.spare), ..Received::default() };
         loop {
             match next {
                 Ok(Ok(args)) => {
-                    received.bytes += args.iter().map(Bytes::len).sum::<usize>();
-                    received.arguments_count += args.len();
-                    received.requests.push(OwnedRequest::new(self.catalog, args));
+                    let request = OwnedRequest::new(self.catalog, args);
+                    if self.frames.is_some() && Resuming::of(request.get()) != Resuming::Plain {
+                        count_max = 1;
+                        if !received.requests.is_empty() {
+                            self.complete(mem::take(&mut received));
+                        }
+                    }
+                    received.add(request);
                 }
                 Ok(Err(oversized)) => received.oversized = Some(oversized),
                 Err(error) => received.end = Some(error),
+            }
+            if let Some(frames) = &self.frames {
+                received.ends.push(frames.offset);
             }
             if received.is_cut() || received.requests.len() >= count_max || received.bytes >= BATCH_BYTES_MAX {
                 break;
@@ -150,11 +177,15 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
             let Poll::Ready(arrived) = self.poll_request(context) else { break };
             next = arrived;
         }
+        self.complete(received);
+        Poll::Ready(())
+    }
+
+    fn complete(&mut self, mut received: Received) {
         received.wire_bytes = mem::take(&mut self.wire_bytes);
         self.held_bytes += received.held_bytes();
         self.report();
         self.queue(received);
-        Poll::Ready(())
     }
 
     /// Waits for the next request, without queueing it. `None` if there is no valid one.
@@ -175,14 +206,28 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
                 let is_skipping = self.decoder.is_skipping();
                 let request = self.decoder.decode_or_skip(&mut self.buffer)?;
                 self.wire_bytes += if is_skipping { 0 } else { before - self.buffer.len() };
+                if let Some(frames) = &mut self.frames {
+                    frames.offset += (before - self.buffer.len()) as u64;
+                }
                 match request {
                     Some(request) => return Poll::Ready(Ok(request)),
                     None if self.decoder.is_within_request() => self.report(),
                     None => {}
                 }
             }
-            self.buffer.reserve(1);
-            if ready!(pin!(self.input.read_buf(&mut self.buffer)).poll(context))? == 0 {
+            let has_ended = match &mut self.frames {
+                Some(frames) if frames.has_ended() => true,
+                Some(frames) => {
+                    frames.ask_for_more();
+                    ready!(frames.poll_receive(&mut self.input, &mut self.buffer, context));
+                    false
+                }
+                None => {
+                    self.buffer.reserve(1);
+                    ready!(pin!(self.input.read_buf(&mut self.buffer)).poll(context))? == 0
+                }
+            };
+            if has_ended {
                 return Poll::Ready(Err(end_of_input()));
             }
         }
@@ -211,9 +256,19 @@ pub(super) struct Received {
     /// The request behind these, if it is too large.
     pub(super) oversized: Option<Oversized>,
     pub(super) end: Option<RequestError>,
+    /// For the client of a proxy: the place in its input at which each request ends, and then the
+    /// oversized one.
+    pub(super) ends: Vec<u64>,
 }
 
 impl Received {
+    fn add(&mut self, request: OwnedRequest) {
+        let args = request.get().args;
+        self.bytes += args.iter().map(Bytes::len).sum::<usize>();
+        self.arguments_count += args.len();
+        self.requests.push(request);
+    }
+
     /// Memory that the requests take. The room that an earlier batch has left in their list does
     /// not count.
     pub(super) fn held_bytes(&self) -> usize {

@@ -16,15 +16,20 @@
 //!
 //! The memory of all connections together is limited by [`buffers`](crate::clients::buffers).
 //!
+//! The client of a proxy has the same session, with [some additions](proxied).
+//!
 //! Most clients send one request at a time, so a batch has to be cheap. A session keeps its lists
 //! and buffers from one batch to the next. It waits for its [`socket`] in one place, other tasks
 //! wake it through one [signal](crate::clients::signal), and rare waits are boxed futures.
 
+mod attached;
+mod audit;
 mod batch;
 mod fence;
 mod input;
 mod order;
 mod outbox;
+mod proxied;
 mod replica;
 mod sender;
 mod socket;
@@ -48,12 +53,15 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use crate::access::protection::Admission;
-use crate::command::{listening_check, may_listen, next_message, permitted_message};
+use crate::command::{Peer, listening_check, may_listen, next_message, permitted_message};
 use crate::node::client::Client;
-use batch::{Batch, Next, Record};
+use batch::{Batch, Next, Record, Replay};
 use fence::Fence;
 use input::{KEPT_REQUESTS_MAX, Received};
 use outbox::{Bound, Reply};
+use proxied::Attaching;
+#[cfg(feature = "testing")]
+pub use proxied::read_token_and_item;
 use socket::{Event, Interest, Mail, Socket};
 use stream::ClientStream;
 
@@ -73,17 +81,32 @@ const PIPELINE_TIME_MAX: Duration = Duration::from_millis(250);
 /// replies are sent.
 pub(crate) async fn serve<S: ClientStream>(stream: S, client: Client, stop: CancellationToken) {
     let node = Arc::clone(&client.node);
-    let connection = Arc::clone(&client.connection);
-    let listed = node.connections.add(Arc::clone(&connection));
-    // In a box, because spawning a task copies its future several times.
-    let mut session = Box::pin({
-        let socket = Socket::new(stream, &client);
-        on_behalf_of(socket.sender.clone(), Session { socket, client, refusal: None }.serve())
-    });
-    connection.signal.run(session.as_mut(), &stop).await;
-    drop(session);
+    client.connection.mailbox.limit_by(&node.options.message_limit);
+    let listed = node.connections.add(Arc::clone(&client.connection));
+    let socket = Socket::new(stream, &client);
+    let attaching = run_session(Session { socket, client, refusal: None, replay: None }, &stop).await;
     drop(listed);
-    node.pubsub.report_lost_invalidations(&connection);
+
+    if let Some(attaching) = attaching {
+        Box::pin(proxied::serve(*attaching, &stop)).await;
+    }
+}
+
+/// Runs a session until it ends. Returns its connection if that turns out to be a proxy's.
+fn run_session<S: ClientStream>(
+    session: Session<S>,
+    stop: &CancellationToken,
+) -> impl Future<Output = Option<Box<Attaching<S>>>> {
+    let node = Arc::clone(&session.client.node);
+    let connection = Arc::clone(&session.client.connection);
+    // In a box, because spawning a task copies its future several times.
+    let mut session = Box::pin(on_behalf_of(session.socket.sender.clone(), session.serve()));
+    async move {
+        let attaching = connection.signal.run(session.as_mut(), stop).await;
+        drop(session);
+        node.pubsub.report_lost_invalidations(&connection);
+        attaching.flatten()
+    }
 }
 
 /// How a connection ends.
@@ -99,8 +122,8 @@ enum End {
     Answered,
     /// After all replies have been sent, but the client may still be sending.
     Disconnected,
-    /// After all replies have been sent, it serves the Redis replica that has sent this request.
-    Replica(Box<[Bytes]>),
+    /// After all replies have been sent, it serves the peer that has sent this request.
+    Switch(Peer, Box<[Bytes]>),
 }
 
 impl From<io::Error> for End {
@@ -115,11 +138,24 @@ struct Session<S> {
     socket: Socket<S>,
     /// The reply to the writes of so many of the waiting batches: see [`fence`].
     refusal: Option<(Frame, usize)>,
+    /// Present between the batches of a proxy's client.
+    replay: Option<Box<Replay>>,
 }
 
 impl<S: ClientStream> Session<S> {
-    async fn serve(mut self) {
+    async fn serve(mut self) -> Option<Box<Attaching<S>>> {
+        // A proxy sends no input before it has a token.
+        if self.socket.link.is_some() {
+            self.socket.put([]).ok()?;
+        }
+
         let end = if self.is_refused().await { End::Disconnected } else { self.run().await };
+        if self.socket.link.is_some() && matches!(end, End::Now | End::Overrun(_) | End::Denied) {
+            // Its proxy may not get the last frame, and must not resume it unless the link has
+            // broken.
+            self.client.connection.signal.stop();
+            self.end_attached(&end);
+        }
         match end {
             End::Now => {}
             End::Overrun(bound) => {
@@ -129,8 +165,9 @@ impl<S: ClientStream> Session<S> {
                 warn!(client, limit, "disconnected a client: output buffer limit exceeded");
             }
             End::Denied => self.interrupt(),
-            End::Answered | End::Disconnected | End::Replica(_) => Box::pin(self.leave(end)).await,
+            End::Answered | End::Disconnected | End::Switch(..) => return Box::pin(self.leave(end)).await,
         }
+        None
     }
 
     fn interrupt(&self) {
@@ -209,7 +246,7 @@ impl<S: ClientStream> Session<S> {
             message = next_message(&mut self.client.key_watch) => message,
         };
         let message = Reply::unasked(permitted_message(&mut self.client, message), self.client.protocol);
-        if self.socket.outbox.put([message]).is_ok() { Event::Sent } else { Event::Broken }
+        if self.socket.put([message]).is_ok() { Event::Sent } else { Event::Broken }
     }
 
     /// Handles an event that has come while no request runs.
@@ -257,9 +294,14 @@ impl<S: ClientStream> Session<S> {
             self.client.connection.recipient.go_on();
         }
 
+        if self.begin_attached(received)? {
+            Box::pin(self.socket.await_acknowledgment()).await?;
+        }
+
         let inherited = self.refusal.take();
-        let fence = Fence::new(inherited.as_ref().map(|(refusal, _)| refusal.clone()));
-        let mut batch = Batch::new(&received.requests, &self.client, fence, records);
+        let is_resumable = self.socket.link.as_ref().is_some_and(|link| link.is_resumable());
+        let fence = Fence::new(inherited.as_ref().map(|(refusal, _)| refusal.clone()), is_resumable);
+        let mut batch = Batch::new(&received.requests, &self.client, fence, records, self.replay.take());
         if self.socket.sender.is_in_doubt(batch.began) {
             Box::pin(self.socket.sender.resolve(&self.client.node, received, &mut self.socket.inbox)).await;
         }
@@ -279,10 +321,15 @@ impl<S: ClientStream> Session<S> {
         let after = match next {
             Next::Abort => return Err(End::Now),
             Next::Close => Err(End::Disconnected),
-            Next::Replicate(position) => Err(End::Replica(received.requests[position].get().args.into())),
+            Next::Switch(peer, position) => Err(End::Switch(peer, received.requests[position].get().args.into())),
             Next::Requests | Next::Wait => Ok(()),
         };
-        let mut result = self.put(&mut batch).and(after);
+        let put = match self.socket.link {
+            None => self.put(&mut batch),
+            Some(_) => self.put_last(&mut batch, received, next).await,
+        };
+        self.replay = batch.replay.take();
+        let mut result = put.and(after);
         if result.is_ok() && received.is_cut() {
             result = Box::pin(self.answer_rest(received)).await;
         }
@@ -297,13 +344,19 @@ impl<S: ClientStream> Session<S> {
 
         match &received.end {
             Some(error @ RequestError::Protocol(_)) => {
-                self.socket.outbox.put([Reply::unasked(Frame::error(format!("ERR {error}")), self.client.protocol)])?;
+                if let Some(link) = &mut self.socket.link {
+                    link.forbid_resuming();
+                }
+                self.socket.put([Reply::unasked(Frame::error(format!("ERR {error}")), self.client.protocol)])?;
                 Err(End::Disconnected)
             }
             Some(RequestError::Connection(_)) => Err(End::Answered),
             None => {
                 let reply = received.oversized.as_ref().and_then(|oversized| self.refuse(oversized));
-                Ok(self.socket.outbox.put(reply)?)
+                if let Some((link, end_offset)) = self.socket.link.as_mut().zip(received.ends.last()) {
+                    link.answer_oversized(*end_offset, &mut self.client);
+                }
+                Ok(self.socket.put(reply)?)
             }
         }
     }
@@ -336,8 +389,12 @@ impl<S: ClientStream> Session<S> {
 
     /// Sends the replies of a batch that has stopped, and runs it up to its next wait.
     async fn resume(&mut self, batch: &mut Batch<'_>) -> Result<Next, End> {
-        self.put(batch)?;
+        if self.socket.link.is_some() { self.put_part(batch) } else { self.put(batch) }?;
         batch.permit = None;
+        if let Some(replay) = &mut batch.replay {
+            Box::pin(self.socket.await_acknowledgment()).await?;
+            replay.note_acknowledgment();
+        }
         self.send_confirmations().await?;
         let is_waiting = !batch.waits_for_room();
         if !is_waiting {
@@ -432,6 +489,7 @@ impl<S: ClientStream> Session<S> {
             && may_listen(&mut self.client);
         let letters = if has_letters { self.socket.letters(Protocol::Resp3) } else { Vec::new() };
 
+        batch.write_audit_lines();
         let Socket { connection, inbox, outbox, .. } = &mut self.socket;
         outbox.reserve(batch.ready());
         let replies = batch.take_ready().chain(letters);
@@ -503,15 +561,27 @@ impl<S: ClientStream> Session<S> {
         self.refusal = (count > 0).then_some((refusal, count));
     }
 
-    /// Sends the waiting replies. Then it closes the connection, or serves the client as a replica.
-    async fn leave(self, end: End) {
+    /// Sends the waiting replies. Then it closes the connection, or goes on with another protocol.
+    async fn leave(mut self, end: End) -> Option<Box<Attaching<S>>> {
+        self.end_attached(&end);
         let Session { client, mut socket, .. } = self;
-        if let End::Replica(request) = end {
-            if socket.send_all().await {
-                Box::pin(replica::serve(client, request.into(), socket.inbox, socket.outbox.into_output())).await;
+        let End::Switch(peer, request) = end else {
+            // A proxy may send acknowledgments at any time.
+            let lingers = matches!(end, End::Disconnected) || socket.link.is_some();
+            socket.close(lingers, &client.node.counters.sent_bytes).await;
+            return None;
+        };
+        if !socket.send_all().await {
+            return None;
+        }
+
+        let output = socket.outbox.into_output();
+        match peer {
+            Peer::Proxy => Some(Box::new(Attaching { stream: output, hello: request[1].clone(), client })),
+            Peer::RedisReplica => {
+                Box::pin(replica::serve(client, request.into(), socket.inbox, output)).await;
+                None
             }
-        } else {
-            socket.close(matches!(end, End::Disconnected), &client.node.counters.sent_bytes).await;
         }
     }
 }

@@ -186,8 +186,35 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
         Ok(())
     }
 
-    /// The same for replies of which the first is that to a pop with this lease. The lease is
-    /// confirmed in the same step as the write, so no error or cancellation can come between them.
+    /// The same behind a head that says how long the replies are. `set_length` gets the bytes from
+    /// the start of the head on.
+    pub(super) fn put_behind(
+        &mut self,
+        encode_head: impl FnOnce(&mut BytesMut),
+        replies: impl IntoIterator<Item = Reply>,
+        set_length: fn(&mut [u8], u64),
+    ) -> io::Result<()> {
+        let piece = self.pieces.len();
+        let start = self.tail.len();
+        encode_head(&mut self.tail);
+        let before = self.bytes();
+        self.send_at = usize::MAX;
+        replies.into_iter().try_for_each(|reply| self.encode(reply.frame, reply.protocol))?;
+
+        let length = (self.bytes() - before) as u64;
+        match self.pieces.get_mut(piece) {
+            None => set_length(&mut self.tail[start..], length),
+            Some(Piece { bytes, .. }) => {
+                let mut head = bytes.to_vec();
+                set_length(&mut head[start..], length);
+                *bytes = head.into();
+            }
+        }
+        self.put([])
+    }
+
+    /// Takes replies of which the first is that to a pop with this lease. The lease is confirmed in
+    /// the same step as the write, so no error or cancellation can come between them.
     pub(super) fn put_popped(&mut self, replies: impl Iterator<Item = Reply>, lease: PopLease) -> io::Result<()> {
         if !lease.is_at_least_once() {
             self.leases.push((lease, self.bytes() + 1));

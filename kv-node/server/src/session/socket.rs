@@ -14,8 +14,9 @@ use tokio::time::{sleep, timeout};
 
 use super::input::{Inbox, poll_discard};
 use super::outbox::{Outbox, Reply};
+use super::proxied::{Frames, Link};
 use super::sender::Sender;
-use super::stream::{ClientStream, Half, split};
+use super::stream::{ClientStream, Half};
 use crate::clients::connections::Connection;
 use crate::node::client::Client;
 
@@ -31,6 +32,8 @@ pub(super) struct Socket<S> {
     pub(super) inbox: Inbox<Half<S>>,
     pub(super) outbox: Outbox<Half<S>>,
     pub(super) sender: Arc<Sender>,
+    /// Present if the client is behind a proxy. Its replies must then go through this.
+    pub(super) link: Option<Box<Link>>,
     /// The source that is polled first. They take turns, so that none can starve another.
     turn: Source,
 }
@@ -93,23 +96,34 @@ impl Source {
 
 impl<S: ClientStream> Socket<S> {
     pub(super) fn new(stream: S, client: &Client) -> Self {
-        let (input, output, observed) = split(stream);
+        Socket::of(Half::new(stream), client, None)
+    }
+
+    /// The socket of a proxy's client.
+    pub(super) fn of_link(stream: Half<S>, client: &Client, link: Link) -> Self {
+        Socket::of(stream, client, Some(Box::new(link)))
+    }
+
+    fn of(stream: Half<S>, client: &Client, link: Option<Box<Link>>) -> Self {
+        let (input, output, observed) = stream.split();
+        let frames = link.as_ref().map(|link| Box::new(Frames::new(Arc::clone(&client.connection), link.offset())));
         Socket {
             connection: Arc::clone(&client.connection),
-            inbox: Inbox::new(input, client),
+            inbox: Inbox::new(input, client, frames),
             outbox: Outbox::new(output, client),
             sender: Arc::new(Sender::new(observed, client)),
+            link,
             turn: Source::Output,
         }
     }
 
     /// Waits for the next event. Cancel safe.
     pub(super) async fn event(&mut self, interest: Interest) -> Event {
-        let Socket { connection, inbox, outbox, turn, .. } = self;
+        let Socket { connection, inbox, outbox, link, turn, .. } = self;
         // Replies rarely wait, so the timers for that are in a box.
         let mut sending = if outbox.is_empty() { None } else { Some(Box::pin(send(outbox, interest.standstill))) };
         let mut mail = pin!(mail(connection, interest.mail));
-        poll_fn(|context| {
+        let event = poll_fn(|context| {
             for _ in 0..Source::COUNT {
                 let polled = match (*turn, &mut sending) {
                     (Source::Output, Some(sending)) => sending.as_mut().poll(context),
@@ -122,23 +136,66 @@ impl<S: ClientStream> Socket<S> {
                 };
                 *turn = turn.next();
                 if polled.is_ready() {
-                    return polled;
+                    return polled.map(Some);
                 }
             }
-            Poll::Pending
+            // `None` says that a link needs a new token.
+            match link {
+                Some(link) if sending.is_none() => link.poll_refresh(context).map(|()| None),
+                _ => Poll::Pending,
+            }
         })
-        .await
+        .await;
+        drop(sending);
+
+        let event = event.unwrap_or_else(|| match link.as_mut().expect("it was due").refresh(outbox) {
+            Ok(()) => Event::Sent,
+            Err(_) => Event::Broken,
+        });
+        if event == Event::Broken {
+            connection.move_at_once();
+        }
+        event
+    }
+
+    /// Whether the proxy has all replies that the next write must wait for.
+    pub(super) fn is_acknowledged(&mut self) -> bool {
+        self.link.as_ref().is_none_or(|link| self.inbox.frames().has_acknowledged(link.awaited_count()))
+    }
+
+    /// Waits until it has.
+    pub(super) async fn await_acknowledgment(&mut self) -> std::io::Result<()> {
+        while !self.is_acknowledged() {
+            let sent = tokio::select! {
+                () = poll_fn(|context| self.inbox.poll_frames(context)) => continue,
+                sent = self.outbox.send_some(), if !self.outbox.is_empty() => sent,
+            };
+            sent.inspect_err(|_| _ = self.connection.move_at_once())?;
+        }
+        Ok(())
+    }
+
+    /// Sends or queues frames that answer no request of a batch.
+    pub(super) fn put(&mut self, replies: impl IntoIterator<Item = Reply>) -> std::io::Result<()> {
+        match &mut self.link {
+            None => self.outbox.put(replies),
+            Some(link) => link.put(&mut self.outbox, replies, false),
+        }
     }
 
     /// Takes the letters that may be sent.
-    pub(super) fn letters(&self, protocol: Protocol) -> Vec<Reply> {
-        self.connection.mailbox.take(protocol).map(|frame| Reply::unasked(frame, protocol)).collect()
+    pub(super) fn letters(&mut self, protocol: Protocol) -> Vec<Reply> {
+        let unasked = |frame| Reply::unasked(frame, protocol);
+        match &mut self.link {
+            None => self.connection.mailbox.take(protocol).map(unasked).collect(),
+            Some(link) => link.take_letters(protocol).0.into_iter().map(unasked).collect(),
+        }
     }
 
     pub(super) fn send_letters(&mut self, protocol: Protocol) -> std::io::Result<()> {
         let letters = self.letters(protocol);
         self.outbox.reserve(letters.iter());
-        self.outbox.put(letters)
+        self.put(letters)
     }
 
     /// Sends the waiting replies. Returns `false` if the client does not take them.

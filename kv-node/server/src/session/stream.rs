@@ -54,16 +54,22 @@ impl ClientStream for tokio::io::DuplexStream {
     }
 }
 
-/// One direction of a stream.
+/// A handle of a stream, which its owner uses for one direction.
 pub(super) struct Half<S>(Arc<Mutex<S>>);
 
 /// A stream that any thread can look at, without keeping it open.
 pub(super) type Observed = Weak<Mutex<dyn ClientStream>>;
 
-pub(super) fn split<S: ClientStream>(stream: S) -> (Half<S>, Half<S>, Observed) {
-    let shared = Arc::new(Mutex::new(stream));
-    let observed = Arc::downgrade(&shared);
-    (Half(Arc::clone(&shared)), Half(shared), observed)
+impl<S: ClientStream> Half<S> {
+    pub(super) fn new(stream: S) -> Half<S> {
+        Half(Arc::new(Mutex::new(stream)))
+    }
+
+    /// Both directions of the stream.
+    pub(super) fn split(self) -> (Half<S>, Half<S>, Observed) {
+        let observed = Arc::downgrade(&self.0);
+        (Half(Arc::clone(&self.0)), self, observed)
+    }
 }
 
 impl<S: ClientStream> AsyncRead for Half<S> {

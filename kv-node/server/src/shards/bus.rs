@@ -25,8 +25,10 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{SinkExt, StreamExt};
 use kv_repl::transport::any::{AnyStream, AnyTransport};
+use kv_repl::transport::mismatch::Mismatch;
 use kv_repl::{Consistency, ReplicatedStore};
 use kv_store::Index;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -90,11 +92,36 @@ struct Report {
 
 /// This node's end of the bus.
 pub struct Bus {
-    pub transport: Arc<AnyTransport>,
+    pub transport: Arc<BusTransport>,
     pub shards: Arc<Shards>,
     pub store: ReplicatedStore,
     /// Returns [`Shard::whole`] of this node.
     pub describe: Box<dyn Fn() -> Shard + Send + Sync>,
+}
+
+/// The transport of the bus. It logs why a node of another shard refuses this one.
+pub struct BusTransport {
+    inner: AnyTransport,
+    /// The addresses whose mismatch was logged, and that have not been reached since.
+    mismatched: Mutex<BTreeSet<String>>,
+}
+
+impl BusTransport {
+    pub fn new(inner: AnyTransport) -> BusTransport {
+        BusTransport { inner, mismatched: Mutex::default() }
+    }
+
+    async fn connect(&self, address: &str) -> io::Result<AnyStream> {
+        let connected = self.inner.connect(address).await;
+        if connected.is_ok() {
+            self.mismatched.lock().remove(address);
+        } else if let Some(mismatch) = connected.as_ref().err().and_then(Mismatch::of)
+            && self.mismatched.lock().insert(address.to_owned())
+        {
+            warn!(address, "no connection to a node of another shard: {mismatch}");
+        }
+        connected
+    }
 }
 
 /// What a node tells its followers.
@@ -160,7 +187,7 @@ impl Bus {
         let mut followers = FuturesUnordered::new();
         loop {
             tokio::select! {
-                accepted = self.transport.accept() => match accepted {
+                accepted = self.transport.inner.accept() => match accepted {
                     Ok(stream) => followers.push(self.report(stream, source)),
                     Err(_) => sleep(REDIAL_PAUSE).await,
                 },
@@ -394,7 +421,7 @@ impl Shards {
     }
 }
 
-async fn dial(transport: Arc<AnyTransport>, address: String, card: Card) -> io::Result<Frames> {
+async fn dial(transport: Arc<BusTransport>, address: String, card: Card) -> io::Result<Frames> {
     let mut frames = framed(within(transport.connect(&address)).await?, FRAME_BYTES_MAX);
     let hello = Hello { calls: true, card: Some(card), ..Hello::default() };
     within(frames.send(Bytes::from(serde_json::to_vec(&hello)?))).await?;

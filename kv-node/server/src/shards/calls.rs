@@ -80,6 +80,13 @@ pub(crate) enum Request {
         #[serde(with = "as_text")]
         slots: Slots,
         definition_count: usize,
+        /// Whether the caller understands a part of an aggregation that leaves out rows. Release
+        /// 0.1.4 neither sends nor reads this, so it gets and gives all rows.
+        #[serde(default)]
+        may_reduce: bool,
+        /// The number of the index's memory formula. Release 0.1.4 neither sends nor reads this.
+        #[serde(default)]
+        formula: Option<u8>,
     },
 }
 
@@ -119,7 +126,9 @@ pub(crate) enum Inquiry {
     Search,
     Aggregate,
     Info,
-    /// Whether it has the memory for a new index.
+    /// Only asked when all shards have store level 7.
+    TagValues,
+    /// Whether it has the memory for a new or altered index.
     Room,
     /// Only which entry it has applied.
     Position,
@@ -298,6 +307,12 @@ mod tests {
     fn the_refusal_of_an_unknown_call_is_that_of_earlier_releases() {
         let sent = r#"{"interrupted":"another shard has sent a message that this release does not understand"}"#;
         assert!(serde_json::from_str::<Failure>(sent).unwrap().is_malformed());
+    }
+
+    #[test]
+    fn a_caller_of_release_0_1_4_gets_all_rows_of_an_aggregation() {
+        let sent = r#"{"search":{"inquiry":"aggregate","slots":"0-9","definition_count":3}}"#;
+        assert!(matches!(serde_json::from_str(sent).unwrap(), Request::Search { may_reduce: false, .. }));
     }
 
     /// Golden bytes: shards of neighbouring releases exchange them.

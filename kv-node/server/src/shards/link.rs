@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use futures::{SinkExt, StreamExt};
+use futures::{FutureExt, SinkExt, StreamExt};
 use kv_node_resp::Frame;
 use kv_repl::Role;
 use kv_repl::transport::any::AnyStream;
@@ -52,6 +52,11 @@ struct Line {
 }
 
 impl Line {
+    /// An unused connection has nothing to read, unless it has ended, as after a key rotation.
+    fn is_open(&mut self) -> bool {
+        self.frames.next().now_or_never().is_none()
+    }
+
     fn leads_to(&self, route: &Route<'_>) -> bool {
         route.accepts(self.callee.as_ref().map(|greeting| &greeting.card))
     }
@@ -66,7 +71,12 @@ impl Idle {
 
     /// Closes those that are not usable.
     fn take(&self, shard: u64, is_usable: impl Fn(&Line) -> bool) -> Option<Line> {
-        std::iter::from_fn(|| self.0.lock().get_mut(&shard)?.pop()).find(is_usable)
+        loop {
+            let mut line = self.0.lock().get_mut(&shard)?.pop()?;
+            if is_usable(&line) && line.is_open() {
+                return Some(line);
+            }
+        }
     }
 
     fn put(&self, shard: u64, line: Line) {

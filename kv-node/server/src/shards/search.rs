@@ -13,7 +13,9 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
-use kv_node_search::{Definition, Index as SearchIndex, Limits, Question, SearchError, TOO_LARGE, catalog};
+use kv_node_search::{
+    Definition, Formula, Index as SearchIndex, Limits, Question, SearchError, TOO_LARGE, TOO_LONG, catalog,
+};
 use kv_store::{Failure as OnFailure, Index, Op, Outcome, Slots, Space, Version};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
@@ -22,6 +24,7 @@ use super::calls::{Answer, Failure, Inquiry, Message, Reply, Request};
 use super::directory::registered;
 use super::host::{Host, starting};
 use super::{PAUSE_MAX, Shards};
+use crate::clients::buffers::take_turn;
 use crate::clients::watched::unchanged;
 
 /// The pause before a node asks again. It doubles up to the second one.
@@ -140,7 +143,9 @@ impl Shards {
 
     async fn ask(&self, shard: u64, slots: &Slots, call: &Call<'_>) -> Result<Covered, Failure> {
         let Call { inquiry, definition, words } = *call;
-        let head = Request::Search { inquiry, slots: slots.clone(), definition_count: definition.words().len() };
+        let definition_count = definition.words().len();
+        let formula = Some(definition.formula().number());
+        let head = Request::Search { inquiry, slots: slots.clone(), definition_count, may_reduce: true, formula };
         let items = [std::slice::from_ref(definition.name()), definition.words(), words].concat();
         let request = Message { head, items };
         let time_max = self.limits().time_max + PAUSE_MAX;
@@ -192,15 +197,29 @@ impl Shards {
 
     /// Answers for the slots of a call that this shard serves.
     pub(super) async fn answer_search(&self, Message { head, items }: Message<Request>) -> Reply {
-        let Request::Search { inquiry, slots, definition_count } = head else { return Err(Failure::malformed()) };
+        let Request::Search { inquiry, slots, definition_count, may_reduce, formula } = head else {
+            return Err(Failure::malformed());
+        };
         if items.len() <= definition_count {
             return Err(Failure::malformed());
         }
         let applied = self.catch_up_with_time().await?;
-        let turn = match inquiry {
-            Inquiry::Room | Inquiry::Position => None,
-            _ => Arc::clone(&self.searches).acquire_owned().await.ok(),
+
+        let question = question_of(inquiry, may_reduce);
+        let queued_at = Instant::now();
+        let turn = match question {
+            Some(question) => {
+                let time = || self.indexes.time_of(question, &items[1 + definition_count..]);
+                let Some(turn) = take_turn(&self.searches, time).await else {
+                    return Ok(Answer::Error { text: TOO_LONG.to_string() }.into());
+                };
+                Some(turn)
+            }
+            None if matches!(inquiry, Inquiry::Delete { .. }) => Arc::clone(&self.searches).acquire_owned().await.ok(),
+            None => None,
         };
+        let waited = queued_at.elapsed();
+
         let state = self.local();
         let own = self.host().live_in(&state)?;
         if !self.has_checked_in() {
@@ -216,7 +235,8 @@ impl Shards {
         let work = spawn_blocking(move || {
             let _turn = turn;
             let (definition, words) = items[1..].split_at(definition_count);
-            let definition = Definition::parse(&items[0], definition)?;
+            let formula = formula.and_then(|number| Formula::of_number(number.into())).unwrap_or(Formula::V1);
+            let definition = Definition::parse(&items[0], definition)?.with_formula(formula);
             if inquiry == Inquiry::Room {
                 catalog::encode(&state, &definition)?;
             }
@@ -224,8 +244,10 @@ impl Shards {
             // `FT.DROPINDEX` has no `TIMEOUT`.
             if matches!(inquiry, Inquiry::Delete { .. }) {
                 limits.time_default = limits.time_max;
+            } else {
+                limits.waited = waited;
             }
-            answer(&indexes.open(&state, definition, limits).in_slots(&served), inquiry, words)
+            answer(&indexes.open(&state, definition, limits).in_slots(&served), inquiry, question, words)
         });
         let items = match work.await.map_err(Failure::interrupted)? {
             Ok(Work::Part(part)) => vec![part],
@@ -279,17 +301,29 @@ enum Work {
     Delete(Vec<(Bytes, Version)>),
 }
 
-fn answer(index: &SearchIndex, inquiry: Inquiry, words: &[Bytes]) -> Result<Work, SearchError> {
-    let question = match inquiry {
-        Inquiry::Search => Question::Search,
-        Inquiry::Aggregate => Question::Aggregate,
-        Inquiry::Info => Question::Info,
-        Inquiry::Room | Inquiry::Position => return Ok(Work::Part(Bytes::new())),
-        Inquiry::Delete { until } => {
-            let earlier = index.keys()?.into_iter().filter(|(_, version)| version.index.get() <= until);
-            return Ok(Work::Delete(earlier.map(|(key, version)| (Bytes::copy_from_slice(key), version)).collect()));
-        }
-    };
+/// Only the inquiries whose answer is a part have one.
+fn question_of(inquiry: Inquiry, may_reduce: bool) -> Option<Question> {
+    match inquiry {
+        Inquiry::Search => Some(Question::Search),
+        Inquiry::Aggregate => Some(Question::Aggregate { may_reduce }),
+        Inquiry::Info => Some(Question::Info),
+        Inquiry::TagValues => Some(Question::TagValues),
+        Inquiry::Room | Inquiry::Position | Inquiry::Delete { .. } => None,
+    }
+}
+
+fn answer(
+    index: &SearchIndex,
+    inquiry: Inquiry,
+    question: Option<Question>,
+    words: &[Bytes],
+) -> Result<Work, SearchError> {
+    if let Inquiry::Delete { until } = inquiry {
+        let earlier = index.keys()?.into_iter().filter(|(_, version)| version.index.get() <= until);
+        return Ok(Work::Delete(earlier.map(|(key, version)| (Bytes::copy_from_slice(key), version)).collect()));
+    }
+
+    let Some(question) = question else { return Ok(Work::Part(Bytes::new())) };
     let part = index.part(question, words)?;
     if part.len() > PART_BYTES_MAX { Err(SearchError::Limit(PART_TOO_LARGE)) } else { Ok(Work::Part(part)) }
 }

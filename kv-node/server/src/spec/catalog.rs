@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 
-use super::{Request, Spec};
+use super::{Flags, Handling, Request, Spec};
 
 /// Longest name that is looked up. No command has a longer one.
 const NAME_BYTES_MAX: usize = 32;
@@ -71,12 +71,19 @@ fn numbered<H: Copy>(row: &Spec<H>, handlers: &mut Vec<H>) -> Spec {
     let number = u16::try_from(handlers.len()).expect("there are a few hundred commands");
     handlers.push(row.run);
     let subcommands: Vec<Spec> = row.subcommands.iter().map(|sub| numbered(sub, handlers)).collect();
+
+    let mut handling = row.handling;
+    let changes_all = row.flags.contains(Flags::WRITE) && row.keys.is_none();
+    if subcommands.is_empty() && (row.flags.contains(Flags::ADMIN) || changes_all) {
+        handling |= Handling::AUDITED;
+    }
+
     Spec {
         number,
         name: row.name,
         arity: row.arity,
         flags: row.flags,
-        handling: row.handling,
+        handling,
         needs: row.needs,
         keys: row.keys,
         reach: row.reach,

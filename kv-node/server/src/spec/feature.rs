@@ -44,6 +44,11 @@ pub enum Feature {
     Json,
     /// The definitions of search indexes, which a flush removes.
     Search,
+    /// Aliases, `FT.ALTER`, `FT.TAGVALS`, other languages than English, and the second formula for
+    /// the memory of an index.
+    NewerSearch,
+    /// All nodes keep the receipts and messages with which the clients of a proxy resume.
+    Proxies,
 }
 
 impl Feature {
@@ -56,6 +61,7 @@ impl Feature {
             Feature::DatabaseRules | Feature::Json | Feature::Search => 6,
             Feature::Redis8Notifications | Feature::NewerForms => 6,
             Feature::PortableIdempotency | Feature::ShardRoster | Feature::FastHash => 6,
+            Feature::NewerSearch | Feature::Proxies => 7,
         }
     }
 

@@ -65,6 +65,11 @@ bitflags! {
         /// It has [`Flags::READONLY`] because it reads keys, but Redis does not give it that flag.
         /// So clients do not see the flag, and the command is not in the category `@read`.
         const HIDES_READONLY = 1 << 12;
+        /// It has a line in the [audit log](crate::monitor::audit). The catalog sets this for
+        /// commands with [`Flags::ADMIN`], and for writes that name no keys.
+        const AUDITED = 1 << 14;
+        /// Tools send it all the time, so its line in the audit log has the level `debug`.
+        const ROUTINE = 1 << 15;
     }
 }
 

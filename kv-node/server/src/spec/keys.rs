@@ -229,6 +229,16 @@ impl Keys {
         fixed.reduce(|(first, _, step), (_, last, _)| (first, last, step)).unwrap_or_default()
     }
 
+    /// The place of the key, if every request has exactly one.
+    pub(crate) fn only_place(&self) -> Option<usize> {
+        match self.0 {
+            [Some(KeyGroup { used, place: KeyPositions::Fixed { first, last, .. } }), None, None] => {
+                (used != KeyFlags::NOT_KEY && first as i64 == last).then_some(first)
+            }
+            _ => None,
+        }
+    }
+
     /// The keys of a request that the command accepts, with their use.
     pub fn of<'a>(&self, request: &'a [Bytes]) -> Result<Vec<(&'a Bytes, KeyFlags)>, CommandError> {
         let mut found = Vec::new();

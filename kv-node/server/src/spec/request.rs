@@ -79,6 +79,12 @@ impl<'a> Request<'a> {
         self.args.iter().enumerate().map(move |(at, item)| if self.is_secret(at) { REDACTED } else { &item[..] })
     }
 
+    /// The same as [`keys`](Request::keys) without an allocation, if the command always has one
+    /// key, and that can exist.
+    pub(crate) fn only_key(self) -> Option<&'a Bytes> {
+        self.args.get(self.command?.keys.only_place()?).filter(|key| key.len() <= KEY_BYTES_MAX)
+    }
+
     /// The keys that can exist; `None` if the command uses keys that it does not name.
     pub fn keys(self) -> Option<Vec<Bytes>> {
         let command = self.command?;

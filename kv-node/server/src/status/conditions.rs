@@ -10,14 +10,14 @@ use std::time::{Duration, Instant, SystemTime};
 use kv_node_archive::ArchiveStatus;
 use kv_node_util::memory::{anonymous_bytes, cgroup_limit_bytes};
 use kv_node_util::units::{show_bytes, show_seconds};
-use kv_repl::transport::tls::CertificateInfo;
 use kv_repl::{Halt, NodeId, Obstacle, PeerProblem, Replica, ReplicaStatus};
 use kv_store::{Slots, Store};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
 
-use crate::monitor::certificates::{self, Port};
+use crate::auth::peers::PeerProtection;
+use crate::monitor::certificates::{self, Chain, Port};
 use crate::monitor::counters::memory_corruptions;
 use crate::node::Node;
 use crate::ownership::{CONTESTED, Ownership, Stage};
@@ -59,10 +59,12 @@ const ALL: &[Rule] = &[
     Rule("memory_corruption", CRITICAL, memory_corruption),
     Rule("certificate_expired", CRITICAL, certificate_expired),
     Rule("certificate_expiring", WARNING, certificate_expiring),
+    Rule("peer_transition", WARNING, peer_transition),
     Rule("other_cluster", WARNING, other_cluster),
     Rule("states_undecided", CRITICAL, states_undecided),
     Rule("clock_skew", WARNING, clock_skew),
     Rule("client_limit", WARNING, client_limit),
+    Rule("search_unindexed", WARNING, search_unindexed),
     Rule("archive_behind", WARNING, archive_behind),
     Rule("archive_problem", WARNING, archive_problem),
     Rule("shard_unarchived", WARNING, shard_unarchived),
@@ -116,7 +118,8 @@ struct Facts {
     is_disk_full: bool,
     had_disk_corruption: bool,
     had_memory_corruption: bool,
-    certificates: BTreeMap<Port, CertificateInfo>,
+    certificates: BTreeMap<Port, Chain>,
+    peer_protection: Option<PeerProtection>,
     /// The slots of other shards that are not available, if this node's own has a leader.
     unavailable_slots: Slots,
     /// The ownership of this node's shard, if it has confirmed that.
@@ -129,6 +132,8 @@ struct Facts {
     move_obstacle: Option<String>,
     clients_count: u64,
     clients_count_max: u64,
+    /// The documents that stay outside of the tables of their search indexes.
+    unindexed_count: u64,
     archive: ArchiveStatus,
     unarchived_shards: Vec<u64>,
     halt: Option<Halt>,
@@ -170,8 +175,10 @@ impl Facts {
             had_disk_corruption: seen.disk.has_grown(flaws, now, CORRUPTION_TIME),
             had_memory_corruption: seen.memory.has_grown(memory_corruptions(&stats), now, CORRUPTION_TIME),
             certificates: certificates::in_use(),
+            peer_protection: node.options.peer_security.protection(),
             clients_count: node.counters.connections_open.load(Relaxed),
             clients_count_max: node.options.clients_count_max as u64,
+            unindexed_count: node.indexes.statuses().iter().map(|index| index.outside).sum(),
             archive: node.options.archive.as_ref().map(|archive| archive.status()).unwrap_or_default(),
             unarchived_shards: host.map(|_| unarchived_shards(&node.shard_map())).unwrap_or_default(),
             halt: node.backend.replica().and_then(Replica::halt),
@@ -287,17 +294,40 @@ fn memory_corruption(Facts { id, had_memory_corruption, .. }: &Facts) -> Option<
 }
 
 fn certificate_expired(Facts { id, certificates, .. }: &Facts) -> Option<String> {
-    let expired = certificates.iter().filter(|(_, certificate)| certificate.not_after < SystemTime::now());
-    joined(expired.map(|(port, _)| {
-        format!("--{}-cert of node {id} has expired, so new connections fail: replace the file", port.name())
+    let now = SystemTime::now();
+    joined(certificates.iter().filter_map(|(port, chain)| {
+        let own = format!("--{}-cert of node {id}", port.name());
+        if chain.own.not_after < now {
+            return Some(format!("{own} has expired, so new connections fail: replace the file"));
+        }
+        let advice = "get a certificate from a new CA";
+        let message = format!("a CA of {own} has expired, so connections that check the CA fail: {advice}");
+        chain.has_expired_issuer(now).then_some(message)
     }))
 }
 
 fn certificate_expiring(Facts { id, certificates, .. }: &Facts) -> Option<String> {
-    joined(certificates.iter().filter_map(|(port, certificate)| {
-        let left = show_seconds(certificates::overdue(certificate, SystemTime::now())?.as_secs());
-        Some(format!("--{}-cert of node {id} expires in {left}: renew it", port.name()))
+    let now = SystemTime::now();
+    joined(certificates.iter().filter_map(|(port, chain)| {
+        let own = format!("--{}-cert of node {id}", port.name());
+        let own_left = certificates::overdue(&chain.own, now);
+        match chain.overdue_issuer(now) {
+            Some(left) if own_left.is_none_or(|own_left| left <= own_left) => {
+                let left = show_seconds(left.as_secs());
+                Some(format!("a CA of {own} expires in {left}: get a certificate from a new CA"))
+            }
+            _ => Some(format!("{own} expires in {}: renew it", show_seconds(own_left?.as_secs()))),
+        }
     }))
+}
+
+fn peer_transition(Facts { id, peer_protection, .. }: &Facts) -> Option<String> {
+    (*peer_protection == Some(PeerProtection::Transition)).then(|| {
+        format!(
+            "node {id} still accepts peers without a cluster key or certificate: once all nodes have one, restart it \
+             without --peer-transition"
+        )
+    })
 }
 
 fn other_cluster(Facts { id, status, .. }: &Facts) -> Option<String> {
@@ -320,6 +350,20 @@ fn client_limit(Facts { id, clients_count, clients_count_max, .. }: &Facts) -> O
     is_near(*clients_count, *clients_count_max).then(|| {
         format!(
             "node {id} is near its limit of {clients_count_max} clients: raise --max-clients and the open file limit"
+        )
+    })
+}
+
+/// It names no index, because the status needs no password.
+fn search_unindexed(Facts { id, unindexed_count, memory_limit_bytes, .. }: &Facts) -> Option<String> {
+    let advice = match memory_limit_bytes {
+        0 => "split the largest texts, or raise --max-request-memory",
+        _ => "run FT.ALTER with MEMORYFORMULA 2, index fewer fields, split texts of over 1 MiB, or remove maxmemory",
+    };
+    (*unindexed_count > 0).then(|| {
+        format!(
+            "the search tables of node {id} have no room for {unindexed_count} of their documents, which every search \
+             reads: see docs_outside_tables in FT.INFO, and {advice}"
         )
     })
 }

@@ -38,6 +38,8 @@ pub(crate) fn checks(node: &Node) -> Vec<Check> {
             data.problem = Some(UNFINISHED.to_owned());
         } else if node.replication.availability.is_timing_out() {
             data.problem = Some("requests on this node time out".to_owned());
+        } else {
+            data.problem = node.indexes.unreadiness();
         }
     }
     if let Some(shards) = &node.shards {

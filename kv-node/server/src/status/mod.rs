@@ -9,6 +9,7 @@ pub mod history;
 pub(crate) mod import;
 pub mod memory;
 pub(crate) mod overview;
+pub mod setup;
 pub mod shard;
 mod totals;
 pub(crate) mod usage;
@@ -20,6 +21,7 @@ use kv_node_util::hex::hex;
 use kv_repl::{Obstacle, ReplicaStatus, Role};
 use serde::{Deserialize, Serialize};
 
+use crate::auth::peers::PeerProtection;
 use crate::node::Node;
 use crate::status::conditions::Condition;
 use crate::status::health::{is_disk_full, lag_entries, problems};
@@ -141,6 +143,13 @@ pub struct NodeStatus {
     /// state, and from older releases.
     #[serde(default)]
     pub open_to: Option<String>,
+    /// How its connections with other nodes are protected. `None` from older releases, and from an
+    /// embedded server.
+    #[serde(default)]
+    pub peer_protection: Option<PeerProtection>,
+    /// The fingerprints of its cluster keys, beginning with the one that it presents.
+    #[serde(default)]
+    pub cluster_keys: Vec<String>,
     /// What needs an operator, beside its `problems`. `None` from older releases.
     #[serde(default)]
     pub conditions: Option<Vec<Condition>>,
@@ -231,6 +240,8 @@ impl NodeStatus {
             disk_needed_bytes: status.disk.map(|disk| disk.needed_bytes),
             disk_full: is_disk_full(node, &status),
             open_to: node.access.open_to().map(|open_to| open_to.name().to_owned()),
+            peer_protection: node.options.peer_security.protection(),
+            cluster_keys: node.options.peer_security.key_fingerprints(),
             conditions: Some(conditions::of(node)),
             members: Some(members(&status)),
             shard: node.options.shard.as_ref().map(|options| options.shard),

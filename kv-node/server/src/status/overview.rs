@@ -3,6 +3,7 @@
 //! The program of another node is asked over the connection that the nodes have, so no address is
 //! involved. The answer is JSON. An older release answers with nothing.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ use tokio::time::timeout;
 
 use crate::backend::Backend;
 use crate::calls;
+use crate::indexes::IndexStatus;
 use crate::node::Node;
 use crate::shards::map::Shard;
 use crate::status::NodeStatus;
@@ -24,6 +26,8 @@ use crate::status::usage::Usage;
 
 /// How long another node may take to answer.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
+/// The page shows so many search indexes.
+const INDEXES_COUNT_MAX: usize = 20;
 
 /// One node's part of the status page.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -34,6 +38,9 @@ pub(crate) struct Overview {
     /// `None` from older releases.
     #[serde(default)]
     usage: Option<Usage>,
+    /// The search indexes that need attention, then the largest ones. Empty from older releases.
+    #[serde(default)]
+    indexes: Vec<IndexStatus>,
     /// On the leader: entries that each follower does not have on its disk.
     followers_lag: BTreeMap<u64, u64>,
     /// State hashes by the index of the entry after which they were taken.
@@ -94,7 +101,13 @@ impl Overview {
         let (keys, data_bytes) = node.backend.with_state(|view| view.total_len_and_bytes());
         let marks = node.backend.state_hashes().into_iter().map(|(index, hash)| (index.get(), hex(&hash)));
         let state = (status.hash_index.get(), hex(&status.state_hash));
+
+        let mut indexes = node.indexes.statuses();
+        indexes.sort_by_key(|index| Reverse((index.outside > 0 || index.is_building, index.memory_bytes)));
+        indexes.truncate(INDEXES_COUNT_MAX);
+
         Overview {
+            indexes,
             keys,
             data_bytes,
             usage: Some(Usage::of(node)),

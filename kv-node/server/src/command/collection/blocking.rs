@@ -155,13 +155,14 @@ fn wait(
     let seconds = parse_score(timeout).ok_or(CommandError::other("ERR timeout is not a float or out of range"))?;
     let until = deadline((seconds.get() * 1000.0).ceil() as i64)?;
     // An element that is moved stays stored anyway.
-    let lease = (moving.is_none() && !client.in_transaction_or_script)
-        .then(|| client.node.parking.lease(client.login.user.clone(), &client.connection));
-    let op = match (moving, &lease) {
+    let needs_lease = moving.is_none() && !client.in_transaction_or_script;
+    let lease =
+        if needs_lease { client.node.parking.lease(client.login.user.clone(), &client.connection) } else { None };
+    let parks_as = lease.as_ref().map(|lease| &lease.name).or(client.parks_as.as_ref());
+    let op = match (moving, parks_as) {
         (Some(op), _) => op,
         (None, None) => pop_op(pop, kind),
-        (None, Some(lease)) => {
-            let name = &lease.name;
+        (None, Some(name)) => {
             let others = slices(&pop.keys[1..]);
             ParkOp::Pop { name, kind, end: pop.end, count: pop.count, others }.on(&pop.keys[0])
         }
@@ -179,6 +180,7 @@ fn wait(
         claims_idle_ms: None,
     };
     let mut blocked = Blocked::new(client, request, until);
+    blocked.parks_as = parks_as.cloned();
     Action::wait(async move {
         // Its elements would only return, and be delivered twice.
         if lease.as_ref().is_some_and(PopLease::is_at_least_once) && blocked.connection.is_ended_by_node() {
@@ -187,15 +189,11 @@ fn wait(
         }
         let taken = blocked.take(&wanted, &op).await;
         match (&taken, lease) {
-            (Ok(Outcome::Popped { .. }), lease) => *blocked.connection.lease.lock() = lease,
+            (Ok(taken), lease) if taken.has_popped() => *blocked.connection.lease.lock() = lease,
             // If the pop is executed after all, its elements return.
             (Err(refusal), _) if refusal.is_unknown() => {}
             (_, lease) => lease.into_iter().for_each(PopLease::discard),
         }
-        Ok(match taken {
-            Ok(Outcome::NotDone) => Frame::NullArray,
-            Ok(outcome) => reply(outcome),
-            Err(refusal) => refusal,
-        })
+        Ok(taken.map_or_else(|refusal| refusal, |taken| taken.into_reply(reply)))
     })
 }

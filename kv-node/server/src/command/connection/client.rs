@@ -8,9 +8,10 @@ use bytes::Bytes;
 use kv_node_resp::{Frame, parse_integer};
 use tokio::time::Instant;
 
-use super::filter::{FILTERS, Filter, id_of};
 use super::tracking;
 use crate::clients::connections::{Connection, Unblocked};
+use crate::clients::filter::{FILTERS, Filter, id_of};
+use crate::clients::kill::{kill_on_nodes, other_nodes};
 use crate::clients::list::{connection_line, lines_of_other_nodes};
 use crate::clients::pause::Paused;
 use crate::command::action::SessionAction;
@@ -68,6 +69,7 @@ const SUBCOMMANDS: &[Command] = &[
     },
     Command {
         name: "client|list",
+        handling: ADMIN.handling.union(Handling::ROUTINE),
         arity: -2,
         tips: &["nondeterministic_output"],
         complexity: "O(connections)",
@@ -83,6 +85,8 @@ const SUBCOMMANDS: &[Command] = &[
         complexity: "O(connections)",
         summary: "Disconnects the client with this address, or all clients that match the filters.",
         arguments: &[Argument::one_of("filter", &[Argument::string("ip:port"), Argument::block("filters", FILTERS)])],
+        differs: "With `--list-all-clients`, an id or an address can also name a client of another node of the shard, \
+                  except in a transaction. That fails if its node is down, or of a release before 0.1.5.",
         run: kill,
         ..ADMIN
     },
@@ -188,6 +192,7 @@ const SUBCOMMANDS: &[Command] = &[
     },
     Command {
         name: "client|no-evict",
+        handling: ADMIN.handling.union(Handling::ROUTINE),
         arity: 3,
         since: "7.0.0",
         summary: "Has no effect: clients are never evicted to free memory.",
@@ -271,6 +276,12 @@ pub(super) fn can_see(client: &Client, other: &Connection) -> bool {
     !client.connection.is_sentinel() || other.is_sentinel()
 }
 
+/// Whether a client may also name the connections of the other nodes. A transaction cannot wait for
+/// them.
+fn sees_other_nodes(client: &Client) -> bool {
+    client.node.options.lists_all_clients && !client.connection.is_sentinel() && !client.in_transaction_or_script
+}
+
 fn list(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     client.publish();
     let connections = &client.node.connections;
@@ -292,8 +303,7 @@ fn list(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
     };
     let visible = listed.iter().filter(|connection| can_see(client, connection));
     let lines: String = visible.map(|connection| connection_line(catalog(), connection)).collect();
-    let covers_cluster = client.node.options.lists_all_clients && !client.connection.is_sentinel();
-    if request.len() > 2 || !covers_cluster || client.in_transaction_or_script {
+    if request.len() > 2 || !sees_other_nodes(client) {
         return Ok(Action::Reply(Frame::verbatim(lines)));
     }
     let node = Arc::clone(&client.node);
@@ -301,15 +311,13 @@ fn list(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
 }
 
 fn kill(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    // The old form has only an address, and answers differently.
-    let (filter, is_old) = match &request[2..] {
-        [address] => (Filter::of_address(address), true),
-        options => (Filter::parse(options, &client.rules, true)?, false),
-    };
+    let filter = Filter::of_kill(&request[2..], &client.rules)?;
     let connections = &client.node.connections;
     let mut killed_count = 0;
     let mut kills_caller = false;
+    let mut has_found = false;
     for connection in connections.all().iter().filter(|one| can_see(client, one) && filter.matches(one)) {
+        has_found = true;
         if connection.id == client.id() {
             // It still gets the reply.
             kills_caller |= !filter.spares_caller;
@@ -318,12 +326,41 @@ fn kill(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
             killed_count += u64::from(connections.kill(connection.id));
         }
     }
-    let reply = match (is_old, killed_count) {
-        (true, 0) => return Err(CommandError::other("ERR No such client")),
-        (true, _) => Frame::OK,
-        (false, count) => Frame::count(count),
-    };
-    Ok(if kills_caller { Action::Session(SessionAction::Close(reply)) } else { Action::Reply(reply) })
+
+    let is_old_form = request.len() == 3;
+    let seeks_address = filter.names_address;
+    let is_done = !sees_other_nodes(client) || seeks_address && has_found;
+    let others = if is_done { Vec::new() } else { other_nodes(&*client.node.backend, &filter) };
+    if others.is_empty() {
+        let reply = reply_to_kill(is_old_form, killed_count)?;
+        return Ok(if kills_caller { Action::Session(SessionAction::Close(reply)) } else { Action::Reply(reply) });
+    }
+
+    let node = Arc::clone(&client.node);
+    let caller = client.id();
+    let options = request[2..].to_vec();
+    Action::wait(async move {
+        let answers = kill_on_nodes(&*node.backend, &others, &options).await;
+        if kills_caller {
+            node.connections.end(caller);
+        }
+
+        let killed_count = killed_count + answers.iter().flatten().sum::<u64>();
+        match answers.into_iter().find_map(Result::err) {
+            Some(failure) if !seeks_address || killed_count == 0 => {
+                Err(CommandError::other(format!("ERR {failure}. Clients killed elsewhere: {killed_count}")))
+            }
+            _ => reply_to_kill(is_old_form, killed_count),
+        }
+    })
+}
+
+fn reply_to_kill(is_old_form: bool, killed_count: u64) -> Result<Frame, CommandError> {
+    match (is_old_form, killed_count) {
+        (true, 0) => Err(CommandError::other("ERR No such client")),
+        (true, _) => Ok(Frame::OK),
+        (false, count) => Ok(Frame::count(count)),
+    }
 }
 
 fn reply(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {

@@ -1,7 +1,6 @@
 //! Commands on the connection: `PING`, `HELLO`, `AUTH` and others.
 
 pub(super) mod client;
-mod filter;
 pub(super) mod tracking;
 
 use bytes::Bytes;

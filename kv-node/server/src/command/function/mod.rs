@@ -134,6 +134,7 @@ const SUBCOMMANDS: &[Command] = &[
     },
     Command {
         name: "function|kill",
+        handling: Handling::AUDITED,
         flags: Flags::NOSCRIPT.union(Flags::ALLOW_BUSY),
         tips: &["request_policy:all_shards", "response_policy:one_succeeded"],
         summary: "Aborts the running function, and discards its writes.",

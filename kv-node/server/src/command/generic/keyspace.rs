@@ -14,7 +14,6 @@ use crate::command::string::{KEY, one_if_done};
 use crate::command::table::Command;
 use crate::command::{Action, Read, integer};
 use crate::node::client::Client;
-use crate::node::client::flush::reply_to_flush;
 use crate::ownership::Ownership;
 use crate::replication::errors::reply_to_write;
 use crate::spec::flags::{READ, READ_FAST, REMOVE, REMOVE_FAST, WRITE};
@@ -210,13 +209,13 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "flushall",
         summary: "Deletes the keys of all databases.",
         reach: Reach::AllDatabases,
-        run: |client, request| clear(client, "FLUSHALL", &Op::ClearAll, request),
+        run: |_, request| clear(&Op::ClearAll, request),
         ..CLEAR
     },
     Command {
         name: "flushdb",
         summary: "Deletes the keys of the selected database.",
-        run: |client, request| clear(client, "FLUSHDB", &Op::Clear, request),
+        run: |_, request| clear(&Op::Clear, request),
         ..CLEAR
     },
 ];
@@ -342,13 +341,13 @@ fn swap(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
 }
 
 /// `ASYNC` and `SYNC` make no difference: the removal never blocks clients.
-fn clear(client: &Client, name: &'static str, op: &Op<'_>, request: &[Bytes]) -> Result<Action, CommandError> {
+fn clear(op: &Op<'_>, request: &[Bytes]) -> Result<Action, CommandError> {
     let mut options = Arguments::new(&request[1..]);
     if !options.accept("ASYNC") {
         options.accept("SYNC");
     }
     options.end()?;
-    Action::write(op, reply_to_flush(client, name))
+    Action::write(op, reply_to_write)
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kv_node_resp::Frame;
 use kv_node_util::memory::Resident;
+use kv_repl::Role;
 use kv_store::description::Value;
 use kv_store::{EvictionPolicy, KEY_OVERHEAD_BYTES, Space, StoredValueRef};
 
@@ -64,8 +65,10 @@ pub(crate) const COMMANDS: &[Command] = &[
             Command {
                 name: "object|freq",
                 since: "4.0.0",
-                summary: "Not supported: key access frequency is not tracked.",
-                run: |_, request| look(request, |_| Frame::error(NO_FREQUENCY)),
+                summary: "Returns how often a key is used, on a logarithmic scale, under an LFU policy.",
+                differs: "The leader estimates it from the uses on all nodes, and a new leader starts anew. It decays \
+                     with further uses, not with time, and outlasts a deletion of the key.",
+                run: frequency,
                 ..OF_KEY
             },
             Command {
@@ -142,6 +145,28 @@ pub(crate) const COMMANDS: &[Command] = &[
 const NO_FREQUENCY: &str = "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note \
                             that when switching between policies at runtime LRU and LFU data will take some time to \
                             adjust.";
+
+const NOT_THE_LEADER: &str =
+    "ERR only the leader knows access frequencies, and this read-only script runs on a follower";
+
+fn frequency(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    if !client.node.eviction.counts_uses() {
+        return look(request, |_| Frame::error(NO_FREQUENCY));
+    }
+
+    let database = client.database;
+    if client.node.backend.role() != Role::Leader {
+        // The leader handles the request anew, so this reply is only for a job that stays here.
+        return Ok(Action::derive(database, |_| Ok((Vec::new(), Frame::error(NOT_THE_LEADER)))));
+    }
+
+    let eviction = Arc::clone(&client.node.eviction);
+    let key = request[2].clone();
+    let read = Read::new(1, move |view| {
+        view.get(&key).map_or(Frame::Null, |_| Frame::Integer(eviction.frequency(database, &key).into()))
+    });
+    Ok(Action::Read(read.of_elements()))
+}
 
 /// Replies with a fact about the pair of a key, or with null if there is none.
 fn look(request: &[Bytes], fact: fn(StoredValueRef<'_>) -> Frame) -> Result<Action, CommandError> {

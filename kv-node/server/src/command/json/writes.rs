@@ -60,15 +60,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         run: set_many,
         ..ADDS
     },
-    Command {
-        name: "json.merge",
-        summary: "Applies a merge patch to JSON values.",
-        run: |client, request| {
-            let query = query(Some(&request[2]))?;
-            write(client, &request[1], query, JsonChange::Merge(parse_value(&request[3])?.as_ref()))
-        },
-        ..ADDS
-    },
+    Command { name: "json.merge", summary: "Applies a merge patch to JSON values.", run: merge, ..ADDS },
     DEL,
     Command { name: "json.forget", summary: "Does the same as JSON.DEL.", ..DEL },
     Command {
@@ -200,6 +192,44 @@ fn with_vectors(value: JsonRef<'_>, precision: &Bytes) -> Result<Binary, Command
     let mut fits = false;
     let converted = Binary::of(|out| fits = write(out, value, greatest).is_some());
     if fits { within_limit(converted) } else { Err(CommandError::other(format!("ERR value out of range for {name}"))) }
+}
+
+/// As in Redis, a patch for a value that does not exist is stored as it is. The op would drop its
+/// nulls, so the leader decides if the patch has any.
+fn merge(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let query = query(Some(&request[2]))?;
+    let patch = parse_value(&request[3])?;
+    let Some(path) = query.plain().filter(|_| has_null_member(patch.json())).map(Path::from) else {
+        return write(client, &request[1], query, JsonChange::Merge(patch.as_ref()));
+    };
+    checked(JsonOp::At { path: path.as_ref(), change: JsonChange::Merge(patch.as_ref()) })?;
+
+    let key = request[1].clone();
+    let space = client.database;
+    let protocol = client.protocol;
+    Ok(Action::derive(space, move |view| {
+        let path = path.as_ref();
+        let reply = |outcome| ReplyForm::Status.reply(outcome, &query, protocol);
+        if document(view, &key)?.and_then(|root| root.at(path)).is_some() {
+            return derived(view, space, &key, JsonOp::At { path, change: JsonChange::Merge(patch.as_ref()) }, reply);
+        }
+
+        let set = JsonOp::At { path, change: JsonChange::set(patch.as_ref()) };
+        let (mut ops, reply) = derived(view, space, &key, set, reply)?;
+        if !ops.is_empty() {
+            // This op only sends the notification that subscribers expect of the command.
+            let empty = Binary::of(|out| out.container(JsonKind::Object, |_| ()));
+            let create = JsonOp::At { path, change: JsonChange::Merge(empty.as_ref()) };
+            ops = [Action::encode_all(space, [create.on(&key)])?, ops].concat();
+        }
+        Ok((ops, reply))
+    }))
+}
+
+/// Whether a merge patch removes any member.
+fn has_null_member(patch: JsonRef<'_>) -> bool {
+    patch.kind() == JsonKind::Object
+        && patch.children().any(|(_, member)| member.kind() == JsonKind::Null || has_null_member(member))
 }
 
 fn calculate(

@@ -23,6 +23,7 @@ use crate::spec::flags::ADMIN;
 use crate::spec::keys::Reach;
 use crate::spec::{Argument, CommandError, Flags, Group, Handling};
 use crate::status::NodeStatus;
+use crate::status::setup::Setup;
 
 /// What these commands have in common. All except `KV.STATUS` need a replica that has read its
 /// data.
@@ -39,20 +40,24 @@ const RANGE: &[Argument] = &[Argument::integer("index"), Argument::string("from"
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "kv.status",
-        handling: Handling::NOT_IN_SCRIPTS.union(Handling::ABOUT_NODE),
+        handling: Handling::NOT_IN_SCRIPTS.union(Handling::ABOUT_NODE).union(Handling::ROUTINE),
         flags: ADMIN,
-        summary: "Returns the role, log positions and peers of this node, as JSON.",
+        arity: -1,
+        summary: "Returns the role, log positions and peers of this node as JSON, or with SETUP its settings.",
+        arguments: &[Argument::word("setup", "SETUP").optional()],
         run: status,
         ..OWN
     },
     Command {
         name: "kv.mark",
+        handling: OWN.handling.union(Handling::ROUTINE),
         summary: "Makes every replica record its state hash, and returns the log index of this mark.",
         run: mark,
         ..OWN
     },
     Command {
         name: "kv.unmark",
+        handling: OWN.handling.union(Handling::ROUTINE),
         arity: 2,
         summary: "Makes every replica release the snapshot that it keeps for a mark.",
         arguments: &[Argument::integer("index")],
@@ -61,6 +66,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "kv.hash",
+        handling: OWN.handling.union(Handling::ROUTINE),
         arity: -2,
         complexity: "O(1); O(bytes stored) with AUDIT",
         summary: "Returns the state hash recorded at a mark; AUDIT recomputes it from every stored byte.",
@@ -70,6 +76,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "kv.digest",
+        handling: OWN.handling.union(Handling::ROUTINE),
         arity: -3,
         complexity: "O(log n)",
         summary: "Returns the key count, size and checksum of a key range at a mark.",
@@ -80,6 +87,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "kv.split",
+        handling: OWN.handling.union(Handling::ROUTINE),
         arity: -3,
         complexity: "O(log n)",
         summary: "Returns the middle key of a key range at a mark.",
@@ -90,6 +98,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "kv.pairs",
+        handling: OWN.handling.union(Handling::ROUTINE),
         arity: -3,
         complexity: "O(log n)",
         summary: "Returns the first keys of a key range at a mark, each with its version and digest.",
@@ -100,12 +109,20 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
 ];
 
-fn status(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
+fn status(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let node = Arc::clone(&client.node);
-    Action::report(move || {
-        let json = serde_json::to_string(&NodeStatus::of(&node));
-        json.map(Frame::text).map_err(|error| CommandError::other(format!("ERR {error}")))
-    })
+    match &request[1..] {
+        [] => Action::report(move || as_json(&NodeStatus::of(&node))),
+        [word] if word.eq_ignore_ascii_case(b"setup") => Action::wait(async move {
+            let setup = tokio::task::spawn_blocking(move || Setup::of(&node)).await;
+            as_json(&setup.map_err(|error| CommandError::other(format!("ERR {error}")))?)
+        }),
+        _ => Err(CommandError::Arity("kv.status")),
+    }
+}
+
+fn as_json(report: &impl serde::Serialize) -> Result<Frame, CommandError> {
+    serde_json::to_string(report).map(Frame::text).map_err(|error| CommandError::other(format!("ERR {error}")))
 }
 
 fn mark(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {

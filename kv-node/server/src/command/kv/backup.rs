@@ -47,7 +47,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "kv.backupnext",
         reach: Reach::AllValues,
-        handling: Handling::NOT_IN_SCRIPTS.union(Handling::NEVER_WAITS),
+        handling: Handling::NOT_IN_SCRIPTS.union(Handling::NEVER_WAITS).union(Handling::ROUTINE),
         complexity: "O(bytes returned)",
         summary: "Returns the next chunk of this connection's backup, or nil at the end.",
         run: next,

@@ -45,7 +45,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "kv.import",
         arity: -3,
         flags: OWN.flags.union(Flags::DENYOOM),
-        handling: OWN.handling.union(Handling::MAY_WRITE),
+        handling: OWN.handling.union(Handling::MAY_WRITE).union(Handling::ROUTINE),
         complexity: "Depends on the ops",
         summary: "Applies a batch of an import, if the import is at the expected position.",
         arguments: &[
@@ -59,7 +59,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "kv.importposition",
         arity: -1,
-        handling: OWN.handling.union(Handling::MAY_WRITE),
+        handling: OWN.handling.union(Handling::MAY_WRITE).union(Handling::ROUTINE),
         summary: "Returns the position of the unfinished import. CLAIM also stops its importer.",
         arguments: &[Argument::word("claim", "CLAIM").optional()],
         run: |client, request| match &request[1..] {
@@ -72,6 +72,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "kv.importheld",
+        handling: OWN.handling.union(Handling::ROUTINE),
         arity: 4,
         reach: Reach::AllValues,
         summary: "Returns ops that release deadlines which an import has held back, and where to go on.",

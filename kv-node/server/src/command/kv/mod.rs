@@ -1,6 +1,7 @@
 //! The commands that Redis does not have. Their names begin with `KV.`.
 
 pub(super) mod admin;
+pub(super) mod attach;
 pub(super) mod backup;
 pub(super) mod import;
 pub(super) mod members;

@@ -34,7 +34,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
 const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "kv.shard|status",
-        handling: Handling::NOT_IN_SCRIPTS.union(Handling::NEVER_WAITS),
+        handling: Handling::NOT_IN_SCRIPTS.union(Handling::NEVER_WAITS).union(Handling::ROUTINE),
         summary: "Returns the slots and the move of this shard, and the map of all shards, as JSON.",
         run: status,
         ..SHARD
@@ -151,7 +151,13 @@ const SUBCOMMANDS: &[Command] = &[
         run: |client, _| order(client, async |shards| growth::disable(shards.host()).await.map(|()| Frame::OK)),
         ..SHARD
     },
-    Command { name: "kv.shard|help", summary: "Returns this help text.", run: help, ..SHARD },
+    Command {
+        name: "kv.shard|help",
+        handling: SHARD.handling.union(Handling::ROUTINE),
+        summary: "Returns this help text.",
+        run: help,
+        ..SHARD
+    },
 ];
 
 fn shards_of(client: &Client) -> Result<Arc<Shards>, CommandError> {

@@ -16,10 +16,11 @@ use crate::command::{Action, catalog, check_permissions_in};
 use crate::node::client::{Client, KeyWatch};
 use crate::replication::errors;
 use crate::spec::keys::Reach;
-use crate::spec::{Argument, CommandError};
+use crate::spec::{Argument, CommandError, Handling};
 
 pub(crate) const COMMANDS: &[Command] = &[Command {
     name: "kv.watch",
+    handling: OWN.handling.union(Handling::ROUTINE),
     reach: Reach::Prefix,
     arity: -2,
     summary: "Sends a push message for each change to a key with the given prefix. Requires RESP3.",

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv_node_search::{Definition, Index, Limits, catalog as indexes};
+use kv_node_search::{Definition, Index, Limits, aliases, catalog as indexes};
 use kv_store::{ReadView, Space};
 
 use crate::access::rules::Rules;
@@ -23,6 +23,8 @@ pub(super) const DELETES: Use = Use { reads: true, writes: true };
 
 /// Clients match this text exactly.
 const UNKNOWN: &str = "Unknown index name";
+/// Clients test with `FT.INFO` whether an index exists, and look for either half of this text.
+const NOT_FOUND: &str = "Unknown index name: index not found";
 const OTHER_SHARDS: &str = "ERR a transaction or script can use an index only if its prefixes have hash tags whose slots \
      this shard serves";
 
@@ -34,14 +36,17 @@ pub(super) struct Caller {
     user_since: kv_store::Index,
     connection: Arc<Connection>,
     pub(super) context: Context,
-    command: &'static Spec,
+    pub(super) command: &'static Spec,
     pub(super) request: Vec<Bytes>,
 }
 
 impl Caller {
     /// Every command begins so, and is thus refused where there are no indexes.
     pub(super) fn of(client: &Client, request: &[Bytes]) -> Result<Caller, CommandError> {
-        if !client.node.other_shards_have(Feature::Search) {
+        let command = catalog().resolve(request).known()?;
+        // Each shard has all aliases.
+        let needs = command.needs.filter(|_| command.name != "ft.aliaslist").unwrap_or(Feature::Search);
+        if !client.node.other_shards_have(needs) {
             return Err(client.node.replication.too_new());
         }
         if client.database != Space::ZERO {
@@ -59,7 +64,7 @@ impl Caller {
             user_since: client.login.since,
             connection: Arc::clone(&client.connection),
             context,
-            command: catalog().resolve(request).known()?,
+            command,
             request: request.to_vec(),
         })
     }
@@ -95,23 +100,25 @@ impl Caller {
         })
     }
 
-    /// The definition of the index that the request names, if the user may use its keys so.
+    /// The definition of the index that the request names, also by an alias, if the user may use
+    /// its keys so.
     pub(super) fn definition(&self, state: &ReadView, used: Use) -> Result<Definition, CommandError> {
         let unknown = || match self.command.name {
             "ft.search" | "ft.aggregate" => {
                 CommandError::other(format!("ERR {}: no such index", quote(self.name(), 128)))
             }
+            "ft.info" => CommandError::other(NOT_FOUND),
             _ => CommandError::other(UNKNOWN),
         };
-        let definition = indexes::find(state, self.name())?.ok_or_else(unknown)?;
+        // As in Redis, an alias has no aliases.
+        let name = if self.command.name == "ft.aliaslist" { self.name() } else { aliases::resolve(state, self.name()) };
+        let definition = indexes::find(state, name)?.ok_or_else(unknown)?;
         self.check(definition.prefixes(), used).map(|()| definition)
     }
 
-    /// The definition in a request of `FT.CREATE`, if the user may read its keys.
-    pub(super) fn new_definition(&self) -> Result<Definition, CommandError> {
-        indexes::check_size(self.name(), &self.request[2..])?;
-        let definition = Definition::parse(self.name(), &self.request[2..])?;
-        self.check(definition.prefixes(), READS).map(|()| definition)
+    /// An error unless the user may read the keys of the index with this name.
+    pub(super) fn check_index(&self, state: &ReadView, index: &[u8]) -> Result<(), CommandError> {
+        self.check(&prefixes_of(state, index), READS)
     }
 
     /// The index that the request names, if this shard has all of it.
@@ -127,8 +134,13 @@ impl Caller {
         Ok(self.node.indexes.open(state, definition, Limits { time_max, ..limits }))
     }
 
-    /// The owner of its cursors on an index.
-    pub(super) fn owner(&self, index: &[u8]) -> Owner {
-        Owner { user: self.user.clone(), user_since: self.user_since, index: Bytes::copy_from_slice(index) }
+    /// The owner of its cursors on an index, which its request calls by this name.
+    pub(super) fn owner(&self, name: &[u8], index: &[u8]) -> Owner {
+        Owner { user: self.user.clone(), user_since: self.user_since, names: [name, index].map(Bytes::copy_from_slice) }
     }
+}
+
+/// The index of a newer release may cover all keys.
+pub(super) fn prefixes_of(state: &ReadView, index: &[u8]) -> Vec<Bytes> {
+    indexes::prefixes(state, index).unwrap_or_else(|| vec![Bytes::new()])
 }

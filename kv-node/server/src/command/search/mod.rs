@@ -4,14 +4,16 @@
 //! known only in that state. So it checks the user's key permissions when it runs.
 
 mod caller;
+mod changes;
 mod sharded;
 
 use bytes::Bytes;
 use kv_node_resp::{Frame, parse_integer};
-use kv_node_search::{Searchable, catalog as indexes};
-use kv_store::{Op, PutManyCondition, ReadView, Space};
+use kv_node_search::{Question, Searchable, aliases, catalog as indexes};
+use kv_store::{Op, ReadView, Space};
 
-use self::caller::{Caller, DELETES, READS};
+use self::caller::{Caller, DELETES, READS, prefixes_of};
+use self::changes::{Change, Planner};
 use super::args::Arguments;
 use super::table::{Command, help};
 use super::{Action, LONG, Read};
@@ -25,8 +27,11 @@ use crate::spec::{Argument, CommandError, Flags, Group};
 /// So many keys are deleted by one op.
 const DELETED_COUNT_MAX: usize = 256;
 
-/// Clients match these texts exactly.
-const EXISTS: &str = "Index already exists";
+/// The options of Valkey's `FT.INFO`. They change nothing: the reply always covers the whole index.
+const INFO_OPTIONS: [&str; 7] =
+    ["LOCAL", "PRIMARY", "CLUSTER", "ALLSHARDS", "SOMESHARDS", "CONSISTENT", "INCONSISTENT"];
+
+/// Clients match this text exactly.
 const NO_CURSOR: &str = "Cursor not found";
 
 /// `since` is the version of Redis that has brought the module into its distribution.
@@ -38,9 +43,13 @@ const SEARCH: Command = Command {
     complexity: "O(size of the documents that it finds)",
     ..Command::DEFAULT
 };
+const NEWER: Command = Command { needs: Some(Feature::NewerSearch), ..SEARCH };
+const SET_ALIAS: Command =
+    Command { arity: 3, flags: WRITE, complexity: "O(aliases)", arguments: &[ALIAS, INDEX], ..NEWER };
 const CURSOR: Command = Command { flags: READ.union(Flags::NOSCRIPT), complexity: "O(rows)", ..SEARCH };
 
 const INDEX: Argument = Argument::string("index");
+const ALIAS: Argument = Argument::string("alias");
 const CURSOR_ID: Argument = Argument::integer("cursor-id");
 const QUERY: &[Argument] = &[INDEX, Argument::string("query"), Argument::string("option").optional_multiple()];
 
@@ -56,8 +65,18 @@ pub(super) const COMMANDS: &[Command] = &[
             Argument::string("option").optional_multiple(),
             Argument::string("field").after("SCHEMA").multiple(),
         ],
-        run: create,
+        run: |client, request| change(client, request, changes::create),
         ..SEARCH
+    },
+    Command {
+        name: "ft.alter",
+        arity: -4,
+        flags: WRITE,
+        complexity: "O(size of the definition)",
+        summary: "Adds fields to an index with SCHEMA ADD, or changes its MEMORYFORMULA.",
+        arguments: &[INDEX, Argument::string("change").multiple()],
+        run: |client, request| change(client, request, changes::alter),
+        ..NEWER
     },
     Command {
         name: "ft.dropindex",
@@ -78,10 +97,10 @@ pub(super) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "ft.info",
-        arity: 2,
+        arity: -2,
         complexity: "O(size of the definition)",
         summary: "Returns the definition of an index, and counts its documents.",
-        arguments: &[INDEX],
+        arguments: &[INDEX, Argument::string("option").optional_multiple()],
         run: info,
         ..SEARCH
     },
@@ -100,6 +119,47 @@ pub(super) const COMMANDS: &[Command] = &[
         arguments: QUERY,
         run: aggregate,
         ..SEARCH
+    },
+    Command {
+        name: "ft.tagvals",
+        arity: 3,
+        complexity: "O(distinct tags)",
+        summary: "Returns the distinct tags of a field.",
+        arguments: &[INDEX, Argument::string("field")],
+        run: tag_values,
+        ..NEWER
+    },
+    Command {
+        name: "ft.aliasadd",
+        summary: "Gives an index a further name.",
+        run: |client, request| change(client, request, changes::add_alias),
+        ..SET_ALIAS
+    },
+    Command {
+        name: "ft.aliasupdate",
+        summary: "Adds an alias, or moves it to another index.",
+        run: |client, request| change(client, request, changes::update_alias),
+        ..SET_ALIAS
+    },
+    Command {
+        name: "ft.aliasdel",
+        arity: 2,
+        flags: REMOVE,
+        complexity: "O(1)",
+        summary: "Removes an alias.",
+        arguments: &[ALIAS],
+        run: |client, request| change(client, request, changes::delete_alias),
+        ..NEWER
+    },
+    Command {
+        name: "ft.aliaslist",
+        arity: 2,
+        since: "8.10.0",
+        complexity: "O(aliases)",
+        summary: "Returns the aliases of an index.",
+        arguments: &[INDEX],
+        run: list_aliases,
+        ..NEWER
     },
     Command {
         name: "ft.cursor",
@@ -147,7 +207,19 @@ fn ask(client: &Client, request: &[Bytes], inquiry: Inquiry, finish: impl Finish
     if caller.is_sharded() && caller.context == Context::TopLevel {
         return sharded::ask(caller, inquiry, finish);
     }
-    read(move |state| finish(&caller, &caller.open(state, READS)?))
+
+    let mut read = Read::new(LONG, move |view| {
+        let index = caller.open(view.state(), READS);
+        let reply = index.and_then(|index| finish(&caller, &index.after_waiting(view.waited)));
+        reply.unwrap_or_else(CommandError::into_frame)
+    });
+    read.question = match inquiry {
+        Inquiry::Search => Some(Question::Search),
+        Inquiry::Aggregate => Some(Question::Aggregate { may_reduce: false }),
+        Inquiry::TagValues => Some(Question::TagValues),
+        _ => None,
+    };
+    Ok(Action::Read(read.of_index()))
 }
 
 /// Reads an index and its documents.
@@ -156,19 +228,14 @@ fn read(run: impl FnOnce(&ReadView) -> Result<Frame, CommandError> + Send + 'sta
     Ok(Action::Read(read.of_index()))
 }
 
-fn create(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+/// Changes a definition or an alias.
+fn change(client: &Client, request: &[Bytes], plan: Planner) -> Result<Action, CommandError> {
     let caller = Caller::of(client, request)?;
     if caller.is_sharded() {
-        return sharded::create(caller);
+        return sharded::change(caller, plan);
     }
     Ok(Action::derive(Space::SYSTEM, move |view| {
-        let key = indexes::key_of(caller.name());
-        if view.state().get_in(Space::SYSTEM, &key).is_some() {
-            return Err(CommandError::other(EXISTS));
-        }
-        let value = indexes::encode(view.state(), &caller.new_definition()?)?;
-        let put = Op::PutMany { pairs: vec![(&key, &value)], condition: PutManyCondition::Always };
-        Ok((Action::encode_all(Space::SYSTEM, [put])?, Frame::OK))
+        Ok((Action::encode_all(Space::SYSTEM, plan(&caller, view.state())?.ops())?, Frame::OK))
     }))
 }
 
@@ -184,8 +251,8 @@ fn drop_index(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandE
     }
     let action = Action::derive(if deletes_documents { Space::ZERO } else { Space::SYSTEM }, move |view| {
         let index = caller.open(view.state(), if deletes_documents { DELETES } else { READS })?;
-        let key = indexes::key_of(caller.name());
-        let mut ops = Action::encode_all(Space::SYSTEM, [Op::Delete { keys: vec![&key] }])?;
+        let mut ops =
+            Action::encode_all(Space::SYSTEM, Change::removal(view.state(), index.definition().name()).ops())?;
         if deletes_documents {
             let keys = index.keys()?;
             let batches = keys
@@ -201,18 +268,32 @@ fn drop_index(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandE
 fn list(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let caller = Caller::of(client, request)?;
     let mut read = Read::new(LONG, move |view| {
-        let is_visible = |name: &Bytes| {
-            // The index of a newer release may cover all keys.
-            let prefixes = indexes::prefixes(view.state(), name).unwrap_or_else(|| vec![Bytes::new()]);
-            caller.may_use(&prefixes, READS).is_ok()
-        };
+        let is_visible = |name: &Bytes| caller.may_use(&prefixes_of(view.state(), name), READS).is_ok();
         Frame::Set(indexes::names(view.state()).into_iter().filter(is_visible).map(Frame::Bulk).collect())
     });
     read.space = Space::SYSTEM;
     Ok(Action::Read(read.of_state()))
 }
 
+fn list_aliases(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let caller = Caller::of(client, request)?;
+    let mut read = Read::new(LONG, move |view| match caller.definition(view.state(), READS) {
+        Ok(index) => Frame::Set(aliases::of_index(view.state(), index.name()).into_iter().map(Frame::Bulk).collect()),
+        Err(error) => error.into_frame(),
+    });
+    read.space = Space::SYSTEM;
+    Ok(Action::Read(read.of_state()))
+}
+
+fn tag_values(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    ask(client, request, Inquiry::TagValues, |caller, index| Ok(index.tag_values(&caller.request[2..])?))
+}
+
 fn info(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let mut options = Arguments::new(&request[2..]);
+    while INFO_OPTIONS.iter().any(|option| options.accept(option)) {}
+    options.end()?;
+
     let protocol = client.protocol;
     ask(client, request, Inquiry::Info, move |_, index| Ok(index.info(protocol)?))
 }
@@ -233,7 +314,8 @@ fn aggregate(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandEr
             return Ok(Frame::Array(vec![first, Frame::Integer(0)]));
         }
         let prefixes = index.definition().prefixes().to_vec();
-        let id = caller.node.aggregations.open(caller.owner(caller.name()), prefixes, rows, paging);
+        let owner = caller.owner(caller.name(), index.definition().name());
+        let id = caller.node.aggregations.open(owner, prefixes, rows, paging);
         let id = id.ok_or(CommandError::other(
             "ERR the open cursors of this node exceed their limit (--max-request-memory): read or delete some",
         ))?;
@@ -249,10 +331,11 @@ impl Caller {
     }
 
     /// The id in a request of `FT.CURSOR`, if the cursor is the user's.
-    fn cursor(&self) -> Result<u64, CommandError> {
+    fn cursor(&self, state: &ReadView) -> Result<u64, CommandError> {
         self.check_cursor_context()?;
         let id = parse_integer(&self.request[3]).ok_or(CommandError::NotAnInteger)?.cast_unsigned();
-        let prefixes = self.node.aggregations.prefixes(id, &self.owner(&self.request[2]));
+        let name = &self.request[2];
+        let prefixes = self.node.aggregations.prefixes(id, &self.owner(name, aliases::resolve(state, name)));
         self.check(&prefixes.ok_or(CommandError::other(NO_CURSOR))?, READS).map(|()| id)
     }
 }
@@ -266,8 +349,8 @@ fn read_cursor(client: &mut Client, request: &[Bytes]) -> Result<Action, Command
     let count = count.map(|count| usize::try_from(count).ok().filter(|count| *count > 0).ok_or(CommandError::Syntax));
     let count = count.transpose()?;
     options.end()?;
-    read(move |_| {
-        let id = caller.cursor()?;
+    read(move |state| {
+        let id = caller.cursor(state)?;
         let page = caller.node.aggregations.read(id, count, protocol);
         let (page, has_more) = page.ok_or(CommandError::other(NO_CURSOR))?;
         Ok(Frame::Array(vec![page, Frame::count(if has_more { id } else { 0 })]))
@@ -276,8 +359,8 @@ fn read_cursor(client: &mut Client, request: &[Bytes]) -> Result<Action, Command
 
 fn delete_cursor(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let caller = Caller::of(client, request)?;
-    read(move |_| {
-        caller.node.aggregations.close(caller.cursor()?);
+    read(move |state| {
+        caller.node.aggregations.close(caller.cursor(state)?);
         Ok(Frame::OK)
     })
 }

@@ -1,24 +1,30 @@
 //! The `FT.*` commands on a divided shard, which [asks all shards](crate::shards::search).
 //!
-//! Definitions are among what shards have in [common](crate::shards::common): the session
-//! takes the others' changes before `FT.CREATE` and `FT.DROPINDEX`, and spreads these afterwards.
+//! Definitions and aliases are among what shards have in [common](crate::shards::common): the
+//! session takes the others' changes before a change of an index or alias, and spreads that
+//! afterwards.
+
+use std::sync::Arc;
 
 use kv_node_resp::{Code, Effect, Frame};
 use kv_node_search::{Definition, Parts, catalog as indexes};
 use kv_node_util::blocking::block;
-use kv_store::{Condition, Expiry, Failure as OnFailure, Op, Outcome, ReadView, Space, Version};
+use kv_store::{Compare, Failure as OnFailure, Index, Op, Outcome, ReadView, Space};
 
+use super::Finish;
 use super::caller::{Caller, DELETES, READS};
-use super::{EXISTS, Finish};
+use super::changes::{Change, Planner};
 use crate::auth::users::Context;
 use crate::clients::watched::{unchanged, version_of};
 use crate::command::Action;
 use crate::replication::errors;
 use crate::shards::Shards;
 use crate::shards::calls::{Failure, Inquiry};
+use crate::shards::common::change::Change as SharedChange;
 use crate::spec::CommandError;
 
 const NOT_NESTED: &str = "ERR on a sharded cluster, a transaction or script cannot create or drop an index";
+const NOT_NESTED_CHANGE: &str = "ERR on a sharded cluster, a transaction or script cannot change an index or an alias";
 
 struct ErrorReply(Frame);
 
@@ -54,14 +60,23 @@ impl Caller {
         Ok(state)
     }
 
-    /// Replicates an op under the caller's rules.
-    async fn submit(&self, op: Op<'_>) -> Result<Outcome, ErrorReply> {
-        let op = op.encode()?.into();
-        self.node.replication.submit(vec![op], self.rules.version).await.remove(0).map_err(ErrorReply)
+    /// Replicates a change. Returns whether its conditions and the caller's rules have held.
+    async fn store(&self, change: &Change, conditions: Vec<Compare<'_>>) -> Result<bool, ErrorReply> {
+        let then = change.ops().map(|op| op.in_space(Space::SYSTEM)).collect();
+        let op = Op::Transaction { conditions, then, otherwise: Vec::new(), failure: OnFailure::Undo }.encode()?.into();
+        match self.node.replication.submit(vec![op], self.rules.version).await.remove(0).map_err(ErrorReply)? {
+            Outcome::Transaction { held, .. } => Ok(held),
+            Outcome::OtherRules => Ok(false),
+            failure => Err(ErrorReply(errors::reply_to_write(failure))),
+        }
     }
 
     fn check_top_level(&self) -> Result<(), CommandError> {
-        if self.context == Context::TopLevel { Ok(()) } else { Err(CommandError::other(NOT_NESTED)) }
+        match (self.context, self.command.name) {
+            (Context::TopLevel, _) => Ok(()),
+            (_, "ft.create" | "ft.dropindex") => Err(CommandError::other(NOT_NESTED)),
+            _ => Err(CommandError::other(NOT_NESTED_CHANGE)),
+        }
     }
 }
 
@@ -78,25 +93,22 @@ pub(super) fn ask(mut caller: Caller, inquiry: Inquiry, finish: impl Finish) -> 
     })
 }
 
-pub(super) fn create(mut caller: Caller) -> Result<Action, CommandError> {
+/// Makes the change of a request, and plans it again if one of its keys has changed meanwhile.
+pub(super) fn change(mut caller: Caller, plan: Planner) -> Result<Action, CommandError> {
     caller.check_top_level()?;
     wait(async move {
-        let key = indexes::key_of(caller.name());
         loop {
             let state = caller.current().await?;
-            if state.get_in(Space::SYSTEM, &key).is_some() {
-                return Err(CommandError::other(EXISTS).into());
-            }
-            let definition = block(|| caller.new_definition())?;
-            let value = &block(|| indexes::encode(&state, &definition))?;
+            let change = block(|| plan(&caller, &state))?;
+            let conditions = conditions_of(&change, &state);
             drop(state);
-            let room = caller.shards().ask_all(Inquiry::Room, &definition, &[]).await;
-            room.map_err(|failure| refusal(failure, Effect::NotWritten))?;
-            let condition = Condition::IfAbsent;
-            let put = Op::Put { key: &key, value, condition, deadline: Expiry::None, want_previous: false };
-            match caller.submit(put.in_space(Space::SYSTEM)).await? {
-                Outcome::OtherRules | Outcome::NotDone => {}
-                outcome => return Ok(errors::reply_to_write(outcome)),
+
+            if let Some(definition) = &change.definition {
+                let room = caller.shards().ask_all(Inquiry::Room, definition, &[]).await;
+                room.map_err(|failure| refusal(failure, Effect::NotWritten))?;
+            }
+            if caller.store(&change, conditions).await? {
+                return Ok(Frame::OK);
             }
         }
     })
@@ -105,43 +117,59 @@ pub(super) fn create(mut caller: Caller) -> Result<Action, CommandError> {
 pub(super) fn drop_index(mut caller: Caller, deletes_documents: bool) -> Result<Action, CommandError> {
     caller.check_top_level()?;
     wait(async move {
-        let key = indexes::key_of(caller.name());
         let state = caller.current().await?;
         let definition = block(|| caller.definition(&state, if deletes_documents { DELETES } else { READS }))?;
-        let version = version_of(&state, Space::SYSTEM, &key);
+        let created = creation_of(&definition, &state);
         drop(state);
         if !deletes_documents {
-            return remove(&mut caller, &definition, version).await;
+            return remove(&mut caller, &definition, created).await;
         }
         // No error may make a client believe that nothing has happened.
         let partly = |reason: &str| {
             Frame::error(format!("ERR some documents may be deleted, and the index may still exist: {reason}"))
         };
-        Ok(match caller.shards().delete_documents(&definition).await {
-            Ok(()) => {
-                remove(&mut caller, &definition, version).await.unwrap_or_else(|_| partly("it could not be dropped"))
-            }
-            Err(failure) => partly(&failure.to_string()),
+        if let Err(failure) = caller.shards().delete_documents(&definition).await {
+            return Ok(partly(&failure.to_string()));
+        }
+
+        // Without a turn, an `FT.ALTER` on another shard could bring the index back.
+        let shards = Arc::clone(caller.node.shards.as_ref().expect("the caller is on a shard"));
+        let removal = SharedChange::begin(shards.host()).await;
+        if remove(&mut caller, &definition, created).await.is_err() {
+            removal.cancel(shards.host()).await;
+            return Ok(partly("it could not be dropped"));
+        }
+        Ok(match removal.finish(shards.host()).await {
+            Ok(()) => Frame::OK,
+            Err(unconfirmed) => Frame::error(format!("ERR {unconfirmed}")),
         })
     })
 }
 
-/// Removes a definition, unless another client has dropped it meanwhile.
-async fn remove(caller: &mut Caller, definition: &Definition, version: Version) -> Result<Frame, ErrorReply> {
-    let key = &indexes::key_of(definition.name());
+/// Removes an index with its aliases, unless another client has dropped it meanwhile. `created`
+/// tells it from a later index of the same name.
+async fn remove(caller: &mut Caller, definition: &Definition, created: Option<Index>) -> Result<Frame, ErrorReply> {
     loop {
-        let conditions = vec![unchanged(Space::SYSTEM, key, version)];
-        let then = vec![Op::Delete { keys: vec![key] }.in_space(Space::SYSTEM)];
-        match caller
-            .submit(Op::Transaction { conditions, then, otherwise: Vec::new(), failure: OnFailure::Undo })
-            .await?
-        {
-            Outcome::OtherRules => {
-                caller.current().await?;
-                caller.check(definition.prefixes(), READS)?;
-            }
-            Outcome::Transaction { .. } => return Ok(Frame::OK),
-            outcome => return Err(ErrorReply(errors::reply_to_write(outcome))),
+        let state = caller.current().await?;
+        caller.check(definition.prefixes(), READS)?;
+        if creation_of(definition, &state) != created {
+            return Ok(Frame::OK);
+        }
+
+        let change = Change::removal(&state, definition.name());
+        let conditions = conditions_of(&change, &state);
+        drop(state);
+        if caller.store(&change, conditions).await? {
+            return Ok(Frame::OK);
         }
     }
+}
+
+fn creation_of(definition: &Definition, state: &ReadView) -> Option<Index> {
+    Some(state.get_in(Space::SYSTEM, &indexes::key_of(definition.name()))?.created)
+}
+
+/// The conditions that the keys of a change are as in a state.
+fn conditions_of<'a>(change: &'a Change, state: &ReadView) -> Vec<Compare<'a>> {
+    change.keys().map(|key| unchanged(Space::SYSTEM, key, version_of(state, Space::SYSTEM, key))).collect()
 }

@@ -54,6 +54,7 @@ const SUBCOMMANDS: &[Command] = &[
     },
     Command {
         name: "acl|users",
+        handling: ADMIN.handling.union(Handling::ROUTINE),
         arity: 2,
         complexity: "O(users)",
         summary: "Returns the names of all users.",
@@ -70,6 +71,7 @@ const SUBCOMMANDS: &[Command] = &[
     },
     Command {
         name: "acl|list",
+        handling: ADMIN.handling.union(Handling::ROUTINE),
         arity: 2,
         complexity: "O(users)",
         summary: "Returns all users with their permissions.",
@@ -78,6 +80,7 @@ const SUBCOMMANDS: &[Command] = &[
     },
     Command {
         name: "acl|getuser",
+        handling: ADMIN.handling.union(Handling::ROUTINE),
         arity: 3,
         complexity: "O(rules)",
         summary: "Returns the permissions of a user.",
@@ -120,6 +123,7 @@ const SUBCOMMANDS: &[Command] = &[
     },
     Command {
         name: "acl|dryrun",
+        handling: ADMIN.handling.union(Handling::ROUTINE),
         secrets: |_, at| at > 3,
         arity: -4,
         since: "7.0.0",

@@ -24,7 +24,7 @@ use crate::command::slots;
 use crate::command::table::{Command, help};
 use crate::node::Node;
 use crate::node::client::Client;
-use crate::options::split_address;
+use crate::options::{MessageLimit, split_address};
 use crate::pubsub::notifications::{Classes, LETTERS};
 use crate::replication::errors::reply_to_write;
 use crate::replication::levels::Feature;
@@ -53,6 +53,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
     subcommands: &[
         Command {
             name: "config|get",
+            handling: CONFIG.handling.union(Handling::ROUTINE),
             arity: -3,
             complexity: "O(settings)",
             summary: "Returns the settings that match a pattern.",
@@ -125,6 +126,7 @@ static LIVE: [Live; 3] = [
 const MAX_MEMORY: &str = "maxmemory";
 const FORMULA: &str = "maxmemory-formula";
 const POLICY: &str = "maxmemory-policy";
+const OUTPUT_LIMIT: &str = "client-output-buffer-limit";
 const NOTIFICATIONS: &str = "notify-keyspace-events";
 /// How long `CONFIG GET` waits for the newest setting that all nodes have together. Then it returns
 /// the one that this node knows.
@@ -135,6 +137,7 @@ enum NewSetting {
     /// The setting has this value in any case.
     None,
     Live(&'static Live, i64),
+    MessageLimit(MessageLimit),
     /// No limit is `None`.
     MemoryLimit(Option<u64>),
     Formula(MemoryFormula),
@@ -161,6 +164,7 @@ fn fixed(node: &Node) -> impl Iterator<Item = (&'static str, String)> {
         ("appendfsync", "always".into()),
         ("appendonly", "yes".into()),
         ("bind", split_address(&node.about.client_address).0.into()),
+        (OUTPUT_LIMIT, node.options.message_limit.read().with_other_classes()),
         ("cluster-enabled", if node.has_cluster_clients() { "yes" } else { "no" }.into()),
         ("databases", node.databases_count().to_string()),
         ("dir", node.about.dir.display().to_string()),
@@ -232,6 +236,7 @@ fn set(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
         };
     }
     let mut live = Vec::with_capacity(pairs.len());
+    let mut message_limit = None;
     let mut ops = Vec::new();
     let has_protected_mode = pairs.iter().any(|[name, _]| name.eq_ignore_ascii_case(protection::SETTING.as_bytes()));
     // The op cannot stand there, but naming the present policy or timeout is no error.
@@ -246,6 +251,7 @@ fn set(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
             NewSetting::Timeout(IDLE_TIMEOUT, 0)
                 if allows_no_policy && client.node.replication.idle_time_max().is_none() => {}
             NewSetting::Live(setting, value) => live.push((setting, value)),
+            NewSetting::MessageLimit(limit) => message_limit = Some(limit),
             NewSetting::MemoryLimit(bytes) => ops.push(Op::SetMemoryLimit { bytes }.encode()?),
             NewSetting::Formula(formula) => {
                 let value = Some(formula.name().as_bytes());
@@ -282,6 +288,7 @@ fn set(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let finish = move |node: &Node, outcome| {
         if outcome == Outcome::Done {
             live.iter().for_each(|(setting, value)| (setting.value)(node).store(*value, Relaxed));
+            message_limit.iter().for_each(|limit| *node.options.message_limit.write() = *limit);
         }
         reply_to_write(outcome)
     };
@@ -351,6 +358,10 @@ fn change(node: &Node, name: &[u8], value: &[u8]) -> Result<NewSetting, CommandE
         // A store that has no settings yet cannot have another one than this node knows.
         let is_so = !node.replication.has(Feature::Settings) && node.access.protected_mode() == Some(is_on);
         return Ok(if is_so { NewSetting::None } else { NewSetting::ProtectedMode(is_on) });
+    }
+    if name.eq_ignore_ascii_case(OUTPUT_LIMIT.as_bytes()) {
+        let limit = node.options.message_limit.read().changed_by(&String::from_utf8_lossy(value));
+        return limit.map(NewSetting::MessageLimit).map_err(|reason| refused(name, reason));
     }
     if let Some(live) = LIVE.iter().find(|live| live.name.as_bytes().eq_ignore_ascii_case(name)) {
         return number_within(name, value, live.least, i64::MAX).map(|number| NewSetting::Live(live, number));

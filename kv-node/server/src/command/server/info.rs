@@ -241,7 +241,7 @@ fn stats(text: &mut Vec<u8>, Facts { node, .. }: &Facts<'_>) {
         ("pubsubshard_channels", Kind::ShardChannel),
     ] {
         let mut topics = BTreeSet::new();
-        node.presence.visit(&[kind as u8], |topic, _| _ = topics.insert(topic.clone()));
+        node.pubsub.visit_subscribed(kind, |name, _| _ = topics.insert(name.to_vec()));
         field(text, name, topics.len());
     }
     let (keys_count, items_count, prefixes_count) = node.pubsub.listeners.lock().caches.counts();

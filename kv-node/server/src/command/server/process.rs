@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use kv_node_resp::Frame;
-use tracing::info;
 
 use crate::clients::monitors::Monitor;
 use crate::command::action::SessionAction;
@@ -86,7 +85,6 @@ fn shut_down(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandEr
     }
     let shutdown = client.node.process.shutdown.get();
     let shutdown = shutdown.ok_or(CommandError::other("ERR only the program that embeds this node can stop it"))?;
-    info!(client = client.connection.endpoints.client, "a client has sent SHUTDOWN");
     shutdown.cancel();
     // Clients take a connection that closes without a reply for success.
     Ok(Action::Session(SessionAction::Close(Frame::Several(Vec::new()))))

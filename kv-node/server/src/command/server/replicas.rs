@@ -1,15 +1,17 @@
 //! `ROLE`, `WAIT`, `WAITAOF` and `KV.WAITREDIS`: what other servers have of the data.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kv_node_resp::{Frame, parse_integer};
-use kv_repl::Role;
+use kv_repl::{Obstacle, Role};
+use kv_store::Index;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use crate::clients::connections::{UNBLOCKED, Unblocked};
+use crate::clients::connections::{Connection, UNBLOCKED, Unblocked};
 use crate::command::kv::admin::OWN;
 use crate::command::table::Command;
 use crate::command::{Action, integer};
@@ -103,8 +105,7 @@ fn wait_aof(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandErr
     })
 }
 
-/// Waits until the wanted nodes have everything on disk that this node has applied by now. That
-/// includes all writes that were confirmed to the client.
+/// Waits until the wanted nodes have all writes on disk that were confirmed to the client.
 fn wait(
     client: &mut Client,
     wanted: Copies,
@@ -119,8 +120,14 @@ fn wait(
     Action::wait(async move {
         let mut unblocked = connection.block();
         let _timer = connection.activity.blocked_time.start();
-        let last = node.backend.status().applied;
         let mut copies = Copies { is_here: false, followers_count: 0 };
+        let applied = tokio::select! {
+            biased;
+            applied = within(until, apply_own_writes(&node, &connection)) => applied,
+            how = &mut unblocked => return end(how, reply(copies)),
+        };
+        let Some(last) = applied else { return Ok(reply(copies)) };
+
         let mut pause = PAUSE_MIN;
         loop {
             let counted = tokio::select! {
@@ -140,6 +147,17 @@ fn wait(
             pause = (2 * pause).min(PAUSE_MAX);
         }
     })
+}
+
+/// Returns this node's last applied entry, once that is at or after all writes of a connection.
+async fn apply_own_writes(node: &Node, connection: &Connection) -> Index {
+    let has_remote_writes = &connection.activity.has_remote_writes;
+    // A node that is cut off cannot catch up. It counts only the quorum that every write has.
+    if has_remote_writes.load(Relaxed) && node.backend.obstacle() != Some(Obstacle::NoLeader) {
+        let barrier = node.backend.barrier().await;
+        has_remote_writes.store(barrier.is_err(), Relaxed);
+    }
+    node.backend.status().applied
 }
 
 /// Unlike `WAIT`, it covers the writes of all clients, through whichever node.

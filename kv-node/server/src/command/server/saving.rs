@@ -75,7 +75,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         subcommands: &[
             Command {
                 name: "module|list",
-                handling: Handling::NOT_IN_SCRIPTS,
+                handling: Handling::NOT_IN_SCRIPTS.union(Handling::ROUTINE),
                 tips: &["nondeterministic_output_order"],
                 summary: "Names the modules of Redis whose commands are built in: JSON and search.",
                 run: |_, _| Ok(Action::Reply(Frame::Array(MODULES.map(module).into()))),

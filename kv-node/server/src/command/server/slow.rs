@@ -38,6 +38,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         subcommands: &[
             Command {
                 name: "slowlog|get",
+                handling: Handling::ROUTINE,
                 tips: &["request_policy:all_nodes", "nondeterministic_output"],
                 arity: -2,
                 complexity: "O(entries)",
@@ -48,6 +49,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             },
             Command {
                 name: "slowlog|len",
+                handling: Handling::ROUTINE,
                 tips: &["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"],
                 summary: "Counts the slow log entries.",
                 run: |client, _| Ok(Action::Reply(Frame::count(client.node.slow.entries_count()))),
@@ -83,12 +85,14 @@ pub(crate) const COMMANDS: &[Command] = &[
         subcommands: &[
             Command {
                 name: "latency|latest",
+                handling: LATENCY.handling.union(Handling::ROUTINE),
                 summary: "Returns the latest and the worst sample of each event.",
                 run: latest,
                 ..LATENCY
             },
             Command {
                 name: "latency|history",
+                handling: LATENCY.handling.union(Handling::ROUTINE),
                 arity: 3,
                 summary: "Returns the samples of an event: read, write or update.",
                 arguments: &[EVENT],
@@ -97,6 +101,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             },
             Command {
                 name: "latency|histogram",
+                handling: LATENCY.handling.union(Handling::ROUTINE),
                 arity: -2,
                 since: "7.0.0",
                 complexity: "O(commands)",
@@ -116,6 +121,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             },
             Command {
                 name: "latency|doctor",
+                handling: LATENCY.handling.union(Handling::ROUTINE),
                 summary: "Explains which requests were slow, and what to check.",
                 run: |client, _| Ok(Action::Reply(Frame::verbatim(advice(&client.node)))),
                 ..LATENCY

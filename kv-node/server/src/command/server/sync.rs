@@ -5,14 +5,14 @@ use bytes::Bytes;
 use kv_node_rdb::write::Dialect;
 use kv_node_resp::Frame;
 
-use crate::command::action::SessionAction;
+use crate::command::action::{Peer, SessionAction};
 use crate::command::table::Command;
 use crate::command::{Action, integer, not_allowed};
 use crate::export::IDEMPOTENCY_CAPABILITY;
 use crate::node::client::Client;
 use crate::spec::flags::ADMIN_OUTSIDE;
 use crate::spec::keys::Reach;
-use crate::spec::{Argument, CommandError, Flags, Group, quote};
+use crate::spec::{Argument, CommandError, Flags, Group, Handling, quote};
 
 const SYNC: Command = Command {
     name: "sync",
@@ -38,6 +38,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "replconf",
+        handling: Handling::ROUTINE,
         arity: -1,
         flags: ADMIN_OUTSIDE.union(Flags::ALLOW_BUSY),
         group: Group::Server,
@@ -58,7 +59,10 @@ fn sync(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
             return Err(CommandError::other("ERR PSYNC FAILOVER is not supported: a node is never a replica of Redis"));
         }
     }
-    Ok(Action::Session(SessionAction::Replicate))
+    if client.attachment().is_some() {
+        return Err(CommandError::other("ERR a replica must connect to a node, and not to kv-node proxy"));
+    }
+    Ok(Action::Session(SessionAction::Switch(Peer::RedisReplica)))
 }
 
 fn configure(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {

@@ -12,6 +12,7 @@ use super::{
     no_key_or_group, reply, start,
 };
 use crate::blocking::waiters::{KeyChanges, Wanted};
+use crate::clients::attachment::Attachment;
 use crate::command::Action;
 use crate::command::args::Arguments;
 use crate::command::blocked::{Blocked, Woken, copies, deadline};
@@ -250,11 +251,27 @@ impl Reading {
         if count > QUICK_COUNT_MAX { block(|| self.entries(stream_of)) } else { self.entries(stream_of) }
     }
 
+    /// For the client of a proxy, `$` must mean the same entries on the next leader.
+    fn fix_positions(&mut self, attachment: &Attachment, state: &ReadView, space: Space) {
+        let id_before = |(key, position): &(Bytes, Position)| {
+            let stream = state.get_in(space, key).filter(|stored| stored.kind() == Kind::Stream);
+            position.id_before(StreamRef::of(stream).expect("it is a stream, or absent"))
+        };
+        let ids = attachment.fix_stream_ids(|| self.streams.iter().map(id_before).collect());
+        for ((_, position), id) in self.streams.iter_mut().zip(ids) {
+            *position = Position::After(id);
+        }
+    }
+
     async fn wait(mut self, mut blocked: Blocked, space: Space) -> Result<Frame, Frame> {
         let node = blocked.node();
         let mut changes: Vec<_> =
             self.streams.iter().map(|(key, _)| KeyChanges::new(&node.replication, space, key)).collect();
         blocked.catch_up().await?;
+        if let Some(attachment) = &blocked.connection.attachment {
+            self.fix_positions(attachment, &node.replication.local_view(), space);
+        }
+
         let mut has_waited = false;
         loop {
             let found = self.look(&node.replication.local_view(), space, std::mem::replace(&mut has_waited, true));
@@ -335,10 +352,8 @@ fn read_as_consumer(client: &mut Client, request: &[Bytes]) -> Result<Action, Co
     let op = op.in_space(client.database).encode()?.into();
     let mut blocked = Blocked::new(client, request, until);
     Action::wait(async move {
-        Ok(blocked
-            .take(&wanted, &op)
-            .await
-            .map_or_else(|refusal| refusal, |outcome| delivered(outcome, &wanted, &after)))
+        let reply = |outcome| delivered(outcome, &wanted, &after);
+        Ok(blocked.take(&wanted, &op).await.map_or_else(|refusal| refusal, |taken| taken.into_reply(reply)))
     })
 }
 

@@ -1,11 +1,16 @@
-//! `CLIENT`, with several connections to one node.
+//! `CLIENT`, with several connections to one node, and the order of blocked clients.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use kv_store::Index;
+use bytes::{BufMut, Bytes};
+use futures::FutureExt;
+use kv_store::{Index, Kind, Space};
+use tokio::time::Instant;
 
 use super::{Connected, check, node, talk, until, until_blocked};
 use crate::backend::testing::TestBackend;
+use crate::blocking::waiters::{QueuePosition, Wanted};
 use crate::node::Node;
 use crate::options::NodeOptions;
 
@@ -150,4 +155,47 @@ async fn psync_hands_the_connection_over_after_the_earlier_replies() {
     let mut replica = Connected::to(&node, 1);
     replica.send("SET a 1\r\nSYNC now\r\nPSYNC ? -1\r\nPING").await;
     replica.expect("+OK\r\n-ERR wrong number of arguments for 'sync' command\r\n+FULLRESYNC ").await;
+}
+
+/// Makes node 2 announce a client that waits like the only one of `node`, but came so much later.
+fn announce_rival(node: &Node, later_ms: i64) {
+    // A topic is the name of a queue, and the time at which a client has begun to wait.
+    let mut topics = Vec::new();
+    node.presence.visit(b"", |known, _| topics.push(known.to_vec()));
+    let topic = topics.first().expect("the node's own topics come first");
+    let (queue, since_ms) = topic.split_last_chunk().expect("a time");
+
+    // The node, its run, the number of the call, and the count of the topic.
+    let mut call = Vec::new();
+    for number in [2, 0, 0, 1] {
+        call.put_u64_le(number);
+    }
+    call.put_u32_le(topic.len() as u32);
+    call.put_slice(queue);
+    call.put_u64(u64::from_be_bytes(*since_ms).saturating_add_signed(later_ms));
+    assert!(!node.presence.answer_call(&call).is_empty(), "the call is accepted");
+}
+
+#[tokio::test]
+async fn an_element_is_left_to_an_earlier_client_of_another_node_for_50_ms() {
+    let node = new_node();
+    let mut producer = Connected::to(&node, 1);
+    producer.check("RPUSH jobs a", ":1\r\n").await;
+    let keys = vec![Bytes::from_static(b"jobs")];
+    let wanted =
+        Wanted { space: Space::ZERO, keys, kind: Kind::List, group: Bytes::new(), count: 1, claims_idle_ms: None };
+    let mut position = QueuePosition::new(&node.waiters, &wanted);
+    position.show();
+
+    announce_rival(&node, 1);
+    assert!(position.turn().now_or_never().is_some(), "the rival came later");
+
+    announce_rival(&node, -1);
+    let began_at = Instant::now();
+    drop(position.turn().await);
+    let waited = began_at.elapsed();
+    assert!((Duration::from_millis(50)..Duration::from_millis(55)).contains(&waited), "{waited:?}");
+
+    producer.check("RPUSH jobs b", ":2\r\n").await;
+    assert!(position.turn().now_or_never().is_some(), "there is an element for each");
 }

@@ -137,12 +137,36 @@ fn effects_of_writes() {
         (r#"JSON.MERGE k $ {"a":null,"b":{"c":{"d":null}},"n":[]}"#, r#"{"b":{"a":true,"s":"é","c":{}},"n":[]}"#),
         ("JSON.MSET k $.n 1 k $.x.y 1", r#"{"a":[1,2.5,"x"],"b":{"a":true,"s":"é"},"n":7}"#),
         ("JSON.DEL k $.a[?(@<3)]", r#"{"a":["x"],"b":{"a":true,"s":"é"},"n":7}"#),
+        ("JSON.DEL k $[?(@.s!='é')]", r#"{"b":{"a":true,"s":"é"}}"#),
         ("JSON.NUMPOWBY k n 3", r#"{"a":[1,2.5,"x"],"b":{"a":true,"s":"é"},"n":343}"#),
         ("JSON.FORGET k $.*", "$-1"),
     ] {
         let replies = replies_of(TestBackend::new(), &["SELECT 3", DOCUMENT, request, "JSON.GET k"]);
         assert_eq!(replies.rsplit_once(' ').unwrap().1, expected, "{request}");
     }
+}
+
+#[test]
+fn a_merge_keeps_the_nulls_of_a_new_value() {
+    let merge = |path: &str| format!(r#"JSON.MERGE k {path} {{"a":null,"b":{{"c":null}}}}"#);
+    let replies = |requests: &[&str]| replies_of(TestBackend::new(), requests);
+    assert_eq!(replies(&["SELECT 3", &merge("$"), "JSON.GET k"]), r#"+OK +OK {"a":null,"b":{"c":null}}"#);
+    assert_eq!(replies(&[&merge("$"), &merge("$"), "JSON.GET k"]), r#"+OK +OK {"b":{}}"#);
+    assert_eq!(replies(&[&merge("$.x"), "EXISTS k"]), "-ERR new objects must be created at the root :0");
+    assert_eq!(
+        replies(&[
+            "MULTI",
+            r#"JSON.SET k $ {"old":1}"#,
+            &merge("old"),
+            &merge("new"),
+            &merge("x.y"),
+            "JSON.GET k",
+            "EXEC"
+        ])
+        .rsplit_once("*5 ")
+        .map(|(_, of_exec)| of_exec),
+        Some(r#"+OK +OK +OK $-1 {"old":{"b":{}},"new":{"a":null,"b":{"c":null}}}"#)
+    );
 }
 
 #[test]

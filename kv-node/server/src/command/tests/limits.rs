@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use kv_store::{KEY_BYTES_MAX, Store, VALUE_BYTES_MAX};
 
-use super::talk_to;
 use crate::backend::Backend;
 use crate::backend::testing::{PATIENCE, TestBackend};
 use crate::options::NodeOptions;
@@ -26,6 +25,11 @@ enum Way {
 
 const WAYS: [Way; 5] =
     [Way::Multi, Way::MultiWithDbSize, Way::Script(""), Way::Script("#!lua\n"), Way::ScriptInMulti("")];
+
+/// The scripts here take long, and their time limit runs on the real clock.
+fn talk_to(backend: Arc<TestBackend>, sent: &[u8]) -> String {
+    super::talk_with(backend, NodeOptions { script_time_max: PATIENCE, ..NodeOptions::default() }, sent)
+}
 
 fn request<'a>(words: impl IntoIterator<Item = &'a str>) -> String {
     let words: Vec<String> = words.into_iter().map(|word| format!("${}\r\n{word}\r\n", word.len())).collect();
@@ -199,7 +203,7 @@ fn heavy_a_script_that_is_stopped_discards_its_transaction() {
     let backend = node(Store::LEVEL_MAX);
     let script = "for i = 1, 40 do redis.call('SETRANGE', 'large:' .. i, 16000000, 'x') end";
     let sent = format!("MULTI\r\nDEL todo\r\n{}DEL alice\r\nEXEC\r\n", request(["EVAL", script, "0"]));
-    let replies = talk_to(Arc::clone(&backend), sent.as_bytes());
+    let replies = super::talk_to(Arc::clone(&backend), sent.as_bytes());
     assert!(replies.contains(&format!("{ABORTED}ERR Script killed")), "{replies}");
     assert_eq!(state(&backend), UNCHANGED);
 }

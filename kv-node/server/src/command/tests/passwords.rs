@@ -40,7 +40,7 @@ fn no_command_of_the_table_runs_without_the_password() {
     }
     open.dedup();
     open.sort_unstable();
-    assert_eq!(open, ["auth", "hello", "quit", "reset"]);
+    assert_eq!(open, ["auth", "hello", "kv.attach", "quit", "reset"]);
 }
 
 #[test]

@@ -121,7 +121,7 @@ fn few_commands_run_before_the_node_knows_whom_it_serves() {
         open.join(" "),
         "acl|cat acl|genpass acl|whoami auth client|caching client|capa client|getname client|getredir client|id client|info client|no-touch \
          client|reply client|setinfo client|setname client|trackinginfo command|count command|docs command|getkeys \
-         command|getkeysandflags command|info command|list echo hello info kv.status lastsave quit readonly readwrite \
+         command|getkeysandflags command|info command|list echo hello info kv.attach kv.status lastsave quit readonly readwrite \
          reset role select"
     );
 }

@@ -26,7 +26,7 @@ fn disconnecting() -> NodeOptions {
 /// Each kind of write adds to `n`, and replies with a line that begins with `:`. `KEYS` cannot
 /// be logged, so it ends a call.
 const PIPELINE: &str = "WATCH w\r\nMULTI\r\nINCR n\r\nEXEC\r\nEXISTS w\r\n\
-    EVAL \"return redis.call('incr','n')\" 0\r\n\
+    EVAL \"return redis.call('incr','n')\" 0\r\nKEYS h\r\n\
     INCR n\r\nKEYS h\r\nRPUSH q a\r\nBLPOP q 0\r\nINCR n\r\nKEYS h\r\nMULTI\r\nINCR n\r\nEXEC\r\nQUIT\r\n";
 
 /// The replies if the call with this number is refused, and the value of `n` afterwards.
@@ -49,7 +49,7 @@ fn no_write_runs_behind_a_refusal_at_any_position() {
         (WriteError::Stopped, ReadError::Stopped),
         (WriteError::Diverged, ReadError::Diverged),
     ];
-    for (call, (write, read)) in (0..9).zip(errors.into_iter().cycle()) {
+    for (call, (write, read)) in (0..8).zip(errors.into_iter().cycle()) {
         let (replies, count) = refused_at(call, NodeOptions::default(), write, read);
         let (before, behind) = replies.split_once("-CLUSTERDOWN").unwrap_or_else(|| panic!("call {call}: {replies}"));
         assert!(behind.ends_with("+OK\r\n"), "every request has a reply: {replies}");
@@ -64,7 +64,7 @@ fn no_write_runs_behind_a_refusal_at_any_position() {
 #[test]
 fn an_unknown_outcome_closes_the_connection_if_the_node_disconnects() {
     let backend = refusing_once(1, WriteError::Unknown, ReadError::NoLeader);
-    let sent = b"HGETALL h\r\nINCR n\r\nPING\r\nHGETALL h\r\nINCR n\r\n";
+    let sent = b"KEYS h\r\nINCR n\r\nPING\r\nHGETALL h\r\nINCR n\r\n";
     assert_eq!(talk_with(Arc::clone(&backend), disconnecting(), sent), "*0\r\n");
     assert_eq!(talk_to(backend, b"GET n\r\n"), "$-1\r\n");
 }

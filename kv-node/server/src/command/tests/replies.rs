@@ -353,12 +353,12 @@ fn field<'a>(talk: &'a str, name: &str) -> &'a str {
 }
 
 #[test]
-fn consecutive_writes_share_a_submit_and_reads_a_barrier() {
+fn consecutive_writes_share_a_submit_which_is_the_barrier_of_later_reads() {
     let backend = Arc::new(TestBackend::new());
     let sent = b"SET a 1\r\nSET b 2\r\nPING\r\nINCR a\r\nGET a\r\nPING\r\nDBSIZE\r\nSET a 5\r\nGET a\r\n";
     let replies = talk_to(Arc::clone(&backend), sent);
     assert_eq!(replies, "+OK\r\n+OK\r\n+PONG\r\n:2\r\n$1\r\n2\r\n+PONG\r\n:2\r\n+OK\r\n$1\r\n5\r\n");
-    assert_eq!(backend.calls(), [3, 0, 1, 0]);
+    assert_eq!(backend.calls(), [3, 1]);
 }
 
 #[test]

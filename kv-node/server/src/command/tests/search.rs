@@ -18,9 +18,67 @@ fn replies(requests: &[&str]) -> String {
 fn an_index_is_created_listed_and_dropped() {
     assert_eq!(replies(&[CREATE, "FT._LIST", ALL]), "-Index already exists *1 i *3 :2 k:1 k:2");
     let dropped = replies(&["FT.DROPINDEX i", "DBSIZE", "FT._LIST", "FT.DROPINDEX i", "FT.INFO i", ALL]);
-    assert_eq!(dropped, "+OK :3 *0 -Unknown index name -Unknown index name -ERR i: no such index");
+    assert_eq!(dropped, "+OK :3 *0 -Unknown index name -Unknown index name: index not found -ERR i: no such index");
+    assert!(replies(&["FT.INFO i cluster ALLSHARDS"]).contains("+num_docs :2"));
+    assert_eq!(replies(&["FT.INFO i other"]), "-ERR syntax error");
     assert_eq!(replies(&["HSET k:3 n unfit", "FT.DROPINDEX i dd", "KEYS *"]), ":1 +OK *2 k:3 other");
     assert_eq!(replies(&["FT.CREATE j SCHEMA n SHAPE", "FT._LIST"]).rsplit_once("supported ").unwrap().1, "*1 i");
+}
+
+#[test]
+fn an_alias_stands_for_its_index_until_it_is_moved_or_deleted() {
+    const COUNT: &str = "FT.SEARCH a * LIMIT 0 0";
+    let with_alias = |requests: &[&str]| {
+        replies(&[&["FT.CREATE j SCHEMA n TAG", "FT.ALIASADD a i"], requests].concat()).split_off("+OK +OK ".len())
+    };
+    for (requests, expected) in [
+        (&[COUNT, "FT.ALIASUPDATE a j", COUNT, "FT.TAGVALS a n"][..], "*1 :2 +OK *1 :3 *3 1 2 3"),
+        (&["FT.ALIASUPDATE b i", "FT.ALIASLIST i", "FT.ALIASLIST j", "FT._LIST"], "+OK *2 a b *0 *2 i j"),
+        (&["FT.ALIASDEL a", COUNT, "FT.ALIASDEL a"], "+OK -ERR a: no such index -Alias does not exist"),
+        (&["FT.ALIASLIST a"], "-Unknown index name"),
+        (&["FT.ALIASADD a j", COUNT], "-Alias already exists *1 :2"),
+        (&["FT.ALIASADD b a"], "-Unknown index name (or name is an alias itself)"),
+        (&["FT.ALTER a SCHEMA ADD n AS g TAG", "FT.TAGVALS i g"], "+OK *2 1 2"),
+        (&["FT.DROPINDEX a DD", "KEYS *", CREATE, "FT.ALIASLIST i"], "+OK *1 other +OK *0"),
+        (&["FLUSHALL", CREATE, "FT.ALIASLIST i"], "+OK +OK *0"),
+        // An index hides an alias, which then takes over without a gap.
+        (&["FT.ALIASADD i j", "FT.SEARCH i * LIMIT 0 0", "FT.DROPINDEX i", ALL], "+OK *1 :2 +OK *4 :3 k:1 k:2 other"),
+        (&["MULTI", "FT.ALIASUPDATE a j", COUNT, "EXEC"], "+OK +QUEUED +QUEUED *2 +OK *1 :3"),
+        (&["EVAL redis.call('FT.ALIASUPDATE','a','j')\treturn(redis.call('FT.SEARCH','a','*')[1]) 0"], ":3"),
+        (&["CONFIG SET maxmemory 1", "FT.ALIASDEL a", "FT.ALIASLIST i"], "+OK +OK *0"),
+    ] {
+        assert_eq!(with_alias(requests), expected, "{requests:?}");
+    }
+    assert!(with_alias(&["FT.INFO a"]).contains("+index_name i "));
+}
+
+#[test]
+fn added_fields_are_searched_at_once_if_they_fit() {
+    const ALTER: &str = "FT.ALTER i SCHEMA ADD t TEXT";
+    const FIND: &str = "FT.SEARCH i @t:tea NOCONTENT DIALECT 2";
+    assert_eq!(replies(&["HSET k:2 t teas", ALTER, FIND]), ":1 +OK *2 :1 k:2");
+    assert_eq!(replies(&["MULTI", ALTER, FIND, "EXEC"]), "+OK +QUEUED +QUEUED *2 +OK *1 :0");
+    assert_eq!(replies(&[ALTER, ALTER]), "+OK -ERR Duplicate field in schema - t");
+    assert_eq!(replies(&["FT.ALTER j SCHEMA ADD t TEXT"]), "-Unknown index name");
+
+    let refused = replies(&["CONFIG SET maxmemory 100000", ALTER, FIND]);
+    assert!(refused.contains("-OOM the index does not fit") && refused.ends_with("Unknown field 't'"), "{refused}");
+}
+
+#[test]
+fn an_index_keeps_its_memory_formula_until_that_is_changed() {
+    let info_after = |requests: &[&str]| replies(&[requests, &["FT.INFO i"]].concat());
+    assert!(info_after(&[]).contains("+memory_formula :2 "));
+    assert!(replies_of(TestBackend::at_level(6), &[CREATE, "FT.INFO i"]).contains("+memory_formula :1 "));
+
+    let first = ["FT.ALTER i MEMORYFORMULA 1", "FT.ALTER i SCHEMA ADD t TEXT", "CONFIG SET maxmemory 100000"];
+    let refused = info_after(&[&first[..], &["FT.ALTER i MEMORYFORMULA 2"]].concat());
+    assert!(refused.starts_with("+OK +OK +OK -OOM") && refused.contains("+memory_formula :1 "), "{refused}");
+
+    // The smaller formula is a way out of a full cluster.
+    let full = ["FT.ALTER i SCHEMA ADD t TEXT", "CONFIG SET maxmemory 100000", "SET k v"];
+    let freed = replies(&[&full[..], &["FT.ALTER i MEMORYFORMULA 1", "SET k v"]].concat());
+    assert!(freed.ends_with("'maxmemory'. +OK +OK"), "{freed}");
 }
 
 #[test]
@@ -56,12 +114,12 @@ fn a_limit_discards_the_index_of_its_transaction() {
 
 #[test]
 fn an_index_that_does_not_fit_is_refused_and_evicts_nothing() {
-    let large = "SETRANGE other:1 99999 x";
-    let limit = "CONFIG SET maxmemory 150000 maxmemory-policy allkeys-random";
+    let large = "SETRANGE other:1 999999 x";
+    let limit = "CONFIG SET maxmemory 3000000 maxmemory-policy allkeys-random";
     let refused =
         replies(&[large, limit, "FT.CREATE j SCHEMA t TEXT", "FT.CREATE k PREFIX 1 k: SCHEMA t TEXT", "DBSIZE"]);
     assert!(
-        refused.starts_with(":100000 +OK -OOM the index does not fit") && refused.ends_with(" +OK :4"),
+        refused.starts_with(":1000000 +OK -OOM the index does not fit") && refused.ends_with(" +OK :4"),
         "{refused}"
     );
 
@@ -69,7 +127,7 @@ fn an_index_that_does_not_fit_is_refused_and_evicts_nothing() {
     let filled = [
         "FT.CREATE j SCHEMA t TEXT",
         large,
-        "CONFIG SET maxmemory 150000",
+        "CONFIG SET maxmemory 3000000",
         "SET more 1",
         "FT.DROPINDEX j",
         "SET more 1",
@@ -91,10 +149,15 @@ fn at_the_memory_limit_no_key_moves_into_an_index() {
 fn every_command_needs_permission_for_all_keys_of_the_index() {
     let as_user = |rules: &str, request: &str| {
         let user = format!("ACL SETUSER u on nopass {rules}");
-        replies_of(TestBackend::new(), &[CREATE, &user, "AUTH u x", request]).split_off("+OK +OK +OK ".len())
+        let indexes = ["FT.CREATE i PREFIX 1 k: SCHEMA g TAG", "FT.CREATE own PREFIX 1 own: SCHEMA g TAG"];
+        let requests = [&indexes[..], &["FT.ALIASADD a i", &user, "AUTH u x", request]].concat();
+        replies_of(TestBackend::new(), &requests).split_off("+OK ".len() * 5)
     };
     let denied = "-NOPERM No permissions to access a key";
-    for request in [ALL, "FT.AGGREGATE i *", "FT.INFO i", "FT.DROPINDEX i", "FT.CREATE j PREFIX 1 k: SCHEMA n TAG"] {
+    let newer = ["FT.SEARCH a *", "FT.TAGVALS a g", "FT.ALTER i SCHEMA ADD t TEXT", "FT.ALIASLIST i"];
+    let of_aliases = ["FT.ALIASADD b i", "FT.ALIASUPDATE a i", "FT.ALIASDEL a"];
+    let older = [ALL, "FT.AGGREGATE i *", "FT.INFO i", "FT.DROPINDEX i", "FT.CREATE j PREFIX 1 k: SCHEMA n TAG"];
+    for request in [&older[..], &newer, &of_aliases].concat() {
         for rules in ["+@search ~k:1*", "+@search %W~k:*", "+@search ~j:* (+get ~k:*)"] {
             assert_eq!(as_user(rules, request), denied, "{rules}: {request}");
         }
@@ -105,6 +168,8 @@ fn every_command_needs_permission_for_all_keys_of_the_index() {
     assert_eq!(as_user("+@search ~k:*", "FT.DROPINDEX i DD"), "+OK");
     assert_eq!(as_user("+@search ~k:*", "FT.CREATE j SCHEMA n TAG"), denied);
     assert_eq!(as_user("+@search ~j:*", "FT._LIST"), "*0");
+    assert_eq!(as_user("+@search ~own:*", "FT.ALIASUPDATE a own"), denied);
+    assert_eq!(as_user("+@search ~own:*", "FT.CREATE a PREFIX 1 own: SCHEMA g TAG"), denied);
     assert!(as_user("+@all ~j:*", "EVAL return(redis.call('FT.SEARCH','i','*')) 0").starts_with(denied));
 }
 
@@ -118,5 +183,19 @@ fn a_cursor_is_refused_in_a_transaction() {
 fn until_the_upgrade_is_complete_the_commands_say_so() {
     for request in [CREATE, ALL, "FT._LIST", "FT.DROPINDEX i"] {
         assert_eq!(replies_of(TestBackend::at_level(5), &[request]), format!("-{TOO_NEW}"));
+    }
+
+    for request in [
+        "FT.CREATE j LANGUAGE german SCHEMA t TEXT",
+        "FT.CREATE j SCHEMA t TEXT SCHEMA ADD u TEXT",
+        "FT.ALTER i SCHEMA ADD t TEXT",
+        "FT.ALIASADD a i",
+        "FT.ALIASUPDATE a i",
+        "FT.ALIASDEL a",
+        "FT.ALIASLIST i",
+        "FT.TAGVALS i n",
+    ] {
+        let replies = replies_of(TestBackend::at_level(6), &[CREATE, request, "FT._LIST"]);
+        assert_eq!(replies, format!("+OK -{TOO_NEW} *1 i"), "{request}");
     }
 }

@@ -90,8 +90,8 @@ fn reads_between_writes_cost_no_round_of_their_own() {
     let sent = "GET a\r\n".to_owned() + &"INCR a\r\nGET a\r\nMGET a b\r\n".repeat(3) + "STRLEN a\r\n";
     let replies = (1..=3).map(|n| format!(":{n}\r\n$1\r\n{n}\r\n*2\r\n$1\r\n{n}\r\n$-1\r\n"));
     assert_eq!(talk_to(Arc::clone(&backend), sent.as_bytes()), format!("$-1\r\n{}:1\r\n", replies.collect::<String>()));
-    // A barrier, three writes with four reads between them, and a barrier.
-    assert_eq!(backend.calls(), [0, 7, 0]);
+    // Three writes and the five reads before the last one.
+    assert_eq!(backend.calls(), [8]);
 }
 
 /// None of them may depend on whether another task answers in time.

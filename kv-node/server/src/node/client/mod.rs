@@ -1,6 +1,5 @@
 //! The state of one client connection.
 
-pub(crate) mod flush;
 mod login;
 
 use std::sync::Arc;
@@ -14,6 +13,7 @@ use tokio::time::Interval;
 
 use crate::access::login::Login;
 use crate::access::rules::Rules;
+use crate::clients::attachment::Attachment;
 use crate::clients::connections::{Connection, Endpoints};
 use crate::clients::transaction::{Transaction, UsedSlots};
 use crate::clients::watched::Watches;
@@ -51,7 +51,10 @@ pub struct Client {
     pub(crate) replies: Replies,
     /// Whether a write has got `UNKNOWN`, and could still be executed.
     pub(crate) is_unsettled: bool,
-    staleness: Staleness,
+    /// Whether another node has run plain writes for it, which this node may not have applied.
+    pub(crate) has_remote_passengers: bool,
+    /// Only [`set_staleness`](Client::set_staleness) changes it.
+    pub(crate) staleness: Staleness,
     pub(crate) subscriptions: Subscriptions,
     /// Whether its mailbox may have replies, which later ones must not overtake.
     pub(crate) has_confirmations: bool,
@@ -65,6 +68,8 @@ pub struct Client {
     pub in_transaction_or_script: bool,
     /// Whether a script sends its requests.
     pub(crate) in_script: bool,
+    /// The name under which the pop of its job parks a copy of the elements.
+    pub(crate) parks_as: Option<Bytes>,
     /// The slots that its script has used on an undivided shard.
     pub(crate) script_slots: UsedSlots,
     /// Its running `KV.WATCH`.
@@ -111,9 +116,13 @@ impl Client {
     }
 
     pub(crate) fn with_endpoints(id: u64, endpoints: Endpoints, node: Arc<Node>) -> Client {
+        Client::of(Arc::new(Connection::new(id, endpoints)), node)
+    }
+
+    pub(crate) fn of(connection: Arc<Connection>, node: Arc<Node>) -> Client {
         let rules = node.access.rules.current();
         Client {
-            connection: Arc::new(Connection::new(id, endpoints)),
+            connection,
             needs_auth: !node.access.accepts_anyone(&rules),
             admission_pending: false,
             awaits_check_in: false,
@@ -122,6 +131,7 @@ impl Client {
             protocol: Protocol::default(),
             replies: Replies::default(),
             is_unsettled: false,
+            has_remote_passengers: false,
             staleness: Staleness::default(),
             subscriptions: Subscriptions::default(),
             has_confirmations: false,
@@ -131,6 +141,7 @@ impl Client {
             database: Space::ZERO,
             in_transaction_or_script: false,
             in_script: false,
+            parks_as: None,
             script_slots: UsedSlots::None,
             key_watch: None,
             monitor: None,
@@ -142,6 +153,11 @@ impl Client {
 
     pub(crate) fn id(&self) -> u64 {
         self.connection.id
+    }
+
+    /// Present if it is behind a proxy.
+    pub(crate) fn attachment(&self) -> Option<&Attachment> {
+        self.connection.attachment.as_deref()
     }
 
     /// About how much memory its earlier requests still take.

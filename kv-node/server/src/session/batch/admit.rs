@@ -8,11 +8,12 @@ use std::time::Instant;
 
 use kv_node_resp::{Code, Frame};
 
-use super::{Batch, Next, Record, Wait, again};
+use super::{Batch, Next, Record, Step, Wait, again};
 use crate::clients::crowd::takes_turns;
 use crate::command::common::CommonChange;
 use crate::command::{self, SessionAction, Subscribed, slots};
 use crate::node::client::Client;
+use crate::session::audit::Audited;
 use crate::session::fence;
 use crate::session::outbox::Reply;
 use crate::session::waiting::{passes_protection, watch};
@@ -48,6 +49,12 @@ impl Batch<'_> {
                 return Some(Next::Close);
             }
 
+            if self.replay.is_some()
+                && (selects_at_once(client, request) || !is_ready(client, request))
+                && Box::pin(self.stops_for_proxy(client, request)).await
+            {
+                return Some(Next::Wait);
+            }
             if !is_ready(client, request) {
                 if is_paused(client, request) {
                     self.finish(client).await;
@@ -70,6 +77,18 @@ impl Batch<'_> {
         None
     }
 
+    /// Some requests [finish](Batch::finish) the batch so far, which cannot stop for the proxy's
+    /// acknowledgment. So this takes those steps first. Returns whether the batch has stopped.
+    async fn stops_for_proxy(&mut self, client: &mut Client, request: Request<'_>) -> bool {
+        self.take_steps(client, true).await;
+
+        let must_send = self.replay.as_ref().is_some_and(|replay| replay.must_send_first());
+        if must_send && selects_at_once(client, request) && self.fence.closes_at.is_none() {
+            self.wait = Some(Wait::Room);
+        }
+        self.waits_for_room()
+    }
+
     /// Handles the next request. Returns what happens to the connection if the batch stops there.
     async fn handle(&mut self, client: &mut Client, request: Request<'_>) -> Option<Next> {
         let uses_data = request.command.is_some_and(fence::uses_data);
@@ -80,17 +99,31 @@ impl Batch<'_> {
         let started = (client.transaction.is_none() && !uses_data).then(Instant::now);
 
         let position = self.records.len();
+        let known = self.replay.is_some().then(|| self.recall(client, position, request));
         self.records.push(Record::new(Reply::unasked(Frame::Null, client.protocol), client.database));
         let record = &mut self.records[position];
-        let (command, action) = record.plan(client, request);
+        let audited = Audited::of(client, request);
+        let (command, mut action) = record.plan(client, request);
+        match audited {
+            Some(audited) if command.is_none() => audited.cancel(),
+            Some(audited) => record.audited = Some(audited),
+            None => {}
+        }
         record.reply.command = command;
         // `HELLO` and `CLIENT REPLY` apply to their own replies.
         record.reply.protocol = client.protocol;
         record.is_wanted = client.takes_reply();
+        if let Some(known) = known {
+            action = self.replay(client, known, action);
+        }
         if let Some(action) = action {
             return Box::pin(self.serve_session(client, position, action)).await;
         }
 
+        let record = &mut self.records[position];
+        if matches!(record.step, Some(Step::Job(_))) {
+            self.jobs_end = position + 1;
+        }
         let subscribed = record.executed.as_mut().map(|executed| mem::take(&mut executed.effects.subscribed_before));
         if record.step.is_none() {
             if let Some(started) = started.filter(|_| command.is_some()) {
@@ -110,6 +143,18 @@ impl Batch<'_> {
             return Box::pin(self.settle_transaction(client, position, before)).await;
         }
         None
+    }
+
+    /// Writes the lines of the audit log for the replies that are ready.
+    pub(in crate::session) fn write_audit_lines(&mut self) {
+        for record in &mut self.records[self.ready.clone()] {
+            // A reply that the client does not want is gone, so the outcome stays unknown.
+            if let Some(audited) = record.audited.take()
+                && record.is_wanted
+            {
+                audited.end(&record.reply.frame);
+            }
+        }
     }
 
     async fn serve_session(&mut self, client: &mut Client, position: usize, action: SessionAction) -> Option<Next> {
@@ -138,9 +183,9 @@ impl Batch<'_> {
                 record.reply.frame = frame;
                 Some(Next::Close)
             }
-            SessionAction::Replicate => {
+            SessionAction::Switch(peer) => {
                 record.is_wanted = false;
-                Some(Next::Replicate(position))
+                Some(Next::Switch(peer, position))
             }
             SessionAction::Abort => Some(Next::Abort),
         }
@@ -237,6 +282,13 @@ impl Batch<'_> {
 
 pub(super) fn is_paused(client: &Client, request: Request<'_>) -> bool {
     !client.needs_auth && client.node.pause.paused().is_some_and(|paused| command::is_paused(client, request, paused))
+}
+
+/// Whether a request is the `EXEC` of a transaction with `SELECT`, which runs before the next
+/// request is handled.
+fn selects_at_once(client: &Client, request: Request<'_>) -> bool {
+    request.has_handling(Handling::RUNS_QUEUED)
+        && client.transaction.as_ref().is_some_and(|open| open.selected.is_some())
 }
 
 /// Whether nothing has to happen before a request is handled, as is usual.

@@ -1,17 +1,15 @@
 //! Runs requests that arrived together as one batch.
 //!
-//! ```text
-//! GET a | SET a 1 | GET a | SET b 2 | GET b | GET c | PING | EVAL ...
-//! \read/  \_____ one submit ______/   \_ one read _/         \ executor
-//! ```
-//!
 //! Each request is [admitted](admit) in its turn, and gets a [`Record`] at the same position, with
-//! its reply or the step that makes it.
+//! its reply or the step that makes it. Each sees the effects of those before it, and of none after
+//! it. Whatever a batch mixes, it usually waits for the other nodes only once:
 //!
-//! Writes are submitted to the replica together, with the reads between them: these become ops in
-//! the log. Other consecutive reads share one barrier. Scripts and the like go to the executor
-//! together. Each request sees the effects of those before it, and of none after it. Requests that
-//! need none of this are answered immediately.
+//! ```text
+//! GET a | GET b | PING                 the reads share one barrier
+//! GET a | SET a 1 | GET a | SET b 2    one submit, in which the reads are ops
+//! SET a 1 | KEYS *                     the entry of the write serves as the barrier
+//! GET a | EVAL ... | SET b 2           one round of the executor runs all three
+//! ```
 //!
 //! A batch stops before a request that waits, such as `WAIT`, and when its replies have grown
 //! large. The session sends the replies so far, and then lets it go on.
@@ -22,8 +20,10 @@
 
 mod admit;
 mod again;
+mod jobs;
 mod reads;
 mod record;
+mod replay;
 mod writes;
 
 use std::mem;
@@ -33,15 +33,21 @@ use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use kv_node_resp::Frame;
+use kv_repl::Obstacle;
+use kv_store::{Index, Space};
 use tokio::sync::OwnedSemaphorePermit;
 
+use self::jobs::Returned;
 pub(super) use self::record::Record;
 use self::record::Step;
+pub(super) use self::replay::Replay;
 use super::fence::Fence;
 use super::outbox::Reply;
 use super::waiting::{is_pop, later};
 use super::{HANGUP_TIME, order};
+use crate::clients::attachment::Ending;
 use crate::clients::buffers::{Buffer, Share};
+use crate::command::Peer;
 use crate::command::common::CommonChange;
 use crate::jobs::REPLIES_BYTES_MAX;
 use crate::monitor::slow::Kind;
@@ -59,8 +65,8 @@ pub(super) enum Next {
     Wait,
     /// It is closed after the replies have been sent.
     Close,
-    /// After the replies it serves a Redis replica, whose request is at this position.
-    Replicate(usize),
+    /// After the replies it serves this peer, whose request is at this position.
+    Switch(Peer, usize),
     /// It is closed at once, without replies.
     Abort,
 }
@@ -71,8 +77,16 @@ enum Wait {
     Pause,
     /// The reply to the last request that it has handled.
     Reply(BoxFuture<'static, Frame>),
-    /// Room for more replies. All requests are handled, and some steps are left.
+    /// Room for more replies, and the acknowledgment of a proxy.
     Room,
+}
+
+/// Steps that are taken together, from the next one on.
+enum Trip {
+    Reads(Staleness),
+    Writes { end: usize },
+    Jobs { end: usize },
+    Answers,
 }
 
 pub(super) struct Batch<'a> {
@@ -88,6 +102,8 @@ pub(super) struct Batch<'a> {
     wait: Option<Wait>,
     pub(super) began: Instant,
     pub(super) fence: Fence,
+    /// Present if the client is behind a proxy. The session keeps it between two batches.
+    pub(super) replay: Option<Box<Replay>>,
 
     /// The memory of the replies that are not ready, as far as it is not shared with the store.
     copied_bytes: usize,
@@ -96,6 +112,12 @@ pub(super) struct Batch<'a> {
     /// The permit of its last step, if this has read many elements. The session drops it once the
     /// replies count in the outbox.
     pub(super) permit: Option<OwnedSemaphorePermit>,
+
+    /// The position behind its last job.
+    jobs_end: usize,
+    returned: Returned,
+    /// The entry of its last write, unless it has waited for anything else since.
+    own_entry: Option<Index>,
 
     /// Whether the last run may have changed keys.
     has_written: bool,
@@ -114,7 +136,11 @@ impl<'a> Batch<'a> {
         client: &Client,
         fence: Fence,
         records: &'a mut Vec<Record>,
+        mut replay: Option<Box<Replay>>,
     ) -> Self {
+        if let Some(replay) = &mut replay {
+            replay.begin_batch();
+        }
         let began = Instant::now();
         client.connection.is_active_at(began);
         client.node.counters.commands.fetch_add(requests.len() as u64, Relaxed);
@@ -129,9 +155,13 @@ impl<'a> Batch<'a> {
             wait: None,
             began,
             fence,
+            replay,
             copied_bytes: 0,
             share: None,
             permit: None,
+            jobs_end: 0,
+            returned: Returned::default(),
+            own_entry: None,
             has_written: false,
             has_messages: false,
             check_in_wait: None,
@@ -158,6 +188,16 @@ impl<'a> Batch<'a> {
         self.records[self.ready.clone()].iter().map(|record| &record.reply)
     }
 
+    /// How many requests have a reply, with those that are ready.
+    pub(super) fn answered_count(&self) -> usize {
+        self.ready.end
+    }
+
+    /// The database that was selected before the next request without a reply, if that is admitted.
+    pub(super) fn next_database(&self) -> Option<Space> {
+        self.records.get(self.ready.end).map(|record| record.database)
+    }
+
     pub(super) fn take_ready(&mut self) -> impl Iterator<Item = Reply> {
         let records = self.records[self.ready.clone()].iter_mut();
         records.map(|Record { reply, .. }| Reply { frame: mem::replace(&mut reply.frame, Frame::Null), ..*reply })
@@ -166,7 +206,9 @@ impl<'a> Batch<'a> {
     /// Runs the requests up to the next one that waits. The caller must take the replies that are
     /// ready before the next run.
     pub(super) async fn run(&mut self, client: &mut Client) -> Next {
-        self.has_written = false;
+        // The client of a proxy has not got its invalidations at a stop.
+        self.has_written &= self.replay.is_some();
+        self.own_entry = None;
         if let Some(wait) = self.wait.take() {
             self.end_wait(client, wait).await;
         }
@@ -174,8 +216,7 @@ impl<'a> Batch<'a> {
         let next = if let Some(next) = self.admit(client).await {
             next
         } else {
-            // Tracking expects the reply to a read to leave with those of the requests behind it.
-            self.take_steps(client, client.tracking.is_none()).await;
+            self.take_steps(client, true).await;
             if self.waits_for_room() {
                 Next::Wait
             } else {
@@ -192,9 +233,12 @@ impl<'a> Batch<'a> {
         let Some(end) = self.fence.closes_at.filter(|_| next != Next::Abort) else { return next };
         self.ready.end = end;
         if !client.connection.has_hung_up() {
+            if let Some(attachment) = client.attachment() {
+                attachment.end_with(Ending::Move);
+            }
             client.node.connections.interrupt(&client.connection);
         }
-        if matches!(next, Next::Replicate(_)) { next } else { Next::Close }
+        if matches!(next, Next::Switch(..)) { next } else { Next::Close }
     }
 
     /// Counts the replies that have become final, and makes them the next to be sent.
@@ -290,7 +334,7 @@ impl<'a> Batch<'a> {
         self.take_steps(client, false).await;
     }
 
-    /// Takes the steps in order, neighbors of one kind together. If the batch `may_stop`, it waits
+    /// Takes the steps in order, as many together as can be. If the batch `may_stop`, it waits
     /// for room once the replies have grown large.
     async fn take_steps(&mut self, client: &mut Client, may_stop: bool) {
         loop {
@@ -299,7 +343,9 @@ impl<'a> Batch<'a> {
             let Some(Record { step: Some(step), .. }) = self.records.get(first) else { return };
 
             if self.copied_bytes > REPLIES_BYTES_MAX {
-                if may_stop && self.fence.closes_at.is_none() {
+                // Tracking expects the reply to a read to leave with those of the requests behind
+                // it.
+                if may_stop && client.tracking.is_none() && self.fence.closes_at.is_none() {
                     self.wait = Some(Wait::Room);
                     return;
                 }
@@ -316,36 +362,74 @@ impl<'a> Batch<'a> {
                 continue;
             }
 
+            let trip = self.next_trip(client, step);
+            if self.must_send_before(&trip) {
+                if may_stop && self.fence.closes_at.is_none() {
+                    self.wait = Some(Wait::Room);
+                    return;
+                }
+                // The replies so far are sent, and the proxy sends the other requests again.
+                self.fence.close_at(first);
+                continue;
+            }
+
             let started = Instant::now();
-            let kind = match *step {
-                Step::Read(_, staleness) => {
+            let kind = match trip {
+                Trip::Reads(staleness) => {
                     self.read(client, staleness).await;
                     Kind::Read
                 }
-                Step::Write(_) => {
-                    self.write(client).await;
+                Trip::Writes { end } => {
+                    self.write(client, end).await;
+                    self.see_early_refusals(client, end);
                     Kind::Write
                 }
-                Step::Job(_) => {
-                    self.execute(client).await;
+                Trip::Jobs { end } => {
+                    self.execute(client, end).await;
+                    self.see_early_refusals(client, end);
                     self.has_messages = false;
+                    self.own_entry = None;
                     Kind::Update
                 }
-                Step::Answer(..) => {
+                Trip::Answers => {
                     self.make_answers(client).await;
                     Kind::Read
                 }
-                Step::Outdated => unreachable!("its request was handled again"),
             };
             self.has_written |= !matches!(kind, Kind::Read);
 
             let end = self.skip_done();
+            if let Some(replay) = self.replay.as_mut().filter(|_| end > first) {
+                replay.note_replies();
+            }
             let took = started.elapsed();
             client.connection.is_active_at(started + took);
             client.node.slow.note(kind, took, &self.requests[first..end], || client.connection.address_and_name());
             self.count(&client.node, end, took);
             self.see_refusals(client, first..end);
         }
+    }
+
+    /// Chooses the steps to take together with the next one.
+    fn next_trip(&self, client: &Client, step: &Step) -> Trip {
+        // A request that was handled again may have become a job.
+        let has_jobs = self.done < self.jobs_end || matches!(step, Step::Job(_));
+        match *step {
+            _ if has_jobs && let Some(end) = self.end_of_jobs(client) => Trip::Jobs { end },
+            Step::Read(..) if let Some(end) = self.end_of_reads_and_writes(&client.node) => Trip::Writes { end },
+            Step::Read(_, staleness) => Trip::Reads(staleness),
+            Step::Write(_) => Trip::Writes { end: self.end_of_writes(&client.node) },
+            Step::Answer(..) => Trip::Answers,
+            Step::Job(_) => unreachable!("a job can go to the executor alone"),
+            Step::Outdated => unreachable!("its request was handled again"),
+        }
+    }
+
+    /// Whether a trip may write while the proxy of the client lacks an earlier reply.
+    fn must_send_before(&self, trip: &Trip) -> bool {
+        let writes = |record: &Record| matches!(&record.step, Some(Step::Job(work)) if !work.is_read_only());
+        self.replay.as_ref().is_some_and(|replay| replay.must_send_first())
+            && matches!(trip, Trip::Jobs { end } if self.records[self.done..*end].iter().any(writes))
     }
 
     /// Returns the position of the first record with a step, or else the number of records.
@@ -367,6 +451,14 @@ impl<'a> Batch<'a> {
                 client.is_unsettled |= reply.frame.is_unknown();
                 self.fence.see(&client.node.options, position, self.requests[position].get(), refusal);
             }
+        }
+    }
+
+    /// Sees the refusals before `end` that stand behind a read that has kept its step. That read
+    /// must not take later writes along past them.
+    fn see_early_refusals(&mut self, client: &mut Client, end: usize) {
+        if self.skip_done() < end {
+            self.see_refusals(client, self.done..end);
         }
     }
 
@@ -400,6 +492,18 @@ impl<'a> Batch<'a> {
         }
         self.counted = end;
     }
+}
+
+/// Whether the request with this reply may have taken effect. A read before it must not be repeated
+/// then, because it could see that effect.
+fn may_have_run(reply: &Frame) -> bool {
+    reply.refusal().is_none() || reply.is_unknown()
+}
+
+/// Whether a node knows a reason why its requests may fail. On a busy follower, some read nearly
+/// always waits for entries, so that is none.
+fn is_hindered(node: &Node) -> bool {
+    node.backend.obstacle().is_some_and(|obstacle| obstacle != Obstacle::CatchingUp)
 }
 
 /// Puts the invalidations for a client's own writes into its mailbox. They leave with the replies,

@@ -1,9 +1,14 @@
-//! Runs consecutive reads of a batch, after one barrier.
+//! Runs consecutive reads of a batch, after at most one barrier.
+
+use std::mem;
+
+use std::time::Duration;
 
 use kv_node_util::blocking::block;
-use kv_store::{ReadView, Space};
+use kv_store::{Index, ReadView, Space};
+use tokio::time::Instant;
 
-use super::{Batch, Step};
+use super::{Batch, Step, is_hindered};
 use crate::command::read::needs_time;
 use crate::command::{CountedView, LONG, QUICK_COST_MAX, Read};
 use crate::jobs::REPLIES_BYTES_MAX;
@@ -16,6 +21,10 @@ use crate::spec::Request;
 impl Batch<'_> {
     /// Runs all reads up to the next step of another kind. All accept the same staleness.
     pub(super) async fn read(&mut self, client: &mut Client, accepted: Staleness) {
+        if accepted != Staleness::None && mem::take(&mut client.has_remote_passengers) {
+            Box::pin(await_own_writes(&client.node)).await;
+        }
+
         let node = &*client.node;
         let end = self.end_of(|step| matches!(step, Step::Read(_, staleness) if *staleness == accepted));
         for record in &mut self.records[self.done..end] {
@@ -26,7 +35,7 @@ impl Batch<'_> {
             }
         }
 
-        let waited = node.replication.wait_for_state(accepted).await;
+        let waited = if self.has_own_entry(node) { Ok(()) } else { node.replication.wait_for_state(accepted).await };
         let mut waited = waited.map_err(|error| errors::read_error(&node.replication, error));
         let needs_time = waited.is_ok() && needs_time(&*node.backend, self.reads(end));
         if needs_time && accepted == Staleness::None {
@@ -40,7 +49,12 @@ impl Batch<'_> {
         let is_late = needs_time && accepted != Staleness::None;
         let cost = self.reads(end).fold(0usize, |cost, (read, _)| cost.saturating_add(read.estimate(node)));
         let is_long = is_late || cost > QUICK_COST_MAX;
-        if is_long && !self.reads(end).all(|(read, _)| read.is_on_strings()) {
+        let mut queued = Duration::ZERO;
+        if self.reads(end).any(|(read, _)| read.question.is_some()) {
+            queued = Box::pin(self.queue_searches(node, end)).await;
+        }
+        let needs_turn = |(read, _): (&Read, _)| !read.is_on_strings() && read.question.is_none();
+        if is_long && self.permit.is_none() && self.reads(end).any(needs_turn) {
             self.permit = Some(Box::pin(node.buffers.admit_read(cost >= LONG)).await);
         }
 
@@ -51,7 +65,7 @@ impl Batch<'_> {
             let is_poisoned = node.backend.replica().is_some_and(|replica| replica.health().is_poisoned());
             is_current = view.rules() == client.rules.version && !is_poisoned;
             if is_current {
-                self.read_some(node, view, end);
+                self.read_some(node, view, end, queued);
             }
         };
         if is_long {
@@ -70,6 +84,30 @@ impl Batch<'_> {
         }
     }
 
+    /// Waits for a turn for the searches before `end`, and returns how long that has taken. It
+    /// gives up when none of them has time left. They then fail at once.
+    async fn queue_searches(&mut self, node: &Node, end: usize) -> Duration {
+        let queued_at = Instant::now();
+        let searches: Vec<_> =
+            self.reads(end).filter_map(|(read, request)| Some((read.question?, &request.args[2..]))).collect();
+        let time = || searches.iter().map(|(question, words)| node.indexes.time_of(*question, words)).max();
+        self.permit = node.buffers.admit_search(|| time().unwrap_or_default()).await;
+        queued_at.elapsed()
+    }
+
+    /// Whether the next reads need no other node.
+    pub(super) fn is_state_current(&self, node: &Node) -> bool {
+        self.has_own_entry(node) || node.replication.has_lease()
+    }
+
+    /// Whether this node's state has an entry of this batch. That was appended after all requests
+    /// of the batch had arrived, so every write that was confirmed before them precedes it.
+    fn has_own_entry(&self, node: &Node) -> bool {
+        let Some(entry) = self.own_entry.filter(|entry| *entry != Index::ZERO) else { return false };
+        // A state that has diverged is replaced by an older one.
+        !is_hindered(node) && node.backend.replica().is_some_and(|replica| replica.summary().applied >= entry)
+    }
+
     /// The reads before `end`, with their requests.
     fn reads(&self, end: usize) -> impl Iterator<Item = (&Read, Request<'_>)> + Clone {
         let records = self.records[self.done..end].iter().zip(&self.requests[self.done..]);
@@ -80,10 +118,11 @@ impl Batch<'_> {
     }
 
     /// Runs the reads before `end`, until their replies have grown large. The others stay steps.
-    fn read_some(&mut self, node: &Node, view: &ReadView, end: usize) {
+    fn read_some(&mut self, node: &Node, view: &ReadView, end: usize, queued: Duration) {
         view.prefetch(self.reads(end).flat_map(|(read, request)| likely_keys(read, request)).take(QUICK_COST_MAX));
 
-        let view = CountedView::new(view, node).after(self.copied_bytes);
+        let mut view = CountedView::new(view, node).after(self.copied_bytes);
+        view.waited = queued;
         for record in &mut self.records[self.done..end] {
             let Some(Step::Read(read, _)) = record.step.take() else { continue };
             record.reply.frame = read.run(&view);
@@ -92,6 +131,13 @@ impl Batch<'_> {
             }
         }
         self.copied_bytes = view.copied_bytes();
+    }
+}
+
+/// A stale read sees the plain writes of its connection, but it must not need a quorum.
+async fn await_own_writes(node: &Node) {
+    if !is_hindered(node) {
+        let _ = node.backend.barrier().await;
     }
 }
 

@@ -1,19 +1,22 @@
 //! All that a batch knows of one request, and the [`Scope`] that turns its action into a step.
 //!
 //! ```text
-//! handled --> Read, Job ----------------> no step: the reply is final
-//!    ^   '--> Write --> Answer ---------^
+//! handled --> Read, Write, Job -------------> no step: the reply is final
+//!    ^          |   '--> Answer -------------^
 //!    |          |
 //!    '------ Outdated
 //! ```
+
+use std::sync::Arc;
 
 use kv_node_resp::Frame;
 use kv_store::{Outcome, Space};
 
 use crate::command::{self, Executed, Handled, Read, Report, Scope, SessionAction, TransactionStep, Write};
-use crate::jobs::Work;
+use crate::jobs::{Address, Origin, Work};
 use crate::node::client::Client;
 use crate::replication::staleness::Staleness;
+use crate::session::audit::Audited;
 use crate::session::outbox::Reply;
 use crate::spec::Request;
 
@@ -29,6 +32,7 @@ pub(in crate::session) struct Record {
     pub(super) database: Space,
     /// The transaction, if the request is `EXEC`.
     pub(super) executed: Option<Box<Executed>>,
+    pub(super) audited: Option<Box<Audited>>,
 }
 
 pub(super) enum Step {
@@ -44,7 +48,7 @@ pub(super) enum Step {
 
 impl Record {
     pub(super) fn new(reply: Reply, database: Space) -> Record {
-        Record { step: None, reply, is_wanted: true, database, executed: None }
+        Record { step: None, reply, is_wanted: true, database, executed: None, audited: None }
     }
 
     /// Calls the handler of the request, which gives the record a step or a reply. Returns the
@@ -105,6 +109,7 @@ impl Scope for Pipelined<'_> {
         if let Some(tracking) = &self.client.tracking {
             work.trace = tracking.trace(&self.client.node.pubsub, self.has_tracked_script);
         }
+        work.origin = Origin::new(Address::Local(Arc::clone(&self.client.connection)));
         self.record.step = Some(Step::Job(work));
         None
     }

@@ -1,72 +1,84 @@
-//! Submits consecutive writes of a batch, or its work for the executor.
+//! Submits consecutive writes of a batch, with the small reads before and between them.
 
 use std::collections::HashMap;
 use std::mem;
 use std::sync::Arc;
 
 use kv_node_resp::{Code, Effect, Frame};
-use kv_repl::Role;
 use kv_store::Outcome;
 
-use super::{Batch, Step};
+use super::{Batch, Step, is_hindered, may_have_run};
 use crate::clients::buffers::{Buffer, Share};
-use crate::command::slots::is_moving;
-use crate::command::{LONG, LoggedRead, Read, Sharing, Write};
-use crate::jobs::trace::{JobTrace, Trace};
-use crate::jobs::{Job, REPLIES_BYTES_MAX};
+use crate::command::{LONG, LoggedRead, Read, Reply, Sharing};
+use crate::jobs::REPLIES_BYTES_MAX;
 use crate::node::Node;
 use crate::node::client::Client;
-use crate::replication::errors;
 use crate::replication::levels::Feature;
+use crate::replication::staleness::Staleness;
 use crate::spec::Request;
 
-/// Most keys that are read by ops in the log between two writes, and most cost of these reads. More
-/// are cheaper with a barrier and a sync of their own.
+/// Most keys that are read by ops in the log before a write, and most cost of these reads. More are
+/// cheaper with a barrier and a sync of their own.
 const LOGGED_KEYS_MAX: usize = 64;
 const LOGGED_COST_MAX: usize = 4096;
 
 const REPLY_LOST: &str = "the command has run, but the replies before it exceed the size limit (--max-request-memory)";
 
-const TOO_MANY_REPLIES: &str =
-    "ERR the replies before this one exceed the size limit (--max-request-memory); nothing was written";
-
 impl Batch<'_> {
-    /// Submits all writes up to the next step of another kind. Reads between them become ops.
-    pub(super) async fn write(&mut self, client: &mut Client) {
+    /// Submits the steps before `end`. The reads among them become ops.
+    pub(super) async fn write(&mut self, client: &mut Client, end: usize) {
         await_eviction(&client.node).await;
-        let end = self.end_of_writes(&client.node);
 
         let mut ops = Vec::with_capacity(end - self.done);
         for (record, request) in self.records[self.done..end].iter_mut().zip(&self.requests[self.done..]) {
-            if let Some(Step::Read(read, _)) = record.step.take_if(|step| matches!(step, Step::Read(..))) {
-                record.step = Some(Step::Write(logged(read, request.get(), &client.node)));
-            }
-            if let Some(Step::Write(write)) = &mut record.step {
-                ops.push(mem::take(&mut write.op));
+            match &mut record.step {
+                Some(Step::Write(write)) => ops.push(mem::take(&mut write.op)),
+                Some(Step::Read(read, _)) => {
+                    let keys = request.get().keys().unwrap_or_default();
+                    ops.push(read.op(&keys, client.node.replication.transaction_failure()));
+                }
+                _ => {}
             }
         }
 
-        let mut own = client.tracking.as_ref().and_then(|tracking| tracking.begin_writes(&client.node.pubsub));
-        let entries = own.as_mut().map(|own| &mut own.entries);
-        let outcomes = client.node.replication.submit_with_entries(ops, client.rules.version, entries).await;
-        if let Some((own, tracking)) = own.zip(client.tracking.as_mut()) {
+        let own = client.tracking.as_ref().and_then(|tracking| tracking.begin_writes(&client.node.pubsub));
+        let mut entries = Vec::new();
+        let wanted = (own.is_some() || end < self.records.len()).then_some(&mut entries);
+        let outcomes = client.node.replication.submit_with_entries(ops, client.rules.version, wanted).await;
+        self.own_entry = entries.last().copied().filter(|_| outcomes.last().is_some_and(Result::is_ok));
+        if let Some((mut own, tracking)) = own.zip(client.tracking.as_mut()) {
+            own.entries = entries;
             tracking.end_writes(own);
         }
 
-        let mut outcomes = outcomes.into_iter();
+        let last_run = outcomes.iter().rposition(|outcome| outcome.as_ref().err().is_none_or(may_have_run));
+        let records = self.records[self.done..end].iter_mut().zip(&self.requests[self.done..]);
+        let submitted = records.filter(|(record, _)| record.is_pending());
         let mut is_outdated = false;
-        for record in &mut self.records[self.done..end] {
-            let Some(Step::Write(write)) = record.step.take() else { continue };
-            match outcomes.next().expect("one outcome for each op") {
+        for (number, ((record, request), outcome)) in submitted.zip(outcomes).enumerate() {
+            let (reply, elements_cost) = match record.step.take() {
+                Some(Step::Write(write)) => (write.reply, write.elements_cost),
+                Some(Step::Read(read, _)) if Some(number) <= last_run => {
+                    let elements_cost = (!read.is_on_strings()).then_some(0);
+                    (reply_to(read, request.get(), &client.node), elements_cost)
+                }
+                // What refuses writes, such as a full disk, may not refuse a barrier.
+                read => {
+                    record.step = read;
+                    continue;
+                }
+            };
+
+            match outcome {
                 Ok(Outcome::OtherRules) => {
                     record.step = Some(Step::Outdated);
                     is_outdated = true;
                 }
                 Ok(outcome) => {
                     client.confirm_login();
-                    match write.elements_cost {
-                        Some(cost) => record.step = Some(Step::Answer(write.reply, outcome, cost)),
-                        None => record.reply.frame = (write.reply)(outcome),
+                    match elements_cost {
+                        Some(cost) => record.step = Some(Step::Answer(reply, outcome, cost)),
+                        None => record.reply.frame = reply(outcome),
                     }
                 }
                 Err(refusal) => record.reply.frame = refusal,
@@ -123,8 +135,19 @@ impl Batch<'_> {
         self.share.get_or_insert_with(new).set(sizes.values().sum());
     }
 
-    /// The end of the steps that can be submitted together with the first one, which is a write.
-    fn end_of_writes(&self, node: &Node) -> usize {
+    /// The end of the writes that the next steps, which are reads, can join to save a barrier.
+    pub(super) fn end_of_reads_and_writes(&self, node: &Node) -> Option<usize> {
+        let behind = self.records.get(self.end_of(|step| matches!(step, Step::Read(_, Staleness::None))))?;
+        let can_join = matches!(behind.step, Some(Step::Write(_)))
+            && !self.is_state_current(node)
+            && !is_hindered(node)
+            // Below this level, large values count against the limits of an outcome.
+            && node.replication.has(Feature::WholeTransactions);
+        can_join.then(|| self.end_of_writes(node)).filter(|end| *end > self.done)
+    }
+
+    /// The end of the last write that can be submitted together with the next step.
+    pub(super) fn end_of_writes(&self, node: &Node) -> usize {
         let mut end = self.done;
         let mut read_keys = 0;
         let mut read_cost = 0usize;
@@ -144,7 +167,7 @@ impl Batch<'_> {
                     }
                     (end, read_keys, read_cost) = (position + 1, 0, 0);
                 }
-                // Only a read between two writes has to be an op.
+                // A read behind the last write need not be an op.
                 Some(Step::Read(read, _)) => {
                     let request = self.requests[position].get();
                     let Some(keys) = read.keys(request).filter(|_| read.can_be_logged(node)) else { break };
@@ -159,87 +182,17 @@ impl Batch<'_> {
         }
         end
     }
-
-    /// Gives consecutive jobs to the executor, until the replies have grown large.
-    pub(super) async fn execute(&mut self, client: &mut Client) {
-        let end = self.end_of(|step| matches!(step, Step::Job(_)));
-
-        // The leader knows the permissions of the user, but not how this connection has logged in.
-        if !client.login.is_certain() && client.node.replication.has(Feature::Settings) {
-            if let Err(error) = client.node.backend.barrier().await {
-                let refusal = errors::write_error(&client.node.replication, errors::for_write(error));
-                return self.refuse_until(end, &refusal);
-            }
-            Box::pin(self.handle_again(client, false)).await;
-            if !client.needs_auth {
-                client.confirm_login();
-            }
-            return;
-        }
-
-        await_eviction(&client.node).await;
-        let mut jobs = Vec::with_capacity(end - self.done);
-        for record in &mut self.records[self.done..end] {
-            if let Some(Step::Job(work)) = &mut record.step {
-                let protocol = record.reply.protocol;
-                let login = &client.login;
-                jobs.push(Job { work: mem::take(work), protocol, user: login.user.clone(), user_since: login.since });
-            }
-        }
-        let jobs: Arc<[Job]> = jobs.into();
-
-        let mut own = client.tracking.as_ref().and_then(|tracking| tracking.begin_writes(&client.node.pubsub));
-        let mut frames = if self.copied_bytes > client.node.options.request_bytes_max {
-            vec![Frame::error(TOO_MANY_REPLIES); jobs.len()]
-        } else {
-            client.node.jobs.execute_some(&jobs).await
-        };
-
-        // A later request of the batch may have ended the tracking.
-        let traced = frames.iter_mut().zip(&*jobs).filter(|(_, job)| job.work.trace != Trace::None);
-        let traces: Vec<_> = traced.filter_map(|(reply, _)| JobTrace::split_off(reply)).collect();
-        if let Some(tracking) = &mut client.tracking {
-            // The invalidations for its own writes must leave with the replies.
-            if client.node.backend.role() != Role::Leader {
-                client.node.pubsub.catch_up_with_cluster().await;
-            }
-            own.iter_mut().for_each(|own| own.entries.extend(traces.iter().filter_map(|trace| trace.written_at)));
-            tracking.note_script_reads(&client.node.pubsub, traces);
-            own.into_iter().for_each(|own| tracking.end_writes(own));
-        }
-
-        // A job stays a step if it has not run yet, or has met a hand-over that is over by now.
-        let repeats = frames.iter().any(is_moving) && Box::pin(Batch::may_repeat_jobs(client)).await;
-        let mut frames = frames.into_iter();
-        for (record, job) in self.records[self.done..end].iter_mut().filter(|record| record.is_pending()).zip(&*jobs) {
-            match frames.next().filter(|reply| !(repeats && is_moving(reply))) {
-                Some(reply) => {
-                    self.copied_bytes += reply.size_bytes();
-                    record.end_with(reply);
-                }
-                None => record.step = Some(Step::Job(job.work.clone())),
-            }
-        }
-        if repeats {
-            Box::pin(self.handle_again(client, false)).await;
-        }
-    }
 }
 
-async fn await_eviction(node: &Node) {
+pub(super) async fn await_eviction(node: &Node) {
     if node.eviction.is_behind() {
         Box::pin(node.eviction.catch_up()).await;
     }
 }
 
-/// A read as an op.
-fn logged(read: Read, request: Request<'_>, node: &Arc<Node>) -> Write {
-    let elements_cost = (!read.is_on_strings()).then_some(0);
+/// Makes the reply to a logged read from the outcome of its op.
+fn reply_to(read: Read, request: Request<'_>, node: &Arc<Node>) -> Reply {
     let read = LoggedRead::new(read, request.keys().unwrap_or_default());
     let node = Arc::clone(node);
-    Write {
-        op: read.op(node.replication.transaction_failure()),
-        reply: Box::new(move |outcome| read.reply(outcome, &node)),
-        elements_cost,
-    }
+    Box::new(move |outcome| read.reply(outcome, &node))
 }

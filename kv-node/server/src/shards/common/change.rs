@@ -58,9 +58,8 @@ impl Change {
         change
     }
 
-    /// Brings this shard up to date for a change that only removes an item. Whichever stamp wins,
-    /// the result is that of one order, so it needs no turn.
-    pub(crate) async fn begin_removal(host: &dyn Host) -> Change {
+    /// Brings this shard up to date for a long request, which takes a turn only for its last step.
+    pub(crate) async fn begin_without_turn(host: &dyn Host) -> Change {
         Change { order: Order::Unordered, silent: catch_up(host).await, digest: None }
     }
 

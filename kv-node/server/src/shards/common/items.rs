@@ -15,12 +15,13 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kv_node_resp::parse_integer;
-use kv_node_search::catalog;
+use kv_node_search::{aliases, catalog};
 use kv_store::{Failure as OnFailure, Op, PutManyCondition, ReadView, SLOTS_SETTING, Space, end_of_prefix};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use crate::access::protection;
 use crate::auth::users::{self, DEFAULT_USER, Lines, Users};
+use crate::replication::levels::Feature;
 use crate::replication::settings::KEPT;
 use crate::shards::calls::Failure;
 use crate::shards::directory;
@@ -30,7 +31,8 @@ const STAMP: &[u8] = b"stamp:";
 const USER: &[u8] = b"user:";
 const SETTING: &[u8] = b"setting:";
 const MEMORY_LIMIT: &[u8] = b"maxmemory";
-const KEY_PREFIXES: [&[u8]; 4] = [b"function:", b"function-name/", directory::PREFIX.as_bytes(), catalog::KEY_PREFIX];
+const KEY_PREFIXES: [&[u8]; 5] =
+    [b"function:", b"function-name/", directory::PREFIX.as_bytes(), catalog::KEY_PREFIX, aliases::KEY_PREFIX];
 
 /// The greater one wins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -157,6 +159,12 @@ pub(super) fn decode(parts: &[Bytes]) -> Result<Items, Failure> {
         Ok((name.clone(), Item { stamp, value: (stamp.hash != 0).then(|| value.clone()) }))
     };
     parts.as_chunks().0.iter().filter(is_known).map(item).collect()
+}
+
+/// Whether a shard at this store level takes an item. After a rollback, release 0.1.4 would find
+/// the stamp of an alias without its value, and remove that alias from all shards.
+pub(super) fn can_be_stored(name: &[u8], store_level: u16) -> bool {
+    Feature::NewerSearch.exists_at(store_level) || !name.starts_with(aliases::KEY_PREFIX)
 }
 
 fn is_key(name: &[u8]) -> bool {

@@ -155,7 +155,13 @@ impl<'a> Request<'a> {
             "JSON.MSET" => self.set_two(root, path),
             "JSON.MERGE" => {
                 let patch = self.with_value();
-                put(root, path, "", |value| values::merge(value, &patch))
+                let is_new = path.matches(root).is_empty();
+                put(
+                    root,
+                    path,
+                    "",
+                    |value| if is_new { value.clone_from(&patch) } else { values::merge(value, &patch) },
+                )
             }
             "JSON.DEL" => Ok(commands::delete(document, path)),
             "JSON.CLEAR" => Ok(commands::clear(root, path)),

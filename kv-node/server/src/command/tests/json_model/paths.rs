@@ -226,8 +226,12 @@ impl Test {
             Test::Not(test) => !test.holds(root, tested),
             Test::Exists(operand) => !operand.values(root, tested).is_empty(),
             Test::Compare(left, operator, right) => {
+                let left = left.values(root, tested);
                 let right = right.values(root, tested);
-                left.values(root, tested).iter().any(|left| right.iter().any(|right| compare(left, operator, right)))
+                if left.is_empty() || right.is_empty() {
+                    return *operator == "!=";
+                }
+                left.iter().any(|left| right.iter().any(|right| compare(left, operator, right)))
             }
             Test::StartsWith(left, start) => {
                 left.values(root, tested).iter().filter_map(|value| value.as_str()).any(|text| text.starts_with(start))

@@ -86,6 +86,8 @@ pub(super) fn order(left: &Value, right: &Value) -> Option<Ordering> {
     // The integer tells apart large numbers that round to the same double.
     let exact = |number: &Value| number.as_f64().map(|double| (double, integer(number).unwrap_or(double as i128)));
     match (left, right) {
+        (Value::Null, Value::Null) => Some(Ordering::Equal),
+        (Value::Bool(left), Value::Bool(right)) => Some(left.cmp(right)),
         (Value::String(left), Value::String(right)) => Some(left.cmp(right)),
         _ => exact(left)?.partial_cmp(&exact(right)?),
     }

@@ -8,8 +8,6 @@ use kv_node_resp::parse_integer;
 use crate::auth::users::Users;
 use crate::clients::connections::{Connection, is_subscriber};
 use crate::clients::list::flags;
-use crate::command::args::{Arguments, Keyword};
-use crate::command::integer;
 use crate::spec::{Argument, CommandError, quote};
 
 const TYPES: &[Argument] = &[
@@ -22,7 +20,7 @@ const TYPES: &[Argument] = &[
 ];
 
 /// The filters, as `COMMAND DOCS` describes them.
-pub(super) const FILTERS: &[Argument] = &[
+pub(crate) const FILTERS: &[Argument] = &[
     Argument::one_of("client-type", TYPES).after("TYPE").optional(),
     Argument::integer("client-id").after("ID").optional_multiple(),
     Argument::string("username").after("USER").optional(),
@@ -55,23 +53,34 @@ pub(super) const FILTERS: &[Argument] = &[
 type Test<'a> = Box<dyn Fn(&Connection) -> bool + 'a>;
 
 /// The connections that pass all tests.
-pub(super) struct Filter<'a> {
+pub(crate) struct Filter<'a> {
     tests: Vec<Test<'a>>,
-    pub(super) spares_caller: bool,
+    pub(crate) spares_caller: bool,
+    /// The ids that it names. If there are any, no other connection passes.
+    pub(crate) ids: Vec<u64>,
+    pub(crate) names_address: bool,
 }
 
 impl<'a> Filter<'a> {
-    pub(super) fn of_address(address: &'a Bytes) -> Self {
-        Filter { tests: vec![Box::new(move |one| one.endpoints.client == *address)], spares_caller: false }
+    fn of_address(address: &'a Bytes) -> Self {
+        let test: Test<'a> = Box::new(move |one| one.endpoints.client == *address);
+        Filter { tests: vec![test], spares_caller: false, ids: Vec::new(), names_address: true }
     }
 
-    pub(super) fn parse(options: &'a [Bytes], users: &Users, spares_caller: bool) -> Result<Self, CommandError> {
-        let mut filter = Filter { tests: Vec::new(), spares_caller };
-        let mut options = Arguments::new(options);
-        while let Some(name) = options.keyword() {
-            let value = options.value()?;
-            let (name, is_negated) =
-                name.upper().strip_prefix(b"NOT-").map_or((name.upper(), false), |name| (name, true));
+    /// The arguments of `CLIENT KILL`. Its old form has only an address.
+    pub(crate) fn of_kill(options: &'a [Bytes], users: &Users) -> Result<Self, CommandError> {
+        match options {
+            [address] => Ok(Filter::of_address(address)),
+            options => Filter::parse(options, users, true),
+        }
+    }
+
+    pub(crate) fn parse(mut options: &'a [Bytes], users: &Users, spares_caller: bool) -> Result<Self, CommandError> {
+        let mut filter = Filter { tests: Vec::new(), spares_caller, ids: Vec::new(), names_address: false };
+        while let Some(name) = options.split_off_first() {
+            let value = options.split_off_first().ok_or(CommandError::Syntax)?;
+            let name = name.to_ascii_uppercase();
+            let (name, is_negated) = name.strip_prefix(b"NOT-").map_or((&name[..], false), |name| (name, true));
             let test: Test<'a> = match name {
                 b"SKIPME" | b"MAXAGE" | b"IDLE" if is_negated => return Err(CommandError::Syntax),
                 b"SKIPME" if value.eq_ignore_ascii_case(b"YES") || value.eq_ignore_ascii_case(b"NO") => {
@@ -80,18 +89,22 @@ impl<'a> Filter<'a> {
                 }
                 b"ID" => {
                     let first = id_of(value).ok_or(CommandError::other("ERR client-id should be greater than 0"))?;
-                    let others: Vec<u64> = options.rest().iter().map_while(|id| id_of(id)).collect();
-                    options.several(others.len() as u64)?;
+                    let others: Vec<u64> = options.iter().map_while(|id| id_of(id)).collect();
+                    options = &options[others.len()..];
+                    if !is_negated {
+                        filter.ids = [&[first][..], &others].concat();
+                    }
                     Box::new(move |one| one.id == first || others.contains(&one.id))
                 }
                 _ => test_of(name, value, users)?,
             };
+            filter.names_address |= name == b"ADDR" && !is_negated;
             filter.tests.push(Box::new(move |one| test(one) != is_negated));
         }
         Ok(filter)
     }
 
-    pub(super) fn matches(&self, connection: &Connection) -> bool {
+    pub(crate) fn matches(&self, connection: &Connection) -> bool {
         self.tests.iter().all(|test| test(connection))
     }
 }
@@ -117,7 +130,7 @@ fn test_of<'a>(name: &[u8], value: &'a Bytes, users: &Users) -> Result<Test<'a>,
         b"FLAGS" => Box::new(move |one| value.iter().all(|flag| flags(one).as_bytes().contains(flag))),
         b"CAPA" if value == "r" => Box::new(|one| one.activity.follows_redirects.load(Relaxed)),
         b"DB" => {
-            let database = integer(value)?;
+            let database = parse_integer(value).ok_or(CommandError::NotAnInteger)?;
             Box::new(move |one| i64::from(one.activity.database.load(Relaxed)) == database)
         }
         b"MAXAGE" => {
@@ -135,7 +148,7 @@ fn test_of<'a>(name: &[u8], value: &'a Bytes, users: &Users) -> Result<Test<'a>,
 /// Whether `kind` selects subscribers, or all other connections. `None` for types that no
 /// connection here has, because nodes do not replicate over client connections.
 fn subscribers(kind: &Bytes) -> Result<Option<bool>, CommandError> {
-    match Keyword::new(kind).upper() {
+    match &kind.to_ascii_uppercase()[..] {
         b"NORMAL" => Ok(Some(false)),
         b"PUBSUB" => Ok(Some(true)),
         b"MASTER" | b"PRIMARY" | b"REPLICA" | b"SLAVE" => Ok(None),
@@ -143,6 +156,6 @@ fn subscribers(kind: &Bytes) -> Result<Option<bool>, CommandError> {
     }
 }
 
-pub(super) fn id_of(id: &[u8]) -> Option<u64> {
+pub(crate) fn id_of(id: &[u8]) -> Option<u64> {
     parse_integer(id).and_then(|id| u64::try_from(id).ok()).filter(|id| *id > 0)
 }

@@ -1,0 +1,37 @@
+//! `KV.ATTACH`, with which `kv-node proxy` begins each of its connections.
+
+use bytes::Bytes;
+use kv_node_proxy::frame::Hello;
+
+use crate::command::Action;
+use crate::command::action::{Peer, SessionAction};
+use crate::command::table::Command;
+use crate::node::client::Client;
+use crate::spec::flags::OUTSIDE;
+use crate::spec::{Argument, CommandError, Flags, Group};
+
+pub(crate) const COMMANDS: &[Command] = &[Command {
+    name: "kv.attach",
+    arity: 2,
+    // The clients of the proxy log in themselves, later.
+    flags: OUTSIDE.union(Flags::NO_AUTH).union(Flags::SKIP_MONITOR).union(Flags::SKIP_SLOWLOG),
+    secrets: |_, at| at > 0,
+    group: Group::Connection,
+    since: "0.1.5",
+    summary: "Switches the connection to the protocol of kv-node proxy.",
+    arguments: &[Argument::string("hello")],
+    run: attach,
+    ..Command::DEFAULT
+}];
+
+fn attach(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    if client.attachment().is_some() {
+        return Err(CommandError::other("ERR this is a proxy, and not a node"));
+    }
+    match Hello::decode(&request[1]) {
+        Ok(_) => Ok(Action::Session(SessionAction::Switch(Peer::Proxy))),
+        Err(_) => {
+            Err(CommandError::other("ERR only kv-node proxy sends this command, and this one is of a newer release"))
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! Pipelines that mix scripts and plain commands, on the connections of a follower.
+
+use std::future::pending;
+use std::sync::atomic::AtomicUsize;
+
+use kv_repl::Receipt;
+use tokio::io::DuplexStream;
+
+use super::*;
+use crate::jobs::{Passenger, wire};
+
+/// The first byte of a call with passengers.
+const WITH_PASSENGERS: u8 = 32;
+const SCRIPT: &str = "EVAL \"return redis.call('incr', 'n')\" 0";
+
+/// A connection whose replies have one line each.
+struct Piped(BufReader<DuplexStream>);
+
+impl Piped {
+    async fn to(node: &Arc<Node>) -> Piped {
+        let (near, far) = tokio::io::duplex(1 << 16);
+        tokio::spawn(session::serve(far, Client::new(1, Arc::clone(node)), CancellationToken::new()));
+        let mut piped = Piped(BufReader::new(near));
+        // This proves the login.
+        assert_eq!(piped.ask(&["EXISTS n"]).await, [":0"]);
+        piped
+    }
+
+    async fn ask(&mut self, requests: &[&str]) -> Vec<String> {
+        self.0.write_all((requests.join("\r\n") + "\r\n").as_bytes()).await.expect("the session reads");
+        let mut replies = Vec::new();
+        for _ in requests {
+            let mut reply = String::new();
+            self.0.read_line(&mut reply).await.expect("the session replies");
+            replies.push(reply.trim_end().to_owned());
+        }
+        replies
+    }
+}
+
+/// Returns a cluster that has all features, its leader, and a connection to a follower.
+async fn start() -> (Cluster, usize, Piped) {
+    let cluster = Cluster::start(NodeOptions::default()).await;
+    until(|| cluster.nodes.iter().all(|node| node.backend.level() == Store::LEVEL_MAX)).await;
+    let leader = cluster.leader().await;
+    let client = Piped::to(&cluster.nodes[(leader + 1) % 3]).await;
+    (cluster, leader, client)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_knows_no_passengers_is_asked_once_and_each_request_runs_once() {
+    let (cluster, leader, mut client) = start().await;
+    let refused_count = Arc::new(AtomicUsize::new(0));
+    let (node, count) = (Arc::clone(&cluster.nodes[leader]), Arc::clone(&refused_count));
+    cluster.replicas[leader].serve_calls(move |_, request: Bytes| {
+        let (node, count) = (Arc::clone(&node), Arc::clone(&count));
+        Box::pin(async move {
+            if request[0] == WITH_PASSENGERS {
+                count.fetch_add(1, Relaxed);
+                return Bytes::new();
+            }
+            node.jobs.answer_jobs(request).await
+        })
+    });
+
+    assert_eq!(client.ask(&["EXISTS n", "INCR n", SCRIPT, "INCR n"]).await, [":0", ":1", ":2", ":3"]);
+    assert_eq!(client.ask(&[SCRIPT, "INCR n", SCRIPT, "EXISTS n"]).await, [":4", ":5", ":6", ":1"]);
+    assert_eq!(refused_count.load(Relaxed), 1);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn receipts_have_all_replies_of_a_batch_whose_leader_never_answers() {
+    let (cluster, leader, mut client) = start().await;
+    let has_run = Arc::new(AtomicBool::new(false));
+    let (node, flag) = (Arc::clone(&cluster.nodes[leader]), Arc::clone(&has_run));
+    cluster.replicas[leader].serve_calls(move |_, request: Bytes| {
+        let (node, flag) = (Arc::clone(&node), Arc::clone(&flag));
+        Box::pin(async move {
+            let has_passengers = request[0] == WITH_PASSENGERS;
+            let answer = node.jobs.answer_jobs(request).await;
+            if has_passengers {
+                flag.store(true, Relaxed);
+                pending::<()>().await;
+            }
+            answer
+        })
+    });
+
+    let failover = async {
+        until(|| has_run.load(Relaxed)).await;
+        let next = cluster.replicas[(leader + 2) % 3].status().me.id;
+        while cluster.leader().await == leader {
+            // It may have to catch up first.
+            let _ = cluster.replicas[leader].transfer_leadership(next).await;
+        }
+    };
+    let requests = ["EXISTS n", "INCR n", SCRIPT, "EXISTS n", "INCR n", "DEL absent", "EXISTS n"];
+    let (replies, ()) = tokio::join!(client.ask(&requests), failover);
+    assert_eq!(replies, [":0", ":1", ":2", ":1", ":3", ":0", ":1"]);
+    assert_eq!(client.ask(&["INCR n"]).await, [":4"]);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_last_receipt_has_the_replies_to_the_reads_behind_its_command() {
+    let (cluster, leader, _) = start().await;
+    let mut read = job(&["EXISTS", "n"]);
+    read.work.passenger = Some(Passenger::Read);
+    let jobs = [job(&["EVAL", INCREMENT, "0"]), read];
+
+    // On a busy machine, a round may end before the read.
+    let mut counts = Vec::new();
+    while counts.last() != Some(&2) {
+        assert!(counts.len() < 100, "{counts:?}");
+        let mut receipts = cluster.replicas[(leader + 1) % 3].expect_receipts().expect("it has a leader");
+        cluster.nodes[leader].jobs.answer_jobs(wire::encode_jobs(&jobs, Some(receipts.id()))).await;
+        let Receipt::Executed(mut note) = receipts.next().await else { panic!("the term has ended") };
+        counts.push(wire::decode_replies(&mut note).expect("a note has replies").len());
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn wait_and_stale_reads_cover_the_writes_that_the_leader_has_run() {
+    let (cluster, leader, mut client) = start().await;
+    let follower = &cluster.replicas[(leader + 1) % 3];
+    for length in 1..=10 {
+        let append = "EVAL \"return redis.call('append', 'waited', 'x')\" 0";
+        client.ask(&[append, "WAIT 1 0"]).await;
+        assert_eq!(follower.local(|store, _| store.get(b"waited").map(|stored| stored.value.len())), Some(length));
+
+        client.ask(&[SCRIPT, "APPEND read x"]).await;
+        assert_eq!(client.ask(&["READONLY", "STRLEN read", "READWRITE"]).await[1], format!(":{length}"));
+    }
+    cluster.stop().await;
+}

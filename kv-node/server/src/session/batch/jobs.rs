@@ -1,0 +1,242 @@
+//! Gives the jobs of a batch to the executor, with the plain commands around them as
+//! [passengers](Passenger).
+//!
+//! A passenger keeps its step until it has a reply. If the executor returns it, that step is taken
+//! as if the batch had no jobs.
+
+use std::mem;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use bytes::Bytes;
+use kv_node_resp::Frame;
+use kv_repl::Role;
+
+use super::writes::await_eviction;
+use super::{Batch, Record, Step, is_hindered, may_have_run};
+use crate::clients::attachment::Attachment;
+use crate::command::slots::is_moving;
+use crate::jobs::trace::{JobTrace, Trace};
+use crate::jobs::{Job, Passenger, REPLIES_BYTES_MAX, Work};
+use crate::node::Node;
+use crate::node::client::Client;
+use crate::replication::errors;
+use crate::replication::levels::Feature;
+use crate::replication::staleness::Staleness;
+use crate::session::proxied::planted::{self, Mistake};
+use crate::spec::{OwnedRequest, Request};
+
+/// Most passengers with no job between them. More are cheaper with a commit of their own.
+const NEIGHBORS_MAX: usize = 256;
+
+const TOO_MANY_REPLIES: &str =
+    "ERR the replies before this one exceed the size limit (--max-request-memory); nothing was written";
+
+/// The passengers that the executor has returned to a batch.
+#[derive(Default)]
+pub(super) struct Returned {
+    /// The position of the last one.
+    position: Option<usize>,
+    count: u32,
+}
+
+impl Returned {
+    /// The jobs behind a returned passenger are sent again. So that this cannot take quadratic
+    /// time, each return halves the passengers of later calls.
+    fn passengers_max(&self) -> usize {
+        Passenger::COUNT_MAX.unbounded_shr(self.count)
+    }
+}
+
+impl Batch<'_> {
+    /// The end of the next steps that can go to the executor together, if a job is among them.
+    pub(super) fn end_of_jobs(&self, client: &Client) -> Option<usize> {
+        let mut seats_count = if self.takes_passengers(client) { self.returned.passengers_max() } else { 0 };
+        let mut neighbors_count = 0;
+        let mut end_of_last_job = None;
+        let mut end = self.done;
+
+        for (position, record) in (self.done..).zip(&self.records[self.done..]) {
+            match record.step {
+                None => continue,
+                Some(Step::Job(_)) => {
+                    end_of_last_job = Some(position + 1);
+                    neighbors_count = 0;
+                }
+                Some(_) if neighbors_count == NEIGHBORS_MAX => return end_of_last_job,
+                Some(_) if seats_count > 0 && can_travel(record, self.requests[position].get(), &client.node) => {
+                    seats_count -= 1;
+                    neighbors_count += 1;
+                }
+                Some(_) => break,
+            }
+            end = position + 1;
+        }
+        end_of_last_job.and(Some(end))
+    }
+
+    /// Whether there are plain steps, and they may travel with the next jobs.
+    fn takes_passengers(&self, client: &Client) -> bool {
+        let node = &client.node;
+        self.end_of(|step| matches!(step, Step::Job(_))) < self.records.len()
+            && client.staleness() == Staleness::None
+            && client.login.is_certain()
+            && self.copied_bytes <= REPLIES_BYTES_MAX.min(node.options.request_bytes_max)
+            && self.returned.position != Some(self.done)
+            && node.jobs.takes_passengers()
+            // Reads and read-only scripts would share the fate of the writes.
+            && !is_hindered(node)
+    }
+
+    /// Gives the steps before `end` to the executor, until the replies have grown large.
+    pub(super) async fn execute(&mut self, client: &mut Client, end: usize) {
+        // The leader knows the permissions of the user, but not how this connection has logged in.
+        if !client.login.is_certain() && client.node.replication.has(Feature::Settings) {
+            return Box::pin(self.prove_login(client, end)).await;
+        }
+
+        await_eviction(&client.node).await;
+        let records = self.records[self.done..end].iter_mut().zip(&self.requests[self.done..]);
+        let numbers = client.attachment().map_or(0, Attachment::first_request) + self.done as u64..;
+        let job = |((record, request), number): ((_, &OwnedRequest), _)| job_of(record, request.get(), number, client);
+        let jobs: Arc<[Job]> = records.zip(numbers).filter_map(job).collect();
+        let frames = if self.copied_bytes > client.node.options.request_bytes_max {
+            vec![Frame::error(TOO_MANY_REPLIES); jobs.len()]
+        } else {
+            run(client, &jobs).await
+        };
+
+        note_remote_writes(client, &jobs[..frames.len()]);
+
+        let repeats = frames.iter().any(is_moving) && Box::pin(Batch::may_repeat_jobs(client)).await;
+        self.take_replies(&jobs, frames, repeats);
+        if repeats {
+            Box::pin(self.handle_again(client, false)).await;
+        }
+    }
+
+    async fn prove_login(&mut self, client: &mut Client, end: usize) {
+        if let Err(error) = client.node.backend.barrier().await {
+            let refusal = errors::write_error(&client.node.replication, errors::for_write(error));
+            return self.refuse_until(end, &refusal);
+        }
+
+        self.handle_again(client, false).await;
+        if !client.needs_auth {
+            client.confirm_login();
+        }
+    }
+
+    /// A request keeps its step if it has not run yet, if it has met a hand-over that is over by
+    /// now, or if it is a read that was refused only with the writes around it.
+    fn take_replies(&mut self, jobs: &[Job], frames: Vec<Frame>, repeats: bool) {
+        let is_read = |job: &Job| job.work.passenger == Some(Passenger::Read);
+        let has_run =
+            |(job, reply): (&Job, &Frame)| if is_read(job) { reply.refusal().is_none() } else { may_have_run(reply) };
+        let last_run = jobs.iter().zip(&frames).rposition(has_run);
+        let has_writes = !jobs.iter().all(Job::is_read_only);
+        let frames_count = frames.len();
+        let mut frames = frames.into_iter();
+        let sent = (self.done..).zip(&mut self.records[self.done..]).filter(|(_, record)| record.is_pending());
+
+        for (number, ((position, record), job)) in sent.zip(jobs).enumerate() {
+            let is_read_again = has_writes && is_read(job) && Some(number) > last_run;
+            match frames.next().filter(|reply| !(is_read_again || repeats && is_moving(reply))) {
+                Some(reply) => {
+                    self.copied_bytes += reply.size_bytes();
+                    record.end_with(reply);
+                }
+                None if job.work.passenger.is_none() => record.step = Some(Step::Job(job.work.clone())),
+                None if number == frames_count => {
+                    self.returned = Returned { position: Some(position), count: self.returned.count + 1 };
+                }
+                None => {}
+            }
+        }
+    }
+}
+
+/// Returns the replies to the first of these jobs, and tracks the keys that they have used.
+async fn run(client: &mut Client, jobs: &Arc<[Job]>) -> Vec<Frame> {
+    let own = client.tracking.as_ref().and_then(|tracking| tracking.begin_writes(&client.node.pubsub));
+    let is_fenced = |_: &&Attachment| !jobs.iter().all(Job::is_read_only) && !planted::is(Mistake::JobsForwarded);
+    let mut frames = match client.attachment().filter(is_fenced) {
+        Some(attachment) => client.node.jobs.execute_attached(jobs, attachment.receipt_id(jobs[0].work.request)).await,
+        None => client.node.jobs.execute_some(jobs).await,
+    };
+
+    // A later request of the batch may have ended the tracking.
+    let traced = frames.iter_mut().zip(jobs.iter()).filter(|(_, job)| job.work.trace != Trace::None);
+    let traces: Vec<_> = traced.filter_map(|(reply, _)| JobTrace::split_off(reply)).collect();
+    let Some(tracking) = &mut client.tracking else { return frames };
+
+    // The invalidations for its own writes must leave with the replies.
+    if client.node.backend.role() != Role::Leader {
+        client.node.pubsub.catch_up_with_cluster().await;
+    }
+    let entries = traces.iter().filter_map(|trace| trace.written_at).collect();
+    tracking.note_script_reads(&client.node.pubsub, traces);
+    if let Some(mut own) = own {
+        own.entries = entries;
+        tracking.end_writes(own);
+    }
+    frames
+}
+
+/// The replies to these jobs may have come from the leader before this node has applied them.
+fn note_remote_writes(client: &mut Client, jobs: &[Job]) {
+    if client.node.backend.role() != Role::Leader && !jobs.iter().all(Job::is_read_only) {
+        client.connection.activity.has_remote_writes.store(true, Relaxed);
+        client.has_remote_passengers |= jobs.iter().any(|job| job.work.passenger == Some(Passenger::Write));
+    }
+}
+
+/// Whether a read or write is worth sending as a passenger, as far as this node can tell.
+fn can_travel(record: &Record, request: Request<'_>, node: &Node) -> bool {
+    let has_fit_commands = match &record.executed {
+        None => Passenger::may_have(request),
+        Some(executed) => {
+            let mut requests = executed.transaction.requests.iter().map(|request| node.catalog.resolve(request));
+            executed.watched.iter().len() == 0 && requests.all(Passenger::may_have)
+        }
+    };
+
+    has_fit_commands
+        && match &record.step {
+            Some(Step::Read(read, Staleness::None)) => {
+                let bytes: usize = request.args.iter().map(Bytes::len).sum();
+                bytes <= Passenger::BYTES_MAX && read.estimate(node) <= Passenger::COST_MAX
+            }
+            Some(Step::Write(write)) => {
+                write.op.len() <= Passenger::BYTES_MAX && !node.replication.is_worth_preparing(&write.op)
+            }
+            _ => false,
+        }
+}
+
+/// The job for a record that has a step. Only a proxy needs the `number` of its request.
+fn job_of(record: &mut Record, request: Request<'_>, number: u64, client: &Client) -> Option<Job> {
+    let mut work = match record.step.as_mut()? {
+        Step::Job(work) => mem::take(work),
+        Step::Read(..) => Work { passenger: Some(Passenger::Read), ..work_of(record, request) },
+        Step::Write(_) => {
+            let trace = client.tracking.as_ref().map(|tracking| tracking.trace(&client.node.pubsub, false));
+            Work { passenger: Some(Passenger::Write), trace: trace.unwrap_or_default(), ..work_of(record, request) }
+        }
+        Step::Answer(..) | Step::Outdated => unreachable!("the jobs end before such a step"),
+    };
+
+    work.request = number;
+    let login = &client.login;
+    Some(Job { work, protocol: record.reply.protocol, user: login.user.clone(), user_since: login.since })
+}
+
+fn work_of(record: &Record, request: Request<'_>) -> Work {
+    match &record.executed {
+        None => Work::one(record.database, request.args.to_vec()),
+        Some(executed) => {
+            let requests = executed.transaction.requests.iter().cloned();
+            Work { is_transaction: true, ..Work::of(record.database, requests) }
+        }
+    }
+}

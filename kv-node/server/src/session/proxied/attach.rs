@@ -1,0 +1,329 @@
+//! The start of a client's link.
+//!
+//! Before a client resumes, the leader makes sure that it knows the fate of all its earlier jobs:
+//!
+//! | they were for | none can still be executed after |
+//! |---|---|
+//! | an earlier term | a barrier, because this leader has then committed an entry of its own |
+//! | this term | the earlier session has ended, and the executor has cancelled them |
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use bytes::{Buf, BytesMut};
+use kv_node_proxy::frame::{ClientHello, Malformed, ToNode, ToProxy};
+use kv_node_resp::Frame;
+use kv_repl::{Replica, Role};
+use kv_store::{Store, Term};
+use tokio::io::AsyncReadExt;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::discovery::refusal_of_proxies;
+use super::link::Link;
+use super::send;
+use super::state::{LOGIN, Stored, may_select};
+use super::token::{Token, check_count};
+use crate::access::protection::{Admission, REFUSAL};
+use crate::clients::attachment::{Attachment, Wait};
+use crate::clients::connections::{Connection, Listed};
+use crate::jobs::trace::JobTrace;
+use crate::jobs::wire;
+use crate::node::Node;
+use crate::node::client::Client;
+use crate::session::batch::Replay;
+use crate::session::stream::{ClientStream, Half};
+
+/// How long the start of a link may take.
+const ATTACH_TIME_MAX: Duration = Duration::from_secs(10);
+/// How long a client waits for the one that gets its invalidations, which may resume later.
+const REDIRECT_TIME_MAX: Duration = Duration::from_secs(5);
+/// The pause between two looks at another connection.
+const LOOK_PAUSE: Duration = Duration::from_millis(2);
+/// Most bytes of the token and the items: before a login, and after it.
+const LOCKED_BYTES_MAX: usize = 64 << 10;
+const STATE_BYTES_MAX: usize = 128 << 20;
+/// About what an item takes, beside its bytes.
+const ITEM_BYTES: usize = 64;
+
+/// A client that is ready for its session.
+pub(super) struct Attached<'a> {
+    pub(super) client: Client,
+    pub(super) link: Link,
+    pub(super) replay: Replay,
+    pub(super) listed: Listed<'a>,
+}
+
+/// Why a client is not attached.
+enum Refusal {
+    /// The proxy may try again, here or elsewhere.
+    Move,
+    /// The client's connection has to end, for this reason.
+    Close(&'static str),
+}
+
+impl From<io::Error> for Refusal {
+    fn from(_: io::Error) -> Refusal {
+        Refusal::Move
+    }
+}
+
+impl From<Malformed> for Refusal {
+    fn from(_: Malformed) -> Refusal {
+        Refusal::Close("its state is too large, or the leader does not understand it")
+    }
+}
+
+/// What a proxy has sent to resume a client, beside its items.
+struct Resumed {
+    token: Token,
+    offset: u64,
+    silence: Duration,
+    items_count: u64,
+    /// Whether a node may have got a request that the token does not answer.
+    has_sent_more: bool,
+}
+
+/// Attaches a client, or tells the proxy why not. `first` is the client that has sent the hello.
+pub(super) async fn attach<'a, S: ClientStream>(
+    node: &'a Arc<Node>,
+    stream: &mut Half<S>,
+    first: Client,
+    hello: ClientHello,
+) -> Option<Attached<'a>> {
+    let attached = timeout(ATTACH_TIME_MAX, try_attach(node, stream, first, hello)).await.unwrap_or(Err(Refusal::Move));
+    let answer = match &attached {
+        Ok(attached) => ToProxy::Attached(attached.client.attachment().expect("it is attached").term.get()),
+        Err(Refusal::Move) => ToProxy::Move,
+        Err(Refusal::Close(reason)) => ToProxy::Close(reason),
+    };
+    send(stream, answer).await.ok().and(attached.ok())
+}
+
+async fn try_attach<'a, S: ClientStream>(
+    node: &'a Arc<Node>,
+    stream: &mut Half<S>,
+    first: Client,
+    hello: ClientHello,
+) -> Result<Attached<'a>, Refusal> {
+    let replica = node.backend.replica().ok_or(Refusal::Move)?;
+    let term = own_term(node, replica)?;
+    if let Some(reason) = refusal_of_proxies(node).await.map_err(|_| Refusal::Move)? {
+        return Err(Refusal::Close(reason));
+    }
+    if first.admission_pending || hello.is_remote && !node.access.always_authenticates() {
+        match node.access.admit_for_certain().await {
+            Admission::Admitted => {}
+            Admission::Undecided => return Err(Refusal::Move),
+            Admission::Refused => return Err(Refusal::Close(REFUSAL)),
+        }
+    }
+
+    let attachment = Attachment::new(hello.id, hello.attempt, term);
+    let mut connection = Connection::new(attachment.client_id(), first.connection.endpoints.clone());
+    connection.attachment = Some(Box::new(attachment));
+    connection.mailbox.limit_by(&node.options.message_limit);
+    let mut client = Client::of(Arc::new(connection), Arc::clone(node));
+    let cluster = *node.attachments.cluster(&*node.backend).ok_or(Refusal::Move)?;
+
+    if hello.resumes {
+        send(stream, ToProxy::Ready).await?;
+        return resume(node, replica, Reader::new(stream), client, cluster).await;
+    }
+    let listed = replace_earlier_session(node, &client).await?;
+    let token = Token { cluster, term, floor: replica.summary().applied, ..Token::default() };
+    let link = Link::new(&mut client, token, 0, false);
+    Ok(Attached { client, link, replay: Replay::default(), listed })
+}
+
+/// The term in which this node leads, and serves clients.
+fn own_term(node: &Node, replica: &Replica<Store>) -> Result<Term, Refusal> {
+    let now = replica.summary();
+    let serves = now.role == Role::Leader && !node.is_stopping.load(Relaxed) && !node.replication.is_bootstrapping();
+    if serves { Ok(now.term) } else { Err(Refusal::Move) }
+}
+
+async fn resume<'a, S: ClientStream>(
+    node: &'a Node,
+    replica: &Replica<Store>,
+    mut reader: Reader<'_, S>,
+    mut client: Client,
+    cluster: [u8; 16],
+) -> Result<Attached<'a>, Refusal> {
+    let connection = Arc::clone(&client.connection);
+    let attachment = connection.attachment.as_ref().expect("it is attached");
+    let Resumed { token, offset, silence, items_count, has_sent_more } = reader.read_token().await?;
+    if token.cluster != cluster {
+        return Err(Refusal::Close("its cluster was replaced by a restored or another one"));
+    }
+    if node.backend.barrier().await.is_err()
+        || own_term(node, replica)? != attachment.term
+        || token.term > attachment.term
+    {
+        return Err(Refusal::Move);
+    }
+
+    node.access.reload_rules();
+    client.follow_rules();
+    client.log_out();
+    let stored = reader.read_items(&mut client, items_count).await?;
+    if client.needs_auth && token.is_logged_in || !token.is_logged_in && !stored.is_empty() {
+        return Err(Refusal::Close("its login is no longer valid"));
+    }
+
+    let listed = replace_earlier_session(node, &client).await?;
+    if node.attachments.is_closed(attachment.id) {
+        return Err(Refusal::Close(""));
+    }
+    let mut replies = BTreeMap::new();
+    if token.is_logged_in && has_sent_more {
+        if token.term == attachment.term && !node.jobs.cancel_attached(attachment.receipt_id(0)).await {
+            return Err(Refusal::Move);
+        }
+        // The executor also ends a cancellation if this node no longer leads.
+        if own_term(node, replica)? != attachment.term {
+            return Err(Refusal::Move);
+        }
+        replies = unanswered_replies(replica, attachment, &token)?;
+    }
+    if token.is_logged_in {
+        await_redirect(node, stored.redirect()).await;
+        stored.restore(&mut client, token.position).map_err(Refusal::Close)?;
+        node.parking.confirm_answered(attachment, token.answered);
+    }
+    if token.answered > token.first && token.database != client.database && !may_select(&client, token.database) {
+        return Err(Refusal::Close("its user may no longer select its database"));
+    }
+
+    let waited = token.waited_ms.map(|waited_ms| Duration::from_millis(waited_ms).saturating_add(silence));
+    let since = waited.and_then(|waited| Instant::now().checked_sub(waited));
+    *attachment.wait() = Wait { since, stream_ids: token.stream_ids.clone() };
+    let replay = Replay::new(token.answered, token.is_refused, token.database, replies);
+    let link = Link::new(&mut client, Token { term: attachment.term, ..token }, offset, replay.has_replies());
+    Ok(Attached { client, link, replay, listed })
+}
+
+/// Lists the client, once the session of its earlier link has ended.
+async fn replace_earlier_session<'a>(node: &'a Node, client: &Client) -> Result<Listed<'a>, Refusal> {
+    let own = client.attachment().expect("it is attached");
+    loop {
+        let other = match node.connections.add_unless_present(&client.connection) {
+            Ok(listed) => return Ok(listed),
+            Err(other) => other,
+        };
+        let is_earlier = |earlier: &Attachment| earlier.id == own.id && earlier.attempt < own.attempt;
+        if !other.attachment.as_deref().is_some_and(is_earlier) {
+            return Err(Refusal::Move);
+        }
+        // One that a limit or an operator has ended stays closed.
+        if !other.signal.is_stopped() {
+            other.move_at_once();
+        }
+        sleep(LOOK_PAUSE).await;
+    }
+}
+
+/// The replies that the client's receipts have and the client has not, by request.
+fn unanswered_replies(
+    replica: &Replica<Store>,
+    attachment: &Attachment,
+    token: &Token,
+) -> Result<BTreeMap<u64, Frame>, Refusal> {
+    let notes = replica.kept_notes(attachment.id, token.floor);
+    let notes = notes.ok_or(Refusal::Close("the leader cannot tell which of its writes were executed"))?;
+
+    let mut replies = BTreeMap::new();
+    for (request, reply) in notes.into_iter().flat_map(wire::decode_numbered) {
+        if request < token.answered {
+            continue;
+        }
+        if reply.is_empty() {
+            return Err(Refusal::Close("one of its writes was executed, but the reply was too large to be kept"));
+        }
+        let mut reply = Frame::Encoded(reply);
+        JobTrace::split_off(&mut reply);
+        replies.insert(request, reply);
+    }
+    Ok(replies)
+}
+
+async fn await_redirect(node: &Node, redirect: Option<u64>) {
+    let until = Instant::now() + REDIRECT_TIME_MAX;
+    while redirect.is_some_and(|id| node.connections.get(id).is_none()) && Instant::now() < until {
+        sleep(LOOK_PAUSE).await;
+    }
+}
+
+/// Reads the frames with which a proxy resumes a client.
+struct Reader<'a, S> {
+    stream: &'a mut Half<S>,
+    buffer: BytesMut,
+    read_bytes: usize,
+    bytes_max: usize,
+}
+
+impl<'a, S: ClientStream> Reader<'a, S> {
+    fn new(stream: &'a mut Half<S>) -> Self {
+        Reader { stream, buffer: BytesMut::new(), read_bytes: 0, bytes_max: LOCKED_BYTES_MAX }
+    }
+
+    async fn read_token(&mut self) -> Result<Resumed, Refusal> {
+        self.read(|frame| {
+            let ToNode::Resume { offset, silence_ms, items_count, has_sent_more, token } = frame else {
+                return Err(Malformed);
+            };
+            let silence = Duration::from_millis(silence_ms);
+            Ok(Resumed {
+                token: Token::decode(token)?,
+                offset: check_count(offset)?,
+                silence,
+                items_count,
+                has_sent_more,
+            })
+        })
+        .await
+    }
+
+    /// The login is the first item. The client logs in with it at once.
+    async fn read_items(&mut self, client: &mut Client, count: u64) -> Result<Stored, Refusal> {
+        let mut stored = Stored::default();
+        for number in 0..count {
+            self.bytes_max = if client.needs_auth { LOCKED_BYTES_MAX } else { STATE_BYTES_MAX };
+            self.read(|frame| match frame {
+                ToNode::Item { key, value } if key != LOGIN || number == 0 => stored.add(key, value),
+                _ => Err(Malformed),
+            })
+            .await?;
+
+            if let Some((user, password)) = stored.login.take() {
+                let login = client.check_login("AUTH", &user, &password);
+                client.log_in(login.map_err(|_| Refusal::Close("its login is no longer valid"))?);
+            }
+        }
+
+        // The barrier has shown that these users are in force.
+        if !client.needs_auth {
+            client.confirm_login();
+        }
+        Ok(stored)
+    }
+
+    async fn read<T>(&mut self, handle: impl FnOnce(ToNode<'_>) -> Result<T, Malformed>) -> Result<T, Refusal> {
+        loop {
+            let room_bytes = self.bytes_max.checked_sub(self.read_bytes).ok_or(Malformed)?;
+            if let Some((frame, length)) = ToNode::decode(&self.buffer, room_bytes)? {
+                let result = handle(frame)?;
+                self.buffer.advance(length);
+                self.read_bytes += length + ITEM_BYTES;
+                return Ok(result);
+            }
+
+            self.buffer.reserve(4 << 10);
+            if self.stream.read_buf(&mut self.buffer).await? == 0 {
+                return Err(Refusal::Move);
+            }
+        }
+    }
+}

@@ -1,0 +1,298 @@
+//! The output of a link: keeps the token up to date, and puts it in front of the replies.
+//!
+//! ```text
+//! requests   | MULTI | SET | EXEC | GET | MULTI | SET | INCR | ...
+//!                                       ^ first        ^ answered
+//! ```
+//!
+//! The token moves to a *checkpoint* at the end of each batch, or to the `MULTI` of a transaction
+//! that is open then. Within a batch, it only counts the answered requests.
+
+use std::io;
+use std::mem;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::BytesMut;
+use kv_node_proxy::frame::{Output, ToProxy};
+use kv_node_resp::{Frame, Protocol};
+use kv_store::{Index, Space};
+use tokio::io::AsyncWrite;
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
+
+use super::frames::WINDOW_BYTES;
+use super::planted::{self, Mistake};
+use super::state::{self, Sent};
+use super::token::Token;
+use crate::clients::attachment::{Attachment, Ending, Wait};
+use crate::clients::connections::Connection;
+use crate::command::Resuming;
+use crate::node::Node;
+use crate::node::client::Client;
+use crate::session::batch::Replay;
+use crate::session::input::Received;
+use crate::session::outbox::{Outbox, Reply};
+use crate::spec::{Flags, Handling};
+
+/// An idle or blocked client gets a new token this often, so that its floor and position stay
+/// recent.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(in crate::session) struct Link {
+    node: Arc<Node>,
+    connection: Arc<Connection>,
+    token: Token,
+    /// The place in the input of the token's first request.
+    offset: u64,
+    /// The place of the present batch.
+    batch_offset: u64,
+    /// The limit of the input that the proxy knows.
+    sent_limit: u64,
+    is_resumable: bool,
+    /// Whether the open transaction has a request whose effects the next leader could not repeat.
+    is_transaction_unresumable: bool,
+    /// Whether the present batch may change settings of the connection.
+    has_settings: bool,
+    /// Whether the client may have a receipt whose reply has not been put.
+    holds_floor: bool,
+    has_subscriptions: bool,
+    /// Whether a token has the stream ids of the request that waits.
+    has_stream_ids: bool,
+    sent: Sent,
+    /// The changes of the items, for the next frame.
+    changes: Vec<u8>,
+    encoded_token: Vec<u8>,
+    /// How many frames have been put, and how many of them a write must wait for.
+    frames_count: u64,
+    awaited_count: u64,
+    refreshes: Interval,
+}
+
+impl Link {
+    /// A link that begins with this token, at this place of the input.
+    pub(super) fn new(client: &mut Client, token: Token, offset: u64, holds_floor: bool) -> Link {
+        let mut refreshes = interval_at(Instant::now() + REFRESH_INTERVAL, REFRESH_INTERVAL);
+        refreshes.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut link = Link {
+            node: Arc::clone(&client.node),
+            connection: Arc::clone(&client.connection),
+            token,
+            offset,
+            batch_offset: offset,
+            sent_limit: 0,
+            is_resumable: true,
+            is_transaction_unresumable: false,
+            has_settings: true,
+            holds_floor: holds_floor && !planted::is(Mistake::FloorPassesReceipt),
+            has_subscriptions: false,
+            has_stream_ids: false,
+            sent: Sent::default(),
+            changes: Vec::new(),
+            encoded_token: Vec::new(),
+            frames_count: 0,
+            awaited_count: 0,
+            refreshes,
+        };
+
+        link.attachment().go_to(link.token.first);
+        state::forget_all(&mut link.changes);
+        link.store_state(client);
+        link
+    }
+
+    pub(in crate::session) fn attachment(&self) -> &Attachment {
+        self.connection.attachment.as_ref().expect("it is attached")
+    }
+
+    pub(in crate::session) fn offset(&self) -> u64 {
+        self.offset
+    }
+
+    pub(in crate::session) fn is_resumable(&self) -> bool {
+        self.is_resumable
+    }
+
+    /// The number of frames that have been put.
+    pub(in crate::session) fn frames_count(&self) -> u64 {
+        self.frames_count
+    }
+
+    /// The number of frames that the proxy must have before the next write.
+    pub(in crate::session) fn awaited_count(&self) -> u64 {
+        if planted::is(Mistake::WriteBeforeAcknowledgment) { 0 } else { self.awaited_count }
+    }
+
+    /// Prepares a batch. Returns whether it has to wait until the proxy has the earlier replies.
+    pub(in crate::session) fn begin_batch(
+        &mut self,
+        received: &Received,
+        client: &Client,
+        outbox: &mut Outbox<impl AsyncWrite + Unpin>,
+    ) -> io::Result<bool> {
+        let Some(first) = received.requests.first().map(|request| request.get()) else { return Ok(false) };
+        self.holds_floor = true;
+        let resuming = Resuming::of(first);
+        let has_settings = matches!(resuming, Resuming::Setting | Resuming::Never);
+        let is_queued = client.transaction.is_some() && !first.has_handling(Handling::AT_ONCE);
+        self.has_settings = has_settings || self.is_transaction_unresumable;
+        self.is_transaction_unresumable |= has_settings && is_queued;
+
+        if self.is_resumable && (resuming == Resuming::Never || self.is_transaction_unresumable) {
+            self.is_resumable = false;
+            self.awaited_count = self.frames_count + 1;
+            self.put(outbox, [], false)?;
+            return Ok(true);
+        }
+        Ok(!received.requests.iter().all(|request| request.get().has_flag(Flags::READONLY)))
+    }
+
+    /// The next frame has the replies to so many requests of the batch, and not to all. The other
+    /// arguments are those of the [token](Token) behind them.
+    pub(in crate::session) fn answer_part(&mut self, count: usize, database: Space, is_refused: bool) {
+        let answered = self.attachment().first_request() + count as u64;
+        if answered > self.token.answered {
+            self.token.answered = answered;
+            self.token.is_refused = is_refused;
+            self.token.database = database;
+        }
+        self.awaited_count = self.frames_count + 1;
+    }
+
+    /// The next frame has the last replies of the batch.
+    pub(in crate::session) fn answer_all(&mut self, received: &Received, client: &mut Client, replay: &Replay) {
+        let first = self.attachment().first_request();
+        let next = first + received.requests.len() as u64;
+        let offset_of = |position: usize| position.checked_sub(1).map_or(self.batch_offset, |last| received.ends[last]);
+        let end_offset = offset_of(received.requests.len());
+        match (&client.transaction, replay.opened_at()) {
+            (None, _) => (self.token.first, self.offset) = (next, end_offset),
+            (Some(_), Some(position)) => {
+                (self.token.first, self.offset) = (first + position as u64, offset_of(position))
+            }
+            (Some(_), None) => {}
+        }
+        if next >= self.token.answered {
+            self.token.answered = next;
+            self.token.database = client.database;
+            self.token.is_refused = client.transaction.as_ref().is_some_and(|open| open.is_refused);
+        }
+
+        self.batch_offset = end_offset;
+        self.attachment().go_to(next);
+        *self.attachment().wait() = Wait::default();
+        self.has_stream_ids = false;
+        self.awaited_count = self.frames_count + 1;
+        self.holds_floor = replay.has_replies() && !planted::is(Mistake::FloorPassesReceipt);
+        self.store_state(client);
+    }
+
+    /// The next frame has the reply to a request that was too large, and ends at this offset.
+    pub(in crate::session) fn answer_oversized(&mut self, end_offset: u64, client: &mut Client) {
+        self.batch_offset = end_offset;
+        self.awaited_count = self.frames_count + 1;
+        match client.transaction {
+            Some(_) => self.is_transaction_unresumable = true,
+            None => self.offset = end_offset,
+        }
+        self.store_state(client);
+    }
+
+    /// The next frame is the last one of the connection.
+    pub(in crate::session) fn forbid_resuming(&mut self) {
+        self.is_resumable = false;
+    }
+
+    fn store_state(&mut self, client: &mut Client) {
+        self.is_transaction_unresumable &= client.transaction.is_some();
+        self.is_resumable = !self.is_transaction_unresumable && state::is_complete(client);
+        self.has_subscriptions = !client.subscriptions.is_empty();
+        self.token.is_logged_in = !client.needs_auth;
+        self.sent.update(client, mem::take(&mut self.has_settings), &mut self.changes);
+        if !self.holds_floor {
+            self.raise_floor();
+        }
+    }
+
+    fn raise_floor(&mut self) {
+        self.token.floor = self.node.backend.replica().map_or(Index::ZERO, |replica| replica.summary().applied);
+    }
+
+    /// Takes the letters for the next frame, and whether they are all.
+    pub(in crate::session) fn take_letters(&mut self, protocol: Protocol) -> (Vec<Frame>, bool) {
+        let mut letters = Vec::new();
+        let position = self.node.pubsub.position_after(&self.connection, || {
+            letters.extend(self.connection.mailbox.take(protocol));
+        });
+        self.token.position = position.unwrap_or(self.token.position);
+        (letters, position.is_some())
+    }
+
+    /// Ready when a frame without replies is due.
+    pub(in crate::session) fn poll_refresh(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        if !self.has_stream_ids && self.holds_floor && !self.attachment().wait().stream_ids.is_empty() {
+            self.has_stream_ids = true;
+            return Poll::Ready(());
+        }
+        if self.attachment().input_limit.load(Relaxed) - self.sent_limit >= WINDOW_BYTES / 2 {
+            return Poll::Ready(());
+        }
+        self.refreshes.poll_tick(context).map(drop)
+    }
+
+    /// Puts such a frame.
+    pub(in crate::session) fn refresh(&mut self, outbox: &mut Outbox<impl AsyncWrite + Unpin>) -> io::Result<()> {
+        // All attempts of a blocked request so far were empty.
+        if !self.holds_floor || self.connection.is_blocked() {
+            self.raise_floor();
+            if self.has_subscriptions {
+                self.node.pubsub.catch_up_with_messages();
+                let position = self.node.pubsub.position_after(&self.connection, || {});
+                self.token.position = position.unwrap_or(self.token.position);
+            }
+        }
+        self.put(outbox, [], false)
+    }
+
+    /// Puts one frame with the token and these replies.
+    pub(in crate::session) fn put(
+        &mut self,
+        outbox: &mut Outbox<impl AsyncWrite + Unpin>,
+        replies: impl IntoIterator<Item = Reply>,
+        wants_acknowledgment: bool,
+    ) -> io::Result<()> {
+        let Wait { since, stream_ids } = self.attachment().wait().clone();
+        self.token.waited_ms = since.map(|since| since.elapsed().as_millis() as u64);
+        self.token.stream_ids = stream_ids;
+        self.encoded_token.clear();
+        self.token.encode(&mut self.encoded_token);
+
+        self.sent_limit = self.attachment().input_limit.load(Relaxed);
+        let changes = mem::take(&mut self.changes);
+        let head = ToProxy::Output(Output {
+            following_bytes: 0,
+            offset: self.offset,
+            limit: self.sent_limit,
+            is_resumable: self.is_resumable,
+            wants_acknowledgment,
+            token: &self.encoded_token,
+            changes: &changes,
+        });
+        self.frames_count += 1;
+        let put = outbox.put_behind(|out| head.encode(out), replies, Output::set_following_bytes);
+        put.inspect_err(|_| _ = self.connection.move_at_once())
+    }
+
+    /// The frame with which the session ends, unless the proxy is to resume the client.
+    pub(in crate::session) fn last_frame(&self) -> Option<Reply> {
+        let reason = match self.attachment().ending() {
+            Some(Ending::Move) => return None,
+            Some(Ending::Unsure(reason)) => reason,
+            None => "",
+        };
+        let mut frame = BytesMut::new();
+        ToProxy::Close(reason).encode(&mut frame);
+        Some(Reply::unasked(Frame::Encoded(frame.freeze()), Protocol::Resp2))
+    }
+}

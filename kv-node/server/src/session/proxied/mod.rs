@@ -1,0 +1,95 @@
+//! Serves the clients of `kv-node proxy`, so that their connections outlive this node.
+//!
+//! Such a client is *attached* to the leader, for one term. Its session is an ordinary one, with
+//! these additions:
+//!
+//! 1. **Each write is a job with a receipt of that term.** It is never sent again, so it is
+//!    executed in that term or never. Every node keeps the receipt, which has the reply.
+//! 2. **Each output has a [token](token).** It says where in the input the next leader begins, and
+//!    which requests have been answered. The proxy also keeps the [state](state) at that place.
+//! 3. **A write waits until the proxy has all earlier replies,** except those that its receipt will
+//!    have. Otherwise a read that runs again could see it.
+//! 4. **Where another client would get `CLUSTERDOWN` or `UNKNOWN`, the link ends.**
+//!
+//! The next leader makes sure that no earlier job can still be executed, restores the state, and
+//! [replays](super::batch::Replay) the input. If it cannot be sure of a reply, it closes the
+//! connection. Decision 49 has the reasons.
+//!
+//! | file | job |
+//! |---|---|
+//! | `attach` | the start of a link, with the checks before a client resumes |
+//! | `frames`, `link` | the input and the output of a link |
+//! | `token`, `state` | what the proxy keeps |
+//! | `discovery` | tells a proxy who leads |
+
+mod attach;
+mod discovery;
+mod frames;
+mod link;
+pub(super) mod planted;
+mod state;
+#[cfg(test)]
+mod tests;
+mod token;
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use bytes::{Bytes, BytesMut};
+use kv_node_proxy::frame::{Hello, ToProxy};
+use tokio::io::AsyncWriteExt;
+use tokio_util::sync::CancellationToken;
+
+pub(super) use self::frames::Frames;
+pub(super) use self::link::Link;
+#[cfg(feature = "testing")]
+pub use self::token::read_token_and_item;
+use super::socket::Socket;
+use super::stream::{ClientStream, Half};
+use super::{Session, run_session};
+use crate::node::client::Client;
+
+/// A connection that has sent `KV.ATTACH`.
+pub(super) struct Attaching<S> {
+    pub(super) stream: Half<S>,
+    pub(super) hello: Bytes,
+    /// The client that has sent it. Only its address and its admission count.
+    pub(super) client: Client,
+}
+
+/// Serves the connection of a proxy until it ends.
+pub(super) async fn serve<S: ClientStream>(attaching: Attaching<S>, stop: &CancellationToken) {
+    let Attaching { mut stream, hello, client } = attaching;
+    let node = Arc::clone(&client.node);
+    let hello = match Hello::decode(&hello).expect("the command has checked it") {
+        Hello::Client(hello) => hello,
+        Hello::Discovery(login) => {
+            // It is no client, and `CLIENT LIST` does not show it either.
+            node.counters.connections_open.fetch_sub(1, Relaxed);
+            stop.run_until_cancelled(discovery::serve(stream, client, login)).await;
+            node.counters.connections_open.fetch_add(1, Relaxed);
+            return;
+        }
+    };
+
+    let attached = stop.run_until_cancelled(attach::attach(&node, &mut stream, client, hello)).await;
+    let Some(attach::Attached { client, link, replay, listed }) = attached.flatten() else { return };
+    let connection = Arc::clone(&client.connection);
+    let socket = Socket::of_link(stream, &client, link);
+    run_session(Session { socket, client, refusal: None, replay: Some(Box::new(replay)) }, stop).await;
+
+    let attachment = connection.attachment.as_ref().expect("it is attached");
+    if connection.signal.is_stopped() && !attachment.is_moving() && !node.is_stopping.load(Relaxed) {
+        node.attachments.note_closed(attachment.id);
+    }
+    drop(listed);
+}
+
+/// Sends a frame outside of a session.
+async fn send<S: ClientStream>(stream: &mut Half<S>, frame: ToProxy<'_>) -> io::Result<()> {
+    let mut bytes = BytesMut::new();
+    frame.encode(&mut bytes);
+    stream.write_all(&bytes).await?;
+    stream.flush().await
+}

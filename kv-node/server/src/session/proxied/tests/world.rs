@@ -1,0 +1,273 @@
+//! Three nodes and a proxy in one thread, with a wire between them that fails at a chosen frame.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use futures::future::{BoxFuture, join_all};
+use kv_node_proxy::frame::{ToNode, ToProxy};
+use kv_node_proxy::{Dialer, Options, Proxy, Stream};
+use kv_repl::testing::MemoryLog;
+use kv_repl::transport::memory::MemoryNetwork;
+use kv_repl::{Replica, ReplicaConfig, Role};
+use kv_store::Store;
+use parking_lot::Mutex;
+use tempfile::TempDir;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use crate::backend::Backend;
+use crate::backend::testing::PATIENCE;
+use crate::monitor::counters::increment;
+use crate::node::Node;
+use crate::node::client::Client;
+use crate::options::{About, NodeOptions};
+use crate::session;
+
+const MEMBERS: [(u64, &str); 3] = [(1, "0"), (2, "1"), (3, "2")];
+const PIPE_BYTES: usize = 1 << 20;
+/// The length of a client's hello. That of discovery is shorter.
+const CLIENT_HELLO_BYTES: usize = 46;
+
+/// What happens at a frame. In each case, the proxy loses the link.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fault {
+    /// The frame is lost.
+    Lost,
+    /// The frame arrives, and the node does not notice that the link is gone.
+    Unnoticed,
+    /// The frame is lost, and another node becomes the leader.
+    NewTerm,
+    /// Another node becomes the leader. Then the frame still arrives.
+    Late,
+}
+
+/// When a fault happens.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Moment {
+    /// At the frame after so many further ones.
+    After(usize),
+    /// At the first input of the next link, which has got a new token by then.
+    NextInput,
+    /// At the next frame with bytes for the client.
+    NextReply,
+}
+
+pub(super) struct Cluster {
+    pub(super) nodes: Vec<Arc<Node>>,
+    replicas: Vec<Replica<Store>>,
+    /// The faults that have not happened yet, the next one first.
+    pub(super) faults: Mutex<Vec<(Moment, Fault)>>,
+    /// The wires of clients' links.
+    wires: Mutex<JoinSet<()>>,
+    _dir: TempDir,
+}
+
+pub(super) struct World {
+    pub(super) cluster: Arc<Cluster>,
+    proxy: Arc<Proxy>,
+    _background: JoinSet<()>,
+}
+
+impl World {
+    pub(super) async fn start() -> World {
+        let (dir, network) = (tempfile::tempdir().expect("a directory"), MemoryNetwork::new());
+        let transports = MEMBERS.map(|(_, address)| network.transport(address));
+        let replicas = join_all(MEMBERS.into_iter().zip(transports).map(|((id, address), transport)| {
+            let mut config = ReplicaConfig::new(id, dir.path().join(address), MEMBERS);
+            config.raft.fast_failover = false;
+            // A busy machine must not cause an election.
+            config.raft.election_timeout_min = Duration::from_millis(2500);
+            config.raft.election_timeout_max = Duration::from_millis(3500);
+            (config.write_timeout, config.read_timeout) = (PATIENCE, PATIENCE);
+            Replica::<Store>::start(config, MemoryLog::default(), transport)
+        }));
+        let replicas: Vec<_> = replicas.await.into_iter().map(|replica| replica.expect("it starts")).collect();
+
+        let mut background = JoinSet::new();
+        let mut nodes = Vec::new();
+        for (replica, (_, address)) in replicas.iter().zip(MEMBERS) {
+            replica.wait_ready(PATIENCE).await.expect("it gets ready");
+            let about = About { client_address: address.into(), peer_address: address.into(), dir: dir.path().into() };
+            let options = NodeOptions { parks_pops: true, ..NodeOptions::default() };
+            let node = Node::with_options(Arc::new(replica.clone()), about, options);
+            until(|| replica.level() == Store::LEVEL_MAX).await;
+            background.spawn(Arc::clone(&node).serve_in_background());
+            nodes.push(node);
+        }
+
+        let cluster =
+            Arc::new(Cluster { nodes, replicas, faults: Mutex::default(), wires: Mutex::default(), _dir: dir });
+        let addresses = MEMBERS.map(|(_, address)| address.to_owned()).into();
+        let options = Options { addresses, pause_max: PATIENCE, buffer_bytes_max: usize::MAX };
+        let proxy = Proxy::new(options, Wires(Arc::clone(&cluster)));
+        background.spawn(Arc::clone(&proxy).run());
+        World { cluster, proxy, _background: background }
+    }
+
+    /// A client behind the proxy.
+    pub(super) fn proxied(&self) -> Connection {
+        let (near, far) = duplex(PIPE_BYTES);
+        tokio::spawn(Arc::clone(&self.proxy).serve(Box::new(far), "test".to_owned(), false));
+        Connection(near)
+    }
+
+    /// A client of the first node.
+    pub(super) fn direct(&self) -> Connection {
+        Connection(connect(&self.cluster.nodes[0]))
+    }
+
+    /// Waits until no node has a link of a client any more.
+    pub(super) async fn await_wires(&self) {
+        let wires = std::mem::take(&mut *self.cluster.wires.lock());
+        timeout(PATIENCE, wires.join_all()).await.expect("all links end");
+    }
+
+    pub(super) async fn stop(self) {
+        join_all(self.cluster.replicas.iter().map(Replica::shutdown)).await;
+    }
+}
+
+struct Wires(Arc<Cluster>);
+
+impl Dialer for Wires {
+    fn dial<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Stream>>> {
+        let cluster = Arc::clone(&self.0);
+        let mut node = connect(&cluster.nodes[address.parse::<usize>().expect("a number")]);
+        let (near, mut proxy) = duplex(PIPE_BYTES);
+        tokio::spawn(async move {
+            let mut hello = Vec::with_capacity(CLIENT_HELLO_BYTES);
+            if proxy.read_buf(&mut hello).await.is_err() || node.write_all(&hello).await.is_err() {
+                return;
+            }
+            if hello.len() == CLIENT_HELLO_BYTES {
+                cluster.wires.lock().spawn(Arc::clone(&cluster).carry(proxy, node));
+            } else {
+                let _ = tokio::io::copy_bidirectional(&mut proxy, &mut node).await;
+            }
+        });
+        Box::pin(async { Ok(Box::new(near) as Box<dyn Stream>) })
+    }
+}
+
+impl Cluster {
+    /// Makes another node the leader.
+    pub(super) async fn change_leader(&self) {
+        let leader = || self.replicas.iter().find(|replica| replica.summary().role == Role::Leader);
+        until(|| leader().is_some()).await;
+        let (old, term) = leader().map(|old| (old, old.summary().term)).expect("there is one");
+        while Backend::transfer_leadership(old, None).await.is_err() && old.summary().term == term {
+            sleep(Duration::from_millis(10)).await;
+        }
+        until(|| self.replicas.iter().all(|one| one.summary().term > term && one.summary().leader.is_some())).await;
+    }
+
+    /// The fault at the next frame, if one is due.
+    fn fault_at(&self, is_input: bool, is_reply: bool) -> Option<Fault> {
+        let faults = &mut *self.faults.lock();
+        match faults.first_mut()? {
+            (Moment::After(count @ 1..), _) => *count -= 1,
+            (Moment::NextInput, _) if !is_input => {}
+            (Moment::NextReply, _) if !is_reply => {}
+            _ => return Some(faults.remove(0).1),
+        }
+        None
+    }
+
+    /// Carries the frames of one link, until it ends or fails.
+    async fn carry(self: Arc<Cluster>, mut proxy: DuplexStream, mut node: DuplexStream) {
+        let (mut up, mut down) = (BytesMut::new(), BytesMut::new());
+        let mut is_sending = true;
+        loop {
+            let (is_up, is_input, frame) = if let Some((frame, length)) = ToNode::decode(&up, usize::MAX).unwrap() {
+                (true, matches!(frame, ToNode::Input { .. }), up.split_to(length))
+            } else if let Some(length) = whole_frame_bytes(&down) {
+                (false, false, down.split_to(length))
+            } else {
+                tokio::select! {
+                    read = proxy.read_buf(&mut up), if is_sending => if read.unwrap_or(0) == 0 {
+                        is_sending = false;
+                        let _ = node.shutdown().await;
+                    },
+                    read = node.read_buf(&mut down) => if read.unwrap_or(0) == 0 { return },
+                }
+                continue;
+            };
+
+            let is_reply =
+                !is_up && ToProxy::decode(&frame, usize::MAX).unwrap().is_some_and(|(_, head)| head < frame.len());
+            let fault = self.fault_at(is_input, is_reply);
+            if matches!(fault, Some(Fault::NewTerm | Fault::Late)) {
+                self.change_leader().await;
+            }
+            if matches!(fault, Some(Fault::Lost | Fault::NewTerm)) {
+                return;
+            }
+            let _ = if is_up { node.write_all(&frame).await } else { proxy.write_all(&frame).await };
+            if fault.is_some() {
+                drop(proxy);
+                // The node's end stays open for a moment, so that it does what it would with the
+                // frame.
+                let _ = timeout(Duration::from_millis(if is_input { 100 } else { 10 }), node.read_u8()).await;
+                return;
+            }
+        }
+    }
+}
+
+/// The length of a node's first frame with the bytes behind it, once they are all there.
+fn whole_frame_bytes(buffer: &[u8]) -> Option<usize> {
+    let (frame, length) = ToProxy::decode(buffer, usize::MAX).unwrap()?;
+    let following = if let ToProxy::Output(output) = frame { output.following_bytes as usize } else { 0 };
+    Some(length + following).filter(|bytes| *bytes <= buffer.len())
+}
+
+pub(super) fn connect(node: &Arc<Node>) -> DuplexStream {
+    let (near, far) = duplex(PIPE_BYTES);
+    let client = Client::new(increment(&node.counters.connection_ids), Arc::clone(node));
+    tokio::spawn(session::serve(far, client, CancellationToken::new()));
+    near
+}
+
+pub(super) async fn until(holds: impl Fn() -> bool) {
+    let polling = async {
+        while !holds() {
+            sleep(Duration::from_millis(1)).await;
+        }
+    };
+    timeout(PATIENCE, polling).await.expect("the condition holds in time");
+}
+
+pub(super) struct Connection(pub(super) DuplexStream);
+
+impl Connection {
+    /// Sends requests that are separated by semicolons.
+    pub(super) async fn send(&mut self, requests: &str) {
+        let lines: String =
+            requests.split("; ").filter(|line| !line.is_empty()).map(|line| format!("{line}\r\n")).collect();
+        // If the connection is closed, the next read shows that.
+        let _ = self.0.write_all(lines.as_bytes()).await;
+    }
+
+    /// Reads up to the end of this text, or of the connection. Line ends become spaces.
+    pub(super) async fn read_to(&mut self, end: &str) -> String {
+        let mut received = Vec::new();
+        while !received.ends_with(format!("{end}\r\n").as_bytes()) {
+            let read = timeout(PATIENCE, self.0.read_buf(&mut received)).await;
+            if read.unwrap_or_else(|_| panic!("no {end:?} in {:?}", String::from_utf8_lossy(&received))).unwrap() == 0 {
+                received.extend(b"(closed)");
+                break;
+            }
+        }
+        String::from_utf8_lossy(&received).replace("\r\n", " ")
+    }
+
+    /// Sends requests, and returns all their replies.
+    pub(super) async fn ask(&mut self, requests: &str) -> String {
+        self.send(&format!("{requests}; ECHO end")).await;
+        self.read_to("end").await.trim_end_matches("$3 end ").trim_end().to_owned()
+    }
+}
