@@ -9,7 +9,7 @@ use std::env;
 use std::process::Command;
 
 /// What the program is made from, seen from this package.
-const SOURCES: [&str; 24] = [
+const SOURCES: [&str; 26] = [
     "build.rs",
     "src",
     "Cargo.toml",
@@ -18,6 +18,8 @@ const SOURCES: [&str; 24] = [
     "archive/Cargo.toml",
     "lua/src",
     "lua/Cargo.toml",
+    "proxy/src",
+    "proxy/Cargo.toml",
     "rdb/src",
     "rdb/Cargo.toml",
     "resp/src",

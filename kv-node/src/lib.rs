@@ -12,6 +12,6 @@ pub use kv_server::testing;
 #[doc(inline)]
 pub use kv_server::{
     About, AnswerCall, ArchiveStatus, Backend, CLIENTS_COUNT_MAX, CallRefused, Condition, FollowerMode, ImportStatus,
-    MakeCall, Membership, MemoryStatus, Node, NodeOptions, NodeStatus, PeerAddress, REDIS_VERSION, SERVER_NAME,
-    embedded, resp, server,
+    MakeCall, Membership, MemoryStatus, Node, NodeOptions, NodeStatus, PeerAddress, PeerProtection, REDIS_VERSION,
+    SERVER_NAME, embedded, resp, server,
 };

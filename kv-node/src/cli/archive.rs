@@ -1,7 +1,7 @@
 //! Archives on the command line: the options of `kv-node serve`, and what `kv-node backup` and
 //! `kv-node restore` do with the address of an archive.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
@@ -43,12 +43,28 @@ pub(super) struct ArchiveArgs {
     /// By default, nothing is deleted.
     #[arg(long, value_name = "TIME", value_parser = time)]
     archive_keep: Option<Duration>,
+    #[command(flatten)]
+    s3: S3Access,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct S3Access {
+    /// Read the settings of S3 from this file. It has lines such as AWS_REGION=eu-central-1, which
+    /// replace all AWS_ variables of the environment.
+    #[arg(long, value_name = "FILE")]
+    archive_env_file: Option<PathBuf>,
+}
+
+impl S3Access {
+    pub(super) fn apply_to(&self, address: Address) -> Address {
+        address.with_env_file(self.archive_env_file.clone())
+    }
 }
 
 impl ArchiveArgs {
     pub(super) fn options(&self) -> Option<ArchiveOptions> {
         Some(ArchiveOptions {
-            address: self.archive.clone()?,
+            address: self.s3.apply_to(self.archive.clone()?),
             interval: self.archive_interval,
             copy_interval: self.archive_copy_interval,
             keep: self.archive_keep,
@@ -57,9 +73,9 @@ impl ArchiveArgs {
 }
 
 /// The archive that a path of a backup stands for; `None` if it is a file.
-pub(super) fn address_of(path: &Path) -> Result<Option<Address>, String> {
+pub(super) fn address_of(path: &Path, s3: &S3Access) -> Result<Option<Address>, String> {
     match path.to_str().filter(|text| text.contains("://")) {
-        Some(text) => Address::parse(text).map(Some),
+        Some(text) => Ok(Some(s3.apply_to(Address::parse(text)?))),
         None => Ok(path.is_dir().then(|| Address::Directory(path.to_owned()))),
     }
 }

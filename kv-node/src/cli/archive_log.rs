@@ -11,7 +11,7 @@ use kv_node_util::utc::Utc;
 use kv_repl::BoxError;
 use serde_json::json;
 
-use super::archive::parse_moment;
+use super::archive::{S3Access, parse_moment};
 use super::archive_choice::Choice;
 use super::backup::SavedShard;
 use super::print_error;
@@ -43,6 +43,8 @@ pub(super) struct LogArgs {
     /// Print one JSON object on each line.
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    s3: S3Access,
 }
 
 pub(super) fn run(args: &LogArgs) -> ExitCode {
@@ -56,7 +58,7 @@ pub(super) fn run(args: &LogArgs) -> ExitCode {
 }
 
 fn list(args: &LogArgs) -> Result<(), BoxError> {
-    let reader = Reader::open(&args.archive)?;
+    let reader = Reader::open(&args.s3.apply_to(args.archive.clone()))?;
     let times = args.from_time.unwrap_or(0)..=args.to_time.unwrap_or(u64::MAX);
     let overlaps = |span: &Span| span.from.clock_ms <= *times.end() && span.to.clock_ms >= *times.start();
     let has_times = args.from_time.is_some() || args.to_time.is_some();

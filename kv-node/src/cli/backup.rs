@@ -18,7 +18,7 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use kv_store::BackupError;
 
-use super::archive::{self, Depth};
+use super::archive::{self, Depth, S3Access};
 use super::{print_error, print_line};
 pub(super) use contents::Contents;
 pub(super) use directory::ShardFiles;
@@ -68,6 +68,8 @@ struct FileArgs {
     /// Print the result as JSON.
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    s3: S3Access,
 }
 
 pub(super) fn run(args: &BackupArgs) -> ExitCode {
@@ -95,7 +97,7 @@ fn show(args: &FileArgs, read: fn(&Path) -> Result<Contents, BackupError>, depth
     if let Some(all) = ShardFiles::open(&args.file)? {
         return Ok(directory_report::show(&all, read, args.json));
     }
-    if let Some(address) = archive::address_of(&args.file)? {
+    if let Some(address) = archive::address_of(&args.file, &args.s3)? {
         return archive::show(&address, depth, args.json).map_err(|error| format!("{address}: {error}"));
     }
     let contents = read(&args.file).map_err(|error| format!("{}: {error}", args.file.display()))?;

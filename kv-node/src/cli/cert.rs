@@ -1,9 +1,10 @@
-//! `kv-node cert`: an authority and certificates for a trial of TLS.
+//! `kv-node cert`: a CA, and the certificates for TLS that it signs.
 //!
 //! They have what strict clients ask for: names as alternative names, the purposes of servers and
 //! clients, identifiers of both keys, an elliptic curve that all libraries know, and a year at
 //! most.
 
+pub(super) mod authority;
 mod files;
 mod issue;
 
@@ -11,6 +12,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Args;
+use kv_node_util::units::show_seconds;
 
 use self::files::{CertError, Paths};
 use super::{print_error, print_line, shell};
@@ -48,28 +50,43 @@ pub(super) fn run(args: &CertArgs) -> ExitCode {
     }
 }
 
-fn make(args: &CertArgs) -> Result<Paths, CertError> {
+fn with_this_machine(given: &[String]) -> Vec<String> {
     let mut hosts: Vec<String> = OF_THIS_MACHINE.map(str::to_owned).into();
-    for host in &args.hosts {
+    for host in given {
         if !hosts.contains(host) {
             hosts.push(host.clone());
         }
     }
+    hosts
+}
+
+fn make(args: &CertArgs) -> Result<Paths, CertError> {
+    let hosts = with_this_machine(&args.hosts);
     let paths = Paths::new(&args.dir, &args.name);
     paths.expect_no_certificate()?;
     let authority = match paths.read_authority()? {
         Some(authority) => authority,
         None => paths.write_authority(issue::authority(DAYS)?)?,
     };
+    let left = issue::time_left(&authority).map_err(|reason| paths.unusable_authority(reason))?;
     let issued = issue::certificate(&authority, &hosts, DAYS)?;
     issue::check(&authority, &issued).map_err(|source| paths.unusable_authority(source))?;
     paths.write_certificate(&issued)?;
     let authority = paths.authority.display();
     print_line(format_args!("{} is a certificate for {}", paths.certificate.display(), hosts.join(", ")));
     print_line(format_args!("{} is its private key: keep it secret", paths.key.display()));
+
+    let days = ((left + issue::DAY / 2).as_secs() / issue::DAY.as_secs()).min(DAYS);
+    let time = if days > 1 { format!("{days} days") } else { show_seconds(left.as_secs()) };
     print_line(format_args!(
-        "{authority} is the CA certificate for clients and nodes to trust. All are valid for {DAYS} days"
+        "{authority} is the CA certificate for clients and nodes to trust. All are valid for {time}"
     ));
+    if days < DAYS {
+        print_error(format_args!(
+            "warning: the CA expires in {time}, and the new certificate with it. For a whole year, choose another --dir \
+             to generate a new CA, and see Rotate certificates in docs/security.md"
+        ));
+    }
     Ok(paths)
 }
 

@@ -2,6 +2,7 @@
 //! separate process, so that it can be killed, paused and restarted like a real one.
 
 mod children;
+mod proxy;
 
 use std::ffi::OsString;
 use std::net::TcpListener;
@@ -22,7 +23,8 @@ use super::serve::client_tls::ClientTlsArgs;
 use super::serve::peer_tls::PeerTlsArgs;
 use super::serve::protected_mode::ProtectedMode;
 use super::{print_error, print_line, settings, shell};
-use children::{Children, Ended};
+use children::{Children, Ended, Launch};
+use proxy::ProxyPlan;
 
 /// From a node's client port to its port for the other nodes.
 const PEER_PORT_OFFSET: u16 = 100;
@@ -51,11 +53,18 @@ pub(super) struct ClusterArgs {
     /// use the next ports.
     #[arg(long, value_name = "PORT", overrides_with = "http_port", value_parser = clap::value_parser!(u16).range(1..=65_500))]
     http_port: Option<u16>,
+    /// Also start a proxy on this port. Its clients stay connected when a node fails. It listens on
+    /// loopback, without TLS, and does not support --shards.
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    proxy_port: Option<u16>,
     /// Behave as programs written for Redis expect. This starts the nodes with --drop-in.
     #[arg(long, overrides_with = "drop_in")]
     drop_in: bool,
     #[command(flatten)]
     protected_mode: ProtectedMode,
+    /// Protect the connections between nodes with the key in this file.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["peer_cert", "peer_key", "peer_authority"])]
+    cluster_key_file: Option<PathBuf>,
     #[command(flatten)]
     peer_tls: Option<PeerTlsArgs>,
     #[command(flatten)]
@@ -76,8 +85,8 @@ enum ClusterError {
     PortTaken { address: String, option: &'static str, source: std::io::Error },
     #[error("cannot use the directory {}: {source}; choose another with --dir", path.display())]
     Directory { path: PathBuf, source: std::io::Error },
-    #[error("cannot start a node: {0}")]
-    Spawn(std::io::Error),
+    #[error("cannot start {name}: {source}")]
+    Spawn { name: String, source: std::io::Error },
     #[error("operating system error: {0}")]
     System(#[from] std::io::Error),
     #[error(
@@ -89,6 +98,8 @@ enum ClusterError {
     AllEnded,
     #[error("the ports of so many nodes would exceed 65535: choose a lower --port or --http-port")]
     PortsTooHigh,
+    #[error("--proxy-port cannot be used with --shards, because the proxy does not support shards: omit one of them")]
+    ProxyWithShards,
 }
 
 /// How one node is started.
@@ -101,6 +112,13 @@ struct NodePlan {
     dir: PathBuf,
     program: PathBuf,
     arguments: Vec<OsString>,
+}
+
+/// The running processes. The cluster ends with its last node, even if the proxy still runs.
+#[derive(Default)]
+struct Processes {
+    nodes: Children,
+    proxy: Children,
 }
 
 /// Signals that end the cluster.
@@ -119,18 +137,32 @@ pub(super) fn run(args: &ClusterArgs) -> ExitCode {
 }
 
 async fn cluster(args: &ClusterArgs) -> Result<(), ClusterError> {
+    if args.proxy_port.is_some() && args.shards.is_some() {
+        return Err(ClusterError::ProxyWithShards);
+    }
+
     let mut stop = StopSignals::watch()?;
     let access = args.access()?;
     let plans = plan(args)?;
-    check_ports(&plans)?;
-    let mut children = Children::default();
+    let proxy = args.proxy_port.map(|port| ProxyPlan::new(port, &args.dir, &plans, &access));
+    check_ports(&plans, proxy.as_ref())?;
+
+    let mut processes = Processes::default();
     for plan in &plans {
-        let pid = children.start(plan)?;
+        let pid = processes.nodes.start(&plan.launch())?;
         print_node(plan, pid);
     }
-    let result = watch(&plans, args.shards, &access, &mut children, &mut stop).await;
-    print_line("stopping all nodes");
-    for ended in children.stop().await {
+    if let Some(proxy) = &proxy {
+        let pid = processes.proxy.start(&proxy.launch)?;
+        proxy.print(pid);
+    }
+    let result = watch(&plans, proxy.as_ref(), args.shards, &access, &mut processes, &mut stop).await;
+
+    // The proxy stops first, because it needs the nodes to answer its last requests.
+    print_line(if proxy.is_some() { "stopping the proxy and all nodes" } else { "stopping all nodes" });
+    let mut all_ended = processes.proxy.stop().await;
+    all_ended.extend(processes.nodes.stop().await);
+    for ended in all_ended {
         if !ended.is_success() {
             print_line(ended);
         }
@@ -138,12 +170,13 @@ async fn cluster(args: &ClusterArgs) -> Result<(), ClusterError> {
     result
 }
 
-/// Prints the leader and each node that ends, until a signal comes.
+/// Prints the leader and each process that ends, until a signal comes.
 async fn watch(
     plans: &[NodePlan],
+    proxy: Option<&ProxyPlan>,
     shards: Option<u16>,
     access: &Access,
-    children: &mut Children,
+    processes: &mut Processes,
     stop: &mut StopSignals,
 ) -> Result<(), ClusterError> {
     let leader = async {
@@ -164,17 +197,24 @@ async fn watch(
         tokio::select! {
             biased;
             () = stop.received() => return Ok(()),
-            ended = children.next_end() => match ended {
-                Some(ended) => report(&ended, children.count()),
+            ended = processes.nodes.next_end() => match ended {
+                Some(ended) => report(&ended, processes.nodes.count()),
                 None => return Err(ClusterError::AllEnded),
             },
+            Some(ended) = processes.proxy.next_end() => {
+                print_line(ended);
+                print_line("the nodes still run; to restart the proxy, run its command shown above");
+            }
             leader = &mut leader, if !leading => {
                 leading = true;
                 print_line(format_args!("\n{leader}"));
                 if let Some(http) = &plans[0].http {
                     print_line(format_args!("status page: http://{http}/"));
                 }
-                print_examples(plans, shards.is_some(), access);
+                if let Some(proxy) = proxy {
+                    print_line(format_args!("proxy: {}, whose clients stay connected when a node fails", proxy.clients));
+                }
+                print_examples(plans, proxy, shards.is_some(), access);
             }
         }
     }
@@ -220,7 +260,7 @@ async fn wait_for_slots(plans: &[NodePlan], access: &Access) {
 
 fn print_node(plan: &NodePlan, pid: u32) {
     print_line(format_args!("node {}: pid {pid}, clients {}, peers {}", plan.id, plan.clients, plan.peers));
-    print_line(format_args!("  {}", plan.command_line()));
+    print_line(format_args!("  {}", plan.launch().command_line()));
 }
 
 fn report(ended: &Ended, remaining: usize) {
@@ -228,7 +268,7 @@ fn report(ended: &Ended, remaining: usize) {
     print_line(format_args!("nodes still running: {remaining}; to restart this one, run its command shown above"));
 }
 
-fn print_examples(plans: &[NodePlan], is_sharded: bool, access: &Access) {
+fn print_examples(plans: &[NodePlan], proxy: Option<&ProxyPlan>, is_sharded: bool, access: &Access) {
     let port = |number: usize| plans[number % plans.len()].clients.rsplit(':').next().unwrap_or_default().to_owned();
     let redis_cli = access.redis_cli() + if is_sharded { " -c" } else { "" };
     let program = shell::program();
@@ -237,6 +277,10 @@ fn print_examples(plans: &[NodePlan], is_sharded: bool, access: &Access) {
     print_line("\nTry, in another terminal:");
     print_line(format_args!("  {redis_cli} -p {} set greeting hello", port(0)));
     print_line(format_args!("  {redis_cli} -p {} get greeting", port(1)));
+    // These options of redis-cli would ask the proxy for TLS, which it does not offer.
+    if let Some(proxy) = proxy.filter(|_| !access.encrypts()) {
+        print_line(format_args!("  {redis_cli} -p {} -r 100 -i 0.5 incr counter", proxy.port));
+    }
     print_line(format_args!("  {program} status {options}"));
     print_line(format_args!("  {program} verify {options}"));
     print_line("\nCtrl-C stops all nodes; the same command starts them again with their data.");
@@ -287,9 +331,10 @@ fn plan(args: &ClusterArgs) -> Result<Vec<NodePlan>, ClusterError> {
 
 /// Checks that every port is free before any node is started. Each stays bound until all have been
 /// tried, so that a port needed twice is found.
-fn check_ports(plans: &[NodePlan]) -> Result<(), ClusterError> {
+fn check_ports(plans: &[NodePlan], proxy: Option<&ProxyPlan>) -> Result<(), ClusterError> {
     let addresses = plans.iter().flat_map(|plan| [(&plan.clients, "--port"), (&plan.peers, "--port")]);
     let pages = plans.iter().filter_map(|plan| Some((plan.http.as_ref()?, "--http-port")));
+    let proxy = proxy.map(|proxy| (&proxy.clients, "--proxy-port"));
     let bind = |(address, option): (&String, _)| {
         TcpListener::bind(address).map_err(|source| ClusterError::PortTaken {
             address: address.clone(),
@@ -297,23 +342,19 @@ fn check_ports(plans: &[NodePlan]) -> Result<(), ClusterError> {
             source,
         })
     };
-    let held: Result<Vec<TcpListener>, ClusterError> = addresses.chain(pages).map(bind).collect();
+    let held: Result<Vec<TcpListener>, ClusterError> = addresses.chain(pages).chain(proxy).map(bind).collect();
     held.map(drop)
 }
 
 impl NodePlan {
-    fn log_path(&self) -> PathBuf {
-        self.dir.join("kv-node.log")
-    }
-
-    /// The shell command that starts this node by hand.
-    fn command_line(&self) -> String {
-        // What the nodes do not get, a shell that has it must not give them either.
-        let variables = settings::variables_of_one_node().into_iter().filter(|name| std::env::var_os(name).is_some());
-        let without: Vec<String> = variables.flat_map(|name| ["-u".to_owned(), name]).collect();
-        let env = if without.is_empty() { String::new() } else { format!("env {} ", without.join(" ")) };
-        let words = std::iter::once(self.program.as_os_str()).chain(self.arguments.iter().map(OsString::as_os_str));
-        env + &shell::join(words)
+    fn launch(&self) -> Launch {
+        Launch {
+            name: format!("node {}", self.id),
+            log: self.dir.join("kv-node.log"),
+            program: self.program.clone(),
+            arguments: self.arguments.clone(),
+            hidden_variables: settings::variables_of_one_node(),
+        }
     }
 }
 
@@ -330,15 +371,16 @@ impl ClusterArgs {
 
     /// The options of a node for TLS and the password.
     fn protection(&self) -> Vec<OsString> {
+        let key = self.cluster_key_file.iter().map(|file| shell::option("cluster-key-file", file));
         let peer_tls = self.peer_tls.iter().flat_map(PeerTlsArgs::options);
         let client_tls = self.client_tls.iter().flat_map(ClientTlsArgs::options);
         // That it is on needs no option.
         let is_open = (!self.protected_mode.is_on()).then(|| "--protected-mode=no".into());
-        peer_tls.chain(client_tls).chain(self.access.password_option()).chain(is_open).collect()
+        key.chain(peer_tls).chain(client_tls).chain(self.access.password_option()).chain(is_open).collect()
     }
 }
 
-/// The last line of a node's log, which says why it ended if it did so by itself.
+/// The last line of a process's log, which says why it ended if it did so by itself.
 fn last_line(path: &Path) -> Option<String> {
     let log = std::fs::read(path).ok()?;
     let last = log.trim_ascii_end().rsplit(|byte| *byte == b'\n').next()?;
@@ -397,7 +439,7 @@ mod tests {
             program: PathBuf::new(),
             arguments: Vec::new(),
         };
-        let error = check_ports(&[plan]).unwrap_err().to_string();
+        let error = check_ports(&[plan], None).unwrap_err().to_string();
         assert!(error.starts_with(&format!("cannot listen on 127.0.0.1:{port}: ")), "{error}");
     }
 

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kv_node_util::home;
-use kv_repl::transport::tls::server_config;
+use kv_repl::transport::tls::{ClusterKeys, server_config};
 use kv_server::auth::passwords::PasswordFile;
 
 use super::serve::listen::ListenAddress;
@@ -19,19 +19,37 @@ use super::settings::units::bytes;
 
 type Settings = BTreeMap<String, String>;
 
-const VOTERS_MAX: usize = 7;
+pub(super) const VOTERS_MAX: usize = 7;
 
 /// All problems, one line each.
 pub(super) fn problems(settings: &Settings) -> Vec<String> {
-    let checks: [fn(&Settings) -> Option<String>; 8] =
-        [own_id, peer_list, own_shard, segment_size, ports, passwords, client_certificate, peer_certificate];
+    let checks: [fn(&Settings) -> Option<String>; 9] = [
+        own_id,
+        peer_list,
+        own_shard,
+        segment_size,
+        ports,
+        passwords,
+        cluster_key,
+        client_certificate,
+        peer_certificate,
+    ];
     checks.iter().filter_map(|check| check(settings)).collect()
 }
 
 /// What `kv-node serve` would refuse on this machine and without further settings, one line each.
 pub(super) fn warnings(settings: &Settings) -> Vec<String> {
-    let files =
-        ["password-file", "client-cert", "client-key", "client-authority", "peer-cert", "peer-key", "peer-authority"];
+    let files = [
+        "password-file",
+        "cluster-key-file",
+        "client-cert",
+        "client-key",
+        "client-authority",
+        "peer-cert",
+        "peer-key",
+        "peer-authority",
+        "archive-env-file",
+    ];
     let unreadable = files.into_iter().filter_map(|name| {
         let path = settings.get(name)?;
         let error = std::fs::read(home::expand(path.into())).err()?;
@@ -39,9 +57,17 @@ pub(super) fn warnings(settings: &Settings) -> Vec<String> {
     });
     let pairs = [("client-cert", "client-key"), ("peer-cert", "peer-key"), ("shard", "shard-peers")];
     let alone = pairs.into_iter().flat_map(|(certificate, key)| [(certificate, key), (key, certificate)]);
+    let alone = alone.chain([("tls-listen", "client-cert")]);
     let alone = alone.filter(|(one, other)| settings.contains_key(*one) && !settings.contains_key(*other));
     let named = |name: &str| alias_of(name).map_or_else(|| name.to_owned(), |alias| format!("{name} ({alias})"));
-    unreadable.chain(alone.map(|(one, other)| format!("{} is set without {}", named(one), named(other)))).collect()
+    let alone = alone.map(|(one, other)| format!("{} is set without {}", named(one), named(other)));
+    unreadable.chain(alone).chain(transition(settings)).collect()
+}
+
+fn transition(settings: &Settings) -> Option<String> {
+    let has_tls = settings.contains_key("cluster-key-file") || settings.contains_key("peer-cert");
+    let is_alone = settings.get("peer-transition")? == "true" && !has_tls;
+    is_alone.then(|| "peer-transition is set without cluster-key-file or peer-cert".to_owned())
 }
 
 fn own_shard(settings: &Settings) -> Option<String> {
@@ -80,7 +106,7 @@ fn segment_size(settings: &Settings) -> Option<String> {
 
 fn ports(settings: &Settings) -> Option<String> {
     let mut taken: Vec<(ListenAddress, &str)> = Vec::new();
-    ["listen", "peer-listen", "http"].into_iter().find_map(|name| {
+    ["listen", "tls-listen", "peer-listen", "http"].into_iter().find_map(|name| {
         let address = ListenAddress::parse(settings.get(name)?).ok()?;
         let other = taken.iter().find(|(other, _)| other.overlaps(&address)).map(|(_, other)| *other);
         taken.push((address, name));
@@ -94,6 +120,13 @@ fn read(settings: &Settings, name: &str) -> Option<Vec<u8>> {
 
 fn passwords(settings: &Settings) -> Option<String> {
     PasswordFile::parse(&read(settings, "password-file")?).err().map(|error| format!("password-file: {error}"))
+}
+
+fn cluster_key(settings: &Settings) -> Option<String> {
+    if settings.contains_key("cluster-key-file") && settings.contains_key("peer-cert") {
+        return Some("cluster-key-file and peer-cert cannot be used together".to_owned());
+    }
+    ClusterKeys::parse(&read(settings, "cluster-key-file")?).err().map(|error| format!("cluster-key-file: {error}"))
 }
 
 fn client_certificate(settings: &Settings) -> Option<String> {

@@ -17,11 +17,13 @@ mod handshake;
 mod health;
 mod help;
 mod import;
+mod init;
 mod leader;
 mod log;
 mod man;
 mod member;
 mod member_set;
+mod proxy;
 mod recover;
 mod redis_files;
 mod rehash;
@@ -61,8 +63,16 @@ enum Command {
     /// Start a local cluster, with one process for each node. It is meant for trials and
     /// development.
     Cluster(cluster::ClusterArgs),
+    /// Write the configuration of a secure cluster. Each machine gets a folder with its settings,
+    /// the cluster key, the password and a certificate. The command asks for what the options
+    /// leave open, overwrites nothing, and prints the next steps.
+    Init(Box<init::InitArgs>),
     /// Run one node of a cluster.
     Serve(Box<serve::ServeArgs>),
+    /// Keep the connections of an application open when a node fails. Run it beside the
+    /// application, which connects to it as to Redis. Each write runs exactly once, and no message
+    /// is missed.
+    Proxy(Box<proxy::ProxyArgs>),
     /// Validate a configuration file, or print the settings in effect.
     Config(config::ConfigArgs),
     /// Measure the throughput and latency of a running cluster.
@@ -106,7 +116,7 @@ enum Command {
     /// Check that all nodes hold the same data. If they do not, the command lists the keys that
     /// differ.
     Verify(verify::VerifyArgs),
-    /// Generate a CA and TLS certificates for tests.
+    /// Generate a CA and TLS certificates.
     Cert(cert::CertArgs),
     /// Print a script that completes commands and options in a shell.
     Completions(completions::CompletionsArgs),
@@ -148,7 +158,9 @@ pub fn main() -> ExitCode {
 pub fn run(cli: Cli) -> ExitCode {
     match cli.command {
         Command::Cluster(args) => cluster::run(&args),
+        Command::Init(args) => init::run(&args),
         Command::Serve(args) => serve::run(*args),
+        Command::Proxy(args) => proxy::run(&args),
         Command::Config(args) => config::run(&args),
         Command::Bench(args) => bench::run(&args),
         Command::Doctor(args) => doctor::run(&args),
@@ -232,6 +244,7 @@ mod tests {
             "kv-node serve --id 1 --dir d --listen h:1 --peer-listen h:2 --peers 1=h:2 --client-cert c --client-key k",
             "kv-node serve --id 1 --dir d --listen h:1 --peer-listen h:2 --peers 1=h:2 --client-cert c --client-key k --client-authority a",
             "kv-node serve --id 1 --dir d --listen h:1 --peer-listen h:2 --peers 1=h:2 --password-file f",
+            "kv-node proxy --addr h:1,h:2 --listen localhost:6380 --unix-socket s --http :9100 --max-pause 10s --tls-authority a",
             "kv-node config check f",
             "kv-node bench --addr h:1,h:2 --clients 9 --pipeline 4 --value-size 4kb --reads 80% --keys 5 --duration 30 --rate 100",
             "kv-node bench --addr h:1 --requests 1000 --json --tls-authority a --password-file f",

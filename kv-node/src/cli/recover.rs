@@ -4,19 +4,18 @@
 mod report;
 
 use std::io;
-use std::net::{Ipv4Addr, TcpListener};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-use kv_repl::transport::tcp::Tcp;
 use kv_repl::types::Index;
 use kv_repl::{NodeId, RecoverError, RecoverOptions, Recovered, Replica};
 use kv_store::Store;
 use thiserror::Error;
 
 use super::serve::parse_peer;
-use super::serve::peer_tls::{PeerTlsArgs, PeerTlsError};
+use super::serve::peer_tls::PeerTlsArgs;
+use super::serve::peer_transport::{PeerTransport, PeerTransportError};
 use super::serve::shard::MARKER;
 use super::shell::quote;
 use super::{print_error, print_line};
@@ -59,6 +58,9 @@ struct ApplyArgs {
     /// does not show them.
     #[arg(long, value_name = "ID=ADDR,...", value_delimiter = ',', value_parser = parse_peer)]
     peers: Vec<(u64, String)>,
+    /// Connect to the old nodes with the cluster key in this file.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["peer_cert", "peer_key", "peer_authority"])]
+    cluster_key_file: Option<PathBuf>,
     #[command(flatten)]
     peer_tls: Option<PeerTlsArgs>,
 }
@@ -68,7 +70,7 @@ enum ApplyError {
     #[error("{0}")]
     Recover(#[from] RecoverError),
     #[error("{0}")]
-    PeerTls(#[from] PeerTlsError),
+    PeerTransport(#[from] PeerTransportError),
     #[error("operating system error: {0}")]
     System(#[from] io::Error),
 }
@@ -125,11 +127,9 @@ async fn recover(args: &ApplyArgs) -> Result<Recovered, ApplyError> {
     let mut options = RecoverOptions::new(&args.dir.dir);
     options.give_up_from = args.give_up_from.map(Index::new);
     options.peers = args.peers.iter().map(|(id, address)| (NodeId::new(*id), address.clone())).collect();
-    // It only connects to others. Nobody learns of this port.
-    let transport = Tcp::new(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?)?;
-    Ok(match &args.peer_tls {
-        Some(files) => Replica::<Store>::recover(options, files.encrypt(transport)?).await?,
-        None => Replica::<Store>::recover(options, transport).await?,
+    Ok(match PeerTransport::of_command(args.cluster_key_file.as_deref(), args.peer_tls.as_ref())? {
+        PeerTransport::Plain(tcp) => Replica::<Store>::recover(options, tcp).await?,
+        PeerTransport::Tls(tls) => Replica::<Store>::recover(options, *tls).await?,
     })
 }
 

@@ -4,18 +4,24 @@ use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
 
 use kv_node_util::hex::hex;
-use kv_repl::transport::tls::{client_config, server_config};
+use kv_repl::transport::tls::{client_config, describe, server_config};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
     date_time_ymd,
 };
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
 use sha2::{Digest, Sha256};
 
 use crate::cli::handshake::handshake;
 
 /// Most bytes of a host name.
 const NAME_BYTES_MAX: usize = 253;
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+pub(super) const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+/// How the name of an authority of `kv-node cert` begins.
+const TRIAL_TITLE: &str = "kv-node trial authority";
+/// How the name of an authority of `kv-node init` begins.
+const CLUSTER_TITLE: &str = "kv-node cluster authority";
 
 /// A certificate and its key, in PEM.
 pub(super) struct Pair {
@@ -52,19 +58,51 @@ pub(super) fn host(text: &str) -> Result<String, String> {
     Ok(text.to_ascii_lowercase())
 }
 
-/// A new authority.
+/// A new authority for a trial.
 pub(super) fn authority(days: u64) -> Result<Pair, rcgen::Error> {
+    new_authority(TRIAL_TITLE, days)
+}
+
+/// A new authority for a cluster in production.
+pub(super) fn cluster_authority(days: u64) -> Result<Pair, rcgen::Error> {
+    new_authority(CLUSTER_TITLE, days)
+}
+
+fn title_of(authority: &Pair) -> &'static str {
+    let has_title =
+        |der: CertificateDer<'_>| der.windows(CLUSTER_TITLE.len()).any(|part| part == CLUSTER_TITLE.as_bytes());
+    if CertificateDer::from_pem_slice(authority.certificate.as_bytes()).is_ok_and(has_title) {
+        CLUSTER_TITLE
+    } else {
+        TRIAL_TITLE
+    }
+}
+
+fn new_authority(title: &str, days: u64) -> Result<Pair, rcgen::Error> {
     let key = KeyPair::generate()?;
-    let certificate = of_authority(&key, days).self_signed(&key)?;
+    let certificate = of_authority(title, &key, days).self_signed(&key)?;
     Ok(Pair { certificate: certificate.pem(), key: key.serialize_pem() })
 }
 
-/// A certificate for servers and clients.
+/// The time that an authority has left.
+pub(super) fn time_left(authority: &Pair) -> Result<Duration, String> {
+    let end = describe(authority.certificate.as_bytes()).map_err(|error| error.to_string())?.not_after;
+    end.duration_since(SystemTime::now()).map_err(|_| "it has expired".to_owned())
+}
+
+/// A certificate for servers and clients. It does not outlast its authority.
 pub(super) fn certificate(authority: &Pair, hosts: &[String], days: u64) -> Result<Pair, rcgen::Error> {
+    let validity = describe(authority.certificate.as_bytes()).ok();
+    let title = title_of(authority);
     let authority = KeyPair::from_pem(&authority.key)?;
-    let issuer = Issuer::new(of_authority(&authority, days), authority);
+    let issuer = Issuer::new(of_authority(title, &authority, days), authority);
     let mut params = CertificateParams::new(hosts)?;
     set_common(&mut params, "kv-node", days);
+    if let Some(validity) = validity.filter(|validity| validity.not_after < SystemTime::from(params.not_after)) {
+        // With a short lifetime, a node would warn of the end only days before it.
+        params.not_before = validity.not_before.into();
+        params.not_after = validity.not_after.into();
+    }
     params.is_ca = IsCa::ExplicitNoCa;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
@@ -74,12 +112,13 @@ pub(super) fn certificate(authority: &Pair, hosts: &[String], days: u64) -> Resu
     Ok(Pair { certificate: certificate.pem(), key: key.serialize_pem() })
 }
 
-/// The name of an authority depends only on its key, so that a later call finds it. Each has a name
-/// of its own: a client that trusts another one then says that it does not know the issuer.
-fn of_authority(key: &KeyPair, days: u64) -> CertificateParams {
+/// The name of an authority depends only on its title and its key, so that a later call finds it.
+/// Each has a name of its own: a client that trusts another one then says that it does not know the
+/// issuer.
+fn of_authority(title: &str, key: &KeyPair, days: u64) -> CertificateParams {
     let mut params = CertificateParams::default();
     let hash = hex(&Sha256::digest(key.public_key_raw()));
-    set_common(&mut params, &format!("kv-node trial authority {}", &hash[..8]), days);
+    set_common(&mut params, &format!("{title} {}", &hash[..8]), days);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params

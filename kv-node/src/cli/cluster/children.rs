@@ -1,5 +1,6 @@
-//! Starts the processes of the nodes, waits for them, and stops them.
+//! Starts the processes of the nodes and the proxy, waits for them, and stops them.
 
+use std::ffi::OsString;
 use std::fmt;
 use std::fs::OpenOptions;
 use std::io;
@@ -13,39 +14,64 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::{ClusterError, NodePlan, last_line};
-use crate::cli::settings;
+use super::{ClusterError, last_line};
+use crate::cli::shell;
 
-/// How long a node may take to stop by itself.
+/// How long a process may take to stop by itself.
 const STOP_TIME_MAX: Duration = Duration::from_secs(15);
 
-/// The running nodes.
+/// How a process is started.
+pub(super) struct Launch {
+    /// What messages call it, such as "node 1".
+    pub(super) name: String,
+    /// The file to which its output is appended.
+    pub(super) log: PathBuf,
+    pub(super) program: PathBuf,
+    pub(super) arguments: Vec<OsString>,
+    /// The environment variables that it must not inherit.
+    pub(super) hidden_variables: Vec<String>,
+}
+
+/// Running processes.
 #[derive(Default)]
 pub(super) struct Children {
     running: JoinSet<Ended>,
     stop: CancellationToken,
 }
 
-/// How a node ended.
+/// How a process ended.
 pub(super) struct Ended {
-    id: u16,
+    name: String,
     pid: u32,
     log: PathBuf,
     status: io::Result<ExitStatus>,
 }
 
+impl Launch {
+    /// The shell command that starts this process by hand.
+    pub(super) fn command_line(&self) -> String {
+        // What the process does not get, a shell that has it must not give it either.
+        let variables = self.hidden_variables.iter().filter(|name| std::env::var_os(name).is_some());
+        let without: Vec<&str> = variables.flat_map(|name| ["-u", name]).collect();
+        let env = if without.is_empty() { String::new() } else { format!("env {} ", without.join(" ")) };
+        let words = std::iter::once(self.program.as_os_str()).chain(self.arguments.iter().map(OsString::as_os_str));
+        env + &shell::join(words)
+    }
+}
+
 impl Children {
-    /// Starts a node and returns its process id. Its log is appended to the file in its directory.
-    pub(super) fn start(&mut self, plan: &NodePlan) -> Result<u32, ClusterError> {
-        let log = plan.log_path();
+    /// Starts a process and returns its id.
+    pub(super) fn start(&mut self, launch: &Launch) -> Result<u32, ClusterError> {
+        let name = launch.name.clone();
+        let log = launch.log.clone();
         let failed = |source| ClusterError::Directory { path: log.clone(), source };
         let file = OpenOptions::new().create(true).append(true).open(&log).map_err(failed)?;
-        let mut command = Command::new(&plan.program);
-        for name in settings::variables_of_one_node() {
+        let mut command = Command::new(&launch.program);
+        for name in &launch.hidden_variables {
             command.env_remove(name);
         }
         let child = command
-            .args(&plan.arguments)
+            .args(&launch.arguments)
             .stdin(Stdio::null())
             .stdout(file.try_clone()?)
             .stderr(file)
@@ -54,20 +80,19 @@ impl Children {
             .process_group(0)
             .kill_on_drop(true)
             .spawn()
-            .map_err(ClusterError::Spawn)?;
+            .map_err(|source| ClusterError::Spawn { name: name.clone(), source })?;
         let pid = child.id().unwrap_or_default();
-        let id = plan.id;
         let stop = self.stop.clone();
-        self.running.spawn(async move { Ended { id, pid, log, status: run(child, stop).await } });
+        self.running.spawn(async move { Ended { name, pid, log, status: run(child, stop).await } });
         Ok(pid)
     }
 
-    /// Number of running nodes.
+    /// Number of running processes.
     pub(super) fn count(&self) -> usize {
         self.running.len()
     }
 
-    /// Waits for the next node to end; `None` if all have ended.
+    /// Waits for the next process to end; `None` if all have ended.
     pub(super) async fn next_end(&mut self) -> Option<Ended> {
         match self.running.join_next().await? {
             Ok(ended) => Some(ended),
@@ -75,7 +100,7 @@ impl Children {
         }
     }
 
-    /// Asks all nodes to stop, and waits until they have.
+    /// Asks all processes to stop, and waits until they have.
     pub(super) async fn stop(mut self) -> Vec<Ended> {
         self.stop.cancel();
         let mut all = Vec::new();
@@ -106,7 +131,7 @@ async fn run(mut child: Child, stop: CancellationToken) -> io::Result<ExitStatus
 }
 
 impl Ended {
-    /// Whether the node ended with exit status 0.
+    /// Whether the process ended with exit status 0.
     pub(super) fn is_success(&self) -> bool {
         self.status.as_ref().is_ok_and(ExitStatus::success)
     }
@@ -114,7 +139,7 @@ impl Ended {
 
 impl fmt::Display for Ended {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "node {} (pid {}) exited: ", self.id, self.pid)?;
+        write!(f, "{} (pid {}) exited: ", self.name, self.pid)?;
         match &self.status {
             Ok(status) => write!(f, "{status}")?,
             Err(error) => write!(f, "{error}")?,

@@ -3,9 +3,11 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
+use kv_node_util::units::show_seconds;
 use kv_repl::transport::tls::{TlsError, client_config, server_config};
+use kv_server::monitor::certificates::Chain;
 use kv_server::options::split_address;
 use rustls::pki_types::UnixTime;
 use rustls::time_provider::TimeProvider;
@@ -21,7 +23,23 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 const RENEWAL_DAYS: u32 = 14;
 
 pub(super) fn check(args: &ServeArgs, client_authority: Option<&Path>) -> Vec<Finding> {
-    [of_nodes(args), of_clients(args, client_authority)].into_iter().flatten().collect()
+    let findings = [of_nodes(args), of_clients(args, client_authority), of_trusted_chain(args, client_authority)];
+    findings.into_iter().flatten().collect()
+}
+
+/// Whether the CA that clients trust ends soon. The node may not know that CA, and rustls accepts
+/// it even after its end, but OpenSSL does not.
+fn of_trusted_chain(args: &ServeArgs, authority: Option<&Path>) -> Option<Finding> {
+    let files = args.client_tls.as_ref()?.read().ok()?;
+    let chain = Chain::of(&files.contents[0], Some(&std::fs::read(authority?).ok()?)).ok()?;
+
+    let now = SystemTime::now();
+    let found = if chain.has_expired_issuer(now) {
+        "a CA of --client-cert has expired".to_owned()
+    } else {
+        format!("a CA of --client-cert expires in {}", show_seconds(chain.overdue_issuer(now)?.as_secs()))
+    };
+    Some(Finding::risk(CHECK, found, "rotate the CA: see Rotate certificates in docs/security.md"))
 }
 
 fn unusable(error: impl ToString) -> Finding {

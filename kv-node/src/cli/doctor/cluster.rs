@@ -8,39 +8,45 @@ use kv_server::backend::wall_clock_ms;
 use kv_server::status::NodeStatus;
 use kv_store::Store;
 
-use super::{Finding, is_loopback};
+use super::Finding;
 use crate::cli::remote::access::Access;
 use crate::cli::remote::client::{Client, ClientError};
-use crate::cli::remote::nodes::ask;
+use crate::cli::remote::nodes::{NodeReport, ask};
 use crate::cli::status::CLOCK_DIFFERENCE_MS_MAX;
 
-const ACCESS: &str = "access";
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(5);
+pub(super) const ANSWER_TIME_MAX: Duration = Duration::from_secs(5);
 
-pub(super) fn check<'a>(addresses: impl Iterator<Item = &'a String>, access: &Access) -> Vec<Finding> {
-    let findings: Vec<Finding> = addresses.flat_map(|address| of_node(address, access)).collect();
-    if !findings.is_empty() {
-        return findings;
+/// Returns the findings, and the nodes that have answered.
+pub(super) fn check(addresses: &[String], access: &Access) -> (Vec<Finding>, Vec<NodeReport>) {
+    let mut findings = Vec::new();
+    let mut reports = Vec::new();
+    for address in addresses {
+        match ask(address, access) {
+            Ok(status) => {
+                findings.extend(of_node(address, &status, access));
+                reports.push(NodeReport::of(status, address));
+            }
+            Err(error) => {
+                let advice = "pass --tls-authority and --password-file as for kv-node status, or try another --addr";
+                findings.push(Finding::warning("clock", format!("no status from {error}"), advice));
+            }
+        }
     }
-    let advice = "add --addr with the client address of a running node";
-    vec![Finding::skipped("clock", "clock and version were not compared with other nodes", advice)]
+
+    if addresses.is_empty() {
+        let advice = "add --addr with the client address of a running node";
+        findings.push(Finding::skipped("clock", "clock and version were not compared with other nodes", advice));
+    }
+    (findings, reports)
 }
 
-fn of_node(address: &str, access: &Access) -> Vec<Finding> {
-    match ask(address, access) {
-        Ok(status) => {
-            let name = format!("node {} ({address})", status.id);
-            let clock = match ahead_ms(address, access) {
-                Ok(ahead_ms) => judge_clock(&name, ahead_ms),
-                Err(error) => Finding::skipped("clock", error.to_string(), "retry when the cluster has a leader"),
-            };
-            [clock, judge_version(&name, &status)].into_iter().chain(judge_access(&name, &status)).collect()
-        }
-        Err(error) => {
-            let advice = "pass --tls-authority and --password-file as for kv-node status, or try another --addr";
-            vec![Finding::warning("clock", format!("no status from {error}"), advice)]
-        }
-    }
+fn of_node(address: &str, status: &NodeStatus, access: &Access) -> [Finding; 2] {
+    let name = format!("node {} ({address})", status.id);
+    let clock = match ahead_ms(address, access) {
+        Ok(ahead_ms) => judge_clock(&name, ahead_ms),
+        Err(error) => Finding::skipped("clock", error.to_string(), "retry when the cluster has a leader"),
+    };
+    [clock, judge_version(&name, status)]
 }
 
 /// How far this machine's clock is ahead of the cluster's, in milliseconds. The cluster's follows
@@ -89,26 +95,6 @@ fn judge_version(name: &str, status: &NodeStatus) -> Finding {
         return Finding::problem("version", found, "use the same release as the other nodes");
     }
     Finding::ok("version", found)
-}
-
-/// Whether clients of other machines need a password. `None` if none can connect, or if the node
-/// does not tell.
-fn judge_access(name: &str, status: &NodeStatus) -> Option<Finding> {
-    if is_loopback(&status.addr) {
-        return None;
-    }
-    let (found, advice) = match status.open_to.as_deref()? {
-        "nobody" => return Some(Finding::ok(ACCESS, format!("{name} requires a password or a client certificate"))),
-        "loopback" => (
-            format!("{name} has no password and is in protected mode: it serves only local clients"),
-            "set --password-file or --client-authority",
-        ),
-        _ => (
-            format!("{name} has no password: any machine that reaches it can change all data"),
-            "set --password-file or --client-authority, or run CONFIG SET protected-mode yes",
-        ),
-    };
-    Some(Finding::warning(ACCESS, found, advice))
 }
 
 #[cfg(test)]

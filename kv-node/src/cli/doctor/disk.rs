@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use kv_node_util::system::read_proc;
+use kv_node_util::mount::Mount;
 use kv_wal::fs::{File, Fs, RealFs};
 
 use super::Finding;
@@ -23,21 +23,16 @@ const SLOW: Duration = Duration::from_millis(20);
 const TOO_FAST: Duration = Duration::from_micros(10);
 
 /// Kinds of file systems on which a log is not as safe as it looks.
-const DOUBTFUL: [(&[&str], &str, &str); 3] = [
+const DOUBTFUL: [(&[&str], &str, &str); 2] = [
     (
         &["tmpfs", "ramfs", "devtmpfs"],
         "is in memory: the data is lost on reboot",
         "choose a directory on a disk with --dir",
     ),
     (
-        &["overlay", "aufs"],
+        &["overlay", "aufs", "fuse.fuse-overlayfs"],
         "is a container's writable layer: the data is lost when the container is removed",
         "mount a volume, and point --dir at it",
-    ),
-    (
-        &["nfs", "nfs4", "cifs", "smb3", "smbfs", "9p", "virtiofs", "ceph", "glusterfs", "lustre", "afs", "vboxsf"],
-        "is a network file system: every write waits for the network, and a lost connection can stop the node",
-        "use a local disk: the nodes replicate the data themselves",
     ),
 ];
 
@@ -49,8 +44,7 @@ pub(super) fn check(args: &ServeArgs) -> Vec<Finding> {
             return vec![Finding::problem("directory", found, "fix its path or ownership, or choose another --dir")];
         }
     };
-    let mounts = read_proc("self/mountinfo").unwrap_or_default();
-    let mount = Mount::of(&place, &mounts);
+    let mount = Mount::of(&place);
     let times = match time_syncs(&place) {
         Ok(times) => times,
         Err(Unusable { what, error }) => {
@@ -91,41 +85,17 @@ fn place(dir: &Path) -> Result<PathBuf, (PathBuf, io::Error)> {
     Err((absolute, io::ErrorKind::NotFound.into()))
 }
 
-/// The file system that a directory is on.
-#[derive(Debug, PartialEq, Eq)]
-struct Mount {
-    kind: String,
-    /// The option that switches off the barriers between a sync and later writes.
-    without_barriers: Option<&'static str>,
-}
-
-impl Mount {
-    /// Finds the mount of `dir` in the contents of `/proc/self/mountinfo`: that with the longest
-    /// path. Of several with one path, the last one is in front.
-    fn of(dir: &Path, mounts: &str) -> Option<Mount> {
-        let dir = std::fs::canonicalize(dir).unwrap_or_else(|_| dir.to_owned());
-        let lines = mounts.lines().filter_map(|line| {
-            let (place, system) = line.split_once(" - ")?;
-            let point = place.split(' ').nth(4)?.replace("\\040", " ");
-            let mut system = system.split(' ');
-            let kind = system.next()?;
-            let options = system.nth(1)?;
-            dir.starts_with(&point).then_some((point.len(), kind, options))
-        });
-        let (_, kind, options) = lines.max_by_key(|(length, ..)| *length)?;
-        let names = ["nobarrier", "barrier=0"];
-        let without_barriers = names.into_iter().find(|name| options.split(',').any(|option| option == *name));
-        Some(Mount { kind: kind.to_owned(), without_barriers })
-    }
-}
-
 fn kind(place: &Path, mount: Option<&Mount>) -> Finding {
     let place = place.display();
-    let Some(Mount { kind, .. }) = mount else {
+    let Some(mount @ Mount { kind, .. }) = mount else {
         return Finding::ok("directory", format!("{place} is writable"));
     };
-    let is_remote = |names: &[&str]| names.contains(&&**kind) || (names.contains(&"nfs") && kind.starts_with("fuse."));
-    match DOUBTFUL.iter().find(|(names, ..)| is_remote(names)) {
+    if mount.is_on_network() {
+        let meaning = "every write waits for the network, and a lost connection can stop the node";
+        let found = format!("{place} ({kind}) is a network file system: {meaning}");
+        return Finding::warning("directory", found, "use a local disk: the nodes replicate the data themselves");
+    }
+    match DOUBTFUL.iter().find(|(names, ..)| names.contains(&&**kind)) {
         Some((_, meaning, advice)) => Finding::warning("directory", format!("{place} ({kind}) {meaning}"), *advice),
         None => Finding::ok("directory", format!("{place} ({kind}) is writable")),
     }
@@ -269,15 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn the_nearest_mount_counts() {
-        let mounts = "22 1 8:1 / / rw shared:1 - ext4 /dev/sda1 rw,nobarrier\n\
-                      30 22 0:5 / /no\\040such\\040disk rw - nfs4 host:/a rw\n\
-                      31 22 0:6 / /no rw - xfs /dev/sdb rw,barrier=0";
-        let found = |dir: &str| Mount::of(Path::new(dir), mounts).map(|mount| (mount.kind, mount.without_barriers));
-        assert_eq!(found("/nothing"), Some(("ext4".to_owned(), Some("nobarrier"))));
-        assert_eq!(found("/no such disk/data"), Some(("nfs4".to_owned(), None)));
-        assert_eq!(found("/no/data"), Some(("xfs".to_owned(), Some("barrier=0"))));
-        assert_eq!(Mount::of(Path::new("/"), ""), None);
+    fn only_a_local_disk_keeps_the_log_safe() {
         for (kind_name, level) in [
             ("ext4", Level::Ok),
             ("tmpfs", Level::Warning),

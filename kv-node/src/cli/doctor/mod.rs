@@ -3,7 +3,8 @@
 //!
 //! It takes the settings of `kv-node serve`. It changes nothing: the file that it writes to test
 //! the disk has no name while it is used, and the object that tests the archive is deleted again.
-//! It connects only to addresses that the user gave.
+//! It connects only to addresses that the user gave, unless `--production` has it judge the whole
+//! cluster.
 
 mod archive;
 mod certificates;
@@ -12,6 +13,7 @@ mod disk;
 mod machine;
 mod network;
 mod options;
+mod production;
 
 use std::fmt;
 use std::process::ExitCode;
@@ -21,9 +23,10 @@ use serde::Serialize;
 use serde_json::json;
 
 pub(super) use self::options::is_loopback;
-use super::remote::access::{Access, TlsAccess};
+use super::remote::access::{Access, DEFAULT_USER, TlsAccess};
 use super::serve::ServeArgs;
-use super::{print_error, print_line};
+use super::settings::own_tls;
+use super::{addresses, print_error, print_line};
 
 #[derive(Debug, Args)]
 pub(super) struct DoctorArgs {
@@ -33,8 +36,16 @@ pub(super) struct DoctorArgs {
     /// clock skew and different versions.
     #[arg(long, value_name = "ADDR,...", value_delimiter = ',')]
     addr: Vec<String>,
+    /// Judge whether the whole cluster is ready for production. This asks all nodes of all shards.
+    /// Open ports, a missing memory limit or archive, settings that differ and the like count as
+    /// problems, and so does a node that cannot be judged.
+    #[arg(long)]
+    production: bool,
     #[command(flatten)]
     tls: TlsAccess,
+    /// Log in as this user, with the password in --password-file.
+    #[arg(long, value_name = "NAME", default_value = DEFAULT_USER)]
+    user: String,
     /// Print the result as JSON.
     #[arg(long)]
     json: bool,
@@ -49,6 +60,10 @@ enum Level {
     Skipped,
     /// The node works, but not as well or as safely as it could.
     Warning,
+    /// The node works, but not safely enough for production. This is shown as a problem with
+    /// `--production`, and otherwise as a warning.
+    #[serde(rename = "warning")]
+    Risk,
     /// It keeps the node from working.
     Problem,
 }
@@ -75,6 +90,10 @@ impl Finding {
         Finding { check, level: Level::Warning, found: found.into(), advice: Some(advice.into()) }
     }
 
+    fn risk(check: &'static str, found: impl Into<String>, advice: impl Into<String>) -> Finding {
+        Finding { check, level: Level::Risk, found: found.into(), advice: Some(advice.into()) }
+    }
+
     fn problem(check: &'static str, found: impl Into<String>, advice: impl Into<String>) -> Finding {
         Finding { check, level: Level::Problem, found: found.into(), advice: Some(advice.into()) }
     }
@@ -85,7 +104,7 @@ impl fmt::Display for Finding {
         let level = match self.level {
             Level::Ok => "ok",
             Level::Skipped => "skipped",
-            Level::Warning => "WARNING",
+            Level::Warning | Level::Risk => "WARNING",
             Level::Problem => "PROBLEM",
         };
         write!(f, "{level:<8} {:<12} {}", self.check, self.found)?;
@@ -98,50 +117,112 @@ impl fmt::Display for Finding {
 
 pub(super) fn run(args: &DoctorArgs) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let findings = match runtime {
+    let mut findings = match runtime {
         Ok(runtime) => runtime.block_on(examine(args)),
         Err(error) => {
             print_error(format_args!("operating system error: {error}"));
             return ExitCode::FAILURE;
         }
     };
-    let count = |level| findings.iter().filter(|finding| finding.level == level).count();
-    let problems = count(Level::Problem);
-    let warnings = count(Level::Warning);
+
+    let tally = Tally::of(&findings);
+    let works = tally.problems == 0;
+    let is_ready = works && tally.risks == 0;
+    if args.production {
+        for finding in findings.iter_mut().filter(|finding| finding.level == Level::Risk) {
+            finding.level = Level::Problem;
+        }
+    }
+
     if args.json {
-        print_line(json!({ "works": problems == 0, "findings": findings }));
+        let mut report = json!({ "works": works, "findings": findings });
+        if args.production {
+            report["production_ready"] = is_ready.into();
+        }
+        print_line(report);
     } else {
         findings.iter().for_each(print_line);
-        print_line(summary(problems, warnings));
+        print_line(if args.production { tally.production_summary() } else { tally.summary() });
     }
-    if problems == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+
+    let passes = if args.production { is_ready } else { works };
+    if passes { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn summary(problems: usize, warnings: usize) -> String {
-    let counted = |count: usize, word: &str| format!("{count} {word}{}", if count == 1 { "" } else { "s" });
-    match (problems, warnings) {
-        (0, 0) => "no problems found".to_owned(),
-        (0, _) => format!("{}; no problems that prevent this node from running", counted(warnings, "warning")),
-        _ => format!("{}, {}: this node cannot run", counted(problems, "problem"), counted(warnings, "warning")),
+/// The number of findings at each level.
+#[derive(Clone, Copy)]
+struct Tally {
+    problems: usize,
+    risks: usize,
+    warnings: usize,
+}
+
+impl Tally {
+    fn of(findings: &[Finding]) -> Tally {
+        let count = |level| findings.iter().filter(|finding| finding.level == level).count();
+        Tally { problems: count(Level::Problem), risks: count(Level::Risk), warnings: count(Level::Warning) }
     }
+
+    fn summary(self) -> String {
+        let warnings = counted(self.warnings + self.risks, "warning");
+        let runs = format!("{warnings}; no problems that prevent this node from running");
+        match self {
+            Tally { problems: 0, risks: 0, warnings: 0 } => "no problems found".to_owned(),
+            Tally { problems: 0, risks: 0, .. } => runs,
+            Tally { problems: 0, .. } => format!("{runs}, but it is not ready for production: see --production"),
+            _ => format!("{}, {warnings}: this node cannot run", counted(self.problems, "problem")),
+        }
+    }
+
+    fn production_summary(self) -> String {
+        let warnings = counted(self.warnings, "warning");
+        match (self.problems + self.risks, self.warnings) {
+            (0, 0) => "no problems found: the cluster is ready for production".to_owned(),
+            (0, _) => format!("{warnings}, but no problems: the cluster is ready for production"),
+            (problems, _) => {
+                format!("{}, {warnings}: the cluster is not ready for production", counted(problems, "problem"))
+            }
+        }
+    }
+}
+
+fn counted(count: usize, word: &str) -> String {
+    format!("{count} {word}{}", if count == 1 { "" } else { "s" })
 }
 
 async fn examine(args: &DoctorArgs) -> Vec<Finding> {
     let settings = &args.settings;
     let running = machine::running_node(&settings.dir);
+    let own_addresses: Vec<String> =
+        settings.listen.local().into_iter().chain([settings.announced_address()]).collect();
+    let (own, tls) = own_tls(settings.config.as_deref(), &own_addresses, &args.tls);
+
     let mut findings = options::check(settings);
     findings.extend(disk::check(settings));
     findings.push(machine::open_files(settings));
     findings.push(machine::memory(settings));
     findings.extend(network::ports(settings, running).await);
-    findings.extend(certificates::check(settings, args.tls.authority()));
+    findings.extend(certificates::check(settings, tls.authority()));
     findings.extend(network::peers(settings).await);
     if let Some(options) = settings.archive.options() {
         findings.push(archive::check(&options).await);
     }
-    let access = Access::new(args.tls.clone(), settings.password_file.clone());
-    let own = running.and_then(|_| settings.listen.local());
-    findings.extend(cluster::check(own.iter().chain(&args.addr), &access));
+
+    let access = Access::new(tls, settings.password_file.clone()).with_user(&args.user);
+    let own = running.and(settings.listen.local()).map(|local| match own {
+        Some(verified) => verified,
+        // The node's certificate may not be valid for its loopback address.
+        None if access.encrypts() => addresses::choose(&own_addresses.join(","), &access).to_owned(),
+        None => local,
+    });
+    let addresses: Vec<String> = own.into_iter().chain(args.addr.iter().cloned()).collect();
+    let (of_nodes, reports) = cluster::check(&addresses, &access);
+    findings.extend(of_nodes);
+    if args.production {
+        findings.extend(production::of_cluster(&reports, &access));
+    } else {
+        findings.extend(production::of_nodes(reports, &access));
+    }
     findings
 }
 
@@ -154,6 +235,7 @@ mod tests {
         let shown = Finding::warning("sync", "slow", "use an SSD").to_string();
         assert_eq!(shown, "WARNING  sync         slow\n                      -> use an SSD");
         assert_eq!(Finding::ok("sync", "fast").to_string(), "ok       sync         fast");
+        let summary = |problems, warnings| Tally { problems, risks: 0, warnings }.summary();
         assert_eq!(summary(0, 1), "1 warning; no problems that prevent this node from running");
         assert_eq!(summary(1, 0), "1 problem, 0 warnings: this node cannot run");
     }

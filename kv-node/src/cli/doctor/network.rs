@@ -1,29 +1,32 @@
 //! Whether the ports of the node are free, and whether it reaches the other nodes.
 
 use std::io;
-use std::net::{Ipv4Addr, TcpListener};
 use std::time::Duration;
 
 use futures::future::join_all;
 use kv_repl::transport::Transport;
-use kv_repl::transport::tcp::Tcp;
-use tokio::io::AsyncReadExt;
+use kv_repl::transport::mismatch::Mismatch;
 use tokio::time::timeout;
 
 use super::Finding;
 use crate::cli::serve::ServeArgs;
+use crate::cli::serve::peer_transport::{PeerTransport, PeerTransportError};
 
 const PORTS: &str = "ports";
 const PEERS: &str = "peers";
 /// How long another node may take to accept a connection.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(3);
-/// A node that refuses a certificate says so within this time.
+/// A node that refuses a certificate or a plain connection says so within this time.
 const REFUSAL_TIME_MAX: Duration = Duration::from_millis(500);
 
 /// Tries to listen on each port. `running` is the process of the node, if it runs already.
 pub(super) async fn ports(args: &ServeArgs, running: Option<u32>) -> Vec<Finding> {
-    let own =
-        [("--listen", Some(&args.listen)), ("--peer-listen", Some(&args.peer_listen)), ("--http", args.http.as_ref())];
+    let own = [
+        ("--listen", Some(&args.listen)),
+        ("--peer-listen", Some(&args.peer_listen)),
+        ("--tls-listen", args.tls_listen.as_ref()),
+        ("--http", args.http.as_ref()),
+    ];
     let mut findings = Vec::new();
     let mut held = Vec::new();
     for (option, address) in own.into_iter().filter_map(|(option, address)| Some((option, address?))) {
@@ -58,22 +61,20 @@ fn advice(error: &io::Error, option: &str) -> String {
 
 /// Connects to each of the other nodes, and ends the connection.
 pub(super) async fn peers(args: &ServeArgs) -> Vec<Finding> {
-    // The transport only connects. Nobody learns of this port.
-    let transport = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(Tcp::new);
-    let transport = match transport {
-        Ok(transport) => transport,
-        Err(error) => {
-            return vec![Finding::problem(PEERS, error.to_string(), "check this machine's network configuration")];
+    let transport = PeerTransport::of_command(args.cluster_key_file.as_deref(), args.peer_tls.as_ref());
+    match transport.and_then(|transport| transport.in_transition_if(args.peer_transition)) {
+        Ok(PeerTransport::Plain(tcp)) => knock_at_all(args, &tcp).await,
+        Ok(PeerTransport::Tls(tls)) => knock_at_all(args, &*tls).await,
+        Err(PeerTransportError::Certificates(_)) => {
+            vec![Finding::skipped(PEERS, "not checked without valid certificates", "fix the certificates first")]
         }
-    };
-    match &args.peer_tls {
-        None => knock_at_all(args, &transport).await,
-        Some(files) => match files.encrypt(transport) {
-            Ok(transport) => knock_at_all(args, &transport).await,
-            Err(_) => {
-                vec![Finding::skipped(PEERS, "not checked without valid certificates", "fix the certificates first")]
-            }
-        },
+        Err(PeerTransportError::System(error)) => {
+            vec![Finding::problem(PEERS, error.to_string(), "check this machine's network configuration")]
+        }
+        Err(error) => {
+            let advice = "set --cluster-key-file to a copy of the cluster's key file that the node's user can read";
+            vec![Finding::problem(PEERS, error.to_string(), advice)]
+        }
     }
 }
 
@@ -84,9 +85,8 @@ async fn knock_at_all(args: &ServeArgs, transport: &impl Transport) -> Vec<Findi
 }
 
 async fn knock(transport: &impl Transport, address: &str) -> io::Result<()> {
-    let mut stream = timeout(CONNECT_TIME_MAX, transport.connect(address)).await??;
-    // A node sends nothing first, except that it refuses a certificate.
-    match timeout(REFUSAL_TIME_MAX, stream.read_u8()).await {
+    let stream = timeout(CONNECT_TIME_MAX, transport.connect(address)).await??;
+    match timeout(REFUSAL_TIME_MAX, Mismatch::probe(stream)).await {
         Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => Err(error),
         _ => Ok(()),
     }
@@ -95,6 +95,11 @@ async fn knock(transport: &impl Transport, address: &str) -> io::Result<()> {
 fn judge(id: u64, address: &str, knocked: io::Result<()>) -> Finding {
     match knocked {
         Ok(()) => Finding::ok(PEERS, format!("node {id} accepts connections at {address}")),
+        Err(error) if Mismatch::of(&error).is_some() => {
+            let advice = "give all nodes the same --cluster-key-file, or all a --peer-cert; a running cluster needs \
+                          --peer-transition until each node has one";
+            Finding::problem(PEERS, format!("TLS handshake with node {id} at {address} failed: {error}"), advice)
+        }
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
             let advice =
                 "every node needs a --peer-cert for its address in --peers, signed by a CA in --peer-authority";

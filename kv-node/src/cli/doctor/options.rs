@@ -30,7 +30,8 @@ pub(super) fn check(args: &ServeArgs) -> Vec<Finding> {
         let found = format!("unknown environment variables are ignored: {}", unknown.join(" "));
         findings.push(Finding::warning(CHECK, found, "kv-node serve --help lists all settings"));
     }
-    let is_protected = args.password_file.is_some() || args.client_tls.as_ref().is_some_and(|tls| tls.asks_clients());
+    let asks_all = args.tls_listen.is_none() && args.client_tls.as_ref().is_some_and(|tls| tls.asks_clients());
+    let is_protected = args.password_file.is_some() || asks_all;
     if !is_protected && !args.listen.is_loopback() {
         findings.push(without_password(args));
     }

@@ -2,7 +2,7 @@
 
 /// The commands by task. Each task completes the words "Commands to".
 pub(super) const COMMANDS: &[(&str, &str)] = &[
-    ("set up and run nodes", "cluster serve config doctor cert"),
+    ("set up and run nodes", "cluster init serve proxy config doctor cert"),
     ("inspect a cluster", "status health verify bench"),
     ("change a cluster", "member leader shard upgrade rehash"),
     ("back up and move data", "backup restore import"),
@@ -16,7 +16,8 @@ pub(super) const SETTINGS: &[(&str, &str)] = &[
     ("Cluster and shards", "peer-listen peers join shard shard-peers"),
     (
         "Passwords and TLS",
-        "password-file protected-mode client-cert client-key client-authority peer-cert peer-key peer-authority",
+        "password-file protected-mode client-cert client-key client-authority tls-listen cluster-key-file \
+         peer-cert peer-key peer-authority peer-transition",
     ),
     (
         "Compatibility with Redis",
@@ -27,24 +28,29 @@ pub(super) const SETTINGS: &[(&str, &str)] = &[
     (
         "Memory and client limits",
         "max-memory maxmemory-policy max-clients max-request-memory max-unread-bytes max-unread-bytes-total \
-         catch-up-restart-bytes",
+         client-output-buffer-limit catch-up-restart-bytes",
     ),
     (
         "Timeouts, elections and leases",
         "write-timeout-ms script-timeout-ms election-timeout-ms leader-priority lease-reads short-lease-reads",
     ),
-    ("Monitoring", "http log-format"),
+    ("Monitoring", "http index-wait-ms log-format"),
     ("Disk and integrity", "checkpoint-log-bytes log-segment-bytes scrub-bytes-per-second audit-bytes-per-second"),
-    ("Archive for point-in-time recovery", "archive archive-interval archive-copy-interval archive-keep"),
+    (
+        "Archive for point-in-time recovery",
+        "archive archive-interval archive-copy-interval archive-keep archive-env-file",
+    ),
     ("Upgrades and disaster recovery", "hold-upgrade trust-older-copy ignore-other-clusters"),
 ];
 
 /// The options in `-h` of the commands that have too many for a screen.
 pub(super) const COMMON_OPTIONS: &[(&str, &str)] = &[
-    ("cluster", "nodes shards dir port http-port drop-in password-file"),
+    ("cluster", "nodes shards dir port http-port proxy-port drop-in password-file"),
+    ("init", "dir max-memory archive load-balancer add"),
     ("serve", "config id dir listen peer-listen peers join password-file drop-in max-memory http"),
+    ("proxy", "addr listen unix-socket http password-file tls-authority"),
     ("config print", "config id dir listen peer-listen peers"),
-    ("doctor", "config id dir listen peer-listen peers addr json"),
+    ("doctor", "config id dir listen peer-listen peers addr production json"),
     ("bench", "addr config password-file clients pipeline value-size reads duration json"),
     ("backup", "addr config password-file to all-shards"),
     ("restore", "dir id shard to-time users-from into prefix json"),

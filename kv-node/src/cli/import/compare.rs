@@ -71,6 +71,8 @@ pub(super) struct Difference {
     /// With its database.
     pub(super) key: (u64, Bytes),
     how: &'static str,
+    /// Whether both sides have a JSON document, and these differ.
+    pub(super) is_in_document: bool,
 }
 
 /// The result of a comparison of all keys.
@@ -87,6 +89,8 @@ pub(super) struct Comparer<'a> {
     primaries: Vec<(Primary, Knows)>,
     /// The keys whose last comparison has left out their elements.
     measured: Keys,
+    /// The documents whose numbers had more digits in Redis at their last comparison.
+    rounded: Keys,
 }
 
 /// Prints the keys and search indexes that differ, and fails if there are any.
@@ -104,13 +108,13 @@ pub(super) fn run(source: &Source, target: &mut Target) -> Result<(), Error> {
     }
     let of_indexes = indexes::compare(source, target);
     verdict(&differences).and(of_indexes)?;
-    print_line(format_args!("compared {keys_count} keys: both sides are equal"));
+    print_line(format_args!("compared {keys_count} keys: both sides are equal{}", comparer.caveat()));
     Ok(())
 }
 
 /// Prints differences, and fails if there are any.
 pub(super) fn verdict(differences: &[Difference]) -> Result<(), Error> {
-    for Difference { key: (database, key), how } in differences.iter().take(LISTED_COUNT_MAX) {
+    for Difference { key: (database, key), how, .. } in differences.iter().take(LISTED_COUNT_MAX) {
         print_line(format_args!("key {} in database {database} {how}", shown(key)));
     }
     match differences.len() {
@@ -122,17 +126,21 @@ pub(super) fn verdict(differences: &[Difference]) -> Result<(), Error> {
 
 impl<'a> Comparer<'a> {
     pub(super) fn new(source: &'a Source) -> Comparer<'a> {
-        Comparer { source, primaries: Vec::new(), measured: Keys::new() }
+        Comparer { source, primaries: Vec::new(), measured: Keys::new(), rounded: Keys::new() }
     }
 
     /// What has to be added to "equal".
     pub(super) fn caveat(&self) -> String {
-        match self.measured.len() {
-            0 => String::new(),
-            count => {
-                format!(". Of {count} large keys that were written meanwhile, only type, length and TTL were compared")
-            }
+        let mut caveat = String::new();
+        if let count @ 1.. = self.measured.len() {
+            caveat += &format!(
+                ". Of {count} large keys that were written meanwhile, only type, length and TTL were compared"
+            );
         }
+        if let count @ 1.. = self.rounded.len() {
+            caveat += &format!(". {count} JSON documents have numbers that are rounded in the cluster");
+        }
+        caveat
     }
 
     pub(super) fn search(&mut self, host: &mut dyn Host) -> Result<Search, Error> {
@@ -229,6 +237,14 @@ impl<'a> Comparer<'a> {
                     false => self.measured.remove(key),
                 };
                 let theirs = theirs.remove(&key.1).flatten();
+                match theirs.as_ref().is_some_and(|theirs| theirs.is_rounded) {
+                    true => self.rounded.insert(key.clone()),
+                    false => self.rounded.remove(key),
+                };
+                let is_in_document = theirs
+                    .as_ref()
+                    .zip(ours.as_ref())
+                    .is_some_and(|(theirs, ours)| theirs.is_document && ours.is_document && theirs.value != ours.value);
                 let is_late = |theirs: &&Digest| {
                     ours.as_ref().is_some_and(|ours| {
                         ours.value == theirs.value && (theirs.deadline_ms..u64::MAX).contains(&ours.deadline_ms)
@@ -239,7 +255,7 @@ impl<'a> Comparer<'a> {
                 let Some(how) = how_different(theirs, ours, tolerance_ms, keeps_ids) else { continue };
                 match earlier_ms {
                     Some(deadline_ms) if host.correct_expiry(key, deadline_ms)? => has_corrected = true,
-                    _ => found.push(Difference { key: key.clone(), how }),
+                    _ => found.push(Difference { key: key.clone(), how, is_in_document }),
                 }
             }
             if has_corrected {

@@ -34,6 +34,9 @@ pub(super) struct Digest {
     pub(super) deadline_ms: u64,
     /// Whether it covers the length in place of the elements.
     pub(super) is_measured: bool,
+    pub(super) is_document: bool,
+    /// Whether it covers a number of a document only as the nearest double.
+    pub(super) is_rounded: bool,
     pub(super) producers: Producers,
 }
 
@@ -164,8 +167,16 @@ impl Known {
         if !has_value || deadline_ms <= horizon_ms {
             return None;
         }
+
         let mut hasher = DefaultHasher::new();
         (reading.type_name, reading.measured_length, found).hash(&mut hasher);
-        Some(Digest { value: hasher.finish(), deadline_ms, is_measured, producers: reading.producers })
+        Some(Digest {
+            value: hasher.finish(),
+            deadline_ms,
+            is_measured,
+            is_document: reading.is_document,
+            is_rounded: reading.is_rounded,
+            producers: reading.producers,
+        })
     }
 }

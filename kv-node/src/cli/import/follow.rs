@@ -14,11 +14,13 @@ use kv_node_rdb::position::{Replication, Stage, Stream};
 use kv_node_resp::Recorded;
 
 use super::backlog::{Backlog, Lag};
+use super::digest::Knows;
+use super::documents::{self, DOCUMENTS_AT_ONCE};
 use super::error::Error;
 use super::indexes::change::Change;
 use super::indexes::{self, Poller};
 use super::link::{Idle, Link, Start};
-use super::load::{Loader, OnUnfit, Options, Tally};
+use super::load::{Keys, Loader, OnUnfit, Options, Tally};
 use super::rewrite::is;
 use super::rewrite::json::JsonModule;
 use super::shards::{Primary, position_text};
@@ -49,6 +51,8 @@ pub(super) struct Follower<'a> {
     /// When it has last printed its lag, with that and the number of commands.
     reported: Option<(Instant, (Lag, u64))>,
     poller: Poller,
+    /// The documents that [`Follower::copy_documents`] has replaced.
+    pub(super) copied: Keys,
 }
 
 /// The connections to one server.
@@ -101,6 +105,7 @@ impl<'a> Follower<'a> {
             begins_count: 0,
             reported: None,
             poller: Poller::default(),
+            copied: Keys::new(),
         })
     }
 
@@ -161,13 +166,42 @@ impl<'a> Follower<'a> {
         Ok(())
     }
 
-    /// Copies the definitions that the stream has not carried, such as one after a skipped
-    /// `FT.ALTER`. Those that do not fit were skipped before, or are still to come in the stream.
+    /// Copies the definitions that the stream has not carried, such as one after a change by an
+    /// alias that the cluster lacks. Those that do not fit were skipped before, or are still to
+    /// come in the stream.
     pub(super) fn repair_indexes(&mut self) -> Result<(), Error> {
         let on_unfit = std::mem::replace(&mut self.loader.options.on_unfit, OnUnfit::List);
         let copied = indexes::copy(self.source, &mut self.loader);
         self.loader.options.on_unfit = on_unfit;
         copied
+    }
+
+    /// Replaces these documents by those of Redis, except the ones that commands have changed.
+    ///
+    /// A text is read at an unknown offset of the stream. If no command names its key until the
+    /// import has passed that offset, it is also the value at the import's position. Otherwise the
+    /// import would apply a command to a document that already has its effect.
+    pub(super) fn copy_documents(&mut self, keys: &[(u64, Bytes)]) -> Result<(), Error> {
+        for chunk in keys.chunks(DOCUMENTS_AT_ONCE) {
+            let documents = self.connected(|this| {
+                let mut all = Vec::new();
+                for Shard { primary, .. } in &mut this.shards {
+                    let knows = Knows::of(&mut primary.client)?;
+                    all.extend(documents::read(primary, knows, chunk)?);
+                }
+                Ok(all)
+            })?;
+            self.catch_up()?;
+
+            for document in documents {
+                if self.loader.changed.as_ref().is_some_and(|changed| !changed.contains(&document.key)) {
+                    self.copied.insert(document.key.clone());
+                    self.loader.replace_document(document)?;
+                }
+            }
+            self.loader.target().commit()?;
+        }
+        Ok(())
     }
 
     /// Ends the import.

@@ -7,11 +7,12 @@ use bytes::Bytes;
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use kv_node_rdb::held::Hold;
 use kv_node_rdb::ops::{Builder, Unfit, data_bytes, is_for_idempotency, is_whole, pending_bytes_of};
-use kv_node_rdb::read::{Item, Part, Payload, read_file};
+use kv_node_rdb::read::{Item, Part, Payload, read_document, read_file};
 use kv_node_resp::{Oversized, REQUEST_BYTES_MAX};
 use kv_server::command::catalog;
 use kv_store::{KEY_OVERHEAD_BYTES, Space};
 
+use super::documents::Document;
 use super::error::Error;
 use super::indexes::change::Change;
 use super::parser::Parser;
@@ -22,7 +23,7 @@ use super::target::Target;
 use super::{now_ms, shown};
 use crate::cli::{print_error, print_line};
 
-/// Most lines about what does not fit.
+/// Most lines about what does not fit, and about rounded numbers.
 const LISTED_COUNT_MAX: usize = 1000;
 const UNREADABLE_INDEXES: &str = "the search indexes of the snapshot (module type ft_index0) cannot be read from RDB: \
     use --from with a user who may run FT._LIST and FT.INFO, or run FT.CREATE on the cluster afterwards";
@@ -78,6 +79,8 @@ pub(super) struct Tally {
     /// The part of them that Redis may have sent for an expiry or an eviction.
     pub(super) removals_count: u64,
     pub(super) unfit_count: u64,
+    /// The JSON values with a number that loses digits.
+    rounded_count: u64,
     /// A lower bound of what the keys of snapshots count against the memory limit.
     memory_bytes: u64,
 }
@@ -176,6 +179,10 @@ impl Loader {
     /// Loads a command of an AOF or a replication stream. Returns whether it concerns data.
     pub(super) fn command(&mut self, command: Vec<Bytes>) -> Result<bool, Error> {
         self.tally.removals_count += u64::from(is_removal(&command[0]));
+        for (key, number) in self.json_module.rounded_numbers(&command) {
+            self.report_rounded(self.database, key, number);
+        }
+
         match rewrite(command, now_ms(), self.options.hold, self.json_module) {
             Rewritten::Nothing => return Ok(false),
             Rewritten::Select(database) => {
@@ -220,17 +227,39 @@ impl Loader {
         deadline_ms: Option<u64>,
         payload: Option<&[u8]>,
     ) -> Result<(), Error> {
-        self.changed.iter_mut().for_each(|changed| _ = changed.insert((self.database, Bytes::copy_from_slice(key))));
-        self.begin_key(self.database, key, deadline_ms, true)?;
-        if let Some(payload) = payload {
+        self.replace_with((self.database, Bytes::copy_from_slice(key)), deadline_ms, |this| {
+            let Some(payload) = payload else { return Ok(()) };
             let corrupt = || Error::Fatal(format!("the dump of key {} has a wrong checksum", shown(key)));
-            let read = Payload::new(payload).ok_or_else(corrupt)?.read(&mut |part| self.part(part));
+            let read = Payload::new(payload).ok_or_else(corrupt)?.read(&mut |part| this.part(part));
             // Reading it again would not help.
             read.map_err(|error| if let Error::Temporary(text) = error { Error::Fatal(text) } else { error })?;
-            self.build(Builder::finish)?;
+            this.build(Builder::finish)
+        })
+    }
+
+    /// Gives a key the document that Redis has returned for it.
+    pub(super) fn replace_document(&mut self, document: Document) -> Result<(), Error> {
+        self.replace_with(document.key, document.deadline_ms, |this| {
+            read_document(&document.text, &mut |part| this.part(part))?;
+            this.build(Builder::finish)
+        })
+    }
+
+    /// Removes a key, and lets `fill` build its new value.
+    fn replace_with(
+        &mut self,
+        key: (u64, Bytes),
+        deadline_ms: Option<u64>,
+        fill: impl FnOnce(&mut Loader) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        if let Some(changed) = &mut self.changed {
+            changed.insert(key.clone());
         }
+
+        self.begin_key(key.0, &key.1, deadline_ms, true)?;
+        fill(self)?;
         if self.key.take().is_none() {
-            self.skipped.insert((self.database, Bytes::copy_from_slice(key)));
+            self.skipped.insert(key);
         }
         Ok(())
     }
@@ -298,6 +327,13 @@ impl Loader {
         let stored_bytes = match &part {
             Part::Piece(piece) if is_for_idempotency(piece) => return self.part_for_idempotency(part),
             Part::Piece(piece) => pending_bytes_of(piece),
+            Part::Rounded(number) => {
+                if let Some((space, name)) = self.key.as_ref().map(Builder::place) {
+                    let name = name.to_vec();
+                    self.report_rounded(space, &name, number);
+                }
+                return Ok(());
+            }
             Part::Unsupported(_) => 0,
         };
         self.count_bytes(&part);
@@ -375,9 +411,10 @@ impl Loader {
     }
 
     fn change_index(&mut self, change: &Change) -> Result<(), Error> {
+        let may_be_ahead = self.options.lists_indexes;
         match (change.why_unfit(self.database), &mut self.target) {
             (Some(what), _) => self.unfit(what),
-            (None, Some(target)) => target.add_separate(|target| change.apply(target)),
+            (None, Some(target)) => target.add_separate(|target| change.apply(target, may_be_ahead)),
             (None, None) => Ok(()),
         }
     }
@@ -394,6 +431,17 @@ impl Loader {
         }
         // Libraries and scripts come while any database is selected.
         Ok(Some(if self.database < self.options.limits.databases_count { self.database } else { 0 }))
+    }
+
+    fn report_rounded(&mut self, database: impl std::fmt::Display, key: &[u8], number: &str) {
+        self.tally.rounded_count += 1;
+        if self.options.on_unfit != OnUnfit::Skip && self.tally.rounded_count <= LISTED_COUNT_MAX as u64 {
+            print_line(format_args!(
+                "loses digits: key {} in database {database}: the JSON number {} becomes the nearest double",
+                shown(key),
+                shown(number.as_bytes())
+            ));
+        }
     }
 
     fn unfit_database(&mut self, database: u64) -> Result<(), Error> {
@@ -429,6 +477,7 @@ impl std::fmt::Display for Tally {
             (self.libraries_count, "function libraries"),
             (self.indexes_count, "search indexes"),
             (self.commands_count, "commands"),
+            (self.rounded_count, "JSON values with rounded numbers"),
         ];
         others.iter().filter(|(count, _)| *count > 0).try_for_each(|(count, name)| write!(f, ", {count} {name}"))
     }

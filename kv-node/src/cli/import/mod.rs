@@ -13,6 +13,7 @@ mod batch;
 mod compare;
 mod cutover;
 mod digest;
+mod documents;
 mod error;
 mod files;
 mod follow;

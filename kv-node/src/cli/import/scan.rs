@@ -10,11 +10,13 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kv_node_rdb::position::Stage;
+use kv_node_rdb::read::Payload;
 use kv_node_resp::{Frame, encode_request};
 
 use super::compare::{Comparer, Difference, Host, Scan, verdict};
 use super::cutover::Migration;
 use super::digest::{Depth, Knows};
+use super::documents::{self, DOCUMENTS_AT_ONCE};
 use super::error::Error;
 use super::indexes::{self, Poller};
 use super::load::{Keys, Loader, OnUnfit, Options};
@@ -207,6 +209,7 @@ impl<'a> Copier<'a> {
     /// Gives these keys the values that Redis has now.
     fn copy(&mut self, keys: Keys) -> Result<(), Error> {
         let keys: Vec<_> = keys.into_iter().collect();
+        let mut unreadable = Vec::new();
         for chunk in keys.chunk_by(|one, next| one.0 == next.0).flat_map(|same| same.chunks(KEYS_AT_ONCE)) {
             self.loader.database = chunk[0].0;
             for (primary, knows) in &mut self.primaries {
@@ -226,6 +229,9 @@ impl<'a> Copier<'a> {
                 for key in own {
                     match (client.receive()?, client.receive()?) {
                         (Frame::Error(text), _) | (_, Frame::Error(text)) => return Err(client.refusal(&text).into()),
+                        (_, Frame::Bulk(payload)) if Payload::is_unknown_document(&payload) => {
+                            unreadable.push((self.loader.database, key.clone()));
+                        }
                         (deadline, Frame::Bulk(payload)) => {
                             let deadline_ms =
                                 Some(knows.deadline_ms(&deadline)).filter(|ms| ![0, u64::MAX].contains(ms));
@@ -234,6 +240,19 @@ impl<'a> Copier<'a> {
                         }
                         _ => self.loader.replace(key, None, None)?,
                     }
+                }
+            }
+        }
+        self.copy_documents(&unreadable)
+    }
+
+    /// Gives these keys the documents that Redis has now, without their dumps.
+    fn copy_documents(&mut self, keys: &[(u64, Bytes)]) -> Result<(), Error> {
+        for chunk in keys.chunks(DOCUMENTS_AT_ONCE) {
+            for (primary, knows) in &mut self.primaries {
+                for document in documents::read(primary, *knows, chunk)? {
+                    self.loader.replace_document(document)?;
+                    self.copied_count += 1;
                 }
             }
         }
@@ -273,9 +292,15 @@ impl Host for Copier<'_> {
 
     fn repair(&mut self, differences: Vec<Difference>) -> Result<Vec<Difference>, Error> {
         if !differences.is_empty() {
-            let keys: Keys = differences.into_iter().map(|difference| difference.key).collect();
-            self.repaired.iter_mut().for_each(|repaired| repaired.extend(keys.iter().cloned()));
-            self.copy(keys).and_then(|()| self.loader.target().commit())?;
+            if let Some(repaired) = &mut self.repaired {
+                repaired.extend(differences.iter().map(|one| one.key.clone()));
+            }
+
+            // The comparison reads the text of a document, so a copy of that text is equal.
+            let (documents, others): (Vec<_>, Vec<_>) = differences.into_iter().partition(|one| one.is_in_document);
+            self.copy_documents(&Vec::from_iter(documents.into_iter().map(|one| one.key)))?;
+            self.copy(others.into_iter().map(|one| one.key).collect())?;
+            self.loader.target().commit()?;
         }
         Ok(Vec::new())
     }
@@ -314,7 +339,7 @@ impl Migration for Copier<'_> {
         differences.retain(|difference| !self.loader.skipped.contains(&difference.key));
         verdict(&differences)?;
         let skipped = if count > 0 { format!(", but for {count} that were skipped") } else { String::new() };
-        print_line(format_args!("compared {keys_count} keys: both sides are equal{skipped}"));
+        print_line(format_args!("compared {keys_count} keys: both sides are equal{skipped}{}", comparer.caveat()));
         Ok(true)
     }
 

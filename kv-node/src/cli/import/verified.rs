@@ -1,5 +1,8 @@
 //! The cutover of a [`Follower`]. It compares all keys while Redis takes writes, then again and
 //! again those that were written meanwhile, until few are left for the pause.
+//!
+//! A JSON document that differs is copied again, and then counts as written, so it is compared once
+//! more.
 
 use std::mem;
 use std::time::{Duration, Instant};
@@ -43,6 +46,19 @@ impl<'a> Verified<'a> {
         comparer.different(&mut self.follower, changed, Depth::Bounded)
     }
 
+    /// Like [`Verified::compare_changed`], but it copies the documents that differ, and then
+    /// compares again.
+    fn compare_and_repair(&mut self) -> Result<Vec<Difference>, Error> {
+        let differences = self.compare_changed()?;
+        if !differences.iter().any(|difference| difference.is_in_document) {
+            return Ok(differences);
+        }
+
+        let others = self.follower.repair(differences)?;
+        self.compare_again(others);
+        self.compare_changed()
+    }
+
     /// An expiry cannot be told from a client's `DEL`.
     fn writes_count(&self) -> u64 {
         let tally = &self.follower.loader.tally;
@@ -81,6 +97,15 @@ impl Host for Follower<'_> {
     fn is_changed(&self, key: &(u64, Bytes)) -> bool {
         self.loader.changed.as_ref().is_some_and(|changed| changed.contains(key))
     }
+
+    fn repair(&mut self, mut differences: Vec<Difference>) -> Result<Vec<Difference>, Error> {
+        let is_wanted = |one: &&Difference| one.is_in_document && !self.is_changed(&one.key);
+        let keys: Vec<_> = differences.iter().filter(is_wanted).map(|one| one.key.clone()).collect();
+        self.copy_documents(&keys)?;
+
+        differences.retain(|one| !(one.is_in_document && self.is_changed(&one.key)));
+        Ok(differences)
+    }
 }
 
 impl Migration for Verified<'_> {
@@ -107,6 +132,7 @@ impl Migration for Verified<'_> {
         let suspects = search.differences.into_iter().map(|one| one.key).filter(|key| !self.follower.is_changed(key));
         let suspects: Keys = suspects.collect();
         let differences = comparer.different(&mut self.follower, suspects, Depth::Whole)?;
+        let differences = self.follower.repair(differences)?;
         self.follower.catch_up()?;
         self.require_explained(differences)?;
         print_line(format_args!("compared {} keys", search.keys_count));
@@ -119,6 +145,7 @@ impl Migration for Verified<'_> {
             self.follower.catch_up()?;
             let differences = self.compare_changed()?;
             self.follower.catch_up()?;
+            let differences = self.follower.repair(differences)?;
             // They are judged during the pause, when nothing is on its way.
             self.compare_again(differences);
             if began.elapsed() <= ROUND_TIME_MAX {
@@ -132,12 +159,15 @@ impl Migration for Verified<'_> {
         self.follower.drain(primaries)?;
         self.is_paused = are_paused;
         self.drained_count = self.writes_count();
-        let differences = self.compare_changed()?;
+        let differences = self.compare_and_repair()?;
         if !self.is_drained(primaries)? {
             self.compare_again(differences);
             return Ok(false);
         }
         self.require_explained(differences)?;
+        if let count @ 1.. = self.follower.copied.len() {
+            print_line(format_args!("copied {count} JSON documents again, because they differed"));
+        }
         if let Some(comparer) = &self.comparer {
             print_line(format_args!("both sides are equal{}", comparer.caveat()));
         }

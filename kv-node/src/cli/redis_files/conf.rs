@@ -70,7 +70,7 @@ impl RedisConf {
         self.directives.iter().rfind(|directive| directive.name == name)
     }
 
-    pub(super) fn all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Directive> {
+    pub(in crate::cli) fn all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Directive> {
         self.directives.iter().filter(move |directive| directive.name == name)
     }
 

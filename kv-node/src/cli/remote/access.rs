@@ -55,6 +55,10 @@ impl TlsAccess {
         TlsAccess { tls_authority: authority, tls_cert: certificate, tls_key: key }
     }
 
+    pub(crate) fn with_authority(self, authority: PathBuf) -> TlsAccess {
+        TlsAccess { tls_authority: Some(authority), ..self }
+    }
+
     pub(crate) fn authority(&self) -> Option<&Path> {
         self.tls_authority.as_deref()
     }
@@ -78,6 +82,11 @@ impl TlsAccess {
 impl Access {
     pub(crate) fn new(tls: TlsAccess, password_file: Option<PathBuf>) -> Access {
         Access { tls, password_file, user: DEFAULT_USER.to_owned() }
+    }
+
+    /// The same access for another user.
+    pub(crate) fn with_user(self, user: &str) -> Access {
+        Access { user: user.to_owned(), ..self }
     }
 
     pub(crate) fn tls(&self) -> &TlsAccess {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use kv_node_archive::ArchiveStatus;
 use kv_node_resp::Frame;
+use kv_server::PeerProtection;
 use kv_server::status::NodeStatus;
 use kv_server::status::conditions::Condition;
 use kv_server::status::memory::MemoryStatus;
@@ -59,6 +60,8 @@ pub(crate) struct NodeReport {
     pub(crate) memory: Option<MemoryStatus>,
     pub(crate) archive: Option<ArchiveStatus>,
     pub(crate) open_to: Option<String>,
+    pub(crate) peer_protection: Option<PeerProtection>,
+    pub(crate) cluster_keys: Option<Vec<String>>,
     pub(crate) conditions: Option<Vec<Condition>>,
     pub(crate) members: Option<BTreeMap<u64, String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -137,7 +140,7 @@ fn add_report(reports: &mut BTreeMap<u64, NodeReport>, status: NodeStatus, addre
 }
 
 impl NodeReport {
-    fn of(status: NodeStatus, address: &str) -> NodeReport {
+    pub(crate) fn of(status: NodeStatus, address: &str) -> NodeReport {
         NodeReport {
             id: status.id,
             addr: Some(address.to_owned()),
@@ -176,6 +179,8 @@ impl NodeReport {
             disk_full: Some(status.disk_full),
             archive: status.archive,
             open_to: status.open_to,
+            peer_protection: status.peer_protection,
+            cluster_keys: Some(status.cluster_keys),
             conditions: status.conditions,
             members: status.members,
             shard: status.shard,
@@ -221,6 +226,8 @@ impl NodeReport {
             disk_full: None,
             archive: None,
             open_to: None,
+            peer_protection: None,
+            cluster_keys: None,
             conditions: None,
             members: None,
             shard: None,

@@ -32,7 +32,7 @@ use kv_store::{Index, Slots, Store};
 use self::keys::{Copied, Transfer};
 use self::router::Router;
 use super::archive::{
-    ABOUT_UNDECIDED, address_of, hash_line, parse_moment, read_secret, undecided_lines, undecided_to_json,
+    ABOUT_UNDECIDED, S3Access, address_of, hash_line, parse_moment, read_secret, undecided_lines, undecided_to_json,
 };
 use super::archive_choice::Choice;
 use super::backup::{Contents, SavedShard, ShardFiles, open};
@@ -132,6 +132,8 @@ pub(super) struct RestoreArgs {
     json: bool,
     #[command(flatten)]
     access: Access,
+    #[command(flatten)]
+    s3: S3Access,
 }
 
 /// What is known of a state that was read. Only an archive has findings.
@@ -319,7 +321,7 @@ fn load(args: &RestoreArgs, secret: [u8; 32]) -> Result<(Store, Read), BoxError>
             print_error(format_args!("warning: the directory is not a backup of a whole cluster: {problem}"));
         }
         read_file(&file.path, args, secret)?
-    } else if let Some(archive) = address_of(&args.file)? {
+    } else if let Some(archive) = address_of(&args.file, &args.s3)? {
         replay(&archive, args, secret)?
     } else {
         read_file(&args.file, args, secret)?

@@ -18,6 +18,10 @@ impl Copied {
             let counts = format!("{}, kept because they exist: {}", indexes.restored, indexes.kept);
             print_line(format_args!("search indexes {verb}: {counts}"));
         }
+        if indexes.has_aliases() {
+            let counts = format!("{}, kept because they exist: {}", indexes.aliases_restored, indexes.aliases_kept);
+            print_line(format_args!("aliases {verb}: {counts}"));
+        }
         if !is_dry_run {
             return;
         }
@@ -37,6 +41,9 @@ impl Copied {
         let mut json = json!({ "restored": self.restored, "kept": self.kept, "expired": self.expired });
         if !self.indexes.is_empty() {
             json["indexes"] = json!({ "restored": self.indexes.restored, "kept": self.indexes.kept });
+        }
+        if self.indexes.has_aliases() {
+            json["aliases"] = json!({ "restored": self.indexes.aliases_restored, "kept": self.indexes.aliases_kept });
         }
         if is_dry_run {
             json["dry_run"] = true.into();

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use kv_server::options::{CLIENTS_COUNT_MAX, FollowerMode};
+use kv_server::options::{CLIENTS_COUNT_MAX, FollowerMode, MessageLimit};
 
 use super::client_tls::ClientTlsArgs;
 use super::drop_in::DropIn;
@@ -16,7 +16,7 @@ use super::protected_mode::ProtectedMode;
 use super::{budgets, parse_peer, shard, unix_socket};
 use crate::cli::archive::ArchiveArgs;
 use crate::cli::log::LogFormat;
-use crate::cli::settings::units::{bytes, some_bytes, some_milliseconds};
+use crate::cli::settings::units::{bytes, milliseconds, some_bytes, some_milliseconds};
 
 const THREADS_MAX: i64 = 1024;
 
@@ -27,7 +27,7 @@ pub(in crate::cli) struct ServeArgs {
     /// Read the settings from this TOML file. Flags and environment variables override it. The
     /// manual's kv-node.toml is an example with all settings.
     #[arg(long, value_name = "FILE")]
-    pub(super) config: Option<PathBuf>,
+    pub(in crate::cli) config: Option<PathBuf>,
     /// Run as the node with this id in --peers. The node's host in --peers may stand for its id,
     /// which lets all nodes share one configuration.
     #[arg(long, value_parser = OwnId::parse)]
@@ -60,10 +60,25 @@ pub(in crate::cli) struct ServeArgs {
     pub(super) join: bool,
     #[command(flatten)]
     pub(in crate::cli) shard: Option<shard::ShardArgs>,
+    /// Protect the connections between nodes with the key in this file. All nodes of all shards
+    /// need the same key, which `openssl rand -hex 32` generates. During a rotation, the file may
+    /// have two lines: the node presents the first key, and accepts both. It is reloaded when it
+    /// changes.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["peer_cert", "peer_key", "peer_authority"])]
+    pub(in crate::cli) cluster_key_file: Option<PathBuf>,
     #[command(flatten)]
     pub(in crate::cli) peer_tls: Option<PeerTlsArgs>,
+    /// Also talk to nodes that have no cluster key or certificate yet. This lets you secure a
+    /// running cluster node by node. The peer port stays unprotected until the node is restarted
+    /// without this option.
+    #[arg(long)]
+    pub(in crate::cli) peer_transition: bool,
     #[command(flatten)]
     pub(in crate::cli) client_tls: Option<ClientTlsArgs>,
+    /// Accept TLS clients at this address, and make TLS optional on the others. This lets clients
+    /// move to TLS one by one. Give HOST:PORT, or only PORT for all interfaces.
+    #[arg(long, value_name = "ADDR", requires = "client_cert", value_parser = ListenAddress::parse)]
+    pub(in crate::cli) tls_listen: Option<ListenAddress>,
     /// Require the password in this file from clients. They send it with AUTH. During a password
     /// rotation, the file may have two lines, and both are valid. It is reloaded when it changes.
     #[arg(long, value_name = "FILE")]
@@ -84,8 +99,8 @@ pub(in crate::cli) struct ServeArgs {
     #[arg(long)]
     pub(super) lease_reads: bool,
     /// Let the leader serve reads under a lease of 32 ms, which reads renew. Unlike with
-    /// --lease-reads, a dead leader is still replaced within 100 ms. But a pause of the clock by 8
-    /// ms can make a read stale.
+    /// --lease-reads, a dead leader is still replaced quickly. But a pause of the clock by 8 ms
+    /// can make a read stale.
     #[arg(long, conflicts_with = "lease_reads")]
     pub(super) short_lease_reads: bool,
     /// Start an election when the leader has been silent for this long. With auto, a dead leader is
@@ -130,6 +145,10 @@ pub(in crate::cli) struct ServeArgs {
     /// cgroup's memory limit if that is less.
     #[arg(long, value_name = "BYTES", default_value = "auto", value_parser = budgets::of_all_clients)]
     pub(super) max_unread_bytes_total: u64,
+    /// Limit the unread messages of each subscriber, as in Redis. Give pubsub, a hard limit, a soft
+    /// limit, and the seconds for which a subscriber may exceed the soft one. A limit of 0 is none.
+    #[arg(long, value_name = "LIMITS", default_value = "pubsub 32mb 0 0", value_parser = budgets::of_subscribers)]
+    pub(super) client_output_buffer_limit: MessageLimit,
     /// Limit the memory of one request. It covers the replies, and in a script also Lua and the
     /// writes. With auto, the limit is 512mb, or 1/4 of the cgroup's memory limit if that is less.
     #[arg(long, value_name = "BYTES", default_value = "auto", value_parser = budgets::of_one_request)]
@@ -152,6 +171,10 @@ pub(in crate::cli) struct ServeArgs {
     /// script-timeout-ms overrides this setting on all nodes.
     #[arg(long, value_name = "MS", default_value = "5s", value_parser = some_milliseconds)]
     pub(super) script_timeout_ms: u64,
+    /// After a start, wait at most this long for the tables of the search indexes before reporting
+    /// ready. With 0, the node does not wait for them.
+    #[arg(long, value_name = "MS", default_value = "60s", value_parser = milliseconds)]
+    pub(super) index_wait_ms: u64,
     /// Write a checkpoint after the log has grown by this much. A large data set waits for a log of
     /// half its size, or of its full size if the disk has plenty of space. The log takes up to
     /// three times as much space.

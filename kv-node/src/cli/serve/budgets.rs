@@ -3,6 +3,7 @@
 //! read.
 
 use kv_node_util::memory::cgroup_limit_bytes;
+use kv_server::options::MessageLimit;
 
 use crate::cli::settings::units::bytes;
 
@@ -17,6 +18,13 @@ pub(super) fn of_one_client(text: &str) -> Result<u64, String> {
 /// Reads `--max-unread-bytes-total`; for clap.
 pub(super) fn of_all_clients(text: &str) -> Result<u64, String> {
     parse(text, 1 << 30, 8, cgroup_limit_bytes())
+}
+
+/// Reads `--client-output-buffer-limit`; for clap.
+pub(super) fn of_subscribers(text: &str) -> Result<MessageLimit, String> {
+    // An array in a file arrives with commas.
+    let limit = MessageLimit::default().changed_by(&text.replace(',', " "));
+    limit.map_err(|reason| format!("{reason} An example is \"pubsub 256mb 64mb 60\""))
 }
 
 /// Reads `--max-request-memory`; for clap.

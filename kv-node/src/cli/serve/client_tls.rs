@@ -62,14 +62,17 @@ impl ClientTlsArgs {
     }
 
     /// Reads the files, now and whenever they change.
-    pub(crate) fn load(&self) -> Result<ClientTls, ClientTlsError> {
+    pub(crate) fn load(&self, is_optional: bool) -> Result<ClientTls, ClientTlsError> {
         let files = self.read()?;
         let authority = |files: &[Vec<u8>]| files.get(2).cloned();
-        let tls = ClientTls::new(&files.contents[0], &files.contents[1], authority(&files.contents).as_deref())?;
-        Port::Client.begin_with(&files.contents[0])?;
+        let mut tls = ClientTls::new(&files.contents[0], &files.contents[1], authority(&files.contents).as_deref())?;
+        tls.is_optional = is_optional;
+        Port::Client.begin_with(&files.contents[0], authority(&files.contents).as_deref())?;
         let in_force = tls.clone();
         files.follow("the TLS certificates for the client port", move |files| {
-            Port::Client.renew(&files[0], || in_force.replace(&files[0], &files[1], authority(files).as_deref()))
+            let authority = authority(files);
+            let install = || in_force.replace(&files[0], &files[1], authority.as_deref());
+            Port::Client.renew(&files[0], authority.as_deref(), install)
         });
         Ok(tls)
     }

@@ -25,7 +25,8 @@ pub(in crate::cli) struct DropIn {
     /// client-side caching.
     #[arg(long, switch = ())]
     announce_as_redis: Option<bool>,
-    /// Make CLIENT LIST return the clients of all nodes.
+    /// Make CLIENT LIST return the clients of all nodes. CLIENT KILL then ends any of them by its
+    /// id or address.
     #[arg(long, switch = ())]
     list_all_clients: Option<bool>,
     /// Close connections while this node cannot serve them. Clients then reconnect to another node.

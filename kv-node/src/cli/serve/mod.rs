@@ -3,6 +3,7 @@
 mod args;
 pub(super) mod budgets;
 pub(super) mod client_tls;
+mod configured;
 pub(super) mod data_directory;
 pub(super) mod drop_in;
 mod election_timeout;
@@ -12,12 +13,13 @@ pub(super) mod open_files;
 pub(super) mod own_id;
 pub(super) mod password_file;
 pub(super) mod peer_tls;
+pub(super) mod peer_transport;
 pub(super) mod protected_mode;
 pub(super) mod servers;
-mod service_manager;
+pub(super) mod service_manager;
 pub(super) mod shard;
 pub(super) mod signals;
-mod unix_socket;
+pub(super) mod unix_socket;
 pub(super) mod watched_files;
 
 use std::path::{Path, PathBuf};
@@ -30,10 +32,10 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use kv_node_archive::{Archive, Archiving};
-use kv_repl::transport::tcp::Tcp;
 use kv_repl::{NodeId, Replica, ReplicaConfig, StartError};
 use kv_server::access::protection::is_loopback;
 use kv_server::backend::server::ServerBackend;
+use kv_server::clients::connections::Port;
 use kv_server::http;
 use kv_server::monitor::counters::EARLIER_CORRUPTIONS;
 use kv_server::node::{Node, bootstrap};
@@ -48,12 +50,12 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 pub(super) use self::args::ServeArgs;
-use self::client_tls::{ClientTlsArgs, ClientTlsError};
+use self::client_tls::ClientTlsError;
 use self::listen::ListenAddress;
 use self::open_files::{TooFewFiles, make_room};
 use self::own_id::OwnIdError;
 use self::password_file::PasswordFileError;
-use self::peer_tls::PeerTlsError;
+use self::peer_transport::{PeerTransport, PeerTransportError};
 use self::protected_mode::warn_if_open;
 use self::signals::Signals;
 use super::settings::unknown_variables;
@@ -73,6 +75,8 @@ const HOPELESS_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a sync may hang before a node that disconnects its clients gives up its disk. They
 /// should be on another node before their own timeout, which is often 5 seconds.
 const STALL_TIME_MAX: Duration = Duration::from_secs(2);
+/// How long a node that restarts waits for its earlier tasks. One of them may hang on a disk.
+const TASKS_END_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// Why a node does not run: one line, which says what to do.
 #[derive(Debug, Error)]
@@ -92,7 +96,7 @@ enum ServeError {
     #[error("cannot start: {0}")]
     Start(#[from] StartError),
     #[error("{0}")]
-    PeerTls(#[from] PeerTlsError),
+    PeerTransport(#[from] PeerTransportError),
     #[error("{0}")]
     ClientTls(#[from] ClientTlsError),
     #[error("{0}")]
@@ -160,9 +164,14 @@ fn run_once(args: &ServeArgs, signals: &mut Option<Signals>) -> Result<(), Serve
         None => signals.insert(runtime.block_on(async { Signals::watch() })?),
     };
     let ended = runtime.block_on(serve(args, signals));
-    // Does not wait for a thread that hangs on a disk. Nothing is lost: confirmed writes are
-    // durable.
-    runtime.shutdown_background();
+    if let Err(ServeError::MustRestart(_)) = ended {
+        // The tasks hold the listeners, whose addresses the next run needs.
+        runtime.shutdown_timeout(TASKS_END_TIME_MAX);
+    } else {
+        // Does not wait for a thread that hangs on a disk. Nothing is lost: confirmed writes are
+        // durable.
+        runtime.shutdown_background();
+    }
     ended
 }
 
@@ -172,11 +181,14 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
     let mut options = args.node_options()?;
     make_directory(&args.dir)?;
     let clients = listen("--listen", &args.listen).await?;
+    let tls_clients = listen_if_set("--tls-listen", &args.tls_listen).await?;
     let sentinels = listen_if_set("--sentinel-listen", &args.sentinel_listen).await?;
     let (socket, _socket_file) = args.unix_socket.listen().await.map_err(ServeError::UnixSocket)?.unzip();
     options.sentinel_port = sentinels.first().and_then(|listener| Some(listener.local_addr().ok()?.port()));
-    let is_reachable = !clients.iter().chain(&sentinels).all(is_local);
+    let is_reachable = !clients.iter().chain(&tls_clients).chain(&sentinels).all(is_local);
     let peers = listen("--peer-listen", &args.peer_listen).await?.remove(0);
+    let peers = PeerTransport::of_node(args, peers.into_std()?)?;
+    options.peer_security = peers.security();
     let monitors = listen_if_set("--http", &args.http).await?;
 
     let backend = Arc::new(ServerBackend::new(NodeId::new(id)));
@@ -197,7 +209,8 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
     let mut opening = pin!(start_replica(args, id, &node, peers));
     // If the data takes longer to read, clients may connect meanwhile and get `-LOADING`.
     let opened = timeout(QUIET_START_MAX, &mut opening).await;
-    let mut server = Server::start(clients, sentinels, socket, &node, &stop);
+    let ports = [(clients, Port::Clients), (tls_clients, Port::TlsClients), (sentinels, Port::Sentinel)];
+    let mut server = Server::start(ports, socket, &node, &stop);
     let (owner, duty) = match opened {
         Ok(opened) => opened?,
         Err(_) => tokio::select! {
@@ -302,7 +315,7 @@ async fn start_replica(
     args: &ServeArgs,
     id: u64,
     node: &Arc<Node>,
-    listener: TcpListener,
+    transport: PeerTransport,
 ) -> Result<(Replica<Store>, shard::Duty), ServeError> {
     let mut config = ReplicaConfig::new(id, args.dir.clone(), args.peers.clone());
     node.client_address().clone_into(&mut config.client_address);
@@ -332,16 +345,13 @@ async fn start_replica(
     config.ignores_other_clusters = args.ignore_other_clusters;
     // No command subscribes to changes yet, so none are kept.
     config.changes_bytes_max = 0;
-    let transport = Tcp::new(listener.into_std()?)?;
     let is_new =
         bootstrap::mark_if_new(&args.dir).map_err(|source| ServeError::Directory { path: args.dir.clone(), source })?;
     // A leader of an earlier release would hold a new cluster at the first level.
     config.raft.campaigns_at_start |= is_new && args.hold_upgrade;
-    match &args.peer_tls {
-        Some(files) => {
-            shard::start(node, args.join, config, files.encrypt_and_follow(transport, args.peers.len())?).await
-        }
-        None => shard::start(node, args.join, config, transport).await,
+    match transport {
+        PeerTransport::Plain(tcp) => shard::start(node, args.join, config, tcp).await,
+        PeerTransport::Tls(tls) => shard::start(node, args.join, config, *tls).await,
     }
 }
 
@@ -409,6 +419,7 @@ impl ServeArgs {
         options.unread_bytes_max = usize::try_from(self.max_unread_bytes).unwrap_or(usize::MAX);
         options.unread_bytes_total_max = usize::try_from(self.max_unread_bytes_total).unwrap_or(usize::MAX);
         options.request_bytes_max = usize::try_from(self.max_request_memory).unwrap_or(usize::MAX);
+        *options.message_limit.write() = self.client_output_buffer_limit;
         options.follower_mode = self.follower_mode;
         options.lease_reads = self.lease_reads || self.short_lease_reads;
         options.has_strict_ping = self.strict_ping;
@@ -416,6 +427,7 @@ impl ServeArgs {
         options.databases_count = self.databases;
         options.shard = shard;
         options.script_time_max = Duration::from_millis(self.script_timeout_ms);
+        options.index_wait_time_max = Duration::from_millis(self.index_wait_ms);
         options.parks_pops = parks_pops;
         options.announces_redis = announces_redis;
         options.lists_all_clients = lists_all_clients;
@@ -424,8 +436,9 @@ impl ServeArgs {
         options.reports_as_primary = self.report_as_primary;
         options.sentinel_name = self.sentinel_name.clone();
         options.holds_upgrade = self.hold_upgrade;
+        options.configured = self.configured();
         options.passwords = self.password_file.as_deref().map(password_file::load).transpose()?;
-        options.tls = self.client_tls.as_ref().map(ClientTlsArgs::load).transpose()?;
+        options.tls = self.client_tls.as_ref().map(|tls| tls.load(self.tls_listen.is_some())).transpose()?;
         options.archive = self.archive.options().map(|options| Arc::new(Archive::new(options)));
         Ok(options)
     }

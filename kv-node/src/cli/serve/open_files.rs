@@ -28,11 +28,16 @@ pub(crate) struct TooFewFiles {
 /// Raises the limit as far as `clients` clients and a log of `log_files` files need. Returns how
 /// many clients there is room for.
 pub(crate) fn make_room(clients: usize, log_files: u64) -> Result<usize, TooFewFiles> {
+    make_room_with(clients, 1, log_files)
+}
+
+/// Like [`make_room`], for clients that each need so many files.
+pub(crate) fn make_room_with(clients: usize, files_each: u64, log_files: u64) -> Result<usize, TooFewFiles> {
     let own_files = OWN_FILES + log_files;
-    let wanted = (own_files + SPARE_FILES).saturating_add(clients as u64);
+    let wanted = (own_files + SPARE_FILES).saturating_add(files_each.saturating_mul(clients as u64));
     let before = getrlimit(Resource::Nofile);
     let limit = raise(before, wanted);
-    let room = room_for_clients(limit, own_files)?;
+    let room = room_for_clients(limit, own_files)? / files_each;
     if room < clients as u64 {
         warn!(
             limit,

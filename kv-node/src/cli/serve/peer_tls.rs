@@ -58,11 +58,11 @@ impl PeerTlsArgs {
         let files = self.read()?;
         let tls = Tls::new(inner, &as_tls_files(&files.contents))?;
         expect_host_names(&files.contents[0], nodes_count)?;
-        Port::Peer.begin_with(&files.contents[0])?;
+        Port::Peer.begin_with(&files.contents[0], Some(&files.contents[2]))?;
         let certificates = tls.certificates();
         files.follow("the peer TLS certificates", move |files| {
             expect_host_names(&files[0], nodes_count)?;
-            Port::Peer.renew(&files[0], || certificates.replace(&as_tls_files(files)))
+            Port::Peer.renew(&files[0], Some(&files[2]), || certificates.replace(&as_tls_files(files)))
         });
         Ok(tls)
     }

@@ -18,15 +18,14 @@ pub(super) struct Server(JoinSet<()>);
 
 impl Server {
     pub(super) fn start(
-        clients: Vec<TcpListener>,
-        sentinels: Vec<TcpListener>,
+        ports: [(Vec<TcpListener>, Port); 3],
         socket: Option<UnixListener>,
         node: &Arc<Node>,
         stop: &CancellationToken,
     ) -> Server {
-        let all = [(clients, Port::Clients), (sentinels, Port::Sentinel)].into_iter();
-        let all =
-            all.flat_map(|(listeners, port)| listeners.into_iter().map(move |listener| (Either::Left(listener), port)));
+        let all = ports
+            .into_iter()
+            .flat_map(|(listeners, port)| listeners.into_iter().map(move |listener| (Either::Left(listener), port)));
         let all = all.chain(socket.map(|listener| (Either::Right(listener), Port::Clients)));
         Server(all.map(|(listener, port)| server::run_port(listener, port, node.clone(), stop.clone())).collect())
     }

@@ -15,7 +15,7 @@ use kv_repl::{Consistency, Replica, ReplicaConfig, ReplicatedStore, StartError};
 use kv_server::node::Node;
 use kv_server::options::{SHARDS_COUNT_MAX, ShardOptions};
 use kv_server::ownership::Ownership;
-use kv_server::shards::bus::Bus;
+use kv_server::shards::bus::{Bus, BusTransport};
 use kv_server::shards::growth::await_division;
 use kv_store::Store;
 use tokio::time::{Instant, sleep, timeout};
@@ -126,7 +126,7 @@ pub(super) async fn start(
     };
     let replica = open(joins, config, port.lenient_group(options.shard, may_be_undivided)).await?;
     let bus = Bus {
-        transport: Arc::new(AnyTransport::new(port.group(BUS_GROUP))),
+        transport: Arc::new(BusTransport::new(AnyTransport::new(port.group(BUS_GROUP)))),
         shards: Arc::clone(&shards),
         store: replica.for_background().into(),
         describe: Box::new(move || described.whole_shard()),

@@ -11,7 +11,7 @@ use tokio::net::{UnixListener, UnixStream};
 const BACKLOG: u32 = 1024;
 
 #[derive(Debug, clap::Args)]
-pub(super) struct UnixSocket {
+pub(in crate::cli) struct UnixSocket {
     /// Also accept clients on a Unix socket at this path. It does not use TLS. By default, there is
     /// no such socket.
     #[arg(long, value_name = "PATH")]
@@ -26,7 +26,7 @@ fn parse_mode(text: &str) -> Result<u32, &'static str> {
 }
 
 /// Removes the file of the socket when it is dropped.
-pub(super) struct SocketFile(PathBuf);
+pub(in crate::cli) struct SocketFile(PathBuf);
 
 impl Drop for SocketFile {
     fn drop(&mut self) {
@@ -37,7 +37,7 @@ impl Drop for SocketFile {
 
 impl UnixSocket {
     /// A socket on which nobody listens is replaced: a process that was killed has left it.
-    pub(super) async fn listen(&self) -> Result<Option<(UnixListener, SocketFile)>, String> {
+    pub(in crate::cli) async fn listen(&self) -> Result<Option<(UnixListener, SocketFile)>, String> {
         let Some(path) = &self.unix_socket else { return Ok(None) };
         let listening = async {
             let is_socket = fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket());

@@ -81,7 +81,7 @@ impl WatchedFiles {
                         logged = logged.filter(|_| contents == self.contents);
                         (self.contents, is_refused) = (contents, applied.is_err());
                         if applied.is_ok() {
-                            info!("reloaded {what}: the change applies to new connections");
+                            info!("reloaded {what}");
                         }
                         applied.err()
                     }

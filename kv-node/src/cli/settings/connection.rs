@@ -3,7 +3,7 @@
 //!
 //! | option | unless a flag or a variable sets it |
 //! |---|---|
-//! | `--addr` | where the node listens; with TLS, an address that its certificate is valid for |
+//! | `--addr`, or `--into` of a restore | where the node listens; with TLS, an address that its certificate is valid for |
 //! | `--password-file` | the node's, unless another user than `default` is to log in |
 //! | `--tls-authority` | the first of the node's CA files that verifies its certificate |
 //! | `--tls-cert`, `--tls-key` | the node's own, if it requires a certificate and accepts that one |
@@ -23,7 +23,7 @@ use super::file::Values;
 use super::{FILE, SettingsError, aliases, given, has_option, read, serve, takes_settings, value_of, variable};
 use crate::cli::addresses;
 use crate::cli::handshake::handshake;
-use crate::cli::remote::access::DEFAULT_USER;
+use crate::cli::remote::access::{Access, DEFAULT_USER, TlsAccess};
 use crate::cli::serve::listen::ListenAddress;
 use crate::cli::serve::own_id::OwnId;
 use crate::cli::serve::parse_peer;
@@ -32,26 +32,29 @@ use crate::cli::shell::option;
 const HELP: &str = "Connect to the node that this file configures. The file provides the address, the password file \
                     and the TLS files, unless a flag or a variable sets them. If there is no address at all, the \
                     variable KV_CONFIG may name the file.";
-const HELP_OF_RESTORE: &str = "With --into, log in as this node's file says. The file provides the password file and \
-                               the TLS files, unless a flag or a variable sets them.";
 
-/// Adds `--config` to each command that connects to a cluster.
+/// Adds `--config` to each command that has `--addr`.
 pub(super) fn accept_file(command: Command) -> Command {
     let command = command.mut_subcommands(accept_file);
     let file = Arg::new(FILE).long(FILE).value_name("FILE").value_parser(value_parser!(PathBuf));
-    if has_option(&command, "into") {
-        command.arg(file.help(HELP_OF_RESTORE).conflicts_with("dir"))
-    } else if has_option(&command, "addr") && !takes_settings(&command) {
-        command.arg(file.help(HELP))
-    } else {
-        command
-    }
+    if has_option(&command, "addr") && !takes_settings(&command) { command.arg(file.help(HELP)) } else { command }
+}
+
+/// Whether the command line of a restore is meant for a running cluster.
+pub(super) fn copies_keys(words: &[OsString]) -> bool {
+    ["into", "prefix", "slots", "add-prefix", "replace", "dry-run"].into_iter().any(|name| given(words, name).is_some())
 }
 
 /// The options that the file adds to `words`, a command line of `command`.
 pub(super) fn options(words: &[OsString], command: &Command) -> Result<Vec<OsString>, SettingsError> {
     let explicit = |name: &str| given(words, name).or_else(|| value_of(&variable(name)));
     let takes_address = has_option(command, "addr");
+    let connects = takes_address || copies_keys(words);
+    if !connects {
+        return Ok(Vec::new());
+    }
+
+    let flag = if takes_address { "--addr" } else { "--into" };
     let address = if takes_address { explicit("addr") } else { given(words, "into") };
     let lacks_address = takes_address && address.is_none();
     // `KV_CONFIG` may be exported for `serve`. It must not send that node's password to another
@@ -69,7 +72,6 @@ pub(super) fn options(words: &[OsString], command: &Command) -> Result<Vec<OsStr
         addresses.extend(addresses::split(&list.to_string_lossy()).into_iter().map(str::to_owned));
     }
     let Some(mut chosen) = addresses.first().cloned() else {
-        let flag = if takes_address { "--addr" } else { "--into" };
         return Err(unusable(format!("it does not say on which port the node listens: add {flag}")));
     };
     let mut options = Vec::new();
@@ -90,8 +92,8 @@ pub(super) fn options(words: &[OsString], command: &Command) -> Result<Vec<OsStr
             Err(_) => chosen = addresses.pop().unwrap_or(chosen),
         }
     }
-    if lacks_address {
-        options.push(format!("--addr={chosen}").into());
+    if address.is_none() {
+        options.push(format!("{flag}={chosen}").into());
     }
     // The node's file has the password of the default user only.
     if explicit("password-file").is_none() && explicit("user").is_none_or(|user| user == DEFAULT_USER) {
@@ -100,8 +102,24 @@ pub(super) fn options(words: &[OsString], command: &Command) -> Result<Vec<OsStr
     Ok(options)
 }
 
+/// How `kv-node doctor` reaches its own node: the first of `addresses` that the node's certificate
+/// is valid for, and the `given` TLS options with what the node's `file` adds to them. If the file
+/// does not help, there is no address, and the options stay as they are.
+pub(in crate::cli) fn own_tls(
+    file: Option<&Path>,
+    addresses: &[String],
+    given: &TlsAccess,
+) -> (Option<String>, TlsAccess) {
+    let node = NodeSettings(file.and_then(|path| read(path, &serve()).ok()).unwrap_or_default());
+    let Ok(verified) = node.verify(addresses, given.authority()) else { return (None, given.clone()) };
+
+    let own = node.shake_as_own_client(&verified).and(node.path("client-cert").zip(node.path("client-key")));
+    let tls = given.clone().with_authority(verified.authority);
+    (Some(verified.address), Access::new(tls, None).or_certificate(own).tls().clone())
+}
+
 /// The file of a node. Variables override it, as they do for the node itself.
-struct NodeSettings(Values);
+pub(super) struct NodeSettings(pub(super) Values);
 
 /// An address for which a CA verifies the node's certificate.
 struct Verified {
@@ -110,7 +128,7 @@ struct Verified {
 }
 
 impl NodeSettings {
-    fn get(&self, name: &str) -> Option<String> {
+    pub(super) fn get(&self, name: &str) -> Option<String> {
         let from_variable = value_of(&aliases::variable_in_use(name));
         from_variable.map(|value| value.to_string_lossy().into_owned()).or_else(|| self.0.get(name).cloned())
     }
@@ -125,20 +143,25 @@ impl NodeSettings {
         std::fs::read(&path).map_err(|error| format!("cannot read {}: {error}", path.display()))
     }
 
+    /// The node's id as a number, and its address in `peers`, which is empty if it is not there.
+    pub(super) fn own_peer(&self) -> Option<(u64, String)> {
+        let peers = self.get("peers").unwrap_or_default();
+        let peers: Vec<_> = peers.split(',').filter_map(|peer| parse_peer(peer).ok()).collect();
+        let (id, address) = OwnId::parse(&self.get("id")?).ok()?.find(&peers).ok()?;
+        Some((id, address.to_owned()))
+    }
+
     /// The node's address on its own machine, and then the one that it announces to clients.
     fn addresses(&self) -> Vec<String> {
         let Some(listen) = self.get("listen").and_then(|text| ListenAddress::parse(&text).ok()) else {
             return Vec::new();
         };
         let Some(local) = listen.local() else { return Vec::new() };
-        let peers = self.get("peers").unwrap_or_default();
-        let peers: Vec<_> = peers.split(',').filter_map(|peer| parse_peer(peer).ok()).collect();
-        let id = self.get("id").and_then(|text| OwnId::parse(&text).ok());
-        let own = id.and_then(|id| id.find(&peers).ok()).map_or("", |(_, address)| address);
+        let own = self.own_peer().map(|(_, address)| address).unwrap_or_default();
         let advertised = self.get("advertise");
         let mut addresses = vec![local];
         if advertised.is_some() || !own.is_empty() {
-            addresses.push(listen.announced(advertised.as_deref(), own));
+            addresses.push(listen.announced(advertised.as_deref(), &own));
         }
         addresses.dedup();
         addresses

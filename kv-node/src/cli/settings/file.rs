@@ -16,6 +16,10 @@ use super::{is_flag, settings};
 /// The values of settings, as they would stand after a flag, under their first names.
 pub(in crate::cli) type Values = BTreeMap<String, String>;
 
+/// How a path begins that is relative to the directory of the file. Such a folder works wherever it
+/// is copied. Other relative paths begin at the working directory.
+pub(in crate::cli) const CONFIG_DIR: &str = "{config-dir}/";
+
 /// Why a file cannot be used: all problems, so that they can be corrected at once.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::cli) struct FileError {
@@ -46,6 +50,24 @@ impl fmt::Display for FileError {
 
 /// The settings in a file. `serve` is the command whose flags are the settings.
 pub(in crate::cli) fn read(path: &Path, serve: &Command) -> Result<Values, FileError> {
+    let mut values = read_as_written(path, serve)?;
+    for value in values.values_mut() {
+        let Some(name) = value.strip_prefix(CONFIG_DIR) else { continue };
+        *value = beside(path, name)
+            .map_err(|cause| FileError { path: path.to_owned(), problems: vec![Problem { line: 0, cause }] })?;
+    }
+    Ok(values)
+}
+
+/// The absolute path of `name` in the directory of the file at `path`.
+fn beside(path: &Path, name: &str) -> Result<String, String> {
+    let mut joined = std::path::absolute(path).map_err(|error| error.to_string())?;
+    joined.set_file_name(name.trim_start_matches('/'));
+    joined.into_os_string().into_string().map_err(|_| format!("{CONFIG_DIR} needs a directory whose name is UTF-8"))
+}
+
+/// The settings in a file, with [`CONFIG_DIR`] left as it is.
+pub(in crate::cli) fn read_as_written(path: &Path, serve: &Command) -> Result<Values, FileError> {
     let bytes = std::fs::read(path).map_err(|error| vec![Problem { line: 0, cause: error.to_string() }]);
     let values = bytes.and_then(|bytes| parse(&decode(&bytes)?, serve));
     values.map_err(|problems| FileError { path: path.to_owned(), problems })
@@ -212,6 +234,16 @@ mod tests {
         let quoted = read_bytes("dir = \"/\u{201c}data\u{201d}\"".as_bytes()).unwrap();
         assert_eq!(quoted["dir"], "/\u{201c}data\u{201d}", "a text keeps its quotes");
         assert_eq!(read_bytes(b"").unwrap(), Values::new());
+    }
+
+    #[test]
+    fn a_path_may_begin_at_the_directory_of_the_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("node.toml");
+        std::fs::write(&path, "dir = '{config-dir}/data/1'\npassword-file = 'password'").unwrap();
+        let values = read(&path, &serve()).unwrap();
+        assert_eq!(Path::new(&values["dir"]), dir.path().join("data/1"));
+        assert_eq!(values["password-file"], "password");
     }
 
     #[test]

@@ -4,7 +4,8 @@
 //! The flags of `serve` are the only list of settings. clap reads the variables. What the file sets
 //! is added to the flags, unless a flag or a variable sets it too. So the same rules hold for all.
 //!
-//! The commands that connect to a cluster read the same file: see [`connection`].
+//! The commands that connect to a cluster read the same file: see [`connection`]. So do those that
+//! work on a data directory or an archive: see [`storage`].
 
 pub(super) mod aliases;
 mod connection;
@@ -12,6 +13,7 @@ mod file;
 pub(super) mod redis_access;
 pub(super) mod redis_conf;
 pub(super) mod redis_toml;
+mod storage;
 pub(super) mod units;
 
 use std::collections::BTreeSet;
@@ -27,7 +29,8 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, CommandFactory, Id};
 
 use self::aliases::{ALIASES, alias_of, flag_in_use, variable_in_use};
-pub(super) use self::file::{FileError, read};
+pub(super) use self::connection::own_tls;
+pub(super) use self::file::{CONFIG_DIR, FileError, Values, read, read_as_written};
 use super::serve::{ServeArgs, drop_in};
 
 /// The flag that names the file. It is no setting itself.
@@ -97,7 +100,7 @@ pub(super) fn command() -> Command {
     let with_variables = |command: Command| command.mut_args(with_variable);
     let config = |config: Command| config.mut_subcommand("print", with_variables);
     let program = connection::accept_file(aliases::accept_all(super::spellings::accept_all(super::Cli::command())));
-    program.mut_subcommands(|command| match command.get_name() {
+    storage::accept_file(program).mut_subcommands(|command| match command.get_name() {
         "serve" => with_variables(command),
         "config" => config(command),
         "doctor" => with_variables(with_variables_of_commands(command)),
@@ -162,7 +165,7 @@ impl Words {
         let added = if takes_settings(command) {
             line.settings_of_file()?
         } else if has_option(command, FILE) {
-            connection::options(&line.words, command)?
+            [storage::arguments(&line.words, command, end)?, connection::options(&line.words, command)?].concat()
         } else {
             return Ok(line);
         };
@@ -284,7 +287,7 @@ pub(super) fn effective(matches: &ArgMatches, Words { words, from_file }: &Words
     settings(&serve).map(line).collect()
 }
 
-fn as_toml(value: &str) -> String {
+pub(super) fn as_toml(value: &str) -> String {
     if value.parse::<u64>().is_ok_and(|number| number.to_string() == value) {
         return value.to_owned();
     }

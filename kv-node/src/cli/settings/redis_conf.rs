@@ -28,7 +28,10 @@ const DIRECTIVES: &[(&str, Advice)] = &[
     ("requirepass", Setting("password-file", "a file with the password")),
     ("io-threads", Setting("threads", "")),
     ("busy-reply-threshold lua-time-limit", Setting("script-timeout-ms", "a script is aborted after it")),
-    ("client-output-buffer-limit", Setting("max-unread-bytes", "subscribers have a fixed limit")),
+    (
+        "client-output-buffer-limit",
+        Setting("client-output-buffer-limit", "for the class pubsub; max-unread-bytes limits replies"),
+    ),
     ("maxmemory-clients", Setting("max-unread-bytes-total", "")),
     ("tls-port", Setting("listen", "with client-cert, it accepts only TLS")),
     ("tls-cert-file", Setting("client-cert", "also named server-cert")),

@@ -1,5 +1,6 @@
 //! The configuration file of a node that takes the place of a Redis.
 
+use kv_server::options::MessageLimit;
 use kv_server::pubsub::notifications::Classes;
 use kv_store::EvictionPolicy;
 
@@ -46,6 +47,7 @@ pub(in crate::cli) fn of(conf: &RedisConf, access: &Access) -> String {
         ("max-clients", number("maxclients").map(|count| count.to_string())),
         ("max-memory", size("maxmemory")),
         ("maxmemory-policy", policy.map(|policy| quoted(policy.name()))),
+        ("client-output-buffer-limit", limit_of_subscribers(conf).as_deref().map(quoted)),
         ("max-unread-bytes-total", size("maxmemory-clients")),
         (
             "notify-keyspace-events",
@@ -58,6 +60,14 @@ pub(in crate::cli) fn of(conf: &RedisConf, access: &Access) -> String {
     let settings = settings.into_iter().filter_map(|(name, value)| Some(format!("{name} = {}\n", value?)));
     let warnings = access.warnings.iter().map(|warning| format!("# Warning: {warning}.\n"));
     [START.to_owned()].into_iter().chain(settings).chain(warnings).collect()
+}
+
+/// The last limit of the class `pubsub`. A directive may name several classes.
+fn limit_of_subscribers(conf: &RedisConf) -> Option<String> {
+    let values = conf.all("client-output-buffer-limit").flat_map(|directive| &directive.values);
+    let words: Vec<&str> = values.flat_map(|value| value.split_whitespace()).collect();
+    let limit = words.windows(4).rfind(|words| words[0].eq_ignore_ascii_case("pubsub"))?.join(" ");
+    MessageLimit::default().changed_by(&limit).is_ok().then_some(limit)
 }
 
 /// A string of JSON is one of TOML too.

@@ -29,9 +29,14 @@ pub(in crate::cli) fn some_bytes(text: &str) -> Result<u64, String> {
     bytes(text).and_then(not_zero)
 }
 
+/// A time in milliseconds.
+pub(in crate::cli) fn milliseconds(text: &str) -> Result<u64, String> {
+    parse_time(text).ok_or_else(|| "expected a duration, such as 500, 500ms, 10s or 1m".to_owned())
+}
+
 /// A time in milliseconds, except 0.
 pub(in crate::cli) fn some_milliseconds(text: &str) -> Result<u64, String> {
-    parse_time(text).ok_or_else(|| "expected a duration, such as 500, 500ms, 10s or 1m".to_owned()).and_then(not_zero)
+    milliseconds(text).and_then(not_zero)
 }
 
 /// A time except 0, for a setting whose name has no unit.

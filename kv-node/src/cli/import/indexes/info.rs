@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use kv_node_resp::Frame;
+use kv_node_search::Definition;
 
 use super::super::rewrite::is;
 use super::super::shown;
@@ -35,8 +36,15 @@ pub(super) fn words(reply: &Frame) -> Result<Vec<Bytes>, String> {
     let top = pairs(reply).ok_or(UNEXPECTED)?;
     let (mut words, is_json) = options(&top).ok_or(UNEXPECTED)?;
     words.push("SCHEMA".into());
+    let mut type_before: Option<Bytes> = None;
     for attribute in find(&top, "attributes").and_then(|all| items(all)).ok_or(UNEXPECTED)? {
-        words.extend(Field::read(attribute)?.words(is_json)?);
+        let field = Field::read(attribute)?;
+        let own = field.words(is_json)?;
+        if let Some(type_before) = &type_before {
+            words.extend(Definition::divider(type_before, &own[0]));
+        }
+        words.extend(own);
+        type_before = field.get("type");
     }
     Ok(words)
 }

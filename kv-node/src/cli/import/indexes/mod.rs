@@ -1,9 +1,9 @@
-//! Gives the cluster the search indexes of the source.
+//! Gives the cluster the search indexes of the source, and their aliases.
 //!
-//! A snapshot has them in a format that is private to the module. So they are read with `FT._LIST`
-//! and `FT.INFO`, at some time after the snapshot has begun. The stream then repeats the
-//! [changes](change) since the snapshot. Each of those replaces or removes an index whatever the
-//! cluster has, so both sides end up equal. A source without such a stream is [polled](Poller).
+//! A snapshot has them in a format that is private to the module. So they are read with `FT._LIST`,
+//! `FT.INFO` and `FT.ALIASLIST`, at some time after the snapshot has begun. The stream then repeats
+//! the [changes](change) since the snapshot. Each of those has its effect whatever the cluster has,
+//! so both sides end up equal. A source without such a stream is [polled](Poller).
 
 pub(super) mod change;
 mod info;
@@ -22,13 +22,21 @@ use super::{reconnecting, shown};
 use crate::cli::client::{Client, ClientError};
 use crate::cli::{print_error, print_line};
 
+const HIDDEN_ALIASES: &str = "warning: Redis does not answer FT.ALIASLIST, so the aliases that its search indexes have now \
+    are not copied. If it has any, add them to the cluster with FT.ALIASADD";
+
 type Names = BTreeSet<Bytes>;
+/// The index of each alias.
+type Aliases = BTreeMap<Bytes, Bytes>;
 
 /// The indexes of a source.
 #[derive(Default)]
 struct Indexes {
     /// The words of `FT.CREATE` after each name; `None` if the cluster cannot create the index.
     definitions: BTreeMap<Bytes, Option<Vec<Bytes>>>,
+    aliases: Aliases,
+    /// Whether the source has refused to name the aliases of an index.
+    hides_aliases: bool,
     /// What does not fit.
     unfit: Vec<String>,
 }
@@ -40,6 +48,7 @@ pub(super) fn probe(source: &Source, must_fit: bool) -> Result<bool, Error> {
         let all = indexes.unfit.join("\n");
         return Err(Error::Fatal(format!("{all}; nothing was written. --skip-unsupported imports the rest")));
     }
+    indexes.warn_of_hidden_aliases();
     Ok(true)
 }
 
@@ -47,11 +56,12 @@ pub(super) fn probe(source: &Source, must_fit: bool) -> Result<bool, Error> {
 pub(super) fn check(source: &Source, loader: &mut Loader) -> Result<(), Error> {
     let Some(indexes) = Indexes::of_source(source)? else { return Ok(()) };
     loader.options.lists_indexes = true;
+    indexes.warn_of_hidden_aliases();
     indexes.report(loader)
 }
 
-/// Creates, replaces and drops indexes of the cluster, until it has those of the source. It leaves
-/// an index alone if the source has one of that name that does not fit.
+/// Creates, replaces and drops indexes and aliases of the cluster, until it has those of the
+/// source. It leaves an index alone if the source has one of that name that does not fit.
 pub(super) fn copy(source: &Source, loader: &mut Loader) -> Result<(), Error> {
     if !loader.options.lists_indexes {
         return Ok(());
@@ -63,7 +73,7 @@ pub(super) fn copy(source: &Source, loader: &mut Loader) -> Result<(), Error> {
     for (change, _) in indexes.differences(target)? {
         // An importer that another one has replaced stops here.
         target.commit()?;
-        change.apply(target)?;
+        change.apply(target, false)?;
         if let Change::Drop { name, .. } = change {
             print_line(format_args!("dropped the search index {}, which Redis does not have", shown(&name)));
         }
@@ -76,11 +86,14 @@ pub(super) fn compare(source: &Source, target: &mut Target) -> Result<(), Error>
     let Some(indexes) = reconnecting(|| Indexes::of_source(source))? else { return Ok(()) };
     indexes.unfit.iter().for_each(|what| print_line(format_args!("does not fit: {what}")));
     let differences = indexes.differences(target)?;
-    for (Change::Create { name, .. } | Change::Drop { name, .. }, how) in &differences {
-        print_line(format_args!("the search index {} {how}", shown(name)));
+    for (change, how) in &differences {
+        print_line(format_args!("{} {how}", change.subject()));
     }
+
+    let has_aliases = differences.iter().any(|(change, _)| matches!(change, Change::Alias { .. }));
     match differences.len() {
         0 => Ok(()),
+        count if has_aliases => Err(Error::Fatal(format!("{count} search indexes and aliases differ"))),
         count => Err(Error::Fatal(format!("{count} search indexes differ"))),
     }
 }
@@ -153,14 +166,22 @@ impl Indexes {
             Ok(words) => why_unfit(&name, words),
             Err(cause) => Some(format!("the search index {}: {cause}", shown(&name))),
         };
-        for (command, what) in [("FT.SYNDUMP", "synonyms"), ("FT.ALIASLIST", "aliases")] {
-            if matches!(call(client, &[command.into(), name.clone()])?, Ok(Frame::Array(all)) if !all.is_empty()) {
-                self.unfit.push(format!("the {what} of the search index {} are not supported", shown(&name)));
-            }
+        if matches!(call(client, &["FT.SYNDUMP".into(), name.clone()])?, Ok(Frame::Array(all)) if !all.is_empty()) {
+            self.unfit.push(format!("the synonyms of the search index {} are not supported", shown(&name)));
+        }
+        match aliases_of(client, &name)? {
+            Some(aliases) => self.aliases.extend(aliases.into_iter().map(|alias| (alias, name.clone()))),
+            None => self.hides_aliases = true,
         }
         self.definitions.insert(name, words.ok().filter(|_| unfit.is_none()));
         self.unfit.extend(unfit);
         Ok(())
+    }
+
+    fn warn_of_hidden_aliases(&self) {
+        if self.hides_aliases {
+            print_error(HIDDEN_ALIASES);
+        }
     }
 
     fn report(&self, loader: &mut Loader) -> Result<(), Error> {
@@ -184,7 +205,29 @@ impl Indexes {
                 all.push((create, "has another definition"));
             }
         }
+
+        if !self.hides_aliases {
+            all.extend(self.alias_differences(&aliases_in_cluster(target)?, &present));
+        }
         Ok(all)
+    }
+
+    /// An alias does not count if its index does not fit, unless the cluster has a substitute.
+    fn alias_differences(&self, present: &Aliases, present_indexes: &Names) -> Vec<(Change, &'static str)> {
+        let mut all = Vec::new();
+        for alias in present.keys().filter(|alias| !self.aliases.contains_key(*alias)) {
+            all.push((Change::Alias { alias: alias.clone(), index: None }, "is only in the cluster"));
+        }
+        for (alias, index) in &self.aliases {
+            let has_index = self.definitions[index].is_some() || present_indexes.contains(index);
+            let change = Change::Alias { alias: alias.clone(), index: Some(index.clone()) };
+            match present.get(alias) {
+                None if has_index => all.push((change, "is only in Redis")),
+                Some(other) if other != index => all.push((change, "has another index")),
+                _ => {}
+            }
+        }
+        all
     }
 }
 
@@ -212,6 +255,21 @@ fn names(client: &mut Client) -> Result<Result<Names, String>, Error> {
 /// A cluster that has no search yet has no indexes.
 fn names_in_cluster(target: &mut Target) -> Result<Names, Error> {
     Ok(target.retry_between_batches(names)?.unwrap_or_default())
+}
+
+/// `None` if the server refuses to name them.
+fn aliases_of(client: &mut Client, index: &Bytes) -> Result<Option<Names>, Error> {
+    Ok(call(client, &["FT.ALIASLIST".into(), index.clone()])?.ok().and_then(|reply| info::texts(&reply)))
+}
+
+/// A cluster that has no aliases yet refuses the command.
+fn aliases_in_cluster(target: &mut Target) -> Result<Aliases, Error> {
+    let mut all = Aliases::new();
+    for index in names_in_cluster(target)? {
+        let aliases = target.retry_between_batches(|client| aliases_of(client, &index))?.unwrap_or_default();
+        all.extend(aliases.into_iter().map(|alias| (alias, index.clone())));
+    }
+    Ok(all)
 }
 
 /// The words of `FT.CREATE` after the name, or why they are unknown.

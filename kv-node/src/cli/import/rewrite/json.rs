@@ -7,9 +7,10 @@
 //! | `JSON.CLEAR` | leaves strings and booleans | Valkey sets them to `""` and `false` |
 //! | `JSON.ARRTRIM` with a negative index | counts from the end | Valkey takes it for one before the start |
 //!
-//! The other differences make a command fail, or show in the comparison.
+//! The other differences make a command fail, or the cutover copies the document again.
 
 use bytes::Bytes;
+use kv_node_rdb::first_rounded_number;
 use kv_node_resp::parse_integer;
 
 use crate::cli::client::Client;
@@ -64,6 +65,23 @@ impl JsonModule {
             Some(_) => JsonModule::Valkey,
             None => JsonModule::of_redis(value("redis_version").unwrap_or_default()),
         })
+    }
+
+    /// For each value in a command, its key and the first number that this module keeps with more
+    /// digits than the cluster.
+    pub(in crate::cli::import) fn rounded_numbers(self, command: &[Bytes]) -> Vec<(&Bytes, &str)> {
+        if self != JsonModule::Valkey {
+            return Vec::new();
+        }
+
+        let values: Vec<(&Bytes, &Bytes)> = match (name_in_module(command).as_deref(), &command[1..]) {
+            (Some(b"MSET"), triples) => triples.as_chunks().0.iter().map(|[key, _, value]| (key, value)).collect(),
+            (Some(b"SET" | b"MERGE" | b"ARRAPPEND" | b"ARRINSERT"), [key, _, rest @ ..]) => {
+                rest.iter().map(|value| (key, value)).collect()
+            }
+            _ => Vec::new(),
+        };
+        values.into_iter().filter_map(|(key, value)| Some((key, first_rounded_number(value)?))).collect()
     }
 
     /// The commands in place of one that this module has run; `None` if it stays as it is.

@@ -81,7 +81,7 @@ fn carry_out(
     args: &RestoreArgs,
     restore: impl FnOnce(&Plan<'_>, &mut Doubts) -> Result<(), BoxError>,
 ) -> Result<Option<String>, BoxError> {
-    let (None, Some(archive)) = (ShardFiles::open(&args.file)?, address_of(&args.file)?) else {
+    let (None, Some(archive)) = (ShardFiles::open(&args.file)?, address_of(&args.file, &args.s3)?) else {
         return Err("--all-shards is for archives: restore a backup without it".into());
     };
     let readers = Reader::open_with_shards(&archive)?;

@@ -1,0 +1,160 @@
+//! Asks the nodes of a cluster how they are set up, and notes which ones cannot be judged.
+
+use std::collections::BTreeSet;
+
+use kv_node_resp::Frame;
+use kv_server::status::setup::Setup;
+
+use crate::cli::addresses;
+use crate::cli::doctor::Finding;
+use crate::cli::doctor::cluster::ANSWER_TIME_MAX;
+use crate::cli::remote::access::Access;
+use crate::cli::remote::client::{Client, ClientError};
+use crate::cli::remote::nodes::{NodeReport, discover};
+use crate::cli::remote::shards::Fleet;
+
+const CHECK: &str = "nodes";
+const START_IT: &str = "start it, or remove it from the cluster; its --advertise address must be reachable from here";
+
+/// A node that has answered.
+pub(super) struct Node {
+    pub(super) report: NodeReport,
+    /// `None` if the node has not told it.
+    pub(super) setup: Option<Setup>,
+}
+
+#[derive(Default)]
+pub(super) struct Survey {
+    pub(super) nodes: Vec<Node>,
+    /// A risk for each node or shard that cannot be judged in full.
+    pub(super) gaps: Vec<Finding>,
+}
+
+impl Survey {
+    /// Asks only these nodes.
+    pub(super) fn of_nodes(reports: Vec<NodeReport>, access: &Access) -> Survey {
+        let mut survey = Survey::default();
+        for report in reports {
+            if !survey.has(&report) {
+                survey.add(report, access);
+            }
+        }
+        survey
+    }
+
+    /// Asks all members of the cluster of the first node that has answered, in all its shards.
+    pub(super) fn of_cluster(answered: &[NodeReport], access: &Access) -> Survey {
+        let mut survey = Survey::default();
+        let Some((first, address)) = answered.iter().find_map(|report| Some((report, report.addr.as_ref()?))) else {
+            let advice = "start this node, or add --addr with the client address of a running one";
+            survey.note("no node has answered, so the cluster cannot be judged".to_owned(), advice);
+            return survey;
+        };
+
+        if first.shard.is_some() {
+            survey.add_shards(address, access);
+        } else if let Err(error) = discover(address, access).map(|reports| survey.add_members(reports, access)) {
+            survey.note(format!("the cluster cannot be judged: {error}"), "run the check again");
+        }
+
+        for other in answered {
+            if !survey.has(other) && survey.gaps.is_empty() {
+                let found = format!("{} is no member of the cluster that was judged", other.name());
+                survey.note(found, "correct --addr, or add the node with kv-node member add");
+            }
+        }
+        survey
+    }
+
+    fn has(&self, report: &NodeReport) -> bool {
+        self.nodes.iter().any(|node| node.report.id == report.id && node.report.cluster_id == report.cluster_id)
+    }
+
+    fn note(&mut self, found: String, advice: &str) {
+        self.gaps.push(Finding::risk(CHECK, found, advice));
+    }
+
+    fn add_shards(&mut self, address: &str, access: &Access) {
+        let fleet = match Fleet::discover(address, access) {
+            Ok(fleet) => fleet,
+            Err(error) => {
+                return self.note(format!("the shards cannot be listed: {error}"), "see kv-node shard status");
+            }
+        };
+
+        let shards: BTreeSet<u64> = fleet.known().chain(fleet.registered.iter().copied()).collect();
+        for shard in shards {
+            let list = fleet.address_list(shard);
+            let mut answers = addresses::split(&list).into_iter().filter_map(|address| discover(address, access).ok());
+            match answers.find(|reports| reports.iter().any(|report| report.shard == Some(shard))) {
+                Some(reports) => self.add_members(reports, access),
+                // A shard that was removed need not run.
+                None if !fleet.registered.contains(&shard) => {}
+                None => {
+                    let found = format!("shard {shard} cannot be judged: none of its nodes has told its status");
+                    self.note(found, "start its nodes, with the password and the certificates of the others");
+                }
+            }
+        }
+    }
+
+    /// Adds the members of one Raft cluster. The reports may also name former members.
+    fn add_members(&mut self, reports: Vec<NodeReport>, access: &Access) {
+        let Some(newest) = reports.iter().max_by_key(|report| (report.term, report.committed)).cloned() else { return };
+        // Before the bootstrap, and in releases that do not list the members, all nodes count.
+        let members = newest.members.filter(|members| !members.is_empty());
+
+        for mut report in reports {
+            if members.as_ref().is_some_and(|members| !members.contains_key(&report.id)) {
+                continue;
+            }
+            report.shard = report.shard.or(newest.shard);
+            let name = name(&report);
+            if let Some(refusal) = &report.refusal {
+                let advice = "give all nodes the same password, and certificates of the same CA";
+                self.note(format!("{name} cannot be judged: {refusal}"), advice);
+            } else if !report.reachable {
+                self.note(format!("{name} cannot be judged: it is unreachable"), START_IT);
+            } else if report.cluster_id.is_some() && report.cluster_id != newest.cluster_id {
+                self.note(format!("{name} belongs to another cluster"), "correct its --peers or --dir");
+            } else {
+                self.add(report, access);
+            }
+        }
+    }
+
+    fn add(&mut self, report: NodeReport, access: &Access) {
+        let name = name(&report);
+        if let Some(problems) = report.problems.as_ref().filter(|problems| !problems.is_empty()) {
+            let found =
+                format!("{name} cannot serve clients, so its state may be out of date: {}", problems.join("; "));
+            self.note(found, "see kv-node status, and run the check again when the node is ready");
+        }
+
+        let mut setup = None;
+        if report.peer_protection.is_none() {
+            let version = report.version.as_deref().unwrap_or_default();
+            let found = format!("{name} cannot be judged: it runs {version}, and does not report how it is set up");
+            self.note(found, "upgrade it to kv-node 0.1.5 or later: see docs/upgrade.md");
+        } else {
+            match ask_setup(report.addr.as_deref().unwrap_or_default(), access) {
+                Ok(told) => setup = Some(told),
+                Err(error) => {
+                    let advice = "check that its archive directory responds, and run the check again";
+                    self.note(format!("{name} cannot be judged: {error}"), advice);
+                }
+            }
+        }
+        self.nodes.push(Node { report, setup });
+    }
+}
+
+fn name(report: &NodeReport) -> String {
+    report.shard.map_or_else(|| report.name(), |shard| format!("{} of shard {shard}", report.name()))
+}
+
+fn ask_setup(address: &str, access: &Access) -> Result<Setup, ClientError> {
+    let mut client = Client::connect_with(address, ANSWER_TIME_MAX, access)?;
+    let Frame::Bulk(json) = client.call(&["KV.STATUS", "SETUP"])? else { return Err(client.nonsense("not a string")) };
+    Setup::from_json(&json).ok_or_else(|| client.nonsense("setup format not recognized by this release"))
+}

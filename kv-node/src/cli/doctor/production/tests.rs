@@ -1,0 +1,114 @@
+//! Each flaw of a node has its finding, and no other.
+
+use kv_node_archive::ArchiveStatus;
+use kv_server::status::setup::{Setup, Storage};
+use kv_server::{MemoryStatus, PeerProtection};
+use kv_store::HashFunction;
+use serde_json::json;
+
+use super::*;
+use crate::cli::doctor::Level;
+
+fn good_node(id: u64) -> Node {
+    let mut memory = MemoryStatus::default();
+    memory.limit_bytes = Some(1 << 30);
+    let report = NodeReport {
+        peer_protection: Some(PeerProtection::Key),
+        cluster_keys: Some(vec!["aa".to_owned()]),
+        open_to: Some("nobody".to_owned()),
+        memory: Some(memory),
+        archive: Some(ArchiveStatus::default()),
+        upgrade_on_request: Some(false),
+        version: Some("0.1.5".to_owned()),
+        ..NodeReport::unknown(id, String::new())
+    };
+    let setup = Setup {
+        settings: [("databases", "16"), ("archive", "/a")].map(|(name, value)| (name.into(), value.into())).into(),
+        hash_function: Some(HashFunction::Highway.name().to_owned()),
+        archive_directory: Some(Storage::Network),
+    };
+    Node { report, setup: Some(setup) }
+}
+
+fn setup(node: &mut Node) -> &mut Setup {
+    node.setup.as_mut().unwrap()
+}
+
+fn local(identity: &str) -> Option<Storage> {
+    Some(Storage::Local { identity: identity.to_owned() })
+}
+
+fn raise(node: &mut Node, name: &str, severity: &str) {
+    let conditions = json!([{ "name": name, "severity": severity, "message": "it is so" }]);
+    node.report.conditions = serde_json::from_value(conditions).unwrap();
+}
+
+/// The findings of this level, each as `check: text`.
+fn found(nodes: impl Into<Vec<Node>>, level: Level) -> Vec<String> {
+    let findings = judge(Survey { nodes: nodes.into(), gaps: Vec::new() });
+    let findings = findings.iter().filter(|finding| finding.level == level);
+    findings.map(|finding| format!("{}: {}", finding.check, finding.found)).collect()
+}
+
+#[test]
+fn each_flaw_is_one_risk() {
+    type Flaw = fn(&mut Node);
+    let flaws: &[(Flaw, &str)] = &[
+        (|node| node.report.peer_protection = Some(PeerProtection::Open), "peer port: node 2: any machine"),
+        (|node| node.report.peer_protection = Some(PeerProtection::Transition), "peer port: node 2: --peer-transition"),
+        (|node| node.report.peer_protection = Some(PeerProtection::Unknown), "peer port: node 2: this binary"),
+        (|node| node.report.open_to = Some("loopback".into()), "access: node 2: there is no password"),
+        (|node| node.report.open_to = Some("anyone".into()), "access: node 2: there is no password"),
+        (|node| node.report.memory = Some(MemoryStatus::default()), "maxmemory: node 2: there is no memory limit"),
+        (|node| node.report.archive = None, "backup: node 2: there is no archive"),
+        (|node| node.report.archive.as_mut().unwrap().behind = true, "backup: node 2: the archive lacks"),
+        (|node| node.report.archive.as_mut().unwrap().problem = Some("x".into()), "backup: node 2: the archive does"),
+        (|node| setup(node).archive_directory = local("a"), "backup: node 2: the archive is a local directory"),
+        (|node| setup(node).archive_directory = Some(Storage::Unknown), "backup: node 2: the archive's directory"),
+        (|node| node.report.upgrade_on_request = Some(true), "upgrade: node 2: --hold-upgrade is set"),
+        (|node| setup(node).hash_function = Some(HashFunction::Sha256.name().into()), "state hash: node 2: "),
+        (|node| raise(node, "certificate_expiring", "warning"), "certificates: it is so"),
+        (|node| raise(node, "disk_full", "critical"), "conditions: it is so"),
+        (|node| node.report.version = Some("0.1.6".into()), "differences: version is "),
+        (|node| node.report.cluster_keys = Some(vec!["aa".into(), "bb".into()]), "differences: cluster-key-file is "),
+        (
+            |node| setup(node).settings.extend([("databases".into(), "4".into())]),
+            r#"differences: databases is "16" on nodes 1, 3, but "4" on node 2"#,
+        ),
+    ];
+
+    assert_eq!(found([1, 2, 3].map(good_node), Level::Risk), [""; 0]);
+    for (flaw, expected) in flaws {
+        let mut nodes = [1, 2, 3].map(good_node);
+        flaw(&mut nodes[1]);
+        let risks = found(nodes, Level::Risk);
+        assert!(matches!(&risks[..], [risk] if risk.starts_with(expected)), "{expected}: {risks:?}");
+    }
+}
+
+#[test]
+fn a_local_archive_passes_only_if_several_nodes_and_no_others_share_it() {
+    for (identities, level, expected) in [
+        (&["a"][..], Level::Risk, "backup: node 1: the archive is a local directory"),
+        (&["a", "a", "b"], Level::Risk, "backup: nodes 1, 2, 3: the archive is a local directory"),
+        (&["a", "a", "a"], Level::Warning, "backup: nodes 1, 2, 3: only one disk has the archive"),
+    ] {
+        let mut nodes: Vec<Node> = (1..).take(identities.len()).map(good_node).collect();
+        for (node, identity) in nodes.iter_mut().zip(identities) {
+            setup(node).archive_directory = local(identity);
+        }
+        let findings = found(nodes, level);
+        assert!(matches!(&findings[..], [one] if one.starts_with(expected)), "{identities:?}: {findings:?}");
+    }
+}
+
+#[test]
+fn shards_may_have_archives_of_their_own_but_not_databases() {
+    let mut nodes = [1, 1].map(good_node);
+    nodes[0].report.shard = Some(1);
+    nodes[1].report.shard = Some(2);
+    setup(&mut nodes[1]).settings.values_mut().for_each(|value| value.push('0'));
+
+    let expected = r#"differences: databases is "16" on node 1 of shard 1, but "160" on node 1 of shard 2"#;
+    assert_eq!(found(nodes, Level::Risk), [expected]);
+}

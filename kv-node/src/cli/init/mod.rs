@@ -1,0 +1,111 @@
+//! `kv-node init`: writes the files of a secure cluster, with one folder for each machine.
+//!
+//! | in the directory | contents |
+//! |---|---|
+//! | `kv-node-HOST` | configuration, secrets and certificate of a node, and a script that installs them |
+//! | `clients` | the password and the CA certificate, for applications |
+//! | `proxy`, `haproxy`, `prometheus` | their configurations, with the files that these name |
+//! | `authority` | the CA and its private key, which no node gets |
+//!
+//! The command connects to nothing, and prints no secret.
+
+mod add;
+mod create;
+mod folder;
+mod machine;
+mod node;
+mod questions;
+mod services;
+mod steps;
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use clap::Args;
+use thiserror::Error;
+
+use self::machine::Host;
+use super::cert::authority::AuthorityError;
+use super::settings::FileError;
+use super::{print_error, print_line};
+
+#[derive(Debug, Args)]
+pub(super) struct InitArgs {
+    /// Run a node on each of these machines. Give the host names or IP addresses at which clients
+    /// and nodes reach them. Clients use port 7001, unless you write HOST:PORT or [IPV6]:PORT. The
+    /// peer port is 100 higher, and the HTTP port 200.
+    #[arg(value_name = "HOST", value_delimiter = ',', value_parser = Host::parse, required_unless_present = "add")]
+    hosts: Vec<Host>,
+    /// Write to this new directory.
+    #[arg(long, default_value = "./kv-setup")]
+    dir: PathBuf,
+    /// Limit the size of the data, as in 4gb. Each machine needs twice as much memory. A size of 0
+    /// sets no limit.
+    #[arg(long, value_name = "SIZE", value_parser = questions::memory_limit)]
+    max_memory: Option<String>,
+    /// Archive all writes in this place. It is s3://BUCKET/PREFIX, a directory that all machines
+    /// share, or none.
+    #[arg(long, value_name = "ADDRESS", value_parser = questions::archive)]
+    archive: Option<questions::Archive>,
+    /// Copy the settings of S3 from this file. It has lines such as AWS_REGION=eu-central-1, and
+    /// the credentials.
+    #[arg(long, value_name = "FILE")]
+    archive_env_file: Option<PathBuf>,
+    /// Let clients reach HAProxy at this address. The certificates then name its host. By default,
+    /// HAProxy runs beside its clients, at 127.0.0.1:6379.
+    #[arg(long, value_name = "HOST[:PORT]", value_parser = Host::parse)]
+    load_balancer: Option<Host>,
+    /// Keep each node's data in this directory. The default is /var/lib/kv. Nodes that share a
+    /// machine keep their data in their folders instead.
+    #[arg(long, value_name = "DIR", value_parser = node::directory)]
+    data_dir: Option<String>,
+    /// Add a node to the cluster in --dir. It gets the settings and the secrets of the newest node
+    /// there.
+    #[arg(
+        long,
+        value_name = "HOST",
+        value_parser = Host::parse,
+        conflicts_with_all = ["hosts", "max_memory", "archive", "archive_env_file", "load_balancer", "data_dir"]
+    )]
+    add: Option<Host>,
+}
+
+/// Why nothing was written.
+#[derive(Debug, Error)]
+enum InitError {
+    /// The arguments or the answers do not describe a cluster that would work.
+    #[error("{0}")]
+    Invalid(String),
+    #[error("cannot use {}: {source}", path.display())]
+    File { path: PathBuf, source: io::Error },
+    #[error("{0}")]
+    Settings(#[from] FileError),
+    #[error("{0}")]
+    Authority(#[from] AuthorityError),
+    #[error("operating system error: {0}")]
+    System(#[from] io::Error),
+}
+
+impl InitError {
+    fn of_file(path: &Path) -> impl Fn(io::Error) -> InitError {
+        move |source| InitError::File { path: path.to_owned(), source }
+    }
+}
+
+pub(super) fn run(args: &InitArgs) -> ExitCode {
+    let written = match &args.add {
+        Some(host) => add::add(&args.dir, host),
+        None => create::create(args),
+    };
+    match written {
+        Ok(next_steps) => {
+            print_line(next_steps);
+            ExitCode::SUCCESS
+        }
+        Err(error) => {
+            print_error(format_args!("nothing was written: {error}"));
+            ExitCode::FAILURE
+        }
+    }
+}

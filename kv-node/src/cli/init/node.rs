@@ -1,0 +1,161 @@
+//! The folder of one node.
+
+use std::ffi::OsStr;
+use std::path::{Component, Path};
+
+use super::InitError;
+use super::folder::Folder;
+use super::machine::Machine;
+use super::questions::{Answers, Archive};
+use crate::cli::cert::authority::Authority;
+use crate::cli::settings::{CONFIG_DIR, Values, as_toml};
+use crate::cli::shell::quote;
+
+pub(super) const CONFIG: &str = "kv-node.toml";
+pub(super) const INSTALLER: &str = "install.sh";
+pub(super) const CLUSTER_KEY: &str = "cluster.key";
+pub(super) const PASSWORD: &str = "password";
+pub(super) const ARCHIVE_ENV: &str = "archive.env";
+const CERTIFICATE: &str = "server.pem";
+const CERTIFICATE_KEY: &str = "server.key";
+/// The state directory of the systemd unit.
+pub(super) const DATA_DIR: &str = "/var/lib/kv";
+const ARCHIVE_KEEP: &str = "30d";
+
+const HEADER: &str = "# One node of a kv cluster. {config-dir} stands for the directory of this file.\n\
+                      # `kv-node serve --help` explains all settings.\n";
+/// The paragraphs of the file, each with its comment and its settings.
+const PARAGRAPHS: [(&str, &[&str]); 10] = [
+    ("This node, and its data directory.", &["id", "dir"]),
+    (
+        "Addresses for clients, for the other nodes, and for metrics and the status page. A port alone means all\n\
+         # interfaces, which a machine behind NAT needs.",
+        &["listen", "peer-listen", "http"],
+    ),
+    ("The first members. `kv-node member` changes the members later, without a change here.", &["peers", "join"]),
+    ("Behave as programs written for Redis expect.", &["drop-in"]),
+    ("This key authenticates and encrypts all traffic between the nodes.", &["cluster-key-file"]),
+    ("The password of the user default, who may do everything.", &["password-file"]),
+    ("TLS for clients and metrics. The node reloads a renewed certificate.", &["client-cert", "client-key"]),
+    ("Limit for the data. It applies at bootstrap; later, use CONFIG SET maxmemory.", &["max-memory"]),
+    ("Archive of all writes, for point-in-time recovery, and its retention period.", &["archive", "archive-keep"]),
+    ("The region and the credentials of S3.", &["archive-env-file"]),
+];
+
+/// Reads a directory on the nodes' machines; for clap.
+pub(super) fn directory(text: &str) -> Result<String, String> {
+    let text = text.trim().trim_end_matches('/');
+    if !text.starts_with('/') || Path::new(text).components().any(|part| part == Component::ParentDir) {
+        return Err("expected an absolute path on the nodes' machines, such as /srv/kv".to_owned());
+    }
+    if text.contains(|character: char| character.is_control() || "\"\\%".contains(character)) {
+        return Err("the path goes into a systemd unit, so it cannot have \", \\, % or control characters".to_owned());
+    }
+    Ok(text.to_owned())
+}
+
+/// The value of a setting that names a file in the node's folder.
+pub(super) fn in_folder(name: &str) -> String {
+    format!("{CONFIG_DIR}{name}")
+}
+
+/// The settings that all nodes of a new cluster have.
+pub(super) fn common_settings(answers: &Answers, data_dir: &str) -> Values {
+    let mut settings = vec![
+        ("dir", data_dir.to_owned()),
+        ("drop-in", "true".to_owned()),
+        ("cluster-key-file", in_folder(CLUSTER_KEY)),
+        ("password-file", in_folder(PASSWORD)),
+        ("max-memory", answers.memory_limit.clone()),
+    ];
+    if let Archive::Directory(address) | Archive::Bucket(address) = &answers.archive {
+        settings.extend([("archive", address.clone()), ("archive-keep", ARCHIVE_KEEP.to_owned())]);
+    }
+    if answers.archive_env.is_some() {
+        settings.push(("archive-env-file", in_folder(ARCHIVE_ENV)));
+    }
+    settings.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
+}
+
+/// The script that installs a folder for the systemd unit.
+pub(super) fn installer(data_dir: &str, archive: &Archive) -> String {
+    let archive_dir = match archive {
+        Archive::Directory(path) => path.as_str(),
+        Archive::None | Archive::Bucket(_) => "",
+    };
+    let fill_in = |line: &str| match line {
+        "data=@DATA@" => format!("data={}\n", quote(OsStr::new(data_dir))),
+        "archive=@ARCHIVE@" => format!("archive={}\n", quote(OsStr::new(archive_dir))),
+        _ => [line, "\n"].concat(),
+    };
+    include_str!("templates/install.sh").lines().map(fill_in).collect()
+}
+
+/// What the nodes of a cluster have in common.
+pub(super) struct Template {
+    pub(super) settings: Values,
+    pub(super) files: Folder,
+    pub(super) machines: Vec<Machine>,
+    pub(super) authority: Authority,
+    /// Hosts that every certificate names, such as that of the load balancer.
+    pub(super) common_hosts: Vec<String>,
+}
+
+impl Template {
+    /// The folder of one of the machines, with a new certificate.
+    pub(super) fn folder_of(&self, machine: &Machine) -> Result<Folder, InitError> {
+        let peers: Vec<String> = self.machines.iter().map(Machine::as_peer).collect();
+        let own = [
+            ("id", machine.id.to_string()),
+            ("listen", machine.listen_address(machine.client_port)),
+            ("peer-listen", machine.listen_address(machine.peer_port)),
+            ("http", machine.listen_address(machine.http_port)),
+            ("peers", peers.join(",")),
+            ("client-cert", in_folder(CERTIFICATE)),
+            ("client-key", in_folder(CERTIFICATE_KEY)),
+        ];
+        let mut settings = self.settings.clone();
+        settings.extend(own.map(|(name, value)| (name.to_owned(), value)));
+
+        let mut hosts = vec![machine.host.clone()];
+        hosts.extend(self.common_hosts.iter().cloned());
+        let issued = self.authority.issue(&hosts)?;
+
+        let mut folder = self.files.clone();
+        folder.add_public(CONFIG, to_toml(settings));
+        // With the CA in the chain, `--config` is enough for a command to verify all nodes.
+        folder.add_public(CERTIFICATE, issued.certificate + self.authority.certificate());
+        folder.add_secret(CERTIFICATE_KEY, issued.key);
+        Ok(folder)
+    }
+}
+
+fn to_toml(mut settings: Values) -> String {
+    let mut text = HEADER.to_owned();
+    for (comment, names) in PARAGRAPHS {
+        let lines: String = names.iter().filter_map(|name| Some(line(name, &settings.remove(*name)?))).collect();
+        if !lines.is_empty() {
+            text += &format!("\n# {comment}\n{lines}");
+        }
+    }
+
+    if !settings.is_empty() {
+        text += "\n# Further settings.\n";
+        text.extend(settings.iter().map(|(name, value)| line(name, value)));
+    }
+    text
+}
+
+fn line(name: &str, value: &str) -> String {
+    let value = match (name, value) {
+        ("peers", _) => format!("[{}]", value.split(',').map(as_toml).collect::<Vec<_>>().join(", ")),
+        (_, "true" | "false") => value.to_owned(),
+        _ => as_toml(value),
+    };
+    let name = match name {
+        "client-cert" => "server-cert",
+        "client-key" => "server-key",
+        _ => name,
+    };
+    format!("{name} = {value}\n")
+}

@@ -1,0 +1,71 @@
+//! The folders for the proxy, HAProxy and Prometheus.
+
+use std::net::Ipv6Addr;
+
+use kv_node_util::hex::hex;
+use kv_server::auth::users::hash_of;
+
+use super::folder::Folder;
+use super::machine::{Host, Machine};
+
+const LOAD_BALANCER_PORT: u16 = 6379;
+const AUTHORITY: &str = "kv-authority.pem";
+/// The file with the command that creates the user of Prometheus.
+pub(super) const CREATE_USER: &str = "create-user.redis";
+
+/// It has no password: the proxy needs none, because its clients log in as themselves.
+pub(super) fn proxy(machines: &[Machine], authority: &str) -> Folder {
+    let addresses: Vec<String> = machines.iter().map(Machine::client_address).collect();
+    let variables = include_str!("templates/proxy.env").replace("@ADDRESSES@", &addresses.join(","));
+
+    let mut folder = Folder::default();
+    folder.add_public("proxy.env", variables);
+    folder.add_public(AUTHORITY, authority);
+    folder
+}
+
+pub(super) fn haproxy(machines: &[Machine], load_balancer: Option<&Host>, authority: &str) -> Folder {
+    let port = load_balancer.and_then(|host| host.port).unwrap_or(LOAD_BALANCER_PORT);
+    let bind = match load_balancer {
+        None => format!("127.0.0.1:{port}"),
+        Some(host) if host.name.parse::<Ipv6Addr>().is_ok() => format!(":::{port} v4v6"),
+        Some(_) => format!(":{port}"),
+    };
+    let servers: Vec<String> = machines.iter().map(haproxy_server).collect();
+    let config = include_str!("templates/haproxy.cfg").replace("@BIND@", &bind);
+
+    let mut folder = Folder::default();
+    folder.add_public("haproxy.cfg", config.replace("@SERVERS@", &servers.join("\n")));
+    folder.add_public(AUTHORITY, authority);
+    folder
+}
+
+/// A node's line at the end of haproxy.cfg.
+pub(super) fn haproxy_server(machine: &Machine) -> String {
+    format!("    server node{} {} port {}", machine.id, machine.client_address(), machine.http_port)
+}
+
+pub(super) fn prometheus(machines: &[Machine], password: &str, authority: &str) -> Folder {
+    let targets: Vec<String> = machines.iter().map(prometheus_target).collect();
+    let config = include_str!("templates/prometheus.yml").replace("@TARGETS@", &targets.join("\n"));
+    let hash = hex(&hash_of(password.as_bytes()));
+
+    let mut folder = Folder::default();
+    folder.add_public("prometheus.yml", config);
+    folder.add_public("kv-alerts.yml", alerts());
+    folder.add_public(AUTHORITY, authority);
+    folder.add_secret("kv-password", format!("{password}\n"));
+    folder.add_secret(CREATE_USER, format!("ACL SETUSER prometheus reset on #{hash} +info\n"));
+    folder
+}
+
+/// A node's line at the end of prometheus.yml.
+pub(super) fn prometheus_target(machine: &Machine) -> String {
+    format!("          - \"{}\"", machine.address(machine.http_port))
+}
+
+/// The rules, without the comment at their top, which describes another scrape configuration.
+fn alerts() -> String {
+    let lines = include_str!("templates/alerts.yml").split_inclusive('\n');
+    lines.skip_while(|line| line.starts_with('#')).collect()
+}

@@ -1,0 +1,16 @@
+# Prometheus for the kv nodes. Keep the files kv-* in the directory of this file, and let Prometheus read them.
+# If you have a prometheus.yml already, add the rule file and the job to it.
+rule_files:
+  - kv-alerts.yml
+
+scrape_configs:
+  # The alerts look for this name.
+  - job_name: kv
+    scrape_interval: 15s
+    scheme: https
+    tls_config: {ca_file: kv-authority.pem}
+    # This user may only read the metrics. The command in create-user.redis creates it.
+    basic_auth: {username: prometheus, password_file: kv-password}
+    static_configs:
+      - targets:
+@TARGETS@
