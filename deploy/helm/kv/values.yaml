@@ -1,4 +1,5 @@
-# The defaults give three nodes on three machines, with a password. docs/kubernetes.md is the manual.
+# The defaults give three nodes on three machines, with a password. docs/kubernetes.md is the manual, and
+# values-production.yaml has the recommended values.
 
 # Number of nodes, from 1 to 7. Three tolerate the loss of one, and five the loss of two. Change it with
 # `helm upgrade`, not with `kubectl scale`.
@@ -65,7 +66,16 @@ auth:
   # A Secret with more users in its key users.acl, one `user NAME RULES` on each line.
   existingUsersSecret: ""
 
-# TLS on all ports, and mutual TLS between the nodes. Renewed certificates are used without a restart.
+# A key that authenticates and encrypts all traffic between the nodes. For a running release, see docs/kubernetes.md.
+clusterKey:
+  enabled: false
+  # A Secret with the key, as `openssl rand -hex 32` prints it. A second line is accepted too, for a rotation. Without
+  # it, the chart generates a key at installation. `helm template` and Argo CD cannot read that one back.
+  existingSecret: ""
+  existingSecretKey: cluster.key
+
+# TLS on all ports. Without clusterKey, the nodes also use the certificate for mutual TLS between them. Renewed
+# certificates are used without a restart.
 tls:
   enabled: false
   # A Secret with tls.crt, tls.key and ca.crt. The certificate is for server and client authentication, and names
@@ -78,7 +88,8 @@ tls:
     # An issuer that fills in ca.crt, such as {kind: ClusterIssuer, name: internal}. By default, the chart creates a CA.
     issuerRef: {}
     extraDnsNames: []
-  # Require client certificates of the same CA. The peer port accepts these too, so keep the NetworkPolicy.
+  # Require client certificates of the same CA. Without clusterKey, the peer port accepts these too, so keep the
+  # NetworkPolicy.
   clientAuth: false
 
 # Behave as programs written for Redis expect: kv-node serve --drop-in.
@@ -104,6 +115,8 @@ extraVolumeMounts: []
 
 # Continuous backup for point-in-time recovery. Set `url` or `existingClaim`. Each shard adds /shard-N to the address.
 archive:
+  # Refuse to install without one of the two.
+  required: false
   # s3://BUCKET/PREFIX
   url: ""
   # A ReadWriteMany claim. The archive is its directory /archive/kv.

@@ -105,6 +105,10 @@ annotations: {{- toYaml . | nindent 2 }}
 {{- empty .Values.auth.existingSecret | ternary "password" .Values.auth.existingSecretKey -}}
 {{- end }}
 
+{{- define "kv.clusterKeySecret" -}}
+{{- .Values.clusterKey.existingSecret | default (printf "%s-cluster-key" (include "kv.name" .)) -}}
+{{- end }}
+
 {{- define "kv.tlsSecret" -}}
 {{- .Values.tls.existingSecret | default (printf "%s-tls" (include "kv.name" .)) -}}
 {{- end }}
@@ -259,12 +263,18 @@ securityContext: {{- toYaml .Values.securityContext | nindent 2 }}
 {{- fail "set only one of auth.existingSecret and auth.password" -}}
 {{- else if and $v.auth.previousPassword (not $v.auth.password) -}}
 {{- fail "auth.previousPassword needs auth.password" -}}
+{{- else if and ($v.clusterKey).existingSecret (not ($v.clusterKey).enabled) -}}
+{{- fail "clusterKey.existingSecret needs clusterKey.enabled" -}}
+{{- else if and ($v.clusterKey).enabled (include "kv.hasEarlierImage" .) -}}
+{{- fail "clusterKey needs an image of release 0.1.5 or later: an earlier one would leave the peer port open" -}}
 {{- else if and (not $v.tls.enabled) (or $v.tls.existingSecret $v.tls.certManager.enabled $v.tls.clientAuth) -}}
 {{- fail "the other tls values need tls.enabled" -}}
 {{- else if and $v.tls.enabled (eq (empty $v.tls.existingSecret) (not $v.tls.certManager.enabled)) -}}
 {{- fail "tls.enabled needs exactly one of tls.existingSecret and tls.certManager.enabled" -}}
 {{- else if and $v.archive.url $v.archive.existingClaim -}}
 {{- fail "set only one of archive.url and archive.existingClaim" -}}
+{{- else if and $v.archive.required (not (or $v.archive.url $v.archive.existingClaim)) -}}
+{{- fail "set archive.url or archive.existingClaim. To run without an archive, set archive.required=false" -}}
 {{- else if and $v.backup.enabled (not $v.backup.existingClaim) -}}
 {{- fail "backup.enabled needs backup.existingClaim" -}}
 {{- else if and (hasPrefix "/backup/" $v.restore.from) (not $v.backup.existingClaim) -}}

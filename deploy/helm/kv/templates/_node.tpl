@@ -3,6 +3,7 @@
 {{- $name := include "kv.name" . -}}
 {{- $archive := .Values.archive -}}
 {{- $shard := .shard -}}
+{{- $key := .Values.clusterKey | default dict -}}
 metadata: {{- include "kv.podMetadata" (list . "kv.selector") | nindent 2 }}
 spec:
   {{- include "kv.pod" . | nindent 2 }}
@@ -61,12 +62,17 @@ spec:
         {{- if .Values.reportAsPrimary }}
         - {name: KV_REPORT_AS_PRIMARY, value: "true"}
         {{- end }}
+        {{- if $key.enabled }}
+        - {name: KV_CLUSTER_KEY_FILE, value: /run/secrets/kv-cluster/cluster.key}
+        {{- end }}
         {{- if .Values.tls.enabled }}
-        {{- range list "PEER" "CLIENT" }}
+        {{- range empty $key.enabled | ternary (list "PEER" "CLIENT") (list "CLIENT") }}
         - {name: KV_{{ . }}_CERT, value: /run/secrets/kv-tls/tls.crt}
         - {name: KV_{{ . }}_KEY, value: /run/secrets/kv-tls/tls.key}
         {{- end }}
+        {{- if not $key.enabled }}
         - {name: KV_PEER_AUTHORITY, value: /run/secrets/kv-tls/ca.crt}
+        {{- end }}
         {{- if .Values.tls.clientAuth }}
         - {name: KV_CLIENT_AUTHORITY, value: /run/secrets/kv-tls/ca.crt}
         {{- end }}
@@ -122,6 +128,9 @@ spec:
       volumeMounts:
         - {name: data, mountPath: /data}
         {{- include "kv.items" (list (include "kv.accessMounts" .) 8) }}
+        {{- if $key.enabled }}
+        - {name: cluster-key, mountPath: /run/secrets/kv-cluster, readOnly: true}
+        {{- end }}
         {{- if $archive.existingClaim }}
         - {name: archive, mountPath: /archive}
         {{- end }}
@@ -131,6 +140,13 @@ spec:
   # Changes to Secrets reach the nodes within a minute or two, without a restart.
   volumes:
     {{- include "kv.items" (list (include "kv.accessVolumes" (list . false)) 4) }}
+    {{- if $key.enabled }}
+    - name: cluster-key
+      secret:
+        secretName: {{ include "kv.clusterKeySecret" . | quote }}
+        items: [{key: {{ and $key.existingSecret $key.existingSecretKey | default "cluster.key" | quote }}, path: cluster.key}]
+        defaultMode: 0440
+    {{- end }}
     {{- with $archive.existingClaim }}
     - name: archive
       persistentVolumeClaim: {claimName: {{ quote . }}}
