@@ -4,7 +4,11 @@
 //! slot only from these errors, so it often asks a shard that has given the slot away.
 //!
 //! With `--grow`, it is one of two [kinds](ClientKind) instead, and changes with the phase.
+//!
+//! With `--proxy`, it outwaits every fault. An unknown outcome or the end of its connection is a
+//! violation, unless the cluster has lost its quorum since the client connected.
 
+use std::cell::RefCell;
 use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
@@ -16,6 +20,7 @@ use fastrand::Rng;
 use parking_lot::Mutex;
 
 use crate::cluster::PATIENCE;
+use crate::entrance::Entrance;
 use crate::phases::ClientKind;
 use crate::resharding::master_of;
 use crate::slots::slot_in;
@@ -85,6 +90,8 @@ pub(crate) struct Client<'a> {
     tally: &'a Tally,
     name: String,
     wire: Option<Wire>,
+    /// When it has last connected, if that was to a proxy.
+    proxied_since: Option<u64>,
     /// The server that the last `MOVED` or map has named for each slot.
     owners: HashMap<u16, SocketAddr>,
     /// The slot of the last request with a key.
@@ -124,7 +131,19 @@ impl<'a> Client<'a> {
         let random = Rng::with_seed(seed);
         let kind = stage.growth.as_ref().map(|growth| growth.lock().kind_for(0));
         let owners = HashMap::new();
-        Client { stage, random, tally, name, wire: None, owners, slot: None, redirection: None, kind, number: None }
+        Client {
+            stage,
+            random,
+            tally,
+            name,
+            wire: None,
+            proxied_since: None,
+            owners,
+            slot: None,
+            redirection: None,
+            kind,
+            number: None,
+        }
     }
 
     /// A client of the same workload, with another connection.
@@ -239,8 +258,29 @@ impl<'a> Client<'a> {
         let has_ended = self.wire.as_mut().is_some_and(|wire| wire.await_input(timeout).unwrap_or(true));
         if let Some(wire) = self.wire.take_if(|_| has_ended) {
             self.stage.count_failure(wire.address);
+            self.blame_proxy("the connection has ended between two requests");
         }
         has_ended
+    }
+
+    /// Sends requests at once, and again if the last one is redirected. Returns the outcomes of
+    /// each time that they were sent.
+    pub(crate) fn call_all(&mut self, requests: &[Vec<&str>]) -> Vec<Vec<Result<Reply, Failure>>> {
+        let attempts = RefCell::new(Vec::new());
+        let exchange = |wire: &mut Wire, requests: &[Vec<&str>]| {
+            let replies = wire.exchange(requests);
+            attempts.borrow_mut().push(replies.as_ref().ok().cloned());
+            replies
+        };
+        self.at_owner(requests, |client| client.pipeline(requests, exchange));
+
+        let outcomes = |replies: Option<Vec<Reply>>| match replies {
+            Some(replies) => {
+                replies.into_iter().zip(requests).map(|(reply, words)| self.classify(reply, words[0])).collect()
+            }
+            None => vec![Err(Failure::Unknown); requests.len()],
+        };
+        attempts.into_inner().into_iter().map(outcomes).collect()
     }
 
     /// Whether a message has arrived together with the last reply.
@@ -257,6 +297,9 @@ impl<'a> Client<'a> {
         let wire = self.wire.as_mut().ok_or(Failure::Unknown)?;
         let message = wire.listen();
         self.stage.note(&format!("{} at {} hears {message:?}", self.name, wire.address));
+        if let Err(error) = &message {
+            self.blame_proxy(&format!("the connection of a listener has ended ({error})"));
+        }
         message.map_err(|_| Failure::Unknown).inspect_err(|_| self.disconnect())
     }
 
@@ -305,6 +348,9 @@ impl<'a> Client<'a> {
         let shown = shown.collect::<Vec<_>>().join("; ");
         self.stage.note(&format!("{} at {} called {called}: {shown} -> {reply:?}", self.name, wire.address));
         let result = reply.map_err(|_| Failure::Unknown).and_then(|reply| self.classify(reply, &shown));
+        if result == Err(Failure::Unknown) {
+            self.blame_proxy(&format!("the outcome of {shown} is unknown"));
+        }
         if let Some(Redirection::Moved { slot, to }) = self.redirection {
             self.slot = Some(slot);
             self.owners.insert(slot, to);
@@ -328,6 +374,14 @@ impl<'a> Client<'a> {
             Err(_) => self.count_failure(wire.address),
         }
         Call::new(called, returned, result)
+    }
+
+    /// Records a violation, if a proxy should have hidden this failure.
+    fn blame_proxy(&self, failure: &str) {
+        if self.proxied_since.is_some_and(|since| self.stage.has_had_quorum_since(since)) {
+            let violation = format!("at {}, although a quorum was reachable: {failure}", self.stage.now());
+            self.tally.surprise.lock().get_or_insert(violation);
+        }
     }
 
     /// To a plain client, a redirection is an error like any other.
@@ -357,6 +411,10 @@ impl<'a> Client<'a> {
         }
         let entrance = self.stage.entrance.lock().clone();
         let mut server = entrance.choose(self.owner(), &mut self.random)?;
+        if matches!(entrance, Entrance::Proxy(_)) {
+            self.proxied_since = Some(self.stage.now());
+            return Wire::open(server).and_then(|wire| wire.with_patience(PATIENCE)).ok();
+        }
         if self.kind == Some(ClientKind::Cluster) && self.owner().is_none() {
             server = self.look_up_master(server)?;
         }

@@ -27,6 +27,10 @@ pub(crate) struct Options {
     /// Start unsharded, grow to that number of shards for --seconds, and become unsharded again
     #[arg(long, requires = "shards")]
     pub(crate) grow: bool,
+    /// Connect the clients through kv-node proxy. An unknown outcome or a closed connection is then
+    /// a violation, unless a fault has taken the quorum away
+    #[arg(long, conflicts_with = "shards")]
+    pub(crate) proxy: bool,
     /// Start the nodes with --drop-in. It is the default for this source tree
     #[arg(long, value_name = "yes|no", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[arg(value_parser = BoolishValueParser::new(), hide_possible_values = true)]
@@ -64,6 +68,9 @@ impl Options {
         let refuse = |message| Options::command().error(ErrorKind::ArgumentConflict, message).exit();
         if options.is_drop_in() && options.system != System::This {
             refuse("only --system this has --drop-in");
+        }
+        if options.proxy && options.system != System::This {
+            refuse("only --system this has --proxy");
         }
         if options.is_sharded() && options.system == System::Release {
             refuse("release 0.1.1 has no shards");

@@ -29,6 +29,7 @@ const QUICK_WRITE_MS: u64 = 15;
 /// A client's pause then grows by up to so many times the excess.
 const BACKOFF_FACTOR: u64 = 30;
 const BACKOFF_MS_MAX: u64 = 3000;
+const RESUMES: &str = "connections that the proxy has resumed";
 
 struct Running {
     kind: Kind,
@@ -66,6 +67,10 @@ pub(crate) fn run(options: &Options, is_isolated: bool) -> Report {
                 report.add_inspection("slots", keys_count);
             }
             operator.read_logs();
+        }
+        if let Some(proxy) = &servers.proxy {
+            report.required_events.push(RESUMES.into());
+            stage.count(RESUMES, proxy.metric("resumes_total"));
         }
         report.checks.extend(all.iter().map(|one| judge(one, &mut servers, &stage)));
         report.add_inspection("replicas", servers.await_ok(PATIENCE, |servers| servers.compare_replicas()).map(|()| 0));

@@ -39,7 +39,9 @@ pub(crate) fn run_all(options: &Options) -> Vec<Report> {
         Some(count) => format!(", {count} shards"),
         None => String::new(),
     };
-    print(&format!("testing {}{shards}{}", version.trim(), if options.is_drop_in() { ", --drop-in" } else { "" }));
+    let drop_in = if options.is_drop_in() { ", --drop-in" } else { "" };
+    let proxy = if options.proxy { ", through a proxy" } else { "" };
+    print(&format!("testing {}{shards}{drop_in}{proxy}", version.trim()));
     let is_isolated = execute(unshare().arg("true")).is_ok();
     let (next, reports) = (AtomicU64::new(0), Mutex::new(Vec::new()));
     let work = || {
@@ -76,6 +78,7 @@ fn run_one(options: &Options, program: &Path, seed: u64, is_isolated: bool) -> R
     command.arg(format!("--drop-in={}", options.is_drop_in()));
     command.args(options.shards.map(|count| format!("--shards={count}")));
     command.args(options.grow.then_some("--grow"));
+    command.args(options.proxy.then_some("--proxy"));
     command.args(options.chosen_faults().iter().map(|fault| format!("--faults={}", name(fault))));
     // Settings of the user's own cluster must not reach these nodes.
     for (variable, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"KV_")) {

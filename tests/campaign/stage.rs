@@ -31,6 +31,8 @@ pub(crate) struct Stage {
     /// By how much clients may prolong their pauses, because the machine is overloaded.
     pub(crate) backoff_ms: AtomicU64,
     pub(crate) is_over: AtomicBool,
+    /// When the cluster has last recovered from the loss of its quorum; the maximum during one.
+    outage_until: AtomicU64,
 }
 
 impl Stage {
@@ -47,6 +49,7 @@ impl Stage {
             avoided: Mutex::default(),
             backoff_ms: AtomicU64::new(0),
             is_over: AtomicBool::new(false),
+            outage_until: AtomicU64::new(0),
         }
     }
 
@@ -81,6 +84,23 @@ impl Stage {
     /// How many requests to this server have failed.
     pub(crate) fn failures_at(&self, server: SocketAddr) -> u64 {
         self.failures.lock().get(&server).copied().unwrap_or(0)
+    }
+
+    /// Records that a fault is about to take the quorum away.
+    pub(crate) fn begin_outage(&self) {
+        self.outage_until.store(u64::MAX, Relaxed);
+    }
+
+    /// Records that the cluster serves again. Only the thread of the faults calls it.
+    pub(crate) fn end_outage(&self) {
+        if self.outage_until.load(Relaxed) == u64::MAX {
+            self.outage_until.store(self.now(), Relaxed);
+        }
+    }
+
+    /// Whether a quorum has been reachable ever since this time.
+    pub(crate) fn has_had_quorum_since(&self, time: u64) -> bool {
+        self.outage_until.load(Relaxed) < time
     }
 
     /// Waits until a worker has fetched a job, and returns the worker's server.

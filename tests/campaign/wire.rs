@@ -43,6 +43,13 @@ impl Wire {
         Ok(Wire { address, has_state: false, silent_at: Instant::now(), stream: BufReader::new(stream) })
     }
 
+    /// Waits so long for each reply, and for room to send.
+    pub(crate) fn with_patience(self, patience: Duration) -> io::Result<Wire> {
+        self.stream.get_ref().set_read_timeout(Some(patience))?;
+        self.stream.get_ref().set_write_timeout(Some(patience))?;
+        Ok(self)
+    }
+
     /// Sends requests at once, and reads a reply for each.
     pub(crate) fn exchange(&mut self, requests: &[Vec<&str>]) -> io::Result<Vec<Reply>> {
         self.send(requests)?;
@@ -56,10 +63,15 @@ impl Wire {
 
     /// The next message that the server pushes, or `None` after a quiet while.
     pub(crate) fn listen(&mut self) -> io::Result<Option<Reply>> {
-        match self.stream.fill_buf() {
+        let patience = self.stream.get_ref().read_timeout()?;
+        self.stream.get_ref().set_read_timeout(Some(REPLY_TIMEOUT))?;
+        let filled = self.stream.fill_buf().map(drop);
+        self.stream.get_ref().set_read_timeout(patience)?;
+
+        match filled {
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => Ok(None),
             Err(error) => Err(error),
-            Ok(_) => self.read().map(Some),
+            Ok(()) => self.read().map(Some),
         }
     }
 

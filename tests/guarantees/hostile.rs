@@ -162,6 +162,17 @@ fn of_a_newer_release(segment: &[u8]) -> Vec<u8> {
 
 /// A node of another cluster that is started with this cluster's addresses is refused with the
 /// reason, and both clusters keep working.
+/// Waits until a log names the other cluster. That line must not have been held back for a minute.
+fn expect_refusal(read_log: impl Fn() -> String) {
+    let first = eventually("the refusal in a log", || {
+        let log = read_log();
+        log.lines().find(|line| line.contains("belongs to cluster")).map(str::to_owned).ok_or(log)
+    });
+
+    let left_out_count = first.rsplit_once("repeats=").and_then(|(_, count)| count.parse::<u32>().ok());
+    assert!(left_out_count.is_some_and(|count| count < 10), "{first}");
+}
+
 #[test]
 fn a_node_of_another_cluster_is_refused_with_the_reason() {
     let mut ours = Cluster::start();
@@ -169,16 +180,21 @@ fn a_node_of_another_cluster_is_refused_with_the_reason() {
     theirs.stop(3);
     ours.stop(3);
 
+    // The lines about these failed connections must not displace the refusal.
+    let listener = TcpListener::bind(value_of(ours.arguments(3), "--peer-listen")).expect("the port is free");
+    for reads_greeting in [false, false, true, true] {
+        let (mut connection, _) = listener.accept().expect("a node dials");
+        let mut greeting = [0; 4096];
+        let _ = if reads_greeting { connection.read(&mut greeting) } else { connection.peek(&mut greeting) };
+    }
+    drop(listener);
+
     let [our_dir, their_dir] = [&ours, &theirs].map(|cluster| value_of(cluster.arguments(3), "--dir"));
     let arguments = ours.arguments(3).iter().map(|word| word.replace(our_dir, their_dir));
     let log = ours.dir(3).with_file_name("stranger.log");
     let stranger = Process::start_logged(Command::new(kv_node()).args(arguments), &log);
-    eventually("the refusal in both logs", || {
-        let told = std::fs::read_to_string(&log).unwrap_or_default();
-        let noticed = ours.log(1) + &ours.log(2);
-        let named = told.contains("belongs to cluster") && noticed.contains("belongs to cluster");
-        if named { Ok(()) } else { Err(told) }
-    });
+    expect_refusal(|| std::fs::read_to_string(&log).unwrap_or_default());
+    expect_refusal(|| ours.log(1));
     drop(stranger);
 
     for cluster in [&ours, &theirs] {

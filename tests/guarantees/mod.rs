@@ -5,4 +5,5 @@ mod hostile;
 mod network;
 pub(crate) mod one_server;
 mod outages;
+mod proxy;
 pub(crate) mod survival;

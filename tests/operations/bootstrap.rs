@@ -15,6 +15,8 @@ pub(crate) const OPTIONS: [&str; 4] =
 /// What [`settings`] returns with these options, and without any.
 const CHOSEN: [&str; 4] = ["104857600", "allkeys-lru", "oE", "2"];
 const DEFAULTS: [&str; 4] = ["0", "noeviction", "", "2"];
+/// The release at whose levels a new cluster stops with these options.
+const HELD: Release = Release::OfAfaa303f;
 const MARKER: &str = "checkpoints/bootstrapping";
 
 /// Makes the directories of an empty cluster at the first level, as release 0.1.0 has left them.
@@ -57,11 +59,12 @@ fn first_reply(address: &str, request: &str) -> (Connection, Reply) {
 }
 
 #[track_caller]
-fn expect_complete(cluster: &Cluster, id: usize, expected: [&str; 4]) {
+fn expect_complete(cluster: &Cluster, id: usize, levels: Release, expected: [&str; 4]) {
     let (_, reply) = first_reply(&cluster.address(id), "JSON.GET absent");
     assert!(!reply.is_error(), "{reply:?}");
     assert_eq!(settings(&cluster.address(id)), expected);
-    assert_eq!(cluster.ask(id).expect("it answers")["feature_level"], Release::Today.levels().0);
+    assert_eq!(cluster.ask(id).expect("it answers")["feature_level"], levels.levels().0);
+    assert_eq!(cluster.ask(id).expect("it answers")["store_level"], levels.levels().1);
     assert!(!cluster.dir(id).join(MARKER).exists());
 }
 
@@ -75,7 +78,7 @@ fn kill_after_each_entry(mut node: Cluster, marker: &str, expected: [&str; 4]) {
     let whole = dir.with_extension("whole");
     let open_log = || kv_wal::Log::open(&dir.join("log"), kv_wal::Options::default().with_segment_bytes(4 << 20));
     node.run_with(1, &OPTIONS);
-    expect_complete(&node, 1, expected);
+    expect_complete(&node, 1, HELD, expected);
     node.kill(1);
     copy(&dir, &whole);
 
@@ -90,15 +93,21 @@ fn kill_after_each_entry(mut node: Cluster, marker: &str, expected: [&str; 4]) {
         fs::write(dir.join(MARKER), marker).expect("it is written");
 
         node.run_with(1, &OPTIONS);
-        expect_complete(&node, 1, expected);
+        expect_complete(&node, 1, HELD, expected);
         node.kill(1);
     }
 }
 
 /// Restores a backup with a document and the default settings on the first node.
 fn restore(cluster: &Cluster) {
+    restore_after(cluster, &["JSON.SET document $ 7"]);
+}
+
+fn restore_after(cluster: &Cluster, requests: &[&str]) {
     let original = Cluster::start_one();
-    assert!(!first_reply(&original.address(1), "JSON.SET document $ 7").1.is_error());
+    for request in requests {
+        assert!(!first_reply(&original.address(1), request).1.is_error());
+    }
 
     let [file, dir] = [original.dir(1).with_extension("kvb"), cluster.dir(1)].map(|path| path.display().to_string());
     assert!(run_kv_node(&["backup", "--addr", &original.address(1), "--to", &file]).status.success());
@@ -118,6 +127,15 @@ fn a_kill_after_any_entry_gives_the_same_restored_cluster() {
 }
 
 #[test]
+fn a_restored_alias_gets_its_level_although_the_upgrade_is_held() {
+    let mut node = Cluster::prepare_one();
+    restore_after(&node, &["FT.CREATE index SCHEMA t TEXT", "FT.ALIASADD alias index"]);
+    node.run_with(1, &OPTIONS);
+    let (_, reply) = first_reply(&node.address(1), "FT.ALIASDEL alias");
+    assert!(!reply.is_error(), "{reply:?}");
+}
+
+#[test]
 fn empty_nodes_beside_a_restored_one_wait_for_its_level_and_settings() {
     let mut cluster = Cluster::prepare(Setup::default());
     restore(&cluster);
@@ -127,7 +145,7 @@ fn empty_nodes_beside_a_restored_one_wait_for_its_level_and_settings() {
     }
 
     for id in [3, 2, 1] {
-        expect_complete(&cluster, id, ["0", "allkeys-lru", "oE", "2"]);
+        expect_complete(&cluster, id, HELD, ["0", "allkeys-lru", "oE", "2"]);
     }
     assert_eq!(first_reply(&cluster.address(3), "JSON.NUMINCRBY document . 1").1.text().as_deref(), Some("8"));
 }
@@ -148,7 +166,7 @@ fn founders_that_are_killed_between_two_settings_agree_and_never_undo_a_change()
     cluster.relays().iter().for_each(|relay| relay.refuse(None));
     run(&mut cluster);
     for id in [3, 2, 1] {
-        expect_complete(&cluster, id, CHOSEN);
+        expect_complete(&cluster, id, Release::Today, CHOSEN);
     }
 
     // This founder has died just before it would have removed its marker.
@@ -158,7 +176,7 @@ fn founders_that_are_killed_between_two_settings_agree_and_never_undo_a_change()
     cluster.kill(2);
     fs::write(cluster.dir(2).join(MARKER), "").expect("it is written");
     cluster.run_with(2, &OPTIONS);
-    expect_complete(&cluster, 2, DEFAULTS);
+    expect_complete(&cluster, 2, Release::Today, DEFAULTS);
 }
 
 /// Two founders, whose third one was lost before the level rose.
@@ -182,7 +200,7 @@ fn a_lost_founder_can_be_removed() {
         let output = run_kv_node(&["member", "remove", "3", "--addr", &cluster.address(1)]);
         if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
     });
-    expect_complete(&cluster, 2, CHOSEN);
+    expect_complete(&cluster, 2, HELD, CHOSEN);
 }
 
 #[test]
@@ -200,8 +218,8 @@ fn clients_wait_for_a_founder_that_is_lost_before_the_level_rises() {
 
     fs::remove_dir_all(cluster.dir(3)).expect("it is removed");
     cluster.run_with(3, &OPTIONS);
-    expect_complete(&cluster, 3, CHOSEN);
-    expect_complete(&cluster, 1, CHOSEN);
+    expect_complete(&cluster, 3, HELD, CHOSEN);
+    expect_complete(&cluster, 1, HELD, CHOSEN);
 }
 
 #[test]

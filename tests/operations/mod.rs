@@ -4,6 +4,7 @@ pub(crate) mod bootstrap;
 mod deploy;
 mod embedded;
 pub(crate) mod http;
+mod init;
 pub(crate) mod manual;
 mod operator;
 mod settings;

@@ -51,7 +51,7 @@ fn an_added_shard_drops_its_users_functions_settings_and_indexes() {
     for request in ["ACL SETUSER ada on nopass", "CONFIG SET timeout 900"] {
         assert_eq!(cluster.ask(0, 0, request), "+OK");
     }
-    for request in ["ACL SETUSER trial on nopass +@all ~*", "ACL SETUSER ada off", "FT.CREATE i SCHEMA n TAG"] {
+    for request in ["ACL SETUSER trial on nopass +@all ~*", "ACL SETUSER ada off", "FT.CREATE i SCHEMA n NUMERIC"] {
         cluster.expect_soon(1, 0, request, "+OK");
     }
     let library = "#!lua name=trial\nredis.register_function('one', function() return 1 end)";

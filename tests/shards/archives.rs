@@ -263,6 +263,8 @@ fn a_target_without_a_working_archive_is_reported_and_serves() {
     cluster.run_archived(0, 2, "archive/shard-1");
     cluster.run(1, 0);
     cluster.wait_until_complete();
+    // The archive must begin before the move, or no state in it has the slot.
+    cluster.await_archive(0);
     for words in ["--to 2 --dry-run", "--to 2"] {
         let output = cluster.command(&format!("shard move 1 {words}"));
         assert!(output.contains("warning: shard 2 has no archive"), "{output}");

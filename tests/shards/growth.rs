@@ -4,8 +4,8 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::{KEYS, Sharded, shown};
-use crate::cluster::eventually;
 use crate::cluster::resp::Connection;
+use crate::cluster::{eventually, paced};
 use crate::operations::bootstrap::found_at_first_level;
 
 impl Sharded {
@@ -44,7 +44,7 @@ impl Sharded {
                 redis::Client::open(format!("redis://{}", addresses[number % addresses.len()])).expect("valid");
             let mut request = redis::cmd("MSET");
             request.arg(format!("{{a}}{name}{number}")).arg(1).arg(format!("{{b}}{name}{number}")).arg(1);
-            client.get_connection().and_then(|mut connection| request.exec(&mut connection)).is_ok()
+            paced(|| client.get_connection().and_then(|mut connection| request.exec(&mut connection)).is_ok())
         };
         let confirmed: Vec<usize> = std::thread::scope(|scope| {
             let writer = scope.spawn(|| (0..).take_while(|_| !ends.load(Relaxed)).filter(write).collect());

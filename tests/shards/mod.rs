@@ -168,7 +168,7 @@ impl Sharded {
         shown(&mut self.connect(shard, node), request)
     }
 
-    fn expect_soon(&self, shard: usize, node: usize, request: &str, part: &str) {
+    pub(crate) fn expect_soon(&self, shard: usize, node: usize, request: &str, part: &str) {
         eventually(request, || {
             let reply = self.ask(shard, node, request);
             // An integer is also a part of the address in a redirect.

@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use super::{Sharded, shown};
-use crate::cluster::eventually;
 use crate::cluster::resp::{Connection, Reply, words};
+use crate::cluster::{eventually, paced};
 
 /// The slot of the hash tag `b`, which the first shard has.
 pub(super) const SLOT: &str = "3300";
@@ -71,6 +71,39 @@ impl Following {
                 Some(words) => panic!("{requests:?}: {}", words.join(" ")),
             }
         }
+    }
+
+    /// Sends a random pipeline that reads and increments a counter, whose value is `count`. Returns
+    /// its value afterwards. A request that is redirected must have no effect.
+    fn count_in_pipeline(&mut self, mut count: i64) -> i64 {
+        let forms = [
+            (0, "STRLEN {b}piped"),
+            (0, "EVAL_RO return(redis.call('strlen',KEYS[1])) 1 {b}piped"),
+            (1, "APPEND {b}piped x"),
+            (1, "MULTI; APPEND {b}piped x; EXEC"),
+            (1, "EVAL return(redis.call('append',KEYS[1],'x')) 1 {b}piped"),
+        ];
+        let steps: Vec<_> = (0..fastrand::u8(2..10)).map(|_| forms[fastrand::usize(..forms.len())]).collect();
+        let requests: Vec<_> = steps.iter().flat_map(|(_, form)| form.split("; ").map(words)).collect();
+        let replies = self.0.ask_all(&requests);
+
+        let mut left = &replies[..];
+        for (added, form) in &steps {
+            let own = left.split_off(..form.split("; ").count()).expect("each request has a reply");
+            let moved = own.iter().find_map(|reply| match reply {
+                Reply::Line(line) if line.starts_with("-MOVED ") => line.split(' ').nth(2),
+                _ => None,
+            });
+            if let Some(address) = moved {
+                self.0 = Connection::open(address).expect("it runs");
+                continue;
+            }
+
+            count += added;
+            let last = own.last().expect("a step has a request");
+            assert_eq!(last.items().first().unwrap_or(last).integer(), Some(count), "{steps:?}: {replies:?}");
+        }
+        count
     }
 
     fn number(&mut self, requests: &[&[&str]]) -> String {
@@ -151,7 +184,7 @@ fn commands_transactions_scripts_and_pops_count_once_while_their_slot_moves() {
     let run = |step: fn(&mut Following, &str) -> String| {
         let mut client = Following(cluster.connect(0, follower));
         for count in (1u64..).map(|count| count.to_string()).take_while(|_| !is_done.load(Relaxed)) {
-            assert_eq!(step(&mut client, &count), count);
+            assert_eq!(paced(|| step(&mut client, &count)), count);
         }
     };
     std::thread::scope(|scope| {
@@ -168,6 +201,13 @@ fn commands_transactions_scripts_and_pops_count_once_while_their_slot_moves() {
                 client.call_all(&[&["RPUSH", "{b}jobs", count]]);
                 client.call_all(&[&["BLPOP", "{b}jobs", "0"]]).items()[1].text().expect("an element")
             });
+        });
+        scope.spawn(|| {
+            let mut client = Following(cluster.connect(0, follower));
+            let mut count = 0;
+            while !is_done.load(Relaxed) {
+                count = paced(|| client.count_in_pipeline(count));
+            }
         });
         let moved = [2, 1, 2, 1].map(|to| cluster.try_command(&format!("shard move {SLOT} --to {to}")));
         is_done.store(true, Relaxed);

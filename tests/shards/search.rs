@@ -4,7 +4,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::{KEYS, Sharded, shown};
-use crate::cluster::eventually;
+use crate::cluster::{eventually, paced};
 
 const CREATE: &str = "FT.CREATE i PREFIX 1 k: SCHEMA n NUMERIC v VECTOR FLAT 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2";
 const COUNT: &str = "FT.SEARCH i * LIMIT 0 0";
@@ -31,12 +31,19 @@ fn any_node_answers_for_all_shards_or_not_at_all() {
     cluster.put_documents();
     assert_eq!(cluster.ask(0, follower, CREATE), "+OK");
     assert_eq!(cluster.ask(2, 0, CREATE), "-Index already exists");
+    // A shard learns the levels of the others from their reports.
+    cluster.expect_soon(0, follower, "FT.ALIASUPDATE a i", "+OK");
+    cluster.expect_soon(1, 0, "FT.TAGVALS a g", "No such field");
+    assert_eq!(cluster.ask(1, 0, "FT.ALTER a SCHEMA ADD n AS g TAG"), "+OK");
+    assert!(cluster.search(1, 0, "FT.TAGVALS a g").starts_with(r#"*[$"0", $"1", $"10", $"11", "#));
     for (shard, node) in [(0, follower), (1, 0), (2, 0)] {
         let search = |request| cluster.search(shard, node, request);
         assert_eq!(search("FT.SEARCH i * NOCONTENT SORTBY n DESC LIMIT 1 2"), r#"*[:26, $"k:24", $"k:23"]"#);
         let nearest = "FT.SEARCH i *=>[KNN,3,@v,$v] NOCONTENT PARAMS 2 v m DIALECT 2";
         assert_eq!(search(nearest), r#"*[:3, $"k:12", $"k:11", $"k:13"]"#);
         assert_eq!(search("FT.AGGREGATE i * GROUPBY 0 REDUCE SUM 1 @n AS all"), r#"*[:1, *[$"all", $"325"]]"#);
+        let extremes = "FT.AGGREGATE a @g:{1*} GROUPBY 0 REDUCE MAX 1 @n AS m REDUCE COUNT 0 AS c";
+        assert_eq!(search(extremes), r#"*[:1, *[$"m", $"19", $"c", $"11"]]"#);
         assert!(search("FT.INFO i").contains("num_docs, :26,"), "{}", search("FT.INFO i"));
         assert!(search("FT.SEARCH i @n:[x] DIALECT 2").starts_with("-ERR Expected a number"));
     }
@@ -57,6 +64,7 @@ fn any_node_answers_for_all_shards_or_not_at_all() {
     assert_eq!(cluster.ask(1, 0, "FT.DROPINDEX i DD"), "+OK");
     assert_eq!([0, 1, 2].map(|shard| cluster.ask(shard, cluster.leader(shard), "DBSIZE")), [":0", ":0", ":1"]);
     assert_eq!(cluster.ask(2, 0, COUNT), "-ERR i: no such index");
+    assert_eq!(cluster.ask(2, 0, "FT.SEARCH a *"), "-ERR a: no such index");
 }
 
 #[test]
@@ -75,7 +83,7 @@ fn each_document_counts_once_while_slots_move() {
         let search = |shard| {
             let mut answers_count = 0;
             while !is_done.load(Relaxed) || answers_count == 0 {
-                let reply = cluster.search(shard, 0, COUNT);
+                let reply = paced(|| cluster.search(shard, 0, COUNT));
                 assert!(reply == "*[:26]" || reply.starts_with("-TRYAGAIN"), "{reply}");
                 answers_count += usize::from(reply == "*[:26]");
             }
@@ -93,9 +101,10 @@ fn permissions_memory_expiry_flushes_and_scripts_hold_on_all_shards() {
     let cluster = Sharded::start(&[1, 1]);
     let [here, there] = [KEYS[0], KEYS[2]].map(|tag| format!("k:{{{tag}}}"));
     assert_eq!(cluster.ask(1, 0, &format!("HSET {there} n 1 large {}", "x".repeat(400_000))), ":2");
-    assert_eq!(cluster.ask(0, 0, "CONFIG SET maxmemory 600000"), "+OK");
+    assert_eq!(cluster.ask(0, 0, "CONFIG SET maxmemory 2000000"), "+OK");
     assert!(cluster.ask(0, 0, "FT.CREATE text SCHEMA large TEXT").starts_with("-OOM the index does not fit"));
     assert_eq!(cluster.ask(0, 0, CREATE), "+OK");
+    cluster.expect_soon(0, 0, "FT.ALTER i SCHEMA ADD large TEXT", "-OOM the index does not fit");
 
     assert_eq!(cluster.ask(0, 0, &format!("ACL SETUSER u on nopass +@all ~{here}*")), "+OK");
     for request in [COUNT, "FT.INFO i", "FT.DROPINDEX i DD", "FT.CREATE j PREFIX 1 k: SCHEMA n TAG"] {
@@ -120,4 +129,54 @@ fn permissions_memory_expiry_flushes_and_scripts_hold_on_all_shards() {
     assert_eq!([0, 1].map(|shard| cluster.search(shard, 0, "FT._LIST")), [r#"*[$"i"]"#; 2]);
     assert_eq!(cluster.ask(1, 0, "FLUSHALL"), "+OK");
     cluster.expect_soon(0, 0, COUNT, "no such index");
+}
+
+#[test]
+fn a_shard_that_holds_its_upgrade_gets_no_alias_and_keeps_new_indexes_at_the_first_formula() {
+    let mut cluster = Sharded::prepare(&[1, 1]);
+    cluster.run_with(0, 0, &cluster.shard_options(0, 1));
+    cluster.expect_soon(0, 0, "SET a 1", "+OK");
+    assert_eq!(cluster.ask(0, 0, CREATE), "+OK");
+    cluster.expect_soon(0, 0, "FT.ALIASUPDATE a i", "+OK");
+    cluster.run_with(1, 0, &[cluster.shard_options(1, 2), vec!["--hold-upgrade".to_owned()]].concat());
+    cluster.add(1);
+
+    cluster.expect_soon(1, 0, COUNT, "0");
+    assert_eq!(cluster.ask(1, 0, "FT.SEARCH a *"), "-ERR a: no such index");
+    assert_eq!(cluster.search(0, 0, "FT.SEARCH a *"), "*[:0]");
+    assert_eq!(cluster.ask(0, 0, "FT.CREATE early SCHEMA t TEXT"), "+OK");
+
+    cluster.try_command_at(1, "upgrade").expect("the shard is upgraded");
+    eventually("the alias", || {
+        Some(cluster.search(1, 0, "FT.SEARCH a *")).filter(|reply| reply == "*[:0]").ok_or("none")
+    });
+    cluster.expect_soon(0, 0, "FT.ALIASUPDATE a early", "+OK");
+    assert_eq!(cluster.ask(0, 0, "FT.CREATE late SCHEMA t TEXT"), "+OK");
+    for (index, formula) in [("early", 1), ("late", 2)] {
+        let info = cluster.search(0, 0, &format!("FT.INFO {index}"));
+        assert!(info.contains(&format!("memory_formula, :{formula}")), "{info}");
+    }
+}
+
+#[test]
+fn a_change_on_another_shard_does_not_bring_a_dropped_index_back() {
+    let cluster = Sharded::start(&[1, 1]);
+    for round in 0..5 {
+        assert_eq!(cluster.ask(0, 0, CREATE), "+OK", "round {round}");
+        cluster.expect_soon(1, 0, "FT.ALTER i SCHEMA ADD first TAG", "+OK");
+
+        let is_dropped = AtomicBool::new(false);
+        let dropped = std::thread::scope(|scope| {
+            scope.spawn(|| {
+                for number in (0..).take_while(|_| !is_dropped.load(Relaxed)) {
+                    cluster.ask(1, 0, &format!("FT.ALTER i SCHEMA ADD field{number} TAG"));
+                }
+            });
+            let reply = cluster.ask(0, 0, "FT.DROPINDEX i DD");
+            is_dropped.store(true, Relaxed);
+            reply
+        });
+        assert_eq!(dropped, "+OK");
+        assert_eq!([0, 1].map(|shard| cluster.search(shard, 0, "FT._LIST")), ["*[]"; 2], "round {round}");
+    }
 }

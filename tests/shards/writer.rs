@@ -7,7 +7,7 @@ use std::thread::JoinHandle;
 
 use redis::cluster::ClusterClient;
 
-use crate::cluster::eventually;
+use crate::cluster::{eventually, paced};
 
 pub(super) struct Writer {
     client: ClusterClient,
@@ -21,6 +21,8 @@ pub(super) struct Writer {
 struct Progress {
     /// The acknowledged writes of each key.
     counts: [AtomicU64; 3],
+    /// Whether the test waits for writes. Then the client does not rest.
+    is_awaited: AtomicBool,
     ends: AtomicBool,
 }
 
@@ -39,10 +41,13 @@ impl Writer {
     pub(super) fn expect_more(&self) {
         let counts = || self.progress.counts.each_ref().map(|count| count.load(Relaxed));
         let before = counts();
+
+        self.progress.is_awaited.store(true, Relaxed);
         eventually("more writes", || match counts() {
             now if now.iter().zip(before).all(|(now, before)| *now > before + 10) => Ok(()),
             now => Err(format!("{now:?} after {before:?}")),
         });
+        self.progress.is_awaited.store(false, Relaxed);
     }
 
     /// Stops the client, and expects all its acknowledged writes.
@@ -67,7 +72,9 @@ impl Drop for Writer {
 fn write(client: &ClusterClient, keys: [&str; 3], progress: &Progress) -> Vec<usize> {
     let (mut connection, mut acknowledged) = (client.get_connection().expect("it connects"), Vec::new());
     for number in (0..).take_while(|_| !progress.ends.load(Relaxed)) {
-        if redis::cmd("SADD").arg(keys[number % 3]).arg(number).exec(&mut connection).is_ok() {
+        let mut add = || redis::cmd("SADD").arg(keys[number % 3]).arg(number).exec(&mut connection).is_ok();
+        let is_acknowledged = if progress.is_awaited.load(Relaxed) { add() } else { paced(add) };
+        if is_acknowledged {
             acknowledged.push(number);
             progress.counts[number % 3].fetch_add(1, Relaxed);
         } else if let Ok(new) = client.get_connection() {

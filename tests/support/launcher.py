@@ -10,11 +10,14 @@ import socket
 import subprocess
 import tempfile
 import time
+import urllib.request
 
 TAKEN_PORTS = set()
 # The nodes of `sharded_cluster`, and the distance between the client port and the peer port of each.
 NODES = 9
 PEER_PORT_OFFSET = 100
+# Whether clients that may use any node connect to `kv-node proxy` instead.
+USES_PROXY = os.environ.get("KV_TEST_PROXY") == "1"
 
 
 class Cluster:
@@ -29,6 +32,7 @@ class Cluster:
         self.ports = {node: free_port() for node in range(1, count + 1)}
         self.peers = {node: f"127.0.0.1:{free_port()}" for node in self.ports}
         self.processes = {}
+        self.proxy = None
         if not starts:
             return
 
@@ -73,10 +77,18 @@ class Cluster:
         raise TimeoutError(f"no leader; see {self.dir}")
 
     def urls(self):
-        """The addresses of all nodes. The leader's is the last."""
+        """The addresses of all nodes. The leader's is the last. With KV_TEST_PROXY=1, each is that of one proxy."""
         leader = self.leader()
+        if USES_PROXY:
+            return [f"redis://127.0.0.1:{(self.proxy or self.start_proxy()).port}/0"] * len(self.ports)
         nodes = sorted(self.ports, key=lambda node: node == leader)
         return [f"redis://127.0.0.1:{self.ports[node]}/0" for node in nodes]
+
+    def start_proxy(self, port=None):
+        """Starts a proxy in front of all nodes, and returns it when it is ready."""
+        self.proxy = Proxy(self, port or free_port())
+        self.proxy.await_ready()
+        return self.proxy
 
     def kill_leader(self):
         process = self.processes.pop(self.leader())
@@ -91,13 +103,47 @@ class Cluster:
         self.leader()
 
     def close(self, keep_logs=False):
-        for process in self.processes.values():
+        for process in [*([self.proxy.process] if self.proxy else []), *self.processes.values()]:
             process.kill()
             process.wait()
         if keep_logs:
             print(f"logs of the nodes: {self.dir}")
         else:
             shutil.rmtree(self.dir)
+
+
+class Proxy:
+    """`kv-node proxy`. Its cluster ends it, and keeps its log with those of the nodes."""
+
+    def __init__(self, cluster, port):
+        self.port, self.http, self.log = port, f"127.0.0.1:{free_port()}", f"{cluster.dir}/proxy.log"
+        command = proxy_command(cluster.binary, f"127.0.0.1:{port}", [f"127.0.0.1:{node}" for node in cluster.ports.values()])
+        with open(self.log, "a") as log:
+            self.process = subprocess.Popen([*command, f"--http={self.http}"], stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+
+    def metric(self, name):
+        """The sum of all samples of a metric."""
+        direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        with direct.open(f"http://{self.http}/metrics", timeout=10) as page:
+            samples = [line.split() for line in page.read().decode().splitlines() if not line.startswith("#")]
+        values = [int(value) for series, value in samples if series.partition("{")[0] == name]
+        if not values:
+            raise KeyError(name)
+        return sum(values)
+
+    def await_ready(self):
+        until = time.monotonic() + 60
+        while time.monotonic() < until and self.process.poll() is None:
+            with contextlib.suppress(OSError):
+                if self.metric("kv_proxy_ready"):
+                    return
+            time.sleep(0.05)
+        raise TimeoutError(f"the proxy is not ready; see {self.log}")
+
+
+def proxy_command(program, listen, nodes):
+    """The command line of a proxy. `nodes` has the client addresses of the nodes."""
+    return [program, "proxy", f"--listen={listen}", f"--addr={','.join(nodes)}"]
 
 
 def serve_command(program, node, directory, listen, peer_listen, peers):

@@ -1,19 +1,21 @@
 //! The direction of imports, between crates and within them.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use crate::{is_test, root, rust_files, without_tests};
 
 /// The files and folders of kv-repl's driver, each with those that it may import. A row names only
 /// rows above it, so that there are no circles. To read the driver, read it in this order.
-const DRIVER: [(&str, &[&str]); 32] = [
+const DRIVER: [(&str, &[&str]); 33] = [
     ("audit", &[]),
     ("caller", &[]),
     ("traits", &["audit"]),
     ("obstacle", &[]),
     ("lease", &[]),
     ("reads", &[]),
-    ("receipts", &[]),
+    ("kept_notes", &[]),
+    ("receipts", &["kept_notes"]),
     ("lock", &["receipts"]),
     ("stats", &[]),
     ("status", &["obstacle"]),
@@ -223,6 +225,7 @@ fn the_modules_of_each_crate_are_layers() {
     for (folder, layers) in LAYERS {
         let (source, layers) = (root().join(folder), layers.split(' ').collect::<Vec<_>>());
         let exports = std::fs::read_to_string(source.join("lib.rs")).expect("the root of the modules");
+        let mut origins = BTreeMap::new();
         let mut files = Vec::new();
         rust_files(&source, &mut files);
         // Tests may use everything, and so may the parts of the driver that only they run.
@@ -243,7 +246,8 @@ fn the_modules_of_each_crate_are_layers() {
             for used in roots_after(&code, "crate::").into_iter().chain(roots_after(&code, &upwards)) {
                 // A node holds the state of its reports, which in turn read the whole node.
                 let is_held = inside == Path::new("node/mod.rs") && used == "status";
-                if !is_held && layers[layer + 1..].iter().any(|above| [used, origin(&exports, used)].contains(above)) {
+                let origin = origins.entry(used.to_owned()).or_insert_with(|| origin(&exports, used).to_owned());
+                if !is_held && layers[layer + 1..].iter().any(|above| [used, origin.as_str()].contains(above)) {
                     upward.push(format!("{}: {used}", path.display()));
                 }
             }
@@ -254,7 +258,7 @@ fn the_modules_of_each_crate_are_layers() {
 
 /// The published crates, each with its folder and the others that it may depend on. A row names
 /// only rows above it, so that dependencies go one way.
-pub(crate) const CRATES: [(&str, &str, &str); 11] = [
+pub(crate) const CRATES: [(&str, &str, &str); 12] = [
     ("kv-wal", "kv-wal", ""),
     ("kv-store", "kv-store", "kv-wal"),
     ("kv-repl", "kv-repl", "kv-wal kv-store"),
@@ -263,17 +267,19 @@ pub(crate) const CRATES: [(&str, &str, &str); 11] = [
     ("kv-node-rdb", "kv-node/rdb", "kv-store kv-node-util kv-node-resp"),
     ("kv-node-lua", "kv-node/lua", "kv-store kv-node-util kv-node-resp"),
     ("kv-node-search", "kv-node/search", "kv-store kv-node-util kv-node-resp"),
+    ("kv-node-proxy", "kv-node/proxy", ""),
     ("kv-node-archive", "kv-node/archive", "kv-wal kv-store kv-repl kv-node-util"),
     (
         "kv-server",
         "kv-node/server",
-        "kv-wal kv-store kv-repl kv-node-util kv-node-resp kv-node-rdb kv-node-lua kv-node-search kv-node-archive",
+        "kv-wal kv-store kv-repl kv-node-util kv-node-resp kv-node-rdb kv-node-lua kv-node-search kv-node-archive \
+         kv-node-proxy",
     ),
     (
         "kv-node",
         "kv-node",
         "kv-wal kv-store kv-repl kv-node-util kv-node-resp kv-node-rdb kv-node-lua kv-node-search kv-node-archive \
-         kv-server",
+         kv-node-proxy kv-server",
     ),
 ];
 

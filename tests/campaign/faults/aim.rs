@@ -46,7 +46,9 @@ impl Faults<'_, '_> {
         let hits_source = nth_kill.map_or(random.bool(), |nth| nth != 1);
         let hits_all = nth_kill.map_or(random.u8(..4) == 0, |nth| nth == 2);
         let hits_order = self.held_order.is_some();
-        let hits_leader = hits_order || nth_kill.is_some() || bites.bitten == 0 || random.bool();
+        // The clients of a proxy are all at the leader, so a fault of a follower would not bite.
+        let has_proxy = self.servers.proxy.is_some();
+        let hits_leader = hits_order || has_proxy || nth_kill.is_some() || bites.bitten == 0 || random.bool();
         let hits_worker = match fault {
             Fault::Stop => !hits_order && (bites.made == 0 || random.bool()),
             Fault::Kill => !hits_leader && random.bool(),

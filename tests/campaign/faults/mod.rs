@@ -168,6 +168,7 @@ impl<'a> Faults<'a, '_> {
                     self.make(*fault)?;
                     self.let_a_move_end();
                     self.await_progress()?;
+                    self.stage.end_outage();
                 }
             }
         }
@@ -209,6 +210,9 @@ impl<'a> Faults<'a, '_> {
         let phase = self.phase_under_fault();
         self.stage.note(&format!("FAULT {} begins; the leader is {}", name(&fault), self.servers.address(leader)));
         let shard = self.servers.shard_of(victim);
+        if victims.len() > 1 && matches!(fault, Fault::Kill | Fault::Stop | Fault::Power | Fault::Disk) {
+            self.stage.begin_outage();
+        }
         let has_bitten = match fault {
             Fault::Kill => self.kill(&victims, leader)?,
             Fault::Stop => self.stop(&victims, leader)?,

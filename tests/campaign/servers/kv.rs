@@ -7,7 +7,7 @@ use std::process::Command;
 use serde_json::Value;
 
 use super::{Server, Servers};
-use crate::cluster::{Process, Serve, free_port};
+use crate::cluster::{Process, Proxy, Serve, free_port};
 use crate::hosts::execute;
 use crate::wire::{probe, probe_json};
 
@@ -40,6 +40,12 @@ impl Servers<'_> {
         if has_shard_option {
             command.args(["--shard", &shard.to_string(), "--shard-peers", &self.as_shard_peers(everyone)]);
         }
+    }
+
+    /// The proxy is told only the first members, and must learn the later ones.
+    pub(super) fn start_proxy(&self) -> Proxy {
+        let addresses: Vec<String> = self.members().iter().map(|host| self.address(*host).to_string()).collect();
+        Proxy::start_program(&self.program, &addresses, &self.dir, &[])
     }
 
     fn as_peer(&self, host: usize) -> String {

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use crate::cluster::{PATIENCE, Process, free_port};
+use crate::cluster::{PATIENCE, Process, Proxy, free_port};
 use crate::entrance::{Entrance, Layout};
 use crate::hosts::{Hosts, execute};
 use crate::options::{Options, System};
@@ -45,6 +45,8 @@ pub(crate) struct Servers<'a> {
     pub(crate) shards: BTreeMap<u64, Vec<usize>>,
     pub(crate) is_redis: bool,
     pub(crate) is_sharded: bool,
+    /// With `--proxy`. It runs on the machine of the clients, and no fault hits it.
+    pub(crate) proxy: Option<Proxy>,
     /// Whether new nodes get `--shard`. With `--grow`, they follow the last restarted node.
     gives_shard_option: bool,
     is_drop_in: bool,
@@ -64,6 +66,7 @@ impl<'a> Servers<'a> {
             shards: BTreeMap::new(),
             is_redis: options.system == System::Redis,
             is_sharded: options.is_sharded(),
+            proxy: None,
             gives_shard_option: options.is_sharded() && !options.grow,
             is_drop_in: options.is_drop_in(),
             last_id: 0,
@@ -79,6 +82,9 @@ impl<'a> Servers<'a> {
                 servers.prepare_redis(host);
             }
             servers.run(host);
+        }
+        if options.proxy {
+            servers.proxy = Some(servers.start_proxy());
         }
         servers
     }
@@ -133,6 +139,9 @@ impl<'a> Servers<'a> {
     }
 
     pub(crate) fn entrance(&self) -> Entrance {
+        if let Some(proxy) = &self.proxy {
+            return Entrance::Proxy(proxy.address);
+        }
         match (self.is_redis, self.is_sharded) {
             (false, _) => Entrance::Nodes(self.layout()),
             (true, true) => Entrance::RedisCluster(self.layout()),

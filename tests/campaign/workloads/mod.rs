@@ -14,6 +14,7 @@ mod lists;
 mod locks;
 mod objects;
 mod pairs;
+mod pipelines;
 mod search;
 mod streams;
 mod writes;
@@ -33,6 +34,8 @@ pub(crate) enum Kind {
     Registers,
     /// Linearizable MULTI, with and without WATCH
     Transactions,
+    /// Pipelines that mix reads, writes, transactions and scripts
+    Pipelines,
     /// Transfers between accounts, in scripts
     Bank,
     /// Locks with a TTL
@@ -71,9 +74,10 @@ impl Kind {
             Kind::Collections | Kind::Lists | Kind::Streams | Kind::Pubsub => system != System::Release,
             // Redis Cluster does not tell a client that the slot of an absent key has left.
             Kind::Caches => system == System::This || (system == System::Redis && !options.is_sharded()),
-            Kind::Json | Kind::Search => system == System::This,
+            Kind::Json | Kind::Search | Kind::Pipelines => system == System::This,
             Kind::Jobs => options.is_drop_in(),
-            Kind::Watches => system != System::Redis && !options.is_sharded(),
+            // A proxy does not resume `KV.WATCH`.
+            Kind::Watches => system != System::Redis && !options.is_sharded() && !options.proxy,
             Kind::Ballast => options.is_sharded(),
             Kind::Pairs => options.grow,
             Kind::Archive => system != System::Redis,
@@ -86,6 +90,7 @@ impl Kind {
             Kind::Writes => Box::new(writes::Writes::default()),
             Kind::Registers => Box::new(objects::Objects::new(objects::Style::Registers)),
             Kind::Transactions => Box::new(objects::Objects::new(objects::Style::Transactions)),
+            Kind::Pipelines => Box::new(pipelines::Pipelines::default()),
             Kind::Bank => Box::new(bank::Bank::default()),
             Kind::Locks => Box::new(locks::Locks::default()),
             Kind::Collections => Box::new(collections::Collections::default()),
@@ -185,6 +190,7 @@ pub(crate) fn test_checkers() -> usize {
     let mut cases = Cases(0);
     writes::test_checker(&mut cases);
     objects::test_checker(&mut cases);
+    pipelines::test_checker(&mut cases);
     bank::test_checker(&mut cases);
     locks::test_checker(&mut cases);
     collections::test_checker(&mut cases);

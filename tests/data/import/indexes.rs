@@ -102,6 +102,8 @@ struct State {
     /// The commands after the snapshot.
     stream: Vec<u8>,
     refuses_list: bool,
+    /// The index of each alias; `None` for a release without `FT.ALIASLIST`.
+    aliases: Option<BTreeMap<&'static str, &'static str>>,
 }
 
 impl Mock {
@@ -155,6 +157,9 @@ fn answer(request: &[&str], state: &State) -> Vec<u8> {
         ["FT._LIST"] if state.refuses_list => "-NOPERM no permission\r\n".to_owned(),
         ["FT._LIST"] => encode(&state.indexes.keys().copied().collect()),
         ["FT.INFO", name] => state.indexes.get(*name).map_or("-Unknown index name\r\n".to_owned(), encode),
+        ["FT.ALIASLIST", name] if let Some(all) = &state.aliases => {
+            encode(&all.iter().filter(|(_, index)| *index == name).map(|(alias, _)| *alias).collect())
+        }
         ["FT.SYNDUMP", "synonyms"] => encode(&json!(["tea", ["group"]])),
         ["FT.SYNDUMP", _] => encode(&json!([])),
         _ => "-ERR unknown command\r\n".to_owned(),
@@ -164,6 +169,10 @@ fn answer(request: &[&str], state: &State) -> Vec<u8> {
 
 fn names(node: &mut Connection) -> Vec<String> {
     node.ask("FT._LIST").items().iter().filter_map(Reply::text).collect()
+}
+
+fn aliases(node: &mut Connection, index: &str) -> Vec<String> {
+    node.call(&["FT.ALIASLIST", index]).items().iter().filter_map(Reply::text).collect()
 }
 
 fn await_names(node: &mut Connection, expected: &[&str]) {
@@ -195,28 +204,33 @@ fn a_live_import_creates_the_indexes_and_the_comparison_covers_them() {
     let node = &mut connect(&cluster, 1);
     let redis = Mock::start([("teas", teas()), ("notes", notes())]);
     let from = |more: &[&'static str]| [&["--from", redis.url.as_str()], more].concat();
-    import(&address, &from(&["--dry-run"]), 0, "found 0 keys, 2 search indexes");
-    assert!(names(node).is_empty());
+    let printed = import(&address, &from(&["--dry-run"]), 0, "found 0 keys, 2 search indexes");
+    assert!(printed.contains("Redis does not answer FT.ALIASLIST") && names(node).is_empty(), "{printed}");
+    redis.change(|state| state.aliases = Some([("drinks", "teas"), ("memos", "notes")].into()));
 
     let spool = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     Importer::start(&address, &["--from", &redis.url, "--spool", &spool.path().display().to_string()])
         .await_text("following");
     assert_defined(node, "teas", TEAS);
     assert_defined(node, "notes", NOTES);
+    assert_eq!(aliases(node, "teas"), ["drinks"]);
     import(&address, &from(&["--compare"]), 0, "both sides are equal");
 
     run(node, "FT.DROPINDEX teas; FT.DROPINDEX notes; FT.CREATE notes SCHEMA t TAG; FT.CREATE own SCHEMA t TAG");
-    let printed = import(&address, &from(&["--compare"]), 1, "3 search indexes differ");
+    run(node, "FT.ALIASADD memos own; FT.ALIASADD mine notes");
+    let printed = import(&address, &from(&["--compare"]), 1, "6 search indexes and aliases differ");
+    assert!(printed.contains("the alias \"memos\" has another index"), "{printed}");
     for line in ["\"teas\" is only in Redis", "\"notes\" has another definition", "\"own\" is only in the cluster"] {
         assert!(printed.contains(line), "{printed}");
     }
     import(&address, &from(&["--cut-over"]), 0, "the cutover is complete");
     import(&address, &from(&["--compare"]), 0, "both sides are equal");
     assert_eq!(names(node), ["notes", "teas"]);
+    assert_eq!(aliases(node, "notes"), ["memos"]);
 }
 
 #[test]
-fn the_stream_creates_and_drops_indexes() {
+fn the_stream_creates_alters_and_drops_indexes_and_aliases() {
     let cluster = one_node();
     let node = &mut connect(&cluster, 1);
     // `FT._LIST` is ahead of the snapshot: it has the last definition of `teas`, and lacks `gone`.
@@ -225,19 +239,23 @@ fn the_stream_creates_and_drops_indexes() {
         "_FT._DROPINDEXIFX gone _FORCEKEEPDOCS; FT._CREATEIFNX teas PREFIX 1 a SCHEMA t TAG; HSET a t x; HSET b t x; \
          HSET c t x; FT._DROPINDEXIFX teas DD; _FT._CREATEIFNX kept PREFIX 1 b SCHEMA t TAG; SELECT 3; SET k v; \
          _FT._DROPINDEXIFX kept _FORCEKEEPDOCS; SELECT 0; _FT._CREATEIFNX teas {TEAS}; \
-         _FT._CREATEIFNX all SCHEMA t TAG SORTABLE; HSET d t x"
+         _FT._CREATEIFNX all SCHEMA t TAG SORTABLE; HSET d t x; FT._ALIASADDIFNX old teas; FT._ALIASADDIFNX any teas; \
+         FT.ALIASUPDATE any all; FT._ALIASDELIFX old; FT._ALTERIFNX any SCHEMA ADD t AS u TEXT; \
+         FT._ALTERIFNX teas SCHEMA ADD at GEO; FT._ALTERIFNX gone SCHEMA ADD t TAG; FT._ALIASADDIFNX lost gone"
     );
     redis.change(|state| state.stream = aof_of(&several(&stream)));
     Importer::start(&cluster.address(1), &["--from", &redis.url]).await_text("lag 0 bytes");
     assert_eq!(names(node), ["all", "teas"]);
     assert_defined(node, "teas", TEAS);
-    let found = node.ask("FT.SEARCH all @t:{x} NOCONTENT");
+    assert_eq!([aliases(node, "all"), aliases(node, "teas")], [&["any"][..], &[]]);
+    let found = node.ask("FT.SEARCH any @u:x NOCONTENT");
     assert_eq!(found.items().iter().filter_map(Reply::text).collect::<Vec<_>>(), ["b", "c", "d"]);
 
-    redis
-        .change(|state| state.stream.extend(aof_of(&several("FT._DROPIFX all; _FT._ALTERIFNX teas SCHEMA ADD t TAG"))));
-    import(&cluster.address(1), &["--from", &redis.url], 1, "the command \"_FT._ALTERIFNX\" is not supported");
-    assert_eq!(node.ask("DBSIZE").integer(), Some(0));
+    // At that time, `any` may have been the name of an index that `FT._LIST` no longer had.
+    let drops = "FT._DROPIFX any; FT._DROPINDEXIFX all; _FT._ALTERIFNX teas SCHEMA ADD s GEOSHAPE";
+    redis.change(|state| state.stream.extend(aof_of(&several(drops))));
+    import(&cluster.address(1), &["--from", &redis.url], 1, "'GEOSHAPE' is not supported");
+    assert_eq!(node.ask("DBSIZE").integer(), Some(3));
     Importer::start(&cluster.address(1), &["--from", &redis.url, "--skip-unsupported"]).await_text("lag 0 bytes");
     assert_eq!(names(node), ["teas"]);
 }
@@ -249,7 +267,7 @@ fn an_index_that_does_not_fit_is_named_before_anything_is_written() {
     let node = &mut connect(&cluster, 1);
     let unfit = [
         ("filter", with_field("GEO", &[], &["filter", "@age>3"]), "FILTER"),
-        ("german", with_field("GEO", &[], &["default_language", "german"]), "german"),
+        ("chinese", with_field("GEO", &[], &["default_language", "chinese"]), "chinese"),
         ("offsets", with_field("GEO", &["NOOFFSETS"], &[]), "NOOFFSETS"),
         ("shape", with_field("GEOSHAPE coord_system FLAT", &[], &[]), "the GEOSHAPE field \"f\""),
         ("svs", with_field("VECTOR algorithm SVS-VAMANA dim 2 graph_max_degree 32", &[], &[]), "SVS-VAMANA"),
@@ -311,19 +329,26 @@ fn shards_follow_the_indexes_of_an_unsharded_kv() {
     let old = &mut connect(&source, 1);
     // The keys are on different shards.
     run(old, &format!("FT.CREATE teas {TEAS}; HSET a t x; HSET b t x"));
+    let newer = "FT.CREATE texts LANGUAGE german SCHEMA t TEXT; FT.ALTER texts SCHEMA ADD weight NUMERIC";
+    run(old, &format!("{newer}; FT.ALIASADD alias texts"));
     let shards = Sharded::start(&[1, 1]);
     let new = &mut Connection::open(&shards.address(1, 0)).expect("it listens");
+    // A shard learns the levels of the others from their reports.
+    for shard in 0..2 {
+        shards.expect_soon(shard, 0, "FT.ALIASDEL alias", "Alias does not exist");
+    }
     let url = format!("redis://{}", source.address(1));
     let mut importer = Importer::start(&shards.address(0, 0), &["--from", &url]);
     importer.await_text("following");
-    await_names(new, &["teas"]);
+    await_names(new, &["teas", "texts"]);
     run(old, "FT.DROPINDEX teas; FT.CREATE all SCHEMA t TAG");
-    await_names(new, &["all"]);
+    await_names(new, &["all", "texts"]);
     eventually("both documents", || match new.ask("FT.SEARCH all @t:{x} LIMIT 0 0") {
         reply if reply.items().first().and_then(Reply::integer) == Some(2) => Ok(()),
         reply => Err(format!("{reply:?}")),
     });
     import(&shards.address(0, 0), &["--from", &url, "--compare"], 0, "both sides are equal");
+    assert_eq!(aliases(new, "texts"), ["alias"]);
 }
 
 /// Runs `kv-node`, and returns its JSON.
@@ -342,17 +367,18 @@ fn a_restore_creates_the_absent_indexes_that_cover_its_keys() {
     let cluster = one_node();
     let node = &mut connect(&cluster, 1);
     run(node, &format!("FT.CREATE teas {TEAS}; FT.CREATE notes {NOTES}; FT.CREATE cups PREFIX 1 cup: SCHEMA t TAG"));
-    run(node, "HSET tea:1 name mint");
+    run(node, "HSET tea:1 name mint; FT.ALIASADD drinks teas; FT.ALIASADD moved teas");
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let file = dir.path().join("backup").display().to_string();
     report(&["backup", "--addr", &cluster.address(1), "--to", &file]);
 
-    run(node, "FLUSHALL; FT.CREATE notes SCHEMA newer TAG");
+    run(node, "FLUSHALL; FT.CREATE notes SCHEMA newer TAG; FT.ALIASADD moved notes");
     assert_eq!(restore(&file, &cluster, "tea:1"), json!({ "restored": 1, "kept": 1 }));
     assert_eq!(names(node), ["notes", "teas"]);
     assert_defined(node, "teas", TEAS);
     assert_defined(node, "notes", "SCHEMA newer TAG");
-    assert_eq!(node.ask("FT.SEARCH teas mint NOCONTENT").items()[1].text().as_deref(), Some("tea:1"));
+    assert_eq!(node.ask("FT.SEARCH drinks mint NOCONTENT").items()[1].text().as_deref(), Some("tea:1"));
+    assert_eq!(aliases(node, "notes"), ["moved"]);
     assert_eq!(restore(&file, &cluster, ""), json!({ "restored": 1, "kept": 2 }));
     assert_eq!(names(node), ["cups", "notes", "teas"]);
 }

@@ -103,13 +103,30 @@ fn what_cannot_be_repeated_stops_an_import() {
     let address = cluster.address(1);
     let file = |json_id, count| snapshot(["valkey-ver", "8.1.1"], &["k".to_owned()], json_id, count);
     import_bytes(&address, &[file(JSON_ID, 1)], 1, "the state of the module type scdtype00 is not supported");
-    import_bytes(&address, &[file(JSON_ID + 1, 0)], 1, "ReJSON-RL in its version 4 is not supported");
+    import_bytes(&address, &[file(JSON_ID + 2, 0)], 1, "ReJSON-RL in its version 5 is not supported");
     for (change, error) in [
         ("JSON.SET k $.absent.member 1", "the parent of its path does not exist"),
         ("JSON.CLEAR k $['a','s']", "matches of several types is not supported: k"),
         ("JSON.NUMMULTBY k $.a[3] 9000000000000000000", "numeric overflow"),
     ] {
         import_bytes(&address, &[file(JSON_ID, 0), aof_of(&several(change))], 1, error);
+    }
+}
+
+#[test]
+fn numbers_that_lose_digits_are_reported() {
+    let cluster = one_node();
+    let record = [vec![7], short_string("k"), module_id(JSON_ID), vec![5], short_string("[12345678901234567.89]")];
+    let start = [b"REDIS0011\xfa".to_vec(), short_string("valkey-ver"), short_string("8.1.1")];
+    let changes = aof_of(&several("JSON.MSET 99999999999999999999999 $ 0.1 m $ 18446744073709551617"));
+    let file = [start.concat(), record.concat(), vec![0, 0xff], vec![0; 8], changes];
+
+    for line in [
+        r#"loses digits: key "k" in database 0: the JSON number "12345678901234567.89" becomes the nearest double"#,
+        r#"key "m" in database 0: the JSON number "18446744073709551617""#,
+        "imported 1 keys, 1 commands, 2 JSON values with rounded numbers",
+    ] {
+        import_bytes(&cluster.address(1), &file, 0, line);
     }
 }
 

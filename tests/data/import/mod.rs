@@ -4,6 +4,7 @@
 
 mod cutover;
 mod data;
+mod documents;
 mod files;
 mod forms;
 mod grants;

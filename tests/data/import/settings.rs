@@ -50,7 +50,11 @@ fn a_redis_conf_becomes_a_valid_file_of_settings() {
     };
     let plain = "bind 127.0.0.1 -::1\nport 1\nport 7000\nmaxmemory 2g\nMaxmemory-Policy allkeys-lfu\ndatabases 4\n\
                  notify-keyspace-events \"Ex\"\nlua-time-limit 100\ncluster-enabled yes\n";
+    let limits =
+        "client-output-buffer-limit pubsub 1 1 1\nclient-output-buffer-limit pubsub 1gb 8mb 60 replica 1 1 1\n";
+    let plain = &format!("{plain}{limits}");
     let (_, toml) = convert(plain.as_bytes());
+    assert!(toml.contains("client-output-buffer-limit = \"pubsub 1gb 8mb 60\"\n"), "{toml}");
     for line in
         [r#"listen = "127.0.0.1:7000""#, "max-memory = 2000000000", r#""allkeys-lfu""#, "databases = 4", r#""xE""#]
     {

@@ -10,7 +10,7 @@ use crate::cluster::certificates::{Authority, Validity};
 use crate::cluster::{Cluster, Setup, run_kv_node};
 
 /// Writes a certificate for all nodes on this machine. Returns the options for them.
-fn certificates(dir: &Path) -> Vec<String> {
+pub(super) fn certificates(dir: &Path) -> Vec<String> {
     let authority = Authority::new();
     let [cert, key] = authority.issue(&dir.join("node.pem"), Validity::Valid);
     let trusted = authority.write(&dir.join("authority.pem"));
@@ -26,8 +26,10 @@ fn nodes_use_renewed_certificates_without_a_restart() {
     certificates(dir.path());
     cluster.stop(3);
     cluster.run(3);
+
+    // The others notice the new files only at their next look.
+    cluster.await_writes(3);
     assert!((1..=3).contains(&cluster.leader()));
-    redis::cmd("SET").arg("key").arg("value").exec(&mut cluster.client(3)).expect("it is confirmed");
 }
 
 #[test]

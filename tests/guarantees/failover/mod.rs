@@ -7,10 +7,12 @@
 //! The other files test what starts an election (`detection`), nodes that join and leave
 //! (`members`), reads by a lease (`lease`), TLS between nodes (`encrypted`), damage of the disks
 //! (`scrub`), a wrong clock (`clocks`), streams and listeners (`messages`), and what programs build
-//! on a store: counters, locks and limiters (`guards`). `priority` tests the preferred leader.
+//! on a store: counters, locks and limiters (`guards`). `priority` tests the preferred leader,
+//! and `cluster_key` the key that keeps other nodes out.
 
 mod checker;
 mod clocks;
+mod cluster_key;
 mod detection;
 mod encrypted;
 mod guards;

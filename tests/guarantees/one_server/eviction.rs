@@ -1,12 +1,18 @@
 //! Eviction: by every policy, for clients of any node, and through a failover.
 
+use std::thread::sleep;
+use std::time::Duration;
+
 use super::{connect, last, start};
 use crate::cluster::resp::{Connection, several};
-use crate::cluster::{Cluster, eventually, usually};
+use crate::cluster::{Cluster, eventually};
 
 const LIMIT_BYTES: u64 = 200_000;
 /// About 350 keys with such a value fit.
 const VALUE_BYTES: usize = 500;
+/// How often a node looks at the policy, and how often it sends the uses of keys to the leader.
+const POLICY_INTERVAL: Duration = Duration::from_millis(100);
+const USES_INTERVAL: Duration = Duration::from_millis(10);
 
 fn info(client: &mut Connection, field: &str) -> u64 {
     let text = client.ask("INFO").text().expect("a text");
@@ -55,19 +61,24 @@ fn every_policy_keeps_the_limit_on_all_nodes() {
 }
 
 /// They are the oldest writes, so only their reads on the follower can save them.
+///
+/// No reply shows that the leader has heard of a read. So each round lets the follower's timer
+/// expire, and the keys have room for six rounds. A slow machine only adds time.
 fn keys_that_are_read_stay(client: &mut Connection, policy: &str) {
-    usually("a run in which the leader has heard of the reads", || {
-        begin(client, policy);
-        each(client, 0..20, "SET hot:# VALUE");
-        for round in 0..16 {
-            each(client, 0..20, "GET hot:#; GET hot:#");
-            each(client, round * 50..(round + 1) * 50, "SET cold:# VALUE");
-            await_limit(client);
-        }
-        assert!(count(client, "*") > 300, "no more than needed is evicted");
-        let left = count(client, "hot:*");
-        if left >= 18 { Ok(()) } else { Err(format!("{policy} has kept {left}")) }
-    });
+    begin(client, policy);
+    each(client, 0..20, "SET hot:# VALUE");
+    sleep(POLICY_INTERVAL);
+
+    for round in 0..16 {
+        each(client, 0..20, "GET hot:#; GET hot:#");
+        sleep(USES_INTERVAL);
+        each(client, round * 50..(round + 1) * 50, "SET cold:# VALUE");
+        await_limit(client);
+    }
+
+    assert!(count(client, "*") > 300, "no more than needed is evicted");
+    let left = count(client, "hot:*");
+    assert!(left >= 18, "{policy} has kept {left}");
 }
 
 fn keys_without_a_ttl_stay(client: &mut Connection, policy: &str) {

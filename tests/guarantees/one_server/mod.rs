@@ -1,6 +1,7 @@
 //! Whichever node a client reaches, the cluster is one server: for transactions, cursors, scripts
 //! and watches.
 
+mod administration;
 mod collections;
 mod eviction;
 mod json;

@@ -6,6 +6,7 @@ use crate::cluster::{Cluster, eventually};
 use crate::data::archive::{archived, restore, state};
 
 const COUNT: &str = "FT.SEARCH i @g:{x} LIMIT 0 0";
+const BY_ALIAS: &str = "FT.SEARCH alias @h:{x} LIMIT 0 0";
 
 #[test]
 fn a_search_sees_every_confirmed_write_through_a_failover_and_a_restore() {
@@ -17,11 +18,12 @@ fn a_search_sees_every_confirmed_write_through_a_failover_and_a_restore() {
     let alive = [leader % 3 + 1, (leader + 1) % 3 + 1];
     let [writer, reader] = &mut alive.map(|id| connect(&cluster, id));
     assert_eq!(last(writer, "FT.CREATE i ON JSON PREFIX 1 k SCHEMA $.g AS g TAG"), "+OK");
+    assert_eq!(last(writer, "FT.ALIASADD alias i; FT.ALTER alias SCHEMA ADD $.g AS h TAG"), "+OK");
     let mut cursor = None;
     for count in 1..=40 {
         assert_eq!(last(writer, &format!(r#"JSON.SET k{count} $ {{"g":"x"}}"#)), "+OK");
         if count == 20 {
-            cursor = reader.ask("FT.AGGREGATE i * LOAD 1 __key WITHCURSOR COUNT 19").items()[1].integer();
+            cursor = reader.ask("FT.AGGREGATE alias * LOAD 1 __key WITHCURSOR COUNT 19").items()[1].integer();
             cluster.kill(leader);
         }
         assert_eq!(last(reader, COUNT), format!("*[:{count}]"));
@@ -39,7 +41,7 @@ fn a_search_sees_every_confirmed_write_through_a_failover_and_a_restore() {
     restored.run_with(1, &PATIENT);
     cluster.run(leader);
     for (cluster, id) in [(&restored, 1), (&cluster, leader)] {
-        let answer = || Some(last(&mut connect(cluster, id), COUNT)).filter(|reply| !reply.starts_with('-'));
+        let answer = || Some(last(&mut connect(cluster, id), BY_ALIAS)).filter(|reply| !reply.starts_with('-'));
         assert_eq!(eventually("an answer", || answer().ok_or("an error")), "*[:38]");
     }
     for id in 1..=3 {

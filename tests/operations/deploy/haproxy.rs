@@ -3,12 +3,15 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::process::{Command, Stdio};
-use std::time::Duration;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::thread;
+use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
 use crate::cluster::resp::Connection;
-use crate::cluster::{Cluster, Process, Setup, eventually, free_port, require, run_kv_node, usually};
+use crate::cluster::{Cluster, Process, Setup, eventually, free_port, require, run_kv_node};
 
 struct Haproxy {
     _process: Process,
@@ -83,6 +86,28 @@ fn duration(name: &str) -> Duration {
     }
 }
 
+/// The longest time for which a node can fail its checks, and keep its connections.
+fn tolerated_outage() -> Duration {
+    (setting("fall").parse::<u32>().expect("a number") - 1) * duration("inter")
+}
+
+/// Repeats the check of HAProxy on one node until it is told to end. Returns the longest time in
+/// which no check has passed.
+fn longest_outage(mut node: Connection, has_ended: &AtomicBool) -> Duration {
+    let mut longest = Duration::ZERO;
+    let mut passed_after = Instant::now();
+    while !has_ended.load(Relaxed) {
+        let asked_at = Instant::now();
+        let Ok(reply) = node.try_ask("PING") else { break };
+        longest = longest.max(passed_after.elapsed());
+        if !reply.is_error() {
+            passed_after = asked_at;
+        }
+        thread::sleep(Duration::from_millis(50));
+    }
+    longest.max(passed_after.elapsed())
+}
+
 /// HAProxy waits for one interval after each check, and gives up a node after `fall` failures.
 #[test]
 fn the_checks_outlast_an_election_and_find_a_frozen_node_within_four_seconds() {
@@ -90,7 +115,7 @@ fn the_checks_outlast_an_election_and_find_a_frozen_node_within_four_seconds() {
     let failures_count: u32 = setting("fall").parse().expect("a number");
     let frozen_max = failures_count * (interval + duration("timeout check"));
     assert!(frozen_max < Duration::from_secs(4), "clients stay on a frozen node for {frozen_max:?}");
-    let tolerated = (failures_count - 1) * interval;
+    let tolerated = tolerated_outage();
     assert!(tolerated >= Duration::from_secs(1), "an election of {tolerated:?} closes connections");
     let refusing_max = failures_count * interval;
     assert!(refusing_max < Duration::from_secs(2), "a node disconnects its clients before HAProxy avoids it");
@@ -105,26 +130,41 @@ fn a_failover_closes_only_the_connections_to_the_old_leader() {
     (1..=3).for_each(|id| cluster.run_with(id, &options));
     let proxy = Haproxy::start(&cluster);
     for fault in ["freeze", "kill", "stop"] {
-        // A busy machine can stall the other nodes too.
-        usually(&format!("a failover after a {fault}"), || {
-            proxy.expect_routes(&[Some(1), Some(2), Some(3)]);
-            let (to_leader, leader) = proxy.connect_where("role", "leader");
-            let others: Vec<u64> = (1..=3).filter(|id| *id != leader as u64).collect();
-            let mut kept: Vec<Connection> = others.iter().map(|id| proxy.connect_where("id", *id).0).collect();
-            match fault {
-                "freeze" => cluster.pause(leader),
-                "kill" => cluster.kill(leader),
-                _ => cluster.stop(leader),
-            }
-            assert_eq!(to_leader.await_end(), 0);
-            proxy.expect_routes(&[Some(others[0]), Some(others[1])]);
-            let has_kept_all = kept.iter_mut().all(|one| one.try_ask("INCR n").is_ok_and(|reply| !reply.is_error()));
-            match fault {
-                "freeze" => cluster.resume(leader),
-                _ => cluster.run_with(leader, &options),
-            }
-            if has_kept_all { Ok(()) } else { Err("a connection to another node has failed") }
-        });
+        proxy.expect_routes(&[Some(1), Some(2), Some(3)]);
+        let (to_leader, leader) = proxy.connect_where("role", "leader");
+        let others: Vec<u64> = (1..=3).filter(|id| *id != leader as u64).collect();
+
+        let has_ended = Arc::new(AtomicBool::new(false));
+        let watch = |id: &u64| {
+            let mut node = Connection::open(&cluster.address(*id as usize)).expect("the node listens");
+            node.ask("AUTH secret");
+            let has_ended = Arc::clone(&has_ended);
+            thread::spawn(move || longest_outage(node, &has_ended))
+        };
+        let outages: Vec<_> = others.iter().map(watch).collect();
+        let mut kept: Vec<Connection> = others.iter().map(|id| proxy.connect_where("id", *id).0).collect();
+
+        match fault {
+            "freeze" => cluster.pause(leader),
+            "kill" => cluster.kill(leader),
+            _ => cluster.stop(leader),
+        }
+        assert_eq!(to_leader.await_end(), 0);
+        proxy.expect_routes(&[Some(others[0]), Some(others[1])]);
+        let replies: Vec<_> = kept.iter_mut().map(|connection| connection.try_ask("INCR n")).collect();
+        has_ended.store(true, Relaxed);
+
+        // A busy machine can stall the other nodes too, and then HAProxy is right to give them up.
+        let outage = outages.into_iter().map(|outage| outage.join().expect("no panic")).max().expect("two nodes");
+        if outage < tolerated_outage() {
+            let has_kept_all = replies.iter().all(|reply| reply.as_ref().is_ok_and(|reply| !reply.is_error()));
+            assert!(has_kept_all, "after a {fault} and an outage of {outage:?}: {replies:?}");
+        }
+
+        match fault {
+            "freeze" => cluster.resume(leader),
+            _ => cluster.run_with(leader, &options),
+        }
     }
 }
 

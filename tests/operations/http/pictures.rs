@@ -1,7 +1,8 @@
 //! The pictures of the page in `docs/images`. To take them again, after five minutes of load:
 //!
 //! ```sh
-//! KV_UPDATE=1 cargo test --release --test system pictures
+//! cargo build --release -p kv-node
+//! KV_UPDATE=1 KV_NODE_BINARY=target/release/kv-node cargo test --test system pictures
 //! ```
 
 use std::fs;
@@ -37,13 +38,15 @@ fn the_pictures_in_the_manual_can_be_taken_again() {
     cluster.leader();
     let _waiting = super::page::use_all_types(&cluster);
     let nodes = [1, 2, 3].map(|id| cluster.address(id)).join(",");
+    let is_update = std::env::var_os("KV_UPDATE").is_some();
+    // An optimized build can keep the higher rate on two cores.
+    let rate = if is_update { "12000" } else { "900" };
     let mut load = Command::new(kv_node());
-    load.args(["bench", "--addr", &nodes, "--rate", "900", "--reads", "60%", "--keys", "50000", "--duration", "1h"]);
+    load.args(["bench", "--addr", &nodes, "--rate", rate, "--reads", "60%", "--keys", "50000", "--duration", "1h"]);
     let mut load = load.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("it starts");
 
     // The first look takes the browser much work, which would show in the plots.
     browser.open(port, "/", PICTURES[0].1);
-    let is_update = std::env::var_os("KV_UPDATE").is_some();
     for samples in 1..=if is_update { SAMPLES } else { 2 } {
         eventually("more numbers", || {
             let shown = overview(port)["nodes"][0]["overview"]["series"]["writes_per_s"].as_array().map_or(0, Vec::len);

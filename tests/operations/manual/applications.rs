@@ -2,7 +2,7 @@
 
 use super::machine::{Site, Terminal};
 use super::pages::Page;
-use crate::cluster::{eventually, missing, require};
+use crate::cluster::{eventually, free_port, missing, require};
 
 const LIBRARIES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/redis/clients/site-packages");
 
@@ -23,21 +23,24 @@ fn the_tutorial_works() {
     let (mut first, mut second) = (Terminal::open(&site, 1), Terminal::open(&site, 1));
 
     // The server and redis-py are installed already.
-    assert_eq!(page.next("Start a cluster"), "cargo cluster\n");
+    assert_eq!(page.next("Start a cluster"), "cargo cluster --proxy-port 6379\n");
     assert!(include_str!("../../../.cargo/config.toml").contains(r#""cluster", "--drop-in""#));
-    let start = "kv-node cluster --drop-in";
-    first.run(start);
+    let proxy_port = free_port();
+    let start = format!("kv-node cluster --drop-in --proxy-port {proxy_port}");
+    first.run(&start);
     assert!(page.next("Start a cluster").ends_with("pip install redis\n"));
     second.run_exactly(&format!("export PYTHONPATH='{LIBRARIES}' PYTHONDONTWRITEBYTECODE=1"));
 
-    let printed = second.run_exactly(&site.with_cluster_ports(&page.next("Create the queue")));
+    let printed = second.run_exactly(&site.with_cluster_ports(&page.next("Look at the cluster")));
     assert!(printed.starts_with("OK\n"), "{printed}");
-    std::fs::write(site.home(1).join("jobs.py"), site.with_cluster_ports(program())).expect("written");
+    assert!(program().contains("port=6379"), "the program must not reach a Redis of this machine");
+    let jobs = program().replace("port=6379", &format!("port={proxy_port}"));
+    std::fs::write(site.home(1).join("jobs.py"), jobs).expect("written");
     let printed = second.run_exactly(&site.with_cluster_ports(&page.next("Kill the leader")));
     assert!(printed.contains("unreachable") && !printed.contains("Traceback"), "{printed}");
 
     first.stop_nodes();
-    first.run(start);
+    first.run(&start);
     // A reader takes longer to change terminals than the killed node to catch up.
     eventually("a healthy cluster", || {
         let status = second.run("kv-node status --addr 127.0.0.1:7001 --check || echo not yet");

@@ -37,6 +37,9 @@ kv-node() {
 
 /// The line that follows the output of a block.
 const END: &str = "--- end of these commands";
+/// How long a block of commands may take. On a busy machine, each of the eight moves of a rebalance
+/// waits for a quiet moment.
+const BLOCK_TIME_MAX: Duration = PATIENCE.saturating_mul(5);
 /// How long a shell may take to stop its nodes.
 const STOP_TIME_MAX: Duration = Duration::from_secs(25);
 
@@ -154,9 +157,11 @@ impl<'a> Terminal<'a> {
         let file = self.site.home(self.number).join(format!("commands-{}.sh", self.shell.id()));
         std::fs::write(&file, commands).expect("written");
         self.type_in(&format!("failed=; . {}; printf '\\n%s\\n' \"{END}$failed\"\n", file.display()));
-        let (began, mut printed) = (Instant::now(), String::new());
+
+        let began = Instant::now();
+        let mut printed = String::new();
         loop {
-            match self.output.recv_timeout(PATIENCE.saturating_sub(began.elapsed())) {
+            match self.output.recv_timeout(BLOCK_TIME_MAX.saturating_sub(began.elapsed())) {
                 Ok(line) => match line.strip_prefix(END) {
                     Some("") => return printed,
                     Some(failed) => panic!("{failed:?} fails in\n{commands}\nwhich prints\n{printed}"),

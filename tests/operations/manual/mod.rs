@@ -5,7 +5,9 @@ mod applications;
 mod halted;
 pub(crate) mod machine;
 pub(crate) mod pages;
+mod setup;
 mod shards;
+mod standby;
 
 use std::path::Path;
 
@@ -57,8 +59,11 @@ fn hash(terminal: &mut Terminal<'_>) -> Value {
 
 /// Starts the cluster of the manual, uses it, and makes a backup. Returns the hash of its data.
 fn run_a_cluster(backup: &mut Page, site: &Site, password: &mut String) -> Value {
-    let [mut setup, mut configuration, mut monitoring] =
-        ["setup.md", "configuration.md", "monitoring.md"].map(Page::read);
+    let [mut setup, mut membership, mut configuration, mut monitoring] =
+        ["reference/setup.md", "reference/membership.md", "configuration.md", "monitoring.md"].map(Page::read);
+    for heading in setup::OF_INIT {
+        setup.next(heading);
+    }
     let mut one = Terminal::open(site, 1);
     let prepare = setup.next("Prepare the machines");
     assert!(prepare.contains("-m 640 -g kv /dev/stdin /etc/kv/password"), "the unit's user must read it: {prepare}");
@@ -87,7 +92,7 @@ fn run_a_cluster(backup: &mut Page, site: &Site, password: &mut String) -> Value
     assert!(findings.contains("this node is running (pid ") && !findings.contains("PROBLEM"), "{findings}");
 
     four.run(WITH_PASSWORD);
-    four.run(&setup.next("Add, replace and remove a node"));
+    four.run(&membership.next("Add, replace and remove a node"));
     two.stop_nodes();
     // A node names the removed one until it has applied the removal. That gives status 2.
     let verify = "kv-node verify --addr 10.0.0.1:7001";
@@ -103,7 +108,7 @@ fn run_a_cluster(backup: &mut Page, site: &Site, password: &mut String) -> Value
     one.run(&load.replace("10.0.0.2", "10.0.0.3"));
     assert_eq!(ask(&mut one, "rpush jobs 1 2"), "2");
     one.run(&backup.next("Backups"));
-    for page in [setup, configuration, monitoring] {
+    for page in [setup, membership, configuration, monitoring] {
         page.expect_end();
     }
     hash(&mut one)

@@ -43,7 +43,7 @@ fn idle_connections_outlive_their_password_and_the_log_has_no_secrets() {
         "an ACL user was created user=app by=default",
         "an ACL user was changed user=app by=default",
         "a login failed: wrong password, or no such user user=app client=\"127.0.0.1:",
-        "FLUSHALL was executed user=app client=\"127.0.0.1:",
+        "administrative command user=app client=\"127.0.0.1:",
         "an ACL user was deleted user=app by=default",
     ];
     eventually("all lines", || expected.iter().find(|line| !cluster.log(1).contains(**line)).map_or(Ok(()), Err));

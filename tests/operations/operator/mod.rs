@@ -4,6 +4,7 @@
 mod access;
 mod node_file;
 mod openssl;
+mod production;
 mod rehash;
 mod spellings;
 mod two_disks;

@@ -25,6 +25,11 @@ fn a_large_cluster_switches_its_hash_on_request_beside_scripts_and_marks() {
     assert!(command(&["rehash"]).contains("until the rolling upgrade is complete"));
     assert!(command(&["upgrade"]).contains("finished"));
     eventually("advice", || cluster.log(follower).contains("see kv-node rehash").then_some(()).ok_or("none"));
+    let doctor = |cluster: &Cluster| {
+        let own: Vec<&str> = cluster.arguments(follower)[1..].iter().map(String::as_str).collect();
+        text(&run_kv_node(&[&["doctor"], &own[..]].concat()))
+    };
+    eventually("the finding", || doctor(&cluster).contains("run kv-node rehash").then_some(()).ok_or("none"));
     let estimate = command(&["rehash"]);
     assert!(estimate.contains("pauses all requests") && estimate.contains("nothing was changed"), "{estimate}");
 
@@ -55,5 +60,6 @@ fn a_large_cluster_switches_its_hash_on_request_beside_scripts_and_marks() {
     cluster.run(follower);
     cluster.leader();
     eventually("its answer", || command(&["rehash"]).contains("already has").then_some(()).ok_or("another one"));
+    assert!(!doctor(&cluster).contains("kv-node rehash"));
     cluster.expect_match();
 }

@@ -73,6 +73,38 @@ fn the_client_port_and_http_speak_tls_only() {
     assert!(!run("curl", &["--silent", &url("http")]).status.success(), "an answer without TLS");
 }
 
+/// Redirects name the first port, so that one takes TLS too.
+#[test]
+fn beside_a_tls_port_the_other_ports_take_both_kinds_of_clients() {
+    require(&["redis-cli", "curl"]);
+    let files = tempfile::tempdir().expect("temporary directory");
+    let clients = Authority::new();
+    let authority = clients.write(&files.path().join("clients.pem"));
+    let [cert, key] = clients.issue(&files.path().join("client.pem"), Validity::Valid);
+    let [tls_port, sentinel_port, http_port] = [(); 3].map(|()| free_port().to_string());
+    let node = Encrypted::start(&[
+        &format!("--client-authority={authority}"),
+        &format!("--tls-listen=127.0.0.1:{tls_port}"),
+        &format!("--sentinel-listen=127.0.0.1:{sentinel_port}"),
+        &format!("--http=127.0.0.1:{http_port}"),
+    ]);
+    node.cluster.await_writes(1);
+
+    let tls = ["--tls", "--cacert", &node.trusted, "--cert", &cert, "--key", &key];
+    for (port, takes_plain) in [(node.port(), true), (sentinel_port, true), (tls_port, false)] {
+        let answers =
+            |options: &[&str]| run("redis-cli", &[&["-p", &port], options, &["PING"]].concat()).stdout == b"PONG\n";
+        assert_eq!([answers(&[]), answers(&tls), answers(&tls[..3])], [takes_plain, true, false], "{port}");
+    }
+    for scheme in ["http", "https"] {
+        let page = run("curl", &["--cacert", &node.trusted, &format!("{scheme}://127.0.0.1:{http_port}/livez")]);
+        assert_eq!(page.stdout, b"ok\n", "{}", errors(&page));
+    }
+
+    let status = eventually("a status", || node.cluster.ask(1).ok_or("no answer"));
+    assert_eq!(status["open_to"], "loopback", "plain clients have no certificate, so protected mode applies");
+}
+
 /// A reply that is much longer than the buffers of TLS and of the sockets arrives to its last byte.
 #[test]
 fn long_replies_arrive_completely() {

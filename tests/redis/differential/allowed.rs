@@ -35,7 +35,7 @@ const DIFFERENT: &[(&str, Way, &str)] = &[
 #[test]
 fn the_same_commands_are_allowed_in_transactions_and_scripts() {
     let (redis, cluster) = (Redis::start(), Cluster::start());
-    let follower = cluster.address(cluster.leader() % 3 + 1);
+    let follower = cluster.front(cluster.leader() % 3 + 1);
     let connect = || Connection::open(&follower).expect("the node listens");
     let (theirs, ours) = (commands(&mut redis.connect()), commands(&mut connect()));
     let is_container = |name: &str| theirs.keys().any(|other| other.starts_with(&format!("{name}|")));

@@ -15,7 +15,7 @@ const ROUNDS: usize = 20;
 fn functions_hyperloglogs_and_geo_searches_survive_a_failover() {
     let (redis, mut cluster) = (Redis::start(), Cluster::start());
     let leader = cluster.leader();
-    let mut kv = Connection::open(&cluster.address(leader % 3 + 1)).expect("the node listens");
+    let mut kv = Connection::open(&cluster.front(leader % 3 + 1)).expect("the node listens");
     let mut redis = redis.connect();
     let (done, last) = (AtomicUsize::new(0), AtomicUsize::new(usize::MAX));
     let library =

@@ -126,7 +126,7 @@ impl Comparison<'_> {
     }
 
     fn connect(&self) -> [Connection; 2] {
-        [self.server.connect(), Connection::open(&self.node.address(1)).expect("the node listens")]
+        [self.server.connect(), Connection::open(&self.node.front(1)).expect("the node listens")]
     }
 
     fn note(&mut self, command: &str, part: &str, example: &str) {

@@ -102,7 +102,7 @@ fn listeners_on_another_node_get_the_messages_of_redis() {
         ("HELLO 3", "CLIENT TRACKING ON BCAST PREFIX c PREFIX x; CLIENT TRACKING ON BCAST PREFIX cc", WRITES),
     ] {
         let expected = transcript([redis.connect(), redis.connect()], hello, listen, write);
-        let nodes = [1, 2].map(|id| Connection::open(&cluster.address(id)).expect("the node listens"));
+        let nodes = [1, 2].map(|id| Connection::open(&cluster.front(id)).expect("the node listens"));
         let found = transcript(nodes, hello, listen, write);
         let difference = expected.lines().zip(found.lines()).enumerate().find(|(_, (a, b))| a != b);
         assert!(expected == found, "{listen}: {difference:?}\n--- Redis\n{expected}\n--- kv-node\n{found}");
@@ -112,7 +112,7 @@ fn listeners_on_another_node_get_the_messages_of_redis() {
 #[test]
 fn listeners_get_the_notifications_of_redis_8() {
     let (redis, cluster) = (start_server(REDIS), Cluster::start());
-    let connect = |id| Connection::open(&cluster.address(id)).expect("the node listens");
+    let connect = |id| Connection::open(&cluster.front(id)).expect("the node listens");
     for write in [REPLACEMENTS, FIELD_CHANGES] {
         let expected = transcript([redis.connect(), redis.connect()], "HELLO 2", "PSUBSCRIBE __*", write);
         let found = transcript([1, 2].map(connect), "HELLO 2", "PSUBSCRIBE __*", write);
@@ -136,7 +136,7 @@ fn a_new_cluster_begins_with_classes_of_redis_8() {
     let mut node = Cluster::prepare_one();
     node.run_with(1, &["--notify-keyspace-events=oE"]);
     node.leader();
-    let mut kv = Connection::open(&node.address(1)).expect("the node listens");
+    let mut kv = Connection::open(&node.front(1)).expect("the node listens");
     eventually("the first value", || {
         kv.ask("CONFIG GET notify-keyspace-events").items()[1].text().filter(|text| text == "oE").ok_or("none")
     });

@@ -1,7 +1,8 @@
 //! Sends the same random requests to a real Redis and to a node of a cluster, and compares the
 //! replies byte for byte, and the data at the end.
 //!
-//! `KV_DIFFERENTIAL_SEED=n` runs one seed, `KV_DIFFERENTIAL_SEEDS=n` the seeds 1 to n.
+//! `KV_DIFFERENTIAL_SEED=n` runs one seed, `KV_DIFFERENTIAL_SEEDS=n` the seeds 1 to n. With
+//! `KV_TEST_PROXY=1`, the requests go through `kv-node proxy`.
 
 mod allowed;
 pub(crate) mod collections;
@@ -14,6 +15,7 @@ mod grammar;
 pub(crate) mod hyperloglog;
 mod messages;
 pub(crate) mod newer;
+mod pipelines;
 mod process;
 pub(crate) mod requests;
 mod rules;
@@ -106,13 +108,13 @@ impl Pair {
         let (server, mut node) = (Redis::start(), Cluster::prepare_one());
         node.run_with(1, arguments);
         node.leader();
-        let kv = Connection::open(&node.address(1)).expect("the node listens");
+        let kv = Connection::open(&node.front(1)).expect("the node listens");
         Pair { redis: server.connect(), kv, server, node }
     }
 
     /// Another connection to the node.
     fn connect(&self) -> Connection {
-        eventually("a connection to the node", || Connection::open(&self.node.address(1)))
+        eventually("a connection to the node", || Connection::open(&self.node.front(1)))
     }
 
     #[track_caller]
@@ -163,7 +165,7 @@ fn run_up_to(last_seed: u64, requests: impl Fn(u64) -> Requests, pipelines: usiz
     for seed in seeds {
         let mut run = Run {
             redis: redis.connect(),
-            kv: Connection::open(&cluster.address(1 + seed as usize % 3)).expect("the node listens"),
+            kv: Connection::open(&cluster.front(1 + seed as usize % 3)).expect("the node listens"),
             requests: requests(seed),
             said: String::new(),
         };
@@ -228,6 +230,9 @@ impl Run {
         self.said.push_str("---\n");
         for ((request, redis), kv) in pipeline.iter().zip(&redis).zip(&kv) {
             writeln!(self.said, "{}", show_request(request)).expect("a string takes it");
+            if request[0] == b"MULTI" {
+                queued.clear();
+            }
             if redis == &Reply::Line("+QUEUED".to_owned()) {
                 queued.push(request);
             }
@@ -295,7 +300,7 @@ fn normalized(request: &Request, reply: &Reply) -> Reply {
 #[test]
 fn differences_are_documented() {
     let node = Cluster::start_one();
-    let mut kv = Connection::open(&node.address(1)).expect("the node listens");
+    let mut kv = Connection::open(&node.front(1)).expect("the node listens");
     for (name, _) in DIFFERENT {
         let docs = format!("{:?}", kv.ask(&format!("COMMAND DOCS {name}")));
         assert!(docs.contains("\"differs\""), "{name} has no text that says how it differs from Redis: {docs}");
@@ -306,7 +311,7 @@ fn differences_are_documented() {
 #[test]
 fn every_command_on_data_is_compared() {
     let node = Cluster::start_one();
-    let mut kv = Connection::open(&node.address(1)).expect("the node listens");
+    let mut kv = Connection::open(&node.front(1)).expect("the node listens");
     let compared: Vec<String> = FORMS
         .iter()
         .chain(NEWER_FORMS)

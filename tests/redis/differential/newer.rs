@@ -48,7 +48,7 @@ struct Pair {
 impl Pair {
     fn start(program: &str) -> Pair {
         let (server, cluster) = (start_server(program), Cluster::start());
-        let kv = Connection::open(&cluster.address(cluster.leader() % 3 + 1)).expect("the node listens");
+        let kv = Connection::open(&cluster.front(cluster.leader() % 3 + 1)).expect("the node listens");
         Pair { server: server.connect(), kv, cluster, _server: server }
     }
 
@@ -186,7 +186,7 @@ fn an_entry_is_added_once_across_a_failover_and_a_restart() {
     let (leader, add) = (cluster.leader(), "XADD jobs IDMP producer first * to ada");
     let ask = |cluster: &Cluster, id, request: &str| {
         let reply = || {
-            Connection::open(&cluster.address(id))
+            Connection::open(&cluster.front(id))
                 .map(|mut client| client.ask(request))
                 .map_err(|error| error.to_string())
         };
@@ -214,7 +214,7 @@ fn an_entry_is_added_once_across_a_failover_and_a_restart() {
 #[test]
 fn a_blocked_consumer_claims_what_becomes_idle_or_is_released() {
     let cluster = Cluster::start();
-    let [mut first, mut second] = [1, 2].map(|id| Connection::open(&cluster.address(id)).expect("the node listens"));
+    let [mut first, mut second] = [1, 2].map(|id| Connection::open(&cluster.front(id)).expect("the node listens"));
     first.ask_all(&several("XADD s 1 a 1; XGROUP CREATE s g 0; XREADGROUP GROUP g first STREAMS s >"));
     let count_of = |reply: Reply| reply.items()[0].items()[1].items()[0].items()[3].integer();
     assert_eq!(count_of(second.ask("XREADGROUP GROUP g second BLOCK 0 CLAIM 300 STREAMS s >")), Some(1));

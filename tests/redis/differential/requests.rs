@@ -208,7 +208,8 @@ impl Requests {
         script(name, &(0..count).map(|_| self.one()).collect::<Vec<_>>())
     }
 
-    fn one(&mut self) -> Request {
+    /// A request that is no script.
+    pub(super) fn one(&mut self) -> Request {
         let forms = match (self.has_collections, self.rng.u32(..60)) {
             _ if !self.own_forms.is_empty() => self.own_forms,
             (_, 0) if self.has_streams => &["DEL tk"],

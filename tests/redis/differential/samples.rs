@@ -31,7 +31,7 @@ fn scan(kv: &mut Connection, command: &str, width: usize) -> BTreeSet<Vec<Reply>
 #[test]
 fn samples_and_scans_have_the_elements_of_their_collection() {
     let node = Cluster::start_one();
-    let mut kv = Connection::open(&node.address(1)).expect("the node listens");
+    let mut kv = Connection::open(&node.front(1)).expect("the node listens");
     for size in [20, 300] {
         let pairs: Vec<String> = (0..size).map(|n| format!("{n} m{n}")).collect();
         kv.ask("FLUSHALL");

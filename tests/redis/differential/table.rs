@@ -62,7 +62,7 @@ fn without_notes(reply: &mut Reply) {
 fn the_table_of_commands_is_that_of_redis() {
     let (redis, cluster) = (Redis::start(), Cluster::start_one());
     let theirs = commands(&mut redis.connect());
-    let ours = commands(&mut Connection::open(&cluster.address(1)).expect("the node listens"));
+    let ours = commands(&mut Connection::open(&cluster.front(1)).expect("the node listens"));
     let mut differences = Vec::new();
     for (name, ours) in &ours {
         let Some(theirs) = theirs.get(name) else { continue };

@@ -10,8 +10,8 @@ use super::collections::{self, reads_of};
 use super::requests::{DATABASES, FORMS, NEWER_FORMS, Requests};
 use super::rules::agree;
 use super::scripts::script;
-use crate::cluster::Cluster;
 use crate::cluster::resp::{Connection, Reply, Request, several, show_request, words};
+use crate::cluster::{Cluster, uses_proxy};
 
 /// Most bytes that a request may add to the log beyond its own, with the writes around it.
 const LOGGED_BYTES_MAX: usize = 2000;
@@ -62,7 +62,7 @@ pub(super) fn four_ways(forms: &[&str], random: Requests, small: &[Request], sta
     // The log is read at the end. On a slow machine, the time of applying it would truncate it.
     node.run_with(1, &["--write-timeout-ms=50000", "--script-timeout-ms=50000", "--checkpoint-log-bytes=8gb"]);
     node.leader();
-    let mut kv = Connection::open(&node.address(1)).expect("the node listens");
+    let mut kv = Connection::open(&node.front(1)).expect("the node listens");
     let (mut failures, mut logged) = (Vec::new(), Vec::new());
     for request in requests(&mut kv, forms, random, small) {
         let [alone, others @ ..] = [Way::Alone, Way::Pipelined, Way::InMulti, Way::InScript].map(|way| {
@@ -103,8 +103,11 @@ pub(super) fn four_ways(forms: &[&str], random: Requests, small: &[Request], sta
     let sizes: Vec<(String, usize, usize)> =
         logged.into_iter().map(|(name, own, indexes)| (name, own, bytes_of(indexes).sum())).collect();
     assert!(sizes.iter().filter(|(_, _, bytes)| *bytes > 0).count() > sizes.len() / 2, "the writes are not in the log");
-    let large = sizes.iter().filter(|(_, own, bytes)| *bytes > own + LOGGED_BYTES_MAX);
-    failures.extend(large.map(|(name, _, bytes)| format!("{name}: {bytes} bytes in the log")));
+    // Through a proxy, the log also has the replies.
+    if !uses_proxy() {
+        let large = sizes.iter().filter(|(_, own, bytes)| *bytes > own + LOGGED_BYTES_MAX);
+        failures.extend(large.map(|(name, _, bytes)| format!("{name}: {bytes} bytes in the log")));
+    }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 

@@ -65,7 +65,7 @@ class Clients:
         self.stack, self.place, self.target, self.arguments = stack, place, target, arguments
         self.command = command_of(arguments.framework)
         self.exits_count = 0
-        for name in ["ready", "confirmed", "ran"]:
+        for name in ["ready", "confirmed", "failed", "ran"]:
             (place / name).touch()
         self.workers = [self.start("worker", number) for number in range(1, WORKERS + 1)]
         targets.wait_until(lambda: len(self.tally("ready")) == WORKERS, "the workers have not started")

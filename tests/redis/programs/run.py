@@ -5,13 +5,14 @@
                                           and the package ruby-sidekiq of Debian 12
     tests/redis/programs/run.py flask_login     one of them
     tests/redis/programs/run.py --url redis://127.0.0.1:6379    the same with a server that is running
+    KV_TEST_PROXY=1 tests/redis/programs/run.py                 the same through `kv-node proxy`
 
 Each program is a file in python/, node/ or ruby/. It gets the address of a follower in KV_URL, and
 those of the other follower and the leader in KV_OTHER_URLS. When it prints 'kill the leader' it
 waits for a line of input; by then the cluster has another leader. The processes that it starts are
 killed when it exits. A Python program whose packages conflict with requirements.txt pins them in
 a .txt file of its own name. A program whose name ends with _sharded gets three shards of its own,
-and kv-node in KV_NODE_BINARY to move slots; --url leaves it out.
+and kv-node in KV_NODE_BINARY to move slots; --url and the proxy leave it out.
 """
 
 import argparse
@@ -27,7 +28,7 @@ import threading
 import time
 
 sys.path.insert(1, str(pathlib.Path(__file__).resolve().parents[2] / "support"))
-from launcher import Cluster, binary, sharded_cluster
+from launcher import USES_PROXY, Cluster, binary, sharded_cluster
 
 HERE = pathlib.Path(__file__).resolve().parent
 ROOT = HERE.parents[2]
@@ -118,7 +119,7 @@ def main():
     arguments = parser.parse_args()
     paths = [*HERE.glob("python/*.py"), *HERE.glob("node/*.mjs"), *HERE.glob("ruby/*.rb")]
     programs = sorted(path for path in paths if path.stem != "failover")
-    if arguments.url:
+    if arguments.url or USES_PROXY:
         programs = [path for path in programs if not path.stem.endswith("_sharded")]
     unknown = set(arguments.names) - {path.stem for path in programs}
     if unknown:

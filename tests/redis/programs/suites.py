@@ -3,6 +3,7 @@
 
     tests/redis/programs/suites.py          all of them; needs a network, and the servers from .ci/setup
     tests/redis/programs/suites.py rq       one of them
+    KV_TEST_PROXY=1 tests/redis/programs/suites.py rq    the same with `kv-node proxy` in place of the follower
 
     redis, rq, kombu     the suites of redis-py, RQ and kombu, on a follower and on Redis 7.4
     redis-cluster        the suite of redis-py in cluster mode, on three shards and on a Redis Cluster 7.4
@@ -35,7 +36,7 @@ from concurrent.futures import ThreadPoolExecutor
 from xml.etree import ElementTree
 
 sys.path.insert(1, str(pathlib.Path(__file__).resolve().parents[2] / "support"))
-from launcher import NODES, Cluster, binary, sharded_cluster
+from launcher import NODES, USES_PROXY, Cluster, binary, sharded_cluster
 from run import HERE, INSTALLED, ROOT, install_python
 
 REDIS = "/usr/local/lib/redis-7.4/bin/redis-server"
@@ -152,12 +153,15 @@ def redis_cluster(program):
 def follower():
     cluster = Cluster(ROOT, options=["--drop-in"])
     try:
-        node = cluster.leader() % 3 + 1
-        process = cluster.processes.pop(node)
-        process.terminate()
-        process.wait()
-        cluster.ports[node] = PORT
-        cluster.restart()
+        if USES_PROXY:
+            cluster.start_proxy(PORT)
+        else:
+            node = cluster.leader() % 3 + 1
+            process = cluster.processes.pop(node)
+            process.terminate()
+            process.wait()
+            cluster.ports[node] = PORT
+            cluster.restart()
         wait_for("0", "dbsize")
         yield
     finally:
@@ -218,7 +222,8 @@ def having(wanted, results):
 def exceptions(name):
     """The patterns of suites.txt, each with its reason."""
     rows = (line.split(None, 2) for line in (HERE / "suites.txt").read_text().splitlines() if line and not line.startswith("#"))
-    return {pattern: reason for suite, pattern, reason in rows if fnmatch.fnmatch(name, suite)}
+    return {pattern: reason for suite, pattern, reason in rows
+            if fnmatch.fnmatch(name, suite) and not (USES_PROXY and reason.startswith("on a follower"))}
 
 
 def compare(name):

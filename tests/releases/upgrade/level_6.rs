@@ -1,5 +1,5 @@
 //! What level 6 of the store changes, before and after a cluster of 6d95db43 has reached it. A
-//! cluster of afaa303f has it from the start.
+//! cluster of afaa303f has it from the start, and waits for level 7.
 
 use std::process::Command;
 
@@ -68,6 +68,37 @@ fn all_commands_of_afaa303f_work_during_its_upgrade() {
     let cases = [&level_5::WITH_NEW_OPS[..], &ONLY_AT_LEVEL_5, &WITH_NEW_OPS, &ONLY_AT_LEVEL_6].concat();
     // Indexes cover only database 0.
     expect_replies_beside(Release::OfAfaa303f, 0, &cases);
+}
+
+#[test]
+fn aliases_and_newer_definitions_wait_for_the_upgrade_from_afaa303f() {
+    let mut nodes = Nodes::start_all_patient(Release::OfAfaa303f);
+    nodes.replace(1, Release::Today);
+    nodes.replace(2, Release::Today);
+    let newer = ["FT.ALIASADD a i", "FT.ALTER i SCHEMA ADD g TAG", "FT.CREATE j LANGUAGE german SCHEMA t TEXT"];
+
+    nodes.lead(2);
+    assert_eq!(ask(&mut nodes.client(1, 0), "HSET k t Kinder g x; FT.CREATE i SCHEMA t TEXT"), "ok");
+    for request in newer {
+        assert!(ask(&mut nodes.client(1, 0), request).contains(TOO_NEW), "{request}");
+    }
+    assert_eq!(ask(&mut nodes.client(3, 0), "FT.SEARCH i kinder NOCONTENT"), "[1 k]");
+    nodes.expect_equal();
+
+    nodes.replace(3, Release::Today);
+    nodes.upgrade();
+    for request in newer {
+        assert_eq!(ask(&mut nodes.client(1, 0), request), "ok", "{request}");
+    }
+    assert_eq!(ask(&mut nodes.client(3, 0), "FT.SEARCH a @g:{x} NOCONTENT"), "[1 k]");
+    assert_eq!(ask(&mut nodes.client(3, 0), "FT.SEARCH j kindern NOCONTENT"), "[1 k]");
+    let mut client = Connection::open(&nodes.addresses()[1]).expect("the node listens");
+    for (index, formula) in [("i", 1), ("j", 2)] {
+        let info = client.call(&["FT.INFO", index]);
+        let field = info.items().chunks(2).find(|field| field[0].text().as_deref() == Some("memory_formula"));
+        assert_eq!(field.and_then(|field| field[1].integer()), Some(formula), "{info:?}");
+    }
+    nodes.expect_equal();
 }
 
 /// `[1]`, as `DUMP` returns it.

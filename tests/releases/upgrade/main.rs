@@ -4,6 +4,7 @@
 //! The name of each test has the commit of the release that it needs. `.ci/run` runs those of the
 //! previous release, and `.ci/nightly` the others.
 
+mod administration;
 #[path = "../../support/cluster/mod.rs"]
 mod cluster;
 mod forms;
@@ -19,6 +20,7 @@ mod level_6;
 mod moves;
 mod nodes;
 mod random_logs;
+mod securing;
 mod shards;
 mod store_replay;
 mod writer;
@@ -122,11 +124,7 @@ fn upgrade_node_by_node(old: Release) {
     writer.expect_more();
     nodes.expect_equal();
     let follower = nodes.leader() % 3 + 1;
-    if old.levels() == Release::Today.levels() {
-        nodes.replace(follower, old);
-    } else {
-        nodes.expect_refusal(follower, old);
-    }
+    nodes.expect_refusal(follower, old);
     writer.expect_more();
     nodes.expect_equal();
     writer.finish(nodes.addresses());

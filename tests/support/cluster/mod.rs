@@ -10,10 +10,13 @@
 mod binary;
 pub mod certificates;
 pub mod damage;
+mod front;
 pub mod http;
+mod keys;
 mod launch;
 pub mod memory;
 mod ports;
+mod proxy;
 mod relay;
 mod release;
 pub mod resp;
@@ -22,6 +25,7 @@ pub mod shards;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
@@ -29,8 +33,10 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 pub use binary::{benches, cargo, kv_node};
+pub use front::uses_proxy;
 pub use launch::{Process, Serve, loopback, value_of};
 pub use ports::{free_port, free_port_block};
+pub use proxy::Proxy;
 pub use relay::Relay;
 pub use release::Release;
 
@@ -85,6 +91,7 @@ pub struct Cluster {
     variables: Vec<(String, String)>,
     is_steady: bool,
     memory_cap_bytes: Option<u64>,
+    front: OnceLock<Proxy>,
 }
 
 struct Node {
@@ -143,6 +150,7 @@ impl Cluster {
             variables: Vec::new(),
             is_steady: false,
             memory_cap_bytes: None,
+            front: OnceLock::new(),
         }
     }
 
@@ -175,7 +183,7 @@ impl Cluster {
             .collect();
         nodes.iter_mut().zip(setup.clock_offsets).for_each(|(node, offset)| node.clock_offset = offset);
         let Setup { program, variables, is_steady, memory_cap_bytes, .. } = setup;
-        Cluster { dir, nodes, relays, program, variables, is_steady, memory_cap_bytes }
+        Cluster { dir, nodes, relays, program, variables, is_steady, memory_cap_bytes, front: OnceLock::new() }
     }
 
     /// Starts one more node, which knows only the node `known`, and waits until it is added.
@@ -416,7 +424,8 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        // The nodes end before their directory is removed.
+        // The processes end before their directory is removed.
+        self.front.take();
         for node in &mut self.nodes {
             node.process = None;
         }
@@ -449,20 +458,13 @@ pub fn eventually<T, E: std::fmt::Display>(what: &str, mut attempt: impl FnMut()
     }
 }
 
-/// Checks what the product only does its best for, and a stall of the machine can spoil. Unlike
-/// with [`eventually`], one lucky attempt of many is not enough: most attempts must succeed.
-pub fn usually<E: std::fmt::Display>(what: &str, mut attempt: impl FnMut() -> Result<(), E>) {
-    const FAILURES_COUNT_MAX: usize = 4;
-
-    let mut successes_count = 0;
-    let mut failures = Vec::new();
-    while successes_count <= failures.len() {
-        match attempt() {
-            Ok(()) => successes_count += 1,
-            Err(error) => failures.push(error.to_string()),
-        }
-        assert!(failures.len() <= FAILURES_COUNT_MAX, "{what}: {successes_count} successes, and {failures:?}");
-    }
+/// Makes a request of a client that runs in the background of a test, and then rests. Without that,
+/// the client takes all the processor time that it can get, and slows down what the test waits for.
+pub fn paced<T>(request: impl FnOnce() -> T) -> T {
+    let began_at = Instant::now();
+    let result = request();
+    std::thread::sleep((3 * began_at.elapsed()).clamp(Duration::from_millis(10), Duration::from_millis(100)));
+    result
 }
 
 /// The library that gives a process another system clock (package `libfaketime`).

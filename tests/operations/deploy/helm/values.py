@@ -1,5 +1,6 @@
 """Tests of what the chart renders."""
 
+import base64
 import itertools
 import json
 import random
@@ -35,6 +36,7 @@ FEATURES = {
 DETAILS = {
     "replicas": [3, 1, 7],
     "shards": [0, 2],
+    "clusterKey": [{}, {"enabled": True}, {"enabled": True, "existingSecret": "given", "existingSecretKey": "given.key"}],
     "dropIn": [True, False],
     "reportAsPrimary": [False, True],
     "memory": ["2Gi", "512Mi"],
@@ -78,6 +80,10 @@ REFUSED = [
     ("auth.password=a,auth.existingSecret=b", "only one of"),
     ("auth.previousPassword=a", "needs auth.password"),
     ("auth.users.default=off", "default"),
+    ("clusterKey.existingSecret=a", "needs clusterKey.enabled"),
+    ("clusterKey.enabled=true,image.tag=0.1.4", "leave the peer port open"),
+    ("settings.cluster-key-file=a", "cluster-key-file"),
+    ("archive.required=true", "set archive.url"),
     ("tls.enabled=true", "exactly one of"),
     ("tls.existingSecret=a", "need tls.enabled"),
     ("archive.url=s3://a,archive.existingClaim=b", "only one of"),
@@ -316,3 +322,54 @@ def test_the_nodes_and_the_restore_get_extra_volumes(release):
         objects = render(release.api, release.namespace, values)
         [pod] = [found["spec"]["template"]["spec"] for found in objects if found["kind"] == kind]
         assert volume in pod["volumes"] and mount in pod["containers"][0]["volumeMounts"], pod
+
+
+def test_the_recommended_values_secure_archive_and_monitor_the_cluster(release):
+    recommended = CHART / "values-production.yaml"
+    error = release.helm("template", "kv", CHART, "--kube-version=1.30.0", "--values", recommended, fails=True)
+    assert "set archive.url" in error, error
+
+    arguments = ["--values", recommended, "--set=archive.url=s3://bucket/kv"]
+    assert "WARNING" not in release.helm("install", "kv", CHART, "--dry-run=client", *arguments)
+    objects = render(release.api, release.namespace, {}, *arguments)
+    spec = {found["kind"]: found.get("spec") for found in objects}
+    [container] = spec["StatefulSet"]["template"]["spec"]["containers"]
+    variables = {variable["name"]: variable.get("value") for variable in container["env"]}
+    expected = {"KV_DROP_IN": "true", "KV_MAX_MEMORY": "2048mb", "KV_ARCHIVE": "s3://bucket/kv", "KV_ARCHIVE_KEEP": "30d"}
+    assert expected.items() <= variables.items(), variables
+    # A node refuses to start with both a key and peer certificates.
+    assert not [name for name in variables if name.startswith("KV_PEER_")], variables
+
+    mounted = {mount["mountPath"] for mount in container["volumeMounts"]}
+    for name in ("KV_CLUSTER_KEY_FILE", "KV_PASSWORD_FILE", "KV_CLIENT_CERT", "KV_CLIENT_KEY", "KV_TLS_AUTHORITY"):
+        assert str(Path(variables[name]).parent) in mounted, name
+    made = {found["metadata"]["name"] for found in objects if found["kind"] in ("Secret", "ConfigMap")}
+    made |= {found["spec"]["secretName"] for found in objects if found["kind"] == "Certificate"}
+    assert {name for name, _ in references(objects)} <= made, made
+    assert spec["ServiceMonitor"]["endpoints"][0]["scheme"] == "https" and spec["PrometheusRule"]["groups"]
+
+
+def test_only_the_nodes_get_the_cluster_key(release):
+    def objects_with(key):
+        values = {"clusterKey": key, "shards": 2, "tls": {"enabled": True, "existingSecret": "given"},
+                  "backup": {"enabled": True, "existingClaim": "backup"}}
+        return render(release.api, release.namespace, values)
+
+    def readers(objects, secret, key):
+        return [found["metadata"]["name"] for found in objects if (secret, [key]) in references(found)]
+
+    def generated(objects):
+        return [base64.b64decode(found["data"]["cluster.key"]).decode() for found in objects
+                if found["metadata"]["name"] == "kv-cluster-key"]
+
+    first, second = objects_with({"enabled": True}), objects_with({"enabled": True})
+    assert readers(first, "kv-cluster-key", "cluster.key") == ["kv-shard-1", "kv-shard-2"]
+    assert re.fullmatch("[0-9a-f]{64}", generated(first)[0]) and generated(first) != generated(second)
+
+    given = objects_with({"enabled": True, "existingSecret": "keys", "existingSecretKey": "both"})
+    assert readers(given, "keys", "both") == ["kv-shard-1", "kv-shard-2"] and not generated(given)
+
+    # With --reuse-values, the values of an earlier chart have no clusterKey at all.
+    for key in ({}, None):
+        text = json.dumps(objects_with(key))
+        assert "cluster.key" not in text and "KV_PEER_CERT" in text and "KV_PEER_AUTHORITY" in text

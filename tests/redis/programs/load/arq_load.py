@@ -1,4 +1,4 @@
-"""The arq producer and worker of queue_failover.py and outages.py."""
+"""The arq producer and worker of queue_failover.py, outages.py and proxied_queues.py."""
 
 import asyncio
 import json
@@ -47,6 +47,7 @@ async def enqueue(redis):
         tally("confirmed", id)
         return True
     except RedisError as error:
+        tally("failed", id)
         print(repr(error), file=sys.stderr)
 
 

@@ -1,16 +1,15 @@
-// The BullMQ producer and worker of queue_failover.py and outages.py.
+// The BullMQ producer and worker of queue_failover.py, outages.py and proxied_queues.py.
 import { openSync, writeSync } from "node:fs"
 import { setTimeout as sleep } from "node:timers/promises"
 import { Queue, Worker } from "bullmq"
 
 const load = JSON.parse(process.env.LOAD)
 const addresses = load.ports.map(port => ({ host: "127.0.0.1", port }))
+const tuned = settings => (load.defaults ? {} : settings)
 const connection = {
   ...(load.master_name ? { name: load.master_name, sentinels: addresses } : addresses[0]),
   // BullMQ's own strategy waits for at least a second, which would hide a shorter failover.
-  retryStrategy: () => 100,
-  sentinelRetryStrategy: () => 100,
-  maxRetriesPerRequest: null,
+  ...tuned({ retryStrategy: () => 100, sentinelRetryStrategy: () => 100, maxRetriesPerRequest: null }),
 }
 
 function tally(name) {
@@ -21,14 +20,14 @@ function tally(name) {
 if (load.role === "worker") {
   const ran = tally("ran")
   // By default a job fails when it stalls for the second time.
-  const options = { connection, concurrency: load.concurrency, maxStalledCount: 1000 }
+  const options = { connection, ...tuned({ concurrency: load.concurrency, maxStalledCount: 1000 }) }
   const worker = new Worker("load", async job => void ran(job.data.id), options)
   worker.on("error", error => console.error(error.message))
   await worker.waitUntilReady()
   tally("ready")(process.pid)
 } else {
-  const confirmed = tally("confirmed")
-  const queue = new Queue("load", { connection, defaultJobOptions: { removeOnComplete: true } })
+  const [confirmed, failed] = [tally("confirmed"), tally("failed")]
+  const queue = new Queue("load", { connection, ...tuned({ defaultJobOptions: { removeOnComplete: true } }) })
   queue.on("error", error => console.error(error.message))
   let [nextId, remaining] = [0, load.jobs]
   async function produce() {
@@ -40,6 +39,7 @@ if (load.role === "worker") {
         confirmed(id)
         if (load.pause) await sleep(1000 * load.pause)
       } catch (error) {
+        failed(id)
         console.error(error.message)
         remaining++
         await sleep(100)

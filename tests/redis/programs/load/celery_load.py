@@ -1,4 +1,4 @@
-"""The Celery producer and worker of queue_failover.py and outages.py."""
+"""The Celery producer and worker of queue_failover.py, outages.py and proxied_queues.py."""
 
 import json
 import os
@@ -11,7 +11,7 @@ from celery import Celery
 from celery.signals import worker_ready
 
 LOAD = json.loads(os.environ["LOAD"])
-TALLY = {name: open(f"{LOAD['tally']}/{name}", "ab", buffering=0) for name in ["ready", "confirmed", "ran"]}
+TALLY = {name: open(f"{LOAD['tally']}/{name}", "ab", buffering=0) for name in ["ready", "confirmed", "failed", "ran"]}
 
 scheme = "sentinel" if LOAD["master_name"] else "redis"
 app = Celery("load", broker=";".join(f"{scheme}://127.0.0.1:{port}" for port in LOAD["ports"]))
@@ -51,6 +51,7 @@ def enqueue(_number):
             return time.sleep(LOAD["pause"])
         # After a failover, kombu also raises errors such as AttributeError.
         except Exception as error:
+            tally("failed", id)
             print(repr(error), file=sys.stderr)
             time.sleep(0.1)
 

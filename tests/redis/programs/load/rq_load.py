@@ -1,4 +1,4 @@
-"""The RQ producer and worker of queue_failover.py and outages.py."""
+"""The RQ producer and worker of queue_failover.py, outages.py and proxied_queues.py."""
 
 import json
 import os
@@ -13,7 +13,7 @@ from redis.sentinel import SentinelManagedConnection
 from rq import Queue, Retry, SimpleWorker, Worker
 
 LOAD = json.loads(os.environ["LOAD"])
-TALLY = {name: open(f"{LOAD['tally']}/{name}", "ab", buffering=0) for name in ["ready", "confirmed", "ran"]}
+TALLY = {name: open(f"{LOAD['tally']}/{name}", "ab", buffering=0) for name in ["ready", "confirmed", "failed", "ran"]}
 
 
 def tally(name, id):
@@ -56,6 +56,7 @@ def enqueue(queue):
         tally("confirmed", id)
         return True
     except RedisError as error:
+        tally("failed", id)
         print(repr(error), file=sys.stderr)
 
 

@@ -1,4 +1,4 @@
-# The Sidekiq producer and worker of queue_failover.py and outages.py.
+# The Sidekiq producer and worker of queue_failover.py, outages.py and proxied_queues.py.
 gem "sidekiq", "6.4.1"
 require "json"
 require "securerandom"
@@ -12,7 +12,7 @@ redis =
   else
     { url: "redis://127.0.0.1:#{LOAD[:ports].first}" }
   end
-TALLY = %w[ready confirmed ran].to_h { |name| [name, File.open("#{LOAD[:tally]}/#{name}", "a")] }
+TALLY = %w[ready confirmed failed ran].to_h { |name| [name, File.open("#{LOAD[:tally]}/#{name}", "a")] }
 
 def tally(name, id) = TALLY[name].syswrite("#{id} #{Time.now.to_f}\n")
 
@@ -28,6 +28,7 @@ def enqueue
   tally("confirmed", id)
   sleep LOAD[:pause]
 rescue Redis::BaseError, SystemCallError => error
+  tally("failed", id)
   warn error.message
   false
 end
@@ -37,7 +38,8 @@ if Sidekiq.server?
   Sidekiq.logger.level = Logger::WARN
   Sidekiq.on(:startup) { tally("ready", Process.pid) }
 elsif LOAD[:role] == "worker"
-  exec("sidekiq", "--require", File.expand_path(__FILE__), "--concurrency", LOAD[:concurrency].to_s)
+  options = LOAD[:defaults] ? [] : ["--concurrency", LOAD[:concurrency].to_s]
+  exec("sidekiq", "--require", File.expand_path(__FILE__), *options)
 else
   Sidekiq.redis = redis.merge(size: LOAD[:concurrency])
   threads = Array.new(LOAD[:concurrency]) do |first|

@@ -24,7 +24,8 @@ use crate::store_replay::Step;
 const ROUNDS_COUNT: usize = 4;
 const ROUND_ENTRIES_COUNT: usize = 500;
 
-const _: () = assert!(Store::LEVEL_MAX == 6, "add the ops of the new level, and a test when it is released");
+// Level 7 has no ops of its own.
+const _: () = assert!(Store::LEVEL_MAX == 7, "add the ops of the new level, and a test when it is released");
 
 #[test]
 fn level_5_applies_them_as_6d95db43_does() {

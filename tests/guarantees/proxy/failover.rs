@@ -1,0 +1,166 @@
+//! Connections go on at the next leader. Those that cannot are closed and counted.
+
+use super::{ask, receive, send, serving_node};
+use crate::cluster::resp::Connection;
+use crate::cluster::{Cluster, Proxy, eventually, run_kv_node};
+
+/// How many times each writer sends its requests in a round, without waiting for a reply.
+const REPEATS_COUNT: u64 = 10;
+
+/// Clients that never reconnect, and know every reply in advance.
+struct Application {
+    counter: Connection,
+    pipeline: Connection,
+    script: Connection,
+    producer: Connection,
+    worker: Connection,
+    subscriber: Connection,
+    rounds_count: u64,
+}
+
+impl Application {
+    fn connect(proxy: &Proxy) -> Application {
+        let [counter, pipeline, script, producer, worker, mut subscriber] = [(); 6].map(|()| proxy.connect());
+        assert_eq!(ask(&mut subscriber, "SUBSCRIBE news"), r#"*[$"subscribe", $"news", :1]"#);
+        Application { counter, pipeline, script, producer, worker, subscriber, rounds_count: 0 }
+    }
+
+    /// Sends requests, calls `meanwhile` while they are under way, and checks all replies.
+    fn round(&mut self, meanwhile: impl FnOnce()) {
+        let first = self.rounds_count * REPEATS_COUNT + 1;
+        let numbers = first..first + REPEATS_COUNT;
+        self.rounds_count += 1;
+
+        send(&mut self.worker, "BRPOP jobs 0");
+        for number in numbers.clone() {
+            send(&mut self.counter, "INCR counter");
+            send(&mut self.pipeline, "INCR piped; GET piped; MULTI; INCR queued; EXEC");
+            send(&mut self.script, "EVAL return(redis.call('incr',KEYS[1])) 1 scripted");
+            send(&mut self.producer, &format!("PUBLISH news {number}"));
+        }
+        meanwhile();
+
+        for number in numbers {
+            assert_eq!(receive(&mut self.counter), format!(":{number}"));
+            let replies = [(); 5].map(|()| receive(&mut self.pipeline)).join(" ");
+            assert_eq!(replies, format!(r#":{number} $"{number}" +OK +QUEUED *[:{number}]"#));
+            assert_eq!(receive(&mut self.script), format!(":{number}"));
+            // A subscriber that has not resumed yet is not counted, but gets the message.
+            assert!(self.producer.receive().integer().is_some());
+            assert_eq!(receive(&mut self.subscriber), format!(r#"*[$"message", $"news", $"{number}"]"#));
+        }
+        assert_eq!(ask(&mut self.producer, &format!("LPUSH jobs {first}")), ":1");
+        assert_eq!(receive(&mut self.worker), format!(r#"*[$"jobs", $"{first}"]"#));
+    }
+}
+
+#[test]
+fn clients_get_exact_replies_while_leaders_are_killed_frozen_and_stopped() {
+    let mut cluster = Cluster::start_steady();
+    let proxy = Proxy::start(&cluster, &[]);
+    let mut application = Application::connect(&proxy);
+    application.round(|| ());
+
+    // The second round of each fault needs the next leader, even if the first was answered in time.
+    let leader = cluster.leader();
+    application.round(|| cluster.kill(leader));
+    application.round(|| ());
+    cluster.run(leader);
+    cluster.await_writes(leader);
+
+    let leader = cluster.leader();
+    application.round(|| cluster.pause(leader));
+    application.round(|| ());
+    application.round(|| cluster.resume(leader));
+    cluster.await_writes(leader);
+
+    let leader = cluster.leader();
+    application.round(|| cluster.stop(leader));
+    application.round(|| ());
+
+    assert_eq!(proxy.metric("clients"), 6);
+    assert!(proxy.metric("resumes_total") >= 3 * 6);
+}
+
+#[test]
+fn it_follows_a_member_that_was_added_after_its_start() {
+    let mut cluster = Cluster::start_one();
+    let proxy = Proxy::start(&cluster, &[]);
+    let mut client = proxy.connect();
+    assert_eq!(ask(&mut client, "INCR counter"), ":1");
+
+    let new = cluster.join(1);
+    for (order, through) in
+        [(["member", "add", &new], 1), (["leader", "transfer", "2"], 1), (["member", "remove", "1"], 2)]
+    {
+        eventually(&order.join(" "), || {
+            let output = run_kv_node(&[&order[..], &["--addr", &cluster.address(through)]].concat());
+            if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
+        });
+    }
+    eventually("the new node serves", || if serving_node(&mut client) == 2 { Ok(()) } else { Err("not yet") });
+
+    // The only address in its options is gone.
+    cluster.kill(1);
+    assert_eq!(ask(&mut client, "INCR counter"), ":2");
+    assert_eq!(ask(&mut proxy.connect(), "INCR counter"), ":3");
+}
+
+#[test]
+fn an_outage_shows_in_the_probes_and_closes_only_what_cannot_wait() {
+    let mut cluster = Cluster::start_steady();
+    let patient = Proxy::start(&cluster, &["--max-pause=120s"]);
+    let impatient = Proxy::start(&cluster, &["--max-pause=1s"]);
+    for proxy in [&patient, &impatient] {
+        proxy.await_readiness(200);
+    }
+    assert_eq!(patient.metric("ready"), 1);
+
+    let [mut staying, mut leaving, mut monitor] = [(); 3].map(|()| patient.connect());
+    assert_eq!(ask(&mut staying, "INCR counter"), ":1");
+    assert_eq!(ask(&mut leaving, "EXISTS late"), ":0");
+    assert_eq!(ask(&mut monitor, "MONITOR"), "+OK");
+    // On a busy machine, even the first attach can take longer than its pause.
+    let mut expiring = eventually("a served connection", || {
+        let mut connection = impatient.connect();
+        match connection.try_ask("EXISTS late") {
+            Ok(reply) if !reply.is_error() => Ok(connection),
+            other => Err(format!("{other:?}")),
+        }
+    });
+    let expired_count = impatient.closed_count("no_leader");
+
+    // The follower goes first, so that the other two cannot elect a leader.
+    let leader = cluster.leader();
+    let victims = [leader % 3 + 1, leader];
+    for victim in victims {
+        cluster.kill(victim);
+    }
+    patient.await_readiness(503);
+    assert_eq!(patient.get("/livez"), (200, "ok\n".to_owned()));
+    assert_eq!(patient.metric("ready"), 0);
+
+    monitor.await_end();
+    assert_eq!(patient.closed_count("not_resumable"), 1);
+
+    assert!(expiring.try_ask("SET late expired").is_err());
+    assert_eq!(impatient.closed_count("no_leader"), expired_count + 1);
+    eventually(
+        "the reason in the log",
+        || if impatient.log().contains("--max-pause") { Ok(()) } else { Err("not yet") },
+    );
+
+    send(&mut leaving, "SET late abandoned");
+    drop(leaving);
+    eventually("the proxy notices", || if patient.closed_count("abandoned") == 1 { Ok(()) } else { Err("not yet") });
+
+    send(&mut staying, "INCR counter");
+    for victim in victims {
+        cluster.run(victim);
+    }
+    assert_eq!(receive(&mut staying), ":2");
+    for proxy in [&patient, &impatient] {
+        proxy.await_readiness(200);
+    }
+    assert_eq!(ask(&mut staying, "EXISTS late"), ":0");
+}

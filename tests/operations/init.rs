@@ -1,0 +1,187 @@
+//! The files that `kv-node init` writes, and what it refuses. `manual/setup.rs` runs their cluster.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use crate::cluster::{kv_node, require};
+
+const FLAGS: &str = "--max-memory 1gb --archive s3://bucket/kv";
+
+/// Runs a program in `dir`, without a terminal, and returns what it prints.
+fn run(dir: &Path, program: impl AsRef<Path>, line: &str) -> Result<String, String> {
+    let mut command = Command::new(program.as_ref());
+    let output = command.args(line.split(' ')).current_dir(dir).stdin(Stdio::null()).output().expect("it runs");
+    let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    if output.status.success() { Ok(printed) } else { Err(printed) }
+}
+
+fn init(dir: &Path, line: &str) -> Result<String, String> {
+    run(dir, kv_node(), &format!("init {line}"))
+}
+
+/// All files below `dir`, with their contents.
+fn files(dir: &Path) -> BTreeMap<PathBuf, String> {
+    let mut found = BTreeMap::new();
+    for entry in fs::read_dir(dir).expect("a directory") {
+        let path = entry.expect("an entry").path();
+        if path.is_dir() {
+            found.extend(files(&path));
+        } else {
+            found.insert(path.clone(), fs::read_to_string(path).expect("text"));
+        }
+    }
+    found
+}
+
+fn expect_lines(path: &Path, lines: &[&str]) {
+    let text = fs::read_to_string(path).expect("text");
+    for line in lines {
+        assert!(text.lines().any(|found| found.trim() == *line), "{line} is not in\n{text}");
+    }
+}
+
+#[test]
+fn haproxy_prometheus_and_the_nodes_accept_the_files_for_every_kind_of_host() {
+    require(&["haproxy", "promtool"]);
+    let home = tempfile::tempdir().expect("temporary directory");
+    // HAProxy would look up any other name than localhost.
+    let clusters = ["10.0.0.1:6379,2001:DB8::2 [2001:db8::3]:7005", "localhost localhost:7002 [::1]:7003"];
+    for (number, hosts) in clusters.into_iter().enumerate() {
+        init(home.path(), &format!("{hosts} {FLAGS} --load-balancer [2001:db8::9]:6380 --dir {number}"))
+            .expect("valid");
+
+        // The folders work in another place.
+        let moved = home.path().join(format!("moved {number}"));
+        fs::rename(home.path().join(number.to_string()), &moved).expect("moved");
+        let checked = run(&moved, "haproxy", "-c -f haproxy/haproxy.cfg").expect("valid");
+        assert!(!checked.contains("WARNING"), "{checked}");
+        run(&moved, "promtool", "check config prometheus/prometheus.yml").expect("valid");
+
+        let configurations: Vec<_> = files(&moved).into_keys().filter(|path| path.ends_with("kv-node.toml")).collect();
+        assert_eq!(configurations.len(), 3);
+        for path in configurations {
+            let path = path.strip_prefix(&moved).expect("below it").display();
+            let checked = run(&moved, kv_node(), &format!("config check {path}")).expect("valid");
+            assert!(!checked.contains("warning"), "{checked}");
+        }
+    }
+
+    let peers = r#"peers = ["1=10.0.0.1:6479", "2=[2001:db8::2]:7101", "3=[2001:db8::3]:7105"]"#;
+    let third = home.path().join("moved 0/kv-node-2001_db8__3/kv-node.toml");
+    expect_lines(&third, &["id = 3", "listen = \"[2001:db8::3]:7005\"", "dir = \"/var/lib/kv\"", peers]);
+    let addresses = "KV_ADDR=10.0.0.1:6379,[2001:db8::2]:7001,[2001:db8::3]:7005";
+    expect_lines(&home.path().join("moved 0/proxy/proxy.env"), &[addresses]);
+    let beside_others = home.path().join("moved 1/kv-node-localhost-7002/kv-node.toml");
+    expect_lines(&beside_others, &["dir = \"{config-dir}/data\""]);
+}
+
+#[test]
+fn secrets_are_private_new_and_only_where_they_are_needed() {
+    let home = tempfile::tempdir().expect("temporary directory");
+    fs::write(home.path().join("s3"), "AWS_ACCESS_KEY_ID=id\nexport AWS_SECRET_ACCESS_KEY='hidden'\n")
+        .expect("written");
+    let printed = init(home.path(), &format!("db1 db2 db3 {FLAGS} --archive-env-file s3")).expect("valid");
+    assert!(!printed.contains("warning") && !printed.contains("hidden"), "{printed}");
+    init(home.path(), &format!("db1 db2 db3 {FLAGS} --dir other")).expect("valid");
+
+    let setup = home.path().join("kv-setup");
+    let mode = |path: &Path| fs::metadata(path).expect("it exists").permissions().mode() & 0o777;
+    assert_eq!([mode(&setup), mode(&setup.join("kv-node-db1"))], [0o700; 2]);
+    let all = files(home.path());
+    for (name, copies_count) in [
+        ("kv-node-db1/cluster.key", 3),
+        ("kv-node-db1/archive.env", 3),
+        ("kv-node-db1/server.key", 1),
+        ("clients/password", 4),
+        ("prometheus/kv-password", 1),
+        ("authority/authority.key", 1),
+    ] {
+        let secret = all[&setup.join(name)].trim();
+        let copies: Vec<_> = all.iter().filter(|(_, text)| text.contains(secret)).map(|(path, _)| path).collect();
+        assert_eq!(copies.len(), copies_count, "{copies:?}");
+        assert!(copies.iter().all(|path| mode(path) == 0o600) && !printed.contains(secret), "{name}");
+    }
+    // A machine may resolve its own name to a loopback address.
+    expect_lines(&setup.join("kv-node-db2/kv-node.toml"), &["listen = 7001", "peer-listen = 7101", "http = 7201"]);
+}
+
+#[test]
+fn the_folder_of_the_proxy_has_the_ca_and_names_it() {
+    let home = tempfile::tempdir().expect("temporary directory");
+    let printed = init(home.path(), &format!("db1 db2 db3 {FLAGS}")).expect("valid");
+    assert!(printed.contains("kv-node proxy"), "{printed}");
+
+    let setup = home.path().join("kv-setup");
+    let all = files(&setup);
+    assert_eq!(files(&setup.join("proxy")).len(), 2);
+    assert_eq!(all[&setup.join("proxy/kv-authority.pem")], all[&setup.join("clients/authority.pem")]);
+
+    let lines = all[&setup.join("proxy/proxy.env")].lines();
+    let variables: Vec<&str> = lines.filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
+    assert_eq!(variables, ["KV_ADDR=db1:7001,db2:7001,db3:7001", "KV_TLS_AUTHORITY=/etc/kv-node/kv-authority.pem"]);
+}
+
+#[test]
+fn a_refused_command_names_the_cause_and_changes_nothing() {
+    let home = tempfile::tempdir().expect("temporary directory");
+    init(home.path(), &format!("db1 db2 db3 {FLAGS}")).expect("valid");
+    fs::remove_file(home.path().join("kv-setup/authority/authority.key")).expect("removed");
+    let before = files(home.path());
+
+    for (line, cause) in [
+        ("a b c FLAGS", "already exists"),
+        ("a b c --dir new", "add --max-memory SIZE and --archive ADDRESS"),
+        ("a b A FLAGS --dir new", "nodes 1 and 3 would both listen on a:7001"),
+        ("a b c d e f g h FLAGS --dir new", "at most 7 voters"),
+        ("a a:7002 FLAGS --data-dir /data --dir new", "cannot share a --data-dir"),
+        ("a --max-memory 4 --archive none --dir new", "with a unit"),
+        ("a --max-memory 1gb --archive backups --dir new", "an absolute path"),
+        ("a --max-memory 1gb --archive /var/lib/kv/old --dir new", "outside the data directory"),
+        ("a FLAGS --archive-env-file absent --dir new", "cannot use absent"),
+        ("a FLAGS --dir kv-setup/clients/password/new", "cannot use kv-setup/clients/password/new"),
+        ("--add DB2", "kv-node-db2 is already the folder of that node"),
+        ("--add db2:7002", "db2 already has a node"),
+        ("--add db4 --dir .", "has no folder of a node"),
+        ("--add db4 --max-memory 1gb", "cannot be used with"),
+        ("--add db4", "authority.key is missing"),
+    ] {
+        let printed = init(home.path(), &line.replace("FLAGS", FLAGS)).expect_err(line);
+        assert!(printed.contains(cause), "{line}: {printed}");
+        assert!(files(home.path()) == before && !home.path().join("new").exists(), "{line}");
+    }
+}
+
+#[test]
+fn a_new_node_inherits_what_the_operator_has_changed() {
+    require(&["openssl"]);
+    let home = tempfile::tempdir().expect("temporary directory");
+    init(home.path(), &format!("db1:6379 db2:6379 db3:6379 {FLAGS} --load-balancer kv.example")).expect("valid");
+    let setup = home.path().join("kv-setup");
+    let newest = setup.join("kv-node-db3/kv-node.toml");
+    let changed = fs::read_to_string(&newest).expect("text") + "maxclients = 50\nadvertise = 'db3.example'\n";
+    fs::write(&newest, changed).expect("written");
+    fs::remove_dir_all(setup.join("kv-node-db1")).expect("removed");
+    let before = files(&setup);
+
+    let printed = init(home.path(), "--add db4").expect("valid");
+    assert!(
+        printed.contains("member add 4=db4:6479") && printed.contains("server node4 db4:6379 port 6579"),
+        "{printed}"
+    );
+    assert!(printed.contains("proxy.env") && printed.contains(" ,db4:6379\n"), "{printed}");
+    let after = files(&setup);
+    assert!(before.iter().all(|(path, text)| after[path] == *text));
+
+    let new = setup.join("kv-node-db4");
+    let peers = r#"peers = ["2=db2:6479", "3=db3:6479", "4=db4:6479"]"#;
+    expect_lines(&new.join("kv-node.toml"), &["id = 4", "join = true", "max-clients = 50", peers]);
+    assert!(!after[&new.join("kv-node.toml")].contains("advertise"));
+    assert_eq!(after[&new.join("cluster.key")], before[&setup.join("kv-node-db2/cluster.key")]);
+    for host in ["db4", "kv.example"] {
+        let line = format!("verify -CAfile ../clients/authority.pem -x509_strict -verify_hostname {host} server.pem");
+        run(&new, "openssl", &line).expect(host);
+    }
+}
