@@ -88,7 +88,7 @@ def load(node, count, *command, options=("-c", "64", "-r", "100000")):
 
 
 def cost():
-    """The leader's CPU time for each request of 64 clients, and its memory for each key. The other shards are idle."""
+    """The leader's CPU time for each request of 64 clients, as a ratio, and its memory for each key. The other shards are idle."""
     with contextlib.ExitStack() as stack:
         setups = {"unsharded": running([3], False)} | {count: running([3] + [1] * (count - 1)) for count in (1, 3, 8)}
         leaders = {name: leader(stack.enter_context(setup)) for name, setup in setups.items()}
@@ -101,11 +101,11 @@ def cost():
                 times[name].append((node.cpu_seconds() - before) / ROUND_REQUESTS * 1e6)
             for name, own in times.items():
                 ratio = statistics.median(one / other for one, other in zip(own, times["unsharded"]))
-                rows[name].append(f"{statistics.median(own):.1f} ({ratio:.2f})")
+                rows[name].append("" if name == "unsharded" else f"{ratio:.2f}")
         for name, node in leaders.items():
             load(node, 1_000_000, "SET", KEY, VALUE, options=("-c", "16", "-P", "32", "-r", "1000000000"))
         time.sleep(20)
-        print("| shards | `SET`, µs | `GET`, µs | bytes for each key |\n|---|--:|--:|--:|")
+        print("| shards | `SET` | `GET` | bytes per key |\n|---|--:|--:|--:|")
         for name, node in leaders.items():
             print(f"| {name} | {' | '.join(rows[name])} | {node.resident_bytes() // int(node.ask('DBSIZE').split()[0][1:])} |")
 

@@ -1,8 +1,12 @@
 """Draws horizontal bars in SVG files that read on light and dark pages."""
 
+import textwrap
 from html import escape
+from typing import NamedTuple
 
 WIDTH, LABEL_WIDTH, BAR_WIDTH = 760, 230, 450
+# The charts of the README fit a phone without shrinking, and are enlarged where there is room.
+PHONE_WIDTH, PHONE_ZOOM = 360, 1.25
 LINE = 20
 OURS, THEIRS, LOSS, TEXT = "#2f81f7", "#9aa4af", "#e5534b", "#717b86"
 BOLD, RIGHT = 'font-weight="bold"', 'text-anchor="end"'
@@ -23,43 +27,80 @@ def draw(path, rates):
                 text(LABEL_WIDTH + width + 6, y, f"{rate:,.0f}"),
             ]
         y += LINE // 2
-    save(path, y, "Requests per second of each server", shapes)
+    save(path, WIDTH, y, "Requests per second of each server", shapes)
 
 
-def draw_losses(path, title, losses):
-    """`losses` has, for each system and fault, a count and a remark. Ours is first. All bars have one scale."""
-    label_width, line, number_width = 165, 24, 50
-    faults = list(next(iter(losses.values())))
-    column_width = (WIDTH - label_width) // len(faults)
-    count_max = max(count for cells in losses.values() for count, _ in cells.values()) or 1
-    top = 2 * line + 4
-    bottom = top + line * len(losses) + 6
-    shapes = [text(0, 16, title, f'{BOLD} font-size="15"')]
+class Losses(NamedTuple):
+    """The confirmed writes of a system. `faults` has the lost ones of each fault, and whether writes resumed during it."""
+    confirmed: int
+    faults: dict
+
+
+def draw_losses(path, title, systems):
+    """`systems` has the losses of each system, ours first. Each fault has a column, and all bars have one scale."""
+    faults = list(next(iter(systems.values())).faults)
+    column_width, number_width = PHONE_WIDTH // len(faults), 52
+    count_max = max(count for losses in systems.values() for count, _ in losses.faults.values()) or 1
+    shapes = [text(0, 16, title, BOLD)]
     for column, fault in enumerate(faults):
-        x = label_width + column * column_width
-        shapes += [text(x, top - 6, fault), f'<path d="M{x} {top + 4}V{bottom}" stroke="{TEXT}"/>']
-    for row, (system, cells) in enumerate(losses.items()):
-        y = top + line * (row + 1) - 2
-        style = "" if row else f'{BOLD} fill="{OURS}"'
-        shapes.append(text(label_width - 10, y, system, f"{RIGHT} {style}"))
-        for column, (count, remark) in enumerate(cells.values()):
-            x = label_width + column * column_width
-            width = max(2, (column_width - number_width) * count / count_max) if count else 0
+        shapes += [text(column * column_width, 40 + 15 * line, words) for line, words in enumerate(textwrap.wrap(fault, 13))]
+
+    y = 63
+    for row, (system, losses) in enumerate(systems.items()):
+        color = "" if row else f'fill="{OURS}"'
+        lost = sum(count for count, _ in losses.faults.values())
+        shapes += [
+            rule(y),
+            text(0, y + 17, system, f"{BOLD} {color}"),
+            text(PHONE_WIDTH, y + 17, f"lost {lost:,} of {losses.confirmed:,}", f"{BOLD} {RIGHT} {color}"),
+        ]
+        for column, (count, has_resumed) in enumerate(losses.faults.values()):
+            x = column * column_width
             if count:
-                shapes.append(bar(x, y, width, LOSS))
-            shapes.append(text(x + width + 6, y, f"{count:,} {remark}".strip(), style))
-    save(path, bottom + 4, title, shapes)
+                width = max(2, (column_width - number_width) * count / count_max)
+                shapes.append(bar(x, y + 36, width, LOSS))
+                x += width + 4
+            shapes.append(text(x, y + 36, f"{count:,}{'' if has_resumed else '*'}", color))
+        y += 45
+
+    if not all(has_resumed for losses in systems.values() for _, has_resumed in losses.faults.values()):
+        y += LINE
+        shapes.append(text(0, y - 6, "* Writes stopped during this fault."))
+    save(path, PHONE_WIDTH, y, title, shapes, PHONE_ZOOM)
 
 
-def save(path, height, title, shapes):
+def draw_shares(path, title, groups):
+    """`groups` has, for each kind of event, the count and the total of each system, ours first. All bars have one scale."""
+    label_width, number_width = 140, 112
+    share_max = max(count / total for systems in groups.values() for count, total in systems.values()) or 1
+    shapes, y = [text(0, 16, title, BOLD)], 26
+    for event, systems in groups.items():
+        shapes += [rule(y), text(0, y + 17, event, BOLD)]
+        y += 17
+        for row, (system, (count, total)) in enumerate(systems.items()):
+            y += LINE
+            color = "" if row else f'fill="{OURS}"'
+            shapes += [text(0, y, system, color), text(PHONE_WIDTH, y, f"{count:,} of {total:,}", f"{RIGHT} {color}")]
+            if count:
+                width = (PHONE_WIDTH - label_width - number_width) * count / total / share_max
+                shapes.append(bar(label_width, y, max(2, width), LOSS))
+        y += 9
+    save(path, PHONE_WIDTH, y, title, shapes, PHONE_ZOOM)
+
+
+def save(path, width, height, title, shapes, zoom=1):
     with open(path, "w") as file:
-        file.write(f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {height}" width="{WIDTH}" role="img" '
+        file.write(f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" width="{width * zoom:.0f}" role="img" '
                    f'font-family="Helvetica, Arial, sans-serif" font-size="13" fill="{TEXT}">\n'
                    f"<title>{escape(title)}</title>\n" + "\n".join(shapes) + "\n</svg>\n")
 
 
 def bar(x, y, width, color):
     return f'<rect x="{x}" y="{y - 12}" width="{width:.0f}" height="15" fill="{color}"/>'
+
+
+def rule(y):
+    return f'<path d="M0 {y}H{PHONE_WIDTH}" stroke="{TEXT}" stroke-opacity="0.4"/>'
 
 
 def text(x, y, words, style=""):

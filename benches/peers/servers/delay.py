@@ -11,11 +11,14 @@ class DistantCluster(Cluster):
         self.relays = {}
         super().__init__(*arguments)
 
+    def relay_to(self, port):
+        return Relay(port, self.ROUND_TRIP_SECONDS / 2)
+
     def settings(self, node):
         peers = dict(self.peers)
         for other, peer in self.peers.items():
             if other not in self.relays:
-                self.relays[other] = Relay(int(peer.rpartition(":")[2]), self.ROUND_TRIP_SECONDS / 2)
+                self.relays[other] = self.relay_to(int(peer.rpartition(":")[2]))
             if other != node:
                 peers[other] = f"127.0.0.1:{self.relays[other].port}"
         return peers, self.options, None

@@ -26,7 +26,7 @@ import threading
 import time
 from typing import NamedTuple
 
-import chart
+import front_page
 import page
 from replicated import MACHINES, SYSTEMS, Connection, ErrorReply
 from servers import ROOT, Valkey, binary, call
@@ -154,17 +154,23 @@ def run_trial(system_name, fault, place):
         return Outcome(len(keys), count_missing(connection, keys), has_resumed)
 
 
-def isolated_trial(system, fault, number):
-    """The files of a trial are kept if it fails, or if kv loses a write."""
+def isolated(script, system, fault):
+    """Runs `script --trial` in new namespaces. Returns the JSON that it prints, and the directory with its files."""
     parent = os.environ.get("PEERS_DIR") or ROOT / "target"
     os.makedirs(parent, exist_ok=True)
-    place = tempfile.mkdtemp(prefix=f"lost-writes-{system}-{fault}-", dir=parent)
+    place = tempfile.mkdtemp(prefix=f"trial-{system}-{fault}-", dir=parent)
     user = [] if os.geteuid() == 0 else ["--user", "--map-root-user"]
-    command = ["unshare", *user, "--net", "--pid", "--fork", "--kill-child", sys.executable, __file__, "--trial", system, fault, place]
+    command = ["unshare", *user, "--net", "--pid", "--fork", "--kill-child", sys.executable, script, "--trial", system, fault, place]
     try:
-        outcome = Outcome(*json.loads(call(command, seconds_max=600)))
+        return json.loads(call(command, seconds_max=600)), place
     except subprocess.SubprocessError:
         sys.exit(f"a trial has failed; its logs are in {place}")
+
+
+def isolated_trial(system, fault, number):
+    """The files of a trial are kept if it fails, or if kv loses a write."""
+    fields, place = isolated(__file__, system, fault)
+    outcome = Outcome(*fields)
     print(f"round {number + 1}: {system}, {fault}: {outcome.lost:,} of {outcome.confirmed:,} lost"
           f"{'' if outcome.has_resumed else ', no writes meanwhile'}", file=sys.stderr, flush=True)
     if system == "kv" and outcome.lost:
@@ -194,17 +200,6 @@ def losses_cell(trials):
     return f"{sum(counts):,} ({min(counts):,} to {max(counts):,})" if any(counts) else "0"
 
 
-def draw(path, outcomes, rounds):
-    def cell(trials):
-        return sum(trial.lost for trial in trials), "" if any(trial.has_resumed for trial in trials) else "(writes stop)"
-
-    losses = {
-        SYSTEMS[system].title: {FAULT_TITLES[fault]: cell(trials) for fault, trials in by_fault.items()}
-        for system, by_fault in outcomes.items()
-    }
-    chart.draw_losses(path, f"Confirmed writes that were lost in {rounds} trials of each fault", losses)
-
-
 def arguments():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--systems", nargs="+", choices=SYSTEMS, default=list(SYSTEMS))
@@ -216,18 +211,23 @@ def arguments():
     return parser.parse_args()
 
 
+def prepare(systems):
+    """Exits unless the programs for these systems are installed, and builds kv-node once for all trials."""
+    # Debian has `ip` and `nft` only in the path of root.
+    os.environ["PATH"] += ":/usr/sbin:/sbin"
+    needed = ["unshare", "ip", "nft", *([] if systems == ["kv"] else Valkey.programs[:1])]
+    if missing := [program for program in needed if not shutil.which(program)]:
+        sys.exit(f"not installed: {', '.join(missing)}. `.ci/setup` installs them.")
+    if "kv" in systems:
+        os.environ["KV_NODE_BINARY"] = str(binary(ROOT))
+
+
 def main():
     options = arguments()
     if options.trial:
         print(json.dumps(run_trial(*options.trial)))
         return 0
-    # Debian has `ip` and `nft` only in the path of root.
-    os.environ["PATH"] += ":/usr/sbin:/sbin"
-    needed = ["unshare", "ip", "nft", *([] if options.systems == ["kv"] else Valkey.programs[:1])]
-    if missing := [program for program in needed if not shutil.which(program)]:
-        sys.exit(f"not installed: {', '.join(missing)}. `.ci/setup` installs them.")
-    if "kv" in options.systems:
-        os.environ["KV_NODE_BINARY"] = str(binary(ROOT))
+    prepare(options.systems)
     trials = [(system, fault, number) for number in range(options.rounds) for fault in options.faults for system in options.systems]
     outcomes = {system: {fault: [] for fault in options.faults} for system in options.systems}
     with concurrent.futures.ThreadPoolExecutor(options.parallel) as pool:
@@ -236,8 +236,8 @@ def main():
     results = tables(outcomes)
     print(*results.values(), sep="\n\n")
     if options.page:
-        draw(ROOT / "docs/images/lost-writes.svg", outcomes, options.rounds)
-        page.update(ROOT / "docs/benchmarks.md", results)
+        page.update(front_page.BENCHMARKS, results)
+        front_page.update()
     return int(any(trial.lost for trials in outcomes.get("kv", {}).values() for trial in trials))
 
 

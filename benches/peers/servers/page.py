@@ -11,6 +11,15 @@ def table(heads, rows):
     return "\n".join([line(heads), "|---|" + "--:|" * (len(heads) - 1), *map(line, rows)])
 
 
+def read_table(text, after):
+    """The first table below the line `after`. For the name of each row, it has the cells by their headings."""
+    found = re.search(rf"(?m)^{re.escape(after)}\n(?:[^|#\n].*\n|\n)*((?:\|.*\n)+)", text)
+    if not found:
+        raise ValueError(f"the page has no table below {after}")
+    heads, _, *rows = ([cell.strip() for cell in line.split("|")[1:-1]] for line in found[1].splitlines())
+    return {name: dict(zip(heads[1:], cells)) for name, *cells in rows}
+
+
 def replaced(text, parts):
     """The page with new contents for the places that `parts` names."""
     for name, part in parts.items():

@@ -1,4 +1,4 @@
-"""Replicated servers on three simulated machines, which can crash, pause and be cut off. lost_writes.py compares them.
+"""Replicated servers on three simulated machines, which can crash, pause and be cut off. lost_writes.py and noticed.py compare them.
 
 All of this runs on the loopback interface of a private network namespace. Machine N owns the addresses 127.0.N.*, and
 a packet filter cuts it off from the other machines. Clients have 127.0.0.1, so they reach every machine that runs.
@@ -13,11 +13,12 @@ import sys
 import time
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[3] / "tests/support"))
-from launcher import serve_command
+from launcher import proxy_command, serve_command
 from servers import ROOT, Valkey, binary, kill, start
 
 MACHINES = (1, 2, 3)
 PORT, SENTINEL_PORT, PEER_PORTS = 7000, 26379, 7100
+PROXY = "127.0.0.1:6379"
 SETTLE_SECONDS_MAX = 120
 # The settings with which Valkey loses the fewest writes, and still takes writes with one server down.
 VALKEY_SETTINGS = """
@@ -200,6 +201,15 @@ class Kv(Machines):
 
     def is_healthy(self, primary):
         return all(ask(machine, "EXISTS absent") == 0 for machine in MACHINES)
+
+
+class ProxiedKv(Kv):
+    """The proxy runs beside the clients, so no fault hits it."""
+
+    title = "kv with its proxy"
+
+    def found(self):
+        start(self.place, *proxy_command(binary(ROOT), PROXY, [f"{address(machine)}:{PORT}" for machine in MACHINES]))
 
 
 class ValkeyMachines(Machines):

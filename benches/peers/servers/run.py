@@ -14,6 +14,7 @@ The servers get their load in turns, each while the others are idle, and every w
 it is confirmed. A round that the control measurement finds disturbed is repeated, and the run fails if
 the machine does not get quiet. A server that is not installed is skipped, but `--page` needs all of its
 servers. KV_NODE_BINARY, VALKEY_SERVER, REDIS_SERVER and ETCD name other programs.
+`--only kv baseline` compares this build with the kv-node in KV_BASELINE_BINARY.
 """
 
 import argparse
@@ -25,7 +26,6 @@ import os
 import platform
 import resource
 import signal
-import statistics
 import subprocess
 import sys
 import tempfile
@@ -35,6 +35,7 @@ from typing import NamedTuple
 import chart
 import costs
 import failures
+import front_page
 import page
 import shapes
 import tables
@@ -50,8 +51,6 @@ BY_NAME = {server.name: server for server in SERVERS}
 HEADLINE = ("SET, 256 clients", "SET, 64 clients, pipeline of 16", "GET, 64 clients")
 # The columns and rows of `--page`.
 PAGE_SERVERS = {"kv": "kv", "kv1": "kv, one node", "valkey": "Valkey", "waitaof": "`WAITAOF`", "etcd": "etcd"}
-README_SERVERS = {"kv": "kv", "valkey": "one Valkey", "waitaof": "Valkey, two replicas, `WAITAOF`", "etcd": "etcd, three nodes"}
-README_ROWS = ("SET, 256 clients", "SET, 1 client", "GET, 64 clients", "GET, 1 client")
 VARIANTS = {
     "zones": ({"zones": "2 ms"}, ("SET, 1 client", "SET, 64 clients", "GET, 1 client", "rate limiter, 64 clients", "job script, 64 clients")),
     "leases": ({"short-lease": "`--short-lease-reads`", "lease": "`--lease-reads`"}, ("GET, 1 client", "GET, 64 clients")),
@@ -215,16 +214,8 @@ def measure_page(options, control, place):
                f"and the run took {(time.monotonic() - began) / 60:.0f} minutes.\n{control.summary()}")
     page.update(ROOT / "benches/peers/README.md", {"costs": parts.pop("costs")})
     page.update(ROOT / "docs/benchmarks.md", parts)
-    page.update(ROOT / "README.md", {"speed": speed_for_readme(results, failovers)})
+    front_page.update()
     draw(ROOT / "docs/images/throughput.svg", results, "valkey")
-
-
-def speed_for_readme(results, failovers):
-    shown = {row: [{name: one[name] for name in README_SERVERS if name in one} for one in results[row]] for row in README_ROWS}
-    ms = {row: f"{1000 * statistics.median(seconds for seconds, _ in pairs):,.0f} ms" for row, pairs in failovers.items()}
-    return (f"{tables.throughput(shown, README_SERVERS, 'valkey')}\n\n"
-            f"Writes pause for {ms['is killed']} when the leader is killed, and for {ms['hangs']} when it hangs. "
-            f"Under full load, the pauses are {ms['is killed under load']} and {ms['hangs under load']}.")
 
 
 def measure_long(rounds):
@@ -269,8 +260,9 @@ def compare(options, control, place):
     titles = {server.name: server.title for server in servers}
     others = list(titles)[1:]
     base = "valkey" if "valkey" in others else next(iter(others), None)
+    cpu_ratios = ["Ratios of that CPU time:", tables.cpu_ratios(results, titles, base)] if base else []
     print("Requests per second:", tables.throughput(results, titles, base),
-          "Latency in ms, and CPU time of the leader in µs:", tables.latency(results, titles, base),
+          "Latency in ms, and CPU time of the leader in µs:", tables.latency(results, titles, base), *cpu_ratios,
           "Costs of a request in all processes:", tables.costs(results, titles), control.summary(), sep="\n\n")
     if options.chart:
         draw(options.chart, results, base)

@@ -131,13 +131,15 @@ class Kv(RedisLike):
     name, title, packages = "kv", "kv, majority-synced", "redis-tools"
     programs = ["redis-benchmark"]
     cluster_type, options = Cluster, ()
+    # Replaces the usual build.
+    program = None
 
     @classmethod
     def version(cls):
-        return call([binary(ROOT), "--version"]).strip()
+        return call([cls.program or binary(ROOT), "--version"]).strip()
 
     def __init__(self, place, nodes, keys):
-        self.cluster = self.cluster_type(ROOT, nodes, place, NO_AUDIT + self.options)
+        self.cluster = self.cluster_type(ROOT, nodes, place, NO_AUDIT + self.options, self.program)
         try:
             self.processes = self.cluster.processes.values()
             self.port = self.cluster.ports[self.cluster.leader()]
@@ -184,6 +186,17 @@ class Kv(RedisLike):
         self.cluster.close(keep_logs=False)
 
 
+class BaselineKv(Kv):
+    """Another build, with which a change is compared."""
+    name, title, packages = "baseline", "baseline", "a kv-node in KV_BASELINE_BINARY"
+    program = os.environ.get("KV_BASELINE_BINARY")
+    is_default = False
+
+    @classmethod
+    def is_installed(cls):
+        return bool(cls.program and shutil.which(cls.program)) and super().is_installed()
+
+
 class OneKv(Kv):
     name, title = "kv1", "kv, one node"
     grows = ("clients",)
@@ -210,6 +223,17 @@ class ShortLeaseKv(KvVariant):
 
 class LeaseKv(KvVariant):
     name, title, options = "lease", "kv, --lease-reads", ("--lease-reads",)
+
+
+class KeyKv(KvVariant):
+    name, title = "key", "kv, --cluster-key-file"
+
+    def __init__(self, place, nodes, keys):
+        key_file = os.path.join(place, "cluster.key")
+        with open(key_file, "w") as file:
+            file.write(os.urandom(32).hex())
+        self.options = ("--cluster-key-file", key_file)
+        super().__init__(place, nodes, keys)
 
 
 class DistantKv(KvVariant):
@@ -368,7 +392,7 @@ class Etcd(Server):
         return int(found["kvs"][0]["version"]) if "kvs" in found else 0
 
 
-SERVERS = [Kv, OneKv, ShortLeaseKv, LeaseKv, DistantKv, Valkey, Redis, ReplicatedValkey, Etcd]
+SERVERS = [Kv, BaselineKv, OneKv, ShortLeaseKv, LeaseKv, KeyKv, DistantKv, Valkey, Redis, ReplicatedValkey, Etcd]
 
 
 def start(directory, *command):

@@ -55,11 +55,14 @@ def middle_round(rounds, server, base):
     return sorted(rounds, key=key)[(len(rounds) - 1) // 2]
 
 
-def ratio(rounds, server, base):
-    """The median, lowest and highest ratio of two rates within a round."""
+def ratio(rounds, server, base, field="rate"):
+    """The median, lowest and highest ratio of two figures within a round."""
     if server not in rounds[0] or base not in rounds[0]:
         return ""
-    ratios = [one[server].rate / one[base].rate for one in rounds]
+    # A very short turn may take less CPU time than the kernel counts.
+    if not all(getattr(one[base], field) for one in rounds):
+        return ""
+    ratios = [getattr(one[server], field) / getattr(one[base], field) for one in rounds]
     return f"{statistics.median_low(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
 
 
@@ -86,6 +89,13 @@ def latency(results, titles, base):
     heads = [head for title in titles.values() for head in (f"{title}: p50", "p99", "CPU")]
     rows = [[label(row), *(cell for server in titles for cell in cells(rounds, server))] for row, rounds in results.items()]
     return table(["workload", *heads], rows)
+
+
+def cpu_ratios(results, titles, base):
+    """The CPU time of each leader for a request, as a multiple of that of `base` in the same round."""
+    others = [server for server in titles if server != base]
+    rows = [[label(row), *(ratio(rounds, server, base, "leader_cpu_us") for server in others)] for row, rounds in results.items()]
+    return table(["workload", *(f"{titles[server]} / {titles[base]}" for server in others)], rows)
 
 
 def costs(results, titles):

@@ -8,7 +8,9 @@ import tempfile
 import unittest
 from xml.etree import ElementTree
 
+import front_page
 import lost_writes
+import noticed
 import page
 import tables
 from lost_writes import Outcome
@@ -147,6 +149,11 @@ class Tables(unittest.TestCase):
         self.assertIn("| 1.11 | | 10.0 | 1.00 | | 10.0 | | | |", tables.latency(self.results, self.titles, "valkey"))
         self.assertIn("| 680.0 | 20.0 | | 100 | 100 | | | | |", tables.costs(self.results, self.titles))
 
+    def test_cpu_times_are_compared_within_each_round(self):
+        self.assertIn("| `SET`, 1 client | 1.00 (1.00 to 100.00) | |", tables.cpu_ratios(self.results, self.titles, "valkey"))
+        self.results["SET, 1 client"][0]["valkey"] = sample(600, cpu_us=0)
+        self.assertIn("| `SET`, 1 client | | |", tables.cpu_ratios(self.results, self.titles, "valkey"))
+
     def test_a_variant_repeats_no_rate(self):
         last = tables.variants(self.results, {"valkey": "variant"}).splitlines()[-1]
         self.assertEqual(last, "| `SET`, 1 client | 1.11 (0.86 to 1.25) |")
@@ -167,8 +174,14 @@ class Page(unittest.TestCase):
             with self.subTest(text), self.assertRaises(ValueError):
                 page.replaced(text, {"one": "new"})
 
+    def test_a_table_is_read_only_from_its_own_section(self):
+        text = f"## One\n\nProse.\n\n## Two\n\nProse.\n\n{page.table(['name', 'a', 'b'], [['row', '', '2']])}\n"
+        self.assertEqual(page.read_table(text, "## Two"), {"row": {"a": "", "b": "2"}})
+        with self.assertRaises(ValueError):
+            page.read_table(text, "## One")
+
     def test_the_manual_has_every_place(self):
-        main = "lost-writes resumed-writes run instructions json-instructions throughput latency zones leases failover"
+        main = "lost-writes resumed-writes noticed run instructions json-instructions throughput latency zones leases failover"
         for path, names in ("docs/benchmarks.md", main), ("README.md", "speed"), ("benches/peers/README.md", "costs"):
             text = page.replaced((lost_writes.ROOT / path).read_text("utf-8"), dict.fromkeys(names.split(), "NEW TABLE"))
             self.assertEqual(text.count("NEW TABLE"), len(names.split()))
@@ -201,12 +214,58 @@ class LostWrites(unittest.TestCase):
         parts = lost_writes.tables(outcomes)
         self.assertIn("| kv | 0 | 30 |\n| Valkey with Sentinel | 1,200 (0 to 1,200) | 2,010 |", parts["lost-writes"])
         self.assertIn("| Valkey with Sentinel | 1 of 2 |", parts["resumed-writes"])
-        with tempfile.TemporaryDirectory() as directory:
-            path = pathlib.Path(directory, "chart.svg")
-            lost_writes.draw(path, outcomes, 2)
-            drawing = ElementTree.parse(path)
-        self.assertEqual([text.text for text in drawing.findall("{*}text")][3::2], ["0", "1,200", "0 (writes stop)"])
+        drawing = ElementTree.fromstring(drawn("".join(f"<!-- {name} -->\n\n{part}\n\n" for name, part in parts.items())))
+        words = [text.text for text in drawing.findall("{*}text")]
+        self.assertIn("2 trials", words[0])
+        self.assertEqual(words[words.index("kv"):], [
+            "kv", "lost 0 of 30", "0",
+            "Valkey with Sentinel", "lost 1,200 of 2,010", "1,200",
+            "Sentinel, WAITAOF 1 2", "lost 0 of 7", "0*",
+            "* Writes stopped during this fault.",
+        ])
         self.assertEqual(len(drawing.findall("{*}rect")), 1)
+
+
+class Noticed(unittest.TestCase):
+    def test_only_confirmed_writes_and_messages_count(self):
+        outcome = noticed.judge([None, "timeout", None], written="abcd", stored="aaabbcxx", published="mno", received="mmy")
+        self.assertEqual(outcome, noticed.Outcome(calls=3, errors=1, writes=4, twice=2, lost=1, messages=3, missed=2))
+
+    def test_the_chart_has_the_sums_of_the_table(self):
+        clean, bad = noticed.Outcome(900, 0, 600, 0, 0, 50, 0), noticed.Outcome(800, 700, 500, 0, 3, 40, 2)
+        table = noticed.table({"kv": {"crash": [clean], "cut": [clean]}, "sentinel": {"crash": [clean], "cut": [bad]}})
+        self.assertIn("| primary is cut off | 1 | 700 of 800 | 0 of 500 | 3 of 500 | 2 of 40 |", table)
+        drawing = ElementTree.fromstring(drawn(f"<!-- noticed -->\n\n{table}\n", front_page.draw_noticed))
+        title, *words = [text.text for text in drawing.findall("{*}text")]
+        self.assertIn("2 failovers", title)
+        self.assertEqual(words[:5], ["calls that failed", "kv with its proxy", "0 of 1,800", "Valkey with Sentinel", "700 of 1,700"])
+        self.assertEqual(len(drawing.findall("{*}rect")), 3)
+
+
+def drawn(benchmarks, draw=front_page.draw_lost_writes):
+    with tempfile.TemporaryDirectory() as directory:
+        path = pathlib.Path(directory, "chart.svg")
+        draw(path, benchmarks)
+        return path.read_text("utf-8")
+
+
+class FrontPage(unittest.TestCase):
+    def setUp(self):
+        self.benchmarks = front_page.BENCHMARKS.read_text("utf-8")
+
+    def test_it_has_the_figures_of_the_benchmarks(self):
+        advice = "run benches/peers/servers/front_page.py"
+        self.assertIn(front_page.speed(self.benchmarks), front_page.README.read_text("utf-8"), advice)
+        self.assertEqual(drawn(self.benchmarks), front_page.CHART.read_text("utf-8"), advice)
+        self.assertEqual(drawn(self.benchmarks, front_page.draw_noticed), front_page.NOTICED_CHART.read_text("utf-8"), advice)
+
+    def test_new_measurements_keep_the_worst_row_and_the_mixed_workload(self):
+        rows = [[name, "0.50 (0.40 to 0.60)", "5", "9", "**10**"] for name in front_page.WORKLOADS]
+        rows += [["slow", "0.10 (0.09 to 0.70)", "100", "**2,000**", "1,000"], ["fast", "0.90 (0.01 to 0.95)", "9", "9", "**10**"]]
+        throughput = page.table(["workload", "kv / Valkey", "kv", "kv, one node", "Valkey"], rows)
+        speed = front_page.speed(page.replaced(self.benchmarks, {"throughput": throughput}))
+        self.assertIn("| slow | 0.10 (0.09 to 0.70) | 100 | **1,000** | | |\n| mixed: ", speed)
+        self.assertNotIn("fast", speed)
 
 
 if __name__ == "__main__":
