@@ -22,6 +22,16 @@ step() {
   printf '%-6s %4d s, %4d s of CPU  %s\n' "$status" $((SECONDS - started)) $((${cpu##*$'\n'})) "$*" | tee -a "$logs/steps"
 }
 
+# in_background COMMAND...: starts the command. `await_background` waits for it, and prints its output.
+in_background() {
+  "$@" >"$logs/background" &
+}
+
+await_background() {
+  wait
+  cat "$logs/background"
+}
+
 # Keeps the time of each step and test in target/times, and prints the slowest tests.
 record_times() {
   mkdir -p target/times
@@ -29,6 +39,13 @@ record_times() {
   sed -nE 's/^test (.*) \.\.\. .*<([0-9.]+)s>$/\2 s  \1/p' "$logs"/step.* | LC_ALL=C sort -rn >target/times/tests.txt
   echo "==> the slowest tests, of all in target/times/tests.txt"
   head -20 target/times/tests.txt
+}
+
+# Prints the first message of each failed test again, so that the end of a long log tells what went wrong.
+repeat_failures() {
+  awk '/^---- .* stdout ----$/ { print "==> " $2 " has failed"; is_due = 1; left = 0; next }
+       is_due && / panicked at / { is_due = 0; left = 12 }
+       left > 0 { print substr($0, 1, 300); left-- }' "$logs"/step.*
 }
 
 # The last line is 'N passed, N failed', of steps and tests together. The exit status is 1 if anything failed.
@@ -40,6 +57,7 @@ finish() {
   record_times
   echo "==> all steps, in $SECONDS s"
   cat "$logs/steps"
+  repeat_failures
   # Test programs without libtest end with a line like the one that is printed here.
   awk '/^test result: / { passed += $4; failed += $6 }
        /^[0-9]+ passed, [0-9]+ failed$/ { passed += $1; failed += $3 }
