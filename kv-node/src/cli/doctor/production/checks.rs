@@ -22,6 +22,13 @@ fn peer_port(node: &Node, _: &[Node]) -> Option<Finding> {
     const CHECK: &str = "peer port";
     let open = "any machine that reaches the peer port can join the cluster, and read and change all data";
     Some(match node.report.peer_protection? {
+        PeerProtection::Key if node.report.cluster_keys.as_ref().is_some_and(|keys| keys.len() > 1) => {
+            Finding::warning(
+                CHECK,
+                "peers may use either of two cluster keys",
+                "finish the rotation: see Rotate the cluster key in docs/security.md",
+            )
+        }
         PeerProtection::Key => Finding::ok(CHECK, "peers need the cluster key"),
         PeerProtection::Certificates => Finding::ok(CHECK, "peers need a certificate"),
         PeerProtection::Open => {
@@ -59,18 +66,22 @@ fn memory_limit(node: &Node, _: &[Node]) -> Option<Finding> {
     })
 }
 
-fn archive(node: &Node, _: &[Node]) -> Option<Finding> {
+fn archive(node: &Node, all: &[Node]) -> Option<Finding> {
     let Some(archive) = &node.report.archive else {
         let found = "there is no archive, so a mistaken FLUSHALL or the loss of all disks cannot be undone";
         return Some(Finding::risk(BACKUP, found, SHARE_IT));
     };
+
+    // The node that uploads a copy knows of it before the others do.
+    let own_shard = all.iter().filter(|other| other.report.shard == node.report.shard);
+    let has_copy = own_shard.filter_map(|other| other.report.archive.as_ref()).any(|archive| archive.last > 0);
 
     let repair = "see the archive's lines in kv-node status, and run kv-node doctor on the node's machine";
     Some(if let Some(problem) = &archive.problem {
         Finding::risk(BACKUP, format!("the archive does not work: {problem}"), repair)
     } else if archive.behind {
         Finding::risk(BACKUP, "the archive lacks recent writes", repair)
-    } else if archive.writes && archive.last == 0 {
+    } else if !has_copy {
         Finding::warning(BACKUP, "the archive has no full copy yet", "wait until kv-node status shows its index")
     } else {
         Finding::ok(BACKUP, "writes are archived")

@@ -12,12 +12,14 @@ use crate::cli::doctor::Level;
 fn good_node(id: u64) -> Node {
     let mut memory = MemoryStatus::default();
     memory.limit_bytes = Some(1 << 30);
+    let mut archive = ArchiveStatus::default();
+    archive.last = 9;
     let report = NodeReport {
         peer_protection: Some(PeerProtection::Key),
         cluster_keys: Some(vec!["aa".to_owned()]),
         open_to: Some("nobody".to_owned()),
         memory: Some(memory),
-        archive: Some(ArchiveStatus::default()),
+        archive: Some(archive),
         upgrade_on_request: Some(false),
         version: Some("0.1.5".to_owned()),
         ..NodeReport::unknown(id, String::new())
@@ -100,6 +102,27 @@ fn a_local_archive_passes_only_if_several_nodes_and_no_others_share_it() {
         let findings = found(nodes, level);
         assert!(matches!(&findings[..], [one] if one.starts_with(expected)), "{identities:?}: {findings:?}");
     }
+}
+
+#[test]
+fn writes_count_as_archived_only_once_their_shard_has_a_full_copy() {
+    let mut nodes = [1, 2, 1, 2].map(good_node);
+    for (node, (shard, last)) in nodes.iter_mut().zip([(1, 9), (1, 0), (2, 0), (2, 0)]) {
+        node.report.shard = Some(shard);
+        node.report.archive.as_mut().unwrap().last = last;
+    }
+
+    assert_eq!(found(nodes, Level::Warning), ["backup: nodes 1, 2 of shard 2: the archive has no full copy yet"]);
+}
+
+#[test]
+fn an_unfinished_rotation_of_the_key_is_a_warning() {
+    let mut nodes = [1, 2, 3].map(good_node);
+    for node in &mut nodes {
+        node.report.cluster_keys = Some(vec!["bb".into(), "aa".into()]);
+    }
+
+    assert_eq!(found(nodes, Level::Warning), ["peer port: nodes 1, 2, 3: peers may use either of two cluster keys"]);
 }
 
 #[test]
