@@ -11,6 +11,7 @@
 //! operand  := ("@" | "$") segment* | string | number | "true" | "false" | "null"
 //! ```
 
+mod folding;
 mod parse;
 mod pattern;
 mod select;

@@ -232,7 +232,9 @@ impl<'a> Parser<'a> {
         }
 
         let pattern = Pattern::compile(&pattern).map_err(|error| match error {
-            PatternError::Invalid => self.expected("a valid regular expression, without look-around or backreferences"),
+            PatternError::Invalid { .. } => {
+                self.expected("a valid regular expression, without look-around or backreferences")
+            }
             PatternError::TooLarge => SearchError::Limit(PATTERN_TOO_LARGE),
         })?;
         self.patterns_bytes += pattern.size_bytes();

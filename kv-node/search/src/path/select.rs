@@ -310,7 +310,7 @@ impl<'a> Search<'a, '_> {
             let built_bytes = match &pattern {
                 Ok(pattern) => pattern.size_bytes(),
                 Err(PatternError::TooLarge) => PATTERN_BYTES_MAX,
-                Err(PatternError::Invalid) => 0,
+                Err(PatternError::Invalid { size_bytes }) => *size_bytes,
             };
             self.spend(built_bytes as u64 / 8)?;
             self.compiled = Some((text.to_vec(), pattern.ok().map(Rc::new)));

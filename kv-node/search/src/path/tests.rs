@@ -137,6 +137,18 @@ fn unicode_classes_can_be_repeated_up_to_a_limit() {
     assert!(found("[]", r"$[?(@ =~ '\w{5000}')]").starts_with("ERR the regular expression is too large"));
 }
 
+#[test]
+fn ignoring_the_case_of_wide_classes_counts_toward_the_size() {
+    let path = |flags: &str, class: &str| format!("$[?(@ =~ '(?{flags}:{}){{0}}a')]", class.repeat(81));
+    for class in [r"[\S]", r"\p{Any}", r"[a[^b]]", r"[a[:^digit:]]", r"[a-\x{10ffff}]"] {
+        assert!(found("[]", &path("i", class)).starts_with("ERR the regular expression is too large"), "{class}");
+        assert_eq!(found(r#"["a"]"#, &path("s", class)), r#""a""#, "{class}");
+    }
+
+    assert_eq!(found(r#"["a"]"#, &path("i", "[^a-zà-ÿ]")), r#""a""#);
+    assert_eq!(found(r#"["É@X.ORG"]"#, r"$[?(@ =~ '(?i)^[\w.]+@[\w.]+org$')]"), r#""É@X.ORG""#);
+}
+
 proptest! {
     #[test]
     fn each_match_is_the_value_at_its_path(
