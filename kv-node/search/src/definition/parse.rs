@@ -51,9 +51,22 @@ fn respelled(mut words: &[Bytes], respellings: &[Respelling]) -> Vec<Bytes> {
     all
 }
 
+/// What the word `NOSUFFIXTRIE` means after a `TEXT` field.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum NoSuffixTrie {
+    /// It names the next field, as in the definitions that release 0.1.4 has stored.
+    Field,
+    Option,
+}
+
 impl Definition {
     /// Parses the words after the name.
     pub fn parse(name: &[u8], written: &[Bytes]) -> Result<Definition> {
+        Definition::parse_as(name, written, NoSuffixTrie::Field)
+            .or_else(|_| Definition::parse_as(name, written, NoSuffixTrie::Option))
+    }
+
+    fn parse_as(name: &[u8], written: &[Bytes], meaning: NoSuffixTrie) -> Result<Definition> {
         let mut definition = Definition {
             name: Bytes::copy_from_slice(name),
             words: Vec::new(),
@@ -75,7 +88,7 @@ impl Definition {
         let mut filtered_count = 0;
         while !words.is_empty() {
             definition.has_divider |= !definition.fields.is_empty() && words.accept_both("SCHEMA", "ADD");
-            let field = read_field(&mut words, definition.is_json, &mut respellings)?;
+            let field = read_field(&mut words, definition.is_json, meaning, &mut respellings)?;
             if definition.field(&field.name).is_some() {
                 return Err(mistake(format!("Duplicate field in schema - {}", shown(&field.name))));
             }
@@ -163,7 +176,12 @@ fn one_of<T: Copy>(names: &[(&str, T)], kind: &str, word: &[u8]) -> Result<T> {
     names.iter().find(|(name, _)| is(word, name)).map(|(_, item)| *item).ok_or_else(|| unsupported(kind, word))
 }
 
-fn read_field(words: &mut Words<'_>, is_json: bool, respellings: &mut Vec<Respelling>) -> Result<Field> {
+fn read_field(
+    words: &mut Words<'_>,
+    is_json: bool,
+    meaning: NoSuffixTrie,
+    respellings: &mut Vec<Respelling>,
+) -> Result<Field> {
     let identifier = words.value()?.clone();
     let name = words.alias()?.unwrap_or(&identifier).clone();
     let invalid = |problem: String| mistake(format!("Invalid field type for field `{}`{problem}", shown(&name)));
@@ -179,7 +197,9 @@ fn read_field(words: &mut Words<'_>, is_json: bool, respellings: &mut Vec<Respel
     loop {
         match &mut kind {
             FieldKind::Text { .. } if words.accept("PHONETIC") => return Err(words.unsupported()),
-            FieldKind::Text { .. } if words.accept("NOSUFFIXTRIE") => respellings.push(Respelling::omitting(1, words)),
+            FieldKind::Text { .. } if meaning == NoSuffixTrie::Option && words.accept("NOSUFFIXTRIE") => {
+                respellings.push(Respelling::omitting(1, words));
+            }
             FieldKind::Text { weight } if words.accept("WEIGHT") => {
                 *weight = words.number()?;
                 if !(0.0..f64::INFINITY).contains(weight) {

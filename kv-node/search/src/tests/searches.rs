@@ -153,6 +153,16 @@ fn info_has_the_schema_and_names_a_document_that_does_not_fit() {
 }
 
 #[test]
+fn a_field_may_have_the_name_of_an_option_that_came_later() {
+    for schema in ["SCHEMA t TEXT nosuffixtrie TAG", "SCHEMA t TEXT nosuffixtrie AS u TAG"] {
+        assert_eq!(Definition::parse(b"i", &words(schema)).unwrap().words(), words(schema));
+    }
+
+    let with_option = Definition::parse(b"i", &words("SCHEMA t TEXT NOSUFFIXTRIE tag TAG")).unwrap();
+    assert_eq!(with_option.words(), words("SCHEMA t TEXT tag TAG"));
+}
+
+#[test]
 fn options_of_valkey_are_stored_in_words_that_every_release_reads() {
     let schema =
         "withoffsets PREFIX 1 k MINSTEMSIZE 4 NOSTOPWORDS SCHEMA t TEXT NOSUFFIXTRIE NOSTEM u TEXT NOSUFFIXTRIE";
