@@ -370,7 +370,9 @@ fn restore_scripts(client: &Client, scripts: &[Bytes]) -> Result<(), &'static st
 
 pub(super) fn may_select(client: &Client, database: Space) -> bool {
     let request = [Bytes::from_static(b"select"), database.get().to_string().into()];
-    database.get() < client.node.databases_count()
+    // Before a login, the permissions would be those of the default user.
+    !client.needs_auth
+        && database.get() < client.node.databases_count()
         && command::may_send(client, catalog().resolve(&request)) == Some(true)
 }
 

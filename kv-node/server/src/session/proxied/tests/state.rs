@@ -198,7 +198,20 @@ async fn a_request_without_a_receipt_is_never_sent_again() {
         client.ask(requests).await;
         // It can be resumed again afterwards.
         world.cluster.change_leader().await;
+        until_attached(&world, |_| true).await;
         assert_eq!(client.ask("PING").await, "+PONG");
+
+        let mut last = requests;
+        if let Some(queued) = requests.strip_suffix("; EXEC") {
+            client.send(queued).await;
+            assert_eq!(client.read_to("+QUEUED\r\n+QUEUED").await, "+OK +QUEUED +QUEUED ");
+            last = "EXEC";
+        }
+        *world.cluster.faults.lock() = vec![(Moment::NextReply, Fault::Lost)];
+        client.send(last).await;
+        assert_eq!(client.read_to("(never)").await, "(closed)");
+        world.await_wires().await;
+        assert!(world.cluster.faults.lock().is_empty(), "the lost reply has closed it");
     }
 
     let mut monitor = world.proxied();
@@ -207,7 +220,7 @@ async fn a_request_without_a_receipt_is_never_sent_again() {
     world.cluster.change_leader().await;
     *world.cluster.faults.lock() = vec![(Moment::After(0), Fault::Lost)];
     assert!(monitor.read_to("(never)").await.ends_with("(closed)"));
-    assert_eq!(world.direct().ask("GET n").await, "$1 1");
+    assert_eq!(world.direct().ask("GET n").await, "$1 2");
     world.stop().await;
 }
 
@@ -291,6 +304,11 @@ async fn a_made_up_state_gains_nothing() {
         (same, vec![login("secret"), setting(&[b"FLUSHALL"])], "refuses its database"),
         (|token| token.is_logged_in = false, vec![(b"c\0ada", Vec::new())], "its login is no longer valid"),
         (|token| (token.answered, token.database) = (1, Space::new(1)), vec![login("secret")], "select its database"),
+        (
+            |token| (token.is_logged_in, token.answered, token.database) = (false, 1, Space::new(1)),
+            vec![],
+            "select its database",
+        ),
         (|token| token.cluster[0] ^= 1, vec![login("secret")], "restored"),
         (|token| token.position = Default::default(), vec![login("secret"), (b"c\0ada", Vec::new())], "all messages"),
     ] {
