@@ -11,6 +11,7 @@ use kv_node_resp::Frame;
 use kv_store::Space;
 use tracing::{Level, debug, enabled, info};
 
+use crate::spec::secrets::REDACTED;
 use crate::spec::{Handling, Request};
 
 /// A line shows this much of an argument, and no further argument once it has this length.
@@ -80,7 +81,7 @@ impl AuditLine {
 
         Some(AuditLine {
             caller: caller(),
-            command: show(command.name, request.redacted()),
+            command: show(command.name, redacted_unless_accepted(request)),
             command_if_accepted: show(command.name, redacted_if_accepted(request)),
             is_routine,
             is_cancelled: false,
@@ -119,6 +120,17 @@ impl Drop for AuditLine {
             info!(%user, client, database, %via, %outcome, %command, "administrative command");
         }
     }
+}
+
+/// The items that a line shows if they may be wrong. Behind the name of a setting that is
+/// misspelled, or whose value lacks its quotes, any of them can be a password.
+fn redacted_unless_accepted(request: Request<'_>) -> impl ExactSizeIterator<Item = &[u8]> {
+    const FIRST_VALUE: usize = 3;
+    let has_settings = request.command.is_some_and(|command| command.name == "config|set");
+    request
+        .redacted()
+        .enumerate()
+        .map(move |(at, item)| if has_settings && at >= FIRST_VALUE { REDACTED } else { item })
 }
 
 /// The items that a line shows once the command has accepted them. The rules of a user are valid
@@ -185,6 +197,8 @@ mod tests {
     #[test]
     fn secrets_are_left_out() {
         assert_eq!(shown(&["config", "set", "REQUIREPASS", "s3cret"]), [r#"CONFIG SET "REQUIREPASS" "(redacted)""#; 2]);
+        let [failed, _] = shown(&["CONFIG", "SET", "requirepas", "two", "words"]);
+        assert_eq!(failed, r#"CONFIG SET "requirepas" "(redacted)" "(redacted)""#);
         assert_eq!(
             shown(&["ACL", "SETUSER", "ada", ">s3cret", "+@all"]),
             [r#"ACL SETUSER "(redacted)" "(redacted)" "(redacted)""#, r#"ACL SETUSER "ada" "(redacted)" "+@all""#]

@@ -6,7 +6,7 @@ use bytes::Bytes;
 pub(crate) type Secrets = fn(&[Bytes], usize) -> bool;
 
 /// What a log shows in place of a secret.
-pub(super) const REDACTED: &[u8] = b"(redacted)";
+pub(crate) const REDACTED: &[u8] = b"(redacted)";
 
 /// Whether the item at `at` is among the first `count` after this word.
 pub(crate) fn follows(request: &[Bytes], at: usize, word: &str, count: usize) -> bool {
