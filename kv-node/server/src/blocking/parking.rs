@@ -211,8 +211,10 @@ impl Parking {
             }
         };
         let is_done = outcomes.iter().all(|outcome| matches!(outcome, Ok(Outcome::Count(_))));
-        if is_done || self.is_at_least_once {
+        if is_done {
             self.leases().forget(&names);
+        } else {
+            self.leases().forget_repeatable(&names);
         }
         is_done
     }

@@ -178,6 +178,13 @@ impl PopLeases {
         }
     }
 
+    /// Ends those of these leases whose elements may be delivered again. The others stay until
+    /// their copies are deleted.
+    pub(crate) fn forget_repeatable(&self, names: &[Bytes]) {
+        let repeatable: Vec<Bytes> = names.iter().filter(|name| is_at_least_once(name)).cloned().collect();
+        self.forget(&repeatable);
+    }
+
     /// Abandons the at-least-once deliveries to a user, and those of the next moment.
     pub(crate) fn interrupt(&self, user: Bytes) {
         let mut book = self.book.lock();
@@ -346,5 +353,17 @@ mod tests {
         leases.lift_holds(REACTION_TIME);
         leases.begin_stop();
         assert_eq!(deleted(), ["parked:running"], "a stop returns only the fresh one");
+    }
+
+    #[test]
+    fn what_a_proxy_has_acknowledged_does_not_return_after_a_failed_deletion() {
+        let leases = Arc::<PopLeases>::default();
+        let names = [AT_LEAST_ONCE, AT_MOST_ONCE, THROUGH_PROXY].map(Bytes::from);
+        for name in &names {
+            PopLease::new(&leases, name.clone(), "ada".into(), Arc::default()).confirm();
+        }
+
+        leases.forget_repeatable(&names);
+        assert_eq!(names.map(|name| leases.holds(&name)), [false, true, true]);
     }
 }
