@@ -49,6 +49,8 @@ const TLS_AGE_MAX: Duration = Duration::from_secs(10);
 const PROBE_AFTER: Duration = Duration::from_secs(3);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const PROBES_COUNT: u32 = 3;
+/// TCP sends no probes while data is unacknowledged, and would repeat that for 15 minutes.
+const UNACKNOWLEDGED_TIME_MAX: Duration = Duration::from_secs(6);
 
 #[derive(Debug, Args)]
 pub(super) struct ProxyArgs {
@@ -272,6 +274,7 @@ impl Dialer for Nodes {
             let probes =
                 TcpKeepalive::new().with_time(PROBE_AFTER).with_interval(PROBE_INTERVAL).with_retries(PROBES_COUNT);
             SockRef::from(&stream).set_tcp_keepalive(&probes)?;
+            crate::system::limit_unacknowledged(&SockRef::from(&stream), UNACKNOWLEDGED_TIME_MAX)?;
 
             let Some(config) = self.tls_config(address)? else { return Ok(Box::new(stream) as Box<dyn Stream>) };
             let host = ServerName::try_from(split_address(address).0.to_owned()).map_err(io::Error::other)?;
