@@ -11,8 +11,9 @@ use super::super::error::Error;
 use super::super::rewrite::is;
 use super::super::shown;
 use super::super::target::Target;
-use super::{Names, aliases_in_cluster, aliases_of, call, definition, names_in_cluster};
+use super::{Names, aliases_in_cluster, aliases_of, call, definition, names, names_in_cluster};
 use crate::cli::print_error;
+use crate::cli::remote::client::Client;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::cli::import) enum Change {
@@ -131,7 +132,20 @@ fn warn_of_documents(name: &[u8]) {
 fn drop_index(target: &mut Target, name: &Bytes, deletes_documents: bool) -> Result<(), Error> {
     let mut request = vec!["FT.DROPINDEX".into(), name.clone()];
     request.extend(deletes_documents.then(|| "DD".into()));
-    send(target, &request, |target| Ok(!names_in_cluster(target)?.contains(name)))
+
+    match target.retry_between_batches(|client| drop_if_listed(client, name, &request))? {
+        Some(refusal) if names_in_cluster(target)?.contains(name) => target.skip_or_stop(&failure(&request, &refusal)),
+        _ => Ok(()),
+    }
+}
+
+/// Returns the refusal, if there is one. After an attempt whose reply was lost, the name may be
+/// only an alias, and the same request would drop another index.
+fn drop_if_listed(client: &mut Client, name: &Bytes, request: &[Bytes]) -> Result<Option<String>, Error> {
+    match names(client)? {
+        Ok(names) if names.contains(name) => Ok(call(client, request)?.err()),
+        listed => Ok(listed.err()),
+    }
 }
 
 /// If the cluster lacks the index, it gets no such alias either.
@@ -192,6 +206,10 @@ fn send(
 
 #[cfg(test)]
 mod tests {
+    use std::io::{Write, read_to_string};
+    use std::net::{Shutdown, TcpListener};
+    use std::time::Duration;
+
     use super::*;
 
     fn change(line: &'static str) -> Option<Change> {
@@ -226,5 +244,20 @@ mod tests {
         let create = change("_FT._CREATEIFNX i SCHEMA t TAG").unwrap();
         assert_eq!(create.why_unfit(0), None);
         assert!(create.why_unfit(1).unwrap().contains("only database 0"));
+    }
+
+    #[test]
+    fn a_drop_is_not_repeated_once_its_index_is_gone() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut client = Client::connect(&listener.local_addr().unwrap().to_string(), Duration::from_secs(60)).unwrap();
+        let (mut node, _) = listener.accept().unwrap();
+        node.write_all(b"*2\r\n+old\r\n+new\r\n+OK\r\n*1\r\n+new\r\n").unwrap();
+
+        let request = ["FT.DROPINDEX", "old"].map(Bytes::from);
+        for _ in 0..2 {
+            assert!(matches!(drop_if_listed(&mut client, &request[1], &request), Ok(None)));
+        }
+        client.socket().shutdown(Shutdown::Write).unwrap();
+        assert_eq!(read_to_string(node).unwrap().matches("FT.DROPINDEX").count(), 1);
     }
 }
