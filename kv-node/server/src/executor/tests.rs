@@ -52,12 +52,31 @@ impl Cluster {
         Cluster::of(&ADDRESSES, options, write_timeout).await
     }
 
+    /// A busy machine does not change the leader of this cluster.
+    async fn start_steady() -> Cluster {
+        let configure = |config: &mut ReplicaConfig| {
+            config.raft.election_timeout_min = Duration::from_secs(3);
+            config.raft.election_timeout_max = Duration::from_secs(4);
+            config.write_timeout = Duration::from_secs(60);
+        };
+        Cluster::configured(&ADDRESSES, NodeOptions::default(), configure).await
+    }
+
     async fn of(members: &[(u64, &str)], options: NodeOptions, write_timeout: Duration) -> Cluster {
+        Cluster::configured(members, options, |config| config.write_timeout = write_timeout).await
+    }
+
+    async fn configured(
+        members: &[(u64, &str)],
+        options: NodeOptions,
+        configure: impl Fn(&mut ReplicaConfig),
+    ) -> Cluster {
         let (dir, network) = (tempfile::tempdir().expect("a directory"), MemoryNetwork::new());
         let replicas = join_all(members.iter().map(|&(id, address)| {
             let mut config = ReplicaConfig::new(id, dir.path().join(address), members.iter().copied());
             config.raft.fast_failover = false;
-            (config.log_segment_bytes, config.write_timeout) = (1 << 20, write_timeout);
+            config.log_segment_bytes = 1 << 20;
+            configure(&mut config);
             config.read_timeout = config.write_timeout;
             Replica::<Store>::open(config, network.transport(address))
         }));

@@ -77,6 +77,17 @@ async fn a_write_at_the_memory_limit_is_refused_as_it_is_alone() {
 }
 
 #[tokio::test]
+async fn a_passenger_needs_the_permissions_that_it_needs_alone() {
+    let mut test = Pipelines::start().await;
+    test.client.check("ACL SETUSER ada on nopass ~n +@all\r\nAUTH ada any", "+OK\r\n+OK\r\n").await;
+
+    let refused = "-NOPERM No permissions to access a key\r\n";
+    let requests = [INCREMENT, "SET other 1", "GET other", "INCR n"].join("\r\n");
+    test.client.check(&requests, &format!(":1\r\n{refused}{refused}:2\r\n")).await;
+    test.other.check("EXISTS other", ":0\r\n").await;
+}
+
+#[tokio::test]
 async fn a_passenger_is_monitored_and_counted_once() {
     let mut test = Pipelines::start().await;
     test.other.check("MONITOR", "+OK\r\n").await;

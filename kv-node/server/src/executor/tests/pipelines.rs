@@ -13,7 +13,6 @@ use crate::jobs::{Passenger, wire};
 const WITH_PASSENGERS: u8 = 32;
 const SCRIPT: &str = "EVAL \"return redis.call('incr', 'n')\" 0";
 
-/// A connection whose replies have one line each.
 struct Piped(BufReader<DuplexStream>);
 
 impl Piped {
@@ -26,6 +25,7 @@ impl Piped {
         piped
     }
 
+    /// Each reply must have one line.
     async fn ask(&mut self, requests: &[&str]) -> Vec<String> {
         self.0.write_all((requests.join("\r\n") + "\r\n").as_bytes()).await.expect("the session reads");
         let mut replies = Vec::new();
@@ -36,11 +36,21 @@ impl Piped {
         }
         replies
     }
+
+    /// Returns all that arrives up to the reply to an `ECHO` behind these requests.
+    async fn ask_until_echo(&mut self, requests: &str) -> String {
+        self.0.write_all(format!("{requests}\r\nECHO end\r\n").as_bytes()).await.expect("the session reads");
+        let mut received = String::new();
+        while !received.ends_with("\nend\r\n") {
+            assert_ne!(self.0.read_line(&mut received).await.expect("the session replies"), 0, "{received}");
+        }
+        received
+    }
 }
 
 /// Returns a cluster that has all features, its leader, and a connection to a follower.
 async fn start() -> (Cluster, usize, Piped) {
-    let cluster = Cluster::start(NodeOptions::default()).await;
+    let cluster = Cluster::start_steady().await;
     until(|| cluster.nodes.iter().all(|node| node.backend.level() == Store::LEVEL_MAX)).await;
     let leader = cluster.leader().await;
     let client = Piped::to(&cluster.nodes[(leader + 1) % 3]).await;
@@ -132,6 +142,28 @@ async fn wait_and_stale_reads_cover_the_writes_that_the_leader_has_run() {
 
         client.ask(&[SCRIPT, "APPEND read x"]).await;
         assert_eq!(client.ask(&["READONLY", "STRLEN read", "READWRITE"]).await[1], format!(":{length}"));
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_message_that_travels_with_a_script_keeps_its_place_among_subscriptions() {
+    let (cluster, leader, mut client) = start().await;
+    client.ask_until_echo("HELLO 3").await;
+
+    // A busy leader that grants nothing may answer before it tells the follower of the commit.
+    cluster.isolate((leader + 2) % 3, true);
+    let rounds = async {
+        for _ in 0..100 {
+            let early = client.ask_until_echo(&format!("{SCRIPT}\r\nPUBLISH c early\r\nSUBSCRIBE c")).await;
+            let late = client.ask_until_echo(&format!("{SCRIPT}\r\nPUBLISH c late\r\nUNSUBSCRIBE c")).await;
+            let received = early + &late;
+            assert!(received.contains("late") && !received.contains("early"), "{received}");
+        }
+    };
+    tokio::select! {
+        () = rounds => {}
+        never = cluster.keep_writing(leader, "other") => never,
     }
     cluster.stop().await;
 }

@@ -8,6 +8,7 @@ use std::time::Instant;
 
 use kv_node_resp::{Code, Frame};
 
+use super::jobs::await_passengers;
 use super::{Batch, Next, Record, Step, Wait, again};
 use crate::clients::crowd::takes_turns;
 use crate::command::common::CommonChange;
@@ -216,6 +217,11 @@ impl Batch<'_> {
         }
         if request.has_handling(Handling::AWAITS_MESSAGES) && !client.needs_auth {
             self.finish(client).await;
+            // The messages of this batch come before the request. Those of an earlier batch are not
+            // awaited, because a new subscription would miss other messages meanwhile.
+            if self.has_written && client.has_remote_passengers {
+                Box::pin(await_passengers(client)).await;
+            }
             if command::ends_subscriptions(client, request) && !mem::replace(&mut self.has_messages, true) {
                 self.await_last_messages(client).await;
             }

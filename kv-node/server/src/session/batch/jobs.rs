@@ -191,6 +191,14 @@ fn note_remote_writes(client: &mut Client, jobs: &[Job]) {
     }
 }
 
+/// Waits until this node has applied the plain writes that the leader has run for a client. It
+/// gives up without a quorum, because stale reads and subscriptions need none.
+pub(super) async fn await_passengers(client: &mut Client) {
+    if !is_hindered(&client.node) && client.node.backend.barrier().await.is_ok() {
+        client.has_remote_passengers = false;
+    }
+}
+
 /// Whether a read or write is worth sending as a passenger, as far as this node can tell.
 fn can_travel(record: &Record, request: Request<'_>, node: &Node) -> bool {
     let has_fit_commands = match &record.executed {

@@ -1,13 +1,12 @@
 //! Runs consecutive reads of a batch, after at most one barrier.
 
-use std::mem;
-
 use std::time::Duration;
 
 use kv_node_util::blocking::block;
 use kv_store::{Index, ReadView, Space};
 use tokio::time::Instant;
 
+use super::jobs::await_passengers;
 use super::{Batch, Step, is_hindered};
 use crate::command::read::needs_time;
 use crate::command::{CountedView, LONG, QUICK_COST_MAX, Read};
@@ -21,8 +20,8 @@ use crate::spec::Request;
 impl Batch<'_> {
     /// Runs all reads up to the next step of another kind. All accept the same staleness.
     pub(super) async fn read(&mut self, client: &mut Client, accepted: Staleness) {
-        if accepted != Staleness::None && mem::take(&mut client.has_remote_passengers) {
-            Box::pin(await_own_writes(&client.node)).await;
+        if accepted != Staleness::None && client.has_remote_passengers {
+            Box::pin(await_passengers(client)).await;
         }
 
         let node = &*client.node;
@@ -131,13 +130,6 @@ impl Batch<'_> {
             }
         }
         self.copied_bytes = view.copied_bytes();
-    }
-}
-
-/// A stale read sees the plain writes of its connection, but it must not need a quorum.
-async fn await_own_writes(node: &Node) {
-    if !is_hindered(node) {
-        let _ = node.backend.barrier().await;
     }
 }
 
