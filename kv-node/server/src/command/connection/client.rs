@@ -86,7 +86,8 @@ const SUBCOMMANDS: &[Command] = &[
         summary: "Disconnects the client with this address, or all clients that match the filters.",
         arguments: &[Argument::one_of("filter", &[Argument::string("ip:port"), Argument::block("filters", FILTERS)])],
         differs: "With `--list-all-clients`, an id or an address can also name a client of another node of the shard, \
-                  except in a transaction. That fails if its node is down, or of a release before 0.1.5.",
+                  except in a transaction. That fails if its node is down, or of a release before 0.1.5. \
+                  Clients of different nodes can have the same address, so prefer the id.",
         run: kill,
         ..ADMIN
     },
