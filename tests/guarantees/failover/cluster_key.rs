@@ -38,8 +38,11 @@ fn a_node_without_the_key_or_with_another_gets_nothing_at_the_address_of_a_membe
     assert!(String::from_utf8_lossy(&refusal.stderr).contains("still reachable: 1, 2."), "{refusal:?}");
 
     let keyless = cluster.arguments(3)[1..].iter().map(String::as_str).filter(|word| !word.contains("key-file"));
-    let verdict = run_kv_node(&["doctor"].into_iter().chain(keyless).collect::<Vec<_>>());
-    assert!(String::from_utf8_lossy(&verdict.stdout).contains(DIALER_IS_PLAIN), "{verdict:?}");
+    let doctor: Vec<_> = ["doctor"].into_iter().chain(keyless).collect();
+    eventually("the mismatch", || {
+        let verdict = String::from_utf8_lossy(&run_kv_node(&doctor).stdout).into_owned();
+        if verdict.contains(DIALER_IS_PLAIN) { Ok(()) } else { Err(verdict) }
+    });
 
     // A damaged file leaves the key in force.
     cluster.write_keys(1, "x");

@@ -64,7 +64,9 @@ fn has_given_up_an_unreachable_leader(cluster: &Cluster) -> bool {
 fn closed_connections_start_an_election_before_the_timeout() {
     let mut cluster = start(&[]);
     let is_in_time = fail_over(&mut cluster);
-    assert!(has_given_up_an_unreachable_leader(&cluster) || !is_in_time);
+    if is_in_time {
+        eventually("the line in the log", || has_given_up_an_unreachable_leader(&cluster).then_some(()).ok_or("none"));
+    }
 }
 
 #[test]

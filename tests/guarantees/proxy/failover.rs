@@ -58,6 +58,7 @@ impl Application {
 fn clients_get_exact_replies_while_leaders_are_killed_frozen_and_stopped() {
     let mut cluster = Cluster::start_steady();
     let proxy = Proxy::start(&cluster, &[]);
+    proxy.await_readiness(200);
     let mut application = Application::connect(&proxy);
     application.round(|| ());
 
@@ -67,6 +68,8 @@ fn clients_get_exact_replies_while_leaders_are_killed_frozen_and_stopped() {
     application.round(|| ());
     cluster.run(leader);
     cluster.await_writes(leader);
+    // The restarted node has only the messages from now on, and may become the next leader.
+    application.round(|| ());
 
     let leader = cluster.leader();
     application.round(|| cluster.pause(leader));

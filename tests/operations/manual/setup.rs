@@ -56,6 +56,8 @@ impl Network {
         ));
         // Small files and short times, so that the test need not wait.
         command.envs([("KV_LOG_SEGMENT_BYTES", "4mb"), ("KV_ARCHIVE_INTERVAL", "200ms"), ("SHELL", "/bin/bash")]);
+        // Most commands get one attempt, which must outlast a stall of the machine.
+        command.env("KV_WRITE_TIMEOUT_MS", "50000");
 
         let output = command.stdin(Stdio::null()).output().expect("nsenter is installed");
         let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();

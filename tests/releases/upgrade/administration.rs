@@ -21,6 +21,11 @@ fn beside_afaa303f_scripts_run_and_client_kill_names_the_old_node() {
         assert_eq!(redis::cmd("EVAL").arg(("return redis.call('incr', 'runs')", 0)).query(&mut admin), Ok(count));
     }
 
+    // Nor does it take plain commands along with a script.
+    let mut mixed = redis::pipe();
+    mixed.incr("runs", 1).cmd("EVAL").arg(("return redis.call('incr', 'runs')", 0)).get("runs").incr("runs", 1);
+    assert_eq!(mixed.query(&mut admin), Ok((3, 4, 4, 5)));
+
     let mut other = cluster.client(old);
     let id: u64 = redis::cmd("CLIENT").arg("ID").query(&mut other).expect("an id");
     eventually("the advice", || match redis::cmd("CLIENT").arg(("KILL", "ID", id)).exec(&mut admin) {

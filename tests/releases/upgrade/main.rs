@@ -19,6 +19,7 @@ mod level_5;
 mod level_6;
 mod moves;
 mod nodes;
+mod proxy;
 mod random_logs;
 mod securing;
 mod shards;

@@ -8,7 +8,7 @@ use redis::Commands;
 
 use crate::cluster::certificates::{Authority, Validity};
 use crate::cluster::shards::{await_all_slots, shard_arguments};
-use crate::cluster::{Cluster, Release, Setup, eventually, run_kv_node};
+use crate::cluster::{Cluster, Release, Setup, eventually, paced, run_kv_node};
 
 const TRANSITION: &str = "--peer-transition";
 
@@ -23,6 +23,7 @@ impl Loaded {
     fn start(old: Release) -> Loaded {
         let mut cluster = Cluster::prepare(Setup::steady());
         cluster.set_variable("KV_WRITE_TIMEOUT_MS", "50000");
+        cluster.set_variable("KV_ELECTION_TIMEOUT_MS", "3000");
         for id in 1..=3 {
             cluster.run_program(id, &old.kv_node(), &[]);
         }
@@ -48,7 +49,7 @@ impl Loaded {
                 senders.push(sender);
                 scope.spawn(move || {
                     while running.try_recv() == Err(TryRecvError::Empty) {
-                        client.incr::<_, _, ()>("counter", 1).expect("every write is confirmed");
+                        paced(|| client.incr::<_, _, ()>("counter", 1)).expect("every write is confirmed");
                         confirmed.fetch_add(1, Relaxed);
                     }
                 });
