@@ -1,7 +1,6 @@
 //! A proxy that is started before the upgrade of its cluster.
 
-use crate::cluster::proxy::Proxy;
-use crate::cluster::{Cluster, Release, Setup};
+use crate::cluster::{Cluster, Proxy, Release, Setup};
 
 #[test]
 fn a_proxy_serves_once_no_node_runs_afaa303f() {
