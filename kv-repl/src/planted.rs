@@ -132,6 +132,8 @@ pub enum Mistake {
     GrantWithoutQuorum,
     /// A leader grants before it has committed an entry of its term (Raft paper, figure 8).
     GrantBeforeFirstCommit,
+    /// A leader grants during a change of members.
+    GrantDuringChange,
     /// A leader grants although it serves reads by a lease.
     GrantBesideLease,
     /// A follower uses a grant that its leader has sent in an earlier term.
@@ -149,7 +151,7 @@ pub enum Mistake {
 impl Mistake {
     /// All mistakes.
     #[cfg(feature = "planted")]
-    pub const ALL: [Mistake; 64] = [
+    pub const ALL: [Mistake; 65] = [
         Mistake::VoteClearedOnStepDown,
         Mistake::FeedWithoutGap,
         Mistake::VoteBeforeSync,
@@ -208,6 +210,7 @@ impl Mistake {
         Mistake::GrantUsedBeforeSync,
         Mistake::GrantWithoutQuorum,
         Mistake::GrantBeforeFirstCommit,
+        Mistake::GrantDuringChange,
         Mistake::GrantBesideLease,
         Mistake::GrantOfEarlierTerm,
         Mistake::GrantForAnotherDisk,

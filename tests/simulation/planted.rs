@@ -157,6 +157,7 @@ fn mix_for_replication(mistake: Mistake) -> Option<&'static str> {
         | Mistake::GrantUsedBeforeSync
         | Mistake::GrantWithoutQuorum
         | Mistake::GrantBeforeFirstCommit
+        | Mistake::GrantDuringChange
         | Mistake::GrantBesideLease
         | Mistake::GrantOfEarlierTerm
         | Mistake::GrantForAnotherDisk

@@ -96,7 +96,7 @@ impl Raft {
 
         configuration.levels().replication >= GRANTS_SINCE
             && has_committed
-            && !is_changing
+            && (!is_changing || planted::is(Mistake::GrantDuringChange))
             && is_quorum
             && !serves_lease
     }

@@ -48,8 +48,9 @@ fn there_is_no_grant_below_its_level_or_during_a_change_of_members() {
     play(&format!("nodes 3 level 6; elect 1; {write}; expect 2 committed 1"));
 
     let with_learner = "nodes 3 spares 1 level 7; elect 1; change 1 voters 1,2,3 learners 4";
-    play(&format!("{with_learner}; {write}; expect 2 committed 1"));
-    play(&format!("{with_learner}; run; change 1 voters 1,2,4; {write}; expect 2 committed 2"));
+    for (change, check) in [("", "expect 2 committed 1"), ("run; change 1 voters 1,2,4;", "expect 2 committed 2")] {
+        fails_with(Mistake::GrantDuringChange, check, &format!("{with_learner}; {change} {write}; {check}"));
+    }
     play(&format!("{with_learner}; run; {write}; expect 2 committed 3"));
 }
 
