@@ -57,6 +57,25 @@ async fn start() -> (Cluster, usize, Piped) {
     (cluster, leader, client)
 }
 
+/// kv-repl's simulator counts the round trips of such a call.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_mixed_pipeline_goes_to_the_leader_in_one_call() {
+    let (cluster, leader, mut client) = start().await;
+    let (calls, mut received) = tokio::sync::mpsc::unbounded_channel();
+    let node = Arc::clone(&cluster.nodes[leader]);
+    cluster.replicas[leader].serve_calls(move |_, request: Bytes| {
+        calls.send(request.clone()).expect("the test listens");
+        let node = Arc::clone(&node);
+        Box::pin(async move { node.jobs.answer_jobs(request).await })
+    });
+
+    let requests = ["EXISTS n", SCRIPT, "INCR n"].repeat(5);
+    assert_eq!(client.ask(&requests).await[12..], [":1", ":9", ":10"]);
+    let (jobs, _) = wire::decode_jobs(received.try_recv().expect("it has called")).expect("the call has jobs");
+    assert_eq!(jobs.len(), requests.len());
+    cluster.stop().await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_knows_no_passengers_is_asked_once_and_each_request_runs_once() {
     let (cluster, leader, mut client) = start().await;

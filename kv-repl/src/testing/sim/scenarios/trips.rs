@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use super::OnlyLeases;
 use crate::driver::reads::Consistency;
 use crate::driver::start::simulated::WriteResult;
 use crate::raft::Options;
 use crate::testing::sim::{Event, Simulation, Workload};
+use crate::{DerivedCommand, Receipt};
 
 const TRIP: Duration = Duration::from_millis(4);
 /// Clients act so many times in each round trip.
@@ -17,10 +20,16 @@ const SAMPLES_COUNT: usize = 41;
 enum Request {
     Read,
     Write,
+    /// So many scripts, or commands that travel with one, in one round of the leader.
+    Jobs(usize),
 }
 
 /// Returns whether a request has been answered.
 type Pending = Box<dyn FnMut() -> bool>;
+
+fn command() -> Bytes {
+    OnlyLeases.lease(u64::MAX, Duration::from_secs(600)).unwrap()
+}
 
 /// A cluster whose nodes are all one [`TRIP`] apart.
 struct Zones {
@@ -55,12 +64,37 @@ impl Zones {
                 Box::new(move || read.try_recv().is_ok())
             }
             Request::Write => {
-                let mut write = running.submit(OnlyLeases.lease(u64::MAX, Duration::from_secs(600)).unwrap());
+                let mut write = running.submit(command());
                 Box::new(move || matches!(write.poll(), Some(WriteResult::Done(_))))
             }
+            Request::Jobs(count) => self.run_jobs(node, count),
         };
         self.cluster.run_turns(node);
         pending
+    }
+
+    /// Does what a server does for the jobs of a node's client, up to the append of their commands.
+    fn run_jobs(&mut self, node: usize, count: usize) -> Pending {
+        let mut receipts = self.cluster.machines[node].node.as_ref().unwrap().expect_receipts().unwrap();
+        // The call travels to the leader.
+        if node != self.leader {
+            for _ in 0..TICKS_PER_TRIP / 2 {
+                self.tick();
+            }
+        }
+
+        let (lock, mut grant) = self.cluster.machines[self.leader].node.as_ref().unwrap().lock_log(10 * TRIP, None);
+        self.cluster.run_turns(self.leader);
+        self.wait(|| grant.try_recv().is_ok());
+
+        let mut commands: Vec<_> = (0..count).map(|_| DerivedCommand::new(command())).collect();
+        commands.last_mut().unwrap().receipt = Some((receipts.id(), Bytes::new()));
+        let appended = self.cluster.machines[self.leader].node.as_ref().unwrap().append(lock, commands);
+        self.cluster.run_turns(self.leader);
+        Box::new(move || {
+            let _wanted = &appended;
+            matches!(receipts.try_next(), Some(Receipt::Executed(_)))
+        })
     }
 
     fn tick(&mut self) {
@@ -78,20 +112,20 @@ impl Zones {
         }
     }
 
-    /// The round trips until the answer; `None` if 500 are not enough.
-    fn wait(&mut self, pending: &mut Pending) -> Option<f64> {
-        for ticks in 0..500 * TICKS_PER_TRIP {
-            if pending() {
-                return Some(f64::from(ticks) / f64::from(TICKS_PER_TRIP));
-            }
+    fn wait(&mut self, mut is_done: impl FnMut() -> bool) {
+        let deadline = self.cluster.now + 500 * TRIP;
+        while !is_done() {
+            assert!(self.cluster.now < deadline, "there is no answer");
             self.tick();
         }
-        None
     }
 
-    fn trips(&mut self, node: usize, request: Request) -> Option<f64> {
-        let mut pending = self.send(node, request);
-        self.wait(&mut pending)
+    /// The round trips until the answer.
+    fn trips(&mut self, node: usize, request: Request) -> f64 {
+        let sent_at = self.cluster.now;
+        let pending = self.send(node, request);
+        self.wait(pending);
+        (self.cluster.now - sent_at).div_duration_f64(TRIP)
     }
 
     fn median(&mut self, node: usize, request: Request) -> f64 {
@@ -100,7 +134,7 @@ impl Zones {
             for _ in 0..self.cluster.random.below((2 * TICKS_PER_TRIP).into()) {
                 self.tick();
             }
-            samples.push(self.trips(node, request).expect("an answer"));
+            samples.push(self.trips(node, request));
         }
         samples.sort_by(f64::total_cmp);
         samples[SAMPLES_COUNT / 2]
@@ -121,7 +155,18 @@ fn the_round_trips_of_three_voters() {
     for (is_busy, excess) in [(false, 0.1), (true, 0.6)] {
         zones.is_busy = is_busy;
         zones.expect(Request::Read, [1.0, 1.0], excess);
-        zones.expect(Request::Write, [1.0, 1.0], 2.0 * excess);
+        zones.expect(Request::Write, [1.0, 1.0], excess + 0.1);
+    }
+}
+
+/// On a busy cluster, the lock first waits for the writes that are under way.
+#[test]
+fn a_batch_of_jobs_takes_the_round_trips_of_one() {
+    let mut zones = Zones::of_three();
+    for (is_busy, excess) in [(false, 0.2), (true, 0.9)] {
+        zones.is_busy = is_busy;
+        zones.expect(Request::Jobs(1), [1.0, 1.0], excess);
+        zones.expect(Request::Jobs(10), [1.0, 1.0], excess);
     }
 }
 
@@ -141,6 +186,6 @@ fn a_read_does_not_wait_for_the_one_before() {
 
         let _before = zones.send(node, Request::Read);
         zones.tick();
-        assert_eq!(zones.trips(node, Request::Read), Some(1.0));
+        assert_eq!(zones.trips(node, Request::Read), 1.0);
     }
 }
