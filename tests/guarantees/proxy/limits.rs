@@ -62,6 +62,41 @@ fn a_worker_pops_jobs_at_the_memory_limit() {
 }
 
 #[test]
+fn a_client_beyond_the_limit_is_refused_until_another_one_leaves() {
+    let cluster = Cluster::start_one();
+    let proxy = Proxy::start(&cluster, &["--max-clients=1"]);
+    let mut first = proxy.connect();
+    assert_eq!(ask(&mut first, "PING"), "+PONG");
+
+    assert_eq!(receive(&mut proxy.connect()), "-ERR max number of clients reached");
+    assert_eq!(proxy.metric("clients_refused_total"), 1);
+
+    drop(first);
+    eventually("room for a client", || match proxy.connect().try_ask("PING") {
+        Ok(reply) if !reply.is_error() => Ok(()),
+        other => Err(format!("{other:?}")),
+    });
+}
+
+#[test]
+fn a_client_that_never_reads_is_closed_at_the_memory_limit_and_others_go_on() {
+    let cluster = Cluster::start_one();
+    let proxy = Proxy::start(&cluster, &["--max-buffer-memory=4mb"]);
+    let mut other = proxy.connect();
+    assert_eq!(ask(&mut other, "SETRANGE large 99999 x"), ":100000");
+
+    let mut slow = proxy.connect();
+    // The write waits until the proxy has taken the replies before it.
+    slow.send(&[vec![words("GET large"); 200], vec![words("DEL large")]].concat());
+    eventually("the end of the slow client", || {
+        assert_eq!(ask(&mut other, "STRLEN large"), ":100000");
+        let buffered_bytes = proxy.metric("buffered_bytes");
+        assert!(buffered_bytes < 8 << 20, "{buffered_bytes} bytes are buffered");
+        if proxy.closed_count("slow_client") == 1 && buffered_bytes < 1 << 20 { Ok(()) } else { Err(buffered_bytes) }
+    });
+}
+
+#[test]
 fn a_divided_cluster_is_refused_by_name() {
     const REASON: &str = "divided into shards";
     let mut shards = [Cluster::prepare_one(), Cluster::prepare_one()];
