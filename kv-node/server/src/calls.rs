@@ -21,3 +21,5 @@ pub(crate) const FIGURES: u8 = 25;
 pub(crate) const STOPPING: u8 = 26;
 pub(crate) const FIRST_SETTINGS: u8 = 27;
 pub(crate) const CLIENT_KILL: u8 = 28;
+pub(crate) const KEPT_NOTES: u8 = 29;
+pub(crate) const KEPT_MESSAGES: u8 = 30;

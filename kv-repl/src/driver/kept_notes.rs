@@ -83,6 +83,13 @@ impl KeptNotes {
         notes.map(|(_, note)| note.clone()).collect()
     }
 
+    /// Drops all notes, as if the node had loaded a checkpoint that ends with `last`.
+    #[cfg(all(feature = "testing", feature = "store"))]
+    pub(crate) fn forget_until(&mut self, last: Index) {
+        let last = last.max(self.old.last).max(self.young.last);
+        *self = KeptNotes { complete_after: Some(last), ..KeptNotes::default() };
+    }
+
     fn expire(&mut self, now: Instant) {
         let age = |generation: &Generation| generation.began.map_or(Duration::ZERO, |began| now - began);
         if self.young.bytes > GENERATION_BYTES_MAX || age(&self.young) > GENERATION_TIME_MAX {

@@ -170,6 +170,12 @@ impl Expected {
         all.kept = KeptNotes::default();
     }
 
+    /// See [`KeptNotes::forget_until`].
+    #[cfg(all(feature = "testing", feature = "store"))]
+    pub(crate) fn forget_notes_until(&self, last: Index) {
+        self.0.lock().kept.forget_until(last);
+    }
+
     /// See [`KeptNotes::after`].
     pub(crate) fn kept_notes(&self, owner: u64, last: Index) -> Option<Vec<Bytes>> {
         self.0.lock().kept.after(owner, last, Instant::now())

@@ -192,6 +192,15 @@ impl History {
         kept.is_permanent = true;
     }
 
+    /// Drops all messages, and returns the last entry that was applied.
+    #[cfg(feature = "testing")]
+    pub(super) fn forget_messages(&self) -> Index {
+        let mut kept = self.kept.lock();
+        let last = kept.next.map_or(Index::ZERO, Index::prev);
+        kept.messages.restart_after(last);
+        last
+    }
+
     /// See [`ReplicatedStore::messages_after`](super::ReplicatedStore::messages_after).
     pub(super) fn messages_after(
         &self,

@@ -69,6 +69,14 @@ impl ReplicatedStore {
         self.with_history(|history| history.keep_messages(bytes_max));
     }
 
+    /// Drops the messages and notes that this node keeps, as loading a checkpoint does.
+    #[cfg(feature = "testing")]
+    #[doc(hidden)]
+    pub fn forget_messages_and_notes(&self) {
+        let last = self.with_history(|history| history.forget_messages());
+        self.replica.inner.shared.receipts.forget_notes_until(last);
+    }
+
     /// The wanted messages of the entries after `last`, and the last entry that this node has
     /// applied. `None` if the node does not have all of them. The applier waits for `is_wanted`.
     #[doc(hidden)]

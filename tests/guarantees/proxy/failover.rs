@@ -68,8 +68,6 @@ fn clients_get_exact_replies_while_leaders_are_killed_frozen_and_stopped() {
     application.round(|| ());
     cluster.run(leader);
     cluster.await_writes(leader);
-    // The restarted node has only the messages from now on, and may become the next leader.
-    application.round(|| ());
 
     let leader = cluster.leader();
     application.round(|| cluster.pause(leader));

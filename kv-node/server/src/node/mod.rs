@@ -293,6 +293,8 @@ impl Node {
                 kill::answer_call(&self.connections, &self.access.rules.current(), request.slice(1..))
             }
             [calls::COMMITTED_BEFORE, age @ ..] => self.pubsub.timeline.answer_call(age).unwrap_or_default(),
+            [calls::KEPT_NOTES, call @ ..] => self.replication.answer_about_notes(call).await,
+            [calls::KEPT_MESSAGES, call @ ..] => self.pubsub.answer_about_messages(call).await,
             [calls::HEALTH] => self.sentinel.answer_about_health(),
             [calls::FIRST_VALUE, op @ ..] => self.replication.answer_about_first_value(op).await,
             [calls::FIRST_SETTINGS] => self

@@ -2,18 +2,70 @@
 //!
 //! All nodes see the same messages in the same entries. So a subscriber's *position* is an index:
 //! it has got the messages up to that entry, and no later one. The next node delivers the rest from
-//! the newest messages, which every node keeps.
+//! the newest messages, which every node keeps. If it lacks some, it
+//! [recalls](crate::replication::recall) them:
+//!
+//! ```text
+//! call      := 30  position:u64  until:u64  (is pattern:u8  bytes(name))...
+//! its body  := (index:u64  is sharded:u8  bytes(channel)  bytes(text))...
+//! ```
 
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{BufMut, Bytes};
+use kv_node_proxy::frame::{Fields, Malformed, put_bytes};
+use kv_node_util::glob;
 use kv_store::{Index, Message};
 
 use super::PubSub;
 use super::subscription_start::Start;
-use super::subscriptions::{Kind, Subscriber, Subscribers, Subscriptions};
+use super::subscriptions::{Kind, Published, Subscriber, Subscribers, Subscriptions};
+use crate::backend::KEPT_MESSAGES_BYTES_MAX;
+use crate::calls;
 use crate::clients::connections::Connection;
+use crate::replication::recall::RecallError;
+
+/// The channels that concern a subscriber.
+#[derive(Default)]
+struct Interest<'a> {
+    channels: HashSet<&'a [u8]>,
+    patterns: Vec<&'a [u8]>,
+}
+
+impl<'a> Interest<'a> {
+    /// Takes the name of each subscription, and whether that is a pattern.
+    fn of(subscriptions: impl IntoIterator<Item = (bool, &'a [u8])>) -> Interest<'a> {
+        let mut interest = Interest::default();
+        for (is_pattern, name) in subscriptions {
+            if is_pattern {
+                interest.patterns.push(name);
+            } else {
+                interest.channels.insert(name);
+            }
+        }
+        interest
+    }
+
+    fn includes(&self, channel: &[u8]) -> bool {
+        self.channels.contains(channel) || self.patterns.iter().any(|pattern| glob::matches(pattern, channel))
+    }
+
+    /// A quick first check, for which apply waits.
+    fn may_include(&self, message: &Message) -> bool {
+        match message {
+            Message::Published { channel, .. } => !self.patterns.is_empty() || self.channels.contains(&channel[..]),
+            _ => true,
+        }
+    }
+}
+
+/// The messages after a subscriber's position that another member has sent.
+struct Recalled {
+    /// The last entry that they cover.
+    until: Index,
+    messages: Vec<(Index, Message)>,
+}
 
 impl PubSub {
     /// Calls `take`, which may take letters from the mailbox. Returns the position of the
@@ -25,29 +77,41 @@ impl PubSub {
         (!connection.mailbox.has_undelivered()).then(|| self.listeners.delivered_until())
     }
 
-    /// Gives a connection its subscriptions, and the messages since its position. `None` if this
-    /// node does not have all of them.
-    pub(crate) fn resume_subscriptions(
+    /// Gives a connection its subscriptions, and the messages since its position.
+    pub(crate) async fn resume_subscriptions(
         self: &Arc<Self>,
         connection: &Arc<Connection>,
         all: &[(Kind, Bytes)],
         position: Index,
+    ) -> Result<Subscriptions, RecallError> {
+        let nothing = Recalled { until: position, messages: Vec::new() };
+        if let Some(subscriptions) = self.subscribe_at(connection, all, position, &nothing) {
+            return Ok(subscriptions);
+        }
+
+        let recalled = self.recall_messages(all, position).await?;
+        self.subscribe_at(connection, all, position, &recalled).ok_or(RecallError::Unanswered)
+    }
+
+    /// Returns `None`, and does nothing, if this node lacks a message after the recalled ones.
+    fn subscribe_at(
+        self: &Arc<Self>,
+        connection: &Arc<Connection>,
+        all: &[(Kind, Bytes)],
+        position: Index,
+        recalled: &Recalled,
     ) -> Option<Subscriptions> {
         self.catch_up_with_messages();
         let subscriber = |after| Subscriber { connection: Arc::clone(connection), start: Arc::new(Start::at(after)) };
+        let interest = Interest::of(all.iter().map(|(kind, name)| (*kind == Kind::Pattern, &name[..])));
         let mut subscriptions = Subscriptions::default();
 
         let turn = self.listeners.take_turn();
-        let has_patterns = all.iter().any(|(kind, _)| *kind == Kind::Pattern);
-        let names: HashSet<&Bytes> = all.iter().map(|(_, name)| name).collect();
-        let may_concern = |message: &Message| match message {
-            Message::Published { channel, .. } => has_patterns || names.contains(channel),
-            _ => true,
-        };
-        let (missed, applied) = self.replication.store()?.messages_after(position, may_concern)?;
+        let store = self.replication.store()?;
+        let (own, applied) = store.messages_after(recalled.until, |message| interest.may_include(message))?;
 
         let alone = Subscribers::of_one(&subscriber(position), all);
-        for (index, message) in &missed {
+        for (index, message) in recalled.messages.iter().chain(&own) {
             alone.deliver_logged(self, *index, message, None);
         }
         let live = subscriber(applied.max(position));
@@ -60,4 +124,65 @@ impl PubSub {
         self.dispatch_until(applied);
         Some(subscriptions)
     }
+
+    /// Gets the messages from a position to the last entry that this node has applied.
+    async fn recall_messages(&self, all: &[(Kind, Bytes)], position: Index) -> Result<Recalled, RecallError> {
+        let until = self.replication.backend.replica().ok_or(RecallError::Missing)?.summary().applied;
+        let mut call = vec![calls::KEPT_MESSAGES];
+        call.put_u64_le(position.get());
+        call.put_u64_le(until.get());
+        for (kind, name) in all {
+            call.put_u8((*kind == Kind::Pattern).into());
+            put_bytes(&mut call, name);
+        }
+
+        let body = self.replication.recall(call.into()).await?;
+        let messages = Fields(&body).all(decode_message).map_err(|_| RecallError::Missing)?;
+        Ok(Recalled { until, messages })
+    }
+
+    pub(crate) async fn answer_about_messages(&self, call: &[u8]) -> Bytes {
+        let write_body = |body: &mut Vec<u8>| {
+            let (position, until, interest) = decode_call(Fields(call)).ok()?;
+            let store = self.replication.store()?;
+            let (messages, _) = store.messages_after(position, |message| interest.may_include(message))?;
+
+            for (index, message) in messages.iter().take_while(|(index, _)| *index <= until) {
+                Published::for_each_of(*index, message, |published| {
+                    if body.len() <= KEPT_MESSAGES_BYTES_MAX && interest.includes(published.channel) {
+                        encode_message(published, body);
+                    }
+                });
+                // The notifications about many fields can be far larger than their message.
+                if body.len() > KEPT_MESSAGES_BYTES_MAX {
+                    return None;
+                }
+            }
+            Some(())
+        };
+        self.replication.answer_recall(write_body).await
+    }
+}
+
+fn decode_call(mut fields: Fields<'_>) -> Result<(Index, Index, Interest<'_>), Malformed> {
+    let position = Index::new(fields.number()?);
+    let until = Index::new(fields.number()?);
+    let subscriptions = fields.all(|fields| Ok((fields.flag()?, fields.bytes()?)))?;
+    Ok((position, until, Interest::of(subscriptions)))
+}
+
+fn encode_message(published: &Published<'_>, out: &mut Vec<u8>) {
+    out.put_u64_le(published.index.get());
+    out.put_u8((published.kind == Kind::ShardChannel).into());
+    put_bytes(out, published.channel);
+    put_bytes(out, published.text);
+}
+
+/// Copies the message, because a slice would keep the whole answer in a mailbox.
+fn decode_message(fields: &mut Fields<'_>) -> Result<(Index, Message), Malformed> {
+    let index = Index::new(fields.number()?);
+    let is_sharded = fields.flag()?;
+    let channel = Bytes::copy_from_slice(fields.bytes()?);
+    let text = Bytes::copy_from_slice(fields.bytes()?);
+    Ok((index, Message::Published { channel, text, is_sharded }))
 }

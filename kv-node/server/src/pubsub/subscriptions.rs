@@ -152,6 +152,29 @@ pub(crate) struct Published<'a> {
     pub(super) text: &'a Bytes,
 }
 
+impl Published<'_> {
+    /// Visits what subscribers get for a message of this entry.
+    pub(super) fn for_each_of(index: Index, message: &Message, mut visit: impl FnMut(&Published<'_>)) {
+        let mut publish = |kind, channel: &Bytes, text: &Bytes| visit(&Published { index, kind, channel, text });
+        match message {
+            Message::Published { channel, text, is_sharded } => {
+                publish(if *is_sharded { Kind::ShardChannel } else { Kind::Channel }, channel, text);
+            }
+            Message::Notice { space, key, name, setting } => {
+                for (channel, text) in notifications::messages(setting, *space, key, name) {
+                    publish(Kind::Channel, &channel, &text);
+                }
+            }
+            Message::FieldNotice { space, key, name, fields, setting, .. } => {
+                notifications::for_each_field_message(setting, *space, key, name, fields, |channel, text| {
+                    publish(Kind::Channel, &channel, &text);
+                });
+            }
+            _ => {}
+        }
+    }
+}
+
 impl Subscribers {
     /// Only this subscriber, with these subscriptions.
     pub(super) fn of_one(subscriber: &Subscriber, all: &[(Kind, Bytes)]) -> Subscribers {
@@ -189,25 +212,7 @@ impl Subscribers {
 
     /// Gives what an entry has sent to all whom it concerns.
     pub(super) fn deliver_logged(&self, pubsub: &PubSub, index: Index, message: &Message, current_at: Option<Instant>) {
-        let deliver = |kind, channel: &Bytes, text: &Bytes| {
-            self.deliver(pubsub, &Published { index, kind, channel, text }, current_at);
-        };
-        match message {
-            Message::Published { channel, text, is_sharded } => {
-                deliver(if *is_sharded { Kind::ShardChannel } else { Kind::Channel }, channel, text);
-            }
-            Message::Notice { space, key, name, setting } => {
-                for (channel, text) in notifications::messages(setting, *space, key, name) {
-                    deliver(Kind::Channel, &channel, &text);
-                }
-            }
-            Message::FieldNotice { space, key, name, fields, setting, .. } => {
-                notifications::for_each_field_message(setting, *space, key, name, fields, |channel, text| {
-                    deliver(Kind::Channel, &channel, &text);
-                });
-            }
-            _ => {}
-        }
+        Published::for_each_of(index, message, |published| self.deliver(pubsub, published, current_at));
     }
 
     /// Gives a message to all whom it concerns. See [`Start::judge`] for `current_at`.

@@ -11,6 +11,7 @@ pub mod hash_function;
 pub mod levels;
 mod preparation;
 pub(crate) mod presence;
+pub(crate) mod recall;
 pub mod settings;
 pub(crate) mod staleness;
 pub(crate) mod stalls;
@@ -22,11 +23,13 @@ use std::time::{Duration, Instant};
 
 use kv_repl::{NodeId, ReplicatedStore};
 use kv_store::{ReadView, Store};
+use tokio::sync::Semaphore;
 
 use self::availability::Availability;
 use self::bootstrap::Bootstrap;
 use self::catch_up::CatchUp;
 use self::preparation::Preparations;
+use self::recall::RECALLS_COUNT_MAX;
 use self::staleness::Confirmed;
 use self::stalls::Stalls;
 use crate::backend::Backend;
@@ -44,6 +47,7 @@ pub struct Replication {
     pub(crate) bootstrap: Bootstrap,
     confirmed: Confirmed,
     preparations: Preparations,
+    recall_permits: Semaphore,
     lease_reads: bool,
     /// The script timeout, unless the cluster has a setting for it.
     script_time_default: Duration,
@@ -63,6 +67,7 @@ impl Replication {
             bootstrap: Bootstrap::default(),
             confirmed: Confirmed::default(),
             preparations: Preparations::default(),
+            recall_permits: Semaphore::new(RECALLS_COUNT_MAX),
             lease_reads: options.lease_reads,
             script_time_default: options.script_time_max,
         }

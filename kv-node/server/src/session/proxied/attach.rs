@@ -8,7 +8,6 @@
 //! | this term | the earlier session has ended, and the executor has cancelled them |
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -23,6 +22,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::discovery::refusal_of_proxies;
 use super::link::Link;
+use super::refusal::Refusal;
 use super::send;
 use super::state::{LOGIN, Stored, may_select};
 use super::token::{Token, check_count};
@@ -54,26 +54,6 @@ pub(super) struct Attached<'a> {
     pub(super) link: Link,
     pub(super) replay: Replay,
     pub(super) listed: Listed<'a>,
-}
-
-/// Why a client is not attached.
-enum Refusal {
-    /// The proxy may try again, here or elsewhere.
-    Move,
-    /// The client's connection has to end, for this reason.
-    Close(&'static str),
-}
-
-impl From<io::Error> for Refusal {
-    fn from(_: io::Error) -> Refusal {
-        Refusal::Move
-    }
-}
-
-impl From<Malformed> for Refusal {
-    fn from(_: Malformed) -> Refusal {
-        Refusal::Close("its state is too large, or the leader does not understand it")
-    }
 }
 
 /// What a proxy has sent to resume a client, beside its items.
@@ -186,11 +166,11 @@ async fn resume<'a, S: ClientStream>(
         if own_term(node, replica)? != attachment.term {
             return Err(Refusal::Move);
         }
-        replies = unanswered_replies(replica, attachment, &token)?;
+        replies = unanswered_replies(node, attachment, &token).await?;
     }
     if token.is_logged_in {
         await_redirect(node, stored.redirect()).await;
-        stored.restore(&mut client, token.position).map_err(Refusal::Close)?;
+        stored.restore(&mut client, token.position).await?;
         node.parking.confirm_answered(attachment, token.answered);
     }
     if token.answered > token.first && token.database != client.database && !may_select(&client, token.database) {
@@ -226,13 +206,14 @@ async fn replace_earlier_session<'a>(node: &'a Node, client: &Client) -> Result<
 }
 
 /// The replies that the client's receipts have and the client has not, by request.
-fn unanswered_replies(
-    replica: &Replica<Store>,
+async fn unanswered_replies(
+    node: &Node,
     attachment: &Attachment,
     token: &Token,
 ) -> Result<BTreeMap<u64, Frame>, Refusal> {
-    let notes = replica.kept_notes(attachment.id, token.floor);
-    let notes = notes.ok_or(Refusal::Close("the leader cannot tell which of its writes were executed"))?;
+    let notes = node.replication.notes_after(attachment.id, token.floor).await;
+    let notes =
+        notes.map_err(|error| Refusal::of_recall(error, "no node can tell which of its writes were executed"))?;
 
     let mut replies = BTreeMap::new();
     for (request, reply) in notes.into_iter().flat_map(wire::decode_numbered) {

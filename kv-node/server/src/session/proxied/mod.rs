@@ -27,6 +27,7 @@ mod discovery;
 mod frames;
 mod link;
 pub(super) mod planted;
+mod refusal;
 mod state;
 #[cfg(test)]
 mod tests;

@@ -20,6 +20,7 @@ use bytes::{BufMut, Bytes};
 use kv_node_proxy::frame::{Change, Fields, Malformed, put_bytes};
 use kv_store::{Index, Space, Version};
 
+use super::refusal::Refusal;
 use super::token::count;
 use crate::clients::attachment::{SCRIPTS_BYTES_MAX, SCRIPTS_COUNT_MAX};
 use crate::clients::watched::{Tracked, Watched, Watches};
@@ -294,31 +295,31 @@ impl Stored {
 
     /// Gives a new client, which has logged in, the rest of this state. It has got the messages up
     /// to the entry `position`. An error says what is missing.
-    pub(super) fn restore(self, client: &mut Client, position: Index) -> Result<(), &'static str> {
+    pub(super) async fn restore(self, client: &mut Client, position: Index) -> Result<(), Refusal> {
         let node = Arc::clone(&client.node);
         node.pubsub.catch_up_with_messages();
         for request in &self.settings {
-            restore_setting(client, request)?;
+            restore_setting(client, request).map_err(Refusal::Close)?;
         }
         if client.replies == Replies::SkipTwo {
             client.takes_reply();
         }
-        restore_scripts(client, &self.scripts)?;
+        restore_scripts(client, &self.scripts).map_err(Refusal::Close)?;
 
         if let Some((unwritten_until, keys)) = self.watches {
             if !keys.iter().all(|watched| may_watch(client, watched)) {
-                return Err("its user may no longer watch its keys");
+                return Err(Refusal::Close("its user may no longer watch its keys"));
             }
             client.watched = Watches::resume(&node.replication, keys, unwritten_until);
         }
 
         if !self.subscriptions.is_empty() {
             if !command::may_subscribe(client, &self.subscriptions) {
-                return Err("its user may no longer have its subscriptions");
+                return Err(Refusal::Close("its user may no longer have its subscriptions"));
             }
+            let resumed = node.pubsub.resume_subscriptions(&client.connection, &self.subscriptions, position).await;
             client.subscriptions =
-                (node.pubsub.resume_subscriptions(&client.connection, &self.subscriptions, position))
-                    .ok_or("the leader does not have all messages that it has missed")?;
+                resumed.map_err(|error| Refusal::of_recall(error, "no node has all messages that it has missed"))?;
             command::publish_subscriptions(client);
         }
 

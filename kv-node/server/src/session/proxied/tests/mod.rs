@@ -89,10 +89,11 @@ async fn difference(world: &World, protocol: u8, steps: &[Step], faults: &[(Faul
     None
 }
 
-const FAULTS: [(Fault, Option<Moment>); 5] = [
+const FAULTS: [(Fault, Option<Moment>); 6] = [
     (Fault::Lost, None),
     (Fault::Unnoticed, None),
     (Fault::Late, None),
+    (Fault::FreshLeader, None),
     (Fault::Lost, Some(Moment::After(3))),
     (Fault::NewTerm, Some(Moment::NextInput)),
 ];

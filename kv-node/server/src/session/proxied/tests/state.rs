@@ -1,9 +1,10 @@
 //! What a client keeps when the leader changes, and what a made-up state cannot gain.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use kv_node_proxy::frame::{ClientHello, Hello, ToNode, ToProxy, put_bytes};
 use kv_repl::Role;
 use kv_store::Space;
@@ -12,6 +13,7 @@ use tokio::time::timeout;
 
 use super::world::{Fault, Moment, World, connect, until};
 use crate::backend::testing::PATIENCE;
+use crate::calls;
 use crate::clients::attachment::Attachment;
 use crate::clients::connections::Connection;
 use crate::node::Node;
@@ -187,6 +189,59 @@ async fn a_reader_of_new_entries_misses_none_during_a_move() {
     until_attached(&world, Connection::is_blocked).await;
     world.direct().ask("XADD stream 2-1 job new").await;
     assert!(client.read_to("new").await.contains("2-1"));
+    world.stop().await;
+}
+
+#[tokio::test]
+async fn a_fresh_leader_gets_notifications_and_shard_messages_from_another_member() {
+    let world = World::start().await;
+    world.direct().ask("CONFIG SET notify-keyspace-events KA").await;
+    let mut client = world.proxied();
+    client.ask("HELLO 3; SUBSCRIBE __keyspace@0__:list; SSUBSCRIBE news").await;
+
+    *world.cluster.faults.lock() = vec![(Moment::NextReply, Fault::FreshLeader)];
+    world.direct().ask("MULTI; RPUSH list 1; SET other 1; PUBLISH news plain; SPUBLISH news last; EXEC").await;
+    let expected = ">3 $7 message $19 __keyspace@0__:list $5 rpush >3 $8 smessage $4 news $4 last ";
+    assert_eq!(client.read_to("last").await, expected);
+    assert_eq!(client.ask("").await, "");
+    world.stop().await;
+}
+
+#[tokio::test]
+async fn a_client_waits_for_a_member_that_cannot_tell_its_reply_at_first() {
+    let world = World::start().await;
+    for node in &world.cluster.nodes {
+        let replication = Arc::clone(&node.replication);
+        let has_refused = AtomicBool::new(false);
+        node.backend.serve_calls(Box::new(move |call| {
+            let answers = call[0] == calls::KEPT_NOTES && has_refused.swap(true, Relaxed);
+            let replication = Arc::clone(&replication);
+            Box::pin(
+                async move { if answers { replication.answer_about_notes(&call[1..]).await } else { Bytes::new() } },
+            )
+        }));
+    }
+    let mut client = world.proxied();
+    client.ask("").await;
+
+    *world.cluster.faults.lock() = vec![(Moment::NextReply, Fault::FreshLeader)];
+    assert_eq!(client.ask("INCR n").await, ":1");
+    world.stop().await;
+}
+
+#[tokio::test]
+async fn a_client_is_closed_if_no_member_has_its_reply_or_its_messages() {
+    let world = World::start().await;
+    for (first, own, others) in [("", "INCR n", ""), ("HELLO 3; SUBSCRIBE news", "", "PUBLISH news lost")] {
+        let mut client = world.proxied();
+        client.ask(first).await;
+
+        *world.cluster.faults.lock() = vec![(Moment::NextReply, Fault::AllFresh)];
+        client.send(own).await;
+        world.direct().ask(others).await;
+        assert_eq!(client.read_to("(never)").await, "(closed)");
+    }
+    assert_eq!(world.direct().ask("GET n").await, "$1 1");
     world.stop().await;
 }
 

@@ -10,7 +10,7 @@ use kv_node_proxy::frame::{ToNode, ToProxy};
 use kv_node_proxy::{Dialer, Options, Proxy, Stream};
 use kv_repl::testing::MemoryLog;
 use kv_repl::transport::memory::MemoryNetwork;
-use kv_repl::{Replica, ReplicaConfig, Role};
+use kv_repl::{Replica, ReplicaConfig, ReplicatedStore, Role};
 use kv_store::Store;
 use parking_lot::Mutex;
 use tempfile::TempDir;
@@ -41,6 +41,10 @@ pub(super) enum Fault {
     Unnoticed,
     /// The frame is lost, and another node becomes the leader.
     NewTerm,
+    /// The frame is lost, and the next leader has no earlier notes and messages.
+    FreshLeader,
+    /// The frame is lost, and no node has any earlier notes and messages.
+    AllFresh,
     /// Another node becomes the leader. Then the frame still arrives.
     Late,
 }
@@ -154,11 +158,25 @@ impl Dialer for Wires {
 }
 
 impl Cluster {
-    /// Makes another node the leader.
-    pub(super) async fn change_leader(&self) {
+    async fn leader(&self) -> &Replica<Store> {
         let leader = || self.replicas.iter().find(|replica| replica.summary().role == Role::Leader);
         until(|| leader().is_some()).await;
-        let (old, term) = leader().map(|old| (old, old.summary().term)).expect("there is one");
+        leader().expect("there is one")
+    }
+
+    /// Makes the followers, and maybe the leader, forget what a checkpoint does not have.
+    async fn forget(&self, includes_leader: bool) {
+        let leader = self.leader().await;
+        for replica in self.replicas.iter().filter(|one| includes_leader || !std::ptr::eq(*one, leader)) {
+            Backend::barrier(replica).await.expect("it has a quorum");
+            ReplicatedStore::from(replica.clone()).forget_messages_and_notes();
+        }
+    }
+
+    /// Makes another node the leader.
+    pub(super) async fn change_leader(&self) {
+        let old = self.leader().await;
+        let term = old.summary().term;
         while Backend::transfer_leadership(old, None).await.is_err() && old.summary().term == term {
             sleep(Duration::from_millis(10)).await;
         }
@@ -200,10 +218,13 @@ impl Cluster {
             let is_reply =
                 !is_up && ToProxy::decode(&frame, usize::MAX).unwrap().is_some_and(|(_, head)| head < frame.len());
             let fault = self.fault_at(is_input, is_reply);
-            if matches!(fault, Some(Fault::NewTerm | Fault::Late)) {
+            if matches!(fault, Some(Fault::FreshLeader | Fault::AllFresh)) {
+                self.forget(fault == Some(Fault::AllFresh)).await;
+            }
+            if matches!(fault, Some(Fault::NewTerm | Fault::FreshLeader | Fault::Late)) {
                 self.change_leader().await;
             }
-            if matches!(fault, Some(Fault::Lost | Fault::NewTerm)) {
+            if matches!(fault, Some(Fault::Lost | Fault::NewTerm | Fault::FreshLeader | Fault::AllFresh)) {
                 return;
             }
             let _ = if is_up { node.write_all(&frame).await } else { proxy.write_all(&frame).await };
