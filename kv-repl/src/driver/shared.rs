@@ -210,6 +210,8 @@ pub(crate) struct CoreView {
     /// The length of [`Shared::overwrites`] when the log ended with `last`.
     pub(crate) overwrites_count: usize,
     pub(crate) durable: Index,
+    /// The same, without the entries of a leader that a read may not see yet.
+    pub(crate) durable_and_visible: Index,
     pub(crate) committed: Index,
     pub(crate) leader_committed: Index,
     /// Why the node has its role.
@@ -266,6 +268,7 @@ impl<S: StateMachine> Shared<S> {
                 last: Index::ZERO,
                 overwrites_count: 0,
                 durable: Index::ZERO,
+                durable_and_visible: Index::ZERO,
                 committed: Index::ZERO,
                 leader_committed: Index::ZERO,
                 cause: Cause::Started,

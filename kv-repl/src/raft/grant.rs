@@ -27,6 +27,13 @@ impl Leader {
 }
 
 impl Raft {
+    /// The last durable entry. On a leader, it is at most the last one that every read from now on
+    /// will see.
+    pub(crate) fn durable_and_visible(&self) -> Index {
+        let State::Leader(leader) = &self.state else { return self.durable() };
+        self.durable().min(leader.read_index(self.committed).max(leader.first))
+    }
+
     /// Whether the disk of any member is nearly full. Then this node grants nothing, because reads
     /// would wait for a granted entry that no follower can store.
     pub(crate) fn set_any_disk_short(&mut self, is_short: bool) {

@@ -14,7 +14,7 @@ use kv_store::{Index, Op, Outcome};
 use super::action::SessionAction;
 use super::table::{Command, help, misused_subcommand};
 use super::{Action, catalog, may_send};
-use crate::clients::mailbox::Letter;
+use crate::clients::mailbox::{Gate, Letter};
 use crate::node::client::Client;
 use crate::pubsub::subscriptions::{Kind, SWITCH_CHANNEL};
 use crate::replication::errors::reply_to_write;
@@ -364,18 +364,32 @@ pub(crate) fn may_subscribe(client: &Client, all: &[(Kind, Bytes)]) -> bool {
     all.len() <= COUNT_MAX && bytes <= BYTES_MAX && permits(client, &requests.collect::<Vec<_>>())
 }
 
-/// Replies among the messages, once the other nodes count the subscriptions as they are now.
+/// Opens when the other nodes count the subscriptions as they are now, and when reads see what is
+/// before them.
+fn confirmation_gate(client: &Client) -> Option<Gate> {
+    if client.connection.is_sentinel() {
+        return None;
+    }
+
+    let presence = client.node.presence.clone();
+    let version = presence.version();
+    let visible = client.node.pubsub.timeline.skipped_are_visible();
+    let opening = async move {
+        tokio::join!(presence.spread(version), visible);
+        Index::ZERO
+    };
+    Some(opening.boxed().shared())
+}
+
+/// Replies among the messages, behind a [gate](confirmation_gate).
 fn confirm(client: &mut Client, replies: Vec<Frame>, before: Vec<Subscribed>) -> Action {
     publish_subscriptions(client);
     // The confirmations of a transaction are a part of its reply.
     let (mailed, direct) = if client.in_transaction_or_script { (Vec::new(), replies) } else { (replies, Vec::new()) };
     // A letter, so that later changes need not wait for this one: many clients count on a
     // subscription as soon as they have sent it.
-    let presence = client.node.presence.clone();
     let letter = Letter::at(Letter::UNLOGGED, Frame::Several(mailed));
-    let version = if client.connection.is_sentinel() { 0 } else { presence.version() };
-    let counted = async move { presence.spread(version).await }.map(|()| Index::ZERO);
-    client.node.connections.post_behind(Some(counted.boxed().shared()), &client.connection, &letter);
+    client.node.connections.post_behind(confirmation_gate(client), &client.connection, &letter);
     client.has_confirmations = true;
     let reply = Frame::Several(direct);
     if before.is_empty() { Action::Reply(reply) } else { Action::Subscribe { reply, before } }

@@ -36,6 +36,12 @@ const ADDRESSES: [(u64, &str); 3] = [(1, "1"), (2, "2"), (3, "3")];
 /// Increments a key without `INCR`, so that only isolation makes it right.
 const INCREMENT: &str = "local n = (redis.call('get', 'n') or 0) + 1 redis.call('set', 'n', n) return n";
 
+fn make_steady(config: &mut ReplicaConfig) {
+    config.raft.election_timeout_min = Duration::from_secs(3);
+    config.raft.election_timeout_max = Duration::from_secs(4);
+    config.write_timeout = Duration::from_secs(60);
+}
+
 struct Cluster {
     network: MemoryNetwork,
     replicas: Vec<Replica<Store>>,
@@ -54,12 +60,7 @@ impl Cluster {
 
     /// A busy machine does not change the leader of this cluster.
     async fn start_steady() -> Cluster {
-        let configure = |config: &mut ReplicaConfig| {
-            config.raft.election_timeout_min = Duration::from_secs(3);
-            config.raft.election_timeout_max = Duration::from_secs(4);
-            config.write_timeout = Duration::from_secs(60);
-        };
-        Cluster::configured(&ADDRESSES, NodeOptions::default(), configure).await
+        Cluster::configured(&ADDRESSES, NodeOptions::default(), make_steady).await
     }
 
     async fn of(members: &[(u64, &str)], options: NodeOptions, write_timeout: Duration) -> Cluster {

@@ -12,6 +12,10 @@
 //! An entry that is not durable yet may have arrived together with the request, and after it. The
 //! leader is asked only if a message comes before this node is known to be up to date.
 //!
+//! Many clients subscribe, and then read whether the event has happened already. So a read must see
+//! the entry of each message that is left out. The leader leaves out no others, and on any other
+//! node the confirmation waits for their commit.
+//!
 //! ```text
 //! call   := 18  age in microseconds:u64
 //! answer := an index that was committed at least that long ago:u64
@@ -23,6 +27,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::FutureExt;
+use futures::future::OptionFuture;
 use kv_repl::{LogEnd, Role};
 use kv_store::Index;
 use parking_lot::Mutex;
@@ -37,6 +42,8 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 const SAMPLES_COUNT_MAX: usize = 600;
 /// The age in a call is raised by this, and a slower answer does not count.
 const CALL_TIME_MAX: Duration = Duration::from_millis(500);
+/// The longest wait of a confirmation for a commit. A node without a quorum confirms it too.
+pub(crate) const COMMIT_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The commit index of this node at recent moments, the oldest first.
 pub(crate) struct Timeline {
@@ -56,6 +63,16 @@ impl Timeline {
     pub(crate) fn answer_call(&self, age_us: &[u8]) -> Option<Bytes> {
         let age = Duration::from_micros(u64::from_le_bytes(age_us.try_into().ok()?));
         Some(Bytes::copy_from_slice(&self.sampled_before(age).get().to_le_bytes()))
+    }
+
+    /// Ready when reads see all entries whose messages the present subscriptions leave out.
+    pub(crate) fn skipped_are_visible(&self) -> impl Future<Output = ()> + use<> {
+        let replica = self.replication.backend.replica().cloned();
+        let waiting = replica.map(|replica| {
+            let end = replica.visible_log_end();
+            timeout(COMMIT_WAIT_MAX, async move { replica.wait_until_visible(end).await })
+        });
+        OptionFuture::from(waiting).map(drop)
     }
 
     /// Samples the commit index, for ever.
@@ -120,7 +137,7 @@ impl Start {
         // read between two samples, and the last sample may be from just after the pause.
         let arrived_after =
             timeline.samples.lock().iter().nth_back(2).map_or(timeline.replication.started, |(at, _)| *at);
-        let log_end = timeline.replication.backend.replica().map(|replica| replica.log_end());
+        let log_end = timeline.replication.backend.replica().map(|replica| replica.visible_log_end());
         let timeline = Arc::clone(timeline);
         let committed_before = async move { timeline.committed_before(arrived_after).await }.boxed().shared();
         let committed_before = Some(committed_before);
@@ -130,7 +147,7 @@ impl Start {
     /// For the client of a proxy. No gate holds up its messages, so it gets all of an entry at
     /// once.
     pub(super) fn on_leader(replication: &Replication) -> Arc<Start> {
-        let log_end = replication.backend.replica().map(|replica| replica.log_end());
+        let log_end = replication.backend.replica().map(|replica| replica.visible_log_end());
         Arc::new(Start { log_end: log_end.unwrap_or_default(), ..Start::at(Index::ZERO) })
     }
 

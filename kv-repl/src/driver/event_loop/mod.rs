@@ -496,6 +496,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             last: self.raft.last().index,
             overwrites_count: self.shared.overwrites.lock().len(),
             durable: self.raft.durable(),
+            durable_and_visible: self.raft.durable_and_visible(),
             committed: self.raft.committed(),
             leader_committed: self.raft.leader_committed(),
             cause: self.raft.cause(),

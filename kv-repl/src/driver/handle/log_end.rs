@@ -1,6 +1,7 @@
 //! Tells entries that a node had at one moment from those that it got later.
 
 use super::replica::Replica;
+use crate::driver::shared::CoreView;
 use crate::driver::traits::StateMachine;
 use crate::types::Index;
 
@@ -28,6 +29,26 @@ impl<S: StateMachine> Replica<S> {
     pub fn log_end(&self) -> LogEnd {
         let core = self.inner.shared.core.borrow();
         LogEnd { last: core.durable, overwrites_count: core.overwrites_count }
+    }
+
+    /// Like [`Replica::log_end`], but a leader leaves out the entries that a later read may not see
+    /// yet. Other nodes cannot tell those, and [wait](Replica::wait_until_visible) for them.
+    #[doc(hidden)]
+    pub fn visible_log_end(&self) -> LogEnd {
+        let core = self.inner.shared.core.borrow();
+        LogEnd { last: core.durable_and_visible, overwrites_count: core.overwrites_count }
+    }
+
+    /// Waits until every later read sees the entries up to `end` that will ever be committed. It
+    /// also returns if this node has no leader, since the next one reads only after its log.
+    #[doc(hidden)]
+    pub async fn wait_until_visible(&self, end: LogEnd) {
+        let is_visible = |core: &CoreView| core.committed >= end.last.min(core.last) || core.leader.is_none();
+        let shared = &self.inner.shared;
+        let mut moves = shared.moved.subscribe();
+        while !is_visible(&shared.core.borrow()) {
+            moves.changed().await.expect("this handle has the sender");
+        }
     }
 
     /// Whether the entry that this node has applied at `index` was in its log at `end`. It was not

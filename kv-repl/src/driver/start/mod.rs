@@ -248,7 +248,7 @@ fn shared<S: StateMachine>(
 ) -> Arc<Shared<S>> {
     let mut shared = Shared::new(state).keeping_changes(config.changes_bytes_max);
     shared.digest_cost = digest_cost;
-    shared.core.send_modify(|core| (core.last, core.durable) = (last, last));
+    shared.core.send_modify(|core| (core.last, core.durable, core.durable_and_visible) = (last, last, last));
     #[cfg(feature = "testing")]
     config.manual_clock.iter().for_each(|clock| _ = shared.time.manual.set(clock.clone()));
     Arc::new(shared)

@@ -161,3 +161,10 @@ fn reads_go_on_if_one_follower_is_behind_and_the_other_fails() {
     let behind = format!("{THREE}; hang 3; propose 1 a; beat 1 6");
     play(&format!("{behind}; forward 2 1 b; sync 1; crash 2; read 1; beat 1 1; reads answered 1"));
 }
+
+#[test]
+fn a_durable_entry_of_the_leader_is_visible_once_it_is_committed_or_granted() {
+    for (write, last) in [("propose 1 a; sync 1", 1), ("propose 1 a; run", 2), (CONFIRM, 2)] {
+        assert_eq!(play(&format!("{THREE}; {write}")).raft(0).durable_and_visible(), index(last), "{write}");
+    }
+}

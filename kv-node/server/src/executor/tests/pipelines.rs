@@ -8,6 +8,7 @@ use tokio::io::DuplexStream;
 
 use super::*;
 use crate::jobs::{Passenger, wire};
+use crate::pubsub::subscription_start::COMMIT_WAIT_MAX;
 
 /// The first byte of a call with passengers.
 const WITH_PASSENGERS: u8 = 32;
@@ -184,5 +185,46 @@ async fn a_message_that_travels_with_a_script_keeps_its_place_among_subscription
         () = rounds => {}
         never = cluster.keep_writing(leader, "other") => never,
     }
+    cluster.stop().await;
+}
+
+/// Otherwise a client that subscribes and then reads could miss both a write and its message.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_subscription_gets_an_uncommitted_message_or_waits_for_its_commit() {
+    let members = [(1, "1"), (2, "2"), (3, "3"), (4, "4")];
+    let cluster = Cluster::configured(&members, NodeOptions::default(), make_steady).await;
+    until(|| cluster.nodes.iter().all(|node| node.backend.level() == Store::LEVEL_MAX)).await;
+    let leader = cluster.leader().await;
+    let [follower, away @ ..] = [1, 2, 3].map(|step| (leader + step) % 4);
+    let mut on_leader = Piped::to(&cluster.nodes[leader]).await;
+    let mut on_follower = Piped::to(&cluster.nodes[follower]).await;
+    on_leader.ask_until_echo("HELLO 3").await;
+    on_follower.ask_until_echo("HELLO 3").await;
+
+    for node in away {
+        cluster.network.cut(members[leader].1, members[node].1);
+    }
+    let last = cluster.replicas[leader].status().last;
+    let subscribing = async {
+        let is_stable =
+            |node: usize| cluster.replicas[node].summary().leader.is_some_and(|id| id.get() == members[leader].0);
+        let has_entry = |node: usize| cluster.replicas[node].status().durable > last;
+        until(|| has_entry(leader) && has_entry(follower) || !is_stable(leader)).await;
+        on_leader.ask_until_echo("SUBSCRIBE news").await;
+        let has_led = is_stable(leader);
+
+        let began = std::time::Instant::now();
+        on_follower.ask_until_echo("SUBSCRIBE news").await;
+        assert!(began.elapsed() >= COMMIT_WAIT_MAX || !has_led || !is_stable(follower));
+        for node in away {
+            cluster.network.heal(members[leader].1, members[node].1);
+        }
+        has_led
+    };
+    let message = Op::Publish { channel: b"news", text: b"uncommitted", is_sharded: false }.encode().unwrap();
+    let (has_led, _) = tokio::join!(subscribing, cluster.replicas[leader].write(message.into()));
+
+    let received = on_leader.ask_until_echo("UNSUBSCRIBE").await;
+    assert!(received.contains("uncommitted") || !has_led, "{received}");
     cluster.stop().await;
 }
