@@ -366,8 +366,11 @@ pub(crate) fn may_subscribe(client: &Client, all: &[(Kind, Bytes)]) -> bool {
 
 /// Opens when the other nodes count the subscriptions as they are now, and when reads see what is
 /// before them.
+///
+/// The client of a proxy has none: its next request waits for the confirmation, and a `SUBSCRIBE`
+/// would miss messages meanwhile. It is on the leader, like all clients of proxies.
 fn confirmation_gate(client: &Client) -> Option<Gate> {
-    if client.connection.is_sentinel() {
+    if client.connection.is_sentinel() || client.attachment().is_some() {
         return None;
     }
 

@@ -34,7 +34,7 @@ use crate::node::client::Client;
 use crate::session::batch::Replay;
 use crate::session::input::Received;
 use crate::session::outbox::{Outbox, Reply};
-use crate::spec::{Flags, Handling};
+use crate::spec::{Flags, Handling, Request};
 
 /// An idle or blocked client gets a new token this often, so that its floor and position stay
 /// recent.
@@ -145,7 +145,13 @@ impl Link {
             self.put(outbox, [], false)?;
             return Ok(true);
         }
-        Ok(!received.requests.iter().all(|request| request.get().has_flag(Flags::READONLY)))
+
+        // Clients count on a subscription as soon as they have sent it, so neither it nor what they
+        // usually send before it may wait.
+        let only_reads = |request: Request<'_>| {
+            request.has_flag(Flags::READONLY) || request.command.is_some_and(|command| command.name == "ping")
+        };
+        Ok(resuming != Resuming::Setting && !received.requests.iter().all(|request| only_reads(request.get())))
     }
 
     /// The next frame has the replies to so many requests of the batch, and not to all. The other

@@ -38,7 +38,7 @@ const POPS: &[Step] = &[
 const MESSAGES: &[Step] = &[
     ("SUBSCRIBE news", "", ":1"),
     ("", "PUBLISH news 1; PUBLISH other 2; PUBLISH news a", "a"),
-    ("PSUBSCRIBE n*", "", ":2"),
+    ("UNSUBSCRIBE news; SUBSCRIBE news; PING; PSUBSCRIBE n*", "", ":2"),
     ("", "MULTI; PUBLISH news 3; PUBLISH now b; EXEC", "b"),
     ("UNSUBSCRIBE", "", ":1"),
     ("", "PUBLISH news c", "c"),

@@ -102,6 +102,35 @@ async fn a_subscriber_is_not_counted_on_its_former_leader() {
     world.stop().await;
 }
 
+/// Celery sends such requests for each task, and does not wait for their replies.
+#[tokio::test]
+async fn subscriptions_wait_neither_for_the_proxy_nor_for_other_nodes() {
+    let world = World::start().await;
+    let node = leader(&world).expect("it is ready");
+    let mut link = connect(node);
+    let hello = Hello::Client(ClientHello { id: 7, attempt: 1, is_remote: false, resumes: false });
+    link.write_all(&hello.to_request()).await.expect("the node reads");
+    until_attached(&world, |_| true).await;
+
+    // When another node hears of the first subscription, the leader must have the last one.
+    let (counts, mut heard) = tokio::sync::mpsc::unbounded_channel();
+    for other in world.cluster.nodes.iter().filter(|other| !Arc::ptr_eq(other, node)) {
+        let (presence, pubsub, counts) = (other.presence.clone(), Arc::clone(&node.pubsub), counts.clone());
+        other.backend.serve_calls(Box::new(move |call| {
+            if call.windows(5).any(|name| name == b"first") {
+                let _ = counts.send(pubsub.subscribers_count(Kind::Channel, b"last"));
+            }
+            Box::pin(std::future::ready(presence.answer_call(&call[1..])))
+        }));
+    }
+
+    let mut input = BytesMut::new();
+    ToNode::Input { acknowledged: 1, bytes: b"SUBSCRIBE first\r\nPING\r\nSUBSCRIBE last\r\n" }.encode(&mut input);
+    link.write_all(&input).await.expect("the node reads");
+    assert_eq!(timeout(PATIENCE, heard.recv()).await, Ok(Some(1)));
+    world.stop().await;
+}
+
 /// The number of each client's present link.
 fn attempts(world: &World) -> Vec<u64> {
     let all = world.cluster.nodes.iter().flat_map(|node| node.connections.all());
