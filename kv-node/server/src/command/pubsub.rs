@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use futures::FutureExt;
+use futures::future::OptionFuture;
 use kv_node_resp::{Frame, Protocol};
 use kv_node_util::glob;
 use kv_store::{Index, Op, Outcome};
@@ -298,7 +299,7 @@ pub(crate) fn restore_subscriptions(client: &mut Client, before: Vec<Subscribed>
             client.subscriptions.remove(kind, &name);
         }
     }
-    drop(confirm(client, Vec::new(), Vec::new()));
+    drop(confirm(client, Vec::new(), Vec::new(), false));
 }
 
 fn subscribe(client: &mut Client, request: &[Bytes], kind: Kind) -> Result<Action, CommandError> {
@@ -306,7 +307,8 @@ fn subscribe(client: &mut Client, request: &[Bytes], kind: Kind) -> Result<Actio
     let subscriptions = &client.subscriptions;
     let bytes: usize = names.iter().map(Bytes::len).sum();
     if subscriptions.len() + names.len() > COUNT_MAX || subscriptions.bytes + bytes > BYTES_MAX {
-        return Ok(confirm(client, vec![Frame::error("ERR too many subscriptions on this connection")], Vec::new()));
+        let refusal = Frame::error("ERR too many subscriptions on this connection");
+        return Ok(confirm(client, vec![refusal], Vec::new(), false));
     }
     let before = subscribed_before(client, kind, names);
     let subscriber = client.node.pubsub.subscriber(&client.connection);
@@ -315,7 +317,7 @@ fn subscribe(client: &mut Client, request: &[Bytes], kind: Kind) -> Result<Actio
         confirmation(client, kind, "subscribe", Some(name))
     };
     let replies = names.iter().map(add).collect();
-    Ok(confirm(client, replies, before))
+    Ok(confirm(client, replies, before, true))
 }
 
 fn unsubscribe(client: &mut Client, request: &[Bytes], kind: Kind) -> Result<Action, CommandError> {
@@ -335,7 +337,7 @@ fn unsubscribe(client: &mut Client, request: &[Bytes], kind: Kind) -> Result<Act
     if confirmations.is_empty() {
         confirmations.push(confirmation(client, kind, "unsubscribe", None));
     }
-    Ok(confirm(client, confirmations, before))
+    Ok(confirm(client, confirmations, before, false))
 }
 
 /// The reply to one name, with the number of subscriptions that are left. Shard channels are
@@ -364,19 +366,19 @@ pub(crate) fn may_subscribe(client: &Client, all: &[(Kind, Bytes)]) -> bool {
     all.len() <= COUNT_MAX && bytes <= BYTES_MAX && permits(client, &requests.collect::<Vec<_>>())
 }
 
-/// Opens when the other nodes count the subscriptions as they are now, and when reads see what is
-/// before them.
+/// Opens when the other nodes count the subscriptions as they are now. If some `are_new`, reads
+/// must also see what is before them.
 ///
 /// The client of a proxy has none: its next request waits for the confirmation, and a `SUBSCRIBE`
 /// would miss messages meanwhile. It is on the leader, like all clients of proxies.
-fn confirmation_gate(client: &Client) -> Option<Gate> {
+fn confirmation_gate(client: &Client, are_new: bool) -> Option<Gate> {
     if client.connection.is_sentinel() || client.attachment().is_some() {
         return None;
     }
 
     let presence = client.node.presence.clone();
     let version = presence.version();
-    let visible = client.node.pubsub.timeline.skipped_are_visible();
+    let visible = OptionFuture::from(are_new.then(|| client.node.pubsub.timeline.skipped_are_visible()));
     let opening = async move {
         tokio::join!(presence.spread(version), visible);
         Index::ZERO
@@ -385,14 +387,14 @@ fn confirmation_gate(client: &Client) -> Option<Gate> {
 }
 
 /// Replies among the messages, behind a [gate](confirmation_gate).
-fn confirm(client: &mut Client, replies: Vec<Frame>, before: Vec<Subscribed>) -> Action {
+fn confirm(client: &mut Client, replies: Vec<Frame>, before: Vec<Subscribed>, are_new: bool) -> Action {
     publish_subscriptions(client);
     // The confirmations of a transaction are a part of its reply.
     let (mailed, direct) = if client.in_transaction_or_script { (Vec::new(), replies) } else { (replies, Vec::new()) };
     // A letter, so that later changes need not wait for this one: many clients count on a
     // subscription as soon as they have sent it.
     let letter = Letter::at(Letter::UNLOGGED, Frame::Several(mailed));
-    client.node.connections.post_behind(confirmation_gate(client), &client.connection, &letter);
+    client.node.connections.post_behind(confirmation_gate(client, are_new), &client.connection, &letter);
     client.has_confirmations = true;
     let reply = Frame::Several(direct);
     if before.is_empty() { Action::Reply(reply) } else { Action::Subscribe { reply, before } }

@@ -40,10 +40,13 @@ impl<S: StateMachine> Replica<S> {
     }
 
     /// Waits until every later read sees the entries up to `end` that will ever be committed. It
-    /// also returns if this node has no leader, since the next one reads only after its log.
+    /// gives up if this node knows no leader.
     #[doc(hidden)]
     pub async fn wait_until_visible(&self, end: LogEnd) {
-        let is_visible = |core: &CoreView| core.committed >= end.last.min(core.last) || core.leader.is_none();
+        // Only a later leader overwrites entries, and its reads see all earlier terms.
+        let is_visible = |core: &CoreView| {
+            core.committed >= end.last || core.overwrites_count > end.overwrites_count || core.leader.is_none()
+        };
         let shared = &self.inner.shared;
         let mut moves = shared.moved.subscribe();
         while !is_visible(&shared.core.borrow()) {

@@ -198,7 +198,8 @@ async fn a_subscription_gets_an_uncommitted_message_or_waits_for_its_commit() {
     let [follower, away @ ..] = [1, 2, 3].map(|step| (leader + step) % 4);
     let mut on_leader = Piped::to(&cluster.nodes[leader]).await;
     let mut on_follower = Piped::to(&cluster.nodes[follower]).await;
-    on_leader.ask_until_echo("HELLO 3").await;
+    // The first write of a node opens its session, with an entry of its own.
+    on_leader.ask_until_echo("HELLO 3\r\nPUBLISH other first").await;
     on_follower.ask_until_echo("HELLO 3").await;
 
     for node in away {
