@@ -210,7 +210,7 @@ pub(crate) struct CoreView {
     /// The length of [`Shared::overwrites`] when the log ended with `last`.
     pub(crate) overwrites_count: usize,
     pub(crate) durable: Index,
-    /// The same, without the entries of a leader that a read may not see yet.
+    /// The last durable entry that a read may see. On a leader, it can be before `durable`.
     pub(crate) durable_and_visible: Index,
     pub(crate) committed: Index,
     pub(crate) leader_committed: Index,
