@@ -109,10 +109,17 @@ impl Faults<'_, '_> {
         self.expect_value(&key, "")?;
         self.call(&format!("SET {key} later"))?;
 
-        let _returned = self.run_alone(&node);
+        let returned = self.run_alone(&node);
         self.expect_halt(&[node.address], "removed", &key)?;
         self.watch(|| refuses(node.address, &key).map(drop))?;
         self.expect_value(&key, "later")?;
+
+        // As long as it runs, the check tells the operator that its keys can still be saved.
+        let operator = self.operator();
+        self.servers.await_that("the check fails because of the returned shard", |_| {
+            operator.run_tool(operator.kv_node("shard status --check")).err()
+        })?;
+        drop(returned);
         self.expect_health()
     }
 
