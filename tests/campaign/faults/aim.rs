@@ -29,15 +29,14 @@ pub(super) struct Aim {
 }
 
 impl Faults<'_, '_> {
-    /// Returns at the moment for the fault.
-    pub(super) fn aim(&mut self, fault: Fault) -> Result<Aim, String> {
+    /// Returns at the moment for the fault. `leaders` has the host of each shard's leader.
+    pub(super) fn aim(&mut self, fault: Fault, leaders: &BTreeMap<u64, usize>) -> Result<Aim, String> {
         if fault == Fault::Stop {
             // A server that is only starting has no handler for the signal yet.
             self.servers.await_that("every server answers", |servers| {
                 servers.members().iter().try_for_each(|host| probe(servers.address(*host), "INFO server").map(drop))
             })?;
         }
-        let leaders = self.servers.await_that("a leader is elected", |servers| servers.leaders())?;
         // A generator of its own, so that the timing does not change the later faults of a seed.
         let mut random = self.random.fork();
         let bites = self.bites_of(fault);
@@ -57,7 +56,7 @@ impl Faults<'_, '_> {
 
         let worker = if hits_worker { self.await_fetch() } else { None };
         let wants_handover = fault != Fault::Cancel && random.u8(..10) < 7;
-        let found = if worker.is_none() { self.await_move(&leaders, wants_handover) } else { None };
+        let found = if worker.is_none() { self.await_move(leaders, wants_handover) } else { None };
         let mut shards: Vec<u64> = leaders.keys().copied().collect();
         random.shuffle(&mut shards);
         let (source, target) = found.map_or((shards[0], shards[shards.len() - 1]), |one| (one.source, one.target));

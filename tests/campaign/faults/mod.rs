@@ -205,7 +205,12 @@ impl<'a> Faults<'a, '_> {
     }
 
     fn make(&mut self, fault: Fault) -> Result<(), String> {
-        let Aim { leader, victim, victims, source, target } = self.aim(fault)?;
+        let leaders = self.servers.await_that("a leader is elected", |servers| servers.leaders())?;
+        self.make_against(fault, &leaders)
+    }
+
+    fn make_against(&mut self, fault: Fault, leaders: &BTreeMap<u64, usize>) -> Result<(), String> {
+        let Aim { leader, victim, victims, source, target } = self.aim(fault, leaders)?;
         self.release_order();
         let phase = self.phase_under_fault();
         self.stage.note(&format!("FAULT {} begins; the leader is {}", name(&fault), self.servers.address(leader)));
@@ -249,9 +254,9 @@ impl<'a> Faults<'a, '_> {
 
     /// Makes a fault during another one, if the run has any of these kinds.
     fn make_one_of(&mut self, fitting: &[Fault]) -> Result<(), String> {
-        match self.choose(fitting) {
-            // Under heavy packet loss there may be no leader to aim at.
-            Some(fault) if self.servers.leaders().is_some() => self.make(fault),
+        // Under heavy packet loss, leaders come and go, so a wait for all of them might never end.
+        match (self.choose(fitting), self.servers.leaders()) {
+            (Some(fault), Some(leaders)) => self.make_against(fault, &leaders),
             _ => Ok(()),
         }
     }
