@@ -222,6 +222,13 @@ impl<S: StateMachine> CheckpointTransfer<S> {
     /// Sends the next pieces. Returns false if no checkpoint is new enough.
     fn send_pieces(&mut self, request: &SendSnapshot, send: &dyn Fn(Message)) -> std::io::Result<bool> {
         let open = match self.wanted(request)? {
+            // This is a late answer to an earlier offer. A follower receives only one checkpoint at
+            // a time, so the pieces of two would restart each other's transfer forever. An empty
+            // piece asks how far it is with the present one.
+            Some((mut open, _)) if request.wanted.is_some_and(|(last, _)| last != open.last) => {
+                send(self.next_piece(request, &mut open, 0)?);
+                open
+            }
             Some((mut open, offset)) => {
                 // After a new connection, the follower may be of another release.
                 if std::mem::replace(&mut open.connection, request.connection) != request.connection {
@@ -291,16 +298,16 @@ impl<S: StateMachine> CheckpointTransfer<S> {
         }
     }
 
-    /// The file and offset that a follower has requested, if the file still exists.
+    /// The file that a follower is being sent, if it still exists, and the requested offset.
     fn wanted(&mut self, request: &SendSnapshot) -> std::io::Result<Option<(Outgoing, u64)>> {
         let open = self.outgoing.remove(&request.to);
         let Some((last, offset)) = request.wanted else { return Ok(None) };
-        let open = match open.filter(|open| open.last == last) {
+        let open = match open {
             Some(open) => Some(open),
             // The last piece was lost, and the file is closed already.
             None => self.checkpoints.open_if_there(last)?,
         };
-        Ok(open.filter(|open| offset < open.file_bytes).map(|open| (open, offset)))
+        Ok(open.filter(|open| open.last != last || offset < open.file_bytes).map(|open| (open, offset)))
     }
 
     /// Verifies a checkpoint once. This reads the whole file, and a follower may refuse a valid one

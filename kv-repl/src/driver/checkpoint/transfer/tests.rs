@@ -1,4 +1,5 @@
 use std::cell::RefCell;
+use std::collections::VecDeque;
 use std::os::unix::fs::FileExt;
 use std::sync::mpsc::channel;
 
@@ -248,6 +249,33 @@ fn a_checkpoint_arrives_although_pieces_are_lost() {
         };
         assert_eq!(state.applied, state_at(5).applied);
     }
+}
+
+/// The follower was paused while the leader repeated its offer. No message is lost or reordered.
+#[test]
+fn a_follower_that_answers_the_offers_of_two_checkpoints_gets_the_second() {
+    let (mut leader, mut follower) = (Node::with_checkpoint(5), Node::with_checkpoint(0));
+    let mut pieces = VecDeque::from(leader.sent(None));
+    write(&leader.transfer.checkpoints, 9);
+    pieces.extend(leader.sent(None));
+
+    let mut wanted = None;
+    for _ in 0..1000 {
+        follower.transfer.work(stored(pieces.pop_front().expect("the transfer needs no timeout")));
+        match follower.events.try_recv() {
+            Ok(NodeEvent::Snapshot { progress: SnapshotProgress::Continue { last, offset }, .. }) => {
+                // The core ignores a repeated answer.
+                if wanted.replace((last, offset)) != Some((last, offset)) {
+                    pieces.extend(leader.sent(wanted));
+                }
+            }
+            Ok(NodeEvent::Snapshot { progress: SnapshotProgress::Received { last, .. }, .. }) => {
+                return assert_eq!(last.index.get(), 9);
+            }
+            _ => panic!("both checkpoints are valid"),
+        }
+    }
+    panic!("no checkpoint has arrived, and {} pieces are on their way", pieces.len());
 }
 
 /// A directory can be opened like a file, but not read.
