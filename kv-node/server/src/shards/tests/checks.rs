@@ -32,6 +32,8 @@ pub(super) struct Expectations {
     keys: BTreeMap<String, (u64, Loss)>,
     /// The last value of the setting that all shards have confirmed.
     pub(super) setting: u64,
+    /// How often the operator has given up the setting, and with it any change that was under way.
+    resets_count: u64,
     /// Whether the operator has rolled back a shard, or given one up, since all was in order.
     pub(super) may_lose_slots: bool,
     /// Whether the operator waits for all moves and changes to end.
@@ -46,6 +48,11 @@ pub(super) enum Loss {
 }
 
 impl Expectations {
+    pub(super) fn give_up_setting(&mut self) {
+        self.setting = 0;
+        self.resets_count += 1;
+    }
+
     pub(super) fn accept(&mut self, slots: &Slots, loss: Loss) {
         self.may_lose_slots = true;
         for (_, (_, accepted)) in self.keys.iter_mut().filter(|(key, _)| slots.contains(slot_of(key.as_bytes()))) {
@@ -174,7 +181,9 @@ pub(super) async fn change_settings(world: &World) -> Infallible {
         let is_resting = world.expectations.lock().is_resting;
         let Some(process) = world.choose(world.serving()).filter(|_| !is_resting) else { continue };
         let value = world.count("changes");
-        if change_setting(&process, value).await {
+        let resets_count = || world.expectations.lock().resets_count;
+        let resets_before = resets_count();
+        if change_setting(&process, value).await && resets_count() == resets_before {
             world.count("confirmed changes");
             world.expectations.lock().setting = value;
         }

@@ -42,6 +42,8 @@ struct Promises {
     keys: BTreeSet<String>,
     /// The values that each item may have. There are several after a change that was not confirmed.
     values: BTreeMap<Item, BTreeSet<Option<Bytes>>>,
+    /// The Raft clusters that had these values when they were last observed.
+    keepers: BTreeSet<String>,
     /// Whether a shard has served after it was given up. The cluster has two histories then, and
     /// only the number of owners can be checked.
     is_split: bool,
@@ -161,10 +163,18 @@ impl Ledger {
 
     /// Notes new clusters, and the shards that acts have removed or replaced.
     pub(super) fn observe(&mut self, machines: &[Machine]) {
+        // The last disk with the values may also have been the last to know that a shard was given
+        // up. That shard looks like a member again, but has missed changes.
+        let disks: BTreeSet<String> = machines.iter().map(|machine| machine.process.raft_id()).collect();
+        for promises in self.promises.values_mut() {
+            if std::mem::take(&mut promises.keepers).is_disjoint(&disks) {
+                promises.values.clear();
+            }
+        }
+
         let rosters: Vec<Roster> = machines.iter().filter_map(|machine| machine.process.own().roster.clone()).collect();
         let known: BTreeSet<String> =
             self.promises.iter().filter(|(_, known)| !known.values.is_empty()).map(|(id, _)| id.clone()).collect();
-        let mut alive = BTreeSet::new();
 
         for machine @ Machine { process, mode } in machines {
             let id = cluster_of(process);
@@ -183,7 +193,7 @@ impl Ledger {
                     if !known.contains(&id) {
                         self.allow_values_of(process, &id);
                     }
-                    alive.insert(id);
+                    self.promises_of(process).keepers.insert(process.raft_id());
                 }
                 _ => {}
             }
@@ -200,7 +210,7 @@ impl Ledger {
         }
 
         // Users and settings are given up with the last shard that has them.
-        for (_, promises) in self.promises.iter_mut().filter(|(id, _)| !alive.contains(*id)) {
+        for promises in self.promises.values_mut().filter(|promises| promises.keepers.is_empty()) {
             promises.values.clear();
         }
     }

@@ -170,7 +170,7 @@ async fn restore(world: &Arc<World>, victims: Vec<Arc<Process>>) {
         world.production.lock().extend(new_addresses(world, victims.iter().map(|victim| victim.shard())));
     }
     if is_alone {
-        world.expectations.lock().setting = 0;
+        world.expectations.lock().give_up_setting();
     }
     let addresses = world.production.lock().clone();
     let mut restored = Vec::new();
@@ -250,7 +250,7 @@ async fn restore_without_later_shard(world: &Arc<World>) {
     let all_addresses = world.production.lock().clone();
     for addresses in [addresses, all_addresses] {
         running.iter().for_each(|process| drop(abandon(world, process)));
-        world.expectations.lock().setting = 0;
+        world.expectations.lock().give_up_setting();
         // The copy confirms changes that the later shard never hears of.
         world.expectations.lock().is_resting = true;
         world.pause(1000).await;
