@@ -88,13 +88,9 @@ struct Operator<'a> {
 
 /// Begins with a cluster of two shards, and with a copy of it or an unsharded cluster.
 pub(super) async fn play(world: &Arc<World>) {
-    let machines = (0..MACHINES_COUNT).map(|at| switched_off(world, at, world.empty_disk())).collect();
-    let mut operator = Operator { world, machines, backups: Vec::new(), ledger: Ledger::default(), last: 0 };
-    operator.start_pair([0, 1]).await;
+    let mut operator = Operator::with_cluster(world).await;
     if world.below(2) == 0 {
-        operator.restore(2, 0);
-        operator.restore(3, 1);
-        operator.start_pair([2, 3]).await;
+        operator.start_copy().await;
     } else {
         operator.machines[2].mode = Mode::Unsharded;
         operator.settle().await;
@@ -103,6 +99,18 @@ pub(super) async fn play(world: &Arc<World>) {
 
     for _ in 0..ACTS_COUNT {
         operator.take_turn().await;
+        operator.settle().await;
+    }
+}
+
+/// While a shard is down, the backup of its copy starts in its place. Random acts seldom do that.
+pub(super) async fn restore_from_copy(world: &Arc<World>) {
+    let mut operator = Operator::with_cluster(world).await;
+    operator.start_copy().await;
+    operator.stop(1);
+    operator.restore(4, 3);
+    operator.start(4, 2, &[(1, address_of(0)), (2, address_of(4))].into());
+    for _ in 0..3 {
         operator.settle().await;
     }
 }
@@ -139,7 +147,22 @@ impl Machine {
     }
 }
 
-impl Operator<'_> {
+impl<'a> Operator<'a> {
+    /// Starts a cluster on the machines 0 and 1, whose backups get the same numbers.
+    async fn with_cluster(world: &'a Arc<World>) -> Self {
+        let machines = (0..MACHINES_COUNT).map(|at| switched_off(world, at, world.empty_disk())).collect();
+        let mut operator = Operator { world, machines, backups: Vec::new(), ledger: Ledger::default(), last: 0 };
+        operator.start_pair([0, 1]).await;
+        operator
+    }
+
+    /// Restores that cluster on the machines 2 and 3, whose backups get the same numbers.
+    async fn start_copy(&mut self) {
+        self.restore(2, 0);
+        self.restore(3, 1);
+        self.start_pair([2, 3]).await;
+    }
+
     async fn start_pair(&mut self, pair: [usize; 2]) {
         let peers = (1..).zip(pair.map(address_of)).collect();
         self.start(pair[0], 1, &peers);

@@ -147,7 +147,6 @@ fn heavy_random_acts_find_planted_mistakes() {
     for (mistake, symptom) in [
         (Mistake::NewcomerKeepsItems, "has become"),
         (Mistake::RefusalForgotten, "is lost"),
-        (Mistake::DescendantAdmitted, "is lost"),
         (Mistake::RivalsIgnored, "has two owners"),
     ] {
         PLANTED.set(Some(mistake));
@@ -158,4 +157,13 @@ fn heavy_random_acts_find_planted_mistakes() {
         PLANTED.set(None);
         simulate_scenario(seed, acts::play).unwrap_or_else(|failure| panic!("{failure}"));
     }
+}
+
+#[test]
+fn the_backup_of_a_copy_does_not_replace_a_shard_of_the_original() {
+    simulate_scenario(0, acts::restore_from_copy).unwrap_or_else(|failure| panic!("{failure}"));
+
+    PLANTED.set(Some(Mistake::DescendantAdmitted));
+    let story = simulate_scenario(0, acts::restore_from_copy).expect_err("the planted mistake is found");
+    assert!(story.contains("is lost"), "{story}");
 }
