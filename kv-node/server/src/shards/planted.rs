@@ -31,6 +31,8 @@ pub(super) enum Mistake {
     CopyDialsOriginal,
     /// A shard changes a setting without asking the others for their stamps.
     StampedWithoutAsking,
+    /// A change is confirmed without a shard that was just added through another one.
+    NewcomerOverlooked,
     /// An added shard keeps the users and settings that its cluster lacks.
     NewcomerKeepsItems,
     /// A restored shard does not store that it was refused.

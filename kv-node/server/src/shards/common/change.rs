@@ -4,6 +4,7 @@
 //! 2. It takes a [turn](super::turns) from the lowest one that answers.
 //! 3. It takes the items of all shards, makes the change on its own shard, and stamps it.
 //! 4. It ends the turn, and sends its items to all shards.
+//! 5. It reads their rosters, to see whether it has overlooked a shard.
 //!
 //! The change is confirmed only if all shards have answered, and its turn was exclusive. So of two
 //! confirmed changes, one was stored before the other took the items of that shard.
@@ -11,6 +12,8 @@
 //! That also holds while the lowest number changes. A change is confirmed only if all shards have
 //! named the same number before it, and its own shard still does after it. So one that is ordered
 //! by the old shard was stored before any that is ordered by the new one took its turn.
+
+use std::collections::BTreeSet;
 
 use futures::future::join_all;
 use thiserror::Error;
@@ -20,6 +23,7 @@ use super::turns::{Turn, first_shard};
 use super::{Merge, catch_up, catch_up_with, closing_op, merge, others, send_all};
 use crate::shards::calls::{Answer, Failure, Request, TurnCall};
 use crate::shards::host::{CALL_TIME_MAX, Host};
+use crate::shards::membership::gossip::tell_all;
 use crate::shards::planted::{self, Mistake};
 use crate::shards::unreached;
 
@@ -30,7 +34,12 @@ pub(crate) struct Change {
     silent: Result<Vec<u64>, Failure>,
     /// The digest of the items before the change.
     digest: Option<u64>,
+    /// The shards that this one knew before the change.
+    holders: Result<Holders, Failure>,
 }
+
+/// The number and the Raft cluster of each shard with a seat.
+type Holders = BTreeSet<(u64, String)>;
 
 enum Order {
     /// The change needs no turn, or a shard runs a release that has none.
@@ -53,14 +62,16 @@ pub(crate) enum Unconfirmed {
 impl Change {
     /// Waits for a turn, and brings this shard up to date.
     pub(crate) async fn begin(host: &dyn Host) -> Change {
-        let mut change = Change { order: Order::OutOfTurn, silent: Ok(Vec::new()), digest: None };
+        let holders = holders(host).await;
+        let mut change = Change { order: Order::OutOfTurn, silent: Ok(Vec::new()), digest: None, holders };
         change.silent = change.prepare(host).await;
         change
     }
 
     /// Brings this shard up to date for a long request, which takes a turn only for its last step.
     pub(crate) async fn begin_without_turn(host: &dyn Host) -> Change {
-        Change { order: Order::Unordered, silent: catch_up(host).await, digest: None }
+        let holders = holders(host).await;
+        Change { order: Order::Unordered, silent: catch_up(host).await, digest: None, holders }
     }
 
     /// Returns the shards that have not answered.
@@ -105,7 +116,7 @@ impl Change {
         };
 
         let unconfirming = match stamped {
-            Ok(_) => send_all(host, Merge::Newer).await,
+            Ok(_) => deliver(host, self.holders).await,
             Err(failure) => Err(failure),
         };
         match unreached(self.silent, unconfirming) {
@@ -114,6 +125,30 @@ impl Change {
             None => Err(Unconfirmed::Overlapped),
         }
     }
+}
+
+async fn holders(host: &dyn Host) -> Result<Holders, Failure> {
+    let own = host.current_ownership().await?;
+    let seats = own.roster.iter().flat_map(|roster| &roster.seats).filter(|(_, seat)| seat.is_held());
+    Ok(seats.filter_map(|(shard, seat)| Some((*shard, seat.holder.clone()?))).collect())
+}
+
+/// Sends the items to all other shards. Returns those that have not confirmed, or else those whose
+/// seats have changed.
+///
+/// A newcomer [inherits](super::inheritance) from a shard that has it in its roster. So it either
+/// gets these items that way, or is in one of the rosters that are read after they have arrived.
+async fn deliver(host: &dyn Host, known: Result<Holders, Failure>) -> Result<Vec<u64>, Failure> {
+    let missing = send_all(host, Merge::Newer).await?;
+    let known = known?;
+    // A cluster with a shard of release 0.1.3 has no roster.
+    if !missing.is_empty() || known.is_empty() || planted::is(Mistake::NewcomerOverlooked) {
+        return Ok(missing);
+    }
+
+    let mut missing = tell_all(host).await?;
+    missing.extend(holders(host).await?.symmetric_difference(&known).map(|(shard, _)| *shard));
+    Ok(missing)
 }
 
 /// What the other shards say about who orders changes.

@@ -139,7 +139,7 @@ pub(super) async fn introduce(host: &dyn Host, own: &Ownership, shard: u64) -> R
 }
 
 /// Meets all other shards. Returns those that have not answered.
-pub(super) async fn tell_all(host: &dyn Host) -> Result<Vec<u64>, Failure> {
+pub(in crate::shards) async fn tell_all(host: &dyn Host) -> Result<Vec<u64>, Failure> {
     let own = host.current_ownership().await?;
     let others: Vec<u64> = registered(&host.local(), &own).into_iter().filter(|shard| *shard != own.shard).collect();
     let replies = join_all(others.iter().map(|shard| introduce(host, &own, *shard))).await;

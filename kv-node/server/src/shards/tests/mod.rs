@@ -13,6 +13,7 @@ mod checks;
 mod hand_over;
 mod ledger;
 mod mistakes;
+mod newcomer;
 mod operator;
 mod process;
 mod turns;
