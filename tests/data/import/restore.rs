@@ -32,7 +32,10 @@ fn every_type_is_restored_through_a_follower() {
             let Reply::Bulk(_, key) = key else { panic!("not a key") };
             requests.push(restore(&mut source, key, "ABSTTL"));
         }
-        assert!(node.ask_all(&requests).iter().all(|reply| reply.text().as_deref() == Some("OK")));
+        // In one pipeline, they would share a write timeout, which a busy machine can exceed.
+        for request in requests {
+            assert_eq!(last(&mut node, &[request]), "+OK");
+        }
     }
     expect_equal(&mut source, &mut node, Streams::Exactly);
 
