@@ -99,6 +99,16 @@ pub(crate) struct CheckpointTransfer<S: StateMachine> {
     reopens_from_bytes: Option<u64>,
 }
 
+/// What a follower's request asks for.
+enum Wanted {
+    /// More of a file that still exists.
+    Pieces { open: Outgoing, offset: u64 },
+    /// A checkpoint that was offered before the present one.
+    Superseded { present: Outgoing },
+    /// A new transfer.
+    Newest,
+}
+
 /// Limits the rate of sent pieces while commands arrive, so that commands get the disks and the
 /// network first.
 struct Pace {
@@ -222,14 +232,13 @@ impl<S: StateMachine> CheckpointTransfer<S> {
     /// Sends the next pieces. Returns false if no checkpoint is new enough.
     fn send_pieces(&mut self, request: &SendSnapshot, send: &dyn Fn(Message)) -> std::io::Result<bool> {
         let open = match self.wanted(request)? {
-            // This is a late answer to an earlier offer. A follower receives only one checkpoint at
-            // a time, so the pieces of two would restart each other's transfer forever. An empty
-            // piece asks how far it is with the present one.
-            Some((mut open, _)) if request.wanted.is_some_and(|(last, _)| last != open.last) => {
-                send(self.next_piece(request, &mut open, 0)?);
-                open
+            // A follower receives only one checkpoint at a time, so the pieces of two would restart
+            // each other's transfer forever. An empty piece asks how far it is with the present one.
+            Wanted::Superseded { mut present } => {
+                send(self.next_piece(request, &mut present, 0)?);
+                present
             }
-            Some((mut open, offset)) => {
+            Wanted::Pieces { mut open, offset } => {
                 // After a new connection, the follower may be of another release.
                 if std::mem::replace(&mut open.connection, request.connection) != request.connection {
                     open.theirs = None;
@@ -245,7 +254,7 @@ impl<S: StateMachine> CheckpointTransfer<S> {
                 }
                 open
             }
-            None => {
+            Wanted::Newest => {
                 let newest = self.checkpoints.open_newest(request.needed, self.shared.agreed())?;
                 let Some(mut open) = newest else { return Ok(false) };
                 open.connection = request.connection;
@@ -298,16 +307,16 @@ impl<S: StateMachine> CheckpointTransfer<S> {
         }
     }
 
-    /// The file that a follower is being sent, if it still exists, and the requested offset.
-    fn wanted(&mut self, request: &SendSnapshot) -> std::io::Result<Option<(Outgoing, u64)>> {
+    fn wanted(&mut self, request: &SendSnapshot) -> std::io::Result<Wanted> {
         let open = self.outgoing.remove(&request.to);
-        let Some((last, offset)) = request.wanted else { return Ok(None) };
+        let Some((last, offset)) = request.wanted else { return Ok(Wanted::Newest) };
         let open = match open {
+            Some(present) if present.last != last => return Ok(Wanted::Superseded { present }),
             Some(open) => Some(open),
             // The last piece was lost, and the file is closed already.
             None => self.checkpoints.open_if_there(last)?,
         };
-        Ok(open.filter(|open| open.last != last || offset < open.file_bytes).map(|open| (open, offset)))
+        Ok(open.filter(|open| offset < open.file_bytes).map_or(Wanted::Newest, |open| Wanted::Pieces { open, offset }))
     }
 
     /// Verifies a checkpoint once. This reads the whole file, and a follower may refuse a valid one
