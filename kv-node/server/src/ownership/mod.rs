@@ -23,6 +23,7 @@ use kv_store::{HandOver, Op, ReadView, SLOTS_COUNT, SLOTS_SETTING, Slots};
 use serde::{Deserialize, Serialize};
 
 pub use self::claims::{CONTESTED, Claims};
+pub(crate) use self::roster::Holders;
 pub use self::roster::{Card, Roster, Seat, Stage};
 
 /// For this long, released slots are shown with their target even if that has not reported them.
@@ -255,6 +256,11 @@ impl Ownership {
 
     pub fn seat(&self, shard: u64) -> Option<&Seat> {
         self.roster.as_ref()?.seats.get(&shard)
+    }
+
+    pub(crate) fn holders(&self) -> Holders {
+        let seats = self.roster.iter().flat_map(|roster| &roster.seats).filter(|(_, seat)| seat.is_held());
+        seats.filter_map(|(shard, seat)| Some((*shard, seat.holder.clone()?))).collect()
     }
 
     /// The other shards that hold a seat, in ascending order.

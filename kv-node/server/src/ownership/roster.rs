@@ -1,6 +1,6 @@
 //! Who belongs to a sharded cluster, and how a shard introduces itself.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -18,6 +18,9 @@ pub struct Roster {
     /// The seat of every number that was ever used.
     pub seats: BTreeMap<u64, Seat>,
 }
+
+/// The number and the Raft cluster of each shard with a seat.
+pub(crate) type Holders = BTreeSet<(u64, String)>;
 
 /// What a cluster knows about one shard number. Of two seats, the greater one is the later one, so
 /// the order of the fields matters.

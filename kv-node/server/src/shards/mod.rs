@@ -197,7 +197,7 @@ impl Shards {
     }
 
     /// Spreads a change for a follower of release 0.1.3. Names the shards that have not confirmed;
-    /// empty if all have.
+    /// empty if all have. Such a cluster has no roster in which to look for newcomers.
     pub(crate) async fn answer_spread(&self) -> Bytes {
         unreached(Ok(Vec::new()), common::spread(self).await).unwrap_or_default().into()
     }

@@ -13,14 +13,13 @@
 //! named the same number before it, and its own shard still does after it. So one that is ordered
 //! by the old shard was stored before any that is ordered by the new one took its turn.
 
-use std::collections::BTreeSet;
-
 use futures::future::join_all;
 use thiserror::Error;
 
 use super::items::{self, Items};
 use super::turns::{Turn, first_shard};
-use super::{Merge, catch_up, catch_up_with, closing_op, merge, others, send_all};
+use super::{Merge, catch_up_with, closing_op, merge, others_in, send_all};
+use crate::ownership::Holders;
 use crate::shards::calls::{Answer, Failure, Request, TurnCall};
 use crate::shards::host::{CALL_TIME_MAX, Host};
 use crate::shards::membership::gossip::tell_all;
@@ -35,11 +34,8 @@ pub(crate) struct Change {
     /// The digest of the items before the change.
     digest: Option<u64>,
     /// The shards that this one knew before the change.
-    holders: Result<Holders, Failure>,
+    holders: Holders,
 }
-
-/// The number and the Raft cluster of each shard with a seat.
-type Holders = BTreeSet<(u64, String)>;
 
 enum Order {
     /// The change needs no turn, or a shard runs a release that has none.
@@ -62,21 +58,36 @@ pub(crate) enum Unconfirmed {
 impl Change {
     /// Waits for a turn, and brings this shard up to date.
     pub(crate) async fn begin(host: &dyn Host) -> Change {
-        let holders = holders(host).await;
-        let mut change = Change { order: Order::OutOfTurn, silent: Ok(Vec::new()), digest: None, holders };
+        let mut change = Change::new(Order::OutOfTurn);
         change.silent = change.prepare(host).await;
         change
     }
 
     /// Brings this shard up to date for a long request, which takes a turn only for its last step.
     pub(crate) async fn begin_without_turn(host: &dyn Host) -> Change {
-        let holders = holders(host).await;
-        Change { order: Order::Unordered, silent: catch_up(host).await, digest: None, holders }
+        let mut change = Change::new(Order::Unordered);
+        change.silent = match change.read_roster(host).await {
+            Ok(shards) => catch_up_with(host, &shards).await,
+            Err(failure) => Err(failure),
+        };
+        change
+    }
+
+    fn new(order: Order) -> Change {
+        Change { order, silent: Ok(Vec::new()), digest: None, holders: Holders::new() }
+    }
+
+    /// Notes who holds the seats, and returns the other shards.
+    async fn read_roster(&mut self, host: &dyn Host) -> Result<Vec<u64>, Failure> {
+        let own = host.current_ownership().await?;
+        self.holders = own.holders();
+        others_in(host, &own)
     }
 
     /// Returns the shards that have not answered.
     async fn prepare(&mut self, host: &dyn Host) -> Result<Vec<u64>, Failure> {
-        let mut poll = Poll::of(host).await?;
+        let shards = self.read_roster(host).await?;
+        let mut poll = Poll::of(host, shards).await;
         self.order = poll.take_turn(host).await;
 
         if !planted::is(Mistake::StampedWithoutAsking) {
@@ -116,7 +127,7 @@ impl Change {
         };
 
         let unconfirming = match stamped {
-            Ok(_) => deliver(host, self.holders).await,
+            Ok(_) => deliver(host, &self.holders).await,
             Err(failure) => Err(failure),
         };
         match unreached(self.silent, unconfirming) {
@@ -127,27 +138,21 @@ impl Change {
     }
 }
 
-async fn holders(host: &dyn Host) -> Result<Holders, Failure> {
-    let own = host.current_ownership().await?;
-    let seats = own.roster.iter().flat_map(|roster| &roster.seats).filter(|(_, seat)| seat.is_held());
-    Ok(seats.filter_map(|(shard, seat)| Some((*shard, seat.holder.clone()?))).collect())
-}
-
 /// Sends the items to all other shards. Returns those that have not confirmed, or else those whose
 /// seats have changed.
 ///
 /// A newcomer [inherits](super::inheritance) from a shard that has it in its roster. So it either
 /// gets these items that way, or is in one of the rosters that are read after they have arrived.
-async fn deliver(host: &dyn Host, known: Result<Holders, Failure>) -> Result<Vec<u64>, Failure> {
+async fn deliver(host: &dyn Host, known: &Holders) -> Result<Vec<u64>, Failure> {
     let missing = send_all(host, Merge::Newer).await?;
-    let known = known?;
     // A cluster with a shard of release 0.1.3 has no roster.
     if !missing.is_empty() || known.is_empty() || planted::is(Mistake::NewcomerOverlooked) {
         return Ok(missing);
     }
 
     let mut missing = tell_all(host).await?;
-    missing.extend(holders(host).await?.symmetric_difference(&known).map(|(shard, _)| *shard));
+    let holders = host.current_ownership().await?.holders();
+    missing.extend(holders.symmetric_difference(known).map(|(shard, _)| *shard));
     Ok(missing)
 }
 
@@ -161,8 +166,7 @@ struct Poll {
 }
 
 impl Poll {
-    async fn of(host: &dyn Host) -> Result<Poll, Failure> {
-        let shards = others(host).await?;
+    async fn of(host: &dyn Host, shards: Vec<u64>) -> Poll {
         let ask = |shard: &u64| host.call(*shard, Request::Turn(TurnCall::Locate).into(), CALL_TIME_MAX);
         let replies = join_all(shards.iter().map(ask)).await;
 
@@ -180,7 +184,7 @@ impl Poll {
             }
             poll.answering.push(shard);
         }
-        Ok(poll)
+        poll
     }
 
     async fn take_turn(&self, host: &dyn Host) -> Order {

@@ -106,8 +106,12 @@ pub(super) async fn answer_exchange(host: &dyn Host, digest: Option<u64>, theirs
 /// The other shards of the cluster, if this one belongs to it.
 async fn others(host: &dyn Host) -> Result<Vec<u64>, Failure> {
     let own = host.current_ownership().await?;
-    check_member(host, &own)?;
-    Ok(registered(&host.local(), &own).into_iter().filter(|shard| *shard != own.shard).collect())
+    others_in(host, &own)
+}
+
+fn others_in(host: &dyn Host, own: &Ownership) -> Result<Vec<u64>, Failure> {
+    check_member(host, own)?;
+    Ok(registered(&host.local(), own).into_iter().filter(|shard| *shard != own.shard).collect())
 }
 
 /// Takes the newer items of all other shards. Returns those that have not answered.

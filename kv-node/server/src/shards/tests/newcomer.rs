@@ -4,11 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::checks::{change_setting, setting_of};
-use super::operator::{await_stage, found, new_addresses, shards, until};
-use super::process::Purpose;
+use super::operator::{found, shards, start_newcomer, until};
 use super::world::World;
 use super::{seeds, simulate_scenario};
-use crate::ownership::Stage;
 use crate::shards::membership::seats;
 use crate::shards::planted::{Mistake, PLANTED};
 
@@ -20,10 +18,7 @@ async fn change_behind_an_addition(world: &Arc<World>) {
     found(world).await;
     let members = shards(world);
     let (sponsor, unaware) = (&members[0], &members[1]);
-    let mut addresses = world.production.lock().clone();
-    addresses.extend(new_addresses(world, [4]));
-    let newcomer = world.start(4, &addresses, Purpose::Production, world.empty_disk());
-    await_stage(world, &newcomer, Stage::NotAdded).await;
+    let (newcomer, _) = start_newcomer(world, 4).await;
 
     unaware.is_cut_off.store(true, Relaxed);
     let add = async || {

@@ -78,12 +78,18 @@ pub(super) async fn found(world: &Arc<World>) {
     repair(world).await;
 }
 
-/// Starts an empty shard on a new machine, and adds it.
-pub(super) async fn add(world: &Arc<World>, shard: u64) -> Arc<Process> {
+/// Starts an empty shard on a new machine. Returns it, and the addresses of all shards with it.
+pub(super) async fn start_newcomer(world: &Arc<World>, shard: u64) -> (Arc<Process>, Addresses) {
     let mut addresses = world.production.lock().clone();
     addresses.extend(new_addresses(world, [shard]));
     let new = world.start(shard, &addresses, Purpose::Production, world.empty_disk());
     await_stage(world, &new, Stage::NotAdded).await;
+    (new, addresses)
+}
+
+/// Starts an empty shard on a new machine, and adds it.
+pub(super) async fn add(world: &Arc<World>, shard: u64) -> Arc<Process> {
+    let (new, addresses) = start_newcomer(world, shard).await;
     world.pause(1500).await;
     if setting_of(&new) != 0 || !new.own().claims.is_empty() || new.own().roster.is_some() {
         world.report("a shard that was never added has got settings or the map".to_owned());
