@@ -233,7 +233,7 @@ impl<S: StateMachine> CheckpointTransfer<S> {
     fn send_pieces(&mut self, request: &SendSnapshot, send: &dyn Fn(Message)) -> std::io::Result<bool> {
         let open = match self.wanted(request)? {
             // A follower receives only one checkpoint at a time, so the pieces of two would restart
-            // each other's transfer forever. An empty piece asks how far it is with the present one.
+            // each other's transfer forever. An empty piece asks how much it has of the new one.
             Wanted::Superseded { mut present } => {
                 send(self.next_piece(request, &mut present, 0)?);
                 present
