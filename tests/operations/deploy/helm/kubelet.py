@@ -14,6 +14,7 @@ import json
 import os
 import re
 import shlex
+import signal
 import ssl
 import subprocess
 import threading
@@ -61,6 +62,11 @@ def variables_of(container, pod_name, read):
                 raise NotImplementedError(other)
         own[variable["name"]] = value
     return IMAGE_VARIABLES | own
+
+
+def handles_sigterm(pid):
+    caught = re.search(r"^SigCgt:\s*(\w+)", Path(f"/proc/{pid}/status").read_text(), re.M)[1]
+    return bool(int(caught, 16) & 1 << (signal.SIGTERM - 1))
 
 
 def http_get(address, port, path, context=None, name=None, headers=None):
@@ -300,8 +306,7 @@ class Pod:
         probed_at = self.started_at + container.get("readinessProbe", {}).get("initialDelaySeconds", 0)
         for turn in itertools.count(1):
             if self.deleted.wait(POLL_SECONDS):
-                self.process.terminate()
-                self.process.wait(self.spec["terminationGracePeriodSeconds"])
+                self.terminate()
             if self.process.poll() is not None:
                 return
             # A pod that is ready is probed less often.
@@ -312,6 +317,16 @@ class Pod:
             for volume in self.spec.get("volumes", []) if is_due else []:
                 if "secret" in volume:
                     self.project(volume)
+
+    def terminate(self):
+        """Lets a node start first. An earlier signal would kill the script that makes its mounts."""
+        grace_seconds = self.spec["terminationGracePeriodSeconds"]
+        if self.spec["restartPolicy"] == "Always":
+            deadline = self.started_at + grace_seconds
+            while self.process.poll() is None and not handles_sigterm(self.process.pid) and time.monotonic() < deadline:
+                time.sleep(POLL_SECONDS)
+        self.process.terminate()
+        self.process.wait(grace_seconds)
 
     def port(self, name):
         return next(port["containerPort"] for port in self.spec["containers"][0]["ports"] if port["name"] == name)
