@@ -21,7 +21,6 @@ VERSION = WORKSPACE["workspace"]["package"]["version"]
 RENAMED = {"kv-store": "kv-repl-store"}
 # A program that embeds the server must not have to build these.
 COMMAND_LINE_ONLY = {
-    "chrono",
     "clap",
     "flate2",
     "hdrhistogram",
