@@ -158,10 +158,12 @@ def moves():
 
 
 def many():
-    """One idle node among many shards, and the time from the kill of a leader until all nodes redirect to the next one."""
-    print("| shards | sends, KB/s | CPU, % | failover known everywhere, ms |\n|--:|--:|--:|--:|")
-    for count in (10, 100):
+    """What one node among many shards uses to form the cluster and while it is idle, and the time from the kill of a leader until all
+    nodes redirect to the next one."""
+    print("| shards | bootstrap, CPU seconds | idle: sends, KB/s | CPU, % | failover known everywhere, ms |\n|--:|--:|--:|--:|--:|")
+    for count in map(int, ARGS.shards.split(",")):
         with running([3] + [1] * (count - 1)) as nodes:
+            bootstrap = statistics.median(node.cpu_seconds() for node in nodes)
             time.sleep(5)
             idle = nodes[-1]
             sent, cpu, started = idle.sent_bytes(), idle.cpu_seconds(), time.monotonic()
@@ -171,13 +173,15 @@ def many():
             started, successor = time.monotonic(), leader(nodes)
             for node in nodes[3:]:
                 until(lambda: f":{successor.port}\r" in node.ask("GET {06S}"))
-            print(f"| {count} | {sent / took / 1000:.0f} | {100 * cpu / took:.1f} | {1000 * (time.monotonic() - started):.0f} |")
+            failover = time.monotonic() - started
+            print(f"| {count} | {bootstrap:.2f} | {sent / took / 1000:.0f} | {100 * cpu / took:.1f} | {1000 * failover:.0f} |")
 
 
 PARTS = {part.__name__: part for part in (cost, moves, many)}
 parser = argparse.ArgumentParser(description=__doc__)
 parser.add_argument("--rounds", type=int, default=41)
 parser.add_argument("--bytes-per-second", help="the rate limit of moves")
+parser.add_argument("--shards", default="10,25", help="the sizes of the clusters of `many` (default: %(default)s)")
 parser.add_argument("parts", nargs="*", metavar="PART", help=", ".join(PARTS))
 ARGS = parser.parse_args()
 for part in ARGS.parts or PARTS:
