@@ -113,6 +113,17 @@ def lost(clients, since, until):
     return sum(since <= at < until and job not in ran for job, at in clients.tally("confirmed"))
 
 
+def await_jobs(frameworks, until):
+    """Waits for the jobs that were confirmed until then. Slow workers have a backlog, so each of these that runs renews the wait."""
+    last_count, deadline = None, None
+    while count := sum(lost(clients, 0, until) for clients in frameworks.values()):
+        if count != last_count:
+            last_count, deadline = count, time.time() + REDELIVERY_SECONDS_MAX
+        elif time.time() > deadline:
+            return
+        time.sleep(1)
+
+
 def repeated(clients, since, until):
     runs = collections.Counter(job for job, _ in clients.tally("ran"))
     return sum(since <= at < until and runs[job] > 1 for job, at in clients.tally("confirmed"))
@@ -151,10 +162,7 @@ def measure(route, place, arguments):
                 rounds[fault] = since, quorum_at, time.time(), exits
                 since = rounds[fault][2]
             # Some frameworks look for lost jobs only while they get others.
-            while any(lost(clients, 0, since) for clients in frameworks.values()):
-                if time.time() > since + REDELIVERY_SECONDS_MAX:
-                    break
-                time.sleep(1)
+            await_jobs(frameworks, since)
     return {
         fault: {
             name: (longest_pause(clients, quorum_at, until), exits[name],
