@@ -113,12 +113,12 @@ def lost(clients, since, until):
     return sum(since <= at < until and job not in ran for job, at in clients.tally("confirmed"))
 
 
-def await_jobs(frameworks, until):
+def await_jobs(frameworks, until, seconds_max):
     """Waits for the jobs that were confirmed until then. Slow workers have a backlog, so each of these that runs renews the wait."""
     last_count, deadline = None, None
-    while count := sum(lost(clients, 0, until) for clients in frameworks.values()):
+    while count := sum(lost(clients, 0, until) for clients in frameworks):
         if count != last_count:
-            last_count, deadline = count, time.time() + REDELIVERY_SECONDS_MAX
+            last_count, deadline = count, time.time() + seconds_max
         elif time.time() > deadline:
             return
         time.sleep(1)
@@ -162,7 +162,7 @@ def measure(route, place, arguments):
                 rounds[fault] = since, quorum_at, time.time(), exits
                 since = rounds[fault][2]
             # Some frameworks look for lost jobs only while they get others.
-            await_jobs(frameworks, since)
+            await_jobs(frameworks.values(), since, REDELIVERY_SECONDS_MAX)
     return {
         fault: {
             name: (longest_pause(clients, quorum_at, until), exits[name],

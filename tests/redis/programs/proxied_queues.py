@@ -29,13 +29,13 @@ sys.path.insert(1, str(pathlib.Path(__file__).resolve().parents[2] / "support"))
 import run
 from launcher import Cluster
 from load import targets
-from outages import longest_pause, lost, supervised
+from outages import await_jobs, longest_pause, lost, supervised
 from queue_failover import BACKLOG, Clients
 
 # How long the old leader stays away after another one is elected, and how long the cluster is whole between faults.
 AWAY_SECONDS = 1.5
 CALM_SECONDS = 1.5
-# How long the workers get for the last confirmed jobs.
+# How long the workers get for each of the last confirmed jobs.
 DRAIN_SECONDS_MAX = 30
 # The nodes put a popped job back after 90 seconds if they have not learned that its worker got it. It would then run twice.
 RETURN_SECONDS = 95
@@ -75,9 +75,7 @@ def drain(frameworks):
         # Its exit would count as a failure.
         clients.producer.send_signal(signal.SIGSTOP)
 
-    until = time.monotonic() + DRAIN_SECONDS_MAX
-    while any(lost(clients, 0, math.inf) for clients in frameworks) and time.monotonic() < until:
-        time.sleep(0.5)
+    await_jobs(frameworks, math.inf, DRAIN_SECONDS_MAX)
 
 
 def counts(clients):
