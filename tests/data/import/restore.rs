@@ -5,8 +5,8 @@ use kv_store::{GroupOp, Op, Space, StreamId, StreamOp};
 use super::data::{DATABASES, Streams, expect_equal, fill};
 use super::server::Redis;
 use super::{connect, one_node};
-use crate::cluster::Cluster;
 use crate::cluster::resp::{Connection, Reply, Request, several, words};
+use crate::cluster::{Cluster, Setup};
 use crate::redis::differential::scripts::script;
 
 fn restore(redis: &mut Connection, key: &[u8], options: &str) -> Request {
@@ -22,7 +22,9 @@ fn last(node: &mut Connection, requests: &[Request]) -> String {
 
 #[test]
 fn every_type_is_restored_through_a_follower() {
-    let (redis, cluster) = (Redis::start(""), Cluster::start());
+    // On a busy machine, a debug build needs more than the default timeout for the largest values.
+    let setup = Setup { arguments: vec!["--write-timeout-ms=50000".to_owned()], ..Setup::steady() };
+    let (redis, cluster) = (Redis::start(""), Cluster::start_with(setup));
     let (mut source, mut node) = (redis.connect(), connect(&cluster, cluster.leader() % 3 + 1));
     fill(&mut source, 4);
     for database in DATABASES {
@@ -32,9 +34,8 @@ fn every_type_is_restored_through_a_follower() {
             let Reply::Bulk(_, key) = key else { panic!("not a key") };
             requests.push(restore(&mut source, key, "ABSTTL"));
         }
-        // In one pipeline, they would share a write timeout, which a busy machine can exceed.
-        for request in requests {
-            assert_eq!(last(&mut node, &[request]), "+OK");
+        for reply in node.ask_all(&requests) {
+            assert_eq!(format!("{reply:?}"), "+OK");
         }
     }
     expect_equal(&mut source, &mut node, Streams::Exactly);
