@@ -181,7 +181,7 @@ PARTS = {part.__name__: part for part in (cost, moves, many)}
 parser = argparse.ArgumentParser(description=__doc__)
 parser.add_argument("--rounds", type=int, default=41)
 parser.add_argument("--bytes-per-second", help="the rate limit of moves")
-parser.add_argument("--shards", default="10,25", help="the sizes of the clusters of `many` (default: %(default)s)")
+parser.add_argument("--shards", default="10,25,50", help="the sizes of the clusters of `many` (default: %(default)s)")
 parser.add_argument("parts", nargs="*", metavar="PART", help=", ".join(PARTS))
 ARGS = parser.parse_args()
 for part in ARGS.parts or PARTS:

@@ -2,16 +2,16 @@
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
 use super::Sharded;
-use crate::cluster::PATIENCE;
+use crate::cluster::{PATIENCE, free_port};
 
-/// Connects to the bus of the first node, for calls or else as a follower.
-fn dial(cluster: &Sharded, is_for_calls: bool, card: &Value) -> TcpStream {
-    let mut stream = TcpStream::connect(("127.0.0.1", cluster.nodes[0][0].peer_port)).expect("the node listens");
+/// Connects to the bus of a shard's first node, for calls or else as a follower.
+fn dial(cluster: &Sharded, shard: usize, is_for_calls: bool, card: &Value) -> TcpStream {
+    let mut stream = TcpStream::connect(("127.0.0.1", cluster.nodes[shard][0].peer_port)).expect("the node listens");
     stream.set_read_timeout(Some(PATIENCE)).expect("an open socket");
     // The bus is group 0 of the peer port.
     let mut answer = [1];
@@ -49,10 +49,10 @@ fn await_frame(stream: &mut TcpStream, is_wanted: impl Fn(&str) -> bool) {
 fn messages_flow_after_another_shard_has_closed_its_connection_for_calls() {
     let cluster = Sharded::start(&[1]);
     let card = card_of(&cluster.status(0, 0)["ownership"]["roster"]["id"]);
-    let mut follower = dial(&cluster, false, &card);
+    let mut follower = dial(&cluster, 0, false, &card);
     await_frame(&mut follower, |report| !report.contains(r#""after":null"#));
 
-    let mut caller = dial(&cluster, true, &card);
+    let mut caller = dial(&cluster, 0, true, &card);
     caller.shutdown(Shutdown::Write).expect("an open socket");
     caller.read_to_end(&mut Vec::new()).expect("the node closes it, too");
     assert_eq!(cluster.ask(0, 0, "PUBLISH news after-the-call"), ":0");
@@ -65,10 +65,10 @@ fn a_stranger_gets_no_report_and_no_users() {
     assert_eq!(cluster.ask(0, 0, "ACL SETUSER ada on"), "+OK");
     for (card, warning) in [(card_of(&json!("other")), "shard 2 at machine:1"), (Value::Null, "release 0.1.3")] {
         let mut all = Vec::new();
-        dial(&cluster, false, &card).read_to_end(&mut all).expect("the node closes it");
+        dial(&cluster, 0, false, &card).read_to_end(&mut all).expect("the node closes it");
         assert!(!String::from_utf8_lossy(&all).contains("members"), "{all:?}");
 
-        let mut caller = dial(&cluster, true, &card);
+        let mut caller = dial(&cluster, 0, true, &card);
         let head = br#"{"exchange":{"digest":null}}"#;
         let [frame_bytes, head_bytes] = [head.len() + 4, head.len()].map(|length| (length as u32).to_be_bytes());
         caller.write_all(&[&frame_bytes[..], &head_bytes, head].concat()).expect("sent");
@@ -79,4 +79,28 @@ fn a_stranger_gets_no_report_and_no_users() {
         cluster.expect_in_log(0, 0, warning);
         cluster.expect_soon(0, 0, "KV.STATUS", warning);
     }
+}
+
+#[test]
+fn a_joining_shard_lets_its_followers_wait_instead_of_redial() {
+    // With a wrong address of the second shard, the third gets a seat but cannot confirm its slots.
+    let mut cluster = Sharded::prepare(&[1, 1, 1]);
+    let [right, wrong] = [cluster.nodes[1][0].peer_port, free_port()].map(|port| format!(":{port},"));
+    let options: Vec<String> = cluster.shard_options(2, 3).iter().map(|one| one.replace(&right, &wrong)).collect();
+    cluster.run_with(2, 0, &options);
+    (0..2).for_each(|shard| cluster.run(shard, 0));
+    cluster.expect_in_log(2, 0, "this shard has a seat");
+    cluster.expect_in_log(0, 0, "this shard has confirmed its slots");
+
+    let mut card = card_of(&cluster.status(0, 0)["ownership"]["roster"]["id"]);
+    card["shard"] = json!(4);
+    let started = Instant::now();
+    let mut refusal = Vec::new();
+    dial(&cluster, 2, false, &card).read_to_end(&mut refusal).expect("the node closes it");
+    assert!(String::from_utf8_lossy(&refusal).contains(r#""stage":"joining""#), "{refusal:?}");
+    // A slow machine only prolongs it.
+    assert!(started.elapsed() >= Duration::from_secs(2), "it was refused at once");
+
+    cluster.run(2, 0);
+    cluster.wait_until_complete();
 }

@@ -45,7 +45,7 @@ use super::map::Shard;
 use super::recent::{self, Recent};
 use super::reports::Noted;
 use super::{directory, stored_members};
-use crate::ownership::{Card, Ownership};
+use crate::ownership::{Card, Ownership, Stage};
 
 const REPORT: u8 = 0;
 const MESSAGES: u8 = 1;
@@ -63,6 +63,8 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 /// The same for one that has no leader, because it may be cut off from the others.
 const LEADERLESS_MAX: Duration = Duration::from_millis(500);
+/// How long a joining shard lets a follower wait for its first report: less than [`SILENCE_MAX`].
+const JOINING_WAIT_MAX: Duration = Duration::from_secs(2);
 /// The pause after all nodes of a shard were tried.
 const REDIAL_PAUSE: Duration = Duration::from_millis(100);
 
@@ -211,6 +213,11 @@ impl Bus {
             return JoinSet::from_iter([answering]).join_all().await.remove(0);
         }
         let mut shard = source.shard.subscribe();
+        if self.shards.may_follow_soon(hello.card.as_ref()) {
+            // If they were refused at once, the redials of all other shards could take the CPU time
+            // that this one needs to join.
+            let _ = timeout(JOINING_WAIT_MAX, shard.wait_for(|own| own.is_live)).await;
+        }
         let mut recent = source.recent.subscribe();
         let mut after = (hello.cluster == shard.borrow().cluster).then_some(Index::new(hello.after));
         let gaps_count = recent.borrow().gaps_count;
@@ -358,6 +365,13 @@ impl Shards {
 
     fn may_follow(&self, follower: Option<&Card>) -> bool {
         self.live_ownership().is_some_and(|own| check_caller(self, &own, follower).is_ok())
+    }
+
+    /// Whether the follower is in the roster, and this shard only has to confirm its slots.
+    fn may_follow_soon(&self, follower: Option<&Card>) -> bool {
+        let joining = self.host().ownership().filter(|own| self.host().stage_of(own) == Stage::Joining);
+        let roster = joining.as_ref().and_then(|own| own.roster.as_ref());
+        roster.zip(follower).is_some_and(|(roster, follower)| roster.admits(follower))
     }
 
     /// The other shards that this node follows. Without a roster, those are the shards in the

@@ -28,6 +28,9 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 const TURN_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause before a shard that has not answered is tried again.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// For each other shard, one that is joining waits this long for the answers. In a bootstrap all
+/// shards ask each other at once, and one that gives up early has to ask all of them again.
+const JOINING_TIME_PER_SHARD: Duration = Duration::from_millis(250);
 
 /// What a shard tells all others at once. The seats and claims that it has only heard are not
 /// part of it.
@@ -135,7 +138,11 @@ pub(super) async fn introduce(host: &dyn Host, own: &Ownership, shard: u64) -> R
         Some(roster) => Request::Meet { roster, claims: Claims::default() },
         None => Request::Describe,
     };
-    Ok(host.send(host.route(own, shard), request.into(), CALL_TIME_MAX).await?.head)
+    let time_max = match host.stage_of(own) {
+        Stage::Joining => CALL_TIME_MAX.max(JOINING_TIME_PER_SHARD * own.other_holders().len() as u32),
+        _ => CALL_TIME_MAX,
+    };
+    Ok(host.send(host.route(own, shard), request.into(), time_max).await?.head)
 }
 
 /// Meets all other shards. Returns those that have not answered.

@@ -15,6 +15,7 @@ mod ledger;
 mod mistakes;
 mod newcomer;
 mod operator;
+mod overload;
 mod process;
 mod turns;
 mod world;

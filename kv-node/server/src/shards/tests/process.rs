@@ -12,7 +12,7 @@ use kv_store::{Corruption, Index, Mutation, Op, Outcome, ReadView, Store};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::checks;
 use super::world::World;
@@ -176,6 +176,10 @@ impl Process {
         callee.tasks.lock().spawn(async move {
             answering.world.pause(late_ms).await;
             let head = request.head.clone();
+            let delay = answering.world.meeting_delay.lock().filter(|_| matches!(head, Request::Meet { .. }));
+            if let Some(delay) = delay {
+                sleep(delay).await;
+            }
             let reply = answer(answering.host(), caller.as_ref(), request).await;
             if reply.is_ok() {
                 checks::check_answer(&answering.world, purpose, &answering, &head);

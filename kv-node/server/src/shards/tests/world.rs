@@ -23,6 +23,8 @@ pub(super) struct World {
     random: Mutex<fastrand::Rng>,
     /// Of 1,000 calls and writes, so many fail.
     mishaps: u64,
+    /// How much longer than other calls an exchange of rosters takes.
+    pub(super) meeting_delay: Mutex<Option<Duration>>,
     running: Mutex<BTreeMap<String, Arc<Process>>>,
     /// The shards that the operator has in production.
     pub(super) production: Mutex<Addresses>,
@@ -50,6 +52,7 @@ impl World {
             started,
             random,
             mishaps,
+            meeting_delay: Mutex::default(),
             running,
             production,
             expectations,
