@@ -15,6 +15,8 @@ const PAGE: [u8; 4096] = [7; 4096];
 /// Bytes of a message.
 const MESSAGE_BYTES: usize = 200;
 const FILE_PAGES: u64 = 1024;
+/// How many messages the slower follower may be behind. A full socket would drop further ones.
+const UNANSWERED_COUNT_MAX: usize = 32;
 
 /// A file that was written completely. Otherwise a sync would also have to write that its blocks
 /// are now in use.
@@ -50,14 +52,26 @@ pub(crate) fn bare_writes(dir: &Path, count: u64) -> io::Result<Vec<Duration>> {
         };
         followers.push((address, thread::spawn(follow)));
     }
+    let mut unanswered_count = 0;
     let mut one = |number: u64| {
+        while unanswered_count > UNANSWERED_COUNT_MAX {
+            leader.recv(&mut message)?;
+            unanswered_count -= 1;
+        }
+        unanswered_count += followers.len();
+
         let begun = Instant::now();
         message[..8].copy_from_slice(&number.to_le_bytes());
         followers.iter().try_for_each(|(address, _)| leader.send_to(&message, address).map(drop))?;
         write_and_sync(&file, number)?;
         // Skips the second reply to an earlier write.
-        while leader.recv(&mut message).map(|_| message[..8] != number.to_le_bytes())? {}
-        Ok(begun.elapsed())
+        loop {
+            leader.recv(&mut message)?;
+            unanswered_count -= 1;
+            if message[..8] == number.to_le_bytes() {
+                return Ok(begun.elapsed());
+            }
+        }
     };
     let took = (0..count).map(&mut one).collect();
     followers.into_iter().try_for_each(|(_, thread)| thread.join().expect("nothing panics"))?;
