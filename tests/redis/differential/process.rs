@@ -54,7 +54,8 @@ fn a_monitor_gets_the_lines_of_redis() {
 
 #[test]
 fn a_monitor_is_disconnected_if_it_is_slow_or_loses_its_permission() {
-    let mut pair = Pair::start();
+    // On a busy machine, a debug build takes minutes to fill the default limit.
+    let mut pair = Pair::start_with(&["--client-output-buffer-limit=pubsub 1mb 0 0"]);
     let (mut revoked, mut slow) = (pair.connect(), pair.connect());
     pair.kv.ask("ACL SETUSER ada on nopass ~* +monitor");
     assert!(!revoked.ask_all(&several("AUTH ada any; MONITOR"))[1].is_error());
@@ -72,7 +73,7 @@ fn a_monitor_is_disconnected_if_it_is_slow_or_loses_its_permission() {
     assert!(blocked.await_end() < 500_000);
 
     slow.ask("MONITOR");
-    let large = vec!["EXISTS".into(), vec![0; 1 << 20]];
+    let large = vec!["EXISTS".into(), vec![0; 64 << 10]];
     eventually("the slow monitor is dropped", || {
         pair.kv.ask_all(std::slice::from_ref(&large));
         Some(field(&mut pair.kv, "connected_clients")).filter(|count| count == "1").ok_or("it is connected")
