@@ -65,5 +65,6 @@ fn heavy_a_queue_of_a_million_jobs_can_be_emptied() {
     client.set_read_timeout(None).expect("it can be set");
     assert_eq!(redis::cmd("EVAL").arg(EMPTY).arg(0).query(&mut client), Ok(1_000_000));
     assert_eq!(redis::cmd("DBSIZE").query(&mut client), Ok(0));
+    cluster.settle();
     cluster.expect_match();
 }
