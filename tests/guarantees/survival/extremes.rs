@@ -208,6 +208,15 @@ fn peak_bytes(pid: u32) -> u64 {
     kib.map(|kib: u64| kib << 10).expect("the node is alive")
 }
 
+/// Returns the log lines of all nodes that can explain an election, in the order of their times.
+fn role_changes_and_warnings(cluster: &Cluster) -> String {
+    let logs = [1, 2, 3].map(|id| cluster.log(id)).concat();
+    let is_relevant = |line: &&str| ["Raft state changed", " WARN ", " ERROR "].iter().any(|mark| line.contains(mark));
+    let mut lines: Vec<&str> = logs.lines().filter(is_relevant).collect();
+    lines.sort_unstable();
+    lines.join("\n")
+}
+
 fn run(seed: u64, count: usize) {
     say(&format!("KV_SEED={seed}"));
     let arguments = format!("--max-memory=64mb --max-request-memory=64mb --write-timeout-ms={}", PATIENCE.as_millis());
@@ -247,7 +256,7 @@ fn run(seed: u64, count: usize) {
         }
     }
     assert!(answered_count > count / 5, "only {answered_count} of {count} were valid");
-    assert_eq!(term(&cluster), first_term, "there was an election");
+    assert_eq!(term(&cluster), first_term, "there was an election:\n{}", role_changes_and_warnings(&cluster));
     cluster.settle();
     for id in 1..=3 {
         cluster.kill(id);
