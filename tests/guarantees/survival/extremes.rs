@@ -5,6 +5,8 @@
 //! its length. The default is short enough for a build without optimization.
 
 use std::collections::BTreeMap;
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
@@ -267,6 +269,58 @@ fn run(seed: u64, count: usize) {
     }
     cluster.settle();
     cluster.expect_match();
+}
+
+/// Sends these lines at once, and returns the replies. They must take little of the node's memory.
+fn ask_in_little_memory(lines: &str) -> String {
+    let arguments = ["--max-request-memory=64mb", "--max-unread-bytes=16mb"].map(str::to_owned).to_vec();
+    let cluster = Cluster::start_with(Setup { arguments, ..Setup::steady() });
+    let leader = cluster.leader();
+    let bytes_before = peak_bytes(cluster.pid(leader));
+
+    let mut stream = TcpStream::connect(cluster.address(leader)).expect("it listens");
+    stream.write_all(format!("{lines}QUIT\n").as_bytes()).expect("it reads");
+    let mut replies = String::new();
+    stream.read_to_string(&mut replies).expect("it replies");
+
+    let grown_bytes = peak_bytes(cluster.pid(leader)).saturating_sub(bytes_before);
+    assert!(grown_bytes < 160 << 20, "the replies have taken {} MiB", grown_bytes >> 20);
+    replies
+}
+
+#[test]
+fn descriptions_of_all_commands_share_their_memory() {
+    let lines = "COMMAND\nCOMMAND INFO\nCOMMAND DOCS\n".repeat(100);
+    let replies = ask_in_little_memory(&format!("MULTI\n{lines}EXEC\nEVAL \"return redis.call('COMMAND')\" 0\n"));
+    assert_eq!(replies.matches("\nzunionstore\r").count(), 301);
+}
+
+#[test]
+fn descriptions_in_a_pipeline_are_sent_before_more_are_made() {
+    let lines = format!("INCR n\nCOMMAND DOCS{}\n", " client".repeat(16)).repeat(300);
+    let replies = ask_in_little_memory(&format!("{lines}GET n\n"));
+    assert_eq!(replies.matches("\nclient|list\r").count(), 300 * 16);
+    assert!(replies.ends_with("\n300\r\n+OK\r\n"));
+}
+
+#[test]
+fn heavy_descriptions_in_pipelined_transactions_are_sent_before_more_are_made() {
+    let lines = format!("MULTI\nINCR n\nCOMMAND DOCS{}\nEXEC\n", " client".repeat(16)).repeat(1000);
+    assert!(ask_in_little_memory(&format!("{lines}GET n\n")).ends_with("\n1000\r\n+OK\r\n"));
+}
+
+#[test]
+fn descriptions_in_a_transaction_fail_above_the_limit() {
+    let lines = format!("COMMAND DOCS{}\n", " client".repeat(16)).repeat(320);
+    let replies = ask_in_little_memory(&format!("MULTI\n{lines}SLOWLOG RESET\nINCR n\nEXEC\n"));
+    assert!(replies.contains("client|list") && replies.ends_with("ask for fewer at a time\r\n+OK\r\n:1\r\n+OK\r\n"));
+}
+
+#[test]
+fn descriptions_of_a_repeated_name_fail_above_the_limit() {
+    let names = " client".repeat(9000);
+    let replies = ask_in_little_memory(&format!("COMMAND DOCS{names}\nCOMMAND INFO{names}\n"));
+    assert_eq!(replies.matches("--max-request-memory").count(), 2);
 }
 
 #[test]

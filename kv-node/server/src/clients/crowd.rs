@@ -9,7 +9,7 @@ use tokio::task::yield_now;
 use crate::spec::{Flags, Group, Spec};
 
 /// So many of these commands run before the other tasks and the sockets have had their turn.
-const TURN_COMMANDS_MAX: usize = 4;
+pub(crate) const TURN_COMMANDS_MAX: usize = 4;
 
 pub(crate) struct Crowd(Semaphore);
 

@@ -12,14 +12,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_node_resp::{Frame, Protocol};
+use kv_node_util::blocking::block;
 use kv_repl::COMMAND_BYTES_MAX;
 use kv_store::{Index, Op, Outcome, Space};
 
 use super::action::SessionAction;
 use super::pubsub::Subscribed;
-use super::read::{CountedView, LoggedRead, QUICK_COST_MAX, Read, Sharing};
+use super::read::{CountedView, LoggedRead, QUICK_COST_MAX, Read, Sharing, TOO_MANY_ELEMENTS};
 use super::table::Command;
 use super::{Action, catalog, dispatch, earlier};
+use crate::clients::crowd::{TURN_COMMANDS_MAX, takes_turns};
 use crate::clients::transaction::Transaction;
 use crate::clients::watched::{Tracked, Watches, unchanged};
 use crate::command::read::Cost;
@@ -117,6 +119,19 @@ pub(crate) struct Effects {
     pub(crate) subscribed_before: Vec<Subscribed>,
     /// Whether one of them is a script whose reads the client tracks.
     pub(crate) has_tracked_script: bool,
+    /// The memory of the large replies about the server, which no read accounts for.
+    pub(crate) reply_bytes: usize,
+}
+
+impl Effects {
+    /// Counts such a reply. Returns false if it does not fit into the memory of a request.
+    fn reserve(&mut self, client: &Client, bytes: usize) -> bool {
+        let fits = self.reply_bytes + bytes <= client.node.options.request_bytes_max;
+        if fits {
+            self.reply_bytes += bytes;
+        }
+        fits
+    }
 }
 
 fn multi(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
@@ -150,9 +165,15 @@ fn exec(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
         return Err(CommandError::other("EXECABORT Transaction discarded because a WATCH before it has failed."));
     }
     let Tracked::Unwritten(absent_until) = watched.tracked() else { return Ok(Action::Reply(Frame::NullArray)) };
-    let commands = transaction.requests.iter().filter_map(|request| catalog().resolve(request).command);
-    let commands = commands.map(|command| command.number).collect();
-    let (parts, effects) = parts(client, &transaction);
+    let mut commands = Vec::with_capacity(transaction.requests.len());
+    let mut slow_count = 0;
+    for command in transaction.requests.iter().filter_map(|request| catalog().resolve(request).command) {
+        commands.push(command.number);
+        slow_count += usize::from(takes_turns(command));
+    }
+    // The commands of a transaction cannot take turns with other tasks.
+    let mut handle_all = || parts(client, &transaction);
+    let (parts, effects) = if slow_count > TURN_COMMANDS_MAX { block(handle_all) } else { handle_all() };
     let step = match parts {
         Ok(parts) => match combine(client, parts, &transaction, &watched, absent_until) {
             Ok(step) => step,
@@ -255,6 +276,8 @@ fn is_large(parts: &[(Space, Part)]) -> bool {
 /// Handles the requests. Returns each with its database, or the limit that discards all of them.
 /// The effects are there in either case.
 fn parts(client: &mut Client, transaction: &Transaction) -> (Result<Vec<(Space, Part)>, CommandError>, Effects) {
+    /// A report is made later, so it counts with about the size of a full `INFO`.
+    const REPORT_BYTES: usize = 8 << 10;
     client.in_transaction_or_script = true;
     let mut effects = Effects::default();
     let mut ops_bytes = 0;
@@ -267,6 +290,12 @@ fn parts(client: &mut Client, transaction: &Transaction) -> (Result<Vec<(Space, 
                 let is_kept = ops_bytes <= COMMAND_BYTES_MAX;
                 Ok((space, if is_kept { Part::Write(write) } else { Part::Work(Item::Request(request.clone())) }))
             }
+            Ok(Part::Ready(reply)) if catalog().resolve(request).command.is_some_and(takes_turns) => {
+                Ok((space, Part::Ready(fit_reply(client, reply, &mut effects))))
+            }
+            Ok(Part::Report(_)) if !effects.reserve(client, REPORT_BYTES) => {
+                Ok((space, Part::Ready(Frame::error(TOO_MANY_ELEMENTS))))
+            }
             Ok(part) => Ok((space, part)),
             Err(limit) if limit.is_limit() && transaction.writes => Err(limit),
             Err(mistake) => Ok((space, Part::Ready(mistake.into_frame()))),
@@ -275,6 +304,24 @@ fn parts(client: &mut Client, transaction: &Transaction) -> (Result<Vec<(Space, 
     let parts = transaction.requests.iter().map(part).collect();
     client.in_transaction_or_script = false;
     (parts, effects)
+}
+
+/// Encodes a large reply about the server, such as that of `COMMAND LIST`, or refuses it if it
+/// exceeds the limit. A small one is always kept, because it may confirm a change.
+fn fit_reply(client: &Client, reply: Frame, effects: &mut Effects) -> Frame {
+    const SMALL_BYTES_MAX: usize = 1024;
+    if reply.size_bytes() <= SMALL_BYTES_MAX {
+        return reply;
+    }
+    let encoded = into_bytes(reply, client.protocol);
+    if effects.reserve(client, encoded.len()) { Frame::Encoded(encoded) } else { Frame::error(TOO_MANY_ELEMENTS) }
+}
+
+fn into_bytes(reply: Frame, protocol: Protocol) -> Bytes {
+    match reply {
+        Frame::Encoded(bytes) => bytes,
+        reply => reply.to_bytes(protocol),
+    }
 }
 
 /// Whether the leader may be of an earlier release that cannot run one of the parts. It would run
@@ -299,7 +346,7 @@ fn items(parts: Vec<(Space, Part)>, requests: &[Vec<Bytes>], protocol: Protocol)
             items.push(Item::Database(space));
         }
         items.push(match part {
-            Part::Ready(frame) => Item::Reply(frame.to_bytes(protocol)),
+            Part::Ready(frame) => Item::Reply(into_bytes(frame, protocol)),
             Part::Report(report) => Item::Reply(report().to_bytes(protocol)),
             Part::Work(item) => item,
             Part::Write(..) | Part::Read(..) => Item::Request(request.clone()),

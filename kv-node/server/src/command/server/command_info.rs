@@ -1,10 +1,14 @@
 //! `COMMAND`: describes the command table to clients. Libraries find the keys of a request with it,
 //! and interactive clients show hints from it.
 
+use std::sync::OnceLock;
+
 use bytes::Bytes;
 use kv_node_resp::Frame;
+use kv_node_util::blocking::block;
 use kv_node_util::glob;
 
+use crate::command::read::TOO_MANY_ELEMENTS;
 use crate::command::table::{Command, help};
 use crate::command::{Action, catalog};
 use crate::node::client::Client;
@@ -21,6 +25,8 @@ const SERVER: Command = Command {
 };
 /// Redis does not promise an order.
 const ANY_ORDER: &[&str] = &["nondeterministic_output_order"];
+/// Describing up to this many commands does not delay other tasks.
+const QUICK_NAMES_COUNT_MAX: usize = 16;
 
 pub(crate) const COMMANDS: &[Command] = &[Command {
     name: "command",
@@ -28,7 +34,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
     tips: ANY_ORDER,
     complexity: "O(commands)",
     summary: "Returns details of every command.",
-    run: |_, _| Ok(Action::Reply(Frame::Array(catalog().commands().iter().map(info).collect()))),
+    run: |client, _| Ok(Action::Reply(info_reply(client, &[]))),
     subcommands: &[
         Command {
             name: "command|count",
@@ -43,7 +49,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
             tips: ANY_ORDER,
             summary: "Returns details of the given commands, or of all commands.",
             arguments: &[Argument::string("command-name").optional_multiple()],
-            run: |_, request| Ok(Action::Reply(Frame::Array(named(request).map(info_or_null).collect()))),
+            run: |client, request| Ok(Action::Reply(info_reply(client, &request[2..]))),
             ..SERVER
         },
         Command {
@@ -53,7 +59,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
             since: "7.0.0",
             summary: "Returns the documentation of the given commands, or of all commands.",
             arguments: &[Argument::string("command-name").optional_multiple()],
-            run: |_, request| Ok(Action::Reply(Frame::Map(named(request).flatten().map(docs).collect()))),
+            run: |client, request| Ok(Action::Reply(docs_reply(client, &request[2..]))),
             ..SERVER
         },
         Command {
@@ -106,16 +112,63 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
     ..SERVER
 }];
 
-/// The commands that a request names, or all if it names none.
-fn named(request: &[Bytes]) -> Box<dyn Iterator<Item = Option<&'static Spec>> + '_> {
-    match &request[2..] {
-        [] => Box::new(catalog().commands().iter().map(Some)),
-        names => Box::new(names.iter().map(|name| catalog().find_any(name))),
+/// A reply that describes all commands. Building it takes milliseconds and a megabyte, on a thread
+/// that also sends heartbeats. So it is encoded once for each protocol, and all clients share it.
+struct SharedReply([OnceLock<Bytes>; 2]);
+
+impl SharedReply {
+    const fn new() -> SharedReply {
+        SharedReply([OnceLock::new(), OnceLock::new()])
+    }
+
+    fn get_or_build(&self, client: &Client, build: fn() -> Frame) -> Frame {
+        // Scripts need frames, and have a thread of their own.
+        if client.in_script {
+            return build();
+        }
+        Frame::Encoded(self.0[client.protocol as usize].get_or_init(|| build().to_bytes(client.protocol)).clone())
     }
 }
 
-fn info_or_null(command: Option<&'static Spec>) -> Frame {
-    command.map_or(Frame::Null, info)
+/// Returns the details of the named commands, or of all if there is no name.
+fn info_reply(client: &Client, names: &[Bytes]) -> Frame {
+    static ALL: SharedReply = SharedReply::new();
+    if names.is_empty() {
+        return ALL.get_or_build(client, || Frame::Array(catalog().commands().iter().map(info).collect()));
+    }
+    let build = || Frame::Array(names.iter().map(|name| catalog().find_any(name).map_or(Frame::Null, info)).collect());
+    build_within_limit(client, names, info, build)
+}
+
+/// Returns the documentation of the named commands, or of all if there is no name.
+fn docs_reply(client: &Client, names: &[Bytes]) -> Frame {
+    static ALL: SharedReply = SharedReply::new();
+    if names.is_empty() {
+        return ALL.get_or_build(client, || Frame::Map(catalog().commands().iter().map(docs).collect()));
+    }
+    let build = || Frame::Map(names.iter().filter_map(|name| catalog().find_any(name)).map(docs).collect());
+    build_within_limit(client, names, |command| docs(command).1, build)
+}
+
+/// Builds a reply that describes the named commands. It can be huge, because names may repeat.
+fn build_within_limit(
+    client: &Client,
+    names: &[Bytes],
+    describe: fn(&'static Spec) -> Frame,
+    build: impl FnOnce() -> Frame,
+) -> Frame {
+    if names.len() <= QUICK_NAMES_COUNT_MAX {
+        return build();
+    }
+    block(|| {
+        let mut sizes =
+            names.iter().filter_map(|name| catalog().find_any(name)).map(|command| describe(command).size_bytes());
+        match sizes.try_fold(client.node.options.request_bytes_max, usize::checked_sub) {
+            None => Frame::error(TOO_MANY_ELEMENTS),
+            Some(_) if client.in_script => build(),
+            Some(_) => Frame::Encoded(build().to_bytes(client.protocol)),
+        }
+    })
 }
 
 /// Ten fields, in the order of Redis 7.

@@ -214,6 +214,31 @@ fn configuration() {
 }
 
 #[test]
+fn command_without_names_replies_as_with_all_names() {
+    let names = catalog().commands().iter().map(|command| command.name).collect::<Vec<_>>().join(" ");
+    for subcommand in ["INFO", "DOCS"] {
+        for lines in ["{}", "HELLO 3\r\n{}", "MULTI\r\nSET a 1\r\n{}\r\nEXEC"] {
+            let reply = |names| talk(&(lines.replace("{}", &format!("COMMAND {subcommand} {names}")) + "\r\n"));
+            let whole = reply("");
+            assert!(whole.contains("zunionstore") && whole == reply(&names), "{subcommand} in {lines:?}");
+        }
+    }
+}
+
+#[test]
+fn replies_about_the_server_count_towards_the_memory_of_a_transaction() {
+    for request in ["COMMAND", "COMMAND LIST", "INFO server"] {
+        for last in ["INCR n", "EVAL 'return 1' 0"] {
+            let options = NodeOptions { request_bytes_max: 1 << 20, ..NodeOptions::default() };
+            let sent = format!("MULTI\n{}SLOWLOG RESET\n{last}\nEXEC\n", format!("{request}\n").repeat(200));
+            let replies = talk_with(Arc::new(TestBackend::new()), options, sent.as_bytes());
+            assert!(!replies.contains("*202\r\n-"), "the first {request} fits");
+            assert!(replies.ends_with("ask for fewer at a time\r\n+OK\r\n:1\r\n"), "{request} before {last}");
+        }
+    }
+}
+
+#[test]
 fn command_describes_the_table() {
     check(&["COMMAND COUNT"], &format!(":{}\r\n", catalog().commands().iter().count()));
     check(

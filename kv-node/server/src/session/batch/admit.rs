@@ -13,6 +13,7 @@ use super::{Batch, Next, Record, Step, Wait, again};
 use crate::clients::crowd::takes_turns;
 use crate::command::common::CommonChange;
 use crate::command::{self, SessionAction, Subscribed, slots};
+use crate::jobs::REPLIES_BYTES_MAX;
 use crate::node::client::Client;
 use crate::session::audit::Audited;
 use crate::session::fence;
@@ -38,6 +39,9 @@ impl Batch<'_> {
                 return Some(Next::Wait);
             }
 
+            if self.immediate_bytes > REPLIES_BYTES_MAX {
+                return Box::pin(self.stops_for_room(client)).await.then_some(Next::Wait);
+            }
             if request.command.is_some_and(takes_turns) {
                 Box::pin(client.node.crowd.await_turn()).await;
             }
@@ -76,6 +80,18 @@ impl Batch<'_> {
             }
         }
         None
+    }
+
+    /// Takes the steps so far, so that the large replies behind them can be sent before more are
+    /// made. Returns false if the connection has to close instead.
+    async fn stops_for_room(&mut self, client: &mut Client) -> bool {
+        self.take_steps(client, true).await;
+
+        if !self.waits_for_room() && self.fence.closes_at.is_none() {
+            self.immediate_bytes = 0;
+            self.wait = Some(Wait::Room);
+        }
+        self.waits_for_room()
     }
 
     /// Some requests [finish](Batch::finish) the batch so far, which cannot stop for the proxy's
@@ -125,11 +141,13 @@ impl Batch<'_> {
         if matches!(record.step, Some(Step::Job(_))) {
             self.jobs_end = position + 1;
         }
+        self.immediate_bytes += record.executed.as_ref().map_or(0, |executed| executed.effects.reply_bytes);
         let subscribed = record.executed.as_mut().map(|executed| mem::take(&mut executed.effects.subscribed_before));
         if record.step.is_none() {
             if let Some(started) = started.filter(|_| command.is_some()) {
                 let requests = &self.requests[position..=position];
                 client.node.slow.log(started.elapsed(), requests, || client.connection.address_and_name());
+                self.immediate_bytes += record.reply.frame.owned_bytes();
             }
             client.watched.is_incomplete |= is_failed_watch(client, request, &record.reply.frame);
             self.see_refusals(client, position..position + 1);

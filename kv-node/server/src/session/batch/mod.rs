@@ -109,6 +109,8 @@ pub(super) struct Batch<'a> {
     copied_bytes: usize,
     /// Reports that memory, if it is large and the batch cannot stop.
     share: Option<Share>,
+    /// The memory of the replies that were made on admission, since it last stopped to send them.
+    immediate_bytes: usize,
     /// The permit of its last step, if this has read many elements. The session drops it once the
     /// replies count in the outbox.
     pub(super) permit: Option<OwnedSemaphorePermit>,
@@ -158,6 +160,7 @@ impl<'a> Batch<'a> {
             replay,
             copied_bytes: 0,
             share: None,
+            immediate_bytes: 0,
             permit: None,
             jobs_end: 0,
             returned: Returned::default(),
