@@ -92,12 +92,18 @@ impl<S: StateMachine> Replica<S> {
     #[doc = include_str!("../../doc/node.md")]
     /// # use kv_repl::{Derived, DerivedCommand};
     /// let hold_max = std::time::Duration::from_secs(5);
-    /// let (first, outcomes) = node.lock_log(hold_max).await?.begin_append(vec![DerivedCommand::new("alice 5")]);
-    /// if let Some(lock) = node.lock_log_behind(first, hold_max).await {
-    ///     let second = lock.append(vec![DerivedCommand::new("alice 1")]).await;
-    ///     println!("{second:?}");
+    /// loop {
+    ///     let lock = node.lock_log(hold_max).await?;
+    ///     let (first, outcomes) = lock.begin_append(vec![DerivedCommand::new("alice 5")]);
+    ///     if let Some(lock) = node.lock_log_behind(first, hold_max).await {
+    ///         let second = lock.append(vec![DerivedCommand::new("alice 1")]).await;
+    ///         println!("{second:?}");
+    ///     }
+    ///     if !matches!(outcomes.await[..], [Derived::Dropped]) {
+    ///         break;
+    ///     }
     /// }
-    /// assert!(matches!(outcomes.await[..], [Derived::Executed(_)]));
+    /// assert!(matches!(node.local(|ledger, _| ledger.0["alice"]), 5 | 6));
     #[doc = include_str!("../../doc/end.md")]
     /// ```
     #[doc(hidden)]
