@@ -97,7 +97,10 @@ fn an_upgraded_cluster_of_70b3a89b_keeps_its_formula_until_the_operator_switches
     // The key takes 66 bytes by the first formula, and 83 by the second.
     assert_eq!(ask(&mut nodes.client(1, 0), "CONFIG SET maxmemory 140; SET a 1 EX 1000"), "ok");
     nodes.replace(1, Release::Today);
-    assert!(ask(&mut nodes.client(1, 0), "CONFIG SET maxmemory-formula 2").contains("rolling upgrade"));
+    // The read waits for the leader. Until then, the node would name the lack of one as its reason.
+    assert_eq!(ask(&mut nodes.client(1, 0), "GET a"), "1");
+    let refusal = ask(&mut nodes.client(1, 0), "CONFIG SET maxmemory-formula 2");
+    assert!(refusal.contains("rolling upgrade"), "{refusal}");
     nodes.replace(2, Release::Today);
     nodes.replace(3, Release::Today);
     nodes.upgrade();

@@ -124,6 +124,7 @@ fn json_documents_wait_for_the_upgrade_from_6d95db43_which_refuses_their_backups
     for leader in [3, 2] {
         nodes.lead(leader);
         let mut client = Connection::open(&address).expect("the node listens");
+        assert_eq!(client.ask("EXISTS j").integer(), Some(0), "the node has heard from leader {leader}");
         for requests in writes.iter().flat_map(in_each_way) {
             let replies = client.ask_all(&requests);
             let shown = format!("{replies:?}");

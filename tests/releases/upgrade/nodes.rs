@@ -86,7 +86,8 @@ impl Nodes {
         })
     }
 
-    /// Stops a node, starts it with the program of a release, and waits until it follows or leads.
+    /// Stops a node, starts it with the program of a release, and waits until the cluster has a
+    /// leader. The node may not have heard from that leader yet.
     pub(crate) fn replace(&mut self, id: usize, release: Release) {
         self.cluster.stop(id);
         self.start(id, release);
