@@ -15,6 +15,7 @@ pub enum Release {
     Of70b3a89b,
     Of6d95db43,
     OfAfaa303f,
+    Of19b04c3e,
     Today,
 }
 
@@ -44,6 +45,7 @@ impl Release {
             Release::Of70b3a89b => (5, 4),
             Release::Of6d95db43 => (6, 5),
             Release::OfAfaa303f => (6, 6),
+            Release::Of19b04c3e => (7, 7),
             Release::Today => (Levels::REPLICATION_MAX, <Store as StateMachine>::LEVEL_MAX),
         }
     }
