@@ -108,7 +108,7 @@ metadata:
     app.kubernetes.io/instance: kv
     app.kubernetes.io/name: kv-node
   annotations:
-    checksum/pod: "4f6811762e8e2204"
+    checksum/pod: "395b7af71e7551c0"
 spec:
   serviceName: kv-nodes
   replicas: 3
