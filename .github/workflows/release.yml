@@ -1,4 +1,4 @@
-# Builds kv-node for a tag such as v0.1.5, and attaches the artifacts to a draft release.
+# Builds kv-node for a tag such as v0.1.6, and attaches the artifacts to a draft release.
 name: Release
 
 on:
