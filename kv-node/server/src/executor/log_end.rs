@@ -219,6 +219,11 @@ impl Rounds {
                 continue;
             }
             let ran = round.run_task(runner, &lock, &mut task, tasks.is_empty());
+            if ran.is_empty() && task.is_cut_short() {
+                // It has no reply to confirm, so its client need not wait for this round.
+                task.end(Rest::NotExecuted);
+                continue;
+            }
             tasks.push((task, ran));
             round.is_full |=
                 !round.commands.is_empty() && self.has_enough_work(queues) && round.started.elapsed() >= SPLIT_AFTER;

@@ -16,6 +16,7 @@
 //! | `returning` | the short wait before such a round, for the clients of the last one |
 //! | `own_state` | the rounds of any other node: for read-only scripts, or if no leader can be called |
 //! | `job`, `passenger`, `unit` | runs one job, whole or not at all |
+//! | `pending_reads` | keeps large replies to reads out of receipts |
 //! | `scope` | runs one of its commands |
 //! | `draft`, `writes` | what a job has read and written |
 //! | `plan`, `tip`, `final_values` | the entries for a job's writes: which form they have, and their bytes |
@@ -26,6 +27,7 @@ mod job;
 mod log_end;
 mod own_state;
 mod passenger;
+mod pending_reads;
 mod plan;
 mod returning;
 mod round;

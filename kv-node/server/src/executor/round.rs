@@ -1,15 +1,17 @@
 //! A round of the leader: the jobs that run under one lock of the log, and their commands.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kv_node_resp::{Frame, Refusal};
-use kv_repl::{DerivedCommand, LogLock};
+use kv_repl::{DerivedCommand, LogLock, ReceiptId};
 use kv_store::{Index, Op, Store};
 
 use super::job::{Discarded, Runner};
 use super::passenger;
+use super::pending_reads::{PendingReads, is_small, only_reads};
 use super::plan::Guard;
 use super::task::{Kept, Task};
 use super::tip::{Commands, Tip};
@@ -92,6 +94,7 @@ impl<'a> Round<'a> {
         let mut last_receipt_start = None;
         let has_passengers = task.jobs().iter().any(Job::is_passenger);
         let note_bytes_max = RECEIPT_BYTES_MAX + if has_passengers { PASSENGERS_BYTES_MAX } else { 0 };
+        let mut pending_reads = PendingReads::of(self.node, task);
 
         for number in task.replies.len()..task.wanted_count {
             let is_slow = matches!(task.kept.get(&number), Some(Kept::Slow { .. }));
@@ -99,6 +102,11 @@ impl<'a> Round<'a> {
             let is_risk = self.is_retry && number >= task.tried_count && !self.commands.is_empty();
             if self.is_full || is_risk || is_slow && !(is_first && ran.is_empty()) {
                 self.is_full = true;
+                break;
+            }
+
+            if !pending_reads.fit_receipt() && !only_reads(self.node, &task.jobs()[number]) {
+                task.wanted_count = number;
                 break;
             }
 
@@ -123,14 +131,17 @@ impl<'a> Round<'a> {
             let job = &task.jobs()[number];
             let receipts = task.receipts().filter(|_| has_command);
             let seen = (job.work.trace != Trace::None).then(|| lock.index_after(&self.commands));
-            if let Some(Commands { earlier, last }) = commands {
-                earlier.into_iter().chain([last]).for_each(|command| self.add_command(command));
-                // Its note has the reply, which may have to name the entry.
-                self.commands.last_mut().expect("it was added").receipt = receipts.map(|id| (id, Bytes::new()));
+            if let Some(commands) = commands {
+                self.add_commands(commands, receipts);
             }
             if let Some(seen) = seen {
                 let written_at = has_command.then(|| lock.index_after(&self.commands));
                 reply = JobTrace { seen, written_at, reads }.append_to(reply, job.protocol);
+            }
+            if has_command {
+                pending_reads = PendingReads::default();
+            } else if task.receipts().is_some() {
+                pending_reads.add(self.node, job, &reply);
             }
             let command = self.commands.len().saturating_sub(1);
             ran.push(Ran { reply, has_command, ends_receipt: false, command });
@@ -144,17 +155,22 @@ impl<'a> Round<'a> {
             self.is_full |= is_slow || self.started.elapsed() >= RUN_TIME_MAX;
         }
 
-        // The passengers behind the last command count with it. With their replies in its receipt,
-        // a batch that ends with reads needs no more of the leader than its log.
-        if let Some(start) = last_receipt_start.filter(|_| !task.is_proxied()) {
-            let first = receipted_count - task.replies.len();
-            let behind = ran[first..].iter().zip(&task.jobs()[receipted_count..]);
-            let count = behind.take_while(|(ran, job)| job.is_passenger() && ran.reply.refusal().is_none()).count();
-            if count > 0 {
-                self.write_receipt(task, &mut ran[..first + count], start, note_bytes_max);
-            }
+        if let Some(start) = last_receipt_start.filter(|_| !task.is_proxied() && pending_reads.fit_receipt()) {
+            self.extend_receipt(task, &mut ran, start..receipted_count, note_bytes_max);
         }
         ran
+    }
+
+    /// Adds the passengers behind the last command to its receipt, which has these jobs so far.
+    /// They count with that command, so a batch that ends with reads needs no more of the leader
+    /// than its log.
+    fn extend_receipt(&mut self, task: &Task, ran: &mut [Ran], jobs: Range<usize>, bytes_max: usize) {
+        let first = jobs.end - task.replies.len();
+        let behind = ran[first..].iter().zip(&task.jobs()[jobs.end..]);
+        let count = behind.take_while(|(ran, job)| job.is_passenger() && ran.reply.refusal().is_none()).count();
+        if count > 0 {
+            self.write_receipt(task, &mut ran[..first + count], jobs.start, bytes_max);
+        }
     }
 
     /// Sets the note in the last command's receipt: the replies of a task from its job `start` to
@@ -174,11 +190,16 @@ impl<'a> Round<'a> {
         self.commands_bytes += note.len();
     }
 
-    fn add_command(&mut self, op: Bytes) {
+    fn add_commands(&mut self, Commands { earlier, last }: Commands, receipts: Option<ReceiptId>) {
         let rules = self.users.version;
-        let command = if rules == Index::ZERO { op } else { Op::encode_under(rules, &op).into() };
-        self.commands_bytes += command.len();
-        self.commands.push(DerivedCommand::new(command));
+        for op in earlier.into_iter().chain([last]) {
+            let command = if rules == Index::ZERO { op } else { Op::encode_under(rules, &op).into() };
+            self.commands_bytes += command.len();
+            self.commands.push(DerivedCommand::new(command));
+        }
+
+        // The note is written later, because its reply may have to name the entry.
+        self.commands.last_mut().expect("it was added").receipt = receipts.map(|id| (id, Bytes::new()));
     }
 
     /// Returns the reply to a passenger, and its command if it writes. `None` if it is returned.
@@ -189,7 +210,12 @@ impl<'a> Round<'a> {
         }
 
         let draft = self.tip.draft_in_place(self.node.options.request_bytes_max);
-        let (draft, reply) = passenger::run(self.node, &self.users, draft, &task.jobs()[number], held_bytes)?;
+        let job = &task.jobs()[number];
+        let (draft, reply) = passenger::run(self.node, &self.users, draft, job, held_bytes)?;
+        if task.receipts().is_some() && !is_small(&reply, job.protocol) {
+            return None;
+        }
+
         self.needs_time |= self.tip.needs_time(&draft);
         Some((reply, self.tip.add_in_place(draft).ok()?))
     }

@@ -29,7 +29,8 @@ pub(super) enum Kept {
 pub(super) struct Task {
     jobs: Arc<[Job]>,
     first: usize,
-    /// How many of its jobs are to run: all, or those before a returned passenger.
+    /// How many of its jobs are to run: all, or those before a returned passenger, or before a
+    /// write that would take large replies into the log.
     pub(super) wanted_count: usize,
     pub(super) place: RunAt,
     pub(super) arrived: Instant,
@@ -97,6 +98,11 @@ impl Task {
     /// The first job without a confirmed reply.
     pub(super) fn next_job(&self) -> Option<&Job> {
         self.jobs()[..self.wanted_count].get(self.replies.len())
+    }
+
+    /// Whether it has jobs left, of which none is to run.
+    pub(super) fn is_cut_short(&self) -> bool {
+        self.wanted_count < self.jobs().len() && self.next_job().is_none()
     }
 
     pub(super) fn end(self, rest: Rest) {

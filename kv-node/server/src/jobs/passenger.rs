@@ -18,8 +18,11 @@ impl Passenger {
     pub(crate) const COUNT_MAX: usize = 1024;
     /// Most cost of a read, in keys. Other writes wait while it runs.
     pub(crate) const COST_MAX: usize = 256;
-    /// Most bytes of an op, and of a reply. A receipt takes the reply into the log.
+    /// Most bytes of an op, and of a reply.
     pub(crate) const BYTES_MAX: usize = 64 << 10;
+    /// Most bytes of a reply that a receipt may take into the log. Only the leader's own clients
+    /// have no receipts.
+    pub(crate) const LOGGED_BYTES_MAX: usize = 512;
     /// Most bytes of the replies before a passenger.
     pub(crate) const EARLIER_BYTES_MAX: usize = 1 << 20;
 

@@ -27,7 +27,7 @@ use super::queue::{JobQueue, StartExecutor};
 use crate::backend::Backend;
 use crate::backend::CallRefused;
 use crate::calls;
-use crate::jobs::{Done, Job, REPLIES_BYTES_MAX, Rest, RunAt, wire};
+use crate::jobs::{Done, Job, Rest, RunAt, wire};
 use crate::monitor::counters::Counters;
 use crate::replication::levels::{Feature, TOO_NEW};
 use crate::replication::{Replication, errors};
@@ -48,6 +48,13 @@ struct Unanswered {
     calls: Mutex<Vec<(NodeId, ReceiptId)>>,
     /// One connection at a time cancels them, for all.
     turn: tokio::sync::Mutex<()>,
+}
+
+/// How many jobs must have a reply before their caller goes on.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Until {
+    Any,
+    All,
 }
 
 /// Sends jobs to where they run, and answers the calls of other nodes about jobs.
@@ -81,13 +88,13 @@ impl Jobs {
 
     /// Runs consecutive jobs of one client, and returns a reply for each.
     pub(crate) async fn execute(&self, jobs: impl Into<Arc<[Job]>>) -> Vec<Frame> {
-        self.execute_within(jobs.into(), usize::MAX).await
+        self.execute_until(jobs.into(), Until::All).await
     }
 
-    /// Runs the first of a client's jobs, until their replies have grown large or a
-    /// [passenger](super::Passenger) is returned.
+    /// Runs the first of a client's jobs, until the executor stops: at large replies, or at a
+    /// [passenger](super::Passenger) that it returns.
     pub(crate) async fn execute_some(&self, jobs: &Arc<[Job]>) -> Vec<Frame> {
-        self.execute_within(Arc::clone(jobs), REPLIES_BYTES_MAX).await
+        self.execute_until(Arc::clone(jobs), Until::Any).await
     }
 
     /// Like [`execute_some`](Jobs::execute_some), for the client of a proxy. The jobs run only if
@@ -111,7 +118,7 @@ impl Jobs {
         self.executor().run(&Arc::default(), &[], RunAt::LogEnd(Some(id))).await.rest == Rest::NotExecuted
     }
 
-    async fn execute_within(&self, jobs: Arc<[Job]>, bytes_max: usize) -> Vec<Frame> {
+    async fn execute_until(&self, jobs: Arc<[Job]>, until: Until) -> Vec<Frame> {
         let mut replies = Vec::new();
         let mut attempts = 0;
         let refusal = loop {
@@ -128,9 +135,7 @@ impl Jobs {
                 break errors::unknown(UNKNOWN);
             } else if let Some(last) = replies.last().filter(|last| last.refusal().is_some_and(Refusal::is_retryable)) {
                 break last.clone();
-            } else if jobs[replies.len()].is_passenger()
-                || replies.iter().map(Frame::size_bytes).sum::<usize>() > bytes_max
-            {
+            } else if jobs[replies.len()].is_passenger() || until == Until::Any && !replies.is_empty() {
                 return replies;
             } else if attempts == ATTEMPTS_MAX {
                 let refusal = Code::TryAgain.because("other clients change the same keys all the time");

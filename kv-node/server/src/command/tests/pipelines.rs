@@ -63,6 +63,14 @@ async fn a_write_with_a_large_reply_is_returned_and_runs_once() {
 }
 
 #[tokio::test]
+async fn a_reply_that_no_receipt_logs_may_be_longer() {
+    let mut test = Pipelines::start().await;
+    let value = "x".repeat(10 * Passenger::LOGGED_BYTES_MAX);
+    let replies = format!("+OK :1 ${} {value}", value.len());
+    assert_eq!(test.submits(&[&format!("SET a {value}"), INCREMENT, "GETDEL a"], &replies).await, [0; 0]);
+}
+
+#[tokio::test]
 async fn a_write_at_the_memory_limit_is_refused_as_it_is_alone() {
     let mut test = Pipelines::start().await;
     test.client.check("SET n 5\r\nCONFIG SET maxmemory 1", "+OK\r\n+OK\r\n").await;

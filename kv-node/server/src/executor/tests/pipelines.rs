@@ -77,6 +77,38 @@ async fn a_mixed_pipeline_goes_to_the_leader_in_one_call() {
     cluster.stop().await;
 }
 
+/// Returns how many jobs each call of a follower has for a pipeline. The keys `small` and `large`
+/// have values that do and do not fit into a receipt.
+async fn calls_for(pipeline: &[&str]) -> Vec<usize> {
+    let (cluster, leader, mut client) = start().await;
+    client.ask(&["SETRANGE small 400 x", "SETRANGE large 600 x"]).await;
+    let calls = Arc::new(parking_lot::Mutex::new(Vec::new()));
+    let (node, counts) = (Arc::clone(&cluster.nodes[leader]), Arc::clone(&calls));
+    cluster.replicas[leader].serve_calls(move |_, request: Bytes| {
+        counts.lock().extend(wire::decode_jobs(request.clone()).map(|(jobs, _)| jobs.len()));
+        let node = Arc::clone(&node);
+        Box::pin(async move { node.jobs.answer_jobs(request).await })
+    });
+
+    client.ask_until_echo(&pipeline.join("\r\n")).await;
+    cluster.stop().await;
+    calls.lock().clone()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn small_values_travel_with_scripts_and_a_large_one_stays_or_is_returned() {
+    let small = ["GET small", "GET small", SCRIPT].repeat(20);
+    let pipeline = [&["GET large", SCRIPT, "GETRANGE large 0 -1"], &small[..]].concat();
+    assert_eq!(calls_for(&pipeline).await, [62, 58]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_jobs_behind_large_replies_are_sent_only_a_few_times() {
+    let pipeline = ["EVAL_RO \"return redis.call('get', 'large')\" 0", SCRIPT].repeat(100);
+    let calls = calls_for(&pipeline).await;
+    assert!(calls.len() >= 100 && calls.iter().sum::<usize>() <= 12 * pipeline.len(), "{calls:?}");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_knows_no_passengers_is_asked_once_and_each_request_runs_once() {
     let (cluster, leader, mut client) = start().await;

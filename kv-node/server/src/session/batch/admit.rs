@@ -55,7 +55,7 @@ impl Batch<'_> {
             }
 
             if self.replay.is_some()
-                && (selects_at_once(client, request) || !is_ready(client, request))
+                && (runs_at_once(client, request) || !is_ready(client, request))
                 && Box::pin(self.stops_for_proxy(client, request)).await
             {
                 return Some(Next::Wait);
@@ -100,7 +100,7 @@ impl Batch<'_> {
         self.take_steps(client, true).await;
 
         let must_send = self.replay.as_ref().is_some_and(|replay| replay.must_send_first());
-        if must_send && selects_at_once(client, request) && self.fence.closes_at.is_none() {
+        if must_send && runs_at_once(client, request) && self.fence.closes_at.is_none() {
             self.wait = Some(Wait::Room);
         }
         self.waits_for_room()
@@ -308,11 +308,12 @@ pub(super) fn is_paused(client: &Client, request: Request<'_>) -> bool {
     !client.needs_auth && client.node.pause.paused().is_some_and(|paused| command::is_paused(client, request, paused))
 }
 
-/// Whether a request is the `EXEC` of a transaction with `SELECT`, which runs before the next
-/// request is handled.
-fn selects_at_once(client: &Client, request: Request<'_>) -> bool {
-    request.has_handling(Handling::RUNS_QUEUED)
-        && client.transaction.as_ref().is_some_and(|open| open.selected.is_some())
+/// Whether a request runs before the next one is handled: the `EXEC` of a transaction with
+/// `SELECT`, or a change for all shards.
+fn runs_at_once(client: &Client, request: Request<'_>) -> bool {
+    let selects = request.has_handling(Handling::RUNS_QUEUED)
+        && client.transaction.as_ref().is_some_and(|open| open.selected.is_some());
+    selects || CommonChange::of(client, request).is_some()
 }
 
 /// Whether nothing has to happen before a request is handled, as is usual.

@@ -32,43 +32,54 @@ const NEIGHBORS_MAX: usize = 256;
 const TOO_MANY_REPLIES: &str =
     "ERR the replies before this one exceed the size limit (--max-request-memory); nothing was written";
 
-/// The passengers that the executor has returned to a batch.
-#[derive(Default)]
-pub(super) struct Returned {
-    /// The position of the last one.
-    position: Option<usize>,
-    count: u32,
+/// What a batch has learned from its last call to the executor.
+pub(super) struct LastCall {
+    /// The position of the last passenger that was returned.
+    returned_at: Option<usize>,
+    /// Most steps of the next call.
+    steps_max: usize,
 }
 
-impl Returned {
-    /// The jobs behind a returned passenger are sent again. So that this cannot take quadratic
-    /// time, each return halves the passengers of later calls.
-    fn passengers_max(&self) -> usize {
-        Passenger::COUNT_MAX.unbounded_shr(self.count)
+impl LastCall {
+    pub(super) const NONE: LastCall = LastCall { returned_at: None, steps_max: 4096 };
+
+    /// The jobs that a call has not run are sent again. So that this cannot take quadratic time,
+    /// each such call halves the next ones, down to about twice the steps that have run.
+    fn note_progress(&mut self, run_count: usize, sent_count: usize) {
+        const STEPS_MIN: usize = 4;
+
+        if run_count < sent_count {
+            self.steps_max /= 2;
+        }
+        self.steps_max = self.steps_max.max(STEPS_MIN + 2 * run_count);
     }
 }
 
 impl Batch<'_> {
     /// The end of the next steps that can go to the executor together, if a job is among them.
     pub(super) fn end_of_jobs(&self, client: &Client) -> Option<usize> {
-        let mut seats_count = if self.takes_passengers(client) { self.returned.passengers_max() } else { 0 };
+        let mut seats_count = if self.takes_passengers(client) { Passenger::COUNT_MAX } else { 0 };
         let mut neighbors_count = 0;
         let mut end_of_last_job = None;
         let mut end = self.done;
+        let has_receipts = seats_count > 0 && has_receipts(client);
+        let fits = |record: &Record, request: Request<'_>| {
+            can_travel(record, request, &client.node) && !(has_receipts && is_large(record, request, &client.node))
+        };
+        let steps = (self.done..).zip(&self.records[self.done..]).filter(|(_, record)| record.step.is_some());
 
-        for (position, record) in (self.done..).zip(&self.records[self.done..]) {
+        for (position, record) in steps.take(self.last_call.steps_max) {
             match record.step {
-                None => continue,
                 Some(Step::Job(_)) => {
                     end_of_last_job = Some(position + 1);
                     neighbors_count = 0;
                 }
-                Some(_) if neighbors_count == NEIGHBORS_MAX => return end_of_last_job,
-                Some(_) if seats_count > 0 && can_travel(record, self.requests[position].get(), &client.node) => {
+                _ if neighbors_count == NEIGHBORS_MAX => return end_of_last_job,
+                _ if seats_count > 0 && fits(record, self.requests[position].get()) => {
                     seats_count -= 1;
                     neighbors_count += 1;
                 }
-                Some(_) => break,
+                _ => break,
             }
             end = position + 1;
         }
@@ -82,7 +93,7 @@ impl Batch<'_> {
             && client.staleness() == Staleness::None
             && client.login.is_certain()
             && self.copied_bytes <= REPLIES_BYTES_MAX.min(node.options.request_bytes_max)
-            && self.returned.position != Some(self.done)
+            && self.last_call.returned_at != Some(self.done)
             && node.jobs.takes_passengers()
             // Reads and read-only scripts would share the fate of the writes.
             && !is_hindered(node)
@@ -136,6 +147,7 @@ impl Batch<'_> {
         let last_run = jobs.iter().zip(&frames).rposition(has_run);
         let has_writes = !jobs.iter().all(Job::is_read_only);
         let frames_count = frames.len();
+        self.last_call.note_progress(frames_count, jobs.len());
         let mut frames = frames.into_iter();
         let sent = (self.done..).zip(&mut self.records[self.done..]).filter(|(_, record)| record.is_pending());
 
@@ -147,9 +159,7 @@ impl Batch<'_> {
                     record.end_with(reply);
                 }
                 None if job.work.passenger.is_none() => record.step = Some(Step::Job(job.work.clone())),
-                None if number == frames_count => {
-                    self.returned = Returned { position: Some(position), count: self.returned.count + 1 };
-                }
+                None if number == frames_count => self.last_call.returned_at = Some(position),
                 None => {}
             }
         }
@@ -220,6 +230,23 @@ fn can_travel(record: &Record, request: Request<'_>, node: &Node) -> bool {
             }
             _ => false,
         }
+}
+
+/// Whether receipts take the replies to a client's jobs into the log.
+fn has_receipts(client: &Client) -> bool {
+    client.attachment().is_some() || client.node.backend.role() != Role::Leader
+}
+
+/// Whether this node's state shows that the reply to a read is too large for a receipt. The
+/// executor decides for all others, but a call that only returns its first passenger wastes a round
+/// trip.
+fn is_large(record: &Record, request: Request<'_>, node: &Node) -> bool {
+    let returns_values = request.command.is_some_and(|command| matches!(command.name, "get" | "mget"));
+    returns_values
+        && node.backend.with_state(|state| {
+            let values = request.args[1..].iter().filter_map(|key| state.get_in(record.database, key));
+            values.map(|stored| stored.value.len()).sum::<usize>() > Passenger::LOGGED_BYTES_MAX
+        })
 }
 
 /// The job for a record that has a step. Only a proxy needs the `number` of its request.

@@ -37,7 +37,7 @@ use kv_repl::Obstacle;
 use kv_store::{Index, Space};
 use tokio::sync::OwnedSemaphorePermit;
 
-use self::jobs::Returned;
+use self::jobs::LastCall;
 pub(super) use self::record::Record;
 use self::record::Step;
 pub(super) use self::replay::Replay;
@@ -117,7 +117,7 @@ pub(super) struct Batch<'a> {
 
     /// The position behind its last job.
     jobs_end: usize,
-    returned: Returned,
+    last_call: LastCall,
     /// The entry of its last write, unless it has waited for anything else since.
     own_entry: Option<Index>,
 
@@ -163,7 +163,7 @@ impl<'a> Batch<'a> {
             immediate_bytes: 0,
             permit: None,
             jobs_end: 0,
-            returned: Returned::default(),
+            last_call: LastCall::NONE,
             own_entry: None,
             has_written: false,
             has_messages: false,

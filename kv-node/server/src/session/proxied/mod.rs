@@ -7,8 +7,8 @@
 //!    executed in that term or never. Every node keeps the receipt, which has the reply.
 //! 2. **Each output has a [token](token).** It says where in the input the next leader begins, and
 //!    which requests have been answered. The proxy also keeps the [state](state) at that place.
-//! 3. **A write waits until the proxy has all earlier replies,** except those that its receipt will
-//!    have. Otherwise a read that runs again could see it.
+//! 3. **A write waits until the proxy has all earlier replies,** except the small ones that its
+//!    receipt will have. Otherwise a read that runs again could see it.
 //! 4. **Where another client would get `CLUSTERDOWN` or `UNKNOWN`, the link ends.**
 //!
 //! The next leader makes sure that no earlier job can still be executed, restores the state, and

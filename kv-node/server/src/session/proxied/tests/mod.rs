@@ -1,6 +1,7 @@
 //! Cuts the link of a client at every frame. The client must get the bytes that it gets from a node
 //! without any failure, and leave the same data.
 
+mod log_bytes;
 mod state;
 mod world;
 
@@ -15,14 +16,20 @@ use crate::clients::lease::AT_LEAST_ONCE;
 type Step = (&'static str, &'static str, &'static str);
 
 const SCRIPT: &str = "return(redis.call('rpush','list',ARGV[1]))";
-/// Its value is too large to be read together with a write.
-const PREPARE: &str = "FLUSHALL; SETRANGE large 70000 x; XGROUP CREATE stream group 0 MKSTREAM";
+/// The reply to `GET large` is too large for a receipt.
+const PREPARE: &str = "FLUSHALL; SETRANGE large 2000 x; XGROUP CREATE stream group 0 MKSTREAM";
 const INSPECT: &str = "GET n; LRANGE list 0 -1; STRLEN large; XPENDING stream group; SELECT 3; GET n; LRANGE list 0 -1";
 
 const PIPELINES: &[Step] = &[
     ("GET n; INCR n; GET n; SETNX n 7; SELECT 3; INCR n; GET n; ECHO a", "", "a"),
     ("LLEN list; CLIENT SETNAME ada; RPUSH list 1; CLIENT GETNAME; ECHO b", "", "b"),
     ("SELECT 0; GET large; APPEND large y; CLIENT REPLY SKIP; INCR n; ECHO c", "", "c"),
+];
+/// A read that ran again behind the next write would get a longer value.
+const LARGE_READS: &[Step] = &[
+    ("INCR n; MGET n large; APPEND large y; MULTI; GET large; EXEC; APPEND large y; ECHO a", "", "a"),
+    ("EVAL_RO \"return(redis.call('get','large'))\" 0; MULTI; APPEND large y; GET large; EXEC; ECHO b", "", "b"),
+    ("<many reads>; APPEND large y; GETRANGE large 0 -1; GETSET large y; ECHO c", "", "c"),
 ];
 const TRANSACTIONS: &[Step] = &[
     ("WATCH n list; ECHO a", "", "a"),
@@ -54,6 +61,7 @@ async fn play(world: &World, mut client: Connection, protocol: u8, steps: &[Step
     let mut transcript = String::new();
     for (requests, others, end) in steps {
         let digest = Digest::of(SCRIPT.as_bytes()).to_string();
+        let requests = requests.replace("<many reads>", &["GETRANGE large -400 -1"; 12].join("; "));
         client.send(&requests.replace("<script>", &format!("\"{SCRIPT}\"")).replace("<digest>", &digest)).await;
         other.ask(others).await;
         transcript += &client.read_to(end).await.replace('\0', "");
@@ -112,6 +120,11 @@ async fn pipelines_go_on_after_a_cut_at_any_frame() {
 }
 
 #[tokio::test]
+async fn large_reads_between_writes_go_on_after_a_cut_at_any_frame() {
+    check(2, LARGE_READS, &FAULTS).await;
+}
+
+#[tokio::test]
 async fn transactions_and_scripts_go_on_after_a_cut_at_any_frame() {
     check(3, TRANSACTIONS, &FAULTS).await;
 }
@@ -131,8 +144,9 @@ async fn heavy_all_go_on_after_cuts_at_any_two_frames_in_both_protocols() {
     let seconds = || (0..16).map(Moment::After).chain([Moment::NextInput]).map(Some).chain([None]);
     let all = [Fault::Lost, Fault::Unnoticed, Fault::NewTerm, Fault::Late];
     let faults: Vec<_> = all.into_iter().flat_map(|fault| seconds().map(move |second| (fault, second))).collect();
-    for (protocol, steps) in
-        [2, 3].into_iter().flat_map(|one| [PIPELINES, TRANSACTIONS, POPS, MESSAGES].map(|steps| (one, steps)))
+    for (protocol, steps) in [2, 3]
+        .into_iter()
+        .flat_map(|one| [PIPELINES, LARGE_READS, TRANSACTIONS, POPS, MESSAGES].map(|steps| (one, steps)))
     {
         check(protocol, steps, &faults).await;
     }
@@ -147,6 +161,7 @@ async fn the_cuts_find_planted_mistakes() {
         (Mistake::ChecksBeforeReceipt, &TRANSACTIONS[..3], (Fault::Lost, None)),
         (Mistake::FloorPassesReceipt, &PIPELINES[..1], (Fault::NewTerm, Some(Moment::NextInput))),
         (Mistake::WriteBeforeAcknowledgment, PIPELINES, (Fault::NewTerm, None)),
+        (Mistake::WriteBeforeAcknowledgment, &LARGE_READS[1..2], (Fault::NewTerm, None)),
     ] {
         PLANTED.set(Some(mistake));
         // Some show only if the executor's thread is faster than the next leader.

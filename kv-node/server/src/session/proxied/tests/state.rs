@@ -151,6 +151,23 @@ async fn a_write_behind_a_large_read_needs_no_new_link() {
     world.stop().await;
 }
 
+/// Requests and replies are both longer than the pipes and the window of the link together.
+#[tokio::test]
+async fn a_client_can_send_a_long_pipeline_of_large_reads_and_writes_before_it_reads() {
+    let world = World::start().await;
+    let mut client = world.proxied();
+    let value = |number: usize| format!("{number:030000}");
+    client.ask(&format!("SET page {}", value(0))).await;
+    let before = attempts(&world);
+
+    let requests: Vec<_> = (1..=200).map(|number| format!("GET page; SET page {}", value(number))).collect();
+    let replies = timeout(PATIENCE, client.ask(&requests.join("; "))).await.expect("no write waits for a timer");
+    let expected: Vec<_> = (0..200).map(|number| format!("$30000 {} +OK", value(number))).collect();
+    assert!(replies == expected.join(" "), "each read sees the write before it");
+    assert_eq!(attempts(&world), before);
+    world.stop().await;
+}
+
 #[tokio::test]
 async fn writes_between_selections_and_refusals_need_no_new_link() {
     let world = World::start().await;
