@@ -1,28 +1,16 @@
 //! What applications see through `kv-node proxy`, with real processes.
 
 mod access;
+mod application;
 mod failover;
 mod limits;
 mod local_cluster;
+mod requests;
 
 use serde_json::Value;
 
-use crate::cluster::resp::{Connection, several};
-
-/// Sends requests that are separated by semicolons, and does not wait for their replies.
-fn send(connection: &mut Connection, requests: &str) {
-    connection.send(&several(requests));
-}
-
-/// The next reply as text.
-fn receive(connection: &mut Connection) -> String {
-    format!("{:?}", connection.receive())
-}
-
-/// The reply as text.
-fn ask(connection: &mut Connection, request: &str) -> String {
-    format!("{:?}", connection.ask(request))
-}
+use self::requests::{ask, receive, send};
+use crate::cluster::resp::Connection;
 
 /// The id of the node that serves this connection.
 fn serving_node(connection: &mut Connection) -> usize {
