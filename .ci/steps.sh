@@ -68,4 +68,4 @@ finish() {
 
 # shellcheck disable=SC2034 # The scripts that source this file use it.
 # The release that a rolling upgrade to this one starts from.
-previous_release=afaa303f
+previous_release=19b04c3e

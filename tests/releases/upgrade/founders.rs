@@ -28,6 +28,11 @@ fn founders_of_afaa303f_and_of_today_form_a_cluster() {
     found_beside(Release::OfAfaa303f);
 }
 
+#[test]
+fn founders_of_19b04c3e_and_of_today_form_a_cluster() {
+    found_beside(Release::Of19b04c3e);
+}
+
 /// In the first round, the old node writes the bootstrap record, and usually leads.
 fn found_beside(old: Release) {
     for (old_id, options) in [(1, &["--maxmemory=1gb"][..]), (3, &["--maxmemory=1gb", "--hold-upgrade"])] {
@@ -36,21 +41,26 @@ fn found_beside(old: Release) {
         for id in (1..=3).filter(|id| *id != old_id) {
             cluster.run_with(id, &[options, &["--election-timeout-ms=4000"]].concat());
         }
-        expect(&cluster, 2, old, "[maxmemory 1073741824]");
+        let level = store_level(&cluster, 2, "[maxmemory 1073741824]");
+        let is_held = options.contains(&"--hold-upgrade");
+        // A new cluster that holds its upgrade stops below today's level, if today's node leads.
+        let lowest = old.levels().1.min(Release::Today.levels().1 - u16::from(is_held));
+        assert!((lowest..=old.levels().1).contains(&level), "level {level} with {options:?}");
 
         // From now on it is an existing cluster, which holds its upgrade and keeps its settings.
-        if options.contains(&"--hold-upgrade") {
+        if is_held {
             assert_eq!(ask(&mut cluster.client(2), "CONFIG SET maxmemory 0"), "ok");
             cluster.stop(old_id);
             cluster.run_with(old_id, options);
-            expect(&cluster, old_id, old, "[maxmemory 0]");
+            assert_eq!(store_level(&cluster, old_id, "[maxmemory 0]"), level);
         }
     }
 }
 
-fn expect(cluster: &Cluster, id: usize, levels: Release, limit: &str) {
+/// The level of a node once it serves. It must have this memory limit.
+fn store_level(cluster: &Cluster, id: usize, limit: &str) -> u16 {
     let mut client = cluster.client(id);
     eventually("a write", || redis::cmd("DEL").arg("absent").exec(&mut client));
     assert_eq!(ask(&mut client, "CONFIG GET maxmemory"), limit);
-    assert_eq!(cluster.ask(id).expect("it answers")["store_level"], levels.levels().1);
+    cluster.ask(id).expect("it answers")["store_level"].as_u64().expect("a number") as u16
 }

@@ -76,7 +76,8 @@ fn all_commands_of_6d95db43_work_during_its_upgrade() {
 }
 
 /// Expects the last reply to each group of requests, under an old leader and under one of today.
-pub(crate) fn expect_replies_beside(old: Release, database: u32, cases: &[(&str, &str)]) {
+/// Returns the nodes, of which only node 3 runs the old release.
+pub(crate) fn expect_replies_beside(old: Release, database: u32, cases: &[(&str, &str)]) -> Nodes {
     let mut nodes = Nodes::start_all_patient(old);
     nodes.replace(1, Release::Today);
     nodes.replace(2, Release::Today);
@@ -88,6 +89,7 @@ pub(crate) fn expect_replies_beside(old: Release, database: u32, cases: &[(&str,
         }
         nodes.expect_equal();
     }
+    nodes
 }
 
 #[test]

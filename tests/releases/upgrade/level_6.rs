@@ -9,7 +9,7 @@ use crate::level_5::{self, ONLY_AT_LEVEL_5, expect_replies_beside};
 use crate::nodes::{Nodes, ask};
 
 /// Commands that have an op of their own from level 6 on, and their last reply.
-const WITH_NEW_OPS: [(&str, &str); 5] = [
+pub(crate) const WITH_NEW_OPS: [(&str, &str); 5] = [
     ("SET k a; DELEX k IFEQ b; DELIFEQ k a; EXISTS k", "0"),
     ("SET k a; SET k b IFNE a; SET k c IFNE b GET; GET k", "c"),
     ("DEL n; INCREX n UBOUND 1 EX 900 ENX; INCREX n UBOUND 1; MULTI; PERSIST n; INCREX n BYINT 2; EXEC", "[1 [3 2]]"),
@@ -49,7 +49,7 @@ fn conditional_writes_work_beside_6d95db43_and_a_small_store_switches_its_hash_a
 }
 
 /// Commands that are refused below level 6, and their last reply.
-const ONLY_AT_LEVEL_6: [(&str, &str); 10] = [
+pub(crate) const ONLY_AT_LEVEL_6: [(&str, &str); 10] = [
     (r#"JSON.SET j:1 $ {"n":1,"a":[]}; JSON.ARRAPPEND j:1 $.a 0.1; JSON.GET j:1"#, r#"{"n":1,"a":[0.1]}"#),
     ("FT.CREATE i ON JSON PREFIX 1 j: SCHEMA $.n AS n NUMERIC; FT.SEARCH i * NOCONTENT", "[1 j:1]"),
     (r#"MULTI; JSON.MSET j:2 $ {"n":0}; FT.SEARCH i * SORTBY n NOCONTENT; EXEC"#, "[ok [2 j:2 j:1]]"),

@@ -17,6 +17,7 @@ mod importer;
 mod level_4;
 mod level_5;
 mod level_6;
+mod level_7;
 mod moves;
 mod nodes;
 mod proxy;
@@ -27,7 +28,7 @@ mod store_replay;
 mod writer;
 
 use cluster::{Release, run_kv_node};
-use nodes::Nodes;
+use nodes::{Nodes, followers_of};
 use writer::Writer;
 
 #[test]
@@ -56,6 +57,11 @@ fn a_cluster_of_afaa303f_is_upgraded_node_by_node_and_a_node_can_go_back() {
 }
 
 #[test]
+fn a_cluster_of_19b04c3e_is_upgraded_node_by_node_and_a_node_can_go_back() {
+    upgrade_node_by_node(Release::Of19b04c3e);
+}
+
+#[test]
 fn a_cluster_of_31b17bd_is_upgraded_by_replacing_its_machines() {
     replace_machines(Release::Of31b17bd);
 }
@@ -81,6 +87,11 @@ fn a_cluster_of_afaa303f_is_upgraded_by_replacing_its_machines() {
 }
 
 #[test]
+fn a_cluster_of_19b04c3e_is_upgraded_by_replacing_its_machines() {
+    replace_machines(Release::Of19b04c3e);
+}
+
+#[test]
 fn an_upgrade_is_not_finished_while_a_node_of_6d95db43_leads_or_follows() {
     let mut nodes = Nodes::start_all_patient(Release::Of6d95db43);
     nodes.replace(1, Release::Today);
@@ -102,7 +113,7 @@ fn upgrade_node_by_node(old: Release) {
 
     // The leader goes last, so that until then an old leader has followers of today's release.
     let leader = nodes.leader();
-    for id in [leader % 3 + 1, (leader + 1) % 3 + 1, leader] {
+    for id in followers_of(leader).into_iter().chain([leader]) {
         nodes.replace(id, Release::Today);
         writer.expect_more();
         nodes.expect_equal();
@@ -125,7 +136,11 @@ fn upgrade_node_by_node(old: Release) {
     writer.expect_more();
     nodes.expect_equal();
     let follower = nodes.leader() % 3 + 1;
-    nodes.expect_refusal(follower, old);
+    if old.levels() == Release::Today.levels() {
+        nodes.replace(follower, old);
+    } else {
+        nodes.expect_refusal(follower, old);
+    }
     writer.expect_more();
     nodes.expect_equal();
     writer.finish(nodes.addresses());
@@ -137,7 +152,7 @@ fn replace_machines(old: Release) {
     let mut nodes = Nodes::start_all(old);
     let writer = Writer::start(nodes.addresses(), old);
     let leader = nodes.leader();
-    for id in [leader % 3 + 1, (leader + 1) % 3 + 1, leader] {
+    for id in followers_of(leader).into_iter().chain([leader]) {
         nodes.replace_machine(id, Release::Today);
         writer.expect_more();
     }

@@ -41,6 +41,9 @@ const DOCUMENT_WRITES: [&str; 2] =
 /// The index has no prefix, so each shard has to ask the other one.
 const SEARCH: (&str, &str) = ("FT.SEARCH index @n>6 DIALECT 2", r#"[1 {b}json [$ {"n":7}]]"#);
 
+/// For a release with store level 7.
+const ALIAS_WRITE: &str = "FT.ALIASADD alias index";
+
 /// The other shard must understand these too.
 const NEWER_CHANGES: [&str; 2] = ["ACL SETUSER restricted db=0", "CONFIG SET notify-keyspace-events Eo"];
 
@@ -52,6 +55,11 @@ fn shards_of_6d95db43_are_upgraded_one_after_the_other_while_a_slot_moves() {
 #[test]
 fn shards_of_afaa303f_are_upgraded_one_after_the_other_while_a_slot_moves() {
     upgrade_while_a_slot_moves(Release::OfAfaa303f);
+}
+
+#[test]
+fn shards_of_19b04c3e_are_upgraded_one_after_the_other_while_a_slot_moves() {
+    upgrade_while_a_slot_moves(Release::Of19b04c3e);
 }
 
 fn upgrade_while_a_slot_moves(old: Release) {
@@ -164,6 +172,9 @@ impl Shards {
         if release.has_store_level(6) {
             DOCUMENT_WRITES.into_iter().for_each(|request| shards.expect_soon(0, request, "ok"));
         }
+        if release.has_store_level(7) {
+            shards.expect_soon(0, ALIAS_WRITE, "ok");
+        }
         shards
     }
 
@@ -237,7 +248,8 @@ impl Shards {
         self.expect_soon(1 - self.target, "DBSIZE", "1");
         if self.old.has_store_level(6) {
             let (request, reply) = SEARCH;
-            (0..2).for_each(|shard| self.expect_soon(shard, request, reply));
+            let name = if self.old.has_store_level(7) { "alias" } else { "index" };
+            (0..2).for_each(|shard| self.expect_soon(shard, &request.replace("index", name), reply));
         }
     }
 

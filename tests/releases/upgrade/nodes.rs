@@ -4,31 +4,43 @@ use std::process::Command;
 
 use redis::{Connection, Value};
 
-use crate::cluster::{Cluster, Release, Setup, eventually};
+use crate::cluster::{Cluster, Proxy, Release, Setup, eventually};
+
+/// With these, a pause of a busy machine neither fails a write nor changes the leader.
+const PATIENT: [(&str, &str); 2] = [("KV_WRITE_TIMEOUT_MS", "50000"), ("KV_ELECTION_TIMEOUT_MS", "3000")];
 
 pub(crate) struct Nodes {
     cluster: Cluster,
     /// The release that has bootstrapped the cluster.
     old: Release,
+    /// The release that each node was last started with.
+    releases: [Release; 3],
+    has_key: bool,
 }
 
 impl Nodes {
     /// Starts three nodes that write checkpoints very often, and waits until they are at the
     /// feature level of their release.
     pub(crate) fn start_all(old: Release) -> Nodes {
-        Nodes::start_all_with(old, &[])
+        Nodes::start_all_with(old, &[], false)
     }
 
     /// The same, such that a pause of a busy machine neither fails a write nor changes the leader.
     pub(crate) fn start_all_patient(old: Release) -> Nodes {
-        Nodes::start_all_with(old, &[("KV_WRITE_TIMEOUT_MS", "50000"), ("KV_ELECTION_TIMEOUT_MS", "3000")])
+        Nodes::start_all_with(old, &PATIENT, false)
+    }
+
+    /// Like `start_all_patient`, with a cluster key.
+    pub(crate) fn start_all_with_key(old: Release) -> Nodes {
+        Nodes::start_all_with(old, &PATIENT, true)
     }
 
     /// A release ignores the environment variables that it does not know.
-    fn start_all_with(old: Release, variables: &[(&str, &str)]) -> Nodes {
+    fn start_all_with(old: Release, variables: &[(&str, &str)], has_key: bool) -> Nodes {
         let arguments = vec!["--checkpoint-log-bytes=12000".to_owned()];
         let variables = variables.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect();
-        let mut nodes = Nodes { cluster: Cluster::prepare(Setup { arguments, variables, ..Setup::steady() }), old };
+        let cluster = Cluster::prepare(Setup { arguments, variables, ..Setup::steady() });
+        let mut nodes = Nodes { cluster, old, releases: [old; 3], has_key };
         (1..=3).for_each(|id| nodes.start(id, old));
         nodes.leader();
         nodes.expect_level_of(old);
@@ -37,8 +49,55 @@ impl Nodes {
 
     /// Starts a node that is not running, on the directory that it had.
     fn start(&mut self, id: usize, release: Release) {
-        let more: &[&str] = if release == Release::Today { &["--hold-upgrade"] } else { &[] };
-        self.cluster.run_program(id, &release.kv_node(), more);
+        let key = self.has_key.then(|| self.cluster.write_keys(id, "a"));
+        let mut more = Vec::from_iter(key.as_deref());
+        if release == Release::Today {
+            more.push("--hold-upgrade");
+        }
+        self.cluster.run_program(id, &release.kv_node(), &more);
+        self.releases[id - 1] = release;
+    }
+
+    pub(crate) fn old(&self) -> Release {
+        self.old
+    }
+
+    pub(crate) fn release(&self, id: usize) -> Release {
+        self.releases[id - 1]
+    }
+
+    /// Starts the proxy of a release, and waits until it serves.
+    pub(crate) fn start_proxy(&self, release: Release) -> Proxy {
+        let dir = self.cluster.dir(1).with_file_name("");
+        let proxy = Proxy::start_program(&release.kv_node(), &self.addresses(), &dir, &["--max-pause=120s"]);
+        proxy.await_readiness(200);
+        proxy
+    }
+
+    /// Pauses the followers, so that nothing is committed until `kill_before_commit`.
+    pub(crate) fn pause_followers(&self, leader: usize) {
+        followers_of(leader).into_iter().for_each(|id| self.cluster.pause(id));
+    }
+
+    /// Kills the leader when it has entries that only its successor can commit. Starts it with this
+    /// release once the others have elected that successor.
+    pub(crate) fn kill_before_commit(&mut self, leader: usize, release: Release) {
+        eventually("an entry that is not committed", || {
+            let status = self.cluster.ask(leader).ok_or("no answer")?;
+            let has_entry = status["last"] != status["committed"];
+            if has_entry || status["role"] != "leader" { Ok(()) } else { Err("none") }
+        });
+        self.cluster.kill(leader);
+
+        followers_of(leader).into_iter().for_each(|id| self.cluster.resume(id));
+        self.cluster.leader_among(&followers_of(leader));
+        self.start(leader, release);
+        self.leader();
+    }
+
+    /// Waits until each node takes writes.
+    pub(crate) fn await_writes(&self) {
+        (1..=3).for_each(|id| self.cluster.await_writes(id));
     }
 
     /// Stops a node, expects that a release refuses its data directory and says why, and starts it
@@ -147,6 +206,10 @@ impl Nodes {
             assert!(output.0.success(), "{release:?} finds that nodes differ: {}", output.1);
         }
     }
+}
+
+pub(crate) fn followers_of(leader: usize) -> [usize; 2] {
+    [leader % 3 + 1, (leader + 1) % 3 + 1]
 }
 
 /// Sends requests that are separated by a semicolon and a blank. Returns the last reply as text.

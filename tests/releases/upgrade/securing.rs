@@ -1,5 +1,5 @@
 //! An open cluster of an earlier release is upgraded and secured, and its key is rotated, while
-//! clients write.
+//! clients write. Some nodes of a release that knows cluster keys keep that release meanwhile.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{self, TryRecvError};
@@ -11,16 +11,19 @@ use crate::cluster::shards::{await_all_slots, shard_arguments};
 use crate::cluster::{Cluster, Release, Setup, eventually, paced, run_kv_node};
 
 const TRANSITION: &str = "--peer-transition";
+const MIXED: [Release; 3] = [Release::Today, Release::Of19b04c3e, Release::Today];
 
 /// Three nodes whose clients increment one counter. They never retry, so the counter shows a lost
 /// or repeated write. Each step waits for more writes, which needs a quorum.
 struct Loaded {
     cluster: Cluster,
     confirmed: AtomicU64,
+    /// The release with which each node restarts.
+    releases: [Release; 3],
 }
 
 impl Loaded {
-    fn start(old: Release) -> Loaded {
+    fn start(old: Release, releases: [Release; 3]) -> Loaded {
         let mut cluster = Cluster::prepare(Setup::steady());
         cluster.set_variable("KV_WRITE_TIMEOUT_MS", "50000");
         cluster.set_variable("KV_ELECTION_TIMEOUT_MS", "3000");
@@ -28,12 +31,12 @@ impl Loaded {
             cluster.run_program(id, &old.kv_node(), &[]);
         }
         await_connected(&cluster);
-        Loaded { cluster, confirmed: AtomicU64::new(0) }
+        Loaded { cluster, confirmed: AtomicU64::new(0), releases }
     }
 
     /// Makes a change while clients write through these nodes, before, during and after it.
     fn change(&mut self, through: &[usize], change: impl FnOnce(&mut Cluster)) {
-        let Loaded { cluster, confirmed } = self;
+        let Loaded { cluster, confirmed, .. } = self;
         let confirmed = &*confirmed;
         let expect_more = || {
             let wanted = confirmed.load(Relaxed) + 10;
@@ -61,12 +64,13 @@ impl Loaded {
         });
     }
 
-    /// Restarts a node with today's release. The other two must be a quorum meanwhile.
+    /// Restarts a node with these options. The other two must be a quorum meanwhile.
     fn restart(&mut self, id: usize, options: &[&str], protection: &str) {
         let others = [id % 3 + 1, (id + 1) % 3 + 1];
+        let program = self.releases[id - 1].kv_node();
         self.change(&others, |cluster| cluster.stop(id));
         self.change(&others, |cluster| {
-            cluster.run_with(id, options);
+            cluster.run_program(id, &program, options);
             await_connected(cluster);
         });
 
@@ -97,7 +101,15 @@ fn await_connected(cluster: &Cluster) {
 
 #[test]
 fn an_open_cluster_of_afaa303f_is_upgraded_secured_and_rotated_under_load() {
-    let mut nodes = Loaded::start(Release::OfAfaa303f);
+    secure_and_rotate(Loaded::start(Release::OfAfaa303f, [Release::Today; 3]));
+}
+
+#[test]
+fn an_open_cluster_is_secured_and_rotated_under_load_beside_19b04c3e() {
+    secure_and_rotate(Loaded::start(Release::Of19b04c3e, MIXED));
+}
+
+fn secure_and_rotate(mut nodes: Loaded) {
     let keys = [1, 2, 3].map(|id| (id, nodes.cluster.write_keys(id, "a")));
     for (id, key) in &keys {
         nodes.restart(*id, &[key, TRANSITION], "transition");
@@ -122,13 +134,21 @@ fn an_open_cluster_of_afaa303f_is_upgraded_secured_and_rotated_under_load() {
 
 #[test]
 fn an_open_cluster_of_afaa303f_gets_certificates_under_load() {
+    add_certificates(Loaded::start(Release::OfAfaa303f, [Release::Today; 3]));
+}
+
+#[test]
+fn an_open_cluster_gets_certificates_under_load_beside_19b04c3e() {
+    add_certificates(Loaded::start(Release::Of19b04c3e, MIXED));
+}
+
+fn add_certificates(mut nodes: Loaded) {
     let dir = tempfile::tempdir().expect("temporary directory");
     let authority = Authority::new();
     let [cert, key] = authority.issue(&dir.path().join("node.pem"), Validity::Valid);
     let trusted = authority.write(&dir.path().join("authority.pem"));
     let options = [TRANSITION, "--peer-cert", &cert, "--peer-key", &key, "--peer-authority", &trusted];
 
-    let mut nodes = Loaded::start(Release::OfAfaa303f);
     for id in 1..=3 {
         nodes.restart(id, &options, "transition");
     }
@@ -140,24 +160,40 @@ fn an_open_cluster_of_afaa303f_gets_certificates_under_load() {
 
 #[test]
 fn open_shards_of_afaa303f_are_secured_and_rotated_one_by_one() {
-    let mut shards = [(); 2].map(|()| Cluster::prepare_one());
-    let options = [0, 1].map(|shard| shard_arguments(&shards, shard));
-    for (shard, [number, peers]) in shards.iter_mut().zip(&options) {
-        shard.run_program(1, &Release::OfAfaa303f.kv_node(), &[number, peers]);
-    }
-    await_all_slots(&shards);
-
-    let own = shards[0].arguments(1)[1..].iter().chain(&options[0]).map(String::as_str);
+    let shards = start_shards(Release::OfAfaa303f);
+    let options = shard_arguments(&shards, 0);
+    let own = shards[0].arguments(1)[1..].iter().chain(&options).map(String::as_str);
     let judged = run_kv_node(&["doctor", "--production"].into_iter().chain(own).collect::<Vec<_>>());
     let findings = String::from_utf8_lossy(&judged.stdout);
     assert_eq!(findings.matches("cannot be judged: it runs 0.1.4").count(), 2, "{findings}");
     assert!(!judged.status.success() && !findings.contains("peer port"), "{findings}");
 
+    secure_and_rotate_shards(shards, [Release::Today; 2]);
+}
+
+#[test]
+fn open_shards_are_secured_and_rotated_one_by_one_beside_19b04c3e() {
+    secure_and_rotate_shards(start_shards(Release::Of19b04c3e), [Release::Today, Release::Of19b04c3e]);
+}
+
+fn start_shards(old: Release) -> [Cluster; 2] {
+    let mut shards = [(); 2].map(|()| Cluster::prepare_one());
+    for shard in 0..2 {
+        let [number, peers] = shard_arguments(&shards, shard);
+        shards[shard].run_program(1, &old.kv_node(), &[&number, &peers]);
+    }
+    await_all_slots(&shards);
+    shards
+}
+
+/// Each shard restarts with its release.
+fn secure_and_rotate_shards(mut shards: [Cluster; 2], releases: [Release; 2]) {
+    let options = [0, 1].map(|shard| shard_arguments(&shards, shard));
     for more in [&[TRANSITION][..], &[]] {
         for (shard, [number, peers]) in options.iter().enumerate() {
             let key = shards[shard].write_keys(1, "a");
             shards[shard].stop(1);
-            shards[shard].run_with(1, &[&[number.as_str(), peers, &key], more].concat());
+            shards[shard].run_program(1, &releases[shard].kv_node(), &[&[number.as_str(), peers, &key], more].concat());
             await_all_slots(&shards);
         }
     }

@@ -33,6 +33,11 @@ fn a_cluster_of_afaa303f_is_imported_into_shards_while_clients_write() {
     import_into_shards(Release::OfAfaa303f);
 }
 
+#[test]
+fn a_cluster_of_19b04c3e_is_imported_into_shards_while_clients_write() {
+    import_into_shards(Release::Of19b04c3e);
+}
+
 fn import_into_shards(release: Release) {
     let (writes, reads) = if release.has_store_level(6) {
         (format!("{WRITES}; {DOCUMENT_WRITES}"), [&READS[..], &DOCUMENT_READS].concat())

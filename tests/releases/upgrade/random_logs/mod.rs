@@ -37,6 +37,11 @@ fn level_6_applies_them_as_afaa303f_does() {
     compare(Release::OfAfaa303f, 6);
 }
 
+#[test]
+fn level_7_applies_them_as_19b04c3e_does() {
+    compare(Release::Of19b04c3e, 7);
+}
+
 /// That release counts reserved memory below level 6, so it shows that the comparison can fail.
 #[test]
 fn they_show_that_afaa303f_differs_at_level_5() {
@@ -70,7 +75,7 @@ fn random_log(seed: u64, level: u16) -> Log {
     } else {
         // The level rises under existing data. Level 6 has no such start, because its release
         // differs below it.
-        for earlier in (1..level).filter(|_| level < 6) {
+        for earlier in (1..level).filter(|_| level != 6) {
             log.push(Step::Level(earlier));
             log.append_random(ROUND_ENTRIES_COUNT / 4);
         }
