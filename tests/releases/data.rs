@@ -1,4 +1,4 @@
-//! The data directories, backups, archives and groups that releases 6d95db43 and afaa303f wrote.
+//! The data directories, backups, archives and groups that the releases from 6d95db43 on wrote.
 //!
 //! The first three are of one node. It ran two rounds, each of which used the ops of its newest
 //! store level on small and large values. The checkpoint and the backup are from after round 1.
@@ -30,6 +30,32 @@ fn data_of_a_node_of_afaa303f_is_read_completely() {
     read_node("afaa303f", (49, 168_639, sum));
 }
 
+#[test]
+fn data_of_a_node_of_19b04c3e_is_read_completely() {
+    let sum = "2703e697ac8c631706b5a6d0ad837e671d000000000000000000000000000000";
+    read_node("19b04c3e", (59, 215_057, sum));
+}
+
+/// The indexes of round 1 are in the checkpoint, and those of round 2 in the log.
+#[test]
+fn a_node_of_19b04c3e_keeps_its_aliases_and_memory_formulas() {
+    let dir = unpack("19b04c3e", "node");
+    let node = Node::start(&dir.path().join("node"));
+    let mut client = expect_round(&node, "19b04c3e", 2);
+    for (name, reserved_bytes) in
+        [("shop1", 1_067_080), ("shop2", 1_067_080), ("documents1", 2_208_484), ("current", 2_208_484)]
+    {
+        assert_eq!(index_figure(&mut client, name, "memory_formula"), 2, "{name}");
+        assert_eq!(index_figure(&mut client, name, "memory_reserved"), reserved_bytes, "{name}");
+    }
+
+    // These were deleted, or dropped with their index, so their names are free.
+    for alias in ["gone1", "gone2", "orphan1", "orphan2"] {
+        assert!(!client.call(&["FT.ALIASADD", alias, "teas1"]).is_error(), "{alias}");
+    }
+    assert!(client.ask("FT.ALIASADD current teas1").is_error());
+}
+
 /// This node ran both rounds with SHA-256. The switch to the faster function is in its log.
 #[test]
 fn a_node_of_afaa303f_repeats_its_rehash_and_keeps_its_reservations_and_permissions() {
@@ -41,9 +67,7 @@ fn a_node_of_afaa303f_repeats_its_rehash_and_keeps_its_reservations_and_permissi
 
     // The first index and the first user are in the checkpoint, the others in the log.
     for (index, reserved_bytes) in [("teas1", 167_750), ("documents2", 111_718)] {
-        let info = client.call(&["FT.INFO", index]);
-        let field = info.items().chunks(2).find(|field| field[0].text().as_deref() == Some("memory_reserved"));
-        assert_eq!(field.and_then(|field| field[1].integer()), Some(reserved_bytes), "{info:?}");
+        assert_eq!(index_figure(&mut client, index, "memory_reserved"), reserved_bytes, "{index}");
     }
     for login in ["AUTH reader1 secret1", "AUTH reader2 secret2"] {
         for allowed in [login, "SELECT 0", "JSON.GET json:small:1", "FT.SEARCH documents1 *"] {
@@ -53,6 +77,13 @@ fn a_node_of_afaa303f_repeats_its_rehash_and_keeps_its_reservations_and_permissi
             assert!(client.ask(forbidden).is_error(), "{login}: {forbidden}");
         }
     }
+}
+
+/// A number in the reply to `FT.INFO`.
+fn index_figure(client: &mut Connection, index: &str, name: &str) -> i64 {
+    let info = client.call(&["FT.INFO", index]);
+    let field = info.items().chunks(2).find(|field| field[0].text().as_deref() == Some(name));
+    field.and_then(|field| field[1].integer()).unwrap_or_else(|| panic!("{name} is not in {info:?}"))
 }
 
 /// The digest is that of database 0, as the release answered it.
@@ -87,6 +118,11 @@ fn a_backup_of_afaa303f_is_restored() {
     restore_backup("afaa303f", 121, "749a9ee459f98580ce8a970967b9bd8f00d99c8fb36cd692dd109b1500eb65e8");
 }
 
+#[test]
+fn a_backup_of_19b04c3e_is_restored() {
+    restore_backup("19b04c3e", 139, "0a9cf5bb9b1cc481f73aebb0dd9c63ce1f861f8fe1e5555269db91e2306da10f");
+}
+
 fn restore_backup(commit: &str, index: u64, hash: &str) {
     let backup = file_of(commit, "backup.kvb").display().to_string();
     let summary = report(&["backup", "verify", &backup]);
@@ -104,6 +140,11 @@ fn an_archive_of_6d95db43_is_restored_to_its_end_and_to_an_index() {
 #[test]
 fn an_archive_of_afaa303f_is_restored_to_its_end_and_to_an_index() {
     restore_archive("afaa303f", [121, 242], 240);
+}
+
+#[test]
+fn an_archive_of_19b04c3e_is_restored_to_its_end_and_to_an_index() {
+    restore_archive("19b04c3e", [139, 274], 271);
 }
 
 /// Takes the index at which each round ends, and that of the last state hash in the archive.
@@ -137,6 +178,16 @@ async fn groups_of_afaa303f_are_read_completely() {
         (2, "35637d675b7c19a9ad2a246a673137bb2b20a4e865b0b62955524e5cf5b46d7b"),
     ];
     read_groups("afaa303f", 32, sums).await;
+}
+
+/// Group 1 has switched to HighwayHash by `uses_fast_hash`, and group 2 uses SHA-256.
+#[tokio::test]
+async fn groups_of_19b04c3e_are_read_completely() {
+    let sums = [
+        (1, "baa4ed86ea561add36de5064a9e5b99a1c000000000000000000000000000000"),
+        (2, "7b1a220014c2e77894f658fccfee603d15c9f4895b3f1f30ce06320eb7dda087"),
+    ];
+    read_groups("19b04c3e", 53, sums).await;
 }
 
 /// Group 1 has a checkpoint and a tail, group 2 has all its entries in the shared log, and group 7

@@ -13,7 +13,7 @@ use serde_json::Value as Json;
 
 use super::file_of;
 use crate::cluster::shards::{await_all_slots, ownership, shard_arguments};
-use crate::cluster::{Cluster, Setup, eventually, free_port, http, run_kv_node};
+use crate::cluster::{Cluster, Proxy, Setup, eventually, free_port, http, run_kv_node};
 
 #[test]
 fn every_name_in_the_interface_of_earlier_releases_still_exists() {
@@ -30,6 +30,10 @@ fn every_name_in_the_interface_of_earlier_releases_still_exists() {
     let address = cluster.address(cluster.leader());
     let mut client = cluster.client(1);
     eventually("a confirmed write", || redis::cmd("SET").arg("k").arg("v").exec(&mut client));
+    // The metrics of search appear only with an index.
+    redis::cmd("FT.CREATE").arg(&["index", "SCHEMA", "t", "TEXT"]).exec(&mut client).expect("an index");
+    let proxy = Proxy::start(&cluster, &[]);
+    proxy.await_readiness(200);
     eventually("a copy in the archive", || {
         let output = run_kv_node(&["backup", "verify", &archive, "--json"]);
         let report: Json = serde_json::from_slice(&output.stdout).unwrap_or_default();
@@ -46,10 +50,15 @@ fn every_name_in_the_interface_of_earlier_releases_still_exists() {
         offered.add_report(&format!("backup verify {kind}"), &["backup", "verify", source]);
         offered.add_report(&format!("restore {kind}"), &["restore", source, "--dir", &path(&format!("from-{kind}"))]);
     }
+    offered.add_report("restore into", &["restore", &backup, "--into", &address, "--prefix=", "--dry-run"]);
+    let settings = cluster.arguments(1)[1..].to_vec();
+    let doctor: Vec<&str> = ["doctor"].into_iter().chain(settings.iter().map(String::as_str)).collect();
+    offered.add_report("production", &[&doctor[..], &["--production"]].concat());
+    offered.add_proxy(&proxy);
     // Some fields of `INFO` appear only after a checkpoint.
     redis::cmd("SAVE").exec(&mut client).expect("a checkpoint");
     // Some metrics appear only on the leader, or after a while.
-    let wanted = lists_of(&["31b17bd", "18e0686", "70b3a89b", "6d95db43", "afaa303f"], "interface.txt");
+    let wanted = lists_of(&["31b17bd", "18e0686", "70b3a89b", "6d95db43", "afaa303f", "19b04c3e"], "interface.txt");
     let is_of_stopped_node = |line: &&str| line.starts_with("recover ") || line.starts_with("doctor ");
     eventually("all names of a running cluster", || {
         offered.add_report("status", &["status", "--addr", &address]);
@@ -59,8 +68,7 @@ fn every_name_in_the_interface_of_earlier_releases_still_exists() {
     });
 
     (1..=3).for_each(|id| cluster.kill(id));
-    let settings = cluster.arguments(1)[1..].iter().map(String::as_str);
-    offered.add_report("doctor", &["doctor"].into_iter().chain(settings).collect::<Vec<_>>());
+    offered.add_report("doctor", &doctor);
     let survivor = cluster.dir(1).display().to_string();
     offered.add_report("recover plan", &["recover", "plan", "--dir", &survivor]);
     offered.add_report("recover apply", &["recover", "apply", "--dir", &survivor]);
@@ -90,7 +98,7 @@ fn every_name_in_the_interface_of_earlier_shards_still_exists() {
     }
     redis::cmd("KV.SHARD").arg(("MOVE", 3300, 2, 100)).exec(&mut source).expect("it begins");
     eventually("a copy", || if ownership(&shards[1])["incoming"].is_null() { Err("none") } else { Ok(()) });
-    let wanted = lists_of(&["6d95db43", "afaa303f"], "interface-shards.txt");
+    let wanted = lists_of(&["6d95db43", "afaa303f", "19b04c3e"], "interface-shards.txt");
     eventually("all names of shards", || {
         offered.add_report("status", &["status", "--addr", &address]);
         offered.add_report("shard status", &["shard", "status", "--addr", &address]);
@@ -162,7 +170,7 @@ impl Names {
         }
     }
 
-    /// Commands, fields of `INFO`, names of `CONFIG`, and fields of `KV.STATUS`.
+    /// Commands, fields of `INFO`, names of `CONFIG`, and fields of `KV.STATUS` and `FT.INFO`.
     fn add_replies(&mut self, client: &mut redis::Connection) {
         let commands: Vec<Value> = redis::cmd("COMMAND").query(client).expect("answered");
         commands.iter().for_each(|command| self.add_command(command));
@@ -174,6 +182,10 @@ impl Names {
         self.add("config", settings.iter().step_by(2).map(String::as_str));
         let status: String = redis::cmd("KV.STATUS").query(client).expect("answered");
         self.add_fields("kv.status", &serde_json::from_str(&status).expect("JSON"));
+        let index: Vec<Value> = redis::cmd("FT.INFO").arg("index").query(client).expect("answered");
+        for name in index.iter().step_by(2) {
+            self.add("ft.info", [redis::from_redis_value_ref::<String>(name).expect("a name").as_str()]);
+        }
     }
 
     /// Fields of `CLUSTER INFO` and of `KV.SHARD STATUS`.
@@ -194,9 +206,24 @@ impl Names {
         }
     }
 
-    /// Metrics with their types and labels, checks of readiness, and fields of `/cluster.json`.
+    /// Metrics, checks of readiness, and fields of `/cluster.json`.
     fn add_pages(&mut self, port: u16) {
         let metrics = http::get(port, "/metrics").1;
+        self.add_metrics(&metrics);
+        self.add("check", label_values(&metrics, "kv_healthcheck{name=\""));
+        self.add_fields("cluster.json", &serde_json::from_str(&http::get(port, "/cluster.json").1).expect("JSON"));
+    }
+
+    /// The probes and metrics of a proxy, and the causes for which it closes a connection.
+    fn add_proxy(&mut self, proxy: &Proxy) {
+        self.add("proxy path", ["/livez", "/readyz"].into_iter().filter(|path| proxy.get(path).0 != 404));
+        let metrics = proxy.get("/metrics").1;
+        self.add_metrics(&metrics);
+        self.add("proxy cause", label_values(&metrics, "kv_proxy_clients_closed_total{cause=\""));
+    }
+
+    /// Metrics with their types and labels.
+    fn add_metrics(&mut self, metrics: &str) {
         self.add("metric", metrics.lines().filter_map(|line| line.strip_prefix("# TYPE ")));
         for (name, rest) in
             metrics.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once('{'))
@@ -204,8 +231,10 @@ impl Names {
             let labels = rest.split("\",").filter_map(|label| Some(label.split_once("=\"")?.0));
             self.add(&format!("label {name}"), labels);
         }
-        let checks = metrics.lines().filter_map(|line| line.strip_prefix("kv_healthcheck{name=\"")?.split('"').next());
-        self.add("check", checks);
-        self.add_fields("cluster.json", &serde_json::from_str(&http::get(port, "/cluster.json").1).expect("JSON"));
     }
+}
+
+/// The values of a metric's first label. `start` is the beginning of its lines, up to that value.
+fn label_values<'a>(metrics: &'a str, start: &'a str) -> impl Iterator<Item = &'a str> {
+    metrics.lines().filter_map(move |line| line.strip_prefix(start)?.split('"').next())
 }

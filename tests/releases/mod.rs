@@ -4,6 +4,7 @@
 
 mod api;
 mod api_18e0686;
+mod api_19b04c3e;
 mod api_6d95db43;
 mod api_70b3a89b;
 mod api_afaa303f;
@@ -12,6 +13,7 @@ mod data_18e0686;
 mod data_70b3a89b;
 mod interface;
 mod log;
+mod proxied;
 mod shards;
 
 use std::path::{Path, PathBuf};
@@ -57,7 +59,8 @@ fn data_of_a_node_of_31b17bd_is_read_completely() {
 
 #[test]
 fn no_cluster_of_a_release_takes_first_settings_or_a_level_that_it_holds() {
-    for (commit, level) in [("31b17bd", 1), ("18e0686", 3), ("70b3a89b", 4), ("6d95db43", 5), ("afaa303f", 6)] {
+    let levels = [("31b17bd", 1), ("18e0686", 3), ("70b3a89b", 4), ("6d95db43", 5), ("afaa303f", 6), ("19b04c3e", 7)];
+    for (commit, level) in levels {
         let unpacked = unpack(commit, "node");
         let dir = unpacked.path().join("node");
         let before = settings(&Node::start_with(&dir, &["--hold-upgrade"]).address());

@@ -99,8 +99,17 @@ fn a_durable_store_of_6d95db43_opens_completely() {
 #[test]
 fn a_durable_store_of_afaa303f_opens_completely() {
     let state_hash = "9af4f7b6a4064556bc3313e55a3c2d9e395a098b1bdefe240c89b14fc818ec05";
-    let dir = open_and_continue("afaa303f", 91, 184, state_hash);
+    expect_documents(&open_and_continue("afaa303f", 91, 184, state_hash));
+}
 
+/// It was opened with `uses_fast_hash`, and has strict transactions with conditions on documents.
+#[test]
+fn a_durable_store_of_19b04c3e_opens_completely() {
+    let state_hash = "0576d16b944aadf99779680cdf087b9e8aea4378ddf092d7b809d4470e590fed";
+    expect_documents(&open_and_continue("19b04c3e", 46, 93, state_hash));
+}
+
+fn expect_documents(dir: &TempDir) {
     let (store, _) = DurableStore::open(&dir.path().join("store"), options()).expect("it opens");
     for key in ["json:small:1", "json:large:1", "json:small:2", "json:large:2"] {
         let document = store.document(key);

@@ -37,3 +37,6 @@ pub mod release_6d95db43 {}
 
 #[doc = include_str!("../afaa303f/items.md")]
 pub mod release_afaa303f {}
+
+#[doc = include_str!("../19b04c3e/items.md")]
+pub mod release_19b04c3e {}
