@@ -9,7 +9,10 @@
 //! If the leader and one follower are a quorum, an entry of the leader's term is committed as soon
 //! as both have it on disk. A grant tells the follower that the leader has. So a write can be
 //! confirmed before the leader's commit index covers it, and the [read index](Leader::read_index)
-//! has to cover every grant instead.
+//! has to cover every grant instead. Reads then wait for the commit, so the leader grants only
+//! while [commits come soon](super::commit_lag).
+
+use std::time::Duration;
 
 use super::leader::Leader;
 use super::progress::Progress;
@@ -39,6 +42,19 @@ impl Raft {
     pub(crate) fn set_any_disk_short(&mut self, is_short: bool) {
         self.has_input |= self.is_any_disk_short != is_short;
         self.is_any_disk_short = is_short;
+    }
+
+    /// A sync has returned. Its oldest write was given out at `written_at`.
+    pub(super) fn measure_sync(&mut self, written_at: Option<Duration>) {
+        let State::Leader(leader) = &mut self.state else { return };
+        // The first commit of a term also waits for probes, and for the followers to catch up.
+        if let Some(written_at) = written_at
+            && self.committed >= leader.first
+        {
+            leader.commit_lag.synced(self.now, self.now - written_at, self.writes.durable());
+            // The followers may have been quicker.
+            leader.commit_lag.committed(self.now, self.committed);
+        }
     }
 
     /// Grants each follower the entries that its clients wait for, as far as they are on this disk.
@@ -83,10 +99,11 @@ impl Raft {
             return Index::ZERO;
         }
 
-        // Reads wait for a granted entry, so its commit must not depend on one follower.
+        // Reads wait for a granted entry, so its commit must come soon, and not depend on one
+        // follower.
         let keeps_up = matches!(peer.progress, Progress::Replicate { .. }) && self.is_available(leader, to);
         let is_dispensable = self.configuration().is_majority(|voter| voter != to && self.is_available(leader, voter));
-        if !keeps_up || !is_dispensable || self.is_any_disk_short {
+        if !keeps_up || !is_dispensable || self.is_any_disk_short || !leader.commit_lag.is_short(self.now) {
             return Index::ZERO;
         }
 

@@ -25,6 +25,7 @@ use kv_wal::record::HEADER_BYTES;
 use thiserror::Error;
 
 use super::agreement::Reports;
+use super::commit_lag::CommitLag;
 use super::io::Output;
 use super::lease::Lease;
 use super::log::Log;
@@ -49,6 +50,7 @@ pub(super) struct Leader {
     pub(super) awaited: Index,
     /// The last entry that any follower was granted in this term; see `grant`.
     pub(super) granted: Index,
+    pub(super) commit_lag: CommitLag,
     /// Number of the last round; see `read_index`. Every heartbeat is a round.
     pub(super) round: u64,
     pub(super) heartbeat_at: Duration,
@@ -136,6 +138,7 @@ impl Leader {
             first: last.next(),
             awaited: Index::ZERO,
             granted: Index::ZERO,
+            commit_lag: CommitLag::default(),
             round: 0,
             heartbeat_at: raft.now,
             ask_all_at: None,
@@ -407,6 +410,7 @@ impl Raft {
         let newly_of_term = self.log.tail_from(self.committed.next().max(leader.first));
         let newly_committed = newly_of_term.take_while(|entry| entry.index() <= reached);
         leader.uncommitted_bytes -= newly_committed.map(|entry| entry.frame().len()).sum::<usize>();
+        leader.commit_lag.committed(self.now, reached);
         self.committed = reached;
     }
 
@@ -420,6 +424,7 @@ impl Raft {
         let round = leader.majority(self.configurations.effective(), self.me, own, |peer| peer.answered_round);
         if let Some(begun_at) = leader.lease.round_answered(round) {
             leader.round_trip = (leader.round_trip * 7 + (self.now - begun_at)) / 8;
+            leader.commit_lag.round_answered(self.now - begun_at);
         }
         let round = if planted::is(Mistake::ReadWithoutConfirmation) { u64::MAX } else { round };
         let committed = self.committed_for_reads();

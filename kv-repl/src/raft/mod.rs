@@ -39,7 +39,7 @@
 // | `log`, `writes` | terms and newest entries; what is durable |
 // | `configurations`, `membership` | the configurations in the log; changing them |
 // | `read_index`, `asking`, `lease` | reads without a log entry |
-// | `grant` | a follower commits the entries that its clients wait for |
+// | `grant`, `commit_lag` | a follower commits the entries that its clients wait for; when that pays |
 // | `failover` | when a leader is given up; fast elections |
 // | `connections`, `quiet` | who is connected; rare heartbeats in an idle group |
 // | `transfer` | handing leadership over |
@@ -50,6 +50,7 @@ mod agreement;
 mod asking;
 mod candidate;
 mod cause;
+mod commit_lag;
 mod configurations;
 mod connections;
 mod divergence;
@@ -330,7 +331,9 @@ impl Raft {
     /// Takes the proof that a write, and all writes before it, are durable.
     pub fn handle_durable(&mut self, now: Duration, done: Durable) {
         self.note_input(now);
+        let written_at = self.writes.oldest_since();
         self.writes.complete(&done);
+        self.measure_sync(written_at);
         self.release();
     }
 

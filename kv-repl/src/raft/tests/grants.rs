@@ -156,6 +156,54 @@ fn reads_go_on_without_any_follower_disk_if_that_was_known_before() {
     }
 }
 
+/// Node 1 syncs a write after `own_ms`, and has the followers' acknowledgements `lag_ms` later.
+fn timed_write(own_ms: u64, lag_ms: u64) -> String {
+    format!("propose 1 a; wait {own_ms}; sync 1; wait {lag_ms}; run")
+}
+
+/// Whether node 2 gets a grant for its next write after these commands.
+fn grants_after(commands: &str) -> bool {
+    let before = play(commands).grants;
+    play(&format!("{commands}; forward 2 1 a; sync 1")).grants > before
+}
+
+#[test]
+fn grants_need_commits_within_about_a_sync_and_a_round_trip() {
+    // The followers answer a heartbeat after 40 ms.
+    let far = format!("{THREE}; timeout 1; wait 40; run");
+    for (cluster, own_ms, lag_ms, expected) in [
+        (THREE, 1, 2, true),
+        (THREE, 1, 20, false),
+        (THREE, 1, 200, false),
+        (THREE, 200, 0, true),
+        (THREE, 200, 200, true),
+        (THREE, 50, 150, false),
+        (far.as_str(), 1, 45, true),
+        (far.as_str(), 1, 240, false),
+    ] {
+        let commands = format!("{cluster}; {}", timed_write(own_ms, lag_ms));
+        assert_eq!(grants_after(&commands), expected, "{commands}");
+    }
+}
+
+#[test]
+fn there_is_no_grant_while_a_commit_is_overdue() {
+    assert!(grants_after(&format!("{THREE}; propose 1 a; sync 1; wait 2")));
+    assert!(!grants_after(&format!("{THREE}; propose 1 a; sync 1; wait 20")));
+}
+
+#[test]
+fn grants_come_back_after_one_timely_commit_or_after_four_if_the_last_was_very_late() {
+    for (lag_ms, needed_count) in [(8, 1), (200, 4)] {
+        let mut commands = format!("{THREE}; {}", timed_write(1, lag_ms));
+        for _ in 0..needed_count {
+            assert!(!grants_after(&commands), "{commands}");
+            commands = format!("{commands}; {}", timed_write(1, 1));
+        }
+        assert!(grants_after(&commands), "{commands}");
+    }
+}
+
 #[test]
 fn reads_go_on_if_one_follower_is_behind_and_the_other_fails() {
     let behind = format!("{THREE}; hang 3; propose 1 a; beat 1 6");

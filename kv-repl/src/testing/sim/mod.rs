@@ -445,7 +445,7 @@ impl<W: Workload> Simulation<W> {
             self.connect(node, peer.get() as usize - 1);
         }
         if wants_disk && self.machines[node].disk_at.is_none() {
-            let after = self.disk_latency();
+            let after = self.disk_latency() + self.machines[node].sync_delay;
             self.machines[node].disk_at = Some(now + after);
             self.plan(after, Event::Disk { node, life });
         }

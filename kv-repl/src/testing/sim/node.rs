@@ -52,6 +52,8 @@ pub(super) struct Machine<S: StateMachine> {
     /// The machine does nothing before this time.
     pub(super) paused_until: Duration,
     pub(super) disk_hangs_until: Duration,
+    /// Is added to the duration of each sync.
+    pub(super) sync_delay: Duration,
     pub(super) full_until: Duration,
     pub(super) clock: Clock,
     /// How far the wall clock is ahead, in milliseconds.
@@ -132,6 +134,7 @@ impl<S: StateMachine> Machine<S> {
             disk_at: None,
             paused_until: Duration::ZERO,
             disk_hangs_until: Duration::ZERO,
+            sync_delay: Duration::ZERO,
             full_until: Duration::ZERO,
             clock: Clock { per_mille: 950 + random.below(101) as u32 },
             clock_ahead_ms: 0,

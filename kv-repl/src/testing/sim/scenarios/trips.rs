@@ -120,6 +120,31 @@ impl Zones {
         }
     }
 
+    /// Makes the syncs of these nodes take so many round trips longer, and lets the leader notice.
+    fn delay_syncs(&mut self, nodes: &[usize], trips: u32) {
+        for node in nodes {
+            self.cluster.machines[*node].sync_delay = TRIP * trips;
+        }
+        for _ in 0..8 {
+            self.trips(self.follower, Request::Write);
+        }
+    }
+
+    /// The round trips of the slowest read on any node, while a client of a follower writes.
+    fn slowest_read_beside_writes(&mut self) -> f64 {
+        let mut slowest: f64 = 0.0;
+        for node in 0..3 {
+            let write = self.send(self.follower, Request::Write);
+            // The leader has the entry on its disk then.
+            for _ in 0..TICKS_PER_TRIP {
+                self.tick();
+            }
+            slowest = slowest.max(self.trips(node, Request::Read));
+            self.wait(write);
+        }
+        slowest
+    }
+
     /// The round trips until the answer.
     fn trips(&mut self, node: usize, request: Request) -> f64 {
         let sent_at = self.cluster.now;
@@ -175,6 +200,35 @@ fn a_follower_among_five_voters_takes_two_round_trips() {
     let mut zones = Zones::new(Simulation::stable(2, Options::default(), false));
     zones.expect(Request::Read, [1.0, 2.0], 0.1);
     zones.expect(Request::Write, [1.0, 2.0], 0.1);
+}
+
+#[test]
+fn reads_do_not_wait_for_slow_disks_of_the_followers_and_grants_come_back() {
+    let mut zones = Zones::of_three();
+    let followers = [zones.follower, (zones.leader + 2) % 3];
+    for trips in [50, 5] {
+        zones.delay_syncs(&followers, trips);
+        let slowest = zones.slowest_read_beside_writes();
+        assert!(slowest <= 1.1, "a read takes {slowest} round trips beside syncs of {trips}");
+
+        zones.delay_syncs(&followers, 0);
+        zones.expect(Request::Write, [1.0, 1.0], 0.2);
+    }
+}
+
+#[test]
+fn a_slow_disk_of_the_other_follower_costs_no_round_trip() {
+    let mut zones = Zones::of_three();
+    zones.delay_syncs(&[(zones.leader + 2) % 3], 50);
+    zones.expect(Request::Write, [1.0, 1.0], 0.2);
+    assert!(zones.slowest_read_beside_writes() <= 1.1);
+}
+
+#[test]
+fn a_write_takes_one_round_trip_and_a_sync_if_all_disks_are_slow() {
+    let mut zones = Zones::of_three();
+    zones.delay_syncs(&[0, 1, 2], 10);
+    zones.expect(Request::Write, [11.0, 11.0], 0.2);
 }
 
 #[test]
