@@ -126,7 +126,8 @@ pub struct ReplicaConfig {
     pub balances_leaders: bool,
     /// How much this node is preferred as the leader. A leader hands over to the voter with the
     /// highest priority above its own that has been healthy and caught up for
-    /// `leader_priority_delay`. Elections ignore priorities, so any voter can win one.
+    /// `leader_priority_delay`. Elections ignore priorities, so any voter can win one. A voter
+    /// is passed over while it cannot reach another one that the leader reaches.
     ///
     /// A leader that [`Members::transfer_leadership`](crate::members::Members::transfer_leadership)
     /// or `transfer_to_successor` has chosen ignores priorities until the next election. So does a

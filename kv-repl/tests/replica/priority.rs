@@ -77,6 +77,38 @@ async fn the_highest_priority_leads_unless_it_is_away_or_an_operator_has_chosen(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_voter_is_passed_over_while_it_lacks_one_that_the_leader_reaches() -> Result {
+    let dir = tempfile::tempdir()?;
+    let network = MemoryNetwork::new();
+    let open = |id: u8| ReplicatedStore::open(config(dir.path(), id, 3), network.transport(&id.to_string()));
+    let (low, middle, mut high) = tokio::try_join!(open(1), open(2), open(3))?;
+    // Priorities need the feature level that a new cluster has by then.
+    high.wait_ready(PATIENCE).await?;
+
+    for is_healed in [true, false] {
+        until_it_leads(&high).await;
+        high.shutdown().await;
+        drop(high);
+        until_it_leads(&middle).await;
+
+        network.cut("3", "1");
+        high = open(3).await?;
+        high.put(b"k", b"v").await?;
+        expect_it_stays(&middle, "the preferred node would cut off node 1").await;
+        low.put(b"k", b"w").await?;
+
+        // Either way, the preferred node reaches all that the leader does.
+        if is_healed {
+            network.heal("3", "1");
+        } else {
+            low.shutdown().await;
+        }
+    }
+    until_it_leads(&high).await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_learner_and_a_voter_that_lags_are_passed_over() -> Result {
     let dir = tempfile::tempdir()?;
     let network = MemoryNetwork::new();

@@ -20,6 +20,7 @@ mod level_6;
 mod level_7;
 mod moves;
 mod nodes;
+mod priority;
 mod proxy;
 mod random_logs;
 mod securing;

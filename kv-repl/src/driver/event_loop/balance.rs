@@ -10,12 +10,14 @@
 //! over too, and must get its groups back.
 //!
 //! [Priorities](super::priority) come first: no leader hands over to a voter that is outranked.
+//! Nor does it hand over to one that would [cut off](super::reach) another voter.
 
 use std::time::Duration;
 
 use tracing::{debug, info};
 
 use super::Task;
+use super::reach::{SURVEY_INTERVAL, Verdict};
 use crate::driver::traits::{LogReader, StateMachine};
 use crate::raft::{Cause, Options, Role};
 use crate::types::{Member, NodeId};
@@ -109,6 +111,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
     /// The connection to a peer has begun or ended.
     pub(super) fn see_connection(&mut self, now: Duration, peer: Member) {
         self.priority.forget(peer);
+        self.reach.forget(peer.id);
         if let Some(balance) = &mut self.balance
             && self.raft.configuration().voter(peer.id).is_some()
         {
@@ -148,14 +151,16 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             balance.see_voters(now, self.raft.configuration().voters());
         }
         let Some((preferred, _)) = self.next_transfer().filter(|(_, at)| now >= *at) else { return };
-        let is_free = self.is_free_to_transfer();
+        let is_possible = self.is_free_to_transfer() && self.raft.can_succeed(preferred);
+        let verdict = if is_possible { Some(self.survey(now, preferred)) } else { None };
         let Some(balance) = &mut self.balance else { return };
-        if is_free && self.raft.can_succeed(preferred) {
+        if verdict == Some(Verdict::Harmless) {
             balance.transferred(now);
             self.transfer_to_preferred(now, preferred.id);
         } else {
             // A quiet leader has no recent replies. The next ones must still count then.
-            balance.due_at = now + balance.pause_min / 8;
+            let pause = balance.pause_min / 8;
+            balance.due_at = now + if verdict == Some(Verdict::Unknown) { pause.min(SURVEY_INTERVAL) } else { pause };
             self.raft.wake(now);
         }
     }

@@ -31,6 +31,7 @@ pub(crate) mod origin;
 mod outputs;
 mod peer_set;
 mod priority;
+mod reach;
 mod removals;
 mod returning;
 mod time;
@@ -57,6 +58,7 @@ use self::marks::Marks;
 use self::origin::{Origin, Submission};
 use self::peer_set::Settling;
 use self::priority::Priority;
+use self::reach::Reach;
 use self::removals::Removals;
 use self::returning::Returning;
 use self::time::ClusterTime;
@@ -157,6 +159,7 @@ pub(crate) struct Task<S: StateMachine, R: LogReader> {
     /// Spreads the leaders of groups over the nodes. Only a group has it.
     balance: Option<Balance>,
     priority: Priority,
+    reach: Reach,
     removals: Removals,
     marks: Marks,
     origin: Origin,
@@ -199,6 +202,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             raising: Raising::new(config.raises_level),
             balance: config.group.filter(|_| config.balances_leaders).map(|group| Balance::new(group, &config.raft)),
             priority: Priority::new(config),
+            reach: Reach::default(),
             removals: Removals::new(desired),
             marks: Marks::new(config.compare_interval),
             origin: Origin::new(node.me.id, nonce),

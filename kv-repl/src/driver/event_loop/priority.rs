@@ -5,16 +5,23 @@
 //! raises the leader's priority, so no settings make leadership go round in circles. Elections know
 //! nothing of this, and safety does not depend on it.
 //!
+//! The leader passes over a voter that would [cut off](super::reach) another one. A leader of 0.1.5
+//! cannot check that. So a node that does not reach all voters makes partial offers, which such a
+//! leader refuses.
+//!
 //! A node that is handed its leadership ignores offers in that term, because an operator may have
 //! chosen it. A leader that hands over for a reason of its own, such as a shutdown, says so first.
 //!
 //! ```text
-//! notice := "\0kv-repl priority 1"  term:u64le  (0 priority:u8 (Offer) | 1 (Decline) | 2 (Unrequested))
+//! notice := "\0kv-repl priority 1"  term:u64le  body
+//! body   := 0 priority:u8 (Offer) | 1 (Decline) | 2 (Unrequested)
+//!         | 3 priority:u8 (PartialOffer) | 4 (Survey) | 5 count:u8 id:u64le* (Unreached)
 //! ```
 //!
-//! A notice travels as a call whose answer is not awaited. Earlier releases refuse it.
+//! A notice travels as a call whose answer is not awaited. A release refuses those that it does not
+//! know: 0.1.5 knows the first three.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -22,6 +29,7 @@ use bytes::Bytes;
 use tracing::{debug, info};
 
 use super::Task;
+use super::reach::Verdict;
 use crate::driver::config::ReplicaConfig;
 use crate::driver::shared::Stage;
 use crate::driver::traits::{LogReader, StateMachine};
@@ -40,7 +48,7 @@ const DECLINED_PAUSE: Duration = Duration::from_secs(60);
 /// The delay doubles with each transfer, up to this. A transfer that is twice as old is forgotten.
 const DELAY_MAX: Duration = Duration::from_secs(300);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq)]
 pub(super) enum Notice {
     /// The sender is fit to lead, and has this priority. Zero withdraws its offer.
     Offer(u8),
@@ -48,16 +56,29 @@ pub(super) enum Notice {
     Decline,
     /// No operator has asked for the TimeoutNow that follows.
     Unrequested,
+    /// An offer of a node that does not reach all voters.
+    PartialOffer(u8),
+    /// The leader asks which voters the receiver does not reach.
+    Survey,
+    /// The answer to a survey.
+    Unreached(Vec<NodeId>),
 }
 
 impl Notice {
-    fn encode(self, term: Term) -> Bytes {
-        let body: &[u8] = match self {
-            Notice::Offer(priority) => &[0, priority],
-            Notice::Decline => &[1],
-            Notice::Unrequested => &[2],
-        };
-        [PREFIX, &term.get().to_le_bytes(), body].concat().into()
+    fn encode(&self, term: Term) -> Bytes {
+        let mut bytes = [PREFIX, &term.get().to_le_bytes()].concat();
+        match self {
+            Notice::Offer(priority) => bytes.extend([0, *priority]),
+            Notice::Decline => bytes.push(1),
+            Notice::Unrequested => bytes.push(2),
+            Notice::PartialOffer(priority) => bytes.extend([3, *priority]),
+            Notice::Survey => bytes.push(4),
+            Notice::Unreached(voters) => {
+                bytes.extend([5, voters.len() as u8]);
+                bytes.extend(voters.iter().flat_map(|id| id.get().to_le_bytes()));
+            }
+        }
+        bytes.into()
     }
 
     pub(super) fn decode(request: &[u8]) -> Option<(Term, Notice)> {
@@ -66,6 +87,12 @@ impl Notice {
             [0, priority] => Notice::Offer(priority),
             [1] => Notice::Decline,
             [2] => Notice::Unrequested,
+            [3, priority] => Notice::PartialOffer(priority),
+            [4] => Notice::Survey,
+            [5, count, ref ids @ ..] if ids.len() == usize::from(count) * 8 => {
+                let (ids, _) = ids.as_chunks::<8>();
+                Notice::Unreached(ids.iter().map(|id| NodeId::new(u64::from_le_bytes(*id))).collect())
+            }
             _ => return None,
         };
         Some((Term::new(u64::from_le_bytes(*term)), notice))
@@ -88,6 +115,8 @@ pub(super) struct Priority {
     /// The time of this node's last transfer by priority, and the delay for the next one.
     backoff: Option<(Duration, Duration)>,
     offers: BTreeMap<Member, Offer>,
+    /// The voters that the log reports as passed over.
+    passed_over: BTreeSet<NodeId>,
     offer_at: Duration,
     /// What the leader had committed at the last offer. It must be applied by the next one.
     apply_goal: Index,
@@ -107,6 +136,7 @@ impl Priority {
     /// The role of this node or its leader has changed.
     pub(super) fn see_role(&mut self) {
         self.offers.clear();
+        self.passed_over.clear();
         self.offer_at = Duration::ZERO;
     }
 
@@ -180,8 +210,14 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         self.priority.requested.take_if(|to| self.raft.transfer_to() != Some(*to));
 
         let Some(leader) = self.offers_to().filter(|_| now >= self.priority.offer_at) else { return };
-        let priority = if self.is_fit_to_lead() { self.priority.own } else { 0 };
-        self.notify(leader, self.raft.term(), Notice::Offer(priority));
+        let offer = if !self.is_fit_to_lead() {
+            Notice::Offer(0)
+        } else if self.unreached_voters(now).is_empty() {
+            Notice::Offer(self.priority.own)
+        } else {
+            Notice::PartialOffer(self.priority.own)
+        };
+        self.notify(leader, self.raft.term(), &offer);
         self.priority.apply_goal = self.raft.leader_committed();
         self.priority.offer_at = now + OFFER_INTERVAL;
     }
@@ -207,11 +243,13 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
     pub(super) fn handle_notice(&mut self, now: Duration, from: Member, term: Term, notice: Notice) {
         match notice {
             _ if term != self.raft.term() => {}
-            Notice::Offer(_) if self.raft.role() != Role::Leader => {}
+            Notice::Offer(_) | Notice::PartialOffer(_) if self.raft.role() != Role::Leader => {}
             Notice::Offer(0) => self.priority.forget(from),
-            Notice::Offer(priority) => self.handle_offer(now, from, priority),
+            Notice::Offer(priority) | Notice::PartialOffer(priority) => self.handle_offer(now, from, priority),
             Notice::Decline => self.priority.offer_at = now + DECLINED_PAUSE,
             Notice::Unrequested => self.priority.unrequested_in = Some(term),
+            Notice::Survey => self.notify(from, term, &Notice::Unreached(self.unreached_voters(now))),
+            Notice::Unreached(voters) => self.reach.reported(from.id, voters),
         }
     }
 
@@ -220,8 +258,18 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         let is_wanted = priority > self.priority.own && self.priority.pinned_in != Some(term);
         let helps_balance = priority >= self.priority.own && self.balances_to(from);
         if !is_wanted && !helps_balance {
-            return self.notify(from, term, Notice::Decline);
+            return self.notify(from, term, &Notice::Decline);
         }
+
+        let verdict = self.survey(now, from);
+        if let Verdict::CutsOff(unreached) = verdict {
+            if self.priority.passed_over.insert(from.id) {
+                info!(node = %from.id, %unreached, "passing over a preferred leader while it cannot reach another voter");
+            }
+            // Its delay begins again, so that a link that comes and goes causes no transfer.
+            return self.priority.forget(from);
+        }
+        self.priority.passed_over.remove(&from.id);
 
         // A quiet leader has no recent replies by which to judge the voter.
         self.raft.wake(now);
@@ -230,7 +278,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         }
 
         let is_due = self.priority.offered(now, from, priority);
-        if is_due && is_wanted && self.is_free_to_transfer() {
+        if is_due && is_wanted && verdict == Verdict::Harmless && self.is_free_to_transfer() {
             self.priority.transferred(now, from);
             match self.raft.transfer_leadership(now, from.id) {
                 Ok(()) => info!(to = %from.id, priority, "transferring leadership to a node of higher priority"),
@@ -247,7 +295,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
     /// This node is about to send TimeoutNow.
     pub(super) fn announce_timeout_now(&self, to: Member, term: Term) {
         if self.priority.requested != Some(to.id) {
-            self.notify(to, term, Notice::Unrequested);
+            self.notify(to, term, &Notice::Unrequested);
         }
     }
 
@@ -259,7 +307,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         }
     }
 
-    fn notify(&self, to: Member, term: Term, notice: Notice) {
+    pub(super) fn notify(&self, to: Member, term: Term, notice: &Notice) {
         if self.raft.configuration().levels().replication >= NOTICES_SINCE {
             // The ids of other calls begin at a random nonce, so a refusal matches none of them.
             self.send(to, Message::Call(Call { id: 0, request: notice.encode(term) }));
@@ -305,7 +353,18 @@ mod tests {
 
     #[test]
     fn notices_have_fixed_bytes() {
-        for (notice, body) in [(Notice::Offer(9), "\0\x09"), (Notice::Decline, "\x01"), (Notice::Unrequested, "\x02")] {
+        for (notice, body) in [
+            (Notice::Offer(9), "\0\x09"),
+            (Notice::Decline, "\x01"),
+            (Notice::Unrequested, "\x02"),
+            (Notice::PartialOffer(9), "\x03\x09"),
+            (Notice::Survey, "\x04"),
+            (Notice::Unreached(Vec::new()), "\x05\0"),
+            (
+                Notice::Unreached(vec![NodeId::new(3), NodeId::new(258)]),
+                "\x05\x02\x03\0\0\0\0\0\0\0\x02\x01\0\0\0\0\0\0",
+            ),
+        ] {
             let bytes = notice.encode(Term::new(7));
             assert_eq!(bytes, format!("\0kv-repl priority 1\x07\0\0\0\0\0\0\0{body}"));
             assert_eq!(Notice::decode(&bytes), Some((Term::new(7), notice)));

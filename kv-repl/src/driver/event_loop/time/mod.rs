@@ -250,6 +250,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         if asked > now {
             return;
         }
+        self.reach.answered(from.id);
         let asked = if planted::is(Mistake::DelayedClockCountsAsCurrent) { now } else { asked };
         let measured = |earliest, latest| Bounds::measured(asked, now, earliest, latest);
         let clock = measured(reply.wall_clock_us, reply.wall_clock_us.saturating_add(1));
@@ -290,7 +291,10 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         let told = WallClock { wall_clock_ms: self.host.wall_clock_ms(), time_ms };
         for peer in self.raft.connected() {
             match self.common_level(peer) {
-                TIME_BOUNDS_SINCE.. => self.send(peer, Message::ReadClock(request)),
+                TIME_BOUNDS_SINCE.. => {
+                    self.reach.asked(now, peer.id);
+                    self.send(peer, Message::ReadClock(request));
+                }
                 CLOCKS_SINCE.. => self.send(peer, Message::WallClock(told)),
                 _ => {}
             }
