@@ -223,6 +223,38 @@ fn clients_wait_for_a_founder_that_is_lost_before_the_level_rises() {
 }
 
 #[test]
+fn an_emptied_node_says_that_it_is_joining_and_needs_a_quorum() {
+    let mut cluster = Cluster::start_steady();
+    let emptied = cluster.leader();
+    first_reply(&cluster.address(emptied), "SET k v");
+
+    // The next leader outlasts a silent peer, so the emptied node has a leader but no quorum.
+    let others = [emptied % 3 + 1, (emptied + 1) % 3 + 1];
+    for id in others {
+        cluster.stop(id);
+        cluster.run_with(id, &["--election-timeout-ms=1m"]);
+        cluster.await_writes(id);
+    }
+    cluster.stop(emptied);
+    let leader = cluster.leader_among(&others);
+    cluster.await_writes(leader);
+    let silent = if leader == others[0] { others[1] } else { others[0] };
+    cluster.pause(silent);
+
+    fs::remove_dir_all(cluster.dir(emptied)).expect("it is removed");
+    cluster.run_with(emptied, &["--write-timeout-ms=100"]);
+    eventually("the reason", || {
+        let mut client = Connection::open(&cluster.address(emptied)).map_err(|error| error.to_string())?;
+        let reply = format!("{:?}", client.ask("GET k"));
+        assert!(!reply.contains("bootstrapping"), "{reply}");
+        if reply.contains("LOADING this node is still joining its cluster") { Ok(()) } else { Err(reply) }
+    });
+
+    cluster.resume(silent);
+    assert_eq!(first_reply(&cluster.address(emptied), "GET k").1.text().as_deref(), Some("v"));
+}
+
+#[test]
 fn an_existing_cluster_without_keys_stays_as_it_is_even_for_an_empty_node() {
     let mut cluster = Cluster::prepare(Setup::default());
     found_at_first_level(&[1, 2, 3].map(|id| cluster.dir(id)));

@@ -98,6 +98,7 @@ pub async fn complete(node: &Node, replica: &Replica<Store>, own: &FirstSettings
     let is_restored = has(RESTORED) || marker.as_deref() == Some(RESTORED);
     let is_founder = replica.has_bootstrapped() || replica.is_founder() && replica.local(|store, _| is_unused(store));
     if is_first_start && (is_restored || is_founder) {
+        node.replication.bootstrap.is_unfinished.store(!has(BOOTSTRAPPED), Release);
         await_founders(node, replica).await;
         while !has(BOOTSTRAPPED) && !store_settings(node, replica, own, is_restored).await {
             sleep(LOOK_INTERVAL).await;
@@ -173,9 +174,12 @@ async fn await_other_founders(node: &Node, replica: &Replica<Store>) {
     }
 
     let is_open = || replica.local(|store, _| store.setting(BOOTSTRAPPED).is_none());
+    let is_unfinished = &node.replication.bootstrap.is_unfinished;
     while is_open() && is_leader_bootstrapping(node, replica).await {
+        is_unfinished.store(true, Release);
         sleep(LOOK_INTERVAL).await;
     }
+    is_unfinished.store(false, Release);
     await_leader(node).await;
 }
 

@@ -12,14 +12,20 @@ use tokio::time::{sleep, timeout};
 
 use super::Replication;
 
-pub(crate) const UNFINISHED: &str = "the cluster is still bootstrapping: it needs every node in its --peers list";
+const UNFINISHED: &str = "the cluster is still bootstrapping: it needs every node in its --peers list";
+const JOINING: &str = "this node is still joining its cluster, which needs a quorum of the other nodes: if this \
+     lasts, start those that kv-node status shows as unreachable";
 pub(crate) const LOOK_INTERVAL: Duration = Duration::from_millis(10);
 /// How long one call of `wait_ready` may take. It covers the time for which that expects a level.
 const READY_TIME_MAX: Duration = Duration::from_secs(3600);
 
 #[derive(Default)]
 pub(crate) struct Bootstrap {
+    /// Whether clients are held back. Every node that begins empty does that, until it knows that
+    /// its cluster is complete.
     pub(crate) is_pending: AtomicBool,
+    /// Whether this node has learned that its cluster is not complete.
+    pub(crate) is_unfinished: AtomicBool,
     /// The first settings in this node's options, as it tells them to the other founders. An
     /// embedded server has none.
     pub(crate) options: OnceLock<Bytes>,
@@ -28,6 +34,13 @@ pub(crate) struct Bootstrap {
 impl Replication {
     pub(crate) fn is_bootstrapping(&self) -> bool {
         self.bootstrap.is_pending.load(Acquire)
+    }
+
+    /// Why clients are held back. An emptied node of an old cluster must not call that a new one:
+    /// its operator would take the data for lost.
+    pub(crate) fn bootstrap_reason(&self) -> &'static str {
+        let has_founded = self.backend.replica().is_some_and(|replica| replica.has_bootstrapped());
+        if has_founded || self.bootstrap.is_unfinished.load(Acquire) { UNFINISHED } else { JOINING }
     }
 
     pub(crate) async fn until_bootstrapped(&self) {

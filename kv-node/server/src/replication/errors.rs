@@ -10,7 +10,6 @@ use kv_repl::{NodeId, Obstacle, ReadError, ReplicaStatus, WriteError};
 use kv_store::{HyperLogLogError, Outcome};
 
 use super::Replication;
-use super::bootstrap::UNFINISHED;
 
 /// The reply to an `EXEC` that has executed nothing because of this error.
 pub(crate) fn aborted(error: Frame) -> Frame {
@@ -117,7 +116,7 @@ pub(crate) fn obstacle(replication: &Replication) -> Refusal {
             "nodes in this node's --peers list belong to another cluster (its log names them): correct --peers or --dir",
         ),
         Obstacle::CheckingPeers => loading("this node is still checking its --peers: retry"),
-        _ if obstacle.is_none() && replication.is_bootstrapping() => loading(UNFINISHED),
+        _ if obstacle.is_none() && replication.is_bootstrapping() => loading(replication.bootstrap_reason()),
         _ => down("no leader: could not reach a quorum in time"),
     }
 }

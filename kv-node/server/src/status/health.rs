@@ -6,7 +6,6 @@ use kv_node_resp::{Code, Refusal};
 use kv_repl::{Obstacle, ReplicaStatus};
 
 use crate::node::Node;
-use crate::replication::bootstrap::UNFINISHED;
 use crate::replication::errors;
 
 /// A node that lacks more entries is still catching up, and its reads would wait. Under load, a
@@ -35,7 +34,7 @@ pub(crate) fn checks(node: &Node) -> Vec<Check> {
         if !node.replication.has_caught_up() {
             data.problem = Some(Obstacle::CatchingUp.to_string());
         } else if node.replication.is_bootstrapping() {
-            data.problem = Some(UNFINISHED.to_owned());
+            data.problem = Some(node.replication.bootstrap_reason().to_owned());
         } else if node.replication.availability.is_timing_out() {
             data.problem = Some("requests on this node time out".to_owned());
         } else {
