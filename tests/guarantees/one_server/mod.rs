@@ -43,6 +43,7 @@ fn locks_collections_scripts_and_cursors_hold_on_every_node() {
     collections::writes_happen_once_through_a_failover(&mut cluster);
     large_results_are_the_same_everywhere(&cluster);
     loaded_scripts_are_known_everywhere(&mut cluster);
+    scans_end_beside_rising_names(&cluster);
     a_scan_goes_from_node_to_node(&mut cluster);
 }
 
@@ -170,6 +171,35 @@ fn a_scan_goes_from_node_to_node(cluster: &mut Cluster) {
             }
         }
         assert_eq!(lasting.difference(&found).collect::<Vec<_>>(), Vec::<&String>::new());
+    }
+}
+
+/// Each call goes to another node, and more keys arrive ahead of the scan than it returns.
+fn scans_end_beside_rising_names(cluster: &Cluster) {
+    let mut clients: Vec<Connection> = (1..=3).map(|id| connect(cluster, id)).collect();
+    for client in &mut clients {
+        assert_eq!(last(client, "SELECT 5"), "+OK");
+    }
+    let names = |first: usize, count: usize, value: &str| -> String {
+        (first..first + count).map(|number| format!(" job:{number:06}{value}")).collect()
+    };
+    // Only a collection of more than 512 elements takes several calls.
+    for (add, remove, scan, size, page) in [("MSET", "DEL", "SCAN", 100, 10), ("HSET h", "HDEL h", "HSCAN h", 600, 50)]
+    {
+        clients[0].ask(&format!("{add}{}", names(0, size, " 1")));
+        let mut cursor = "0".to_owned();
+        for step in 0.. {
+            assert!(step < 40, "{scan} does not end");
+            let client = &mut clients[step % 3];
+            cursor = client.ask(&format!("{scan} {cursor} COUNT {page}")).items()[0].text().expect("a cursor");
+            if cursor == "0" {
+                break;
+            }
+            let (oldest, count) = (step * (page + 1), page + 1);
+            client.ask(&format!("{add}{}", names(oldest + size, count, " 1")));
+            client.ask(&format!("{remove}{}", names(oldest, count, "")));
+        }
+        assert_eq!(last(&mut clients[0], "FLUSHDB"), "+OK");
     }
 }
 

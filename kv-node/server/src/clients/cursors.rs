@@ -2,22 +2,24 @@
 //!
 //! A cursor is a number, and a key does not fit in one. The rank of a key would fit, but it changes
 //! when an earlier key is removed, and the scan would then skip keys. So the node that makes a
-//! cursor remembers its next key, and the other nodes ask it. A cursor is random but for its lowest
+//! cursor remembers its position, and the other nodes ask it. A cursor is random but for its lowest
 //! byte, which is that of the node's id.
 //!
 //! Cursors that no client has used yet are kept apart from used ones. So a scan, however long,
 //! pushes out only the past positions of other scans.
 //!
 //! ```text
-//! call   := 5  cursor:u64
-//! answer := 1  key | nothing
+//! call   := 5  cursor:u64  [1]
+//! answer := 1  key | 2  visited:u64  keys:u64  key | nothing
 //! ```
+//!
+//! Only a call with the last byte gets the counts. Releases before 0.1.6 answer it with nothing.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use kv_repl::NodeId;
 use parking_lot::Mutex;
 use tokio::time::timeout;
@@ -32,12 +34,24 @@ const USED_COUNT_MAX: usize = 1 << 12;
 const KEYS_BYTES_MAX: usize = 16 << 20;
 /// Cursors stay below this, because some clients keep numbers as doubles.
 pub(super) const CURSOR_MAX: u64 = 1 << 53;
-/// How long another node may take to tell the key of a cursor.
+/// How long another node may take to tell the position of a cursor.
 const CALL_TIME_MAX: Duration = Duration::from_secs(1);
 
-const KNOWN: u8 = 1;
+const WANTS_COUNTS: u8 = 1;
+const KEY: u8 = 1;
+const COUNTS_AND_KEY: u8 = 2;
 
-/// The next key for each cursor that this node has made.
+/// How far a scan has come. By default it is at the start.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Position {
+    pub(crate) next_key: Bytes,
+    /// The number of keys that its calls have looked at.
+    pub(crate) visited_count: u64,
+    /// The most keys that the database had at any of its calls.
+    pub(crate) keys_count_max: u64,
+}
+
+/// The position for each cursor that this node has made.
 #[derive(Default)]
 pub(crate) struct Cursors {
     remembered: Mutex<Remembered>,
@@ -52,74 +66,94 @@ struct Remembered {
     time: u64,
 }
 
-/// Cursors with their keys, of which the oldest are forgotten.
+/// Cursors with their positions, of which the oldest are forgotten.
 #[derive(Default)]
 struct Newest {
-    keys: HashMap<u64, (u64, Bytes)>,
+    positions: HashMap<u64, (u64, Position)>,
     by_time: BTreeMap<u64, u64>,
     bytes: usize,
 }
 
 impl Cursors {
-    /// A new cursor of this node, for a scan that continues at `next_key`.
-    pub(crate) fn remember(&self, node: NodeId, next_key: Bytes) -> u64 {
+    /// A new cursor of this node, for a scan that continues at `position`.
+    pub(crate) fn remember(&self, node: NodeId, position: Position) -> u64 {
         let Remembered { open, used, time } = &mut *self.remembered.lock();
         loop {
             *time += 1;
             let cursor = ((self.numbers.hash_one(*time) % CURSOR_MAX) & !0xff) | (node.get() & 0xff);
-            if cursor > 0xff && !open.keys.contains_key(&cursor) && !used.keys.contains_key(&cursor) {
-                open.insert(cursor, *time, next_key, OPEN_COUNT_MAX);
+            if cursor > 0xff && !open.positions.contains_key(&cursor) && !used.positions.contains_key(&cursor) {
+                open.insert(cursor, *time, position, OPEN_COUNT_MAX);
                 return cursor;
             }
         }
     }
 
-    /// The key at which the scan of `cursor` continues, if this node knows it. It may be asked
-    /// again, for example after a lost reply.
-    pub(crate) fn next_key(&self, cursor: u64) -> Option<Bytes> {
+    /// Where the scan of `cursor` continues, if this node knows it. It may be asked again,
+    /// for example after a lost reply.
+    pub(crate) fn position(&self, cursor: u64) -> Option<Position> {
         let Remembered { open, used, time } = &mut *self.remembered.lock();
-        let key = open.remove(cursor).or_else(|| used.remove(cursor))?;
+        let position = open.remove(cursor).or_else(|| used.remove(cursor))?;
         *time += 1;
-        used.insert(cursor, *time, key.clone(), USED_COUNT_MAX);
-        Some(key)
+        used.insert(cursor, *time, position.clone(), USED_COUNT_MAX);
+        Some(position)
     }
 
-    /// The answer to another node that asks for the key of a cursor, if this node knows it.
-    pub(crate) fn answer_call(&self, cursor: &[u8]) -> Option<Bytes> {
-        let key = self.next_key(u64::from_le_bytes(cursor.try_into().ok()?))?;
-        Some([&[KNOWN], &key[..]].concat().into())
+    /// The answer to another node that asks for the position of a cursor, if this node knows it.
+    pub(crate) fn answer_call(&self, call: &[u8]) -> Option<Bytes> {
+        let (cursor, options) = call.split_first_chunk()?;
+        let Position { next_key, visited_count, keys_count_max } = self.position(u64::from_le_bytes(*cursor))?;
+        let head = match options {
+            [WANTS_COUNTS] => {
+                [&[COUNTS_AND_KEY][..], &visited_count.to_le_bytes(), &keys_count_max.to_le_bytes()].concat()
+            }
+            _ => vec![KEY],
+        };
+        Some([&head[..], &next_key[..]].concat().into())
+    }
+}
+
+impl Position {
+    fn of_answer(mut answer: Bytes) -> Option<Position> {
+        let (visited_count, keys_count_max) = match answer.try_get_u8().ok()? {
+            KEY => (0, 0),
+            COUNTS_AND_KEY => (answer.try_get_u64_le().ok()?, answer.try_get_u64_le().ok()?),
+            _ => return None,
+        };
+        Some(Position { next_key: answer, visited_count, keys_count_max })
     }
 }
 
 impl Newest {
-    fn insert(&mut self, cursor: u64, time: u64, key: Bytes, count_max: usize) {
-        self.bytes += key.len();
-        self.keys.insert(cursor, (time, key));
+    fn insert(&mut self, cursor: u64, time: u64, position: Position, count_max: usize) {
+        self.bytes += position.next_key.len();
+        self.positions.insert(cursor, (time, position));
         self.by_time.insert(time, cursor);
-        while (self.keys.len() > count_max || self.bytes > KEYS_BYTES_MAX)
+        while (self.positions.len() > count_max || self.bytes > KEYS_BYTES_MAX)
             && let Some((_, &oldest)) = self.by_time.first_key_value()
         {
             self.remove(oldest);
         }
     }
 
-    fn remove(&mut self, cursor: u64) -> Option<Bytes> {
-        let (time, key) = self.keys.remove(&cursor)?;
+    fn remove(&mut self, cursor: u64) -> Option<Position> {
+        let (time, position) = self.positions.remove(&cursor)?;
         self.by_time.remove(&time);
-        self.bytes -= key.len();
-        Some(key)
+        self.bytes -= position.next_key.len();
+        Some(position)
     }
 }
 
-/// The key of a cursor that another node has made, if that node still tells it.
-pub(crate) async fn ask_for_cursor(backend: &dyn Backend, cursor: u64) -> Option<Bytes> {
-    let request = Bytes::from([&[calls::CURSOR][..], &cursor.to_le_bytes()].concat());
+/// The position of a cursor that another node has made, if that node still tells it.
+pub(crate) async fn ask_for_cursor(backend: &dyn Backend, cursor: u64) -> Option<Position> {
+    let with_counts = Bytes::from([&[calls::CURSOR][..], &cursor.to_le_bytes(), &[WANTS_COUNTS]].concat());
+    let without_counts = with_counts.slice(..with_counts.len() - 1);
     let peers = backend.status().peers.into_iter().map(|peer| peer.id);
     for peer in peers.filter(|peer| peer.get() & 0xff == cursor & 0xff) {
-        if let Ok(Ok(answer)) = timeout(CALL_TIME_MAX, backend.call_node(peer, request.clone())).await
-            && answer.first() == Some(&KNOWN)
-        {
-            return Some(answer.slice(1..));
+        for call in [with_counts.clone(), without_counts.clone()] {
+            let Ok(Ok(answer)) = timeout(CALL_TIME_MAX, backend.call_node(peer, call)).await else { break };
+            if let Some(position) = Position::of_answer(answer) {
+                return Some(position);
+            }
         }
     }
     None
@@ -131,21 +165,38 @@ mod tests {
 
     const NODE: NodeId = NodeId::new(2);
 
+    fn at(key: impl Into<Bytes>) -> Position {
+        Position { next_key: key.into(), visited_count: 3, keys_count_max: 4 }
+    }
+
+    #[test]
+    fn a_caller_gets_the_counts_only_if_it_asks_for_them() {
+        let cursors = Cursors::default();
+        let cursor = cursors.remember(NODE, at("key")).to_le_bytes();
+        let [earlier, newer] =
+            [&[][..], &[WANTS_COUNTS]].map(|options| cursors.answer_call(&[&cursor[..], options].concat()).unwrap());
+        assert_eq!(&earlier[..], b"\x01key");
+        assert_eq!(&newer[..], b"\x02\x03\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0key");
+
+        assert_eq!(Position::of_answer(earlier), Some(Position { next_key: "key".into(), ..Position::default() }));
+        assert_eq!(Position::of_answer(newer), Some(at("key")));
+    }
+
     #[test]
     fn a_long_scan_pushes_out_only_used_cursors() {
         let cursors = Cursors::default();
-        let [waiting, used] = ["a", "b"].map(|key| cursors.remember(NODE, key.into()));
-        assert_eq!([used; 2].map(|cursor| cursors.next_key(cursor)), [Some("b".into()), Some("b".into())]);
+        let [waiting, used] = ["a", "b"].map(|key| cursors.remember(NODE, at(key)));
+        assert_eq!([used; 2].map(|cursor| cursors.position(cursor)), [Some(at("b")), Some(at("b"))]);
         for _ in 0..USED_COUNT_MAX {
-            cursors.next_key(cursors.remember(NODE, "k".into()));
+            cursors.position(cursors.remember(NODE, at("k")));
         }
-        assert_eq!([waiting, used].map(|cursor| cursors.next_key(cursor)), [Some("a".into()), None]);
+        assert_eq!([waiting, used].map(|cursor| cursors.position(cursor)), [Some(at("a")), None]);
     }
 
     #[test]
     fn memory_is_bounded() {
         let (cursors, long) = (Cursors::default(), Bytes::from(vec![0; KEYS_BYTES_MAX / 4]));
-        let made = [(); 5].map(|()| cursors.remember(NODE, long.clone()));
-        assert_eq!(made.map(|cursor| cursors.next_key(cursor).is_some()), [false, true, true, true, true]);
+        let made = [(); 5].map(|()| cursors.remember(NODE, at(long.clone())));
+        assert_eq!(made.map(|cursor| cursors.position(cursor).is_some()), [false, true, true, true, true]);
     }
 }
