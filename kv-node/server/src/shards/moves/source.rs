@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
 use super::progress::{Progress, Step};
-use super::transfer::{Transfer, WORK_TIME_MAX};
+use super::transfer::{PAGE_BYTES_MAX, Transfer, WORK_TIME_MAX};
 use crate::clients::lease::{AT_LEAST_ONCE, AT_MOST_ONCE};
 use crate::ownership::{Claims, Incoming, Outgoing, Ownership, Phase};
 use crate::shards::calls::{Attempt, Failure, Request};
@@ -19,7 +19,6 @@ use crate::shards::host::{CALL_TIME_MAX, Host};
 use crate::shards::membership::survey::Survey;
 use crate::shards::planted::{self, Mistake};
 
-const PAGE_BYTES_MAX: u64 = 256 << 10;
 /// The pause while it waits for the target, for the rate limit, or for a parked pop.
 const WAIT_PAUSE: Duration = Duration::from_millis(20);
 /// The slots are frozen after a round that took at most this long. The limit grows by as much each
@@ -126,7 +125,8 @@ impl Source<'_> {
         Ok(are_equal)
     }
 
-    /// The rate limit covers the first copy of each key. Changes must keep up with the clients.
+    /// The rate limit covers the first copy of each old key. Changes and new keys must keep up with
+    /// the clients.
     async fn copy(&self, transfer: &mut Transfer<'_>) -> Result<(), Failure> {
         let rate = self.outgoing.bytes_per_second;
         let page_bytes = rate.map_or(PAGE_BYTES_MAX, |rate| (rate / 10).clamp(1, PAGE_BYTES_MAX));
@@ -135,13 +135,13 @@ impl Source<'_> {
         while let Some(from) = &next {
             self.round(transfer, Step::Copying, from).await?;
             let started = Instant::now();
-            let sent_before = transfer.bytes_sent;
+            let sent_before = transfer.limited_bytes;
             if started < due {
                 sleep((due - started).min(WAIT_PAUSE)).await;
                 continue;
             }
             next = transfer.copy_page(page_bytes).await?;
-            let seconds = rate.map_or(0.0, |rate| (transfer.bytes_sent - sent_before) as f64 / rate.max(1) as f64);
+            let seconds = rate.map_or(0.0, |rate| (transfer.limited_bytes - sent_before) as f64 / rate.max(1) as f64);
             due = started + Duration::from_secs_f64(seconds);
         }
         Ok(())

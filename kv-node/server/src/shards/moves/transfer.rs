@@ -5,13 +5,13 @@
 //! The target returns a digest of each changed key, and one that differs is sent again.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::mem::take;
+use std::mem::{replace, take};
 use std::time::Duration;
 
 use bytes::Bytes;
 use kv_node_util::blocking::block;
 use kv_store::description::{Extent, Piece, Shift, Visit, complete, describe_replacement, partial};
-use kv_store::{Edit, Mutation, Op, ReadView, Slots, Space, StoredValue, StoredValueRef, slot_of};
+use kv_store::{Edit, Index, Mutation, Op, ReadView, Slots, Space, StoredValue, StoredValueRef, slot_of};
 use tokio::sync::mpsc;
 
 use super::digest::Check;
@@ -26,6 +26,8 @@ const BATCH_OPS_MAX: usize = if cfg!(test) { 1 } else { 512 };
 const BATCH_BYTES_MAX: usize = 256 << 10;
 /// A page ends after so many stored keys, moving or not.
 const PAGE_KEYS_MAX: usize = if cfg!(test) { 3 } else { 4096 };
+/// A page ends after so many bytes of keys, whatever the rate limit.
+pub(super) const PAGE_BYTES_MAX: u64 = 256 << 10;
 /// Most memory of the changes that wait.
 const BACKLOG_BYTES_MAX: usize = 256 << 20;
 /// After so many rounds in a row with a difference in one key, it gives up.
@@ -55,6 +57,8 @@ pub(super) struct Transfer<'a> {
     newest: ReadView,
     /// The keys from this one on have not been copied.
     uncopied: Option<Bytes>,
+    /// The keys that were created from this entry on are newer than the transfer.
+    new_since: Option<Index>,
     /// The keys that have changed, with their edits unless they are sent whole.
     backlog: BTreeMap<Bytes, Option<Vec<Edit>>>,
     backlog_bytes: usize,
@@ -67,6 +71,8 @@ pub(super) struct Transfer<'a> {
     pub(super) call_time_max: Duration,
     pub(super) keys_copied: u64,
     pub(super) bytes_sent: u64,
+    /// The part of `bytes_sent` that counts against the rate limit.
+    pub(super) limited_bytes: u64,
 }
 
 #[derive(Default)]
@@ -104,6 +110,7 @@ impl<'a> Transfer<'a> {
             newest: state.clone(),
             state,
             uncopied: Some(Bytes::new()),
+            new_since: None,
             backlog: BTreeMap::new(),
             backlog_bytes: 0,
             batch: Batch::default(),
@@ -113,35 +120,52 @@ impl<'a> Transfer<'a> {
             call_time_max: WORK_TIME_MAX,
             keys_copied: 0,
             bytes_sent: 0,
+            limited_bytes: 0,
         })
     }
 
     /// Copies about so many bytes of further keys, right after a round. Returns the key at which it
     /// goes on, if any.
+    ///
+    /// New keys count neither here nor against the rate limit. With rising names, they could
+    /// otherwise stay ahead of the copy forever.
     pub(super) async fn copy_page(&mut self, bytes_max: u64) -> Result<Option<Bytes>, Failure> {
         let Some(from) = self.uncopied.take() else { return Ok(None) };
         // The changes up to the newest state are not in the backlog for these keys.
         let state = self.newest.clone();
-        let mut page = Vec::new();
-        let mut bytes = 0;
+        let mut old_keys = Vec::new();
+        let mut new_keys = Vec::new();
+        let mut old_bytes = 0;
+        let mut new_bytes = 0;
         for (count, (key, stored)) in state.stored_range(&from, None).enumerate() {
-            if count == PAGE_KEYS_MAX || bytes >= bytes_max {
+            if count == PAGE_KEYS_MAX || old_bytes >= bytes_max || old_bytes + new_bytes >= PAGE_BYTES_MAX {
                 self.uncopied = Some(Bytes::copy_from_slice(key));
                 break;
             }
             if self.slots.contains(slot_of(key)) {
-                bytes += key.len() as u64 + stored.size_bytes();
-                page.push(Bytes::copy_from_slice(key));
+                let is_new = self.new_since.is_some_and(|first| stored.created >= first);
+                let (keys, bytes) =
+                    if is_new { (&mut new_keys, &mut new_bytes) } else { (&mut old_keys, &mut old_bytes) };
+                *bytes += key.len() as u64 + stored.size_bytes();
+                keys.push(Bytes::copy_from_slice(key));
             }
         }
-        for key in page {
+
+        let sent_before = self.bytes_sent;
+        self.copy_keys(&state, old_keys).await?;
+        self.limited_bytes += self.bytes_sent - sent_before;
+        self.copy_keys(&state, new_keys).await?;
+        Ok(self.uncopied.clone())
+    }
+
+    async fn copy_keys(&mut self, state: &ReadView, keys: Vec<Bytes>) -> Result<(), Failure> {
+        for key in keys {
             if let Some(stored) = state.get(&key) {
                 self.send_whole(key, Some(stored)).await?;
                 self.keys_copied += 1;
             }
         }
-        self.flush().await?;
-        Ok(self.uncopied.clone())
+        self.flush().await
     }
 
     /// Compares the keys from `from` on, right after a round. Returns the key at which it goes on,
@@ -220,8 +244,17 @@ impl<'a> Transfer<'a> {
 
     /// Moves the newest changes to the backlog.
     fn collect(&mut self) -> Result<(), Failure> {
-        let mutations;
-        (mutations, self.newest) = (self.changes)()?;
+        let (mutations, newest) = (self.changes)()?;
+        let before = replace(&mut self.newest, newest);
+        if self.new_since.is_none() {
+            self.new_since = mutations.iter().find_map(|mutation| match mutation {
+                Mutation::Key { space: Space::ZERO, key, .. } if before.get(key).is_none() => {
+                    self.newest.get(key).map(|stored| stored.created)
+                }
+                _ => None,
+            });
+        }
+
         for mutation in mutations {
             match mutation {
                 Mutation::Key { space: Space::ZERO, key, edit } => match edit {

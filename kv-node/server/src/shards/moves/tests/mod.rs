@@ -13,6 +13,7 @@ mod lag;
 mod node;
 mod parked;
 mod rehash;
+mod rising;
 mod workload;
 mod world;
 
