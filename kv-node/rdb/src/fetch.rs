@@ -14,7 +14,7 @@ use kv_store::description::Piece;
 
 use crate::held::release;
 pub use crate::types::hash::ELEMENT_EXPIRY_PROBE;
-pub use crate::types::json::DOCUMENT_COMMAND;
+pub use crate::types::json::{DOCUMENT_COMMAND, DocumentText};
 use crate::types::stream::producers::Settings;
 pub use crate::types::stream::producers::{Producers, SETTINGS_REQUEST};
 use crate::types::{self, KindCommands};

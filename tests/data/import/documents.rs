@@ -1,5 +1,6 @@
 //! Cutovers from a server whose JSON documents cannot be copied by their dumps or commands. It is a
-//! mock with one document, which reads one number a bit off, as Redis does.
+//! mock with one document, which reads one number a bit off, or shows one in a short form, as Redis
+//! does.
 
 use std::io::{BufReader, Write};
 use std::net::{TcpListener, TcpStream};
@@ -15,6 +16,8 @@ const STORED: &str = "0.1";
 const EXPIRY_MS: i64 = 7_000_000_000_000;
 /// `ReJSON-RL` in its version 9.
 const UNKNOWN_ID: u64 = 0x45e2_5238_df91_2c09;
+/// In its version 4, which is CBOR.
+pub(super) const CBOR_ID: u64 = 0x45e2_5238_df91_2c04;
 
 /// The moment of a cutover at which a client writes to the document.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -29,6 +32,8 @@ enum Moment {
 struct Source {
     moment: Moment,
     items: Vec<&'static str>,
+    /// The reply to `DUMP`.
+    dump: Vec<u8>,
     stream: Vec<u8>,
     replica: Option<TcpStream>,
     reads_count: usize,
@@ -36,12 +41,12 @@ struct Source {
 
 impl Source {
     /// Returns its URL.
-    fn start(moment: Moment) -> String {
+    fn start(moment: Moment, [written, shown]: [&'static str; 2], dump: Vec<u8>) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let url = format!("redis://{}", listener.local_addr().expect("it is bound"));
-        let stream = aof_of(&several(&format!("JSON.SET k $ [{WRITTEN}]; PEXPIREAT k {EXPIRY_MS}")));
+        let stream = aof_of(&several(&format!("JSON.SET k $ [{written}]; PEXPIREAT k {EXPIRY_MS}")));
         let source =
-            Arc::new(Mutex::new(Source { moment, items: vec![STORED], stream, replica: None, reads_count: 0 }));
+            Arc::new(Mutex::new(Source { moment, items: vec![shown], dump, stream, replica: None, reads_count: 0 }));
 
         std::thread::spawn(move || {
             for connection in listener.incoming().flatten() {
@@ -86,11 +91,11 @@ impl Source {
             ["EXISTS", _] => b":1\r\n".to_vec(),
             ["TYPE", _] => b"+ReJSON-RL\r\n".to_vec(),
             ["PEXPIRETIME", _] => format!(":{EXPIRY_MS}\r\n").into(),
-            ["DUMP", _] => bulk(&[&[7], &module_id(UNKNOWN_ID)[..], &[0, 15, 0], &[0; 8]].concat()),
+            ["DUMP", _] => self.dump.clone(),
             ["JSON.GET", _] => {
-                // The first read is that of the comparison.
+                // The first two reads are those of the comparison.
                 self.reads_count += 1;
-                if self.reads_count == 2 {
+                if self.reads_count == 3 {
                     self.append_at(Moment::Copy);
                 }
                 bulk(format!("[{}]", self.items.join(",")).as_bytes())
@@ -102,6 +107,11 @@ impl Source {
 
 fn bulk(bytes: &[u8]) -> Vec<u8> {
     [format!("${}\r\n", bytes.len()).as_bytes(), bytes, b"\r\n"].concat()
+}
+
+/// The reply with a payload of a module's type.
+fn dump(id: u64, data: &[u8]) -> Vec<u8> {
+    bulk(&[&[7], &module_id(id)[..], data, &[0, 15, 0], &[0; 8]].concat())
 }
 
 fn serve(mut connection: &TcpStream, source: &Mutex<Source>) -> std::io::Result<()> {
@@ -126,11 +136,31 @@ fn a_cutover_copies_the_text_of_a_document_that_differs_or_has_an_unknown_encodi
         (Moment::Pause, &[], COPIED, "[0.1,0.1]"),
         (Moment::Never, &["--scan"], "copied 1 keys", "[0.1]"),
     ] {
-        let url = Source::start(moment);
+        let url = Source::start(moment, [WRITTEN, STORED], dump(UNKNOWN_ID, b""));
         import(&cluster.address(1), &[&["--from", &url, "--flush", "--cut-over"], options].concat(), 0, printed);
 
         let mut node = connect(&cluster, 1);
         assert_eq!(node.ask("JSON.GET k").text().as_deref(), Some(expected));
         assert_eq!(node.ask("PEXPIRETIME k").integer(), Some(EXPIRY_MS));
+    }
+}
+
+#[test]
+fn a_number_of_16_bits_stays_exact_although_redis_shows_it_shorter() {
+    let typed_array = dump(CBOR_ID, b"\x05\x05\xd8\x54\x42\xb1\x5c");
+    let refusal = b"-ERR unknown command\r\n".to_vec();
+
+    let cluster = one_node();
+    for (written, dump, options, is_copied_again) in [
+        ("300.25", &typed_array, &[][..], false),
+        ("300.25", &refusal, &[], false),
+        ("300.25", &typed_array, &["--scan"], false),
+        ("7", &typed_array, &[], true),
+    ] {
+        let url = Source::start(Moment::Never, [written, "300.3"], dump.clone());
+        let printed =
+            import(&cluster.address(1), &[&["--from", &url, "--flush", "--cut-over"], options].concat(), 0, "");
+        assert_eq!(printed.contains("JSON documents again"), is_copied_again, "{printed}");
+        assert_eq!(connect(&cluster, 1).ask("JSON.GET k").text().as_deref(), Some("[300.25]"), "{printed}");
     }
 }

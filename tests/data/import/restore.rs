@@ -3,6 +3,8 @@
 use kv_store::{GroupOp, Op, Space, StreamId, StreamOp};
 
 use super::data::{DATABASES, Streams, expect_equal, fill};
+use super::documents::CBOR_ID;
+use super::json::module_id;
 use super::server::Redis;
 use super::{connect, one_node};
 use crate::cluster::resp::{Connection, Reply, Request, several, words};
@@ -60,6 +62,25 @@ fn every_type_is_restored_through_a_follower() {
     relative[2] = "9000000".into();
     let ttl = node.ask_all(&[relative, words("TTL hash:20")])[1].integer();
     assert!(ttl.is_some_and(|ttl| (8900..=9001).contains(&ttl)), "{ttl:?}");
+}
+
+#[test]
+fn a_small_payload_with_millions_of_numbers_is_refused_without_converting_them() {
+    const RUNS_COUNT: u32 = 180_000;
+
+    // Each run of LZF repeats 264 bytes. The first number is not finite, so converting it would
+    // give another error.
+    let numbers_bytes = 4 + 264 * RUNS_COUNT;
+    let head = [&b"\xd8\x54\x5a"[..], &numbers_bytes.to_be_bytes(), b"\x00\x7e\x55\x35"].concat();
+    let compressed = [&[head.len() as u8 - 1], &head[..], &b"\xe0\xff\x01".repeat(RUNS_COUNT as usize)].concat();
+    let lengths =
+        [compressed.len() as u32, 7 + numbers_bytes].map(|bytes| [&[0x80], &bytes.to_be_bytes()[..]].concat());
+    let payload =
+        [&[7], &module_id(CBOR_ID)[..], &[5, 0xc3], &lengths.concat(), &compressed, &[0, 15, 0], &[0; 8]].concat();
+
+    let cluster = one_node();
+    let reply = last(&mut connect(&cluster, 1), &[[words("RESTORE k 0"), vec![payload]].concat()]);
+    assert!(reply.starts_with("-ERR the value is too large"), "{reply}");
 }
 
 #[test]

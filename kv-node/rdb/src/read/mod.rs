@@ -150,7 +150,8 @@ pub fn read_file<E: From<ReadError>>(
 ) -> Result<u64, E> {
     let mut input = Input::new(source);
     let version = read_version(&mut input)?;
-    let mut reader = Reader { input, is_valkey: version == VALKEY_VERSION, templates: Templates::default(), visit };
+    let is_valkey = version == VALKEY_VERSION;
+    let mut reader = Reader { input, is_valkey, templates: Templates::default(), document_bytes_max: None, visit };
     reader.records()?;
     let Reader { mut input, .. } = reader;
     if version >= FIRST_VERSION_WITH_CHECKSUM {
@@ -161,6 +162,16 @@ pub fn read_file<E: From<ReadError>>(
         }
     }
     Ok(input.offset())
+}
+
+/// How far a payload may expand. These limits cover what is expanded before it becomes parts, or
+/// never does, like the removed entries of a stream.
+#[derive(Clone, Copy)]
+pub struct Budget {
+    /// All its compressed strings together.
+    pub decompressed_bytes: u64,
+    /// The stored form of a JSON document.
+    pub document_bytes: usize,
 }
 
 /// A `DUMP` payload whose checksum is right, if it has one.
@@ -205,22 +216,46 @@ impl<'a> Payload<'a> {
         Input::new(&mut rest).length().is_ok_and(|id| types::json::has_unknown_version(ModuleType(id)))
     }
 
-    pub fn read<E: From<ReadError>>(self, visit: &mut dyn FnMut(Part<'_>) -> Result<(), E>) -> Result<(), E> {
-        self.read_within(u64::MAX, visit)
+    /// The type of a module's value, and the string of up to `bytes_max` with which its data begin.
+    pub(crate) fn module_string(self, bytes_max: u64) -> Option<(ModuleType, Vec<u8>)> {
+        let mut rest = self.typed_value.strip_prefix(&[MODULE])?;
+        let mut input = Input::new(&mut rest);
+        let id = ModuleType(input.length().ok()?);
+        if input.length().ok()? != u64::from(module::STRING) {
+            return None;
+        }
+        Some((id, input.string_up_to(bytes_max).ok()?.ok()?))
     }
 
-    /// The same, unless its compressed strings expand to more than so many bytes in all. `visit`
-    /// cannot tell that: it does not see the removed entries of a stream.
+    /// Calls `visit` with its parts. A value beyond the limits of the store is among them as
+    /// [`Part::Unsupported`].
+    pub fn read<E: From<ReadError>>(self, visit: &mut dyn FnMut(Part<'_>) -> Result<(), E>) -> Result<(), E> {
+        self.read_with(None, visit)
+    }
+
+    /// The same, but it ends with [`Cause::TooLarge`] as soon as it exceeds the budget.
     pub fn read_within<E: From<ReadError>>(
         self,
-        budget_bytes: u64,
+        budget: Budget,
+        visit: &mut dyn FnMut(Part<'_>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        self.read_with(Some(budget), visit)
+    }
+
+    fn read_with<E: From<ReadError>>(
+        self,
+        budget: Option<Budget>,
         visit: &mut dyn FnMut(Part<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
         let mut source = self.typed_value;
         let visit = &mut |item: Item<'_>| if let Item::Part(part) = item { visit(part) } else { Ok(()) };
-        let input = Input::with_budget(&mut source, budget_bytes);
-        let mut reader =
-            Reader { input, is_valkey: self.version >= VALKEY_VERSION, templates: Templates::default(), visit };
+        let mut reader = Reader {
+            input: Input::with_budget(&mut source, budget.map_or(u64::MAX, |budget| budget.decompressed_bytes)),
+            is_valkey: self.version >= VALKEY_VERSION,
+            templates: Templates::default(),
+            document_bytes_max: budget.map(|budget| budget.document_bytes),
+            visit,
+        };
         let code = reader.input.byte()?;
         let is_newer = self.version > *REDIS_VERSIONS.end() && self.version != VALKEY_VERSION;
         if is_newer && !reader.knows(code) {
@@ -250,6 +285,8 @@ pub(crate) struct Reader<'a, E> {
     pub(crate) input: Input<'a>,
     pub(crate) is_valkey: bool,
     pub(crate) templates: Templates,
+    /// That of the [`Budget`], if it has one.
+    pub(crate) document_bytes_max: Option<usize>,
     visit: &'a mut dyn FnMut(Item<'_>) -> Result<(), E>,
 }
 

@@ -153,9 +153,24 @@ fn every_cut_and_every_changed_byte_is_refused() {
 #[test]
 fn compressed_strings_share_the_budget_of_their_payload() {
     let payload = Payload { typed_value: b"\x01\x02\xc3\x05\x0a\x01ab\xc0\x01\xc3\x05\x0a\x01ab\xc0\x01", version: 12 };
-    let read = |budget_bytes| payload.read_within::<ReadError>(budget_bytes, &mut |_| Ok(()));
+    let read = |decompressed_bytes| {
+        payload.read_within::<ReadError>(Budget { decompressed_bytes, document_bytes: 0 }, &mut |_| Ok(()))
+    };
     assert!(read(20).is_ok());
     assert!(matches!(read(19).unwrap_err().cause, Cause::TooLarge));
+}
+
+#[test]
+fn a_document_beyond_the_budget_is_refused_before_its_first_piece() {
+    let documents: [(u8, &[u8]); _] = [(3, b"[1.0,1.0,1.0]"), (4, b"\xd8\x54\x46\x00\x3c\x00\x3c\x00\x3c")];
+    for (version, data) in documents {
+        let value = [b"\x07\x81\x45\xe2\x52\x38\xdf\x91\x2c", &[version, 5, data.len() as u8][..], data, &[0]].concat();
+        let payload = Payload { typed_value: &value, version: 14 };
+        let within = |document_bytes| Budget { decompressed_bytes: 0, document_bytes };
+        assert!(payload.read_within::<ReadError>(within(26), &mut |_| Ok(())).is_ok());
+        let refused = payload.read_within::<ReadError>(within(25), &mut |part| panic!("{part:?}"));
+        assert!(matches!(refused.unwrap_err().cause, Cause::TooLarge));
+    }
 }
 
 #[test]

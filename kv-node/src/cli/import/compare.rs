@@ -9,6 +9,7 @@ use kv_node_rdb::fetch::Scope;
 use kv_node_resp::Frame;
 
 use super::digest::{Depth, Digest, Knows, absent, digests};
+use super::documents::{self, DOCUMENTS_AT_ONCE};
 use super::error::Error;
 use super::load::Keys;
 use super::shards::Primary;
@@ -226,6 +227,19 @@ impl<'a> Comparer<'a> {
                 let digests = lane.retry(|client| digests(client, Knows::of_cluster(), (database, &own), scope))?;
                 ours.extend(own.into_iter().zip(digests));
             }
+
+            // A digest cannot tell a number from the short form in which Redis shows it.
+            let differs = |key: &&(u64, Bytes)| {
+                let [theirs, ours] = [&theirs, &ours].map(|digests| digests.get(&key.1).and_then(Option::as_ref));
+                are_different_documents(theirs, ours)
+            };
+            let suspects: Vec<_> = chunk.iter().filter(differs).cloned().collect();
+            for name in self.equal_documents(host, &suspects)? {
+                if let (Some(Some(theirs)), Some(Some(ours))) = (theirs.get(&name), ours.get_mut(&name)) {
+                    ours.value = theirs.value;
+                }
+            }
+
             let tolerance_ms =
                 if self.primaries.iter().all(|(_, knows)| knows.deadlines) { 0 } else { EXPIRY_MARGIN_MS };
             let keeps_ids = host.target().keeps_ids()?;
@@ -241,10 +255,7 @@ impl<'a> Comparer<'a> {
                     true => self.rounded.insert(key.clone()),
                     false => self.rounded.remove(key),
                 };
-                let is_in_document = theirs
-                    .as_ref()
-                    .zip(ours.as_ref())
-                    .is_some_and(|(theirs, ours)| theirs.is_document && ours.is_document && theirs.value != ours.value);
+                let is_in_document = are_different_documents(theirs.as_ref(), ours.as_ref());
                 let is_late = |theirs: &&Digest| {
                     ours.as_ref().is_some_and(|ours| {
                         ours.value == theirs.value && (theirs.deadline_ms..u64::MAX).contains(&ours.deadline_ms)
@@ -266,6 +277,27 @@ impl<'a> Comparer<'a> {
         Ok(found)
     }
 
+    /// Reads documents of one database from both sides, and returns the names of the equal ones.
+    fn equal_documents(&mut self, host: &mut dyn Host, keys: &[(u64, Bytes)]) -> Result<Vec<Bytes>, Error> {
+        let mut equal = Vec::new();
+        for chunk in keys.chunks(DOCUMENTS_AT_ONCE) {
+            let theirs = self.on_redis(|all| {
+                let mut theirs = Vec::new();
+                for (primary, knows) in all {
+                    theirs.extend(documents::read(primary, *knows, chunk)?);
+                }
+                Ok(theirs)
+            })?;
+            for lane in host.target().lanes() {
+                let own: Vec<_> = theirs.iter().filter(|document| lane.has(&document.key.1)).collect();
+                if !own.is_empty() {
+                    equal.extend(lane.retry(|client| documents::equal_in_cluster(client, chunk[0].0, &own))?);
+                }
+            }
+        }
+        Ok(equal)
+    }
+
     fn on_redis<T>(&mut self, mut work: impl FnMut(&mut [(Primary, Knows)]) -> Result<T, Error>) -> Result<T, Error> {
         reconnecting(|| {
             if self.primaries.is_empty() {
@@ -275,6 +307,10 @@ impl<'a> Comparer<'a> {
             work(&mut self.primaries).inspect_err(|_| self.primaries.clear())
         })
     }
+}
+
+fn are_different_documents(theirs: Option<&Digest>, ours: Option<&Digest>) -> bool {
+    theirs.zip(ours).is_some_and(|(theirs, ours)| theirs.is_document && ours.is_document && theirs.value != ours.value)
 }
 
 fn how_different(

@@ -240,7 +240,7 @@ impl Loader {
     /// Gives a key the document that Redis has returned for it.
     pub(super) fn replace_document(&mut self, document: Document) -> Result<(), Error> {
         self.replace_with(document.key, document.deadline_ms, |this| {
-            read_document(&document.text, &mut |part| this.part(part))?;
+            read_document(&document.value.text, &mut |part| this.part(part))?;
             this.build(Builder::finish)
         })
     }

@@ -246,7 +246,7 @@ impl<'a> Copier<'a> {
         self.copy_documents(&unreadable)
     }
 
-    /// Gives these keys the documents that Redis has now, without their dumps.
+    /// Gives these keys the documents that Redis has now, even if their dumps cannot be read.
     fn copy_documents(&mut self, keys: &[(u64, Bytes)]) -> Result<(), Error> {
         for chunk in keys.chunks(DOCUMENTS_AT_ONCE) {
             for (primary, knows) in &mut self.primaries {

@@ -12,6 +12,7 @@ use super::{DEPTH_MAX, NAME_BYTES_MAX, extra_levels};
 
 const TOO_DEEP: &str = "recursion limit exceeded";
 const NAME_TOO_LONG: &str = "the name of a member exceeds 64 KiB";
+const TOO_LARGE: &str = "too large";
 const INVALID_ESCAPE: &str = "invalid escape";
 const INVALID_NUMBER: &str = "invalid number";
 
@@ -39,10 +40,24 @@ impl Binary {
     ///
     /// The text is not one JSON value in UTF-8, or exceeds [`DEPTH_MAX`] or [`NAME_BYTES_MAX`].
     pub fn parse(text: &[u8]) -> Result<Binary, ParseError> {
+        Binary::parse_up_to(text, usize::MAX)
+    }
+
+    /// The same, but it stops with `None` as soon as the value exceeds `bytes_max`.
+    #[doc(hidden)]
+    pub fn parse_within(text: &[u8], bytes_max: usize) -> Result<Option<Binary>, ParseError> {
+        match Binary::parse_up_to(text, bytes_max) {
+            Err(ParseError { reason: TOO_LARGE, .. }) => Ok(None),
+            parsed => parsed.map(|value| Some(value).filter(|value| value.0.len() <= bytes_max)),
+        }
+    }
+
+    fn parse_up_to(text: &[u8], bytes_max: usize) -> Result<Binary, ParseError> {
         let (at, reason) = match str::from_utf8(text) {
             Err(error) => (error.valid_up_to(), "invalid UTF-8"),
             Ok(text) => {
-                let mut parser = Parser { text, at: 0, out: Writer(Vec::with_capacity(text.len() + 8)) };
+                let out = Writer(Vec::with_capacity(text.len().min(bytes_max) + 8));
+                let mut parser = Parser { text, at: 0, out, bytes_max };
                 match parser.value(DEPTH_MAX) {
                     Ok(()) if parser.peek().is_none() => return Ok(Binary(parser.out.0)),
                     Ok(()) => (parser.at, "trailing characters"),
@@ -60,6 +75,7 @@ struct Parser<'a> {
     text: &'a str,
     at: usize,
     out: Writer,
+    bytes_max: usize,
 }
 
 type Parsed<T = ()> = Result<T, &'static str>;
@@ -119,6 +135,9 @@ impl<'a> Parser<'a> {
         while !self.accept_after_space(if is_object { b'}' } else { b']' }) {
             if self.out.0.len() > start && !self.accept(b",") {
                 return Err(if is_object { "expected `,` or `}`" } else { "expected `,` or `]`" });
+            }
+            if self.out.0.len() > self.bytes_max {
+                return Err(TOO_LARGE);
             }
             let name_bytes = if is_object { self.name()? } else { 0 };
             self.value(depth_max.checked_sub(extra_levels(name_bytes)).ok_or(TOO_DEEP)?)?;

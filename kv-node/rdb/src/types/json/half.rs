@@ -29,9 +29,21 @@ impl Half {
         if bits & SIGN == 0 { magnitude } else { -magnitude }
     }
 
-    /// The number that clients of Redis see: a whole number as it is, and otherwise the one with
-    /// the fewest digits that rounds to these bits.
-    pub(super) fn shortest(self, bits: u16) -> f64 {
+    /// What Redis shows for a number in an array of this type, if the type holds it exactly.
+    pub(super) fn short_form(self, exact: f64) -> Option<f64> {
+        // Magnitudes rise with their bits, so this is a binary search.
+        let mut bits = 0;
+        for bit in (0..SIGN.ilog2()).rev() {
+            if self.value(bits | 1 << bit) <= exact.abs() {
+                bits |= 1 << bit;
+            }
+        }
+        (self.value(bits) == exact.abs()).then(|| self.shortest(bits).copysign(exact))
+    }
+
+    /// A whole number as it is, and otherwise the one with the fewest digits that rounds to these
+    /// bits.
+    fn shortest(self, bits: u16) -> f64 {
         let exact = self.value(bits);
         if exact.is_nan() || exact.fract() == 0.0 {
             return exact;
@@ -65,7 +77,8 @@ mod tests {
     #[test]
     fn the_shortest_numbers_keep_the_order_of_the_exact_ones() {
         for (half, infinity) in [(Half::FLOAT16, 0x7c00), (Half::BFLOAT16, 0x7f80)] {
-            assert!((0..infinity).map(|bits| half.shortest(bits)).is_sorted_by(|a, b| a < b));
+            assert!((0..infinity).map(|bits| half.short_form(half.value(bits)).unwrap()).is_sorted_by(|a, b| a < b));
+            assert_eq!([0.1, 1e39].map(|exact| half.short_form(exact)), [None; 2]);
         }
         let bits = [0x34cd, 0xb4cd, 0x0001, 0x7bff, 0x3555];
         assert_eq!(bits.map(|bits| Half::FLOAT16.shortest(bits)), [0.3, -0.3, 6e-8, 65504.0, 0.3333]);

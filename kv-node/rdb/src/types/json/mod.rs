@@ -2,10 +2,11 @@
 //! JSON text, or since Redis 8.8 [CBOR](cbor).
 
 mod cbor;
+mod exact;
 mod half;
 mod rounding;
 
-use std::{fmt, io};
+use std::io;
 
 use kv_node_resp::Frame;
 use kv_store::Kind;
@@ -14,12 +15,14 @@ use kv_store::values::json::{
     Binary, DOCUMENT_BYTES_MAX, JsonChange, JsonKind, JsonPiece, JsonRef, Number, PathRef, Step, Writer,
 };
 
+use self::cbor::CborError;
+pub use self::exact::DocumentText;
 pub use self::rounding::first_rounded_number;
 use super::{Encoding, KindCommands};
 use crate::commands::{Command, KeyCommands, Receiver, text};
 use crate::fetch::Reading;
 use crate::read::module::{END, ModuleType, STRING};
-use crate::read::{MODULE, Part, ReadError, Reader};
+use crate::read::{Cause, MODULE, Part, ReadError, Reader};
 use crate::write::Dialect;
 use crate::write::encoder::Encoder;
 
@@ -58,16 +61,50 @@ pub(super) fn read<E: From<ReadError>>(reader: &mut Reader<'_, E>, id: ModuleTyp
 
     let is_string = reader.input.length()? == u64::from(STRING);
     reader.input.require(is_string, "JSON document")?;
-    let text = match reader.input.string_up_to(TEXT_BYTES_MAX)? {
-        Ok(data) if id.version() == VERSION_WITH_CBOR => cbor::to_text(&data).map_err(with_error),
-        Ok(text) => Ok(text),
-        Err(length) => Err(format!("a JSON document of {length} bytes")),
+    let data = match reader.input.string_up_to(TEXT_BYTES_MAX)? {
+        Ok(data) => data,
+        Err(length) => {
+            return reader.part(Part::Unsupported(&format!("a JSON document of {length} bytes"))).map(|()| true);
+        }
     };
-    match text {
-        Ok(text) => read_text(&text, &mut |part| reader.part(part))?,
-        Err(what) => reader.part(Part::Unsupported(&what))?,
+
+    let is_cbor = id.version() == VERSION_WITH_CBOR;
+    let bytes_max = reader.document_bytes_max.unwrap_or(DOCUMENT_BYTES_MAX as usize);
+    match if is_cbor { parse_cbor(&data, bytes_max) } else { parse(&data, bytes_max) } {
+        Ok(value) => {
+            let rounded = if is_cbor { None } else { first_rounded_number(&data) };
+            describe(&value, rounded, &mut |part| reader.part(part))?;
+        }
+        Err(Unreadable::TooLarge) if reader.document_bytes_max.is_some() => {
+            return Err(reader.input.error(Cause::TooLarge).into());
+        }
+        Err(unreadable) => reader.part(Part::Unsupported(&unreadable.to_string()))?,
     }
     Ok(true)
+}
+
+/// What a document is that cannot be stored.
+#[derive(Debug, thiserror::Error)]
+enum Unreadable {
+    #[error("a JSON document of more than {DOCUMENT_BYTES_MAX} bytes")]
+    TooLarge,
+    #[error("a JSON document with the error \"{0}\"")]
+    Invalid(String),
+}
+
+fn parse(text: &[u8], bytes_max: usize) -> Result<Binary, Unreadable> {
+    match Binary::parse_within(text, bytes_max) {
+        Ok(value) => value.ok_or(Unreadable::TooLarge),
+        Err(error) => Err(Unreadable::Invalid(error.to_string())),
+    }
+}
+
+fn parse_cbor(data: &[u8], bytes_max: usize) -> Result<Binary, Unreadable> {
+    match cbor::to_text(data, bytes_max) {
+        Ok(text) => parse(&text, bytes_max),
+        Err(CborError::TooLarge) => Err(Unreadable::TooLarge),
+        Err(error) => Err(Unreadable::Invalid(error.to_string())),
+    }
 }
 
 /// Whether this is the type of documents, in an encoding that cannot be read.
@@ -77,18 +114,21 @@ pub(crate) fn has_unknown_version(id: ModuleType) -> bool {
 
 /// Calls `visit` with the parts of the document that has this JSON text.
 pub fn read_text<E>(text: &[u8], visit: &mut dyn FnMut(Part<'_>) -> Result<(), E>) -> Result<(), E> {
-    let value = match Binary::parse(text) {
-        Ok(value) => value,
-        Err(error) => return visit(Part::Unsupported(&with_error(error))),
-    };
-    if let Some(number) = first_rounded_number(text) {
+    match parse(text, DOCUMENT_BYTES_MAX as usize) {
+        Ok(value) => describe(&value, first_rounded_number(text), visit),
+        Err(unreadable) => visit(Part::Unsupported(&unreadable.to_string())),
+    }
+}
+
+fn describe<E>(
+    value: &Binary,
+    rounded: Option<&str>,
+    visit: &mut dyn FnMut(Part<'_>) -> Result<(), E>,
+) -> Result<(), E> {
+    if let Some(number) = rounded {
         visit(Part::Rounded(number))?;
     }
     value.json().describe(&mut |piece| visit(Part::Piece(Piece::Json(piece))))
-}
-
-fn with_error(error: impl fmt::Display) -> String {
-    format!("a JSON document with the error \"{error}\"")
 }
 
 pub(super) fn write(out: &mut Encoder<'_>, document: JsonRef<'_>) -> io::Result<()> {
@@ -184,7 +224,7 @@ fn fetch(reading: &mut Reading) {
             return reading.add(Piece::String { value: text.clone(), deadline_ms: None });
         };
         reading.is_rounded = first_rounded_number(text).is_some();
-        let Ok(()) = Binary::of(|out| write_comparable(out, value.json())).json().describe(&mut |piece| {
+        let Ok(()) = comparable(value.json()).json().describe(&mut |piece| {
             reading.add(Piece::Json(piece));
             Ok::<_, std::convert::Infallible>(())
         });
@@ -193,6 +233,10 @@ fn fetch(reading: &mut Reading) {
 
 /// After the same commands, servers may differ in the order of members, and in whether a whole
 /// number has a fraction of zero.
+fn comparable(value: JsonRef<'_>) -> Binary {
+    Binary::of(|out| write_comparable(out, value))
+}
+
 fn write_comparable(out: &mut Writer, value: JsonRef<'_>) {
     match (value.kind(), value.number()) {
         (kind @ JsonKind::Array, _) => {

@@ -227,7 +227,11 @@ fn next_entry(node: &mut Packed<'_>, base: StreamId, shared: &[Bytes]) -> Option
     let ms = base.ms.wrapping_add_signed(integer()?);
     let sequence = base.sequence.wrapping_add_signed(integer()?);
     let mut fields = Vec::new();
-    if flags & HAS_SHARED_FIELDS == 0 {
+    if flags & IS_REMOVED != 0 {
+        // No limit on pieces sees these fields, so they must be cheap.
+        let count = if flags & HAS_SHARED_FIELDS == 0 { 2 * fields_count(node)? } else { shared.len() };
+        (0..count).try_for_each(|_| node.next().map(drop))?;
+    } else if flags & HAS_SHARED_FIELDS == 0 {
         for _ in 0..fields_count(node)? {
             fields.push((node.next()?.to_bytes(), node.next()?.to_bytes()));
         }

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use kv_node_rdb::ops::{Builder, Unfit};
-use kv_node_rdb::read::{Cause, Part, Payload, ReadError};
+use kv_node_rdb::read::{Budget, Cause, Part, Payload, ReadError};
 use kv_node_resp::Frame;
 use kv_node_util::blocking::block;
 use kv_repl::COMMAND_BYTES_MAX;
@@ -147,9 +147,14 @@ fn deadline(ttl: &[u8], is_absolute: bool) -> Result<Expiry, CommandError> {
     }
 }
 
+/// The budget for a value of up to `bytes_max`, whose encoding may be `factor` times as long.
+fn budget(bytes_max: usize, factor: u64) -> Budget {
+    Budget { decompressed_bytes: factor * bytes_max as u64, document_bytes: bytes_max }
+}
+
 fn string(payload: Payload<'_>) -> Result<Bytes, CommandError> {
     let mut value = Bytes::new();
-    let read = payload.read_within(VALUE_BYTES_MAX as u64, &mut |part| match part {
+    let read = payload.read_within(budget(VALUE_BYTES_MAX, 1), &mut |part| match part {
         Part::Piece(Piece::String { value: bytes, .. }) if bytes.len() <= VALUE_BYTES_MAX => {
             value = bytes;
             Ok(())
@@ -178,7 +183,7 @@ fn collection(
         if bytes > bytes_max { Err(CommandError::ValueLimit(TOO_LARGE)) } else { Ok(()) }
     };
     Payload::new(payload).ok_or(CommandError::other(BAD_CHECKSUM))?.read_within(
-        PACKED_FACTOR_MAX * bytes_max as u64,
+        budget(bytes_max, PACKED_FACTOR_MAX),
         &mut |part| {
             is_empty = false;
             builder.add(part)?;

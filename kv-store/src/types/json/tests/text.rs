@@ -24,6 +24,13 @@ fn texts_are_written_in_one_form() {
 }
 
 #[test]
+fn a_text_is_read_only_up_to_the_limit_of_its_value() {
+    assert!(Binary::parse_within(b"[1.0,1.0]", 18).unwrap().is_some());
+    assert_eq!(Binary::parse_within(b"[1.0,1.0]", 17), Ok(None));
+    assert_eq!(Binary::parse_within(b"[1.0,1.0,never read", 17), Ok(None));
+}
+
+#[test]
 fn an_error_names_its_cause_and_place() {
     for (text, expected) in [
         ("", "EOF while parsing a value at line 1 column 1"),
