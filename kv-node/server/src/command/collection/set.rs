@@ -1,8 +1,8 @@
 //! Commands on sets.
 
 use bytes::Bytes;
-use kv_node_resp::Frame;
-use kv_store::{Kind, SetOp, SetOperator, SetRef, WrongType};
+use kv_node_resp::{Frame, parse_integer};
+use kv_store::{Kind, SetOp, SetOperator, SetRef, StoredValueRef, WrongType};
 
 use super::random::{self, Sample};
 use super::{
@@ -18,6 +18,9 @@ use crate::replication::errors::reply_to_write;
 use crate::spec::flags::{READ, READ_FAST, REMOVE_FAST, WRITE, WRITE_FAST};
 use crate::spec::keys::{self, Keys};
 use crate::spec::{Argument, CommandError};
+
+/// Redis returns up to so many integers in ascending order, and programs rely on that.
+const SORTED_COUNT_MAX: usize = 512;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
@@ -221,10 +224,31 @@ const SCAN: scan::Scan = scan::Scan {
     kind: Kind::Set,
     names_only: None,
     step: |stored, cursor, options| {
-        let (found, next) = SetRef::of(stored)?.scan(cursor, options.count);
+        let (found, next) = match sorted_members(stored).filter(|_| cursor == 0) {
+            Some(all) => (all, 0),
+            None => SetRef::of(stored)?.scan(cursor, options.count),
+        };
         Ok((options.items(found.into_iter().map(|member| (member, ())), |()| None), next))
     },
 };
+
+/// The members of a set of integers that Redis has in ascending order, unless they are stored in
+/// the order of Redis.
+pub(crate) fn sorted_members(stored: Option<StoredValueRef<'_>>) -> Option<Vec<&[u8]>> {
+    let set = SetRef::of(stored).ok()?;
+    if stored?.is_packed() || set.len() > SORTED_COUNT_MAX as u64 {
+        return None;
+    }
+    in_ascending_order(set.iter())
+}
+
+/// `None` unless all are integers.
+fn in_ascending_order<'a>(members: impl Iterator<Item = &'a [u8]>) -> Option<Vec<&'a [u8]>> {
+    let numbered = members.map(|member| Some((parse_integer(member)?, member)));
+    let mut numbered: Vec<(i64, &[u8])> = numbered.collect::<Option<_>>()?;
+    numbered.sort_unstable_by_key(|(number, _)| *number);
+    Some(numbered.into_iter().map(|(_, member)| member).collect())
+}
 
 fn pop(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let (count, reply): (u64, fn(Popped) -> Frame) = match &request[2..] {
@@ -250,7 +274,12 @@ fn are_members(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError
 }
 
 fn members(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    read(&request[1], cost_of(&request[1..]), |stored| Ok(Frame::Set(SetRef::of(stored)?.iter().map(bulk).collect())))
+    read(&request[1], cost_of(&request[1..]), |stored| {
+        Ok(Frame::Set(match sorted_members(stored) {
+            Some(sorted) => sorted.into_iter().map(bulk).collect(),
+            None => SetRef::of(stored)?.iter().map(bulk).collect(),
+        }))
+    })
 }
 
 fn random_members(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
@@ -270,7 +299,20 @@ fn sets<'a>(view: &'a CountedView<'_>, keys: &[Bytes]) -> Result<Vec<SetRef<'a>>
 
 fn combine(request: &[Bytes], operator: SetOperator) -> Result<Action, CommandError> {
     let keys = request[1..].to_vec();
-    read_many(cost_of(&keys), move |view| Ok(Frame::Set(operator.combine(&sets(view, &keys)?).map(bulk).collect())))
+    read_many(cost_of(&keys), move |view| {
+        let stored: Vec<_> = keys.iter().map(|key| view.get(key)).collect();
+        let sets = stored.iter().map(|one| SetRef::of(*one)).collect::<Result<Vec<_>, _>>()?;
+        let mut members = operator.combine(&sets);
+        let mut first: Vec<_> = members.by_ref().take(SORTED_COUNT_MAX + 1).collect();
+
+        // An intersection has the order of its smallest set. That of a packed one is right.
+        let smallest = stored.iter().flatten().min_by_key(|one| one.elements_count());
+        let is_in_order = operator == SetOperator::Intersection && smallest.is_some_and(StoredValueRef::is_packed);
+        if !is_in_order && first.len() <= SORTED_COUNT_MAX {
+            first = in_ascending_order(first.iter().copied()).unwrap_or(first);
+        }
+        Ok(Frame::Set(first.into_iter().chain(members).map(bulk).collect()))
+    })
 }
 
 fn store(request: &[Bytes], operator: SetOperator) -> Result<Action, CommandError> {

@@ -9,6 +9,7 @@ use kv_store::{End, Kind, ListOp, ListRef, OP_KEYS_MAX, Origin, Score, SetRef, S
 
 use crate::command::args::Arguments;
 use crate::command::collection::hash::field_of;
+use crate::command::collection::set::sorted_members;
 use crate::command::collection::{KEY, bulk, cost_of, parse_score};
 use crate::command::read::TOO_MANY_ELEMENTS;
 use crate::command::table::Command;
@@ -143,8 +144,11 @@ impl Sort {
         let is_reversed = self.keeps_order && self.is_descending && kind != Kind::Set;
         let ranks = if self.keeps_order { self.take_page(len, is_reversed) } else { 0..len };
         let mut elements: Vec<&[u8]> = match kind {
-            Kind::Set if ranks == (0..len) => SetRef::of(stored)?.iter().collect(),
-            Kind::Set => SetRef::of(stored).map(|set| ranks.filter_map(|rank| set.nth(rank)).collect())?,
+            Kind::Set => match sorted_members(stored) {
+                Some(sorted) => sorted[ranks.start as usize..ranks.end as usize].to_vec(),
+                None if ranks == (0..len) => SetRef::of(stored)?.iter().collect(),
+                None => SetRef::of(stored).map(|set| ranks.filter_map(|rank| set.nth(rank)).collect())?,
+            },
             Kind::SortedSet => SortedSetRef::of(stored)?.range(ranks).map(|(member, _)| member).collect(),
             // Any other type is the wrong one.
             _ => ListRef::of(stored)?.range(ranks).collect(),
