@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use kv_repl::transport::memory::MemoryNetwork;
+use kv_repl::types::Levels;
 use kv_repl::{ReplicaConfig, ReplicatedStore};
 
 use crate::cluster::resp::{Connection, Reply};
@@ -16,11 +17,18 @@ pub(crate) const OPTIONS: [&str; 4] =
 const CHOSEN: [&str; 4] = ["104857600", "allkeys-lru", "oE", "2"];
 const DEFAULTS: [&str; 4] = ["0", "noeviction", "", "2"];
 /// The release at whose levels a new cluster stops with these options.
-const HELD: Release = Release::OfAfaa303f;
+const HELD: Release = Release::Of19b04c3e;
 const MARKER: &str = "checkpoints/bootstrapping";
 
 /// Makes the directories of an empty cluster at the first level, as release 0.1.0 has left them.
 pub(crate) fn found_at_first_level(dirs: &[PathBuf]) {
+    found_at_levels_of(Release::Of31b17bd, dirs);
+}
+
+/// The same at the levels of any release. Above the first one, the cluster must have one node.
+pub(crate) fn found_at_levels_of(release: Release, dirs: &[PathBuf]) {
+    let mut levels = Levels::default();
+    (levels.replication, levels.machine) = release.levels();
     let network = MemoryNetwork::new();
     let peers: Vec<_> = (1..=dirs.len() as u64).map(|id| (id, id.to_string())).collect();
 
@@ -34,6 +42,9 @@ pub(crate) fn found_at_first_level(dirs: &[PathBuf]) {
         }
         for store in &stores {
             store.wait_ready(PATIENCE).await.expect("it gets a leader");
+        }
+        if release != Release::Of31b17bd {
+            stores[0].members().raise_level_up_to(levels).await.expect("the level rises");
         }
         for store in stores {
             store.shutdown().await;
@@ -127,12 +138,15 @@ fn a_kill_after_any_entry_gives_the_same_restored_cluster() {
 }
 
 #[test]
-fn a_restored_alias_gets_its_level_although_the_upgrade_is_held() {
+fn a_restored_long_hash_gets_its_level_although_the_upgrade_is_held() {
     let mut node = Cluster::prepare_one();
-    restore_after(&node, &["FT.CREATE index SCHEMA t TEXT", "FT.ALIASADD alias index"]);
+    let fields: String = (0..100).map(|number| format!(" {number} {number:064}")).collect();
+    restore_after(&node, &[&format!("HSET h{fields}")]);
     node.run_with(1, &OPTIONS);
-    let (_, reply) = first_reply(&node.address(1), "FT.ALIASDEL alias");
-    assert!(!reply.is_error(), "{reply:?}");
+    assert_eq!(first_reply(&node.address(1), "HSET h 100 last").1.integer(), Some(1));
+
+    let (_, names) = first_reply(&node.address(1), "HKEYS h");
+    assert!(names.items().iter().map(Reply::text).eq((0..=100).map(|number| Some(number.to_string()))), "{names:?}");
 }
 
 #[test]

@@ -4,7 +4,8 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::{KEYS, Sharded, shown};
-use crate::cluster::{eventually, paced};
+use crate::cluster::{Release, eventually, paced};
+use crate::operations::bootstrap::found_at_levels_of;
 
 const CREATE: &str = "FT.CREATE i PREFIX 1 k: SCHEMA n NUMERIC v VECTOR FLAT 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2";
 const COUNT: &str = "FT.SEARCH i * LIMIT 0 0";
@@ -138,6 +139,7 @@ fn a_shard_that_holds_its_upgrade_gets_no_alias_and_keeps_new_indexes_at_the_fir
     cluster.expect_soon(0, 0, "SET a 1", "+OK");
     assert_eq!(cluster.ask(0, 0, CREATE), "+OK");
     cluster.expect_soon(0, 0, "FT.ALIASUPDATE a i", "+OK");
+    found_at_levels_of(Release::OfAfaa303f, &[cluster.dir.path().join("1-0")]);
     cluster.run_with(1, 0, &[cluster.shard_options(1, 2), vec!["--hold-upgrade".to_owned()]].concat());
     cluster.add(1);
 

@@ -61,12 +61,6 @@ pub fn find(state: &ReadView, name: &[u8]) -> Result<Option<Definition>> {
     Ok(Some(definition.with_formula(formula)))
 }
 
-/// Whether a state has an alias or a definition that release 0.1.4 does not understand.
-pub fn has_newer_items(state: &ReadView) -> bool {
-    let is_newer = |name: &Bytes| matches!(find(state, name), Ok(Some(definition)) if definition.has_newer_words());
-    crate::aliases::all(state).next().is_some() || names(state).iter().any(is_newer)
-}
-
 /// The words of `FT.CREATE` after the name; `None` if there is no such index, or they are unknown.
 pub fn words(state: &ReadView, name: &[u8]) -> Option<Vec<Bytes>> {
     decode(stored(state, name)?)

@@ -22,8 +22,6 @@ use crate::storage::large::{CollectionBuilder, LargeBuf};
 use crate::storage::packed;
 
 const FIRST_LABEL: u64 = 1 << 63;
-/// Most bytes for the two lengths of a packed element.
-const LENGTHS_BYTES_MAX: usize = 4;
 
 /// Members that count more than this in the large form cannot be packed.
 const ALWAYS_LARGE_BYTES: u64 = 2 * packed::BYTES_MAX as u64 + packed::COUNT_MAX * large_bytes(b"", true);
@@ -54,12 +52,28 @@ pub(crate) struct Editor {
     fields: Option<Vec<Bytes>>,
     /// Whether a change has no edit. Then the whole collection is reported.
     is_unreported: bool,
+    /// Whether a hash of short fields stays packed beyond [`packed::BYTES_MAX`].
+    keeps_long_hash: bool,
     secret: Secret,
 }
 
 impl Editor {
     pub(crate) fn new(content: Content, secret: Secret) -> Editor {
-        Editor { content, is_changed: false, notices: &[], edits: None, fields: None, is_unreported: false, secret }
+        Editor {
+            content,
+            is_changed: false,
+            notices: &[],
+            edits: None,
+            fields: None,
+            is_unreported: false,
+            keeps_long_hash: false,
+            secret,
+        }
+    }
+
+    /// Below its first level, an editor makes no long hashes.
+    pub(crate) fn at_level(self, level: u16) -> Editor {
+        Editor { keeps_long_hash: level >= packed::LONG_HASHES_SINCE, ..self }
     }
 
     pub(crate) fn reporting(self, notices: Notices, wants_edits: bool, wants_fields: bool) -> Editor {
@@ -151,17 +165,23 @@ impl Editor {
     /// Sets a field, or adds a member of a set. Returns whether it is new.
     pub(crate) fn put(&mut self, name: &[u8], value: &[u8]) -> bool {
         let before = self.elements().len();
-        self.make_room(name.len() + value.len(), |elements| elements.find(name).is_none());
-        match &mut self.content {
-            Content::Packed(bytes) => {
-                let ranks = match packed::entries(bytes).position(|entry| entry.0 == name) {
-                    Some(rank) => rank as u64..rank as u64 + 1,
-                    None => rank_among_integers(bytes, name).map_or(before..before, |rank| rank..rank),
-                };
-                packed::splice(bytes, ranks, Some((name, value)));
+        self.mark_changed();
+        if let Content::Packed(bytes) = &mut self.content {
+            let old = packed::find(bytes, name);
+            let is_new = old.is_none();
+            let is_full = is_new && before == packed::COUNT_MAX;
+            let fits = has_room(bytes, name.len() + value.len())
+                || self.keeps_long_hash && packed::may_be_long_with(bytes, (name, value));
+            if fits && !is_full {
+                let place = old.unwrap_or_else(|| match rank_among_integers(bytes, name) {
+                    Some(rank) => packed::span(bytes, rank..rank),
+                    None => packed::end(bytes),
+                });
+                packed::replace(bytes, place, Some((name, value)));
+                return is_new;
             }
-            Content::Large(collection) => collection.insert(&name_key(name), value),
         }
+        self.large().insert(&name_key(name), value);
         self.elements().len() > before
     }
 
@@ -181,7 +201,7 @@ impl Editor {
             (_, None) => {}
         }
         let key = score.key(member);
-        self.make_room(key.len(), |_| true);
+        self.make_room(key.len(), true);
         match &mut self.content {
             Content::Packed(bytes) => {
                 let rank = Elements::Packed(bytes).rank(&key);
@@ -206,9 +226,8 @@ impl Editor {
         let scored = (self.elements().kind().layout() == Layout::ScoredNames).then(|| [found, name].concat());
         match &mut self.content {
             Content::Packed(bytes) => {
-                let key = scored.as_deref().unwrap_or(name);
-                let rank = packed::entries(bytes).take_while(|entry| entry.0 != key).count() as u64;
-                packed::splice(bytes, rank..rank + 1, None);
+                let old = packed::find(bytes, scored.as_deref().unwrap_or(name)).expect("it is present");
+                packed::replace(bytes, old, None);
             }
             Content::Large(collection) => collection.remove(&scored.unwrap_or_else(|| name_key(name))),
         }
@@ -230,7 +249,7 @@ impl Editor {
 
     /// Replaces the element of a list at this rank, which must exist.
     pub(crate) fn replace_at(&mut self, rank: u64, value: &[u8]) {
-        self.make_room(value.len(), |_| false);
+        self.make_room(value.len(), false);
         match &mut self.content {
             Content::Packed(bytes) => packed::splice(bytes, rank..rank + 1, Some((b"", value))),
             Content::Large(list) => list.insert(&label(list, rank).expect("the rank exists").to_be_bytes(), value),
@@ -239,7 +258,7 @@ impl Editor {
 
     /// Inserts into a list, so that `rank` elements are before the new one.
     pub(crate) fn insert_at(&mut self, rank: u64, value: &[u8]) {
-        self.make_room(value.len(), |_| true);
+        self.make_room(value.len(), true);
         let list = match &mut self.content {
             Content::Packed(bytes) => return packed::splice(bytes, rank..rank, Some((b"", value))),
             Content::Large(list) => list,
@@ -258,17 +277,17 @@ impl Editor {
 
     /// The large form, for a change that only it can hold.
     pub(crate) fn large(&mut self) -> &mut LargeBuf {
-        self.make_room(packed::BYTES_MAX, |_| true);
+        self.make_room(packed::BYTES_MAX, true);
         let Content::Large(collection) = &mut self.content else { unreachable!("it has outgrown the packed form") };
         collection
     }
 
     /// Begins a change that may add so many bytes, and an element if `adds` says so.
-    fn make_room(&mut self, more_bytes: usize, adds: impl FnOnce(Elements<'_>) -> bool) {
+    fn make_room(&mut self, more_bytes: usize, adds: bool) {
         self.mark_changed();
         let Content::Packed(bytes) = &self.content else { return };
-        let is_full = packed::count(bytes) == packed::COUNT_MAX && adds(Elements::Packed(bytes));
-        if !is_full && bytes.len() + more_bytes + LENGTHS_BYTES_MAX <= packed::BYTES_MAX {
+        let is_full = packed::count(bytes) == packed::COUNT_MAX && adds;
+        if !is_full && has_room(bytes, more_bytes) {
             return;
         }
         let mut large = LargeBuf::new(packed::kind(bytes), &self.secret);
@@ -281,6 +300,11 @@ impl Editor {
         }
         self.content = Content::Large(large);
     }
+}
+
+/// Whether a packed collection has room for an element of so many bytes.
+fn has_room(bytes: &[u8], more_bytes: usize) -> bool {
+    bytes.len() + more_bytes + packed::LENGTHS_BYTES_MAX <= packed::BYTES_MAX
 }
 
 /// What a member counts against the memory limit in the large form. One with a score is in two

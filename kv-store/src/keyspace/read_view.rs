@@ -64,6 +64,7 @@ pub struct ReadView {
     pub(crate) others: SpaceMap<KeyTree>,
     /// Whether it has ever had what only files of level 4 can hold: other spaces or chunked values.
     pub(crate) is_extended: bool,
+    pub(crate) has_had_long_hash: bool,
     pub(crate) clock_ms: u64,
     pub(crate) memory_limit_bytes: Option<u64>,
     /// Whether the feature level lets settings choose the slots and the
@@ -112,12 +113,19 @@ impl ReadView {
         view
     }
 
+    /// Whether it has ever had a packed hash of more than 2 KiB, which only files of level 8 hold.
+    #[doc(hidden)]
+    pub fn has_had_long_hash(&self) -> bool {
+        self.has_had_long_hash
+    }
+
     pub(crate) fn empty(secret: Option<Secret>, clock_ms: u64, memory_limit_bytes: Option<u64>) -> ReadView {
         ReadView {
             tree: KeyTree::of(Tree::new(secret), 0),
             selected: Space::ZERO,
             others: SpaceMap::EMPTY,
             is_extended: false,
+            has_had_long_hash: false,
             clock_ms,
             memory_limit_bytes,
             has_level_5_settings: false,

@@ -31,6 +31,7 @@ pub(crate) struct UndoLog {
     /// The state before the first change that `keys` does not cover.
     snapshot: Option<Box<Snapshot>>,
     is_extended: bool,
+    has_had_long_hash: bool,
     recorded: JournalPosition,
 }
 
@@ -89,8 +90,9 @@ impl Store {
     /// From now on, changes can be rolled back.
     pub(crate) fn begin_undo_log(&mut self) {
         let is_extended = self.state.is_extended;
+        let has_had_long_hash = self.state.has_had_long_hash;
         let recorded = self.journal.end();
-        self.undo_log = Some(UndoLog { keys: Vec::new(), snapshot: None, is_extended, recorded });
+        self.undo_log = Some(UndoLog { keys: Vec::new(), snapshot: None, is_extended, has_had_long_hash, recorded });
     }
 
     /// Keeps the changes.
@@ -111,6 +113,7 @@ impl Store {
         }
         self.select(selected);
         self.state.is_extended = log.is_extended;
+        self.state.has_had_long_hash = log.has_had_long_hash;
         self.journal.truncate(log.recorded);
     }
 

@@ -50,7 +50,8 @@ use crate::types::string::put::{Condition, PutManyCondition};
 ///
 /// Level 5 corrects the ops with a [range of members](crate::SortedRange::Members), gives entries a
 /// [budget](crate::Store::entry_budget_bytes), and lets [writes evict](crate::Store::writes_evict).
-/// Level 6 evicts no [keys of leases](crate::Store::is_pinned).
+/// Level 6 evicts no [keys of leases](crate::Store::is_pinned). Level 8 keeps longer
+/// [hashes](crate::values::hash::HashRef) in order.
 /// So replay each entry of a log at the level at which it was first applied.
 ///
 /// ```

@@ -6,16 +6,23 @@
 
 use std::ops::Range;
 
+use super::large::block;
 use crate::base::kind::{Kind, Layout};
 use crate::base::score::Score;
 use crate::base::wire::{Reader, Sink};
 
-/// Most elements. This and the next limit are part of the replicated state machine.
+/// Most elements. This and the next limits are part of the replicated state machine.
 pub(crate) const COUNT_MAX: u64 = 128;
-/// Most bytes.
+/// Most bytes, except in a *long hash*.
 pub(crate) const BYTES_MAX: usize = 2048;
+/// Most bytes of each name and each value in a long hash. Redis keeps the order of such fields too.
+const SHORT_BYTES_MAX: usize = 64;
+/// The first feature level at which a write can leave a long hash.
+pub(crate) const LONG_HASHES_SINCE: u16 = 8;
 
 pub(super) const HEADER_BYTES: usize = 2;
+/// Most bytes for the two lengths of an element.
+pub(crate) const LENGTHS_BYTES_MAX: usize = 4;
 
 /// A collection without elements.
 pub(crate) fn empty(kind: Kind) -> &'static [u8] {
@@ -39,45 +46,118 @@ pub(crate) fn count(packed: &[u8]) -> u64 {
     packed[1].into()
 }
 
-/// The keys and values.
-pub(crate) fn entries(packed: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
-    let mut reader = Reader::new(&packed[HEADER_BYTES..]);
-    std::iter::from_fn(move || read_entry(&mut reader))
+pub(crate) fn is_long_hash(packed: &[u8]) -> bool {
+    packed.len() > BYTES_MAX
 }
 
-fn read_entry<'a>(reader: &mut Reader<'a>) -> Option<(&'a [u8], &'a [u8])> {
-    let mut bytes = || reader.varint_u32().and_then(|length| reader.bytes(length as usize));
-    Some((bytes()?, bytes()?))
+/// Whether it is a hash whose fields are all short, also with this one.
+pub(crate) fn may_be_long_with(packed: &[u8], field: (&[u8], &[u8])) -> bool {
+    is_short(field)
+        && (is_long_hash(packed) || kind(packed).layout() == Layout::NamedValues && entries(packed).all(is_short))
+}
+
+fn is_short((name, value): (&[u8], &[u8])) -> bool {
+    name.len() <= SHORT_BYTES_MAX && value.len() <= SHORT_BYTES_MAX
+}
+
+/// The keys and values.
+pub(crate) fn entries(packed: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+    let mut rest = &packed[HEADER_BYTES..];
+    std::iter::from_fn(move || take_entry(&mut rest))
+}
+
+#[inline]
+fn take_entry<'a>(rest: &mut &'a [u8]) -> Option<(&'a [u8], &'a [u8])> {
+    Some((take_bytes(rest)?, take_bytes(rest)?))
+}
+
+/// Every access walks the elements, so the usual length of one byte has a path of its own.
+#[inline]
+fn take_bytes<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let (length, after) = match *rest {
+        [length @ ..0x80, after @ ..] => (usize::from(*length), after),
+        all => split_long_length(all)?,
+    };
+    let (bytes, after) = after.split_at_checked(length)?;
+    *rest = after;
+    Some(bytes)
+}
+
+#[cold]
+fn split_long_length(bytes: &[u8]) -> Option<(usize, &[u8])> {
+    let mut reader = Reader::new(bytes);
+    let length = reader.varint_u32()?;
+    Some((length as usize, &bytes[bytes.len() - reader.remaining()..]))
+}
+
+/// Some adjacent elements, or a place between two.
+pub(crate) struct Span {
+    bytes: Range<usize>,
+    count: u8,
+}
+
+/// The element with this key.
+pub(crate) fn find(packed: &[u8], key: &[u8]) -> Option<Span> {
+    let mut rest = &packed[HEADER_BYTES..];
+    loop {
+        let start = packed.len() - rest.len();
+        if take_entry(&mut rest)?.0 == key {
+            return Some(Span { bytes: start..packed.len() - rest.len(), count: 1 });
+        }
+    }
+}
+
+/// The place after the last element.
+pub(crate) fn end(packed: &[u8]) -> Span {
+    Span { bytes: packed.len()..packed.len(), count: 0 }
+}
+
+/// The elements of these ranks, which must exist.
+pub(crate) fn span(packed: &[u8], ranks: Range<u64>) -> Span {
+    let count = ranks.end - ranks.start;
+    let mut rest = &packed[HEADER_BYTES..];
+    let [start, end] = [ranks.start, count].map(|skipped| {
+        (0..skipped).for_each(|_| _ = take_entry(&mut rest));
+        packed.len() - rest.len()
+    });
+    Span { bytes: start..end, count: count as u8 }
 }
 
 /// Replaces the elements of these ranks by one, or by none.
 pub(crate) fn splice(packed: &mut Vec<u8>, ranks: Range<u64>, new: Option<(&[u8], &[u8])>) {
-    let mut reader = Reader::new(&packed[HEADER_BYTES..]);
-    let [start, end] = [ranks.start, ranks.end - ranks.start].map(|skipped| {
-        (0..skipped).for_each(|_| _ = read_entry(&mut reader));
-        packed.len() - reader.remaining()
-    });
-    let rest = packed.split_off(end);
-    packed.truncate(start);
-    new.iter().flat_map(|(key, value)| [key, value]).for_each(|bytes| packed.bytes(bytes));
-    packed.extend_from_slice(&rest);
-    packed[1] = packed[1] - (ranks.end - ranks.start) as u8 + u8::from(new.is_some());
+    let old = span(packed, ranks);
+    replace(packed, old, new);
+}
+
+/// Replaces some elements by one, or by none.
+pub(crate) fn replace(packed: &mut Vec<u8>, old: Span, new: Option<(&[u8], &[u8])>) {
+    let mut encoded = Vec::new();
+    if let Some((key, value)) = new {
+        encoded.reserve(LENGTHS_BYTES_MAX + key.len() + value.len());
+        encoded.bytes(key);
+        encoded.bytes(value);
+    }
+    block::splice(packed, old.bytes, &[&encoded]);
+    packed[1] = packed[1] - old.count + u8::from(new.is_some());
 }
 
 /// Whether bytes from a file are a packed collection.
 pub(crate) fn is_valid(packed: &[u8]) -> bool {
-    let Some((&[kind, count], body)) = packed.split_first_chunk() else { return false };
-    let mut reader = Reader::new(body);
-    let Some(entries) = (0..count).map(|_| read_entry(&mut reader)).collect::<Option<Vec<_>>>() else { return false };
+    let Some((&[kind, count], mut rest)) = packed.split_first_chunk() else { return false };
+    let Some(entries) = (0..count).map(|_| take_entry(&mut rest)).collect::<Option<Vec<_>>>() else { return false };
     let are_distinct = |skipped: usize| {
         let mut names: Vec<&[u8]> = entries.iter().map(|(key, _)| &key[skipped..]).collect();
         names.sort_unstable();
         names.is_sorted_by(|a, b| a < b)
     };
     let has_no_values = entries.iter().all(|(_, value)| value.is_empty());
-    let is_whole = reader.remaining() == 0 && (1..=COUNT_MAX).contains(&count.into()) && packed.len() <= BYTES_MAX;
+    let is_whole = rest.is_empty() && (1..=COUNT_MAX).contains(&count.into());
+    let layout = Kind::of_byte(kind).map(Kind::layout);
+    let fits =
+        packed.len() <= BYTES_MAX || layout == Some(Layout::NamedValues) && entries.iter().copied().all(is_short);
     is_whole
-        && match Kind::of_byte(kind).map(Kind::layout) {
+        && fits
+        && match layout {
             None | Some(Layout::Bytes | Layout::Records) => false,
             Some(Layout::NamedValues) => are_distinct(0),
             Some(Layout::Sequence) => entries.iter().all(|(key, _)| key.is_empty()),

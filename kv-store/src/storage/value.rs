@@ -11,6 +11,7 @@ use super::expiry::Due;
 use super::large::LargeRef;
 use super::large::flat::Flat;
 use super::large::trees::Collection;
+use super::packed;
 use super::tree::Large;
 use crate::base::kind::Kind;
 use crate::base::version::Version;
@@ -127,6 +128,11 @@ impl<'a> StoredValueRef<'a> {
     /// Whether it is a small collection, whose elements are stored together.
     pub fn is_packed(&self) -> bool {
         matches!(self.holder, Holder::Packed(_))
+    }
+
+    /// Whether it is a packed hash that releases before 0.1.6 would refuse as too long.
+    pub(crate) fn is_long_hash(&self) -> bool {
+        matches!(self.holder, Holder::Packed(bytes) if packed::is_long_hash(bytes))
     }
 
     pub(crate) fn elements(&self) -> Option<Elements<'a>> {

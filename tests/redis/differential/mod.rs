@@ -15,6 +15,7 @@ mod grammar;
 pub(crate) mod hyperloglog;
 mod messages;
 pub(crate) mod newer;
+mod order;
 mod pipelines;
 mod process;
 pub(crate) mod requests;

@@ -18,7 +18,6 @@ use std::path::Path;
 use std::sync::atomic::Ordering::Release;
 
 use bytes::Bytes;
-use kv_node_search::catalog;
 use kv_repl::types::{Levels, Member};
 use kv_repl::{NodeId, Replica};
 use kv_store::{EVICTION_SETTING, MEMORY_FORMULA_SETTING, MemoryFormula, NOTICES_SETTING, Op, Space, Store};
@@ -45,11 +44,11 @@ const LOOKS_COUNT_MAX: usize = 200;
 
 /// With `--hold-upgrade`, a new cluster stops at these levels of replication and of the store: the
 /// previous release's.
-const HELD_LEVEL: u16 = 6;
-const HELD_STORE_LEVEL: u16 = 6;
+const HELD_LEVEL: u16 = 7;
+const HELD_STORE_LEVEL: u16 = 7;
 
 const _: () = assert!(
-    Levels::REPLICATION_MAX == HELD_LEVEL + 1 && Store::LEVEL_MAX == HELD_STORE_LEVEL + 1,
+    Levels::REPLICATION_MAX == HELD_LEVEL && Store::LEVEL_MAX == HELD_STORE_LEVEL + 1,
     "with --hold-upgrade, a new cluster must stop at the previous release's levels, unless its data needs more"
 );
 
@@ -140,8 +139,8 @@ async fn await_leader(node: &Node) {
 async fn await_founders(node: &Node, replica: &Replica<Store>) {
     let mut held = Levels::default();
     held.replication = HELD_LEVEL;
-    let needs_more = catalog::has_newer_items(&node.replication.local_view());
-    held.machine = if needs_more { Feature::NewerSearch.level() } else { HELD_STORE_LEVEL };
+    let needs_more = node.replication.local_view().has_had_long_hash();
+    held.machine = if needs_more { Feature::LongHashes.level() } else { HELD_STORE_LEVEL };
 
     let mut looks_count = 0;
     while looks_count < LOOKS_COUNT_MAX && replica.local(|store, _| store.setting(BOOTSTRAPPED).is_none()) {

@@ -32,7 +32,7 @@ impl Applying<'_> {
 
     /// An empty collection.
     pub(crate) fn editor(&self, kind: Kind) -> Editor {
-        Editor::new(Content::Packed(packed::empty(kind).to_vec()), self.store.secret().clone())
+        Editor::new(Content::Packed(packed::empty(kind).to_vec()), self.store.secret().clone()).at_level(self.level())
     }
 
     pub(crate) fn editor_of(&self, collection: LargeBuf) -> Editor {
@@ -71,7 +71,9 @@ impl Applying<'_> {
         let wants_edits = self.wants_edits();
         let deadline_ms = present.and_then(|stored| stored.deadline_ms);
         let wants_fields = kind.has_expiring_elements() && self.store.wants_field_notices();
-        let editor_of = |content| Editor::new(content, secret).reporting(notices, wants_edits, wants_fields);
+        let level = self.level();
+        let editor_of =
+            |content| Editor::new(content, secret).at_level(level).reporting(notices, wants_edits, wants_fields);
         if let Elements::Packed(bytes) = Elements::of(present, kind)? {
             let mut editor = editor_of(Content::Packed(bytes.to_vec()));
             let result = change(&mut editor);

@@ -37,6 +37,8 @@
 //! Version 3 adds settings. Its first block is of kind 4, and has them as a checkpoint does.
 //!
 //! Version 4 adds JSON documents. It has settings only if bit 1 of `limited` is set.
+//!
+//! Version 5 is the same, and adds long hashes.
 
 use kv_wal::{EntryId, Index, Term};
 use sha2::{Digest as _, Sha256};
@@ -51,7 +53,9 @@ use crate::keyspace::read_view::ReadView;
 use crate::storage::value::StoredValueRef;
 
 /// The newest version of this format. This release reads all versions.
-pub const FORMAT_VERSION: u32 = 4;
+pub const FORMAT_VERSION: u32 = 5;
+/// The version for a backup with JSON documents, and without long hashes.
+const FORMAT_VERSION_JSON: u32 = 4;
 /// The version for a backup with settings, and without JSON documents.
 const FORMAT_VERSION_SETTINGS: u32 = 3;
 /// The version for a backup without either.
@@ -122,10 +126,16 @@ fn form_of(kind: Kind) -> u32 {
 
 /// The lowest version that holds the live pairs of a view. O(keys).
 fn version_for(view: &ReadView, has_settings: bool) -> u32 {
-    let is_new = |(_, stored): (&[u8], StoredValueRef<'_>)| stored.kind() as u8 > Kind::Stream as u8;
-    let has_new_kind = view.is_extended && view.spaces().any(|(space, _)| view.space(space).iter().any(is_new));
+    let has = |is_wanted: fn(StoredValueRef<'_>) -> bool| {
+        view.spaces().any(|(space, _)| view.space(space).iter().any(|(_, stored)| is_wanted(stored)))
+    };
+    if view.has_had_long_hash && has(|stored| stored.is_long_hash()) {
+        return FORMAT_VERSION;
+    }
+
+    let has_new_kind = view.is_extended && has(|stored| stored.kind() as u8 > Kind::Stream as u8);
     match (has_new_kind, has_settings, view.is_extended) {
-        (true, ..) => FORMAT_VERSION,
+        (true, ..) => FORMAT_VERSION_JSON,
         (false, true, _) => FORMAT_VERSION_SETTINGS,
         (false, false, true) => FORMAT_VERSION_EXTENDED,
         (false, false, false) => FORMAT_VERSION_PLAIN,

@@ -36,6 +36,9 @@
 //!
 //! Version 5 is the same, but its sums are made with HighwayHash.
 //!
+//! Version 6 may also have long hashes. Its sums are made with HighwayHash if bit 1 of `limited` is
+//! set.
+//!
 //! `keyspace/item.rs` has the encoding of pairs.
 
 use kv_wal::{EntryId, Index, Term};
@@ -49,7 +52,10 @@ use crate::storage::digest::{HashFunction, RangeDigest, Secret, Sum};
 
 /// The newest version of this format that this release reads. It writes the lowest one that has
 /// room for the state.
-pub const FORMAT_VERSION: u32 = 5;
+pub const FORMAT_VERSION: u32 = 6;
+
+/// The version for a state without long hashes, and with sums of HighwayHash.
+const FORMAT_VERSION_HIGHWAY: u32 = 5;
 
 /// The version for a state with something of level 4, and sums of SHA-256.
 const FORMAT_VERSION_EXTENDED: u32 = 4;
@@ -59,6 +65,9 @@ const FORMAT_VERSION_WITH_SETTINGS: u32 = 3;
 
 /// The version without settings.
 const FORMAT_VERSION_PLAIN: u32 = 2;
+
+/// The bit of `limited` that announces sums of HighwayHash, from version 6 on.
+const IS_HIGHWAY: u8 = 2;
 
 /// Longest blob, in bytes.
 pub const BLOB_BYTES_MAX: usize = 1 << 30;
@@ -125,8 +134,10 @@ impl Kind {
 pub(super) fn header(last: EntryId, view: &ReadView) -> [u8; HEADER_BYTES] {
     let mut header = [0; HEADER_BYTES];
     header[..8].copy_from_slice(&MAGIC);
+    let is_highway = view.secret().function() == HashFunction::Highway;
     let version = match view.settings {
-        _ if view.secret().function() == HashFunction::Highway => FORMAT_VERSION,
+        _ if view.has_had_long_hash => FORMAT_VERSION,
+        _ if is_highway => FORMAT_VERSION_HIGHWAY,
         _ if view.is_extended => FORMAT_VERSION_EXTENDED,
         Some(_) => FORMAT_VERSION_WITH_SETTINGS,
         None => FORMAT_VERSION_PLAIN,
@@ -138,6 +149,9 @@ pub(super) fn header(last: EntryId, view: &ReadView) -> [u8; HEADER_BYTES] {
     header[64..72].copy_from_slice(&view.clock_ms.to_le_bytes());
     header[72..80].copy_from_slice(&view.memory_limit_bytes.unwrap_or(0).to_le_bytes());
     header[80] = u8::from(view.memory_limit_bytes.is_some());
+    if is_highway && version > FORMAT_VERSION_HIGHWAY {
+        header[80] |= IS_HIGHWAY;
+    }
     seal_header(&mut header);
     header
 }
@@ -164,10 +178,10 @@ pub(super) fn read_header(header: &[u8; HEADER_BYTES]) -> Result<Header, Checkpo
     if fields.magic != MAGIC {
         return Err(CheckpointError::NotACheckpoint { found: fields.magic });
     }
-    let versions = [FORMAT_VERSION_PLAIN, FORMAT_VERSION_WITH_SETTINGS, FORMAT_VERSION_EXTENDED, FORMAT_VERSION];
+    let versions = FORMAT_VERSION_PLAIN..=FORMAT_VERSION;
     if !versions.contains(&fields.version) {
         // If only the version differs, the version is corrupt. It is not another format.
-        let is_damaged = versions.iter().any(|ours| header_checksum(&with_version(header, *ours)) == fields.crc);
+        let is_damaged = versions.into_iter().any(|ours| header_checksum(&with_version(header, ours)) == fields.crc);
         return Err(if is_damaged {
             CheckpointError::Malformed { part: Part::Header }
         } else {
@@ -175,21 +189,23 @@ pub(super) fn read_header(header: &[u8; HEADER_BYTES]) -> Result<Header, Checkpo
         });
     }
     check(Part::Header, fields.crc, header_checksum(header))?;
-    let memory_limit_bytes = match (fields.limited, fields.limit_bytes) {
+    let memory_limit_bytes = match (fields.limited - fields.highway_flag(), fields.limit_bytes) {
         (0, 0) => None,
         (1, bytes) => Some(bytes),
         _ => return Err(CheckpointError::Malformed { part: Part::Header }),
     };
     let mut empty = ReadView::empty(Some(secret_of(header)), fields.clock_ms, memory_limit_bytes);
     empty.is_extended = fields.version >= FORMAT_VERSION_EXTENDED;
+    empty.has_had_long_hash = fields.version > FORMAT_VERSION_HIGHWAY;
     let last = EntryId::new(Term::new(fields.term), Index::new(fields.index));
     Ok(Header { last, empty, has_settings: fields.version == FORMAT_VERSION_WITH_SETTINGS })
 }
 
-/// The secret in a header, with the function of its version.
+/// The secret in a header, with the function of its sums.
 pub(super) fn secret_of(header: &[u8; HEADER_BYTES]) -> Secret {
     let fields = HeaderFields::read(&mut Reader::new(header)).expect("the header is as long as its fields");
-    let function = if fields.version == FORMAT_VERSION { HashFunction::Highway } else { HashFunction::Sha256 };
+    let is_highway = fields.version == FORMAT_VERSION_HIGHWAY || fields.highway_flag() != 0;
+    let function = if is_highway { HashFunction::Highway } else { HashFunction::Sha256 };
     Secret::new(fields.secret).with_function(function)
 }
 
@@ -212,6 +228,10 @@ struct HeaderFields {
 }
 
 impl HeaderFields {
+    fn highway_flag(&self) -> u8 {
+        if self.version > FORMAT_VERSION_HIGHWAY { self.limited & IS_HIGHWAY } else { 0 }
+    }
+
     fn read(reader: &mut Reader<'_>) -> Option<Self> {
         Some(HeaderFields {
             magic: reader.array()?,

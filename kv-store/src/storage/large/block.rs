@@ -193,7 +193,7 @@ fn usual_after(kind: Kind, (high, low): Number) -> Number {
 }
 
 /// Replaces a part of `bytes`. It grows in small steps, because there are many such vectors.
-pub(super) fn splice(bytes: &mut Vec<u8>, place: Range<usize>, parts: &[&[u8]]) {
+pub(crate) fn splice(bytes: &mut Vec<u8>, place: Range<usize>, parts: &[&[u8]]) {
     let new_bytes: usize = parts.iter().map(|part| part.len()).sum();
     let before = bytes.len();
     let after = before - place.len() + new_bytes;

@@ -12,7 +12,7 @@
 //! | [`sequence`] of blocks | list elements, stream entries | 2 to 5 bytes each, and no keys |
 //! | [`Tree`] | all others | about 20 bytes each |
 
-mod block;
+pub(super) mod block;
 mod build;
 pub(crate) mod element;
 pub(crate) mod flat;

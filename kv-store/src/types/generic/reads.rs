@@ -40,7 +40,9 @@ impl Applying<'_> {
     pub(crate) fn get_elements(&mut self, key: &[u8]) -> Outcome {
         let Some(stored) = self.live(key).filter(|stored| stored.elements().is_some()) else { return self.get(key) };
         let mut copied_bytes = 0;
-        if stored.is_packed() || stored.elements_count() <= COPIED_COUNT_MAX {
+        if stored.is_packed() {
+            copied_bytes = stored.size_bytes() as usize;
+        } else if stored.elements_count() <= COPIED_COUNT_MAX {
             copied_bytes = COPIED_BYTES_MAX.min(stored.size_bytes() as usize);
         }
         let stored = stored.to_stored_with_elements();

@@ -2,6 +2,7 @@ mod field_expiry;
 mod files;
 mod golden;
 mod journal;
+mod long_hashes;
 mod member_ranges;
 mod memory;
 mod model;
@@ -71,7 +72,9 @@ impl Replica {
         let failing = Op::Transaction { conditions: vec![], then, otherwise: vec![], failure: Failure::Undo };
         assert!(self.run(&failing).is_failure());
         self.store.invariants();
-        let state = |store: &Store| (store.digest(), store.memory_bytes(), store.next_expiry_ms(), store.is_extended);
+        let state = |store: &Store| {
+            (store.digest(), store.memory_bytes(), store.next_expiry_ms(), store.is_extended, store.has_had_long_hash)
+        };
         assert_eq!(state(&self.store), state(&twin));
     }
 

@@ -24,8 +24,8 @@ use crate::store_replay::Step;
 const ROUNDS_COUNT: usize = 4;
 const ROUND_ENTRIES_COUNT: usize = 500;
 
-// Level 7 has no ops of its own.
-const _: () = assert!(Store::LEVEL_MAX == 7, "add the ops of the new level, and a test when it is released");
+// Levels 7 and 8 have no ops of their own.
+const _: () = assert!(Store::LEVEL_MAX == 8, "add the ops of the new level, and a test when it is released");
 
 #[test]
 fn level_5_applies_them_as_6d95db43_does() {
@@ -96,7 +96,8 @@ fn random_log(seed: u64, level: u16) -> Log {
 
 /// A backup with an index and a waiting part, which the release of `level` can restore.
 fn backup_of_newest_level(log: &mut Log, level: u16) -> Vec<u8> {
-    log.push(Step::Level(Store::LEVEL_MAX));
+    // Above this level, a hash can have a form that no release reads.
+    log.push(Step::Level(7));
     log.append_random(ROUND_ENTRIES_COUNT);
 
     // A last part is not subject to the memory limit.

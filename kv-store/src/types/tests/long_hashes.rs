@@ -1,0 +1,118 @@
+//! Hashes of short fields, which stay packed and in order beyond 2 KiB.
+
+use std::convert::Infallible;
+
+use super::*;
+use crate::description::{Extent, describe};
+use crate::storage::packed::{self, LONG_HASHES_SINCE};
+use crate::types::hash::HashRef;
+use crate::{HASH_FUNCTION_SETTING, HashFunction};
+
+const VALUE: &[u8] = &[b'v'; 64];
+
+/// Names of 64 bytes, in no order.
+fn names() -> Vec<Vec<u8>> {
+    (0..128).map(|number| format!("{:064}", number * 37 % 1009).into_bytes()).collect()
+}
+
+fn set<'a>(name: &'a [u8], value: &'a [u8]) -> Op<'a> {
+    HashOp::Set { fields: vec![(name, value)], if_absent: false }.on(b"k")
+}
+
+fn longest(level: u16) -> Replica {
+    let mut replica = Replica::new();
+    replica.store.set_level(level);
+    for name in names() {
+        replica.run(&set(&name, VALUE));
+    }
+    replica
+}
+
+fn order(store: &Store) -> Vec<Vec<u8>> {
+    HashRef::of(store.get(b"k")).unwrap().iter().map(|(name, _)| name.to_vec()).collect()
+}
+
+/// The format versions of its checkpoint and its backup.
+fn versions(store: &Store) -> [u8; 2] {
+    let mut file = Vec::new();
+    checkpoint::write(store, &CheckpointMeta::default(), &mut file).unwrap();
+    [file[8], backup_of(store.view()).next().unwrap()[8]]
+}
+
+#[test]
+fn the_order_outlasts_changes_and_every_copy() {
+    let mut replica = longest(LONG_HASHES_SINCE);
+    let mut names = names();
+    replica.run(&set(&names[5], b"7"));
+    replica.run(&HashOp::Increment { field: &names[5], by: 1000 }.on(b"k"));
+    replica.run(&set(&names[127], VALUE));
+    replica.run(&HashOp::Remove { fields: vec![&names[0]] }.on(b"k"));
+    replica.run(&set(&names[0], b""));
+    names.rotate_left(1);
+
+    let mut described = Replica::new();
+    let mut run = |op: Op<'_>| {
+        described.run(&op);
+        Ok::<_, Infallible>(())
+    };
+    let stored = replica.store.get(b"k").unwrap();
+    describe(stored, Extent::Whole, &mut |piece| piece.for_each_op(b"k", Store::LEVEL_MAX, 0, &mut run)).unwrap();
+    assert_eq!(order(&described.store), names);
+
+    for function in [HashFunction::Sha256, HashFunction::Highway] {
+        let value = Some(function.name().as_bytes());
+        replica.run(&Op::SetSetting { name: HASH_FUNCTION_SETTING, value, is_rule: false });
+        let loaded = from_checkpoint(&replica.store);
+        assert_eq!(loaded.digest(), replica.store.digest());
+        for copy in [replica.store.fork(), loaded, from_backup(replica.store.view())] {
+            assert_eq!((order(&copy), versions(&copy)), (names.clone(), [6, 5]));
+        }
+    }
+}
+
+#[test]
+fn one_more_field_or_a_longer_one_makes_it_large() {
+    let names = names();
+    let expire =
+        HashOp::Expire { fields: vec![&names[0]], deadline: Expiry::In(9), condition: ExpiryCondition::Always };
+    for op in [set(b"more", b""), set(&names[0], &[0; 65]), expire.on(b"k")] {
+        let mut replica = longest(LONG_HASHES_SINCE);
+        replica.run(&op);
+        assert!(!replica.is_packed() && order(&replica.store).len() >= names.len(), "{op:?}");
+    }
+
+    let mut replica = Replica::new();
+    replica.run(&set(&[0; 65], b""));
+    for name in &names[..20] {
+        replica.run(&set(name, VALUE));
+    }
+    assert!(!replica.is_packed());
+}
+
+#[test]
+fn earlier_releases_can_read_files_until_there_is_one() {
+    let earlier = longest(LONG_HASHES_SINCE - 1);
+    assert_eq!((earlier.is_packed(), versions(&earlier.store)), (false, [4, 2]));
+
+    let names = names();
+    let mut replica = Replica::with(Kind::Hash, 1);
+    replica.run_and_undo(names[..100].iter().map(|name| set(name, VALUE)).collect());
+    assert_eq!(versions(&replica.store), [4, 2]);
+
+    let mut emptied = longest(LONG_HASHES_SINCE);
+    emptied.run(&Op::Clear);
+    assert_eq!(versions(&emptied.store), [6, 2]);
+}
+
+#[test]
+fn a_file_may_have_only_short_fields_in_one() {
+    let is_valid = |kind: Kind, value: &[u8]| {
+        let mut bytes = packed::empty(kind).to_vec();
+        names().iter().for_each(|name| packed::splice(&mut bytes, 0..0, Some((name, value))));
+        packed::is_valid(&bytes)
+    };
+    assert_eq!(
+        [is_valid(Kind::Hash, VALUE), is_valid(Kind::Hash, &[0; 65]), is_valid(Kind::Set, b"")],
+        [true, false, false]
+    );
+}
