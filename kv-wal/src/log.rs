@@ -248,7 +248,7 @@ impl Log {
     }
 
     /// Writes the staged changes without waiting for the disk. This shortens the next
-    /// [`sync`](Log::sync), which also frees the memory of the batches. Nothing becomes durable, or
+    /// [`sync`](Log::sync), and frees the memory of long batches. Nothing becomes durable, or
     /// visible to readers.
     ///
     /// # Errors

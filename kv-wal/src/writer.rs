@@ -109,6 +109,8 @@ pub(crate) struct Written {
     batch: Staged,
     segment: Arc<Segment>,
     offset: u32,
+    /// Its length in the segment. A long batch has given up its buffer.
+    bytes: usize,
 }
 
 impl Tail {
@@ -310,10 +312,14 @@ impl Writer {
         self.seq += 1;
         let Tail { segment, offset, .. } = &mut self.tail;
         segment.write(&batch.buffer, *offset)?;
-        let written = Written { segment: segment.clone(), offset: *offset as u32, batch };
-        *offset += written.batch.buffer.len() as u64;
+        let bytes = batch.buffer.len();
+        if batch.buffer.capacity() > 2 * self.batch_bytes_max {
+            batch.buffer = Vec::new();
+        }
+        let written = Written { segment: segment.clone(), offset: *offset as u32, bytes, batch };
+        *offset += bytes as u64;
         self.stats.batches_written += 1;
-        self.stats.bytes_written += written.batch.buffer.len() as u64;
+        self.stats.bytes_written += bytes as u64;
         Ok(written)
     }
 
@@ -352,8 +358,8 @@ impl Writer {
     /// Makes newly durable entries visible to readers.
     fn publish(&mut self) {
         let mut catalog = self.catalog.write().unwrap_or_else(PoisonError::into_inner);
-        for Written { batch, segment, offset } in self.unsynced.drain(..) {
-            segment.publish(offset as usize + batch.buffer.len());
+        for Written { batch, segment, offset, bytes } in self.unsynced.drain(..) {
+            segment.publish(offset as usize + bytes);
             if batch.cuts {
                 catalog.cut(batch.first());
             }
@@ -362,7 +368,7 @@ impl Writer {
             let runs = &batch.runs[..];
             catalog.place(Placed { first, segment: &segment, offset, offsets, runs });
             catalog.set_bounds(batch.summary.base, batch.summary.last);
-            if batch.buffer.capacity() <= 2 * self.batch_bytes_max && self.retired.len() < RETIRED_MAX {
+            if batch.buffer.capacity() > 0 && self.retired.len() < RETIRED_MAX {
                 self.retired.push(batch);
             }
         }

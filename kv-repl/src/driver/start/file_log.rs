@@ -9,6 +9,9 @@ use crate::types::{Entry, EntryId, Index};
 
 /// The number of suspect entries that are read at once.
 const SUSPECTS_MAX: usize = 4096;
+/// A longer append is written at once. Otherwise the log would hold copies of all entries that wait
+/// for one sync.
+const STAGED_BYTES_MAX: usize = 2 << 20;
 
 fn log_error(error: kv_wal::Error) -> LogError {
     if error.is_out_of_room() { LogError::disk_full(error) } else { LogError::new(error) }
@@ -18,7 +21,11 @@ impl Log for kv_wal::Log {
     type Reader = kv_wal::Reader;
 
     fn append(&mut self, entries: &[Entry], state: Option<&[u8]>) -> Result<(), LogError> {
-        kv_wal::Log::append(self, entries, state).map_err(log_error)
+        kv_wal::Log::append(self, entries, state).map_err(log_error)?;
+        if entries.iter().map(|entry| entry.frame().len()).sum::<usize>() > STAGED_BYTES_MAX {
+            kv_wal::Log::write(self).map_err(LogError::new)?;
+        }
+        Ok(())
     }
 
     fn reset(&mut self, base: EntryId) -> Result<(), LogError> {
