@@ -32,6 +32,14 @@ pub const GREETING_BYTES_MAX: usize = 4 << 10;
 /// Every accepted proposal must fit in a frame, or replication stalls.
 const _: () = assert!(PROPOSAL_BYTES_MAX + 4096 <= FRAME_BYTES_MAX, "a frame holds the longest entry and its own head");
 
+/// A longer frame gets a buffer of its own, which ends with it. Only a long entry or proposal makes
+/// a frame that long.
+pub(crate) const SHARED_BUFFER_BYTES_MAX: usize = 2 << 20;
+/// The size of the buffer that follows it.
+pub(crate) const FIRST_BUFFER_BYTES: usize = 8 << 10;
+/// A frame's length is not verified before its end, so it is believed only after so many bytes.
+const UNPROVEN_BYTES_MAX: usize = 1 << 20;
+
 const PREFIX_BYTES: usize = 8;
 const FIXED_BYTES: usize = 5;
 
@@ -124,17 +132,23 @@ impl Encoder<Frame> for FrameCodec {
 impl FrameCodec {
     /// Appends the bytes of a frame.
     pub(crate) fn put(frame: &Frame, wire: &mut BytesMut) -> Result<(), WireError> {
+        let entries_bytes = FrameCodec::put_head(frame, wire)?;
+        wire.reserve(entries_bytes);
+        for entry in entries_of(frame) {
+            wire.put_slice(entry.frame());
+        }
+        Ok(())
+    }
+
+    /// Appends the bytes of a frame that come before its [entries](entries_of). Returns the length
+    /// of these.
+    pub(crate) fn put_head(frame: &Frame, wire: &mut BytesMut) -> Result<usize, WireError> {
         let start = wire.len();
         wire.put_bytes(0, PREFIX_BYTES + FIXED_BYTES);
         let tag = fields::put_head(frame, wire);
         let head_end = wire.len();
-        if let Frame::Message(message) = frame {
-            wire.reserve(message.entries().iter().map(|entry| entry.frame().len()).sum());
-            for entry in message.entries() {
-                wire.put_slice(entry.frame());
-            }
-        }
-        let length = wire.len() - start - PREFIX_BYTES;
+        let entries_bytes: usize = entries_of(frame).iter().map(|entry| entry.frame().len()).sum();
+        let length = head_end - start - PREFIX_BYTES + entries_bytes;
         if length > FRAME_BYTES_MAX {
             wire.truncate(start);
             return Err(WireError::TooLong { bytes: length, bytes_max: FRAME_BYTES_MAX });
@@ -146,8 +160,13 @@ impl FrameCodec {
         frame[9..13].copy_from_slice(&(head_bytes as u32).to_le_bytes());
         let crc = checksum(&frame[..4], &frame[PREFIX_BYTES..]);
         frame[4..8].copy_from_slice(&crc.to_le_bytes());
-        Ok(())
+        Ok(entries_bytes)
     }
+}
+
+/// The entries that follow the head of a frame.
+pub(crate) fn entries_of(frame: &Frame) -> &[Entry] {
+    if let Frame::Message(message) = frame { message.entries() } else { &[] }
 }
 
 impl Decoder for FrameCodec {
@@ -166,11 +185,17 @@ impl Decoder for FrameCodec {
             return Err(WireError::Checksum);
         }
         if wire.len() < PREFIX_BYTES + length {
-            // The length is not verified yet, so the buffer grows in bounded steps as bytes arrive.
-            wire.reserve((PREFIX_BYTES + length - wire.len()).min(1 << 20));
+            // A buffer that doubles would leave as much again behind it.
+            let missing_bytes = PREFIX_BYTES + length - wire.len();
+            let is_believed = wire.len() >= UNPROVEN_BYTES_MAX;
+            wire.reserve(if is_believed { missing_bytes } else { missing_bytes.min(UNPROVEN_BYTES_MAX) });
             return Ok(None);
         }
         let mut body = wire.split_to(PREFIX_BYTES + length).freeze();
+        if length > SHARED_BUFFER_BYTES_MAX && length > wire.len() {
+            let long = std::mem::replace(wire, BytesMut::with_capacity(FIRST_BUFFER_BYTES));
+            wire.extend_from_slice(&long);
+        }
         let prefix = body.split_to(PREFIX_BYTES);
         let head_bytes = u32_at(&body, 1) as usize;
         if head_bytes > length - FIXED_BYTES {

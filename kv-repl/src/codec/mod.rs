@@ -2,7 +2,7 @@
 //! codec traits.
 
 mod fields;
-mod frame;
+pub(crate) mod frame;
 mod hello;
 pub(crate) mod pieces;
 

@@ -108,7 +108,7 @@ pub(crate) struct Context {
     pub(crate) gate: Arc<Gate>,
     pub(crate) presence: Presence,
     pub(crate) problems: PeerProblems,
-    /// How long a peer may take to receive [`PATIENCE_BYTES`].
+    /// How long a peer may take to receive a mebibyte.
     pub(crate) patience: Duration,
     /// The number of the last connection. Numbers ascend over all peers.
     pub(crate) connections: AtomicU64,

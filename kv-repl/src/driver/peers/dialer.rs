@@ -5,7 +5,6 @@ use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::task::Poll;
 use std::time::Duration;
 
 use futures::{SinkExt, StreamExt};
@@ -21,6 +20,7 @@ use super::gate::Answer;
 use super::handshake::{Relation, answer_in, waits_to_be_let_in};
 use super::problems::ProblemLog;
 use super::route::{Announced, Route};
+use super::sending::send_frames;
 use crate::codec::pieces::LongMessages;
 use crate::codec::{Frame, FrameCodec, Hello, WireError};
 use crate::driver::status::PeerProblem;
@@ -33,9 +33,6 @@ use crate::types::{Member, NodeId};
 const REDIAL_WAIT_MAX: Duration = Duration::from_millis(500);
 /// Most frames that wait for a peer. Further ones are dropped, as if the network had lost them.
 pub(crate) const QUEUE_FRAMES: usize = 1024;
-/// A peer must receive this many bytes within the time limit, or the connection is closed and
-/// dialed again.
-const PATIENCE_BYTES: usize = 1 << 20;
 /// The number of frames that are written before a flush.
 const FLUSH_FRAMES: usize = 64;
 /// A peer that is unreachable for this long causes a warning. Before that it may still be starting.
@@ -326,7 +323,7 @@ impl Dialer {
             }
             drop(bypass);
             batch.extend(long.next_piece());
-            if let Err(error) = self.send_batch(stream, batch.drain(..)).await {
+            if let Err(error) = send_frames(stream, batch.drain(..), self.context.patience).await {
                 return Ended::Failed(error);
             }
         }
@@ -361,28 +358,8 @@ fn problem_of(ended: &Ended) -> Option<PeerProblem> {
     Some(PeerProblem::Unreachable { reason })
 }
 
-/// Sending frames.
+/// The bootstrap record.
 impl Dialer {
-    /// Sends frames, and fails if the peer does not receive them in time. A dead peer looks the
-    /// same as a slow one, and delayed messages are no longer useful.
-    async fn send_batch(
-        &self,
-        stream: &mut Framed<AnyStream, FrameCodec>,
-        frames: impl Iterator<Item = Frame>,
-    ) -> Result<(), WireError> {
-        for frame in frames {
-            let patience = self.patience(stream);
-            in_time(patience, stream.feed(frame)).await?;
-        }
-        let patience = self.patience(stream);
-        in_time(patience, stream.flush()).await
-    }
-
-    fn patience(&self, stream: &Framed<AnyStream, FrameCodec>) -> Duration {
-        let pieces = 1 + stream.write_buffer().len() / PATIENCE_BYTES;
-        self.context.patience * u32::try_from(pieces).unwrap_or(u32::MAX)
-    }
-
     async fn hand_over(&self, stream: &mut Framed<AnyStream, FrameCodec>) -> Ended {
         let record = self.context.identity.read().bootstrap.as_ref().map(|record| record.encode());
         let record = record.expect("only a founded node finds its peer empty");
@@ -446,15 +423,6 @@ impl Dialer {
             info!(peer = %self.peer, address = self.address, repeats, "not connected yet: {problem}");
         }
     }
-}
-
-/// Waits for `sending`. It starts a timer only if `sending` is not ready at once.
-async fn in_time(patience: Duration, sending: impl Future<Output = Result<(), WireError>>) -> Result<(), WireError> {
-    let mut sending = std::pin::pin!(sending);
-    if let Poll::Ready(sent) = futures::poll!(&mut sending) {
-        return sent;
-    }
-    timeout(patience, sending).await.map_err(std::io::Error::from)?
 }
 
 /// Returns when the peer has announced another address.

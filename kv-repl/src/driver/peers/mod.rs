@@ -8,5 +8,6 @@ pub(crate) mod handshake;
 mod presence;
 pub(crate) mod problems;
 mod route;
+mod sending;
 pub(crate) mod setup;
 pub(crate) mod tasks;
