@@ -42,7 +42,8 @@ pub struct Options {
     /// it is the only new commit for that long.
     pub commit_delay_max: Duration,
     /// AppendEntries messages with entries in flight to one follower, at most. A quarter of that
-    /// while the entries come from the disk, but not reduced below four.
+    /// while the entries come from the disk, but not reduced below four. A message with an entry
+    /// beyond `message_bytes_max` counts once for each MiB, but two messages always fit.
     pub inflight_messages_max: usize,
     /// Bytes of entries in one AppendEntries, at most [`PROPOSAL_BYTES_MAX`]. One entry is sent
     /// however large it is.

@@ -102,7 +102,8 @@ pub(super) enum Progress {
         is_sent: bool,
     },
     Replicate {
-        /// Last index of each message with entries that has not been acknowledged.
+        /// Last index of each message with entries that has not been acknowledged, once for each
+        /// place that it takes in the window.
         in_flight: VecDeque<Index>,
         /// Token and first entry of the outstanding [`ReadLog`](super::ReadLog).
         reading: Option<(u64, Index)>,
@@ -346,18 +347,23 @@ impl Peer {
         let messages_max = if self.next_index < log.tail_first() { (all / 4).max(4).min(all) } else { all };
         match &self.progress {
             Progress::Probe { is_sent } => !is_sent,
-            Progress::Replicate { in_flight, reading } => reading.is_none() && in_flight.len() < messages_max,
+            Progress::Replicate { in_flight, reading } => {
+                // However long the messages are, one can travel while the follower syncs another.
+                let has_only_one = all > 1 && in_flight.front() == in_flight.back();
+                reading.is_none() && (in_flight.len() < messages_max || has_only_one)
+            }
             Progress::Snapshot(_) => false,
         }
     }
 
-    /// Entries up to `last` have been sent after `next_index`.
-    pub(super) fn sent(&mut self, last: Index, now: Duration) {
+    /// Entries up to `last` have been sent after `next_index`, in a message that takes so many
+    /// places in the window.
+    pub(super) fn sent(&mut self, last: Index, places_count: usize, now: Duration) {
         self.catch_up.sent(self.match_index, last, now);
         match &mut self.progress {
             Progress::Probe { is_sent } => *is_sent = true,
             Progress::Replicate { in_flight, .. } => {
-                in_flight.push_back(last);
+                in_flight.extend(std::iter::repeat_n(last, places_count));
                 self.next_index = last.next();
             }
             Progress::Snapshot(_) => unreachable!("no entries are sent while a snapshot is"),
@@ -425,7 +431,7 @@ mod tests {
     #[test]
     fn an_old_acknowledgement_changes_nothing() {
         let mut peer = replicating(6);
-        peer.sent(index(9), NOW);
+        peer.sent(index(9), 1, NOW);
         peer.acknowledged(index(5), &log());
         assert_eq!((peer.match_index, peer.next_index), (index(6), index(10)));
     }
@@ -439,11 +445,22 @@ mod tests {
         let mut peer = replicating(2);
         for last in [4, 6, 9] {
             assert!(has_window(&peer, 3));
-            peer.sent(index(last), NOW);
+            peer.sent(index(last), 1, NOW);
         }
         assert!(!has_window(&peer, 3));
         peer.acknowledged(index(6), &log());
         assert!(has_window(&peer, 2));
+    }
+
+    #[test]
+    fn long_messages_fill_the_window_sooner_but_two_always_fit() {
+        let mut peer = replicating(2);
+        peer.sent(index(4), 16, NOW);
+        assert!(has_window(&peer, 8) && !has_window(&peer, 1));
+        peer.sent(index(6), 16, NOW);
+        assert!(!has_window(&peer, 32));
+        peer.acknowledged(index(4), &log());
+        assert!(has_window(&peer, 32));
     }
 
     /// Its disk hangs after entry 6, and then works again.
@@ -453,8 +470,8 @@ mod tests {
         peer.acknowledged(index(6), &log());
         peer.advance_catch_up(index(6), at(0), at(0));
         assert!(peer.has_caught_up(at(99)), "it has the whole log, for however long");
-        peer.sent(index(7), at(100));
-        peer.sent(index(9), at(101));
+        peer.sent(index(7), 1, at(100));
+        peer.sent(index(9), 1, at(101));
         assert!(peer.has_caught_up(at(100)), "it has some time to acknowledge");
         assert!(!peer.has_caught_up(at(101)));
         peer.acknowledged(index(7), &log());

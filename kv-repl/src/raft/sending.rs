@@ -119,15 +119,17 @@ impl Sending<'_> {
 
     fn entries(&mut self, to: Member, peer: &mut Peer, round: u64, entries: Entries) {
         let last = entries.last().map_or(peer.next_index.prev(), Entry::index);
-        let is_long = entries.first().is_some_and(|first| first.frame().len() > LONG_ENTRY_BYTES);
-        if let Some(usual) = self.waiver.filter(|_| is_long) {
+        let first_bytes = entries.first().map_or(0, |first| first.frame().len());
+        if let Some(usual) = self.waiver.filter(|_| first_bytes > LONG_ENTRY_BYTES) {
             // The follower hears nothing until all of it has arrived.
             self.waiver = Some(usual.with_silence(self.options.election_timeout_min));
             self.append(to, peer, round, Entries::default());
             self.waiver = Some(usual);
         }
         self.append(to, peer, round, entries);
-        peer.sent(last, self.now);
+        // The window also bounds the memory that a slow follower takes, on both nodes.
+        let place_bytes = self.options.message_bytes_max.max(LONG_ENTRY_BYTES);
+        peer.sent(last, first_bytes.div_ceil(place_bytes).max(1), self.now);
     }
 
     fn append(&mut self, to: Member, peer: &mut Peer, round: u64, entries: Entries) {
