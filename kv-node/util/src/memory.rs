@@ -44,6 +44,18 @@ pub fn cgroup_limit_bytes() -> Option<u64> {
     limit_in(Path::new(CGROUP_ROOT), &read_proc("self/cgroup")?)
 }
 
+/// The memory that this process can have: that of its control group, or else of the machine.
+pub fn available_bytes() -> Option<u64> {
+    cgroup_limit_bytes().into_iter().chain(machine_bytes()).min()
+}
+
+/// One of so many `parts` of the [available memory](available_bytes), up to `bytes_max`.
+pub fn part_of_memory(parts: u64, bytes_max: usize) -> usize {
+    available_bytes()
+        .and_then(|bytes| usize::try_from(bytes / parts).ok())
+        .map_or(bytes_max, |part| part.min(bytes_max))
+}
+
 /// A size in a text with lines such as `VmRSS: 2048 kB`.
 fn bytes_in(text: &str, name: &str) -> Option<u64> {
     let line = text.lines().find_map(|line| line.strip_prefix(name))?;

@@ -98,6 +98,13 @@ pub struct ReplicaConfig {
     /// [`ReplicatedStore`](crate::ReplicatedStore), from the first watch on. Values of 16 KiB or
     /// more have as many bytes again. A watch that falls further behind ends with an error.
     pub watch_bytes_max: usize,
+    /// About how many bytes of the notes of recent receipts are kept.
+    #[doc(hidden)]
+    pub notes_bytes_max: usize,
+    /// Tells whether the process is short of memory, given the limit of the state's data. Then
+    /// commands wait for a checkpoint, because that keeps the old version of what they change.
+    #[doc(hidden)]
+    pub is_memory_short: Option<fn(Option<u64>) -> bool>,
     /// How often the replicas compare their states, if anything has been written: each notes its
     /// state hash at the same entry. A replica whose hash differs from the majority's refuses all
     /// requests and logs an error. The first comparison can follow the first write at once.
@@ -223,6 +230,8 @@ impl ReplicaConfig {
             audit_bytes_per_second: 4 << 20,
             changes_bytes_max: 16 << 20,
             watch_bytes_max: 16 << 20,
+            notes_bytes_max: 64 << 20,
+            is_memory_short: None,
             compare_interval: Duration::from_secs(10),
             group: None,
             joins: false,

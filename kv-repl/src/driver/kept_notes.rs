@@ -15,9 +15,7 @@ use bytes::Bytes;
 
 use crate::types::Index;
 
-/// The limits of one generation. A note stays for at least this time, unless there are too many,
-/// and for at most twice this time.
-const GENERATION_BYTES_MAX: usize = 32 << 20;
+/// A note stays for at least this time, unless there are too many, and for at most twice this time.
 const GENERATION_TIME_MAX: Duration = Duration::from_secs(40);
 /// About what an owner and a note take, beside the bytes of the note.
 const OWNER_BYTES: usize = 128;
@@ -26,8 +24,10 @@ const NOTE_BYTES: usize = 64;
 /// The index of an executed command, and the note of its receipt. A failed command has no note.
 type Note = (Index, Option<Bytes>);
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct KeptNotes {
+    /// The limit of both generations together.
+    bytes_max: usize,
     /// No note of a later entry is missing. `None` until an entry is applied.
     complete_after: Option<Index>,
     old: Generation,
@@ -44,7 +44,23 @@ struct Generation {
     last: Index,
 }
 
+impl Default for KeptNotes {
+    fn default() -> KeptNotes {
+        let (old, young) = Default::default();
+        KeptNotes { bytes_max: usize::MAX, complete_after: None, old, young }
+    }
+}
+
 impl KeptNotes {
+    pub(crate) fn set_limit(&mut self, bytes_max: usize) {
+        self.bytes_max = bytes_max;
+    }
+
+    /// Drops all notes. They count as missing until an entry is applied.
+    pub(crate) fn clear(&mut self) {
+        *self = KeptNotes { bytes_max: self.bytes_max, ..KeptNotes::default() };
+    }
+
     /// The node has applied the entry after `last`. It is the first since it has started, or since
     /// the notes were cleared.
     pub(crate) fn begin_after(&mut self, last: Index) {
@@ -87,12 +103,13 @@ impl KeptNotes {
     #[cfg(all(feature = "testing", feature = "store"))]
     pub(crate) fn forget_until(&mut self, last: Index) {
         let last = last.max(self.old.last).max(self.young.last);
-        *self = KeptNotes { complete_after: Some(last), ..KeptNotes::default() };
+        self.clear();
+        self.begin_after(last);
     }
 
     fn expire(&mut self, now: Instant) {
         let age = |generation: &Generation| generation.began.map_or(Duration::ZERO, |began| now - began);
-        if self.young.bytes > GENERATION_BYTES_MAX || age(&self.young) > GENERATION_TIME_MAX {
+        if self.young.bytes > self.bytes_max / 2 || age(&self.young) > GENERATION_TIME_MAX {
             self.drop_old();
             self.old = mem::take(&mut self.young);
         }
@@ -147,7 +164,8 @@ mod tests {
         assert_eq!([0, 5].map(|last| count_at(3 * GENERATION_TIME_MAX, last)), [None, Some(0)]);
 
         let mut kept = begun_after(0);
-        let large = vec![0; GENERATION_BYTES_MAX];
+        kept.set_limit(2000);
+        let large = vec![0; 1000];
         for owner in 1..=3 {
             kept.add((owner, 0), Index::new(owner), Some(&large), began);
         }

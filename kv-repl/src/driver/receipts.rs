@@ -167,7 +167,11 @@ impl Expected {
     pub(crate) fn forget(&self) {
         let mut all = self.0.lock();
         all.requests.clear();
-        all.kept = KeptNotes::default();
+        all.kept.clear();
+    }
+
+    pub(crate) fn limit_notes(&self, bytes_max: usize) {
+        self.0.lock().kept.set_limit(bytes_max);
     }
 
     /// See [`KeptNotes::forget_until`].

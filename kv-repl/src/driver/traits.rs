@@ -226,6 +226,12 @@ pub trait StateMachine: Sized + Send + Sync + 'static {
         None
     }
 
+    /// The limit on the size of the data, if the state has one.
+    #[doc(hidden)]
+    fn memory_limit(_view: &Self::View) -> Option<u64> {
+        None
+    }
+
     /// Reads a state that [`StateMachine::save`] has written. kv-repl verifies the bytes with
     /// checksums of its own.
     ///

@@ -109,6 +109,10 @@ impl StateMachine for Store {
         Some(view.data_bytes())
     }
 
+    fn memory_limit(view: &ReadView) -> Option<u64> {
+        view.memory_limit_bytes()
+    }
+
     fn load(input: &mut dyn io::Read) -> Result<Store, BoxError> {
         match checkpoint::read(input) {
             Ok((store, _)) => Ok(store),

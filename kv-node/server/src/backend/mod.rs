@@ -11,6 +11,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use kv_node_util::memory::part_of_memory;
 use kv_repl::types::Levels;
 use kv_repl::{
     CallError, Consistency, LevelError, Mark, MembershipError, NodeId, Obstacle, ReadError, Replica, ReplicaStatus,
@@ -18,8 +19,13 @@ use kv_repl::{
 };
 use kv_store::{Backup, Corruption, Index, Outcome, ReadView, Store};
 
-/// How much of the newest messages a node keeps for the subscribers of a proxy.
+/// The most that any node keeps of the newest messages, for the subscribers of a proxy.
 pub(crate) const KEPT_MESSAGES_BYTES_MAX: usize = 32 << 20;
+
+/// How much this node keeps of them: less if it has under 2 GiB of memory.
+pub(crate) fn kept_messages_bytes_max() -> usize {
+    part_of_memory(64, KEPT_MESSAGES_BYTES_MAX)
+}
 
 /// A replicated store. [`Replica<Store>`](Replica) implements it; [`Node`](crate::Node) runs on it.
 pub trait Backend: Send + Sync + 'static {

@@ -50,7 +50,7 @@ impl ServerBackend {
     /// Passes all further requests on to `replica`.
     pub fn set_ready(&self, replica: Replica<Store>) {
         replica.allow_block_in_place();
-        ReplicatedStore::from(replica.clone()).keep_messages(super::KEPT_MESSAGES_BYTES_MAX);
+        ReplicatedStore::from(replica.clone()).keep_messages(super::kept_messages_bytes_max());
         let mut answer = self.answer.lock();
         if let Some(answer) = answer.take() {
             Backend::serve_calls(&replica, answer);

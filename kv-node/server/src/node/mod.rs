@@ -30,7 +30,7 @@ use kv_node_resp::Frame;
 use tokio::sync::Semaphore;
 
 use crate::access::Access;
-use crate::backend::{Backend, KEPT_MESSAGES_BYTES_MAX, wall_clock_ms};
+use crate::backend::{Backend, kept_messages_bytes_max, wall_clock_ms};
 use crate::blocking::parking::Parking;
 use crate::blocking::waiters::Waiters;
 use crate::calls;
@@ -213,7 +213,7 @@ impl Node {
             }
         });
         if let Some(store) = node.replication.store() {
-            store.keep_messages(KEPT_MESSAGES_BYTES_MAX);
+            store.keep_messages(kept_messages_bytes_max());
         }
         let me = Arc::downgrade(&node);
         node.backend.serve_calls(Box::new(move |request| match me.upgrade() {

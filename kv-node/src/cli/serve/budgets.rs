@@ -1,14 +1,19 @@
 //! Defaults of the limits on what clients make a node hold. In a container they follow its memory
 //! limit: the kernel would otherwise kill the node before it disconnects a client that does not
-//! read.
+//! read. What replication keeps follows that limit too.
 
-use kv_node_util::memory::cgroup_limit_bytes;
+use std::sync::LazyLock;
+
+use kv_node_util::memory::{anonymous_bytes, available_bytes, cgroup_limit_bytes, part_of_memory};
+use kv_repl::ReplicaConfig;
 use kv_server::options::MessageLimit;
 
 use crate::cli::settings::units::bytes;
 
 /// A request must be able to hold the largest value a few times.
 const REQUEST_BYTES_MIN: u64 = 64 << 20;
+/// The manual gives a node twice `maxmemory`, and at least this.
+const NODE_BYTES_MIN: u64 = 512 << 20;
 
 /// Reads `--max-unread-bytes`; for clap.
 pub(super) fn of_one_client(text: &str) -> Result<u64, String> {
@@ -33,6 +38,27 @@ pub(super) fn of_one_request(text: &str) -> Result<u64, String> {
     if bytes < REQUEST_BYTES_MIN { Err("expected at least 64mb".to_owned()) } else { Ok(bytes) }
 }
 
+/// Fits what replication keeps to the memory of the node. It has its full sizes from 2 GiB on.
+pub(super) fn fit_replication(config: &mut ReplicaConfig) {
+    config.watch_bytes_max = part_of_memory(128, config.watch_bytes_max);
+    config.notes_bytes_max = part_of_memory(32, config.notes_bytes_max);
+    config.is_memory_short = Some(is_memory_short);
+}
+
+/// `maxmemory` is the limit of the data.
+fn is_memory_short(maxmemory: Option<u64>) -> bool {
+    static AVAILABLE_BYTES: LazyLock<Option<u64>> = LazyLock::new(available_bytes);
+    shortage_from(*AVAILABLE_BYTES, maxmemory).is_some_and(|bytes| anonymous_bytes() > bytes)
+}
+
+/// The memory from which on a checkpoint must pin little more. The node keeps to the sizing rule of
+/// the manual even if it could have more, because other processes may count on the rest.
+fn shortage_from(available_bytes: Option<u64>, maxmemory: Option<u64>) -> Option<u64> {
+    let by_rule = maxmemory.map(|bytes| bytes.saturating_mul(2).max(NODE_BYTES_MIN));
+    let bytes = available_bytes.into_iter().chain(by_rule).min()?;
+    Some(bytes - (bytes.min(NODE_BYTES_MIN) / 4).max(bytes / 8))
+}
+
 /// `auto` is one of so many `parts` of the limit, up to `bytes_max`.
 fn parse(text: &str, bytes_max: u64, parts: u64, limit_bytes: Option<u64>) -> Result<u64, String> {
     if !text.eq_ignore_ascii_case("auto") {
@@ -44,6 +70,25 @@ fn parse(text: &str, bytes_max: u64, parts: u64, limit_bytes: Option<u64>) -> Re
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn memory_is_short_near_the_limit_of_the_container_or_of_the_sizing_rule() {
+        for (available, maxmemory, expected) in [
+            (None, None, None),
+            (Some(512), None, Some(384)),
+            (Some(256), Some(128), Some(192)),
+            (Some(64_000), Some(10), Some(384)),
+            (Some(64_000), Some(4000), Some(7000)),
+            (Some(8000), Some(6000), Some(7000)),
+        ] {
+            let bytes = |mib: Option<u64>| mib.map(|mib| mib << 20);
+            assert_eq!(
+                shortage_from(bytes(available), bytes(maxmemory)),
+                bytes(expected),
+                "{available:?} {maxmemory:?}"
+            );
+        }
+    }
 
     #[test]
     fn only_the_default_follows_the_limit() {

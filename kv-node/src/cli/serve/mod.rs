@@ -327,6 +327,7 @@ async fn start_replica(
     config.scrub_bytes_per_second = args.scrub_bytes_per_second;
     config.audit_bytes_per_second = args.audit_bytes_per_second;
     config.outcome_bytes_max = args.max_request_memory;
+    budgets::fit_replication(&mut config);
     config.halts_at_fatal_entries = true;
     config.reopens_to_catch_up_from_bytes = Some(args.catch_up_restart_bytes).filter(|bytes| *bytes > 0);
     config.raises_level = !args.hold_upgrade;

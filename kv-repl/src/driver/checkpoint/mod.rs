@@ -1,5 +1,6 @@
 //! Checkpoints: their files and directory, and the threads that write, load, send and receive them.
 
+mod backpressure;
 pub(crate) mod backup;
 pub(crate) mod directory;
 pub(crate) mod file;

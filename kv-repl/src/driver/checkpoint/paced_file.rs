@@ -3,11 +3,11 @@
 //! A sync of the log waits for everything that the disk was given before. So a checkpoint gives it
 //! only a little at a time, and then leaves it to the log for longer than that took. It has time
 //! until the log has grown by half of what makes the next checkpoint due. If it is behind that
-//! schedule, or no commands arrive, it does not rest.
+//! schedule, no commands arrive, or memory is [short](super::backpressure), it does not rest.
 
 use std::io::{self, Write};
 use std::mem;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -26,13 +26,29 @@ const REST_MAX: Duration = Duration::from_secs(1);
 /// this checkpoint.
 const BUSY: Duration = Duration::from_secs(1);
 
-/// Requests to a checkpoint that is being written.
+/// Requests to a checkpoint that is being written, and its progress.
 #[derive(Debug, Default)]
 pub(crate) struct Requests {
     /// A follower or a caller waits for it.
     pub(crate) is_awaited: AtomicBool,
     /// It is no longer needed.
     pub(crate) is_cancelled: AtomicBool,
+    /// The memory that it pins is needed.
+    pub(super) is_memory_short: AtomicBool,
+    /// How much it has written; the maximum once it has released the state.
+    pub(super) written_bytes: AtomicU64,
+}
+
+impl Requests {
+    /// How much the checkpoint has written; `None` once it has released the state.
+    pub(super) fn progress(&self) -> Option<u64> {
+        Some(self.written_bytes.load(Ordering::Relaxed)).filter(|bytes| *bytes < u64::MAX)
+    }
+
+    /// Notes that the checkpoint has released the state.
+    pub(super) fn end(&self) {
+        self.written_bytes.store(u64::MAX, Ordering::Relaxed);
+    }
 }
 
 /// How much time a checkpoint has.
@@ -53,6 +69,7 @@ impl Schedule<'_> {
         let part = |bytes: u64, whole: u64| bytes as f64 / whole.max(1) as f64;
         let is_awaited = self.requests.is_awaited.load(Ordering::Relaxed);
         !is_awaited
+            && !self.requests.is_memory_short.load(Ordering::Relaxed)
             && 2.0 * part((self.grown_bytes)(), self.log_bytes) < part(written_bytes, self.expected_bytes).min(1.0)
     }
 }
@@ -75,11 +92,15 @@ impl<'a> PacedFile<'a> {
     }
 
     pub(crate) fn into_file(self) -> NewFile {
+        if let Some(schedule) = &self.schedule {
+            schedule.requests.end();
+        }
         self.file
     }
 
     fn rest_if_there_is_time(&mut self) -> io::Result<()> {
         let Some(schedule) = &self.schedule else { return Ok(()) };
+        schedule.requests.written_bytes.store(self.written_bytes, Ordering::Relaxed);
         if schedule.requests.is_cancelled.load(Ordering::Relaxed) {
             return Err(io::Error::other("the checkpoint was cancelled"));
         }

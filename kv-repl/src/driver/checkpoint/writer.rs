@@ -34,6 +34,7 @@ use kv_wal::NewFile;
 use parking_lot::Mutex;
 use tracing::{error, info};
 
+use super::backpressure::Backpressure;
 use super::directory::CheckpointDir;
 use super::paced_file::{Requests, Schedule};
 use crate::driver::audit::StateCorruption;
@@ -76,6 +77,10 @@ pub(crate) struct Checkpointer<S: StateMachine> {
     latest: Arc<Mutex<Latest>>,
     /// For the checkpoint that is being written.
     requests: Arc<Requests>,
+    /// See [`ReplicaConfig::is_memory_short`](crate::ReplicaConfig::is_memory_short).
+    pub(crate) is_memory_short: Option<fn(Option<u64>) -> bool>,
+    /// For the newest checkpoint, if the program reports on its memory.
+    backpressure: Option<Backpressure>,
     thread: Option<JoinHandle<()>>,
     /// Writes without a thread, for the simulator.
     is_alone: bool,
@@ -154,6 +159,8 @@ impl<S: StateMachine> Checkpointer<S> {
             asking: Vec::new(),
             latest: Arc::new(Mutex::new(Latest::Written { last: Index::ZERO, file_bytes })),
             requests: Arc::default(),
+            is_memory_short: None,
+            backpressure: None,
             thread: None,
             is_alone: false,
         }
@@ -172,6 +179,21 @@ impl<S: StateMachine> Checkpointer<S> {
             self.shared.replay_us.fetch_add(took.as_micros() as u64, Ordering::Relaxed);
         }
         self.growth.add(entries, entry_bytes);
+        if let Some(backpressure) = &mut self.backpressure {
+            backpressure.applied(entries, entry_bytes);
+        }
+    }
+
+    /// Whether further entries have to wait for the checkpoint, because memory is short.
+    pub(crate) fn is_behind(&self) -> bool {
+        self.backpressure.as_ref().is_some_and(Backpressure::is_ahead)
+    }
+
+    /// Blocks while the checkpoint [is behind](Checkpointer::is_behind), but not for long.
+    pub(crate) fn catch_up(&self) {
+        if let Some(backpressure) = &self.backpressure {
+            backpressure.wait();
+        }
     }
 
     /// Notes that the state was restored from a checkpoint, which ends with this entry.
@@ -264,6 +286,8 @@ impl<S: StateMachine> Checkpointer<S> {
         let log_bytes = self.log_bytes_for(expected_bytes, waits_longer);
         self.growth = Growth::since(meta.last.index);
         *self.latest.lock() = Latest::Running;
+        let backpressure = |is_short| Backpressure::new(is_short, S::memory_limit(&view), self.requests.clone());
+        self.backpressure = self.is_memory_short.map(backpressure);
         let checkpoints = self.checkpoints.clone();
         let core = self.core.clone();
         let shared = self.shared.clone();
@@ -281,6 +305,7 @@ impl<S: StateMachine> Checkpointer<S> {
                 Schedule { counters, requests: &requests, expected_bytes, log_bytes, grown_bytes: &grown_bytes };
             let schedule = (!is_alone).then_some(schedule);
             let written = write_checkpoint(&checkpoints, view, &meta, schedule, &shared, &core);
+            requests.end();
             if written.is_ok() {
                 // A received state may have set it back meanwhile.
                 let _ = shared
@@ -310,6 +335,7 @@ impl<S: StateMachine> Checkpointer<S> {
             Ok(thread) => self.thread = Some(thread),
             Err(error) => {
                 error!(%error, "could not start a thread to write a checkpoint; the log is kept");
+                self.backpressure = None;
                 *self.latest.lock() = Latest::Failed(Instant::now());
             }
         }

@@ -192,6 +192,7 @@ impl<S: StateMachine> Replica<S> {
         spawn_watchers(&context.tasks, &shared, &core, &booted.checkpoints, common.as_deref(), &config);
         context.tasks.spawn(given_up::remove(booted.given_up, booted.node.me, shared.clone()).boxed());
         booted.halting.into_iter().for_each(|halting| context.tasks.spawn(rescue::start(halting, &shared, &core)));
+        shared.receipts.limit_notes(config.notes_bytes_max);
         let inner = Inner {
             me: booted.node.me,
             cluster: cluster_seen,
@@ -474,6 +475,7 @@ impl<S: StateMachine, L: Log> Node<S, L> {
         );
         applier.checkpointer.shares_disk = self.common.is_some();
         applier.outcome_bytes_max = self.config.outcome_bytes_max;
+        applier.checkpointer.is_memory_short = self.config.is_memory_short;
         let scrub = Scrub::new(log_scrubber, self.checkpoints.clone(), self.shared.clone(), self.core.clone());
         let scrub_thread = self.common.as_ref().map(|common| &common.scrub_thread);
         let (stop_scrubbing, scrub_ending) =

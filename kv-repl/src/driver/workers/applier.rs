@@ -204,6 +204,9 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
         let mut released = Vec::new();
         let shared = self.shared.clone();
         while let Some(first) = entries.peek().map(|entry| entry.index()).filter(|_| self.applies()) {
+            if self.may_block {
+                self.checkpointer.catch_up();
+            }
             let mut log_bytes = 0;
             let mut outcome_bytes = 0;
             let mut commands = 0;

@@ -29,7 +29,7 @@ const FEW_ENTRIES_TIME_MAX: Duration = Duration::from_micros(400);
 const FEW_ENTRIES: u32 = 64;
 /// Most bytes of committed entries that wait for the thread in memory. Further entries are read
 /// from the log again.
-const WAITING_BYTES_MAX: usize = 32 << 20;
+const WAITING_BYTES_MAX: usize = 8 << 20;
 /// How long the thread waits for another task.
 const LINGER: Duration = Duration::from_secs(10);
 
@@ -104,7 +104,8 @@ impl<S: StateMachine, R: LogReader> ApplyQueue<S, R> {
             let mut timed = self.common.applier.lock();
             let has_slow_marks = timed.applier.has_slow_marks();
             let needs_thread = |entry: &Entry| is_slow::<S>(entry) || (has_slow_marks && entry.kind() == kind::MARK);
-            if timed.is_brief(count(&pieces)) && !pieces.iter().flatten().any(needs_thread) {
+            let is_brief = timed.is_brief(count(&pieces)) && !timed.applier.checkpointer.is_behind();
+            if is_brief && !pieces.iter().flatten().any(needs_thread) {
                 return timed.work(ApplyTask::Entries(pieces), false);
             }
         }
