@@ -16,8 +16,8 @@ use tokio::signal::unix::{SignalKind, signal};
 /// reports no hard limit.
 const APPLE_OPEN_MAX: u64 = 10_240;
 
-/// Prepares mimalloc for defragmentation. If the system refuses any of this, the only consequence
-/// is that a node needs more memory.
+/// Makes mimalloc return memory to the system. If the system refuses any of this, the only
+/// consequence is that a node needs more memory.
 pub fn configure_allocator() {
     if !is_linux() {
         return;
@@ -39,7 +39,12 @@ pub fn configure_allocator() {
         && let (Some(name), Ok(program)) = (arguments.next(), env::current_exe())
         && program.file_name().is_some_and(|file| !file.as_encoded_bytes().starts_with(b"ld-"))
     {
-        let _ = std::process::Command::new(program).arg0(name).args(arguments).env(RECLAIM, "-1").exec();
+        // Freed memory stays resident for a second by default. Under large writes, that is the
+        // buffers of many of them.
+        const PURGE_DELAY_MS: &str = "MIMALLOC_PURGE_DELAY";
+        let purge_delay_ms = env::var_os(PURGE_DELAY_MS).unwrap_or_else(|| "50".into());
+        let options = [(RECLAIM, "-1".into()), (PURGE_DELAY_MS, purge_delay_ms)];
+        let _ = std::process::Command::new(program).arg0(name).args(arguments).envs(options).exec();
         // It has failed, and has made SIGPIPE fatal. A handler outlives its runtime.
         let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build();
         let _ = runtime.and_then(|runtime| runtime.block_on(async { signal(SignalKind::pipe()) }));
