@@ -153,8 +153,27 @@ impl RequestDecoder {
         })
     }
 
+    /// The arguments that it has taken of an incomplete request.
+    #[doc(hidden)]
+    pub fn arguments(&self) -> &[Bytes] {
+        self.partial.as_ref().map_or(&[], |partial| &partial.arguments)
+    }
+
+    /// The length that the buffer must have for the next argument; 0 if that is not known yet.
+    #[doc(hidden)]
+    pub fn awaited_bytes(&self) -> usize {
+        self.partial.as_ref().and_then(|partial| partial.bulk_bytes).map_or(0, |bulk_bytes| bulk_bytes + 2)
+    }
+
+    /// Makes room for some more bytes of the next argument.
+    #[doc(hidden)]
+    pub fn reserve_ahead(&self, source: &mut BytesMut) {
+        source.reserve(self.awaited_bytes().saturating_sub(source.len()).min(RESERVE_BYTES_MAX));
+    }
+
     /// Like `decode`, but a request that is only too large is reported at once, and then discarded
-    /// as it arrives. Not so for a client that has yet to give the password.
+    /// as it arrives. Not so for a client that has yet to give the password. The caller makes room
+    /// in the buffer.
     #[doc(hidden)]
     pub fn decode_or_skip(
         &mut self,
@@ -232,7 +251,9 @@ impl Decoder for RequestDecoder {
     type Error = RequestError;
 
     fn decode(&mut self, source: &mut BytesMut) -> Result<Option<Vec<Bytes>>, RequestError> {
-        Ok(self.take_counted(source)?)
+        let request = self.take_counted(source)?;
+        self.reserve_ahead(source);
+        Ok(request)
     }
 
     /// A client may disconnect in the middle of a request. That is not an error.
@@ -259,9 +280,7 @@ impl Partial {
                     Some(bulk_bytes) => bulk_bytes,
                 },
             };
-            let needed = bulk_bytes + 2;
-            if source.len() < needed {
-                source.reserve((needed - source.len()).min(RESERVE_BYTES_MAX));
+            if source.len() < bulk_bytes + 2 {
                 return Ok(false);
             }
             let argument = source.split_to(bulk_bytes).freeze();

@@ -14,6 +14,7 @@ mod long_scripts;
 mod memory;
 mod permissions;
 mod places;
+mod sizing;
 #[path = "../../support/cluster/wrong_state.rs"]
 mod wrong_state;
 

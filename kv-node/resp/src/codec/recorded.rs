@@ -40,6 +40,7 @@ impl RecordedDecoder {
                 Err(fault) => return Err(fault.into()),
             }
         };
+        self.decoder.reserve_ahead(source);
         Ok(recorded.map(|recorded| (recorded, self.decoder.take_taken_bytes())))
     }
 }

@@ -16,6 +16,7 @@ use tokio::time::timeout;
 use tracing::warn;
 
 use super::connections::Connections;
+use super::reservations::Reservations;
 use crate::clients::connections::Connection;
 use crate::options::NodeOptions;
 
@@ -36,6 +37,8 @@ pub(crate) struct Buffers {
     replies: Ledger,
     /// Requests that have not been answered, open transactions, watches and subscriptions.
     requests: Ledger,
+    /// Make large writes wait, long before that ledger is full.
+    pub(crate) reservations: Arc<Reservations>,
     /// Bound the replies that are being built, which are in no ledger yet. The slowest reads have
     /// their own, so that they hold up no others.
     reads: [Arc<Semaphore>; 2],
@@ -62,6 +65,7 @@ impl Buffers {
             // One reply may be larger than the limit.
             replies: Ledger::new(options.unread_bytes_total_max, true),
             requests: Ledger::new(requests_bytes_max, false),
+            reservations: Arc::new(Reservations::new(options.request_bytes_max)),
             reads: [(); 2].map(|()| Arc::new(Semaphore::new(cores_count.max(READS_COUNT_MIN)))),
             searches: Arc::new(Semaphore::new(cores_count.max(READS_COUNT_MIN))),
             evicted_count: AtomicU64::new(0),

@@ -16,6 +16,7 @@ pub(crate) mod list;
 pub(crate) mod mailbox;
 pub(crate) mod monitors;
 pub(crate) mod pause;
+pub(crate) mod reservations;
 pub(crate) mod signal;
 pub(crate) mod transaction;
 pub(crate) mod watched;

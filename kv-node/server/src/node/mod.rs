@@ -242,6 +242,7 @@ impl Node {
             self.presence.run(&self.replication),
             self.pubsub.run(),
             self.parking.run(),
+            self.buffers.reservations.run(),
             self.attachments.follow_leadership(&*self.backend),
             Arc::clone(&self.indexes).run(),
             self.access.prove_logins(|| self.shards.as_ref().is_none_or(|shards| shards.has_checked_in())),

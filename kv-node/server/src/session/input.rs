@@ -1,4 +1,7 @@
 //! Reads the requests of a connection, and queues them in batches.
+//!
+//! Beyond a few kilobytes, it reads only what it has [reserved](crate::clients::reservations).
+//! Without room, a pipeline runs in shorter batches, and a large write waits for its turn.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -6,6 +9,7 @@ use std::io;
 use std::mem::{self, MaybeUninit};
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use kv_node_resp::{Oversized, RequestDecoder, RequestError};
@@ -13,6 +17,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 
 use super::proxied::Frames;
 use crate::clients::buffers::{Buffer, Share};
+use crate::clients::reservations::{Reservation, UNRESERVED_BYTES_MAX};
 use crate::command::Resuming;
 use crate::node::client::Client;
 use crate::spec::{Catalog, OwnedRequest};
@@ -24,7 +29,7 @@ const BATCH_BYTES_MAX: usize = 4 << 20;
 /// Initial size of the read buffer.
 pub(super) const READ_BUFFER_BYTES: usize = 16 << 10;
 /// A read buffer that has grown beyond this is released when it is empty.
-const KEPT_BUFFER_BYTES_MAX: usize = 256 << 10;
+const KEPT_BUFFER_BYTES_MAX: usize = 64 << 10;
 /// Between two batches, a connection keeps lists with room for at most so many requests.
 pub(super) const KEPT_REQUESTS_MAX: usize = 32;
 
@@ -47,8 +52,24 @@ pub(super) struct Inbox<R> {
     /// The memory of complete requests, whether they wait, run or are kept by the client's state.
     held_bytes: usize,
     share: Share,
+    /// The memory of the complete requests that have not been answered.
+    unanswered_bytes: usize,
+    /// The memory of the open transaction, if it writes.
+    queued_bytes: usize,
+    reservation: Reservation,
     /// Present if the input is in the frames of a proxy.
     frames: Option<Box<Frames>>,
+}
+
+/// What an inbox does if it needs more than it can reserve.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Shortage {
+    /// It ends the batch, which has a request already.
+    EndBatch,
+    /// It waits if the request is a large write, or belongs to a large transaction.
+    Wait,
+    /// It exceeds the bound.
+    Overdraw,
 }
 
 impl<R: AsyncRead + Unpin> Inbox<R> {
@@ -68,6 +89,9 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
             is_locked: client.needs_auth,
             held_bytes: 0,
             share: Share::new(&client.node.buffers, &client.connection, Buffer::Requests),
+            unanswered_bytes: 0,
+            queued_bytes: 0,
+            reservation: Reservation::new(&client.node.buffers.reservations),
             frames,
         }
     }
@@ -123,6 +147,11 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
         Some(received)
     }
 
+    /// Notes whether the batch that was taken waits only for the node.
+    pub(super) fn set_running(&mut self, is_running: bool) {
+        self.reservation.set_running(is_running);
+    }
+
     /// Takes back a batch that has been run.
     pub(super) fn release(&mut self, mut requests: Vec<OwnedRequest>, client: &Client) {
         requests.clear();
@@ -132,6 +161,12 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
         rewind(&mut self.buffer);
         self.held_bytes = self.waiting_bytes + client.held_bytes();
         self.report();
+
+        let writing = client.transaction.as_ref().filter(|transaction| transaction.writes);
+        self.queued_bytes = writing.map_or(0, |transaction| transaction.held_bytes);
+        self.unanswered_bytes = self.waiting_bytes;
+        self.reservation.shrink(self.needed_bytes(), writing.is_some());
+
         if self.is_locked && !client.needs_auth {
             self.is_locked = false;
             self.decoder.lock(false);
@@ -147,10 +182,20 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
     /// end of the input it is never ready, and discards further input. For the client of a proxy,
     /// only [plain](Resuming::Plain) requests share a batch.
     pub(super) fn poll_receive(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        self.poll_batch(context, Shortage::Wait)
+    }
+
+    /// Like [`Inbox::poll_receive`], for a caller that must see the end of a pipeline. It waits for
+    /// no reservation, so the caller has to limit the bytes.
+    pub(super) fn poll_ahead(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        self.poll_batch(context, Shortage::Overdraw)
+    }
+
+    fn poll_batch(&mut self, context: &mut Context<'_>, shortage: Shortage) -> Poll<()> {
         if self.has_ended {
             return poll_discard(&mut self.input, context);
         }
-        let mut next = ready!(self.poll_request(context));
+        let mut next = ready!(self.poll_request(context, shortage));
         let mut count_max = if self.is_locked { 1 } else { BATCH_REQUESTS_MAX };
         let mut received = Received { requests: mem::take(&mut self.spare), ..Received::default() };
         loop {
@@ -174,7 +219,7 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
             if received.is_cut() || received.requests.len() >= count_max || received.bytes >= BATCH_BYTES_MAX {
                 break;
             }
-            let Poll::Ready(arrived) = self.poll_request(context) else { break };
+            let Poll::Ready(arrived) = self.poll_request(context, Shortage::EndBatch) else { break };
             next = arrived;
         }
         self.complete(received);
@@ -183,14 +228,17 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
 
     fn complete(&mut self, mut received: Received) {
         received.wire_bytes = mem::take(&mut self.wire_bytes);
-        self.held_bytes += received.held_bytes();
+        received.waited = self.reservation.take_waited();
+        let held_bytes = received.held_bytes();
+        self.held_bytes += held_bytes;
+        self.unanswered_bytes += held_bytes;
         self.report();
         self.queue(received);
     }
 
     /// Waits for the next request, without queueing it. `None` if there is no valid one.
     pub(super) async fn next_request(&mut self) -> Option<Vec<Bytes>> {
-        poll_fn(|context| self.poll_request(context)).await.ok()?.ok()
+        poll_fn(|context| self.poll_request(context, Shortage::Wait)).await.ok()?.ok()
     }
 
     /// The connection. All requests are dropped.
@@ -199,15 +247,23 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
     }
 
     /// A client may disconnect in the middle of a request. That is no protocol error.
-    fn poll_request(&mut self, context: &mut Context<'_>) -> Poll<Result<Result<Vec<Bytes>, Oversized>, RequestError>> {
+    fn poll_request(
+        &mut self,
+        context: &mut Context<'_>,
+        shortage: Shortage,
+    ) -> Poll<Result<Result<Vec<Bytes>, Oversized>, RequestError>> {
         loop {
             if !self.buffer.is_empty() {
                 let before = self.buffer.len();
                 let is_skipping = self.decoder.is_skipping();
                 let request = self.decoder.decode_or_skip(&mut self.buffer)?;
-                self.wire_bytes += if is_skipping { 0 } else { before - self.buffer.len() };
+                let taken_bytes = before - self.buffer.len();
+                self.wire_bytes += if is_skipping { 0 } else { taken_bytes };
                 if let Some(frames) = &mut self.frames {
-                    frames.offset += (before - self.buffer.len()) as u64;
+                    frames.offset += taken_bytes as u64;
+                }
+                if taken_bytes > KEPT_BUFFER_BYTES_MAX && taken_bytes > self.buffer.len() {
+                    self.leave_long_buffer();
                 }
                 match request {
                     Some(request) => return Poll::Ready(Ok(request)),
@@ -215,6 +271,9 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
                     None => {}
                 }
             }
+
+            ready!(self.poll_room(context, shortage));
+            let before = self.buffer.len();
             let has_ended = match &mut self.frames {
                 Some(frames) if frames.has_ended() => true,
                 Some(frames) => {
@@ -230,7 +289,67 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
             if has_ended {
                 return Poll::Ready(Err(end_of_input()));
             }
+            self.reservation.note_received(self.buffer.len() - before);
         }
+    }
+
+    /// The memory of all requests in flight, once the present argument has arrived.
+    fn needed_bytes(&self) -> usize {
+        let decoded_bytes = self.wire_bytes.max(self.decoder.held_bytes());
+        self.queued_bytes + self.unanswered_bytes + decoded_bytes + self.buffer.len().max(self.decoder.awaited_bytes())
+    }
+
+    /// Waits until more may be read, and makes room for it in the buffer.
+    fn poll_room(&mut self, context: &mut Context<'_>, shortage: Shortage) -> Poll<()> {
+        let needed_bytes = self.needed_bytes();
+        if !self.reservation.covers(needed_bytes) {
+            match shortage {
+                // The batch is ready, so the session needs no wake-up.
+                Shortage::EndBatch if !self.reservation.try_grow(needed_bytes) => return Poll::Pending,
+                Shortage::EndBatch => {}
+                Shortage::Wait | Shortage::Overdraw if !self.is_large_write() => {
+                    self.decoder.reserve_ahead(&mut self.buffer);
+                    return Poll::Ready(());
+                }
+                Shortage::Wait => ready!(self.poll_turn(needed_bytes, context)),
+                Shortage::Overdraw => self.reservation.overdraw(needed_bytes),
+            }
+        }
+
+        // All at once, because a buffer that doubles leaves as much again behind it. The last frame
+        // of a proxy may reach beyond the argument.
+        let missing_bytes = self.decoder.awaited_bytes().saturating_sub(self.buffer.len());
+        self.buffer.reserve(missing_bytes + if self.frames.is_some() { missing_bytes / 16 } else { 0 });
+        Poll::Ready(())
+    }
+
+    fn is_large_write(&self) -> bool {
+        if self.queued_bytes > UNRESERVED_BYTES_MAX {
+            return true;
+        }
+        let arguments = self.decoder.arguments();
+        self.decoder.held_bytes() + self.decoder.awaited_bytes() > UNRESERVED_BYTES_MAX
+            && !arguments.is_empty()
+            && self.catalog.resolve(arguments).command.is_some_and(|command| command.may_write())
+    }
+
+    #[cold]
+    fn poll_turn(&mut self, needed_bytes: usize, context: &mut Context<'_>) -> Poll<()> {
+        let turn = self.reservation.poll_grow(needed_bytes, context);
+        // The element of a pop would return if its acknowledgment waited too.
+        while turn.is_pending()
+            && self.frames.as_ref().is_some_and(|frames| frames.has_leases() && !frames.has_ended())
+            && self.poll_frames(context).is_ready()
+        {}
+        turn
+    }
+
+    /// Moves the unread bytes to a new buffer, so that the memory of a long argument ends with its
+    /// request.
+    #[cold]
+    fn leave_long_buffer(&mut self) {
+        let long = mem::replace(&mut self.buffer, BytesMut::with_capacity(READ_BUFFER_BYTES));
+        self.buffer.extend_from_slice(&long);
     }
 
     fn queue(&mut self, received: Received) {
@@ -253,6 +372,8 @@ pub(super) struct Received {
     arguments_count: usize,
     /// Their length with all that was between them. Their arguments keep that in memory too.
     wire_bytes: usize,
+    /// How long they have waited for a reservation before they were read.
+    pub(super) waited: Duration,
     /// The request behind these, if it is too large.
     pub(super) oversized: Option<Oversized>,
     pub(super) end: Option<RequestError>,

@@ -302,6 +302,7 @@ impl<S: ClientStream> Session<S> {
         let is_resumable = self.socket.link.as_ref().is_some_and(|link| link.is_resumable());
         let fence = Fence::new(inherited.as_ref().map(|(refusal, _)| refusal.clone()), is_resumable);
         let mut batch = Batch::new(&received.requests, &self.client, fence, records, self.replay.take());
+        self.socket.sender.note_wait(received.waited);
         if self.socket.sender.is_in_doubt(batch.began) {
             Box::pin(self.socket.sender.resolve(&self.client.node, received, &mut self.socket.inbox)).await;
         }
@@ -440,6 +441,7 @@ impl<S: ClientStream> Session<S> {
         let may_read = (is_waiting || is_subscriber) && !socket.inbox.is_locked();
         let mut interest = Interest { requests: false, mail, standstill: is_waiting, stop: true };
         socket.connection.set_more_input(socket.inbox.batches_count() > 0);
+        socket.inbox.set_running(!batch.waits_for_reply());
         let mut running = pin!(batch.run(client));
         let mut hangup = pin!(async {
             // A client that is gone must not take an element.
@@ -453,7 +455,10 @@ impl<S: ClientStream> Session<S> {
             interest.requests = may_read && !has_ended && socket.inbox.bytes() < WAITING_BYTES_MAX;
             let event = tokio::select! {
                 biased;
-                next = &mut running => return Ok(next),
+                next = &mut running => {
+                    socket.inbox.set_running(false);
+                    return Ok(next);
+                }
                 event = socket.event(interest) => event,
                 () = &mut hangup, if may_hang_up && has_ended => {
                     may_hang_up = false;
@@ -543,7 +548,7 @@ impl<S: ClientStream> Session<S> {
         let bytes_max = self.client.node.options.unread_bytes_max / 4;
         let inbox = &mut self.socket.inbox;
         while !inbox.has_ended() && !inbox.is_locked() {
-            if timeout(PIPELINE_PAUSE, poll_fn(|context| inbox.poll_receive(context))).await.is_err() {
+            if timeout(PIPELINE_PAUSE, poll_fn(|context| inbox.poll_ahead(context))).await.is_err() {
                 break;
             }
             if (inbox.bytes() > bytes_max || started.elapsed() > PIPELINE_TIME_MAX) && !inbox.has_ended() {

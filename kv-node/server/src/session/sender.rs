@@ -29,7 +29,7 @@ use super::input::{Inbox, READ_BUFFER_BYTES, Received};
 use super::stream::Observed;
 use crate::node::Node;
 use crate::node::client::Client;
-use crate::replication::stalls::Stalls;
+use crate::replication::stalls::{STALL_TIME_MIN, Stalls};
 
 /// Requests that an idle session reads this long after a stall count as sent after it. A node that
 /// needed longer to get to all its sockets would be stalled again.
@@ -63,6 +63,14 @@ impl Sender {
 
     pub(super) fn is_in_doubt(&self, now: Instant) -> bool {
         self.stalls.has_stalled_since(self.trusted_at.load(Relaxed), now)
+    }
+
+    /// Call this before requests run that have waited for a reservation. To their client, a long
+    /// wait is the same as a stall.
+    pub(super) fn note_wait(&self, waited: Duration) {
+        if waited >= STALL_TIME_MIN {
+            self.give_up_if_closed();
+        }
     }
 
     /// Call this before the last replies of a batch are sent. If the batch has outlasted a stall,
@@ -111,7 +119,7 @@ async fn read_ahead(inbox: &mut Inbox<impl AsyncRead + Unpin>, bytes_max: usize)
         sleep(PIPELINE_PAUSE).await;
 
         let count = inbox.batches_count();
-        while wants_more(inbox) && poll_fn(|context| inbox.poll_receive(context)).now_or_never().is_some() {}
+        while wants_more(inbox) && poll_fn(|context| inbox.poll_ahead(context)).now_or_never().is_some() {}
         if inbox.batches_count() == count && !inbox.is_within_request() {
             return;
         }

@@ -1,5 +1,7 @@
 //! Clients that send many requests before they read, over a connection with tiny buffers.
 
+mod large_writes;
+
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

@@ -177,6 +177,11 @@ impl<'a> Batch<'a> {
         matches!(self.wait, Some(Wait::Reply(_))) && is_pop(self.requests[self.records.len() - 1].get())
     }
 
+    /// Whether it has stopped at a request that waits by itself, possibly for ever.
+    pub(super) fn waits_for_reply(&self) -> bool {
+        matches!(self.wait, Some(Wait::Reply(_)))
+    }
+
     pub(super) fn waits_for_room(&self) -> bool {
         matches!(self.wait, Some(Wait::Room))
     }

@@ -70,6 +70,11 @@ impl Frames {
         self.acknowledged_count >= count || self.has_ended
     }
 
+    /// Whether a lease waits for an acknowledgment.
+    pub(in crate::session) fn has_leases(&self) -> bool {
+        !self.leases.is_empty()
+    }
+
     /// Confirms a lease once the proxy has so many output frames.
     pub(in crate::session) fn confirm_at(&mut self, lease: PopLease, count: u64) {
         self.leases.push((lease, count));
