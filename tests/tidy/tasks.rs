@@ -107,7 +107,7 @@ const STARTED: &[(&str, &[&str])] = &[
     (
         "nothing else: it only frees memory or files, or waits for a timer or for threads that end",
         &[
-            "kv-store/src/storage/large/trees.rs",
+            "kv-store/src/storage/large/garbage.rs",
             "kv-repl/src/driver/rescue/calls.rs",
             "kv-repl/src/driver/start/bootstrap.rs",
             "kv-repl/src/driver/start/given_up.rs",

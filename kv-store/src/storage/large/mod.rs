@@ -16,6 +16,7 @@ pub(super) mod block;
 mod build;
 pub(crate) mod element;
 pub(crate) mod flat;
+mod garbage;
 pub(crate) mod sequence;
 pub(crate) mod trees;
 

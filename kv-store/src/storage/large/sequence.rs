@@ -14,7 +14,8 @@ use triomphe::Arc;
 
 use super::block::Block;
 use super::element::{self, ElementValue, Number};
-use super::trees::{FREED_ELSEWHERE_MIN, free_elsewhere};
+use super::garbage::free_elsewhere;
+use super::trees::FREED_ELSEWHERE_MIN;
 use crate::base::kind::Kind;
 use crate::storage::corruption::Corruption;
 use crate::storage::digest::{RangeDigest, Secret, Sum};

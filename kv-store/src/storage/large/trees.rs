@@ -1,13 +1,13 @@
 //! The layout of a large collection with many elements: a shared handle to copy-on-write trees.
 
 use std::ops::{ControlFlow, Range};
-use std::thread;
 
 use triomphe::Arc;
 
 use super::LargeRef;
 use super::element::{self, ELEMENT_OVERHEAD_BYTES, NAME_HASH_BYTES, index_entry, number_of};
 use super::flat::{self, FlatBuf};
+use super::garbage::free_elsewhere;
 use super::sequence::{Hasher, Sequence};
 use crate::base::kind::{Kind, Layout};
 use crate::storage::corruption::Corruption;
@@ -326,9 +326,4 @@ impl Drop for Trees {
 /// Whether a pass over the index of a sorted set beats a lookup for each member that is removed.
 fn is_worth_reindexing(removed_count: u64, total_count: u64) -> bool {
     removed_count > total_count / REINDEXED_FROM_ONE_IN
-}
-
-/// Drops something on another thread, or here if none can be started.
-pub(super) fn free_elsewhere(garbage: impl Send + 'static) {
-    let _ = thread::Builder::new().name("kv-store-free".to_owned()).spawn(move || drop(garbage));
 }

@@ -7,6 +7,8 @@
 
 use std::num::NonZero;
 use std::panic::resume_unwind;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{LazyLock, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
@@ -31,6 +33,24 @@ pub(super) struct Hashing {
     out: Arc<Mutex<Receiver<Batch>>>,
     threads_max: usize,
     threads: Vec<JoinHandle<Vec<Batch>>>,
+    /// How many more threads this and other trees may start.
+    free_count: &'static AtomicUsize,
+}
+
+/// The right to run one thread, which returns when this is dropped.
+struct Permit(&'static AtomicUsize);
+
+impl Permit {
+    fn take(free_count: &'static AtomicUsize) -> Option<Permit> {
+        free_count.fetch_update(Relaxed, Relaxed, |count| count.checked_sub(1)).ok()?;
+        Some(Permit(free_count))
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        self.0.fetch_add(1, Relaxed);
+    }
 }
 
 impl Hashing {
@@ -38,14 +58,25 @@ impl Hashing {
         // Asking reads files, and each large collection is a tree.
         static OTHERS: LazyLock<usize> =
             LazyLock::new(|| thread::available_parallelism().map_or(0, |all| NonZero::get(all) - 1));
+        // Enough for the tree of a checkpoint, and for a collection within it.
+        static FREE_COUNT: LazyLock<AtomicUsize> = LazyLock::new(|| AtomicUsize::new(2 * *OTHERS));
+
         // Without a secret the leaves are only counted, not hashed.
         let threads_max = if secret.is_some() { *OTHERS } else { 0 };
-        Hashing::with_threads(secret, threads_max)
+        Hashing::with_threads(secret, threads_max, &FREE_COUNT)
     }
 
-    fn with_threads(secret: Option<Secret>, threads_max: usize) -> Hashing {
+    fn with_threads(secret: Option<Secret>, threads_max: usize, free_count: &'static AtomicUsize) -> Hashing {
         let (into, out) = channel();
-        Hashing { secret, batches: 0, into, out: Arc::new(Mutex::new(out)), threads_max, threads: Vec::new() }
+        Hashing {
+            secret,
+            batches: 0,
+            into,
+            out: Arc::new(Mutex::new(out)),
+            threads_max,
+            threads: Vec::new(),
+            free_count,
+        }
     }
 
     /// Queues the next leaves.
@@ -59,10 +90,15 @@ impl Hashing {
     }
 
     fn start_thread(&mut self) {
+        let Some(permit) = Permit::take(self.free_count) else { return };
         let out = self.out.clone();
         let secret = self.secret.clone();
         let thread = thread::Builder::new().name("kv-store-hash".to_owned());
-        match thread.spawn(move || hash_all(&out, secret.as_ref())) {
+        let work = move || {
+            let _permit = permit;
+            hash_all(&out, secret.as_ref())
+        };
+        match thread.spawn(work) {
             Ok(thread) => self.threads.push(thread),
             Err(_) => self.threads_max = self.threads.len(),
         }
@@ -118,12 +154,26 @@ mod tests {
         Subtree { from: node.from(), digest: RangeDigest::default(), node: Arc::new(node) }
     }
 
+    #[test]
+    fn trees_that_are_built_at_once_share_one_limit() {
+        static FREE_COUNT: AtomicUsize = AtomicUsize::new(3);
+        let mut trees = [(); 3].map(|()| Hashing::with_threads(None, 2, &FREE_COUNT));
+        for tree in &mut trees {
+            (0..3).for_each(|_| tree.take((0..).take(BATCH_LEAVES).map(leaf).collect()));
+        }
+
+        assert_eq!(trees.each_ref().map(|tree| tree.threads.len()), [2, 1, 0]);
+        assert_eq!(trees.map(|tree| tree.finish().len()), [3 * BATCH_LEAVES; 3]);
+        assert_eq!(FREE_COUNT.load(Relaxed), 3);
+    }
+
     /// It also works if no thread can be started.
     #[test]
     fn any_number_of_threads_gives_the_same_leaves_in_order() {
+        static FREE_COUNT: AtomicUsize = AtomicUsize::new(5);
         let secret = Some(Secret::new([3; 32]));
         for threads in [0, 1, 5] {
-            let mut hashing = Hashing::with_threads(secret.clone(), threads);
+            let mut hashing = Hashing::with_threads(secret.clone(), threads, &FREE_COUNT);
             for first in (0..50).step_by(BATCH_LEAVES) {
                 hashing.take((first..50).take(BATCH_LEAVES).map(leaf).collect());
             }
