@@ -4,13 +4,15 @@
 use std::any::Any;
 use std::collections::VecDeque;
 use std::io;
+use std::mem;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
-use tracing::{Span, error};
+use tokio::task::spawn_blocking;
+use tracing::{Span, error, warn};
 
 use crate::driver::events::{CoreSender, NodeEvent};
 pub(crate) use crate::system::lower_priority;
@@ -22,8 +24,16 @@ pub(crate) fn spawn(
     core: CoreSender,
     work: impl FnOnce() -> Result<(), String> + Send + 'static,
 ) -> io::Result<JoinHandle<()>> {
+    thread::Builder::new().name(format!("kv-{what}")).spawn(guarded(what, core, work))
+}
+
+fn guarded(
+    what: &'static str,
+    core: CoreSender,
+    work: impl FnOnce() -> Result<(), String> + Send + 'static,
+) -> impl FnOnce() + Send + 'static {
     let span = Span::current();
-    let guarded = move || {
+    move || {
         let _within = span.enter();
         let outcome = catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| Err(panicked(&*panic)));
         if let Err(trouble) = outcome {
@@ -32,8 +42,7 @@ pub(crate) fn spawn(
             core.tell(NodeEvent::Failed(reason.clone()));
             error!(%reason, "a thread failed; this node is stopped until it is restarted");
         }
-    };
-    thread::Builder::new().name(format!("kv-{what}")).spawn(guarded)
+    }
 }
 
 /// The same for work that can take its time: if there are too few processors, the other threads run
@@ -53,7 +62,8 @@ pub(crate) fn spawn_background(
 pub(crate) type Ending = Box<dyn FnOnce() + Send>;
 
 /// Carries out tasks in order, on a thread that is there only while there are some. So a process
-/// with many idle nodes has few threads.
+/// with many idle nodes has few threads. While the system refuses that thread, it borrows one of
+/// the runtime.
 pub(crate) struct Worker<T: Send + 'static>(Arc<Queue<T>>);
 
 struct Queue<T> {
@@ -62,14 +72,19 @@ struct Queue<T> {
     span: Span,
     /// How long the thread waits for another task.
     linger: Duration,
+    /// Carries out a task, or cleans up before the thread ends. It is locked by the thread that
+    /// uses it, and gone after a failure.
+    work: Mutex<Option<Work<T>>>,
     state: Mutex<QueueState<T>>,
     changed: Condvar,
 }
 
 struct QueueState<T> {
     tasks: VecDeque<T>,
-    /// Carries out a task, or cleans up before the thread ends. `None` while a thread has it.
-    work: Option<Work<T>>,
+    /// Whether a thread will see the next task.
+    is_served: bool,
+    /// Whether the system has refused the last thread.
+    was_refused: bool,
     thread: Option<JoinHandle<()>>,
     is_closed: bool,
 }
@@ -85,9 +100,15 @@ impl<T: Send + 'static> Worker<T> {
         linger: Duration,
         work: impl FnMut(Option<T>) -> Result<(), String> + Send + 'static,
     ) -> (Worker<T>, Ending) {
-        let work: Option<Work<T>> = Some(Box::new(work));
-        let state = Mutex::new(QueueState { tasks: VecDeque::new(), work, thread: None, is_closed: false });
-        let queue = Arc::new(Queue { what, core, span: Span::current(), linger, state, changed: Condvar::new() });
+        let work = Mutex::new(Some(Box::new(work) as Work<T>));
+        let state = Mutex::new(QueueState {
+            tasks: VecDeque::new(),
+            is_served: false,
+            was_refused: false,
+            thread: None,
+            is_closed: false,
+        });
+        let queue = Arc::new(Queue { what, core, span: Span::current(), linger, work, state, changed: Condvar::new() });
         let ended = queue.clone();
         (Worker(queue), Box::new(move || ended.end()))
     }
@@ -99,17 +120,26 @@ impl<T: Send + 'static> Worker<T> {
             return;
         }
         state.tasks.push_back(task);
-        let Some(work) = state.work.take() else {
+        if mem::replace(&mut state.is_served, true) {
             self.0.changed.notify_one();
             return;
-        };
+        }
+
+        let _within = self.0.span.enter();
+        let what = self.0.what;
         let queue = self.0.clone();
-        let start = || spawn(self.0.what, self.0.core.clone(), move || queue.run(work));
-        match self.0.span.in_scope(start) {
-            Ok(thread) => state.thread = Some(thread),
+        match spawn(what, self.0.core.clone(), move || queue.run(true)) {
+            Ok(thread) => {
+                state.thread = Some(thread);
+                state.was_refused = false;
+            }
             Err(error) => {
-                let reason = format!("{}: cannot start a thread: {error}", self.0.what);
-                self.0.core.tell(NodeEvent::Failed(reason));
+                if !mem::replace(&mut state.was_refused, true) {
+                    warn!(%error, what, "could not start a thread; its work waits for a shared one");
+                }
+                // It does not linger there, because other work may be waiting for that thread.
+                let queue = self.0.clone();
+                spawn_blocking(guarded(what, self.0.core.clone(), move || queue.run(false)));
             }
         }
     }
@@ -122,8 +152,12 @@ impl<T: Send + 'static> Drop for Worker<T> {
 }
 
 impl<T> Queue<T> {
-    /// Works until the queue is closed and empty, or no task has come for a while.
-    fn run(&self, mut work: Work<T>) -> Result<(), String> {
+    /// Works until the queue is empty. If it `lingers`, it waits a while for another task, unless
+    /// the queue is closed.
+    fn run(&self, lingers: bool) -> Result<(), String> {
+        let mut slot = self.work.lock();
+        let Some(mut work) = slot.take() else { return Ok(()) };
+
         let mut is_idle = false;
         let mut state = self.state.lock();
         loop {
@@ -132,8 +166,9 @@ impl<T> Queue<T> {
                 work(Some(task))?;
                 is_idle = false;
                 state = self.state.lock();
-            } else if is_idle || state.is_closed {
-                state.work = Some(work);
+            } else if is_idle || state.is_closed || !lingers {
+                state.is_served = false;
+                *slot = Some(work);
                 return Ok(());
             } else if self.changed.wait_for(&mut state, self.linger).timed_out() && state.tasks.is_empty() {
                 drop(state);
@@ -156,7 +191,12 @@ impl<T> Queue<T> {
             // It has reported its own failure.
             let _ = thread.join();
         }
-        let work = self.state.lock().work.take();
+
+        // A borrowed thread may still be working, or may never have begun.
+        if let Err(reason) = self.run(false) {
+            error!(%reason, what = self.what, "the last tasks of a thread failed");
+        }
+        let work = self.work.lock().take();
         drop(work);
     }
 }

@@ -16,8 +16,10 @@ pub mod memory;
 #[doc(hidden)]
 pub mod mismatch;
 pub(crate) mod mux;
+// For kv-node only.
 #[cfg(feature = "tcp")]
-mod names;
+#[doc(hidden)]
+pub mod names;
 mod request;
 pub mod shared;
 #[cfg(feature = "tcp")]

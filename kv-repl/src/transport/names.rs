@@ -5,14 +5,17 @@
 //! finds its answer. If there is no new answer in time, the last one is used.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 /// How long a lookup may take. After this time it counts as failed.
@@ -21,6 +24,8 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(60);
 const LATE: Duration = Duration::from_secs(1);
 /// Names that are remembered, at most.
 const NAMES_MAX: usize = 64;
+/// Lookups that run at once. Each takes a thread of the runtime.
+const RUNNING_MAX: usize = 8;
 
 /// Looks up `host:port`.
 pub(super) type Resolver = Arc<dyn Fn(String) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> + Send + Sync>;
@@ -28,7 +33,8 @@ pub(super) type Resolver = Arc<dyn Fn(String) -> BoxFuture<'static, io::Result<V
 type Lookup = Shared<BoxFuture<'static, Result<Vec<SocketAddr>, Arc<io::Error>>>>;
 
 /// The names that have been looked up.
-pub(super) struct Names {
+#[doc(hidden)]
+pub struct Names {
     resolver: Resolver,
     known: Arc<Mutex<BTreeMap<String, Name>>>,
 }
@@ -40,10 +46,17 @@ struct Name {
     running: Option<Lookup>,
 }
 
+impl fmt::Debug for Names {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Names").finish_non_exhaustive()
+    }
+}
+
 impl Names {
     /// Looks names up with the system's resolver.
-    pub(super) fn of_the_system() -> Names {
-        Names::new(Arc::new(|address| async move { Ok(tokio::net::lookup_host(address).await?.collect()) }.boxed()))
+    pub fn of_the_system() -> Names {
+        let turns = Arc::new(Semaphore::new(RUNNING_MAX));
+        Names::new(Arc::new(move |address| ask_the_system(turns.clone(), address).boxed()))
     }
 
     pub(super) fn new(resolver: Resolver) -> Names {
@@ -51,7 +64,11 @@ impl Names {
     }
 
     /// The addresses of `host:port`, at least one.
-    pub(super) async fn resolve(&self, address: &str) -> io::Result<Vec<SocketAddr>> {
+    ///
+    /// # Errors
+    ///
+    /// The lookup has failed, and there is no earlier answer.
+    pub async fn resolve(&self, address: &str) -> io::Result<Vec<SocketAddr>> {
         if let Ok(address) = address.parse() {
             return Ok(vec![address]);
         }
@@ -102,6 +119,16 @@ impl Names {
         };
         lookup.boxed().shared()
     }
+}
+
+async fn ask_the_system(turns: Arc<Semaphore>, address: String) -> io::Result<Vec<SocketAddr>> {
+    let turn = turns.acquire_owned().await.expect("it is never closed");
+    let lookup = spawn_blocking(move || {
+        // A lookup cannot be cancelled, so it keeps its turn after a timeout.
+        let _turn = turn;
+        address.to_socket_addrs().map(Vec::from_iter)
+    });
+    lookup.await?
 }
 
 #[cfg(test)]

@@ -296,7 +296,7 @@ impl<S: StateMachine> Checkpointer<S> {
         let reader = reader.clone();
         let is_alone = self.is_alone;
         let saved_us = shared.replay_us.load(Ordering::Relaxed);
-        let write = move || {
+        let write = move |asking| {
             let counters = &shared.counters;
             let begun_at_bytes = counters.entry_bytes_applied.get();
             let entry_bytes = || counters.entry_bytes_applied.get() - begun_at_bytes;
@@ -325,10 +325,15 @@ impl<S: StateMachine> Checkpointer<S> {
             core.tell(NodeEvent::CheckpointFinished);
         };
         if self.is_alone {
-            return write();
+            return write(asking);
         }
+
+        // Shared, because the callers need an answer if the thread cannot start.
+        let asking = Arc::new(Mutex::new(asking));
+        let unanswered = asking.clone();
         let work = move || {
-            write();
+            let asking = mem::take(&mut *asking.lock());
+            write(asking);
             Ok(())
         };
         match threads::spawn_background("checkpoint", self.core.clone(), work) {
@@ -337,6 +342,8 @@ impl<S: StateMachine> Checkpointer<S> {
                 error!(%error, "could not start a thread to write a checkpoint; the log is kept");
                 self.backpressure = None;
                 *self.latest.lock() = Latest::Failed(Instant::now());
+                let error = io::Error::other(format!("cannot start a thread: {error}"));
+                answer(mem::take(&mut *unanswered.lock()), &Err(error));
             }
         }
     }
