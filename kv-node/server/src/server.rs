@@ -119,7 +119,10 @@ async fn accept_clients(listener: Listener, port: Port, node: Arc<Node>, stop: C
                 match Arc::clone(&node.client_permits).try_acquire_owned() {
                     Ok(place) => {
                         let opened_at = backlog.opened_at(&node.replication);
-                        sessions.spawn(serve(stream, port, opened_at, Arc::clone(&node), closing.clone(), place));
+                        let session =
+                            Box::pin(serve(stream, port, opened_at, Arc::clone(&node), closing.clone(), place));
+                        let gate = Arc::clone(&node.threads.gate);
+                        sessions.spawn(async move { gate.pass(session).await });
                     }
                     Err(_) => refuse(&stream, port, &node),
                 }

@@ -11,6 +11,8 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, select_all};
 use kv_node_proxy::frame::Login;
 use kv_node_proxy::{Dialer, Options, Proxy, Stream};
+use kv_node_util::blocking::SpareThreads;
+use kv_repl::transport::names::Names;
 use kv_server::access::protection::is_loopback;
 use kv_server::options::split_address;
 use parking_lot::Mutex;
@@ -103,6 +105,7 @@ pub(super) fn run(args: &ProxyArgs) -> ExitCode {
         count => tokio::runtime::Builder::new_multi_thread().worker_threads(count.into()).enable_all().build(),
     };
     let ended = runtime.and_then(|runtime| {
+        let _spare_threads = SpareThreads::keep(&runtime);
         let ended = runtime.block_on(serve(args));
         // A lookup of a host name may hang.
         runtime.shutdown_background();
@@ -175,7 +178,7 @@ impl ProxyArgs {
         }
 
         // A mistake in the files shows now, and not with the first client.
-        let nodes = Nodes { access: self.access.clone(), tls: Mutex::default() };
+        let nodes = Nodes { access: self.access.clone(), names: Names::of_the_system(), tls: Mutex::default() };
         nodes.login()?;
         nodes.tls_config(&addresses[0])?;
         let buffer_bytes_max = usize::try_from(self.max_buffer_memory).unwrap_or(usize::MAX);
@@ -244,6 +247,8 @@ async fn accept(listener: &Listener) -> io::Result<(Box<dyn Stream>, String, boo
 /// Connects to the nodes as the other commands do.
 struct Nodes {
     access: Access,
+    /// Clients that connect at once share one lookup, and so one thread.
+    names: Names,
     /// The configuration of TLS, and when its files were read.
     tls: Mutex<Option<(Instant, Arc<ClientConfig>)>>,
 }
@@ -269,7 +274,7 @@ impl Nodes {
 impl Dialer for Nodes {
     fn dial<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Stream>>> {
         Box::pin(async move {
-            let stream = TcpStream::connect(address).await?;
+            let stream = TcpStream::connect(&self.names.resolve(address).await?[..]).await?;
             stream.set_nodelay(true)?;
             let probes =
                 TcpKeepalive::new().with_time(PROBE_AFTER).with_interval(PROBE_INTERVAL).with_retries(PROBES_COUNT);

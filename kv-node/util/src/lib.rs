@@ -6,6 +6,7 @@
 
 pub mod blocking;
 pub mod earth;
+pub mod gate;
 pub mod glob;
 pub mod hex;
 pub mod home;

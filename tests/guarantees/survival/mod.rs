@@ -15,6 +15,7 @@ mod memory;
 mod permissions;
 mod places;
 mod sizing;
+mod threads;
 #[path = "../../support/cluster/wrong_state.rs"]
 mod wrong_state;
 

@@ -18,5 +18,6 @@ pub(crate) mod monitors;
 pub(crate) mod pause;
 pub(crate) mod reservations;
 pub(crate) mod signal;
+pub mod threads;
 pub(crate) mod transaction;
 pub(crate) mod watched;

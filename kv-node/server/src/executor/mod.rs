@@ -40,6 +40,7 @@ mod tip;
 mod unit;
 mod writes;
 
+use std::io;
 use std::sync::mpsc::Receiver;
 use std::sync::{Arc, Weak};
 
@@ -59,13 +60,18 @@ pub use self::round::AROUND_JOB;
 const STACK_BYTES: usize = 64 << 20;
 
 /// Starts the thread. It ends when no more orders can arrive.
-pub(crate) fn start(node: Weak<Node>, arrivals: Receiver<Order>, switch: Arc<KillSwitch>, limits: Limits) {
+pub(crate) fn start(
+    node: Weak<Node>,
+    arrivals: Receiver<Order>,
+    switch: Arc<KillSwitch>,
+    limits: Limits,
+) -> io::Result<()> {
     let runtime = Handle::current();
     std::thread::Builder::new()
         .name("kv-script".to_owned())
         .stack_size(STACK_BYTES)
         .spawn(move || serve(Runner::new(Engine::new(limits, switch)), &node, &runtime, arrivals))
-        .expect("a thread can be started");
+        .map(drop)
 }
 
 fn serve(mut runner: Runner, node: &Weak<Node>, runtime: &Handle, arrivals: Receiver<Order>) {

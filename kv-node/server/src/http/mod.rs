@@ -22,6 +22,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use kv_node_util::gate::Gate;
 use kv_store::{Index, Space};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
@@ -39,6 +40,8 @@ use crate::status::overview::ClusterOverview;
 
 /// Most connections at a time. Further ones wait until one of these ends.
 const CONNECTIONS_MAX: usize = 32;
+/// Most requests that run or block at a time.
+const THREADS_MAX: usize = 2;
 /// Longest head of a request, in bytes.
 const HEAD_BYTES_MAX: usize = 16 << 10;
 /// How long a client may take to send the head of its next request.
@@ -57,6 +60,7 @@ const OVERVIEW_AGE_MAX: Duration = Duration::from_secs(1);
 struct Source {
     node: Arc<Node>,
     disk: Disk,
+    gate: Gate,
     /// The last overview of the cluster, and when it was made.
     overview: Mutex<Option<(Instant, String)>>,
 }
@@ -67,7 +71,12 @@ pub fn run(listener: TcpListener, node: Arc<Node>) -> BoxFuture<'static, ()> {
 }
 
 async fn accept_all(listener: TcpListener, node: Arc<Node>) {
-    let source = Arc::new(Source { disk: Disk::new(node.about.dir.clone()), overview: Mutex::default(), node });
+    let source = Arc::new(Source {
+        disk: Disk::new(node.about.dir.clone()),
+        gate: Gate::new(THREADS_MAX),
+        overview: Mutex::default(),
+        node,
+    });
     let mut connections = JoinSet::new();
     let mut has_failed = false;
     loop {
@@ -106,7 +115,12 @@ async fn accept(stream: TcpStream, client: SocketAddr, source: Arc<Source>) {
 
 /// Answers the requests of one connection.
 async fn converse(stream: impl AsyncRead + AsyncWrite + Unpin, client: SocketAddr, source: &Source) {
-    let service = service_fn(async |request| Ok::<_, Infallible>(answer(source, client, &request).await));
+    let service = service_fn(async |request: Request<Incoming>| {
+        let answering = Box::pin(answer(source, client, &request));
+        // The liveness check takes no lock, and must not wait behind requests that do.
+        let is_liveness = request.uri().path() == "/livez";
+        Ok::<_, Infallible>(if is_liveness { answering.await } else { source.gate.pass(answering).await })
+    });
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(REQUEST_TIME_MAX).max_buf_size(HEAD_BYTES_MAX);
     let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service));

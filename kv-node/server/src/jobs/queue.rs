@@ -1,5 +1,6 @@
 //! The queue from which the thread of the executor takes jobs.
 
+use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Instant;
@@ -7,17 +8,31 @@ use std::time::Instant;
 use kv_node_lua::KillSwitch;
 use kv_node_resp::Frame;
 use kv_repl::ReceiptId;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
+use tracing::warn;
 
 use crate::jobs::Job;
 
 /// Starts the thread that carries out the orders of a queue.
-pub(crate) type StartExecutor = Box<dyn Fn(Receiver<Order>, Arc<KillSwitch>) + Send + Sync>;
+pub(crate) type StartExecutor = Box<dyn Fn(Receiver<Order>, Arc<KillSwitch>) -> io::Result<()> + Send + Sync>;
 
-/// The way to the thread that runs jobs. The thread ends when this is dropped.
+/// It is no refusal, which a proxy would answer by sending the request again and again.
+const NO_THREAD: &str = "ERR the node cannot start a thread, so nothing was written: raise its limit of processes";
+
+/// The way to the thread that runs jobs. The thread starts with the first job, and ends when this
+/// is dropped. If it panics, the clients that wait for it panic too, which ends the server.
 pub(crate) struct JobQueue {
-    orders: Sender<Order>,
+    start: StartExecutor,
+    thread: Mutex<Thread>,
     pub(super) switch: Arc<KillSwitch>,
+}
+
+enum Thread {
+    Unused,
+    /// The system has refused it. The next job tries again.
+    Refused,
+    Running(Sender<Order>),
 }
 
 /// Consecutive jobs of one client, on their way to the thread.
@@ -33,13 +48,8 @@ pub(crate) struct Order {
 }
 
 impl JobQueue {
-    /// Starts the thread. If it panics, the clients that wait for it panic too, which ends the
-    /// server.
-    pub(crate) fn start(start: &StartExecutor) -> JobQueue {
-        let (orders, arrivals) = channel();
-        let switch = Arc::<KillSwitch>::default();
-        start(arrivals, Arc::clone(&switch));
-        JobQueue { orders, switch }
+    pub(crate) fn new(start: StartExecutor) -> JobQueue {
+        JobQueue { start, thread: Mutex::new(Thread::Unused), switch: Arc::default() }
     }
 
     /// Runs consecutive jobs of one client, but for the first ones, which have the `earlier`
@@ -49,8 +59,10 @@ impl JobQueue {
         let first = earlier.len();
         let replies_bytes = earlier.iter().map(Frame::size_bytes).sum();
         let order = Order { jobs: Arc::clone(jobs), first, replies_bytes, place, arrived: Instant::now(), done };
-        assert!(self.orders.send(order).is_ok(), "the executor runs");
-        let done = result.await.expect("the executor ends every task");
+        let done = match self.send(order) {
+            Ok(()) => result.await.expect("the executor ends every task"),
+            Err(_) => without_thread(jobs.get(first)),
+        };
 
         for (number, job) in jobs[first..].iter().enumerate() {
             match done.replies.get(number) {
@@ -60,6 +72,37 @@ impl JobQueue {
             }
         }
         done
+    }
+
+    fn send(&self, order: Order) -> io::Result<()> {
+        let mut thread = self.thread.lock();
+        if let Thread::Running(orders) = &*thread {
+            assert!(orders.send(order).is_ok(), "the executor runs");
+            return Ok(());
+        }
+
+        let (orders, arrivals) = channel();
+        orders.send(order).expect("the receiver is here");
+        if let Err(error) = (self.start)(arrivals, Arc::clone(&self.switch)) {
+            if matches!(*thread, Thread::Unused) {
+                warn!(%error, "could not start a thread for scripts; they fail until it starts");
+            }
+            *thread = Thread::Refused;
+            return Err(error);
+        }
+        *thread = Thread::Running(orders);
+        Ok(())
+    }
+}
+
+/// The result of an order that begins with this job, if the thread cannot start.
+fn without_thread(job: Option<&Job>) -> Done {
+    match job {
+        // An order without jobs cancels earlier ones, which only the thread can promise.
+        None => Done { replies: Vec::new(), rest: Rest::Unknown },
+        // It is returned, and runs without the executor.
+        Some(job) if job.is_passenger() => Done { replies: Vec::new(), rest: Rest::NotExecuted },
+        Some(_) => Done { replies: vec![Frame::error(NO_THREAD)], rest: Rest::NotExecuted },
     }
 }
 

@@ -9,9 +9,9 @@
 //! For the client of a proxy, the proxy has the follower's part. Its jobs run here or not at all.
 
 use std::future::pending;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -65,8 +65,7 @@ pub(crate) struct Jobs {
     /// The last term whose leader has not understood passengers. A node that is upgraded restarts,
     /// which ends its term.
     term_without_passengers: AtomicU64,
-    executor: OnceLock<JobQueue>,
-    start_executor: StartExecutor,
+    executor: JobQueue,
 }
 
 impl Jobs {
@@ -76,14 +75,8 @@ impl Jobs {
             counters,
             unanswered: Unanswered::default(),
             term_without_passengers: AtomicU64::new(0),
-            executor: OnceLock::new(),
-            start_executor,
+            executor: JobQueue::new(start_executor),
         }
-    }
-
-    /// The executor's thread starts with the first job.
-    fn executor(&self) -> &JobQueue {
-        self.executor.get_or_init(|| JobQueue::start(&self.start_executor))
     }
 
     /// Runs consecutive jobs of one client, and returns a reply for each.
@@ -105,7 +98,7 @@ impl Jobs {
             return vec![errors::write_error(&self.replication, WriteError::GivenUp); jobs.len()];
         }
 
-        let Done { mut replies, rest } = self.executor().run(jobs, &[], RunAt::LogEnd(Some(id))).await;
+        let Done { mut replies, rest } = self.executor.run(jobs, &[], RunAt::LogEnd(Some(id))).await;
         if rest == Rest::Unknown || replies.is_empty() && !jobs[0].is_passenger() {
             replies.resize(jobs.len(), errors::unknown(UNKNOWN));
         }
@@ -115,7 +108,7 @@ impl Jobs {
     /// Returns `true` when this leader has applied all that it will ever execute of the jobs that
     /// it has got from the owner of `id`.
     pub(crate) async fn cancel_attached(&self, id: ReceiptId) -> bool {
-        self.executor().run(&Arc::default(), &[], RunAt::LogEnd(Some(id))).await.rest == Rest::NotExecuted
+        self.executor.run(&Arc::default(), &[], RunAt::LogEnd(Some(id))).await.rest == Rest::NotExecuted
     }
 
     async fn execute_until(&self, jobs: Arc<[Job]>, until: Until) -> Vec<Frame> {
@@ -178,7 +171,7 @@ impl Jobs {
             None => self.call_without_receipts(left).await,
             Some(replica) => match replica.summary() {
                 now if now.role == Role::Leader => {
-                    return self.executor().run(jobs, replies, RunAt::LogEnd(None)).await;
+                    return self.executor.run(jobs, replies, RunAt::LogEnd(None)).await;
                 }
                 now if now.leader.is_none() => return Done::without_replies(Rest::NotExecuted),
                 _ => match replica.expect_receipts() {
@@ -199,7 +192,7 @@ impl Jobs {
                 },
             },
         };
-        let Some(done) = called else { return self.executor().run(jobs, replies, RunAt::OwnState).await };
+        let Some(done) = called else { return self.executor.run(jobs, replies, RunAt::OwnState).await };
         self.counters.jobs_forwarded.fetch_add(done.replies.len() as u64, Relaxed);
         if done.rest == Rest::Unknown {
             let unanswered = left.len().saturating_sub(done.replies.len()) as u64;
@@ -307,7 +300,7 @@ impl Jobs {
 
     /// Stops the script that runs, on the leader if not here.
     pub(crate) async fn kill_script(&self) -> Frame {
-        let is_killed = self.executor().switch.kill()
+        let is_killed = self.executor.switch.kill()
             || match self.replication.backend.call_leader(Box::new(|| Bytes::from_static(&[calls::KILL_SCRIPT]))).await
             {
                 Ok(answer) => answer == *wire::KILLED,
@@ -321,17 +314,17 @@ impl Jobs {
 
     /// Stops the script that runs on this node. A transaction cannot wait for the leader.
     pub(crate) fn kill_local_script(&self) -> Frame {
-        reply_to_kill(self.executor().switch.kill())
+        reply_to_kill(self.executor.switch.kill())
     }
 
     #[cfg(test)]
     pub(crate) fn running_script(&self) -> u64 {
-        self.executor().switch.running()
+        self.executor.switch.running()
     }
 
     /// Answers another node's call to kill the running script.
     pub(crate) fn answer_kill(&self) -> Bytes {
-        if self.executor().switch.kill() { Bytes::from_static(wire::KILLED) } else { Bytes::new() }
+        if self.executor.switch.kill() { Bytes::from_static(wire::KILLED) } else { Bytes::new() }
     }
 
     /// Runs the jobs that another node has sent.
@@ -341,7 +334,7 @@ impl Jobs {
         match receipts {
             Some(_) if self.replication.backend.replica().is_none() => Bytes::new(),
             Some(_) => {
-                let done = self.executor().run(&jobs, &[], RunAt::LogEnd(receipts)).await;
+                let done = self.executor.run(&jobs, &[], RunAt::LogEnd(receipts)).await;
                 wire::encode_answer(&done.replies, Some(done.rest), &jobs)
             }
             None => wire::encode_answer(&self.execute(Arc::clone(&jobs)).await, None, &jobs),

@@ -18,6 +18,8 @@
 pub mod bootstrap;
 pub mod client;
 
+use std::io;
+use std::pin::pin;
 use std::sync::atomic::AtomicBool;
 use std::sync::mpsc::Receiver;
 use std::sync::{Arc, Weak};
@@ -44,6 +46,7 @@ use crate::clients::kill;
 use crate::clients::list::own_lines;
 use crate::clients::monitors::Monitors;
 use crate::clients::pause::Pause;
+use crate::clients::threads::Threads;
 use crate::eviction::Eviction;
 use crate::export::Replicas;
 use crate::export::backups::BACKUPS_COUNT_MAX;
@@ -64,6 +67,7 @@ use crate::shards::map::Shard;
 use crate::spec::Catalog;
 use crate::status::board::Board;
 use crate::status::conditions::Incidents;
+use crate::status::files::Files;
 use crate::status::history::History;
 use crate::status::overview;
 
@@ -121,6 +125,7 @@ pub struct Node {
     pub(crate) monitors: Arc<Monitors>,
     pub(crate) pause: Pause,
     pub(crate) crowd: Crowd,
+    pub(crate) threads: Threads,
     pub(crate) cursors: Cursors,
     pub(crate) aggregations: Aggregations,
     /// One permit for each client that may still connect.
@@ -137,6 +142,7 @@ pub struct Node {
     /// The figures of this node's shard, which the same task records.
     pub(crate) board: Board,
     pub(crate) incidents: Incidents,
+    pub(crate) files: Files,
     #[doc(hidden)]
     pub process: Process,
     /// True once the node accepts no more clients.
@@ -155,7 +161,7 @@ impl Node {
         about: About,
         options: NodeOptions,
         catalog: &'static Catalog,
-        start_executor: fn(Weak<Node>, Receiver<Order>, Arc<KillSwitch>, Limits),
+        start_executor: fn(Weak<Node>, Receiver<Order>, Arc<KillSwitch>, Limits) -> io::Result<()>,
     ) -> Arc<Node> {
         let connections = Arc::<Connections>::default();
         let counters = Arc::<Counters>::default();
@@ -186,6 +192,7 @@ impl Node {
                 monitors: Arc::new(Monitors::new(connections.clone())),
                 pause: Pause::default(),
                 crowd: Crowd::new(),
+                threads: Threads::new(),
                 cursors: Cursors::default(),
                 aggregations: Aggregations::new(options.request_bytes_max),
                 client_permits: Arc::new(Semaphore::new(options.clients_count_max.min(Semaphore::MAX_PERMITS))),
@@ -195,6 +202,7 @@ impl Node {
                 history: History::default(),
                 board: Board::default(),
                 incidents: Incidents::default(),
+                files: Files::of(&about.dir),
                 process: Process::default(),
                 is_stopping: AtomicBool::new(false),
                 started_at_ms: wall_clock_ms(),
@@ -217,7 +225,9 @@ impl Node {
         }
         let me = Arc::downgrade(&node);
         node.backend.serve_calls(Box::new(move |request| match me.upgrade() {
-            Some(node) => node.answer_call(request).boxed(),
+            Some(node) => {
+                async move { node.threads.gate.pass(pin!(Arc::clone(&node).answer_call(request))).await }.boxed()
+            }
             None => std::future::ready(Bytes::new()).boxed(),
         }));
         node

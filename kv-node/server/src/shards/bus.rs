@@ -444,7 +444,8 @@ async fn dial(transport: Arc<BusTransport>, address: String, card: Card) -> io::
 
 async fn answer_calls(shards: Arc<Shards>, caller: Option<Card>, mut frames: Frames) -> io::Result<()> {
     while let Some(request) = timeout(IDLE_MAX, frames.next()).await? {
-        timeout(IDLE_MAX, frames.send(shards.answer(caller.as_ref(), request?.freeze()).await)).await??;
+        let answering = Box::pin(shards.answer(caller.as_ref(), request?.freeze()));
+        timeout(IDLE_MAX, frames.send(shards.gate.pass(answering).await)).await??;
     }
     Ok(())
 }

@@ -35,6 +35,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use kv_node_util::gate::Gate;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -47,6 +48,7 @@ use self::reports::Reports;
 use self::steward::Steward;
 use crate::access::Access;
 use crate::access::rules::Rules;
+use crate::clients::threads::cpus_count;
 use crate::indexes::Indexes;
 use crate::options::ShardOptions;
 use crate::ownership::SlotState;
@@ -72,6 +74,8 @@ pub struct Shards {
     indexes: Arc<Indexes>,
     /// One permit for each part of a search that may run.
     searches: Arc<Semaphore>,
+    /// For the calls of other shards.
+    gate: Gate,
     pub(crate) steward: Steward,
     pub(crate) census: Census,
     /// Whether all nodes of this shard must run with `--shard`.
@@ -102,6 +106,7 @@ impl Shards {
             pubsub,
             indexes,
             searches: Arc::new(Semaphore::new(std::thread::available_parallelism().map_or(2, |count| count.get() + 1))),
+            gate: Gate::new(cpus_count()),
             steward: Steward::default(),
             census: Census::default(),
             memory: Memory::default(),

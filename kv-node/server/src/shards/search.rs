@@ -16,6 +16,7 @@ use futures::stream::FuturesUnordered;
 use kv_node_search::{
     Definition, Formula, Index as SearchIndex, Limits, Question, SearchError, TOO_LARGE, TOO_LONG, catalog,
 };
+use kv_node_util::blocking::block;
 use kv_store::{Failure as OnFailure, Index, Op, Outcome, Slots, Space, Version};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
@@ -232,7 +233,8 @@ impl Shards {
         let rules = state.rules();
         let indexes = Arc::clone(&self.indexes);
         let served = slots.clone();
-        let work = spawn_blocking(move || {
+        let has_turn = turn.is_some();
+        let work = move || {
             let _turn = turn;
             let (definition, words) = items[1..].split_at(definition_count);
             let formula = formula.and_then(|number| Formula::of_number(number.into())).unwrap_or(Formula::V1);
@@ -248,8 +250,10 @@ impl Shards {
                 limits.waited = waited;
             }
             answer(&indexes.open(&state, definition, limits).in_slots(&served), inquiry, question, words)
-        });
-        let items = match work.await.map_err(Failure::interrupted)? {
+        };
+        // The other inquiries are brief, so they wait for no search, and the gate bounds them.
+        let work = if has_turn { spawn_blocking(work).await.map_err(Failure::interrupted)? } else { block(work) };
+        let items = match work {
             Ok(Work::Part(part)) => vec![part],
             Ok(Work::Delete(documents)) => self.delete(&documents, rules).await.map(|()| Vec::new())?,
             Err(error) => return Ok(Answer::Error { text: error.to_string() }.into()),

@@ -3,6 +3,7 @@
 
 pub(crate) mod board;
 pub mod conditions;
+pub(crate) mod files;
 pub(crate) mod halt;
 pub(crate) mod health;
 pub mod history;

@@ -32,10 +32,12 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use kv_node_archive::{Archive, Archiving};
+use kv_node_util::blocking::SpareThreads;
 use kv_repl::{NodeId, Replica, ReplicaConfig, StartError};
 use kv_server::access::protection::is_loopback;
 use kv_server::backend::server::ServerBackend;
 use kv_server::clients::connections::Port;
+use kv_server::clients::threads::blocking_threads_max;
 use kv_server::http;
 use kv_server::monitor::counters::EARLIER_CORRUPTIONS;
 use kv_server::node::{Node, bootstrap};
@@ -156,7 +158,12 @@ fn default_threads() -> usize {
 
 fn run_once(args: &ServeArgs, signals: &mut Option<Signals>) -> Result<(), ServeError> {
     let threads = args.threads.map_or_else(default_threads, usize::from);
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(threads)
+        .max_blocking_threads(blocking_threads_max())
+        .enable_all()
+        .build()?;
+    let spare_threads = SpareThreads::keep(&runtime);
     let signals = match signals {
         Some(signals) => signals,
         // Installed first, so that a signal during the start does not kill the process without a
@@ -164,6 +171,7 @@ fn run_once(args: &ServeArgs, signals: &mut Option<Signals>) -> Result<(), Serve
         None => signals.insert(runtime.block_on(async { Signals::watch() })?),
     };
     let ended = runtime.block_on(serve(args, signals));
+    drop(spare_threads);
     if let Err(ServeError::MustRestart(_)) = ended {
         // The tasks hold the listeners, whose addresses the next run needs.
         runtime.shutdown_timeout(TASKS_END_TIME_MAX);

@@ -4,6 +4,8 @@
 //! the version that was sent.
 
 use std::collections::VecDeque;
+use std::io;
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -212,7 +214,8 @@ impl Migration {
     /// No key is sent before the target has selected the database.
     async fn connect(&self) -> Result<Target, Frame> {
         let failed = || Frame::error("IOERR error or timeout connecting to the client");
-        let connecting = TcpStream::connect((self.host.as_str(), self.port.ok_or_else(failed)?));
+        let port = self.port.ok_or_else(failed)?;
+        let connecting = async { TcpStream::connect(&self.addresses(port).await?[..]).await };
         let stream = timeout(self.time_max, connecting).await.ok().and_then(Result::ok).ok_or_else(failed)?;
         stream.set_nodelay(true).map_err(|_| failed())?;
         let mut target = Target { stream: BufReader::new(stream), time_max: self.time_max };
@@ -222,6 +225,14 @@ impl Migration {
             target.reply().await??;
         }
         Ok(target)
+    }
+
+    async fn addresses(&self, port: u16) -> io::Result<Vec<SocketAddr>> {
+        if let Ok(address) = self.host.parse() {
+            return Ok(vec![SocketAddr::new(address, port)]);
+        }
+        let name = (self.host.clone(), port);
+        self.node.threads.lookups.run(move || name.to_socket_addrs().map(Vec::from_iter)).await?
     }
 
     /// Takes some keys. Returns the requests for those that are still present.

@@ -114,7 +114,8 @@ fn status(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError
     match &request[1..] {
         [] => Action::report(move || as_json(&NodeStatus::of(&node))),
         [word] if word.eq_ignore_ascii_case(b"setup") => Action::wait(async move {
-            let setup = tokio::task::spawn_blocking(move || Setup::of(&node)).await;
+            let checked = Arc::clone(&node);
+            let setup = node.threads.setups.run(move || Setup::of(&checked)).await;
             as_json(&setup.map_err(|error| CommandError::other(format!("ERR {error}")))?)
         }),
         _ => Err(CommandError::Arity("kv.status")),
@@ -183,13 +184,14 @@ fn hash(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
         let Some(mark) = marked(&node, index)? else { return Ok(Frame::Null) };
         // Reads every stored byte, which takes seconds for a large state, so it must not run on the
         // runtime's own threads.
-        let audited = tokio::task::spawn_blocking(move || {
+        let backend = Arc::clone(&node.backend);
+        let audited = node.threads.audits.run(move || {
             let mut fields = hash_fields(&mark);
             let hash = mark.view.audited_digest();
             if hash != mark.view.digest() {
                 let is_intact = |(space, digest)| mark.view.space(space).audit() == digest;
                 let are_pairs_intact = mark.view.spaces().all(is_intact);
-                node.backend.report_corruption(if are_pairs_intact { Corruption::Settings } else { Corruption::Pairs });
+                backend.report_corruption(if are_pairs_intact { Corruption::Settings } else { Corruption::Pairs });
             }
             fields.push((Frame::text("audit"), Frame::text(hex(&hash))));
             Frame::Map(fields)

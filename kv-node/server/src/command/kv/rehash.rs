@@ -43,7 +43,10 @@ fn rehash(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError
         let function = store.hash_function();
         let pause = match function {
             HashFunction::Highway => Default::default(),
-            _ => tokio::task::spawn_blocking(move || estimate_pause(&store))
+            _ => node
+                .threads
+                .audits
+                .run(move || estimate_pause(&store))
                 .await
                 .map_err(|error| CommandError::other(format!("ERR the estimate failed: {error}")))?,
         };

@@ -89,6 +89,7 @@ pub(super) fn ask(mut caller: Caller, inquiry: Inquiry, finish: impl Finish) -> 
         let answers = caller.shards().ask_all(inquiry, &definition, &caller.request[2..]).await;
         let answers = answers.map_err(|failure| refusal(failure, Effect::NotRead))?;
         let parts = Parts::new(definition, limits, answers.into_iter().map(|answer| answer.part).collect());
+        let _turn = caller.node.threads.parses.acquire().await;
         Ok(block(|| finish(&caller, &parts))?)
     })
 }

@@ -2,16 +2,13 @@
 //! names and meaning; the rest is in a section `Raft`.
 
 use std::collections::BTreeSet;
-use std::fs::Metadata;
 use std::io::Write as _;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::SystemTime;
 
 use bytes::Bytes;
 use kv_node_resp::Frame;
-use kv_node_util::blocking::block;
 use kv_node_util::hex::hex;
 use kv_node_util::memory::{Resident, machine_bytes};
 use kv_node_util::system::Usage;
@@ -219,7 +216,7 @@ fn persistence(text: &mut Vec<u8>, Facts { node, status, stats, .. }: &Facts<'_>
     field(text, "aof_rewrite_scheduled", 0);
     field(text, "aof_last_bgrewrite_status", last_save);
     field(text, "aof_last_write_status", verdict(node.backend.is_short_of_disk()));
-    field(text, "aof_current_size", log_bytes(node));
+    field(text, "aof_current_size", node.files.recent(stats.checkpoints_written).log_bytes);
 }
 
 fn stats(text: &mut Vec<u8>, Facts { node, .. }: &Facts<'_>) {
@@ -396,32 +393,18 @@ fn raft_log(text: &mut Vec<u8>, Facts { node, status, stats, .. }: &Facts<'_>) {
     field(text, "audit_bytes", stats.audit_bytes);
     field(text, "memory_corruptions", memory_corruptions(stats));
     field(text, "peer_address", &node.about.peer_address);
-    field(text, "file_size", log_bytes(node));
+    let files = node.files.recent(stats.checkpoints_written);
+    field(text, "file_size", files.log_bytes);
     field(text, "fsync_count", stats.log_syncs);
     field(text, "fsync_max_microseconds", stats.log_sync_us_max);
     field(text, "fsync_avg_microseconds", stats.log_sync_us_total.checked_div(stats.log_syncs).unwrap_or(0));
     field(text, "snapshots_written", stats.checkpoints_written);
     field(text, "snapshot_last_idx", status.checkpoint.index);
     field(text, "snapshot_last_term", status.checkpoint.term);
-    let snapshots = files(node, "checkpoints", "checkpoint");
-    if let Some((_, newest)) = snapshots.iter().max_by(|one, other| one.0.cmp(&other.0)) {
-        field(text, "snapshot_last_size", newest.len());
+    if let Some(bytes) = files.checkpoint_bytes {
+        field(text, "snapshot_last_size", bytes);
         field(text, "snapshot_last_time_secs", last_save_s(node));
     }
-}
-
-fn log_bytes(node: &Node) -> u64 {
-    files(node, "log", "wal").iter().map(|(_, file)| file.len()).sum()
-}
-
-/// The files with this suffix in a part of the data directory.
-pub(crate) fn files(node: &Node, part: &str, suffix: &str) -> Vec<(PathBuf, Metadata)> {
-    block(|| {
-        let files = std::fs::read_dir(node.about.dir.join(part)).into_iter().flatten().flatten();
-        let files = files.filter(|file| file.path().extension().is_some_and(|other| other == suffix));
-        // A file may have been removed meanwhile.
-        files.filter_map(|file| Some((file.path(), file.metadata().ok()?))).collect()
-    })
 }
 
 fn keyspace(text: &mut Vec<u8>, Facts { node, .. }: &Facts<'_>) {

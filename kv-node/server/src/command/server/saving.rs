@@ -8,7 +8,7 @@ use bytes::Bytes;
 use kv_node_resp::Frame;
 use tracing::warn;
 
-use super::info::{MODULES, files};
+use super::info::MODULES;
 use crate::backend::since_1970_ms;
 use crate::command::Action;
 use crate::command::table::{Command, help};
@@ -109,6 +109,7 @@ async fn save(node: Arc<Node>) -> Result<(), CommandError> {
     let saved = tokio::spawn(async move {
         node.counters.saves_running.fetch_add(1, Relaxed);
         let saved = node.backend.checkpoint().await;
+        node.threads.gate.pass(Box::pin(async { node.files.refresh() })).await;
         node.counters.saves_running.fetch_sub(1, Relaxed);
         node.process.has_save_failed.store(saved.is_err(), Relaxed);
         saved.map_err(|error| CommandError::other(format!("ERR no checkpoint was written: {error}")))
@@ -135,7 +136,7 @@ fn start_saving(client: &Client, reply: &'static str) -> Action {
 
 /// When the newest checkpoint was written; if there is none, when the node started, as in Redis.
 pub(crate) fn last_save_s(node: &Node) -> u64 {
-    let newest = files(node, "checkpoints", "checkpoint").iter().filter_map(|(_, file)| file.modified().ok()).max();
+    let newest = node.files.recent(node.backend.stats().checkpoints_written).saved_at;
     let saved = newest.unwrap_or_else(|| SystemTime::now() - node.replication.uptime());
     since_1970_ms(saved) / 1000
 }

@@ -112,6 +112,10 @@ impl Batch<'_> {
         if uses_data {
             client.connection.activity.uses_data.store(true, Relaxed);
         }
+        let turn = match client.node.threads.turns_for(request) {
+            Some(turns) => Box::pin(Arc::clone(turns).acquire_owned()).await.ok(),
+            None => None,
+        };
         // The other requests are timed with their steps, or are only queued.
         let started = (client.transaction.is_none() && !uses_data).then(Instant::now);
 
@@ -121,6 +125,7 @@ impl Batch<'_> {
         let record = &mut self.records[position];
         let audited = Audited::of(client, request);
         let (command, mut action) = record.plan(client, request);
+        drop(turn);
         match audited {
             Some(audited) if command.is_none() => audited.cancel(),
             Some(audited) => record.audited = Some(audited),

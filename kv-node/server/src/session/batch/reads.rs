@@ -52,7 +52,7 @@ impl Batch<'_> {
         if self.reads(end).any(|(read, _)| read.question.is_some()) {
             queued = Box::pin(self.queue_searches(node, end)).await;
         }
-        let needs_turn = |(read, _): (&Read, _)| !read.is_on_strings() && read.question.is_none();
+        let needs_turn = |(read, _): (&Read, _)| (cost >= LONG || !read.is_on_strings()) && read.question.is_none();
         if is_long && self.permit.is_none() && self.reads(end).any(needs_turn) {
             self.permit = Some(Box::pin(node.buffers.admit_read(cost >= LONG)).await);
         }
