@@ -22,7 +22,7 @@ fn a_cluster_works_without_the_features_of_linux() {
 
     let info: InfoDict = redis::cmd("INFO").query(&mut client).expect("a reply");
     assert_eq!(info.get("total_system_memory"), Some(0), "the node has read /proc");
-    assert!(info.get("used_memory").is_some_and(|bytes: u64| (1 << 20..8 << 30).contains(&bytes)), "{info:?}");
+    assert!(info.get("used_memory_rss").is_some_and(|bytes: u64| (1 << 20..8 << 30).contains(&bytes)), "{info:?}");
     assert!(info.get("used_cpu_user").is_some_and(|seconds: f64| seconds > 0.0), "{info:?}");
     let findings = doctor(&cluster, leader);
     assert!(findings.contains("is in use, and this node is running\n"), "{findings}");

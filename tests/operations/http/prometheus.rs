@@ -194,6 +194,27 @@ fn the_dashboard_shows_every_shard() {
     expect_unavailable("8192");
 }
 
+/// Datadog's check reads the second field whenever the first one says `down`.
+#[test]
+fn a_follower_without_a_leader_says_since_when() {
+    let mut cluster = Cluster::start_steady();
+    let leader = cluster.leader();
+    let follower = leader % 3 + 1;
+    let mut client = cluster.client(follower);
+    let mut await_link = |link: &str| {
+        eventually("the state of the link", || {
+            let info: redis::InfoDict = redis::cmd("INFO").query(&mut client).expect("a reply");
+            let is_reached = info.get("master_link_status") == Some(link.to_owned());
+            if is_reached { Ok(info.get::<i64>("master_link_down_since_seconds")) } else { Err(format!("{info:?}")) }
+        })
+    };
+    assert_eq!(await_link("up"), None);
+
+    cluster.kill(follower % 3 + 1);
+    cluster.kill(leader);
+    assert!(await_link("down").is_some_and(|seconds| seconds >= 0));
+}
+
 /// The exporter for Redis reads a node like any Redis server.
 #[test]
 fn the_exporter_for_redis_reads_every_node() {

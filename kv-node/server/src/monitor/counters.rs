@@ -33,6 +33,8 @@ pub(crate) struct Counters {
     pub(crate) jobs_forwarded: AtomicU64,
     /// Those of them that the leader did not answer.
     pub(crate) jobs_unanswered: AtomicU64,
+    /// The highest `used_memory` that was seen.
+    pub(crate) memory_peak_bytes: AtomicU64,
     /// The others count from the last `CONFIG RESETSTAT`.
     pub(crate) connections_accepted: AtomicU64,
     pub(crate) connections_refused: AtomicU64,

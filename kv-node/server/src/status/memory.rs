@@ -1,8 +1,10 @@
 //! The size of the data as `maxmemory` counts it.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
 
-use kv_store::MemoryFormula;
+use kv_node_util::memory::Resident;
+use kv_store::{MemoryFormula, ReadView};
 use serde::{Deserialize, Serialize};
 
 use crate::node::Node;
@@ -30,4 +32,35 @@ impl MemoryStatus {
             }
         })
     }
+}
+
+/// The memory of a node in the terms of Redis, for `INFO` and `MEMORY STATS`.
+pub(crate) struct MemoryUsage {
+    /// What `maxmemory` counts, because programs divide the one by the other. It is at least 1, as
+    /// they divide by it too.
+    pub(crate) used_bytes: u64,
+    pub(crate) peak_bytes: u64,
+    pub(crate) resident: Resident,
+}
+
+impl MemoryUsage {
+    pub(crate) fn of(node: &Node) -> MemoryUsage {
+        let (used_bytes, peak_bytes) = note_peak(node);
+        MemoryUsage { used_bytes, peak_bytes, resident: Resident::now() }
+    }
+
+    pub(crate) fn resident_ratio(&self) -> f64 {
+        self.resident.used_bytes as f64 / self.used_bytes as f64
+    }
+
+    /// Negative if the formula counts more than the process takes.
+    pub(crate) fn uncounted_bytes(&self) -> i64 {
+        self.resident.used_bytes as i64 - self.used_bytes as i64
+    }
+}
+
+/// Returns the used memory, and the most that any call has seen.
+pub(super) fn note_peak(node: &Node) -> (u64, u64) {
+    let used_bytes = node.backend.with_state(ReadView::memory_bytes).max(1);
+    (used_bytes, node.counters.memory_peak_bytes.fetch_max(used_bytes, Relaxed).max(used_bytes))
 }

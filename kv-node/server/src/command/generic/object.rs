@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_node_resp::Frame;
-use kv_node_util::memory::Resident;
 use kv_repl::Role;
 use kv_store::description::Value;
 use kv_store::{EvictionPolicy, KEY_OVERHEAD_BYTES, Space, StoredValueRef};
@@ -17,6 +16,7 @@ use crate::node::client::Client;
 use crate::spec::flags::{ANY_TIME, READ};
 use crate::spec::keys::{self, Keys};
 use crate::spec::{Argument, CommandError, Group};
+use crate::status::memory::MemoryUsage;
 
 const OBJECT: Command = Command { since: "2.2.3", complexity: "O(log n)", ..Command::DEFAULT };
 const OF_KEY: Command = Command {
@@ -104,8 +104,9 @@ pub(crate) const COMMANDS: &[Command] = &[
             Command {
                 name: "memory|stats",
                 summary: "Returns the memory usage of this node and of its data.",
-                differs: "The allocated memory is the resident memory, so the ratios are 1. Fields about hash tables, \
-                     replication, the AOF and the start of the process are 0.",
+                differs: "The allocated memory is what `maxmemory` counts, and the rest of the resident memory is \
+                     shown as fragmentation. Fields about hash tables, replication, the AOF and the start of the \
+                     process are 0.",
                 run: stats,
                 ..OF_NODE
             },
@@ -195,7 +196,7 @@ fn usage(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
 
 /// Fields of `MEMORY STATS` about what a node lacks, or does not measure. Clients that parse the
 /// reply into a structure fail without them.
-const ALWAYS_ZERO: [&str; 13] = [
+const ALWAYS_ZERO: [&str; 11] = [
     "startup.allocated",
     "replication.backlog",
     "clients.slaves",
@@ -207,13 +208,10 @@ const ALWAYS_ZERO: [&str; 13] = [
     "allocator.muzzy",
     "allocator-fragmentation.bytes",
     "allocator-rss.bytes",
-    "rss-overhead.bytes",
-    "fragmentation.bytes",
 ];
-/// As in `INFO`, resident and allocated memory are the same figure.
-const RESIDENT: [&str; 4] = ["total.allocated", "allocator.allocated", "allocator.active", "allocator.resident"];
-const RATIOS: [&str; 4] =
-    ["allocator-fragmentation.ratio", "allocator-rss.ratio", "rss-overhead.ratio", "fragmentation"];
+/// The allocator has no statistics, so all of these are `used_memory` of `INFO`.
+const USED: [&str; 4] = ["total.allocated", "allocator.allocated", "allocator.active", "allocator.resident"];
+const ALWAYS_ONE: [&str; 2] = ["allocator-fragmentation.ratio", "allocator-rss.ratio"];
 
 fn stats(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
     let node = Arc::clone(&client.node);
@@ -221,7 +219,8 @@ fn stats(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
         let (keys_count, bytes) = node.backend.with_state(|view| (view.total_len_and_bytes().0, view.memory_bytes()));
         let libraries = node.backend.with_state(Libraries::of);
         let spaces: Vec<Space> = node.backend.with_state(|view| view.spaces().map(|(space, _)| space).collect());
-        let Resident { used_bytes, peak_bytes } = Resident::now();
+        let usage = MemoryUsage::of(&node);
+        let MemoryUsage { used_bytes, peak_bytes, .. } = usage;
         let percentage = |part: u64, whole: u64| {
             Frame::Double((100.0 * part.min(whole) as f64 / whole.max(1) as f64).to_string().into())
         };
@@ -237,8 +236,12 @@ fn stats(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
             ("lua.caches", Frame::count(node.scripts.bytes())),
             ("functions.caches", Frame::count(libraries.bytes())),
         ];
-        fields.extend(RESIDENT.map(|name| (name, Frame::count(used_bytes))));
-        fields.extend(RATIOS.map(|name| (name, Frame::Double("1".into()))));
+        fields.extend(USED.map(|name| (name, Frame::count(used_bytes))));
+        fields.extend(ALWAYS_ONE.map(|name| (name, Frame::Double("1".into()))));
+        let ratio = Frame::Double(usage.resident_ratio().to_string().into());
+        fields.extend(["rss-overhead.ratio", "fragmentation"].map(|name| (name, ratio.clone())));
+        let uncounted = Frame::Integer(usage.uncounted_bytes());
+        fields.extend(["rss-overhead.bytes", "fragmentation.bytes"].map(|name| (name, uncounted.clone())));
         fields.extend(ALWAYS_ZERO.map(|name| (name, Frame::Integer(0))));
         let databases = spaces.into_iter().filter(|space| *space != Space::SYSTEM).map(|space| {
             let tables =

@@ -10,7 +10,7 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use kv_node_resp::Frame;
 use kv_node_util::hex::hex;
-use kv_node_util::memory::{Resident, machine_bytes};
+use kv_node_util::memory::machine_bytes;
 use kv_node_util::system::Usage;
 use kv_repl::{NodeId, ReplicaStatus, Role, Stats};
 use kv_store::{Index, Space};
@@ -26,7 +26,7 @@ use crate::options::split_address;
 use crate::pubsub::subscriptions::Kind;
 use crate::spec::flags::ANY_TIME;
 use crate::spec::{Argument, Category, CommandError, Group};
-use crate::status::memory::MemoryStatus;
+use crate::status::memory::{MemoryStatus, MemoryUsage};
 use crate::status::role_name;
 use crate::{REDIS_VERSION, SERVER_NAME};
 
@@ -167,20 +167,23 @@ fn clients(text: &mut Vec<u8>, Facts { node, .. }: &Facts<'_>) {
 fn memory(text: &mut Vec<u8>, Facts { node, .. }: &Facts<'_>) {
     let MemoryStatus { formula, bytes_by_formula, limit_bytes } = MemoryStatus::of(node);
     let limit_bytes = limit_bytes.unwrap_or(0);
-    let Resident { used_bytes, peak_bytes } = Resident::now();
-    for (name, bytes) in
-        [("used_memory", used_bytes), ("used_memory_peak", peak_bytes), ("used_memory_rss", used_bytes)]
-    {
+    let usage = MemoryUsage::of(node);
+    for (name, bytes) in [
+        ("used_memory", usage.used_bytes),
+        ("used_memory_peak", usage.peak_bytes),
+        ("used_memory_rss", usage.resident.used_bytes),
+        ("used_memory_rss_peak", usage.resident.peak_bytes),
+    ] {
         field(text, name, bytes);
-        field(text, &format!("{name}_human"), in_mib(bytes));
+        field(text, &format!("{name}_human"), for_humans(bytes));
     }
-    // As in Redis, it is the quotient of the two fields above, which are the same here.
-    field(text, "mem_fragmentation_ratio", "1.00");
+    field(text, "mem_fragmentation_ratio", format_args!("{:.2}", usage.resident_ratio()));
+    field(text, "mem_fragmentation_bytes", usage.uncounted_bytes());
     field(text, "mem_clients_normal", node.buffers.bytes());
     field(text, "mem_allocator", "mimalloc");
     let system_bytes = machine_bytes().unwrap_or(0);
     field(text, "total_system_memory", system_bytes);
-    field(text, "total_system_memory_human", in_mib(system_bytes));
+    field(text, "total_system_memory_human", for_humans(system_bytes));
     let counts = node.backend.with_state(|view| Libraries::of(view).counts());
     field(text, "number_of_libraries", counts.0);
     field(text, "number_of_functions", counts.1);
@@ -190,13 +193,20 @@ fn memory(text: &mut Vec<u8>, Facts { node, .. }: &Facts<'_>) {
         field(text, &format!("used_memory_dataset_formula_{formula}"), bytes);
     }
     field(text, "maxmemory", limit_bytes);
-    field(text, "maxmemory_human", in_mib(limit_bytes));
+    field(text, "maxmemory_human", for_humans(limit_bytes));
     field(text, "maxmemory_formula", formula);
     field(text, "maxmemory_policy", node.eviction.policy().name());
 }
 
-fn in_mib(bytes: u64) -> String {
-    format!("{:.2}M", bytes as f64 / f64::from(1 << 20))
+/// A size in the units of Redis, which dashboards show as they are.
+fn for_humans(bytes: u64) -> String {
+    match bytes.checked_ilog(1024).unwrap_or(0).min(5) {
+        0 => format!("{bytes}B"),
+        power => {
+            let unit = ["K", "M", "G", "T", "P"][power as usize - 1];
+            format!("{:.2}{unit}", bytes as f64 / 1024_u64.pow(power) as f64)
+        }
+    }
 }
 
 /// The fields of RDB are about checkpoints, and those of the AOF about the log.
@@ -267,13 +277,20 @@ fn replication(text: &mut Vec<u8>, Facts { node, status, .. }: &Facts<'_>) {
     } else {
         let leader = status.peers.iter().find(|peer| Some(peer.id) == status.leader);
         let (host, port) = split_address(leader.and_then(|peer| peer.client_address.as_deref()).unwrap_or_default());
-        let (link, silent_s) = if leader.is_some_and(|peer| peer.connected) { ("up", 0) } else { ("down", -1) };
+        let is_linked = leader.is_some_and(|peer| peer.connected);
+        let (link, silent_s) = if is_linked { ("up", 0) } else { ("down", -1) };
         field(text, "role", "slave");
         field(text, "master_host", host);
         field(text, "master_port", port);
         field(text, "master_link_status", link);
         field(text, "master_last_io_seconds_ago", silent_s);
+        field(text, "master_sync_in_progress", u8::from(node.backend.is_loading()));
         field(text, "slave_repl_offset", status.applied);
+        // Datadog's check fails without this field.
+        let unlinked = node.history.note_leader(status);
+        if !is_linked {
+            field(text, "master_link_down_since_seconds", unlinked.map_or(-1, |time| time.as_secs() as i64));
+        }
         field(text, "slave_read_only", 0);
         field(text, "connected_slaves", 0);
     }

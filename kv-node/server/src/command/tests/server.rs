@@ -72,6 +72,25 @@ fn at_the_memory_limit_only_what_adds_data_is_refused() {
 }
 
 #[test]
+fn the_used_memory_is_what_the_limit_counts() {
+    let value = "x".repeat(2000);
+    let told = talk(&format!("SET a {value}\r\nINFO memory\r\nDEL a\r\nSET a 1\r\nINFO memory\r\nMEMORY STATS\r\n"));
+    let values = |name: &str| -> Vec<&str> {
+        told.lines().filter_map(|line| line.strip_prefix(name)?.strip_prefix(':')).collect()
+    };
+    let [large, "66"] = values("used_memory_dataset")[..] else { panic!("{told}") };
+    assert_eq!(values("used_memory"), [large, "66"]);
+    assert_eq!(values("used_memory_peak"), [large, large]);
+    assert_eq!(values("used_memory_human"), ["2.02K", "66B"]);
+    assert!(told.contains("total.allocated\r\n:66\r\n") && told.contains(&format!("peak.allocated\r\n:{large}\r\n")));
+
+    let resident: u64 = values("used_memory_rss")[1].parse().expect("a number");
+    assert!(resident > 1 << 20, "{told}");
+    assert_eq!(values("mem_fragmentation_ratio")[1], format!("{:.2}", resident as f64 / 66.0));
+    assert!(talk("INFO memory\r\n").contains("\nused_memory:1\r\n"), "programs divide by it");
+}
+
+#[test]
 fn a_full_disk_takes_only_commands_that_remove_data() {
     let backend = Arc::new(TestBackend::new());
     backend.fill_disk();

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
-use kv_repl::Stats;
+use kv_repl::{ReplicaStatus, Role, Stats};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::{MissedTickBehavior, interval};
@@ -20,8 +20,8 @@ use tokio::time::{MissedTickBehavior, interval};
 use self::events::View;
 use self::times::Times;
 use crate::node::Node;
-use crate::status::board;
 use crate::status::conditions::{self, Logged};
+use crate::status::{board, memory};
 
 /// Time between two samples.
 pub(super) const INTERVAL: Duration = Duration::from_secs(2);
@@ -38,6 +38,8 @@ pub(crate) struct History(Mutex<Recorded>);
 struct Recorded {
     samples: VecDeque<Sample>,
     events: VecDeque<(Instant, String)>,
+    /// When the node was last seen to lead, or to be connected to a leader.
+    had_leader_at: Option<Instant>,
 }
 
 /// What happened in one interval. A time is `None` if nothing was timed.
@@ -107,6 +109,16 @@ impl History {
         self.0.lock().events.iter().rev().map(event).collect()
     }
 
+    /// Notes whether the node has a leader, and returns how long ago it last had one.
+    pub(crate) fn note_leader(&self, status: &ReplicaStatus) -> Option<Duration> {
+        let is_linked = status.peers.iter().any(|peer| Some(peer.id) == status.leader && peer.connected);
+        let mut recorded = self.0.lock();
+        if is_linked || status.role == Role::Leader {
+            recorded.had_leader_at = Some(Instant::now());
+        }
+        recorded.had_leader_at.map(|at| at.elapsed())
+    }
+
     fn add(&self, sample: Sample, events: Vec<String>) {
         let mut recorded = self.0.lock();
         let now = Instant::now();
@@ -174,6 +186,8 @@ async fn record_samples(node: &Node) {
     loop {
         ticks.tick().await;
         let status = node.backend.status();
+        node.history.note_leader(&status);
+        memory::note_peak(node);
         let followers_lag = node.replication.followers_lag().await;
         let next = Counts::of(node);
         let next_view = View::of(node, &status);
