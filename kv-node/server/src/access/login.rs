@@ -115,7 +115,12 @@ impl Access {
         password: &[u8],
     ) -> Result<Login, CommandError> {
         if !self.accepts_password(users, user, password) {
-            self.refusals.note_login(command, user, connection_line(self.catalog, connection));
+            self.refusals.note_login(
+                command,
+                user,
+                users.get(user).is_some(),
+                connection_line(self.catalog, connection),
+            );
             self.log_failed_login(users, user, &connection.address_and_name().0);
             return Err(CommandError::WrongPassword);
         }

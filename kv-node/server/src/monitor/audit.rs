@@ -11,7 +11,7 @@ use kv_node_resp::Frame;
 use kv_store::Space;
 use tracing::{Level, debug, enabled, info};
 
-use crate::spec::secrets::REDACTED;
+use crate::spec::secrets::{PASSWORD_SETTINGS, REDACTED, follows};
 use crate::spec::{Handling, Request};
 
 /// A line shows this much of an argument, and no further argument once it has this length.
@@ -81,7 +81,7 @@ impl AuditLine {
 
         Some(AuditLine {
             caller: caller(),
-            command: show(command.name, redacted_unless_accepted(request)),
+            command: show(command.name, request.redacted()),
             command_if_accepted: show(command.name, redacted_if_accepted(request)),
             is_routine,
             is_cancelled: false,
@@ -122,23 +122,17 @@ impl Drop for AuditLine {
     }
 }
 
-/// The items that a line shows if they may be wrong. Behind the name of a setting that is
-/// misspelled, or whose value lacks its quotes, any of them can be a password.
-fn redacted_unless_accepted(request: Request<'_>) -> impl ExactSizeIterator<Item = &[u8]> {
-    const FIRST_VALUE: usize = 3;
-    let has_settings = request.command.is_some_and(|command| command.name == "config|set");
-    request
-        .redacted()
-        .enumerate()
-        .map(move |(at, item)| if has_settings && at >= FIRST_VALUE { REDACTED } else { item })
-}
-
-/// The items that a line shows once the command has accepted them. The rules of a user are valid
-/// then, so none of them is a password that lacks its mark.
+/// The items that a line shows once the command has accepted them. The rules of a user and the
+/// settings are valid then, so a password stands only where one belongs.
 fn redacted_if_accepted(request: Request<'_>) -> impl ExactSizeIterator<Item = &[u8]> {
-    let has_rules = request.command.is_some_and(|command| command.name == "acl|setuser");
-    request.args.iter().zip(request.redacted()).map(move |(item, redacted)| {
-        if has_rules && !item.iter().any(|byte| b"<>#!".contains(byte)) { &item[..] } else { redacted }
+    let name = request.command.map_or("", |command| command.name);
+    request.args.iter().enumerate().map(move |(at, item)| {
+        let is_secret = match name {
+            "acl|setuser" => item.iter().any(|byte| b"<>#!".contains(byte)),
+            "config|set" => PASSWORD_SETTINGS.iter().any(|setting| follows(request.args, at, setting, 1)),
+            _ => request.is_secret(at),
+        };
+        if is_secret { REDACTED } else { &item[..] }
     })
 }
 
@@ -198,7 +192,11 @@ mod tests {
     fn secrets_are_left_out() {
         assert_eq!(shown(&["config", "set", "REQUIREPASS", "s3cret"]), [r#"CONFIG SET "REQUIREPASS" "(redacted)""#; 2]);
         let [failed, _] = shown(&["CONFIG", "SET", "requirepas", "two", "words"]);
-        assert_eq!(failed, r#"CONFIG SET "requirepas" "(redacted)" "(redacted)""#);
+        assert_eq!(failed, r#"CONFIG SET "(redacted)" "(redacted)" "(redacted)""#);
+        assert_eq!(
+            shown(&["CONFIG", "SET", "notify-keyspace-events", "KEA"]),
+            [r#"CONFIG SET "notify-keyspace-events" "(redacted)""#, r#"CONFIG SET "notify-keyspace-events" "KEA""#]
+        );
         assert_eq!(
             shown(&["ACL", "SETUSER", "ada", ">s3cret", "+@all"]),
             [r#"ACL SETUSER "(redacted)" "(redacted)" "(redacted)""#, r#"ACL SETUSER "ada" "(redacted)" "+@all""#]

@@ -65,12 +65,12 @@ impl<'a> Request<'a> {
         self.command.is_some_and(|command| command.handling.contains(handling))
     }
 
-    /// Whether the item at this position may be a password. Any argument of an unknown command may
-    /// be one.
+    /// Whether the item at this position may be a password. Any part of an unknown command may
+    /// be one, even its name.
     pub(crate) fn is_secret(self, at: usize) -> bool {
         match self.command {
             Some(command) => (command.secrets)(self.args, at),
-            None => at > usize::from(self.named.is_some()),
+            None => at >= usize::from(self.named.is_some()),
         }
     }
 

@@ -44,6 +44,8 @@ pub(crate) struct Refused {
     /// The command, key, channel or database.
     pub(crate) object: Bytes,
     pub(crate) user: Bytes,
+    /// A name that no user has may be a password in the wrong place.
+    pub(crate) is_user_known: bool,
     pub(crate) client: String,
     pub(crate) created_ms: u64,
     pub(crate) updated_ms: u64,
@@ -69,15 +71,23 @@ impl Refusals {
             Denied::Channel(channel) => ("channel", &channel[..]),
             Denied::Database(name) => ("database", &name[..]),
         };
-        self.add(reason, object, context, user, client);
+        self.add(reason, object, context, user, true, client);
     }
 
     /// Notes a failed login with this command.
-    pub(crate) fn note_login(&self, command: &'static str, user: &[u8], client: String) {
-        self.add("auth", command.as_bytes(), Context::TopLevel, user, client);
+    pub(crate) fn note_login(&self, command: &'static str, user: &[u8], is_user_known: bool, client: String) {
+        self.add("auth", command.as_bytes(), Context::TopLevel, user, is_user_known, client);
     }
 
-    fn add(&self, reason: &'static str, object: &[u8], context: Context, user: &[u8], client: String) {
+    fn add(
+        &self,
+        reason: &'static str,
+        object: &[u8],
+        context: Context,
+        user: &[u8],
+        is_user_known: bool,
+        client: String,
+    ) {
         let [object, user] = [object, user].map(|name| Bytes::copy_from_slice(&name[..name.len().min(NAME_BYTES_MAX)]));
         let mut log = self.0.lock();
         let now_ms = wall_clock_ms();
@@ -88,12 +98,23 @@ impl Refusals {
         };
         let place = log.entries.iter().position(is_same);
         let entry = match place.and_then(|place| log.entries.remove(place)) {
-            Some(old) => Refused { count: old.count + 1, updated_ms: now_ms, client, ..old },
+            Some(old) => Refused { count: old.count + 1, updated_ms: now_ms, is_user_known, client, ..old },
             None => {
                 log.next_id += 1;
                 let id = log.next_id - 1;
                 let created_ms = now_ms;
-                Refused { id, count: 1, reason, context, object, user, client, created_ms, updated_ms: now_ms }
+                Refused {
+                    id,
+                    count: 1,
+                    reason,
+                    context,
+                    object,
+                    user,
+                    is_user_known,
+                    client,
+                    created_ms,
+                    updated_ms: now_ms,
+                }
             }
         };
         log.entries.push_front(entry);

@@ -19,7 +19,7 @@ use crate::pubsub::subscriptions::Subscriptions;
 use crate::replication::staleness::Staleness;
 use crate::spec::flags::ANY_TIME_FAST;
 use crate::spec::keys::Reach;
-use crate::spec::secrets::follows;
+use crate::spec::secrets::{follows, is_word};
 use crate::spec::{Argument, CommandError, Flags, Group, Handling, quote};
 use crate::{REDIS_VERSION, SERVER_NAME};
 
@@ -165,13 +165,16 @@ pub(super) fn login_of(request: &[Bytes]) -> Option<(&[u8], &[u8])> {
     }
 }
 
-/// Changes nothing unless the whole request is valid.
-/// All but the version, the options and the name: a client may have misspelled `AUTH`.
+/// All but the version, the options and a valid name: a client may have misspelled `AUTH`.
 fn is_secret_of_hello(request: &[Bytes], at: usize) -> bool {
-    let is_option = [&b"auth"[..], b"setname"].iter().any(|option| request[at].eq_ignore_ascii_case(option));
-    follows(request, at, "auth", 2) || at > 1 && !is_option && !follows(request, at, "setname", 1)
+    let item = &request[at];
+    let is_version = at == 1 && matches!(&item[..], b"2" | b"3");
+    let is_option = [&b"auth"[..], b"setname"].iter().any(|option| item.eq_ignore_ascii_case(option));
+    let is_name = follows(request, at, "setname", 1) && is_word(item);
+    follows(request, at, "auth", 2) || !(at == 0 || is_version || is_option || is_name)
 }
 
+/// Changes nothing unless the whole request is valid.
 fn hello(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let protocol = match request.get(1) {
         None => client.protocol,

@@ -30,7 +30,7 @@ use crate::node::client::Client;
 use crate::replication::errors::reply_to_write;
 use crate::spec::flags::REMOVE;
 use crate::spec::keys::{self, Keys};
-use crate::spec::secrets::follows;
+use crate::spec::secrets::{follows, is_word};
 use crate::spec::{Argument, Category, CommandError, quote};
 
 /// Keys are sent until there are so many, or so many bytes. Then their replies are read.
@@ -44,7 +44,7 @@ const OPTIONS_AT: usize = 6;
 pub(crate) const COMMANDS: &[Command] = &[Command {
     name: "migrate",
     arity: -6,
-    secrets: |request, at| follows(request, at, "auth", 1) || follows(request, at, "auth2", 2),
+    secrets: is_secret,
     flags: REMOVE,
     keys: Keys::at(keys::TAKE, 3).or_rest(keys::TAKE, after_keys),
     categories: Some(&[Category::Keyspace, Category::Dangerous]),
@@ -87,6 +87,37 @@ fn after_keys(request: &[Bytes]) -> Option<usize> {
             _ => 1,
         };
     }
+}
+
+/// The login, and all arguments of a malformed request. `AUTH` is also found among the keys, where
+/// it stands by mistake.
+fn is_secret(request: &[Bytes], at: usize) -> bool {
+    follows(request, at, "auth", 1) || follows(request, at, "auth2", 2) || at > 0 && !is_well_formed(request)
+}
+
+fn is_well_formed(request: &[Bytes]) -> bool {
+    /// Only a request that repeats options has more. A log asks once for each argument.
+    const OPTIONS_COUNT_MAX: usize = 8;
+
+    let [_, host, port, _, database, timeout_ms, options @ ..] = request else { return false };
+    // A URL may have a password.
+    let is_host = is_word(host) && !host.contains(&b'@');
+    if !is_host || [port, database, timeout_ms].iter().any(|number| parse_integer(number).is_none()) {
+        return false;
+    }
+
+    let mut at = 0;
+    for _ in 0..OPTIONS_COUNT_MAX {
+        let Some(option) = options.get(at) else { return at == options.len() };
+        at += match option.get(..8).unwrap_or(option).to_ascii_uppercase().as_slice() {
+            b"KEYS" => return true,
+            b"COPY" | b"REPLACE" => 1,
+            b"AUTH" => 2,
+            b"AUTH2" => 3,
+            _ => return false,
+        };
+    }
+    false
 }
 
 struct Migration {

@@ -17,6 +17,7 @@ use crate::node::Node;
 use crate::node::client::Client;
 use crate::replication::levels::Feature;
 use crate::spec::flags::{ADMIN_OUTSIDE, ANY_TIME, OUTSIDE};
+use crate::spec::secrets::{REDACTED, is_word};
 use crate::spec::{Argument, Category, CommandError, Flags, Group, Handling, Spec, quote};
 
 const ACL: Command = Command {
@@ -124,7 +125,12 @@ const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "acl|dryrun",
         handling: ADMIN.handling.union(Handling::ROUTINE),
-        secrets: |_, at| at > 3,
+        secrets: |request, at| match at {
+            0 | 1 => false,
+            2 => !is_word(&request[at]),
+            3 => catalog().find(&request[at]).is_none(),
+            _ => true,
+        },
         arity: -4,
         since: "7.0.0",
         summary: "Checks whether a user has permission to run a command, without running it.",
@@ -152,6 +158,7 @@ const SUBCOMMANDS: &[Command] = &[
         arguments: &[
             Argument::one_of("operation", &[Argument::integer("count"), Argument::word("reset", "RESET")]).optional()
         ],
+        differs: "The name in a failed login is `(redacted)` if there is no such user, because it may be a password.",
         run: log,
         ..ADMIN
     },
@@ -355,7 +362,7 @@ fn refusal(entry: Refused, now_ms: u64) -> Frame {
         ("reason", Frame::text(entry.reason)),
         ("context", Frame::text(entry.context.name())),
         ("object", Frame::Bulk(entry.object)),
-        ("username", Frame::Bulk(entry.user)),
+        ("username", Frame::Bulk(if entry.is_user_known { entry.user } else { REDACTED.into() })),
         ("age-seconds", Frame::text(age_s.to_string())),
         ("client-info", Frame::text(entry.client)),
         ("entry-id", Frame::count(entry.id)),

@@ -30,7 +30,7 @@ use crate::replication::errors::reply_to_write;
 use crate::replication::levels::Feature;
 use crate::replication::settings::{IDLE_TIMEOUT, SCRIPT_TIMEOUT, SCRIPT_TIMEOUT_MS_MAX};
 use crate::spec::flags::{ADMIN_OUTSIDE, ANY_TIME};
-use crate::spec::secrets::follows;
+use crate::spec::secrets::PASSWORD_SETTINGS;
 use crate::spec::{Argument, CommandError, Flags, Group, Handling, quote};
 
 const CONFIG: Command = Command {
@@ -40,10 +40,6 @@ const CONFIG: Command = Command {
     since: "2.0.0",
     ..Command::DEFAULT
 };
-
-/// Programs try these, although all but the first are refused.
-const PASSWORDS_OF_REDIS: [&str; 5] =
-    ["requirepass", "masterauth", "primaryauth", "tls-key-file-pass", "tls-client-key-file-pass"];
 
 pub(crate) const COMMANDS: &[Command] = &[Command {
     name: "config",
@@ -63,7 +59,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
         },
         Command {
             name: "config|set",
-            secrets: |request, at| PASSWORDS_OF_REDIS.iter().any(|name| follows(request, at, name, 1)),
+            secrets: is_secret_of_set,
             handling: Handling::NOT_IN_SCRIPTS,
             tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
             arity: -4,
@@ -128,6 +124,8 @@ const FORMULA: &str = "maxmemory-formula";
 const POLICY: &str = "maxmemory-policy";
 const OUTPUT_LIMIT: &str = "client-output-buffer-limit";
 const NOTIFICATIONS: &str = "notify-keyspace-events";
+const REPLICATED: [&str; 7] =
+    [MAX_MEMORY, FORMULA, POLICY, NOTIFICATIONS, SCRIPT_TIMEOUT, IDLE_TIMEOUT, protection::SETTING];
 /// How long `CONFIG GET` waits for the newest setting that all nodes have together. Then it returns
 /// the one that this node knows.
 const NEWEST_WITHIN: Duration = Duration::from_secs(1);
@@ -199,8 +197,7 @@ const ENCODINGS: [(&str, &str); 7] = [
 
 fn get(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let patterns: Vec<Vec<u8>> = request[2..].iter().map(|pattern| pattern.to_ascii_lowercase()).collect();
-    let replicated = [MAX_MEMORY, FORMULA, POLICY, NOTIFICATIONS, SCRIPT_TIMEOUT, IDLE_TIMEOUT, protection::SETTING];
-    if client.in_transaction_or_script || !replicated.iter().any(|name| is_wanted(&patterns, name)) {
+    if client.in_transaction_or_script || !REPLICATED.iter().any(|name| is_wanted(&patterns, name)) {
         return Ok(Action::Reply(settings(&client.node, &patterns)));
     }
     let node = Arc::clone(&client.node);
@@ -224,6 +221,35 @@ fn settings(node: &Node, patterns: &[Vec<u8>]) -> Frame {
         fixed(node).chain([(NOTIFICATIONS, Classes::of(&node.replication).text())]).chain(protected_mode).chain(live);
     let wanted = all.filter(|(name, _)| is_wanted(patterns, name));
     Frame::Map(wanted.map(|(name, value)| (Frame::text(name), Frame::text(value))).collect())
+}
+
+/// All but the known names, and those values of other settings than passwords that are numbers or
+/// known words.
+fn is_secret_of_set(request: &[Bytes], at: usize) -> bool {
+    fn is_among(item: &[u8], words: impl IntoIterator<Item = &'static str>) -> bool {
+        words.into_iter().any(|word| item.eq_ignore_ascii_case(word.as_bytes()))
+    }
+    let is_setting = |item: &[u8]| {
+        is_among(item, REPLICATED)
+            || is_among(item, LIVE.iter().map(|live| live.name))
+            || is_among(item, [OUTPUT_LIMIT, "appendfsync", "appendonly", "dbfilename", "dir", "maxclients", "save"])
+    };
+
+    let item = &request[at];
+    if at < 2 {
+        return false;
+    }
+    // An argument may be missing, so a password may stand in the place of a name.
+    if is_among(&request[at - 1], PASSWORD_SETTINGS) {
+        return true;
+    }
+    if at.is_multiple_of(2) {
+        return !is_setting(item) && !is_among(item, PASSWORD_SETTINGS);
+    }
+
+    let is_number = parse_integer(item).is_some() || str::from_utf8(item).ok().and_then(parse_bytes).is_some();
+    let is_known_word = is_among(item, ["yes", "no"]) || EvictionPolicy::of_name(item).is_some();
+    !(is_setting(&request[at - 1]) && (is_number || is_known_word))
 }
 
 fn set(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {

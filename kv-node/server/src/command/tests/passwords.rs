@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use super::{converse, node, talk_to, talk_with};
 use crate::auth::passwords::Passwords;
 use crate::backend::testing::TestBackend;
@@ -70,6 +72,54 @@ fn a_reset_connection_needs_the_password_again() {
         &["AUTH new", "SET a 1", "MULTI", "RESET", "GET a", "AUTH new", "GET a", "RESET", "QUIT", "PING"],
         &["+OK\r\n", "+OK\r\n", "+OK\r\n", "+RESET\r\n", REQUIRED, "+OK\r\n", "$1\r\n1\r\n", "+RESET\r\n", "+OK\r\n"],
     );
+}
+
+/// All logs show requests by `redacted`, unless they were accepted.
+#[test]
+fn no_log_shows_the_password_of_a_malformed_request() {
+    let check = |words: &[String]| {
+        let words: Vec<Bytes> = words.iter().map(|word| Bytes::from(word.clone())).collect();
+        let shown = catalog().resolve(&words).redacted().collect::<Vec<_>>().join(&b' ');
+        assert!(!String::from_utf8_lossy(&shown).contains("s3cret"), "{words:?}");
+    };
+    for valid in [
+        "AUTH ada s3cret",
+        "HELLO 3 AUTH ada s3cret SETNAME me",
+        "HELLO 3 SETNAME me AUTH ada s3cret",
+        "CONFIG SET requirepass s3cret",
+        "CONFIG SET maxmemory 1 masterauth s3cret timeout 0",
+        "ACL SETUSER ada on >s3cret",
+        "ACL DRYRUN ada AUTH s3cret",
+        "MIGRATE host 1 key 0 0 COPY AUTH s3cret REPLACE",
+        "MIGRATE host 1 key 0 0 AUTH2 ada s3cret KEYS a",
+        "COMMAND GETKEYS MIGRATE host 1 key 0 0 AUTH s3cret",
+        "SENTINEL SET mymaster auth-pass s3cret",
+    ] {
+        let valid: Vec<String> = valid.split(' ').map(str::to_owned).collect();
+        check(&valid);
+        for at in 0..valid.len() {
+            let (before, word, after) = (&valid[..at], &valid[at], &valid[at + 1..]);
+            // An argument is missing, misspelled, repeated, or quoted together with the next ones.
+            if at > 0 {
+                check(&[before, after].concat());
+            }
+            check(&[before, &[format!("{word}x")], after].concat());
+            check(&[before, &[word.clone(), word.clone()], after].concat());
+            for end in at + 2..=valid.len() {
+                let joined = [before, &[valid[at..end].join(" ")], &valid[end..]].concat();
+                check(&joined);
+                check(&[joined, vec!["x".to_owned()]].concat());
+            }
+        }
+    }
+}
+
+#[test]
+fn the_acl_log_shows_no_password_in_the_place_of_a_user() {
+    let sent = b"AUTH s3cret default\r\nAUTH default wrong\r\nAUTH new\r\nACL LOG\r\n";
+    let told = talk_with(Arc::new(TestBackend::new()), options(), sent);
+    assert!(!told.contains("s3cret") && told.contains("username\r\n$10\r\n(redacted)\r\n"), "{told}");
+    assert!(told.contains("username\r\n$7\r\ndefault\r\n"), "{told}");
 }
 
 #[tokio::test]
