@@ -157,6 +157,9 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         if verdict == Some(Verdict::Harmless) {
             balance.transferred(now);
             self.transfer_to_preferred(now, preferred.id);
+        } else if matches!(verdict, Some(Verdict::CutsOff(_))) {
+            // A broken link lasts, and must not keep a quiet group awake.
+            balance.postpone(now);
         } else {
             // A quiet leader has no recent replies. The next ones must still count then.
             let pause = balance.pause_min / 8;
