@@ -213,6 +213,10 @@ impl<'a> Round<'a> {
         let job = &task.jobs()[number];
         let (draft, reply) = passenger::run(self.node, &self.users, draft, job, held_bytes)?;
         if task.receipts().is_some() && !is_small(&reply, job.protocol) {
+            if !draft.has_written() {
+                // Otherwise the next job would have to build that state again. It has no command.
+                let _ = self.tip.add_in_place(draft);
+            }
             return None;
         }
 
