@@ -4,8 +4,15 @@ use kv_repl::BoxError;
 use kv_store::description::{Extent, describe};
 use kv_store::{Index, Op, Outcome, ReadView, Slots, Store, slot_of};
 
+/// The level that has all ops, but makes no long hashes. Release 0.1.5 can read its results, so a
+/// restore of its archive can still hold the upgrade.
+const OPS_LEVEL: u16 = 7;
+
 /// The changes count as a part of the entry `last`.
 pub(super) fn replace_keys(store: &mut Store, last: Index, slots: &Slots, from: &ReadView) -> Result<(), BoxError> {
+    if from.has_had_long_hash() {
+        store.set_level(Store::LEVEL_MAX);
+    }
     let before = store.view();
     let mut run = |op: Op<'_>| apply(store, last, op);
 
@@ -27,7 +34,7 @@ pub(super) fn replace_keys(store: &mut Store, last: Index, slots: &Slots, from: 
 
 /// Applies an op as a part of the entry `last`, at whatever level it needs.
 pub(super) fn apply(store: &mut Store, last: Index, op: Op<'_>) -> Result<(), BoxError> {
-    store.set_level(Store::LEVEL_MAX);
+    store.set_level(store.level().max(OPS_LEVEL));
     let op = Op::UnderRules { rules: store.rules(), op: Box::new(op) };
     match store.apply(last, 0, &op.encode()?) {
         refusal @ (Outcome::Invalid
