@@ -93,7 +93,9 @@ impl Connections {
 
     /// Closes the connections that have been idle for longer than this. That interrupts no work.
     pub(crate) fn end_idle(&self, time_max: Duration) {
-        let is_due = |one: &Connection| one.activity.is_idle.load(Relaxed) && one.idle() > time_max;
+        let is_due = |one: &Connection| {
+            one.activity.is_idle.load(Relaxed) && !one.activity.awaits_turn.load(Relaxed) && one.idle() > time_max
+        };
         self.open.lock().values().filter(|one| is_due(one)).for_each(|one| one.signal.stop());
     }
 
@@ -239,6 +241,8 @@ pub(crate) struct Activity {
     pub(crate) is_paused: AtomicBool,
     /// Whether it waits for requests, and for nothing else.
     pub(crate) is_idle: AtomicBool,
+    /// Whether a large write waits for its [reservation](super::reservations).
+    pub(crate) awaits_turn: AtomicBool,
     /// Whether it has sent nothing since an at-least-once pop gave it a job.
     pub(crate) has_fetched: AtomicBool,
     /// Whether another node has run jobs for it since its last `WAIT`. This node may not have
@@ -307,6 +311,7 @@ impl Connection {
                 follows_redirects: AtomicBool::new(false),
                 is_paused: AtomicBool::new(false),
                 is_idle: AtomicBool::new(false),
+                awaits_turn: AtomicBool::new(false),
                 has_fetched: AtomicBool::new(false),
                 has_remote_writes: AtomicBool::new(false),
             },

@@ -10,7 +10,7 @@
 //! | a holder that | counts against the bound |
 //! |---|---|
 //! | runs its requests, or has just begun to receive them | yes |
-//! | receives them slowly | only as far as the slow ones exceed an allowance of their own |
+//! | receives them slowly | only beyond an allowance for such holders, and for a few seconds |
 //! | is stalled: it sends nothing, reads nothing, or is blocked | no, but it can be [evicted](super::buffers) |
 //!
 //! A request or a transaction reserves argument by argument, so all holders may be waiting for
@@ -37,6 +37,8 @@ const PIPELINES_BYTES_MAX: usize = 8 << 20;
 const STEP_BYTES: usize = 64 << 10;
 /// A holder is slow once it has been receiving for this time.
 const SLOW_TIME: Duration = Duration::from_millis(500);
+/// A slow holder counts as stalled after this time, however steadily it sends.
+const SLOW_TIME_MAX: Duration = Duration::from_secs(5);
 /// A holder is stalled if it has received less than so many bytes in this time.
 const PROGRESS_BYTES_MIN: usize = 16 << 10;
 const STALL_TIME: Duration = Duration::from_secs(1);
@@ -165,13 +167,17 @@ impl Reservation {
     pub(crate) fn set_running(&mut self, is_running: bool) {
         let Some(ticket) = self.ticket else { return };
         self.all.table.lock().change(ticket, |holder| {
+            let now = Instant::now();
+            if holder.is_running && holder.waiting_since.is_none() {
+                holder.began_at += now - holder.progressed_at;
+            }
             holder.is_running = is_running;
-            holder.progressed_at = Instant::now();
+            holder.progressed_at = now;
         });
     }
 
-    /// Gives up all but `bytes`, after requests have been answered. Only an open transaction keeps
-    /// its age: otherwise a pipeline without end would always be the oldest.
+    /// Gives up all but `bytes`, after requests have been answered. Unless it keeps its age, it has
+    /// to ask for anything more as the youngest.
     #[inline]
     pub(crate) fn shrink(&mut self, bytes: usize, keeps_age: bool) {
         if let Some(ticket) = self.ticket {
@@ -182,7 +188,7 @@ impl Reservation {
     fn shrink_held(&mut self, ticket: Ticket, bytes: usize, keeps_age: bool) {
         let now = Instant::now();
         let mut table = self.all.table.lock();
-        self.bytes = table.bytes_of(ticket).min(in_steps(bytes));
+        self.bytes = table.bytes_of(ticket).min(if keeps_age { in_steps(bytes) } else { bytes });
 
         if bytes <= UNRESERVED_BYTES_MAX {
             table.remove(ticket);
@@ -225,7 +231,7 @@ struct Table {
 struct Holder {
     bytes: usize,
     is_running: bool,
-    /// When it began to receive. The time that it has waited for its turns is left out.
+    /// When it began to receive. The time that it has waited for the node is left out.
     began_at: Instant,
     progressed_at: Instant,
     /// Present while it waits for more. It becomes neither slow nor stalled meanwhile.
@@ -310,10 +316,13 @@ impl Table {
         let mut slow = Usage::default();
         for holder in self.holders.values() {
             let is_waiting = holder.waiting_since.is_some();
-            if !holder.is_running && !is_waiting && now - holder.progressed_at >= STALL_TIME {
+            let receiving_time = holder.waiting_since.unwrap_or(now) - holder.began_at;
+            let is_silent = !is_waiting && now - holder.progressed_at >= STALL_TIME;
+            if !holder.is_running && (is_silent || receiving_time >= SLOW_TIME_MAX) {
                 continue;
             }
-            let is_slow = !holder.is_running && holder.waiting_since.unwrap_or(now) - holder.began_at >= SLOW_TIME;
+
+            let is_slow = !holder.is_running && receiving_time >= SLOW_TIME;
             let class = if is_slow { &mut slow } else { &mut fast };
             class.bytes += holder.bytes;
             class.will_shrink |= holder.is_running || !is_waiting;
@@ -411,19 +420,17 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn slow_senders_hold_up_others_only_beyond_their_allowance() {
+    async fn slow_senders_hold_up_others_only_beyond_their_allowance_and_not_for_long() {
         let [mut first, mut second, mut third] = connections(16);
         assert!(gets(&mut first, 16) && !gets(&mut second, 16) && !gets(&mut third, 16));
         advance(SLOW_TIME).await;
         assert!(gets(&mut second, 16));
 
-        for _ in 0..10 {
+        for number in 2..=10 {
             first.note_received(PROGRESS_BYTES_MIN);
             second.note_received(PROGRESS_BYTES_MIN);
             advance(SLOW_TIME).await;
-            assert!(!gets(&mut third, 16));
+            assert_eq!(gets(&mut third, 16), number * SLOW_TIME == SLOW_TIME_MAX);
         }
-        drop(first);
-        assert!(gets(&mut third, 16));
     }
 }

@@ -8,8 +8,10 @@ use std::future::poll_fn;
 use std::io;
 use std::mem::{self, MaybeUninit};
 use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use kv_node_resp::{Oversized, RequestDecoder, RequestError};
@@ -17,6 +19,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 
 use super::proxied::Frames;
 use crate::clients::buffers::{Buffer, Share};
+use crate::clients::connections::Connection;
 use crate::clients::reservations::{Reservation, UNRESERVED_BYTES_MAX};
 use crate::command::Resuming;
 use crate::node::client::Client;
@@ -57,6 +60,7 @@ pub(super) struct Inbox<R> {
     /// The memory of the open transaction, if it writes.
     queued_bytes: usize,
     reservation: Reservation,
+    connection: Arc<Connection>,
     /// Present if the input is in the frames of a proxy.
     frames: Option<Box<Frames>>,
 }
@@ -92,6 +96,7 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
             unanswered_bytes: 0,
             queued_bytes: 0,
             reservation: Reservation::new(&client.node.buffers.reservations),
+            connection: Arc::clone(&client.connection),
             frames,
         }
     }
@@ -162,15 +167,23 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
         self.held_bytes = self.waiting_bytes + client.held_bytes();
         self.report();
 
-        let writing = client.transaction.as_ref().filter(|transaction| transaction.writes);
-        self.queued_bytes = writing.map_or(0, |transaction| transaction.held_bytes);
-        self.unanswered_bytes = self.waiting_bytes;
-        self.reservation.shrink(self.needed_bytes(), writing.is_some());
-
+        self.shrink_reservation(client);
         if self.is_locked && !client.needs_auth {
             self.is_locked = false;
             self.decoder.lock(false);
         }
+    }
+
+    /// Only a transaction that goes on keeps its turn. Any other request has to ask again, even if
+    /// it has begun to arrive: otherwise a pipeline without end would never let others in.
+    fn shrink_reservation(&mut self, client: &Client) {
+        let batch_bytes = mem::replace(&mut self.unanswered_bytes, self.waiting_bytes) - self.waiting_bytes;
+        let writing = client.transaction.as_ref().filter(|transaction| transaction.writes);
+        self.queued_bytes = writing.map_or(0, |transaction| transaction.held_bytes);
+
+        let goes_on = self.queued_bytes > batch_bytes;
+        let kept_bytes = self.needed_bytes() - if goes_on { 0 } else { self.missing_bytes() };
+        self.reservation.shrink(kept_bytes, goes_on);
     }
 
     /// Goes on as if the client had closed its sending side.
@@ -229,9 +242,7 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
     fn complete(&mut self, mut received: Received) {
         received.wire_bytes = mem::take(&mut self.wire_bytes);
         received.waited = self.reservation.take_waited();
-        let held_bytes = received.held_bytes();
-        self.held_bytes += held_bytes;
-        self.unanswered_bytes += held_bytes;
+        self.held_bytes += received.held_bytes();
         self.report();
         self.queue(received);
     }
@@ -296,7 +307,12 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
     /// The memory of all requests in flight, once the present argument has arrived.
     fn needed_bytes(&self) -> usize {
         let decoded_bytes = self.wire_bytes.max(self.decoder.held_bytes());
-        self.queued_bytes + self.unanswered_bytes + decoded_bytes + self.buffer.len().max(self.decoder.awaited_bytes())
+        self.queued_bytes + self.unanswered_bytes + decoded_bytes + self.buffer.len() + self.missing_bytes()
+    }
+
+    /// What has yet to arrive of the present argument.
+    fn missing_bytes(&self) -> usize {
+        self.decoder.awaited_bytes().saturating_sub(self.buffer.len())
     }
 
     /// Waits until more may be read, and makes room for it in the buffer.
@@ -318,7 +334,7 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
 
         // All at once, because a buffer that doubles leaves as much again behind it. The last frame
         // of a proxy may reach beyond the argument.
-        let missing_bytes = self.decoder.awaited_bytes().saturating_sub(self.buffer.len());
+        let missing_bytes = self.missing_bytes();
         self.buffer.reserve(missing_bytes + if self.frames.is_some() { missing_bytes / 16 } else { 0 });
         Poll::Ready(())
     }
@@ -336,6 +352,10 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
     #[cold]
     fn poll_turn(&mut self, needed_bytes: usize, context: &mut Context<'_>) -> Poll<()> {
         let turn = self.reservation.poll_grow(needed_bytes, context);
+        // The wait is the node's, so it must not run into the client's idle timeout.
+        self.connection.activity.awaits_turn.store(turn.is_pending(), Relaxed);
+        self.connection.is_active_at(Instant::now());
+
         // The element of a pop would return if its acknowledgment waited too.
         while turn.is_pending()
             && self.frames.as_ref().is_some_and(|frames| frames.has_leases() && !frames.has_ended())
@@ -354,7 +374,9 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
 
     fn queue(&mut self, received: Received) {
         self.has_ended = received.end.is_some();
-        self.waiting_bytes += received.held_bytes();
+        let held_bytes = received.held_bytes();
+        self.waiting_bytes += held_bytes;
+        self.unanswered_bytes += held_bytes;
         self.waiting.push_back(received);
     }
 

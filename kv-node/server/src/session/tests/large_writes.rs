@@ -27,7 +27,7 @@ fn request(words: &[&str]) -> String {
 async fn at_the_bound_a_large_write_is_not_read_but_other_requests_are() {
     let backend = Arc::new(TestBackend::unconfirmed());
     let node = node_with_reviews(&backend);
-    let [mut first, mut second, mut other] = [1, 2, 3].map(|id| Talk::of(id, Arc::clone(&node)));
+    let [mut first, mut second] = [1, 2].map(|id| Talk::of(id, Arc::clone(&node)));
     first.send(set('a', LONG_BYTES).0.as_bytes()).await;
 
     let (write, _) = set('b', LONG_BYTES);
@@ -35,6 +35,8 @@ async fn at_the_bound_a_large_write_is_not_read_but_other_requests_are() {
     timeout(LONG_TIME, second.near.write_all_buf(&mut unsent)).await.expect_err("it waits");
     assert!(write.len() - unsent.len() <= READ_BUFFER_BYTES + SOCKET_BYTES);
 
+    node.connections.end_idle(Duration::ZERO);
+    let mut other = Talk::of(3, Arc::clone(&node));
     let key = "k".repeat(1000);
     other.send(request(&[&["EXISTS"], &[key.as_str(); 200][..]].concat()).as_bytes()).await;
     other.expect(":0\r\n").await;
@@ -64,6 +66,34 @@ async fn transactions_and_requests_that_together_exceed_the_bound_all_finish() {
         }
     });
     join_all(clients).await;
+}
+
+/// The pipeline always has the start of its next write in the node, and ends only when the other
+/// request has its reply. That one needs more than the bound, so nothing else may be in flight.
+#[tokio::test]
+async fn a_pipeline_without_end_lets_other_writers_in() {
+    let node = node_with_reviews(&Arc::new(TestBackend::new()));
+    let (near, far) = tokio::io::duplex(1 << 20);
+    tokio::spawn(crate::session::serve(far, Client::new(1, Arc::clone(&node)), CancellationToken::new()));
+    let (mut replies, mut requests) = split(near);
+    let pipeline = async {
+        let (write, _) = set('a', 100_000);
+        for _ in 0..2000 {
+            requests.write_all(write.as_bytes()).await.expect("it listens");
+        }
+    };
+
+    let other = async {
+        replies.read_u8().await.expect("the pipeline has begun");
+        let value = "v".repeat(RESERVED_BYTES_MAX / 2 + 1);
+        let mut talk = Talk::of(2, Arc::clone(&node));
+        talk.send(request(&["MSET", "b", &value, "c", &value]).as_bytes()).await;
+        talk.near.read_u8().await.expect("it is answered");
+    };
+    tokio::select! {
+        () = pipeline => panic!("the other writer has waited for all of the pipeline"),
+        () = other => {}
+    }
 }
 
 #[tokio::test]
