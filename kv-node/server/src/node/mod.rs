@@ -71,6 +71,9 @@ use crate::status::files::Files;
 use crate::status::history::History;
 use crate::status::overview;
 
+/// Starts the thread that runs jobs.
+type StartExecutor = fn(Weak<Node>, Receiver<Order>, Arc<KillSwitch>, Limits) -> io::Result<()>;
+
 /// A node: its replicated store, how it was started, and what its client connections share.
 ///
 /// ```
@@ -161,7 +164,7 @@ impl Node {
         about: About,
         options: NodeOptions,
         catalog: &'static Catalog,
-        start_executor: fn(Weak<Node>, Receiver<Order>, Arc<KillSwitch>, Limits) -> io::Result<()>,
+        start_executor: StartExecutor,
     ) -> Arc<Node> {
         let connections = Arc::<Connections>::default();
         let counters = Arc::<Counters>::default();
