@@ -24,6 +24,7 @@
 use std::sync::Arc;
 use std::thread::available_parallelism;
 
+use kv_node_lua::{Digest, ScriptCache};
 use kv_node_util::blocking::Lane;
 use kv_node_util::gate::Gate;
 use tokio::sync::Semaphore;
@@ -70,13 +71,16 @@ impl Threads {
 
     /// The turns of which a request needs one while its handler runs, if that may block for long.
     #[inline]
-    pub(crate) fn turns_for(&self, request: Request<'_>) -> Option<&Arc<Semaphore>> {
+    pub(crate) fn turns_for(&self, request: Request<'_>, scripts: &ScriptCache) -> Option<&Arc<Semaphore>> {
         let command = request.command?;
         let is_large = || request.args.iter().any(|argument| argument.len() > QUICK_ARGUMENT_BYTES_MAX);
         let is_long = |at: usize| request.args.get(at).is_some_and(|script| script.len() > QUICK_SCRIPT_BYTES_MAX);
+        let has_pattern = || request.args.iter().any(|path| path.starts_with(b"$") && path.contains(&b'~'));
+        let is_cached = || scripts.get(Digest::of(&request.args[1])).is_some();
         match (command.group, command.name) {
+            (Group::Json, _) if has_pattern() => Some(&self.parses),
             (Group::Json, _) | (Group::Generic, "restore") if is_large() => Some(&self.parses),
-            (Group::Scripting, "eval" | "eval_ro") if is_long(1) => Some(&self.compiles),
+            (Group::Scripting, "eval" | "eval_ro") if is_long(1) && !is_cached() => Some(&self.compiles),
             (Group::Scripting, "script|load") if is_long(2) => Some(&self.compiles),
             _ => None,
         }

@@ -1,7 +1,10 @@
 //! The transaction that a connection has open.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use kv_store::Space;
+use tokio::sync::Semaphore;
 
 use crate::spec::CommandError;
 
@@ -17,6 +20,8 @@ pub(crate) struct Transaction {
     pub(crate) held_bytes: usize,
     /// Whether a request may change the state.
     pub(crate) writes: bool,
+    /// The [turns](super::threads::Threads::turns_for) of which `EXEC` needs one, for its requests.
+    pub(crate) turns: Option<Arc<Semaphore>>,
     /// Whether a request has a line in the audit log.
     pub(crate) is_audited: bool,
     /// Whether a request was refused, so that nothing will be executed.

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 use kv_node_resp::{Code, Frame};
+use tokio::sync::Semaphore;
 
 use super::jobs::await_passengers;
 use super::{Batch, Next, Record, Step, Wait, again};
@@ -112,8 +113,8 @@ impl Batch<'_> {
         if uses_data {
             client.connection.activity.uses_data.store(true, Relaxed);
         }
-        let turn = match client.node.threads.turns_for(request) {
-            Some(turns) => Box::pin(Arc::clone(turns).acquire_owned()).await.ok(),
+        let turn = match turns_for(client, request) {
+            Some(turns) => Box::pin(turns.acquire_owned()).await.ok(),
             None => None,
         };
         // The other requests are timed with their steps, or are only queued.
@@ -307,6 +308,19 @@ impl Batch<'_> {
         self.finish(client).await;
         change.end(&client.node, &mut self.records[position].reply.frame).await;
     }
+}
+
+/// The turns of which a request needs one. A queued request is parsed only by `EXEC`, which
+/// therefore takes its turn.
+#[inline]
+fn turns_for(client: &mut Client, request: Request<'_>) -> Option<Arc<Semaphore>> {
+    let turns = client.node.threads.turns_for(request, &client.node.scripts).cloned();
+    let Some(transaction) = &mut client.transaction else { return turns };
+    if turns.is_some() {
+        transaction.turns = turns;
+    }
+    let is_exec = request.command.is_some_and(|command| command.handling.contains(Handling::RUNS_QUEUED));
+    transaction.turns.as_ref().filter(|_| is_exec).cloned()
 }
 
 pub(super) fn is_paused(client: &Client, request: Request<'_>) -> bool {
