@@ -5,13 +5,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use kv_store::Slots;
+use kv_store::{Op, Slots};
 use tokio::time::{sleep, timeout};
 
 use super::ledger::{Item, Ledger, tag_slots};
+use super::operator::until;
 use super::process::{Disk, Process, Purpose};
 use super::world::{Addresses, World, options_of};
 use crate::ownership::{Ownership, Stage};
+use crate::replication::settings::IDLE_TIMEOUT;
 use crate::shards::calls::Failure;
 use crate::shards::growth;
 use crate::shards::host::Host;
@@ -111,6 +113,30 @@ pub(super) async fn restore_from_copy(world: &Arc<World>) {
     operator.restore(4, 3);
     operator.start(4, 2, &[(1, address_of(0)), (2, address_of(4))].into());
     for _ in 0..3 {
+        operator.settle().await;
+    }
+}
+
+/// A shard is given up, and misses a change. It returns after the only disk that knows of both was
+/// wiped. If it `is_corrupted`, its setting then changes without an act.
+pub(super) async fn return_after_wipe(world: &Arc<World>, is_corrupted: bool) {
+    let mut operator = Operator::with_cluster(world).await;
+    operator.stop(1);
+    until(world, "shard remove by force", async || operator.carry_out(Act::GiveUp, 0).await).await;
+    operator.settle().await;
+    operator.ledger.change(world, &operator.machines[0], Item::Setting(IDLE_TIMEOUT)).await;
+    operator.settle().await;
+
+    operator.overwrite(0, world.empty_disk());
+    operator.start(1, 2, &[(1, address_of(0)), (2, address_of(1))].into());
+    operator.settle().await;
+    until(world, "shard remove by force", async || operator.carry_out(Act::GiveUp, 1).await).await;
+    operator.settle().await;
+
+    if is_corrupted {
+        let process = &operator.machines[1].process;
+        let op = Op::SetSetting { name: IDLE_TIMEOUT.as_bytes(), value: Some(b"999"), is_rule: false };
+        process.apply(&op.encode().expect("valid"), process.local().rules());
         operator.settle().await;
     }
 }

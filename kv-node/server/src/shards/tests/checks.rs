@@ -181,6 +181,8 @@ pub(super) async fn change_settings(world: &World) -> Infallible {
         let is_resting = world.expectations.lock().is_resting;
         let Some(process) = world.choose(world.serving()).filter(|_| !is_resting) else { continue };
         let value = world.count("changes");
+        // A shard that keeps running may confirm a change just after the others have stored it and
+        // stopped. Their backups are older, so the cluster that is restored from them lacks it.
         let resets_count = || world.expectations.lock().resets_count;
         let resets_before = resets_count();
         if change_setting(&process, value).await && resets_count() == resets_before {

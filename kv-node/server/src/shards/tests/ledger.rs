@@ -164,7 +164,8 @@ impl Ledger {
     /// Notes new clusters, and the shards that acts have removed or replaced.
     pub(super) fn observe(&mut self, machines: &[Machine]) {
         // The last disk with the values may also have been the last to know that a shard was given
-        // up. That shard looks like a member again, but has missed changes.
+        // up. That shard looks like a member again, but has missed changes. Only an act replaces a
+        // disk, so the product cannot end a promise here.
         let disks: BTreeSet<String> = machines.iter().map(|machine| machine.process.raft_id()).collect();
         for promises in self.promises.values_mut() {
             if std::mem::take(&mut promises.keepers).is_disjoint(&disks) {

@@ -169,3 +169,12 @@ fn the_backup_of_a_copy_does_not_replace_a_shard_of_the_original() {
     let story = simulate_scenario(0, acts::restore_from_copy).expect_err("the planted mistake is found");
     assert!(story.contains("is lost"), "{story}");
 }
+
+#[test]
+fn a_wipe_of_the_last_disk_ends_the_promise_of_a_setting_but_not_its_checks() {
+    let run = |is_corrupted| simulate_scenario(0, async |world| acts::return_after_wipe(world, is_corrupted).await);
+    run(false).unwrap_or_else(|failure| panic!("{failure}"));
+
+    let story = run(true).expect_err("the corruption is found");
+    assert!(story.contains("confirmed: true") && story.contains("has become"), "{story}");
+}
