@@ -3,9 +3,9 @@
 
 Fails if a count is over a tenth above the one in tests/guarantees/instructions/server_instructions.json, which is
 that of `cargo build --release -p kv-node`. A busy machine makes smaller batches, so a row that is too
-high is measured again. Checkpoints and the kernel's work are not counted, and valgrind hides SHA
-instructions. It also fails if a request on a JSON document of 10 MB costs the leader over three times
-as much as on one of 1 KB.
+high is measured again. Checkpoints, defragmentation and the kernel's work are not counted, and
+valgrind hides SHA instructions. It also fails if a request on a JSON document of 10 MB costs the leader
+over three times as much as on one of 1 KB.
 """
 
 import argparse
@@ -31,6 +31,9 @@ ATTEMPTS_COUNT = 3
 CLIENTS_COUNT = 64
 KEYS_COUNT = 5000
 START_SECONDS_MAX = 180
+# A timer starts the passes of defragmentation, and one adds about 2,000 to each request of a row.
+# The first option also turns counting off at the start, so the second must follow it.
+WITHOUT_DEFRAGMENTATION = ["--toggle-collect=*Compactable>::compact", "--collect-atstart=yes"]
 
 KEY = "key:__rand_int__"
 VALUE = "v" * 128
@@ -130,7 +133,8 @@ class Cluster:
         self.counted: dict[str, int] = {}
         for number, role in enumerate(["leader", "follower"], 1):
             output = f"--callgrind-out-file={self.dir}/{role}"
-            nodes.start(number, ["valgrind", "--tool=callgrind", "--fair-sched=yes", "--trace-children=yes", output])
+            valgrind = ["valgrind", "--tool=callgrind", "--fair-sched=yes", "--trace-children=yes"]
+            nodes.start(number, [*valgrind, *WITHOUT_DEFRAGMENTATION, output])
             self.counted[role] = nodes.processes[number].pid
         nodes.start(3)
 
