@@ -305,7 +305,7 @@ fn nodes_whose_peers_are_another_cluster_serve_only_if_told_to() {
 /// What is left of a cluster can be saved.
 #[test]
 fn a_node_without_a_majority_gives_what_it_has() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::start_with(Setup::impatient());
     let _: () = cluster.client(1).set("k", "v").expect("confirmed");
     cluster.settle();
     cluster.kill(2);

@@ -47,7 +47,7 @@ fn a_malformed_request_closes_only_its_own_connection() {
 
 #[test]
 fn garbage_on_the_peer_port_causes_no_election() {
-    let cluster = Cluster::start_steady();
+    let cluster = Cluster::start();
     let leader = cluster.leader();
     let term = cluster.ask(leader).expect("it answers")["term"].clone();
     let arguments = cluster.arguments(leader);

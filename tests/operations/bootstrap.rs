@@ -238,7 +238,7 @@ fn clients_wait_for_a_founder_that_is_lost_before_the_level_rises() {
 
 #[test]
 fn an_emptied_node_says_that_it_is_joining_and_needs_a_quorum() {
-    let mut cluster = Cluster::start_steady();
+    let mut cluster = Cluster::start();
     let emptied = cluster.leader();
     first_reply(&cluster.address(emptied), "SET k v");
 

@@ -43,22 +43,36 @@ fn expect_lines(path: &Path, lines: &[&str]) {
     }
 }
 
-#[test]
-fn haproxy_prometheus_and_the_nodes_accept_the_files_for_every_kind_of_host() {
-    require(&["haproxy", "promtool"]);
-    let home = tempfile::tempdir().expect("temporary directory");
+/// Sets up two clusters, and moves their folders to `moved 0` and `moved 1`, where they must work.
+fn init_every_kind_of_host(home: &Path) -> [PathBuf; 2] {
     // HAProxy would look up any other name than localhost.
     let clusters = ["10.0.0.1:6379,2001:DB8::2 [2001:db8::3]:7005", "localhost localhost:7002 [::1]:7003"];
-    for (number, hosts) in clusters.into_iter().enumerate() {
-        init(home.path(), &format!("{hosts} {FLAGS} --load-balancer [2001:db8::9]:6380 --dir {number}"))
-            .expect("valid");
+    [0, 1].map(|number| {
+        let hosts = clusters[number];
+        init(home, &format!("{hosts} {FLAGS} --load-balancer [2001:db8::9]:6380 --dir {number}")).expect("valid");
+        let moved = home.join(format!("moved {number}"));
+        fs::rename(home.join(number.to_string()), &moved).expect("moved");
+        moved
+    })
+}
 
-        // The folders work in another place.
-        let moved = home.path().join(format!("moved {number}"));
-        fs::rename(home.path().join(number.to_string()), &moved).expect("moved");
+#[test]
+#[ignore = "needs Prometheus"]
+fn prometheus_accepts_its_files_for_every_kind_of_host() {
+    require(&["promtool"]);
+    let home = tempfile::tempdir().expect("temporary directory");
+    for moved in init_every_kind_of_host(home.path()) {
+        run(&moved, "promtool", "check config prometheus/prometheus.yml").expect("valid");
+    }
+}
+
+#[test]
+fn haproxy_and_the_nodes_accept_the_files_for_every_kind_of_host() {
+    require(&["haproxy"]);
+    let home = tempfile::tempdir().expect("temporary directory");
+    for moved in init_every_kind_of_host(home.path()) {
         let checked = run(&moved, "haproxy", "-c -f haproxy/haproxy.cfg").expect("valid");
         assert!(!checked.contains("WARNING"), "{checked}");
-        run(&moved, "promtool", "check config prometheus/prometheus.yml").expect("valid");
 
         let configurations: Vec<_> = files(&moved).into_keys().filter(|path| path.ends_with("kv-node.toml")).collect();
         assert_eq!(configurations.len(), 3);

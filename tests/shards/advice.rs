@@ -6,7 +6,7 @@ use std::process::Command;
 
 use super::Sharded;
 use super::backups::run;
-use crate::cluster::{Process, eventually, kv_node, loopback};
+use crate::cluster::{Process, Timeouts, eventually, kv_node, loopback};
 
 /// The sources of those commands' messages.
 const SOURCES: [&str; 6] = [
@@ -49,6 +49,7 @@ impl Sharded {
             .replace("ALL_SHARDS", &all.join(","));
 
         let mut command = Command::new(kv_node());
+        Timeouts::Long.apply(&mut command, 1);
         command.args(line.split(' ')).args(["--listen", &self.address(shard, 0), "--peer-listen", &own]);
         let log = self.data_of(shard).with_extension("log");
         self.nodes[shard][0].process = Some(Process::start_logged(&mut command, &log));

@@ -5,7 +5,7 @@ use crate::cluster::eventually;
 
 #[test]
 fn counts_add_up_and_a_change_of_a_user_succeeds_on_every_node() {
-    let mut cluster = Sharded::start_steady(&[3, 1]);
+    let mut cluster = Sharded::start(&[3, 1]);
     let follower = (cluster.leader(0) + 1) % 3;
     let mut subscriber = cluster.connect(0, follower);
     ["SUBSCRIBE b", "PSUBSCRIBE b*", "SSUBSCRIBE b"].iter().for_each(|request| drop(shown(&mut subscriber, request)));

@@ -20,12 +20,11 @@ fn run(program: &str, arguments: &[&str]) -> Result<String, String> {
 #[test]
 fn libraries_and_tools_find_all_shards() {
     require(&["python3", "node", "redis-cli", "redis-benchmark"]);
-    let cluster = Sharded::start_steady(&[1, 3, 1]);
+    let cluster = Sharded::start(&[1, 3, 1]);
     let (address, port) = (cluster.address(1, 0), cluster.nodes[1][0].port.to_string());
     for (program, script) in [("python3", "shards.py"), ("node", "shards.js")] {
         run(program, &[script, &port]).unwrap_or_else(|failure| panic!("{failure}"));
     }
-    // A busy machine can change a leader between its questions.
     let check = eventually("a consistent map", || run("redis-cli", &["--cluster", "check", &address]));
     assert!(check.contains("All 16384 slots covered") && check.contains("in 3 masters"), "{check}");
     let benchmark =
@@ -35,7 +34,7 @@ fn libraries_and_tools_find_all_shards() {
 
 #[test]
 fn the_nodes_of_all_shards_announce_a_new_primary() {
-    let mut cluster = Sharded::start_steady(&[3, 1]);
+    let mut cluster = Sharded::start(&[3, 1]);
     let old = cluster.leader(0);
     let followers = [1, 2].map(|step| cluster.address(0, (old + step) % 3));
     let listeners = [&cluster.address(1, 0), &followers[0], &followers[1]].map(|address| RoleListener::pair(address));

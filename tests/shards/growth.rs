@@ -149,7 +149,8 @@ fn enable_names_the_clients_that_detect_the_mode() {
 }
 
 #[test]
-fn heavy_a_client_that_was_told_standalone_is_woken_by_the_first_move() {
+#[ignore = "restarts the nodes of a sharded cluster"]
+fn a_client_that_was_told_standalone_is_woken_by_the_first_move() {
     let mut cluster = Sharded::start_unsharded(&[1, 1]);
     cluster.command("shard enable");
     cluster.restart_undivided(0, &cluster.shard_options(0, 1));
@@ -197,7 +198,8 @@ fn nodes_that_have_missed_disable_catch_up_with_and_without_the_option() {
 }
 
 #[test]
-fn heavy_a_node_that_has_lost_the_option_exits_and_starts_with_it() {
+#[ignore = "restarts the nodes of a sharded cluster"]
+fn a_node_that_has_lost_the_option_exits_and_starts_with_it() {
     let mut cluster = Sharded::start(&[3]);
     eventually("the marker", || cluster.dir.path().join("0-2/sharded").metadata());
     cluster.run_with(0, 2, &[]);

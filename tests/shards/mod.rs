@@ -33,7 +33,7 @@ use tempfile::TempDir;
 
 use self::writer::Writer;
 use crate::cluster::resp::{Connection, Reply, words};
-use crate::cluster::{ELECTION_TIMEOUT_MS, Process, Serve, eventually, free_port, kv_node, loopback, run_kv_node};
+use crate::cluster::{Process, Serve, Timeouts, eventually, free_port, kv_node, loopback, run_kv_node};
 
 /// Keys of the first, second and third of three shards.
 const KEYS: [&str; 3] = ["b", "c", "a"];
@@ -42,8 +42,6 @@ const KEYS: [&str; 3] = ["b", "c", "a"];
 pub(crate) struct Sharded {
     nodes: Vec<Vec<Node>>,
     dir: TempDir,
-    /// Whether nodes start as with [`crate::cluster::Setup::steady`].
-    is_steady: bool,
 }
 
 struct Node {
@@ -62,16 +60,11 @@ impl Sharded {
             Node { port: free_port(), peer_port, peer_listen_port: peer_port, process: None }
         };
         let nodes = sizes.iter().map(|size| (0..*size).map(node).collect()).collect();
-        Sharded { nodes, dir: tempfile::tempdir().expect("a directory"), is_steady: false }
+        Sharded { nodes, dir: tempfile::tempdir().expect("a directory") }
     }
 
     pub(crate) fn start(sizes: &[usize]) -> Sharded {
         Sharded::prepare(sizes).into_running()
-    }
-
-    /// For a test whose assertions hold only without an unplanned election.
-    fn start_steady(sizes: &[usize]) -> Sharded {
-        Sharded { is_steady: true, ..Sharded::prepare(sizes) }.into_running()
     }
 
     fn into_running(mut self) -> Sharded {
@@ -115,11 +108,9 @@ impl Sharded {
             peers: (1..).zip(self.nodes[shard].iter().map(|peer| loopback(peer.peer_port))).collect(),
         };
         let mut command = Command::new(kv_node());
-        if self.is_steady {
-            command.env("KV_ELECTION_TIMEOUT_MS", ELECTION_TIMEOUT_MS);
-        }
+        Timeouts::Long.apply(&mut command, self.nodes[shard].len());
         command.args(serve.arguments());
-        command.args(["--drop-in", "--disconnect-when-unavailable=no", "--write-timeout-ms=20s"]).args(options);
+        command.args(["--drop-in", "--disconnect-when-unavailable=no"]).args(options);
 
         // The log has only the lines of the newest start.
         let log = dir.with_extension("log");

@@ -34,7 +34,7 @@ fn a_move_leaves_the_reserve_of_a_full_disk_to_deletions() {
 
 #[test]
 fn a_slot_that_moves_away_and_back_ends_watches_and_subscriptions() {
-    let cluster = Sharded::start_steady(&[3, 1]);
+    let cluster = Sharded::start(&[3, 1]);
     let leader = cluster.leader(0);
     let follower = (leader + 1) % 3;
     let mut watcher = cluster.connect(0, leader);

@@ -16,6 +16,7 @@ fn expect_in_status(cluster: &Sharded, text: &str) {
 }
 
 #[test]
+#[ignore = "needs Chromium"]
 fn the_page_and_the_status_cover_all_shards() {
     let (mut cluster, port) = (Sharded::prepare(&[3, 1]), free_port());
     (0..3).for_each(|node| cluster.run(0, node));

@@ -27,7 +27,7 @@ impl Sharded {
 
 #[test]
 fn any_node_answers_for_all_shards_or_not_at_all() {
-    let mut cluster = Sharded::start_steady(&[3, 1, 1]);
+    let mut cluster = Sharded::start(&[3, 1, 1]);
     let follower = (cluster.leader(0) + 1) % 3;
     cluster.put_documents();
     assert_eq!(cluster.ask(0, follower, CREATE), "+OK");

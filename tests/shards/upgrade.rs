@@ -33,7 +33,8 @@ impl Sharded {
 }
 
 #[test]
-fn heavy_every_node_is_restarted_while_clients_write_and_a_slot_moves() {
+#[ignore = "restarts the nodes of a sharded cluster"]
+fn every_node_is_restarted_while_clients_write_and_a_slot_moves() {
     let mut cluster = Sharded::start(&[3, 3, 3]);
     cluster.add_ballast(0, "b");
     let writer = cluster.start_writer();

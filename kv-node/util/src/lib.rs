@@ -13,5 +13,6 @@ pub mod home;
 pub mod memory;
 pub mod mount;
 pub mod system;
+pub mod test_times;
 pub mod units;
 pub mod utc;

@@ -36,7 +36,7 @@ fn lone_node_with_replica() -> (Cluster, Connection, Redis) {
 
 #[test]
 fn redis_follows_random_writes_through_a_failover() {
-    let setup = Setup { arguments: vec!["--write-timeout-ms=50000".to_owned()], ..Setup::default() };
+    let setup = Setup::default();
     let (mut cluster, [steady, moved]) = (Cluster::start_with(setup), [(); 2].map(|()| Redis::start()));
     let leader = cluster.leader();
     let [follower, third] = [1 + leader % 3, 1 + (leader + 1) % 3];

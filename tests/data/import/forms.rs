@@ -106,7 +106,8 @@ fn request_of(form: &[String], source: &mut Connection) -> Request {
 }
 
 #[test]
-fn heavy_every_form_of_a_write_is_imported_or_refused_at_once() {
+#[ignore = "tries every form of every command"]
+fn every_form_of_a_write_is_imported_or_refused_at_once() {
     let (redis, cluster) = (Redis::start("--appendonly yes --aof-use-rdb-preamble no"), one_node());
     let (mut source, mut node, file) =
         (redis.connect(), connect(&cluster, 1), redis.path("form.aof").display().to_string());

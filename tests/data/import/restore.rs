@@ -7,8 +7,8 @@ use super::documents::CBOR_ID;
 use super::json::module_id;
 use super::server::Redis;
 use super::{connect, one_node};
+use crate::cluster::Cluster;
 use crate::cluster::resp::{Connection, Reply, Request, several, words};
-use crate::cluster::{Cluster, Setup};
 use crate::redis::differential::scripts::script;
 
 fn restore(redis: &mut Connection, key: &[u8], options: &str) -> Request {
@@ -22,11 +22,10 @@ fn last(node: &mut Connection, requests: &[Request]) -> String {
     format!("{:?}", node.ask_all(requests).last().expect("a reply"))
 }
 
+/// This needs long timeouts: a debug build takes 0.2 s of CPU on each node for the largest stream.
 #[test]
 fn every_type_is_restored_through_a_follower() {
-    // On a busy machine, a debug build needs more than the default timeout for the largest values.
-    let setup = Setup { arguments: vec!["--write-timeout-ms=50000".to_owned()], ..Setup::steady() };
-    let (redis, cluster) = (Redis::start(""), Cluster::start_with(setup));
+    let (redis, cluster) = (Redis::start(""), Cluster::start());
     let (mut source, mut node) = (redis.connect(), connect(&cluster, cluster.leader() % 3 + 1));
     fill(&mut source, 4);
     for database in DATABASES {

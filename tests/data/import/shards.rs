@@ -46,7 +46,7 @@ fn the_keys_of_one_redis_are_divided_among_the_shards() {
 
 #[test]
 fn an_import_follows_the_leader_of_nodes_that_all_report_as_primary() {
-    let source = Cluster::start_with(Setup { arguments: vec!["--report-as-primary".into()], ..Setup::steady() });
+    let source = Cluster::start_with(Setup { arguments: vec!["--report-as-primary".into()], ..Setup::default() });
     let cluster = Sharded::start(&[1, 1]);
     let leader = source.leader();
     let [of_follower, of_leader] = [leader % 3 + 1, leader].map(|id| format!("redis://{}", source.address(id)));

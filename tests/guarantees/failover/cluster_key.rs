@@ -25,7 +25,7 @@ fn status(cluster: &Cluster, id: usize) -> Value {
 
 #[test]
 fn a_node_without_the_key_or_with_another_gets_nothing_at_the_address_of_a_member() {
-    let mut cluster = Cluster::prepare(Setup::steady());
+    let mut cluster = Cluster::prepare(Setup::default());
     for id in 1..=3 {
         cluster.run_with(id, &[&cluster.write_keys(id, "a")]);
     }

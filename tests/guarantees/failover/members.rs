@@ -57,7 +57,7 @@ fn expect_member(cluster: &Cluster, id: usize, expected: &str) {
 /// A new node that knows only one other joins, and then the leader is removed. No write is lost.
 #[test]
 fn a_new_node_can_replace_the_leader() {
-    let mut cluster = Cluster::start_steady();
+    let mut cluster = Cluster::start();
     let leader = cluster.leader();
     let others: Vec<usize> = (1..=3).filter(|id| *id != leader).collect();
     set(&cluster, leader, "before");
@@ -99,7 +99,7 @@ fn invalid_changes_of_members_are_refused() {
 
 #[test]
 fn leadership_is_given_to_the_requested_node() {
-    let mut cluster = Cluster::start_steady();
+    let mut cluster = Cluster::start();
     let leader = cluster.leader();
     let (next, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     let through = cluster.address(third);
@@ -150,7 +150,7 @@ fn a_learner_becomes_a_voter_and_a_voter_a_learner() {
 /// Its clients are told which nodes go on, also if it was down when it was removed.
 #[test]
 fn a_removed_node_refuses_requests_and_names_the_others() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::start_with(Setup::impatient());
     let leader = cluster.leader();
     let (removed, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     let expect_refusal = |cluster: &Cluster| {
@@ -190,7 +190,7 @@ fn a_removed_node_refuses_requests_and_names_the_others() {
 #[test]
 fn a_removed_node_sends_clients_of_a_redis_cluster_on() {
     let arguments = ["--follower-mode", "redirect"].map(str::to_owned).to_vec();
-    let cluster = Cluster::start_with(Setup { arguments, ..Setup::steady() });
+    let cluster = Cluster::start_with(Setup { arguments, ..Setup::default() });
     let leader = cluster.leader();
     let removed = leader % 3 + 1;
     kv_node(&["member", "remove", &removed.to_string(), "--addr", &cluster.address(leader)]);
@@ -227,8 +227,7 @@ fn a_removed_node_sends_clients_of_a_redis_cluster_on() {
 /// Three nodes become five, seven, and three again. The leader is among the removed ones.
 #[test]
 fn no_write_is_lost_while_a_cluster_grows_and_shrinks() {
-    let arguments = vec![super::PATIENT_WRITES.to_owned()];
-    let mut cluster = Cluster::start_with(Setup { arguments, ..Setup::default() });
+    let mut cluster = Cluster::start();
     let (done, entry) = (AtomicBool::new(false), cluster.address(1));
     let checked = std::thread::scope(|scope| {
         let checker = scope.spawn(|| checker::write_until(&done, &entry));

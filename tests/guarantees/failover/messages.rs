@@ -7,12 +7,9 @@ use crate::cluster::resp::{Connection, several};
 use crate::cluster::{Cluster, Setup, eventually};
 use crate::data::archive::{archived, restore, sub_dir};
 
-/// With this, an election or a busy machine only delays a request, and disconnects no listener.
-const PATIENT: &str = "--write-timeout-ms=600000";
-
 fn start(cables: bool, more: &[&str]) -> Cluster {
-    let arguments = [PATIENT].iter().chain(more).map(|word| (*word).to_owned()).collect();
-    Cluster::start_with(Setup { cables, arguments, ..Setup::steady() })
+    let arguments = more.iter().map(|word| (*word).to_owned()).collect();
+    Cluster::start_with(Setup { cables, arguments, ..Setup::default() })
 }
 
 /// A client that has sent these requests, which are separated by semicolons.
@@ -140,7 +137,7 @@ fn a_parked_job_returns_to_its_queue_after_a_restore() {
     const JOB_BYTES: usize = 15 << 20;
     let mut cluster = Cluster::prepare_one();
     let archive = sub_dir(&cluster, "archive").display().to_string();
-    cluster.run_with(1, &[PATIENT, "--at-least-once-pops", "--archive", &archive, "--archive-interval=100ms"]);
+    cluster.run_with(1, &["--at-least-once-pops", "--archive", &archive, "--archive-interval=100ms"]);
     cluster.leader();
     archived(&cluster, &[1], &Value::from(1));
     let mut producer = client(&cluster, 1, &format!("RPUSH jobs {} last", "x".repeat(JOB_BYTES)));
@@ -163,7 +160,7 @@ fn a_parked_job_returns_to_its_queue_after_a_restore() {
     // The job returns although the new node does not have the setting.
     let mut restored = Cluster::prepare_one();
     restore(&archive, &restored.dir(1), &["--to-index", &parked.to_string()], &[]);
-    restored.run_with(1, &[PATIENT]);
+    restored.run(1);
     restored.leader();
     let mut worker = client(&restored, 1, "PING");
     await_length(&mut worker, ":2");

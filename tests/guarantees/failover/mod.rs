@@ -26,18 +26,15 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::cluster::{Cluster, Process, Setup, eventually, require, say};
+use crate::cluster::{Cluster, Process, eventually, require, say};
 
 const VALUE_BYTES: usize = 128;
-/// A client must not get an error because this machine is busy.
-const PATIENT_WRITES: &str = "--write-timeout-ms=60000";
 
 #[test]
 fn clients_of_a_follower_see_a_pause_and_no_error() {
     require(&["redis-benchmark"]);
     let values: u64 = if cfg!(debug_assertions) { 20_000 } else { 1_000_000 };
-    let arguments = vec![PATIENT_WRITES.to_owned()];
-    let mut cluster = Cluster::start_with(Setup { arguments, ..Setup::default() });
+    let mut cluster = Cluster::start();
     let leader = cluster.leader();
     let entry = leader % 3 + 1;
     let survivors: Vec<usize> = (1..=3).filter(|id| *id != leader).collect();

@@ -9,9 +9,8 @@ const DELAY: Duration = Duration::from_secs(if cfg!(debug_assertions) { 1 } else
 
 #[test]
 fn the_preferred_node_leads_after_its_restart_but_not_after_a_sentinel_failover() {
-    let arguments = vec!["--election-timeout-ms=3000".to_owned()];
     let variables = vec![("KV_TEST_PRIORITY_DELAY_MS".to_owned(), DELAY.as_millis().to_string())];
-    let mut cluster = Cluster::start_with(Setup { arguments, variables, ..Setup::default() });
+    let mut cluster = Cluster::start_with(Setup { variables, ..Setup::default() });
     let preferred = cluster.leader();
     cluster.stop(preferred);
     let interim = cluster.leader();

@@ -24,7 +24,7 @@ fn figure(cluster: &Cluster, id: usize, name: &str) -> u64 {
 
 #[test]
 fn damaged_disks_are_repaired_while_a_client_writes() {
-    let arguments = ["--scrub-bytes-per-second=64mb", super::PATIENT_WRITES].map(str::to_owned).to_vec();
+    let arguments = vec!["--scrub-bytes-per-second=64mb".to_owned()];
     let mut cluster = Cluster::start_with(Setup { arguments, ..Setup::default() });
     let leader = cluster.leader();
     for id in 1..=3 {

@@ -55,7 +55,7 @@ fn no_majority_no_confirmation() {
 /// again, it has all of them.
 #[test]
 fn cut_off_follower_catches_up() {
-    let cluster = Cluster::start_with(Setup { cables: true, arguments: short_write_timeout(), ..Setup::steady() });
+    let cluster = Cluster::start_with(Setup { cables: true, arguments: short_write_timeout(), ..Setup::default() });
     let leader = cluster.leader();
     let follower = other_than(leader);
     let third = 6 - leader - follower;
@@ -69,6 +69,9 @@ fn cut_off_follower_catches_up() {
     let mut isolated = cluster.client(follower);
     let stale = isolated.get::<_, Option<u64>>("key 0").expect_err("an isolated node cannot know the current value");
     assert_eq!(stale.code(), Some("CLUSTERDOWN"), "{stale}");
+    eventually("its election timeout", || {
+        cluster.ask(follower).filter(|status| status["role"] != "follower").ok_or("no")
+    });
     let term = cluster.ask(leader).expect("it answers")["term"].clone();
     cluster.heal(follower, leader);
     cluster.heal(follower, third);
@@ -86,7 +89,7 @@ fn cut_off_follower_catches_up() {
 /// when it is connected again.
 #[test]
 fn cut_off_leader_confirms_nothing() {
-    let cluster = Cluster::start_with(Setup { cables: true, arguments: short_write_timeout(), ..Setup::steady() });
+    let cluster = Cluster::start_with(Setup { cables: true, arguments: short_write_timeout(), ..Setup::default() });
     let old = cluster.leader();
     let others: Vec<usize> = (1..=3).filter(|id| *id != old).collect();
     let mut client = cluster.client(old);

@@ -8,7 +8,7 @@ use crate::cluster::{Cluster, run_kv_node};
 /// shows all of them.
 #[test]
 fn three_serve_processes() {
-    let cluster = Cluster::start_steady();
+    let cluster = Cluster::start();
     let leader = cluster.leader();
     for through in 1..=3 {
         let output = run_kv_node(&["status", "--addr", &cluster.address(through), "--json"]);
@@ -32,7 +32,7 @@ fn three_serve_processes() {
 /// follower.
 #[test]
 fn roles_come_from_elections() {
-    let mut cluster = Cluster::start_steady();
+    let mut cluster = Cluster::start();
     let mut leaders = BTreeSet::new();
     for _ in 0..3 {
         let old = cluster.leader();

@@ -90,7 +90,8 @@ fn quick_bench_arguments() -> Vec<String> {
 /// Every bench builds, runs as in `cargo bench-quick`, and reports throughput for its rows. Each
 /// row is measured with as few iterations as possible, because the figures do not matter here.
 #[test]
-fn heavy_every_bench_reports_throughput() {
+#[ignore = "builds and runs all benchmarks"]
+fn every_bench_reports_throughput() {
     // Not where `cargo bench` keeps its results, which the next run is compared with.
     let results = tempfile::tempdir().expect("temporary directory");
     let arguments = quick_bench_arguments();

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::{copy, get, set};
-use crate::cluster::{Cluster, eventually, free_port, http};
+use crate::cluster::{Cluster, Setup, eventually, free_port, http};
 
 impl Cluster {
     /// Waits until the cluster knows that this node was started `starts` times. From then on it
@@ -46,7 +46,7 @@ impl Cluster {
 /// those writes could elect a leader, and they would be lost.
 #[test]
 fn an_older_copy_of_a_data_directory_loses_no_confirmed_write() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::start_with(Setup::impatient());
     cluster.expect_known(1, 1);
     let older = cluster.back_up(1);
 

@@ -162,7 +162,7 @@ fn garbage_on_the_peer_port_does_not_fill_the_log() {
 /// Starting, restarting and adding nodes is normal operation, so the logs contain no warnings.
 #[test]
 fn normal_operation_logs_no_warnings() {
-    let mut cluster = Cluster::start_steady();
+    let mut cluster = Cluster::start();
     cluster.stop(2);
     set(&cluster, 1, "value");
     cluster.run(2);

@@ -101,17 +101,17 @@ fn all_kinds_of_writes_go_on_through_a_failover(cluster: &mut Cluster, follower:
     begin(client, "allkeys-random");
     assert_eq!(last(client, "CONFIG SET notify-keyspace-events Ee; SELECT 3"), "+OK");
     listener.ask("SUBSCRIBE __keyevent@3__:evicted");
-    // On a busy machine the leader may have changed.
-    let victim = Some(cluster.leader()).filter(|leader| *leader != follower).unwrap_or(follower % 3 + 1);
+    let leader = cluster.leader();
+    assert_ne!(leader, follower);
     let evicted_count = info(client, "evicted_keys");
     let writes = "RPUSH list:# VALUE; MULTI; HSET hash:# f VALUE; EXEC; EVAL return(redis.call('set',KEYS[1],ARGV[1])) 1 s:# VALUE";
     each(client, 0..200, writes);
     assert_eq!(listener.receive().items()[1].text().expect("a channel"), "__keyevent@3__:evicted");
-    cluster.kill(victim);
+    cluster.kill(leader);
     each(client, 200..400, writes);
     await_limit(client);
     assert_eq!(info(client, "evicted_keys") - evicted_count + count(client, "*") as u64, 1200);
-    cluster.run(victim);
+    cluster.run(leader);
     cluster.settle();
     cluster.expect_match();
 }

@@ -3,7 +3,7 @@
 
 use super::{connect, last, start};
 use crate::cluster::resp::{Connection, several};
-use crate::cluster::{Cluster, eventually};
+use crate::cluster::{Cluster, Setup, eventually};
 
 fn listener(cluster: &Cluster, id: usize, requests: &str) -> Connection {
     let mut client = connect(cluster, id);
@@ -156,7 +156,7 @@ fn subscribers_outlast_the_leader(cluster: &mut Cluster) {
 
 #[test]
 fn a_node_without_a_quorum_disconnects_its_listeners() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::start_with(Setup::impatient());
     let listeners = ["SUBSCRIBE news", "HELLO 3; CLIENT TRACKING ON"].map(|requests| listener(&cluster, 1, requests));
     [2, 3].into_iter().for_each(|id| cluster.kill(id));
     listeners.into_iter().for_each(|listener| _ = listener.await_end());

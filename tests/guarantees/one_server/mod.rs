@@ -17,12 +17,9 @@ use crate::cluster::resp::{Connection, Reply, several, words};
 use crate::cluster::{Cluster, Setup, eventually};
 use crate::data::archive::{archived, restore, state};
 
-/// With these, an election or a busy machine only delays a request.
-const PATIENT: [&str; 4] = ["--write-timeout-ms", "50000", "--script-timeout-ms", "50000"];
-
 fn start(more: &[&str]) -> Cluster {
-    let arguments = PATIENT.iter().chain(more).map(|word| (*word).to_owned()).collect();
-    Cluster::start_with(Setup { arguments, ..Setup::steady() })
+    let arguments = more.iter().map(|word| (*word).to_owned()).collect();
+    Cluster::start_with(Setup { arguments, ..Setup::default() })
 }
 
 fn connect(cluster: &Cluster, id: usize) -> Connection {
@@ -216,7 +213,7 @@ fn a_script_that_is_loaded_as_soon_as_a_cluster_is_ready_outlasts_a_restart() {
 #[test]
 fn a_transaction_may_have_many_commands_and_read_large_values() {
     let mut node = Cluster::prepare_one();
-    node.run_with(1, &PATIENT);
+    node.run(1);
     node.leader();
     let mut client = node.client(1);
     let mut many = redis::pipe();
@@ -267,7 +264,7 @@ fn a_script_and_a_bit_in_database_1_outlast_a_failover_the_memory_limit_and_a_re
     archived(&cluster, &alive, &state(&cluster, alive[0])["index"]);
     let mut restored = Cluster::prepare_one();
     restore(archive, &restored.dir(1), &[], &[]);
-    restored.run_with(1, &PATIENT);
+    restored.run(1);
     assert_eq!(last(&mut connect(&restored, 1), &format!("SCRIPT EXISTS {sha}")), "*[:1]");
     assert_eq!(last(&mut connect(&restored, 1), &format!("EVALSHA {sha} 1 early; DEL early")), ":1");
     for mut client in [client, connect(&restored, 1)] {

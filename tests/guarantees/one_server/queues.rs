@@ -1,13 +1,8 @@
 //! Job queues: blocking pops on any node, and through a failover.
 
-use std::time::{Duration, Instant};
-
 use super::{connect, last, start};
 use crate::cluster::resp::{Connection, several};
-use crate::cluster::{Cluster, eventually};
-
-/// How long a node leaves an element to a client of another node that has waited longer.
-const DEFERRAL: Duration = Duration::from_millis(50);
+use crate::cluster::{Cluster, Setup, eventually};
 
 fn await_blocked(cluster: &Cluster, id: usize, count: usize) {
     let mut client = connect(cluster, id);
@@ -37,9 +32,6 @@ fn blocked_clients_get_each_element_once_on_any_node_and_through_a_failover() {
     let leader = cluster.leader();
     let [near, far] = [leader % 3 + 1, (leader + 1) % 3 + 1];
     clients_of_a_node_are_served_in_order(&cluster, near, far);
-    for nodes in [[near, far, leader], [far, leader, near], [leader, near, far]] {
-        a_node_defers_to_the_earlier_clients_of_others(&cluster, nodes, leader);
-    }
     every_kind_of_write_wakes_a_client(&cluster, near, far);
     readers_of_a_stream_wait(&cluster, near, far);
     a_wait_that_ends_takes_nothing(&cluster, near, far);
@@ -56,29 +48,34 @@ fn clients_of_a_node_are_served_in_order(cluster: &Cluster, near: usize, far: us
     await_blocked(cluster, near, 0);
 }
 
-/// The leader applies a push first, so its client would always win a race.
-fn a_node_defers_to_the_earlier_clients_of_others(cluster: &Cluster, nodes: [usize; 3], leader: usize) {
+/// The leader applies a push first, so its client would always win a race. These nodes defer for
+/// as long as it takes.
+#[test]
+fn a_node_defers_to_the_earlier_clients_of_others() {
+    let variables = vec![("KV_TEST_DEFERRAL_MS".to_owned(), "3600000".to_owned())];
+    let cluster = Cluster::start_with(Setup { variables, ..Setup::default() });
+    let leader = cluster.leader();
+    let [near, far] = [leader % 3 + 1, (leader + 1) % 3 + 1];
+    for nodes in [[near, far, leader], [far, leader, near], [leader, near, far]] {
+        expect_service_in_order(&cluster, nodes, leader);
+    }
+}
+
+fn expect_service_in_order(cluster: &Cluster, nodes: [usize; 3], leader: usize) {
     let mut waiting = nodes.map(|id| {
         let client = blocked(cluster, id, 1, "BLPOP fair 0");
         await_known_everywhere(cluster, id);
         client
     });
 
-    // For each job, whether it was taken before any node could have stopped deferring.
     let mut producer = connect(cluster, leader);
-    let first_pushed_at = Instant::now();
-    let are_prompt = ["a", "b", "c"].map(|job| {
+    for job in ["a", "b", "c"] {
         producer.ask(&format!("RPUSH fair {job}"));
         eventually("the pop", || if last(&mut producer, "LLEN fair") == ":0" { Ok(()) } else { Err("it is there") });
-        (job, first_pushed_at.elapsed() < DEFERRAL)
-    });
-
-    let mut jobs = waiting.each_mut().map(|client| next(client).remove(1));
-    for (taken, (due, is_prompt)) in jobs.iter().zip(are_prompt) {
-        assert!(taken == due || !is_prompt, "the clients of nodes {nodes:?} got {jobs:?}");
     }
-    jobs.sort();
-    assert_eq!(jobs, ["a", "b", "c"]);
+
+    let jobs = waiting.each_mut().map(|client| next(client).remove(1));
+    assert_eq!(jobs, ["a", "b", "c"], "the clients of nodes {nodes:?}");
 }
 
 /// Waits until all nodes know of the clients that are blocked on one, and until a further client

@@ -1,6 +1,6 @@
 //! A search sees every confirmed write, on every node, after a failover and after a restore.
 
-use super::{PATIENT, connect, last, start};
+use super::{connect, last, start};
 use crate::cluster::resp::Connection;
 use crate::cluster::{Cluster, eventually};
 use crate::data::archive::{archived, restore, state};
@@ -38,7 +38,7 @@ fn a_search_sees_every_confirmed_write_through_a_failover_and_a_restore() {
     archived(&cluster, &alive, &state(&cluster, alive[0])["index"]);
     let mut restored = Cluster::prepare_one();
     restore(archive, &restored.dir(1), &[], &[]);
-    restored.run_with(1, &PATIENT);
+    restored.run(1);
     cluster.run(leader);
     for (cluster, id) in [(&restored, 1), (&cluster, leader)] {
         let answer = || Some(last(&mut connect(cluster, id), BY_ALIAS)).filter(|reply| !reply.starts_with('-'));

@@ -14,7 +14,7 @@ enum Trouble {
 
 #[test]
 fn watches_miss_nothing_on_a_node_that_lags_or_is_cut_off() {
-    let cluster = Cluster::start_with(Setup { cables: true, ..Setup::steady() });
+    let cluster = Cluster::start_with(Setup { cables: true, ..Setup::impatient() });
     a_key_watch_resumes_elsewhere(&cluster);
     for trouble in [Trouble::None, Trouble::Paused, Trouble::CutOff] {
         let exec = |writes| eventually("a transaction without an error", || exec_after(&cluster, trouble, writes));

@@ -4,8 +4,8 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-use super::{PATIENT, ask, connect, roles, start_with};
-use crate::cluster::{Cluster, Setup, eventually};
+use super::{ask, connect, roles, start_with};
+use crate::cluster::{Cluster, SHORT_WRITE_TIMEOUT, Setup, eventually};
 
 /// A cluster whose syncs `slow_sync.c` delays, and the directory that controls it.
 fn start(setup: Setup, arguments: &[&str]) -> (Cluster, TempDir) {
@@ -22,7 +22,7 @@ fn start(setup: Setup, arguments: &[&str]) -> (Cluster, TempDir) {
 
 #[test]
 fn a_node_with_a_stalled_disk_is_not_ready_and_says_why() {
-    let (cluster, dir) = start(Setup::steady(), &["--drop-in", "--strict-ping"]);
+    let (cluster, dir) = start(Setup::default(), &["--drop-in", "--strict-ping", SHORT_WRITE_TIMEOUT]);
     // A follower, then the leader.
     for role in [1, 0] {
         let roles = roles(&cluster);
@@ -42,11 +42,15 @@ fn a_node_with_a_stalled_disk_is_not_ready_and_says_why() {
     }
 }
 
-#[test]
-fn a_leader_is_elected_although_a_sync_outlasts_the_timeout() {
-    let (mut cluster, dir) = start(Setup::default(), &[PATIENT]);
-    let [leader, follower, _] = roles(&cluster);
-    std::fs::write(dir.path().join("slow"), "").expect("writable");
-    cluster.kill(leader);
-    assert_eq!(ask(&mut connect(&cluster, follower), "INCR n"), ":1");
+mod timed {
+    use super::*;
+
+    #[test]
+    fn a_leader_is_elected_although_a_sync_outlasts_the_timeout() {
+        let (mut cluster, dir) = start(Setup::timed(), &[]);
+        let [leader, follower, _] = roles(&cluster);
+        std::fs::write(dir.path().join("slow"), "").expect("writable");
+        cluster.kill(leader);
+        assert_eq!(ask(&mut connect(&cluster, follower), "INCR n"), ":1");
+    }
 }

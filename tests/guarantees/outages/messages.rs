@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use super::{PATIENT, ask, connect, roles, start};
+use super::{ask, connect, roles, start};
 use crate::cluster::Cluster;
 use crate::cluster::resp::{Connection, words};
 
 #[test]
 fn a_restarted_node_delivers_no_old_messages() {
     const NEW: &str = r#"*[$"message", $"news", $"new"]"#;
-    let mut cluster = start(&[PATIENT]);
+    let mut cluster = start(&[]);
     let [leader, follower, _] = roles(&cluster);
     let publish = |cluster: &Cluster, id| connect(cluster, id).ask_all(&vec![words("PUBLISH news old"); 100]);
     publish(&cluster, leader);
@@ -40,7 +40,7 @@ fn a_restarted_node_delivers_no_old_messages() {
 
 #[test]
 fn a_subscription_on_a_follower_has_the_messages_between_its_requests() {
-    let mut cluster = start(&[PATIENT]);
+    let mut cluster = start(&[]);
     let [leader, follower, other] = roles(&cluster);
     // So every confirmed message is on the follower's disk.
     cluster.kill(other);
@@ -57,7 +57,7 @@ fn a_subscription_on_a_follower_has_the_messages_between_its_requests() {
 /// Celery waits for one result after the other in this way.
 #[test]
 fn a_subscription_does_not_wait_behind_the_end_of_another() {
-    let cluster = start(&[PATIENT]);
+    let cluster = start(&[]);
     let [leader, follower, other] = roles(&cluster);
     let mut subscriber = connect(&cluster, follower);
     subscriber.ask("SUBSCRIBE old");
@@ -72,7 +72,7 @@ fn a_subscription_does_not_wait_behind_the_end_of_another() {
 
 #[test]
 fn the_invalidation_of_a_clients_own_write_comes_with_the_reply() {
-    let cluster = start(&[PATIENT]);
+    let cluster = start(&[]);
     for id in &roles(&cluster)[..2] {
         let mut client = connect(&cluster, *id);
         // The read first: the node may not have applied the writes of the last client yet.
@@ -87,7 +87,7 @@ fn the_invalidation_of_a_clients_own_write_comes_with_the_reply() {
 
 #[test]
 fn a_redirect_that_cannot_work_is_reported() {
-    let cluster = start(&[PATIENT]);
+    let cluster = start(&[]);
     let id_of = |connection: &mut Connection| connection.ask("CLIENT ID").integer().expect("an id");
     let [mut client, mut deaf, mut elsewhere] = [1, 1, 2].map(|id| connect(&cluster, id));
     let ids = [&mut client, &mut deaf, &mut elsewhere].map(id_of);

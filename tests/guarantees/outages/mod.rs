@@ -10,13 +10,10 @@ mod stalls;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 use crate::cluster::resp::{Connection, words};
-use crate::cluster::{Cluster, Setup, eventually};
-
-/// With this, a busy machine only delays a request.
-const PATIENT: &str = "--write-timeout-ms=50s";
+use crate::cluster::{Cluster, LONG_ELECTION_TIMEOUT, SHORT_WRITE_TIMEOUT, Setup, eventually};
 
 fn start(arguments: &[&str]) -> Cluster {
-    start_with(Setup::steady(), arguments)
+    start_with(Setup::default(), arguments)
 }
 
 fn start_with(setup: Setup, arguments: &[&str]) -> Cluster {
@@ -41,7 +38,7 @@ fn ask(connection: &mut Connection, request: &str) -> String {
 
 #[test]
 fn a_node_without_a_quorum_disconnects_the_users_of_data() {
-    let cluster = start(&["--drop-in", "--strict-ping"]);
+    let cluster = start(&["--drop-in", "--strict-ping", SHORT_WRITE_TIMEOUT]);
     let [leader, one, other] = roles(&cluster);
     let [mut blocked, mut idle, mut monitor] = [(); 3].map(|()| connect(&cluster, leader));
     assert_eq!(ask(&mut idle, "LPUSH other job"), ":1");
@@ -60,7 +57,7 @@ fn a_node_without_a_quorum_disconnects_the_users_of_data() {
 
 #[test]
 fn scripts_go_on_when_the_leaders_connection_is_reset() {
-    let cluster = start(&[PATIENT, "--script-timeout-ms=50s"]);
+    let cluster = start(&[]);
     let ([leader, follower, _], is_over) = (roles(&cluster), AtomicBool::new(false));
     let count = || connect(&cluster, leader).ask("INCRBY n 0").integer().expect("a number");
     let confirmed: usize = std::thread::scope(|scope| {
@@ -87,12 +84,13 @@ fn scripts_go_on_when_the_leaders_connection_is_reset() {
 
 #[test]
 fn a_large_write_on_a_slow_link_causes_no_election() {
-    let cluster = start(&[PATIENT]);
+    let cluster = start(&[]);
     let leader = cluster.leader();
     let term = || cluster.ask(leader).expect("it runs")["term"].clone();
     let before = term();
     cluster.slow_down();
-    let request = format!("SET large {}", "x".repeat(5 << 20));
+    // At a megabyte a second, it takes longer than the longest election timeout.
+    let request = format!("SET large {}", "x".repeat((2 * LONG_ELECTION_TIMEOUT.as_secs() as usize + 2) << 20));
     assert_eq!(ask(&mut connect(&cluster, leader), &request), "+OK");
     assert_eq!(term(), before);
 }

@@ -3,7 +3,7 @@
 
 use super::{ask, connect, roles, start};
 use crate::cluster::resp::{Connection, words};
-use crate::cluster::{Cluster, eventually};
+use crate::cluster::{Cluster, SHORT_WRITE_TIMEOUT, eventually};
 
 fn expect_jobs(cluster: &Cluster, id: usize, expected: &str) {
     eventually("the jobs are in their queue", || {
@@ -33,7 +33,7 @@ fn resume(cluster: &Cluster, [leader, one, other]: [usize; 3]) {
 
 #[test]
 fn the_element_of_a_pop_that_got_unknown_returns() {
-    let cluster = start(&[]);
+    let cluster = start(&[SHORT_WRITE_TIMEOUT]);
     let roles = roles(&cluster);
     let reply = format!("{:?}", pop_without_quorum(&cluster, roles).receive());
     assert!(reply.starts_with("-UNKNOWN "), "{reply}");
@@ -43,7 +43,7 @@ fn the_element_of_a_pop_that_got_unknown_returns() {
 
 #[test]
 fn the_element_returns_if_the_client_has_given_up() {
-    let cluster = start(&[super::PATIENT]);
+    let cluster = start(&[]);
     let roles = roles(&cluster);
     drop(pop_without_quorum(&cluster, roles));
     eventually("the leader steps down", || {
@@ -55,7 +55,7 @@ fn the_element_returns_if_the_client_has_given_up() {
 
 #[test]
 fn a_delivered_element_stays_gone_and_a_shutdown_is_no_timeout() {
-    let mut cluster = start(&[super::PATIENT]);
+    let mut cluster = start(&[]);
     let [leader, follower, _] = roles(&cluster);
     let mut worker = connect(&cluster, follower);
     assert_eq!(ask(&mut worker, "RPUSH jobs 1 2"), ":2");
@@ -81,7 +81,7 @@ fn a_delivered_element_stays_gone_and_a_shutdown_is_no_timeout() {
 /// before must return.
 #[test]
 fn a_job_returns_if_the_node_ends_its_workers_connections() {
-    let mut cluster = start(&["--drop-in", super::PATIENT]);
+    let mut cluster = start(&["--drop-in"]);
     let [leader, follower, _] = roles(&cluster);
     let mut producer = connect(&cluster, leader);
     assert_eq!(ask(&mut producer, "ACL SETUSER worker on nopass ~* +@all"), "+OK");
@@ -121,7 +121,7 @@ fn a_job_returns_if_the_node_ends_its_workers_connections() {
 fn a_job_returns_if_its_worker_leaves_when_another_member_is_lost() {
     let faults: [fn(&mut Cluster, usize); 3] = [Cluster::stop, Cluster::kill, |cluster, id| cluster.pause(id)];
     for fault in faults {
-        let mut cluster = start(&["--drop-in", super::PATIENT]);
+        let mut cluster = start(&["--drop-in"]);
         let [leader, staying, lost] = roles(&cluster);
         let mut producer = connect(&cluster, leader);
         assert_eq!(ask(&mut producer, "RPUSH jobs 1 2 3"), ":3");

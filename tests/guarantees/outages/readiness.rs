@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::{PATIENT, ask, connect, roles, start};
+use super::{ask, connect, roles, start};
 use crate::cluster::{Cluster, Setup, eventually, run_kv_node};
 
 /// Writes few but large entries, which take a slow link two seconds. The last one sets `round`.
@@ -24,7 +24,7 @@ fn expect_round_once_ready(cluster: &Cluster, id: usize, round: &str) {
 
 #[test]
 fn a_node_that_was_away_is_ready_only_once_it_has_caught_up() {
-    let mut cluster = start(&[PATIENT, "--strict-ping"]);
+    let mut cluster = start(&["--strict-ping"]);
     let [leader, follower, other] = roles(&cluster);
 
     cluster.kill(follower);

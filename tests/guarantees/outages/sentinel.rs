@@ -1,6 +1,6 @@
 //! The port on which a node is a Sentinel and nothing else.
 
-use super::{PATIENT, ask, connect, roles};
+use super::{ask, connect, roles};
 use crate::cluster::resp::{Connection, Reply};
 use crate::cluster::{Cluster, Setup, eventually, free_port};
 
@@ -18,8 +18,8 @@ fn await_event(listener: &mut Connection, channel: &str, text: &str) {
 
 #[test]
 fn a_node_is_a_sentinel_on_its_sentinel_port() {
-    let (mut cluster, ports) = (Cluster::prepare(Setup::steady()), [(); 3].map(|()| free_port()));
-    (1..=3).for_each(|id| cluster.run_with(id, &[PATIENT, &format!("--sentinel-listen=127.0.0.1:{}", ports[id - 1])]));
+    let (mut cluster, ports) = (Cluster::prepare(Setup::default()), [(); 3].map(|()| free_port()));
+    (1..=3).for_each(|id| cluster.run_with(id, &[&format!("--sentinel-listen=127.0.0.1:{}", ports[id - 1])]));
     cluster.leader();
     let [leader, me, other] = roles(&cluster);
     let open = || Connection::open(&format!("127.0.0.1:{}", ports[me - 1])).expect("it listens");

@@ -3,7 +3,7 @@
 use std::thread::sleep;
 use std::time::Duration;
 
-use super::{PATIENT, ask, connect, roles, start};
+use super::{ask, connect, roles, start};
 use crate::cluster::resp::{Connection, several, words};
 use crate::cluster::{Cluster, eventually};
 
@@ -22,7 +22,7 @@ const WRITES: [&str; 7] = [
 ];
 
 fn start_with_data() -> Cluster {
-    let cluster = start(&[PATIENT]);
+    let cluster = start(&[]);
     assert_eq!(ask(&mut connect(&cluster, 1), "RPUSH jobs one"), ":1");
     cluster
 }

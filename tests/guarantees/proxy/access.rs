@@ -26,7 +26,7 @@ fn each_client_keeps_its_own_login_through_a_failover_with_tls() {
     let password = format!("--password-file={}", path("password"));
 
     let arguments = vec![format!("--client-cert={certificate}"), format!("--client-key={key}"), password.clone()];
-    let mut cluster = Cluster::prepare(Setup { arguments, ..Setup::steady() });
+    let mut cluster = Cluster::prepare(Setup { arguments, ..Setup::default() });
     for id in 1..=3 {
         cluster.run(id);
     }

@@ -6,7 +6,7 @@ use crate::cluster::{Cluster, Proxy, eventually, run_kv_node};
 
 #[test]
 fn clients_get_exact_replies_while_leaders_are_killed_frozen_and_stopped() {
-    let mut cluster = Cluster::start_steady();
+    let mut cluster = Cluster::start();
     let proxy = Proxy::start(&cluster, &[]);
     proxy.await_readiness(200);
     let mut application = Application::connect(&proxy);
@@ -59,7 +59,7 @@ fn it_follows_a_member_that_was_added_after_its_start() {
 
 #[test]
 fn an_outage_shows_in_the_probes_and_closes_only_what_cannot_wait() {
-    let mut cluster = Cluster::start_steady();
+    let mut cluster = Cluster::start();
     let patient = Proxy::start(&cluster, &["--max-pause=120s"]);
     let impatient = Proxy::start(&cluster, &["--max-pause=1s"]);
     for proxy in [&patient, &impatient] {

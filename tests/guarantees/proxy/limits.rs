@@ -5,10 +5,10 @@ use crate::cluster::resp::{Connection, words};
 use crate::cluster::shards::run_shards;
 use crate::cluster::{Cluster, Proxy, eventually};
 
-/// One node with `--drop-in`, and its proxy. A busy machine only delays its writes.
+/// One node with `--drop-in`, and its proxy.
 fn start() -> (Cluster, Proxy) {
     let mut cluster = Cluster::prepare_one();
-    cluster.run_with(1, &["--drop-in", "--write-timeout-ms=50s"]);
+    cluster.run_with(1, &["--drop-in"]);
     let proxy = Proxy::start(&cluster, &[]);
     (cluster, proxy)
 }

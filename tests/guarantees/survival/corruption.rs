@@ -71,7 +71,7 @@ fn corrupt_node(arguments: &[&str]) -> Cluster {
 
 #[test]
 fn a_flipped_bit_on_a_follower_and_on_the_leader_is_repaired() {
-    let cluster = Cluster::start_with(Setup::steady());
+    let cluster = Cluster::start_with(Setup::default());
     let leader = cluster.leader();
     write(&cluster, leader, MARKER);
     for id in [leader % 3 + 1, leader] {

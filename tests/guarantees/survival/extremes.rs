@@ -224,7 +224,7 @@ fn run(seed: u64, count: usize) {
     let arguments = format!("--max-memory=64mb --max-request-memory=64mb --write-timeout-ms={}", PATIENCE.as_millis());
     let arguments = arguments.split(' ').map(str::to_owned).collect();
     let mut cluster =
-        Cluster::start_with(Setup { arguments, memory_cap_bytes: Some(MEMORY_CAP_BYTES), ..Setup::steady() });
+        Cluster::start_with(Setup { arguments, memory_cap_bytes: Some(MEMORY_CAP_BYTES), ..Setup::default() });
     let term = |cluster: &Cluster| cluster.ask(cluster.leader()).expect("it answers")["term"].clone();
     let (first_term, mut random) = (term(&cluster), Rng::with_seed(seed));
     let mut clients = [1, 2, 3].map(|id| connect(&cluster, id));
@@ -274,7 +274,7 @@ fn run(seed: u64, count: usize) {
 /// Sends these lines at once, and returns the replies. They must take little of the node's memory.
 fn ask_in_little_memory(lines: &str) -> String {
     let arguments = ["--max-request-memory=64mb", "--max-unread-bytes=16mb"].map(str::to_owned).to_vec();
-    let cluster = Cluster::start_with(Setup { arguments, ..Setup::steady() });
+    let cluster = Cluster::start_with(Setup { arguments, ..Setup::default() });
     let leader = cluster.leader();
     let bytes_before = peak_bytes(cluster.pid(leader));
 
@@ -304,7 +304,8 @@ fn descriptions_in_a_pipeline_are_sent_before_more_are_made() {
 }
 
 #[test]
-fn heavy_descriptions_in_pipelined_transactions_are_sent_before_more_are_made() {
+#[ignore = "handles many megabytes"]
+fn descriptions_in_pipelined_transactions_are_sent_before_more_are_made() {
     let lines = format!("MULTI\nINCR n\nCOMMAND DOCS{}\nEXEC\n", " client".repeat(16)).repeat(1000);
     assert!(ask_in_little_memory(&format!("{lines}GET n\n")).ends_with("\n1000\r\n+OK\r\n"));
 }
@@ -324,7 +325,8 @@ fn descriptions_of_a_repeated_name_fail_above_the_limit() {
 }
 
 #[test]
-fn heavy_no_command_takes_a_node_down() {
+#[ignore = "sends requests of extreme sizes"]
+fn no_command_takes_a_node_down() {
     let given = |name| std::env::var(name).ok().map(|number| number.parse::<u64>().expect("a number"));
     run(given("KV_SEED").unwrap_or_else(|| fastrand::u64(..)), given("KV_COMMANDS").unwrap_or(40) as usize);
 }

@@ -9,7 +9,7 @@ use redis::Commands;
 use rustix::process::Signal;
 
 use super::Single;
-use crate::cluster::{eventually, free_port, http, run_kv_node};
+use crate::cluster::{SHORT_WRITE_TIMEOUT, eventually, free_port, http, run_kv_node};
 
 /// A small file system in memory. Drop it before the directory around it, which cannot be removed
 /// otherwise.
@@ -62,7 +62,7 @@ fn deletes_make_room_on_a_full_disk() {
     std::fs::write(&other, vec![7; 8 << 20]).expect("written");
     let (segment, http_port) = ("--log-segment-bytes=1048576", free_port());
     let http = format!("--http=127.0.0.1:{http_port}");
-    let mut node = Single::at(&home, dir, &[segment, "--checkpoint-log-bytes=2097152", &http]);
+    let mut node = Single::at(&home, dir, &[segment, "--checkpoint-log-bytes=2097152", &http, SHORT_WRITE_TIMEOUT]);
     let mut command = node.command();
     node.start(&mut command);
     node.serves();

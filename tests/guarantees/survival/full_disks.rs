@@ -22,7 +22,7 @@ impl Crowded {
     fn start(small: &[usize]) -> Crowded {
         let arguments = ["--checkpoint-log-bytes", "2097152"];
         let arguments = arguments.map(str::to_owned).to_vec();
-        let mut cluster = Cluster::prepare(Setup { arguments, ..Setup::steady() });
+        let mut cluster = Cluster::prepare(Setup { arguments, ..Setup::default() });
         let disks: Vec<SmallDisk> = small.iter().map(|id| SmallDisk::mount(&cluster.dir(*id), 64)).collect();
         (1..=3).for_each(|id| cluster.run(id));
         let mut client = cluster.client(cluster.leader());

@@ -16,7 +16,7 @@ use crate::cluster::{COMPARE_INTERVAL_VARIABLE, Cluster, Setup, eventually, run_
 
 /// Three nodes with the same data, each of which has all of it in a checkpoint.
 fn with_data() -> Cluster {
-    let cluster = Cluster::start_with(Setup::steady().without_comparisons());
+    let cluster = Cluster::start_with(Setup::default().without_comparisons());
     let mut client = cluster.client(cluster.leader());
     (0..100).for_each(|key| client.set(format!("key {key}"), format!("<value-{key}>")).expect("confirmed"));
     cluster.settle();
@@ -69,7 +69,7 @@ fn a_leader_with_a_wrong_state_steps_down_and_gets_the_right_one() {
 
 #[test]
 fn a_node_with_a_wrong_state_receives_only_what_differs() {
-    let mut cluster = Cluster::start_steady();
+    let mut cluster = Cluster::start();
     let mut client = cluster.client(cluster.leader());
     let mut writes = redis::pipe();
     let value = vec![b'v'; 1000];
@@ -105,7 +105,7 @@ const FORMS: [(&str, usize); 3] = [("packed", 10), ("large", 300), ("equal", 300
 
 #[test]
 fn collections_with_a_wrong_element_are_named_and_replaced() {
-    let mut cluster = Cluster::start_with(Setup::steady().without_comparisons());
+    let mut cluster = Cluster::start_with(Setup::default().without_comparisons());
     lead(&cluster, 1);
     for (form, count) in FORMS {
         let names: String = (100..100 + count).map(|name| format!(" {name}")).collect();
@@ -229,7 +229,7 @@ fn spoil_log(node: &Path, values: impl Iterator<Item = String>) {
 /// The newest entries of a log are damaged, so that the node cannot know what it has acknowledged.
 #[test]
 fn a_log_that_was_given_up_is_removed_when_it_is_not_needed() {
-    let mut cluster = Cluster::start_with(Setup::steady().without_comparisons());
+    let mut cluster = Cluster::start_with(Setup::default().without_comparisons());
     let given_up = cluster.dir(3).join("log.given-up-1");
 
     // If the mark of a comparison followed the damaged entries, the log would be repaired instead.

@@ -9,7 +9,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use super::Single;
-use crate::cluster::value_of;
+use crate::cluster::{SHORT_WRITE_TIMEOUT, value_of};
 use crate::operations::bootstrap::found_at_first_level;
 
 /// Makes the node write a line to its log, by a connection to its peer port that is not from a
@@ -105,7 +105,7 @@ fn a_node_without_a_cluster_says_so() {
 #[test]
 fn a_slow_request_logs_what_it_waited_for() {
     // The other node is never started again.
-    let mut node = Single::new(&["--peers=2=127.0.0.1:1"]);
+    let mut node = Single::new(&["--peers=2=127.0.0.1:1", SHORT_WRITE_TIMEOUT]);
     let other = tempfile::tempdir().expect("a directory");
     found_at_first_level(&[value_of(&node.arguments, "--dir").into(), other.path().to_owned()]);
 

@@ -19,8 +19,8 @@ fn eval(script: &str, arguments: &str) -> Vec<Vec<u8>> {
 
 /// A cluster with an archive and a queue, and a connection to a follower.
 fn with_jobs(count: usize, batch_count: usize, padding_bytes: usize) -> (Cluster, String, usize, Connection) {
-    let arguments = ["--archive-interval=100ms", "--write-timeout-ms=50000"].map(str::to_owned).to_vec();
-    let mut cluster = Cluster::prepare(Setup { arguments, ..Setup::steady() });
+    let arguments = ["--archive-interval=100ms"].map(str::to_owned).to_vec();
+    let mut cluster = Cluster::prepare(Setup { arguments, ..Setup::default() });
     let archive = sub_dir(&cluster, "archive").display().to_string();
     (1..=3).for_each(|id| cluster.run_with(id, &["--archive", &archive]));
     let follower = cluster.leader() % 3 + 1;
@@ -58,7 +58,8 @@ fn a_long_script_is_whole_through_a_failover_and_in_the_archive() {
 }
 
 #[test]
-fn heavy_a_queue_of_a_million_jobs_can_be_emptied() {
+#[ignore = "needs a release build"]
+fn a_queue_of_a_million_jobs_can_be_emptied() {
     let (cluster, _, follower, client) = with_jobs(1_000_000, 10_000, 0);
     drop(client);
     let mut client = cluster.client(follower);

@@ -49,7 +49,7 @@ fn full_memory_refuses_writes_until_something_is_deleted() {
 #[test]
 fn a_cache_refuses_no_write_also_after_its_limit_is_lowered() {
     let mut cluster = Cluster::prepare_one();
-    cluster.run_with(1, &["--max-memory=100mb", "--maxmemory-policy=allkeys-lru", "--write-timeout-ms=50000"]);
+    cluster.run_with(1, &["--max-memory=100mb", "--maxmemory-policy=allkeys-lru"]);
     let mut client = cluster.client(1);
     cluster.leader();
     client.set::<_, _, ()>("source", vec![7_u8; 4 << 20]).expect("confirmed");
@@ -121,7 +121,7 @@ fn memory_returns_to_the_system_after_scattered_deletions() {
 #[test]
 fn a_follower_with_much_data_restarts_to_load_a_checkpoint() {
     let arguments = ["--catch-up-restart-bytes=1mb", "--log-segment-bytes", "1mb"].map(str::to_owned).to_vec();
-    let mut cluster = Cluster::start_with(Setup { arguments, ..Setup::steady() });
+    let mut cluster = Cluster::start_with(Setup { arguments, ..Setup::default() });
     let leader = cluster.leader();
     let (mut client, behind) = (cluster.client(leader), leader % 3 + 1);
     let mut write = |round: u8| {

@@ -26,7 +26,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use crate::cluster::{Cluster, PATIENCE, Process, Serve, eventually, kv_node, run_kv_node};
+use crate::cluster::{Cluster, PATIENCE, Process, Serve, Timeouts, eventually, kv_node, run_kv_node};
 
 /// A cluster of one node.
 struct Single {
@@ -53,6 +53,7 @@ impl Single {
 
     fn command(&self) -> Command {
         let mut command = Command::new(kv_node());
+        Timeouts::Long.apply(&mut command, 1);
         command.args(&self.arguments).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         command
     }

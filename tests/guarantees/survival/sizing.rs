@@ -67,8 +67,8 @@ fn anonymous_mib(pid: u32) -> u64 {
 }
 
 fn start(arguments: &str) -> Cluster {
-    let arguments = format!("{arguments} --log-segment-bytes 64mb --write-timeout-ms={}", PATIENCE.as_millis());
-    Cluster::start_with(Setup { arguments: arguments.split(' ').map(str::to_owned).collect(), ..Setup::steady() })
+    let arguments = format!("{arguments} --log-segment-bytes 64mb");
+    Cluster::start_with(Setup { arguments: arguments.split(' ').map(str::to_owned).collect(), ..Setup::default() })
 }
 
 fn all_nodes(cluster: &Cluster) -> Vec<String> {
@@ -95,7 +95,8 @@ fn a_burst_of_large_writes_is_served_in_turn() {
 
 /// Each load replaces the data twice, so checkpoints run beside it. For a release build.
 #[test]
-fn heavy_a_cache_needs_at_most_twice_its_limit() {
+#[ignore = "needs a release build"]
+fn a_cache_needs_at_most_twice_its_limit() {
     for (value_bytes, pipeline_count) in [(100, 5000), (4000, 500), (50_000, 20), (7 << 20, 1), (16 << 20, 1)] {
         for is_proxied in [false, true] {
             let budgets = "--max-request-memory=128mb --max-unread-bytes=32mb --max-unread-bytes-total=64mb";

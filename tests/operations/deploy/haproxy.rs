@@ -122,53 +122,6 @@ fn the_checks_outlast_an_election_and_find_a_frozen_node_within_four_seconds() {
 }
 
 #[test]
-fn a_failover_closes_only_the_connections_to_the_old_leader() {
-    require(&["haproxy"]);
-    let mut cluster = Cluster::prepare(Setup::default());
-    let password = password_option(&cluster);
-    let options = [&password, "--drop-in", "--strict-ping", "--report-as-primary"];
-    (1..=3).for_each(|id| cluster.run_with(id, &options));
-    let proxy = Haproxy::start(&cluster);
-    for fault in ["freeze", "kill", "stop"] {
-        proxy.expect_routes(&[Some(1), Some(2), Some(3)]);
-        let (to_leader, leader) = proxy.connect_where("role", "leader");
-        let others: Vec<u64> = (1..=3).filter(|id| *id != leader as u64).collect();
-
-        let has_ended = Arc::new(AtomicBool::new(false));
-        let watch = |id: &u64| {
-            let mut node = Connection::open(&cluster.address(*id as usize)).expect("the node listens");
-            node.ask("AUTH secret");
-            let has_ended = Arc::clone(&has_ended);
-            thread::spawn(move || longest_outage(node, &has_ended))
-        };
-        let outages: Vec<_> = others.iter().map(watch).collect();
-        let mut kept: Vec<Connection> = others.iter().map(|id| proxy.connect_where("id", *id).0).collect();
-
-        match fault {
-            "freeze" => cluster.pause(leader),
-            "kill" => cluster.kill(leader),
-            _ => cluster.stop(leader),
-        }
-        assert_eq!(to_leader.await_end(), 0);
-        proxy.expect_routes(&[Some(others[0]), Some(others[1])]);
-        let replies: Vec<_> = kept.iter_mut().map(|connection| connection.try_ask("INCR n")).collect();
-        has_ended.store(true, Relaxed);
-
-        // A busy machine can stall the other nodes too, and then HAProxy is right to give them up.
-        let outage = outages.into_iter().map(|outage| outage.join().expect("no panic")).max().expect("two nodes");
-        if outage < tolerated_outage() {
-            let has_kept_all = replies.iter().all(|reply| reply.as_ref().is_ok_and(|reply| !reply.is_error()));
-            assert!(has_kept_all, "after a {fault} and an outage of {outage:?}: {replies:?}");
-        }
-
-        match fault {
-            "freeze" => cluster.resume(leader),
-            _ => cluster.run_with(leader, &options),
-        }
-    }
-}
-
-#[test]
 fn haproxy_avoids_removed_nodes_and_those_without_a_quorum() {
     require(&["haproxy"]);
     let mut cluster = Cluster::prepare(Setup::default());
@@ -187,4 +140,52 @@ fn haproxy_avoids_removed_nodes_and_those_without_a_quorum() {
     proxy.expect_routes(&[None]);
     cluster.run_with(2, &[&password, "--strict-ping"]);
     proxy.expect_routes(&[Some(1), Some(2)]);
+}
+
+mod timed {
+    use super::*;
+
+    #[test]
+    fn a_failover_closes_only_the_connections_to_the_old_leader() {
+        require(&["haproxy"]);
+        let mut cluster = Cluster::prepare(Setup::timed());
+        let password = password_option(&cluster);
+        let options = [&password, "--drop-in", "--strict-ping", "--report-as-primary"];
+        (1..=3).for_each(|id| cluster.run_with(id, &options));
+        let proxy = Haproxy::start(&cluster);
+        for fault in ["freeze", "kill", "stop"] {
+            proxy.expect_routes(&[Some(1), Some(2), Some(3)]);
+            let (to_leader, leader) = proxy.connect_where("role", "leader");
+            let others: Vec<u64> = (1..=3).filter(|id| *id != leader as u64).collect();
+
+            let has_ended = Arc::new(AtomicBool::new(false));
+            let watch = |id: &u64| {
+                let mut node = Connection::open(&cluster.address(*id as usize)).expect("the node listens");
+                node.ask("AUTH secret");
+                let has_ended = Arc::clone(&has_ended);
+                thread::spawn(move || longest_outage(node, &has_ended))
+            };
+            let outages: Vec<_> = others.iter().map(watch).collect();
+            let mut kept: Vec<Connection> = others.iter().map(|id| proxy.connect_where("id", *id).0).collect();
+
+            match fault {
+                "freeze" => cluster.pause(leader),
+                "kill" => cluster.kill(leader),
+                _ => cluster.stop(leader),
+            }
+            assert_eq!(to_leader.await_end(), 0);
+            proxy.expect_routes(&[Some(others[0]), Some(others[1])]);
+            let replies: Vec<_> = kept.iter_mut().map(|connection| connection.try_ask("INCR n")).collect();
+            has_ended.store(true, Relaxed);
+
+            let outage = outages.into_iter().map(|outage| outage.join().expect("no panic")).max().expect("two nodes");
+            let has_kept_all = replies.iter().all(|reply| reply.as_ref().is_ok_and(|reply| !reply.is_error()));
+            assert!(has_kept_all, "after a {fault} and an outage of {outage:?}: {replies:?}");
+
+            match fault {
+                "freeze" => cluster.resume(leader),
+                _ => cluster.run_with(leader, &options),
+            }
+        }
+    }
 }

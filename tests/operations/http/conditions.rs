@@ -55,6 +55,7 @@ impl Observed<'_> {
 }
 
 #[test]
+#[ignore = "needs Chromium and Prometheus"]
 fn the_memory_limit_and_a_repaired_disk_are_reported_everywhere() {
     let (mut cluster, port) = (Cluster::prepare_one(), free_port());
     cluster.run_with(1, &["--http", &format!("127.0.0.1:{port}"), "--scrub-bytes-per-second", "64mb"]);
@@ -100,6 +101,7 @@ fn write_certificate(path: &Path, key: &rcgen::KeyPair, days: i64) -> f64 {
 }
 
 #[test]
+#[ignore = "needs Chromium and Prometheus"]
 fn certificates_and_memory_are_reported_before_the_outage() {
     let (mut cluster, port, key) = (Cluster::prepare_one(), free_port(), rcgen::KeyPair::generate().expect("a key"));
     let [certificate, key_file] = ["node.pem", "node.key"].map(|name| cluster.dir(0).with_file_name(name));
@@ -130,6 +132,7 @@ fn certificates_and_memory_are_reported_before_the_outage() {
 
 /// The cluster keeps serving, so nothing else would show it.
 #[test]
+#[ignore = "needs Chromium and Prometheus"]
 fn a_peer_of_another_cluster_is_reported_everywhere() {
     let mut cluster = Cluster::prepare(Setup::default());
     let ports @ [port, ..] = [1, 2, 3].map(|id| run(&mut cluster, id));

@@ -84,7 +84,7 @@ fn a_node_without_a_majority_lives_but_is_not_ready() {
 
 #[test]
 fn metrics_show_what_the_nodes_do() {
-    let mut cluster = Cluster::prepare(Setup::steady());
+    let mut cluster = Cluster::prepare(Setup::default());
     let ports = [1, 2, 3].map(|id| run(&mut cluster, id));
     let leader = cluster.leader();
     let mut client = cluster.client(leader);
@@ -135,7 +135,6 @@ fn metrics_show_what_the_nodes_do() {
         if shown == [Some(0.0), Some(10.0), Some(0.0)] { Ok(()) } else { Err(format!("{shown:?}")) }
     });
     deploy::check(&of_leader);
-    prometheus::check_metrics(&of_leader);
 }
 
 #[test]

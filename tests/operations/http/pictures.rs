@@ -2,7 +2,7 @@
 //!
 //! ```sh
 //! cargo build --release -p kv-node
-//! KV_UPDATE=1 KV_NODE_BINARY=target/release/kv-node cargo test --test system pictures
+//! KV_UPDATE=1 KV_NODE_BINARY=target/release/kv-node cargo test --test system pictures -- --ignored
 //! ```
 
 use std::fs;
@@ -28,6 +28,7 @@ fn size(png: &[u8]) -> [u32; 2] {
 }
 
 #[test]
+#[ignore = "needs Chromium"]
 fn the_pictures_in_the_manual_can_be_taken_again() {
     let mut browser = Browser::start();
     let (mut cluster, port) = (Cluster::prepare(Setup::default()), free_port());

@@ -26,13 +26,23 @@ fn promtool(arguments: &[&str], input: &str) {
     assert!(output.status.success() && complained.is_empty(), "promtool {arguments:?}: {said}{complained}");
 }
 
-/// Checks a page of metrics: its form, and the names by the conventions of Prometheus.
-pub(crate) fn check_metrics(metrics: &str) {
+#[test]
+#[ignore = "needs Prometheus"]
+fn the_metrics_have_the_form_and_the_names_that_prometheus_expects() {
     require(&["promtool"]);
-    promtool(&["check", "metrics"], metrics);
+    let mut cluster = Cluster::prepare(Setup::default());
+    let ports = [1, 2, 3].map(|id| run(&mut cluster, id));
+    let mut client = cluster.client(cluster.leader());
+    redis::pipe().set("key", "value").cmd("SAVE").exec(&mut client).expect("confirmed");
+    redis::cmd("GET").arg("a").arg("b").exec(&mut client).expect_err("one argument too many");
+
+    for port in ports {
+        promtool(&["check", "metrics"], &get(port, "/metrics").1);
+    }
 }
 
 #[test]
+#[ignore = "needs Prometheus"]
 fn the_alerts_fire_when_they_should() {
     let path = |name| Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/prometheus").join(name).display().to_string();
     let tests = fs::read_to_string(path("alerts.test.yml")).expect("readable");
@@ -126,9 +136,10 @@ fn with_variables(expression: &str) -> String {
 
 /// Each query of the dashboard gives numbers, with the labels that its legend shows.
 #[test]
+#[ignore = "needs Prometheus"]
 fn the_dashboard_shows_a_running_cluster() {
     require(&["prometheus"]);
-    let mut cluster = Cluster::prepare(Setup::steady());
+    let mut cluster = Cluster::prepare(Setup::default());
     let ports = [1, 2, 3].map(|id| run(&mut cluster, id));
     let leader = cluster.leader();
     let (mut client, server) = (cluster.client(leader), Prometheus::start(&[("kv", &ports)]));
@@ -160,6 +171,7 @@ fn the_dashboard_shows_a_running_cluster() {
 
 /// A query with a line for each job has one for each shard, and the loss of a shard shows.
 #[test]
+#[ignore = "needs Prometheus"]
 fn the_dashboard_shows_every_shard() {
     require(&["prometheus"]);
     let mut shards = [(); 2].map(|()| Cluster::prepare_one());
@@ -197,7 +209,7 @@ fn the_dashboard_shows_every_shard() {
 /// Datadog's check reads the second field whenever the first one says `down`.
 #[test]
 fn a_follower_without_a_leader_says_since_when() {
-    let mut cluster = Cluster::start_steady();
+    let mut cluster = Cluster::start();
     let leader = cluster.leader();
     let follower = leader % 3 + 1;
     let mut client = cluster.client(follower);
@@ -217,9 +229,10 @@ fn a_follower_without_a_leader_says_since_when() {
 
 /// The exporter for Redis reads a node like any Redis server.
 #[test]
+#[ignore = "needs Prometheus"]
 fn the_exporter_for_redis_reads_every_node() {
     require(&["prometheus-redis-exporter"]);
-    let (cluster, port) = (Cluster::start_steady(), free_port());
+    let (cluster, port) = (Cluster::start(), free_port());
     redis::cmd("SET").arg("key").arg("value").exec(&mut cluster.client(1)).expect("confirmed");
     cluster.settle();
     let leader = cluster.leader();

@@ -61,7 +61,7 @@ fn a_secured_cluster_passes_until_a_node_differs_or_is_down() {
         fs::write(home.path().join(name), contents).expect("written");
     }
     let mut cluster =
-        Cluster::prepare(Setup { arguments: vec![format!("--config={dir}/node.toml")], ..Setup::steady() });
+        Cluster::prepare(Setup { arguments: vec![format!("--config={dir}/node.toml")], ..Setup::default() });
     (1..=3).for_each(|id| cluster.run(id));
 
     let report = eventually("the cluster passes", || match doctor(&cluster, &["--production"]) {

@@ -90,12 +90,12 @@ fn replay(address: &str, steps: &str) -> Result<(), String> {
 
 #[test]
 fn libraries_get_the_replies_that_they_need_to_connect() {
-    let mut cluster = Cluster::prepare(Setup::steady());
+    let mut cluster = Cluster::prepare(Setup::default());
     let sentinels = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));
     for (id, sentinel) in (1..).zip(&sentinels) {
-        cluster.run_with(id, &["--drop-in", "--write-timeout-ms=50s", "--sentinel-listen", sentinel]);
+        cluster.run_with(id, &["--drop-in", "--sentinel-listen", sentinel]);
     }
-    cluster.run_with(3, &["--drop-in", "--write-timeout-ms=50s"]);
+    cluster.run_with(3, &["--drop-in"]);
     cluster.leader();
 
     assert!(ADDED_RULES.iter().all(|rules| include_str!("../../../docs/clients.md").contains(&format!("`{rules}`"))));
@@ -103,7 +103,7 @@ fn libraries_get_the_replies_that_they_need_to_connect() {
     let users = format!("ACL SETUSER plain {APPLICATION}; ACL SETUSER shop {APPLICATION} {for_dotnet} {for_sentinel}");
     eventually("the users", || replay(&cluster.address(1), &users));
 
-    // The nodes must first probe each other, and a busy machine can change the leader.
+    // The nodes must first probe each other.
     for Handshake { library, greeting, on_sentinel, on_leader } in HANDSHAKES {
         eventually(library, || {
             let leader = cluster.leader();

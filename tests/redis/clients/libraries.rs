@@ -22,25 +22,11 @@ fn output(program: &str, arguments: &[impl AsRef<OsStr>]) -> std::io::Result<Out
     command.args(arguments).output()
 }
 
-/// Runs the scripts at the same time, with the ports of all nodes. Again if the leader has changed
-/// meanwhile, which a busy machine can cause: they rely on one.
-fn run_scripts(mode: &str, cluster: &Cluster) {
-    let term = || cluster.ask(cluster.leader()).map(|status| status["term"].clone());
-    loop {
-        let before = term();
-        match try_scripts(&[mode], cluster) {
-            Ok(()) => return,
-            Err(failure) if term() == before => panic!("{failure}"),
-            Err(_) => redis::cmd("FLUSHALL").exec(&mut cluster.client(1)).expect("all keys are removed"),
-        }
-    }
-}
-
-fn try_scripts(mode: &[&str], cluster: &Cluster) -> Result<(), String> {
+/// Runs the scripts at the same time, with the ports of all nodes.
+fn run_scripts(mode: &[&str], cluster: &Cluster) {
     let ports: Vec<String> = (1..=3).map(|id| port(cluster, id)).collect();
     let here = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/redis/clients");
     std::thread::scope(|scope| {
-        let mut running = Vec::new();
         for (program, script, library) in SCRIPTS {
             require(&[program]);
             if !here.join(library).exists() {
@@ -49,14 +35,13 @@ fn try_scripts(mode: &[&str], cluster: &Cluster) -> Result<(), String> {
             let path = here.join(script).display().to_string();
             let words = mode.iter().map(|word| (*word).to_owned());
             let arguments: Vec<String> = [path].into_iter().chain(words).chain(ports.iter().cloned()).collect();
-            running.push(scope.spawn(move || {
+            scope.spawn(move || {
                 let output = output(program, &arguments).expect("it runs");
                 let errors = String::from_utf8_lossy(&output.stderr);
-                if output.status.success() { Ok(()) } else { Err(format!("{script} {mode:?}: {errors}")) }
-            }));
+                assert!(output.status.success(), "{script} {mode:?}: {errors}");
+            });
         }
-        running.into_iter().try_for_each(|script| script.join().expect("it does not panic"))
-    })
+    });
 }
 
 fn port(cluster: &Cluster, id: usize) -> String {
@@ -65,7 +50,7 @@ fn port(cluster: &Cluster, id: usize) -> String {
 
 fn start(follower_mode: &str) -> Cluster {
     let arguments = vec!["--follower-mode".to_owned(), follower_mode.to_owned()];
-    let cluster = Cluster::start_with(Setup { arguments, ..Setup::steady() });
+    let cluster = Cluster::start_with(Setup { arguments, ..Setup::default() });
     // Clients learn the addresses of all nodes from any of them.
     for id in 1..=3 {
         eventually("the addresses of all nodes", || {
@@ -80,14 +65,14 @@ fn start(follower_mode: &str) -> Cluster {
 
 #[test]
 fn programs_work_with_every_node() {
-    run_scripts("single", &Cluster::start_steady());
+    run_scripts(&["single"], &Cluster::start());
 }
 
 /// Whether followers forward or redirect, clients of a Redis Cluster find all nodes.
 #[test]
 fn clients_of_a_redis_cluster_work() {
     for follower_mode in ["forward", "redirect"] {
-        run_scripts("cluster", &start(follower_mode));
+        run_scripts(&["cluster"], &start(follower_mode));
     }
 }
 
@@ -104,28 +89,16 @@ fn libraries_connect_with_tls_in_the_usual_ways() {
     let tls = ["--client-cert", &cert, "--client-key", &key, "--client-authority", &trusted];
     let arguments =
         [&tls[..], &["--password-file", &password]].concat().iter().map(|word| (*word).to_owned()).collect();
-    let mut cluster = Cluster::prepare(Setup { arguments, ..Setup::steady() });
+    let mut cluster = Cluster::prepare(Setup { arguments, ..Setup::default() });
     (1..=3).for_each(|id| cluster.run(id));
     let access = ["--tls-authority", &trusted, "--tls-cert", &client_cert, "--tls-key", &client_key];
     let address = cluster.address(1);
     let access = [&["--addr", &address, "--password-file", &password], &access[..]].concat();
-    // A busy machine can change its leader meanwhile, and then refuse a request.
-    let term = || {
-        eventually("every node can serve", || {
-            let status = run_kv_node(&[&["status", "--check", "--json"], &access[..]].concat());
-            let json = String::from_utf8_lossy(&status.stdout).into_owned();
-            let nodes = serde_json::from_str::<serde_json::Value>(&json).map_err(|error| error.to_string())?;
-            if status.status.success() { Ok(nodes["nodes"][0]["term"].clone()) } else { Err(json) }
-        })
-    };
-    loop {
-        let before = term();
-        match try_scripts(&["encrypted", &files.path().display().to_string()], &cluster) {
-            Ok(()) => return,
-            Err(failure) if term() == before => panic!("{failure}"),
-            Err(_) => {}
-        }
-    }
+    eventually("every node can serve", || {
+        let status = run_kv_node(&[&["status", "--check"], &access[..]].concat());
+        status.status.success().then_some(()).ok_or_else(|| String::from_utf8_lossy(&status.stdout).into_owned())
+    });
+    run_scripts(&["encrypted", &files.path().display().to_string()], &cluster);
 }
 
 #[test]

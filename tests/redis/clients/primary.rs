@@ -41,13 +41,13 @@ fn expect_primary(replies: &[Reply]) {
 
 #[test]
 fn every_node_reports_as_primary_and_operators_see_the_true_roles() {
-    let mut cluster = Cluster::prepare(Setup::steady());
+    let mut cluster = Cluster::prepare(Setup::default());
     let sentinel_ports = [(); 3].map(|()| free_port());
     let http_ports = [(); 3].map(|()| free_port());
     for id in 1..=3 {
         let sentinel = format!("--sentinel-listen=127.0.0.1:{}", sentinel_ports[id - 1]);
         let http = format!("--http=127.0.0.1:{}", http_ports[id - 1]);
-        cluster.run_with(id, &["--report-as-primary", "--write-timeout-ms=50s", &sentinel, &http]);
+        cluster.run_with(id, &["--report-as-primary", &sentinel, &http]);
     }
     let leader = cluster.leader();
     for id in 1..=3 {
@@ -97,7 +97,7 @@ fn every_node_reports_as_primary_and_operators_see_the_true_roles() {
 
 #[test]
 fn drop_in_does_not_report_as_primary() {
-    let cluster = Cluster::start_with(Setup { arguments: vec!["--drop-in".into()], ..Setup::steady() });
+    let cluster = Cluster::start_with(Setup { arguments: vec!["--drop-in".into()], ..Setup::default() });
     let mut follower = connect(&cluster.address(cluster.leader() % 3 + 1));
     assert_eq!(text(&follower.ask("ROLE").items()[0]), "slave");
 }

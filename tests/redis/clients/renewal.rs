@@ -77,16 +77,10 @@ impl Load {
             if number >= 3 {
                 client = Client::connect(address, &self.config())?;
             }
-            // On a busy machine the leader can change, and then a request is refused.
-            if client.ask(&format!("SET client:{number} {value}"))? != "+OK" {
-                continue;
-            }
+            assert_eq!(client.ask(&format!("SET client:{number} {value}"))?, "+OK");
             self.confirmed[number].fetch_add(1, Ordering::Relaxed);
             let read = client.ask(&format!("GET client:{number}"))?;
-            assert!(
-                read == value.to_string() || read.starts_with('-'),
-                "client {number} wrote {value}, and read {read}"
-            );
+            assert_eq!(read, value.to_string(), "client {number}");
         }
         Ok(())
     }

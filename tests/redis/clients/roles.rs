@@ -64,8 +64,8 @@ fn others(id: usize) -> [usize; 2] {
 
 #[test]
 fn every_node_announces_the_primary_after_a_transfer_a_freeze_and_a_kill() {
-    let arguments = ["--drop-in", "--hide-cluster=no", "--write-timeout-ms=50s"].map(String::from).into();
-    let mut cluster = Cluster::start_with(Setup { arguments, ..Setup::steady() });
+    let arguments = ["--drop-in", "--hide-cluster=no"].map(String::from).into();
+    let mut cluster = Cluster::start_with(Setup { arguments, ..Setup::default() });
     let mut listeners = [1, 2, 3].map(|id| RoleListener::pair(&cluster.address(id)));
     let [mut client, mut pattern] = [(); 2].map(|()| Connection::open(&cluster.address(1)).expect("it listens"));
     pattern.ask("PSUBSCRIBE *");

@@ -43,7 +43,7 @@ fn take(client: &mut Connection, way: usize) -> Option<i64> {
 
 #[test]
 fn each_number_is_taken_once_beside_plain_writes_failures_and_a_failover() {
-    let arguments = ["--write-timeout-ms=60000", "--max-memory=1gb"].map(str::to_owned).to_vec();
+    let arguments = ["--max-memory=1gb"].map(str::to_owned).to_vec();
     let mut cluster = Cluster::start_with(Setup { arguments, ..Setup::default() });
     let leader = cluster.leader();
     let (is_over, counts) = (AtomicBool::new(false), [const { AtomicUsize::new(0) }; 12]);

@@ -7,7 +7,7 @@ use redis::{Commands, RedisResult, Value};
 use crate::cluster::{Cluster, Setup, eventually};
 
 fn start(arguments: &[&str]) -> Cluster {
-    Cluster::start_with(Setup { arguments: arguments.iter().copied().map(str::to_owned).collect(), ..Setup::steady() })
+    Cluster::start_with(Setup { arguments: arguments.iter().copied().map(str::to_owned).collect(), ..Setup::default() })
 }
 
 fn eval(cluster: &Cluster, id: usize, script: &str) -> RedisResult<Value> {

@@ -13,7 +13,7 @@ fn port(cluster: &Cluster, id: usize) -> String {
 
 fn start() -> Cluster {
     let arguments = vec!["--sentinel-name".to_owned(), "shop".to_owned()];
-    let cluster = Cluster::start_with(Setup { arguments, ..Setup::steady() });
+    let cluster = Cluster::start_with(Setup { arguments, ..Setup::default() });
     for id in 1..=3 {
         eventually("the addresses of all nodes", || {
             let reply = format!("{:?}", connect(&cluster, id).ask("SENTINEL CKQUORUM shop"));

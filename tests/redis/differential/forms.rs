@@ -22,7 +22,8 @@ fn read(path: &str) -> String {
 }
 
 #[test]
-fn heavy_the_forms_of_newer_servers_work_or_are_listed_with_a_reason() {
+#[ignore = "tries every form of every command"]
+fn the_forms_of_newer_servers_work_or_are_listed_with_a_reason() {
     let samples = Samples::parse(&read("tests/redis/differential/forms.txt"));
     let found: Differences = std::thread::scope(|scope| {
         let comparisons = [REDIS, VALKEY].map(|program| scope.spawn(|| Comparison::run(program, &samples)));

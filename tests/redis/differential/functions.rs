@@ -118,7 +118,7 @@ fn functions_obey_permissions() {
 
 #[test]
 fn a_function_is_whole_or_absent_and_leaves_nothing_behind() {
-    let mut pair = Pair::start_with(&["--script-timeout-ms", "50000"]);
+    let mut pair = Pair::start_with(&[]);
     let body = "local calls = 0
         redis.register_function('calls', function() calls = calls + 1 return calls end)
         redis.register_function('loop', function() redis.call('set', 'k', 'v') while true do end end)

@@ -44,7 +44,7 @@ fn compare_pipelines(redis: &Redis, address: &str, requests: Requests, mut goes_
 #[test]
 fn mixed_pipelines_get_the_replies_of_redis_on_every_node_and_through_a_failover() {
     let redis = Redis::start();
-    let mut cluster = Cluster::start_steady();
+    let mut cluster = Cluster::start();
     let kinds = [Requests::new(1), Requests::with_collections(2), Requests::with_streams(3)];
     for (node, requests) in (1..).zip(kinds) {
         compare_pipelines(&redis, &cluster.front(node), requests, |number| number < PIPELINES);

@@ -33,7 +33,8 @@ fn every_command_is_the_same_in_four_ways_on_small_values() {
 }
 
 #[test]
-fn heavy_every_command_is_the_same_in_four_ways_on_large_values() {
+#[ignore = "repeats every command on large values"]
+fn every_command_is_the_same_in_four_ways_on_large_values() {
     on_strings(100_000);
 }
 
@@ -60,7 +61,7 @@ fn on_strings(value_bytes: usize) {
 pub(super) fn four_ways(forms: &[&str], random: Requests, small: &[Request], start: &[Request]) {
     let mut node = Cluster::prepare_one();
     // The log is read at the end. On a slow machine, the time of applying it would truncate it.
-    node.run_with(1, &["--write-timeout-ms=50000", "--script-timeout-ms=50000", "--checkpoint-log-bytes=8gb"]);
+    node.run_with(1, &["--checkpoint-log-bytes=8gb"]);
     node.leader();
     let mut kv = Connection::open(&node.front(1)).expect("the node listens");
     let (mut failures, mut logged) = (Vec::new(), Vec::new());

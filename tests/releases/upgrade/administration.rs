@@ -4,7 +4,7 @@ use crate::cluster::{Cluster, Release, Setup, eventually};
 
 #[test]
 fn beside_afaa303f_scripts_run_and_client_kill_names_the_old_node() {
-    let mut cluster = Cluster::prepare(Setup::steady());
+    let mut cluster = Cluster::prepare(Setup::default());
     for id in 1..=3 {
         cluster.run_program(id, &Release::OfAfaa303f.kv_node(), &[]);
     }

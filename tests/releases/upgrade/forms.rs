@@ -19,7 +19,7 @@ fn jobs(form: &str) -> [String; 2] {
 
 #[test]
 fn newer_forms_are_never_half_applied_beside_6d95db43() {
-    let mut nodes = Nodes::start_all_patient(Release::Of6d95db43);
+    let mut nodes = Nodes::start_all(Release::Of6d95db43);
     ask(&mut nodes.client(1, 0), "SET s 13; HSET h f v");
     nodes.replace(1, Release::Today);
     nodes.replace(2, Release::Today);

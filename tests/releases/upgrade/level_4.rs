@@ -34,7 +34,7 @@ const TOO_NEW: &[(u32, &str)] = &[
 
 #[test]
 fn new_commands_work_beside_18e0686_and_databases_after_the_upgrade() {
-    let mut nodes = Nodes::start_all_patient(Release::Of18e0686);
+    let mut nodes = Nodes::start_all(Release::Of18e0686);
     nodes.replace(1, Release::Today);
     nodes.replace(2, Release::Today);
     for (leader, through) in [(3, 1), (1, 1), (1, 2)] {

@@ -9,7 +9,7 @@ const REMOVAL: &str = "DEL z; ZADD z 1 a 2 b 3 c 4 d 5 e; ZREMRANGEBYLEX z [b [c
 
 #[test]
 fn a_range_of_members_is_removed_as_70b3a89b_does_until_the_upgrade() {
-    let mut nodes = Nodes::start_all_patient(Release::Of70b3a89b);
+    let mut nodes = Nodes::start_all(Release::Of70b3a89b);
     let left_by_old = ask(&mut nodes.client(1, 0), REMOVAL);
     assert_ne!(left_by_old, "[a d e]", "that release has the defect");
     nodes.replace(1, Release::Today);
@@ -40,7 +40,7 @@ pub(crate) const WITH_NEW_OPS: [(&str, &str); 4] = [
 
 #[test]
 fn commands_with_new_ops_work_beside_70b3a89b() {
-    let mut nodes = Nodes::start_all_patient(Release::Of70b3a89b);
+    let mut nodes = Nodes::start_all(Release::Of70b3a89b);
     nodes.replace(1, Release::Today);
     nodes.replace(2, Release::Today);
     for (leader, through) in [(3, 1), (1, 3), (1, 2), (1, 1)] {
@@ -78,7 +78,7 @@ fn all_commands_of_6d95db43_work_during_its_upgrade() {
 /// Expects the last reply to each group of requests, under an old leader and under one of today.
 /// Returns the nodes, of which only node 3 runs the old release.
 pub(crate) fn expect_replies_beside(old: Release, database: u32, cases: &[(&str, &str)]) -> Nodes {
-    let mut nodes = Nodes::start_all_patient(old);
+    let mut nodes = Nodes::start_all(old);
     nodes.replace(1, Release::Today);
     nodes.replace(2, Release::Today);
     for (leader, through) in [(3, 1), (1, 3), (1, 2)] {
@@ -95,7 +95,7 @@ pub(crate) fn expect_replies_beside(old: Release, database: u32, cases: &[(&str,
 #[test]
 fn an_upgraded_cluster_of_70b3a89b_keeps_its_formula_until_the_operator_switches() {
     const FORMULA: &str = "CONFIG GET maxmemory-formula";
-    let mut nodes = Nodes::start_all_patient(Release::Of70b3a89b);
+    let mut nodes = Nodes::start_all(Release::Of70b3a89b);
     // The key takes 66 bytes by the first formula, and 83 by the second.
     assert_eq!(ask(&mut nodes.client(1, 0), "CONFIG SET maxmemory 140; SET a 1 EX 1000"), "ok");
     nodes.replace(1, Release::Today);

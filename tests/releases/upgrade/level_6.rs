@@ -20,7 +20,7 @@ const FUNCTION: &str = "KV.REHASH DRYRUN";
 
 #[test]
 fn conditional_writes_work_beside_6d95db43_and_a_small_store_switches_its_hash_afterwards() {
-    let mut nodes = Nodes::start_all_patient(Release::Of6d95db43);
+    let mut nodes = Nodes::start_all(Release::Of6d95db43);
     nodes.replace(1, Release::Today);
     nodes.replace(2, Release::Today);
     let check = |nodes: &Nodes, through| {
@@ -72,7 +72,7 @@ fn all_commands_of_afaa303f_work_during_its_upgrade() {
 
 #[test]
 fn aliases_and_newer_definitions_wait_for_the_upgrade_from_afaa303f() {
-    let mut nodes = Nodes::start_all_patient(Release::OfAfaa303f);
+    let mut nodes = Nodes::start_all(Release::OfAfaa303f);
     nodes.replace(1, Release::Today);
     nodes.replace(2, Release::Today);
     let newer = ["FT.ALIASADD a i", "FT.ALTER i SCHEMA ADD g TAG", "FT.CREATE j LANGUAGE german SCHEMA t TEXT"];
@@ -114,7 +114,7 @@ fn in_each_way(write: &Request) -> [Vec<Request>; 3] {
 
 #[test]
 fn json_documents_wait_for_the_upgrade_from_6d95db43_which_refuses_their_backups_by_version() {
-    let mut nodes = Nodes::start_all_patient(Release::Of6d95db43);
+    let mut nodes = Nodes::start_all(Release::Of6d95db43);
     nodes.replace(1, Release::Today);
     nodes.replace(2, Release::Today);
     let address = nodes.addresses()[0].clone();

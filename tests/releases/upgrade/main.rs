@@ -94,7 +94,7 @@ fn a_cluster_of_19b04c3e_is_upgraded_by_replacing_its_machines() {
 
 #[test]
 fn an_upgrade_is_not_finished_while_a_node_of_6d95db43_leads_or_follows() {
-    let mut nodes = Nodes::start_all_patient(Release::Of6d95db43);
+    let mut nodes = Nodes::start_all(Release::Of6d95db43);
     nodes.replace(1, Release::Today);
     nodes.replace(2, Release::Today);
     for leader in [3, 1] {

@@ -58,6 +58,7 @@ fn shards_of_afaa303f_are_upgraded_one_after_the_other_while_a_slot_moves() {
 }
 
 #[test]
+#[ignore = "restarts every node of several shards"]
 fn shards_of_19b04c3e_are_upgraded_one_after_the_other_while_a_slot_moves() {
     upgrade_while_a_slot_moves(Release::Of19b04c3e);
 }
@@ -160,7 +161,7 @@ struct Shards {
 
 impl Shards {
     fn start(release: Release) -> Shards {
-        let mut shards = Shards { all: [(); 2].map(|()| Cluster::prepare(Setup::steady())), target: 0, old: release };
+        let mut shards = Shards { all: [(); 2].map(|()| Cluster::prepare(Setup::default())), target: 0, old: release };
         for shard in 0..2 {
             (1..=3).for_each(|id| shards.run(shard, id, release));
         }

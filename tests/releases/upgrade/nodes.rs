@@ -6,9 +6,6 @@ use redis::{Connection, Value};
 
 use crate::cluster::{Cluster, Proxy, Release, Setup, eventually};
 
-/// With these, a pause of a busy machine neither fails a write nor changes the leader.
-const PATIENT: [(&str, &str); 2] = [("KV_WRITE_TIMEOUT_MS", "50000"), ("KV_ELECTION_TIMEOUT_MS", "3000")];
-
 pub(crate) struct Nodes {
     cluster: Cluster,
     /// The release that has bootstrapped the cluster.
@@ -22,24 +19,17 @@ impl Nodes {
     /// Starts three nodes that write checkpoints very often, and waits until they are at the
     /// feature level of their release.
     pub(crate) fn start_all(old: Release) -> Nodes {
-        Nodes::start_all_with(old, &[], false)
+        Nodes::start_all_with(old, false)
     }
 
-    /// The same, such that a pause of a busy machine neither fails a write nor changes the leader.
-    pub(crate) fn start_all_patient(old: Release) -> Nodes {
-        Nodes::start_all_with(old, &PATIENT, false)
-    }
-
-    /// Like `start_all_patient`, with a cluster key.
+    /// The same with a cluster key.
     pub(crate) fn start_all_with_key(old: Release) -> Nodes {
-        Nodes::start_all_with(old, &PATIENT, true)
+        Nodes::start_all_with(old, true)
     }
 
-    /// A release ignores the environment variables that it does not know.
-    fn start_all_with(old: Release, variables: &[(&str, &str)], has_key: bool) -> Nodes {
+    fn start_all_with(old: Release, has_key: bool) -> Nodes {
         let arguments = vec!["--checkpoint-log-bytes=12000".to_owned()];
-        let variables = variables.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect();
-        let cluster = Cluster::prepare(Setup { arguments, variables, ..Setup::steady() });
+        let cluster = Cluster::prepare(Setup { arguments, ..Setup::default() });
         let mut nodes = Nodes { cluster, old, releases: [old; 3], has_key };
         (1..=3).for_each(|id| nodes.start(id, old));
         nodes.leader();

@@ -19,7 +19,7 @@ fn a_preferred_node_of_19b04c3e_is_passed_over_while_another_does_not_reach_it()
 /// Node 2 leads. Node 1 is preferred, and gets the leadership only when it reaches node 3.
 fn expect_passed_over(releases: [Release; 3]) {
     let variables = vec![("KV_TEST_PRIORITY_DELAY_MS".to_owned(), DELAY.as_millis().to_string())];
-    let mut cluster = Cluster::prepare(Setup { cables: true, variables, ..Setup::steady() });
+    let mut cluster = Cluster::prepare(Setup { cables: true, variables, ..Setup::default() });
     let [preferred, leader, third] = releases.map(Release::kv_node);
     cluster.run_program(1, &preferred, &[]);
     cluster.run_program(2, &leader, &["--leader-priority=1"]);

@@ -14,7 +14,7 @@ use crate::nodes::{Nodes, followers_of};
 
 #[test]
 fn a_proxy_serves_once_no_node_runs_afaa303f() {
-    let mut cluster = Cluster::prepare(Setup::steady());
+    let mut cluster = Cluster::prepare(Setup::default());
     for id in 1..=3 {
         cluster.run_program(id, &Release::OfAfaa303f.kv_node(), &[]);
     }
@@ -43,7 +43,7 @@ fn a_proxy_of_19b04c3e_keeps_its_connections_while_a_cluster_with_a_key_is_upgra
 
 #[test]
 fn a_proxy_of_today_keeps_its_connections_while_a_cluster_of_19b04c3e_is_upgraded() {
-    upgrade_under_proxy(Nodes::start_all_patient(Release::Of19b04c3e), Release::Today);
+    upgrade_under_proxy(Nodes::start_all(Release::Of19b04c3e), Release::Today);
 }
 
 fn upgrade_under_proxy(mut nodes: Nodes, release_of_proxy: Release) {

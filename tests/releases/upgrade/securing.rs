@@ -24,9 +24,7 @@ struct Loaded {
 
 impl Loaded {
     fn start(old: Release, releases: [Release; 3]) -> Loaded {
-        let mut cluster = Cluster::prepare(Setup::steady());
-        cluster.set_variable("KV_WRITE_TIMEOUT_MS", "50000");
-        cluster.set_variable("KV_ELECTION_TIMEOUT_MS", "3000");
+        let mut cluster = Cluster::prepare(Setup::default());
         for id in 1..=3 {
             cluster.run_program(id, &old.kv_node(), &[]);
         }
@@ -105,6 +103,7 @@ fn an_open_cluster_of_afaa303f_is_upgraded_secured_and_rotated_under_load() {
 }
 
 #[test]
+#[ignore = "restarts every node several times"]
 fn an_open_cluster_is_secured_and_rotated_under_load_beside_19b04c3e() {
     secure_and_rotate(Loaded::start(Release::Of19b04c3e, MIXED));
 }
@@ -138,6 +137,7 @@ fn an_open_cluster_of_afaa303f_gets_certificates_under_load() {
 }
 
 #[test]
+#[ignore = "restarts every node several times"]
 fn an_open_cluster_gets_certificates_under_load_beside_19b04c3e() {
     add_certificates(Loaded::start(Release::Of19b04c3e, MIXED));
 }

@@ -44,7 +44,7 @@ fn import_into_shards(release: Release) {
     } else {
         (WRITES.to_owned(), READS.to_vec())
     };
-    let old = Nodes::start_all_patient(release);
+    let old = Nodes::start_all(release);
     let mut shards = [(); 2].map(|()| Cluster::prepare_one());
     run_shards(&mut shards);
     let (address, url) = (shards[0].address(1), format!("redis://{}", old.addresses()[old.leader() - 1]));

@@ -21,6 +21,7 @@ mod relay;
 mod release;
 pub mod resp;
 pub mod shards;
+mod timeouts;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -39,13 +40,10 @@ pub use ports::{free_port, free_port_block};
 pub use proxy::Proxy;
 pub use relay::Relay;
 pub use release::Release;
+pub use timeouts::{LONG_ELECTION_TIMEOUT, SHORT_WRITE_TIMEOUT, Timeouts};
 
 /// How long a test waits for an event before it fails.
 pub const PATIENCE: Duration = Duration::from_secs(60);
-
-/// Longer than the stalls of a busy machine, which must not change the leader under a test. A
-/// failover takes up to twice as long.
-pub const ELECTION_TIMEOUT_MS: &str = "1500";
 
 /// Sets the time between two comparisons of the states in a debug build.
 pub const COMPARE_INTERVAL_VARIABLE: &str = "KV_TEST_COMPARE_INTERVAL_MS";
@@ -63,17 +61,23 @@ pub struct Setup {
     pub program: Option<PathBuf>,
     /// Additional variables for every node.
     pub variables: Vec<(String, String)>,
-    /// Replaces the default failover by [`ELECTION_TIMEOUT_MS`]: see [`Setup::steady`].
-    pub is_steady: bool,
+    /// A test gets the product's with [`Setup::timed`].
+    pub timeouts: Timeouts,
     /// The address space of each node. An allocation beyond it ends the process.
     pub memory_cap_bytes: Option<u64>,
 }
 
 impl Setup {
-    /// For a test whose assertions hold only without an unplanned election, such as those about the
-    /// role of a node. With the default failover, a stall of 200 ms can change the leader.
-    pub fn steady() -> Setup {
-        Setup { is_steady: true, ..Setup::default() }
+    /// For a test about time. It must be in a module `timed`, which CI runs alone at its end.
+    pub fn timed() -> Setup {
+        let is_in_place = std::thread::current().name().is_some_and(|test| test.contains("::timed::"));
+        assert!(is_in_place, "a test with the product's timeouts belongs into a module `timed`");
+        Setup { timeouts: Timeouts::Product, ..Setup::default() }
+    }
+
+    /// For a test that expects nodes to give up a request.
+    pub fn impatient() -> Setup {
+        Setup { arguments: vec![SHORT_WRITE_TIMEOUT.to_owned()], ..Setup::default() }
     }
 
     /// The nodes of a debug build compare their states only when the test asks for it.
@@ -89,7 +93,7 @@ pub struct Cluster {
     relays: Vec<Relay>,
     program: Option<PathBuf>,
     variables: Vec<(String, String)>,
-    is_steady: bool,
+    timeouts: Timeouts,
     memory_cap_bytes: Option<u64>,
     front: OnceLock<Proxy>,
 }
@@ -124,11 +128,6 @@ impl Cluster {
         Cluster::start_with(Setup::default())
     }
 
-    /// Three nodes with [`Setup::steady`], founded, with a leader.
-    pub fn start_steady() -> Cluster {
-        Cluster::start_with(Setup::steady())
-    }
-
     /// A cluster of one node.
     pub fn start_one() -> Cluster {
         let mut cluster = Cluster::prepare_one();
@@ -148,7 +147,7 @@ impl Cluster {
             relays: Vec::new(),
             program: None,
             variables: Vec::new(),
-            is_steady: false,
+            timeouts: Timeouts::Long,
             memory_cap_bytes: None,
             front: OnceLock::new(),
         }
@@ -182,8 +181,8 @@ impl Cluster {
             })
             .collect();
         nodes.iter_mut().zip(setup.clock_offsets).for_each(|(node, offset)| node.clock_offset = offset);
-        let Setup { program, variables, is_steady, memory_cap_bytes, .. } = setup;
-        Cluster { dir, nodes, relays, program, variables, is_steady, memory_cap_bytes, front: OnceLock::new() }
+        let Setup { program, variables, timeouts, memory_cap_bytes, .. } = setup;
+        Cluster { dir, nodes, relays, program, variables, timeouts, memory_cap_bytes, front: OnceLock::new() }
     }
 
     /// Starts one more node, which knows only the node `known`, and waits until it is added.
@@ -242,6 +241,7 @@ impl Cluster {
     /// The same with another program, such as that of an earlier [`Release`].
     pub fn run_program(&mut self, id: usize, program: &Path, more: &[&str]) {
         let log = self.dir.path().join(format!("node{id}.log"));
+        let nodes_count = self.nodes.len();
         let node = &mut self.nodes[id - 1];
         assert!(node.process.is_none(), "node {id} is running");
         let mut command = Command::new(program);
@@ -252,9 +252,7 @@ impl Cluster {
             // for threads.
             command.args(["-c", &capped]).arg(program).env("MALLOC_ARENA_MAX", "1");
         }
-        if self.is_steady {
-            command.env("KV_ELECTION_TIMEOUT_MS", ELECTION_TIMEOUT_MS);
-        }
+        self.timeouts.apply(&mut command, nodes_count);
         command.args(&node.arguments).args(more).envs(self.variables.iter().cloned());
         if node.clock_offset != 0 {
             command.env("LD_PRELOAD", find_clock_library().unwrap_or_else(|| missing("libfaketime")));
@@ -483,9 +481,9 @@ pub fn require(programs: &[&str]) {
     }
 }
 
-/// Fails a test of the full tier that lacks a tool.
+/// Fails a test that lacks a tool.
 pub fn missing(tool: &str) -> ! {
-    panic!("{tool} is missing: run .ci/setup to install it, or `cargo test-fast`, which needs no tools")
+    panic!("{tool} is missing: run .ci/setup to install it, or `cargo test --workspace`, which needs no tools")
 }
 
 #[expect(clippy::print_stderr, reason = "tests report to the terminal")]

@@ -9,12 +9,13 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::future::pending;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use kv_node_util::test_times::time_for_tests;
 use kv_repl::KeyTracker;
 use kv_store::{Kind, ListRef, SortedSetRef, Space, StoredValueRef, StreamRef};
 use parking_lot::Mutex;
@@ -28,7 +29,8 @@ use crate::replication::presence::{Presence, Present};
 /// How often a key is looked at if the backend has no events.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How long elements are left to the clients of other nodes.
-const DEFERRAL_MAX: Duration = Duration::from_millis(50);
+static DEFERRAL_MAX: LazyLock<Duration> =
+    LazyLock::new(|| time_for_tests("KV_TEST_DEFERRAL_MS").unwrap_or(Duration::from_millis(50)));
 /// The first byte of the topics of waiters.
 const TOPIC: u8 = b'w';
 
@@ -226,7 +228,7 @@ impl<'a> QueuePosition<'a> {
             if !is_due_to_others {
                 defers_until = None;
             } else if defers_until.is_none() {
-                defers_until = Some(Instant::now() + DEFERRAL_MAX);
+                defers_until = Some(Instant::now() + *DEFERRAL_MAX);
             }
             if free > 0 && defers_until.is_none_or(|until| until <= Instant::now()) {
                 let queues = &mut waiters.queues.lock().by_name;

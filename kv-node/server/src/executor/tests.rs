@@ -36,9 +36,11 @@ const ADDRESSES: [(u64, &str); 3] = [(1, "1"), (2, "2"), (3, "3")];
 /// Increments a key without `INCR`, so that only isolation makes it right.
 const INCREMENT: &str = "local n = (redis.call('get', 'n') or 0) + 1 redis.call('set', 'n', n) return n";
 
+/// The first node is elected at once, and no timeout ends its term within a test.
 fn make_steady(config: &mut ReplicaConfig) {
-    config.raft.election_timeout_min = Duration::from_secs(3);
-    config.raft.election_timeout_max = Duration::from_secs(4);
+    config.raft.campaigns_at_start = config.id.get() == 1;
+    config.raft.election_timeout_min = Duration::from_secs(60);
+    config.raft.election_timeout_max = Duration::from_secs(61);
     config.write_timeout = Duration::from_secs(60);
 }
 
@@ -58,7 +60,7 @@ impl Cluster {
         Cluster::of(&ADDRESSES, options, write_timeout).await
     }
 
-    /// A busy machine does not change the leader of this cluster.
+    /// Its leader changes only by a transfer.
     async fn start_steady() -> Cluster {
         Cluster::configured(&ADDRESSES, NodeOptions::default(), make_steady).await
     }
@@ -192,7 +194,8 @@ async fn the_leader_logs_the_ops_of_a_script_without_conditions() {
 
 /// Clients of one node send pipelines while the others take turns to lead and to be cut off.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn heavy_scripts_run_exactly_once_through_failovers() {
+#[ignore = "waits for several failovers"]
+async fn scripts_run_exactly_once_through_failovers() {
     let cluster = Cluster::start(NodeOptions::default()).await;
     let (replies, is_done) = (parking_lot::Mutex::new(Vec::new()), AtomicBool::new(false));
     let client = async || {
@@ -254,7 +257,8 @@ async fn scripts_run_exactly_once_if_the_connection_to_the_leader_breaks() {
 
 /// The script waits on the leader, behind one that loops, while its node is cut off.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn heavy_a_script_that_got_unknown_is_not_executed_after_the_next_read() {
+#[ignore = "runs scripts or transactions up to their limits"]
+async fn a_script_that_got_unknown_is_not_executed_after_the_next_read() {
     let options = NodeOptions { script_time_max: Duration::from_secs(60), ..Default::default() };
     let cluster = Cluster::with_timeout(options, Duration::from_secs(3)).await;
     let (leader, follower) = (cluster.leader().await, (cluster.leader().await + 1) % 3);
@@ -303,7 +307,8 @@ async fn heavy_a_script_that_got_unknown_is_not_executed_after_the_next_read() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn heavy_the_replies_of_a_pipeline_are_limited_together() {
+#[ignore = "handles many megabytes"]
+async fn the_replies_of_a_pipeline_are_limited_together() {
     // One node, which stays the leader however long these values take.
     let cluster = Cluster::of(&ADDRESSES[..1], NodeOptions::default(), Duration::from_secs(60)).await;
     let leader = cluster.leader().await;
@@ -321,7 +326,8 @@ async fn heavy_the_replies_of_a_pipeline_are_limited_together() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn heavy_slow_scripts_end_beside_writes_and_a_looping_one_delays_none() {
+#[ignore = "runs scripts or transactions up to their limits"]
+async fn slow_scripts_end_beside_writes_and_a_looping_one_delays_none() {
     let cluster = Cluster::start(NodeOptions { script_time_max: Duration::from_secs(2), ..Default::default() }).await;
     let (leader, follower) = (cluster.leader().await, (cluster.leader().await + 1) % 3);
     let pause = "local began = os.clock() while os.clock() - began < 0.1 do end";
@@ -387,7 +393,8 @@ fn reserved_memory_does_not_refuse_a_conditional_write_below_level_6() {
 }
 
 #[test]
-fn heavy_ops_that_no_entry_can_hold_become_final_values_or_are_refused() {
+#[ignore = "handles many megabytes"]
+fn ops_that_no_entry_can_hold_become_final_values_or_are_refused() {
     // At this level a transaction has at most 65,536 ops.
     let mut store = store_with(&Op::Clear);
     store.set_level(3);
@@ -410,7 +417,8 @@ fn heavy_ops_that_no_entry_can_hold_become_final_values_or_are_refused() {
 }
 
 #[test]
-fn heavy_ops_that_exceed_a_limit_only_together_become_final_values() {
+#[ignore = "handles many megabytes"]
+fn ops_that_exceed_a_limit_only_together_become_final_values() {
     let mut tip = Tip::new(store_with(&Op::Clear), Index::new(1), 1000);
     let mut draft = tip.draft(512 << 20);
     let (large, removal) = (Op::SetRange { key: b"a", offset: 15 << 20, value: b"x" }, Op::Take { key: b"a" });

@@ -33,6 +33,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use kv_node_archive::{Archive, Archiving};
 use kv_node_util::blocking::SpareThreads;
+use kv_node_util::test_times::time_for_tests;
 use kv_repl::{NodeId, Replica, ReplicaConfig, StartError};
 use kv_server::access::protection::is_loopback;
 use kv_server::backend::server::ServerBackend;
@@ -362,12 +363,6 @@ async fn start_replica(
         PeerTransport::Plain(tcp) => shard::start(node, args.join, config, tcp).await,
         PeerTransport::Tls(tls) => shard::start(node, args.join, config, *tls).await,
     }
-}
-
-/// A time that is no setting, and that a test would have to race. Only a debug build reads it.
-fn time_for_tests(variable: &str) -> Option<Duration> {
-    let text = std::env::var(variable).ok().filter(|_| cfg!(debug_assertions))?;
-    text.parse().ok().map(Duration::from_millis)
 }
 
 impl ServeArgs {

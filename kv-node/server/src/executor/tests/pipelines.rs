@@ -239,25 +239,22 @@ async fn a_subscription_gets_an_uncommitted_message_or_waits_for_its_commit() {
     }
     let last = cluster.replicas[leader].status().last;
     let subscribing = async {
-        let is_stable =
-            |node: usize| cluster.replicas[node].summary().leader.is_some_and(|id| id.get() == members[leader].0);
         let has_entry = |node: usize| cluster.replicas[node].status().durable > last;
-        until(|| has_entry(leader) && has_entry(follower) || !is_stable(leader)).await;
+        until(|| has_entry(leader) && has_entry(follower)).await;
         on_leader.ask_until_echo("SUBSCRIBE news").await;
-        let has_led = is_stable(leader);
 
         let began = std::time::Instant::now();
         on_follower.ask_until_echo("SUBSCRIBE news").await;
-        assert!(began.elapsed() >= COMMIT_WAIT_MAX || !has_led || !is_stable(follower));
+        assert!(began.elapsed() >= COMMIT_WAIT_MAX);
         for node in away {
             cluster.network.heal(members[leader].1, members[node].1);
         }
-        has_led
     };
     let message = Op::Publish { channel: b"news", text: b"uncommitted", is_sharded: false }.encode().unwrap();
-    let (has_led, _) = tokio::join!(subscribing, cluster.replicas[leader].write(message.into()));
+    let ((), published) = tokio::join!(subscribing, cluster.replicas[leader].write(message.into()));
+    published.expect("it is committed");
 
     let received = on_leader.ask_until_echo("UNSUBSCRIBE").await;
-    assert!(received.contains("uncommitted") || !has_led, "{received}");
+    assert!(received.contains("uncommitted"), "{received}");
     cluster.stop().await;
 }
