@@ -49,7 +49,8 @@ async fn every_node_can_call_every_other_and_itself() {
 
 /// That heartbeats overtake them is tested on a single connection, without a clock.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn heavy_the_longest_requests_and_answers_cross_in_both_directions() {
+#[ignore = "handles many megabytes"]
+async fn the_longest_requests_and_answers_cross_in_both_directions() {
     let cluster = cluster(PATIENCE).await;
     (0..3).for_each(|node| cluster.node(node).serve_calls(|_, request| Box::pin(async { request })));
     let longest = Bytes::from(vec![7; CALL_BYTES_MAX]);

@@ -115,7 +115,8 @@ async fn a_checkpoint_on_request_has_every_write_confirmed_before() {
 /// Within `local`, the node's other methods must not wait for the applier, which waits for `local`
 /// to end.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn heavy_all_methods_work_within_a_look_at_the_state() {
+#[ignore = "makes thousands of writes beside other threads"]
+async fn all_methods_work_within_a_look_at_the_state() {
     let cluster = Cluster::start(64 << 20).await;
     let node = cluster.node(0);
     write(node, put("key", "0")).await.expect("confirmed");

@@ -127,7 +127,8 @@ fn the_conformance_suite_finds_a_field_that_is_not_saved() {
 }
 
 #[test]
-fn heavy_the_simulator_finds_a_field_that_is_not_saved() {
+#[ignore = "searches for a planted mistake"]
+fn the_simulator_finds_a_field_that_is_not_saved() {
     for seed in 1..=6 {
         run(Customers::<false>, seed, &Settings::for_seed(seed));
     }

@@ -200,7 +200,8 @@ fn simulate(seed: u64, disks: &Disks, wrong_states: bool) {
 }
 
 #[test]
-fn heavy_a_replica_always_equals_its_log_whatever_its_own_disk_has() {
+#[ignore = "runs many seeds"]
+fn a_replica_always_equals_its_log_whatever_its_own_disk_has() {
     let disks = Disks::default();
     for seed in 1..=8 {
         simulate(seed, &disks, false);
@@ -210,13 +211,15 @@ fn heavy_a_replica_always_equals_its_log_whatever_its_own_disk_has() {
 
 /// A wrong state is on the disk too, and must not come back when the node has got the right one.
 #[test]
-fn heavy_a_wrong_state_is_replaced_on_its_own_disk() {
+#[ignore = "runs many seeds"]
+fn a_wrong_state_is_replaced_on_its_own_disk() {
     let disks = Disks::default();
     (1..=4).for_each(|seed| simulate(seed, &disks, true));
 }
 
 #[test]
-fn heavy_the_simulator_finds_data_without_their_position() {
+#[ignore = "searches for a planted mistake"]
+fn the_simulator_finds_data_without_their_position() {
     let disks = Disks { tears_commits: true, ..Disks::default() };
     let fails = |seed| catch_unwind(AssertUnwindSafe(|| simulate(seed, &disks, false))).is_err();
     assert!((1..=8).any(fails), "the states differ");

@@ -187,7 +187,8 @@ fn both_versions_conform() {
 }
 
 #[test]
-fn heavy_two_versions_agree_while_faults_happen() {
+#[ignore = "runs many seeds"]
+fn two_versions_agree_while_faults_happen() {
     (1..=8).for_each(|seed| simulate(seed, false));
 }
 

@@ -130,7 +130,8 @@ mod tests {
     }
 
     #[test]
-    fn heavy_a_flipped_bit_in_any_value_key_or_version_is_found() {
+    #[ignore = "tries damage at many places"]
+    fn a_flipped_bit_in_any_value_key_or_version_is_found() {
         let intact = filled();
         for (number, bytes_max) in (0..120).flat_map(|number| [(number, 1), (number, 20_000)]) {
             let length = LENGTHS[number % 3];

@@ -22,7 +22,8 @@ fn difference(old: &Pairs, new: &Pairs) -> Vec<(Bytes, Option<StoredValue>, Opti
 }
 
 #[test]
-fn heavy_the_changes_of_each_entry_are_the_difference_of_the_states() {
+#[ignore = "runs many seeds"]
+fn the_changes_of_each_entry_are_the_difference_of_the_states() {
     let (mut changed, mut expired_at_once, mut undone) = (0, 0, 0);
     for seed in 0..40 {
         let (mut store, mut random, mut clock_ms) = (Store::new([7; 32]), Random(seed), 0);

@@ -130,7 +130,8 @@ fn a_write_that_cannot_be_made_says_why_and_changes_nothing() -> Result {
 }
 
 #[test]
-fn heavy_a_value_above_the_limit_is_refused() -> Result {
+#[ignore = "handles many megabytes"]
+fn a_value_above_the_limit_is_refused() -> Result {
     let dir = tempfile::tempdir()?;
     let text = format!("\"{}\"", "x".repeat(VALUE_BYTES_MAX));
     assert_fails(open(dir.path())?.document("d").set(&text), "exceeds the limit");

@@ -46,7 +46,8 @@ fn transcript(level: u16) -> String {
 /// change to the commands that `commands.rs` generates. Then the effect of each command must stay
 /// the same.
 #[test]
-fn heavy_a_fixed_history_has_fixed_hashes() {
+#[ignore = "applies a long history"]
+fn a_fixed_history_has_fixed_hashes() {
     check(1, "history-v3.txt");
     check(2, "history-v3-level-2.txt");
 }
@@ -72,7 +73,8 @@ fn the_hash_of_the_empty_state_does_not_depend_on_the_secret() {
 /// A replica that restarts from checkpoints ends in the same state as one that applies the whole
 /// history.
 #[test]
-fn heavy_a_restored_replica_agrees_with_the_others() {
+#[ignore = "applies a long history"]
+fn a_restored_replica_agrees_with_the_others() {
     let (mut random, mut clock_ms) = (Random(7), 0);
     let (mut replayed, mut restored) = (Store::new([5; 32]), Store::new([5; 32]));
     let mut most = 0;

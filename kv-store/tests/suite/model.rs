@@ -105,7 +105,8 @@ proptest! {
 /// Checks that the histories are varied: every kind of outcome occurs, and expired pairs wait for
 /// their removal.
 #[test]
-fn heavy_the_histories_cover_every_outcome() {
+#[ignore = "applies a long history"]
+fn the_histories_cover_every_outcome() {
     let mut kinds = std::collections::BTreeSet::new();
     let (mut waiting, mut store, mut random) = (0, Store::new([1; 32]), Random(3));
     store.set_level(LEVEL);

@@ -163,7 +163,8 @@ fn a_fixed_history_has_a_fixed_hash() {
 }
 
 #[test]
-fn heavy_random_histories_agree_with_the_twin_and_with_every_copy() {
+#[ignore = "runs many seeds"]
+fn random_histories_agree_with_the_twin_and_with_every_copy() {
     (2..30).for_each(|seed| drop(run_history(seed, 500)));
 }
 

@@ -134,7 +134,8 @@ proptest! {
 
 /// Beyond 1 MiB there are map sectors, still with one bit for each sector of entries.
 #[test]
-fn heavy_a_large_batch_detects_every_unwritten_sector() {
+#[ignore = "tries damage at many places"]
+fn a_large_batch_detects_every_unwritten_sector() {
     let body_bytes = (3 << 20) - 100;
     let mut pages = vec![1; SECTOR_BYTES + body_bytes];
     pages[SECTOR_BYTES * 10..SECTOR_BYTES * 11].fill(0);

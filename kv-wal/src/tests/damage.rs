@@ -86,7 +86,8 @@ fn check(dir: &Path, view: &View, what: &str) -> Recovery {
 }
 
 #[test]
-pub(super) fn heavy_every_flipped_byte_is_harmless_or_reported() {
+#[ignore = "tries damage at many places"]
+pub(super) fn every_flipped_byte_is_harmless_or_reported() {
     let dir = tempfile::tempdir().unwrap();
     let view = history(dir.path());
     let damaged = copy_dir(dir.path());

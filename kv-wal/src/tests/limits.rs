@@ -311,7 +311,8 @@ fn the_greatest_index() {
 /// More lost ranges than a header has room for. The merged ranges cover all lost entries, and can
 /// be repaired.
 #[test]
-fn heavy_more_lost_ranges_than_a_header_holds() {
+#[ignore = "writes and syncs many batches"]
+fn more_lost_ranges_than_a_header_holds() {
     repair_many_ranges(false);
     repair_many_ranges(true);
 }
@@ -420,7 +421,8 @@ fn an_interrupted_opening_loses_nothing_more() {
 /// Batches that an opening has cut stay cut. This holds if the opening was interrupted before it
 /// erased them, and if the header that records the cut is lost much later.
 #[test]
-fn heavy_cut_batches_are_erased_by_the_next_opening_at_the_latest() {
+#[ignore = "writes and syncs many batches"]
+fn cut_batches_are_erased_by_the_next_opening_at_the_latest() {
     let options = Options { batch_bytes_max: 0, ..SMALL };
     let dir = tempfile::tempdir().unwrap();
     let (mut log, _) = Log::open(dir.path(), options).unwrap();
@@ -470,7 +472,8 @@ fn heavy_cut_batches_are_erased_by_the_next_opening_at_the_latest() {
 
 /// An unreadable sector makes its own batch corrupt, wherever batches start, and no other.
 #[test]
-fn heavy_an_unreadable_sector_affects_only_its_batch() {
+#[ignore = "writes and syncs many batches"]
+fn an_unreadable_sector_affects_only_its_batch() {
     let options = Options { segment_bytes: 4 << 20, batch_bytes_max: 0, ..SMALL };
     let (dir, disk) = (tempfile::tempdir().unwrap(), SimFs::new(1));
     let (mut log, _) = Log::open_with(Arc::new(disk.clone()), dir.path(), options).unwrap();
@@ -500,7 +503,8 @@ fn heavy_an_unreadable_sector_affects_only_its_batch() {
 
 /// The newest file may have any length. The log opens and reports what is lost.
 #[test]
-fn heavy_a_newest_segment_of_any_length_opens() {
+#[ignore = "writes and syncs many batches"]
+fn a_newest_segment_of_any_length_opens() {
     let dir = tempfile::tempdir().unwrap();
     let (mut log, _) = open(dir.path());
     let name = log.id();
@@ -555,7 +559,8 @@ fn lost_entries_cannot_be_read() {
 /// Tickets for entries that may never be appended count in the queue, and are dropped with their
 /// owners.
 #[test]
-fn heavy_waits_for_future_entries_are_bounded() {
+#[ignore = "writes and syncs many batches"]
+fn waits_for_future_entries_are_bounded() {
     let dir = tempfile::tempdir().unwrap();
     let (wal, _) = Wal::open(dir.path(), SMALL).unwrap();
     let handle = wal.handle();

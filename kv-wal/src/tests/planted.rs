@@ -83,7 +83,8 @@ fn a_recycled_segment_that_is_not_overwritten() {
 }
 
 #[test]
-fn heavy_a_recycled_segment_under_its_old_name() {
+#[ignore = "searches for a planted mistake"]
+fn a_recycled_segment_under_its_old_name() {
     expect_found(Mistake::RecycledUnderItsOldName, 3000, recycling_life);
 }
 
@@ -93,12 +94,14 @@ fn an_opening_that_rewrites_no_batches() {
 }
 
 #[test]
-fn heavy_an_opening_that_does_not_rewrite_the_header() {
+#[ignore = "searches for a planted mistake"]
+fn an_opening_that_does_not_rewrite_the_header() {
     expect_found(Mistake::OpenedWithoutWritingTheHeaderAgain, 3000, life);
 }
 
 #[test]
-fn heavy_erased_by_zeros() {
+#[ignore = "searches for a planted mistake"]
+fn erased_by_zeros() {
     expect_found(Mistake::ErasedByZeros, 300, power::interrupt_an_erasure_and_open_again);
 }
 
@@ -113,8 +116,9 @@ fn a_damaged_last_batch_taken_for_torn() {
 }
 
 #[test]
-fn heavy_damage_taken_for_the_end() {
-    expect_found(Mistake::DamagedTakenForTheEnd, 1, |_| damage::heavy_every_flipped_byte_is_harmless_or_reported());
+#[ignore = "searches for a planted mistake"]
+fn damage_taken_for_the_end() {
+    expect_found(Mistake::DamagedTakenForTheEnd, 1, |_| damage::every_flipped_byte_is_harmless_or_reported());
 }
 
 #[test]

@@ -115,7 +115,8 @@ proptest! {
 /// Cuts the power at each operation of one history, and then again at each operation of the next
 /// opening.
 #[test]
-fn heavy_power_loss_at_every_operation_of_a_rotation_and_of_the_opening_after_it() {
+#[ignore = "crashes at every operation"]
+fn power_loss_at_every_operation_of_a_rotation_and_of_the_opening_after_it() {
     let history = |fs: &SimFs, dir: &Path| -> (Vec<View>, bool) {
         let mut possible = vec![View::empty()];
         let Ok((mut log, _)) = Log::open_with(Arc::new(fs.clone()), dir, SMALL) else { return (possible, false) };
@@ -193,6 +194,7 @@ pub(super) fn interrupt_an_erasure_and_open_again(seed: u64) {
 }
 
 #[test]
-fn heavy_an_interrupted_erasure_is_repeated() {
+#[ignore = "runs many seeds"]
+fn an_interrupted_erasure_is_repeated() {
     (0..20).for_each(interrupt_an_erasure_and_open_again);
 }

@@ -99,7 +99,8 @@ pub(super) fn a_write_with_one_missing_sector_is_cut() {
 /// Disks do not do this (A1), but an interrupted copy does. Synced entries are never lost without a
 /// report, and incomplete ones are never accepted.
 #[test]
-fn heavy_a_last_batch_shortened_at_any_byte() {
+#[ignore = "tries damage at many places"]
+fn a_last_batch_shortened_at_any_byte() {
     let dir = tempfile::tempdir().unwrap();
     let (mut log, _) = open(dir.path());
     log.append(&entries(1, 1..=5), Some(b"old")).unwrap();

@@ -173,7 +173,8 @@ fn every_function_takes_more_arguments_than_a_frame_has_slots() {
 }
 
 #[test]
-fn heavy_no_call_of_a_function_exceeds_a_limit() {
+#[ignore = "runs scripts or transactions up to their limits"]
+fn no_call_of_a_function_exceeds_a_limit() {
     for (_, script, error) in COUNTED {
         expect_error(&format!("return {script}"), error);
     }
@@ -194,7 +195,8 @@ fn caught_errors_count_as_memory() {
 
 /// Without a shorter interval, the hook would first run after all these instructions.
 #[test]
-fn heavy_slow_instructions_do_not_outlast_the_time_limit() {
+#[ignore = "runs scripts or transactions up to their limits"]
+fn slow_instructions_do_not_outlast_the_time_limit() {
     let grow = format!("local s = '\\0' {}", "s = s .. s ".repeat(24));
     for slow in ["local _ = s < s", "local _ = s:upper()", "coroutine.wrap(function() return s < s end)()"] {
         let mut echo = Echo::new(Limits::of(Duration::from_millis(100)));

@@ -120,7 +120,8 @@ fn a_small_table_cannot_make_an_endless_text() {
 }
 
 #[test]
-fn heavy_a_script_that_needs_too_much_memory_fails() {
+#[ignore = "runs scripts or transactions up to their limits"]
+fn a_script_that_needs_too_much_memory_fails() {
     let mut echo = Echo::new(PATIENT);
     for script in [
         "return string.rep('x', 100000000)",

@@ -103,7 +103,8 @@ fn classes_have_the_bytes_that_they_have_in_lua() {
 /// Each function with up to three of these arguments, called by its name, as a method and by
 /// `pcall`.
 #[test]
-fn heavy_arguments_are_checked_as_in_lua() {
+#[ignore = "compares many calls with stock Lua"]
+fn arguments_are_checked_as_in_lua() {
     let functions = "string.find string.match string.gsub string.rep string.char string.format math.max math.min \
                      table.insert table.remove table.sort table.foreach table.foreachi";
     for function in functions.split(' ') {
@@ -133,7 +134,8 @@ fn heavy_arguments_are_checked_as_in_lua() {
 }
 
 #[test]
-fn heavy_callbacks_and_long_tables_behave_as_in_lua() {
+#[ignore = "compares many calls with stock Lua"]
+fn callbacks_and_long_tables_behave_as_in_lua() {
     for body in [
         "try(function() return ('a'):gsub('a', function() error({'a table'}) end) end)",
         "try(function() return ('a'):gsub('a', function() error('\\255', 2) end) end)",

@@ -246,7 +246,8 @@ mod tests {
     }
 
     #[test]
-    fn heavy_a_job_that_exceeds_an_entry_gets_parts_if_its_row_has_them() {
+    #[ignore = "handles many megabytes"]
+    fn a_job_that_exceeds_an_entry_gets_parts_if_its_row_has_them() {
         let value = vec![0; 9 << 20];
         for (level, guard, has_parts) in
             [(4, Lock, false), (5, Lock, true), (5, LaterLock, true), (5, Conditions, false)]
@@ -277,7 +278,8 @@ mod tests {
 
     /// The ceiling of a cache is at least 32 MiB above its limit.
     #[test]
-    fn heavy_a_full_cache_refuses_a_job_for_which_it_has_too_little_to_evict() {
+    #[ignore = "handles many megabytes"]
+    fn a_full_cache_refuses_a_job_for_which_it_has_too_little_to_evict() {
         let large = vec![0; 12 << 20];
         for (policy, is_refused) in [("allkeys-lru", false), ("volatile-lru", true)] {
             let mut ops = ["a", "b", "c"].map(|key| put(key, &large, Expiry::None)).to_vec();

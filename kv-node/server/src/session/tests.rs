@@ -90,7 +90,8 @@ fn set(key: char, length: usize) -> (String, String) {
 }
 
 #[tokio::test]
-async fn heavy_a_pipeline_may_be_sent_to_its_end_before_it_is_read() {
+#[ignore = "handles many megabytes"]
+async fn a_pipeline_may_be_sent_to_its_end_before_it_is_read() {
     let ((set_a, a), (set_b, b)) = (set('a', 100), set('b', 100_000));
     let mut talk = Talk::start(NodeOptions::default());
     talk.send((set_a + &set_b + &"GET a\r\nGET b\r\nMGET a b\r\n".repeat(500)).as_bytes()).await;

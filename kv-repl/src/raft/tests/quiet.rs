@@ -250,14 +250,17 @@ fn run(seed: u64) -> usize {
 }
 
 #[test]
-fn heavy_quiet_groups_are_safe_under_faults_and_quiet_again_after_them() {
+#[ignore = "runs many seeds"]
+fn quiet_groups_are_safe_under_faults_and_quiet_again_after_them() {
     let seeds: Vec<u64> = match std::env::var("KV_CORE_SEED") {
         Ok(seed) => vec![seed.parse().expect("KV_CORE_SEED is a number")],
         Err(_) => (1..=30 * factor()).collect(),
     };
     let run = |seed: &u64| {
         std::panic::catch_unwind(|| run(*seed)).unwrap_or_else(|_| {
-            panic!("seed {seed} failed; again: KV_CORE_SEED={seed} cargo test -p kv-repl --lib quiet_groups")
+            panic!(
+                "seed {seed} failed; again: KV_CORE_SEED={seed} cargo test -p kv-repl --lib quiet_groups -- --ignored"
+            )
         })
     };
     let quiet_bursts: usize = seeds.iter().map(run).sum();
@@ -265,7 +268,8 @@ fn heavy_quiet_groups_are_safe_under_faults_and_quiet_again_after_them() {
 }
 
 #[test]
-fn heavy_random_faults_find_a_lease_that_runs_while_quiet() {
+#[ignore = "searches for a planted mistake"]
+fn random_faults_find_a_lease_that_runs_while_quiet() {
     assert_found(Mistake::LeaseRunsWhileQuiet, "stale read by lease", || {
         (1..12).step_by(2).for_each(|seed| _ = run(seed));
     });

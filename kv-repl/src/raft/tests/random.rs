@@ -194,8 +194,9 @@ pub(super) fn settled(sim: &Sim) -> Option<Configuration> {
 }
 
 #[test]
+#[ignore = "runs many seeds"]
 #[expect(clippy::print_stdout, reason = "the counts are worth reading")]
-fn heavy_safe_under_faults_and_live_after_them() {
+fn safe_under_faults_and_live_after_them() {
     let seeds: Vec<u64> = match std::env::var("KV_CORE_SEED") {
         Ok(seed) => vec![seed.parse().expect("KV_CORE_SEED is a number")],
         Err(_) => (1..=1000 * factor()).collect(),
@@ -204,7 +205,7 @@ fn heavy_safe_under_faults_and_live_after_them() {
     for seed in &seeds {
         let run = std::panic::catch_unwind(|| run(*seed));
         let counts = run.unwrap_or_else(|_| {
-            panic!("seed {seed} failed; again: KV_CORE_SEED={seed} cargo test -p kv-repl --lib safe_under_faults")
+            panic!("seed {seed} failed; again: KV_CORE_SEED={seed} cargo test -p kv-repl --lib safe_under_faults -- --ignored")
         });
         all.committed += counts.committed;
         all.reads += counts.reads;

@@ -473,7 +473,8 @@ fn the_longest_proposal_can_be_sent() {
 /// A checkpoint transfer must end even if the leader writes checkpoints and truncates its log
 /// faster.
 #[test]
-fn heavy_section_7_a_slow_transfer_is_not_overtaken_by_the_log() {
+#[ignore = "simulates a long time"]
+fn section_7_a_slow_transfer_is_not_overtaken_by_the_log() {
     let mut sim = Sim::new(3, 10);
     sim.checkpoint_pieces = 200;
     let leader = sim.elect();

@@ -139,7 +139,8 @@ proptest! {
 }
 
 #[test]
-fn heavy_one_difference_costs_a_logarithm_of_questions() {
+#[ignore = "builds many or large states"]
+fn one_difference_costs_a_logarithm_of_questions() {
     let a = numbered(20_000);
     let mut b = store_of(&a);
     put(&mut b, 1, &12_345u32.to_be_bytes(), b"other");

@@ -232,7 +232,8 @@ fn the_footer_is_checked_against_the_pairs() {
 
 /// Each block has a correct checksum.
 #[test]
-fn heavy_dropped_doubled_and_exchanged_blocks_are_refused() {
+#[ignore = "tries damage at many places"]
+fn dropped_doubled_and_exchanged_blocks_are_refused() {
     let mut store = Store::new([2; 32]);
     for number in 0..2000u64 {
         put(&mut store, number + 1, &number.to_be_bytes(), &[0; 100]);

@@ -190,7 +190,8 @@ proptest! {
 
 /// Covers the sizes at which a level is added or the last node of a level is underfull.
 #[test]
-fn heavy_trees_of_every_size_are_valid() {
+#[ignore = "builds many or large states"]
+fn trees_of_every_size_are_valid() {
     let mut model = Model::new();
     for number in 0u64..500 {
         check(&tree_of(&model), &model);
@@ -199,7 +200,8 @@ fn heavy_trees_of_every_size_are_valid() {
 }
 
 #[test]
-fn heavy_sorted_insertion_and_removal_leave_no_underfull_node() {
+#[ignore = "builds many or large states"]
+fn sorted_insertion_and_removal_leave_no_underfull_node() {
     let key = |number: u64| (number as u32).to_be_bytes();
     let mut tree = Tree::new(secret());
     for number in 0..3000 {

@@ -71,7 +71,8 @@ fn large_entries_are_delivered_in_several_outcomes() {
 }
 
 #[test]
-fn heavy_long_names_cannot_fill_the_memory() {
+#[ignore = "builds many or large states"]
+fn long_names_cannot_fill_the_memory() {
     let (mut replica, name) = (with_group(), [7; 1025]);
     (0..20_000).for_each(|_| drop(replica.run(&add(NewId::Auto, None))));
     assert_eq!(replica.run(&read(&name, 1).on(b"k", b"g")), StreamError::NameTooLong.into());

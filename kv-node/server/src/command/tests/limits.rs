@@ -199,7 +199,8 @@ async fn a_disk_that_fills_before_exec_discards_the_transaction() {
 }
 
 #[test]
-fn heavy_a_script_that_is_stopped_discards_its_transaction() {
+#[ignore = "runs scripts or transactions up to their limits"]
+fn a_script_that_is_stopped_discards_its_transaction() {
     let backend = node(Store::LEVEL_MAX);
     let script = "for i = 1, 40 do redis.call('SETRANGE', 'large:' .. i, 16000000, 'x') end";
     let sent = format!("MULTI\r\nDEL todo\r\n{}DEL alice\r\nEXEC\r\n", request(["EVAL", script, "0"]));
@@ -209,7 +210,8 @@ fn heavy_a_script_that_is_stopped_discards_its_transaction() {
 }
 
 #[test]
-fn heavy_a_transaction_is_discarded_before_it_takes_all_memory() {
+#[ignore = "runs scripts or transactions up to their limits"]
+fn a_transaction_is_discarded_before_it_takes_all_memory() {
     let backend = full_node(Store::LEVEL_MAX);
     let commands: Vec<String> = (0..10_000).map(|number| format!("SETRANGE {number} 16000000 x")).collect();
     let reply = send(&backend, Way::MultiWithDbSize, &commands.iter().map(String::as_str).collect::<Vec<_>>());

@@ -46,7 +46,7 @@ fn simulate_scenario(seed: u64, scenario: impl AsyncFnOnce(&Arc<World>)) -> Resu
             () = scenario(&world) => {}
         }
         world.end().map_err(|story| {
-            format!("{story}\nseed {seed} failed\nagain: KV_SEED={seed} cargo test -p kv-server --lib shards::tests")
+            format!("{story}\nseed {seed} failed\nagain: KV_SEED={seed} cargo test -p kv-server --lib shards::tests -- --include-ignored")
         })
     })
 }
@@ -87,6 +87,7 @@ fn seeds(count: u64) -> Range<u64> {
 
 #[test]
 #[expect(clippy::print_stdout, reason = "prints the report")]
+#[ignore = "runs many seeds"]
 fn no_mistake_of_an_operator_gives_a_slot_two_owners() {
     let seeds = seeds(number("KV_SEEDS").unwrap_or(Blunder::ALL.len() as u64));
     let mut all = BTreeMap::<&str, u64>::new();
@@ -103,8 +104,9 @@ fn no_mistake_of_an_operator_gives_a_slot_two_owners() {
 }
 
 #[test]
+#[ignore = "searches for a planted mistake"]
 #[expect(clippy::print_stdout, reason = "prints the report")]
-fn heavy_the_simulation_finds_planted_mistakes() {
+fn the_simulation_finds_planted_mistakes() {
     let mut missed = Vec::new();
     for (mistake, blunder, symptom) in [
         (Mistake::AddressTakenForIdentity, Blunder::ReuseAddress, "of another cluster has answered"),
@@ -144,8 +146,9 @@ fn after_random_acts_nothing_is_lost_unless_the_check_fails() {
 }
 
 #[test]
+#[ignore = "searches for a planted mistake"]
 #[expect(clippy::print_stdout, reason = "prints the report")]
-fn heavy_random_acts_find_planted_mistakes() {
+fn random_acts_find_planted_mistakes() {
     for (mistake, symptom) in [
         (Mistake::NewcomerKeepsItems, "has become"),
         (Mistake::RefusalForgotten, "is lost"),

@@ -80,7 +80,8 @@ fn content(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn heavy_a_plan_changes_nothing_and_the_whole_log_is_kept() {
+#[ignore = "fills and recovers a real directory"]
+async fn a_plan_changes_nothing_and_the_whole_log_is_kept() {
     let dir = counted_to_nine().await;
     let before = content(dir.path());
     let plan = plan(dir.path()).expect("readable");
@@ -110,7 +111,8 @@ async fn a_running_node_is_left_alone() {
 
 /// A leader has written the entry, and was lost before it could commit or apply it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn heavy_an_entry_that_was_never_committed_is_kept() {
+#[ignore = "fills and recovers a real directory"]
+async fn an_entry_that_was_never_committed_is_kept() {
     let dir = counted_to_nine().await;
     let Survivor { state, .. } = Survivor::<Counter>::read(dir.path()).expect("readable");
     let (session, _, sequence) = state.session(NodeId::new(1)).expect("it has written");
@@ -127,7 +129,8 @@ async fn heavy_an_entry_that_was_never_committed_is_kept() {
 
 /// Stops before each step in turn. The old directory is usable, or the next attempt finishes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn heavy_a_recovery_can_be_interrupted_at_every_step() {
+#[ignore = "fills and recovers a real directory"]
+async fn a_recovery_can_be_interrupted_at_every_step() {
     let dir = counted_to_nine().await;
     fs::create_dir_all(dir.path().join("recovery.tmp/log")).expect("created");
     assert_eq!(next_count(dir.path()).await, 10, "while the new files are written, the old ones are in use");
@@ -154,7 +157,8 @@ async fn heavy_a_recovery_can_be_interrupted_at_every_step() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn heavy_entries_after_damage_are_given_up_only_on_request() {
+#[ignore = "fills and recovers a real directory"]
+async fn entries_after_damage_are_given_up_only_on_request() {
     let dir = counted_to_nine().await;
     let whole = plan(dir.path()).expect("readable");
     spoil(&dir.path().join("log"), &["<command-4>", "<command-7>"]);
@@ -197,7 +201,8 @@ fn tail_after(checkpoint: EntryId, base: u64, damaged: &[&str]) -> (u64, Vec<(u6
 
 /// Every row of the table in `survivor`.
 #[test]
-fn heavy_the_log_after_a_checkpoint() {
+#[ignore = "writes and syncs many batches"]
+fn the_log_after_a_checkpoint() {
     for (checkpoint, base, damaged, end, lost) in [
         (id(1, 5), 0, &[][..], 10, vec![]),
         (id(1, 5), 5, &[], 10, vec![]),

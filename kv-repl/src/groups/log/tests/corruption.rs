@@ -259,7 +259,8 @@ fn expect_repairable(part: &mut GroupLog, view: &View, seed: u64) {
 /// Bits flip anywhere before the last batch, and the power goes off during the next start. A group
 /// knows exactly what it has lost. Only several bits can put it in doubt.
 #[test]
-fn heavy_a_group_reports_all_that_it_has_lost() {
+#[ignore = "runs many seeds"]
+fn a_group_reports_all_that_it_has_lost() {
     let mut repaired = 0;
     for seed in 0..150 {
         let (mut random, dir, after) = (Random::new(seed), directory(), directory());

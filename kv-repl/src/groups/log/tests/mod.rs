@@ -118,7 +118,8 @@ impl View {
 /// The power goes off at any operation, also while the log is opened. What a sync has covered is
 /// there, and of the later changes of all groups a prefix.
 #[test]
-fn heavy_a_crash_leaves_a_prefix_of_the_changes_of_all_groups() {
+#[ignore = "runs many seeds"]
+fn a_crash_leaves_a_prefix_of_the_changes_of_all_groups() {
     for seed in 0..60 {
         let mut random = Random::new(seed);
         let (mut dir, mut disk) = (directory(), SimFs::new(seed));
@@ -189,7 +190,8 @@ fn be_busy(log: &SharedLog, group: u64, count: u64) {
 }
 
 #[test]
-fn heavy_idle_groups_do_not_hold_back_the_log() {
+#[ignore = "writes and syncs many batches"]
+fn idle_groups_do_not_hold_back_the_log() {
     let (dir, idle) = (directory(), 1..=300);
     let log = open(dir.path());
     for group in idle.clone() {
@@ -331,7 +333,8 @@ fn a_removal_on_a_full_disk_asks_for_room_and_frees_the_segments_of_the_group() 
 }
 
 #[test]
-fn heavy_a_crash_during_a_removal_leaves_the_group_whole_or_absent_and_the_others_whole() {
+#[ignore = "crashes at every operation"]
+fn a_crash_during_a_removal_leaves_the_group_whole_or_absent_and_the_others_whole() {
     for operations in 0.. {
         let (dir, disk, after) = (directory(), SimFs::new(operations), directory());
         let (log, mut large) = fill_disk(dir.path(), &disk);
@@ -369,7 +372,8 @@ fn remove_behind_large_group(dir: &Path, disk: &SimFs, operations: u64) -> (View
 }
 
 #[test]
-fn heavy_a_crash_while_a_group_is_moved_in_several_batches_leaves_it_whole() {
+#[ignore = "crashes at every operation"]
+fn a_crash_while_a_group_is_moved_in_several_batches_leaves_it_whole() {
     for operations in 0.. {
         let (dir, disk, after) = (directory(), SimFs::new(operations), directory());
         let (whole, is_moved) = remove_behind_large_group(dir.path(), &disk, operations);

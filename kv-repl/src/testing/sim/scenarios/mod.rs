@@ -117,7 +117,8 @@ impl Simulation<OnlyLeases> {
 }
 
 #[test]
-fn heavy_lost_and_delayed_messages_shorten_no_ttl() {
+#[ignore = "simulates a long time"]
+fn lost_and_delayed_messages_shorten_no_ttl() {
     for (seed, ahead_ms) in (1..=SEEDS).flat_map(|seed| [(seed, 0), (seed, -MINUTE_MS), (seed, MINUTE_MS)]) {
         let mut cluster = Simulation::with_clock_ahead(seed, ahead_ms);
         (cluster.network.loses_one_in, cluster.network.delays_one_in) = (10, 2);
@@ -131,7 +132,8 @@ fn heavy_lost_and_delayed_messages_shorten_no_ttl() {
 /// Late replies make the clocks of the peers look slow. If the time followed them, it would step
 /// ahead when the delay ends.
 #[test]
-fn heavy_late_clock_replies_shorten_no_ttl() {
+#[ignore = "simulates a long time"]
+fn late_clock_replies_shorten_no_ttl() {
     assert_found(Mistake::DelayedClockCountsAsCurrent, "has ended after", || {
         let mut cluster = Simulation::with_clock_ahead(1, 0);
         cluster.network.clock_reply_delay = Some(Duration::from_secs(2));
@@ -143,7 +145,8 @@ fn heavy_late_clock_replies_shorten_no_ttl() {
 }
 
 #[test]
-fn heavy_a_restart_of_all_nodes_with_a_wrong_clock_shortens_no_ttl() {
+#[ignore = "simulates a long time"]
+fn a_restart_of_all_nodes_with_a_wrong_clock_shortens_no_ttl() {
     assert_found(Mistake::TtlNotExtended, "has ended after", || {
         for (seed, ahead_ms) in (1..=SEEDS).flat_map(|seed| [(seed, -MINUTE_MS), (seed, YEAR_MS)]) {
             let mut cluster = Simulation::with_clock_ahead(seed, ahead_ms);
@@ -158,7 +161,8 @@ fn heavy_a_restart_of_all_nodes_with_a_wrong_clock_shortens_no_ttl() {
 
 /// The nodes know from their logs or checkpoints that the time must not step.
 #[test]
-fn heavy_a_restart_while_the_time_is_behind_shortens_no_ttl() {
+#[ignore = "simulates a long time"]
+fn a_restart_while_the_time_is_behind_shortens_no_ttl() {
     assert_found(Mistake::TimeStepsDuringSlew, "has ended after", || {
         for seed in 1..=SEEDS {
             let mut cluster = Simulation::with_clock_ahead(seed, -MINUTE_MS);
@@ -186,7 +190,8 @@ fn a_long_outage_while_the_time_is_behind_is_skipped() {
 }
 
 #[test]
-fn heavy_a_change_of_members_with_a_wrong_clock_shortens_no_ttl() {
+#[ignore = "simulates a long time"]
+fn a_change_of_members_with_a_wrong_clock_shortens_no_ttl() {
     for (seed, ahead_ms) in (1..=SEEDS).flat_map(|seed| [(seed, -MINUTE_MS), (seed, MINUTE_MS)]) {
         let mut cluster = Simulation::with_clock_ahead(seed, ahead_ms);
         cluster.request(2, Place::Removed);
@@ -201,7 +206,8 @@ fn heavy_a_change_of_members_with_a_wrong_clock_shortens_no_ttl() {
 /// Two nodes commit entries that the third lacks. One of the two goes back to an older copy of its
 /// disk, and the other is cut off. The copy and the third node must not elect a leader.
 #[test]
-fn heavy_an_older_copy_of_a_disk_does_not_vote() {
+#[ignore = "simulates a long time"]
+fn an_older_copy_of_a_disk_does_not_vote() {
     assert_found(Mistake::OlderCopyCounts, "different state", || {
         for seed in 1..=2 {
             let mut cluster = Simulation::with_clock_ahead(seed, 0);
@@ -230,7 +236,8 @@ fn heavy_an_older_copy_of_a_disk_does_not_vote() {
 /// After a restart no disk syncs, so the leader's session does not open. It repeats the request,
 /// and cannot propose it while it transfers its leadership.
 #[test]
-fn heavy_a_leader_that_cannot_request_its_session_does_not_spin() {
+#[ignore = "simulates a long time"]
+fn a_leader_that_cannot_request_its_session_does_not_spin() {
     assert_found(Mistake::SessionRequestSpins, "a node spins", || {
         for seed in 1..=SEEDS {
             let mut cluster = Simulation::with_clock_ahead(seed, 0);

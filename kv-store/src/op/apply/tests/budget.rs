@@ -55,7 +55,8 @@ fn a_stored_result_is_refused_and_the_old_one_stays() {
 }
 
 #[test]
-fn heavy_writes_to_a_cache_evict_the_same_keys_on_every_replica() {
+#[ignore = "handles many megabytes"]
+fn writes_to_a_cache_evict_the_same_keys_on_every_replica() {
     let [mut one, mut other] = [(); 2].map(|()| Replica::limited(5, EvictionPolicy::AllKeysLru));
     let (value, ceiling_bytes) = (vec![1; MIB as usize / 2], one.store.memory_ceiling_bytes().unwrap());
     for key in (0..100u32).map(u32::to_be_bytes) {
@@ -72,14 +73,16 @@ fn heavy_writes_to_a_cache_evict_the_same_keys_on_every_replica() {
 }
 
 #[test]
-fn heavy_a_cache_of_level_4_refuses_writes_at_its_ceiling() {
+#[ignore = "handles many megabytes"]
+fn a_cache_of_level_4_refuses_writes_at_its_ceiling() {
     let mut replica = Replica::limited(4, EvictionPolicy::AllKeysLru);
     let outcomes: Vec<_> = (0..40u32).map(|key| replica.run(copy(&key.to_be_bytes()))).collect();
     assert_eq!((outcomes.last(), replica.store.evicted_count()), (Some(&Outcome::OutOfMemory), 0));
 }
 
 #[test]
-fn heavy_a_cache_that_runs_out_of_keys_to_evict_stays_within_one_budget() {
+#[ignore = "handles many megabytes"]
+fn a_cache_that_runs_out_of_keys_to_evict_stays_within_one_budget() {
     let mut replica = Replica::limited(5, EvictionPolicy::VolatileLru);
     let budget_bytes = 4 * MIB + 32 * MIB + 64 * MIB;
     for round in 0..5u8 {

@@ -138,7 +138,8 @@ fn expired_pairs_do_not_accumulate() {
 
 /// Otherwise replicas would have to agree on how far an undone transaction came.
 #[test]
-fn heavy_undone_changes_remove_no_expired_pairs() {
+#[ignore = "builds many or large states"]
+fn undone_changes_remove_no_expired_pairs() {
     let mut replica = Replica::new();
     for number in 0..300u64 {
         replica.put_until(&number.to_be_bytes(), b"", Expiry::At(2000));
@@ -155,7 +156,8 @@ fn heavy_undone_changes_remove_no_expired_pairs() {
 }
 
 #[test]
-fn heavy_the_scans_of_one_entry_share_a_limit_on_bytes() {
+#[ignore = "handles many megabytes"]
+fn the_scans_of_one_entry_share_a_limit_on_bytes() {
     let mut replica = Replica::new();
     for key in [b"x", b"y", b"z"] {
         replica.set(key, &vec![0; VALUE_BYTES_MAX - 100]);
@@ -170,7 +172,8 @@ fn heavy_the_scans_of_one_entry_share_a_limit_on_bytes() {
 
 /// To the byte: two keys that fill an outcome, without room for its header.
 #[test]
-fn heavy_the_longest_scan_is_within_its_limit() {
+#[ignore = "handles many megabytes"]
+fn the_longest_scan_is_within_its_limit() {
     let mut replica = Replica::new();
     replica.set(b"x", &vec![0; VALUE_BYTES_MAX - 5]);
     let of_one = item_bytes(b"x", &replica.store.get(b"x").unwrap());

@@ -87,7 +87,8 @@ fn removal_is_in_order_of_deadline_and_key() {
 
 /// Every op must treat an expired key as absent, even while it is still stored.
 #[test]
-fn heavy_an_expired_pair_is_absent_to_every_op() {
+#[ignore = "builds many or large states"]
+fn an_expired_pair_is_absent_to_every_op() {
     let expired = || {
         let mut replica = Replica::new();
         // These expire first and use up what one entry removes, so `k` is still stored while the op
@@ -257,7 +258,8 @@ fn deadlines_end_with_the_clock() {
 /// Two replicas that have seen different clock entries store different keys until they have seen
 /// the same entries. Their clients still get the same outcomes.
 #[test]
-fn heavy_outcomes_do_not_depend_on_when_expired_pairs_are_removed() {
+#[ignore = "builds many or large states"]
+fn outcomes_do_not_depend_on_when_expired_pairs_are_removed() {
     let (mut a, mut b) = (Replica::new(), Replica::new());
     for number in 0..300u64 {
         let deadline = Expiry::At(2000 + number % 7);

@@ -233,7 +233,8 @@ fn a_decimal_increment_is_exact() {
 }
 
 #[test]
-fn heavy_an_append_returns_the_length_and_obeys_the_limit() {
+#[ignore = "handles many megabytes"]
+fn an_append_returns_the_length_and_obeys_the_limit() {
     let mut replica = Replica::new();
     assert_eq!(replica.run(Op::Append { key: b"k", value: b"ab" }), Outcome::Length(2));
     assert_eq!(replica.run(Op::Append { key: b"k", value: b"cd" }), Outcome::Length(4));
@@ -324,7 +325,8 @@ fn every_copy() {
 }
 
 #[test]
-fn heavy_reads_return_pairs() {
+#[ignore = "handles many megabytes"]
+fn reads_return_pairs() {
     let mut replica = Replica::new();
     replica.put_until(b"a", b"1", Expiry::At(5000));
     replica.set(b"b", b"2");

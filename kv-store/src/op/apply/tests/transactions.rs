@@ -84,7 +84,8 @@ fn a_condition_on_a_range_holds_until_a_pair_in_it_changes() {
 
 /// The sum of the stored keys does not show that one of them has expired.
 #[test]
-fn heavy_a_condition_on_a_range_does_not_overlook_an_expired_pair_that_is_still_stored() {
+#[ignore = "builds many or large states"]
+fn a_condition_on_a_range_does_not_overlook_an_expired_pair_that_is_still_stored() {
     let mut replica = Replica::new();
     for number in 0..4 * crate::EXPIRED_REMOVED_MAX as u64 {
         replica.put_until(&[b"a", &number.to_be_bytes()[..]].concat(), b"", Expiry::At(1500));
@@ -198,7 +199,8 @@ fn within_limits_only_a_limit_undoes_the_transaction() {
 }
 
 #[test]
-fn heavy_the_limit_on_outcomes_holds_for_both_kinds_of_failure() {
+#[ignore = "handles many megabytes"]
+fn the_limit_on_outcomes_holds_for_both_kinds_of_failure() {
     let mut replica = Replica::new();
     replica.set(b"k", &vec![0; VALUE_BYTES_MAX]);
     let before = replica.store.digest();
@@ -214,7 +216,8 @@ fn heavy_the_limit_on_outcomes_holds_for_both_kinds_of_failure() {
 
 /// A short op can write a large value, so the written bytes of a transaction are limited together.
 #[test]
-fn heavy_the_limit_on_written_bytes_holds_for_both_kinds_of_failure() {
+#[ignore = "handles many megabytes"]
+fn the_limit_on_written_bytes_holds_for_both_kinds_of_failure() {
     let mut replica = Replica::new();
     replica.set(b"k", &vec![0; VALUE_BYTES_MAX - 100]);
     let before = replica.store.digest();

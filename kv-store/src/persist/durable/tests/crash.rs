@@ -114,7 +114,8 @@ fn the_history_has_checkpoints_truncations_and_changes_of_segments() {
 }
 
 #[test]
-fn heavy_power_loss_after_every_operation() {
+#[ignore = "crashes at every operation"]
+fn power_loss_after_every_operation() {
     let calls = history(CALLS);
     for cut in 0.. {
         let fs = SimFs::new(cut);
@@ -136,7 +137,8 @@ fn heavy_power_loss_after_every_operation() {
 
 /// The power fails a second time while the store is opened.
 #[test]
-fn heavy_power_loss_during_the_opening_after_a_power_loss() {
+#[ignore = "crashes at every operation"]
+fn power_loss_during_the_opening_after_a_power_loss() {
     let calls = history(CALLS);
     for cut in (0..).step_by(11) {
         let fs = SimFs::new(cut);
@@ -181,16 +183,19 @@ fn fail_each(arm: impl Fn(&SimFs, u64)) {
 }
 
 #[test]
-fn heavy_each_sync_fails() {
+#[ignore = "fails every operation in turn"]
+fn each_sync_fails() {
     fail_each(SimFs::fail_sync_after);
 }
 
 #[test]
-fn heavy_each_write_fails() {
+#[ignore = "fails every operation in turn"]
+fn each_write_fails() {
     fail_each(SimFs::fail_write_after);
 }
 
 #[test]
-fn heavy_each_rename_fails() {
+#[ignore = "fails every operation in turn"]
+fn each_rename_fails() {
     fail_each(SimFs::fail_name_after);
 }

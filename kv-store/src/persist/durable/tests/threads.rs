@@ -9,7 +9,8 @@ const THREADS: u64 = 8;
 const OPS: u64 = 400;
 
 #[test]
-fn heavy_every_increment_of_many_threads_counts_once_while_checkpoints_are_written() {
+#[ignore = "makes thousands of writes beside other threads"]
+fn every_increment_of_many_threads_counts_once_while_checkpoints_are_written() {
     let fixture = Fixture::new();
     let options = DurableOptions { checkpoint_log_bytes: 200 << 10, in_background: true, ..SMALL };
     let (store, _) = DurableStore::open(fixture.path(), options).unwrap();
@@ -94,7 +95,8 @@ fn the_background_thread_removes_expired_pairs_while_there_are_no_writes() {
 /// `status` must not take a lock twice. If a writer waited in between, both threads would block for
 /// ever.
 #[test]
-fn heavy_status_does_not_deadlock_with_writes() {
+#[ignore = "makes thousands of writes beside other threads"]
+fn status_does_not_deadlock_with_writes() {
     const WRITES_COUNT: u32 = 3000;
     let fixture = Fixture::new();
     let (store, _) = fixture.open(SMALL).unwrap();

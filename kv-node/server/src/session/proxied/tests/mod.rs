@@ -140,7 +140,8 @@ async fn subscribers_go_on_after_a_cut_at_any_frame() {
 }
 
 #[tokio::test]
-async fn heavy_all_go_on_after_cuts_at_any_two_frames_in_both_protocols() {
+#[ignore = "tries every pair of cuts"]
+async fn all_go_on_after_cuts_at_any_two_frames_in_both_protocols() {
     let seconds = || (0..16).map(Moment::After).chain([Moment::NextInput]).map(Some).chain([None]);
     let all = [Fault::Lost, Fault::Unnoticed, Fault::NewTerm, Fault::Late];
     let faults: Vec<_> = all.into_iter().flat_map(|fault| seconds().map(move |second| (fault, second))).collect();

@@ -37,7 +37,8 @@ async fn move_a_wrong_key(world: &Arc<World>, confirmations: u64) {
 }
 
 #[test]
-fn heavy_a_diverged_leader_does_not_hand_over_its_keys() {
+#[ignore = "simulates three shards"]
+fn a_diverged_leader_does_not_hand_over_its_keys() {
     let seed = number("KV_SEED").unwrap_or(1);
     let diverge_after = |count| simulate(seed, async |world| move_a_wrong_key(world, count).await);
     // Before the copy, and between the rehearsal and the freeze.

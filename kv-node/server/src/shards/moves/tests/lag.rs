@@ -73,6 +73,7 @@ async fn move_a_lock(world: &Arc<World>) {
 }
 
 #[test]
-fn heavy_a_ttl_lasts_if_the_time_of_the_target_catches_up() {
+#[ignore = "simulates three shards"]
+fn a_ttl_lasts_if_the_time_of_the_target_catches_up() {
     simulate(number("KV_SEED").unwrap_or(1), move_a_lock).unwrap_or_else(|failure| panic!("{failure}"));
 }

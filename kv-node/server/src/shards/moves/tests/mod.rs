@@ -153,7 +153,9 @@ fn simulate(seed: u64, scenario: impl AsyncFnOnce(&Arc<World>)) -> Result<(Count
         let timeline = |shard| format!("shard {shard}:\n{}\n", world.with(shard, |shard| shard.cluster.timeline()));
         let timelines: String = (1..=SHARDS_COUNT).map(timeline).collect();
         let test = std::thread::current().name().unwrap_or("moves::tests").to_owned();
-        format!("{timelines}{cause}\nseed {seed} failed\nagain: KV_SEED={seed} cargo test -p kv-server --lib {test}")
+        format!(
+            "{timelines}{cause}\nseed {seed} failed\nagain: KV_SEED={seed} cargo test -p kv-server --lib {test} -- --include-ignored"
+        )
     };
     let run = catch_unwind(AssertUnwindSafe(|| {
         runtime.block_on(select(pin!(world.run()), pin!(scenario(&world))));
@@ -179,6 +181,7 @@ fn number(name: &str) -> Option<u64> {
 }
 
 #[test]
+#[ignore = "runs many seeds"]
 fn slots_move_under_faults_without_a_loss() {
     use Fault::*;
     if let Some(seed) = number("KV_SEED") {
@@ -214,7 +217,8 @@ fn slots_move_under_faults_without_a_loss() {
 
 /// The search for each mistake begins at a seed that finds it soon. That only saves time.
 #[test]
-fn heavy_the_simulation_finds_planted_mistakes() {
+#[ignore = "searches for a planted mistake"]
+fn the_simulation_finds_planted_mistakes() {
     for (mistake, first) in [
         (Mistake::NoRoundAfterFreeze, 2),
         (Mistake::ClocksTakenForEqual, 5),

@@ -35,6 +35,7 @@ async fn move_a_queue(world: &Arc<World>) {
 }
 
 #[test]
-fn heavy_a_move_waits_for_a_parked_pop_and_then_rolls_back() {
+#[ignore = "simulates three shards"]
+fn a_move_waits_for_a_parked_pop_and_then_rolls_back() {
     simulate(number("KV_SEED").unwrap_or(1), move_a_queue).unwrap_or_else(|failure| panic!("{failure}"));
 }
