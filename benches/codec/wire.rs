@@ -1,7 +1,7 @@
 //! What clients and nodes send each other, and the codecs that encode and decode it.
 
 use bytes::{Bytes, BytesMut};
-use kv_node::resp::{self, Protocol, RequestDecoder};
+use kv_node_resp::{self as resp, Protocol, RequestDecoder};
 use kv_repl::codec::{Frame, FrameCodec};
 use kv_repl::message::{AppendEntries, Message};
 use kv_repl::types::{Entry, EntryId, Index, Term, kind};

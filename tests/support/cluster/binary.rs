@@ -39,10 +39,10 @@ pub fn cargo() -> Command {
 /// Builds the targets that `option` selects. Returns names and paths of all executables.
 fn build(option: &str) -> Vec<(String, PathBuf)> {
     let mut command = cargo();
-    // The same command and profile as `cargo test --workspace`, so that its crates are used. Any
-    // other way would compile all dependencies again, with other features.
+    // The same packages and profile as `cargo test`, so that its crates are used. Other packages
+    // could compile all dependencies again, with other features.
     command.current_dir(env!("CARGO_MANIFEST_DIR"));
-    command.args(["test", "--workspace", "--no-run", "--quiet", "--message-format=json", option]);
+    command.args(["test", "--no-run", "--quiet", "--message-format=json", option]);
     // A program can tell its profile by the debug assertions.
     if !cfg!(debug_assertions) {
         command.arg("--release");

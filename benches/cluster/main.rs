@@ -7,11 +7,10 @@
 //!
 //! This program is also the node: it starts itself with the arguments of `kv-node serve`.
 
-#[path = "../tests/support/cluster/mod.rs"]
+#[path = "../../tests/support/cluster/mod.rs"]
 mod kit;
-#[path = "cluster/load.rs"]
 mod load;
-#[path = "shared/timing.rs"]
+#[path = "../shared/timing.rs"]
 mod timing;
 
 use std::path::Path;
@@ -23,7 +22,7 @@ use kv_node::cli::{Cli, run};
 use mimalloc::MiMalloc;
 use rustix::process::getppid;
 
-use self::kit::{Cluster, Setup};
+use self::kit::{Cluster, Setup, Timeouts};
 use self::load::{Load, Verb, fill};
 use self::timing::timing;
 
@@ -72,7 +71,7 @@ fn requests(criterion: &mut Criterion) {
     let is_brief = std::env::var_os("KV_BENCH_BRIEF").is_some();
     let program = Some(std::env::current_exe().expect("this program has a path"));
     let arguments = vec!["--log-segment-bytes".to_owned(), (64 << 20).to_string()];
-    let cluster = Cluster::start_with(Setup { program, arguments, ..Setup::default() });
+    let cluster = Cluster::start_with(Setup { program, arguments, timeouts: Timeouts::Product, ..Setup::default() });
     let address = cluster.address(cluster.leader());
     let mut group = criterion.benchmark_group("cluster_of_3_majority_synced");
     group.sampling_mode(SamplingMode::Flat);
