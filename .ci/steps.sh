@@ -2,8 +2,7 @@
 # What .ci/run and .ci/nightly share: `step` runs a command, and `finish` prints the times and the result.
 set -uo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit 1
-# Everything is built once here: what helps with a second build only costs time.
-export RUST_BACKTRACE=0 CARGO_TERM_COLOR=never CARGO_INCREMENTAL=0
+export RUST_BACKTRACE=0 CARGO_TERM_COLOR=never
 # Cargo would split a path with spaces, so it finds .ci/timed by its name.
 runner_variable=CARGO_TARGET_$(rustc --print host-tuple | tr a-z- A-Z_)_RUNNER
 export "$runner_variable=timed" PATH="$PATH:$PWD/.ci"
@@ -12,7 +11,13 @@ trap 'kill $(jobs -p) 2>/dev/null; rm -r "$logs"' EXIT
 
 # step SECONDS COMMAND...: runs the command with this time limit.
 # Its output goes to a file, because a process that a test has left behind would keep a pipe open.
+# With KV_CI_LIST=1, it only prints the command: see unrun_tests.py.
 step() {
+  if [ -n "${KV_CI_LIST:-}" ]; then
+    shift
+    echo "${*@Q}"
+    return
+  fi
   local limit=$1 started=$SECONDS output status=ok cpu TIMEFORMAT='%0U + %0S'
   shift
   output=$(mktemp -p "$logs" step.XXXXXX) || exit 1
@@ -50,6 +55,7 @@ repeat_failures() {
 
 # The last line is 'N passed, N failed', of steps and tests together. The exit status is 1 if anything failed.
 finish() {
+  [ -z "${KV_CI_LIST:-}" ] || exit 0
   # What may be missing: a file system of its own needs root and a loop device.
   if grep -ah '^skipped: ' "$logs"/step.* | grep -av '^skipped: power loss on '; then
     echo "FAILED         CI does not allow the skipped tests above" >>"$logs/steps"

@@ -73,8 +73,7 @@ jobs:
       - uses: actions/checkout@v4
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       # The default of macOS is 256 open files.
-      - run: ulimit -Sn 10240 && cargo test-fast
-      - run: cargo test --workspace --no-fail-fast --test=crash --test=kill
+      - run: ulimit -Sn 10240 && cargo test --workspace --no-fail-fast
 
   advisories:
     runs-on: ubuntu-24.04

@@ -21,7 +21,7 @@ fn every_name_in_the_interface_of_earlier_releases_still_exists() {
     let path = |name: &str| dir.path().join(name).display().to_string();
     let (archive, backup) = (path("archive"), path("backup"));
     let arguments = vec![format!("--archive={archive}"), "--archive-interval=100ms".to_owned()];
-    let mut cluster = Cluster::prepare(Setup { arguments, ..Setup::steady() });
+    let mut cluster = Cluster::prepare(Setup { arguments, ..Setup::default() });
     let http_ports = [1, 2, 3].map(|id| {
         let port = free_port();
         cluster.run_with(id, &[&format!("--http=127.0.0.1:{port}")]);

@@ -40,7 +40,7 @@ fn nodes_of_19b04c3e_keep_their_cluster_key_and_resume_the_clients_of_its_proxy(
     let unpacked = unpack("19b04c3e", "cluster");
     let dir = unpacked.path().join("cluster");
     let key = format!("--cluster-key-file={}", dir.join("cluster.key").display());
-    let mut cluster = Cluster::prepare(Setup::steady());
+    let mut cluster = Cluster::prepare(Setup::default());
     for id in 1..=3 {
         fs::rename(dir.join(format!("node{id}")), cluster.dir(id)).expect("it is moved");
         cluster.run_with(id, &[&key, "--at-least-once-pops"]);

@@ -139,3 +139,14 @@ fn the_version_of_kv_node_depends_on_every_crate_of_the_product() {
     let crates: Names = roots.filter_map(|path| Some(name(path.parent()?.parent()?))).collect();
     expect_same("`SOURCES` in kv-node/build.rs", &listed, &crates);
 }
+
+/// Lower the number when a file gets its annotations, or goes.
+#[test]
+fn the_list_of_untyped_python_does_not_grow() {
+    let list = read(".ci/untyped.txt");
+    let paths: Vec<&str> = list.lines().filter(|line| !line.starts_with('#')).collect();
+    assert_eq!(paths.len(), 29, "a new Python source needs type annotations");
+    for path in paths {
+        assert!(root().join(path).is_file(), "remove {path} from .ci/untyped.txt");
+    }
+}

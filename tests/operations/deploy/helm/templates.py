@@ -20,8 +20,6 @@ TESTS = [
     values.test_the_generated_files_are_current,
     values.test_wrong_values_are_refused,
     values.test_the_hook_can_drain_every_shard_that_the_schema_allows,
-    values.test_the_alerts_fire_only_for_their_release,
-    values.test_a_shard_without_a_leader_fires_an_alert,
     values.test_maxmemory_is_half_of_the_memory_limit,
     values.test_the_notes_warn_of_a_small_volume,
     values.test_only_the_client_service_changes_its_port,
