@@ -16,6 +16,8 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::runtime::Runtime;
 
+use crate::cluster::LONG_ELECTION_TIMEOUT;
+
 const PATIENCE: Duration = Duration::from_secs(60);
 const PEERS: [(u64, &str); 3] = [(1, "a"), (2, "b"), (3, "c")];
 
@@ -35,6 +37,9 @@ impl Program {
             for (id, address) in PEERS {
                 let mut config = ReplicaConfig::new(id, dir.path().join(address), PEERS);
                 (config.write_timeout, config.read_timeout) = (PATIENCE, PATIENCE);
+                config.raft.election_timeout_min = LONG_ELECTION_TIMEOUT;
+                config.raft.election_timeout_max = 2 * LONG_ELECTION_TIMEOUT;
+                config.raft.campaigns_at_start = id == 1;
                 config.client_address = "the address of the program's own service".to_owned();
                 stores.push(ReplicatedStore::open(config, network.transport(address)).await.expect("it opens"));
             }

@@ -22,7 +22,7 @@ use std::process::{Command, Stdio};
 use tempfile::TempDir;
 
 use crate::cluster::resp::{Connection, Reply};
-use crate::cluster::{Process, Serve, eventually, kv_node, run_kv_node};
+use crate::cluster::{Process, Serve, Timeouts, eventually, kv_node, run_kv_node};
 use crate::operations::bootstrap::{OPTIONS, settings};
 
 /// The data is of a node that was killed with -9. It has small log segments, a checkpoint, removed
@@ -187,6 +187,7 @@ impl Node {
     fn start_with(dir: &Path, options: &[&str]) -> Node {
         let serve = Serve::alone(dir);
         let mut command = Command::new(kv_node());
+        Timeouts::Long.apply(&mut command, 1);
         command.args(serve.arguments()).args(options).arg("--log-segment-bytes=65536");
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         Node { port: serve.listen.port(), _process: Process::start(&mut command) }

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use super::Sharded;
-use crate::cluster::{Process, eventually, free_port_block, kv_node, require};
+use crate::cluster::{Process, Timeouts, eventually, free_port_block, kv_node, require};
 use crate::redis::clients::roles::RoleListener;
 
 fn run(program: &str, arguments: &[&str]) -> Result<String, String> {
@@ -50,6 +50,7 @@ fn one_command_starts_a_sharded_cluster() {
     require(&["redis-cli"]);
     let (dir, port) = (tempfile::tempdir().expect("a directory"), free_port_block());
     let mut command = Command::new(kv_node());
+    Timeouts::Long.apply(&mut command, 1);
     command.args(["cluster", "--shards=3", "--nodes=1", &format!("--port={port}"), "--dir"]).arg(dir.path());
     let output = dir.path().join("output");
     let _cluster = Process::start_supervisor(command.stdout(File::create(&output).expect("writable")));

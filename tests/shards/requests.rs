@@ -2,15 +2,13 @@
 
 use std::io::{BufReader, Write};
 use std::net::{TcpListener, TcpStream};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::moves::SLOT;
 use super::{Sharded, shown};
-use crate::cluster::resp::{Connection, Reply, read_reply, several, words};
+use crate::cluster::resp::{Connection, read_reply, several, words};
 use crate::cluster::{PATIENCE, Relay, eventually};
 
-/// How long a node lets a request wait for a hand-over.
-const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// More than twice the time after which the leader takes the node of a parked pop for dead.
 const SLOW_CLIENT_TIME: Duration = Duration::from_secs(11);
 
@@ -129,14 +127,11 @@ fn a_request_waits_at_the_target_until_it_has_the_released_slot() {
         if map[1]["slots"] == format!("{SLOT},8192-16383") { Ok(()) } else { Err(map) }
     });
 
-    let (mut client, sent_at) = (cluster.connect(1, 0), Instant::now());
+    let mut client = cluster.connect(1, 0);
     client.send(&[words("INCR b")]);
     let before = relay.refusals_count();
     eventually("more calls", || if relay.refusals_count() > before + 5 { Ok(()) } else { Err("too few") });
     relay.refuse(None);
-    match client.receive() {
-        // A machine can stall for longer than a request waits.
-        Reply::Line(error) if error.starts_with("-TRYAGAIN") && sent_at.elapsed() >= PAUSE_MAX => {}
-        reply => assert_eq!(reply.integer(), Some(2), "{reply:?}"),
-    }
+    let reply = client.receive();
+    assert_eq!(reply.integer(), Some(2), "{reply:?}");
 }

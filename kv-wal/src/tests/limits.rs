@@ -559,7 +559,7 @@ fn lost_entries_cannot_be_read() {
 /// Tickets for entries that may never be appended count in the queue, and are dropped with their
 /// owners.
 #[test]
-#[ignore = "writes and syncs many batches"]
+#[ignore = "fills the limit of waiting tickets"]
 fn waits_for_future_entries_are_bounded() {
     let dir = tempfile::tempdir().unwrap();
     let (wal, _) = Wal::open(dir.path(), SMALL).unwrap();
@@ -578,7 +578,9 @@ fn waits_for_future_entries_are_bounded() {
     drop(waiting);
     // The next request removes the dropped tickets, even if it is refused itself.
     let written = || handle.append(Vec::new(), Some(bytes::Bytes::from_static(b"x"))).wait();
-    while written().is_err() {
+    let began_at = std::time::Instant::now();
+    while let Err(error) = written() {
+        assert!(began_at.elapsed().as_secs() < 60, "{error}");
         std::thread::sleep(std::time::Duration::from_millis(10));
     }
 }

@@ -18,35 +18,40 @@ const HOLDERS: usize = 12;
 /// The limiter lets so many requests pass.
 const LIMIT: u64 = 40;
 
-#[test]
-fn counters_locks_and_limiters_survive_their_leaders() {
-    // Leader after leader has another idea of the time.
-    let mut cluster = Cluster::start_with(Setup { clock_offsets: [-3600, 0, 3600], ..Setup::default() });
-    let (done, seen) = (AtomicBool::new(false), Seen::default());
-    let addresses: Vec<String> = (1..=3).map(|id| cluster.address(id)).collect();
-    std::thread::scope(|scope| {
-        for number in 0..CLIENTS {
-            let (done, seen, addresses) = (&done, &seen, &addresses);
-            scope.spawn(move || Client::new(number, addresses).run(done, seen));
-        }
-        for _ in 0..KILLS {
-            let rounds = seen.rounds.load(Relaxed);
-            eventually(
-                "clients go on",
-                || if seen.rounds.load(Relaxed) > rounds + 60 { Ok(()) } else { Err("not yet") },
-            );
-            let leader = cluster.leader();
-            cluster.kill(leader);
+mod timed {
+    use super::*;
+
+    #[test]
+    fn counters_locks_and_limiters_survive_their_leaders() {
+        // Leader after leader has another idea of the time.
+        let mut cluster = Cluster::start_with(Setup { clock_offsets: [-3600, 0, 3600], ..Setup::timed() });
+        let (done, seen) = (AtomicBool::new(false), Seen::default());
+        let addresses: Vec<String> = (1..=3).map(|id| cluster.address(id)).collect();
+        std::thread::scope(|scope| {
+            for number in 0..CLIENTS {
+                let (done, seen, addresses) = (&done, &seen, &addresses);
+                scope.spawn(move || Client::new(number, addresses).run(done, seen));
+            }
+            for _ in 0..KILLS {
+                let rounds = seen.rounds.load(Relaxed);
+                eventually("clients go on", || {
+                    if seen.rounds.load(Relaxed) > rounds + 60 { Ok(()) } else { Err("not yet") }
+                });
+                let leader = cluster.leader();
+                cluster.kill(leader);
+                cluster.leader();
+                cluster.run(leader);
+            }
             cluster.leader();
-            cluster.run(leader);
-        }
-        cluster.leader();
-        eventually("clients take the lock", || if seen.held.lock().len() >= HOLDERS { Ok(()) } else { Err("not yet") });
-        done.store(true, Relaxed);
-    });
-    seen.check(&mut cluster.client(1));
-    cluster.settle();
-    cluster.expect_match();
+            eventually("clients take the lock", || {
+                if seen.held.lock().len() >= HOLDERS { Ok(()) } else { Err("not yet") }
+            });
+            done.store(true, Relaxed);
+        });
+        seen.check(&mut cluster.client(1));
+        cluster.settle();
+        cluster.expect_match();
+    }
 }
 
 const INCREMENT: &str = "return redis.call('incr', KEYS[1])";

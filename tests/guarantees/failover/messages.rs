@@ -95,7 +95,9 @@ fn clients_of_followers_get_each_entry_and_message_once() {
 /// A checkpoint has no messages, so the listeners would miss some without notice.
 #[test]
 fn a_node_that_catches_up_by_a_checkpoint_disconnects_its_listeners() {
-    let cluster = start(true, &["--checkpoint-log-bytes=100000", "--log-segment-bytes", "65536"]);
+    // After half of this timeout without a leader, the node would disconnect them anyway.
+    let patient = "--write-timeout-ms=600s";
+    let cluster = start(true, &[patient, "--checkpoint-log-bytes=100000", "--log-segment-bytes", "65536"]);
     let leader = cluster.leader();
     let [behind, other] = [leader % 3 + 1, (leader + 1) % 3 + 1];
     let mut subscriber = client(&cluster, behind, "SUBSCRIBE news");

@@ -26,58 +26,67 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::cluster::{Cluster, Process, eventually, require, say};
+use crate::cluster::{Cluster, Process, Setup, eventually, require, say};
 
 const VALUE_BYTES: usize = 128;
 
-#[test]
-fn clients_of_a_follower_see_a_pause_and_no_error() {
-    require(&["redis-benchmark"]);
-    let values: u64 = if cfg!(debug_assertions) { 20_000 } else { 1_000_000 };
-    let mut cluster = Cluster::start();
-    let leader = cluster.leader();
-    let entry = leader % 3 + 1;
-    let survivors: Vec<usize> = (1..=3).filter(|id| *id != leader).collect();
-    let done = AtomicBool::new(false);
-    let address = cluster.address(entry);
-    let started = Instant::now();
-    let mut load = Load::start(&address, values);
-    let (checked, without_leader) = std::thread::scope(|scope| {
-        let checker = scope.spawn(|| checker::write_until(&done, &address));
-        wait_until_applied(&cluster, entry, values / 4);
-        cluster.kill(leader);
-        let killed = Instant::now();
-        cluster.leader_among(&survivors);
-        let without_leader = killed.elapsed();
-        wait_until_applied(&cluster, entry, values / 2);
-        cluster.run(leader);
-        load.finish();
-        // Wait until the restarted node follows, too.
-        cluster.leader();
-        // A debug load may end after fewer round trips.
-        eventually("the checker to have 21 answers", || {
-            if checker::missing(&mut cluster.client(entry), &[21]).is_empty() { Ok(()) } else { Err("not yet") }
+mod timed {
+    use super::*;
+
+    #[test]
+    fn clients_of_a_follower_see_a_pause_and_no_error() {
+        require(&["redis-benchmark"]);
+        let values: u64 = if cfg!(debug_assertions) { 20_000 } else { 1_000_000 };
+        // The load itself can delay a write beyond the default timeout.
+        let arguments = vec!["--write-timeout-ms=60s".to_owned()];
+        let mut cluster = Cluster::start_with(Setup { arguments, ..Setup::timed() });
+        let leader = cluster.leader();
+        let entry = leader % 3 + 1;
+        let survivors: Vec<usize> = (1..=3).filter(|id| *id != leader).collect();
+        let done = AtomicBool::new(false);
+        let address = cluster.address(entry);
+        let started = Instant::now();
+        let mut load = Load::start(&address, values);
+        let (checked, without_leader) = std::thread::scope(|scope| {
+            let checker = scope.spawn(|| checker::write_until(&done, &address));
+            wait_until_applied(&cluster, entry, values / 4);
+            cluster.kill(leader);
+            let killed = Instant::now();
+            cluster.leader_among(&survivors);
+            let without_leader = killed.elapsed();
+            wait_until_applied(&cluster, entry, values / 2);
+            cluster.run(leader);
+            load.finish();
+            // Wait until the restarted node follows, too.
+            cluster.leader();
+            // A debug load may end after fewer round trips.
+            eventually("the checker to have 21 answers", || {
+                if checker::missing(&mut cluster.client(entry), &[21]).is_empty() { Ok(()) } else { Err("not yet") }
+            });
+            done.store(true, Ordering::Relaxed);
+            (checker.join().expect("the checking client does not panic"), without_leader)
         });
-        done.store(true, Ordering::Relaxed);
-        (checker.join().expect("the checking client does not panic"), without_leader)
-    });
-    let seconds = started.elapsed().as_secs_f64();
-    assert!(checked.confirmed.len() > 20, "only {} numbered keys were confirmed", checked.confirmed.len());
-    assert_eq!(checked.errors, Vec::<String>::new(), "the checking client got errors");
-    for id in 1..=3 {
-        let missing = checker::missing(&mut cluster.client(id), &checked.confirmed);
-        assert_eq!(missing, Vec::<u64>::new(), "confirmed writes are missing on node {id}");
-    }
-    cluster.settle();
-    cluster.expect_match();
-    let (confirmed, longest) = (checked.confirmed.len(), checked.longest.as_millis());
-    for line in [
-        format!("redis-benchmark: {values} values of {VALUE_BYTES} bytes in {seconds:.1} s, errors: 0"),
-        format!("checking client: {confirmed} confirmed, errors: 0, missing afterwards on any node: 0"),
-        format!("without a leader: {} ms; longest wait for one confirmation: {longest} ms", without_leader.as_millis()),
-        "state hashes of the three nodes: equal, recomputed from every byte".to_owned(),
-    ] {
-        say(&line);
+        let seconds = started.elapsed().as_secs_f64();
+        assert!(checked.confirmed.len() > 20, "only {} numbered keys were confirmed", checked.confirmed.len());
+        assert_eq!(checked.errors, Vec::<String>::new(), "the checking client got errors");
+        for id in 1..=3 {
+            let missing = checker::missing(&mut cluster.client(id), &checked.confirmed);
+            assert_eq!(missing, Vec::<u64>::new(), "confirmed writes are missing on node {id}");
+        }
+        cluster.settle();
+        cluster.expect_match();
+        let (confirmed, longest) = (checked.confirmed.len(), checked.longest.as_millis());
+        for line in [
+            format!("redis-benchmark: {values} values of {VALUE_BYTES} bytes in {seconds:.1} s, errors: 0"),
+            format!("checking client: {confirmed} confirmed, errors: 0, missing afterwards on any node: 0"),
+            format!(
+                "without a leader: {} ms; longest wait for one confirmation: {longest} ms",
+                without_leader.as_millis()
+            ),
+            "state hashes of the three nodes: equal, recomputed from every byte".to_owned(),
+        ] {
+            say(&line);
+        }
     }
 }
 

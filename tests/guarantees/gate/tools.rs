@@ -7,7 +7,7 @@ use redis::Commands;
 use rustix::process::Signal;
 
 use crate::cluster::http::get;
-use crate::cluster::{Process, benches, cargo, eventually, free_port_block, kv_node};
+use crate::cluster::{Process, Timeouts, benches, cargo, eventually, free_port_block, kv_node};
 
 /// `kv-node cluster` starts three nodes, names ports, leader and status page, stops all with
 /// Ctrl-C, and finds its data again.
@@ -45,6 +45,7 @@ struct Running(Process);
 impl Running {
     fn start(dir: &std::path::Path, port: u16, http_port: u16) -> Running {
         let mut command = Command::new(kv_node());
+        Timeouts::Long.apply(&mut command, 3);
         command.arg("cluster").arg("--dir").arg(dir).args(["--port", &port.to_string()]);
         command.args(["--http-port", &http_port.to_string()]);
         Running(Process::start_supervisor(command.stdin(Stdio::null()).stdout(Stdio::piped())))

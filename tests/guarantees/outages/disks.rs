@@ -47,7 +47,8 @@ mod timed {
 
     #[test]
     fn a_leader_is_elected_although_a_sync_outlasts_the_timeout() {
-        let (mut cluster, dir) = start(Setup::timed(), &[]);
+        // The election takes several of these syncs, and the write has to wait for it.
+        let (mut cluster, dir) = start(Setup::timed(), &["--write-timeout-ms=50s"]);
         let [leader, follower, _] = roles(&cluster);
         std::fs::write(dir.path().join("slow"), "").expect("writable");
         cluster.kill(leader);

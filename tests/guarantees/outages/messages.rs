@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::{ask, connect, roles, start};
-use crate::cluster::Cluster;
 use crate::cluster::resp::{Connection, words};
+use crate::cluster::{Cluster, eventually};
 
 #[test]
 fn a_restarted_node_delivers_no_old_messages() {
@@ -31,6 +31,9 @@ fn a_restarted_node_delivers_no_old_messages() {
     publish(&cluster, leader);
     // The manual allows a second.
     std::thread::sleep(Duration::from_secs(4));
+    eventually("its election timeout", || {
+        cluster.ask(follower).filter(|status| status["role"] != "follower").ok_or("not yet")
+    });
     let mut subscriber = connect(&cluster, follower);
     subscriber.ask("SUBSCRIBE news");
     connect(&cluster, leader).ask("PUBLISH news new");

@@ -1,9 +1,9 @@
 //! With the default settings, a blocking pop loses an element only if its own node dies, and gives
 //! none to two clients. With `--drop-in`, a job outlasts the connections of its worker.
 
-use super::{ask, connect, roles, start};
+use super::{ask, connect, roles, start, start_with};
 use crate::cluster::resp::{Connection, words};
-use crate::cluster::{Cluster, SHORT_WRITE_TIMEOUT, eventually};
+use crate::cluster::{Cluster, SHORT_WRITE_TIMEOUT, Setup, eventually};
 
 fn expect_jobs(cluster: &Cluster, id: usize, expected: &str) {
     eventually("the jobs are in their queue", || {
@@ -81,28 +81,26 @@ fn a_delivered_element_stays_gone_and_a_shutdown_is_no_timeout() {
 /// before must return.
 #[test]
 fn a_job_returns_if_the_node_ends_its_workers_connections() {
-    let mut cluster = start(&["--drop-in"]);
+    // A stall between two requests must not count as the worker's time to record its job.
+    let variables = vec![("KV_TEST_REACTION_MS".to_owned(), "1500".to_owned())];
+    let mut cluster = start_with(Setup { variables, ..Setup::default() }, &["--drop-in"]);
     let [leader, follower, _] = roles(&cluster);
     let mut producer = connect(&cluster, leader);
     assert_eq!(ask(&mut producer, "ACL SETUSER worker on nopass ~* +@all"), "+OK");
 
-    // In one pipeline with the pop, so the copy cannot be deleted before. The attempt is repeated
-    // if this machine has stalled the node between the two requests.
+    // In one pipeline with the pop, so the copy cannot be deleted before.
     let mut interrupt = |cluster: &mut Cluster, job: &str, request: &str| {
-        eventually(request, || {
-            producer.ask("DEL jobs");
-            assert_eq!(ask(&mut producer, &format!("RPUSH jobs {job}")), ":1");
-            let [mut popper, _recorder] = [(); 2].map(|()| log_in(cluster, follower));
-            popper.send(&[words("BRPOP jobs 0"), words(request)]);
-            assert_eq!(popper.receive().items()[1].text().as_deref(), Some(job));
-            if request == "SHUTDOWN" {
-                cluster.wait(follower);
-                cluster.run(follower);
-                cluster.await_writes(follower);
-            }
-            let returned = ask(&mut producer, "BRPOP jobs 5");
-            if returned.contains(job) { Ok(()) } else { Err(format!("the job is lost: {returned}")) }
-        });
+        assert_eq!(ask(&mut producer, &format!("RPUSH jobs {job}")), ":1");
+        let [mut popper, _recorder] = [(); 2].map(|()| log_in(cluster, follower));
+        popper.send(&[words("BRPOP jobs 0"), words(request)]);
+        assert_eq!(popper.receive().items()[1].text().as_deref(), Some(job));
+        if request == "SHUTDOWN" {
+            cluster.wait(follower);
+            cluster.run(follower);
+            cluster.await_writes(follower);
+        }
+        let returned = ask(&mut producer, "BRPOP jobs 30");
+        assert!(returned.contains(job), "the job is lost after {request}: {returned}");
     };
     interrupt(&mut cluster, "killed", "CLIENT KILL USER worker");
     interrupt(&mut cluster, "stopped", "SHUTDOWN");
@@ -112,7 +110,7 @@ fn a_job_returns_if_the_node_ends_its_workers_connections() {
     assert_eq!(ask(&mut other, "RPUSH jobs once"), ":1");
     popper.send(&["BRPOP jobs 0", "CLIENT KILL USER default", "QUIT"].map(words));
     other.await_end();
-    assert_eq!(ask(&mut connect(&cluster, leader), "BRPOP jobs 1.5"), "*-1");
+    assert_eq!(ask(&mut connect(&cluster, leader), "BRPOP jobs 3"), "*-1");
 }
 
 /// Behind a load balancer, a worker has connections to several nodes, and drops all of them when

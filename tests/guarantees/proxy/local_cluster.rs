@@ -10,10 +10,11 @@ use rustix::process::Signal;
 use super::ask;
 use crate::cluster::certificates::{Authority, Validity};
 use crate::cluster::resp::Connection;
-use crate::cluster::{Process, eventually, free_port, free_port_block, kv_node, loopback};
+use crate::cluster::{Process, Timeouts, eventually, free_port, free_port_block, kv_node, loopback};
 
 fn cluster_command(dir: &Path, proxy_port: u16) -> Command {
     let mut command = Command::new(kv_node());
+    Timeouts::Long.apply(&mut command, 1);
     command.args(["cluster", "--nodes=1", &format!("--port={}", free_port_block())]);
     command.arg(format!("--proxy-port={proxy_port}")).current_dir(dir);
     command

@@ -221,7 +221,10 @@ fn role_changes_and_warnings(cluster: &Cluster) -> String {
 
 fn run(seed: u64, count: usize) {
     say(&format!("KV_SEED={seed}"));
-    let arguments = format!("--max-memory=64mb --max-request-memory=64mb --write-timeout-ms={}", PATIENCE.as_millis());
+    // No command may hold a node up for as long as this election timeout.
+    let timeouts =
+        format!("--election-timeout-ms=1500 --script-timeout-ms=5s --write-timeout-ms={}", PATIENCE.as_millis());
+    let arguments = format!("--max-memory=64mb --max-request-memory=64mb {timeouts}");
     let arguments = arguments.split(' ').map(str::to_owned).collect();
     let mut cluster =
         Cluster::start_with(Setup { arguments, memory_cap_bytes: Some(MEMORY_CAP_BYTES), ..Setup::default() });

@@ -8,7 +8,7 @@ use rustix::process::Signal;
 use tempfile::TempDir;
 
 use super::image::Image;
-use crate::cluster::{Process, eventually, free_port, kv_node, say};
+use crate::cluster::{Process, Timeouts, eventually, free_port, kv_node, say};
 
 /// What a package says of one node.
 pub(crate) struct Container {
@@ -54,6 +54,7 @@ impl Nodes {
     /// `kv-node` with the variables of a container.
     fn command(&self, number: usize, arguments: &[String]) -> Command {
         let mut command = Command::new(kv_node());
+        Timeouts::Long.apply(&mut command, self.containers.len());
         command.args(arguments.iter().map(|word| self.here(number, word))).stdin(Stdio::null());
         // Those of the container go before those of the image.
         let variables = self.image.variables.iter().chain(&self.containers[number].variables);

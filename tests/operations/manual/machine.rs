@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process_group};
 
-use crate::cluster::{PATIENCE, free_port, free_port_block, kv_node, say};
+use crate::cluster::{PATIENCE, Timeouts, free_port, free_port_block, kv_node, say};
 
 /// What a shell does before the commands of a page. `kv-node serve` and `cluster` go on until they
 /// are stopped, so a reader has them in another terminal, and goes on when they say that they run.
@@ -129,6 +129,7 @@ impl<'a> Terminal<'a> {
         std::fs::create_dir_all(home.join("settings")).expect("made");
         let mut shell = Command::new("bash");
         shell.args(["--noprofile", "--norc"]).current_dir(home).env("PROGRAM", kv_node());
+        Timeouts::Long.apply(&mut shell, 3);
         // Small files and short times, so that nobody waits.
         shell.envs([("KV_LOG_SEGMENT_BYTES", "4mb"), ("KV_ARCHIVE_INTERVAL", "200ms")]);
         shell.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).process_group(0);

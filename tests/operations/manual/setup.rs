@@ -9,7 +9,7 @@ use tempfile::TempDir;
 
 use super::home;
 use super::pages::Page;
-use crate::cluster::{PATIENCE, eventually, kv_node, require, say};
+use crate::cluster::{PATIENCE, Timeouts, eventually, kv_node, require, say};
 
 /// The sections of the setup reference that need a cluster from `kv-node init`.
 pub(super) const OF_INIT: [&str; 3] = ["HAProxy and Prometheus", "Add a node", "Renew the certificates"];
@@ -56,8 +56,7 @@ impl Network {
         ));
         // Small files and short times, so that the test need not wait.
         command.envs([("KV_LOG_SEGMENT_BYTES", "4mb"), ("KV_ARCHIVE_INTERVAL", "200ms"), ("SHELL", "/bin/bash")]);
-        // Most commands get one attempt, which must outlast a stall of the machine.
-        command.env("KV_WRITE_TIMEOUT_MS", "50000");
+        Timeouts::Long.apply(&mut command, 3);
 
         let output = command.stdin(Stdio::null()).output().expect("nsenter is installed");
         let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();

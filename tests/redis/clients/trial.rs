@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-use crate::cluster::{Process, eventually, free_port_block, kv_node, require};
+use crate::cluster::{Process, Timeouts, eventually, free_port_block, kv_node, require};
 
 /// Makes certificates in a directory whose name needs quotes.
 fn cert(home: &Path, arguments: &[&str]) -> Output {
@@ -36,6 +36,7 @@ impl Trial {
     fn start(home: &Path, command: &str) -> Trial {
         let port = free_port_block();
         let mut shell = Command::new("sh");
+        Timeouts::Long.apply(&mut shell, 3);
         shell.args(["-c", &format!("exec {command} --dir data --port {port}")]).current_dir(home);
         shell.envs([("KV_HTTP", "127.0.0.1:1"), ("KV_JOIN", "true"), ("KV_ADVERTISE", "nowhere:1")]);
         shell.env("KV_HTTP_LISTEN", "127.0.0.1:1");

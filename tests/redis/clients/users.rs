@@ -119,9 +119,8 @@ fn a_follower_that_was_cut_off_lets_nothing_slip_in() {
         waiting.into_iter().map(|one| one.join().expect("no panic")).collect::<Vec<_>>()
     });
     for (request, reply) in requests.iter().zip(replies) {
-        // Without a leader in time, the request is refused as well.
         let error = reply.expect_err("it must not run");
-        assert!(["NOPERM", "CLUSTERDOWN"].contains(&error.code().unwrap_or_default()), "{request:?}: {error}");
+        assert_eq!(error.code(), Some("NOPERM"), "{request:?}: {error}");
     }
     let value: String = cmd("GET").arg("key").query(&mut cluster.client(leader)).expect("readable");
     assert_eq!(value, "before");

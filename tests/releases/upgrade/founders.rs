@@ -39,7 +39,7 @@ fn found_beside(old: Release) {
         let mut cluster = Cluster::prepare(Setup::default());
         cluster.run_program(old_id, &old.kv_node(), &[]);
         for id in (1..=3).filter(|id| *id != old_id) {
-            cluster.run_with(id, &[options, &["--election-timeout-ms=4000"]].concat());
+            cluster.run_with(id, &[options, &["--election-timeout-ms=7000"]].concat());
         }
         let level = store_level(&cluster, 2, "[maxmemory 1073741824]");
         let is_held = options.contains(&"--hold-upgrade");

@@ -483,7 +483,9 @@ pub fn require(programs: &[&str]) {
 
 /// Fails a test that lacks a tool.
 pub fn missing(tool: &str) -> ! {
-    panic!("{tool} is missing: run .ci/setup to install it, or `cargo test --workspace`, which needs no tools")
+    panic!(
+        "{tool} is missing: run `.ci/setup nightly` to install it, or `cargo test --workspace`, which needs no tools"
+    )
 }
 
 #[expect(clippy::print_stderr, reason = "tests report to the terminal")]

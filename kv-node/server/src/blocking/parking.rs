@@ -102,7 +102,7 @@ impl Parking {
                 self.leases().news.notified().await;
                 let until = Instant::now();
                 // One entry then deletes many.
-                sleep(REACTION_TIME).await;
+                sleep(*REACTION_TIME).await;
                 if self.is_at_least_once {
                     self.release_recorded(until).await;
                 } else {
@@ -154,13 +154,13 @@ impl Parking {
 
     /// Waits for the workers whose copies may be gone although they have not gone on.
     async fn await_slow_workers(&self) {
-        let is_slow = |one: &Arc<Connection>| may_be_recording(one) && one.idle() >= REACTION_TIME;
+        let is_slow = |one: &Arc<Connection>| may_be_recording(one) && one.idle() >= *REACTION_TIME;
         let mut slow = self.connections.all();
         slow.retain(is_slow);
         // A worker that goes on may fetch its next job between two looks.
         let until = Instant::now() + DRAIN_TIME;
         while !slow.is_empty() && Instant::now() < until {
-            sleep(REACTION_TIME).await;
+            sleep(*REACTION_TIME).await;
             slow.retain(is_slow);
         }
     }

@@ -17,12 +17,13 @@
 
 use std::collections::{HashMap, HashSet};
 use std::mem;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_node_util::test_times::time_for_tests;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -35,7 +36,8 @@ pub(crate) const THROUGH_PROXY: &[u8] = b"parked:\0\0\0\0\0\0\0\0";
 
 /// The time that a worker has to record its job, as Celery does with its next write, or to notice
 /// that one of its connections has ended.
-pub(crate) const REACTION_TIME: Duration = Duration::from_millis(20);
+pub(crate) static REACTION_TIME: LazyLock<Duration> =
+    LazyLock::new(|| time_for_tests("KV_TEST_REACTION_MS").unwrap_or(Duration::from_millis(20)));
 /// For so long after the loss of a member, that may be why a connection ends.
 const LOSS_TIME: Duration = Duration::from_secs(5);
 /// How long a copy then waits for its connection to go on. A load balancer needs 3.6 seconds to
@@ -190,7 +192,7 @@ impl PopLeases {
         let mut book = self.book.lock();
         let now = Instant::now();
         book.abandon(|delivery| delivery.user == user);
-        book.interruptions.retain(|_, at| now < *at + REACTION_TIME);
+        book.interruptions.retain(|_, at| now < *at + *REACTION_TIME);
         book.interruptions.insert(user, now);
     }
 
@@ -254,7 +256,7 @@ impl PopLease {
         let mut book = self.leases.book.lock();
         let now = Instant::now();
         book.held.remove(&name);
-        let is_interrupted = book.interruptions.get(&user).is_some_and(|at| now < *at + REACTION_TIME);
+        let is_interrupted = book.interruptions.get(&user).is_some_and(|at| now < *at + *REACTION_TIME);
         if is_at_least_once(&name) && (is_interrupted || book.stopping_count > 0) {
             book.has_abandoned = true;
             return;
@@ -300,7 +302,7 @@ mod tests {
         leases.interrupt("ada".into());
         deliver("parked:after", "ada");
         deliver("popped:after", "ada");
-        tokio::time::advance(REACTION_TIME).await;
+        tokio::time::advance(*REACTION_TIME).await;
         deliver("parked:later", "ada");
         let mut kept = leases.settle_until(Instant::now());
         kept.sort();
@@ -347,10 +349,10 @@ mod tests {
 
         leases.note_lost_member();
         deliver("parked:running");
-        tokio::time::advance(REACTION_TIME).await;
+        tokio::time::advance(*REACTION_TIME).await;
         deliver("parked:fresh");
         assert!(deleted().is_empty());
-        leases.lift_holds(REACTION_TIME);
+        leases.lift_holds(*REACTION_TIME);
         leases.begin_stop();
         assert_eq!(deleted(), ["parked:running"], "a stop returns only the fresh one");
     }

@@ -523,7 +523,7 @@ async fn a_stop_waits_only_for_a_slow_worker_that_has_not_gone_on() {
             worker.expect("+PONG\r\n").await;
         }
         let connection = node.connections.get(1).expect("it is open");
-        until(|| connection.idle() >= REACTION_TIME).await;
+        until(|| connection.idle() >= *REACTION_TIME).await;
         if has_gone_on {
             assert!(node.parking.begin_stop().now_or_never().is_some());
         } else {
