@@ -10,7 +10,7 @@
 #[path = "../../tests/support/cluster/mod.rs"]
 mod kit;
 mod load;
-#[path = "../shared/timing.rs"]
+#[path = "../../benches/shared/timing.rs"]
 mod timing;
 
 use std::path::Path;
