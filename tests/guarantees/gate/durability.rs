@@ -13,8 +13,8 @@ fn short_write_timeout() -> Vec<String> {
     vec!["--write-timeout-ms".into(), "2000".into()]
 }
 
-/// Repeats a write that this short timeout has ended, for example while a node opens its session.
-fn confirm(client: &mut redis::Connection, key: &str, value: &str) {
+/// Sets a key through a node that may not have a session yet, which can take longer than that.
+fn set_first(client: &mut redis::Connection, key: &str, value: &str) {
     eventually("a confirmed write", || client.set::<_, _, ()>(key, value));
 }
 
@@ -26,9 +26,9 @@ fn no_majority_no_confirmation() {
     let leader = cluster.leader();
     let (one, two) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     let mut client = cluster.client(leader);
-    confirm(&mut client, "before", "confirmed");
+    set_first(&mut client, "before", "confirmed");
     cluster.kill(one);
-    confirm(&mut client, "with two", "confirmed");
+    let _: () = client.set("with two", "confirmed").expect("two of three confirm");
     cluster.kill(two);
     for attempt in 0..3 {
         let error = client.set::<_, _, ()>(format!("alone {attempt}"), "x").expect_err("one of three confirms nothing");
@@ -38,7 +38,7 @@ fn no_majority_no_confirmation() {
     assert_eq!(read.code(), Some("CLUSTERDOWN"), "{read}");
     cluster.run(one);
     cluster.leader_among(&[leader, one]);
-    confirm(&mut cluster.client(one), "after", "confirmed");
+    set_first(&mut cluster.client(one), "after", "confirmed");
     cluster.run(two);
     cluster.leader();
     for id in 1..=3 {
@@ -62,9 +62,9 @@ fn cut_off_follower_catches_up() {
     cluster.cut(follower, leader);
     cluster.cut(follower, third);
     let mut client = cluster.client(leader);
-    confirm(&mut client, "first", "confirmed");
+    set_first(&mut client, "first", "confirmed");
     for key in 0..200 {
-        confirm(&mut client, &format!("key {key}"), &key.to_string());
+        let _: () = client.set(format!("key {key}"), key).expect("two of three confirm");
     }
     let mut isolated = cluster.client(follower);
     let stale = isolated.get::<_, Option<u64>>("key 0").expect_err("an isolated node cannot know the current value");
@@ -93,12 +93,12 @@ fn cut_off_leader_confirms_nothing() {
     let old = cluster.leader();
     let others: Vec<usize> = (1..=3).filter(|id| *id != old).collect();
     let mut client = cluster.client(old);
-    confirm(&mut client, "contested", "before");
+    set_first(&mut client, "contested", "before");
     others.iter().for_each(|other| cluster.cut(old, *other));
     let tail = client.set::<_, _, ()>("tail", "never confirmed").expect_err("an isolated leader confirms nothing");
     assert_eq!(tail.code(), Some("UNKNOWN"), "it had been appended: {tail}");
     let new = cluster.leader_among(&others);
-    confirm(&mut cluster.client(new), "contested", "after");
+    set_first(&mut cluster.client(new), "contested", "after");
     let stale = client.get::<_, Option<String>>("contested").expect_err("it must not return an old value");
     assert_eq!(stale.code(), Some("CLUSTERDOWN"), "{stale}");
     others.iter().for_each(|other| cluster.heal(old, *other));
@@ -108,7 +108,7 @@ fn cut_off_leader_confirms_nothing() {
         assert_eq!(client.get::<_, Option<String>>("contested").expect("readable").as_deref(), Some("after"));
         assert_eq!(client.get::<_, Option<String>>("tail").expect("readable"), None, "the tail is gone on node {id}");
     }
-    confirm(&mut cluster.client(old), "tail", "forwarded by the old leader");
+    let _: () = cluster.client(old).set("tail", "through the old leader").expect("it forwards writes as a follower");
     cluster.settle();
     cluster.expect_match();
 }
