@@ -26,7 +26,7 @@ fn parse(text: &str) -> Result<BTreeMap<String, String>, String> {
         let (name, value) = assignment.ok_or_else(|| format!("line {number} is not of the form NAME=VALUE"))?;
         let name = name.trim().to_ascii_uppercase();
         if name.starts_with(PREFIX) {
-            variables.insert(name, unquote(value.trim()).to_owned());
+            variables.insert(name, value_in(value).to_owned());
         }
     }
 
@@ -36,9 +36,30 @@ fn parse(text: &str) -> Result<BTreeMap<String, String>, String> {
     Ok(variables)
 }
 
-fn unquote(value: &str) -> &str {
-    let within = |quote: char| value.strip_prefix(quote)?.strip_suffix(quote);
-    within('"').or_else(|| within('\'')).unwrap_or(value)
+/// The value in the rest of a line, without its quotes and without a comment behind it. As in a
+/// shell, `#` begins a comment only after a space and outside of quotes.
+fn value_in(rest: &str) -> &str {
+    let trimmed = rest.trim();
+    for quote in ['"', '\''] {
+        let Some(inner) = trimmed.strip_prefix(quote) else { continue };
+        let is_end =
+            |after: &str| after.is_empty() || comment_start(after).is_some_and(|at| after[..at].trim().is_empty());
+        if let Some((end, _)) = inner.match_indices(quote).find(|(at, _)| is_end(&inner[at + 1..])) {
+            return &inner[..end];
+        }
+    }
+    rest[..comment_start(rest).unwrap_or(rest.len())].trim()
+}
+
+fn comment_start(text: &str) -> Option<usize> {
+    text.match_indices('#').map(|(at, _)| at).find(|at| text[..*at].ends_with(char::is_whitespace))
+}
+
+/// A line from which [`read`] gets this value again.
+pub fn line(name: &str, value: &str) -> String {
+    let forms = [value.to_owned(), format!("'{value}'"), format!("\"{value}\"")];
+    let form = forms.iter().find(|form| value_in(form) == value).unwrap_or(&forms[0]);
+    format!("{name}={form}\n")
 }
 
 #[cfg(test)]
@@ -50,6 +71,23 @@ mod tests {
         let text = "# S3\r\nexport AWS_REGION = \"eu\"\r\n\r\nKV_LOG=debug\r\naws_secret_access_key='a=b#c'";
         let expected = [("AWS_REGION", "eu"), ("AWS_SECRET_ACCESS_KEY", "a=b#c")];
         assert_eq!(parse(text), Ok(expected.map(|(name, value)| (name.to_owned(), value.to_owned())).into()));
+    }
+
+    #[test]
+    fn a_comment_is_no_part_of_a_value() {
+        for (rest, expected) in [
+            ("eu-central-1 # Frankfurt", "eu-central-1"),
+            ("eu\t#it's near", "eu"),
+            (" # not set", ""),
+            ("a#b", "a#b"),
+            ("#a", "#a"),
+            ("'a # b' # 'rotated'", "a # b"),
+            ("\"it's # so\"", "it's # so"),
+            ("'a'b'", "a'b"),
+        ] {
+            assert_eq!(parse(&format!("AWS_A={rest}")).unwrap()["AWS_A"], expected, "{rest}");
+            assert_eq!(parse(&line("AWS_A", expected)).unwrap()["AWS_A"], expected, "{rest}");
+        }
     }
 
     #[test]

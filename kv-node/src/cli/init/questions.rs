@@ -94,7 +94,7 @@ pub(super) fn complete(args: &InitArgs) -> Result<Answers, InitError> {
 /// The variables of S3 in a file, as the file of a node has them.
 fn read_archive_env(path: &Path) -> Result<String, InitError> {
     let variables = env_file::read(path).map_err(InitError::of_file(path))?;
-    let lines: Vec<String> = variables.iter().map(|(name, value)| format!("{name}={value}\n")).collect();
+    let lines: Vec<String> = variables.iter().map(|(name, value)| env_file::line(name, value)).collect();
     Ok(lines.concat())
 }
 
