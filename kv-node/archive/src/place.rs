@@ -237,6 +237,15 @@ impl Location {
         }
     }
 
+    /// Whether a deletion only hides an object behind a delete marker. That is known after a PUT.
+    pub(crate) fn is_versioned(&self) -> bool {
+        match &*self.store {
+            Store::Directory(_) => false,
+            #[cfg(feature = "s3")]
+            Store::Bucket(bucket) => bucket.is_versioned(),
+        }
+    }
+
     /// Writes a small object that belongs to no cluster. Returns its name, which is also its
     /// content.
     pub async fn put_probe(&self) -> Result<String, object_store::Error> {

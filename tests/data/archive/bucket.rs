@@ -29,6 +29,8 @@ type Rule = Box<dyn FnMut(&Request) -> Option<Fault> + Send>;
 pub(super) struct State {
     pub(super) objects: BTreeMap<String, Vec<u8>>,
     pub(super) requests: Vec<Request>,
+    /// Whether a PUT returns the id of a version.
+    pub(super) is_versioned: bool,
     rule: Option<Rule>,
 }
 
@@ -199,7 +201,7 @@ impl State {
             ("PUT", Some(_)) if request.headers.contains_key("if-none-match") => refusal(412, "PreconditionFailed"),
             ("PUT", _) => {
                 self.objects.insert(request.key.clone(), body);
-                success("")
+                (200, if self.is_versioned { "x-amz-version-id: 1\r\n" } else { "" }.to_owned(), Vec::new())
             }
             ("DELETE", _) => {
                 self.objects.remove(&request.key);

@@ -192,3 +192,18 @@ fn foreign_objects_are_ignored() {
     archived(&cluster, &[1], &state["index"]);
     expect_restored(ARCHIVE, &bucket.variables(), &state);
 }
+
+#[test]
+fn a_quiet_cluster_leaves_no_delete_markers_in_a_versioned_bucket() {
+    let bucket = Bucket::start();
+    bucket.state().is_versioned = true;
+    let _cluster = start_one(&[&["--archive", ARCHIVE], &OPTIONS[..]].concat(), &bucket.variables());
+
+    // In other buckets, the third record deletes the first.
+    eventually("four records of the quiet time", || {
+        let count = bucket.state().objects.keys().filter(|name| name.contains("/quiet/")).count();
+        if count >= 4 { Ok(()) } else { Err(count) }
+    });
+    let deletes = |request: &&Request| matches!(&*request.method, "DELETE" | "POST");
+    assert_eq!(bucket.state().requests.iter().filter(deletes).count(), 0);
+}

@@ -8,7 +8,7 @@
 //! | bulk delete | one request for 1,000 objects | one request for each |
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -34,6 +34,8 @@ pub(super) struct Bucket {
     plain_store: AmazonS3,
     /// The form of PUT that has worked last.
     put_form: AtomicUsize,
+    /// Whether the last PUT has returned the id of a version.
+    is_versioned: AtomicBool,
     prefix: Path,
     /// Release 0.1.1 percent-encodes `~`, non-ASCII letters and some punctuation in a prefix.
     encoded_prefix: Path,
@@ -65,8 +67,9 @@ impl Bucket {
         // Only the encoded form can have control characters, `.` and `..`.
         let prefix = Path::parse(segments.join("/")).unwrap_or_else(|_| encoded_prefix.clone());
         let put_form = AtomicUsize::new(0);
+        let is_versioned = AtomicBool::new(false);
         let encoded_clusters = OnceCell::new();
-        Ok(Bucket { store, plain_store, put_form, prefix, encoded_prefix, encoded_clusters })
+        Ok(Bucket { store, plain_store, put_form, is_versioned, prefix, encoded_prefix, encoded_clusters })
     }
 
     pub(super) async fn put(&self, name: &str, object: Bytes) -> Result<()> {
@@ -80,10 +83,19 @@ impl Bucket {
                 // Servers also say so while an earlier request for the object is under way.
                 Err(Error::AlreadyExists { .. }) => return store.head(&path).await.map(drop),
                 Err(error) if is_unsupported(&error) => drop(refusal.get_or_insert(error)),
-                written => return written.map(|_| self.put_form.store(form, Relaxed)),
+                Err(error) => return Err(error),
+                Ok(written) => {
+                    self.put_form.store(form, Relaxed);
+                    self.is_versioned.store(written.version.is_some(), Relaxed);
+                    return Ok(());
+                }
             }
         }
         Err(refusal.expect("each form was refused"))
+    }
+
+    pub(super) fn is_versioned(&self) -> bool {
+        self.is_versioned.load(Relaxed)
     }
 
     pub(super) async fn get(&self, name: &str) -> Result<Bytes> {
