@@ -109,6 +109,10 @@ impl Browser {
     }
 
     pub(crate) fn open(&mut self, port: u16, path: &str, look: Look) {
+        self.open_url(&format!("http://127.0.0.1:{port}{path}"), look);
+    }
+
+    pub(crate) fn open_url(&mut self, url: &str, look: Look) {
         let size = json!({ "width": look.width, "height": 900, "deviceScaleFactor": 1, "mobile": look.width < 600 });
         self.call("Emulation.setDeviceMetricsOverride", size);
         let scheme = json!({ "features": [{ "name": "prefers-color-scheme", "value": look.scheme }] });
@@ -116,7 +120,7 @@ impl Browser {
 
         // Chromium gives up a navigation when any network interface changes, and does not retry.
         eventually("the page", || {
-            let result = self.call("Page.navigate", json!({ "url": format!("http://127.0.0.1:{port}{path}") }));
+            let result = self.call("Page.navigate", json!({ "url": url }));
             if result["errorText"].is_null() { Ok(()) } else { Err(result) }
         });
     }

@@ -259,4 +259,8 @@ fn the_page_asks_for_the_password() {
     browser.type_text("s\u{e9}cret");
     browser.press("Enter", 13, "\r");
     browser.wait_for("Node 1 is leader");
+
+    let mut browser = Browser::start();
+    browser.open_url(&format!("http://default:s%C3%A9cret@127.0.0.1:{port}/"), DESKTOP);
+    browser.wait_for("Node 1 is leader");
 }
