@@ -310,12 +310,32 @@ fn a_move_is_finished_although_both_leaders_are_killed() {
 }
 
 #[test]
+fn a_move_that_would_evict_keys_is_refused() {
+    let cluster = Sharded::start(&[1, 1]);
+    assert_eq!(cluster.ask(0, 0, "CONFIG SET maxmemory 1mb maxmemory-policy allkeys-lru"), "+OK");
+    for (shard, tag) in [(0, "b"), (1, "a")] {
+        for number in 0..6 {
+            assert_eq!(cluster.ask(shard, 0, &format!("SETRANGE {{{tag}}}{number} 99999 x")), ":100000");
+        }
+    }
+
+    // One slot has all keys of its shard, so the number of slots says nothing about a move.
+    for words in ["shard remove 2 --dry-run", "shard remove 2", &format!("shard move {SLOT} --to 2")] {
+        let refusal = cluster.try_command(words).expect_err(words);
+        assert!(refusal.contains("the move does not fit") && refusal.contains("--allow-eviction"), "{refusal}");
+    }
+    cluster.command("shard move 4000-8191 --to 2 --dry-run");
+    assert_eq!([0, 1].map(|shard| cluster.ask(shard, 0, "DBSIZE")), [":6"; 2]);
+    cluster.command("shard remove 2 --allow-eviction --dry-run");
+}
+
+#[test]
 fn a_move_that_does_not_fit_is_rolled_back() {
     let cluster = Sharded::start(&[1, 1]);
     fill(&cluster, 0);
     let before = contents(&cluster, 0);
     assert_eq!(cluster.ask(1, 0, "CONFIG SET maxmemory 60kb"), "+OK");
-    let refusal = cluster.try_command(&format!("shard move {SLOT} --to 2")).expect_err("it does not fit");
+    let refusal = cluster.try_command(&format!("shard move {SLOT} --to 2 --allow-eviction")).expect_err("no room");
     assert!(refusal.contains("was rolled back: the target has reached its memory limit"), "{refusal}");
     cluster.expect_soon(1, 0, "DBSIZE", ":0");
     assert_eq!(contents(&cluster, 0), before);

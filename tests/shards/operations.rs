@@ -1,12 +1,13 @@
 //! `kv-node shard`, and backups across moves.
 
 use std::path::Path;
+use std::process::Command;
 
 use serde_json::json;
 
 use super::moves::SLOT;
 use super::{KEYS, Sharded, shown};
-use crate::cluster::{eventually, run_kv_node};
+use crate::cluster::{Process, eventually, kv_node, run_kv_node};
 
 impl Sharded {
     /// Replaces a shard of one node by a backup or an archive, and starts it.
@@ -214,4 +215,24 @@ fn users_that_are_restored_with_one_shard_reach_the_others() {
         (0..2).for_each(|shard| assert_eq!(cluster.ask(shard, 0, "ACL SETUSER last"), "+OK"));
         (0..2).for_each(|shard| cluster.expect_soon(shard, 0, "AUTH ada secret", "+OK"));
     }
+}
+
+#[test]
+fn an_interrupted_add_says_what_it_waits_for_and_leaves_no_shard() {
+    let mut cluster = Sharded::prepare(&[1, 1, 1]);
+    (0..2).for_each(|shard| cluster.run_with(shard, 0, &cluster.shard_options(shard, 2)));
+    cluster.expect_soon(0, 0, "SET b b", "+OK");
+
+    let log = cluster.dir.path().join("add.log");
+    let peer = format!("3=127.0.0.1:{}", cluster.nodes[2][0].peer_port);
+    let mut add = Command::new(kv_node());
+    let adding = Process::start_logged(add.args(["shard", "add", &peer, "--addr", &cluster.address(0, 0)]), &log);
+    eventually("the reason of the wait", || {
+        let printed = std::fs::read_to_string(&log).expect("readable");
+        if printed.contains("shard 3 does not answer at 127.0.0.1:") { Ok(()) } else { Err(printed) }
+    });
+    drop(adding);
+
+    assert_eq!(cluster.status(0, 0)["registered"], json!([1, 2]));
+    eventually("a check that passes", || cluster.try_command("shard status --check"));
 }

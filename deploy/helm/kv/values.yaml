@@ -164,6 +164,8 @@ membership:
   hook: true
   # Time limit of each Job. Keep it below Helm's --timeout, and raise both to move much data.
   deadlineSeconds: 270
+  # Let the Jobs move slots whose keys do not fit below maxmemory of the target, which then evicts keys.
+  allowEviction: false
 
 rollout:
   # Two Jobs restart one shard after the other, and start with a shard only when that keeps its quorum, also in a rollback

@@ -62,8 +62,9 @@ spec:
 {{- $higher := untilStep $shardsMax (int .Values.shards) -1 }}
 {{- $before := list }}
 {{- $after := list }}
+{{- $moving := ternary (list "--allow-eviction") (list) (not (empty .Values.membership.allowEviction)) }}
 {{- range $higher }}
-{{- $args := list "shard" "remove" (printf "$(SHARD_%d)" .) }}
+{{- $args := concat (list "shard" "remove" (printf "$(SHARD_%d)" .)) $moving }}
 {{- /* An upgrade can fail before it has added its shard. */}}
 {{- if not (include "kv.hasEarlierImage" $) }}
 {{- $args = append $args "--if-exists" }}
@@ -80,7 +81,7 @@ spec:
 {{- $args = list "shard" "add" (include "kv.shardPeers" $shard) }}
 {{- $after = append $after (dict "name" (printf "add-%v" .) "through" 1 "args" $args) }}
 {{- end }}
-{{- $after = append $after (dict "name" "rebalance" "through" 1 "args" (list "shard" "rebalance")) }}
+{{- $after = append $after (dict "name" "rebalance" "through" 1 "args" (concat (list "shard" "rebalance") $moving)) }}
 {{- with $higher }}
 apiVersion: v1
 kind: ConfigMap

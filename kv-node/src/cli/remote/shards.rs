@@ -13,6 +13,7 @@ use thiserror::Error;
 
 use super::access::Access;
 use super::client::{Client, ClientError};
+use crate::cli::print_error;
 
 /// Longer than a node waits for a leader, or for other shards.
 pub(crate) const ANSWER_TIME_MAX: Duration = Duration::from_secs(15);
@@ -21,6 +22,8 @@ const STATUS_TIME_MAX: Duration = Duration::from_secs(3);
 const PATIENCE: Duration = Duration::from_secs(60);
 /// How long a shard may take to hear that it has got a seat.
 const ADMISSION_TIME_MAX: Duration = Duration::from_secs(10);
+/// A shorter wait, such as that for an election, is not worth a message.
+const SILENT_TIME_MAX: Duration = Duration::from_secs(2);
 pub(crate) const ASK_AGAIN_AFTER: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Error)]
@@ -56,6 +59,25 @@ pub(crate) struct Fleet<'a> {
     pub(crate) strangers: BTreeSet<String>,
     /// The part of `strangers` that makes a check fail.
     pub(crate) conflicts: BTreeSet<String>,
+}
+
+/// Tells the operator what a command waits for, once that takes noticeably long.
+struct Waiting {
+    since: Instant,
+    told: BTreeSet<String>,
+}
+
+impl Waiting {
+    fn new() -> Waiting {
+        Waiting { since: Instant::now(), told: BTreeSet::new() }
+    }
+
+    fn because(&mut self, reason: String) {
+        if self.since.elapsed() >= SILENT_TIME_MAX && !self.told.contains(&reason) {
+            print_error(format_args!("waiting for up to {} s: {reason}", PATIENCE.as_secs()));
+            self.told.insert(reason);
+        }
+    }
 }
 
 fn ask(address: &str, access: &Access) -> Result<ShardStatus, ClientError> {
@@ -183,6 +205,7 @@ impl<'a> Fleet<'a> {
     /// The same, but it waits for an election or a start.
     pub(crate) fn await_status(&mut self, shard: u64) -> Result<ShardStatus, ShardError> {
         let started = Instant::now();
+        let mut waiting = Waiting::new();
         while started.elapsed() < PATIENCE {
             if let Some(status) = self.status(shard) {
                 return Ok(status);
@@ -190,6 +213,7 @@ impl<'a> Fleet<'a> {
             if let Some(error) = self.outside_error(shard).filter(|_| started.elapsed() > ADMISSION_TIME_MAX) {
                 return Err(error);
             }
+            waiting.because(self.outside_error(shard).unwrap_or(ShardError::Unavailable(shard)).to_string());
             sleep(4 * ASK_AGAIN_AFTER);
             // Another shard may know newer addresses.
             let others: Vec<u64> = self.known().filter(|other| *other != shard).collect();
@@ -198,13 +222,31 @@ impl<'a> Fleet<'a> {
         Err(ShardError::Unavailable(shard))
     }
 
+    /// Whether a shard knows this subcommand of `KV.SHARD`. Those of earlier releases lack some.
+    pub(crate) fn knows(&mut self, shard: u64, subcommand: &str) -> Result<bool, ShardError> {
+        let lines = self.order(shard, &["HELP"])?.items().unwrap_or_default();
+        let begins_line = |line: &Frame| matches!(line, Frame::Simple(text) if text.starts_with(subcommand));
+        Ok(lines.iter().any(begins_line))
+    }
+
     /// Sends `KV.SHARD` with these arguments to a shard, until it is accepted or refused for good.
     pub(crate) fn order(&mut self, shard: u64, arguments: &[&str]) -> Result<Frame, ShardError> {
+        self.order_within(shard, arguments, ANSWER_TIME_MAX)
+    }
+
+    /// Like [`Fleet::order`], for a request whose answer may take up to `time_max`.
+    pub(crate) fn order_within(
+        &mut self,
+        shard: u64,
+        arguments: &[&str],
+        time_max: Duration,
+    ) -> Result<Frame, ShardError> {
         let deadline = Instant::now() + PATIENCE;
         let request = [&["KV.SHARD"], arguments].concat();
+        let mut waiting = Waiting::new();
         loop {
             self.await_status(shard)?;
-            let connected = Client::connect_with(&self.addresses[&shard][0], ANSWER_TIME_MAX, self.access);
+            let connected = Client::connect_with(&self.addresses[&shard][0], time_max, self.access);
             match connected.and_then(|mut client| client.call(&request)) {
                 Err(ClientError::Refused { text, .. }) if text.starts_with("ERR ") => {
                     return Err(ShardError::Other(text["ERR ".len()..].to_owned()));
@@ -212,7 +254,10 @@ impl<'a> Fleet<'a> {
                 Err(ClientError::Refused { text, address }) if text.starts_with("NOPERM ") => {
                     return Err(ClientError::Refused { text, address }.into());
                 }
-                Err(_) if Instant::now() < deadline => sleep(4 * ASK_AGAIN_AFTER),
+                Err(error) if Instant::now() < deadline => {
+                    waiting.because(error.to_string());
+                    sleep(4 * ASK_AGAIN_AFTER);
+                }
                 reply => return Ok(reply?),
             }
         }

@@ -4,6 +4,7 @@
 //! the running move is finished, and the same command goes on with the rest.
 
 mod archives;
+mod capacity;
 mod detecting_clients;
 mod growth;
 mod plan;
@@ -23,6 +24,7 @@ use kv_server::shards::moves::progress::Progress;
 use kv_store::Slots;
 use serde_json::json;
 
+use self::capacity::Sizes;
 use self::plan::Move;
 use self::report::Report;
 use super::remote::access::Access;
@@ -147,6 +149,10 @@ struct Moving {
     /// was unsharded.
     #[arg(long)]
     yes: bool,
+    /// Move slots although their keys do not fit below maxmemory of the target. With an eviction
+    /// policy, the target then evicts keys. Without one, the move is rolled back.
+    #[arg(long)]
+    allow_eviction: bool,
     #[command(flatten)]
     cluster: Cluster,
 }
@@ -210,16 +216,22 @@ fn add(cluster: &Cluster, peers: &[(u64, String)]) -> Result<(), ShardError> {
     let mut fleet = cluster.discover()?;
     let shard = one_shard(peers)?;
     let through = fleet.any_available(None)?;
-    if let Err(error) = order_with_peers(&mut fleet, through, "ADD", peers) {
-        let is_reserved =
-            fleet.status(through).and_then(|status| status.ownership).is_some_and(|own| is_reserved(&own, shard));
-        let advice = format!("start it, add it again with the right addresses, or use kv-node shard remove {shard}");
-        return Err(if is_reserved {
-            ShardError::Other(format!("shard {shard} has not answered: {advice}"))
-        } else {
-            error
-        });
+
+    // A seat for a shard that never answers would make every check of the cluster fail.
+    if fleet.knows(through, "PROBE")? {
+        let probed = order_with_peers(&mut fleet, through, "PROBE", peers);
+        probed.map_err(|error| ShardError::Other(format!("nothing was added: {error}")))?;
     }
+    if let Err(error) = order_with_peers(&mut fleet, through, "ADD", peers) {
+        let own = fleet.status(through).and_then(|status| status.ownership);
+        if !own.is_some_and(|own| is_reserved(&own, shard)) {
+            return Err(error);
+        }
+
+        let advice = format!("start it, add it again with the right addresses, or use kv-node shard remove {shard}");
+        return Err(ShardError::Other(format!("shard {shard} has not answered: {advice}")));
+    }
+
     let count = fleet.await_status(shard)?.ownership.map_or(0, |own| own.slots.len());
     let advice = if count == 0 { ": give it some with kv-node shard rebalance" } else { "" };
     print_line(format_args!("shard {shard} is in the cluster, and has {count} slots{advice}"));
@@ -349,11 +361,17 @@ impl Moving {
         for Move { slots, from, to } in plan {
             print_line(format_args!("  {slots} from shard {from} to shard {to}"));
         }
-        let archived = archives::check_targets(fleet, plan, &self.cluster.access);
+        let access = &self.cluster.access;
+        let sizes = Sizes::measure(fleet, if self.allow_eviction { &[] } else { plan }, access)?;
+        sizes.check_room(fleet, plan, access)?;
+
+        let archived = archives::check_targets(fleet, plan, access);
         if let Some(shard) = fleet.undivided.filter(|_| !plan.is_empty()) {
             growth::divide(self, fleet, shard)?;
         }
         for (number, one) in (1..).zip(plan).filter(|_| !self.dry_run) {
+            // Clients may have filled the target meanwhile.
+            sizes.check_room(fleet, std::slice::from_ref(one), access)?;
             let Progress { keys_copied, bytes_sent, paused_ms, .. } = self.move_slots(fleet, one)?;
             let details =
                 paused_ms.map(|ms| format!(": {keys_copied} keys, {}, paused for {ms} ms", HumanBytes(bytes_sent)));
@@ -362,7 +380,7 @@ impl Moving {
             print_line(format_args!("{number} of {}: moved {slots} to shard {}{details}", plan.len(), one.to));
         }
         if !self.dry_run {
-            archives::await_uploads(fleet, &archived, &self.cluster.access);
+            archives::await_uploads(fleet, &archived, access);
         }
         Ok(())
     }

@@ -80,6 +80,28 @@ const SUBCOMMANDS: &[Command] = &[
         ..SHARD
     },
     Command {
+        name: "kv.shard|probe",
+        handling: SHARD.handling.union(Handling::ROUTINE),
+        arity: -4,
+        summary: "Checks that a new shard answers at these peer addresses, and changes nothing.",
+        arguments: &[NUMBER, Argument::string("peer-address").multiple()],
+        run: |client, request| {
+            let (shard, addresses) = parse_peers(request)?;
+            order(client, async move |shards| {
+                seats::check_running(shards.host(), shard, &addresses).await.map(|()| Frame::OK)
+            })
+        },
+        ..SHARD
+    },
+    Command {
+        name: "kv.shard|sizes",
+        handling: SHARD.handling.union(Handling::ROUTINE),
+        complexity: "O(keys)",
+        summary: "Returns the memory of the keys in each slot of this shard, in bytes.",
+        run: sizes,
+        ..SHARD
+    },
+    Command {
         name: "kv.shard|admit",
         arity: -4,
         summary: "Admits a restored shard that was refused, and gives up the keys of its predecessor.",
@@ -197,6 +219,16 @@ fn status(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
     Action::wait(async move {
         let status = ShardStatus::of(&node, &shards).await;
         Ok(Frame::Bulk(serde_json::to_vec(&status).expect("its keys are numbers").into()))
+    })
+}
+
+fn sizes(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
+    let state = shards_of(client)?.host().local();
+    let node = Arc::clone(&client.node);
+    Action::wait(async move {
+        let sizes = node.threads.audits.run(move || orders::bytes_by_slot(&state)).await;
+        let sizes = sizes.map_err(|error| CommandError::other(format!("ERR {error}")))?;
+        Ok(Frame::Array(sizes.into_iter().map(Frame::count).collect()))
     })
 }
 

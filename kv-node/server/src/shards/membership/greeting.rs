@@ -12,6 +12,8 @@ pub(super) struct Answers {
     pub(super) found: Vec<Found>,
     /// Whether a node of release 0.1.3 has answered. It does not say who it is.
     pub(super) has_earlier_release: bool,
+    /// Why the first of the silent addresses has not answered.
+    pub(super) failure: Option<Failure>,
 }
 
 /// A Raft cluster that has answered.
@@ -43,7 +45,7 @@ pub(super) async fn greet_as(host: &dyn Host, card: Option<Card>, addresses: &[S
                 answers.add(address, greeting);
             }
             Ok(None) => answers.has_earlier_release = true,
-            Err(_) => {}
+            Err(failure) => drop(answers.failure.get_or_insert(failure)),
         }
     }
     answers

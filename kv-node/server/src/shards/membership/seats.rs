@@ -63,6 +63,24 @@ pub(crate) async fn add(host: &dyn Host, shard: u64, addresses: &[String]) -> Re
     }
 }
 
+/// An error while [`add`] would reserve a seat for a shard that does not answer.
+pub(crate) async fn check_running(host: &dyn Host, shard: u64, addresses: &[String]) -> Result<(), Failure> {
+    // A member may get its next addresses while it is down.
+    if host.current_ownership().await?.seat(shard).is_some_and(Seat::is_held) {
+        return Ok(());
+    }
+
+    let answers = greet(host, addresses).await;
+    if answers.has_earlier_release || answers.of_shard(shard).next().is_some() {
+        return Ok(());
+    }
+    if let Some(other) = answers.found.first() {
+        return Err(Failure::Refused(format!("{} answers at these addresses, and not shard {shard}", other.card)));
+    }
+    let cause = answers.failure.map(|failure| format!(" ({failure})")).unwrap_or_default();
+    Err(Failure::Busy(format!("shard {shard} does not answer at {}{cause}", addresses.join(", "))))
+}
+
 /// An error if the number belongs to a shard that is not at these addresses. While that is down and
 /// no other one answers there, they may be its next ones.
 async fn check_number(host: &dyn Host, own: &Ownership, shard: u64, addresses: &[String]) -> Result<(), Failure> {

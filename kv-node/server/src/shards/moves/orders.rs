@@ -1,7 +1,7 @@
 //! What an operator can ask of a shard. It stores the order, and its leader carries it out.
 
 use kv_node_rdb::position::POSITION_KEY;
-use kv_store::{ReadView, Slots, Space};
+use kv_store::{KEY_OVERHEAD_BYTES, ReadView, SLOTS_COUNT, Slots, Space, slot_of};
 
 use crate::ownership::{CONTESTED, Outgoing, Ownership, Phase};
 use crate::shards::calls::Failure;
@@ -19,6 +19,19 @@ pub(super) fn is_importing(state: &ReadView) -> bool {
 
 fn refuse(reason: String) -> Result<(), Failure> {
     Err(Failure::Refused(reason))
+}
+
+/// The memory that the keys of each slot would take on another shard. It reads all keys.
+pub(crate) fn bytes_by_slot(state: &ReadView) -> Vec<u64> {
+    let mut sizes = vec![0; usize::from(SLOTS_COUNT)];
+    for (key, stored) in state.stored_range(b"", None) {
+        sizes[usize::from(slot_of(key))] += key.len() as u64 + stored.size_bytes() + KEY_OVERHEAD_BYTES;
+    }
+
+    // `maxmemory` also counts what belongs to no single key, such as search indexes.
+    let total = u128::from(sizes.iter().sum::<u64>().max(1));
+    let share = |bytes: u64| (u128::from(bytes) * u128::from(state.memory_bytes())).div_ceil(total) as u64;
+    sizes.into_iter().map(share).collect()
 }
 
 /// Begins a move. Repeating it while it runs changes nothing.
