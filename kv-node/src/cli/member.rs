@@ -45,8 +45,8 @@ enum MemberCommand {
         #[command(flatten)]
         access: Access,
     },
-    /// Add a node that was started with --join, or promote a learner. The command returns when the
-    /// node has caught up and is a voter.
+    /// Add a node that runs with an empty directory, or promote a learner. The command returns
+    /// when the node has caught up and is a voter.
     Add {
         /// Add the node with this id and peer address.
         #[arg(value_name = "ID=ADDR", value_parser = parse_peer)]
@@ -143,7 +143,7 @@ fn list(through: &str, access: &Access, as_json: bool) -> ExitCode {
     }
     let row = |(node, member): (&NodeReport, String)| {
         let [role, addr] =
-            [(&node.role, "unreachable"), (&node.addr, "-")].map(|(text, or)| text.as_deref().unwrap_or(or));
+            [(&node.role, node.silent_role()), (&node.addr, "-")].map(|(text, or)| text.as_deref().unwrap_or(or));
         [node.id.to_string(), member, role.to_owned(), addr.to_owned(), node.peer_addr.clone()]
     };
     let rows: Vec<[String; 5]> = listed.map(row).collect();

@@ -34,10 +34,13 @@ pub(super) struct StatusArgs {
     /// Print the result as JSON.
     #[arg(long)]
     json: bool,
-    /// Exit with 1 unless the cluster is healthy. It is healthy if it has a leader and every node
-    /// can serve clients.
+    /// Exit with 1 unless the cluster is healthy. It is healthy if it has a leader, every node can
+    /// serve clients, and no disk refuses writes.
     #[arg(long)]
     check: bool,
+    /// Like --check, and also exit with 1 while any condition is critical.
+    #[arg(long)]
+    strict: bool,
     #[command(flatten)]
     access: Access,
 }
@@ -68,16 +71,28 @@ pub(super) fn run(args: &StatusArgs) -> ExitCode {
         last_election(&nodes).iter().for_each(print_line);
         memory(&nodes).iter().for_each(print_line);
         nodes.iter().filter_map(problems).for_each(print_line);
+        nodes.iter().filter_map(NodeReport::separation).for_each(print_line);
         lost_majority(&nodes).iter().for_each(print_line);
         conditions(&nodes).iter().for_each(print_line);
         archive(&nodes).iter().for_each(print_line);
         without_password(&nodes).iter().for_each(print_line);
         shards.iter().for_each(|shards| print_line(format_args!("\n{}", shards.lines().join("\n"))));
     }
-    if args.check && !(leader(&nodes).is_some() && nodes.iter().all(can_serve)) {
-        return ExitCode::FAILURE;
-    }
-    ExitCode::SUCCESS
+    let fails = (args.check || args.strict) && !is_healthy(&nodes) || args.strict && nodes.iter().any(is_critical);
+    if fails { ExitCode::FAILURE } else { ExitCode::SUCCESS }
+}
+
+fn is_healthy(nodes: &[NodeReport]) -> bool {
+    let Some(leader) = leader(nodes) else { return false };
+
+    // After a restore or a recovery, `--peers` may still list a machine that was retired.
+    let is_member = |node: &NodeReport| leader.members.as_ref().is_none_or(|members| members.contains_key(&node.id));
+    let counts = |node: &&NodeReport| is_member(node) || node.runs();
+    nodes.iter().filter(counts).all(|node| can_serve(node) && node.disk_full != Some(true))
+}
+
+fn is_critical(node: &NodeReport) -> bool {
+    node.conditions.iter().flatten().any(|condition| condition.severity == "critical")
 }
 
 const COLUMNS: usize = 13;
@@ -131,8 +146,7 @@ fn row(node: &NodeReport) -> [String; COLUMNS] {
 /// The role to show: a follower without a vote is a learner.
 fn role(node: &NodeReport) -> &str {
     match (node.role.as_deref(), node.member.as_deref()) {
-        (None, _) if node.refusal.is_some() => "refused",
-        (None, _) => "unreachable",
+        (None, _) => node.silent_role(),
         _ if node.removed == Some(true) => "removed",
         (Some("follower"), Some("learner")) => "learner",
         (Some("follower"), None) => "not a member",
@@ -180,7 +194,7 @@ fn problems(node: &NodeReport) -> Option<String> {
 }
 
 /// Names the way out if so many voters have lost their data that no leader can ever be elected.
-fn lost_majority(nodes: &[NodeReport]) -> Option<String> {
+pub(super) fn lost_majority(nodes: &[NodeReport]) -> Option<String> {
     let survivor = nodes.iter().filter(|node| node.member.is_some()).max_by_key(|node| (node.term, node.last))?;
     let members = survivor.members.as_ref().filter(|_| leader(nodes).is_none())?;
     let voters: Vec<u64> = members.iter().filter(|(_, place)| *place == "voter").map(|(id, _)| *id).collect();
@@ -191,7 +205,7 @@ fn lost_majority(nodes: &[NodeReport]) -> Option<String> {
     (!empty.is_empty() && 2 * empty.len() >= voters.len()).then(|| {
         format!(
             "no leader can be elected: {} of {} voters have no data (node {}). If their disks are lost, stop all nodes \
-             and run `kv-node recover plan --dir DIR` on node {}; see Disaster recovery in docs/backup.md",
+             and run `kv-node recover plan --dir DIR` on node {}; see Lose two nodes in docs/runbooks.md",
             empty.len(),
             voters.len(),
             empty.join(", node "),
@@ -216,7 +230,7 @@ fn conditions(nodes: &[NodeReport]) -> Vec<String> {
 
 /// What an unfinished upgrade still needs: the nodes to upgrade or start, or a call of `kv-node
 /// upgrade`. The leader does the rest by itself, also after the start of a new cluster.
-fn upgrade(nodes: &[NodeReport]) -> Option<String> {
+pub(super) fn upgrade(nodes: &[NodeReport]) -> Option<String> {
     let leader = leader(nodes)?;
     let level = leader.feature_level?;
     let known = nodes.iter().filter_map(|node| node.feature_level_known).max()?;
@@ -346,6 +360,26 @@ mod tests {
         node.problems = Some(vec!["no leader".to_owned(), "no disk".to_owned()]);
         let expected = "node 3 cannot serve clients: no leader; no disk";
         assert_eq!((can_serve(&node), problems(&node).as_deref()), (false, Some(expected)));
+    }
+
+    #[test]
+    fn a_full_disk_is_not_healthy() {
+        let leader =
+            NodeReport { reachable: true, role: Some("leader".into()), ..NodeReport::unknown(1, "a:1".into()) };
+        for (disk_full, expected) in [(None, true), (Some(false), true), (Some(true), false)] {
+            assert_eq!(is_healthy(&[NodeReport { disk_full, ..leader.clone() }]), expected, "{disk_full:?}");
+        }
+    }
+
+    #[test]
+    fn a_listed_node_that_is_no_member_counts_only_while_it_runs() {
+        let members = Some([(1, "voter".to_owned())].into());
+        let role = Some("leader".to_owned());
+        let leader = NodeReport { reachable: true, role, members, ..NodeReport::unknown(1, "a:1".into()) };
+        for awaits_addition in [false, true] {
+            let listed = NodeReport { awaits_addition, ..NodeReport::unknown(2, "b:1".into()) };
+            assert_eq!(is_healthy(&[leader.clone(), listed]), !awaits_addition);
+        }
     }
 
     #[test]

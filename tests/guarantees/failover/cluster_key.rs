@@ -61,6 +61,10 @@ fn a_node_without_the_key_or_with_another_gets_nothing_at_the_address_of_a_membe
         await_line(&cluster, 3, mismatch);
         await_line(&cluster, 1, seen_by_members);
         await_line(&cluster, 2, seen_by_members);
+        eventually("the cause in the status", || {
+            let shown = String::from_utf8_lossy(&cluster.run_tool(1, &["status"]).stdout).into_owned();
+            if shown.contains(seen_by_members) { Ok(()) } else { Err(shown) }
+        });
 
         let stranger = status(&cluster, 3);
         assert_eq!([&stranger["cluster_id"], &stranger["last"]], [&Value::Null, &json!(0)], "{stranger}");

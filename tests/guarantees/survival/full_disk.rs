@@ -80,6 +80,8 @@ fn deletes_make_room_on_a_full_disk() {
     let status: serde_json::Value = serde_json::from_slice(&status.stdout).expect("JSON");
     assert_eq!(status["nodes"][0]["disk_low"], true, "{status:#}");
     assert_eq!(status["nodes"][0]["disk_full"], true, "{status:#}");
+    let check = run_kv_node(&["status", "--check", "--addr", &format!("127.0.0.1:{}", node.port)]);
+    assert_eq!(check.status.code(), Some(1), "{check:?}");
     // Clients must get to it, since they can make room.
     is_ready(http_port);
     assert!(http::get(http_port, "/metrics").1.contains("kv_disk_full 1\n"));

@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 
 use kv_node_archive::ArchiveStatus;
 use kv_node_util::hex::hex;
-use kv_repl::{Obstacle, ReplicaStatus, Role};
+use kv_repl::{Obstacle, PeerProblem, PeerStatus, ReplicaStatus, Role};
 use serde::{Deserialize, Serialize};
 
 use crate::auth::peers::PeerProtection;
@@ -179,6 +179,31 @@ pub struct PeerAddress {
     pub peer_addr: String,
     /// Whether the connection to it is open.
     pub connected: bool,
+    /// Why there is no connection although something answers at its address, such as another
+    /// cluster key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub refusal: Option<String>,
+    /// Whether the only reason is that one of the two nodes waits to be added to the cluster.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_addition: bool,
+}
+
+impl PeerAddress {
+    fn of(peer: &PeerStatus) -> PeerAddress {
+        let problem = peer.problem.as_ref().filter(|_| !peer.connected);
+        PeerAddress {
+            id: peer.id.get(),
+            addr: peer.client_address.clone(),
+            peer_addr: peer.peer_address.clone(),
+            connected: peer.connected,
+            refusal: match problem {
+                None | Some(PeerProblem::Unreachable { .. }) => None,
+                Some(PeerProblem::Refused { reason }) => Some(reason.clone()),
+                Some(other) => Some(other.to_string()),
+            },
+            awaits_addition: problem.is_some_and(PeerProblem::awaits_addition),
+        }
+    }
 }
 
 impl NodeStatus {
@@ -211,16 +236,7 @@ impl NodeStatus {
             state_hash: hex(&status.state_hash),
             cluster_id: status.cluster.map(|id| hex(&id)),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            peers: status
-                .peers
-                .iter()
-                .map(|peer| PeerAddress {
-                    id: peer.id.get(),
-                    addr: peer.client_address.clone(),
-                    peer_addr: peer.peer_address.clone(),
-                    connected: peer.connected,
-                })
-                .collect(),
+            peers: status.peers.iter().map(PeerAddress::of).collect(),
             feature_level: status.configuration.levels().replication,
             feature_level_known: status.levels_known.replication,
             store_level: Some(status.configuration.levels().machine),

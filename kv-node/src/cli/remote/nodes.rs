@@ -28,6 +28,12 @@ pub(crate) struct NodeReport {
     /// Why a node that runs has not told its status, such as a wrong password or certificate.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) refusal: Option<String>,
+    /// Why another node has no connection to it, although something answers at its peer address.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) peer_refusal: Option<String>,
+    /// Whether a member has found it running without data, and it has not been added.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) awaits_addition: bool,
     pub(crate) pid: Option<u32>,
     pub(crate) role: Option<String>,
     pub(crate) member: Option<String>,
@@ -135,8 +141,21 @@ fn add_report(reports: &mut BTreeMap<u64, NodeReport>, status: NodeStatus, addre
         if known.addr.is_none() {
             known.addr.clone_from(&peer.addr);
         }
+
+        // Both nodes report a missing addition, and it is the one without a cluster that waits.
+        if peer.awaits_addition && status.member.is_some() {
+            known.awaits_addition = true;
+        } else if let Some(refusal) = peer.refusal.as_ref().filter(|_| known.peer_refusal.is_none()) {
+            known.peer_refusal = Some(format!("node {} has no connection to it: {refusal}", status.id));
+        }
     }
-    reports.insert(status.id, NodeReport::of(status, address));
+
+    let mut report = NodeReport::of(status, address);
+    if let Some(known) = reports.remove(&report.id) {
+        report.peer_refusal = known.peer_refusal;
+        report.awaits_addition = known.awaits_addition;
+    }
+    reports.insert(report.id, report);
 }
 
 impl NodeReport {
@@ -147,6 +166,8 @@ impl NodeReport {
             peer_addr: status.peer_addr,
             reachable: true,
             refusal: None,
+            peer_refusal: None,
+            awaits_addition: false,
             pid: Some(status.pid),
             role: Some(status.role),
             member: status.member,
@@ -194,6 +215,8 @@ impl NodeReport {
             peer_addr,
             reachable: false,
             refusal: None,
+            peer_refusal: None,
+            awaits_addition: false,
             pid: None,
             role: None,
             member: None,
@@ -232,6 +255,31 @@ impl NodeReport {
             members: None,
             shard: None,
         }
+    }
+
+    /// Whether anything has answered at one of its addresses.
+    pub(crate) fn runs(&self) -> bool {
+        self.reachable || self.awaits_addition || self.refusal.is_some() || self.peer_refusal.is_some()
+    }
+
+    /// The role in a table of a node that has not told its status.
+    pub(crate) fn silent_role(&self) -> &'static str {
+        if self.awaits_addition {
+            "not a member"
+        } else if self.runs() {
+            "refused"
+        } else {
+            "unreachable"
+        }
+    }
+
+    /// What keeps this node and the others apart although it runs, with the remedy.
+    pub(crate) fn separation(&self) -> Option<String> {
+        let NodeReport { id, peer_addr, .. } = self;
+        if self.awaits_addition {
+            return Some(format!("node {id} runs, and waits to be added: kv-node member add {id}={peer_addr}"));
+        }
+        self.peer_refusal.as_ref().map(|refusal| format!("node {id} answers at {peer_addr}, but {refusal}"))
     }
 
     /// The node's id and address, for messages.

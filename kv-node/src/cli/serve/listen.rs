@@ -149,6 +149,19 @@ fn bind(address: SocketAddr, only_v6: bool) -> io::Result<TcpListener> {
     TcpListener::from_std(socket.into())
 }
 
+/// What to do about an error with which the address in `option` could not be bound.
+pub(crate) fn advice(error: &io::Error, option: &str) -> String {
+    match error.kind() {
+        io::ErrorKind::AddrInUse => format!("stop the process that uses the address, or set another {option}"),
+        io::ErrorKind::PermissionDenied => format!("only root may use ports below 1024: set another {option}"),
+        io::ErrorKind::AddrNotAvailable => format!(
+            "if this is the configuration of another machine, install this machine's own. Otherwise set {option} to an \
+             address of this machine, or to a bare port for all interfaces"
+        ),
+        _ => format!("set {option} to an address of this machine, or to a bare port for all interfaces"),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -93,7 +93,7 @@ enum ServeError {
     ReportAsPrimary(String),
     #[error("cannot create the directory {}: {source}; choose another with --dir", path.display())]
     Directory { path: PathBuf, source: std::io::Error },
-    #[error("cannot listen on {address}: {source}; stop the process that uses the address, or set another {option}")]
+    #[error("cannot listen on {address}: {source}; {}", listen::advice(source, option))]
     Listen { option: &'static str, address: String, source: std::io::Error },
     #[error("{0}")]
     OwnId(#[from] OwnIdError),

@@ -14,6 +14,8 @@ use crate::types::{Incarnation, Member, NodeId, Place};
 /// The end of a refusal that `member add` resolves. Other releases use the same words, so they must
 /// not change.
 const NOT_LET_IN: &str = "it has to be added first";
+/// The advice if another node than the expected one runs at an address.
+const WRONG_NODE: &str = "check --peers, and that this machine does not have the configuration of another";
 /// In the refusal of a node that belongs to another cluster, after its id, in all releases.
 const IN_CLUSTER: &str = " belongs to cluster ";
 /// In the refusal of a node that was restored from another backup, after its id.
@@ -166,7 +168,7 @@ impl Identity {
             ));
         }
         if hello.to != self.me.id {
-            return Err(format!("this is node {}, not node {}; check --peers", self.me.id, hello.to));
+            return Err(format!("this is node {}, not node {}; {WRONG_NODE}", self.me.id, hello.to));
         }
         if id == self.me.id {
             return Err(format!("this is node {id} itself; check --id and --peers"));
@@ -247,6 +249,12 @@ impl PeerProblem {
         matches!(self, PeerProblem::Refused { reason } if matches!(answer_in(reason), Answer::OtherCluster))
     }
 
+    /// Whether both nodes run, but the one without data has not been added to the cluster of the
+    /// other.
+    pub fn awaits_addition(&self) -> bool {
+        matches!(self, PeerProblem::Refused { reason } if waits_to_be_let_in(reason))
+    }
+
     /// The first digits of the id of that cluster.
     pub(crate) fn other_cluster(&self) -> Option<&str> {
         let PeerProblem::Refused { reason } = self else { return None };
@@ -312,7 +320,8 @@ mod tests {
         ] {
             let refusal = identity.judge(&hello).unwrap_err();
             assert!(refusal.contains(words), "{refusal}");
-            assert_eq!(waits_to_be_let_in(&refusal), words == "not a member", "{refusal}");
+            let problem = PeerProblem::Refused { reason: refusal };
+            assert_eq!(problem.awaits_addition(), words == "not a member", "{problem}");
         }
 
         // Node 9 was added, but this node has not applied that yet.

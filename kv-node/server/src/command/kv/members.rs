@@ -10,7 +10,7 @@ use bytes::Bytes;
 use kv_node_resp::{Code, Effect, Frame};
 use kv_repl::raft::TransferRefused;
 use kv_repl::types::Configuration;
-use kv_repl::{LevelError, MembershipError, NodeId, Role, TransferError};
+use kv_repl::{LevelError, MembershipError, NodeId, PeerProblem, Role, TransferError};
 use kv_store::Index;
 use tokio::time::timeout;
 
@@ -162,20 +162,29 @@ fn change(client: &Client, request: &[Bytes], to: Membership) -> Result<Action, 
     let request = request.to_vec();
     Action::wait(async move {
         check_now(&node, &login, &request).await?;
-        let pending = if to == Membership::Removed {
-            format!(
-                "node {id} is still a member, because the reachable nodes would have no quorum without it; it will be \
-                 removed once enough nodes are reachable, unless it is added again"
-            )
-        } else {
-            format!("node {id} is not reachable yet, or is still catching up; it will be added as soon as it is ready")
-        };
+        let is_removal = to == Membership::Removed;
         match timeout(DONE_WITHIN, node.backend.change_member(id, to)).await {
             Ok(Ok(())) => Ok(Frame::Simple("OK".into())),
             Ok(Err(error)) => Err(refused(&node, error)),
-            Err(_) => Err(CommandError::other(format!("PENDING {pending}"))),
+            Err(_) => Err(CommandError::other(format!("PENDING {}", why_pending(&node, id, is_removal)))),
         }
     })
+}
+
+fn why_pending(node: &Node, id: NodeId, is_removal: bool) -> String {
+    if is_removal {
+        return format!(
+            "node {id} is still a member, because the reachable nodes would have no quorum without it; it will be \
+             removed once enough nodes are reachable, unless it is added again"
+        );
+    }
+
+    let peer = node.backend.status().peers.into_iter().find(|peer| peer.id == id && !peer.connected);
+    let cause = match peer.and_then(|peer| peer.problem) {
+        Some(PeerProblem::Refused { reason }) => format!("runs, but there is no connection to it ({reason})"),
+        _ => "is not reachable yet, or is still catching up".to_owned(),
+    };
+    format!("node {id} {cause}; it will be added as soon as it is ready")
 }
 
 /// An error unless it is certain that the client may still do this. A node that was cut off would
