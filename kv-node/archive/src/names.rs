@@ -78,6 +78,10 @@ pub(crate) enum Object {
 }
 
 impl HistoryId {
+    pub fn number(self) -> u32 {
+        self.number
+    }
+
     /// Reads the first two parts of a name.
     pub fn parse(text: &str) -> Option<HistoryId> {
         let (cluster, number) = text.split_once('/')?;

@@ -1,13 +1,79 @@
 //! Chooses among the histories of an archive, or leaves that to the operator.
 
 use std::collections::BTreeSet;
+use std::ffi::OsString;
 use std::ops::RangeInclusive;
 
+use clap::Args;
 use kv_node_archive::{History, HistoryId, Reader};
+use kv_node_util::hex::hex;
 use kv_node_util::utc::Utc;
 use kv_repl::BoxError;
 
 use super::backup::SavedShard;
+use super::remote::access::Access;
+use super::remote::nodes::ask;
+use super::{addresses, shell};
+
+/// So many digits of a cluster's id tell it from all others.
+const SHORT_ID_BYTES: usize = 6;
+const HISTORY_FLAGS: [&str; 2] = ["--history", "--history-of"];
+
+#[derive(Debug, Args)]
+pub(super) struct HistoryArgs {
+    /// Read this history of the archive. An archive has several if it holds several clusters, or
+    /// one that was rolled back. Give a unique prefix of a name that `kv-node backup inspect`
+    /// shows. If the command needs this option, it lists the choices.
+    #[arg(long, value_name = "NAME")]
+    history: Option<String>,
+    /// Read the history of the running cluster at this address. It is a client address.
+    #[arg(long, value_name = "ADDR,...", conflicts_with = "history")]
+    history_of: Option<String>,
+}
+
+impl HistoryArgs {
+    pub(super) fn is_given(&self) -> bool {
+        self.history.is_some() || self.history_of.is_some()
+    }
+
+    /// The beginning of the wanted name. It may have to ask a node.
+    pub(super) fn name(&self, access: &Access) -> Result<Option<String>, BoxError> {
+        let Some(list) = &self.history_of else { return Ok(self.history.clone()) };
+        let address = addresses::choose(list, access);
+        let cluster = ask(address, access)?.cluster_id;
+        Ok(Some(cluster.ok_or_else(|| format!("the node at {address} belongs to no cluster yet"))?))
+    }
+}
+
+/// A name of a history that is short enough to type.
+pub(super) fn short_name(id: HistoryId) -> String {
+    format!("{}/{}", hex(&id.cluster[..SHORT_ID_BYTES]), id.number())
+}
+
+/// Whether a name is the beginning of a history's, or its [`short_name`] with any number of digits.
+fn is_name_of(name: &str, id: HistoryId) -> bool {
+    let name = name.trim().to_ascii_lowercase();
+    let (cluster, number) = name.split_once('/').unwrap_or((&name, ""));
+    hex(&id.cluster).starts_with(cluster) && (number.is_empty() || number == id.number().to_string())
+}
+
+/// The command line `words` with this history in place of the one that it names.
+fn with_history(words: impl IntoIterator<Item = OsString>, id: HistoryId) -> String {
+    let mut kept = Vec::new();
+    let mut words = words.into_iter();
+    while let Some(word) = words.next() {
+        let text = word.to_string_lossy();
+        match text.split_once('=') {
+            Some((flag, _)) if HISTORY_FLAGS.contains(&flag) => {}
+            None if HISTORY_FLAGS.contains(&&*text) => drop(words.next()),
+            _ => kept.push(word),
+        }
+    }
+
+    let end = kept.iter().position(|word| word == "--").unwrap_or(kept.len());
+    kept.splice(end..end, ["--history".into(), short_name(id).into()]);
+    shell::join(kept)
+}
 
 /// What the operator has said about the wanted history.
 pub(super) struct Choice<'a> {
@@ -65,7 +131,7 @@ impl Choice<'_> {
     }
 
     pub(super) fn names(&self, id: HistoryId) -> bool {
-        self.name.is_none_or(|name| id.to_string().starts_with(&name.to_ascii_lowercase()))
+        self.name.is_none_or(|name| is_name_of(name, id))
     }
 
     /// Takes the only candidate, or the only one that has the wanted state. A time does not decide
@@ -83,8 +149,11 @@ impl Choice<'_> {
             (0, None) => Err("no archive found".to_owned()),
             (0, Some(name)) => Err(format!("the archive has no history {name}")),
             _ => {
+                candidates.sort_by_key(|one| one.period_ms.as_ref().map(|period| *period.end()));
                 let lines: String = candidates.iter().map(Candidate::line).collect();
-                Err(format!("the archive has several histories; choose one with --history:{lines}"))
+                Err(format!(
+                    "the archive has several histories; choose one with --history, or that of a running cluster with --history-of ADDR:{lines}"
+                ))
             }
         }
     }
@@ -97,10 +166,9 @@ impl<T> Candidate<T> {
 
     fn line(&self) -> String {
         let Candidate { id, remark, .. } = self;
-        match &self.period_ms {
-            Some(period) => format!("\n  {id}  from {} to {}{remark}", Utc(*period.start()), Utc(*period.end())),
-            None => format!("\n  {id}  no restorable state{remark}"),
-        }
+        let Some(period) = &self.period_ms else { return format!("\n  {id}  no restorable state{remark}") };
+        let command = with_history(std::env::args_os(), *id);
+        format!("\n  {id}  from {} to {}{remark}\n      {command}", Utc(*period.start()), Utc(*period.end()))
     }
 }
 
@@ -108,4 +176,39 @@ impl<T> Candidate<T> {
 pub(super) fn period_ms<'a>(histories: impl IntoIterator<Item = &'a History>) -> Option<RangeInclusive<u64>> {
     let spans: Vec<_> = histories.into_iter().flat_map(History::spans).collect();
     Some(spans.iter().map(|span| span.from.clock_ms).min()?..=spans.iter().map(|span| span.to.clock_ms).max()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn history(number: u32) -> HistoryId {
+        HistoryId::parse(&format!("{}/{number}", "ab".repeat(32))).unwrap()
+    }
+
+    #[test]
+    fn a_prefix_names_a_history_with_or_without_its_number() {
+        let whole = history(1).to_string();
+        for (name, expected) in [
+            ("AB", [true, true]),
+            ("abab/", [true, true]),
+            ("abab/1", [true, false]),
+            (" abab/12 ", [false, true]),
+            (&whole, [true, false]),
+            ("ac/1", [false, false]),
+        ] {
+            assert_eq!([1, 12].map(|number| is_name_of(name, history(number))), expected, "{name}");
+        }
+    }
+
+    #[test]
+    fn each_choice_has_its_whole_command() {
+        for (line, expected) in [
+            ("kv-node|restore|--to-time|a b", "kv-node restore --to-time 'a b' --history abababababab/2"),
+            ("kv-node|restore|--history|a|x", "kv-node restore x --history abababababab/2"),
+            ("kv-node|restore|--history-of=h:1|--|x", "kv-node restore --history abababababab/2 -- x"),
+        ] {
+            assert_eq!(with_history(line.split('|').map(OsString::from), history(2)), expected);
+        }
+    }
 }

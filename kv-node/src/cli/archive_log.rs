@@ -12,9 +12,10 @@ use kv_repl::BoxError;
 use serde_json::json;
 
 use super::archive::{S3Access, parse_moment};
-use super::archive_choice::Choice;
+use super::archive_choice::{Choice, HistoryArgs};
 use super::backup::SavedShard;
 use super::print_error;
+use super::remote::access::Access;
 
 #[derive(Debug, Args)]
 pub(super) struct LogArgs {
@@ -34,9 +35,8 @@ pub(super) struct LogArgs {
     /// List only these kinds of writes.
     #[arg(long, value_name = "KIND,...", value_enum, value_delimiter = ',')]
     kind: Vec<WriteKind>,
-    /// Read this history of the archive. It is needed if the archive holds several for these times.
-    #[arg(long, value_name = "NAME")]
-    history: Option<String>,
+    #[command(flatten)]
+    history: HistoryArgs,
     /// Read the history of this shard. It is needed if several shards share the archive.
     #[arg(long, value_name = "NUMBER")]
     shard: Option<u64>,
@@ -45,6 +45,8 @@ pub(super) struct LogArgs {
     json: bool,
     #[command(flatten)]
     s3: S3Access,
+    #[command(flatten)]
+    access: Access,
 }
 
 pub(super) fn run(args: &LogArgs) -> ExitCode {
@@ -63,7 +65,8 @@ fn list(args: &LogArgs) -> Result<(), BoxError> {
     let overlaps = |span: &Span| span.from.clock_ms <= *times.end() && span.to.clock_ms >= *times.start();
     let has_times = args.from_time.is_some() || args.to_time.is_some();
     let covers = |history: &History| has_times && history.spans().iter().any(overlaps);
-    let choice = Choice { name: args.history.as_deref(), shard: args.shard, is_by_time: has_times };
+    let name = args.history.name(&args.access)?;
+    let choice = Choice { name: name.as_deref(), shard: args.shard, is_by_time: has_times };
     let (id, history) = choice.history(&reader, covers)?;
     if let Some(wanted) = args.shard {
         let found = SavedShard::of_setting(&reader.slots_setting(id, &history)?).map_or(1, |shard| shard.number());

@@ -43,7 +43,7 @@ enum Action {
     /// Show the contents of a backup or an archive without reading it all.
     Inspect(FileArgs),
     /// List the writes in an archive by time, key and kind.
-    Log(super::archive_log::LogArgs),
+    Log(Box<super::archive_log::LogArgs>),
     /// Convert a backup to an RDB file for Redis or Valkey. The command loads the backup into
     /// memory, one shard at a time.
     Convert(ConvertArgs),

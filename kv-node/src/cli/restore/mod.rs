@@ -34,7 +34,7 @@ use self::router::Router;
 use super::archive::{
     ABOUT_UNDECIDED, S3Access, address_of, hash_line, parse_moment, read_secret, undecided_lines, undecided_to_json,
 };
-use super::archive_choice::Choice;
+use super::archive_choice::{Choice, HistoryArgs};
 use super::backup::{Contents, SavedShard, ShardFiles, open};
 use super::remote::access::Access;
 use super::serve::shard::MARKER;
@@ -81,12 +81,8 @@ pub(super) struct RestoreArgs {
     /// UTC, and 2026-05-01T14:00:00+02:00.
     #[arg(long, value_name = "TIME", value_parser = parse_moment)]
     to_time: Option<u64>,
-    /// Restore this history of the archive. An archive has several if it holds several clusters, or
-    /// one that was rolled back. Give a prefix of a name that `kv-node backup inspect ARCHIVE`
-    /// shows. It is not needed if only one history covers --to-index, or if only one covers
-    /// --to-time and no other was written beside it.
-    #[arg(long, value_name = "NAME")]
-    history: Option<String>,
+    #[command(flatten)]
+    history: HistoryArgs,
     /// Decide all undecided entries of an archive with this directory. It is a data directory of
     /// the archived cluster, of any age, and is only read.
     #[arg(long, value_name = "DIR")]
@@ -350,7 +346,7 @@ fn read_file(path: &Path, args: &RestoreArgs, secret: [u8; 32]) -> Result<(Store
 }
 
 fn refuse_options_of_archives(args: &RestoreArgs) -> Result<(), BoxError> {
-    if args.to_index.is_some() || args.to_time.is_some() || args.history.is_some() {
+    if args.to_index.is_some() || args.to_time.is_some() || args.history.is_given() {
         return Err("a backup file holds a single state: --to-index, --to-time and --history are for archives".into());
     }
     if args.secret_from.is_some() || args.allow_unverified {
@@ -371,15 +367,18 @@ impl RestoreArgs {
         }
     }
 
-    fn choice(&self) -> Choice<'_> {
-        Choice { name: self.history.as_deref(), shard: self.shard, is_by_time: self.to_time.is_some() }
+    /// `name` is that of [`HistoryArgs::name`].
+    fn choice<'a>(&self, name: Option<&'a str>) -> Choice<'a> {
+        Choice { name, shard: self.shard, is_by_time: self.to_time.is_some() }
     }
 }
 
 fn replay(archive: &Address, args: &RestoreArgs, secret: [u8; 32]) -> Result<(Store, Read), BoxError> {
     let target = args.target();
     let reader = Reader::open(archive)?;
-    let (id, history) = args.choice().history(&reader, |history| target != Target::Newest && target.is_in(history))?;
+    let name = args.history.name(&args.access)?;
+    let covers = |history: &History| target != Target::Newest && target.is_in(history);
+    let (id, history) = args.choice(name.as_deref()).history(&reader, covers)?;
     replay_history(&reader, (id, &history), target, args, secret)
 }
 

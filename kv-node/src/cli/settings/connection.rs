@@ -49,8 +49,8 @@ pub(super) fn copies_keys(words: &[OsString]) -> bool {
 pub(super) fn options(words: &[OsString], command: &Command) -> Result<Vec<OsString>, SettingsError> {
     let explicit = |name: &str| given(words, name).or_else(|| value_of(&variable(name)));
     let takes_address = has_option(command, "addr");
-    let connects = takes_address || copies_keys(words);
-    if !connects {
+    let needs_address = takes_address || copies_keys(words);
+    if !needs_address && given(words, "history-of").is_none() {
         return Ok(Vec::new());
     }
 
@@ -92,7 +92,7 @@ pub(super) fn options(words: &[OsString], command: &Command) -> Result<Vec<OsStr
             Err(_) => chosen = addresses.pop().unwrap_or(chosen),
         }
     }
-    if address.is_none() {
+    if needs_address && address.is_none() {
         options.push(format!("{flag}={chosen}").into());
     }
     // The node's file has the password of the default user only.

@@ -103,6 +103,7 @@ mod tests {
             ("restore - --dir other", "--archive-env-file=/env"),
             ("restore --prefix a", "--archive-env-file=/env s3://b/p --into=127.0.0.1:7005"),
             ("restore backup --slots 1 --into h:1 --archive-env-file e", ""),
+            ("restore --history-of h:1", "--archive-env-file=/env --dir=/data --id=2 s3://b/p"),
             ("backup verify", "--archive-env-file=/env s3://b/p"),
             ("backup inspect backup", "--archive-env-file=/env"),
             ("backup log --key a", "--archive-env-file=/env s3://b/p"),

@@ -86,7 +86,8 @@ fn carry_out(
     };
     let readers = Reader::open_with_shards(&archive)?;
     let sources = Source::all_of(&readers)?;
-    let cut = Cut::find(&sources, args.target(), &args.choice())?;
+    let name = args.history.name(&args.access)?;
+    let cut = Cut::find(&sources, args.target(), &args.choice(name.as_deref()))?;
     if let Some(shard) = args.shard.filter(|shard| !cut.shards.contains_key(shard)) {
         let all: Vec<String> = cut.shards.keys().map(u64::to_string).collect();
         return Err(format!("--shard is {shard}, but the shards to restore are {}", all.join(", ")).into());
