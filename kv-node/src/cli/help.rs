@@ -105,7 +105,7 @@ fn summarize_options(command: Command, path: &str) -> Command {
         (Some(name), Some(common)) => common.split(' ').any(|one| one == name),
         (Some(name), None) => !RARE_OPTIONS.contains(&name),
     };
-    let hidden_count = command.get_arguments().filter(|option| !is_shown(option)).count();
+    let hidden_count = command.get_arguments().filter(|option| !is_shown(option) && !option.is_hide_set()).count();
     // clap can show an option only after it has built the command.
     let mut built = command.clone();
     built.build();
@@ -256,7 +256,8 @@ mod tests {
         for (path, command) in all_commands(&settings::command(), "kv-node") {
             let text = help(&path, "--help");
             assert!(text.lines().all(|line| line.len() <= COLUMNS), "{text}");
-            let flags = command.get_arguments().filter_map(Arg::get_long).map(|name| format!("\n      --{name}"));
+            let shown = command.get_arguments().filter(|option| !option.is_hide_set());
+            let flags = shown.filter_map(Arg::get_long).map(|name| format!("\n      --{name}"));
             let below = command.get_subcommands().map(|one| format!("\n  {} ", one.get_name()));
             for start in flags.chain(below) {
                 assert!(text.contains(&start), "{start} is not in\n{text}");

@@ -23,6 +23,7 @@ mod log;
 mod man;
 mod member;
 mod member_set;
+mod owner;
 mod proxy;
 mod recover;
 mod redis_files;

@@ -13,12 +13,18 @@ use kv_repl::{NodeId, RecoverError, RecoverOptions, Recovered, Replica};
 use kv_store::Store;
 use thiserror::Error;
 
+use super::owner::hand_over;
 use super::serve::parse_peer;
 use super::serve::peer_tls::PeerTlsArgs;
 use super::serve::peer_transport::{PeerTransport, PeerTransportError};
 use super::serve::shard::MARKER;
 use super::shell::quote;
 use super::{print_error, print_line};
+
+/// The next steps with a directory that a node's configuration has named.
+pub(super) const START_SERVICE: &str = "sudo systemctl start kv-node";
+pub(super) const ADD_OTHERS: &str =
+    "then start the other nodes one by one, each with an empty directory, and add each with: kv-node member add";
 
 #[derive(Debug, Args)]
 pub(super) struct RecoverArgs {
@@ -41,6 +47,9 @@ struct DirArgs {
     /// Use this data directory of a stopped node.
     #[arg(long)]
     dir: PathBuf,
+    /// The configuration of the node whose directory --dir is. --config sets it.
+    #[arg(long, hide = true)]
+    node_file: Option<PathBuf>,
     /// Print the result as JSON.
     #[arg(long)]
     json: bool,
@@ -100,25 +109,33 @@ fn plan(args: &DirArgs) -> Result<(), RecoverError> {
 }
 
 fn apply(args: &ApplyArgs) -> Result<(), ApplyError> {
-    let DirArgs { dir, json } = &args.dir;
+    let DirArgs { dir, node_file, json } = &args.dir;
     let Recovered { id, last, old_files, .. } =
         tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(recover(args))?;
+    hand_over(dir, node_file.as_deref());
     if *json {
         print_line(report::recovered_to_json(id, last, &old_files));
         return Ok(());
     }
 
-    let shard = if dir.join(MARKER).is_file() { " --shard NUMBER --shard-peers ALL_SHARDS" } else { "" };
+    let steps = if node_file.is_some() {
+        format!("{START_SERVICE}\n{ADD_OTHERS}")
+    } else {
+        let shard = if dir.join(MARKER).is_file() { " --shard NUMBER --shard-peers ALL_SHARDS" } else { "" };
+        format!(
+            "kv-node serve --id {id} --dir {} --peers {id}=HOST:PORT{shard} ...\n\
+             then add other nodes, each with an empty directory: kv-node serve --join, kv-node member add",
+            quote(dir.as_os_str())
+        )
+    };
     print_line(format_args!(
         "recovered: {} is a new single-node cluster, with every entry up to index {}, term {}\n\
          the old files are in {}\n\
-         start it with: kv-node serve --id {id} --dir {} --peers {id}=HOST:PORT{shard} ...\n\
-         then add other nodes, each with an empty directory: kv-node serve --join, kv-node member add",
+         start it with: {steps}",
         dir.display(),
         last.index,
         last.term,
         old_files.display(),
-        quote(dir.as_os_str()),
     ));
     Ok(())
 }

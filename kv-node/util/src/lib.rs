@@ -4,6 +4,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod accounts;
 pub mod blocking;
 pub mod earth;
 pub mod gate;

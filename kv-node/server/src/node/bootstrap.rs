@@ -38,6 +38,8 @@ use crate::shards::common::items::has_settings;
 /// nodes that begin empty beside it.
 pub const RESTORED: &[u8] = b"restored";
 const MARKER: &str = "checkpoints/bootstrapping";
+/// With this file of kv-repl, a restored node waits for all its peers.
+const RESTORE_NOTE: &str = "checkpoints/restored";
 /// If a low level stays for so many looks although all founders are connected, an earlier release
 /// keeps it there.
 const LOOKS_COUNT_MAX: usize = 200;
@@ -63,7 +65,7 @@ pub struct FirstSettings {
 /// Marks a data directory that is empty or restored, before the replica opens it. Returns whether
 /// it is.
 pub fn mark_if_new(dir: &Path) -> io::Result<bool> {
-    let is_restored = dir.join("checkpoints/restored").exists();
+    let is_restored = dir.join(RESTORE_NOTE).exists();
     let mut files = fs::read_dir(dir.join("log")).into_iter().flatten().flatten();
     if !is_restored && files.any(|file| file.path().extension().is_some_and(|end| end == "wal")) {
         return Ok(false);
@@ -76,7 +78,17 @@ pub fn mark_if_new(dir: &Path) -> io::Result<bool> {
     kv_wal::directory::sync(&dir.join("checkpoints")).map(|()| true)
 }
 
-/// Holds the clients of a node back, until [`complete`] lets them in.
+/// Lets a restored node become a cluster by itself, as a recovered one does, whatever peers it
+/// lists.
+pub fn start_alone(dir: &Path) -> io::Result<()> {
+    // Without the note, the first start could not tell that the directory is new.
+    mark_if_new(dir)?;
+    fs::remove_file(dir.join(RESTORE_NOTE))?;
+    kv_wal::directory::sync(&dir.join("checkpoints"))
+}
+
+/// Holds the clients of a node back, until [`complete`] lets them in. It also suspends the archive,
+/// which the caller resumes after that.
 pub fn begin(node: &Node, own: &FirstSettings) {
     let bootstrap = &node.replication.bootstrap;
     bootstrap.options.get_or_init(|| serde_json::to_vec(own).expect("it has only numbers and strings").into());

@@ -53,7 +53,7 @@ pub(super) const COMMON_OPTIONS: &[(&str, &str)] = &[
     ("doctor", "config id dir listen peer-listen peers addr production json"),
     ("bench", "addr config password-file clients pipeline value-size reads duration json"),
     ("backup", "addr config password-file to all-shards"),
-    ("restore", "dir id shard to-time users-from into prefix json"),
+    ("restore", "config dir alone shard to-time with-users into prefix json"),
     ("import", "addr config from dry-run cut-over"),
 ];
 

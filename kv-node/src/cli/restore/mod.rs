@@ -24,7 +24,7 @@ use kv_node_archive::{Address, Findings, Hints, History, HistoryId, ReadError, R
 use kv_repl::{BoxError, Replica, RestoreError, SavedState};
 use kv_server::access::protection::BOOTSTRAP_MARK;
 use kv_server::auth::users::SETTING;
-use kv_server::node::bootstrap::RESTORED;
+use kv_server::node::bootstrap::{RESTORED, start_alone};
 use kv_server::replication::levels::Feature;
 use kv_server::shards::common::items::forgetting_ops;
 use kv_store::{Index, Slots, Store};
@@ -36,8 +36,11 @@ use super::archive::{
 };
 use super::archive_choice::{Choice, HistoryArgs};
 use super::backup::{Contents, SavedShard, ShardFiles, open};
+use super::owner::hand_over;
+use super::recover::{ADD_OTHERS, START_SERVICE};
 use super::remote::access::Access;
 use super::serve::shard::MARKER;
+use super::settings::has_password_file;
 use super::shell::{program, quote};
 use super::{addresses, print_error, print_line};
 
@@ -50,6 +53,9 @@ const USE_ALL_ARCHIVES: &str = "For the whole cluster, add --all-shards or, if e
      run the command with the archive of each shard";
 const NO_USERS: &str = "the archive has no users at this point, so none were restored. If the old nodes had \
      --password-file, give it to the new ones";
+const USERS_LEFT_OUT: &str = "the archive has users, and they were left out, so they cannot log in. To keep them, \
+     empty the directory, and restore again with --with-users";
+const BACKUP_WITHOUT_USERS: &str = "users    none: a backup has no users, and --users-from adds them";
 
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("selection").multiple(true))]
@@ -74,6 +80,13 @@ pub(super) struct RestoreArgs {
     /// Give the new node this id.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     id: u64,
+    /// Let the new node start as a cluster of one. Otherwise it waits for every node in its
+    /// --peers. Restore no other node, and add the others with `kv-node member add`.
+    #[arg(long, conflicts_with = "into")]
+    alone: bool,
+    /// The configuration of the node whose directory --dir is. --config sets it.
+    #[arg(long, hide = true)]
+    node_file: Option<PathBuf>,
     /// Restore an archive up to and including this log index. The default is the latest state.
     #[arg(long, value_name = "INDEX", conflicts_with = "to_time")]
     to_index: Option<u64>,
@@ -169,7 +182,7 @@ fn to_directory(
         let of_file = args.users_from.as_deref().map(users::read).transpose()?;
         let (mut machine, (contents, findings)) = load(secret)?;
         let summary = contents.summary;
-        let of_archive = machine.setting(SETTING).filter(|_| args.with_users).map(|users| users.to_vec());
+        let saved_users = machine.setting(SETTING).map(|users| users.to_vec());
         kept = settings::kept_of(&machine);
         if contents.shard.is_some() {
             machine.set_level(Feature::Shards.level());
@@ -186,38 +199,59 @@ fn to_directory(
         settings::store(&mut saved, RESTORED, b"", false)?;
         kept.iter()
             .try_for_each(|(name, value)| settings::add(&mut saved, name.as_bytes(), value.as_bytes(), false))?;
-        if let Some(users) = of_file.or(of_archive) {
-            settings::add(&mut saved, SETTING, &users, true)?;
-            warning = users::are_open(&users).then_some(OPEN_USERS);
-        } else if args.with_users {
-            warning = Some(NO_USERS);
+        let given = of_file.or(saved_users.clone().filter(|_| args.with_users));
+        if let Some(users) = &given {
+            settings::add(&mut saved, SETTING, users, true)?;
         }
+        warning = match (given, saved_users) {
+            (Some(users), _) => Some(OPEN_USERS).filter(|_| users::are_open(&users) && !args.has_password_file()),
+            (None, _) if args.with_users => Some(NO_USERS),
+            (None, Some(_)) => Some(USERS_LEFT_OUT),
+            (None, None) => None,
+        };
         read = Some((contents, findings));
         Ok(saved)
     })?;
     let (contents, findings) = read.expect("the state was read");
     let shard = contents.shard.as_ref().filter(|shard| shard.is_divided()).map(SavedShard::number);
+    let failed = |error: std::io::Error| RestoreError::Directory { path: dir.to_owned(), source: error.into() };
     if shard.is_some() {
-        let failed = |error: std::io::Error| RestoreError::Directory { path: dir.to_owned(), source: error.into() };
         std::fs::write(dir.join(MARKER), "").map_err(failed)?;
     }
+    if args.alone {
+        start_alone(dir).map_err(failed)?;
+    }
+    hand_over(dir, args.node_file.as_deref());
+
     kept.retain(|(name, _)| name.as_bytes() != kv_store::SLOTS_SETTING);
     print_restored(&contents, findings.as_ref(), &kept, args.json);
     if let Some(warning) = warning {
         print_error(format_args!("warning: {warning}"));
     }
     if !args.json {
-        let program = program();
-        let id = args.id;
-        let dir = quote(dir.as_os_str());
-        let shard =
-            shard.or(args.shard).map(|shard| format!(" --shard {shard} --shard-peers ALL_SHARDS")).unwrap_or_default();
-        print_line(format_args!(
-            "restored. Restore the same state on the other nodes, or leave their directories empty. Then start all \
-             nodes, this one with: {program} serve --id {id} --dir {dir} --peers ALL_NODES{shard} ..."
-        ));
+        if findings.is_none() && args.users_from.is_none() {
+            print_line(BACKUP_WITHOUT_USERS);
+        }
+        print_line(next_steps(args, dir, shard.or(args.shard)));
     }
     Ok(findings.as_ref().and_then(doubts))
+}
+
+fn next_steps(args: &RestoreArgs, dir: &Path, shard: Option<u64>) -> String {
+    let start = if args.node_file.is_some() {
+        START_SERVICE.to_owned()
+    } else {
+        let shard = shard.map(|shard| format!(" --shard {shard} --shard-peers ALL_SHARDS")).unwrap_or_default();
+        format!("{} serve --id {} --dir {} --peers ALL_NODES{shard} ...", program(), args.id, quote(dir.as_os_str()))
+    };
+
+    if args.alone {
+        return format!("restored. Start this node with: {start}\n{ADD_OTHERS}");
+    }
+    format!(
+        "restored. Restore the same state on the other nodes, or leave their directories empty. Then start all nodes, \
+         this one with: {start}\nIt waits for every node in its peers. If one of them is gone, restore with --alone"
+    )
 }
 
 fn to_cluster(args: &RestoreArgs, nodes: &str) -> Result<Option<String>, String> {
@@ -370,6 +404,11 @@ impl RestoreArgs {
     /// `name` is that of [`HistoryArgs::name`].
     fn choice<'a>(&self, name: Option<&'a str>) -> Choice<'a> {
         Choice { name, shard: self.shard, is_by_time: self.to_time.is_some() }
+    }
+
+    /// A node does not start without a password file that its configuration names.
+    fn has_password_file(&self) -> bool {
+        self.node_file.as_deref().is_some_and(has_password_file)
     }
 }
 

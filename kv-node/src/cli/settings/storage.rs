@@ -6,17 +6,19 @@
 //! | `--archive-env-file` | the node's |
 //! | `--dir` | the node's, with its `--id` and `--shard` for a restore |
 //! | `--cluster-key-file`, `--peer-*` | the node's, for a recovery |
+//! | the hidden `--node-file` | the file itself, if it has provided `--dir` |
 //!
 //! These commands ignore `KV_CONFIG`: a variable must not choose a directory that they change.
 
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{Arg, Command, value_parser};
 use kv_node_util::home;
 
 use super::connection::{NodeSettings, copies_keys};
 use super::{FILE, SettingsError, given, has_option, read, serve};
+use crate::cli::shell::option;
 
 const HELP_OF_DIR: &str = "Use the data directory of the node with this file.";
 const HELP_OF_APPLY: &str = "Use the data directory of the node with this file. The file also provides the cluster \
@@ -57,18 +59,22 @@ pub(super) fn accept_file(program: Command) -> Command {
 pub(super) fn arguments(words: &[OsString], command: &Command, start: usize) -> Result<Vec<OsString>, SettingsError> {
     let is_one = COMMANDS.iter().any(|(path, _)| words[1..start].iter().eq(path.iter()));
     let Some(path) = given(words, FILE).filter(|_| is_one) else { return Ok(Vec::new()) };
-    let node = NodeSettings(read(&home::expand(path.into()), &serve())?);
+    let path = home::expand(path.into());
+    let node = NodeSettings(read(&path, &serve())?);
     let lacks = |name: &str| has_option(command, name) && given(words, name).is_none();
 
+    let mut arguments = Vec::new();
     let mut names = vec!["archive-env-file"];
     if lacks("dir") && !copies_keys(words) {
         names.extend(["dir", "id", "shard"]);
+        if lacks("node-file") {
+            arguments.push(option("node-file", &path));
+        }
     }
     if PEER_CREDENTIALS.into_iter().all(lacks) {
         names.extend(PEER_CREDENTIALS);
     }
 
-    let mut arguments = Vec::new();
     for name in names.into_iter().filter(|name| lacks(name)) {
         let value = if name == "id" { node.own_peer().map(|(id, _)| id.to_string()) } else { node.get(name) };
         arguments.extend(value.map(|value| OsString::from(format!("--{name}={value}"))));
@@ -77,6 +83,11 @@ pub(super) fn arguments(words: &[OsString], command: &Command, start: usize) -> 
         arguments.extend(node.get("archive").map(OsString::from));
     }
     Ok(arguments)
+}
+
+/// Whether the node with this file has a password file.
+pub(in crate::cli) fn has_password_file(node_file: &Path) -> bool {
+    read(node_file, &serve()).is_ok_and(|values| NodeSettings(values).get("password-file").is_some())
 }
 
 /// Whether `words`, which begin with the name of `command`, name a backup or an archive.
@@ -118,6 +129,7 @@ mod tests {
             command().try_get_matches_from(&words).unwrap_or_else(|error| panic!("{line}: {error}"));
 
             let added = words.iter().filter(|word| !given.contains(word)).map(|word| word.to_string_lossy());
+            let added = added.filter(|word| !word.starts_with("--node-file="));
             assert_eq!(added.collect::<Vec<_>>().join(" "), expected, "{line}");
         }
     }
