@@ -38,6 +38,7 @@ const STARTED: &[(&str, &[&str])] = &[
             "kv-node/server/src/session/replica.rs",
             "kv-node/util/src/blocking.rs",
             "kv-node/src/cli/backup/save.rs",
+            "kv-node/src/cli/serve/earlier_history.rs",
             "kv-node/src/cli/verify.rs",
         ],
     ),

@@ -33,3 +33,4 @@ metrics:
 archive:
   required: true
   keep: 30d
+  holdEmptyStart: true

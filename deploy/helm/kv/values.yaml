@@ -132,6 +132,9 @@ archive:
   copyInterval: 24h
   # Retention period, such as 30d. By default, nothing is deleted.
   keep: ""
+  # If all volumes are new although the archive has earlier data, serve no client until you restore it or run
+  # `kv-node start-empty` in a pod. A new installation then becomes ready only once it can read the archive.
+  holdEmptyStart: false
 
 backup:
   enabled: false

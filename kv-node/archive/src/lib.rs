@@ -164,6 +164,8 @@ struct Progress {
     defect: Option<String>,
     /// Until when this node leaves the turn to others, because it could not upload.
     resting_until: Option<Instant>,
+    /// Whether this node must not begin a history yet.
+    is_suspended: bool,
     failures_total: u64,
 }
 
@@ -204,6 +206,7 @@ impl Archive {
             problems: BTreeMap::new(),
             defect: None,
             resting_until: None,
+            is_suspended: false,
             failures_total: 0,
         };
         let is_my_turn = watch::Sender::new(false);
@@ -231,6 +234,16 @@ impl Archive {
             behind: progress.is_behind || progress.defect.is_some(),
             problem: progress.problem(),
         }
+    }
+
+    /// While it is suspended, this node uploads nothing, and misses nothing in the archive. That is
+    /// for a new cluster that serves no client yet.
+    pub fn set_suspended(&self, is_suspended: bool) {
+        self.progress.lock().is_suspended = is_suspended;
+    }
+
+    fn is_suspended(&self) -> bool {
+        self.progress.lock().is_suspended
     }
 
     /// How often this node has met a problem with the archive.
@@ -280,7 +293,8 @@ impl Archive {
 
     fn can_try(&self) -> bool {
         let progress = self.progress.lock();
-        progress.defect.is_none() && progress.resting_until.is_none_or(|until| Instant::now() >= until)
+        let has_rested = progress.resting_until.is_none_or(|until| Instant::now() >= until);
+        progress.defect.is_none() && !progress.is_suspended && has_rested
     }
 
     /// Whether the archive has no copy as far as the leader knows, and nothing keeps it from
@@ -324,7 +338,9 @@ impl Archive {
             progress.is_verified = false;
             progress.problems.retain(|problem, _| *problem == Problem::Upload);
         }
-        progress.see(applied, now);
+        if !progress.is_suspended {
+            progress.see(applied, now);
+        }
         let behind = (self.options.interval * INTERVALS_BEHIND).max(BEHIND_MIN);
         let lag = progress.lag_at(now);
         let archived = progress.archived;

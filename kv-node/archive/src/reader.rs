@@ -100,7 +100,15 @@ impl ReadError {
 
 impl Reader {
     pub fn open(address: &Address) -> Result<Reader, ReadError> {
-        let place = address.open(false)?;
+        Reader::of(address.open(false)?)
+    }
+
+    /// Opens the archive as a node does: it creates a missing directory, and gives up soon.
+    pub fn open_for_node(address: &Address) -> Result<Reader, ReadError> {
+        Reader::of(address.open(true)?)
+    }
+
+    fn of(place: Location) -> Result<Reader, ReadError> {
         Ok(Reader {
             runtime: tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?,
             place,

@@ -57,6 +57,11 @@ impl Archiving {
     }
 
     async fn stop_and_upload(mut self) {
+        if self.archive.is_suspended() {
+            self.tasks.shutdown().await;
+            return self.replica.shutdown().await;
+        }
+
         let started = Instant::now();
         let confirmed = self.replica.summary().applied;
         // Without a copy, `finish` reports what is missing.

@@ -8,6 +8,7 @@ use clap::Args;
 use kv_node_archive::{Address, ArchiveOptions, Hints, History, HistoryId, Point, Reader, Span, Undecided, Verified};
 use kv_node_util::hex::hex;
 use kv_repl::{BoxError, Replica};
+use kv_server::replication::empty_start::Policy;
 use kv_store::{Index, Store};
 use serde_json::{Value, json};
 
@@ -43,6 +44,11 @@ pub(super) struct ArchiveArgs {
     /// By default, nothing is deleted.
     #[arg(long, value_name = "TIME", value_parser = time)]
     archive_keep: Option<Duration>,
+    /// Serve no client if the cluster begins empty although its archive has earlier data. Then
+    /// restore that data, or run `kv-node start-empty`. This applies only at bootstrap, which then
+    /// waits until the archive can be read.
+    #[arg(long)]
+    hold_empty_start: bool,
     #[command(flatten)]
     s3: S3Access,
 }
@@ -62,6 +68,15 @@ impl S3Access {
 }
 
 impl ArchiveArgs {
+    /// `None` without an archive.
+    pub(super) fn empty_start(&self) -> Option<Policy> {
+        self.archive.as_ref().map(|_| if self.hold_empty_start { Policy::Hold } else { Policy::Warn })
+    }
+
+    pub(super) fn env_file(&self) -> Option<&Path> {
+        self.s3.archive_env_file.as_deref()
+    }
+
     pub(super) fn options(&self) -> Option<ArchiveOptions> {
         Some(ArchiveOptions {
             address: self.s3.apply_to(self.archive.clone()?),

@@ -37,6 +37,7 @@ mod shard;
 mod shell;
 mod skip_entry;
 mod spellings;
+mod start_empty;
 mod status;
 mod upgrade;
 mod verify;
@@ -109,6 +110,9 @@ enum Command {
     /// Create a new cluster after a majority of the disks is lost. The cluster begins with the data
     /// in one surviving data directory.
     Recover(recover::RecoverArgs),
+    /// Confirm that a new cluster is meant to be empty. It needs that if its archive has earlier
+    /// data. The command deletes nothing.
+    StartEmpty(start_empty::StartEmptyArgs),
     /// Continue without a log entry that crashes every node. `kv-node status` names that entry.
     SkipEntry(skip_entry::SkipEntryArgs),
     /// Regain access after a password was lost. The command makes a user an administrator, and
@@ -176,6 +180,7 @@ pub fn run(cli: Cli) -> ExitCode {
         Command::Restore(args) => restore::run(&args),
         Command::Import(args) => import::run(&args),
         Command::Recover(args) => recover::run(&args),
+        Command::StartEmpty(args) => start_empty::run(&args),
         Command::SkipEntry(args) => skip_entry::run(&args),
         Command::ResetAdmin(args) => reset_admin::run(&args),
         Command::Verify(args) => verify::run(&args),

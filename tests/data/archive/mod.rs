@@ -4,6 +4,7 @@ mod bucket;
 mod copies;
 mod damage;
 mod doctor;
+mod empty_start;
 mod env_file;
 mod histories;
 mod keep;

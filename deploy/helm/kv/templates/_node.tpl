@@ -92,6 +92,9 @@ spec:
         {{- with $archive.keep }}
         - {name: KV_ARCHIVE_KEEP, value: {{ . }}}
         {{- end }}
+        {{- if $archive.holdEmptyStart }}
+        - {name: KV_HOLD_EMPTY_START, value: "true"}
+        {{- end }}
         {{- include "kv.items" (list (include "kv.s3Env" .) 8) }}
         {{- end }}
         {{- range $option, $value := mergeOverwrite (dict "log-format" "json") .Values.settings }}

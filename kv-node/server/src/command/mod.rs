@@ -349,7 +349,9 @@ fn check(client: &Client, request: Request<'_>) -> Result<&'static Spec, Command
 /// Whether a request needs the level and the settings of a new cluster. That of a job, whose client
 /// has no id, comes from a node that has them.
 fn needs_bootstrap(client: &Client, command: &Spec) -> bool {
-    client.id() != 0 && (slots::uses_data(command) || command.group == Group::Scripting)
+    // A copy of a cluster that has lost its data would replace a good backup, or empty a replica.
+    let copies_data = matches!(command.name, "kv.backup" | "sync" | "psync");
+    client.id() != 0 && (slots::uses_data(command) || command.group == Group::Scripting || copies_data)
 }
 
 /// Whether a request has to wait while these are paused. Commands about clients never do, so that

@@ -1,12 +1,13 @@
 //! Completes a new or restored cluster before it serves clients.
 //!
 //! ```text
-//! marker file | bootstrap record | level | first settings | setting `bootstrapped` | no marker
+//! marker file | bootstrap record | level | first settings | `bootstrapped` | not held | no marker
 //! ```
 //!
 //! Every step can be repeated, and every founder takes all of them, so any node may be killed at
 //! any time. The marker tells a new cluster from one of an earlier release, which lacks that
-//! setting too. The setting keeps a late founder from undoing the change of a client.
+//! setting too. The setting keeps a late founder from undoing the change of a client. A node
+//! keeps its marker while the cluster is [held](empty_start), so a restart does not release it.
 //!
 //! ```text
 //! call := 27            answer := FirstSettings in JSON, or nothing once the node serves
@@ -29,6 +30,7 @@ use super::Node;
 use crate::calls;
 use crate::pubsub::notifications::Classes;
 use crate::replication::bootstrap::LOOK_INTERVAL;
+use crate::replication::empty_start::{self, Policy};
 use crate::replication::first_values::{BOOTSTRAPPED, set_if_unset, setting};
 use crate::replication::hash_function;
 use crate::replication::levels::Feature;
@@ -60,6 +62,8 @@ pub struct FirstSettings {
     pub memory_limit_bytes: Option<u64>,
     pub policy: Option<String>,
     pub classes: Option<String>,
+    /// `None` without an archive.
+    pub empty_start: Option<Policy>,
 }
 
 /// Marks a data directory that is empty or restored, before the replica opens it. Returns whether
@@ -90,6 +94,10 @@ pub fn start_alone(dir: &Path) -> io::Result<()> {
 /// Holds the clients of a node back, until [`complete`] lets them in. It also suspends the archive,
 /// which the caller resumes after that.
 pub fn begin(node: &Node, own: &FirstSettings) {
+    if let Some(archive) = &node.options.archive {
+        archive.set_suspended(true);
+    }
+
     let bootstrap = &node.replication.bootstrap;
     bootstrap.options.get_or_init(|| serde_json::to_vec(own).expect("it has only numbers and strings").into());
     bootstrap.is_pending.store(true, Release);
@@ -124,16 +132,29 @@ pub async fn complete(node: &Node, replica: &Replica<Store>, own: &FirstSettings
         if is_first_start {
             await_other_founders(node, replica).await;
         }
-        if *own != FirstSettings::default() {
+        if own.memory_limit_bytes.is_some() || own.policy.is_some() || own.classes.is_some() {
             info!(
                 "--maxmemory, --maxmemory-policy and --notify-keyspace-events apply at bootstrap only. Use CONFIG SET"
             );
         }
     }
 
+    if is_first_start {
+        await_release(node, replica).await;
+    }
+
     // A marker that stays only makes the next start wait for a leader.
     let _ = fs::remove_file(path);
     node.replication.bootstrap.is_pending.store(false, Release);
+}
+
+/// Waits while the cluster is held beside an archive of earlier data.
+async fn await_release(node: &Node, replica: &Replica<Store>) {
+    // The leader may have stored the first settings, and this node not have applied them yet.
+    await_leader(node).await;
+    while replica.local(|store, _| empty_start::is_held(store)) {
+        sleep(LOOK_INTERVAL).await;
+    }
 }
 
 /// Whether no earlier release has run the cluster since this node was marked.
@@ -228,6 +249,8 @@ async fn store_settings(node: &Node, replica: &Replica<Store>, own: &FirstSettin
         if Feature::MemoryFormulas.exists_at(level) {
             ops.push(setting(MEMORY_FORMULA_SETTING, MemoryFormula::V2.name()));
         }
+        let strictest = founders.iter().filter_map(|one| one.empty_start).max();
+        ops.extend(strictest.filter(|_| Feature::Settings.exists_at(level)).map(Policy::op));
     }
     ops.extend(Feature::Settings.exists_at(level).then(|| setting(BOOTSTRAPPED, "")));
 

@@ -32,13 +32,17 @@ pub(crate) struct Bootstrap {
 }
 
 impl Replication {
-    pub(crate) fn is_bootstrapping(&self) -> bool {
+    pub fn is_bootstrapping(&self) -> bool {
         self.bootstrap.is_pending.load(Acquire)
     }
 
     /// Why clients are held back. An emptied node of an old cluster must not call that a new one:
     /// its operator would take the data for lost.
     pub(crate) fn bootstrap_reason(&self) -> &'static str {
+        if let Some(reason) = self.hold_reason() {
+            return reason;
+        }
+
         let has_founded = self.backend.replica().is_some_and(|replica| replica.has_bootstrapped());
         if has_founded || self.bootstrap.is_unfinished.load(Acquire) { UNFINISHED } else { JOINING }
     }
@@ -52,8 +56,14 @@ impl Replication {
     /// The wait of a request. Without a leader, it gives up as soon as a read would.
     pub(crate) async fn await_bootstrap(&self) {
         let Some(replica) = self.backend.replica() else { return };
+        let end = async {
+            // No request should wait for an operator.
+            while self.is_bootstrapping() && !self.awaits_operator() {
+                sleep(LOOK_INTERVAL).await;
+            }
+        };
         tokio::select! {
-            _ = timeout(replica.write_timeout(), self.until_bootstrapped()) => {}
+            _ = timeout(replica.write_timeout(), end) => {}
             Err(_) = self.backend.barrier() => {}
         }
     }

@@ -14,11 +14,12 @@ use kv_repl::{Consistency, Derived, DerivedCommand, Replica};
 use kv_store::{HASH_FUNCTION_SETTING, Index, Op, Outcome, Store};
 use tokio::time::sleep;
 
-use super::Replication;
+use super::{Replication, empty_start};
 use crate::backend::Backend;
 use crate::calls;
 
-/// The setting that ends the bootstrap. After it, only the hash function still gets a first value.
+/// The setting that ends the bootstrap. After it, only the hash function and the settings of an
+/// empty start still get first values.
 pub(crate) const BOOTSTRAPPED: &[u8] = b"bootstrapped";
 /// How often a node tries to apply a setting. Each time it waits for a leader.
 const ATTEMPTS_COUNT_MAX: usize = 10;
@@ -76,7 +77,8 @@ fn command_for(store: &Store, op: &Op<'_>) -> Option<Bytes> {
     let is_new = store.setting(BOOTSTRAPPED).is_none();
     let is_unset = match op {
         Op::SetSetting { name, is_rule: false, .. } => {
-            (is_new || *name == HASH_FUNCTION_SETTING) && store.setting(name).is_none()
+            let is_set_later = *name == HASH_FUNCTION_SETTING || name.starts_with(empty_start::LATER_PREFIX);
+            (is_new || is_set_later) && store.setting(name).is_none()
         }
         Op::SetMemoryLimit { .. } => is_new && store.memory_limit_bytes().is_none(),
         _ => false,

@@ -4,6 +4,7 @@
 pub(crate) mod availability;
 pub(crate) mod bootstrap;
 mod catch_up;
+pub mod empty_start;
 pub(crate) mod errors;
 pub(crate) mod first_values;
 pub(crate) mod followers;

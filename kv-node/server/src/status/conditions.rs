@@ -21,6 +21,7 @@ use crate::monitor::certificates::{self, Chain, Port};
 use crate::monitor::counters::memory_corruptions;
 use crate::node::Node;
 use crate::ownership::{CONTESTED, Ownership, Stage};
+use crate::replication::empty_start;
 use crate::shards::map::{unarchived_shards, unavailable_slots};
 use crate::status::halt;
 use crate::status::health::is_disk_full;
@@ -50,6 +51,7 @@ struct Rule(&'static str, &'static str, fn(&Facts) -> Option<String>);
 /// Names stay as they are: alerts use them.
 const ALL: &[Rule] = &[
     Rule("halted", CRITICAL, halted),
+    Rule("started_empty", CRITICAL, started_empty),
     Rule("memory_full", CRITICAL, memory_full),
     Rule("memory_high", WARNING, memory_high),
     Rule("container_memory_high", WARNING, container_memory_high),
@@ -137,6 +139,7 @@ struct Facts {
     archive: ArchiveStatus,
     unarchived_shards: Vec<u64>,
     halt: Option<Halt>,
+    empty_start: empty_start::Stage,
     import: Option<ImportStatus>,
 }
 
@@ -182,6 +185,7 @@ impl Facts {
             archive: node.options.archive.as_ref().map(|archive| archive.status()).unwrap_or_default(),
             unarchived_shards: host.map(|_| unarchived_shards(&node.shard_map())).unwrap_or_default(),
             halt: node.backend.replica().and_then(Replica::halt),
+            empty_start: node.replication.empty_start(),
             import: ImportStatus::of(node),
             status,
         }
@@ -244,6 +248,14 @@ fn halted(Facts { id, halt, .. }: &Facts) -> Option<String> {
     Some(format!(
         "node {id} has died twice while applying entry {index} ({command}), and has halted: restart a node with more \
          memory, or run kv-node skip-entry {index}"
+    ))
+}
+
+fn started_empty(facts: &Facts) -> Option<String> {
+    let empty_start::Stage::Unconfirmed(history) = &facts.empty_start else { return None };
+    Some(format!(
+        "the cluster began empty, but its archive has the earlier history {history}: if its disks were lost or not \
+         mounted, bring the data back as in docs/runbooks.md. If it is meant to be empty, run kv-node start-empty"
     ))
 }
 

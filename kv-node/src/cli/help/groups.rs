@@ -6,7 +6,7 @@ pub(super) const COMMANDS: &[(&str, &str)] = &[
     ("inspect a cluster", "status health verify bench"),
     ("change a cluster", "member leader shard upgrade rehash"),
     ("back up and move data", "backup restore import"),
-    ("repair a cluster", "recover skip-entry reset-admin"),
+    ("repair a cluster", "recover start-empty skip-entry reset-admin"),
     ("set up a shell", "completions man"),
 ];
 
@@ -38,7 +38,7 @@ pub(super) const SETTINGS: &[(&str, &str)] = &[
     ("Disk and integrity", "checkpoint-log-bytes log-segment-bytes scrub-bytes-per-second audit-bytes-per-second"),
     (
         "Archive for point-in-time recovery",
-        "archive archive-interval archive-copy-interval archive-keep archive-env-file",
+        "archive archive-interval archive-copy-interval archive-keep archive-env-file hold-empty-start",
     ),
     ("Upgrades and disaster recovery", "hold-upgrade trust-older-copy ignore-other-clusters"),
 ];

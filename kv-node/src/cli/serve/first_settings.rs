@@ -4,6 +4,7 @@
 use clap::Args;
 use kv_server::node::bootstrap;
 use kv_server::pubsub::notifications::{Classes, LETTERS};
+use kv_server::replication::empty_start::Policy;
 use kv_store::EvictionPolicy;
 
 use crate::cli::settings::units::bytes;
@@ -36,12 +37,13 @@ fn classes(text: &str) -> Result<String, String> {
 }
 
 impl FirstSettings {
-    pub(super) fn without_defaults(&self) -> bootstrap::FirstSettings {
+    pub(super) fn without_defaults(&self, empty_start: Option<Policy>) -> bootstrap::FirstSettings {
         let policy = Some(self.maxmemory_policy).filter(|policy| *policy != EvictionPolicy::NoEviction);
         bootstrap::FirstSettings {
             memory_limit_bytes: Some(self.max_memory).filter(|bytes| *bytes > 0),
             policy: policy.map(|policy| policy.name().to_owned()),
             classes: Some(self.notify_keyspace_events.clone()).filter(|classes| !classes.is_empty()),
+            empty_start,
         }
     }
 }

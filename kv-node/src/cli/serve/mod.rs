@@ -6,6 +6,7 @@ pub(super) mod client_tls;
 mod configured;
 pub(super) mod data_directory;
 pub(super) mod drop_in;
+mod earlier_history;
 mod election_timeout;
 mod first_settings;
 pub(super) mod listen;
@@ -205,7 +206,7 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
     let about =
         About { client_address: args.listen.to_string(), peer_address: peer_address.to_owned(), dir: args.dir.clone() };
     let node = Node::with_options(backend.clone(), about, options);
-    let first_settings = args.first_settings.without_defaults();
+    let first_settings = args.first_settings.without_defaults(args.archive.empty_start());
     bootstrap::begin(&node, &first_settings);
     args.drop_in.set_defaults(&node.slow);
     let shutdown = node.process.shutdown.get_or_init(CancellationToken::new);
@@ -244,6 +245,7 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
     service_manager::ready(&format!("node {id}, clients at {}", node.client_address()));
     signals.is_ready = true;
 
+    let archive_address = args.archive.options().map(|options| options.address);
     let failure = tokio::select! {
         () = signals.stop_or(shutdown) => {
             service_manager::stopping();
@@ -253,6 +255,7 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
         failure = server.failure() => Some(failure),
         failure = duty => Some(failure),
         never = bootstrap::complete(&node, &replica, &first_settings).then(|()| std::future::pending()) => never,
+        never = earlier_history::watch(&node, &replica, archive_address).then(|()| std::future::pending()) => never,
         never = servers::watch_archive(archiving.as_mut()) => match never {},
     };
     info!("stopping");

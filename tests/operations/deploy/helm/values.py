@@ -337,6 +337,7 @@ def test_the_recommended_values_secure_archive_and_monitor_the_cluster(release):
     variables = {variable["name"]: variable.get("value") for variable in container["env"]}
     expected = {"KV_DROP_IN": "true", "KV_MAX_MEMORY": "2048mb", "KV_ARCHIVE": "s3://bucket/kv", "KV_ARCHIVE_KEEP": "30d"}
     assert expected.items() <= variables.items(), variables
+    assert variables["KV_HOLD_EMPTY_START"] == "true", variables
     # A node refuses to start with both a key and peer certificates.
     assert not [name for name in variables if name.startswith("KV_PEER_")], variables
 

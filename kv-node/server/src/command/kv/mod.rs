@@ -8,4 +8,5 @@ pub(super) mod members;
 pub(super) mod rehash;
 pub(super) mod shards;
 pub(super) mod skip;
+pub(super) mod start_empty;
 pub(super) mod watch;
