@@ -171,6 +171,8 @@ fn a_refused_command_names_the_cause_and_changes_nothing() {
         ("--add db4 --dir .", "has no folder of a node"),
         ("--add db4 --max-memory 1gb", "cannot be used with"),
         ("--add db4", "authority.key is missing"),
+        ("--renew", "authority.key is missing"),
+        ("--renew db4", "cannot be used with"),
     ] {
         let printed = init(home.path(), &line.replace("FLAGS", FLAGS)).expect_err(line);
         assert!(printed.contains(cause), "{line}: {printed}");
@@ -208,4 +210,21 @@ fn a_new_node_inherits_what_the_operator_has_changed() {
         let line = format!("verify -CAfile ../clients/authority.pem -x509_strict -verify_hostname {host} server.pem");
         run(&new, "openssl", &line).expect(host);
     }
+}
+
+#[test]
+fn a_new_node_joins_only_the_shard_that_is_named() {
+    let home = tempfile::tempdir().expect("temporary directory");
+    init(home.path(), &format!("db1 db2 db3 {FLAGS}")).expect("valid");
+    let config = |host: &str| home.path().join(format!("kv-setup/kv-node-{host}/kv-node.toml"));
+    for (host, shard) in [("db1", 1), ("db2", 1), ("db3", 2)] {
+        let text = fs::read_to_string(config(host)).expect("text");
+        fs::write(config(host), format!("{text}shard = {shard}\nshard-peers = '1=db1:7101,2=db3:7101'\n"))
+            .expect("written");
+    }
+
+    assert!(init(home.path(), "--add db4").is_err_and(|refusal| refusal.contains("choose one with --shard")));
+    assert!(init(home.path(), "--add db4 --shard 3").is_err_and(|refusal| refusal.contains("node of shard 3")));
+    init(home.path(), "--add db4 --shard 1").expect("valid");
+    expect_lines(&config("db4"), &["id = 4", "shard = 1", r#"peers = ["1=db1:7101", "2=db2:7101", "4=db4:7101"]"#]);
 }

@@ -21,6 +21,8 @@ use super::{print_error, print_line, shell};
 const DAYS: u64 = 365;
 /// Names and addresses that each certificate has, so that a trial on one machine works.
 const OF_THIS_MACHINE: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
+const NEW_AUTHORITY: &str = "Clients that trust only an earlier one refuse this certificate. To renew those of a \
+     cluster, use kv-node init --renew";
 
 #[derive(Debug, Args)]
 pub(super) struct CertArgs {
@@ -66,7 +68,11 @@ fn make(args: &CertArgs) -> Result<Paths, CertError> {
     paths.expect_no_certificate()?;
     let authority = match paths.read_authority()? {
         Some(authority) => authority,
-        None => paths.write_authority(issue::authority(DAYS)?)?,
+        None => {
+            let authority = paths.write_authority(issue::authority(DAYS)?)?;
+            print_line(format_args!("{} had no CA, so a new CA was generated. {NEW_AUTHORITY}", args.dir.display()));
+            authority
+        }
     };
     let left = issue::time_left(&authority).map_err(|reason| paths.unusable_authority(reason))?;
     let issued = issue::certificate(&authority, &hosts, DAYS)?;

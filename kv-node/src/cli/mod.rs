@@ -67,7 +67,7 @@ enum Command {
     Cluster(cluster::ClusterArgs),
     /// Write the configuration of a secure cluster. Each machine gets a folder with its settings,
     /// the cluster key, the password and a certificate. The command asks for what the options
-    /// leave open, overwrites nothing, and prints the next steps.
+    /// leave open, and prints the next steps. Only --renew overwrites files.
     Init(Box<init::InitArgs>),
     /// Run one node of a cluster.
     Serve(Box<serve::ServeArgs>),

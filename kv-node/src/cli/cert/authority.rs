@@ -1,8 +1,10 @@
 //! The CA of a cluster that `kv-node init` sets up. Its files are those of `kv-node cert`, which
-//! can therefore renew the certificates.
+//! can therefore issue further certificates.
 
 use std::path::Path;
 
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
 use thiserror::Error;
 
 use super::files::{CertError, Paths};
@@ -55,6 +57,18 @@ impl Authority {
 
     pub(in crate::cli) fn key(&self) -> &str {
         &self.0.key
+    }
+
+    /// Whether clients that trust the CAs in this PEM file accept what this one signs.
+    pub(in crate::cli) fn is_among(&self, trusted: &[u8]) -> bool {
+        let own = CertificateDer::from_pem_slice(self.0.certificate.as_bytes());
+        own.is_ok_and(|own| CertificateDer::pem_slice_iter(trusted).flatten().any(|other| other == own))
+    }
+
+    /// For how many days a new certificate is valid. It does not outlast this CA.
+    pub(in crate::cli) fn certificate_days(&self) -> u64 {
+        let left = issue::time_left(&self.0).unwrap_or_default();
+        (left.as_secs() / issue::DAY.as_secs()).min(CERTIFICATE_DAYS)
     }
 
     /// A certificate for `hosts`, and for clients on the node's own machine.

@@ -8,7 +8,7 @@ use kv_repl::transport::tls::ClusterKeys;
 
 use super::folder::Folder;
 use super::machine::{CLIENT_PORT, Host, Machine};
-use super::node::{self, Template};
+use super::node::{self, Signer, Template};
 use super::questions::{self, Answers, Archive};
 use super::{InitArgs, InitError, services, steps};
 use crate::cli::cert::authority::Authority;
@@ -19,6 +19,8 @@ use crate::cli::print_error;
 pub(super) const AUTHORITY: &str = "authority";
 /// The file in that folder with the hosts that every certificate names, one on each line.
 pub(super) const COMMON_HOSTS: &str = "common-hosts";
+/// The file with the CAs that clients trust.
+pub(super) const CLIENTS_TRUST: &str = "clients/authority.pem";
 /// Directories that the systemd unit hides from the node.
 const HIDDEN_BY_UNIT: [&str; 4] = ["/home", "/root", "/tmp", "/var/tmp"];
 
@@ -60,8 +62,10 @@ pub(super) fn create(args: &InitArgs) -> Result<String, InitError> {
         settings: node::common_settings(&answers, &data_dir),
         files,
         machines,
-        authority: Authority::generate()?,
-        common_hosts: answers.load_balancer.iter().map(|host| host.name.clone()).collect(),
+        signer: Signer {
+            authority: Authority::generate()?,
+            common_hosts: answers.load_balancer.iter().map(|host| host.name.clone()).collect(),
+        },
     };
 
     let setup = assemble(&template, &password, answers.load_balancer.as_ref(), &args.proxy)?;
@@ -98,7 +102,7 @@ fn assemble(
     load_balancer: Option<&Host>,
     proxies: &[String],
 ) -> Result<Folder, InitError> {
-    let Template { machines, authority, common_hosts, .. } = template;
+    let Template { machines, signer: Signer { authority, common_hosts }, .. } = template;
     let mut setup = Folder::default();
     for machine in machines {
         setup.add_folder(&machine.folder_name(machines), template.folder_of(machine)?);
@@ -110,7 +114,7 @@ fn assemble(
     of_authority.add_public(COMMON_HOSTS, common_hosts.join("\n") + "\n");
     setup.add_folder(AUTHORITY, of_authority);
 
-    setup.add_public("clients/authority.pem", authority.certificate());
+    setup.add_public(CLIENTS_TRUST, authority.certificate());
     setup.add_secret("clients/password", format!("{password}\n"));
     setup.add_folder("proxy", services::proxy(machines, &new_password()?, authority.certificate()));
     setup.add_folder("haproxy", services::haproxy(machines, load_balancer, authority.certificate()));
@@ -137,8 +141,8 @@ fn warnings(template: &Template, answers: &Answers, data_dir: &str) -> Vec<Strin
     match &answers.archive {
         Archive::None => warnings.push("without an archive, only your own backups can undo a mistake".to_owned()),
         Archive::Bucket(_) if answers.archive_env.is_none() => warnings.push(
-            "the folders have no credentials for S3. Put AWS_REGION, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY into \
-             /etc/kv/kv-node.env on each machine, or start over with --archive-env-file"
+            "the folders have no credentials for S3, and the cluster serves only once it can read its archive. Start \
+             over with --archive-env-file, which has AWS_REGION and the credentials or the settings of a role"
                 .to_owned(),
         ),
         Archive::Bucket(_) => {}

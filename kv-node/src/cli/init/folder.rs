@@ -47,6 +47,22 @@ impl Folder {
         self.0.extend(folder.0.into_iter().map(|(path, file)| (Path::new(name).join(path), file)));
     }
 
+    /// Puts these files into an existing directory. Each appears whole, and all are on disk before
+    /// the first one does, because a certificate is useless without its key.
+    pub(super) fn replace_in(&self, dir: &Path) -> io::Result<()> {
+        let mut written = Vec::new();
+        for (name, (contents, mode)) in &self.0 {
+            let mut file = tempfile::Builder::new().prefix(".kv-node-init-").tempfile_in(dir)?;
+            fill(file.as_file_mut(), contents, *mode)?;
+            written.push((file, dir.join(name)));
+        }
+
+        for (file, path) in written {
+            file.persist(path)?;
+        }
+        File::open(dir)?.sync_all()
+    }
+
     /// Creates the directory `path` with these files. They are written beside it, and renamed at
     /// once. The rename fails if `path` has appeared meanwhile and has anything in it.
     pub(super) fn create(&self, path: &Path) -> io::Result<()> {
@@ -63,15 +79,19 @@ impl Folder {
             DirBuilder::new().recursive(true).mode(FOLDER_MODE).create(dir)?;
 
             let mut file = File::options().write(true).create_new(true).mode(SECRET_MODE).open(&file_path)?;
-            file.write_all(contents)?;
-            file.set_permissions(Permissions::from_mode(*mode))?;
-            file.sync_all()?;
+            fill(&mut file, contents, *mode)?;
         }
 
         fs::rename(temporary.path(), path)?;
         temporary.disable_cleanup(true);
         Ok(())
     }
+}
+
+fn fill(file: &mut File, contents: &[u8], mode: u32) -> io::Result<()> {
+    file.write_all(contents)?;
+    file.set_permissions(Permissions::from_mode(mode))?;
+    file.sync_all()
 }
 
 #[cfg(test)]

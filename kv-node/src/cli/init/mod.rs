@@ -11,10 +11,12 @@
 
 mod add;
 mod create;
+mod existing;
 mod folder;
 mod machine;
 mod node;
 mod questions;
+mod renew;
 mod services;
 mod steps;
 
@@ -35,7 +37,7 @@ pub(super) struct InitArgs {
     /// Run a node on each of these machines. Give the host names or IP addresses at which clients
     /// and nodes reach them. Clients use port 7001, unless you write HOST:PORT or [IPV6]:PORT. The
     /// peer port is 100 higher, and the HTTP port 200.
-    #[arg(value_name = "HOST", value_delimiter = ',', value_parser = Host::parse, required_unless_present = "add")]
+    #[arg(value_name = "HOST", value_delimiter = ',', value_parser = Host::parse, required_unless_present_any = ["add", "renew"])]
     hosts: Vec<Host>,
     /// Write to this new directory.
     #[arg(long, default_value = "./kv-setup")]
@@ -73,9 +75,19 @@ pub(super) struct InitArgs {
         conflicts_with_all = ["hosts", "max_memory", "archive", "archive_env_file", "load_balancer", "proxy", "data_dir"]
     )]
     add: Option<Host>,
+    /// With --add, add the node to this shard. It is needed if --dir has the nodes of several.
+    #[arg(long, value_name = "NUMBER", requires = "add")]
+    shard: Option<u64>,
+    /// Renew the certificates of all nodes in --dir. This needs the folder `authority`, and never
+    /// makes a new CA.
+    #[arg(
+        long,
+        conflicts_with_all = ["hosts", "max_memory", "archive", "archive_env_file", "load_balancer", "proxy", "data_dir", "add"]
+    )]
+    renew: bool,
 }
 
-/// Why nothing was written.
+/// Why the command has failed. Unless it was interrupted, nothing was written.
 #[derive(Debug, Error)]
 enum InitError {
     /// The arguments or the answers do not describe a cluster that would work.
@@ -83,6 +95,8 @@ enum InitError {
     Invalid(String),
     #[error("cannot use {}: {source}", path.display())]
     File { path: PathBuf, source: io::Error },
+    #[error("cannot renew the certificate in {}: {source}. It is safe to run the command again", path.display())]
+    Interrupted { path: PathBuf, source: io::Error },
     #[error("{0}")]
     Settings(#[from] FileError),
     #[error("{0}")]
@@ -99,13 +113,18 @@ impl InitError {
 
 pub(super) fn run(args: &InitArgs) -> ExitCode {
     let written = match &args.add {
-        Some(host) => add::add(&args.dir, host),
+        Some(host) => add::add(&args.dir, host, args.shard),
+        None if args.renew => renew::renew(&args.dir),
         None => create::create(args),
     };
     match written {
         Ok(next_steps) => {
             print_line(next_steps);
             ExitCode::SUCCESS
+        }
+        Err(error @ InitError::Interrupted { .. }) => {
+            print_error(error);
+            ExitCode::FAILURE
         }
         Err(error) => {
             print_error(format_args!("nothing was written: {error}"));

@@ -8,7 +8,7 @@ use super::folder::Folder;
 use super::machine::Machine;
 use super::questions::{Answers, Archive};
 use crate::cli::cert::authority::Authority;
-use crate::cli::settings::{CONFIG_DIR, Values, as_toml};
+use crate::cli::settings::{CLIENTS_AUTHORITY, CONFIG_DIR, Values, as_toml};
 use crate::cli::shell::quote;
 
 pub(super) const CONFIG: &str = "kv-node.toml";
@@ -18,6 +18,8 @@ pub(super) const PASSWORD: &str = "password";
 pub(super) const ARCHIVE_ENV: &str = "archive.env";
 const CERTIFICATE: &str = "server.pem";
 const CERTIFICATE_KEY: &str = "server.key";
+/// What a renewal replaces.
+pub(super) const TLS_FILES: [&str; 3] = [CLIENTS_AUTHORITY, CERTIFICATE_KEY, CERTIFICATE];
 /// The state directory of the systemd unit.
 pub(super) const DATA_DIR: &str = "/var/lib/kv";
 const ARCHIVE_KEEP: &str = "30d";
@@ -25,7 +27,7 @@ const ARCHIVE_KEEP: &str = "30d";
 const HEADER: &str = "# One node of a kv cluster. {config-dir} stands for the directory of this file.\n\
                       # `kv-node serve --help` explains all settings.\n";
 /// The paragraphs of the file, each with its comment and its settings.
-const PARAGRAPHS: [(&str, &[&str]); 10] = [
+const PARAGRAPHS: [(&str, &[&str]); 11] = [
     ("This node, and its data directory.", &["id", "dir"]),
     (
         "Addresses for clients, for the other nodes, and for metrics and the status page. A port alone means all\n\
@@ -39,6 +41,7 @@ const PARAGRAPHS: [(&str, &[&str]); 10] = [
     ("TLS for clients and metrics. The node reloads a renewed certificate.", &["client-cert", "client-key"]),
     ("Limit for the data. It applies at bootstrap; later, use CONFIG SET maxmemory.", &["max-memory"]),
     ("Archive of all writes, for point-in-time recovery, and its retention period.", &["archive", "archive-keep"]),
+    ("If all disks are lost, wait for a restore instead of serving an empty database.", &["hold-empty-start"]),
     ("The region and the credentials of S3.", &["archive-env-file"]),
 ];
 
@@ -70,6 +73,7 @@ pub(super) fn common_settings(answers: &Answers, data_dir: &str) -> Values {
     ];
     if let Archive::Directory(address) | Archive::Bucket(address) = &answers.archive {
         settings.extend([("archive", address.clone()), ("archive-keep", ARCHIVE_KEEP.to_owned())]);
+        settings.push(("hold-empty-start", "true".to_owned()));
     }
     if answers.archive_env.is_some() {
         settings.push(("archive-env-file", in_folder(ARCHIVE_ENV)));
@@ -96,9 +100,31 @@ pub(super) struct Template {
     pub(super) settings: Values,
     pub(super) files: Folder,
     pub(super) machines: Vec<Machine>,
+    pub(super) signer: Signer,
+}
+
+/// Issues the certificates of the nodes.
+pub(super) struct Signer {
     pub(super) authority: Authority,
     /// Hosts that every certificate names, such as that of the load balancer.
     pub(super) common_hosts: Vec<String>,
+}
+
+impl Signer {
+    /// The [`TLS_FILES`] of a machine, with a new certificate.
+    pub(super) fn files_of(&self, machine: &Machine) -> Result<Folder, InitError> {
+        let mut hosts = vec![machine.host.clone()];
+        hosts.extend(self.common_hosts.iter().cloned());
+        let issued = self.authority.issue(&hosts)?;
+
+        let mut files = Folder::default();
+        // With the CA in the chain, `--config` is enough for a command to verify all nodes.
+        files.add_public(CERTIFICATE, issued.certificate + self.authority.certificate());
+        files.add_secret(CERTIFICATE_KEY, issued.key);
+        // A certificate of another CA brings its own chain, so `doctor` needs this copy.
+        files.add_public(CLIENTS_AUTHORITY, self.authority.certificate());
+        Ok(files)
+    }
 }
 
 impl Template {
@@ -117,15 +143,9 @@ impl Template {
         let mut settings = self.settings.clone();
         settings.extend(own.map(|(name, value)| (name.to_owned(), value)));
 
-        let mut hosts = vec![machine.host.clone()];
-        hosts.extend(self.common_hosts.iter().cloned());
-        let issued = self.authority.issue(&hosts)?;
-
         let mut folder = self.files.clone();
         folder.add_public(CONFIG, to_toml(settings));
-        // With the CA in the chain, `--config` is enough for a command to verify all nodes.
-        folder.add_public(CERTIFICATE, issued.certificate + self.authority.certificate());
-        folder.add_secret(CERTIFICATE_KEY, issued.key);
+        folder.add_folder("", self.signer.files_of(machine)?);
         Ok(folder)
     }
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use kv_server::options::join_address;
 
 use super::machine::Machine;
-use super::node::{CONFIG, INSTALLER, Template};
+use super::node::{CONFIG, INSTALLER, Signer, TLS_FILES, Template};
 use super::services::{CREATE_USER, haproxy_server, prometheus_target};
 use crate::cli::cert::authority::CERTIFICATE_DAYS;
 use crate::cli::shell::{program, quote};
@@ -75,6 +75,35 @@ pub(super) fn after_add(dir: &Path, template: &Template, machine: &Machine, mode
         haproxy_server(machine),
         prometheus_target(machine),
     )
+}
+
+/// `installed` has the host and the folder of each node that runs under systemd.
+pub(super) fn after_renew(dir: &Path, signer: &Signer, count: usize, installed: &[(&str, &Path)]) -> String {
+    let days = signer.authority.certificate_days();
+    let mut text = format!("Renewed the certificates in {} for {days} days, {count} in all.", dir.display());
+    if !signer.common_hosts.is_empty() {
+        text += &format!(" Each also names {}.", signer.common_hosts.join(", "));
+    }
+    if days < CERTIFICATE_DAYS {
+        text += " The CA expires then: see Rotate certificates in docs/security.md.";
+    }
+    text += "\nThe nodes need no restart, and the clients no change.";
+    if installed.is_empty() {
+        return format!(
+            "{text} If a node runs from a copy of its folder, copy these files there: {}",
+            TLS_FILES.join(" ")
+        );
+    }
+
+    text += "\n\nInstall them:";
+    for (host, folder) in installed {
+        let name = folder.file_name().map(quote).unwrap_or_default();
+        let files = TLS_FILES.map(|file| format!("{name}/{file}")).join(" ");
+        let install = format!("sudo install -m 640 -g kv {files} /etc/kv && rm -r {name}");
+        text += &format!("\n  scp -rp {} {}", quote(folder.as_os_str()), quote(join_address(host, "").as_ref()));
+        text += &format!("\n  ssh -t {host} {}", quote(install.as_ref()));
+    }
+    text
 }
 
 impl Steps<'_> {

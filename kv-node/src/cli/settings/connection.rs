@@ -33,6 +33,9 @@ const HELP: &str = "Connect to the node that this file configures. The file prov
                     and the TLS files, unless a flag or a variable sets them. If there is no address at all, the \
                     variable KV_CONFIG may name the file.";
 
+/// The file beside a node's configuration in which `kv-node init` puts the CA that clients trust.
+pub(in crate::cli) const CLIENTS_AUTHORITY: &str = "clients-ca.pem";
+
 /// Adds `--config` to each command that has `--addr`.
 pub(super) fn accept_file(command: Command) -> Command {
     let command = command.mut_subcommands(accept_file);
@@ -100,6 +103,11 @@ pub(super) fn options(words: &[OsString], command: &Command) -> Result<Vec<OsStr
         options.extend(node.path("password-file").map(|file| option("password-file", &file)));
     }
     Ok(options)
+}
+
+/// The CA that clients trust, if it is beside the node's `file`.
+pub(in crate::cli) fn clients_authority(file: Option<&Path>) -> Option<PathBuf> {
+    Some(file?.with_file_name(CLIENTS_AUTHORITY)).filter(|path| path.exists())
 }
 
 /// How `kv-node doctor` reaches its own node: the first of `addresses` that the node's certificate

@@ -29,7 +29,7 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, CommandFactory, Id};
 
 use self::aliases::{ALIASES, alias_of, flag_in_use, variable_in_use};
-pub(super) use self::connection::own_tls;
+pub(super) use self::connection::{CLIENTS_AUTHORITY, clients_authority, own_tls};
 pub(super) use self::file::{CONFIG_DIR, FileError, Values, read, read_as_written};
 pub(super) use self::storage::has_password_file;
 use super::serve::{ServeArgs, drop_in};
