@@ -124,6 +124,10 @@ pub struct Configured {
     /// The settings that should be equal on all nodes, by name.
     pub settings: BTreeMap<String, String>,
     pub archive_directory: Option<PathBuf>,
+    /// The files with passwords, keys and credentials.
+    pub secret_files: Vec<PathBuf>,
+    /// The flags that turn a protection off, and are meant for one start.
+    pub recovery_flags: Vec<String>,
 }
 
 /// The shard of a node, and how it finds the others.

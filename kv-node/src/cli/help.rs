@@ -71,9 +71,14 @@ fn lay_out(command: Command, path: &str, is_brief: bool) -> Command {
     let text = sentences(command.get_about());
     let mut command = command.about(summary(&text).to_owned()).long_about(wrap(&text, COLUMNS)).term_width(0);
     if takes_settings(&command) {
+        let elsewhere = if command.get_name() == "doctor" {
+            format!("\n       {path} --addr <ADDR,...> [OPTIONS]")
+        } else {
+            String::new()
+        };
         command = group_settings(command).after_long_help(wrap(OF_SETTINGS, COLUMNS)).override_usage(format!(
             "{path} --config <FILE> [OPTIONS]\n       {path} --id <ID> --dir <DIR> --listen <ADDR>\n           \
-             --peer-listen <ADDR> --peers <ID=ADDR,...> [OPTIONS]"
+             --peer-listen <ADDR> --peers <ID=ADDR,...> [OPTIONS]{elsewhere}"
         ));
     }
     let in_full = |option: Arg| {

@@ -79,7 +79,7 @@ enum Command {
     Config(config::ConfigArgs),
     /// Measure the throughput and latency of a running cluster.
     Bench(Box<bench::BenchArgs>),
-    /// Check this machine and a node's settings, and suggest fixes. The exit status is 1 if a
+    /// Check this machine and the whole cluster, and suggest fixes. The exit status is 1 if a
     /// problem would prevent the node from running.
     Doctor(Box<doctor::DoctorArgs>),
     /// Show the role, log positions and state hash of every node.
@@ -255,6 +255,7 @@ mod tests {
             "kv-node bench --addr h:1,h:2 --clients 9 --pipeline 4 --value-size 4kb --reads 80% --keys 5 --duration 30 --rate 100",
             "kv-node bench --addr h:1 --requests 1000 --json --tls-authority a --password-file f",
             "kv-node doctor --id 1 --dir d --listen h:1 --peer-listen h:2 --peers 1=h:2 --addr h:3,h:4 --tls-authority a --json",
+            "kv-node doctor --production --addr h:3 --password-file f --tls-authority a",
             "kv-node config print --id 1 --dir d --listen h:1 --peer-listen h:2 --peers 1=h:2",
             "kv-node serve --id 1 --dir d --listen h:1 --peer-listen h:2 --peers 1=h:2 --max-memory 1gb",
             "kv-node serve --id 1 --dir d --listen h:1 --peer-listen h:2 --peers 1=h:2 --protected-mode NO",
@@ -312,6 +313,7 @@ mod tests {
             "kv-node member add 4 --addr 127.0.0.1:7001",
             "kv-node member remove 4",
             "kv-node doctor --json",
+            "kv-node doctor --addr h:3 --id 1",
             "kv-node bench",
             "kv-node bench --addr h:1 --requests 5 --duration 5s",
             "kv-node bench --addr h:1 --clients 0",

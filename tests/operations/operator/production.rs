@@ -2,6 +2,7 @@
 //! an old CA.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
@@ -47,6 +48,48 @@ fn make_certificate(dir: &Path, name: &str, age_days: u32) -> Result<String, Str
     if output.status.success() { Ok(text(&output)) } else { Err(text(&output)) }
 }
 
+fn set_mode(path: &Path, mode: u32) {
+    fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("it is ours");
+}
+
+#[test]
+fn undone_protections_are_found_with_only_an_address() {
+    // The directories above those of the build may be closed to other accounts.
+    let home = tempfile::tempdir_in("/tmp").expect("temporary directory");
+    let file = home.path().join("password");
+    fs::write(&file, "secret").expect("written");
+    set_mode(&file, 0o644);
+    set_mode(home.path(), 0o700);
+    let login = format!("--password-file={}", file.display());
+    let mut cluster = Cluster::prepare_one();
+    cluster.run_with(1, &[&login, "--ignore-other-clusters"]);
+    let address = cluster.address(1);
+    let doctor = || run_kv_node(&["doctor", "--production", "--json", "--addr", &address, &login]);
+
+    eventually("a user without a password, and too high a limit", || {
+        let mut client = redis::Client::open(format!("redis://:secret@{address}"))?.get_connection()?;
+        redis::cmd("ACL").arg(&["SETUSER", "idle", "on", "nopass"]).exec(&mut client)?;
+        redis::cmd("ACL").arg(&["SETUSER", "trial", "on", "nopass", "+get", "~*"]).exec(&mut client)?;
+        redis::cmd("CONFIG").arg(&["SET", "maxmemory", "100000gb"]).exec(&mut client)
+    });
+    assert_eq!(findings(&json(&doctor()), "secrets"), [""; 0], "the directory is closed");
+
+    set_mode(home.path(), 0o755);
+    let expected = [
+        ("machine", "skipped: the disks, ports"),
+        ("voters", "problem: node 1: there are fewer than three voters"),
+        ("access", "problem: node 1: any password logs in as trial, with"),
+        ("maxmemory", "problem: node 1: the limit of"),
+        ("secrets", "problem: node 1: other accounts on the machine can read"),
+        ("settings", "problem: node 1: --ignore-other-clusters is still set"),
+    ];
+    eventually("all findings", || {
+        let report = json(&doctor());
+        if expected.iter().all(|(check, start)| has(&report, check, start)) { Ok(()) } else { Err(report) }
+    });
+    assert_eq!(doctor().status.code(), Some(1));
+}
+
 #[test]
 fn a_secured_cluster_passes_until_a_node_differs_or_is_down() {
     let home = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("temporary directory");
@@ -59,6 +102,7 @@ fn a_secured_cluster_passes_until_a_node_differs_or_is_down() {
     );
     for (name, contents) in [("node.toml", &*settings), ("key", &"1".repeat(64)), ("password", "secret")] {
         fs::write(home.path().join(name), contents).expect("written");
+        set_mode(&home.path().join(name), 0o600);
     }
     let mut cluster =
         Cluster::prepare(Setup { arguments: vec![format!("--config={dir}/node.toml")], ..Setup::default() });
@@ -98,15 +142,16 @@ fn open_shards_fail_only_with_the_option() {
 
     let (code, report) = doctor(&shards[0], &sharding);
     assert_eq!((code, &report["works"]), (Some(0), &Value::Bool(true)), "{report:#}");
-    assert!(checks.iter().all(|check| has(&report, check, "warning: node 1 of shard 1: ")), "{report:#}");
+    let nodes = "node 1 of shard 1 and node 1 of shard 2: ";
+    assert!(checks.iter().all(|check| has(&report, check, &format!("warning: {nodes}"))), "{report:#}");
 
-    let both = checks.map(|check| (check, "node 1 of shard 1 and node 1 of shard 2: "));
+    let both = checks.map(|check| (check, nodes));
     let report = expect_problems(&shards[0], &sharding, &both);
     let all = report["findings"].as_array().expect("findings");
     assert!(all.iter().all(|finding| finding["level"] == "ok" || finding["advice"].is_string()), "{report:#}");
 
     shards[1].kill(1);
-    expect_problems(&shards[0], &sharding, &[("nodes", "shard 2 cannot be judged")]);
+    expect_problems(&shards[0], &sharding, &[("nodes", "shard 2 cannot be judged"), ("shards", "shard 2 is unav")]);
     shards[0].kill(1);
     expect_problems(&shards[0], &sharding, &[("nodes", "no node has answered")]);
 }

@@ -4,10 +4,14 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use kv_node_util::accounts::is_readable_by_others;
+use kv_node_util::memory::available_bytes;
 use kv_node_util::mount::Mount;
 use kv_node_util::system::read_proc;
 use serde::{Deserialize, Serialize};
 
+use crate::auth::client_tls::ClientTls;
+use crate::auth::users::{DEFAULT_USER, User};
 use crate::node::Node;
 use crate::options::Configured;
 
@@ -20,6 +24,23 @@ pub struct Setup {
     pub hash_function: Option<String>,
     /// Where the archive is stored; `None` without an archive, and for a bucket.
     pub archive_directory: Option<Storage>,
+    /// `None` from release 0.1.5.
+    #[serde(default)]
+    pub protections: Option<Protections>,
+}
+
+/// The protections that an operator can undo while a cluster runs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Protections {
+    /// The users other than `default` who may run commands, and need no password.
+    pub open_users: Vec<String>,
+    /// The memory of the machine, or the limit of the container if that is lower.
+    pub memory_bytes: Option<u64>,
+    /// The secret files that other accounts can read.
+    pub exposed_files: Vec<String>,
+    /// The flags that turn a protection off, and are meant for one start.
+    pub recovery_flags: Vec<String>,
 }
 
 /// Where a directory is stored.
@@ -44,13 +65,42 @@ impl Setup {
 
     /// The setup of `node`. This blocks while the file server of the archive does not respond.
     pub(crate) fn of(node: &Node) -> Setup {
-        let Configured { settings, archive_directory } = &node.options.configured;
+        let Configured { settings, archive_directory, .. } = &node.options.configured;
         Setup {
             settings: settings.clone(),
             hash_function: node.replication.with_store(|store| store.hash_function().name().to_owned()),
             archive_directory: archive_directory.as_deref().map(|dir| Storage::of(dir).unwrap_or(Storage::Unknown)),
+            protections: Some(Protections {
+                open_users: open_users(node),
+                ..Protections::of_machine(&node.options.configured)
+            }),
         }
     }
+}
+
+impl Protections {
+    /// What this machine shows without a running node.
+    pub fn of_machine(configured: &Configured) -> Protections {
+        let exposed = configured.secret_files.iter().filter(|file| is_readable_by_others(file));
+        Protections {
+            open_users: Vec::new(),
+            memory_bytes: available_bytes(),
+            exposed_files: exposed.map(|file| file.display().to_string()).collect(),
+            recovery_flags: configured.recovery_flags.clone(),
+        }
+    }
+}
+
+/// The status tells whether `default` is open. If every client needs a certificate, no user is.
+fn open_users(node: &Node) -> Vec<String> {
+    if node.options.tls.as_ref().is_some_and(ClientTls::authenticates_all) {
+        return Vec::new();
+    }
+
+    let rules = node.access.reload_rules();
+    let is_open = |name: &[u8], user: &User| name != DEFAULT_USER && user.is_on && user.needs_no_password;
+    let open = rules.iter().filter(|(name, user)| is_open(name, user) && user.has_commands());
+    open.map(|(name, _)| name.escape_ascii().to_string()).collect()
 }
 
 impl Storage {

@@ -22,8 +22,15 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 /// A certificate that is valid for fewer days should be renewed.
 const RENEWAL_DAYS: u32 = 14;
 
-pub(super) fn check(args: &ServeArgs, client_authority: Option<&Path>) -> Vec<Finding> {
-    let findings = [of_nodes(args), of_clients(args, client_authority), of_trusted_chain(args, client_authority)];
+/// `trusted` is the CA that clients are known to trust. `own` is one from the node's own files,
+/// which has signed its certificate.
+pub(super) fn check(args: &ServeArgs, trusted: Option<&Path>, own: Option<&Path>) -> Vec<Finding> {
+    let authority = trusted.or(own);
+    let unknown_trust = (trusted.is_none() && own.is_some()).then(|| {
+        let found = "--client-cert was checked only with the CA in the node's own files";
+        Finding::skipped(CHECK, found, "add --tls-authority with the CA that clients trust")
+    });
+    let findings = [of_nodes(args), of_clients(args, authority), unknown_trust, of_trusted_chain(args, authority)];
     findings.into_iter().flatten().collect()
 }
 
@@ -72,12 +79,18 @@ fn of_clients(args: &ServeArgs, authority: Option<&Path>) -> Option<Finding> {
         let found = "--client-cert matches its key; host name and validity period were not checked";
         return Some(Finding::skipped(CHECK, found, "add --tls-authority with the CA that clients trust"));
     };
+    let name = authority.display().to_string();
     let authority = match std::fs::read(authority) {
         Ok(authority) => authority,
         Err(error) => return Some(unusable(format!("cannot read {}: {error}", authority.display()))),
     };
     let configure = || Ok((server_config(&files[0], &files[1], None)?, client_config(&authority, None)?));
-    Some(judge(["--client-cert", "--tls-authority"], &args.announced_address(), RENEWAL_DAYS, configure))
+    Some(judge(
+        ["--client-cert", &format!("the CA that clients trust, in {name}")],
+        &args.announced_address(),
+        RENEWAL_DAYS,
+        configure,
+    ))
 }
 
 fn judge(

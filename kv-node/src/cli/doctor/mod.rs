@@ -1,44 +1,46 @@
-//! `kv-node doctor`: checks what a node needs on this machine, and says what to do about each
-//! finding.
+//! `kv-node doctor`: checks what a node needs on this machine and how its whole cluster runs, and
+//! says what to do about each finding.
 //!
-//! It takes the settings of `kv-node serve`. It changes nothing: the file that it writes to test
-//! the disk has no name while it is used, and the object that tests the archive is deleted again.
-//! It connects only to addresses that the user gave, unless `--production` has it judge the whole
-//! cluster.
+//! It takes the settings of `kv-node serve`, or only the address of a node. It changes nothing: the
+//! file that it writes to test the disk has no name while it is used, and the object that tests the
+//! archive is deleted again.
 
 mod archive;
 mod certificates;
 mod cluster;
 mod disk;
+mod local_node;
 mod machine;
 mod network;
 mod options;
 mod production;
 
 use std::fmt;
+use std::path::Path;
 use std::process::ExitCode;
 
 use clap::Args;
 use serde::Serialize;
 use serde_json::json;
 
+use self::local_node::LocalNode;
 pub(super) use self::options::is_loopback;
 use super::remote::access::{Access, DEFAULT_USER, TlsAccess};
 use super::serve::ServeArgs;
-use super::settings::own_tls;
+use super::settings::{clients_authority, own_tls};
 use super::{addresses, print_error, print_line};
 
 #[derive(Debug, Args)]
 pub(super) struct DoctorArgs {
     #[command(flatten)]
-    settings: ServeArgs,
-    /// Also check the running nodes at these addresses. They are client addresses. The check finds
-    /// clock skew and different versions.
+    node: LocalNode,
+    /// Reach the cluster at these client addresses too. Without the settings of a node, the command
+    /// then judges only the cluster, as with --production.
     #[arg(long, value_name = "ADDR,...", value_delimiter = ',')]
     addr: Vec<String>,
-    /// Judge whether the whole cluster is ready for production. This asks all nodes of all shards.
-    /// Open ports, a missing memory limit or archive, settings that differ and the like count as
-    /// problems, and so does a node that cannot be judged.
+    /// Judge whether the whole cluster is ready for production. Open ports, a missing memory limit
+    /// or archive, settings that differ and the like then count as problems, and so does a node
+    /// that cannot be judged.
     #[arg(long)]
     production: bool,
     #[command(flatten)]
@@ -128,7 +130,9 @@ pub(super) fn run(args: &DoctorArgs) -> ExitCode {
     let tally = Tally::of(&findings);
     let works = tally.problems == 0;
     let is_ready = works && tally.risks == 0;
-    if args.production {
+    // Without a node of its own, the command has only the verdict on the cluster to give.
+    let judges_cluster = args.production || args.node.settings.is_none();
+    if judges_cluster {
         for finding in findings.iter_mut().filter(|finding| finding.level == Level::Risk) {
             finding.level = Level::Problem;
         }
@@ -136,16 +140,16 @@ pub(super) fn run(args: &DoctorArgs) -> ExitCode {
 
     if args.json {
         let mut report = json!({ "works": works, "findings": findings });
-        if args.production {
+        if judges_cluster {
             report["production_ready"] = is_ready.into();
         }
         print_line(report);
     } else {
         findings.iter().for_each(print_line);
-        print_line(if args.production { tally.production_summary() } else { tally.summary() });
+        print_line(if judges_cluster { tally.production_summary() } else { tally.summary() });
     }
 
-    let passes = if args.production { is_ready } else { works };
+    let passes = if judges_cluster { is_ready } else { works };
     if passes { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
@@ -191,39 +195,66 @@ fn counted(count: usize, word: &str) -> String {
 }
 
 async fn examine(args: &DoctorArgs) -> Vec<Finding> {
-    let settings = &args.settings;
+    let (mut findings, own, access) = match &args.node.settings {
+        Some(settings) => examine_machine(args, settings).await,
+        None => {
+            let found = "the disks, ports, limits and certificate files of the machines were not checked, nor whether \
+                         each can write to the archive";
+            let advice = "run kv-node doctor --config /etc/kv/kv-node.toml on each machine";
+            (vec![Finding::skipped("machine", found, advice)], None, args.access(args.tls.clone()))
+        }
+    };
+
+    let addresses: Vec<String> = own.into_iter().chain(args.addr.iter().cloned()).collect();
+    let (of_nodes, reports) = cluster::check(&addresses, &access);
+    findings.extend(of_nodes);
+    if reports.is_empty() && !args.production && args.node.settings.is_some() {
+        // That is how a machine is checked before the first start.
+        let advice = "run the command again when a node runs";
+        findings.push(Finding::skipped("production", "the cluster as a whole was not judged", advice));
+    } else {
+        findings.extend(production::of_cluster(&reports, &access));
+    }
+    findings
+}
+
+/// Also returns the address of the machine's node if that runs, and the way to reach the nodes.
+async fn examine_machine(args: &DoctorArgs, settings: &ServeArgs) -> (Vec<Finding>, Option<String>, Access) {
     let running = machine::running_node(&settings.dir);
     let own_addresses: Vec<String> =
         settings.listen.local().into_iter().chain([settings.announced_address()]).collect();
     let (own, tls) = own_tls(settings.config.as_deref(), &own_addresses, &args.tls);
+    let trusted = args.tls.authority().map(Path::to_owned).or_else(|| clients_authority(settings.config.as_deref()));
 
     let mut findings = options::check(settings);
     findings.extend(disk::check(settings));
     findings.push(machine::open_files(settings));
     findings.push(machine::memory(settings));
     findings.extend(network::ports(settings, running).await);
-    findings.extend(certificates::check(settings, tls.authority()));
+    findings.extend(certificates::check(settings, trusted.as_deref(), tls.authority()));
+    findings.extend(network::own_host(settings).await);
     findings.extend(network::peers(settings).await);
     if let Some(options) = settings.archive.options() {
         findings.push(archive::check(&options).await);
     }
+    if running.is_none() {
+        findings.extend(production::of_stopped_node(settings));
+    }
 
-    let access = Access::new(tls, settings.password_file.clone()).with_user(&args.user);
+    let access = args.access(tls);
     let own = running.and(settings.listen.local()).map(|local| match own {
         Some(verified) => verified,
         // The node's certificate may not be valid for its loopback address.
         None if access.encrypts() => addresses::choose(&own_addresses.join(","), &access).to_owned(),
         None => local,
     });
-    let addresses: Vec<String> = own.into_iter().chain(args.addr.iter().cloned()).collect();
-    let (of_nodes, reports) = cluster::check(&addresses, &access);
-    findings.extend(of_nodes);
-    if args.production {
-        findings.extend(production::of_cluster(&reports, &access));
-    } else {
-        findings.extend(production::of_nodes(reports, &access));
+    (findings, own, access)
+}
+
+impl DoctorArgs {
+    fn access(&self, tls: TlsAccess) -> Access {
+        Access::new(tls, self.node.password_file.clone()).with_user(&self.user)
     }
-    findings
 }
 
 #[cfg(test)]

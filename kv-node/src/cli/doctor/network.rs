@@ -1,15 +1,18 @@
 //! Whether the ports of the node are free, and whether it reaches the other nodes.
 
 use std::io;
+use std::net::UdpSocket;
 use std::time::Duration;
 
 use futures::future::join_all;
 use kv_repl::transport::Transport;
 use kv_repl::transport::mismatch::Mismatch;
+use tokio::net::lookup_host;
 use tokio::time::timeout;
 
 use super::Finding;
 use crate::cli::serve::ServeArgs;
+use crate::cli::serve::listen::advice;
 use crate::cli::serve::peer_transport::{PeerTransport, PeerTransportError};
 
 const PORTS: &str = "ports";
@@ -51,12 +54,17 @@ pub(super) async fn ports(args: &ServeArgs, running: Option<u32>) -> Vec<Finding
     findings
 }
 
-fn advice(error: &io::Error, option: &str) -> String {
-    match error.kind() {
-        io::ErrorKind::AddrInUse => format!("stop the process that uses the address, or set another {option}"),
-        io::ErrorKind::PermissionDenied => format!("only root may use ports below 1024: set another {option}"),
-        _ => format!("set {option} to an address of this machine, or to a bare port for all interfaces"),
+/// Whether the host of this node in `--peers` is this machine. A node that listens on all
+/// interfaces also starts with the configuration of another machine.
+pub(super) async fn own_host(args: &ServeArgs) -> Option<Finding> {
+    let address = args.own_peer_address();
+    let mut resolved = lookup_host(address).await.ok()?;
+    if resolved.any(|resolved| UdpSocket::bind((resolved.ip(), 0)).is_ok()) {
+        return None;
     }
+
+    let found = format!("this is the configuration of the node at {address}, which is no address of this machine");
+    Some(Finding::warning(PEERS, found, "install this machine's own folder, unless it is behind NAT"))
 }
 
 /// Connects to each of the other nodes, and ends the connection.

@@ -21,7 +21,7 @@ pub(crate) struct ClientTlsArgs {
     client_cert: PathBuf,
     /// Read the private key of the server certificate from this file (PEM).
     #[arg(long, value_name = "FILE", required = false, requires = "client_cert")]
-    client_key: PathBuf,
+    pub(super) client_key: PathBuf,
     /// Require each client to present a certificate that this CA has signed (PEM). This does not
     /// apply to --http.
     #[arg(long, value_name = "FILE", requires = "client_cert")]

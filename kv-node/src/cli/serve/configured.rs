@@ -1,6 +1,7 @@
 //! The settings that a node reports, so that `kv-node doctor` can compare it with the others.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kv_node_archive::Address;
@@ -12,7 +13,7 @@ use super::{ServeArgs, drop_in};
 impl ServeArgs {
     /// The settings with which a client or an operator would notice a failover if they differed.
     /// Addresses, files and the limits that follow from the size of a machine are not among them.
-    pub(super) fn configured(&self) -> Configured {
+    pub(in crate::cli) fn configured(&self) -> Configured {
         let set_or_not = |is_set: bool| if is_set { "set" } else { "not set" }.to_owned();
         let time = |time: Duration| format!("{time:?}");
         let follower_mode = match self.follower_mode {
@@ -57,6 +58,29 @@ impl ServeArgs {
         }
 
         let settings = settings.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
-        Configured { settings, archive_directory }
+        Configured {
+            settings,
+            archive_directory,
+            secret_files: self.secret_files(),
+            recovery_flags: self.recovery_flags(),
+        }
+    }
+
+    fn secret_files(&self) -> Vec<PathBuf> {
+        let files = [
+            self.cluster_key_file.as_deref(),
+            self.password_file.as_deref(),
+            self.client_tls.as_ref().map(|tls| tls.client_key.as_path()),
+            self.peer_tls.as_ref().map(|tls| tls.peer_key.as_path()),
+            self.archive.env_file(),
+        ];
+        let distinct: BTreeSet<&Path> = files.into_iter().flatten().collect();
+        distinct.into_iter().map(Path::to_owned).collect()
+    }
+
+    fn recovery_flags(&self) -> Vec<String> {
+        let flags =
+            [("--trust-older-copy", self.trust_older_copy), ("--ignore-other-clusters", self.ignore_other_clusters)];
+        flags.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag.to_owned()).collect()
     }
 }

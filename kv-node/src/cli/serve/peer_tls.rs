@@ -21,7 +21,7 @@ pub(crate) struct PeerTlsArgs {
     peer_cert: PathBuf,
     /// Read the key of --peer-cert from this file (PEM).
     #[arg(long, value_name = "FILE", required = false, requires = "peer_cert")]
-    peer_key: PathBuf,
+    pub(super) peer_key: PathBuf,
     /// Verify the peers with this CA (PEM). It must have signed the certificates of all nodes.
     #[arg(long, value_name = "FILE", required = false, requires = "peer_cert")]
     peer_authority: PathBuf,

@@ -100,7 +100,7 @@ impl Report {
     }
 
     fn is_complete(&self) -> bool {
-        self.shards.iter().all(|shard| shard.available || !shard.registered)
+        self.unavailable().next().is_none()
     }
 
     pub(super) fn is_well(&self) -> bool {
@@ -137,12 +137,22 @@ impl Report {
         faults
     }
 
+    /// What is unusual but affects no client, one sentence each.
+    pub(in crate::cli) fn remarks(&self) -> Vec<String> {
+        let strangers = self.strangers.iter().filter(|text| !self.conflicts.contains(text)).cloned();
+        self.shards.iter().filter_map(ShardReport::remark).chain(strangers).collect()
+    }
+
+    /// The shards of the cluster that serve no slots now.
+    pub(in crate::cli) fn unavailable(&self) -> impl Iterator<Item = u64> {
+        self.shards.iter().filter(|shard| shard.registered && !shard.available).map(|shard| shard.shard)
+    }
+
     pub(in crate::cli) fn lines(&self) -> Vec<String> {
         let rows: Vec<_> = self.shards.iter().map(ShardReport::row).collect();
         let mut lines = table(["shard", "leader", "keys", "memory", "slots", "ranges"], &rows);
         lines.extend(self.shards.iter().flat_map(ShardReport::unreachable_lines));
-        lines.extend(self.shards.iter().filter_map(ShardReport::remark));
-        lines.extend(self.strangers.iter().filter(|text| !self.conflicts.contains(text)).cloned());
+        lines.extend(self.remarks());
         lines.extend(self.faults());
         if !self.unserved.is_empty() && !self.is_complete() {
             lines.push(format!("no available shard has the slots {}", self.unserved));

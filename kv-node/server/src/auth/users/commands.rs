@@ -38,6 +38,10 @@ impl Commands {
         self.begins_with_all && !self.allowed.contains(&false)
     }
 
+    pub(super) fn allow_any(&self) -> bool {
+        self.begins_with_all || self.allowed.contains(&true) || !self.first_arguments.is_empty()
+    }
+
     /// Whether a request of this command is allowed. Everyone may log in and leave.
     pub(super) fn allow(&self, command: &Spec, request: &[Bytes]) -> bool {
         self.allowed.get(usize::from(command.number)).copied().unwrap_or(self.begins_with_all)

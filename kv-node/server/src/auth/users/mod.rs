@@ -144,6 +144,11 @@ impl User {
         self.selectors.iter().any(Selector::allows_all)
     }
 
+    /// Whether the user may run any command beside those that need no login.
+    pub(crate) fn has_commands(&self) -> bool {
+        self.selectors.iter().any(Selector::allows_any_command)
+    }
+
     /// Whether this is the hash of a valid password. The time it takes does not depend on how much
     /// of it is right.
     pub fn has_password(&self, hash: &[u8; 32]) -> bool {

@@ -66,6 +66,10 @@ impl Selector {
         Selector { commands: Commands::new(true), keys, channels: vec![star()], databases: Databases::All }
     }
 
+    pub(super) fn allows_any_command(&self) -> bool {
+        self.commands.allow_any()
+    }
+
     pub(super) fn allows_all(&self) -> bool {
         self.commands.allow_all() && Selector { commands: Commands::new(true), ..self.clone() } == Selector::all()
     }

@@ -7,16 +7,43 @@ use kv_store::HashFunction;
 
 use super::survey::Node;
 use crate::cli::doctor::Finding;
+use crate::cli::remote::nodes::NodeReport;
 
+/// Fewer voters have no quorum without one of them.
+const VOTERS_MIN: usize = 3;
 const BACKUP: &str = "backup";
 const SHARE_IT: &str = "set --archive to s3://BUCKET/PREFIX, or to a network file system that all nodes mount";
 
 /// Judges a node, given all nodes. There is no verdict if the node has not told the facts, which
 /// the survey has noted.
-type Check = fn(&Node, &[Node]) -> Option<Finding>;
+pub(super) type Check = fn(&Node, &[Node]) -> Option<Finding>;
 
-pub(super) const ALL: [Check; 7] =
-    [peer_port, password, memory_limit, archive, archive_storage, held_upgrade, state_hash];
+pub(super) const ALL: [Check; 9] =
+    [voters, same_state, peer_port, password, memory_limit, archive, archive_storage, held_upgrade, state_hash];
+
+fn voters(node: &Node, _: &[Node]) -> Option<Finding> {
+    const CHECK: &str = "voters";
+    let members = node.report.members.as_ref().filter(|_| node.has_current_state())?;
+    Some(match members.values().filter(|place| *place == "voter").count() {
+        count @ ..VOTERS_MIN => Finding::risk(
+            CHECK,
+            format!("there are fewer than three voters ({count}), so the loss of one stops the cluster"),
+            "add nodes with kv-node member add: see docs/runbooks.md",
+        ),
+        count => Finding::ok(CHECK, format!("the cluster has {count} voters")),
+    })
+}
+
+/// Nodes under load are rarely at the same index. The cluster compares those itself, and a node
+/// that it outvotes cannot serve.
+fn same_state(node: &Node, all: &[Node]) -> Option<Finding> {
+    let own = &node.report;
+    let is_comparable = |other: &&NodeReport| other.cluster_id == own.cluster_id && other.hash_index == own.hash_index;
+    let other =
+        all.iter().map(|other| &other.report).filter(is_comparable).find(|other| other.state_hash != own.state_hash)?;
+    let found = format!("the state at index {} differs from that of node {}", own.hash_index?, other.id);
+    Some(Finding::risk("state", found, "kv-node verify lists the keys"))
+}
 
 fn peer_port(node: &Node, _: &[Node]) -> Option<Finding> {
     const CHECK: &str = "peer port";
@@ -150,7 +177,7 @@ pub(super) fn conditions(nodes: &[Node]) -> Vec<Finding> {
 }
 
 impl Node {
-    fn has_current_state(&self) -> bool {
+    pub(super) fn has_current_state(&self) -> bool {
         self.report.problems.as_ref().is_none_or(Vec::is_empty)
     }
 

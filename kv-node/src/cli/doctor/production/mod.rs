@@ -1,38 +1,42 @@
 //! Whether a cluster is ready for production.
 //!
-//! [`survey`] asks the nodes how they run, whatever their files say by now. [`checks`] judges each
-//! node, and [`differences`] compares them. Nodes with the same verdict share one finding. What is
-//! unknown is a risk: a node that does not answer or is too old to tell passes no check.
+//! [`survey`] asks the nodes how they run, whatever their files say by now. [`checks`] and
+//! [`protections`] judge each node, and [`differences`] compares them. Nodes with the same verdict
+//! share one finding. What is unknown is a risk: a node that does not answer or is too old to tell
+//! passes no check.
 
 mod checks;
 mod differences;
+mod protections;
 mod survey;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
 
+use kv_server::status::setup::Protections;
+
 use self::survey::{Node, Survey};
 use super::Finding;
 use crate::cli::remote::access::Access;
 use crate::cli::remote::nodes::NodeReport;
+use crate::cli::serve::ServeArgs;
 
 /// Judges all nodes of all shards, which it finds through the nodes that have answered.
 pub(super) fn of_cluster(answered: &[NodeReport], access: &Access) -> Vec<Finding> {
     judge(Survey::of_cluster(answered, access))
 }
 
-/// Judges only the nodes that have answered.
-pub(super) fn of_nodes(answered: Vec<NodeReport>, access: &Access) -> Vec<Finding> {
-    let mut findings = judge(Survey::of_nodes(answered, access));
-    let advice = "run kv-node doctor --production beside a running node";
-    findings.push(Finding::skipped("production", "the cluster as a whole was not judged", advice));
-    findings
+/// Judges the files and flags with which a node would start.
+pub(super) fn of_stopped_node(settings: &ServeArgs) -> Vec<Finding> {
+    let protections = Protections::of_machine(&settings.configured());
+    let findings = [protections::exposed_files, protections::recovery_flags].map(|check| check(&protections));
+    findings.into_iter().flatten().collect()
 }
 
-fn judge(Survey { nodes, gaps }: Survey) -> Vec<Finding> {
-    let mut findings = gaps;
-    for check in checks::ALL {
+fn judge(Survey { nodes, gaps, remarks }: Survey) -> Vec<Finding> {
+    let mut findings = [gaps, remarks].concat();
+    for check in checks::ALL.into_iter().chain(protections::ALL) {
         let mut verdicts: Vec<(Finding, Vec<&Node>)> = Vec::new();
         for node in &nodes {
             let Some(verdict) = check(node, &nodes) else { continue };

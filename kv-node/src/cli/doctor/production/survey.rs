@@ -12,6 +12,8 @@ use crate::cli::remote::access::Access;
 use crate::cli::remote::client::{Client, ClientError};
 use crate::cli::remote::nodes::{NodeReport, discover};
 use crate::cli::remote::shards::Fleet;
+use crate::cli::shard::report::Report;
+use crate::cli::status::{lost_majority, upgrade};
 
 const CHECK: &str = "nodes";
 const START_IT: &str = "start it, or remove it from the cluster; its --advertise address must be reachable from here";
@@ -28,20 +30,11 @@ pub(super) struct Survey {
     pub(super) nodes: Vec<Node>,
     /// A risk for each node or shard that cannot be judged in full.
     pub(super) gaps: Vec<Finding>,
+    /// What `kv-node status` and `kv-node shard status` say about the cluster as a whole.
+    pub(super) remarks: Vec<Finding>,
 }
 
 impl Survey {
-    /// Asks only these nodes.
-    pub(super) fn of_nodes(reports: Vec<NodeReport>, access: &Access) -> Survey {
-        let mut survey = Survey::default();
-        for report in reports {
-            if !survey.has(&report) {
-                survey.add(report, access);
-            }
-        }
-        survey
-    }
-
     /// Asks all members of the cluster of the first node that has answered, in all its shards.
     pub(super) fn of_cluster(answered: &[NodeReport], access: &Access) -> Survey {
         let mut survey = Survey::default();
@@ -75,12 +68,14 @@ impl Survey {
     }
 
     fn add_shards(&mut self, address: &str, access: &Access) {
-        let fleet = match Fleet::discover(address, access) {
+        let mut fleet = match Fleet::discover(address, access) {
             Ok(fleet) => fleet,
             Err(error) => {
                 return self.note(format!("the shards cannot be listed: {error}"), "see kv-node shard status");
             }
         };
+
+        self.add_remarks_on_slots(&Report::of(&mut fleet));
 
         let shards: BTreeSet<u64> = fleet.known().chain(fleet.registered.iter().copied()).collect();
         for shard in shards {
@@ -98,11 +93,38 @@ impl Survey {
         }
     }
 
+    fn add_remarks_on_slots(&mut self, report: &Report) {
+        const CHECK: &str = "shards";
+        const ADVICE: &str = "see kv-node shard status";
+        let unavailable = report.unavailable().map(|shard| format!("shard {shard} is unavailable"));
+        let faults: Vec<String> = unavailable.chain(report.faults()).collect();
+        if faults.is_empty() {
+            self.remarks.push(Finding::ok(CHECK, "each slot is served by one shard"));
+        }
+        self.remarks.extend(faults.into_iter().map(|fault| Finding::risk(CHECK, fault, ADVICE)));
+        self.remarks.extend(report.remarks().into_iter().map(|remark| Finding::warning(CHECK, remark, ADVICE)));
+    }
+
+    fn add_remarks_on_members(&mut self, reports: &[NodeReport], shard: Option<u64>) {
+        let shard = shard.map(|shard| format!("in shard {shard}, ")).unwrap_or_default();
+        if let Some(loss) = lost_majority(reports) {
+            self.remarks.push(Finding::risk(CHECK, format!("{shard}{loss}"), "if the disks exist, put them back"));
+        }
+        if let Some(upgrade) = upgrade(reports) {
+            self.remarks.push(Finding::warning("upgrade", format!("{shard}{upgrade}"), "see docs/upgrade.md"));
+        }
+        for separation in reports.iter().filter_map(NodeReport::separation) {
+            let advice = "if it does not belong to the cluster, stop it";
+            self.remarks.push(Finding::warning(CHECK, format!("{shard}{separation}"), advice));
+        }
+    }
+
     /// Adds the members of one Raft cluster. The reports may also name former members.
     fn add_members(&mut self, reports: Vec<NodeReport>, access: &Access) {
         let Some(newest) = reports.iter().max_by_key(|report| (report.term, report.committed)).cloned() else { return };
         // Before the bootstrap, and in releases that do not list the members, all nodes count.
         let members = newest.members.filter(|members| !members.is_empty());
+        self.add_remarks_on_members(&reports, newest.shard);
 
         for mut report in reports {
             if members.as_ref().is_some_and(|members| !members.contains_key(&report.id)) {
@@ -113,6 +135,8 @@ impl Survey {
             if let Some(refusal) = &report.refusal {
                 let advice = "give all nodes the same password, and certificates of the same CA";
                 self.note(format!("{name} cannot be judged: {refusal}"), advice);
+            } else if !report.reachable && report.separation().is_some() {
+                self.note(format!("{name} cannot be judged: it is not connected"), "see the line about it below");
             } else if !report.reachable {
                 self.note(format!("{name} cannot be judged: it is unreachable"), START_IT);
             } else if report.cluster_id.is_some() && report.cluster_id != newest.cluster_id {

@@ -22,18 +22,25 @@ fn good_node(id: u64) -> Node {
         archive: Some(archive),
         upgrade_on_request: Some(false),
         version: Some("0.1.5".to_owned()),
+        members: Some([1, 2, 3].map(|id| (id, "voter".to_owned())).into()),
+        hash_index: Some(9),
         ..NodeReport::unknown(id, String::new())
     };
     let setup = Setup {
         settings: [("databases", "16"), ("archive", "/a")].map(|(name, value)| (name.into(), value.into())).into(),
         hash_function: Some(HashFunction::Highway.name().to_owned()),
         archive_directory: Some(Storage::Network),
+        protections: Some(Protections { memory_bytes: Some(2 << 30), ..Protections::default() }),
     };
     Node { report, setup: Some(setup) }
 }
 
 fn setup(node: &mut Node) -> &mut Setup {
     node.setup.as_mut().unwrap()
+}
+
+fn protections(node: &mut Node) -> &mut Protections {
+    setup(node).protections.as_mut().unwrap()
 }
 
 fn local(identity: &str) -> Option<Storage> {
@@ -47,7 +54,7 @@ fn raise(node: &mut Node, name: &str, severity: &str) {
 
 /// The findings of this level, each as `check: text`.
 fn found(nodes: impl Into<Vec<Node>>, level: Level) -> Vec<String> {
-    let findings = judge(Survey { nodes: nodes.into(), gaps: Vec::new() });
+    let findings = judge(Survey { nodes: nodes.into(), ..Survey::default() });
     let findings = findings.iter().filter(|finding| finding.level == level);
     findings.map(|finding| format!("{}: {}", finding.check, finding.found)).collect()
 }
@@ -62,6 +69,11 @@ fn each_flaw_is_one_risk() {
         (|node| node.report.open_to = Some("loopback".into()), "access: node 2: there is no password"),
         (|node| node.report.open_to = Some("anyone".into()), "access: node 2: there is no password"),
         (|node| node.report.memory = Some(MemoryStatus::default()), "maxmemory: node 2: there is no memory limit"),
+        (|node| protections(node).memory_bytes = Some(5 << 28), "maxmemory: node 2: the limit of 1"),
+        (|node| protections(node).open_users = vec!["trial".into()], "access: node 2: any password logs in as trial"),
+        (|node| protections(node).exposed_files = vec!["/key".into()], "secrets: node 2: other accounts"),
+        (|node| protections(node).recovery_flags = vec!["--a".into()], "settings: node 2: --a is still set"),
+        (|node| node.report.members.as_mut().unwrap().extend([(3, "learner".into())]), "voters: node 2: there are"),
         (|node| node.report.archive = None, "backup: node 2: there is no archive"),
         (|node| node.report.archive.as_mut().unwrap().behind = true, "backup: node 2: the archive lacks"),
         (|node| node.report.archive.as_mut().unwrap().problem = Some("x".into()), "backup: node 2: the archive does"),
@@ -85,6 +97,16 @@ fn each_flaw_is_one_risk() {
         flaw(&mut nodes[1]);
         let risks = found(nodes, Level::Risk);
         assert!(matches!(&risks[..], [risk] if risk.starts_with(expected)), "{expected}: {risks:?}");
+    }
+}
+
+#[test]
+fn states_are_compared_only_at_the_same_index() {
+    for (hash_index, risks_count) in [(9, 2), (10, 0)] {
+        let mut nodes = [1, 2, 3].map(good_node);
+        nodes[1].report.hash_index = Some(hash_index);
+        nodes[1].report.state_hash = Some("other".into());
+        assert_eq!(found(nodes, Level::Risk).len(), risks_count);
     }
 }
 
