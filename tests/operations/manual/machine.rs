@@ -39,7 +39,7 @@ kv-node() {
 const END: &str = "--- end of these commands";
 /// How long a block of commands may take. On a busy machine, each of the eight moves of a rebalance
 /// waits for a quiet moment.
-const BLOCK_TIME_MAX: Duration = PATIENCE.saturating_mul(5);
+pub(super) const BLOCK_TIME_MAX: Duration = PATIENCE.saturating_mul(5);
 /// How long a shell may take to stop its nodes.
 const STOP_TIME_MAX: Duration = Duration::from_secs(25);
 
@@ -181,11 +181,6 @@ impl<'a> Terminal<'a> {
     /// Stops the nodes that this shell has started, as a reader would.
     pub(crate) fn stop_nodes(&mut self) {
         self.run_exactly("kill $(jobs -p); wait");
-    }
-
-    /// Ends them as a power cut would.
-    pub(crate) fn kill_nodes(&mut self) {
-        self.run_exactly("kill -KILL $(jobs -p); wait");
     }
 
     fn wait_for_end(&mut self, patience: Duration) -> bool {

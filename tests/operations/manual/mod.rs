@@ -2,9 +2,13 @@
 //! taken from the pages. Only addresses, directories and the time of a restore are changed.
 
 mod applications;
+mod books;
 mod halted;
 pub(crate) mod machine;
+mod network;
 pub(crate) mod pages;
+mod production;
+mod runbooks;
 mod setup;
 mod shards;
 mod standby;
@@ -14,13 +18,14 @@ use std::path::Path;
 
 use machine::{Site, Terminal, for_machine};
 use pages::Page;
-use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::cluster::{eventually, require};
 
 /// Logs in like the first command under "Bootstrap a cluster", which every machine needs.
 const WITH_PASSWORD: &str = "export KV_PASSWORD_FILE=/etc/kv/password";
+const START_FOURTH: &str = "kv-node serve --drop-in --join --id 4 --dir /var/lib/kv --listen 10.0.0.4:7001 \
+                            --peer-listen 10.0.0.4:7101 --peers 1=10.0.0.1:7101,4=10.0.0.4:7101";
 
 fn home() -> TempDir {
     tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("temporary directory")
@@ -51,15 +56,11 @@ fn ask(terminal: &mut Terminal<'_>, request: &str) -> String {
     terminal.run(&words).trim().to_owned()
 }
 
-/// The hash of all keys, values and deadlines of the cluster that machine 1 belongs to.
-fn hash(terminal: &mut Terminal<'_>) -> Value {
-    let summary = terminal.run("kv-node backup --addr 10.0.0.1:7001 --to /backup/compared --force --json");
-    let summary: Value = serde_json::from_str(summary.trim()).unwrap_or_else(|error| panic!("{error}: {summary}"));
-    summary["hash"].clone()
-}
-
-/// Starts the cluster of the manual, uses it, and makes a backup. Returns the hash of its data.
-fn run_a_cluster(backup: &mut Page, site: &Site, password: &mut String) -> Value {
+#[test]
+fn a_cluster_is_set_up_by_hand_and_changes_its_members() {
+    require(&["bash", "redis-cli", "openssl"]);
+    let home = home();
+    let site = &Site::new(home.path(), "first");
     let [mut setup, mut membership, mut configuration, mut monitoring] =
         ["reference/setup.md", "reference/membership.md", "configuration.md", "monitoring.md"].map(Page::read);
     for heading in setup::OF_INIT {
@@ -70,8 +71,8 @@ fn run_a_cluster(backup: &mut Page, site: &Site, password: &mut String) -> Value
     assert!(prepare.contains("-m 640 -g kv /dev/stdin /etc/kv/password"), "the unit's user must read it: {prepare}");
     // The user of the tests stands in for both root and kv.
     one.run(&prepare.replace("sudo ", "").replace(" -o kv", "").replace(" -g kv", ""));
-    *password = std::fs::read_to_string(site.home(1).join("settings/password")).expect("the page has made it");
-    (1..=4).for_each(|number| equip(site, number, password));
+    let password = std::fs::read_to_string(site.home(1).join("settings/password")).expect("the page has made it");
+    (1..=4).for_each(|number| equip(site, number, &password));
     let start = setup.next("Bootstrap a cluster");
     assert!(start.contains(WITH_PASSWORD), "{start}");
     let [mut two, mut three, mut four] = [2, 3, 4].map(|number| Terminal::open(site, number));
@@ -93,7 +94,8 @@ fn run_a_cluster(backup: &mut Page, site: &Site, password: &mut String) -> Value
     assert!(findings.contains("this node is running (pid ") && !findings.contains("PROBLEM"), "{findings}");
 
     four.run(WITH_PASSWORD);
-    four.run(&membership.next("Add, replace and remove a node"));
+    four.run(START_FOURTH);
+    one.run(&membership.next("Add, replace and remove a node").replace("sudo -u kv ", ""));
     two.stop_nodes();
     // A node names the removed one until it has applied the removal. That gives status 2.
     let verify = "kv-node verify --addr 10.0.0.1:7001";
@@ -107,103 +109,9 @@ fn run_a_cluster(backup: &mut Page, site: &Site, password: &mut String) -> Value
     let load = monitoring.next("Load tests").replace("--duration 1m", "--duration 1s");
     // Node 2 was removed.
     one.run(&load.replace("10.0.0.2", "10.0.0.3"));
-    assert_eq!(ask(&mut one, "rpush jobs 1 2"), "2");
-    one.run(&backup.next("Backups"));
     for page in [setup, membership, configuration, monitoring] {
         page.expect_end();
     }
-    hash(&mut one)
-}
-
-#[test]
-fn the_procedures_of_operations_work() {
-    require(&["bash", "redis-cli", "openssl"]);
-    let (home, mut page, mut password) = (home(), Page::read("backup.md"), String::new());
-    let first = Site::new(home.path(), "first");
-    let expected = run_a_cluster(&mut page, &first, &mut password);
-
-    let second = Site::new(home.path(), "second");
-    equip(&second, 1, &password);
-    {
-        let mut one = Terminal::open(&second, 1);
-        one.run(WITH_PASSWORD);
-        one.run(&page.next("Restore a backup"));
-        wait_until_ready(&mut one, 1);
-        assert_eq!(hash(&mut one), expected, "the new cluster has the same data");
-        assert_eq!(ask(&mut one, "del shop:1 greeting jobs"), "3");
-        one.run(&page.next("Restore keys into a running cluster"));
-        assert_eq!(ask(&mut one, "keys '*'"), "shop:1", "only the keys with the prefix are back");
-
-        assert_eq!(["flushall", "rpush jobs 3"].map(|request| ask(&mut one, request)), ["OK", "1"]);
-        one.run("export REDISCLI_AUTH=$(cat /etc/kv/password)");
-        assert!(one.run(&page.next("Undo a FLUSHALL")).contains("would keep key jobs"));
-        assert_eq!(["lrange jobs 0 -1", "dbsize"].map(|request| ask(&mut one, request)), ["1\n2\n3", "3"]);
-    }
-    let third = Site::new(home.path(), "third");
-    let mut machines = with_archive(&mut page, &third, &password);
-    restore_a_time(&mut page, home.path(), &mut machines[0], &password);
-
-    let expected = hash(&mut machines[0]);
-    machines.iter_mut().for_each(Terminal::kill_nodes);
-    for lost in [2, 3] {
-        std::fs::remove_dir_all(third.home(lost).join("data")).expect("removed");
-    }
-    machines[0].run(&page.next("Disaster recovery"));
-    wait_until_ready(&mut machines[0], 1);
-    assert_eq!(hash(&mut machines[0]), expected, "the surviving disk has all data");
-    page.next(shards::SHARDED_BACKUP);
-    page.next(shards::SHARDED_ARCHIVE);
-    page.expect_end();
-}
-
-/// Starts three nodes that keep an archive.
-fn with_archive<'a>(page: &mut Page, site: &'a Site, password: &str) -> [Terminal<'a>; 3] {
-    let start = page.next("Archive");
-    (1..=3).for_each(|number| equip(site, number, password));
-    let mut machines = [1, 2, 3].map(|number| Terminal::open(site, number));
-    for terminal in &mut machines {
-        terminal.run(WITH_PASSWORD);
-        terminal.run(&start);
-    }
-    wait_until_ready(&mut machines[0], 1);
-    machines
-}
-
-/// Waits until the archive has what was written so far.
-fn wait_for_archive(one: &mut Terminal<'_>) {
-    let last: u64 = ask(one, "kv.mark").parse().expect("an index");
-    eventually("the archive has it", || {
-        let status = one.run("kv-node status --addr 10.0.0.1:7001 --json");
-        let status: Value = serde_json::from_str(status.trim()).expect("JSON");
-        let nodes = status["nodes"].as_array().expect("nodes");
-        let has_it = nodes.iter().any(|node| node["archive"]["last"].as_u64() >= Some(last));
-        if has_it { Ok(()) } else { Err(format!("{last}: {status:#}")) }
-    });
-}
-
-/// Restores the archive to the time between two writes, in a new cluster.
-fn restore_a_time(page: &mut Page, home: &Path, one: &mut Terminal<'_>, password: &str) {
-    ask(one, "set greeting hello");
-    wait_for_archive(one);
-    let seconds = |one: &mut Terminal<'_>| -> u64 {
-        ask(one, "time").lines().next().and_then(|line| line.parse().ok()).expect("seconds")
-    };
-    let time = seconds(one) + 1;
-    eventually("that time passes", || if seconds(one) > time { Ok(()) } else { Err("not yet") });
-    ask(one, "set later value");
-    wait_for_archive(one);
-    let time = one.run(&format!("date -u -d @{time} '+%F %T'"));
-
-    let site = Site::new(home, "fourth");
-    equip(&site, 1, password);
-    let mut new = Terminal::open(&site, 1);
-    new.run(WITH_PASSWORD);
-    let restore = page.next("Point-in-time recovery");
-    assert!(restore.contains("2026-05-01 12:00:00"), "{restore}");
-    new.run(&restore.replace("2026-05-01 12:00:00", time.trim()));
-    wait_until_ready(&mut new, 1);
-    assert_eq!(ask(&mut new, "keys '*'"), "greeting", "what was written later is not there");
-    assert_eq!(ask(&mut new, "get greeting"), "hello");
 }
 
 #[test]

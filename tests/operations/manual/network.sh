@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# network.sh HOME REPOSITORY PROGRAM: a workstation and the machines 10.0.0.1 to 10.0.0.4, until standard input ends.
+# network.sh HOME REPOSITORY PROGRAM: a workstation and the machines 10.0.0.1 to 10.0.0.6, until standard input ends.
 # It must run in namespaces of its own, which are those of the workstation. Each machine has its own network, /etc,
-# /var/lib and /usr/local/bin, and all share /mnt/archive. Programs in /run/bin stand in for ssh, systemd and the like.
+# /var/lib and /usr/local/bin, and all share /mnt. Programs in /run/bin stand in for ssh, systemd and the like.
 set -euo pipefail
 [ $$ = 1 ] || { echo "this would change the real machine" >&2 && exit 1; }
 umask 022
@@ -12,8 +12,8 @@ touch /run/checkout/target/release/kv-node
 mount --no-mtab --bind "$1" /run/home
 mount --no-mtab --bind -o ro "$2/deploy" /run/checkout/deploy
 mount --no-mtab --bind -o ro "$3" /run/checkout/target/release/kv-node
-mkdir -p /run/home/{workstation,shared/archive}
-chmod 777 /run/home/shared/archive
+mkdir -p /run/home/{workstation,shared/{archive,backup}}
+chmod 777 /run/home/shared/{archive,backup}
 
 program() {
   { echo '#!/bin/bash -eu' && cat; } >"/run/bin/$1"
@@ -36,12 +36,14 @@ program systemctl <<'END'
 setting() { sed -n "s/^$1=//p" /etc/systemd/system/kv-node.service; }
 case $* in
 daemon-reload) ;;
-"enable --now kv-node")
-  : >/var/lib/journal
+"enable --now kv-node" | "start kv-node")
+  [ ! -e /var/lib/pid ] || exit 0
+  touch /var/lib/journal
+  starts=$(grep -c ' ready ' /var/lib/journal || true)
   cd /
   sudo -u "$(setting User)" $(setting ExecStart) >>/var/lib/journal 2>&1 </dev/null &
   echo $! >/var/lib/pid
-  until grep -q ' ready ' /var/lib/journal; do
+  until [ "$(grep -c ' ready ' /var/lib/journal)" != "$starts" ]; do
     kill -0 $! || { cat /var/lib/journal && exit 1; }
     sleep 0.02
   done
@@ -53,10 +55,13 @@ daemon-reload) ;;
   cd /
   eval "sudo -u kv $(sed -n 's/^ExecStart=//p' $unit) --listen 127.0.0.1:6379" >/var/lib/proxy-journal 2>&1 </dev/null &
   ;;
-"stop kv-node")
-  kill "$(cat /var/lib/pid)"
+"stop kv-node" | "kill kv-node")
+  [ -e /var/lib/pid ] || exit 0
+  kill -s "$([ "$1" = stop ] && echo TERM || echo KILL)" "$(cat /var/lib/pid)"
   tail --pid "$(cat /var/lib/pid)" --sleep-interval 0.02 -f /dev/null
+  rm /var/lib/pid
   ;;
+"restart kv-node") systemctl stop kv-node && systemctl start kv-node ;;
 *) exit 1 ;;
 esac
 END
@@ -65,12 +70,14 @@ ip link set lo up
 ip link add name hub type bridge
 ip address add 10.0.0.100/24 dev hub
 ip link set hub up
-for number in 1 2 3 4; do
+for number in 1 2 3 4 5 6; do
   host=10.0.0.$number
   root=/run/home/$host
   mkdir -p "$root"/{etc/systemd/system,lib,bin,user}
   echo 'root:x:0:0::/root:/bin/sh' >"$root/etc/passwd"
   echo 'root:x:0:' >"$root/etc/group"
+  echo 'hosts: files' >"$root/etc/nsswitch.conf"
+  echo '10.0.0.3 db3' >"$root/etc/hosts"
 
   ip netns add "$host"
   ip link add name "port$number" type veth peer name eth0 netns "$host"
@@ -88,6 +95,8 @@ for number in 1 2 3 4; do
     sleep 0.01
   done
 done
+ln -s 10.0.0.3 /run/machines/db3
+ln -s 10.0.0.3 /run/home/db3
 
 echo ready
 cat >/dev/null

@@ -32,6 +32,11 @@ impl Page {
         block.commands
     }
 
+    /// The next blocks, which must all be in the section with this heading.
+    pub(crate) fn several<const N: usize>(&mut self, heading: &str) -> [String; N] {
+        std::array::from_fn(|_| self.next(heading))
+    }
+
     pub(crate) fn expect_end(&self) {
         let left: Vec<usize> = self.blocks.iter().map(|block| block.line).collect();
         assert!(left.is_empty(), "docs/{}: the commands from lines {left:?} on are not run by this test", self.name);

@@ -1,105 +1,16 @@
 //! The four steps of docs/setup.md, word for word, on machines that are namespaces. The same
 //! cluster then serves the procedures of the reference, HAProxy, and each tool with `--config`.
 
-use std::io::{BufRead, BufReader};
-use std::path::Path;
-use std::process::{Child, Command, Stdio};
-
-use tempfile::TempDir;
-
-use super::home;
+use super::network::{Network, REDIS_CLI, commands_under, tool};
 use super::pages::Page;
-use crate::cluster::{PATIENCE, Timeouts, eventually, kv_node, require, say};
+use crate::cluster::require;
 
 /// The sections of the setup reference that need a cluster from `kv-node init`.
-pub(super) const OF_INIT: [&str; 3] = ["HAProxy and Prometheus", "Add a node", "Renew the certificates"];
+pub(super) const OF_INIT: [&str; 2] = ["HAProxy and Prometheus", "Add a node"];
 const HOSTS: [&str; 4] = ["10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4"];
 /// What the operator types for the memory limit, at first without a unit, then for the archive and
 /// for the load balancer.
 const ANSWERS: &str = r"64\n64mb\n/mnt/archive\n10.0.0.100\n";
-const REDIS_CLI: &str = "REDISCLI_AUTH=$(cat kv-setup/clients/password) \
-                         redis-cli --tls --cacert kv-setup/clients/authority.pem";
-
-/// The machines of network.sh. Dropping it ends all their processes.
-struct Network {
-    holder: Child,
-    home: TempDir,
-}
-
-impl Network {
-    fn start() -> Network {
-        let home = home();
-        let repository = Path::new(env!("CARGO_MANIFEST_DIR"));
-        let mut command = Command::new("unshare");
-        command.args(["--net", "--mount", "--pid", "--mount-proc", "--kill-child", "bash"]);
-        command.arg(repository.join("tests/operations/manual/network.sh"));
-        command.arg(home.path()).arg(repository).arg(kv_node());
-        let holder = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("unshare is installed");
-
-        let mut network = Network { holder, home };
-        let mut line = String::new();
-        BufReader::new(network.holder.stdout.take().expect("piped")).read_line(&mut line).expect("text");
-        assert_eq!(line, "ready\n", "namespaces need root");
-        network
-    }
-
-    /// Runs commands on the workstation until one fails, and returns what they print.
-    fn try_run(&self, commands: &str) -> Result<String, String> {
-        let mut command = Command::new("nsenter");
-        for (option, name) in [("mount", "mnt"), ("net", "net"), ("pid", "pid_for_children")] {
-            command.arg(format!("--{option}=/proc/{}/ns/{name}", self.holder.id()));
-        }
-        command.args(["timeout", &PATIENCE.as_secs().to_string(), "bash", "-e", "-o", "pipefail", "-c"]);
-        command.arg(format!(
-            "exec 2>&1; PATH=/run/bin:/usr/local/bin:$PATH; cd /run/home/workstation\n\
-             kv-node() {{ /run/checkout/target/release/kv-node \"$@\"; }}; export -f kv-node\n{commands}"
-        ));
-        // Small files and short times, so that the test need not wait.
-        command.envs([("KV_LOG_SEGMENT_BYTES", "4mb"), ("KV_ARCHIVE_INTERVAL", "200ms"), ("SHELL", "/bin/bash")]);
-        Timeouts::Long.apply(&mut command, 3);
-
-        let output = command.stdin(Stdio::null()).output().expect("nsenter is installed");
-        let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-        if output.status.success() { Ok(printed) } else { Err(printed) }
-    }
-
-    fn run(&self, commands: &str) -> String {
-        self.try_run(commands)
-            .unwrap_or_else(|printed| panic!("a command fails in\n{commands}\nwhich prints\n{printed}"))
-    }
-
-    /// Repeats commands until they succeed, and print `expected`.
-    fn await_text(&self, commands: &str, expected: &str) -> String {
-        eventually(commands, || {
-            let printed = self.try_run(commands)?;
-            if printed.contains(expected) { Ok(printed) } else { Err(printed) }
-        })
-    }
-}
-
-impl Drop for Network {
-    fn drop(&mut self) {
-        drop(self.holder.stdin.take());
-        let _ = self.holder.wait();
-        if std::thread::panicking() {
-            for host in HOSTS {
-                let log = std::fs::read_to_string(self.home.path().join(host).join("lib/journal")).unwrap_or_default();
-                say(&format!("--- log of {host}\n{log}"));
-            }
-        }
-    }
-}
-
-/// A command of kv-node on a machine, with only the configuration of its node.
-fn tool(host: &str, words: &str) -> String {
-    format!("ssh {host} sudo -u kv kv-node {words} --config /etc/kv/kv-node.toml")
-}
-
-/// The commands in what `kv-node init` prints, from the paragraph that begins with `title`.
-fn commands_under(printed: &str, title: &str) -> String {
-    let lines = printed.lines().skip_while(|line| !line.starts_with(title)).skip(1);
-    lines.take_while(|line| line.starts_with("  ")).map(|line| format!("{}\n", line.trim())).collect()
-}
 
 #[test]
 fn four_steps_set_up_a_cluster_that_is_ready_for_production() {
@@ -126,17 +37,16 @@ fn four_steps_set_up_a_cluster_that_is_ready_for_production() {
     the_tools_need_only_the_configuration(&network);
 
     let mut reference = Page::read("reference/setup.md");
-    let [create_user, add, renew] = OF_INIT.map(|heading| reference.next(heading));
+    let [create_user, add] = OF_INIT.map(|heading| reference.next(heading));
     haproxy_and_prometheus_reach_the_nodes(&network, &create_user, &printed);
     a_proxy_is_installed(&network, &printed);
     a_node_is_added(&network, &add);
-    a_certificate_is_renewed(&network, &renew);
     a_node_is_recovered_and_restored(&network);
 }
 
 fn the_machines_are_closed(network: &Network) {
     let files = network.run("ssh 10.0.0.1 'ls; stat -c \"%a %U:%G %n\" /etc/kv/*'");
-    let names = ["cluster.key", "kv-node.toml", "password", "server.key", "server.pem"];
+    let names = ["clients-ca.pem", "cluster.key", "kv-node.toml", "password", "server.key", "server.pem"];
     assert_eq!(files, names.map(|name| format!("640 root:kv /etc/kv/{name}\n")).concat());
 
     let anonymous = "redis-cli --tls --cacert kv-setup/clients/authority.pem -h 10.0.0.2 -p 7001 get greeting";
@@ -154,6 +64,31 @@ fn the_machines_are_closed(network: &Network) {
     let refusal = network.try_run(&install("10.0.0.2")).expect_err("it is the folder of another node");
     assert!(refusal.contains("/etc/kv/kv-node.toml exists with other contents"), "{refusal}");
     network.run(&install("10.0.0.1"));
+
+    let wrong_folder =
+        "kv-node serve --dir /run/wrong --config /run/home/workstation/kv-setup/kv-node-10.0.0.2/kv-node.toml";
+    let refusal = network.try_on(4, wrong_folder).expect_err("it is the folder of another machine");
+    assert!(refusal.contains("the configuration of another machine"), "{refusal}");
+}
+
+#[test]
+fn the_installer_gives_the_node_a_new_disk_but_no_directory_of_others() {
+    require(&["ip", "nsenter", "setpriv", "systemd-sysusers"]);
+    let network = Network::start();
+    network.on(1, &format!("cd /run/checkout\n{}", Page::read("setup.md").next("1. Install")));
+    network.run("kv-node init 10.0.0.1 --max-memory 64mb --archive /mnt/archive --data-dir /var/lib/disk");
+    let install = "sh /run/home/workstation/kv-setup/kv-node-10.0.0.1/install.sh";
+
+    network.on(1, "mkdir -p /var/lib/disk/lost+found; touch /var/lib/disk/other");
+    let refusal = network.try_on(1, install).expect_err("the directory has a file of root");
+    assert!(refusal.contains("nothing was installed: the user kv cannot write to /var/lib/disk"), "{refusal}");
+
+    network.on(1, "rm /var/lib/disk/other; chmod 755 /mnt/archive");
+    let refusal = network.try_on(1, install).expect_err("the archive belongs to root");
+    assert!(refusal.contains("the user kv cannot write to /mnt/archive"), "{refusal}");
+
+    network.on(1, &format!("chmod 777 /mnt/archive; {install}; systemctl start kv-node"));
+    network.await_text(&tool("10.0.0.1", "health"), "can serve clients");
 }
 
 fn the_tools_need_only_the_configuration(network: &Network) {
@@ -184,7 +119,8 @@ fn the_tools_need_only_the_configuration(network: &Network) {
 }
 
 fn haproxy_and_prometheus_reach_the_nodes(network: &Network, create_user: &str, printed: &str) {
-    network.run("haproxy -D -f kv-setup/haproxy/haproxy.cfg >/dev/null 2>&1");
+    network.run("haproxy -D -p /run/haproxy.pid -f kv-setup/haproxy/haproxy.cfg >/dev/null 2>&1");
+    network.await_text("stat -c %U /proc/$(cat /run/haproxy.pid)/task", "haproxy");
     for host in &HOSTS[..3] {
         network
             .await_text(&format!("{REDIS_CLI} -h 10.0.0.100 -p 6379 kv.status"), &format!("\"addr\":\"{host}:7001\""));
@@ -221,14 +157,6 @@ fn a_node_is_added(network: &Network, add: &str) {
     network.await_text(&tool("10.0.0.4", "doctor --production"), "writes are archived");
 }
 
-fn a_certificate_is_renewed(network: &Network, renew: &str) {
-    let serial = "openssl x509 -noout -serial";
-    network.run(renew);
-    let renewed = network.run(&format!("{serial} <kv-setup/kv-node-10.0.0.1/server.pem"));
-    network.await_text(&format!("openssl s_client -connect 10.0.0.1:7001 2>/dev/null | {serial}"), &renewed);
-    network.await_text(&tool("10.0.0.1", "status --check"), "leader");
-}
-
 fn a_node_is_recovered_and_restored(network: &Network) {
     network.run("ssh 10.0.0.4 systemctl stop kv-node");
     network.run(&tool("10.0.0.4", "recover plan"));
@@ -236,5 +164,5 @@ fn a_node_is_recovered_and_restored(network: &Network) {
     assert!(refusal.contains("still reachable: 1, 2, 3."), "only the key tells who they are: {refusal}");
 
     network.run("ssh 10.0.0.4 'rm -r /var/lib/kv/*'");
-    network.await_text(&tool("10.0.0.4", "restore"), "--id 4 --dir /var/lib/kv");
+    network.await_text(&tool("10.0.0.4", "restore"), "sudo systemctl start kv-node");
 }
