@@ -233,6 +233,13 @@ fn an_interrupted_add_says_what_it_waits_for_and_leaves_no_shard() {
     });
     drop(adding);
 
+    // Its --shard-peers lack the cluster, so it founds one of its own.
+    cluster.run_with(2, 0, &["--shard=3".to_owned(), format!("--shard-peers={peer}")]);
+    cluster.expect_soon(2, 0, "SET a a", "+OK");
+    let refusal = cluster.try_command(&format!("shard add {peer}")).expect_err("it is a stranger");
+    assert!(refusal.contains("belongs to another cluster"), "{refusal}");
+    cluster.kill(2, 0);
+
     assert_eq!(cluster.status(0, 0)["registered"], json!([1, 2]));
     eventually("a check that passes", || cluster.try_command("shard status --check"));
 }

@@ -63,14 +63,25 @@ pub(crate) async fn add(host: &dyn Host, shard: u64, addresses: &[String]) -> Re
     }
 }
 
-/// An error while [`add`] would reserve a seat for a shard that does not answer.
+/// An error while [`add`] would reserve a seat for a shard that does not answer, or cannot take it.
 pub(crate) async fn check_running(host: &dyn Host, shard: u64, addresses: &[String]) -> Result<(), Failure> {
+    let own = host.current_ownership().await?;
     // A member may get its next addresses while it is down.
-    if host.current_ownership().await?.seat(shard).is_some_and(Seat::is_held) {
+    if own.seat(shard).is_some_and(Seat::is_held) {
         return Ok(());
     }
 
     let answers = greet(host, addresses).await;
+    let cluster = own.roster.as_ref().map(|roster| &roster.id);
+    let is_foreign =
+        |card: &&Card| card.stage == Stage::Member && cluster.is_some_and(|id| card.cluster.as_ref() != Some(id));
+    if let Some(card) = answers.of_shard(shard).map(|found| &found.card).find(is_foreign) {
+        return Err(Failure::Refused(format!(
+            "{card} belongs to another cluster. A new shard needs empty directories, and --shard-peers that list \
+             this cluster"
+        )));
+    }
+
     if answers.has_earlier_release || answers.of_shard(shard).next().is_some() {
         return Ok(());
     }
