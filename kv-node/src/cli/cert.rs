@@ -66,13 +66,11 @@ fn make(args: &CertArgs) -> Result<Paths, CertError> {
     let hosts = with_this_machine(&args.hosts);
     let paths = Paths::new(&args.dir, &args.name);
     paths.expect_no_certificate()?;
-    let authority = match paths.read_authority()? {
+    let existing = paths.read_authority()?;
+    let is_new = existing.is_none();
+    let authority = match existing {
         Some(authority) => authority,
-        None => {
-            let authority = paths.write_authority(issue::authority(DAYS)?)?;
-            print_line(format_args!("{} had no CA, so a new CA was generated. {NEW_AUTHORITY}", args.dir.display()));
-            authority
-        }
+        None => paths.write_authority(issue::authority(DAYS)?)?,
     };
     let left = issue::time_left(&authority).map_err(|reason| paths.unusable_authority(reason))?;
     let issued = issue::certificate(&authority, &hosts, DAYS)?;
@@ -87,6 +85,9 @@ fn make(args: &CertArgs) -> Result<Paths, CertError> {
     print_line(format_args!(
         "{authority} is the CA certificate for clients and nodes to trust. All are valid for {time}"
     ));
+    if is_new {
+        print_line(format_args!("{} had no CA, so a new CA was generated. {NEW_AUTHORITY}", args.dir.display()));
+    }
     if days < DAYS {
         print_error(format_args!(
             "warning: the CA expires in {time}, and the new certificate with it. For a whole year, choose another --dir \
