@@ -24,8 +24,8 @@ fn shells_and_manuals_know_its_commands() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let completions = dir.path().join("kv-node.bash");
     std::fs::write(&completions, run(&["completions", "bash"])).expect("written");
-    let words = r#"source "$0"; known=$(complete -p kv-node); known=${known#*-F }; COMP_WORDS=(kv-node sta); COMP_CWORD=1
-                   ${known%% *} kv-node sta kv-node; echo "${COMPREPLY[@]}""#;
+    let words = r#"source "$0"; known=$(complete -p kv-node); known=${known#*-F }; COMP_WORDS=(kv-node stat); COMP_CWORD=1
+                   ${known%% *} kv-node stat kv-node; echo "${COMPREPLY[@]}""#;
     let output = Command::new("bash").args(["-c", words]).arg(&completions).output().expect("bash runs");
     assert_eq!(String::from_utf8_lossy(&output.stdout), "status\n", "{}", String::from_utf8_lossy(&output.stderr));
 
