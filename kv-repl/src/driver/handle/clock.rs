@@ -1,9 +1,6 @@
 //! How late the true time can be, for deadlines that a node has to compute.
 
 use super::replica::Replica;
-use crate::driver::host::monotonic;
-#[cfg(feature = "store")]
-use crate::driver::host::{Host, RealHost};
 use crate::driver::traits::StateMachine;
 
 impl<S: StateMachine> Replica<S> {
@@ -11,14 +8,14 @@ impl<S: StateMachine> Replica<S> {
     /// forward by as much. `None` until this node knows the clocks of a majority.
     #[doc(hidden)]
     pub fn clock_lag_ms(&self) -> Option<u64> {
-        self.inner.shared.time.lag_ms_at(monotonic())
+        self.inner.shared.time.lag_ms_at(self.inner.host.monotonic())
     }
 
     /// Like [`Replica::clock_ms`], but never behind the true time if a majority's clocks are known
     /// and right.
     #[cfg(feature = "store")]
     pub(crate) fn latest_clock_ms(&self) -> u64 {
-        let latest_ms = self.inner.shared.time.latest_at(monotonic());
-        latest_ms.unwrap_or_else(|| self.clock_ms().max(RealHost.wall_clock_ms()))
+        let latest_ms = self.inner.shared.time.latest_at(self.inner.host.monotonic());
+        latest_ms.unwrap_or_else(|| self.clock_ms().max(self.inner.host.wall_clock_ms()))
     }
 }

@@ -20,7 +20,7 @@ use crate::driver::config::COMMAND_BYTES_MAX;
 use crate::driver::error::{ChangesError, ReadError, ReplicaCheckpointError, WriteError};
 use crate::driver::event_loop::origin::{Submission, Ticket};
 use crate::driver::events::{CoreSender, NodeEvent};
-use crate::driver::host::{Host, RealHost, monotonic};
+use crate::driver::host::Host;
 use crate::driver::peers::gate::Gate;
 use crate::driver::reads::{Consistency, ReadRequest};
 use crate::driver::shared::{Answer, Looking, Shared, Stage};
@@ -85,6 +85,7 @@ pub(crate) struct Inner<S: StateMachine> {
     pub(crate) me: Member,
     pub(crate) cluster: watch::Receiver<Option<[u8; 32]>>,
     pub(crate) shared: Arc<Shared<S>>,
+    pub(crate) host: Arc<dyn Host>,
     pub(crate) gate: Arc<Gate>,
     pub(crate) submissions: mpsc::Sender<Submission<S::Outcome>>,
     /// Memory for writes that have not been sent: see [`room`].
@@ -338,7 +339,7 @@ impl<S: StateMachine> Replica<S> {
     #[doc(hidden)]
     pub fn is_current(&self) -> bool {
         let shared = &self.inner.shared;
-        let has_lease = shared.lease.needed(monotonic()).is_some_and(|index| index <= shared.applied());
+        let has_lease = shared.lease.needed(self.inner.host.monotonic()).is_some_and(|index| index <= shared.applied());
         has_lease && !shared.lifecycle.has_reached(Stage::Stopped) && shared.may_serve() && self.inner.gate.is_open()
     }
 
@@ -413,7 +414,7 @@ impl<S: StateMachine> Replica<S> {
     /// since 1970. Data expires by these stamps. They follow the clocks of a majority of the nodes,
     /// so a single wrong clock does not matter.
     pub fn clock_ms(&self) -> u64 {
-        self.inner.shared.time.at(monotonic()).unwrap_or_else(|| RealHost.wall_clock_ms())
+        self.inner.shared.time.at(self.inner.host.monotonic()).unwrap_or_else(|| self.inner.host.wall_clock_ms())
     }
 
     /// The role, term, leader and positions of this node. Costs much less than [`Replica::status`],
@@ -509,7 +510,7 @@ impl<S: StateMachine> Replica<S> {
         // first one.
         let obstacle = self.health().obstacle();
         let core = self.inner.shared.core.borrow().clone();
-        let now = monotonic();
+        let now = self.inner.host.monotonic();
         let (role, leader) = self.inner.shared.leadership(&core);
         let leading_to = (role == Role::Leader).then_some(core.last);
         let peers = self.inner.shared.peers.lock();

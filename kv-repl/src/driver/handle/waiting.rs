@@ -7,7 +7,6 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::replica::Replica;
-use crate::driver::host::monotonic;
 use crate::driver::obstacle::Obstacle;
 use crate::driver::readiness::{LevelRise, NotReady};
 use crate::driver::reads::Consistency;
@@ -66,7 +65,7 @@ impl<S: StateMachine> Replica<S> {
             // A leader may have been found just now, and the state not be up to date.
             Err(_) => self.health().obstacle().unwrap_or(Obstacle::CatchingUp),
         };
-        let now = monotonic();
+        let now = self.inner.host.monotonic();
         let peers = self.inner.shared.peers.lock();
         Err(NotReady::new(obstacle, peers.iter().map(|(id, view)| view.status(*id, now, None)).collect()))
     }

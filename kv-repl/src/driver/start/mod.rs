@@ -197,6 +197,7 @@ impl<S: StateMachine> Replica<S> {
             me: booted.node.me,
             cluster: cluster_seen,
             shared: shared.clone(),
+            host: Arc::new(RealHost),
             gate,
             submissions,
             room: room(),
