@@ -5,6 +5,7 @@
 //! The difference is that the simulation calls them one after the other, instead of threads and a
 //! runtime.
 
+mod handle;
 mod wires;
 
 use std::collections::VecDeque;
@@ -61,6 +62,9 @@ const PIECE_BYTES: u64 = 4 << 10;
 
 /// A running node.
 pub(crate) struct SimNode<S: StateMachine> {
+    config: ReplicaConfig,
+    host: Arc<dyn Host>,
+    reader: SimReader,
     task: Task<S, SimReader>,
     inboxes: Inboxes<S::Outcome>,
     /// Its identity for greetings.
@@ -217,7 +221,7 @@ impl<S: StateMachine> SimNode<S> {
             slew,
             raft,
             shared: shared.clone(),
-            reader,
+            reader: reader.clone(),
             log: Box::new(move |task| {
                 queue.lock().push_back(task);
                 None
@@ -236,6 +240,9 @@ impl<S: StateMachine> SimNode<S> {
         // The simulation connects a new node with all others by itself.
         wires.take_dialed();
         Ok(Box::new(SimNode {
+            config: config.clone(),
+            host: host.clone(),
+            reader,
             task,
             inboxes: Inboxes { peers: from_peers, events, submissions: submitted, reads: read },
             identity: sim_identity(config, booted.node.me, Some(record)),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::node::Clock;
-use super::{Event, Fault, Report, Settings, Simulation, Workload};
+use super::{Event, Fault, Report, Settings, Simulation, Workload, trace};
 use crate::StateMachine;
 use crate::driver::reads::Consistency;
 use crate::driver::shared::Answer;
@@ -32,12 +32,12 @@ use crate::raft::Role;
 ///     cluster.finish()
 /// }
 /// ```
-pub struct Cluster<W: Workload>(Simulation<W>);
+pub struct Cluster<W: Workload>(pub(super) Simulation<W>);
 
 /// A node of a [`Cluster`], from one start until it exits. The order is by node, then by start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Process {
-    node: usize,
+    pub(super) node: usize,
     life: u64,
 }
 
@@ -92,6 +92,7 @@ impl<W: Workload> Cluster<W> {
     pub fn idle_until(&mut self, now: Duration) {
         assert!((self.0.now..=self.next_at()).contains(&now), "time goes on from event to event");
         self.0.now = now;
+        trace::set_context(now, None);
     }
 
     /// Injects a fault at a node, if the state of the cluster allows it. It does so even after
@@ -207,12 +208,12 @@ impl<W: Workload> Cluster<W> {
         Submitted(write)
     }
 
-    fn node(&self, Process { node, life }: Process) -> &SimNode<W::Machine> {
+    pub(super) fn node(&self, Process { node, life }: Process) -> &SimNode<W::Machine> {
         let machine = &self.0.machines[node];
         machine.node.as_deref().filter(|_| machine.life == life).expect("the process runs")
     }
 
-    fn plan_turn(&mut self, Process { node, life }: Process) {
+    pub(super) fn plan_turn(&mut self, Process { node, life }: Process) {
         if self.0.machines[node].turn_at.replace(self.0.now) != Some(self.0.now) {
             self.0.plan(Duration::ZERO, Event::Turn { node, life });
         }

@@ -116,7 +116,7 @@ impl<W: Workload> Simulation<W> {
         sides.iter().any(|side| *side != sides[0])
     }
 
-    fn kill_and_restart(&mut self, node: usize) -> bool {
+    pub(super) fn kill_and_restart(&mut self, node: usize) -> bool {
         let runs = self.machines[node].is_up();
         if runs {
             self.kill(node);

@@ -38,6 +38,7 @@ pub(crate) mod log;
 mod neighbors;
 mod network;
 mod node;
+mod programs;
 mod random;
 mod report;
 #[cfg(all(test, feature = "store"))]
@@ -80,7 +81,7 @@ pub use self::report::{Fault, Report};
 pub use self::settings::Settings;
 pub use self::shrink::{Finding, shrink};
 pub use self::time::CLOCK_BEGIN_MS;
-pub use self::trace::run_traced;
+pub use self::trace::{run_traced, traced};
 pub use self::workload::{Request, Workload};
 
 /// The time in which events are counted, to detect a node that spins.

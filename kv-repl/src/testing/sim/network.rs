@@ -35,6 +35,7 @@ pub(super) struct Network {
     /// Messages that arrive when their receiver next becomes the leader. Replies among them answer
     /// requests of an earlier term.
     pub(super) outdated: Vec<QueuedMessage>,
+    pub(super) largest_entry_bytes: usize,
 }
 
 impl Network {
@@ -51,6 +52,7 @@ impl Network {
             queues_at_cuts: seed % 3 == 1,
             queued: Vec::new(),
             outdated: Vec::new(),
+            largest_entry_bytes: 0,
         }
     }
 }
@@ -60,6 +62,7 @@ pub(super) struct QueuedMessage {
     from: usize,
     to: usize,
     event: Event,
+    is_call: bool,
 }
 
 /// The longest delay of most messages.
@@ -106,22 +109,30 @@ impl<W: Workload> Simulation<W> {
     fn transmit_or_lose(&mut self, from: usize, me: Member, to: NodeId, message: Message) {
         let to = to.get() as usize - 1;
         self.report.messages += 1;
+        if let Message::AppendEntries(append) = &message {
+            let sizes = append.entries.iter().map(|entry| entry.payload().len());
+            self.network.largest_entry_bytes = sizes.fold(self.network.largest_entry_bytes, usize::max);
+        }
+
+        // Raft copes with any network. Programs count on their connection, which delivers each
+        // message once unless it ends.
+        let is_call = matches!(message, Message::Call(_) | Message::CallReply(_));
         if self.network.cuts.contains(&(from, to)) {
             self.report.cut_off += 1;
-            if self.network.queues_at_cuts {
+            if self.network.queues_at_cuts || is_call {
                 let event = self.arrival(me, to, message);
-                self.network.queued.push(QueuedMessage { from, to, event });
+                self.network.queued.push(QueuedMessage { from, to, event, is_call });
             }
             return;
         }
         if !self.can_connect(from, to) {
             return;
         }
-        if self.happens(self.network.loses_one_in) {
+        if !is_call && self.happens(self.network.loses_one_in) {
             self.report.count(Fault::Loss);
             return;
         }
-        if self.happens(self.network.duplicates_one_in) {
+        if !is_call && self.happens(self.network.duplicates_one_in) {
             self.report.count(Fault::Duplication);
             self.schedule_delivery(me, to, message.clone());
         }
@@ -227,7 +238,7 @@ impl<W: Workload> Simulation<W> {
             let arriving: Vec<QueuedMessage> =
                 self.network.queued.extract_if(.., |message| (message.from, message.to) == (from, to)).collect();
             for message in arriving {
-                if self.random.once_in(2) {
+                if !message.is_call && self.random.once_in(2) {
                     self.network.outdated.push(message);
                 } else {
                     self.plan(Duration::ZERO, message.event);

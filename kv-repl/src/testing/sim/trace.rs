@@ -40,8 +40,14 @@ pub fn run_traced<W: Workload>(
     settings: &Settings,
     output: impl Write + Send + 'static,
 ) -> Report {
-    let lines = Lines { output: Mutex::new(output) };
-    tracing::subscriber::with_default(lines, || run(workload, seed, settings))
+    traced(Level::TRACE, output, || run(workload, seed, settings))
+}
+
+/// Calls a function that runs a [`Cluster`](super::Cluster), and writes the lines of its trace up
+/// to a level.
+#[doc(hidden)]
+pub fn traced<T>(level: Level, output: impl Write + Send + 'static, run: impl FnOnce() -> T) -> T {
+    tracing::subscriber::with_default(Lines { level, output: Mutex::new(output) }, run)
 }
 
 /// Sets the time and node of the next lines.
@@ -80,12 +86,14 @@ impl<W: Workload> Simulation<W> {
 
 /// Writes a line for each event. Spans are left out, since the line names the node already.
 struct Lines<O> {
+    level: Level,
     output: Mutex<O>,
 }
 
 impl<O: Write + Send + 'static> Subscriber for Lines<O> {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        !metadata.is_span() && metadata.target().starts_with("kv_")
+        let is_ours = metadata.target().starts_with("kv_") || metadata.target().starts_with("simulation");
+        is_ours && !metadata.is_span() && *metadata.level() <= self.level
     }
 
     fn event(&self, event: &Event<'_>) {

@@ -1,11 +1,12 @@
 //! The receiving ends of a simulated node's links. The simulation delivers the messages.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 use crate::codec::Frame;
@@ -18,6 +19,8 @@ pub(super) struct Wires {
     pub(super) all: Arc<Mutex<Vec<Wire>>>,
     /// The feature level of the cluster.
     pub(super) level: Arc<AtomicU16>,
+    /// The runtime of the node's program, if it has one.
+    pub(super) runtime: Arc<OnceLock<Handle>>,
 }
 
 pub(super) struct Wire {
@@ -48,6 +51,9 @@ impl PeerSet for Wires {
     }
 
     fn spawn(&self, task: BoxFuture<'static, ()>) {
-        task.now_or_never().expect("simulated programs answer at once");
+        match self.runtime.get() {
+            Some(runtime) => drop(runtime.spawn(task)),
+            None => task.now_or_never().expect("without a program, a node answers at once"),
+        }
     }
 }
