@@ -200,9 +200,9 @@ const LAYERS: [(&str, &str); 3] = [
     ),
     (
         "kv-node/server/src",
-        "system backend spec auth monitor options calls process ownership replication clients access jobs indexes \
-         pubsub blocking eviction sentinel shards export node status command executor assemble session server http \
-         embedded testing",
+        "system planted backend spec auth monitor options calls process ownership replication clients access jobs \
+         indexes pubsub blocking eviction sentinel shards export node status command executor assemble session server \
+         http embedded testing simulated",
     ),
 ];
 

@@ -26,11 +26,16 @@ pub mod options;
 #[doc(hidden)]
 pub mod ownership;
 #[doc(hidden)]
+pub mod planted;
+#[doc(hidden)]
 pub mod pubsub;
 #[doc(hidden)]
 pub mod replication;
 #[doc(hidden)]
 pub mod shards;
+#[cfg(feature = "testing")]
+#[doc(hidden)]
+pub mod simulated;
 #[doc(hidden)]
 pub mod spec;
 #[doc(hidden)]

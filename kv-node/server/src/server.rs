@@ -94,16 +94,15 @@ async fn accept_clients(listener: Listener, port: Port, node: Arc<Node>, stop: C
     let ready = Arc::clone(&node.replication).hold_until_ready();
     background.spawn(join(ready, Arc::clone(&node).serve_in_background()).map(drop));
     let mut has_failed = false;
-    let mut look = interval(LOOK_INTERVAL);
-    look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut looks = interval(LOOK_INTERVAL);
+    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut backlog = Backlog::new();
     loop {
         backlog.look(&listener);
         let accepted = tokio::select! {
             accepted = accept(&listener) => accepted,
-            _ = look.tick() => {
-                node.access.reload_rules();
-                node.replication.idle_time_max().into_iter().for_each(|time_max| node.connections.end_idle(time_max));
+            _ = looks.tick() => {
+                look(&node);
                 continue;
             }
             Some(ended) = sessions.join_next() => {
@@ -152,6 +151,20 @@ async fn accept_clients(listener: Listener, port: Port, node: Arc<Node>, stop: C
     info!("stopped serving clients");
 }
 
+/// Applies new rules and the idle timeout to the connections that send nothing.
+pub(crate) fn look(node: &Node) {
+    node.access.reload_rules();
+    if let Some(time_max) = node.replication.idle_time_max() {
+        node.connections.end_idle(time_max);
+    }
+}
+
+/// An id that no other node gives. Behind a load balancer, `CLIENT TRACKING ... REDIRECT` can name
+/// a client of another node. That must fail, and not reach a stranger.
+pub(crate) fn next_client_id(node: &Node) -> u64 {
+    increment(&node.counters.connection_ids) * NODE_IDS + node.replication.id().get() % NODE_IDS
+}
+
 fn expect_no_panic(ended: Result<(), JoinError>) {
     // The only other error is that the task was aborted, which never happens.
     if let Err(Ok(panic)) = ended.map_err(JoinError::try_into_panic) {
@@ -184,9 +197,7 @@ fn unix_endpoints(stream: &UnixStream, port: Port, opened_at: Moment) -> Endpoin
 }
 
 async fn serve(stream: Stream, port: Port, opened_at: Moment, node: Arc<Node>, stop: CancellationToken, place: Place) {
-    // Behind a load balancer, `CLIENT TRACKING ... REDIRECT` can name a client of another node.
-    // That must fail, and not reach a stranger.
-    let id = increment(&node.counters.connection_ids) * NODE_IDS + node.replication.id().get() % NODE_IDS;
+    let id = next_client_id(&node);
     // The counters of clients leave out the connections beyond their limit.
     let counted = u64::from(place.kind == PlaceKind::Client);
     node.counters.connections_accepted.fetch_add(counted, Relaxed);

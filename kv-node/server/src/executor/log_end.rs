@@ -18,8 +18,8 @@ use std::time::{Duration, Instant};
 
 use kv_repl::{AppendId, Derived, LockError, LogLock, Replica, Role, WriteError};
 use kv_store::{Outcome, Store};
-use tokio::runtime::Handle;
 
+use super::Waits;
 use super::job::Runner;
 use super::returning::Returning;
 use super::round::{Ran, Round};
@@ -28,6 +28,7 @@ use super::task::{Answer, Queues, Task};
 use super::tip::Tip;
 use crate::jobs::Rest;
 use crate::node::Node;
+use crate::planted::{self, Mistake, rule};
 use crate::replication::errors;
 
 /// The pause between rounds that do not count, after the first few.
@@ -47,8 +48,8 @@ const CHAIN_IDLE_MAX: Duration = Duration::from_millis(10);
 /// How often the queue is looked at during a commit. To be woken by each arrival would cost more.
 const POLL_INTERVAL: Duration = Duration::from_micros(500);
 
-#[derive(Default)]
-pub(super) struct Rounds {
+pub(super) struct Rounds<'a, W> {
+    waits: &'a W,
     /// The rounds that wait for their commit, the oldest first.
     committing: VecDeque<Committing>,
     chain: Option<Chain>,
@@ -75,15 +76,26 @@ struct Chain {
 /// A lock, the state at its place, and the length of the chain before it.
 type Start = (LogLock<Store>, Tip, usize);
 
-impl Rounds {
+impl<'a, W: Waits> Rounds<'a, W> {
+    pub(super) fn new(waits: &'a W) -> Self {
+        Rounds {
+            waits,
+            committing: VecDeque::new(),
+            chain: None,
+            returning: Returning::default(),
+            has_dropped: false,
+            task_time: Duration::ZERO,
+        }
+    }
+
     /// Waits until there is something to do. Returns false if no task can come any more.
-    pub(super) fn wait(&mut self, queues: &mut Queues) -> bool {
-        if self.are_committing() || self.chain.is_some() && queues.has_task_within(CHAIN_IDLE_MAX) {
+    pub(super) async fn wait(&mut self, queues: &mut Queues) -> bool {
+        if self.are_committing() || self.chain.is_some() && queues.has_task_within(CHAIN_IDLE_MAX, self.waits).await {
             queues.refresh();
             return true;
         }
         self.chain = None;
-        queues.wait()
+        queues.wait(self.waits).await
     }
 
     fn are_committing(&self) -> bool {
@@ -91,24 +103,24 @@ impl Rounds {
     }
 
     /// Runs a round if one is due. Otherwise waits a moment for a commit.
-    pub(super) fn step(&mut self, queues: &mut Queues, runner: &mut Runner, node: &Arc<Node>, runtime: &Handle) {
-        while self.take_settled(queues, Duration::ZERO).is_some() {}
-        let start = self.start(queues, node, runtime);
+    pub(super) async fn step(&mut self, queues: &mut Queues, runner: &mut Runner, node: &Arc<Node>) {
+        while self.take_settled(queues, Duration::ZERO).await.is_some() {}
+        let start = self.start(queues, node).await;
         if std::mem::take(&mut self.has_dropped) {
             runner.forget();
         }
         match start {
-            Some(start) => self.run(start, queues, runner, node, runtime),
-            None if queues.on_own_state.is_empty() => drop(self.take_settled(queues, POLL_INTERVAL)),
+            Some(start) => self.run(start, queues, runner, node).await,
+            None if queues.on_own_state.is_empty() => drop(self.take_settled(queues, POLL_INTERVAL).await),
             None => {}
         }
     }
 
     /// Locks the log, if a round is due.
-    fn start(&mut self, queues: &mut Queues, node: &Node, runtime: &Handle) -> Option<Start> {
+    async fn start(&mut self, queues: &mut Queues, node: &Node) -> Option<Start> {
         let replica = || node.backend.replica().expect("only a replica has a log");
         if self.are_committing() {
-            return if self.may_start_ahead(queues) { self.start_behind(queues, replica(), runtime) } else { None };
+            return if self.may_start_ahead(queues) { self.start_behind(queues, replica()).await } else { None };
         }
         if queues.at_log_end.is_empty() {
             if !queues.on_own_state.is_empty() {
@@ -116,16 +128,16 @@ impl Rounds {
             }
             return None;
         }
-        self.returning.wait(queues);
-        if let Some(start) = self.start_behind(queues, replica(), runtime) {
+        self.returning.wait(queues, self.waits).await;
+        if let Some(start) = self.start_behind(queues, replica()).await {
             return Some(start);
         }
-        self.start_at_applied(queues, replica(), node, runtime)
+        self.start_at_applied(queues, replica(), node).await
     }
 
     /// Ends the oldest round if it is settled within this time. Returns whether it has counted.
-    fn take_settled(&mut self, queues: &mut Queues, within: Duration) -> Option<bool> {
-        let settled = match self.committing.front()?.settled.recv_timeout(within) {
+    async fn take_settled(&mut self, queues: &mut Queues, within: Duration) -> Option<bool> {
+        let settled = match self.waits.receive(&self.committing.front()?.settled, Some(within)).await {
             Ok(settled) => Some(settled),
             Err(RecvTimeoutError::Timeout) => return None,
             // The runtime has ended, and with it the clients.
@@ -158,18 +170,12 @@ impl Rounds {
         }
     }
 
-    fn start_at_applied(
-        &mut self,
-        queues: &mut Queues,
-        replica: &Replica<Store>,
-        node: &Node,
-        runtime: &Handle,
-    ) -> Option<Start> {
+    async fn start_at_applied(&mut self, queues: &mut Queues, replica: &Replica<Store>, node: &Node) -> Option<Start> {
         let first = &queues.at_log_end[0];
         if first.failed_rounds > 3 {
-            std::thread::sleep(RETRY_PAUSE);
+            self.waits.sleep(RETRY_PAUSE).await;
         }
-        let lock = match runtime.block_on(replica.lock_log(hold_max(first))) {
+        let lock = match self.waits.until(replica.lock_log(hold_max(first))).await {
             Ok(lock) => lock,
             Err(error) => {
                 for task in queues.at_log_end.drain(..) {
@@ -192,10 +198,10 @@ impl Rounds {
     }
 
     /// Continues the chain, or ends it.
-    fn start_behind(&mut self, queues: &mut Queues, replica: &Replica<Store>, runtime: &Handle) -> Option<Start> {
+    async fn start_behind(&mut self, queues: &mut Queues, replica: &Replica<Store>) -> Option<Start> {
         let Chain { last, tip, rounds_count } = self.chain.take()?;
         let first = queues.at_log_end.front().filter(|first| first.may_run_ahead())?;
-        let lock = runtime.block_on(replica.lock_log_behind(last, hold_max(first)))?;
+        let lock = self.waits.until(replica.lock_log_behind(last, hold_max(first))).await?;
         queues.take_arrivals();
         let tip = tip.at(lock.stamp_ms())?;
         Some((lock, tip, rounds_count))
@@ -205,7 +211,7 @@ impl Rounds {
         self.task_time * queues.at_log_end.len() as u32 >= AHEAD_WORK_MIN
     }
 
-    fn run(&mut self, start: Start, queues: &mut Queues, runner: &mut Runner, node: &Arc<Node>, runtime: &Handle) {
+    async fn run(&mut self, start: Start, queues: &mut Queues, runner: &mut Runner, node: &Arc<Node>) {
         let (lock, tip, rounds_count) = start;
         let is_retry = queues.at_log_end.front().is_some_and(|first| first.failed_rounds > 0);
         let mut round = Round::new(node, tip, is_retry);
@@ -236,7 +242,7 @@ impl Rounds {
         self.task_time = (3 * self.task_time + task_time) / 4;
         let with_room_since = (!round.is_full).then(|| lock.granted_at());
         if round.commands.is_empty() {
-            return self.confirm_reads(round, lock, tasks, queues, runtime);
+            return self.confirm_reads(round, lock, tasks, queues).await;
         }
         let Round { mut tip, commands, .. } = round;
         tip.end_round(commands.len());
@@ -248,7 +254,7 @@ impl Rounds {
         self.committing.push_back(Committing { settled, with_room_since });
         // On the runtime, so that the replies neither wait for the next round nor wake another
         // thread.
-        runtime.spawn(async move {
+        tokio::spawn(async move {
             let (settled, answers) = Settled::of(tasks, &results.await, &node);
             let _ = sender.send(settled);
             answers.into_iter().for_each(Answer::send);
@@ -256,13 +262,12 @@ impl Rounds {
     }
 
     /// A round without commands counts if those before it do, and this node has led all the time.
-    fn confirm_reads(
+    async fn confirm_reads(
         &mut self,
         round: Round<'_>,
         lock: LogLock<Store>,
         tasks: Vec<(Task, Vec<Ran>)>,
         queues: &mut Queues,
-        runtime: &Handle,
     ) {
         let Round { node, users, tip, needs_time, is_full, .. } = round;
         let term = lock.term();
@@ -270,16 +275,18 @@ impl Rounds {
         let mut has_counted = true;
         drop((tip, lock));
         while self.are_committing() {
-            has_counted &= self.take_settled(queues, Duration::from_secs(1)) != Some(false);
+            has_counted &= self.take_settled(queues, Duration::from_secs(1)).await != Some(false);
         }
-        let confirmed = runtime.block_on(async {
-            if needs_time {
+        let confirmed = self.waits.until(async {
+            if planted::is(Mistake::ReadingRoundUnconfirmed) {
+                Ok(())
+            } else if needs_time {
                 node.replication.advance_clock(users.version).await
             } else {
                 node.backend.barrier().await.map(drop).map_err(|error| errors::read_error(&node.replication, error))
             }
         });
-        if let Err(refusal) = confirmed {
+        if let Err(refusal) = confirmed.await {
             self.has_dropped = true;
             for (task, _) in tasks {
                 task.refuse(&refusal);
@@ -287,12 +294,13 @@ impl Rounds {
             return;
         }
         let now = node.backend.replica().expect("only a replica has a log").summary();
-        has_counted &= now.term == term && now.role == Role::Leader;
+        // Otherwise the barrier may have been another leader's, whose writes the round has missed.
+        has_counted &= rule(Mistake::ReadingRoundUnconfirmed, now.term == term && now.role == Role::Leader);
         self.has_dropped |= !has_counted;
         let result = if has_counted { Derived::Executed(Outcome::Done) } else { Derived::Dropped };
         let (settled, answers) = Settled::of(tasks, &[result], node);
         // From this thread, each answer could have to wake the runtime.
-        runtime.spawn(async move { answers.into_iter().for_each(Answer::send) });
+        tokio::spawn(async move { answers.into_iter().for_each(Answer::send) });
         self.requeue(queues, settled, with_room_since);
     }
 }

@@ -12,6 +12,7 @@
 //! | file | job |
 //! |---|---|
 //! | `task` | the [jobs](crate::jobs) that wait |
+//! | `waits` | how the loop waits: on its thread, or in a simulation |
 //! | `log_end`, `round`, `settling` | the rounds of the leader: their order, one of them, and its replies |
 //! | `returning` | the short wait before such a round, for the clients of the last one |
 //! | `own_state` | the rounds of any other node: for read-only scripts, or if no leader can be called |
@@ -38,20 +39,21 @@ mod task;
 mod tests;
 mod tip;
 mod unit;
+mod waits;
 mod writes;
 
 use std::io;
-use std::sync::mpsc::Receiver;
-use std::sync::{Arc, Weak};
 
-use kv_node_lua::{Engine, KillSwitch, Limits};
+use futures::FutureExt;
+use kv_node_lua::Engine;
 use tokio::runtime::Handle;
 
 use self::job::Runner;
 use self::log_end::Rounds;
 use self::task::Queues;
-use crate::jobs::Order;
-use crate::node::Node;
+use self::waits::Blocking;
+pub(crate) use self::waits::Waits;
+use crate::node::Executor;
 
 #[cfg(feature = "testing")]
 pub use self::round::AROUND_JOB;
@@ -60,30 +62,27 @@ pub use self::round::AROUND_JOB;
 const STACK_BYTES: usize = 64 << 20;
 
 /// Starts the thread. It ends when no more orders can arrive.
-pub(crate) fn start(
-    node: Weak<Node>,
-    arrivals: Receiver<Order>,
-    switch: Arc<KillSwitch>,
-    limits: Limits,
-) -> io::Result<()> {
+pub(crate) fn start(executor: Executor) -> io::Result<()> {
     let runtime = Handle::current();
-    std::thread::Builder::new()
-        .name("kv-script".to_owned())
-        .stack_size(STACK_BYTES)
-        .spawn(move || serve(Runner::new(Engine::new(limits, switch)), &node, &runtime, arrivals))
-        .map(drop)
+    let run = move || {
+        // Handlers such as that of `WAITAOF` make timers.
+        let _context = runtime.enter();
+        serve(executor, &Blocking(runtime.clone())).now_or_never().expect("its waits block");
+    };
+    std::thread::Builder::new().name("kv-script".to_owned()).stack_size(STACK_BYTES).spawn(run).map(drop)
 }
 
-fn serve(mut runner: Runner, node: &Weak<Node>, runtime: &Handle, arrivals: Receiver<Order>) {
-    // Handlers such as that of `WAITAOF` make timers.
-    let _context = runtime.enter();
+/// Runs rounds until no more orders can arrive. It must be polled within the node's runtime.
+pub(crate) async fn serve(executor: Executor, waits: &impl Waits) {
+    let Executor { node, arrivals, switch, limits } = executor;
+    let mut runner = Runner::new(Engine::new(limits, switch));
     let mut queues = Queues::new(arrivals);
-    let mut rounds = Rounds::default();
-    while rounds.wait(&mut queues) {
+    let mut rounds = Rounds::new(waits);
+    while rounds.wait(&mut queues).await {
         let Some(node) = node.upgrade() else { return };
-        rounds.step(&mut queues, &mut runner, &node, runtime);
+        rounds.step(&mut queues, &mut runner, &node).await;
         if !queues.on_own_state.is_empty() {
-            own_state::run_round(&mut queues.on_own_state, &mut runner, &node, runtime);
+            own_state::run_round(&mut queues.on_own_state, &mut runner, &node, waits).await;
         }
     }
 }

@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 use kv_node_resp::{Frame, Refusal};
 use kv_repl::ReadError;
 use kv_store::Outcome;
-use tokio::runtime::Handle;
 
+use super::Waits;
 use super::job::{Discarded, Runner};
 use super::passenger;
 use super::plan::Guard;
@@ -44,8 +44,8 @@ enum JobResult {
     Unknown,
 }
 
-pub(super) fn run_round(waiting: &mut VecDeque<Task>, runner: &mut Runner, node: &Arc<Node>, runtime: &Handle) {
-    let fork = runtime.block_on(node.backend.barrier()).and_then(|_| node.backend.fork().ok_or(ReadError::NoLeader));
+pub(super) async fn run_round(waiting: &mut VecDeque<Task>, runner: &mut Runner, node: &Arc<Node>, waits: &impl Waits) {
+    let fork = waits.until(node.backend.barrier()).await.and_then(|_| node.backend.fork().ok_or(ReadError::NoLeader));
     let (state, applied) = match fork {
         Ok(fork) => fork,
         Err(error) => return waiting.drain(..).for_each(|task| refuse(task, node, error)),
@@ -56,7 +56,7 @@ pub(super) fn run_round(waiting: &mut VecDeque<Task>, runner: &mut Runner, node:
     let mut tip = Tip::new(state, applied, now_ms);
     let started = Instant::now();
     while let Some(mut task) = waiting.pop_front() {
-        let result = run_job(&task, runner, &mut tip, &users, node, runtime);
+        let result = run_job(&task, runner, &mut tip, &users, node, waits).await;
         let goes_on = matches!(result, JobResult::Read(_)) && started.elapsed() < RUN_TIME_MAX;
         task.failed_rounds = u32::from(matches!(result, JobResult::AdvancedClock));
         match result {
@@ -88,13 +88,13 @@ fn refuse(task: Task, node: &Node, error: ReadError) {
     task.refuse(&refusal);
 }
 
-fn run_job(
+async fn run_job(
     task: &Task,
     runner: &mut Runner,
     tip: &mut Tip,
     users: &Arc<Rules>,
     node: &Arc<Node>,
-    runtime: &Handle,
+    waits: &impl Waits,
 ) -> JobResult {
     let job = task.next_job().expect("a waiting task has a job");
     if tip.breaks_watch(node, &job.work) {
@@ -116,13 +116,12 @@ fn run_job(
             .append_to(reply, job.protocol),
     };
     if !draft.has_written() {
-        return match tip.needs_time(&draft).then(|| runtime.block_on(node.replication.advance_clock(users.version))) {
-            None => JobResult::Read(reply),
-            Some(advanced) => {
-                runner.forget();
-                advanced.map_or_else(JobResult::Wrote, |()| JobResult::AdvancedClock)
-            }
-        };
+        if !tip.needs_time(&draft) {
+            return JobResult::Read(reply);
+        }
+        let advanced = waits.until(node.replication.advance_clock(users.version)).await;
+        runner.forget();
+        return advanced.map_or_else(JobResult::Wrote, |()| JobResult::AdvancedClock);
     }
     // It may not count.
     runner.forget();
@@ -130,7 +129,7 @@ fn run_job(
         Ok(commands) => commands.last,
         Err(refusal) => return JobResult::Read(refusal),
     };
-    match runtime.block_on(node.replication.submit(vec![command], users.version)).remove(0) {
+    match waits.until(node.replication.submit(vec![command], users.version)).await.remove(0) {
         Ok(Outcome::Transaction { held: false, .. } | Outcome::OtherRules) => JobResult::Conflict,
         Ok(outcome) => JobResult::Wrote(refusal(outcome).unwrap_or(reply)),
         Err(refusal) if refusal.is_unknown() => JobResult::Unknown,

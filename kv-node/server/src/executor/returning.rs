@@ -4,9 +4,9 @@
 //! clients of the last round miss the next one, and two groups take turns. So a round waits for
 //! them, as a batch of plain writes does. Other writes go on meanwhile.
 
-use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use super::Waits;
 use super::task::Queues;
 
 /// The longest wait. It is also no longer than the last round.
@@ -36,13 +36,13 @@ impl Returning {
 
     /// Waits until the expected tasks have arrived, or their time is over. It does not delay
     /// read-only scripts that wait already.
-    pub(super) fn wait(&mut self, queues: &mut Queues) {
+    pub(super) async fn wait(&mut self, queues: &mut Queues, waits: &impl Waits) {
         let Some((tasks, until)) = self.expected.take() else { return };
         if queues.at_log_end.len() >= tasks || !queues.on_own_state.is_empty() || Instant::now() >= until {
             return;
         }
         while queues.at_log_end.len() < tasks && Instant::now() < until {
-            sleep(PAUSE);
+            waits.sleep(PAUSE).await;
             queues.take_arrivals();
         }
         self.waited(queues.at_log_end.len() >= tasks);

@@ -11,6 +11,7 @@ use super::task::{Answer, Kept, Task};
 use super::tip::refusal;
 use crate::jobs::{REPLIES_BYTES_MAX, Rest};
 use crate::node::Node;
+use crate::planted::{self, Mistake};
 use crate::replication::errors;
 
 /// How long other writes wait for a round. It doubles, up to three times, with each round that does
@@ -79,7 +80,11 @@ fn settle(
     let before = task.replies.len();
     let has_run = !ran.is_empty();
     for Ran { reply, has_command, ends_receipt, command } in ran {
-        let Derived::Executed(outcome) = &results[command] else { break };
+        let outcome = match &results[command] {
+            Derived::Executed(outcome) => outcome,
+            Derived::Dropped if planted::is(Mistake::DroppedRoundCounts) => &Outcome::Done,
+            Derived::Dropped | Derived::Unknown => break,
+        };
         let refused = (has_command && outcome.is_failure()).then(|| refusal(outcome.clone())).flatten();
         task.add_reply(refused.unwrap_or(reply));
         if ends_receipt {

@@ -10,9 +10,11 @@ use kv_repl::ReceiptId;
 use kv_store::Term;
 use tokio::sync::oneshot;
 
+use super::Waits;
 use super::draft::Draft;
 use crate::clients::attachment::Departure;
 use crate::jobs::{Done, Job, Order, Rest, RunAt};
+use crate::planted::{self, Mistake};
 
 /// What is kept of a job whose round did not count, so that it need not run again.
 pub(super) enum Kept {
@@ -156,21 +158,21 @@ impl Queues {
     }
 
     /// Waits until there is a task. Returns false if none can come any more.
-    pub(super) fn wait(&mut self) -> bool {
+    pub(super) async fn wait(&mut self, waits: &impl Waits) -> bool {
         loop {
             self.refresh();
             if !self.at_log_end.is_empty() || !self.on_own_state.is_empty() {
                 return true;
             }
-            let Ok(order) = self.arrivals.recv() else { return false };
+            let Ok(order) = waits.receive(&self.arrivals, None).await else { return false };
             self.add(Task::new(order));
         }
     }
 
     /// Whether there is a task now, or within this time.
-    pub(super) fn has_task_within(&mut self, time: Duration) -> bool {
+    pub(super) async fn has_task_within(&mut self, time: Duration, waits: &impl Waits) -> bool {
         let has_task = !self.at_log_end.is_empty() || !self.on_own_state.is_empty();
-        has_task || self.arrivals.recv_timeout(time).map(|order| self.add(Task::new(order))).is_ok()
+        has_task || waits.receive(&self.arrivals, Some(time)).await.map(|order| self.add(Task::new(order))).is_ok()
     }
 
     /// Takes the new tasks, and drops those whose client has disconnected.
@@ -196,9 +198,11 @@ impl Queues {
         let owners: BTreeSet<u64> = ids.iter().filter_map(|id| id.owner()).collect();
         let is_cancelled = |owner| owners.contains(&owner);
         for task in std::mem::take(&mut self.at_log_end) {
-            match task.receipts().is_some_and(|id| ids.contains(&id) || id.owner().is_some_and(is_cancelled)) {
-                true => task.end(Rest::NotExecuted),
-                false => self.at_log_end.push_back(task),
+            let ends = task.receipts().is_some_and(|id| ids.contains(&id) || id.owner().is_some_and(is_cancelled));
+            if ends && (task.jobs().is_empty() || !planted::is(Mistake::CancelledJobRuns)) {
+                task.end(Rest::NotExecuted);
+            } else {
+                self.at_log_end.push_back(task);
             }
         }
         // Tasks of earlier terms are refused anyway.

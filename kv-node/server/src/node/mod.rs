@@ -72,8 +72,14 @@ use crate::status::files::Files;
 use crate::status::history::History;
 use crate::status::overview;
 
-/// Starts the thread that runs jobs.
-type StartExecutor = fn(Weak<Node>, Receiver<Order>, Arc<KillSwitch>, Limits) -> io::Result<()>;
+/// What the executor needs to run the jobs of a node.
+pub(crate) struct Executor {
+    /// Weak, so that the executor does not keep the node alive.
+    pub(crate) node: Weak<Node>,
+    pub(crate) arrivals: Receiver<Order>,
+    pub(crate) switch: Arc<KillSwitch>,
+    pub(crate) limits: Limits,
+}
 
 /// A node: its replicated store, how it was started, and what its client connections share.
 ///
@@ -157,14 +163,13 @@ pub struct Node {
 }
 
 impl Node {
-    /// A node on `backend` with these commands. The executor's thread gets only a weak reference,
-    /// so that it does not keep the node alive.
+    /// A node on `backend` with these commands. Its first job calls `start_executor`.
     pub(crate) fn assemble(
         backend: Arc<dyn Backend>,
         about: About,
         options: NodeOptions,
         catalog: &'static Catalog,
-        start_executor: StartExecutor,
+        start_executor: impl Fn(Executor) -> io::Result<()> + Send + Sync + 'static,
     ) -> Arc<Node> {
         let connections = Arc::<Connections>::default();
         let counters = Arc::<Counters>::default();
@@ -177,7 +182,9 @@ impl Node {
         let limits = Limits { time_max: options.script_time_max, memory_bytes_max: options.request_bytes_max };
         let node = Arc::new_cyclic(|me: &Weak<Node>| {
             let me = me.clone();
-            let start_executor = Box::new(move |orders, switch| start_executor(me.clone(), orders, switch, limits));
+            let start_executor = Box::new(move |arrivals, switch| {
+                start_executor(Executor { node: me.clone(), arrivals, switch, limits })
+            });
             Node {
                 jobs: Jobs::new(replication.clone(), counters.clone(), start_executor),
                 waiters: Waiters::new(replication.clone(), presence.clone()),

@@ -28,13 +28,14 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::OptionFuture;
-use kv_repl::{LogEnd, Role};
-use kv_store::Index;
+use kv_repl::{LogEnd, Replica, Role};
+use kv_store::{Index, Store};
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
 use crate::calls;
 use crate::clients::mailbox::Gate;
+use crate::planted::{self, Mistake};
 use crate::replication::Replication;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
@@ -68,6 +69,7 @@ impl Timeline {
     /// Ready when reads see all entries whose messages the present subscriptions leave out.
     pub(crate) fn skipped_are_visible(&self) -> impl Future<Output = ()> + use<> {
         let replica = self.replication.backend.replica().cloned();
+        let replica = replica.filter(|_| !planted::is(Mistake::UncommittedMessageSkipped));
         let waiting = replica.map(|replica| {
             let end = replica.visible_log_end();
             timeout(COMMIT_WAIT_MAX, async move { replica.wait_until_visible(end).await })
@@ -115,6 +117,11 @@ impl Timeline {
     }
 }
 
+/// The end of the entries whose messages a new subscription skips.
+fn skipped_end(replica: &Replica<Store>) -> LogEnd {
+    if planted::is(Mistake::UncommittedMessageSkipped) { replica.log_end() } else { replica.visible_log_end() }
+}
+
 /// The beginning of the subscriptions of one request.
 pub(crate) struct Start {
     handled_at: Instant,
@@ -137,7 +144,7 @@ impl Start {
         // read between two samples, and the last sample may be from just after the pause.
         let arrived_after =
             timeline.samples.lock().iter().nth_back(2).map_or(timeline.replication.started, |(at, _)| *at);
-        let log_end = timeline.replication.backend.replica().map(|replica| replica.visible_log_end());
+        let log_end = timeline.replication.backend.replica().map(skipped_end);
         let timeline = Arc::clone(timeline);
         let committed_before = async move { timeline.committed_before(arrived_after).await }.boxed().shared();
         let committed_before = Some(committed_before);
@@ -147,7 +154,7 @@ impl Start {
     /// For the client of a proxy. No gate holds up its messages, so it gets all of an entry at
     /// once.
     pub(super) fn on_leader(replication: &Replication) -> Arc<Start> {
-        let log_end = replication.backend.replica().map(|replica| replica.visible_log_end());
+        let log_end = replication.backend.replica().map(skipped_end);
         Arc::new(Start { log_end: log_end.unwrap_or_default(), ..Start::at(Index::ZERO) })
     }
 

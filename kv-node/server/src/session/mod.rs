@@ -63,7 +63,8 @@ use proxied::Attaching;
 #[cfg(feature = "testing")]
 pub use proxied::read_token_and_item;
 use socket::{Event, Interest, Mail, Socket};
-use stream::ClientStream;
+#[cfg_attr(not(feature = "testing"), expect(unreachable_pub, reason = "the simulation implements it"))]
+pub use stream::ClientStream;
 
 /// Most bytes of a client's requests that wait while the replies of all clients together are above
 /// their limit, or behind a request that waits.

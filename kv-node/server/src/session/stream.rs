@@ -14,7 +14,9 @@ use tokio_util::either::Either;
 use crate::auth::client_tls::Encrypted;
 use crate::system::has_peer_closed;
 
-pub(crate) trait ClientStream: AsyncRead + AsyncWrite + Unpin + Send + 'static {
+/// The connection to a client.
+#[cfg_attr(not(feature = "testing"), expect(unreachable_pub, reason = "the simulation implements it"))]
+pub trait ClientStream: AsyncRead + AsyncWrite + Unpin + Send + 'static {
     /// Whether the client has closed at least its sending side, even if some input is unread.
     fn is_closed(&self) -> bool;
 }

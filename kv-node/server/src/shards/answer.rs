@@ -5,8 +5,8 @@ use super::common;
 use super::host::{Host, starting, unconfirmed};
 use super::membership::{admission, answer_greeting, gossip, seats};
 use super::moves::target;
-use super::planted::{self, Mistake};
 use crate::ownership::{Card, Ownership, Stage};
+use crate::planted::{self, Mistake};
 
 /// `caller` is absent for a node of release 0.1.3.
 pub(super) async fn answer(host: &dyn Host, caller: Option<&Card>, request: Message<Request>) -> Reply {

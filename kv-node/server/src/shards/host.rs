@@ -19,9 +19,9 @@ use super::membership::admission::Admissions;
 use super::membership::check_in::Gate;
 use super::membership::joining::Search;
 use super::membership::strangers::Strangers;
-use super::planted::{self, Mistake};
 use crate::options::ShardOptions;
 use crate::ownership::{Card, Ownership, OwnershipCache, Roster, Stage};
+use crate::planted::{self, Mistake};
 use crate::replication::levels::Feature;
 
 /// How long a call may take that has no work to do.

@@ -19,7 +19,6 @@ mod link;
 pub mod map;
 pub(crate) mod membership;
 pub mod moves;
-mod planted;
 mod recent;
 mod reports;
 pub(crate) mod search;

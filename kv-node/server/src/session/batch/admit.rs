@@ -16,6 +16,7 @@ use crate::command::common::CommonChange;
 use crate::command::{self, SessionAction, Subscribed, slots};
 use crate::jobs::REPLIES_BYTES_MAX;
 use crate::node::client::Client;
+use crate::planted::{Mistake, rule};
 use crate::session::audit::Audited;
 use crate::session::fence;
 use crate::session::outbox::Reply;
@@ -253,7 +254,8 @@ impl Batch<'_> {
             self.finish(client).await;
             // The messages of this batch come before the request. Those of an earlier batch are not
             // awaited, because a new subscription would miss other messages meanwhile.
-            if self.has_written && client.has_remote_passengers {
+            let has_own_messages = !(self.has_written && client.has_remote_passengers);
+            if !rule(Mistake::UnsubscribedBeforeOwnWrites, has_own_messages) {
                 Box::pin(await_passengers(client)).await;
             }
             if command::ends_subscriptions(client, request) && !mem::replace(&mut self.has_messages, true) {

@@ -20,10 +20,10 @@ use crate::jobs::trace::{JobTrace, Trace};
 use crate::jobs::{Job, Passenger, REPLIES_BYTES_MAX, Work};
 use crate::node::Node;
 use crate::node::client::Client;
+use crate::planted::{self, Mistake};
 use crate::replication::errors;
 use crate::replication::levels::Feature;
 use crate::replication::staleness::Staleness;
-use crate::session::proxied::planted::{self, Mistake};
 use crate::spec::{OwnedRequest, Request};
 
 /// Most passengers with no job between them. More are cheaper with a commit of their own.

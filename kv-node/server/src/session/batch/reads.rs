@@ -13,6 +13,7 @@ use crate::command::{CountedView, LONG, QUICK_COST_MAX, Read};
 use crate::jobs::REPLIES_BYTES_MAX;
 use crate::node::Node;
 use crate::node::client::Client;
+use crate::planted::{Mistake, rule};
 use crate::replication::errors;
 use crate::replication::staleness::Staleness;
 use crate::spec::Request;
@@ -34,7 +35,8 @@ impl Batch<'_> {
             }
         }
 
-        let waited = if self.has_own_entry(node) { Ok(()) } else { node.replication.wait_for_state(accepted).await };
+        let is_current = rule(Mistake::ReadWithoutBarrier, self.has_own_entry(node));
+        let waited = if is_current { Ok(()) } else { node.replication.wait_for_state(accepted).await };
         let mut waited = waited.map_err(|error| errors::read_error(&node.replication, error));
         let needs_time = waited.is_ok() && needs_time(&*node.backend, self.reads(end));
         if needs_time && accepted == Staleness::None {

@@ -19,7 +19,7 @@ use super::Batch;
 use crate::clients::attachment::Ending;
 use crate::command::{Resuming, SessionAction};
 use crate::node::client::Client;
-use crate::session::proxied::planted::{self, Mistake};
+use crate::planted::{self, Mistake};
 use crate::session::waiting::is_pop;
 use crate::spec::{Group, Handling, Request};
 

@@ -23,7 +23,6 @@ use tokio::io::AsyncWrite;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
 use super::frames::WINDOW_BYTES;
-use super::planted::{self, Mistake};
 use super::state::{self, Sent};
 use super::token::Token;
 use crate::clients::attachment::{Attachment, Ending, Wait};
@@ -32,6 +31,7 @@ use crate::command::Resuming;
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::options;
+use crate::planted::{self, Mistake};
 use crate::session::batch::Replay;
 use crate::session::input::Received;
 use crate::session::outbox::{Outbox, Reply};

@@ -26,7 +26,6 @@ mod attach;
 mod discovery;
 mod frames;
 mod link;
-pub(super) mod planted;
 mod refusal;
 mod state;
 #[cfg(test)]

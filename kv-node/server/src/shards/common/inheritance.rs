@@ -5,9 +5,9 @@ use tracing::warn;
 
 use super::{Merge, items, merge};
 use crate::ownership::Stage;
+use crate::planted::{self, Mistake};
 use crate::shards::calls::{Failure, Request};
 use crate::shards::host::{CALL_TIME_MAX, Host, Route};
-use crate::shards::planted::{self, Mistake};
 
 /// Decides about the items that only the inheriting shard has.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -18,10 +18,10 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::items::writing_ops;
+use crate::planted::{self, Mistake};
 use crate::shards::calls::{Answer, Failure, Reply, Request, TurnCall};
 use crate::shards::directory::registered;
 use crate::shards::host::{CALL_TIME_MAX, Host, starting};
-use crate::shards::planted::{self, Mistake};
 
 const KEY: &[u8] = b"turn";
 /// After this time, a turn goes to the next change that asks. Its node may have died.

@@ -14,12 +14,12 @@ use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use super::gossip::{introduce, learn};
+use crate::planted::{self, Mistake};
 use crate::replication::levels::Feature;
 use crate::shards::calls::{Answer, Failure};
 use crate::shards::common;
 use crate::shards::directory::registered;
 use crate::shards::host::Host;
-use crate::shards::planted::{self, Mistake};
 
 /// For this long, a node asks again the shards that have not answered. They may be starting too.
 const ASKING_TIME: Duration = Duration::from_secs(3);

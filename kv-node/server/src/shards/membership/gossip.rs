@@ -17,12 +17,12 @@ use tracing::{debug, warn};
 use super::greeting::greet;
 use super::{rivals, seats, unidentified};
 use crate::ownership::{CONTESTED, Card, Claims, Ownership, Roster, Seat, Stage, Warning};
+use crate::planted::{self, Mistake};
 use crate::replication::levels::Feature;
 use crate::shards::calls::{Answer, Failure, Reply, Request};
 use crate::shards::directory::registered;
 use crate::shards::host::{CALL_TIME_MAX, Host, unconfirmed};
 use crate::shards::moves::target::describe;
-use crate::shards::planted::{self, Mistake};
 
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 const TURN_INTERVAL: Duration = Duration::from_secs(1);

@@ -9,11 +9,11 @@ use super::admission::ask_for_seat;
 use super::greeting::{Found, greet};
 use super::{founding, unidentified};
 use crate::ownership::{Card, Ownership, Stage, Waiting};
+use crate::planted::{self, Mistake};
 use crate::replication::levels::Feature;
 use crate::shards::calls::{Failure, Verdict};
 use crate::shards::common::inheritance::{Heir, inherit};
 use crate::shards::host::{Host, starting};
-use crate::shards::planted::{self, Mistake};
 
 /// What a node has seen while its shard has no seat.
 #[derive(Default)]

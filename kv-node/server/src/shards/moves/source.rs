@@ -13,11 +13,11 @@ use super::progress::{Progress, Step};
 use super::transfer::{PAGE_BYTES_MAX, Transfer, WORK_TIME_MAX};
 use crate::clients::lease::{AT_LEAST_ONCE, AT_MOST_ONCE};
 use crate::ownership::{Claims, Incoming, Outgoing, Ownership, Phase};
+use crate::planted::{self, Mistake};
 use crate::shards::calls::{Attempt, Failure, Request};
 use crate::shards::directory::registered;
 use crate::shards::host::{CALL_TIME_MAX, Host};
 use crate::shards::membership::survey::Survey;
-use crate::shards::planted::{self, Mistake};
 
 /// The pause while it waits for the target, for the rate limit, or for a parked pop.
 const WAIT_PAUSE: Duration = Duration::from_millis(20);

@@ -15,9 +15,9 @@ use kv_store::{Edit, Index, Mutation, Op, ReadView, Slots, Space, StoredValue, S
 use tokio::sync::mpsc;
 
 use super::digest::Check;
+use crate::planted::{self, Mistake};
 use crate::shards::calls::{Answer, Attempt, Failure, Message, Request};
 use crate::shards::host::{CALL_TIME_MAX, Changes, Host};
-use crate::shards::planted::{self, Mistake};
 
 /// A key of at most this size is sent whole when it changes.
 const SMALL_BYTES_MAX: u64 = 2 << 10;

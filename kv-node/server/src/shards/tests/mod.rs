@@ -26,7 +26,7 @@ use std::sync::Arc;
 
 use self::mistakes::Blunder;
 use self::world::{Counts, World};
-use super::planted::{Mistake, PLANTED};
+use crate::planted::{Mistake, PLANTED};
 
 const BLUNDERS_COUNT: usize = 3;
 

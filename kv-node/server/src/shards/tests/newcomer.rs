@@ -7,8 +7,8 @@ use super::checks::{change_setting, setting_of};
 use super::operator::{found, shards, start_newcomer, until};
 use super::world::World;
 use super::{seeds, simulate_scenario};
+use crate::planted::{Mistake, PLANTED};
 use crate::shards::membership::seats;
-use crate::shards::planted::{Mistake, PLANTED};
 
 const SEEDS_COUNT: u64 = 4;
 const SYMPTOM: &str = "the added shard lacks a confirmed change";

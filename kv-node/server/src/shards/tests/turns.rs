@@ -14,11 +14,11 @@ use super::operator::{found, shards, until};
 use super::process::Process;
 use super::world::World;
 use super::{seeds, simulate_scenario};
+use crate::planted::{Mistake, PLANTED};
 use crate::shards::common::change::{Change, Unconfirmed};
 use crate::shards::common::items::writing_ops;
 use crate::shards::common::turns::TURN_TIME_MAX;
 use crate::shards::host::Host;
-use crate::shards::planted::{Mistake, PLANTED};
 
 const SEEDS_COUNT: u64 = 4;
 const CLIENTS_COUNT: usize = 4;

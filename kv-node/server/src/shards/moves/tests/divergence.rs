@@ -11,8 +11,8 @@ use super::clients::{Answer, write};
 use super::workload::under_rules;
 use super::world::World;
 use super::{calm_source, number, order_move, settle, simulate};
+use crate::planted::{Mistake, PLANTED};
 use crate::shards::host::Host;
-use crate::shards::planted::{Mistake, PLANTED};
 
 /// The leader diverges when its state has been confirmed so many times.
 async fn move_a_wrong_key(world: &Arc<World>, confirmations: u64) {

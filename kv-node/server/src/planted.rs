@@ -1,8 +1,37 @@
-//! Mistakes that the simulations switch on one by one, to show that they find them. In other
-//! builds this code does nothing.
+//! Mistakes that the simulations switch on one by one, to show that they find them. Without the
+//! feature `testing`, this code does nothing.
 
+/// A mistake, named after the wrong behaviour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Mistake {
+pub enum Mistake {
+    // Sessions.
+    /// A linearizable read does not wait for a read index.
+    ReadWithoutBarrier,
+    /// A follower ends a subscription before it has applied the writes that the leader has run for
+    /// the same batch.
+    UnsubscribedBeforeOwnWrites,
+    /// A subscription skips the message of an entry that a later read does not see yet.
+    UncommittedMessageSkipped,
+
+    // The executor.
+    /// The replies of a round count although its entries were dropped.
+    DroppedRoundCounts,
+    /// A round without writes counts although another node may lead by now.
+    ReadingRoundUnconfirmed,
+    /// A job still runs after it was cancelled.
+    CancelledJobRuns,
+
+    // The clients of a proxy.
+    /// A deposed leader forwards the jobs of its attached clients, as it does for others.
+    JobsForwarded,
+    /// A request that has a receipt is still refused by its `WATCH`, or by the cache of scripts.
+    ChecksBeforeReceipt,
+    /// A token's floor passes receipts whose replies the proxy does not have yet.
+    FloorPassesReceipt,
+    /// A write does not wait until the proxy has the replies before it.
+    WriteBeforeAcknowledgment,
+
+    // Shards.
     /// The writes between the last round and the freeze stay behind.
     NoRoundAfterFreeze,
     /// Expiry times are copied as they are, whatever the clocks say.
@@ -43,15 +72,22 @@ pub(super) enum Mistake {
     RivalsIgnored,
 }
 
-#[cfg(test)]
+#[cfg(feature = "testing")]
 thread_local! {
-    pub(super) static PLANTED: std::cell::Cell<Option<Mistake>> = const { std::cell::Cell::new(None) };
+    /// The mistake that the present thread makes.
+    pub static PLANTED: std::cell::Cell<Option<Mistake>> = const { std::cell::Cell::new(None) };
 }
 
-pub(super) fn is(mistake: Mistake) -> bool {
-    #[cfg(test)]
+/// Whether a mistake is switched on.
+pub(crate) fn is(mistake: Mistake) -> bool {
+    #[cfg(feature = "testing")]
     let planted = PLANTED.get();
-    #[cfg(not(test))]
+    #[cfg(not(feature = "testing"))]
     let planted = None;
     planted == Some(mistake)
+}
+
+/// The condition of a safety rule, which holds anyway if its mistake is switched on.
+pub(crate) fn rule(mistake: Mistake, condition: bool) -> bool {
+    condition || is(mistake)
 }
