@@ -5,6 +5,7 @@ use std::sync::Arc;
 use kv_node_resp::{Code, Effect, Frame};
 
 use super::{Batch, Record, Step};
+use crate::command;
 use crate::command::slots::{self, Unsettled};
 use crate::node::Node;
 use crate::node::client::Client;
@@ -51,11 +52,13 @@ impl Batch<'_> {
             return;
         }
 
+        let mut is_first = true;
         for (record, request) in self.records.iter_mut().zip(self.requests).skip(self.done) {
+            let request = request.get();
             match record.step {
                 None | Some(Step::Answer(..)) => {}
-                Some(Step::Read(_, staleness)) => plan_again(client, request.get(), record, staleness),
-                Some(Step::Write(_) | Step::Outdated) => plan_again(client, request.get(), record, Staleness::None),
+                Some(Step::Read(_, staleness)) => plan_again(client, request, record, staleness, is_first),
+                Some(Step::Write(_) | Step::Outdated) => plan_again(client, request, record, Staleness::None, is_first),
                 Some(Step::Job(_)) if client.needs_auth => record.end_with(CommandError::NoPassword.into_frame()),
                 // A job is checked where it runs, but only this node can redirect its client.
                 Some(Step::Job(ref work)) => {
@@ -66,6 +69,7 @@ impl Batch<'_> {
                     }
                 }
             }
+            is_first &= !record.is_pending();
         }
 
         // The writes on both sides of a new refusal would otherwise be submitted together.
@@ -92,13 +96,20 @@ async fn await_rules(node: &Node, state: Unsettled) -> bool {
 }
 
 /// Handles a request once more. The connection may have gone on since, for example with another
-/// transaction.
-fn plan_again(client: &Client, request: Request<'_>, record: &mut Record, staleness: Staleness) {
+/// transaction. The request `is_first` if no earlier one is pending.
+fn plan_again(client: &Client, request: Request<'_>, record: &mut Record, staleness: Staleness, is_first: bool) {
     let mut then = Client::in_name_of(client.login.clone(), Arc::clone(&client.rules), Arc::clone(&client.node));
     then.protocol = record.reply.protocol;
     then.database = record.database;
     then.in_transaction_or_script = false;
     then.set_staleness(staleness);
+
+    // An earlier request may yet run under later rules, which then hold for this one too.
+    if !is_first && command::is_refused(&then, request) {
+        record.step = Some(Step::Outdated);
+        return;
+    }
+
     if let Some(executed) = record.executed.take() {
         then.transaction = Some(executed.transaction);
         then.watched = executed.watched;

@@ -362,6 +362,11 @@ impl<'a> Batch<'a> {
             }
             self.permit = None;
 
+            if matches!(step, Step::Outdated) {
+                Box::pin(client.node.access.fetch_rules()).await;
+                Box::pin(self.handle_again(client, true)).await;
+                continue;
+            }
             if client.is_unsettled && matches!(step, Step::Read(_, Staleness::None) | Step::Write(_) | Step::Job(_)) {
                 if let Err(refusal) = Box::pin(order::settle(client)).await {
                     self.refuse_until(self.records.len(), &refusal);

@@ -42,7 +42,8 @@ pub(super) enum Step {
     /// The op has been applied, and its outcome shares collections with the store. The reply is
     /// made when there is room for it, at this estimated cost.
     Answer(command::Reply, Outcome, usize),
-    /// The op has had no effect, because other rules were in force than it was checked against.
+    /// It has had no effect, because other rules are in force than it was checked against. It is
+    /// handled again, at the latest when the requests before it are done.
     Outdated,
 }
 
