@@ -5,14 +5,14 @@
 //! | `CLUSTERDOWN`, `LOADING`, `TRYAGAIN` | writes are refused too |
 //! | `CLUSTERDOWN`, `UNKNOWN`, if the node disconnects | do not run: the connection closes first |
 //! | none, because a wait was cut short | the same |
-//! | any of these, or `MOVED`, to a client that can resume | the same: its proxy sends them again |
+//! | any of these, `MOVED`, or `MISCONF` of one node, to a client that can resume | the same: its proxy sends them again |
 //!
 //! Clients send a whole pipeline again after an error of the first row, so none of it may be
 //! written.
 
 use kv_node_resp::{Code, Effect, Frame, Refusal};
 
-use crate::options::NodeOptions;
+use crate::node::Node;
 use crate::spec::{Flags, Group, Request, Spec};
 
 #[derive(Default)]
@@ -41,14 +41,16 @@ impl Fence {
     }
 
     /// The request at `position` has got this refusal.
-    pub(super) fn see(&mut self, options: &NodeOptions, position: usize, request: Request<'_>, refusal: &Refusal) {
+    pub(super) fn see(&mut self, node: &Node, position: usize, request: Request<'_>, refusal: &Refusal) {
         let Some(command) = request.command else { return };
         let closes = match refusal.code {
             Code::Closing => true,
+            // A leader gives way to a node that has room, if there is one.
+            Code::DiskFull => self.is_resumable && !node.backend.is_cluster_short_of_disk(),
             code if self.is_resumable => refusal.is_retryable() || matches!(code, Code::Unknown | Code::Moved),
             // A client that lost its connection would run the script a second time.
             Code::Unknown if refusal.effect == Effect::ReplyLost && command.group == Group::Scripting => false,
-            Code::ClusterDown | Code::Unknown => options.disconnects_when_unavailable && uses_data(command),
+            Code::ClusterDown | Code::Unknown => node.options.disconnects_when_unavailable && uses_data(command),
             _ => false,
         };
 
