@@ -7,6 +7,7 @@
 //! | has been answered | is dropped | is not sent |
 //! | has a reply in a receipt | is dropped | is that one |
 //! | is before one with a receipt | must not exist: the connection is closed | |
+//! | is refused, but its `EXEC` has a receipt | does not exist: the connection is closed | |
 //! | any other | is taken | is sent |
 
 use std::collections::BTreeMap;
@@ -119,6 +120,13 @@ impl Batch<'_> {
         action: Option<SessionAction>,
     ) -> Option<SessionAction> {
         let position = self.records.len() - 1;
+        if self.refuses_executed_transaction(client, position) {
+            let reason = "a command of a transaction that may have run is refused now";
+            client.attachment().expect("the client is attached").end_with(Ending::Unsure(reason));
+            self.fence.close_at(position);
+            return None;
+        }
+
         let record = &mut self.records[position];
         let replay = self.replay.as_mut().expect("the client is attached");
         let connection = Arc::clone(&client.connection);
@@ -160,5 +168,21 @@ impl Batch<'_> {
             }
         }
         None
+    }
+
+    /// Whether the request at `position` has just been refused within a transaction whose `EXEC`
+    /// may have a receipt. It was queued then, so the permissions have changed. Its error would
+    /// tell the client that the transaction has not run.
+    fn refuses_executed_transaction(&self, client: &Client, position: usize) -> bool {
+        let (Some(replay), Some(attachment)) = (&self.replay, client.attachment()) else { return false };
+        let is_refused = client.transaction.as_ref().is_some_and(|open| open.is_refused)
+            && matches!(self.records[position].reply.frame, Frame::Error(_));
+        if !is_refused || !replay.has_replies() {
+            return false;
+        }
+
+        let is_exec = |at: &usize| self.requests[*at].get().has_handling(Handling::RUNS_QUEUED);
+        let exec_at = (position..self.requests.len()).find(is_exec);
+        exec_at.is_none_or(|at| replay.replies.contains_key(&(attachment.first_request() + at as u64)))
     }
 }
