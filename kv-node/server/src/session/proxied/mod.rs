@@ -84,7 +84,8 @@ pub(super) async fn serve<S: ClientStream>(attaching: Attaching<S>, stop: &Cance
     run_session(Session { socket, client, refusal: None, replay: Some(Box::new(replay)) }, stop).await;
 
     let attachment = connection.attachment.as_ref().expect("it is attached");
-    if connection.signal.is_stopped() && !attachment.is_moving() && !node.is_stopping.load(Relaxed) {
+    // If a resume was refused and the reason has not arrived, the next attempt gets it again.
+    if connection.signal.is_stopped() && attachment.ending().is_none() && !node.is_stopping.load(Relaxed) {
         node.attachments.note_closed(attachment.id);
     }
     drop(listed);
