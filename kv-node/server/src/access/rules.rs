@@ -157,7 +157,13 @@ impl Access {
     /// waits for this: a node that lags may not know yet that the user may do it.
     pub(crate) async fn fetch_rules(&self) -> Arc<Rules> {
         // Without a leader, what this node knows has to do.
-        let _ = timeout(NEWEST_WITHIN, self.replication.backend.barrier()).await;
+        self.await_newest_rules().await;
         self.reload_rules()
+    }
+
+    /// Waits a moment until this node's state has the rules that are in force now. Returns whether
+    /// it has them.
+    pub(crate) async fn await_newest_rules(&self) -> bool {
+        matches!(timeout(NEWEST_WITHIN, self.replication.backend.barrier()).await, Ok(Ok(_)))
     }
 }

@@ -61,6 +61,13 @@ impl Fence {
         }
     }
 
+    /// Ends the link before this position, if the client can resume on another node.
+    pub(super) fn move_at(&mut self, position: usize) {
+        if self.is_resumable {
+            self.close_at(position);
+        }
+    }
+
     pub(super) fn close_at(&mut self, position: usize) {
         self.closes_at = Some(self.closes_at.map_or(position, |first| first.min(position)));
     }

@@ -75,6 +75,9 @@ impl Batch<'_> {
                 if client.is_removed() {
                     return Some(Next::Close);
                 }
+                if self.fence.closes_at.is_some() {
+                    return None;
+                }
             }
 
             if let Some(change) = CommonChange::of(client, request) {
@@ -270,7 +273,7 @@ impl Batch<'_> {
         if command::is_refused(client, request) {
             // Another node may have allowed it meanwhile.
             self.finish(client).await;
-            node.access.fetch_rules().await;
+            self.fetch_rules(client, self.records.len()).await;
             client.follow_rules();
         }
         Box::pin(self.await_slots(client, request)).await;

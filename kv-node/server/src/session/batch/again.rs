@@ -33,6 +33,15 @@ impl Batch<'_> {
         })
     }
 
+    /// Takes the newest rules, because the known ones refuse the request at `position`.
+    pub(super) async fn fetch_rules(&mut self, client: &Client, position: usize) {
+        // Another node can tell the client of a proxy for certain. Others get what this one knows.
+        if !client.node.access.await_newest_rules().await {
+            self.fence.move_at(position);
+        }
+        client.node.access.reload_rules();
+    }
+
     /// Some jobs have met a hand-over. Returns whether that is over, so that they can run again.
     pub(super) async fn may_repeat_jobs(client: &Client) -> bool {
         client.node.access.fetch_rules().await;

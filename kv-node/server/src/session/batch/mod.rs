@@ -363,7 +363,7 @@ impl<'a> Batch<'a> {
             self.permit = None;
 
             if matches!(step, Step::Outdated) {
-                Box::pin(client.node.access.fetch_rules()).await;
+                Box::pin(self.fetch_rules(client, first)).await;
                 Box::pin(self.handle_again(client, true)).await;
                 continue;
             }
