@@ -32,9 +32,12 @@ pub(super) struct Runner {
     engine: Engine,
 }
 
-/// A job has met a limit, or its script was stopped. None of its writes may count, and this is
-/// its reply.
-pub(super) struct Discarded(pub(super) Frame);
+/// A job has met a limit, or its script was stopped. None of its writes may count.
+pub(super) struct Discarded {
+    pub(super) reply: Frame,
+    /// Whether its script was stopped, as by `SCRIPT KILL`.
+    pub(super) is_stopped: bool,
+}
 
 impl Runner {
     pub(super) fn new(engine: Engine) -> Runner {
@@ -56,7 +59,7 @@ impl Runner {
     ) -> Result<(Draft, Frame), Discarded> {
         job.work.origin.keep(Vec::new());
         // The client's node sends it again, or to another shard.
-        let moving = || Discarded(Frame::Refused(errors::MOVING));
+        let moving = || Discarded { reply: Frame::Refused(errors::MOVING), is_stopped: false };
         slots::check_work(node, users, &job.work).map_err(|_| moving())?;
         draft.traces_reads = job.work.trace == Trace::ReadsAndWrites;
         let watched = &job.work.watched;
@@ -78,11 +81,12 @@ impl Runner {
             limit: None,
             refusal: None,
             has_met_paused_slot: false,
+            is_stopped: false,
             address: job.work.origin.address.clone(),
             audited: Vec::new(),
         }));
         let replies = self.run_work(&running, &job.work);
-        let Running { unit, has_met_paused_slot, mut audited, .. } =
+        let Running { unit, has_met_paused_slot, is_stopped, mut audited, .. } =
             Rc::into_inner(running).expect("the engine keeps no host").into_inner();
         if has_met_paused_slot {
             self.forget();
@@ -100,7 +104,8 @@ impl Runner {
             Ok((draft, mut replies)) => Ok((draft, replies.remove(0))),
             Err(error) => {
                 self.forget();
-                Err(Discarded(if job.work.is_transaction { errors::aborted(error) } else { error }))
+                let reply = if job.work.is_transaction { errors::aborted(error) } else { error };
+                Err(Discarded { reply, is_stopped })
             }
         }
     }
@@ -202,7 +207,8 @@ impl Runner {
             client.database
         };
         let reply = self.engine.run(script, Rc::<RefCell<Running>>::clone(running));
-        let Running { client, unit, limit, refusal, .. } = &mut *running.borrow_mut();
+        let Running { client, unit, limit, refusal, is_stopped, .. } = &mut *running.borrow_mut();
+        *is_stopped = reply.is_err() && limit.is_none();
         // A script selects a database only for itself.
         client.database = database;
         client.in_script = false;
@@ -238,6 +244,8 @@ struct Running {
     refusal: Option<Refusal>,
     /// Whether a command has used a key whose slot is being handed over.
     has_met_paused_slot: bool,
+    /// Whether the engine has stopped a script, for another reason than the `limit`.
+    is_stopped: bool,
     address: Address,
     /// The administrative commands that its scripts have called.
     audited: PendingLines,

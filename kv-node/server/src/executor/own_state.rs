@@ -105,7 +105,7 @@ async fn run_job(
     let (draft, reply) = match job.work.passenger {
         None => match runner.run(node, users, draft, job) {
             Ok(ran) => ran,
-            Err(Discarded(reply)) => return JobResult::Read(reply),
+            Err(Discarded { reply, .. }) => return JobResult::Read(reply),
         },
         Some(Passenger::Read) if let Some(ran) = passenger::run(node, users, draft, job, task.replies_bytes) => ran,
         Some(_) => return JobResult::Returned,

@@ -235,7 +235,7 @@ impl<'a> Round<'a> {
     ) -> (Frame, Option<Commands>) {
         let started = Instant::now();
         let (mut draft, reply, took_before, guard) = match task.kept.remove(&number) {
-            Some(Kept::Reply(reply)) => return (discard(task, number, reply), None),
+            Some(Kept::Reply(reply)) => return discard(task, number, reply, true),
             _ if self.tip.breaks_watch(self.node, &task.jobs()[number].work) => return (Frame::NullArray, None),
             Some(Kept::Slow { draft, reply, took }) if draft.is_valid_in(self.tip.state()) => {
                 (*draft, reply, took, Guard::LaterLock)
@@ -245,7 +245,9 @@ impl<'a> Round<'a> {
                 draft.hold(held_bytes);
                 match runner.run(self.node, &self.users, draft, &task.jobs()[number]) {
                     Ok((draft, reply)) => (draft, reply, Duration::ZERO, Guard::Lock),
-                    Err(Discarded(reply)) => return (discard(task, number, reply), None),
+                    Err(Discarded { reply, is_stopped }) => {
+                        return discard(task, number, reply, is_stopped || started.elapsed() >= RUN_TIME_MAX);
+                    }
                 }
             }
         };
@@ -262,7 +264,7 @@ impl<'a> Round<'a> {
             Ok(commands) => commands,
             Err(reply) => {
                 runner.forget();
-                return (discard(task, number, reply), None);
+                return discard(task, number, reply, started.elapsed().max(took_before) >= RUN_TIME_MAX);
             }
         };
         let took = started.elapsed().max(took_before);
@@ -285,8 +287,11 @@ fn observed<T>(run: impl FnOnce() -> T) -> T {
     run()
 }
 
-/// A job has met a limit. It does not run again, because that could take as long.
-fn discard(task: &mut Task, number: usize, reply: Frame) -> Frame {
-    task.kept.insert(number, Kept::Reply(reply.clone()));
-    reply
+/// A job has met a limit. If its round does not count, it runs again, because the limit may be gone
+/// by then. The reply of one that was stopped or slow `is_final`: it could spoil each round.
+fn discard(task: &mut Task, number: usize, reply: Frame, is_final: bool) -> (Frame, Option<Commands>) {
+    if is_final {
+        task.kept.insert(number, Kept::Reply(reply.clone()));
+    }
+    (reply, None)
 }

@@ -18,7 +18,7 @@ use crate::planted::{self, Mistake};
 
 /// What is kept of a job whose round did not count, so that it need not run again.
 pub(super) enum Kept {
-    /// It was stopped, and has this reply in any state.
+    /// It was stopped, or was slow to meet a limit. It has this reply in any state.
     Reply(Frame),
     /// It took long. It is valid as long as nothing that it has read changes.
     Slow { draft: Box<Draft>, reply: Frame, took: Duration },
