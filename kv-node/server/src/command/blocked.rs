@@ -14,7 +14,7 @@ use kv_node_resp::Frame;
 use kv_store::{Kind, Outcome, StreamOutcome};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::{Resuming, catalog, check_permissions, slots};
+use super::{catalog, check_permissions, slots};
 use crate::blocking::waiters::{QueuePosition, Wanted};
 use crate::clients::attachment::Attachment;
 use crate::clients::connections::{Connection, UNBLOCKED, Unblocked};
@@ -25,7 +25,7 @@ use crate::node::client::Client;
 use crate::ownership::SlotState;
 use crate::pubsub::tracking::{Cache, OwnWrites};
 use crate::replication::errors::{WAIT_CUT_SHORT, read_error};
-use crate::spec::CommandError;
+use crate::spec::{CommandError, Resuming};
 
 /// How often a waiting client makes sure that its node still follows a leader.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);

@@ -19,7 +19,7 @@ use crate::ownership::SlotState;
 use crate::replication::staleness::Staleness;
 use crate::shards::map::{Member, Shard, long_id, unavailable_slots};
 use crate::spec::flags::{ANY_TIME, ANY_TIME_FAST};
-use crate::spec::{Argument, Category, CommandError, Flags, Group, Handling, Request, Spec};
+use crate::spec::{Argument, Category, CommandError, Flags, Group, Handling, Request, Resuming, Spec};
 
 const CLUSTER: Command =
     Command { arity: 2, flags: Flags::STALE, group: Group::Cluster, since: "3.0.0", ..Command::DEFAULT };
@@ -38,6 +38,7 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "cluster",
         arity: -2,
         flags: Flags::empty(),
+        is_in_0_1_1: true,
         summary: "Commands for Redis Cluster clients.",
         subcommands: SUBCOMMANDS,
         ..CLUSTER
@@ -45,6 +46,8 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "readonly",
         arity: -1,
+        resuming: Some(Resuming::Setting),
+        is_in_0_1_1: true,
         summary: "Lets this connection read the node's local, possibly stale, state.",
         arguments: &[Argument::integer("max-age-ms").optional()],
         differs: "Takes an optional staleness bound in milliseconds. Without it, staleness is unbounded.",
@@ -53,6 +56,8 @@ pub(super) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "readwrite",
+        resuming: Some(Resuming::Setting),
+        is_in_0_1_1: true,
         summary: "Restores linearizable reads after READONLY.",
         run: |client, _| {
             client.set_staleness(Staleness::None);
@@ -63,6 +68,8 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "asking",
         flags: Flags::FAST,
+        resuming: Some(Resuming::Alone),
+        is_in_0_1_1: true,
         summary: "Has no effect: a slot moves as a whole, so no client is sent ASK.",
         run: |_, _| Ok(Action::Reply(Frame::OK)),
         ..CONNECTION
@@ -73,6 +80,8 @@ const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "cluster|info",
         tips: VARYING,
+        resuming: Some(Resuming::Alone),
+        is_in_0_1_1: true,
         summary: "Returns the state of the cluster.",
         run: |client, _| Ok(Action::Reply(Frame::verbatim(info(&client.node)))),
         ..CLUSTER
@@ -80,6 +89,8 @@ const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "cluster|slots",
         tips: VARYING,
+        resuming: Some(Resuming::Alone),
+        is_in_0_1_1: true,
         summary: "Returns each range of slots, with the leader and the followers of its shard.",
         run: |client, _| Ok(Action::Reply(slots(&client.node.shard_map()))),
         ..CLUSTER
@@ -87,6 +98,8 @@ const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "cluster|shards",
         tips: VARYING,
+        resuming: Some(Resuming::Alone),
+        is_in_0_1_1: true,
         since: "7.0.0",
         summary: "Returns the shards, with the role and health of each node.",
         run: |client, _| {
@@ -98,6 +111,8 @@ const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "cluster|nodes",
         tips: VARYING,
+        resuming: Some(Resuming::Alone),
+        is_in_0_1_1: true,
         summary: "Describes each node, one per line.",
         run: |client, _| Ok(Action::Reply(Frame::verbatim(lines(&client.node.shard_map())))),
         ..CLUSTER
@@ -105,6 +120,8 @@ const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "cluster|links",
         tips: VARYING,
+        resuming: Some(Resuming::Alone),
+        is_in_0_1_1: true,
         since: "7.0.0",
         summary: "Returns the open connections to other nodes.",
         run: |client, _| Ok(Action::Reply(links(&client.node.whole_shard().members))),
@@ -112,6 +129,8 @@ const SUBCOMMANDS: &[Command] = &[
     },
     Command {
         name: "cluster|myid",
+        resuming: Some(Resuming::Alone),
+        is_in_0_1_1: true,
         summary: "Returns the id of this node.",
         run: |client, _| {
             let status = client.node.backend.status();
@@ -122,6 +141,8 @@ const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "cluster|keyslot",
         arity: 3,
+        resuming: Some(Resuming::Alone),
+        is_in_0_1_1: true,
         summary: "Returns the slot of a key.",
         arguments: &[Argument::string("key")],
         run: |_, request| Ok(Action::Reply(Frame::Integer(slot_of(&request[2]).into()))),
@@ -132,6 +153,8 @@ const SUBCOMMANDS: &[Command] = &[
         arity: 3,
         flags: Flags::READONLY.union(Flags::STALE),
         handling: Handling::HIDES_READONLY,
+        resuming: Some(Resuming::Alone),
+        is_in_0_1_1: true,
         complexity: "O(n)",
         summary: "Counts the keys in a slot.",
         arguments: &[SLOT],
@@ -144,6 +167,8 @@ const SUBCOMMANDS: &[Command] = &[
         arity: 4,
         flags: Flags::READONLY.union(Flags::STALE),
         handling: Handling::HIDES_READONLY,
+        resuming: Some(Resuming::Alone),
+        is_in_0_1_1: true,
         complexity: "O(n)",
         summary: "Returns the first keys in a slot.",
         arguments: &[SLOT, Argument::integer("count")],
@@ -153,6 +178,7 @@ const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "cluster|help",
         flags: ANY_TIME,
+        is_in_0_1_1: true,
         since: "5.0.0",
         summary: "Returns this help text.",
         run: help,

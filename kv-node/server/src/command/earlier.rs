@@ -12,31 +12,6 @@ use crate::node::client::Client;
 use crate::replication::levels::Feature;
 use crate::spec::{CommandError, is_absent};
 
-const COMMANDS: &str = "\
-    acl acl|cat acl|deluser acl|dryrun acl|genpass acl|getuser acl|help acl|list acl|log acl|setuser acl|users \
-    acl|whoami append asking auth bgsave bitcount bitfield bitfield_ro bitop bitpos client client|getname \
-    client|getredir client|help client|id client|info client|kill client|list client|no-evict client|no-touch \
-    client|pause client|reply client|setinfo client|setname client|trackinginfo client|unblock client|unpause \
-    cluster cluster|countkeysinslot cluster|getkeysinslot cluster|help cluster|info cluster|keyslot cluster|links \
-    cluster|myid cluster|nodes cluster|shards cluster|slots command command|count command|docs command|getkeys \
-    command|getkeysandflags command|help command|info command|list config config|get config|help config|resetstat \
-    config|rewrite config|set copy dbsize decr decrby del discard dump echo eval eval_ro evalsha evalsha_ro exec \
-    exists expire expireat expiretime flushall flushdb get getbit getdel getex getrange getset hello incr incrby \
-    incrbyfloat info keys kv.addmember kv.backup kv.backupnext kv.digest kv.hash kv.mark kv.pairs kv.removemember \
-    kv.split kv.status kv.transferleader kv.unmark kv.upgrade kv.watch lastsave latency latency|doctor \
-    latency|help latency|histogram latency|history latency|latest latency|reset lcs memory memory|doctor \
-    memory|help memory|stats memory|usage mget module module|help module|list move mset msetex msetnx multi object \
-    object|encoding object|freq object|help object|idletime object|refcount persist pexpire pexpireat pexpiretime \
-    ping psetex psubscribe pttl punsubscribe quit randomkey readonly readwrite rename renamenx reset restore role \
-    save scan script script|debug script|exists script|flush script|help script|kill script|load select set setbit \
-    setex setnx setrange slowlog slowlog|get slowlog|help slowlog|len slowlog|reset strlen subscribe substr swapdb \
-    time touch ttl type unlink unsubscribe unwatch wait waitaof watch";
-
-/// Whether release 0.1.1 has the command or subcommand of this name in lower case.
-pub(super) fn has_command(name: &str) -> bool {
-    COMMANDS.split(' ').any(|known| known == name)
-}
-
 /// For a form that release 0.1.3 takes for a syntax error. By itself, it is parsed only by the
 /// client's node. A leader of that release would run the rest of its transaction or script without
 /// it, so there it is refused until the upgrade is complete.
@@ -132,7 +107,7 @@ pub(super) fn feature_of(rule: &[u8]) -> Option<Feature> {
 
 /// Whether an ACL rule or selector names a command or category that only later releases accept.
 fn lacks_rule(rule: &[u8]) -> bool {
-    names_in(rule).any(|name| !has_command(&name))
+    names_in(rule).any(|name| !catalog().find_any(name.as_bytes()).is_some_and(|command| command.is_in_0_1_1))
 }
 
 /// The commands, and the categories of modules, that an ACL rule or selector names.

@@ -22,7 +22,6 @@ mod kv;
 mod pubsub;
 pub(crate) mod read;
 mod read_only;
-mod resuming;
 mod scripting;
 mod search;
 mod server;
@@ -58,7 +57,6 @@ pub(crate) use self::pubsub::{
     publish_subscriptions, restore_subscriptions,
 };
 pub(crate) use self::read::{CountedView, LONG, LoggedRead, QUICK_COST_MAX, Read, Sharing};
-pub(crate) use self::resuming::Resuming;
 pub(crate) use self::scripting::{NOT_IN_SCRIPT, check_in_script, with_loaded_script};
 pub use self::table::catalog;
 pub(crate) use self::transaction::{Executed, TransactionStep, not_allowed};

@@ -21,7 +21,7 @@ use crate::pubsub::subscriptions::{Kind, SWITCH_CHANNEL};
 use crate::replication::errors::reply_to_write;
 use crate::spec::flags::ANY_TIME;
 use crate::spec::keys::{KeyFlags, Keys, Reach};
-use crate::spec::{Argument, CommandError, Flags, Group, Handling, Request, Spec};
+use crate::spec::{Argument, CommandError, Flags, Group, Handling, Request, Resuming, Spec};
 
 /// Most channels and patterns of a connection, and most bytes of their names.
 const COUNT_MAX: usize = 1_000_000;
@@ -58,6 +58,8 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "subscribe",
         reach: Reach::Channels,
         arity: -2,
+        resuming: Some(Resuming::Setting),
+        is_in_0_1_1: true,
         summary: "Subscribes to channels.",
         arguments: &[CHANNEL.multiple()],
         run: |client, request| subscribe(client, request, Kind::Channel),
@@ -65,6 +67,8 @@ pub(super) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "unsubscribe",
+        resuming: Some(Resuming::Setting),
+        is_in_0_1_1: true,
         summary: "Unsubscribes from the given channels, or from all.",
         arguments: &[CHANNEL.optional_multiple()],
         run: |client, request| unsubscribe(client, request, Kind::Channel),
@@ -74,6 +78,8 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "psubscribe",
         reach: Reach::Patterns,
         arity: -2,
+        resuming: Some(Resuming::Setting),
+        is_in_0_1_1: true,
         summary: "Subscribes to channel patterns.",
         arguments: &[PATTERN.multiple()],
         run: |client, request| subscribe(client, request, Kind::Pattern),
@@ -81,6 +87,8 @@ pub(super) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "punsubscribe",
+        resuming: Some(Resuming::Setting),
+        is_in_0_1_1: true,
         summary: "Unsubscribes from the given patterns, or from all.",
         arguments: &[PATTERN.optional_multiple()],
         run: |client, request| unsubscribe(client, request, Kind::Pattern),
@@ -91,6 +99,7 @@ pub(super) const COMMANDS: &[Command] = &[
         reach: Reach::Channels,
         arity: -2,
         keys: Keys::all(KeyFlags::NOT_KEY),
+        resuming: Some(Resuming::Setting),
         since: "7.0.0",
         summary: "Subscribes to shard channels.",
         arguments: &[CHANNEL.multiple()],
@@ -100,6 +109,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "sunsubscribe",
         keys: Keys::all(KeyFlags::NOT_KEY),
+        resuming: Some(Resuming::Setting),
         since: "7.0.0",
         summary: "Unsubscribes from the given shard channels, or from all.",
         arguments: &[CHANNEL.optional_multiple()],
@@ -125,6 +135,7 @@ pub(super) const COMMANDS: &[Command] = &[
             Command {
                 name: "pubsub|channels",
                 arity: -2,
+                resuming: Some(Resuming::Alone),
                 summary: "Returns the channels that have subscribers.",
                 arguments: &[PATTERN.optional()],
                 run: |client, request| channels(client, request, Kind::Channel),
@@ -133,6 +144,7 @@ pub(super) const COMMANDS: &[Command] = &[
             Command {
                 name: "pubsub|shardchannels",
                 arity: -2,
+                resuming: Some(Resuming::Alone),
                 since: "7.0.0",
                 summary: "Returns the shard channels that have subscribers.",
                 arguments: &[PATTERN.optional()],
@@ -142,6 +154,7 @@ pub(super) const COMMANDS: &[Command] = &[
             Command {
                 name: "pubsub|numsub",
                 arity: -2,
+                resuming: Some(Resuming::Alone),
                 summary: "Returns the number of subscribers of channels.",
                 arguments: &[CHANNEL.optional_multiple()],
                 run: |client, request| counts(client, request, Kind::Channel),
@@ -150,6 +163,7 @@ pub(super) const COMMANDS: &[Command] = &[
             Command {
                 name: "pubsub|shardnumsub",
                 arity: -2,
+                resuming: Some(Resuming::Alone),
                 since: "7.0.0",
                 summary: "Returns the number of subscribers of shard channels.",
                 arguments: &[CHANNEL.optional_multiple()],
@@ -159,6 +173,7 @@ pub(super) const COMMANDS: &[Command] = &[
             Command {
                 name: "pubsub|numpat",
                 arity: 2,
+                resuming: Some(Resuming::Alone),
                 summary: "Returns the number of distinct patterns that have subscribers.",
                 run: |client, _| {
                     let count = if reports_counts(client) { subscribed_names(client, Kind::Pattern).len() } else { 0 };

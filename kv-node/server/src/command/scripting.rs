@@ -20,7 +20,7 @@ use crate::node::client::Client;
 use crate::replication::errors::reply_to_write;
 use crate::replication::levels::Feature;
 use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, CommandError, Flags, Group, Handling, Request, Spec};
+use crate::spec::{Argument, CommandError, Flags, Group, Handling, Request, Resuming, Spec};
 
 const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 
@@ -57,17 +57,26 @@ const EVAL_RO: Command = Command {
 };
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command { name: "eval", handling: Handling::MAY_WRITE, summary: "Runs a Lua script.", run: eval, ..EVAL },
+    Command {
+        name: "eval",
+        is_in_0_1_1: true,
+        handling: Handling::MAY_WRITE,
+        summary: "Runs a Lua script.",
+        run: eval,
+        ..EVAL
+    },
     Command {
         name: "evalsha",
         handling: Handling::MAY_WRITE,
+        is_in_0_1_1: true,
         summary: "Runs a cached script, by its SHA-1.",
         run: |client, request| eval_known(client, request, "EVAL"),
         ..EVAL
     },
-    Command { name: "eval_ro", summary: "Runs a read-only Lua script.", run: eval, ..EVAL_RO },
+    Command { name: "eval_ro", is_in_0_1_1: true, summary: "Runs a read-only Lua script.", run: eval, ..EVAL_RO },
     Command {
         name: "evalsha_ro",
+        is_in_0_1_1: true,
         summary: "Runs a cached read-only script, by its SHA-1.",
         run: |client, request| eval_known(client, request, "EVAL_RO"),
         ..EVAL_RO
@@ -76,12 +85,15 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "script",
         arity: -2,
         flags: Flags::empty(),
+        is_in_0_1_1: true,
         summary: "Manages Lua scripts.",
         subcommands: &[
             Command {
                 name: "script|load",
                 arity: 3,
                 tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
+                resuming: Some(Resuming::Plain),
+                is_in_0_1_1: true,
                 complexity: "O(length of the script)",
                 summary: "Caches a script on all nodes, and returns its SHA-1.",
                 arguments: &[Argument::string("script")],
@@ -93,6 +105,8 @@ pub(super) const COMMANDS: &[Command] = &[
                 arity: -3,
                 flags: Flags::NOSCRIPT,
                 tips: &["request_policy:all_shards", "response_policy:agg_logical_and"],
+                resuming: Some(Resuming::Plain),
+                is_in_0_1_1: true,
                 summary: "Checks which of the given scripts are cached.",
                 arguments: &[Argument::string("sha1").multiple()],
                 run: exists,
@@ -101,6 +115,7 @@ pub(super) const COMMANDS: &[Command] = &[
             Command {
                 name: "script|show",
                 arity: 3,
+                resuming: Some(Resuming::Plain),
                 since: "8.0.0",
                 summary: "Returns the source of a cached script.",
                 arguments: &[Argument::string("sha1")],
@@ -113,6 +128,7 @@ pub(super) const COMMANDS: &[Command] = &[
                 arity: -2,
                 flags: Flags::NOSCRIPT,
                 tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
+                is_in_0_1_1: true,
                 summary: "Removes the loaded scripts, and those that this node has cached for EVAL.",
                 arguments: &[Argument::one_of(
                     "flush-type",
@@ -128,6 +144,7 @@ pub(super) const COMMANDS: &[Command] = &[
                 arity: 2,
                 tips: &["request_policy:all_shards", "response_policy:one_succeeded"],
                 flags: Flags::NOSCRIPT.union(Flags::ALLOW_BUSY),
+                is_in_0_1_1: true,
                 summary: "Aborts the running script, and discards its writes.",
                 run: kill,
                 ..SCRIPTING
@@ -136,6 +153,8 @@ pub(super) const COMMANDS: &[Command] = &[
                 name: "script|debug",
                 arity: 3,
                 flags: Flags::NOSCRIPT,
+                resuming: Some(Resuming::Alone),
+                is_in_0_1_1: true,
                 since: "3.2.0",
                 summary: "Accepts NO only: there is no debugger.",
                 arguments: &[Argument::one_of(
@@ -149,6 +168,7 @@ pub(super) const COMMANDS: &[Command] = &[
                 name: "script|help",
                 arity: 2,
                 flags: Flags::LOADING.union(Flags::STALE),
+                is_in_0_1_1: true,
                 since: "5.0.0",
                 summary: "Returns this help text.",
                 run: help,

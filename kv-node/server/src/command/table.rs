@@ -31,6 +31,8 @@ impl Command {
         flags: Flags::empty(),
         handling: Handling::empty(),
         needs: None,
+        resuming: None,
+        is_in_0_1_1: false,
         keys: Keys::NONE,
         reach: Reach::Keys,
         secrets: |_, _| false,
@@ -152,4 +154,35 @@ pub(super) fn misused_subcommand(request: &[Bytes]) -> CommandError {
     CommandError::other(format!(
         "ERR unknown subcommand or wrong number of arguments for '{name}'. Try {container} HELP."
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::catalog;
+    use crate::spec::Resuming;
+
+    #[test]
+    fn commands_on_data_are_resumed_and_administration_is_not() {
+        for (names, expected) in [
+            (
+                "get set eval evalsha_ro fcall publish flushall function|load ft.search json.set ping exec",
+                Resuming::Plain,
+            ),
+            ("blpop bzmpop xread xreadgroup pubsub|numsub acl|help command info wait", Resuming::Alone),
+            ("auth hello watch client|tracking subscribe", Resuming::Setting),
+            ("acl|setuser config|set client|kill script|flush script|kill monitor psync", Resuming::Never),
+            ("kv.import kv.watch migrate ft.cursor|read", Resuming::Never),
+        ] {
+            for name in names.split(' ') {
+                let command = catalog().find_any(name.as_bytes()).unwrap_or_else(|| panic!("no {name}"));
+                assert_eq!(Resuming::of_command(command), expected, "{name}");
+            }
+        }
+    }
+
+    /// A new row must not take the mark from a row that it copies.
+    #[test]
+    fn release_0_1_1_gets_no_more_commands() {
+        assert_eq!(catalog().by_number().iter().filter(|command| command.is_in_0_1_1).count(), 189);
+    }
 }

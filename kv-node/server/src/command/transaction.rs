@@ -32,7 +32,7 @@ use crate::node::client::Client;
 use crate::replication::errors::{self, reply_to_write};
 use crate::replication::levels::Feature;
 use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, CommandError, Flags, Group, Handling, Request, Spec};
+use crate::spec::{Argument, CommandError, Flags, Group, Handling, Request, Resuming, Spec};
 
 const TRANSACTION: Command = Command {
     group: Group::Transactions,
@@ -44,6 +44,8 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "multi",
         handling: Handling::AT_ONCE,
+        resuming: Some(Resuming::Plain),
+        is_in_0_1_1: true,
         since: "1.2.0",
         summary: "Opens a transaction: commands are queued until EXEC.",
         run: multi,
@@ -53,6 +55,8 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "exec",
         handling: Handling::AT_ONCE.union(Handling::RUNS_QUEUED),
         flags: Flags::NOSCRIPT.union(Flags::LOADING).union(Flags::STALE).union(Flags::SKIP_SLOWLOG),
+        resuming: Some(Resuming::Plain),
+        is_in_0_1_1: true,
         since: "1.2.0",
         complexity: "Depends on the queued commands",
         summary: "Runs the queued commands atomically.",
@@ -62,6 +66,8 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "discard",
         handling: Handling::AT_ONCE,
+        resuming: Some(Resuming::Plain),
+        is_in_0_1_1: true,
         since: "2.0.0",
         summary: "Discards the queued commands.",
         run: discard,
@@ -72,6 +78,8 @@ pub(super) const COMMANDS: &[Command] = &[
         handling: Handling::AT_ONCE,
         arity: -2,
         keys: Keys::all(keys::LOOK),
+        resuming: Some(Resuming::Setting),
+        is_in_0_1_1: true,
         since: "2.2.0",
         complexity: "O(k log n) for k keys",
         summary: "Makes the next EXEC abort if any of these keys changes first.",
@@ -81,6 +89,8 @@ pub(super) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "unwatch",
+        resuming: Some(Resuming::Plain),
+        is_in_0_1_1: true,
         since: "2.2.0",
         summary: "Stops watching all keys.",
         run: |client, _| {
@@ -327,8 +337,7 @@ fn into_bytes(reply: Frame, protocol: Protocol) -> Bytes {
 /// Whether the leader may be of an earlier release that cannot run one of the parts. It would run
 /// the others without it.
 fn is_too_new(node: &Node, parts: &[(Space, Part)], transaction: &Transaction) -> bool {
-    let is_older =
-        |command: &Spec| !node.replication.has(Feature::NewerCommands) && !earlier::has_command(command.name);
+    let is_older = |command: &Spec| !node.replication.has(Feature::NewerCommands) && !command.is_in_0_1_1;
     transaction.writes
         && parts.iter().zip(&transaction.requests).any(|((_, part), request)| match part {
             Part::Ready(_) | Part::Report(_) => false,

@@ -21,9 +21,8 @@ use super::proxied::Frames;
 use crate::clients::buffers::{Buffer, Share};
 use crate::clients::connections::Connection;
 use crate::clients::reservations::{Reservation, UNRESERVED_BYTES_MAX};
-use crate::command::Resuming;
 use crate::node::client::Client;
-use crate::spec::{Catalog, OwnedRequest};
+use crate::spec::{Catalog, OwnedRequest, Resuming};
 
 /// Most requests of a batch.
 const BATCH_REQUESTS_MAX: usize = 4096;

@@ -85,6 +85,8 @@ fn numbered<H: Copy>(row: &Spec<H>, handlers: &mut Vec<H>) -> Spec {
         flags: row.flags,
         handling,
         needs: row.needs,
+        resuming: row.resuming,
+        is_in_0_1_1: row.is_in_0_1_1,
         keys: row.keys,
         reach: row.reach,
         secrets: row.secrets,

@@ -67,6 +67,9 @@ bitflags! {
         /// It has [`Flags::READONLY`] because it reads keys, but Redis does not give it that flag.
         /// So clients do not see the flag, and the command is not in the category `@read`.
         const HIDES_READONLY = 1 << 12;
+        /// It changes nothing, although it lacks [`Flags::READONLY`]. So it need not wait until a
+        /// proxy has the earlier replies.
+        const CHANGES_NOTHING = 1 << 13;
         /// It has a line in the [audit log](crate::monitor::audit). The catalog sets this for
         /// commands with [`Flags::ADMIN`], and for writes that name no keys.
         const AUDITED = 1 << 14;

@@ -9,6 +9,7 @@ pub(crate) mod flags;
 mod groups;
 pub(crate) mod keys;
 mod request;
+mod resuming;
 mod row;
 pub(crate) mod secrets;
 
@@ -19,4 +20,5 @@ pub(crate) use error::{CommandError, quote};
 pub(crate) use flags::{Flags, Handling};
 pub use groups::{Category, Group};
 pub(crate) use request::{OwnedRequest, Request};
+pub(crate) use resuming::Resuming;
 pub(crate) use row::{Spec, subscribed};

@@ -20,7 +20,7 @@ use crate::command::table::{Command, help};
 use crate::command::{Action, catalog, integer};
 use crate::node::client::{Client, Replies};
 use crate::spec::flags::{ADMIN_OUTSIDE, ANY_TIME, OUTSIDE};
-use crate::spec::{Argument, CommandError, Flags, Group, Handling, keys, quote};
+use crate::spec::{Argument, CommandError, Flags, Group, Handling, Resuming, keys, quote};
 
 const CLIENT: Command = Command {
     handling: Handling::NOT_IN_SCRIPTS.union(Handling::NOT_PAUSED),
@@ -41,6 +41,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
     handling: Handling::NOT_IN_SCRIPTS,
     arity: -2,
     flags: Flags::empty(),
+    is_in_0_1_1: true,
     summary: "Manages client connections.",
     subcommands: SUBCOMMANDS,
     ..CLIENT
@@ -50,6 +51,8 @@ const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "client|id",
         arity: 2,
+        resuming: Some(Resuming::Plain),
+        is_in_0_1_1: true,
         since: "5.0.0",
         summary: "Returns the id of the connection.",
         run: |client, _| Ok(Action::Reply(Frame::count(client.id()))),
@@ -59,6 +62,8 @@ const SUBCOMMANDS: &[Command] = &[
         name: "client|info",
         arity: 2,
         tips: &["nondeterministic_output"],
+        resuming: Some(Resuming::Alone),
+        is_in_0_1_1: true,
         since: "6.2.0",
         summary: "Describes this connection in one line.",
         run: |client, _| {
@@ -72,6 +77,8 @@ const SUBCOMMANDS: &[Command] = &[
         handling: ADMIN.handling.union(Handling::ROUTINE),
         arity: -2,
         tips: &["nondeterministic_output"],
+        resuming: Some(Resuming::Alone),
+        is_in_0_1_1: true,
         complexity: "O(connections)",
         summary: "Describes each client connection of this node, one per line.",
         arguments: FILTERS,
@@ -82,6 +89,7 @@ const SUBCOMMANDS: &[Command] = &[
         name: "client|kill",
         handling: ON_OTHERS,
         arity: -3,
+        is_in_0_1_1: true,
         complexity: "O(connections)",
         summary: "Disconnects the client with this address, or all clients that match the filters.",
         arguments: &[Argument::one_of("filter", &[Argument::string("ip:port"), Argument::block("filters", FILTERS)])],
@@ -94,6 +102,8 @@ const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "client|getname",
         arity: 2,
+        resuming: Some(Resuming::Plain),
+        is_in_0_1_1: true,
         since: "2.6.9",
         summary: "Returns the name set with CLIENT SETNAME.",
         run: |client, _| {
@@ -106,6 +116,8 @@ const SUBCOMMANDS: &[Command] = &[
         name: "client|setname",
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         arity: 3,
+        resuming: Some(Resuming::Setting),
+        is_in_0_1_1: true,
         since: "2.6.9",
         summary: "Names this connection.",
         arguments: &[Argument::string("connection-name")],
@@ -119,6 +131,8 @@ const SUBCOMMANDS: &[Command] = &[
         name: "client|setinfo",
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         arity: 4,
+        resuming: Some(Resuming::Setting),
+        is_in_0_1_1: true,
         since: "7.2.0",
         summary: "Tells the server which library the client uses.",
         arguments: &[Argument::one_of(
@@ -131,6 +145,7 @@ const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "client|capa",
         arity: -3,
+        resuming: Some(Resuming::Setting),
         since: "8.0.0",
         summary: "Tells the server what the client can do. No reply depends on it, because every node accepts writes.",
         arguments: &[Argument::string("capability").multiple()],
@@ -143,6 +158,8 @@ const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "client|reply",
         arity: 3,
+        resuming: Some(Resuming::Setting),
+        is_in_0_1_1: true,
         since: "3.2.0",
         summary: "Turns replies on or off for this connection, or skips the next reply.",
         arguments: &[Argument::one_of(
@@ -156,6 +173,7 @@ const SUBCOMMANDS: &[Command] = &[
         name: "client|pause",
         handling: ON_OTHERS,
         arity: -3,
+        is_in_0_1_1: true,
         since: "3.0.0",
         summary: "Pauses all requests, or only writes, from this node's clients.",
         arguments: &[
@@ -169,6 +187,7 @@ const SUBCOMMANDS: &[Command] = &[
         name: "client|unpause",
         handling: ON_OTHERS,
         arity: 2,
+        is_in_0_1_1: true,
         since: "6.2.0",
         summary: "Resumes paused clients.",
         run: |client, _| {
@@ -181,6 +200,7 @@ const SUBCOMMANDS: &[Command] = &[
         name: "client|unblock",
         handling: ON_OTHERS,
         arity: -3,
+        is_in_0_1_1: true,
         since: "5.0.0",
         summary: "Interrupts another client's blocking command, by default as if it had timed out.",
         arguments: &[
@@ -195,6 +215,8 @@ const SUBCOMMANDS: &[Command] = &[
         name: "client|no-evict",
         handling: ADMIN.handling.union(Handling::ROUTINE),
         arity: 3,
+        resuming: Some(Resuming::Setting),
+        is_in_0_1_1: true,
         since: "7.0.0",
         summary: "Has no effect: clients are never evicted to free memory.",
         arguments: ON_OR_OFF,
@@ -207,6 +229,8 @@ const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "client|no-touch",
         arity: 3,
+        resuming: Some(Resuming::Setting),
+        is_in_0_1_1: true,
         since: "7.2.0",
         summary: "Sets whether the requests of this client count as uses of their keys, for eviction.",
         arguments: ON_OR_OFF,
@@ -220,6 +244,7 @@ const SUBCOMMANDS: &[Command] = &[
         name: "client|tracking",
         arity: -3,
         handling: CLIENT.handling.union(Handling::AWAITS_MESSAGES),
+        resuming: Some(Resuming::Setting),
         since: "6.0.0",
         summary: "Turns invalidation messages for a client-side cache on or off.",
         arguments: tracking::ARGUMENTS,
@@ -230,6 +255,7 @@ const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "client|caching",
         arity: 3,
+        resuming: Some(Resuming::Plain),
         since: "6.0.0",
         summary: "Says whether the keys of the next command are tracked.",
         arguments: &[Argument::one_of("mode", &[Argument::word("yes", "YES"), Argument::word("no", "NO")])],
@@ -239,6 +265,8 @@ const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "client|getredir",
         arity: 2,
+        resuming: Some(Resuming::Alone),
+        is_in_0_1_1: true,
         since: "6.0.0",
         summary: "Returns the id of the client that gets this one's invalidation messages.",
         run: |client, _| Ok(Action::Reply(Frame::Integer(client.connection.activity.redirect.load(Relaxed)))),
@@ -247,6 +275,8 @@ const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "client|trackinginfo",
         arity: 2,
+        resuming: Some(Resuming::Alone),
+        is_in_0_1_1: true,
         since: "6.2.0",
         summary: "Returns how this connection tracks keys.",
         run: tracking::info,
@@ -256,6 +286,7 @@ const SUBCOMMANDS: &[Command] = &[
         name: "client|help",
         arity: 2,
         flags: ANY_TIME,
+        is_in_0_1_1: true,
         since: "5.0.0",
         summary: "Returns this help text.",
         run: help,

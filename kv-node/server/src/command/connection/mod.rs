@@ -20,7 +20,7 @@ use crate::replication::staleness::Staleness;
 use crate::spec::flags::ANY_TIME_FAST;
 use crate::spec::keys::Reach;
 use crate::spec::secrets::{follows, is_word};
-use crate::spec::{Argument, CommandError, Flags, Group, Handling, quote};
+use crate::spec::{Argument, CommandError, Flags, Group, Handling, Resuming, quote};
 use crate::{REDIS_VERSION, SERVER_NAME};
 
 const CONNECTION: Command = Command { group: Group::Connection, flags: ANY_TIME_FAST, ..Command::DEFAULT };
@@ -39,10 +39,12 @@ const SESSION: Command = Command {
 pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "ping",
-        handling: Handling::WHILE_SUBSCRIBED,
+        handling: Handling::WHILE_SUBSCRIBED.union(Handling::CHANGES_NOTHING),
         arity: -1,
         tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
         flags: Flags::FAST,
+        resuming: Some(Resuming::Plain),
+        is_in_0_1_1: true,
         summary: "Returns PONG, or the given message.",
         arguments: &[Argument::string("message").optional()],
         run: ping,
@@ -51,6 +53,8 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "echo",
         arity: 2,
+        resuming: Some(Resuming::Plain),
+        is_in_0_1_1: true,
         summary: "Returns the message.",
         arguments: &[Argument::string("message")],
         run: |_, request| Ok(Action::Reply(Frame::Bulk(request[1].clone()))),
@@ -60,6 +64,8 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "quit",
         handling: Handling::AT_ONCE.union(Handling::WHILE_SUBSCRIBED),
         arity: -1,
+        resuming: Some(Resuming::Alone),
+        is_in_0_1_1: true,
         summary: "Replies OK and disconnects.",
         run: |_, _| Ok(Action::Session(SessionAction::Close(Frame::OK))),
         ..SESSION
@@ -67,6 +73,8 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "select",
         arity: 2,
+        resuming: Some(Resuming::Plain),
+        is_in_0_1_1: true,
         summary: "Selects the database of this connection.",
         arguments: &[Argument::integer("index")],
         reach: Reach::Databases,
@@ -78,6 +86,8 @@ pub(super) const COMMANDS: &[Command] = &[
         secrets: is_secret_of_hello,
         handling: Handling::CHANGES_USER,
         arity: -1,
+        resuming: Some(Resuming::Setting),
+        is_in_0_1_1: true,
         since: "6.0.0",
         summary: "Selects the protocol version, and returns server details.",
         arguments: &[
@@ -95,6 +105,8 @@ pub(super) const COMMANDS: &[Command] = &[
         secrets: |_, at| at > 0,
         handling: Handling::CHANGES_USER.union(Handling::IN_OVERFLOW),
         arity: -2,
+        resuming: Some(Resuming::Setting),
+        is_in_0_1_1: true,
         summary: "Authenticates as the given user, or as the default user.",
         arguments: &[Argument::string("username").optional(), Argument::string("password")],
         run: auth,
@@ -103,6 +115,8 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "reset",
         handling: Handling::AT_ONCE.union(Handling::WHILE_SUBSCRIBED).union(Handling::CHANGES_USER),
+        resuming: Some(Resuming::Setting),
+        is_in_0_1_1: true,
         since: "6.2.0",
         summary: "Resets the connection to its initial state.",
         run: reset,

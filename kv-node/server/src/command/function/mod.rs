@@ -27,7 +27,7 @@ use crate::node::client::Client;
 use crate::replication::levels::Feature;
 use crate::spec::flags::{ANY_TIME, WRITE};
 use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, CommandError, Flags, Group, Handling, quote};
+use crate::spec::{Argument, CommandError, Flags, Group, Handling, Resuming, quote};
 
 pub(crate) use self::stored::Libraries;
 
@@ -114,6 +114,7 @@ const SUBCOMMANDS: &[Command] = &[
         name: "function|list",
         arity: -2,
         tips: &["nondeterministic_output_order"],
+        resuming: Some(Resuming::Plain),
         complexity: "O(functions)",
         summary: "Returns the libraries with their functions.",
         arguments: &[
@@ -127,6 +128,7 @@ const SUBCOMMANDS: &[Command] = &[
         name: "function|stats",
         flags: Flags::NOSCRIPT.union(Flags::ALLOW_BUSY),
         tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
+        resuming: Some(Resuming::Alone),
         summary: "Returns the running function, and the numbers of libraries and functions.",
         differs: "Shows a running function only on the node that runs it: the leader, except for `FCALL_RO`.",
         run: stats,
@@ -144,6 +146,7 @@ const SUBCOMMANDS: &[Command] = &[
     },
     Command {
         name: "function|dump",
+        resuming: Some(Resuming::Plain),
         complexity: "O(length of the libraries)",
         summary: "Serializes all libraries in Redis' format.",
         run: |_, _| {

@@ -40,6 +40,7 @@ const DUMP: Command = Command {
     flags: READ,
     keys: Keys::ONE,
     tips: &["nondeterministic_output"],
+    is_in_0_1_1: true,
     since: "2.6.0",
     complexity: "O(log n + size of the value)",
     summary: "Serializes a value in Redis' RDB format.",

@@ -14,7 +14,7 @@ use crate::command::{Action, Read, integer};
 use crate::node::client::Client;
 use crate::spec::flags::{READ_FAST, REMOVE_FAST};
 use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, CommandError, Flags, Group, quote};
+use crate::spec::{Argument, CommandError, Flags, Group, Resuming, quote};
 
 /// Longest relative time, so that its end, in milliseconds since 1970, fits into an `i64` for the
 /// next thousand years.
@@ -60,6 +60,7 @@ const TTL: Command = Command {
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "expire",
+        is_in_0_1_1: true,
         summary: "Sets a key's TTL, in seconds.",
         arguments: &[KEY, Argument::integer("seconds"), CONDITION],
         run: |_, request| expire("expire", Unit::EX, request),
@@ -67,6 +68,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "pexpire",
+        is_in_0_1_1: true,
         since: "2.6.0",
         summary: "Sets a key's TTL, in milliseconds.",
         arguments: &[KEY, Argument::integer("milliseconds"), CONDITION],
@@ -75,6 +77,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "expireat",
+        is_in_0_1_1: true,
         since: "1.2.0",
         summary: "Makes a key expire at a Unix time, in seconds.",
         arguments: &[KEY, Argument::unix_time("unix-time-seconds"), CONDITION],
@@ -83,6 +86,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "pexpireat",
+        is_in_0_1_1: true,
         since: "2.6.0",
         summary: "Makes a key expire at a Unix time, in milliseconds.",
         arguments: &[KEY, Argument::unix_time("unix-time-milliseconds"), CONDITION],
@@ -92,6 +96,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "persist",
         arity: 2,
+        is_in_0_1_1: true,
         since: "2.2.0",
         summary: "Removes a key's TTL, so that it never expires.",
         arguments: &[KEY],
@@ -101,6 +106,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "ttl",
         tips: &["nondeterministic_output"],
+        is_in_0_1_1: true,
         summary: "Returns a key's remaining TTL, in seconds.",
         run: |_, request| tell(request, Unit::EX),
         ..TTL
@@ -108,6 +114,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "pttl",
         tips: &["nondeterministic_output"],
+        is_in_0_1_1: true,
         since: "2.6.0",
         summary: "Returns a key's remaining TTL, in milliseconds.",
         run: |_, request| tell(request, Unit::PX),
@@ -115,6 +122,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "expiretime",
+        is_in_0_1_1: true,
         since: "7.0.0",
         summary: "Returns a key's expiry as a Unix time, in seconds.",
         run: |_, request| tell(request, Unit::EXAT),
@@ -122,6 +130,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "pexpiretime",
+        is_in_0_1_1: true,
         since: "7.0.0",
         summary: "Returns a key's expiry as a Unix time, in milliseconds.",
         run: |_, request| tell(request, Unit::PXAT),
@@ -132,6 +141,8 @@ pub(crate) const COMMANDS: &[Command] = &[
         flags: Flags::FAST,
         group: Group::Server,
         tips: &["nondeterministic_output"],
+        resuming: Some(Resuming::Plain),
+        is_in_0_1_1: true,
         since: "2.6.0",
         summary: "Returns the cluster's Unix time, as seconds and microseconds.",
         differs: "Returns the replicated clock, which is used for expiry. It has millisecond resolution, and is \

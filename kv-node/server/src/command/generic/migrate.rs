@@ -31,7 +31,7 @@ use crate::replication::errors::reply_to_write;
 use crate::spec::flags::REMOVE;
 use crate::spec::keys::{self, Keys};
 use crate::spec::secrets::{follows, is_word};
-use crate::spec::{Argument, Category, CommandError, quote};
+use crate::spec::{Argument, Category, CommandError, Resuming, quote};
 
 /// Keys are sent until there are so many, or so many bytes. Then their replies are read.
 const BATCH_KEYS_MAX: usize = 256;
@@ -49,6 +49,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
     keys: Keys::at(keys::TAKE, 3).or_rest(keys::TAKE, after_keys),
     categories: Some(&[Category::Keyspace, Category::Dangerous]),
     tips: &["nondeterministic_output"],
+    resuming: Some(Resuming::Never),
     since: "2.6.0",
     complexity: "O(size of the values)",
     summary: "Moves or copies keys to another server.",

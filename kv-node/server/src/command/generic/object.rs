@@ -15,7 +15,7 @@ use crate::command::{Action, Libraries, Read};
 use crate::node::client::Client;
 use crate::spec::flags::{ANY_TIME, READ};
 use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, CommandError, Group};
+use crate::spec::{Argument, CommandError, Group, Resuming};
 use crate::status::memory::MemoryUsage;
 
 const OBJECT: Command = Command { since: "2.2.3", complexity: "O(log n)", ..Command::DEFAULT };
@@ -38,10 +38,12 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "object",
         arity: -2,
+        is_in_0_1_1: true,
         summary: "Inspects how a value is stored.",
         subcommands: &[
             Command {
                 name: "object|encoding",
+                is_in_0_1_1: true,
                 summary: "Returns the encoding that Redis would use for the value.",
                 differs: "The encoding of a string depends only on its value. In Redis it also depends on the command \
                      that wrote it. A collection is a `listpack` or `intset` until it exceeds 128 elements or 2 KiB. \
@@ -51,6 +53,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             },
             Command {
                 name: "object|refcount",
+                is_in_0_1_1: true,
                 summary: "Returns 1: values are never shared.",
                 differs: "Always 1. Redis shares small integers.",
                 run: |_, request| look(request, |_| Frame::Integer(1)),
@@ -58,6 +61,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             },
             Command {
                 name: "object|idletime",
+                is_in_0_1_1: true,
                 summary: "Not supported: key access times are not tracked.",
                 differs: "Fails if the key exists: reads do not modify the replicas, so access times are not tracked.",
                 run: |_, request| look(request, |_| Frame::error("ERR idle times are not tracked by this server")),
@@ -65,6 +69,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             },
             Command {
                 name: "object|freq",
+                is_in_0_1_1: true,
                 since: "4.0.0",
                 summary: "Returns how often a key is used, on a logarithmic scale, under an LFU policy.",
                 differs: "The leader estimates it from the uses on all nodes, and a new leader starts anew. It decays \
@@ -76,6 +81,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                 name: "object|help",
                 arity: 2,
                 flags: ANY_TIME,
+                is_in_0_1_1: true,
                 since: "6.2.0",
                 summary: "Returns this help text.",
                 run: help,
@@ -87,6 +93,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "memory",
         arity: -2,
+        is_in_0_1_1: true,
         summary: "Reports memory usage.",
         subcommands: &[
             Command {
@@ -94,6 +101,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                 arity: -3,
                 flags: READ,
                 keys: Keys::at(keys::LOOK, 2),
+                is_in_0_1_1: true,
                 complexity: "O(log n)",
                 summary: "Returns the size of a key and its value, in bytes.",
                 arguments: &[KEY, Argument::integer("count").after("SAMPLES").optional()],
@@ -103,6 +111,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             },
             Command {
                 name: "memory|stats",
+                resuming: Some(Resuming::Alone),
+                is_in_0_1_1: true,
                 summary: "Returns the memory usage of this node and of its data.",
                 differs: "The allocated memory is what `maxmemory` counts, and the rest of the resident memory is \
                      shown as fragmentation. Fields about hash tables, replication, the AOF and the start of the \
@@ -127,6 +137,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             },
             Command {
                 name: "memory|doctor",
+                resuming: Some(Resuming::Alone),
+                is_in_0_1_1: true,
                 summary: "Reports whether the data is close to the memory limit.",
                 run: doctor,
                 ..OF_NODE
@@ -135,6 +147,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                 name: "memory|help",
                 arity: 2,
                 flags: ANY_TIME,
+                is_in_0_1_1: true,
                 summary: "Returns this help text.",
                 run: help,
                 ..MEMORY

@@ -40,6 +40,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
     flags: WRITE,
     keys: Keys::one(keys::REPLACE),
     categories: Some(&[Category::Keyspace, Category::Dangerous]),
+    is_in_0_1_1: true,
     since: "2.6.0",
     complexity: "O(log n + length of the value)",
     summary: "Sets a key from a DUMP payload of this server or of Redis.",

@@ -21,7 +21,7 @@ use crate::node::client::Client;
 use crate::replication::errors;
 use crate::spec::flags::ADMIN;
 use crate::spec::keys::Reach;
-use crate::spec::{Argument, CommandError, Flags, Group, Handling};
+use crate::spec::{Argument, CommandError, Flags, Group, Handling, Resuming};
 use crate::status::NodeStatus;
 use crate::status::setup::Setup;
 
@@ -46,6 +46,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             .union(Handling::IN_OVERFLOW),
         flags: ADMIN,
         arity: -1,
+        resuming: Some(Resuming::Alone),
+        is_in_0_1_1: true,
         summary: "Returns the role, log positions and peers of this node as JSON, or with SETUP its settings.",
         arguments: &[Argument::word("setup", "SETUP").optional()],
         run: status,
@@ -54,6 +56,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "kv.mark",
         handling: OWN.handling.union(Handling::ROUTINE),
+        is_in_0_1_1: true,
         summary: "Makes every replica record its state hash, and returns the log index of this mark.",
         run: mark,
         ..OWN
@@ -62,6 +65,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "kv.unmark",
         handling: OWN.handling.union(Handling::ROUTINE),
         arity: 2,
+        is_in_0_1_1: true,
         summary: "Makes every replica release the snapshot that it keeps for a mark.",
         arguments: &[Argument::integer("index")],
         run: unmark,
@@ -71,6 +75,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "kv.hash",
         handling: OWN.handling.union(Handling::ROUTINE),
         arity: -2,
+        is_in_0_1_1: true,
         complexity: "O(1); O(bytes stored) with AUDIT",
         summary: "Returns the state hash recorded at a mark; AUDIT recomputes it from every stored byte.",
         arguments: &[Argument::integer("index"), Argument::word("audit", "AUDIT").optional()],
@@ -81,6 +86,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "kv.digest",
         handling: OWN.handling.union(Handling::ROUTINE),
         arity: -3,
+        is_in_0_1_1: true,
         complexity: "O(log n)",
         summary: "Returns the key count, size and checksum of a key range at a mark.",
         arguments: RANGE,
@@ -92,6 +98,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "kv.split",
         handling: OWN.handling.union(Handling::ROUTINE),
         arity: -3,
+        is_in_0_1_1: true,
         complexity: "O(log n)",
         summary: "Returns the middle key of a key range at a mark.",
         arguments: RANGE,
@@ -103,6 +110,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "kv.pairs",
         handling: OWN.handling.union(Handling::ROUTINE),
         arity: -3,
+        is_in_0_1_1: true,
         complexity: "O(log n)",
         summary: "Returns the first keys of a key range at a mark, each with its version and digest.",
         arguments: RANGE,

@@ -28,6 +28,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "kv.backup",
         reach: Reach::AllValues,
         arity: -1,
+        is_in_0_1_1: true,
         summary: "Starts a backup of all acknowledged writes or, with STALE, of this node's local state.",
         arguments: &[
             Argument::word("stale", "STALE").optional(),
@@ -48,6 +49,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "kv.backupnext",
         reach: Reach::AllValues,
         handling: Handling::NOT_IN_SCRIPTS.union(Handling::NEVER_WAITS).union(Handling::ROUTINE),
+        is_in_0_1_1: true,
         complexity: "O(bytes returned)",
         summary: "Returns the next chunk of this connection's backup, or nil at the end.",
         run: next,

@@ -33,6 +33,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "kv.addmember",
         handling: Handling::NOT_IN_SCRIPTS.union(Handling::NEVER_WAITS),
         arity: -3,
+        is_in_0_1_1: true,
         summary: "Adds a node to the cluster. It becomes a voter once it has caught up, unless LEARNER is given.",
         arguments: &[
             Argument::integer("id"),
@@ -46,6 +47,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "kv.removemember",
         handling: Handling::NOT_IN_SCRIPTS.union(Handling::NEVER_WAITS),
         arity: 2,
+        is_in_0_1_1: true,
         summary: "Removes a node from the cluster.",
         arguments: &[Argument::integer("id")],
         run: remove,
@@ -54,6 +56,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "kv.transferleader",
         arity: -1,
+        is_in_0_1_1: true,
         summary: "Transfers leadership to the given node or the most up-to-date follower, and returns its id.",
         arguments: &[Argument::integer("id").optional()],
         run: transfer,
@@ -62,6 +65,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "kv.upgrade",
         arity: 1,
+        is_in_0_1_1: true,
         summary: "Raises the feature level to the highest that all members support. Older releases can then no longer \
              read the data.",
         run: upgrade,

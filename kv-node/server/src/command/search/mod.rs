@@ -22,7 +22,7 @@ use crate::node::client::Client;
 use crate::replication::levels::Feature;
 use crate::shards::calls::Inquiry;
 use crate::spec::flags::{ANY_TIME, READ, REMOVE, WRITE};
-use crate::spec::{Argument, CommandError, Flags, Group};
+use crate::spec::{Argument, CommandError, Flags, Group, Resuming};
 
 /// So many keys are deleted by one op.
 const DELETED_COUNT_MAX: usize = 256;
@@ -170,6 +170,7 @@ pub(super) const COMMANDS: &[Command] = &[
             Command {
                 name: "ft.cursor|read",
                 arity: -4,
+                resuming: Some(Resuming::Never),
                 summary: "Returns the next rows of a cursor.",
                 arguments: &[INDEX, CURSOR_ID, Argument::integer("count").after("COUNT").optional()],
                 run: read_cursor,
@@ -178,6 +179,7 @@ pub(super) const COMMANDS: &[Command] = &[
             Command {
                 name: "ft.cursor|del",
                 arity: 4,
+                resuming: Some(Resuming::Never),
                 summary: "Deletes a cursor.",
                 arguments: &[INDEX, CURSOR_ID],
                 run: delete_cursor,

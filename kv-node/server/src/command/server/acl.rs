@@ -18,7 +18,7 @@ use crate::node::client::Client;
 use crate::replication::levels::Feature;
 use crate::spec::flags::{ADMIN_OUTSIDE, ANY_TIME, OUTSIDE};
 use crate::spec::secrets::{REDACTED, is_word};
-use crate::spec::{Argument, Category, CommandError, Flags, Group, Handling, Spec, quote};
+use crate::spec::{Argument, Category, CommandError, Flags, Group, Handling, Resuming, Spec, quote};
 
 const ACL: Command = Command {
     handling: Handling::NOT_IN_SCRIPTS,
@@ -40,6 +40,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
     name: "acl",
     arity: -2,
     flags: Flags::empty(),
+    is_in_0_1_1: true,
     summary: "Manages users and their permissions.",
     subcommands: SUBCOMMANDS,
     ..ACL
@@ -49,6 +50,8 @@ const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "acl|whoami",
         arity: 2,
+        resuming: Some(Resuming::Alone),
+        is_in_0_1_1: true,
         summary: "Returns the user that this connection is authenticated as.",
         run: |client, _| Ok(Action::Reply(Frame::Bulk(client.login.user.clone()))),
         ..ACL
@@ -57,6 +60,8 @@ const SUBCOMMANDS: &[Command] = &[
         name: "acl|users",
         handling: ADMIN.handling.union(Handling::ROUTINE),
         arity: 2,
+        resuming: Some(Resuming::Alone),
+        is_in_0_1_1: true,
         complexity: "O(users)",
         summary: "Returns the names of all users.",
         run: |client, request| with_users(client, request, |_, users| Ok(names(users))),
@@ -74,6 +79,8 @@ const SUBCOMMANDS: &[Command] = &[
         name: "acl|list",
         handling: ADMIN.handling.union(Handling::ROUTINE),
         arity: 2,
+        resuming: Some(Resuming::Alone),
+        is_in_0_1_1: true,
         complexity: "O(users)",
         summary: "Returns all users with their permissions.",
         run: |client, request| with_users(client, request, |node, users| Ok(list(node, users))),
@@ -83,6 +90,8 @@ const SUBCOMMANDS: &[Command] = &[
         name: "acl|getuser",
         handling: ADMIN.handling.union(Handling::ROUTINE),
         arity: 3,
+        resuming: Some(Resuming::Alone),
+        is_in_0_1_1: true,
         complexity: "O(rules)",
         summary: "Returns the permissions of a user.",
         arguments: &[USER],
@@ -97,6 +106,7 @@ const SUBCOMMANDS: &[Command] = &[
         secrets: |_, at| at > 1,
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         arity: -3,
+        is_in_0_1_1: true,
         complexity: "O(users)",
         summary: "Creates or updates a user on all nodes.",
         arguments: &[USER, Argument::string("rule").optional_multiple()],
@@ -108,6 +118,7 @@ const SUBCOMMANDS: &[Command] = &[
         name: "acl|deluser",
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         arity: -3,
+        is_in_0_1_1: true,
         complexity: "O(users)",
         summary: "Deletes users on all nodes, and closes their connections.",
         arguments: &[USER.multiple()],
@@ -117,6 +128,8 @@ const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "acl|cat",
         arity: -2,
+        resuming: Some(Resuming::Alone),
+        is_in_0_1_1: true,
         summary: "Returns the command categories, or the commands in one category.",
         arguments: &[Argument::string("category").optional()],
         run: cat,
@@ -132,6 +145,8 @@ const SUBCOMMANDS: &[Command] = &[
             _ => true,
         },
         arity: -4,
+        resuming: Some(Resuming::Alone),
+        is_in_0_1_1: true,
         since: "7.0.0",
         summary: "Checks whether a user has permission to run a command, without running it.",
         arguments: &[USER, Argument::string("command"), Argument::string("arg").optional_multiple()],
@@ -145,6 +160,8 @@ const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "acl|genpass",
         arity: -2,
+        resuming: Some(Resuming::Alone),
+        is_in_0_1_1: true,
         summary: "Returns a random password with the given number of bits (default 256).",
         arguments: &[Argument::integer("bits").optional()],
         run: generate_password,
@@ -153,6 +170,7 @@ const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "acl|log",
         arity: -2,
+        is_in_0_1_1: true,
         complexity: "O(entries)",
         summary: "Returns or clears this node's log of denied commands and failed logins.",
         arguments: &[
@@ -162,7 +180,15 @@ const SUBCOMMANDS: &[Command] = &[
         run: log,
         ..ADMIN
     },
-    Command { name: "acl|help", arity: 2, flags: ANY_TIME, summary: "Returns this help text.", run: help, ..ACL },
+    Command {
+        name: "acl|help",
+        is_in_0_1_1: true,
+        arity: 2,
+        flags: ANY_TIME,
+        summary: "Returns this help text.",
+        run: help,
+        ..ACL
+    },
 ];
 
 /// Replies from the users that are in force now, if these still let the client know.

@@ -14,7 +14,7 @@ use crate::command::{Action, catalog};
 use crate::node::client::Client;
 use crate::spec::flags::ANY_TIME;
 use crate::spec::keys::{KeyFlags, KeyGroup, KeyPositions, Reach};
-use crate::spec::{Argument, ArgumentKind, Category, CommandError, Group, Spec};
+use crate::spec::{Argument, ArgumentKind, Category, CommandError, Group, Resuming, Spec};
 
 const SERVER: Command = Command {
     flags: ANY_TIME,
@@ -32,6 +32,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
     name: "command",
     arity: -1,
     tips: ANY_ORDER,
+    is_in_0_1_1: true,
     complexity: "O(commands)",
     summary: "Returns details of every command.",
     run: |client, _| Ok(Action::Reply(info_reply(client, &[]))),
@@ -39,6 +40,8 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
         Command {
             name: "command|count",
             arity: 2,
+            resuming: Some(Resuming::Alone),
+            is_in_0_1_1: true,
             summary: "Returns the number of commands.",
             run: |_, _| Ok(Action::Reply(Frame::count(catalog().commands().len()))),
             ..SERVER
@@ -47,6 +50,8 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
             name: "command|info",
             arity: -2,
             tips: ANY_ORDER,
+            resuming: Some(Resuming::Alone),
+            is_in_0_1_1: true,
             summary: "Returns details of the given commands, or of all commands.",
             arguments: &[Argument::string("command-name").optional_multiple()],
             run: |client, request| Ok(Action::Reply(info_reply(client, &request[2..]))),
@@ -56,6 +61,8 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
             name: "command|docs",
             arity: -2,
             tips: ANY_ORDER,
+            resuming: Some(Resuming::Alone),
+            is_in_0_1_1: true,
             since: "7.0.0",
             summary: "Returns the documentation of the given commands, or of all commands.",
             arguments: &[Argument::string("command-name").optional_multiple()],
@@ -66,6 +73,8 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
             name: "command|list",
             arity: -2,
             tips: ANY_ORDER,
+            resuming: Some(Resuming::Alone),
+            is_in_0_1_1: true,
             since: "7.0.0",
             summary: "Returns the names of the commands.",
             arguments: &[Argument::one_of(
@@ -85,6 +94,8 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
             name: "command|getkeys",
             secrets: |request, at| at > 1 && catalog().resolve(&request[2..]).is_secret(at - 2),
             arity: -3,
+            resuming: Some(Resuming::Alone),
+            is_in_0_1_1: true,
             summary: "Returns the keys that a command would access.",
             arguments: &[Argument::string("command"), Argument::string("arg").optional_multiple()],
             run: get_keys,
@@ -94,6 +105,8 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
             name: "command|getkeysandflags",
             secrets: |request, at| at > 1 && catalog().resolve(&request[2..]).is_secret(at - 2),
             arity: -3,
+            resuming: Some(Resuming::Alone),
+            is_in_0_1_1: true,
             since: "7.0.0",
             summary: "Returns the keys that a command would access, with their access flags.",
             arguments: &[Argument::string("command"), Argument::string("arg").optional_multiple()],
@@ -103,6 +116,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
         Command {
             name: "command|help",
             arity: 2,
+            is_in_0_1_1: true,
             since: "5.0.0",
             summary: "Returns this help text.",
             run: help,

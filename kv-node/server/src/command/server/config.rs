@@ -31,7 +31,7 @@ use crate::replication::levels::Feature;
 use crate::replication::settings::{IDLE_TIMEOUT, SCRIPT_TIMEOUT, SCRIPT_TIMEOUT_MS_MAX};
 use crate::spec::flags::{ADMIN_OUTSIDE, ANY_TIME};
 use crate::spec::secrets::PASSWORD_SETTINGS;
-use crate::spec::{Argument, CommandError, Flags, Group, Handling, quote};
+use crate::spec::{Argument, CommandError, Flags, Group, Handling, Resuming, quote};
 
 const CONFIG: Command = Command {
     handling: Handling::NOT_IN_SCRIPTS,
@@ -45,12 +45,15 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
     name: "config",
     arity: -2,
     flags: Flags::empty(),
+    is_in_0_1_1: true,
     summary: "Reads and changes settings.",
     subcommands: &[
         Command {
             name: "config|get",
             handling: CONFIG.handling.union(Handling::ROUTINE),
             arity: -3,
+            resuming: Some(Resuming::Alone),
+            is_in_0_1_1: true,
             complexity: "O(settings)",
             summary: "Returns the settings that match a pattern.",
             arguments: &[Argument::string("parameter").multiple()],
@@ -63,6 +66,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
             handling: Handling::NOT_IN_SCRIPTS,
             tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
             arity: -4,
+            is_in_0_1_1: true,
             complexity: "O(settings)",
             summary: "Changes one or more settings; on an error, none is changed.",
             arguments: &[
@@ -75,6 +79,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
             name: "config|resetstat",
             tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
             arity: 2,
+            is_in_0_1_1: true,
             summary: "Resets the INFO counters.",
             run: |client, _| {
                 client.node.counters.reset();
@@ -87,6 +92,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
             name: "config|rewrite",
             tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
             arity: 2,
+            is_in_0_1_1: true,
             since: "2.8.0",
             summary: "Always fails: the server cannot rewrite its configuration.",
             run: |_, _| Err(CommandError::other("ERR The server is running without a config file")),
@@ -96,6 +102,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
             name: "config|help",
             arity: 2,
             flags: ANY_TIME,
+            is_in_0_1_1: true,
             since: "5.0.0",
             summary: "Returns this help text.",
             run: help,

@@ -25,7 +25,7 @@ use crate::node::client::Client;
 use crate::options::split_address;
 use crate::pubsub::subscriptions::Kind;
 use crate::spec::flags::ANY_TIME;
-use crate::spec::{Argument, Category, CommandError, Group};
+use crate::spec::{Argument, Category, CommandError, Group, Resuming};
 use crate::status::memory::{MemoryStatus, MemoryUsage};
 use crate::status::role_name;
 use crate::{REDIS_VERSION, SERVER_NAME};
@@ -37,6 +37,8 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
     tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
     flags: ANY_TIME,
     group: Group::Server,
+    resuming: Some(Resuming::Alone),
+    is_in_0_1_1: true,
     summary: "Returns this node's status and statistics.",
     arguments: &[Argument::string("section").optional_multiple()],
     run: info,

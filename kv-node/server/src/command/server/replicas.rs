@@ -20,7 +20,7 @@ use crate::node::client::Client;
 use crate::options::split_address;
 use crate::replication::errors;
 use crate::replication::followers::Copies;
-use crate::spec::{Argument, Category, CommandError, Flags, Group, Handling};
+use crate::spec::{Argument, Category, CommandError, Flags, Group, Handling, Resuming};
 
 /// Pauses between two looks at the logs of the other nodes. Most have a write a moment after the
 /// majority has it.
@@ -38,6 +38,8 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "wait",
         arity: 3,
+        resuming: Some(Resuming::Alone),
+        is_in_0_1_1: true,
         since: "3.0.0",
         summary: "Waits until the given number of followers have all earlier writes on disk, and returns how many do.",
         arguments: &[Argument::integer("numreplicas"), Argument::integer("timeout")],
@@ -50,6 +52,8 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "waitaof",
         arity: 4,
+        resuming: Some(Resuming::Alone),
+        is_in_0_1_1: true,
         since: "7.2.0",
         summary: "Like WAIT, but for both this node and the followers; returns both counts.",
         arguments: &[Argument::integer("numlocal"), Argument::integer("numreplicas"), Argument::integer("timeout")],
@@ -71,6 +75,8 @@ pub(crate) const COMMANDS: &[Command] = &[
         categories: Some(&[Category::Admin, Category::Dangerous]),
         flags: Flags::NOSCRIPT.union(Flags::LOADING).union(Flags::STALE).union(Flags::FAST),
         group: Group::Server,
+        resuming: Some(Resuming::Alone),
+        is_in_0_1_1: true,
         since: "2.8.12",
         summary: "Returns this node's role, with its followers or its leader.",
         run: role,

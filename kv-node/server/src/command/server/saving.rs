@@ -15,7 +15,7 @@ use crate::command::table::{Command, help};
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::spec::flags::{ANY_TIME, ANY_TIME_FAST};
-use crate::spec::{Argument, Category, CommandError, Flags, Group, Handling};
+use crate::spec::{Argument, Category, CommandError, Flags, Group, Handling, Resuming};
 
 const SAVING: Command = Command {
     flags: Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::NO_ASYNC_LOADING),
@@ -35,6 +35,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "save",
         flags: Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::NO_ASYNC_LOADING).union(Flags::NO_MULTI),
+        is_in_0_1_1: true,
         summary: "Writes a checkpoint on this node, and returns when it is on disk.",
         run: |client, _| {
             let node = Arc::clone(&client.node);
@@ -45,6 +46,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "bgsave",
         arity: -1,
+        is_in_0_1_1: true,
         summary: "Starts a checkpoint on this node in the background.",
         arguments: &[Argument::word("schedule", "SCHEDULE").optional()],
         run: save_in_background,
@@ -61,6 +63,8 @@ pub(crate) const COMMANDS: &[Command] = &[
         flags: ANY_TIME_FAST,
         categories: Some(&[Category::Admin, Category::Dangerous]),
         tips: &["nondeterministic_output"],
+        resuming: Some(Resuming::Alone),
+        is_in_0_1_1: true,
         complexity: "O(1)",
         summary: "Returns the Unix time of the last checkpoint, in seconds.",
         run: |client, _| Ok(Action::Reply(Frame::count(last_save_s(&client.node)))),
@@ -71,12 +75,15 @@ pub(crate) const COMMANDS: &[Command] = &[
         handling: Handling::NOT_IN_SCRIPTS,
         arity: -2,
         flags: Flags::empty(),
+        is_in_0_1_1: true,
         summary: "Exists for compatibility: modules cannot be loaded.",
         subcommands: &[
             Command {
                 name: "module|list",
                 handling: Handling::NOT_IN_SCRIPTS.union(Handling::ROUTINE),
                 tips: &["nondeterministic_output_order"],
+                resuming: Some(Resuming::Alone),
+                is_in_0_1_1: true,
                 summary: "Names the modules of Redis whose commands are built in: JSON and search.",
                 run: |_, _| Ok(Action::Reply(Frame::Array(MODULES.map(module).into()))),
                 ..MODULE
@@ -85,6 +92,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                 name: "module|help",
                 handling: Handling::NOT_IN_SCRIPTS,
                 flags: ANY_TIME,
+                is_in_0_1_1: true,
                 since: "5.0.0",
                 summary: "Returns this help text.",
                 run: help,

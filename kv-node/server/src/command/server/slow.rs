@@ -11,7 +11,7 @@ use crate::monitor::slow::{Entry, Event, Kind};
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::spec::flags::{ADMIN, ADMIN_OUTSIDE, ANY_TIME};
-use crate::spec::{Argument, CommandError, Flags, Group, Handling, Spec};
+use crate::spec::{Argument, CommandError, Flags, Group, Handling, Resuming, Spec};
 
 const SLOWLOG: Command = Command { arity: 2, flags: ADMIN, group: Group::Server, since: "2.2.12", ..Command::DEFAULT };
 const LATENCY: Command = Command {
@@ -34,6 +34,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "slowlog",
         arity: -2,
         flags: Flags::empty(),
+        is_in_0_1_1: true,
         summary: "Inspects this node's log of slow requests.",
         subcommands: &[
             Command {
@@ -41,6 +42,8 @@ pub(crate) const COMMANDS: &[Command] = &[
                 handling: Handling::ROUTINE,
                 tips: &["request_policy:all_nodes", "nondeterministic_output"],
                 arity: -2,
+                resuming: Some(Resuming::Alone),
+                is_in_0_1_1: true,
                 complexity: "O(entries)",
                 summary: "Returns the latest slow log entries.",
                 arguments: &[Argument::integer("count").optional()],
@@ -51,6 +54,8 @@ pub(crate) const COMMANDS: &[Command] = &[
                 name: "slowlog|len",
                 handling: Handling::ROUTINE,
                 tips: &["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"],
+                resuming: Some(Resuming::Alone),
+                is_in_0_1_1: true,
                 summary: "Counts the slow log entries.",
                 run: |client, _| Ok(Action::Reply(Frame::count(client.node.slow.entries_count()))),
                 ..SLOWLOG
@@ -58,6 +63,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             Command {
                 name: "slowlog|reset",
                 tips: ALL,
+                is_in_0_1_1: true,
                 summary: "Clears the slow log.",
                 run: |client, _| {
                     client.node.slow.clear_log();
@@ -68,6 +74,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             Command {
                 name: "slowlog|help",
                 flags: ANY_TIME,
+                is_in_0_1_1: true,
                 since: "6.2.0",
                 summary: "Returns this help text.",
                 run: help,
@@ -81,11 +88,14 @@ pub(crate) const COMMANDS: &[Command] = &[
         tips: &[],
         arity: -2,
         flags: Flags::empty(),
+        is_in_0_1_1: true,
         summary: "Inspects request latency on this node.",
         subcommands: &[
             Command {
                 name: "latency|latest",
                 handling: LATENCY.handling.union(Handling::ROUTINE),
+                resuming: Some(Resuming::Alone),
+                is_in_0_1_1: true,
                 summary: "Returns the latest and the worst sample of each event.",
                 run: latest,
                 ..LATENCY
@@ -94,6 +104,8 @@ pub(crate) const COMMANDS: &[Command] = &[
                 name: "latency|history",
                 handling: LATENCY.handling.union(Handling::ROUTINE),
                 arity: 3,
+                resuming: Some(Resuming::Alone),
+                is_in_0_1_1: true,
                 summary: "Returns the samples of an event: read, write or update.",
                 arguments: &[EVENT],
                 run: history,
@@ -103,6 +115,8 @@ pub(crate) const COMMANDS: &[Command] = &[
                 name: "latency|histogram",
                 handling: LATENCY.handling.union(Handling::ROUTINE),
                 arity: -2,
+                resuming: Some(Resuming::Alone),
+                is_in_0_1_1: true,
                 since: "7.0.0",
                 complexity: "O(commands)",
                 summary: "Returns a cumulative latency histogram, in microseconds, for the given commands or for all.",
@@ -114,6 +128,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                 name: "latency|reset",
                 tips: &["request_policy:all_nodes", "response_policy:agg_sum"],
                 arity: -2,
+                is_in_0_1_1: true,
                 summary: "Clears the samples of the given events, or of all, and returns how many events were reset.",
                 arguments: &[EVENT.optional_multiple()],
                 run: reset,
@@ -122,6 +137,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             Command {
                 name: "latency|doctor",
                 handling: LATENCY.handling.union(Handling::ROUTINE),
+                resuming: Some(Resuming::Alone),
+                is_in_0_1_1: true,
                 summary: "Explains which requests were slow, and what to check.",
                 run: |client, _| Ok(Action::Reply(Frame::verbatim(advice(&client.node)))),
                 ..LATENCY
@@ -130,6 +147,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                 name: "latency|help",
                 flags: ANY_TIME,
                 tips: &[],
+                is_in_0_1_1: true,
                 summary: "Returns this help text.",
                 run: help,
                 ..LATENCY

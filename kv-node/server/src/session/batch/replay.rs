@@ -18,11 +18,11 @@ use kv_store::Space;
 
 use super::Batch;
 use crate::clients::attachment::Ending;
-use crate::command::{Resuming, SessionAction};
+use crate::command::SessionAction;
 use crate::node::client::Client;
 use crate::planted::{self, Mistake};
 use crate::session::waiting::is_pop;
-use crate::spec::{Group, Handling, Request};
+use crate::spec::{Group, Handling, Request, Resuming};
 
 /// What the batches of such a client know of its earlier links, and of their own replies.
 #[derive(Default)]

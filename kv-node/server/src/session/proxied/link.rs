@@ -27,7 +27,6 @@ use super::state::{self, Sent};
 use super::token::Token;
 use crate::clients::attachment::{Attachment, Ending, Wait};
 use crate::clients::connections::Connection;
-use crate::command::Resuming;
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::options;
@@ -35,7 +34,7 @@ use crate::planted::{self, Mistake};
 use crate::session::batch::Replay;
 use crate::session::input::Received;
 use crate::session::outbox::{Outbox, Reply};
-use crate::spec::{Flags, Handling, Request};
+use crate::spec::{Flags, Handling, Request, Resuming};
 
 /// An idle or blocked client gets a new token this often, so that its floor and position stay
 /// recent.
@@ -170,9 +169,8 @@ impl Link {
 
         // Clients count on a subscription as soon as they have sent it, so neither it nor what they
         // usually send before it may wait.
-        let only_reads = |request: Request<'_>| {
-            request.has_flag(Flags::READONLY) || request.command.is_some_and(|command| command.name == "ping")
-        };
+        let only_reads =
+            |request: Request<'_>| request.has_flag(Flags::READONLY) || request.has_handling(Handling::CHANGES_NOTHING);
         Ok(resuming != Resuming::Setting && !received.requests.iter().all(|request| only_reads(request.get())))
     }
 

@@ -53,7 +53,7 @@ pub(super) struct Sent {
     watches: Vec<u8>,
 }
 
-/// The parts of the state that a [plain](command::Resuming::Plain) request can change.
+/// The parts of the state that a [plain](crate::spec::Resuming::Plain) request can change.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Summary {
     database: Space,
