@@ -203,7 +203,7 @@ pub(crate) struct Connection {
     pub(crate) lease: Mutex<Option<PopLease>>,
     pub(crate) recipient: Arc<Recipient>,
     /// Present if its client is behind a proxy.
-    pub(crate) attachment: Option<Box<Attachment>>,
+    pub(crate) attachment: Option<Arc<Attachment>>,
 }
 
 /// What a session is doing. Only the session itself writes it.

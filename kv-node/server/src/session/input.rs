@@ -36,6 +36,7 @@ const KEPT_BUFFER_BYTES_MAX: usize = 64 << 10;
 pub(super) const KEPT_REQUESTS_MAX: usize = 32;
 
 /// The requests that have arrived and have not been run, and the connection that they come from.
+/// For the client of a proxy, all methods that read need its `frames`.
 pub(super) struct Inbox<R> {
     input: R,
     buffer: BytesMut,
@@ -60,8 +61,6 @@ pub(super) struct Inbox<R> {
     queued_bytes: usize,
     reservation: Reservation,
     connection: Arc<Connection>,
-    /// Present if the input is in the frames of a proxy.
-    frames: Option<Box<Frames>>,
 }
 
 /// What an inbox does if it needs more than it can reserve.
@@ -76,7 +75,7 @@ enum Shortage {
 }
 
 impl<R: AsyncRead + Unpin> Inbox<R> {
-    pub(super) fn new(input: R, client: &Client, frames: Option<Box<Frames>>) -> Self {
+    pub(super) fn new(input: R, client: &Client) -> Self {
         let mut decoder = RequestDecoder::default();
         decoder.lock(client.needs_auth);
         Inbox {
@@ -96,18 +95,11 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
             queued_bytes: 0,
             reservation: Reservation::new(&client.node.buffers.reservations),
             connection: Arc::clone(&client.connection),
-            frames,
         }
     }
 
-    /// Only for the client of a proxy.
-    pub(super) fn frames(&mut self) -> &mut Frames {
-        self.frames.as_mut().expect("the client is attached")
-    }
-
     /// Waits for the next frames of a proxy. The requests in them are decoded later.
-    pub(super) fn poll_frames(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        let frames = self.frames.as_mut().expect("the client is attached");
+    pub(super) fn poll_frames(&mut self, frames: &mut Frames, context: &mut Context<'_>) -> Poll<()> {
         ready!(frames.poll_receive(&mut self.input, &mut self.buffer, context));
         self.report();
         Poll::Ready(())
@@ -193,28 +185,33 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
     /// Waits for one request, and queues it as a batch with the others that have arrived. After the
     /// end of the input it is never ready, and discards further input. For the client of a proxy,
     /// only [plain](Resuming::Plain) requests share a batch.
-    pub(super) fn poll_receive(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        self.poll_batch(context, Shortage::Wait)
+    pub(super) fn poll_receive(&mut self, frames: Option<&mut Frames>, context: &mut Context<'_>) -> Poll<()> {
+        self.poll_batch(frames, context, Shortage::Wait)
     }
 
     /// Like [`Inbox::poll_receive`], for a caller that must see the end of a pipeline. It waits for
     /// no reservation, so the caller has to limit the bytes.
-    pub(super) fn poll_ahead(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        self.poll_batch(context, Shortage::Overdraw)
+    pub(super) fn poll_ahead(&mut self, frames: Option<&mut Frames>, context: &mut Context<'_>) -> Poll<()> {
+        self.poll_batch(frames, context, Shortage::Overdraw)
     }
 
-    fn poll_batch(&mut self, context: &mut Context<'_>, shortage: Shortage) -> Poll<()> {
+    fn poll_batch(
+        &mut self,
+        mut frames: Option<&mut Frames>,
+        context: &mut Context<'_>,
+        shortage: Shortage,
+    ) -> Poll<()> {
         if self.has_ended {
             return poll_discard(&mut self.input, context);
         }
-        let mut next = ready!(self.poll_request(context, shortage));
+        let mut next = ready!(self.poll_request(frames.as_deref_mut(), context, shortage));
         let mut count_max = if self.is_locked { 1 } else { BATCH_REQUESTS_MAX };
         let mut received = Received { requests: mem::take(&mut self.spare), ..Received::default() };
         loop {
             match next {
                 Ok(Ok(args)) => {
                     let request = OwnedRequest::new(self.catalog, args);
-                    if self.frames.is_some() && Resuming::of(request.get()) != Resuming::Plain {
+                    if frames.is_some() && Resuming::of(request.get()) != Resuming::Plain {
                         count_max = 1;
                         if !received.requests.is_empty() {
                             self.complete(mem::take(&mut received));
@@ -225,13 +222,15 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
                 Ok(Err(oversized)) => received.oversized = Some(oversized),
                 Err(error) => received.end = Some(error),
             }
-            if let Some(frames) = &self.frames {
+            if let Some(frames) = &frames {
                 received.ends.push(frames.offset);
             }
             if received.is_cut() || received.requests.len() >= count_max || received.bytes >= BATCH_BYTES_MAX {
                 break;
             }
-            let Poll::Ready(arrived) = self.poll_request(context, Shortage::EndBatch) else { break };
+            let Poll::Ready(arrived) = self.poll_request(frames.as_deref_mut(), context, Shortage::EndBatch) else {
+                break;
+            };
             next = arrived;
         }
         self.complete(received);
@@ -248,7 +247,7 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
 
     /// Waits for the next request, without queueing it. `None` if there is no valid one.
     pub(super) async fn next_request(&mut self) -> Option<Vec<Bytes>> {
-        poll_fn(|context| self.poll_request(context, Shortage::Wait)).await.ok()?.ok()
+        poll_fn(|context| self.poll_request(None, context, Shortage::Wait)).await.ok()?.ok()
     }
 
     /// The connection. All requests are dropped.
@@ -259,6 +258,7 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
     /// A client may disconnect in the middle of a request. That is no protocol error.
     fn poll_request(
         &mut self,
+        mut frames: Option<&mut Frames>,
         context: &mut Context<'_>,
         shortage: Shortage,
     ) -> Poll<Result<Result<Vec<Bytes>, Oversized>, RequestError>> {
@@ -269,7 +269,7 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
                 let request = self.decoder.decode_or_skip(&mut self.buffer)?;
                 let taken_bytes = before - self.buffer.len();
                 self.wire_bytes += if is_skipping { 0 } else { taken_bytes };
-                if let Some(frames) = &mut self.frames {
+                if let Some(frames) = &mut frames {
                     frames.offset += taken_bytes as u64;
                 }
                 if taken_bytes > KEPT_BUFFER_BYTES_MAX && taken_bytes > self.buffer.len() {
@@ -282,9 +282,9 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
                 }
             }
 
-            ready!(self.poll_room(context, shortage));
+            ready!(self.poll_room(frames.as_deref_mut(), context, shortage));
             let before = self.buffer.len();
-            let has_ended = match &mut self.frames {
+            let has_ended = match &mut frames {
                 Some(frames) if frames.has_ended() => true,
                 Some(frames) => {
                     frames.ask_for_more();
@@ -315,7 +315,12 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
     }
 
     /// Waits until more may be read, and makes room for it in the buffer.
-    fn poll_room(&mut self, context: &mut Context<'_>, shortage: Shortage) -> Poll<()> {
+    fn poll_room(
+        &mut self,
+        mut frames: Option<&mut Frames>,
+        context: &mut Context<'_>,
+        shortage: Shortage,
+    ) -> Poll<()> {
         let needed_bytes = self.needed_bytes();
         if !self.reservation.covers(needed_bytes) {
             match shortage {
@@ -326,7 +331,7 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
                     self.decoder.reserve_ahead(&mut self.buffer);
                     return Poll::Ready(());
                 }
-                Shortage::Wait => ready!(self.poll_turn(needed_bytes, context)),
+                Shortage::Wait => ready!(self.poll_turn(frames.as_deref_mut(), needed_bytes, context)),
                 Shortage::Overdraw => self.reservation.overdraw(needed_bytes),
             }
         }
@@ -334,7 +339,7 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
         // All at once, because a buffer that doubles leaves as much again behind it. The last frame
         // of a proxy may reach beyond the argument.
         let missing_bytes = self.missing_bytes();
-        self.buffer.reserve(missing_bytes + if self.frames.is_some() { missing_bytes / 16 } else { 0 });
+        self.buffer.reserve(missing_bytes + if frames.is_some() { missing_bytes / 16 } else { 0 });
         Poll::Ready(())
     }
 
@@ -349,17 +354,16 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
     }
 
     #[cold]
-    fn poll_turn(&mut self, needed_bytes: usize, context: &mut Context<'_>) -> Poll<()> {
+    fn poll_turn(&mut self, frames: Option<&mut Frames>, needed_bytes: usize, context: &mut Context<'_>) -> Poll<()> {
         let turn = self.reservation.poll_grow(needed_bytes, context);
         // The wait is the node's, so it must not run into the client's idle timeout.
         self.connection.activity.awaits_turn.store(turn.is_pending(), Relaxed);
         self.connection.is_active_at(Instant::now());
 
         // The element of a pop would return if its acknowledgment waited too.
-        while turn.is_pending()
-            && self.frames.as_ref().is_some_and(|frames| frames.has_leases() && !frames.has_ended())
-            && self.poll_frames(context).is_ready()
-        {}
+        if let Some(frames) = frames.filter(|_| turn.is_pending()) {
+            while frames.has_leases() && !frames.has_ended() && self.poll_frames(frames, context).is_ready() {}
+        }
         turn
     }
 

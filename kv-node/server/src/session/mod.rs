@@ -23,7 +23,6 @@
 //! wake it through one [signal](crate::clients::signal), and rare waits are boxed futures.
 
 mod admission;
-mod attached;
 mod audit;
 mod batch;
 mod fence;
@@ -53,9 +52,10 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
+use crate::clients::attachment::Ending;
 use crate::command::{Peer, listening_check, may_listen, next_message, permitted_message};
 use crate::node::client::Client;
-use batch::{Batch, Next, Record, Replay};
+use batch::{Batch, Next, Record};
 use fence::Fence;
 use input::{KEPT_REQUESTS_MAX, Received};
 use outbox::{Bound, Reply};
@@ -65,6 +65,7 @@ pub use proxied::read_token_and_item;
 use socket::{Event, Interest, Mail, Socket};
 #[cfg_attr(not(feature = "testing"), expect(unreachable_pub, reason = "the simulation implements it"))]
 pub use stream::ClientStream;
+use stream::Half;
 
 /// Most bytes of a client's requests that wait while the replies of all clients together are above
 /// their limit, or behind a request that waits.
@@ -84,8 +85,8 @@ pub(crate) async fn serve<S: ClientStream>(stream: S, client: Client, stop: Canc
     let node = Arc::clone(&client.node);
     client.connection.mailbox.limit_by(&node.options.message_limit);
     let listed = node.connections.add(Arc::clone(&client.connection));
-    let socket = Socket::new(stream, &client);
-    let attaching = run_session(Session { socket, client, refusal: None, replay: None }, &stop).await;
+    let socket = Socket::new(Half::new(stream), &client, None);
+    let attaching = run_session(Session { socket, client, refusal: None }, &stop).await;
     drop(listed);
 
     if let Some(attaching) = attaching {
@@ -139,23 +140,21 @@ struct Session<S> {
     socket: Socket<S>,
     /// The reply to the writes of so many of the waiting batches: see [`fence`].
     refusal: Option<(Frame, usize)>,
-    /// Present between the batches of a proxy's client.
-    replay: Option<Box<Replay>>,
 }
 
 impl<S: ClientStream> Session<S> {
     async fn serve(mut self) -> Option<Box<Attaching<S>>> {
         // A proxy sends no input before it has a token.
-        if self.socket.link.is_some() {
+        if self.socket.proxied.is_some() {
             self.socket.put([]).ok()?;
         }
 
         let end = if self.is_refused().await { End::Disconnected } else { self.run().await };
-        if self.socket.link.is_some() && matches!(end, End::Now | End::Overrun(_) | End::Denied) {
+        if self.socket.proxied.is_some() && matches!(end, End::Now | End::Overrun(_) | End::Denied) {
             // Its proxy may not get the last frame, and must not resume it unless the link has
             // broken.
             self.client.connection.signal.stop();
-            self.end_attached(&end);
+            self.end_link(&end);
         }
         match end {
             End::Now => {}
@@ -276,17 +275,21 @@ impl<S: ClientStream> Session<S> {
             self.client.connection.recipient.go_on();
         }
 
-        if self.begin_attached(received)? {
+        if let Some(proxied) = &mut self.socket.proxied
+            && proxied.begin_batch(received, &self.client, &mut self.socket.outbox)?
+        {
             Box::pin(self.socket.await_acknowledgment()).await?;
         }
 
         let inherited = self.refusal.take();
-        let is_resumable = self.socket.link.as_ref().is_some_and(|link| link.is_resumable());
+        let is_resumable = self.socket.proxied.as_ref().is_some_and(|proxied| proxied.link.is_resumable());
         let fence = Fence::new(inherited.as_ref().map(|(refusal, _)| refusal.clone()), is_resumable);
-        let mut batch = Batch::new(&received.requests, &self.client, fence, records, self.replay.take());
+        let replay = self.socket.proxied.as_mut().map(|proxied| proxied.replay.lend());
+        let mut batch = Batch::new(&received.requests, &self.client, fence, records, replay);
         self.socket.sender.note_wait(received.waited);
         if self.socket.sender.is_in_doubt(batch.began) {
-            Box::pin(self.socket.sender.resolve(&self.client.node, received, &mut self.socket.inbox)).await;
+            let sender = Arc::clone(&self.socket.sender);
+            Box::pin(sender.resolve(&self.client.node, received, &mut self.socket)).await;
         }
 
         let mut next = self.run_batch(&mut batch, false).await?;
@@ -307,11 +310,12 @@ impl<S: ClientStream> Session<S> {
             Next::Switch(peer, position) => Err(End::Switch(peer, received.requests[position].get().args.into())),
             Next::Requests | Next::Wait => Ok(()),
         };
-        let put = match self.socket.link {
+        let put = match &mut self.socket.proxied {
             None => self.put(&mut batch),
-            Some(_) => self.put_last(&mut batch, received, next).await,
+            Some(proxied) => {
+                proxied.put_last(&mut batch, received, next, &mut self.client, &mut self.socket.outbox).await
+            }
         };
-        self.replay = batch.replay.take();
         let mut result = put.and(after);
         if result.is_ok() && received.is_cut() {
             result = Box::pin(self.answer_rest(received)).await;
@@ -327,8 +331,8 @@ impl<S: ClientStream> Session<S> {
 
         match &received.end {
             Some(error @ RequestError::Protocol(_)) => {
-                if let Some(link) = &mut self.socket.link {
-                    link.forbid_resuming();
+                if let Some(proxied) = &mut self.socket.proxied {
+                    proxied.link.forbid_resuming();
                 }
                 self.socket.put([Reply::unasked(Frame::error(format!("ERR {error}")), self.client.protocol)])?;
                 Err(End::Disconnected)
@@ -336,8 +340,8 @@ impl<S: ClientStream> Session<S> {
             Some(RequestError::Connection(_)) => Err(End::Answered),
             None => {
                 let reply = received.oversized.as_ref().and_then(|oversized| self.refuse(oversized));
-                if let Some((link, end_offset)) = self.socket.link.as_mut().zip(received.ends.last()) {
-                    link.answer_oversized(*end_offset, &mut self.client);
+                if let Some((proxied, end_offset)) = self.socket.proxied.as_mut().zip(received.ends.last()) {
+                    proxied.link.answer_oversized(*end_offset, &mut self.client);
                 }
                 Ok(self.socket.put(reply)?)
             }
@@ -372,7 +376,10 @@ impl<S: ClientStream> Session<S> {
 
     /// Sends the replies of a batch that has stopped, and runs it up to its next wait.
     async fn resume(&mut self, batch: &mut Batch<'_>) -> Result<Next, End> {
-        if self.socket.link.is_some() { self.put_part(batch) } else { self.put(batch) }?;
+        match &mut self.socket.proxied {
+            None => self.put(batch)?,
+            Some(proxied) => proxied.put_part(batch, &self.client, &mut self.socket.outbox)?,
+        }
         batch.permit = None;
         if let Some(replay) = &mut batch.replay {
             Box::pin(self.socket.await_acknowledgment()).await?;
@@ -528,11 +535,12 @@ impl<S: ClientStream> Session<S> {
     async fn fence_pipeline(&mut self, refusal: Frame) {
         let started = Instant::now();
         let bytes_max = self.client.node.options.unread_bytes_max / 4;
-        let inbox = &mut self.socket.inbox;
-        while !inbox.has_ended() && !inbox.is_locked() {
-            if timeout(PIPELINE_PAUSE, poll_fn(|context| inbox.poll_ahead(context))).await.is_err() {
+        let socket = &mut self.socket;
+        while !socket.inbox.has_ended() && !socket.inbox.is_locked() {
+            if timeout(PIPELINE_PAUSE, poll_fn(|context| socket.poll_ahead(context))).await.is_err() {
                 break;
             }
+            let inbox = &mut socket.inbox;
             if (inbox.bytes() > bytes_max || started.elapsed() > PIPELINE_TIME_MAX) && !inbox.has_ended() {
                 inbox.end();
             }
@@ -548,13 +556,23 @@ impl<S: ClientStream> Session<S> {
         self.refusal = (count > 0).then_some((refusal, count));
     }
 
+    /// Puts the frame that ends the link, if it has one. A node that stops only closes the link.
+    fn end_link(&mut self, end: &End) {
+        let Socket { proxied: Some(proxied), inbox, outbox, .. } = &mut self.socket else { return };
+        if matches!(end, End::Answered) && !inbox.has_ended() && self.client.node.is_stopping.load(Relaxed) {
+            proxied.link.attachment().end_with(Ending::Move);
+        }
+        // The proxy may be gone; ignore the error.
+        let _ = outbox.put(proxied.link.last_frame());
+    }
+
     /// Sends the waiting replies. Then it closes the connection, or goes on with another protocol.
     async fn leave(mut self, end: End) -> Option<Box<Attaching<S>>> {
-        self.end_attached(&end);
+        self.end_link(&end);
         let Session { client, mut socket, .. } = self;
         let End::Switch(peer, request) = end else {
             // A proxy may send acknowledgments at any time.
-            let lingers = matches!(end, End::Disconnected) || socket.link.is_some();
+            let lingers = matches!(end, End::Disconnected) || socket.proxied.is_some();
             socket.close(lingers, &client.node.counters.sent_bytes).await;
             return None;
         };

@@ -21,12 +21,12 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use kv_repl::Caller;
-use tokio::io::AsyncRead;
 use tokio::time::sleep;
 
 use super::PIPELINE_PAUSE;
 use super::input::{Inbox, READ_BUFFER_BYTES, Received};
-use super::stream::Observed;
+use super::socket::Socket;
+use super::stream::{ClientStream, Observed};
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::replication::stalls::{STALL_TIME_MIN, Stalls};
@@ -88,19 +88,19 @@ impl Sender {
     }
 
     /// Decides about a client in doubt, before the `received` requests run.
-    pub(super) async fn resolve(&self, node: &Node, received: &Received, inbox: &mut Inbox<impl AsyncRead + Unpin>) {
+    pub(super) async fn resolve(&self, node: &Node, received: &Received, socket: &mut Socket<impl ClientStream>) {
         let now = Instant::now();
         node.replication.end_stall_if_working(now);
 
         if self.stalls.has_stalled_within(DOUBT_TIME, now) {
             // What follows a login cannot be read before it has succeeded.
-            if self.has_given_up(now) || inbox.is_locked() {
+            if self.has_given_up(now) || socket.inbox.is_locked() {
                 return;
             }
-            if received.held_bytes() >= READ_BUFFER_BYTES || inbox.is_within_request() {
-                read_ahead(inbox, node.options.unread_bytes_max / 8).await;
+            if received.held_bytes() >= READ_BUFFER_BYTES || socket.inbox.is_within_request() {
+                read_ahead(socket, node.options.unread_bytes_max / 8).await;
             }
-            if inbox.has_ended() || self.has_given_up(now) {
+            if socket.inbox.has_ended() || self.has_given_up(now) {
                 self.has_given_up.store(true, Relaxed);
             }
         }
@@ -110,17 +110,17 @@ impl Sender {
 
 /// Reads the rest of a pipeline. If that did not fit into the socket, the client's machine still
 /// holds it, and the end of the input behind it.
-async fn read_ahead(inbox: &mut Inbox<impl AsyncRead + Unpin>, bytes_max: usize) {
+async fn read_ahead(socket: &mut Socket<impl ClientStream>, bytes_max: usize) {
     let wants_more = |inbox: &Inbox<_>| !inbox.has_ended() && inbox.bytes() < bytes_max;
     for _ in 0..READ_AHEAD_ROUNDS_MAX {
-        if !wants_more(inbox) {
+        if !wants_more(&socket.inbox) {
             return;
         }
         sleep(PIPELINE_PAUSE).await;
 
-        let count = inbox.batches_count();
-        while wants_more(inbox) && poll_fn(|context| inbox.poll_ahead(context)).now_or_never().is_some() {}
-        if inbox.batches_count() == count && !inbox.is_within_request() {
+        let count = socket.inbox.batches_count();
+        while wants_more(&socket.inbox) && poll_fn(|context| socket.poll_ahead(context)).now_or_never().is_some() {}
+        if socket.inbox.batches_count() == count && !socket.inbox.is_within_request() {
             return;
         }
     }

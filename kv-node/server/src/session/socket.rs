@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::task::Poll;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use kv_node_resp::Protocol;
@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use super::input::{Inbox, poll_discard};
 use super::outbox::{Outbox, Reply};
-use super::proxied::{Following, Frames, Link};
+use super::proxied::{Following, Proxied};
 use super::sender::Sender;
 use super::stream::{ClientStream, Half};
 use crate::clients::connections::Connection;
@@ -32,8 +32,8 @@ pub(super) struct Socket<S> {
     pub(super) inbox: Inbox<Half<S>>,
     pub(super) outbox: Outbox<Half<S>>,
     pub(super) sender: Arc<Sender>,
-    /// Present if the client is behind a proxy. Its replies must then go through this.
-    pub(super) link: Option<Box<Link>>,
+    /// Present if the client is behind a proxy.
+    pub(super) proxied: Option<Box<Proxied>>,
     /// The source that is polled first. They take turns, so that none can starve another.
     turn: Source,
 }
@@ -95,31 +95,21 @@ impl Source {
 }
 
 impl<S: ClientStream> Socket<S> {
-    pub(super) fn new(stream: S, client: &Client) -> Self {
-        Socket::of(Half::new(stream), client, None)
-    }
-
-    /// The socket of a proxy's client.
-    pub(super) fn of_link(stream: Half<S>, client: &Client, link: Link) -> Self {
-        Socket::of(stream, client, Some(Box::new(link)))
-    }
-
-    fn of(stream: Half<S>, client: &Client, link: Option<Box<Link>>) -> Self {
+    pub(super) fn new(stream: Half<S>, client: &Client, proxied: Option<Box<Proxied>>) -> Self {
         let (input, output, observed) = stream.split();
-        let frames = link.as_ref().map(|link| Box::new(Frames::new(Arc::clone(&client.connection), link.offset())));
         Socket {
             connection: Arc::clone(&client.connection),
-            inbox: Inbox::new(input, client, frames),
+            inbox: Inbox::new(input, client),
             outbox: Outbox::new(output, client),
             sender: Arc::new(Sender::new(observed, client)),
-            link,
+            proxied,
             turn: Source::Output,
         }
     }
 
     /// Waits for the next event. Cancel safe.
     pub(super) async fn event(&mut self, interest: Interest) -> Event {
-        let Socket { connection, inbox, outbox, link, turn, .. } = self;
+        let Socket { connection, inbox, outbox, proxied, turn, .. } = self;
         // Replies rarely wait, so the timers for that are in a box.
         let mut sending = if outbox.is_empty() { None } else { Some(Box::pin(send(outbox, interest.standstill))) };
         let mut mail = pin!(mail(connection, interest.mail));
@@ -131,10 +121,16 @@ impl<S: ClientStream> Socket<S> {
                     (Source::Signal, _) if interest.stop && connection.signal.is_stopped() => {
                         Poll::Ready(Event::Stopped)
                     }
-                    (Source::Input, _) if interest.requests => inbox.poll_receive(context).map(|()| Event::Received),
+                    (Source::Input, _) if interest.requests => {
+                        let frames = proxied.as_mut().map(|proxied| &mut proxied.frames);
+                        inbox.poll_receive(frames, context).map(|()| Event::Received)
+                    }
                     // Only the frames show whether the client of a slow batch has left.
-                    (Source::Input, _) if link.as_ref().is_some_and(|link| link.is_batch_slow()) => {
-                        while !inbox.frames().has_ended() && inbox.poll_frames(context).is_ready() {}
+                    (Source::Input, _)
+                        if let Some(Proxied { frames, link, .. }) = proxied.as_deref_mut()
+                            && link.is_batch_slow() =>
+                    {
+                        while !frames.has_ended() && inbox.poll_frames(frames, context).is_ready() {}
                         Poll::Pending
                     }
                     _ => Poll::Pending,
@@ -145,17 +141,17 @@ impl<S: ClientStream> Socket<S> {
                 }
             }
             // `None` says that a link needs a new token.
-            match link {
-                Some(link) if sending.is_none() => link.poll_refresh(context).map(|()| None),
+            match proxied {
+                Some(proxied) if sending.is_none() => proxied.link.poll_refresh(context).map(|()| None),
                 _ => Poll::Pending,
             }
         })
         .await;
         drop(sending);
 
-        let event = event.unwrap_or_else(|| match link.as_mut().expect("it was due").refresh(outbox) {
-            Ok(()) => Event::Sent,
-            Err(_) => Event::Broken,
+        let event = event.unwrap_or_else(|| match proxied.as_mut().map(|proxied| proxied.link.refresh(outbox)) {
+            Some(Err(_)) => Event::Broken,
+            _ => Event::Sent,
         });
         if event == Event::Broken {
             connection.move_at_once();
@@ -163,16 +159,17 @@ impl<S: ClientStream> Socket<S> {
         event
     }
 
-    /// Whether the proxy has all replies that the next write must wait for.
-    pub(super) fn is_acknowledged(&mut self) -> bool {
-        self.link.as_ref().is_none_or(|link| self.inbox.frames().has_acknowledged(link.awaited_count()))
+    /// See [`Inbox::poll_ahead`].
+    pub(super) fn poll_ahead(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        self.inbox.poll_ahead(self.proxied.as_mut().map(|proxied| &mut proxied.frames), context)
     }
 
-    /// Waits until it has.
+    /// Waits until the client's proxy, if it has one, has all replies that a write must wait for.
     pub(super) async fn await_acknowledgment(&mut self) -> std::io::Result<()> {
-        while !self.is_acknowledged() {
+        let Some(proxied) = &mut self.proxied else { return Ok(()) };
+        while !proxied.is_acknowledged() {
             let sent = tokio::select! {
-                () = poll_fn(|context| self.inbox.poll_frames(context)) => continue,
+                () = poll_fn(|context| self.inbox.poll_frames(&mut proxied.frames, context)) => continue,
                 sent = self.outbox.send_some(), if !self.outbox.is_empty() => sent,
             };
             sent.inspect_err(|_| _ = self.connection.move_at_once())?;
@@ -182,27 +179,27 @@ impl<S: ClientStream> Socket<S> {
 
     /// Sends or queues frames that answer no request of a batch.
     pub(super) fn put(&mut self, replies: impl IntoIterator<Item = Reply>) -> std::io::Result<()> {
-        match &mut self.link {
+        match &mut self.proxied {
             None => self.outbox.put(replies),
-            Some(link) => link.put(&mut self.outbox, replies, Following::Replies),
+            Some(proxied) => proxied.link.put(&mut self.outbox, replies, Following::Replies),
         }
     }
 
     /// Takes the letters that may be sent.
     pub(super) fn letters(&mut self, protocol: Protocol) -> Vec<Reply> {
         let unasked = |frame| Reply::unasked(frame, protocol);
-        match &mut self.link {
+        match &mut self.proxied {
             None => self.connection.mailbox.take(protocol).map(unasked).collect(),
-            Some(link) => link.take_some_letters(protocol).into_iter().map(unasked).collect(),
+            Some(proxied) => proxied.link.take_some_letters(protocol).into_iter().map(unasked).collect(),
         }
     }
 
     pub(super) fn send_letters(&mut self, protocol: Protocol) -> std::io::Result<()> {
         let letters = self.letters(protocol);
         self.outbox.reserve(letters.iter());
-        match &mut self.link {
+        match &mut self.proxied {
             None => self.outbox.put(letters),
-            Some(link) => link.put_letters(&mut self.outbox, letters),
+            Some(proxied) => proxied.link.put_letters(&mut self.outbox, letters),
         }
     }
 
@@ -274,7 +271,7 @@ mod tests {
     async fn sources_that_are_always_ready_take_turns() {
         let client = Client::new(1, node(Arc::new(TestBackend::new()), NodeOptions::default()));
         let (mut near, far) = tokio::io::duplex(1024);
-        let mut socket = Socket::new(far, &client);
+        let mut socket = Socket::new(Half::new(far), &client, None);
         client.node.connections.post(&client.connection, &Letter::new(Vec::new()));
         client.connection.signal.stop();
         for _ in 0..3 {

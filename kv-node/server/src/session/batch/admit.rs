@@ -135,7 +135,7 @@ impl Batch<'_> {
         let started = (client.transaction.is_none() && !uses_data).then(Instant::now);
 
         let position = self.records.len();
-        let known = self.replay.is_some().then(|| self.recall(client, position, request));
+        let known = self.replay.as_mut().map(|replay| replay.recall(client, position, request));
         self.records.push(Record::new(Reply::unasked(Frame::Null, client.protocol), client.database));
         let record = &mut self.records[position];
         let audited = Audited::of(client, request);

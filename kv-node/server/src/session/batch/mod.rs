@@ -102,8 +102,8 @@ pub(super) struct Batch<'a> {
     wait: Option<Wait>,
     pub(super) began: Instant,
     pub(super) fence: Fence,
-    /// Present if the client is behind a proxy. The session keeps it between two batches.
-    pub(super) replay: Option<Box<Replay>>,
+    /// Present if the client is behind a proxy.
+    pub(super) replay: Option<Replay>,
 
     /// The memory of the replies that are not ready, as far as it is not shared with the store.
     copied_bytes: usize,
@@ -138,11 +138,8 @@ impl<'a> Batch<'a> {
         client: &Client,
         fence: Fence,
         records: &'a mut Vec<Record>,
-        mut replay: Option<Box<Replay>>,
+        replay: Option<Replay>,
     ) -> Self {
-        if let Some(replay) = &mut replay {
-            replay.begin_batch();
-        }
         let began = Instant::now();
         client.connection.is_active_at(began);
         client.node.counters.commands.fetch_add(requests.len() as u64, Relaxed);

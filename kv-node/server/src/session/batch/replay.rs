@@ -11,22 +11,23 @@
 //! | any other | is taken | is sent |
 
 use std::collections::BTreeMap;
+use std::mem;
 use std::sync::Arc;
 
 use kv_node_resp::Frame;
 use kv_store::Space;
 
-use super::Batch;
-use crate::clients::attachment::Ending;
+use super::{Batch, Record};
+use crate::clients::attachment::{Attachment, Ending};
 use crate::command::SessionAction;
 use crate::node::client::Client;
 use crate::planted::{self, Mistake};
 use crate::session::waiting::is_pop;
-use crate::spec::{Group, Handling, Request, Resuming};
+use crate::spec::{Group, Handling, OwnedRequest, Request, Resuming};
 
 /// What the batches of such a client know of its earlier links, and of their own replies.
-#[derive(Default)]
 pub(in crate::session) struct Replay {
+    attachment: Arc<Attachment>,
     /// The requests before this number have been answered.
     answered: u64,
     /// Whether the client then knew that its open transaction will be discarded.
@@ -50,12 +51,13 @@ pub(super) enum Known {
 
 impl Replay {
     pub(in crate::session) fn new(
+        attachment: Arc<Attachment>,
         answered: u64,
         is_refused: bool,
         database: Space,
         replies: BTreeMap<u64, Frame>,
     ) -> Replay {
-        Replay { answered, is_refused, database, replies, ..Replay::default() }
+        Replay { attachment, answered, is_refused, database, replies, opened_at: None, has_unacknowledged: false }
     }
 
     /// Whether a receipt has a reply that no batch has handled yet.
@@ -67,9 +69,10 @@ impl Replay {
         self.opened_at
     }
 
-    pub(super) fn begin_batch(&mut self) {
-        self.opened_at = None;
-        self.has_unacknowledged = false;
+    /// Hands what it knows to a new batch, which gives it back at its end.
+    pub(in crate::session) fn lend(&mut self) -> Replay {
+        let replies = mem::take(&mut self.replies);
+        Replay::new(Arc::clone(&self.attachment), self.answered, self.is_refused, self.database, replies)
     }
 
     /// The proxy has all replies of the batch so far.
@@ -85,21 +88,23 @@ impl Replay {
     pub(super) fn must_send_first(&self) -> bool {
         self.has_unacknowledged && !planted::is(Mistake::WriteBeforeAcknowledgment)
     }
-}
 
-impl Batch<'_> {
+    /// The number of the request at this position of the present batch.
+    fn number(&self, position: usize) -> u64 {
+        self.attachment.first_request() + position as u64
+    }
+
     /// Call this before the request at `position` is handled.
     pub(super) fn recall(&mut self, client: &mut Client, position: usize, request: Request<'_>) -> Known {
-        let (Some(replay), Some(attachment)) = (&mut self.replay, client.attachment()) else { return Known::Nothing };
         if client.transaction.is_none() && request.command.is_some_and(|command| command.name == "multi") {
-            replay.opened_at = Some(position);
+            self.opened_at = Some(position);
         }
 
-        let number = attachment.first_request() + position as u64;
-        if number < replay.answered {
+        let number = self.number(position);
+        if number < self.answered {
             return Known::Answered;
         }
-        match replay.replies.remove(&number) {
+        match self.replies.remove(&number) {
             Some(reply) if is_pop(request) && Resuming::is_empty_attempt(&reply) => Known::Nothing,
             Some(reply) => {
                 // A transaction that was executed has changed its own watched keys.
@@ -112,37 +117,57 @@ impl Batch<'_> {
         }
     }
 
-    /// Call this after it is handled. Returns the action that is left of it.
+    /// Why the last of these records contradicts the receipts behind it, if it does.
+    fn contradiction(
+        &self,
+        client: &Client,
+        known: &Known,
+        records: &[Record],
+        requests: &[OwnedRequest],
+    ) -> Option<&'static str> {
+        let (record, earlier) = records.split_last().filter(|_| self.has_replies())?;
+        // A receipt has the replies to all steps before it, so this request had none then.
+        if matches!(known, Known::Nothing) && record.step.is_some() {
+            return Some("a request that was refused before a write is accepted now");
+        }
+
+        // If its `EXEC` has a receipt, this command was queued then. An error would tell the client
+        // that the transaction has not run.
+        let is_refused = client.transaction.as_ref().is_some_and(|open| open.is_refused)
+            && matches!(record.reply.frame, Frame::Error(_));
+        let is_exec = |position: &usize| requests[*position].get().has_handling(Handling::RUNS_QUEUED);
+        let may_have_run = || {
+            let exec_at = (earlier.len()..requests.len()).find(is_exec);
+            exec_at.is_none_or(|position| self.replies.contains_key(&self.number(position)))
+        };
+        (is_refused && may_have_run()).then_some("a command of a transaction that may have run is refused now")
+    }
+}
+
+impl Batch<'_> {
+    /// Call this after the last request is handled. Returns the action that is left of it.
     pub(super) fn replay(
         &mut self,
         client: &mut Client,
         known: Known,
         action: Option<SessionAction>,
     ) -> Option<SessionAction> {
+        let Some(replay) = &mut self.replay else { return action };
         let position = self.records.len() - 1;
-        if self.refuses_executed_transaction(client, position) {
-            let reason = "a command of a transaction that may have run is refused now";
-            client.attachment().expect("the client is attached").end_with(Ending::Unsure(reason));
+        if let Some(reason) = replay.contradiction(client, &known, self.records, self.requests) {
+            replay.attachment.end_with(Ending::Unsure(reason));
             self.fence.close_at(position);
             return None;
         }
 
         let record = &mut self.records[position];
-        let replay = self.replay.as_mut().expect("the client is attached");
-        let connection = Arc::clone(&client.connection);
-        let attachment = connection.attachment.as_ref().expect("the client is attached");
-
         match known {
-            Known::Nothing if record.step.is_none() || !replay.has_replies() => return action,
-            Known::Nothing => {
-                attachment.end_with(Ending::Unsure("a request that was refused before a write is accepted now"));
-                self.fence.close_at(position);
-            }
+            Known::Nothing => return action,
             Known::Answered => {
                 record.is_wanted = false;
                 record.executed = None;
                 record.end_with(Frame::Null);
-                if attachment.first_request() + position as u64 + 1 == replay.answered {
+                if replay.number(position) + 1 == replay.answered {
                     client.database = replay.database;
                     if let Some(open) = &mut client.transaction {
                         open.is_refused |= replay.is_refused;
@@ -155,7 +180,8 @@ impl Batch<'_> {
                 drop(action);
                 let request = self.requests[position].get();
                 if is_pop(request) && request.command.is_some_and(|command| command.group != Group::Stream) {
-                    *connection.lease.lock() = client.node.parking.lease(client.login.user.clone(), &connection);
+                    let connection = &client.connection;
+                    *connection.lease.lock() = client.node.parking.lease(client.login.user.clone(), connection);
                 }
                 // Its values may have changed since, and nothing has told the client.
                 if let Some(tracking) = &mut client.tracking {
@@ -168,21 +194,5 @@ impl Batch<'_> {
             }
         }
         None
-    }
-
-    /// Whether the request at `position` has just been refused within a transaction whose `EXEC`
-    /// may have a receipt. It was queued then, so the permissions have changed. Its error would
-    /// tell the client that the transaction has not run.
-    fn refuses_executed_transaction(&self, client: &Client, position: usize) -> bool {
-        let (Some(replay), Some(attachment)) = (&self.replay, client.attachment()) else { return false };
-        let is_refused = client.transaction.as_ref().is_some_and(|open| open.is_refused)
-            && matches!(self.records[position].reply.frame, Frame::Error(_));
-        if !is_refused || !replay.has_replies() {
-            return false;
-        }
-
-        let is_exec = |at: &usize| self.requests[*at].get().has_handling(Handling::RUNS_QUEUED);
-        let exec_at = (position..self.requests.len()).find(is_exec);
-        exec_at.is_none_or(|at| replay.replies.contains_key(&(attachment.first_request() + at as u64)))
     }
 }

@@ -16,9 +16,10 @@ use bytes::{Buf, BytesMut};
 use kv_node_proxy::frame::{ClientHello, Malformed, ToNode, ToProxy};
 use kv_node_resp::Frame;
 use kv_repl::{Replica, Role};
-use kv_store::{Store, Term};
+use kv_store::{Space, Store, Term};
 use tokio::io::AsyncReadExt;
 use tokio::time::{Instant, sleep, timeout};
+use tracing::debug;
 
 use super::discovery::refusal_of_proxies;
 use super::link::Link;
@@ -75,10 +76,11 @@ pub(super) async fn attach<'a, S: ClientStream>(
 ) -> Option<Attached<'a>> {
     let attached = timeout(ATTACH_TIME_MAX, try_attach(node, stream, first, hello)).await.unwrap_or(Err(Refusal::Move));
     let answer = match &attached {
-        Ok(attached) => ToProxy::Attached(attached.client.attachment().expect("it is attached").term.get()),
+        Ok(attached) => ToProxy::Attached(attached.link.attachment().term.get()),
         Err(Refusal::Move) => ToProxy::Move,
         Err(Refusal::Close(reason)) => ToProxy::Close(reason),
     };
+    debug!(attempt = hello.attempt, resumes = hello.resumes, ?answer, "a proxy has asked for a link");
     send(stream, answer).await.ok().and(attached.ok())
 }
 
@@ -101,21 +103,22 @@ async fn try_attach<'a, S: ClientStream>(
         }
     }
 
-    let attachment = Attachment::new(hello, term);
+    let attachment = Arc::new(Attachment::new(hello, term));
     let mut connection = Connection::new(attachment.client_id(), first.connection.endpoints.clone());
-    connection.attachment = Some(Box::new(attachment));
+    connection.attachment = Some(Arc::clone(&attachment));
     connection.mailbox.limit_by(&node.options.message_limit);
     let mut client = Client::of(Arc::new(connection), Arc::clone(node));
     let cluster = *node.attachments.cluster(&*node.backend).ok_or(Refusal::Move)?;
 
     if hello.resumes {
         send(stream, ToProxy::Ready).await?;
-        return resume(node, replica, Reader::new(stream), client, cluster).await;
+        return resume(node, replica, Reader::new(stream), client, &attachment, cluster).await;
     }
-    let listed = replace_earlier_session(node, &client).await?;
+    let listed = replace_earlier_session(node, &client, &attachment).await?;
     let token = Token { cluster, term, floor: replica.summary().applied, ..Token::default() };
-    let link = Link::new(&mut client, token, 0, false);
-    Ok(Attached { client, link, replay: Replay::default(), listed })
+    let replay = Replay::new(Arc::clone(&attachment), 0, false, Space::ZERO, BTreeMap::new());
+    let link = Link::new(&mut client, attachment, token, 0, false);
+    Ok(Attached { client, link, replay, listed })
 }
 
 /// The term in which this node leads, and serves clients.
@@ -130,10 +133,9 @@ async fn resume<'a, S: ClientStream>(
     replica: &Replica<Store>,
     mut reader: Reader<'_, S>,
     mut client: Client,
+    attachment: &Arc<Attachment>,
     cluster: [u8; 16],
 ) -> Result<Attached<'a>, Refusal> {
-    let connection = Arc::clone(&client.connection);
-    let attachment = connection.attachment.as_ref().expect("it is attached");
     let Resumed { token, offset, silence, items_count, has_sent_more } = reader.read_token().await?;
     if token.cluster != cluster {
         return Err(Refusal::Close("its cluster was replaced by a restored or another one"));
@@ -153,7 +155,7 @@ async fn resume<'a, S: ClientStream>(
         return Err(Refusal::Close("its login is no longer valid"));
     }
 
-    let listed = replace_earlier_session(node, &client).await?;
+    let listed = replace_earlier_session(node, &client, attachment).await?;
     if node.attachments.is_closed(attachment.id) {
         return Err(Refusal::Close(""));
     }
@@ -170,7 +172,7 @@ async fn resume<'a, S: ClientStream>(
     }
     if token.is_logged_in {
         await_redirect(node, stored.redirect()).await;
-        stored.restore(&mut client, token.position).await?;
+        stored.restore(&mut client, attachment, token.position).await?;
         node.parking.confirm_answered(attachment, token.answered);
     }
     if token.answered > token.first && token.database != client.database && !may_select(&client, token.database) {
@@ -180,14 +182,14 @@ async fn resume<'a, S: ClientStream>(
     let waited = token.waited_ms.map(|waited_ms| Duration::from_millis(waited_ms).saturating_add(silence));
     let since = waited.and_then(|waited| Instant::now().checked_sub(waited));
     *attachment.wait() = Wait { since, stream_ids: token.stream_ids.clone() };
-    let replay = Replay::new(token.answered, token.is_refused, token.database, replies);
-    let link = Link::new(&mut client, Token { term: attachment.term, ..token }, offset, replay.has_replies());
+    let replay = Replay::new(Arc::clone(attachment), token.answered, token.is_refused, token.database, replies);
+    let token = Token { term: attachment.term, ..token };
+    let link = Link::new(&mut client, Arc::clone(attachment), token, offset, replay.has_replies());
     Ok(Attached { client, link, replay, listed })
 }
 
 /// Lists the client, once the session of its earlier link has ended.
-async fn replace_earlier_session<'a>(node: &'a Node, client: &Client) -> Result<Listed<'a>, Refusal> {
-    let own = client.attachment().expect("it is attached");
+async fn replace_earlier_session<'a>(node: &'a Node, client: &Client, own: &Attachment) -> Result<Listed<'a>, Refusal> {
     loop {
         let other = match node.connections.add_unless_present(&client.connection) {
             Ok(listed) => return Ok(listed),

@@ -25,6 +25,7 @@ pub(super) const WINDOW_BYTES: u64 = 1 << 20;
 
 pub(in crate::session) struct Frames {
     connection: Arc<Connection>,
+    attachment: Arc<Attachment>,
     received: BytesMut,
     /// The place in the client's input up to which requests have been decoded.
     pub(in crate::session) offset: u64,
@@ -39,9 +40,10 @@ pub(in crate::session) struct Frames {
 }
 
 impl Frames {
-    pub(in crate::session) fn new(connection: Arc<Connection>, offset: u64) -> Frames {
+    pub(in crate::session) fn new(connection: Arc<Connection>, attachment: Arc<Attachment>, offset: u64) -> Frames {
         let frames = Frames {
             connection,
+            attachment,
             received: BytesMut::new(),
             offset,
             received_until: offset,
@@ -55,11 +57,7 @@ impl Frames {
 
     /// The session has decoded all whole requests that have arrived.
     pub(in crate::session) fn ask_for_more(&self) {
-        self.attachment().input_limit.store(self.received_until + WINDOW_BYTES, Relaxed);
-    }
-
-    fn attachment(&self) -> &Attachment {
-        self.connection.attachment.as_ref().expect("it is attached")
+        self.attachment.input_limit.store(self.received_until + WINDOW_BYTES, Relaxed);
     }
 
     pub(in crate::session) fn has_ended(&self) -> bool {
@@ -109,7 +107,7 @@ impl Frames {
                 Ok(None) => break,
                 Ok(Some((ToNode::Input { acknowledged, bytes }, length))) => {
                     self.received_until += bytes.len() as u64;
-                    if self.received_until > self.attachment().input_limit.load(Relaxed) {
+                    if self.received_until > self.attachment.input_limit.load(Relaxed) {
                         return false;
                     }
                     input.extend_from_slice(bytes);
@@ -117,7 +115,7 @@ impl Frames {
                     length
                 }
                 Ok(Some((ToNode::End { silence_ms }, length))) => {
-                    self.attachment().departure.note_close(Duration::from_millis(silence_ms));
+                    self.attachment.departure.note_close(Duration::from_millis(silence_ms));
                     self.has_ended = true;
                     length
                 }

@@ -54,6 +54,7 @@ pub(in crate::session) enum Following {
 pub(in crate::session) struct Link {
     node: Arc<Node>,
     connection: Arc<Connection>,
+    attachment: Arc<Attachment>,
     token: Token,
     /// The place in the input of the token's first request.
     offset: u64,
@@ -86,12 +87,19 @@ pub(in crate::session) struct Link {
 
 impl Link {
     /// A link that begins with this token, at this place of the input.
-    pub(super) fn new(client: &mut Client, token: Token, offset: u64, holds_floor: bool) -> Link {
+    pub(super) fn new(
+        client: &mut Client,
+        attachment: Arc<Attachment>,
+        token: Token,
+        offset: u64,
+        holds_floor: bool,
+    ) -> Link {
         let mut refreshes = interval_at(Instant::now() + REFRESH_INTERVAL, REFRESH_INTERVAL);
         refreshes.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut link = Link {
             node: Arc::clone(&client.node),
             connection: Arc::clone(&client.connection),
+            attachment,
             token,
             offset,
             batch_offset: offset,
@@ -112,14 +120,14 @@ impl Link {
             refreshes,
         };
 
-        link.attachment().go_to(link.token.first);
+        link.attachment.go_to(link.token.first);
         state::forget_all(&mut link.changes);
         link.store_state(client);
         link
     }
 
-    pub(in crate::session) fn attachment(&self) -> &Attachment {
-        self.connection.attachment.as_ref().expect("it is attached")
+    pub(in crate::session) fn attachment(&self) -> &Arc<Attachment> {
+        &self.attachment
     }
 
     pub(in crate::session) fn offset(&self) -> u64 {
@@ -177,7 +185,7 @@ impl Link {
     /// The next frame has the replies to so many requests of the batch, and not to all. The other
     /// arguments are those of the [token](Token) behind them.
     pub(in crate::session) fn answer_part(&mut self, count: usize, database: Space, is_refused: bool) {
-        let answered = self.attachment().first_request() + count as u64;
+        let answered = self.attachment.first_request() + count as u64;
         if answered > self.token.answered {
             self.token.answered = answered;
             self.token.is_refused = is_refused;
@@ -188,7 +196,7 @@ impl Link {
 
     /// The next frame has the last replies of the batch.
     pub(in crate::session) fn answer_all(&mut self, received: &Received, client: &mut Client, replay: &Replay) {
-        let first = self.attachment().first_request();
+        let first = self.attachment.first_request();
         let next = first + received.requests.len() as u64;
         let offset_of = |position: usize| position.checked_sub(1).map_or(self.batch_offset, |last| received.ends[last]);
         let end_offset = offset_of(received.requests.len());
@@ -206,8 +214,8 @@ impl Link {
         }
 
         self.batch_offset = end_offset;
-        self.attachment().go_to(next);
-        *self.attachment().wait() = Wait::default();
+        self.attachment.go_to(next);
+        *self.attachment.wait() = Wait::default();
         self.has_stream_ids = false;
         self.awaited_count = self.frames_count + 1;
         self.holds_floor = replay.has_replies() && !planted::is(Mistake::FloorPassesReceipt);
@@ -235,7 +243,7 @@ impl Link {
         self.is_resumable = !self.is_transaction_unresumable && state::is_complete(client);
         self.has_subscriptions = !client.subscriptions.is_empty();
         self.token.is_logged_in = !client.needs_auth;
-        self.sent.update(client, mem::take(&mut self.has_settings), &mut self.changes);
+        self.sent.update(client, &self.attachment, mem::take(&mut self.has_settings), &mut self.changes);
         if !self.holds_floor {
             self.raise_floor();
         }
@@ -267,14 +275,14 @@ impl Link {
 
     /// Ready when a frame without replies is due.
     pub(in crate::session) fn poll_refresh(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        if !self.has_stream_ids && self.holds_floor && !self.attachment().wait().stream_ids.is_empty() {
+        if !self.has_stream_ids && self.holds_floor && !self.attachment.wait().stream_ids.is_empty() {
             self.has_stream_ids = true;
             return Poll::Ready(());
         }
-        if self.attachment().input_limit.load(Relaxed) - self.sent_limit >= WINDOW_BYTES / 2 {
+        if self.attachment.input_limit.load(Relaxed) - self.sent_limit >= WINDOW_BYTES / 2 {
             return Poll::Ready(());
         }
-        let needs_token = &self.attachment().needs_token;
+        let needs_token = &self.attachment.needs_token;
         if needs_token.load(Relaxed) && needs_token.swap(false, Relaxed) {
             return Poll::Ready(());
         }
@@ -305,7 +313,7 @@ impl Link {
     ) -> io::Result<()> {
         let options::MessageLimit { hard_bytes, soft_bytes, soft_s } = *self.node.options.message_limit.read();
         let limit = MessageLimit { hard_bytes, soft_bytes, soft_s };
-        if self.attachment().keeps_messages && mem::replace(&mut self.sent_message_limit, limit) != limit {
+        if self.attachment.keeps_messages && mem::replace(&mut self.sent_message_limit, limit) != limit {
             outbox.put([encoded(&ToProxy::MessageLimit(limit))]).inspect_err(|_| _ = self.connection.move_at_once())?;
         }
         self.put(outbox, letters, Following::Letters)
@@ -318,13 +326,13 @@ impl Link {
         replies: impl IntoIterator<Item = Reply>,
         following: Following,
     ) -> io::Result<()> {
-        let Wait { since, stream_ids } = self.attachment().wait().clone();
+        let Wait { since, stream_ids } = self.attachment.wait().clone();
         self.token.waited_ms = since.map(|since| since.elapsed().as_millis() as u64);
         self.token.stream_ids = stream_ids;
         self.encoded_token.clear();
         self.token.encode(&mut self.encoded_token);
 
-        self.sent_limit = self.attachment().input_limit.load(Relaxed);
+        self.sent_limit = self.attachment.input_limit.load(Relaxed);
         let changes = mem::take(&mut self.changes);
         let head = ToProxy::Output(Output {
             following_bytes: 0,
@@ -343,7 +351,7 @@ impl Link {
 
     /// The frame with which the session ends, unless the proxy is to resume the client.
     pub(in crate::session) fn last_frame(&self) -> Option<Reply> {
-        let reason = match self.attachment().ending() {
+        let reason = match self.attachment.ending() {
             Some(Ending::Move) => return None,
             Some(Ending::Unsure(reason)) => reason,
             None => "",

@@ -18,11 +18,13 @@
 //! | file | job |
 //! |---|---|
 //! | `attach` | the start of a link, with the checks before a client resumes |
+//! | `batches` | what the session does before and after each batch |
 //! | `frames`, `link` | the input and the output of a link |
 //! | `token`, `state` | what the proxy keeps |
 //! | `discovery` | tells a proxy who leads |
 
 mod attach;
+mod batches;
 mod discovery;
 mod frames;
 mod link;
@@ -40,16 +42,29 @@ use bytes::{Bytes, BytesMut};
 use kv_node_proxy::frame::{Hello, ToProxy};
 use tokio::io::AsyncWriteExt;
 use tokio_util::sync::CancellationToken;
+use tracing::debug;
 
 pub(super) use self::frames::Frames;
 pub(super) use self::link::{Following, Link};
 #[cfg(feature = "testing")]
 pub use self::token::read_token_and_item;
+use super::batch::Replay;
 use super::socket::Socket;
 use super::stream::{ClientStream, Half};
 use super::{Session, run_session};
 use crate::clients::places::PlaceKind;
 use crate::node::client::Client;
+
+/// All that the session of a proxy's client has in addition. Other tasks see only the
+/// [attachment](crate::clients::attachment::Attachment) that its parts share.
+pub(super) struct Proxied {
+    /// The client's requests arrive in these.
+    pub(super) frames: Frames,
+    /// All replies must go through this.
+    pub(super) link: Link,
+    /// A batch has it while it runs.
+    pub(super) replay: Replay,
+}
 
 /// A connection that has sent `KV.ATTACH`.
 pub(super) struct Attaching<S> {
@@ -80,10 +95,12 @@ pub(super) async fn serve<S: ClientStream>(attaching: Attaching<S>, stop: &Cance
     let attached = stop.run_until_cancelled(attach::attach(&node, &mut stream, client, hello)).await;
     let Some(attach::Attached { client, link, replay, listed }) = attached.flatten() else { return };
     let connection = Arc::clone(&client.connection);
-    let socket = Socket::of_link(stream, &client, link);
-    run_session(Session { socket, client, refusal: None, replay: Some(Box::new(replay)) }, stop).await;
+    let attachment = Arc::clone(link.attachment());
+    let frames = Frames::new(Arc::clone(&connection), Arc::clone(&attachment), link.offset());
+    let socket = Socket::new(stream, &client, Some(Box::new(Proxied { frames, link, replay })));
+    run_session(Session { socket, client, refusal: None }, stop).await;
+    debug!(client = connection.id, ending = ?attachment.ending(), "the link of a proxy's client has ended");
 
-    let attachment = connection.attachment.as_ref().expect("it is attached");
     // If a resume was refused and the reason has not arrived, the next attempt gets it again.
     if connection.signal.is_stopped() && attachment.ending().is_none() && !node.is_stopping.load(Relaxed) {
         node.attachments.note_closed(attachment.id);

@@ -22,7 +22,7 @@ use kv_store::{Index, Space, Version};
 
 use super::refusal::Refusal;
 use super::token::count;
-use crate::clients::attachment::{SCRIPTS_BYTES_MAX, SCRIPTS_COUNT_MAX};
+use crate::clients::attachment::{Attachment, SCRIPTS_BYTES_MAX, SCRIPTS_COUNT_MAX};
 use crate::clients::watched::{Tracked, Watched, Watches};
 use crate::command::{self, Action, catalog};
 use crate::node::client::{Client, Replies};
@@ -65,8 +65,14 @@ struct Summary {
 impl Sent {
     /// Appends the changes since the last call. `has_settings` says whether other than plain
     /// requests have run.
-    pub(super) fn update(&mut self, client: &mut Client, has_settings: bool, changes: &mut Vec<u8>) {
-        for (digest, text) in client.attachment().expect("it is attached").take_script_changes() {
+    pub(super) fn update(
+        &mut self,
+        client: &mut Client,
+        attachment: &Attachment,
+        has_settings: bool,
+        changes: &mut Vec<u8>,
+    ) {
+        for (digest, text) in attachment.take_script_changes() {
             let key = [SCRIPT, &digest.to_hex()].concat();
             text.as_ref().map_or(Change::Remove(&key), |text| Change::Put(&key, text)).encode(changes);
         }
@@ -296,7 +302,12 @@ impl Stored {
 
     /// Gives a new client, which has logged in, the rest of this state. It has got the messages up
     /// to the entry `position`. An error says what is missing.
-    pub(super) async fn restore(self, client: &mut Client, position: Index) -> Result<(), Refusal> {
+    pub(super) async fn restore(
+        self,
+        client: &mut Client,
+        attachment: &Attachment,
+        position: Index,
+    ) -> Result<(), Refusal> {
         let node = Arc::clone(&client.node);
         node.pubsub.catch_up_with_messages();
         for request in &self.settings {
@@ -305,7 +316,7 @@ impl Stored {
         if client.replies == Replies::SkipTwo {
             client.takes_reply();
         }
-        restore_scripts(client, &self.scripts).map_err(Refusal::Close)?;
+        restore_scripts(client, attachment, &self.scripts).map_err(Refusal::Close)?;
 
         if let Some((unwritten_until, keys)) = self.watches {
             if !keys.iter().all(|watched| may_watch(client, watched)) {
@@ -349,13 +360,12 @@ fn restore_setting(client: &mut Client, words: &[Bytes]) -> Result<(), &'static 
     }
 }
 
-fn restore_scripts(client: &Client, scripts: &[Bytes]) -> Result<(), &'static str> {
+fn restore_scripts(client: &Client, attachment: &Attachment, scripts: &[Bytes]) -> Result<(), &'static str> {
     if scripts.len() > SCRIPTS_COUNT_MAX || scripts.iter().map(Bytes::len).sum::<usize>() > SCRIPTS_BYTES_MAX {
         return Err("it has too many scripts");
     }
 
     let node = &client.node;
-    let attachment = client.attachment().expect("it is attached");
     for text in scripts {
         let may_send = |name: &'static str| {
             command::may_send(client, catalog().resolve(&[name.into(), text.clone(), "0".into()])) == Some(true)

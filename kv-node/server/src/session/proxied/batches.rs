@@ -1,0 +1,126 @@
+//! What a session does around each batch if its client is behind a proxy.
+
+use std::mem;
+
+use kv_node_resp::{Frame, Protocol};
+use tokio::io::AsyncWrite;
+
+use super::{Following, Proxied};
+use crate::command::may_listen;
+use crate::node::client::Client;
+use crate::session::End;
+use crate::session::batch::{Batch, Next};
+use crate::session::input::Received;
+use crate::session::outbox::{Outbox, Reply};
+
+impl Proxied {
+    /// Whether the proxy has all replies that the next write must wait for.
+    pub(in crate::session) fn is_acknowledged(&self) -> bool {
+        self.frames.has_acknowledged(self.link.awaited_count())
+    }
+
+    /// Prepares a batch. Returns whether it has to wait until the proxy has the earlier replies.
+    pub(in crate::session) fn begin_batch(
+        &mut self,
+        received: &Received,
+        client: &Client,
+        outbox: &mut Outbox<impl AsyncWrite + Unpin>,
+    ) -> Result<bool, End> {
+        let may_write = self.link.begin_batch(received, client, outbox)?;
+        Ok(may_write && !self.is_acknowledged())
+    }
+
+    /// Puts the replies of a batch that has stopped before its end.
+    pub(in crate::session) fn put_part(
+        &mut self,
+        batch: &mut Batch<'_>,
+        client: &Client,
+        outbox: &mut Outbox<impl AsyncWrite + Unpin>,
+    ) -> Result<(), End> {
+        if batch.ready().len() == 0 {
+            return Ok(());
+        }
+        match batch.next_database() {
+            Some(database) => self.link.answer_part(batch.answered_count(), database, false),
+            None => {
+                let is_refused = client.transaction.as_ref().is_some_and(|open| open.is_refused);
+                self.link.answer_part(batch.answered_count(), client.database, is_refused);
+            }
+        }
+
+        // Its own invalidations must wait, because the keys of its further reads are tracked
+        // already. But the client must not use its cache after the reply to a write.
+        let mut letters = Vec::new();
+        if batch.has_invalidations(client) && client.protocol == Protocol::Resp3 {
+            letters.push(Frame::Push(vec![Frame::text("invalidate"), Frame::Null]));
+        }
+        self.put_frame(batch, letters, client, outbox)
+    }
+
+    /// Puts the last replies of a batch. Its confirmations go with them, because the token has
+    /// their subscriptions.
+    pub(in crate::session) async fn put_last(
+        &mut self,
+        batch: &mut Batch<'_>,
+        received: &Received,
+        next: Next,
+        client: &mut Client,
+        outbox: &mut Outbox<impl AsyncWrite + Unpin>,
+    ) -> Result<(), End> {
+        if let Some(replay) = batch.replay.take() {
+            self.replay = replay;
+        }
+        if batch.fence.closes_at.is_some() {
+            return self.put_part(batch, client, outbox);
+        }
+        if batch.answered_count() == 0 {
+            return Ok(());
+        }
+
+        let has_confirmations = mem::take(&mut client.has_confirmations);
+        if has_confirmations {
+            Box::pin(client.connection.mailbox.open_gates()).await;
+        }
+        if next == Next::Requests {
+            self.link.answer_all(received, client, &self.replay);
+        } else {
+            self.link.forbid_resuming();
+        }
+
+        let protocol = client.protocol;
+        let wants_letters = has_confirmations || batch.has_invalidations(client) && protocol == Protocol::Resp3;
+        let (letters, are_all) = match wants_letters && may_listen(client) {
+            true => self.link.take_letters(protocol),
+            false => Default::default(),
+        };
+        if has_confirmations && !are_all {
+            return Err(End::Now);
+        }
+        self.put_frame(batch, letters, client, outbox)?;
+
+        if let Some(tracking) = &mut client.tracking {
+            tracking.repeat_invalidations(&client.node.pubsub);
+        }
+        Ok(())
+    }
+
+    fn put_frame(
+        &mut self,
+        batch: &mut Batch<'_>,
+        letters: Vec<Frame>,
+        client: &Client,
+        outbox: &mut Outbox<impl AsyncWrite + Unpin>,
+    ) -> Result<(), End> {
+        let letters = letters.into_iter().map(|frame| Reply::unasked(frame, client.protocol));
+        let lease = client.connection.lease.lock().take();
+
+        batch.write_audit_lines();
+        outbox.reserve(batch.ready());
+        let following = if lease.is_some() { Following::LeasedPop } else { Following::Replies };
+        self.link.put(outbox, batch.take_ready().chain(letters), following)?;
+        if let Some(lease) = lease {
+            self.frames.confirm_at(lease, self.link.frames_count());
+        }
+        Ok(())
+    }
+}
