@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 
 use kv_repl::{AppendId, Derived, LockError, LogLock, Replica, Role, WriteError};
 use kv_store::{Outcome, Store};
+use tracing::debug;
 
 use super::Waits;
 use super::job::Runner;
@@ -146,6 +147,7 @@ impl<'a, W: Waits> Rounds<'a, W> {
         let with_room_since = self.committing.pop_front()?.with_room_since;
         let is_whole = settled.as_ref().is_some_and(|settled| settled.is_whole);
         if !is_whole {
+            debug!("a round of jobs has not counted");
             self.chain = None;
             self.has_dropped = true;
         }
@@ -178,6 +180,7 @@ impl<'a, W: Waits> Rounds<'a, W> {
         let lock = match self.waits.until(replica.lock_log(hold_max(first))).await {
             Ok(lock) => lock,
             Err(error) => {
+                debug!(%error, tasks_count = queues.at_log_end.len(), "could not lock the log for jobs");
                 for task in queues.at_log_end.drain(..) {
                     refuse(task, node, error);
                 }
@@ -244,6 +247,7 @@ impl<'a, W: Waits> Rounds<'a, W> {
         if round.commands.is_empty() {
             return self.confirm_reads(round, lock, tasks, queues).await;
         }
+        assert!(self.committing.len() < COMMITTING_MAX, "a round begins only if it may wait for its commit");
         let Round { mut tip, commands, .. } = round;
         tip.end_round(commands.len());
         let (last, results) = lock.begin_append(commands);

@@ -74,6 +74,7 @@ impl Task {
 
     /// Confirms the reply to the next job.
     pub(super) fn add_reply(&mut self, reply: Frame) {
+        assert!(self.replies.len() < self.wanted_count, "only a job that was to run has a reply");
         self.kept.remove(&self.replies.len());
         self.replies_bytes += reply.size_bytes();
         self.replies.push(reply);

@@ -3,6 +3,7 @@
 //! Here they are made, sent to the leader (`route`, `wire`), and queued for the thread of the
 //! [executor](crate::executor).
 
+mod earlier;
 mod origin;
 mod passenger;
 mod queue;

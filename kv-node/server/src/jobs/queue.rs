@@ -56,13 +56,8 @@ impl JobQueue {
     }
 
     /// Runs consecutive jobs of one client, but for the first ones, which have the `earlier`
-    /// replies.
-    pub(super) fn run(&self, jobs: &Arc<[Job]>, earlier: &[Frame], place: RunAt) -> impl Future<Output = Done> {
-        self.run_until(None, jobs, earlier, place)
-    }
-
-    /// The same, but those that still wait at their client's departure are refused.
-    pub(super) async fn run_until(
+    /// replies. Those that still wait at their client's `departure` are refused.
+    pub(super) async fn run(
         &self,
         departure: Option<Departure>,
         jobs: &Arc<[Job]>,

@@ -3,8 +3,7 @@
 //! A follower calls the leader. The receipts in its own log say which jobs were executed, with
 //! their replies, and often do so before the leader answers. If no answer comes, the end of the
 //! term says that no other jobs will be executed. The follower sends those to the next leader, so a
-//! failover is only a pause. If only the connection broke, it cancels the jobs first. While the
-//! cluster has a node of an earlier release there are no receipts, and a lost answer is `UNKNOWN`.
+//! failover is only a pause. If only the connection broke, it cancels the jobs first.
 //!
 //! For the client of a proxy, the proxy has the follower's part. Its jobs run here or not at all.
 
@@ -22,6 +21,7 @@ use kv_repl::{
 use kv_store::Store;
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
+use tracing::debug;
 
 use super::queue::{JobQueue, StartExecutor};
 use crate::backend::Backend;
@@ -30,7 +30,7 @@ use crate::calls;
 use crate::clients::attachment::Attachment;
 use crate::jobs::{Done, Job, Rest, RunAt, wire};
 use crate::monitor::counters::Counters;
-use crate::replication::levels::{Feature, TOO_NEW};
+use crate::replication::levels::Feature;
 use crate::replication::{Replication, errors};
 
 /// How often jobs are sent without any of them being executed.
@@ -60,13 +60,13 @@ enum Until {
 
 /// Sends jobs to where they run, and answers the calls of other nodes about jobs.
 pub(crate) struct Jobs {
-    replication: Arc<Replication>,
+    pub(super) replication: Arc<Replication>,
     counters: Arc<Counters>,
     unanswered: Unanswered,
     /// The last term whose leader has not understood passengers. A node that is upgraded restarts,
     /// which ends its term.
     term_without_passengers: AtomicU64,
-    executor: JobQueue,
+    pub(super) executor: JobQueue,
 }
 
 impl Jobs {
@@ -101,7 +101,7 @@ impl Jobs {
 
         let place = RunAt::LogEnd(Some(attachment.receipt_id(jobs[0].work.request)));
         let departure = Some(attachment.departure.clone());
-        let Done { mut replies, rest } = self.executor.run_until(departure, jobs, &[], place).await;
+        let Done { mut replies, rest } = self.executor.run(departure, jobs, &[], place).await;
         if rest == Rest::Unknown || replies.is_empty() && !jobs[0].is_passenger() {
             replies.resize(jobs.len(), errors::unknown(UNKNOWN));
         }
@@ -111,7 +111,7 @@ impl Jobs {
     /// Returns `true` when this leader has applied all that it will ever execute of the jobs that
     /// it has got from the owner of `id`.
     pub(crate) async fn cancel_attached(&self, id: ReceiptId) -> bool {
-        self.executor.run(&Arc::default(), &[], RunAt::LogEnd(Some(id))).await.rest == Rest::NotExecuted
+        self.executor.run(None, &Arc::default(), &[], RunAt::LogEnd(Some(id))).await.rest == Rest::NotExecuted
     }
 
     async fn execute_until(&self, jobs: Arc<[Job]>, until: Until) -> Vec<Frame> {
@@ -137,6 +137,7 @@ impl Jobs {
                 let refusal = Code::TryAgain.because("other clients change the same keys all the time");
                 break Frame::Refused(refusal.with(Effect::NotWritten));
             }
+            debug!(attempts, answered_count = replies.len(), "sending jobs again that were not executed");
             sleep(Duration::from_millis(attempts.saturating_sub(1).into()).min(PAUSE_MAX)).await;
             // This waits for a leader.
             if let Err(error) = self.replication.backend.barrier().await {
@@ -149,98 +150,69 @@ impl Jobs {
 
     /// Sends the jobs that have no reply yet to where they run.
     async fn attempt(&self, jobs: &Arc<[Job]>, replies: &[Frame]) -> Done {
-        let left = &jobs[replies.len()..];
-        if let Some(first) = left.iter().position(Job::uses_databases) {
-            let refusal = match self.replication.has_for_certain(Feature::Databases).await {
-                Ok(true) => None,
-                Ok(false) => Some(Frame::error(TOO_NEW)),
-                Err(refusal) => Some(refusal),
-            };
-            match (refusal, first) {
-                (None, _) => {}
-                (Some(refusal), 0) => return Done { replies: vec![refusal], rest: Rest::NotExecuted },
-                (Some(_), _) => return Box::pin(self.attempt(&jobs[..replies.len() + first].into(), replies)).await,
-            }
-        }
-        if let Some(first) = left.iter().position(Job::is_passenger).filter(|_| !self.takes_passengers()) {
-            return match first {
-                0 => Done::without_replies(Rest::NotExecuted),
-                _ => Box::pin(self.attempt(&jobs[..replies.len() + first].into(), replies)).await,
-            };
-        }
-
-        let called = match self.replication.backend.replica() {
-            _ if left.iter().all(Job::is_read_only) => None,
-            None => self.call_without_receipts(left).await,
-            Some(replica) => match replica.summary() {
-                now if now.role == Role::Leader => {
-                    return self.executor.run(jobs, replies, RunAt::LogEnd(None)).await;
-                }
-                now if now.leader.is_none() => return Done::without_replies(Rest::NotExecuted),
-                _ => match replica.expect_receipts() {
-                    Some(receipts) => {
-                        let call = (receipts.leader(), receipts.id());
-                        let done = self.call_with_receipts(replica, receipts, left).await;
-                        if done
-                            .as_ref()
-                            .is_some_and(|done| done.rest == Rest::Unknown && done.replies.len() < left.len())
-                        {
-                            let mut unanswered = self.unanswered.calls.lock();
-                            unanswered.retain(|(_, earlier)| earlier.term() >= call.1.term());
-                            unanswered.push(call);
-                        }
-                        done
-                    }
-                    None => self.call_without_receipts(left).await,
-                },
-            },
+        let Some(replica) = self.replication.backend.replica().filter(|_| self.takes_passengers()) else {
+            return Box::pin(self.attempt_earlier(jobs, replies)).await;
         };
-        let Some(done) = called else { return self.executor.run(jobs, replies, RunAt::OwnState).await };
+
+        let left = &jobs[replies.len()..];
+        if left.iter().all(Job::is_read_only) {
+            self.executor.run(None, jobs, replies, RunAt::OwnState).await
+        } else if replica.summary().role == Role::Leader {
+            self.executor.run(None, jobs, replies, RunAt::LogEnd(None)).await
+        } else if let Some(receipts) = replica.expect_receipts() {
+            let called = self.call_with_receipts(replica, receipts, left).await;
+            self.end_call(called, jobs, replies).await
+        } else {
+            // There is no leader, and the caller waits for one.
+            Done::without_replies(Rest::NotExecuted)
+        }
+    }
+
+    /// Counts the jobs of a call to the leader. If none could be made, they run on this node.
+    pub(super) async fn end_call(&self, called: Option<Done>, jobs: &Arc<[Job]>, replies: &[Frame]) -> Done {
+        let Some(done) = called else { return self.executor.run(None, jobs, replies, RunAt::OwnState).await };
         self.counters.jobs_forwarded.fetch_add(done.replies.len() as u64, Relaxed);
         if done.rest == Rest::Unknown {
-            let unanswered = left.len().saturating_sub(done.replies.len()) as u64;
+            let unanswered = (jobs.len() - replies.len()).saturating_sub(done.replies.len()) as u64;
             self.counters.jobs_forwarded.fetch_add(unanswered, Relaxed);
             self.counters.jobs_unanswered.fetch_add(unanswered, Relaxed);
         }
         done
     }
 
-    /// Whether the leader can run passengers, as far as this node knows.
+    /// Whether the leader can run passengers, as far as this node knows. Then it also has all that
+    /// [earlier releases](super::earlier) lack.
     pub(crate) fn takes_passengers(&self) -> bool {
         let term = self.replication.backend.replica().map(|replica| replica.summary().term.get());
         term > Some(self.term_without_passengers.load(Relaxed)) && self.replication.has(Feature::TracedJobs)
     }
 
-    /// Returns `None` if the leader cannot be called.
-    async fn call_without_receipts(&self, jobs: &[Job]) -> Option<Done> {
-        // Without a receipt, a failover would leave the outcome of a passenger unknown.
-        let jobs = &jobs[..jobs.iter().position(Job::is_passenger).unwrap_or(jobs.len())];
-        if jobs.is_empty() {
-            return Some(Done::without_replies(Rest::NotExecuted));
+    /// Returns `None` if the jobs are too large for a call.
+    pub(super) async fn call_with_receipts(
+        &self,
+        replica: &Replica<Store>,
+        receipts: Receipts,
+        jobs: &[Job],
+    ) -> Option<Done> {
+        let (leader, id) = (receipts.leader(), receipts.id());
+        let done = self.call_and_read_receipts(replica, receipts, jobs).await?;
+        if done.rest == Rest::Unknown && done.replies.len() < jobs.len() {
+            debug!(%leader, term = %id.term(), "the leader may still execute the jobs of a call");
+            let mut unanswered = self.unanswered.calls.lock();
+            unanswered.retain(|(_, earlier)| earlier.term() >= id.term());
+            unanswered.push((leader, id));
         }
-
-        match self.replication.backend.call_leader(Box::new(|| wire::encode_jobs(jobs, None))).await {
-            Ok(answer) => match wire::decode_answer(answer) {
-                Some(replies) if replies.len() == jobs.len() => Some(Done { replies, rest: Rest::NotExecuted }),
-                _ => Some(not_understood(jobs)),
-            },
-            Err(CallRefused::NotSent) => None,
-            Err(CallRefused::Unknown) => Some(Done::without_replies(Rest::Unknown)),
-        }
+        Some(done)
     }
 
-    /// Returns `None` if the jobs are too large for a call.
-    async fn call_with_receipts(&self, replica: &Replica<Store>, mut receipts: Receipts, jobs: &[Job]) -> Option<Done> {
+    async fn call_and_read_receipts(
+        &self,
+        replica: &Replica<Store>,
+        mut receipts: Receipts,
+        jobs: &[Job],
+    ) -> Option<Done> {
         let leader = receipts.leader();
         let id = receipts.id();
-        // A leader of an earlier release knows no addresses either.
-        let without_addresses: Vec<Job>;
-        let jobs = if self.takes_passengers() {
-            jobs
-        } else {
-            without_addresses = jobs.iter().map(Job::without_address).collect();
-            &without_addresses
-        };
 
         // A script may wait for another one, and run twice.
         let patience = replica.write_timeout().saturating_add(self.replication.script_time_max().saturating_mul(3));
@@ -337,7 +309,7 @@ impl Jobs {
         match receipts {
             Some(_) if self.replication.backend.replica().is_none() => Bytes::new(),
             Some(_) => {
-                let done = self.executor.run(&jobs, &[], RunAt::LogEnd(receipts)).await;
+                let done = self.executor.run(None, &jobs, &[], RunAt::LogEnd(receipts)).await;
                 wire::encode_answer(&done.replies, Some(done.rest), &jobs)
             }
             None => wire::encode_answer(&self.execute(Arc::clone(&jobs)).await, None, &jobs),
@@ -411,7 +383,7 @@ async fn quorum_lost(replica: &Replica<Store>) {
     }
 }
 
-fn not_understood(jobs: &[Job]) -> Done {
+pub(super) fn not_understood(jobs: &[Job]) -> Done {
     Done { replies: vec![Frame::error(NOT_UNDERSTOOD); jobs.len()], rest: Rest::NotExecuted }
 }
 
