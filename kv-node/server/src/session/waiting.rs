@@ -16,7 +16,6 @@ use crate::spec::{CommandError, Flags, Request};
 pub(super) async fn later(client: &mut Client, request: Request<'_>, answer: BoxFuture<'static, Frame>) -> Frame {
     if command::waits_for_permissions(client, request) {
         client.node.access.fetch_rules().await;
-        client.follow_rules();
         if let Err(error) = check_again(client, request) {
             return error.into_frame();
         }
@@ -35,7 +34,9 @@ pub(super) fn is_pop(request: Request<'_>) -> bool {
     request.command.is_some_and(|command| command.flags.contains(Flags::BLOCKING) && !command.keys.is_none())
 }
 
-fn check_again(client: &Client, request: Request<'_>) -> Result<(), CommandError> {
+/// Checks a request against the rules that the node has got since it was handled.
+fn check_again(client: &mut Client, request: Request<'_>) -> Result<(), CommandError> {
+    client.follow_rules();
     if client.needs_auth { Err(CommandError::NoPassword) } else { command::check_permissions(client, request) }
 }
 
@@ -47,7 +48,6 @@ pub(super) async fn watch(client: &mut Client, request: Request<'_>) -> Frame {
     }
     let node = Arc::clone(&client.node);
     node.access.reload_rules();
-    client.follow_rules();
     if let Err(error) = check_again(client, request) {
         return error.into_frame();
     }

@@ -9,14 +9,13 @@ use std::time::Instant;
 use kv_node_resp::{Code, Frame};
 use tokio::sync::Semaphore;
 
-use super::jobs::await_passengers;
-use super::{Batch, Next, Record, Step, Wait, again};
+use super::prerequisites::{Prerequisite, is_ready};
+use super::{Batch, Next, Record, Step, Wait};
 use crate::clients::crowd::takes_turns;
 use crate::command::common::CommonChange;
-use crate::command::{self, SessionAction, Subscribed, slots};
+use crate::command::{self, SessionAction, Subscribed};
 use crate::jobs::REPLIES_BYTES_MAX;
 use crate::node::client::Client;
-use crate::planted::{Mistake, rule};
 use crate::session::audit::Audited;
 use crate::session::fence;
 use crate::session::outbox::Reply;
@@ -67,11 +66,11 @@ impl Batch<'_> {
             }
             if !is_ready(client, request) {
                 if is_paused(client, request) {
-                    self.finish(client).await;
+                    Box::pin(self.meet(client, request, Prerequisite::EarlierReplies)).await;
                     self.wait = Some(Wait::Pause);
                     return Some(Next::Wait);
                 }
-                self.prepare(client, request).await;
+                Box::pin(self.prepare(client, request)).await;
                 if client.is_removed() {
                     return Some(Next::Close);
                 }
@@ -81,7 +80,7 @@ impl Batch<'_> {
             }
 
             if let Some(change) = CommonChange::of(client, request) {
-                Box::pin(self.begin_common_change(client, change)).await;
+                Box::pin(self.meet(client, request, Prerequisite::CommonChange(Box::new(change)))).await;
             }
             if let Some(next) = self.handle(client, request).await {
                 return Some(next);
@@ -92,9 +91,17 @@ impl Batch<'_> {
 
     /// Answers the requests so far, and the next one with a refusal that ends the connection.
     async fn close_with(&mut self, client: &mut Client, refusal: Reply) -> Next {
-        self.finish(client).await;
         self.records.push(Record::new(refusal, client.database));
+        self.finish_before_last(client).await;
         Next::Close
+    }
+
+    /// Finishes the requests before one that the session answers itself. That one must not be
+    /// timed with their steps.
+    async fn finish_before_last(&mut self, client: &mut Client) {
+        let last = self.records.pop();
+        self.finish(client).await;
+        self.records.extend(last);
     }
 
     /// Takes the steps so far, so that the large replies behind them can be sent before more are
@@ -173,15 +180,13 @@ impl Batch<'_> {
             self.see_refusals(client, position..position + 1);
         }
 
-        if self.common_change.is_some() {
-            Box::pin(self.end_common_change(client, position)).await;
+        // The next request depends on the outcome of this one.
+        let is_provisional = |before: &Vec<_>| !before.is_empty() || client.database != self.records[position].database;
+        let subscribed = subscribed.filter(is_provisional);
+        if self.common_change.is_some() || subscribed.is_some() {
+            Box::pin(self.finish_last(client)).await;
         }
-        if let Some(before) = subscribed
-            && (!before.is_empty() || client.database != self.records[position].database)
-        {
-            return Box::pin(self.settle_transaction(client, position, before)).await;
-        }
-        None
+        self.settle_transaction(client, position, subscribed?)
     }
 
     /// Writes the lines of the audit log for the replies that are ready.
@@ -199,10 +204,7 @@ impl Batch<'_> {
     async fn serve_session(&mut self, client: &mut Client, position: usize, action: SessionAction) -> Option<Next> {
         // The pending requests do not run before an abort: they came from the same web page.
         if !matches!(action, SessionAction::Abort) {
-            // This request must not be timed with their steps.
-            let last = self.records.pop();
-            self.finish(client).await;
-            self.records.extend(last);
+            self.finish_before_last(client).await;
         }
 
         let record = &mut self.records[position];
@@ -230,11 +232,9 @@ impl Batch<'_> {
         }
     }
 
-    /// Runs a transaction whose commands have changed the subscriptions or the database while
-    /// `EXEC` handled them. That counts only if the transaction is executed.
-    async fn settle_transaction(&mut self, client: &mut Client, at: usize, before: Vec<Subscribed>) -> Option<Next> {
-        self.finish(client).await;
-
+    /// A transaction has its reply, whose commands have changed the subscriptions or the database
+    /// while `EXEC` handled them. That counts only if it was executed.
+    fn settle_transaction(&self, client: &mut Client, at: usize, before: Vec<Subscribed>) -> Option<Next> {
         let record = &self.records[at];
         let is_database_unknown = client.database != record.database && record.reply.frame.is_unknown();
         if !record.reply.frame.is_array() {
@@ -246,82 +246,13 @@ impl Batch<'_> {
         is_database_unknown.then_some(Next::Close)
     }
 
-    /// Does what must happen before a request is handled. All requests that wait together were
-    /// checked for the same user, against the same users.
-    async fn prepare(&mut self, client: &mut Client, request: Request<'_>) {
-        let node = Arc::clone(&client.node);
-        if request.has_handling(Handling::CHANGES_USER) || request.has_handling(Handling::AWAITS_EARLIER) {
-            self.finish(client).await;
-        }
-        if request.has_handling(Handling::AWAITS_MESSAGES) && !client.needs_auth {
-            self.finish(client).await;
-            // The messages of this batch come before the request. Those of an earlier batch are not
-            // awaited, because a new subscription would miss other messages meanwhile.
-            let has_own_messages = !(self.has_written && client.has_remote_passengers);
-            if !rule(Mistake::UnsubscribedBeforeOwnWrites, has_own_messages) {
-                Box::pin(await_passengers(client)).await;
-            }
-            if command::ends_subscriptions(client, request) && !mem::replace(&mut self.has_messages, true) {
-                self.await_last_messages(client).await;
-            }
-            node.pubsub.catch_up_with_messages();
-        }
-
-        if self.skip_done() == self.records.len() {
-            client.follow_rules();
-        }
-        if command::is_refused(client, request) {
-            // Another node may have allowed it meanwhile.
-            self.finish(client).await;
-            self.fetch_rules(client, self.records.len()).await;
-            client.follow_rules();
-        }
-        Box::pin(self.await_slots(client, request)).await;
-    }
-
-    /// Delivers what was published before the next request, which ends subscriptions. A
-    /// `SUBSCRIBE` behind it would miss messages meanwhile, so this gives way to further requests.
-    async fn await_last_messages(&mut self, client: &Client) {
-        if self.requests[self.records.len()..].iter().all(|request| command::ends_subscriptions(client, request.get()))
-        {
-            tokio::select! {
-                biased;
-                () = client.connection.more_input() => {}
-                () = client.node.pubsub.catch_up_with_cluster() => {}
-            }
-        }
-    }
-
-    /// Waits until the node has checked in, if the next request depends on that. The requests of
-    /// one batch wait together.
-    async fn await_check_in(&mut self, client: &mut Client, request: Request<'_>) {
-        let Some(shards) = client.node.shards.clone() else { return };
-        let needs_leader = request.command.is_some_and(|command| slots::needs_check_in(client, command));
-        let may_pass = command::is_for_anyone(request) && !command::is_login(request);
-        if may_pass || self.check_in_wait >= Some(needs_leader) {
-            return;
-        }
-
-        self.check_in_wait = Some(needs_leader);
+    /// Finishes all requests, with the last one. If that was a change for all shards, its reply
+    /// waits until they have it.
+    pub(super) async fn finish_last(&mut self, client: &mut Client) {
         self.finish(client).await;
-        shards.await_check_in(needs_leader).await;
-        client.awaits_check_in = !shards.has_checked_in();
-        client.follow_rules();
-    }
-
-    /// Takes the changes of the other shards, so that the next request comes after them.
-    async fn begin_common_change(&mut self, client: &mut Client, mut change: CommonChange) {
-        self.finish(client).await;
-        change.begin(&client.node).await;
-        client.follow_rules();
-        self.common_change = Some(Box::new(change));
-    }
-
-    /// If the request at `position` was such a change, its reply waits until all shards have it.
-    pub(super) async fn end_common_change(&mut self, client: &mut Client, position: usize) {
-        let Some(change) = self.common_change.take() else { return };
-        self.finish(client).await;
-        change.end(&client.node, &mut self.records[position].reply.frame).await;
+        if let Some((change, record)) = self.common_change.take().zip(self.records.last_mut()) {
+            change.end(&client.node, &mut record.reply.frame).await;
+        }
     }
 }
 
@@ -348,17 +279,6 @@ fn runs_at_once(client: &Client, request: Request<'_>) -> bool {
     let selects = request.has_handling(Handling::RUNS_QUEUED)
         && client.transaction.as_ref().is_some_and(|open| open.selected.is_some());
     selects || CommonChange::of(client, request).is_some()
-}
-
-/// Whether nothing has to happen before a request is handled, as is usual.
-fn is_ready(client: &Client, request: Request<'_>) -> bool {
-    let node = &client.node;
-    let waiting = Handling::CHANGES_USER | Handling::AWAITS_MESSAGES | Handling::AWAITS_EARLIER;
-    node.pause.paused().is_none()
-        && node.access.rules.version() == client.rules.version
-        && !request.command.is_some_and(|command| command.handling.intersects(waiting))
-        && !command::is_refused(client, request)
-        && again::unsettled(client, request).is_none()
 }
 
 /// Whether a `WATCH` has not reached its keys, so that the next transaction must not run.

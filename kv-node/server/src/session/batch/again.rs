@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use kv_node_resp::{Code, Effect, Frame};
+use tracing::debug;
 
 use super::{Batch, Record, Step};
 use crate::command;
@@ -13,18 +14,6 @@ use crate::replication::staleness::Staleness;
 use crate::spec::{CommandError, Request};
 
 impl Batch<'_> {
-    /// Waits until the slots of the next request are not being handed over.
-    pub(super) async fn await_slots(&mut self, client: &mut Client, request: Request<'_>) {
-        while let Some(state) = unsettled(client, request) {
-            self.finish(client).await;
-            let may_repeat = await_rules(&client.node, state).await;
-            client.follow_rules();
-            if !may_repeat {
-                return;
-            }
-        }
-    }
-
     /// Whether a pending request uses a slot that is being handed over.
     fn has_paused_slot(&self, client: &Client) -> bool {
         self.records.iter().zip(self.requests).skip(self.done).any(|(record, request)| {
@@ -53,14 +42,17 @@ impl Batch<'_> {
     pub(super) async fn handle_again(&mut self, client: &mut Client, is_outdated: bool) {
         let before = client.rules.version;
         client.node.access.reload_rules();
-        client.follow_rules();
-        while self.has_paused_slot(client) && await_rules(&client.node, Unsettled::Paused).await {
+        loop {
             client.follow_rules();
+            if !self.has_paused_slot(client) || !await_rules(&client.node, Unsettled::Paused).await {
+                break;
+            }
         }
         if client.rules.version == before && !is_outdated && !client.needs_auth {
             return;
         }
 
+        debug!(client = client.id(), rules = %client.rules.version, "handling pending requests again");
         let mut is_first = true;
         for (record, request) in self.records.iter_mut().zip(self.requests).skip(self.done) {
             let request = request.get();
@@ -93,7 +85,7 @@ pub(super) fn unsettled(client: &Client, request: Request<'_>) -> Option<Unsettl
 
 /// Waits for rules that may settle a slot in this state. Returns whether to wait again if they do
 /// not.
-async fn await_rules(node: &Node, state: Unsettled) -> bool {
+pub(super) async fn await_rules(node: &Node, state: Unsettled) -> bool {
     match (&node.shards, state) {
         (Some(shards), Unsettled::Paused) => shards.await_handover().await,
         (Some(shards), Unsettled::Arriving(slot)) => {

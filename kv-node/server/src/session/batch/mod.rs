@@ -21,6 +21,7 @@
 mod admit;
 mod again;
 mod jobs;
+mod prerequisites;
 mod reads;
 mod record;
 mod replay;
@@ -36,6 +37,7 @@ use kv_node_resp::Frame;
 use kv_repl::Obstacle;
 use kv_store::{Index, Space};
 use tokio::sync::OwnedSemaphorePermit;
+use tracing::debug;
 
 use self::jobs::LastCall;
 pub(super) use self::record::Record;
@@ -236,6 +238,7 @@ impl<'a> Batch<'a> {
         self.make_ready(client);
 
         let Some(end) = self.fence.closes_at.filter(|_| next != Next::Abort) else { return next };
+        debug!(client = client.id(), answered_count = end, "closing a connection within a batch");
         self.ready.end = end;
         if !client.connection.has_hung_up() {
             if let Some(attachment) = client.attachment() {
@@ -250,6 +253,8 @@ impl<'a> Batch<'a> {
     fn make_ready(&mut self, client: &Client) {
         let node = &client.node;
         let end = if matches!(self.wait, Some(Wait::Reply(_))) { self.records.len() - 1 } else { self.skip_done() };
+        assert!(self.ready.end <= self.counted, "a reply is counted before it is sent");
+        assert!(self.counted <= end, "only a final reply is counted");
         self.ready = self.ready.end..end;
         self.copied_bytes = 0;
         self.share = None;
@@ -308,7 +313,7 @@ impl<'a> Batch<'a> {
             None => later(client, request, answer).await,
         };
         if self.common_change.is_some() {
-            Box::pin(self.end_common_change(client, position)).await;
+            Box::pin(self.finish_last(client)).await;
         }
         self.has_written |= may_write;
         self.see_refusals(client, position..position + 1);
@@ -346,6 +351,7 @@ impl<'a> Batch<'a> {
             self.refuse_fenced();
             let first = self.skip_done();
             let Some(Record { step: Some(step), .. }) = self.records.get(first) else { return };
+            assert!(self.counted <= first, "a request with a step has no reply to count or send");
 
             if self.copied_bytes > REPLIES_BYTES_MAX {
                 // Tracking expects the reply to a read to leave with those of the requests behind
