@@ -5,6 +5,8 @@
 #[cfg(any(test, feature = "planted"))]
 use std::cell::Cell;
 
+use crate::types::Index;
+
 /// A mistake, named after the wrong behaviour of the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(feature = "planted"), expect(unreachable_pub, reason = "public where tests can switch it on"))]
@@ -263,6 +265,16 @@ pub(crate) fn is(mistake: Mistake) -> bool {
         false
     };
     planted
+}
+
+/// The condition of a safety rule, which holds anyway if its mistake is switched on.
+pub(crate) fn rule(mistake: Mistake, condition: bool) -> bool {
+    condition || is(mistake)
+}
+
+/// The highest index that a safety rule allows. If its mistake is switched on, there is no bound.
+pub(crate) fn bound(mistake: Mistake, index: Index) -> Index {
+    if is(mistake) { Index::new(u64::MAX) } else { index }
 }
 
 /// Sets the wall clock and the highest feature level of the simulated node that runs next.

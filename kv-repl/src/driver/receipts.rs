@@ -23,7 +23,7 @@ use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TryRecvError;
 
 use crate::driver::kept_notes::KeptNotes;
-use crate::planted::{self, Mistake};
+use crate::planted::{Mistake, rule};
 use crate::types::{Entry, Index, NodeId, Term, kind};
 
 /// Stands for the node in the id of a request from outside the cluster. No node has this id.
@@ -239,9 +239,10 @@ impl ReceiptReader {
         // An entry of the same term at the next index is the one that its leader put there.
         let is_its_command = execution != Execution::None && entry.term() == self.term;
         if let Some((id, note)) = self.open.take()
-            && (is_its_command || planted::is(Mistake::ReceiptAlone))
+            && rule(Mistake::ReceiptAlone, is_its_command)
         {
-            let is_true = execution != Execution::Failed || planted::is(Mistake::ReceiptOfFailedCommand);
+            // The note was written before the command ran, and assumes its success.
+            let is_true = rule(Mistake::ReceiptOfFailedCommand, execution != Execution::Failed);
             self.executed.push((id, entry.index(), is_true.then_some(note)));
         }
         self.has_term_changed |= entry.term() != self.term;

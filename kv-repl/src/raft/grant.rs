@@ -19,13 +19,15 @@ use super::progress::Progress;
 use super::{Raft, State};
 use crate::levels::GRANTS_SINCE;
 use crate::message::{CommitGrant, Message};
-use crate::planted::{self, Mistake};
+use crate::planted::{self, Mistake, bound, rule};
 use crate::types::{Index, Member};
 
 impl Leader {
     /// The index that covers every write that any node has confirmed. It may not be committed yet.
     pub(super) fn read_index(&self, committed: Index) -> Index {
-        if planted::is(Mistake::ReadIndexWithoutGrants) { committed } else { committed.max(self.granted) }
+        // A follower may have confirmed a granted entry before this leader has committed it.
+        let granted = if planted::is(Mistake::ReadIndexWithoutGrants) { Index::ZERO } else { self.granted };
+        committed.max(granted)
     }
 }
 
@@ -107,22 +109,21 @@ impl Raft {
             return Index::ZERO;
         }
 
-        let last_sent = peer.next_index.prev();
-        if planted::is(Mistake::GrantBeforeSync) { last_sent } else { last_sent.min(self.durable_and_sound()) }
+        // The follower counts this disk as one of the two that have the entry.
+        peer.next_index.prev().min(bound(Mistake::GrantBeforeSync, self.durable_and_sound()))
     }
 
     fn is_safe_to_grant(&self, leader: &Leader, to: Member) -> bool {
         let configuration = self.configuration();
-        let has_committed = self.committed >= leader.first || planted::is(Mistake::GrantBeforeFirstCommit);
-        let is_changing = configuration.is_joint() || !self.is_configuration_committed();
-        let is_quorum = self.is_quorum_with(to) || planted::is(Mistake::GrantWithoutQuorum);
-        let serves_lease = self.options.serves_any_lease() && !planted::is(Mistake::GrantBesideLease);
-
         configuration.levels().replication >= GRANTS_SINCE
-            && has_committed
-            && (!is_changing || planted::is(Mistake::GrantDuringChange))
-            && is_quorum
-            && !serves_lease
+            // Two disks do not commit an entry of an earlier term (Raft paper, figure 8).
+            && rule(Mistake::GrantBeforeFirstCommit, self.committed >= leader.first)
+            // While the members change, two quorums need not both contain one of these disks.
+            && rule(Mistake::GrantDuringChange, !configuration.is_joint() && self.is_configuration_committed())
+            // The follower counts only two disks, so these must be a quorum.
+            && rule(Mistake::GrantWithoutQuorum, self.is_quorum_with(to))
+            // A lease read takes the commit index, which a grant overtakes.
+            && rule(Mistake::GrantBesideLease, !self.options.serves_any_lease())
     }
 
     fn send_grant(&mut self, to: Member, upto: Index, read: Option<u64>) {
@@ -137,9 +138,12 @@ impl Raft {
 
     pub(super) fn handle_commit_grant(&mut self, from: Member, grant: CommitGrant) {
         let State::Follower(follower) = &mut self.state else { return };
-        let is_of_term = grant.term == self.hard_state.term || planted::is(Mistake::GrantOfEarlierTerm);
-        let is_for_this_disk = grant.to == self.me.incarnation || planted::is(Mistake::GrantForAnotherDisk);
-        if follower.leader != Some(from) || !is_of_term || !is_for_this_disk {
+        let is_valid = follower.leader == Some(from)
+            // Between two terms of one leader, the entries at these indexes may have been replaced.
+            && rule(Mistake::GrantOfEarlierTerm, grant.term == self.hard_state.term)
+            // A new disk of this node is no voter, so it makes no quorum with the leader.
+            && rule(Mistake::GrantForAnotherDisk, grant.to == self.me.incarnation);
+        if !is_valid {
             return;
         }
 
@@ -155,8 +159,8 @@ impl Raft {
         let State::Follower(follower) = &self.state else { return };
         let has_granted_reads = follower.reads.has_granted();
         if follower.granted > self.committed {
-            let is_early = planted::is(Mistake::GrantUsedBeforeSync);
-            let stored = if is_early { follower.matched } else { self.durable_match() };
+            // A grant stands only for the leader's disk. This one must have the entry too.
+            let stored = follower.matched.min(bound(Mistake::GrantUsedBeforeSync, self.durable_match()));
             self.committed = self.committed.max(follower.granted.min(stored));
         }
 

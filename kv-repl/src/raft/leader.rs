@@ -37,7 +37,7 @@ use super::{Cause, Raft, State};
 use crate::message::{
     AppendEntriesReply, AppendResult, InstallSnapshotReply, PROPOSAL_BYTES_MAX, Proposal, SnapshotResult,
 };
-use crate::planted::{self, Mistake};
+use crate::planted::{self, Mistake, rule};
 use crate::types::{Configuration, Entries, Entry, EntryId, Index, Kind, Member, NodeId, Term, kind};
 
 pub(super) struct Leader {
@@ -403,7 +403,7 @@ impl Raft {
         let State::Leader(leader) = &mut self.state else { return };
         let reached = leader.majority(self.configurations.effective(), self.me, own, |peer| peer.match_index);
         let is_own_term = self.log.term(reached) == Some(self.hard_state.term);
-        if reached <= self.committed || !(is_own_term || planted::is(Mistake::OldTermCommittedByCounting)) {
+        if reached <= self.committed || !rule(Mistake::OldTermCommittedByCounting, is_own_term) {
             return;
         }
         // Entries of this term stay in memory until they have been committed and handed out.

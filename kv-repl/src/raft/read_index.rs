@@ -43,7 +43,7 @@ use std::time::Duration;
 use super::io::Output;
 use super::{Pace, Raft, State};
 use crate::message::{Message, ReadIndex, ReadIndexReply};
-use crate::planted::{self, Mistake};
+use crate::planted::{self, Mistake, rule};
 use crate::types::{Index, Member};
 
 /// Where the answer to a read goes.
@@ -235,7 +235,8 @@ impl Raft {
     pub(super) fn handle_read_index(&mut self, from: Member, request: ReadIndex) {
         let deadline = self.now + self.options.election_timeout_max;
         let reader = Reader::Peer(from, request.token);
-        let is_quorum = self.is_quorum_with(from) || planted::is(Mistake::AnyRequestConfirmsItself);
+        // The request shows that its sender follows this term, which suffices if both are a quorum.
+        let is_quorum = rule(Mistake::AnyRequestConfirmsItself, self.is_quorum_with(from));
         let leader = match &mut self.state {
             State::Leader(leader) if request.term == self.hard_state.term => leader,
             _ => return self.answer_reader(reader, None),
@@ -247,7 +248,8 @@ impl Raft {
             peer.answered_round = leader.round;
         }
 
-        let has_committed = self.committed >= leader.first || planted::is(Mistake::ReadBeforeFirstCommit);
+        // Until then, a leader does not know what earlier terms have committed (thesis, 6.4).
+        let has_committed = rule(Mistake::ReadBeforeFirstCommit, self.committed >= leader.first);
         if is_quorum && has_committed {
             let index = leader.read_index(self.committed);
             if index <= self.committed_for_reads() {
@@ -265,7 +267,7 @@ impl Raft {
 
     /// The last index at which a read may be released.
     pub(super) fn committed_for_reads(&self) -> Index {
-        if planted::is(Mistake::ReadBeforeGrantIsCommitted) { Index::new(u64::MAX) } else { self.leader_committed() }
+        planted::bound(Mistake::ReadBeforeGrantIsCommitted, self.leader_committed())
     }
 
     /// Answers a follower's reads whose granted index is known to be committed.

@@ -33,7 +33,7 @@ use crate::driver::state::replicated::SessionCommand;
 use crate::driver::traits::{LogReader, StateMachine};
 use crate::levels::RECEIPTS_SINCE;
 use crate::message::Forward;
-use crate::planted::{self, Mistake};
+use crate::planted::{Mistake, rule};
 use crate::raft::Role;
 use crate::types::{EntryId, Kind, Member, Term, kind};
 
@@ -161,13 +161,14 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         let last = self.raft.last();
         let is_known = match behind {
             None => {
-                let is_applied = self.shared.applied() == last.index || planted::is(Mistake::LockedBeforeApplied);
-                is_applied && self.origin.is_idle()
+                // The program reads the applied state, which must be that at the end of the log.
+                rule(Mistake::LockedBeforeApplied, self.shared.applied() == last.index) && self.origin.is_idle()
             }
             Some(behind) => self.lock.appended.is_some_and(|(id, end)| {
                 id == behind
                     && end.term == self.raft.term()
-                    && (end == last || planted::is(Mistake::LockedBehindOthers))
+                    // The program's copy of the state lacks any entry that has come since.
+                    && rule(Mistake::LockedBehindOthers, end == last)
             }),
         };
         let is_open = self.raft.transfer_to().is_none() && self.shared.may_serve();
@@ -194,8 +195,8 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         commands: &[DerivedCommand],
         on_appended: OnAppended,
     ) {
-        let is_at_end = self.raft.last() == granted.last || planted::is(Mistake::AppendedAfterOthers);
-        let is_valid = is_at_end
+        // The commands have no conditions, so they must follow the state that they were made from.
+        let is_valid = rule(Mistake::AppendedAfterOthers, self.raft.last() == granted.last)
             && self.raft.term() == granted.last.term
             && self.shared.may_serve()
             && !self.is_refusing()
