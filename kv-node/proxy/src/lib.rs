@@ -18,7 +18,7 @@
 //! | `discovery` | finds the leader, and follows changes of the members |
 //! | `relay` | moves the bytes of one client, over one link after the other |
 //! | `link` | opens a link, and buffers it |
-//! | `downstream`, `backlog`, `checkpoint` | what a relay keeps of its client, and of the nodes' frames |
+//! | `downstream`, `backlog`, `bookmark` | what a relay keeps of its client, and of the nodes' frames |
 //! | `queue`, `budget` | the memory of the buffers, and its limit |
 //! | `metrics`, `readiness`, `http` | what operators see |
 //!
@@ -27,8 +27,8 @@
 #![forbid(unsafe_code)]
 
 mod backlog;
+mod bookmark;
 mod budget;
-mod checkpoint;
 mod discovery;
 mod downstream;
 pub mod frame;
@@ -55,8 +55,8 @@ use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
+use self::bookmark::SharedValues;
 use self::budget::Budget;
-use self::checkpoint::SharedValues;
 use self::discovery::Leadership;
 use self::metrics::Metrics;
 use self::readiness::Readiness;

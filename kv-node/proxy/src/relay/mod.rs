@@ -32,7 +32,7 @@ use tracing::{debug, warn};
 use self::opening::open_link;
 pub(crate) use self::opening::probe;
 use self::pump::Attached;
-use crate::checkpoint::Checkpoint;
+use crate::bookmark::Bookmark;
 use crate::discovery::Leadership;
 use crate::downstream::Downstream;
 use crate::frame::{ClientHello, Malformed};
@@ -54,7 +54,7 @@ pub(crate) struct Relay<'a> {
     leadership: watch::Receiver<Leadership>,
     client: Downstream<'a>,
     hello: ClientHello,
-    checkpoint: Checkpoint,
+    bookmark: Bookmark,
     /// When a node has last served the client. A mere attach does not count.
     served_at: Instant,
     /// How many links have been opened since.
@@ -119,7 +119,7 @@ impl<'a> Relay<'a> {
             leadership: proxy.leadership.subscribe(),
             client: Downstream::new(&proxy.budget, client),
             hello: new_hello(is_remote),
-            checkpoint: Checkpoint::new(),
+            bookmark: Bookmark::new(),
             served_at: Instant::now(),
             attempts_count: 0,
             fruitless: Default::default(),
@@ -141,7 +141,7 @@ impl<'a> Relay<'a> {
                 }
 
                 // No node has got its requests, so an error cannot be mistaken for an outcome.
-                if !self.checkpoint.has_token() {
+                if !self.bookmark.has_token() {
                     let code = if cause == Cause::NoLeader { "CLUSTERDOWN" } else { "ERR" };
                     self.client.put_error(&format!("{code} kv-node proxy: {reason}"));
                 }
@@ -188,18 +188,18 @@ impl<'a> Relay<'a> {
 
     /// A link of this term has ended, after this time. One that has lasted was not refused.
     fn count_fruitless(&mut self, term: u64, age: Duration) {
-        let place = (term, self.checkpoint.offset);
-        let is_same = self.fruitless.0 == place && self.checkpoint.sent_until > self.checkpoint.offset;
+        let place = (term, self.bookmark.offset);
+        let is_same = self.fruitless.0 == place && self.bookmark.sent_until > self.bookmark.offset;
         self.fruitless = (place, if is_same && age < self.proxy.options.pause_max { self.fruitless.1 + 1 } else { 0 });
     }
 
     fn is_resumable(&self) -> bool {
-        self.checkpoint.is_resumable && self.client.has_input_from(self.checkpoint.offset)
+        self.bookmark.is_resumable && self.client.has_input_from(self.bookmark.offset)
     }
 
     /// Whether the client has left, and its input must not be sent on a new link.
     fn has_client_given_up(&self) -> bool {
-        let is_trusted = !self.checkpoint.has_token() && self.served_at.elapsed() < TRUST_TIME;
+        let is_trusted = !self.bookmark.has_token() && self.served_at.elapsed() < TRUST_TIME;
         self.client.has_ended && !is_trusted || self.proxy.stopping.is_cancelled()
     }
 
@@ -217,20 +217,20 @@ impl<'a> Relay<'a> {
     /// Opens the next link. The client is served meanwhile, so that it shows if it leaves.
     async fn attach(&mut self) -> Result<Attached, Detach> {
         self.hello.attempt += 1;
-        self.hello.resumes = self.checkpoint.has_token();
+        self.hello.resumes = self.bookmark.has_token();
         let pause = match self.attempts_count.max(self.fruitless.1) {
             0 => Duration::ZERO,
             count => (RETRY_PAUSE_MIN * (1 << count.min(8))).min(RETRY_PAUSE_MAX),
         };
         self.attempts_count += 1;
 
-        let Relay { proxy, leadership, client, hello, checkpoint, served_at, .. } = self;
+        let Relay { proxy, leadership, client, hello, bookmark, served_at, .. } = self;
         let deadline = *served_at + proxy.options.pause_max;
         let opened = tokio::select! {
             biased;
             ended = wait_for_end(client, !hello.resumes) => ended.map(|()| None).map_err(client_is_gone),
             () = proxy.stopping.cancelled() => Ok(None),
-            opened = open_link(proxy, leadership, *hello, checkpoint, pause, deadline) => opened.map(Attached::new).map(Some),
+            opened = open_link(proxy, leadership, *hello, bookmark, pause, deadline) => opened.map(Attached::new).map(Some),
         };
 
         match opened? {

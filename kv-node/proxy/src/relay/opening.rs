@@ -9,7 +9,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{Detach, End, closed_by_node, new_hello};
 use crate::Proxy;
-use crate::checkpoint::Checkpoint;
+use crate::bookmark::Bookmark;
 use crate::discovery::{Leader, Leadership};
 use crate::frame::{ClientHello, Hello, Malformed, ToProxy};
 use crate::link::{Link, LinkError};
@@ -22,7 +22,7 @@ pub(super) async fn open_link(
     proxy: &Proxy,
     leadership: &mut watch::Receiver<Leadership>,
     hello: ClientHello,
-    checkpoint: &Checkpoint,
+    bookmark: &Bookmark,
     pause: Duration,
     deadline: Instant,
 ) -> Result<(Link, Leader), Detach> {
@@ -41,7 +41,7 @@ pub(super) async fn open_link(
         // The wait for a turn is not the node's fault. If it counted, the end of a crowd would time
         // out together, and start over behind the others.
         let turn = proxy.opening.acquire().await.expect("it is never closed");
-        let attached = timeout(ATTACH_TIME_MAX, shake_hands(proxy, &leader, hello, checkpoint, Some(turn))).await;
+        let attached = timeout(ATTACH_TIME_MAX, shake_hands(proxy, &leader, hello, bookmark, Some(turn))).await;
         attached.map_err(io::Error::from)?
     };
     // A leader that is frozen accepts connections, and answers nothing.
@@ -77,7 +77,7 @@ async fn await_loss(
 
 /// Attaches a client that does not exist, and leaves at once. An error says why that has failed.
 pub(crate) async fn probe(proxy: &Proxy, leader: &Leader) -> Result<(), String> {
-    match shake_hands(proxy, leader, new_hello(false), &Checkpoint::new(), None).await {
+    match shake_hands(proxy, leader, new_hello(false), &Bookmark::new(), None).await {
         Ok(_) => Ok(()),
         Err(Detach::Lost(error)) => Err(error.to_string()),
         Err(Detach::End(End::Failed(_, reason) | End::Rejected(reason))) => Err(reason),
@@ -90,7 +90,7 @@ async fn shake_hands(
     proxy: &Proxy,
     leader: &Leader,
     hello: ClientHello,
-    checkpoint: &Checkpoint,
+    bookmark: &Bookmark,
     turn: Option<SemaphorePermit<'_>>,
 ) -> Result<(Link, u64), Detach> {
     let mut link = Link::open(&*proxy.dialer, &leader.address, leader.endpoint, &Hello::Client(hello)).await?;
@@ -99,7 +99,7 @@ async fn shake_hands(
     drop(turn);
 
     if answer.is_none() && hello.resumes {
-        checkpoint.send(&mut link).await?;
+        bookmark.send(&mut link).await?;
         answer = next_answer(&mut link, hello).await?;
     }
     let term = answer.ok_or(LinkError::Malformed(Malformed))?;

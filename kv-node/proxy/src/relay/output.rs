@@ -187,8 +187,8 @@ impl Relay<'_> {
     /// From now on the client cannot resume, until it has all bytes of this frame.
     fn keep_token(&mut self, output: &Output<'_>, arrivals: &mut Arrivals) -> Result<Ending, Malformed> {
         let now = Instant::now();
-        self.checkpoint.update(output, &self.proxy.values, now)?;
-        self.checkpoint.is_resumable = false;
+        self.bookmark.update(output, &self.proxy.values, now)?;
+        self.bookmark.is_resumable = false;
         self.client.drop_until(output.offset);
         if arrivals.frames_count > 0 {
             self.served_at = now;
@@ -202,17 +202,17 @@ impl Relay<'_> {
 
     fn end_frame(&mut self, ending: Ending, arrivals: &mut Arrivals) {
         self.client.output.release(ending.content);
-        self.checkpoint.is_resumable = ending.is_resumable;
+        self.bookmark.is_resumable = ending.is_resumable;
         arrivals.frames_count += 1;
 
         // The node runs no write until it knows of this frame. Later input tells it.
-        let has_unanswered = self.checkpoint.offset < self.client.sent_until();
+        let has_unanswered = self.bookmark.offset < self.client.sent_until();
         arrivals.must_acknowledge |= ending.wants_acknowledgment || has_unanswered;
     }
 
     pub(super) fn flow(&self, attached: &Attached) -> Flow {
         let client = &self.client;
-        let awaits_reply = self.checkpoint.offset < client.sent_until() || client.unsent_bytes() > 0;
+        let awaits_reply = self.bookmark.offset < client.sent_until() || client.unsent_bytes() > 0;
         match attached.arrivals.stage {
             // Its memory is reserved.
             Stage::Holding { .. } => Flow::Open,

@@ -116,7 +116,7 @@ impl Relay<'_> {
         }
 
         // A request that is too large to keep must still go through.
-        let is_stuck = attached.full_at.is_some_and(|full_at| full_at == (self.checkpoint.offset, true));
+        let is_stuck = attached.full_at.is_some_and(|full_at| full_at == (self.bookmark.offset, true));
         if is_stuck && self.client.is_input_full() && self.client.unsent_bytes() == 0 {
             self.client.drop_until(self.client.sent_until());
         }
@@ -142,7 +142,7 @@ impl Relay<'_> {
                 attached.link.put(ToNode::Input { acknowledged: frames_count, bytes });
                 attached.acknowledged_count = frames_count;
                 attached.arrivals.must_acknowledge = false;
-                self.checkpoint.sent_until = self.checkpoint.sent_until.max(self.client.sent_until());
+                self.bookmark.sent_until = self.bookmark.sent_until.max(self.client.sent_until());
             }
             Sending::Open if self.client.has_ended && !has_input => {
                 let silence_ms = self.client.closed_after.unwrap_or_default().as_millis() as u64;
@@ -159,7 +159,7 @@ impl Relay<'_> {
     }
 
     fn check_timeouts(&mut self, attached: &mut Attached) -> Result<(), Detach> {
-        let offset = self.checkpoint.offset;
+        let offset = self.bookmark.offset;
         let was_same = attached.full_at.is_some_and(|(before, _)| before == offset);
         let is_full = self.client.is_input_full() || !self.client.has_input_from(offset);
         attached.full_at = is_full.then_some((offset, was_same));

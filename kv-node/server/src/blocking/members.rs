@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::backend::{Backend, CallRefused};
 use crate::calls;
-use crate::clients::lease::PopLeases;
+use crate::clients::tickets::ParkingTickets;
 
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);
 /// How often the members are called without a pop, so that an old loss does not seem recent.
@@ -24,15 +24,15 @@ const CALL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) struct Members {
     backend: Arc<dyn Backend>,
-    leases: Arc<PopLeases>,
+    tickets: Arc<ParkingTickets>,
     /// The members that serve, each with the number of the connection to it. A member that has
     /// restarted between two calls has another connection.
     serving: Mutex<BTreeMap<NodeId, u64>>,
 }
 
 impl Members {
-    pub(super) fn new(backend: Arc<dyn Backend>, leases: Arc<PopLeases>) -> Members {
-        Members { backend, leases, serving: Mutex::default() }
+    pub(super) fn new(backend: Arc<dyn Backend>, tickets: Arc<ParkingTickets>) -> Members {
+        Members { backend, tickets, serving: Mutex::default() }
     }
 
     /// Follows all members, for ever.
@@ -45,7 +45,7 @@ impl Members {
         }
     }
 
-    /// Tells the leases if a member has been lost before this call.
+    /// Tells the tickets if a member has been lost before this call.
     pub(super) async fn check_serving(&self) {
         let serving: Vec<NodeId> = self.serving.lock().keys().copied().collect();
         join_all(serving.into_iter().map(|id| self.check(id))).await;
@@ -75,7 +75,7 @@ impl Members {
             None => serving.remove(&id),
         };
         if before.is_some() && before != now {
-            self.leases.note_lost_member();
+            self.tickets.note_lost_member();
         }
     }
 

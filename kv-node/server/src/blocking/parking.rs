@@ -1,7 +1,7 @@
 //! Returns the elements of blocking pops that their clients did not get.
 //!
-//! A pop [parks](ParkOp) a copy of its elements under a name that a [`PopLease`] holds. When the
-//! reply has been written, the node deletes the copy. A copy that no lease holds returns to its
+//! A pop [parks](ParkOp) a copy of its elements under a name that a [`ParkingTicket`] holds. When the
+//! reply has been written, the node deletes the copy. A copy that no ticket holds returns to its
 //! queue. The two kinds of delivery differ in what counts as written, and in what happens after a
 //! crash:
 //!
@@ -30,7 +30,9 @@ use super::members::Members;
 use crate::access::Access;
 use crate::clients::attachment::Attachment;
 use crate::clients::connections::{Connection, Connections};
-use crate::clients::lease::{AT_LEAST_ONCE, AT_MOST_ONCE, PopLease, PopLeases, REACTION_TIME, THROUGH_PROXY};
+use crate::clients::tickets::{
+    AT_LEAST_ONCE, AT_MOST_ONCE, ParkingTicket, ParkingTickets, REACTION_TIME, THROUGH_PROXY,
+};
 use crate::replication::Replication;
 
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
@@ -59,29 +61,29 @@ impl Parking {
         connections: Arc<Connections>,
         is_at_least_once: bool,
     ) -> Parking {
-        let members = Members::new(Arc::clone(&replication.backend), Arc::clone(&connections.leases));
+        let members = Members::new(Arc::clone(&replication.backend), Arc::clone(&connections.tickets));
         Parking { replication, access, connections, members, process: fastrand::u64(..), is_at_least_once }
     }
 
-    /// A lease for the present pop of a connection. The client of a proxy needs none if an element
+    /// A ticket for the present pop of a connection. The client of a proxy needs none if an element
     /// may be lost: it gets the reply from the receipt.
-    pub(crate) fn lease(&self, user: Bytes, connection: &Connection) -> Option<PopLease> {
+    pub(crate) fn ticket(&self, user: Bytes, connection: &Connection) -> Option<ParkingTicket> {
         let node = self.replication.id().get().to_be_bytes();
         let random = fastrand::u128(..).to_be_bytes();
         let name = match (&connection.attachment, self.is_at_least_once) {
             (None, true) => [AT_LEAST_ONCE, &node, &random].concat(),
             (None, false) => [AT_MOST_ONCE, &node, &self.process.to_be_bytes(), &random].concat(),
-            (Some(attachment), true) => return Some(self.lease_of_request(attachment, connection)),
+            (Some(attachment), true) => return Some(self.ticket_of_request(attachment, connection)),
             (Some(_), false) => return None,
         };
-        Some(PopLease::new(self.leases(), name.into(), user, Arc::clone(&connection.recipient)))
+        Some(ParkingTicket::new(self.tickets(), name.into(), user, Arc::clone(&connection.recipient)))
     }
 
-    /// The lease for the present request of a proxy's client. An earlier leader may have executed
+    /// The ticket for the present request of a proxy's client. An earlier leader may have executed
     /// it.
-    pub(crate) fn lease_of_request(&self, attachment: &Attachment, connection: &Connection) -> PopLease {
+    pub(crate) fn ticket_of_request(&self, attachment: &Attachment, connection: &Connection) -> ParkingTicket {
         let name = proxied_name(attachment, attachment.first_request());
-        PopLease::new(self.leases(), name.into(), Bytes::new(), Arc::clone(&connection.recipient))
+        ParkingTicket::new(self.tickets(), name.into(), Bytes::new(), Arc::clone(&connection.recipient))
     }
 
     /// Deletes the copies that an earlier leader has left of pops before the request `answered`.
@@ -91,7 +93,7 @@ impl Parking {
             state.space(Space::SYSTEM).range(&from, Some(&to)).map(|(name, _)| Bytes::copy_from_slice(name)).collect()
         });
         for name in names {
-            PopLease::new(self.leases(), name, Bytes::new(), Arc::default()).confirm();
+            ParkingTicket::new(self.tickets(), name, Bytes::new(), Arc::default()).confirm();
         }
     }
 
@@ -99,7 +101,7 @@ impl Parking {
     pub(crate) async fn run(&self) {
         let release = async {
             loop {
-                self.leases().news.notified().await;
+                self.tickets().news.notified().await;
                 let until = Instant::now();
                 // One entry then deletes many.
                 sleep(*REACTION_TIME).await;
@@ -117,8 +119,8 @@ impl Parking {
             loop {
                 sleep(SWEEP_INTERVAL).await;
                 // Some copies may be held for their connections.
-                if self.leases().has_deliveries() {
-                    self.leases().news.notify_one();
+                if self.tickets().has_deliveries() {
+                    self.tickets().news.notify_one();
                 }
                 self.sweep(&mut first_seen).await;
             }
@@ -135,8 +137,8 @@ impl Parking {
     /// ones may be gone, here and on other nodes, so it waits a moment for their workers. It
     /// delivers no more meanwhile.
     pub(crate) async fn begin_stop(&self) {
-        self.leases().lift_holds(DRAIN_TIME);
-        self.leases().begin_stop();
+        self.tickets().lift_holds(DRAIN_TIME);
+        self.tickets().begin_stop();
         if self.is_at_least_once {
             for connection in self.connections.all() {
                 connection.end_waits();
@@ -148,7 +150,7 @@ impl Parking {
     /// Another member is about to close its connections, which workers of this node may need to
     /// record their jobs. Returns when it may do so.
     pub(crate) async fn await_workers_of_stopping_member(&self) {
-        self.leases().note_lost_member();
+        self.tickets().note_lost_member();
         self.await_slow_workers().await;
     }
 
@@ -167,28 +169,28 @@ impl Parking {
 
     /// Settles all copies, after the last connection has ended.
     pub(crate) async fn end_stop(&self) {
-        self.leases().end_stop();
+        self.tickets().end_stop();
         self.release(Instant::now()).await;
-        if self.leases().has_abandoned() && self.follow_earlier_writes().await {
+        if self.tickets().has_abandoned() && self.follow_earlier_writes().await {
             self.sweep(&mut HashMap::new()).await;
         }
     }
 
-    fn leases(&self) -> &Arc<PopLeases> {
-        &self.connections.leases
+    fn tickets(&self) -> &Arc<ParkingTickets> {
+        &self.connections.tickets
     }
 
     /// Deletes the copies that were delivered `until` then, unless a request since their delivery
     /// has found no quorum: that may have been the write that records the job.
     async fn release_recorded(&self, until: Instant) {
-        if self.leases().has_doubts_until(until) {
+        if self.tickets().has_doubts_until(until) {
             self.members.check_serving().await;
         }
         if !self.follow_earlier_writes().await {
-            return self.leases().interrupt_until(until);
+            return self.tickets().interrupt_until(until);
         }
         if let Some(failed_at) = self.replication.availability.last_failure() {
-            self.leases().interrupt_until(failed_at);
+            self.tickets().interrupt_until(failed_at);
         }
         self.release(until).await;
     }
@@ -204,7 +206,7 @@ impl Parking {
         let (names, outcomes) = loop {
             // First, because other rules may end connections, and so interrupt deliveries.
             let rules = self.access.reload_rules().version;
-            let names = self.leases().settle_until(until);
+            let names = self.tickets().settle_until(until);
             let outcomes = self.replication.submit(deletions(&names), rules).await;
             if !outcomes.iter().any(|outcome| matches!(outcome, Ok(Outcome::OtherRules))) {
                 break (names, outcomes);
@@ -212,9 +214,9 @@ impl Parking {
         };
         let is_done = outcomes.iter().all(|outcome| matches!(outcome, Ok(Outcome::Count(_))));
         if is_done {
-            self.leases().forget(&names);
+            self.tickets().forget(&names);
         } else {
-            self.leases().forget_repeatable(&names);
+            self.tickets().forget_repeatable(&names);
         }
         is_done
     }
@@ -259,7 +261,7 @@ impl Parking {
         let is_member =
             || self.replication.backend.status().configuration.members().any(|member| member.id.get() == node);
         match (kind, node == self.replication.id().get()) {
-            (_, is_own) if (is_own || is_proxied) && self.leases().holds(name) => Fate::Stay,
+            (_, is_own) if (is_own || is_proxied) && self.tickets().holds(name) => Fate::Stay,
             (AT_MOST_ONCE, true) if !rest.starts_with(&self.process.to_be_bytes()) => Fate::Delete,
             (_, true) => Fate::Return,
             (AT_LEAST_ONCE, false) if is_overdue() => Fate::Return,

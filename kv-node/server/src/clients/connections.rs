@@ -20,9 +20,9 @@ use tokio::sync::oneshot;
 use tracing::warn;
 
 use super::attachment::{Attachment, Ending};
-use super::lease::{PopLease, PopLeases, Recipient};
 use super::mailbox::{Gate, Letter};
 use super::signal::Signal;
+use super::tickets::{ParkingTicket, ParkingTickets, Recipient};
 use crate::auth::users::DEFAULT_USER;
 use crate::clients::mailbox::Mailbox;
 use crate::monitor::slow::BlockedTime;
@@ -37,8 +37,8 @@ pub(crate) const PROBE_AFTER: Duration = Duration::from_secs(300);
 pub(crate) struct Connections {
     /// By id.
     open: Mutex<BTreeMap<u64, Arc<Connection>>>,
-    /// The leases of their blocking pops.
-    pub(crate) leases: Arc<PopLeases>,
+    /// The tickets of their blocking pops.
+    pub(crate) tickets: Arc<ParkingTickets>,
 }
 
 /// Removes a connection from the list when the session ends.
@@ -88,7 +88,7 @@ impl Connections {
             return;
         }
         let user = connection.names().user.clone();
-        self.leases.interrupt(user);
+        self.tickets.interrupt(user);
     }
 
     /// Closes the connections that have been idle for longer than this. That interrupts no work.
@@ -199,8 +199,8 @@ pub(crate) struct Connection {
     pub(crate) mailbox: Mailbox,
     /// Whether requests have arrived behind the present batch.
     has_more_input: AtomicBool,
-    /// The lease of the pop whose reply the session has not taken yet.
-    pub(crate) lease: Mutex<Option<PopLease>>,
+    /// The ticket of the pop whose reply the session has not taken yet.
+    pub(crate) ticket: Mutex<Option<ParkingTicket>>,
     pub(crate) recipient: Arc<Recipient>,
     /// Present if its client is behind a proxy.
     pub(crate) attachment: Option<Arc<Attachment>>,
@@ -289,7 +289,7 @@ impl Connection {
             blocked: Mutex::new(None),
             mailbox: Mailbox::new(signal),
             has_more_input: AtomicBool::new(false),
-            lease: Mutex::default(),
+            ticket: Mutex::default(),
             recipient: Arc::default(),
             attachment: None,
             activity: Activity {

@@ -362,7 +362,7 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
 
         // The element of a pop would return if its acknowledgment waited too.
         if let Some(frames) = frames.filter(|_| turn.is_pending()) {
-            while frames.has_leases() && !frames.has_ended() && self.poll_frames(frames, context).is_ready() {}
+            while frames.has_tickets() && !frames.has_ended() && self.poll_frames(frames, context).is_ready() {}
         }
         turn
     }

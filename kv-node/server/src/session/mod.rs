@@ -489,11 +489,11 @@ impl<S: ClientStream> Session<S> {
         let replies = batch.take_ready().chain(letters);
 
         // A client whose input has ended may be gone, although writing to it succeeds.
-        let lease = connection.lease.lock().take();
-        match lease.filter(|lease| !(inbox.has_ended() && lease.is_at_least_once())) {
-            Some(lease) => {
-                connection.activity.has_fetched.store(lease.is_at_least_once(), Relaxed);
-                outbox.put_popped(replies, lease)?;
+        let ticket = connection.ticket.lock().take();
+        match ticket.filter(|ticket| !(inbox.has_ended() && ticket.is_at_least_once())) {
+            Some(ticket) => {
+                connection.activity.has_fetched.store(ticket.is_at_least_once(), Relaxed);
+                outbox.put_popped(replies, ticket)?;
             }
             None => outbox.put(replies)?,
         }

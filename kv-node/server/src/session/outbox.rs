@@ -27,7 +27,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::access::protection::REFUSAL;
 use crate::clients::buffers::{Buffer, Share};
-use crate::clients::lease::PopLease;
+use crate::clients::tickets::ParkingTicket;
 use crate::node::client::Client;
 
 /// The reply to a request.
@@ -114,9 +114,9 @@ pub(super) struct Outbox<W> {
     share: Share,
     /// The bytes that were sent since the last look.
     sent_bytes: u64,
-    /// The leases of the pops whose replies wait, each with the bytes that are left to send before
+    /// The tickets of the pops whose replies wait, each with the bytes that are left to send before
     /// its reply counts as written.
-    leases: Vec<(PopLease, usize)>,
+    tickets: Vec<(ParkingTicket, usize)>,
     bytes_max: usize,
     total_bytes_max: usize,
 }
@@ -137,7 +137,7 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
             unread: UnreadBytes::default(),
             share: Share::new(&client.node.buffers, &client.connection, Buffer::Outbox),
             sent_bytes: 0,
-            leases: Vec::new(),
+            tickets: Vec::new(),
             bytes_max: options.unread_bytes_max,
             total_bytes_max: options.unread_bytes_total_max,
         }
@@ -213,22 +213,22 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
         self.put([])
     }
 
-    /// Takes replies of which the first is that to a pop with this lease. The lease is confirmed in
+    /// Takes replies of which the first is that to a pop with this ticket. The ticket is confirmed in
     /// the same step as the write, so no error or cancellation can come between them.
-    pub(super) fn put_popped(&mut self, replies: impl Iterator<Item = Reply>, lease: PopLease) -> io::Result<()> {
-        if !lease.is_at_least_once() {
-            self.leases.push((lease, self.bytes() + 1));
+    pub(super) fn put_popped(&mut self, replies: impl Iterator<Item = Reply>, ticket: ParkingTicket) -> io::Result<()> {
+        if !ticket.is_at_least_once() {
+            self.tickets.push((ticket, self.bytes() + 1));
             return self.put(replies);
         }
         self.put(replies)?;
-        self.leases.push((lease, self.bytes()));
-        self.confirm_leases(0);
+        self.tickets.push((ticket, self.bytes()));
+        self.confirm_tickets(0);
         Ok(())
     }
 
-    fn confirm_leases(&mut self, sent_bytes: usize) {
-        self.leases.iter_mut().for_each(|(_, left)| *left = left.saturating_sub(sent_bytes));
-        self.leases.extract_if(.., |(_, left)| *left == 0).for_each(|(lease, _)| lease.confirm());
+    fn confirm_tickets(&mut self, sent_bytes: usize) {
+        self.tickets.iter_mut().for_each(|(_, left)| *left = left.saturating_sub(sent_bytes));
+        self.tickets.extract_if(.., |(_, left)| *left == 0).for_each(|(ticket, _)| ticket.confirm());
     }
 
     fn encode(&mut self, frame: Frame, protocol: Protocol) -> io::Result<()> {
@@ -314,7 +314,7 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
         }
         self.sent_bytes += bytes as u64;
         self.stalls_at = None;
-        self.confirm_leases(bytes);
+        self.confirm_tickets(bytes);
         self.advance(bytes);
         Poll::Ready(Ok(()))
     }
@@ -362,7 +362,7 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
 
     /// Drops all replies that have not been sent.
     pub(super) fn clear(&mut self) {
-        self.leases.clear();
+        self.tickets.clear();
         self.pieces.clear();
         (self.pieces_bytes, self.shared_bytes) = (0, 0);
         self.tail.clear();

@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use super::input::{READ_BUFFER_BYTES, rewind};
 use crate::backend::testing::{PATIENCE, TestBackend};
 use crate::blocking::parking::DRAIN_TIME;
-use crate::clients::lease::REACTION_TIME;
+use crate::clients::tickets::REACTION_TIME;
 use crate::command::tests::{node, pause_clock};
 use crate::node::Node;
 use crate::node::client::Client;

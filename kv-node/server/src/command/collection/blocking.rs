@@ -9,7 +9,7 @@ use super::{
     slices, sorted_set,
 };
 use crate::blocking::waiters::Wanted;
-use crate::clients::lease::PopLease;
+use crate::clients::tickets::ParkingTicket;
 use crate::command::Action;
 use crate::command::blocked::{Blocked, copies, deadline};
 use crate::command::table::Command;
@@ -155,10 +155,10 @@ fn wait(
     let seconds = parse_score(timeout).ok_or(CommandError::other("ERR timeout is not a float or out of range"))?;
     let until = deadline((seconds.get() * 1000.0).ceil() as i64)?;
     // An element that is moved stays stored anyway.
-    let needs_lease = moving.is_none() && !client.in_transaction_or_script;
-    let lease =
-        if needs_lease { client.node.parking.lease(client.login.user.clone(), &client.connection) } else { None };
-    let parks_as = lease.as_ref().map(|lease| &lease.name).or(client.parks_as.as_ref());
+    let needs_ticket = moving.is_none() && !client.in_transaction_or_script;
+    let ticket =
+        if needs_ticket { client.node.parking.ticket(client.login.user.clone(), &client.connection) } else { None };
+    let parks_as = ticket.as_ref().map(|ticket| &ticket.name).or(client.parks_as.as_ref());
     let op = match (moving, parks_as) {
         (Some(op), _) => op,
         (None, None) => pop_op(pop, kind),
@@ -183,16 +183,16 @@ fn wait(
     blocked.parks_as = parks_as.cloned();
     Action::wait(async move {
         // Its elements would only return, and be delivered twice.
-        if lease.as_ref().is_some_and(PopLease::is_at_least_once) && blocked.connection.is_ended_by_node() {
-            lease.into_iter().for_each(PopLease::discard);
+        if ticket.as_ref().is_some_and(ParkingTicket::is_at_least_once) && blocked.connection.is_ended_by_node() {
+            ticket.into_iter().for_each(ParkingTicket::discard);
             return Ok(Frame::Refused(WAIT_CUT_SHORT));
         }
         let taken = blocked.take(&wanted, &op).await;
-        match (&taken, lease) {
-            (Ok(taken), lease) if taken.has_popped() => *blocked.connection.lease.lock() = lease,
+        match (&taken, ticket) {
+            (Ok(taken), ticket) if taken.has_popped() => *blocked.connection.ticket.lock() = ticket,
             // If the pop is executed after all, its elements return.
             (Err(refusal), _) if refusal.is_unknown() => {}
-            (_, lease) => lease.into_iter().for_each(PopLease::discard),
+            (_, ticket) => ticket.into_iter().for_each(ParkingTicket::discard),
         }
         Ok(taken.map_or_else(|refusal| refusal, |taken| taken.into_reply(reply)))
     })

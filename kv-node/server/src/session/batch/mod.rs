@@ -319,14 +319,14 @@ impl<'a> Batch<'a> {
         self.see_refusals(client, position..position + 1);
 
         if !self.records[position].is_wanted
-            && let Some(lease) = client.connection.lease.lock().take()
+            && let Some(ticket) = client.connection.ticket.lock().take()
         {
-            lease.confirm();
+            ticket.confirm();
         }
         // This client has given up, so the elements return. One that closes its sending side right
         // after its request still reads.
         let has_left = client.connection.has_hung_up() && started.elapsed() >= HANGUP_TIME;
-        if has_left && client.connection.lease.lock().take().is_some() {
+        if has_left && client.connection.ticket.lock().take().is_some() {
             self.fence.close_at(position);
         }
 

@@ -176,12 +176,12 @@ impl Batch<'_> {
             }
             Known::Reply(_) if record.step.is_none() && planted::is(Mistake::ChecksBeforeReceipt) => {}
             Known::Reply(reply) => {
-                // It may hold a lease of the same name.
+                // It may hold a ticket of the same name.
                 drop(action);
                 let request = self.requests[position].get();
                 if is_pop(request) && request.command.is_some_and(|command| command.group != Group::Stream) {
                     let connection = &client.connection;
-                    *connection.lease.lock() = client.node.parking.lease(client.login.user.clone(), connection);
+                    *connection.ticket.lock() = client.node.parking.ticket(client.login.user.clone(), connection);
                 }
                 // Its values may have changed since, and nothing has told the client.
                 if let Some(tracking) = &mut client.tracking {

@@ -112,14 +112,14 @@ impl Proxied {
         outbox: &mut Outbox<impl AsyncWrite + Unpin>,
     ) -> Result<(), End> {
         let letters = letters.into_iter().map(|frame| Reply::unasked(frame, client.protocol));
-        let lease = client.connection.lease.lock().take();
+        let ticket = client.connection.ticket.lock().take();
 
         batch.write_audit_lines();
         outbox.reserve(batch.ready());
-        let following = if lease.is_some() { Following::LeasedPop } else { Following::Replies };
+        let following = if ticket.is_some() { Following::ParkedPop } else { Following::Replies };
         self.link.put(outbox, batch.take_ready().chain(letters), following)?;
-        if let Some(lease) = lease {
-            self.frames.confirm_at(lease, self.link.frames_count());
+        if let Some(ticket) = ticket {
+            self.frames.confirm_at(ticket, self.link.frames_count());
         }
         Ok(())
     }

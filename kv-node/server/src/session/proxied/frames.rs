@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 
 use crate::clients::attachment::Attachment;
 use crate::clients::connections::Connection;
-use crate::clients::lease::PopLease;
+use crate::clients::tickets::ParkingTicket;
 
 /// Most bytes of the body of a frame.
 const FRAME_BYTES_MAX: usize = INPUT_BYTES_MAX + size_of::<u64>();
@@ -35,8 +35,8 @@ pub(in crate::session) struct Frames {
     acknowledged_count: u64,
     /// Whether the client's input has ended. The proxy will not resume it then.
     has_ended: bool,
-    /// The leases of pops, each with the number of frames that have its reply.
-    leases: Vec<(PopLease, u64)>,
+    /// The tickets of pops, each with the number of frames that have its reply.
+    tickets: Vec<(ParkingTicket, u64)>,
 }
 
 impl Frames {
@@ -49,7 +49,7 @@ impl Frames {
             received_until: offset,
             acknowledged_count: 0,
             has_ended: false,
-            leases: Vec::new(),
+            tickets: Vec::new(),
         };
         frames.ask_for_more();
         frames
@@ -69,14 +69,14 @@ impl Frames {
         self.acknowledged_count >= count || self.has_ended
     }
 
-    /// Whether a lease waits for an acknowledgment.
-    pub(in crate::session) fn has_leases(&self) -> bool {
-        !self.leases.is_empty()
+    /// Whether a ticket waits for an acknowledgment.
+    pub(in crate::session) fn has_tickets(&self) -> bool {
+        !self.tickets.is_empty()
     }
 
-    /// Confirms a lease once the proxy has so many output frames.
-    pub(in crate::session) fn confirm_at(&mut self, lease: PopLease, count: u64) {
-        self.leases.push((lease, count));
+    /// Confirms a ticket once the proxy has so many output frames.
+    pub(in crate::session) fn confirm_at(&mut self, ticket: ParkingTicket, count: u64) {
+        self.tickets.push((ticket, count));
     }
 
     /// Waits for more of the link, and appends the client's bytes in it to `input`. The end of the
@@ -124,8 +124,8 @@ impl Frames {
             self.received.advance(length);
         }
 
-        for (lease, _) in self.leases.extract_if(.., |(_, count)| *count <= self.acknowledged_count) {
-            lease.confirm();
+        for (ticket, _) in self.tickets.extract_if(.., |(_, count)| *count <= self.acknowledged_count) {
+            ticket.confirm();
         }
         true
     }

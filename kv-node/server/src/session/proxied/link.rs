@@ -5,8 +5,8 @@
 //!                                       ^ first        ^ answered
 //! ```
 //!
-//! The token moves to a *checkpoint* at the end of each batch, or to the `MULTI` of a transaction
-//! that is open then. Within a batch, it only counts the answered requests.
+//! The token moves to the end of each batch, or to the `MULTI` of a transaction that is open
+//! then. Within a batch, it only counts the answered requests.
 
 use std::io;
 use std::mem;
@@ -46,8 +46,8 @@ const LETTERS_BYTES: usize = 128 << 10;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::session) enum Following {
     Replies,
-    /// The reply to a pop, whose lease waits for the proxy's acknowledgment.
-    LeasedPop,
+    /// The reply to a pop, whose ticket waits for the proxy's acknowledgment.
+    ParkedPop,
     Letters,
 }
 
@@ -339,7 +339,7 @@ impl Link {
             offset: self.offset,
             limit: self.sent_limit,
             is_resumable: self.is_resumable,
-            wants_acknowledgment: following == Following::LeasedPop,
+            wants_acknowledgment: following == Following::ParkedPop,
             has_only_messages: following == Following::Letters,
             token: &self.encoded_token,
             changes: &changes,

@@ -11,7 +11,7 @@ use tracing::{info, warn};
 
 use super::progress::{Progress, Step};
 use super::transfer::{PAGE_BYTES_MAX, Transfer, WORK_TIME_MAX};
-use crate::clients::lease::{AT_LEAST_ONCE, AT_MOST_ONCE};
+use crate::clients::tickets::{AT_LEAST_ONCE, AT_MOST_ONCE};
 use crate::ownership::{Claims, Incoming, Outgoing, Ownership, Phase};
 use crate::planted::{self, Mistake};
 use crate::shards::calls::{Attempt, Failure, Request};

@@ -10,7 +10,7 @@ use kv_node_lua::Digest;
 use kv_store::Space;
 
 use self::world::{Connection, Fault, Moment, World, until};
-use crate::clients::lease::AT_LEAST_ONCE;
+use crate::clients::tickets::AT_LEAST_ONCE;
 use crate::planted::{Mistake, PLANTED};
 
 /// What the client sends, what another one sends then, and how the client's replies end.

@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use super::clients::{Answer, write};
 use super::world::World;
 use super::{calm_source, number, order_move, settle, simulate};
-use crate::clients::lease::AT_MOST_ONCE;
+use crate::clients::tickets::AT_MOST_ONCE;
 use crate::ownership::Ownership;
 use crate::shards::host::Host;
 

@@ -28,7 +28,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// How the name of a lease begins, by the kind of its delivery.
+/// How the name of a ticket begins, by the kind of its delivery.
 pub(crate) const AT_LEAST_ONCE: &[u8] = b"parked:";
 pub(crate) const AT_MOST_ONCE: &[u8] = b"popped:";
 /// An at-least-once delivery to a client of a proxy. It names no node, because any may finish it.
@@ -62,9 +62,9 @@ impl Recipient {
     }
 }
 
-/// The leases of a node.
+/// The tickets of a node.
 #[derive(Debug, Default)]
-pub(crate) struct PopLeases {
+pub(crate) struct ParkingTickets {
     book: Mutex<Book>,
     /// Notified after each delivery.
     pub(crate) news: Notify,
@@ -72,9 +72,9 @@ pub(crate) struct PopLeases {
 
 #[derive(Debug, Default)]
 struct Book {
-    /// The names of the leases whose replies have not been written.
+    /// The names of the tickets whose replies have not been written.
     held: HashSet<Bytes>,
-    /// The other leases, until their copies are deleted.
+    /// The other tickets, until their copies are deleted.
     delivered: HashMap<Bytes, Delivery>,
     /// When each user was last interrupted. Times older than [`REACTION_TIME`] do not matter.
     interruptions: HashMap<Bytes, Instant>,
@@ -82,7 +82,7 @@ struct Book {
     stopping_count: usize,
     /// When another member has last stopped, or was lost.
     member_lost_at: Option<Instant>,
-    /// Whether a lease was abandoned whose pop may have been executed.
+    /// Whether a ticket was abandoned whose pop may have been executed.
     has_abandoned: bool,
 }
 
@@ -117,7 +117,7 @@ impl Delivery {
     }
 }
 
-impl PopLeases {
+impl ParkingTickets {
     /// Whether the copy of this name must stay.
     pub(crate) fn holds(&self, name: &[u8]) -> bool {
         let book = self.book.lock();
@@ -172,7 +172,7 @@ impl PopLeases {
         }
     }
 
-    /// Ends delivered leases. Their copies return unless they have been deleted.
+    /// Ends delivered tickets. Their copies return unless they have been deleted.
     pub(crate) fn forget(&self, names: &[Bytes]) {
         let delivered = &mut self.book.lock().delivered;
         for name in names {
@@ -180,7 +180,7 @@ impl PopLeases {
         }
     }
 
-    /// Ends those of these leases whose elements may be delivered again. The others stay until
+    /// Ends those of these tickets whose elements may be delivered again. The others stay until
     /// their copies are deleted.
     pub(crate) fn forget_repeatable(&self, names: &[Bytes]) {
         let repeatable: Vec<Bytes> = names.iter().filter(|name| is_at_least_once(name)).cloned().collect();
@@ -201,7 +201,7 @@ impl PopLeases {
         self.book.lock().abandon(|delivery| delivery.at <= time);
     }
 
-    /// Abandons all at-least-once deliveries, and those until [`end_stop`](PopLeases::end_stop).
+    /// Abandons all at-least-once deliveries, and those until [`end_stop`](ParkingTickets::end_stop).
     pub(crate) fn begin_stop(&self) {
         let mut book = self.book.lock();
         book.stopping_count += 1;
@@ -231,18 +231,23 @@ fn is_at_least_once(name: &[u8]) -> bool {
 
 /// Keeps parked elements from returning while their reply is on its way.
 #[derive(Debug)]
-pub(crate) struct PopLease {
-    leases: Arc<PopLeases>,
-    /// The name of the parked copy. It is empty once the lease is confirmed or discarded.
+pub(crate) struct ParkingTicket {
+    tickets: Arc<ParkingTickets>,
+    /// The name of the parked copy. It is empty once the ticket is confirmed or discarded.
     pub(crate) name: Bytes,
     user: Bytes,
     recipient: Arc<Recipient>,
 }
 
-impl PopLease {
-    pub(crate) fn new(leases: &Arc<PopLeases>, name: Bytes, user: Bytes, recipient: Arc<Recipient>) -> PopLease {
-        leases.book.lock().held.insert(name.clone());
-        PopLease { leases: Arc::clone(leases), name, user, recipient }
+impl ParkingTicket {
+    pub(crate) fn new(
+        tickets: &Arc<ParkingTickets>,
+        name: Bytes,
+        user: Bytes,
+        recipient: Arc<Recipient>,
+    ) -> ParkingTicket {
+        tickets.book.lock().held.insert(name.clone());
+        ParkingTicket { tickets: Arc::clone(tickets), name, user, recipient }
     }
 
     pub(crate) fn is_at_least_once(&self) -> bool {
@@ -253,7 +258,7 @@ impl PopLease {
     pub(crate) fn confirm(mut self) {
         let name = mem::take(&mut self.name);
         let user = mem::take(&mut self.user);
-        let mut book = self.leases.book.lock();
+        let mut book = self.tickets.book.lock();
         let now = Instant::now();
         book.held.remove(&name);
         let is_interrupted = book.interruptions.get(&user).is_some_and(|at| now < *at + *REACTION_TIME);
@@ -267,19 +272,19 @@ impl PopLease {
             Delivery { user, at: now, recipient: Arc::clone(&self.recipient), requests_count, hold: Hold::None },
         );
         drop(book);
-        self.leases.news.notify_one();
+        self.tickets.news.notify_one();
     }
 
     /// The pop has certainly taken nothing.
     pub(crate) fn discard(mut self) {
-        self.leases.book.lock().held.remove(&mem::take(&mut self.name));
+        self.tickets.book.lock().held.remove(&mem::take(&mut self.name));
     }
 }
 
-impl Drop for PopLease {
+impl Drop for ParkingTicket {
     fn drop(&mut self) {
         if !self.name.is_empty() {
-            let mut book = self.leases.book.lock();
+            let mut book = self.tickets.book.lock();
             book.held.remove(&self.name);
             book.has_abandoned = true;
         }
@@ -292,46 +297,46 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_interruption_concerns_one_user_for_a_moment() {
-        let leases = Arc::<PopLeases>::default();
+        let tickets = Arc::<ParkingTickets>::default();
         let deliver = |name: &'static str, user: &'static str| {
-            PopLease::new(&leases, name.into(), user.into(), Arc::default()).confirm()
+            ParkingTicket::new(&tickets, name.into(), user.into(), Arc::default()).confirm()
         };
         deliver("parked:before", "ada");
         deliver("parked:other", "bob");
         deliver("popped:before", "ada");
-        leases.interrupt("ada".into());
+        tickets.interrupt("ada".into());
         deliver("parked:after", "ada");
         deliver("popped:after", "ada");
         tokio::time::advance(*REACTION_TIME).await;
         deliver("parked:later", "ada");
-        let mut kept = leases.settle_until(Instant::now());
+        let mut kept = tickets.settle_until(Instant::now());
         kept.sort();
         assert_eq!(kept, ["parked:later", "parked:other", "popped:after", "popped:before"]);
 
-        leases.begin_stop();
+        tickets.begin_stop();
         deliver("parked:stopping", "bob");
-        leases.end_stop();
-        assert_eq!(leases.settle_until(Instant::now()).len(), 2, "only those of at most once are left");
+        tickets.end_stop();
+        assert_eq!(tickets.settle_until(Instant::now()).len(), 2, "only those of at most once are left");
     }
 
     #[tokio::test(start_paused = true)]
     async fn after_the_loss_of_a_member_a_copy_waits_for_what_its_connection_does() {
-        let leases = Arc::<PopLeases>::default();
+        let tickets = Arc::<ParkingTickets>::default();
         let deliver = |name: &'static str| {
             let recipient = Arc::<Recipient>::default();
-            PopLease::new(&leases, name.into(), "ada".into(), recipient.clone()).confirm();
+            ParkingTicket::new(&tickets, name.into(), "ada".into(), recipient.clone()).confirm();
             recipient
         };
         let deleted = || {
-            let names = leases.settle_until(Instant::now());
-            leases.forget(&names);
+            let names = tickets.settle_until(Instant::now());
+            tickets.forget(&names);
             names
         };
         deliver("parked:healthy").leave();
         assert_eq!(deleted(), ["parked:healthy"]);
 
         let [leaving, going_on, _] = ["parked:leaving", "parked:going on", "parked:busy"].map(deliver);
-        leases.note_lost_member();
+        tickets.note_lost_member();
         deliver("popped:at most once").leave();
         assert_eq!(deleted(), ["popped:at most once"]);
 
@@ -339,7 +344,7 @@ mod tests {
         going_on.go_on();
         going_on.leave();
         assert_eq!(deleted(), ["parked:going on"]);
-        assert!(!leases.holds(b"parked:leaving"), "it returns");
+        assert!(!tickets.holds(b"parked:leaving"), "it returns");
 
         tokio::time::advance(HOLD_TIME_MAX).await;
         assert_eq!(deleted(), ["parked:busy"]);
@@ -347,25 +352,25 @@ mod tests {
         deliver("parked:later").leave();
         assert_eq!(deleted(), ["parked:later"]);
 
-        leases.note_lost_member();
+        tickets.note_lost_member();
         deliver("parked:running");
         tokio::time::advance(*REACTION_TIME).await;
         deliver("parked:fresh");
         assert!(deleted().is_empty());
-        leases.lift_holds(*REACTION_TIME);
-        leases.begin_stop();
+        tickets.lift_holds(*REACTION_TIME);
+        tickets.begin_stop();
         assert_eq!(deleted(), ["parked:running"], "a stop returns only the fresh one");
     }
 
     #[test]
     fn what_a_proxy_has_acknowledged_does_not_return_after_a_failed_deletion() {
-        let leases = Arc::<PopLeases>::default();
+        let tickets = Arc::<ParkingTickets>::default();
         let names = [AT_LEAST_ONCE, AT_MOST_ONCE, THROUGH_PROXY].map(Bytes::from);
         for name in &names {
-            PopLease::new(&leases, name.clone(), "ada".into(), Arc::default()).confirm();
+            ParkingTicket::new(&tickets, name.clone(), "ada".into(), Arc::default()).confirm();
         }
 
-        leases.forget_repeatable(&names);
-        assert_eq!(names.map(|name| leases.holds(&name)), [false, true, true]);
+        tickets.forget_repeatable(&names);
+        assert_eq!(names.map(|name| tickets.holds(&name)), [false, true, true]);
     }
 }

@@ -15,7 +15,7 @@ use crate::link::Link;
 const SHARED_BYTES_MIN: usize = 256;
 
 /// The contents of the last output frame that the client has got, and the items up to that frame.
-pub(crate) struct Checkpoint {
+pub(crate) struct Bookmark {
     pub(crate) offset: u64,
     pub(crate) is_resumable: bool,
     /// The end of the input that any link has got.
@@ -25,10 +25,10 @@ pub(crate) struct Checkpoint {
     arrived: Instant,
 }
 
-impl Checkpoint {
-    pub(crate) fn new() -> Checkpoint {
+impl Bookmark {
+    pub(crate) fn new() -> Bookmark {
         let (token, items) = Default::default();
-        Checkpoint { offset: 0, is_resumable: true, sent_until: 0, token, items, arrived: Instant::now() }
+        Bookmark { offset: 0, is_resumable: true, sent_until: 0, token, items, arrived: Instant::now() }
     }
 
     /// Whether any node has served the client. Otherwise none has got its input.
@@ -94,7 +94,7 @@ impl SharedValues {
 mod tests {
     use super::*;
 
-    fn after(all: &[Change<'_>], values: &SharedValues) -> Checkpoint {
+    fn after(all: &[Change<'_>], values: &SharedValues) -> Bookmark {
         let mut changes = Vec::new();
         all.iter().for_each(|change| change.encode(&mut changes));
         let output = Output {
@@ -108,17 +108,17 @@ mod tests {
             changes: &changes,
         };
 
-        let mut checkpoint = Checkpoint::new();
-        checkpoint.update(&output, values, Instant::now()).unwrap();
-        checkpoint
+        let mut bookmark = Bookmark::new();
+        bookmark.update(&output, values, Instant::now()).unwrap();
+        bookmark
     }
 
     #[test]
     fn changes_apply_in_order() {
         let [a, ab, b, bc] = [&b"a"[..], b"ab", b"b", b"bc"].map(|key| Change::Put(key, b""));
-        let checkpoint =
+        let bookmark =
             after(&[a, ab, b, bc, Change::RemovePrefix(b"a"), Change::Remove(b"b"), a], &SharedValues::default());
-        assert_eq!(checkpoint.items.keys().map(|key| &key[..]).collect::<Vec<_>>(), [&b"a"[..], b"bc"]);
+        assert_eq!(bookmark.items.keys().map(|key| &key[..]).collect::<Vec<_>>(), [&b"a"[..], b"bc"]);
     }
 
     #[test]
@@ -127,8 +127,8 @@ mod tests {
         let [one, other] = [(); 2].map(|()| after(&[Change::Put(b"script", &[7; SHARED_BYTES_MIN])], &values));
         assert_eq!(one.items[&b"script"[..]].as_ptr(), other.items[&b"script"[..]].as_ptr());
 
-        for (checkpoint, left_count) in [(one, 1), (other, 0)] {
-            drop(checkpoint);
+        for (bookmark, left_count) in [(one, 1), (other, 0)] {
+            drop(bookmark);
             values.sweep();
             assert_eq!(values.0.lock().len(), left_count);
         }
