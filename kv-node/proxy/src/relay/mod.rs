@@ -35,7 +35,7 @@ use self::pump::Attached;
 use crate::bookmark::Bookmark;
 use crate::discovery::Leadership;
 use crate::downstream::Downstream;
-use crate::frame::{ClientHello, Malformed};
+use crate::frame::{ClientHello, Malformed, ToProxy};
 use crate::link::LinkError;
 use crate::metrics::Cause;
 use crate::{Proxy, Stream};
@@ -105,6 +105,15 @@ fn client_is_gone(_: io::Error) -> Detach {
 
 fn closed_by_node(reason: &str) -> Detach {
     Detach::End(if reason.is_empty() { End::Ordinary } else { End::Failed(Cause::Refused, reason.to_owned()) })
+}
+
+/// What a frame means if it ends its link, whether or not that is attached yet.
+fn ended_by_node(frame: &ToProxy<'_>) -> Option<Detach> {
+    match frame {
+        ToProxy::Move => Some(io::Error::other("the node cannot serve it now").into()),
+        ToProxy::Close(reason) => Some(closed_by_node(reason)),
+        _ => None,
+    }
 }
 
 fn new_hello(is_remote: bool) -> ClientHello {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::{SemaphorePermit, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::{Detach, End, closed_by_node, new_hello};
+use super::{Detach, End, closed_by_node, ended_by_node, new_hello};
 use crate::Proxy;
 use crate::bookmark::Bookmark;
 use crate::discovery::{Leader, Leadership};
@@ -111,9 +111,7 @@ async fn next_answer(link: &mut Link, hello: ClientHello) -> Result<Option<u64>,
     let answer = link.next(|frame| match frame {
         ToProxy::Attached(term) => Ok(Some(term)),
         ToProxy::Ready => Ok(None),
-        ToProxy::Move => Err(io::Error::other("the node cannot serve it now").into()),
-        ToProxy::Close(reason) => Err(closed_by_node(reason)),
-        _ => Err(LinkError::Malformed(Malformed).into()),
+        other => Err(ended_by_node(&other).unwrap_or(LinkError::Malformed(Malformed).into())),
     });
     match answer.await {
         // Other codes, such as `LOADING`, say that it is worth trying again.

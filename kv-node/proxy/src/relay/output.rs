@@ -12,7 +12,6 @@
 //! The messages of a slow subscriber wait here if they can, and not on the leader. Its token then
 //! stays recent, and the next leader need not have kept the messages of other channels since.
 
-use std::io;
 use std::mem;
 use std::task::Context;
 use std::time::Duration;
@@ -20,7 +19,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::pump::Attached;
-use super::{Detach, End, Relay, client_is_gone, closed_by_node};
+use super::{Detach, End, Relay, client_is_gone, ended_by_node};
 use crate::backlog::Content;
 use crate::budget::SMALL_BYTES;
 use crate::downstream::STANDSTILL_TIME_MAX;
@@ -165,9 +164,7 @@ impl Relay<'_> {
                 link.take(length);
                 return Ok(true);
             }
-            ToProxy::Close(reason) => return Err(closed_by_node(reason)),
-            ToProxy::Move => return Err(io::Error::other("the node cannot serve it now").into()),
-            _ => return Err(Malformed.into()),
+            other => return Err(ended_by_node(&other).unwrap_or(Malformed.into())),
         };
 
         let left_bytes = output.following_bytes;
