@@ -7,7 +7,7 @@
 //! | has been answered | is dropped | is not sent |
 //! | has a reply in a receipt | is dropped | is that one |
 //! | is before one with a receipt | must not exist: the connection is closed | |
-//! | is refused, but its `EXEC` has a receipt | does not exist: the connection is closed | |
+//! | is before one with a receipt, and is denied by newer rules | does not exist: the connection is closed | |
 //! | any other | is taken | is sent |
 
 use std::collections::BTreeMap;
@@ -15,13 +15,14 @@ use std::mem;
 use std::sync::Arc;
 
 use kv_node_resp::Frame;
-use kv_store::Space;
+use kv_store::{Index, Space};
 
 use super::{Batch, Record};
 use crate::clients::attachment::{Attachment, Ending};
-use crate::command::SessionAction;
+use crate::command::{self, SessionAction};
 use crate::node::client::Client;
 use crate::planted::{self, Mistake};
+use crate::session::proxied::Token;
 use crate::session::waiting::is_pop;
 use crate::spec::{Group, Handling, OwnedRequest, Request, Resuming};
 
@@ -34,6 +35,8 @@ pub(in crate::session) struct Replay {
     is_refused: bool,
     /// The database that was selected then.
     database: Space,
+    /// The other requests were first handled after this entry.
+    floor: Index,
     /// The replies in receipts that have not been handled, by the number of their request.
     replies: BTreeMap<u64, Frame>,
     /// The position of the last `MULTI` that has opened a transaction in the present batch.
@@ -50,14 +53,19 @@ pub(super) enum Known {
 }
 
 impl Replay {
-    pub(in crate::session) fn new(
-        attachment: Arc<Attachment>,
-        answered: u64,
-        is_refused: bool,
-        database: Space,
-        replies: BTreeMap<u64, Frame>,
-    ) -> Replay {
-        Replay { attachment, answered, is_refused, database, replies, opened_at: None, has_unacknowledged: false }
+    /// For a link that begins with this token.
+    pub(in crate::session) fn new(attachment: Arc<Attachment>, token: &Token, replies: BTreeMap<u64, Frame>) -> Replay {
+        let &Token { answered, is_refused, database, floor, .. } = token;
+        Replay {
+            attachment,
+            answered,
+            is_refused,
+            database,
+            floor,
+            replies,
+            opened_at: None,
+            has_unacknowledged: false,
+        }
     }
 
     /// Whether a receipt has a reply that no batch has handled yet.
@@ -72,7 +80,8 @@ impl Replay {
     /// Hands what it knows to a new batch, which gives it back at its end.
     pub(in crate::session) fn lend(&mut self) -> Replay {
         let replies = mem::take(&mut self.replies);
-        Replay::new(Arc::clone(&self.attachment), self.answered, self.is_refused, self.database, replies)
+        let attachment = Arc::clone(&self.attachment);
+        Replay { attachment, replies, opened_at: None, has_unacknowledged: false, ..*self }
     }
 
     /// The proxy has all replies of the batch so far.
@@ -130,17 +139,19 @@ impl Replay {
         if matches!(known, Known::Nothing) && record.step.is_some() {
             return Some("a request that was refused before a write is accepted now");
         }
+        if !matches!(record.reply.frame, Frame::Error(_)) {
+            return None;
+        }
 
-        // If its `EXEC` has a receipt, this command was queued then. An error would tell the client
-        // that the transaction has not run.
-        let is_refused = client.transaction.as_ref().is_some_and(|open| open.is_refused)
-            && matches!(record.reply.frame, Frame::Error(_));
+        // It may have been allowed then. If its `EXEC` has a receipt, it was, and an error would
+        // tell the client that the transaction has not run.
         let is_exec = |position: &usize| requests[*position].get().has_handling(Handling::RUNS_QUEUED);
-        let may_have_run = || {
-            let exec_at = (earlier.len()..requests.len()).find(is_exec);
-            exec_at.is_none_or(|position| self.replies.contains_key(&self.number(position)))
-        };
-        (is_refused && may_have_run()).then_some("a command of a transaction that may have run is refused now")
+        let exec_at = (earlier.len()..requests.len()).find(is_exec);
+        let may_have_run = client.transaction.as_ref().is_some_and(|open| open.is_refused)
+            && exec_at.is_none_or(|position| self.replies.contains_key(&self.number(position)));
+        let have_rules_changed =
+            client.rules.version > self.floor && command::is_refused(client, requests[earlier.len()].get());
+        (may_have_run || have_rules_changed).then_some("a request before an executed write is refused now")
     }
 }
 

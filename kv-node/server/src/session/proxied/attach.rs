@@ -16,7 +16,7 @@ use bytes::{Buf, BytesMut};
 use kv_node_proxy::frame::{ClientHello, Malformed, ToNode, ToProxy};
 use kv_node_resp::Frame;
 use kv_repl::{Replica, Role};
-use kv_store::{Space, Store, Term};
+use kv_store::{Store, Term};
 use tokio::io::AsyncReadExt;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::debug;
@@ -116,7 +116,7 @@ async fn try_attach<'a, S: ClientStream>(
     }
     let listed = replace_earlier_session(node, &client, &attachment).await?;
     let token = Token { cluster, term, floor: replica.summary().applied, ..Token::default() };
-    let replay = Replay::new(Arc::clone(&attachment), 0, false, Space::ZERO, BTreeMap::new());
+    let replay = Replay::new(Arc::clone(&attachment), &token, BTreeMap::new());
     let link = Link::new(&mut client, attachment, token, 0, false);
     Ok(Attached { client, link, replay, listed })
 }
@@ -182,7 +182,7 @@ async fn resume<'a, S: ClientStream>(
     let waited = token.waited_ms.map(|waited_ms| Duration::from_millis(waited_ms).saturating_add(silence));
     let since = waited.and_then(|waited| Instant::now().checked_sub(waited));
     *attachment.wait() = Wait { since, stream_ids: token.stream_ids.clone() };
-    let replay = Replay::new(Arc::clone(attachment), token.answered, token.is_refused, token.database, replies);
+    let replay = Replay::new(Arc::clone(attachment), &token, replies);
     let token = Token { term: attachment.term, ..token };
     let link = Link::new(&mut client, Arc::clone(attachment), token, offset, replay.has_replies());
     Ok(Attached { client, link, replay, listed })

@@ -46,6 +46,7 @@ use tracing::debug;
 
 pub(super) use self::frames::Frames;
 pub(super) use self::link::{Following, Link};
+pub(super) use self::token::Token;
 #[cfg(feature = "testing")]
 pub use self::token::read_token_and_item;
 use super::batch::Replay;

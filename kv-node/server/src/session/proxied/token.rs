@@ -15,7 +15,7 @@ use kv_store::{Index, Space, StreamId, Term};
 const VERSION: u8 = 1;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Token {
+pub(in crate::session) struct Token {
     /// The start of the cluster's id. A restored cluster has another one.
     pub(super) cluster: [u8; 16],
     /// The term for which the client was attached.
@@ -23,18 +23,18 @@ pub(super) struct Token {
     /// The number of the request at the offset of the frame. The state is that before this request.
     pub(super) first: u64,
     /// The requests before this number have been answered.
-    pub(super) answered: u64,
+    pub(in crate::session) answered: u64,
     /// No later request has been executed in an entry up to this one.
-    pub(super) floor: Index,
+    pub(in crate::session) floor: Index,
     /// The client has got the messages up to this entry, and no later ones.
     pub(super) position: Index,
     /// The database after the answered requests. Only the reply to a transaction has shown whether
     /// its `SELECT` has counted.
-    pub(super) database: Space,
+    pub(in crate::session) database: Space,
     /// Whether the client could send commands. Otherwise it has written nothing since.
     pub(super) is_logged_in: bool,
     /// Whether the client has been told that its open transaction will be discarded.
-    pub(super) is_refused: bool,
+    pub(in crate::session) is_refused: bool,
     /// How long the next request has waited, if it waits.
     pub(super) waited_ms: Option<u64>,
     /// The ids after which that request reads, if it is `XREAD`.
