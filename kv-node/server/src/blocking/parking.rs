@@ -1,9 +1,9 @@
 //! Returns the elements of blocking pops that their clients did not get.
 //!
-//! A pop [parks](ParkOp) a copy of its elements under a name that a [`ParkingTicket`] holds. When the
-//! reply has been written, the node deletes the copy. A copy that no ticket holds returns to its
-//! queue. The two kinds of delivery differ in what counts as written, and in what happens after a
-//! crash:
+//! A pop [parks](ParkOp) a copy of its elements under a name that a [`ParkingTicket`] holds. When
+//! the reply has been written, the node deletes the copy. A copy that no ticket holds returns to
+//! its queue. The two kinds of delivery differ in what counts as written, and in what happens after
+//! a crash:
 //!
 //! | delivery | name | written | the copy of a dead process |
 //! |---|---|---|---|

@@ -201,7 +201,8 @@ impl ParkingTickets {
         self.book.lock().abandon(|delivery| delivery.at <= time);
     }
 
-    /// Abandons all at-least-once deliveries, and those until [`end_stop`](ParkingTickets::end_stop).
+    /// Abandons all at-least-once deliveries, and those until
+    /// [`end_stop`](ParkingTickets::end_stop).
     pub(crate) fn begin_stop(&self) {
         let mut book = self.book.lock();
         book.stopping_count += 1;

@@ -213,8 +213,8 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
         self.put([])
     }
 
-    /// Takes replies of which the first is that to a pop with this ticket. The ticket is confirmed in
-    /// the same step as the write, so no error or cancellation can come between them.
+    /// Takes replies of which the first is that to a pop with this ticket. The ticket is confirmed
+    /// in the same step as the write, so no error or cancellation can come between them.
     pub(super) fn put_popped(&mut self, replies: impl Iterator<Item = Reply>, ticket: ParkingTicket) -> io::Result<()> {
         if !ticket.is_at_least_once() {
             self.tickets.push((ticket, self.bytes() + 1));
