@@ -25,6 +25,16 @@ pub(super) struct Fence {
     is_resumable: bool,
 }
 
+/// Whether a client that can resume tries another node, instead of getting this refusal.
+pub(super) fn moves_client(node: &Node, refusal: &Refusal) -> bool {
+    match refusal.code {
+        // A leader gives way to a node that has room, if there is one.
+        Code::DiskFull => !node.backend.is_cluster_short_of_disk(),
+        Code::Closing | Code::Unknown | Code::Moved => true,
+        _ => refusal.is_retryable(),
+    }
+}
+
 impl Fence {
     /// For a batch that continues a pipeline with this refusal, if any.
     pub(super) fn new(refusal: Option<Frame>, is_resumable: bool) -> Fence {
@@ -45,9 +55,7 @@ impl Fence {
         let Some(command) = request.command else { return };
         let closes = match refusal.code {
             Code::Closing => true,
-            // A leader gives way to a node that has room, if there is one.
-            Code::DiskFull => self.is_resumable && !node.backend.is_cluster_short_of_disk(),
-            code if self.is_resumable => refusal.is_retryable() || matches!(code, Code::Unknown | Code::Moved),
+            _ if self.is_resumable => moves_client(node, refusal),
             // A client that lost its connection would run the script a second time.
             Code::Unknown if refusal.effect == Effect::ReplyLost && command.group == Group::Scripting => false,
             Code::ClusterDown | Code::Unknown => node.options.disconnects_when_unavailable && uses_data(command),

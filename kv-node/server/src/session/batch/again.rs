@@ -6,6 +6,7 @@ use kv_node_resp::{Code, Effect, Frame};
 use tracing::debug;
 
 use super::{Batch, Record, Step};
+use crate::clients::transaction::Transaction;
 use crate::command;
 use crate::command::slots::{self, Unsettled};
 use crate::node::Node;
@@ -96,6 +97,17 @@ pub(super) async fn await_rules(node: &Node, state: Unsettled) -> bool {
     }
 }
 
+/// Whether the client's rules may refuse a request, or a command of the transaction that it runs.
+fn may_be_refused(client: &Client, request: Request<'_>, record: &Record) -> bool {
+    let has_refused = |transaction: &Transaction| {
+        // Behind a `SELECT`, the permissions of another database count.
+        transaction.selected.is_some()
+            || transaction.requests.iter().any(|queued| command::is_refused(client, command::catalog().resolve(queued)))
+    };
+    command::is_refused(client, request)
+        || record.executed.as_ref().is_some_and(|executed| has_refused(&executed.transaction))
+}
+
 /// Handles a request once more. The connection may have gone on since, for example with another
 /// transaction. The request `is_first` if no earlier one is pending.
 fn plan_again(client: &Client, request: Request<'_>, record: &mut Record, staleness: Staleness, is_first: bool) {
@@ -106,7 +118,7 @@ fn plan_again(client: &Client, request: Request<'_>, record: &mut Record, stalen
     then.set_staleness(staleness);
 
     // An earlier request may yet run under later rules, which then hold for this one too.
-    if !is_first && command::is_refused(&then, request) {
+    if !is_first && may_be_refused(&then, request, record) {
         record.step = Some(Step::Outdated);
         return;
     }

@@ -22,6 +22,7 @@ use crate::clients::attachment::{Attachment, Ending};
 use crate::command::{self, SessionAction};
 use crate::node::client::Client;
 use crate::planted::{self, Mistake};
+use crate::session::fence::moves_client;
 use crate::session::proxied::Token;
 use crate::session::waiting::is_pop;
 use crate::spec::{Group, Handling, OwnedRequest, Request, Resuming};
@@ -126,29 +127,27 @@ impl Replay {
         }
     }
 
-    /// Why the last of these records contradicts the receipts behind it, if it does.
-    fn contradiction(
-        &self,
-        client: &Client,
-        known: &Known,
-        records: &[Record],
-        requests: &[OwnedRequest],
-    ) -> Option<&'static str> {
+    /// Why the last of these records, which has no known reply, contradicts the receipts behind it.
+    fn contradiction(&self, client: &Client, records: &[Record], requests: &[OwnedRequest]) -> Option<&'static str> {
         let (record, earlier) = records.split_last().filter(|_| self.has_replies())?;
         // A receipt has the replies to all steps before it, so this request had none then.
-        if matches!(known, Known::Nothing) && record.step.is_some() {
+        if record.step.is_some() {
             return Some("a request that was refused before a write is accepted now");
         }
-        if !matches!(record.reply.frame, Frame::Error(_)) {
-            return None;
+        match &record.reply.frame {
+            Frame::Error(_) => {}
+            Frame::Refused(refusal) if !moves_client(&client.node, refusal) => {}
+            _ => return None,
         }
 
         // It may have been allowed then. If its `EXEC` has a receipt, it was, and an error would
         // tell the client that the transaction has not run.
-        let is_exec = |position: &usize| requests[*position].get().has_handling(Handling::RUNS_QUEUED);
-        let exec_at = (earlier.len()..requests.len()).find(is_exec);
+        let ends_transaction = |position: &usize| {
+            requests[*position].get().command.is_some_and(|command| matches!(command.name, "exec" | "discard"))
+        };
+        let end = (earlier.len()..requests.len()).find(ends_transaction);
         let may_have_run = client.transaction.as_ref().is_some_and(|open| open.is_refused)
-            && exec_at.is_none_or(|position| self.replies.contains_key(&self.number(position)));
+            && end.is_none_or(|position| self.replies.contains_key(&self.number(position)));
         let have_rules_changed =
             client.rules.version > self.floor && command::is_refused(client, requests[earlier.len()].get());
         (may_have_run || have_rules_changed).then_some("a request before an executed write is refused now")
@@ -165,7 +164,9 @@ impl Batch<'_> {
     ) -> Option<SessionAction> {
         let Some(replay) = &mut self.replay else { return action };
         let position = self.records.len() - 1;
-        if let Some(reason) = replay.contradiction(client, &known, self.records, self.requests) {
+        if matches!(known, Known::Nothing)
+            && let Some(reason) = replay.contradiction(client, self.records, self.requests)
+        {
             replay.attachment.end_with(Ending::Unsure(reason));
             self.fence.close_at(position);
             return None;

@@ -293,6 +293,19 @@ async fn a_client_is_closed_if_no_member_has_its_reply_or_its_messages() {
 }
 
 #[tokio::test]
+async fn an_error_in_a_discarded_transaction_before_an_executed_write_closes_nothing() {
+    let world = World::start().await;
+    let mut client = world.proxied();
+    client.ask("").await;
+
+    *world.cluster.faults.lock() = vec![(Moment::NextReply, Fault::NewTerm)];
+    client.send("MULTI; GET; DISCARD; INCR n").await;
+    let replies = client.read_to(":1").await;
+    assert_eq!(replies, "+OK -ERR wrong number of arguments for 'get' command +OK :1 ");
+    world.stop().await;
+}
+
+#[tokio::test]
 async fn a_request_without_a_receipt_is_never_sent_again() {
     let world = World::start().await;
     for requests in ["CONFIG SET maxmemory-policy noeviction", "MULTI; CLIENT SETNAME ada; INCR n; EXEC"] {
