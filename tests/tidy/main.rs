@@ -123,7 +123,8 @@ fn no_function_is_too_long() {
 }
 
 /// `unsafe` is in one file of kv-wal, and every other crate forbids it. The benchmarks of other
-/// products, which are never built with the crates, may use it.
+/// products, which are never built with the crates, may use it, and so may the simulated server's
+/// clock (decision 51).
 #[test]
 fn unsafe_is_in_one_file() {
     for path in sources() {
@@ -133,7 +134,8 @@ fn unsafe_is_in_one_file() {
             code.contains("unsafe {") || code.contains("unsafe fn") || code.contains("unsafe impl")
         });
         let measures = path.starts_with(root().join("benches/peers"));
-        let allowed = measures || path.ends_with("kv-wal/src/map.rs") || path.ends_with("tests/tidy/main.rs");
+        let files = ["kv-wal/src/map.rs", "kv-node/server/tests/simulation/system.rs", "tests/tidy/main.rs"];
+        let allowed = measures || files.iter().any(|file| path.ends_with(file));
         assert!(allowed || !uses, "{}: unsafe outside kv-wal/src/map.rs", path.display());
     }
     for (name, folder, _) in layers::CRATES.into_iter().filter(|(name, ..)| *name != "kv-wal") {

@@ -11,7 +11,6 @@ use kv_store::Space;
 
 use self::world::{Connection, Fault, Moment, World, until};
 use crate::clients::tickets::AT_LEAST_ONCE;
-use crate::planted::{Mistake, PLANTED};
 
 /// What the client sends, what another one sends then, and how the client's replies end.
 type Step = (&'static str, &'static str, &'static str);
@@ -152,24 +151,6 @@ async fn all_go_on_after_cuts_at_any_two_frames_in_both_protocols() {
     {
         check(protocol, steps, &faults).await;
     }
-}
-
-/// Whether a receipt's command has run is tested with the receipts, in kv-repl.
-#[tokio::test]
-async fn the_cuts_find_planted_mistakes() {
-    let world = World::start().await;
-    for (mistake, steps, fault) in [
-        (Mistake::JobsForwarded, &PIPELINES[..1], (Fault::Late, None)),
-        (Mistake::ChecksBeforeReceipt, &TRANSACTIONS[..3], (Fault::Lost, None)),
-        (Mistake::FloorPassesReceipt, &PIPELINES[..1], (Fault::NewTerm, Some(Moment::NextInput))),
-        (Mistake::WriteBeforeAcknowledgment, PIPELINES, (Fault::NewTerm, None)),
-        (Mistake::WriteBeforeAcknowledgment, &LARGE_READS[1..2], (Fault::NewTerm, None)),
-    ] {
-        PLANTED.set(Some(mistake));
-        // Some show only if the executor's thread is faster than the next leader.
-        assert!(difference(&world, 2, steps, &[fault; 50]).await.is_some(), "{mistake:?} was not found");
-    }
-    world.stop().await;
 }
 
 #[tokio::test]

@@ -1,0 +1,230 @@
+//! Simulates three servers, a proxy and their clients on one thread, from one seed.
+//!
+//! ```text
+//! clients --> proxy --> sessions, executor and Lua --> Replica --> kv-repl's simulated cluster
+//!    '---------------------^
+//! ```
+//!
+//! | variable | effect |
+//! |---|---|
+//! | `KV_SEEDS=n` | runs the seeds 1 to n |
+//! | `KV_SEED=n` | runs one seed. `KV_SETTINGS` replaces its settings, and `KV_TRACE` names a file for its trace |
+//! | `KV_SHRINK=n` | searches for smaller settings with which a seed fails as seed n does |
+//! | `KV_PLANTED=name` | plants a mistake in any of these |
+//!
+//! In the settings, `noise` stands for cut links, stalled executors and the operator's changes, and
+//! `versions` for an upgrade during the run.
+
+#![cfg(target_os = "linux")]
+
+mod clients;
+mod facts;
+mod history;
+mod model;
+mod network;
+mod order;
+mod requests;
+mod resp;
+mod run;
+mod scenario;
+mod scene;
+mod system;
+mod world;
+
+use std::fs::File;
+use std::io::LineWriter;
+use std::process::Command;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+use std::{env, panic, thread};
+
+use kv_repl::testing::sim::{Fault, Finding, Settings, shrink};
+use kv_server::planted::Mistake;
+use parking_lot::Mutex;
+
+use self::run::Counts;
+
+const NODES_COUNT: usize = 3;
+const COMMAND: &str = "cargo test -p kv-server --test simulation seeds_pass -- --nocapture";
+/// How many seeds run by default.
+const SEEDS_COUNT: u64 = 8;
+
+/// Each mistake, and a seed that finds it.
+const PLANTED: [(Mistake, u64); 10] = [
+    (Mistake::ReadWithoutBarrier, 2),
+    (Mistake::UnsubscribedBeforeOwnWrites, 9),
+    (Mistake::UncommittedMessageSkipped, 44),
+    (Mistake::DroppedRoundCounts, 5),
+    (Mistake::ReadingRoundUnconfirmed, 1),
+    (Mistake::CancelledJobRuns, 3),
+    (Mistake::JobsForwarded, 1),
+    (Mistake::ChecksBeforeReceipt, 2),
+    (Mistake::FloorPassesReceipt, 1),
+    (Mistake::WriteBeforeAcknowledgment, 3),
+];
+/// A change of the server can change every run. The search then goes on with so many next seeds.
+const PLANTED_SEEDS_MAX: u64 = 300;
+
+static HAS_PANICKED: AtomicBool = AtomicBool::new(false);
+
+/// Whether anything in this process has panicked. A runtime would hide the panic of a task.
+fn has_panicked() -> bool {
+    HAS_PANICKED.load(Relaxed)
+}
+
+fn number(name: &str) -> Option<u64> {
+    env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is not a number: {text}")))
+}
+
+fn chosen_mistake() -> Option<Mistake> {
+    let name = env::var("KV_PLANTED").ok()?;
+    let found = PLANTED.into_iter().find(|(mistake, _)| format!("{mistake:?}") == name);
+    Some(found.unwrap_or_else(|| panic!("KV_PLANTED: there is no mistake {name}")).0)
+}
+
+fn settings_for(seed: u64) -> Settings {
+    if let Ok(text) = env::var("KV_SETTINGS") {
+        return text.parse().unwrap_or_else(|error| panic!("KV_SETTINGS: {error}"));
+    }
+
+    let mut settings = Settings::default();
+    settings.clients = 8;
+    settings.faults_for = Duration::from_secs(5);
+    settings.versions = seed.is_multiple_of(5);
+    // Without long outages, more requests meet the short faults.
+    if seed.is_multiple_of(3) {
+        settings.only = vec![Fault::Loss, Fault::Duplication, Fault::Delay, Fault::Reset, Fault::Transfer];
+    }
+    settings
+}
+
+/// Runs a seed in a process of its own. Returns its counts, or the message of its first panic.
+fn run_apart(seed: u64, settings: &Settings, mistake: Option<Mistake>) -> Result<Counts, String> {
+    let mut command = Command::new(env::current_exe().expect("the path of this program"));
+    command.args(["--exact", "seeds_pass", "--nocapture", "--quiet"]).env_remove("KV_SHRINK").env_remove("KV_TRACE");
+    command.env("KV_SEED", seed.to_string()).env("KV_SETTINGS", settings.to_string());
+    command.envs(mistake.map(|mistake| ("KV_PLANTED", format!("{mistake:?}"))));
+    let output = command.output().expect("this program starts");
+
+    if !output.status.success() {
+        return Err(String::from_utf8_lossy(&output.stderr).into_owned());
+    }
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let pairs = stdout.split_whitespace().filter_map(|word| word.split_once('='));
+    Ok(pairs.map(|(name, count)| (name.to_owned(), count.parse().expect("a count"))).collect())
+}
+
+#[expect(clippy::print_stderr, reason = "prints the cause of a failure")]
+fn run_here(seed: u64) -> Counts {
+    panic::set_hook(Box::new(|panic| {
+        if !HAS_PANICKED.swap(true, Relaxed) {
+            let place = panic.location().map(ToString::to_string).unwrap_or_default();
+            eprintln!("{}\n({place})", panic.payload_as_str().unwrap_or("no message"));
+        }
+    }));
+    let create = |path| LineWriter::new(File::create(path).expect("KV_TRACE can be written"));
+    run::run(seed, settings_for(seed), chosen_mistake(), env::var_os("KV_TRACE").map(create))
+}
+
+/// Runs seeds on all processors, and adds up their counts. Fails with all seeds that have failed.
+fn run_seeds(seeds: impl Iterator<Item = u64> + Send) -> Counts {
+    let waiting = Mutex::new(seeds);
+    let sum = Mutex::new(Counts::new());
+    let failures = Mutex::new(Vec::new());
+    let work = || {
+        while let Some(seed) = { waiting.lock().next() } {
+            match run_apart(seed, &settings_for(seed), chosen_mistake()) {
+                Ok(counts) => {
+                    for (name, count) in counts.into_iter().filter(|(name, _)| name != "transcript") {
+                        *sum.lock().entry(name).or_default() += count;
+                    }
+                }
+                Err(said) => failures.lock().push(failure(seed, &said)),
+            }
+        }
+    };
+    thread::scope(|scope| {
+        for _ in 0..thread::available_parallelism().map_or(1, usize::from) {
+            scope.spawn(work);
+        }
+    });
+
+    let failures = failures.into_inner();
+    assert!(failures.is_empty(), "{}\n{} seeds have failed", failures.join("\n\n"), failures.len());
+    sum.into_inner()
+}
+
+fn failure(seed: u64, said: &str) -> String {
+    let rest = format!("KV_SETTINGS=\"{}\" {COMMAND}", settings_for(seed));
+    format!(
+        "seed {seed} failed: {said}again:   KV_SEED={seed} {rest}\n\
+         traced:  KV_TRACE=/tmp/seed-{seed}.txt KV_SEED={seed} {rest}\nsmaller: KV_SHRINK={seed} {rest}"
+    )
+}
+
+fn show(counts: &Counts) -> String {
+    counts.iter().map(|(name, count)| format!("{name}={count}")).collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+#[expect(clippy::print_stdout, reason = "prints the report")]
+fn seeds_pass() {
+    if let Some(seed) = number("KV_SEED") {
+        return println!("{}", show(&run_here(seed)));
+    }
+    if let Some(seed) = number("KV_SHRINK") {
+        let found =
+            shrink(seed, &settings_for(seed), |seed, settings| run_apart(seed, settings, chosen_mistake()).err());
+        let Finding { seed, settings, said, .. } = found.expect("the seed fails");
+        return println!("{said}again:   KV_SEED={seed} KV_SETTINGS=\"{settings}\" {COMMAND}");
+    }
+
+    let seeds_count = number("KV_SEEDS").unwrap_or(SEEDS_COUNT);
+    let counts = run_seeds(1..=seeds_count);
+    println!("{seeds_count} seeds: {}", show(&counts));
+    for name in ["direct", "proxied", "messages", "watched", "aborted", "denied", "full", "unknown", "restarts"] {
+        assert!(seeds_count < SEEDS_COUNT || counts.get(name) > Some(&0), "no run has counted any {name}");
+    }
+}
+
+/// The seeds in `seeds.txt` have found defects.
+#[test]
+fn the_regression_seeds_hold() {
+    let lines = include_str!("seeds.txt").lines().filter(|line| !line.starts_with('#'));
+    let counts =
+        run_seeds(lines.map(|line| line.split(' ').next().and_then(|seed| seed.parse().ok()).expect("a seed")));
+    assert!(counts["proxied"] > 0, "no request was answered");
+}
+
+#[test]
+fn a_seed_gives_the_same_transcript_each_time() {
+    let transcript = |seed| run_apart(seed, &settings_for(seed), None).expect("the seed passes")["transcript"];
+    assert_eq!(transcript(1), transcript(1));
+    assert_eq!(transcript(5), transcript(5));
+    assert_ne!(transcript(1), transcript(2));
+}
+
+/// Without any fault, the model must be the server.
+#[test]
+fn an_undisturbed_server_refuses_nothing_and_behaves_as_the_model() {
+    let mut settings = settings_for(1);
+    (settings.noise, settings.without) = (false, Fault::ALL.into());
+    let counts = run_apart(2, &settings, None).unwrap_or_else(|said| panic!("{said}"));
+    assert!(counts["direct"] > 100 && counts["proxied"] > 100, "{counts:?}");
+    assert_eq!(counts.get("refused").or(counts.get("unknown")), None, "{counts:?}");
+}
+
+#[test]
+#[expect(clippy::print_stdout, reason = "names the seed to record")]
+fn each_planted_mistake_is_found() {
+    for (mistake, first) in PLANTED {
+        let finds = |seed: &u64| run_apart(*seed, &settings_for(*seed), Some(mistake)).is_err();
+        let seed =
+            (first..first + PLANTED_SEEDS_MAX).find(finds).unwrap_or_else(|| panic!("{mistake:?} was not found"));
+        println!("seed {seed} finds {mistake:?}");
+
+        // The mistake must be the reason.
+        run_seeds([seed].into_iter());
+    }
+}

@@ -1,0 +1,240 @@
+//! Searches for one order of all requests that explains their replies, the messages and the final
+//! state.
+//!
+//! The order keeps that of each connection, and puts a request after every request that was
+//! answered before it was sent. The search is that of Wing and Gong: depth first, and never twice
+//! from the same position and state. These rules keep it short. They may miss an order, but
+//! never accept a wrong one:
+//!
+//! - A string grows only when all reads of its present value have their place.
+//! - A request that can harm no other one by being early is placed without trying alternatives.
+//! - A request that may never have run is placed only where another one needs it. Of several with
+//!   the same effect, one is tried.
+
+use std::collections::{BTreeMap, HashSet};
+use std::time::Duration;
+
+use crate::history::{Connection, Operation};
+use crate::model::{Model, State};
+use crate::requests::{Command, Form, Key, Outcome};
+use crate::resp::Value;
+
+/// A history that has an order needs far fewer steps.
+const STEPS_MAX: usize = 100_000;
+
+/// An operation that may have a place in the order.
+struct Step {
+    operation: Operation,
+    /// Whether it may also be left out.
+    is_optional: bool,
+    /// Whether it and all later steps of its connection are optional.
+    can_wait: bool,
+    /// The earliest time by which it or a later step of its connection was done.
+    bound: Duration,
+}
+
+/// How many steps of each connection are placed or left out, and the state after them.
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct Position {
+    counts: Vec<usize>,
+    state: State,
+}
+
+struct Search<'a> {
+    model: &'a Model<'a>,
+    steps: Vec<Vec<Step>>,
+    /// The steps that have read a string at a length: their connections, and their places there.
+    readers: BTreeMap<(Key, usize), Vec<(usize, usize)>>,
+}
+
+/// Returns how many positions it has tried, or where the longest attempt has got stuck.
+pub(crate) fn search(model: &Model<'_>) -> Result<usize, String> {
+    let search = Search::new(model);
+    let first = Position { counts: vec![0; search.steps.len()], state: model.first_state() };
+    let mut furthest = (usize::MAX, first.clone());
+    let mut tried = HashSet::new();
+    let mut open = vec![first];
+
+    while let Some(position) = open.pop().filter(|_| tried.len() < STEPS_MAX) {
+        if !tried.insert(position.clone()) {
+            continue;
+        }
+        let left_count = search.rest(&position).flatten().filter(|step| !step.is_optional).count();
+        if left_count == 0 {
+            return Ok(tried.len());
+        }
+
+        open.extend(search.moves(&position).into_iter().rev());
+        if left_count < furthest.0 {
+            furthest = (left_count, position);
+        }
+    }
+    Err(format!("after {} positions, {}", tried.len(), search.describe(&furthest.1)))
+}
+
+impl<'a> Search<'a> {
+    fn new(model: &'a Model<'a>) -> Self {
+        let steps: Vec<_> = model.history.connections.iter().map(|connection| steps_of(model, connection)).collect();
+        let mut readers = BTreeMap::<_, Vec<_>>::new();
+        for (connection, steps) in steps.iter().enumerate() {
+            for (place, step) in steps.iter().enumerate() {
+                for read in step.operation.steps() {
+                    if let (Command::Get(key), Some(Value::Text(value))) = read {
+                        readers.entry((key, value.len())).or_default().push((connection, place));
+                    }
+                }
+            }
+        }
+        Search { model, steps, readers }
+    }
+
+    /// The steps of each connection that are not placed yet.
+    fn rest<'b>(&'b self, position: &'b Position) -> impl Iterator<Item = &'b [Step]> {
+        self.steps.iter().zip(&position.counts).map(|(steps, count)| &steps[*count..])
+    }
+
+    /// No step that was sent after this time can be next.
+    fn horizon(&self, position: &Position) -> Duration {
+        self.rest(position).filter_map(|steps| Some(steps.first()?.bound)).min().unwrap_or(Duration::MAX)
+    }
+
+    /// The positions after one more step, the most likely one first.
+    fn moves(&self, position: &Position) -> Vec<Position> {
+        let horizon = self.horizon(position);
+        let mut moves = Vec::new();
+        let mut blocked = Vec::new();
+        for (connection, steps) in self.rest(position).enumerate() {
+            for (skipped, step) in steps.iter().enumerate().take_while(|(_, step)| step.operation.sent_at <= horizon) {
+                match self.take(position, connection, skipped) {
+                    Some(next) if skipped == 0 && !step.is_optional && is_harmless(&step.operation) => {
+                        return vec![next];
+                    }
+                    Some(next) => moves.push((step, skipped, next)),
+                    None if step.is_optional => {}
+                    None => blocked.push(&step.operation),
+                }
+                if !step.is_optional {
+                    break;
+                }
+            }
+        }
+
+        moves.sort_by_key(|(step, skipped, _)| (step.is_optional, step.bound, *skipped));
+        let mut states = HashSet::new();
+        moves.retain(|(step, _, next)| {
+            let is_needed = || blocked.iter().any(|other| may_unblock(&step.operation, other));
+            !step.can_wait || is_needed() && states.insert(next.state.clone())
+        });
+        moves.into_iter().map(|(.., next)| next).collect()
+    }
+
+    /// Leaves out some steps of a connection, and places the one behind them.
+    fn take(&self, position: &Position, connection: usize, skipped: usize) -> Option<Position> {
+        let place = position.counts[connection] + skipped;
+        let state = self.model.run(&position.state, connection, &self.steps[connection][place].operation)?;
+        let mut counts = position.counts.clone();
+        counts[connection] = place + 1;
+
+        for key in Key::ALL {
+            let before = position.state.lengths[key as usize];
+            if state.lengths[key as usize] > before && self.readers_left(key, before, &counts).next().is_some() {
+                return None;
+            }
+        }
+        Some(Position { counts, state })
+    }
+
+    fn describe(&self, position: &Position) -> String {
+        let Model { history, facts, .. } = self.model;
+        let State { last_message, subscriptions, lengths, .. } = &position.state;
+        let next_message = last_message.and_then(|last| facts.next_message.get(&last));
+        let mut text = format!("the furthest has {:?}\nthe next message is {next_message:?}\n", position.state);
+        for number in subscriptions {
+            let tokens: Vec<_> = history.subscriptions[*number].messages.iter().map(|(token, _)| token).collect();
+            text += &format!("subscription {number} has got {tokens:?}\n");
+        }
+
+        text += "these strings cannot grow yet:\n";
+        for key in Key::ALL {
+            for (connection, place) in self.readers_left(key, lengths[key as usize], &position.counts) {
+                let name = &history.connections[connection].name;
+                text += &format!("  {key:?}, for {name}: {}\n", self.steps[connection][place].operation);
+            }
+        }
+
+        text += "none of these can be next:\n";
+        let horizon = self.horizon(position);
+        for (steps, connection) in self.rest(position).zip(&history.connections) {
+            for step in steps.iter().take(3).take_while(|step| step.operation.sent_at <= horizon) {
+                text += &format!("  {}: {}\n", connection.name, step.operation);
+            }
+        }
+        text
+    }
+
+    /// The steps without a place that have read a string at this length.
+    fn readers_left(&self, key: Key, length: usize, counts: &[usize]) -> impl Iterator<Item = (usize, usize)> {
+        let readers = self.readers.get(&(key, length)).into_iter().flatten().copied();
+        readers.filter(|(connection, place)| counts[*connection] <= *place)
+    }
+}
+
+/// Whether any order that has this operation later also works with it here.
+fn is_harmless(operation: &Operation) -> bool {
+    let is_harmless = |step: (Command, Option<&Value>)| {
+        matches!(
+            step,
+            (Command::Get(_) | Command::Append(..) | Command::Unsubscribe(_), _)
+                | (Command::ReadGroup, Some(_))
+                | (Command::Pop | Command::BlockingPop, Some(Value::Nil))
+        )
+    };
+    matches!(operation.outcome, Outcome::Denied | Outcome::Full) || operation.steps().all(is_harmless)
+}
+
+/// Whether an operation changes anything that another one depends on.
+fn may_unblock(operation: &Operation, other: &Operation) -> bool {
+    use Command::{BlockingPop, CountPending, ListQueue, Pop, Push, ReadGroup, SetDenied, SetFull};
+
+    let do_meet = |pair: (Command, Command)| match pair {
+        (Push(_) | Pop | BlockingPop, Push(_) | Pop | BlockingPop | ListQueue) => true,
+        (ReadGroup, ReadGroup | CountPending) => true,
+        (SetFull(_), other) => other.adds_data(),
+        (SetDenied(_), other) => other.key() == Some(Key::Guarded),
+        _ => false,
+    };
+    operation.steps().any(|(command, _)| other.steps().any(|(other, _)| do_meet((command, other))))
+}
+
+/// The operations of a connection that need a place, or may take one.
+fn steps_of(model: &Model<'_>, connection: &Connection) -> Vec<Step> {
+    let mut steps = Vec::new();
+    let mut bound = Duration::MAX;
+    let mut is_next_transaction_run = false;
+
+    for operation in connection.operations.iter().rev() {
+        let has_run = model.facts.has_run(operation);
+        let Operation { request, outcome, .. } = operation;
+        if request.form == Form::Transaction {
+            is_next_transaction_run = has_run == Some(true) && !matches!(outcome, Outcome::Denied | Outcome::Full);
+        }
+        // A transaction may abort without a change, so a `WATCH` matters only if that has run.
+        let is_idle_watch = matches!(request.commands[..], [Command::Watch { .. }]) && !is_next_transaction_run;
+        let is_stale = connection.accepts_stale && request.only_gets() && request.form != Form::Script;
+        if has_run == Some(false) || is_idle_watch || is_stale {
+            continue;
+        }
+
+        bound = bound.min(operation.done_by);
+        for command in &request.commands {
+            if let Command::Publish(token) = command {
+                bound = model.facts.received_at.get(token).map_or(bound, |at| bound.min(*at));
+            }
+        }
+        let is_optional = has_run.is_none();
+        let can_wait = is_optional && steps.last().is_none_or(|later: &Step| later.can_wait);
+        steps.push(Step { operation: operation.clone(), is_optional, can_wait, bound });
+    }
+    steps.reverse();
+    steps
+}

@@ -1,0 +1,113 @@
+//! One run, from its seed to its verdict.
+
+use std::collections::BTreeMap;
+use std::hash::RandomState;
+use std::io::Write;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use kv_repl::testing::sim::{Settings, traced};
+use kv_server::planted::{Mistake, PLANTED};
+use tracing::Level;
+
+use crate::facts::Facts;
+use crate::history::History;
+use crate::model::Model;
+use crate::requests::{Command, Form, Key, Outcome};
+use crate::scene::{Closings, Scene};
+use crate::world::World;
+use crate::{order, system};
+
+/// Lua needs this much, as on the executor's own thread.
+const STACK_BYTES: usize = 64 << 20;
+
+/// What has happened in a run, by name.
+pub(crate) type Counts = BTreeMap<String, u64>;
+
+/// Runs a seed on a new thread. It must be the first run of its process, because tokio seeds each
+/// runtime from a counter of the process.
+///
+/// # Panics
+///
+/// If a check fails.
+pub(crate) fn run(
+    seed: u64,
+    settings: Settings,
+    mistake: Option<Mistake>,
+    trace: Option<impl Write + Send + 'static>,
+) -> Counts {
+    let running = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(move || {
+        PLANTED.set(mistake);
+        let closings = Closings::default();
+        match trace {
+            Some(trace) => traced(Level::TRACE, closings.tap(trace), || simulate(seed, &settings, closings.clone())),
+            None => traced(Level::WARN, closings.tap(std::io::sink()), || simulate(seed, &settings, closings.clone())),
+        }
+    });
+    running.expect("a thread").join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
+fn simulate(seed: u64, settings: &Settings, closings: Closings) -> Counts {
+    system::set_time(Duration::ZERO);
+    system::seed(seed);
+    let _ = RandomState::new();
+    let cluster = World::cluster(seed, settings);
+    // Its directory has taken more random numbers if another run of this seed had the same name.
+    system::seed(seed);
+
+    let is_drop_in = seed % 2 == 1;
+    let scene = Scene::new(settings, closings);
+    let mut world = World::new(cluster, Arc::clone(&scene), is_drop_in);
+    let last = world.play();
+
+    let history = scene.history.lock();
+    let facts = Facts::of(&history, &last);
+    let positions_count = order::search(&Model { history: &history, facts: &facts, parks_pops: is_drop_in })
+        .unwrap_or_else(|attempt| panic!("no order of the requests explains the replies\n{attempt}"));
+
+    assert_eq!(world.buffered_bytes(), 0, "the buffers of clients that have left still count");
+    // Neither a read of the large value nor a small change of it may take it into the log.
+    let entry_bytes = world.cluster.largest_entry_bytes();
+    assert!(entry_bytes < Key::Large.first_bytes(), "a large value is in the log\nan entry has {entry_bytes} bytes");
+    world.cluster.finish();
+
+    let mut counts = count(&history);
+    counts.insert("positions".to_owned(), positions_count as u64);
+    counts.insert("restarts".to_owned(), scene.restarts_count.load(Relaxed).into());
+    counts.insert("proxied_closed".to_owned(), scene.closed_count.load(Relaxed).into());
+    counts.insert("simulated_ms".to_owned(), system::now().as_millis() as u64);
+    counts.insert("transcript".to_owned(), scene.network.transcript());
+    counts
+}
+
+/// Counts what shows that a run has tested something.
+fn count(history: &History) -> Counts {
+    let mut counts = Counts::new();
+    let mut add = |name: &str, count: usize| *counts.entry(name.to_owned()).or_default() += count as u64;
+    add("messages", history.subscriptions.iter().map(|subscription| subscription.messages.len()).sum());
+    add("cached", history.cached.len());
+
+    for connection in &history.connections {
+        let mut is_watching = false;
+        for operation in &connection.operations {
+            let name = match operation.outcome {
+                Outcome::Replies(_) if connection.is_proxied => "proxied",
+                Outcome::Replies(_) => "direct",
+                Outcome::Denied => "denied",
+                Outcome::Full => "full",
+                Outcome::Aborted => "aborted",
+                Outcome::Refused(_) => "refused",
+                Outcome::Unordered => "unordered",
+                Outcome::Unknown => "unknown",
+            };
+            add(name, 1);
+
+            is_watching |= matches!(operation.request.commands[0], Command::Watch { .. });
+            let was_watching = operation.request.form == Form::Transaction && std::mem::take(&mut is_watching);
+            assert!(was_watching || name != "aborted", "a transaction without WATCH was aborted\n{operation}");
+            add("watched", usize::from(was_watching && matches!(operation.outcome, Outcome::Replies(_))));
+        }
+    }
+    counts
+}

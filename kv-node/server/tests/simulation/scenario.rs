@@ -1,0 +1,108 @@
+//! The course of a run: the setup, clients under faults, and a last read of everything.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use crate::NODES_COUNT;
+use crate::clients::{self, Client};
+use crate::history::Operation;
+use crate::network::within;
+use crate::requests::{Command, Form, Key, Outcome, Request};
+use crate::resp::Value;
+use crate::scene::{Disturbance, Phase, Route, Scene};
+
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+/// Plays a run, and returns its last read.
+pub(crate) async fn play(scene: Arc<Scene>) -> Operation {
+    tokio::spawn(Arc::clone(&scene.proxy).run());
+    set_up(&scene).await;
+
+    scene.phase.send_replace(Phase::Faults);
+    scene.plan(within(scene.settings.faults_for), Disturbance::Upgrade);
+    let mut tasks: JoinSet<()> = (0..scene.settings.clients).map(|n| clients::run(Arc::clone(&scene), n)).collect();
+    if scene.settings.noise {
+        tasks.spawn(operate(Arc::clone(&scene)));
+    }
+    sleep(scene.settings.faults_for).await;
+
+    scene.phase.send_replace(Phase::Calm);
+    while tasks.len() > scene.waiting_count.load(Relaxed) as usize {
+        let _ = timeout(RETRY_PAUSE, tasks.join_next()).await;
+    }
+    let mut commands = Key::ALL.map(Command::Get).to_vec();
+    commands.extend([Command::ListQueue, Command::ListEntries, Command::CountPending]);
+    let last = insist(&scene, Request { form: Form::Transaction, commands }).await;
+
+    scene.phase.send_replace(Phase::Read);
+    tasks.join_all().await;
+    for node in 0..NODES_COUNT {
+        await_departures(&scene, node).await;
+    }
+    last
+}
+
+async fn set_up(scene: &Scene) {
+    let mut lines = vec![
+        "ACL SETUSER app on >secret +@all &* ~free:* ~guarded".to_owned(),
+        "CONFIG SET maxmemory 64mb".to_owned(),
+        "XGROUP CREATE free:stream workers 0 MKSTREAM".to_owned(),
+    ];
+    lines.extend(Key::ALL.map(|key| format!("SETRANGE {} {} ,", key.name(), key.first_bytes() - 1)));
+    for line in lines {
+        while !succeeds(scene, Route::any_node(), &line, |_| true).await {
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    // The proxy may still know a cluster at its first level, and would refuse clients.
+    while !succeeds(scene, Route::Proxy, "DBSIZE", |_| true).await {
+        sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// Whether a request on a new connection gets a reply that `is_right`.
+async fn succeeds(scene: &Scene, route: Route, line: &str, is_right: impl Fn(&Value) -> bool) -> bool {
+    match scene.connect(route, "operator").ask(line).await {
+        Ok(Value::Error(error)) => error.starts_with("BUSYGROUP"),
+        reply => reply.is_ok_and(|reply| is_right(&reply)),
+    }
+}
+
+/// Now and then lowers the memory limit or takes a permission away, for a moment.
+async fn operate(scene: Arc<Scene>) {
+    while scene.phase() == Phase::Faults {
+        sleep(within(Duration::from_secs(1))).await;
+        let change = if fastrand::bool() { Command::SetFull } else { Command::SetDenied };
+        insist(&scene, Request::plain(change(true))).await;
+        sleep(within(Duration::from_millis(150))).await;
+        insist(&scene, Request::plain(change(false))).await;
+    }
+}
+
+/// Sends a request of the operator to random nodes, until one has run it.
+async fn insist(scene: &Arc<Scene>, request: Request) -> Operation {
+    loop {
+        let mut operator = Client::connect(scene, "operator", Route::any_node()).await;
+        // Each change whose outcome is unknown doubles the orders to try, so it looks first.
+        if operator.set("DBSIZE").await.is_ok()
+            && let Ok(operation) = operator.exchange(vec![request.clone()]).await
+            && matches!(operation.outcome, Outcome::Replies(_))
+        {
+            return operation;
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// Waits until a node has ended the sessions of all clients that have left.
+async fn await_departures(scene: &Scene, node: usize) {
+    let is_alone = |list: &Value| list.texts().concat().lines().count() == 1;
+    while !succeeds(scene, Route::Node(node), "CLIENT LIST", is_alone).await {
+        sleep(RETRY_PAUSE).await;
+    }
+}

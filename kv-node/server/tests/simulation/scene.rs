@@ -1,0 +1,207 @@
+//! What the clients, the operator and the world share.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+use std::net::SocketAddr;
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use kv_node_proxy::{Connected, Dialer, Options, Proxy};
+use kv_repl::testing::sim::{Fault, Settings};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use crate::NODES_COUNT;
+use crate::history::History;
+use crate::network::{Cable, Network, within};
+use crate::requests::Token;
+use crate::resp::Socket;
+use crate::system::now;
+
+/// The time in which a request is under way, if nothing disturbs it.
+const REQUEST_TIME: Duration = Duration::from_millis(6);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Phase {
+    Setup,
+    Faults,
+    /// The faults have ended, and the clients finish their pipelines.
+    Calm,
+    /// The final state has been read.
+    Read,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Route {
+    Proxy,
+    Node(usize),
+}
+
+impl Route {
+    pub(crate) fn any_node() -> Route {
+        Route::Node(fastrand::usize(..NODES_COUNT))
+    }
+}
+
+/// What the world does beside the faults that the cluster draws by itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Disturbance {
+    /// Cuts some connections of the proxy.
+    CutLinks,
+    /// Cuts the newest one, whose client may just be resuming.
+    CutNewestLink,
+    /// The system does not run the executors for a moment.
+    StallExecutors,
+    AtLeader(Fault),
+    Upgrade,
+}
+
+pub(crate) struct Scene {
+    pub(crate) settings: Settings,
+    pub(crate) network: Arc<Network>,
+    pub(crate) history: Mutex<History>,
+    pub(crate) proxy: Arc<Proxy>,
+    pub(crate) phase: watch::Sender<Phase>,
+    /// How many clients wait until the final state is read.
+    pub(crate) waiting_count: AtomicU32,
+    pub(crate) planned: Mutex<BTreeMap<Duration, Disturbance>>,
+    /// The connections of the proxy to the nodes, the newest one last.
+    pub(crate) links: Mutex<Vec<Cable>>,
+    /// When each node has last been without a leader.
+    pub(crate) leaderless_at: Mutex<[Duration; NODES_COUNT]>,
+    pub(crate) restarts_count: AtomicU32,
+    pub(crate) closed_count: AtomicU32,
+    closings: Closings,
+    last_token: AtomicU32,
+}
+
+impl Scene {
+    pub(crate) fn new(settings: &Settings, closings: Closings) -> Arc<Scene> {
+        let options = Options {
+            addresses: (0..NODES_COUNT).map(|node| node.to_string()).collect(),
+            pause_max: Duration::from_secs(30),
+            buffer_bytes_max: 512 << 20,
+            clients_count_max: 10_000,
+        };
+        Arc::new_cyclic(|scene| Scene {
+            settings: settings.clone(),
+            network: Arc::default(),
+            history: Mutex::default(),
+            proxy: Proxy::new(options, Links(scene.clone())),
+            phase: watch::Sender::new(Phase::Setup),
+            waiting_count: 0.into(),
+            planned: Mutex::default(),
+            links: Mutex::default(),
+            leaderless_at: Mutex::default(),
+            restarts_count: 0.into(),
+            closed_count: 0.into(),
+            closings,
+            last_token: 0.into(),
+        })
+    }
+
+    pub(crate) fn phase(&self) -> Phase {
+        *self.phase.borrow()
+    }
+
+    /// Waits until the final state has been read.
+    pub(crate) async fn pass_last_read(&self) {
+        self.waiting_count.fetch_add(1, Relaxed);
+        self.phase.subscribe().wait_for(|phase| *phase == Phase::Read).await.expect("the scene has the sender");
+    }
+
+    pub(crate) fn next_token(&self) -> Token {
+        self.last_token.fetch_add(1, Relaxed) + 1
+    }
+
+    /// Opens a connection. If the node is down, that is closed at once.
+    pub(crate) fn connect(&self, route: Route, name: &str) -> Socket {
+        let (near, far) = self.network.pair();
+        match route {
+            Route::Proxy => drop(tokio::spawn(Arc::clone(&self.proxy).serve(Box::new(far), name.to_owned(), false))),
+            Route::Node(node) if let Ok(stream) = self.network.dial(node) => return Socket::new(stream),
+            Route::Node(_) => {}
+        }
+        Socket::new(near)
+    }
+
+    pub(crate) fn has_had_leader_since(&self, node: usize, since: Duration) -> bool {
+        self.leaderless_at.lock()[node] < since
+    }
+
+    pub(crate) fn plan(&self, after: Duration, disturbance: Disturbance) {
+        self.planned.lock().insert(now() + after, disturbance);
+    }
+
+    /// A client is about to send a pipeline. Faults at random times would seldom meet it.
+    pub(crate) fn disturb_soon(&self) {
+        let disturbance = match fastrand::u16(..500) {
+            0..30 => Disturbance::CutLinks,
+            30..50 => Disturbance::StallExecutors,
+            50..65 => Disturbance::AtLeader(Fault::Transfer),
+            65..70 => Disturbance::AtLeader(Fault::Reset),
+            70 => Disturbance::AtLeader(Fault::Kill),
+            71 => Disturbance::AtLeader(Fault::Isolation),
+            72 => Disturbance::AtLeader(Fault::Pause),
+            _ => return,
+        };
+        self.plan(within(REQUEST_TIME), disturbance);
+    }
+
+    /// Fails unless `docs/proxy.md` lists the case in which the proxy has closed this client.
+    pub(crate) fn excuse_closing(&self, client: &str) {
+        let closings = self.closings.0.lock();
+        let line = closings.iter().find(|line| line.contains(client)).map_or("it has logged no reason", String::as_str);
+        let have_permissions_changed =
+            self.settings.noise && (line.contains("is accepted now") || line.contains("is refused now"));
+        let have_nodes_forgotten = self.restarts_count.load(Relaxed) > 0 && line.contains("no node ");
+        assert!(have_permissions_changed || have_nodes_forgotten, "the proxy has closed a client\n{client}: {line}");
+        self.closed_count.fetch_add(1, Relaxed);
+    }
+}
+
+struct Links(Weak<Scene>);
+
+impl Dialer for Links {
+    fn dial<'a>(&'a self, address: &'a str, _: Option<SocketAddr>) -> BoxFuture<'a, io::Result<Connected>> {
+        Box::pin(async {
+            let scene = self.0.upgrade().expect("the scene owns the proxy");
+            let stream = scene.network.dial(address.parse().expect("the number of a node"))?;
+            scene.links.lock().push(stream.cable());
+            if fastrand::u8(..4) == 0 {
+                scene.plan(within(2 * REQUEST_TIME), Disturbance::CutNewestLink);
+            }
+            Ok(Connected { stream: Box::new(stream), endpoint: None })
+        })
+    }
+}
+
+/// The lines in which the proxy says why it has closed a client.
+#[derive(Clone, Default)]
+pub(crate) struct Closings(Arc<Mutex<Vec<String>>>);
+
+impl Closings {
+    /// Takes the lines of a trace, and passes them on to `output`.
+    pub(crate) fn tap<W: Write>(&self, output: W) -> Tap<W> {
+        Tap(self.clone(), output)
+    }
+}
+
+pub(crate) struct Tap<W>(Closings, W);
+
+impl<W: Write> Write for Tap<W> {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        let text = String::from_utf8_lossy(line);
+        if text.contains("closed the connection of a client") {
+            self.0.0.lock().push(text.into_owned());
+        }
+        self.1.write_all(line).map(|()| line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.1.flush()
+    }
+}
