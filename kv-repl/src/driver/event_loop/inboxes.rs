@@ -11,8 +11,11 @@ use crate::driver::events::NodeEvent;
 use crate::driver::peers::connection::PeerEvent;
 use crate::driver::reads::ReadRequest;
 
-/// Most events that a turn takes from one queue.
+/// Most events that a turn takes from peers, and from this node's threads. The next turn follows at
+/// once.
 pub(super) const TURN_EVENTS: usize = 256;
+/// Most writes that a turn takes, and most reads. The others wait for a whole round trip.
+pub(crate) const TURN_REQUESTS_MAX: usize = 16 << 10;
 /// A turn begins when the other tasks have brought nothing for it so many times in a row. The task
 /// of a client may need several rounds from its socket to the queue.
 const QUIET_ROUNDS: usize = 3;
@@ -87,9 +90,9 @@ impl<O> Turn<O> {
     }
 }
 
-/// Adds the results of `next` to `events`, up to the limit of one turn.
-pub(super) fn fill<T>(events: &mut Vec<T>, next: impl FnMut() -> Option<T>) {
-    let room = TURN_EVENTS.saturating_sub(events.len());
+/// Adds the results of `next` to `events`, until there are `count_max`.
+pub(super) fn fill<T>(events: &mut Vec<T>, count_max: usize, next: impl FnMut() -> Option<T>) {
+    let room = count_max.saturating_sub(events.len());
     events.extend(std::iter::from_fn(next).take(room));
 }
 
@@ -129,10 +132,10 @@ mod tests {
         }
         let mut events = Vec::new();
         events.extend(inbox.try_recv());
-        fill(&mut events, || inbox.try_recv().ok());
+        fill(&mut events, TURN_EVENTS, || inbox.try_recv().ok());
         assert_eq!(events.len(), TURN_EVENTS);
         events.clear();
-        fill(&mut events, || inbox.try_recv().ok());
+        fill(&mut events, TURN_EVENTS, || inbox.try_recv().ok());
         assert_eq!(events, (TURN_EVENTS..TURN_EVENTS + 5).collect::<Vec<_>>());
     }
 }

@@ -35,8 +35,10 @@ mod reach;
 mod removals;
 mod returning;
 mod time;
+mod writes;
 
 use std::collections::VecDeque;
+use std::future;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
@@ -75,22 +77,18 @@ use crate::driver::state::bootstrap::BootstrapRecord;
 use crate::driver::state::epochs::LastEpochs;
 use crate::driver::state::members::DesiredMembers;
 use crate::driver::state::node_state::NodeState;
-use crate::driver::state::replicated::SessionCommand;
 use crate::driver::state::slew::Slew;
 use crate::driver::traits::{LogReader, StateMachine};
 use crate::driver::workers::apply_queue::ApplyQueue;
 use crate::driver::workers::log_writer::LogQueue;
-use crate::message::{Forward, Message, Proposal};
-use crate::planted::{self, Mistake};
+use crate::message::Proposal;
 use crate::raft::{Raft, Role};
 use crate::types::{EntryId, Index, WAIT_MAX, kind};
 
-pub(crate) use self::inboxes::Inboxes;
+pub(crate) use self::inboxes::{Inboxes, TURN_REQUESTS_MAX};
 
 /// The longest sleep of an idle event loop.
 const IDLE: Duration = Duration::from_secs(1);
-/// The bytes of commands in one proposal or Forward message.
-const FORWARD_BYTES: usize = 1 << 20;
 /// The log is kept for followers that are catching up, but only back to this many checkpoints.
 /// A log with more than this many times [`ReplicaConfig::checkpoint_log_bytes`] is kept back to one
 /// only.
@@ -236,6 +234,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
                 sleep.as_mut().reset(Instant::now() + deadline.saturating_sub(monotonic()).min(WAIT_MAX));
                 sleeps_until = deadline;
             }
+            let has_writes_left = !turn.submissions.is_empty();
             tokio::select! {
                 _ = inboxes.events.recv_many(&mut turn.events, TURN_EVENTS) => {}
                 count = inboxes.peers.recv_many(&mut turn.peers, TURN_EVENTS) => {
@@ -243,7 +242,9 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
                         return Some("the peer tasks have exited".to_owned());
                     }
                 }
-                _ = inboxes.submissions.recv_many(&mut turn.submissions, TURN_EVENTS), if self.may_take(now) => {}
+                _ = inboxes.submissions.recv_many(&mut turn.submissions, 1), if self.may_take(now) => {}
+                // An earlier turn has received these, and has found that they must wait.
+                () = future::ready(()), if has_writes_left && self.may_take(now) => {}
                 _ = inboxes.reads.recv_many(&mut turn.reads, TURN_EVENTS), if self.reads.may_take(now) => {}
                 () = &mut sleep => {}
             }
@@ -296,10 +297,10 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
     /// Takes the events of all queues, after one of them has woken the event loop. Submissions are
     /// taken after these events, which may make room for them.
     fn gather(&mut self, now: Duration, inboxes: &mut Inboxes<S::Outcome>, turn: &mut Turn<S::Outcome>) {
-        fill(&mut turn.events, || inboxes.events.try_recv().ok());
-        fill(&mut turn.peers, || inboxes.peers.try_recv().ok());
+        fill(&mut turn.events, TURN_EVENTS, || inboxes.events.try_recv().ok());
+        fill(&mut turn.peers, TURN_EVENTS, || inboxes.peers.try_recv().ok());
         if self.reads.may_take(now) {
-            fill(&mut turn.reads, || inboxes.reads.try_recv().ok());
+            fill(&mut turn.reads, TURN_REQUESTS_MAX, || inboxes.reads.try_recv().ok());
         }
     }
 
@@ -326,14 +327,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         self.see_answers(now);
         // If these events have ended the session, the submissions wait for the next one.
         if self.may_take(now) {
-            fill(&mut turn.submissions, || submissions.try_recv().ok());
-            self.batches.took(turn.submissions.len());
-            self.returning.took(now, turn.submissions.len());
-            for submission in turn.submissions.drain(..) {
-                if let Some(numbers) = self.origin.take(&submission.ticket) {
-                    self.shared.expect(numbers, submission.reply);
-                }
-            }
+            self.take_writes(now, &mut turn.submissions, submissions);
         } else {
             self.returning.see_queued(submissions.len());
         }
@@ -343,15 +337,6 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             self.raft.handle_timeout(now);
         }
         ControlFlow::Continue(())
-    }
-
-    /// Whether submissions are taken from their queue. Not while they wait for the last ones
-    /// (see [`batches`]) or for a [lock](log_lock), and not while the log has no room: a leader
-    /// could not append them, and a follower would not learn their outcome. A submission that stays
-    /// in the queue will certainly not be executed.
-    fn may_take(&self, now: Duration) -> bool {
-        let must_wait = self.lock.holds_writes() || self.batches.must_wait(now, &self.raft);
-        self.origin.has_room() && !self.is_refusing() && !must_wait && !self.shared.is_halted()
     }
 
     /// Whether the core gets messages and timeouts.
@@ -439,13 +424,6 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         self.show_core();
     }
 
-    /// Counts the writes of this node's clients that have outcomes.
-    fn see_answers(&mut self, now: Duration) {
-        let next = self.shared.next_unanswered();
-        self.origin.answered(now, next);
-        self.batches.answered(now, next);
-    }
-
     /// Whether a mark is needed although nothing was written: for a replica that waits for the next
     /// comparison, or for a full disk, which has room after two checkpoints at different entries.
     fn wants_mark(&self) -> bool {
@@ -516,32 +494,6 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         });
     }
 
-    /// Sends the writes of this node's clients to the leader, as far as it accepts them.
-    fn pump_writes(&mut self, now: Duration) {
-        self.origin.aim(now, self.raft.leader().map(|leader| (leader, self.raft.term())));
-        self.origin.resend_if_stuck(now);
-        if let Some(request) = self.origin.session_request(now) {
-            // If the request fails, the next one has to wait: otherwise the event loop would spin.
-            let is_submitted = self.submit(now, vec![request]);
-            if is_submitted || !planted::is(Mistake::SessionRequestSpins) {
-                self.origin.session_requested(now);
-            }
-        }
-        loop {
-            let batch = self.origin.unsent(FORWARD_BYTES);
-            let count = batch.len();
-            if count == 0 || !self.submit_commands(now, &batch) {
-                return;
-            }
-            let again = self.origin.sent(now, count);
-            if self.raft.role() != Role::Leader {
-                self.shared.counters.commands_forwarded.add(count as u64);
-                self.shared.counters.commands_forwarded_again.add(again);
-            }
-            self.batches.sent(now, self.origin.next_sent(), self.raft.last().index);
-        }
-    }
-
     /// Asks the core to confirm the waiting reads, unless a lease allows them.
     fn pump_reads(&mut self, now: Duration) {
         if self.reads.wants_lease()
@@ -551,36 +503,6 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         }
         if let Some(token) = self.reads.ask(now, self.raft.leader().is_some()) {
             self.raft.read(now, token);
-        }
-    }
-
-    /// As [`Task::submit`], for commands of this node's clients.
-    fn submit_commands(&mut self, now: Duration, commands: &[SessionCommand]) -> bool {
-        match self.raft.leader() {
-            None => false,
-            Some(leader) if leader == self.raft.me().id => {
-                self.propose_stamped(now, commands.iter().map(|command| (command.kind, command.payload()))).is_ok()
-            }
-            Some(_) => self.submit(now, SessionCommand::proposals(commands)),
-        }
-    }
-
-    /// Sends proposals to the leader, which may be this node. Returns false if that is impossible
-    /// now.
-    pub(crate) fn submit(&mut self, now: Duration, proposals: Vec<Proposal>) -> bool {
-        match self.raft.leader() {
-            None => false,
-            // As if they were lost. They would be repeated for ever, because none is applied.
-            Some(_) if self.shared.is_halted() => true,
-            Some(leader) if leader == self.raft.me().id => {
-                self.propose_stamped(now, proposals.iter().map(time::parts_of)).is_ok()
-            }
-            Some(leader) => {
-                // A quiet follower would not notice that its leader fails to answer.
-                self.raft.wake(now);
-                let forward = Message::Forward(Forward { term: self.raft.term(), proposals });
-                self.link(leader).is_some_and(|link| link.send(forward))
-            }
         }
     }
 }

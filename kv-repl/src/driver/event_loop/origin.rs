@@ -189,6 +189,11 @@ impl Origin {
         Some(first..end)
     }
 
+    /// The bytes of the unanswered commands.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     pub(crate) fn is_idle(&self) -> bool {
         self.unanswered.is_empty()
     }

@@ -14,7 +14,7 @@
 
 use std::time::Duration;
 
-use super::TURN_EVENTS;
+use super::TURN_REQUESTS_MAX;
 
 /// The longest wait. A processor is busy meanwhile, because timers are too coarse for it.
 const WAIT_MAX: Duration = Duration::from_micros(250);
@@ -61,7 +61,7 @@ impl Returning {
 
     /// What a batch waits for that has this many requests so far. The last one took `round`.
     pub(super) fn wait(&self, now: Duration, gathered: usize, round: Duration) -> Option<Wait> {
-        let requests = (self.taken + self.queued).min(TURN_EVENTS);
+        let requests = (self.taken + self.queued).min(TURN_REQUESTS_MAX);
         let is_due = self.batches_left == 0 && now < self.taken_at + round + EXPECTED_WITHIN;
         (is_due && gathered < requests).then(|| Wait { requests, time_max: WAIT_MAX.min(round / 2) })
     }
@@ -107,7 +107,7 @@ mod tests {
         assert_eq!(requests(after(5, 3), 7), Some(8));
         assert_eq!(requests(after(5, 3), 8), None);
         assert_eq!(requests(after(1, 0), 1), None, "a single client never waits");
-        assert_eq!(requests(after(TURN_EVENTS, 900), TURN_EVENTS), None, "the batch is full");
+        assert_eq!(requests(after(TURN_REQUESTS_MAX, 900), TURN_REQUESTS_MAX), None, "the batch is full");
         assert_eq!(after(5, 3).wait(NOW + ROUND + EXPECTED_WITHIN, 1, ROUND), None, "they have left");
     }
 

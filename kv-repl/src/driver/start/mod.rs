@@ -51,7 +51,7 @@ use crate::driver::checkpoint::reserve::Reserve;
 use crate::driver::checkpoint::transfer;
 use crate::driver::config::{ReplicaConfig, StartError};
 use crate::driver::event_loop::calls::calling_room;
-use crate::driver::event_loop::{Inboxes, Parts, Task};
+use crate::driver::event_loop::{Inboxes, Parts, TURN_REQUESTS_MAX, Task};
 use crate::driver::events::{CoreSender, NodeEvent};
 use crate::driver::handle::replica::{Inner, Replica, room};
 use crate::driver::host::{Host, RealHost, monotonic};
@@ -77,8 +77,6 @@ use crate::transport::any::AnyTransport;
 use crate::types::{Configuration, EntryId, Index, WAIT_MAX};
 
 const PEER_EVENTS: usize = 4096;
-const SUBMISSIONS: usize = 1024;
-const READS: usize = 4096;
 /// The directory with the data of state machines that have a disk of their own.
 const MACHINES: &str = "machines";
 /// How long a stopping node waits for its threads.
@@ -167,8 +165,8 @@ impl<S: StateMachine> Replica<S> {
     ) -> Replica<S> {
         let span = config.span().entered();
         let (peer_events, peers) = mpsc::channel(PEER_EVENTS);
-        let (submissions, submitted) = mpsc::channel(SUBMISSIONS);
-        let (reads, read) = mpsc::channel(READS);
+        let (submissions, submitted) = mpsc::channel(TURN_REQUESTS_MAX);
+        let (reads, read) = mpsc::channel(TURN_REQUESTS_MAX);
         let (core, events) = CoreSender::channel();
         let inboxes = Inboxes { peers, events, submissions: submitted, reads: read };
 
