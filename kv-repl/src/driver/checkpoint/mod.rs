@@ -10,6 +10,7 @@ pub(crate) mod pieces;
 pub(crate) mod reserve;
 mod reuse;
 pub(crate) mod scrub;
+mod stagger;
 #[cfg(feature = "store")]
 pub(crate) mod store_backup;
 pub(crate) mod transfer;

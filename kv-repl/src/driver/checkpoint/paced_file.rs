@@ -2,8 +2,9 @@
 //!
 //! A sync of the log waits for everything that the disk was given before. So a checkpoint gives it
 //! only a little at a time, and then leaves it to the log for longer than that took. It has time
-//! until the log has grown by half of what makes the next checkpoint due. If it is behind that
-//! schedule, no commands arrive, or memory is [short](super::backpressure), it does not rest.
+//! until the log has grown by a [part](super::stagger) of what makes the next checkpoint due. If it
+//! is behind that schedule, no commands arrive, or memory is [short](super::backpressure), it does
+//! not rest.
 
 use std::io::{self, Write};
 use std::mem;
@@ -57,7 +58,7 @@ pub(crate) struct Schedule<'a> {
     pub(crate) requests: &'a Requests,
     /// The size of the checkpoint, as far as it is known.
     pub(crate) expected_bytes: u64,
-    /// How much log makes the next one due.
+    /// By how much the log may grow until it is written.
     pub(crate) log_bytes: u64,
     /// How much the log has grown since this one began.
     pub(crate) grown_bytes: &'a dyn Fn() -> u64,
@@ -70,7 +71,7 @@ impl Schedule<'_> {
         let is_awaited = self.requests.is_awaited.load(Ordering::Relaxed);
         !is_awaited
             && !self.requests.is_memory_short.load(Ordering::Relaxed)
-            && 2.0 * part((self.grown_bytes)(), self.log_bytes) < part(written_bytes, self.expected_bytes).min(1.0)
+            && part((self.grown_bytes)(), self.log_bytes) < part(written_bytes, self.expected_bytes).min(1.0)
     }
 }
 
@@ -150,14 +151,14 @@ mod tests {
             counters: &counters,
             requests: &requests,
             expected_bytes,
-            log_bytes: 400,
+            log_bytes: 200,
             grown_bytes: &grown_bytes,
         };
         schedule.is_ahead(written_bytes)
     }
 
     #[test]
-    fn it_has_time_until_the_log_has_grown_by_half_of_what_makes_the_next_one_due() {
+    fn it_has_time_until_the_log_has_grown_by_the_scheduled_bytes() {
         assert!(
             is_ahead(19, 100, 1000, false),
             "a tenth is written, and the log has grown by less than a tenth of 200"

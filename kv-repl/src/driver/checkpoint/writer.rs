@@ -16,6 +16,8 @@
 //! | few | little, unknown, or shared with other groups | the same |
 //! | few: they are large, or each has its own page | plenty | the whole size |
 //!
+//! The voters [take turns](super::stagger).
+//!
 //! A short command can take long, so the time of applying entries counts too: each second as
 //! 25 MiB of log. That bounds the time of the next start.
 //!
@@ -37,6 +39,7 @@ use tracing::{error, info};
 use super::backpressure::Backpressure;
 use super::directory::CheckpointDir;
 use super::paced_file::{Requests, Schedule};
+use super::stagger::Stagger;
 use crate::driver::audit::StateCorruption;
 use crate::driver::auditor::stop_corrupt;
 use crate::driver::error::ReplicaCheckpointError;
@@ -45,7 +48,7 @@ use crate::driver::shared::Shared;
 use crate::driver::state::replicated::ReplicationState;
 use crate::driver::threads;
 use crate::driver::traits::{LogReader, StateMachine};
-use crate::types::{EntryId, Index};
+use crate::types::{EntryId, Index, NodeId};
 
 /// The pause before a failed checkpoint is tried again.
 const FAILED_PAUSE: Duration = Duration::from_secs(10);
@@ -71,6 +74,7 @@ pub(crate) struct Checkpointer<S: StateMachine> {
     /// Other groups count on the same free room.
     pub(crate) shares_disk: bool,
     growth: Growth,
+    stagger: Stagger,
     /// A follower needs a checkpoint that contains this entry.
     wanted: Index,
     asking: Vec<CheckpointReply>,
@@ -139,6 +143,7 @@ impl<S: StateMachine> Checkpointer<S> {
         shared: Arc<Shared<S>>,
         checkpoints: CheckpointDir,
         core: CoreSender,
+        me: NodeId,
         log_bytes_min: u64,
     ) -> Self {
         // The log after that checkpoint is applied again, or was applied already by a state machine
@@ -148,7 +153,10 @@ impl<S: StateMachine> Checkpointer<S> {
             growth.unmeasured_bytes_max = u64::MAX;
         }
         let file_bytes = checkpoints.newest_bytes();
+        // A node keeps two checkpoints, so with fewer it is new, restored or has just joined.
+        let is_new = checkpoints.list().is_ok_and(|all| all.len() < 2);
         Checkpointer {
+            stagger: Stagger::new(me, is_new),
             shared,
             checkpoints,
             core,
@@ -199,6 +207,7 @@ impl<S: StateMachine> Checkpointer<S> {
     /// Notes that the state was restored from a checkpoint, which ends with this entry.
     pub(crate) fn restored(&mut self, last: Index) {
         self.growth = Growth::since(last);
+        self.stagger.note_checkpoint(true);
         self.shared.replay_us.store(0, Ordering::Relaxed);
         if let Latest::Written { file_bytes, .. } = &mut *self.latest.lock() {
             *file_bytes = self.checkpoints.newest_bytes();
@@ -249,7 +258,8 @@ impl<S: StateMachine> Checkpointer<S> {
         let applied = self.shared.applied();
         // A checkpoint that ends before that entry would not help the follower.
         let is_wanted = self.wanted > written && self.wanted <= applied;
-        let log_bytes = self.log_bytes_for(file_bytes, self.may_wait_longer(file_bytes));
+        let usual_bytes = self.log_bytes_for(file_bytes, self.may_wait_longer(file_bytes));
+        let log_bytes = self.stagger.due_after(usual_bytes, &self.shared.core.borrow().configuration);
         let replay_time_max = Duration::from_millis(log_bytes / (LOG_BYTES_PER_SECOND / 1000)).max(REPLAY_TIME_MIN);
         let is_slow = self.shared.replay_time() >= replay_time_max;
         !self.asking.is_empty() || is_wanted || is_slow || self.growth.has_reached(log_bytes, applied, reader)
@@ -283,7 +293,9 @@ impl<S: StateMachine> Checkpointer<S> {
         // The next entries will probably be like the last ones.
         let waits_longer =
             matches!(*self.latest.lock(), Latest::Written { file_bytes, .. } if self.may_wait_longer(file_bytes));
-        let log_bytes = self.log_bytes_for(expected_bytes, waits_longer);
+        let usual_bytes = self.log_bytes_for(expected_bytes, waits_longer);
+        let log_bytes = self.stagger.written_within(usual_bytes, &self.shared.core.borrow().configuration);
+        self.stagger.note_checkpoint(!asking.is_empty());
         self.growth = Growth::since(meta.last.index);
         *self.latest.lock() = Latest::Running;
         let backpressure = |is_short| Backpressure::new(is_short, S::memory_limit(&view), self.requests.clone());
@@ -434,7 +446,8 @@ mod tests {
             let (core, _events) = CoreSender::channel();
             let shared = Arc::new(Shared::new(state_at(9)));
             *shared.checkpoint.lock() = EntryId::ZERO;
-            Checkpointer::<Counter>::new(shared, checkpoints.clone(), core, log_bytes_min).is_due(&Sized)
+            Checkpointer::<Counter>::new(shared, checkpoints.clone(), core, NodeId::new(1), log_bytes_min)
+                .is_due(&Sized)
         };
         assert_eq!([900, 901].map(is_due), [true, false]);
         // A checkpoint of a large state waits for more log.
@@ -455,7 +468,8 @@ mod tests {
         {
             let (core, _events) = CoreSender::channel();
             let shared = Arc::new(Shared::new(state_at(9)));
-            let mut checkpointer = Checkpointer::<Counter>::new(shared, checkpoints.clone(), core, log_bytes_min);
+            let mut checkpointer =
+                Checkpointer::<Counter>::new(shared, checkpoints.clone(), core, NodeId::new(1), log_bytes_min);
             checkpointer.applied(1, 10, Duration::from_millis(took_ms));
             assert_eq!(checkpointer.is_due(&Sized), expected, "{log_bytes_min} bytes, {took_ms} ms");
         }
@@ -472,7 +486,7 @@ mod tests {
             let shared = Arc::new(Shared::new(state_at(entries)));
             *shared.checkpoint.lock() = EntryId::ZERO;
             *shared.disk.lock() = disk.map(|(free_bytes, needed_bytes)| DiskSpace { free_bytes, needed_bytes });
-            let mut checkpointer = Checkpointer::<Counter>::new(shared, checkpoints.clone(), core, 1);
+            let mut checkpointer = Checkpointer::<Counter>::new(shared, checkpoints.clone(), core, NodeId::new(1), 1);
             checkpointer.shares_disk = shares_disk;
             checkpointer.log_bytes_for(FILE_BYTES, checkpointer.may_wait_longer(FILE_BYTES))
         };

@@ -92,7 +92,7 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
         (node, nonce): (NodeId, u64),
         checkpoint_log_bytes: u64,
     ) -> Self {
-        let checkpointer = Checkpointer::new(shared.clone(), checkpoints, core.clone(), checkpoint_log_bytes);
+        let checkpointer = Checkpointer::new(shared.clone(), checkpoints, core.clone(), node, checkpoint_log_bytes);
         Applier {
             receipts: ReceiptReader::new(shared.receipts.clone(), node, nonce),
             comparer: Comparer::new(shared.clone(), core.clone()),
