@@ -205,7 +205,7 @@ impl Store {
             let tree = self.tree_of(space)?;
             let rank = end - drawn - 1;
             let (key, stored) = match policy.is_volatile() {
-                true => self.expiry_of(space)?.nth(rank).and_then(|key| Some((key, tree.get(key)?)))?,
+                true => self.expiry_of(space)?.nth(rank).and_then(|key| tree.get_key_value(&key))?,
                 false => tree.nth(rank)?,
             };
             let stored = stored.seen_at(self.clock_ms())?;

@@ -30,7 +30,7 @@ impl Store {
         }
         for (space, tree) in self.trees() {
             for (subject, key) in self.expiry_of(space).into_iter().flat_map(|expiry| expiry.between(0, clock_ms)) {
-                let stored = tree.get(key).expect("every deadline belongs to a stored pair");
+                let (key, stored) = tree.get_key_value(&key).expect("every deadline belongs to a stored pair");
                 match (subject, stored.elements()) {
                     (Subject::Pair, _) => visit(space, key, None),
                     (Subject::Field, Some(Elements::Large(hash))) if !stored.is_expired(clock_ms) => {

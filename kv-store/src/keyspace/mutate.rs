@@ -214,7 +214,7 @@ impl Store {
                     recorder.unlisted(space, false);
                     break;
                 }
-                recorder.changed(space, key, state.get_in(space, key), None);
+                recorder.changed(space, &key, state.get_in(space, &key), None);
             }
         }
         recorder.is_automatic = false;
@@ -258,7 +258,7 @@ impl Store {
 
     /// The earliest expiry time, and the first space that has it.
     pub(crate) fn first_expiry(&self) -> Option<(u64, Space)> {
-        let own = self.expiry.first().map(|(deadline_ms, _)| (deadline_ms, self.state.selected));
+        let own = self.expiry.first_ms().map(|deadline_ms| (deadline_ms, self.state.selected));
         own.into_iter().chain(self.other_expiry.summary()).min()
     }
 
@@ -271,7 +271,7 @@ impl Store {
             && let Some((_, space)) = self.first_expiry().filter(|(first_ms, _)| *first_ms <= self.state.clock_ms)
         {
             self.select(space);
-            let key = Bytes::copy_from_slice(self.expiry.first().expect("the space has a deadline").1);
+            let key = self.expiry.nth(0).expect("the space has a deadline");
             if self.state.get(&key).is_some() {
                 count += self.remove_expired_fields(&key, most - count);
             } else {

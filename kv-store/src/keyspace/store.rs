@@ -353,7 +353,8 @@ impl Store {
 
     /// The keys that are present now, and will have expired when the clock is at `clock_ms`.
     pub(crate) fn expiring_until(&self, clock_ms: u64) -> impl Iterator<Item = &[u8]> {
-        self.expiry.between(self.state.clock_ms, clock_ms).map(|(_, key)| key)
+        let stored_key = |(_, key): (_, Vec<u8>)| self.state.tree.get_key_value(&key).map(|(key, _)| key);
+        self.expiry.between(self.state.clock_ms, clock_ms).filter_map(stored_key)
     }
 }
 

@@ -14,7 +14,7 @@ use super::window::Window;
 use crate::base::kind::Layout;
 use crate::base::space::{Space, Summarized};
 
-/// For each entry of the expiry index, beside its copy of the key.
+/// For each entry of the expiry index, beside its key, which counts as a whole copy.
 const EXPIRY_ENTRY_BYTES: u64 = 16;
 /// For each element of a large hash, set or sorted set, and for its entry in their index.
 const ELEMENT_BYTES: u64 = 12;

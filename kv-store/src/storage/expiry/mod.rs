@@ -1,28 +1,39 @@
 //! The expiry times of all pairs, in the order in which they expire.
 //!
-//! This is a second tree beside the tree of pairs. Its keys are an expiry time, big-endian,
-//! followed by a [`Subject`] and the key of the pair. Their order is that in which expired pairs
-//! and fields are removed. The tree is as cheap to clone as the other one, which forks and
-//! savepoints need.
+//! This is a second tree beside the tree of pairs. It has an expiry time, a [`Subject`] and the key
+//! of the pair for each. Their order is that in which expired pairs and fields are removed. The
+//! tree is as cheap to clone as the other one, which forks and savepoints need.
 //!
 //! It holds no information that the pairs do not hold. So it is in no hash and no checkpoint, and
 //! is rebuilt from the pairs when a checkpoint is read.
 
-use kv_wal::Index;
+mod block;
+mod deadlines;
 
-use super::tree::{Tree, UnsortedBuilder};
+use self::deadlines::Deadlines;
+#[cfg(any(test, feature = "testing"))]
+use super::tree::Tree;
 use super::value::StoredValueRef;
 use super::window::Window;
 use crate::base::space::{Space, Summarized};
-use crate::base::version::Version;
 
-const EXPIRY_BYTES: usize = size_of::<u64>();
+/// One expiry time. The order of the fields is that of the index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Deadline<'a> {
+    at_ms: u64,
+    subject: Subject,
+    key: &'a [u8],
+}
 
-/// The tree needs only keys, so all of its pairs are empty.
-const NOTHING: StoredValueRef<'_> = StoredValueRef::new(b"", Version { index: Index::ZERO, op: 0 }, Index::ZERO, None);
+impl Deadline<'_> {
+    /// Before all deadlines with this time.
+    fn first_at(at_ms: u64) -> Deadline<'static> {
+        Deadline { at_ms, subject: Subject::Pair, key: b"" }
+    }
+}
 
 /// What expires at an expiry time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Subject {
     Pair,
     /// The first field of a hash.
@@ -43,16 +54,16 @@ impl Due {
         Due { end_ms, field_ms: None }
     }
 
-    fn entries(self, key: &[u8]) -> impl Iterator<Item = Vec<u8>> {
+    fn entries(self, key: &[u8]) -> impl Iterator<Item = Deadline<'_>> {
         let deadlines = [(self.end_ms, Subject::Pair), (self.field_ms, Subject::Field)].into_iter();
-        deadlines.filter_map(move |(ms, subject)| Some([&ms?.to_be_bytes()[..], &[subject as u8], key].concat()))
+        deadlines.filter_map(move |(ms, subject)| Some(Deadline { at_ms: ms?, subject, key }))
     }
 }
 
 /// The expiry times of all pairs that have one.
 #[derive(Clone, Debug)]
 pub(crate) struct ExpiryIndex {
-    deadlines: Tree,
+    deadlines: Deadlines,
     /// How many of them are of fields.
     fields_count: u64,
 }
@@ -60,7 +71,7 @@ pub(crate) struct ExpiryIndex {
 impl ExpiryIndex {
     /// The expiry times of an empty store.
     pub(crate) fn new() -> Self {
-        ExpiryIndex { deadlines: Tree::new(None), fields_count: 0 }
+        ExpiryIndex { deadlines: Deadlines::new(), fields_count: 0 }
     }
 
     /// The expiry times of the pairs in `tree`.
@@ -76,38 +87,40 @@ impl ExpiryIndex {
         if before == after {
             return;
         }
-        before.entries(key).for_each(|entry| self.deadlines.remove_present(&entry));
-        after.entries(key).for_each(|entry| _ = self.deadlines.insert(&entry, NOTHING));
+        before.entries(key).for_each(|entry| self.deadlines.remove(entry));
+        after.entries(key).for_each(|entry| self.deadlines.insert(entry));
         self.fields_count += u64::from(after.field_ms.is_some());
         self.fields_count -= u64::from(before.field_ms.is_some());
     }
 
     /// The keys with an expiry time after `from_ms`, and at or before `to_ms`.
-    pub(crate) fn between(&self, from_ms: u64, to_ms: u64) -> impl Iterator<Item = (Subject, &[u8])> {
-        let [from, to] = [from_ms, to_ms].map(|ms| ms.checked_add(1).map(u64::to_be_bytes));
-        let to = to.as_ref().map(|to| &to[..]);
-        // No expiry time is after the end of time.
-        let range = from.filter(|_| from_ms < to_ms).map(|from| self.deadlines.range(&from, to));
-        range.into_iter().flatten().map(|(entry, _)| split(entry)).map(|(_, subject, key)| (subject, key))
+    pub(crate) fn between(&self, from_ms: u64, to_ms: u64) -> impl Iterator<Item = (Subject, Vec<u8>)> {
+        let first =
+            if from_ms < to_ms { self.deadlines.find(Deadline::first_at(from_ms + 1)).rank } else { self.len() };
+        let due = self.deadlines.iter_from(first).take_while(move |stored| stored.at_ms <= to_ms);
+        due.map(|stored| (stored.subject, stored.key()))
     }
 
     /// Whether `key` has these expiry times.
     pub(crate) fn has(&self, due: Due, key: &[u8]) -> bool {
-        due.entries(key).all(|entry| self.deadlines.get(&entry).is_some())
+        due.entries(key).all(|entry| self.deadlines.find(entry).is_taken())
     }
 
     /// Whether a pair whose key begins with `prefix` expires at exactly this time.
     pub(crate) fn has_prefix_at(&self, deadline_ms: u64, prefix: &[u8]) -> bool {
-        let from = [&deadline_ms.to_be_bytes()[..], &[Subject::Pair as u8], prefix].concat();
-        self.deadlines.nth(self.deadlines.rank(&from)).is_some_and(|(entry, _)| entry.starts_with(&from))
+        let from = Deadline { at_ms: deadline_ms, subject: Subject::Pair, key: prefix };
+        let next = self.deadlines.nth(self.deadlines.find(from).rank);
+        next.is_some_and(|next| {
+            (next.at_ms, next.subject) == (deadline_ms, Subject::Pair) && next.key().starts_with(prefix)
+        })
     }
 
     /// The distinct expiry times, from the latest to the earliest. Each takes O(log n).
     pub(crate) fn times_from_last(&self) -> impl Iterator<Item = u64> {
         let mut last_ms = None;
         std::iter::from_fn(move || {
-            let end = last_ms.map_or(self.len(), |ms: u64| self.deadlines.rank(&ms.to_be_bytes()));
-            last_ms = Some(split(self.deadlines.nth(end.checked_sub(1)?)?.0).0);
+            let end = last_ms.map_or(self.len(), |ms| self.deadlines.find(Deadline::first_at(ms)).rank);
+            last_ms = Some(self.deadlines.nth(end.checked_sub(1)?)?.at_ms);
             last_ms
         })
     }
@@ -117,28 +130,27 @@ impl ExpiryIndex {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.deadlines.total().count == 0
+        self.deadlines.len() == 0
     }
 
     /// The number of pairs that will expire.
     pub(crate) fn count(&self) -> u64 {
-        self.deadlines.total().count - self.fields_count
+        self.deadlines.len() - self.fields_count
     }
 
     /// The number of expiry times, of pairs and of fields.
     pub(crate) fn len(&self) -> u64 {
-        self.deadlines.total().count
+        self.deadlines.len()
     }
 
     /// The key of the expiry time with `rank` earlier ones.
-    pub(crate) fn nth(&self, rank: u64) -> Option<&[u8]> {
-        Some(split(self.deadlines.nth(rank)?.0).2)
+    pub(crate) fn nth(&self, rank: u64) -> Option<Vec<u8>> {
+        Some(self.deadlines.nth(rank)?.key())
     }
 
-    /// The earliest expiry time, and the first key that has it.
-    pub(crate) fn first(&self) -> Option<(u64, &[u8])> {
-        let (deadline_ms, _, key) = split(self.deadlines.nth(0)?.0);
-        Some((deadline_ms, key))
+    /// The earliest expiry time.
+    pub(crate) fn first_ms(&self) -> Option<u64> {
+        Some(self.deadlines.nth(0)?.at_ms)
     }
 }
 
@@ -147,7 +159,7 @@ impl Summarized for ExpiryIndex {
     type Summary = Option<(u64, Space)>;
 
     fn summary(&self, space: Space) -> Self::Summary {
-        self.first().map(|(deadline_ms, _)| (deadline_ms, space))
+        self.first_ms().map(|deadline_ms| (deadline_ms, space))
     }
 
     fn combine(a: Self::Summary, b: Self::Summary) -> Self::Summary {
@@ -158,28 +170,40 @@ impl Summarized for ExpiryIndex {
 /// Collects the expiry times of pairs in any order.
 #[derive(Debug, Default)]
 pub(crate) struct ExpiryIndexBuilder {
-    entries: UnsortedBuilder,
+    keys: Vec<u8>,
+    entries: Vec<Collected>,
     fields_count: u64,
+}
+
+#[derive(Debug)]
+struct Collected {
+    at_ms: u64,
+    subject: Subject,
+    key_start: usize,
+    key_bytes: u32,
 }
 
 impl ExpiryIndexBuilder {
     /// Adds the expiry time of a pair, if it has one.
     pub(crate) fn add(&mut self, key: &[u8], stored: &StoredValueRef<'_>) {
         let due = stored.due();
-        due.entries(key).for_each(|entry| self.entries.push(&entry, b""));
+        for Deadline { at_ms, subject, .. } in due.entries(key) {
+            self.entries.push(Collected { at_ms, subject, key_start: self.keys.len(), key_bytes: key.len() as u32 });
+            self.keys.extend_from_slice(key);
+        }
         self.fields_count += u64::from(due.field_ms.is_some());
     }
 
     /// Builds the ordered set. The keys must be distinct.
     pub(crate) fn finish(self) -> ExpiryIndex {
-        ExpiryIndex { deadlines: self.entries.finish().expect("keys are distinct"), fields_count: self.fields_count }
+        let ExpiryIndexBuilder { keys, mut entries, fields_count } = self;
+        let deadline = |entry: &Collected| {
+            let key = &keys[entry.key_start..][..entry.key_bytes as usize];
+            Deadline { at_ms: entry.at_ms, subject: entry.subject, key }
+        };
+        entries.sort_unstable_by(|a, b| deadline(a).cmp(&deadline(b)));
+        ExpiryIndex { deadlines: Deadlines::of_sorted(entries.iter().map(deadline)), fields_count }
     }
-}
-
-fn split(entry: &[u8]) -> (u64, Subject, &[u8]) {
-    let (deadline, rest) = entry.split_first_chunk::<EXPIRY_BYTES>().expect("every entry begins with a deadline");
-    let subject = if rest[0] == Subject::Pair as u8 { Subject::Pair } else { Subject::Field };
-    (u64::from_be_bytes(*deadline), subject, &rest[1..])
 }
 
 #[cfg(any(test, feature = "testing"))]
@@ -187,8 +211,9 @@ impl ExpiryIndex {
     /// Panics unless this is the set of expiry times of the pairs in `tree`.
     pub(crate) fn check(&self, tree: &Tree) {
         self.deadlines.invariants();
-        let keys =
-            |expiry: &ExpiryIndex| expiry.deadlines.range(b"", None).map(|(key, _)| key.to_vec()).collect::<Vec<_>>();
+        let keys = |expiry: &ExpiryIndex| {
+            expiry.deadlines.iter_from(0).map(|stored| (stored.at_ms, stored.subject, stored.key())).collect::<Vec<_>>()
+        };
         let rebuilt = ExpiryIndex::of(tree);
         assert_eq!((keys(self), self.fields_count), (keys(&rebuilt), rebuilt.fields_count));
     }

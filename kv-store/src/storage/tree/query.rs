@@ -11,10 +11,16 @@ use crate::storage::value::StoredValueRef;
 
 impl Tree {
     pub(crate) fn get(&self, key: &[u8]) -> Option<StoredValueRef<'_>> {
+        self.get_key_value(key).map(|(_, stored)| stored)
+    }
+
+    /// The pair of `key`, with the tree's own copy of that key.
+    #[inline]
+    pub(crate) fn get_key_value(&self, key: &[u8]) -> Option<(&[u8], StoredValueRef<'_>)> {
         let mut node = &*self.root.node;
         loop {
             match node {
-                Node::Leaf(leaf) => return leaf.find(key).ok().map(|at| leaf.stored(at).1),
+                Node::Leaf(leaf) => return leaf.find(key).ok().map(|at| leaf.stored(at)),
                 Node::Inner(children) => node = &children[children.child_of(key)].node,
             }
         }
