@@ -38,6 +38,9 @@ pub(crate) struct Options {
     /// The workloads, which all run together. By default, all that the system supports
     #[arg(long, value_enum, value_delimiter = ',')]
     pub(crate) workloads: Vec<Kind>,
+    /// Number of clients of the workload writes
+    #[arg(long, value_name = "N", default_value_t = 2)]
+    pub(crate) writers: usize,
     /// The kinds of faults. By default, all but the mistakes of an operator
     #[arg(long, value_enum, value_delimiter = ',')]
     pub(crate) faults: Vec<Fault>,

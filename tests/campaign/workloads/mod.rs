@@ -87,7 +87,7 @@ impl Kind {
     /// `None` for the archive, which has no clients.
     pub(crate) fn workload(self, options: &Options) -> Option<Box<dyn Workload>> {
         Some(match self {
-            Kind::Writes => Box::new(writes::Writes::default()),
+            Kind::Writes => Box::new(writes::Writes::new(options.writers)),
             Kind::Registers => Box::new(objects::Objects::new(objects::Style::Registers)),
             Kind::Transactions => Box::new(objects::Objects::new(objects::Style::Transactions)),
             Kind::Pipelines => Box::new(pipelines::Pipelines::default()),

@@ -13,14 +13,21 @@ const SCRIPT: &str = "redis.call('dbsize') return redis.call('incr', KEYS[1])";
 
 #[derive(Default)]
 pub(super) struct Writes {
+    clients_count: usize,
     sent: Mutex<Sent>,
     /// Each id, as often as its write was applied.
     applied: Mutex<Vec<u64>>,
 }
 
+impl Writes {
+    pub(super) fn new(clients_count: usize) -> Writes {
+        Writes { clients_count, ..Writes::default() }
+    }
+}
+
 impl Workload for Writes {
     fn clients(&self) -> usize {
-        2
+        self.clients_count
     }
 
     fn step(&self, _: usize, client: &mut Client) {
