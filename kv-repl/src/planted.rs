@@ -5,7 +5,7 @@
 #[cfg(any(test, feature = "planted"))]
 use std::cell::Cell;
 
-use crate::types::Index;
+use kv_wal::Index;
 
 /// A mistake, named after the wrong behaviour of the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -103,6 +103,7 @@ const STARTED: &[(&str, &[&str])] = &[
         "one measurement or poll has no result",
         &["kv-repl/src/driver/start/disk.rs", "kv-node/server/src/http/disk.rs", "kv-node/src/cli/cluster.rs"],
     ),
+    ("the simulation fails", &["kv-repl/src/driver/start/simulated/wires.rs", "kv-node/server/src/simulated.rs"]),
     ("log lines are counted as lost", &["kv-node/src/cli/log/lines.rs"]),
     ("the pause lapses, and the cutover notices the writes that follow", &["kv-node/src/cli/import/pause.rs"]),
     (

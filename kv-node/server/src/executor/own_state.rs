@@ -81,9 +81,10 @@ pub(super) async fn run_round(waiting: &mut VecDeque<Task>, runner: &mut Runner,
 }
 
 fn refuse(task: Task, node: &Node, error: ReadError) {
-    let refusal = match task.jobs().iter().all(Job::is_read_only) {
-        true => errors::read_error(&node.replication, error),
-        false => errors::write_error(&node.replication, errors::for_write(error)),
+    let refusal = if task.jobs().iter().all(Job::is_read_only) {
+        errors::read_error(&node.replication, error)
+    } else {
+        errors::write_error(&node.replication, errors::for_write(error))
     };
     task.refuse(&refusal);
 }

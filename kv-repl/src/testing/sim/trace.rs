@@ -45,7 +45,6 @@ pub fn run_traced<W: Workload>(
 
 /// Calls a function that runs a [`Cluster`](super::Cluster), and writes the lines of its trace up
 /// to a level.
-#[doc(hidden)]
 pub fn traced<T>(level: Level, output: impl Write + Send + 'static, run: impl FnOnce() -> T) -> T {
     tracing::subscriber::with_default(Lines { level, output: Mutex::new(output) }, run)
 }
@@ -153,7 +152,7 @@ mod tests {
     #[test]
     fn a_line_has_time_node_message_and_fields() {
         let output = Shared::default();
-        tracing::subscriber::with_default(Lines { output: Mutex::new(output.clone()) }, || {
+        tracing::subscriber::with_default(Lines { level: Level::TRACE, output: Mutex::new(output.clone()) }, || {
             set_context(Duration::from_micros(3_214_567), Some(1));
             trace!(term = 5, "became leader");
             set_context(Duration::from_secs(12), None);
