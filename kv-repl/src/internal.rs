@@ -2,8 +2,10 @@
 
 pub use crate::driver::caller::{Caller, has_caller_given_up, on_behalf_of};
 pub use crate::driver::error::EntriesError;
+pub use crate::driver::handle::intake::intake_of;
 pub use crate::driver::handle::log_end::LogEnd;
 pub use crate::driver::handle::log_lock::LogLock;
+pub use crate::driver::intake::{Announcement, Intake};
 pub use crate::driver::lock::{AppendId, Derived, DerivedCommand, LockError};
 pub use crate::driver::receipts::{Receipt, ReceiptId, Receipts};
 pub use crate::driver::state::replay::{Replay, ReplayError};
@@ -11,6 +13,8 @@ pub use crate::driver::state::replay::{Replay, ReplayError};
 pub use crate::store::messages::bytes_of as kept_bytes_of;
 #[cfg(feature = "store")]
 pub use crate::store::{Applied, Feed, FeedCause, FeedItem, Tail};
+#[cfg(feature = "testing")]
+pub use crate::testing::sim::trace::traced;
 #[cfg(feature = "tcp")]
 pub use crate::transport::dialer::Dialer;
 #[cfg(feature = "tls")]

@@ -7,7 +7,7 @@ use crate::{is_test, root, rust_files, without_tests};
 
 /// The files and folders of kv-repl's driver, each with those that it may import. A row names only
 /// rows above it, so that there are no circles. To read the driver, read it in this order.
-const DRIVER: [(&str, &[&str]); 33] = [
+const DRIVER: [(&str, &[&str]); 34] = [
     ("audit", &[]),
     ("caller", &[]),
     ("traits", &["audit"]),
@@ -29,6 +29,7 @@ const DRIVER: [(&str, &[&str]); 33] = [
     ("changes", &["error", "reads", "state"]),
     ("observer", &["state", "traits"]),
     ("events", &["error", "lock", "state"]),
+    ("intake", &["events"]),
     ("threads", &["events"]),
     ("halt", &["changes", "state", "traits"]),
     (
@@ -36,6 +37,7 @@ const DRIVER: [(&str, &[&str]); 33] = [
         &[
             "changes",
             "halt",
+            "intake",
             "lease",
             "manual_clock",
             "observer",
@@ -81,6 +83,7 @@ const DRIVER: [(&str, &[&str]); 33] = [
             "error",
             "events",
             "host",
+            "intake",
             "lock",
             "obstacle",
             "peers",
@@ -109,6 +112,7 @@ const DRIVER: [(&str, &[&str]); 33] = [
             "events",
             "halt",
             "host",
+            "intake",
             "lock",
             "obstacle",
             "peers",

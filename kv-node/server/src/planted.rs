@@ -30,6 +30,8 @@ pub enum Mistake {
     FloorPassesReceipt,
     /// A write does not wait until the proxy has the replies before it.
     WriteBeforeAcknowledgment,
+    /// A late request that changes the state of its connection joins a batch of plain ones.
+    SettingJoinsBatch,
 
     // Shards.
     /// The writes between the last round and the freeze stay behind.

@@ -94,6 +94,8 @@ pub(crate) enum NodeEvent {
     Resend,
     /// Commands of this process were answered while the event loop waited for that.
     Answered,
+    /// The announced requests have come, for which the event loop holds a commit.
+    Announced,
     /// The next deadline of the state machine has changed, or expired data is left.
     Expiry,
     /// Checkpoints cover the log up to this entry.

@@ -27,6 +27,7 @@ mod events;
 pub(crate) mod halt;
 pub(crate) mod handle;
 pub(crate) mod host;
+pub(crate) mod intake;
 pub(crate) mod kept_notes;
 pub(crate) mod lease;
 pub(crate) mod lock;

@@ -25,6 +25,7 @@ use self::pending::PendingWrites;
 use self::time::SharedTime;
 use crate::driver::changes::Changes;
 use crate::driver::halt::Halting;
+use crate::driver::intake::Intake;
 use crate::driver::lease::ShownLease;
 use crate::driver::observer::Observation;
 use crate::driver::obstacle::Obstacle;
@@ -70,6 +71,7 @@ pub(crate) struct Shared<S: StateMachine> {
     waiting_reads: Mutex<Vec<WaitingRead>>,
     pending: Mutex<PendingWrites<S::Outcome>>,
     pub(crate) receipts: Arc<Expected>,
+    pub(crate) intake: Arc<Intake>,
     /// Whether the event loop waits for answers to have room for more commands.
     is_awaited: AtomicBool,
     marks: Mutex<VecDeque<Mark<S>>>,
@@ -263,6 +265,7 @@ impl<S: StateMachine> Shared<S> {
             waiting_reads: Mutex::new(Vec::new()),
             pending: Mutex::new(PendingWrites::new()),
             receipts: Arc::default(),
+            intake: Arc::default(),
             overwrites: Mutex::default(),
             is_awaited: AtomicBool::new(false),
             marks: Mutex::new(VecDeque::new()),

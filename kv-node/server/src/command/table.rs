@@ -183,6 +183,8 @@ mod tests {
     /// A new row must not take the mark from a row that it copies.
     #[test]
     fn release_0_1_1_gets_no_more_commands() {
-        assert_eq!(catalog().by_number().iter().filter(|command| command.is_in_0_1_1).count(), 189);
+        let marked = catalog().by_number().iter().filter(|command| command.is_in_0_1_1);
+        let names: Vec<_> = marked.map(|command| command.name).collect();
+        assert_eq!(names.len(), 189, "{names:?}");
     }
 }

@@ -17,7 +17,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::time::{Duration, Instant};
 
 use kv_repl::{AppendId, Derived, LockError, LogLock, Replica, Role, WriteError};
-use kv_store::{Outcome, Store};
+use kv_store::{Index, Outcome, Store};
 use tracing::debug;
 
 use super::Waits;
@@ -70,6 +70,8 @@ struct Committing {
 /// The last round.
 struct Chain {
     last: AppendId,
+    /// The index of its last entry.
+    end: Index,
     tip: Tip,
     rounds_count: usize,
 }
@@ -91,6 +93,7 @@ impl<'a, W: Waits> Rounds<'a, W> {
 
     /// Waits until there is something to do. Returns false if no task can come any more.
     pub(super) async fn wait(&mut self, queues: &mut Queues) -> bool {
+        queues.notice.resume();
         if self.are_committing() || self.chain.is_some() && queues.has_task_within(CHAIN_IDLE_MAX, self.waits).await {
             queues.refresh();
             return true;
@@ -177,7 +180,7 @@ impl<'a, W: Waits> Rounds<'a, W> {
         if first.failed_rounds > 3 {
             self.waits.sleep(RETRY_PAUSE).await;
         }
-        let lock = match self.waits.until(replica.lock_log(hold_max(first))).await {
+        let lock = match self.waits.until(queues.notice.redeem(replica.lock_log(hold_max(first)))).await {
             Ok(lock) => lock,
             Err(error) => {
                 debug!(%error, tasks_count = queues.at_log_end.len(), "could not lock the log for jobs");
@@ -202,9 +205,11 @@ impl<'a, W: Waits> Rounds<'a, W> {
 
     /// Continues the chain, or ends it.
     async fn start_behind(&mut self, queues: &mut Queues, replica: &Replica<Store>) -> Option<Start> {
-        let Chain { last, tip, rounds_count } = self.chain.take()?;
+        // Plain writes would go ahead of the next round while the event loop refuses this lock.
+        let Chain { last, tip, rounds_count, .. } =
+            self.chain.take().filter(|chain| replica.summary().applied <= chain.end)?;
         let first = queues.at_log_end.front().filter(|first| first.may_run_ahead())?;
-        let lock = self.waits.until(replica.lock_log_behind(last, hold_max(first))).await?;
+        let lock = self.waits.until(queues.notice.redeem(replica.lock_log_behind(last, hold_max(first)))).await?;
         queues.take_arrivals();
         let tip = tip.at(lock.stamp_ms())?;
         Some((lock, tip, rounds_count))
@@ -250,9 +255,10 @@ impl<'a, W: Waits> Rounds<'a, W> {
         assert!(self.committing.len() < COMMITTING_MAX, "a round begins only if it may wait for its commit");
         let Round { mut tip, commands, .. } = round;
         tip.end_round(commands.len());
+        let end = lock.index_after(&commands);
         let (last, results) = lock.begin_append(commands);
         let goes_on = tip.is_exact() && rounds_count < CHAIN_ROUNDS_MAX;
-        self.chain = goes_on.then_some(Chain { last, tip, rounds_count: rounds_count + 1 });
+        self.chain = goes_on.then_some(Chain { last, end, tip, rounds_count: rounds_count + 1 });
         let node = Arc::clone(node);
         let (sender, settled) = sync_channel(1);
         self.committing.push_back(Committing { settled, with_room_since });

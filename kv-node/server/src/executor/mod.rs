@@ -74,14 +74,15 @@ pub(crate) fn start(executor: Executor) -> io::Result<()> {
 
 /// Runs rounds until no more orders can arrive. It must be polled within the node's runtime.
 pub(crate) async fn serve(executor: Executor, waits: &impl Waits) {
-    let Executor { node, arrivals, switch, limits } = executor;
+    let Executor { node, orders, switch, limits } = executor;
     let mut runner = Runner::new(Engine::new(limits, switch));
-    let mut queues = Queues::new(arrivals);
+    let mut queues = Queues::new(orders);
     let mut rounds = Rounds::new(waits);
     while rounds.wait(&mut queues).await {
         let Some(node) = node.upgrade() else { return };
         rounds.step(&mut queues, &mut runner, &node).await;
         if !queues.on_own_state.is_empty() {
+            queues.notice.suspend();
             own_state::run_round(&mut queues.on_own_state, &mut runner, &node, waits).await;
         }
     }

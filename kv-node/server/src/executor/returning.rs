@@ -41,6 +41,7 @@ impl Returning {
         if queues.at_log_end.len() >= tasks || !queues.on_own_state.is_empty() || Instant::now() >= until {
             return;
         }
+        queues.notice.suspend();
         while queues.at_log_end.len() < tasks && Instant::now() < until {
             waits.sleep(PAUSE).await;
             queues.take_arrivals();

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use super::Waits;
 use super::draft::Draft;
 use crate::clients::attachment::Departure;
-use crate::jobs::{Done, Job, Order, Rest, RunAt};
+use crate::jobs::{Done, Job, LockNotice, Order, Orders, Rest, RunAt};
 use crate::planted::{self, Mistake};
 
 /// What is kept of a job whose round did not count, so that it need not run again.
@@ -147,6 +147,7 @@ impl Answer {
 /// The tasks that wait, by their place, each in the order of arrival.
 pub(super) struct Queues {
     arrivals: Receiver<Order>,
+    pub(super) notice: Arc<LockNotice>,
     pub(super) at_log_end: VecDeque<Task>,
     pub(super) on_own_state: VecDeque<Task>,
     /// The cancelled receipts of this term: their task may arrive after its cancellation.
@@ -154,8 +155,14 @@ pub(super) struct Queues {
 }
 
 impl Queues {
-    pub(super) fn new(arrivals: Receiver<Order>) -> Queues {
-        Queues { arrivals, at_log_end: VecDeque::new(), on_own_state: VecDeque::new(), cancelled: BTreeSet::new() }
+    pub(super) fn new(Orders { arrivals, notice }: Orders) -> Queues {
+        Queues {
+            arrivals,
+            notice,
+            at_log_end: VecDeque::new(),
+            on_own_state: VecDeque::new(),
+            cancelled: BTreeSet::new(),
+        }
     }
 
     /// Waits until there is a task. Returns false if none can come any more.

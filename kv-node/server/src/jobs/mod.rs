@@ -4,6 +4,7 @@
 //! [executor](crate::executor).
 
 mod earlier;
+mod notice;
 mod origin;
 mod passenger;
 mod queue;
@@ -20,9 +21,10 @@ use self::trace::Trace;
 use crate::clients::watched::Watched;
 use crate::spec::CommandError;
 
+pub(crate) use self::notice::LockNotice;
 pub(crate) use self::origin::{Address, Origin, PendingLines};
 pub(crate) use self::passenger::Passenger;
-pub(crate) use self::queue::{Done, Order, Rest, RunAt};
+pub(crate) use self::queue::{Done, Order, Orders, Rest, RunAt};
 pub(crate) use self::route::Jobs;
 
 /// Once the replies to a client's jobs take this much memory, they are sent before more jobs run.

@@ -12,11 +12,12 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tracing::warn;
 
+use crate::backend::Backend;
 use crate::clients::attachment::Departure;
-use crate::jobs::Job;
+use crate::jobs::{Job, LockNotice};
 
 /// Starts the thread that carries out the orders of a queue.
-pub(crate) type StartExecutor = Box<dyn Fn(Receiver<Order>, Arc<KillSwitch>) -> io::Result<()> + Send + Sync>;
+pub(crate) type StartExecutor = Box<dyn Fn(Orders, Arc<KillSwitch>) -> io::Result<()> + Send + Sync>;
 
 /// It is no refusal, which a proxy would answer by sending the request again and again.
 const NO_THREAD: &str = "ERR the node cannot start a thread, so nothing was written: raise its limit of processes";
@@ -24,9 +25,17 @@ const NO_THREAD: &str = "ERR the node cannot start a thread, so nothing was writ
 /// The way to the thread that runs jobs. The thread starts with the first job, and ends when this
 /// is dropped. If it panics, the clients that wait for it panic too, which ends the server.
 pub(crate) struct JobQueue {
+    backend: Arc<dyn Backend>,
+    notice: Arc<LockNotice>,
     start: StartExecutor,
     thread: Mutex<Thread>,
     pub(super) switch: Arc<KillSwitch>,
+}
+
+/// The thread's end of the queue.
+pub(crate) struct Orders {
+    pub(crate) arrivals: Receiver<Order>,
+    pub(crate) notice: Arc<LockNotice>,
 }
 
 enum Thread {
@@ -51,8 +60,8 @@ pub(crate) struct Order {
 }
 
 impl JobQueue {
-    pub(crate) fn new(start: StartExecutor) -> JobQueue {
-        JobQueue { start, thread: Mutex::new(Thread::Unused), switch: Arc::default() }
+    pub(crate) fn new(backend: Arc<dyn Backend>, start: StartExecutor) -> JobQueue {
+        JobQueue { backend, notice: Arc::default(), start, thread: Mutex::new(Thread::Unused), switch: Arc::default() }
     }
 
     /// Runs consecutive jobs of one client, but for the first ones, which have the `earlier`
@@ -69,6 +78,9 @@ impl JobQueue {
         let replies_bytes = earlier.iter().map(Frame::size_bytes).sum();
         let order =
             Order { jobs: Arc::clone(jobs), first, replies_bytes, place, arrived: Instant::now(), departure, done };
+        if let (RunAt::LogEnd(_), Some(replica)) = (place, self.backend.replica()) {
+            self.notice.give(replica);
+        }
         let done = match self.send(order) {
             Ok(()) => result.await.expect("the executor ends every task"),
             Err(_) => without_thread(jobs.get(first)),
@@ -93,7 +105,9 @@ impl JobQueue {
 
         let (orders, arrivals) = channel();
         orders.send(order).expect("the receiver is here");
-        if let Err(error) = (self.start)(arrivals, Arc::clone(&self.switch)) {
+        if let Err(error) =
+            (self.start)(Orders { arrivals, notice: Arc::clone(&self.notice) }, Arc::clone(&self.switch))
+        {
             if matches!(*thread, Thread::Unused) {
                 warn!(%error, "could not start a thread for scripts; they fail until it starts");
             }

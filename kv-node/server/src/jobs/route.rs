@@ -72,11 +72,11 @@ pub(crate) struct Jobs {
 impl Jobs {
     pub(crate) fn new(replication: Arc<Replication>, counters: Arc<Counters>, start_executor: StartExecutor) -> Jobs {
         Jobs {
+            executor: JobQueue::new(Arc::clone(&replication.backend), start_executor),
             replication,
             counters,
             unanswered: Unanswered::default(),
             term_without_passengers: AtomicU64::new(0),
-            executor: JobQueue::new(start_executor),
         }
     }
 
@@ -194,7 +194,8 @@ impl Jobs {
         receipts: Receipts,
         jobs: &[Job],
     ) -> Option<Done> {
-        let (leader, id) = (receipts.leader(), receipts.id());
+        let leader = receipts.leader();
+        let id = receipts.id();
         let done = self.call_and_read_receipts(replica, receipts, jobs).await?;
         if done.rest == Rest::Unknown && done.replies.len() < jobs.len() {
             debug!(%leader, term = %id.term(), "the leader may still execute the jobs of a call");

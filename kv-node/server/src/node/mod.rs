@@ -21,7 +21,6 @@ pub mod client;
 use std::io;
 use std::pin::pin;
 use std::sync::atomic::AtomicBool;
-use std::sync::mpsc::Receiver;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
@@ -52,7 +51,7 @@ use crate::eviction::Eviction;
 use crate::export::Replicas;
 use crate::export::backups::BACKUPS_COUNT_MAX;
 use crate::indexes::Indexes;
-use crate::jobs::{Jobs, Order};
+use crate::jobs::{Jobs, Orders};
 use crate::monitor::counters::Counters;
 use crate::monitor::latencies::Latencies;
 use crate::monitor::slow::Slow;
@@ -76,7 +75,7 @@ use crate::status::overview;
 pub(crate) struct Executor {
     /// Weak, so that the executor does not keep the node alive.
     pub(crate) node: Weak<Node>,
-    pub(crate) arrivals: Receiver<Order>,
+    pub(crate) orders: Orders,
     pub(crate) switch: Arc<KillSwitch>,
     pub(crate) limits: Limits,
 }
@@ -182,9 +181,8 @@ impl Node {
         let limits = Limits { time_max: options.script_time_max, memory_bytes_max: options.request_bytes_max };
         let node = Arc::new_cyclic(|me: &Weak<Node>| {
             let me = me.clone();
-            let start_executor = Box::new(move |arrivals, switch| {
-                start_executor(Executor { node: me.clone(), arrivals, switch, limits })
-            });
+            let start_executor =
+                Box::new(move |orders, switch| start_executor(Executor { node: me.clone(), orders, switch, limits }));
             Node {
                 jobs: Jobs::new(replication.clone(), counters.clone(), start_executor),
                 waiters: Waiters::new(replication.clone(), presence.clone()),

@@ -22,6 +22,7 @@ use crate::clients::buffers::{Buffer, Share};
 use crate::clients::connections::Connection;
 use crate::clients::reservations::{Reservation, UNRESERVED_BYTES_MAX};
 use crate::node::client::Client;
+use crate::planted::{Mistake, rule};
 use crate::spec::{Catalog, OwnedRequest, Resuming};
 
 /// Most requests of a batch.
@@ -141,6 +142,43 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
         let received = self.waiting.pop_front()?;
         self.waiting_bytes -= received.held_bytes();
         Some(received)
+    }
+
+    /// Moves the first waiting batch to the end of the one that was taken, if it fits there.
+    pub(super) fn extend(&mut self, received: &mut Received) -> bool {
+        let fits = |later: &Received| {
+            // The next leader of a proxy's client must be able to begin at any other request.
+            rule(Mistake::SettingJoinsBatch, later.is_plain())
+                && received.requests.len() + later.requests.len() <= BATCH_REQUESTS_MAX
+                && received.bytes + later.bytes <= BATCH_BYTES_MAX
+        };
+        if !self.waiting.front().is_some_and(fits) {
+            return false;
+        }
+        received.append(self.pop().expect("a batch waits"));
+        true
+    }
+
+    /// Whether any input has arrived behind the batch that was taken. It decodes nothing.
+    pub(super) fn has_input(&mut self, frames: Option<&mut Frames>, context: &mut Context<'_>) -> bool {
+        if self.has_ended || self.is_within_request() || !self.waiting.is_empty() {
+            return !self.has_ended;
+        }
+
+        match frames {
+            Some(frames) => {
+                while self.buffer.is_empty() && !frames.has_ended() && self.poll_frames(frames, context).is_ready() {}
+            }
+            // The next read finds an error or the end of the input again.
+            None => drop(pin!(self.input.read_buf(&mut self.buffer)).poll(context)),
+        }
+        self.reservation.note_received(self.buffer.len());
+        !self.buffer.is_empty()
+    }
+
+    /// Whether a batch waits, or can be made of the input that has arrived.
+    pub(super) fn has_batch(&mut self, frames: Option<&mut Frames>, context: &mut Context<'_>) -> bool {
+        !self.waiting.is_empty() || !self.has_ended && self.poll_batch(frames, context, Shortage::EndBatch).is_ready()
     }
 
     /// Notes whether the batch that was taken waits only for the node.
@@ -413,6 +451,28 @@ impl Received {
         self.bytes += args.iter().map(Bytes::len).sum::<usize>();
         self.arguments_count += args.len();
         self.requests.push(request);
+    }
+
+    fn append(&mut self, mut later: Received) {
+        assert!(!self.is_cut(), "no request joins a batch that is cut");
+        self.requests.append(&mut later.requests);
+        self.ends.append(&mut later.ends);
+        self.bytes += later.bytes;
+        self.arguments_count += later.arguments_count;
+        self.wire_bytes += later.wire_bytes;
+        self.waited += later.waited;
+        self.oversized = later.oversized;
+        self.end = later.end;
+    }
+
+    /// Whether all requests are [plain](Resuming::Plain), and none of them waits by itself.
+    pub(super) fn is_plain(&self) -> bool {
+        self.requests.iter().all(|request| Resuming::of(request.get()) == Resuming::Plain)
+    }
+
+    /// Whether later requests may join these.
+    pub(super) fn has_room(&self) -> bool {
+        !self.is_cut() && self.requests.len() < BATCH_REQUESTS_MAX && self.bytes < BATCH_BYTES_MAX
     }
 
     /// Memory that the requests take. The room that an earlier batch has left in their list does

@@ -4,6 +4,8 @@
 //! batch ([`batch`]). The replies are sent in the order of the requests, at the end of the batch
 //! or before a request that waits ([`outbox`]).
 //!
+//! On a connection that is [shared](sharing), a batch first waits until the node can send it.
+//!
 //! Many clients send a long pipeline completely before they read the first reply. So when the
 //! socket accepts no more replies, they wait here, and the session continues to read requests:
 //!
@@ -27,18 +29,20 @@ mod audit;
 mod batch;
 mod fence;
 mod input;
+mod leaving;
 mod order;
 mod outbox;
 mod proxied;
 mod replica;
 mod sender;
+mod sharing;
 mod socket;
 mod stream;
 #[cfg(test)]
 mod tests;
 mod waiting;
 
-use std::future::poll_fn;
+use std::future::{self, poll_fn};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -52,7 +56,6 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use crate::clients::attachment::Ending;
 use crate::command::{Peer, listening_check, may_listen, next_message, permitted_message};
 use crate::node::client::Client;
 use batch::{Batch, Next, Record};
@@ -62,6 +65,7 @@ use outbox::{Bound, Reply};
 use proxied::Attaching;
 #[cfg(feature = "testing")]
 pub use proxied::read_token_and_item;
+use sharing::Sharing;
 use socket::{Event, Interest, Mail, Socket};
 #[cfg_attr(not(feature = "testing"), expect(unreachable_pub, reason = "the simulation implements it"))]
 pub use stream::ClientStream;
@@ -86,7 +90,7 @@ pub(crate) async fn serve<S: ClientStream>(stream: S, client: Client, stop: Canc
     client.connection.mailbox.limit_by(&node.options.message_limit);
     let listed = node.connections.add(Arc::clone(&client.connection));
     let socket = Socket::new(Half::new(stream), &client, None);
-    let attaching = run_session(Session { socket, client, refusal: None }, &stop).await;
+    let attaching = run_session(Session::new(socket, client), &stop).await;
     drop(listed);
 
     if let Some(attaching) = attaching {
@@ -140,9 +144,14 @@ struct Session<S> {
     socket: Socket<S>,
     /// The reply to the writes of so many of the waiting batches: see [`fence`].
     refusal: Option<(Frame, usize)>,
+    sharing: Sharing,
 }
 
 impl<S: ClientStream> Session<S> {
+    fn new(socket: Socket<S>, client: Client) -> Self {
+        Session { client, socket, refusal: None, sharing: Sharing::default() }
+    }
+
     async fn serve(mut self) -> Option<Box<Attaching<S>>> {
         // A proxy sends no input before it has a token.
         if self.socket.proxied.is_some() {
@@ -177,9 +186,15 @@ impl<S: ClientStream> Session<S> {
     async fn run(&mut self) -> End {
         let mut records = Vec::new();
         loop {
+            if self.sharing.is_announced() {
+                self.redeem_announcement().await;
+            }
             let result = if self.socket.outbox.exceeded().is_none()
-                && let Some(received) = self.socket.inbox.pop()
+                && let Some(mut received) = self.socket.inbox.pop()
             {
+                if self.sharing.is_shared() {
+                    Box::pin(self.gather(&mut received)).await;
+                }
                 self.answer(&received, &mut records).await.and_then(|()| self.end_batch(received, &mut records))
             } else if self.client.is_in_overflow() {
                 Box::pin(self.wait_in_overflow(self.begin_idle())).await
@@ -304,6 +319,10 @@ impl<S: ClientStream> Session<S> {
             (None, _) => {}
         }
 
+        if batch.has_written() && next == Next::Requests {
+            self.look_behind_writes().await;
+        }
+
         let after = match next {
             Next::Abort => return Err(End::Now),
             Next::Close => Err(End::Disconnected),
@@ -419,7 +438,8 @@ impl<S: ClientStream> Session<S> {
     /// Meanwhile earlier replies are sent, because this may take as long as an election. If a
     /// request waits, further requests are read too: only that shows whether the client is gone.
     async fn run_batch(&mut self, batch: &mut Batch<'_>, is_waiting: bool) -> Result<Next, End> {
-        let Session { client, socket, .. } = self;
+        let Session { client, socket, sharing, .. } = self;
+        let mut announcing = sharing.is_announced().then(|| Arc::clone(&client.node));
         let is_popping = batch.waits_for_element();
         let is_subscriber = !client.subscriptions.is_empty();
         let protocol = client.protocol;
@@ -447,6 +467,11 @@ impl<S: ClientStream> Session<S> {
                 next = &mut running => {
                     socket.inbox.set_running(false);
                     return Ok(next);
+                }
+                // The batch has submitted its first steps by now.
+                () = future::ready(()), if announcing.is_some() => {
+                    sharing.note_wait(&announcing.take().expect("it is the condition"));
+                    continue;
                 }
                 event = socket.event(interest) => event,
                 () = &mut hangup, if may_hang_up && has_ended => {
@@ -554,39 +579,5 @@ impl<S: ClientStream> Session<S> {
         let inbox = &self.socket.inbox;
         let count = count.max(inbox.batches_count()).max(inbox.is_within_request().into());
         self.refusal = (count > 0).then_some((refusal, count));
-    }
-
-    /// Puts the frame that ends the link, if it has one. A node that stops only closes the link.
-    fn end_link(&mut self, end: &End) {
-        let Socket { proxied: Some(proxied), inbox, outbox, .. } = &mut self.socket else { return };
-        if matches!(end, End::Answered) && !inbox.has_ended() && self.client.node.is_stopping.load(Relaxed) {
-            proxied.link.attachment().end_with(Ending::Move);
-        }
-        // The proxy may be gone; ignore the error.
-        let _ = outbox.put(proxied.link.last_frame());
-    }
-
-    /// Sends the waiting replies. Then it closes the connection, or goes on with another protocol.
-    async fn leave(mut self, end: End) -> Option<Box<Attaching<S>>> {
-        self.end_link(&end);
-        let Session { client, mut socket, .. } = self;
-        let End::Switch(peer, request) = end else {
-            // A proxy may send acknowledgments at any time.
-            let lingers = matches!(end, End::Disconnected) || socket.proxied.is_some();
-            socket.close(lingers, &client.node.counters.sent_bytes).await;
-            return None;
-        };
-        if !socket.send_all().await {
-            return None;
-        }
-
-        let output = socket.outbox.into_output();
-        match peer {
-            Peer::Proxy => Some(Box::new(Attaching { stream: output, hello: request[1].clone(), client })),
-            Peer::RedisReplica => {
-                Box::pin(replica::serve(client, request.into(), socket.inbox, output)).await;
-                None
-            }
-        }
     }
 }

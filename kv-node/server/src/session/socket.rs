@@ -12,7 +12,7 @@ use kv_node_resp::Protocol;
 use tokio::io::{AsyncWrite, copy, sink};
 use tokio::time::{sleep, timeout};
 
-use super::input::{Inbox, poll_discard};
+use super::input::{Inbox, Received, poll_discard};
 use super::outbox::{Outbox, Reply};
 use super::proxied::{Following, Proxied};
 use super::sender::Sender;
@@ -162,6 +162,21 @@ impl<S: ClientStream> Socket<S> {
     /// See [`Inbox::poll_ahead`].
     pub(super) fn poll_ahead(&mut self, context: &mut Context<'_>) -> Poll<()> {
         self.inbox.poll_ahead(self.proxied.as_mut().map(|proxied| &mut proxied.frames), context)
+    }
+
+    /// See [`Inbox::has_input`].
+    pub(super) fn has_input(&mut self, context: &mut Context<'_>) -> bool {
+        self.inbox.has_input(self.proxied.as_mut().map(|proxied| &mut proxied.frames), context)
+    }
+
+    /// See [`Inbox::has_batch`].
+    pub(super) fn has_batch(&mut self, context: &mut Context<'_>) -> bool {
+        self.inbox.has_batch(self.proxied.as_mut().map(|proxied| &mut proxied.frames), context)
+    }
+
+    /// Adds the plain requests that have arrived to a batch. Returns whether there were any.
+    pub(super) fn extend(&mut self, received: &mut Received, context: &mut Context<'_>) -> bool {
+        self.has_batch(context) && self.inbox.extend(received)
     }
 
     /// Waits until the client's proxy, if it has one, has all replies that a write must wait for.

@@ -29,6 +29,7 @@ mod run;
 mod scenario;
 mod scene;
 mod system;
+mod waits;
 mod world;
 
 use std::fs::File;
@@ -51,7 +52,7 @@ const COMMAND: &str = "cargo test -p kv-server --test simulation seeds_pass -- -
 const SEEDS_COUNT: u64 = 8;
 
 /// Each mistake, and a seed that finds it.
-const PLANTED: [(Mistake, u64); 10] = [
+const PLANTED: [(Mistake, u64); 11] = [
     (Mistake::ReadWithoutBarrier, 2),
     (Mistake::UnsubscribedBeforeOwnWrites, 9),
     (Mistake::UncommittedMessageSkipped, 44),
@@ -62,6 +63,7 @@ const PLANTED: [(Mistake, u64); 10] = [
     (Mistake::ChecksBeforeReceipt, 2),
     (Mistake::FloorPassesReceipt, 1),
     (Mistake::WriteBeforeAcknowledgment, 3),
+    (Mistake::SettingJoinsBatch, 1),
 ];
 /// A change of the server can change every run. The search then goes on with so many next seeds.
 const PLANTED_SEEDS_MAX: u64 = 300;

@@ -4,6 +4,8 @@ use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
 use std::pin::Pin;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
@@ -26,6 +28,8 @@ pub(crate) fn within(bound: Duration) -> Duration {
 
 #[derive(Default)]
 pub(crate) struct Network {
+    /// Whether segments arrive without a delay.
+    pub(crate) is_instant: AtomicBool,
     /// The pipes that have segments on their way.
     busy: Mutex<Vec<Arc<Mutex<Pipe>>>>,
     /// The connections that each node has not accepted yet, with their start; `None` if it is down.
@@ -140,7 +144,8 @@ impl Stream {
         if pipe.segments.is_empty() {
             self.network.busy.lock().push(Arc::clone(&self.output));
         }
-        let delay = within(if fastrand::u8(..20) == 0 { LONG_DELAY_MAX } else { DELAY_MAX });
+        let delay_max = if fastrand::u8(..20) == 0 { LONG_DELAY_MAX } else { DELAY_MAX };
+        let delay = if self.network.is_instant.load(Relaxed) { Duration::ZERO } else { within(delay_max) };
         pipe.segments.push_back((now() + delay, bytes.to_vec()));
     }
 

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use kv_repl::testing::sim::{Settings, traced};
+use kv_repl::internal::traced;
+use kv_repl::testing::sim::Settings;
 use kv_server::planted::{Mistake, PLANTED};
 use tracing::Level;
 
@@ -17,7 +18,7 @@ use crate::model::Model;
 use crate::requests::{Command, Form, Key, Outcome};
 use crate::scene::{Closings, Scene};
 use crate::world::World;
-use crate::{order, system};
+use crate::{order, scenario, system};
 
 /// Lua needs this much, as on the executor's own thread.
 const STACK_BYTES: usize = 64 << 20;
@@ -37,18 +38,24 @@ pub(crate) fn run(
     mistake: Option<Mistake>,
     trace: Option<impl Write + Send + 'static>,
 ) -> Counts {
-    let running = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(move || {
+    on_own_thread(move || {
         PLANTED.set(mistake);
         let closings = Closings::default();
         match trace {
             Some(trace) => traced(Level::TRACE, closings.tap(trace), || simulate(seed, &settings, closings.clone())),
             None => traced(Level::WARN, closings.tap(std::io::sink()), || simulate(seed, &settings, closings.clone())),
         }
-    });
+    })
+}
+
+/// Only the thread of a simulation has its clock.
+pub(crate) fn on_own_thread<T: Send + 'static>(simulate: impl FnOnce() -> T + Send + 'static) -> T {
+    let running = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(simulate);
     running.expect("a thread").join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
-fn simulate(seed: u64, settings: &Settings, closings: Closings) -> Counts {
+/// Starts the clock and the cluster.
+pub(crate) fn begin(seed: u64, settings: &Settings, closings: Closings) -> (Arc<Scene>, World) {
     system::set_time(Duration::ZERO);
     system::seed(seed);
     let _ = RandomState::new();
@@ -56,14 +63,17 @@ fn simulate(seed: u64, settings: &Settings, closings: Closings) -> Counts {
     // Its directory has taken more random numbers if another run of this seed had the same name.
     system::seed(seed);
 
-    let is_drop_in = seed % 2 == 1;
     let scene = Scene::new(settings, closings);
-    let mut world = World::new(cluster, Arc::clone(&scene), is_drop_in);
-    let last = world.play();
+    (Arc::clone(&scene), World::new(cluster, scene, seed % 2 == 1))
+}
+
+fn simulate(seed: u64, settings: &Settings, closings: Closings) -> Counts {
+    let (scene, mut world) = begin(seed, settings, closings);
+    let last = world.play(scenario::play(Arc::clone(&scene)));
 
     let history = scene.history.lock();
     let facts = Facts::of(&history, &last);
-    let positions_count = order::search(&Model { history: &history, facts: &facts, parks_pops: is_drop_in })
+    let positions_count = order::search(&Model { history: &history, facts: &facts, parks_pops: world.is_drop_in })
         .unwrap_or_else(|attempt| panic!("no order of the requests explains the replies\n{attempt}"));
 
     assert_eq!(world.buffered_bytes(), 0, "the buffers of clients that have left still count");

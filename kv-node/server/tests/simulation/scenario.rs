@@ -58,15 +58,18 @@ async fn set_up(scene: &Scene) {
             sleep(RETRY_PAUSE).await;
         }
     }
+    await_proxy(scene).await;
+}
 
-    // The proxy may still know a cluster at its first level, and would refuse clients.
+/// The proxy may still know a cluster at its first level, and would refuse clients.
+pub(crate) async fn await_proxy(scene: &Scene) {
     while !succeeds(scene, Route::Proxy, "DBSIZE", |_| true).await {
         sleep(RETRY_PAUSE).await;
     }
 }
 
 /// Whether a request on a new connection gets a reply that `is_right`.
-async fn succeeds(scene: &Scene, route: Route, line: &str, is_right: impl Fn(&Value) -> bool) -> bool {
+pub(crate) async fn succeeds(scene: &Scene, route: Route, line: &str, is_right: impl Fn(&Value) -> bool) -> bool {
     match scene.connect(route, "operator").ask(line).await {
         Ok(Value::Error(error)) => error.starts_with("BUSYGROUP"),
         reply => reply.is_ok_and(|reply| is_right(&reply)),

@@ -19,11 +19,10 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::task::yield_now;
 use tracing::debug;
 
-use crate::history::Operation;
+use crate::NODES_COUNT;
 use crate::network::within;
 use crate::scene::{Disturbance, Phase, Scene};
 use crate::system::{self, now};
-use crate::{NODES_COUNT, scenario};
 
 /// The resolution of tokio's timers.
 const TICK: Duration = Duration::from_millis(1);
@@ -33,7 +32,7 @@ const STALL_TIME_MAX: Duration = Duration::from_millis(40);
 pub(crate) struct World {
     pub(crate) cluster: Cluster<NoClients>,
     scene: Arc<Scene>,
-    is_drop_in: bool,
+    pub(crate) is_drop_in: bool,
     servers: BTreeMap<Process, Server>,
     /// Runs the proxy and the clients.
     outside: Runtime,
@@ -68,10 +67,16 @@ impl World {
         }
     }
 
-    /// Plays the scenario, and returns its last read.
-    pub(crate) fn play(&mut self) -> Operation {
+    /// Takes all chance out of the times of messages, syncs and threads.
+    pub(crate) fn fix_times(&mut self, delay: Duration, sync: Duration) {
+        self.cluster.fix_times(delay, sync);
+        self.scene.network.is_instant.store(true, Relaxed);
+    }
+
+    /// Runs the clients until they are done.
+    pub(crate) fn play<T: Send + 'static>(&mut self, clients: impl Future<Output = T> + Send + 'static) -> T {
         let Settings { faults_for, calm_within, .. } = self.scene.settings;
-        let playing = self.outside.spawn(scenario::play(Arc::clone(&self.scene)));
+        let playing = self.outside.spawn(clients);
         while !playing.is_finished() {
             self.step();
             assert!(!crate::has_panicked(), "a task has panicked");
@@ -196,6 +201,11 @@ impl Server {
             self.server.run_executor();
         }
         run_until_idle(&self.runtime);
+        // Otherwise its thread wakes up only with the next event.
+        if scene.network.is_instant.load(Relaxed) {
+            self.server.run_executor();
+            run_until_idle(&self.runtime);
+        }
 
         let is_hindered = self.replica.health().obstacle().is_some_and(|obstacle| obstacle != Obstacle::CatchingUp);
         if is_hindered || self.replica.summary().leader.is_none() {

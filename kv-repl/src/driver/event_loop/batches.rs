@@ -18,6 +18,8 @@ pub(super) struct Batches {
     pace: Pace,
     /// Whether the last turn with requests had several.
     are_shared: bool,
+    /// Whether this turn has appended derived commands.
+    has_derived: bool,
 }
 
 impl Batches {
@@ -26,6 +28,21 @@ impl Batches {
     pub(super) fn sent(&mut self, now: Duration, next: u64, last: Index) {
         self.appended = last;
         self.pace.sent(now, next);
+    }
+
+    /// This leader has appended derived commands, those before the number `next`.
+    pub(super) fn sent_derived(&mut self, now: Duration, next: u64) {
+        self.has_derived = true;
+        self.pace.sent(now, next);
+    }
+
+    /// Whether this turn begins a commit anyway, which new writes can share.
+    pub(super) fn has_derived(&self) -> bool {
+        self.has_derived
+    }
+
+    pub(super) fn end_turn(&mut self) {
+        self.has_derived = false;
     }
 
     /// The writes before the number `next` have outcomes.

@@ -72,6 +72,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
                 self.shared.answers_lost();
             }
             NodeEvent::Resend => self.origin.gap_seen(now),
+            NodeEvent::Announced => self.end_hold(),
             // They only wake the event loop: the turn looks for answers and deadlines by itself.
             NodeEvent::Answered | NodeEvent::Expiry | NodeEvent::DiskRoom => {}
             NodeEvent::Checkpointed(upto) if self.covered.back() == Some(&upto) => {}

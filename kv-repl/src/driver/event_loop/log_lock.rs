@@ -180,6 +180,10 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             }
             return;
         }
+        // The lock serves only the requests that have arrived before it is granted.
+        if self.intake.is_holding() {
+            return;
+        }
         let Stage::Draining(Request { number, hold_max, reply, .. }) = mem::take(&mut self.lock.stage) else { return };
         let at = Instant::now();
         let time = self.read_time();
@@ -225,6 +229,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
                     }
                 }
                 on_appended(self.origin.sent_once(now, numbered));
+                self.batches.sent_derived(now, self.origin.next_sent());
             }
             Err(error) => debug!(?error, "could not propose derived commands"),
         }

@@ -22,6 +22,7 @@ mod disk_check;
 mod disk_room;
 mod inboxes;
 mod inputs;
+mod intake_gate;
 mod introductions;
 mod levels;
 mod log_lock;
@@ -53,6 +54,7 @@ use self::batches::Batches;
 use self::calls::Calls;
 use self::clock::Clock;
 use self::inboxes::{TURN_EVENTS, Turn, fill};
+use self::intake_gate::IntakeGate;
 use self::introductions::Introductions;
 use self::levels::Raising;
 use self::log_lock::LockState;
@@ -164,6 +166,7 @@ pub(crate) struct Task<S: StateMachine, R: LogReader> {
     lock: LockState,
     reads: Reads,
     batches: Batches,
+    intake: IntakeGate,
     returning: Returning,
     calls: Calls,
     clock: Clock,
@@ -178,6 +181,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         let Parts { config, node, nonce, desired, epochs, slew, .. } = parts;
         let mut task = Task {
             has_withdrawn: parts.shared.halting.get().is_some_and(|halting| halting.has_pledged()),
+            intake: IntakeGate::new(Arc::clone(&parts.shared.intake), parts.core.clone()),
             raft: parts.raft,
             shared: parts.shared,
             reader: parts.reader,
@@ -372,6 +376,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             self.level_deadline(),
             self.origin.deadline(),
             self.batches.deadline(),
+            self.intake.deadline(),
             self.lock.deadline(),
             self.reads.deadline(),
             mark,
@@ -391,6 +396,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
     fn finish_turn(&mut self, now: Duration) {
         // This turn sees all answers by itself.
         self.shared.take_awaited();
+        self.batches.end_turn();
         self.compare_clocks(now);
         self.introduce(now);
         self.tell_epoch(now);

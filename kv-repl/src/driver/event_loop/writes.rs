@@ -26,7 +26,8 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
     /// could not append them, and a follower would not learn their outcome. A submission that stays
     /// in the queue will certainly not be executed.
     pub(super) fn may_take(&self, now: Duration) -> bool {
-        let must_wait = self.lock.holds_writes() || self.batches.must_wait(now, &self.raft);
+        let must_wait = self.lock.holds_writes()
+            || (self.batches.must_wait(now, &self.raft) || self.intake.is_holding()) && !self.batches.has_derived();
         self.origin.has_room() && !self.is_refusing() && !must_wait && !self.shared.is_halted()
     }
 
@@ -61,11 +62,21 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         self.returning.took(now, count);
     }
 
+    /// The requests that were announced for the next commit have come.
+    pub(super) fn end_hold(&mut self) {
+        // The writes that wait go behind the commands of a lock, in the same commit. If they went
+        // first, the lock would wait for theirs.
+        if self.intake.end_hold() {
+            self.begin_lock();
+        }
+    }
+
     /// Counts the writes of this node's clients that have outcomes.
     pub(super) fn see_answers(&mut self, now: Duration) {
         let next = self.shared.next_unanswered();
         self.origin.answered(now, next);
         self.batches.answered(now, next);
+        self.intake.follow(now, self.batches.must_wait(now, &self.raft), self.origin.is_idle());
     }
 
     /// Sends the writes of this node's clients to the leader, as far as it accepts them.

@@ -3,12 +3,14 @@
 //! The caller gives each process a runtime, and runs it between the steps of the cluster. The
 //! timers of a handle are that runtime's, so the caller must keep its clock in step.
 
+use std::time::Duration;
+
 use super::cluster::{Cluster, Process};
 use super::{Settings, Simulation, Workload, trace};
 use crate::levels::LEVEL_MAX;
+use crate::raft::Options;
 use crate::{Replica, ReplicaConfig};
 
-#[doc(hidden)]
 impl<W: Workload> Cluster<W> {
     /// Like [`Cluster::new`], but no fault happens until [`Cluster::resume_faults`]. If the cluster
     /// `is_upgrading`, its first node has the previous release until [`Cluster::upgrade`].
@@ -21,6 +23,17 @@ impl<W: Workload> Cluster<W> {
             cluster.0.kill_and_restart(0);
         }
         cluster
+    }
+
+    /// Restarts all nodes with the default options, instead of the simulator's small limits. From
+    /// now on, each message takes this `delay`, and each `sync` a twentieth of it longer.
+    pub fn fix_times(&mut self, delay: Duration, sync: Duration) {
+        self.0.options = Options::default();
+        self.0.network.fixed_delay = Some(delay);
+        for node in 0..self.0.machines.len() {
+            self.0.machines[node].sync_delay = sync;
+            self.0.kill_and_restart(node);
+        }
     }
 
     /// Restarts the nodes of the previous release as the newest one, so that the level rises.

@@ -185,6 +185,11 @@ impl<'a> Batch<'a> {
         matches!(self.wait, Some(Wait::Room))
     }
 
+    /// Whether the last run may have changed keys.
+    pub(super) fn has_written(&self) -> bool {
+        self.has_written
+    }
+
     /// Whether the mailbox may have invalidations that must leave with the replies that are ready.
     pub(super) fn has_invalidations(&self, client: &Client) -> bool {
         self.has_written && client.tracking.is_some()

@@ -99,7 +99,7 @@ pub(super) async fn serve<S: ClientStream>(attaching: Attaching<S>, stop: &Cance
     let attachment = Arc::clone(link.attachment());
     let frames = Frames::new(Arc::clone(&connection), Arc::clone(&attachment), link.offset());
     let socket = Socket::new(stream, &client, Some(Box::new(Proxied { frames, link, replay })));
-    run_session(Session { socket, client, refusal: None }, stop).await;
+    run_session(Session::new(socket, client), stop).await;
     debug!(client = connection.id, ending = ?attachment.ending(), "the link of a proxy's client has ended");
 
     // If a resume was refused and the reason has not arrived, the next attempt gets it again.

@@ -1,0 +1,153 @@
+//! Counts the syncs that requests wait for, on an undisturbed cluster whose CPU takes no time.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use kv_repl::testing::sim::Settings;
+use tokio::time::sleep;
+
+use crate::NODES_COUNT;
+use crate::resp::{Socket, Value, words};
+use crate::run::{self, begin};
+use crate::scenario::{await_proxy, succeeds};
+use crate::scene::{Closings, Route, Scene};
+use crate::system::now;
+
+const SYNC: Duration = Duration::from_millis(2);
+const NEAR: Duration = Duration::from_micros(5);
+/// The resolution of the clients' timers, which is half a sync.
+const TICK: Duration = Duration::from_millis(1);
+const CROWD_COUNT: usize = 2000;
+
+const READ: &str = "GET read";
+const WRITE: &str = "INCR written";
+const SCRIPT: &str = "EVAL return(redis.call('INCR',KEYS[1])) 1 scripted";
+
+#[derive(Clone, Copy)]
+struct Routes {
+    leader: Route,
+    follower: Route,
+}
+
+/// Runs clients on a cluster whose messages take this `delay`.
+fn measure<F>(delay: Duration, clients: impl FnOnce(Arc<Scene>, Routes) -> F + Send + 'static)
+where
+    F: Future<Output = ()> + Send + 'static,
+{
+    run::on_own_thread(move || {
+        let (scene, mut world) = begin(2, &Settings::default(), Closings::default());
+        world.fix_times(delay, SYNC);
+        world.play(async move {
+            tokio::spawn(Arc::clone(&scene.proxy).run());
+            await_proxy(&scene).await;
+            let mut node = 0;
+            while !succeeds(&scene, Route::Node(node), "ROLE", |role| role.texts().first() == Some(&"master")).await {
+                node = (node + 1) % NODES_COUNT;
+            }
+            let routes = Routes { leader: Route::Node(node), follower: Route::Node((node + 1) % NODES_COUNT) };
+            clients(scene, routes).await;
+        });
+    });
+}
+
+async fn connect(scene: &Scene, route: Route, count: usize) -> Vec<Socket> {
+    let connect = async |_| {
+        let mut socket = scene.connect(route, "client");
+        socket.ask("PING").await.expect("the node answers");
+        socket
+    };
+    join_all((0..count).map(connect)).await
+}
+
+async fn receive(socket: &mut Socket) {
+    let reply = socket.next().await.expect("the connection stays");
+    assert!(!matches!(reply, Value::Error(_)), "{reply:?}");
+}
+
+/// How long a crowd waits whose requests arrive in the middle of another client's.
+async fn wait_of_crowd(scene: &Scene, route: Route, request: &str) -> Duration {
+    let mut sockets = connect(scene, route, 1 + CROWD_COUNT).await;
+    // The node learns how long an answer takes.
+    sockets[0].ask(request).await.expect("the node answers");
+    sleep(TICK).await;
+    sockets[0].send_whole(&[words(request)]);
+    sleep(TICK).await;
+
+    let sent_at = now();
+    for socket in &mut sockets[1..] {
+        socket.send_whole(&[words(request)]);
+    }
+    join_all(sockets.iter_mut().map(receive)).await;
+    now() - sent_at
+}
+
+/// The longest wait on four connections that get these requests in turn, without regard to replies.
+async fn longest_wait_on_shared_connections(scene: &Scene, route: Route, requests: &[&str]) -> Duration {
+    const REQUESTS_COUNT: usize = 100;
+    // A connection counts as shared after the first of its requests has waited behind another.
+    const WARM_UP_COUNT: usize = 10;
+
+    let client = async |(number, mut socket): (usize, Socket)| {
+        let mut sent_at = Vec::new();
+        let mut waits = Vec::new();
+        let mut next_at = tokio::time::Instant::now();
+        while waits.len() < REQUESTS_COUNT {
+            tokio::select! {
+                () = receive(&mut socket) => waits.push(now() - sent_at[waits.len()]),
+                () = tokio::time::sleep_until(next_at), if sent_at.len() < REQUESTS_COUNT => {
+                    socket.send_whole(&[words(requests[(number + sent_at.len()) % requests.len()])]);
+                    sent_at.push(now());
+                    // Pauses let the connection be idle when a commit begins.
+                    next_at += TICK * [1, 1, 1, 5][(number + sent_at.len()) % 4];
+                }
+            }
+        }
+        waits.split_off(WARM_UP_COUNT)
+    };
+    let sockets = connect(scene, route, 4).await;
+    join_all(sockets.into_iter().enumerate().map(client)).await.concat().into_iter().max().expect("there are waits")
+}
+
+fn assert_within(name: &str, wait: Duration, unit: Duration, count_max: f64) {
+    let count = wait.div_duration_f64(unit);
+    assert!(count <= count_max, "{name}: {count:.2} times {unit:?}");
+}
+
+#[test]
+fn the_writes_of_a_crowd_share_the_next_sync() {
+    measure(NEAR, |scene, Routes { leader, follower }| async move {
+        for (name, route, request) in
+            [("leader", leader, WRITE), ("follower", follower, WRITE), ("scripts", leader, SCRIPT)]
+        {
+            assert_within(name, wait_of_crowd(&scene, route, request).await, SYNC, 2.0);
+        }
+    });
+}
+
+#[test]
+fn the_reads_of_a_crowd_share_a_round_trip() {
+    const DELAY: Duration = Duration::from_micros(200);
+    measure(DELAY, |scene, Routes { leader, follower }| async move {
+        for (name, route) in [("leader", leader), ("follower", follower)] {
+            assert_within(name, wait_of_crowd(&scene, route, READ).await, 2 * DELAY, 1.5);
+        }
+    });
+}
+
+#[test]
+fn a_write_on_a_shared_connection_makes_the_next_sync() {
+    measure(NEAR, |scene, Routes { leader, follower }| async move {
+        // A round of jobs may wait in vain for the clients of the last one.
+        let rows: [(&str, Route, &[&str], f64); 5] = [
+            ("leader", leader, &[WRITE, READ, WRITE], 2.1),
+            ("follower", follower, &[WRITE, READ, WRITE], 2.1),
+            ("only scripts", leader, &[SCRIPT], 3.1),
+            ("scripts and writes", leader, &[SCRIPT, WRITE, WRITE, READ, WRITE], 3.1),
+            ("proxy", Route::Proxy, &[WRITE], 3.1),
+        ];
+        for (name, route, requests, syncs_max) in rows {
+            assert_within(name, longest_wait_on_shared_connections(&scene, route, requests).await, SYNC, syncs_max);
+        }
+    });
+}

@@ -1,0 +1,12 @@
+//! Lets a task send its requests at the last moment at which they make the next commit.
+
+use std::sync::Arc;
+
+use super::replica::Replica;
+use crate::driver::intake::Intake;
+use crate::driver::traits::StateMachine;
+
+/// The intake of a node's event loop.
+pub fn intake_of<S: StateMachine>(replica: &Replica<S>) -> &Arc<Intake> {
+    &replica.inner.shared.intake
+}
