@@ -13,8 +13,6 @@ pub use crate::driver::state::replay::{Replay, ReplayError};
 pub use crate::store::messages::bytes_of as kept_bytes_of;
 #[cfg(feature = "store")]
 pub use crate::store::{Applied, Feed, FeedCause, FeedItem, Tail};
-#[cfg(feature = "testing")]
-pub use crate::testing::sim::trace::traced;
 #[cfg(feature = "tcp")]
 pub use crate::transport::dialer::Dialer;
 #[cfg(feature = "tls")]

@@ -7,8 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use kv_repl::internal::traced;
-use kv_repl::testing::sim::Settings;
+use kv_repl::testing::sim::{Settings, traced};
 use kv_server::planted::{Mistake, PLANTED};
 use tracing::Level;
 

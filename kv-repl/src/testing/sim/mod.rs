@@ -47,7 +47,7 @@ mod scripts;
 mod settings;
 mod shrink;
 mod time;
-pub(crate) mod trace;
+mod trace;
 mod workload;
 mod wrong_state;
 
@@ -81,7 +81,7 @@ pub use self::report::{Fault, Report};
 pub use self::settings::Settings;
 pub use self::shrink::{Finding, shrink};
 pub use self::time::CLOCK_BEGIN_MS;
-pub use self::trace::run_traced;
+pub use self::trace::{run_traced, traced};
 pub use self::workload::{Request, Workload};
 
 /// The time in which events are counted, to detect a node that spins.

@@ -20,6 +20,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     DUMP,
     Command {
         name: "kv.dump",
+        is_in_0_1_1: false,
         needs: Some(Feature::PortableIdempotency),
         categories: Some(&[]),
         handling: Handling::NOT_IN_SCRIPTS,
