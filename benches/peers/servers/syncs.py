@@ -34,6 +34,7 @@ SYNC_NS = 2_000_000
 ARRIVALS_PER_SYNC = 8
 # The first requests are not counted, because a node has yet to learn how long a commit takes.
 WARM_UP_SYNCS = 10
+WARM_UP_BYTES = 64 << 20
 KEYS_COUNT = 10_000
 
 
@@ -54,6 +55,7 @@ WORKLOADS = {
     "200 clients in a closed loop": Workload(200, "closed", ("write",), 150, 40),
     "1,000 clients": Workload(1000, "closed", ("write",), 150, 40),
     "2,000 clients": Workload(2000, "closed", ("write",), 150, 40),
+    "200 clients with scripts": Workload(200, "closed", ("script",), 150, 40),
     "random arrivals, a pool": Workload(128, "pool", ("read", "write"), 30, 500),
     "random arrivals, four shared connections": Workload(4, "shared", ("read", "write"), 30, 500),
     "the same with scripts": Workload(4, "shared", ("read", "write", "script"), 30, 500),
@@ -96,6 +98,9 @@ class Running(NamedTuple):
 @contextlib.contextmanager
 def kv(directory: str, is_follower: bool) -> Iterator[Running]:
     with Kv(directory, 3, 0) as server:
+        # A new log begins with small segments, and each change of the segment costs further syncs.
+        for _ in range(WARM_UP_BYTES // (KEYS_COUNT * len(VALUE))):
+            server.fill(KEYS_COUNT)
         cluster = server.cluster
         for port in cluster.ports.values():
             wait_for(port)
