@@ -124,6 +124,14 @@ impl Intake {
     }
 }
 
+impl Announcement {
+    /// Whether the commit has ended after which the requests were to come.
+    pub fn is_due(&self) -> bool {
+        let state = self.intake.state.lock();
+        self.period < state.period || self.period == state.period && !state.is_closed
+    }
+}
+
 impl Drop for Announcement {
     fn drop(&mut self) {
         let mut state = self.intake.state.lock();

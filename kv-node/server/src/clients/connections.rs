@@ -245,6 +245,8 @@ pub(crate) struct Activity {
     pub(crate) awaits_turn: AtomicBool,
     /// Whether it has sent nothing since an at-least-once pop gave it a job.
     pub(crate) has_fetched: AtomicBool,
+    /// Whether it sends requests without waiting for the replies to its writes.
+    pub(crate) is_shared: AtomicBool,
     /// Whether another node has run jobs for it since its last `WAIT`. This node may not have
     /// applied their writes.
     pub(crate) has_remote_writes: AtomicBool,
@@ -313,6 +315,7 @@ impl Connection {
                 is_idle: AtomicBool::new(false),
                 awaits_turn: AtomicBool::new(false),
                 has_fetched: AtomicBool::new(false),
+                is_shared: AtomicBool::new(false),
                 has_remote_writes: AtomicBool::new(false),
             },
         }

@@ -166,7 +166,7 @@ impl<'a, W: Waits> Rounds<'a, W> {
         {
             queues.take_arrivals();
             let others = queues.at_log_end.iter().filter(|task| task.arrived < settled.at);
-            self.returning.expect(others.count() + settled.tasks_count, began.elapsed());
+            self.returning.expect(others.count() + settled.returning_count, began.elapsed());
         }
         // Tasks that have made progress let the others go first.
         queues.at_log_end.extend(settled.served);

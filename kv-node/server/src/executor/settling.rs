@@ -27,7 +27,8 @@ pub(super) struct Settled {
     /// Tasks that have made no progress, and those that have.
     pub(super) unserved: Vec<Task>,
     pub(super) served: Vec<Task>,
-    pub(super) tasks_count: usize,
+    /// How many of its clients [may return](Task::may_return) at once.
+    pub(super) returning_count: usize,
     /// Whether all of its commands were executed.
     pub(super) is_whole: bool,
     /// Before any reply was sent.
@@ -42,10 +43,10 @@ impl Settled {
         node: &Node,
     ) -> (Settled, Vec<Answer>) {
         let is_whole = results.iter().all(|result| matches!(result, Derived::Executed(_)));
-        let tasks_count = tasks.len();
+        let returning_count = tasks.iter().filter(|(task, _)| task.may_return()).count();
         let mut answers = Vec::new();
         let mut settled =
-            Settled { unserved: Vec::new(), served: Vec::new(), tasks_count, is_whole, at: Instant::now() };
+            Settled { unserved: Vec::new(), served: Vec::new(), returning_count, is_whole, at: Instant::now() };
         for (task, ran) in tasks {
             let replies_count = task.replies.len();
             match settle(task, ran, results, node, &mut answers) {

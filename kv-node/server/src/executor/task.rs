@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
@@ -13,7 +14,7 @@ use tokio::sync::oneshot;
 use super::Waits;
 use super::draft::Draft;
 use crate::clients::attachment::Departure;
-use crate::jobs::{Done, Job, LockNotice, Order, Orders, Rest, RunAt};
+use crate::jobs::{Address, Done, Job, LockNotice, Order, Orders, Rest, RunAt};
 use crate::planted::{self, Mistake};
 
 /// What is kept of a job whose round did not count, so that it need not run again.
@@ -87,6 +88,16 @@ impl Task {
     /// Whether its client is behind a proxy.
     pub(super) fn is_proxied(&self) -> bool {
         self.receipts().is_some_and(|id| id.owner().is_some())
+    }
+
+    /// Whether its client may send its next request as soon as it has the replies. The requests of a
+    /// shared connection do not depend on that.
+    pub(super) fn may_return(&self) -> bool {
+        let is_shared = |job: &Job| match &job.work.origin.address {
+            Address::Local(connection) => connection.activity.is_shared.load(Relaxed),
+            Address::Unknown | Address::Forwarded(_) => false,
+        };
+        !self.jobs().iter().any(is_shared)
     }
 
     /// Whether its client has given up waiting for it.

@@ -144,8 +144,20 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
         Some(received)
     }
 
-    /// Moves the first waiting batch to the end of the one that was taken, if it fits there.
-    pub(super) fn extend(&mut self, received: &mut Received) -> bool {
+    /// Adds the requests that have arrived to the batch that was taken, if they are plain and fit.
+    /// Returns whether it has.
+    pub(super) fn extend(
+        &mut self,
+        received: &mut Received,
+        frames: Option<&mut Frames>,
+        context: &mut Context<'_>,
+    ) -> bool {
+        if self.waiting.is_empty()
+            && (self.has_ended || self.poll_batch(frames, context, Shortage::EndBatch).is_pending())
+        {
+            return false;
+        }
+
         let fits = |later: &Received| {
             // The next leader of a proxy's client must be able to begin at any other request.
             rule(Mistake::SettingJoinsBatch, later.is_plain())
@@ -174,11 +186,6 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
         }
         self.reservation.note_received(self.buffer.len());
         !self.buffer.is_empty()
-    }
-
-    /// Whether a batch waits, or can be made of the input that has arrived.
-    pub(super) fn has_batch(&mut self, frames: Option<&mut Frames>, context: &mut Context<'_>) -> bool {
-        !self.waiting.is_empty() || !self.has_ended && self.poll_batch(frames, context, Shortage::EndBatch).is_ready()
     }
 
     /// Notes whether the batch that was taken waits only for the node.

@@ -42,7 +42,7 @@ mod stream;
 mod tests;
 mod waiting;
 
-use std::future::{self, poll_fn};
+use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -186,9 +186,6 @@ impl<S: ClientStream> Session<S> {
     async fn run(&mut self) -> End {
         let mut records = Vec::new();
         loop {
-            if self.sharing.is_announced() {
-                self.redeem_announcement().await;
-            }
             let result = if self.socket.outbox.exceeded().is_none()
                 && let Some(mut received) = self.socket.inbox.pop()
             {
@@ -203,7 +200,7 @@ impl<S: ClientStream> Session<S> {
                 let event = if self.sends_changes() {
                     Box::pin(self.event_or_change(interest)).await
                 } else {
-                    self.socket.event(interest).await
+                    self.sharing.idle(pin!(self.socket.event(interest))).await
                 };
                 self.handle(event)
             };
@@ -237,9 +234,12 @@ impl<S: ClientStream> Session<S> {
 
     /// Waits for an event, or sends the next message of `KV.WATCH`.
     async fn event_or_change(&mut self, interest: Interest) -> Event {
-        let message = tokio::select! {
-            event = self.socket.event(interest) => return event,
-            message = next_message(&mut self.client.key_watch) => message,
+        let message = {
+            let event = pin!(self.socket.event(interest));
+            tokio::select! {
+                event = self.sharing.idle(event) => return event,
+                message = next_message(&mut self.client.key_watch) => message,
+            }
         };
         let message = Reply::unasked(permitted_message(&mut self.client, message), self.client.protocol);
         if self.socket.put([message]).is_ok() { Event::Sent } else { Event::Broken }
@@ -439,7 +439,6 @@ impl<S: ClientStream> Session<S> {
     /// request waits, further requests are read too: only that shows whether the client is gone.
     async fn run_batch(&mut self, batch: &mut Batch<'_>, is_waiting: bool) -> Result<Next, End> {
         let Session { client, socket, sharing, .. } = self;
-        let mut announcing = sharing.is_announced().then(|| Arc::clone(&client.node));
         let is_popping = batch.waits_for_element();
         let is_subscriber = !client.subscriptions.is_empty();
         let protocol = client.protocol;
@@ -464,14 +463,9 @@ impl<S: ClientStream> Session<S> {
             interest.requests = may_read && !has_ended && socket.inbox.bytes() < WAITING_BYTES_MAX;
             let event = tokio::select! {
                 biased;
-                next = &mut running => {
+                next = sharing.run(running.as_mut()) => {
                     socket.inbox.set_running(false);
                     return Ok(next);
-                }
-                // The batch has submitted its first steps by now.
-                () = future::ready(()), if announcing.is_some() => {
-                    sharing.note_wait(&announcing.take().expect("it is the condition"));
-                    continue;
                 }
                 event = socket.event(interest) => event,
                 () = &mut hangup, if may_hang_up && has_ended => {

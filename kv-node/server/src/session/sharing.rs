@@ -19,17 +19,17 @@
 //! input has arrived behind one of its writes.
 
 use std::future::poll_fn;
-use std::mem;
+use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
 
 use kv_repl::Role;
-use kv_repl::internal::{Announcement, intake_of};
+use kv_repl::internal::{Announcement, Intake, intake_of};
 
 use super::Session;
 use super::input::Received;
 use super::stream::ClientStream;
-use crate::node::Node;
 use crate::spec::{Group, OwnedRequest};
 
 /// A connection no longer counts as shared after so many batches of writes with no input behind
@@ -40,8 +40,8 @@ const SHARED_BATCHES: u16 = 256;
 pub(super) struct Sharing {
     batches_left: u16,
     announcement: Option<Announcement>,
-    /// Whether the batch that is about to run will get its outcomes from this node's next commit.
-    joins_commit: bool,
+    /// Present if the batch that is about to run gets its outcomes from this intake's next commit.
+    joins: Option<Arc<Intake>>,
 }
 
 impl Sharing {
@@ -49,15 +49,30 @@ impl Sharing {
         self.batches_left > 0
     }
 
-    /// Whether the node may be waiting for this session, or should do so later.
-    pub(super) fn is_announced(&self) -> bool {
-        self.announcement.is_some() || self.joins_commit
+    /// Runs a batch. Whenever that has to wait, it has submitted what it can, so the node need not
+    /// wait for it.
+    pub(super) fn run<F: Future>(&mut self, mut batch: Pin<&mut F>) -> impl Future<Output = F::Output> {
+        poll_fn(move |context| {
+            let polled = batch.as_mut().poll(context);
+            if let Some(intake) = self.joins.take() {
+                self.announcement = polled.is_pending().then(|| intake.announce_after_next());
+            } else if polled.is_pending() {
+                self.announcement.take_if(|announcement| announcement.is_due());
+            }
+            polled
+        })
     }
 
-    /// The session has submitted all that it has, and now waits for the node or for its client.
-    pub(super) fn note_wait(&mut self, node: &Node) {
-        let replica = node.backend.replica().filter(|_| mem::take(&mut self.joins_commit));
-        self.announcement = replica.map(|replica| intake_of(replica).announce_after_next());
+    /// Waits for an event between batches. If none has come yet, the node need not wait for this
+    /// session.
+    pub(super) fn idle<F: Future>(&mut self, mut event: Pin<&mut F>) -> impl Future<Output = F::Output> {
+        poll_fn(move |context| {
+            let polled = event.as_mut().poll(context);
+            if polled.is_pending() {
+                self.announcement = None;
+            }
+            polled
+        })
     }
 }
 
@@ -85,7 +100,8 @@ impl<S: ClientStream> Session<S> {
         // A follower's scripts are calls to the leader, and no part of the follower's commits.
         let is_script =
             |request: &OwnedRequest| request.get().command.is_some_and(|command| command.group == Group::Scripting);
-        self.sharing.joins_commit = node.backend.role() == Role::Leader || !received.requests.iter().any(is_script);
+        let joins = node.backend.role() == Role::Leader || !received.requests.iter().any(is_script);
+        self.sharing.joins = joins.then(|| Arc::clone(intake_of(replica)));
     }
 
     /// Looks for input behind a batch of writes. Call this before the client can have its replies.
@@ -93,15 +109,7 @@ impl<S: ClientStream> Session<S> {
         let has_input = poll_fn(|context| Poll::Ready(self.socket.has_input(context))).await;
         let Sharing { batches_left, .. } = &mut self.sharing;
         *batches_left = if has_input { SHARED_BATCHES } else { batches_left.saturating_sub(1) };
-    }
-
-    /// Takes the requests that have arrived behind the last batch. Without any, the node need not
-    /// wait for this session.
-    pub(super) async fn redeem_announcement(&mut self) {
-        self.sharing.joins_commit = false;
-        if !poll_fn(|context| Poll::Ready(self.socket.has_batch(context))).await {
-            self.sharing.announcement = None;
-        }
+        self.client.connection.activity.is_shared.store(self.sharing.is_shared(), Relaxed);
     }
 }
 

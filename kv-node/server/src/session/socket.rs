@@ -169,14 +169,9 @@ impl<S: ClientStream> Socket<S> {
         self.inbox.has_input(self.proxied.as_mut().map(|proxied| &mut proxied.frames), context)
     }
 
-    /// See [`Inbox::has_batch`].
-    pub(super) fn has_batch(&mut self, context: &mut Context<'_>) -> bool {
-        self.inbox.has_batch(self.proxied.as_mut().map(|proxied| &mut proxied.frames), context)
-    }
-
-    /// Adds the plain requests that have arrived to a batch. Returns whether there were any.
+    /// See [`Inbox::extend`].
     pub(super) fn extend(&mut self, received: &mut Received, context: &mut Context<'_>) -> bool {
-        self.has_batch(context) && self.inbox.extend(received)
+        self.inbox.extend(received, self.proxied.as_mut().map(|proxied| &mut proxied.frames), context)
     }
 
     /// Waits until the client's proxy, if it has one, has all replies that a write must wait for.

@@ -272,6 +272,25 @@ async fn a_client_that_keeps_sending_does_not_hold_up_the_stop() {
 }
 
 #[tokio::test]
+async fn a_shared_connection_that_keeps_sending_does_not_hold_up_the_stop() {
+    let backend = Arc::new(TestBackend::new());
+    let node = node(Arc::clone(&backend), NodeOptions::default());
+    let Talk { near, stop, session } = Talk::to(Arc::clone(&node));
+    let (mut input, mut output) = split(near);
+    tokio::spawn(async move { output.write_all("INCR n\r\n".repeat(10_000).as_bytes()).await });
+    tokio::spawn(async move { tokio::io::copy(&mut input, &mut tokio::io::sink()).await });
+    while backend.calls().len() < 3 {
+        tokio::task::yield_now().await;
+    }
+
+    let calls_count = backend.calls().len();
+    stop.cancel();
+    timeout(PATIENCE, session).await.expect("the session ends").expect("it does not panic");
+    assert!(backend.calls().len() <= calls_count + 1, "only a batch that was taken already runs");
+    assert!(backend.calls().iter().sum::<usize>() < 10_000, "requests were left");
+}
+
+#[tokio::test]
 async fn a_client_that_leaves_without_reading_ends_its_session() {
     let mut talk = Talk::start(NodeOptions::default());
     talk.send("PING\r\n".repeat(20_000).as_bytes()).await;

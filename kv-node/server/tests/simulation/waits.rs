@@ -117,11 +117,10 @@ fn assert_within(name: &str, wait: Duration, unit: Duration, count_max: f64) {
 #[test]
 fn the_writes_of_a_crowd_share_the_next_sync() {
     measure(NEAR, |scene, Routes { leader, follower }| async move {
-        for (name, route, request) in
-            [("leader", leader, WRITE), ("follower", follower, WRITE), ("scripts", leader, SCRIPT)]
-        {
-            assert_within(name, wait_of_crowd(&scene, route, request).await, SYNC, 2.0);
-        }
+        assert_within("leader", wait_of_crowd(&scene, leader, WRITE).await, SYNC, 2.0);
+        assert_within("follower", wait_of_crowd(&scene, follower, WRITE).await, SYNC, 2.0);
+        // Their round first waits in vain for the client of the last one.
+        assert_within("scripts", wait_of_crowd(&scene, leader, SCRIPT).await, SYNC, 3.1);
     });
 }
 
@@ -138,16 +137,15 @@ fn the_reads_of_a_crowd_share_a_round_trip() {
 #[test]
 fn a_write_on_a_shared_connection_makes_the_next_sync() {
     measure(NEAR, |scene, Routes { leader, follower }| async move {
-        // A round of jobs may wait in vain for the clients of the last one.
-        let rows: [(&str, Route, &[&str], f64); 5] = [
-            ("leader", leader, &[WRITE, READ, WRITE], 2.1),
-            ("follower", follower, &[WRITE, READ, WRITE], 2.1),
-            ("only scripts", leader, &[SCRIPT], 3.1),
-            ("scripts and writes", leader, &[SCRIPT, WRITE, WRITE, READ, WRITE], 3.1),
-            ("proxy", Route::Proxy, &[WRITE], 3.1),
+        let rows: [(&str, Route, &[&str]); 5] = [
+            ("leader", leader, &[WRITE, READ, WRITE]),
+            ("follower", follower, &[WRITE, READ, WRITE]),
+            ("only scripts", leader, &[SCRIPT]),
+            ("scripts and writes", leader, &[SCRIPT, WRITE, WRITE, READ, WRITE]),
+            ("proxy", Route::Proxy, &[WRITE]),
         ];
-        for (name, route, requests, syncs_max) in rows {
-            assert_within(name, longest_wait_on_shared_connections(&scene, route, requests).await, SYNC, syncs_max);
+        for (name, route, requests) in rows {
+            assert_within(name, longest_wait_on_shared_connections(&scene, route, requests).await, SYNC, 2.1);
         }
     });
 }
