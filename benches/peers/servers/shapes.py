@@ -1,6 +1,7 @@
 """Shapes of data, each as the requests that build it."""
 
 import random
+import string
 
 MILLION = 1_000_000
 DAY = 86_400
@@ -39,9 +40,9 @@ def strings(count, key_bytes, value_bytes, *options):
     return (("SET", f"{n:0{key_bytes}}", "v" * value_bytes, *options) for n in numbers)
 
 
-def sessions(count, prefix, id_bytes):
+def sessions(count, prefix, characters, id_bytes):
     choose = random.Random(1)
-    return (("SET", prefix + choose.randbytes(id_bytes // 2).hex(), "v" * 100, "EX", DAY) for _ in range(count))
+    return (("SET", prefix + "".join(choose.choices(characters, k=id_bytes)), "v" * 100, "EX", DAY) for _ in range(count))
 
 
 def churned(count):
@@ -93,8 +94,8 @@ SHAPES = {
     "strings of 17,000 bytes": lambda: strings(4000, 16, 17_000),
     "strings of 1 byte with TTLs, keys of 7": lambda: strings(700_000, 7, 1, "EX", DAY),
     "strings of 1 byte with TTLs, keys of 64": lambda: strings(500_000, 64, 1, "EX", DAY),
-    "sessions of Django, 100 bytes with a TTL": lambda: sessions(500_000, ":1:django.contrib.sessions.cache", 32),
-    "sessions with ids of 56 bytes": lambda: sessions(500_000, "session:", 56),
+    "sessions of Django, 100 bytes with a TTL": lambda: sessions(500_000, ":1:django.contrib.sessions.cache", string.ascii_lowercase + string.digits, 32),
+    "sessions with ids of 56 hex digits": lambda: sessions(500_000, "session:", "0123456789abcdef", 56),
     "strings after churn": lambda: churned(300_000),
     "hashes of 3 fields": lambda: many(1_500_000, 3, "HSET", field),
     "hashes of 1 field with a TTL": lambda: with_field_ttls(400_000, 1),

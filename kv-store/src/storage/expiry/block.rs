@@ -3,17 +3,20 @@
 //! ```text
 //! deadline := time - base time: signed varint
 //!             bytes that its key shares with the base key: u8
-//!             2 * length of the rest + subject: varint
-//!             the rest of its key
+//!             bits of each further character + subject: u8
+//!             number of these characters: varint
+//!             the characters
 //! ```
 //!
-//! Keys that expire at about the same time usually begin alike, as `session:` does. The base is
-//! chosen when a block is built, and stays if its own deadline is removed. So a change moves bytes,
-//! but encodes no other deadline again. Blocks exist only in memory.
+//! Keys that expire at about the same time usually begin alike, as `session:` does, and end in an
+//! id that can be [packed](super::packing). The base is chosen when a block is built, and stays if
+//! its own deadline is removed. So a change moves bytes, but encodes no other deadline again.
+//! Blocks exist only in memory.
 
 use std::cmp::Ordering;
 use std::ops::Range;
 
+use super::packing::{Packed, bits_for, pack, packed_bytes};
 use super::{Deadline, Subject};
 use crate::base::wire::{Reader, Sink};
 
@@ -33,23 +36,27 @@ pub(super) struct Stored<'a> {
     pub(super) at_ms: u64,
     pub(super) subject: Subject,
     shared: &'a [u8],
-    rest: &'a [u8],
+    rest: Packed<'a>,
 }
 
 impl Stored<'_> {
     pub(super) fn key(&self) -> Vec<u8> {
-        [self.shared, self.rest].concat()
+        // Unpacking writes up to seven bytes too many.
+        let mut key = Vec::with_capacity(self.shared.len() + self.rest.count + 7);
+        self.put_key(&mut key);
+        key
     }
 
     pub(super) fn put_key(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(self.shared);
-        out.extend_from_slice(self.rest);
+        self.rest.unpack(out);
     }
 
     fn compare(&self, other: Deadline<'_>) -> Ordering {
         (self.at_ms, self.subject).cmp(&(other.at_ms, other.subject)).then_with(|| {
             let (start, rest) = other.key.split_at(self.shared.len().min(other.key.len()));
-            (self.shared, self.rest).cmp(&(start, rest))
+            let own_rest = (0..self.rest.count).map(|at| self.rest.get(at));
+            self.shared.cmp(start).then_with(|| own_rest.cmp(rest.iter().copied()))
         })
     }
 }
@@ -151,8 +158,8 @@ impl Block {
     }
 }
 
-/// The longest three numbers of a deadline.
-const HEADER_BYTES_MAX: usize = 10 + 1 + 3;
+/// The longest four numbers of a deadline.
+const HEADER_BYTES_MAX: usize = 10 + 1 + 1 + 3;
 
 #[derive(Clone, Copy)]
 struct Base<'a> {
@@ -166,16 +173,21 @@ impl<'a> Base<'a> {
         let rest = &deadline.key[shared_bytes..];
         out.signed(deadline.at_ms.wrapping_sub(self.at_ms).cast_signed());
         out.push(shared_bytes as u8);
-        out.varint(2 * rest.len() as u64 + deadline.subject as u64);
-        out.extend_from_slice(rest);
+        let bits = bits_for(rest);
+        out.push(bits + deadline.subject as u8);
+        out.varint(rest.len() as u64);
+        pack(rest, bits, out);
     }
 
     #[inline]
     fn decode(self, reader: &mut Reader<'a>) -> Option<Stored<'a>> {
         let at_ms = self.at_ms.wrapping_add_signed(reader.signed()?);
         let shared = self.key.get(..reader.u8()?.into())?;
-        let length = reader.varint()?;
-        let subject = if length % 2 == Subject::Pair as u64 { Subject::Pair } else { Subject::Field };
-        Some(Stored { at_ms, subject, shared, rest: reader.bytes((length / 2) as usize)? })
+        let form = reader.u8()?;
+        let subject = if form % 2 == Subject::Pair as u8 { Subject::Pair } else { Subject::Field };
+        let bits = form - subject as u8;
+        let count = reader.varint()? as usize;
+        let rest = Packed { bits, count, bytes: reader.bytes(packed_bytes(count, bits))? };
+        Some(Stored { at_ms, subject, shared, rest })
     }
 }

@@ -351,8 +351,9 @@ mod tests {
     fn deadline() -> impl Strategy<Value = Owned> {
         let at_ms = prop_oneof![0..4u64, 1000..1100u64, u64::MAX - 1..=u64::MAX];
         let prefix = prop::sample::select(vec![0, 1, 8, 254, 255, 256, 5000]);
-        (at_ms, any::<bool>(), prefix, prop::collection::vec(0..3u8, 0..3)).prop_map(|(at_ms, is_field, bytes, end)| {
-            (at_ms, if is_field { Subject::Field } else { Subject::Pair }, [vec![1; bytes], end].concat())
+        let end = prop_oneof!["[01a]{0,2}", "[09af]{7,10}", "[0a_Z-]{7,10}", "[a:]{7,10}"];
+        (at_ms, any::<bool>(), prefix, end).prop_map(|(at_ms, is_field, bytes, end)| {
+            (at_ms, if is_field { Subject::Field } else { Subject::Pair }, ("a".repeat(bytes) + &end).into_bytes())
         })
     }
 
@@ -412,7 +413,7 @@ mod tests {
         let mut deadlines = Deadlines::new();
         (0..1000).for_each(|number| deadlines.insert(borrowed(&session(number))));
         let (bytes, blocks_count) = size(&deadlines.root);
-        assert!(bytes <= 108 * blocks_count + 1000 * (3 + 8), "{bytes} bytes in {blocks_count} blocks");
+        assert!(bytes <= 108 * blocks_count + 1000 * (4 + 8), "{bytes} bytes in {blocks_count} blocks");
 
         (0..1000).filter(|number| number % 4 > 0).for_each(|number| deadlines.remove(borrowed(&session(number))));
         assert!(size(&deadlines.root).1 < blocks_count / 2);

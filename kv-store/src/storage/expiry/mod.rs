@@ -9,6 +9,7 @@
 
 mod block;
 mod deadlines;
+mod packing;
 
 use self::deadlines::Deadlines;
 #[cfg(any(test, feature = "testing"))]
