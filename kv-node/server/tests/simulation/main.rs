@@ -18,6 +18,7 @@
 #![cfg(target_os = "linux")]
 
 mod clients;
+mod deposed;
 mod facts;
 mod history;
 mod model;
@@ -28,6 +29,7 @@ mod resp;
 mod run;
 mod scenario;
 mod scene;
+mod steady;
 mod system;
 mod waits;
 mod world;
@@ -51,19 +53,18 @@ const COMMAND: &str = "cargo test -p kv-server --test simulation seeds_pass -- -
 /// How many seeds run by default.
 const SEEDS_COUNT: u64 = 8;
 
-/// Each mistake, and a seed that finds it.
-const PLANTED: [(Mistake, u64); 11] = [
-    (Mistake::ReadWithoutBarrier, 2),
-    (Mistake::UnsubscribedBeforeOwnWrites, 9),
-    (Mistake::UncommittedMessageSkipped, 44),
-    (Mistake::DroppedRoundCounts, 5),
-    (Mistake::ReadingRoundUnconfirmed, 1),
-    (Mistake::CancelledJobRuns, 3),
+/// Each mistake, and a seed that finds it. [`deposed`] has a test for one more.
+const PLANTED: [(Mistake, u64); 10] = [
+    (Mistake::ReadWithoutBarrier, 6),
+    (Mistake::UnsubscribedBeforeOwnWrites, 15),
+    (Mistake::UncommittedMessageSkipped, 45),
+    (Mistake::DroppedRoundCounts, 19),
+    (Mistake::CancelledJobRuns, 5),
     (Mistake::JobsForwarded, 1),
     (Mistake::ChecksBeforeReceipt, 2),
-    (Mistake::FloorPassesReceipt, 1),
-    (Mistake::WriteBeforeAcknowledgment, 3),
-    (Mistake::SettingJoinsBatch, 1),
+    (Mistake::FloorPassesReceipt, 9),
+    (Mistake::WriteBeforeAcknowledgment, 4),
+    (Mistake::SettingJoinsBatch, 33),
 ];
 /// A change of the server can change every run. The search then goes on with so many next seeds.
 const PLANTED_SEEDS_MAX: u64 = 300;

@@ -1,21 +1,15 @@
 //! Counts the syncs that requests wait for, on an undisturbed cluster whose CPU takes no time.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use kv_repl::testing::sim::Settings;
 use tokio::time::sleep;
 
-use crate::NODES_COUNT;
 use crate::resp::{Socket, Value, words};
-use crate::run::{self, begin};
-use crate::scenario::{await_proxy, succeeds};
-use crate::scene::{Closings, Route, Scene};
+use crate::scene::{Route, Scene};
+use crate::steady::{NEAR, Routes, SYNC, play};
 use crate::system::now;
 
-const SYNC: Duration = Duration::from_millis(2);
-const NEAR: Duration = Duration::from_micros(5);
 /// The resolution of the clients' timers, which is half a sync.
 const TICK: Duration = Duration::from_millis(1);
 const CROWD_COUNT: usize = 2000;
@@ -23,33 +17,6 @@ const CROWD_COUNT: usize = 2000;
 const READ: &str = "GET read";
 const WRITE: &str = "INCR written";
 const SCRIPT: &str = "EVAL return(redis.call('INCR',KEYS[1])) 1 scripted";
-
-#[derive(Clone, Copy)]
-struct Routes {
-    leader: Route,
-    follower: Route,
-}
-
-/// Runs clients on a cluster whose messages take this `delay`.
-fn measure<F>(delay: Duration, clients: impl FnOnce(Arc<Scene>, Routes) -> F + Send + 'static)
-where
-    F: Future<Output = ()> + Send + 'static,
-{
-    run::on_own_thread(move || {
-        let (scene, mut world) = begin(2, &Settings::default(), Closings::default());
-        world.fix_times(delay, SYNC);
-        world.play(async move {
-            tokio::spawn(Arc::clone(&scene.proxy).run());
-            await_proxy(&scene).await;
-            let mut node = 0;
-            while !succeeds(&scene, Route::Node(node), "ROLE", |role| role.texts().first() == Some(&"master")).await {
-                node = (node + 1) % NODES_COUNT;
-            }
-            let routes = Routes { leader: Route::Node(node), follower: Route::Node((node + 1) % NODES_COUNT) };
-            clients(scene, routes).await;
-        });
-    });
-}
 
 async fn connect(scene: &Scene, route: Route, count: usize) -> Vec<Socket> {
     let connect = async |_| {
@@ -116,7 +83,7 @@ fn assert_within(name: &str, wait: Duration, unit: Duration, count_max: f64) {
 
 #[test]
 fn the_writes_of_a_crowd_share_the_next_sync() {
-    measure(NEAR, |scene, Routes { leader, follower }| async move {
+    play(NEAR, |scene, Routes { leader, follower }| async move {
         assert_within("leader", wait_of_crowd(&scene, leader, WRITE).await, SYNC, 2.0);
         assert_within("follower", wait_of_crowd(&scene, follower, WRITE).await, SYNC, 2.0);
         // Their round first waits in vain for the client of the last one.
@@ -127,7 +94,7 @@ fn the_writes_of_a_crowd_share_the_next_sync() {
 #[test]
 fn the_reads_of_a_crowd_share_a_round_trip() {
     const DELAY: Duration = Duration::from_micros(200);
-    measure(DELAY, |scene, Routes { leader, follower }| async move {
+    play(DELAY, |scene, Routes { leader, follower }| async move {
         for (name, route) in [("leader", leader), ("follower", follower)] {
             assert_within(name, wait_of_crowd(&scene, route, READ).await, 2 * DELAY, 1.5);
         }
@@ -136,7 +103,7 @@ fn the_reads_of_a_crowd_share_a_round_trip() {
 
 #[test]
 fn a_write_on_a_shared_connection_makes_the_next_sync() {
-    measure(NEAR, |scene, Routes { leader, follower }| async move {
+    play(NEAR, |scene, Routes { leader, follower }| async move {
         let rows: [(&str, Route, &[&str]); 5] = [
             ("leader", leader, &[WRITE, READ, WRITE]),
             ("follower", follower, &[WRITE, READ, WRITE]),

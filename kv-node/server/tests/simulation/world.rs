@@ -135,7 +135,7 @@ impl World {
             Disturbance::Upgrade => true,
             _ => *noise,
         };
-        let Some(disturbance) = due.filter(is_allowed).filter(|_| self.phase == Phase::Faults) else { return };
+        let Some(disturbance) = due.filter(is_allowed).filter(|_| self.phase <= Phase::Faults) else { return };
         debug!(?disturbance);
 
         let mut links = self.scene.links.lock();

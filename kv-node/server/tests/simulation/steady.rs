@@ -1,0 +1,42 @@
+//! A cluster without random faults or delays, for tests that need one exact course of events.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kv_repl::testing::sim::Settings;
+
+use crate::NODES_COUNT;
+use crate::run::{begin, on_own_thread};
+use crate::scenario::{await_proxy, succeeds};
+use crate::scene::{Closings, Route, Scene};
+
+pub(crate) const SYNC: Duration = Duration::from_millis(2);
+/// A delay of messages that is nothing beside a sync.
+pub(crate) const NEAR: Duration = Duration::from_micros(5);
+
+#[derive(Clone, Copy)]
+pub(crate) struct Routes {
+    pub(crate) leader: Route,
+    pub(crate) follower: Route,
+}
+
+/// Runs clients on a cluster whose messages take this `delay`.
+pub(crate) fn play<F>(delay: Duration, clients: impl FnOnce(Arc<Scene>, Routes) -> F + Send + 'static) -> F::Output
+where
+    F: Future<Output: Send> + Send + 'static,
+{
+    on_own_thread(move || {
+        let (scene, mut world) = begin(2, &Settings::default(), Closings::default());
+        world.fix_times(delay, SYNC);
+        world.play(async move {
+            tokio::spawn(Arc::clone(&scene.proxy).run());
+            await_proxy(&scene).await;
+            let mut node = 0;
+            while !succeeds(&scene, Route::Node(node), "ROLE", |role| role.texts().first() == Some(&"master")).await {
+                node = (node + 1) % NODES_COUNT;
+            }
+            let routes = Routes { leader: Route::Node(node), follower: Route::Node((node + 1) % NODES_COUNT) };
+            clients(scene, routes).await
+        })
+    })
+}
