@@ -76,6 +76,7 @@ fn run_one(options: &Options, program: &Path, seed: u64, is_isolated: bool) -> R
     command.arg("--program").arg(program).arg("--dir").arg(dir.path());
     command.args(or_all(&options.workloads).iter().map(|kind| format!("--workloads={}", name(kind))));
     command.arg(format!("--drop-in={}", options.is_drop_in()));
+    command.arg(format!("--writers={}", options.writers));
     command.args(options.shards.map(|count| format!("--shards={count}")));
     command.args(options.grow.then_some("--grow"));
     command.args(options.proxy.then_some("--proxy"));
