@@ -65,7 +65,7 @@ FAILOVERS = {
 }
 # The shapes of data in the memory table of `--long`. All of them would take twice as long.
 PAGE_SHAPES = ("strings of 1 byte, keys of 7", "strings of 100 bytes", "strings of 17,000 bytes", "strings of 1 byte with TTLs, keys of 64",
-               "sessions of Django, 100 bytes with a TTL", "sessions with ids of 56 hex digits",
+               "sessions with ids of 32 hex digits", "sessions with ids of 56 hex digits", "sessions of Django",
                "strings after churn", "hashes of 3 fields", "hashes of 1 field with a TTL", "hashes of 130 fields with TTLs",
                "lists of 10 elements", "one list", "sets of 200 members", "one sorted set", "streams of 5 entries with a group", "one stream")
 assert set(PAGE_SHAPES) <= set(shapes.SHAPES), "a shape of the page was renamed"
