@@ -21,10 +21,11 @@ const BATCH_BYTES_MAX: usize = 4 << 20;
 const COMMAND_OVERHEAD_BYTES: usize = BATCH_BYTES_MAX / TURN_REQUESTS_MAX;
 
 impl<S: StateMachine, R: LogReader> Task<S, R> {
-    /// Whether submissions are taken from their queue. Not while they wait for the last ones
-    /// (see [`batches`]) or for a [lock](log_lock), and not while the log has no room: a leader
-    /// could not append them, and a follower would not learn their outcome. A submission that stays
-    /// in the queue will certainly not be executed.
+    /// Whether submissions are taken from their queue. Not while they wait for the [last
+    /// ones](super::batches), for [announced ones](super::intake_gate) or for a
+    /// [lock](super::log_lock), and not while the log has no room: a leader could not append them,
+    /// and a follower would not learn their outcome. A submission that stays in the queue will
+    /// certainly not be executed.
     pub(super) fn may_take(&self, now: Duration) -> bool {
         let must_wait = self.lock.holds_writes()
             || (self.batches.must_wait(now, &self.raft) || self.intake.is_holding()) && !self.batches.has_derived();
