@@ -90,8 +90,8 @@ impl Task {
         self.receipts().is_some_and(|id| id.owner().is_some())
     }
 
-    /// Whether its client may send its next request as soon as it has the replies. The requests of a
-    /// shared connection do not depend on that.
+    /// Whether its client may send its next request as soon as it has the replies. The requests of
+    /// a shared connection do not depend on that.
     pub(super) fn may_return(&self) -> bool {
         let is_shared = |job: &Job| match &job.work.origin.address {
             Address::Local(connection) => connection.activity.is_shared.load(Relaxed),
