@@ -479,7 +479,7 @@ impl<T: Transport> Groups<T> {
 }
 
 /// Stops a node, if there is still a handle to it. Otherwise it stops by itself.
-async fn stop<S: StateMachine>(node: Weak<crate::driver::handle::replica::Inner<S>>) {
+async fn stop<S: StateMachine>(node: Weak<crate::driver::handle::inner::Inner<S>>) {
     if let Some(inner) = node.upgrade() {
         Replica::background(inner).shutdown().await;
     }

@@ -6,6 +6,7 @@ mod calls;
 mod clock;
 mod halt;
 mod health;
+pub(crate) mod inner;
 pub(crate) mod intake;
 mod leadership;
 pub(crate) mod log_end;

@@ -10,9 +10,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
-use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::inner::Inner;
 use super::slow::{is_logged, log_slow_read, log_slow_write};
 use crate::driver::caller::has_caller_given_up;
 use crate::driver::changes::{self, Change};
@@ -20,19 +21,17 @@ use crate::driver::config::COMMAND_BYTES_MAX;
 use crate::driver::error::{ChangesError, ReadError, ReplicaCheckpointError, WriteError};
 use crate::driver::event_loop::origin::{Submission, Ticket};
 use crate::driver::events::{CoreSender, NodeEvent};
-use crate::driver::host::Host;
-use crate::driver::peers::gate::Gate;
 use crate::driver::reads::{Consistency, ReadRequest};
-use crate::driver::shared::{Answer, Looking, Shared, Stage};
+use crate::driver::shared::{Answer, Looking, Stage};
 use crate::driver::state::bootstrap::BootstrapRecord;
 use crate::driver::state::replicated::COMMAND_HEADER_BYTES;
 use crate::driver::stats::Stats;
 use crate::driver::status::{ReplicaStatus, StatusSummary};
-use crate::driver::traits::{StateMachine, StoredEntries};
+use crate::driver::traits::StateMachine;
 use crate::message::PROPOSAL_BYTES_MAX;
 use crate::raft::Role;
 use crate::transport::closable::CloseOnDrop;
-use crate::types::{EntryId, Index, Kind, Levels, Member, NodeId, kind};
+use crate::types::{EntryId, Index, Kind, NodeId, kind};
 
 const _: () = assert!(COMMAND_BYTES_MAX + COMMAND_HEADER_BYTES <= PROPOSAL_BYTES_MAX, "every command can be proposed");
 
@@ -79,38 +78,6 @@ pub struct Replica<S: StateMachine> {
 struct Owner<S: StateMachine> {
     inner: Arc<Inner<S>>,
     _listening: CloseOnDrop,
-}
-
-pub(crate) struct Inner<S: StateMachine> {
-    pub(crate) me: Member,
-    pub(crate) cluster: watch::Receiver<Option<[u8; 32]>>,
-    pub(crate) shared: Arc<Shared<S>>,
-    pub(crate) host: Arc<dyn Host>,
-    pub(crate) gate: Arc<Gate>,
-    pub(crate) submissions: mpsc::Sender<Submission<S::Outcome>>,
-    /// Memory for writes that have not been sent: see [`room`].
-    pub(crate) room: Arc<Semaphore>,
-    pub(crate) reads: mpsc::Sender<ReadRequest>,
-    pub(crate) core: CoreSender,
-    pub(crate) log: Box<dyn StoredEntries>,
-    /// Room for calls to other programs that wait for an answer.
-    pub(crate) calling: Arc<Semaphore>,
-    pub(crate) write_timeout: Duration,
-    pub(crate) read_timeout: Duration,
-    pub(crate) hopeless_timeout: Duration,
-    pub(crate) levels_known: Levels,
-    pub(crate) own_runtime: bool,
-    pub(crate) dir: std::path::PathBuf,
-    #[cfg(feature = "store")]
-    pub(crate) watch_bytes_max: usize,
-    #[cfg(feature = "store")]
-    pub(crate) turns: super::turns::Turns,
-    /// The highest feature level that the store was seen to have.
-    #[cfg(feature = "store")]
-    pub(crate) store_level_seen: std::sync::atomic::AtomicU16,
-    /// The runtime of the node's tasks.
-    #[cfg(feature = "store")]
-    pub(crate) runtime: tokio::runtime::Handle,
 }
 
 /// Most KiB of commands that wait to be sent. Further calls wait for room.

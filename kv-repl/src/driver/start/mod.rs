@@ -50,10 +50,10 @@ use crate::driver::checkpoint::pieces::ReceivedSlot;
 use crate::driver::checkpoint::reserve::Reserve;
 use crate::driver::checkpoint::transfer;
 use crate::driver::config::{ReplicaConfig, StartError};
-use crate::driver::event_loop::calls::calling_room;
 use crate::driver::event_loop::{Inboxes, Parts, TURN_REQUESTS_MAX, Task};
 use crate::driver::events::{CoreSender, NodeEvent};
-use crate::driver::handle::replica::{Inner, Replica, room};
+use crate::driver::handle::inner::{Inner, Wiring};
+use crate::driver::handle::replica::Replica;
 use crate::driver::host::{Host, RealHost, monotonic};
 use crate::driver::machines::{MachineFactory, Machines};
 use crate::driver::peers::connection::{Context, Link, PeerEvent};
@@ -74,7 +74,7 @@ use crate::driver::workers::scrub::{self, Scrub};
 use crate::raft::{self, Lost, Raft};
 use crate::transport::Transport;
 use crate::transport::any::AnyTransport;
-use crate::types::{Configuration, EntryId, Index, WAIT_MAX};
+use crate::types::{Configuration, EntryId, Index};
 
 const PEER_EVENTS: usize = 4096;
 /// The directory with the data of state machines that have a disk of their own.
@@ -190,34 +190,18 @@ impl<S: StateMachine> Replica<S> {
         spawn_watchers(&context.tasks, &shared, &core, &booted.checkpoints, common.as_deref(), &config);
         context.tasks.spawn(given_up::remove(booted.given_up, booted.node.me, shared.clone()).boxed());
         booted.halting.into_iter().for_each(|halting| context.tasks.spawn(rescue::start(halting, &shared, &core)));
-        shared.receipts.limit_notes(config.notes_bytes_max);
-        let inner = Inner {
+        let wiring = Wiring {
             me: booted.node.me,
             cluster: cluster_seen,
             shared: shared.clone(),
             host: Arc::new(RealHost),
             gate,
             submissions,
-            room: room(),
             reads,
             core: core.clone(),
             log: Box::new(booted.log.reader()),
-            calling: calling_room(),
-            write_timeout: config.write_timeout.min(WAIT_MAX),
-            read_timeout: config.read_timeout.min(WAIT_MAX),
-            hopeless_timeout: config.hopeless_timeout,
-            levels_known: config.levels::<S>(),
-            own_runtime: config.own_runtime,
-            dir: config.dir.clone(),
-            #[cfg(feature = "store")]
-            turns: Default::default(),
-            #[cfg(feature = "store")]
-            watch_bytes_max: config.watch_bytes_max,
-            #[cfg(feature = "store")]
-            store_level_seen: 1.into(),
-            #[cfg(feature = "store")]
-            runtime: tokio::runtime::Handle::current(),
         };
+        let inner = Inner::new(wiring, &config);
         let in_use = InUse::begin(&config.dir, Arc::downgrade(&shared) as Weak<dyn MayEnd>);
         let node = Node {
             config,
