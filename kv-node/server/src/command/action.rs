@@ -25,7 +25,7 @@ use super::pubsub::Subscribed;
 use super::read::CountedView;
 use super::transaction::{Executed, not_allowed};
 use crate::command::Read;
-use crate::jobs::Work;
+use crate::jobs::{Work, earlier};
 use crate::node::client::Client;
 use crate::replication::levels::Feature;
 use crate::spec::{CommandError, Flags, Request};
@@ -88,7 +88,7 @@ impl Write {
     /// the client of a proxy needs a receipt. Administrative commands are not resumed.
     fn needs_job(&self, client: &Client, request: Request<'_>) -> bool {
         client.attachment().is_some() && !request.has_flag(Flags::ADMIN)
-            || super::earlier::must_lower(&client.node, &self.op)
+            || earlier::must_lower(&client.node.replication, &self.op)
     }
 }
 

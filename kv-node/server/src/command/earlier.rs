@@ -1,9 +1,7 @@
-//! What serves only a cluster below the newest level. Until it is upgraded, a node may know only
-//! the commands of release 0.1.1 or the forms of release 0.1.3, and its store may lack ops.
+//! What handlers ask about a cluster below the newest level. Until it is upgraded, a node may know
+//! only the commands of release 0.1.1 or the forms of release 0.1.3.
 
-use bytes::Bytes;
-use kv_store::description::is_expiry;
-use kv_store::{CollectionOp, Effect, Mutation, Op, Outcome, Space, Store};
+use kv_store::Op;
 
 use super::catalog;
 use crate::auth::users::restricts_databases;
@@ -17,61 +15,6 @@ use crate::spec::{CommandError, is_absent};
 /// it, so there it is refused until the upgrade is complete.
 pub(super) fn allow_newer_form(client: &Client) -> Result<(), CommandError> {
     if client.in_transaction_or_script { client.node.replication.require(Feature::NewerForms) } else { Ok(()) }
-}
-
-/// Whether the cluster does not know an op yet, but can do without it.
-pub(super) fn must_lower(node: &Node, op: &[u8]) -> bool {
-    !node.replication.knows(op) && Op::decode(op).is_ok_and(|op| can_lower(&op, node.backend.level()))
-}
-
-/// Whether a job replicates an op in [another form](lower), because the cluster does not know it.
-pub(crate) fn is_lowered(op: &Op<'_>, level: u16) -> bool {
-    level < Store::LEVEL_MAX && op.level() > level && can_lower(op, level)
-}
-
-/// Encodes ops of this level that do what `op` has done on a job's copy of the state. Returns false
-/// if only the final values of its keys can describe that.
-pub(crate) fn lower(
-    op: &Op<'_>,
-    outcome: &Outcome,
-    mutations: &[Mutation],
-    level: u16,
-    now_ms: u64,
-    keep: &mut dyn FnMut(Bytes),
-) -> bool {
-    // The mutations have the expiry time of this copy, which is later on the replicas.
-    if let Some(ops) = op.without_condition(outcome) {
-        for op in ops {
-            keep(op.encode().expect("it is no longer").into());
-        }
-        return true;
-    }
-
-    let mut changes = mutations.iter().filter(|mutation| !is_expiry(mutation));
-    Feature::NewerCommands.exists_at(level)
-        && changes.all(|change| change.for_each_op(now_ms, &mut |op| op.encode().map(|op| keep(op.into()))).is_ok())
-}
-
-/// Whether a cluster at this level can do without an op that it does not know: every leader has its
-/// command, and the ops of that level can describe its result.
-fn can_lower(op: &Op<'_>, level: u16) -> bool {
-    if Feature::NewerCommands.exists_at(level) {
-        let op = if let Op::InSpace { op, .. } = op { op } else { op };
-        return matches!(
-            op,
-            Op::Rebuild { .. } | Op::Collection { op: CollectionOp::HyperLogLog(_) | CollectionOp::Conditional(_), .. }
-        );
-    }
-    // It may change only strings in database 0.
-    let mut can_lower = match op {
-        Op::Rebuild { ops, .. } => matches!(ops[..], [Op::Put { .. }]),
-        _ => !matches!(op, Op::InSpace { .. } | Op::Collection { .. }),
-    };
-    op.for_each_effect(&mut |effect| {
-        can_lower &=
-            matches!(effect, Effect::Key(Space::ZERO, ..) | Effect::Range(Space::ZERO, ..) | Effect::AllSpaces);
-    });
-    can_lower
 }
 
 /// Whether an op is newer than the executor, which ran its command in release 0.1.2.

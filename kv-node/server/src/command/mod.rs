@@ -11,7 +11,7 @@ mod cluster;
 mod collection;
 pub(crate) mod common;
 mod connection;
-pub(crate) mod earlier;
+mod earlier;
 mod function;
 mod generic;
 mod geo;

@@ -14,7 +14,7 @@ use kv_store::{
 use super::final_values::final_values;
 use super::writes::Writes;
 use crate::clients::watched::{unchanged, version_of};
-use crate::command::earlier;
+use crate::jobs::earlier;
 use crate::jobs::trace::ReadKeys;
 use crate::replication::levels::Feature;
 

@@ -3,7 +3,7 @@
 //! Here they are made, sent to the leader (`route`, `wire`), and queued for the thread of the
 //! [executor](crate::executor).
 
-mod earlier;
+pub(crate) mod earlier;
 mod notice;
 mod origin;
 mod passenger;

@@ -4,15 +4,19 @@
 //! | it lacks | so |
 //! |---|---|
 //! | other databases than 0 | a job that uses one is refused |
+//! | an op | its command runs as a job, which [lowers](lowering) it |
 //! | passengers | they are returned, and run by themselves |
 //! | receipts | the leader is called without them, and a lost answer is `UNKNOWN` |
 //! | calls | the jobs run on this node's own state |
+
+mod lowering;
 
 use std::sync::Arc;
 
 use kv_node_resp::Frame;
 use kv_repl::Role;
 
+pub(crate) use self::lowering::{is_lowered, lower, must_lower};
 use super::route::{Jobs, not_understood};
 use super::{Done, Job, Rest, RunAt, wire};
 use crate::backend::CallRefused;
