@@ -245,7 +245,8 @@ pub(crate) struct Activity {
     pub(crate) awaits_turn: AtomicBool,
     /// Whether it has sent nothing since an at-least-once pop gave it a job.
     pub(crate) has_fetched: AtomicBool,
-    /// Whether it sends requests without waiting for the replies to its writes.
+    /// Whether it sends requests without waiting for the replies to its writes. Its session
+    /// decides that, and publishes it here for the executor's thread.
     pub(crate) is_shared: AtomicBool,
     /// Whether another node has run jobs for it since its last `WAIT`. This node may not have
     /// applied their writes.

@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use super::input::{Inbox, Received, poll_discard};
 use super::outbox::{Outbox, Reply};
-use super::proxied::{Following, Proxied};
+use super::proxied::{Following, Frames, Proxied};
 use super::sender::Sender;
 use super::stream::{ClientStream, Half};
 use crate::clients::connections::Connection;
@@ -122,8 +122,7 @@ impl<S: ClientStream> Socket<S> {
                         Poll::Ready(Event::Stopped)
                     }
                     (Source::Input, _) if interest.requests => {
-                        let frames = proxied.as_mut().map(|proxied| &mut proxied.frames);
-                        inbox.poll_receive(frames, context).map(|()| Event::Received)
+                        inbox.poll_receive(frames_of(proxied), context).map(|()| Event::Received)
                     }
                     // Only the frames show whether the client of a slow batch has left.
                     (Source::Input, _)
@@ -161,17 +160,17 @@ impl<S: ClientStream> Socket<S> {
 
     /// See [`Inbox::poll_ahead`].
     pub(super) fn poll_ahead(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        self.inbox.poll_ahead(self.proxied.as_mut().map(|proxied| &mut proxied.frames), context)
+        self.inbox.poll_ahead(frames_of(&mut self.proxied), context)
     }
 
     /// See [`Inbox::has_input`].
     pub(super) fn has_input(&mut self, context: &mut Context<'_>) -> bool {
-        self.inbox.has_input(self.proxied.as_mut().map(|proxied| &mut proxied.frames), context)
+        self.inbox.has_input(frames_of(&mut self.proxied), context)
     }
 
     /// See [`Inbox::extend`].
     pub(super) fn extend(&mut self, received: &mut Received, context: &mut Context<'_>) -> bool {
-        self.inbox.extend(received, self.proxied.as_mut().map(|proxied| &mut proxied.frames), context)
+        self.inbox.extend(received, frames_of(&mut self.proxied), context)
     }
 
     /// Waits until the client's proxy, if it has one, has all replies that a write must wait for.
@@ -246,6 +245,11 @@ impl<S: ClientStream> Socket<S> {
             let _ = timeout(LINGER_TIME_MAX, copy(&mut input, &mut sink())).await;
         }
     }
+}
+
+/// The frames in which the requests arrive, if the client is behind a proxy.
+fn frames_of(proxied: &mut Option<Box<Proxied>>) -> Option<&mut Frames> {
+    proxied.as_mut().map(|proxied| &mut proxied.frames)
 }
 
 /// Waits until the socket accepts some replies. Cancel safe.
