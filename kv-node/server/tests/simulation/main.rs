@@ -24,6 +24,7 @@ mod history;
 mod model;
 mod network;
 mod order;
+mod races;
 mod requests;
 mod resp;
 mod run;

@@ -72,6 +72,7 @@ pub(crate) struct Scene {
     pub(crate) links: Mutex<Vec<Cable>>,
     /// When each node has last been without a leader.
     pub(crate) leaderless_at: Mutex<[Duration; NODES_COUNT]>,
+    pub(crate) executors_stalled_until: Mutex<Duration>,
     pub(crate) restarts_count: AtomicU32,
     pub(crate) closed_count: AtomicU32,
     closings: Closings,
@@ -96,6 +97,7 @@ impl Scene {
             planned: Mutex::default(),
             links: Mutex::default(),
             leaderless_at: Mutex::default(),
+            executors_stalled_until: Mutex::default(),
             restarts_count: 0.into(),
             closed_count: 0.into(),
             closings,
@@ -134,6 +136,10 @@ impl Scene {
 
     pub(crate) fn plan(&self, after: Duration, disturbance: Disturbance) {
         self.planned.lock().insert(now() + after, disturbance);
+    }
+
+    pub(crate) fn stall_executors(&self, time: Duration) {
+        *self.executors_stalled_until.lock() = now() + time;
     }
 
     /// A client is about to send a pipeline. Faults at random times would seldom meet it.

@@ -37,7 +37,6 @@ pub(crate) struct World {
     /// Runs the proxy and the clients.
     outside: Runtime,
     phase: Phase,
-    executors_stalled_until: Duration,
 }
 
 /// The program of a process.
@@ -56,15 +55,7 @@ impl World {
 
     /// `is_drop_in` stands for the options of `--drop-in` that concern failures.
     pub(crate) fn new(cluster: Cluster<NoClients>, scene: Arc<Scene>, is_drop_in: bool) -> World {
-        World {
-            cluster,
-            scene,
-            is_drop_in,
-            servers: BTreeMap::new(),
-            outside: runtime(),
-            phase: Phase::Setup,
-            executors_stalled_until: Duration::ZERO,
-        }
+        World { cluster, scene, is_drop_in, servers: BTreeMap::new(), outside: runtime(), phase: Phase::Setup }
     }
 
     /// Takes all chance out of the times of messages, syncs and threads.
@@ -109,7 +100,7 @@ impl World {
         self.follow_processes();
         for (process, server) in &mut self.servers {
             if self.cluster.pause_left(*process) == Some(Duration::ZERO) {
-                let is_stalled = now() < self.executors_stalled_until;
+                let is_stalled = now() < *self.scene.executors_stalled_until.lock();
                 self.cluster.run_program(*process, || server.run(process.node(), &self.scene, is_stalled));
             }
         }
@@ -143,7 +134,7 @@ impl World {
         match disturbance {
             Disturbance::CutLinks => links.iter().filter(|_| fastrand::bool()).for_each(|link| link.cut()),
             Disturbance::CutNewestLink => links.last().into_iter().for_each(|link| link.cut()),
-            Disturbance::StallExecutors => self.executors_stalled_until = now() + within(STALL_TIME_MAX),
+            Disturbance::StallExecutors => self.scene.stall_executors(within(STALL_TIME_MAX)),
             Disturbance::Upgrade => self.cluster.upgrade(),
             Disturbance::AtLeader(fault) => {
                 let leader = self.cluster.processes().find(|process| self.cluster.is_leader(*process));
@@ -202,7 +193,7 @@ impl Server {
         }
         run_until_idle(&self.runtime);
         // Otherwise its thread wakes up only with the next event.
-        if scene.network.is_instant.load(Relaxed) {
+        if scene.network.is_instant.load(Relaxed) && !is_executor_stalled {
             self.server.run_executor();
             run_until_idle(&self.runtime);
         }

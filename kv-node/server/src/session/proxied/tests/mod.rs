@@ -3,6 +3,7 @@
 
 mod departure;
 mod log_bytes;
+mod permissions;
 mod state;
 mod world;
 

@@ -20,12 +20,12 @@ use crate::node::Node;
 use crate::pubsub::subscriptions::Kind;
 use crate::session::proxied::token::Token;
 
-fn leader(world: &World) -> Option<&Arc<Node>> {
+pub(super) fn leader(world: &World) -> Option<&Arc<Node>> {
     world.cluster.nodes.iter().find(|node| node.backend.role() == Role::Leader)
 }
 
 /// Waits until the leader has a client of the proxy that is like this.
-async fn until_attached(world: &World, is_so: impl Fn(&Connection) -> bool) {
+pub(super) async fn until_attached(world: &World, is_so: impl Fn(&Connection) -> bool) {
     let has = |node: &Arc<Node>| node.connections.all().iter().any(|one| one.attachment.is_some() && is_so(one));
     until(|| leader(world).is_some_and(has)).await;
 }

@@ -40,6 +40,8 @@ pub(super) enum Fault {
     Lost,
     /// The frame arrives, and the node does not notice that the link is gone.
     Unnoticed,
+    /// The frame is lost, and the node does not notice that the link is gone.
+    LostUnnoticed,
     /// The frame is lost, and another node becomes the leader.
     NewTerm,
     /// The frame is lost, and the next leader has no earlier notes and messages.
@@ -59,6 +61,8 @@ pub(super) enum Moment {
     NextInput,
     /// At the next frame with bytes for the client.
     NextReply,
+    /// At the next frame that closes a client.
+    NextClose,
 }
 
 pub(super) struct Cluster {
@@ -66,6 +70,11 @@ pub(super) struct Cluster {
     replicas: Vec<Replica<Store>>,
     /// The faults that have not happened yet, the next one first.
     pub(super) faults: Mutex<Vec<(Moment, Fault)>>,
+    /// What an operator sends during the next fault.
+    pub(super) meanwhile: Mutex<&'static str>,
+    /// The reasons for closed clients that have reached the proxy.
+    pub(super) close_reasons: Mutex<Vec<String>>,
+    network: MemoryNetwork,
     /// The wires of clients' links.
     wires: Mutex<JoinSet<()>>,
     _dir: TempDir,
@@ -104,8 +113,9 @@ impl World {
             nodes.push(node);
         }
 
+        let (faults, meanwhile, close_reasons, wires) = Default::default();
         let cluster =
-            Arc::new(Cluster { nodes, replicas, faults: Mutex::default(), wires: Mutex::default(), _dir: dir });
+            Arc::new(Cluster { nodes, replicas, faults, meanwhile, close_reasons, network, wires, _dir: dir });
         let addresses = MEMBERS.map(|(_, address)| address.to_owned()).into();
         let options =
             Options { addresses, pause_max: PATIENCE, buffer_bytes_max: usize::MAX, clients_count_max: usize::MAX };
@@ -185,16 +195,31 @@ impl Cluster {
         until(|| self.replicas.iter().all(|one| one.summary().term > term && one.summary().leader.is_some())).await;
     }
 
+    /// Cuts a node off from the others.
+    pub(super) fn isolate(&self, node: &Node) {
+        for (_, other) in MEMBERS {
+            self.network.cut(&node.about.peer_address, other);
+        }
+    }
+
     /// The fault at the next frame, if one is due.
-    fn fault_at(&self, is_input: bool, is_reply: bool) -> Option<Fault> {
+    fn fault_at(&self, is_input: bool, is_reply: bool, is_close: bool) -> Option<Fault> {
         let faults = &mut *self.faults.lock();
         match faults.first_mut()? {
             (Moment::After(count @ 1..), _) => *count -= 1,
             (Moment::NextInput, _) if !is_input => {}
             (Moment::NextReply, _) if !is_reply => {}
+            (Moment::NextClose, _) if !is_close => {}
             _ => return Some(faults.remove(0).1),
         }
         None
+    }
+
+    async fn act_meanwhile(&self) {
+        let requests = std::mem::take(&mut *self.meanwhile.lock());
+        if !requests.is_empty() {
+            Connection(connect(&self.nodes[0])).ask(requests).await;
+        }
     }
 
     /// Carries the frames of one link, until it ends or fails.
@@ -217,9 +242,15 @@ impl Cluster {
                 continue;
             };
 
-            let is_reply =
-                !is_up && ToProxy::decode(&frame, usize::MAX).unwrap().is_some_and(|(_, head)| head < frame.len());
-            let fault = self.fault_at(is_input, is_reply);
+            let head = if is_up { None } else { ToProxy::decode(&frame, usize::MAX).unwrap() };
+            let is_reply = head.as_ref().is_some_and(|(_, head_bytes)| *head_bytes < frame.len());
+            let reason = if let Some((ToProxy::Close(reason), _)) = head { Some(reason.to_owned()) } else { None };
+            let fault = self.fault_at(is_input, is_reply, reason.is_some());
+            if fault.is_none() {
+                self.close_reasons.lock().extend(reason);
+            } else {
+                self.act_meanwhile().await;
+            }
             if matches!(fault, Some(Fault::FreshLeader | Fault::AllFresh)) {
                 self.forget(fault == Some(Fault::AllFresh)).await;
             }
@@ -228,6 +259,10 @@ impl Cluster {
             }
             if matches!(fault, Some(Fault::Lost | Fault::NewTerm | Fault::FreshLeader | Fault::AllFresh)) {
                 return;
+            }
+            if fault == Some(Fault::LostUnnoticed) {
+                drop(proxy);
+                return std::future::pending().await;
             }
             let _ = if is_up { node.write_all(&frame).await } else { proxy.write_all(&frame).await };
             if fault.is_some() {

@@ -1,0 +1,70 @@
+//! Permissions that change while a client moves, or that its leader cannot be sure of.
+
+use bytes::BytesMut;
+use kv_node_proxy::frame::{ClientHello, Hello, ToNode};
+use tokio::io::AsyncWriteExt;
+
+use super::state::{leader, until_attached};
+use super::world::{Connection, Fault, Moment, World, connect};
+
+const REFUSED_NOW: &str = "a request before an executed write is refused now";
+
+/// Loses the replies to these requests, and revokes a permission before their client resumes.
+/// Returns what the client gets.
+async fn resume_without_permission(world: &World, requests: &str, revocation: &'static str) -> String {
+    world.direct().ask("ACL SETUSER ada on nopass ~* +@all").await;
+    let mut client = world.proxied();
+    client.ask("AUTH ada any").await;
+
+    *world.cluster.meanwhile.lock() = revocation;
+    world.cluster.faults.lock().insert(0, (Moment::NextReply, Fault::NewTerm));
+    client.send(requests).await;
+    client.read_to(":1").await
+}
+
+#[tokio::test]
+async fn a_client_never_gets_an_error_for_a_transaction_that_has_run() {
+    let world = World::start().await;
+    let replies = resume_without_permission(&world, "MULTI; INCR n; EXEC", "ACL SETUSER ada -incr").await;
+    assert_eq!(replies.trim_start_matches("+OK "), "(closed)");
+    assert_eq!(world.direct().ask("GET n").await, "$1 1");
+    assert_eq!(*world.cluster.close_reasons.lock(), [REFUSED_NOW]);
+    world.stop().await;
+}
+
+#[tokio::test]
+async fn a_request_before_an_executed_write_is_not_denied_by_newer_rules() {
+    let world = World::start().await;
+    assert_eq!(resume_without_permission(&world, "ECHO a; INCR n", "ACL SETUSER ada -@all").await, "(closed)");
+    assert_eq!(world.direct().ask("GET n").await, "$1 1");
+    world.stop().await;
+}
+
+#[tokio::test]
+async fn the_proxy_learns_why_a_client_is_closed_although_the_first_such_frame_is_lost() {
+    let world = World::start().await;
+    *world.cluster.faults.lock() = vec![(Moment::NextClose, Fault::LostUnnoticed)];
+    assert_eq!(resume_without_permission(&world, "ECHO a; INCR n", "ACL SETUSER ada -@all").await, "(closed)");
+    assert!(world.cluster.faults.lock().is_empty(), "a frame was lost");
+    assert_eq!(*world.cluster.close_reasons.lock(), [REFUSED_NOW]);
+    world.stop().await;
+}
+
+/// The majority may have made that user meanwhile.
+#[tokio::test]
+async fn a_leader_that_is_cut_off_moves_a_client_instead_of_refusing_its_login() {
+    let world = World::start().await;
+    let node = leader(&world).expect("it is ready");
+    let mut link = connect(node);
+    let hello = ClientHello { id: 7, attempt: 1, is_remote: false, resumes: false, keeps_messages: false };
+    link.write_all(&Hello::Client(hello).to_request()).await.expect("the node reads");
+    until_attached(&world, |_| true).await;
+
+    world.cluster.isolate(node);
+    let mut input = BytesMut::new();
+    ToNode::Input { acknowledged: 1, bytes: b"AUTH ada secret\r\n" }.encode(&mut input);
+    link.write_all(&input).await.expect("the node reads");
+    let output = Connection(link).read_to("disabled.").await;
+    assert!(output.ends_with("(closed)"), "{output}");
+    world.stop().await;
+}

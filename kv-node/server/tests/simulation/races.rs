@@ -1,0 +1,112 @@
+//! Races that few seeds meet. Each test tries every offset of its events, so that it meets its race
+//! also after a change of the server.
+
+use std::time::Duration;
+
+use kv_repl::testing::sim::Fault;
+use tokio::time::sleep;
+
+use crate::resp::{Socket, Value, words};
+use crate::scene::{Disturbance, Route};
+use crate::steady::{NEAR, Routes, play};
+use crate::system::now;
+
+const SET_BY_SCRIPT: &str = "EVAL return(redis.call('SET',KEYS[1],'value')) 1";
+
+fn ms(count: u64) -> Duration {
+    Duration::from_millis(count)
+}
+
+async fn succeed(socket: &mut Socket, request: &str) {
+    let reply = socket.ask(request).await.expect("the connection stays");
+    assert!(!matches!(reply, Value::Error(_)), "{request}: {reply:?}");
+}
+
+/// For each of the next replies, `-` if it is an error and otherwise `+`.
+async fn signs(socket: &mut Socket, count: usize) -> String {
+    let mut signs = String::new();
+    for _ in 0..count {
+        let reply = socket.next().await.expect("the connection stays");
+        signs.push(if matches!(reply, Value::Error(_)) { '-' } else { '+' });
+    }
+    signs
+}
+
+#[test]
+fn a_permission_that_is_revoked_and_granted_again_refuses_only_consecutive_requests() {
+    play(NEAR, |scene, Routes { leader, follower }| async move {
+        let mut operator = scene.connect(leader, "operator");
+        succeed(&mut operator, "ACL SETUSER ada on nopass ~* +@all").await;
+        let mut client = scene.connect(follower, "client");
+        succeed(&mut client, "AUTH ada any").await;
+        // It is too large to travel with the script.
+        let write = format!("SET key {}", "x".repeat(70_000));
+        let mut seen = Vec::new();
+
+        for (sent_ms, granted_ms) in (0..4).flat_map(|sent_ms| (0..6).map(move |granted_ms| (sent_ms, granted_ms))) {
+            succeed(&mut client, "SET key first").await;
+            operator.send_whole(&[words("ACL SETUSER ada resetkeys")]);
+            sleep(ms(sent_ms)).await;
+            client.send_whole(&[words(&write), words(&format!("{SET_BY_SCRIPT} key")), words(&write)]);
+            sleep(ms(granted_ms)).await;
+            operator.send_whole(&[words("ACL SETUSER ada ~*")]);
+
+            assert_eq!(signs(&mut operator, 2).await, "++");
+            seen.push(signs(&mut client, 3).await);
+        }
+        assert!(!seen.contains(&"-+-".to_owned()), "{seen:?}");
+        assert!(seen.contains(&"-++".to_owned()), "no pipeline has met both changes: {seen:?}");
+    });
+}
+
+#[test]
+fn no_job_keeps_its_refusal_from_a_dropped_round_after_the_memory_limit_was_raised() {
+    play(NEAR, |scene, Routes { leader, .. }| async move {
+        let [mut operator, mut other, mut client] =
+            ["operator", "other", "client"].map(|name| scene.connect(leader, name));
+        succeed(&mut client, "PING").await;
+        let mut seen = Vec::new();
+
+        // The round must run after its lock has expired, and before the new limit is applied.
+        for stall_ms in 15..30 {
+            succeed(&mut operator, "MSET removed 1 other 1").await;
+            succeed(&mut operator, "CONFIG SET maxmemory 1").await;
+            sleep(ms(20)).await;
+            let writes = [1, 2].map(|number| format!("{SET_BY_SCRIPT} new:{stall_ms}:{number}"));
+            let removal = "EVAL return(redis.call('DEL',KEYS[1])) 1 removed";
+
+            other.send_whole(&[words("DEL other")]);
+            client.send_whole(&[&writes[0], "MULTI", &writes[1], "EXEC", removal].map(words));
+            sleep(ms(1)).await;
+            scene.stall_executors(ms(stall_ms));
+            sleep(ms(2)).await;
+            succeed(&mut operator, "CONFIG SET maxmemory 0").await;
+
+            assert_eq!(signs(&mut other, 1).await, "+");
+            seen.push(signs(&mut client, 5).await);
+        }
+        assert!(!seen.contains(&"+++-+".to_owned()), "{seen:?}");
+        assert!(seen.contains(&"-++-+".to_owned()) && seen.contains(&"+++++".to_owned()), "{seen:?}");
+    });
+}
+
+#[test]
+fn a_client_of_the_proxy_does_not_notice_that_only_the_leader_has_a_full_disk() {
+    play(NEAR, |scene, _| async move {
+        let mut filler = scene.connect(Route::Proxy, "filler");
+        let mut client = scene.connect(Route::Proxy, "client");
+        let mut longest_wait = Duration::ZERO;
+
+        // The fault lasts for a random time, and shows when the log needs its next segment.
+        while longest_wait < Duration::from_secs(1) {
+            scene.plan(Duration::ZERO, Disturbance::AtLeader(Fault::FullDisk));
+            filler.send_whole(&[words(&format!("SET large {}", "x".repeat(70_000)))]);
+            sleep(ms(50)).await;
+
+            let sent_at = now();
+            succeed(&mut client, "INCR count").await;
+            longest_wait = longest_wait.max(now() - sent_at);
+            assert_eq!(signs(&mut filler, 1).await, "+");
+        }
+    });
+}
