@@ -9,6 +9,8 @@ pub use crate::keyspace::results::Prepared;
 pub use crate::op::apply::sequence::Parts;
 pub use crate::op::builder::trial::Trial;
 pub use crate::op::effects::{Effect, NewExpiry};
+pub use crate::op::format::{UNDER_RULES_BYTES_MAX, write_under};
+pub use crate::op::peek::kind_of_op;
 pub use crate::storage::tree::{ChangedKey, Excerpt};
 pub use crate::types::stream::STREAM_NAME_BYTES_MAX;
 

@@ -18,6 +18,7 @@
 //! | `value` | the list of the types: each function hands a value or piece to its type |
 //! | `ops` | whole mutations as ops |
 //! | `digest`, `first_digest` | digests that two stores with other secrets and clocks can compare |
+//! | `whole_outcome` | an outcome with the collections that it shares |
 //! | `written`, `strings` | many edits of a key, summed up as its final value |
 
 mod digest;
@@ -27,6 +28,7 @@ mod strings;
 #[cfg(test)]
 mod tests;
 mod value;
+pub mod whole_outcome;
 mod written;
 
 pub use self::digest::{Shift, Terms, digest};

@@ -11,8 +11,8 @@ use crate::base::kind::Kind;
 use crate::types::json::{Binary, JsonChange, JsonPiece, PathRef};
 use crate::types::piece::{ELEMENTS_BYTES_MAX, ELEMENTS_COUNT_MAX};
 use crate::{
-    Deduplication, Edit, End, ExpirySource, GroupEdit, IdShift, IdempotencyKey, ListEdit, NewId, Op, Outcome,
-    References, Score, Store, StreamEdit, StreamId, StreamOp, StreamRef,
+    Deduplication, Edit, End, ExpirySource, Failure, GroupEdit, IdShift, IdempotencyKey, ListEdit, NewId, Op, Outcome,
+    References, Score, Store, StoredValueRef, StreamEdit, StreamId, StreamOp, StreamRef,
 };
 
 const KEY: &[u8] = b"key";
@@ -50,8 +50,12 @@ fn store_with(pieces: &[Piece]) -> Store {
 }
 
 fn pieces_of(store: &Store) -> Vec<Piece> {
+    pieces_of_value(store.get(KEY).unwrap())
+}
+
+fn pieces_of_value(stored: StoredValueRef<'_>) -> Vec<Piece> {
     let mut pieces = Vec::new();
-    let Ok(()) = describe::<Infallible>(store.get(KEY).unwrap(), Extent::Whole, &mut |piece| {
+    let Ok(()) = describe::<Infallible>(stored, Extent::Whole, &mut |piece| {
         pieces.push(piece);
         Ok(())
     });
@@ -181,6 +185,28 @@ fn a_value_is_described_by_the_pieces_that_have_built_it() {
         let store = store_with(&pieces);
         assert_eq!(store.get(KEY).unwrap().kind(), kind);
         assert_eq!(pieces_of(&store), pieces);
+    }
+}
+
+#[test]
+fn a_whole_outcome_keeps_the_elements_of_its_collections_and_counts_them() {
+    for (kind, count) in Kind::ALL.into_iter().flat_map(|kind| [(kind, 3), (kind, 2 * ELEMENTS_COUNT_MAX + 1)]) {
+        let mut store = store_with(&sample(kind, count));
+        let then = vec![Op::Get { key: KEY }, Op::GetElements { key: b"absent" }, Op::GetElements { key: KEY }];
+        let read = Op::Transaction { conditions: Vec::new(), then, otherwise: Vec::new(), failure: Failure::Undo };
+        let outcome = run(&mut store, NOW_MS, &read);
+        assert!(whole_outcome::size_bytes(&outcome) > store.get(KEY).unwrap().size_bytes(), "{kind:?}");
+
+        let mut bytes = Vec::new();
+        whole_outcome::encode(&outcome, &mut bytes);
+        let bytes = Bytes::from(bytes);
+        assert_eq!(whole_outcome::decode(&bytes.slice(..bytes.len() - 1)), None, "{kind:?}");
+        let decoded = whole_outcome::decode(&bytes).unwrap();
+        assert_eq!(decoded, outcome, "{kind:?}");
+
+        let Outcome::Transaction { outcomes, .. } = decoded else { unreachable!() };
+        let Outcome::Value(Some(stored)) = &outcomes[2] else { unreachable!() };
+        assert_eq!(pieces_of_value(stored.as_ref()), pieces_of(&store), "{kind:?}");
     }
 }
 

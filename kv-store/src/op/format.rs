@@ -113,6 +113,16 @@ pub(super) const TAG_REBUILD: u8 = 34;
 pub(super) const EXPIRY_BITS: u8 = 0b11 << 3;
 pub(super) const EXPIRY_IN: u8 = 3 << 3;
 
+/// Most bytes that [`write_under`] adds to an op.
+pub const UNDER_RULES_BYTES_MAX: usize = 11;
+
+/// Appends what [`Op::encode_under`] returns.
+pub fn write_under(rules: Index, encoded: &[u8], out: &mut Vec<u8>) {
+    out.extend([FORMAT_VERSION, TAG_UNDER_RULES]);
+    out.varint(rules.get());
+    out.extend_from_slice(encoded.get(1..).unwrap_or_default());
+}
+
 impl Op<'_> {
     /// Encodes the op as the bytes that replicas apply.
     ///
@@ -136,10 +146,8 @@ impl Op<'_> {
     /// Encodes an [`Op::UnderRules`] of the bytes that [`Op::encode`] returned for another op. The
     /// result may be a little longer than [`OP_BYTES_MAX`]: then replicas refuse it as invalid.
     pub fn encode_under(rules: Index, encoded: &[u8]) -> Vec<u8> {
-        let mut out = Vec::with_capacity(encoded.len() + 11);
-        out.extend([FORMAT_VERSION, TAG_UNDER_RULES]);
-        out.varint(rules.get());
-        out.extend_from_slice(encoded.get(1..).unwrap_or_default());
+        let mut out = Vec::with_capacity(encoded.len() + UNDER_RULES_BYTES_MAX);
+        write_under(rules, encoded, &mut out);
         out
     }
 

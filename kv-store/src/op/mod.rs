@@ -16,7 +16,7 @@ pub(crate) mod format;
 pub(crate) mod level;
 pub(crate) mod limits;
 mod name;
-mod peek;
+pub(crate) mod peek;
 pub(crate) mod prefetch;
 pub(crate) mod prepare;
 mod strict;

@@ -87,6 +87,11 @@ impl Op<'_> {
     }
 }
 
+/// A number for the kind of an encoded op, in any space. All ops on collections have the same one.
+pub fn kind_of_op(encoded: &[u8]) -> u8 {
+    unwrapped(encoded).map_or(u8::MAX, |(_, tag, _)| tag)
+}
+
 /// The space, the tag and the fields of the op within `UnderRules` and `InSpace`.
 fn unwrapped(encoded: &[u8]) -> Option<(Space, u8, Reader<'_>)> {
     let mut reader = Reader::new(encoded.get(1..)?);
