@@ -5,9 +5,12 @@ pub use crate::driver::error::EntriesError;
 pub use crate::driver::handle::intake::intake_of;
 pub use crate::driver::handle::log_end::LogEnd;
 pub use crate::driver::handle::log_lock::LogLock;
+pub use crate::driver::handle::owned::{OwnedCommand, has_owned_commands, notes_of, write_owned};
 pub use crate::driver::intake::{Announcement, Intake};
+pub use crate::driver::kept_notes::Note;
 pub use crate::driver::lock::{AppendId, Derived, DerivedCommand, LockError};
 pub use crate::driver::receipts::{Receipt, ReceiptId, Receipts};
+pub use crate::driver::state::ownership::{Label, Ownership};
 pub use crate::driver::state::replay::{Replay, ReplayError};
 #[cfg(feature = "store")]
 pub use crate::store::messages::bytes_of as kept_bytes_of;

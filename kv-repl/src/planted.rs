@@ -148,12 +148,16 @@ pub enum Mistake {
     ReadBeforeGrantIsCommitted,
     /// A receipt counts although its command has failed.
     ReceiptOfFailedCommand,
+    /// An owned command is executed in an entry of a later term than it names.
+    OwnedInLaterTerm,
+    /// Notes that were dropped at their limit count as if there had been none.
+    DroppedNotesPassForNone,
 }
 
 impl Mistake {
     /// All mistakes.
     #[cfg(feature = "planted")]
-    pub const ALL: [Mistake; 65] = [
+    pub const ALL: [Mistake; 67] = [
         Mistake::VoteClearedOnStepDown,
         Mistake::FeedWithoutGap,
         Mistake::VoteBeforeSync,
@@ -219,6 +223,8 @@ impl Mistake {
         Mistake::ReadIndexWithoutGrants,
         Mistake::ReadBeforeGrantIsCommitted,
         Mistake::ReceiptOfFailedCommand,
+        Mistake::OwnedInLaterTerm,
+        Mistake::DroppedNotesPassForNone,
     ];
 }
 

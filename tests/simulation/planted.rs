@@ -146,6 +146,7 @@ fn mix_for_replication(mistake: Mistake) -> Option<&'static str> {
         Mistake::ReplacedStateMixesIndexes => return None,
         // kv-repl/src/driver/receipts.rs.
         Mistake::ReceiptAlone | Mistake::ReceiptOfFailedCommand => return None,
+        Mistake::OwnedInLaterTerm | Mistake::DroppedNotesPassForNone => return None,
         // kv-repl/src/raft/tests/quiet.rs.
         Mistake::LeaseRunsWhileQuiet | Mistake::SilenceIgnoredWhileQuiet => return None,
         // kv-repl/src/raft/tests/follower_reads.rs.

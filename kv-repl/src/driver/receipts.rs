@@ -22,7 +22,8 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TryRecvError;
 
-use crate::driver::kept_notes::KeptNotes;
+use crate::driver::kept_notes::{Executed, KeptNotes};
+use crate::driver::state::ownership::Ownership;
 use crate::planted::{Mistake, rule};
 use crate::types::{Entry, Index, NodeId, Term, kind};
 
@@ -146,7 +147,6 @@ struct Requests {
     /// The term of the last applied entry.
     term: Term,
     requests: BTreeMap<u64, (ReceiptId, mpsc::UnboundedSender<Receipt>)>,
-    kept: KeptNotes,
 }
 
 impl Expected {
@@ -163,26 +163,9 @@ impl Expected {
         Some(Receipts { id, leader, arriving, expected: Arc::clone(self) })
     }
 
-    /// All requests get [`Receipt::Unknown`], and no note is kept.
+    /// All requests get [`Receipt::Unknown`].
     pub(crate) fn forget(&self) {
-        let mut all = self.0.lock();
-        all.requests.clear();
-        all.kept.clear();
-    }
-
-    pub(crate) fn limit_notes(&self, bytes_max: usize) {
-        self.0.lock().kept.set_limit(bytes_max);
-    }
-
-    /// See [`KeptNotes::forget_until`].
-    #[cfg(all(feature = "testing", feature = "store"))]
-    pub(crate) fn forget_notes_until(&self, last: Index) {
-        self.0.lock().kept.forget_until(last);
-    }
-
-    /// See [`KeptNotes::after`].
-    pub(crate) fn kept_notes(&self, owner: u64, last: Index) -> Option<Vec<Bytes>> {
-        self.0.lock().kept.after(owner, last, Instant::now())
+        self.0.lock().requests.clear();
     }
 }
 
@@ -195,9 +178,10 @@ pub(crate) enum Execution {
     Failed,
 }
 
-/// Finds the receipts for this process, and those to keep, among the entries that it applies.
-pub(crate) struct ReceiptReader {
+/// Finds the receipts for this process, and the notes to keep, among the entries that it applies.
+pub(crate) struct ReceiptReader<O> {
     expected: Arc<Expected>,
+    kept: Arc<Mutex<KeptNotes<O>>>,
     me: NodeId,
     /// The term of the last entry.
     term: Term,
@@ -206,23 +190,27 @@ pub(crate) struct ReceiptReader {
     open: Option<(ReceiptId, Bytes)>,
     /// Receipts whose commands were executed, and that have not been delivered. That of a failed
     /// command has no note.
-    executed: Vec<(ReceiptId, Index, Option<Bytes>)>,
+    executed: Vec<(ReceiptId, Option<Bytes>)>,
+    /// The commands for owners that have not been delivered.
+    of_owners: Vec<Executed<O>>,
     /// Whether it has seen an entry since its start, or since it has skipped some.
     has_begun: bool,
     /// It has seen the receipts of all commands after this entry. `None` once that is delivered.
     complete_after: Option<Index>,
 }
 
-impl ReceiptReader {
-    pub(crate) fn new(expected: Arc<Expected>, me: NodeId, nonce: u64) -> ReceiptReader {
+impl<O> ReceiptReader<O> {
+    pub(crate) fn new(expected: Arc<Expected>, kept: Arc<Mutex<KeptNotes<O>>>, me: NodeId, nonce: u64) -> Self {
         expected.0.lock().nonce = nonce;
         ReceiptReader {
             expected,
+            kept,
             me,
             term: Term::ZERO,
             has_term_changed: false,
             open: None,
             executed: Vec::new(),
+            of_owners: Vec::new(),
             has_begun: false,
             complete_after: None,
         }
@@ -243,7 +231,13 @@ impl ReceiptReader {
         {
             // The note was written before the command ran, and assumes its success.
             let is_true = rule(Mistake::ReceiptOfFailedCommand, execution != Execution::Failed);
-            self.executed.push((id, entry.index(), is_true.then_some(note)));
+            let note = is_true.then_some(note);
+            match id.owner() {
+                Some(owner) => {
+                    self.of_owners.push(Executed::with_receipt((owner, id.number), entry.index(), note.as_deref()));
+                }
+                None => self.executed.push((id, note)),
+            }
         }
         self.has_term_changed |= entry.term() != self.term;
         self.term = entry.term();
@@ -255,24 +249,31 @@ impl ReceiptReader {
         }
     }
 
+    /// The last entry had an owned command with this outcome, which keeps so many bytes alive.
+    pub(crate) fn keep_outcome(&mut self, index: Index, ownership: Ownership, outcome: Option<(O, u64)>) {
+        self.of_owners.push(Executed::owned(ownership, index, outcome));
+    }
+
     /// Tells the requests what the entries since the last call have shown. Call it before the
     /// entries count as applied, so that a barrier also waits for their receipts.
     pub(crate) fn deliver(&mut self) {
-        if self.executed.is_empty() && !self.has_term_changed && self.complete_after.is_none() {
+        if !self.of_owners.is_empty() || self.complete_after.is_some() {
+            let mut kept = self.kept.lock();
+            if let Some(last) = self.complete_after.take() {
+                kept.begin_after(last);
+            }
+            let now = Instant::now();
+            for command in self.of_owners.drain(..) {
+                kept.add(command, now);
+            }
+        }
+        if self.executed.is_empty() && !self.has_term_changed {
             return;
         }
-        let mut all = self.expected.0.lock();
-        if let Some(last) = self.complete_after.take() {
-            all.kept.begin_after(last);
-        }
 
-        let mut now = None;
+        let mut all = self.expected.0.lock();
         // A receiver may be about to be dropped; ignore the errors.
-        for (id, index, note) in self.executed.drain(..) {
-            if let Some(owner) = id.owner() {
-                all.kept.add((owner, id.number), index, note.as_deref(), *now.get_or_insert_with(Instant::now));
-                continue;
-            }
+        for (id, note) in self.executed.drain(..) {
             let Some((_, request)) = all.requests.get(&id.number).filter(|(expected, _)| *expected == id) else {
                 continue;
             };
@@ -293,9 +294,11 @@ impl ReceiptReader {
     pub(crate) fn skip(&mut self) {
         self.open = None;
         self.executed.clear();
+        self.of_owners.clear();
         self.has_begun = false;
         self.complete_after = None;
         self.expected.forget();
+        self.kept.lock().clear();
     }
 }
 
@@ -304,6 +307,7 @@ mod tests {
     use bytes::BytesMut;
 
     use super::*;
+    use crate::driver::kept_notes::Note;
     use crate::planted::assert_found;
     use crate::types::{EntryId, Kind};
 
@@ -313,7 +317,7 @@ mod tests {
     /// become of its command.
     fn learned(nonce: u64, entries: &[(u64, Kind, Execution)]) -> Vec<Receipt> {
         let expected = Arc::new(Expected::default());
-        let mut reader = ReceiptReader::new(expected.clone(), ME, 7);
+        let mut reader = ReceiptReader::<()>::new(expected.clone(), Arc::default(), ME, 7);
         let mut receipts = expected.add(ME, NodeId::new(1), Term::new(3)).expect("the term has not ended");
         let payload = [&ReceiptId { nonce, ..receipts.id() }.to_bytes()[..], b"note"].concat();
         for (index, (term, kind, execution)) in (1..).zip(entries) {
@@ -348,9 +352,10 @@ mod tests {
     }
 
     /// The notes that are kept for a request from outside, after a first entry and these.
-    fn kept(entries: &[(u64, Kind, Execution)]) -> Option<Vec<Bytes>> {
-        let expected = Arc::new(Expected::default());
-        let mut reader = ReceiptReader::new(expected.clone(), ME, 7);
+    fn kept(entries: &[(u64, Kind, Execution)]) -> Option<Vec<Note<()>>> {
+        let kept = Arc::default();
+        let mut reader = ReceiptReader::new(Arc::default(), Arc::clone(&kept), ME, 7);
+        let notes_after = |last| kept.lock().after(9, Index::new(last), Instant::now(), |()| Some(()));
         let payload = [&ReceiptId::of_owner(Term::new(3), 9, 0).to_bytes()[..], b"note"].concat();
         for (index, (term, kind, execution)) in
             (1..).zip([&[(3, kind::COMMAND, Execution::Succeeded)], entries].concat())
@@ -359,11 +364,11 @@ mod tests {
             reader.see(&Entry::encode(&mut BytesMut::new(), id, 0, kind, &payload), execution);
         }
         reader.deliver();
-        assert_eq!(expected.kept_notes(9, Index::ZERO), None, "the first entry may have had a receipt");
+        assert_eq!(notes_after(0), None, "the first entry may have had a receipt");
 
-        let notes = expected.kept_notes(9, Index::new(1));
+        let notes = notes_after(1);
         reader.skip();
-        assert_eq!(expected.kept_notes(9, Index::new(99)), None);
+        assert_eq!(notes_after(99), None);
         notes
     }
 
@@ -372,7 +377,10 @@ mod tests {
         let receipt = (3, kind::RECEIPT, Execution::None);
         assert_found(Mistake::ReceiptAlone, "note", || {
             assert_eq!(kept(&[receipt, (4, kind::NOOP, Execution::None)]), Some(Vec::new()));
-            assert_eq!(kept(&[receipt, (3, kind::COMMAND, Execution::Succeeded)]), Some(vec!["note".into()]));
+            assert_eq!(
+                kept(&[receipt, (3, kind::COMMAND, Execution::Succeeded)]),
+                Some(vec![Note::Receipt("note".into())])
+            );
         });
         assert_found(Mistake::ReceiptOfFailedCommand, "note", || {
             assert_eq!(kept(&[receipt, (3, kind::COMMAND, Execution::Failed)]), None);
@@ -382,7 +390,7 @@ mod tests {
     #[test]
     fn a_request_that_may_have_missed_entries_learns_nothing() {
         let expected = Arc::new(Expected::default());
-        let mut reader = ReceiptReader::new(expected.clone(), ME, 7);
+        let mut reader = ReceiptReader::<()>::new(expected.clone(), Arc::default(), ME, 7);
         let mut receipts = expected.add(ME, NodeId::new(1), Term::new(3)).expect("the term has not ended");
         reader.skip();
         let later = EntryId::new(Term::new(4), Index::new(9));

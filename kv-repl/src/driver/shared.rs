@@ -26,6 +26,7 @@ use self::time::SharedTime;
 use crate::driver::changes::Changes;
 use crate::driver::halt::Halting;
 use crate::driver::intake::Intake;
+use crate::driver::kept_notes::KeptNotes;
 use crate::driver::lease::ShownLease;
 use crate::driver::observer::Observation;
 use crate::driver::obstacle::Obstacle;
@@ -71,6 +72,7 @@ pub(crate) struct Shared<S: StateMachine> {
     waiting_reads: Mutex<Vec<WaitingRead>>,
     pending: Mutex<PendingWrites<S::Outcome>>,
     pub(crate) receipts: Arc<Expected>,
+    pub(crate) notes: Arc<Mutex<KeptNotes<S::Outcome>>>,
     pub(crate) intake: Arc<Intake>,
     /// Whether the event loop waits for answers to have room for more commands.
     is_awaited: AtomicBool,
@@ -265,6 +267,7 @@ impl<S: StateMachine> Shared<S> {
             waiting_reads: Mutex::new(Vec::new()),
             pending: Mutex::new(PendingWrites::new()),
             receipts: Arc::default(),
+            notes: Arc::default(),
             intake: Arc::default(),
             overwrites: Mutex::default(),
             is_awaited: AtomicBool::new(false),
@@ -508,6 +511,7 @@ impl<S: StateMachine> Shared<S> {
         self.pending.lock().clear();
         self.waiting_reads.lock().clear();
         self.receipts.forget();
+        self.notes.lock().clear();
         self.changes.close();
     }
 

@@ -124,6 +124,12 @@ pub trait StateMachine: Sized + Send + Sync + 'static {
         0
     }
 
+    /// A copy of an outcome, and the most memory that it can keep alive. Only kv-node's proxy needs
+    /// it, to give a client its reply after a failover. By default, outcomes cannot be copied.
+    fn copy_outcome(_outcome: &Self::Outcome) -> Option<(Self::Outcome, u64)> {
+        None
+    }
+
     /// Whether a command with this outcome was refused. Then its receipt does not count.
     #[doc(hidden)]
     fn is_failure(_outcome: &Self::Outcome) -> bool {

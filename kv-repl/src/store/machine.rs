@@ -4,6 +4,7 @@ use std::io;
 
 use bytes::Bytes;
 use kv_store::checkpoint::{self, CheckpointError, FORMAT_VERSION};
+use kv_store::description::whole_outcome;
 use kv_store::{CheckpointMeta, Corruption, Op, Outcome, ReadView, Space, Store};
 
 use crate::driver::audit::{Audit, AuditedSlice, StateCorruption};
@@ -43,6 +44,10 @@ impl StateMachine for Store {
 
     fn outcome_bytes(outcome: &Outcome) -> u64 {
         outcome.encoded_bytes() as u64
+    }
+
+    fn copy_outcome(outcome: &Outcome) -> Option<(Outcome, u64)> {
+        Some((outcome.clone(), whole_outcome::size_bytes(outcome)))
     }
 
     fn is_failure(outcome: &Outcome) -> bool {

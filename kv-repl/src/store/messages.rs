@@ -75,7 +75,7 @@ impl ReplicatedStore {
     #[doc(hidden)]
     pub fn forget_messages_and_notes(&self) {
         let last = self.with_history(|history| history.forget_messages());
-        self.replica.inner.shared.receipts.forget_notes_until(last);
+        self.replica.inner.shared.notes.lock().forget_until(last);
     }
 
     /// The wanted messages of the entries after `last`, and the last entry that this node has

@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 
 use super::ReplicatedStore;
 use super::history::History;
-use crate::driver::state::replicated::{COMMAND_HEADER_BYTES, Effect};
+use crate::driver::state::replicated::{Effect, command_in};
 use crate::types::{Entry, Index};
 
 /// The entries that a node applies, for a program that keeps a copy of the data in another system.
@@ -140,7 +140,7 @@ impl Applied {
             && may_have_effect(outcome)
         {
             // A copy, so that no log segment stays in memory.
-            applied.command = Bytes::copy_from_slice(&entry.payload()[COMMAND_HEADER_BYTES..]);
+            applied.command = Bytes::copy_from_slice(command_in(entry).expect("it has an outcome"));
             applied.parts = parts.cloned();
             if let Outcome::Transaction { held, outcomes } = outcome {
                 (applied.held, applied.effective) = (*held, outcomes.iter().map(may_have_effect).collect());

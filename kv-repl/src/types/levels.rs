@@ -17,11 +17,12 @@
 //! | 5 | 0.1.2 | clocks are measured by round trips, and a TTL is never cut short; receipts; fast failover; quiet groups |
 //! | 6 | 0.1.3 | short leases |
 //! | 7 | 0.1.5 | followers commit by grants |
+//! | 8 | 0.1.6 | owned commands |
 
 use std::fmt;
 
 /// The highest level of replication that this release knows. The lowest is 1.
-pub(crate) const LEVEL_MAX: u16 = 7;
+pub(crate) const LEVEL_MAX: u16 = 8;
 
 /// Since this level the cluster remembers the last epoch of each disk.
 pub(crate) const EPOCHS_SINCE: u16 = 2;
@@ -57,6 +58,9 @@ pub(crate) const SHORT_LEASES_SINCE: u16 = 6;
 
 /// Since this level a leader lets a follower commit the entries that its clients wait for.
 pub(crate) const GRANTS_SINCE: u16 = 7;
+
+/// Since this level a command can have an owner, for which every node keeps its outcome.
+pub(crate) const OWNED_SINCE: u16 = 8;
 
 /// The feature levels of a cluster: the highest that every member knows. They only rise.
 ///

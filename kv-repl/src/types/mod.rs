@@ -204,6 +204,14 @@ pub mod kind {
     /// Tells a node that the next entry is the command for its request: the id of that
     /// request, and then a note. It changes no state.
     pub const RECEIPT: Kind = Kind(11);
+    /// A command of a client outside the cluster. It counts only in the term that it names, and
+    /// every node keeps its outcome for a while.
+    pub const OWNED: Kind = Kind(12);
+
+    /// Whether an entry of this kind has a command for the state machine.
+    pub(crate) fn is_command(kind: Kind) -> bool {
+        matches!(kind, COMMAND | OWNED)
+    }
 
     /// Whether only the core or the founder of a cluster makes entries of this kind.
     pub fn is_reserved(kind: Kind) -> bool {
@@ -213,6 +221,6 @@ pub mod kind {
     /// Whether a follower may ask the leader to append an entry of this kind. Only leaders and
     /// founders make the others.
     pub fn is_forwarded(kind: Kind) -> bool {
-        matches!(kind, COMMAND | SESSION | MARK | SKIP | EPOCH)
+        matches!(kind, COMMAND | SESSION | MARK | SKIP | EPOCH | OWNED)
     }
 }

@@ -52,7 +52,7 @@ const HELD_LEVEL: u16 = 7;
 const HELD_STORE_LEVEL: u16 = 7;
 
 const _: () = assert!(
-    Levels::REPLICATION_MAX == HELD_LEVEL && Store::LEVEL_MAX == HELD_STORE_LEVEL + 1,
+    Levels::REPLICATION_MAX == HELD_LEVEL + 1 && Store::LEVEL_MAX == HELD_STORE_LEVEL + 1,
     "with --hold-upgrade, a new cluster must stop at the previous release's levels, unless its data needs more"
 );
 

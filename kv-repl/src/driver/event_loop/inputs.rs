@@ -265,7 +265,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         } else if let Some(proposal) = forward.proposals.iter().find(|proposal| !kind::is_forwarded(proposal.kind)) {
             warn!(%from, kind = ?proposal.kind, "ignored a forwarded entry of a kind that clients cannot request");
         } else if self.shared.is_forming.load(Ordering::Acquire)
-            && forward.proposals.iter().any(|proposal| proposal.kind == kind::COMMAND)
+            && forward.proposals.iter().any(|proposal| kind::is_command(proposal.kind))
         {
             // A peer that began with an empty directory does not know that.
             debug!(%from, "ignored forwarded commands: the restored cluster is still bootstrapping");

@@ -120,7 +120,7 @@ pub(super) fn rewrite<L: Log>(log: &mut L, fatal: EntryId) -> Result<(), LogErro
 /// The number of entries from the first one, which is fatal, whose commands are dropped.
 fn dropped_count(entries: &[Entry]) -> usize {
     let session_of = |entry: &Entry| header_of(entry).map(|header| header[..8].to_vec());
-    let Some(fatal) = entries.first().filter(|first| first.kind() == kind::COMMAND) else { return 0 };
+    let Some(fatal) = entries.first().filter(|first| kind::is_command(first.kind())) else { return 0 };
     let is_together = |one: &&Entry| {
         (one.term(), one.stamp_ms()) == (fatal.term(), fatal.stamp_ms())
             && (one.kind() == kind::RECEIPT || session_of(one) == session_of(fatal))
@@ -130,7 +130,7 @@ fn dropped_count(entries: &[Entry]) -> usize {
 
 /// The session and the sequence number of a command.
 fn header_of(entry: &Entry) -> Option<[u8; COMMAND_HEADER_BYTES]> {
-    entry.payload().first_chunk().copied().filter(|_| entry.kind() == kind::COMMAND)
+    entry.payload().first_chunk().copied().filter(|_| kind::is_command(entry.kind()))
 }
 
 fn read(log: &dyn StoredEntries, mut first: Index, last: Index) -> Result<Vec<Entry>, LogError> {

@@ -50,7 +50,7 @@ impl<'a> Watch<'a> {
         let standing = &mut *halting.standing.lock();
         if let Some((entries, deaths @ DEATHS_MAX..)) = &mut standing.progress.suspect
             && *entries == only(entry.index())
-            && entry.kind() == kind::COMMAND
+            && kind::is_command(entry.kind())
             && standing.halt.is_none()
         {
             // The next start gets one more try.

@@ -66,7 +66,7 @@ impl<S: StateMachine> Inner<S> {
     /// Call this on the runtime of the node's tasks.
     pub(crate) fn new(wiring: Wiring<S>, config: &ReplicaConfig) -> Inner<S> {
         let Wiring { me, cluster, shared, host, gate, submissions, reads, core, log } = wiring;
-        shared.receipts.limit_notes(config.notes_bytes_max);
+        shared.notes.lock().set_limit(config.notes_bytes_max);
         Inner {
             me,
             cluster,

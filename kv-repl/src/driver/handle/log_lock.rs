@@ -11,6 +11,8 @@ use tokio::time::timeout;
 
 use super::replica::Replica;
 use crate::driver::events::{CoreSender, NodeEvent};
+use crate::driver::handle::owned::notes_of;
+use crate::driver::kept_notes::Note;
 use crate::driver::lock::{AppendId, Derived, DerivedCommand, Grant, LockError, LockStep};
 use crate::driver::receipts::Receipts;
 use crate::driver::shared::{Answer, Shared};
@@ -132,7 +134,8 @@ impl<S: StateMachine> Replica<S> {
     /// may be left out. `None` if this node does not have all others, or if a command has failed.
     #[doc(hidden)]
     pub fn kept_notes(&self, owner: u64, last: Index) -> Option<Vec<Bytes>> {
-        self.inner.shared.receipts.kept_notes(owner, last)
+        let receipt = |note| if let Note::Receipt(note) = note { Some(note) } else { None };
+        notes_of(self, owner, last)?.into_iter().map(receipt).collect()
     }
 
     /// How long a write or call of this node waits: see

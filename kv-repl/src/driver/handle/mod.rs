@@ -14,6 +14,7 @@ pub(crate) mod log_lock;
 pub(crate) mod marks;
 mod membership;
 mod old_names;
+pub(crate) mod owned;
 pub(crate) mod replica;
 mod slow;
 pub(crate) mod topics;

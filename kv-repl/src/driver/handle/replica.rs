@@ -195,12 +195,22 @@ impl<S: StateMachine> Replica<S> {
         self.write_and_map(commands, |outcome, index| (outcome, index)).await
     }
 
-    async fn write_and_map<T>(
+    fn write_and_map<T>(
         &self,
         commands: impl IntoIterator<Item = S::Command>,
         map: impl Fn(S::Outcome, Index) -> T,
-    ) -> Vec<Result<T, WriteError>> {
+    ) -> impl Future<Output = Vec<Result<T, WriteError>>> {
         let (commands, too_large) = split_off_too_large(commands);
+        self.write_entries(commands, too_large, map)
+    }
+
+    /// Returns the answers to these commands, and to the refused ones at the positions `too_large`.
+    pub(super) async fn write_entries<T>(
+        &self,
+        commands: Vec<(Kind, Bytes)>,
+        too_large: Vec<usize>,
+        map: impl Fn(S::Outcome, Index) -> T,
+    ) -> Vec<Result<T, WriteError>> {
         let count = commands.len() + too_large.len();
         let result =
             if self.inner.shared.may_serve() { self.replicate(commands).await } else { Err(WriteError::Diverged) };

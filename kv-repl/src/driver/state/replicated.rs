@@ -12,13 +12,14 @@ use sha2::{Digest, Sha256};
 use super::bootstrap::BootstrapRecord;
 use super::epochs::{self, LastEpochs};
 use super::members::DesiredMembers;
+use super::ownership::Ownership;
 use super::sessions::{Admission, Sessions};
 use super::slew::Slew;
 use crate::driver::machines::{Home, Machines, Made};
 use crate::driver::traits::{BoxError, StateMachine};
 use crate::levels::{EPOCHS_SINCE, Levels, TIME_BOUNDS_SINCE};
 use crate::message::Proposal;
-use crate::planted::{self, Mistake};
+use crate::planted::{self, Mistake, rule};
 use crate::raft::Agreed;
 use crate::types::{Configuration, Entry, EntryId, Index, Kind, NodeId, Term, kind};
 
@@ -114,7 +115,7 @@ pub(crate) enum Effect<O> {
     Agreed(Agreed),
     /// The desired members, the configuration or the epoch of a disk have changed.
     Membership,
-    /// A command that its client gave up was skipped, and will never be executed.
+    /// A command was skipped, and will never be executed: its client gave it up, or its term is over.
     Skipped { session: u64, sequence: u64 },
     /// A command was not executed, because an earlier one is missing.
     Gap { session: u64 },
@@ -216,7 +217,7 @@ impl<S: StateMachine> Replicated<S> {
         self.applied = entry.id();
         self.stamp_ms = self.stamp_ms.max(entry.stamp_ms());
         let stamp_ms = planted::stamp_ms(self.stamp_ms);
-        if entry.kind() != kind::COMMAND {
+        if !kind::is_command(entry.kind()) {
             self.machine.advance_clock(stamp_ms);
         }
         let mut payload = entry.payload();
@@ -225,6 +226,7 @@ impl<S: StateMachine> Replicated<S> {
                 let outcome = state.machine.apply(entry.index(), stamp_ms, command);
                 Effect::Outcome { session, sequence, outcome }
             }),
+            kind::OWNED => self.apply_owned(entry, stamp_ms, payload),
             kind::MARK if payload.is_empty() => Effect::Mark { waiting: None, releases: None },
             kind::MARK => self.admit(&mut payload, |_, session, sequence, command| {
                 let releases = command[..].try_into().ok().map(u64::from_le_bytes).map(Index::new);
@@ -265,6 +267,19 @@ impl<S: StateMachine> Replicated<S> {
             }
             _ => Effect::Nothing,
         }
+    }
+
+    fn apply_owned(&mut self, entry: &Entry, stamp_ms: u64, mut payload: Bytes) -> Effect<S::Outcome> {
+        self.admit(&mut payload, |state, session, sequence, owned| {
+            // In a later term, the owner may have learned that it was not executed, and may have
+            // sent it again. Its number is used up, so that it blocks no later command.
+            let is_in_term = |ownership: Ownership| rule(Mistake::OwnedInLaterTerm, ownership.term == entry.term());
+            if !Ownership::decode(owned).is_some_and(is_in_term) {
+                return Effect::Skipped { session, sequence };
+            }
+            let outcome = state.machine.apply(entry.index(), stamp_ms, &owned.slice(Ownership::BYTES..));
+            Effect::Outcome { session, sequence, outcome }
+        })
     }
 
     /// Shows the state machine the commands of the entries that are applied next.
@@ -529,7 +544,20 @@ fn take_command_header(payload: &mut Bytes) -> Option<(u64, u64)> {
 
 /// The command that an entry has for the state machine.
 pub(crate) fn command_in(entry: &Entry) -> Option<&[u8]> {
-    entry.frame().get(kv_wal::record::HEADER_BYTES + COMMAND_HEADER_BYTES..).filter(|_| entry.kind() == kind::COMMAND)
+    match entry.kind() {
+        kind::COMMAND => behind_header(entry),
+        kind::OWNED => behind_header(entry)?.get(Ownership::BYTES..),
+        _ => None,
+    }
+}
+
+/// The ownership of an entry's command, if it has one.
+pub(crate) fn ownership_in(entry: &Entry) -> Option<Ownership> {
+    if entry.kind() == kind::OWNED { Ownership::decode(behind_header(entry)?) } else { None }
+}
+
+fn behind_header(entry: &Entry) -> Option<&[u8]> {
+    entry.frame().get(kv_wal::record::HEADER_BYTES + COMMAND_HEADER_BYTES..)
 }
 
 #[cfg(test)]
@@ -583,6 +611,9 @@ mod tests {
     #[test]
     fn only_entries_of_clients_are_forwarded() {
         let forwarded: Vec<u8> = (0..=u8::MAX).filter(|number| kind::is_forwarded(Kind(*number))).collect();
-        assert_eq!(forwarded, [kind::COMMAND, kind::SESSION, kind::MARK, kind::SKIP, kind::EPOCH].map(|kind| kind.0));
+        assert_eq!(
+            forwarded,
+            [kind::COMMAND, kind::SESSION, kind::MARK, kind::SKIP, kind::EPOCH, kind::OWNED].map(|kind| kind.0)
+        );
     }
 }

@@ -20,7 +20,7 @@ use crate::driver::events::{CheckpointReply, CoreSender, NodeEvent};
 use crate::driver::halt::Watch;
 use crate::driver::receipts::{Execution, ReceiptReader};
 use crate::driver::shared::{Answer, DigestCost, LARGE_OUTCOME_BYTES, Shared, Stage};
-use crate::driver::state::replicated::{Effect, Replicated, command_in};
+use crate::driver::state::replicated::{Effect, Replicated, command_in, ownership_in};
 use crate::driver::traits::{LogReader, StateMachine};
 use crate::planted::{self, Mistake};
 use crate::raft::Agreed;
@@ -71,7 +71,7 @@ pub(crate) struct Applier<S: StateMachine, R: LogReader> {
     /// the received state arrives for which this was done.
     is_overtaken: bool,
     pub(super) comparer: Comparer<S>,
-    receipts: ReceiptReader,
+    receipts: ReceiptReader<S::Outcome>,
     pub(crate) checkpointer: Checkpointer<S>,
     /// Whether the present task runs on the thread, which may wait for the disk.
     pub(crate) may_block: bool,
@@ -94,7 +94,7 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
     ) -> Self {
         let checkpointer = Checkpointer::new(shared.clone(), checkpoints, core.clone(), node, checkpoint_log_bytes);
         Applier {
-            receipts: ReceiptReader::new(shared.receipts.clone(), node, nonce),
+            receipts: ReceiptReader::new(shared.receipts.clone(), shared.notes.clone(), node, nonce),
             comparer: Comparer::new(shared.clone(), core.clone()),
             shared,
             reader,
@@ -243,10 +243,10 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
                     Effect::Agreed(agreed) => self.comparer.compare(*agreed, Reference::of(&state, self.node)),
                     Effect::Membership => self.tell_membership(&state),
                     Effect::Outcome { .. } => commands += 1,
-                    _ if entry.kind() == kind::COMMAND => self.shared.changes.pass_over(entry.index()),
+                    _ if kind::is_command(entry.kind()) => self.shared.changes.pass_over(entry.index()),
                     _ => {}
                 }
-                self.receipts.see(entry, execution_of::<S>(&effect));
+                self.see_for_receipts(entry, &effect);
                 outcome_bytes += self.keep_if_awaited(&mut effect, &state.machine);
                 effects.push((entry.index(), effect));
                 log_bytes += entry.frame().len() as u64;
@@ -276,6 +276,15 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
             self.checkpointer.want(self.shared.applied());
         }
         Ok(())
+    }
+
+    fn see_for_receipts(&mut self, entry: &Entry, effect: &Effect<S::Outcome>) {
+        self.receipts.see(entry, execution_of::<S>(effect));
+        if let Effect::Outcome { outcome, .. } = effect
+            && let Some(ownership) = ownership_in(entry)
+        {
+            self.receipts.keep_outcome(entry.index(), ownership, S::copy_outcome(outcome));
+        }
     }
 
     /// Tells receipts, reads and streams that the entries up to `applied` are in the state.

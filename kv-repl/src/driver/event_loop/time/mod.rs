@@ -22,6 +22,7 @@ use self::bounds::{Bounds, Clocks};
 pub(super) use self::stamps::Reading;
 use self::stamps::Stamps;
 use crate::driver::event_loop::Task;
+use crate::driver::state::ownership::Ownership;
 use crate::driver::state::replicated::COMMAND_HEADER_BYTES;
 use crate::driver::state::slew::Slew;
 use crate::driver::traits::{LogReader, StateMachine};
@@ -211,6 +212,10 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         let mut extend = |ttl_ms| reading.extend(ttl_ms, &mut needed);
         let extended = entries.clone().map(|(kind, [_, command])| match kind {
             kind::COMMAND => S::extend_ttls_at(command, stamp_ms, &mut extend),
+            kind::OWNED => {
+                let (ownership, command) = command.split_at_checked(Ownership::BYTES)?;
+                Some([ownership, &S::extend_ttls_at(command, stamp_ms, &mut extend)?].concat().into())
+            }
             _ => None,
         });
         let extended: Vec<Option<Bytes>> = extended.collect();

@@ -1,0 +1,56 @@
+//! Writes for a client outside the cluster, which can ask any later leader for their outcomes.
+
+use std::time::Instant;
+
+use bytes::Bytes;
+
+use super::replica::Replica;
+use crate::driver::config::COMMAND_BYTES_MAX;
+use crate::driver::error::WriteError;
+use crate::driver::kept_notes::Note;
+use crate::driver::state::ownership::Ownership;
+use crate::driver::traits::StateMachine;
+use crate::levels::OWNED_SINCE;
+use crate::types::{Index, kind};
+
+/// A command with its [`Ownership`].
+#[derive(Debug)]
+pub struct OwnedCommand(Bytes);
+
+impl OwnedCommand {
+    /// `write` appends the command, which has up to `bytes_max`.
+    ///
+    /// # Panics
+    ///
+    /// If the command exceeds [`COMMAND_BYTES_MAX`].
+    pub fn new(ownership: &Ownership, bytes_max: usize, write: impl FnOnce(&mut Vec<u8>)) -> OwnedCommand {
+        let mut bytes = Vec::with_capacity(Ownership::BYTES + bytes_max);
+        ownership.encode(&mut bytes);
+        write(&mut bytes);
+        assert!(bytes.len() <= Ownership::BYTES + COMMAND_BYTES_MAX, "an owned command is within the limit");
+        OwnedCommand(bytes.into())
+    }
+}
+
+/// Whether the cluster has owned commands. The applied state decides: a level that is not committed
+/// may be lost, and an earlier release would not use up the number of such a command.
+pub fn has_owned_commands<S: StateMachine>(replica: &Replica<S>) -> bool {
+    replica.inner.shared.look().configuration().levels().replication >= OWNED_SINCE
+}
+
+/// Like [`Replica::write_all_with_indexes`]. A command whose term has ended gets
+/// [`WriteError::GivenUp`]. The cluster must [have](has_owned_commands) such commands.
+pub fn write_owned<S: StateMachine>(
+    replica: &Replica<S>,
+    commands: Vec<OwnedCommand>,
+) -> impl Future<Output = Vec<Result<(S::Outcome, Index), WriteError>>> {
+    let entries = commands.into_iter().map(|OwnedCommand(bytes)| (kind::OWNED, bytes)).collect();
+    replica.write_entries(entries, Vec::new(), |outcome, index| (outcome, index))
+}
+
+/// What this node has kept of an owner's commands after the entry `last`, in the order of the log.
+/// Those of its earlier submissions may be left out. `None` if another one may be missing.
+pub fn notes_of<S: StateMachine>(replica: &Replica<S>, owner: u64, last: Index) -> Option<Vec<Note<S::Outcome>>> {
+    let copy = |outcome: &S::Outcome| S::copy_outcome(outcome).map(|(copy, _)| copy);
+    replica.inner.shared.notes.lock().after(owner, last, Instant::now(), copy)
+}
