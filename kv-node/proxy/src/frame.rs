@@ -13,7 +13,7 @@
 //!
 //! hello    := version:u8 (1)  1:u8  bytes(user)  bytes(password)...                  discovery
 //!           | version:u8 (1)  2:u8  id:u64  attempt:u64  is remote:u8  resumes:u8    a client
-//!             [keeps messages:u8]
+//!             [keeps messages:u8  allows dormancy:u8]
 //! frame    := kind:u8  length:u32  body
 //!
 //! from the proxy
@@ -89,6 +89,8 @@ pub struct ClientHello {
     pub resumes: bool,
     /// Whether the proxy keeps the messages of a slow client, and so has to know their limit.
     pub keeps_messages: bool,
+    /// Whether the node may be silent for long on an idle link.
+    pub allows_dormancy: bool,
 }
 
 /// A frame from the proxy.
@@ -272,13 +274,13 @@ impl Hello {
                     put_bytes(&mut hello, word);
                 }
             }
-            Hello::Client(ClientHello { id, attempt, is_remote, resumes, keeps_messages }) => {
+            Hello::Client(ClientHello { id, attempt, is_remote, resumes, keeps_messages, allows_dormancy }) => {
                 hello.put_u8(2);
                 hello.put_u64_le(*id);
                 hello.put_u64_le(*attempt);
                 hello.put_slice(&[u8::from(*is_remote), u8::from(*resumes)]);
-                if *keeps_messages {
-                    hello.put_u8(1);
+                if *keeps_messages || *allows_dormancy {
+                    hello.put_slice(&[u8::from(*keeps_messages), u8::from(*allows_dormancy)]);
                 }
             }
         }
@@ -304,6 +306,7 @@ impl Hello {
                 is_remote: fields.flag()?,
                 resumes: fields.flag()?,
                 keeps_messages: !fields.0.is_empty() && fields.flag()?,
+                allows_dormancy: !fields.0.is_empty() && fields.flag()?,
             })),
             _ => Err(Malformed),
         }

@@ -32,6 +32,26 @@ pub enum Mistake {
     WriteBeforeAcknowledgment,
     /// A late request that changes the state of its connection joins a batch of plain ones.
     SettingJoinsBatch,
+    /// An op carries the present term of its node, instead of that of its link.
+    OpTakesPresentTerm,
+    /// A resume in the same term does not wait for the ops that are under way.
+    ResumedBeforeSettled,
+    /// Each op of a submission replaces the outcomes of those before it.
+    OutcomesReplacedByRequest,
+    /// A client resumes although no node has all its outcomes.
+    MissingOutcomesPassForNone,
+    /// An op that has met other permissions counts as executed.
+    OtherRulesTakenForOutcome,
+    /// A request that has an outcome is checked again.
+    ChecksBeforeOutcome,
+    /// An outcome is given to any user, for any request.
+    OutcomeForOtherRequest,
+    /// The reply to an executed `PUBLISH` counts the receivers anew.
+    ReceiversCountedAgain,
+    /// A resume at the level of ops ignores the receipts of plain writes from before it.
+    ReceiptsIgnoredAtNewLevel,
+    /// A write runs while the proxy still has a dormant token.
+    WriteOnDormantToken,
 
     // Shards.
     /// The writes between the last round and the freeze stay behind.

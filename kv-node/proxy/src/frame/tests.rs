@@ -34,8 +34,14 @@ fn frames_arrive_as_they_were_and_only_whole() {
 /// Proxies and nodes of different releases talk to each other.
 #[test]
 fn the_bytes_stay_the_same() {
-    let hello =
-        Hello::Client(ClientHello { id: 1, attempt: 2, is_remote: false, resumes: true, keeps_messages: false });
+    let hello = Hello::Client(ClientHello {
+        id: 1,
+        attempt: 2,
+        is_remote: false,
+        resumes: true,
+        keeps_messages: false,
+        allows_dormancy: false,
+    });
     let request = b"*2\r\n$9\r\nKV.ATTACH\r\n$20\r\n\x01\x02\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\0\x01\r\n";
     assert_eq!(hello.to_request(), request);
     assert!(Hello::decode(&request[24..44]) == Ok(hello));
@@ -64,10 +70,17 @@ fn the_bytes_stay_the_same() {
 
 #[test]
 fn later_fields_follow_those_of_the_first_release() {
-    let hello = Hello::Client(ClientHello { id: 1, attempt: 2, is_remote: false, resumes: true, keeps_messages: true });
-    let request = b"*2\r\n$9\r\nKV.ATTACH\r\n$21\r\n\x01\x02\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\0\x01\x01\r\n";
+    let hello = Hello::Client(ClientHello {
+        id: 1,
+        attempt: 2,
+        is_remote: false,
+        resumes: true,
+        keeps_messages: true,
+        allows_dormancy: true,
+    });
+    let request = b"*2\r\n$9\r\nKV.ATTACH\r\n$22\r\n\x01\x02\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\0\x01\x01\x01\r\n";
     assert_eq!(hello.to_request(), request);
-    assert!(Hello::decode(&request[24..45]) == Ok(hello));
+    assert!(Hello::decode(&request[24..46]) == Ok(hello));
 
     for (bytes, silence_ms) in [(&b"\x02\0\0\0\0"[..], 0), (b"\x02\x08\0\0\0\x07\0\0\0\0\0\0\0", 7)] {
         assert_eq!(ToNode::decode(bytes, 100), Ok(Some((ToNode::End { silence_ms }, bytes.len()))));

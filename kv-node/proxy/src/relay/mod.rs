@@ -118,7 +118,7 @@ fn ended_by_node(frame: &ToProxy<'_>) -> Option<Detach> {
 
 fn new_hello(is_remote: bool) -> ClientHello {
     let id = getrandom::u64().expect("the system has random numbers");
-    ClientHello { id, attempt: 0, is_remote, resumes: false, keeps_messages: true }
+    ClientHello { id, attempt: 0, is_remote, resumes: false, keeps_messages: true, allows_dormancy: true }
 }
 
 impl<'a> Relay<'a> {

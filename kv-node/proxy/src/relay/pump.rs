@@ -166,15 +166,16 @@ impl Relay<'_> {
 
         let now = Instant::now();
         self.check_reading(attached, now)?;
-        if self.flow(attached) != Flow::Open {
-            // The link is not read, so its silence means nothing.
+        // The silence of a link means nothing if it is not read, or if its leader has nothing to say.
+        let is_idle = self.bookmark.offset == self.client.sent_until() && self.client.unsent_bytes() == 0;
+        let has_leader = matches!(&*self.leadership.borrow(), Leadership::Known(_));
+        if self.flow(attached) != Flow::Open || is_idle && has_leader && !attached.is_deposed {
             self.served_at = now;
         }
 
         // A leader that still answers discovery may just be busy with a long request.
         let silence = now - self.served_at;
-        let is_absent = || !matches!(&*self.leadership.borrow(), Leadership::Known(_));
-        if attached.is_deposed && silence > SILENCE_MAX || silence > self.proxy.options.pause_max && is_absent() {
+        if attached.is_deposed && silence > SILENCE_MAX || silence > self.proxy.options.pause_max && !has_leader {
             return Err(io::Error::new(io::ErrorKind::TimedOut, "the node is silent").into());
         }
         Ok(())

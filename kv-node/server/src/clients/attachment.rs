@@ -45,6 +45,10 @@ pub(crate) struct Attachment {
     pub(crate) input_limit: AtomicU64,
     /// Whether the proxy keeps the client's unread messages, and enforces their limit.
     pub(crate) keeps_messages: bool,
+    /// Whether the proxy lets an idle link be silent.
+    pub(crate) allows_dormancy: bool,
+    /// Makes the digests of its requests unpredictable for the client.
+    pub(crate) salt: u32,
     /// Whether its position is about to be older than the messages that the nodes keep.
     pub(crate) needs_token: AtomicBool,
     pub(crate) departure: Departure,
@@ -107,7 +111,7 @@ struct Scripts {
 
 impl Attachment {
     pub(crate) fn new(hello: ClientHello, term: Term) -> Attachment {
-        let ClientHello { id, attempt, keeps_messages, .. } = hello;
+        let ClientHello { id, attempt, keeps_messages, allows_dormancy, .. } = hello;
         let (first_request, input_limit, needs_token, departure, ending, wait, scripts) = Default::default();
         Attachment {
             id,
@@ -116,6 +120,8 @@ impl Attachment {
             first_request,
             input_limit,
             keeps_messages,
+            allows_dormancy,
+            salt: getrandom::u32().expect("the system has random numbers"),
             needs_token,
             departure,
             ending,

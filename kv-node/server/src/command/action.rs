@@ -21,6 +21,7 @@ use futures::future::BoxFuture;
 use kv_node_resp::Frame;
 use kv_store::{KEY_BYTES_MAX, Op, Origin, Outcome, Space, StoredValueRef, VALUE_BYTES_MAX};
 
+use super::proxied::{self, Choices};
 use super::pubsub::Subscribed;
 use super::read::CountedView;
 use super::transaction::{Executed, not_allowed};
@@ -28,7 +29,7 @@ use crate::command::Read;
 use crate::jobs::{Work, earlier};
 use crate::node::client::Client;
 use crate::replication::levels::Feature;
-use crate::spec::{CommandError, Flags, Request};
+use crate::spec::{CommandError, Request};
 
 /// What has to be done for a request.
 pub(crate) enum Action {
@@ -81,14 +82,18 @@ pub(crate) struct Write {
     pub(crate) reply: Reply,
     /// Set if its outcome shares collections with the store: the estimated cost of reading them.
     pub(crate) elements_cost: Option<usize>,
+    pub(crate) choices: Choices,
 }
 
 impl Write {
+    pub(super) fn new(op: Bytes, reply: Reply) -> Write {
+        Write { op, reply, elements_cost: None, choices: Choices::default() }
+    }
+
     /// Whether the leader has to run it: because the cluster does not know its op yet, or because
-    /// the client of a proxy needs a receipt. Administrative commands are not resumed.
+    /// the client of a proxy needs a receipt for it.
     fn needs_job(&self, client: &Client, request: Request<'_>) -> bool {
-        client.attachment().is_some() && !request.has_flag(Flags::ADMIN)
-            || earlier::must_lower(&client.node.replication, &self.op)
+        proxied::write_needs_job(client, request, &self.op) || earlier::must_lower(&client.node.replication, &self.op)
     }
 }
 
@@ -161,7 +166,7 @@ impl Action {
         op: &Op<'_>,
         reply: impl FnOnce(Outcome) -> Frame + Send + 'static,
     ) -> Result<Action, CommandError> {
-        Ok(Action::Write(Write { op: op.encode()?.into(), reply: Box::new(reply), elements_cost: None }))
+        Ok(Action::Write(Write::new(op.encode()?.into(), Box::new(reply))))
     }
 
     /// Replicates an op that changes only a key that is present. A key above the limit cannot be:

@@ -19,6 +19,7 @@ mod http;
 mod hyperloglog;
 mod json;
 mod kv;
+pub(crate) mod proxied;
 mod pubsub;
 pub(crate) mod read;
 mod read_only;
@@ -148,7 +149,7 @@ pub(crate) fn check_permissions(client: &Client, request: Request<'_>) -> Result
 /// The same, as if the connection had selected this database.
 fn check_permissions_in(client: &Client, request: Request<'_>, database: Space) -> Result<(), CommandError> {
     let command = request.known()?;
-    if !client.has_acl() {
+    if !client.has_acl() || client.is_repeating() {
         return Ok(());
     }
     let user = &client.login.user;
@@ -311,6 +312,9 @@ fn check(client: &Client, request: Request<'_>) -> Result<&'static Spec, Command
     client.connection.activity.command.store(command.number, Relaxed);
     if !command.accepts(request.args.len()) {
         return Err(CommandError::Arity(command.name));
+    }
+    if client.is_repeating() {
+        return Ok(command);
     }
     check_permissions(client, request)?;
     cluster::check(&client.node, command)?;

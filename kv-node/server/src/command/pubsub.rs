@@ -16,7 +16,9 @@ use super::action::SessionAction;
 use super::table::{Command, help, misused_subcommand};
 use super::{Action, catalog, may_send};
 use crate::clients::mailbox::{Gate, Letter};
-use crate::node::client::Client;
+use crate::command::Write;
+use crate::node::client::{Client, Planning};
+use crate::planted::{self, Mistake};
 use crate::pubsub::subscriptions::{Kind, SWITCH_CHANNEL};
 use crate::replication::errors::reply_to_write;
 use crate::spec::flags::ANY_TIME;
@@ -429,13 +431,18 @@ fn publish(client: &mut Client, request: &[Bytes], kind: Kind) -> Result<Action,
     if kind == Kind::Channel && request[1] == SWITCH_CHANNEL {
         return Err(CommandError::other(format!("ERR only the nodes themselves publish to {SWITCH_CHANNEL}")));
     }
-    // Now, because a subscriber may leave as soon as it has the message.
-    let count = client.node.pubsub.receivers_count(kind, &request[1]);
+    let count = match client.planning {
+        Planning::Repeated { receivers_count } if !planted::is(Mistake::ReceiversCountedAgain) => receivers_count,
+        // Now, because a subscriber may leave as soon as it has the message.
+        _ => client.node.pubsub.receivers_count(kind, &request[1]).try_into().unwrap_or(u32::MAX),
+    };
+
     let op = Op::Publish { channel: &request[1], text: &request[2], is_sharded: kind == Kind::ShardChannel };
-    Action::write(
-        &op,
-        move |outcome| if outcome == Outcome::Done { Frame::count(count) } else { reply_to_write(outcome) },
-    )
+    let reply =
+        move |outcome| if outcome == Outcome::Done { Frame::Integer(count.into()) } else { reply_to_write(outcome) };
+    let mut write = Write::new(op.encode()?.into(), Box::new(reply));
+    write.choices.receivers_count = Some(count);
+    Ok(Action::Write(write))
 }
 
 fn subscribed_names(client: &Client, kind: Kind) -> BTreeSet<Bytes> {

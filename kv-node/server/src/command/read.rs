@@ -285,6 +285,16 @@ impl Read {
         keys.iter().map(move |key| get(key).in_space(self.space)).chain(clock)
     }
 
+    /// The size of what the outcomes of these ops share with this state.
+    pub(super) fn logged_bytes(&self, keys: &[Bytes], state: &ReadView) -> u64 {
+        let bytes_of = |stored: StoredValueRef<'_>| match self.extent {
+            Extent::Part(first, last) => stored.part(first, last).value.len() as u64,
+            Extent::Values => stored.value.len() as u64,
+            Extent::Elements | Extent::State | Extent::Index => stored.size_bytes(),
+        };
+        keys.iter().filter_map(|key| state.get_in(self.space, key)).map(bytes_of).sum()
+    }
+
     /// One encoded op that reads what it needs of its keys, for a [`LoggedRead`].
     pub(crate) fn op(&self, keys: &[Bytes], failure: Failure) -> Bytes {
         let mut ops: Vec<Op<'_>> = self.ops(keys).collect();

@@ -17,6 +17,7 @@ use kv_repl::COMMAND_BYTES_MAX;
 use kv_store::{Index, Op, Outcome, Space};
 
 use super::action::SessionAction;
+use super::proxied::{self, Choices, Pinned};
 use super::pubsub::Subscribed;
 use super::read::{CountedView, LoggedRead, QUICK_COST_MAX, Read, Sharing, TOO_MANY_ELEMENTS};
 use super::table::Command;
@@ -206,7 +207,13 @@ fn combine(
     let has_ops = parts.iter().any(|(_, part)| matches!(part, Part::Write(_)));
     let has_work = parts.iter().any(|(_, part)| matches!(part, Part::Work(_)));
     let absent_until = absent_until.filter(|_| node.replication.has(Feature::WholeTransactions));
-    let needs_leader = has_work || has_ops && (absent_until.is_some() || earlier::may_be_split(node));
+    if client.is_repeating() && !has_work {
+        // Its outcome is known, so the present state must not choose another form.
+        return write(without_spaces(parts), watched, None, Arc::clone(node)).map(TransactionStep::Write);
+    }
+
+    let needs_leader =
+        has_work || has_ops && (absent_until.is_some() || earlier::may_be_split(node) || needs_receipt(client, &parts));
     if !needs_leader {
         if !has_ops {
             return Ok(TransactionStep::Read(read(without_spaces(parts), watched.clone())));
@@ -221,6 +228,30 @@ fn combine(
     let items = items(parts, &transaction.requests, client.protocol);
     let watched = watched.iter().cloned().collect();
     Ok(TransactionStep::Execute(Work { items, watched, absent_until, is_transaction: true, ..Work::default() }))
+}
+
+/// Whether the client is behind a proxy, and the outcome of these parts could not be kept for it.
+fn needs_receipt(client: &Client, parts: &[(Space, Part)]) -> bool {
+    if client.attachment().is_none() {
+        return false;
+    }
+
+    let mut pinned = Pinned::default();
+    let mut ops_bytes = 0;
+    let mut messages_count = 0;
+    for (_, part) in parts {
+        match part {
+            Part::Write(write) => {
+                ops_bytes += write.op.len();
+                messages_count += usize::from(write.choices.receivers_count.is_some());
+            }
+            Part::Read(LoggedRead { read, keys }) if !pinned.add(read, keys, &client.node) => return true,
+            Part::Read(LoggedRead { keys, .. }) => ops_bytes += keys.iter().map(Bytes::len).sum::<usize>(),
+            Part::Ready(_) | Part::Report(_) | Part::Work(_) => {}
+        }
+    }
+    // An entry has room for the receivers of one message.
+    ops_bytes > proxied::OPS_BYTES_MAX || messages_count > 1
 }
 
 fn without_spaces(parts: Vec<(Space, Part)>) -> Vec<Part> {
@@ -475,11 +506,19 @@ fn write(
 ) -> Result<Write, CommandError> {
     let conditions = watched.iter().map(|watched| unchanged(watched.space, &watched.key, watched.version)).collect();
     let mut ops = Vec::new();
+    let mut choices = Choices::default();
     for part in &parts {
         match part {
-            Part::Ready(_) | Part::Report(_) => {}
-            Part::Write(write) => ops.push(Op::decode(&write.op)?),
-            Part::Read(read) => ops.extend(read.ops()),
+            Part::Ready(_) | Part::Report(_) => choices.add_part(None, ops.len()),
+            Part::Write(write) => {
+                ops.push(Op::decode(&write.op)?);
+                choices.add_part(Some(&write.op), ops.len());
+                choices.receivers_count = choices.receivers_count.or(write.choices.receivers_count);
+            }
+            Part::Read(read) => {
+                ops.extend(read.ops());
+                choices.add_part(None, ops.len());
+            }
             Part::Work(_) => unreachable!("the executor runs such a transaction"),
         }
     }
@@ -491,7 +530,7 @@ fn write(
             write.op = Bytes::new();
         }
     }
-    Ok(Write { op, reply: Box::new(move |outcome| replies(parts, outcome, &node)), elements_cost })
+    Ok(Write { op, reply: Box::new(move |outcome| replies(parts, outcome, &node)), elements_cost, choices })
 }
 
 fn replies(parts: Vec<Part>, outcome: Outcome, node: &Node) -> Frame {

@@ -4,7 +4,7 @@
 //!
 //! | it needs | way |
 //! |---|---|
-//! | an op that earlier ones can replace (`command::earlier`) | the leader runs it, and logs the result |
+//! | an op that earlier ones can replace (`jobs::earlier`) | the leader runs it, and logs the result |
 //! | a faster path | it takes the slower one |
 //! | anything else | it is refused with [`TOO_NEW`] |
 
@@ -14,6 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_node_resp::{Effect::NotWritten, Frame};
 use kv_repl::WriteError;
+use kv_repl::internal::has_owned_commands;
 use kv_store::{Failure, Op, Store};
 
 use super::Replication;
@@ -30,6 +31,14 @@ pub const TOO_NEW: &str = "ERR this command is not available until the rolling u
 impl Replication {
     pub(crate) fn has(&self, feature: Feature) -> bool {
         self.has_level(feature.level())
+    }
+
+    /// Whether every node keeps the outcomes of ops for the clients of proxies.
+    pub(crate) fn has_owned_ops(&self) -> bool {
+        if !self.has_owned_ops.load(Relaxed) && self.backend.replica().is_some_and(has_owned_commands) {
+            self.has_owned_ops.store(true, Relaxed);
+        }
+        self.has_owned_ops.load(Relaxed)
     }
 
     /// Whether the cluster knows an encoded op.

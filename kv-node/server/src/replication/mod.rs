@@ -18,7 +18,7 @@ pub(crate) mod staleness;
 pub(crate) mod stalls;
 mod submit;
 
-use std::sync::atomic::AtomicU16;
+use std::sync::atomic::{AtomicBool, AtomicU16};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -45,6 +45,8 @@ pub struct Replication {
     id: OnceLock<NodeId>,
     /// The highest feature level of the store that this node has seen.
     level: AtomicU16,
+    /// Whether it has seen the level of replication at which a proxy's writes are ops.
+    has_owned_ops: AtomicBool,
     pub(crate) bootstrap: Bootstrap,
     confirmed: Confirmed,
     preparations: Preparations,
@@ -65,6 +67,7 @@ impl Replication {
             started,
             id: OnceLock::new(),
             level: AtomicU16::new(1),
+            has_owned_ops: AtomicBool::new(false),
             bootstrap: Bootstrap::default(),
             confirmed: Confirmed::default(),
             preparations: Preparations::default(),

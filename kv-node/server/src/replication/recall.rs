@@ -8,6 +8,7 @@
 //! answer          := 1  body  |  0 (the member lacks some too)  |  no bytes (it cannot tell now)
 //! call for notes  := 29  owner:u64  last:u64
 //! its body        := bytes(note)...
+//! note            := that of a receipt  |  8 x 255  request:u64  label:14 x u8  whole outcome
 //! ```
 
 use std::time::Duration;
@@ -15,8 +16,10 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use kv_node_proxy::frame::{Fields, put_bytes};
-use kv_store::Index;
+use kv_node_proxy::frame::{Fields, Malformed, put_bytes};
+use kv_repl::internal::{Note, notes_of};
+use kv_store::description::whole_outcome;
+use kv_store::{Index, Outcome};
 use tokio::time::timeout;
 
 use super::Replication;
@@ -29,6 +32,8 @@ pub(super) const RECALLS_COUNT_MAX: usize = 16;
 const CALL_TIME_MAX: Duration = Duration::from_secs(2);
 const INCOMPLETE: u8 = 0;
 const COMPLETE: u8 = 1;
+/// The note of a receipt begins with the number of a request, which is lower.
+const OUTCOME_MARK: [u8; 8] = [u8::MAX; 8];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RecallError {
@@ -76,8 +81,8 @@ impl Replication {
 
     /// The notes of an owner's commands after the entry `last`, from this node or another member.
     /// No further command may be under way for the owner.
-    pub(crate) async fn notes_after(&self, owner: u64, last: Index) -> Result<Vec<Bytes>, RecallError> {
-        if let Some(notes) = self.backend.replica().and_then(|replica| replica.kept_notes(owner, last)) {
+    pub(crate) async fn notes_after(&self, owner: u64, last: Index) -> Result<Vec<Note<Outcome>>, RecallError> {
+        if let Some(notes) = self.backend.replica().and_then(|replica| notes_of(replica, owner, last)) {
             return Ok(notes);
         }
 
@@ -85,7 +90,8 @@ impl Replication {
         call.put_u64_le(owner);
         call.put_u64_le(last.get());
         let body = self.recall(call.into()).await?;
-        Fields(&body).all(|fields| fields.bytes().map(|note| body.slice_ref(note))).map_err(|_| RecallError::Missing)
+        let next_note = |fields: &mut Fields<'_>| decode_note(body.slice_ref(fields.bytes()?)).ok_or(Malformed);
+        Fields(&body).all(next_note).map_err(|_| RecallError::Missing)
     }
 
     pub(crate) async fn answer_about_notes(&self, call: &[u8]) -> Bytes {
@@ -94,11 +100,30 @@ impl Replication {
             let owner = fields.number().ok()?;
             let last = Index::new(fields.number().ok()?);
 
-            for note in self.backend.replica()?.kept_notes(owner, last)? {
-                put_bytes(body, &note);
+            for note in notes_of(self.backend.replica()?, owner, last)? {
+                put_bytes(body, &encode_note(note));
             }
             Some(())
         })
         .await
     }
+}
+
+fn encode_note(note: Note<Outcome>) -> Bytes {
+    match note {
+        Note::Receipt(note) => note,
+        Note::Outcome { request, label, outcome } => {
+            let mut bytes = [&OUTCOME_MARK[..], &request.to_le_bytes(), &label].concat();
+            whole_outcome::encode(&outcome, &mut bytes);
+            bytes.into()
+        }
+    }
+}
+
+fn decode_note(note: Bytes) -> Option<Note<Outcome>> {
+    let Some(rest) = note.strip_prefix(&OUTCOME_MARK) else { return Some(Note::Receipt(note)) };
+    let (request, rest) = rest.split_first_chunk()?;
+    let (label, rest) = rest.split_first_chunk()?;
+    let outcome = whole_outcome::decode(&note.slice_ref(rest))?;
+    Some(Note::Outcome { request: u64::from_le_bytes(*request), label: *label, outcome })
 }

@@ -3,6 +3,8 @@
 use bytes::Bytes;
 use kv_node_resp::Frame;
 use kv_repl::WriteError;
+use kv_repl::internal::{OwnedCommand, Ownership, write_owned};
+use kv_store::internal::{UNDER_RULES_BYTES_MAX, write_under};
 use kv_store::{Index, Op, Outcome};
 
 use super::Replication;
@@ -59,6 +61,35 @@ impl Replication {
             false => Err(Frame::error(TOO_NEW)),
         };
         known.into_iter().map(outcome).collect()
+    }
+
+    /// The same for the client of a proxy, with the ownership of each op. The cluster must
+    /// [have](Self::has_owned_ops) such ops, and know these.
+    pub(crate) async fn submit_owned(
+        &self,
+        ops: Vec<Bytes>,
+        ownerships: Vec<Ownership>,
+        users: Index,
+        entries: Option<&mut Vec<Index>>,
+    ) -> Vec<Result<Outcome, Frame>> {
+        if let Some(op) = ops.first().filter(|op| self.is_worth_preparing(op)) {
+            Box::pin(self.prepare_everywhere(op)).await;
+        }
+        let owned = |(op, ownership): (Bytes, Ownership)| {
+            let write = |out: &mut Vec<u8>| match users {
+                Index::ZERO => out.extend_from_slice(&op),
+                users => write_under(users, &op, out),
+            };
+            OwnedCommand::new(&ownership, op.len() + UNDER_RULES_BYTES_MAX, write)
+        };
+
+        let replica = self.backend.replica().expect("only a replica has owned commands");
+        let results = write_owned(replica, ops.into_iter().zip(ownerships).map(owned).collect()).await;
+        if let Some(entries) = entries {
+            entries.extend(results.iter().flatten().map(|(_, index)| *index));
+        }
+        let refuse = |error| errors::write_error(self, error);
+        results.into_iter().map(|result| result.map(|(outcome, _)| outcome).map_err(refuse)).collect()
     }
 
     /// Advances the replicated clock. Only an entry can say that time has passed, and this one

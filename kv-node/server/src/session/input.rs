@@ -106,6 +106,15 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
         Poll::Ready(())
     }
 
+    /// Releases the buffers of an idle link. A direct client's socket is read into the buffer, so that
+    /// needs one all the time.
+    pub(super) fn shrink(&mut self, frames: &mut Frames) {
+        frames.shrink();
+        if self.buffer.is_empty() {
+            self.buffer = BytesMut::new();
+        }
+    }
+
     /// Whether no more requests follow on this connection.
     pub(super) fn has_ended(&self) -> bool {
         self.has_ended

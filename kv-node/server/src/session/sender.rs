@@ -27,6 +27,7 @@ use super::PIPELINE_PAUSE;
 use super::input::{Inbox, READ_BUFFER_BYTES, Received};
 use super::socket::Socket;
 use super::stream::{ClientStream, Observed};
+use crate::clients::attachment::Departure;
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::replication::stalls::{STALL_TIME_MIN, Stalls};
@@ -41,6 +42,8 @@ const READ_AHEAD_ROUNDS_MAX: usize = 20;
 pub(super) struct Sender {
     stalls: Arc<Stalls>,
     stream: Observed,
+    /// Present for the client of a proxy, which says when that has left.
+    departure: Option<Departure>,
     /// Stalls up to this moment do not concern its requests.
     trusted_at: AtomicU64,
     has_given_up: AtomicBool,
@@ -51,14 +54,16 @@ impl Caller for Sender {
         if self.is_in_doubt(now) {
             self.give_up_if_closed();
         }
-        self.has_given_up.load(Relaxed)
+        self.has_given_up.load(Relaxed) || self.departure.as_ref().is_some_and(Departure::drops_writes)
     }
 }
 
 impl Sender {
     pub(super) fn new(stream: Observed, client: &Client) -> Sender {
         let stalls = Arc::clone(&client.node.replication.stalls);
-        Sender { stalls, stream, trusted_at: client.connection.endpoints.opened_at.into(), has_given_up: false.into() }
+        let departure = client.attachment().map(|attachment| attachment.departure.clone());
+        let trusted_at = client.connection.endpoints.opened_at.into();
+        Sender { stalls, stream, departure, trusted_at, has_given_up: false.into() }
     }
 
     pub(super) fn is_in_doubt(&self, now: Instant) -> bool {

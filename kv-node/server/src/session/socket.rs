@@ -148,9 +148,13 @@ impl<S: ClientStream> Socket<S> {
         .await;
         drop(sending);
 
-        let event = event.unwrap_or_else(|| match proxied.as_mut().map(|proxied| proxied.link.refresh(outbox)) {
-            Some(Err(_)) => Event::Broken,
-            _ => Event::Sent,
+        let event = event.unwrap_or_else(|| {
+            let Proxied { frames, link, .. } = proxied.as_deref_mut().expect("only a link has tokens");
+            let refreshed = link.refresh(outbox);
+            if link.is_dormant() {
+                inbox.shrink(frames);
+            }
+            if refreshed.is_ok() { Event::Sent } else { Event::Broken }
         });
         if event == Event::Broken {
             connection.move_at_once();

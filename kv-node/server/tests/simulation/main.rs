@@ -19,6 +19,7 @@
 
 mod clients;
 mod deposed;
+mod dormancy;
 mod facts;
 mod history;
 mod model;
@@ -54,8 +55,8 @@ const COMMAND: &str = "cargo test -p kv-server --test simulation seeds_pass -- -
 /// How many seeds run by default.
 const SEEDS_COUNT: u64 = 8;
 
-/// Each mistake, and a seed that finds it. [`deposed`] has a test for one more.
-const PLANTED: [(Mistake, u64); 10] = [
+/// Each mistake, and a seed that finds it. [`deposed`] and [`dormancy`] have tests for two more.
+const PLANTED: [(Mistake, u64); 17] = [
     (Mistake::ReadWithoutBarrier, 6),
     (Mistake::UnsubscribedBeforeOwnWrites, 15),
     (Mistake::UncommittedMessageSkipped, 45),
@@ -66,6 +67,13 @@ const PLANTED: [(Mistake, u64); 10] = [
     (Mistake::FloorPassesReceipt, 9),
     (Mistake::WriteBeforeAcknowledgment, 4),
     (Mistake::SettingJoinsBatch, 33),
+    (Mistake::OpTakesPresentTerm, 1),
+    (Mistake::ResumedBeforeSettled, 1),
+    (Mistake::OutcomesReplacedByRequest, 1),
+    (Mistake::MissingOutcomesPassForNone, 1),
+    (Mistake::OtherRulesTakenForOutcome, 1),
+    (Mistake::ChecksBeforeOutcome, 1),
+    (Mistake::ReceiptsIgnoredAtNewLevel, 1),
 ];
 /// A change of the server can change every run. The search then goes on with so many next seeds.
 const PLANTED_SEEDS_MAX: u64 = 300;

@@ -48,6 +48,8 @@ struct Pipe {
     /// No segment arrives before this time.
     held_until: Duration,
     arrived: BytesMut,
+    /// How many segments have arrived.
+    arrivals_count: usize,
     has_ended: bool,
     is_reset: bool,
     reader: Option<Waker>,
@@ -110,6 +112,7 @@ impl Network {
                 (now(), &bytes).hash(&mut *self.transcript.lock());
                 pipe.has_ended |= bytes.is_empty();
                 pipe.arrived.extend_from_slice(&bytes);
+                pipe.arrivals_count += 1;
                 pipe.wake();
             }
             !pipe.segments.is_empty()
@@ -165,6 +168,11 @@ pub(crate) struct Cable {
 impl Cable {
     pub(crate) fn is_connected(&self) -> bool {
         self.input.upgrade().is_some_and(|input| !input.lock().is_reset)
+    }
+
+    /// How many segments have arrived at the near end.
+    pub(crate) fn arrivals_count(&self) -> usize {
+        self.input.upgrade().expect("it is connected").lock().arrivals_count
     }
 
     /// Resets the near end. The far end is reset too, or still gets all that was sent, but late.

@@ -22,6 +22,9 @@ use crate::{order, scenario, system};
 /// Lua needs this much, as on the executor's own thread.
 const STACK_BYTES: usize = 64 << 20;
 
+/// With this seed and every seventh one after it, the nodes keep few outcomes.
+pub(crate) const FEW_OUTCOMES_SEED: u64 = 4;
+
 /// What has happened in a run, by name.
 pub(crate) type Counts = BTreeMap<String, u64>;
 
@@ -62,7 +65,7 @@ pub(crate) fn begin(seed: u64, settings: &Settings, closings: Closings) -> (Arc<
     // Its directory has taken more random numbers if another run of this seed had the same name.
     system::seed(seed);
 
-    let scene = Scene::new(settings, closings);
+    let scene = Scene::new(settings, seed % 7 == FEW_OUTCOMES_SEED, closings);
     (Arc::clone(&scene), World::new(cluster, scene, seed % 2 == 1))
 }
 

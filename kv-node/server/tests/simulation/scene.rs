@@ -61,6 +61,8 @@ pub(crate) enum Disturbance {
 
 pub(crate) struct Scene {
     pub(crate) settings: Settings,
+    /// Whether the nodes have so little room for outcomes that they soon drop some.
+    pub(crate) keeps_few_outcomes: bool,
     pub(crate) network: Arc<Network>,
     pub(crate) history: Mutex<History>,
     pub(crate) proxy: Arc<Proxy>,
@@ -80,7 +82,7 @@ pub(crate) struct Scene {
 }
 
 impl Scene {
-    pub(crate) fn new(settings: &Settings, closings: Closings) -> Arc<Scene> {
+    pub(crate) fn new(settings: &Settings, keeps_few_outcomes: bool, closings: Closings) -> Arc<Scene> {
         let options = Options {
             addresses: (0..NODES_COUNT).map(|node| node.to_string()).collect(),
             pause_max: Duration::from_secs(30),
@@ -89,6 +91,7 @@ impl Scene {
         };
         Arc::new_cyclic(|scene| Scene {
             settings: settings.clone(),
+            keeps_few_outcomes,
             network: Arc::default(),
             history: Mutex::default(),
             proxy: Proxy::new(options, Links(scene.clone())),
@@ -163,7 +166,8 @@ impl Scene {
         let line = closings.iter().find(|line| line.contains(client)).map_or("it has logged no reason", String::as_str);
         let have_permissions_changed =
             self.settings.noise && (line.contains("is accepted now") || line.contains("is refused now"));
-        let have_nodes_forgotten = self.restarts_count.load(Relaxed) > 0 && line.contains("no node ");
+        let have_nodes_forgotten = self.restarts_count.load(Relaxed) > 0 && line.contains("no node ")
+            || self.keeps_few_outcomes && line.contains("no node can tell");
         assert!(have_permissions_changed || have_nodes_forgotten, "the proxy has closed a client\n{client}: {line}");
         self.closed_count.fetch_add(1, Relaxed);
     }

@@ -25,8 +25,20 @@ pub(crate) fn play<F>(delay: Duration, clients: impl FnOnce(Arc<Scene>, Routes) 
 where
     F: Future<Output: Send> + Send + 'static,
 {
+    play_seed(2, delay, clients)
+}
+
+/// The seed chooses the options of the nodes.
+pub(crate) fn play_seed<F>(
+    seed: u64,
+    delay: Duration,
+    clients: impl FnOnce(Arc<Scene>, Routes) -> F + Send + 'static,
+) -> F::Output
+where
+    F: Future<Output: Send> + Send + 'static,
+{
     on_own_thread(move || {
-        let (scene, mut world) = begin(2, &Settings::default(), Closings::default());
+        let (scene, mut world) = begin(seed, &Settings::default(), Closings::default());
         world.fix_times(delay, SYNC);
         world.play(async move {
             tokio::spawn(Arc::clone(&scene.proxy).run());

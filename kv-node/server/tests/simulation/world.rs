@@ -169,6 +169,9 @@ impl World {
             config.write_timeout = Duration::from_secs(4);
             config.read_timeout = config.write_timeout;
             config.hopeless_timeout = Duration::from_millis(500);
+            if self.scene.keeps_few_outcomes {
+                config.notes_bytes_max = 4 << 10;
+            }
         });
 
         let address = process.node().to_string();

@@ -273,7 +273,7 @@ fn write(client: &Client, key: &Bytes, query: Query, change: JsonChange<'_>) -> 
     if let Some(path) = query.plain() {
         let op = checked(JsonOp::At { path, change })?.on(key).encode()?;
         let reply = Box::new(move |outcome| form.reply(outcome, &query, protocol));
-        return Ok(Action::Write(Write { op: op.into(), reply, elements_cost: None }));
+        return Ok(Action::Write(Write::new(op.into(), reply)));
     }
     let key = key.clone();
     let space = client.database;

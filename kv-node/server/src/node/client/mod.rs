@@ -72,6 +72,7 @@ pub struct Client {
     pub in_transaction_or_script: bool,
     /// Whether a script sends its requests.
     pub(crate) in_script: bool,
+    pub(crate) planning: Planning,
     /// The name under which the pop of its job parks a copy of the elements.
     pub(crate) parks_as: Option<Bytes>,
     /// The slots that its script has used on an undivided shard.
@@ -85,6 +86,19 @@ pub struct Client {
     pub(crate) handshake: Handshake,
     /// The node it is connected to.
     pub node: Arc<Node>,
+}
+
+/// How the present request is handled. Only the client of a proxy has other ways than the usual one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Planning {
+    Usual,
+    /// A write becomes a job, so that the reads before it can travel with it.
+    AsJob,
+    /// An earlier leader has accepted it, so it passes no check again. If it was an op, it becomes
+    /// that again, and a `PUBLISH` has had so many receivers.
+    Repeated {
+        receivers_count: u32,
+    },
 }
 
 /// What `KV.WATCH` has begun.
@@ -146,6 +160,7 @@ impl Client {
             database: Space::ZERO,
             in_transaction_or_script: false,
             in_script: false,
+            planning: Planning::Usual,
             parks_as: None,
             script_slots: UsedSlots::None,
             key_watch: None,
@@ -188,6 +203,11 @@ impl Client {
     /// Whether there are users other than the one that everyone is at first.
     pub(crate) fn has_acl(&self) -> bool {
         self.rules.has_acl
+    }
+
+    /// Whether the present request is [repeated](Planning::Repeated).
+    pub(crate) fn is_repeating(&self) -> bool {
+        matches!(self.planning, Planning::Repeated { .. })
     }
 
     /// How old the state may be that the client reads.

@@ -10,6 +10,7 @@ use kv_node_resp::{Code, Frame};
 use tokio::sync::Semaphore;
 
 use super::prerequisites::{Prerequisite, is_ready};
+use super::replay::Known;
 use super::{Batch, Next, Record, Step, Wait};
 use crate::clients::crowd::takes_turns;
 use crate::command::common::CommonChange;
@@ -142,7 +143,10 @@ impl Batch<'_> {
         let started = (client.transaction.is_none() && !uses_data).then(Instant::now);
 
         let position = self.records.len();
-        let known = self.replay.as_mut().map(|replay| replay.recall(client, position, request));
+        let known = if self.replay.is_some() { self.recall(client, request) } else { Known::Nothing };
+        if matches!(known, Known::Foreign) {
+            return self.close_unsure(position, "a request is not the one that was executed under its number");
+        }
         self.records.push(Record::new(Reply::unasked(Frame::Null, client.protocol), client.database));
         let record = &mut self.records[position];
         let audited = Audited::of(client, request);
@@ -157,7 +161,7 @@ impl Batch<'_> {
         // `HELLO` and `CLIENT REPLY` apply to their own replies.
         record.reply.protocol = client.protocol;
         record.is_wanted = client.takes_reply();
-        if let Some(known) = known {
+        if self.replay.is_some() {
             action = self.replay(client, known, action);
         }
         if let Some(action) = action {

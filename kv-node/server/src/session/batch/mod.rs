@@ -21,6 +21,8 @@
 mod admit;
 mod again;
 mod jobs;
+mod label;
+mod owned;
 mod prerequisites;
 mod reads;
 mod record;
@@ -40,9 +42,10 @@ use tokio::sync::OwnedSemaphorePermit;
 use tracing::debug;
 
 use self::jobs::LastCall;
+pub(super) use self::label::Label;
 pub(super) use self::record::Record;
 use self::record::Step;
-pub(super) use self::replay::Replay;
+pub(super) use self::replay::{Recalled, Replay};
 use super::fence::Fence;
 use super::outbox::Reply;
 use super::waiting::{is_pop, later};
@@ -448,9 +451,12 @@ impl<'a> Batch<'a> {
 
     /// Whether a trip may write while the proxy of the client lacks an earlier reply.
     fn must_send_before(&self, trip: &Trip) -> bool {
-        let writes = |record: &Record| matches!(&record.step, Some(Step::Job(work)) if !work.is_read_only());
+        let writes = |record: &Record| match &record.step {
+            Some(Step::Job(work)) => !work.is_read_only(),
+            step => matches!(step, Some(Step::Write(_))),
+        };
         self.replay.as_ref().is_some_and(|replay| replay.must_send_first())
-            && matches!(trip, Trip::Jobs { end } if self.records[self.done..*end].iter().any(writes))
+            && matches!(trip, Trip::Jobs { end } | Trip::Writes { end } if self.records[self.done..*end].iter().any(writes))
     }
 
     /// Returns the position of the first record with a step, or else the number of records.

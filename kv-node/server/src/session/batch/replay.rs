@@ -6,8 +6,9 @@
 //! |---|---|---|
 //! | has been answered | is dropped | is not sent |
 //! | has a reply in a receipt | is dropped | is that one |
-//! | is before one with a receipt | must not exist: the connection is closed | |
-//! | is before one with a receipt, and is denied by newer rules | does not exist: the connection is closed | |
+//! | has a kept outcome | is made without checks, and dropped | is made from that outcome |
+//! | is before an executed one | must not exist: the connection is closed | |
+//! | is before an executed one, and is denied by newer rules | does not exist: the connection is closed | |
 //! | any other | is taken | is sent |
 
 use std::collections::BTreeMap;
@@ -15,17 +16,23 @@ use std::mem;
 use std::sync::Arc;
 
 use kv_node_resp::Frame;
-use kv_store::{Index, Space};
+use kv_store::{Index, Outcome, Space};
 
-use super::{Batch, Record};
+use super::label::{self, Label};
+use super::writes::reply_to;
+use super::{Batch, Record, Step};
 use crate::clients::attachment::{Attachment, Ending};
+use crate::command::proxied::Choices;
 use crate::command::{self, SessionAction};
-use crate::node::client::Client;
-use crate::planted::{self, Mistake};
+use crate::node::Node;
+use crate::node::client::{Client, Planning};
+use crate::planted::{self, Mistake, rule};
 use crate::session::fence::moves_client;
 use crate::session::proxied::Token;
 use crate::session::waiting::is_pop;
 use crate::spec::{Group, Handling, OwnedRequest, Request, Resuming};
+
+const CHECKS_AGAIN: [Mistake; 2] = [Mistake::ChecksBeforeReceipt, Mistake::ChecksBeforeOutcome];
 
 /// What the batches of such a client know of its earlier links, and of their own replies.
 pub(in crate::session) struct Replay {
@@ -38,24 +45,38 @@ pub(in crate::session) struct Replay {
     database: Space,
     /// The other requests were first handled after this entry.
     floor: Index,
-    /// The replies in receipts that have not been handled, by the number of their request.
-    replies: BTreeMap<u64, Frame>,
+    /// The results of the executed requests that have not been handled, by their numbers.
+    replies: BTreeMap<u64, Recalled>,
     /// The position of the last `MULTI` that has opened a transaction in the present batch.
     opened_at: Option<usize>,
     /// Whether the present batch has a reply that depends on data, and that the proxy may lack.
     has_unacknowledged: bool,
 }
 
+/// What the nodes have kept of an executed request.
+pub(in crate::session) enum Recalled {
+    /// It was a job.
+    Reply(Frame),
+    /// It was an op.
+    Outcome(Label, Outcome),
+}
+
 /// What is known of one request.
 pub(super) enum Known {
     Nothing,
     Answered,
-    Reply(Frame),
+    Executed(Box<Recalled>),
+    /// Another request was executed under its number.
+    Foreign,
 }
 
 impl Replay {
     /// For a link that begins with this token.
-    pub(in crate::session) fn new(attachment: Arc<Attachment>, token: &Token, replies: BTreeMap<u64, Frame>) -> Replay {
+    pub(in crate::session) fn new(
+        attachment: Arc<Attachment>,
+        token: &Token,
+        replies: BTreeMap<u64, Recalled>,
+    ) -> Replay {
         let &Token { answered, is_refused, database, floor, .. } = token;
         Replay {
             attachment,
@@ -69,7 +90,7 @@ impl Replay {
         }
     }
 
-    /// Whether a receipt has a reply that no batch has handled yet.
+    /// Whether a request was executed that no batch has handled yet.
     pub(in crate::session) fn has_replies(&self) -> bool {
         !self.replies.is_empty()
     }
@@ -104,33 +125,46 @@ impl Replay {
         self.attachment.first_request() + position as u64
     }
 
-    /// Call this before the request at `position` is handled.
-    pub(super) fn recall(&mut self, client: &mut Client, position: usize, request: Request<'_>) -> Known {
+    fn recall(&mut self, client: &mut Client, position: usize, request: Request<'_>) -> Known {
         if client.transaction.is_none() && request.command.is_some_and(|command| command.name == "multi") {
             self.opened_at = Some(position);
         }
 
         let number = self.number(position);
         if number < self.answered {
+            // The outcome of its `EXEC` needs all commands. Without one, `EXEC` checks them again.
+            if self.has_replies() && client.transaction.is_some() && !request.has_handling(Handling::AT_ONCE) {
+                client.planning = Planning::Repeated { receivers_count: 0 };
+            }
             return Known::Answered;
         }
-        match self.replies.remove(&number) {
-            Some(reply) if is_pop(request) && Resuming::is_empty_attempt(&reply) => Known::Nothing,
-            Some(reply) => {
-                // A transaction that was executed has changed its own watched keys.
-                if request.has_handling(Handling::RUNS_QUEUED) && !planted::is(Mistake::ChecksBeforeReceipt) {
-                    client.watched.clear();
+
+        let Some(recalled) = self.replies.remove(&number) else { return Known::Nothing };
+        let is_checked_again = match &recalled {
+            Recalled::Reply(reply) if is_pop(request) && Resuming::is_empty_attempt(reply) => return Known::Nothing,
+            Recalled::Reply(_) => planted::is(Mistake::ChecksBeforeReceipt),
+            Recalled::Outcome(label, _) => {
+                let digest = label::digest(label.salt, client, request, client.transaction.as_ref());
+                if !rule(Mistake::OutcomeForOtherRequest, digest == label.digest) {
+                    return Known::Foreign;
                 }
-                Known::Reply(reply)
+                if !planted::is(Mistake::ChecksBeforeOutcome) {
+                    client.planning = Planning::Repeated { receivers_count: label.receivers_count };
+                }
+                !client.is_repeating()
             }
-            None => Known::Nothing,
+        };
+        // A transaction that was executed has changed its own watched keys.
+        if request.has_handling(Handling::RUNS_QUEUED) && !is_checked_again {
+            client.watched.clear();
         }
+        Known::Executed(Box::new(recalled))
     }
 
     /// Why the last of these records, which has no known reply, contradicts the receipts behind it.
     fn contradiction(&self, client: &Client, records: &[Record], requests: &[OwnedRequest]) -> Option<&'static str> {
         let (record, earlier) = records.split_last().filter(|_| self.has_replies())?;
-        // A receipt has the replies to all steps before it, so this request had none then.
+        // The results of all steps before an executed request are kept, so this had none then.
         if record.step.is_some() {
             return Some("a request that was refused before a write is accepted now");
         }
@@ -155,26 +189,45 @@ impl Replay {
 }
 
 impl Batch<'_> {
-    /// Call this after the last request is handled. Returns the action that is left of it.
+    /// Call this before the next request of a proxy's client is handled.
+    pub(super) fn recall(&mut self, client: &mut Client, request: Request<'_>) -> Known {
+        let position = self.records.len();
+        let known = self.replay.as_mut().map_or(Known::Nothing, |replay| replay.recall(client, position, request));
+        if matches!(known, Known::Nothing) {
+            client.planning = self.planning_for(client, request);
+        }
+        known
+    }
+
+    /// Closes the connection before the request at `position`, because its reply is not certain.
+    pub(super) fn close_unsure<T>(&mut self, position: usize, reason: &'static str) -> Option<T> {
+        if let Some(replay) = &self.replay {
+            replay.attachment.end_with(Ending::Unsure(reason));
+        }
+        self.fence.close_at(position);
+        None
+    }
+
+    /// Call this after that request is handled. Returns the action that is left of it.
     pub(super) fn replay(
         &mut self,
         client: &mut Client,
         known: Known,
         action: Option<SessionAction>,
     ) -> Option<SessionAction> {
+        client.planning = Planning::Usual;
         let Some(replay) = &mut self.replay else { return action };
         let position = self.records.len() - 1;
         if matches!(known, Known::Nothing)
             && let Some(reason) = replay.contradiction(client, self.records, self.requests)
         {
-            replay.attachment.end_with(Ending::Unsure(reason));
-            self.fence.close_at(position);
-            return None;
+            return self.close_unsure(position, reason);
         }
 
         let record = &mut self.records[position];
         match known {
             Known::Nothing => return action,
+            Known::Foreign => unreachable!("such a request is not handled"),
             Known::Answered => {
                 record.is_wanted = false;
                 record.executed = None;
@@ -186,11 +239,14 @@ impl Batch<'_> {
                     }
                 }
             }
-            Known::Reply(_) if record.step.is_none() && planted::is(Mistake::ChecksBeforeReceipt) => {}
-            Known::Reply(reply) => {
+            Known::Executed(_) if record.step.is_none() && CHECKS_AGAIN.into_iter().any(planted::is) => {}
+            Known::Executed(recalled) => {
                 // It may hold a ticket of the same name.
                 drop(action);
                 let request = self.requests[position].get();
+                let Some(reply) = reply_of(*recalled, record, request, &client.node) else {
+                    return self.close_unsure(position, "a write was executed, but this node cannot make its reply");
+                };
                 if is_pop(request) && request.command.is_some_and(|command| command.group != Group::Stream) {
                     let connection = &client.connection;
                     *connection.ticket.lock() = client.node.parking.ticket(client.login.user.clone(), connection);
@@ -207,4 +263,22 @@ impl Batch<'_> {
         }
         None
     }
+}
+
+/// The reply to an executed request. `None` if its step has another shape than the op that has run.
+fn reply_of(recalled: Recalled, record: &mut Record, request: Request<'_>, node: &Arc<Node>) -> Option<Frame> {
+    let (label, outcome) = match recalled {
+        Recalled::Reply(reply) => return Some(reply),
+        Recalled::Outcome(label, outcome) => (label, outcome),
+    };
+
+    let (shape, reply) = match record.step.take()? {
+        Step::Write(write) => (write.choices.shape(&write.op), write.reply),
+        Step::Read(read, _) => {
+            let op = read.op(&read.keys(request)?, node.replication.transaction_failure());
+            (Choices::default().shape(&op), reply_to(read, request, node))
+        }
+        Step::Job(_) | Step::Answer(..) | Step::Outdated => return None,
+    };
+    (shape == label.shape).then(|| reply(outcome))
 }

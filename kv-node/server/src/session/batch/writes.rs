@@ -9,6 +9,7 @@ use kv_store::Outcome;
 
 use super::{Batch, Step, is_hindered, may_have_run};
 use crate::clients::buffers::{Buffer, Share};
+use crate::command::proxied::Pinned;
 use crate::command::{LONG, LoggedRead, Read, Reply, Sharing};
 use crate::jobs::REPLIES_BYTES_MAX;
 use crate::node::Node;
@@ -44,7 +45,14 @@ impl Batch<'_> {
         let own = client.tracking.as_ref().and_then(|tracking| tracking.begin_writes(&client.node.pubsub));
         let mut entries = Vec::new();
         let wanted = (own.is_some() || end < self.records.len()).then_some(&mut entries);
-        let outcomes = client.node.replication.submit_with_entries(ops, client.rules.version, wanted).await;
+        let replication = &client.node.replication;
+        let outcomes = match self.owner(client) {
+            None => replication.submit_with_entries(ops, client.rules.version, wanted).await,
+            Some(owner) => {
+                let ownerships = self.ownerships(client, owner, &ops);
+                replication.submit_owned(ops, ownerships, client.rules.version, wanted).await
+            }
+        };
         self.own_entry = entries.last().copied().filter(|_| outcomes.last().is_some_and(Result::is_ok));
         if let Some((mut own, tracking)) = own.zip(client.tracking.as_mut()) {
             own.entries = entries;
@@ -152,6 +160,7 @@ impl Batch<'_> {
         let mut read_keys = 0;
         let mut read_cost = 0usize;
         let mut sharing = Sharing::default();
+        let mut pinned = self.replay.as_ref().map(|_| Pinned::default());
 
         for (position, record) in (self.done..).zip(&self.records[self.done..]) {
             match &record.step {
@@ -176,6 +185,9 @@ impl Batch<'_> {
                     if read_keys > LOGGED_KEYS_MAX || read_cost > LOGGED_COST_MAX {
                         break;
                     }
+                    if pinned.as_mut().is_some_and(|pinned| !pinned.add(read, &keys, node)) {
+                        break;
+                    }
                 }
                 Some(Step::Job(_) | Step::Answer(..) | Step::Outdated) => break,
             }
@@ -191,7 +203,7 @@ pub(super) async fn await_eviction(node: &Node) {
 }
 
 /// Makes the reply to a logged read from the outcome of its op.
-fn reply_to(read: Read, request: Request<'_>, node: &Arc<Node>) -> Reply {
+pub(super) fn reply_to(read: Read, request: Request<'_>, node: &Arc<Node>) -> Reply {
     let read = LoggedRead::new(read, request.keys().unwrap_or_default());
     let node = Arc::clone(node);
     Box::new(move |outcome| read.reply(outcome, &node))

@@ -1,22 +1,23 @@
 //! The start of a client's link.
 //!
-//! Before a client resumes, the leader makes sure that it knows the fate of all its earlier jobs:
+//! Before a client resumes, the leader makes sure that it knows the fate of all its earlier writes:
 //!
 //! | they were for | none can still be executed after |
 //! |---|---|
 //! | an earlier term | a barrier, because this leader has then committed an entry of its own |
-//! | this term | the earlier session has ended, and the executor has cancelled them |
+//! | this term | the earlier session has ended, and the executor has cancelled its jobs. It does that under the lock of the log, which waits for all ops that are under way |
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use bytes::{Buf, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use kv_node_proxy::frame::{ClientHello, Malformed, ToNode, ToProxy};
 use kv_node_resp::Frame;
+use kv_repl::internal::Note;
 use kv_repl::{Replica, Role};
-use kv_store::{Store, Term};
+use kv_store::{Outcome, Store, Term};
 use tokio::io::AsyncReadExt;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::debug;
@@ -34,7 +35,8 @@ use crate::jobs::trace::JobTrace;
 use crate::jobs::wire;
 use crate::node::Node;
 use crate::node::client::Client;
-use crate::session::batch::Replay;
+use crate::planted::{self, Mistake, rule};
+use crate::session::batch::{Label, Recalled, Replay};
 use crate::session::stream::{ClientStream, Half};
 
 /// How long the start of a link may take.
@@ -160,8 +162,9 @@ async fn resume<'a, S: ClientStream>(
         return Err(Refusal::Close(""));
     }
     let mut replies = BTreeMap::new();
-    if token.is_logged_in && has_sent_more {
-        if token.term == attachment.term && !node.jobs.cancel_attached(attachment.receipt_id(0)).await {
+    if token.is_logged_in && has_sent_more && !token.is_dormant {
+        let must_settle = token.term == attachment.term && !planted::is(Mistake::ResumedBeforeSettled);
+        if must_settle && !node.jobs.cancel_attached(attachment.receipt_id(0)).await {
             return Err(Refusal::Move);
         }
         // The executor also ends a cancellation if this node no longer leads.
@@ -183,7 +186,7 @@ async fn resume<'a, S: ClientStream>(
     let since = waited.and_then(|waited| Instant::now().checked_sub(waited));
     *attachment.wait() = Wait { since, stream_ids: token.stream_ids.clone() };
     let replay = Replay::new(Arc::clone(attachment), &token, replies);
-    let token = Token { term: attachment.term, ..token };
+    let token = Token { term: attachment.term, is_dormant: false, ..token };
     let link = Link::new(&mut client, Arc::clone(attachment), token, offset, replay.has_replies());
     Ok(Attached { client, link, replay, listed })
 }
@@ -207,29 +210,47 @@ async fn replace_earlier_session<'a>(node: &'a Node, client: &Client, own: &Atta
     }
 }
 
-/// The replies that the client's receipts have and the client has not, by request.
+/// The results of the executed requests whose replies the client lacks, by their numbers.
 async fn unanswered_replies(
     node: &Node,
     attachment: &Attachment,
     token: &Token,
-) -> Result<BTreeMap<u64, Frame>, Refusal> {
-    let notes = node.replication.notes_after(attachment.id, token.floor).await;
-    let notes =
-        notes.map_err(|error| Refusal::of_recall(error, "no node can tell which of its writes were executed"))?;
+) -> Result<BTreeMap<u64, Recalled>, Refusal> {
+    let notes = match node.replication.notes_after(attachment.id, token.floor).await {
+        Ok(notes) => notes,
+        Err(_) if planted::is(Mistake::MissingOutcomesPassForNone) => Vec::new(),
+        Err(error) => return Err(Refusal::of_recall(error, "no node can tell which of its writes were executed")),
+    };
 
     let mut replies = BTreeMap::new();
-    for (request, reply) in notes.into_iter().flat_map(wire::decode_numbered) {
-        if request < token.answered {
-            continue;
+    for note in notes {
+        match note {
+            Note::Receipt(_) if planted::is(Mistake::ReceiptsIgnoredAtNewLevel) && node.replication.has_owned_ops() => {
+            }
+            Note::Receipt(note) => {
+                for (request, reply) in wire::decode_numbered(note).filter(|(request, _)| *request >= token.answered) {
+                    replies.insert(request, Recalled::Reply(reply_in_receipt(reply)?));
+                }
+            }
+            Note::Outcome { request, label, outcome } => {
+                // An op that has met other permissions than it was checked against has not run.
+                let has_run = rule(Mistake::OtherRulesTakenForOutcome, outcome != Outcome::OtherRules);
+                if has_run && request >= token.answered {
+                    replies.insert(request, Recalled::Outcome(Label::decode(&label), outcome));
+                }
+            }
         }
-        if reply.is_empty() {
-            return Err(Refusal::Close("one of its writes was executed, but the reply was too large to be kept"));
-        }
-        let mut reply = Frame::Encoded(reply);
-        JobTrace::split_off(&mut reply);
-        replies.insert(request, reply);
     }
     Ok(replies)
+}
+
+fn reply_in_receipt(reply: Bytes) -> Result<Frame, Refusal> {
+    if reply.is_empty() {
+        return Err(Refusal::Close("one of its writes was executed, but the reply was too large to be kept"));
+    }
+    let mut reply = Frame::Encoded(reply);
+    JobTrace::split_off(&mut reply);
+    Ok(reply)
 }
 
 async fn await_redirect(node: &Node, redirect: Option<u64>) {

@@ -69,6 +69,13 @@ impl Frames {
         self.acknowledged_count >= count || self.has_ended
     }
 
+    /// Releases the buffer, unless it has a part of a frame.
+    pub(in crate::session) fn shrink(&mut self) {
+        if self.received.is_empty() {
+            self.received = BytesMut::new();
+        }
+    }
+
     /// Whether a ticket waits for an acknowledgment.
     pub(in crate::session) fn has_tickets(&self) -> bool {
         !self.tickets.is_empty()

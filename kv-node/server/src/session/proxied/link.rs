@@ -39,6 +39,11 @@ use crate::spec::{Flags, Handling, Request, Resuming};
 /// An idle or blocked client gets a new token this often, so that its floor and position stay
 /// recent.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+/// A link becomes dormant after so many refreshes without a request.
+const DORMANT_AFTER_COUNT: u8 = 5;
+/// A dormant link still gets a frame this often. Only that shows whether its proxy is gone, and
+/// keeps firewalls from dropping it.
+const DORMANT_INTERVAL: Duration = Duration::from_secs(30);
 /// About the most bytes of letters in one frame.
 const LETTERS_BYTES: usize = 128 << 10;
 
@@ -68,10 +73,10 @@ pub(in crate::session) struct Link {
     is_transaction_unresumable: bool,
     /// Whether the present batch may change settings of the connection.
     has_settings: bool,
-    /// Whether the client may have a receipt whose reply has not been put.
+    /// Whether the client may have an executed request whose reply has not been put.
     holds_floor: bool,
-    /// Whether a refresh was due since the present batch has begun.
-    is_batch_slow: bool,
+    /// How many refreshes were due since the last batch has begun.
+    refreshes_count: u8,
     has_subscriptions: bool,
     /// Whether a token has the stream ids of the request that waits.
     has_stream_ids: bool,
@@ -109,7 +114,7 @@ impl Link {
             is_transaction_unresumable: false,
             has_settings: true,
             holds_floor: holds_floor && !planted::is(Mistake::FloorPassesReceipt),
-            is_batch_slow: false,
+            refreshes_count: 0,
             has_subscriptions: false,
             has_stream_ids: false,
             sent: Sent::default(),
@@ -139,7 +144,7 @@ impl Link {
     }
 
     pub(in crate::session) fn is_batch_slow(&self) -> bool {
-        self.is_batch_slow
+        self.refreshes_count > 0
     }
 
     /// The number of frames that have been put.
@@ -160,8 +165,13 @@ impl Link {
         outbox: &mut Outbox<impl AsyncWrite + Unpin>,
     ) -> io::Result<bool> {
         let Some(first) = received.requests.first().map(|request| request.get()) else { return Ok(false) };
+        let was_dormant = mem::take(&mut self.token.is_dormant);
+        if was_dormant {
+            self.raise_floor();
+            self.refreshes.reset();
+        }
         self.holds_floor = true;
-        self.is_batch_slow = false;
+        self.refreshes_count = 0;
         let resuming = Resuming::of(first);
         let has_settings = matches!(resuming, Resuming::Setting | Resuming::Never);
         let is_queued = client.transaction.is_some() && !first.has_handling(Handling::AT_ONCE);
@@ -179,7 +189,13 @@ impl Link {
         // usually send before it may wait.
         let only_reads =
             |request: Request<'_>| request.has_flag(Flags::READONLY) || request.has_handling(Handling::CHANGES_NOTHING);
-        Ok(resuming != Resuming::Setting && !received.requests.iter().all(|request| only_reads(request.get())))
+        let may_write =
+            resuming != Resuming::Setting && !received.requests.iter().all(|request| only_reads(request.get()));
+        if may_write && was_dormant && !planted::is(Mistake::WriteOnDormantToken) {
+            self.awaited_count = self.frames_count + 1;
+            self.put(outbox, [], Following::Replies)?;
+        }
+        Ok(may_write)
     }
 
     /// The next frame has the replies to so many requests of the batch, and not to all. The other
@@ -287,7 +303,7 @@ impl Link {
             return Poll::Ready(());
         }
         ready!(self.refreshes.poll_tick(context));
-        self.is_batch_slow = true;
+        self.refreshes_count = self.refreshes_count.saturating_add(1);
         Poll::Ready(())
     }
 
@@ -302,7 +318,25 @@ impl Link {
                 self.token.position = position.unwrap_or(self.token.position);
             }
         }
+
+        if self.may_be_dormant() {
+            self.token.is_dormant = true;
+            self.refreshes.reset_after(DORMANT_INTERVAL);
+        }
         self.put(outbox, [], Following::Replies)
+    }
+
+    /// Whether the client is idle, and none of its positions has to stay recent.
+    fn may_be_dormant(&self) -> bool {
+        let is_in_transaction = self.token.first < self.token.answered;
+        let has_positions = self.holds_floor || self.has_subscriptions || is_in_transaction;
+        // A leader of an earlier release would look for the outcomes since the old floor.
+        let is_understood = self.attachment.allows_dormancy && self.node.replication.has_owned_ops();
+        self.refreshes_count >= DORMANT_AFTER_COUNT && !has_positions && is_understood
+    }
+
+    pub(in crate::session) fn is_dormant(&self) -> bool {
+        self.token.is_dormant
     }
 
     /// Puts one frame with letters, which a proxy may keep within their limit.

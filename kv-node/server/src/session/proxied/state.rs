@@ -127,6 +127,7 @@ pub(super) fn is_complete(client: &Client) -> bool {
         has_confirmations: _,
         in_transaction_or_script: _,
         in_script: _,
+        planning: _,
         parks_as: _,
         script_slots: _,
         // Only for a replica, which a proxy cannot serve.

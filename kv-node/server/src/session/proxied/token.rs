@@ -3,7 +3,7 @@
 //! ```text
 //! token := version:u8 (1)  cluster:16 x u8  term:u64  first:u64  answered:u64  floor:u64
 //!          position:u64  database:u64  flags:u8  waited in ms:u64  (ms:u64  sequence:u64)...
-//! flags := 1: logged in  +  2: the transaction is refused  +  4: a request waits
+//! flags := 1: logged in  +  2: the transaction is refused  +  4: a request waits  +  8: dormant
 //! ```
 //!
 //! A token is input like any other: anyone who can connect can make one up.
@@ -35,6 +35,9 @@ pub(in crate::session) struct Token {
     pub(super) is_logged_in: bool,
     /// Whether the client has been told that its open transaction will be discarded.
     pub(in crate::session) is_refused: bool,
+    /// Whether no write runs until the proxy has acknowledged a later token. Then the floor does not
+    /// matter.
+    pub(super) is_dormant: bool,
     /// How long the next request has waited, if it waits.
     pub(super) waited_ms: Option<u64>,
     /// The ids after which that request reads, if it is `XREAD`.
@@ -49,9 +52,8 @@ impl Token {
             out.put_u64_le(number);
         }
         out.put_u64_le(self.database.get().into());
-        out.put_u8(
-            u8::from(self.is_logged_in) | u8::from(self.is_refused) << 1 | u8::from(self.waited_ms.is_some()) << 2,
-        );
+        let flags = [self.is_logged_in, self.is_refused, self.waited_ms.is_some(), self.is_dormant];
+        out.put_u8((0..).zip(flags).map(|(bit, flag)| u8::from(flag) << bit).sum());
         out.put_u64_le(self.waited_ms.unwrap_or(0));
         for id in &self.stream_ids {
             out.put_u64_le(id.ms);
@@ -84,6 +86,7 @@ impl Token {
             database,
             is_logged_in: flags & 1 != 0,
             is_refused: flags & 2 != 0,
+            is_dormant: flags & 8 != 0,
             waited_ms: (flags & 4 != 0).then_some(waited_ms),
             stream_ids: fields.all(|fields| Ok(StreamId { ms: fields.number()?, sequence: fields.number()? }))?,
         })
@@ -135,11 +138,12 @@ mod tests {
             database: Space::new(9),
             is_logged_in: true,
             is_refused: false,
+            is_dormant: true,
             waited_ms: Some(6),
             stream_ids: vec![StreamId { ms: 7, sequence: 8 }],
         };
         let numbers = |numbers: &[u64]| numbers.iter().flat_map(|number| number.to_le_bytes()).collect::<Vec<u8>>();
-        let expected = [&[1][..], &[b'c'; 16], &numbers(&[1, 2, 3, 4, 5, 9]), &[5], &numbers(&[6, 7, 8])].concat();
+        let expected = [&[1][..], &[b'c'; 16], &numbers(&[1, 2, 3, 4, 5, 9]), &[13], &numbers(&[6, 7, 8])].concat();
 
         let mut bytes = Vec::new();
         token.encode(&mut bytes);

@@ -37,7 +37,7 @@ const OTHERS: &[&str] = &[
     "LLEN page",
     SMALL_READ,
 ];
-/// Behind a proxy, their replies have to be in receipts.
+/// Behind a proxy, their replies are in receipts if they travel with a script.
 const WRITES_THAT_READ: &[&str] = &["GETEX page EX 1000", "MULTI; INCR n; GET page; LRANGE elements 0 -1; EXEC"];
 
 /// The most that a request adds beside a small value, and the most of these values in a receipt.

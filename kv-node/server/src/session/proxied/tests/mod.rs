@@ -3,6 +3,7 @@
 
 mod departure;
 mod log_bytes;
+mod outcomes;
 mod permissions;
 mod state;
 mod world;
@@ -30,7 +31,13 @@ const PIPELINES: &[Step] = &[
 const LARGE_READS: &[Step] = &[
     ("INCR n; MGET n large; APPEND large y; MULTI; GET large; EXEC; APPEND large y; ECHO a", "", "a"),
     ("EVAL_RO \"return(redis.call('get','large'))\" 0; MULTI; APPEND large y; GET large; EXEC; ECHO b", "", "b"),
+    ("GET large; EVAL_RO \"return(1)\" 0; APPEND large y; ECHO d", "", "d"),
     ("<many reads>; APPEND large y; GETRANGE large 0 -1; GETSET large y; ECHO c", "", "c"),
+];
+/// The first reads are ops. Those of the large set travel with jobs.
+const COLLECTIONS: &[Step] = &[
+    ("RPUSH list 1 2; LRANGE list 0 -1; MULTI; LPOP list; LLEN list; PUBLISH news 1; EXEC; ECHO a", "", "a"),
+    ("SADD set <large member>; SCARD set; INCR n; MULTI; SCARD set; DEL set; EXEC; ECHO b", "", "b"),
 ];
 const TRANSACTIONS: &[Step] = &[
     ("WATCH n list; ECHO a", "", "a"),
@@ -63,6 +70,7 @@ async fn play(world: &World, mut client: Connection, protocol: u8, steps: &[Step
     for (requests, others, end) in steps {
         let digest = Digest::of(SCRIPT.as_bytes()).to_string();
         let requests = requests.replace("<many reads>", &["GETRANGE large -400 -1"; 12].join("; "));
+        let requests = requests.replace("<large member>", &"x".repeat(20_000));
         client.send(&requests.replace("<script>", &format!("\"{SCRIPT}\"")).replace("<digest>", &digest)).await;
         other.ask(others).await;
         transcript += &client.read_to(end).await.replace('\0', "");
@@ -126,6 +134,11 @@ async fn large_reads_between_writes_go_on_after_a_cut_at_any_frame() {
 }
 
 #[tokio::test]
+async fn reads_of_collections_go_on_after_a_cut_at_any_frame() {
+    check(2, COLLECTIONS, &FAULTS).await;
+}
+
+#[tokio::test]
 async fn transactions_and_scripts_go_on_after_a_cut_at_any_frame() {
     check(3, TRANSACTIONS, &FAULTS).await;
 }
@@ -148,7 +161,7 @@ async fn all_go_on_after_cuts_at_any_two_frames_in_both_protocols() {
     let faults: Vec<_> = all.into_iter().flat_map(|fault| seconds().map(move |second| (fault, second))).collect();
     for (protocol, steps) in [2, 3]
         .into_iter()
-        .flat_map(|one| [PIPELINES, LARGE_READS, TRANSACTIONS, POPS, MESSAGES].map(|steps| (one, steps)))
+        .flat_map(|one| [PIPELINES, LARGE_READS, COLLECTIONS, TRANSACTIONS, POPS, MESSAGES].map(|steps| (one, steps)))
     {
         check(protocol, steps, &faults).await;
     }

@@ -33,6 +33,22 @@ async fn a_client_never_gets_an_error_for_a_transaction_that_has_run() {
 }
 
 #[tokio::test]
+async fn a_write_that_has_run_gets_its_reply_although_its_permission_is_gone() {
+    let world = World::start().await;
+    assert_eq!(resume_without_permission(&world, "GET n; INCR n", "ACL SETUSER ada -@all").await, "$-1 :1 ");
+
+    world.direct().ask("ACL SETUSER ada +@all").await;
+    let mut client = world.proxied();
+    client.send("AUTH ada any; MULTI; INCR n").await;
+    client.read_to("+QUEUED").await;
+    *world.cluster.meanwhile.lock() = "ACL SETUSER ada -incr";
+    *world.cluster.faults.lock() = vec![(Moment::NextReply, Fault::NewTerm)];
+    client.send("EXEC").await;
+    assert_eq!(client.read_to(":2").await, "*1 :2 ");
+    world.stop().await;
+}
+
+#[tokio::test]
 async fn a_request_before_an_executed_write_is_not_denied_by_newer_rules() {
     let world = World::start().await;
     assert_eq!(resume_without_permission(&world, "ECHO a; INCR n", "ACL SETUSER ada -@all").await, "(closed)");
@@ -56,7 +72,14 @@ async fn a_leader_that_is_cut_off_moves_a_client_instead_of_refusing_its_login()
     let world = World::start().await;
     let node = leader(&world).expect("it is ready");
     let mut link = connect(node);
-    let hello = ClientHello { id: 7, attempt: 1, is_remote: false, resumes: false, keeps_messages: false };
+    let hello = ClientHello {
+        id: 7,
+        attempt: 1,
+        is_remote: false,
+        resumes: false,
+        keeps_messages: false,
+        allows_dormancy: false,
+    };
     link.write_all(&Hello::Client(hello).to_request()).await.expect("the node reads");
     until_attached(&world, |_| true).await;
 

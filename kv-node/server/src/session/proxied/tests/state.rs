@@ -108,8 +108,14 @@ async fn subscriptions_wait_neither_for_the_proxy_nor_for_other_nodes() {
     let world = World::start().await;
     let node = leader(&world).expect("it is ready");
     let mut link = connect(node);
-    let hello =
-        Hello::Client(ClientHello { id: 7, attempt: 1, is_remote: false, resumes: false, keeps_messages: false });
+    let hello = Hello::Client(ClientHello {
+        id: 7,
+        attempt: 1,
+        is_remote: false,
+        resumes: false,
+        keeps_messages: false,
+        allows_dormancy: false,
+    });
     link.write_all(&hello.to_request()).await.expect("the node reads");
     until_attached(&world, |_| true).await;
 
@@ -375,6 +381,7 @@ async fn answer_to(node: &Arc<Node>, change: fn(&mut Token), items: &[(&[u8], Ve
         is_remote: false,
         resumes: true,
         keeps_messages: false,
+        allows_dormancy: false,
     });
     stream.write_all(&hello.to_request()).await.unwrap();
     let mut first = [0; 5];

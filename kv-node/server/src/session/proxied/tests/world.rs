@@ -31,7 +31,7 @@ use crate::session;
 const MEMBERS: [(u64, &str); 3] = [(1, "0"), (2, "1"), (3, "2")];
 const PIPE_BYTES: usize = 1 << 20;
 /// The length of a client's hello. That of discovery is shorter.
-const CLIENT_HELLO_BYTES: usize = 47;
+const CLIENT_HELLO_BYTES: usize = 48;
 
 /// What happens at a frame. In each case, the proxy loses the link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -321,6 +321,16 @@ impl Connection {
             }
         }
         String::from_utf8_lossy(&received).replace("\r\n", " ")
+    }
+
+    /// Reads so many frames of a link, with no bytes for the client behind them.
+    pub(super) async fn skip_frames(&mut self, count: usize) {
+        for _ in 0..count {
+            let mut frame = Vec::new();
+            while whole_frame_bytes(&frame).is_none() {
+                frame.push(self.0.read_u8().await.expect("the link stays"));
+            }
+        }
     }
 
     /// Sends requests, and returns all their replies.

@@ -1,0 +1,142 @@
+//! The reply to an op is made again from its outcome, on any node, and for no other request.
+
+use std::collections::BTreeSet;
+
+use bytes::BytesMut;
+use kv_node_proxy::frame::{ClientHello, Hello, ToNode, put_bytes};
+use kv_repl::types::kind;
+use tokio::io::AsyncWriteExt;
+
+use super::state::leader;
+use super::world::{Connection, Fault, Moment, World, connect, until};
+use crate::backend::Backend;
+use crate::command::catalog;
+use crate::planted::{Mistake, PLANTED};
+use crate::pubsub::subscriptions::Kind;
+use crate::session::proxied::token::Token;
+use crate::spec::{Flags, Group, Resuming};
+
+/// Each line is a pipeline that ends with a write, so that its reads are logged.
+const PIPELINES: &str = include_str!("testdata/ops.txt");
+/// The writes on keys that are no ops, or only within a transaction or script.
+const JOBS: &str = "sort geosearchstore georadius georadiusbymember json.numpowby";
+
+fn pipelines() -> impl Iterator<Item = &'static str> {
+    PIPELINES.lines().filter(|line| !line.starts_with('#'))
+}
+
+#[test]
+fn the_pipelines_have_every_plain_write() {
+    let name_of = |request: &str| request.split(' ').next().unwrap_or_default().to_lowercase();
+    let requests = pipelines().flat_map(|line| line.split("; "));
+    let used: BTreeSet<String> = requests.chain(JOBS.split(' ')).map(name_of).collect();
+    let missing: Vec<_> = catalog()
+        .by_number()
+        .iter()
+        .filter(|command| command.flags.contains(Flags::WRITE) && Resuming::of_command(command) == Resuming::Plain)
+        .filter(|command| !matches!(command.group, Group::Search | Group::Scripting))
+        .map(|command| command.name.split('|').next().unwrap_or_default())
+        .filter(|name| !used.contains(*name))
+        .collect();
+    assert_eq!(missing, [""; 0]);
+}
+
+#[tokio::test]
+async fn every_op_gets_its_reply_from_the_outcome_on_another_node() {
+    let world = World::start().await;
+    let mut direct = world.direct();
+    let mut expected = Vec::new();
+    for pipeline in pipelines() {
+        expected.push(direct.ask(pipeline).await);
+    }
+    direct.ask("FLUSHALL").await;
+
+    let replica = world.cluster.nodes[0].backend.replica().expect("it has a log");
+    let before = Backend::barrier(replica).await.expect("it has a quorum");
+    let mut client = world.proxied();
+    client.ask("").await;
+    for (pipeline, expected) in pipelines().zip(expected) {
+        assert!(!expected.contains("-ERR") && !expected.contains("-WRONG"), "{pipeline}: {expected}");
+        *world.cluster.faults.lock() = vec![(Moment::NextReply, Fault::FreshLeader)];
+        assert_eq!(client.ask(pipeline).await, expected, "{pipeline}");
+    }
+
+    let last = Backend::barrier(replica).await.expect("it has a quorum");
+    let entries = || replica.applied_entries(before.next(), usize::MAX).expect("the log has them");
+    until(|| entries().last().is_some_and(|entry| entry.index() >= last)).await;
+    assert!(entries().iter().all(|entry| entry.kind() != kind::RECEIPT), "a write was a job");
+    world.stop().await;
+}
+
+async fn count_of_lost_publish(mistake: Option<Mistake>) -> String {
+    PLANTED.set(mistake);
+    let world = World::start().await;
+    let mut subscriber = world.direct();
+    subscriber.send("SUBSCRIBE news").await;
+    until(|| world.cluster.nodes.iter().all(|node| node.pubsub.receivers_count(Kind::Channel, b"news") == 1)).await;
+    let mut client = world.proxied();
+    client.ask("").await;
+
+    *world.cluster.meanwhile.lock() = "CLIENT KILL TYPE pubsub";
+    *world.cluster.faults.lock() = vec![(Moment::NextReply, Fault::NewTerm)];
+    let reply = client.ask("PUBLISH news text").await;
+    world.stop().await;
+    reply
+}
+
+#[tokio::test]
+async fn a_message_keeps_the_number_of_its_receivers() {
+    assert_eq!(count_of_lost_publish(None).await, ":1");
+    assert_eq!(count_of_lost_publish(Some(Mistake::ReceiversCountedAgain)).await, ":0");
+}
+
+/// Sends these requests as a user, on a link whose token says that nothing has been answered.
+async fn send_as_proxy(world: &World, attempt: u64, token: &Token, user: &str, requests: &str) -> String {
+    let mut link = Connection(connect(leader(world).expect("it is ready")));
+    let hello =
+        ClientHello { id: 7, attempt, is_remote: false, resumes: true, keeps_messages: false, allows_dormancy: false };
+    link.0.write_all(&Hello::Client(hello).to_request()).await.expect("the node reads");
+    link.skip_frames(1).await;
+
+    let mut frames = BytesMut::new();
+    let mut encoded = Vec::new();
+    token.encode(&mut encoded);
+    ToNode::Resume { offset: 0, silence_ms: 0, items_count: 1, has_sent_more: true, token: &encoded }
+        .encode(&mut frames);
+    let mut login = Vec::new();
+    put_bytes(&mut login, user.as_bytes());
+    ToNode::Item { key: b"a", value: &[&login[..], b"any"].concat() }.encode(&mut frames);
+    link.0.write_all(&frames.split()).await.expect("the node reads");
+    link.skip_frames(2).await;
+
+    ToNode::Input { acknowledged: 1, bytes: format!("{requests}\r\nINCR n\r\n").as_bytes() }.encode(&mut frames);
+    link.0.write_all(&frames).await.expect("the node reads");
+    link.read_to(":1").await
+}
+
+/// What a client gets that has run `HLEN`, and resumes with another request or as another user.
+async fn forge(mistake: Option<Mistake>, user: &str, request: &str) -> String {
+    PLANTED.set(mistake);
+    let world = World::start().await;
+    let users = "ACL SETUSER ada on nopass ~* +hlen +incr; ACL SETUSER bob on nopass ~n +incr";
+    world.direct().ask(&format!("HSET hash field secret; {users}")).await;
+    let node = leader(&world).expect("it is ready");
+    let floor = node.backend.barrier().await.expect("it has a quorum");
+    let cluster = *node.attachments.cluster(&*node.backend).expect("it is ready");
+    let token = Token { cluster, floor, is_logged_in: true, ..Token::default() };
+
+    assert!(send_as_proxy(&world, 1, &token, "ada", "HLEN hash").await.ends_with(":1 :1 "));
+    let output = send_as_proxy(&world, 2, &token, user, request).await;
+    world.stop().await;
+    output
+}
+
+#[tokio::test]
+async fn an_outcome_is_given_only_to_its_user_and_for_its_request() {
+    assert!(forge(None, "ada", "HLEN hash").await.ends_with(":1 :1 "));
+    for (user, request) in [("ada", "HGETALL hash"), ("bob", "HLEN hash")] {
+        let output = forge(None, user, request).await;
+        assert!(output.ends_with("executed under its number(closed)"), "{output}");
+    }
+    assert!(forge(Some(Mistake::OutcomeForOtherRequest), "ada", "HGETALL hash").await.contains("secret"));
+}
