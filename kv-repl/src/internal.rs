@@ -9,8 +9,8 @@ pub use crate::driver::handle::owned::{OwnedCommand, has_owned_commands, notes_o
 pub use crate::driver::intake::{Announcement, Intake};
 pub use crate::driver::kept_notes::Note;
 pub use crate::driver::lock::{AppendId, Derived, DerivedCommand, LockError};
+pub use crate::driver::ownership::{Label, Ownership};
 pub use crate::driver::receipts::{Receipt, ReceiptId, Receipts};
-pub use crate::driver::state::ownership::{Label, Ownership};
 pub use crate::driver::state::replay::{Replay, ReplayError};
 #[cfg(feature = "store")]
 pub use crate::store::messages::bytes_of as kept_bytes_of;

@@ -98,7 +98,8 @@ pub struct ReplicaConfig {
     /// [`ReplicatedStore`](crate::ReplicatedStore), from the first watch on. Values of 16 KiB or
     /// more have as many bytes again. A watch that falls further behind ends with an error.
     pub watch_bytes_max: usize,
-    /// About how many bytes of the notes of recent receipts are kept.
+    /// About how many bytes of recent receipts and outcomes are kept for clients outside the
+    /// cluster.
     #[doc(hidden)]
     pub notes_bytes_max: usize,
     /// Tells whether the process is short of memory, given the limit of the state's data. Then

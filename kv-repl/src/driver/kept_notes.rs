@@ -1,5 +1,5 @@
 //! What became of the recent commands for clients outside the cluster: the notes of their
-//! [receipts](super::receipts), and the outcomes of [owned](super::state::ownership) commands.
+//! [receipts](super::receipts), and the outcomes of [owned](super::ownership) commands.
 //!
 //! Such an *owner* asks the next leader for them, so every node keeps them. An owner begins a
 //! submission only when it has the results of its earlier ones, so a submission with a higher
@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use crate::driver::state::ownership::{Label, Ownership};
+use crate::driver::ownership::{Label, Ownership};
 use crate::planted::{self, Mistake};
 use crate::types::Index;
 

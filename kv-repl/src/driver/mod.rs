@@ -36,6 +36,7 @@ pub(crate) mod machines;
 pub(crate) mod manual_clock;
 pub(crate) mod observer;
 pub(crate) mod obstacle;
+pub(crate) mod ownership;
 pub(crate) mod peers;
 pub(crate) mod readiness;
 pub(crate) mod reads;

@@ -23,7 +23,7 @@ use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TryRecvError;
 
 use crate::driver::kept_notes::{Executed, KeptNotes};
-use crate::driver::state::ownership::Ownership;
+use crate::driver::ownership::Ownership;
 use crate::planted::{Mistake, rule};
 use crate::types::{Entry, Index, NodeId, Term, kind};
 
@@ -46,7 +46,7 @@ impl ReceiptId {
     pub const BYTES: usize = 32;
 
     /// The id of a request from outside the cluster. Its owner must have the results of all its
-    /// requests with lower numbers: see [`Replica::kept_notes`](crate::Replica::kept_notes).
+    /// requests with lower numbers: see [`notes_of`](crate::internal::notes_of).
     pub fn of_owner(term: Term, owner: u64, number: u64) -> ReceiptId {
         ReceiptId { term, node: OUTSIDE, nonce: owner, number }
     }

@@ -124,8 +124,9 @@ pub trait StateMachine: Sized + Send + Sync + 'static {
         0
     }
 
-    /// A copy of an outcome, and the most memory that it can keep alive. Only kv-node's proxy needs
-    /// it, to give a client its reply after a failover. By default, outcomes cannot be copied.
+    /// A copy of an outcome, and the most memory that it can keep alive. Without it, the outcome of
+    /// an owned command is not kept.
+    #[doc(hidden)]
     fn copy_outcome(_outcome: &Self::Outcome) -> Option<(Self::Outcome, u64)> {
         None
     }

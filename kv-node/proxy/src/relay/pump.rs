@@ -166,10 +166,10 @@ impl Relay<'_> {
 
         let now = Instant::now();
         self.check_reading(attached, now)?;
-        // The silence of a link means nothing if it is not read, or if its leader has nothing to say.
-        let is_idle = self.bookmark.offset == self.client.sent_until() && self.client.unsent_bytes() == 0;
+        // The silence of a link means nothing if it is not read, or if its leader is well: the link
+        // may be dormant.
         let has_leader = matches!(&*self.leadership.borrow(), Leadership::Known(_));
-        if self.flow(attached) != Flow::Open || is_idle && has_leader && !attached.is_deposed {
+        if self.flow(attached) != Flow::Open || has_leader && !attached.is_deposed {
             self.served_at = now;
         }
 

@@ -149,7 +149,7 @@ pub(crate) fn check_permissions(client: &Client, request: Request<'_>) -> Result
 /// The same, as if the connection had selected this database.
 fn check_permissions_in(client: &Client, request: Request<'_>, database: Space) -> Result<(), CommandError> {
     let command = request.known()?;
-    if !client.has_acl() || client.is_repeating() {
+    if !client.has_acl() || proxied::needs_no_check(client, command) {
         return Ok(());
     }
     let user = &client.login.user;
@@ -313,7 +313,7 @@ fn check(client: &Client, request: Request<'_>) -> Result<&'static Spec, Command
     if !command.accepts(request.args.len()) {
         return Err(CommandError::Arity(command.name));
     }
-    if client.is_repeating() {
+    if proxied::needs_no_check(client, command) {
         return Ok(command);
     }
     check_permissions(client, request)?;

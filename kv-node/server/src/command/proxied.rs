@@ -8,7 +8,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::Read;
 use crate::node::Node;
 use crate::node::client::{Client, Planning};
-use crate::spec::{Flags, Group, Request};
+use crate::spec::{Flags, Group, Handling, Request, Resuming, Spec};
 
 /// Most bytes of the ops in one entry. A job may span entries.
 pub(super) const OPS_BYTES_MAX: usize = 12 << 20;
@@ -39,7 +39,7 @@ impl Choices {
 /// Whether a client is behind a proxy, and needs a receipt for this write. Administrative commands
 /// are not resumed, so they need none.
 pub(super) fn write_needs_job(client: &Client, request: Request<'_>, op: &[u8]) -> bool {
-    if client.attachment().is_none() || request.has_flag(Flags::ADMIN) || client.is_repeating() {
+    if !client.is_behind_proxy() || request.has_flag(Flags::ADMIN) || client.is_repeating() {
         return false;
     }
 
@@ -51,6 +51,16 @@ pub(super) fn write_needs_job(client: &Client, request: Request<'_>, op: &[u8]) 
         || op.len() > OPS_BYTES_MAX
         || !replication.has_owned_ops()
         || !replication.knows(op)
+}
+
+/// Whether a command is [repeated](Planning::Repeated), and its handler only plans. Any other
+/// handler could act or report now, so its user must still be allowed to call it.
+pub(super) fn needs_no_check(client: &Client, command: &Spec) -> bool {
+    let is_on_data = || {
+        let uses_data = command.may_write() || command.flags.contains(Flags::READONLY);
+        uses_data && command.group != Group::Scripting && Resuming::of_command(command) != Resuming::Never
+    };
+    client.is_repeating() && (is_on_data() || command.handling.contains(Handling::RUNS_QUEUED))
 }
 
 /// Bounds what the kept outcomes of logged reads pin on every node, as far as this node's state

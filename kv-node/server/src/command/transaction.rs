@@ -132,6 +132,8 @@ pub(crate) struct Effects {
     pub(crate) has_tracked_script: bool,
     /// The memory of the large replies about the server, which no read accounts for.
     pub(crate) reply_bytes: usize,
+    /// Whether one of them was refused before its handler, as for a missing permission.
+    has_refusal: bool,
 }
 
 impl Effects {
@@ -186,7 +188,7 @@ fn exec(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
     let mut handle_all = || parts(client, &transaction);
     let (parts, effects) = if slow_count > TURN_COMMANDS_MAX { block(handle_all) } else { handle_all() };
     let step = match parts {
-        Ok(parts) => match combine(client, parts, &transaction, &watched, absent_until) {
+        Ok(parts) => match combine(client, parts, &effects, &transaction, &watched, absent_until) {
             Ok(step) => step,
             Err(error) => TransactionStep::Reply(error.into_frame()),
         },
@@ -199,21 +201,24 @@ fn exec(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
 fn combine(
     client: &Client,
     parts: Vec<(Space, Part)>,
+    effects: &Effects,
     transaction: &Transaction,
     watched: &Watches,
     absent_until: Option<Index>,
 ) -> Result<TransactionStep, CommandError> {
     let node = &client.node;
     let has_ops = parts.iter().any(|(_, part)| matches!(part, Part::Write(_)));
-    let has_work = parts.iter().any(|(_, part)| matches!(part, Part::Work(_)));
+    // An op of a proxy's client is repeated without checks, so it must have passed all of them.
+    let has_work = parts.iter().any(|(_, part)| matches!(part, Part::Work(_)))
+        || has_ops && effects.has_refusal && client.is_behind_proxy();
     let absent_until = absent_until.filter(|_| node.replication.has(Feature::WholeTransactions));
     if client.is_repeating() && !has_work {
         // Its outcome is known, so the present state must not choose another form.
         return write(without_spaces(parts), watched, None, Arc::clone(node)).map(TransactionStep::Write);
     }
 
-    let needs_leader =
-        has_work || has_ops && (absent_until.is_some() || earlier::may_be_split(node) || needs_receipt(client, &parts));
+    let needs_leader = has_work
+        || has_ops && (absent_until.is_some() || earlier::may_be_split(node) || needs_receipt(client, &parts, watched));
     if !needs_leader {
         if !has_ops {
             return Ok(TransactionStep::Read(read(without_spaces(parts), watched.clone())));
@@ -231,13 +236,17 @@ fn combine(
 }
 
 /// Whether the client is behind a proxy, and the outcome of these parts could not be kept for it.
-fn needs_receipt(client: &Client, parts: &[(Space, Part)]) -> bool {
-    if client.attachment().is_none() {
+fn needs_receipt(client: &Client, parts: &[(Space, Part)], watched: &Watches) -> bool {
+    /// What a read or a condition takes at most beside its key. This also keeps the number of
+    /// conditions below its limit.
+    const KEY_OVERHEAD_BYTES: usize = 256;
+
+    if !client.is_behind_proxy() {
         return false;
     }
 
     let mut pinned = Pinned::default();
-    let mut ops_bytes = 0;
+    let mut ops_bytes: usize = watched.iter().map(|watched| watched.key.len() + KEY_OVERHEAD_BYTES).sum();
     let mut messages_count = 0;
     for (_, part) in parts {
         match part {
@@ -246,7 +255,9 @@ fn needs_receipt(client: &Client, parts: &[(Space, Part)]) -> bool {
                 messages_count += usize::from(write.choices.receivers_count.is_some());
             }
             Part::Read(LoggedRead { read, keys }) if !pinned.add(read, keys, &client.node) => return true,
-            Part::Read(LoggedRead { keys, .. }) => ops_bytes += keys.iter().map(Bytes::len).sum::<usize>(),
+            Part::Read(LoggedRead { keys, .. }) => {
+                ops_bytes += keys.iter().map(|key| key.len() + KEY_OVERHEAD_BYTES).sum::<usize>()
+            }
             Part::Ready(_) | Part::Report(_) | Part::Work(_) => {}
         }
     }
@@ -434,6 +445,7 @@ impl Part {
     fn of(client: &mut Client, request: Request<'_>, effects: &mut Effects) -> Result<Part, CommandError> {
         let handled = dispatch(client, request);
         effects.has_tracked_script |= handled.has_tracked_script;
+        effects.has_refusal |= handled.command.is_none();
         handled.action?.run(&mut Queued { request, effects }, client, request)
     }
 

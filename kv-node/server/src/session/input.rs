@@ -81,7 +81,8 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
         decoder.lock(client.needs_auth);
         Inbox {
             input,
-            buffer: BytesMut::with_capacity(READ_BUFFER_BYTES),
+            // The requests of a link are copied out of its frames, so that buffer grows as needed.
+            buffer: BytesMut::with_capacity(if client.attachment().is_some() { 0 } else { READ_BUFFER_BYTES }),
             decoder,
             catalog: client.node.catalog,
             wire_bytes: 0,
@@ -106,8 +107,7 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
         Poll::Ready(())
     }
 
-    /// Releases the buffers of an idle link. A direct client's socket is read into the buffer, so that
-    /// needs one all the time.
+    /// Releases the buffers of an idle link.
     pub(super) fn shrink(&mut self, frames: &mut Frames) {
         frames.shrink();
         if self.buffer.is_empty() {

@@ -94,7 +94,7 @@ pub(crate) async fn serve<S: ClientStream>(stream: S, client: Client, stop: Canc
     drop(listed);
 
     if let Some(attaching) = attaching {
-        Box::pin(proxied::serve(*attaching, &stop)).await;
+        Box::pin(proxied::serve(attaching, &stop)).await;
     }
 }
 

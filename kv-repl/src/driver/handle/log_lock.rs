@@ -4,15 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use kv_wal::Index;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::replica::Replica;
 use crate::driver::events::{CoreSender, NodeEvent};
-use crate::driver::handle::owned::notes_of;
-use crate::driver::kept_notes::Note;
 use crate::driver::lock::{AppendId, Derived, DerivedCommand, Grant, LockError, LockStep};
 use crate::driver::receipts::Receipts;
 use crate::driver::shared::{Answer, Shared};
@@ -127,15 +124,6 @@ impl<S: StateMachine> Replica<S> {
     #[doc(hidden)]
     pub fn expect_receipts(&self) -> Option<Receipts> {
         expect_receipts(&self.inner.shared, self.inner.me.id)
-    }
-
-    /// The notes in the receipts of an [owner](crate::ReceiptId::of_owner) whose commands this node
-    /// has applied after the entry `last`, in the order of the log. Those of its earlier requests
-    /// may be left out. `None` if this node does not have all others, or if a command has failed.
-    #[doc(hidden)]
-    pub fn kept_notes(&self, owner: u64, last: Index) -> Option<Vec<Bytes>> {
-        let receipt = |note| if let Note::Receipt(note) = note { Some(note) } else { None };
-        notes_of(self, owner, last)?.into_iter().map(receipt).collect()
     }
 
     /// How long a write or call of this node waits: see

@@ -5,10 +5,9 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use super::replica::Replica;
-use crate::driver::config::COMMAND_BYTES_MAX;
 use crate::driver::error::WriteError;
 use crate::driver::kept_notes::Note;
-use crate::driver::state::ownership::Ownership;
+use crate::driver::ownership::Ownership;
 use crate::driver::traits::StateMachine;
 use crate::levels::OWNED_SINCE;
 use crate::types::{Index, kind};
@@ -19,15 +18,10 @@ pub struct OwnedCommand(Bytes);
 
 impl OwnedCommand {
     /// `write` appends the command, which has up to `bytes_max`.
-    ///
-    /// # Panics
-    ///
-    /// If the command exceeds [`COMMAND_BYTES_MAX`].
     pub fn new(ownership: &Ownership, bytes_max: usize, write: impl FnOnce(&mut Vec<u8>)) -> OwnedCommand {
         let mut bytes = Vec::with_capacity(Ownership::BYTES + bytes_max);
         ownership.encode(&mut bytes);
         write(&mut bytes);
-        assert!(bytes.len() <= Ownership::BYTES + COMMAND_BYTES_MAX, "an owned command is within the limit");
         OwnedCommand(bytes.into())
     }
 }
@@ -44,8 +38,8 @@ pub fn write_owned<S: StateMachine>(
     replica: &Replica<S>,
     commands: Vec<OwnedCommand>,
 ) -> impl Future<Output = Vec<Result<(S::Outcome, Index), WriteError>>> {
-    let entries = commands.into_iter().map(|OwnedCommand(bytes)| (kind::OWNED, bytes)).collect();
-    replica.write_entries(entries, Vec::new(), |outcome, index| (outcome, index))
+    let commands = commands.into_iter().map(|OwnedCommand(bytes)| bytes);
+    replica.write_and_map(kind::OWNED, commands, |outcome, index| (outcome, index))
 }
 
 /// What this node has kept of an owner's commands after the entry `last`, in the order of the log.

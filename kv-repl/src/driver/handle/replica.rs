@@ -93,13 +93,16 @@ fn room_for(bytes: usize) -> u32 {
 }
 
 /// The entries for the commands that are within the limit, and the positions of the others.
-fn split_off_too_large(commands: impl IntoIterator<Item = impl Into<Bytes>>) -> (Vec<(Kind, Bytes)>, Vec<usize>) {
+fn split_off_too_large(
+    kind: Kind,
+    commands: impl IntoIterator<Item = impl Into<Bytes>>,
+) -> (Vec<(Kind, Bytes)>, Vec<usize>) {
     let commands = commands.into_iter();
     let mut entries = Vec::with_capacity(commands.size_hint().0);
     let mut too_large = Vec::new();
     for (at, command) in commands.enumerate() {
         let command: Bytes = command.into();
-        if command.len() <= COMMAND_BYTES_MAX { entries.push((kind::COMMAND, command)) } else { too_large.push(at) }
+        if command.len() <= COMMAND_BYTES_MAX { entries.push((kind, command)) } else { too_large.push(at) }
     }
     (entries, too_large)
 }
@@ -184,7 +187,7 @@ impl<S: StateMachine> Replica<S> {
         &self,
         commands: impl IntoIterator<Item = S::Command>,
     ) -> Vec<Result<S::Outcome, WriteError>> {
-        self.write_and_map(commands, |outcome, _| outcome).await
+        self.write_and_map(kind::COMMAND, commands, |outcome, _| outcome).await
     }
 
     /// Like [`write_all`](Replica::write_all), and also returns the index of each command's entry.
@@ -192,25 +195,16 @@ impl<S: StateMachine> Replica<S> {
         &self,
         commands: impl IntoIterator<Item = S::Command>,
     ) -> Vec<Result<(S::Outcome, Index), WriteError>> {
-        self.write_and_map(commands, |outcome, index| (outcome, index)).await
+        self.write_and_map(kind::COMMAND, commands, |outcome, index| (outcome, index)).await
     }
 
-    fn write_and_map<T>(
+    pub(super) async fn write_and_map<T>(
         &self,
-        commands: impl IntoIterator<Item = S::Command>,
-        map: impl Fn(S::Outcome, Index) -> T,
-    ) -> impl Future<Output = Vec<Result<T, WriteError>>> {
-        let (commands, too_large) = split_off_too_large(commands);
-        self.write_entries(commands, too_large, map)
-    }
-
-    /// Returns the answers to these commands, and to the refused ones at the positions `too_large`.
-    pub(super) async fn write_entries<T>(
-        &self,
-        commands: Vec<(Kind, Bytes)>,
-        too_large: Vec<usize>,
+        kind: Kind,
+        commands: impl IntoIterator<Item = impl Into<Bytes>>,
         map: impl Fn(S::Outcome, Index) -> T,
     ) -> Vec<Result<T, WriteError>> {
+        let (commands, too_large) = split_off_too_large(kind, commands);
         let count = commands.len() + too_large.len();
         let result =
             if self.inner.shared.may_serve() { self.replicate(commands).await } else { Err(WriteError::Diverged) };

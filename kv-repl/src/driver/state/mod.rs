@@ -4,7 +4,6 @@ pub(crate) mod bootstrap;
 pub(crate) mod epochs;
 pub(crate) mod members;
 pub(crate) mod node_state;
-pub(crate) mod ownership;
 pub(crate) mod replay;
 pub(crate) mod replicated;
 mod sessions;

@@ -12,10 +12,10 @@ use sha2::{Digest, Sha256};
 use super::bootstrap::BootstrapRecord;
 use super::epochs::{self, LastEpochs};
 use super::members::DesiredMembers;
-use super::ownership::Ownership;
 use super::sessions::{Admission, Sessions};
 use super::slew::Slew;
 use crate::driver::machines::{Home, Machines, Made};
+use crate::driver::ownership::Ownership;
 use crate::driver::traits::{BoxError, StateMachine};
 use crate::levels::{EPOCHS_SINCE, Levels, TIME_BOUNDS_SINCE};
 use crate::message::Proposal;
@@ -115,7 +115,8 @@ pub(crate) enum Effect<O> {
     Agreed(Agreed),
     /// The desired members, the configuration or the epoch of a disk have changed.
     Membership,
-    /// A command was skipped, and will never be executed: its client gave it up, or its term is over.
+    /// A command was skipped, and will never be executed: its client gave it up, or its term is
+    /// over.
     Skipped { session: u64, sequence: u64 },
     /// A command was not executed, because an earlier one is missing.
     Gap { session: u64 },

@@ -88,14 +88,17 @@ pub struct Client {
     pub node: Arc<Node>,
 }
 
-/// How the present request is handled. Only the client of a proxy has other ways than the usual one.
+/// How the present request is handled. Only the client of a proxy has other ways than the usual
+/// one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Planning {
     Usual,
+    /// This client only stands in for that of a proxy.
+    ForProxy,
     /// A write becomes a job, so that the reads before it can travel with it.
     AsJob,
-    /// An earlier leader has accepted it, so it passes no check again. If it was an op, it becomes
-    /// that again, and a `PUBLISH` has had so many receivers.
+    /// An earlier leader has accepted it, so its commands on data pass no check again. If it was an
+    /// op, it becomes that again, and a `PUBLISH` has had so many receivers.
     Repeated {
         receivers_count: u32,
     },
@@ -203,6 +206,10 @@ impl Client {
     /// Whether there are users other than the one that everyone is at first.
     pub(crate) fn has_acl(&self) -> bool {
         self.rules.has_acl
+    }
+
+    pub(crate) fn is_behind_proxy(&self) -> bool {
+        self.attachment().is_some() || self.planning == Planning::ForProxy
     }
 
     /// Whether the present request is [repeated](Planning::Repeated).

@@ -10,7 +10,7 @@ use crate::clients::transaction::Transaction;
 use crate::command;
 use crate::command::slots::{self, Unsettled};
 use crate::node::Node;
-use crate::node::client::Client;
+use crate::node::client::{Client, Planning};
 use crate::replication::staleness::Staleness;
 use crate::spec::{CommandError, Request};
 
@@ -116,6 +116,9 @@ fn plan_again(client: &Client, request: Request<'_>, record: &mut Record, stalen
     then.database = record.database;
     then.in_transaction_or_script = false;
     then.set_staleness(staleness);
+    if client.is_behind_proxy() {
+        then.planning = Planning::ForProxy;
+    }
 
     // An earlier request may yet run under later rules, which then hold for this one too.
     if !is_first && may_be_refused(&then, request, record) {

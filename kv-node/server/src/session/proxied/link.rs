@@ -37,7 +37,7 @@ use crate::session::outbox::{Outbox, Reply};
 use crate::spec::{Flags, Handling, Request, Resuming};
 
 /// An idle or blocked client gets a new token this often, so that its floor and position stay
-/// recent.
+/// recent, until its link is dormant.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// A link becomes dormant after so many refreshes without a request.
 const DORMANT_AFTER_COUNT: u8 = 5;

@@ -3,17 +3,17 @@
 //! Such a client is *attached* to the leader, for one term. Its session is an ordinary one, with
 //! these additions:
 //!
-//! 1. **Each write is a job with a receipt of that term.** It is never sent again, so it is
-//!    executed in that term or never. Every node keeps the receipt, which has the reply.
+//! 1. **Each write is executed in that term or never.** Every node keeps the outcome of an op, and
+//!    the receipt of a job, which has its reply.
 //! 2. **Each output has a [token](token).** It says where in the input the next leader begins, and
 //!    which requests have been answered. The proxy also keeps the [state](state) at that place.
-//! 3. **A write waits until the proxy has all earlier replies,** except the small ones that its
-//!    receipt will have. Otherwise a read that runs again could see it.
+//! 3. **A write waits until the proxy has all earlier replies,** except the small ones that are
+//!    kept with it. Otherwise a read that runs again could see it.
 //! 4. **Where another client would get `CLUSTERDOWN` or `UNKNOWN`, the link ends.**
 //!
-//! The next leader makes sure that no earlier job can still be executed, restores the state, and
+//! The next leader makes sure that no earlier write can still be executed, restores the state, and
 //! [replays](super::batch::Replay) the input. If it cannot be sure of a reply, it closes the
-//! connection. Decision 49 has the reasons.
+//! connection. Decisions 49 and 53 have the reasons.
 //!
 //! | file | job |
 //! |---|---|
@@ -53,7 +53,10 @@ use super::batch::Replay;
 use super::socket::Socket;
 use super::stream::{ClientStream, Half};
 use super::{Session, run_session};
+use crate::clients::attachment::Attachment;
+use crate::clients::connections::{Connection, Listed};
 use crate::clients::places::PlaceKind;
+use crate::node::Node;
 use crate::node::client::Client;
 
 /// All that the session of a proxy's client has in addition. Other tasks see only the
@@ -75,38 +78,61 @@ pub(super) struct Attaching<S> {
     pub(super) client: Client,
 }
 
-/// Serves the connection of a proxy until it ends.
-pub(super) async fn serve<S: ClientStream>(attaching: Attaching<S>, stop: &CancellationToken) {
-    let Attaching { mut stream, hello, mut client } = attaching;
-    // The connection outlasts the client that has sent the hello.
-    let place = client.place.take();
-    let node = Arc::clone(&client.node);
-    let hello = match Hello::decode(&hello).expect("the command has checked it") {
-        Hello::Client(hello) => hello,
-        Hello::Discovery(login) => {
-            // It is no client, and `CLIENT LIST` does not show it either.
-            let counted = u64::from(place.as_ref().is_none_or(|place| place.kind == PlaceKind::Client));
-            node.counters.connections_open.fetch_sub(counted, Relaxed);
-            stop.run_until_cancelled(discovery::serve(stream, client, login)).await;
-            node.counters.connections_open.fetch_add(counted, Relaxed);
-            return;
-        }
-    };
+/// A link whose session is about to run.
+struct Begun<'a, F> {
+    session: F,
+    connection: Arc<Connection>,
+    attachment: Arc<Attachment>,
+    _listed: Listed<'a>,
+}
 
-    let attached = stop.run_until_cancelled(attach::attach(&node, &mut stream, client, hello)).await;
-    let Some(attach::Attached { client, link, replay, listed }) = attached.flatten() else { return };
-    let connection = Arc::clone(&client.connection);
-    let attachment = Arc::clone(link.attachment());
-    let frames = Frames::new(Arc::clone(&connection), Arc::clone(&attachment), link.offset());
-    let socket = Socket::new(stream, &client, Some(Box::new(Proxied { frames, link, replay })));
-    run_session(Session::new(socket, client), stop).await;
+/// Serves the connection of a proxy until it ends.
+pub(super) async fn serve<S: ClientStream>(mut attaching: Box<Attaching<S>>, stop: &CancellationToken) {
+    // The connection outlasts the client that has sent the hello.
+    let place = attaching.client.place.take();
+    let node = Arc::clone(&attaching.client.node);
+    let is_counted = place.as_ref().is_none_or(|place| place.kind == PlaceKind::Client);
+
+    // In a box, because the start takes much more memory than an idle link.
+    let Some(begun) = Box::pin(begin(&node, attaching, is_counted, stop)).await else { return };
+    let Begun { session, connection, attachment, _listed } = begun;
+    session.await;
     debug!(client = connection.id, ending = ?attachment.ending(), "the link of a proxy's client has ended");
 
     // If a resume was refused and the reason has not arrived, the next attempt gets it again.
     if connection.signal.is_stopped() && attachment.ending().is_none() && !node.is_stopping.load(Relaxed) {
         node.attachments.note_closed(attachment.id);
     }
-    drop(listed);
+}
+
+/// Attaches a client. A connection for discovery is served here, to its end.
+#[expect(clippy::boxed_local, reason = "the caller's future must not hold it")]
+async fn begin<'a, S: ClientStream>(
+    node: &'a Arc<Node>,
+    attaching: Box<Attaching<S>>,
+    is_counted: bool,
+    stop: &'a CancellationToken,
+) -> Option<Begun<'a, impl Future + use<'a, S>>> {
+    let Attaching { mut stream, hello, client } = *attaching;
+    let hello = match Hello::decode(&hello).expect("the command has checked it") {
+        Hello::Client(hello) => hello,
+        Hello::Discovery(login) => {
+            // It is no client, and `CLIENT LIST` does not show it either.
+            let counted = u64::from(is_counted);
+            node.counters.connections_open.fetch_sub(counted, Relaxed);
+            stop.run_until_cancelled(discovery::serve(stream, client, login)).await;
+            node.counters.connections_open.fetch_add(counted, Relaxed);
+            return None;
+        }
+    };
+
+    let attached = stop.run_until_cancelled(attach::attach(node, &mut stream, client, hello)).await;
+    let attach::Attached { client, link, replay, listed } = attached.flatten()?;
+    let connection = Arc::clone(&client.connection);
+    let attachment = Arc::clone(link.attachment());
+    let frames = Frames::new(Arc::clone(&connection), Arc::clone(&attachment), link.offset());
+    let socket = Socket::new(stream, &client, Some(Box::new(Proxied { frames, link, replay })));
+    Some(Begun { session: run_session(Session::new(socket, client), stop), connection, attachment, _listed: listed })
 }
 
 /// Sends a frame outside of a session.

@@ -35,8 +35,8 @@ pub(in crate::session) struct Token {
     pub(super) is_logged_in: bool,
     /// Whether the client has been told that its open transaction will be discarded.
     pub(in crate::session) is_refused: bool,
-    /// Whether no write runs until the proxy has acknowledged a later token. Then the floor does not
-    /// matter.
+    /// Whether no write runs until the proxy has acknowledged a later token. Then the floor does
+    /// not matter.
     pub(super) is_dormant: bool,
     /// How long the next request has waited, if it waits.
     pub(super) waited_ms: Option<u64>,

@@ -22,7 +22,7 @@ use self::bounds::{Bounds, Clocks};
 pub(super) use self::stamps::Reading;
 use self::stamps::Stamps;
 use crate::driver::event_loop::Task;
-use crate::driver::state::ownership::Ownership;
+use crate::driver::ownership::Ownership;
 use crate::driver::state::replicated::COMMAND_HEADER_BYTES;
 use crate::driver::state::slew::Slew;
 use crate::driver::traits::{LogReader, StateMachine};

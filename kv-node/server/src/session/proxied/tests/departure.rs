@@ -10,7 +10,8 @@ use super::state::leader;
 use super::world::{World, until};
 use crate::backend::testing::PATIENCE;
 
-/// Three clients send this write, with 1, 10 and 100 as its last argument, until the `obstacle` ends.
+/// Three clients send this write, with 1, 10 and 100 as its last argument, until the `obstacle`
+/// ends.
 async fn check_departures(world: &World, write: &str, obstacle: impl Future<Output = ()>) {
     let [mut leaving, mut half_closing, mut patient] = [(); 3].map(|()| world.proxied());
     for client in [&mut leaving, &mut half_closing, &mut patient] {

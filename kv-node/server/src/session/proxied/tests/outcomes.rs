@@ -90,7 +90,7 @@ async fn a_message_keeps_the_number_of_its_receivers() {
     assert_eq!(count_of_lost_publish(Some(Mistake::ReceiversCountedAgain)).await, ":0");
 }
 
-/// Sends these requests as a user, on a link whose token says that nothing has been answered.
+/// Resumes with this token as a user, and sends requests of which the last one gets the reply 1.
 async fn send_as_proxy(world: &World, attempt: u64, token: &Token, user: &str, requests: &str) -> String {
     let mut link = Connection(connect(leader(world).expect("it is ready")));
     let hello =
@@ -109,26 +109,62 @@ async fn send_as_proxy(world: &World, attempt: u64, token: &Token, user: &str, r
     link.0.write_all(&frames.split()).await.expect("the node reads");
     link.skip_frames(2).await;
 
-    ToNode::Input { acknowledged: 1, bytes: format!("{requests}\r\nINCR n\r\n").as_bytes() }.encode(&mut frames);
+    let input = format!("{requests}; ").replace("; ", "\r\n");
+    ToNode::Input { acknowledged: u64::MAX, bytes: input.as_bytes() }.encode(&mut frames);
     link.0.write_all(&frames).await.expect("the node reads");
     link.read_to(":1").await
+}
+
+/// A cluster with two users, and the token of a client that is logged in and has no reply.
+async fn start_forging() -> (World, Token) {
+    let world = World::start().await;
+    let users = "ACL SETUSER ada on nopass ~* +hlen +incr +eval +@transaction; ACL SETUSER bob on nopass ~n +incr";
+    world.direct().ask(&format!("HSET hash field secret; {users}")).await;
+    let node = leader(&world).expect("it is ready");
+    let floor = node.backend.barrier().await.expect("it has a quorum");
+    let cluster = *node.attachments.cluster(&*node.backend).expect("it is ready");
+    (world, Token { cluster, floor, is_logged_in: true, ..Token::default() })
 }
 
 /// What a client gets that has run `HLEN`, and resumes with another request or as another user.
 async fn forge(mistake: Option<Mistake>, user: &str, request: &str) -> String {
     PLANTED.set(mistake);
-    let world = World::start().await;
-    let users = "ACL SETUSER ada on nopass ~* +hlen +incr; ACL SETUSER bob on nopass ~n +incr";
-    world.direct().ask(&format!("HSET hash field secret; {users}")).await;
-    let node = leader(&world).expect("it is ready");
-    let floor = node.backend.barrier().await.expect("it has a quorum");
-    let cluster = *node.attachments.cluster(&*node.backend).expect("it is ready");
-    let token = Token { cluster, floor, is_logged_in: true, ..Token::default() };
-
-    assert!(send_as_proxy(&world, 1, &token, "ada", "HLEN hash").await.ends_with(":1 :1 "));
-    let output = send_as_proxy(&world, 2, &token, user, request).await;
+    let (world, token) = start_forging().await;
+    assert!(send_as_proxy(&world, 1, &token, "ada", "HLEN hash; INCR n").await.ends_with(":1 :1 "));
+    let output = send_as_proxy(&world, 2, &token, user, &format!("{request}; INCR n")).await;
     world.stop().await;
     output
+}
+
+/// The client claims that the command was queued. A receipt under the next number makes that
+/// plausible, and the last link asks for the outcome of the transaction.
+#[tokio::test]
+async fn a_forged_transaction_never_runs_a_denied_command() {
+    for (denied, secret) in [("CONFIG GET maxmemory", "maxmemory"), ("HGETALL hash", "secret")] {
+        let (world, token) = start_forging().await;
+        let script = "EVAL \"redis.call('incr', 'other')\" 0; HLEN hash";
+        send_as_proxy(&world, 1, &Token { first: 2, answered: 2, ..token.clone() }, "ada", script).await;
+
+        for (attempt, answered) in [(2, 2), (3, 3)] {
+            let requests = format!("MULTI; {denied}; HLEN hash; INCR other; EXEC; HLEN hash");
+            let output = send_as_proxy(&world, attempt, &Token { answered, ..token.clone() }, "ada", &requests).await;
+            assert!(!output.contains(secret), "{output}");
+        }
+        world.stop().await;
+    }
+}
+
+#[tokio::test]
+async fn a_transaction_that_watches_more_than_an_op_can_hold_is_a_job() {
+    let world = World::start().await;
+    let keys: Vec<_> = (0..300).map(|number| format!("{number:060000}")).collect();
+    let [sets, watches] =
+        ["INCR", "WATCH"].map(|name| keys.iter().map(|key| format!("{name} {key}")).collect::<Vec<_>>());
+    let mut client = world.proxied();
+    client.ask(&sets.join("; ")).await;
+    client.ask(&watches.join("; ")).await;
+    assert_eq!(client.ask("MULTI; INCR n; EXEC").await, "+OK +QUEUED *1 :1");
+    world.stop().await;
 }
 
 #[tokio::test]
