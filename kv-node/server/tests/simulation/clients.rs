@@ -358,7 +358,8 @@ impl Client {
     fn lose_connection(&self) {
         debug!(client = self.name, "has lost its connection");
         if self.route == Route::Proxy {
-            self.scene.excuse_closing(&self.name);
+            let unanswered_since = self.with_operations(|operations| operations.last().map(|last| last.sent_at));
+            self.scene.excuse_closing(&self.name, unanswered_since.unwrap_or_default());
         }
     }
 }

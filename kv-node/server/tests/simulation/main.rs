@@ -57,23 +57,23 @@ const SEEDS_COUNT: u64 = 8;
 
 /// Each mistake, and a seed that finds it. [`deposed`] and [`dormancy`] have tests for two more.
 const PLANTED: [(Mistake, u64); 17] = [
-    (Mistake::ReadWithoutBarrier, 6),
-    (Mistake::UnsubscribedBeforeOwnWrites, 15),
-    (Mistake::UncommittedMessageSkipped, 45),
-    (Mistake::DroppedRoundCounts, 19),
+    (Mistake::ReadWithoutBarrier, 3),
+    (Mistake::UnsubscribedBeforeOwnWrites, 6),
+    (Mistake::UncommittedMessageSkipped, 90),
+    (Mistake::DroppedRoundCounts, 6),
     (Mistake::CancelledJobRuns, 5),
     (Mistake::JobsForwarded, 1),
-    (Mistake::ChecksBeforeReceipt, 2),
+    (Mistake::ChecksBeforeReceipt, 3),
     (Mistake::FloorPassesReceipt, 9),
-    (Mistake::WriteBeforeAcknowledgment, 4),
-    (Mistake::SettingJoinsBatch, 33),
-    (Mistake::OpTakesPresentTerm, 1),
+    (Mistake::WriteBeforeAcknowledgment, 5),
+    (Mistake::SettingJoinsBatch, 21),
+    (Mistake::OpTakesPresentTerm, 3),
     (Mistake::ResumedBeforeSettled, 1),
-    (Mistake::OutcomesReplacedByRequest, 1),
-    (Mistake::MissingOutcomesPassForNone, 1),
-    (Mistake::OtherRulesTakenForOutcome, 1),
-    (Mistake::ChecksBeforeOutcome, 1),
-    (Mistake::ReceiptsIgnoredAtNewLevel, 1),
+    (Mistake::OutcomesReplacedByRequest, 3),
+    (Mistake::MissingOutcomesPassForNone, 11),
+    (Mistake::OtherRulesTakenForOutcome, 6),
+    (Mistake::ChecksBeforeOutcome, 3),
+    (Mistake::ReceiptsIgnoredAtNewLevel, 3),
 ];
 /// A change of the server can change every run. The search then goes on with so many next seeds.
 const PLANTED_SEEDS_MAX: u64 = 300;

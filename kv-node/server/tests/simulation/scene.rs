@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use crate::NODES_COUNT;
 use crate::history::History;
 use crate::network::{Cable, Network, within};
-use crate::requests::Token;
+use crate::requests::{Command, Token};
 use crate::resp::Socket;
 use crate::system::now;
 
@@ -160,16 +160,26 @@ impl Scene {
         self.plan(within(REQUEST_TIME), disturbance);
     }
 
-    /// Fails unless `docs/proxy.md` lists the case in which the proxy has closed this client.
-    pub(crate) fn excuse_closing(&self, client: &str) {
+    /// Fails unless `docs/proxy.md` lists the case in which the proxy has closed this client, which
+    /// sent its last pipeline at this time.
+    pub(crate) fn excuse_closing(&self, client: &str, sent_at: Duration) {
         let closings = self.closings.0.lock();
         let line = closings.iter().find(|line| line.contains(client)).map_or("it has logged no reason", String::as_str);
-        let have_permissions_changed =
-            self.settings.noise && (line.contains("is accepted now") || line.contains("is refused now"));
+        // A refusal counts as new if the permissions have changed since the last token.
+        let have_permissions_changed = line.contains("is accepted now") && self.may_have_changed_permissions(sent_at)
+            || line.contains("is refused now") && self.may_have_changed_permissions(Duration::ZERO);
         let have_nodes_forgotten = self.restarts_count.load(Relaxed) > 0 && line.contains("no node ")
             || self.keeps_few_outcomes && line.contains("no node can tell");
         assert!(have_permissions_changed || have_nodes_forgotten, "the proxy has closed a client\n{client}: {line}");
         self.closed_count.fetch_add(1, Relaxed);
+    }
+
+    fn may_have_changed_permissions(&self, since: Duration) -> bool {
+        let history = self.history.lock();
+        let mut operations = history.connections.iter().flat_map(|connection| &connection.operations);
+        operations.any(|operation| {
+            matches!(operation.request.commands[0], Command::SetDenied(_)) && operation.done_by >= since
+        })
     }
 }
 
