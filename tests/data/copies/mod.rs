@@ -11,7 +11,7 @@ use std::path::Path;
 use serde_json::Value;
 
 use crate::cluster::resp::{Connection, Reply, Request, several, words};
-use crate::cluster::{Cluster, Setup, eventually, say};
+use crate::cluster::{Cluster, Proxy, Setup, eventually, say};
 use crate::data::archive::{archived, expect_equal, json, restore, state, sub_dir};
 use crate::redis::differential::collections::reads_of;
 use crate::redis::differential::requests::DATABASES;
@@ -106,18 +106,21 @@ fn every_copy_has_the_same_state_after_every_command() {
     assert_eq!(recovered, expected, "a recovery");
 }
 
-/// Sends the workload through all nodes at once. Returns what a backup says after each round.
+/// Sends the workload through all nodes and a proxy at once. Returns what a backup says after each round.
 fn run_workload(cluster: &Cluster, seed: u64) -> Vec<Value> {
     let units = workload::units(seed, &table(cluster));
     let (mut states, mut refused) = (Vec::new(), 0);
+    let proxy = Proxy::start(cluster, &[]);
+    let addresses = [cluster.address(1), cluster.address(2), cluster.address(3), proxy.address.to_string()];
     for (round, units) in units.chunks(units.len().div_ceil(ROUNDS)).enumerate() {
         let info = connect(cluster, 1).ask("INFO memory").text().expect("a text");
         let used = info.lines().find_map(|line| line.strip_prefix("used_memory_dataset:")).expect("a field");
         let limit = if round % 2 == 0 { used.parse::<u64>().expect("a number") + 500 } else { 0 };
         confirmed(cluster, &format!("CONFIG SET maxmemory {limit}"));
         refused += std::thread::scope(|scope| {
-            let client = |id: usize| scope.spawn(move || send(cluster, id, units.iter().skip(id - 1).step_by(3)));
-            [1, 2, 3].map(client).into_iter().map(|client| client.join().expect("it has ended")).sum::<usize>()
+            let addresses = &addresses;
+            let client = |at: usize| scope.spawn(move || send(&addresses[at], units.iter().skip(at).step_by(4)));
+            [0, 1, 2, 3].map(client).into_iter().map(|client| client.join().expect("it has ended")).sum::<usize>()
         });
         // A last FLUSHALL must not leave an empty state to compare.
         confirmed(cluster, "CONFIG SET maxmemory 0");
@@ -141,8 +144,9 @@ fn run_workload(cluster: &Cluster, seed: u64) -> Vec<Value> {
 }
 
 /// Sends each unit over a connection of its own. Returns how many met the memory limit.
-fn send<'a>(cluster: &Cluster, id: usize, units: impl Iterator<Item = &'a Unit>) -> usize {
-    let is_refused = |unit: &&Unit| connect(cluster, id).send_and_quit(unit).contains("OOM command not allowed");
+fn send<'a>(address: &str, units: impl Iterator<Item = &'a Unit>) -> usize {
+    let connect = || eventually("a connection", || Connection::open(address));
+    let is_refused = |unit: &&Unit| connect().send_and_quit(unit).contains("OOM command not allowed");
     units.filter(is_refused).count()
 }
 
