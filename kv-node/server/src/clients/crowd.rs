@@ -1,7 +1,11 @@
-//! Lets a crowd of clients take turns with the commands that libraries send when they connect.
+//! Lets a crowd of clients take turns, because the runtime would serve all of it before the next
+//! heartbeat.
 //!
 //! `INFO`, `COMMAND` or `SCRIPT LOAD` cost 10 to 100 times as much as a `GET`, and after a failover
-//! all clients send them at once. The runtime would run them all before the next heartbeat.
+//! all clients send them at once. And one commit can answer thousands of clients, whose replies
+//! each cost a system call.
+
+use std::time::{Duration, Instant};
 
 use tokio::sync::Semaphore;
 use tokio::task::yield_now;
@@ -11,17 +15,40 @@ use crate::spec::{Flags, Group, Spec};
 /// So many of these commands run before the other tasks and the sockets have had their turn.
 pub(crate) const TURN_COMMANDS_MAX: usize = 4;
 
-pub(crate) struct Crowd(Semaphore);
+/// The same for the replies to so many batches.
+const TURN_REPLIES_MAX: usize = 128;
+/// Replies take turns only on a node with so many connections, and if their batch has taken this
+/// long. Otherwise they cannot be part of a crowd that has delayed anything.
+const CROWD_COUNT_MIN: u64 = 1000;
+const BATCH_TIME_MIN: Duration = Duration::from_millis(10);
+
+pub(crate) struct Crowd {
+    commands: Semaphore,
+    replies: Semaphore,
+}
 
 impl Crowd {
     pub(crate) fn new() -> Crowd {
-        Crowd(Semaphore::new(TURN_COMMANDS_MAX))
+        Crowd { commands: Semaphore::new(TURN_COMMANDS_MAX), replies: Semaphore::new(TURN_REPLIES_MAX) }
     }
 
     pub(crate) async fn await_turn(&self) {
-        let _place = self.0.acquire().await.expect("it is never closed");
-        yield_now().await;
+        pass(&self.commands).await;
     }
+
+    pub(crate) async fn await_turn_to_reply(&self) {
+        pass(&self.replies).await;
+    }
+}
+
+async fn pass(turns: &Semaphore) {
+    let _place = turns.acquire().await.expect("it is never closed");
+    yield_now().await;
+}
+
+/// Whether the replies to a batch that `began` then wait for their turn.
+pub(crate) fn replies_take_turns(connections_count: u64, began: Instant) -> bool {
+    connections_count >= CROWD_COUNT_MIN && began.elapsed() >= BATCH_TIME_MIN
 }
 
 /// Whether a command waits for its turn. Health checks, with `PING` or `KV.STATUS`, do not.

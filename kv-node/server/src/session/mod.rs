@@ -56,6 +56,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
+use crate::clients::crowd::replies_take_turns;
 use crate::command::{Peer, listening_check, may_listen, next_message, permitted_message};
 use crate::node::client::Client;
 use batch::{Batch, Next, Record};
@@ -310,6 +311,10 @@ impl<S: ClientStream> Session<S> {
         let mut next = self.run_batch(&mut batch, false).await?;
         while next == Next::Wait {
             next = self.resume(&mut batch).await?;
+        }
+        let node = &self.client.node;
+        if replies_take_turns(node.counters.connections_open.load(Relaxed), batch.began) {
+            Box::pin(node.crowd.await_turn_to_reply()).await;
         }
         self.socket.sender.end_batch();
 
