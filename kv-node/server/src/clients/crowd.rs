@@ -59,3 +59,31 @@ pub(crate) fn takes_turns(command: &Spec) -> bool {
         _ => false,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::AtomicUsize;
+    use std::sync::atomic::Ordering::Relaxed;
+
+    use tokio::task::JoinSet;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_task_behind_a_crowd_waits_for_few_of_its_replies() {
+        let shared = Arc::new((Crowd::new(), AtomicUsize::new(0)));
+        let mut sessions = JoinSet::new();
+        for _ in 0..CROWD_COUNT_MIN * 5 {
+            let shared = Arc::clone(&shared);
+            sessions.spawn(async move {
+                shared.0.await_turn_to_reply().await;
+                shared.1.fetch_add(1, Relaxed);
+            });
+        }
+
+        let heartbeat = tokio::spawn(async move { shared.1.load(Relaxed) });
+        assert!(heartbeat.await.expect("it ends") <= 2 * TURN_REPLIES_MAX);
+        assert_eq!(sessions.join_all().await.len() as u64, CROWD_COUNT_MIN * 5);
+    }
+}

@@ -106,7 +106,6 @@ pub(super) async fn serve<S: ClientStream>(mut attaching: Box<Attaching<S>>, sto
 }
 
 /// Attaches a client. A connection for discovery is served here, to its end.
-#[expect(clippy::boxed_local, reason = "the caller's future must not hold it")]
 async fn begin<'a, S: ClientStream>(
     node: &'a Arc<Node>,
     attaching: Box<Attaching<S>>,
