@@ -23,4 +23,9 @@ impl Cluster {
         });
         proxy.address.to_string()
     }
+
+    /// The log of what listens at that address.
+    pub fn front_log(&self, id: usize) -> String {
+        self.front.get().map_or_else(|| self.log(id), Proxy::log)
+    }
 }
