@@ -48,7 +48,7 @@ pub enum Mistake {
     OutcomeForOtherRequest,
     /// The reply to an executed `PUBLISH` counts the receivers anew.
     ReceiversCountedAgain,
-    /// A resume at the level of ops ignores the receipts of plain writes from before it.
+    /// A resume at the level of ops takes only outcomes, and ignores receipts.
     ReceiptsIgnoredAtNewLevel,
     /// A write runs while the proxy still has a dormant token.
     WriteOnDormantToken,
