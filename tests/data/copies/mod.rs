@@ -106,7 +106,8 @@ fn every_copy_has_the_same_state_after_every_command() {
     assert_eq!(recovered, expected, "a recovery");
 }
 
-/// Sends the workload through all nodes and a proxy at once. Returns what a backup says after each round.
+/// Sends the workload through all nodes and a proxy at once. Returns what a backup says after each
+/// round.
 fn run_workload(cluster: &Cluster, seed: u64) -> Vec<Value> {
     let units = workload::units(seed, &table(cluster));
     let (mut states, mut refused) = (Vec::new(), 0);

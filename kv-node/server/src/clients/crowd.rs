@@ -15,7 +15,7 @@ use crate::spec::{Flags, Group, Spec};
 /// So many of these commands run before the other tasks and the sockets have had their turn.
 pub(crate) const TURN_COMMANDS_MAX: usize = 4;
 
-/// The same for the replies to so many batches.
+/// So many batches send their replies before the other tasks have had their turn.
 const TURN_REPLIES_MAX: usize = 128;
 /// Replies take turns only on a node with so many connections, and if their batch has taken this
 /// long. Otherwise they cannot be part of a crowd that has delayed anything.

@@ -32,6 +32,7 @@ use crate::session::proxied::Token;
 use crate::session::waiting::is_pop;
 use crate::spec::{Group, Handling, OwnedRequest, Request, Resuming};
 
+/// With these mistakes, a new refusal replaces the result of an executed request.
 const CHECKS_AGAIN: [Mistake; 2] = [Mistake::ChecksBeforeReceipt, Mistake::ChecksBeforeOutcome];
 
 /// What the batches of such a client know of its earlier links, and of their own replies.
@@ -161,7 +162,7 @@ impl Replay {
         Known::Executed(Box::new(recalled))
     }
 
-    /// Why the last of these records, which has no known reply, contradicts the receipts behind it.
+    /// Why the last of these records, which has no known reply, contradicts the results behind it.
     fn contradiction(&self, client: &Client, records: &[Record], requests: &[OwnedRequest]) -> Option<&'static str> {
         let (record, earlier) = records.split_last().filter(|_| self.has_replies())?;
         // The results of all steps before an executed request are kept, so this had none then.
@@ -174,7 +175,7 @@ impl Replay {
             _ => return None,
         }
 
-        // It may have been allowed then. If its `EXEC` has a receipt, it was, and an error would
+        // It may have been allowed then. If its `EXEC` has a result, it was, and an error would
         // tell the client that the transaction has not run.
         let ends_transaction = |position: &usize| {
             requests[*position].get().command.is_some_and(|command| matches!(command.name, "exec" | "discard"))
