@@ -8,8 +8,8 @@ use super::{opening, table};
 
 const SOURCES: [&str; 6] = ["driver/handle", "driver/start", "store", "json", "concurrency", "groups"];
 /// Types that are hidden or have no node, and files that only wrap or simulate the calls.
-const OTHER_TYPES: [&str; 8] =
-    ["Applied", "Feed", "Json", "LogLock", "RecoverOptions", "SavedState", "Tail", "TypedTransaction"];
+const OTHER_TYPES: [&str; 9] =
+    ["Applied", "Feed", "Json", "LogLock", "OwnedCommand", "RecoverOptions", "SavedState", "Tail", "TypedTransaction"];
 const OTHER_FILES: [&str; 2] = ["blocking.rs", "protocol"];
 
 fn add_documented(path: &Path, methods: &mut BTreeSet<String>) {
