@@ -52,6 +52,8 @@ pub struct TestBackend {
     /// Writes are confirmed while this has a permit.
     confirmations: Semaphore,
     is_short_of_disk: AtomicBool,
+    /// Whether no majority has room on its disk.
+    pub has_full_cluster: bool,
     hides_replica: bool,
     /// Changes the status that the replica reports.
     pub edit_status: fn(&mut ReplicaStatus),
@@ -105,6 +107,7 @@ impl TestBackend {
             refuses_once: Mutex::default(),
             confirmations: Semaphore::new(1),
             is_short_of_disk: false.into(),
+            has_full_cluster: false,
             hides_replica: false,
             edit_status: |_| {},
             edit_stats: |_| {},
@@ -247,6 +250,10 @@ impl Backend for TestBackend {
 
     fn is_short_of_disk(&self) -> bool {
         self.is_short_of_disk.load(Relaxed)
+    }
+
+    fn is_cluster_short_of_disk(&self) -> bool {
+        self.has_full_cluster
     }
 
     fn founding_mark(&self) -> Option<[u8; 8]> {

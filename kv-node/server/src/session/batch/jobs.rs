@@ -66,7 +66,8 @@ impl Batch<'_> {
         let fits = |record: &Record, request: Request<'_>| {
             can_travel(record, request, &client.node) && !(has_receipts && is_large(record, request, &client.node))
         };
-        let steps = (self.done..).zip(&self.records[self.done..]).filter(|(_, record)| record.step.is_some());
+        let records = self.records[self.done..].iter().take_while(|record| !self.ends_trip(record));
+        let steps = (self.done..).zip(records).filter(|(_, record)| record.step.is_some());
 
         for (position, record) in steps.take(self.last_call.steps_max) {
             match record.step {

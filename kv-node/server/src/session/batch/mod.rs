@@ -449,6 +449,12 @@ impl<'a> Batch<'a> {
         }
     }
 
+    /// Whether a trip must end before this record, because the proxy has to acknowledge its reply.
+    /// No node keeps a refusal such as `MISCONF`, and the next leader may accept that request.
+    fn ends_trip(&self, record: &Record) -> bool {
+        self.replay.is_some() && record.step.is_none() && record.reply.frame.refusal().is_some()
+    }
+
     /// Whether a trip may write while the proxy of the client lacks an earlier reply.
     fn must_send_before(&self, trip: &Trip) -> bool {
         let writes = |record: &Record| match &record.step {
@@ -477,6 +483,9 @@ impl<'a> Batch<'a> {
             if let Some(refusal) = reply.frame.refusal() {
                 client.is_unsettled |= reply.frame.is_unknown();
                 self.fence.see(&client.node, position, self.requests[position].get(), refusal);
+                if let Some(replay) = &mut self.replay {
+                    replay.note_replies();
+                }
             }
         }
     }

@@ -164,6 +164,7 @@ impl Batch<'_> {
 
         for (position, record) in (self.done..).zip(&self.records[self.done..]) {
             match &record.step {
+                None if self.ends_trip(record) => break,
                 None => {}
                 Some(Step::Write(write)) => {
                     if write.elements_cost.is_some() {

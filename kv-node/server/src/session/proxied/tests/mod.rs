@@ -2,6 +2,7 @@
 //! without any failure, and leave the same data.
 
 mod departure;
+mod full_disks;
 mod log_bytes;
 mod outcomes;
 mod permissions;

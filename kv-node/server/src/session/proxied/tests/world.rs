@@ -323,7 +323,7 @@ impl Connection {
         String::from_utf8_lossy(&received).replace("\r\n", " ")
     }
 
-    /// Reads so many frames of a link, with no bytes for the client behind them.
+    /// Reads so many frames of a link, with the bytes behind them.
     pub(super) async fn skip_frames(&mut self, count: usize) {
         for _ in 0..count {
             let mut frame = Vec::new();
