@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use bytes::BytesMut;
-use kv_node_proxy::frame::{ClientHello, Hello, ToNode, put_bytes};
+use kv_node_proxy::frame::{ToNode, put_bytes};
 use kv_repl::types::kind;
 use tokio::io::AsyncWriteExt;
 
 use super::state::leader;
-use super::world::{Connection, Fault, Moment, World, connect, until};
+use super::world::{Connection, Fault, Moment, World, until};
 use crate::backend::Backend;
 use crate::command::catalog;
 use crate::planted::{Mistake, PLANTED};
@@ -92,10 +92,7 @@ async fn a_message_keeps_the_number_of_its_receivers() {
 
 /// Resumes with this token as a user, and sends requests of which the last one gets the reply 1.
 async fn send_as_proxy(world: &World, attempt: u64, token: &Token, user: &str, requests: &str) -> String {
-    let mut link = Connection(connect(leader(world).expect("it is ready")));
-    let hello =
-        ClientHello { id: 7, attempt, is_remote: false, resumes: true, keeps_messages: false, allows_dormancy: false };
-    link.0.write_all(&Hello::Client(hello).to_request()).await.expect("the node reads");
+    let mut link = Connection::link(leader(world).expect("it is ready"), attempt, true).await;
     link.skip_frames(1).await;
 
     let mut frames = BytesMut::new();
@@ -106,12 +103,10 @@ async fn send_as_proxy(world: &World, attempt: u64, token: &Token, user: &str, r
     let mut login = Vec::new();
     put_bytes(&mut login, user.as_bytes());
     ToNode::Item { key: b"a", value: &[&login[..], b"any"].concat() }.encode(&mut frames);
-    link.0.write_all(&frames.split()).await.expect("the node reads");
+    link.0.write_all(&frames).await.expect("the node reads");
     link.skip_frames(2).await;
 
-    let input = format!("{requests}; ").replace("; ", "\r\n");
-    ToNode::Input { acknowledged: u64::MAX, bytes: input.as_bytes() }.encode(&mut frames);
-    link.0.write_all(&frames).await.expect("the node reads");
+    link.send_input(u64::MAX, &format!("{requests}; ").replace("; ", "\r\n")).await;
     link.read_to(":1").await
 }
 

@@ -1,11 +1,7 @@
 //! Permissions that change while a client moves, or that its leader cannot be sure of.
 
-use bytes::BytesMut;
-use kv_node_proxy::frame::{ClientHello, Hello, ToNode};
-use tokio::io::AsyncWriteExt;
-
 use super::state::{leader, until_attached};
-use super::world::{Connection, Fault, Moment, World, connect};
+use super::world::{Connection, Fault, Moment, World};
 
 const REFUSED_NOW: &str = "a request before an executed write is refused now";
 
@@ -71,23 +67,12 @@ async fn the_proxy_learns_why_a_client_is_closed_although_the_first_such_frame_i
 async fn a_leader_that_is_cut_off_moves_a_client_instead_of_refusing_its_login() {
     let world = World::start().await;
     let node = leader(&world).expect("it is ready");
-    let mut link = connect(node);
-    let hello = ClientHello {
-        id: 7,
-        attempt: 1,
-        is_remote: false,
-        resumes: false,
-        keeps_messages: false,
-        allows_dormancy: false,
-    };
-    link.write_all(&Hello::Client(hello).to_request()).await.expect("the node reads");
+    let mut link = Connection::link(node, 1, false).await;
     until_attached(&world, |_| true).await;
 
     world.cluster.isolate(node);
-    let mut input = BytesMut::new();
-    ToNode::Input { acknowledged: 1, bytes: b"AUTH ada secret\r\n" }.encode(&mut input);
-    link.write_all(&input).await.expect("the node reads");
-    let output = Connection(link).read_to("disabled.").await;
+    link.send_input(1, "AUTH ada secret\r\n").await;
+    let output = link.read_to("disabled.").await;
     assert!(output.ends_with("(closed)"), "{output}");
     world.stop().await;
 }

@@ -11,7 +11,7 @@ use kv_store::Space;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-use super::world::{Fault, Moment, World, connect, until};
+use super::world::{self, Fault, Moment, World, connect, until};
 use crate::backend::testing::PATIENCE;
 use crate::calls;
 use crate::clients::attachment::Attachment;
@@ -107,16 +107,7 @@ async fn a_subscriber_is_not_counted_on_its_former_leader() {
 async fn subscriptions_wait_neither_for_the_proxy_nor_for_other_nodes() {
     let world = World::start().await;
     let node = leader(&world).expect("it is ready");
-    let mut link = connect(node);
-    let hello = Hello::Client(ClientHello {
-        id: 7,
-        attempt: 1,
-        is_remote: false,
-        resumes: false,
-        keeps_messages: false,
-        allows_dormancy: false,
-    });
-    link.write_all(&hello.to_request()).await.expect("the node reads");
+    let mut link = world::Connection::link(node, 1, false).await;
     until_attached(&world, |_| true).await;
 
     // When another node hears of the first subscription, the leader must have the last one.
@@ -131,9 +122,7 @@ async fn subscriptions_wait_neither_for_the_proxy_nor_for_other_nodes() {
         }));
     }
 
-    let mut input = BytesMut::new();
-    ToNode::Input { acknowledged: 1, bytes: b"SUBSCRIBE first\r\nPING\r\nSUBSCRIBE last\r\n" }.encode(&mut input);
-    link.write_all(&input).await.expect("the node reads");
+    link.send_input(1, "SUBSCRIBE first\r\nPING\r\nSUBSCRIBE last\r\n").await;
     assert_eq!(timeout(PATIENCE, heard.recv()).await, Ok(Some(1)));
     world.stop().await;
 }

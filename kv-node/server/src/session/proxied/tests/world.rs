@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use futures::future::{BoxFuture, join_all};
-use kv_node_proxy::frame::{ToNode, ToProxy};
+use kv_node_proxy::frame::{ClientHello, Hello, ToNode, ToProxy};
 use kv_node_proxy::{Connected, Dialer, Options, Proxy};
 use kv_repl::testing::MemoryLog;
 use kv_repl::transport::memory::MemoryNetwork;
@@ -302,6 +302,22 @@ pub(super) async fn until(holds: impl Fn() -> bool) {
 pub(super) struct Connection(pub(super) DuplexStream);
 
 impl Connection {
+    /// Opens a link as a proxy of the first release would, always for the same client.
+    pub(super) async fn link(node: &Arc<Node>, attempt: u64, resumes: bool) -> Connection {
+        let hello =
+            ClientHello { id: 7, attempt, is_remote: false, resumes, keeps_messages: false, allows_dormancy: false };
+        let mut link = connect(node);
+        link.write_all(&Hello::Client(hello).to_request()).await.expect("the node reads");
+        Connection(link)
+    }
+
+    /// Sends bytes of the client on such a link.
+    pub(super) async fn send_input(&mut self, acknowledged: u64, input: &str) {
+        let mut frame = BytesMut::new();
+        ToNode::Input { acknowledged, bytes: input.as_bytes() }.encode(&mut frame);
+        self.0.write_all(&frame).await.expect("the node reads");
+    }
+
     /// Sends requests that are separated by semicolons.
     pub(super) async fn send(&mut self, requests: &str) {
         let lines: String =
