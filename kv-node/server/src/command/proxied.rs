@@ -6,6 +6,7 @@ use kv_store::internal::kind_of_op;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Read;
+use super::slots::uses_data;
 use crate::node::Node;
 use crate::node::client::{Client, Planning};
 use crate::spec::{Flags, Group, Handling, Request, Resuming, Spec};
@@ -56,10 +57,8 @@ pub(super) fn write_needs_job(client: &Client, request: Request<'_>, op: &[u8]) 
 /// Whether a command is [repeated](Planning::Repeated), and its handler only plans. Any other
 /// handler could act or report now, so its user must still be allowed to call it.
 pub(super) fn needs_no_check(client: &Client, command: &Spec) -> bool {
-    let is_on_data = || {
-        let uses_data = command.may_write() || command.flags.contains(Flags::READONLY);
-        uses_data && command.group != Group::Scripting && Resuming::of_command(command) != Resuming::Never
-    };
+    let is_on_data =
+        || uses_data(command) && command.group != Group::Scripting && Resuming::of_command(command) != Resuming::Never;
     client.is_repeating() && (is_on_data() || command.handling.contains(Handling::RUNS_QUEUED))
 }
 

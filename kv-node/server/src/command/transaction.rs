@@ -27,7 +27,7 @@ use crate::clients::transaction::Transaction;
 use crate::clients::watched::{Tracked, Watches, unchanged};
 use crate::command::read::Cost;
 use crate::command::{Report, Scope, Write};
-use crate::jobs::{Item, Work};
+use crate::jobs::{Item, Passenger, Work, script_of};
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::replication::errors::{self, reply_to_write};
@@ -230,7 +230,7 @@ fn combine(
     if is_too_new(node, &parts, transaction) {
         return Err(node.replication.too_new());
     }
-    let items = items(parts, &transaction.requests, client.protocol);
+    let items = items(parts, &transaction.requests, effects, client.protocol);
     let watched = watched.iter().cloned().collect();
     Ok(TransactionStep::Execute(Work { items, watched, absent_until, is_transaction: true, ..Work::default() }))
 }
@@ -389,7 +389,12 @@ fn is_too_new(node: &Node, parts: &[(Space, Part)], transaction: &Transaction) -
 }
 
 /// What the executor gets.
-fn items(parts: Vec<(Space, Part)>, requests: &[Vec<Bytes>], protocol: Protocol) -> Vec<Item> {
+fn items(parts: Vec<(Space, Part)>, requests: &[Vec<Bytes>], effects: &Effects, protocol: Protocol) -> Vec<Item> {
+    // A permission may be back when the job runs, so the executor makes such a refusal itself.
+    let is_checked_again = |request: &[Bytes]| {
+        effects.has_refusal && (Passenger::may_have(catalog().resolve(request)) || script_of(request).is_some())
+    };
+
     let mut items = Vec::with_capacity(parts.len());
     let mut selected = Space::ZERO;
     for ((space, part), request) in parts.into_iter().zip(requests) {
@@ -397,6 +402,7 @@ fn items(parts: Vec<(Space, Part)>, requests: &[Vec<Bytes>], protocol: Protocol)
             items.push(Item::Database(space));
         }
         items.push(match part {
+            Part::Ready(_) if is_checked_again(request) => Item::Request(request.clone()),
             Part::Ready(frame) => Item::Reply(into_bytes(frame, protocol)),
             Part::Report(report) => Item::Reply(report().to_bytes(protocol)),
             Part::Work(item) => item,

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use kv_repl::testing::sim::Fault;
+use kv_server::planted::{Mistake, PLANTED};
 use tokio::time::sleep;
 
 use crate::resp::{Socket, Value, words};
@@ -57,6 +58,63 @@ fn a_permission_that_is_revoked_and_granted_again_refuses_only_consecutive_reque
         assert!(!seen.contains(&"-+-".to_owned()), "{seen:?}");
         assert!(seen.contains(&"-++".to_owned()), "no pipeline has met both changes: {seen:?}");
     });
+}
+
+#[test]
+fn no_transaction_keeps_its_refusal_after_the_permission_is_back() {
+    play(NEAR, |scene, Routes { leader, .. }| async move {
+        let mut operator = scene.connect(leader, "operator");
+        succeed(&mut operator, "ACL SETUSER ada on nopass ~* +@all").await;
+        let mut client = scene.connect(Route::Proxy, "client");
+        succeed(&mut client, "AUTH ada any").await;
+        let mut seen = Vec::new();
+
+        for stall_ms in 0..20 {
+            for request in ["SET step 0", "MULTI", "GET guarded", "INCR step"] {
+                succeed(&mut client, request).await;
+            }
+            succeed(&mut operator, "ACL SETUSER ada resetkeys ~step").await;
+            scene.stall_executors(ms(stall_ms));
+            client.send_whole(&[words("EXEC")]);
+            sleep(ms(5)).await;
+            succeed(&mut operator, "ACL SETUSER ada ~*").await;
+            succeed(&mut operator, "INCR step").await;
+
+            let Ok(Value::List(replies)) = client.next().await else { panic!("the transaction runs") };
+            let is_refused = matches!(replies[0], Value::Error(_));
+            let is_after_grant = replies[1] == Value::Number(2);
+            seen.push((is_refused, is_after_grant));
+        }
+        assert!(!seen.contains(&(true, true)), "{seen:?}");
+        assert!(seen.contains(&(true, false)) && seen.contains(&(false, true)), "{seen:?}");
+    });
+}
+
+/// The replies to `PUBLISH` while the only subscriber is on a leader that is cut off.
+fn receivers_through_failovers(mistake: Option<Mistake>) -> Vec<(Value, bool)> {
+    let publish = |offset_us| {
+        play(ms(1), move |scene, Routes { leader, .. }| async move {
+            PLANTED.set(mistake);
+            let mut subscriber = scene.connect(leader, "subscriber");
+            succeed(&mut subscriber, "SUBSCRIBE news").await;
+            let mut client = scene.connect(Route::Proxy, "client");
+            succeed(&mut client, "PING").await;
+
+            client.send_whole(&[words("PUBLISH news today")]);
+            scene.plan(Duration::from_micros(offset_us), Disturbance::AtLeader(Fault::Kill));
+            let reply = client.next().await.expect("the connection stays");
+            (reply, subscriber.next().await.is_ok())
+        })
+    };
+    (2..8).map(|offset_ms| publish(offset_ms * 1000)).collect()
+}
+
+#[test]
+fn a_message_keeps_the_number_of_its_receivers() {
+    let counted = |replies: &[(Value, bool)]| replies.iter().filter(|(reply, _)| *reply == Value::Number(1)).count();
+    let replies = receivers_through_failovers(None);
+    let planted = receivers_through_failovers(Some(Mistake::ReceiversCountedAgain));
+    assert!(counted(&planted) < counted(&replies), "{planted:?} {replies:?}");
 }
 
 #[test]

@@ -143,14 +143,14 @@ impl Batch<'_> {
         let started = (client.transaction.is_none() && !uses_data).then(Instant::now);
 
         let position = self.records.len();
-        let known = if self.replay.is_some() { self.recall(client, request) } else { Known::Nothing };
+        let known = self.recall(client, request);
         if matches!(known, Known::Foreign) {
             return self.close_unsure(position, "a request is not the one that was executed under its number");
         }
         self.records.push(Record::new(Reply::unasked(Frame::Null, client.protocol), client.database));
         let record = &mut self.records[position];
         let audited = Audited::of(client, request);
-        let (command, mut action) = record.plan(client, request);
+        let (command, action) = record.plan(client, request);
         drop(turn);
         match audited {
             Some(audited) if command.is_none() => audited.cancel(),
@@ -161,10 +161,7 @@ impl Batch<'_> {
         // `HELLO` and `CLIENT REPLY` apply to their own replies.
         record.reply.protocol = client.protocol;
         record.is_wanted = client.takes_reply();
-        if self.replay.is_some() {
-            action = self.replay(client, known, action);
-        }
-        if let Some(action) = action {
+        if let Some(action) = self.replay(client, known, action) {
             return Box::pin(self.serve_session(client, position, action)).await;
         }
 
