@@ -42,7 +42,7 @@ pub(crate) const DRAIN_TIME: Duration = Duration::from_millis(500);
 const PARKED_TIME_MAX: Duration = Duration::from_secs(5);
 /// The leader takes the client of a proxy for gone after this time. No node has its receipt by
 /// then, so it cannot get the element twice.
-const PROXIED_TIME_MAX: Duration = Duration::from_secs(90);
+pub(crate) const PROXIED_TIME_MAX: Duration = Duration::from_secs(90);
 
 pub(crate) struct Parking {
     replication: Arc<Replication>,

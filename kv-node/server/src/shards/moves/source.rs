@@ -11,7 +11,8 @@ use tracing::{info, warn};
 
 use super::progress::{Progress, Step};
 use super::transfer::{PAGE_BYTES_MAX, Transfer, WORK_TIME_MAX};
-use crate::clients::tickets::{AT_LEAST_ONCE, AT_MOST_ONCE};
+use crate::blocking::parking::PROXIED_TIME_MAX;
+use crate::clients::tickets::{AT_LEAST_ONCE, AT_MOST_ONCE, THROUGH_PROXY};
 use crate::ownership::{Claims, Incoming, Outgoing, Ownership, Phase};
 use crate::planted::{self, Mistake};
 use crate::shards::calls::{Attempt, Failure, Request};
@@ -261,8 +262,16 @@ impl Source<'_> {
             (name, since)
         };
         *seen = parked_in(state, &self.outgoing.slots).into_iter().map(since).collect();
-        if seen.values().any(|since| since.elapsed() > PARKED_TIME_MAX) {
-            return Err(Failure::Refused("a node with an undelivered pop is down: start it, or remove it".to_owned()));
+        for (name, since) in &*seen {
+            // The pop of a dead proxy returns by itself, but only once no node has its receipt.
+            let (time_max, problem) = if name.starts_with(THROUGH_PROXY) {
+                (PROXIED_TIME_MAX + PARKED_TIME_MAX, "a proxy does not confirm a pop: restart it, or kill its client")
+            } else {
+                (PARKED_TIME_MAX, "a node with an undelivered pop is down: start it, or remove it")
+            };
+            if since.elapsed() > time_max {
+                return Err(Failure::Refused(problem.to_owned()));
+            }
         }
         let is_stuck = seen.values().any(|since| since.elapsed() > PARKED_LONG);
         if is_stuck {
