@@ -12,8 +12,9 @@
 //!                              input -->  ...
 //!
 //! hello    := version:u8 (1)  1:u8  bytes(user)  bytes(password)...                  discovery
+//!           | version:u8 (1)  3:u8  bytes(user)  bytes(password)...                  with shards
 //!           | version:u8 (1)  2:u8  id:u64  attempt:u64  is remote:u8  resumes:u8    a client
-//!             [keeps messages:u8  allows dormancy:u8]
+//!             [keeps messages:u8  allows dormancy:u8  serves shards:u8]
 //! frame    := kind:u8  length:u32  body
 //!
 //! from the proxy
@@ -21,6 +22,7 @@
 //! 2 end    := [silence in ms:u64]                     the client has closed its sending side
 //! 3 resume := offset:u64  silence in ms:u64  items:u64  has sent more:u8  token
 //! 4 item   := bytes(key)  value
+//! 5 ports  := ports                                   before input, to a node that has sent a roster
 //!
 //! from the node
 //! 1 output   := following:u64  offset:u64  limit:u64  flags:u8  bytes(token)  change...
@@ -31,6 +33,7 @@
 //! 5 close    := reason                                the final end; no reason if it is ordinary
 //! 6 status   := term:u64  leads:u8  bytes(cluster)  bytes(refusal)  bytes(address)  bytes(member)...
 //! 7 limit    := hard:u64  soft:u64  seconds:u64       only to a proxy that keeps messages
+//! 8 status   := bytes(roster)  the body of 6          to discovery with shards
 //!
 //! flags    := 1: the token allows resuming  +  2: acknowledge this frame at once  +  4: only messages
 //! change   := 1:u8  bytes(key)  bytes(value)  |  2:u8  bytes(key)  |  3:u8  bytes(prefix)
@@ -43,15 +46,23 @@
 //! acknowledgment. A node may close a link at any time, which means the same as `move`.
 //!
 //! Release 0.1.5 neither sends nor reads the fields in brackets, and the flag 4. Absent ones are 0.
+//! It answers the hello with shards with [`UNKNOWN_HELLO`]. See [`Roster`] and [`Ports`] for those.
+
+mod shards;
 
 use bytes::{BufMut, BytesMut};
 use thiserror::Error;
+
+pub use self::shards::{Ports, Roster, Seat};
 
 const VERSION: u8 = 1;
 const HEAD_BYTES: usize = 5;
 
 /// Most bytes of the client in one input frame.
 pub const INPUT_BYTES_MAX: usize = 64 << 10;
+
+/// The error reply to a hello that a node cannot read.
+pub const UNKNOWN_HELLO: &str = "ERR only kv-node proxy sends this command, and this one is of a newer release";
 
 /// These bytes are no frame, or belong to a later release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -71,13 +82,18 @@ pub struct Login {
 #[derive(Clone, PartialEq, Eq)]
 pub enum Hello {
     /// Asks for the node's [`Status`], now and whenever it changes.
-    Discovery(Login),
+    Discovery {
+        /// Without one, the node names only its leader.
+        login: Login,
+        /// Whether the proxy has a port for each shard, and so needs the [`Roster`].
+        serves_shards: bool,
+    },
     /// Asks the leader to serve a client.
     Client(ClientHello),
 }
 
 /// Says which client a link is for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClientHello {
     /// Random, secret, and the same on all links of the client.
     pub id: u64,
@@ -91,6 +107,8 @@ pub struct ClientHello {
     pub keeps_messages: bool,
     /// Whether the node may be silent for long on an idle link.
     pub allows_dormancy: bool,
+    /// Whether the proxy has a port for each shard, and sends the [`Ports`].
+    pub serves_shards: bool,
 }
 
 /// A frame from the proxy.
@@ -128,6 +146,8 @@ pub enum ToNode<'a> {
         /// Its last value.
         value: &'a [u8],
     },
+    /// The encoded [`Ports`], which replace the earlier ones.
+    Ports(&'a [u8]),
 }
 
 /// A frame from a node.
@@ -208,6 +228,8 @@ pub struct Status {
     /// The client addresses of the other members if the login was accepted, and otherwise that of
     /// the leader, which may be this node.
     pub members: Vec<String>,
+    /// Present if the proxy has asked for it.
+    pub roster: Option<Roster>,
 }
 
 /// Reads the fields of a body, a token or an item.
@@ -268,20 +290,20 @@ impl Hello {
     pub fn to_request(&self) -> Vec<u8> {
         let mut hello = vec![VERSION];
         match self {
-            Hello::Discovery(Login { user, passwords }) => {
-                hello.put_u8(1);
+            Hello::Discovery { login: Login { user, passwords }, serves_shards } => {
+                hello.put_u8(if *serves_shards { 3 } else { 1 });
                 for word in [user].into_iter().chain(passwords) {
                     put_bytes(&mut hello, word);
                 }
             }
-            Hello::Client(ClientHello { id, attempt, is_remote, resumes, keeps_messages, allows_dormancy }) => {
+            Hello::Client(client) => {
                 hello.put_u8(2);
-                hello.put_u64_le(*id);
-                hello.put_u64_le(*attempt);
-                hello.put_slice(&[u8::from(*is_remote), u8::from(*resumes)]);
-                if *keeps_messages || *allows_dormancy {
-                    hello.put_slice(&[u8::from(*keeps_messages), u8::from(*allows_dormancy)]);
-                }
+                hello.put_u64_le(client.id);
+                hello.put_u64_le(client.attempt);
+                hello.extend([client.is_remote, client.resumes].map(u8::from));
+                let later = [client.keeps_messages, client.allows_dormancy, client.serves_shards];
+                let sent_count = later.iter().rposition(|flag| *flag).map_or(0, |last| last + 1);
+                hello.extend(later[..sent_count].iter().map(|flag| u8::from(*flag)));
             }
         }
         [format!("*2\r\n$9\r\nKV.ATTACH\r\n${}\r\n", hello.len()).as_bytes(), &hello, b"\r\n"].concat()
@@ -295,10 +317,10 @@ impl Hello {
     pub fn decode(argument: &[u8]) -> Result<Hello, Malformed> {
         let mut fields = Fields(argument);
         match (fields.byte()?, fields.byte()?) {
-            (VERSION, 1) => {
+            (VERSION, kind @ (1 | 3)) => {
                 let user = fields.bytes()?.to_vec();
                 let passwords = fields.all(|fields| fields.bytes().map(<[u8]>::to_vec))?;
-                Ok(Hello::Discovery(Login { user, passwords }))
+                Ok(Hello::Discovery { login: Login { user, passwords }, serves_shards: kind == 3 })
             }
             (VERSION, 2) => Ok(Hello::Client(ClientHello {
                 id: fields.number()?,
@@ -307,6 +329,7 @@ impl Hello {
                 resumes: fields.flag()?,
                 keeps_messages: !fields.0.is_empty() && fields.flag()?,
                 allows_dormancy: !fields.0.is_empty() && fields.flag()?,
+                serves_shards: !fields.0.is_empty() && fields.flag()?,
             })),
             _ => Err(Malformed),
         }
@@ -333,6 +356,7 @@ impl<'a> ToNode<'a> {
                 ToNode::encode_item_head(key, value.len(), out);
                 out.put_slice(value);
             }
+            ToNode::Ports(ports) => put_frame(out, 5, |out| out.put_slice(ports)),
         }
     }
 
@@ -362,6 +386,7 @@ impl<'a> ToNode<'a> {
                 token: fields.0,
             },
             4 => ToNode::Item { key: fields.bytes()?, value: fields.0 },
+            5 => ToNode::Ports(body),
             _ => return Err(Malformed),
         };
         Ok(Some((frame, HEAD_BYTES + body.len())))
@@ -388,7 +413,10 @@ impl<'a> ToProxy<'a> {
             ToProxy::Attached(term) => put_frame(out, 3, |out| out.put_u64_le(*term)),
             ToProxy::Move => put_frame(out, 4, |_| {}),
             ToProxy::Close(reason) => put_frame(out, 5, |out| out.put_slice(reason.as_bytes())),
-            ToProxy::Status(status) => put_frame(out, 6, |out| {
+            ToProxy::Status(status) => put_frame(out, if status.roster.is_some() { 8 } else { 6 }, |out| {
+                if let Some(roster) = &status.roster {
+                    put_bytes(out, &roster.encode());
+                }
                 out.put_u64_le(status.term);
                 out.put_u8(status.leads.into());
                 for text in [&status.cluster, &status.refusal, &status.address].into_iter().chain(&status.members) {
@@ -433,7 +461,8 @@ impl<'a> ToProxy<'a> {
             3 => ToProxy::Attached(fields.number()?),
             4 => ToProxy::Move,
             5 => ToProxy::Close(str::from_utf8(body).map_err(|_| Malformed)?),
-            6 => ToProxy::Status(Status {
+            6 | 8 => ToProxy::Status(Status {
+                roster: if kind == 8 { Some(Roster::decode(fields.bytes()?)?) } else { None },
                 term: fields.number()?,
                 leads: fields.flag()?,
                 cluster: fields.text()?,

@@ -12,10 +12,13 @@
 //!               kept: input, token, items
 //! ```
 //!
+//! On shards, the proxy has a port for each. A link belongs to one shard, and tells its leader these
+//! ports, so that the nodes name them to cluster clients.
+//!
 //! | file | job |
 //! |---|---|
 //! | [`frame`] | the bytes of a link, for both of its ends |
-//! | `discovery` | finds the leader, and follows changes of the members |
+//! | `discovery` | finds the leaders, and follows changes of the members |
 //! | `relay` | moves the bytes of one client, over one link after the other |
 //! | `link` | opens a link, and buffers it |
 //! | `downstream`, `backlog`, `bookmark` | what a relay keeps of its client, and of the nodes' frames |
@@ -41,10 +44,10 @@ mod relay;
 #[cfg(test)]
 mod tests;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -57,14 +60,11 @@ use tokio_util::sync::CancellationToken;
 
 use self::bookmark::SharedValues;
 use self::budget::Budget;
-use self::discovery::Leadership;
+use self::discovery::{Leaders, Leadership, Route};
 use self::metrics::Metrics;
 use self::readiness::Readiness;
-use self::relay::Relay;
+use self::relay::{Openings, Relay};
 
-/// Most links that are being opened at a time. More would overflow the leader's listen queue, and
-/// their connections would then wait a second.
-const OPENING_COUNT_MAX: usize = 256;
 /// How often the shared values that no client needs any more are dropped.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -104,17 +104,35 @@ pub struct Options {
     pub buffer_bytes_max: usize,
     /// Most clients at a time. Further ones get an error.
     pub clients_count_max: usize,
+    /// Whether it has a [port](Proxy::note_port) for each shard. Otherwise a divided cluster refuses
+    /// it.
+    pub serves_shards: bool,
 }
+
+/// Where a client comes from, and where it has connected.
+#[derive(Clone, Debug, Default)]
+pub struct Arrival {
+    /// Its address, for the log.
+    pub address: String,
+    /// A client on another machine is subject to the protected mode of the nodes.
+    pub is_remote: bool,
+    /// The shard at whose port it has connected. Otherwise any shard will do.
+    pub shard: Option<u64>,
+    /// The address at which it reaches the ports of the shards, if the proxy has any.
+    pub ports_host: Option<IpAddr>,
+}
+
+/// The port of each shard, or why the proxy cannot listen there.
+type ShardPorts = BTreeMap<u64, Result<u16, String>>;
 
 /// What the clients of a proxy share.
 pub struct Proxy {
     options: Options,
     dialer: Box<dyn Dialer>,
-    leadership: watch::Sender<Leadership>,
+    leaders: watch::Sender<Leaders>,
+    ports: watch::Sender<ShardPorts>,
     clients: Semaphore,
-    opening: Semaphore,
-    /// How many links have been attached so far.
-    attaches_count: AtomicU64,
+    openings: Openings,
     budget: Budget,
     values: SharedValues,
     metrics: Metrics,
@@ -127,10 +145,10 @@ impl Proxy {
     pub fn new(options: Options, dialer: impl Dialer) -> Arc<Proxy> {
         Arc::new(Proxy {
             dialer: Box::new(dialer),
-            leadership: watch::Sender::new(Leadership::Unknown("no node has answered yet".to_owned())),
+            leaders: watch::Sender::new(Leaders::unknown()),
+            ports: watch::Sender::default(),
             clients: Semaphore::new(options.clients_count_max.min(Semaphore::MAX_PERMITS)),
-            opening: Semaphore::new(OPENING_COUNT_MAX),
-            attaches_count: AtomicU64::new(0),
+            openings: Openings::default(),
             budget: Budget::new(options.buffer_bytes_max),
             values: SharedValues::default(),
             metrics: Metrics::default(),
@@ -153,14 +171,8 @@ impl Proxy {
         })
     }
 
-    /// Serves one client until its connection ends. `address` is for the log. A client that
-    /// `is_remote` is subject to the protected mode of the nodes.
-    pub fn serve(
-        self: Arc<Proxy>,
-        mut client: Box<dyn Stream>,
-        address: String,
-        is_remote: bool,
-    ) -> BoxFuture<'static, ()> {
+    /// Serves one client until its connection ends.
+    pub fn serve(self: Arc<Proxy>, mut client: Box<dyn Stream>, arrival: Arrival) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let Ok(_place) = self.clients.try_acquire() else {
                 self.metrics.refused_clients.fetch_add(1, Relaxed);
@@ -170,13 +182,31 @@ impl Proxy {
                 return;
             };
             let _open = self.metrics.count_client();
-            Relay::new(&self, client, is_remote).run(&address).await;
+            Relay::new(&self, client, &arrival).run(&arrival.address).await;
         })
     }
 
     /// Serves `/livez`, `/readyz` and `/metrics` until the future is dropped.
     pub fn serve_http(self: Arc<Proxy>, listener: TcpListener) -> BoxFuture<'static, ()> {
         http::run(listener, self).boxed()
+    }
+
+    /// The numbers of the cluster's shards, as far as they are known. An unsharded cluster is
+    /// shard 1.
+    pub fn shards(&self) -> BTreeSet<u64> {
+        self.leaders.borrow().shard_numbers()
+    }
+
+    /// Waits until the [shards](Proxy::shards) are other than these.
+    pub async fn await_other_shards(&self, known: &BTreeSet<u64>) {
+        let mut leaders = self.leaders.subscribe();
+        drop(leaders.wait_for(|now| now.shard_numbers() != *known).await.expect("the proxy has the sender"));
+    }
+
+    /// The clients of a shard are accepted at this port from now on, or cannot be, for this reason.
+    /// The nodes name only the ports that were noted.
+    pub fn note_port(&self, shard: u64, port: Result<u16, String>) {
+        self.ports.send_if_modified(|ports| ports.insert(shard, port.clone()) != Some(port));
     }
 
     /// Takes no more requests. Each connection ends when those that it has taken are answered.
@@ -193,11 +223,11 @@ impl Proxy {
     ///
     /// # Errors
     ///
-    /// The cluster refuses proxies, for example because it is divided into shards.
+    /// The cluster refuses proxies, for example because its upgrade is not complete.
     pub async fn await_cluster(&self) -> Result<(), String> {
-        let mut leadership = self.leadership.subscribe();
-        let known = leadership.wait_for(|now| !matches!(now, Leadership::Unknown(_))).await;
-        match &*known.expect("the proxy has the sender") {
+        let mut leaders = self.leaders.subscribe();
+        let known = leaders.wait_for(|now| !matches!(now.on(&Route::Any), Leadership::Unknown(_))).await;
+        match known.expect("the proxy has the sender").on(&Route::Any) {
             Leadership::Refused(reason) => Err(reason.clone()),
             _ => Ok(()),
         }

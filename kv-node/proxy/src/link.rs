@@ -10,7 +10,7 @@ use bytes::{BufMut, BytesMut};
 use thiserror::Error;
 use tokio::io::{AsyncReadExt, AsyncWrite};
 
-use crate::frame::{Hello, Malformed, ToNode, ToProxy};
+use crate::frame::{Hello, Malformed, ToNode, ToProxy, UNKNOWN_HELLO};
 use crate::queue::{BLOCK_BYTES, IDLE_BYTES};
 use crate::{Connected, Dialer, Stream};
 
@@ -31,6 +31,9 @@ pub(crate) enum LinkError {
     /// It has answered the hello with this error reply.
     #[error("{}", explain(.0))]
     Refused(String),
+    /// It is of an earlier release than the hello.
+    #[error("it does not know this release of the proxy")]
+    UnknownHello,
     #[error("the node requires TLS: use --tls-authority")]
     RequiresTls,
 }
@@ -73,7 +76,12 @@ impl Link {
                 return Err(LinkError::RequiresTls);
             } else if let Some(error) = received.strip_prefix(b"-") {
                 if error.ends_with(b"\n") || error.len() > ERROR_BYTES_MAX {
-                    return Err(LinkError::Refused(String::from_utf8_lossy(error).trim_end().to_owned()));
+                    let reply = String::from_utf8_lossy(error).trim_end().to_owned();
+                    return Err(if reply == UNKNOWN_HELLO {
+                        LinkError::UnknownHello
+                    } else {
+                        LinkError::Refused(reply)
+                    });
                 }
             } else if let Some((frame, length)) = ToProxy::decode(received, FRAME_BYTES_MAX)? {
                 let result = handle(frame);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
-use crate::discovery::{Leader, Leadership};
+use crate::discovery::{Leader, Leadership, Route};
 use crate::{Proxy, relay};
 
 /// As long as discovery waits for a silent node.
@@ -29,7 +29,13 @@ impl Readiness {
     /// Why a new client would not be served now, if it would not.
     pub(crate) async fn problem(&self, proxy: &Proxy) -> Option<String> {
         let last = &mut *self.0.lock().await;
-        let leader = match &*proxy.leadership.borrow() {
+        let port_failure = |shard| proxy.ports.borrow().get(&shard)?.clone().err();
+        if let Some(failure) = proxy.shards().into_iter().find_map(port_failure) {
+            return Some(failure);
+        }
+
+        // One shard that is down must not take the clients of all others out of service.
+        let leader = match proxy.leaders.borrow().on(&Route::Any) {
             _ if proxy.stopping.is_cancelled() => return Some("the proxy is stopping".to_owned()),
             _ if proxy.clients.available_permits() == 0 => return Some("the proxy is at --max-clients".to_owned()),
             Leadership::Unknown(reason) | Leadership::Refused(reason) => return Some(reason.clone()),

@@ -12,7 +12,8 @@ use tokio::time::{sleep, timeout};
 
 use crate::frame::{ClientHello, Hello, MessageLimit, Output, Status, ToNode, ToProxy};
 use crate::queue::BLOCK_BYTES;
-use crate::{Connected, Dialer, OPENING_COUNT_MAX, Options, Proxy};
+use crate::relay::OPENING_COUNT_MAX;
+use crate::{Arrival, Connected, Dialer, Options, Proxy};
 
 const PIPE_BYTES: usize = 64 << 10;
 const MIB: usize = 1 << 20;
@@ -92,8 +93,9 @@ impl World {
         let (sender, links) = mpsc::unbounded_channel();
         let addresses = vec!["leader:7001".to_owned()];
         let pause_max = Duration::from_secs(30);
-        let proxy =
-            Proxy::new(Options { addresses, pause_max, buffer_bytes_max, clients_count_max: 10_000 }, Leader(sender));
+        let options =
+            Options { addresses, pause_max, buffer_bytes_max, clients_count_max: 10_000, serves_shards: false };
+        let proxy = Proxy::new(options, Leader(sender));
         tokio::spawn(Arc::clone(&proxy).run());
         proxy.await_cluster().await.unwrap();
         World { proxy, links }
@@ -101,7 +103,7 @@ impl World {
 
     fn connect(&self) -> DuplexStream {
         let (near, far) = duplex(PIPE_BYTES);
-        tokio::spawn(Arc::clone(&self.proxy).serve(Box::new(far), "test".to_owned(), false));
+        tokio::spawn(Arc::clone(&self.proxy).serve(Box::new(far), Arrival::default()));
         near
     }
 

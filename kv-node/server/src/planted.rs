@@ -52,6 +52,8 @@ pub enum Mistake {
     ReceiptsIgnoredAtNewLevel,
     /// A write runs while the proxy still has a dormant token.
     WriteOnDormantToken,
+    /// A request that has run is redirected, because its slot has moved since.
+    SlotCheckedBeforeOutcome,
 
     // Shards.
     /// The writes between the last round and the freeze stay behind.

@@ -54,7 +54,7 @@ pub(super) struct ClusterArgs {
     #[arg(long, value_name = "PORT", overrides_with = "http_port", value_parser = clap::value_parser!(u16).range(1..=65_500))]
     http_port: Option<u16>,
     /// Also start a proxy on this port. Its clients stay connected when a node fails. It listens on
-    /// loopback, without TLS, and does not support --shards.
+    /// loopback, without TLS. With --shards, the shards get the next ports.
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     proxy_port: Option<u16>,
     /// Behave as programs written for Redis expect. This starts the nodes with --drop-in.
@@ -98,8 +98,8 @@ enum ClusterError {
     AllEnded,
     #[error("the ports of so many nodes would exceed 65535: choose a lower --port or --http-port")]
     PortsTooHigh,
-    #[error("--proxy-port cannot be used with --shards, because the proxy does not support shards: omit one of them")]
-    ProxyWithShards,
+    #[error("--proxy-port leaves no ports for the shards: choose a lower one")]
+    ProxyPortTooHigh,
 }
 
 /// How one node is started.
@@ -137,14 +137,11 @@ pub(super) fn run(args: &ClusterArgs) -> ExitCode {
 }
 
 async fn cluster(args: &ClusterArgs) -> Result<(), ClusterError> {
-    if args.proxy_port.is_some() && args.shards.is_some() {
-        return Err(ClusterError::ProxyWithShards);
-    }
-
     let mut stop = StopSignals::watch()?;
     let access = args.access()?;
     let plans = plan(args)?;
-    let proxy = args.proxy_port.map(|port| ProxyPlan::new(port, &args.dir, &plans, &access));
+    let proxy =
+        args.proxy_port.map(|port| ProxyPlan::new(port, args.shards, &args.dir, &plans, &access)).transpose()?;
     check_ports(&plans, proxy.as_ref())?;
 
     let mut processes = Processes::default();
@@ -334,7 +331,8 @@ fn plan(args: &ClusterArgs) -> Result<Vec<NodePlan>, ClusterError> {
 fn check_ports(plans: &[NodePlan], proxy: Option<&ProxyPlan>) -> Result<(), ClusterError> {
     let addresses = plans.iter().flat_map(|plan| [(&plan.clients, "--port"), (&plan.peers, "--port")]);
     let pages = plans.iter().filter_map(|plan| Some((plan.http.as_ref()?, "--http-port")));
-    let proxy = proxy.map(|proxy| (&proxy.clients, "--proxy-port"));
+    let proxy = proxy.into_iter().flat_map(|proxy| proxy.shards.iter().chain([&proxy.clients]));
+    let proxy = proxy.map(|address| (address, "--proxy-port"));
     let bind = |(address, option): (&String, _)| {
         TcpListener::bind(address).map_err(|source| ClusterError::PortTaken {
             address: address.clone(),

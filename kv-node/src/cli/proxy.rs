@@ -3,6 +3,7 @@
 
 mod listeners;
 mod nodes;
+mod shard_ports;
 
 use std::io;
 use std::process::ExitCode;
@@ -19,8 +20,9 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
-use self::listeners::{Listeners, listen};
+use self::listeners::{Accepted, Listeners, listen};
 use self::nodes::Nodes;
+use self::shard_ports::ShardPorts;
 use super::log::{self, LogFormat};
 use super::remote::access::Access;
 use super::serve::listen::ListenAddress;
@@ -49,6 +51,10 @@ pub(super) struct ProxyArgs {
     /// there is a --unix-socket or a socket from systemd.
     #[arg(long, value_name = "ADDR", value_parser = ListenAddress::parse)]
     listen: Option<ListenAddress>,
+    /// Serve a sharded cluster, with one port for each shard. Shard 1 gets this port, shard 2 the
+    /// next one, and so on, all on the host of --listen. Clients need their cluster mode.
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    shard_ports: Option<u16>,
     #[command(flatten)]
     unix_socket: UnixSocket,
     /// Serve /livez, /readyz and /metrics at this address. They need no password.
@@ -108,6 +114,7 @@ async fn serve(args: &ProxyArgs, inherited: ListenFd) -> io::Result<()> {
     background.spawn(service_manager::feed_watchdog().boxed());
 
     let listeners = Listeners::open(inherited, args.listen.as_ref(), &args.unix_socket).await?;
+    let mut shard_ports = args.shard_ports.map(|first| ShardPorts::new(first, &listeners.tcp_addresses)).transpose()?;
     let mut monitoring = JoinSet::new();
     for listener in listen("--http", args.http.as_ref()).await? {
         monitoring.spawn(Arc::clone(&proxy).serve_http(listener));
@@ -121,6 +128,9 @@ async fn serve(args: &ProxyArgs, inherited: ListenFd) -> io::Result<()> {
         () = signals.stop() => return Ok(()),
         answer = timeout(FIRST_ANSWER_TIME_MAX, proxy.await_cluster()) => answer.unwrap_or(Ok(())).map_err(io::Error::other)?,
     }
+    if let Some(shard_ports) = &mut shard_ports {
+        shard_ports.open(&proxy);
+    }
     info!(clients = listeners.description, nodes = args.addr, "ready");
     service_manager::ready(&format!("clients at {}", listeners.description));
     signals.is_ready = true;
@@ -128,13 +138,13 @@ async fn serve(args: &ProxyArgs, inherited: ListenFd) -> io::Result<()> {
     let mut relays = JoinSet::new();
     tokio::select! {
         () = signals.stop() => {}
-        ended = accept_clients(&listeners, &proxy, &mut relays) => ended?,
+        ended = accept_clients(&listeners, shard_ports.as_mut(), &proxy, &mut relays) => ended?,
         Some(Err(panic)) = first_failure(&mut background) => return Err(io::Error::other(panic)),
         Some(Err(panic)) = first_failure(&mut monitoring) => return Err(io::Error::other(panic)),
     }
 
     // A successor can take all addresses while the last requests are answered.
-    drop(listeners);
+    drop((listeners, shard_ports));
     monitoring.shutdown().await;
     info!("stopping");
     service_manager::stopping();
@@ -166,12 +176,20 @@ impl ProxyArgs {
         let clients_count_max = make_room(&needs).map_err(io::Error::other)?.clients;
         let buffer_bytes_max = usize::try_from(self.max_buffer_memory).unwrap_or(usize::MAX);
         let nodes = Nodes::new(self.access.clone(), &addresses[0])?;
-        Ok(Proxy::new(Options { addresses, pause_max: self.max_pause, buffer_bytes_max, clients_count_max }, nodes))
+        let serves_shards = self.shard_ports.is_some();
+        let options =
+            Options { addresses, pause_max: self.max_pause, buffer_bytes_max, clients_count_max, serves_shards };
+        Ok(Proxy::new(options, nodes))
     }
 }
 
 /// Serves each client in a task of `relays`. Returns only if one of them has panicked.
-async fn accept_clients(listeners: &Listeners, proxy: &Arc<Proxy>, relays: &mut JoinSet<()>) -> io::Result<()> {
+async fn accept_clients(
+    listeners: &Listeners,
+    mut shard_ports: Option<&mut ShardPorts>,
+    proxy: &Arc<Proxy>,
+    relays: &mut JoinSet<()>,
+) -> io::Result<()> {
     let mut has_failed = false;
     loop {
         let accepted = tokio::select! {
@@ -180,13 +198,13 @@ async fn accept_clients(listeners: &Listeners, proxy: &Arc<Proxy>, relays: &mut 
                 ended?;
                 continue;
             }
-            accepted = listeners.accept() => accepted,
+            accepted = accept(listeners, shard_ports.as_deref_mut(), proxy) => accepted,
         };
 
         match accepted {
             Ok(client) => {
                 has_failed = false;
-                relays.spawn(Arc::clone(proxy).serve(client.stream, client.address, client.is_remote));
+                relays.spawn(Arc::clone(proxy).serve(client.stream, client.arrival));
             }
             Err(error) => {
                 if !std::mem::replace(&mut has_failed, true) {
@@ -196,4 +214,15 @@ async fn accept_clients(listeners: &Listeners, proxy: &Arc<Proxy>, relays: &mut 
             }
         }
     }
+}
+
+/// Waits for the next client at any address. Cancel safe.
+async fn accept(listeners: &Listeners, shard_ports: Option<&mut ShardPorts>, proxy: &Proxy) -> io::Result<Accepted> {
+    let Some(shard_ports) = shard_ports else { return listeners.accept().await };
+    let mut client = tokio::select! {
+        accepted = listeners.accept() => accepted?,
+        accepted = shard_ports.accept(proxy) => accepted?,
+    };
+    client.arrival.ports_host = Some(shard_ports.host_for(client.local));
+    Ok(client)
 }

@@ -52,15 +52,16 @@ fn the_proxy_starts_and_stops_with_a_protected_cluster() {
 }
 
 #[test]
-fn shards_and_a_taken_port_are_refused_by_name() {
+fn a_taken_port_is_refused_by_name_also_that_of_a_shard() {
     let dir = tempfile::tempdir().expect("temporary directory");
-    let port = free_port();
-    let _taken = TcpListener::bind(loopback(port)).expect("it is free");
+    let port = free_port_block();
+    let _taken = TcpListener::bind(loopback(port + 2)).expect("it is free");
+    let cause = format!("cannot listen on 127.0.0.1:{}", port + 2);
 
-    for (option, cause) in [("--shards=2", "cannot be used with --shards"), ("--drop-in", "cannot listen on")] {
-        let output = cluster_command(dir.path(), port).arg(option).output().expect("it runs");
+    for (option, proxy_port) in [("--shards=2", port), ("--drop-in", port + 2)] {
+        let output = cluster_command(dir.path(), proxy_port).arg(option).output().expect("it runs");
         let printed = String::from_utf8_lossy(&output.stderr);
         assert!(!output.status.success() && output.stdout.is_empty(), "{output:?}");
-        assert!(printed.contains(cause) && printed.contains("--proxy-port"), "{printed}");
+        assert!(printed.contains(&cause) && printed.contains("--proxy-port"), "{printed}");
     }
 }

@@ -11,6 +11,7 @@ fn frames_arrive_as_they_were_and_only_whole() {
         ToNode::End { silence_ms: 5 },
         ToNode::Resume { offset: 1, silence_ms: 2, items_count: 3, has_sent_more: true, token: b"token" },
         ToNode::Item { key: b"key", value: b"value" },
+        ToNode::Ports(b"ports"),
     ];
     for frame in to_node {
         let mut out = BytesMut::new();
@@ -34,14 +35,7 @@ fn frames_arrive_as_they_were_and_only_whole() {
 /// Proxies and nodes of different releases talk to each other.
 #[test]
 fn the_bytes_stay_the_same() {
-    let hello = Hello::Client(ClientHello {
-        id: 1,
-        attempt: 2,
-        is_remote: false,
-        resumes: true,
-        keeps_messages: false,
-        allows_dormancy: false,
-    });
+    let hello = Hello::Client(ClientHello { id: 1, attempt: 2, resumes: true, ..ClientHello::default() });
     let request = b"*2\r\n$9\r\nKV.ATTACH\r\n$20\r\n\x01\x02\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\0\x01\r\n";
     assert_eq!(hello.to_request(), request);
     assert!(Hello::decode(&request[24..44]) == Ok(hello));
@@ -77,14 +71,34 @@ fn later_fields_follow_those_of_the_first_release() {
         resumes: true,
         keeps_messages: true,
         allows_dormancy: true,
+        serves_shards: true,
     });
-    let request = b"*2\r\n$9\r\nKV.ATTACH\r\n$22\r\n\x01\x02\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\0\x01\x01\x01\r\n";
+    let request = b"*2\r\n$9\r\nKV.ATTACH\r\n$23\r\n\x01\x02\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\0\x01\x01\x01\x01\r\n";
     assert_eq!(hello.to_request(), request);
-    assert!(Hello::decode(&request[24..46]) == Ok(hello));
+    assert!(Hello::decode(&request[24..47]) == Ok(hello));
 
     for (bytes, silence_ms) in [(&b"\x02\0\0\0\0"[..], 0), (b"\x02\x08\0\0\0\x07\0\0\0\0\0\0\0", 7)] {
         assert_eq!(ToNode::decode(bytes, 100), Ok(Some((ToNode::End { silence_ms }, bytes.len()))));
     }
+}
+
+#[test]
+fn the_bytes_about_shards_stay_the_same() {
+    let hello = Hello::Discovery { login: Login::default(), serves_shards: true };
+    assert_eq!(hello.to_request(), b"*2\r\n$9\r\nKV.ATTACH\r\n$6\r\n\x01\x03\0\0\0\0\r\n");
+    assert!(Hello::decode(b"\x01\x03\0\0\0\0") == Ok(hello));
+
+    let ports = Ports { host: "::1".parse().unwrap(), by_shard: [(2, 258)].into() };
+    let bytes = b"\x03\0\0\0::1\x02\0\0\0\0\0\0\0\x02\x01\0\0\0\0\0\0";
+    assert_eq!((&ports.encode()[..], Ports::decode(bytes)), (&bytes[..], Ok(ports.clone())));
+
+    let seat = Seat { generation: 3, is_removed: true, cluster: "c".into(), addresses: vec!["a".into()] };
+    let roster = Roster { id: "i".into(), seats: [(2, seat)].into() };
+    assert_eq!(roster.encode(), b"\x01\0\0\0i\x02\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0\x01\x01\0\0\0c\x05\0\0\0\x01\0\0\0a");
+    let status = ToProxy::Status(Status { roster: Some(roster), members: vec!["m".into()], ..Status::default() });
+    let mut out = BytesMut::new();
+    status.encode(&mut out);
+    assert_eq!((out[0], ToProxy::decode(&out, 100)), (8, Ok(Some((status, out.len())))));
 }
 
 #[test]
@@ -94,9 +108,9 @@ fn a_long_frame_is_refused_before_its_body_arrives() {
 
 proptest! {
     #[test]
-    fn no_bytes_cause_a_panic(kind in 0u8..8, body in prop::collection::vec(0u8..4, 0..60)) {
+    fn no_bytes_cause_a_panic(kind in 0u8..10, body in prop::collection::vec(0u8..4, 0..60)) {
         let frame = [&[kind, body.len() as u8, 0, 0, 0][..], &body].concat();
         let _ = (ToNode::decode(&frame, 100), ToProxy::decode(&frame, 100));
-        let _ = (Hello::decode(&body), Change::decode_all(&body));
+        let _ = (Hello::decode(&body), Change::decode_all(&body), Ports::decode(&body));
     }
 }

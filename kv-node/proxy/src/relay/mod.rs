@@ -21,6 +21,7 @@ mod pump;
 
 use std::future::poll_fn;
 use std::io;
+use std::net::IpAddr;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
 use std::time::Duration;
@@ -29,16 +30,18 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{debug, warn};
 
+#[cfg(test)]
+pub(crate) use self::opening::OPENING_COUNT_MAX;
 use self::opening::open_link;
-pub(crate) use self::opening::probe;
+pub(crate) use self::opening::{Openings, probe};
 use self::pump::Attached;
 use crate::bookmark::Bookmark;
-use crate::discovery::Leadership;
+use crate::discovery::{Leaders, Route};
 use crate::downstream::Downstream;
 use crate::frame::{ClientHello, Malformed, ToProxy};
 use crate::link::LinkError;
 use crate::metrics::Cause;
-use crate::{Proxy, Stream};
+use crate::{Arrival, Proxy, Stream};
 
 /// The pause before another attach doubles from the first to the second of these.
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(5);
@@ -51,7 +54,10 @@ const FRUITLESS_COUNT_MAX: u32 = 32;
 
 pub(crate) struct Relay<'a> {
     proxy: &'a Proxy,
-    leadership: watch::Receiver<Leadership>,
+    leaders: watch::Receiver<Leaders>,
+    route: Route,
+    /// See [`Arrival::ports_host`].
+    ports_host: Option<IpAddr>,
     client: Downstream<'a>,
     hello: ClientHello,
     bookmark: Bookmark,
@@ -116,18 +122,29 @@ fn ended_by_node(frame: &ToProxy<'_>) -> Option<Detach> {
     }
 }
 
-fn new_hello(is_remote: bool) -> ClientHello {
+fn new_hello(proxy: &Proxy, is_remote: bool) -> ClientHello {
     let id = getrandom::u64().expect("the system has random numbers");
-    ClientHello { id, attempt: 0, is_remote, resumes: false, keeps_messages: true, allows_dormancy: true }
+    let serves_shards = proxy.options.serves_shards;
+    ClientHello {
+        id,
+        attempt: 0,
+        is_remote,
+        resumes: false,
+        keeps_messages: true,
+        allows_dormancy: true,
+        serves_shards,
+    }
 }
 
 impl<'a> Relay<'a> {
-    pub(crate) fn new(proxy: &'a Proxy, client: Box<dyn Stream>, is_remote: bool) -> Self {
+    pub(crate) fn new(proxy: &'a Proxy, client: Box<dyn Stream>, arrival: &Arrival) -> Self {
         Relay {
             proxy,
-            leadership: proxy.leadership.subscribe(),
+            leaders: proxy.leaders.subscribe(),
+            route: arrival.shard.map_or(Route::Any, Route::Shard),
+            ports_host: arrival.ports_host,
             client: Downstream::new(&proxy.budget, client),
-            hello: new_hello(is_remote),
+            hello: new_hello(proxy, arrival.is_remote),
             bookmark: Bookmark::new(),
             served_at: Instant::now(),
             attempts_count: 0,
@@ -165,10 +182,14 @@ impl<'a> Relay<'a> {
         loop {
             let detach = match self.attach().await {
                 Ok(attached) => {
-                    let term = attached.leader.term;
+                    let leader = attached.leader.clone();
                     let began = Instant::now();
                     let detach = self.pump(attached).await;
-                    self.count_fruitless(term, began.elapsed());
+                    self.count_fruitless(leader.term, began.elapsed());
+                    // Only that shard knows what has become of its requests.
+                    if self.bookmark.has_token() {
+                        self.route = Route::Cluster(leader.cluster);
+                    }
                     detach
                 }
                 Err(detach) => detach,
@@ -233,20 +254,20 @@ impl<'a> Relay<'a> {
         };
         self.attempts_count += 1;
 
-        let Relay { proxy, leadership, client, hello, bookmark, served_at, .. } = self;
+        let Relay { proxy, leaders, route, client, hello, bookmark, served_at, .. } = self;
         let deadline = *served_at + proxy.options.pause_max;
         let opened = tokio::select! {
             biased;
             ended = wait_for_end(client, !hello.resumes) => ended.map(|()| None).map_err(client_is_gone),
             () = proxy.stopping.cancelled() => Ok(None),
-            opened = open_link(proxy, leadership, *hello, bookmark, pause, deadline) => opened.map(Attached::new).map(Some),
+            opened = open_link(proxy, leaders, route, *hello, bookmark, pause, deadline) => opened.map(Some),
         };
 
         match opened? {
-            Some(attached) if !self.has_client_given_up() => {
+            Some((link, leader)) if !self.has_client_given_up() => {
                 self.client.rewind();
                 self.proxy.metrics.resumes.fetch_add(self.hello.resumes.into(), Relaxed);
-                Ok(attached)
+                Ok(Attached::new(link, leader, self.proxy))
             }
             _ => Err(Detach::End(self.drop_input())),
         }

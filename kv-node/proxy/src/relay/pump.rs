@@ -3,18 +3,21 @@
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
+use std::net::IpAddr;
 use std::pin::pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
 use super::output::{Arrivals, Flow};
 use super::{Detach, Relay, client_is_gone};
 use crate::discovery::{Leader, Leadership};
-use crate::frame::{INPUT_BYTES_MAX, ToNode};
+use crate::frame::{INPUT_BYTES_MAX, Ports, ToNode};
 use crate::link::Link;
 use crate::queue::BLOCK_BYTES;
+use crate::{Proxy, ShardPorts};
 
 /// How often the timeouts of a link are checked.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
@@ -35,6 +38,8 @@ pub(super) struct Attached {
     sending: Sending,
     /// Whether there is a later leader.
     is_deposed: bool,
+    /// It has changed if the node lacks the present ports.
+    ports: watch::Receiver<ShardPorts>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -46,7 +51,9 @@ enum Sending {
 }
 
 impl Attached {
-    pub(super) fn new((link, leader): (Link, Leader)) -> Attached {
+    pub(super) fn new(link: Link, leader: Leader, proxy: &Proxy) -> Attached {
+        let mut ports = proxy.ports.subscribe();
+        ports.mark_changed();
         Attached {
             link,
             leader,
@@ -55,6 +62,16 @@ impl Attached {
             full_at: None,
             sending: Sending::Open,
             is_deposed: false,
+            ports,
+        }
+    }
+
+    /// Queues the ports of the shards, unless the node has them.
+    fn put_ports(&mut self, host: IpAddr) {
+        if self.leader.takes_ports && self.ports.has_changed().expect("the proxy has the sender") {
+            let number = |(shard, port): (&u64, &Result<u16, String>)| (*shard, *port.as_ref().unwrap_or(&0));
+            let by_shard = self.ports.borrow_and_update().iter().map(number).collect();
+            self.link.put(ToNode::Ports(&Ports { host, by_shard }.encode()));
         }
     }
 }
@@ -62,9 +79,9 @@ impl Attached {
 impl Relay<'_> {
     /// Moves bytes in both directions until the link or the connection ends.
     pub(super) async fn pump(&mut self, mut attached: Attached) -> Detach {
-        let mut leadership = self.leadership.clone();
+        let mut leaders = self.leaders.clone();
         let leader = attached.leader.clone();
-        let mut deposed = pin!(leadership.wait_for(|now| now.replaces(&leader)));
+        let mut deposed = pin!(leaders.wait_for(|now| now.replace(&leader)));
         let mut stopping = pin!(self.proxy.stopping.cancelled());
         let mut looks = interval_at(Instant::now() + LOOK_INTERVAL, LOOK_INTERVAL);
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -138,6 +155,9 @@ impl Relay<'_> {
         match attached.sending {
             Sending::Open if frames_count == 0 => return Poll::Ready(Ok(false)),
             Sending::Open if has_input && self.client.sent_until() < input_limit || is_due => {
+                if let Some(host) = self.ports_host {
+                    attached.put_ports(host);
+                }
                 let bytes = self.client.take_unsent(input_limit);
                 attached.link.put(ToNode::Input { acknowledged: frames_count, bytes });
                 attached.acknowledged_count = frames_count;
@@ -168,7 +188,7 @@ impl Relay<'_> {
         self.check_reading(attached, now)?;
         // The silence of a link means nothing if it is not read, or if its leader is well: the link
         // may be dormant.
-        let has_leader = matches!(&*self.leadership.borrow(), Leadership::Known(_));
+        let has_leader = matches!(self.leaders.borrow().of(&attached.leader.cluster), Leadership::Known(_));
         if self.flow(attached) != Flow::Open || has_leader && !attached.is_deposed {
             self.served_at = now;
         }

@@ -20,6 +20,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::kill::NODE_IDS;
+use super::proxy_ports::ProxyPorts;
 use crate::backend::Backend;
 
 /// The most scripts, and their most bytes, that a proxy keeps for one client. Then it forgets the
@@ -47,6 +48,8 @@ pub(crate) struct Attachment {
     pub(crate) keeps_messages: bool,
     /// Whether the proxy lets an idle link be silent.
     pub(crate) allows_dormancy: bool,
+    /// Present if the proxy has a port for each shard.
+    pub(crate) ports: Option<Arc<ProxyPorts>>,
     /// Makes the digests of its requests unpredictable for the client.
     pub(crate) salt: u32,
     /// Whether its position is about to be older than the messages that the nodes keep.
@@ -111,7 +114,7 @@ struct Scripts {
 
 impl Attachment {
     pub(crate) fn new(hello: ClientHello, term: Term) -> Attachment {
-        let ClientHello { id, attempt, keeps_messages, allows_dormancy, .. } = hello;
+        let ClientHello { id, attempt, keeps_messages, allows_dormancy, serves_shards, .. } = hello;
         let (first_request, input_limit, needs_token, departure, ending, wait, scripts) = Default::default();
         Attachment {
             id,
@@ -121,6 +124,7 @@ impl Attachment {
             input_limit,
             keeps_messages,
             allows_dormancy,
+            ports: serves_shards.then(Arc::default),
             salt: getrandom::u32().expect("the system has random numbers"),
             needs_token,
             departure,

@@ -16,6 +16,7 @@ pub(crate) mod mailbox;
 pub(crate) mod monitors;
 pub(crate) mod pause;
 pub mod places;
+pub(crate) mod proxy_ports;
 pub(crate) mod reservations;
 pub(crate) mod signal;
 pub mod threads;

@@ -103,9 +103,11 @@ impl Blocked {
             client.tracking.as_ref().filter(|tracking| tracking.is_noloop).map(|tracking| Arc::clone(&tracking.cache));
         let database = client.database;
         let protocol = client.protocol;
+        let proxy_ports = client.proxy_ports.clone();
         let mut client = Client::in_name_of(client.login.clone(), Arc::clone(&client.rules), Arc::clone(&client.node));
         client.database = database;
         client.protocol = protocol;
+        client.proxy_ports = proxy_ports;
         let used = client.node.shards.as_ref().map(|_| slots::slots_of_request(catalog().resolve(request)));
         let slot = if let Some(UsedSlots::One(slot)) = used { Some(slot) } else { None };
         let has_several_slots = used == Some(UsedSlots::Several);
@@ -216,7 +218,7 @@ impl Blocked {
             }
             let Some(slot) = self.slot else { return std::future::pending().await };
             let rules = node.access.rules.wait_for(|rules| slots::has_left(rules, slot)).await;
-            slots::check_slot(node, &rules, slot).expect_err("it has left").into_frame()
+            slots::check_slot(&self.client, &rules, slot).expect_err("it has left").into_frame()
         };
         tokio::select! {
             biased;
@@ -246,7 +248,7 @@ impl Blocked {
         while rules.state_of(slot) == SlotState::Paused && shards.await_handover().await {
             rules = node.access.rules.current();
         }
-        slots::check_slot(node, &rules, slot).map_err(CommandError::into_frame)
+        slots::check_slot(&self.client, &rules, slot).map_err(CommandError::into_frame)
     }
 
     /// An error unless the user may still send the request, by the users that this node knows.
@@ -261,10 +263,6 @@ impl Blocked {
     /// Submits the op, if the user may still send it. `None` if it has found no element: this node
     /// then sees that too.
     async fn submit(&mut self, op: &Bytes) -> Result<Option<Taken>, Frame> {
-        if let Some(attachment) = &self.connection.attachment {
-            return Box::pin(self.run_as_job(attachment)).await;
-        }
-
         let node = self.node();
         loop {
             while self.slot.is_some_and(|slot| self.client.rules.state_of(slot) != SlotState::Served) {
@@ -274,6 +272,18 @@ impl Blocked {
             if self.has_several_slots && !self.client.rules.is_undivided() {
                 return Err(Frame::Refused(slots::CROSSSLOT));
             }
+            if let Some(attachment) = &self.connection.attachment {
+                let taken = Box::pin(self.run_as_job(attachment)).await;
+                // The executor has met a hand-over that this client had not heard of.
+                if taken.as_ref().is_err_and(slots::is_moving)
+                    && node.access.fetch_rules().await.version != self.client.rules.version
+                {
+                    self.check_permissions()?;
+                    continue;
+                }
+                return taken;
+            }
+
             let mut own = self.cache.as_ref().map(|cache| OwnWrites::begin(&node.pubsub, cache));
             let entries = own.as_mut().map(|own| &mut own.entries);
             let outcome = node

@@ -12,6 +12,7 @@ use kv_store::{Index, ReadView, SLOTS_COUNT, slot_of};
 use super::read::LONG;
 use super::table::{Command, help};
 use super::{Action, integer};
+use crate::clients::proxy_ports::NoPort;
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::options::{FollowerMode, split_address};
@@ -83,7 +84,7 @@ const SUBCOMMANDS: &[Command] = &[
         resuming: Some(Resuming::Alone),
         is_in_0_1_1: true,
         summary: "Returns the state of the cluster.",
-        run: |client, _| Ok(Action::Reply(Frame::verbatim(info(&client.node)))),
+        run: |client, _| Ok(Action::Reply(Frame::verbatim(info(&map_for(client)?)))),
         ..CLUSTER
     },
     Command {
@@ -92,7 +93,7 @@ const SUBCOMMANDS: &[Command] = &[
         resuming: Some(Resuming::Alone),
         is_in_0_1_1: true,
         summary: "Returns each range of slots, with the leader and the followers of its shard.",
-        run: |client, _| Ok(Action::Reply(slots(&client.node.shard_map()))),
+        run: |client, _| Ok(Action::Reply(slots(&map_for(client)?))),
         ..CLUSTER
     },
     Command {
@@ -104,7 +105,8 @@ const SUBCOMMANDS: &[Command] = &[
         summary: "Returns the shards, with the role and health of each node.",
         run: |client, _| {
             let node = Arc::clone(&client.node);
-            Action::report(move || Ok(shards(&node.shard_map(), &node.backend.status())))
+            let map = map_for(client)?;
+            Action::report(move || Ok(shards(&map, &node.backend.status())))
         },
         ..CLUSTER
     },
@@ -114,7 +116,7 @@ const SUBCOMMANDS: &[Command] = &[
         resuming: Some(Resuming::Alone),
         is_in_0_1_1: true,
         summary: "Describes each node, one per line.",
-        run: |client, _| Ok(Action::Reply(Frame::verbatim(lines(&client.node.shard_map())))),
+        run: |client, _| Ok(Action::Reply(Frame::verbatim(lines(&map_for(client)?)))),
         ..CLUSTER
     },
     Command {
@@ -134,7 +136,11 @@ const SUBCOMMANDS: &[Command] = &[
         summary: "Returns the id of this node.",
         run: |client, _| {
             let status = client.node.backend.status();
-            Ok(Action::Reply(Frame::text(long_id(&status, status.me.id))))
+            let id = match client.proxy_ports {
+                Some(_) => client.node.whole_shard().primary_id(),
+                None => long_id(&status, status.me.id),
+            };
+            Ok(Action::Reply(Frame::text(id)))
         },
         ..CLUSTER
     },
@@ -201,6 +207,10 @@ pub(super) fn redirect(client: &Client, request: Request<'_>) -> Option<CommandE
     if node.options.follower_mode == FollowerMode::Forward || node.backend.role() == Role::Leader {
         return None;
     }
+    // Its proxy finds the next leader, and the client must not go there by itself.
+    if client.proxy_ports.is_some() {
+        return None;
+    }
     let command = request.command.filter(|command| command.accepts(request.args.len()))?;
     let may_read_here = client.staleness() != Staleness::None && node.backend.obstacle() != Some(Obstacle::Removed);
     if may_read_here && command.flags.contains(Flags::READONLY) {
@@ -215,10 +225,31 @@ pub(super) fn redirect(client: &Client, request: Request<'_>) -> Option<CommandE
     Some(Code::Moved.because(format!("{slot} {}:{}", leader.host, leader.port)).into())
 }
 
-fn info(node: &Node) -> String {
-    let all = node.shard_map();
+/// The shards, with the addresses at which this client reaches them.
+fn map_for(client: &Client) -> Result<Vec<Shard>, CommandError> {
+    let mut all = client.node.shard_map();
+    let Some(ports) = &client.proxy_ports else { return Ok(all) };
+
+    // The last shard keeps its number after its nodes have restarted without `--shard`.
+    if let (None, Some(own)) = (&client.node.shards, client.node.seated_ownership()) {
+        all[0].number = own.shard;
+    }
+    let mut named = Vec::new();
+    for shard in all {
+        match ports.address_of(shard.number) {
+            Ok((host, port)) => named.push(shard.behind_proxy(host, port)),
+            Err(unknown @ NoPort::Unknown(_)) if !shard.slots.is_empty() => return Err(unknown.into()),
+            Err(_) => {}
+        }
+    }
+    // Clients send their next questions to the first primary, and this one is known to be up.
+    named.sort_by_key(|shard| !shard.members[0].is_me);
+    Ok(named)
+}
+
+fn info(all: &[Shard]) -> String {
     let assigned_count: usize = all.iter().map(|shard| shard.slots.len()).sum();
-    let ok_count = usize::from(SLOTS_COUNT) - unavailable_slots(&all).len();
+    let ok_count = usize::from(SLOTS_COUNT) - unavailable_slots(all).len();
     // Clients wait while the state is `fail`, so one shard without a leader must not cause it.
     let state = if assigned_count == usize::from(SLOTS_COUNT) && ok_count > 0 { "ok" } else { "fail" };
     let own = all.iter().find(|shard| shard.members.iter().any(|member| member.is_me));

@@ -243,7 +243,7 @@ fn leave_lost_channels(client: &mut Client) {
     let lost: Vec<Bytes> =
         client.subscriptions.shard_channels().filter(is_lost).map(|(name, _)| name.clone()).collect();
     for name in lost {
-        client.subscriptions.remove(Kind::ShardChannel, &name);
+        client.subscriptions.lose(&name);
         let letter = Letter::at(Letter::UNLOGGED, confirmation(client, Kind::ShardChannel, "unsubscribe", Some(&name)));
         client.node.connections.post(&client.connection, &letter);
         client.connection.activity.subscriptions[Kind::ShardChannel as usize].fetch_sub(1, Relaxed);

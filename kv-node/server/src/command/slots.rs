@@ -11,12 +11,14 @@ use kv_store::{Outcome, Space, hash_tag, slot_of};
 
 use super::common;
 use crate::access::rules::Rules;
+use crate::clients::proxy_ports::ProxyPorts;
 use crate::clients::transaction::{Transaction, UsedSlots};
 use crate::clients::watched::Watches;
 use crate::jobs::{Item, Work};
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::ownership::{SlotState, Stage};
+use crate::planted::{self, Mistake};
 use crate::replication::errors::{self, MOVING};
 use crate::replication::staleness::Staleness;
 use crate::shards::map::Owner;
@@ -39,6 +41,13 @@ pub(super) fn check(client: &mut Client, command: &Spec, request: &[Bytes]) -> R
         // The node is about to stop, or is replaying the log of an earlier time.
         let is_refused = client.rules.is_divided() && uses_data(command);
         return if is_refused { Err(Code::ClusterDown.because(NEEDS_OPTION).into()) } else { Ok(()) };
+    }
+    // After `MOVED`, the client would send a write that has run here to the slot's new shard.
+    if client.is_replaying() && !planted::is(Mistake::SlotCheckedBeforeOutcome) {
+        if let Some(open) = client.transaction.as_mut().filter(|_| !command.handling.contains(Handling::AT_ONCE)) {
+            open.slots = open.slots.and(used_slots(command, request));
+        }
+        return Ok(());
     }
     if client.awaits_check_in && needs_check_in(client, command) {
         if command.handling.contains(Handling::RUNS_QUEUED) {
@@ -73,7 +82,7 @@ pub(super) fn check(client: &mut Client, command: &Spec, request: &[Bytes]) -> R
     if state != SlotState::Served && is_of_script {
         return Err(CommandError::other("ERR Script attempted to access a non local key in a cluster node"));
     }
-    check_slot(&client.node, &client.rules, slot)?;
+    check_slot(client, &client.rules, slot)?;
     if let Some(open) = client.transaction.as_mut().filter(|_| !command.handling.contains(Handling::AT_ONCE)) {
         open.slots = open.slots.with(slot);
     }
@@ -138,7 +147,7 @@ fn check_transaction(client: &mut Client) -> Result<(), CommandError> {
     match client.transaction.as_ref().filter(|open| !open.is_refused).map(|open| open.slots) {
         None => return Ok(()),
         Some(UsedSlots::None) => {}
-        Some(UsedSlots::One(slot)) => check_slot(&client.node, &client.rules, slot)?,
+        Some(UsedSlots::One(slot)) => check_slot(client, &client.rules, slot)?,
         // An import sends commands of all slots together. Each is checked again when it runs.
         Some(UsedSlots::Several) if client.transaction.as_ref().is_some_and(is_of_import) => {}
         Some(UsedSlots::Several) => return Err(CROSSSLOT.into()),
@@ -189,22 +198,37 @@ fn is_not_added(rules: &Rules) -> bool {
     rules.ownership.as_ref().is_some_and(|own| own.confirmed_stage() == Stage::NotAdded)
 }
 
-/// An error unless a node of a sharded cluster serves a slot under these rules.
-pub(super) fn check_slot(node: &Node, rules: &Rules, slot: u16) -> Result<(), CommandError> {
-    let owner = match (rules.state_of(slot), &node.shards) {
+/// An error unless the client's node serves a slot under these rules.
+pub(super) fn check_slot(client: &Client, rules: &Rules, slot: u16) -> Result<(), CommandError> {
+    check_slot_for(&client.node, client.proxy_ports.as_deref(), rules, slot)
+}
+
+/// A redirection names one of the `ports`, if there are any, and otherwise a node.
+fn check_slot_for(node: &Node, ports: Option<&ProxyPorts>, rules: &Rules, slot: u16) -> Result<(), CommandError> {
+    let (shards, owner) = match (rules.state_of(slot), &node.shards) {
         (SlotState::Served, _) | (_, None) => return Ok(()),
         (SlotState::Paused, _) => return Err(MOVING.into()),
-        (_, Some(shards)) => shards.owner(slot, rules.ownership.as_ref()),
+        (_, Some(shards)) => (shards, shards.owner(slot, rules.ownership.as_ref())),
     };
-    Err(match owner {
-        Owner::Node(host, port) => Code::Moved.because(format!("{slot} {host}:{port}")).into(),
-        Owner::ThisShardSoon => MOVING.into(),
-        Owner::Unknown => Code::ClusterDown.because("Hash slot not served").into(),
+    let address = match (owner, ports) {
+        (Owner::Shard(shard), Some(ports)) => Some(ports.address_of(shard)?),
+        (Owner::Shard(shard), None) => shards.master_of(shard),
+        (Owner::ThisShardSoon, _) => return Err(MOVING.into()),
+        (Owner::Unknown, _) => None,
+    };
+    Err(match address {
+        Some((host, port)) => Code::Moved.because(format!("{slot} {host}:{port}")).into(),
+        None => Code::ClusterDown.because("Hash slot not served").into(),
     })
 }
 
-/// The same for the keys that a job declares.
-pub(crate) fn check_work(node: &Node, rules: &Rules, work: &Work) -> Result<(), CommandError> {
+/// An error unless the node serves the slots of the keys that a job declares.
+pub(crate) fn check_work(
+    node: &Node,
+    ports: Option<&ProxyPorts>,
+    rules: &Rules,
+    work: &Work,
+) -> Result<(), CommandError> {
     if node.shards.is_none() || rules.is_undivided() {
         return Ok(());
     }
@@ -213,12 +237,12 @@ pub(crate) fn check_work(node: &Node, rules: &Rules, work: &Work) -> Result<(), 
     for request in requests {
         match slots_of_request(node.catalog.resolve(request)) {
             UsedSlots::None => {}
-            UsedSlots::One(slot) => check_slot(node, rules, slot)?,
+            UsedSlots::One(slot) => check_slot_for(node, ports, rules, slot)?,
             // It was checked before the shard was divided.
             UsedSlots::Several => return Err(CROSSSLOT.into()),
         }
     }
-    work.watched.iter().try_for_each(|one| check_slot(node, rules, slot_of(&one.key)))
+    work.watched.iter().try_for_each(|one| check_slot_for(node, ports, rules, slot_of(&one.key)))
 }
 
 pub(super) fn has_left(rules: &Rules, slot: u16) -> bool {

@@ -164,11 +164,9 @@ mod tests {
     #[test]
     fn commands_on_data_are_resumed_and_administration_is_not() {
         for (names, expected) in [
-            (
-                "get set eval evalsha_ro fcall publish flushall function|load ft.search json.set ping exec",
-                Resuming::Plain,
-            ),
+            ("get set eval evalsha_ro fcall publish flushall ft.search json.set ping exec", Resuming::Plain),
             ("blpop bzmpop xread xreadgroup pubsub|numsub acl|help command info wait", Resuming::Alone),
+            ("function|load ft.create", Resuming::Common),
             ("auth hello watch client|tracking subscribe", Resuming::Setting),
             ("acl|setuser config|set client|kill script|flush script|kill monitor psync", Resuming::Never),
             ("kv.import kv.watch migrate ft.cursor|read", Resuming::Never),
@@ -177,6 +175,10 @@ mod tests {
                 let command = catalog().find_any(name.as_bytes()).unwrap_or_else(|| panic!("no {name}"));
                 assert_eq!(Resuming::of_command(command), expected, "{name}");
             }
+        }
+        for name in crate::command::common::COMMANDS {
+            let resuming = Resuming::of_command(catalog().find_any(name.as_bytes()).unwrap());
+            assert!(matches!(resuming, Resuming::Common | Resuming::Never), "{name}");
         }
     }
 

@@ -60,7 +60,7 @@ impl Runner {
         job.work.origin.keep(Vec::new());
         // The client's node sends it again, or to another shard.
         let moving = || Discarded { reply: Frame::Refused(errors::MOVING), is_stopped: false };
-        slots::check_work(node, users, &job.work).map_err(|_| moving())?;
+        slots::check_work(node, None, users, &job.work).map_err(|_| moving())?;
         draft.traces_reads = job.work.trace == Trace::ReadsAndWrites;
         let watched = &job.work.watched;
         watched.iter().for_each(|one| draft.read(one.space, one.key.clone()));

@@ -56,6 +56,7 @@ use crate::monitor::counters::Counters;
 use crate::monitor::latencies::Latencies;
 use crate::monitor::slow::Slow;
 use crate::options::{About, FollowerMode, NodeOptions, split_address};
+use crate::ownership::{Ownership, Stage};
 use crate::process::Process;
 use crate::pubsub::PubSub;
 use crate::replication::Replication;
@@ -355,6 +356,14 @@ impl Node {
     /// unsharded cluster takes.
     pub(crate) fn is_divided(&self) -> bool {
         self.shards.as_ref().is_some_and(|shards| shards.needs_option() || self.access.rules.current().is_divided())
+    }
+
+    /// The state of this node's shard, if the roster in it has given this Raft cluster a seat. That
+    /// of a restored shard is only the one from its backup.
+    pub(crate) fn seated_ownership(&self) -> Option<Ownership> {
+        let own = self.access.reload_rules().ownership.clone()?;
+        let stage = own.stage(&self.replication.cluster_id()?);
+        matches!(stage, Stage::Member | Stage::Removed | Stage::Replaced).then_some(own)
     }
 
     pub(crate) fn databases_count(&self) -> u32 {

@@ -125,12 +125,15 @@ impl PubSub {
     pub(crate) fn report_lost_slots(&self) {
         self.dispatch();
         let registry = &mut *self.listeners.lock();
-        let nothing = Letter::at(Letter::UNLOGGED, Frame::Several(Vec::new()));
         registry.caches.invalidate_all(&self.connections);
-        registry
-            .of_log
-            .connections_of(Kind::ShardChannel)
-            .for_each(|connection| self.connections.post(connection, &nothing));
+        for connection in registry.of_log.connections_of(Kind::ShardChannel) {
+            self.ask_to_check_slots(connection);
+        }
+    }
+
+    /// A session looks for shard channels whose slots have left whenever it has mail.
+    pub(crate) fn ask_to_check_slots(&self, connection: &Arc<Connection>) {
+        self.connections.post(connection, &Letter::at(Letter::UNLOGGED, Frame::Several(Vec::new())));
     }
 
     fn begin_feed(&self) {

@@ -1,6 +1,6 @@
 //! Channels and patterns: those of one connection, and who on this node has subscribed to each.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Instant;
@@ -52,6 +52,9 @@ pub(crate) struct Subscriptions {
     /// For the client of a proxy: the topics that were added (`true`) or removed since the last
     /// look.
     pub(crate) changes: Option<Vec<(Bytes, bool)>>,
+    /// For the client of a proxy: the topics of the shard channels whose slots have left, while it
+    /// may not know that yet.
+    lost: BTreeSet<Bytes>,
 }
 
 /// Ends when it is dropped.
@@ -101,6 +104,19 @@ impl Subscriptions {
         self.by_kind[Kind::ShardChannel as usize].iter().map(|(name, subscription)| (name, subscription.epoch))
     }
 
+    /// That epoch, if this is the topic of one of its shard channels.
+    pub(crate) fn epoch_of(&self, topic: &[u8]) -> Option<u64> {
+        let name = topic.strip_prefix(&[Kind::ShardChannel as u8])?;
+        self.by_kind[Kind::ShardChannel as usize].get(name).map(|subscription| subscription.epoch)
+    }
+
+    /// A shard channel was subscribed to at an earlier leader, when its slot had this epoch.
+    pub(crate) fn set_epoch(&mut self, name: &[u8], epoch: u64) {
+        if let Some(subscription) = self.by_kind[Kind::ShardChannel as usize].get_mut(name) {
+            subscription.epoch = epoch;
+        }
+    }
+
     /// Whether any of them gets messages of the log.
     pub(crate) fn follow_log(&self) -> bool {
         self.by_kind.iter().flat_map(BTreeMap::values).any(|subscription| subscription.source == Source::Log)
@@ -113,6 +129,7 @@ impl Subscriptions {
         let source = if is_announced { Source::Sentinel } else { Source::Log };
         self.by_kind[kind as usize].entry(topic.slice(1..)).or_insert_with(|| {
             self.bytes += name.len();
+            self.lost.remove(&topic);
             if let Some(changes) = &mut self.changes {
                 changes.push((topic.clone(), true));
             }
@@ -131,6 +148,23 @@ impl Subscriptions {
         if let Some(changes) = &mut self.changes {
             changes.push((removed.topic.clone(), false));
         }
+    }
+
+    /// Ends the subscription to a shard channel whose slot has left.
+    pub(crate) fn lose(&mut self, name: &[u8]) {
+        let Some(removed) = self.by_kind[Kind::ShardChannel as usize].remove(name) else { return };
+        self.bytes -= name.len();
+        if self.changes.is_some() {
+            self.lost.insert(removed.topic.clone());
+        }
+    }
+
+    pub(crate) fn has_lost_channels(&self) -> bool {
+        !self.lost.is_empty()
+    }
+
+    pub(crate) fn take_lost_topics(&mut self) -> BTreeSet<Bytes> {
+        std::mem::take(&mut self.lost)
     }
 }
 

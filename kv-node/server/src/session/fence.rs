@@ -7,12 +7,15 @@
 //! | none, because a wait was cut short | the same |
 //! | any of these, `MOVED`, or `MISCONF` of one node, to a client that can resume | the same: its proxy sends them again |
 //!
+//! If the proxy has a port for each shard, its client gets `MOVED` and the `TRYAGAIN` of a slot.
+//! Another leader would say the same, and the requests for other slots would wait meanwhile.
+//!
 //! Clients send a whole pipeline again after an error of the first row, so none of it may be
 //! written.
 
 use kv_node_resp::{Code, Effect, Frame, Refusal};
 
-use crate::node::Node;
+use crate::node::client::Client;
 use crate::spec::{Flags, Group, Request, Spec};
 
 #[derive(Default)]
@@ -26,11 +29,12 @@ pub(super) struct Fence {
 }
 
 /// Whether a client that can resume tries another node, instead of getting this refusal.
-pub(super) fn moves_client(node: &Node, refusal: &Refusal) -> bool {
+pub(super) fn moves_client(client: &Client, refusal: &Refusal) -> bool {
     match refusal.code {
         // A leader gives way to a node that has room, if there is one.
-        Code::DiskFull => !node.backend.is_cluster_short_of_disk(),
-        Code::Closing | Code::Unknown | Code::Moved => true,
+        Code::DiskFull => !client.node.backend.is_cluster_short_of_disk(),
+        Code::Moved | Code::SlotMoving => client.proxy_ports.is_none(),
+        Code::Closing | Code::Unknown => true,
         _ => refusal.is_retryable(),
     }
 }
@@ -45,20 +49,24 @@ impl Fence {
         self.refusal.is_none() && self.closes_at.is_none()
     }
 
+    pub(super) fn refuses_writes(&self) -> bool {
+        self.refusal.is_some()
+    }
+
     /// The reply to the writes in the rest of the pipeline, if they are refused.
     pub(super) fn take_refusal(&mut self) -> Option<Frame> {
         self.refusal.take().map(|(_, refusal)| refusal)
     }
 
     /// The request at `position` has got this refusal.
-    pub(super) fn see(&mut self, node: &Node, position: usize, request: Request<'_>, refusal: &Refusal) {
+    pub(super) fn see(&mut self, client: &Client, position: usize, request: Request<'_>, refusal: &Refusal) {
         let Some(command) = request.command else { return };
         let closes = match refusal.code {
             Code::Closing => true,
-            _ if self.is_resumable => moves_client(node, refusal),
+            _ if self.is_resumable => moves_client(client, refusal),
             // A client that lost its connection would run the script a second time.
             Code::Unknown if refusal.effect == Effect::ReplyLost && command.group == Group::Scripting => false,
-            Code::ClusterDown | Code::Unknown => node.options.disconnects_when_unavailable && uses_data(command),
+            Code::ClusterDown | Code::Unknown => client.node.options.disconnects_when_unavailable && uses_data(command),
             _ => false,
         };
 

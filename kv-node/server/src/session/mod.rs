@@ -337,7 +337,8 @@ impl<S: ClientStream> Session<S> {
         let put = match &mut self.socket.proxied {
             None => self.put(&mut batch),
             Some(proxied) => {
-                proxied.put_last(&mut batch, received, next, &mut self.client, &mut self.socket.outbox).await
+                let is_fenced = self.refusal.is_some();
+                proxied.put_last(&mut batch, received, next, is_fenced, &mut self.client, &mut self.socket.outbox).await
             }
         };
         let mut result = put.and(after);
@@ -488,7 +489,8 @@ impl<S: ClientStream> Session<S> {
                     if may_listen.as_mut().is_some_and(|may_listen| !may_listen()) {
                         return Err(End::Denied);
                     }
-                    socket.send_letters(protocol)?;
+                    let letters = socket.letters(protocol);
+                    socket.send_letters(letters)?;
                 }
                 Event::Stopped if socket.connection.signal.is_killed() => return Err(End::Now),
                 Event::Stopped => {
@@ -542,10 +544,17 @@ impl<S: ClientStream> Session<S> {
         if !may_listen(&mut self.client) {
             return Err(End::Denied);
         }
-        let is_sent =
-            !self.client.connection.mailbox.is_closed() && self.socket.send_letters(self.client.protocol).is_ok();
+        if self.client.connection.mailbox.is_closed() {
+            return Err(End::Now);
+        }
+
+        let letters = self.socket.letters(self.client.protocol);
+        if let Some(proxied) = &mut self.socket.proxied {
+            proxied.link.store_lost_channels(&mut self.client);
+        }
+        let sent = self.socket.send_letters(letters);
         self.count_bytes();
-        if is_sent { Ok(()) } else { Err(End::Now) }
+        Ok(sent?)
     }
 
     fn count_bytes(&mut self) {

@@ -207,8 +207,7 @@ impl<S: ClientStream> Socket<S> {
         }
     }
 
-    pub(super) fn send_letters(&mut self, protocol: Protocol) -> std::io::Result<()> {
-        let letters = self.letters(protocol);
+    pub(super) fn send_letters(&mut self, letters: Vec<Reply>) -> std::io::Result<()> {
         self.outbox.reserve(letters.iter());
         match &mut self.proxied {
             None => self.outbox.put(letters),

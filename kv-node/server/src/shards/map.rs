@@ -120,6 +120,21 @@ impl Shard {
         }
     }
 
+    /// The shard as the clients of a proxy see it: one primary at this address, which no failover
+    /// changes.
+    pub(crate) fn behind_proxy(self, host: String, port: u16) -> Shard {
+        let is_me = self.members.iter().any(|member| member.is_me);
+        let peer_address = String::new();
+        let id = self.primary_id();
+        let primary = Member { id, host, port, peer_address, is_master: true, is_connected: true, is_me };
+        Shard { term: self.number, has_leader: true, members: vec![primary], ..self }
+    }
+
+    /// The [long id](long_id) of that primary. No node has the id 0.
+    pub(crate) fn primary_id(&self) -> String {
+        format!("{:0<40.24}", self.cluster)
+    }
+
     /// The node to which clients are sent, if its address is known.
     pub(crate) fn master(&self) -> Option<&Member> {
         self.members.first().filter(|first| first.is_master && first.port > 0)
@@ -162,8 +177,7 @@ impl Shards {
         resolve(others.into_iter().chain([own]).collect())
     }
 
-    /// The other shard that has a slot, with the host and port of its master. `own` is this
-    /// shard's state, which does not have it.
+    /// The shard that has a slot. `own` is this shard's state, which does not have it.
     pub(crate) fn owner(&self, slot: u16, own: Option<&Ownership>) -> Owner {
         let others = self.reports.read();
         let claiming = others.values().filter(|shard| shard.slots.contains(slot)).max_by_key(|shard| shard.epoch);
@@ -172,19 +186,24 @@ impl Shards {
         let number = claiming.map(|shard| shard.number);
         let number =
             number.or_else(|| Some(released.filter(|one| one.slots.contains(slot)).max_by_key(|one| one.at_ms)?.to));
-        match number.and_then(|number| others.get(&number)?.master()) {
-            Some(master) => Owner::Node(master.host.clone(), master.port),
-            None if number == Some(self.options.shard) => Owner::ThisShardSoon,
+        match number {
+            Some(number) if number == self.options.shard => Owner::ThisShardSoon,
+            Some(number) => Owner::Shard(number),
             None => Owner::Unknown,
         }
+    }
+
+    /// The host and the port of another shard's master.
+    pub(crate) fn master_of(&self, shard: u64) -> Option<(String, u16)> {
+        self.reports.read().get(&shard)?.master().map(|master| (master.host.clone(), master.port))
     }
 }
 
 /// Where a slot is that this node does not serve.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Owner {
-    /// At the node of another shard with this host and port.
-    Node(String, u16),
+    /// At another shard, with this number.
+    Shard(u64),
     /// It was released to this shard, but this node has not applied that yet.
     ThisShardSoon,
     Unknown,

@@ -139,6 +139,11 @@ impl Shards {
         self.memory.gate.is_open()
     }
 
+    #[cfg(test)]
+    pub(crate) fn skip_check_in(&self) {
+        self.memory.gate.open_for_ever();
+    }
+
     /// Waits until this node has checked in, which needs a leader. A request that does not
     /// `need_leader` itself waits for one only right after the node's start.
     pub(crate) async fn await_check_in(&self, needs_leader: bool) {

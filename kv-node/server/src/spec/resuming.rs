@@ -18,6 +18,9 @@ pub(crate) enum Resuming {
     Alone,
     /// The same, and it changes the state of the connection.
     Setting,
+    /// It changes what all shards have in common. On a divided cluster it is `Never` resumed,
+    /// because no receipt says which shards have the change. Otherwise it is like `Alone`.
+    Common,
     /// It has effects without a receipt. If its reply is lost, the connection is closed.
     Never,
 }

@@ -9,7 +9,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use kv_node_proxy::{Connected, Dialer, Options, Proxy};
+use kv_node_proxy::{Arrival, Connected, Dialer, Options, Proxy};
 use kv_repl::testing::sim::{Fault, Settings};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -88,6 +88,7 @@ impl Scene {
             pause_max: Duration::from_secs(30),
             buffer_bytes_max: 512 << 20,
             clients_count_max: 10_000,
+            serves_shards: false,
         };
         Arc::new_cyclic(|scene| Scene {
             settings: settings.clone(),
@@ -126,7 +127,10 @@ impl Scene {
     pub(crate) fn connect(&self, route: Route, name: &str) -> Socket {
         let (near, far) = self.network.pair();
         match route {
-            Route::Proxy => drop(tokio::spawn(Arc::clone(&self.proxy).serve(Box::new(far), name.to_owned(), false))),
+            Route::Proxy => {
+                let arrival = Arrival { address: name.to_owned(), ..Arrival::default() };
+                tokio::spawn(Arc::clone(&self.proxy).serve(Box::new(far), arrival));
+            }
             Route::Node(node) if let Ok(stream) = self.network.dial(node) => return Socket::new(stream),
             Route::Node(_) => {}
         }

@@ -48,7 +48,7 @@ pub(super) const COMMON_OPTIONS: &[(&str, &str)] = &[
     ("cluster", "nodes shards dir port http-port proxy-port drop-in password-file"),
     ("init", "dir max-memory archive load-balancer add renew"),
     ("serve", "config id dir listen peer-listen peers join password-file drop-in max-memory http"),
-    ("proxy", "addr listen unix-socket http password-file tls-authority"),
+    ("proxy", "addr listen shard-ports unix-socket http password-file tls-authority"),
     ("config print", "config id dir listen peer-listen peers"),
     ("doctor", "config id dir listen peer-listen peers addr production json"),
     ("bench", "addr config password-file clients pipeline value-size reads duration json"),

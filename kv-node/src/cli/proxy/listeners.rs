@@ -2,10 +2,11 @@
 //! systemd has opened for it. Those stay open during a restart, so new clients only wait.
 
 use std::io;
+use std::net::{IpAddr, SocketAddr};
 
 use futures::FutureExt;
 use futures::future::select_all;
-use kv_node_proxy::Stream;
+use kv_node_proxy::{Arrival, Stream};
 use kv_server::access::protection::is_loopback;
 use listenfd::ListenFd;
 use socket2::SockRef;
@@ -30,13 +31,15 @@ pub(super) struct Listeners {
     all: Vec<Listener>,
     /// The addresses, for the log.
     pub(super) description: String,
+    /// Those of `--listen`, or else of the TCP sockets from systemd.
+    pub(super) tcp_addresses: Vec<SocketAddr>,
 }
 
 pub(super) struct Accepted {
     pub(super) stream: Box<dyn Stream>,
-    pub(super) address: String,
-    /// Whether the client runs on another machine.
-    pub(super) is_remote: bool,
+    pub(super) arrival: Arrival,
+    /// The address to which it has connected, unless that is a Unix socket.
+    pub(super) local: Option<IpAddr>,
 }
 
 impl Listeners {
@@ -51,13 +54,15 @@ impl Listeners {
 
         let default = ListenAddress::parse(DEFAULT_LISTEN).expect("it is an address");
         let address = address.or(Some(&default).filter(|_| all.is_empty() && socket.is_none()));
-        all.extend(listen("--listen", address).await?.into_iter().map(Listener::Tcp));
+        let own: Vec<Listener> = listen("--listen", address).await?.into_iter().map(Listener::Tcp).collect();
+        let tcp_addresses = if own.is_empty() { &all } else { &own }.iter().filter_map(Listener::tcp_address).collect();
+        all.extend(own);
         names.extend(address.map(ListenAddress::to_string));
         if names.is_empty() {
             names.push(UNIX_SOCKET.to_owned());
         }
         all.extend(socket.map(Listener::Unix));
-        Ok(Listeners { _socket_file: socket_file, all, description: names.join(", ") })
+        Ok(Listeners { _socket_file: socket_file, all, description: names.join(", "), tcp_addresses })
     }
 
     /// Whether other machines can connect.
@@ -82,24 +87,34 @@ impl Listener {
         }
     }
 
+    fn tcp_address(&self) -> Option<SocketAddr> {
+        match self {
+            Listener::Tcp(listener) => listener.local_addr().ok(),
+            Listener::Unix(_) => None,
+        }
+    }
+
     async fn accept(&self) -> io::Result<Accepted> {
         match self {
-            Listener::Tcp(listener) => {
-                let (stream, address) = listener.accept().await?;
-                // These fail only for a client that is gone already, which its relay notices.
-                let _ = (stream.set_nodelay(true), SockRef::from(&stream).set_keepalive(true));
-                Ok(Accepted {
-                    stream: Box::new(stream),
-                    address: address.to_string(),
-                    is_remote: !is_loopback(&address),
-                })
-            }
+            Listener::Tcp(listener) => accept_tcp(listener, None).await,
             Listener::Unix(listener) => {
                 let (stream, _) = listener.accept().await?;
-                Ok(Accepted { stream: Box::new(stream), address: "Unix socket".to_owned(), is_remote: false })
+                let arrival = Arrival { address: "Unix socket".to_owned(), ..Arrival::default() };
+                Ok(Accepted { stream: Box::new(stream), arrival, local: None })
             }
         }
     }
+}
+
+/// Waits for a client at the port of this shard, or of any.
+pub(super) async fn accept_tcp(listener: &TcpListener, shard: Option<u64>) -> io::Result<Accepted> {
+    let (stream, address) = listener.accept().await?;
+    // These fail only for a client that is gone already, which its relay notices.
+    let _ = (stream.set_nodelay(true), SockRef::from(&stream).set_keepalive(true));
+    let local = stream.local_addr().ok().map(|local| local.ip().to_canonical());
+
+    let arrival = Arrival { address: address.to_string(), is_remote: !is_loopback(&address), shard, ports_host: None };
+    Ok(Accepted { stream: Box::new(stream), arrival, local })
 }
 
 /// Takes one of the sockets from systemd. One of the wrong kind stays in its place.

@@ -102,17 +102,7 @@ impl ListenAddress {
             // The system picks the port, and would pick another one for each address.
             addresses.truncate(1);
         }
-        let mut listeners = Vec::new();
-        let mut missing = io::Error::new(io::ErrorKind::NotFound, "the host name resolves to no address");
-        for address in addresses {
-            // The IPv6 wildcard means all interfaces, and so accepts IPv4, too.
-            match bind(address, !address.ip().is_unspecified()) {
-                Ok(listener) => listeners.push(listener),
-                Err(error) if is_not_here(&error) => missing = error,
-                Err(error) => return Err(error),
-            }
-        }
-        if listeners.is_empty() { Err(missing) } else { Ok(listeners) }
+        bind_each(addresses)
     }
 
     fn bind_all_interfaces(&self) -> io::Result<TcpListener> {
@@ -127,6 +117,21 @@ impl fmt::Display for ListenAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&join_address(self.host.as_deref().unwrap_or("*"), self.port))
     }
+}
+
+/// Opens a listener for each of these addresses that this machine has, and at least one.
+pub(crate) fn bind_each(addresses: impl IntoIterator<Item = SocketAddr>) -> io::Result<Vec<TcpListener>> {
+    let mut listeners = Vec::new();
+    let mut missing = io::Error::new(io::ErrorKind::NotFound, "the host name resolves to no address");
+    for address in addresses {
+        // The IPv6 wildcard means all interfaces, and so accepts IPv4, too.
+        match bind(address, !address.ip().is_unspecified()) {
+            Ok(listener) => listeners.push(listener),
+            Err(error) if is_not_here(&error) => missing = error,
+            Err(error) => return Err(error),
+        }
+    }
+    if listeners.is_empty() { Err(missing) } else { Ok(listeners) }
 }
 
 /// Whether the machine does not have the address, or does not support its address family.

@@ -85,6 +85,7 @@ const SUBCOMMANDS: &[Command] = &[
         name: "function|load",
         arity: -3,
         flags: WRITE.union(Flags::NOSCRIPT),
+        resuming: Some(Resuming::Common),
         summary: "Adds or replaces a library, and returns its name.",
         arguments: &[Argument::word("replace", "REPLACE").optional(), Argument::string("function-code")],
         run: load,
@@ -93,6 +94,7 @@ const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "function|delete",
         arity: 3,
+        resuming: Some(Resuming::Common),
         summary: "Removes a library.",
         arguments: &[Argument::string("library-name")],
         run: delete,
@@ -101,6 +103,7 @@ const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "function|flush",
         arity: -2,
+        resuming: Some(Resuming::Common),
         summary: "Removes all libraries.",
         arguments: &[Argument::one_of(
             "flush-type",
@@ -158,6 +161,7 @@ const SUBCOMMANDS: &[Command] = &[
         name: "function|restore",
         arity: -3,
         flags: WRITE.union(Flags::NOSCRIPT),
+        resuming: Some(Resuming::Common),
         summary: "Adds the libraries of a FUNCTION DUMP payload of this server or of Redis.",
         arguments: &[
             Argument::string("serialized-value"),

@@ -1,7 +1,7 @@
 //! `KV.ATTACH`, with which `kv-node proxy` begins each of its connections.
 
 use bytes::Bytes;
-use kv_node_proxy::frame::Hello;
+use kv_node_proxy::frame::{Hello, UNKNOWN_HELLO};
 
 use crate::command::Action;
 use crate::command::action::{Peer, SessionAction};
@@ -30,9 +30,7 @@ fn attach(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError
         return Err(CommandError::other("ERR this is a proxy, and not a node"));
     }
     let Ok(hello) = Hello::decode(&request[1]) else {
-        return Err(CommandError::other(
-            "ERR only kv-node proxy sends this command, and this one is of a newer release",
-        ));
+        return Err(CommandError::other(UNKNOWN_HELLO));
     };
 
     // A new client is refused as it would be without a proxy. The others have had a place before.

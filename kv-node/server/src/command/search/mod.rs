@@ -58,6 +58,7 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "ft.create",
         arity: -5,
         flags: WRITE,
+        resuming: Some(Resuming::Common),
         complexity: "O(size of the definition)",
         summary: "Defines an index on hashes or JSON documents.",
         arguments: &[
@@ -72,6 +73,7 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "ft.alter",
         arity: -4,
         flags: WRITE,
+        resuming: Some(Resuming::Common),
         complexity: "O(size of the definition)",
         summary: "Adds fields to an index with SCHEMA ADD, or changes its MEMORYFORMULA.",
         arguments: &[INDEX, Argument::string("change").multiple()],
@@ -82,6 +84,7 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "ft.dropindex",
         arity: -2,
         flags: REMOVE,
+        resuming: Some(Resuming::Common),
         complexity: "O(1), or with DD O(size of the documents)",
         summary: "Removes an index, and with DD its documents.",
         arguments: &[INDEX, Argument::word("delete-documents", "DD").optional()],
@@ -131,12 +134,14 @@ pub(super) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "ft.aliasadd",
+        resuming: Some(Resuming::Common),
         summary: "Gives an index a further name.",
         run: |client, request| change(client, request, changes::add_alias),
         ..SET_ALIAS
     },
     Command {
         name: "ft.aliasupdate",
+        resuming: Some(Resuming::Common),
         summary: "Adds an alias, or moves it to another index.",
         run: |client, request| change(client, request, changes::update_alias),
         ..SET_ALIAS
@@ -145,6 +150,7 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "ft.aliasdel",
         arity: 2,
         flags: REMOVE,
+        resuming: Some(Resuming::Common),
         complexity: "O(1)",
         summary: "Removes an alias.",
         arguments: &[ALIAS],

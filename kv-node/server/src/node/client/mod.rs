@@ -16,6 +16,7 @@ use crate::access::rules::Rules;
 use crate::clients::attachment::Attachment;
 use crate::clients::connections::{Connection, Endpoints};
 use crate::clients::places::{Place, PlaceKind, TOO_MANY_CLIENTS};
+use crate::clients::proxy_ports::ProxyPorts;
 use crate::clients::transaction::{Transaction, UsedSlots};
 use crate::clients::watched::Watches;
 use crate::export::Handshake;
@@ -73,6 +74,8 @@ pub struct Client {
     /// Whether a script sends its requests.
     pub(crate) in_script: bool,
     pub(crate) planning: Planning,
+    /// Present if its proxy has a port for each shard.
+    pub(crate) proxy_ports: Option<Arc<ProxyPorts>>,
     /// The name under which the pop of its job parks a copy of the elements.
     pub(crate) parks_as: Option<Bytes>,
     /// The slots that its script has used on an undivided shard.
@@ -97,6 +100,8 @@ pub(crate) enum Planning {
     ForProxy,
     /// A write becomes a job, so that the reads before it can travel with it.
     AsJob,
+    /// An earlier leader has handled it, and its step is not taken here. Its slot may have left.
+    Replayed,
     /// An earlier leader has accepted it, so its commands on data pass no check again. If it was an
     /// op, it becomes that again, and a `PUBLISH` has had so many receivers.
     Repeated {
@@ -164,6 +169,7 @@ impl Client {
             in_transaction_or_script: false,
             in_script: false,
             planning: Planning::Usual,
+            proxy_ports: None,
             parks_as: None,
             script_slots: UsedSlots::None,
             key_watch: None,
@@ -215,6 +221,11 @@ impl Client {
     /// Whether the present request is [repeated](Planning::Repeated).
     pub(crate) fn is_repeating(&self) -> bool {
         matches!(self.planning, Planning::Repeated { .. })
+    }
+
+    /// Whether an earlier leader has handled the present request, and so has checked its slot.
+    pub(crate) fn is_replaying(&self) -> bool {
+        self.planning == Planning::Replayed || self.is_repeating()
     }
 
     /// How old the state may be that the client reads.

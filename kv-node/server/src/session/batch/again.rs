@@ -64,9 +64,10 @@ impl Batch<'_> {
                 Some(Step::Job(_)) if client.needs_auth => record.end_with(CommandError::NoPassword.into_frame()),
                 // A job is checked where it runs, but only this node can redirect its client.
                 Some(Step::Job(ref work)) => {
-                    let checked =
-                        slots::check_work(&client.node, &client.rules, work).map_err(CommandError::into_frame);
-                    if let Some(refusal) = checked.err().filter(|refusal| !slots::is_moving(refusal)) {
+                    let checked = slots::check_work(&client.node, client.proxy_ports.as_deref(), &client.rules, work);
+                    if let Some(refusal) =
+                        checked.err().map(CommandError::into_frame).filter(|refusal| !slots::is_moving(refusal))
+                    {
                         record.end_with(refusal);
                     }
                 }
@@ -118,6 +119,7 @@ fn plan_again(client: &Client, request: Request<'_>, record: &mut Record, stalen
     then.set_staleness(staleness);
     if client.is_behind_proxy() {
         then.planning = Planning::ForProxy;
+        then.proxy_ports.clone_from(&client.proxy_ports);
     }
 
     // An earlier request may yet run under later rules, which then hold for this one too.

@@ -482,7 +482,7 @@ impl<'a> Batch<'a> {
         for (Record { reply, .. }, position) in self.records[positions.clone()].iter().zip(positions) {
             if let Some(refusal) = reply.frame.refusal() {
                 client.is_unsettled |= reply.frame.is_unknown();
-                self.fence.see(&client.node, position, self.requests[position].get(), refusal);
+                self.fence.see(client, position, self.requests[position].get(), refusal);
                 if let Some(replay) = &mut self.replay {
                     replay.note_replies();
                 }

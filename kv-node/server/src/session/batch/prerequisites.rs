@@ -56,7 +56,9 @@ impl Batch<'_> {
         if command::is_refused(client, request) {
             self.meet(client, request, Prerequisite::NewestRules).await;
         }
-        while let Some(state) = again::unsettled(client, request)
+        let is_replayed = self.replay.as_ref().is_some_and(|replay| replay.is_replayed(self.records.len()));
+        while !is_replayed
+            && let Some(state) = again::unsettled(client, request)
             && self.meet(client, request, Prerequisite::Slot(state)).await
         {}
     }

@@ -10,6 +10,9 @@
 //! | is before an executed one | must not exist: the connection is closed | |
 //! | is before an executed one, and is denied by newer rules | does not exist: the connection is closed | |
 //! | any other | is taken | is sent |
+//!
+//! Only the last kind is checked against the slots. One before an executed request has passed that
+//! check, because a write waits until the proxy has each refusal before it.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -33,7 +36,8 @@ use crate::session::waiting::is_pop;
 use crate::spec::{Group, Handling, OwnedRequest, Request, Resuming};
 
 /// With these mistakes, a new refusal replaces the result of an executed request.
-const CHECKS_AGAIN: [Mistake; 2] = [Mistake::ChecksBeforeReceipt, Mistake::ChecksBeforeOutcome];
+const CHECKS_AGAIN: [Mistake; 3] =
+    [Mistake::ChecksBeforeReceipt, Mistake::ChecksBeforeOutcome, Mistake::SlotCheckedBeforeOutcome];
 
 /// What the batches of such a client know of its earlier links, and of their own replies.
 pub(in crate::session) struct Replay {
@@ -126,9 +130,19 @@ impl Replay {
         self.attachment.first_request() + position as u64
     }
 
+    /// Whether an earlier leader has handled the request at this position, and the requests from it
+    /// on have left a trace.
+    pub(super) fn is_replayed(&self, position: usize) -> bool {
+        self.number(position) < self.answered || self.has_replies()
+    }
+
     fn recall(&mut self, client: &mut Client, position: usize, request: Request<'_>) -> Known {
         if client.transaction.is_none() && request.command.is_some_and(|command| command.name == "multi") {
             self.opened_at = Some(position);
+        }
+
+        if self.is_replayed(position) {
+            client.planning = Planning::Replayed;
         }
 
         let number = self.number(position);
@@ -142,7 +156,10 @@ impl Replay {
 
         let Some(recalled) = self.replies.remove(&number) else { return Known::Nothing };
         let is_checked_again = match &recalled {
-            Recalled::Reply(reply) if is_pop(request) && Resuming::is_empty_attempt(reply) => return Known::Nothing,
+            Recalled::Reply(reply) if is_pop(request) && Resuming::is_empty_attempt(reply) => {
+                client.planning = Planning::Usual;
+                return Known::Nothing;
+            }
             Recalled::Reply(_) => planted::is(Mistake::ChecksBeforeReceipt),
             Recalled::Outcome(label, _) => {
                 let digest = label::digest(label.salt, client, request, client.transaction.as_ref());
@@ -171,7 +188,7 @@ impl Replay {
         }
         match &record.reply.frame {
             Frame::Error(_) => {}
-            Frame::Refused(refusal) if !moves_client(&client.node, refusal) => {}
+            Frame::Refused(refusal) if !moves_client(client, refusal) => {}
             _ => return None,
         }
 
@@ -190,11 +207,12 @@ impl Replay {
 }
 
 impl Batch<'_> {
-    /// Call this before the next request of a proxy's client is handled.
+    /// Call this before the next request is handled.
     pub(super) fn recall(&mut self, client: &mut Client, request: Request<'_>) -> Known {
         let position = self.records.len();
-        let known = self.replay.as_mut().map_or(Known::Nothing, |replay| replay.recall(client, position, request));
-        if matches!(known, Known::Nothing) {
+        let Some(replay) = &mut self.replay else { return Known::Nothing };
+        let known = replay.recall(client, position, request);
+        if !client.is_replaying() && matches!(known, Known::Nothing) {
             client.planning = self.planning_for(client, request);
         }
         known
@@ -216,8 +234,8 @@ impl Batch<'_> {
         known: Known,
         action: Option<SessionAction>,
     ) -> Option<SessionAction> {
-        client.planning = Planning::Usual;
         let Some(replay) = &mut self.replay else { return action };
+        client.planning = Planning::Usual;
         let position = self.records.len() - 1;
         if matches!(known, Known::Nothing)
             && let Some(reason) = replay.contradiction(client, self.records, self.requests)

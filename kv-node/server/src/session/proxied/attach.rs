@@ -94,7 +94,7 @@ async fn try_attach<'a, S: ClientStream>(
 ) -> Result<Attached<'a>, Refusal> {
     let replica = node.backend.replica().ok_or(Refusal::Move)?;
     let term = own_term(node, replica)?;
-    if let Some(reason) = refusal_of_proxies(node).await.map_err(|_| Refusal::Move)? {
+    if let Some(reason) = refusal_of_proxies(node, hello.serves_shards).await.map_err(|_| Refusal::Move)? {
         return Err(Refusal::Close(reason));
     }
     if first.admission_pending || hello.is_remote && !node.access.always_authenticates() {
@@ -110,6 +110,7 @@ async fn try_attach<'a, S: ClientStream>(
     connection.attachment = Some(Arc::clone(&attachment));
     connection.mailbox.limit_by(&node.options.message_limit);
     let mut client = Client::of(Arc::new(connection), Arc::clone(node));
+    client.proxy_ports.clone_from(&attachment.ports);
     let cluster = *node.attachments.cluster(&*node.backend).ok_or(Refusal::Move)?;
 
     if hello.resumes {

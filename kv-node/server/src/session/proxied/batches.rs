@@ -40,6 +40,10 @@ impl Proxied {
         if batch.ready().len() == 0 {
             return Ok(());
         }
+        // The next leader would not know that the rest of the pipeline is refused.
+        if batch.fence.refuses_writes() && batch.fence.closes_at.is_none() {
+            self.link.forbid_resuming();
+        }
         match batch.next_database() {
             Some(database) => self.link.answer_part(batch.answered_count(), database, false),
             None => {
@@ -58,12 +62,13 @@ impl Proxied {
     }
 
     /// Puts the last replies of a batch. Its confirmations go with them, because the token has
-    /// their subscriptions.
+    /// their subscriptions. It `is_fenced` if the writes of later batches will be refused.
     pub(in crate::session) async fn put_last(
         &mut self,
         batch: &mut Batch<'_>,
         received: &Received,
         next: Next,
+        is_fenced: bool,
         client: &mut Client,
         outbox: &mut Outbox<impl AsyncWrite + Unpin>,
     ) -> Result<(), End> {
@@ -83,7 +88,8 @@ impl Proxied {
         }
         if next == Next::Requests {
             self.link.answer_all(received, client, &self.replay);
-        } else {
+        }
+        if next != Next::Requests || is_fenced {
             self.link.forbid_resuming();
         }
 
@@ -96,6 +102,7 @@ impl Proxied {
         if has_confirmations && !are_all {
             return Err(End::Now);
         }
+        self.link.store_lost_channels(client);
         self.put_frame(batch, letters, client, outbox)?;
 
         if let Some(tracking) = &mut client.tracking {

@@ -1,11 +1,12 @@
 //! Tells a proxy whether this node leads, and where the other members are. Without a login, it
-//! learns only where the leader is.
+//! learns only where the leader is. A proxy that serves shards learns the same of each shard.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use kv_node_proxy::frame::{Login, Status, ToProxy};
+use kv_node_proxy::frame::{Login, Roster, Seat, Status, ToProxy};
 use kv_node_resp::Frame;
 use kv_node_util::hex::hex;
 use kv_repl::Role;
@@ -16,8 +17,11 @@ use super::send;
 use crate::access::protection::{Admission, REFUSAL};
 use crate::node::Node;
 use crate::node::client::Client;
+use crate::options::join_address;
+use crate::replication::errors::read_error;
 use crate::replication::levels::Feature;
 use crate::session::stream::{ClientStream, Half};
+use crate::shards::map::Member;
 
 /// A status is sent at least this often, so that silence shows a failure.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
@@ -26,21 +30,31 @@ const STARTING_INTERVAL: Duration = Duration::from_millis(50);
 /// A password file has at most two.
 const PASSWORDS_COUNT_MAX: usize = 2;
 
-const DIVIDED: &str = "the cluster is divided into shards, which kv-node proxy does not support: connect to the nodes \
-    with a client for Redis Cluster";
+/// A proxy knows a Raft cluster by so many digits of its id.
+const CLUSTER_DIGITS: usize = 12;
+
+const DIVIDED: &str = "the cluster is divided into shards: run kv-node proxy 0.1.6 or later with --shard-ports, and use \
+    a client for Redis Cluster";
+const SHARD_UPGRADING: &str = "a shard does not support kv-node proxy until its upgrade to 0.1.6 is complete: see \
+    kv-node status";
 const UPGRADING: &str = "the cluster does not support kv-node proxy until its upgrade to 0.1.5 is complete: see kv-node \
     status";
 
 /// Why this leader's cluster serves no proxy, if it does not. An error means that it cannot tell.
-pub(super) async fn refusal_of_proxies(node: &Node) -> Result<Option<&'static str>, Frame> {
-    if node.is_divided() {
+pub(super) async fn refusal_of_proxies(node: &Node, serves_shards: bool) -> Result<Option<&'static str>, Frame> {
+    if node.is_divided() && !serves_shards {
         return Ok(Some(DIVIDED));
+    }
+    // The next leader could be of release 0.1.5, and would close all clients.
+    if node.is_divided() && !node.replication.has_owned_ops() {
+        node.backend.barrier().await.map_err(|error| read_error(&node.replication, error))?;
+        return Ok((!node.replication.has_owned_ops()).then_some(SHARD_UPGRADING));
     }
     Ok((!node.replication.has_for_certain(Feature::Proxies).await?).then_some(UPGRADING))
 }
 
 /// Sends each status until the connection ends.
-pub(super) async fn serve<S: ClientStream>(mut stream: Half<S>, mut client: Client, login: Login) {
+pub(super) async fn serve<S: ClientStream>(mut stream: Half<S>, mut client: Client, login: Login, serves_shards: bool) {
     let node = Arc::clone(&client.node);
     let mut leadership = node.attachments.watch_leadership();
     let mut tried_version = None;
@@ -52,13 +66,15 @@ pub(super) async fn serve<S: ClientStream>(mut stream: Half<S>, mut client: Clie
         }
 
         leadership.mark_unchanged();
-        let status = status(&mut client).await;
+        let status = status(&mut client, serves_shards).await;
         let is_starting = !status.leads && node.backend.role() == Role::Leader;
         if send(&mut stream, ToProxy::Status(status)).await.is_err() {
             return;
         }
         tokio::select! {
             _ = leadership.changed() => {}
+            // The roster is among the rules.
+            _ = node.access.rules.wait_for(|rules| rules.version != client.rules.version), if serves_shards => {}
             () = sleep(if is_starting { STARTING_INTERVAL } else { STATUS_INTERVAL }) => {}
             _ = stream.read_u8() => return,
         }
@@ -76,9 +92,9 @@ fn log_in(client: &mut Client, Login { user, passwords }: &Login) {
     }
 }
 
-async fn status(client: &mut Client) -> Status {
+async fn status(client: &mut Client, serves_shards: bool) -> Status {
     let node = Arc::clone(&client.node);
-    let mut refusal = node.is_divided().then_some(DIVIDED);
+    let mut refusal = (node.is_divided() && !serves_shards).then_some(DIVIDED);
     if client.admission_pending {
         match node.access.admit().await {
             Admission::Admitted => client.admission_pending = false,
@@ -90,7 +106,7 @@ async fn status(client: &mut Client) -> Status {
     let now = node.backend.status();
     let mut leads = now.role == Role::Leader && !node.is_stopping.load(Relaxed) && !node.replication.is_bootstrapping();
     if leads && refusal.is_none() {
-        match refusal_of_proxies(&node).await {
+        match refusal_of_proxies(&node, serves_shards).await {
             Ok(reason) => refusal = reason,
             Err(_) => leads = false,
         }
@@ -99,8 +115,9 @@ async fn status(client: &mut Client) -> Status {
     let mut status = Status {
         term: now.term.get(),
         leads,
-        cluster: now.cluster.map(|id| hex(&id[..6])).unwrap_or_default(),
+        cluster: now.cluster.map(|id| hex(&id[..CLUSTER_DIGITS / 2])).unwrap_or_default(),
         refusal: refusal.unwrap_or_default().to_owned(),
+        roster: serves_shards.then(|| roster(client)),
         ..Status::default()
     };
     // A client that protected mode has not admitted learns no address.
@@ -120,4 +137,27 @@ async fn status(client: &mut Client) -> Status {
         status.members = leader.filter_map(|peer| peer.client_address.clone()).collect();
     }
     status
+}
+
+/// The shards, with the addresses that this client may learn.
+fn roster(client: &Client) -> Roster {
+    let own = client.node.seated_ownership();
+    let Some(roster) = own.as_ref().and_then(|own| own.roster.as_ref()) else { return Roster::default() };
+    let map = client.node.shard_map();
+    let is_shown = |member: &&Member| !client.admission_pending && (member.is_master || !client.needs_auth);
+
+    let mut seats = BTreeMap::new();
+    for (number, seat) in &roster.seats {
+        let holder = seat.holder.as_deref().unwrap_or_default();
+        let members = map.iter().filter(|shard| shard.cluster == holder).flat_map(|shard| &shard.members);
+        let reachable = members.filter(is_shown).filter(|member| member.port > 0);
+        let seat = Seat {
+            generation: seat.generation,
+            is_removed: seat.is_removed,
+            cluster: holder.chars().take(CLUSTER_DIGITS).collect(),
+            addresses: reachable.map(|member| join_address(&member.host, member.port)).collect(),
+        };
+        seats.insert(*number, seat);
+    }
+    Roster { id: roster.id.clone(), seats }
 }

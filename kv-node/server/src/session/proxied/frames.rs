@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
-use kv_node_proxy::frame::{INPUT_BYTES_MAX, ToNode};
+use kv_node_proxy::frame::{INPUT_BYTES_MAX, Ports, ToNode};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use crate::clients::attachment::Attachment;
@@ -124,6 +124,13 @@ impl Frames {
                 Ok(Some((ToNode::End { silence_ms }, length))) => {
                     self.attachment.departure.note_close(Duration::from_millis(silence_ms));
                     self.has_ended = true;
+                    length
+                }
+                Ok(Some((ToNode::Ports(ports), length))) => {
+                    let Some((known, ports)) = self.attachment.ports.as_ref().zip(Ports::decode(ports).ok()) else {
+                        return false;
+                    };
+                    known.replace(ports);
                     length
                 }
                 _ => return false,

@@ -172,7 +172,10 @@ impl Link {
         }
         self.holds_floor = true;
         self.refreshes_count = 0;
-        let resuming = Resuming::of(first);
+        let resuming = match Resuming::of(first) {
+            Resuming::Common if self.node.is_divided() => Resuming::Never,
+            resuming => resuming,
+        };
         let has_settings = matches!(resuming, Resuming::Setting | Resuming::Never);
         let is_queued = client.transaction.is_some() && !first.has_handling(Handling::AT_ONCE);
         self.has_settings = has_settings || self.is_transaction_unresumable;
@@ -249,7 +252,7 @@ impl Link {
         self.store_state(client);
     }
 
-    /// The next frame is the last one of the connection.
+    /// No link can go on from the next frames, until a batch has ended.
     pub(in crate::session) fn forbid_resuming(&mut self) {
         self.is_resumable = false;
     }
@@ -262,6 +265,14 @@ impl Link {
         self.sent.update(client, &self.attachment, mem::take(&mut self.has_settings), &mut self.changes);
         if !self.holds_floor {
             self.raise_floor();
+        }
+    }
+
+    /// Call this after letters were taken. The proxy forgets a shard channel whose slot has left
+    /// only together with the letter that tells its client so.
+    pub(in crate::session) fn store_lost_channels(&mut self, client: &mut Client) {
+        if client.subscriptions.has_lost_channels() && !self.connection.mailbox.has_undelivered() {
+            state::forget_lost_channels(client, &mut self.changes);
         }
     }
 

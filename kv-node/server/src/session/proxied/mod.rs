@@ -13,7 +13,7 @@
 //!
 //! The next leader makes sure that no earlier write can still be executed, restores the state, and
 //! [replays](super::batch::Replay) the input. If it cannot be sure of a reply, it closes the
-//! connection. Decisions 49 and 53 have the reasons.
+//! connection. Decisions 49, 53 and 54 have the reasons.
 //!
 //! | file | job |
 //! |---|---|
@@ -21,7 +21,7 @@
 //! | `batches` | what the session does before and after each batch |
 //! | `frames`, `link` | the input and the output of a link |
 //! | `token`, `state` | what the proxy keeps |
-//! | `discovery` | tells a proxy who leads |
+//! | `discovery` | tells a proxy who leads, and which shards there are |
 
 mod attach;
 mod batches;
@@ -115,11 +115,11 @@ async fn begin<'a, S: ClientStream>(
     let Attaching { mut stream, hello, client } = *attaching;
     let hello = match Hello::decode(&hello).expect("the command has checked it") {
         Hello::Client(hello) => hello,
-        Hello::Discovery(login) => {
+        Hello::Discovery { login, serves_shards } => {
             // It is no client, and `CLIENT LIST` does not show it either.
             let counted = u64::from(is_counted);
             node.counters.connections_open.fetch_sub(counted, Relaxed);
-            stop.run_until_cancelled(discovery::serve(stream, client, login)).await;
+            stop.run_until_cancelled(discovery::serve(stream, client, login, serves_shards)).await;
             node.counters.connections_open.fetch_add(counted, Relaxed);
             return None;
         }

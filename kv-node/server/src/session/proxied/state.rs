@@ -4,7 +4,8 @@
 //! key                     value
 //! a                       bytes(user)  password
 //! b                       bytes(request)...    those that restore the settings
-//! c  kind:u8  name        nothing              a subscription
+//! c  kind:u8  name        [epoch:u64]          a subscription; for a shard channel, with its slot's epoch
+//! e                       (slot:u64  epoch:u64)...   those of the watched keys, on a divided shard
 //! s  SHA-1 in hex         the text of a script
 //! w                       unwritten until:u64 (0: written)  (space:u64  index:u64  op:u64  bytes(key))...
 //! request := bytes(word)...
@@ -13,12 +14,13 @@
 //! Anyone can make items up. So the next leader checks the password, and each item needs the
 //! permission for the command that would have made it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::{BufMut, Bytes};
 use kv_node_proxy::frame::{Change, Fields, Malformed, put_bytes};
-use kv_store::{Index, Space, Version};
+use kv_store::{Index, Space, Version, slot_of};
 
 use super::refusal::Refusal;
 use super::token::count;
@@ -26,13 +28,14 @@ use crate::clients::attachment::{Attachment, SCRIPTS_BYTES_MAX, SCRIPTS_COUNT_MA
 use crate::clients::watched::{Tracked, Watched, Watches};
 use crate::command::{self, Action, catalog};
 use crate::node::client::{Client, Replies};
-use crate::pubsub::subscriptions::Kind;
+use crate::pubsub::subscriptions::{Kind, Subscriptions};
 use crate::pubsub::tracking::Mode;
 use crate::replication::staleness::Staleness;
 
 pub(super) const LOGIN: &[u8] = b"a";
 const SETTINGS: &[u8] = b"b";
 const SUBSCRIPTION: &[u8] = b"c";
+const EPOCHS: &[u8] = b"e";
 const SCRIPT: &[u8] = b"s";
 const WATCHES: &[u8] = b"w";
 /// Most bytes of the settings, and of the watched keys. Each of their words takes several times its
@@ -51,6 +54,7 @@ pub(super) struct Sent {
     login: Vec<u8>,
     settings: Vec<u8>,
     watches: Vec<u8>,
+    epochs: Vec<u8>,
 }
 
 /// The parts of the state that a [plain](crate::spec::Resuming::Plain) request can change.
@@ -91,6 +95,7 @@ impl Sent {
             (LOGIN, &mut self.login, encode_login(client)),
             (SETTINGS, &mut self.settings, encode_settings(client)),
             (WATCHES, &mut self.watches, encode_watches(client)),
+            (EPOCHS, &mut self.epochs, encode_epochs(client)),
         ] {
             if *sent != now {
                 *sent = now;
@@ -128,6 +133,7 @@ pub(super) fn is_complete(client: &Client) -> bool {
         in_transaction_or_script: _,
         in_script: _,
         planning: _,
+        proxy_ports: _,
         parks_as: _,
         script_slots: _,
         // Only for a replica, which a proxy cannot serve.
@@ -142,22 +148,34 @@ pub(super) fn is_complete(client: &Client) -> bool {
 
 fn encode_subscriptions(client: &mut Client, changes: &mut Vec<u8>) {
     let subscriptions = &mut client.subscriptions;
-    let key = |topic: &[u8]| [SUBSCRIPTION, topic].concat();
-    let Some(changed) = &mut subscriptions.changes else {
+    let Some(changed) = subscriptions.changes.replace(Vec::new()) else {
         // They are new, or `RESET` has replaced them.
         Change::RemovePrefix(SUBSCRIPTION).encode(changes);
         for kind in Kind::ALL {
             for name in subscriptions.names(kind) {
-                Change::Put(&key(&kind.topic(name)), b"").encode(changes);
+                put_subscription(subscriptions, &kind.topic(name), changes);
             }
         }
-        subscriptions.changes = Some(Vec::new());
         return;
     };
 
-    for (topic, is_added) in std::mem::take(changed) {
-        let key = key(&topic);
-        if is_added { Change::Put(&key, b"") } else { Change::Remove(&key) }.encode(changes);
+    for (topic, is_added) in changed {
+        if is_added { put_subscription(subscriptions, &topic, changes) } else { remove_subscription(&topic, changes) }
+    }
+}
+
+fn put_subscription(subscriptions: &Subscriptions, topic: &[u8], changes: &mut Vec<u8>) {
+    let epoch = subscriptions.epoch_of(topic).map(u64::to_le_bytes);
+    Change::Put(&[SUBSCRIPTION, topic].concat(), epoch.as_ref().map_or(&[], |epoch| epoch)).encode(changes);
+}
+
+fn remove_subscription(topic: &[u8], changes: &mut Vec<u8>) {
+    Change::Remove(&[SUBSCRIPTION, topic].concat()).encode(changes);
+}
+
+pub(super) fn forget_lost_channels(client: &mut Client, changes: &mut Vec<u8>) {
+    for topic in client.subscriptions.take_lost_topics() {
+        remove_subscription(&topic, changes);
     }
 }
 
@@ -246,12 +264,26 @@ fn encode_watches(client: &Client) -> Vec<u8> {
     out
 }
 
+/// Release 0.1.5 would refuse this item, but it serves no proxy on a divided shard anyway.
+fn encode_epochs(client: &Client) -> Vec<u8> {
+    let mut out = Vec::new();
+    for (slot, epoch) in client.watched.epochs.iter().filter(|_| client.rules.is_divided()) {
+        out.put_u64_le((*slot).into());
+        out.put_u64_le(*epoch);
+    }
+    out
+}
+
 /// The items that a proxy has sent.
 #[derive(Default)]
 pub(super) struct Stored {
     pub(super) login: Option<(Bytes, Bytes)>,
     settings: Vec<Vec<Bytes>>,
     subscriptions: Vec<(Kind, Bytes)>,
+    /// The epochs of the shard channels among them.
+    channel_epochs: Vec<(Bytes, u64)>,
+    /// The epochs of the slots of the watched keys.
+    slot_epochs: BTreeMap<u64, u64>,
     scripts: Vec<Bytes>,
     watches: Option<(Option<Index>, Vec<Watched>)>,
 }
@@ -269,6 +301,12 @@ impl Stored {
             }
             (SUBSCRIPTION, [kind, name @ ..]) => {
                 self.subscriptions.push((*Kind::ALL.get(usize::from(*kind)).ok_or(Malformed)?, copy(name)));
+                if !value.is_empty() {
+                    self.channel_epochs.push((copy(name), fields.number()?));
+                }
+            }
+            (EPOCHS, []) if value.len() <= WATCHES_BYTES_MAX => {
+                self.slot_epochs = fields.all(|fields| Ok((fields.number()?, fields.number()?)))?.into_iter().collect();
             }
             (SCRIPT, _) => self.scripts.push(copy(value)),
             (WATCHES, []) if value.len() <= WATCHES_BYTES_MAX => {
@@ -323,17 +361,15 @@ impl Stored {
             if !keys.iter().all(|watched| may_watch(client, watched)) {
                 return Err(Refusal::Close("its user may no longer watch its keys"));
             }
+            // Without its epoch, a slot counts as having been elsewhere.
+            let slots = keys.iter().filter(|_| node.shards.is_some()).map(|watched| slot_of(&watched.key));
+            let epochs = slots.map(|slot| (slot, self.slot_epochs.get(&slot.into()).copied().unwrap_or(0))).collect();
             client.watched = Watches::resume(&node.replication, keys, unwritten_until);
+            client.watched.epochs = epochs;
         }
 
         if !self.subscriptions.is_empty() {
-            if !command::may_subscribe(client, &self.subscriptions) {
-                return Err(Refusal::Close("its user may no longer have its subscriptions"));
-            }
-            let resumed = node.pubsub.resume_subscriptions(&client.connection, &self.subscriptions, position).await;
-            client.subscriptions =
-                resumed.map_err(|error| Refusal::of_recall(error, "no node has all messages that it has missed"))?;
-            command::publish_subscriptions(client);
+            restore_subscriptions(client, &self.subscriptions, &self.channel_epochs, position).await?;
         }
 
         client.publish();
@@ -343,6 +379,35 @@ impl Stored {
         node.pubsub.repeat_redirected_invalidations(&client.connection);
         Ok(())
     }
+}
+
+async fn restore_subscriptions(
+    client: &mut Client,
+    all: &[(Kind, Bytes)],
+    epochs: &[(Bytes, u64)],
+    position: Index,
+) -> Result<(), Refusal> {
+    let node = Arc::clone(&client.node);
+    if !command::may_subscribe(client, all) {
+        return Err(Refusal::Close("its user may no longer have its subscriptions"));
+    }
+    // The messages of other shards are in no log of this one, so they have no position.
+    if node.is_divided() && all.iter().any(|(kind, _)| *kind != Kind::ShardChannel) {
+        return Err(Refusal::Close("it may have missed messages of other shards: only shard channels resume"));
+    }
+
+    let resumed = node.pubsub.resume_subscriptions(&client.connection, all, position).await;
+    client.subscriptions =
+        resumed.map_err(|error| Refusal::of_recall(error, "no node has all messages that it has missed"))?;
+    for (name, epoch) in epochs {
+        client.subscriptions.set_epoch(name, *epoch);
+    }
+    command::publish_subscriptions(client);
+    // A slot may have left while the client had no link.
+    if node.is_divided() {
+        node.pubsub.ask_to_check_slots(&client.connection);
+    }
+    Ok(())
 }
 
 fn restore_setting(client: &mut Client, words: &[Bytes]) -> Result<(), &'static str> {

@@ -62,6 +62,11 @@ impl Gate {
         self.is_isolated.load(Relaxed)
     }
 
+    #[cfg(test)]
+    pub(crate) fn open_for_ever(&self) {
+        self.closes_at_ms.store(u64::MAX, Relaxed);
+    }
+
     fn open(&self) {
         self.closes_at_ms.store((self.made_at.elapsed() + ABSENCE_MAX).as_millis() as u64, Relaxed);
     }

@@ -6,6 +6,7 @@ mod full_disks;
 mod log_bytes;
 mod outcomes;
 mod permissions;
+mod shards;
 mod state;
 mod world;
 

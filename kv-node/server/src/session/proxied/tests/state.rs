@@ -364,14 +364,8 @@ async fn answer_to(node: &Arc<Node>, change: fn(&mut Token), items: &[(&[u8], Ve
     token.encode(&mut encoded);
 
     let mut stream = connect(node);
-    let hello = Hello::Client(ClientHello {
-        id: fastrand::u64(..),
-        attempt: 1,
-        is_remote: false,
-        resumes: true,
-        keeps_messages: false,
-        allows_dormancy: false,
-    });
+    let hello =
+        Hello::Client(ClientHello { id: fastrand::u64(..), attempt: 1, resumes: true, ..ClientHello::default() });
     stream.write_all(&hello.to_request()).await.unwrap();
     let mut first = [0; 5];
     stream.read_exact(&mut first).await.unwrap();

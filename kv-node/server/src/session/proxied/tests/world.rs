@@ -1,18 +1,18 @@
 //! Three nodes and a proxy in one thread, with a wire between them that fails at a chosen frame.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use futures::future::{BoxFuture, join_all};
 use kv_node_proxy::frame::{ClientHello, Hello, ToNode, ToProxy};
-use kv_node_proxy::{Connected, Dialer, Options, Proxy};
+use kv_node_proxy::{Arrival, Connected, Dialer, Options, Proxy};
 use kv_repl::testing::MemoryLog;
 use kv_repl::transport::memory::MemoryNetwork;
 use kv_repl::{Replica, ReplicaConfig, ReplicatedStore, Role};
-use kv_store::Store;
+use kv_store::{Outcome, Store};
 use parking_lot::Mutex;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
@@ -25,12 +25,12 @@ use crate::backend::testing::PATIENCE;
 use crate::monitor::counters::increment;
 use crate::node::Node;
 use crate::node::client::Client;
-use crate::options::{About, NodeOptions};
+use crate::options::{About, NodeOptions, ShardOptions};
 use crate::session;
 
 const MEMBERS: [(u64, &str); 3] = [(1, "0"), (2, "1"), (3, "2")];
 const PIPE_BYTES: usize = 1 << 20;
-/// The length of a client's hello. That of discovery is shorter.
+/// The least length of a client's hello. That of discovery is shorter.
 const CLIENT_HELLO_BYTES: usize = 48;
 
 /// What happens at a frame. In each case, the proxy loses the link.
@@ -72,6 +72,8 @@ pub(super) struct Cluster {
     pub(super) faults: Mutex<Vec<(Moment, Fault)>>,
     /// What an operator sends during the next fault.
     pub(super) meanwhile: Mutex<&'static str>,
+    /// The ops that are logged during the next fault.
+    pub(super) ops_meanwhile: Mutex<Vec<Bytes>>,
     /// The reasons for closed clients that have reached the proxy.
     pub(super) close_reasons: Mutex<Vec<String>>,
     network: MemoryNetwork,
@@ -82,12 +84,17 @@ pub(super) struct Cluster {
 
 pub(super) struct World {
     pub(super) cluster: Arc<Cluster>,
-    proxy: Arc<Proxy>,
+    pub(super) proxy: Arc<Proxy>,
     _background: JoinSet<()>,
 }
 
 impl World {
     pub(super) async fn start() -> World {
+        World::start_as(None).await
+    }
+
+    /// The nodes of a `shard` do none of its work, so only the test changes its slots.
+    pub(super) async fn start_as(shard: Option<ShardOptions>) -> World {
         let (dir, network) = (tempfile::tempdir().expect("a directory"), MemoryNetwork::new());
         let transports = MEMBERS.map(|(_, address)| network.transport(address));
         let replicas = join_all(MEMBERS.into_iter().zip(transports).map(|((id, address), transport)| {
@@ -107,18 +114,36 @@ impl World {
             replica.wait_ready(PATIENCE).await.expect("it gets ready");
             let about = About { client_address: address.into(), peer_address: address.into(), dir: dir.path().into() };
             let options = NodeOptions { parks_pops: true, script_time_max: PATIENCE, ..NodeOptions::default() };
+            let options = NodeOptions { shard: shard.clone(), ..options };
             let node = Node::with_options(Arc::new(replica.clone()), about, options);
+            if let Some(shards) = &node.shards {
+                shards.skip_check_in();
+            }
             until(|| replica.level() == Store::LEVEL_MAX).await;
             background.spawn(Arc::clone(&node).serve_in_background());
             nodes.push(node);
         }
 
-        let (faults, meanwhile, close_reasons, wires) = Default::default();
-        let cluster =
-            Arc::new(Cluster { nodes, replicas, faults, meanwhile, close_reasons, network, wires, _dir: dir });
+        let (faults, meanwhile, ops_meanwhile, close_reasons, wires) = Default::default();
+        let cluster = Arc::new(Cluster {
+            nodes,
+            replicas,
+            faults,
+            meanwhile,
+            ops_meanwhile,
+            close_reasons,
+            network,
+            wires,
+            _dir: dir,
+        });
         let addresses = MEMBERS.map(|(_, address)| address.to_owned()).into();
-        let options =
-            Options { addresses, pause_max: PATIENCE, buffer_bytes_max: usize::MAX, clients_count_max: usize::MAX };
+        let options = Options {
+            addresses,
+            pause_max: PATIENCE,
+            buffer_bytes_max: usize::MAX,
+            clients_count_max: usize::MAX,
+            serves_shards: shard.is_some(),
+        };
         let proxy = Proxy::new(options, Wires(Arc::clone(&cluster)));
         background.spawn(Arc::clone(&proxy).run());
         World { cluster, proxy, _background: background }
@@ -127,7 +152,8 @@ impl World {
     /// A client behind the proxy.
     pub(super) fn proxied(&self) -> Connection {
         let (near, far) = duplex(PIPE_BYTES);
-        tokio::spawn(Arc::clone(&self.proxy).serve(Box::new(far), "test".to_owned(), false));
+        let ports_host = self.cluster.nodes[0].shards.as_ref().map(|_| Ipv4Addr::LOCALHOST.into());
+        tokio::spawn(Arc::clone(&self.proxy).serve(Box::new(far), Arrival { ports_host, ..Arrival::default() }));
         Connection(near)
     }
 
@@ -155,11 +181,11 @@ impl Dialer for Wires {
         let mut node = connect(&cluster.nodes[address.parse::<usize>().expect("a number")]);
         let (near, mut proxy) = duplex(PIPE_BYTES);
         tokio::spawn(async move {
-            let mut hello = Vec::with_capacity(CLIENT_HELLO_BYTES);
+            let mut hello = Vec::with_capacity(2 * CLIENT_HELLO_BYTES);
             if proxy.read_buf(&mut hello).await.is_err() || node.write_all(&hello).await.is_err() {
                 return;
             }
-            if hello.len() == CLIENT_HELLO_BYTES {
+            if hello.len() >= CLIENT_HELLO_BYTES {
                 cluster.wires.lock().spawn(Arc::clone(&cluster).carry(proxy, node));
             } else {
                 let _ = tokio::io::copy_bidirectional(&mut proxy, &mut node).await;
@@ -215,7 +241,20 @@ impl Cluster {
         None
     }
 
+    /// Returns when all nodes have applied these ops, and know the rules after them.
+    pub(super) async fn log(&self, ops: Vec<Bytes>) {
+        for op in ops {
+            let rules = self.nodes[0].access.fetch_rules().await.version;
+            assert_eq!(self.nodes[0].replication.submit(vec![op], rules).await, [Ok(Outcome::Done)]);
+            for node in &self.nodes {
+                node.access.fetch_rules().await;
+            }
+        }
+    }
+
     async fn act_meanwhile(&self) {
+        let ops = std::mem::take(&mut *self.ops_meanwhile.lock());
+        self.log(ops).await;
         let requests = std::mem::take(&mut *self.meanwhile.lock());
         if !requests.is_empty() {
             Connection(connect(&self.nodes[0])).ask(requests).await;
@@ -304,8 +343,7 @@ pub(super) struct Connection(pub(super) DuplexStream);
 impl Connection {
     /// Opens a link as a proxy of the first release would, always for the same client.
     pub(super) async fn link(node: &Arc<Node>, attempt: u64, resumes: bool) -> Connection {
-        let hello =
-            ClientHello { id: 7, attempt, is_remote: false, resumes, keeps_messages: false, allows_dormancy: false };
+        let hello = ClientHello { id: 7, attempt, resumes, ..ClientHello::default() };
         let mut link = connect(node);
         link.write_all(&Hello::Client(hello).to_request()).await.expect("the node reads");
         Connection(link)

@@ -1,0 +1,200 @@
+//! A client of the proxy on one shard, whose slots move to another one while it has no link.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use kv_store::{Slots, slot_of};
+
+use super::world::{Connection, Fault, Moment, World};
+use crate::options::ShardOptions;
+use crate::ownership::{Outgoing, Ownership, Phase};
+use crate::planted::{Mistake, PLANTED};
+
+/// The reply for a key with the hash tag `a`, once its slot has left.
+const MOVED: &str = "-MOVED 15495 127.0.0.1:7002";
+
+/// Shard 1 with all slots, behind a proxy that has a port for shard 2 too.
+async fn start() -> (World, Connection) {
+    let peers = BTreeMap::from([(1, Vec::new())]);
+    let world = World::start_as(Some(ShardOptions { shard: 1, peers, is_listed: true, starts_divided: true })).await;
+    let raft = world.cluster.nodes[0].replication.cluster_id().expect("it is ready");
+    world.cluster.log(vec![Ownership { is_undivided: false, ..Ownership::undivided(raft, None) }.to_op()]).await;
+    for shard in [1, 2] {
+        world.proxy.note_port(shard, Ok(7000 + shard as u16));
+    }
+
+    let mut client = world.proxied();
+    client.ask("").await;
+    (world, client)
+}
+
+fn ownership(world: &World) -> Ownership {
+    world.cluster.nodes[0].backend.with_state(Ownership::of).expect("it is a shard")
+}
+
+fn slot_of_a() -> Slots {
+    slot_of(b"a").to_string().parse().expect("it is a slot")
+}
+
+/// The ops that give the slot of the hash tag `a` to each of these shards in turn.
+fn moves_to(world: &World, shards: &[u64]) -> Vec<Bytes> {
+    let mut own = ownership(world);
+    let slots = slot_of_a();
+    let mut ops = Vec::new();
+    for &shard in shards {
+        own.claims = own.claims.merged(&own.claims.next(&slots, shard));
+        own.epoch += 1;
+        if shard == 1 {
+            own.slots = &own.slots | &slots;
+        } else {
+            own.slots = &own.slots - &slots;
+            own.note_release(&slots, shard, world.cluster.nodes[0].backend.clock_ms());
+        }
+        ops.push(own.to_op());
+    }
+    ops
+}
+
+/// The link fails at this moment, and the slot moves before the client resumes.
+fn move_at(world: &World, moment: Moment, fault: Fault, shards: &[u64]) {
+    *world.cluster.ops_meanwhile.lock() = moves_to(world, shards);
+    *world.cluster.faults.lock() = vec![(moment, fault)];
+}
+
+/// The replies to pipelines that have run just before their slot left. In each, the first requests
+/// are answered before the link fails.
+async fn replies_after_move(mistake: Option<Mistake>) -> Vec<String> {
+    let (world, mut client) = start().await;
+    PLANTED.set(mistake);
+    let mut replies = Vec::new();
+    for (answered, lost) in [
+        ("", "INCR {a}op"),
+        ("", "GET {a}pipeline; INCR {a}pipeline; INCR {b}pipeline"),
+        ("", "EVAL \"return(redis.call('incr',KEYS[1]))\" 1 {a}script"),
+        ("", "MULTI; INCR {a}whole; EXEC"),
+        ("", "MULTI; EVAL \"return(redis.call('incr',KEYS[1]))\" 1 {a}job; EXEC"),
+        ("WATCH {a}open; MULTI; INCR {a}open", "EXEC"),
+        ("RPUSH {a}queue job", "BLPOP {a}queue 0"),
+    ] {
+        if !answered.is_empty() {
+            client.send(answered).await;
+            client.read_to(if answered.contains("MULTI") { "+QUEUED" } else { ":1" }).await;
+        }
+        move_at(&world, Moment::NextReply, Fault::NewTerm, &[2]);
+        replies.push(client.ask(lost).await);
+        if mistake.is_some() {
+            break;
+        }
+
+        assert_eq!(client.ask("INCR {a}later; GET {b}other").await, format!("{MOVED} $-1"));
+        world.cluster.log(moves_to(&world, &[1])).await;
+    }
+    world.stop().await;
+    replies
+}
+
+#[tokio::test]
+async fn a_write_that_has_run_before_its_slot_left_gets_its_reply() {
+    let transaction = "+OK +QUEUED *1 :1";
+    let expected = [":1", "$-1 :1 :1", ":1", transaction, transaction, "*1 :1", "*2 $8 {a}queue $3 job"];
+    assert_eq!(replies_after_move(None).await, expected);
+    assert_eq!(replies_after_move(Some(Mistake::SlotCheckedBeforeOutcome)).await, [MOVED]);
+}
+
+#[tokio::test]
+async fn a_request_that_has_not_run_is_redirected() {
+    let (world, mut client) = start().await;
+    move_at(&world, Moment::NextInput, Fault::NewTerm, &[2]);
+    assert_eq!(client.ask("INCR {a}n; INCR {b}n").await, format!("{MOVED} :1"));
+    world.cluster.log(moves_to(&world, &[1])).await;
+
+    client.send("MULTI; INCR {a}n").await;
+    client.read_to("+QUEUED").await;
+    move_at(&world, Moment::NextInput, Fault::NewTerm, &[2]);
+    assert_eq!(client.ask("EXEC").await, MOVED);
+    world.cluster.log(moves_to(&world, &[1])).await;
+
+    client.send("BLPOP {a}queue 0").await;
+    super::until(|| world.cluster.nodes.iter().flat_map(|node| node.connections.all()).any(|one| one.is_blocked()))
+        .await;
+    world.cluster.log(moves_to(&world, &[2])).await;
+    assert_eq!(client.ask("").await, MOVED);
+    assert_eq!(world.cluster.close_reasons.lock().len(), 0);
+    world.stop().await;
+}
+
+#[tokio::test]
+async fn a_frozen_slot_refuses_its_request_and_the_client_goes_on() {
+    let (world, mut client) = start().await;
+    let mut own = ownership(&world);
+    own.outgoing = Some(Outgoing {
+        to: 2,
+        slots: slot_of_a(),
+        bytes_per_second: None,
+        attempt: 1,
+        phase: Phase::Frozen,
+        is_sealed: false,
+        announced_ms: None,
+    });
+    world.cluster.log(vec![own.to_op()]).await;
+
+    assert!(client.ask("INCR {a}n").await.starts_with("-TRYAGAIN the slot is being moved"));
+    assert_eq!(client.ask("INCR {b}n").await, ":1");
+    world.stop().await;
+}
+
+#[tokio::test]
+async fn only_the_ports_that_the_proxy_has_bound_are_named() {
+    let (world, mut client) = start().await;
+    let map = client.ask("CLUSTER NODES; CLUSTER MYID").await;
+    assert!(map.contains(" 127.0.0.1:7001@0 myself,master - 0 0 1 connected 0-16383\n"), "{map}");
+    world.cluster.change_leader().await;
+    assert_eq!(client.ask("CLUSTER NODES; CLUSTER MYID").await, map);
+
+    world.cluster.log(moves_to(&world, &[3])).await;
+    world.proxy.note_port(3, Err("another program has it".to_owned()));
+    assert!(client.ask("GET a").await.starts_with("-ERR kv-node proxy cannot listen on the port of shard 3"));
+    world.proxy.note_port(3, Ok(7003));
+    assert_eq!(client.ask("GET a").await, "-MOVED 15495 127.0.0.1:7003");
+    world.stop().await;
+}
+
+#[tokio::test]
+async fn a_watch_and_a_shard_channel_notice_that_their_slot_was_elsewhere() {
+    let (world, mut client) = start().await;
+    for (shards, end) in [(&[][..], "*1 :1"), (&[2, 1], "a WATCH before it has failed.")] {
+        client.ask("WATCH {a}absent").await;
+        move_at(&world, Moment::NextInput, Fault::NewTerm, shards);
+        let replies = client.ask("MULTI; INCR {b}n; EXEC").await;
+        assert!(replies.ends_with(end), "{replies}");
+    }
+
+    client.send("SSUBSCRIBE {a}news; SSUBSCRIBE {b}news").await;
+    client.read_to(":2").await;
+    move_at(&world, Moment::NextReply, Fault::NewTerm, &[2, 1]);
+    world.direct().ask("SPUBLISH {a}news last").await;
+    assert_eq!(client.read_to(":1").await, "*3 $8 smessage $7 {a}news $4 last *3 $12 sunsubscribe $7 {a}news :1 ");
+
+    // The next leader neither repeats the end of that subscription, nor loses the other one.
+    *world.cluster.faults.lock() = vec![(Moment::NextReply, Fault::NewTerm)];
+    world.direct().ask("SPUBLISH {a}news unwanted; SPUBLISH {b}news next").await;
+    assert_eq!(client.read_to("next").await, "*3 $8 smessage $7 {b}news $4 next ");
+    world.stop().await;
+}
+
+#[tokio::test]
+async fn what_depends_on_other_shards_is_not_resumed() {
+    let (world, mut client) = start().await;
+    client.send("SUBSCRIBE news").await;
+    client.read_to(":1").await;
+    *world.cluster.faults.lock() = vec![(Moment::NextReply, Fault::NewTerm)];
+    world.direct().ask("PUBLISH news text").await;
+    assert_eq!(client.read_to("text").await, "(closed)");
+    assert!(world.cluster.close_reasons.lock()[0].contains("messages of other shards"));
+
+    let mut client = world.proxied();
+    client.ask("").await;
+    *world.cluster.faults.lock() = vec![(Moment::NextReply, Fault::NewTerm)];
+    assert_eq!(client.ask("FUNCTION FLUSH").await, "(closed)");
+    world.stop().await;
+}
