@@ -126,6 +126,15 @@ fn the_unit_lets_a_node_write_where_the_example_does() {
     assert!(example.contains(&format!("unix-socket = \"/run/{}/", unit.get("RuntimeDirectory"))));
 }
 
+#[test]
+fn the_unit_for_shards_differs_only_in_its_paths() {
+    let [plain, of_shard] = ["kv-node.service", "kv-node@.service"].map(|name| read(&format!("systemd/{name}")));
+    assert_eq!(plain.lines().count(), of_shard.lines().count());
+    let different = of_shard.lines().zip(plain.lines()).skip(1).filter(|(one, other)| one != other);
+    let names: Vec<&str> = different.filter_map(|(line, _)| Some(line.split_once('=')?.0)).collect();
+    assert_eq!(names, ["Description", "ExecStart", "EnvironmentFile", "StateDirectory", "RuntimeDirectory"]);
+}
+
 /// `systemd-analyze` knows every setting of the units, and each has a valid value.
 #[test]
 fn systemd_accepts_the_units() {
@@ -133,7 +142,7 @@ fn systemd_accepts_the_units() {
     let dir = tempfile::tempdir().expect("temporary directory");
     // It looks for the program, which is installed elsewhere.
     let program = kv_node().display().to_string();
-    let paths = ["kv-node.service", "kv-node-proxy.service", "kv-node-proxy.socket"].map(|name| {
+    let paths = ["kv-node.service", "kv-node@.service", "kv-node-proxy.service", "kv-node-proxy.socket"].map(|name| {
         let path = dir.path().join(name);
         let unit = read(&format!("systemd/{name}")).replace("/usr/local/bin/kv-node", &program);
         std::fs::write(&path, unit).expect("written");

@@ -46,7 +46,7 @@ pub(super) const SETTINGS: &[(&str, &str)] = &[
 /// The options in `-h` of the commands that have too many for a screen.
 pub(super) const COMMON_OPTIONS: &[(&str, &str)] = &[
     ("cluster", "nodes shards dir port http-port proxy-port drop-in password-file"),
-    ("init", "dir max-memory archive load-balancer add renew"),
+    ("init", "dir shards max-memory archive load-balancer add add-shard renew"),
     ("serve", "config id dir listen peer-listen peers join password-file drop-in max-memory http"),
     ("proxy", "addr listen shard-ports unix-socket http password-file tls-authority"),
     ("config print", "config id dir listen peer-listen peers"),

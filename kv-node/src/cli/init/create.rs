@@ -8,8 +8,10 @@ use kv_repl::transport::tls::ClusterKeys;
 
 use super::folder::Folder;
 use super::machine::{CLIENT_PORT, Host, Machine};
-use super::node::{self, Signer, Template};
+use super::node::{self, Signer};
+use super::placement::{self, Placed};
 use super::questions::{self, Answers, Archive};
+use super::steps::Steps;
 use super::{InitArgs, InitError, services, steps};
 use crate::cli::cert::authority::Authority;
 use crate::cli::config_check::VOTERS_MAX;
@@ -32,15 +34,22 @@ pub(super) fn create(args: &InitArgs) -> Result<String, InitError> {
             args.dir.display()
         )));
     }
-    let machines = machines(&args.hosts).map_err(InitError::Invalid)?;
-    let shares_machine = machines.iter().any(|machine| machine.is_shared(&machines));
-    let data_dir = match &args.data_dir {
-        Some(_) if shares_machine => {
+    let machines = machines(args).map_err(InitError::Invalid)?;
+    let uses_unit = !machines.iter().any(|machine| machine.is_shared(&machines));
+    let data_dir = match (&args.data_dir, args.shards) {
+        (Some(_), _) if !uses_unit => {
             return Err(InitError::Invalid("nodes on one machine cannot share a --data-dir".to_owned()));
         }
-        Some(dir) => dir.clone(),
-        None if shares_machine => node::in_folder("data"),
-        None => node::DATA_DIR.to_owned(),
+        (Some(dir), _) => dir.clone(),
+        (None, None) if uses_unit => node::DATA_DIR.to_owned(),
+        (None, Some(_)) if uses_unit => node::SHARDS_DATA_DIR.to_owned(),
+        (None, None) => node::in_folder("data"),
+        (None, Some(_)) => node::in_folder("shards"),
+    };
+    let alone = |machine: &Machine| Placed::alone(machine.clone(), machine.folder_name(&machines), &data_dir);
+    let nodes = match args.shards {
+        None => machines.iter().map(alone).collect(),
+        Some(count) => placement::spread(&machines, count, &data_dir).map_err(InitError::Invalid)?,
     };
 
     let answers = questions::complete(args)?;
@@ -48,46 +57,45 @@ pub(super) fn create(args: &InitArgs) -> Result<String, InitError> {
         return Err(InitError::Invalid(format!("the archive must be outside the data directory {data_dir}")));
     }
 
-    let password = new_password()?;
-    let mut files = Folder::default();
-    files.add_secret(node::CLUSTER_KEY, ClusterKeys::generate()?);
-    files.add_secret(node::PASSWORD, format!("{password}\n"));
-    if let Some(variables) = &answers.archive_env {
-        files.add_secret(node::ARCHIVE_ENV, variables.as_str());
-    }
-    if !shares_machine {
-        files.add_public(node::INSTALLER, node::installer(&data_dir, &answers.archive));
-    }
-    let template = Template {
-        settings: node::common_settings(&answers, &data_dir),
-        files,
-        machines,
+    let cluster = Cluster {
+        nodes,
+        is_sharded: args.shards.is_some(),
+        uses_unit,
+        password: new_password()?,
         signer: Signer {
             authority: Authority::generate()?,
             common_hosts: answers.load_balancer.iter().map(|host| host.name.clone()).collect(),
         },
+        answers,
     };
-
-    let setup = assemble(&template, &password, answers.load_balancer.as_ref(), &args.proxy)?;
-    setup.create(&args.dir).map_err(InitError::of_file(&args.dir))?;
-    for warning in warnings(&template, &answers, &data_dir) {
+    cluster.assemble(&args.proxy)?.create(&args.dir).map_err(InitError::of_file(&args.dir))?;
+    for warning in warnings(&cluster, &data_dir) {
         print_error(format_args!("warning: {warning}"));
     }
-    Ok(steps::after_create(&args.dir, &template, &args.proxy))
+    Ok(steps::after_create(&Steps { dir: &args.dir, uses_unit }, &cluster.nodes, &args.proxy))
 }
 
-fn machines(hosts: &[Host]) -> Result<Vec<Machine>, String> {
-    if hosts.len() > VOTERS_MAX {
-        return Err(format!("a cluster has at most {VOTERS_MAX} voters, but {} hosts were given", hosts.len()));
+/// The first node of each machine.
+fn machines(args: &InitArgs) -> Result<Vec<Machine>, String> {
+    if args.shards.is_none() {
+        check_voters(&args.hosts)?;
     }
 
     let mut machines = Vec::new();
-    for (id, host) in (1..).zip(hosts) {
+    for (id, host) in (1..).zip(&args.hosts) {
         let machine = Machine::new(id, host, CLIENT_PORT)?;
         machine.check_beside(&machines)?;
         machines.push(machine);
     }
     Ok(machines)
+}
+
+/// Checks that one Raft cluster can have a voter on each of these hosts.
+pub(super) fn check_voters(hosts: &[Host]) -> Result<(), String> {
+    if hosts.len() > VOTERS_MAX {
+        return Err(format!("a cluster has at most {VOTERS_MAX} voters, but {} hosts were given", hosts.len()));
+    }
+    Ok(())
 }
 
 fn new_password() -> io::Result<String> {
@@ -96,39 +104,75 @@ fn new_password() -> io::Result<String> {
     Ok(hex(&random))
 }
 
-fn assemble(
-    template: &Template,
-    password: &str,
-    load_balancer: Option<&Host>,
-    proxies: &[String],
-) -> Result<Folder, InitError> {
-    let Template { machines, signer: Signer { authority, common_hosts }, .. } = template;
-    let mut setup = Folder::default();
-    for machine in machines {
-        setup.add_folder(&machine.folder_name(machines), template.folder_of(machine)?);
+struct Cluster {
+    nodes: Vec<Placed>,
+    is_sharded: bool,
+    /// Whether the nodes run under systemd.
+    uses_unit: bool,
+    answers: Answers,
+    password: String,
+    signer: Signer,
+}
+
+impl Cluster {
+    fn assemble(&self, proxies: &[String]) -> Result<Folder, InitError> {
+        let Cluster { nodes, is_sharded, password, signer: Signer { authority, common_hosts }, .. } = self;
+        let mut secrets = Folder::default();
+        secrets.add_secret(node::CLUSTER_KEY, ClusterKeys::generate()?);
+        secrets.add_secret(node::PASSWORD, format!("{password}\n"));
+        if let Some(variables) = &self.answers.archive_env {
+            secrets.add_secret(node::ARCHIVE_ENV, variables.as_str());
+        }
+
+        let mut setup = Folder::default();
+        for neighbors in placement::by_folder(nodes) {
+            setup.add_folder(&neighbors[0].folder, self.folder_of(&neighbors, secrets.clone())?);
+        }
+
+        let mut of_authority = Folder::default();
+        of_authority.add_public("authority.pem", authority.certificate());
+        of_authority.add_secret("authority.key", authority.key());
+        of_authority.add_public(COMMON_HOSTS, common_hosts.join("\n") + "\n");
+        setup.add_folder(AUTHORITY, of_authority);
+
+        let trusted = authority.certificate();
+        setup.add_public(CLIENTS_TRUST, trusted);
+        setup.add_secret("clients/password", format!("{password}\n"));
+        setup.add_folder("proxy", services::proxy(nodes, *is_sharded, &new_password()?, trusted));
+        setup.add_folder("prometheus", services::prometheus(nodes, *is_sharded, proxies, &new_password()?, trusted));
+        // A cluster client must reach each shard by itself.
+        if !is_sharded {
+            setup.add_folder("haproxy", services::haproxy(nodes, self.answers.load_balancer.as_ref(), trusted));
+        }
+
+        // The directory may be in a repository.
+        setup.add_public(".gitignore", "*\n");
+        Ok(setup)
     }
 
-    let mut of_authority = Folder::default();
-    of_authority.add_public("authority.pem", authority.certificate());
-    of_authority.add_secret("authority.key", authority.key());
-    of_authority.add_public(COMMON_HOSTS, common_hosts.join("\n") + "\n");
-    setup.add_folder(AUTHORITY, of_authority);
+    /// Adds the files of one machine's nodes to those that all machines have.
+    fn folder_of(&self, neighbors: &[&Placed], mut folder: Folder) -> Result<Folder, InitError> {
+        let common = node::common_settings(&self.answers);
+        folder.add_folder("", self.signer.files_of(&neighbors[0].machine)?);
+        if self.uses_unit {
+            folder.add_public(node::INSTALLER, node::installer(neighbors, &common));
+        }
 
-    setup.add_public(CLIENTS_TRUST, authority.certificate());
-    setup.add_secret("clients/password", format!("{password}\n"));
-    setup.add_folder("proxy", services::proxy(machines, &new_password()?, authority.certificate()));
-    setup.add_folder("haproxy", services::haproxy(machines, load_balancer, authority.certificate()));
-    setup.add_folder("prometheus", services::prometheus(machines, proxies, &new_password()?, authority.certificate()));
-
-    // The directory may be in a repository.
-    setup.add_public(".gitignore", "*\n");
-    Ok(setup)
+        for placed in neighbors {
+            let mut settings = common.clone();
+            if self.is_sharded {
+                settings.extend(node::shard_settings(placed.shard, &self.nodes));
+            }
+            folder.add_public(&placed.config, node::config(placed, &self.nodes, settings));
+        }
+        Ok(folder)
+    }
 }
 
 /// Where the cluster is less safe than it could be, or needs more than the printed steps.
-fn warnings(template: &Template, answers: &Answers, data_dir: &str) -> Vec<String> {
+fn warnings(Cluster { nodes, uses_unit, answers, .. }: &Cluster, data_dir: &str) -> Vec<String> {
     let mut warnings = Vec::new();
-    match template.machines.len() {
+    match placement::of_shard(nodes, 1).len() {
         1 | 2 => warnings.push("with fewer than three nodes, the cluster is unavailable while any is down".to_owned()),
         count @ (4 | 6) => warnings.push(format!("{count} nodes tolerate no more failures than {}", count - 1)),
         _ => {}
@@ -149,7 +193,7 @@ fn warnings(template: &Template, answers: &Answers, data_dir: &str) -> Vec<Strin
         Archive::Directory(path) => directories.push(path),
     }
 
-    if !template.files.has(node::INSTALLER) {
+    if !uses_unit {
         warnings.push("several nodes share a machine, and fail together with it".to_owned());
         return warnings;
     }

@@ -10,6 +10,7 @@ use super::InitError;
 use super::create::{AUTHORITY, CLIENTS_TRUST, COMMON_HOSTS};
 use super::machine::{FOLDER_PREFIX, Host, Machine};
 use super::node::{self, Signer};
+use super::placement::{Placed, is_config};
 use crate::cli::cert::authority::Authority;
 use crate::cli::serve::listen::ListenAddress;
 use crate::cli::serve::own_id::OwnId;
@@ -20,9 +21,43 @@ use crate::cli::settings::{Values, read_as_written, serve};
 pub(super) struct Existing {
     pub(super) dir: PathBuf,
     pub(super) settings: Values,
-    pub(super) machine: Machine,
+    pub(super) node: Placed,
     /// The highest id in its `peers`, which may be that of a node whose folder is gone.
-    pub(super) id_max: u64,
+    id_max: u64,
+}
+
+impl Existing {
+    fn read(dir: &Path, config: String) -> Result<Existing, InitError> {
+        let path = dir.join(&config);
+        let settings = read_as_written(&path, &serve())?;
+        let Some((machine, id_max)) = machine_of(&settings) else {
+            let path = path.display();
+            return Err(InitError::Invalid(format!("{path} must have id, listen, http, and this node in peers")));
+        };
+
+        let node = Placed {
+            machine,
+            shard: settings.get("shard").and_then(|text| text.parse().ok()).unwrap_or(1),
+            folder: dir.file_name().unwrap_or_default().to_string_lossy().into_owned(),
+            config,
+            data_dir: settings.get("dir").map_or(node::DATA_DIR, String::as_str).to_owned(),
+            is_preferred: settings.get("leader-priority").is_some_and(|priority| priority != "0"),
+        };
+        Ok(Existing { dir: dir.to_owned(), settings, node, id_max })
+    }
+
+    pub(super) fn has_shard_option(&self) -> bool {
+        self.settings.contains_key("shard")
+    }
+}
+
+pub(super) fn placed(nodes: &[Existing]) -> Vec<Placed> {
+    nodes.iter().map(|old| old.node.clone()).collect()
+}
+
+/// An id that no node has had, in any shard.
+pub(super) fn next_id(nodes: &[Existing]) -> u64 {
+    nodes.iter().map(|old| old.id_max).max().unwrap_or(0).saturating_add(1)
 }
 
 /// The CA of the cluster. It is an error if that is missing, or if the clients do not trust it.
@@ -60,13 +95,9 @@ pub(super) fn nodes(dir: &Path) -> Result<Vec<Existing>, InitError> {
             continue;
         }
 
-        let path = entry.path().join(node::CONFIG);
-        let settings = read_as_written(&path, &serve())?;
-        let Some((machine, id_max)) = machine_of(&settings) else {
-            let path = path.display();
-            return Err(InitError::Invalid(format!("{path} must have id, listen, http, and this node in peers")));
-        };
-        nodes.push(Existing { dir: entry.path(), settings, machine, id_max });
+        for config in configs_in(&entry.path())? {
+            nodes.push(Existing::read(&entry.path(), config)?);
+        }
     }
 
     if nodes.is_empty() {
@@ -74,12 +105,22 @@ pub(super) fn nodes(dir: &Path) -> Result<Vec<Existing>, InitError> {
         return Err(InitError::Invalid(format!("{dir} has no folder of a node: set --dir to what kv-node init wrote")));
     }
 
-    nodes.sort_by_key(|node| node.machine.id);
-    if let Some([first, second]) = nodes.windows(2).find(|pair| pair[0].machine.id == pair[1].machine.id) {
+    nodes.sort_by_key(|old| old.node.machine.id);
+    if let Some([first, second]) = nodes.windows(2).find(|pair| pair[0].node.machine.id == pair[1].node.machine.id) {
         let [first, second] = [first, second].map(|node| node.dir.display());
         return Err(InitError::Invalid(format!("{first} and {second} have the same id: move one of them away")));
     }
     Ok(nodes)
+}
+
+/// The names of the configurations in a machine's folder. If it has none, that of the missing one.
+fn configs_in(folder: &Path) -> Result<Vec<String>, InitError> {
+    let mut names = Vec::new();
+    for entry in fs::read_dir(folder).map_err(InitError::of_file(folder))? {
+        names.extend(entry.map_err(InitError::of_file(folder))?.file_name().into_string());
+    }
+    names.retain(|name| is_config(name));
+    Ok(if names.is_empty() { vec![node::CONFIG.to_owned()] } else { names })
 }
 
 /// The machine of the node with these settings, and the highest id among its peers.

@@ -17,21 +17,17 @@ const PUBLIC_MODE: u32 = 0o644;
 pub(super) struct Folder(BTreeMap<PathBuf, (Vec<u8>, u32)>);
 
 impl Folder {
-    /// Reads the files in a directory, without those of its subdirectories.
-    pub(super) fn read(dir: &Path) -> Result<Folder, InitError> {
+    /// Reads the files in a directory whose names are wanted, without those of its subdirectories.
+    pub(super) fn read(dir: &Path, is_wanted: impl Fn(&str) -> bool) -> Result<Folder, InitError> {
         let mut folder = Folder::default();
         for entry in fs::read_dir(dir).map_err(InitError::of_file(dir))? {
             let entry = entry.map_err(InitError::of_file(dir))?;
             let path = entry.path();
-            if path.is_file() {
+            if path.is_file() && is_wanted(&entry.file_name().to_string_lossy()) {
                 folder.add_secret(entry.file_name(), fs::read(&path).map_err(InitError::of_file(&path))?);
             }
         }
         Ok(folder)
-    }
-
-    pub(super) fn has(&self, name: &str) -> bool {
-        self.0.contains_key(Path::new(name))
     }
 
     pub(super) fn add_public(&mut self, name: impl Into<PathBuf>, contents: impl Into<Vec<u8>>) {

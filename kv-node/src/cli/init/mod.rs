@@ -2,7 +2,7 @@
 //!
 //! | in the directory | contents |
 //! |---|---|
-//! | `kv-node-HOST` | configuration, secrets and certificate of a node, and a script that installs them |
+//! | `kv-node-HOST` | configuration, secrets and certificate of a machine's nodes, and a script that installs them |
 //! | `clients` | the password and the CA certificate, for applications |
 //! | `proxy`, `haproxy`, `prometheus` | their configurations, with the files that these name |
 //! | `authority` | the CA and its private key, which no node gets |
@@ -10,14 +10,17 @@
 //! The command connects to nothing, and prints no secret.
 
 mod add;
+mod add_shard;
 mod create;
 mod existing;
 mod folder;
 mod machine;
 mod node;
+mod placement;
 mod questions;
 mod renew;
 mod services;
+mod shard_steps;
 mod steps;
 
 use std::io;
@@ -42,8 +45,12 @@ pub(super) struct InitArgs {
     /// Write to this new directory.
     #[arg(long, default_value = "./kv-setup")]
     dir: PathBuf,
-    /// Limit the size of the data, as in 4gb. Each machine needs twice as much memory. A size of 0
-    /// sets no limit.
+    /// Divide the keys among this many shards. Each has three nodes, which are dealt out to the
+    /// machines in turn. A machine's further nodes get the next ports.
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..=100), conflicts_with = "load_balancer")]
+    shards: Option<u64>,
+    /// Limit the size of the data, as in 4gb. On shards, this is the limit of each. Each node needs
+    /// twice as much memory. A size of 0 sets no limit.
     #[arg(long, value_name = "SIZE", value_parser = questions::memory_limit)]
     max_memory: Option<String>,
     /// Archive all writes in this place. It is s3://BUCKET/PREFIX, a directory that all machines
@@ -63,7 +70,8 @@ pub(super) struct InitArgs {
     #[arg(long, value_name = "HOST,...", value_delimiter = ',', value_parser = authority::host)]
     proxy: Vec<String>,
     /// Keep each node's data in this directory. The default is /var/lib/kv. Nodes that share a
-    /// machine keep their data in their folders instead.
+    /// machine keep their data in their folders instead. The node of each shard gets a
+    /// subdirectory, by default of /var/lib/kv-shards.
     #[arg(long, value_name = "DIR", value_parser = node::directory)]
     data_dir: Option<String>,
     /// Add a node to the cluster in --dir. It gets the settings and the secrets of the newest node
@@ -72,17 +80,25 @@ pub(super) struct InitArgs {
         long,
         value_name = "HOST",
         value_parser = Host::parse,
-        conflicts_with_all = ["hosts", "max_memory", "archive", "archive_env_file", "load_balancer", "proxy", "data_dir"]
+        conflicts_with_all = ["hosts", "max_memory", "archive", "archive_env_file", "load_balancer", "proxy", "data_dir", "shards"]
     )]
     add: Option<Host>,
     /// With --add, add the node to this shard. It is needed if --dir has the nodes of several.
     #[arg(long, value_name = "NUMBER", requires = "add")]
     shard: Option<u64>,
+    /// Add a shard to the cluster in --dir. It gets a node on each of the given machines, which may
+    /// have other nodes already. The cluster may have been unsharded so far.
+    #[arg(
+        long,
+        requires = "hosts",
+        conflicts_with_all = ["max_memory", "archive", "archive_env_file", "load_balancer", "shards", "add", "renew"]
+    )]
+    add_shard: bool,
     /// Renew the certificates of all nodes in --dir. This needs the folder `authority`, and never
     /// makes a new CA.
     #[arg(
         long,
-        conflicts_with_all = ["hosts", "max_memory", "archive", "archive_env_file", "load_balancer", "proxy", "data_dir", "add"]
+        conflicts_with_all = ["hosts", "max_memory", "archive", "archive_env_file", "load_balancer", "proxy", "data_dir", "shards", "add"]
     )]
     renew: bool,
 }
@@ -97,6 +113,10 @@ enum InitError {
     File { path: PathBuf, source: io::Error },
     #[error("cannot renew the certificate in {}: {source}. It is safe to run the command again", path.display())]
     Interrupted { path: PathBuf, source: io::Error },
+    #[error(
+        "{source}. Remove the files shard-{shard}.toml, and the folders without another node. Then run the command again"
+    )]
+    UnfinishedShard { shard: u64, source: Box<InitError> },
     #[error("{0}")]
     Settings(#[from] FileError),
     #[error("{0}")]
@@ -115,6 +135,7 @@ pub(super) fn run(args: &InitArgs) -> ExitCode {
     let written = match &args.add {
         Some(host) => add::add(&args.dir, host, args.shard),
         None if args.renew => renew::renew(&args.dir),
+        None if args.add_shard => add_shard::add_shard(args),
         None => create::create(args),
     };
     match written {
@@ -122,7 +143,7 @@ pub(super) fn run(args: &InitArgs) -> ExitCode {
             print_line(next_steps);
             ExitCode::SUCCESS
         }
-        Err(error @ InitError::Interrupted { .. }) => {
+        Err(error @ (InitError::Interrupted { .. } | InitError::UnfinishedShard { .. })) => {
             print_error(error);
             ExitCode::FAILURE
         }

@@ -1,4 +1,4 @@
-//! The folder of one node.
+//! The files in the folder of a machine.
 
 use std::ffi::OsStr;
 use std::path::{Component, Path};
@@ -6,6 +6,7 @@ use std::path::{Component, Path};
 use super::InitError;
 use super::folder::Folder;
 use super::machine::Machine;
+use super::placement::{self, Placed};
 use super::questions::{Answers, Archive};
 use crate::cli::cert::authority::Authority;
 use crate::cli::settings::{CLIENTS_AUTHORITY, CONFIG_DIR, Values, as_toml};
@@ -22,12 +23,14 @@ const CERTIFICATE_KEY: &str = "server.key";
 pub(super) const TLS_FILES: [&str; 3] = [CLIENTS_AUTHORITY, CERTIFICATE_KEY, CERTIFICATE];
 /// The state directory of the systemd unit.
 pub(super) const DATA_DIR: &str = "/var/lib/kv";
+/// The parent of the state directories of the unit for shards.
+pub(super) const SHARDS_DATA_DIR: &str = "/var/lib/kv-shards";
 const ARCHIVE_KEEP: &str = "30d";
 
 const HEADER: &str = "# One node of a kv cluster. {config-dir} stands for the directory of this file.\n\
                       # `kv-node serve --help` explains all settings.\n";
 /// The paragraphs of the file, each with its comment and its settings.
-const PARAGRAPHS: [(&str, &[&str]); 11] = [
+const PARAGRAPHS: [(&str, &[&str]); 13] = [
     ("This node, and its data directory.", &["id", "dir"]),
     (
         "Addresses for clients, for the other nodes, and for metrics and the status page. A port alone means all\n\
@@ -35,6 +38,8 @@ const PARAGRAPHS: [(&str, &[&str]); 11] = [
         &["listen", "peer-listen", "http"],
     ),
     ("The first members. `kv-node member` changes the members later, without a change here.", &["peers", "join"]),
+    ("The number of this node's shard, and the peer addresses of all shards.", &["shard", "shard-peers"]),
+    ("This node leads its shard whenever it can, so that the machines have equal work.", &["leader-priority"]),
     ("Behave as programs written for Redis expect.", &["drop-in"]),
     ("This key authenticates and encrypts all traffic between the nodes.", &["cluster-key-file"]),
     ("The password of the user default, who may do everything.", &["password-file"]),
@@ -63,9 +68,8 @@ pub(super) fn in_folder(name: &str) -> String {
 }
 
 /// The settings that all nodes of a new cluster have.
-pub(super) fn common_settings(answers: &Answers, data_dir: &str) -> Values {
+pub(super) fn common_settings(answers: &Answers) -> Values {
     let mut settings = vec![
-        ("dir", data_dir.to_owned()),
         ("drop-in", "true".to_owned()),
         ("cluster-key-file", in_folder(CLUSTER_KEY)),
         ("password-file", in_folder(PASSWORD)),
@@ -81,26 +85,22 @@ pub(super) fn common_settings(answers: &Answers, data_dir: &str) -> Values {
     settings.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
 }
 
-/// The script that installs a folder for the systemd unit.
-pub(super) fn installer(data_dir: &str, archive: &Archive) -> String {
-    let archive_dir = match archive {
-        Archive::Directory(path) => path.as_str(),
-        Archive::None | Archive::Bucket(_) => "",
-    };
+/// The settings that make a node one of this shard, among all these nodes.
+pub(super) fn shard_settings(shard: u64, all: &[Placed]) -> [(String, String); 2] {
+    [("shard".to_owned(), shard.to_string()), ("shard-peers".to_owned(), placement::shard_peers(all))]
+}
+
+/// The script that installs a folder with these nodes for systemd. `settings` are those of any node.
+pub(super) fn installer(nodes: &[&Placed], settings: &Values) -> String {
+    let archive_dir = settings.get("archive").filter(|archive| archive.starts_with('/')).map_or("", String::as_str);
+    let of_node = |node: &&Placed| format!("  \"$1\" {} {}\n", node.unit(), quote(OsStr::new(&node.data_dir)));
     let fill_in = |line: &str| match line {
-        "data=@DATA@" => format!("data={}\n", quote(OsStr::new(data_dir))),
+        r#"  "$1" @UNIT@ @DATA@"# => nodes.iter().map(of_node).collect(),
         "archive=@ARCHIVE@" => format!("archive={}\n", quote(OsStr::new(archive_dir))),
+        "units=@UNITS@" => format!("units='{}'\n", nodes.iter().map(|node| node.unit()).collect::<Vec<_>>().join(" ")),
         _ => [line, "\n"].concat(),
     };
     include_str!("templates/install.sh").lines().map(fill_in).collect()
-}
-
-/// What the nodes of a cluster have in common.
-pub(super) struct Template {
-    pub(super) settings: Values,
-    pub(super) files: Folder,
-    pub(super) machines: Vec<Machine>,
-    pub(super) signer: Signer,
 }
 
 /// Issues the certificates of the nodes.
@@ -127,27 +127,25 @@ impl Signer {
     }
 }
 
-impl Template {
-    /// The folder of one of the machines, with a new certificate.
-    pub(super) fn folder_of(&self, machine: &Machine) -> Result<Folder, InitError> {
-        let peers: Vec<String> = self.machines.iter().map(Machine::as_peer).collect();
-        let own = [
-            ("id", machine.id.to_string()),
-            ("listen", machine.listen_address(machine.client_port)),
-            ("peer-listen", machine.listen_address(machine.peer_port)),
-            ("http", machine.listen_address(machine.http_port)),
-            ("peers", peers.join(",")),
-            ("client-cert", in_folder(CERTIFICATE)),
-            ("client-key", in_folder(CERTIFICATE_KEY)),
-        ];
-        let mut settings = self.settings.clone();
-        settings.extend(own.map(|(name, value)| (name.to_owned(), value)));
-
-        let mut folder = self.files.clone();
-        folder.add_public(CONFIG, to_toml(settings));
-        folder.add_folder("", self.signer.files_of(machine)?);
-        Ok(folder)
+/// The configuration of one of all these nodes, with the `settings` that it shares with others.
+pub(super) fn config(node: &Placed, all: &[Placed], mut settings: Values) -> String {
+    let machine = &node.machine;
+    let peers: Vec<String> = placement::of_shard(all, node.shard).iter().map(|peer| peer.machine.as_peer()).collect();
+    let own = [
+        ("id", machine.id.to_string()),
+        ("dir", node.data_dir.clone()),
+        ("listen", machine.listen_address(machine.client_port)),
+        ("peer-listen", machine.listen_address(machine.peer_port)),
+        ("http", machine.listen_address(machine.http_port)),
+        ("peers", peers.join(",")),
+        ("client-cert", in_folder(CERTIFICATE)),
+        ("client-key", in_folder(CERTIFICATE_KEY)),
+    ];
+    settings.extend(own.map(|(name, value)| (name.to_owned(), value)));
+    if node.is_preferred {
+        settings.insert("leader-priority".to_owned(), "1".to_owned());
     }
+    to_toml(settings)
 }
 
 fn to_toml(mut settings: Values) -> String {
@@ -166,9 +164,10 @@ fn to_toml(mut settings: Values) -> String {
     text
 }
 
-fn line(name: &str, value: &str) -> String {
+/// A setting, as a line of a configuration.
+pub(super) fn line(name: &str, value: &str) -> String {
     let value = match (name, value) {
-        ("peers", _) => format!("[{}]", value.split(',').map(as_toml).collect::<Vec<_>>().join(", ")),
+        ("peers" | "shard-peers", _) => format!("[{}]", value.split(',').map(as_toml).collect::<Vec<_>>().join(", ")),
         (_, "true" | "false") => value.to_owned(),
         _ => as_toml(value),
     };

@@ -69,6 +69,10 @@ pub(super) fn complete(args: &InitArgs) -> Result<Answers, InitError> {
 
     let memory_limit = match &args.max_memory {
         Some(limit) => limit.clone(),
+        None if args.shards.is_some() => ask(
+            "Memory limit for the data of each shard. A machine needs twice as much for each of its nodes (such as 4gb)",
+            memory_limit,
+        )?,
         None => ask("Memory limit for the data, at most half of a machine's memory (such as 4gb)", memory_limit)?,
     };
     let archive = match &args.archive {
@@ -84,7 +88,7 @@ pub(super) fn complete(args: &InitArgs) -> Result<Answers, InitError> {
     };
 
     let mut load_balancer = args.load_balancer.clone();
-    if asks && load_balancer.is_none() {
+    if asks && load_balancer.is_none() && args.shards.is_none() {
         let parse = |text: &str| if text.is_empty() { Ok(None) } else { Host::parse(text).map(Some) };
         load_balancer = ask("Host of the load balancer (empty if there is none, or one beside each client)", parse)?;
     }

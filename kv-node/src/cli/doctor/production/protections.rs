@@ -1,6 +1,9 @@
 //! The protections that get undone in a year of operations.
 
+use std::collections::BTreeSet;
+
 use kv_node_util::units::show_bytes;
+use kv_server::options::split_address;
 use kv_server::status::setup::Protections;
 
 use super::checks::Check;
@@ -29,12 +32,23 @@ fn open_users(Protections { open_users, .. }: &Protections) -> Option<Finding> {
     (!open_users.is_empty()).then(|| Finding::risk("access", found, advice))
 }
 
-fn memory_fit(node: &Node, _: &[Node]) -> Option<Finding> {
-    let limit_bytes = node.report.memory.as_ref().filter(|_| node.has_current_state())?.limit_bytes?;
+fn memory_fit(node: &Node, all: &[Node]) -> Option<Finding> {
+    let own_bytes = node.report.memory.as_ref().filter(|_| node.has_current_state())?.limit_bytes?;
     let memory_bytes = node.protections()?.memory_bytes?;
-    let found = format!("the limit of {} does not fit {} of memory", show_bytes(limit_bytes), show_bytes(memory_bytes));
-    let advice = "add memory, or run CONFIG SET maxmemory with half of it";
+    // All shards have the same limit.
+    let neighbors = all.iter().filter(|other| other.host() == node.host());
+    let shards_count = neighbors.map(|other| other.report.shard).collect::<BTreeSet<_>>().len() as u64;
+    let limit_bytes = own_bytes.saturating_mul(shards_count);
 
+    let (times, advice) = match shards_count {
+        1 => (String::new(), "add memory, or run CONFIG SET maxmemory with half of it"),
+        count => (
+            format!(", for each of {count} shards on the machine,"),
+            "add memory, or run CONFIG SET maxmemory with half of it, divided by the number of these shards",
+        ),
+    };
+    let found =
+        format!("the limit of {}{times} does not fit {} of memory", show_bytes(own_bytes), show_bytes(memory_bytes));
     if limit_bytes as f64 * PEAK_FACTOR > memory_bytes as f64 {
         return Some(Finding::risk("maxmemory", format!("{found}, so the system may kill the node"), advice));
     }
@@ -54,6 +68,10 @@ pub(super) fn recovery_flags(Protections { recovery_flags, .. }: &Protections) -
 }
 
 impl Node {
+    fn host(&self) -> Option<&str> {
+        self.report.addr.as_deref().map(|address| split_address(address).0)
+    }
+
     fn protections(&self) -> Option<&Protections> {
         self.setup.as_ref()?.protections.as_ref()
     }

@@ -101,6 +101,20 @@ fn each_flaw_is_one_risk() {
 }
 
 #[test]
+fn the_shards_on_one_machine_share_its_memory() {
+    for (second_host, risks_count) in [("a", 1), ("b", 0)] {
+        let mut nodes = [1, 2].map(good_node);
+        for (node, (shard, host)) in nodes.iter_mut().zip([(1, "a"), (2, second_host)]) {
+            node.report.shard = Some(shard);
+            node.report.addr = Some(format!("{host}:700{shard}"));
+        }
+        let risks = found(nodes, Level::Risk);
+        assert_eq!(risks.len(), risks_count, "{risks:?}");
+        assert!(risks.iter().all(|risk| risk.contains("for each of 2 shards on the machine")), "{risks:?}");
+    }
+}
+
+#[test]
 fn states_are_compared_only_at_the_same_index() {
     for (hash_index, risks_count) in [(9, 2), (10, 0)] {
         let mut nodes = [1, 2, 3].map(good_node);

@@ -1,10 +1,14 @@
 #!/bin/sh
-# Installs the files of this folder in /etc/kv, for the systemd unit kv-node.service. Run it as root on the node's
-# machine. It overwrites nothing, and is safe to repeat.
+# Installs the files of this folder in /etc/kv, for the systemd units of its nodes. Run it as root on their machine.
+# It overwrites nothing but the list of shards, and is safe to repeat.
 set -eu
-data=@DATA@
 archive=@ARCHIVE@
-override=/etc/systemd/system/kv-node.service.d/directories.conf
+units=@UNITS@
+
+# Calls a function with the unit and the data directory of each node.
+for_each_node() {
+  "$1" @UNIT@ @DATA@
+}
 
 fail() {
   printf 'nothing was installed: %s\n' "$1" >&2
@@ -13,6 +17,39 @@ fail() {
 
 kv_can_write() {
   setpriv --reuid kv --regid kv --init-groups test -w "$1" -a -x "$1"
+}
+
+without_shards() {
+  grep -v -E '^(shard(-peers)? *=.*)?$' "$1"
+}
+
+# Whether an installed file is this one, or only lists other shards. `kv-node init --add-shard` changes those.
+may_replace() {
+  cmp -s "$1" "/etc/kv/$1" ||
+    { grep -q '^shard-peers' "$1" && [ "$(without_shards "$1")" = "$(without_shards "/etc/kv/$1")" ]; }
+}
+
+# A new disk belongs to root. A directory with files may be another program's, so it keeps its owner.
+prepare_directory() {
+  if [ ! -d "$2" ] || [ -z "$(find "$2/" -mindepth 1 -maxdepth 1 ! -name lost+found)" ]; then
+    install -d -m 700 -o kv -g kv "$2" || fail "cannot give $2 to the user kv"
+  fi
+  kv_can_write "$2" || fail "the user kv cannot write to $2: change its owner, or that of a directory above it"
+}
+
+# A unit lets its node write only to its default directory.
+allow_directories() {
+  override=/etc/systemd/system/$1.service.d/directories.conf
+  if { [ "$2" != /var/lib/kv ] || [ -n "$archive" ]; } && [ ! -e "$override" ]; then
+    install -D -m 644 /dev/stdin "$override" <<END
+[Unit]
+RequiresMountsFor="$2"
+After=remote-fs.target
+
+[Service]
+ReadWritePaths="$2"${archive:+ $(printf '"-%s"' "$archive")}
+END
+  fi
 }
 
 cd "$(dirname "$0")"
@@ -24,34 +61,19 @@ command -v setpriv >/dev/null || fail "setpriv is missing: install util-linux"
 [ -z "$archive" ] || kv_can_write "$archive" ||
   fail "the user kv cannot write to $archive: give it that permission, and the same user id on all machines"
 for file in *; do
-  [ ! -e "/etc/kv/$file" ] || cmp -s "$file" "/etc/kv/$file" ||
+  [ ! -e "/etc/kv/$file" ] || may_replace "$file" ||
     fail "/etc/kv/$file exists with other contents: move it away, unless a node still needs it"
 done
-
-# A new disk belongs to root. A directory with files may be another program's, so it keeps its owner.
-if [ ! -d "$data" ] || [ -z "$(find "$data/" -mindepth 1 -maxdepth 1 ! -name lost+found)" ]; then
-  install -d -m 700 -o kv -g kv "$data" || fail "cannot give $data to the user kv"
-fi
-kv_can_write "$data" || fail "the user kv cannot write to $data: change its owner, or that of a directory above it"
+for_each_node prepare_directory
 
 install -d -m 755 /etc/kv
 for file in *; do
   [ "$file" != install.sh ] || continue
-  [ -e "/etc/kv/$file" ] || install -m 600 "$file" /etc/kv/
+  cmp -s "$file" "/etc/kv/$file" || install -m 600 "$file" /etc/kv/
   chown root:kv "/etc/kv/$file"
   chmod 640 "/etc/kv/$file"
 done
 
-# The unit lets the node write only to /var/lib/kv.
-if { [ "$data" != /var/lib/kv ] || [ -n "$archive" ]; } && [ ! -e "$override" ]; then
-  install -D -m 644 /dev/stdin "$override" <<END
-[Unit]
-RequiresMountsFor="$data"
-After=remote-fs.target
-
-[Service]
-ReadWritePaths="$data"${archive:+ $(printf '"-%s"' "$archive")}
-END
-fi
+for_each_node allow_directories
 [ ! -d /run/systemd/system ] || systemctl daemon-reload
-echo "installed. Start the node with: sudo systemctl enable --now kv-node"
+echo "installed. Start with: sudo systemctl enable --now $units"

@@ -10,13 +10,4 @@ scrape_configs:
     static_configs:
       - targets: [@PROXIES@]
 
-  # The alerts look for this name.
-  - job_name: kv
-    scrape_interval: 15s
-    scheme: https
-    tls_config: {ca_file: kv-authority.pem}
-    # This user may only read the metrics. The command in create-user.redis creates it.
-    basic_auth: {username: prometheus, password_file: kv-password}
-    static_configs:
-      - targets:
-@TARGETS@
+@JOBS@
