@@ -60,7 +60,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::bookmark::SharedValues;
 use self::budget::Budget;
-use self::discovery::{Leaders, Leadership, Route};
+use self::discovery::{Leaders, Leadership};
 use self::metrics::Metrics;
 use self::readiness::Readiness;
 use self::relay::{Openings, Relay};
@@ -226,8 +226,8 @@ impl Proxy {
     /// The cluster refuses proxies, for example because its upgrade is not complete.
     pub async fn await_cluster(&self) -> Result<(), String> {
         let mut leaders = self.leaders.subscribe();
-        let known = leaders.wait_for(|now| !matches!(now.on(&Route::Any), Leadership::Unknown(_))).await;
-        match known.expect("the proxy has the sender").on(&Route::Any) {
+        let known = leaders.wait_for(|now| !matches!(now.any, Leadership::Unknown(_))).await;
+        match &known.expect("the proxy has the sender").any {
             Leadership::Refused(reason) => Err(reason.clone()),
             _ => Ok(()),
         }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
-use crate::discovery::{Leader, Leadership, Route};
+use crate::discovery::{Leader, Leadership};
 use crate::{Proxy, relay};
 
 /// As long as discovery waits for a silent node.
@@ -35,7 +35,7 @@ impl Readiness {
         }
 
         // One shard that is down must not take the clients of all others out of service.
-        let leader = match proxy.leaders.borrow().on(&Route::Any) {
+        let leader = match &proxy.leaders.borrow().any {
             _ if proxy.stopping.is_cancelled() => return Some("the proxy is stopping".to_owned()),
             _ if proxy.clients.available_permits() == 0 => return Some("the proxy is at --max-clients".to_owned()),
             Leadership::Unknown(reason) | Leadership::Refused(reason) => return Some(reason.clone()),

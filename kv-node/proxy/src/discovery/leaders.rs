@@ -32,13 +32,11 @@ pub(crate) enum Leadership {
 
 /// Which leader a client needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Route {
-    /// A new client at the proxy's own address takes any shard.
-    Any,
-    /// A new client at the port of a shard.
-    Shard(u64),
-    /// A client with a token belongs to the Raft cluster that has made it.
-    Cluster(String),
+pub(crate) struct Route {
+    /// The shard at whose port it has connected. At the proxy's own port, any shard will do.
+    pub(crate) shard: Option<u64>,
+    /// The Raft cluster that has made its token. Only that knows what has become of its requests.
+    pub(crate) cluster: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,7 +47,7 @@ pub(crate) struct Leaders {
     /// cluster is shard 1.
     pub(super) shards: BTreeMap<u64, String>,
     /// For clients that take any shard.
-    pub(super) any: Leadership,
+    pub(crate) any: Leadership,
 }
 
 impl Leaders {
@@ -59,13 +57,18 @@ impl Leaders {
     }
 
     pub(crate) fn on(&self, route: &Route) -> &Leadership {
-        match route {
-            Route::Any => &self.any,
+        self.at(route.shard, route.cluster.as_deref())
+    }
+
+    fn at(&self, shard: Option<u64>, cluster: Option<&str>) -> &Leadership {
+        let holder = shard.and_then(|shard| self.shards.get(&shard)).filter(|holder| !holder.is_empty());
+        match (holder, cluster) {
+            // Its requests would be redirected to this very port, for ever.
+            (Some(holder), Some(cluster)) if holder != cluster => &GONE,
+            (_, Some(cluster)) => self.of(cluster),
+            (Some(holder), None) => self.of(holder),
             // At the port of a removed shard, another one tells the client where its slots are now.
-            Route::Shard(shard) => {
-                self.shards.get(shard).and_then(|cluster| self.by_cluster.get(cluster)).unwrap_or(&self.any)
-            }
-            Route::Cluster(cluster) => self.of(cluster),
+            (None, None) => &self.any,
         }
     }
 
@@ -73,9 +76,9 @@ impl Leaders {
         self.by_cluster.get(cluster).unwrap_or(&GONE)
     }
 
-    /// Whether the links to this leader have to move.
-    pub(crate) fn replace(&self, earlier: &Leader) -> bool {
-        match self.of(&earlier.cluster) {
+    /// Whether a link to this leader has to move, if its client is at the port of this shard.
+    pub(crate) fn replace(&self, earlier: &Leader, shard: Option<u64>) -> bool {
+        match self.at(shard, Some(&earlier.cluster)) {
             Leadership::Known(now) => now.term > earlier.term,
             Leadership::Unknown(_) => false,
             Leadership::Refused(_) => true,

@@ -107,7 +107,8 @@ impl Reports {
 
         let is_followed = voters.iter().any(|voter| self.followed.contains_key(*voter));
         // The addresses may be those of one shard, which was wiped or restored beside the others.
-        let has_other_shards = self.followed.len() > 1 && self.rosters().next().is_some();
+        let has_leader = self.followed.keys().any(|cluster| self.leader(cluster).is_some());
+        let has_other_shards = self.rosters().next().is_some() && (self.followed.len() > 1 || has_leader);
         if !is_followed && !has_other_shards {
             self.followed = voters.into_iter().map(|voter| (voter.to_owned(), BTreeSet::new())).collect();
             self.roster = Roster::default();

@@ -141,7 +141,7 @@ impl<'a> Relay<'a> {
         Relay {
             proxy,
             leaders: proxy.leaders.subscribe(),
-            route: arrival.shard.map_or(Route::Any, Route::Shard),
+            route: Route { shard: arrival.shard, cluster: None },
             ports_host: arrival.ports_host,
             client: Downstream::new(&proxy.budget, client),
             hello: new_hello(proxy, arrival.is_remote),
@@ -186,9 +186,8 @@ impl<'a> Relay<'a> {
                     let began = Instant::now();
                     let detach = self.pump(attached).await;
                     self.count_fruitless(leader.term, began.elapsed());
-                    // Only that shard knows what has become of its requests.
                     if self.bookmark.has_token() {
-                        self.route = Route::Cluster(leader.cluster);
+                        self.route.cluster = Some(leader.cluster);
                     }
                     detach
                 }

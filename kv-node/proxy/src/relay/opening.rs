@@ -75,7 +75,7 @@ pub(super) async fn open_link(
     // A leader that is frozen accepts connections, and answers nothing.
     let (link, term) = tokio::select! {
         attached = attaching => attached?,
-        reason = await_loss(&queue, leaders, &leader, deadline) => return Err(io::Error::other(reason).into()),
+        reason = await_loss(&queue, leaders, &leader, route.shard, deadline) => return Err(io::Error::other(reason).into()),
     };
     queue.attaches_count.fetch_add(1, Relaxed);
     Ok((link, Leader { term, ..leader }))
@@ -86,14 +86,16 @@ async fn await_loss(
     queue: &Queue,
     leaders: &mut watch::Receiver<Leaders>,
     leader: &Leader,
+    shard: Option<u64>,
     deadline: Instant,
 ) -> &'static str {
-    let _ = timeout_at(deadline, leaders.wait_for(|now| now.replace(leader))).await;
+    let _ = timeout_at(deadline, leaders.wait_for(|now| now.replace(leader, shard))).await;
 
     // After its deadline, a client waits only while the queue moves.
     loop {
         let attaches_count = queue.attaches_count.load(Relaxed);
-        let is_lost = |now: &Leaders| now.replace(leader) || matches!(now.of(&leader.cluster), Leadership::Unknown(_));
+        let is_lost =
+            |now: &Leaders| now.replace(leader, shard) || matches!(now.of(&leader.cluster), Leadership::Unknown(_));
         if timeout(ATTACH_TIME_MAX, leaders.wait_for(is_lost)).await.is_ok() {
             return "the leader has changed or is lost";
         }

@@ -81,7 +81,8 @@ impl Relay<'_> {
     pub(super) async fn pump(&mut self, mut attached: Attached) -> Detach {
         let mut leaders = self.leaders.clone();
         let leader = attached.leader.clone();
-        let mut deposed = pin!(leaders.wait_for(|now| now.replace(&leader)));
+        let shard = self.route.shard;
+        let mut deposed = pin!(leaders.wait_for(|now| now.replace(&leader, shard)));
         let mut stopping = pin!(self.proxy.stopping.cancelled());
         let mut looks = interval_at(Instant::now() + LOOK_INTERVAL, LOOK_INTERVAL);
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);

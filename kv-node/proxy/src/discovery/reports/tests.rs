@@ -99,6 +99,10 @@ fn of_shard(cluster: &str, seats: &[(u64, u64, bool, &str)]) -> Report {
     naming(status(cluster, 1, true), cluster, &[]).map(|(status, endpoint)| (Status { roster, ..status }, endpoint))
 }
 
+fn route(shard: Option<u64>, cluster: Option<&str>) -> Route {
+    Route { shard, cluster: cluster.map(str::to_owned) }
+}
+
 /// Where each of these routes leads: to an address, to `-` for a wait, or to `!` for a refusal.
 fn destinations(reports: &Reports, routes: &[Route]) -> String {
     let leaders = reports.leaders();
@@ -113,7 +117,7 @@ fn destinations(reports: &Reports, routes: &[Route]) -> String {
 #[test]
 fn a_cluster_is_followed_into_shards_and_back() {
     let mut reports = Reports::new(&["a".to_owned()]);
-    let routes = [Route::Any, Route::Shard(1), Route::Shard(2), Route::Cluster("a".into())];
+    let routes = [route(None, None), route(Some(1), None), route(Some(2), None), route(None, Some("a"))];
     let both = [(1, 1, false, "a"), (2, 1, false, "b")];
     for (address, report, expected) in [
         ("a", status("a", 1, true), "aaaa"),
@@ -124,6 +128,8 @@ fn a_cluster_is_followed_into_shards_and_back() {
         ("a", of_shard("a", &both), "aaba"),
         // The clients of a removed shard stay until its nodes stop.
         ("b", of_shard("b", &[(1, 1, true, "a"), (2, 1, false, "b")]), "bbba"),
+        ("a", down(), "bbb!"),
+        ("a", status("wiped", 1, true), "bbb!"),
         ("a", down(), "bbb!"),
         // The last shard runs as an unsharded cluster.
         ("b", naming(status("b", 2, true), "b", &[]), "bbb!"),
@@ -137,7 +143,7 @@ fn a_cluster_is_followed_into_shards_and_back() {
 #[test]
 fn a_wiped_shard_is_ignored_and_a_restored_one_is_followed_once_it_has_its_seat() {
     let mut reports = Reports::new(&["a".to_owned()]);
-    let routes = [Route::Shard(1), Route::Shard(2), Route::Cluster("a".into())];
+    let routes = [route(Some(1), None), route(Some(2), None), route(None, Some("a"))];
     let both = [(1, 1, false, "a"), (2, 1, false, "b")];
     for (address, report, expected) in [
         ("a", of_shard("a", &both), "a-a"),
@@ -151,6 +157,16 @@ fn a_wiped_shard_is_ignored_and_a_restored_one_is_followed_once_it_has_its_seat(
         reports.add(address.to_owned(), report);
         assert_eq!(destinations(&reports, &routes), expected);
     }
+}
+
+#[test]
+fn a_client_that_another_shard_has_served_at_a_port_is_closed_once_that_has_its_shard() {
+    let mut reports = Reports::new(&["a".to_owned()]);
+    let routes = [route(Some(2), Some("a")), route(Some(1), Some("a"))];
+    reports.add("a".to_owned(), of_shard("a", &[(1, 1, false, "a")]));
+    assert_eq!(destinations(&reports, &routes), "aa");
+    reports.add("a".to_owned(), of_shard("a", &[(1, 1, false, "a"), (2, 1, false, "b")]));
+    assert_eq!(destinations(&reports, &routes), "!a");
 }
 
 #[test]
