@@ -27,7 +27,7 @@ use crate::clients::transaction::Transaction;
 use crate::clients::watched::{Tracked, Watches, unchanged};
 use crate::command::read::Cost;
 use crate::command::{Report, Scope, Write};
-use crate::jobs::{Item, Passenger, Work, script_of};
+use crate::jobs::{Item, Passenger, Work};
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::replication::errors::{self, reply_to_write};
@@ -391,9 +391,7 @@ fn is_too_new(node: &Node, parts: &[(Space, Part)], transaction: &Transaction) -
 /// What the executor gets.
 fn items(parts: Vec<(Space, Part)>, requests: &[Vec<Bytes>], effects: &Effects, protocol: Protocol) -> Vec<Item> {
     // A permission may be back when the job runs, so the executor makes such a refusal itself.
-    let is_checked_again = |request: &[Bytes]| {
-        effects.has_refusal && (Passenger::may_have(catalog().resolve(request)) || script_of(request).is_some())
-    };
+    let is_checked_again = |request: &[Bytes]| effects.has_refusal && Passenger::may_have(catalog().resolve(request));
 
     let mut items = Vec::with_capacity(parts.len());
     let mut selected = Space::ZERO;

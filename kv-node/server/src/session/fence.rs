@@ -7,8 +7,9 @@
 //! | none, because a wait was cut short | the same |
 //! | any of these, `MOVED`, or `MISCONF` of one node, to a client that can resume | the same: its proxy sends them again |
 //!
-//! If the proxy has a port for each shard, its client gets `MOVED` and the `TRYAGAIN` of a slot.
-//! Another leader would say the same, and the requests for other slots would wait meanwhile.
+//! If the proxy has a port for each shard, its client gets `MOVED`, and the `TRYAGAIN` of a slot or
+//! a search. Another leader would say the same, and the requests for other slots would wait
+//! meanwhile.
 //!
 //! Clients send a whole pipeline again after an error of the first row, so none of it may be
 //! written.
@@ -49,13 +50,14 @@ impl Fence {
         self.refusal.is_none() && self.closes_at.is_none()
     }
 
-    pub(super) fn refuses_writes(&self) -> bool {
-        self.refusal.is_some()
+    /// Whether the first so many replies say that the writes behind them are refused.
+    pub(super) fn refuses_writes_behind(&self, count: usize) -> bool {
+        self.refusal.as_ref().is_some_and(|(first, _)| *first <= count)
     }
 
     /// The reply to the writes in the rest of the pipeline, if they are refused.
-    pub(super) fn take_refusal(&mut self) -> Option<Frame> {
-        self.refusal.take().map(|(_, refusal)| refusal)
+    pub(super) fn refusal(&self) -> Option<Frame> {
+        self.refusal.as_ref().map(|(_, refusal)| refusal.clone())
     }
 
     /// The request at `position` has got this refusal.
@@ -63,6 +65,8 @@ impl Fence {
         let Some(command) = request.command else { return };
         let closes = match refusal.code {
             Code::Closing => true,
+            // Another shard has not answered a search.
+            Code::TryAgain if command.group == Group::Search && client.proxy_ports.is_some() => false,
             _ if self.is_resumable => moves_client(client, refusal),
             // A client that lost its connection would run the script a second time.
             Code::Unknown if refusal.effect == Effect::ReplyLost && command.group == Group::Scripting => false,

@@ -318,7 +318,7 @@ impl<S: ClientStream> Session<S> {
         }
         self.socket.sender.end_batch();
 
-        match (inherited, batch.fence.take_refusal()) {
+        match (inherited, batch.fence.refusal()) {
             (Some((refusal, count)), _) => self.refuse_batches(refusal, count - 1),
             (None, Some(refusal)) if next == Next::Requests => Box::pin(self.fence_pipeline(refusal)).await,
             (None, _) => {}
@@ -577,6 +577,10 @@ impl<S: ClientStream> Session<S> {
             if (inbox.bytes() > bytes_max || started.elapsed() > PIPELINE_TIME_MAX) && !inbox.has_ended() {
                 inbox.end();
             }
+        }
+        // The proxy may have more of the pipeline, which it must not send yet.
+        if socket.proxied.as_ref().is_some_and(|proxied| proxied.is_at_input_limit()) && !socket.inbox.has_ended() {
+            socket.inbox.end();
         }
         self.refuse_batches(refusal, 0);
     }

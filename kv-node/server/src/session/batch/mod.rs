@@ -324,6 +324,9 @@ impl<'a> Batch<'a> {
             Box::pin(self.finish_last(client)).await;
         }
         self.has_written |= may_write;
+        if let Some(replay) = &mut self.replay {
+            replay.note_replies();
+        }
         self.see_refusals(client, position..position + 1);
 
         if !self.records[position].is_wanted
@@ -450,9 +453,10 @@ impl<'a> Batch<'a> {
     }
 
     /// Whether a trip must end before this record, because the proxy has to acknowledge its reply.
-    /// No node keeps a refusal such as `MISCONF`, and the next leader may accept that request.
     fn ends_trip(&self, record: &Record) -> bool {
-        self.replay.is_some() && record.step.is_none() && record.reply.frame.refusal().is_some()
+        self.replay
+            .as_ref()
+            .is_some_and(|replay| record.step.is_none() && replay.is_lost_in_replay(&record.reply.frame))
     }
 
     /// Whether a trip may write while the proxy of the client lacks an earlier reply.
@@ -483,9 +487,9 @@ impl<'a> Batch<'a> {
             if let Some(refusal) = reply.frame.refusal() {
                 client.is_unsettled |= reply.frame.is_unknown();
                 self.fence.see(client, position, self.requests[position].get(), refusal);
-                if let Some(replay) = &mut self.replay {
-                    replay.note_replies();
-                }
+            }
+            if let Some(replay) = self.replay.as_mut().filter(|replay| replay.is_lost_in_replay(&reply.frame)) {
+                replay.note_replies();
             }
         }
     }

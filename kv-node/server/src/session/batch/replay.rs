@@ -12,7 +12,7 @@
 //! | any other | is taken | is sent |
 //!
 //! Only the last kind is checked against the slots. One before an executed request has passed that
-//! check, because a write waits until the proxy has each refusal before it.
+//! check, because a write waits until the proxy has each error before it.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -120,6 +120,13 @@ impl Replay {
         self.has_unacknowledged = true;
     }
 
+    /// Whether the proxy must have this reply before a later write runs. No node keeps a refusal
+    /// such as `MISCONF`, and the next leader may accept that request. On shards, that leader skips
+    /// the check of the slots, which has other errors too.
+    pub(super) fn is_lost_in_replay(&self, reply: &Frame) -> bool {
+        reply.refusal().is_some() || self.attachment.ports.is_some() && matches!(reply, Frame::Error(_))
+    }
+
     /// Whether a write has to wait until the replies so far are sent and acknowledged.
     pub(super) fn must_send_first(&self) -> bool {
         self.has_unacknowledged && !planted::is(Mistake::WriteBeforeAcknowledgment)
@@ -180,10 +187,17 @@ impl Replay {
     }
 
     /// Why the last of these records, which has no known reply, contradicts the results behind it.
-    fn contradiction(&self, client: &Client, records: &[Record], requests: &[OwnedRequest]) -> Option<&'static str> {
+    fn contradiction(
+        &self,
+        client: &Client,
+        records: &[Record],
+        requests: &[OwnedRequest],
+        has_action: bool,
+    ) -> Option<&'static str> {
         let (record, earlier) = records.split_last().filter(|_| self.has_replies())?;
         // The results of all steps before an executed request are kept, so this had none then.
-        if record.step.is_some() {
+        let may_write = requests[earlier.len()].get().command.is_some_and(|command| command.may_write());
+        if record.step.is_some() || has_action && may_write {
             return Some("a request that was refused before a write is accepted now");
         }
         match &record.reply.frame {
@@ -238,7 +252,7 @@ impl Batch<'_> {
         client.planning = Planning::Usual;
         let position = self.records.len() - 1;
         if matches!(known, Known::Nothing)
-            && let Some(reason) = replay.contradiction(client, self.records, self.requests)
+            && let Some(reason) = replay.contradiction(client, self.records, self.requests, action.is_some())
         {
             return self.close_unsure(position, reason);
         }

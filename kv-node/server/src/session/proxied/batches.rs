@@ -19,6 +19,11 @@ impl Proxied {
         self.frames.has_acknowledged(self.link.awaited_count())
     }
 
+    /// Whether the proxy has sent all the input that it may send.
+    pub(in crate::session) fn is_at_input_limit(&self) -> bool {
+        self.frames.received_until() >= self.link.sent_limit()
+    }
+
     /// Prepares a batch. Returns whether it has to wait until the proxy has the earlier replies.
     pub(in crate::session) fn begin_batch(
         &mut self,
@@ -41,7 +46,7 @@ impl Proxied {
             return Ok(());
         }
         // The next leader would not know that the rest of the pipeline is refused.
-        if batch.fence.refuses_writes() && batch.fence.closes_at.is_none() {
+        if batch.fence.refuses_writes_behind(batch.answered_count()) {
             self.link.forbid_resuming();
         }
         match batch.next_database() {

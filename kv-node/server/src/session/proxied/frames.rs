@@ -60,6 +60,10 @@ impl Frames {
         self.attachment.input_limit.store(self.received_until + WINDOW_BYTES, Relaxed);
     }
 
+    pub(super) fn received_until(&self) -> u64 {
+        self.received_until
+    }
+
     pub(in crate::session) fn has_ended(&self) -> bool {
         self.has_ended
     }

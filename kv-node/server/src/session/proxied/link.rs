@@ -139,6 +139,10 @@ impl Link {
         self.offset
     }
 
+    pub(super) fn sent_limit(&self) -> u64 {
+        self.sent_limit
+    }
+
     pub(in crate::session) fn is_resumable(&self) -> bool {
         self.is_resumable
     }

@@ -55,6 +55,20 @@ fn moves_to(world: &World, shards: &[u64]) -> Vec<Bytes> {
     ops
 }
 
+async fn freeze(world: &World) {
+    let mut own = ownership(world);
+    own.outgoing = Some(Outgoing {
+        to: 2,
+        slots: slot_of_a(),
+        bytes_per_second: None,
+        attempt: 1,
+        phase: Phase::Frozen,
+        is_sealed: false,
+        announced_ms: None,
+    });
+    world.cluster.log(vec![own.to_op()]).await;
+}
+
 /// The link fails at this moment, and the slot moves before the client resumes.
 fn move_at(world: &World, moment: Moment, fault: Fault, shards: &[u64]) {
     *world.cluster.ops_meanwhile.lock() = moves_to(world, shards);
@@ -126,20 +140,38 @@ async fn a_request_that_has_not_run_is_redirected() {
 #[tokio::test]
 async fn a_frozen_slot_refuses_its_request_and_the_client_goes_on() {
     let (world, mut client) = start().await;
-    let mut own = ownership(&world);
-    own.outgoing = Some(Outgoing {
-        to: 2,
-        slots: slot_of_a(),
-        bytes_per_second: None,
-        attempt: 1,
-        phase: Phase::Frozen,
-        is_sealed: false,
-        announced_ms: None,
-    });
-    world.cluster.log(vec![own.to_op()]).await;
+    freeze(&world).await;
 
     assert!(client.ask("INCR {a}n").await.starts_with("-TRYAGAIN the slot is being moved"));
     assert_eq!(client.ask("INCR {b}n").await, ":1");
+    world.stop().await;
+}
+
+#[tokio::test]
+async fn no_later_link_runs_the_writes_behind_a_refusal_that_the_client_has_got() {
+    let (world, mut client) = start().await;
+    freeze(&world).await;
+    // The proxy has no port for this shard, so a request for its slot ends the link.
+    let mut own = ownership(&world);
+    let slot_of_c: Slots = [slot_of(b"c")].into_iter().collect();
+    own.slots = &own.slots - &slot_of_c;
+    own.note_release(&slot_of_c, 3, world.cluster.nodes[0].backend.clock_ms());
+    world.cluster.log(vec![own.to_op()]).await;
+
+    client.send("INCR {a}n; GET {c}n; INCR {b}n").await;
+    assert!(client.read_to("written").await.starts_with("-TRYAGAIN"));
+    world.proxy.note_port(3, Ok(7003));
+    assert_eq!(client.read_to(":1").await, "(closed)");
+    assert_eq!(world.direct().ask("GET {b}n").await, "$-1");
+    world.stop().await;
+}
+
+#[tokio::test]
+async fn an_error_of_the_slot_check_before_a_write_survives_a_failover() {
+    let (world, mut client) = start().await;
+    *world.cluster.faults.lock() = vec![(Moment::NextReply, Fault::NewTerm)];
+    let replies = client.ask("SORT list BY weight:*; INCR n").await;
+    assert!(replies.starts_with("-ERR BY option of SORT denied") && replies.ends_with(" :1"), "{replies}");
     world.stop().await;
 }
 
