@@ -17,12 +17,12 @@ use super::owner::hand_over;
 use super::serve::parse_peer;
 use super::serve::peer_tls::PeerTlsArgs;
 use super::serve::peer_transport::{PeerTransport, PeerTransportError};
+use super::serve::service_manager::start_command;
 use super::serve::shard::MARKER;
 use super::shell::quote;
 use super::{print_error, print_line};
 
-/// The next steps with a directory that a node's configuration has named.
-pub(super) const START_SERVICE: &str = "sudo systemctl start kv-node";
+/// The last step with a directory that a node's configuration has named.
 pub(super) const ADD_OTHERS: &str =
     "then start the other nodes one by one, each with an empty directory, and add each with: kv-node member add";
 
@@ -118,8 +118,8 @@ fn apply(args: &ApplyArgs) -> Result<(), ApplyError> {
         return Ok(());
     }
 
-    let steps = if node_file.is_some() {
-        format!("{START_SERVICE}\n{ADD_OTHERS}")
+    let steps = if let Some(config) = node_file {
+        format!("{}\n{ADD_OTHERS}", start_command(config))
     } else {
         let shard = if dir.join(MARKER).is_file() { " --shard NUMBER --shard-peers ALL_SHARDS" } else { "" };
         format!(

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use super::machine::{Host, Machine};
 use super::node::CONFIG;
+use crate::cli::serve::service_manager::{shard_of_config, unit_of_config};
 use crate::cli::settings::CONFIG_DIR;
 
 /// Each shard of a new cluster has so many nodes, if there are enough machines.
@@ -47,7 +48,7 @@ impl Placed {
 
     /// The systemd unit that reads its configuration.
     pub(super) fn unit(&self) -> String {
-        if self.config == CONFIG { "kv-node".to_owned() } else { format!("kv-node@{}", self.shard) }
+        unit_of_config(&self.config)
     }
 
     /// Its entry in `shard-peers`.
@@ -81,8 +82,7 @@ impl Placed {
 
 /// Whether a file in a machine's folder is the configuration of a node.
 pub(super) fn is_config(name: &str) -> bool {
-    let number = name.strip_prefix("shard-").and_then(|rest| rest.strip_suffix(".toml"));
-    name == CONFIG || number.is_some_and(|number| number.parse::<u64>().is_ok())
+    name == CONFIG || shard_of_config(name).is_some()
 }
 
 pub(super) fn machines(nodes: &[Placed]) -> Vec<Machine> {

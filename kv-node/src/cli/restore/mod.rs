@@ -37,8 +37,9 @@ use super::archive::{
 use super::archive_choice::{Choice, HistoryArgs};
 use super::backup::{Contents, SavedShard, ShardFiles, open};
 use super::owner::hand_over;
-use super::recover::{ADD_OTHERS, START_SERVICE};
+use super::recover::ADD_OTHERS;
 use super::remote::access::Access;
+use super::serve::service_manager::start_command;
 use super::serve::shard::MARKER;
 use super::settings::has_password_file;
 use super::shell::{program, quote};
@@ -238,8 +239,8 @@ fn to_directory(
 }
 
 fn next_steps(args: &RestoreArgs, dir: &Path, shard: Option<u64>) -> String {
-    let start = if args.node_file.is_some() {
-        START_SERVICE.to_owned()
+    let start = if let Some(config) = &args.node_file {
+        start_command(config)
     } else {
         let shard = shard.map(|shard| format!(" --shard {shard} --shard-peers ALL_SHARDS")).unwrap_or_default();
         format!("{} serve --id {} --dir {} --peers ALL_NODES{shard} ...", program(), args.id, quote(dir.as_os_str()))

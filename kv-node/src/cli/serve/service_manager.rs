@@ -1,11 +1,28 @@
 //! Tells systemd, or another service manager that started this process, when the node is ready,
 //! reloads and stops (`Type=notify`). Without one, nothing is sent.
 
+use std::path::Path;
+
 use sd_notify::{NotifyState, notify, watchdog_enabled};
 use tokio::time::interval;
 use tracing::warn;
 
 use super::watched_files;
+
+/// The shard whose unit reads a configuration with this name. The plain unit reads any other.
+pub(in crate::cli) fn shard_of_config(name: &str) -> Option<u64> {
+    name.strip_prefix("shard-")?.strip_suffix(".toml")?.parse().ok()
+}
+
+/// The unit that reads a configuration with this name.
+pub(in crate::cli) fn unit_of_config(name: &str) -> String {
+    shard_of_config(name).map_or("kv-node".to_owned(), |shard| format!("kv-node@{shard}"))
+}
+
+/// The command that starts the node of a configuration.
+pub(in crate::cli) fn start_command(config: &Path) -> String {
+    format!("sudo systemctl start {}", unit_of_config(&config.file_name().unwrap_or_default().to_string_lossy()))
+}
 
 /// Sends the text that `systemctl status` shows.
 pub(crate) fn show(status: &str) {
