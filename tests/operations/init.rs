@@ -228,3 +228,39 @@ fn a_new_node_joins_only_the_shard_that_is_named() {
     init(home.path(), "--add db4 --shard 1").expect("valid");
     expect_lines(&config("db4"), &["id = 4", "shard = 1", r#"peers = ["1=db1:7101", "2=db2:7101", "4=db4:7101"]"#]);
 }
+
+#[test]
+fn a_shard_is_added_beside_the_nodes_of_others_and_changes_only_their_list_of_shards() {
+    let home = tempfile::tempdir().expect("a directory");
+    let setup = home.path().join("kv-setup");
+    init(home.path(), &format!("db1 db2 db3 {FLAGS} --data-dir /srv/kv")).expect("valid");
+    let config = setup.join("kv-node-db1/kv-node.toml");
+    let before = fs::read_to_string(&config).expect("text") + "# The operator's remark.\n";
+    fs::write(&config, &before).expect("written");
+
+    let untouched = files(&setup);
+    for (line, cause) in [
+        ("--add-shard db1 db2 db4", "/srv/kv is the data directory of a node on db1: set another --data-dir"),
+        ("--add-shard db4 db4", "would both listen on db4:7001"),
+        ("--add-shard db1:7101 --data-dir /srv/shards", "would both listen on db1:7101"),
+        ("--add-shard", "HOST"),
+    ] {
+        assert!(init(home.path(), line).is_err_and(|printed| printed.contains(cause)), "{line}");
+        assert!(files(&setup) == untouched, "{line}");
+    }
+
+    init(home.path(), "--add-shard db1 db2 db4 --data-dir /srv/shards").expect("valid");
+    init(home.path(), "--add-shard db1 db2 db4").expect("valid");
+    let peers = r#"shard-peers = ["1=db1:7101", "1=db2:7101", "1=db3:7101", "2=db1:7102", "2=db2:7102", "2=db4:7101", "3=db1:7103", "3=db2:7103", "3=db4:7102"]"#;
+    assert_eq!(fs::read_to_string(&config).expect("text"), format!("{before}shard = 1\n{peers}\n"));
+    let third = ["id = 8", "shard = 3", peers, "leader-priority = 1", r#"dir = "/srv/shards/shard-3""#];
+    expect_lines(&setup.join("kv-node-db2/shard-3.toml"), &third);
+    expect_lines(&setup.join("kv-node-db2/install.sh"), &["units='kv-node kv-node@2 kv-node@3'"]);
+    expect_lines(&setup.join("proxy/proxy.env"), &[r#"PROXY_OPTIONS="--http=9101 --shard-ports=6380""#]);
+
+    // A new machine gets only its own node, and one with a folder keeps that.
+    let printed = init(home.path(), "--add db5 --shard 1").expect("valid");
+    assert!(printed.contains("job kv/shard-1") && !setup.join("kv-node-db5/shard-2.toml").exists(), "{printed}");
+    init(home.path(), "--add db3 --shard 3").expect("valid");
+    expect_lines(&setup.join("kv-node-db3/shard-3.toml"), &["id = 11", "listen = 7002", "join = true"]);
+}

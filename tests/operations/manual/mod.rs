@@ -8,6 +8,7 @@ pub(crate) mod machine;
 mod network;
 pub(crate) mod pages;
 mod production;
+mod proxied_shards;
 mod runbooks;
 mod setup;
 mod shards;

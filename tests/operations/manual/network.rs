@@ -86,8 +86,11 @@ impl Drop for Network {
         let _ = self.holder.wait();
         if std::thread::panicking() {
             for host in (1..=MACHINES_COUNT).map(host) {
-                let log = std::fs::read_to_string(self.home.path().join(&host).join("lib/journal")).unwrap_or_default();
-                say(&format!("--- log of {host}\n{log}"));
+                let files = std::fs::read_dir(self.home.path().join(&host).join("lib")).into_iter().flatten().flatten();
+                for file in files.filter(|file| file.file_name().to_string_lossy().starts_with("journal")) {
+                    let log = std::fs::read_to_string(file.path()).unwrap_or_default();
+                    say(&format!("--- {} of {host}\n{log}", file.file_name().display()));
+                }
             }
         }
     }

@@ -33,35 +33,45 @@ program sudo <<'END'
 exec setpriv --reuid "$2" --regid "$2" --clear-groups "${@:3}"
 END
 program systemctl <<'END'
-setting() { sed -n "s/^$1=//p" /etc/systemd/system/kv-node.service; }
-case $* in
-daemon-reload) ;;
-"enable --now kv-node" | "start kv-node")
-  [ ! -e /var/lib/pid ] || exit 0
-  touch /var/lib/journal
-  starts=$(grep -c ' ready ' /var/lib/journal || true)
-  cd /
-  sudo -u "$(setting User)" $(setting ExecStart) >>/var/lib/journal 2>&1 </dev/null &
-  echo $! >/var/lib/pid
-  until [ "$(grep -c ' ready ' /var/lib/journal)" != "$starts" ]; do
-    kill -0 $! || { cat /var/lib/journal && exit 1; }
+# The files of the unit kv-node are /var/lib/pid and /var/lib/journal. Those of kv-node@2 end with @2.
+start() {
+  instance=${1#kv-node}
+  setting() { sed -n "s/%i/${instance#@}/g; s/^$1=//p" "/etc/systemd/system/kv-node${instance:+@}.service"; }
+  journal=/var/lib/journal$instance
+  [ ! -e "/var/lib/pid$instance" ] || return 0
+  touch "$journal"
+  starts=$(grep -c ' ready ' "$journal" || true)
+  sudo -u "$(setting User)" $(setting ExecStart) >>"$journal" 2>&1 </dev/null &
+  echo $! >"/var/lib/pid$instance"
+  until [ "$(grep -c ' ready ' "$journal")" != "$starts" ]; do
+    kill -0 $! || { cat "$journal" && exit 1; }
     sleep 0.02
   done
-  ;;
-"enable --now kv-node-proxy.socket kv-node-proxy")
+}
+start_proxy() {
   unit=/run/checkout/deploy/systemd/kv-node-proxy.service
   set -a
   . "$(sed -n 's/^EnvironmentFile=//p' $unit)"
-  cd /
-  eval "sudo -u kv $(sed -n 's/^ExecStart=//p' $unit) --listen 127.0.0.1:6379" >/var/lib/proxy-journal 2>&1 </dev/null &
-  ;;
-"stop kv-node" | "kill kv-node")
-  [ -e /var/lib/pid ] || exit 0
-  kill -s "$([ "$1" = stop ] && echo TERM || echo KILL)" "$(cat /var/lib/pid)"
-  tail --pid "$(cat /var/lib/pid)" --sleep-interval 0.02 -f /dev/null
-  rm /var/lib/pid
-  ;;
-"restart kv-node") systemctl stop kv-node && systemctl start kv-node ;;
+  eval "exec sudo -u kv $(sed -n 's/^ExecStart=//p' $unit) --listen 127.0.0.1:6379" >/var/lib/journal-proxy 2>&1 </dev/null &
+  echo $! >/var/lib/pid-proxy
+}
+end() {
+  pid=/var/lib/pid${2#kv-node}
+  [ -e "$pid" ] || return 0
+  kill -s "$1" "$(cat "$pid")"
+  tail --pid "$(cat "$pid")" --sleep-interval 0.02 -f /dev/null
+  rm "$pid"
+}
+cd /
+case $* in
+daemon-reload) ;;
+"enable --now kv-node-proxy.socket kv-node-proxy") start_proxy ;;
+"restart kv-node-proxy") end TERM "$2" && start_proxy ;;
+"enable --now "*) for unit in "${@:3}"; do start "$unit"; done ;;
+"start "*) start "$2" ;;
+"stop "*) end TERM "$2" ;;
+"kill "*) end KILL "$2" ;;
+"restart "*) end TERM "$2" && start "$2" ;;
 *) exit 1 ;;
 esac
 END

@@ -19,6 +19,10 @@ const TLS_CLIENT: &str = "redis-cli -c --tls --cacert kv-setup/clients/authority
 pub(super) struct Production {
     network: Network,
     pub(super) books: Runbooks,
+    /// What `kv-node init` has printed.
+    pub(super) printed: String,
+    /// The machines whose only node is that of shard 2, with its own unit, file and directory.
+    pub(super) of_second_shard: Vec<usize>,
     /// The setup steps 3 and 4, for the first three machines.
     copy_and_start: String,
 }
@@ -34,6 +38,11 @@ impl Deref for Production {
 impl Production {
     /// Installs kv-node on so many machines, and runs the cluster on the first three.
     pub(super) fn start(machines_count: usize) -> Production {
+        Production::start_with(machines_count, "")
+    }
+
+    /// Like [`Production::start`], with further options for `init`.
+    pub(super) fn start_with(machines_count: usize, options: &str) -> Production {
         require(&["ip", "nsenter", "setpriv", "systemd-sysusers", "redis-cli", "openssl"]);
         let network = Network::start();
         let mut page = Page::read("setup.md");
@@ -42,10 +51,11 @@ impl Production {
             network.on(number, &install);
         }
         let init = page.next("2. Generate the configuration");
-        network.run(&format!("{} --max-memory 64mb --archive /mnt/archive", init.trim_end()));
+        let printed = network.run(&format!("{} --max-memory 64mb --archive /mnt/archive {options}", init.trim_end()));
 
         let copy_and_start = page.next("3. Copy") + &page.next("4. Start");
-        let cluster = Production { network, books: Runbooks::read(), copy_and_start };
+        let cluster =
+            Production { network, books: Runbooks::read(), printed, of_second_shard: Vec::new(), copy_and_start };
         cluster.copy_and_start(&[1, 2, 3]);
         cluster.await_ready(1);
         assert_eq!(cluster.ask(1, "acl setuser shop on '>secret' '~shop:*' +@all"), "OK");
@@ -60,19 +70,35 @@ impl Production {
         self.run(&self.copy_and_start.replace("10.0.0.1 10.0.0.2 10.0.0.3", &hosts.join(" ")));
     }
 
+    /// Puts the names of a machine's node into commands, as the runbooks tell operators to.
+    fn translate(&self, number: usize, commands: &str) -> String {
+        if !self.of_second_shard.contains(&number) {
+            return commands.to_owned();
+        }
+        let commands =
+            commands.replace("kv-node.toml", "shard-2.toml").replace("/var/lib/kv/", "/var/lib/kv-shards/shard-2/");
+        let with_unit =
+            |commands: String, verb| commands.replace(&format!("ctl {verb} kv-node"), &format!("ctl {verb} kv-node@2"));
+        ["start", "stop", "kill"].into_iter().fold(commands, with_unit)
+    }
+
+    pub(super) fn on(&self, number: usize, commands: &str) -> String {
+        self.network.on(number, &self.translate(number, commands))
+    }
+
     /// Sends a request to the node of a machine, as the user `default`.
     pub(super) fn ask(&self, number: usize, request: &str) -> String {
         self.run(&format!("{REDIS_CLI} -c -h {} -p 7001 {request}", host(number))).trim().to_owned()
     }
 
     pub(super) fn await_ready(&self, number: usize) {
-        self.await_text(&tool(&host(number), "health"), "can serve clients");
+        self.await_text(&self.translate(number, &tool(&host(number), "health")), "can serve clients");
     }
 
     /// What must hold at the end of every runbook.
     pub(super) fn expect_well(&self, number: usize) {
-        self.await_text(&on(number, &self.books.check), "the cluster is ready for production");
-        self.await_text(&tool(&host(number), "status --strict"), "leader");
+        self.await_text(&self.translate(number, &on(number, &self.books.check)), "the cluster is ready for production");
+        self.await_text(&self.translate(number, &tool(&host(number), "status --strict")), "leader");
 
         let client = format!("{TLS_CLIENT} -h {}", host(number));
         for key in KEYS {
@@ -112,8 +138,10 @@ impl Production {
 
     pub(super) fn set_aside(&self, numbers: &[usize]) {
         // At once, because each of the last nodes would otherwise wait for a quorum.
-        let jobs: String =
-            numbers.iter().map(|number| format!("({}) &\n", on(*number, &self.books.set_aside))).collect();
+        let jobs: String = numbers
+            .iter()
+            .map(|number| format!("({}) &\n", on(*number, &self.translate(*number, &self.books.set_aside))))
+            .collect();
         self.run(&format!("{jobs}for job in $(jobs -p); do wait $job; done"));
     }
 

@@ -144,7 +144,7 @@ fn a_proxy_is_installed(network: &Network, printed: &str) {
     network.await_text("curl --silent --noproxy '*' http://10.0.0.4:9101/metrics", "kv_proxy_ready 1");
     let read = "ssh 10.0.0.4 REDISCLI_AUTH=$(cat kv-setup/clients/password) redis-cli -h 127.0.0.1 get a";
     assert_eq!(network.run(read), "b\n");
-    let log = network.run("ssh 10.0.0.4 cat /var/lib/proxy-journal");
+    let log = network.run("ssh 10.0.0.4 cat /var/lib/journal-proxy");
     assert!(!log.contains("--password-file"), "its login works: {log}");
 }
 

@@ -1,7 +1,7 @@
 //! The runbooks of `docs/sharding.md` in the order of a cluster's life, on that of `kv-node init`.
 
 use super::books::Backups;
-use super::network::{REDIS_CLI, tool};
+use super::network::{REDIS_CLI, commands_under, tool};
 use super::pages::Page;
 use super::production::{EXAMPLE_TIME, KEYS, Production};
 
@@ -15,30 +15,29 @@ fn restart_one_by_one(cluster: &Production, commands: &str) {
 #[test]
 fn the_runbooks_of_shards_work() {
     let mut page = Page::read("sharding.md");
-    // The tests of `kv-node cluster` have this one.
+    // The tests of `kv-node cluster` and those in `proxied_shards` have these.
     page.next("Start");
+    page.next("Set up");
     let [enable, restart_sharded, look] = page.several("Grow into shards");
     let [disable, restart_unsharded] = page.several("And back");
-    let [configure_second, add, list_second, plan] = page.several("Resharding");
+    let [configure_second, add, plan] = page.several("Resharding");
     let give_up = page.next("Lose a shard for good");
     let restore_one = page.next("Restore one shard");
     let restore_all = page.next("Restore all shards");
     page.expect_end();
     let backups = Backups::read();
 
-    let cluster = Production::start(6);
+    let mut cluster = Production::start(6);
     cluster.on(1, &enable);
     restart_one_by_one(&cluster, &restart_sharded);
     cluster.run(&cluster.books.copy_back);
     assert_eq!(cluster.run("cat kv-setup/*/kv-node.toml | grep -c '^shard = 1'"), "3\n");
     assert!(cluster.on(1, &look).contains("shard 1 is undivided"));
 
-    cluster.run(&configure_second);
-    cluster.copy_and_start(&[4, 5, 6]);
+    let printed = cluster.run(&configure_second);
+    cluster.run(&(commands_under(&printed, "1. With kv-node installed") + &commands_under(&printed, "2. Start")));
+    cluster.of_second_shard = vec![4, 5, 6];
     assert!(cluster.on(1, &add).contains("shard 2 has archived the moved keys"));
-    for number in 1..=3 {
-        cluster.on(number, &list_second);
-    }
     cluster.expect_well(4);
     assert!(cluster.on(1, &plan).contains("plan: 8192 slots to move"));
 
@@ -58,7 +57,7 @@ fn the_runbooks_of_shards_work() {
 
     cluster.lose_disks(&[4, 5, 6]);
     cluster.expect_problem(1, "shard 2 is unavailable");
-    cluster.on(4, &restore_one);
+    assert!(cluster.on(4, &restore_one).contains("Start this node with: sudo systemctl start kv-node@2"));
     cluster.add_empty_nodes(4, &[5, 6]);
     cluster.expect_well(1);
 
