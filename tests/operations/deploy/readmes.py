@@ -16,6 +16,8 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[3]
 VERSION = tomllib.loads((ROOT / "Cargo.toml").read_text("utf-8"))["workspace"]["package"]["version"]
+# Where the READMEs expect the repository, as long as no crate is published.
+CHECKOUT = "../kv/"
 GUIDE = re.compile(r"https://docs\.rs/kv-repl[^/]*/[^/]+/kv_\w+/guides/(\w+)/")
 
 
@@ -38,8 +40,10 @@ def link_problems(readme, files):
 
 def dependency_problems(name, readme, manifest):
     listed = tomllib.loads(first_block(readme, "toml")).get("dependencies", {})
-    if name not in listed or not f"{VERSION}.".startswith(f"{listed[name]}."):
-        yield f"its README lacks the dependency on {name} in this version"
+    # In the repository, a crate has the name of its library.
+    own = listed.get(manifest["lib"]["name"].replace("_", "-"), {})
+    if not f"{VERSION}.".startswith(f"{own.get('version')}.") or not (ROOT / own["path"].removeprefix(CHECKOUT) / "Cargo.toml").is_file():
+        yield f"its README lacks the dependency on {name} in this version, with its path"
 
     example = first_block(readme, "rust")
     for crate in sorted({*manifest["dependencies"], *manifest["dev-dependencies"]} - {*listed}):
@@ -54,16 +58,22 @@ def problems(name, files):
     yield from link_problems(readme, files)
 
     if "bin" in manifest:
-        if f"cargo install {name}" not in readme:
-            yield f"its README lacks `cargo install {name}`"
+        if f"cargo install --path {name}" not in readme:
+            yield f"its README lacks `cargo install --path {name}`"
     elif not manifest["package"]["description"].startswith("Internal"):
         yield from dependency_problems(name, readme, manifest)
+
+
+def from_registry(dependencies):
+    """These dependencies by the names of their packages instead of their paths."""
+    dependencies = dependencies.replace(f'path = "{CHECKOUT}kv-store"', 'package = "kv-repl-store"')
+    return re.sub(r', path = "[^"]*"', "", dependencies)
 
 
 def run_example(readme, packages, crate):
     (crate / "src").mkdir(parents=True)
     (crate / "src/main.rs").write_text(first_block(readme, "rust"), "utf-8")
-    manifest = ["[package]", f'name = "{crate.name}"', 'edition = "2024"', first_block(readme, "toml"), "[patch.crates-io]"]
+    manifest = ["[package]", f'name = "{crate.name}"', 'edition = "2024"', from_registry(first_block(readme, "toml")), "[patch.crates-io]"]
     manifest += [f"{name} = {{ path = '{path}' }}" for name, path in packages.items()]
     (crate / "Cargo.toml").write_text("\n".join(manifest), "utf-8")
 
