@@ -19,11 +19,7 @@ pub(super) const SETTINGS: &[(&str, &str)] = &[
         "password-file protected-mode client-cert client-key client-authority tls-listen cluster-key-file \
          peer-cert peer-key peer-authority peer-transition",
     ),
-    (
-        "Compatibility with Redis",
-        "drop-in at-least-once-pops announce-as-redis list-all-clients disconnect-when-unavailable hide-cluster \
-         databases notify-keyspace-events",
-    ),
+    ("Compatibility with Redis", "drop-in databases notify-keyspace-events"),
     ("Load balancers and Sentinel", "follower-mode strict-ping report-as-primary sentinel-listen sentinel-name"),
     (
         "Memory and client limits",
@@ -35,12 +31,19 @@ pub(super) const SETTINGS: &[(&str, &str)] = &[
         "write-timeout-ms script-timeout-ms election-timeout-ms leader-priority lease-reads short-lease-reads",
     ),
     ("Monitoring", "http index-wait-ms log-format"),
-    ("Disk and integrity", "checkpoint-log-bytes log-segment-bytes scrub-bytes-per-second audit-bytes-per-second"),
     (
         "Archive for point-in-time recovery",
         "archive archive-interval archive-copy-interval archive-keep archive-env-file hold-empty-start",
     ),
     ("Upgrades and disaster recovery", "hold-upgrade trust-older-copy ignore-other-clusters"),
+    (
+        "Rarely needed (the parts of --drop-in)",
+        "at-least-once-pops announce-as-redis list-all-clients disconnect-when-unavailable hide-cluster",
+    ),
+    (
+        "Rarely needed (tuning of the disk and of integrity checks)",
+        "checkpoint-log-bytes log-segment-bytes scrub-bytes-per-second audit-bytes-per-second",
+    ),
 ];
 
 /// The options in `-h` of the commands that have too many for a screen.
