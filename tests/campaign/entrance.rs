@@ -21,6 +21,10 @@ pub(crate) enum Entrance {
     Proxy {
         address: SocketAddr,
         password: String,
+        /// The nodes behind it.
+        layout: Layout,
+        /// The port of each shard, if there are several.
+        shard_ports: Vec<SocketAddr>,
     },
 }
 
@@ -28,7 +32,10 @@ impl Entrance {
     /// `owner` is the server that a `MOVED` has named for the client's slot.
     pub(crate) fn choose(&self, owner: Option<SocketAddr>, random: &mut Rng) -> Option<SocketAddr> {
         match (self, owner) {
-            (Entrance::Proxy { address, .. }, _) => Some(*address),
+            (Entrance::Proxy { .. }, Some(owner)) => Some(owner),
+            (Entrance::Proxy { address, shard_ports, .. }, None) => {
+                random.choice([&[*address], &shard_ports[..]].concat())
+            }
             // As the documentation of Sentinel tells clients to.
             (Entrance::Sentinels(sentinels), _) => master_by(*random.choice(sentinels)?).filter(|one| is_master(*one)),
             (Entrance::Nodes(layout) | Entrance::RedisCluster(layout), None) => random.choice(addresses(layout)),
@@ -46,8 +53,8 @@ impl Entrance {
 
     pub(crate) fn layout(&self) -> Layout {
         match self {
-            Entrance::Nodes(layout) | Entrance::RedisCluster(layout) => layout.clone(),
-            Entrance::Sentinels(_) | Entrance::Proxy { .. } => Layout::new(),
+            Entrance::Nodes(layout) | Entrance::RedisCluster(layout) | Entrance::Proxy { layout, .. } => layout.clone(),
+            Entrance::Sentinels(_) => Layout::new(),
         }
     }
 }

@@ -6,7 +6,7 @@ use kv_store::slot_of;
 
 use crate::resharding::owners;
 use crate::servers::Servers;
-use crate::wire::{Reply, Wire, words};
+use crate::wire::{REPLY_TIMEOUT, Reply, words};
 use crate::workloads::Cases;
 
 /// Fails unless each shard holds only keys of its own slots. Returns the number of all keys.
@@ -15,7 +15,8 @@ pub(crate) fn count_keys(servers: &Servers) -> Result<u64, String> {
     for (shard, leader) in servers.leaders().ok_or("a shard has no leader")? {
         let address = servers.address(leader);
         let owners = owners(&servers.layout(), address).ok_or(format!("{address} does not list the slots"))?;
-        let replies = Wire::open(address).and_then(|mut wire| wire.exchange(&["DBSIZE", "KEYS *"].map(words)));
+        let mut wire = servers.connect(leader, REPLY_TIMEOUT).ok_or(format!("{address} takes no connection"))?;
+        let replies = wire.exchange(&["DBSIZE", "KEYS *"].map(words));
         let replies = replies.map_err(|error| format!("{address} does not list its keys: {error}"))?;
         let keys: Vec<&str> = replies[1].items().iter().map(Reply::text).collect();
         check(shard, &owners, replies[0].number(), &keys)?;

@@ -29,7 +29,7 @@ pub(crate) struct Options {
     pub(crate) grow: bool,
     /// Connect the clients through kv-node proxy, in the setup of kv-node init. An unknown outcome
     /// or a closed connection is then a violation, unless a fault has taken the quorum away
-    #[arg(long, conflicts_with = "shards")]
+    #[arg(long, conflicts_with = "grow")]
     pub(crate) proxy: bool,
     /// Start the nodes with --drop-in. It is the default for this source tree
     #[arg(long, value_name = "yes|no", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
@@ -81,8 +81,8 @@ impl Options {
         if options.grow && options.system != System::This {
             refuse("only --system this has --grow");
         }
-        if options.grow && options.faults.iter().any(|fault| fault.is_mistake()) {
-            refuse("--grow does not go with the mistakes of an operator");
+        if (options.grow || options.proxy) && options.faults.iter().any(|fault| fault.is_mistake()) {
+            refuse("--grow and --proxy do not go with the mistakes of an operator");
         }
         if options.grow && !or_all(&options.workloads).contains(&Kind::Pairs) {
             refuse("--grow needs the workload pairs, which shows that each kind of client works");

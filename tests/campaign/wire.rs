@@ -1,12 +1,15 @@
 //! A connection that speaks RESP. It never retries or reconnects, so the history has exactly what
 //! was sent.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{self, BufRead, BufReader, ErrorKind, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use crate::cluster::{SetupFiles, Stream, resp};
@@ -14,6 +17,10 @@ use crate::cluster::{SetupFiles, Stream, resp};
 /// Longer than the write timeout of the nodes, and shorter than some pauses.
 pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_millis(2500);
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The host name and the files of each node that runs on those of `kv-node init`. A process has only
+/// one run.
+static NODES_OF_INIT: Mutex<BTreeMap<SocketAddr, (String, Arc<SetupFiles>)>> = Mutex::new(BTreeMap::new());
 
 /// A reply without the differences between RESP2 and RESP3.
 #[derive(Clone, PartialEq)]
@@ -39,9 +46,15 @@ impl Wire {
         Wire::over(address, Stream::Plain(TcpStream::connect_timeout(&address, REPLY_TIMEOUT)?))
     }
 
-    /// Connects over TLS to the node of `init` with this host name. It does not log in.
-    pub(crate) fn open_tls(address: SocketAddr, files: &SetupFiles, name: &str) -> io::Result<Wire> {
-        Wire::over(address, files.encrypt(TcpStream::connect_timeout(&address, REPLY_TIMEOUT)?, name)?)
+    /// A direct connection to a server. That to a node of `init` has TLS, and is logged in.
+    pub(crate) fn open_direct(address: SocketAddr, patience: Duration) -> Option<Wire> {
+        let known = NODES_OF_INIT.lock().get(&address).cloned();
+        let Some((name, files)) = known else { return Wire::open(address).ok()?.with_patience(patience).ok() };
+
+        let stream = files.encrypt(TcpStream::connect_timeout(&address, REPLY_TIMEOUT).ok()?, &name).ok()?;
+        let mut wire = Wire::over(address, stream).ok()?.with_patience(patience).ok()?;
+        wire.ask(&format!("AUTH {}", files.password))?;
+        Some(wire)
     }
 
     fn over(address: SocketAddr, stream: Stream) -> io::Result<Wire> {
@@ -132,7 +145,17 @@ impl From<resp::Reply> for Reply {
 
 /// Asks on a new connection. `None` if there is no prompt reply, or an error.
 pub(crate) fn probe(address: SocketAddr, request: &str) -> Option<Reply> {
-    Wire::open(address).ok()?.with_patience(PROBE_TIMEOUT).ok()?.ask(request)
+    Wire::open_direct(address, PROBE_TIMEOUT)?.ask(request)
+}
+
+/// The node at this address runs on these files of `init`, and its certificate has this name.
+pub(crate) fn note_node_of_init(address: SocketAddr, name: String, files: Arc<SetupFiles>) {
+    NODES_OF_INIT.lock().insert(address, (name, files));
+}
+
+/// The address with which `kv-node` can verify the server, if that has TLS.
+pub(crate) fn named(address: SocketAddr) -> String {
+    NODES_OF_INIT.lock().get(&address).map_or(address.to_string(), |(name, _)| format!("{name}:{}", address.port()))
 }
 
 /// A probe whose reply is JSON. Null if it fails.

@@ -87,11 +87,11 @@ class Cluster:
         except ValueError:
             return None
 
-    def leader(self, seconds_max=60):
-        """Waits until the running nodes follow one leader."""
+    def leader(self, seconds_max=60, among=None):
+        """Waits until the running nodes follow one leader, or those of them that are `among` these."""
         until = time.monotonic() + seconds_max
         while time.monotonic() < until:
-            states = {node: self.status(node) for node in self.processes}
+            states = {node: self.status(node) for node in self.processes if among is None or node in among}
             leaders = [node for node, status in states.items() if status and status["role"] == "leader"]
             if all(states.values()) and len(leaders) == 1 and len({status["term"] for status in states.values()}) == 1:
                 return leaders[0]
@@ -139,21 +139,25 @@ class InitCluster(Cluster):
 
     # A host name that needs no DNS, and leads only to loopback.
     HOST = "localhost"
+    INIT_OPTIONS = ()
 
     def __init__(self, root, count=3, place=None, options=(), program=None):
         super().__init__(root, count, place, options, program, starts=False)
         try:
             self.ports = {node: free_init_port() for node in self.ports}
             self.peers = {node: f"{self.HOST}:{port + PEER_PORT_OFFSET}" for node, port in self.ports.items()}
-            self.files = SetupFiles(self.binary, self.dir, [f"{self.HOST}:{port}" for port in self.ports.values()])
+            self.files = SetupFiles(self.binary, self.dir, [*self.addresses(), *self.INIT_OPTIONS])
             self.restart()
             self.await_reply(self.leader(), self.files.proxy_user_request(), b"+OK\r\n")
             # The proxy may log in at any node.
             for node in self.ports:
-                self.await_reply(node, "EXISTS absent", b":0\r\n")
+                self.await_reply(node, "DBSIZE", b":0\r\n")
         except BaseException as error:
             self.close(keep_logs=isinstance(error, TimeoutError))
             raise
+
+    def addresses(self):
+        return [f"{self.HOST}:{port}" for port in self.ports.values()]
 
     def node_launch(self, node):
         # Whatever the file says, the node must listen only on loopback.
@@ -176,6 +180,32 @@ class InitCluster(Cluster):
             if time.monotonic() > until:
                 raise TimeoutError(f"node {node} answers {reply} to {command}; see {self.dir}")
             time.sleep(0.05)
+
+
+class InitShards(InitCluster):
+    """Three shards of three nodes, on the files of `kv-node init --shards`. Their proxy has a port for each."""
+
+    INIT_OPTIONS = ("--shards=3",)
+
+    def __init__(self, root):
+        self.shards = {shard: range(3 * shard - 2, 3 * shard + 1) for shard in range(1, 4)}
+        super().__init__(root, count=NODES)
+
+    def leader(self, seconds_max=60, among=None):
+        """By default, that of the first shard."""
+        return super().leader(seconds_max, among or self.shards[1])
+
+    def leader_of(self, shard):
+        return self.leader(among=self.shards[shard])
+
+    def proxy_launch(self, listen):
+        command, environment = super().proxy_launch(listen)
+        return [*command, f"--shard-ports={free_port_block()}"], environment
+
+    def run_tool(self, *words):
+        """Runs a command of kv-node against all nodes, and returns how it has ended."""
+        access = [f"--addr={','.join(self.addresses())}", f"--tls-authority={self.files.authority}", f"--password-file={self.files.dir}/clients/password"]
+        return subprocess.run([self.binary, *words, *access], stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
 
 
 class Proxy:

@@ -13,11 +13,11 @@ PROXY_INSTALL_DIR = "/etc/kv-node/"
 
 
 class SetupFiles:
-    def __init__(self, program: "str | pathlib.Path", parent: "str | pathlib.Path", addresses: Iterable[str]) -> None:
-        """Runs `kv-node init` in `parent`, which also gets the archive. `addresses` has the HOST:PORT of each node for clients."""
+    def __init__(self, program: "str | pathlib.Path", parent: "str | pathlib.Path", arguments: Iterable[str]) -> None:
+        """Runs `kv-node init` in `parent`, which also gets the archive. `arguments` has the HOST:PORT of each node for clients."""
         parent = pathlib.Path(parent).resolve()
         self.dir = parent / "kv-setup"
-        command = [str(program), "init", *addresses, f"--dir={self.dir}", f"--max-memory={MAX_MEMORY}", f"--archive={parent}/archive"]
+        command = [str(program), "init", *arguments, f"--dir={self.dir}", f"--max-memory={MAX_MEMORY}", f"--archive={parent}/archive"]
         done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
         if done.returncode != 0:
             raise RuntimeError(f"kv-node init has failed: {done.stderr}")
@@ -27,8 +27,8 @@ class SetupFiles:
         self.tls = ssl.create_default_context(cafile=self.authority)
 
     def config(self, node: int) -> pathlib.Path:
-        """The kv-node.toml of a node. The name of its folder depends on the other hosts."""
-        return next(path for path in self.dir.glob("*/kv-node.toml") if f"id = {node}" in path.read_text().splitlines())
+        """The configuration of a node. The name of its folder depends on the other hosts."""
+        return next(path for path in self.dir.glob("*/*.toml") if f"id = {node}" in path.read_text().splitlines())
 
     def proxy_variables(self) -> dict[str, str]:
         """The variables of proxy.env, with paths that lead into the proxy's folder."""

@@ -94,6 +94,8 @@ impl<'a> Faults<'a, '_> {
         *self.stage.entrance.lock() = self.servers.entrance();
         // The removed shard still has clients.
         self.hold(2000, |_| true)?;
+        // Its clients lose their connections, also those of a proxy.
+        self.stage.begin_outage();
         self.servers.kill(&hosts);
         Ok(())
     }

@@ -6,16 +6,16 @@ use std::process::Command;
 
 use super::{Move, Operator, Plan, Tools};
 use crate::entrance::{Layout, addresses};
-use crate::wire::{probe_json, words};
+use crate::wire::{named, probe_json, words};
 
 pub(super) struct KvNode;
 
 impl Operator<'_> {
     /// `kv-node` with these words, and the addresses of all nodes.
     pub(crate) fn kv_node(&self, arguments: &str) -> Command {
-        let addresses: Vec<String> = addresses(&self.layout()).iter().map(SocketAddr::to_string).collect();
+        let addresses: Vec<String> = addresses(&self.layout()).into_iter().map(named).collect();
         let mut command = Command::new(&self.program);
-        command.args(words(arguments)).args(["--addr", &addresses.join(",")]);
+        command.args(words(arguments)).args(["--addr", &addresses.join(",")]).args(&self.access);
         command
     }
 }

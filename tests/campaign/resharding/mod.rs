@@ -5,8 +5,9 @@ mod kv;
 mod redis;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ffi::OsString;
 use std::io::{Read, Seek, Write};
-use std::net::SocketAddr;
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -80,6 +81,8 @@ pub(crate) struct Operator<'a> {
     stage: &'a Stage,
     tools: &'static dyn Tools,
     program: PathBuf,
+    /// The options with which `kv-node` gets access to the nodes.
+    access: Vec<OsString>,
     dir: PathBuf,
     /// The arguments of `kv-node`. The first order is repeated until it succeeds.
     orders: Mutex<VecDeque<String>>,
@@ -96,6 +99,7 @@ impl<'a> Operator<'a> {
             stage,
             tools: if servers.is_redis { &redis::RedisCli } else { &kv::KvNode },
             program: servers.program.clone(),
+            access: servers.access(),
             dir: servers.dir.clone(),
             orders: Mutex::default(),
             attempts_count: AtomicU64::new(0),
@@ -217,5 +221,6 @@ pub(crate) fn master_of(slot: u16, server: SocketAddr) -> Option<SocketAddr> {
 
 /// The master in an item of the reply to `CLUSTER SLOTS`.
 fn master_in(range: &Reply) -> Option<SocketAddr> {
-    format!("{}:{}", range.at(2).at(0).text(), range.at(2).at(1).text()).parse().ok()
+    let address = format!("{}:{}", range.at(2).at(0).text(), range.at(2).at(1).text());
+    address.to_socket_addrs().ok()?.find(SocketAddr::is_ipv4)
 }

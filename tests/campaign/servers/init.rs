@@ -1,11 +1,14 @@
 //! The setup of a run with `--proxy`. Nodes and proxy run on the files of `kv-node init`: host
 //! names, TLS, a cluster key, a password, a memory limit and an archive.
 
+use std::ffi::OsString;
 use std::process::Command;
+use std::sync::Arc;
 
 use super::Servers;
 use super::kv::{NODE_SETTINGS, QUICK_ARCHIVE};
 use crate::cluster::{Proxy, SetupFiles};
+use crate::wire::note_node_of_init;
 
 /// The options that name a node's secrets, and their files in its folder.
 const SECRETS: [(&str, &str); 4] = [
@@ -20,7 +23,8 @@ impl Servers<'_> {
     pub(super) fn run_init(&self) -> SetupFiles {
         self.hosts.use_own_names();
         let addresses: Vec<String> = self.members().into_iter().map(|host| self.publish(host)).collect();
-        let files = SetupFiles::create(&self.program, &self.dir, &addresses, &self.archive(1));
+        let shards = Vec::from_iter(self.is_sharded.then(|| format!("--shards={}", self.shards.len())));
+        let files = SetupFiles::create_with(&self.program, &self.dir, &addresses, &self.archive(1), &shards);
 
         // No flag turns this setting off.
         if !self.is_drop_in {
@@ -34,10 +38,6 @@ impl Servers<'_> {
     /// Makes the name of a new server known, and returns its client address.
     pub(super) fn publish(&self, host: usize) -> String {
         self.hosts.publish_name(self.servers[&host].id, host);
-        self.named_address(host)
-    }
-
-    fn named_address(&self, host: usize) -> String {
         format!("{}:{}", self.hosts.name_of(self.servers[&host].id), self.address(host).port())
     }
 
@@ -60,15 +60,23 @@ impl Servers<'_> {
         }
     }
 
-    /// Points a `kv-node` command on the machine of the clients at a node.
-    pub(super) fn add_access(&self, command: &mut Command, files: &SetupFiles, host: usize) {
-        command.args(["--addr", &self.named_address(host)]);
-        command.arg("--tls-authority").arg(files.dir.join("clients/authority.pem"));
-        command.arg("--password-file").arg(files.dir.join("clients/password"));
+    /// Lets all probes of the run log in at a node.
+    pub(super) fn note_access(&self, host: usize) {
+        if let Some(files) = &self.files {
+            note_node_of_init(self.address(host), self.hosts.name_of(self.servers[&host].id), Arc::clone(files));
+        }
+    }
+
+    /// The options with which a `kv-node` command on the machine of the clients reaches the nodes.
+    pub(crate) fn access(&self) -> Vec<OsString> {
+        let Some(files) = &self.files else { return Vec::new() };
+        let file = |name| files.dir.join("clients").join(name).into();
+        vec!["--tls-authority".into(), file("authority.pem"), "--password-file".into(), file("password")]
     }
 
     /// `proxy.env` has only the first members, so the proxy must learn the later ones.
     pub(super) fn start_proxy(&mut self) -> Proxy {
+        self.await_that("the cluster starts", |servers| servers.is_whole().then_some(())).expect("it starts");
         let request = self.files.as_ref().expect("a run with a proxy has them").proxy_user_request();
         let create = |servers: &Servers| servers.probe(servers.leader(1)?, &request);
         self.await_that("the proxy's user is created", create).expect("the cluster starts");
@@ -76,6 +84,7 @@ impl Servers<'_> {
         self.await_that("all have the user", |servers| servers.is_whole().then_some(())).expect("they catch up");
 
         let files = self.files.as_ref().expect("a run with a proxy has them");
-        Proxy::start_from_init(&self.program, files, &[], &self.dir, &[])
+        let shard_ports = self.first_shard_port.map(|first| format!("--shard-ports={first}"));
+        Proxy::start_from_init(&self.program, files, &[], &self.dir, shard_ports.as_deref().as_slice())
     }
 }

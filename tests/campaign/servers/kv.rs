@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::{Server, Servers};
 use crate::cluster::{Process, Serve, free_port};
 use crate::hosts::execute;
-use crate::wire::probe_json;
+use crate::wire::{named, probe_json};
 
 /// With small segments and early checkpoints, a few seconds of paced clients fill a disk, and leave
 /// a node so far behind that it needs a checkpoint.
@@ -51,23 +51,25 @@ impl Servers<'_> {
         }
     }
 
-    fn as_peer(&self, host: usize) -> String {
+    /// A restored node listens on loopback, and has no name there.
+    fn peer_address(&self, host: usize) -> String {
         let Server { id, second_address, .. } = self.servers[&host];
-        if self.uses_init {
-            format!("{id}={}:{}", self.hosts.name_of(id), second_address.port())
+        if self.uses_init && !second_address.ip().is_loopback() {
+            format!("{}:{}", self.hosts.name_of(id), second_address.port())
         } else {
-            format!("{id}={second_address}")
+            second_address.to_string()
         }
     }
 
     /// These hosts, as `--shard-peers` and `kv-node shard add` take them.
     pub(crate) fn as_shard_peers(&self, hosts: &[usize]) -> String {
-        let peer = |host| format!("{}={}", self.servers[host].shard, self.servers[host].second_address);
+        let peer = |host| format!("{}={}", self.servers[host].shard, self.peer_address(*host));
         hosts.iter().map(peer).collect::<Vec<_>>().join(",")
     }
 
+    /// The shards of `init` share one archive.
     pub(super) fn archive(&self, shard: u64) -> PathBuf {
-        self.dir.join(format!("archive{shard}"))
+        self.dir.join(format!("archive{}", if self.uses_init { 1 } else { shard }))
     }
 
     /// Replaces the first member of each shard by a single node that is restored from the shard's
@@ -83,7 +85,9 @@ impl Servers<'_> {
             let Server { id, shard, .. } = self.servers[host];
             let dir = self.dir.join(format!("restored{shard}"));
             let mut restore = Command::new(&self.program);
-            execute(restore.arg("restore").arg(self.archive(shard)).arg(format!("--id={id}")).arg("--dir").arg(&dir))?;
+            restore.arg("restore").arg(self.archive(shard)).arg(format!("--id={id}")).arg("--dir").arg(&dir);
+            execute(restore.args((self.uses_init && self.is_sharded).then(|| format!("--shard={shard}"))))?;
+            self.note_access(*host);
             let mut command = Command::new(&self.program);
             self.add_serve(&mut command, *host, &dir, &[*host], &hosts);
             self.add_secrets(&mut command, id);
@@ -117,7 +121,7 @@ impl Servers<'_> {
     }
 
     pub(crate) fn add_member(&self, host: usize, through: usize) -> Result<(), String> {
-        self.run_tool(&["member", "add", &self.as_peer(host)], through)
+        self.run_tool(&["member", "add", &format!("{}={}", self.servers[&host].id, self.peer_address(host))], through)
     }
 
     pub(crate) fn remove_member(&self, host: usize, through: usize) -> Result<(), String> {
@@ -126,11 +130,7 @@ impl Servers<'_> {
 
     fn run_tool(&self, words: &[&str], through: usize) -> Result<(), String> {
         let mut command = Command::new(&self.program);
-        command.args(words);
-        match &self.files {
-            Some(files) => self.add_access(&mut command, files, through),
-            None => _ = command.args(["--addr", &self.address(through).to_string()]),
-        }
+        command.args(words).args(["--addr", &named(self.address(through))]).args(self.access());
         execute(&mut command).map(drop)
     }
 }

@@ -13,12 +13,15 @@ use std::fs::{self};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::Command;
+use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use crate::cluster::{PATIENCE, PEER_PORT_OFFSET, Process, Proxy, SetupFiles, free_init_port, free_port};
+use crate::cluster::{
+    PATIENCE, PEER_PORT_OFFSET, Process, Proxy, SetupFiles, free_init_port, free_port, free_shard_ports, loopback,
+};
 use crate::entrance::{Entrance, Layout};
 use crate::hosts::{Hosts, execute};
 use crate::options::{Options, System};
@@ -53,7 +56,9 @@ pub(crate) struct Servers<'a> {
     /// Whether the nodes run on the files of `kv-node init`, as they do with `--proxy`.
     uses_init: bool,
     /// Those files, once the first members are planned.
-    files: Option<SetupFiles>,
+    files: Option<Arc<SetupFiles>>,
+    /// The port of shard 1 at the proxy, if that has one for each shard.
+    first_shard_port: Option<u16>,
     /// Whether new nodes get `--shard`. With `--grow`, they follow the last restarted node.
     gives_shard_option: bool,
     is_drop_in: bool,
@@ -76,6 +81,7 @@ impl<'a> Servers<'a> {
             proxy: None,
             uses_init: options.proxy,
             files: None,
+            first_shard_port: (options.proxy && options.is_sharded()).then(free_shard_ports),
             gives_shard_option: options.is_sharded() && !options.grow,
             is_drop_in: options.is_drop_in(),
             last_id: 0,
@@ -87,7 +93,7 @@ impl<'a> Servers<'a> {
             servers.plan_shard();
         }
         if servers.uses_init {
-            servers.files = Some(servers.run_init());
+            servers.files = Some(Arc::new(servers.run_init()));
         }
         for host in servers.members() {
             if servers.is_redis {
@@ -105,8 +111,11 @@ impl<'a> Servers<'a> {
     pub(crate) fn plan_shard(&mut self) -> u64 {
         let shard = self.new_shard_number();
         for _ in 0..SHARD_SIZE {
-            let host = self.plan_server(shard);
+            let host = self.choose_host(shard);
             self.shards.entry(shard).or_default().push(host);
+        }
+        if let Some(files) = &self.files {
+            files.add_shard(&self.shards[&shard].iter().map(|host| self.publish(*host)).collect::<Vec<_>>());
         }
         shard
     }
@@ -119,6 +128,14 @@ impl<'a> Servers<'a> {
     /// Gives a spare host and an empty disk to a server with a new id, and returns the host. The
     /// server is no member yet, and does not run.
     pub(crate) fn plan_server(&mut self, shard: u64) -> usize {
+        let host = self.choose_host(shard);
+        if let Some(files) = &self.files {
+            files.add(&self.publish(host), shard);
+        }
+        host
+    }
+
+    fn choose_host(&mut self, shard: u64) -> usize {
         let members = self.members();
         let host = (0..self.hosts.count).find(|host| !members.contains(host)).expect("a spare host");
         if self.servers.contains_key(&host) {
@@ -135,9 +152,6 @@ impl<'a> Servers<'a> {
         let has_shard_option = self.gives_shard_option;
         let server = Server { id: self.last_id, shard, address, second_address, has_shard_option, process: None };
         self.servers.insert(host, server);
-        if let Some(files) = &self.files {
-            files.add(&self.publish(host));
-        }
         host
     }
 
@@ -156,12 +170,7 @@ impl<'a> Servers<'a> {
 
     /// A direct connection to a server, logged in if it has a password.
     pub(crate) fn connect(&self, host: usize, patience: Duration) -> Option<Wire> {
-        let Server { id, address, .. } = self.servers[&host];
-        let Some(files) = &self.files else { return Wire::open(address).ok()?.with_patience(patience).ok() };
-
-        let mut wire = Wire::open_tls(address, files, &self.hosts.name_of(id)).ok()?.with_patience(patience).ok()?;
-        wire.ask(&format!("AUTH {}", files.password))?;
-        Some(wire)
+        Wire::open_direct(self.address(host), patience)
     }
 
     /// Asks a server on a new connection. `None` if there is no prompt reply, or an error.
@@ -176,7 +185,10 @@ impl<'a> Servers<'a> {
 
     pub(crate) fn entrance(&self) -> Entrance {
         if let (Some(proxy), Some(files)) = (&self.proxy, &self.files) {
-            return Entrance::Proxy { address: proxy.address, password: files.password.clone() };
+            let port_of = |shard: &u64| Some(loopback(self.first_shard_port? + *shard as u16 - 1));
+            let shard_ports = self.shards.keys().filter_map(port_of).collect();
+            let password = files.password.clone();
+            return Entrance::Proxy { address: proxy.address, password, layout: self.layout(), shard_ports };
         }
         match (self.is_redis, self.is_sharded) {
             (false, _) => Entrance::Nodes(self.layout()),
@@ -187,6 +199,7 @@ impl<'a> Servers<'a> {
 
     /// Starts a server that is not running.
     pub(crate) fn run(&mut self, host: usize) {
+        self.note_access(host);
         let mut command = if self.is_redis { self.redis_command(host) } else { self.node_command(host) };
         let server = self.servers.get_mut(&host).expect("a planned server");
         server.process = Some(Process::start_logged(&mut command, &self.dir.join(format!("node{}.log", server.id))));

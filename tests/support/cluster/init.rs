@@ -83,7 +83,7 @@ impl Cluster {
     pub(super) fn join_from_init(&mut self) -> String {
         let id = self.nodes.len() + 1;
         let port = free_init_port();
-        self.files().add(&format!("{HOST}:{port}"));
+        self.files().add(&format!("{HOST}:{port}"), 1);
         self.nodes.push(Node::from_init(id, self.dir.path(), self.files(), port, &[]));
         self.run(id);
         format!("{id}={HOST}:{}", port + PEER_PORT_OFFSET)

@@ -40,7 +40,7 @@ use tempfile::TempDir;
 pub use binary::{benches, cargo, kv_node};
 pub use front::uses_proxy;
 pub use launch::{Process, Serve, loopback, value_of};
-pub use ports::{PEER_PORT_OFFSET, free_init_port, free_port, free_port_block};
+pub use ports::{PEER_PORT_OFFSET, free_init_port, free_port, free_port_block, free_shard_ports};
 pub use proxy::Proxy;
 pub use relay::Relay;
 pub use release::Release;

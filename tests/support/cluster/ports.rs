@@ -46,6 +46,15 @@ pub fn free_port_block() -> u16 {
         .expect("a block of free ports")
 }
 
+/// The first of sixteen free ports, for those of the shards at a proxy.
+pub fn free_shard_ports() -> u16 {
+    const COUNT: u16 = 16;
+    static NEXT: AtomicUsize = AtomicUsize::new(0);
+    candidates(6400..9600, COUNT.into(), &NEXT)
+        .find(|first| (*first..first + COUNT).all(is_available))
+        .expect("a row of free ports")
+}
+
 /// Goes once around the range, from where the last caller has stopped.
 fn candidates(range: Range<u16>, step: usize, next: &AtomicUsize) -> impl Iterator<Item = u16> {
     // The nodes of a test program that was killed may still dial its ports, so begin elsewhere.

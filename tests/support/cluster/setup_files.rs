@@ -30,9 +30,20 @@ pub struct SetupFiles {
 impl SetupFiles {
     /// Runs `kv-node init` in `parent`. `addresses` has the `HOST:PORT` of each node for clients.
     pub fn create(program: &Path, parent: &Path, addresses: &[String], archive: &Path) -> SetupFiles {
+        SetupFiles::create_with(program, parent, addresses, archive, &[])
+    }
+
+    /// Like [`SetupFiles::create`], with further options for `init`.
+    pub fn create_with(
+        program: &Path,
+        parent: &Path,
+        addresses: &[String],
+        archive: &Path,
+        more: &[String],
+    ) -> SetupFiles {
         let dir = parent.join("kv-setup");
         let mut init = Command::new(program);
-        init.arg("init").args(addresses).arg("--dir").arg(&dir);
+        init.arg("init").args(addresses).args(more).arg("--dir").arg(&dir);
         run(init.args(["--max-memory", MAX_MEMORY]).arg("--archive").arg(archive));
 
         let password = read(&dir.join("clients/password")).trim().to_owned();
@@ -54,17 +65,27 @@ impl SetupFiles {
     }
 
     /// Runs `kv-node init --add`. The new node gets the next id.
-    pub fn add(&self, address: &str) {
-        run(Command::new(&self.program).args(["init", "--add", address, "--dir"]).arg(&self.dir));
+    pub fn add(&self, address: &str, shard: u64) {
+        run(Command::new(&self.program)
+            .args(["init", "--add", address, &format!("--shard={shard}"), "--dir"])
+            .arg(&self.dir));
     }
 
-    /// The `kv-node.toml` of a node. Its secrets are in the same folder.
+    /// Runs `kv-node init --add-shard`. The new nodes get the next ids.
+    pub fn add_shard(&self, addresses: &[String]) {
+        run(Command::new(&self.program).args(["init", "--add-shard"]).args(addresses).arg("--dir").arg(&self.dir));
+    }
+
+    /// The configuration of a node. Its secrets are in the same folder.
     pub fn config(&self, id: usize) -> PathBuf {
         // The name of a folder depends on the other hosts, so look at the files.
         let id_line = format!("id = {id}");
         let folders = fs::read_dir(&self.dir).expect("the folder of init");
-        let mut configs = folders.map(|folder| folder.expect("an entry").path().join("kv-node.toml"));
-        let config = configs.find(|path| path.is_file() && read(path).lines().any(|line| line == id_line));
+        let files = folders.flat_map(|folder| fs::read_dir(folder.expect("an entry").path())).flatten();
+        let mut paths = files.map(|file| file.expect("an entry").path());
+        let config = paths.find(|path| {
+            path.extension().is_some_and(|end| end == "toml") && read(path).lines().any(|line| line == id_line)
+        });
         config.unwrap_or_else(|| panic!("init has written no folder for node {id}"))
     }
 
