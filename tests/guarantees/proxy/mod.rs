@@ -10,6 +10,7 @@ mod local_cluster;
 mod refusals;
 mod requests;
 mod service;
+mod shards;
 
 use serde_json::Value;
 

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use redis::{Connection, Value};
 
-use crate::cluster::{Cluster, Proxy, Release, Setup, eventually};
+use crate::cluster::{Cluster, Proxy, Release, Setup, eventually, free_shard_ports};
 
 pub(crate) struct Nodes {
     cluster: Cluster,
@@ -59,7 +59,10 @@ impl Nodes {
     /// Starts the proxy of a release, and waits until it serves.
     pub(crate) fn start_proxy(&self, release: Release) -> Proxy {
         let dir = self.cluster.dir(1).with_file_name("");
-        let proxy = Proxy::start_program(&release.kv_node(), &self.addresses(), &dir, &["--max-pause=120s"]);
+        // With this option, the proxy first asks for a roster, which earlier nodes refuse.
+        let shard_ports = (release == Release::Today).then(|| format!("--shard-ports={}", free_shard_ports()));
+        let options: Vec<&str> = ["--max-pause=120s"].into_iter().chain(shard_ports.as_deref()).collect();
+        let proxy = Proxy::start_program(&release.kv_node(), &self.addresses(), &dir, &options);
         proxy.await_readiness(200);
         proxy
     }
