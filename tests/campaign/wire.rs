@@ -18,8 +18,8 @@ use crate::cluster::{SetupFiles, Stream, resp};
 pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_millis(2500);
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The host name and the files of each node that runs on those of `kv-node init`. A process has only
-/// one run.
+/// The host name and the files of each node that runs on those of `kv-node init`. A process has
+/// only one run.
 static NODES_OF_INIT: Mutex<BTreeMap<SocketAddr, (String, Arc<SetupFiles>)>> = Mutex::new(BTreeMap::new());
 
 /// A reply without the differences between RESP2 and RESP3.

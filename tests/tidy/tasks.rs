@@ -8,7 +8,7 @@ use crate::{root, without_tests};
 /// What follows a panic of a thread or task, and the files that start one for which that holds. The
 /// panic hook reports each panic too. A file may stand in several rows.
 const STARTED: &[(&str, &[&str])] = &[
-    ("the proxy exits", &["kv-node/proxy/src/discovery.rs", "kv-node/src/cli/proxy.rs"]),
+    ("the proxy exits", &["kv-node/proxy/src/discovery/mod.rs", "kv-node/src/cli/proxy.rs"]),
     ("one request for a probe or the metrics of a proxy fails", &["kv-node/proxy/src/http.rs"]),
     (
         "the caller waits for it, and gets an error",

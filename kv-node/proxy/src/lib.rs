@@ -12,8 +12,8 @@
 //!               kept: input, token, items
 //! ```
 //!
-//! On shards, the proxy has a port for each. A link belongs to one shard, and tells its leader these
-//! ports, so that the nodes name them to cluster clients.
+//! On shards, the proxy has a port for each. A link belongs to one shard, and tells its leader
+//! these ports, so that the nodes name them to cluster clients.
 //!
 //! | file | job |
 //! |---|---|
@@ -104,8 +104,8 @@ pub struct Options {
     pub buffer_bytes_max: usize,
     /// Most clients at a time. Further ones get an error.
     pub clients_count_max: usize,
-    /// Whether it has a [port](Proxy::note_port) for each shard. Otherwise a divided cluster refuses
-    /// it.
+    /// Whether it has a [port](Proxy::note_port) for each shard. Otherwise a divided cluster
+    /// refuses it.
     pub serves_shards: bool,
 }
 

@@ -1,5 +1,5 @@
-//! The ports of the shards, and what an operator can get wrong with them. `session/proxied/tests` in
-//! kv-server has the resumes, and the manual's tests have the setup.
+//! The ports of the shards, and what an operator can get wrong with them. `session/proxied/tests`
+//! in kv-server has the resumes, and the manual's tests have the setup.
 
 use std::net::TcpListener;
 

@@ -90,7 +90,8 @@ pub(super) fn shard_settings(shard: u64, all: &[Placed]) -> [(String, String); 2
     [("shard".to_owned(), shard.to_string()), ("shard-peers".to_owned(), placement::shard_peers(all))]
 }
 
-/// The script that installs a folder with these nodes for systemd. `settings` are those of any node.
+/// The script that installs a folder with these nodes for systemd. `settings` are those of any
+/// node.
 pub(super) fn installer(nodes: &[&Placed], settings: &Values) -> String {
     let archive_dir = settings.get("archive").filter(|archive| archive.starts_with('/')).map_or("", String::as_str);
     let of_node = |node: &&Placed| format!("  \"$1\" {} {}\n", node.unit(), quote(OsStr::new(&node.data_dir)));
