@@ -28,6 +28,7 @@ mod order;
 mod races;
 mod requests;
 mod resp;
+mod resumes;
 mod run;
 mod scenario;
 mod scene;
@@ -55,7 +56,7 @@ const COMMAND: &str = "cargo test -p kv-server --test simulation seeds_pass -- -
 /// How many seeds run by default.
 const SEEDS_COUNT: u64 = 8;
 
-/// Each mistake, and a seed that finds it. [`deposed`] and [`dormancy`] have tests for two more.
+/// Each mistake, and a seed that finds it. The tests on a [`steady`] cluster find the others.
 const PLANTED: [(Mistake, u64); 17] = [
     (Mistake::ReadWithoutBarrier, 4),
     (Mistake::UnsubscribedBeforeOwnWrites, 6),

@@ -30,6 +30,8 @@ pub(crate) fn within(bound: Duration) -> Duration {
 pub(crate) struct Network {
     /// Whether segments arrive without a delay.
     pub(crate) is_instant: AtomicBool,
+    /// A word of the proxy, and one of the same length that arrives in its place.
+    pub(crate) forgery: Mutex<Option<(&'static str, &'static str)>>,
     /// The pipes that have segments on their way.
     busy: Mutex<Vec<Arc<Mutex<Pipe>>>>,
     /// The connections that each node has not accepted yet, with their start; `None` if it is down.
@@ -175,6 +177,11 @@ impl Cable {
         self.input.upgrade().expect("it is connected").lock().arrivals_count
     }
 
+    /// No more segments arrive at the near end.
+    pub(crate) fn withhold_input(&self) {
+        self.input.upgrade().expect("it is connected").lock().held_until = Duration::MAX;
+    }
+
     /// Resets the near end. The far end is reset too, or still gets all that was sent, but late.
     pub(crate) fn cut(&self) {
         let Some((input, output)) = self.input.upgrade().zip(self.output.upgrade()) else { return };
@@ -225,6 +232,13 @@ impl AsyncWrite for Stream {
         }
         if bytes.is_empty() {
             return Poll::Ready(Ok(0));
+        }
+
+        if let Some((word, forged)) = *self.network.forgery.lock()
+            && let Some(at) = bytes.windows(word.len()).position(|window| window == word.as_bytes())
+        {
+            self.send(&[&bytes[..at], forged.as_bytes()].concat());
+            return Poll::Ready(Ok(at + word.len()));
         }
 
         // Now and then a request or a frame arrives in parts.

@@ -37,8 +37,30 @@ pub(crate) fn play_seed<F>(
 where
     F: Future<Output: Send> + Send + 'static,
 {
+    play_with(seed, Settings::default(), delay, clients)
+}
+
+/// One node has the previous release until the clients plan its upgrade.
+pub(crate) fn play_before_upgrade<F>(clients: impl FnOnce(Arc<Scene>, Routes) -> F + Send + 'static) -> F::Output
+where
+    F: Future<Output: Send> + Send + 'static,
+{
+    let mut settings = Settings::default();
+    settings.versions = true;
+    play_with(2, settings, NEAR, clients)
+}
+
+fn play_with<F>(
+    seed: u64,
+    settings: Settings,
+    delay: Duration,
+    clients: impl FnOnce(Arc<Scene>, Routes) -> F + Send + 'static,
+) -> F::Output
+where
+    F: Future<Output: Send> + Send + 'static,
+{
     on_own_thread(move || {
-        let (scene, mut world) = begin(seed, &Settings::default(), Closings::default());
+        let (scene, mut world) = begin(seed, &settings, Closings::default());
         world.fix_times(delay, SYNC);
         world.play(async move {
             tokio::spawn(Arc::clone(&scene.proxy).run());

@@ -1,0 +1,73 @@
+//! Resumes that random runs do not meet: with other requests, and at another feature level.
+
+use std::time::Duration;
+
+use kv_server::planted::{Mistake, PLANTED};
+use tokio::time::sleep;
+
+use crate::network::Cable;
+use crate::resp::{Socket, Value, words};
+use crate::scene::{Disturbance, Route, Scene};
+use crate::steady::{NEAR, Routes, play, play_before_upgrade};
+
+/// Lets a new client of the proxy send these requests. They run, but their replies do not arrive.
+async fn lose_replies(scene: &Scene, login: &str, requests: &[&str]) -> (Socket, Cable) {
+    let mut client = scene.connect(Route::Proxy, "client");
+    client.ask(login).await.expect("the connection stays");
+    // The scene cuts some new links.
+    sleep(Duration::from_millis(50)).await;
+    let cable = scene.links.lock().pop().expect("the client has a link");
+
+    cable.withhold_input();
+    client.send_whole(&requests.iter().copied().map(words).collect::<Vec<_>>());
+    sleep(Duration::from_millis(50)).await;
+    (client, cable)
+}
+
+/// The first reply of a client whose resume has one word replaced. `None` if it is closed.
+fn reply_to_forgery(mistake: Option<Mistake>, word: &'static str, forged: &'static str) -> Option<Vec<String>> {
+    play(NEAR, move |scene, Routes { leader, .. }| async move {
+        PLANTED.set(mistake);
+        let mut operator = scene.connect(leader, "operator");
+        for request in [
+            "HSET hash field secret",
+            "ACL SETUSER ada on nopass ~* +hkeys +incr",
+            "ACL SETUSER bob on nopass ~count +incr",
+        ] {
+            operator.ask(request).await.expect("the leader answers");
+        }
+        let (mut client, cable) = lose_replies(&scene, "AUTH ada any", &["HKEYS hash", "INCR count"]).await;
+
+        *scene.network.forgery.lock() = Some((word, forged));
+        cable.cut();
+        client.next().await.ok().map(|reply| reply.texts().into_iter().map(str::to_owned).collect())
+    })
+}
+
+#[test]
+fn an_outcome_is_given_only_to_its_user_and_for_its_request() {
+    assert_eq!(reply_to_forgery(None, "ada", "ada"), Some(words("field")));
+    for (word, forged, leaked) in [("ada", "bob", "field"), ("HKEYS", "HVALS", "secret")] {
+        assert_eq!(reply_to_forgery(None, word, forged), None);
+        assert_eq!(reply_to_forgery(Some(Mistake::OutcomeForOtherRequest), word, forged), Some(words(leaked)));
+    }
+}
+
+/// The reply to an increment that has run as a job, and is resumed at the level of ops.
+fn increment_across_upgrade(mistake: Option<Mistake>) -> Value {
+    play_before_upgrade(move |scene, _| async move {
+        PLANTED.set(mistake);
+        let (mut client, cable) = lose_replies(&scene, "PING", &["INCR count"]).await;
+        scene.plan(Duration::ZERO, Disturbance::Upgrade);
+        sleep(Duration::from_secs(1)).await;
+
+        cable.cut();
+        client.next().await.expect("the connection stays")
+    })
+}
+
+#[test]
+fn a_plain_write_runs_once_although_the_level_rises_before_its_resume() {
+    assert_eq!(increment_across_upgrade(None), Value::Number(1));
+    assert_eq!(increment_across_upgrade(Some(Mistake::ReceiptsIgnoredAtNewLevel)), Value::Number(2));
+}
