@@ -1,6 +1,7 @@
 //! The ports of the shards, and what an operator can get wrong with them. `session/proxied/tests`
 //! in kv-server has the resumes, and the manual's tests have the setup.
 
+use std::fs;
 use std::net::TcpListener;
 
 use super::{ask, receive, send};
@@ -69,6 +70,38 @@ fn a_port_of_another_program_is_never_named_and_is_opened_once_it_is_free() {
     drop(taken);
     proxy.await_readiness(200);
     assert_eq!(ask(&mut client, "GET a"), format!("-MOVED 15495 127.0.0.1:{}", first_port + 1));
+}
+
+#[test]
+fn a_restored_shard_closes_only_its_own_clients_and_serves_on_its_port_again() {
+    let mut shards = start_shards();
+    let first_port = free_shard_ports();
+    let _proxy = start_proxy(&shards, first_port);
+    let [mut staying, mut closed] = [first_port, first_port + 1].map(connect);
+    let dir = shards[1].dir(1).display().to_string();
+    let backup = format!("{dir}.backup");
+    let succeed = |words: &[&str]| {
+        let output = run_kv_node(words);
+        assert!(output.status.success(), "{output:?}");
+    };
+
+    assert_eq!(ask(&mut staying, "INCR b"), ":1");
+    assert_eq!(ask(&mut closed, "INCR a"), ":1");
+    succeed(&["backup", "--addr", &shards[1].address(1), "--to", &backup]);
+    assert_eq!(ask(&mut closed, "INCR a"), ":2");
+
+    shards[1].kill(1);
+    send(&mut closed, "INCR a");
+    fs::remove_dir_all(&dir).expect("the node has stopped");
+    succeed(&["restore", &backup, "--dir", &dir]);
+    let [number, peers] = shard_arguments(&shards, 1);
+    shards[1].run_with(1, &[&number, &peers]);
+    await_all_slots(&shards);
+
+    assert_eq!(closed.await_end(), 0);
+    assert_eq!(ask(&mut connect(first_port + 1), "INCR a"), ":2");
+    assert_eq!(ask(&mut staying, "INCR b"), ":2");
+    assert_eq!(ask(&mut staying, "GET a"), format!("-MOVED 15495 127.0.0.1:{}", first_port + 1));
 }
 
 #[test]
