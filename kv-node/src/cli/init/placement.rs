@@ -155,11 +155,13 @@ pub(super) fn prefer_leader(nodes: &mut [Placed], shard: u64) {
 mod tests {
     use super::*;
     use crate::cli::init::machine::CLIENT_PORT;
+    use crate::cli::init::node::in_folder;
 
     /// Each node as host and last digit of its port, with `*` for a preferred leader.
     fn layout(hosts: &str, shards_count: u64) -> Result<String, String> {
         let machine = |(id, host)| Machine::new(id, &Host::parse(host).unwrap(), CLIENT_PORT).unwrap();
-        let nodes = spread(&(1..).zip(hosts.split(' ')).map(machine).collect::<Vec<_>>(), shards_count, "/data")?;
+        let machines: Vec<Machine> = (1..).zip(hosts.split(' ')).map(machine).collect();
+        let nodes = spread(&machines, shards_count, &in_folder("shards"))?;
         let show = |node: &Placed| {
             format!(
                 "{}{}{}",

@@ -164,8 +164,10 @@ fn an_unfinished_rotation_of_the_key_is_a_warning() {
 #[test]
 fn shards_may_have_archives_of_their_own_but_not_databases() {
     let mut nodes = [1, 1].map(good_node);
-    nodes[0].report.shard = Some(1);
-    nodes[1].report.shard = Some(2);
+    for (node, shard) in nodes.iter_mut().zip(1..) {
+        node.report.shard = Some(shard);
+        node.report.addr = Some(format!("10.0.0.{shard}:7001"));
+    }
     setup(&mut nodes[1]).settings.values_mut().for_each(|value| value.push('0'));
 
     let expected = r#"differences: databases is "16" on node 1 of shard 1, but "160" on node 1 of shard 2"#;
