@@ -52,6 +52,12 @@ fn run_step(network: &Network, printed: &str, number: usize) -> String {
     network.run(&commands.replace("shard rebalance", "shard rebalance --yes"))
 }
 
+/// A shard has no leader for a moment while it changes to its preferred one. A change of the users
+/// is then not confirmed, and the doctor may report that shard.
+fn await_preferred_leader(network: &Network, shard: usize, machine: usize) {
+    network.await_text(&format!("{REDIS_CLI} -h 10.0.0.{machine} -p 700{shard} kv.status"), r#""role":"leader""#);
+}
+
 #[test]
 fn three_machines_run_a_node_of_each_shard() {
     require(&["ip", "nsenter", "setpriv", "systemd-sysusers", "systemd-analyze", "redis-cli", "curl"]);
@@ -70,15 +76,15 @@ fn three_machines_run_a_node_of_each_shard() {
         network.run(&commands_under(&printed, title));
     }
     assert_eq!(network.on(1, "systemd-analyze verify kv-node@2.service"), "");
+    for shard in 1..=3 {
+        await_preferred_leader(&network, shard, shard);
+    }
     let verdict = network.await_text(&commands_under(&printed, "Check the cluster"), "ready for production");
     assert!(verdict.contains("nodes 1, 2, 3 of shard 1 and nodes 4, 5, 6 of shard 2 and nodes 7, 8, 9"), "{verdict}");
     assert_eq!(network.run(&commands_under(&printed, "Connect")), "PONG\nOK\nOK\n");
     network.run(&commands_under(&printed, START_PROXIES));
 
     let counter = Counter::start(&network);
-    for shard in 1..=3 {
-        network.await_text(&format!("{REDIS_CLI} -h 10.0.0.{shard} -p 700{shard} kv.status"), r#""role":"leader""#);
-    }
     let on_shard = |words: &str| format!("sudo -u kv kv-node {words} --config /etc/kv/shard-2.toml");
     let warning = network.on(3, &on_shard("backup --to /mnt/backup/one"));
     assert!(warning.contains("add --all-shards"), "{warning}");
@@ -99,10 +105,12 @@ fn an_unsharded_cluster_grows_and_shrinks_under_a_running_proxy() {
     let printed = cluster.run("kv-node init --add-shard 10.0.0.1 10.0.0.2 10.0.0.3 --proxy 10.0.0.6");
     run_step(&cluster, &printed, 5);
     let counter = Counter::start(&cluster);
-    for number in [1, 2, 3, 4, 6, 7] {
+    for number in [1, 2, 3, 4, 6] {
         run_step(&cluster, &printed, number);
         counter.await_progress();
     }
+    await_preferred_leader(&cluster, 2, 1);
+    run_step(&cluster, &printed, 7);
     cluster.expect_well(1);
 
     cluster.run(&tool("10.0.0.1", "shard remove 2"));
