@@ -10,7 +10,6 @@ const APPLICATION: usize = 6;
 const START_PROXIES: &str = "With kv-node installed on each machine with an application";
 /// Counts through the proxy until the file `stop` appears. `-c` follows redirections.
 const COUNT: &str = "export REDISCLI_AUTH=$(cat /run/home/workstation/kv-setup/clients/password)
-    touch counts
     for ((sent = 2; ; sent += 2)); do
         printf 'incr {a}n\\nincr {b}n\\n'
         until sleep 0.02 && [ $(grep -vc '^-> ' counts) -ge $sent ]; do :; done
@@ -24,14 +23,14 @@ struct Counter<'a>(&'a Network);
 impl Counter<'_> {
     fn start(network: &Network) -> Counter<'_> {
         network.await_text("curl --silent --noproxy '*' http://10.0.0.6:9101/readyz", "ok");
-        network.on(APPLICATION, &format!("({COUNT}) </dev/null >/dev/null 2>&1 &"));
+        network.on(APPLICATION, &format!("touch counts; ({COUNT}) </dev/null >/dev/null 2>&1 &"));
         let counter = Counter(network);
         counter.await_progress();
         counter
     }
 
     fn await_progress(&self) {
-        let lines = "$(cat /run/home/10.0.0.6/user/counts 2>/dev/null | wc -l)";
+        let lines = "$(wc -l </run/home/10.0.0.6/user/counts)";
         self.0.run(&format!("before={lines}; until [ {lines} -gt $((before + 4)) ]; do sleep 0.02; done"));
     }
 
