@@ -105,6 +105,29 @@ fn a_restored_shard_closes_only_its_own_clients_and_serves_on_its_port_again() {
 }
 
 #[test]
+fn a_full_shard_refuses_only_its_own_writes_and_keeps_its_clients_through_a_restart() {
+    let mut shards = start_shards();
+    let first_port = free_shard_ports();
+    let _proxy = start_proxy(&shards, first_port);
+    let [mut other, mut full] = [first_port, first_port + 1].map(connect);
+    assert_eq!(ask(&mut full, "SETRANGE {a}large 3000000 x"), ":3000001");
+    assert_eq!(ask(&mut full, "CONFIG SET maxmemory 2mb"), "+OK");
+
+    for request in ["INCR a", "EVAL return(redis.call('incr',KEYS[1])) 1 a"] {
+        let reply = ask(&mut full, request);
+        assert!(reply.starts_with("-OOM"), "{reply}");
+    }
+    assert_eq!(ask(&mut other, "INCR b"), ":1");
+
+    shards[1].kill(1);
+    send(&mut full, "DEL {a}large");
+    let [number, peers] = shard_arguments(&shards, 1);
+    shards[1].run_with(1, &[&number, &peers]);
+    assert_eq!(receive(&mut full), ":1");
+    assert_eq!(ask(&mut full, "INCR a"), ":1");
+}
+
+#[test]
 fn a_proxy_on_a_unix_socket_opens_no_port() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let socket = format!("--unix-socket={}", dir.path().join("socket").display());
