@@ -51,8 +51,8 @@ fn run_step(network: &Network, printed: &str, number: usize) -> String {
     network.run(&commands.replace("shard rebalance", "shard rebalance --yes"))
 }
 
-/// A shard has no leader for a moment while it changes to its preferred one. A change of the users
-/// is then not confirmed, and the doctor may report that shard.
+/// A shard has no leader for a moment while it changes to its preferred one, and the doctor would
+/// report that.
 fn await_preferred_leader(network: &Network, shard: usize, machine: usize) {
     network.await_text(&format!("{REDIS_CLI} -h 10.0.0.{machine} -p 700{shard} kv.status"), r#""role":"leader""#);
 }

@@ -17,6 +17,7 @@ use futures::future::join_all;
 use thiserror::Error;
 
 use super::items::{self, Items};
+use super::patience::through_election;
 use super::turns::{Turn, first_shard};
 use super::{Merge, catch_up_with, closing_op, merge, others_in, send_all};
 use crate::ownership::Holders;
@@ -67,7 +68,7 @@ impl Change {
     pub(crate) async fn begin_without_turn(host: &dyn Host) -> Change {
         let mut change = Change::new(Order::Unordered);
         change.silent = match change.read_roster(host).await {
-            Ok(shards) => catch_up_with(host, &shards).await,
+            Ok(shards) => reach(&[], || catch_up_with(host, &shards)).await,
             Err(failure) => Err(failure),
         };
         change
@@ -87,11 +88,11 @@ impl Change {
     /// Returns the shards that have not answered.
     async fn prepare(&mut self, host: &dyn Host) -> Result<Vec<u64>, Failure> {
         let shards = self.read_roster(host).await?;
-        let mut poll = Poll::of(host, shards).await;
+        let mut poll = through_election(|| Poll::of(host, &shards), |poll| poll.silent.is_empty()).await;
         self.order = poll.take_turn(host).await;
 
         if !planted::is(Mistake::StampedWithoutAsking) {
-            poll.silent.extend(catch_up_with(host, &poll.answering).await?);
+            poll.silent.extend(reach(&[], || catch_up_with(host, &poll.answering)).await?);
         }
         let state = host.current().await?;
         if items::has_unclosed_merge(&state) {
@@ -127,7 +128,7 @@ impl Change {
         };
 
         let unconfirming = match stamped {
-            Ok(_) => deliver(host, &self.holders).await,
+            Ok(_) => deliver(host, &self.holders, self.silent.as_deref().unwrap_or_default()).await,
             Err(failure) => Err(failure),
         };
         match unreached(self.silent, unconfirming) {
@@ -143,17 +144,26 @@ impl Change {
 ///
 /// A newcomer [inherits](super::inheritance) from a shard that has it in its roster. So it either
 /// gets these items that way, or is in one of the rosters that are read after they have arrived.
-async fn deliver(host: &dyn Host, known: &Holders) -> Result<Vec<u64>, Failure> {
-    let missing = send_all(host, Merge::Newer).await?;
+async fn deliver(host: &dyn Host, known: &Holders, silent: &[u64]) -> Result<Vec<u64>, Failure> {
+    let missing = reach(silent, || send_all(host, Merge::Newer)).await?;
     // A cluster with a shard of release 0.1.3 has no roster.
     if !missing.is_empty() || known.is_empty() || planted::is(Mistake::NewcomerOverlooked) {
         return Ok(missing);
     }
 
-    let mut missing = tell_all(host).await?;
+    let mut missing = reach(silent, || tell_all(host)).await?;
     let holders = host.current_ownership().await?.holders();
     missing.extend(holders.symmetric_difference(known).map(|(shard, _)| *shard));
     Ok(missing)
+}
+
+/// Runs a step that returns the shards which have not answered, and gives them time to elect a
+/// leader. The `silent` ones have had that time.
+async fn reach<F>(silent: &[u64], step: impl Fn() -> F) -> Result<Vec<u64>, Failure>
+where
+    F: Future<Output = Result<Vec<u64>, Failure>>,
+{
+    through_election(step, |missing| missing.iter().flatten().all(|shard| silent.contains(shard))).await
 }
 
 /// What the other shards say about who orders changes.
@@ -166,13 +176,13 @@ struct Poll {
 }
 
 impl Poll {
-    async fn of(host: &dyn Host, shards: Vec<u64>) -> Poll {
+    async fn of(host: &dyn Host, shards: &[u64]) -> Poll {
         let ask = |shard: &u64| host.call(*shard, Request::Turn(TurnCall::Locate).into(), CALL_TIME_MAX);
         let replies = join_all(shards.iter().map(ask)).await;
 
-        let first = Some(lowest(host, &shards));
+        let first = Some(lowest(host, shards));
         let mut poll = Poll { answering: Vec::new(), silent: Vec::new(), first, has_earlier_release: false };
-        for (shard, reply) in shards.into_iter().zip(replies) {
+        for (&shard, reply) in shards.iter().zip(replies) {
             match reply.map(|answer| answer.head) {
                 Ok(Answer::FirstShard { number }) if Some(number) == first => {}
                 Ok(_) => poll.first = None,

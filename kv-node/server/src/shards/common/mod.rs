@@ -12,6 +12,7 @@
 pub(crate) mod change;
 pub(super) mod inheritance;
 pub mod items;
+pub(super) mod patience;
 pub(super) mod turns;
 
 use std::convert::Infallible;

@@ -15,9 +15,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_store::{Outcome, Space};
 use tokio::sync::{Mutex, watch};
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::items::writing_ops;
+use super::patience::through_election;
 use crate::planted::{self, Mistake};
 use crate::shards::calls::{Answer, Failure, Reply, Request, TurnCall};
 use crate::shards::directory::registered;
@@ -28,9 +29,6 @@ const KEY: &[u8] = b"turn";
 pub(in crate::shards) const TURN_TIME_MAX: Duration = Duration::from_secs(5);
 /// How long one call waits in the queue. The caller then asks again, so it notices a dead leader.
 const QUEUE_TIME_MAX: Duration = Duration::from_secs(1);
-/// For this long, a call that fails is repeated. The ordering shard may be electing a leader.
-const RETRY_TIME: Duration = Duration::from_secs(2);
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// The right to make a change.
 pub(super) struct Turn {
@@ -65,18 +63,15 @@ impl Turn {
 
 /// Asks the leader of a shard, which may be this node's own.
 async fn call(host: &dyn Host, shard: u64, request: TurnCall) -> Result<Answer, Failure> {
-    let deadline = Instant::now() + RETRY_TIME;
-    loop {
-        let reply = if shard == host.options().shard && host.is_leader() {
+    let ask = || async {
+        if shard == host.options().shard && host.is_leader() {
             answer(host, request).await
         } else {
             host.call(shard, Request::Turn(request).into(), QUEUE_TIME_MAX + CALL_TIME_MAX).await
-        };
-        match reply {
-            Err(failure) if !failure.is_malformed() && Instant::now() < deadline => sleep(RETRY_PAUSE).await,
-            reply => return reply.map(|answer| answer.head),
         }
-    }
+    };
+    let is_final = |reply: &Reply| reply.as_ref().err().is_none_or(Failure::is_malformed);
+    Ok(through_election(ask, is_final).await?.head)
 }
 
 /// The lowest number among the shards, by the current state of this one.

@@ -10,6 +10,7 @@
 
 mod acts;
 mod checks;
+mod elections;
 mod hand_over;
 mod ledger;
 mod mistakes;

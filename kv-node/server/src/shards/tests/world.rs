@@ -22,7 +22,7 @@ pub(super) struct World {
     started: Instant,
     random: Mutex<fastrand::Rng>,
     /// Of 1,000 calls and writes, so many fail.
-    mishaps: u64,
+    pub(super) mishaps: u64,
     /// How much longer than other calls an exchange of rosters takes.
     pub(super) meeting_delay: Mutex<Option<Duration>>,
     running: Mutex<BTreeMap<String, Arc<Process>>>,
