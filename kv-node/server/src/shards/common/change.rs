@@ -17,14 +17,14 @@ use futures::future::join_all;
 use thiserror::Error;
 
 use super::items::{self, Items};
-use super::patience::through_election;
+use super::patience::Patience;
 use super::turns::{Turn, first_shard};
 use super::{Merge, catch_up_with, closing_op, merge, others_in, send_all};
 use crate::ownership::Holders;
 use crate::planted::{self, Mistake};
 use crate::shards::calls::{Answer, Failure, Request, TurnCall};
 use crate::shards::host::{CALL_TIME_MAX, Host};
-use crate::shards::membership::gossip::tell_all;
+use crate::shards::membership::gossip::tell_all_with;
 use crate::shards::unreached;
 
 /// A change that has begun. If it is dropped, its turn ends after a time limit.
@@ -68,7 +68,7 @@ impl Change {
     pub(crate) async fn begin_without_turn(host: &dyn Host) -> Change {
         let mut change = Change::new(Order::Unordered);
         change.silent = match change.read_roster(host).await {
-            Ok(shards) => reach(&[], || catch_up_with(host, &shards)).await,
+            Ok(shards) => catch_up_with(host, &shards, Patience::FOR_ALL).await,
             Err(failure) => Err(failure),
         };
         change
@@ -88,11 +88,11 @@ impl Change {
     /// Returns the shards that have not answered.
     async fn prepare(&mut self, host: &dyn Host) -> Result<Vec<u64>, Failure> {
         let shards = self.read_roster(host).await?;
-        let mut poll = through_election(|| Poll::of(host, &shards), |poll| poll.silent.is_empty()).await;
+        let mut poll = Poll::of(host, shards).await;
         self.order = poll.take_turn(host).await;
 
         if !planted::is(Mistake::StampedWithoutAsking) {
-            poll.silent.extend(reach(&[], || catch_up_with(host, &poll.answering)).await?);
+            poll.silent.extend(catch_up_with(host, &poll.answering, Patience::FOR_ALL).await?);
         }
         let state = host.current().await?;
         if items::has_unclosed_merge(&state) {
@@ -127,8 +127,9 @@ impl Change {
             Order::OutOfTurn => false,
         };
 
+        let patience = self.silent.as_deref().map_or(Patience::None, Patience::ForAllBut);
         let unconfirming = match stamped {
-            Ok(_) => deliver(host, &self.holders, self.silent.as_deref().unwrap_or_default()).await,
+            Ok(_) => deliver(host, &self.holders, patience).await,
             Err(failure) => Err(failure),
         };
         match unreached(self.silent, unconfirming) {
@@ -144,26 +145,17 @@ impl Change {
 ///
 /// A newcomer [inherits](super::inheritance) from a shard that has it in its roster. So it either
 /// gets these items that way, or is in one of the rosters that are read after they have arrived.
-async fn deliver(host: &dyn Host, known: &Holders, silent: &[u64]) -> Result<Vec<u64>, Failure> {
-    let missing = reach(silent, || send_all(host, Merge::Newer)).await?;
+async fn deliver(host: &dyn Host, known: &Holders, patience: Patience<'_>) -> Result<Vec<u64>, Failure> {
+    let missing = send_all(host, Merge::Newer, patience).await?;
     // A cluster with a shard of release 0.1.3 has no roster.
     if !missing.is_empty() || known.is_empty() || planted::is(Mistake::NewcomerOverlooked) {
         return Ok(missing);
     }
 
-    let mut missing = reach(silent, || tell_all(host)).await?;
+    let mut missing = tell_all_with(host, patience).await?;
     let holders = host.current_ownership().await?.holders();
     missing.extend(holders.symmetric_difference(known).map(|(shard, _)| *shard));
     Ok(missing)
-}
-
-/// Runs a step that returns the shards which have not answered, and gives them time to elect a
-/// leader. The `silent` ones have had that time.
-async fn reach<F>(silent: &[u64], step: impl Fn() -> F) -> Result<Vec<u64>, Failure>
-where
-    F: Future<Output = Result<Vec<u64>, Failure>>,
-{
-    through_election(step, |missing| missing.iter().flatten().all(|shard| silent.contains(shard))).await
 }
 
 /// What the other shards say about who orders changes.
@@ -176,13 +168,14 @@ struct Poll {
 }
 
 impl Poll {
-    async fn of(host: &dyn Host, shards: &[u64]) -> Poll {
-        let ask = |shard: &u64| host.call(*shard, Request::Turn(TurnCall::Locate).into(), CALL_TIME_MAX);
+    async fn of(host: &dyn Host, shards: Vec<u64>) -> Poll {
+        let locate = |shard| host.call(shard, Request::Turn(TurnCall::Locate).into(), CALL_TIME_MAX);
+        let ask = |&shard: &u64| Patience::FOR_ALL.call(shard, move || locate(shard));
         let replies = join_all(shards.iter().map(ask)).await;
 
-        let first = Some(lowest(host, shards));
+        let first = Some(lowest(host, &shards));
         let mut poll = Poll { answering: Vec::new(), silent: Vec::new(), first, has_earlier_release: false };
-        for (&shard, reply) in shards.iter().zip(replies) {
+        for (shard, reply) in shards.into_iter().zip(replies) {
             match reply.map(|answer| answer.head) {
                 Ok(Answer::FirstShard { number }) if Some(number) == first => {}
                 Ok(_) => poll.first = None,

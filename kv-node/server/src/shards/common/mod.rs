@@ -25,6 +25,7 @@ use tokio::time::sleep;
 use tracing::{debug, info};
 
 use self::items::{Item, Items};
+use self::patience::Patience;
 use super::calls::{Answer, Failure, Message, Reply, Request};
 use super::directory::registered;
 use super::host::{CALL_TIME_MAX, Host};
@@ -117,32 +118,42 @@ fn others_in(host: &dyn Host, own: &Ownership) -> Result<Vec<u64>, Failure> {
 
 /// Takes the newer items of all other shards. Returns those that have not answered.
 pub(crate) async fn catch_up(host: &dyn Host) -> Result<Vec<u64>, Failure> {
-    catch_up_with(host, &others(host).await?).await
+    catch_up_with(host, &others(host).await?, Patience::None).await
 }
 
 /// Takes the newer items of these shards. Returns those that have not answered.
-pub(super) async fn catch_up_with(host: &dyn Host, shards: &[u64]) -> Result<Vec<u64>, Failure> {
+pub(super) async fn catch_up_with(
+    host: &dyn Host,
+    shards: &[u64],
+    patience: Patience<'_>,
+) -> Result<Vec<u64>, Failure> {
     let digest = Some(items::digest(&merge(host, &Items::new(), Merge::Newer).await?));
-    exchange(host, shards, Request::Exchange { digest }.into()).await
+    exchange(host, shards, Request::Exchange { digest }.into(), patience).await
 }
 
 /// Stamps the change that a client has just made, and sends the items to all other shards. Returns
 /// those that have not confirmed.
 pub(crate) async fn spread(host: &dyn Host) -> Result<Vec<u64>, Failure> {
-    send_all(host, Merge::AfterChange).await
+    send_all(host, Merge::AfterChange, Patience::None).await
 }
 
-async fn send_all(host: &dyn Host, how: Merge) -> Result<Vec<u64>, Failure> {
+async fn send_all(host: &dyn Host, how: Merge, patience: Patience<'_>) -> Result<Vec<u64>, Failure> {
     let shards = others(host).await?;
     let items = merge(host, &Items::new(), how).await?;
     let head = Request::Exchange { digest: Some(items::digest(&items)) };
-    exchange(host, &shards, Message { head, items: items::encode(&items) }).await
+    exchange(host, &shards, Message { head, items: items::encode(&items) }, patience).await
 }
 
 /// Sends a request to these shards, and takes the newer items in their answers. Returns those that
 /// have not answered.
-async fn exchange(host: &dyn Host, shards: &[u64], request: Message<Request>) -> Result<Vec<u64>, Failure> {
-    let replies = join_all(shards.iter().map(|shard| host.call(*shard, request.clone(), CALL_TIME_MAX))).await;
+async fn exchange(
+    host: &dyn Host,
+    shards: &[u64],
+    request: Message<Request>,
+    patience: Patience<'_>,
+) -> Result<Vec<u64>, Failure> {
+    let send = |shard| host.call(shard, request.clone(), CALL_TIME_MAX);
+    let replies = join_all(shards.iter().map(|&shard| patience.call(shard, move || send(shard)))).await;
     let mut newest = Items::new();
     let mut missing = Vec::new();
     for (shard, reply) in shards.iter().zip(replies) {
@@ -174,13 +185,13 @@ pub(super) async fn run(host: &dyn Host) -> Infallible {
 async fn compare_with_neighbour(host: &dyn Host) -> Result<(), Failure> {
     let (_, unstamped) = items::of(&host.local(), None)?;
     if !unstamped.is_empty() {
-        return send_all(host, Merge::Newer).await.map(drop);
+        return send_all(host, Merge::Newer, Patience::None).await.map(drop);
     }
     let mut others = others(host).await?;
     let before_count = others.partition_point(|shard| *shard < host.options().shard);
     others.rotate_left(before_count);
     for shard in others {
-        if catch_up_with(host, &[shard]).await?.is_empty() {
+        if catch_up_with(host, &[shard], Patience::None).await?.is_empty() {
             break;
         }
     }

@@ -18,7 +18,7 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::items::writing_ops;
-use super::patience::through_election;
+use super::patience::Patience;
 use crate::planted::{self, Mistake};
 use crate::shards::calls::{Answer, Failure, Reply, Request, TurnCall};
 use crate::shards::directory::registered;
@@ -70,8 +70,7 @@ async fn call(host: &dyn Host, shard: u64, request: TurnCall) -> Result<Answer, 
             host.call(shard, Request::Turn(request).into(), QUEUE_TIME_MAX + CALL_TIME_MAX).await
         }
     };
-    let is_final = |reply: &Reply| reply.as_ref().err().is_none_or(Failure::is_malformed);
-    Ok(through_election(ask, is_final).await?.head)
+    Ok(Patience::FOR_ALL.call(shard, ask).await?.head)
 }
 
 /// The lowest number among the shards, by the current state of this one.

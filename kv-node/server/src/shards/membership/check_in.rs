@@ -18,6 +18,7 @@ use crate::planted::{self, Mistake};
 use crate::replication::levels::Feature;
 use crate::shards::calls::{Answer, Failure};
 use crate::shards::common;
+use crate::shards::common::patience::Patience;
 use crate::shards::directory::registered;
 use crate::shards::host::Host;
 
@@ -134,7 +135,7 @@ async fn check_in(host: &dyn Host) -> Result<bool, Failure> {
         let is_live = |reply: &Result<_, _>| matches!(reply, Ok(Answer::Standing(other)) if other.is_live);
         let live: Vec<u64> =
             shards.into_iter().zip(&replies).filter(|(_, reply)| is_live(reply)).map(|(n, _)| n).collect();
-        match common::catch_up_with(host, &live).await {
+        match common::catch_up_with(host, &live, Patience::None).await {
             Ok(missing) => reached.extend(live.into_iter().filter(|shard| !missing.contains(shard))),
             // This shard cannot take their users or settings. That must not keep it from serving.
             Err(Failure::Busy(_) | Failure::Refused(_)) => reached.extend(live),

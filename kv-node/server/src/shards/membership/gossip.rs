@@ -20,6 +20,7 @@ use crate::ownership::{CONTESTED, Card, Claims, Ownership, Roster, Seat, Stage, 
 use crate::planted::{self, Mistake};
 use crate::replication::levels::Feature;
 use crate::shards::calls::{Answer, Failure, Reply, Request};
+use crate::shards::common::patience::Patience;
 use crate::shards::directory::registered;
 use crate::shards::host::{CALL_TIME_MAX, Host, unconfirmed};
 use crate::shards::moves::target::describe;
@@ -147,9 +148,14 @@ pub(super) async fn introduce(host: &dyn Host, own: &Ownership, shard: u64) -> R
 
 /// Meets all other shards. Returns those that have not answered.
 pub(in crate::shards) async fn tell_all(host: &dyn Host) -> Result<Vec<u64>, Failure> {
+    tell_all_with(host, Patience::None).await
+}
+
+pub(in crate::shards) async fn tell_all_with(host: &dyn Host, patience: Patience<'_>) -> Result<Vec<u64>, Failure> {
     let own = host.current_ownership().await?;
     let others: Vec<u64> = registered(&host.local(), &own).into_iter().filter(|shard| *shard != own.shard).collect();
-    let replies = join_all(others.iter().map(|shard| introduce(host, &own, *shard))).await;
+    let meet = |shard| introduce(host, &own, shard);
+    let replies = join_all(others.iter().map(|&shard| patience.call(shard, move || meet(shard)))).await;
     learn(host, replies.iter().flatten()).await?;
     Ok(others.into_iter().zip(replies).filter(|(_, reply)| reply.is_err()).map(|(shard, _)| shard).collect())
 }

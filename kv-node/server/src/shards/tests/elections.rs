@@ -10,7 +10,7 @@ use super::checks::{change_setting, setting_of};
 use super::operator::{found, shards};
 use super::simulate_scenario;
 use super::world::World;
-use crate::shards::common::patience::ELECTION_TIME_MAX;
+use crate::shards::common::patience::ELECTION_WAIT;
 
 const ELECTION_TIME: Duration = Duration::from_millis(400);
 
@@ -56,7 +56,7 @@ fn a_change_waits_only_once_for_a_shard_that_is_down() {
         members[2].is_cut_off.store(true, Relaxed);
         let started = Instant::now();
         assert!(!change_setting(&members[1], 1).await);
-        assert!(started.elapsed() < ELECTION_TIME_MAX * 3 / 2, "{:?}", started.elapsed());
+        assert!(started.elapsed() < ELECTION_WAIT * 3 / 2, "{:?}", started.elapsed());
         assert_eq!(setting_of(&members[0]), 1);
     });
 }
