@@ -19,6 +19,8 @@ use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use crate::cluster::find_clock_library;
 
 const DISK_BYTES: u64 = 64 << 20;
+/// Each write adds a key, so a crowd of writers would fill a disk for good.
+const DISK_BYTES_PER_WRITER: u64 = 128 << 10;
 /// The hosts file of a run, on its private `/run`.
 const NAMES: &str = "/run/hosts";
 const NO_NAMESPACES: &str = "`unshare` cannot create namespaces; it may need root";
@@ -34,7 +36,7 @@ pub(crate) struct Hosts {
 }
 
 impl Hosts {
-    pub(crate) fn new(dir: &Path, count: usize, is_isolated: bool, wants_clocks: bool) -> Hosts {
+    pub(crate) fn new(dir: &Path, count: usize, writers_count: usize, is_isolated: bool, wants_clocks: bool) -> Hosts {
         let isolation = if is_isolated { Ok(()) } else { Err(NO_NAMESPACES.to_owned()) };
         if is_isolated {
             // libfaketime names its shared memory after process ids, which repeat in other runs.
@@ -54,7 +56,8 @@ impl Hosts {
             hosts.set_clock(host, 0);
         }
         hosts.filters = hosts.network.clone().and_then(|()| hosts.nft(0, "list ruleset")).map(drop);
-        hosts.disks = isolation.and_then(|()| (0..count).try_for_each(|host| hosts.format(host)));
+        let disk_bytes = DISK_BYTES + writers_count as u64 * DISK_BYTES_PER_WRITER;
+        hosts.disks = isolation.and_then(|()| (0..count).try_for_each(|host| hosts.format(host, disk_bytes)));
         hosts
     }
 
@@ -140,8 +143,8 @@ impl Hosts {
         self.dir.join(format!("disk{host}"))
     }
 
-    fn format(&self, host: usize) -> Result<(), String> {
-        File::create(image(host)).and_then(|file| file.set_len(DISK_BYTES)).expect("an image");
+    fn format(&self, host: usize, bytes: u64) -> Result<(), String> {
+        File::create(image(host)).and_then(|file| file.set_len(bytes)).expect("an image");
         script(&format!("xfs_io -V; mkfs.ext4 -q -m 0 -b 4096 {}", image(host)))?;
         self.mount(host).map_err(|error| format!("a loop device needs root: {error}"))
     }

@@ -41,7 +41,7 @@ pub(crate) fn run(options: &Options, is_isolated: bool) -> Report {
     let dir = std::path::absolute(&options.dir).expect("a path");
     let spare_count = options.faults.iter().map(|fault| fault.spare_hosts()).max().unwrap_or(0);
     let hosts_count = SHARD_SIZE * options.shards.unwrap_or(1) as usize + spare_count;
-    let hosts = Hosts::new(&dir, hosts_count, is_isolated, options.faults.contains(&Fault::Clock));
+    let hosts = Hosts::new(&dir, hosts_count, options.writers, is_isolated, options.faults.contains(&Fault::Clock));
     let mut servers = Servers::start(options, &hosts);
     let stage = Stage::new(&dir.join("history.txt"), servers.entrance(), options.grow);
     let operator = options.is_sharded().then(|| Operator::new(&servers, &stage));
