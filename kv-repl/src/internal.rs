@@ -3,6 +3,7 @@
 pub use crate::driver::caller::{Caller, has_caller_given_up, on_behalf_of};
 pub use crate::driver::error::EntriesError;
 pub use crate::driver::handle::intake::intake_of;
+pub use crate::driver::handle::leadership::begin_shutdown;
 pub use crate::driver::handle::log_end::LogEnd;
 pub use crate::driver::handle::log_lock::LogLock;
 pub use crate::driver::handle::owned::{OwnedCommand, has_owned_commands, notes_of, write_owned};

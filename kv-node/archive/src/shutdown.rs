@@ -51,6 +51,11 @@ impl Archiving {
         }
     }
 
+    /// Whether [`Archiving::shut_down`] would wait for the first copy of the state.
+    pub fn expects_first_copy(&self) -> bool {
+        !self.archive.is_suspended() && self.archive.expects_copy()
+    }
+
     /// Stops the replica, and uploads what the archive lacks. Call this when the clients are gone.
     pub fn shut_down(self) -> BoxFuture<'static, ()> {
         Box::pin(self.stop_and_upload())

@@ -133,3 +133,33 @@ fn a_node_that_was_set_back_does_not_claim_that_its_writes_are_archived() {
     let has_another = String::from_utf8_lossy(&shown.stdout).matches("history  ").count() == 2;
     assert!(has_another || cluster.log(1).contains("may be missing the latest writes"), "{}", cluster.log(1));
 }
+
+mod timed {
+    use std::sync::mpsc;
+
+    use super::*;
+
+    #[test]
+    fn three_nodes_that_stop_before_their_first_copy_still_make_it() {
+        let bucket = Bucket::start();
+        let (held, release) = mpsc::channel();
+        bucket.set_rule(move |_| release.recv().ok());
+        let mut cluster = prepare(&["--archive=s3://archive/kv", NEVER], &bucket.variables());
+        (1..=3).for_each(|id| cluster.run(id));
+        let () = cluster.client(cluster.leader()).set("count", 7).expect("confirmed");
+
+        terminate(&cluster, &[1, 2, 3]);
+        for id in 1..=3 {
+            let has_no_clients = || cluster.log(id).contains("stopped serving clients");
+            eventually("its clients are gone", || if has_no_clients() { Ok(()) } else { Err("not yet") });
+        }
+        drop(held);
+        (1..=3).for_each(|id| assert!(cluster.wait(id).success(), "{}", cluster.log(id)));
+
+        let mut new = Cluster::prepare_one();
+        restore("s3://archive/kv", &new.dir(1), &[], &bucket.variables());
+        new.run(1);
+        new.leader();
+        assert_eq!(new.client(1).get("count"), Ok(7));
+    }
+}

@@ -11,6 +11,7 @@ mod refusals;
 mod requests;
 mod service;
 mod shards;
+mod stopping;
 
 use serde_json::Value;
 

@@ -8,6 +8,7 @@ pub(super) mod data_directory;
 pub(super) mod drop_in;
 mod earlier_history;
 mod election_timeout;
+mod ending;
 mod first_settings;
 pub(super) mod listen;
 pub(super) mod open_files;
@@ -32,7 +33,7 @@ use std::thread::available_parallelism;
 use std::time::Duration;
 
 use futures::FutureExt;
-use kv_node_archive::{Archive, Archiving};
+use kv_node_archive::Archive;
 use kv_node_util::blocking::SpareThreads;
 use kv_node_util::test_times::time_for_tests;
 use kv_repl::{NodeId, Replica, ReplicaConfig, StartError};
@@ -56,6 +57,7 @@ use tracing::{info, warn};
 
 pub(super) use self::args::ServeArgs;
 use self::client_tls::ClientTlsError;
+use self::ending::Ending;
 use self::listen::ListenAddress;
 use self::open_files::{Needs, TooFewFiles, make_room};
 use self::own_id::OwnIdError;
@@ -69,11 +71,6 @@ use servers::Server;
 
 /// If the data is read within this time, clients first connect to a node that is ready.
 const QUIET_START_MAX: Duration = Duration::from_millis(250);
-/// A node that stops writes no checkpoint to save less time at its next start.
-const REPLAY_TIME_MIN: Duration = Duration::from_millis(100);
-/// How long it waits for that checkpoint, and the rate that it expects.
-const LAST_CHECKPOINT_TIME_MAX: Duration = Duration::from_secs(5);
-const CHECKPOINT_BYTES_PER_SECOND: f64 = 200e6;
 /// How long a client waits while the node knows that it cannot serve. Short, so that the client
 /// tries another node soon.
 const HOPELESS_TIMEOUT: Duration = Duration::from_millis(500);
@@ -222,7 +219,7 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
     let opened = timeout(QUIET_START_MAX, &mut opening).await;
     let ports = [(clients, Port::Clients), (tls_clients, Port::TlsClients), (sentinels, Port::Sentinel)];
     let mut server = Server::start(ports, socket, &node, &stop);
-    let (owner, duty) = match opened {
+    let (owner, mut duty) = match opened {
         Ok(opened) => opened?,
         Err(_) => tokio::select! {
             opened = &mut opening => opened?,
@@ -253,16 +250,15 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
         }
         failure = replica.stopped() => Some(failure.unwrap_or_else(|| "the replica exited".to_owned())),
         failure = server.failure() => Some(failure),
-        failure = duty => Some(failure),
+        failure = &mut duty => Some(failure),
         never = bootstrap::complete(&node, &replica, &first_settings).then(|()| std::future::pending()) => never,
         never = earlier_history::watch(&node, &replica, archive_address).then(|()| std::future::pending()) => never,
         never = servers::watch_archive(archiving.as_mut()) => match never {},
     };
     info!("stopping");
-    // After a failure, the other nodes archive what this one has confirmed.
-    let archiving = archiving.filter(|_| failure.is_none());
     stop.cancel();
-    end(server, &replica, archiving, signals).await;
+    let (duty, archiving) = if failure.is_none() { (Some(duty), archiving) } else { Default::default() };
+    Ending { server, duty, archiving }.run(&replica, signals).await;
     monitoring.shutdown().await;
     EARLIER_CORRUPTIONS.fetch_add(replica.stats().state_corruptions, Relaxed);
     match failure {
@@ -270,36 +266,6 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
         Some(_) if replica.starts_again() && signals.has_stopped => Ok(()),
         Some(reason) if replica.starts_again() => Err(ServeError::MustRestart(reason)),
         Some(reason) => Err(ServeError::Stopped(reason)),
-    }
-}
-
-async fn end(mut server: Server, replica: &Replica<Store>, archiving: Option<Archiving>, signals: &mut Signals) {
-    let ending = async {
-        // Clients first, because their last requests still need the replica.
-        server.end().await;
-        spare_replay(replica).await;
-        match archiving {
-            Some(archiving) => archiving.shut_down().await,
-            None => replica.shutdown().await,
-        }
-    };
-    tokio::select! {
-        () = ending => info!("stopped"),
-        () = signals.stop() => info!("stopped immediately after a second signal"),
-    }
-}
-
-/// Writes a checkpoint if that is much faster than it would be to apply the log again.
-async fn spare_replay(replica: &Replica<Store>) {
-    let bytes = replica.local(|store, _| store.memory_bytes());
-    let checkpoint_time = Duration::from_secs_f64(bytes as f64 / CHECKPOINT_BYTES_PER_SECOND);
-    let is_quick = 2 * checkpoint_time < LAST_CHECKPOINT_TIME_MAX;
-    if is_quick
-        && replica.replay_time() > REPLAY_TIME_MIN + 2 * checkpoint_time
-        && replica.obstacle().is_none_or(|obstacle| !obstacle.is_lasting())
-    {
-        // The log has everything anyway.
-        let _ = timeout(LAST_CHECKPOINT_TIME_MAX, replica.checkpoint()).await;
     }
 }
 

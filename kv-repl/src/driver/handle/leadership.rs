@@ -3,12 +3,13 @@
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
+use super::replica::Replica;
 use super::topics::Members;
 use crate::driver::error::TransferError;
 use crate::driver::events::NodeEvent;
 use crate::driver::shared::Stage;
 use crate::driver::traits::StateMachine;
-use crate::raft::TransferRefused;
+use crate::raft::{Role, TransferRefused};
 use crate::types::NodeId;
 
 impl<S: StateMachine> Members<'_, S> {
@@ -48,7 +49,7 @@ impl<S: StateMachine> Members<'_, S> {
     }
 
     /// Begins a transfer of leadership, and returns the target.
-    pub(super) async fn hand_over(self, to: Option<NodeId>) -> Result<NodeId, TransferError> {
+    async fn hand_over(self, to: Option<NodeId>) -> Result<NodeId, TransferError> {
         if self.replica.cluster().is_none() && self.replica.inner.shared.lifecycle.is(Stage::Running) {
             return Err(TransferRefused::NotLeader { leader: None }.into());
         }
@@ -56,5 +57,20 @@ impl<S: StateMachine> Members<'_, S> {
         let (reply, answer) = oneshot::channel();
         self.replica.inner.core.tell(NodeEvent::Transfer { to, reply });
         Ok(answer.await.map_err(|_| TransferError::Stopped)??)
+    }
+}
+
+/// Transfers leadership as [`Replica::shutdown`] does. The node serves until that call, but its
+/// priority no longer counts.
+pub async fn begin_shutdown<S: StateMachine>(replica: &Replica<S>) {
+    replica.inner.shared.lifecycle.advance(Stage::Stopping);
+    let mut core = replica.inner.shared.core.subscribe();
+    let is_leader = core.borrow().role == Role::Leader;
+    if is_leader && replica.members().hand_over(None).await.is_ok() {
+        // The node stops in any case, so the result does not matter.
+        tokio::select! {
+            _ = timeout(replica.inner.write_timeout, core.wait_for(|core| core.transfer_to.is_none())) => {}
+            _ = replica.stopped() => {}
+        }
     }
 }

@@ -8,7 +8,7 @@ mod halt;
 mod health;
 pub(crate) mod inner;
 pub(crate) mod intake;
-mod leadership;
+pub(crate) mod leadership;
 pub(crate) mod log_end;
 pub(crate) mod log_lock;
 pub(crate) mod marks;

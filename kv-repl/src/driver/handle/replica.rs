@@ -11,9 +11,10 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use tokio::sync::{Semaphore, oneshot};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use super::inner::Inner;
+use super::leadership::begin_shutdown;
 use super::slow::{is_logged, log_slow_read, log_slow_write};
 use crate::driver::caller::has_caller_given_up;
 use crate::driver::changes::{self, Change};
@@ -532,17 +533,8 @@ impl<S: StateMachine> Replica<S> {
     ///
     /// The node stops even if the caller does not wait for the end of this call.
     pub async fn shutdown(&self) {
-        self.inner.shared.lifecycle.advance(Stage::Stopping);
         let stop = StopOnDrop(&self.inner.core);
-        let mut core = self.inner.shared.core.subscribe();
-        let is_leader = core.borrow().role == Role::Leader;
-        if is_leader && self.members().hand_over(None).await.is_ok() {
-            // The node stops in any case, so the result does not matter.
-            tokio::select! {
-                _ = timeout(self.inner.write_timeout, core.wait_for(|core| core.transfer_to.is_none())) => {}
-                _ = self.stopped() => {}
-            }
-        }
+        begin_shutdown(self).await;
         drop(stop);
         self.stopped().await;
     }
