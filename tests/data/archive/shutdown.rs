@@ -149,10 +149,7 @@ mod timed {
         let () = cluster.client(cluster.leader()).set("count", 7).expect("confirmed");
 
         terminate(&cluster, &[1, 2, 3]);
-        for id in 1..=3 {
-            let has_no_clients = || cluster.log(id).contains("stopped serving clients");
-            eventually("its clients are gone", || if has_no_clients() { Ok(()) } else { Err("not yet") });
-        }
+        (1..=3).for_each(|id| cluster.await_line(id, "stopped serving clients"));
         drop(held);
         (1..=3).for_each(|id| assert!(cluster.wait(id).success(), "{}", cluster.log(id)));
 

@@ -15,10 +15,6 @@ const ACCEPTOR_IS_PLAIN: &str = "TLS mismatch: the dialing node uses a cluster k
 const OTHER_CREDENTIALS: &str = "one node has a cluster key and the other a certificate";
 const OTHER_KEY: &str = "cluster key mismatch";
 
-fn await_line(cluster: &Cluster, id: usize, text: &str) {
-    eventually(text, || if cluster.log(id).contains(text) { Ok(()) } else { Err(format!("not logged by node {id}")) });
-}
-
 fn status(cluster: &Cluster, id: usize) -> Value {
     eventually("a status", || cluster.ask(id).ok_or("no answer"))
 }
@@ -46,7 +42,7 @@ fn a_node_without_the_key_or_with_another_gets_nothing_at_the_address_of_a_membe
 
     // A damaged file leaves the key in force.
     cluster.write_keys(1, "x");
-    await_line(&cluster, 1, "line 1 is not a key");
+    cluster.await_line(1, "line 1 is not a key");
 
     let other_key = cluster.write_keys(3, "b");
     let files = tempfile::tempdir().expect("temporary directory");
@@ -58,9 +54,9 @@ fn a_node_without_the_key_or_with_another_gets_nothing_at_the_address_of_a_membe
     ] {
         std::fs::remove_dir_all(&dir).expect("removed");
         cluster.run_with(3, &options);
-        await_line(&cluster, 3, mismatch);
-        await_line(&cluster, 1, seen_by_members);
-        await_line(&cluster, 2, seen_by_members);
+        cluster.await_line(3, mismatch);
+        cluster.await_line(1, seen_by_members);
+        cluster.await_line(2, seen_by_members);
         eventually("the cause in the status", || {
             let shown = String::from_utf8_lossy(&cluster.run_tool(1, &["status"]).stdout).into_owned();
             if shown.contains(seen_by_members) { Ok(()) } else { Err(shown) }
@@ -94,7 +90,7 @@ fn shards_talk_only_while_they_share_a_key() {
         shards[shard].run_with(1, &[&number, &peers, &key]);
     }
     for shard in &shards {
-        await_line(shard, 1, OTHER_KEY);
+        shard.await_line(1, OTHER_KEY);
     }
 
     shards[1].change_keys(1, "a");
@@ -102,7 +98,7 @@ fn shards_talk_only_while_they_share_a_key() {
 
     // The open connections end too.
     shards[0].change_keys(1, "c");
-    await_line(&shards[1], 1, "no node of another shard can be reached");
+    shards[1].await_line(1, "no node of another shard can be reached");
 }
 
 #[test]
@@ -110,7 +106,7 @@ fn a_shard_that_dials_an_unsharded_node_is_named_as_such() {
     let mut shards = [Cluster::prepare_one(), Cluster::start_one()];
     let [number, peers] = shard_arguments(&shards, 0);
     shards[0].run_with(1, &[&number, &peers]);
-    await_line(&shards[1], 1, "port mismatch: the dialing node belongs to a shard");
+    shards[1].await_line(1, "port mismatch: the dialing node belongs to a shard");
 }
 
 #[test]

@@ -16,16 +16,12 @@ fn stop_beside_slow_client(cluster: &mut Cluster, id: usize, meanwhile: impl FnO
 
     let mut operator = cluster.connect(id);
     send(&mut operator, "SHUTDOWN");
-    await_log(cluster, id, "stopping");
+    cluster.await_line(id, "stopping");
     meanwhile(cluster);
     assert!(!cluster.log(id).contains("shutdown timeout"), "{}", cluster.log(id));
 
     drop(slow);
     assert!(cluster.wait(id).success());
-}
-
-fn await_log(cluster: &Cluster, id: usize, text: &str) {
-    eventually(text, || if cluster.log(id).contains(text) { Ok(()) } else { Err(cluster.log(id)) });
 }
 
 mod timed {
@@ -60,7 +56,7 @@ mod timed {
         assert_eq!(ask(&mut source.connect(1), "KV.SHARD MOVE 1 2"), "+OK");
         stop_beside_slow_client(source, 1, |source| {
             target.resume(1);
-            await_log(source, 1, "handed over slots");
+            source.await_line(1, "handed over slots");
         });
     }
 }

@@ -78,7 +78,9 @@ fn a_monitor_is_disconnected_if_it_is_slow_or_loses_its_permission() {
         pair.kv.ask_all(std::slice::from_ref(&large));
         Some(field(&mut pair.kv, "connected_clients")).filter(|count| count == "1").ok_or("it is connected")
     });
-    assert!(pair.node.front_log(1).contains("unread messages"));
+    eventually("the reason in the log", || {
+        pair.node.front_log(1).contains("unread messages").then_some(()).ok_or("no")
+    });
 }
 
 #[test]

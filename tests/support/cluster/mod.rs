@@ -285,6 +285,11 @@ impl Cluster {
         std::fs::read_to_string(self.dir.path().join(format!("node{id}.log"))).unwrap_or_default()
     }
 
+    /// Waits until the log of a node has this text. Another thread of the node writes the log.
+    pub fn await_line(&self, id: usize, text: &str) {
+        eventually(text, || if self.log(id).contains(text) { Ok(()) } else { Err(format!("not logged by node {id}")) });
+    }
+
     /// Ends a node as a power cut would.
     pub fn kill(&mut self, id: usize) {
         self.process(id).signal(Signal::KILL);
