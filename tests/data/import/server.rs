@@ -100,7 +100,10 @@ impl Redis {
 
     /// Writes an RDB file, and returns its path.
     pub(crate) fn save(&self) -> String {
-        assert!(!self.connect().ask("SAVE").is_error());
+        // Redis refuses while the child that it has forked for an earlier import is still there.
+        self.await_info("persistence", &["rdb_bgsave_in_progress:0"]);
+        let reply = self.connect().ask("SAVE");
+        assert!(!reply.is_error(), "{reply:?}");
         self.path("dump.rdb").display().to_string()
     }
 
