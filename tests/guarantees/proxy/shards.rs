@@ -10,7 +10,7 @@ use crate::cluster::shards::{await_all_slots, shard_arguments};
 use crate::cluster::{Cluster, Proxy, eventually, free_shard_ports, loopback, run_kv_node};
 
 /// Two shards of one node each. The key `b` is on the first, and `a` on the second.
-fn start_shards() -> [Cluster; 2] {
+pub(super) fn start_shards() -> [Cluster; 2] {
     let mut shards = [Cluster::prepare_one(), Cluster::prepare_one()];
     for shard in 0..2 {
         let [number, peers] = shard_arguments(&shards, shard);

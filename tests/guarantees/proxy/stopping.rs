@@ -3,8 +3,8 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
+use super::shards::start_shards;
 use super::{ask, send, serving_node};
-use crate::cluster::shards::{await_all_slots, shard_arguments};
 use crate::cluster::{Cluster, Proxy, Setup, eventually};
 
 /// Stops a node while a client does not read its large reply, and runs `meanwhile`.
@@ -44,14 +44,7 @@ mod timed {
     /// Otherwise its slots could stay frozen, with clients that wait for them.
     #[test]
     fn a_move_goes_on() {
-        let mut shards = [Cluster::prepare_one(), Cluster::prepare_one()];
-        for shard in 0..2 {
-            let [number, peers] = shard_arguments(&shards, shard);
-            shards[shard].run_with(1, &[&number, &peers]);
-        }
-        await_all_slots(&shards);
-
-        let [source, target] = &mut shards;
+        let [source, target] = &mut start_shards();
         target.pause(1);
         assert_eq!(ask(&mut source.connect(1), "KV.SHARD MOVE 1 2"), "+OK");
         stop_beside_slow_client(source, 1, |source| {
