@@ -139,12 +139,13 @@ mod timed {
 
     use super::*;
 
-    #[test]
-    fn three_nodes_that_stop_before_their_first_copy_still_make_it() {
+    fn stop_before_first_copy(resume_delay_ms: u64) {
         let bucket = Bucket::start();
         let (held, release) = mpsc::channel();
         bucket.set_rule(move |_| release.recv().ok());
-        let mut cluster = prepare(&["--archive=s3://archive/kv", NEVER], &bucket.variables());
+        let mut variables = bucket.variables();
+        variables.push(("KV_TEST_RESUME_DELAY_MS".to_owned(), resume_delay_ms.to_string()));
+        let mut cluster = prepare(&["--archive=s3://archive/kv", NEVER], &variables);
         (1..=3).for_each(|id| cluster.run(id));
         let () = cluster.client(cluster.leader()).set("count", 7).expect("confirmed");
 
@@ -158,5 +159,15 @@ mod timed {
         new.run(1);
         new.leader();
         assert_eq!(new.client(1).get("count"), Ok(7));
+    }
+
+    #[test]
+    fn three_nodes_that_stop_before_their_first_copy_still_make_it() {
+        stop_before_first_copy(0);
+    }
+
+    #[test]
+    fn nodes_that_stop_before_they_have_begun_to_archive_still_make_a_copy() {
+        stop_before_first_copy(300);
     }
 }

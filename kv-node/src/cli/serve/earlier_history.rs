@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kv_node_archive::{Address, HistoryId, ReadError, Reader};
+use kv_node_util::test_times::time_for_tests;
 use kv_repl::Replica;
 use kv_server::node::Node;
 use kv_server::ownership::Ownership;
@@ -35,6 +36,9 @@ pub(super) async fn watch(node: &Node, replica: &Replica<Store>, address: Option
         let lacks_slots = || shard.is_some() && replica.local(|store, _| Ownership::of(store)).is_none();
         while node.replication.is_bootstrapping() || lacks_slots() {
             sleep(LOOK_INTERVAL).await;
+        }
+        if let Some(delay) = time_for_tests("KV_TEST_RESUME_DELAY_MS") {
+            sleep(delay).await;
         }
         archive.set_suspended(false);
     };

@@ -5,14 +5,16 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{maybe_done, pending};
-use kv_node_archive::Archiving;
+use kv_node_archive::{Archive, Archiving};
 use kv_repl::Replica;
 use kv_repl::internal::begin_shutdown;
 use kv_store::Store;
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use super::servers::Server;
+use super::service_manager;
 use super::shard::Duty;
 use super::signals::Signals;
 
@@ -30,6 +32,20 @@ pub(super) struct Ending {
     /// Both are absent after a failure. The other nodes then archive what this one has confirmed.
     pub(super) duty: Option<Duty>,
     pub(super) archiving: Option<Archiving>,
+}
+
+/// Returns when the node has been told to stop, and may begin to.
+pub(super) async fn await_request(
+    signals: &mut Signals,
+    shutdown: &CancellationToken,
+    archive: Option<&Archive>,
+    replica: &Replica<Store>,
+) {
+    signals.stop_or(shutdown).await;
+    service_manager::stopping();
+    if let Some(archive) = archive {
+        archive.await_resumption(replica).await;
+    }
 }
 
 impl Ending {

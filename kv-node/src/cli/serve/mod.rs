@@ -244,10 +244,7 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
 
     let archive_address = args.archive.options().map(|options| options.address);
     let failure = tokio::select! {
-        () = signals.stop_or(shutdown) => {
-            service_manager::stopping();
-            None
-        }
+        () = ending::await_request(signals, shutdown, node.options.archive.as_deref(), &replica) => None,
         failure = replica.stopped() => Some(failure.unwrap_or_else(|| "the replica exited".to_owned())),
         failure = server.failure() => Some(failure),
         failure = &mut duty => Some(failure),
