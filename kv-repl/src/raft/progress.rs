@@ -64,6 +64,8 @@ pub(super) struct Peer {
     /// The checkpoint that it was receiving when its connection ended. It may be restarting to load
     /// it.
     loading: Option<Index>,
+    /// Whether it has answered no piece of a checkpoint since its last connection ended.
+    may_have_restarted: bool,
 }
 
 /// Whether a follower keeps up with the log. This is measured in rounds: a round ends when the
@@ -151,6 +153,7 @@ impl Peer {
             healing: None,
             catch_up: CatchUp { goal: last, since: now, is_done: false },
             loading: None,
+            may_have_restarted: false,
         }
     }
 
@@ -160,7 +163,7 @@ impl Peer {
         if let Progress::Snapshot(SnapshotTransfer { wanted: Some((checkpoint, _)), .. }) = self.progress {
             self.loading = Some(checkpoint.index);
         }
-        self.connection = connection;
+        (self.connection, self.may_have_restarted) = (connection, true);
         (self.sent_round, self.tell_commit_at) = (0, None);
         self.catch_up.is_done = false;
         self.probe(last.next());
@@ -309,8 +312,11 @@ impl Peer {
     /// progress, it is asked again at `later`.
     pub(super) fn snapshot_wanted(&mut self, last: EntryId, offset: u64, now: Duration, later: Duration) {
         let is_needed = matches!(self.progress, Progress::Snapshot(_));
+        let may_have_restarted = std::mem::take(&mut self.may_have_restarted);
         if let Some(SnapshotTransfer { wanted, send_at, .. }) = self.snapshot_transfer(now) {
-            if !is_needed && offset == 0 && wanted.is_some_and(|(_, held)| held > 0) {
+            // Otherwise an answer with offset 0 is only a late one.
+            let may_be_lost = |(before, held)| held > 0 && (may_have_restarted || before != last);
+            if !is_needed && offset == 0 && wanted.is_some_and(may_be_lost) {
                 return self.snapshot_failed(now, later);
             }
             // A repeated reply follows from a repeated piece. Sending the next piece for each of

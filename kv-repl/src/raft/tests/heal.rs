@@ -10,6 +10,9 @@ use crate::message::{InstallSnapshotReply, Marked, Message, SnapshotResult};
 use crate::raft::{ChangeError, Output, Raft};
 use crate::types::Configuration;
 
+/// In [`pass`], node 2 gives this answer on a new connection.
+const RESTARTED: SnapshotResult = SnapshotResult::Continue { offset: 0 };
+
 /// Each node reports its state hash at a mark. Nodes 0 and 1 have the same.
 fn compare(raft: &mut Raft, now: Duration, at: u64, hash: u8) {
     raft.handle_marked(now, index(at), [1; 32]);
@@ -34,17 +37,40 @@ fn pass(raft: &mut Raft, now: &mut Duration, results: &mut dyn Iterator<Item = S
         assert_eq!(request.to, member(2));
         has_begun |= request.wanted.is_none();
         let Some(result) = results.next() else { continue };
-        let (last, connection) = (id(2, request.needed.get()), request.connection);
-        let reply = InstallSnapshotReply { term: request.term, connection, last, result };
-        raft.handle_message(*now, member(2), Message::InstallSnapshotReply(reply));
+        if result == RESTARTED {
+            raft.handle_disconnected(*now, member(2));
+            raft.handle_connected(*now, member(2), request.connection);
+        }
+        answer(raft, *now, result);
     }
     has_begun
+}
+
+/// Node 2 answers a piece of the checkpoint at mark 10.
+fn answer(raft: &mut Raft, now: Duration, result: SnapshotResult) {
+    let reply = InstallSnapshotReply { term: raft.term(), connection: 2, last: id(2, 10), result };
+    raft.handle_message(now, member(2), Message::InstallSnapshotReply(reply));
+}
+
+#[test]
+fn a_late_answer_to_the_first_piece_does_not_pause_a_transfer() {
+    let (mut raft, mut now) = (elected(), SECOND * 3);
+    compare(&mut raft, now, 10, 2);
+    while !pass(&mut raft, &mut now, &mut std::iter::empty()) {}
+    for offset in [0, 100, 0, 200] {
+        answer(&mut raft, now, SnapshotResult::Continue { offset });
+    }
+    let wanted = std::iter::from_fn(|| raft.poll_output()).find_map(|output| match output {
+        Output::SendSnapshot(request) => request.wanted,
+        _ => None,
+    });
+    assert_eq!(wanted, Some((id(2, 10), 200)));
 }
 
 /// It has no room for the checkpoint, or ends each time. Nothing is written meanwhile.
 #[test]
 fn a_transfer_that_fails_is_repeated_ever_more_rarely() {
-    let ends = [SnapshotResult::Continue { offset: 100 }, SnapshotResult::Continue { offset: 0 }];
+    let ends = [SnapshotResult::Continue { offset: 100 }, RESTARTED];
     for results in [&[SnapshotResult::Failed][..], &ends] {
         let (mut raft, mut now, mut results) = (elected(), SECOND * 3, results.iter().copied().cycle());
         compare(&mut raft, now, 10, 2);
