@@ -12,7 +12,7 @@
 //! the mark itself. A replica that applies this entry and has noted another hash knows that its
 //! state is wrong. A leader that finds itself in the minority appends nothing, but compares at once
 //! and steps down: it must neither serve clients nor be elected again and send others its state. A
-//! leader that finds another replica in the minority sends it the state: see `heal`.
+//! leader that finds another replica in the minority sends it the state: see `divergence`.
 //!
 //! Only states that came about independently can outvote each other. A replica that differs may
 //! have got a copy of the leader's state since, which says nothing about whether that state is

@@ -11,7 +11,7 @@
 //! | is neither | also applies nothing from that entry on, and does not lead |
 //!
 //! It votes in any case, since it knows its term, its vote and its last entry. If it crashes before
-//! the entry is back, `damage` goes on from there.
+//! the entry is back, `log_repair` goes on from there.
 //!
 //! A follower that needs the entry from this node gets a checkpoint, or gets the entries from
 //! another leader.

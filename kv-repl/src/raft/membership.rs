@@ -137,7 +137,7 @@ impl Raft {
     }
 
     /// A voter whose state differs from the majority's, if `target` takes away the majority without
-    /// such voters. That majority proves which state is right: see `heal`.
+    /// such voters. That majority proves which state is right: see `divergence`.
     fn would_need_wrong_state(&self, leader: &Leader, target: &Configuration) -> Option<Member> {
         let is_right = |voter: &Member| leader.peers.get(voter).is_none_or(Peer::may_be_right);
         let is_majority =

@@ -43,8 +43,9 @@
 // | `failover` | when a leader is given up; fast elections |
 // | `connections`, `quiet` | who is connected; rare heartbeats in an idle group |
 // | `transfer` | handing leadership over |
-// | `snapshot`, `damage`, `mend` | a follower's checkpoint; repair of a log that has lost entries |
-// | `agreement`, `heal` | comparison of state hashes; replacing a state that differs |
+// | `snapshot` | a follower's checkpoint |
+// | `log_repair`, `entry_repair` | repair of a log that has lost entries |
+// | `agreement`, `divergence` | comparison of state hashes; replacing a state that differs |
 
 mod agreement;
 mod asking;

@@ -5,13 +5,13 @@
 //!
 //! | the checkpoint's last entry | log | state machine |
 //! |---|---|---|
-//! | is committed here | stays | stays, unless it differs from the majority's (see `heal`) or lacks an entry (`mend`) |
+//! | is committed here | stays | stays, unless it differs from the majority's (see `divergence`) or lacks an entry (`entry_repair`) |
 //! | is in the log | stays, with all entries after it (rule 6) | loads the checkpoint |
 //! | is not in the log | starts again after that entry (rule 7) | loads the checkpoint |
 //!
 //! The state machine loads the checkpoint when the last reset of the log is durable.
 //!
-//! See `damage` for a log that has lost entries.
+//! See `log_repair` for a log that has lost entries.
 //!
 //! A follower that kept a suffix which contradicts the checkpoint would refuse the leader's entries
 //! for ever (hashicorp #697). `Installed` counts towards commitment like any other acknowledgement,
