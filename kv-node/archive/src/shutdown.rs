@@ -31,21 +31,8 @@ use super::{Archive, HURRIED_PAUSE, is_able};
 const SHUTDOWN_TIME_MAX: Duration = Duration::from_secs(10);
 /// How much of that time a node waits for a first copy.
 const SETTLE_TIME_MAX: Duration = Duration::from_secs(5);
-/// How long a node delays its stop for the end of a suspension, which may never come.
+/// How long it waits before that for the end of a suspension, which may never come.
 const RESUME_TIME_MAX: Duration = Duration::from_secs(1);
-
-impl Archive {
-    /// Waits a moment for the end of a suspension. Call this before a node begins to stop.
-    ///
-    /// The nodes of a new cluster resume one by one. The first may have confirmed a write by then,
-    /// and needs the others for the first copy.
-    pub async fn await_resumption(&self, replica: &Replica<Store>) {
-        let deadline = Instant::now() + RESUME_TIME_MAX;
-        while self.is_suspended() && replica.summary().leader.is_some() && Instant::now() < deadline {
-            sleep(HURRIED_PAUSE).await;
-        }
-    }
-}
 
 /// The tasks that write an archive. Dropping this ends them.
 pub struct Archiving {
@@ -63,6 +50,15 @@ impl Archiving {
                 warn!(%panic, "a task of the archive has failed: restart this node");
                 self.archive.give_up(format!("{panic}: restart this node"));
             }
+        }
+    }
+
+    /// Waits a moment for the end of a suspension. The nodes of a new cluster resume one by one:
+    /// the first may have confirmed a write by then, and needs the others for the first copy.
+    pub async fn await_resumption(&self) {
+        let deadline = Instant::now() + RESUME_TIME_MAX;
+        while self.archive.is_suspended() && self.replica.summary().leader.is_some() && Instant::now() < deadline {
+            sleep(HURRIED_PAUSE).await;
         }
     }
 

@@ -4,18 +4,15 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::{maybe_done, pending};
-use kv_node_archive::{Archive, Archiving};
+use futures::future::{BoxFuture, OptionFuture, join, maybe_done, pending};
+use kv_node_archive::Archiving;
 use kv_repl::Replica;
 use kv_repl::internal::begin_shutdown;
 use kv_store::Store;
 use tokio::time::timeout;
-use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use super::servers::Server;
-use super::service_manager;
-use super::shard::Duty;
 use super::signals::Signals;
 
 /// How long a leader keeps its role for its last clients. Those of a proxy wait for the next one.
@@ -27,38 +24,25 @@ const LAST_CHECKPOINT_TIME_MAX: Duration = Duration::from_secs(5);
 const CHECKPOINT_BYTES_PER_SECOND: f64 = 200e6;
 
 /// What is left of a node whose server has been told to stop.
-pub(super) struct Ending {
+pub(super) struct Ending<'a> {
     pub(super) server: Server,
-    /// Both are absent after a failure. The other nodes then archive what this one has confirmed.
-    pub(super) duty: Option<Duty>,
+    /// The shard's work and the rest of the bootstrap. Absent after a failure.
+    pub(super) duty: Option<BoxFuture<'a, String>>,
+    /// Absent after a failure. The other nodes then archive what this one has confirmed.
     pub(super) archiving: Option<Archiving>,
 }
 
-/// Returns when the node has been told to stop, and may begin to.
-pub(super) async fn await_request(
-    signals: &mut Signals,
-    shutdown: &CancellationToken,
-    archive: Option<&Archive>,
-    replica: &Replica<Store>,
-) {
-    signals.stop_or(shutdown).await;
-    service_manager::stopping();
-    if let Some(archive) = archive {
-        archive.await_resumption(replica).await;
-    }
-}
-
-impl Ending {
+impl Ending<'_> {
     pub(super) async fn run(self, replica: &Replica<Store>, signals: &mut Signals) {
         let ending = async {
             // Clients first, because their last requests still need the replica.
-            let mut clients = pin!(maybe_done(finish_clients(self.server, self.duty)));
-            let _ = timeout(LEADING_TIME_MAX, &mut clients).await;
-            // An election would interrupt that copy, and no node may be left to make another.
-            if !self.archiving.as_ref().is_some_and(Archiving::expects_first_copy) {
-                tokio::join!(&mut clients, begin_shutdown(replica));
+            let serving = stop_serving(self.server, self.archiving.as_ref(), replica);
+            // The duty goes on meanwhile: requests may wait for slots that it has frozen, and the
+            // archive for the end of the bootstrap.
+            tokio::select! {
+                () = serving => {}
+                never = OptionFuture::from(self.duty).then(|_| pending()) => never,
             }
-            clients.await;
 
             spare_replay(replica).await;
             match self.archiving {
@@ -73,13 +57,16 @@ impl Ending {
     }
 }
 
-/// The duty goes on meanwhile, because requests may wait for slots that it has frozen.
-async fn finish_clients(mut server: Server, duty: Option<Duty>) {
-    let duty = duty.unwrap_or_else(|| pending().boxed());
-    tokio::select! {
-        () = server.end() => {}
-        never = duty.then(|_| pending()) => never,
+/// Lets the clients finish, and hands over the leadership.
+async fn stop_serving(mut server: Server, archiving: Option<&Archiving>, replica: &Replica<Store>) {
+    let resumption = OptionFuture::from(archiving.map(Archiving::await_resumption));
+    let mut waits = pin!(maybe_done(join(server.end(), resumption)));
+    let _ = timeout(LEADING_TIME_MAX, &mut waits).await;
+    // An election would interrupt that copy, and no node may be left to make another.
+    if !archiving.is_some_and(Archiving::expects_first_copy) {
+        join(&mut waits, begin_shutdown(replica)).await;
     }
+    waits.await;
 }
 
 /// Writes a checkpoint if that is much faster than it would be to apply the log again.

@@ -33,6 +33,7 @@ use std::thread::available_parallelism;
 use std::time::Duration;
 
 use futures::FutureExt;
+use futures::future::pending;
 use kv_node_archive::Archive;
 use kv_node_util::blocking::SpareThreads;
 use kv_node_util::test_times::time_for_tests;
@@ -44,7 +45,8 @@ use kv_server::clients::places::places_beyond;
 use kv_server::clients::threads::blocking_threads_max;
 use kv_server::http;
 use kv_server::monitor::counters::EARLIER_CORRUPTIONS;
-use kv_server::node::{Node, bootstrap};
+use kv_server::node::Node;
+use kv_server::node::bootstrap::{self, FirstSettings};
 use kv_server::options::{About, FollowerMode, NodeOptions};
 use kv_server::status::history;
 use kv_store::Store;
@@ -219,7 +221,7 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
     let opened = timeout(QUIET_START_MAX, &mut opening).await;
     let ports = [(clients, Port::Clients), (tls_clients, Port::TlsClients), (sentinels, Port::Sentinel)];
     let mut server = Server::start(ports, socket, &node, &stop);
-    let (owner, mut duty) = match opened {
+    let (owner, duty) = match opened {
         Ok(opened) => opened?,
         Err(_) => tokio::select! {
             opened = &mut opening => opened?,
@@ -242,14 +244,15 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
     service_manager::ready(&format!("node {id}, clients at {}", node.client_address()));
     signals.is_ready = true;
 
-    let archive_address = args.archive.options().map(|options| options.address);
+    let mut duty = with_bootstrap(duty, args, &node, &replica, &first_settings).boxed();
     let failure = tokio::select! {
-        () = ending::await_request(signals, shutdown, node.options.archive.as_deref(), &replica) => None,
+        () = signals.stop_or(shutdown) => {
+            service_manager::stopping();
+            None
+        }
         failure = replica.stopped() => Some(failure.unwrap_or_else(|| "the replica exited".to_owned())),
         failure = server.failure() => Some(failure),
         failure = &mut duty => Some(failure),
-        never = bootstrap::complete(&node, &replica, &first_settings).then(|()| std::future::pending()) => never,
-        never = earlier_history::watch(&node, &replica, archive_address).then(|()| std::future::pending()) => never,
         never = servers::watch_archive(archiving.as_mut()) => match never {},
     };
     info!("stopping");
@@ -263,6 +266,22 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
         Some(_) if replica.starts_again() && signals.has_stopped => Ok(()),
         Some(reason) if replica.starts_again() => Err(ServeError::MustRestart(reason)),
         Some(reason) => Err(ServeError::Stopped(reason)),
+    }
+}
+
+/// Completes the bootstrap beside the `duty`. Returns only when that has failed, with the reason.
+async fn with_bootstrap(
+    duty: shard::Duty,
+    args: &ServeArgs,
+    node: &Node,
+    replica: &Replica<Store>,
+    first_settings: &FirstSettings,
+) -> String {
+    let archive_address = args.archive.options().map(|options| options.address);
+    tokio::select! {
+        failure = duty => failure,
+        never = bootstrap::complete(node, replica, first_settings).then(|()| pending()) => never,
+        never = earlier_history::watch(node, replica, archive_address).then(|()| pending()) => never,
     }
 }
 
