@@ -102,6 +102,8 @@ struct State {
     /// The commands after the snapshot.
     stream: Vec<u8>,
     refuses_list: bool,
+    /// Whether an index is gone once `FT.INFO` has described it.
+    drops_described: bool,
     /// The index of each alias; `None` for a release without `FT.ALIASLIST`.
     aliases: Option<BTreeMap<&'static str, &'static str>>,
 }
@@ -130,12 +132,12 @@ fn serve(stream: TcpStream, state: &Mutex<State>) -> std::io::Result<()> {
     let mut requests = BufReader::new(stream);
     loop {
         let words: Vec<String> = read_reply(&mut requests)?.items().iter().filter_map(Reply::text).collect();
-        let reply = answer(&words.iter().map(String::as_str).collect::<Vec<_>>(), &state.lock().expect("no panic"));
+        let reply = answer(&words.iter().map(String::as_str).collect::<Vec<_>>(), &mut state.lock().expect("no panic"));
         requests.get_mut().write_all(&reply)?;
     }
 }
 
-fn answer(request: &[&str], state: &State) -> Vec<u8> {
+fn answer(request: &[&str], state: &mut State) -> Vec<u8> {
     let end = state.stream.len();
     let reply = match request {
         ["PING" | "SELECT", ..] | ["CLIENT", "PAUSE" | "UNPAUSE", ..] => "+OK\r\n".to_owned(),
@@ -156,6 +158,7 @@ fn answer(request: &[&str], state: &State) -> Vec<u8> {
         ["SCAN", ..] => "*2\r\n$1\r\n0\r\n*0\r\n".to_owned(),
         ["FT._LIST"] if state.refuses_list => "-NOPERM no permission\r\n".to_owned(),
         ["FT._LIST"] => encode(&state.indexes.keys().copied().collect()),
+        ["FT.INFO", name] if state.drops_described => encode(&state.indexes.remove(*name).expect("it was listed")),
         ["FT.INFO", name] => state.indexes.get(*name).map_or("-Unknown index name\r\n".to_owned(), encode),
         ["FT.ALIASLIST", name] if let Some(all) = &state.aliases => {
             encode(&all.iter().filter(|(_, index)| *index == name).map(|(alias, _)| *alias).collect())
@@ -227,6 +230,16 @@ fn a_live_import_creates_the_indexes_and_the_comparison_covers_them() {
     import(&address, &from(&["--compare"]), 0, "both sides are equal");
     assert_eq!(names(node), ["notes", "teas"]);
     assert_eq!(aliases(node, "notes"), ["memos"]);
+}
+
+#[test]
+fn an_index_that_differs_only_for_a_moment_is_no_difference() {
+    let cluster = one_node();
+    let redis = Mock::start([("teas", teas())]);
+    redis.change(|state| state.drops_described = true);
+
+    import(&cluster.address(1), &["--from", &redis.url, "--compare"], 0, "both sides are equal");
+    redis.change(|state| assert!(state.indexes.is_empty(), "the comparison has not seen the index"));
 }
 
 #[test]

@@ -9,6 +9,8 @@ pub(super) mod change;
 mod info;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::thread::sleep;
+use std::time::Duration;
 
 use bytes::Bytes;
 use kv_node_resp::Frame;
@@ -24,6 +26,9 @@ use crate::cli::{print_error, print_line};
 
 const HIDDEN_ALIASES: &str = "warning: Redis does not answer FT.ALIASLIST, so the aliases that its search indexes have now \
     are not copied. If it has any, add them to the cluster with FT.ALIASADD";
+/// Indexes that differ are compared again after these pauses. A running import may not have copied
+/// them yet, because it polls some sources only every two seconds.
+const PAUSES: [Duration; 2] = [Duration::from_millis(500), Duration::from_millis(2500)];
 
 type Names = BTreeSet<Bytes>;
 /// The index of each alias.
@@ -83,9 +88,17 @@ pub(super) fn copy(source: &Source, loader: &mut Loader) -> Result<(), Error> {
 
 /// Prints the indexes that differ, and fails if there are any. Those that do not fit do not count.
 pub(super) fn compare(source: &Source, target: &mut Target) -> Result<(), Error> {
-    let Some(indexes) = reconnecting(|| Indexes::of_source(source))? else { return Ok(()) };
+    let mut pauses = PAUSES.into_iter();
+    let (indexes, differences) = loop {
+        let Some(indexes) = reconnecting(|| Indexes::of_source(source))? else { return Ok(()) };
+        let differences = indexes.differences(target)?;
+        match pauses.next() {
+            Some(pause) if !differences.is_empty() => sleep(pause),
+            _ => break (indexes, differences),
+        }
+    };
+
     indexes.unfit.iter().for_each(|what| print_line(format_args!("does not fit: {what}")));
-    let differences = indexes.differences(target)?;
     for (change, how) in &differences {
         print_line(format_args!("{} {how}", change.subject()));
     }
