@@ -1,7 +1,7 @@
 //! An unsharded cluster of an earlier release gets shards by an import.
 
 use crate::cluster::shards::run_shards;
-use crate::cluster::{Cluster, Release, run_kv_node};
+use crate::cluster::{Cluster, Release, eventually, run_kv_node};
 use crate::importer::Importer;
 use crate::nodes::{Nodes, ask};
 use crate::writer::Writer;
@@ -65,7 +65,10 @@ fn import_into_shards(release: Release) {
     TAGS.iter().for_each(|tag| drop(ask(&mut source, &writes.replace('#', tag))));
     writer.expect_more();
     let written = writer.stop();
-    import(&["--from", &url, "--compare"]);
+    eventually("the import catches up", || {
+        let output = run_kv_node(&["import", "--addr", &address, "--from", &url, "--compare"]);
+        if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
+    });
     drop(importer);
     import(&["--finish"]);
 
