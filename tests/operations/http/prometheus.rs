@@ -162,10 +162,12 @@ fn the_dashboard_shows_a_running_cluster() {
     }
     eventually("the alerts are evaluated, and none fires", || {
         let answer = server.get("rules")?;
-        let rules = answer["data"]["groups"][0]["rules"].as_array().ok_or("no rules")?;
+        let groups = answer["data"]["groups"].as_array().ok_or("no rules")?;
+        let rules: Vec<&Value> = groups.iter().filter_map(|group| group["rules"].as_array()).flatten().collect();
         let is_quiet = |rule: &Value| rule["health"] == "ok" && rule["state"] != "firing";
-        let loud: Vec<&Value> = rules.iter().filter(|rule| !is_quiet(rule)).collect();
-        if rules.len() == deploy::alert_names().len() && loud.is_empty() { Ok(()) } else { Err(format!("{loud:?}")) }
+        let loud: Vec<&Value> = rules.iter().copied().filter(|rule| !is_quiet(rule)).collect();
+        let is_complete = rules.len() == deploy::alert_names().len();
+        if is_complete && loud.is_empty() { Ok(()) } else { Err(format!("of {} rules: {loud:?}", rules.len())) }
     });
 }
 
