@@ -68,7 +68,7 @@ fn exchange(backend: Arc<impl Backend>, options: NodeOptions, sent: &[u8]) -> Ve
 }
 
 /// Sends these bytes at once over a new connection, and returns all replies.
-async fn converse(node: Arc<Node>, sent: &[u8]) -> Vec<u8> {
+pub(crate) async fn converse(node: Arc<Node>, sent: &[u8]) -> Vec<u8> {
     pause_clock();
     let (mut near, far) = tokio::io::duplex(sent.len().max(8 << 20));
     near.write_all(sent).await.unwrap();
@@ -92,7 +92,7 @@ fn talk(sent: &str) -> String {
 }
 
 /// Waits until a condition holds.
-async fn until(holds: impl Fn() -> bool) {
+pub(crate) async fn until(holds: impl Fn() -> bool) {
     let polling = async {
         while !holds() {
             tokio::time::sleep(Duration::from_millis(1)).await;

@@ -67,6 +67,10 @@ pub(crate) trait Host: Send + Sync {
     /// have an outcome.
     fn submit(&self, ops: Vec<Bytes>, rules: Index) -> BoxFuture<'_, Result<Vec<Outcome>, Failure>>;
 
+    /// Has the requests of clients checked against the users and slots of this node's state. They
+    /// otherwise follow it with a delay.
+    fn reload_rules(&self);
+
     /// Succeeds if a majority of the shard has the same state as this node.
     fn confirm_state(&self) -> BoxFuture<'_, Result<(), Failure>>;
 

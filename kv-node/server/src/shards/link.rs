@@ -265,6 +265,10 @@ impl Host for Shards {
         })
     }
 
+    fn reload_rules(&self) {
+        self.access.reload_rules();
+    }
+
     fn confirm_state(&self) -> BoxFuture<'_, Result<(), Failure>> {
         Box::pin(async {
             let store = self.replication.store().ok_or_else(|| Failure::interrupted("this node has no data yet"))?;

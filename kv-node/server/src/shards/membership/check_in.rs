@@ -89,6 +89,8 @@ pub(in crate::shards) async fn run(host: &dyn Host) -> Infallible {
                 && host.knows_leader()
                 && let Ok(is_isolated) = check_in(host).await
             {
+                // By the rules from before the replay of its log, it would refuse its own slots.
+                host.reload_rules();
                 gate.is_isolated.store(is_isolated, Relaxed);
                 gate.open();
             }
@@ -141,5 +143,36 @@ async fn check_in(host: &dyn Host) -> Result<bool, Failure> {
             Err(Failure::Busy(_) | Failure::Refused(_)) => reached.extend(live),
             Err(failure) => return Err(failure),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::sync::Arc;
+
+    use kv_store::{Index, Outcome};
+
+    use super::*;
+    use crate::backend::testing::TestBackend;
+    use crate::command::tests::{converse, node, until};
+    use crate::options::{NodeOptions, ShardOptions};
+    use crate::ownership::Ownership;
+
+    #[tokio::test]
+    async fn a_node_that_has_checked_in_serves_the_slots_that_it_has_replayed() {
+        let peers = BTreeMap::from([(1, Vec::new())]);
+        let shard = Some(ShardOptions { shard: 1, peers, is_listed: true, starts_divided: true });
+        let node = node(Arc::new(TestBackend::new()), NodeOptions { shard, ..NodeOptions::default() });
+        let raft = node.replication.cluster_id().expect("it is ready");
+        let own = Ownership { is_undivided: false, ..Ownership::undivided(raft, None) };
+        assert_eq!(node.replication.submit(vec![own.to_op()], Index::ZERO).await, [Ok(Outcome::Done)]);
+
+        let shards = node.shards.as_ref().expect("it is a shard");
+        tokio::select! {
+            never = run(shards.host()) => match never {},
+            () = until(|| shards.has_checked_in()) => {}
+        }
+        assert_eq!(String::from_utf8_lossy(&converse(node, b"SET a 1\r\n").await), "+OK\r\n");
     }
 }

@@ -272,6 +272,8 @@ impl Host for Process {
         Box::pin(self.wait())
     }
 
+    fn reload_rules(&self) {}
+
     fn report_corruption(&self, found: Corruption) {
         self.world.report(found.to_string());
     }

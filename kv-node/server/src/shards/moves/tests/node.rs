@@ -194,6 +194,8 @@ impl Host for Node {
         })
     }
 
+    fn reload_rules(&self) {}
+
     fn report_corruption(&self, found: Corruption) {
         self.world.report(format!("shard {}: {found}", self.shard));
     }
