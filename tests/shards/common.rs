@@ -17,7 +17,7 @@ fn a_change_on_any_node_is_on_all_shards_when_it_is_confirmed() {
     assert_eq!([shown(&mut ada, "AUTH ada secret"), cluster.ask(0, follower, "AUTH bob other")], ["+OK", "+OK"]);
     assert!(shown(&mut ada, "SET a 1").starts_with("-NOPERM"));
     cluster.expect_soon(0, follower, "CONFIG GET maxmemory*", "allkeys-lru");
-    cluster.expect_soon(0, follower, "CONFIG GET maxmemory", "104857600");
+    cluster.expect_soon(0, follower, "CONFIG GET maxmemory", r#"$"104857600""#);
     assert_eq!(cluster.ask(0, follower, "ACL DELUSER ada"), ":1");
     assert!(cluster.ask(1, 0, "AUTH ada secret").starts_with("-WRONGPASS"));
 

@@ -163,7 +163,8 @@ impl Sharded {
         eventually(request, || {
             let reply = self.ask(shard, node, request);
             // An integer is also a part of the address in a redirect.
-            let matches = if part.starts_with(':') { reply == part } else { reply.contains(part) };
+            let is_integer = part.trim_start_matches(':').parse::<i64>().is_ok();
+            let matches = if is_integer { reply == part } else { reply.contains(part) };
             if matches { Ok(()) } else { Err(reply) }
         });
     }

@@ -59,7 +59,7 @@ fn any_node_answers_for_all_shards_or_not_at_all() {
     assert!(refusal.starts_with("-TRYAGAIN") && refusal.contains("shard 3"), "{refusal}");
     assert!(cluster.ask(1, 0, "FT.DROPINDEX i DD").contains("the index may still exist"));
     cluster.run(2, 0);
-    cluster.expect_soon(1, 0, COUNT, "26");
+    cluster.expect_soon(1, 0, COUNT, "*[:26]");
 
     assert_eq!(cluster.ask(2, 0, &format!("SET k:{{{}}} other", KEYS[2])), "+OK");
     assert_eq!(cluster.ask(1, 0, "FT.DROPINDEX i DD"), "+OK");
@@ -143,7 +143,7 @@ fn a_shard_that_holds_its_upgrade_gets_no_alias_and_keeps_new_indexes_at_the_fir
     cluster.run_with(1, 0, &[cluster.shard_options(1, 2), vec!["--hold-upgrade".to_owned()]].concat());
     cluster.add(1);
 
-    cluster.expect_soon(1, 0, COUNT, "0");
+    cluster.expect_soon(1, 0, COUNT, "*[:0]");
     assert_eq!(cluster.ask(1, 0, "FT.SEARCH a *"), "-ERR a: no such index");
     assert_eq!(cluster.search(0, 0, "FT.SEARCH a *"), "*[:0]");
     assert_eq!(cluster.ask(0, 0, "FT.CREATE early SCHEMA t TEXT"), "+OK");
