@@ -8,9 +8,14 @@ mod sentinel;
 mod stalls;
 
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::time::Duration;
 
 use crate::cluster::resp::{Connection, words};
 use crate::cluster::{Cluster, LONG_ELECTION_TIMEOUT, SHORT_WRITE_TIMEOUT, Setup, eventually};
+
+/// More than the second after which a node that was paused or had no leader distrusts closed
+/// connections, and has to catch up again.
+const STALL_TIME: Duration = Duration::from_millis(1300);
 
 fn start(arguments: &[&str]) -> Cluster {
     start_with(Setup::default(), arguments)

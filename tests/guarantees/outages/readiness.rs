@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::{ask, connect, roles, start};
+use super::{STALL_TIME, ask, connect, roles, start};
 use crate::cluster::{Cluster, Setup, eventually, run_kv_node};
 
 /// Writes few but large entries, which take a slow link two seconds. The last one sets `round`.
@@ -43,6 +43,7 @@ fn a_node_that_was_away_is_ready_only_once_it_has_caught_up() {
         if report["reachable"] == true && report["leader"].is_null() { Ok(report) } else { Err(report) }
     });
     assert!(report["lag"].as_u64() > Some(20), "{report}");
+    std::thread::sleep(STALL_TIME);
     cluster.heal(follower, leader);
     cluster.heal(follower, other);
     expect_round_once_ready(&cluster, follower, "cut-off");

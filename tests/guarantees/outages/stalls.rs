@@ -1,14 +1,10 @@
 //! A node that was paused, or had no leader, runs no write whose client has given up meanwhile.
 
 use std::thread::sleep;
-use std::time::Duration;
 
-use super::{ask, connect, roles, start};
+use super::{STALL_TIME, ask, connect, roles, start};
 use crate::cluster::resp::{Connection, several, words};
 use crate::cluster::{Cluster, eventually};
-
-/// More than the second after which a node distrusts closed connections.
-const STALL_TIME: Duration = Duration::from_millis(1300);
 
 /// One pipeline for each way in which a write reaches the log.
 const WRITES: [&str; 7] = [

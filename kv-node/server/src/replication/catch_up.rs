@@ -2,8 +2,9 @@
 //!
 //! The number of entries that a node lacks says little, because they may be large. The proof is a
 //! linearizable read that completes within the normal timeout. The node needs a new one after it
-//! has started, lost its leader, been paused, or received a part of a checkpoint. Nothing else
-//! voids a proof, so a node under load stays ready.
+//! has started, [stalled](super::stalls), or received a part of a checkpoint, and after an obstacle
+//! that a periodic look has seen. Nothing else voids a proof, so a node stays ready under load, and
+//! is usually ready again as soon as a hand-over ends.
 
 use std::time::{Duration, Instant};
 
