@@ -80,7 +80,8 @@ fn three_machines_run_a_node_of_each_shard() {
     }
     let verdict = network.await_text(&commands_under(&printed, "Check the cluster"), "ready for production");
     assert!(verdict.contains("nodes 1, 2, 3 of shard 1 and nodes 4, 5, 6 of shard 2 and nodes 7, 8, 9"), "{verdict}");
-    assert_eq!(network.run(&commands_under(&printed, "Connect")), "PONG\nOK\nOK\n");
+    // A new user is not confirmed if another shard takes more than two seconds to answer.
+    network.await_text(&commands_under(&printed, "Connect"), "PONG\nOK\nOK\n");
     network.run(&commands_under(&printed, START_PROXIES));
 
     let counter = Counter::start(&network);
