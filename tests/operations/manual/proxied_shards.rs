@@ -3,7 +3,7 @@
 use super::network::{Network, REDIS_CLI, commands_under, tool};
 use super::pages::Page;
 use super::production::Production;
-use crate::cluster::require;
+use crate::cluster::{eventually, require};
 
 /// The machine of the application and its proxy.
 const APPLICATION: usize = 6;
@@ -81,7 +81,11 @@ fn three_machines_run_a_node_of_each_shard() {
     let verdict = network.await_text(&commands_under(&printed, "Check the cluster"), "ready for production");
     assert!(verdict.contains("nodes 1, 2, 3 of shard 1 and nodes 4, 5, 6 of shard 2 and nodes 7, 8, 9"), "{verdict}");
     // A new user is not confirmed if another shard takes more than two seconds to answer.
-    network.await_text(&commands_under(&printed, "Connect"), "PONG\nOK\nOK\n");
+    let replies = eventually("the new users are on all shards", || {
+        let replies = network.run(&commands_under(&printed, "Connect"));
+        if replies.contains("the change is made, but has not reached") { Err(replies) } else { Ok(replies) }
+    });
+    assert_eq!(replies, "PONG\nOK\nOK\n");
     network.run(&commands_under(&printed, START_PROXIES));
 
     let counter = Counter::start(&network);
