@@ -156,7 +156,7 @@ spec:
               app.kubernetes.io/name: kv-node
       containers:
         - name: kv-node
-          image: "kv-node:0.1.6"
+          image: "kv-node:0.1.7"
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false

@@ -26,7 +26,7 @@ spec:
           type: RuntimeDefault
       initContainers:
         - name: kv-proxy
-          image: "kv-node:0.1.6"
+          image: "kv-node:0.1.7"
           # This makes it a sidecar: it starts before the application, and stops after it.
           restartPolicy: Always
           securityContext:

@@ -49,7 +49,7 @@ spec:
   restartPolicy: Never
   containers:
     - name: restore
-      image: "kv-node:0.1.6"
+      image: "kv-node:0.1.7"
       imagePullPolicy: IfNotPresent
       securityContext:
         allowPrivilegeEscalation: false
