@@ -74,7 +74,7 @@ pub struct Store {
 
 impl Store {
     /// The highest feature level that this release knows.
-    pub const LEVEL_MAX: u16 = 8;
+    pub const LEVEL_MAX: u16 = 9;
 
     /// An empty store. `secret` is the key of the state hash (see [`ReadView::digest`]). All
     /// replicas need the same secret, and clients that choose keys and values must not know it.

@@ -48,11 +48,11 @@ const LOOKS_COUNT_MAX: usize = 200;
 
 /// With `--hold-upgrade`, a new cluster stops at these levels of replication and of the store: the
 /// previous release's.
-const HELD_LEVEL: u16 = 7;
-const HELD_STORE_LEVEL: u16 = 7;
+const HELD_LEVEL: u16 = 8;
+const HELD_STORE_LEVEL: u16 = 8;
 
 const _: () = assert!(
-    Levels::REPLICATION_MAX == HELD_LEVEL + 1 && Store::LEVEL_MAX == HELD_STORE_LEVEL + 1,
+    Levels::REPLICATION_MAX == HELD_LEVEL && Store::LEVEL_MAX == HELD_STORE_LEVEL + 1,
     "with --hold-upgrade, a new cluster must stop at the previous release's levels, unless its data needs more"
 );
 
@@ -172,8 +172,7 @@ async fn await_leader(node: &Node) {
 async fn await_founders(node: &Node, replica: &Replica<Store>) {
     let mut held = Levels::default();
     held.replication = HELD_LEVEL;
-    let needs_more = kv_store::internal::has_had_long_hash(&node.replication.local_view());
-    held.machine = if needs_more { Feature::LongHashes.level() } else { HELD_STORE_LEVEL };
+    held.machine = HELD_STORE_LEVEL;
 
     let mut looks_count = 0;
     while looks_count < LOOKS_COUNT_MAX && replica.local(|store, _| store.setting(BOOTSTRAPPED).is_none()) {

@@ -49,8 +49,8 @@ pub enum Feature {
     NewerSearch,
     /// All nodes keep the receipts and messages with which the clients of a proxy resume.
     Proxies,
-    /// Hashes of short fields that stay in order beyond 2 KiB.
-    LongHashes,
+    /// Every node reports the options that it was given, so an edited one can take effect.
+    EditedOptions,
 }
 
 impl Feature {
@@ -64,7 +64,7 @@ impl Feature {
             Feature::Redis8Notifications | Feature::NewerForms => 6,
             Feature::PortableIdempotency | Feature::ShardRoster | Feature::FastHash => 6,
             Feature::NewerSearch | Feature::Proxies => 7,
-            Feature::LongHashes => 8,
+            Feature::EditedOptions => 9,
         }
     }
 

@@ -24,8 +24,8 @@ use crate::store_replay::Step;
 const ROUNDS_COUNT: usize = 4;
 const ROUND_ENTRIES_COUNT: usize = 500;
 
-// Level 7 has no ops of its own. Of those of level 8, the logs lack `Requirement::Part`.
-const _: () = assert!(Store::LEVEL_MAX == 8, "add the ops of the new level, and a test when it is released");
+// Levels 7 and 9 have no ops of their own. Of those of level 8, the logs lack `Requirement::Part`.
+const _: () = assert!(Store::LEVEL_MAX == 9, "add the ops of the new level, and a test when it is released");
 
 #[test]
 fn level_5_applies_them_as_6d95db43_does() {
