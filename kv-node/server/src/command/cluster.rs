@@ -51,7 +51,8 @@ pub(super) const COMMANDS: &[Command] = &[
         is_in_0_1_1: true,
         summary: "Lets this connection read the node's local, possibly stale, state.",
         arguments: &[Argument::integer("max-age-ms").optional()],
-        differs: "Takes an optional staleness bound in milliseconds. Without it, staleness is unbounded.",
+        differs: "Takes an optional staleness bound in milliseconds. Without it, staleness is unbounded, unless the node \
+                  has been the leader during the connection.",
         run: read_only,
         ..CONNECTION
     },
@@ -383,5 +384,6 @@ fn read_only(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandEr
         },
         _ => return Err(CommandError::Arity("readonly")),
     });
+    client.end_stale_reads_if_node_has_led();
     Ok(Action::Reply(Frame::OK))
 }

@@ -3,11 +3,15 @@
 //! After a barrier, the local state has every write that was confirmed before the barrier began,
 //! and it never goes back. So a node only notes when its last barrier began: until that moment is
 //! older than a connection accepts, its reads need no other node. Then one barrier serves all.
+//!
+//! Plain `READONLY` has no effect once the node has been the leader during the connection. Some
+//! cluster clients send it to every node, because a primary of Redis ignores it. They keep taking a
+//! former leader for the primary, since it forwards their writes instead of replying `MOVED`.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use kv_repl::{Obstacle, ReadError};
+use kv_repl::{Obstacle, ReadError, Role};
 
 use super::Replication;
 
@@ -28,7 +32,30 @@ pub(crate) enum Staleness {
 #[derive(Debug, Default)]
 pub(crate) struct Confirmed(AtomicU64);
 
+/// What this node was when a connection began.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum RoleAtOpen {
+    Leader,
+    Other { elections_won: u64 },
+}
+
 impl Replication {
+    pub(crate) fn role_at_open(&self) -> RoleAtOpen {
+        // First, so that an election between the two counts as a later one.
+        let elections_won = self.backend.stats().elections_won;
+        if self.backend.role() == Role::Leader { RoleAtOpen::Leader } else { RoleAtOpen::Other { elections_won } }
+    }
+
+    /// Whether this node has been the leader at any time of a connection.
+    pub(crate) fn has_led_since(&self, open: RoleAtOpen) -> bool {
+        match (open, self.role_at_open()) {
+            (RoleAtOpen::Other { elections_won: before }, RoleAtOpen::Other { elections_won }) => {
+                elections_won > before
+            }
+            _ => true,
+        }
+    }
+
     /// Whether this node can read without a barrier, because it leads and has a lease.
     pub(crate) fn has_lease(&self) -> bool {
         self.lease_reads && self.backend.is_current()

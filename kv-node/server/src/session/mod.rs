@@ -149,7 +149,8 @@ struct Session<S> {
 }
 
 impl<S: ClientStream> Session<S> {
-    fn new(socket: Socket<S>, client: Client) -> Self {
+    fn new(socket: Socket<S>, mut client: Client) -> Self {
+        client.role_at_open = Some(client.node.replication.role_at_open());
         Session { client, socket, refusal: None, sharing: Sharing::default() }
     }
 

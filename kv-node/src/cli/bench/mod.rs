@@ -56,7 +56,7 @@ pub(super) struct BenchArgs {
     /// Send this percentage of reads. The other requests are writes.
     #[arg(long, value_name = "PERCENT", default_value = "50", value_parser = percent)]
     reads: u8,
-    /// Send READONLY first. The nodes then serve reads from their local state, which may be stale.
+    /// Send READONLY first. Followers then serve reads from their local state, which may be stale.
     #[arg(long)]
     readonly: bool,
     /// Follow the writes of each pipeline with WAITAOF. They then count when the primary and this

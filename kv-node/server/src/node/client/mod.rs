@@ -25,7 +25,7 @@ use crate::monitor::counters::increment;
 use crate::node::Node;
 use crate::pubsub::subscriptions::Subscriptions;
 use crate::pubsub::tracking::Tracking;
-use crate::replication::staleness::Staleness;
+use crate::replication::staleness::{RoleAtOpen, Staleness};
 
 /// The memory of a subscription, beside its name.
 const SUBSCRIPTION_BYTES: usize = 200;
@@ -60,6 +60,8 @@ pub struct Client {
     pub(crate) has_remote_passengers: bool,
     /// Only [`set_staleness`](Client::set_staleness) changes it.
     pub(crate) staleness: Staleness,
+    /// Present if it has a session.
+    pub(crate) role_at_open: Option<RoleAtOpen>,
     pub(crate) subscriptions: Subscriptions,
     /// Whether its mailbox may have replies, which later ones must not overtake.
     pub(crate) has_confirmations: bool,
@@ -160,6 +162,7 @@ impl Client {
             is_unsettled: false,
             has_remote_passengers: false,
             staleness: Staleness::default(),
+            role_at_open: None,
             subscriptions: Subscriptions::default(),
             has_confirmations: false,
             tracking: None,
@@ -236,6 +239,15 @@ impl Client {
     pub(crate) fn set_staleness(&mut self, staleness: Staleness) {
         self.staleness = staleness;
         self.connection.activity.is_read_only.store(staleness != Staleness::None, Relaxed);
+    }
+
+    /// Ends a plain `READONLY` if the client may take this node for the primary.
+    pub(crate) fn end_stale_reads_if_node_has_led(&mut self) {
+        if self.staleness == Staleness::Any
+            && self.role_at_open.is_some_and(|role| self.node.replication.has_led_since(role))
+        {
+            self.set_staleness(Staleness::None);
+        }
     }
 
     /// Whether the present request, which has been handled, gets a reply.

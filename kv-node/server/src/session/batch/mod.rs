@@ -227,6 +227,7 @@ impl<'a> Batch<'a> {
         if let Some(wait) = self.wait.take() {
             self.end_wait(client, wait).await;
         }
+        client.end_stale_reads_if_node_has_led();
 
         let next = if let Some(next) = self.admit(client).await {
             next

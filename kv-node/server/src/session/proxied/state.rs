@@ -119,6 +119,7 @@ pub(super) fn is_complete(client: &Client) -> bool {
         watched: _,
         database: _,
         staleness: _,
+        role_at_open: _,
         connection: _,
         // Replayed from its `MULTI`.
         transaction: _,
