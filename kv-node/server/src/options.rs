@@ -79,7 +79,7 @@ pub struct NodeOptions {
     /// Whether `HELLO` names the server `redis`.
     pub announces_redis: bool,
     /// Whether the node closes a client's connection, in place of replying `CLUSTERDOWN` or
-    /// `UNKNOWN` to a command on keys.
+    /// `UNKNOWN` to a command on keys. It never does so if a write of that pipeline may have run.
     pub disconnects_when_unavailable: bool,
     /// Whether `CLUSTER` fails as on a standalone Redis, unless followers redirect clients.
     pub hides_cluster: bool,

@@ -17,6 +17,7 @@ use kv_repl::Obstacle;
 use kv_store::Index;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
+use tokio::time::sleep;
 use tracing::warn;
 
 use super::attachment::{Attachment, Ending};
@@ -31,6 +32,9 @@ use crate::replication::stalls::Moment;
 /// TCP keepalive probes a silent client after this time, as in Redis, so that one that has vanished
 /// does not keep its connection.
 pub(crate) const PROBE_AFTER: Duration = Duration::from_secs(300);
+
+/// How often a node that disconnects its clients looks for those whose requests have ended.
+const DISCONNECT_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The open connections.
 #[derive(Default)]
@@ -122,12 +126,25 @@ impl Connections {
     }
 
     /// Closes the connections that need a quorum, also idle ones: each one in a client's pool
-    /// would cost it a timeout.
-    pub(crate) fn disconnect_users_of_data(&self, obstacle: Obstacle) {
-        let users = self.all().into_iter().filter(|one| one.activity.uses_data.load(Relaxed));
-        let count = users.filter(|one| one.move_at_once() || self.kill(one.id)).count();
-        if count > 0 {
-            warn!(clients = count, reason = %obstacle, "disconnected clients, so that they use another node");
+    /// would cost it a timeout. Returns when all are closed.
+    ///
+    /// A direct client is left alone while its requests run. It would resend a write that may still
+    /// be applied.
+    pub(crate) async fn disconnect_users_of_data(&self, obstacle: Obstacle) {
+        let mut users = self.all();
+        users.retain(|one| one.activity.uses_data.load(Relaxed));
+        if !users.is_empty() {
+            warn!(clients = users.len(), reason = %obstacle, "disconnecting clients, so that they use another node");
+        }
+
+        users.retain(|one| !one.move_at_once());
+        while !users.is_empty() {
+            for waiting in users.extract_if(.., |one| !one.activity.runs_batch.load(Relaxed) || one.is_blocked()) {
+                // If a batch has begun just now, it still gets its replies.
+                self.end(waiting.id);
+            }
+            users.retain(|one| self.get(one.id).is_some());
+            sleep(DISCONNECT_INTERVAL).await;
         }
     }
 }
@@ -243,8 +260,8 @@ pub(crate) struct Activity {
     pub(crate) is_idle: AtomicBool,
     /// Whether a large write waits for its [reservation](super::reservations).
     pub(crate) awaits_turn: AtomicBool,
-    /// Whether it has sent nothing since an at-least-once pop gave it a job.
-    pub(crate) has_fetched: AtomicBool,
+    /// Whether it has begun a batch, and has not waited for requests since.
+    pub(crate) runs_batch: AtomicBool,
     /// Whether it sends requests without waiting for the replies to its writes. Its session
     /// decides that, and publishes it here for the executor's thread.
     pub(crate) is_shared: AtomicBool,
@@ -315,7 +332,7 @@ impl Connection {
                 is_paused: AtomicBool::new(false),
                 is_idle: AtomicBool::new(false),
                 awaits_turn: AtomicBool::new(false),
-                has_fetched: AtomicBool::new(false),
+                runs_batch: AtomicBool::new(false),
                 is_shared: AtomicBool::new(false),
                 has_remote_writes: AtomicBool::new(false),
             },

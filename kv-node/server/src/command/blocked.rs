@@ -121,6 +121,11 @@ impl Blocked {
         Arc::clone(&self.client.node)
     }
 
+    /// Whether the node closes this connection, where that is safe, instead of replying an error.
+    pub(super) fn is_closed_when_unavailable(&self) -> bool {
+        self.client.node.options.disconnects_when_unavailable && self.connection.attachment.is_none()
+    }
+
     /// Submits `op` once a key has an element. Returns [`Taken::NOTHING`] if the wait has ended
     /// without one.
     pub(super) async fn take(&mut self, wanted: &Wanted, op: &Bytes) -> Result<Taken, Frame> {

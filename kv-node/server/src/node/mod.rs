@@ -271,12 +271,13 @@ impl Node {
     }
 
     async fn watch_availability(self: Arc<Node>) {
-        let on_down = |obstacle| {
+        let disconnect = async {
             if self.options.disconnects_when_unavailable {
-                self.connections.disconnect_users_of_data(obstacle);
+                let availability = &self.replication.availability;
+                availability.while_down(|obstacle| self.connections.disconnect_users_of_data(obstacle)).await;
             }
         };
-        self.replication.watch_availability(on_down).await;
+        tokio::join!(self.replication.watch_availability(), disconnect);
     }
 
     /// Counts a command that has run in a transaction or script. It has no latency of its own.

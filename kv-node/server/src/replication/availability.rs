@@ -8,13 +8,16 @@
 //! Readiness fails first, so a load balancer sends the disconnected clients to other nodes. An
 //! election is too short to disconnect anyone.
 
+use std::future::pending;
+use std::mem;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use futures::FutureExt;
 use kv_repl::Obstacle;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Replication;
@@ -29,7 +32,8 @@ pub(crate) struct Availability {
     failures: Notify,
     last_failure: Mutex<Option<Instant>>,
     is_timing_out: AtomicBool,
-    is_down: AtomicBool,
+    /// The obstacle, once it has lasted for longer than an election.
+    outage: watch::Sender<Option<Obstacle>>,
 }
 
 impl Availability {
@@ -51,16 +55,29 @@ impl Availability {
 
     /// Whether an obstacle has lasted for longer than an election.
     pub(crate) fn is_down(&self) -> bool {
-        self.is_down.load(Relaxed)
+        self.outage.borrow().is_some()
+    }
+
+    /// Runs `work` whenever the node goes down, and cancels it when the node is up again. Never
+    /// returns.
+    pub(crate) async fn while_down<F: Future>(&self, work: impl Fn(Obstacle) -> F) {
+        let mut outage = self.outage.subscribe();
+        while let Ok(Some(obstacle)) = outage.wait_for(Option::is_some).await.map(|obstacle| *obstacle) {
+            tokio::select! {
+                biased;
+                () = outage.wait_for(Option::is_none).map(drop) => {}
+                () = work(obstacle).then(|_| pending()) => {}
+            }
+        }
     }
 }
 
 impl Replication {
-    /// Keeps [`Availability`] up to date, and calls `on_down` whenever the node goes down. Never
-    /// returns. It needs a task of its own: one that waits for the state would look like a stall.
-    pub(crate) async fn watch_availability(&self, on_down: impl Fn(Obstacle)) {
+    /// Keeps [`Availability`] up to date. Never returns. It needs a task of its own: one that waits
+    /// for the state would look like a stall.
+    pub(crate) async fn watch_availability(&self) {
         self.stalls.note_working(std::time::Instant::now());
-        tokio::join!(self.probe_after_failures(), self.follow_obstacles(on_down), self.prove_catching_up());
+        tokio::join!(self.probe_after_failures(), self.follow_obstacles(), self.prove_catching_up());
     }
 
     /// Ends a [stall](super::stalls) if the node works again, without waiting for the next look.
@@ -83,7 +100,7 @@ impl Replication {
         }
     }
 
-    async fn follow_obstacles(&self, on_down: impl Fn(Obstacle)) {
+    async fn follow_obstacles(&self) {
         // Looks are counted, so a pause of this process does not count.
         let mut lasted = Duration::ZERO;
         loop {
@@ -100,10 +117,7 @@ impl Replication {
             let Some(replica) = self.backend.replica() else { continue };
             lasted = obstacle.map_or(Duration::ZERO, |_| lasted + LOOK_INTERVAL);
             let obstacle = obstacle.filter(|_| lasted >= DOWN_AFTER_MIN.max(replica.write_timeout() / 2));
-            let was_down = self.availability.is_down.swap(obstacle.is_some(), Relaxed);
-            if let Some(obstacle) = obstacle.filter(|_| !was_down) {
-                on_down(obstacle);
-            }
+            self.availability.outage.send_if_modified(|outage| mem::replace(outage, obstacle) != obstacle);
         }
     }
 

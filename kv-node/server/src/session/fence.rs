@@ -3,8 +3,9 @@
 //! | refusal | requests behind it |
 //! |---|---|
 //! | `CLUSTERDOWN`, `LOADING`, `TRYAGAIN` | writes are refused too |
-//! | `CLUSTERDOWN`, `UNKNOWN`, if the node disconnects | do not run: the connection closes first |
-//! | none, because a wait was cut short | the same |
+//! | `CLUSTERDOWN`, `UNKNOWN`, if the node disconnects, and no write may have run | do not run: the connection closes first |
+//! | the same, but a write of the pipeline may have run | writes are refused |
+//! | none, because a wait was cut short | do not run: the connection closes first |
 //! | any of these, `MOVED`, or `MISCONF` of one node, to a client that can resume | the same: its proxy sends them again |
 //!
 //! If the proxy has a port for each shard, its client gets `MOVED`, and the `TRYAGAIN` of a slot or
@@ -12,7 +13,8 @@
 //! meanwhile.
 //!
 //! Clients send a whole pipeline again after an error of the first row, so none of it may be
-//! written.
+//! written. They also do that after a lost connection, so a direct client is not disconnected once
+//! a write of its pipeline may have run.
 
 use kv_node_resp::{Code, Effect, Frame, Refusal};
 
@@ -27,7 +29,12 @@ pub(super) struct Fence {
     pub(super) closes_at: Option<usize>,
     /// Whether the client is behind a proxy that can resume it.
     is_resumable: bool,
+    /// Whether a write of the pipeline may have run, as far as a refusal has made that matter.
+    stays_open: bool,
 }
+
+const AFTER_UNKNOWN: Refusal =
+    Refusal::new(Code::ClusterDown, "an earlier write of this pipeline was not acknowledged", Effect::NotWritten);
 
 /// Whether a client that can resume tries another node, instead of getting this refusal.
 pub(super) fn moves_client(client: &Client, refusal: &Refusal) -> bool {
@@ -43,7 +50,9 @@ pub(super) fn moves_client(client: &Client, refusal: &Refusal) -> bool {
 impl Fence {
     /// For a batch that continues a pipeline with this refusal, if any.
     pub(super) fn new(refusal: Option<Frame>, is_resumable: bool) -> Fence {
-        Fence { refusal: refusal.map(|refusal| (0, refusal)), closes_at: None, is_resumable }
+        // The earlier batches of the pipeline may have written.
+        let stays_open = refusal.is_some();
+        Fence { refusal: refusal.map(|refusal| (0, refusal)), closes_at: None, is_resumable, stays_open }
     }
 
     pub(super) fn is_open(&self) -> bool {
@@ -60,24 +69,45 @@ impl Fence {
         self.refusal.as_ref().map(|(_, refusal)| refusal.clone())
     }
 
-    /// The request at `position` has got this refusal.
-    pub(super) fn see(&mut self, client: &Client, position: usize, request: Request<'_>, refusal: &Refusal) {
+    /// The request at `position` has got this refusal. `may_have_written` tells whether any write
+    /// of the batch may have run, or may still run.
+    pub(super) fn see(
+        &mut self,
+        client: &Client,
+        (position, request): (usize, Request<'_>),
+        refusal: &Refusal,
+        may_have_written: impl FnOnce() -> bool,
+    ) {
         let Some(command) = request.command else { return };
+        let would_disconnect = client.node.options.disconnects_when_unavailable
+            && matches!(refusal.code, Code::ClusterDown | Code::Unknown)
+            && refusal.effect != Effect::ReplyLost
+            && uses_data(command);
         let closes = match refusal.code {
             Code::Closing => true,
             // Another shard has not answered a search.
             Code::TryAgain if command.group == Group::Search && client.proxy_ports.is_some() => false,
             _ if self.is_resumable => moves_client(client, refusal),
-            // A client that lost its connection would run the script a second time.
-            Code::Unknown if refusal.effect == Effect::ReplyLost && command.group == Group::Scripting => false,
-            Code::ClusterDown | Code::Unknown => client.node.options.disconnects_when_unavailable && uses_data(command),
+            _ if would_disconnect => {
+                self.stays_open = self.stays_open || may_have_written();
+                !self.stays_open
+            }
             _ => false,
         };
 
         if closes {
             self.close_at(position);
-        } else if refusal.is_retryable() && self.refusal.as_ref().is_none_or(|(first, _)| position < *first) {
-            self.refusal = Some((position + 1, Frame::Refused(refusal.clone().with(Effect::NotWritten))));
+        } else if refusal.is_retryable() {
+            self.refuse_writes_behind(position, refusal.clone().with(Effect::NotWritten));
+        } else if would_disconnect {
+            // Without a fence, a later batch of this pipeline could close the connection.
+            self.refuse_writes_behind(position, AFTER_UNKNOWN);
+        }
+    }
+
+    fn refuse_writes_behind(&mut self, position: usize, refusal: Refusal) {
+        if self.refusal.as_ref().is_none_or(|(first, _)| position < *first) {
+            self.refusal = Some((position + 1, Frame::Refused(refusal)));
         }
     }
 

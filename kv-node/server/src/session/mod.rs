@@ -217,6 +217,7 @@ impl<S: ClientStream> Session<S> {
         let client = &self.client;
         let is_idle = self.socket.outbox.is_empty() && !client.expects_messages();
         client.connection.activity.is_idle.store(is_idle, Relaxed);
+        client.connection.activity.runs_batch.store(false, Relaxed);
         let is_listening = client.protocol == Protocol::Resp3
             || !client.subscriptions.is_empty()
             || client.monitor.is_some()
@@ -287,7 +288,7 @@ impl<S: ClientStream> Session<S> {
     /// Runs a batch, and sends the replies or queues them.
     async fn answer(&mut self, received: &Received, records: &mut Vec<Record>) -> Result<(), End> {
         self.client.connection.activity.is_idle.store(false, Relaxed);
-        self.client.connection.activity.has_fetched.store(false, Relaxed);
+        self.client.connection.activity.runs_batch.store(true, Relaxed);
         if received.requests.iter().any(|request| request.get().command.is_some_and(fence::uses_data)) {
             self.client.connection.recipient.go_on();
         }

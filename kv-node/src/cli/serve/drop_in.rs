@@ -30,7 +30,8 @@ pub(in crate::cli) struct DropIn {
     #[arg(long, switch = ())]
     list_all_clients: Option<bool>,
     /// Close connections while this node cannot serve them. Clients then reconnect to another node.
-    /// By default, their commands on keys get the error CLUSTERDOWN or UNKNOWN.
+    /// A write that may have run still gets the error UNKNOWN. By default, other commands on keys
+    /// get CLUSTERDOWN.
     #[arg(long, switch = ())]
     disconnect_when_unavailable: Option<bool>,
     /// Answer CLUSTER with an error, as a standalone Redis does. This has no effect with

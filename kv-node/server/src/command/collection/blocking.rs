@@ -190,7 +190,10 @@ fn wait(
         let taken = blocked.take(&wanted, &op).await;
         match (&taken, ticket) {
             (Ok(taken), ticket) if taken.has_popped() => *blocked.connection.ticket.lock() = ticket,
-            // If the pop is executed after all, its elements return.
+            // If the pop is executed after all, its elements return. So the client may repeat it.
+            (Err(refusal), Some(_)) if refusal.is_unknown() && blocked.is_closed_when_unavailable() => {
+                return Ok(Frame::Refused(WAIT_CUT_SHORT));
+            }
             (Err(refusal), _) if refusal.is_unknown() => {}
             (_, ticket) => ticket.into_iter().for_each(ParkingTicket::discard),
         }

@@ -59,7 +59,7 @@ use crate::monitor::slow::Kind;
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::replication::staleness::Staleness;
-use crate::spec::OwnedRequest;
+use crate::spec::{Handling, OwnedRequest, Spec};
 
 /// What happens to the connection after a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -487,7 +487,8 @@ impl<'a> Batch<'a> {
         for (Record { reply, .. }, position) in self.records[positions.clone()].iter().zip(positions) {
             if let Some(refusal) = reply.frame.refusal() {
                 client.is_unsettled |= reply.frame.is_unknown();
-                self.fence.see(client, position, self.requests[position].get(), refusal);
+                let may_have_written = || may_write_despite_close(self.records, self.requests, position);
+                self.fence.see(client, (position, self.requests[position].get()), refusal, may_have_written);
             }
             if let Some(replay) = self.replay.as_mut().filter(|replay| replay.is_lost_in_replay(&reply.frame)) {
                 replay.note_replies();
@@ -539,6 +540,16 @@ impl<'a> Batch<'a> {
 /// then, because it could see that effect.
 fn may_have_run(reply: &Frame) -> bool {
     reply.refusal().is_none() || reply.is_unknown()
+}
+
+/// Whether a write of a batch may have run, or runs even if the connection closes at `position`.
+fn may_write_despite_close(records: &[Record], requests: &[OwnedRequest], position: usize) -> bool {
+    let writes = |command: &Spec| command.may_write() || command.handling.contains(Handling::RUNS_QUEUED);
+    records.iter().zip(requests).enumerate().any(|(at, (record, request))| {
+        // A request that was only queued, or was refused by its handler, has no command.
+        let is_write = record.reply.command.is_some() && request.get().command.is_some_and(writes);
+        is_write && if record.is_pending() { at < position } else { may_have_run(&record.reply.frame) }
+    })
 }
 
 /// Whether a node knows a reason why its requests may fail. On a busy follower, some read nearly
