@@ -72,7 +72,7 @@ pub struct NodeOptions {
     /// Whether `PING` fails while the node cannot serve clients.
     pub has_strict_ping: bool,
     /// Whether blocking pops deliver at least once: their elements return if this node dies before
-    /// it has replied.
+    /// it has replied. On by default.
     pub parks_pops: bool,
     /// Whether `CLIENT LIST` has the clients of all nodes.
     pub lists_all_clients: bool,
@@ -180,7 +180,7 @@ impl Default for NodeOptions {
             databases_count: 16,
             script_time_max: Duration::from_secs(5),
             index_wait_time_max: Duration::from_secs(60),
-            parks_pops: false,
+            parks_pops: true,
             lists_all_clients: false,
             announces_redis: false,
             disconnects_when_unavailable: false,

@@ -94,9 +94,8 @@ impl TestCluster {
     /// Starts so many nodes, from 1 to 7, and waits until all serve clients. They behave as with
     /// `--drop-in`, but report errors instead of closing connections.
     pub fn start(count: usize) -> TestCluster {
-        let (parks_pops, announces_redis, lists_all_clients, hides_cluster) = (true, true, true, true);
-        let options =
-            NodeOptions { parks_pops, announces_redis, lists_all_clients, hides_cluster, ..NodeOptions::default() };
+        let (announces_redis, lists_all_clients, hides_cluster) = (true, true, true);
+        let options = NodeOptions { announces_redis, lists_all_clients, hides_cluster, ..NodeOptions::default() };
         TestCluster::with_options(count, options)
     }
 

@@ -11,25 +11,27 @@
 //! | at least once | `parked:` node, random | the last byte | returns |
 //! | the same through a proxy | `parked:` 0, client, request | acknowledged | waits for the client |
 //!
-//! At least once, a copy also returns if the node ends a connection or loses its quorum before the
-//! deletion, because the worker may not have recorded its job. The same holds if the worker leaves
-//! when another [member](super::members) is lost.
+//! At least once, a copy also returns if the node stops, ends a connection or loses its quorum
+//! before the deletion, because the worker may not have recorded its job. The same holds if the
+//! worker leaves when another [member](super::members) is lost. It does not return once the worker
+//! has [proven](crate::clients::recipient) that it has the job.
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_node_resp::Frame;
 use kv_repl::Role;
 use kv_store::{OP_KEYS_MAX, Op, Outcome, ParkOp, Parked, Space};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::info;
 
 use super::members::Members;
 use crate::access::Access;
 use crate::clients::attachment::Attachment;
 use crate::clients::connections::{Connection, Connections};
+use crate::clients::recipient::{Fetch, Recipient};
 use crate::clients::tickets::{
     AT_LEAST_ONCE, AT_MOST_ONCE, ParkingTicket, ParkingTickets, REACTION_TIME, THROUGH_PROXY,
 };
@@ -38,6 +40,8 @@ use crate::replication::Replication;
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 /// How long after an at-least-once delivery a node that stops waits for the worker.
 pub(crate) const DRAIN_TIME: Duration = Duration::from_millis(500);
+/// How often it looks at its workers meanwhile.
+const DRAIN_INTERVAL: Duration = Duration::from_millis(2);
 /// The leader takes another node for dead if a copy of it stays for this long.
 const PARKED_TIME_MAX: Duration = Duration::from_secs(5);
 /// The leader takes the client of a proxy for gone after this time. No node has its receipt by
@@ -97,6 +101,27 @@ impl Parking {
         }
     }
 
+    /// Submits the op of a blocked client, behind the deletion of its last copy if that is proven.
+    /// So once a worker has a job, not even a crash returns the one before. `submit` returns an
+    /// outcome for each op.
+    pub(crate) async fn submit_behind_release(
+        &self,
+        recipient: &Recipient,
+        op: Bytes,
+        submit: impl AsyncFnOnce(Vec<Bytes>) -> Vec<Result<Outcome, Frame>>,
+    ) -> Result<Outcome, Frame> {
+        let proven = self.tickets().last_proven(recipient);
+        let mut ops = deletions(proven.as_slice());
+        ops.push(op);
+
+        let mut outcomes = submit(ops).await;
+        let outcome = outcomes.pop().expect("an outcome for each op");
+        if matches!(outcomes[..], [Ok(Outcome::Count(_))]) {
+            self.tickets().forget(proven.as_slice());
+        }
+        outcome
+    }
+
     /// Deletes the copies that were delivered, and returns those that were not, for ever.
     pub(crate) async fn run(&self) {
         let release = async {
@@ -133,37 +158,46 @@ impl Parking {
         tokio::join!(release, sweep, watch);
     }
 
-    /// Prepares for a stop. The jobs that a crash would return now will return. The copies of older
-    /// ones may be gone, here and on other nodes, so it waits a moment for their workers. It
-    /// delivers no more meanwhile.
+    /// Prepares for a stop. It delivers no more jobs, and waits a moment until the workers have
+    /// gone on, here and on other nodes.
     pub(crate) async fn begin_stop(&self) {
-        self.tickets().lift_holds(DRAIN_TIME);
         self.tickets().begin_stop();
-        if self.is_at_least_once {
-            for connection in self.connections.all() {
-                connection.end_waits();
-            }
-            tokio::join!(self.members.announce_stop(), self.await_slow_workers());
+        if !self.is_at_least_once {
+            return;
         }
+
+        for connection in self.connections.all() {
+            connection.end_waits();
+        }
+        let last_pops = async {
+            while self.tickets().has_open_pops() {
+                sleep(DRAIN_INTERVAL).await;
+            }
+        };
+        let drain = async {
+            // Without a quorum, their elements return anyway.
+            let _ = timeout(DRAIN_TIME, last_pops).await;
+            self.await_workers().await;
+        };
+        tokio::join!(self.members.announce_stop(), drain);
     }
 
     /// Another member is about to close its connections, which workers of this node may need to
     /// record their jobs. Returns when it may do so.
     pub(crate) async fn await_workers_of_stopping_member(&self) {
         self.tickets().note_lost_member();
-        self.await_slow_workers().await;
+        self.await_workers().await;
     }
 
-    /// Waits for the workers whose copies may be gone although they have not gone on.
-    async fn await_slow_workers(&self) {
-        let is_slow = |one: &Arc<Connection>| may_be_recording(one) && one.idle() >= *REACTION_TIME;
-        let mut slow = self.connections.all();
-        slow.retain(is_slow);
-        // A worker that goes on may fetch its next job between two looks.
-        let until = Instant::now() + DRAIN_TIME;
-        while !slow.is_empty() && Instant::now() < until {
-            sleep(*REACTION_TIME).await;
-            slow.retain(is_slow);
+    /// Waits until the jobs that were fetched lately are proven, also those whose copies are gone.
+    async fn await_workers(&self) {
+        let may_be_recording =
+            |fetch: &Fetch| !fetch.is_proven() && !fetch.has_recipient_left() && fetch.age() < DRAIN_TIME;
+        let fetches: Vec<Fetch> = self.connections.all().iter().filter_map(|one| one.recipient.last_fetch()).collect();
+        for fetch in &fetches {
+            while may_be_recording(fetch) {
+                sleep(DRAIN_INTERVAL).await;
+            }
         }
     }
 
@@ -180,17 +214,18 @@ impl Parking {
         &self.connections.tickets
     }
 
-    /// Deletes the copies that were delivered `until` then, unless a request since their delivery
-    /// has found no quorum: that may have been the write that records the job.
+    /// Deletes the copies that were delivered `until` then. An unproven one returns instead if a
+    /// request since its delivery has found no quorum: that may have been the write that records
+    /// the job.
     async fn release_recorded(&self, until: Instant) {
         if self.tickets().has_doubts_until(until) {
             self.members.check_serving().await;
-        }
-        if !self.follow_earlier_writes().await {
-            return self.tickets().interrupt_until(until);
-        }
-        if let Some(failed_at) = self.replication.availability.last_failure() {
-            self.tickets().interrupt_until(failed_at);
+            if !self.follow_earlier_writes().await {
+                return self.tickets().interrupt_until(until);
+            }
+            if let Some(failed_at) = self.replication.availability.last_failure() {
+                self.tickets().interrupt_until(failed_at);
+            }
         }
         self.release(until).await;
     }
@@ -201,7 +236,7 @@ impl Parking {
     }
 
     /// Returns whether it has deleted the copies that were delivered `until` then. If not, those
-    /// that may be delivered again are left to return.
+    /// that are in doubt are left to return.
     async fn release(&self, until: Instant) -> bool {
         let (names, outcomes) = loop {
             // First, because other rules may end connections, and so interrupt deliveries.
@@ -216,7 +251,7 @@ impl Parking {
         if is_done {
             self.tickets().forget(&names);
         } else {
-            self.tickets().forget_repeatable(&names);
+            self.tickets().forget_unproven(&names);
         }
         is_done
     }
@@ -273,11 +308,6 @@ impl Parking {
 
 fn proxied_name(attachment: &Attachment, request: u64) -> Vec<u8> {
     [THROUGH_PROXY, &attachment.id.to_be_bytes(), &request.to_be_bytes()].concat()
-}
-
-/// Whether a worker has fetched a job lately, and has not gone on to its next request.
-fn may_be_recording(connection: &Connection) -> bool {
-    connection.activity.has_fetched.load(Relaxed) && connection.idle() < DRAIN_TIME
 }
 
 enum Fate {

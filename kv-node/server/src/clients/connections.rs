@@ -22,8 +22,9 @@ use tracing::warn;
 
 use super::attachment::{Attachment, Ending};
 use super::mailbox::{Gate, Letter};
+use super::recipient::Recipient;
 use super::signal::Signal;
-use super::tickets::{ParkingTicket, ParkingTickets, Recipient};
+use super::tickets::{ParkingTicket, ParkingTickets};
 use crate::auth::users::DEFAULT_USER;
 use crate::clients::mailbox::Mailbox;
 use crate::monitor::slow::BlockedTime;

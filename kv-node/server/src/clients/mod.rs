@@ -17,6 +17,7 @@ pub(crate) mod monitors;
 pub(crate) mod pause;
 pub mod places;
 pub(crate) mod proxy_ports;
+pub(crate) mod recipient;
 pub(crate) mod reservations;
 pub(crate) mod signal;
 pub mod threads;

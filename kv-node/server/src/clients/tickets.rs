@@ -1,11 +1,13 @@
 //! The claim of a connection on the [parked](crate::blocking::parking) elements of a pop.
 //!
 //! ```text
-//! held --reply written--> delivered --copy deleted--> over
-//!   |                         |
-//!   | dropped                 | interrupted, if at least once
-//!   '------> abandoned <------'         the elements return to their queue
+//! held --reply written--> in doubt --the worker goes on--> proven --copy deleted--> over
+//!   |                      |     '--a moment passes, copy deleted--------------------^
+//!   | dropped              | interrupted
+//!   '------> abandoned <---'         the elements return to their queue
 //! ```
+//!
+//! Only an at-least-once delivery to a direct client is ever in doubt. Its [`Recipient`] proves it.
 //!
 //! A worker records its job soon after the reply, often over another connection. The node cannot
 //! tell which connections belong to one worker, only that they have the same user. So ending any
@@ -13,12 +15,10 @@
 //!
 //! Behind a load balancer, the worker's other connections may be on another node. If that
 //! [member is lost](crate::blocking::members), the worker drops them all. So for some
-//! seconds, a copy stays until its connection goes on, and returns if the connection ends instead.
+//! seconds, a copy stays until it is proven, and returns if the connection ends instead.
 
 use std::collections::{HashMap, HashSet};
 use std::mem;
-use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
@@ -27,6 +27,8 @@ use kv_node_util::test_times::time_for_tests;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
+
+use super::recipient::{Fetch, Recipient};
 
 /// How the name of a ticket begins, by the kind of its delivery.
 pub(crate) const AT_LEAST_ONCE: &[u8] = b"parked:";
@@ -44,24 +46,6 @@ const LOSS_TIME: Duration = Duration::from_secs(5);
 /// give up a frozen node, and after five the leader would return the copy.
 const HOLD_TIME_MAX: Duration = Duration::from_secs(4);
 
-/// What the connection of a pop does afterwards. Only its session writes this.
-#[derive(Debug, Default)]
-pub(crate) struct Recipient {
-    requests_count: AtomicU64,
-    has_left: AtomicBool,
-}
-
-impl Recipient {
-    /// It has sent a request on data, so it has dealt with its earlier jobs.
-    pub(crate) fn go_on(&self) {
-        self.requests_count.store(self.requests_count.load(Relaxed) + 1, Relaxed);
-    }
-
-    pub(crate) fn leave(&self) {
-        self.has_left.store(true, Relaxed);
-    }
-}
-
 /// The tickets of a node.
 #[derive(Debug, Default)]
 pub(crate) struct ParkingTickets {
@@ -78,7 +62,7 @@ struct Book {
     delivered: HashMap<Bytes, Delivery>,
     /// When each user was last interrupted. Times older than [`REACTION_TIME`] do not matter.
     interruptions: HashMap<Bytes, Instant>,
-    /// The number of listeners that are stopping. Meanwhile all users count as interrupted.
+    /// The number of listeners that are stopping. Meanwhile a copy stays until it is proven.
     stopping_count: usize,
     /// When another member has last stopped, or was lost.
     member_lost_at: Option<Instant>,
@@ -90,30 +74,18 @@ struct Book {
 struct Delivery {
     user: Bytes,
     at: Instant,
-    recipient: Arc<Recipient>,
-    /// The recipient's count at the delivery.
-    requests_count: u64,
-    hold: Hold,
-}
-
-/// Whether a copy stays longer because a member is lost.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Hold {
-    None,
-    /// Otherwise it would be deleted by now.
-    Held,
-    /// It is deleted next, whatever happens.
-    Lifted,
+    /// Present if it needs a proof.
+    fetch: Option<Fetch>,
 }
 
 impl Delivery {
     fn has_recipient_left(&self) -> bool {
-        self.recipient.has_left.load(Relaxed)
+        self.fetch.as_ref().is_some_and(Fetch::has_recipient_left)
     }
 
-    /// Whether nothing shows yet that the worker has dealt with its job.
+    /// Whether nothing shows yet that the worker has its job.
     fn is_in_doubt(&self) -> bool {
-        self.hold != Hold::Lifted && self.recipient.requests_count.load(Relaxed) == self.requests_count
+        self.fetch.as_ref().is_some_and(|fetch| !fetch.is_proven())
     }
 }
 
@@ -122,6 +94,11 @@ impl ParkingTickets {
     pub(crate) fn holds(&self, name: &[u8]) -> bool {
         let book = self.book.lock();
         book.held.contains(name) || book.delivered.contains_key(name)
+    }
+
+    /// Whether an at-least-once pop of a direct client waits or runs.
+    pub(crate) fn has_open_pops(&self) -> bool {
+        self.book.lock().held.iter().any(|name| is_at_least_once(name))
     }
 
     pub(crate) fn has_abandoned(&self) -> bool {
@@ -147,29 +124,20 @@ impl ParkingTickets {
         let mut book = self.book.lock();
         let is_member_lost = book.member_lost_at.is_some_and(|at| at.elapsed() < LOSS_TIME);
         if is_member_lost {
-            book.abandon(|delivery| delivery.is_in_doubt() && delivery.has_recipient_left());
+            book.abandon(Delivery::has_recipient_left);
         }
 
-        let mut settled = Vec::new();
-        for (name, delivery) in book.delivered.iter_mut().filter(|(_, delivery)| delivery.at <= time) {
-            let may_hold = is_member_lost && is_at_least_once(name) && delivery.at.elapsed() < HOLD_TIME_MAX;
-            if may_hold && delivery.is_in_doubt() {
-                delivery.hold = Hold::Held;
-            } else {
-                settled.push(name.clone());
-            }
-        }
-        settled
+        let awaits_proof = |delivery: &Delivery| {
+            let is_held = book.stopping_count > 0 || is_member_lost && delivery.at.elapsed() < HOLD_TIME_MAX;
+            is_held && delivery.is_in_doubt()
+        };
+        let settled = book.delivered.iter().filter(|(_, delivery)| delivery.at <= time && !awaits_proof(delivery));
+        settled.map(|(name, _)| name.clone()).collect()
     }
 
-    /// Gives up the held copies of this age whose workers are still there, and those whose workers
-    /// have gone on. Otherwise the next stop of a rolling restart would repeat all running jobs.
-    pub(crate) fn lift_holds(&self, age_min: Duration) {
-        for delivery in self.book.lock().delivered.values_mut().filter(|delivery| delivery.hold == Hold::Held) {
-            if !delivery.is_in_doubt() || delivery.at.elapsed() >= age_min && !delivery.has_recipient_left() {
-                delivery.hold = Hold::Lifted;
-            }
-        }
+    /// The name of the recipient's last copy, if that is proven and not deleted yet.
+    pub(crate) fn last_proven(&self, recipient: &Recipient) -> Option<Bytes> {
+        recipient.last_proven().filter(|name| self.book.lock().delivered.contains_key(name))
     }
 
     /// Ends delivered tickets. Their copies return unless they have been deleted.
@@ -180,46 +148,55 @@ impl ParkingTickets {
         }
     }
 
-    /// Ends those of these tickets whose elements may be delivered again. The others stay until
-    /// their copies are deleted.
-    pub(crate) fn forget_repeatable(&self, names: &[Bytes]) {
-        let repeatable: Vec<Bytes> = names.iter().filter(|name| is_at_least_once(name)).cloned().collect();
-        self.forget(&repeatable);
+    /// Ends those of these tickets that are in doubt. The others stay until their copies are
+    /// deleted.
+    pub(crate) fn forget_unproven(&self, names: &[Bytes]) {
+        let delivered = &mut self.book.lock().delivered;
+        for name in names {
+            if delivered.get(name).is_some_and(Delivery::is_in_doubt) {
+                delivered.remove(name);
+            }
+        }
     }
 
-    /// Abandons the at-least-once deliveries to a user, and those of the next moment.
+    /// Abandons the unproven deliveries to a user, and those of the next moment.
     pub(crate) fn interrupt(&self, user: Bytes) {
         let mut book = self.book.lock();
+        // A stop closes each connection at its next pop, while other workers have yet to go on. Its
+        // end abandons what they have not proven.
+        if book.stopping_count > 0 {
+            return;
+        }
+
         let now = Instant::now();
         book.abandon(|delivery| delivery.user == user);
         book.interruptions.retain(|_, at| now < *at + *REACTION_TIME);
         book.interruptions.insert(user, now);
     }
 
-    /// Abandons the at-least-once deliveries to all users up to this time.
+    /// Abandons the unproven deliveries to all users up to this time.
     pub(crate) fn interrupt_until(&self, time: Instant) {
         self.book.lock().abandon(|delivery| delivery.at <= time);
     }
 
-    /// Abandons all at-least-once deliveries, and those until
-    /// [`end_stop`](ParkingTickets::end_stop).
+    /// Keeps each copy until it is proven, or until [`end_stop`](ParkingTickets::end_stop).
     pub(crate) fn begin_stop(&self) {
-        let mut book = self.book.lock();
-        book.stopping_count += 1;
-        book.abandon(|_| true);
+        self.book.lock().stopping_count += 1;
     }
 
+    /// Abandons all unproven deliveries.
     pub(crate) fn end_stop(&self) {
-        self.book.lock().stopping_count -= 1;
+        let mut book = self.book.lock();
+        book.stopping_count -= 1;
+        book.abandon(|_| true);
     }
 }
 
 impl Book {
+    /// A proven delivery is never abandoned.
     fn abandon(&mut self, is_interrupted: impl Fn(&Delivery) -> bool) {
         let count = self.delivered.len();
-        self.delivered.retain(|name, delivery| {
-            !is_at_least_once(name) || delivery.hold == Hold::Lifted || !is_interrupted(delivery)
-        });
+        self.delivered.retain(|_, delivery| !(delivery.is_in_doubt() && is_interrupted(delivery)));
         self.has_abandoned |= self.delivered.len() < count;
     }
 }
@@ -259,19 +236,16 @@ impl ParkingTicket {
     pub(crate) fn confirm(mut self) {
         let name = mem::take(&mut self.name);
         let user = mem::take(&mut self.user);
+        let fetch = is_at_least_once(&name).then(|| self.recipient.fetch(name.clone()));
         let mut book = self.tickets.book.lock();
         let now = Instant::now();
         book.held.remove(&name);
         let is_interrupted = book.interruptions.get(&user).is_some_and(|at| now < *at + *REACTION_TIME);
-        if is_at_least_once(&name) && (is_interrupted || book.stopping_count > 0) {
+        if fetch.is_some() && is_interrupted {
             book.has_abandoned = true;
             return;
         }
-        let requests_count = self.recipient.requests_count.load(Relaxed);
-        book.delivered.insert(
-            name,
-            Delivery { user, at: now, recipient: Arc::clone(&self.recipient), requests_count, hold: Hold::None },
-        );
+        book.delivered.insert(name, Delivery { user, at: now, fetch });
         drop(book);
         self.tickets.news.notify_one();
     }
@@ -316,8 +290,9 @@ mod tests {
 
         tickets.begin_stop();
         deliver("parked:stopping", "bob");
+        assert_eq!(tickets.settle_until(Instant::now()).len(), 2, "the others wait for their proofs");
         tickets.end_stop();
-        assert_eq!(tickets.settle_until(Instant::now()).len(), 2, "only those of at most once are left");
+        assert!(!tickets.holds(b"parked:stopping") && !tickets.holds(b"parked:later"), "they return");
     }
 
     #[tokio::test(start_paused = true)]
@@ -342,6 +317,7 @@ mod tests {
         assert_eq!(deleted(), ["popped:at most once"]);
 
         leaving.leave();
+        going_on.note_empty_pipeline();
         going_on.go_on();
         going_on.leave();
         assert_eq!(deleted(), ["parked:going on"]);
@@ -352,15 +328,27 @@ mod tests {
         tokio::time::advance(LOSS_TIME - HOLD_TIME_MAX).await;
         deliver("parked:later").leave();
         assert_eq!(deleted(), ["parked:later"]);
+    }
 
-        tickets.note_lost_member();
-        deliver("parked:running");
-        tokio::time::advance(*REACTION_TIME).await;
-        deliver("parked:fresh");
-        assert!(deleted().is_empty());
-        tickets.lift_holds(*REACTION_TIME);
+    #[test]
+    fn a_proven_delivery_never_returns() {
+        let (tickets, recipient) = (Arc::<ParkingTickets>::default(), Arc::<Recipient>::default());
+        let deliver = |name: &'static str| {
+            ParkingTicket::new(&tickets, name.into(), "ada".into(), recipient.clone()).confirm();
+            recipient.note_empty_pipeline();
+        };
+        deliver("parked:finished");
+        recipient.go_on();
+        assert_eq!(tickets.last_proven(&recipient).as_deref(), Some(&b"parked:finished"[..]));
+        deliver("parked:last");
+        assert_eq!(tickets.last_proven(&recipient), None);
+
+        tickets.interrupt("ada".into());
+        tickets.interrupt_until(Instant::now());
+        tickets.forget_unproven(&["parked:finished".into()]);
         tickets.begin_stop();
-        assert_eq!(deleted(), ["parked:running"], "a stop returns only the fresh one");
+        tickets.end_stop();
+        assert_eq!(tickets.settle_until(Instant::now()), ["parked:finished"]);
     }
 
     #[test]
@@ -371,7 +359,7 @@ mod tests {
             ParkingTicket::new(&tickets, name.clone(), "ada".into(), Arc::default()).confirm();
         }
 
-        tickets.forget_repeatable(&names);
+        tickets.forget_unproven(&names);
         assert_eq!(names.map(|name| tickets.holds(&name)), [false, true, true]);
     }
 }

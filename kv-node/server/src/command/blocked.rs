@@ -291,11 +291,9 @@ impl Blocked {
 
             let mut own = self.cache.as_ref().map(|cache| OwnWrites::begin(&node.pubsub, cache));
             let entries = own.as_mut().map(|own| &mut own.entries);
-            let outcome = node
-                .replication
-                .submit_with_entries(vec![op.clone()], self.client.rules.version, entries)
-                .await
-                .remove(0);
+            let submit =
+                async |ops| node.replication.submit_with_entries(ops, self.client.rules.version, entries).await;
+            let outcome = node.parking.submit_behind_release(&self.connection.recipient, op.clone(), submit).await;
             drop(own);
             match outcome? {
                 Outcome::OtherRules => node.access.fetch_rules().await,

@@ -131,6 +131,11 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
         !self.buffer.is_empty() || self.decoder.is_within_request()
     }
 
+    /// Whether nothing has been read that is not taken yet.
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiting.is_empty() && !self.is_within_request()
+    }
+
     /// The number of waiting batches.
     pub(super) fn batches_count(&self) -> usize {
         self.waiting.len()
@@ -182,7 +187,7 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
 
     /// Whether any input has arrived behind the batch that was taken. It decodes nothing.
     pub(super) fn has_input(&mut self, frames: Option<&mut Frames>, context: &mut Context<'_>) -> bool {
-        if self.has_ended || self.is_within_request() || !self.waiting.is_empty() {
+        if self.has_ended || !self.is_empty() {
             return !self.has_ended;
         }
 

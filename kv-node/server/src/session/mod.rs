@@ -255,6 +255,8 @@ impl<S: ClientStream> Session<S> {
             Event::Stopped => return Err(self.end_when_stopped()),
             Event::Standstill if self.socket.outbox.is_total_exceeded() => return Err(End::Overrun(Bound::AllClients)),
             Event::Mail => self.send_mail()?,
+            // That may have been the end of a long reply to a pop.
+            Event::Sent if self.socket.inbox.is_empty() => self.client.connection.recipient.note_empty_pipeline(),
             Event::Received | Event::Sent | Event::Standstill => {}
         }
         match self.overrun() {
@@ -512,18 +514,22 @@ impl<S: ClientStream> Session<S> {
         let letters = if has_letters { self.socket.letters(Protocol::Resp3) } else { Vec::new() };
 
         batch.write_audit_lines();
+        let ticket = self.socket.connection.ticket.lock().take();
+        // Before the write, because the worker's next request can follow it at once.
+        let awaits_proof = ticket.is_some() || self.socket.connection.recipient.has_unprovable();
+        let is_pipeline_empty = awaits_proof && self.socket.is_pipeline_empty();
+
         let Socket { connection, inbox, outbox, .. } = &mut self.socket;
         outbox.reserve(batch.ready());
         let replies = batch.take_ready().chain(letters);
 
         // A client whose input has ended may be gone, although writing to it succeeds.
-        let ticket = connection.ticket.lock().take();
         match ticket.filter(|ticket| !(inbox.has_ended() && ticket.is_at_least_once())) {
-            Some(ticket) => {
-                connection.activity.has_fetched.store(ticket.is_at_least_once(), Relaxed);
-                outbox.put_popped(replies, ticket)?;
-            }
+            Some(ticket) => outbox.put_popped(replies, ticket)?,
             None => outbox.put(replies)?,
+        }
+        if is_pipeline_empty {
+            connection.recipient.note_empty_pipeline();
         }
 
         if let Some(tracking) = &mut self.client.tracking {

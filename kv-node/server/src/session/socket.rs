@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use kv_node_resp::Protocol;
@@ -170,6 +170,12 @@ impl<S: ClientStream> Socket<S> {
     /// See [`Inbox::has_input`].
     pub(super) fn has_input(&mut self, context: &mut Context<'_>) -> bool {
         self.inbox.has_input(frames_of(&mut self.proxied), context)
+    }
+
+    /// Whether no input has arrived behind the batch that was taken, not even its end.
+    pub(super) fn is_pipeline_empty(&mut self) -> bool {
+        // The session polls its input again before it waits for any.
+        !self.inbox.has_ended() && !self.has_input(&mut Context::from_waker(Waker::noop()))
     }
 
     /// See [`Inbox::extend`].

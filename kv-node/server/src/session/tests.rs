@@ -472,7 +472,7 @@ async fn fetch_job(options: NodeOptions) -> (Arc<Node>, Talk) {
 }
 
 async fn fetch_job_from(backend: Arc<TestBackend>, options: NodeOptions) -> (Arc<Node>, Talk) {
-    let node = node(backend, NodeOptions { parks_pops: true, ..options });
+    let node = node(backend, options);
     let mut worker = Talk::to(Arc::clone(&node));
     worker.send(b"RPUSH jobs a\r\nBRPOP jobs 0\r\n").await;
     worker.expect(":1\r\n*2\r\n$4\r\njobs\r\n$1\r\na\r\n").await;

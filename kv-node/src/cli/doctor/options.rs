@@ -36,8 +36,7 @@ pub(super) fn check(args: &ServeArgs) -> Vec<Finding> {
         findings.push(without_password(args));
     }
     if !args.drop_in.drop_in {
-        findings
-            .push(Finding::ok(CHECK, "--drop-in is off; set it for programs written for Redis, above all job queues"));
+        findings.push(Finding::ok(CHECK, "--drop-in is off; set it for programs written for Redis"));
     }
     let announced = args.announced_address();
     let is_elsewhere = |(_, address): &(u64, String)| !is_loopback(address);

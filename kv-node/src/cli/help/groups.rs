@@ -19,7 +19,7 @@ pub(super) const SETTINGS: &[(&str, &str)] = &[
         "password-file protected-mode client-cert client-key client-authority tls-listen cluster-key-file \
          peer-cert peer-key peer-authority peer-transition",
     ),
-    ("Compatibility with Redis", "drop-in databases notify-keyspace-events"),
+    ("Compatibility with Redis", "drop-in at-least-once-pops databases notify-keyspace-events"),
     ("Load balancers and Sentinel", "follower-mode strict-ping report-as-primary sentinel-listen sentinel-name"),
     (
         "Memory and client limits",
@@ -38,7 +38,7 @@ pub(super) const SETTINGS: &[(&str, &str)] = &[
     ("Upgrades and disaster recovery", "hold-upgrade trust-older-copy ignore-other-clusters"),
     (
         "Rarely needed (the parts of --drop-in)",
-        "at-least-once-pops announce-as-redis list-all-clients disconnect-when-unavailable hide-cluster",
+        "announce-as-redis list-all-clients disconnect-when-unavailable hide-cluster",
     ),
     (
         "Rarely needed (tuning of the disk and of integrity checks)",

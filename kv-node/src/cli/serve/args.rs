@@ -6,7 +6,7 @@ use clap::Args;
 use kv_server::options::{CLIENTS_COUNT_MAX, FollowerMode, MessageLimit};
 
 use super::client_tls::ClientTlsArgs;
-use super::drop_in::DropIn;
+use super::drop_in::{DropIn, Switch};
 use super::election_timeout::ElectionTimeout;
 use super::first_settings::FirstSettings;
 use super::listen::ListenAddress;
@@ -158,6 +158,10 @@ pub(in crate::cli) struct ServeArgs {
     pub(super) databases: u32,
     #[command(flatten)]
     pub(in crate::cli) drop_in: DropIn,
+    /// Deliver the elements of blocking pops at least once. If this node dies during a pop, they
+    /// return to their queue. With --at-least-once-pops=no, they may be lost, but never come twice.
+    #[arg(long, switch = (), default_value = "true", action = clap::ArgAction::Set)]
+    pub(super) at_least_once_pops: bool,
     /// Act as a Redis Sentinel, and as nothing else, at this address. Give HOST:PORT, or only PORT
     /// for all interfaces. By default, there is no such port.
     #[arg(long, value_name = "ADDR", value_parser = ListenAddress::parse)]

@@ -26,6 +26,7 @@ impl ServeArgs {
         };
 
         let mut settings = BTreeMap::from([
+            ("at-least-once-pops", self.at_least_once_pops.to_string()),
             ("client-authority", set_or_not(self.client_tls.as_ref().is_some_and(|tls| tls.asks_clients()))),
             ("client-cert", set_or_not(self.client_tls.is_some())),
             ("client-output-buffer-limit", self.client_output_buffer_limit.to_string()),

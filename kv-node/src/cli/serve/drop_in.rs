@@ -8,19 +8,15 @@ use clap::{Arg, Args};
 use kv_server::monitor::slow::Slow;
 
 /// The settings that `--drop-in` turns on, unless they are set.
-pub(in crate::cli) const PARTS: [&str; 5] =
-    ["at-least-once-pops", "announce-as-redis", "list-all-clients", "disconnect-when-unavailable", "hide-cluster"];
+pub(in crate::cli) const PARTS: [&str; 4] =
+    ["announce-as-redis", "list-all-clients", "disconnect-when-unavailable", "hide-cluster"];
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct DropIn {
-    /// Behave as programs written for Redis expect. This is recommended. It turns on the next five
+    /// Behave as programs written for Redis expect. This is recommended. It turns on the next four
     /// settings. To turn one of them off, write --hide-cluster=no, for example.
     #[arg(long)]
     pub(in crate::cli) drop_in: bool,
-    /// Deliver the elements of blocking pops at least once. If this node dies before it has
-    /// replied, they return to their queue. By default they are lost then, as in Redis.
-    #[arg(long, switch = ())]
-    at_least_once_pops: Option<bool>,
     /// Name the server "redis" in HELLO. Some clients insist on that, such as redis-py with
     /// client-side caching.
     #[arg(long, switch = ())]
@@ -41,7 +37,7 @@ pub(in crate::cli) struct DropIn {
 }
 
 /// A flag that also takes `=yes` or `=no`.
-trait Switch {
+pub(super) trait Switch {
     fn switch(self, _: ()) -> Arg;
 }
 
@@ -55,8 +51,8 @@ impl Switch for Arg {
 impl DropIn {
     /// Whether each of [`PARTS`] is on.
     pub(super) fn parts(&self) -> [bool; PARTS.len()] {
-        let DropIn { at_least_once_pops, announce_as_redis, list_all_clients, disconnect_when_unavailable, .. } = *self;
-        [at_least_once_pops, announce_as_redis, list_all_clients, disconnect_when_unavailable, self.hide_cluster]
+        let DropIn { announce_as_redis, list_all_clients, disconnect_when_unavailable, .. } = *self;
+        [announce_as_redis, list_all_clients, disconnect_when_unavailable, self.hide_cluster]
             .map(|part| part.unwrap_or(self.drop_in))
     }
 

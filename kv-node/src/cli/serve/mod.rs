@@ -401,8 +401,7 @@ impl ServeArgs {
 
     fn node_options(&self) -> Result<NodeOptions, ServeError> {
         self.check_reported_role().map_err(ServeError::ReportAsPrimary)?;
-        let [parks_pops, announces_redis, lists_all_clients, disconnects_when_unavailable, hides_cluster] =
-            self.drop_in.parts();
+        let [announces_redis, lists_all_clients, disconnects_when_unavailable, hides_cluster] = self.drop_in.parts();
         let shard = shard::options(self.shard.as_ref(), &self.peers, &self.dir).map_err(ServeError::Shard)?;
         let mut options = NodeOptions::default();
         let clients = self.max_clients as usize;
@@ -423,7 +422,7 @@ impl ServeArgs {
         options.shard = shard;
         options.script_time_max = Duration::from_millis(self.script_timeout_ms);
         options.index_wait_time_max = Duration::from_millis(self.index_wait_ms);
-        options.parks_pops = parks_pops;
+        options.parks_pops = self.at_least_once_pops;
         options.announces_redis = announces_redis;
         options.lists_all_clients = lists_all_clients;
         options.disconnects_when_unavailable = disconnects_when_unavailable;

@@ -130,7 +130,12 @@ fn with_optional_user(option: Arg) -> Arg {
 
 /// Whether a setting is true or false.
 fn is_flag(setting: &Arg) -> bool {
-    matches!(setting.get_action(), ArgAction::SetTrue) || is_part_of_drop_in(setting)
+    matches!(setting.get_action(), ArgAction::SetTrue) || is_switch(setting)
+}
+
+/// Whether a flag can be turned off, as in `--hide-cluster=no`.
+fn is_switch(setting: &Arg) -> bool {
+    setting.is_require_equals_set()
 }
 
 fn is_part_of_drop_in(setting: &Arg) -> bool {
@@ -185,8 +190,8 @@ impl Words {
             if flag_in_use(&self.words, &name).is_some() || value_of(&variable_in_use(&name)).is_some() {
                 continue;
             }
-            let is_flag = settings(&serve).any(|setting| setting.get_long() == Some(&name) && is_flag(setting));
-            match (is_flag && !drop_in::PARTS.contains(&&*name), &*value) {
+            let setting = settings(&serve).find(|setting| setting.get_long() == Some(&name));
+            match (setting.is_some_and(|setting| is_flag(setting) && !is_switch(setting)), &*value) {
                 (false, _) => flags.push(format!("--{name}={value}").into()),
                 (true, "true") => flags.push(format!("--{name}").into()),
                 (true, _) => continue,

@@ -113,7 +113,7 @@ impl World {
         for (replica, (_, address)) in replicas.iter().zip(MEMBERS) {
             replica.wait_ready(PATIENCE).await.expect("it gets ready");
             let about = About { client_address: address.into(), peer_address: address.into(), dir: dir.path().into() };
-            let options = NodeOptions { parks_pops: true, script_time_max: PATIENCE, ..NodeOptions::default() };
+            let options = NodeOptions { script_time_max: PATIENCE, ..NodeOptions::default() };
             let options = NodeOptions { shard: shard.clone(), ..options };
             let node = Node::with_options(Arc::new(replica.clone()), about, options);
             if let Some(shards) = &node.shards {
