@@ -31,7 +31,8 @@ pub(crate) struct Options {
     /// or a closed connection is then a violation, unless a fault has taken the quorum away
     #[arg(long, conflicts_with = "grow")]
     pub(crate) proxy: bool,
-    /// Start the nodes with --drop-in. It is the default for this source tree
+    /// Start the nodes with --drop-in, or else with --at-least-once-pops=no. It is the default for
+    /// this source tree
     #[arg(long, value_name = "yes|no", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[arg(value_parser = BoolishValueParser::new(), hide_possible_values = true)]
     drop_in: Option<bool>,

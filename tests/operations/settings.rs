@@ -130,9 +130,9 @@ fn drop_in_turns_on_the_settings_that_are_not_set() {
     let arguments = ["print", "--at-least-once-pops=no", "--config", path.to_str().expect("a plain path")];
     let printed = text(&config(&arguments, &[("KV_LIST_ALL_CLIENTS", "0")]).stdout);
     let printed = printed.split_whitespace().collect::<Vec<_>>().join(" ");
-    let expected = "drop-in = true # file at-least-once-pops = false # --at-least-once-pops announce-as-redis = true # file \
+    let expected = "drop-in = true # file announce-as-redis = true # file \
                     list-all-clients = false # KV_LIST_ALL_CLIENTS disconnect-when-unavailable = true # file \
-                    hide-cluster = false # file";
+                    hide-cluster = false # file at-least-once-pops = false # --at-least-once-pops";
     assert!(printed.contains(expected), "{printed}");
 }
 

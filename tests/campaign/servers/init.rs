@@ -29,7 +29,7 @@ impl Servers<'_> {
         // No flag turns this setting off.
         if !self.is_drop_in {
             for id in 1..=addresses.len() {
-                files.edit_config(id, "drop-in = true", "drop-in = false");
+                files.edit_config(id, "drop-in = true", "drop-in = false\nat-least-once-pops = false");
             }
         }
         files

@@ -45,7 +45,12 @@ impl Servers<'_> {
         let serve = Serve { id, dir, listen: address, peer_listen: second_address, peers };
 
         command.args(serve.arguments()).args(UNPROTECTED).args(NODE_SETTINGS.split(' '));
-        command.args(self.is_drop_in.then_some("--drop-in"));
+        if self.is_drop_in {
+            command.arg("--drop-in");
+        } else {
+            // A variable, because the first releases lack the flag.
+            command.env("KV_AT_LEAST_ONCE_POPS", "no");
+        }
         if has_shard_option {
             command.args(["--shard", &shard.to_string(), "--shard-peers", &self.as_shard_peers(everyone)]);
         }

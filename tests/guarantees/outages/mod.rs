@@ -5,6 +5,7 @@ mod messages;
 mod pops;
 mod readiness;
 mod sentinel;
+mod stale_reads;
 mod stalls;
 
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -58,6 +59,27 @@ fn a_node_without_a_quorum_disconnects_the_users_of_data() {
     cluster.heal(leader, one);
     cluster.heal(leader, other);
     eventually("it serves again", || connect(&cluster, leader).try_ask("LLEN other"));
+}
+
+/// After a lost connection, a library would send the write again.
+#[test]
+fn a_node_without_a_quorum_answers_a_write_before_it_disconnects() {
+    // The node is down after half of this time.
+    let cluster = start(&["--drop-in", "--write-timeout-ms=6s"]);
+    let [leader, one, other] = roles(&cluster);
+    let mut writer = connect(&cluster, leader);
+    assert_eq!(ask(&mut writer, "INCR n"), ":1");
+    [one, other].into_iter().for_each(|id| cluster.pause(id));
+
+    if let Ok(reply) = writer.try_ask("INCR n") {
+        assert!(format!("{reply:?}").starts_with("-UNKNOWN "), "{reply:?}");
+        assert_eq!(writer.await_end(), 0);
+    } else {
+        // That is right only if the node had stepped down before the write arrived.
+        [one, other].into_iter().for_each(|id| cluster.resume(id));
+        let count = eventually("a quorum", || connect(&cluster, leader).expect_success("INCRBY n 0"));
+        assert_eq!(count.integer(), Some(1), "the connection was closed, and the write has run");
+    }
 }
 
 #[test]

@@ -1,5 +1,8 @@
-//! With the default settings, a blocking pop loses an element only if its own node dies, and gives
-//! none to two clients. With `--drop-in`, a job outlasts the connections of its worker.
+//! By default, a job outlasts the node and the connections of its worker, and only a worker's last
+//! job can run twice. With `--at-least-once-pops=no`, no element goes to two clients.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
 use super::{ask, connect, roles, start, start_with};
 use crate::cluster::resp::{Connection, words};
@@ -55,7 +58,7 @@ fn the_element_returns_if_the_client_has_given_up() {
 
 #[test]
 fn a_delivered_element_stays_gone_and_a_shutdown_is_no_timeout() {
-    let mut cluster = start(&[]);
+    let mut cluster = start(&["--at-least-once-pops=no"]);
     let [leader, follower, _] = roles(&cluster);
     let mut worker = connect(&cluster, follower);
     assert_eq!(ask(&mut worker, "RPUSH jobs 1 2"), ":2");
@@ -76,6 +79,42 @@ fn a_delivered_element_stays_gone_and_a_shutdown_is_no_timeout() {
     assert_eq!(ask(&mut connect(&cluster, leader), "LRANGE jobs 0 -1"), r#"*[$"2"]"#);
 }
 
+#[test]
+fn a_lost_node_loses_no_job_and_returns_only_the_last_ones() {
+    const JOBS_COUNT: usize = 5000;
+    let faults: [fn(&mut Cluster, usize); 2] = [Cluster::kill, Cluster::stop];
+    for fault in faults {
+        let mut cluster = start(&[]);
+        let [leader, follower, _] = roles(&cluster);
+        let mut producer = connect(&cluster, leader);
+        let jobs: Vec<String> = (0..JOBS_COUNT).map(|job| job.to_string()).collect();
+        assert!(!producer.ask(&format!("RPUSH jobs {}", jobs.join(" "))).is_error());
+
+        let fetched_count = AtomicUsize::new(0);
+        let work = |mut worker: Connection| {
+            let fetched = std::iter::from_fn(|| worker.try_ask("BRPOP jobs 0").ok()?.items()[1].text());
+            fetched.inspect(|_| _ = fetched_count.fetch_add(1, SeqCst)).collect::<Vec<String>>()
+        };
+        let fetched = std::thread::scope(|scope| {
+            let workers = [(); 16].map(|()| connect(&cluster, follower)).map(|worker| scope.spawn(|| work(worker)));
+            eventually("jobs are fetched", || if fetched_count.load(SeqCst) > 200 { Ok(()) } else { Err("too few") });
+            fault(&mut cluster, follower);
+            workers.map(|worker| worker.join().expect("it ends with its connection"))
+        });
+
+        // The node returns all its copies at once.
+        cluster.run(follower);
+        let queued = eventually("each job has reached a worker, or is in the queue", || {
+            let queued: BTreeSet<String> =
+                producer.ask("LRANGE jobs 0 -1").items().iter().flat_map(|job| job.text()).collect();
+            let known_count = queued.iter().chain(fetched.iter().flatten()).collect::<BTreeSet<_>>().len();
+            if known_count == JOBS_COUNT { Ok(queued) } else { Err(format!("{} are lost", JOBS_COUNT - known_count)) }
+        });
+        let finished = fetched.iter().flat_map(|jobs| jobs.iter().rev().skip(1));
+        assert_eq!(finished.filter(|job| queued.contains(*job)).count(), 0);
+    }
+}
+
 /// Workers that take jobs as Celery does: with `BRPOP`, and then a write over another connection.
 /// The node of the workers ends these connections in every way, and a job that was fetched just
 /// before must return.
@@ -83,7 +122,7 @@ fn a_delivered_element_stays_gone_and_a_shutdown_is_no_timeout() {
 fn a_job_returns_if_the_node_ends_its_workers_connections() {
     // A stall between two requests must not count as the worker's time to record its job.
     let variables = vec![("KV_TEST_REACTION_MS".to_owned(), "1500".to_owned())];
-    let mut cluster = start_with(Setup { variables, ..Setup::default() }, &["--drop-in"]);
+    let mut cluster = start_with(Setup { variables, ..Setup::default() }, &[]);
     let [leader, follower, _] = roles(&cluster);
     let mut producer = connect(&cluster, leader);
     assert_eq!(ask(&mut producer, "ACL SETUSER worker on nopass ~* +@all"), "+OK");
@@ -119,7 +158,7 @@ fn a_job_returns_if_the_node_ends_its_workers_connections() {
 fn a_job_returns_if_its_worker_leaves_when_another_member_is_lost() {
     let faults: [fn(&mut Cluster, usize); 3] = [Cluster::stop, Cluster::kill, |cluster, id| cluster.pause(id)];
     for fault in faults {
-        let mut cluster = start(&["--drop-in"]);
+        let mut cluster = start(&[]);
         let [leader, staying, lost] = roles(&cluster);
         let mut producer = connect(&cluster, leader);
         assert_eq!(ask(&mut producer, "RPUSH jobs 1 2 3"), ":3");

@@ -1,6 +1,7 @@
 //! Clients that send many requests before they read, over a connection with tiny buffers.
 
 mod large_writes;
+mod pops;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -9,16 +10,14 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use kv_repl::transport::memory::MemoryNetwork;
-use kv_repl::{ChangesError, ReadError, Replica, ReplicaConfig, ReplicatedStore, WriteError};
-use kv_store::{Index, Space, Store};
+use kv_repl::{ChangesError, Replica, ReplicaConfig, ReplicatedStore};
+use kv_store::{Index, Store};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, split};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::input::{READ_BUFFER_BYTES, rewind};
 use crate::backend::testing::{PATIENCE, TestBackend};
-use crate::blocking::parking::DRAIN_TIME;
-use crate::clients::tickets::REACTION_TIME;
 use crate::command::tests::{node, pause_clock};
 use crate::node::Node;
 use crate::node::client::Client;
@@ -463,93 +462,6 @@ async fn a_watch_from_another_cluster_ends_however_often_its_wait_is_dropped() {
         }
     };
     assert!(matches!(timeout(PATIENCE, end).await, Ok(Some(Err(ChangesError::Gone { .. })))));
-}
-
-/// A node with at-least-once pops, and a worker that has fetched the only job. Nothing deletes or
-/// returns its copy yet.
-async fn fetch_job(options: NodeOptions) -> (Arc<Node>, Talk) {
-    fetch_job_from(Arc::new(TestBackend::new()), options).await
-}
-
-async fn fetch_job_from(backend: Arc<TestBackend>, options: NodeOptions) -> (Arc<Node>, Talk) {
-    let node = node(backend, options);
-    let mut worker = Talk::to(Arc::clone(&node));
-    worker.send(b"RPUSH jobs a\r\nBRPOP jobs 0\r\n").await;
-    worker.expect(":1\r\n*2\r\n$4\r\njobs\r\n$1\r\na\r\n").await;
-    (node, worker)
-}
-
-/// Waits until the copy is gone, and says whether the job is back in its queue.
-async fn has_job_returned(node: &Node) -> bool {
-    let is_settled = || node.replication.local_view().space(Space::SYSTEM).prefix(b"parked:").next().is_none();
-    assert!(!is_settled());
-    tokio::select! {
-        () = node.parking.run() => unreachable!("it runs for ever"),
-        () = until(is_settled) => node.replication.local_view().get(b"jobs").is_some(),
-    }
-}
-
-#[tokio::test]
-async fn a_fetched_job_stays_gone_if_its_worker_leaves_or_is_idle() {
-    let (node, mut worker) = fetch_job(NodeOptions::default()).await;
-    worker.send(b"QUIT\r\n").await;
-    assert_eq!(worker.rest().await, "+OK\r\n");
-    let idle = Talk::of(2, Arc::clone(&node));
-    until(|| {
-        node.connections.end_idle(Duration::ZERO);
-        idle.session.is_finished()
-    })
-    .await;
-    assert!(!has_job_returned(&node).await);
-}
-
-#[tokio::test]
-async fn a_fetched_job_returns_if_another_connection_of_its_user_meets_a_buffer_limit() {
-    let (node, _worker) = fetch_job(limits(64 << 10, usize::MAX)).await;
-    let mut other = Talk::of(2, Arc::clone(&node));
-    other.send(set('a', 1000).0.as_bytes()).await;
-    send_without_end(&mut other, &"GET a\r\n".repeat(10)).await;
-    assert!(has_job_returned(&node).await);
-}
-
-/// The quorum is back in time for the deletion of the copy, but was not for the worker's write.
-#[tokio::test]
-async fn a_fetched_job_returns_if_a_request_has_found_no_quorum_since() {
-    let (node, _worker) = fetch_job(NodeOptions::default()).await;
-    node.replication.availability.note_failure();
-    assert!(has_job_returned(&node).await);
-}
-
-#[tokio::test]
-async fn a_fetched_job_returns_if_the_node_closes_instead_of_refusing_a_write() {
-    let backend = Arc::new(TestBackend::new());
-    let options = NodeOptions { disconnects_when_unavailable: true, ..NodeOptions::default() };
-    let (node, _worker) = fetch_job_from(Arc::clone(&backend), options).await;
-    let mut recorder = Talk::of(2, Arc::clone(&node));
-    // No request has missed a quorum, as when a shard does not serve a slot.
-    backend.refuse_once(backend.calls().len(), WriteError::Diverged, ReadError::Diverged);
-    recorder.send(b"INCR done\r\n").await;
-    assert_eq!(recorder.rest().await, "");
-    assert!(has_job_returned(&node).await);
-}
-
-#[tokio::test]
-async fn a_stop_waits_only_for_a_slow_worker_that_has_not_gone_on() {
-    for has_gone_on in [false, true] {
-        let (node, mut worker) = fetch_job(NodeOptions::default()).await;
-        if has_gone_on {
-            worker.send(b"PING\r\n").await;
-            worker.expect("+PONG\r\n").await;
-        }
-        let connection = node.connections.get(1).expect("it is open");
-        until(|| connection.idle() >= *REACTION_TIME).await;
-        if has_gone_on {
-            assert!(node.parking.begin_stop().now_or_never().is_some());
-        } else {
-            node.parking.begin_stop().await;
-            assert!(connection.idle() >= DRAIN_TIME);
-        }
-    }
 }
 
 #[tokio::test]

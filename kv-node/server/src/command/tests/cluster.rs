@@ -82,7 +82,7 @@ fn followers_redirect_clients_to_the_leader() {
 #[test]
 fn reads_are_as_new_as_the_connection_wants_them() {
     let barriers = |lines: &str| {
-        let backend = Arc::new(TestBackend::new());
+        let backend = Arc::new(TestBackend::follower());
         super::talk_to(Arc::clone(&backend), lines.replace('|', "\r\n").as_bytes());
         backend.calls().len()
     };
@@ -96,6 +96,13 @@ fn reads_are_as_new_as_the_connection_wants_them() {
     check(&["READONLY x"], "-ERR value is not an integer or out of range\r\n");
     check(&["READONLY -1"], "-ERR max-age-ms is negative\r\n");
     check(&["READONLY 1 2"], "-ERR wrong number of arguments for 'readonly' command\r\n");
+}
+
+#[test]
+fn plain_readonly_has_no_effect_on_the_leader() {
+    let backend = Arc::new(TestBackend::new());
+    super::talk_to(Arc::clone(&backend), b"READONLY\r\nGET a\r\n");
+    assert_eq!(backend.calls(), [0]);
 }
 
 #[tokio::test]
@@ -116,7 +123,7 @@ async fn one_barrier_serves_several_connections() {
 /// Reads that accept an old state still do not see what has expired, and ask no other node.
 #[tokio::test]
 async fn local_reads_skip_expired_keys() {
-    let backend = Arc::new(TestBackend::new());
+    let backend = Arc::new(TestBackend::follower());
     let node = node(Arc::clone(&backend), NodeOptions::default());
     let mut one = Connected::to(&node, 1);
     one.check("SET a 1 PX 1000", "+OK\r\n").await;

@@ -50,7 +50,7 @@ async fn nothing_travels_on_a_readonly_connection_or_from_a_long_row_of_plain_co
     let mut test = Pipelines::start().await;
     let requests = [&[INCREMENT][..], &["DEL a"; 300]].concat();
     assert_eq!(test.submits(&requests, &(":1".to_owned() + &" :0".repeat(300))).await, [300]);
-    assert_eq!(test.submits(&["READONLY", "INCR n", INCREMENT, "INCR n"], "+OK :2 :3 :4").await, [1, 1]);
+    assert_eq!(test.submits(&["READONLY 1000", "INCR n", INCREMENT, "INCR n"], "+OK :2 :3 :4").await, [1, 1]);
 }
 
 #[tokio::test]

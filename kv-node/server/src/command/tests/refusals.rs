@@ -56,17 +56,54 @@ fn no_write_runs_behind_a_refusal_at_any_position() {
         let confirmed = before.lines().filter(|line| line.starts_with(':')).max().unwrap_or(":0");
         assert_eq!(count, confirmed, "call {call}: {replies}");
 
+        // A client would send the whole pipeline again, so it is cut only before its writes.
         let (cut, count) = refused_at(call, disconnecting(), write, read);
-        assert_eq!((&*cut, &*count), (before, confirmed), "call {call}");
+        let expected = if confirmed == ":0" { before } else { &replies };
+        assert_eq!((&*cut, &*count), (expected, confirmed), "call {call}");
     }
 }
 
 #[test]
-fn an_unknown_outcome_closes_the_connection_if_the_node_disconnects() {
-    let backend = refusing_once(1, WriteError::Unknown, ReadError::NoLeader);
-    let sent = b"KEYS h\r\nINCR n\r\nPING\r\nHGETALL h\r\nINCR n\r\n";
-    assert_eq!(talk_with(Arc::clone(&backend), disconnecting(), sent), "*0\r\n");
-    assert_eq!(talk_to(backend, b"GET n\r\n"), "$-1\r\n");
+fn a_node_that_disconnects_answers_a_write_that_may_have_run() {
+    let unknown = "-UNKNOWN not acknowledged in time: the write may or may not have been applied\r\n";
+    let refused = "-CLUSTERDOWN an earlier write of this pipeline was not acknowledged; nothing was written\r\n";
+    for (sent, expected) in [
+        ("INCR n|", unknown.to_owned()),
+        // The read is submitted with the write.
+        ("GET a|INCR n|", unknown.repeat(2)),
+        ("MULTI|INCR n|EXEC|", format!("+OK\r\n+QUEUED\r\n{unknown}")),
+        ("INCR n|KEYS h|INCR n|PING|", format!("{unknown}*0\r\n{refused}+PONG\r\n")),
+    ] {
+        let backend = refusing_once(0, WriteError::Unknown, ReadError::NoLeader);
+        assert_eq!(talk_with(backend, disconnecting(), sent.replace('|', "\r\n").as_bytes()), expected, "{sent}");
+    }
+}
+
+#[tokio::test]
+async fn no_later_batch_of_a_pipeline_with_an_unknown_write_closes_the_connection() {
+    let node = node(Arc::new(TestBackend::refusing(WriteError::Unknown, ReadError::NoLeader)), disconnecting());
+    let sent = format!("INCR n\r\n{}", "GET a\r\n".repeat(10_000));
+    let replies = String::from_utf8(converse(node, sent.as_bytes()).await).unwrap();
+    assert_eq!(replies.lines().count(), 10_001);
+}
+
+/// Its element returns to the queue, whatever has become of it.
+#[tokio::test]
+async fn a_pop_with_an_unknown_outcome_may_be_repeated() {
+    let backend = Arc::new(TestBackend::new());
+    let mut client = Connected::to(&node(Arc::clone(&backend), disconnecting()), 1);
+    client.check("RPUSH q a b", ":2\r\n").await;
+    backend.refuse_once(backend.calls().len(), WriteError::Unknown, ReadError::NoLeader);
+    client
+        .check(
+            "BLMOVE q r LEFT LEFT 0",
+            "-UNKNOWN not acknowledged in time: the write may or may not have been applied\r\n",
+        )
+        .await;
+    client.check("LLEN q", ":2\r\n").await;
+    backend.refuse_once(backend.calls().len(), WriteError::Unknown, ReadError::NoLeader);
+    client.send("BLPOP q 0").await;
+    client.expect_end().await;
 }
 
 #[test]
@@ -155,6 +192,8 @@ async fn a_poisoned_state_is_not_served() {
     let node = node(Arc::clone(&replica), NodeOptions::default());
     let mut client = Connected::to(&node, 1);
     client.check("SET a whole", "+OK\r\n").await;
+    // Later reads with this bound need no barrier.
+    client.check("READONLY 3600000\r\nGET a\r\nREADWRITE", "+OK\r\n$5\r\nwhole\r\n+OK\r\n").await;
 
     // A watch is woken while the state is being changed.
     let mut watch = replica.watch_prefix(b"a").unwrap();
@@ -165,7 +204,7 @@ async fn a_poisoned_state_is_not_served() {
     client.expect("-UNKNOWN").await;
 
     let script = "EVAL_RO \"return redis.call('get','a')\" 0";
-    for mode in ["READWRITE", "READONLY"] {
+    for mode in ["READWRITE", "READONLY 3600000"] {
         for request in ["GET a", "KEYS *", "SET b 1", "MULTI\r\nGET a\r\nEXEC", script] {
             let replies = converse(Arc::clone(&node), format!("{mode}\r\n{request}\r\n").as_bytes()).await;
             let replies = String::from_utf8(replies).unwrap();
