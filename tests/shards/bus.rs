@@ -4,9 +4,11 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::time::{Duration, Instant};
 
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::Sharded;
+use crate::cluster::resp::{Connection, Reply, words};
 use crate::cluster::{PATIENCE, free_port};
 
 /// Connects to the bus of a shard's first node, for calls or else as a follower.
@@ -103,4 +105,49 @@ fn a_joining_shard_lets_its_followers_wait_instead_of_redial() {
 
     cluster.run(2, 0);
     cluster.wait_until_complete();
+}
+
+fn subscribe(cluster: &Sharded, shard: usize, node: usize, request: &str) -> Connection {
+    let mut subscriber = cluster.connect(shard, node);
+    assert!(!subscriber.ask(request).is_error());
+    subscriber
+}
+
+#[test]
+fn a_node_that_has_missed_messages_of_another_shard_disconnects_their_subscribers() {
+    let cluster = Sharded::start(&[1, 1]);
+    let of_all_shards = ["SUBSCRIBE news", "PSUBSCRIBE n*"].map(|request| subscribe(&cluster, 0, 0, request));
+    // These two depend only on their own shard.
+    let mut of_shard = subscribe(&cluster, 0, 0, "SSUBSCRIBE b");
+    let mut tracking = cluster.connect(0, 0);
+    assert!(!tracking.ask_all(&["HELLO 3", "CLIENT TRACKING ON", "GET b"].map(words)).iter().any(Reply::is_error));
+
+    // Much more than the other shard keeps, and the sockets hold.
+    cluster.signal(0, 0, Signal::STOP);
+    let mut publisher = cluster.connect(1, 0);
+    let ballast = format!("PUBLISH ballast {}", "x".repeat(1 << 20));
+    for _ in 0..56 {
+        assert_eq!(publisher.ask(&ballast).integer(), Some(0));
+    }
+    cluster.signal(0, 0, Signal::CONT);
+
+    assert_eq!(of_all_shards.map(Connection::await_end), [0, 0]);
+    assert_eq!((cluster.ask(0, 0, "SPUBLISH b still"), cluster.ask(0, 0, "SET b 1")), (":1".into(), "+OK".into()));
+    assert!(format!("{:?}", of_shard.receive()).contains("still"));
+    assert!(format!("{:?}", tracking.receive()).contains("invalidate"));
+}
+
+#[test]
+fn a_subscriber_is_disconnected_if_its_node_begins_to_follow_a_shard_too_late() {
+    let mut cluster = Sharded::start(&[1, 1]);
+    cluster.stop(1, 0);
+    cluster.run(0, 0);
+    cluster.expect_soon(0, 0, "SET b 1", "+OK");
+    let subscriber = subscribe(&cluster, 0, 0, "SUBSCRIBE news");
+
+    cluster.signal(0, 0, Signal::STOP);
+    cluster.run(1, 0);
+    cluster.expect_soon(1, 0, "PUBLISH news missed", ":0");
+    cluster.signal(0, 0, Signal::CONT);
+    assert_eq!(subscriber.await_end(), 0);
 }

@@ -120,6 +120,24 @@ impl PubSub {
         self.listeners.lock().of_log.deliver(self, &message, Some(Instant::now()));
     }
 
+    /// This node has missed messages of another shard, which are at least this old. Disconnects the
+    /// subscribers that may have waited for them. Shard channels and tracking depend only on this
+    /// shard's log.
+    pub(crate) fn note_gap_of_other_shard(&self, shard: u64, age_min: Duration) {
+        let registry = self.listeners.lock();
+        let subscribers = [Kind::Channel, Kind::Pattern].map(|kind| registry.of_log.connections_of(kind));
+        let mut count = 0usize;
+        for connection in subscribers.into_iter().flatten() {
+            if connection.age() >= age_min && connection.mailbox.close() {
+                self.connections.end(connection.id);
+                count += 1;
+            }
+        }
+        if count > 0 {
+            warn!(clients = count, shard, "disconnected subscribers: this node may have missed messages of a shard");
+        }
+    }
+
     /// Slots have left this shard. Empties the client-side caches, and wakes the subscribers, so
     /// that they end their subscriptions to shard channels of those slots.
     pub(crate) fn report_lost_slots(&self) {

@@ -12,6 +12,9 @@
 //!          <-- answer        and so on
 //! ```
 //!
+//! A gap is never silent. A report tells the follower if it has missed messages, because it was too
+//! slow or began too late. It then disconnects the subscribers that should have got them.
+//!
 //! Each frame has a length of four bytes. `Hello` and `Report` are JSON, so a later release can add
 //! fields; unknown kinds of frames are skipped. The bus shares the port and the TLS of the peers.
 
@@ -26,8 +29,8 @@ use futures::stream::FuturesUnordered;
 use futures::{SinkExt, StreamExt};
 use kv_repl::transport::any::{AnyStream, AnyTransport};
 use kv_repl::transport::mismatch::Mismatch;
-use kv_repl::{Consistency, ReplicatedStore};
-use kv_store::Index;
+use kv_repl::{Consistency, Feed, FeedItem, Replica, ReplicatedStore};
+use kv_store::{Index, ReadView, Store};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -85,6 +88,10 @@ struct Report {
     shard: Shard,
     /// The messages that follow are those after this entry. None follow while it is unknown.
     after: Option<u64>,
+    /// Present if the follower may have missed messages before `after`: the least age of these.
+    /// Release 0.1.6 does not send it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    missed_age_ms: Option<u64>,
     /// In the first report: the other shards, in case that the follower cannot reach one.
     others: Vec<Shard>,
     /// Release 0.1.4 does not send it.
@@ -129,6 +136,7 @@ impl BusTransport {
 /// What a node tells its followers.
 struct Source {
     shard: watch::Sender<Shard>,
+    feed: Feed,
     recent: watch::Sender<Recent>,
 }
 
@@ -140,7 +148,12 @@ impl Bus {
 
     async fn serve(self) {
         let shard = watch::Sender::new(self.shards.own((self.describe)()));
-        let source = Source { shard, recent: watch::Sender::default() };
+        let feed = self.store.feed();
+        let (applied, state) = Replica::local(&self.store, |store, applied| (applied, ReadView::clone(store)));
+        // A shard without slots has not served clients yet.
+        let published_at = Ownership::of(&state).map(|_| Instant::now().into());
+        drop(state);
+        let source = Source { shard, feed, recent: watch::Sender::new(Recent::new(applied, published_at)) };
         let transport = Arc::clone(&self.transport);
         self.shards
             .dial
@@ -167,22 +180,60 @@ impl Bus {
     }
 
     async fn record(&self, source: &Source) {
-        let feed = self.store.feed();
         let mut look = interval(LOOK_INTERVAL);
         look.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
-                () = feed.ready() => {
-                    source.recent.send_if_modified(|recent| recent.add(&feed.take_with_indexes(), Instant::now().into()));
+                () = source.feed.ready() => {
+                    self.take_messages(source);
                     tokio::task::yield_now().await;
                 }
                 _ = look.tick() => {
                     let now = self.shards.own((self.describe)());
                     source.shard.send_if_modified(|shard| std::mem::replace(shard, now) != *shard);
-                    source.recent.send_if_modified(|recent| recent.add(&[], Instant::now().into()));
+                    self.take_messages(source);
                 }
             }
         }
+    }
+
+    /// Adds the messages of all entries that this node has applied.
+    fn take_messages(&self, source: &Source) {
+        let replica: &Replica<Store> = &self.store;
+        // The feed has the items of an entry before that counts as applied.
+        let applied = replica.summary().applied;
+        let items = source.feed.take_with_indexes();
+        let has_gap = items.iter().any(|(_, item)| *item == FeedItem::Gap);
+
+        let now = Instant::now().into();
+        source.recent.send_if_modified(|recent| {
+            if has_gap {
+                // Under the lock of the state, which is being replaced while the gap is added.
+                recent.note_gap(replica.local(|_, applied| applied), now);
+            }
+            recent.add(&items, applied, now) || has_gap
+        });
+    }
+
+    /// Moves a follower's position to where its messages go on. Returns the least age of those that
+    /// it has missed, if it may have missed any.
+    async fn place(&self, after: &mut Option<Index>, source: &Source) -> Option<Duration> {
+        if let Some(after) = after {
+            let recent = source.recent.borrow();
+            let has_gap = recent.has_gap_after(*after);
+            *after = recent.skip(*after);
+            return has_gap.then_some(Duration::ZERO);
+        }
+        if !source.shard.borrow().has_leader {
+            return None;
+        }
+
+        // A new follower gets no old messages, even if this node has yet to replay them.
+        let barrier = self.store.barrier(Consistency::Linearizable);
+        *after = Some(timeout(HEARTBEAT_INTERVAL, barrier).await.ok()?.ok()?);
+        self.take_messages(source);
+        let published_at = source.recent.borrow().published_at?;
+        Some(Instant::now().into_std().saturating_duration_since(published_at))
     }
 
     async fn accept(&self, source: &Source) {
@@ -236,23 +287,24 @@ impl Bus {
             if recent.borrow().gaps_count != gaps_count {
                 return Err(io::Error::other("this node has missed entries, which another one may have"));
             }
-            if !has_messages && !self.shards.may_follow(hello.card.as_ref()) {
+            let is_behind = after.is_some_and(|after| recent.borrow().has_gap_after(after));
+            let is_report_due = !has_messages || is_behind;
+            if is_report_due && !self.shards.may_follow(hello.card.as_ref()) {
                 let card = serde_json::to_vec(&self.shards.host().card())?;
                 return within(frames.send(Bytes::from([&[REFUSAL], &card[..]].concat()))).await;
             }
             let mut bodies = Vec::new();
-            if !has_messages {
+            if is_report_due {
                 let own = shard.borrow().clone();
-                if after.is_none() && own.has_leader {
-                    // A new follower gets no old messages, even if this node has yet to replay
-                    // them.
-                    let barrier = self.store.barrier(Consistency::Linearizable);
-                    after = timeout(HEARTBEAT_INTERVAL, barrier).await.ok().and_then(Result::ok);
-                    recent.mark_changed();
-                }
-                let keys = Some(self.shards.host().keys_digest());
-                let report =
-                    Report { shard: own, after: after.map(Index::get), others: std::mem::take(&mut others), keys };
+                let missed_age = self.place(&mut after, source).await;
+                recent.mark_changed();
+                let report = Report {
+                    shard: own,
+                    after: after.map(Index::get),
+                    missed_age_ms: missed_age.map(|age| age.as_millis() as u64),
+                    others: std::mem::take(&mut others),
+                    keys: Some(self.shards.host().keys_digest()),
+                };
                 bodies.push((REPORT, serde_json::to_vec(&report)?.into()));
             } else if let Some(after) = &mut after {
                 for (index, messages) in recent.borrow().after(*after).take(ENTRIES_AT_ONCE) {
@@ -313,7 +365,7 @@ impl Bus {
             let mut frame = receive(&mut frames).await?;
             match frame.try_get_u8() {
                 Ok(REPORT) => {
-                    let Report { shard, after, others, keys } = serde_json::from_slice(&frame)?;
+                    let Report { shard, after, missed_age_ms, others, keys } = serde_json::from_slice(&frame)?;
                     if shard.number != number || !self.shards.belongs(&shard) {
                         return Err(invalid(format!(
                             "the node belongs to shard {} of {}",
@@ -335,6 +387,9 @@ impl Bus {
                     }
                     if let Some(after) = after {
                         *position = Hello { cluster, after, ..Hello::default() };
+                    }
+                    if let Some(age_ms) = missed_age_ms {
+                        self.shards.pubsub.note_gap_of_other_shard(number, Duration::from_millis(age_ms));
                     }
                 }
                 Ok(REFUSAL) => {

@@ -1,7 +1,7 @@
 //! The messages that this shard has published in the last seconds, for the nodes of other shards.
 //!
 //! Every node keeps them, by the index of their entry. So a reader whose node has failed goes on
-//! with another one, and gets each message once.
+//! with another one, and gets each message once. A reader that needs older ones is told so.
 //!
 //! ```text
 //! messages := index:u64  (length:u32  channel  length:u32  text)...
@@ -18,10 +18,14 @@ const AGE_MAX: Duration = Duration::from_secs(10);
 /// The newest entry stays even if it is larger.
 const BYTES_MAX: usize = 32 << 20;
 
-#[derive(Default)]
 pub(super) struct Recent {
     entries: VecDeque<Entry>,
     bytes: usize,
+    /// It has the messages of all entries after this one, up to `complete_until`.
+    complete_after: Index,
+    complete_until: Index,
+    /// The latest time at which the shard may have published; `None` if it never has.
+    pub(super) published_at: Option<Instant>,
     /// Grows when this node has missed entries.
     pub(super) gaps_count: u64,
 }
@@ -39,10 +43,23 @@ impl Entry {
 }
 
 impl Recent {
-    /// Keeps the messages of `PUBLISH` among these items. Returns whether readers have news.
-    pub(super) fn add(&mut self, items: &[(Index, FeedItem)], now: Instant) -> bool {
-        let mut has_added = items.iter().any(|(_, item)| *item == FeedItem::Gap);
-        self.gaps_count += u64::from(has_added);
+    /// For a node that gets the messages of the entries after `applied`.
+    pub(super) fn new(applied: Index, published_at: Option<Instant>) -> Recent {
+        let entries = VecDeque::new();
+        Recent { entries, bytes: 0, complete_after: applied, complete_until: applied, published_at, gaps_count: 0 }
+    }
+
+    /// This node has missed some entries up to `applied`.
+    pub(super) fn note_gap(&mut self, applied: Index, now: Instant) {
+        self.gaps_count += 1;
+        self.complete_after = self.complete_after.max(applied);
+        self.published_at = Some(now);
+    }
+
+    /// Keeps the messages of `PUBLISH` among these items, which cover all entries up to `applied`.
+    /// Returns whether readers have news.
+    pub(super) fn add(&mut self, items: &[(Index, FeedItem)], applied: Index, now: Instant) -> bool {
+        let mut has_added = false;
         for items in items.chunk_by(|one, other| one.0 == other.0) {
             let index = items[0].0;
             let mut out = BytesMut::new();
@@ -61,8 +78,10 @@ impl Recent {
                 let entry = Entry { index, added_at: now, messages: out.freeze() };
                 (self.bytes, has_added) = (self.bytes + entry.bytes(), true);
                 self.entries.push_back(entry);
+                self.published_at = Some(now);
             }
         }
+        self.complete_until = self.complete_until.max(applied);
         self.trim(now);
         has_added
     }
@@ -72,8 +91,21 @@ impl Recent {
             && (now - first.added_at > AGE_MAX || self.bytes > BYTES_MAX && self.entries.len() > 1)
         {
             self.bytes -= first.bytes();
+            self.complete_after = self.complete_after.max(first.index);
             self.entries.pop_front();
         }
+    }
+
+    /// Whether a reader that has the messages up to this entry may miss some.
+    pub(super) fn has_gap_after(&self, index: Index) -> bool {
+        index < self.complete_after
+    }
+
+    /// Moves a reader past a gap, and past the entries without messages. Without the latter, a node
+    /// that has restarted since the last message could not tell it that it misses none.
+    pub(super) fn skip(&self, index: Index) -> Index {
+        let index = index.max(self.complete_after);
+        if self.after(index).next().is_some() { index } else { index.max(self.complete_until) }
     }
 
     /// The messages of the entries after this one, each with its index.
@@ -110,10 +142,10 @@ mod tests {
 
     #[test]
     fn a_reader_gets_the_entries_after_its_own_until_they_are_old() {
-        let (mut recent, now) = (Recent::default(), Instant::now());
+        let (mut recent, now) = (Recent::new(Index::ZERO, None), Instant::now());
         let items =
             [published(3, "a", false), published(3, "", false), published(4, "s", true), published(7, "b", false)];
-        assert!(recent.add(&items, now) && !recent.add(&items, now));
+        assert!(recent.add(&items, Index::new(7), now) && !recent.add(&items, Index::new(7), now));
         let read = |recent: &Recent, after| -> Vec<_> {
             let all = recent.after(Index::new(after)).map(|(_, bytes)| decode(bytes).expect("valid"));
             all.flat_map(|(index, all)| all.into_iter().map(move |[_, text]| (index.get(), text))).collect()
@@ -125,5 +157,21 @@ mod tests {
         (9..whole.len()).for_each(|cut| assert_eq!(decode(whole.slice(..cut)), None, "{cut}"));
         recent.trim(now + 2 * AGE_MAX);
         assert_eq!((read(&recent, 0).len(), recent.bytes), (0, 0));
+    }
+
+    #[test]
+    fn a_reader_learns_of_each_message_that_is_not_kept() {
+        let (mut recent, now) = (Recent::new(Index::new(2), None), Instant::now());
+        // Whether it has missed any, and where it goes on.
+        let read =
+            |recent: &Recent, after| (recent.has_gap_after(Index::new(after)), recent.skip(Index::new(after)).get());
+        recent.add(&[published(4, "a", false)], Index::new(6), now);
+        assert_eq!([1, 2, 4, 9].map(|after| read(&recent, after)), [(true, 2), (false, 2), (false, 6), (false, 9)]);
+
+        recent.trim(now + 2 * AGE_MAX);
+        assert_eq!([3, 4].map(|after| read(&recent, after)), [(true, 6), (false, 6)]);
+
+        recent.note_gap(Index::new(20), now);
+        assert_eq!([19, 20].map(|after| read(&recent, after)), [(true, 20), (false, 20)]);
     }
 }
