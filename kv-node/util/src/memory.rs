@@ -5,6 +5,9 @@ use std::path::Path;
 
 use crate::system::{CGROUP_ROOT, Usage, read_proc};
 
+/// Version 1 of control groups shows the absence of a limit as a number just below 2^63.
+const UNLIMITED_BYTES_MIN: u64 = 1 << 62;
+
 /// The resident memory of the process.
 #[derive(Clone, Copy, Debug)]
 pub struct Resident {
@@ -39,7 +42,8 @@ pub fn machine_bytes() -> Option<u64> {
     bytes_in(&read_proc("meminfo")?, "MemTotal:")
 }
 
-/// The lowest memory limit of this process's control group and of those above it.
+/// The lowest memory limit of this process's control group and of those above it. `memory.high`
+/// counts too: beyond it, the kernel throttles a process that cannot swap until it all but stops.
 pub fn cgroup_limit_bytes() -> Option<u64> {
     limit_in(Path::new(CGROUP_ROOT), &read_proc("self/cgroup")?)
 }
@@ -66,14 +70,18 @@ fn bytes_in(text: &str, name: &str) -> Option<u64> {
 fn limit_in(root: &Path, groups: &str) -> Option<u64> {
     let of_line = |line: &str| {
         let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
-        let (root, file) = match controllers {
-            "" => (root.to_owned(), "memory.max"),
-            _ if controllers.split(',').any(|one| one == "memory") => (root.join("memory"), "memory.limit_in_bytes"),
+        let (root, files) = match controllers {
+            "" => (root.to_owned(), &["memory.max", "memory.high"][..]),
+            _ if controllers.split(',').any(|one| one == "memory") => {
+                (root.join("memory"), &["memory.limit_in_bytes"][..])
+            }
             _ => return None,
         };
         // A container may see its own group as the root.
-        let read = |group: &Path| fs::read_to_string(root.join(group).join(file)).ok()?.trim().parse::<u64>().ok();
-        Path::new(group).ancestors().filter_map(read).min()
+        let dirs = Path::new(group).ancestors().map(|group| root.join(group));
+        let paths = dirs.flat_map(|dir| files.iter().map(move |file| dir.join(file)));
+        let read = |path| fs::read_to_string(path).ok()?.trim().parse::<u64>().ok();
+        paths.filter_map(read).filter(|bytes| *bytes < UNLIMITED_BYTES_MIN).min()
     };
     groups.lines().filter_map(of_line).min()
 }
@@ -95,15 +103,22 @@ mod tests {
         for (file, text) in [
             ("pods/memory.max", "2147483648\n"),
             ("pods/kv/memory.max", "max\n"),
+            ("pods/kv/memory.high", "max\n"),
+            ("pods/throttled/memory.high", "1073741824\n"),
             ("other/memory.max", "5\n"),
-            ("memory/memory.limit_in_bytes", "1000\n"),
+            ("memory/memory.limit_in_bytes", "9223372036854771712\n"),
+            ("memory/docker/memory.limit_in_bytes", "1000\n"),
         ] {
             fs::create_dir_all(root.path().join(file).parent().unwrap()).unwrap();
             fs::write(root.path().join(file), text).unwrap();
         }
-        for (groups, expected) in
-            [("0::/pods/kv\n", Some(2 << 30)), ("0::/\n", None), ("5:cpu:/other\n4:memory:/docker/1f\n", Some(1000))]
-        {
+        for (groups, expected) in [
+            ("0::/pods/kv\n", Some(2 << 30)),
+            ("0::/pods/throttled\n", Some(1 << 30)),
+            ("0::/\n", None),
+            ("4:memory:/\n", None),
+            ("5:cpu:/other\n4:memory:/docker/1f\n", Some(1000)),
+        ] {
             assert_eq!(limit_in(root.path(), groups), expected, "{groups}");
         }
     }
