@@ -172,7 +172,7 @@ spec:
             - name: KV_PEERS
               valueFrom: {configMapKeyRef: {name: kv-peers, key: peers}}
             - {name: KV_PASSWORD_FILE, value: /run/secrets/kv/password}
-            # The memory limit for data, at bootstrap.
+            # The memory limit for data.
             - {name: KV_MAX_MEMORY, value: "1024mb"}
             - {name: KV_MAXMEMORY_POLICY, value: noeviction}
             - {name: KV_DROP_IN, value: "true"}

@@ -60,7 +60,7 @@ pub(crate) fn settings(address: &str) -> [String; 4] {
 }
 
 /// Sends a request again only after the errors that make a client library do so.
-fn first_reply(address: &str, request: &str) -> (Connection, Reply) {
+pub(super) fn first_reply(address: &str, request: &str) -> (Connection, Reply) {
     eventually(request, || {
         let mut client = Connection::open(address).map_err(|error| error.to_string())?;
         let reply = client.ask(request);

@@ -1,7 +1,9 @@
 //! What operators use: the command line, settings, monitoring, deployment files and the manual.
 
 pub(crate) mod bootstrap;
+mod containers;
 mod deploy;
+mod edited_options;
 mod embedded;
 pub(crate) mod http;
 mod init;

@@ -17,6 +17,7 @@ mod mistakes;
 mod moves;
 mod obstacles;
 mod operations;
+mod options;
 mod overview;
 mod requests;
 mod search;

@@ -31,10 +31,10 @@ readinessDelaySeconds: 35
 
 # Memory request and limit of a node, in Mi or Gi; at least 512Mi.
 memory: 2Gi
-# Limit for the data, such as 1gb; "0" for none. Defaults to half of the memory limit. It applies at bootstrap only:
-# later, use CONFIG SET.
+# Limit for the data, such as 1gb; "0" for none. Defaults to half of the memory limit. A changed value applies
+# once all pods have it.
 maxmemory: ""
-# Which keys are evicted at that limit. It applies at bootstrap, and after a restore that has brought no policy.
+# Which keys are evicted at that limit. A changed value applies in the same way.
 maxmemoryPolicy: noeviction
 # Other resources of a node. A memory request or limit here overrides `memory`.
 resources:

@@ -23,3 +23,5 @@ pub(crate) const FIRST_SETTINGS: u8 = 27;
 pub(crate) const CLIENT_KILL: u8 = 28;
 pub(crate) const KEPT_NOTES: u8 = 29;
 pub(crate) const KEPT_MESSAGES: u8 = 30;
+pub(crate) const GIVEN_OPTIONS: u8 = 33;
+pub(crate) const DECIDE_OPTIONS: u8 = 34;

@@ -123,6 +123,8 @@ pub struct NodeOptions {
 pub struct Configured {
     /// The settings that should be equal on all nodes, by name.
     pub settings: BTreeMap<String, String>,
+    /// The options for settings of the whole cluster that are set, by name.
+    pub given_options: BTreeMap<String, String>,
     pub archive_directory: Option<PathBuf>,
     /// The files with passwords, keys and credentials.
     pub secret_files: Vec<PathBuf>,

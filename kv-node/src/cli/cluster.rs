@@ -20,6 +20,7 @@ use super::remote::access::Access;
 use super::remote::client::Client;
 use super::remote::nodes::ask;
 use super::serve::client_tls::ClientTlsArgs;
+use super::serve::first_settings::automatic_limit_bytes;
 use super::serve::peer_tls::PeerTlsArgs;
 use super::serve::protected_mode::ProtectedMode;
 use super::{print_error, print_line, settings, shell};
@@ -320,10 +321,20 @@ fn plan(args: &ClusterArgs) -> Result<Vec<NodePlan>, ClusterError> {
             let options = options.flat_map(|(option, value)| [option.into(), value.into()]);
             let files = [shell::option("dir", &dir)].into_iter().chain(args.protection());
             let drop_in = args.drop_in.then(|| "--drop-in".into());
-            let arguments = std::iter::once("serve".into()).chain(options).chain(drop_in).chain(files).collect();
+            let options = options.chain(drop_in).chain(share_of_memory(&dir, count));
+            let arguments = std::iter::once("serve".into()).chain(options).chain(files).collect();
             Ok(NodePlan { id, clients, peers, http, dir, program: program.clone(), arguments })
         })
         .collect()
+}
+
+/// The memory limit of a new node. All nodes are in this process's cgroup, so each gets only its
+/// share of what it would take by itself.
+fn share_of_memory(dir: &Path, nodes_count: u16) -> Option<OsString> {
+    if dir.join("log").exists() || settings::has_variable("max-memory") {
+        return None;
+    }
+    automatic_limit_bytes().map(|bytes| format!("--max-memory={}", bytes / u64::from(nodes_count)).into())
 }
 
 /// Checks that every port is free before any node is started. Each stays bound until all have been

@@ -259,6 +259,11 @@ impl Cluster {
 
     /// The same with another program, such as that of an earlier [`Release`].
     pub fn run_program(&mut self, id: usize, program: &Path, more: &[&str]) {
+        self.run_behind(id, program, &[], more);
+    }
+
+    /// The same with a program that needs these arguments before it runs the node.
+    pub fn run_behind(&mut self, id: usize, program: &Path, first: &[&str], more: &[&str]) {
         let log = self.dir.path().join(format!("node{id}.log"));
         let nodes_count = self.nodes.len();
         let node = &mut self.nodes[id - 1];
@@ -272,7 +277,7 @@ impl Cluster {
             command.args(["-c", &capped]).arg(program).env("MALLOC_ARENA_MAX", "1");
         }
         self.timeouts.apply(&mut command, nodes_count);
-        command.args(&node.arguments).args(more).envs(self.variables.iter().cloned());
+        command.args(first).args(&node.arguments).args(more).envs(self.variables.iter().cloned());
         if node.clock_offset != 0 {
             command.env("LD_PRELOAD", find_clock_library().unwrap_or_else(|| missing("libfaketime")));
             command.env("FAKETIME", format!("{:+}", node.clock_offset)).env("FAKETIME_DONT_FAKE_MONOTONIC", "1");

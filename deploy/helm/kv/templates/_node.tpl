@@ -55,7 +55,7 @@ spec:
         {{- if not .Values.auth.enabled }}
         - {name: KV_PROTECTED_MODE, value: "no"}
         {{- end }}
-        # The memory limit for data, at bootstrap.
+        # The memory limit for data.
         - {name: KV_MAX_MEMORY, value: {{ include "kv.maxmemory" . | quote }}}
         - {name: KV_MAXMEMORY_POLICY, value: {{ .Values.maxmemoryPolicy }}}
         - {name: KV_DROP_IN, value: {{ quote .Values.dropIn }}}

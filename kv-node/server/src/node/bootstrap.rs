@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use super::Node;
+use super::{Node, edited_options};
 use crate::calls;
 use crate::pubsub::notifications::Classes;
 use crate::replication::bootstrap::LOOK_INTERVAL;
@@ -60,6 +60,12 @@ const _: () = assert!(
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct FirstSettings {
     pub memory_limit_bytes: Option<u64>,
+    /// Whether the options ask for no memory limit.
+    #[serde(default)]
+    pub is_unlimited: bool,
+    /// The limit that fits the node's cgroup, if that has one.
+    #[serde(default)]
+    pub automatic_limit_bytes: Option<u64>,
     pub policy: Option<String>,
     pub classes: Option<String>,
     /// `None` without an archive.
@@ -111,7 +117,9 @@ pub async fn complete(node: &Node, replica: &Replica<Store>, own: &FirstSettings
 
     // An earlier release leaves no marker, even if it was stopped before the bootstrap.
     let is_first_start = marker.is_some() || replica.status().cluster.is_none() || replica.has_bootstrapped();
-    node.replication.bootstrap.is_pending.store(is_first_start, Release);
+    // A shard calls the others only once it serves.
+    let awaits_edits = edited_options::remember(node, is_first_start) && node.shards.is_none();
+    node.replication.bootstrap.is_pending.store(is_first_start || awaits_edits, Release);
     await_leader(node).await;
 
     let is_restored = has(RESTORED) || marker.as_deref() == Some(RESTORED);
@@ -128,19 +136,16 @@ pub async fn complete(node: &Node, replica: &Replica<Store>, own: &FirstSettings
         // Only the last step is missing, or an earlier release has served this state. No other node
         // may take it for a new one.
         set_if_unset(replica, &setting(BOOTSTRAPPED, "")).await;
-    } else {
-        if is_first_start {
-            await_other_founders(node, replica).await;
-        }
-        if own.memory_limit_bytes.is_some() || own.policy.is_some() || own.classes.is_some() {
-            info!(
-                "--maxmemory, --maxmemory-policy and --notify-keyspace-events apply at bootstrap only. Use CONFIG SET"
-            );
-        }
+    } else if is_first_start {
+        await_other_founders(node, replica).await;
     }
 
     if is_first_start {
         await_release(node, replica).await;
+    }
+    // A new cluster records its options before it serves, so that it is idle afterwards.
+    if (is_first_start || awaits_edits) && node.shards.is_none() {
+        edited_options::await_decision(node).await;
     }
 
     // A marker that stays only makes the next start wait for a leader.
@@ -241,8 +246,7 @@ async fn store_settings(node: &Node, replica: &Replica<Store>, own: &FirstSettin
         }
     }
     if !is_restored {
-        let limit_bytes = founders.iter().find_map(|one| one.memory_limit_bytes);
-        ops.extend(limit_bytes.map(|bytes| Op::SetMemoryLimit { bytes: Some(bytes) }));
+        ops.extend(memory_limit_of(&founders).map(|bytes| Op::SetMemoryLimit { bytes: Some(bytes) }));
         ops.extend(Feature::FastHash.exists_at(level).then(hash_function::op));
         // Older founders keep their formula: the cluster may be full by the time of its upgrade.
         if Feature::MemoryFormulas.exists_at(level) {
@@ -261,6 +265,18 @@ async fn store_settings(node: &Node, replica: &Replica<Store>, own: &FirstSettin
         }
     }
     true
+}
+
+/// A limit in the options wins. Otherwise the data must fit into the smallest container.
+fn memory_limit_of(founders: &[FirstSettings]) -> Option<u64> {
+    let given = founders.iter().find_map(|one| one.memory_limit_bytes);
+    if given.is_some() || founders.iter().any(|one| one.is_unlimited) {
+        return given;
+    }
+
+    let bytes = founders.iter().filter_map(|one| one.automatic_limit_bytes).min()?;
+    info!(maxmemory = bytes, "--max-memory is not set: the new cluster takes half of the memory limit of its cgroup");
+    Some(bytes)
 }
 
 /// Whether another node leads, and does not serve yet.

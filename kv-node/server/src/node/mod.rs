@@ -17,6 +17,7 @@
 
 pub mod bootstrap;
 pub mod client;
+pub mod edited_options;
 
 use std::io;
 use std::pin::pin;
@@ -326,6 +327,11 @@ impl Node {
                 .filter(|_| self.replication.is_bootstrapping())
                 .cloned()
                 .unwrap_or_default(),
+            [calls::GIVEN_OPTIONS] => self.replication.answer_about_options(),
+            [calls::DECIDE_OPTIONS] => {
+                edited_options::decide(&self).await;
+                Bytes::new()
+            }
             [calls::SPREAD] if let Some(shards) = &self.shards => shards.answer_spread().await,
             [calls::FAILOVER] => self.sentinel.hand_over().await,
             [calls::STOPPING] => {

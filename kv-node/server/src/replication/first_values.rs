@@ -25,7 +25,7 @@ pub(crate) const BOOTSTRAPPED: &[u8] = b"bootstrapped";
 const ATTEMPTS_COUNT_MAX: usize = 10;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How long other writes wait for the leader's check at most.
-const HOLD_TIME_MAX: Duration = Duration::from_millis(100);
+pub(crate) const HOLD_TIME_MAX: Duration = Duration::from_millis(100);
 
 pub(crate) fn setting<'a>(name: &'a [u8], value: &'a str) -> Op<'a> {
     Op::SetSetting { name, value: Some(value.as_bytes()), is_rule: false }
@@ -83,12 +83,17 @@ fn command_for(store: &Store, op: &Op<'_>) -> Option<Bytes> {
         Op::SetMemoryLimit { .. } => is_new && store.memory_limit_bytes().is_none(),
         _ => false,
     };
-    let encoded = op.encode().ok().filter(|_| is_unset)?;
-    Some(Bytes::from(match store.rules() {
+    is_unset.then(|| under_rules_of(store, op))
+}
+
+/// Encodes a small op for the entry that follows this state.
+pub(crate) fn under_rules_of(store: &Store, op: &Op<'_>) -> Bytes {
+    let encoded = op.encode().expect("within all limits");
+    Bytes::from(match store.rules() {
         Index::ZERO => encoded,
         // There are users already, and every op has to name them.
         users => Op::encode_under(users, &encoded),
-    }))
+    })
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ pub mod empty_start;
 pub(crate) mod errors;
 pub(crate) mod first_values;
 pub(crate) mod followers;
+pub mod given_options;
 pub mod hash_function;
 pub mod levels;
 mod preparation;
@@ -29,6 +30,7 @@ use tokio::sync::Semaphore;
 use self::availability::Availability;
 use self::bootstrap::Bootstrap;
 use self::catch_up::CatchUp;
+use self::given_options::GivenOptions;
 use self::preparation::Preparations;
 use self::recall::RECALLS_COUNT_MAX;
 use self::staleness::Confirmed;
@@ -48,6 +50,7 @@ pub struct Replication {
     /// Whether it has seen the level of replication at which a proxy's writes are ops.
     has_owned_ops: AtomicBool,
     pub(crate) bootstrap: Bootstrap,
+    pub(crate) given_options: GivenOptions,
     confirmed: Confirmed,
     preparations: Preparations,
     recall_permits: Semaphore,
@@ -69,6 +72,7 @@ impl Replication {
             level: AtomicU16::new(1),
             has_owned_ops: AtomicBool::new(false),
             bootstrap: Bootstrap::default(),
+            given_options: GivenOptions::default(),
             confirmed: Confirmed::default(),
             preparations: Preparations::default(),
             recall_permits: Semaphore::new(RECALLS_COUNT_MAX),

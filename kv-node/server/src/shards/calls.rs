@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::ownership::{Card, Claims, Incoming, Ownership, Roster, Seat, as_text};
+use crate::replication::given_options::Given;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -73,6 +74,8 @@ pub(crate) enum Request {
     Exchange { digest: Option<u64> },
     /// Orders the changes of those items. Releases before 0.1.5 do not know it.
     Turn(TurnCall),
+    /// Only asked when all shards have store level 9. Answer: `Options`.
+    Options,
     /// The items are the name of an index, so many words of its definition, and those of the
     /// request. Answer: `Searched` with the shard's part, or `Error`.
     Search {
@@ -177,6 +180,10 @@ pub(crate) enum Answer {
     },
     Turn {
         ticket: Option<u64>,
+    },
+    /// What each member of the shard was given.
+    Options {
+        members: Vec<Given>,
     },
     /// It is about these slots, in a state that has this entry.
     Searched {

@@ -97,8 +97,12 @@ impl Shards {
     /// Answers the call of another shard.
     pub(super) async fn answer(&self, caller: Option<&Card>, request: Bytes) -> Bytes {
         let reply = match Message::decode(request) {
-            Ok(request @ Message { head: Request::Search { .. }, .. }) => match self.admit_search(caller) {
+            Ok(request @ Message { head: Request::Search { .. }, .. }) => match self.admit_as_leader(caller) {
                 Ok(()) => self.answer_search(request).await,
+                Err(failure) => Err(failure),
+            },
+            Ok(Message { head: Request::Options, .. }) => match self.admit_as_leader(caller) {
+                Ok(()) => self.answer_about_options().await,
                 Err(failure) => Err(failure),
             },
             Ok(request) => answer(self, caller, request).await,
@@ -110,7 +114,7 @@ impl Shards {
         }
     }
 
-    fn admit_search(&self, caller: Option<&Card>) -> Result<(), Failure> {
+    fn admit_as_leader(&self, caller: Option<&Card>) -> Result<(), Failure> {
         if !self.is_leader() {
             return Err(Failure::NotLeader);
         }

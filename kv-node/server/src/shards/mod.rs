@@ -19,6 +19,7 @@ mod link;
 pub mod map;
 pub(crate) mod membership;
 pub mod moves;
+mod options;
 mod recent;
 mod reports;
 pub(crate) mod search;

@@ -13,7 +13,9 @@ use serde::{Deserialize, Serialize};
 use crate::auth::client_tls::ClientTls;
 use crate::auth::users::{DEFAULT_USER, User};
 use crate::node::Node;
+use crate::node::edited_options::values_in_effect;
 use crate::options::Configured;
+use crate::replication::given_options::Values;
 
 /// How a node is set up.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,6 +29,12 @@ pub struct Setup {
     /// `None` from release 0.1.5.
     #[serde(default)]
     pub protections: Option<Protections>,
+    /// The node's options for settings of the whole cluster. Empty from release 0.1.6.
+    #[serde(default)]
+    pub given_options: Values,
+    /// What the cluster has for these. Empty unless the node has caught up.
+    #[serde(default)]
+    pub values_in_effect: Values,
 }
 
 /// The protections that an operator can undo while a cluster runs.
@@ -65,7 +73,7 @@ impl Setup {
 
     /// The setup of `node`. This blocks while the file server of the archive does not respond.
     pub(crate) fn of(node: &Node) -> Setup {
-        let Configured { settings, archive_directory, .. } = &node.options.configured;
+        let Configured { settings, given_options, archive_directory, .. } = &node.options.configured;
         Setup {
             settings: settings.clone(),
             hash_function: node.replication.with_store(|store| store.hash_function().name().to_owned()),
@@ -74,6 +82,8 @@ impl Setup {
                 open_users: open_users(node),
                 ..Protections::of_machine(&node.options.configured)
             }),
+            given_options: given_options.clone(),
+            values_in_effect: if node.replication.has_caught_up() { values_in_effect(node) } else { Values::new() },
         }
     }
 }

@@ -32,7 +32,10 @@ pub(super) fn memory(args: &ServeArgs) -> Finding {
         return Finding::skipped("memory", "cannot determine the amount of memory", "check it manually");
     };
     let limit = cgroup_limit_bytes();
-    judge_memory(total.min(limit.unwrap_or(u64::MAX)), args.data_bytes().max(args.first_settings.max_memory))
+    judge_memory(
+        total.min(limit.unwrap_or(u64::MAX)),
+        args.data_bytes().max(args.first_settings.max_memory.bytes().unwrap_or(0)),
+    )
 }
 
 fn judge_memory(limit: u64, data: u64) -> Finding {

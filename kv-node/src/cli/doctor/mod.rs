@@ -213,7 +213,7 @@ async fn examine(args: &DoctorArgs) -> Vec<Finding> {
         let advice = "run the command again when a node runs";
         findings.push(Finding::skipped("production", "the cluster as a whole was not judged", advice));
     } else {
-        findings.extend(production::of_cluster(&reports, &access));
+        findings.extend(production::of_cluster(&reports, &access, args.node.settings.as_ref()));
     }
     findings
 }

@@ -44,7 +44,7 @@ const PARAGRAPHS: [(&str, &[&str]); 13] = [
     ("This key authenticates and encrypts all traffic between the nodes.", &["cluster-key-file"]),
     ("The password of the user default, who may do everything.", &["password-file"]),
     ("TLS for clients and metrics. The node reloads a renewed certificate.", &["client-cert", "client-key"]),
-    ("Limit for the data. It applies at bootstrap; later, use CONFIG SET maxmemory.", &["max-memory"]),
+    ("Limit for the data. A changed value applies once all nodes have it.", &["max-memory"]),
     ("Archive of all writes, for point-in-time recovery, and its retention period.", &["archive", "archive-keep"]),
     ("If all disks are lost, wait for a restore instead of serving an empty database.", &["hold-empty-start"]),
     ("The region and the credentials of S3.", &["archive-env-file"]),

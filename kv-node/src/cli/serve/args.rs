@@ -9,6 +9,7 @@ use super::client_tls::ClientTlsArgs;
 use super::drop_in::{DropIn, Switch};
 use super::election_timeout::ElectionTimeout;
 use super::first_settings::FirstSettings;
+use super::given_options::GivenOptions;
 use super::listen::ListenAddress;
 use super::own_id::OwnId;
 use super::peer_tls::PeerTlsArgs;
@@ -24,6 +25,9 @@ const THREADS_MAX: i64 = 1024;
 // would replace what the help says of the command.
 #[derive(Debug, Args)]
 pub(in crate::cli) struct ServeArgs {
+    // First, because clap takes the values of the other fields out of its matches.
+    #[command(flatten)]
+    pub(super) given_options: GivenOptions,
     /// Read the settings from this TOML file. Flags and environment variables override it. The
     /// manual's kv-node.toml is an example with all settings.
     #[arg(long, value_name = "FILE")]
@@ -172,7 +176,7 @@ pub(in crate::cli) struct ServeArgs {
     #[arg(long, value_name = "NAME", default_value = "mymaster")]
     pub(super) sentinel_name: String,
     /// Abort a script that runs for longer than this. An aborted script writes nothing. CONFIG SET
-    /// script-timeout-ms overrides this setting on all nodes.
+    /// script-timeout-ms overrides this setting on all nodes, until all of them get a new value.
     #[arg(long, value_name = "MS", default_value = "5s", value_parser = some_milliseconds)]
     pub(super) script_timeout_ms: u64,
     /// After a start, wait at most this long for the tables of the search indexes before reporting

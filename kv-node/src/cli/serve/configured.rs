@@ -61,6 +61,7 @@ impl ServeArgs {
         let settings = settings.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
         Configured {
             settings,
+            given_options: self.given_options.0.clone(),
             archive_directory,
             secret_files: self.secret_files(),
             recovery_flags: self.recovery_flags(),

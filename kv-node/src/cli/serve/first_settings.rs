@@ -1,7 +1,8 @@
-//! The options for settings that all nodes have together. They are only the first values: a restart
-//! with an old file must not undo a `CONFIG SET`.
+//! The options for settings that all nodes have together. They give a new cluster its first values.
+//! Later they count only when they are [edited](super::given_options).
 
 use clap::Args;
+use kv_node_util::memory::{available_bytes, cgroup_limit_bytes};
 use kv_server::node::bootstrap;
 use kv_server::pubsub::notifications::{Classes, LETTERS};
 use kv_server::replication::empty_start::Policy;
@@ -11,18 +12,46 @@ use crate::cli::settings::units::bytes;
 
 #[derive(Clone, Debug, Args)]
 pub(in crate::cli) struct FirstSettings {
-    /// Limit the size of the data. Give a size such as 100mb or 1gb, or 0 for no limit. This
-    /// applies only at bootstrap. Later, CONFIG SET maxmemory changes the limit on all nodes.
-    #[arg(long, value_name = "SIZE", default_value = "0", value_parser = bytes)]
-    pub(in crate::cli) max_memory: u64,
-    /// Evict keys by this policy at the memory limit. An example is allkeys-lru. This applies at
-    /// bootstrap, and after a restore that has brought no policy. Later, use CONFIG SET.
+    /// Limit the size of the data. Give a size such as 100mb or 1gb, or 0 for no limit. With auto,
+    /// a new cluster takes half of the cgroup's memory limit, if there is one. A changed value
+    /// applies once all nodes have it.
+    #[arg(long, value_name = "SIZE", default_value = "auto", value_parser = memory_limit)]
+    pub(in crate::cli) max_memory: MemoryLimit,
+    /// Evict keys by this policy at the memory limit. An example is allkeys-lru. A changed value
+    /// applies once all nodes have it.
     #[arg(long, value_name = "POLICY", default_value = "noeviction", value_parser = policy)]
     maxmemory_policy: EvictionPolicy,
-    /// Send these classes of keyspace notifications, such as Ex. This applies at bootstrap, and
-    /// after a restore that has brought no classes. Later, use CONFIG SET.
+    /// Send these classes of keyspace notifications, such as Ex. A changed value applies once all
+    /// nodes have it.
     #[arg(long, value_name = "CLASSES", default_value = "", value_parser = classes)]
     notify_keyspace_events: String,
+}
+
+/// The value of `--max-memory`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::cli) enum MemoryLimit {
+    Auto,
+    /// 0 stands for no limit.
+    Bytes(u64),
+}
+
+impl MemoryLimit {
+    pub(in crate::cli) fn bytes(self) -> Option<u64> {
+        match self {
+            MemoryLimit::Auto => None,
+            MemoryLimit::Bytes(bytes) => Some(bytes),
+        }
+    }
+}
+
+/// The most data that fits into this process's cgroup by the sizing rule; `None` if that has no
+/// memory limit.
+pub(in crate::cli) fn automatic_limit_bytes() -> Option<u64> {
+    cgroup_limit_bytes().and(available_bytes()).map(|bytes| bytes / 2)
+}
+
+fn memory_limit(text: &str) -> Result<MemoryLimit, String> {
+    if text.eq_ignore_ascii_case("auto") { Ok(MemoryLimit::Auto) } else { bytes(text).map(MemoryLimit::Bytes) }
 }
 
 fn policy(text: &str) -> Result<EvictionPolicy, String> {
@@ -40,7 +69,9 @@ impl FirstSettings {
     pub(super) fn without_defaults(&self, empty_start: Option<Policy>) -> bootstrap::FirstSettings {
         let policy = Some(self.maxmemory_policy).filter(|policy| *policy != EvictionPolicy::NoEviction);
         bootstrap::FirstSettings {
-            memory_limit_bytes: Some(self.max_memory).filter(|bytes| *bytes > 0),
+            memory_limit_bytes: self.max_memory.bytes().filter(|bytes| *bytes > 0),
+            is_unlimited: self.max_memory == MemoryLimit::Bytes(0),
+            automatic_limit_bytes: automatic_limit_bytes(),
             policy: policy.map(|policy| policy.name().to_owned()),
             classes: Some(self.notify_keyspace_events.clone()).filter(|classes| !classes.is_empty()),
             empty_start,

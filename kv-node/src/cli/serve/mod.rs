@@ -9,7 +9,8 @@ pub(super) mod drop_in;
 mod earlier_history;
 mod election_timeout;
 mod ending;
-mod first_settings;
+pub(super) mod first_settings;
+mod given_options;
 pub(super) mod listen;
 pub(super) mod open_files;
 pub(super) mod own_id;
@@ -45,8 +46,8 @@ use kv_server::clients::places::places_beyond;
 use kv_server::clients::threads::blocking_threads_max;
 use kv_server::http;
 use kv_server::monitor::counters::EARLIER_CORRUPTIONS;
-use kv_server::node::Node;
 use kv_server::node::bootstrap::{self, FirstSettings};
+use kv_server::node::{Node, edited_options};
 use kv_server::options::{About, FollowerMode, NodeOptions};
 use kv_server::status::history;
 use kv_store::Store;
@@ -269,7 +270,8 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
     }
 }
 
-/// Completes the bootstrap beside the `duty`. Returns only when that has failed, with the reason.
+/// Completes the bootstrap beside the `duty`, and then follows the options.
+/// Returns only when that has failed, with the reason.
 async fn with_bootstrap(
     duty: shard::Duty,
     args: &ServeArgs,
@@ -280,7 +282,7 @@ async fn with_bootstrap(
     let archive_address = args.archive.options().map(|options| options.address);
     tokio::select! {
         failure = duty => failure,
-        never = bootstrap::complete(node, replica, first_settings).then(|()| pending()) => never,
+        never = bootstrap::complete(node, replica, first_settings).then(|()| edited_options::follow(node)) => match never {},
         never = earlier_history::watch(node, replica, archive_address).then(|()| pending()) => never,
     }
 }

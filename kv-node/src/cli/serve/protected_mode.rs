@@ -19,8 +19,8 @@ const PAUSE: Duration = Duration::from_millis(100);
 // A comment for documentation would replace what the help says of the command.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ProtectedMode {
-    /// Refuse remote clients while the cluster has no password. This applies only at bootstrap.
-    /// Later, CONFIG SET protected-mode changes it on all nodes.
+    /// Refuse remote clients while the cluster has no password. A changed value applies once
+    /// all nodes have it.
     #[arg(long, value_name = "yes|no", default_value = "yes", hide_possible_values = true, action = ArgAction::Set, value_parser = BoolishValueParser::new())]
     protected_mode: bool,
 }

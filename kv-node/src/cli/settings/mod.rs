@@ -92,6 +92,11 @@ fn value_of(variable: &str) -> Option<OsString> {
     env::var_os(variable).filter(|value| !value.is_empty())
 }
 
+/// Whether a variable sets the setting of this name.
+pub(super) fn has_variable(name: &str) -> bool {
+    value_of(&variable_in_use(name)).is_some()
+}
+
 /// Options of other commands that also have variables. So a shell or a container can name the node
 /// and the password once.
 const OF_COMMANDS: [&str; 6] = ["addr", "user", "tls-authority", "tls-cert", "tls-key", "password-file"];
@@ -187,7 +192,7 @@ impl Words {
         let Some(path) = given(&self.words, FILE).or_else(|| value_of(&variable(FILE))) else { return Ok(flags) };
         let serve = serve();
         for (name, value) in read(Path::new(&path), &serve)? {
-            if flag_in_use(&self.words, &name).is_some() || value_of(&variable_in_use(&name)).is_some() {
+            if flag_in_use(&self.words, &name).is_some() || has_variable(&name) {
                 continue;
             }
             let setting = settings(&serve).find(|setting| setting.get_long() == Some(&name));

@@ -21,6 +21,7 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use crate::access::protection;
 use crate::auth::users::{self, DEFAULT_USER, Lines, Users};
+use crate::replication::given_options;
 use crate::replication::levels::Feature;
 use crate::replication::settings::KEPT;
 use crate::shards::calls::Failure;
@@ -33,6 +34,9 @@ const SETTING: &[u8] = b"setting:";
 const MEMORY_LIMIT: &[u8] = b"maxmemory";
 const KEY_PREFIXES: [&[u8]; 5] =
     [b"function:", b"function-name/", directory::PREFIX.as_bytes(), catalog::KEY_PREFIX, aliases::KEY_PREFIX];
+
+/// The common settings that a restore leaves out.
+const UNKEPT: [&[u8]; 2] = [protection::SETTING.as_bytes(), given_options::RECORD];
 
 /// The greater one wins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -65,7 +69,7 @@ impl Stamp {
 }
 
 fn setting_names() -> impl Iterator<Item = &'static [u8]> {
-    KEPT.into_iter().filter(|name| *name != SLOTS_SETTING).chain([protection::SETTING.as_bytes()])
+    KEPT.into_iter().filter(|name| *name != SLOTS_SETTING).chain(UNKEPT)
 }
 
 fn joined(prefix: &[u8], name: &[u8]) -> Bytes {
@@ -247,8 +251,9 @@ pub(crate) fn has_settings(state: &ReadView) -> bool {
 
 /// The ops that remove the stamps of what a restore leaves out. With them, that would count as
 /// removed, on all shards.
-pub fn forgetting_ops() -> [Vec<u8>; 2] {
-    [joined(STAMP, USER), joined(&joined(STAMP, SETTING), protection::SETTING.as_bytes())].map(|from| {
+pub fn forgetting_ops() -> impl Iterator<Item = Vec<u8>> {
+    let settings = UNKEPT.map(|name| joined(&joined(STAMP, SETTING), name));
+    [joined(STAMP, USER)].into_iter().chain(settings).map(|from| {
         let end = end_of_prefix(&from);
         Op::DeleteRange { from: &from, to: end.as_deref() }.in_space(Space::SYSTEM).encode().expect("it is short")
     })

@@ -111,7 +111,7 @@ async fn others(host: &dyn Host) -> Result<Vec<u64>, Failure> {
     others_in(host, &own)
 }
 
-fn others_in(host: &dyn Host, own: &Ownership) -> Result<Vec<u64>, Failure> {
+pub(super) fn others_in(host: &dyn Host, own: &Ownership) -> Result<Vec<u64>, Failure> {
     check_member(host, own)?;
     Ok(registered(&host.local(), own).into_iter().filter(|shard| *shard != own.shard).collect())
 }

@@ -88,7 +88,7 @@ fn memory_limit(node: &Node, _: &[Node]) -> Option<Finding> {
         None => Finding::risk(
             CHECK,
             "there is no memory limit, so growing data exhausts the memory of all nodes at once",
-            "run CONFIG SET maxmemory with half of a node's memory; the option applies only to a new cluster",
+            "run CONFIG SET maxmemory with half of a node's memory, or set --max-memory on all nodes",
         ),
     })
 }

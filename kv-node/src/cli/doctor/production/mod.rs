@@ -7,6 +7,7 @@
 
 mod checks;
 mod differences;
+mod options;
 mod protections;
 mod survey;
 #[cfg(test)]
@@ -23,8 +24,11 @@ use crate::cli::remote::nodes::NodeReport;
 use crate::cli::serve::ServeArgs;
 
 /// Judges all nodes of all shards, which it finds through the nodes that have answered.
-pub(super) fn of_cluster(answered: &[NodeReport], access: &Access) -> Vec<Finding> {
-    judge(Survey::of_cluster(answered, access))
+pub(super) fn of_cluster(answered: &[NodeReport], access: &Access, local: Option<&ServeArgs>) -> Vec<Finding> {
+    let survey = Survey::of_cluster(answered, access);
+    let local = local.map(|settings| settings.configured().given_options);
+    let of_options = options::check(&survey.nodes, local.as_ref());
+    [judge(survey), of_options].concat()
 }
 
 /// Judges the files and flags with which a node would start.
