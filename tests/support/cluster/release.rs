@@ -16,6 +16,7 @@ pub enum Release {
     Of6d95db43,
     OfAfaa303f,
     Of19b04c3e,
+    Of81646353,
     Today,
 }
 
@@ -46,6 +47,7 @@ impl Release {
             Release::Of6d95db43 => (6, 5),
             Release::OfAfaa303f => (6, 6),
             Release::Of19b04c3e => (7, 7),
+            Release::Of81646353 => (8, 8),
             Release::Today => (Levels::REPLICATION_MAX, <Store as StateMachine>::LEVEL_MAX),
         }
     }
