@@ -36,6 +36,12 @@ fn data_of_a_node_of_19b04c3e_is_read_completely() {
     read_node("19b04c3e", (59, 215_057, sum));
 }
 
+#[test]
+fn data_of_a_node_of_81646353_is_read_completely() {
+    let sum = "1b04f0942d63a297cf854c33548653891a000000000000000000000000000000";
+    read_node("81646353", (55, 112_735, sum));
+}
+
 /// The indexes of round 1 are in the checkpoint, and those of round 2 in the log.
 #[test]
 fn a_node_of_19b04c3e_keeps_its_aliases_and_memory_formulas() {
@@ -100,11 +106,7 @@ fn read_node(commit: &str, (count, bytes, sum): (u64, u64, &str)) {
         if is_last {
             expect_deduplication(&mut client, 2);
         }
-        // One user is in the checkpoint, the other in the log.
-        for login in ["AUTH user1 secret1", "AUTH user2 secret2"] {
-            let requests = [login, "HLEN hash:small:1", "HGETDEL hash:absent FIELDS 1 f", "HLEN totals", "LLEN hash:0"];
-            assert_eq!(requests.map(|request| client.ask(request).is_error()), [false, false, false, true, true]);
-        }
+        expect_users(&mut client);
     }
 }
 
@@ -121,6 +123,11 @@ fn a_backup_of_afaa303f_is_restored() {
 #[test]
 fn a_backup_of_19b04c3e_is_restored() {
     restore_backup("19b04c3e", 139, "0a9cf5bb9b1cc481f73aebb0dd9c63ce1f861f8fe1e5555269db91e2306da10f");
+}
+
+#[test]
+fn a_backup_of_81646353_is_restored() {
+    restore_backup("81646353", 95, "04b35eb6e51aa87ed311d30debe5dd2148f5a37ac2390281c4e93a637b93480b");
 }
 
 fn restore_backup(commit: &str, index: u64, hash: &str) {
@@ -145,6 +152,11 @@ fn an_archive_of_afaa303f_is_restored_to_its_end_and_to_an_index() {
 #[test]
 fn an_archive_of_19b04c3e_is_restored_to_its_end_and_to_an_index() {
     restore_archive("19b04c3e", [139, 274], 271);
+}
+
+#[test]
+fn an_archive_of_81646353_is_restored_to_its_end_and_to_an_index() {
+    restore_archive("81646353", [95, 188], 188);
 }
 
 /// Takes the index at which each round ends, and that of the last state hash in the archive.
@@ -236,12 +248,20 @@ fn expect_round(node: &Node, commit: &str, round: usize) -> Connection {
     expect_replies(&node.address(), commit, &format!("round-{round}.txt"))
 }
 
-fn expect_deduplication(client: &mut Connection, rounds: usize) {
+/// One user is in the checkpoint, the other in the log.
+pub(super) fn expect_users(client: &mut Connection) {
+    for login in ["AUTH user1 secret1", "AUTH user2 secret2"] {
+        let requests = [login, "HLEN hash:small:1", "HGETDEL hash:absent FIELDS 1 f", "HLEN totals", "LLEN hash:0"];
+        assert_eq!(requests.map(|request| client.ask(request).is_error()), [false, false, false, true, true]);
+    }
+}
+
+pub(super) fn expect_deduplication(client: &mut Connection, rounds: usize) {
     (1..=rounds).for_each(|round| expect_remembered_ids(client, &format!("stream:small:{round}")));
 }
 
 /// Each round ended with a blocking pop, whose copy was still parked at the kill.
-fn expect_pops_settled(client: &mut redis::Connection) {
+pub(super) fn expect_pops_settled(client: &mut redis::Connection) {
     redis::cmd("SELECT").arg(9).exec(client).expect("the node has databases");
     for (key, expected) in [("at-least-once", &["first", "second"][..]), ("at-most-once", &["second"])] {
         eventually(key, || match redis::cmd("LRANGE").arg(key).arg(0).arg(-1).query::<Vec<String>>(client) {

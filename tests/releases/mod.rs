@@ -11,6 +11,7 @@ mod api_afaa303f;
 mod data;
 mod data_18e0686;
 mod data_70b3a89b;
+mod data_81646353;
 mod interface;
 mod log;
 mod proxied;
@@ -59,7 +60,15 @@ fn data_of_a_node_of_31b17bd_is_read_completely() {
 
 #[test]
 fn no_cluster_of_a_release_takes_first_settings_or_a_level_that_it_holds() {
-    let levels = [("31b17bd", 1), ("18e0686", 3), ("70b3a89b", 4), ("6d95db43", 5), ("afaa303f", 6), ("19b04c3e", 7)];
+    let levels = [
+        ("31b17bd", 1),
+        ("18e0686", 3),
+        ("70b3a89b", 4),
+        ("6d95db43", 5),
+        ("afaa303f", 6),
+        ("19b04c3e", 7),
+        ("81646353", 8),
+    ];
     for (commit, level) in levels {
         let unpacked = unpack(commit, "node");
         let dir = unpacked.path().join("node");

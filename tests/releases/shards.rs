@@ -13,6 +13,7 @@ use crate::cluster::{Cluster, eventually};
 /// The ids in the rosters. The shards of 6d95db43 have no roster.
 const ID_OF_AFAA303F: &str = "6320efa3cbb60c94396c516ccc751dfe";
 const ID_OF_19B04C3E: &str = "e18bbf509986824f2d21c5bdac8663e3";
+const ID_OF_81646353: &str = "aa4f153a5c792a4b457ef21c9be09c0e";
 
 #[test]
 fn a_move_that_6d95db43_was_copying_is_finished() {
@@ -45,6 +46,16 @@ fn a_move_whose_slot_19b04c3e_had_released_is_finished() {
 }
 
 #[test]
+fn a_move_that_81646353_was_copying_is_finished() {
+    expect_same_cluster(&finish_move("81646353", "shards-copying", 37), ID_OF_81646353);
+}
+
+#[test]
+fn a_move_whose_slot_81646353_had_released_is_finished() {
+    expect_same_cluster(&finish_move("81646353", "shards-released", 37), ID_OF_81646353);
+}
+
+#[test]
 fn a_backup_of_the_shards_of_6d95db43_is_restored() {
     restore_shards("6d95db43");
 }
@@ -57,6 +68,11 @@ fn a_backup_of_the_shards_of_afaa303f_is_restored_as_a_copy_of_their_cluster() {
 #[test]
 fn a_backup_of_the_shards_of_19b04c3e_is_restored_as_a_copy_of_their_cluster() {
     expect_copy(&restore_shards("19b04c3e"), ID_OF_19B04C3E);
+}
+
+#[test]
+fn a_backup_of_the_shards_of_81646353_is_restored_as_a_copy_of_their_cluster() {
+    expect_copy(&restore_shards("81646353"), ID_OF_81646353);
 }
 
 /// The archive goes on through both kills, to the end of the move.
