@@ -12,6 +12,7 @@ mod data;
 mod data_18e0686;
 mod data_70b3a89b;
 mod data_81646353;
+mod examples_81646353;
 mod interface;
 mod log;
 mod proxied;
