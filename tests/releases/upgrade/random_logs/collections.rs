@@ -2,10 +2,11 @@
 
 use std::sync::LazyLock;
 
+use kv_store::collections::{Check, Codec};
 use kv_store::values::json::{Binary, BinaryRef, JsonChange, JsonOp, Number, Path, PathRef, Step};
 use kv_store::{
-    Aggregate, Combination, HashOp, Kind, ListOp, Op, ParkOp, Requirement, ScoreCondition, Selection, SetOp,
-    SetOperator, SortedRange, SortedSetOp,
+    Aggregate, Combination, DurableOptions, DurableStore, HashOp, Kind, ListOp, Op, ParkOp, Requirement,
+    ScoreCondition, Selection, SetOp, SetOperator, SortedRange, SortedSetOp, Transaction,
 };
 
 use super::draw::{Draw, Text};
@@ -22,10 +23,30 @@ static PATHS: LazyLock<Vec<Path>> = LazyLock::new(|| {
     [PathRef::ROOT.into(), item].into_iter().chain(["a", "n", "s", "t", "new"].map(member)).collect()
 });
 
+/// Conditions on parts of documents. Only the handle of a store can make them.
+static PART_CHECKS: LazyLock<Vec<Check>> = LazyLock::new(|| {
+    let dir = tempfile::tempdir().expect("temporary directory");
+    let (store, _) = DurableStore::open(dir.path(), DurableOptions::default()).expect("it opens");
+    let mut checks = Vec::new();
+    for document in ["a:json", "b:json", "a:hash"].map(|key| store.document(key)) {
+        for part in [document.member("a").item(-1), document.member("n"), document.member("new")] {
+            let part = part.with(Codec::<i64>::text());
+            checks.extend([part.if_present(), part.if_absent(), part.if_value(&2)]);
+            checks.extend([part.if_in_range(1..2), part.if_in_range(2..), part.if_in_range(..=2)]);
+        }
+    }
+    store.close().expect("the disk works");
+    checks.into_iter().map(|check| check.expect("within the limits")).collect()
+});
+
 impl Draw<'_> {
     fn fields(&mut self) -> Vec<(Text, Text)> {
         let names = self.names();
         let are_many = names.len() > 10;
+        // With the fewest of many names, this is a long hash.
+        if are_many && self.store.level() >= 8 && self.flag() {
+            return names.into_iter().map(|name| (name, &[b'x'; 50][..])).collect();
+        }
         names.into_iter().map(|name| (name, if are_many { name } else { self.value() })).collect()
     }
 
@@ -125,6 +146,10 @@ impl Draw<'_> {
     }
 
     pub(super) fn requirement(&mut self) -> Op<'static> {
+        if self.store.level() >= 8 && self.flag() {
+            return self.part_requirement();
+        }
+
         let kind = self.pick(&Kind::ALL);
         let key = self.key_of(kind);
         let name = self.name();
@@ -140,6 +165,14 @@ impl Draw<'_> {
             _ => Requirement::Member { kind, name, is_present: self.flag() },
         };
         requirement.on(key)
+    }
+
+    fn part_requirement(&mut self) -> Op<'static> {
+        let check = &PART_CHECKS[self.rng.usize(..PART_CHECKS.len())];
+        let Op::Transaction { mut then, .. } = Transaction::new().only_if(check).to_op() else {
+            panic!("the op of a transaction has another form");
+        };
+        then.pop().expect("the requirement")
     }
 
     fn document(&mut self) -> BinaryRef<'static> {

@@ -24,7 +24,7 @@ use crate::store_replay::Step;
 const ROUNDS_COUNT: usize = 4;
 const ROUND_ENTRIES_COUNT: usize = 500;
 
-// Levels 7 and 9 have no ops of their own. Of those of level 8, the logs lack `Requirement::Part`.
+// Levels 7 and 9 have no ops of their own.
 const _: () = assert!(Store::LEVEL_MAX == 9, "add the ops of the new level, and a test when it is released");
 
 #[test]
@@ -40,6 +40,11 @@ fn level_6_applies_them_as_afaa303f_does() {
 #[test]
 fn level_7_applies_them_as_19b04c3e_does() {
     compare(Release::Of19b04c3e, 7);
+}
+
+#[test]
+fn level_8_applies_them_as_81646353_does() {
+    compare(Release::Of81646353, 8);
 }
 
 /// That release counts reserved memory below level 6, so it shows that the comparison can fail.
@@ -96,8 +101,8 @@ fn random_log(seed: u64, level: u16) -> Log {
 
 /// A backup with an index and a waiting part, which the release of `level` can restore.
 fn backup_of_newest_level(log: &mut Log, level: u16) -> Vec<u8> {
-    // Above this level, a hash can have a form that no release reads.
-    log.push(Step::Level(7));
+    // From level 8 on, a hash can have a form that earlier releases do not read.
+    log.push(Step::Level(level.max(7)));
     log.append_random(ROUND_ENTRIES_COUNT);
 
     // A last part is not subject to the memory limit.
