@@ -74,4 +74,4 @@ finish() {
 
 # shellcheck disable=SC2034 # The scripts that source this file use it.
 # The release that a rolling upgrade to this one starts from.
-previous_release=19b04c3e
+previous_release=81646353

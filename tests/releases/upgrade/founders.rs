@@ -33,6 +33,11 @@ fn founders_of_19b04c3e_and_of_today_form_a_cluster() {
     found_beside(Release::Of19b04c3e);
 }
 
+#[test]
+fn founders_of_81646353_and_of_today_form_a_cluster() {
+    found_beside(Release::Of81646353);
+}
+
 /// In the first round, the old node writes the bootstrap record, and usually leads.
 fn found_beside(old: Release) {
     for (old_id, options) in [(1, &["--maxmemory=1gb"][..]), (3, &["--maxmemory=1gb", "--hold-upgrade"])] {

@@ -125,6 +125,11 @@ fn groups_of_19b04c3e_are_upgraded_node_by_node_and_a_node_can_go_back() {
     upgrade_groups(Release::Of19b04c3e, "2");
 }
 
+#[test]
+fn groups_of_81646353_are_upgraded_node_by_node_and_a_node_can_go_back() {
+    upgrade_groups(Release::Of81646353, "2");
+}
+
 /// Node 2 goes back to the old release with the directory `dir_to_go_back`.
 fn upgrade_groups(old: Release, dir_to_go_back: &str) {
     let new = Release::Today;

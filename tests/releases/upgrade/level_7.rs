@@ -6,7 +6,7 @@ use crate::level_6::{self, ONLY_AT_LEVEL_6};
 use crate::nodes::{Nodes, ask};
 
 /// Commands that are refused below level 7, and their last reply.
-const ONLY_AT_LEVEL_7: [(&str, &str); 4] = [
+pub(crate) const ONLY_AT_LEVEL_7: [(&str, &str); 4] = [
     (
         "HSET t:1 t Kinder g x; FT.CREATE i PREFIX 1 t: LANGUAGE german SCHEMA t TEXT; FT.SEARCH i kindern NOCONTENT",
         "[1 t:1]",
@@ -39,7 +39,7 @@ fn all_commands_and_pipelines_of_19b04c3e_work_during_its_upgrade() {
 }
 
 /// Sends small and large reads, writes and a transaction in one pipeline with scripts.
-fn expect_passengers(nodes: &Nodes, through: usize) {
+pub(crate) fn expect_passengers(nodes: &Nodes, through: usize) {
     let mut client = nodes.client(through, 0);
     let page = "x".repeat(PAGE_BYTES);
     assert_eq!(ask(&mut client, &format!("DEL runs; SET page {page}")), "ok");

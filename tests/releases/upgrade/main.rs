@@ -18,6 +18,7 @@ mod level_4;
 mod level_5;
 mod level_6;
 mod level_7;
+mod level_8;
 mod moves;
 mod nodes;
 mod priority;
@@ -63,6 +64,11 @@ fn a_cluster_of_19b04c3e_is_upgraded_node_by_node_and_a_node_can_go_back() {
 }
 
 #[test]
+fn a_cluster_of_81646353_is_upgraded_node_by_node_and_a_node_can_go_back() {
+    upgrade_node_by_node(Release::Of81646353);
+}
+
+#[test]
 fn a_cluster_of_31b17bd_is_upgraded_by_replacing_its_machines() {
     replace_machines(Release::Of31b17bd);
 }
@@ -90,6 +96,11 @@ fn a_cluster_of_afaa303f_is_upgraded_by_replacing_its_machines() {
 #[test]
 fn a_cluster_of_19b04c3e_is_upgraded_by_replacing_its_machines() {
     replace_machines(Release::Of19b04c3e);
+}
+
+#[test]
+fn a_cluster_of_81646353_is_upgraded_by_replacing_its_machines() {
+    replace_machines(Release::Of81646353);
 }
 
 #[test]

@@ -58,9 +58,13 @@ fn shards_of_afaa303f_are_upgraded_one_after_the_other_while_a_slot_moves() {
 }
 
 #[test]
-#[ignore = "restarts every node of several shards"]
 fn shards_of_19b04c3e_are_upgraded_one_after_the_other_while_a_slot_moves() {
     upgrade_while_a_slot_moves(Release::Of19b04c3e);
+}
+
+#[test]
+fn shards_of_81646353_are_upgraded_one_after_the_other_while_a_slot_moves() {
+    upgrade_while_a_slot_moves(Release::Of81646353);
 }
 
 fn upgrade_while_a_slot_moves(old: Release) {

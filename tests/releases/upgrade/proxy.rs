@@ -46,6 +46,16 @@ fn a_proxy_of_today_keeps_its_connections_while_a_cluster_of_19b04c3e_is_upgrade
     upgrade_under_proxy(Nodes::start_all(Release::Of19b04c3e), Release::Today);
 }
 
+#[test]
+fn a_proxy_of_81646353_keeps_its_connections_while_a_cluster_with_a_key_is_upgraded() {
+    upgrade_under_proxy(Nodes::start_all_with_key(Release::Of81646353), Release::Of81646353);
+}
+
+#[test]
+fn a_proxy_of_today_keeps_its_connections_while_a_cluster_of_81646353_is_upgraded() {
+    upgrade_under_proxy(Nodes::start_all(Release::Of81646353), Release::Today);
+}
+
 fn upgrade_under_proxy(mut nodes: Nodes, release_of_proxy: Release) {
     let proxy = nodes.start_proxy(release_of_proxy);
     let mut application = Application::connect(&proxy);

@@ -176,6 +176,12 @@ fn open_shards_are_secured_and_rotated_one_by_one_beside_19b04c3e() {
     secure_and_rotate_shards(start_shards(Release::Of19b04c3e), [Release::Today, Release::Of19b04c3e]);
 }
 
+#[test]
+#[ignore = "restarts every node several times"]
+fn open_shards_are_secured_and_rotated_one_by_one_beside_81646353() {
+    secure_and_rotate_shards(start_shards(Release::Of81646353), [Release::Today, Release::Of81646353]);
+}
+
 fn start_shards(old: Release) -> [Cluster; 2] {
     let mut shards = [(); 2].map(|()| Cluster::prepare_one());
     for shard in 0..2 {

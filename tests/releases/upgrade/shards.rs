@@ -38,6 +38,12 @@ fn a_cluster_of_19b04c3e_is_imported_into_shards_while_clients_write() {
     import_into_shards(Release::Of19b04c3e);
 }
 
+#[test]
+#[ignore = "an import is no part of an upgrade"]
+fn a_cluster_of_81646353_is_imported_into_shards_while_clients_write() {
+    import_into_shards(Release::Of81646353);
+}
+
 fn import_into_shards(release: Release) {
     let (writes, reads) = if release.has_store_level(6) {
         (format!("{WRITES}; {DOCUMENT_WRITES}"), [&READS[..], &DOCUMENT_READS].concat())
