@@ -53,9 +53,10 @@ FAULTS = {
     "stalled disk": lambda cluster: cluster.stall(cluster.leader()),
     "closed connections": lambda cluster: cluster.disconnect(),
     "no quorum": lambda cluster: cluster.cut(1, 2, 3),
-    "rolling restart": lambda cluster: cluster.restart_in_turn(),
+    "rolling restart": lambda cluster: cluster.restart_in_turn(signal.SIGTERM),
+    "rolling kill": lambda cluster: cluster.restart_in_turn(signal.SIGKILL),
 }
-FAULTS_OF_REDIS = ["closed connections", "no quorum"]
+FAULTS_OF_REDIS = ["closed connections", "no quorum", "rolling restart", "rolling kill"]
 TUNED = ["bullmq", "sidekiq", "celery", "rq"]
 UNTUNED = ["celery", "rq", "arq"]
 # Celery waits two seconds longer after each failed connection, also on Redis.
@@ -78,7 +79,7 @@ def start_haproxy(stack, place, cluster):
 def start_servers(stack, route, place, arguments):
     """Returns what takes the faults, and where clients connect."""
     if route.startswith("redis"):
-        server = RestartedRedis(stack, place, FAULT_SECONDS)
+        server = RestartedRedis(stack, place, FAULT_SECONDS, arguments.restarts)
         if route == "redis":
             return server, types.SimpleNamespace(ports=[server.port], master_name=None)
         return server, types.SimpleNamespace(ports=[server.start_sentinel(stack, place)], master_name="mymaster")
@@ -205,7 +206,7 @@ def main():
                         help="default: all, but closed connections only with --defaults or Redis")
     parser.add_argument("--pause", type=float, default=0.05, metavar="SECONDS",
                         help="the pause after each enqueue (default: %(default)s)")
-    parser.add_argument("--restarts", type=int, default=3, help="the restarts of a rolling restart (default: %(default)s)")
+    parser.add_argument("--restarts", type=int, default=3, help="the restarts of a rolling fault (default: %(default)s)")
     parser.add_argument("--server-options", default="--drop-in --strict-ping", help="default: %(default)s")
     parser.add_argument("--keep", action="store_true", help="keep the tallies and the logs")
     arguments = parser.parse_args()

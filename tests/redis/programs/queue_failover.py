@@ -46,7 +46,7 @@ LOAD = run.HERE / "load"
 WORKERS = 2
 # Celery looks for jobs to redeliver every 100 seconds.
 IDLE_SECONDS_MAX = 240
-# With --at-least-once-pops, a job is in no queue for about five seconds before it returns.
+# After a crash, a job is in no queue for about five seconds before it returns.
 IDLE_SECONDS_MIN = 8
 # The commands that count a framework's waiting jobs, and its other unfinished ones.
 BACKLOG = {

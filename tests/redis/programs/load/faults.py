@@ -69,11 +69,11 @@ class FaultyCluster(Cluster):
         marker.unlink()
         return began
 
-    def restart_in_turn(self):
+    def restart_in_turn(self, how):
         began = time.time()
         for node in itertools.islice(itertools.cycle(self.ports), self.restarts_count):
             process = self.processes.pop(node)
-            process.terminate()
+            process.send_signal(how)
             process.wait()
             self.restart()
             wait_until(lambda: ask(self.ports[node], "EXISTS absent") == "0", "the node has not caught up")
@@ -84,7 +84,8 @@ class FaultyCluster(Cluster):
 class RestartedRedis:
     """One Redis that syncs each write, to tell what a library does by itself. It is down in place of a quorum."""
 
-    def __init__(self, stack, place, seconds):
+    def __init__(self, stack, place, seconds, restarts_count):
+        self.restarts_count = restarts_count
         self.seconds, self.port = seconds, free_port()
         self.start = lambda: start_redis(stack, "redis-server", place, self.port, ["--appendfsync", "always"])
         self.process = self.start()
@@ -108,6 +109,15 @@ class RestartedRedis:
         time.sleep(self.seconds)
         self.process = self.start()
         return time.time()
+
+    def restart_in_turn(self, how):
+        began = time.time()
+        for _ in range(self.restarts_count):
+            self.process.send_signal(how)
+            self.process.wait()
+            self.process = self.start()
+            time.sleep(self.seconds / 3)
+        return began
 
 
 def disconnect_clients(ports, seconds):
