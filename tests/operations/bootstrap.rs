@@ -17,7 +17,7 @@ pub(crate) const OPTIONS: [&str; 4] =
 const CHOSEN: [&str; 4] = ["104857600", "allkeys-lru", "oE", "2"];
 const DEFAULTS: [&str; 4] = ["0", "noeviction", "", "2"];
 /// The release at whose levels a new cluster stops with these options.
-const HELD: Release = Release::Of19b04c3e;
+const HELD: Release = Release::Of81646353;
 const MARKER: &str = "checkpoints/bootstrapping";
 
 /// Makes the directories of an empty cluster at the first level, as release 0.1.0 has left them.
