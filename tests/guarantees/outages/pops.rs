@@ -15,6 +15,13 @@ fn expect_jobs(cluster: &Cluster, id: usize, expected: &str) {
     });
 }
 
+fn await_blocked_client(cluster: &Cluster, id: usize) {
+    eventually("it waits", || {
+        let clients = connect(cluster, id).ask("INFO clients").text().unwrap_or_default();
+        if clients.contains("blocked_clients:1") { Ok(()) } else { Err(clients) }
+    });
+}
+
 /// Sends a pop that the leader appends, and cannot commit before the followers resume.
 fn pop_without_quorum(cluster: &Cluster, [leader, one, other]: [usize; 3]) -> Connection {
     let mut client = connect(cluster, leader);
@@ -56,6 +63,24 @@ fn the_element_returns_if_the_client_has_given_up() {
     expect_jobs(&cluster, roles[0], r#"*[$"1", $"2"]"#);
 }
 
+/// The node stops reading behind a megabyte of requests, and so does not see the close.
+#[test]
+fn the_element_returns_if_the_client_has_left_behind_a_long_pipeline() {
+    let cluster = Cluster::start_one();
+    let (mut worker, mut producer) = (connect(&cluster, 1), connect(&cluster, 1));
+    worker.send(&[words("BLPOP jobs 0")]);
+    await_blocked_client(&cluster, 1);
+    worker.send(&vec![words(&format!("ECHO {}", "x".repeat(1000))); 1100]);
+    drop(worker);
+
+    assert_eq!(ask(&mut producer, "RPUSH jobs 1"), ":1");
+    eventually("its session ends", || {
+        let clients = producer.ask("INFO clients").text().unwrap_or_default();
+        if clients.contains("connected_clients:1\r") { Ok(()) } else { Err(clients) }
+    });
+    expect_jobs(&cluster, 1, r#"*[$"1"]"#);
+}
+
 #[test]
 fn a_delivered_element_stays_gone_and_a_shutdown_is_no_timeout() {
     let mut cluster = start(&["--at-least-once-pops=no"]);
@@ -70,10 +95,7 @@ fn a_delivered_element_stays_gone_and_a_shutdown_is_no_timeout() {
 
     let mut worker = connect(&cluster, follower);
     worker.send(&[words("BLPOP none 0"), words("DEL jobs")]);
-    eventually("it waits", || {
-        let clients = connect(&cluster, follower).ask("INFO clients").text().unwrap_or_default();
-        if clients.contains("blocked_clients:1") { Ok(()) } else { Err(clients) }
-    });
+    await_blocked_client(&cluster, follower);
     cluster.stop(follower);
     assert_eq!(worker.await_end(), 0);
     assert_eq!(ask(&mut connect(&cluster, leader), "LRANGE jobs 0 -1"), r#"*[$"2"]"#);

@@ -86,6 +86,10 @@ impl Fetch {
         self.recipient.proven_count.load(Relaxed) >= self.number
     }
 
+    pub(super) fn is_of(&self, recipient: &Arc<Recipient>) -> bool {
+        Arc::ptr_eq(&self.recipient, recipient)
+    }
+
     pub(crate) fn has_recipient_left(&self) -> bool {
         self.recipient.has_left.load(Relaxed)
     }

@@ -174,6 +174,14 @@ impl ParkingTickets {
         book.interruptions.insert(user, now);
     }
 
+    /// Abandons the unproven deliveries to one connection.
+    pub(crate) fn interrupt_recipient(&self, recipient: &Arc<Recipient>) {
+        if recipient.last_fetch().is_some_and(|fetch| !fetch.is_proven()) {
+            let is_its = |delivery: &Delivery| delivery.fetch.as_ref().is_some_and(|fetch| fetch.is_of(recipient));
+            self.book.lock().abandon(is_its);
+        }
+    }
+
     /// Abandons the unproven deliveries to all users up to this time.
     pub(crate) fn interrupt_until(&self, time: Instant) {
         self.book.lock().abandon(|delivery| delivery.at <= time);

@@ -35,6 +35,7 @@ mod outbox;
 mod proxied;
 mod replica;
 mod sender;
+mod sending;
 mod sharing;
 mod socket;
 mod stream;
@@ -57,7 +58,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use crate::clients::crowd::replies_take_turns;
-use crate::command::{Peer, listening_check, may_listen, next_message, permitted_message};
+use crate::command::{Peer, listening_check, next_message, permitted_message};
 use crate::node::client::Client;
 use batch::{Batch, Next, Record};
 use fence::Fence;
@@ -168,7 +169,8 @@ impl<S: ClientStream> Session<S> {
             self.end_link(&end);
         }
         match end {
-            End::Now => {}
+            // A client that does not take later replies may not have read that of its last pop.
+            End::Now => self.client.node.connections.tickets.interrupt_recipient(&self.client.connection.recipient),
             End::Overrun(bound) => {
                 self.interrupt();
                 let client = self.client.id();
@@ -503,72 +505,6 @@ impl<S: ClientStream> Session<S> {
                 }
             }
         }
-    }
-
-    /// Takes the replies of a batch, and sends them or queues them.
-    fn put(&mut self, batch: &mut Batch<'_>) -> Result<(), End> {
-        // In one write with the replies. A connection that may not listen ends with its next mail.
-        let has_letters = batch.has_invalidations(&self.client)
-            && self.client.protocol == Protocol::Resp3
-            && may_listen(&mut self.client);
-        let letters = if has_letters { self.socket.letters(Protocol::Resp3) } else { Vec::new() };
-
-        batch.write_audit_lines();
-        let ticket = self.socket.connection.ticket.lock().take();
-        // Before the write, because the worker's next request can follow it at once.
-        let awaits_proof = ticket.is_some() || self.socket.connection.recipient.has_unprovable();
-        let is_pipeline_empty = awaits_proof && self.socket.is_pipeline_empty();
-
-        let Socket { connection, inbox, outbox, .. } = &mut self.socket;
-        outbox.reserve(batch.ready());
-        let replies = batch.take_ready().chain(letters);
-
-        // A client whose input has ended may be gone, although writing to it succeeds.
-        match ticket.filter(|ticket| !(inbox.has_ended() && ticket.is_at_least_once())) {
-            Some(ticket) => outbox.put_popped(replies, ticket)?,
-            None => outbox.put(replies)?,
-        }
-        if is_pipeline_empty {
-            connection.recipient.note_empty_pipeline();
-        }
-
-        if let Some(tracking) = &mut self.client.tracking {
-            tracking.repeat_invalidations(&self.client.node.pubsub);
-        }
-        Ok(())
-    }
-
-    /// Sends the mailbox if it may have replies.
-    async fn send_confirmations(&mut self) -> Result<(), End> {
-        if !mem::take(&mut self.client.has_confirmations) {
-            return Ok(());
-        }
-        self.client.connection.mailbox.open_gates().await;
-        self.send_mail()
-    }
-
-    /// Sends the letters that may be sent.
-    fn send_mail(&mut self) -> Result<(), End> {
-        if !may_listen(&mut self.client) {
-            return Err(End::Denied);
-        }
-        if self.client.connection.mailbox.is_closed() {
-            return Err(End::Now);
-        }
-
-        let letters = self.socket.letters(self.client.protocol);
-        if let Some(proxied) = &mut self.socket.proxied {
-            proxied.link.store_lost_channels(&mut self.client);
-        }
-        let sent = self.socket.send_letters(letters);
-        self.count_bytes();
-        Ok(sent?)
-    }
-
-    fn count_bytes(&mut self) {
-        let counters = &self.client.node.counters;
-        counters.received_bytes.fetch_add(self.socket.inbox.take_received_bytes(), Relaxed);
-        counters.sent_bytes.fetch_add(self.socket.outbox.take_sent_bytes(), Relaxed);
     }
 
     /// Reads what the client sends before it can know of a refusal, and extends the refusal to

@@ -86,8 +86,12 @@ impl Sender {
         }
     }
 
+    pub(super) fn is_closed(&self) -> bool {
+        self.stream.upgrade().is_none_or(|stream| stream.lock().is_closed())
+    }
+
     fn give_up_if_closed(&self) {
-        if self.stream.upgrade().is_none_or(|stream| stream.lock().is_closed()) {
+        if self.is_closed() {
             self.has_given_up.store(true, Relaxed);
         }
     }

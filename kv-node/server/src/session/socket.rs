@@ -172,10 +172,15 @@ impl<S: ClientStream> Socket<S> {
         self.inbox.has_input(frames_of(&mut self.proxied), context)
     }
 
-    /// Whether no input has arrived behind the batch that was taken, not even its end.
+    /// Whether no input has arrived behind the batch that was taken, and more can follow.
     pub(super) fn is_pipeline_empty(&mut self) -> bool {
         // The session polls its input again before it waits for any.
         !self.inbox.has_ended() && !self.has_input(&mut Context::from_waker(Waker::noop()))
+    }
+
+    /// Whether the client has closed at least its sending side, even if some input is unread.
+    pub(super) fn has_client_closed(&self) -> bool {
+        self.inbox.has_ended() || self.sender.is_closed()
     }
 
     /// See [`Inbox::extend`].
