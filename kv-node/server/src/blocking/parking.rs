@@ -33,14 +33,12 @@ use crate::clients::attachment::Attachment;
 use crate::clients::connections::{Connection, Connections};
 use crate::clients::recipient::{Fetch, Recipient};
 use crate::clients::tickets::{
-    AT_LEAST_ONCE, AT_MOST_ONCE, ParkingTicket, ParkingTickets, REACTION_TIME, THROUGH_PROXY,
+    AT_LEAST_ONCE, AT_MOST_ONCE, PROOF_TIME_MAX, ParkingTicket, ParkingTickets, REACTION_TIME, THROUGH_PROXY,
 };
 use crate::replication::Replication;
 
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
-/// How long after an at-least-once delivery a node that stops waits for the worker.
-pub(crate) const DRAIN_TIME: Duration = Duration::from_millis(500);
-/// How often it looks at its workers meanwhile.
+/// How often a node that stops looks at its workers.
 const DRAIN_INTERVAL: Duration = Duration::from_millis(2);
 /// The leader takes another node for dead if a copy of it stays for this long.
 const PARKED_TIME_MAX: Duration = Duration::from_secs(5);
@@ -176,7 +174,7 @@ impl Parking {
         };
         let drain = async {
             // Without a quorum, their elements return anyway.
-            let _ = timeout(DRAIN_TIME, last_pops).await;
+            let _ = timeout(PROOF_TIME_MAX, last_pops).await;
             self.await_workers().await;
         };
         tokio::join!(self.members.announce_stop(), drain);
@@ -192,7 +190,7 @@ impl Parking {
     /// Waits until the jobs that were fetched lately are proven, also those whose copies are gone.
     async fn await_workers(&self) {
         let may_be_recording =
-            |fetch: &Fetch| !fetch.is_proven() && !fetch.has_recipient_left() && fetch.age() < DRAIN_TIME;
+            |fetch: &Fetch| !fetch.is_proven() && !fetch.has_recipient_left() && fetch.age() < PROOF_TIME_MAX;
         let fetches: Vec<Fetch> = self.connections.all().iter().filter_map(|one| one.recipient.last_fetch()).collect();
         for fetch in &fetches {
             while may_be_recording(fetch) {

@@ -3,7 +3,7 @@
 //! ```text
 //! held --reply written--> in doubt --the worker goes on--> proven --copy deleted--> over
 //!   |                      |     '--a moment passes, copy deleted--------------------^
-//!   | dropped              | interrupted
+//!   | dropped              | interrupted, and not proven soon after
 //!   '------> abandoned <---'         the elements return to their queue
 //! ```
 //!
@@ -11,7 +11,7 @@
 //!
 //! A worker records its job soon after the reply, often over another connection. The node cannot
 //! tell which connections belong to one worker, only that they have the same user. So ending any
-//! connection *interrupts* all deliveries to its user, as a crash would.
+//! connection *interrupts* all deliveries to its user: each returns unless it is proven soon.
 //!
 //! Behind a load balancer, the worker's other connections may be on another node. If that
 //! [member is lost](crate::blocking::members), the worker drops them all. So for some
@@ -40,6 +40,8 @@ pub(crate) const THROUGH_PROXY: &[u8] = b"parked:\0\0\0\0\0\0\0\0";
 /// that one of its connections has ended.
 pub(crate) static REACTION_TIME: LazyLock<Duration> =
     LazyLock::new(|| time_for_tests("KV_TEST_REACTION_MS").unwrap_or(Duration::from_millis(20)));
+/// How long after a delivery its proof may take, if the node stops or has interrupted it.
+pub(crate) const PROOF_TIME_MAX: Duration = Duration::from_millis(500);
 /// For so long after the loss of a member, that may be why a connection ends.
 const LOSS_TIME: Duration = Duration::from_secs(5);
 /// How long a copy then waits for its connection to go on. A load balancer needs 3.6 seconds to
@@ -76,6 +78,7 @@ struct Delivery {
     at: Instant,
     /// Present if it needs a proof.
     fetch: Option<Fetch>,
+    is_interrupted: bool,
 }
 
 impl Delivery {
@@ -123,13 +126,14 @@ impl ParkingTickets {
     pub(crate) fn settle_until(&self, time: Instant) -> Vec<Bytes> {
         let mut book = self.book.lock();
         let is_member_lost = book.member_lost_at.is_some_and(|at| at.elapsed() < LOSS_TIME);
-        if is_member_lost {
-            book.abandon(Delivery::has_recipient_left);
-        }
+        book.abandon(|delivery| match delivery.is_interrupted {
+            true => delivery.has_recipient_left() || delivery.at.elapsed() >= PROOF_TIME_MAX,
+            false => delivery.has_recipient_left() && is_member_lost,
+        });
 
         let awaits_proof = |delivery: &Delivery| {
             let is_held = book.stopping_count > 0 || is_member_lost && delivery.at.elapsed() < HOLD_TIME_MAX;
-            is_held && delivery.is_in_doubt()
+            (is_held || delivery.is_interrupted) && delivery.is_in_doubt()
         };
         let settled = book.delivered.iter().filter(|(_, delivery)| delivery.at <= time && !awaits_proof(delivery));
         settled.map(|(name, _)| name.clone()).collect()
@@ -159,17 +163,13 @@ impl ParkingTickets {
         }
     }
 
-    /// Abandons the unproven deliveries to a user, and those of the next moment.
+    /// Interrupts the deliveries to a user, and those of the next moment.
     pub(crate) fn interrupt(&self, user: Bytes) {
         let mut book = self.book.lock();
-        // A stop closes each connection at its next pop, while other workers have yet to go on. Its
-        // end abandons what they have not proven.
-        if book.stopping_count > 0 {
-            return;
-        }
-
         let now = Instant::now();
-        book.abandon(|delivery| delivery.user == user);
+        for delivery in book.delivered.values_mut().filter(|delivery| delivery.user == user) {
+            delivery.is_interrupted = true;
+        }
         book.interruptions.retain(|_, at| now < *at + *REACTION_TIME);
         book.interruptions.insert(user, now);
     }
@@ -249,11 +249,7 @@ impl ParkingTicket {
         let now = Instant::now();
         book.held.remove(&name);
         let is_interrupted = book.interruptions.get(&user).is_some_and(|at| now < *at + *REACTION_TIME);
-        if fetch.is_some() && is_interrupted {
-            book.has_abandoned = true;
-            return;
-        }
-        book.delivered.insert(name, Delivery { user, at: now, fetch });
+        book.delivered.insert(name, Delivery { user, at: now, fetch, is_interrupted });
         drop(book);
         self.tickets.news.notify_one();
     }
@@ -295,6 +291,9 @@ mod tests {
         let mut kept = tickets.settle_until(Instant::now());
         kept.sort();
         assert_eq!(kept, ["parked:later", "parked:other", "popped:after", "popped:before"]);
+        tokio::time::advance(PROOF_TIME_MAX).await;
+        assert_eq!(tickets.settle_until(Instant::now()).len(), kept.len());
+        assert!(!tickets.holds(b"parked:before") && !tickets.holds(b"parked:after"), "they return");
 
         tickets.begin_stop();
         deliver("parked:stopping", "bob");
@@ -345,6 +344,7 @@ mod tests {
             ParkingTicket::new(&tickets, name.into(), "ada".into(), recipient.clone()).confirm();
             recipient.note_empty_pipeline();
         };
+        tickets.interrupt("ada".into());
         deliver("parked:finished");
         recipient.go_on();
         assert_eq!(tickets.last_proven(&recipient).as_deref(), Some(&b"parked:finished"[..]));

@@ -5,7 +5,7 @@ use kv_store::Space;
 use tokio::time::Instant;
 
 use super::*;
-use crate::blocking::parking::DRAIN_TIME;
+use crate::clients::tickets::PROOF_TIME_MAX;
 
 const JOB_A: &str = "*2\r\n$4\r\njobs\r\n$1\r\na\r\n";
 
@@ -159,5 +159,5 @@ async fn a_stop_waits_a_moment_for_the_proof() {
     let started = Instant::now();
     let (node, _silent) = fetch_job(NodeOptions::default()).await;
     assert!(has_stop_returned_job(&node).await);
-    assert!(started.elapsed() >= DRAIN_TIME);
+    assert!(started.elapsed() >= PROOF_TIME_MAX);
 }
