@@ -48,10 +48,10 @@ pub(super) fn moves_client(client: &Client, refusal: &Refusal) -> bool {
 }
 
 impl Fence {
-    /// For a batch that continues a pipeline with this refusal, if any.
-    pub(super) fn new(refusal: Option<Frame>, is_resumable: bool) -> Fence {
-        // The earlier batches of the pipeline may have written.
-        let stays_open = refusal.is_some();
+    /// For a batch that continues a pipeline with this refusal, if any. `follows_writes` says that
+    /// earlier batches of the pipeline may have written.
+    pub(super) fn new(refusal: Option<Frame>, follows_writes: bool, is_resumable: bool) -> Fence {
+        let stays_open = follows_writes || refusal.is_some();
         Fence { refusal: refusal.map(|refusal| (0, refusal)), closes_at: None, is_resumable, stays_open }
     }
 

@@ -44,11 +44,12 @@ mod tests;
 mod waiting;
 
 use std::future::poll_fn;
+use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::task::Poll;
 use std::time::Duration;
-use std::{io, mem};
 
 use bytes::Bytes;
 use kv_node_resp::{Frame, Oversized, Protocol, RequestError};
@@ -146,13 +147,16 @@ struct Session<S> {
     socket: Socket<S>,
     /// The reply to the writes of so many of the waiting batches: see [`fence`].
     refusal: Option<(Frame, usize)>,
+    /// Whether the next batch had arrived before the replies to earlier writes left. The client may
+    /// take them all for one pipeline.
+    follows_writes: bool,
     sharing: Sharing,
 }
 
 impl<S: ClientStream> Session<S> {
     fn new(socket: Socket<S>, mut client: Client) -> Self {
         client.role_at_open = Some(client.node.replication.role_at_open());
-        Session { client, socket, refusal: None, sharing: Sharing::default() }
+        Session { client, socket, refusal: None, follows_writes: false, sharing: Sharing::default() }
     }
 
     async fn serve(mut self) -> Option<Box<Attaching<S>>> {
@@ -305,7 +309,8 @@ impl<S: ClientStream> Session<S> {
 
         let inherited = self.refusal.take();
         let is_resumable = self.socket.proxied.as_ref().is_some_and(|proxied| proxied.link.is_resumable());
-        let fence = Fence::new(inherited.as_ref().map(|(refusal, _)| refusal.clone()), is_resumable);
+        let refusal = inherited.as_ref().map(|(refusal, _)| refusal.clone());
+        let fence = Fence::new(refusal, self.follows_writes, is_resumable);
         let replay = self.socket.proxied.as_mut().map(|proxied| proxied.replay.lend());
         let mut batch = Batch::new(&received.requests, &self.client, fence, records, replay);
         self.socket.sender.note_wait(received.waited);
@@ -331,7 +336,9 @@ impl<S: ClientStream> Session<S> {
         }
 
         if batch.has_written() && next == Next::Requests {
-            self.look_behind_writes().await;
+            self.follows_writes = self.look_behind_writes().await;
+        } else if self.follows_writes {
+            self.follows_writes = poll_fn(|context| Poll::Ready(self.socket.has_input(context))).await;
         }
 
         let after = match next {

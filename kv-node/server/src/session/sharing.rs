@@ -105,11 +105,13 @@ impl<S: ClientStream> Session<S> {
     }
 
     /// Looks for input behind a batch of writes. Call this before the client can have its replies.
-    pub(super) async fn look_behind_writes(&mut self) {
+    /// Returns whether there is any.
+    pub(super) async fn look_behind_writes(&mut self) -> bool {
         let has_input = poll_fn(|context| Poll::Ready(self.socket.has_input(context))).await;
         let Sharing { batches_left, .. } = &mut self.sharing;
         *batches_left = if has_input { SHARED_BATCHES } else { batches_left.saturating_sub(1) };
         self.client.connection.activity.is_shared.store(self.sharing.is_shared(), Relaxed);
+        has_input
     }
 }
 

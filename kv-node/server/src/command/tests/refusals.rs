@@ -87,6 +87,14 @@ async fn no_later_batch_of_a_pipeline_with_an_unknown_write_closes_the_connectio
     assert_eq!(replies.lines().count(), 10_001);
 }
 
+#[tokio::test]
+async fn a_refusal_behind_the_written_part_of_a_long_pipeline_keeps_the_connection() {
+    let node = node(refusing_once(2, WriteError::NoLeader, ReadError::NoLeader), disconnecting());
+    let sent = format!("{}{}", "SET a 1\r\n".repeat(4096), "GET a\r\n".repeat(10_000));
+    let replies = String::from_utf8(converse(node, sent.as_bytes()).await).unwrap();
+    assert!(replies.starts_with("+OK") && replies.contains("-CLUSTERDOWN"), "the connection was closed");
+}
+
 /// Its element returns to the queue, whatever has become of it.
 #[tokio::test]
 async fn a_pop_with_an_unknown_outcome_may_be_repeated() {
