@@ -42,7 +42,7 @@ const UNKEPT: [&[u8]; 2] = [protection::SETTING.as_bytes(), given_options::RECOR
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Stamp {
     changed: u64,
-    /// Tells a user from an earlier one of the same name.
+    /// Tells a user from an earlier one of the same name. For the memory limit, it breaks ties.
     created: u64,
     hash: u64,
 }
@@ -115,7 +115,13 @@ pub(super) fn of(state: &ReadView, now_ms: Option<u64>) -> Result<(Items, Items)
         let stamp = Stamp::all_of(stored).rfind(|stamp| stamp.hash == hash).unwrap_or_else(|| {
             let last = Stamp::all_of(stored).max().unwrap_or_default();
             let changed = now_ms.map_or(last.changed + 1, |now_ms| now_ms.max(last.changed + 2));
-            Stamp { changed, created: if last.hash == 0 { changed } else { last.created }, hash }
+            let created = match value.as_deref().filter(|_| name == MEMORY_LIMIT).and_then(parse_integer) {
+                // Of the limits that founders take from their containers, only the lowest fits all.
+                Some(bytes) => u64::MAX - bytes.unsigned_abs(),
+                None if last.hash == 0 => changed,
+                None => last.created,
+            };
+            Stamp { changed, created, hash }
         });
         if stamp.to_bytes() != stored {
             unstamped.insert(name.clone(), Item { stamp, value: value.clone() });
@@ -299,6 +305,15 @@ mod tests {
         taken.insert("user:deleted".into(), Item { stamp: Stamp { changed: 7, created: 6, hash: 0 }, value: None });
         let ops = [vec![ada], announcing_ops(&own, &own, &taken), storing_ops(&own, &taken)].concat();
         assert_eq!(of(&store_with(ops), None).unwrap().0, taken);
+    }
+
+    #[test]
+    fn the_lowest_first_memory_limit_wins() {
+        let stamp = |bytes| {
+            let limit = Op::SetMemoryLimit { bytes: Some(bytes) }.encode().unwrap().into();
+            of(&store_with([limit]), None).unwrap().0[MEMORY_LIMIT].stamp
+        };
+        assert!((20..30).all(|bits| stamp(1 << bits) > stamp(2 << bits)));
     }
 
     #[test]
