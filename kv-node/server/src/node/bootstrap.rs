@@ -118,8 +118,10 @@ pub async fn complete(node: &Node, replica: &Replica<Store>, own: &FirstSettings
     // An earlier release leaves no marker, even if it was stopped before the bootstrap.
     let is_first_start = marker.is_some() || replica.status().cluster.is_none() || replica.has_bootstrapped();
     // A shard calls the others only once it serves.
-    let awaits_edits = edited_options::remember(node, is_first_start) && node.shards.is_none();
-    node.replication.bootstrap.is_pending.store(is_first_start || awaits_edits, Release);
+    if edited_options::remember(node, is_first_start) && node.shards.is_none() {
+        edited_options::await_decision(node).await;
+    }
+    node.replication.bootstrap.is_pending.store(is_first_start, Release);
     await_leader(node).await;
 
     let is_restored = has(RESTORED) || marker.as_deref() == Some(RESTORED);
@@ -144,7 +146,7 @@ pub async fn complete(node: &Node, replica: &Replica<Store>, own: &FirstSettings
         await_release(node, replica).await;
     }
     // A new cluster records its options before it serves, so that it is idle afterwards.
-    if (is_first_start || awaits_edits) && node.shards.is_none() {
+    if is_first_start && node.shards.is_none() {
         edited_options::await_decision(node).await;
     }
 
@@ -167,7 +169,7 @@ fn is_unused(store: &Store) -> bool {
     store.setting(MEMORY_FORMULA_SETTING).is_none() && store.spaces().all(|(space, _)| space == Space::SYSTEM)
 }
 
-async fn await_leader(node: &Node) {
+pub(super) async fn await_leader(node: &Node) {
     while node.backend.barrier().await.is_err() {
         sleep(LOOK_INTERVAL).await;
     }

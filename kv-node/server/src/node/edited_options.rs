@@ -2,7 +2,7 @@
 //!
 //! The leader decides, or on shards that of the lowest shard. It asks the members whenever its own
 //! options differ from the record, so a settled cluster makes no calls. A node that starts with an
-//! edit asks it to decide at once, so the last node of a restart never serves with the old value.
+//! edit asks it to decide at once, before it serves clients.
 //!
 //! ```text
 //! call := 34            answer := nothing, when the leader has decided
@@ -22,6 +22,7 @@ use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 use super::Node;
+use super::bootstrap::await_leader;
 use crate::access::protection::{self, yes_or_no};
 use crate::calls;
 use crate::pubsub::notifications::Classes;
@@ -37,7 +38,7 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// The same while an edit of this node waits.
 const EDITED_LOOK_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a node that starts waits for the leader's decision.
-const DECISION_TIME_MAX: Duration = Duration::from_secs(3);
+const DECISION_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// Compares the options with those of the last start, unless the node begins without data of its
 /// own. Returns whether any edit waits.
@@ -72,20 +73,20 @@ fn replace_file(path: &Path, given: &Given) -> io::Result<()> {
     kv_wal::directory::sync(path.parent().expect("it is in the data directory"))
 }
 
-/// Lets the leader decide, and waits until this node has applied the result.
+/// Lets the leader decide, and waits until this node has applied the result. It gives up soon, so
+/// that a node without a quorum still serves the reads that accept a stale state.
 pub(super) async fn await_decision(node: &Node) {
-    if !differs_from_record(node) {
-        return;
-    }
-
     let decided = async {
-        let call = Box::new(|| Bytes::from_static(&[calls::DECIDE_OPTIONS]));
-        if node.backend.call_leader(call).await.is_err() {
-            decide(node).await;
+        await_leader(node).await;
+        if differs_from_record(node) {
+            let call = Box::new(|| Bytes::from_static(&[calls::DECIDE_OPTIONS]));
+            if node.backend.call_leader(call).await.is_err() {
+                decide(node).await;
+            }
+            await_leader(node).await;
         }
-        node.backend.barrier().await
     };
-    // The leader looks again by itself; ignore a failure.
+    // The leader looks again by itself; ignore the timeout.
     let _ = timeout(DECISION_TIME_MAX, decided).await;
 }
 
@@ -197,7 +198,7 @@ fn log_differences(node: &Node, own: &Given, logged: &Values) -> Values {
 
     for (option, in_effect) in differing.iter().filter(|(option, value)| logged.get(*option) != Some(value)) {
         let given = &own.values[option];
-        if own.edited.contains(option) {
+        if own.edited.contains_key(option) {
             info!(option, given, in_effect, "an edited option waits until all nodes have it, and are upgraded");
         } else {
             warn!(option, given, in_effect, "an option differs from the cluster's value: edit it, or use CONFIG SET");

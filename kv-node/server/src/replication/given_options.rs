@@ -15,7 +15,7 @@
 //! call := 33            answer := Given in JSON, or nothing if the node has no options
 //! ```
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -66,8 +66,8 @@ impl ClusterOption {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Given {
     pub(crate) values: Values,
-    /// The options that were edited, until the record has their values.
-    pub(crate) edited: BTreeSet<String>,
+    /// The options that were edited, with their earlier values, until the record has the new ones.
+    pub(crate) edited: BTreeMap<String, Option<String>>,
 }
 
 /// What follows from the options of all members.
@@ -90,16 +90,30 @@ pub(crate) struct GivenOptions {
 impl Given {
     /// For a start with these values. `last` is from the start before, if the node knows that.
     pub(crate) fn after(last: Option<&Given>, values: Values) -> Given {
-        let is_edited = |name: &&String| {
-            last.is_some_and(|last| last.edited.contains(*name) || last.values.get(*name) != values.get(*name))
+        let edit = |name: &String| {
+            let last = last?;
+            let before = last.values.get(name);
+            match last.edited.get(name) {
+                Some(earlier) => Some((name.clone(), earlier.clone())),
+                None if before == values.get(name) => None,
+                None => Some((name.clone(), before.cloned())),
+            }
         };
-        Given { edited: values.keys().filter(is_edited).cloned().collect(), values }
+        Given { edited: values.keys().filter_map(edit).collect(), values }
+    }
+
+    /// Whether the option was edited. Until the record has a value, only this node can tell that it
+    /// has merely come back from a stale file.
+    fn has_edited(&self, name: &str, record: &Values) -> bool {
+        self.edited
+            .get(name)
+            .is_some_and(|before| record.contains_key(name) || before.as_ref() != self.values.get(name))
     }
 
     /// The same, without the edits that this record has.
     pub(crate) fn settled_by(&self, record: &Values) -> Given {
         let mut settled = self.clone();
-        settled.edited.retain(|name| record.get(name) != self.values.get(name));
+        settled.edited.retain(|name, _| record.get(name) != self.values.get(name));
         settled
     }
 }
@@ -119,7 +133,7 @@ impl Decision {
             };
 
             decision.record.insert(name.to_owned(), value.clone());
-            if members.iter().any(|member| member.edited.contains(name)) {
+            if members.iter().any(|member| member.has_edited(name, record)) {
                 decision.edits.insert(name.to_owned(), value.clone());
             }
         }
@@ -185,6 +199,8 @@ mod tests {
             ("half added", '-', "-2 -2 --", '-', '-'),
             ("unchanged", '1', "11 11 11", '1', '-'),
             ("a stale file, corrected", '1', "121 11 11", '1', '-'),
+            ("the same before the first record", '-', "121 11 11", '1', '-'),
+            ("edited back at once", '2', "121", '1', '1'),
             ("emptied with a stale file, corrected", '1', "21 11 11", '1', '-'),
             ("removed", '1', "1- 1- 1-", '-', '-'),
             ("all nodes replaced", '1', "2 2 2", '2', '-'),
