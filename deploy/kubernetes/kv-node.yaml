@@ -108,7 +108,7 @@ metadata:
     app.kubernetes.io/instance: kv
     app.kubernetes.io/name: kv-node
   annotations:
-    checksum/pod: "395b7af71e7551c0"
+    checksum/pod: "9eb21776ffe3dfb4"
 spec:
   serviceName: kv-nodes
   replicas: 3
