@@ -115,7 +115,10 @@ fn restore(cluster: &Cluster) {
 }
 
 fn restore_after(cluster: &Cluster, requests: &[&str]) {
-    let original = Cluster::start_one();
+    // In a container, the default would put a limit into the backup.
+    let mut original = Cluster::prepare_one();
+    original.run_with(1, &["--max-memory=0"]);
+    original.leader();
     for request in requests {
         assert!(!first_reply(&original.address(1), request).1.is_error());
     }

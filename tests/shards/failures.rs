@@ -73,6 +73,14 @@ fn a_restart_of_all_shards_repeats_no_message() {
     subscriber.ask("SUBSCRIBE news");
     (1..3).for_each(|node| cluster.run(0, node));
     cluster.wait_until_complete();
-    cluster.ask(0, 0, "PUBLISH news new");
-    assert_eq!(subscriber.receive().items()[2].text().as_deref(), Some("new"));
+
+    // A node that replays a message cannot tell its age, so the subscriber may be disconnected.
+    let first = eventually("a message", || {
+        cluster.ask(0, 0, "PUBLISH news new");
+        subscriber.try_receive().inspect_err(|_| {
+            subscriber = cluster.connect(1, 0);
+            subscriber.ask("SUBSCRIBE news");
+        })
+    });
+    assert_eq!(first.items()[2].text().as_deref(), Some("new"));
 }

@@ -89,9 +89,19 @@ fn block(cluster: &Cluster, id: usize) -> [Connection; 2] {
 
 fn serve(waiting: [Connection; 2], producer: &mut Connection) {
     assert_eq!(last(producer, "ZADD late:sorted 1 a 2 b; RPUSH late:list a b c"), ":3");
-    assert_eq!(waiting.map(|mut client| flat(&client.receive())), ["late:sorted a 1", "late:list a b"]);
+    let taken = waiting.map(|mut client| {
+        let reply = flat(&client.receive());
+        prove_receipt(&mut client);
+        reply
+    });
+    assert_eq!(taken, ["late:sorted a 1", "late:list a b"]);
     assert_eq!(flat(&producer.ask("ZRANGE late:sorted 0 -1")), "b");
     assert_eq!(flat(&producer.ask("LRANGE late:list 0 -1")), "c");
+}
+
+/// Without a further request, the last pop of a client that leaves soon after a failure returns.
+fn prove_receipt(connection: &mut Connection) {
+    assert_eq!(last(connection, "EXISTS absent"), ":0");
 }
 
 impl Client {
@@ -116,6 +126,7 @@ impl Client {
             rounds += 1;
             starting.take_if(|_| rounds == ROUNDS);
         }
+        prove_receipt(&mut to);
         (rounds, chosen)
     }
 

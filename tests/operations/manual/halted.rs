@@ -19,7 +19,8 @@ fn halt_of(cluster: &Cluster, id: usize) -> Option<String> {
 #[test]
 fn the_procedure_for_halted_nodes_works() {
     require(&["bash"]);
-    let arguments = vec!["--archive-interval=100ms".to_owned()];
+    // With a limit, which is the default in a container, the transaction would be refused.
+    let arguments = ["--archive-interval=100ms", "--max-memory=0"].map(str::to_owned).into();
     let mut cluster = Cluster::prepare(Setup { arguments, memory_cap_bytes: Some(600 << 20), ..Setup::default() });
     let archive = sub_dir(&cluster, "archive").display().to_string();
     (1..=3).for_each(|id| cluster.run_with(id, &["--archive", &archive]));

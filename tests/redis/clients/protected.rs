@@ -29,7 +29,7 @@ const SCRIPT: &str = r#"
     elsewhere 'a new cluster' get greeting
     here 'on the machine' set greeting hello
     echo "status: $("$0" status --addr 10.9.8.7:7411 2>&1)"
-    stop; start new --protected-mode no
+    stop; start new
     elsewhere 'after a restart' get greeting
     here 'switched off' config set protected-mode no
     stop; start new

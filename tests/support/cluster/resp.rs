@@ -131,7 +131,12 @@ impl Connection {
     }
 
     pub(crate) fn receive(&mut self) -> Reply {
-        read_reply(&mut self.stream).expect("a reply")
+        self.try_receive().expect("a reply")
+    }
+
+    /// The next reply, unless the connection ends first.
+    pub(crate) fn try_receive(&mut self) -> io::Result<Reply> {
+        read_reply(&mut self.stream)
     }
 }
 

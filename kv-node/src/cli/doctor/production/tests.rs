@@ -31,6 +31,7 @@ fn good_node(id: u64) -> Node {
         hash_function: Some(HashFunction::Highway.name().to_owned()),
         archive_directory: Some(Storage::Network),
         protections: Some(Protections { memory_bytes: Some(2 << 30), ..Protections::default() }),
+        ..Setup::default()
     };
     Node { report, setup: Some(setup) }
 }
