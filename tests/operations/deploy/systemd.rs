@@ -119,6 +119,14 @@ fn the_unit_gives_a_node_time_and_files() {
 }
 
 #[test]
+fn no_unit_allows_a_core_dump() {
+    for name in ["kv-node.service", "kv-node@.service", "kv-node-proxy.service"] {
+        // One value sets the hard limit too, so the process cannot raise it.
+        assert_eq!(Unit(read(&format!("systemd/{name}"))).get("LimitCORE"), "0", "{name}");
+    }
+}
+
+#[test]
 fn the_unit_lets_a_node_write_where_the_example_does() {
     let unit = Unit(read("systemd/kv-node.service"));
     let example = read("../docs/kv-node.toml");
