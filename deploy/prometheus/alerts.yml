@@ -5,10 +5,15 @@
 #       static_configs:
 #         - targets: ["10.0.0.1:9100", "10.0.0.2:9100", "10.0.0.3:9100"]   # --http of each node
 #       # If the cluster has a password. This user needs only +info: see Users in docs/security.md.
+#       # Without a password, protected mode admits only a Prometheus on the node's own machine.
 #       basic_auth: {username: prometheus, password_file: /etc/prometheus/kv-password}
 #       # If the nodes have --client-cert:
 #       # scheme: https
-#       # tls_config: {ca_file: /etc/prometheus/kv-authority.pem}
+#       # tls_config:
+#       #   ca_file: /etc/prometheus/kv-authority.pem
+#       #   # If they have --client-authority, a certificate of that CA:
+#       #   cert_file: /etc/prometheus/kv-prometheus.pem
+#       #   key_file: /etc/prometheus/kv-prometheus.key
 #
 # A sharded cluster has one job per shard, named after the cluster: kv/shard-1, kv/shard-2 and so on.
 # The proxies have one job, named kv_proxy, whose targets are their --http addresses. They need no login.
