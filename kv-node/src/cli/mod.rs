@@ -18,6 +18,7 @@ mod health;
 mod help;
 mod import;
 mod init;
+mod keygen;
 mod leader;
 mod log;
 mod man;
@@ -123,6 +124,8 @@ enum Command {
     Verify(verify::VerifyArgs),
     /// Generate a CA and TLS certificates.
     Cert(cert::CertArgs),
+    /// Generate a cluster key. It protects the traffic between the nodes.
+    Keygen(keygen::KeygenArgs),
     /// Print a script that completes commands and options in a shell.
     Completions(completions::CompletionsArgs),
     /// Print the man page, or write man pages for all commands.
@@ -185,6 +188,7 @@ pub fn run(cli: Cli) -> ExitCode {
         Command::ResetAdmin(args) => reset_admin::run(&args),
         Command::Verify(args) => verify::run(&args),
         Command::Cert(args) => cert::run(&args),
+        Command::Keygen(args) => keygen::run(&args),
         Command::Completions(args) => completions::run(&args),
         Command::Man(args) => man::run(&args),
     }
