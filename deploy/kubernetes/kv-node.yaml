@@ -2,10 +2,14 @@
 #
 # A cluster of three nodes on three machines. Put the name of the image in your registry into `image`, and run:
 #   openssl rand -hex 32 | kubectl create secret generic kv-password --from-file=password=/dev/stdin
+#   openssl rand -hex 32 | kubectl create secret generic kv-cluster-key --from-file=cluster.key=/dev/stdin
 #   kubectl apply -f deploy/kubernetes/kv-node.yaml
 # Clients in the same namespace reach it at kv:7001, with that password. docs/kubernetes.md has more.
+#
+# If nodes already run without a cluster key, first apply this with KV_PEER_TRANSITION set to "true", and wait until
+# all pods have restarted. Otherwise the first new pod cannot reach the others, and the restart stops there.
 ---
-# Without peer TLS, the peer port accepts commands from any machine that can reach it.
+# Only the nodes may reach the peer port.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -108,7 +112,7 @@ metadata:
     app.kubernetes.io/instance: kv
     app.kubernetes.io/name: kv-node
   annotations:
-    checksum/pod: "9eb21776ffe3dfb4"
+    checksum/pod: "211e44e64e521363"
 spec:
   serviceName: kv-nodes
   replicas: 3
@@ -176,7 +180,9 @@ spec:
             - {name: KV_MAX_MEMORY, value: "1024mb"}
             - {name: KV_MAXMEMORY_POLICY, value: noeviction}
             - {name: KV_DROP_IN, value: "true"}
+            - {name: KV_CLUSTER_KEY_FILE, value: /run/secrets/kv-cluster/cluster.key}
             - {name: KV_LOG_FORMAT, value: "json"}
+            - {name: KV_PEER_TRANSITION, value: "false"}
           ports:
             - {name: clients, containerPort: 7001}
             - {name: peers, containerPort: 7101}
@@ -206,6 +212,7 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: password, mountPath: /run/secrets/kv, readOnly: true}
+            - {name: cluster-key, mountPath: /run/secrets/kv-cluster, readOnly: true}
       # Changes to Secrets reach the nodes within a minute or two, without a restart.
       volumes:
         - name: password
@@ -214,6 +221,11 @@ spec:
             items: [{key: "password", path: password}]
             defaultMode: 0440
             optional: false
+        - name: cluster-key
+          secret:
+            secretName: "kv-cluster-key"
+            items: [{key: "cluster.key", path: cluster.key}]
+            defaultMode: 0440
   # The claims of removed nodes are kept. A node that is added again catches up from its old data.
   volumeClaimTemplates:
     - metadata:

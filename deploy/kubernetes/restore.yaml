@@ -11,6 +11,7 @@
 #   kubectl logs kv-restore                         # must say "restored"
 #   kubectl delete pod kv-restore
 #   kubectl scale statefulset kv --replicas 3
+# The new cluster gets the users of the backup. To leave them out, or if it has none, add --with-users=no to `args`.
 ---
 # The StatefulSet adopts this claim, because it has the name of the first pod's.
 apiVersion: v1

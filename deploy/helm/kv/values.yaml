@@ -1,5 +1,5 @@
-# The defaults give three nodes on three machines, with a password. docs/kubernetes.md is the manual, and
-# values-production.yaml has the recommended values.
+# The defaults give three nodes on three machines, with a password and a cluster key. docs/kubernetes.md is the manual,
+# and values-production.yaml has the recommended values.
 
 # Number of nodes, from 1 to 7. Three tolerate the loss of one, and five the loss of two. Change it with
 # `helm upgrade`, not with `kubectl scale`.
@@ -68,13 +68,20 @@ auth:
 
 # A key that authenticates and encrypts all traffic between the nodes. For a running release, see docs/kubernetes.md.
 clusterKey:
-  enabled: false
-  # A Secret with the key, as `openssl rand -hex 32` prints it. A second line is accepted too, for a rotation. Without
-  # it, the chart generates a key at installation. `helm template` and Argo CD cannot read that one back.
+  # With auto, the nodes have a key unless tls.enabled or allowOpenPeerPort is set. With true, they use it in place of
+  # their certificate. false needs one of those two.
+  enabled: auto
+  # A Secret with the key, as `openssl rand -hex 32` prints it. A second line is accepted too, for a rotation. It is used
+  # with tls.enabled too. Without it, the chart generates a key once. `helm template` and Argo CD could not read that one
+  # back, so the chart refuses to generate one for them.
   existingSecret: ""
   existingSecretKey: cluster.key
 
-# TLS on all ports. Without clusterKey, the nodes also use the certificate for mutual TLS between them. Renewed
+# Run without a cluster key or TLS: kv-node serve --allow-open-peer-port. Any pod that reaches the peer port can then read
+# and change all data, without a password. Only for a network that is protected otherwise, such as by a service mesh.
+allowOpenPeerPort: false
+
+# TLS on all ports. Without a cluster key, the nodes also use the certificate for mutual TLS between them. Renewed
 # certificates are used without a restart.
 tls:
   enabled: false
@@ -88,8 +95,8 @@ tls:
     # An issuer that fills in ca.crt, such as {kind: ClusterIssuer, name: internal}. By default, the chart creates a CA.
     issuerRef: {}
     extraDnsNames: []
-  # Require client certificates of the same CA. Without clusterKey, the peer port accepts these too, so keep the
-  # NetworkPolicy.
+  # Require client certificates of the same CA, also from Prometheus. Without a cluster key, the peer port accepts these
+  # too, so set clusterKey.enabled=true at installation, or keep the NetworkPolicy.
   clientAuth: false
 
 # Behave as programs written for Redis expect: kv-node serve --drop-in.
@@ -140,8 +147,8 @@ backup:
   enabled: false
   # The claim for the files, mounted at /backup. You create it, so that it outlives the release.
   existingClaim: ""
-  # One CronJob each. It replaces /backup/KEY.backup and /backup/KEY.users once the new backup is complete, so there are
-  # as many backups as schedules. Set a schedule to null to remove it.
+  # One CronJob each. It replaces /backup/KEY.backup once the new backup is complete, so there are as many backups as
+  # schedules. Set a schedule to null to remove it.
   # With shards, KEY.backup is a directory with a file for each.
   schedules:
     odd-days: "0 3 1-31/2 * *"
@@ -150,6 +157,8 @@ backup:
   timeZone: Etc/UTC
   # Throttle, such as 20mb.
   bytesPerSecond: ""
+  # A backup holds the users and the hashes of their passwords. /backup/KEY.users has them as text too.
+  withUsers: true
 
 restore:
   # While this is set, the release runs no nodes, and restores to the empty volume of the first one. It is a file such
@@ -157,7 +166,9 @@ restore:
   # With the same value, each shard finds its own file or archive, or has the pod NAME-shard-N-restore.
   # Set `shards` to the number that was backed up.
   from: ""
-  # Options of kv-node restore, such as [--to-time, "2026-05-01 12:00:00", --with-users].
+  # Restore the users too. Set it to false for a drill, or for a backup that has none.
+  withUsers: true
+  # Options of kv-node restore, such as [--to-time, "2026-05-01 12:00:00"].
   args: []
 
 membership:
@@ -211,6 +222,8 @@ metrics:
     password: ""
     # Or a Secret with the username and password of your own user who has +info.
     existingSecret: ""
+    # With tls.clientAuth, a Secret with tls.crt and tls.key for Prometheus. By default, tls.certManager issues one.
+    tlsSecret: ""
     # Also create a PrometheusRule with the alerts of deploy/prometheus/alerts.yml.
     alerts: true
 

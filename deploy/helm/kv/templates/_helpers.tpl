@@ -105,12 +105,13 @@ annotations: {{- toYaml . | nindent 2 }}
 {{- empty .Values.auth.existingSecret | ternary "password" .Values.auth.existingSecretKey -}}
 {{- end }}
 
-{{- define "kv.clusterKeySecret" -}}
-{{- .Values.clusterKey.existingSecret | default (printf "%s-cluster-key" (include "kv.name" .)) -}}
-{{- end }}
-
 {{- define "kv.tlsSecret" -}}
 {{- .Values.tls.existingSecret | default (printf "%s-tls" (include "kv.name" .)) -}}
+{{- end }}
+
+{{/* The client certificate of Prometheus. It is not that of the nodes, whose key would let it pass for one. */}}
+{{- define "kv.metricsTlsSecret" -}}
+{{- .Values.metrics.serviceMonitor.tlsSecret | default (.Values.tls.certManager.enabled | ternary (printf "%s-metrics-tls" (include "kv.name" .)) "") -}}
 {{- end }}
 
 {{- define "kv.serviceAccount" -}}
@@ -263,14 +264,12 @@ securityContext: {{- toYaml .Values.securityContext | nindent 2 }}
 {{- fail "set only one of auth.existingSecret and auth.password" -}}
 {{- else if and $v.auth.previousPassword (not $v.auth.password) -}}
 {{- fail "auth.previousPassword needs auth.password" -}}
-{{- else if and ($v.clusterKey).existingSecret (not ($v.clusterKey).enabled) -}}
-{{- fail "clusterKey.existingSecret needs clusterKey.enabled" -}}
-{{- else if and ($v.clusterKey).enabled (include "kv.hasEarlierImage" .) -}}
-{{- fail "clusterKey needs an image of release 0.1.5 or later: an earlier one would leave the peer port open" -}}
 {{- else if and (not $v.tls.enabled) (or $v.tls.existingSecret $v.tls.certManager.enabled $v.tls.clientAuth) -}}
 {{- fail "the other tls values need tls.enabled" -}}
 {{- else if and $v.tls.enabled (eq (empty $v.tls.existingSecret) (not $v.tls.certManager.enabled)) -}}
 {{- fail "tls.enabled needs exactly one of tls.existingSecret and tls.certManager.enabled" -}}
+{{- else if and $v.metrics.serviceMonitor.enabled $v.tls.clientAuth (not (include "kv.metricsTlsSecret" .)) -}}
+{{- fail "with tls.clientAuth, Prometheus needs a client certificate: name its Secret in metrics.serviceMonitor.tlsSecret" -}}
 {{- else if and $v.archive.url $v.archive.existingClaim -}}
 {{- fail "set only one of archive.url and archive.existingClaim" -}}
 {{- else if and $v.archive.required (not (or $v.archive.url $v.archive.existingClaim)) -}}
@@ -281,6 +280,8 @@ securityContext: {{- toYaml .Values.securityContext | nindent 2 }}
 {{- fail "restore.from: /backup needs backup.existingClaim" -}}
 {{- else if and (hasPrefix "/archive/" $v.restore.from) (not $v.archive.existingClaim) -}}
 {{- fail "restore.from: /archive needs archive.existingClaim" -}}
+{{- else if and (eq (toString $v.restore.withUsers) "false") (regexMatch "--(with-users|users-from)" (join " " $v.restore.args)) -}}
+{{- fail "restore.withUsers=false cannot be used with --with-users or --users-from in restore.args" -}}
 {{- else if and $v.sentinel.enabled (eq (include "kv.servicePort" . | atoi) (int $v.sentinel.port)) -}}
 {{- fail "service.port and sentinel.port must differ" -}}
 {{- else if and $v.shards $v.sentinel.enabled -}}
@@ -296,6 +297,7 @@ securityContext: {{- toYaml .Values.securityContext | nindent 2 }}
 {{- else if and $v.shards .Release.IsUpgrade -}}
 {{- include "kv.checkReturningShards" . -}}
 {{- end -}}
+{{- include "kv.checkPeers" . -}}
 {{- end }}
 
 {{/* The volumes of a removed shard remember its members, and it may have no quorum with another number of pods. */}}

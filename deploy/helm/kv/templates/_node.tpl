@@ -3,7 +3,8 @@
 {{- $name := include "kv.name" . -}}
 {{- $archive := .Values.archive -}}
 {{- $shard := .shard -}}
-{{- $key := .Values.clusterKey | default dict -}}
+{{- $protection := include "kv.peerProtection" . -}}
+{{- $hasKey := eq $protection "key" -}}
 metadata: {{- include "kv.podMetadata" (list . "kv.selector") | nindent 2 }}
 spec:
   {{- include "kv.pod" . | nindent 2 }}
@@ -62,15 +63,17 @@ spec:
         {{- if .Values.reportAsPrimary }}
         - {name: KV_REPORT_AS_PRIMARY, value: "true"}
         {{- end }}
-        {{- if $key.enabled }}
+        {{- if $hasKey }}
         - {name: KV_CLUSTER_KEY_FILE, value: /run/secrets/kv-cluster/cluster.key}
+        {{- else if eq $protection "open" }}
+        - {name: KV_ALLOW_OPEN_PEER_PORT, value: "true"}
         {{- end }}
         {{- if .Values.tls.enabled }}
-        {{- range empty $key.enabled | ternary (list "PEER" "CLIENT") (list "CLIENT") }}
+        {{- range $hasKey | ternary (list "CLIENT") (list "PEER" "CLIENT") }}
         - {name: KV_{{ . }}_CERT, value: /run/secrets/kv-tls/tls.crt}
         - {name: KV_{{ . }}_KEY, value: /run/secrets/kv-tls/tls.key}
         {{- end }}
-        {{- if not $key.enabled }}
+        {{- if not $hasKey }}
         - {name: KV_PEER_AUTHORITY, value: /run/secrets/kv-tls/ca.crt}
         {{- end }}
         {{- if .Values.tls.clientAuth }}
@@ -131,7 +134,7 @@ spec:
       volumeMounts:
         - {name: data, mountPath: /data}
         {{- include "kv.items" (list (include "kv.accessMounts" .) 8) }}
-        {{- if $key.enabled }}
+        {{- if $hasKey }}
         - {name: cluster-key, mountPath: /run/secrets/kv-cluster, readOnly: true}
         {{- end }}
         {{- if $archive.existingClaim }}
@@ -143,11 +146,11 @@ spec:
   # Changes to Secrets reach the nodes within a minute or two, without a restart.
   volumes:
     {{- include "kv.items" (list (include "kv.accessVolumes" (list . false)) 4) }}
-    {{- if $key.enabled }}
+    {{- if $hasKey }}
     - name: cluster-key
       secret:
         secretName: {{ include "kv.clusterKeySecret" . | quote }}
-        items: [{key: {{ and $key.existingSecret $key.existingSecretKey | default "cluster.key" | quote }}, path: cluster.key}]
+        items: [{key: {{ include "kv.clusterKeyEntry" . | quote }}, path: cluster.key}]
         defaultMode: 0440
     {{- end }}
     {{- with $archive.existingClaim }}
@@ -164,6 +167,13 @@ spec:
 {{- include "kv.nodePod" . | fromYaml | toJson | sha256sum | trunc 16 -}}
 {{- end }}
 
+{{/* Takes a pod. Not empty if it is ready, and is not being deleted. */}}
+{{- define "kv.isReady" -}}
+{{- range dig "status" "conditions" list . -}}
+{{- if and (eq .type "Ready") (eq .status "True") (empty $.metadata.deletionTimestamp) }}true{{ end -}}
+{{- end -}}
+{{- end }}
+
 {{/*
 With podManagementPolicy Parallel, the controller replaces pods from the last to the first, and waits only for those
 that it has replaced. So it would stop a ready pod while an earlier one is down. Pods that are down at the end of the
@@ -177,12 +187,7 @@ list are no obstacle, and neither is a cluster without a quorum, in which no pod
 {{- $down := "" -}}
 {{- range until (min $set.spec.replicas .Values.replicas | int) -}}
 {{- $podName := printf "%s-%d" $name . -}}
-{{- $pod := lookup "v1" "Pod" $.Release.Namespace $podName -}}
-{{- $isReady := false -}}
-{{- range dig "status" "conditions" list $pod -}}
-{{- if and (eq .type "Ready") (eq .status "True") }}{{ $isReady = empty $pod.metadata.deletionTimestamp }}{{ end -}}
-{{- end -}}
-{{- if not $isReady -}}
+{{- if not (lookup "v1" "Pod" $.Release.Namespace $podName | include "kv.isReady") -}}
 {{- $down = $podName -}}
 {{- else if $down -}}
 {{- fail (printf "%s is not ready, and this upgrade would stop %s too. Nothing was changed. Upgrade when it is ready, or see \"Repair a pod\" in docs/kubernetes.md" $down $podName) -}}

@@ -29,7 +29,11 @@ spec:
                 - --all-shards
                 {{- end }}
                 - --to=/backup/{{ $key }}.backup
+                {{- if eq (toString .Values.backup.withUsers) "false" }}
+                - --with-users=no
+                {{- else }}
                 - --users-to=/backup/{{ $key }}.users
+                {{- end }}
                 {{- with .Values.backup.bytesPerSecond }}
                 - --bytes-per-second={{ . }}
                 {{- end }}

@@ -1,6 +1,7 @@
 {{- $manager := .Values.tls.certManager -}}
 {{- if $manager.enabled }}
 {{- $name := include "kv.name" . }}
+{{- $issuer := $manager.issuerRef | default (dict "kind" "Issuer" "name" (printf "%s-ca" $name)) }}
 {{- if not $manager.issuerRef }}
 apiVersion: cert-manager.io/v1
 kind: Issuer
@@ -43,7 +44,7 @@ spec:
   commonName: {{ $name }}
   usages: [digital signature, server auth, client auth]
   privateKey: {algorithm: ECDSA, size: 256, rotationPolicy: Always}
-  issuerRef: {{- $manager.issuerRef | default (dict "kind" "Issuer" "name" (printf "%s-ca" $name)) | toYaml | nindent 4 }}
+  issuerRef: {{- toYaml $issuer | nindent 4 }}
   dnsNames:
     - {{ $name }}
     - {{ $name }}.{{ .Release.Namespace }}
@@ -58,4 +59,19 @@ spec:
     {{- range $manager.extraDnsNames }}
     - {{ quote . }}
     {{- end }}
+{{- $monitor := .Values.metrics.serviceMonitor }}
+{{- if and $monitor.enabled .Values.tls.clientAuth (not $monitor.tlsSecret) }}
+---
+apiVersion: cert-manager.io/v1
+kind: Certificate
+metadata:
+  name: {{ $name }}-metrics
+  labels: {{- include "kv.labels" . | nindent 4 }}
+spec:
+  secretName: {{ include "kv.metricsTlsSecret" . }}
+  commonName: {{ $name }}-metrics
+  usages: [digital signature, client auth]
+  privateKey: {algorithm: ECDSA, size: 256, rotationPolicy: Always}
+  issuerRef: {{- toYaml $issuer | nindent 4 }}
+{{- end }}
 {{- end }}

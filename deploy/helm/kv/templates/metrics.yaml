@@ -30,6 +30,11 @@ spec:
         serverName: {{ $name }}
         ca:
           secret: {name: {{ include "kv.tlsSecret" . | quote }}, key: ca.crt}
+        {{- if .Values.tls.clientAuth }}
+        cert:
+          secret: {name: {{ include "kv.metricsTlsSecret" . | quote }}, key: tls.crt}
+        keySecret: {name: {{ include "kv.metricsTlsSecret" . | quote }}, key: tls.key}
+        {{- end }}
       {{- end }}
       relabelings:
         {{- if .Values.shards }}

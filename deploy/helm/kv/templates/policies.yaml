@@ -17,7 +17,7 @@ spec:
 {{- end }}
 {{- if .Values.networkPolicy.enabled }}
 ---
-# Without peer TLS, the peer port accepts commands from any machine that can reach it.
+# Only the nodes may reach the peer port.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

@@ -8,6 +8,9 @@
 {{- end -}}
 {{- $from := .Values.restore.from -}}
 {{- $args := .Values.restore.args -}}
+{{- if eq (toString .Values.restore.withUsers) "false" -}}
+{{- $args = append $args "--with-users=no" -}}
+{{- end -}}
 {{- if or (not .shard) (eq $from "-") -}}
 {{- else if hasPrefix "/backup/" $from -}}
 {{- $from = printf "%s/shard-%v.backup" (trimSuffix "/" $from) .shard -}}

@@ -25,7 +25,7 @@ monitoring.coreos.com:
         basicAuth:
           username: &key {name!: string, key!: string}
           password: *key
-        tlsConfig: {serverName: string, ca: {secret: *key}}
+        tlsConfig: {serverName: string, ca: {secret: *key}, cert: {secret: *key}, keySecret: *key}
         relabelings:
           - {action: string, targetLabel: string, replacement: string, sourceLabels: [string]}
   PrometheusRule:

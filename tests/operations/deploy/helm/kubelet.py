@@ -2,7 +2,7 @@
 
 A container is a process with the arguments, variables, user and mounts of its pod, unchanged. Each pod has a network
 namespace and a new address. Its root has the binary and the system's libraries, and no shell, like the image. A
-container with the command kubectl has that program instead.
+container with the command kubectl has that program instead, and the image of release 0.1.6 has that release's.
 
 Resource limits, affinities, the preStop pause, Service addresses and NetworkPolicies have no effect here.
 """
@@ -25,6 +25,11 @@ from pathlib import Path
 from control_plane import HOST, ROOT, run, tool
 
 BINARY = Path(os.environ.get("KV_NODE_BINARY", ROOT / "target/debug/kv-node")).resolve()
+# The last release whose nodes start with an open peer port unasked. `tests/releases/build 81646353` builds it.
+OPEN_COMMIT, OPEN_IMAGE = "81646353", "kv-node:0.1.6"
+OPEN_BINARY = Path(os.environ.get("KV_RELEASE_BINARIES", ROOT / "target/releases")).resolve() / f"kv-node-{OPEN_COMMIT}"
+# The current binary stands in for these.
+EARLIER_IMAGES = re.compile(r"kv-node:0\.1\.[0-5]")
 DOCKERFILE = (ROOT / "deploy/docker/Dockerfile").read_text().replace("\\\n", " ")
 ENTRYPOINT = json.loads(re.search(r"^ENTRYPOINT (.*)", DOCKERFILE, re.M)[1])
 IMAGE_VARIABLES = dict(pair.split("=") for pair in re.search(r"^ENV (.*)", DOCKERFILE, re.M)[1].split())
@@ -257,6 +262,10 @@ class Pod:
         if container.get("command") == ["kubectl"]:
             binary, entrypoint = tool("kubectl"), ["/usr/local/bin/kubectl"]
             variables = variables | {"KUBERNETES_SERVICE_HOST": HOST, "KUBERNETES_SERVICE_PORT": "6443"}
+        elif container["image"] == OPEN_IMAGE:
+            binary = OPEN_BINARY
+        elif EARLIER_IMAGES.fullmatch(container["image"]):
+            variables = variables | {"KV_ALLOW_OPEN_PEER_PORT": "true"}
         mounts = [(binary, entrypoint[0], "ro"), (self.hosts, "/etc/hosts", "ro"), ("/proc", "/proc", "rw"),
                   ("/dev/null", "/dev/null", "rw")]
         mounts += [(path, path, "ro") for path in ("/lib", "/lib64", "/usr/lib", "/etc/ssl/certs") if Path(path).exists()]

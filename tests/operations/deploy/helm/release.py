@@ -2,6 +2,7 @@
 
 import base64
 import json
+import secrets
 import socket
 import ssl
 
@@ -56,6 +57,11 @@ class Release:
         self.create("PersistentVolumeClaim", name,
                     spec={"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}})
 
+    def create_key(self, name):
+        """Returns the values that name this new Secret."""
+        self.create("Secret", name, stringData={"cluster.key": secrets.token_hex(32) + "\n"})
+        return {"clusterKey": {"existingSecret": name}}
+
     def secret(self, name, key):
         return base64.b64decode(self.get("v1", "Secret", name)["data"][key]).decode()
 
@@ -66,8 +72,14 @@ class Release:
         headers = {"Authorization": f"Basic {base64.b64encode(':'.join(login).encode()).decode()}"}
         context, name = None, None
         if endpoint.get("scheme") == "https":
-            context = ssl.create_default_context(cadata=self.secret(**endpoint["tlsConfig"]["ca"]["secret"]))
-            name = endpoint["tlsConfig"]["serverName"]
+            tls = endpoint["tlsConfig"]
+            context, name = ssl.create_default_context(cadata=self.secret(**tls["ca"]["secret"])), tls["serverName"]
+            if "cert" in tls:
+                status, _ = http_get(pod.address, pod.port(endpoint["port"]), endpoint["path"], context, name, headers)
+                assert status == 403, f"{status} without a certificate"
+                file = self.directory / "prometheus.pem"
+                file.write_text(self.secret(**tls["cert"]["secret"]) + self.secret(**tls["keySecret"]))
+                context.load_cert_chain(file)
         status, metrics = http_get(pod.address, pod.port(endpoint["port"]), endpoint["path"], context, name, headers)
         assert status == 200 and "kv_has_leader" in metrics, metrics
         return login
@@ -136,16 +148,20 @@ class Release:
         self.kubectl("delete", "pvc", NODES)
 
     def issue_certificate(self):
-        """Does what cert-manager does for the Certificate `kv`, and gives it to the clients too."""
-        spec = self.get("cert-manager.io/v1", "Certificate", "kv")["spec"]
-        usages = [usage.replace(" auth", "Auth") for usage in spec["usages"] if usage.endswith(" auth")]
+        """Does what cert-manager does for the Certificates of the release, and gives that of `kv` to the clients too."""
         new = ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"]
         run(*new, "-subj", "/CN=CA", "-keyout", "ca.key", "-out", "ca.crt", cwd=self.directory)
-        run(*new, "-subj", f"/CN={spec['commonName']}", "-keyout", "tls.key", "-out", "tls.crt",
-            "-CA", "ca.crt", "-CAkey", "ca.key",
-            "-addext", "basicConstraints=CA:FALSE", "-addext", f"extendedKeyUsage={','.join(usages)}",
-            "-addext", "subjectAltName=" + ",".join(f"DNS:{name}" for name in spec["dnsNames"]), cwd=self.directory)
-        files = {name: (self.directory / name).read_text() for name in ("ca.crt", "tls.crt", "tls.key")}
-        self.create("Secret", spec["secretName"], stringData=files)
+        wanted = self.api.call("GET", path_of("cert-manager.io/v1", "Certificate", self.namespace))["items"]
+        specs = {found["metadata"]["name"]: found["spec"] for found in wanted}
+        # The files of the last one stay.
+        for spec in (specs[name] for name in ("kv-metrics", "kv") if name in specs):
+            usages = [usage.replace(" auth", "Auth") for usage in spec["usages"] if usage.endswith(" auth")]
+            hosts = ",".join(f"DNS:{name}" for name in spec.get("dnsNames", []))
+            run(*new, "-subj", f"/CN={spec['commonName']}", "-keyout", "tls.key", "-out", "tls.crt",
+                "-CA", "ca.crt", "-CAkey", "ca.key",
+                "-addext", "basicConstraints=CA:FALSE", "-addext", f"extendedKeyUsage={','.join(usages)}",
+                *("-addext", f"subjectAltName={hosts}") * bool(hosts), cwd=self.directory)
+            files = {name: (self.directory / name).read_text() for name in ("ca.crt", "tls.crt", "tls.key")}
+            self.create("Secret", spec["secretName"], stringData=files)
         self.tls = ssl.create_default_context(cadata=files["ca.crt"])
         self.tls.load_cert_chain(self.directory / "tls.crt", self.directory / "tls.key")

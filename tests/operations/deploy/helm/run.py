@@ -4,8 +4,8 @@
 usage: run.py [--heavy] [PART_OF_A_NAME]...
 
 --heavy runs the long tests in place of the others. KV_NODE_BINARY names the binary; the default is that of
-`cargo build`. The tests need root: they run in network, mount and PID namespaces of their own, so they reach nothing
-else, and all their processes end with them.
+`cargo build`. The upgrades from 0.1.6 need `tests/releases/build 81646353`. The tests need root: they run in network,
+mount and PID namespaces of their own, so they reach nothing else, and all their processes end with them.
 """
 
 import os
@@ -21,6 +21,7 @@ from pathlib import Path
 
 sys.path.insert(1, str(Path(__file__).resolve().parents[1] / "site-packages"))
 
+import keys
 import scenarios
 import shards
 import upgrades
@@ -55,7 +56,7 @@ def run_test(api, kubelet, number, test):
 def run_tests(directory, arguments):
     prefix = "heavy_" if "--heavy" in arguments else "test_"
     parts = [word for word in arguments if word != "--heavy"] or [""]
-    tests = [test for module in (scenarios, shards, upgrades, values) for name, test in vars(module).items()
+    tests = [test for module in (keys, scenarios, shards, upgrades, values) for name, test in vars(module).items()
              if name.startswith(prefix) and any(part in name for part in parts)]
     assert tests, "no test has such a name"
     os.umask(0o022)

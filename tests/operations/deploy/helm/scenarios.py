@@ -35,10 +35,10 @@ def back_up(release):
     release.run_job("now")
 
 
-def restore(release, values, source, *arguments):
+def restore(release, values, source):
     """Replaces the cluster with a restored one."""
     release.delete_everything()
-    release.install(values | {"restore": {"from": source, "args": arguments}})
+    release.install(values | {"restore": {"from": source}})
     release.upgrade("restore.from=")
     release.expect_cluster(values.get("replicas", 3))
 
@@ -88,13 +88,39 @@ def test_one_node_with_tls_grows_and_is_restored_from_its_backup(release):
 
     eventually(ask_the_master)
 
-    eventually(lambda: release.expect_metrics(release.node(0)))
+    prometheus = eventually(lambda: release.expect_metrics(release.node(0)))
 
     assert "would stop the running cluster" in release.upgrade("restore.from=-", fails=True)
-    eventually(lambda: expect(release.ask(0, "ACL", "SETUSER", "shop"), "+OK"))
+    eventually(lambda: expect(release.ask(0, "ACL", "SETUSER", "shop", "on", ">own", "~*", "+get"), "+OK"))
     back_up(release)
-    restore(release, values | {"replicas": 3}, "/backup/weekly.backup", "--users-from=/backup/weekly.users")
+    restore(release, values | {"replicas": 3}, "/backup/weekly.backup")
     expect(sorted(release.ask(0, "ACL", "USERS")), ["default", "kv-metrics", "shop"])
+    expect(release.ask(0, "GET", "0", login=["shop", "own"]), "0")
+    # Prometheus has a new password, which replaces the restored one.
+    assert eventually(lambda: release.expect_metrics(release.node(0))) != prometheus
+    assert release.ask(0, "GET", "0", login=prometheus).startswith("-NOAUTH")
+
+
+def test_a_backup_without_users_is_restored_only_by_choice(release):
+    values = {"replicas": 1, "backup": {"enabled": True, "existingClaim": "backup", "withUsers": False}}
+    release.create_claim("backup")
+    install(release, values)
+    expect(release.ask(0, "ACL", "SETUSER", "shop"), "+OK")
+    back_up(release)
+
+    release.delete_everything()
+    release.install(values | {"restore": {"from": "/backup/weekly.backup"}}, waits=False)
+
+    def refusal():
+        pods = [pod for pod in release.kubelet.pods_in(release.namespace) if pod.name.startswith("kv-restore")]
+        assert pods and pods[0].process and pods[0].process.poll() is not None
+        return pods[0].process.returncode, "--with-users=no" in pods[0].log.read_text()
+
+    expect(eventually(refusal), (1, True))
+    release.helm("upgrade", "kv", CHART, "--reuse-values", "--set=restore.withUsers=false", *WAIT, "--wait-for-jobs")
+    release.upgrade("restore.from=")
+    release.expect_cluster(1)
+    expect(release.ask(0, "ACL", "USERS"), ["default"])
 
 
 def test_the_users_follow_the_values_and_prometheus_reads_no_keys(release):
@@ -130,6 +156,13 @@ def test_the_manifest_replaces_that_of_an_earlier_release(release):
     release.password = "of-the-manifest"
     release.create("Secret", "kv-password", stringData={"password": f"{release.password}\n"})
     apply_the_manifest(release, Path(__file__).with_name("manifest-0.1.2.yaml"))
+
+    # The nodes have no cluster key so far.
+    release.create_key("kv-cluster-key")
+    first = release.directory / "first.yaml"
+    transition = "KV_PEER_TRANSITION, value: "
+    first.write_text((MANIFESTS / "kv-node.yaml").read_text().replace(f'{transition}"false"', f'{transition}"true"'))
+    apply_the_manifest(release, first)
     apply_the_manifest(release, MANIFESTS / "kv-node.yaml")
 
 
@@ -145,11 +178,12 @@ def test_rendering_without_the_cluster_works_as_with_argo_cd(release):
         release.expect_cluster(values["replicas"])
 
     release.password = "given"
-    sync({"replicas": 3, "auth": {"password": "given"}})
-    sync({"replicas": 1, "auth": {"password": "given"}})
+    key = release.create_key("kv-key")
+    sync({"replicas": 3, "auth": {"password": "given"}} | key)
+    sync({"replicas": 1, "auth": {"password": "given"}} | key)
 
     # A generated password differs each time, and must not replace the first one.
-    secret = lambda: json.dumps(render(release.api, release.namespace, {}, "--show-only=templates/password.yaml")[0])
+    secret = lambda: json.dumps(render(release.api, release.namespace, key, "--show-only=templates/password.yaml")[0])
     release.kubectl("apply", "--filename=-", input=secret())
     assert "immutable" in release.kubectl("apply", "--filename=-", input=secret(), fails=True)
 
@@ -273,6 +307,7 @@ def heavy_a_cluster_is_restored_from_an_archive_in_s3(release):
 def heavy_the_restore_manifest_works_as_its_comment_says(release):
     release.password = "of-the-manifest"
     release.create("Secret", "kv-password", stringData={"password": release.password})
+    release.create_key("kv-cluster-key")
     apply_the_manifest(release, MANIFESTS / "kv-node.yaml")
     backup = release.node(0).execute("backup", "--to", "-")
     release.kubectl("scale", "statefulset", "kv", "--replicas=0")

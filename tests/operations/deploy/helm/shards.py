@@ -54,9 +54,9 @@ def install(release, values):
     expect_shards(release, values["shards"], values["replicas"])
 
 
-def restore(release, values, source, *arguments):
+def restore(release, values, source):
     release.delete_everything()
-    release.install(values | {"restore": {"from": source, "args": arguments}})
+    release.install(values | {"restore": {"from": source}})
     release.upgrade("restore.from=")
     expect_shards(release, values["shards"], values["replicas"])
 
@@ -102,7 +102,7 @@ def heavy_shards_with_tls_are_restored_from_their_backup(release):
     assert "would stop the running cluster" in release.upgrade("restore.from=-", fails=True)
     expect(ask(release, ["ACL SETUSER shop"]), ["OK"])
     back_up(release)
-    restore(release, values | {"shards": 3, "replicas": 2}, "/backup/weekly.backup", "--users-from=/backup/weekly.users")
+    restore(release, values | {"shards": 3, "replicas": 2}, "/backup/weekly.backup")
     expect(sorted(ask(release, ["ACL USERS"])), ["default", "shop"])
 
 
@@ -122,7 +122,7 @@ def heavy_shards_are_restored_from_their_archives(release):
 def heavy_shards_are_scaled_without_the_cluster_as_with_argo_cd(release):
     def sync(count, pruned=()):
         values = {"shards": count, "replicas": 1, "readinessDelaySeconds": 0, "auth": {"password": release.password}}
-        objects = render(release.api, release.namespace, values, "--skip-tests")
+        objects = render(release.api, release.namespace, values | key, "--skip-tests")
 
         def apply(phase):
             annotation = lambda found, name: found["metadata"].get("annotations", {}).get(f"helm.sh/{name}", "")
@@ -142,6 +142,7 @@ def heavy_shards_are_scaled_without_the_cluster_as_with_argo_cd(release):
         expect_shards(release, count, 1)
 
     release.password = "given"
+    key = release.create_key("kv-key")
     sync(3)
     sync(1, pruned=(2, 3))
 

@@ -26,6 +26,8 @@ TESTS = [
     values.test_the_nodes_and_the_restore_get_extra_volumes,
     values.test_the_recommended_values_secure_archive_and_monitor_the_cluster,
     values.test_only_the_nodes_get_the_cluster_key,
+    values.test_the_peer_port_is_protected_unless_that_is_declined,
+    values.test_prometheus_gets_a_client_certificate_but_not_the_key_of_the_nodes,
 ]
 
 

@@ -18,8 +18,8 @@ REACTION_SECONDS = 3
 DNS_CACHE_SECONDS = 30
 
 
-def install_the_released_chart(release, values):
-    archive = subprocess.check_output(["git", "archive", RELEASED, "deploy/helm/kv"], cwd=ROOT)
+def install_the_released_chart(release, values, commit=RELEASED):
+    archive = subprocess.check_output(["git", "archive", commit, "deploy/helm/kv"], cwd=ROOT)
     subprocess.run(["tar", "-x"], input=archive, cwd=release.directory, check=True)
     release.helm("install", "kv", release.directory / "deploy/helm/kv", "--values=-", *WAIT, input=json.dumps(values))
 
@@ -45,7 +45,8 @@ def test_an_upgrade_stops_no_pod_while_another_is_down(release):
     release.kubectl("delete", "secret/first")
     release.delete_pods(0)
     others = [release.node(1), release.node(2)]
-    repair = ("upgrade", "kv", CHART, "--reuse-values", "--set=auth.existingSecret=second,readinessDelaySeconds=0")
+    repair = ("upgrade", "kv", CHART, "--reuse-values", "--set=auth.existingSecret=second,readinessDelaySeconds=0",
+              "--set=allowOpenPeerPort=true")
     try:
         assert "kv-0 is not ready" in release.helm(*repair, fails=True)
     finally:
@@ -89,7 +90,8 @@ def test_a_released_chart_upgrades_and_each_pod_outlasts_the_dns_cache(release):
     release.password = release.secret("kv-password", "password")
     release.expect_cluster(3)
     old = [release.node(ordinal) for ordinal in range(3)]
-    release.upgrade()
+    assert "kv-0 runs without a cluster key" in release.upgrade(fails=True)
+    release.upgrade("settings.peer-transition=true")
     eventually(lambda: expect(old[0].deleted.is_set(), True))
     for ordinal in (0, 1):
         pause = old[ordinal].deleted_at - release.node(ordinal + 1).started_at
@@ -109,7 +111,7 @@ def test_the_shards_restart_one_after_the_other(release):
     install_the_released_chart(release, {"shards": 2, "replicas": 1})
     release.password = release.secret("kv-password", "password")
     expect_shards(release, 2, 1)
-    expect_order(lambda: release.upgrade("readinessDelaySeconds=0"))
+    expect_order(lambda: release.upgrade("readinessDelaySeconds=0", "settings.peer-transition=true"))
 
     # A pod cannot start without this Secret. That must not reach the second shard.
     first, second = release.pod("kv-shard-1-0"), release.pod("kv-shard-2-0")

@@ -1,6 +1,5 @@
 """Tests of what the chart renders."""
 
-import base64
 import itertools
 import json
 import random
@@ -27,10 +26,11 @@ FEATURES = {
                 {"url": "s3://bucket/kv", "existingSecret": "given", "region": "test", "endpoint": "http://s3:9000",
                  "keep": "30d"}],
     "backup": [{}, {"enabled": True, "existingClaim": "backup", "bytesPerSecond": "20mb",
-                    "schedules": {"weekly": None, "fifteen-letters": "@hourly"}}],
-    "restore": [{}, {"from": "-"}, {"from": "s3://bucket/kv", "args": ["--to-time", "2026-05-01 12:00:00"]}],
+                    "schedules": {"weekly": None, "fifteen-letters": "@hourly"}, "withUsers": False}],
+    "restore": [{}, {"from": "-", "withUsers": False},
+                {"from": "s3://bucket/kv", "args": ["--to-time", "2026-05-01 12:00:00"]}],
     "metrics": [{}, {"serviceMonitor": {"enabled": True, "labels": {"release": "prometheus"}}},
-                {"serviceMonitor": {"enabled": True, "existingSecret": "given", "alerts": False}}],
+                {"serviceMonitor": {"enabled": True, "existingSecret": "given", "tlsSecret": "given", "alerts": False}}],
 }
 # These are combined with the others in pairs.
 DETAILS = {
@@ -80,7 +80,14 @@ REFUSED = [
     ("auth.password=a,auth.existingSecret=b", "only one of"),
     ("auth.previousPassword=a", "needs auth.password"),
     ("auth.users.default=off", "default"),
-    ("clusterKey.existingSecret=a", "needs clusterKey.enabled"),
+    ("clusterKey.enabled=false,clusterKey.existingSecret=a", "needs clusterKey.enabled"),
+    ("clusterKey.enabled=auto", "set clusterKey.existingSecret"),
+    ("clusterKey.enabled=false", "allowOpenPeerPort=true"),
+    ("clusterKey.enabled=true,allowOpenPeerPort=true", "cannot be used with"),
+    ("tls.enabled=true,tls.existingSecret=a,allowOpenPeerPort=true", "cannot be used with"),
+    ("settings.allow-open-peer-port=true", "allow-open-peer-port"),
+    ("tls.enabled=true,tls.existingSecret=a,tls.clientAuth=true,metrics.serviceMonitor.enabled=true", "tlsSecret"),
+    ("restore.withUsers=false,restore.args={--users-from=a}", "cannot be used with"),
     ("clusterKey.enabled=true,image.tag=0.1.4", "leave the peer port open"),
     ("settings.cluster-key-file=a", "cluster-key-file"),
     ("archive.required=true", "set archive.url"),
@@ -91,6 +98,8 @@ REFUSED = [
     ("restore.from=/backup/a", "needs backup.existingClaim"),
     ("restore.from=/archive/kv", "needs archive.existingClaim"),
 ]
+# Without access to a cluster, the chart generates no key.
+KEY = {"clusterKey": {"existingSecret": "given"}}
 
 
 def render(api, namespace, values, *arguments):
@@ -189,15 +198,15 @@ def check_combinations(release, combinations):
         return text not in seen and not seen.add(text)
 
     for count, values in enumerate(combinations, 1):
-        objects = render(api, namespace, values)
+        objects = render(api, namespace, values, "--dry-run=server")
         check_selectors(objects)
-        data = {"given": dict.fromkeys(["given.key", "username", "password", "ca.crt", "users.acl"], "")}
+        data = {"given": dict.fromkeys(["given.key", "username", "password", "ca.crt", "tls.crt", "tls.key", "users.acl"], "")}
         for found in objects:
             kind, path = found["kind"], path_of(found["apiVersion"], found["kind"], namespace)
             if kind in ("Secret", "ConfigMap"):
                 data[found["metadata"]["name"]] = found.get("data", {})
             elif kind == "Certificate":
-                data[found["spec"]["secretName"]] = {"ca.crt": ""}
+                data[found["spec"]["secretName"]] = dict.fromkeys(["ca.crt", "tls.crt", "tls.key"], "")
             if is_new(found):
                 # A pod is refused unless its ServiceAccount exists.
                 dry_run = "" if kind == "ServiceAccount" else "&dryRun=All"
@@ -234,7 +243,7 @@ def test_wrong_values_are_refused(release):
 def test_the_hook_can_drain_every_shard_that_the_schema_allows(release):
     most = json.loads((CHART / "values.schema.json").read_text())["properties"]["shards"]["maximum"]
     for count in (1, most):
-        objects = render(release.api, release.namespace, {"shards": count}, "--show-only=templates/resharding.yaml")
+        objects = render(release.api, release.namespace, KEY | {"shards": count}, "--show-only=templates/resharding.yaml")
         drained = [int(number) for number in re.findall(r"\$\(SHARD_(\d+)\)", json.dumps(objects))]
         assert drained == list(range(most, count, -1)), drained
 
@@ -259,7 +268,7 @@ def expect_alerts(release, rules, series, job, count):
 
 
 def test_the_alerts_fire_only_for_their_release(release):
-    objects = render(release.api, release.namespace, {"metrics": {"serviceMonitor": {"enabled": True}}})
+    objects = render(release.api, release.namespace, KEY | {"metrics": {"serviceMonitor": {"enabled": True}}})
     spec = {found["kind"]: found.get("spec") for found in objects}
     [endpoint] = spec["ServiceMonitor"]["endpoints"]
     [job] = [rule["replacement"] for rule in endpoint["relabelings"] if rule["targetLabel"] == "job"]
@@ -271,7 +280,7 @@ def test_the_alerts_fire_only_for_their_release(release):
 
 
 def test_a_shard_without_a_leader_fires_an_alert(release):
-    objects = render(release.api, release.namespace, {"shards": 2, "metrics": {"serviceMonitor": {"enabled": True}}})
+    objects = render(release.api, release.namespace, KEY | {"shards": 2, "metrics": {"serviceMonitor": {"enabled": True}}})
     spec = {found["kind"]: found.get("spec") for found in objects}
     [rule] = [rule for rule in spec["ServiceMonitor"]["endpoints"][0]["relabelings"] if rule["targetLabel"] == "job"]
     jobs = []
@@ -293,7 +302,7 @@ def test_maxmemory_is_half_of_the_memory_limit(release):
     for limit, request, maxmemory in [(None, "2Gi", "1024mb"), ("8Gi", "2Gi", "4096mb"), ("1.5Gi", "1.5Gi", "768mb"),
                                       ("1G", "1G", "476mb"), (2**32, "2Gi", "2048mb"), ("4e9", "2Gi", "1907mb")]:
         values = {"resources": {"limits": {"memory": limit}}} if limit else {}
-        [nodes] = [found for found in render(release.api, release.namespace, values) if found["kind"] == "StatefulSet"]
+        [nodes] = [found for found in render(release.api, release.namespace, KEY | values) if found["kind"] == "StatefulSet"]
         [container] = nodes["spec"]["template"]["spec"]["containers"]
         assert {"name": "KV_MAX_MEMORY", "value": maxmemory} in container["env"], (limit, container["env"])
         assert container["resources"]["requests"]["memory"] == request, (limit, container["resources"])
@@ -304,12 +313,12 @@ def test_the_notes_warn_of_a_small_volume(release):
                            ({"resources": {"limits": {"memory": "4Gi"}}, "maxmemory": 0}, "10240"),
                            ({"memory": "8Gi", "maxmemory": "1.5 GB"}, None), ({"maxmemory": "2gb", "shards": 2}, "10240"),
                            ({"maxmemory": "102400kb", "storage": {"size": "1G"}}, "1004")]:
-        notes = release.helm("install", "kv", CHART, "--dry-run=client", "--values=-", input=json.dumps(values))
+        notes = release.helm("install", "kv", CHART, "--dry-run=client", "--values=-", input=json.dumps(KEY | values))
         assert re.findall(r"WARNING: the volumes .* (\d+)Mi", notes) == [needed] * bool(needed), values
 
 
 def test_only_the_client_service_changes_its_port(release):
-    objects = render(release.api, release.namespace, {"service": {"port": 6379}})
+    objects = render(release.api, release.namespace, KEY | {"service": {"port": 6379}})
     ports = {found["metadata"]["name"]: port["port"] for found in objects if found["kind"] == "Service"
              for port in found["spec"]["ports"] if port["targetPort"] == "clients"}
     assert ports == {"kv": 6379, "kv-nodes": 7001}, ports
@@ -319,7 +328,7 @@ def test_the_nodes_and_the_restore_get_extra_volumes(release):
     volume, mount = {"name": "ca", "configMap": {"name": "given"}}, {"name": "ca", "mountPath": "/etc/ca"}
     for source, kind in [("", "StatefulSet"), ("s3://bucket/kv", "Job")]:
         values = {"extraVolumes": [volume], "extraVolumeMounts": [mount], "restore": {"from": source}}
-        objects = render(release.api, release.namespace, values)
+        objects = render(release.api, release.namespace, KEY | values)
         [pod] = [found["spec"]["template"]["spec"] for found in objects if found["kind"] == kind]
         assert volume in pod["volumes"] and mount in pod["containers"][0]["volumeMounts"], pod
 
@@ -329,7 +338,7 @@ def test_the_recommended_values_secure_archive_and_monitor_the_cluster(release):
     error = release.helm("template", "kv", CHART, "--kube-version=1.30.0", "--values", recommended, fails=True)
     assert "set archive.url" in error, error
 
-    arguments = ["--values", recommended, "--set=archive.url=s3://bucket/kv"]
+    arguments = ["--values", recommended, "--set=archive.url=s3://bucket/kv,clusterKey.existingSecret=given"]
     assert "WARNING" not in release.helm("install", "kv", CHART, "--dry-run=client", *arguments)
     objects = render(release.api, release.namespace, {}, *arguments)
     spec = {found["kind"]: found.get("spec") for found in objects}
@@ -346,31 +355,37 @@ def test_the_recommended_values_secure_archive_and_monitor_the_cluster(release):
         assert str(Path(variables[name]).parent) in mounted, name
     made = {found["metadata"]["name"] for found in objects if found["kind"] in ("Secret", "ConfigMap")}
     made |= {found["spec"]["secretName"] for found in objects if found["kind"] == "Certificate"}
-    assert {name for name, _ in references(objects)} <= made, made
+    assert {name for name, _ in references(objects)} <= made | {"given"}, made
     assert spec["ServiceMonitor"]["endpoints"][0]["scheme"] == "https" and spec["PrometheusRule"]["groups"]
 
 
 def test_only_the_nodes_get_the_cluster_key(release):
-    def objects_with(key):
-        values = {"clusterKey": key, "shards": 2, "tls": {"enabled": True, "existingSecret": "given"},
-                  "backup": {"enabled": True, "existingClaim": "backup"}}
-        return render(release.api, release.namespace, values)
+    values = {"clusterKey": {"existingSecret": "keys", "existingSecretKey": "both"}, "shards": 2,
+              "backup": {"enabled": True, "existingClaim": "backup"}}
+    objects = render(release.api, release.namespace, values)
+    readers = [found["metadata"]["name"] for found in objects if ("keys", ["both"]) in references(found)]
+    assert readers == ["kv-shard-1", "kv-shard-2"], readers
+    assert "kv-cluster-key" not in json.dumps(objects)
 
-    def readers(objects, secret, key):
-        return [found["metadata"]["name"] for found in objects if (secret, [key]) in references(found)]
 
-    def generated(objects):
-        return [base64.b64decode(found["data"]["cluster.key"]).decode() for found in objects
-                if found["metadata"]["name"] == "kv-cluster-key"]
+def test_the_peer_port_is_protected_unless_that_is_declined(release):
+    tls = {"tls": {"enabled": True, "existingSecret": "given"}}
+    key, certificate, neither = "KV_CLUSTER_KEY_FILE", "KV_PEER_CERT", "KV_ALLOW_OPEN_PEER_PORT"
+    # With --reuse-values, the values of an earlier chart have no clusterKey, or have it off.
+    earlier = [{}, {"clusterKey": None}, {"clusterKey": {"enabled": False}}]
+    cases = [(KEY, key), (KEY | tls, key), *((values | tls, certificate) for values in earlier),
+             *((values | {"allowOpenPeerPort": True}, neither) for values in earlier)]
+    for values, expected in cases:
+        text = json.dumps(render(release.api, release.namespace, values))
+        assert [name for name in (key, certificate, neither) if name in text] == [expected], values
+        assert "kv-cluster-key" not in text, values
 
-    first, second = objects_with({"enabled": True}), objects_with({"enabled": True})
-    assert readers(first, "kv-cluster-key", "cluster.key") == ["kv-shard-1", "kv-shard-2"]
-    assert re.fullmatch("[0-9a-f]{64}", generated(first)[0]) and generated(first) != generated(second)
 
-    given = objects_with({"enabled": True, "existingSecret": "keys", "existingSecretKey": "both"})
-    assert readers(given, "keys", "both") == ["kv-shard-1", "kv-shard-2"] and not generated(given)
-
-    # With --reuse-values, the values of an earlier chart have no clusterKey at all.
-    for key in ({}, None):
-        text = json.dumps(objects_with(key))
-        assert "cluster.key" not in text and "KV_PEER_CERT" in text and "KV_PEER_AUTHORITY" in text
+def test_prometheus_gets_a_client_certificate_but_not_the_key_of_the_nodes(release):
+    for tls, given, expected in [({"certManager": {"enabled": True}}, "", "kv-metrics-tls"),
+                                 ({"existingSecret": "nodes"}, "own", "own")]:
+        values = {"tls": {"enabled": True, "clientAuth": True} | tls,
+                  "metrics": {"serviceMonitor": {"enabled": True, "tlsSecret": given}}}
+        [monitor] = [found for found in render(release.api, release.namespace, values) if found["kind"] == "ServiceMonitor"]
+        config = monitor["spec"]["endpoints"][0]["tlsConfig"]
+        assert [config["cert"]["secret"]["name"], config["keySecret"]["name"]] == [expected] * 2, config
