@@ -20,7 +20,8 @@ COPY --from=build /out/kv-node /usr/local/bin/kv-node
 COPY --from=build --chown=65532:65532 /out/data /data
 # A numeric UID, so that Kubernetes can verify that it is not root.
 USER 65532:65532
-# Settings for `serve`. You must also set KV_ID and KV_PEERS. KV_ADDR is for other commands, such as `kv-node status`.
+# Settings for `serve`. You must also set KV_ID, KV_PEERS and, for several nodes, KV_CLUSTER_KEY_FILE.
+# KV_ADDR is for other commands, such as `kv-node status`.
 # Set KV_DROP_IN=true for programs written for Redis, as compose.yaml and the Helm chart do. It is not set here, because
 # it would override configuration files, and change how the queues and cluster clients of existing containers behave.
 # The data directory is a subdirectory of the volume, because the volume's root may contain lost+found.

@@ -41,11 +41,17 @@ fn containers(objects: &Objects) -> Vec<Container> {
             source => text(&objects.get("ConfigMap", &text(source, "name"))["data"], &text(source, "key")),
         },
     };
-    // The command in the file makes a Secret with this key.
-    let (volume, mount) = (at(set, "spec.template.spec.volumes.0"), at(container, "volumeMounts.1"));
-    assert_eq!(text(volume, "name"), text(mount, "name"));
-    assert_eq!(text(volume, "secret.secretName"), "kv-password");
-    let password_file = format!("{}/password", text(mount, "mountPath"));
+    // The commands in the file make these Secrets, because a key in it would be known to all.
+    assert!(objects.0.iter().all(|object| text(object, "kind") != "Secret"));
+    let [password_file, key_file] = [(0, "kv-password"), (1, "kv-cluster-key")].map(|(place, secret)| {
+        let volume = &at(set, "spec.template.spec.volumes")[place];
+        let mount = &container["volumeMounts"][place + 1];
+        assert_eq!(text(volume, "name"), text(mount, "name"));
+        assert_eq!(text(volume, "secret.secretName"), secret);
+        let command = format!("create secret generic {secret} --from-file={}=", text(volume, "secret.items.0.key"));
+        assert!(super::read("kubernetes/kv-node.yaml").contains(&command), "{command}");
+        format!("{}/{}", text(mount, "mountPath"), text(volume, "secret.items.0.path"))
+    });
     let container = |ordinal| {
         let pod = format!("{name}-{ordinal}");
         let variables = at(container, "env").as_vec().expect("variables").iter();
@@ -54,6 +60,7 @@ fn containers(objects: &Objects) -> Vec<Container> {
             variables: variables.map(|variable| (text(variable, "name"), value(variable, &pod))).collect(),
             names: vec![format!("{pod}.{service}"), pod],
             password_file: password_file.clone(),
+            key_file: key_file.clone(),
         }
     };
     (0..replicas).map(container).collect()
@@ -69,7 +76,7 @@ fn ports(set: &Yaml) -> BTreeMap<String, u16> {
 fn the_pods_are_a_cluster_and_pass_their_probes() {
     let objects = Objects(read("kubernetes/kv-node.yaml"));
     let set = objects.nodes();
-    let nodes = Nodes::start(containers(&objects));
+    let nodes = Nodes::start(containers(&objects), &"5a".repeat(32));
     for probe in ["livenessProbe", "readinessProbe"] {
         let request = at(set, &format!("{CONTAINER}.{probe}.httpGet"));
         let port = ports(set)[&text(request, "port")];
@@ -81,6 +88,7 @@ fn the_pods_are_a_cluster_and_pass_their_probes() {
         }
     }
     nodes.expect_cluster(&[1, 2, 3]);
+    nodes.expect_protection();
     nodes.stop();
 }
 

@@ -19,9 +19,13 @@ pub(crate) struct Container {
     pub(crate) variables: BTreeMap<String, String>,
     /// The path at which the package mounts the file with the password.
     pub(crate) password_file: String,
+    /// The path at which the package mounts the file with the cluster key.
+    pub(crate) key_file: String,
 }
 
 const PASSWORD: &str = "of-the-package";
+/// The header with the user `default` and that password.
+const LOGIN: &str = "Authorization: Basic ZGVmYXVsdDpvZi10aGUtcGFja2FnZQ==\r\n";
 
 /// Nodes that run. Each has a loopback address of its own, so all have the same ports, as
 /// containers have.
@@ -35,18 +39,21 @@ pub(crate) struct Nodes {
 }
 
 impl Nodes {
-    pub(crate) fn start(containers: Vec<Container>) -> Nodes {
+    pub(crate) fn start(containers: Vec<Container>, key: &str) -> Nodes {
         let image = Image::read();
         let ports = image.ports.iter().map(|port| (*port, free_port())).collect();
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("temporary directory");
         let mut nodes = Nodes { image, dir, ports, containers, running: Vec::new() };
         for number in 0..nodes.containers.len() {
-            let arguments = nodes.containers[number].arguments.clone();
-            let password = PathBuf::from(nodes.here(number, &nodes.containers[number].password_file));
-            std::fs::create_dir_all(password.parent().expect("a directory")).expect("made");
-            std::fs::write(password, PASSWORD).expect("written");
+            let Container { arguments, password_file, key_file, .. } = &nodes.containers[number];
+            for (file, secret) in [(password_file, PASSWORD), (key_file, key)] {
+                let path = PathBuf::from(nodes.here(number, file));
+                std::fs::create_dir_all(path.parent().expect("a directory")).expect("made");
+                std::fs::write(path, secret).expect("written");
+            }
+            let mut command = nodes.command(number, arguments);
             let log = nodes.dir.path().join(format!("{number}.log"));
-            nodes.running.push(Process::start_logged(&mut nodes.command(number, &arguments), &log));
+            nodes.running.push(Process::start_logged(&mut command, &log));
         }
         nodes
     }
@@ -93,7 +100,7 @@ impl Nodes {
 
     /// Asks a node over HTTP. `port` is that in the container.
     pub(crate) fn get(&self, number: usize, port: u16, path: &str) -> Result<u16, String> {
-        http(&format!("{}:{}", address(number), self.ports[&port]), path)
+        http(&format!("{}:{}", address(number), self.ports[&port]), path, "")
     }
 
     /// Waits until every node is ready, and checks that they are one cluster with these ids.
@@ -114,6 +121,19 @@ impl Nodes {
         redis::cmd("SET").arg("written").arg("first").exec(&mut connect(0)).expect("confirmed");
         let last = redis::cmd("GET").arg("written").query::<String>(&mut connect(ids.len() - 1));
         assert_eq!(last.expect("readable"), "first");
+    }
+
+    /// Checks that every node accepts only peers with the key, and gives its metrics only to a
+    /// client with a login.
+    pub(crate) fn expect_protection(&self) {
+        let output = self.command(0, &["status".to_owned(), "--json".to_owned()]).output().expect("it runs");
+        let status: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
+        for number in 0..self.containers.len() {
+            assert_eq!(status["nodes"][number]["peer_protection"], "key", "{status}");
+            let address = self.here(number, &self.image.variables["KV_HTTP"]);
+            assert_eq!(http(&address, "/metrics", ""), Ok(401));
+            assert_eq!(http(&address, "/metrics", LOGIN), Ok(200));
+        }
     }
 
     fn log(&self, number: usize) -> String {
@@ -148,12 +168,12 @@ fn address(number: usize) -> String {
 }
 
 /// The status of an answer.
-fn http(address: &str, path: &str) -> Result<u16, String> {
+fn http(address: &str, path: &str, headers: &str) -> Result<u16, String> {
     use std::io::{Read, Write};
     let failed = |error: std::io::Error| error.to_string();
     let mut stream = std::net::TcpStream::connect(address).map_err(failed)?;
     stream.set_read_timeout(Some(crate::cluster::PATIENCE)).map_err(failed)?;
-    write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").map_err(failed)?;
+    write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\n{headers}Connection: close\r\n\r\n").map_err(failed)?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer).map_err(failed)?;
     answer.split(' ').nth(1).and_then(|status| status.parse().ok()).ok_or(answer)
