@@ -1,5 +1,9 @@
 //! What only kv-repl and kv-node need. Any release may change or remove these items.
 
+use bytes::Bytes;
+
+use crate::persist::backup::Backup;
+
 pub use crate::base::hand_over::HandOver;
 pub use crate::base::integer::parse_integer;
 pub use crate::base::limits::TRANSACTION_WEIGHT_MAX;
@@ -17,4 +21,14 @@ pub use crate::types::stream::STREAM_NAME_BYTES_MAX;
 /// Whether the store has had a packed hash of more than 2 KiB, which only files of level 8 hold.
 pub fn has_had_long_hash(view: &crate::keyspace::read_view::ReadView) -> bool {
     view.has_had_long_hash
+}
+
+/// Adds an empty setting that the state lacks. Call it after [`Backup::with_settings`].
+pub fn backup_with_mark(backup: Backup, name: &[u8]) -> Backup {
+    backup.with_mark(name)
+}
+
+/// Leaves out the keys of the system space that have this prefix.
+pub fn backup_without_system_keys(backup: Backup, prefix: Bytes) -> Backup {
+    backup.without_system_keys(prefix)
 }

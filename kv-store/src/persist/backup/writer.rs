@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 use std::{fmt, mem};
 
 use bytes::Bytes;
-use kv_wal::EntryId;
+use kv_wal::{EntryId, Index};
 
 use crate::backup::BackupSummary;
 use crate::backup::format::{self, BLOCK_HEADER_BYTES, Content, KIND_PAIRS, KIND_PAIRS_OF_SPACE, KIND_SETTINGS};
@@ -13,6 +13,7 @@ use crate::checkpoint::format::BLOCK_BYTES;
 use crate::keyspace::audit::verify_total;
 use crate::keyspace::item::Item;
 use crate::keyspace::read_view::ReadView;
+use crate::keyspace::settings::Settings;
 use crate::storage::corruption::Corruption;
 use crate::storage::digest::RangeDigest;
 
@@ -46,8 +47,9 @@ use crate::storage::digest::RangeDigest;
 pub struct Backup {
     view: ReadView,
     header: BackupSummary,
-    /// Encoded.
-    settings: Option<Vec<u8>>,
+    settings: Option<Settings>,
+    /// The keys of the system space with this prefix are left out.
+    omitted_prefix: Option<Bytes>,
     header_crc: u32,
     /// The checksum of the last piece.
     crc: u32,
@@ -86,7 +88,18 @@ impl Backup {
         let content = Content::default();
         let hashed = RangeDigest::default();
         let spaces = view.trees().into_iter().rev().map(|(space, _)| space).collect();
-        Backup { view, header, settings: None, header_crc: 0, crc: 0, content, spaces, hashed, next: Next::Header }
+        Backup {
+            view,
+            header,
+            settings: None,
+            omitted_prefix: None,
+            header_crc: 0,
+            crc: 0,
+            content,
+            spaces,
+            hashed,
+            next: Next::Header,
+        }
     }
 
     /// Adds those of these [settings](crate::Op::SetSetting) that the view has. They are no rules
@@ -95,8 +108,20 @@ impl Backup {
     /// [`HashFunction`](crate::HashFunction) nor a hand-over of slots.
     #[must_use]
     pub fn with_settings(self, names: &[&[u8]]) -> Backup {
-        let chosen = self.view.settings.as_ref().and_then(|settings| settings.for_backup(names));
-        Backup { settings: chosen.map(|settings| settings.encode()), ..self }
+        let settings = self.view.settings.as_ref().and_then(|settings| settings.for_backup(names));
+        Backup { settings, ..self }
+    }
+
+    /// Adds an empty setting to those that are chosen, unless they have reached their size limit.
+    pub(crate) fn with_mark(self, name: &[u8]) -> Backup {
+        match Settings::with(self.settings.as_ref(), Index::ZERO, name, Some(b""), false) {
+            Ok(settings) => Backup { settings, ..self },
+            Err(()) => self,
+        }
+    }
+
+    pub(crate) fn without_system_keys(self, prefix: Bytes) -> Backup {
+        Backup { omitted_prefix: Some(prefix), ..self }
     }
 
     /// The last entry that the backup includes.
@@ -153,6 +178,9 @@ impl Backup {
                 self.hashed += self.view.digest_of_one(key, &stored);
             }
             last = key;
+            if space == Space::SYSTEM && self.omitted_prefix.as_ref().is_some_and(|prefix| key.starts_with(prefix)) {
+                continue;
+            }
             let clock_ms = self.view.clock_ms();
             let Some(stored) = stored.seen_at(clock_ms) else { continue };
             let mut written = skipped;
@@ -193,7 +221,7 @@ impl Iterator for Backup {
                 (self.header_crc, self.crc) = (crc, crc);
                 let mut piece = header.to_vec();
                 if let Some(settings) = &self.settings {
-                    piece.extend([0; BLOCK_HEADER_BYTES].iter().chain(settings));
+                    piece.extend([0; BLOCK_HEADER_BYTES].into_iter().chain(settings.encode()));
                     self.crc = format::seal_block(&mut piece[header.len()..], KIND_SETTINGS, crc);
                 }
                 Some(piece.into())
