@@ -16,8 +16,12 @@ pub(crate) const SCRIPT_TIMEOUT_MS_MAX: i64 = i32::MAX as i64;
 /// The name of the time after which idle clients are disconnected, in seconds.
 pub const IDLE_TIMEOUT: &str = "timeout";
 
-/// Users and protected mode are not among them: a backup may be handed on, and a restored cluster
-/// begins closed.
+/// An empty setting that only backups have. It says that the cluster had no users, which tells its
+/// backup from one whose users were left out.
+pub const NO_USERS_MARK: &[u8] = b"no-users";
+
+/// Protected mode is not among them, because a restored cluster begins closed. Nor are the users,
+/// which a backup or a restore can leave out.
 pub const KEPT: [&[u8]; 6] = [
     EVICTION_SETTING,
     MEMORY_FORMULA_SETTING,

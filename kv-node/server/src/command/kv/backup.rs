@@ -1,6 +1,8 @@
 //! The commands behind `kv-node backup`. A client begins a backup, and then asks for its bytes,
 //! piece by piece. The node reads them from a view of its state, so neither the client nor the
 //! number of pairs delays other requests.
+//!
+//! A backup has the users only if the client asks for them, and has the permission for `ACL LIST`.
 
 use std::sync::Arc;
 
@@ -8,10 +10,13 @@ use bytes::Bytes;
 use kv_node_rdb::write::Dialect;
 use kv_node_resp::Frame;
 use kv_repl::{Obstacle, ReadError};
-use kv_store::Index;
+use kv_store::internal::{backup_with_mark, backup_without_system_keys};
+use kv_store::{Backup, Index, ReadView};
 use tracing::info;
 
 use super::admin::OWN;
+use crate::access::login::Login;
+use crate::auth::users;
 use crate::command::Action;
 use crate::command::args::Arguments;
 use crate::command::table::Command;
@@ -20,6 +25,7 @@ use crate::node::Node;
 use crate::node::client::Client;
 use crate::replication::levels::Feature;
 use crate::replication::{errors, settings};
+use crate::shards::common::items::user_stamps_prefix;
 use crate::spec::keys::Reach;
 use crate::spec::{Argument, CommandError, Handling};
 
@@ -35,6 +41,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             Argument::one_of(
                 "format",
                 &[
+                    Argument::word("withusers", "WITHUSERS"),
                     Argument::word("rdb", "RDB"),
                     Argument::word("redis8rdb", "REDIS8RDB"),
                     Argument::word("valkeyrdb", "VALKEYRDB"),
@@ -57,22 +64,35 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
 ];
 
+/// What a client has asked for.
+enum Form {
+    WithoutUsers,
+    /// With the login that needs the permission to read them.
+    WithUsers(Login),
+    Rdb(Dialect),
+}
+
 fn begin(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let mut options = Arguments::new(&request[1..]);
     let may_be_stale = options.accept("STALE");
     let formats = [("RDB", Dialect::Redis), ("REDIS8RDB", Dialect::Redis8), ("VALKEYRDB", Dialect::Valkey)];
-    let rdb = formats.into_iter().find(|(name, _)| options.accept(name)).map(|(_, dialect)| dialect);
+    let form = match formats.into_iter().find(|(name, _)| options.accept(name)) {
+        Some((_, dialect)) => Form::Rdb(dialect),
+        None if options.accept("WITHUSERS") => Form::WithUsers(client.login.clone()),
+        None => Form::WithoutUsers,
+    };
     options.end()?;
     let node = Arc::clone(&client.node);
     let open = Arc::new(OpenBackup::default());
     client.backup = Some(Arc::clone(&open));
-    let begin = move |node: &Arc<Node>, ready: Result<(), _>| {
-        ready.map_or_else(|error| errors::read_error(&node.replication, error), |()| start(node, &open, rdb))
+    let begin = move |node: &Arc<Node>, ready: Result<(), _>| match ready {
+        Ok(()) => start(node, &open, &form),
+        Err(error) => Ok(errors::read_error(&node.replication, error)),
     };
     if may_be_stale {
-        return Action::report(move || Ok(begin(&node, has_data(&node))));
+        return Action::report(move || begin(&node, has_data(&node)));
     }
-    Action::wait(async move { Ok(begin(&node, node.backend.barrier().await.map(drop))) })
+    Action::wait(async move { begin(&node, node.backend.barrier().await.map(drop)) })
 }
 
 /// Whether the node has a state that is worth a backup, be it an old one.
@@ -87,24 +107,60 @@ fn has_data(node: &Node) -> Result<(), ReadError> {
     }
 }
 
-fn start(node: &Node, open: &Arc<OpenBackup>, rdb: Option<Dialect>) -> Frame {
+fn start(node: &Node, open: &Arc<OpenBackup>, form: &Form) -> Result<Frame, CommandError> {
     let Some(backup) = node.backend.backup().filter(|backup| backup.last_entry().index > Index::ZERO) else {
-        return errors::read_error(&node.replication, ReadError::NoLeader);
+        return Ok(errors::read_error(&node.replication, ReadError::NoLeader));
     };
-    // An earlier release that may still be a member could not restore such a file.
-    let backup =
-        if node.replication.has(Feature::BackupSettings) { backup.with_settings(&settings::KEPT) } else { backup };
+    let (backup, rdb) = match form {
+        Form::WithoutUsers => (without_users(node, backup), None),
+        Form::WithUsers(login) => {
+            check_may_read_users(node, login, backup.view())?;
+            (with_settings(backup, &[&settings::KEPT[..], &[users::SETTING]].concat()), None)
+        }
+        Form::Rdb(dialect) => (backup, Some(*dialect)),
+    };
+
     let last = backup.last_entry();
     let (keys, bytes) = backup.view().total_len_and_bytes();
     let fields = [("index", last.index.get()), ("term", last.term.get()), ("keys", keys), ("bytes", bytes)];
     if !open.begin(backup, rdb, Arc::clone(&node.backup_permits)) {
-        return Frame::error(format!("ERR this node already has {BACKUPS_COUNT_MAX} backups in progress: retry later"));
+        let text = format!("ERR this node already has {BACKUPS_COUNT_MAX} backups in progress: retry later");
+        return Ok(Frame::error(text));
     }
     info!(%last, keys, "backup started");
-    Frame::Map(fields.map(|(name, value)| (Frame::text(name), Frame::count(value))).into())
+    Ok(Frame::Map(fields.map(|(name, value)| (Frame::text(name), Frame::count(value))).into()))
 }
 
-fn next(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
+/// The users in the saved state decide, because those that the connection knows may be older.
+fn check_may_read_users(node: &Node, login: &Login, state: &ReadView) -> Result<(), CommandError> {
+    let request = ["ACL", "LIST"].map(Bytes::from);
+    login.check(&node.access, &node.access.rules_of(state), &request).map_err(|error| match error {
+        CommandError::Denied(reason) => CommandError::Denied(format!(
+            "{reason}, which a backup with the users needs. Grant that permission, or leave the users out with \
+             kv-node backup --with-users=no"
+        )),
+        error => error,
+    })
+}
+
+fn without_users(node: &Node, backup: Backup) -> Backup {
+    // The stamp of a user has a hash of its rules, against which a password could be guessed.
+    let backup = backup_without_system_keys(backup, user_stamps_prefix());
+    // An earlier release that may still be a member could not restore a file with settings.
+    if node.replication.has(Feature::BackupSettings) { with_settings(backup, &settings::KEPT) } else { backup }
+}
+
+/// Adds these settings, and the mark if the cluster has no users.
+fn with_settings(backup: Backup, names: &[&[u8]]) -> Backup {
+    let backup = backup.with_settings(names);
+    if backup.view().setting(users::SETTING).is_some() {
+        backup
+    } else {
+        backup_with_mark(backup, settings::NO_USERS_MARK)
+    }
+}
+
+fn next(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let ended = || {
         CommandError::other(
             "ERR no backup in progress: start one with KV.BACKUP, and request each chunk within a minute",
@@ -112,7 +168,15 @@ fn next(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
     };
     let open = client.backup.clone().ok_or_else(ended)?;
     let node = Arc::clone(&client.node);
+    let login = client.login.clone();
+    let request = request.to_vec();
     Action::wait(async move {
+        // A stale backup must not wait for a leader.
+        if node.backend.obstacle().is_none_or(|obstacle| obstacle == Obstacle::CatchingUp) {
+            node.access.await_newest_rules().await;
+        }
+        login.check(&node.access, &node.access.reload_rules(), &request)?;
+
         // Copies and hashes up to a few megabytes, which must not delay other clients.
         let piece = tokio::task::spawn_blocking(move || open.next_piece());
         let piece = piece.await.map_err(|error| CommandError::other(format!("ERR the backup failed: {error}")))?;

@@ -255,11 +255,16 @@ pub(crate) fn has_settings(state: &ReadView) -> bool {
     state.space(Space::SYSTEM).prefix(&joined(STAMP, SETTING)).next().is_some()
 }
 
+/// The prefix of the keys that have the stamps of users.
+pub(crate) fn user_stamps_prefix() -> Bytes {
+    joined(STAMP, USER)
+}
+
 /// The ops that remove the stamps of what a restore leaves out. With them, that would count as
 /// removed, on all shards.
 pub fn forgetting_ops() -> impl Iterator<Item = Vec<u8>> {
     let settings = UNKEPT.map(|name| joined(&joined(STAMP, SETTING), name));
-    [joined(STAMP, USER)].into_iter().chain(settings).map(|from| {
+    [user_stamps_prefix()].into_iter().chain(settings).map(|from| {
         let end = end_of_prefix(&from);
         Op::DeleteRange { from: &from, to: end.as_deref() }.in_space(Space::SYSTEM).encode().expect("it is short")
     })
