@@ -6,4 +6,5 @@ mod copies;
 mod export;
 mod import;
 mod recover;
+mod restored_users;
 mod values;

@@ -191,7 +191,7 @@ fn every_reader_takes_both_kinds_of_backup() {
         );
         tool(&["backup", "verify", text(&file)]);
         tool(&["backup", "inspect", text(&file)]);
-        tool(&["restore", text(&file), "--dir", text(&dirs[0]), "--id", "1"]);
+        tool(&["restore", text(&file), "--dir", text(&dirs[0]), "--id", "1", "--with-users=no"]);
         ReplicatedStore::restore(&dirs[1], 1, &mut std::fs::File::open(&file).expect("it is there")).expect("restored");
         Replica::<Store>::restore_from(&dirs[2], 1, &file).expect("restored");
         for dir in dirs {

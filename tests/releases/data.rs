@@ -134,7 +134,12 @@ fn restore_backup(commit: &str, index: u64, hash: &str) {
     let backup = file_of(commit, "backup.kvb").display().to_string();
     let summary = report(&["backup", "verify", &backup]);
     assert_eq!(summary["hash"], hash);
-    let restored = restore(&[&backup], index);
+    let unused = tempfile::tempdir().expect("temporary directory");
+    let refused = crate::cluster::run_kv_node(&["restore", &backup, "--dir", &unused.path().display().to_string()]);
+    let reason = String::from_utf8_lossy(&refused.stderr);
+    assert!(!refused.status.success() && reason.contains("--with-users=no"), "{refused:?}");
+
+    let restored = restore(&[&backup, "--with-users=no"], index);
     let node = Node::start(restored.path());
     expect_deduplication(&mut expect_round(&node, commit, 1), 1);
 }

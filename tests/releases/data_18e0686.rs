@@ -38,7 +38,7 @@ fn a_backup_of_18e0686_is_restored() {
     let backup = file_of(COMMIT, "backup.kvb").display().to_string();
     let summary = report(&["backup", "verify", &backup]);
     assert_eq!(summary["hash"], "3dc4a3487b770f7ff9371d72a48221fc356455a6d643b9098be9c7e3bb50382f");
-    expect_restored(&[&backup], 100, 5);
+    expect_restored(&[&backup, "--with-users=no"], 100, 5);
 }
 
 #[test]
@@ -48,7 +48,10 @@ fn an_archive_of_18e0686_is_restored_to_its_end_to_an_index_and_to_a_time() {
     let found = report(&["backup", "verify", &archive]);
     let states = &found["histories"][0]["states"][0];
     assert_eq!((&states["from"]["index"], &states["to"]["index"]), (&29.into(), &117.into()), "{found:#}");
-    expect_restored(&[&archive], 117, 6);
+    let restored = restore(&[&archive], 117);
+    let node = Node::start(restored.path());
+    expect_rounds(&node, 6);
+    expect_users(&node);
     expect_restored(&[&archive, "--to-index=81"], 81, 4);
     expect_restored(&[&archive, "--to-time=2026-12-26T03:21:11.471Z"], 46, 2);
 }
@@ -119,7 +122,7 @@ fn expect_rounds(node: &Node, rounds: usize) {
     assert_eq!(limit.1, if rounds < 5 { 100 << 20 } else { 200 << 20 });
 }
 
-/// One user is in the checkpoint, the other in the log. Backups and archives restore no users.
+/// One user is in the checkpoint, the other in the log.
 fn expect_users(node: &Node) {
     log_in(node, "bob", "builder").expect("his password is valid");
     let mut ada = log_in(node, "ada", "lovelace").expect("her password is valid");

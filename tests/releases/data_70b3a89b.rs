@@ -39,7 +39,7 @@ fn a_backup_of_70b3a89b_is_restored() {
     let backup = file_of(COMMIT, "backup.kvb").display().to_string();
     let summary = report(&["backup", "verify", &backup]);
     assert_eq!(summary["hash"], "50311dcff8662d9f240d5f8246ee35cf43277baf5b3a76067f0da7ab03fa76f1");
-    let restored = restore(&[&backup], 85);
+    let restored = restore(&[&backup, "--with-users=no"], 85);
     expect_round(&Node::start(restored.path()), 1);
 }
 

@@ -131,7 +131,7 @@ fn restore_shards(commit: &str) -> [Cluster; 2] {
     let mut shards = [1, 2].map(|number| {
         let shard = Cluster::prepare_one();
         let backup = dir.path().join(format!("backups/shard-{number}.backup")).display().to_string();
-        report(&["restore", &backup, "--dir", &shard.dir(1).display().to_string()]);
+        report(&["restore", &backup, "--with-users=no", "--dir", &shard.dir(1).display().to_string()]);
         shard
     });
     run_shards(&mut shards);

@@ -107,10 +107,11 @@ fn the_advice_leads_from_an_unsharded_cluster_to_shards_and_back() {
     cluster.expect_soon(1, 0, "GET a", "kept");
 
     let [one, all, users, out] = ["one", "all", "users", "out"].map(|name| cluster.path(name));
-    cluster.command(&format!("backup --to {one}"));
+    assert_eq!(cluster.ask(0, 0, "ACL SETUSER ada"), "+OK");
+    cluster.command(&format!("backup --to {one} --with-users=no"));
     let warning = run(&format!("restore {one} --into {} --prefix=", cluster.address(0, 0))).expect("it only warns");
     cluster.command(&format!("{} --to {all}", advised("backup", &warning)));
-    let refusal = run(&format!("restore {one} --dir {out} --with-users")).expect_err("it has no users");
+    let refusal = run(&format!("restore {one} --dir {out}")).expect_err("it has no users");
     cluster.command(&format!("{} {users} --to {one} --force", advised("backup", &refusal)));
     run(&format!("restore {one} --dir {out} --users-from {users}")).expect("it is restored");
 

@@ -219,3 +219,39 @@ fn bench_loads_every_shard_and_deletes_its_keys() {
         assert_eq!(cluster.ask(shard, 0, "DBSIZE"), ":0");
     }
 }
+
+#[test]
+fn all_restored_shards_bring_the_users_and_a_single_one_takes_those_of_its_cluster() {
+    let mut cluster = Sharded::start_with_roster(&[1, 1]);
+    let [all, without] = ["all", "without"].map(|name| cluster.path(name));
+    for request in ["ACL SETUSER ada on >old", "ACL SETUSER bob on >old"] {
+        assert_eq!(cluster.ask(0, 0, request), "+OK");
+    }
+    cluster.command(&format!("backup --all-shards --to {all}"));
+    cluster.command(&format!("backup --all-shards --to {without} --with-users=no"));
+    for (dir, has_users) in [(&all, true), (&without, false)] {
+        let file = fs::read(format!("{dir}/shard-1.backup")).expect("readable");
+        let has = |text| String::from_utf8_lossy(&file).contains(text);
+        // The stamp has a hash of the user's rules.
+        assert_eq!([has("user ada "), has("stamp:user:ada")], [has_users; 2], "{dir}");
+    }
+    expect_refusal(&format!("restore {without} --shard 1 --dir {without}-new"), "--with-users=no");
+
+    for request in ["ACL SETUSER ada resetpass >new", "ACL DELUSER bob"] {
+        assert!(!cluster.ask(0, 0, request).starts_with('-'), "{request}");
+    }
+    let expect_logins = |cluster: &Sharded, replies: [&str; 3]| {
+        cluster.wait_until_complete();
+        // This sends all that each shard has to the other.
+        (0..2).for_each(|shard| cluster.expect_soon(shard, 0, "ACL SETUSER last", "+OK"));
+        for (request, reply) in ["AUTH ada new", "AUTH ada old", "AUTH bob old"].into_iter().zip(replies) {
+            (0..2).for_each(|shard| cluster.expect_soon(shard, 0, request, reply));
+        }
+    };
+    cluster.restore(1, all.as_ref(), &["--shard=2"]);
+    expect_logins(&cluster, ["+OK", "-WRONGPASS", "-WRONGPASS"]);
+
+    cluster.kill(1, 0);
+    (0..2).for_each(|shard| cluster.restore(shard, all.as_ref(), &[&format!("--shard={}", shard + 1)]));
+    expect_logins(&cluster, ["-WRONGPASS", "+OK", "+OK"]);
+}

@@ -207,7 +207,7 @@ fn users_that_are_restored_with_one_shard_reach_the_others() {
         cluster.kill(1, 0);
         for shard in 0..2 {
             let options = ["--users-from", users.to_str().expect("a plain path")];
-            let options = if shard == with_users { &options[..] } else { &[] };
+            let options = if shard == with_users { &options[..] } else { &["--with-users=no"] };
             cluster.restore(shard, &dir.join(format!("shard-{}.backup", shard + 1)), options);
         }
         cluster.wait_until_complete();

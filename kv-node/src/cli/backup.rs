@@ -7,6 +7,7 @@ mod part_file;
 mod rdb;
 mod save;
 mod saved_shard;
+mod saved_users;
 mod shards;
 mod summary;
 
@@ -16,6 +17,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
+use kv_server::auth::users;
+use kv_server::replication::settings::KEPT;
 use kv_store::BackupError;
 
 use super::archive::{self, Depth, S3Access};
@@ -25,6 +28,7 @@ pub(super) use directory::ShardFiles;
 use rdb::ConvertArgs;
 use save::SaveArgs;
 pub(super) use saved_shard::SavedShard;
+pub(super) use saved_users::SavedUsers;
 
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
@@ -109,7 +113,7 @@ fn show(args: &FileArgs, read: fn(&Path) -> Result<Contents, BackupError>, depth
 pub(super) fn open(path: &Path) -> io::Result<Box<dyn Read>> {
     let input: Box<dyn Read> =
         if is_standard(path) { Box::new(io::stdin().lock()) } else { Box::new(File::open(path)?) };
-    kv_repl::ReplicatedStore::open_backup(input, &kv_server::replication::settings::KEPT)
+    kv_repl::ReplicatedStore::open_backup(input, &[&KEPT[..], &[users::SETTING]].concat())
 }
 
 /// Whether a path stands for standard input or output.

@@ -4,7 +4,7 @@ use std::fs;
 
 use redis::Commands;
 
-use super::{OPTIONS, archived, command, state, sub_dir};
+use super::{OPTIONS, archived, state, sub_dir};
 use crate::cluster::{Cluster, Setup, eventually};
 
 const HOLD: &str = "--hold-empty-start";
@@ -112,14 +112,4 @@ fn an_unreadable_archive_delays_only_the_bootstrap() {
     cluster.run_with(1, &[&archive, HOLD]);
     cluster.await_writes(1);
     await_condition(&cluster, 1, false);
-}
-
-#[test]
-fn a_restore_says_that_it_has_left_out_the_users() {
-    let mut cluster = Cluster::prepare_one();
-    archive_of_a_lock(&mut cluster);
-    let [archive, dir] = ["archive", "restored"].map(|name| sub_dir(&cluster, name).display().to_string());
-    let output = command(&["restore", &archive, "--dir", &dir], &[]).output().expect("kv-node runs");
-    let warning = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() && warning.contains("restore again with --with-users"), "{output:?}");
 }

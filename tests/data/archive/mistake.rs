@@ -113,14 +113,15 @@ fn keys_of_a_prefix_come_back_from_before_a_flushall() {
 }
 
 #[test]
-fn users_are_restored_on_request() {
+fn users_are_restored_from_a_file_or_an_archive() {
     let place = tempfile::tempdir().expect("temporary directory");
     let [archive, backup, users] =
         ["archive", "backup", "users"].map(|name| place.path().join(name).display().to_string());
     let old = start(&archive);
     let mut client = old.client(1);
     run(&mut client, &["SET shop:key value", "ACL SETUSER shop on >secret ~shop:* +get (~other +set)"]);
-    let saved = super::json(&["backup", "--addr", &old.address(1), "--to", &backup, "--users-to", &users], &[]);
+    let save = ["backup", "--addr", &old.address(1), "--to", &backup, "--with-users=no", "--users-to", &users];
+    let saved = super::json(&save, &[]);
     for wrong in ["-", &*backup] {
         let save = ["backup", "--addr", &old.address(1), "--to", &backup, "--force", "--users-to", wrong];
         assert!(refusal(&save, &[]).contains("a file of its own"));

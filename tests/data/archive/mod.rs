@@ -196,7 +196,8 @@ fn a_cluster_is_restored_to_any_index_and_time_although_its_writer_was_killed() 
     expect_equal(&newest, &states[3]);
     new.run_with(1, &["--archive", &archive, "--archive-interval", "100ms"]);
     new.leader();
-    assert_eq!(redis::cmd("ACL").arg("USERS").query::<Vec<String>>(&mut new.client(1)), Ok(vec!["default".to_owned()]));
+    let users: Vec<String> = redis::cmd("ACL").arg("USERS").query(&mut new.client(1)).expect("answered");
+    assert_eq!(users, ["default", "user-0", "user-1", "user-2", "user-3"]);
     write(&new, 1, 9);
     archived(&new, &[1], &state(&new, 1)["index"]);
     assert_eq!(new.client(1).get::<_, u64>("count"), Ok(250));

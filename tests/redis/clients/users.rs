@@ -178,7 +178,7 @@ fn tools_and_monitoring_log_in_as_any_user() {
         assert!(!refused.status.success(), "{command:?} without a user");
     }
     let backup = fs::read(backup).expect("it was written");
-    assert!(!String::from_utf8_lossy(&backup).contains("admin"), "backups have no users");
+    assert!(String::from_utf8_lossy(&backup).contains("user admin "), "backups have the users");
 
     // `monitor:m`, `stranger:s`
     for (header, expected) in [("bW9uaXRvcjpt", 200), ("c3RyYW5nZXI6cw==", 401), ("", 401)] {

@@ -1,5 +1,7 @@
 //! What a cluster of 81646353 can do from the start, at level 8 of the store and of replication.
 
+use std::process::Command;
+
 use crate::cluster::{Cluster, Release, Setup};
 use crate::level_5::{self, ONLY_AT_LEVEL_5, expect_replies_beside};
 use crate::level_6::{self, ONLY_AT_LEVEL_6};
@@ -45,6 +47,37 @@ fn a_new_cluster_that_holds_its_upgrade_can_go_back_to_81646353() {
         assert_eq!(ask(&mut cluster.client(id), "HKEYS long"), fields);
         cluster.expect_match();
     }
+}
+
+#[test]
+fn no_backup_beside_81646353_loses_its_users_without_a_word() {
+    let [old, new] = [Release::Of81646353, Release::Today];
+    let mut cluster = Cluster::prepare_one();
+    let address = cluster.address(1);
+    let [file, dir] = ["backup", "restored"].map(|name| cluster.dir(0).with_file_name(name).display().to_string());
+    let run = |release: Release, words: &str| {
+        let output = Command::new(release.kv_node()).args(words.split(' ')).output().expect("kv-node runs");
+        if output.status.success() { Ok(()) } else { Err(String::from_utf8_lossy(&output.stderr).into_owned()) }
+    };
+    let expect_choice = |words: &str| {
+        assert!(run(new, words).is_err_and(|text| text.contains("--with-users=no")), "{words}");
+        run(new, &format!("{words} --with-users=no")).expect(words);
+    };
+    let save = format!("backup --addr {address} --to {file} --force");
+
+    cluster.run_program(1, &old.kv_node(), &[]);
+    cluster.await_writes(1);
+    assert_eq!(ask(&mut cluster.client(1), "ACL SETUSER ada on >secret"), "ok");
+    expect_choice(&save);
+    expect_choice(&format!("restore {file} --dir {dir}-1"));
+
+    cluster.stop(1);
+    cluster.run(1);
+    cluster.await_writes(1);
+    run(old, &save).expect("a backup without users");
+    expect_choice(&format!("restore {file} --dir {dir}-2"));
+    run(new, &save).expect("a backup with users");
+    run(old, &format!("backup verify {file}")).expect("the format is the same");
 }
 
 /// Requests that write a hash of over 2 KiB, and the names of its fields. It keeps their order only

@@ -1,12 +1,13 @@
-//! Reads what a backup file holds: its summary, and the shard that it comes from.
+//! Reads what a backup file holds: its summary, its users, and the shard that it comes from.
 
 use std::fs::File;
 use std::io::{self, Read, Seek};
 use std::path::Path;
 
-use kv_store::{BackupError, BackupSummary, backup};
+use kv_store::{BackupError, BackupSummary, ReadView, backup};
 
 use super::saved_shard::SavedShard;
+use super::saved_users::SavedUsers;
 use super::{is_standard, open};
 
 /// What a backup, or a state from an archive, holds.
@@ -14,9 +15,19 @@ pub(in crate::cli) struct Contents {
     pub(in crate::cli) summary: BackupSummary,
     /// `None` for an unsharded cluster.
     pub(in crate::cli) shard: Option<SavedShard>,
+    pub(in crate::cli) users: SavedUsers,
 }
 
 impl Contents {
+    /// `state` needs only the settings of the backup.
+    pub(in crate::cli) fn of_backup(summary: BackupSummary, state: &ReadView) -> Contents {
+        Contents { summary, shard: SavedShard::of(state), users: SavedUsers::of_backup(state) }
+    }
+
+    pub(in crate::cli) fn of_archive(summary: BackupSummary, state: &ReadView) -> Contents {
+        Contents { summary, shard: SavedShard::of(state), users: SavedUsers::of_archive(state) }
+    }
+
     /// Reads every byte of a file.
     pub(super) fn verify(path: &Path) -> Result<Contents, BackupError> {
         Contents::verify_stream(&mut *open(path)?)
@@ -24,9 +35,9 @@ impl Contents {
 
     pub(super) fn verify_stream(input: &mut dyn Read) -> Result<Contents, BackupError> {
         let mut recorded = Recorded { input, bytes: Vec::new() };
-        let shard = read_shard(&mut recorded)?;
+        let settings = backup::read_settings(&mut recorded)?;
         let summary = backup::verify(&mut recorded.bytes.as_slice().chain(recorded.input))?;
-        Ok(Contents { summary, shard })
+        Ok(Contents::of_backup(summary, &settings))
     }
 
     /// Reads only the two ends of a file, if it can.
@@ -42,7 +53,7 @@ impl Contents {
             inspected => inspected?,
         };
         file.rewind()?;
-        Ok(Contents { summary, shard: read_shard(&mut file)? })
+        Ok(Contents::of_backup(summary, &backup::read_settings(&mut file)?))
     }
 }
 

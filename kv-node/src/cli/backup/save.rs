@@ -25,6 +25,7 @@ use super::rdb::{self, RdbFormat, RdbSummary};
 use super::saved_shard::SavedShard;
 use crate::cli::remote::access::Access;
 use crate::cli::remote::client::{Client, ClientError};
+use crate::cli::serve::drop_in::Switch;
 use crate::cli::settings::units::some_bytes;
 use crate::cli::{print_error, print_line};
 
@@ -57,7 +58,11 @@ pub(super) struct SaveArgs {
     /// a file for each shard. Without this option, only the shard of --addr is saved.
     #[arg(long, conflicts_with_all = ["stale", "format"])]
     all_shards: bool,
-    /// Also save the users to this file. It includes their password hashes.
+    /// Save the users with their password hashes. This is the default, and needs the permission for
+    /// ACL LIST. An RDB file never has users.
+    #[arg(long, switch = ())]
+    with_users: Option<bool>,
+    /// Also write the users to this file, as ACL LIST shows them.
     #[arg(long, value_name = "FILE")]
     pub(super) users_to: Option<PathBuf>,
     /// Write an RDB file for Redis or Valkey. By default, the file is a backup for `kv-node
@@ -97,6 +102,13 @@ pub(super) enum SaveError {
         "{address} runs a release that cannot write this RDB format: take a backup, and use 'kv-node backup convert'"
     )]
     NoRdb { address: String },
+    #[error(
+        "{address} runs a release whose backups have no users: upgrade it, or add --with-users=no and save the users \
+         with --users-to"
+    )]
+    NoUsers { address: String },
+    #[error("{0}. To leave the users out, give --with-users=no, and no --users-to")]
+    UsersDenied(ClientError),
     #[error("{0}. To back up this node's local state, add --stale")]
     NoLeader(ClientError),
     #[error("cannot write {path}: {source}", path = path.display())]
@@ -117,6 +129,10 @@ pub(super) fn run(args: &SaveArgs) -> ExitCode {
     let (Some(addr), Some(to)) = (args.addr.clone(), args.to.clone()) else { unreachable!("both are required") };
     if args.users_to.as_deref().is_some_and(|users| is_standard(users) || resolved(users) == resolved(&to)) {
         print_error("no backup was written: --users-to needs a file of its own, not - or the file of --to");
+        return ExitCode::FAILURE;
+    }
+    if args.format.is_some() && args.with_users == Some(true) {
+        print_error("no backup was written: an RDB file cannot hold users. Use --users-to in place of --with-users");
         return ExitCode::FAILURE;
     }
     if args.all_shards {
@@ -221,7 +237,11 @@ pub(super) fn save_users(
     to: &Path,
 ) -> Result<impl FnOnce() -> Result<(), SaveError>, SaveError> {
     let failed = |source| SaveError::Write { path: to.to_owned(), source };
-    let users = crate::cli::restore::users::fetch(&mut Client::connect_with(addr, ANSWER_TIME_MAX, &args.access)?)?;
+    let mut client = Client::connect_with(addr, ANSWER_TIME_MAX, &args.access)?;
+    let users = crate::cli::restore::users::fetch(&mut client).map_err(|error| match error {
+        ClientError::Refused { ref text, .. } if text.starts_with("NOPERM ") => SaveError::UsersDenied(error),
+        error => error.into(),
+    })?;
     let mut file = PartFile::create(to, args.force).map_err(failed)?;
     file.write_all(&users).map_err(failed)?;
     Ok(move || file.publish().map_err(failed))
@@ -232,7 +252,12 @@ pub(super) fn receive(addr: &str, args: &SaveArgs, out: &mut dyn Write, to: &Pat
     let mut client = Client::connect_with(addr, ANSWER_TIME_MAX, &args.access)?;
     // An RDB file does not say which shard it comes from.
     let shard = if args.format.is_some() { ask_for_shard(&mut client, args)? } else { None };
-    let fields = begin(&mut client, args, args.format)?;
+    let form = match args.format {
+        Some(format) => Form::Rdb(format),
+        None if args.with_users == Some(false) => Form::WithoutUsers,
+        None => Form::WithUsers,
+    };
+    let fields = begin(&mut client, args, form)?;
     let expected_bytes = field(&fields, "bytes") + field(&fields, "keys") * PAIR_BYTES;
     let progress =
         Progress { expected_bytes, bytes: 0, reported: Instant::now(), is_shown: io::stderr().is_terminal() };
@@ -250,14 +275,30 @@ pub(super) fn receive(addr: &str, args: &SaveArgs, out: &mut dyn Write, to: &Pat
     }
 }
 
+/// What a node is asked for.
+#[derive(Clone, Copy)]
+enum Form {
+    WithoutUsers,
+    WithUsers,
+    Rdb(RdbFormat),
+}
+
 /// Begins a backup, which ends any earlier one of this connection.
-fn begin(client: &mut Client, args: &SaveArgs, format: Option<RdbFormat>) -> Result<Frame, SaveError> {
-    let request = [Some("KV.BACKUP"), args.stale.then_some("STALE"), format.map(RdbFormat::option)];
+fn begin(client: &mut Client, args: &SaveArgs, form: Form) -> Result<Frame, SaveError> {
+    let option = match form {
+        Form::WithoutUsers => None,
+        Form::WithUsers => Some("WITHUSERS"),
+        Form::Rdb(format) => Some(format.option()),
+    };
+    let request = [Some("KV.BACKUP"), args.stale.then_some("STALE"), option];
     client.call(&request.into_iter().flatten().collect::<Vec<_>>()).map_err(|error| match error {
         ClientError::Refused { address, text } if text.starts_with("ERR unknown command") => {
             SaveError::Older { address }
         }
-        ClientError::Refused { address, text } if text == "ERR syntax error" => SaveError::NoRdb { address },
+        ClientError::Refused { address, text } if text == "ERR syntax error" => match form {
+            Form::Rdb(_) => SaveError::NoRdb { address },
+            Form::WithUsers | Form::WithoutUsers => SaveError::NoUsers { address },
+        },
         ClientError::Refused { ref text, .. } if OLD_STATE_LEFT.iter().any(|start| text.starts_with(start)) => {
             SaveError::NoLeader(error)
         }
@@ -277,7 +318,7 @@ fn ask_for_shard(client: &mut Client, args: &SaveArgs) -> Result<Option<SavedSha
         return Ok(Some(SavedShard::new(ownership)));
     }
     // The user may have permission only for backups. The first chunk of one has the answer too.
-    begin(client, args, None)?;
+    begin(client, args, Form::WithoutUsers)?;
     match client.call(&["KV.BACKUPNEXT"])? {
         Frame::Bulk(chunk) => Ok(read_shard(&mut &chunk[..])?),
         _ => Err(client.nonsense("not a backup chunk").into()),

@@ -24,6 +24,7 @@ impl Contents {
             "bytes": summary.bytes,
             "hash": hex(&summary.hash),
             "cluster_id": hex(&summary.cluster),
+            "users": self.users.name(),
         });
         if let Some(shard) = &self.shard {
             shard.add_to(&mut json);
@@ -37,6 +38,7 @@ impl fmt::Display for Contents {
         let BackupSummary { last, clock_ms, pairs_count, bytes, hash, cluster, .. } = &self.summary;
         writeln!(f, "state    index {}, term {}, {}", last.index, last.term, Utc(*clock_ms))?;
         writeln!(f, "keys     {pairs_count}, with {bytes} bytes of keys and values")?;
+        writeln!(f, "users    {}", self.users.text())?;
         writeln!(f, "hash     {}", hex(hash))?;
         write!(f, "cluster  {}", hex(cluster))?;
         self.shard.iter().try_for_each(|shard| write!(f, "\n{}", shard.line()))

@@ -1,8 +1,8 @@
 //! `kv-node restore`: makes a data directory from a backup or an archive, for a node of a new
 //! cluster, or copies some of their keys into a running one.
 //!
-//! A new cluster begins in protected mode, whatever the old one had: unless it is given users, its
-//! data would otherwise be open to all who reach the port.
+//! A new cluster gets the users of the old one. It begins in protected mode, whatever the old one
+//! had: without those users or the password file, its data would be open to all who reach the port.
 
 mod all_shards;
 mod first_shard;
@@ -31,14 +31,16 @@ use kv_store::{Index, Slots, Store};
 
 use self::keys::{Copied, Transfer};
 use self::router::Router;
+use self::users::Chosen;
 use super::archive::{
     ABOUT_UNDECIDED, S3Access, address_of, hash_line, parse_moment, read_secret, undecided_lines, undecided_to_json,
 };
 use super::archive_choice::{Choice, HistoryArgs};
-use super::backup::{Contents, SavedShard, ShardFiles, open};
+use super::backup::{Contents, SavedShard, SavedUsers, ShardFiles, open};
 use super::owner::hand_over;
 use super::recover::ADD_OTHERS;
 use super::remote::access::Access;
+use super::serve::drop_in::Switch;
 use super::serve::service_manager::start_command;
 use super::serve::shard::MARKER;
 use super::settings::has_password_file;
@@ -47,16 +49,10 @@ use super::{addresses, print_error, print_line};
 
 /// The exit status after restoring a state that may be wrong.
 const UNVERIFIED: u8 = 3;
-const OPEN_USERS: &str = "the restored user default needs no password: start every node with --password-file, or \
-     anyone who reaches the port is let in";
 const USE_ALL_SHARDS: &str = "For the whole cluster, use the directory that kv-node backup --all-shards writes";
 const USE_ALL_ARCHIVES: &str = "For the whole cluster, add --all-shards or, if each shard has an archive of its own, \
      run the command with the archive of each shard";
-const NO_USERS: &str = "the archive has no users at this point, so none were restored. If the old nodes had \
-     --password-file, give it to the new ones";
-const USERS_LEFT_OUT: &str = "the archive has users, and they were left out, so they cannot log in. To keep them, \
-     empty the directory, and restore again with --with-users";
-const BACKUP_WITHOUT_USERS: &str = "users    none: a backup has no users, and --users-from adds them";
+const KEEP_PASSWORD_FILE: &str = "If the old nodes had --password-file, give it to the new ones.";
 
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("selection").multiple(true))]
@@ -108,14 +104,16 @@ pub(super) struct RestoreArgs {
     /// Skip these undecided entries.
     #[arg(long, value_name = "INDEX", value_delimiter = ',', requires = "allow_unverified")]
     skip_entry: Vec<u64>,
-    /// Give the new cluster the users in this file. `kv-node backup --users-to` writes such a file.
+    /// Give the new cluster the users in this file, in place of the saved ones. `kv-node backup
+    /// --users-to` writes such a file.
     #[arg(long, value_name = "FILE")]
     users_from: Option<PathBuf>,
-    /// Give the new cluster the users of the restored state. Only an archive has them.
-    #[arg(long, conflicts_with = "users_from")]
-    with_users: bool,
+    /// Give the new cluster the saved users and their passwords. This is the default. With no, they
+    /// are left out, as for a drill.
+    #[arg(long, switch = (), conflicts_with = "users_from")]
+    with_users: Option<bool>,
     /// Copy keys into the running cluster at this address. It is a client address. The command then
-    /// copies the keys of --prefix and --slots, and makes no data directory.
+    /// copies the keys of --prefix and --slots, changes no user, and makes no data directory.
     #[arg(long, value_name = "ADDR,...", requires = "selection", conflicts_with_all = ["dir", "id", "users_from", "with_users"])]
     into: Option<String>,
     /// With --into, copy the keys that have this prefix. It applies to all databases. Use "" for
@@ -181,9 +179,9 @@ fn to_directory(
     let mut kept = Vec::new();
     Replica::<Store>::restore_saved(dir, args.id, Some(BOOTSTRAP_MARK), |secret| {
         let of_file = args.users_from.as_deref().map(users::read).transpose()?;
-        let (mut machine, (contents, findings)) = load(secret)?;
+        let (mut machine, (mut contents, findings)) = load(secret)?;
         let summary = contents.summary;
-        let saved_users = machine.setting(SETTING).map(|users| users.to_vec());
+        let chosen = users::choose(of_file, args.with_users != Some(false), &machine, contents.users)?;
         kept = settings::kept_of(&machine);
         if contents.shard.is_some() {
             machine.set_level(Feature::Shards.level());
@@ -200,16 +198,11 @@ fn to_directory(
         settings::store(&mut saved, RESTORED, b"", false)?;
         kept.iter()
             .try_for_each(|(name, value)| settings::add(&mut saved, name.as_bytes(), value.as_bytes(), false))?;
-        let given = of_file.or(saved_users.clone().filter(|_| args.with_users));
-        if let Some(users) = &given {
+        if let Chosen::These(users) = &chosen {
             settings::add(&mut saved, SETTING, users, true)?;
         }
-        warning = match (given, saved_users) {
-            (Some(users), _) => Some(OPEN_USERS).filter(|_| users::are_open(&users) && !args.has_password_file()),
-            (None, _) if args.with_users => Some(NO_USERS),
-            (None, Some(_)) => Some(USERS_LEFT_OUT),
-            (None, None) => None,
-        };
+        warning = chosen.warning(args.has_password_file());
+        contents.users = chosen.summary();
         read = Some((contents, findings));
         Ok(saved)
     })?;
@@ -230,8 +223,8 @@ fn to_directory(
         print_error(format_args!("warning: {warning}"));
     }
     if !args.json {
-        if findings.is_none() && args.users_from.is_none() {
-            print_line(BACKUP_WITHOUT_USERS);
+        if contents.users == SavedUsers::NoneDefined && !args.has_password_file() {
+            print_line(KEEP_PASSWORD_FILE);
         }
         print_line(next_steps(args, dir, shard.or(args.shard)));
     }
@@ -376,8 +369,8 @@ fn load(args: &RestoreArgs, secret: [u8; 32]) -> Result<(Store, Read), BoxError>
 fn read_file(path: &Path, args: &RestoreArgs, secret: [u8; 32]) -> Result<(Store, Read), BoxError> {
     refuse_options_of_archives(args)?;
     let (store, summary) = kv_store::backup::read(&mut *open(path)?, secret)?;
-    let shard = SavedShard::of(&store);
-    Ok((store, (Contents { summary, shard }, None)))
+    let contents = Contents::of_backup(summary, &store);
+    Ok((store, (contents, None)))
 }
 
 fn refuse_options_of_archives(args: &RestoreArgs) -> Result<(), BoxError> {
@@ -386,9 +379,6 @@ fn refuse_options_of_archives(args: &RestoreArgs) -> Result<(), BoxError> {
     }
     if args.secret_from.is_some() || args.allow_unverified {
         return Err("a backup file has no log entries: --secret-from and --allow-unverified are for archives".into());
-    }
-    if args.with_users {
-        return Err("a backup file has no users: use --users-from with the file of kv-node backup --users-to".into());
     }
     Ok(())
 }
@@ -444,6 +434,6 @@ fn replay_history(
         let advice = format!("Restore an earlier state with {option}, or accept this one with --allow-unverified");
         return Err(format!("the state may be wrong: {doubts}.\n{advice}").into());
     }
-    let shard = SavedShard::of(&store);
-    Ok((store, (Contents { summary, shard }, Some(findings))))
+    let contents = Contents::of_archive(summary, &store);
+    Ok((store, (contents, Some(findings))))
 }

@@ -1,17 +1,76 @@
-//! Users beside a backup. They have a file of their own, in the format of `ACL LIST`, so that a
-//! backup can be handed on without the hashes of passwords.
+//! The users of a restored cluster: the saved ones, those of a file in the format of `ACL LIST`, or
+//! none.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
 use kv_node_resp::Frame;
-use kv_server::auth::users::{DEFAULT_USER, User, Users, merge_selectors};
+use kv_server::auth::users::{DEFAULT_USER, SETTING, User, Users, merge_selectors};
 use kv_server::command::catalog;
-use kv_store::Index;
+use kv_store::{Index, ReadView};
 
 use crate::cli::acl_text::{require_plain_spaces, require_space_after_passwords};
+use crate::cli::backup::SavedUsers;
 use crate::cli::redis_files::{Line, read_lines};
 use crate::cli::remote::client::{Client, ClientError};
+
+const MISSING: &str = "the backup has no users, because it was taken with --with-users=no, by a release before 0.1.7, \
+     or by another program. If its cluster had users or passwords, the new one would lack them. Add --users-from with \
+     the file of kv-node backup --users-to, or restore without users with --with-users=no";
+const OPEN: &str = "the restored user default needs no password: start every node with --password-file, or any \
+     client that protected mode admits has its permissions";
+const LEFT_OUT: &str = "no users were restored, so the user default has all permissions and needs no password: \
+     start every node with --password-file, or any client that protected mode admits has full access";
+const LEFT_OUT_WITH_FILE: &str = "no users were restored, so the user default has all permissions with the password \
+     of the password file, even if it was turned off";
+
+/// The users with which a new cluster begins.
+pub(super) enum Chosen {
+    /// As the store keeps them.
+    These(Vec<u8>),
+    /// The old cluster had none either.
+    NoneDefined,
+    LeftOut,
+}
+
+/// `of_file` are the users of `--users-from`, and `saved` describes those in `state`.
+pub(super) fn choose(
+    of_file: Option<Vec<u8>>,
+    with_users: bool,
+    state: &ReadView,
+    saved: SavedUsers,
+) -> Result<Chosen, &'static str> {
+    if let Some(users) = of_file {
+        return Ok(Chosen::These(users));
+    }
+    match (saved, with_users) {
+        (SavedUsers::NoneDefined, _) => Ok(Chosen::NoneDefined),
+        (SavedUsers::Included | SavedUsers::Missing, false) => Ok(Chosen::LeftOut),
+        (SavedUsers::Included, true) => Ok(Chosen::These(state.setting(SETTING).expect("it has users").to_vec())),
+        // A wrong guess would remove passwords.
+        (SavedUsers::Missing, true) => Err(MISSING),
+    }
+}
+
+impl Chosen {
+    pub(super) fn summary(&self) -> SavedUsers {
+        match self {
+            Chosen::These(_) => SavedUsers::Included,
+            Chosen::NoneDefined => SavedUsers::NoneDefined,
+            Chosen::LeftOut => SavedUsers::Missing,
+        }
+    }
+
+    /// How the new cluster may be more open than the old one.
+    pub(super) fn warning(&self, has_password_file: bool) -> Option<&'static str> {
+        match self {
+            Chosen::These(users) if are_open(users) && !has_password_file => Some(OPEN),
+            Chosen::These(_) | Chosen::NoneDefined => None,
+            Chosen::LeftOut if has_password_file => Some(LEFT_OUT_WITH_FILE),
+            Chosen::LeftOut => Some(LEFT_OUT),
+        }
+    }
+}
 
 /// The users of a running cluster, as the contents of their file.
 pub(in crate::cli) fn fetch(client: &mut Client) -> Result<Vec<u8>, ClientError> {
@@ -62,7 +121,7 @@ fn parse(lines: &[Line]) -> Result<Users, String> {
 
 /// Whether these users, as the store keeps them, let in clients that have no password. A password
 /// file is no part of them.
-pub(super) fn are_open(users: &[u8]) -> bool {
+fn are_open(users: &[u8]) -> bool {
     let users = Users::decode(catalog(), Index::ZERO, users);
     users.is_some_and(|users| users.get(DEFAULT_USER).is_some_and(|user| user.is_on && user.needs_no_password))
 }

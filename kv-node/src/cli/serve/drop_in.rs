@@ -37,7 +37,7 @@ pub(in crate::cli) struct DropIn {
 }
 
 /// A flag that also takes `=yes` or `=no`.
-pub(super) trait Switch {
+pub(in crate::cli) trait Switch {
     fn switch(self, _: ()) -> Arg;
 }
 

@@ -27,7 +27,7 @@ use self::cut::{Cut, Source, State};
 use self::parts::Part;
 use super::{Read, RestoreArgs, doubts, replay_history, to_directory};
 use crate::cli::archive::address_of;
-use crate::cli::backup::{Contents, SavedShard, ShardFiles};
+use crate::cli::backup::{Contents, ShardFiles};
 use crate::cli::print_error;
 
 /// Keys that are this much older than the rest lack more than the last uploads.
@@ -186,8 +186,8 @@ impl Plan<'_> {
 
         let settling = state.ownership.clone().settling_op(&slots, self.cut.roster.clone());
         graft::apply(&mut store, summary.last.index, Op::decode(&settling)?)?;
-        let shard = SavedShard::of(&store);
-        Ok((store, (Contents { summary, shard }, findings)))
+        let contents = Contents::of_archive(summary, &store);
+        Ok((store, (contents, findings)))
     }
 
     fn replay(&self, state: &State<'_>, secret: [u8; 32], found: &mut Doubts) -> Result<(Store, Read), BoxError> {
