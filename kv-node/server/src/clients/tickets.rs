@@ -126,9 +126,12 @@ impl ParkingTickets {
     pub(crate) fn settle_until(&self, time: Instant) -> Vec<Bytes> {
         let mut book = self.book.lock();
         let is_member_lost = book.member_lost_at.is_some_and(|at| at.elapsed() < LOSS_TIME);
-        book.abandon(|delivery| match delivery.is_interrupted {
-            true => delivery.has_recipient_left() || delivery.at.elapsed() >= PROOF_TIME_MAX,
-            false => delivery.has_recipient_left() && is_member_lost,
+        book.abandon(|delivery| {
+            if delivery.is_interrupted {
+                delivery.has_recipient_left() || delivery.at.elapsed() >= PROOF_TIME_MAX
+            } else {
+                delivery.has_recipient_left() && is_member_lost
+            }
         });
 
         let awaits_proof = |delivery: &Delivery| {

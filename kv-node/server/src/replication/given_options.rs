@@ -110,7 +110,7 @@ impl Given {
             .is_some_and(|before| record.contains_key(name) || before.as_ref() != self.values.get(name))
     }
 
-    /// The same, without the edits that this record has.
+    /// These options, without the edits that this record has.
     pub(crate) fn settled_by(&self, record: &Values) -> Given {
         let mut settled = self.clone();
         settled.edited.retain(|name, _| record.get(name) != self.values.get(name));
