@@ -195,7 +195,7 @@ pub struct TlsCertificates(TlsControl);
 
 impl TlsCertificates {
     /// Uses these files for new connections. Those that are open stay as they are, unless they rely
-    /// on a cluster key.
+    /// on a cluster key, or an authority was removed. The nodes then connect again at once.
     ///
     /// # Errors
     ///

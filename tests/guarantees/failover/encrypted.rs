@@ -7,7 +7,7 @@ use std::net::TcpStream;
 use std::path::Path;
 
 use crate::cluster::certificates::{Authority, Validity};
-use crate::cluster::{Cluster, Setup, run_kv_node};
+use crate::cluster::{Cluster, Setup, eventually, run_kv_node};
 
 /// Writes a certificate for all nodes on this machine. Returns the options for them.
 pub(super) fn certificates(dir: &Path) -> Vec<String> {
@@ -30,6 +30,34 @@ fn nodes_use_renewed_certificates_without_a_restart() {
     // The others notice the new files only at their next look.
     cluster.await_writes(3);
     assert!((1..=3).contains(&cluster.leader()));
+}
+
+/// The certificate of node 3 was stolen, so the others get a new CA.
+#[test]
+fn removing_a_ca_closes_the_connections_that_it_has_allowed() {
+    let [own, stolen] = [(); 2].map(|()| tempfile::tempdir().expect("temporary directory"));
+    let options = certificates(own.path());
+    for name in ["node.pem", "node.key", "authority.pem"] {
+        fs::copy(own.path().join(name), stolen.path().join(name)).expect("copied");
+    }
+    let mut cluster = Cluster::prepare(Setup::default());
+    for (id, dir) in [(1, &own), (2, &own), (3, &stolen)] {
+        let [from, to] = [&own, dir].map(|dir| dir.path().display().to_string());
+        let options: Vec<String> = options.iter().map(|word| word.replace(&from, &to)).collect();
+        cluster.run_with(id, &options.iter().map(String::as_str).collect::<Vec<_>>());
+    }
+    let await_connections = |id: usize, count: usize| {
+        eventually("the connections", || {
+            let peers = cluster.ask(id).unwrap_or_default()["peers"].to_string();
+            if peers.matches(r#""connected":true"#).count() == count { Ok(()) } else { Err(peers) }
+        });
+    };
+    (1..=3).for_each(|id| cluster.await_writes(id));
+    (1..=3).for_each(|id| await_connections(id, 2));
+
+    certificates(own.path());
+    await_connections(3, 0);
+    cluster.await_writes(1);
 }
 
 #[test]

@@ -15,7 +15,7 @@ use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use super::TlsError;
-use super::config::{provider, server_config_with};
+use super::config::{ClientCertificate, provider, server_config_with};
 
 const COSTLY: NamedGroup = NamedGroup::secp384r1;
 
@@ -34,7 +34,25 @@ impl Acceptor {
     ///
     /// The certificates or the key cannot be used, or there is no authority in `authorities`.
     pub fn new(certificates: &[u8], key: &[u8], authorities: Option<&[u8]>) -> Result<Acceptor, TlsError> {
-        Acceptor::configured_by(|provider| server_config_with(provider, certificates, key, authorities))
+        Acceptor::asking(certificates, key, authorities, ClientCertificate::Required)
+    }
+
+    /// Like [`Acceptor::new`], but a client need not show a certificate. One that does is verified.
+    ///
+    /// # Errors
+    ///
+    /// The certificates or the key cannot be used, or there is no authority in `authorities`.
+    pub fn lenient(certificates: &[u8], key: &[u8], authorities: Option<&[u8]>) -> Result<Acceptor, TlsError> {
+        Acceptor::asking(certificates, key, authorities, ClientCertificate::Optional)
+    }
+
+    fn asking(
+        certificates: &[u8],
+        key: &[u8],
+        authorities: Option<&[u8]>,
+        of_client: ClientCertificate,
+    ) -> Result<Acceptor, TlsError> {
+        Acceptor::configured_by(|provider| server_config_with(provider, certificates, key, authorities, of_client))
     }
 
     pub(super) fn configured_by<E>(

@@ -37,7 +37,14 @@ const KEY_TYPES: &str = "Supported are RSA with 2048 to 4096 bits, P-256, P-384 
 ///
 /// The certificates or the key cannot be used, or there is no authority in `authorities`.
 pub fn server_config(certificates: &[u8], key: &[u8], authorities: Option<&[u8]>) -> Result<ServerConfig, TlsError> {
-    server_config_with(provider(), certificates, key, authorities)
+    server_config_with(provider(), certificates, key, authorities, ClientCertificate::Required)
+}
+
+/// Whether a server with authorities completes the handshake of a client without a certificate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ClientCertificate {
+    Required,
+    Optional,
 }
 
 pub(super) fn server_config_with(
@@ -45,14 +52,19 @@ pub(super) fn server_config_with(
     certificates: &[u8],
     key: &[u8],
     authorities: Option<&[u8]>,
+    client_certificate: ClientCertificate,
 ) -> Result<ServerConfig, TlsError> {
     let builder =
         ServerConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions().map_err(refused)?;
     let builder = match authorities {
         Some(authorities) => {
             let authorities = read_authorities(authorities)?;
-            let webpki = WebPkiClientVerifier::builder_with_provider(authorities.roots.clone(), provider).build();
-            builder.with_client_cert_verifier(Arc::new(Verifier { webpki: webpki.map_err(refused)?, authorities }))
+            let mut webpki = WebPkiClientVerifier::builder_with_provider(authorities.roots.clone(), provider);
+            if client_certificate == ClientCertificate::Optional {
+                webpki = webpki.allow_unauthenticated();
+            }
+            let webpki = webpki.build().map_err(refused)?;
+            builder.with_client_cert_verifier(Arc::new(Verifier { webpki, authorities }))
         }
         None => builder.with_no_client_auth(),
     };
@@ -158,7 +170,7 @@ fn parse(der: &[u8]) -> Result<Certificate<'_>, TlsError> {
     Certificate::parse(der).ok_or_else(|| TlsError::Refused("certificates: the first one is malformed".to_owned()))
 }
 
-fn read_authorities(pem: &[u8]) -> Result<Authorities, TlsError> {
+pub(super) fn read_authorities(pem: &[u8]) -> Result<Authorities, TlsError> {
     let certificates = read_certificates("authorities", pem)?;
     let mut roots = RootCertStore::empty();
     for authority in &certificates {

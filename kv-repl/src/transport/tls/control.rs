@@ -9,11 +9,11 @@ use std::io;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
-use rustls::{ClientConfig, CommonState};
+use rustls::{CommonState, RootCertStore};
 use tokio_rustls::TlsConnector;
 
 use super::acceptor::Acceptor;
-use super::config::{client_config, refused};
+use super::config::{client_config, read_authorities, refused};
 use super::key::{ClusterKeys, RawKey};
 use super::stream::{Permit, revoked};
 use super::{TlsError, TlsFiles, pinned};
@@ -47,13 +47,16 @@ pub(super) struct Credentials {
     pub(super) connector: TlsConnector,
     /// `None` with certificates.
     pub(super) keys: Option<ClusterKeys>,
+    /// Empty with keys.
+    authorities: Arc<RootCertStore>,
 }
 
 /// What a connection relies on.
 pub(super) enum Basis {
     /// The connection is plain.
     Transition,
-    Certificates,
+    /// The authorities that were trusted during the handshake.
+    Certificates(Arc<RootCertStore>),
     /// The keys that the two ends have presented.
     Keys([RawKey; 2]),
 }
@@ -133,7 +136,10 @@ impl State {
     fn allows(&self, basis: &Basis) -> bool {
         match (basis, &self.credentials.keys) {
             (Basis::Transition, _) => self.is_in_transition,
-            (Basis::Certificates, keys) => keys.is_none(),
+            // Any of them may have issued the peer's certificate.
+            (Basis::Certificates(trusted), _) => {
+                trusted.roots.iter().all(|authority| self.credentials.authorities.roots.contains(authority))
+            }
             (Basis::Keys(presented), Some(keys)) => presented.iter().all(|key| keys.accepted.contains(key)),
             (Basis::Keys(_), None) => false,
         }
@@ -154,23 +160,21 @@ impl Credentials {
     pub(super) fn of_files(files: &TlsFiles<'_>) -> Result<Credentials, TlsError> {
         let client = client_config(files.authorities, Some((files.certificates, files.key)))?;
         let acceptor = Acceptor::new(files.certificates, files.key, Some(files.authorities))?;
-        Ok(Credentials::new(client, acceptor, None))
+        let authorities = read_authorities(files.authorities)?.roots;
+        Ok(Credentials { acceptor, connector: Arc::new(client).into(), keys: None, authorities })
     }
 
     pub(super) fn of_keys(keys: &ClusterKeys) -> Result<Credentials, TlsError> {
         let client = pinned::client_config(keys).map_err(refused)?;
         let acceptor = Acceptor::configured_by(|provider| pinned::server_config(provider, keys)).map_err(refused)?;
-        Ok(Credentials::new(client, acceptor, Some(keys.clone())))
-    }
-
-    fn new(client: ClientConfig, acceptor: Acceptor, keys: Option<ClusterKeys>) -> Credentials {
-        Credentials { acceptor, connector: Arc::new(client).into(), keys }
+        let authorities = Arc::new(RootCertStore::empty());
+        Ok(Credentials { acceptor, connector: Arc::new(client).into(), keys: Some(keys.clone()), authorities })
     }
 
     /// The basis of a connection that has completed its handshake with these credentials.
     pub(super) fn basis_of(&self, connection: &CommonState) -> io::Result<Basis> {
         match (&self.keys, connection.peer_certificates()) {
-            (None, _) => Ok(Basis::Certificates),
+            (None, _) => Ok(Basis::Certificates(Arc::clone(&self.authorities))),
             (Some(keys), Some([of_peer])) => Ok(Basis::Keys([keys.accepted[0].clone(), of_peer.clone()])),
             (Some(_), _) => Err(io::Error::new(io::ErrorKind::InvalidData, rustls::Error::NoCertificatesPresented)),
         }

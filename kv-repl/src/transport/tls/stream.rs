@@ -64,7 +64,10 @@ impl Permit {
 }
 
 pub(super) fn revoked() -> io::Error {
-    io::Error::new(io::ErrorKind::ConnectionAborted, "its cluster key was removed, or the transition to TLS has ended")
+    io::Error::new(
+        io::ErrorKind::ConnectionAborted,
+        "a cluster key or a CA was removed, or the transition to TLS has ended",
+    )
 }
 
 /// In TLS 1.3, the dialing node learns only from its first read that its key was refused.

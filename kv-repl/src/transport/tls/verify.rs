@@ -95,6 +95,10 @@ fn version_1(der: &[u8]) -> Option<Certificate<'_>> {
 }
 
 impl ClientCertVerifier for Verifier<dyn ClientCertVerifier> {
+    fn client_auth_mandatory(&self) -> bool {
+        self.webpki.client_auth_mandatory()
+    }
+
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         self.webpki.root_hint_subjects()
     }
