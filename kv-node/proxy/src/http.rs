@@ -1,6 +1,7 @@
 //! The probes and the metrics of a proxy: `/livez`, `/readyz` and `/metrics`.
 
 use std::convert::Infallible;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,7 +31,7 @@ pub(crate) async fn run(listener: TcpListener, proxy: Arc<Proxy>) {
     loop {
         tokio::select! {
             accepted = listener.accept(), if connections.len() < CONNECTIONS_COUNT_MAX => match accepted {
-                Ok((stream, _)) => drop(connections.spawn(converse(stream, Arc::clone(&proxy)))),
+                Ok((stream, client)) => drop(connections.spawn(converse(stream, client, Arc::clone(&proxy)))),
                 Err(_) => sleep(ACCEPT_PAUSE).await,
             },
             Some(_) = connections.join_next() => {}
@@ -38,15 +39,15 @@ pub(crate) async fn run(listener: TcpListener, proxy: Arc<Proxy>) {
     }
 }
 
-async fn converse(stream: TcpStream, proxy: Arc<Proxy>) {
-    let service = service_fn(async |request| Ok::<_, Infallible>(answer(&proxy, request).await));
+async fn converse(stream: TcpStream, client: SocketAddr, proxy: Arc<Proxy>) {
+    let service = service_fn(async |request| Ok::<_, Infallible>(answer(&proxy, client, request).await));
     let mut http = http1::Builder::new();
     http.keep_alive(false).max_buf_size(HEAD_BYTES_MAX);
     // The client may be gone; ignore the error.
     let _ = timeout(CONNECTION_TIME_MAX, http.serve_connection(TokioIo::new(stream), service)).await;
 }
 
-async fn answer(proxy: &Proxy, request: Request<Incoming>) -> Response<String> {
+async fn answer(proxy: &Proxy, client: SocketAddr, request: Request<Incoming>) -> Response<String> {
     let (status, text) = match request.uri().path() {
         _ if !matches!(*request.method(), Method::GET | Method::HEAD) => {
             (StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD are supported\n".to_owned())
@@ -54,7 +55,11 @@ async fn answer(proxy: &Proxy, request: Request<Incoming>) -> Response<String> {
         "/livez" => (StatusCode::OK, "ok\n".to_owned()),
         "/readyz" => match proxy.problem().await {
             None => (StatusCode::OK, "ok\n".to_owned()),
-            Some(problem) => (StatusCode::SERVICE_UNAVAILABLE, problem + "\n"),
+            // The reason can name the nodes, and a proxy has no users that it could ask for a login.
+            Some(problem) if client.ip().to_canonical().is_loopback() => {
+                (StatusCode::SERVICE_UNAVAILABLE, problem + "\n")
+            }
+            Some(_) => (StatusCode::SERVICE_UNAVAILABLE, "not ready\n".to_owned()),
         },
         "/metrics" => {
             let is_ready = proxy.problem().await.is_none();

@@ -41,7 +41,7 @@ pub struct ClientTls {
 #[derive(Clone)]
 struct Acceptors {
     clients: Acceptor,
-    /// Asks for no certificate, because the probes of most platforms have none.
+    /// Requires no certificate, because the probes of most platforms have none.
     monitors: Acceptor,
     asks_for_certificates: bool,
 }
@@ -111,7 +111,7 @@ impl Acceptors {
     fn new(certificates: &[u8], key: &[u8], authorities: Option<&[u8]>) -> Result<Acceptors, TlsError> {
         Ok(Acceptors {
             clients: Acceptor::new(certificates, key, authorities)?,
-            monitors: Acceptor::new(certificates, key, None)?,
+            monitors: Acceptor::lenient(certificates, key, authorities)?,
             asks_for_certificates: authorities.is_some(),
         })
     }
@@ -148,6 +148,11 @@ pub(crate) struct Encrypted {
 impl Encrypted {
     pub(crate) fn socket(&self) -> &TcpStream {
         self.stream.get_ref().0
+    }
+
+    /// Whether the client has shown a certificate of the CA for clients.
+    pub(crate) fn has_certificate(&self) -> bool {
+        self.stream.get_ref().1.peer_certificates().is_some()
     }
 }
 

@@ -5,6 +5,7 @@ mod disk;
 mod metrics;
 mod page;
 mod text;
+mod visitor;
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -12,18 +13,14 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
-use bytes::Bytes;
 use futures::future::BoxFuture;
 use hyper::body::Incoming;
-use hyper::header::{ALLOW, AUTHORIZATION, CACHE_CONTROL, CONTENT_TYPE, HeaderValue, WWW_AUTHENTICATE};
+use hyper::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue, WWW_AUTHENTICATE};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use kv_node_util::gate::Gate;
-use kv_store::{Index, Space};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Mutex;
@@ -32,7 +29,8 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, warn};
 
 use self::disk::Disk;
-use crate::auth::users::DEFAULT_USER;
+use self::visitor::{Refusal, Visitor};
+use crate::access::protection;
 use crate::node::Node;
 use crate::server::ACCEPT_PAUSE;
 use crate::status::health::{Check, checks};
@@ -102,21 +100,24 @@ async fn accept_all(listener: TcpListener, node: Arc<Node>) {
 }
 
 /// Serves one connection, which is encrypted if those of clients are.
-async fn accept(stream: TcpStream, client: SocketAddr, source: Arc<Source>) {
+async fn accept(stream: TcpStream, address: SocketAddr, source: Arc<Source>) {
     let tls = match &source.node.options.tls {
         Some(tls) if !tls.is_plain(&stream).await => tls,
-        _ => return converse(stream, client, &source).await,
+        _ => return converse(stream, Visitor { address, has_certificate: false }, &source).await,
     };
     match tls.accept_monitor(stream).await {
-        Ok(stream) => converse(stream, client, &source).await,
+        Ok(stream) => {
+            let visitor = Visitor { address, has_certificate: stream.has_certificate() };
+            converse(stream, visitor, &source).await;
+        }
         Err(error) => debug!(%error, "refused an HTTP connection: TLS handshake failed"),
     }
 }
 
 /// Answers the requests of one connection.
-async fn converse(stream: impl AsyncRead + AsyncWrite + Unpin, client: SocketAddr, source: &Source) {
+async fn converse(stream: impl AsyncRead + AsyncWrite + Unpin, visitor: Visitor, source: &Source) {
     let service = service_fn(async |request: Request<Incoming>| {
-        let answering = Box::pin(answer(source, client, &request));
+        let answering = Box::pin(answer(source, visitor, &request));
         // The liveness check takes no lock, and must not wait behind requests that do.
         let is_liveness = request.uri().path() == "/livez";
         Ok::<_, Infallible>(if is_liveness { answering.await } else { source.gate.pass(answering).await })
@@ -136,7 +137,7 @@ async fn converse(stream: impl AsyncRead + AsyncWrite + Unpin, client: SocketAdd
     }
 }
 
-async fn answer(source: &Source, client: SocketAddr, request: &Request<Incoming>) -> Response<String> {
+async fn answer(source: &Source, visitor: Visitor, request: &Request<Incoming>) -> Response<String> {
     let path = request.uri().path();
     if !matches!(path, "/" | "/cluster.json" | "/livez" | "/readyz" | "/metrics") {
         return response(StatusCode::NOT_FOUND, PLAIN, format!("{path} not found; the endpoints are {PATHS}\n"));
@@ -149,9 +150,33 @@ async fn answer(source: &Source, client: SocketAddr, request: &Request<Incoming>
     }
     let words = request.uri().query().unwrap_or_default().split('&');
     let is_verbose = words.map(|word| word.split('=').next()).any(|name| name == Some("verbose"));
-    match path {
-        "/" => page::response(),
-        "/metrics" | "/cluster.json" if !may_read_info(&source.node, client, request) => {
+    let node = &*source.node;
+    let permission = match path {
+        // That it answers is the check. It must not depend on other nodes, on the disk or on
+        // locks: a restart, which follows if this fails, would only make such trouble worse.
+        "/livez" => return report("livez", &[Check { name: "process", problem: None }], is_verbose),
+        "/readyz" => return readiness(node, visitor, request, is_verbose).await,
+        // The page has no data. It asks for the password with which it then fetches them.
+        "/" => visitor.admit(node).await,
+        _ => visitor.authorize(node, request.headers()).await,
+    };
+    match (permission, path) {
+        (Err(refusal), _) => refuse(refusal, request),
+        (Ok(()), "/") => page::response(),
+        (Ok(()), "/metrics") => response(StatusCode::OK, text::CONTENT_TYPE, metrics::page(source).await),
+        (Ok(()), _) => response(StatusCode::OK, JSON, overview(source).await),
+    }
+}
+
+fn refuse(refusal: Refusal, request: &Request<Incoming>) -> Response<String> {
+    let path = request.uri().path();
+    match refusal {
+        Refusal::Certificate => {
+            let text = format!("{path} requires a client certificate that the CA in --client-authority has signed\n");
+            response(StatusCode::FORBIDDEN, PLAIN, text)
+        }
+        Refusal::ProtectedMode => response(StatusCode::FORBIDDEN, PLAIN, format!("{}\n", protection::REFUSAL)),
+        Refusal::Login => {
             let text = format!("{path} requires authentication as a user with permission to run INFO\n");
             let mut response = response(StatusCode::UNAUTHORIZED, PLAIN, text);
             // The page asks for the password itself. The browser must not do so, too.
@@ -160,12 +185,21 @@ async fn answer(source: &Source, client: SocketAddr, request: &Request<Incoming>
             }
             response
         }
-        "/metrics" => response(StatusCode::OK, text::CONTENT_TYPE, metrics::page(source).await),
-        "/cluster.json" => response(StatusCode::OK, JSON, overview(source).await),
-        // That it answers is the check. It must not depend on other nodes, on the disk or on
-        // locks: a restart, which follows if this fails, would only make such trouble worse.
-        "/livez" => report("livez", &[Check { name: "process", problem: None }], is_verbose),
-        _ => report("readyz", &checks(&source.node), is_verbose),
+    }
+}
+
+/// Every client learns whether the node is ready. The reasons can name members and indexes, so they
+/// are only for one that may run `INFO`.
+async fn readiness(node: &Node, visitor: Visitor, request: &Request<Incoming>, is_verbose: bool) -> Response<String> {
+    let checks = checks(node);
+    let is_ready = checks.iter().all(|check| check.problem.is_none());
+    let has_details = is_verbose || !is_ready;
+    if has_details && visitor.authorize(node, request.headers()).await.is_ok() {
+        report("readyz", &checks, is_verbose)
+    } else if is_ready {
+        response(StatusCode::OK, PLAIN, "ok\n".to_owned())
+    } else {
+        response(StatusCode::SERVICE_UNAVAILABLE, PLAIN, "not ready\n".to_owned())
     }
 }
 
@@ -181,41 +215,6 @@ async fn overview(source: &Source) -> String {
     let json = serde_json::to_string(&cluster).expect("numbers, texts, and maps with numbers as keys");
     *last = Some((Instant::now(), json.clone()));
     json
-}
-
-/// Whether a request is of a user who may run `INFO`. Without a name and password it is of the user
-/// `default`, if that one needs none.
-fn may_read_info(node: &Node, client: SocketAddr, request: &Request<Incoming>) -> bool {
-    let users = node.access.reload_rules();
-    let user = match request.headers().get(AUTHORIZATION).and_then(|header| login_of(header.as_bytes())) {
-        Some((user, password)) if node.access.accepts_password(&users, &user, &password) => user,
-        _ if node.access.accepts_anyone(&users) => DEFAULT_USER.to_vec(),
-        Some((user, _)) => {
-            node.access.log_failed_login(
-                &users,
-                &user,
-                &SocketAddr::new(client.ip().to_canonical(), client.port()).to_string(),
-            );
-            return false;
-        }
-        None => return false,
-    };
-    let info = [Bytes::from_static(b"info")];
-    users.version == Index::ZERO
-        || node
-            .catalog
-            .resolve(&info)
-            .command
-            .is_some_and(|command| users.check(&user, command, &info, Space::ZERO).is_ok())
-}
-
-/// The user and password in the header of Basic authentication.
-fn login_of(header: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
-    let (scheme, credentials) = header.split_at_checked(b"Basic ".len())?;
-    let credentials = scheme.eq_ignore_ascii_case(b"Basic ").then(|| credentials.trim_ascii())?;
-    let credentials = BASE64_STANDARD.decode(credentials).ok()?;
-    let colon = credentials.iter().position(|byte| *byte == b':')?;
-    Some((credentials[..colon].to_vec(), credentials[colon + 1..].to_vec()))
 }
 
 /// The outcome of some checks, in the form of the endpoints of Kubernetes.
@@ -248,22 +247,6 @@ fn response(status: StatusCode, content_type: &'static str, text: String) -> Res
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_header_has_a_user_and_a_password() {
-        for (header, login) in [
-            ("Basic ZGVmYXVsdDphOmI=", Some(("default", "a:b"))),
-            ("basic  ZGVmYXVsdDphOmI=", Some(("default", "a:b"))),
-            ("Basic b3RoZXI6YTpi", Some(("other", "a:b"))),
-            ("Basic b3RoZXI=", None),
-            ("Basic ?", None),
-            ("Bearer ZGVmYXVsdDphOmI=", None),
-            ("", None),
-        ] {
-            let expected = login.map(|(user, password)| (user.as_bytes().to_vec(), password.as_bytes().to_vec()));
-            assert_eq!(login_of(header.as_bytes()), expected, "{header}");
-        }
-    }
 
     #[test]
     fn reports_have_the_form_that_kubernetes_uses() {
