@@ -12,6 +12,7 @@ mod common;
 mod failures;
 mod founding;
 mod growth;
+mod kill;
 mod leaving;
 mod mistakes;
 mod moves;

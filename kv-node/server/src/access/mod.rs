@@ -3,8 +3,10 @@
 pub(crate) mod audit;
 pub(crate) mod change;
 mod earlier;
+pub(crate) mod kill;
 pub(crate) mod login;
 pub(crate) mod login_checks;
+mod password_file;
 pub mod protection;
 pub mod reset;
 pub(crate) mod rules;
@@ -13,6 +15,7 @@ use std::sync::Arc;
 
 use self::audit::FailedLogins;
 use self::earlier::EarlierUsers;
+use self::kill::Barred;
 use self::login_checks::LoginChecks;
 use self::protection::Protection;
 use self::rules::CurrentRules;
@@ -37,6 +40,7 @@ pub struct Access {
     /// The entries of `ACL LOG`.
     pub(crate) refusals: Refusals,
     pub(crate) failed_logins: FailedLogins,
+    pub(crate) barred: Barred,
     protection: Protection,
     login_checks: LoginChecks,
 }
@@ -59,6 +63,7 @@ impl Access {
             earlier_users: EarlierUsers::default(),
             refusals: Refusals::default(),
             failed_logins: FailedLogins::default(),
+            barred: Barred::default(),
             protection: Protection::default(),
             login_checks: LoginChecks::default(),
         }

@@ -17,6 +17,7 @@ use tracing::error;
 
 use crate::access::Access;
 use crate::auth::users::{SETTING, Users};
+use crate::clients::monitors::FetchUsers;
 use crate::ownership::{Ownership, SlotState};
 
 /// Time between two looks at the store.
@@ -159,6 +160,14 @@ impl Access {
         // Without a leader, what this node knows has to do.
         self.await_newest_rules().await;
         self.reload_rules()
+    }
+
+    pub(crate) fn users_fetcher(self: &Arc<Access>) -> FetchUsers {
+        let access = Arc::clone(self);
+        Box::new(move || {
+            let access = Arc::clone(&access);
+            Box::pin(async move { drop(access.fetch_rules().await) })
+        })
     }
 
     /// Waits a moment until this node's state has the rules that are in force now. Returns whether

@@ -19,7 +19,7 @@ use sha2::{Digest as _, Sha256};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::kill::NODE_IDS;
+use super::connections::NODE_IDS;
 use super::proxy_ports::ProxyPorts;
 use crate::backend::Backend;
 
@@ -27,8 +27,6 @@ use crate::backend::Backend;
 /// oldest.
 pub(crate) const SCRIPTS_COUNT_MAX: usize = 512;
 pub(crate) const SCRIPTS_BYTES_MAX: usize = 8 << 20;
-/// The most clients of which a node remembers that it has closed them.
-const CLOSED_COUNT_MAX: usize = 1 << 16;
 /// A new leader is noticed within this time, also while entries are committed all the time.
 const LOOK_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -218,8 +216,6 @@ impl Attachment {
 /// What the proxies of a node share.
 #[derive(Default)]
 pub(crate) struct Attachments {
-    /// The clients that this node has closed without telling their proxies, as for `CLIENT KILL`.
-    closed: Mutex<(HashSet<u64>, VecDeque<u64>)>,
     /// The term and its leader. They are followed only while a proxy listens.
     leadership: watch::Sender<(Term, Option<NodeId>)>,
     has_listener: tokio::sync::Notify,
@@ -227,21 +223,6 @@ pub(crate) struct Attachments {
 }
 
 impl Attachments {
-    /// The proxy will take the end of the link for a failure, and must not resume the client.
-    pub(crate) fn note_closed(&self, id: u64) {
-        let (ids, oldest_first) = &mut *self.closed.lock();
-        if ids.insert(id) {
-            oldest_first.push_back(id);
-        }
-        if let Some(oldest) = oldest_first.pop_front_if(|_| ids.len() > CLOSED_COUNT_MAX) {
-            ids.remove(&oldest);
-        }
-    }
-
-    pub(crate) fn is_closed(&self, id: u64) -> bool {
-        self.closed.lock().0.contains(&id)
-    }
-
     /// The start of the cluster's id, once this node knows it.
     pub(crate) fn cluster(&self, backend: &dyn Backend) -> Option<&[u8; 16]> {
         if self.cluster.get().is_none() {

@@ -30,6 +30,9 @@ use crate::clients::mailbox::Mailbox;
 use crate::monitor::slow::BlockedTime;
 use crate::replication::stalls::Moment;
 
+/// The last three digits of a client id are those of its node.
+pub(crate) const NODE_IDS: u64 = 1000;
+
 /// TCP keepalive probes a silent client after this time, as in Redis, so that one that has vanished
 /// does not keep its connection.
 pub(crate) const PROBE_AFTER: Duration = Duration::from_secs(300);

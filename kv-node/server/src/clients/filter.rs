@@ -59,12 +59,13 @@ pub(crate) struct Filter<'a> {
     /// The ids that it names. If there are any, no other connection passes.
     pub(crate) ids: Vec<u64>,
     pub(crate) names_address: bool,
+    pub(crate) names_user: bool,
 }
 
 impl<'a> Filter<'a> {
     fn of_address(address: &'a Bytes) -> Self {
         let test: Test<'a> = Box::new(move |one| one.endpoints.client == *address);
-        Filter { tests: vec![test], spares_caller: false, ids: Vec::new(), names_address: true }
+        Filter { tests: vec![test], spares_caller: false, ids: Vec::new(), names_address: true, names_user: false }
     }
 
     /// The arguments of `CLIENT KILL`. Its old form has only an address.
@@ -76,7 +77,8 @@ impl<'a> Filter<'a> {
     }
 
     pub(crate) fn parse(mut options: &'a [Bytes], users: &Users, spares_caller: bool) -> Result<Self, CommandError> {
-        let mut filter = Filter { tests: Vec::new(), spares_caller, ids: Vec::new(), names_address: false };
+        let mut filter =
+            Filter { tests: Vec::new(), spares_caller, ids: Vec::new(), names_address: false, names_user: false };
         while let Some(name) = options.split_off_first() {
             let value = options.split_off_first().ok_or(CommandError::Syntax)?;
             let name = name.to_ascii_uppercase();
@@ -99,6 +101,7 @@ impl<'a> Filter<'a> {
                 _ => test_of(name, value, users)?,
             };
             filter.names_address |= name == b"ADDR" && !is_negated;
+            filter.names_user |= name == b"USER" && !is_negated;
             filter.tests.push(Box::new(move |one| test(one) != is_negated));
         }
         Ok(filter)

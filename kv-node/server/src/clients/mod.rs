@@ -10,7 +10,6 @@ pub(crate) mod counts;
 pub(crate) mod crowd;
 pub(crate) mod cursors;
 pub(crate) mod filter;
-pub(crate) mod kill;
 pub(crate) mod list;
 pub(crate) mod mailbox;
 pub(crate) mod monitors;

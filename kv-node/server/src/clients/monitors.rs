@@ -1,4 +1,7 @@
 //! The connections that have sent `MONITOR`, and the lines that they get.
+//!
+//! A node that lags may not know yet that a monitor's user was removed. So each line waits behind a
+//! gate, which opens when the node has fetched the users after the line was made.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -6,20 +9,28 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::SystemTime;
 
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use kv_node_resp::Frame;
-use kv_store::Space;
+use kv_store::{Index, Space};
 use parking_lot::Mutex;
 
 use super::connections::Connections;
 use crate::clients::connections::Connection;
-use crate::clients::mailbox::Letter;
+use crate::clients::mailbox::{Gate, Letter};
 use crate::spec::{Flags, Request};
 
 /// A line shows this much of a request, so that one large value does not fill a mailbox.
 const SHOWN_BYTES_MAX: usize = 1 << 20;
 
+/// Returns when the node knows the users that are in force, or cannot find out.
+pub(crate) type FetchUsers = Box<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
+
 pub(crate) struct Monitors {
     connections: Arc<Connections>,
+    fetch_users: FetchUsers,
+    /// The gate that no monitor has begun to open. All lines share it until then.
+    next_gate: Arc<Mutex<Option<Gate>>>,
     monitoring: Mutex<Vec<Arc<Connection>>>,
     /// Spares each request the lock while there are no monitors.
     has_any: AtomicBool,
@@ -32,8 +43,9 @@ pub(crate) struct Monitor {
 }
 
 impl Monitors {
-    pub(crate) fn new(connections: Arc<Connections>) -> Monitors {
-        Monitors { connections, monitoring: Mutex::default(), has_any: AtomicBool::new(false) }
+    pub(crate) fn new(connections: Arc<Connections>, fetch_users: FetchUsers) -> Monitors {
+        let (next_gate, monitoring, has_any) = Default::default();
+        Monitors { connections, fetch_users, next_gate, monitoring, has_any }
     }
 
     pub(crate) fn has_any(&self) -> bool {
@@ -51,7 +63,26 @@ impl Monitors {
         let mut line = format!("{}.{:06} [{database} {origin}]", now.as_secs(), now.subsec_micros());
         write_words(&mut line, request).expect("a string takes all that is written to it");
         let letter = Letter::at(Letter::UNLOGGED, Frame::Simple(line.into()));
-        self.monitoring.lock().iter().for_each(|connection| self.connections.post(connection, &letter));
+        let gate = self.gate();
+        for connection in self.monitoring.lock().iter() {
+            self.connections.post_behind(Some(gate.clone()), connection, &letter);
+        }
+    }
+
+    fn gate(&self) -> Gate {
+        let new = || {
+            let next_gate = Arc::downgrade(&self.next_gate);
+            let fetching = (self.fetch_users)();
+            let opening = async move {
+                if let Some(next_gate) = next_gate.upgrade() {
+                    next_gate.lock().take();
+                }
+                fetching.await;
+                Index::ZERO
+            };
+            opening.boxed().shared()
+        };
+        self.next_gate.lock().get_or_insert_with(new).clone()
     }
 
     fn change(&self, change: impl FnOnce(&mut Vec<Arc<Connection>>)) {

@@ -42,7 +42,6 @@ use crate::clients::buffers::Buffers;
 use crate::clients::connections::Connections;
 use crate::clients::crowd::Crowd;
 use crate::clients::cursors::Cursors;
-use crate::clients::kill;
 use crate::clients::list::own_lines;
 use crate::clients::monitors::Monitors;
 use crate::clients::pause::Pause;
@@ -199,7 +198,7 @@ impl Node {
                 turns: Arc::default(),
                 attachments: Attachments::default(),
                 buffers: Arc::new(Buffers::new(connections.clone(), &options)),
-                monitors: Arc::new(Monitors::new(connections.clone())),
+                monitors: Arc::new(Monitors::new(connections.clone(), access.users_fetcher())),
                 pause: Pause::default(),
                 crowd: Crowd::new(),
                 threads: Threads::new(),
@@ -311,9 +310,8 @@ impl Node {
             [calls::CURSOR, cursor @ ..] => self.cursors.answer_call(cursor).unwrap_or_default(),
             [calls::PRESENCE, counts @ ..] => self.presence.answer_call(counts),
             [calls::CLIENT_LIST] => own_lines(self.catalog, &self.connections).into(),
-            [calls::CLIENT_KILL, ..] => {
-                kill::answer_call(&self.connections, &self.access.rules.current(), request.slice(1..))
-            }
+            [calls::CLIENT_KILL, ..] => self.access.answer_kill(request.slice(1..)).await,
+            [calls::CLOSED_ATTACHMENTS, ids @ ..] => self.access.barred.answer_notice(ids),
             [calls::COMMITTED_BEFORE, age @ ..] => self.pubsub.timeline.answer_call(age).unwrap_or_default(),
             [calls::KEPT_NOTES, call @ ..] => self.replication.answer_about_notes(call).await,
             [calls::KEPT_MESSAGES, call @ ..] => self.pubsub.answer_about_messages(call).await,

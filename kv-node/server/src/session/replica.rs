@@ -27,6 +27,7 @@ use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 use tracing::{info, warn};
 
 use super::input::Inbox;
+use crate::access::login::Login;
 use crate::command;
 use crate::export::large::Large;
 use crate::export::pieces::Pieces;
@@ -73,6 +74,8 @@ enum Lost {
 /// What the parts of a connection share.
 struct Link<'a> {
     node: &'a Node,
+    login: Login,
+    request: Vec<Bytes>,
     address: String,
     handshake: Handshake,
     /// Whether the replica knows offsets, as all do that send `PSYNC`.
@@ -109,7 +112,7 @@ pub(super) async fn serve(
     let ended = tokio::select! {
         sent = link.send(&mut output) => sent,
         lost = link.listen(&mut input) => Err(lost),
-        lost = link.supervise(&mut client, &request) => Err(lost),
+        lost = link.supervise() => Err(lost),
         () = link.confirm_currency() => Ok(()),
         () = signal.stopped() => Ok(()),
     };
@@ -154,6 +157,8 @@ impl<'a> Link<'a> {
         let address = client.connection.endpoints.client.clone();
         Ok(Link {
             node,
+            login: client.login.clone(),
+            request: request.to_vec(),
             address,
             handshake,
             acknowledges,
@@ -163,6 +168,11 @@ impl<'a> Link<'a> {
             current,
             module_warning: Once::new(),
         })
+    }
+
+    fn expect_permission(&self) -> Result<(), Lost> {
+        let access = &self.node.access;
+        self.login.check(access, &access.reload_rules(), &self.request).map_err(|_| Lost::Denied)
     }
 
     /// A replica neither names its modules nor reports a command that has failed.
@@ -229,7 +239,10 @@ impl<'a> Link<'a> {
         loop {
             let bytes = tokio::select! {
                 () = self.tail.ready(), if translator.is_idle() => {
-                    translator.feed(self.tail.take()?);
+                    let entries = self.tail.take()?;
+                    // After the entries were taken, so that none follows a revocation.
+                    self.expect_permission()?;
+                    translator.feed(entries);
                     continue;
                 }
                 () = std::future::ready(()), if !translator.is_idle() => {
@@ -275,7 +288,7 @@ impl<'a> Link<'a> {
     }
 
     /// Returns when the connection must end, even if a write to it hangs.
-    async fn supervise(&self, client: &mut Client, request: &[Bytes]) -> Lost {
+    async fn supervise(&self) -> Lost {
         loop {
             sleep(PING_INTERVAL).await;
             if self.handshake.is_rdb_only {
@@ -284,8 +297,8 @@ impl<'a> Link<'a> {
             } else if let Some(error) = self.tail.error() {
                 return error.into();
             }
-            if check_permissions(client, request).is_err() {
-                return Lost::Denied;
+            if let Err(denied) = self.expect_permission() {
+                return denied;
             }
             if self.acknowledges && self.attached.silence() > SILENCE_MAX {
                 return Lost::Silent;

@@ -10,6 +10,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use crate::access::kill::KillReport;
 use crate::ownership::{Card, Claims, Incoming, Ownership, Roster, Seat, as_text};
 use crate::replication::given_options::Given;
 
@@ -76,6 +77,9 @@ pub(crate) enum Request {
     Turn(TurnCall),
     /// Only asked when all shards have store level 9. Answer: `Options`.
     Options,
+    /// The items are the arguments of `CLIENT KILL`. Any node answers it, so that a shard needs no
+    /// leader for it: `Killed`. Releases before 0.1.7 do not know it.
+    Kill,
     /// The items are the name of an index, so many words of its definition, and those of the
     /// request. Answer: `Searched` with the shard's part, or `Error`.
     Search {
@@ -185,6 +189,7 @@ pub(crate) enum Answer {
     Options {
         members: Vec<Given>,
     },
+    Killed(KillReport),
     /// It is about these slots, in a state that has this entry.
     Searched {
         #[serde(with = "as_text")]

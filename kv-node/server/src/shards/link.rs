@@ -105,6 +105,10 @@ impl Shards {
                 Ok(()) => self.answer_about_options().await,
                 Err(failure) => Err(failure),
             },
+            Ok(Message { head: Request::Kill, items }) => match self.admit(caller) {
+                Ok(()) => self.answer_kill(&items).await,
+                Err(failure) => Err(failure),
+            },
             Ok(request) => answer(self, caller, request).await,
             Err(failure) => Err(failure),
         };
@@ -118,6 +122,10 @@ impl Shards {
         if !self.is_leader() {
             return Err(Failure::NotLeader);
         }
+        self.admit(caller)
+    }
+
+    fn admit(&self, caller: Option<&Card>) -> Result<(), Failure> {
         check_caller(self, &*self.host().ownership().ok_or_else(starting)?, caller)
     }
 

@@ -14,6 +14,7 @@ pub(crate) mod directory;
 pub(crate) mod figures;
 pub mod growth;
 pub(crate) mod host;
+mod kill;
 mod leaders;
 mod link;
 pub mod map;

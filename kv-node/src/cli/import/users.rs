@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use bytes::Bytes;
-use kv_server::auth::users::DEFAULT_USER;
+use kv_server::auth::users::{DEFAULT_USER, restricts_databases};
 
 use super::error::{Error, code_of};
 use super::source::{Source, field};
@@ -32,6 +32,25 @@ struct Change {
 impl Change {
     fn replace(name: &Bytes, rules: &[Bytes]) -> Change {
         Change { name: name.clone(), rules: [&["reset".into()], rules].concat() }
+    }
+
+    /// Gives `default` these rules in the place of its `present` ones, both as `ACL LIST` shows
+    /// them. A node with a password file refuses `reset`, because it cannot revoke that password.
+    fn replace_default(rules: &[Bytes], present: Option<&Vec<Bytes>>) -> Change {
+        let name = Bytes::from(DEFAULT_USER);
+        // A node with such a file never shows `nopass`.
+        let Some(present) = present.filter(|present| !present.contains(&"nopass".into())) else {
+            return Change::replace(&name, rules);
+        };
+
+        let mut all = Vec::from(NO_PERMISSIONS.map(Bytes::from));
+        if present.iter().any(|rule| restricts_databases(rule)) {
+            all.push("alldbs".into());
+        }
+        let old_hashes = present.iter().filter(|rule| !rules.contains(rule)).filter_map(|rule| rule.strip_prefix(b"#"));
+        all.extend(old_hashes.map(|hash| Bytes::from([b"!", hash].concat())));
+        all.extend_from_slice(rules);
+        Change { name, rules: all }
     }
 
     fn request(&self) -> Vec<Bytes> {
@@ -109,10 +128,14 @@ fn existing_users(target: &mut Target) -> Result<Option<Existing>, Error> {
         text => Ok(Some(text?)),
     })?;
     let user = |line: &[u8]| {
-        let mut words = line.split(|byte| *byte == b' ').skip(1).map(Bytes::copy_from_slice);
+        let mut words = words_of(line).skip(1);
         Some((words.next()?, words.collect()))
     };
     Ok(text.map(|text| text.split(|byte| *byte == b'\n').filter_map(user).collect()))
+}
+
+fn words_of(line: &[u8]) -> impl Iterator<Item = Bytes> {
+    line.split(|byte| *byte == b' ').map(Bytes::copy_from_slice)
 }
 
 /// Every cluster has the user `default`. It takes on the restrictions that it has in Redis, but
@@ -121,8 +144,10 @@ fn change_of_default(users: &RedisUsers, existing: Option<&Existing>) -> Option<
     let in_cluster = existing.and_then(|existing| existing.get(DEFAULT_USER));
     let mut rules = Vec::new();
     match users.default_user() {
-        Some(Declared { name, rules, user, .. }) if !user.is_on || !user.needs_no_password => {
-            return Some(Change::replace(name, rules));
+        Some(Declared { user, .. }) if !user.is_on || !user.needs_no_password => {
+            // A user that is off has no use for `nopass`.
+            let rules: Vec<Bytes> = words_of(&user.describe()).filter(|rule| rule != "nopass").collect();
+            return Some(Change::replace_default(&rules, in_cluster));
         }
         Some(default) if default.user.is_unrestricted() => print_error(
             "the user \"default\" is left as it is: it needs no password in Redis, which would open the cluster",
@@ -173,6 +198,10 @@ fn apply(target: &mut Target, changes: &[Change], existing: Option<&Existing>) -
 fn undo(target: &mut Target, applied: &[Change], existing: Option<&Existing>) -> Result<(), Error> {
     for Change { name, .. } in applied.iter().rev() {
         let request = match existing.ok_or_else(|| Error::fatal("that needs the permission for ACL LIST"))?.get(name) {
+            Some(rules) if name == DEFAULT_USER => {
+                let now = existing_users(target)?.unwrap_or_default();
+                Change::replace_default(rules, now.get(name)).request()
+            }
             Some(rules) => Change::replace(name, rules).request(),
             None => vec!["ACL".into(), "DELUSER".into(), name.clone()],
         };

@@ -130,7 +130,7 @@ impl User {
     }
 
     /// The rules that make this user, as `ACL LIST` shows them.
-    pub(crate) fn describe(&self) -> Vec<u8> {
+    pub fn describe(&self) -> Vec<u8> {
         let mut parts = vec![if self.is_on { b"on".to_vec() } else { b"off".to_vec() }];
         parts.extend(self.needs_no_password.then(|| b"nopass".to_vec()));
         parts.extend(self.passwords.iter().map(|hash| format!("#{}", hex(hash)).into_bytes()));

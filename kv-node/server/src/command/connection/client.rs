@@ -8,13 +8,12 @@ use bytes::Bytes;
 use kv_node_resp::{Frame, parse_integer};
 use tokio::time::Instant;
 
+use super::kill::kill;
 use super::tracking;
 use crate::clients::connections::{Connection, Unblocked};
 use crate::clients::filter::{FILTERS, Filter, id_of};
-use crate::clients::kill::{kill_on_nodes, other_nodes};
 use crate::clients::list::{connection_line, lines_of_other_nodes};
 use crate::clients::pause::Paused;
-use crate::command::action::SessionAction;
 use crate::command::args::Keyword;
 use crate::command::table::{Command, help};
 use crate::command::{Action, catalog, integer};
@@ -93,8 +92,9 @@ const SUBCOMMANDS: &[Command] = &[
         complexity: "O(connections)",
         summary: "Disconnects the client with this address, or all clients that match the filters.",
         arguments: &[Argument::one_of("filter", &[Argument::string("ip:port"), Argument::block("filters", FILTERS)])],
-        differs: "With `--list-all-clients`, an id or an address can also name a client of another node of the shard, \
-                  except in a transaction. That fails if its node is down, or of a release before 0.1.5. \
+        differs: "A filter with `USER` reaches all nodes and shards. With `--list-all-clients`, an id or an address can \
+                  name a client of another node of the shard. If a node does not answer, the command kills the clients of \
+                  the others, and then fails. In a transaction it reaches only its own node, so `USER` fails there. \
                   Clients of different nodes can have the same address, so prefer the id.",
         run: kill,
         ..ADMIN
@@ -310,7 +310,7 @@ pub(super) fn can_see(client: &Client, other: &Connection) -> bool {
 
 /// Whether a client may also name the connections of the other nodes. A transaction cannot wait for
 /// them.
-fn sees_other_nodes(client: &Client) -> bool {
+pub(super) fn sees_other_nodes(client: &Client) -> bool {
     client.node.options.lists_all_clients && !client.connection.is_sentinel() && !client.in_transaction_or_script
 }
 
@@ -340,59 +340,6 @@ fn list(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
     }
     let node = Arc::clone(&client.node);
     Action::wait(async move { Ok(Frame::verbatim(lines + &lines_of_other_nodes(&*node.backend).await)) })
-}
-
-fn kill(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let filter = Filter::of_kill(&request[2..], &client.rules)?;
-    let connections = &client.node.connections;
-    let mut killed_count = 0;
-    let mut kills_caller = false;
-    let mut has_found = false;
-    for connection in connections.all().iter().filter(|one| can_see(client, one) && filter.matches(one)) {
-        has_found = true;
-        if connection.id == client.id() {
-            // It still gets the reply.
-            kills_caller |= !filter.spares_caller;
-            killed_count += u64::from(!filter.spares_caller);
-        } else {
-            killed_count += u64::from(connections.kill(connection.id));
-        }
-    }
-
-    let is_old_form = request.len() == 3;
-    let seeks_address = filter.names_address;
-    let is_done = !sees_other_nodes(client) || seeks_address && has_found;
-    let others = if is_done { Vec::new() } else { other_nodes(&*client.node.backend, &filter) };
-    if others.is_empty() {
-        let reply = reply_to_kill(is_old_form, killed_count)?;
-        return Ok(if kills_caller { Action::Session(SessionAction::Close(reply)) } else { Action::Reply(reply) });
-    }
-
-    let node = Arc::clone(&client.node);
-    let caller = client.id();
-    let options = request[2..].to_vec();
-    Action::wait(async move {
-        let answers = kill_on_nodes(&*node.backend, &others, &options).await;
-        if kills_caller {
-            node.connections.end(caller);
-        }
-
-        let killed_count = killed_count + answers.iter().flatten().sum::<u64>();
-        match answers.into_iter().find_map(Result::err) {
-            Some(failure) if !seeks_address || killed_count == 0 => {
-                Err(CommandError::other(format!("ERR {failure}. Clients killed elsewhere: {killed_count}")))
-            }
-            _ => reply_to_kill(is_old_form, killed_count),
-        }
-    })
-}
-
-fn reply_to_kill(is_old_form: bool, killed_count: u64) -> Result<Frame, CommandError> {
-    match (is_old_form, killed_count) {
-        (true, 0) => Err(CommandError::other("ERR No such client")),
-        (true, _) => Ok(Frame::OK),
-        (false, count) => Ok(Frame::count(count)),
-    }
 }
 
 fn reply(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {

@@ -1,6 +1,7 @@
 //! Commands on the connection: `PING`, `HELLO`, `AUTH` and others.
 
 pub(super) mod client;
+mod kill;
 pub(super) mod tracking;
 
 use bytes::Bytes;

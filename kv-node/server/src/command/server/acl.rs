@@ -291,6 +291,7 @@ fn set_user(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandErr
         let text = format!("ERR Unmatched parenthesis in acl selector starting at '{}'.", quote(&begun, 128));
         CommandError::other(text)
     })?;
+    client.node.access.expect_revocable(&name, &rules)?;
     let new_rules = rules.iter().filter_map(|rule| Some((shown(rule), earlier::feature_of(rule)?)));
     let new_rule = new_rules.min_by_key(|(_, feature)| Reverse(feature.level()));
     let node = Arc::clone(&client.node);

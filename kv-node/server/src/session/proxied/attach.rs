@@ -139,6 +139,7 @@ async fn resume<'a, S: ClientStream>(
     attachment: &Arc<Attachment>,
     cluster: [u8; 16],
 ) -> Result<Attached<'a>, Refusal> {
+    let asked_at = Instant::now();
     let Resumed { token, offset, silence, items_count, has_sent_more } = reader.read_token().await?;
     if token.cluster != cluster {
         return Err(Refusal::Close("its cluster was replaced by a restored or another one"));
@@ -159,7 +160,7 @@ async fn resume<'a, S: ClientStream>(
     }
 
     let listed = replace_earlier_session(node, &client, attachment).await?;
-    if node.attachments.is_closed(attachment.id) {
+    if node.access.barred.is_closed(attachment.id) {
         return Err(Refusal::Close(""));
     }
     let mut replies = BTreeMap::new();
@@ -178,6 +179,10 @@ async fn resume<'a, S: ClientStream>(
         await_redirect(node, stored.redirect()).await;
         stored.restore(&mut client, attachment, token.position).await?;
         node.parking.confirm_answered(attachment, token.answered);
+        client.publish();
+        if node.access.was_killed_within(silence.saturating_add(asked_at.elapsed()), &client.connection) {
+            return Err(Refusal::Close(""));
+        }
     }
     if token.answered > token.first && token.database != client.database && !may_select(&client, token.database) {
         return Err(Refusal::Close("its user may no longer select its database"));

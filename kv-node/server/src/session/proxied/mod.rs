@@ -101,7 +101,7 @@ pub(super) async fn serve<S: ClientStream>(mut attaching: Box<Attaching<S>>, sto
 
     // If a resume was refused and the reason has not arrived, the next attempt gets it again.
     if connection.signal.is_stopped() && attachment.ending().is_none() && !node.is_stopping.load(Relaxed) {
-        node.attachments.note_closed(attachment.id);
+        node.access.barred.note_closed(attachment.id);
     }
 }
 
