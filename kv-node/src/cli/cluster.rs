@@ -16,6 +16,7 @@ use thiserror::Error;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::sleep;
 
+use super::keygen::ensure_key;
 use super::remote::access::Access;
 use super::remote::client::Client;
 use super::remote::nodes::ask;
@@ -63,7 +64,8 @@ pub(super) struct ClusterArgs {
     drop_in: bool,
     #[command(flatten)]
     protected_mode: ProtectedMode,
-    /// Protect the connections between nodes with the key in this file.
+    /// Protect the connections between nodes with the key in this file. By default, a key is
+    /// generated as cluster.key in --dir.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["peer_cert", "peer_key", "peer_authority"])]
     cluster_key_file: Option<PathBuf>,
     #[command(flatten)]
@@ -295,6 +297,7 @@ fn plan(args: &ClusterArgs) -> Result<Vec<NodePlan>, ClusterError> {
     let shard_of = |id: u16| id.div_ceil(args.nodes);
     let peer = |name: u16, id| format!("{name}=127.0.0.1:{}", ports(id).1);
     let shard_peers: Vec<String> = (1..=count).map(|id| peer(shard_of(id), id)).collect();
+    let key_file = args.key_file()?;
     (1..=count)
         .map(|id| {
             let (client_port, peer_port) = ports(id);
@@ -319,7 +322,8 @@ fn plan(args: &ClusterArgs) -> Result<Vec<NodePlan>, ClusterError> {
                 .chain(shard.into_iter().flatten())
                 .chain(http.clone().map(|address| ("--http", address)));
             let options = options.flat_map(|(option, value)| [option.into(), value.into()]);
-            let files = [shell::option("dir", &dir)].into_iter().chain(args.protection());
+            let key = key_file.iter().map(|file| shell::option("cluster-key-file", file));
+            let files = [shell::option("dir", &dir)].into_iter().chain(key).chain(args.protection());
             let drop_in = args.drop_in.then(|| "--drop-in".into());
             let options = options.chain(drop_in).chain(share_of_memory(&dir, count));
             let arguments = std::iter::once("serve".into()).chain(options).chain(files).collect();
@@ -378,14 +382,26 @@ impl ClusterArgs {
         }
     }
 
+    /// The key of the nodes, unless they have certificates.
+    fn key_file(&self) -> Result<Option<PathBuf>, ClusterError> {
+        if self.cluster_key_file.is_some() || self.peer_tls.is_some() {
+            return Ok(self.cluster_key_file.clone());
+        }
+
+        // It stays, so that a node can be restarted by hand.
+        let file = self.dir.join("cluster.key");
+        let ensured = kv_wal::directory::create(&self.dir).and_then(|()| ensure_key(&file));
+        ensured.map_err(|source| ClusterError::Directory { path: self.dir.clone(), source })?;
+        Ok(Some(file))
+    }
+
     /// The options of a node for TLS and the password.
     fn protection(&self) -> Vec<OsString> {
-        let key = self.cluster_key_file.iter().map(|file| shell::option("cluster-key-file", file));
         let peer_tls = self.peer_tls.iter().flat_map(PeerTlsArgs::options);
         let client_tls = self.client_tls.iter().flat_map(ClientTlsArgs::options);
         // That it is on needs no option.
         let is_open = (!self.protected_mode.is_on()).then(|| "--protected-mode=no".into());
-        key.chain(peer_tls).chain(client_tls).chain(self.access.password_option()).chain(is_open).collect()
+        peer_tls.chain(client_tls).chain(self.access.password_option()).chain(is_open).collect()
     }
 }
 

@@ -11,6 +11,7 @@ use kv_repl::transport::tls::{ClusterKeys, server_config};
 use kv_server::auth::passwords::PasswordFile;
 
 use super::serve::listen::ListenAddress;
+use super::serve::open_port::without_key;
 use super::serve::own_id::OwnId;
 use super::serve::parse_peer;
 use super::serve::peer_tls::expect_host_names;
@@ -61,13 +62,23 @@ pub(super) fn warnings(settings: &Settings) -> Vec<String> {
     let alone = alone.filter(|(one, other)| settings.contains_key(*one) && !settings.contains_key(*other));
     let named = |name: &str| alias_of(name).map_or_else(|| name.to_owned(), |alias| format!("{name} ({alias})"));
     let alone = alone.map(|(one, other)| format!("{} is set without {}", named(one), named(other)));
-    unreadable.chain(alone).chain(transition(settings)).collect()
+    unreadable.chain(alone).chain(peer_port(settings)).collect()
 }
 
-fn transition(settings: &Settings) -> Option<String> {
-    let has_tls = settings.contains_key("cluster-key-file") || settings.contains_key("peer-cert");
-    let is_alone = settings.get("peer-transition")? == "true" && !has_tls;
-    is_alone.then(|| "peer-transition is set without cluster-key-file or peer-cert".to_owned())
+fn peer_port(settings: &Settings) -> Option<String> {
+    let is_on = |name: &str| settings.get(name).is_some_and(|value| value == "true");
+    if settings.contains_key("cluster-key-file") || settings.contains_key("peer-cert") {
+        return None;
+    }
+    if is_on("peer-transition") {
+        return Some("peer-transition is set without cluster-key-file or peer-cert".to_owned());
+    }
+
+    let lists = ["peers", "shard-peers"].into_iter().filter_map(|name| settings.get(name));
+    let named: Vec<_> = lists.flat_map(|list| list.split(',')).filter_map(|peer| parse_peer(peer).ok()).collect();
+    let listen = ListenAddress::parse(settings.get("peer-listen")?).ok()?;
+    let found = without_key(&named, settings.contains_key("password-file"), &listen).err()?;
+    (!is_on("allow-open-peer-port")).then(|| format!("{found}: set cluster-key-file"))
 }
 
 fn own_shard(settings: &Settings) -> Option<String> {

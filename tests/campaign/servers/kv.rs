@@ -18,6 +18,8 @@ pub(super) const NODE_SETTINGS: &str = "--write-timeout-ms 1500 --threads 1 \
 
 /// Without a password, a node would refuse the clients on other hosts.
 pub(super) const UNPROTECTED: [&str; 2] = ["--protected-mode", "no"];
+/// A variable, because earlier releases lack the flag. The runs on the files of `init` have a key.
+pub(super) const OPEN_PEER_PORT: (&str, &str) = ("KV_ALLOW_OPEN_PEER_PORT", "true");
 /// The last check of a run waits for the archive.
 pub(super) const QUICK_ARCHIVE: [&str; 2] = ["--archive-interval", "500ms"];
 
@@ -44,7 +46,7 @@ impl Servers<'_> {
         let peers = peers.iter().map(|peer| (self.servers[peer].id, self.servers[peer].second_address)).collect();
         let serve = Serve { id, dir, listen: address, peer_listen: second_address, peers };
 
-        command.args(serve.arguments()).args(UNPROTECTED).args(NODE_SETTINGS.split(' '));
+        command.args(serve.arguments()).args(UNPROTECTED).envs([OPEN_PEER_PORT]).args(NODE_SETTINGS.split(' '));
         if self.is_drop_in {
             command.arg("--drop-in");
         } else {

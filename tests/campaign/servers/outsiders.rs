@@ -8,7 +8,7 @@ use std::process::Command;
 use serde_json::Value;
 
 use super::Servers;
-use super::kv::{NODE_SETTINGS, UNPROTECTED};
+use super::kv::{NODE_SETTINGS, OPEN_PEER_PORT, UNPROTECTED};
 use crate::cluster::{Process, Serve, free_port};
 use crate::hosts::execute;
 
@@ -60,7 +60,7 @@ impl Servers<'_> {
             Some(host) => self.hosts.command(host, &self.program),
             None => Command::new(&self.program),
         };
-        command.args(serve.arguments()).args(UNPROTECTED).args(NODE_SETTINGS.split(' '));
+        command.args(serve.arguments()).args(UNPROTECTED).envs([OPEN_PEER_PORT]).args(NODE_SETTINGS.split(' '));
         command.args(["--shard", &node.shard.to_string(), "--shard-peers", &shard_peers.join(",")]);
         Process::start_logged(&mut command, &node.dir.with_extension("log"))
     }

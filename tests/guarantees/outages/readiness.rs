@@ -56,7 +56,7 @@ fn status_tells_a_refused_login_from_a_node_that_is_down() {
     std::fs::write(&password, "only-node-3-has-this-password").expect("written");
     cluster.run(1);
     cluster.run(2);
-    cluster.run_with(3, &["--password-file", password.path().to_str().expect("plain")]);
+    cluster.run_with(3, &["--allow-open-peer-port", "--password-file", password.path().to_str().expect("plain")]);
     let status = |cluster: &Cluster| {
         let output = run_kv_node(&["status", "--check", "--addr", &cluster.address(1)]);
         assert!(!output.status.success());

@@ -13,6 +13,7 @@ fn nodes_that_listen_on_all_interfaces_can_be_found() {
         ip link set lo up || exit 77
         dir=$(mktemp -d); trap 'kill $(jobs -p); wait; rm -rf "$dir"' EXIT
         peers=1=127.0.0.1:7511,2=127.0.0.1:7512,3=127.0.0.1:7513
+        "$0" keygen "$dir/key" >/dev/null; export KV_CLUSTER_KEY_FILE=$dir/key
         "$0" serve --id 1 --dir "$dir/1" --listen 7411 --peer-listen :7511 --peers $peers 2>"$dir/log1" &
         "$0" serve --id 2 --dir "$dir/2" --listen '*:7412' --peer-listen 0.0.0.0:7512 --peers $peers 2>"$dir/log2" &
         "$0" serve --id 3 --dir "$dir/3" --listen 0.0.0.0:7413 --peer-listen '[::]:7513' --peers $peers \

@@ -26,18 +26,22 @@ use crate::cluster::{eventually, require};
 /// Logs in like the first command under "Bootstrap a cluster", which every machine needs.
 const WITH_PASSWORD: &str = "export KV_PASSWORD_FILE=/etc/kv/password";
 const START_FOURTH: &str = "kv-node serve --drop-in --join --id 4 --dir /var/lib/kv --listen 10.0.0.4:7001 \
-                            --peer-listen 10.0.0.4:7101 --peers 1=10.0.0.1:7101,4=10.0.0.4:7101";
+                            --peer-listen 10.0.0.4:7101 --peers 1=10.0.0.1:7101,4=10.0.0.4:7101 \
+                            --cluster-key-file /etc/kv/cluster.key";
 
 fn home() -> TempDir {
     tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("temporary directory")
 }
 
-/// Gives a machine what its operator has copied there: the password, and the example of a file with
-/// settings.
-fn equip(site: &Site, number: usize, password: &str) {
+/// Gives a machine what its operator has copied there: the secrets of machine 1, and the example
+/// of a file with settings.
+fn equip(site: &Site, number: usize) {
     let settings = site.home(number).join("settings");
     std::fs::create_dir_all(&settings).expect("made");
-    std::fs::write(settings.join("password"), password).expect("written");
+    for name in ["password", "cluster.key"] {
+        let secret = std::fs::read(site.home(1).join("settings").join(name)).expect("the page has made it");
+        std::fs::write(settings.join(name), secret).expect("written");
+    }
     let example = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/kv-node.toml");
     let example = std::fs::read_to_string(example).expect("the example is there");
     std::fs::write(settings.join("kv-node.toml"), site.here(number, &for_machine(number, &example))).expect("written");
@@ -72,8 +76,7 @@ fn a_cluster_is_set_up_by_hand_and_changes_its_members() {
     assert!(prepare.contains("-m 640 -g kv /dev/stdin /etc/kv/password"), "the unit's user must read it: {prepare}");
     // The user of the tests stands in for both root and kv.
     one.run(&prepare.replace("sudo ", "").replace(" -o kv", "").replace(" -g kv", ""));
-    let password = std::fs::read_to_string(site.home(1).join("settings/password")).expect("the page has made it");
-    (1..=4).for_each(|number| equip(site, number, &password));
+    (1..=4).for_each(|number| equip(site, number));
     let start = setup.next("Bootstrap a cluster");
     assert!(start.contains(WITH_PASSWORD), "{start}");
     let [mut two, mut three, mut four] = [2, 3, 4].map(|number| Terminal::open(site, number));

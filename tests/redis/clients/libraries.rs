@@ -90,7 +90,7 @@ fn libraries_connect_with_tls_in_the_usual_ways() {
     let arguments =
         [&tls[..], &["--password-file", &password]].concat().iter().map(|word| (*word).to_owned()).collect();
     let mut cluster = Cluster::prepare(Setup { arguments, ..Setup::default() });
-    (1..=3).for_each(|id| cluster.run(id));
+    (1..=3).for_each(|id| cluster.run_with(id, &[&cluster.write_keys(id, "a")]));
     let access = ["--tls-authority", &trusted, "--tls-cert", &client_cert, "--tls-key", &client_key];
     let address = cluster.address(1);
     let access = [&["--addr", &address, "--password-file", &password], &access[..]].concat();

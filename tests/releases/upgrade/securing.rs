@@ -108,7 +108,27 @@ fn an_open_cluster_is_secured_and_rotated_under_load_beside_19b04c3e() {
     secure_and_rotate(Loaded::start(Release::Of19b04c3e, MIXED));
 }
 
-fn secure_and_rotate(mut nodes: Loaded) {
+/// The steps of the changelog.
+#[test]
+fn an_open_cluster_of_81646353_is_upgraded_under_load() {
+    let mut nodes = Loaded::start(Release::Of81646353, [Release::Today; 3]);
+
+    // Today's node refuses the old settings, and the old one can then go on.
+    let password = nodes.cluster.dir(1).with_extension("password");
+    std::fs::write(&password, "admin-secret").expect("written");
+    nodes.change(&[2, 3], |cluster| {
+        cluster.stop(1);
+        cluster.run_with(1, &[&format!("--password-file={}", password.display())]);
+        assert!(!cluster.wait(1).success() && cluster.log(1).contains(TRANSITION));
+        cluster.run_program(1, &Release::Of81646353.kv_node(), &[]);
+        await_connected(cluster);
+    });
+
+    secure(&mut nodes);
+    nodes.expect_every_write();
+}
+
+fn secure(nodes: &mut Loaded) {
     let keys = [1, 2, 3].map(|id| (id, nodes.cluster.write_keys(id, "a")));
     for (id, key) in &keys {
         nodes.restart(*id, &[key, TRANSITION], "transition");
@@ -116,6 +136,10 @@ fn secure_and_rotate(mut nodes: Loaded) {
     for (id, key) in &keys {
         nodes.restart(*id, &[key], "key");
     }
+}
+
+fn secure_and_rotate(mut nodes: Loaded) {
+    secure(&mut nodes);
 
     let term = |nodes: &Loaded| eventually("a status", || nodes.cluster.ask(1).ok_or("no answer"))["term"].as_u64();
     let term_before = term(&nodes).expect("a number");

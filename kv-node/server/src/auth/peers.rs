@@ -17,6 +17,9 @@ pub enum PeerProtection {
     Key,
     /// Every peer must have a certificate of the cluster's CA.
     Certificates,
+    /// The node has no key and is alone. It talks only to peers on its own machine, and to none if
+    /// its clients need a password.
+    Local,
     /// A node of a later release has reported a value that this one does not know.
     #[serde(other)]
     Unknown,
@@ -35,6 +38,8 @@ pub enum PeerSecurity {
     /// The transport belongs to a program that embeds the server.
     Unreported,
     Plain,
+    /// Plain, and closed to other machines.
+    Local,
     Tls(TlsControl),
 }
 
@@ -43,6 +48,7 @@ impl PeerSecurity {
         Some(match self {
             PeerSecurity::Unreported => return None,
             PeerSecurity::Plain => PeerProtection::Open,
+            PeerSecurity::Local => PeerProtection::Local,
             PeerSecurity::Tls(tls) if tls.is_in_transition() => PeerProtection::Transition,
             PeerSecurity::Tls(tls) if tls.key_fingerprints().is_empty() => PeerProtection::Certificates,
             PeerSecurity::Tls(_) => PeerProtection::Key,
@@ -52,7 +58,7 @@ impl PeerSecurity {
     pub(crate) fn key_fingerprints(&self) -> Vec<String> {
         match self {
             PeerSecurity::Tls(tls) => tls.key_fingerprints(),
-            PeerSecurity::Unreported | PeerSecurity::Plain => Vec::new(),
+            PeerSecurity::Unreported | PeerSecurity::Plain | PeerSecurity::Local => Vec::new(),
         }
     }
 }

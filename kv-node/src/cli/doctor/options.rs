@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use kv_server::options::split_address;
 
 use super::Finding;
+use crate::cli::serve::open_port::OpenPort;
 use crate::cli::serve::{ServeArgs, shard};
 use crate::cli::settings::unknown_variables;
 
@@ -24,6 +25,9 @@ pub(super) fn check(args: &ServeArgs) -> Vec<Finding> {
     }
     if let Err(found) = args.check_reported_role() {
         findings.push(Finding::problem(CHECK, found, "remove --report-as-primary"));
+    }
+    if let Err(found) = args.accepted_peers() {
+        findings.push(Finding::problem(CHECK, found.to_string(), OpenPort::ADVICE));
     }
     let unknown = unknown_variables();
     if !unknown.is_empty() {

@@ -2,7 +2,7 @@
 
 /// The commands by task. Each task completes the words "Commands to".
 pub(super) const COMMANDS: &[(&str, &str)] = &[
-    ("set up and run nodes", "cluster init serve proxy config doctor cert"),
+    ("set up and run nodes", "cluster init serve proxy config doctor cert keygen"),
     ("inspect a cluster", "status health verify bench"),
     ("change a cluster", "member leader shard upgrade rehash"),
     ("back up and move data", "backup restore import"),
@@ -17,7 +17,7 @@ pub(super) const SETTINGS: &[(&str, &str)] = &[
     (
         "Passwords and TLS",
         "password-file protected-mode client-cert client-key client-authority tls-listen cluster-key-file \
-         peer-cert peer-key peer-authority peer-transition",
+         peer-cert peer-key peer-authority peer-transition allow-open-peer-port",
     ),
     ("Compatibility with Redis", "drop-in at-least-once-pops databases notify-keyspace-events"),
     ("Load balancers and Sentinel", "follower-mode strict-ping report-as-primary sentinel-listen sentinel-name"),
@@ -55,7 +55,7 @@ pub(super) const COMMON_OPTIONS: &[(&str, &str)] = &[
     ("config print", "config id dir listen peer-listen peers"),
     ("doctor", "config id dir listen peer-listen peers addr production json"),
     ("bench", "addr config password-file clients pipeline value-size reads duration json"),
-    ("backup", "addr config password-file to all-shards"),
+    ("backup", "addr config password-file to all-shards with-users"),
     ("restore", "config dir alone shard to-time with-users into prefix json"),
     ("import", "addr config from dry-run cut-over"),
 ];

@@ -65,7 +65,7 @@ pub(in crate::cli) struct ServeArgs {
     #[command(flatten)]
     pub(in crate::cli) shard: Option<shard::ShardArgs>,
     /// Protect the connections between nodes with the key in this file. All nodes of all shards
-    /// need the same key, which `openssl rand -hex 32` generates. During a rotation, the file may
+    /// need the same key, which `kv-node keygen` generates. During a rotation, the file may
     /// have two lines: the node presents the first key, and accepts both. It is reloaded when it
     /// changes.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["peer_cert", "peer_key", "peer_authority"])]
@@ -77,6 +77,11 @@ pub(in crate::cli) struct ServeArgs {
     /// without this option.
     #[arg(long)]
     pub(in crate::cli) peer_transition: bool,
+    /// Run without a cluster key or peer certificates. Anyone who reaches the peer port can then
+    /// read and change all data, without a password. Use it only if the network keeps all others
+    /// away from that port.
+    #[arg(long)]
+    pub(super) allow_open_peer_port: bool,
     #[command(flatten)]
     pub(in crate::cli) client_tls: Option<ClientTlsArgs>,
     /// Accept TLS clients at this address, and make TLS optional on the others. This lets clients

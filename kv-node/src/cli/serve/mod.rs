@@ -13,6 +13,7 @@ pub(super) mod first_settings;
 mod given_options;
 pub(super) mod listen;
 pub(super) mod open_files;
+pub(super) mod open_port;
 pub(super) mod own_id;
 pub(super) mod password_file;
 pub(super) mod peer_tls;
@@ -40,6 +41,7 @@ use kv_node_util::blocking::SpareThreads;
 use kv_node_util::test_times::time_for_tests;
 use kv_repl::{NodeId, Replica, ReplicaConfig, StartError};
 use kv_server::access::protection::is_loopback;
+use kv_server::auth::peers::PeerSecurity;
 use kv_server::backend::server::ServerBackend;
 use kv_server::clients::connections::Port;
 use kv_server::clients::places::places_beyond;
@@ -63,6 +65,7 @@ use self::client_tls::ClientTlsError;
 use self::ending::Ending;
 use self::listen::ListenAddress;
 use self::open_files::{Needs, TooFewFiles, make_room};
+use self::open_port::{LocalPeers, OpenPort, Peers};
 use self::own_id::OwnIdError;
 use self::password_file::PasswordFileError;
 use self::peer_transport::{PeerTransport, PeerTransportError};
@@ -98,6 +101,8 @@ enum ServeError {
     Listen { option: &'static str, address: String, source: std::io::Error },
     #[error("{0}")]
     OwnId(#[from] OwnIdError),
+    #[error("{0}; {advice}", advice = OpenPort::ADVICE)]
+    OpenPort(#[from] OpenPort),
     #[error("cannot start: {0}")]
     Start(#[from] StartError),
     #[error("{0}")]
@@ -190,6 +195,8 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
     signals.is_ready = false;
     let (id, peer_address) = args.id.find(&args.peers)?;
     let mut options = args.node_options()?;
+    // Before the directory is touched, so that the earlier release can still be started.
+    let is_confined = args.accepted_peers()? == Peers::Local;
     make_directory(&args.dir)?;
     let clients = listen("--listen", &args.listen).await?;
     let tls_clients = listen_if_set("--tls-listen", &args.tls_listen).await?;
@@ -199,7 +206,7 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
     let is_reachable = !clients.iter().chain(&tls_clients).chain(&sentinels).all(is_local);
     let peers = listen("--peer-listen", &args.peer_listen).await?.remove(0);
     let peers = PeerTransport::of_node(args, peers.into_std()?)?;
-    options.peer_security = peers.security();
+    options.peer_security = if is_confined { PeerSecurity::Local } else { peers.security() };
     let monitors = listen_if_set("--http", &args.http).await?;
 
     let backend = Arc::new(ServerBackend::new(NodeId::new(id)));
@@ -348,6 +355,9 @@ async fn start_replica(
     // A leader of an earlier release would hold a new cluster at the first level.
     config.raft.campaigns_at_start |= is_new && args.hold_upgrade;
     match transport {
+        PeerTransport::Plain(tcp) if args.accepted_peers()? == Peers::Local => {
+            shard::start(node, args.join, config, LocalPeers::new(tcp, Arc::clone(&node.access))).await
+        }
         PeerTransport::Plain(tcp) => shard::start(node, args.join, config, tcp).await,
         PeerTransport::Tls(tls) => shard::start(node, args.join, config, *tls).await,
     }

@@ -41,7 +41,7 @@ pub(in crate::cli) struct ShardArgs {
     /// Find the shards at these peer addresses. Each address has the number of its shard, as in
     /// 1=ADDR,1=ADDR,2=ADDR,2=ADDR. Use the same list on all nodes.
     #[arg(long, value_name = "SHARD=ADDR,...", required = false, requires = "shard", value_delimiter = ',', value_parser = parse_peer)]
-    shard_peers: Vec<(u64, String)>,
+    pub(super) shard_peers: Vec<(u64, String)>,
 }
 
 impl ShardArgs {

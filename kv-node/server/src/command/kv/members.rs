@@ -186,6 +186,7 @@ fn why_pending(node: &Node, id: NodeId, is_removal: bool) -> String {
     let peer = node.backend.status().peers.into_iter().find(|peer| peer.id == id && !peer.connected);
     let cause = match peer.and_then(|peer| peer.problem) {
         Some(PeerProblem::Refused { reason }) => format!("runs, but there is no connection to it ({reason})"),
+        Some(PeerProblem::Unreachable { reason }) => format!("is not reachable yet ({reason})"),
         _ => "is not reachable yet, or is still catching up".to_owned(),
     };
     format!("node {id} {cause}; it will be added as soon as it is ready")

@@ -58,6 +58,7 @@ fn peer_port(node: &Node, _: &[Node]) -> Option<Finding> {
         }
         PeerProtection::Key => Finding::ok(CHECK, "peers need the cluster key"),
         PeerProtection::Certificates => Finding::ok(CHECK, "peers need a certificate"),
+        PeerProtection::Local => Finding::ok(CHECK, "the node is alone, and accepts no peer from another machine"),
         PeerProtection::Open => {
             Finding::risk(CHECK, open, "set --cluster-key-file: see Protect the peers in docs/security.md")
         }
