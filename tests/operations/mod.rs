@@ -1,5 +1,6 @@
 //! What operators use: the command line, settings, monitoring, deployment files and the manual.
 
+mod access;
 pub(crate) mod bootstrap;
 mod containers;
 mod deploy;

@@ -81,12 +81,17 @@ impl Connection {
     }
 
     /// Reads until the server closes the connection. Returns the number of bytes.
-    pub(crate) fn await_end(mut self) -> usize {
+    pub(crate) fn await_end(self) -> usize {
+        self.read_rest().len()
+    }
+
+    /// All bytes until the server closes the connection.
+    pub(crate) fn read_rest(mut self) -> Vec<u8> {
         let mut rest = Vec::new();
         if let Err(error) = self.stream.read_to_end(&mut rest) {
             assert_eq!(error.kind(), io::ErrorKind::ConnectionReset);
         }
-        rest.len()
+        rest
     }
 
     /// Whether more has arrived together with the last reply.
