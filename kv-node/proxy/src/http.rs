@@ -55,7 +55,7 @@ async fn answer(proxy: &Proxy, client: SocketAddr, request: Request<Incoming>) -
         "/livez" => (StatusCode::OK, "ok\n".to_owned()),
         "/readyz" => match proxy.problem().await {
             None => (StatusCode::OK, "ok\n".to_owned()),
-            // The reason can name the nodes, and a proxy has no users that it could ask for a login.
+            // The reason can name the nodes, and a proxy has no users that could log in.
             Some(problem) if client.ip().to_canonical().is_loopback() => {
                 (StatusCode::SERVICE_UNAVAILABLE, problem + "\n")
             }
