@@ -20,6 +20,8 @@ app.conf.broker_transport_options = {"master_name": LOAD["master_name"]}
 if not LOAD["defaults"]:
     app.conf.update(
         task_acks_late=True,
+        # Otherwise a worker exits if the outcome of its write is UNKNOWN.
+        broker_channel_error_retry=True,
         broker_pool_limit=LOAD["concurrency"],
         # One child process runs the tasks, and the rest of the concurrency is prefetched.
         worker_concurrency=1,

@@ -6,7 +6,7 @@ import secrets
 import sys
 import time
 
-from redis import Redis, RedisError, Sentinel
+from redis import Redis, RedisError, ResponseError, Sentinel
 from redis import retry as retry_of_redis
 from redis.backoff import ConstantBackoff
 from redis.sentinel import SentinelManagedConnection
@@ -38,9 +38,14 @@ def connect_with_defaults():
     return Redis.from_url(f"redis://127.0.0.1:{LOAD['ports'][0]}", password=LOAD["password"])
 
 
+def is_outage(error):
+    return not isinstance(error, ResponseError) or "UNKNOWN " in str(error)
+
+
 def connect():
-    # A worker exits on a connection error, unless it is waiting for a job. So the library retries.
-    retry = retry_of_redis.Retry(ConstantBackoff(0.2), 150)
+    # A worker exits on a connection error, unless it is waiting for a job, and on UNKNOWN. So the library retries.
+    retry = retry_of_redis.Retry(ConstantBackoff(0.2), 150, is_retryable=is_outage)
+    retry.update_supported_errors([ResponseError])
     if LOAD["master_name"]:
         once = {"retry": retry_of_redis.Retry(ConstantBackoff(0), 0), "socket_timeout": 3}
         sentinel = Sentinel([("127.0.0.1", port) for port in LOAD["ports"]], sentinel_kwargs=once)
