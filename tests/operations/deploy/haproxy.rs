@@ -63,11 +63,14 @@ impl Haproxy {
     }
 }
 
-/// Writes the password of [`Haproxy`] to a file, and returns the option that names it.
-fn password_option(cluster: &Cluster) -> String {
-    let path = cluster.dir(0).with_file_name("password");
-    fs::write(&path, "secret").expect("written");
-    format!("--password-file={}", path.display())
+/// Writes the password of [`Haproxy`] and a cluster key to files, and returns the options that name
+/// them.
+fn secret_options(cluster: &Cluster) -> [String; 2] {
+    [("password-file", "secret"), ("cluster-key-file", &"5a".repeat(32))].map(|(option, secret)| {
+        let path = cluster.dir(0).with_file_name(option);
+        fs::write(&path, secret).expect("written");
+        format!("--{option}={}", path.display())
+    })
 }
 
 /// The word that follows the name of a setting in the configuration.
@@ -125,11 +128,11 @@ fn the_checks_outlast_an_election_and_find_a_frozen_node_within_four_seconds() {
 fn haproxy_avoids_removed_nodes_and_those_without_a_quorum() {
     require(&["haproxy"]);
     let mut cluster = Cluster::prepare(Setup::default());
-    let password = password_option(&cluster);
-    cluster.run_with(1, &[&password, "--strict-ping"]);
-    cluster.run_with(2, &[&password, "--strict-ping"]);
+    let [password, key] = secret_options(&cluster);
+    cluster.run_with(1, &[&password, &key, "--strict-ping"]);
+    cluster.run_with(2, &[&password, &key, "--strict-ping"]);
     // A removed node needs no setting.
-    cluster.run_with(3, &[&password]);
+    cluster.run_with(3, &[&password, &key]);
     let proxy = Haproxy::start(&cluster);
     proxy.expect_routes(&[Some(1), Some(2), Some(3)]);
 
@@ -138,7 +141,7 @@ fn haproxy_avoids_removed_nodes_and_those_without_a_quorum() {
     proxy.expect_routes(&[Some(1), Some(2)]);
     cluster.kill(2);
     proxy.expect_routes(&[None]);
-    cluster.run_with(2, &[&password, "--strict-ping"]);
+    cluster.run_with(2, &[&password, &key, "--strict-ping"]);
     proxy.expect_routes(&[Some(1), Some(2)]);
 }
 
@@ -149,8 +152,8 @@ mod timed {
     fn a_failover_closes_only_the_connections_to_the_old_leader() {
         require(&["haproxy"]);
         let mut cluster = Cluster::prepare(Setup::timed());
-        let password = password_option(&cluster);
-        let options = [&password, "--drop-in", "--strict-ping", "--report-as-primary"];
+        let [password, key] = secret_options(&cluster);
+        let options = [&password, &key, "--drop-in", "--strict-ping", "--report-as-primary"];
         (1..=3).for_each(|id| cluster.run_with(id, &options));
         let proxy = Haproxy::start(&cluster);
         for fault in ["freeze", "kill", "stop"] {

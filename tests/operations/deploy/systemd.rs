@@ -79,10 +79,12 @@ fn systemd_hears_when_the_node_is_ready_reloads_and_stops() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("temporary directory");
     let (port, peer_port, password) = (free_port(), free_port(), dir.path().join("password"));
     std::fs::write(&password, "first").expect("written");
+    std::fs::write(dir.path().join("cluster.key"), "5a".repeat(32)).expect("written");
     // The other node does not run: `systemctl start` must return, so that it can be started next.
     let settings = format!(
         "id = 1\ndir = '{0}/node'\nlisten = '127.0.0.1:{port}'\npeer-listen = '127.0.0.1:{peer_port}'\n\
-         peers = ['1=127.0.0.1:{peer_port}', '2=127.0.0.1:1']\npassword-file = '{0}/password'\n",
+         peers = ['1=127.0.0.1:{peer_port}', '2=127.0.0.1:1']\npassword-file = '{0}/password'\n\
+         cluster-key-file = '{0}/cluster.key'\n",
         dir.path().display()
     );
     let config = dir.path().join("kv-node.toml");

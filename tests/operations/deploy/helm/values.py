@@ -198,7 +198,7 @@ def check_combinations(release, combinations):
         return text not in seen and not seen.add(text)
 
     for count, values in enumerate(combinations, 1):
-        objects = render(api, namespace, values, "--dry-run=server")
+        objects = render(api, namespace, values, "--dry-run=server", "--take-ownership")
         check_selectors(objects)
         data = {"given": dict.fromkeys(["given.key", "username", "password", "ca.crt", "tls.crt", "tls.key", "users.acl"], "")}
         for found in objects:
