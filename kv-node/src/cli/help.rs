@@ -251,7 +251,8 @@ mod tests {
         for (path, names) in COMMON_OPTIONS {
             let text = help(&format!("kv-node {path}"), "-h");
             for name in names.split(' ') {
-                assert!(text.contains(&format!("\n      --{name} ")), "--{name} is not in\n{text}");
+                let is_shown = [' ', '['].iter().any(|next| text.contains(&format!("\n      --{name}{next}")));
+                assert!(is_shown, "--{name} is not in\n{text}");
             }
         }
     }
