@@ -2,7 +2,8 @@
 
 /// The commands by task. Each task completes the words "Commands to".
 pub(super) const COMMANDS: &[(&str, &str)] = &[
-    ("set up and run nodes", "cluster init serve proxy config doctor cert keygen"),
+    ("set up and run nodes", "cluster init serve proxy config doctor"),
+    ("generate secrets", "keygen cert"),
     ("inspect a cluster", "status health verify bench"),
     ("change a cluster", "member leader shard upgrade rehash"),
     ("back up and move data", "backup restore import"),
