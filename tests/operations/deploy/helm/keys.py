@@ -10,7 +10,8 @@ from kubelet import OPEN_BINARY, OPEN_COMMIT
 from release import WAIT
 from scenarios import expect, install
 from shards import expect_shards
-from upgrades import install_the_released_chart
+from upgrades import expect_running, install_the_released_chart
+from values import render
 
 # The steps of the changelog.
 FIRST_STEP = "clusterKey.enabled=true,settings.peer-transition=true"
@@ -113,6 +114,27 @@ def test_each_installation_generates_another_key(release):
         return base64.b64decode(yaml.safe_load(text)["data"]["cluster.key"]).decode()
 
     assert re.fullmatch("[0-9a-f]{64}", generate()) and generate() != generate()
+
+
+def test_a_sync_without_the_transition_stops_at_the_first_pod(release):
+    """Argo CD has no access to the cluster while it renders, so the chart cannot refuse this."""
+    def sync(values):
+        objects = render(release.api, release.namespace, values, "--show-only=templates/nodes.yaml")
+        release.kubectl("apply", "--filename=-", input=json.dumps({"apiVersion": "v1", "kind": "List", "items": objects}))
+
+    install_the_open_release(release, {})
+    release.expect_cluster(3)
+    others = [release.node(0), release.node(1)]
+    values = {"readinessDelaySeconds": 0} | release.create_key("kv-key")
+    sync(values)
+    eventually(lambda: expect(protections(release, 3), ["open", "open", "key"]))
+    expect_running(others)
+    eventually(lambda: expect(release.ask(0, "SET", "meanwhile", "1"), "+OK"))
+
+    sync(values | {"settings": {"peer-transition": True}})
+    eventually(lambda: expect(protections(release, 3), ["transition"] * 3))
+    release.expect_cluster(3)
+    expect(release.ask(2, "GET", "meanwhile"), "1")
 
 
 def heavy_the_key_is_removed_by_choice(release):
