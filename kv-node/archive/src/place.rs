@@ -237,7 +237,8 @@ impl Location {
         }
     }
 
-    /// Whether a deletion only hides an object behind a delete marker. That is known after a PUT.
+    /// Whether a deletion only hides an object behind a delete marker. That is known after a PUT
+    /// and a deletion.
     pub(crate) fn is_versioned(&self) -> bool {
         match &*self.store {
             Store::Directory(_) => false,

@@ -2,7 +2,8 @@
 //! recent time, and a reader can tell until when it was running.
 //!
 //! Each record replaces an earlier one. In a versioned bucket, that would keep the old record and
-//! add a delete marker. So there the records stay until retention removes them, and become rarer.
+//! add a delete marker. So once a deletion has shown that, the records stay until retention removes
+//! them, and become rarer.
 
 use std::time::Duration;
 
@@ -40,6 +41,8 @@ pub(super) struct QuietRecorder {
     /// The entry of the last record, and when this node first recorded that.
     quiet_since: Option<(Index, Instant)>,
     deleting: JoinSet<()>,
+    /// It outlasts a turn, so that finding it out leaves only one delete marker.
+    is_versioned: bool,
 }
 
 impl QuietRecorder {
@@ -52,7 +55,8 @@ impl QuietRecorder {
         archived: Index,
     ) -> Result<(), WriteError> {
         let now = Instant::now();
-        let pause = if place.is_versioned() {
+        self.is_versioned |= place.is_versioned();
+        let pause = if self.is_versioned {
             let is_shard = replica.local(|store, _| store.setting(SLOTS_SETTING).is_some());
             self.versioned_pause(archived, is_shard, now)
         } else {
@@ -73,7 +77,7 @@ impl QuietRecorder {
         let name = format!("{history}/{}", Object::Quiet(Point { index: archived, clock_ms }));
         place.put(&name, Bytes::new()).await?;
         self.note_record(archived, Instant::now());
-        if place.is_versioned() {
+        if self.is_versioned {
             return Ok(());
         }
 

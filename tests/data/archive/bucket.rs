@@ -29,7 +29,9 @@ type Rule = Box<dyn FnMut(&Request) -> Option<Fault> + Send>;
 pub(super) struct State {
     pub(super) objects: BTreeMap<String, Vec<u8>>,
     pub(super) requests: Vec<Request>,
-    /// Whether a PUT returns the id of a version.
+    /// The id of the version that a PUT returns.
+    pub(super) version_id: Option<&'static str>,
+    /// Whether a deletion reports a delete marker.
     pub(super) is_versioned: bool,
     rule: Option<Rule>,
 }
@@ -201,17 +203,18 @@ impl State {
             ("PUT", Some(_)) if request.headers.contains_key("if-none-match") => refusal(412, "PreconditionFailed"),
             ("PUT", _) => {
                 self.objects.insert(request.key.clone(), body);
-                (200, if self.is_versioned { "x-amz-version-id: 1\r\n" } else { "" }.to_owned(), Vec::new())
+                (200, self.version_id.map(|id| format!("x-amz-version-id: {id}\r\n")).unwrap_or_default(), Vec::new())
             }
             ("DELETE", _) => {
                 self.objects.remove(&request.key);
-                success("")
+                (200, if self.is_versioned { "x-amz-delete-marker: true\r\n" } else { "" }.to_owned(), Vec::new())
             }
             _ => {
+                let marker = if self.is_versioned { "<DeleteMarker>true</DeleteMarker>" } else { "" };
                 let body = String::from_utf8(body).expect("XML");
                 let keys = body.split("<Key>").skip(1).filter_map(|rest| Some(rest.split_once("</Key>")?.0));
                 let keys = keys.inspect(|key| drop(self.objects.remove(*key)));
-                let deleted: String = keys.map(|key| format!("<Deleted><Key>{key}</Key></Deleted>")).collect();
+                let deleted: String = keys.map(|key| format!("<Deleted><Key>{key}</Key>{marker}</Deleted>")).collect();
                 success(format!("<DeleteResult>{deleted}</DeleteResult>"))
             }
         }

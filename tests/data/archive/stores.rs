@@ -194,16 +194,34 @@ fn foreign_objects_are_ignored() {
 }
 
 #[test]
-fn a_quiet_cluster_leaves_no_delete_markers_in_a_versioned_bucket() {
+fn a_quiet_cluster_leaves_one_delete_marker_in_a_versioned_bucket() {
     let bucket = Bucket::start();
+    bucket.state().version_id = Some("1");
     bucket.state().is_versioned = true;
     let _cluster = start_one(&[&["--archive", ARCHIVE], &OPTIONS[..]].concat(), &bucket.variables());
 
-    // In other buckets, the third record deletes the first.
+    // In other buckets, each record from the third on deletes one.
     eventually("four records of the quiet time", || {
         let count = bucket.state().objects.keys().filter(|name| name.contains("/quiet/")).count();
         if count >= 4 { Ok(()) } else { Err(count) }
     });
     let deletes = |request: &&Request| matches!(&*request.method, "DELETE" | "POST");
-    assert_eq!(bucket.state().requests.iter().filter(deletes).count(), 0);
+    assert_eq!(bucket.state().requests.iter().filter(deletes).count(), 1);
+}
+
+#[test]
+fn the_id_of_a_version_alone_does_not_make_a_bucket_versioned() {
+    // Cloudflare R2, and a bucket whose versioning is suspended.
+    let started = [("7e0123456789abcd", false), ("null", true)].map(|(id, leaves_markers)| {
+        let bucket = Bucket::start();
+        bucket.state().version_id = Some(id);
+        bucket.state().is_versioned = leaves_markers;
+        (start_one(&[&["--archive", ARCHIVE], &OPTIONS[..]].concat(), &bucket.variables()), bucket)
+    });
+    for (_, bucket) in &started {
+        eventually("two deletions of records", || {
+            let count = bucket.state().requests.iter().filter(|request| request.method == "POST").count();
+            if count >= 2 { Ok(()) } else { Err(count) }
+        });
+    }
 }

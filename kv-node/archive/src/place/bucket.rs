@@ -8,6 +8,7 @@
 //! | bulk delete | one request for 1,000 objects | one request for each |
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
 use bytes::Bytes;
@@ -35,7 +36,9 @@ pub(super) struct Bucket {
     /// The form of PUT that has worked last.
     put_form: AtomicUsize,
     /// Whether the last PUT has returned the id of a version.
-    is_versioned: AtomicBool,
+    has_version_ids: AtomicBool,
+    /// Whether a deletion has failed, or has only added a delete marker.
+    keeps_deleted: Arc<AtomicBool>,
     prefix: Path,
     /// Release 0.1.1 percent-encodes `~`, non-ASCII letters and some punctuation in a prefix.
     encoded_prefix: Path,
@@ -54,9 +57,11 @@ impl Bucket {
         // from now on. An error means that it has one already.
         let _ = kv_repl::internal::default_provider().install_default();
         let settings = Settings::of_process().with_file(env_file)?;
+        let keeps_deleted = Arc::<AtomicBool>::default();
+        let has_left_marker = Arc::clone(&keeps_deleted);
         let builder = settings
             .builder(name)?
-            .with_http_connector(Connector { patience, stall_time_max: settings.stall_time_max()? })
+            .with_http_connector(Connector { patience, stall_time_max: settings.stall_time_max()?, has_left_marker })
             // The connector retries.
             .with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() });
         let store = with_checksum(builder.clone()).build()?;
@@ -67,9 +72,18 @@ impl Bucket {
         // Only the encoded form can have control characters, `.` and `..`.
         let prefix = Path::parse(segments.join("/")).unwrap_or_else(|_| encoded_prefix.clone());
         let put_form = AtomicUsize::new(0);
-        let is_versioned = AtomicBool::new(false);
+        let has_version_ids = AtomicBool::new(false);
         let encoded_clusters = OnceCell::new();
-        Ok(Bucket { store, plain_store, put_form, is_versioned, prefix, encoded_prefix, encoded_clusters })
+        Ok(Bucket {
+            store,
+            plain_store,
+            put_form,
+            has_version_ids,
+            keeps_deleted,
+            prefix,
+            encoded_prefix,
+            encoded_clusters,
+        })
     }
 
     pub(super) async fn put(&self, name: &str, object: Bytes) -> Result<()> {
@@ -86,7 +100,7 @@ impl Bucket {
                 Err(error) => return Err(error),
                 Ok(written) => {
                     self.put_form.store(form, Relaxed);
-                    self.is_versioned.store(written.version.is_some(), Relaxed);
+                    self.has_version_ids.store(written.version.is_some_and(|id| id != "null"), Relaxed);
                     return Ok(());
                 }
             }
@@ -94,8 +108,9 @@ impl Bucket {
         Err(refusal.expect("each form was refused"))
     }
 
+    /// Ids alone prove nothing: Cloudflare R2 returns them, and keeps no versions.
     pub(super) fn is_versioned(&self) -> bool {
-        self.is_versioned.load(Relaxed)
+        self.has_version_ids.load(Relaxed) && self.keeps_deleted.load(Relaxed)
     }
 
     pub(super) async fn get(&self, name: &str) -> Result<Bytes> {
@@ -136,7 +151,9 @@ impl Bucket {
             return Ok(());
         }
         let singly = stream::iter(paths).map(Ok);
-        singly.try_for_each_concurrent(DELETES_AT_ONCE, |path| self.delete_one(path)).await
+        let deleted = singly.try_for_each_concurrent(DELETES_AT_ONCE, |path| self.delete_one(path)).await;
+        self.keeps_deleted.fetch_or(deleted.is_err(), Relaxed);
+        deleted
     }
 
     async fn delete_one(&self, path: Path) -> Result<()> {

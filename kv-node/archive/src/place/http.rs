@@ -6,6 +6,7 @@
 
 use std::error::Error;
 use std::io::{self, Write};
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -35,11 +36,13 @@ const SHORT: (u32, Duration) = (2, Duration::from_secs(20));
 /// The same with [`Patience::Long`]. Both count from the last progress.
 const LONG: (u32, Duration) = (u32::MAX, Duration::from_secs(300));
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Connector {
     pub(super) patience: Patience,
     /// How long a server may send nothing.
     pub(super) stall_time_max: Duration,
+    /// Is set when a deletion has only added a delete marker. `object_store` does not report that.
+    pub(super) has_left_marker: Arc<AtomicBool>,
 }
 
 /// An answer with an error status, for the cases in which `object_store` would hide the status.
@@ -68,7 +71,7 @@ struct Download {
 impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let client = ReqwestConnector::default().connect(options)?;
-        Ok(HttpClient::new(Service { client, options: *self, has_answered: AtomicBool::new(false) }))
+        Ok(HttpClient::new(Service { client, options: self.clone(), has_answered: AtomicBool::new(false) }))
     }
 }
 
@@ -79,6 +82,9 @@ impl HttpService for Service {
         let is_listing = request.uri().query().is_some_and(|query| query.contains("list-type="));
         if matches!(head.status.as_u16(), 400 | 501) || (is_listing && !head.status.is_success()) {
             return Err(refusal(head.status, &body));
+        }
+        if has_left_marker(request.method(), &head, &body) {
+            self.options.has_left_marker.store(true, Relaxed);
         }
         let body = if is_listing { without_foreign_keys(body) } else { body };
         Ok(HttpResponse::from_parts(head, body.into()))
@@ -162,6 +168,15 @@ impl Refusal {
     /// The refusal that has caused an error, if one has.
     pub(super) fn within(error: &object_store::Error) -> Option<&Refusal> {
         causes(error).find_map(<dyn Error>::downcast_ref)
+    }
+}
+
+/// Whether this is the answer to a deletion, of one object or of several, in a versioned bucket.
+fn has_left_marker(method: &Method, head: &Parts, body: &[u8]) -> bool {
+    match *method {
+        Method::DELETE => head.headers.get("x-amz-delete-marker").is_some_and(|value| value == "true"),
+        Method::POST => String::from_utf8_lossy(body).contains("<DeleteMarker>true<"),
+        _ => false,
     }
 }
 
