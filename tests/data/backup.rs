@@ -317,3 +317,26 @@ fn a_node_without_a_majority_gives_what_it_has() {
     assert!(!Path::new(file).exists());
     assert_eq!(run(&[&arguments[..], &["--stale"]].concat())["pairs"], 1);
 }
+
+#[test]
+fn a_restored_cluster_of_any_size_has_the_fast_state_hash_when_it_serves() {
+    let old = Cluster::start_one();
+    let mut client = old.client(1);
+    // A cluster of this size does not switch by itself once it serves.
+    for number in 0..10 {
+        redis::cmd("SETRANGE").arg((format!("big{number}"), 1 << 20, "x")).exec(&mut client).expect("confirmed");
+    }
+    let file = old.dir(0).with_file_name("backup").display().to_string();
+    backup(&old, 1, &file);
+
+    let mut new = Cluster::prepare_one();
+    restore(&new, 1, &file);
+    new.run(1);
+    eventually("a write", || redis::cmd("SET").arg(("key", "value")).exec(&mut new.client(1)));
+    let said = run_kv_node(&["rehash", "--addr", &new.address(1)]);
+    assert!(String::from_utf8_lossy(&said.stdout).contains("already has the faster"), "{said:?}");
+
+    let own: Vec<&str> = new.arguments(1)[1..].iter().map(String::as_str).collect();
+    let findings = String::from_utf8(run_kv_node(&[&["doctor"], &own[..]].concat()).stdout).expect("text");
+    assert!(!findings.is_empty() && !findings.contains("kv-node rehash"), "{findings}");
+}

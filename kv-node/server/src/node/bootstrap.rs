@@ -247,9 +247,10 @@ async fn store_settings(node: &Node, replica: &Replica<Store>, own: &FirstSettin
             warn!("could not apply --notify-keyspace-events: it needs a complete upgrade. Use CONFIG SET after it");
         }
     }
+    // The switch reads all of a restored state. No client waits for that yet, as it would later.
+    ops.extend(Feature::FastHash.exists_at(level).then(hash_function::op));
     if !is_restored {
         ops.extend(memory_limit_of(&founders).map(|bytes| Op::SetMemoryLimit { bytes: Some(bytes) }));
-        ops.extend(Feature::FastHash.exists_at(level).then(hash_function::op));
         // Older founders keep their formula: the cluster may be full by the time of its upgrade.
         if Feature::MemoryFormulas.exists_at(level) {
             ops.push(setting(MEMORY_FORMULA_SETTING, MemoryFormula::V2.name()));
