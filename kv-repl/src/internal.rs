@@ -12,6 +12,7 @@ pub use crate::driver::kept_notes::Note;
 pub use crate::driver::lock::{AppendId, Derived, DerivedCommand, LockError};
 pub use crate::driver::ownership::{Label, Ownership};
 pub use crate::driver::receipts::{Receipt, ReceiptId, Receipts};
+pub use crate::driver::start::recover::recover_if;
 pub use crate::driver::state::replay::{Replay, ReplayError};
 #[cfg(feature = "store")]
 pub use crate::store::messages::bytes_of as kept_bytes_of;

@@ -156,7 +156,7 @@ impl History {
     }
 
     /// The last entry that any object has.
-    pub(crate) fn last(&self) -> Option<kv_repl::types::EntryId> {
+    pub fn last(&self) -> Option<kv_repl::types::EntryId> {
         let copies = self.copies.iter().map(|copy| copy.last);
         copies.chain(self.pieces.iter().map(|piece| piece.last)).max_by_key(|last| last.index)
     }

@@ -63,6 +63,8 @@ mod slots;
 mod survey;
 #[cfg(feature = "storage")]
 mod target;
+#[cfg(test)]
+mod tests;
 mod turns;
 #[cfg(feature = "storage")]
 mod upkeep;
@@ -73,6 +75,7 @@ mod writer;
 mod writes;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -108,6 +111,8 @@ const TURN_TIME_MAX: Duration = Duration::from_secs(10);
 const INTERVALS_BEHIND: u32 = 6;
 /// Reports come every two seconds, so a shorter delay says nothing.
 const BEHIND_MIN: Duration = Duration::from_secs(10);
+/// How long a gap is reported: an operator should see it the next morning.
+const GAP_TIME: Duration = Duration::from_secs(24 * 3600);
 /// How many applied positions are remembered, to tell how old the missing entries are.
 const SEEN_MAX: usize = 10_000;
 /// The pause between reports and between uploads while the node shuts down.
@@ -159,6 +164,10 @@ struct Progress {
     /// When this node had applied which entry, for entries that the archive may lack.
     seen: VecDeque<(Index, Instant)>,
     is_behind: bool,
+    /// The last entry in the archive at the last report, and since when it has been the last.
+    advanced: (Index, Instant),
+    /// The last states that this node could not archive, and when it found that.
+    gap: Option<(RangeInclusive<Index>, Instant)>,
     problems: BTreeMap<Problem, String>,
     /// Why this node cannot write the archive until it is restarted.
     defect: Option<String>,
@@ -189,7 +198,8 @@ pub struct ArchiveStatus {
     /// Whether this is much longer than it should take.
     #[serde(default)]
     pub behind: bool,
-    /// What is wrong at present: failed uploads, copies, checks or retention, or missing objects.
+    /// What is wrong at present: failed uploads, copies, checks or retention, missing objects, or a
+    /// recent gap.
     #[serde(default)]
     pub problem: Option<String>,
 }
@@ -203,6 +213,8 @@ impl Archive {
             leader_has_copy: false,
             seen: VecDeque::new(),
             is_behind: false,
+            advanced: (Index::ZERO, Instant::now()),
+            gap: None,
             problems: BTreeMap::new(),
             defect: None,
             resting_until: None,
@@ -304,6 +316,18 @@ impl Archive {
         !progress.leader_has_copy && !progress.problems.contains_key(&Problem::Upload)
     }
 
+    /// The archive is behind if it lacks entries that are older than this.
+    fn lag_max(&self) -> Duration {
+        (self.options.interval * INTERVALS_BEHIND).max(BEHIND_MIN)
+    }
+
+    /// Whether some node uploads entries, even if it cannot keep up with them.
+    fn is_reachable(&self, now: Instant) -> bool {
+        let progress = self.progress.lock();
+        let has_advanced = now.duration_since(progress.advanced.1) < self.lag_max();
+        (has_advanced || !progress.is_behind) && !progress.problems.contains_key(&Problem::Upload)
+    }
+
     /// Sleeps this long, but only briefly once the node shuts down.
     async fn pause(&self, pause: Duration) {
         let mut is_stopping = self.is_stopping.subscribe();
@@ -341,7 +365,10 @@ impl Archive {
         if !progress.is_suspended {
             progress.see(applied, now);
         }
-        let behind = (self.options.interval * INTERVALS_BEHIND).max(BEHIND_MIN);
+        if progress.advanced.0 != progress.archived.last {
+            progress.advanced = (progress.archived.last, now);
+        }
+        let behind = self.lag_max();
         let lag = progress.lag_at(now);
         let archived = progress.archived;
         match (progress.is_behind, lag > behind) {
@@ -361,7 +388,11 @@ impl Archive {
 
 impl Progress {
     fn problem(&self) -> Option<String> {
-        let texts: Vec<&str> = self.defect.iter().chain(self.problems.values()).map(String::as_str).collect();
+        let gap = self.gap.as_ref().filter(|(_, at)| at.elapsed() < GAP_TIME).map(|(lost, _)| {
+            format!("it has a gap: the states from index {} to {} cannot be restored", lost.start(), lost.end())
+        });
+        let texts: Vec<&str> =
+            self.defect.iter().chain(self.problems.values()).chain(&gap).map(String::as_str).collect();
         (!texts.is_empty()).then(|| texts.join("; "))
     }
 
@@ -430,6 +461,7 @@ async fn report(archive: Arc<Archive>, replica: Replica<Store>, turns: Arc<Turns
         };
         archive.hear(answer, summary.applied, Instant::now());
         replica.keep_entries_after(Some(archive.progress.lock().archived.last));
+        replica.set_copier_alive(archive.is_reachable(Instant::now()));
         archive.pause(REPORT_PAUSE).await;
     }
 }
@@ -448,111 +480,5 @@ impl Turns {
         let is_leader = role() == Role::Leader;
         let answer = if is_leader { self.answer(report, true, Instant::now()) } else { Answer::default() };
         Some(answer.encode())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn archive() -> Archive {
-        let address = Address::parse("/archive").expect("a directory");
-        let (interval, copy_interval) = (Duration::from_secs(10), Duration::from_secs(3600));
-        Archive::new(ArchiveOptions { address, interval, copy_interval, keep: None })
-    }
-
-    fn archived(last: u64, is_restorable: bool) -> Option<Answer> {
-        Some(Answer { archived: Position { last: Index::new(last), is_restorable }, ..Answer::default() })
-    }
-
-    #[test]
-    fn an_archive_is_behind_while_it_lacks_old_entries() {
-        let (archive, start) = (archive(), Instant::now());
-        for (seconds, answer, applied, expected) in [
-            (0, archived(0, false), 5, false),
-            (60, archived(5, false), 5, false),
-            (61, None, 9, true),
-            (62, archived(5, true), 9, false),
-            (121, None, 9, false),
-            (122, None, 9, true),
-            (123, archived(9, true), 9, false),
-            (999, None, 9, false),
-            (1000, None, 10, false),
-        ] {
-            archive.hear(answer, Index::new(applied), start + Duration::from_secs(seconds));
-            assert_eq!(archive.status().behind, expected, "after {seconds} s");
-        }
-    }
-
-    #[test]
-    fn a_node_whose_task_has_panicked_keeps_saying_so_and_writes_no_more() {
-        let archive = archive();
-        archive.give_up("a panic".to_owned());
-        archive.hear(archived(9, true), Index::new(9), Instant::now());
-        let status = archive.status();
-        assert_eq!((status.behind, status.problem.as_deref(), archive.can_try()), (true, Some("a panic"), false));
-    }
-
-    #[test]
-    fn the_index_of_a_restored_node_does_not_count_in_the_cluster_that_it_joins() {
-        let (archive, start) = (archive(), Instant::now());
-        for (seconds, answer, applied, expected) in [
-            (0, None, 9000, false),
-            (2, archived(0, false), 5, false),
-            (4, archived(5, true), 5, false),
-            (100, archived(5, true), 6, false),
-            (161, archived(5, true), 6, true),
-            (162, archived(6, true), 6, false),
-        ] {
-            archive.hear(answer, Index::new(applied), start + Duration::from_secs(seconds));
-            assert_eq!(archive.status().behind, expected, "after {seconds} s");
-        }
-    }
-
-    #[test]
-    fn a_turn_ends_without_a_leader() {
-        let (archive, start) = (archive(), Instant::now());
-        let turn = Answer { is_your_turn: true, ..Answer::default() };
-        for (seconds, answer, expected) in
-            [(0, Some(turn), true), (9, None, true), (10, None, false), (11, None, false)]
-        {
-            archive.hear(answer, Index::ZERO, start + Duration::from_secs(seconds));
-            assert_eq!(archive.status().writes, expected, "after {seconds} s");
-        }
-    }
-
-    #[test]
-    fn a_node_believes_a_lower_position_only_if_it_is_verified() {
-        let archive = archive();
-        for (last, is_verified, expected) in [(9, false, 9), (5, false, 9), (5, true, 5)] {
-            let answer = archived(last, true).map(|answer| Answer { is_verified, ..answer });
-            archive.hear(answer, Index::new(9), Instant::now());
-            assert_eq!(archive.status().last, expected);
-        }
-    }
-
-    #[test]
-    fn each_problem_is_shown_until_it_ends() {
-        let archive = archive();
-        archive.hear(Some(Answer { is_your_turn: true, ..Answer::default() }), Index::ZERO, Instant::now());
-        for (problem, text) in [(Problem::Retention, "locked"), (Problem::Upload, "full"), (Problem::Loss, "gone")] {
-            archive.fail(problem, text.to_owned());
-        }
-        assert_eq!((archive.status().problem.as_deref(), archive.failures_total()), (Some("full; gone; locked"), 3));
-        archive.advance(Position { last: Index::new(1), is_restorable: true });
-        assert_eq!(archive.status().problem.as_deref(), Some("full; locked"));
-        archive.hear(Some(Answer::default()), Index::ZERO, Instant::now());
-        assert_eq!(archive.status().problem.as_deref(), Some("full"), "retention is up to the next writer");
-        archive.clear(Problem::Upload);
-        assert_eq!(archive.status().problem, None);
-    }
-
-    #[test]
-    fn a_failure_waits_before_the_next_attempt() {
-        let archive = archive();
-        archive.rest(Duration::from_secs(3600));
-        assert!(!archive.can_try());
-        archive.rest(Duration::ZERO);
-        assert!(archive.can_try());
     }
 }

@@ -108,6 +108,11 @@ impl Reader {
         Reader::of(address.open(true)?)
     }
 
+    /// Opens the archive for a look at its names: it gives up soon, and creates nothing.
+    pub fn open_briefly(address: &Address) -> Result<Reader, ReadError> {
+        Reader::of(address.open_for_test()?)
+    }
+
     fn of(place: Location) -> Result<Reader, ReadError> {
         Ok(Reader {
             runtime: tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?,

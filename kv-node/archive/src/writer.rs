@@ -1,6 +1,6 @@
-//! Writes the archive while it is this node's turn: entries at each interval, and copies of the
-//! state from time to time. Copies are sent beside the entries, but never ahead of them: the next
-//! writer goes on after the last object, so a gap before a copy would stay.
+//! Writes the archive while it is this node's turn: entries at each interval or when they fill a
+//! piece, and copies of the state from time to time. Copies are sent beside the entries, but never
+//! ahead of them: the next writer goes on after the last object, so a gap before a copy would stay.
 //!
 //! ```text
 //!                 +--> nothing there, or the cluster was set back: begin a history with a copy
@@ -32,6 +32,8 @@ use super::{Archive, Problem, copy, slots};
 
 /// Most bytes of entries in an object. A single entry may be longer.
 pub(super) const PIECE_BYTES: usize = 8 << 20;
+/// The time between two looks at the length of the log.
+const FILL_PAUSE: Duration = Duration::from_millis(250);
 /// Copies are made sooner if more entries than this would have to be applied again.
 const ENTRY_BYTES_MAX: u64 = 1 << 30;
 /// The same, relative to the size of the data.
@@ -177,8 +179,20 @@ async fn write_in_turn(
         if !has_more && is_current == is_my_turn {
             tokio::select! {
                 () = archive.pause(archive.options.interval) => {}
+                () = piece_filled_after(replica, writer.last.index), if is_my_turn => {}
                 () = slots::changed_after(replica, writer.last.index), if is_my_turn => {}
             }
+        }
+    }
+}
+
+/// Returns when the log has a whole piece after this entry. A busy node would truncate its log
+/// before the interval ends.
+async fn piece_filled_after(replica: &Replica<Store>, archived: Index) {
+    loop {
+        sleep(FILL_PAUSE).await;
+        if replica.log_bytes_after(archived).is_some_and(|bytes| bytes >= PIECE_BYTES as u64) {
+            return;
         }
     }
 }
@@ -399,6 +413,9 @@ impl<'a> Writer<'a> {
         let entries = match read(self.replica, self.last.index.next(), PIECE_BYTES).await {
             Err(WriteError::Entries(EntriesError::Gone { from, oldest })) => {
                 self.begin_with_copy().await?;
+                if from < self.last.index {
+                    self.archive.progress.lock().gap = Some((from..=self.last.index.prev(), Instant::now().into()));
+                }
                 warn!(
                     first = from.get(),
                     last = self.last.index.prev().get(),

@@ -122,6 +122,8 @@ pub(crate) struct Shared<S: StateMachine> {
     pub(crate) is_cluster_short_of_disk: AtomicBool,
     /// The program still needs the entries after this one; `u64::MAX` if it needs none.
     pub(crate) needed_after: AtomicU64,
+    /// Whether the program is still copying those entries.
+    pub(crate) is_copier_alive: AtomicBool,
     /// The executed commands, for streams of changes.
     pub(crate) changes: Arc<Changes>,
     /// What the embedder's data adds to the work of the applier.
@@ -316,6 +318,7 @@ impl<S: StateMachine> Shared<S> {
             is_short_of_disk: AtomicBool::new(false),
             is_cluster_short_of_disk: AtomicBool::new(false),
             needed_after: AtomicU64::new(u64::MAX),
+            is_copier_alive: AtomicBool::new(false),
             changes,
             observation: Observation::default(),
             peers: Mutex::new(BTreeMap::new()),

@@ -477,11 +477,17 @@ pub(crate) trait StoredEntries: Send + Sync {
 
     /// The first entry that the log has, or will have.
     fn first_kept(&self) -> Index;
+
+    fn bytes_kept_after(&self, index: Index) -> Option<u64>;
 }
 
 impl<R: LogReader> StoredEntries for R {
     fn entries(&self, range: Range<Index>, bytes_max: usize) -> Result<Vec<Entry>, LogError> {
         self.read(range, bytes_max)
+    }
+
+    fn bytes_kept_after(&self, index: Index) -> Option<u64> {
+        self.bytes_after(index)
     }
 
     fn first_kept(&self) -> Index {

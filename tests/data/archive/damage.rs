@@ -131,6 +131,8 @@ fn entries_that_never_reached_the_archive_are_a_gap() {
     let after = state(&cluster, 1);
     archived(&cluster, &[1], &after["index"]);
     assert!(cluster.log(1).contains("log entries were truncated before they were archived"));
+    let conditions = cluster.ask(1).expect("it runs")["conditions"].to_string();
+    assert!(conditions.contains("archive_problem") && conditions.contains("it has a gap"), "{conditions}");
 
     let said = refusal(&["backup", "inspect", archive], &[]);
     assert!(said.contains("gap      no restorable state between index"), "{said}");

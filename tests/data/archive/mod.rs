@@ -1,6 +1,7 @@
 //! The archive of a cluster, from which it is restored to any index or time.
 
 mod bucket;
+mod busy;
 mod copies;
 mod damage;
 mod doctor;
@@ -9,6 +10,7 @@ mod env_file;
 mod histories;
 mod keep;
 mod mistake;
+mod recovery;
 mod replay;
 mod server;
 mod shutdown;

@@ -83,6 +83,8 @@ const HOPELESS_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a sync may hang before a node that disconnects its clients gives up its disk. They
 /// should be on another node before their own timeout, which is often 5 seconds.
 const STALL_TIME_MAX: Duration = Duration::from_secs(2);
+/// The log keeps so many further segments for an archive that is being written.
+const ARCHIVED_SEGMENTS_MAX: u64 = 64;
 /// How long a node that restarts waits for its earlier tasks. One of them may hang on a disk.
 const TASKS_END_TIME_MAX: Duration = Duration::from_secs(5);
 
@@ -391,7 +393,8 @@ impl ServeArgs {
     /// prepared ahead. On a disk with plenty of room, the log may be twice as long.
     pub(super) fn varying_files(&self) -> u64 {
         let sockets_count = self.shard.as_ref().map_or(0, shard::ShardArgs::sockets_count);
-        self.log_bytes_if_due_after(self.data_bytes()) / self.log_segment_bytes.max(1) + 4 + sockets_count
+        let archived_count = self.archive.options().map_or(0, |_| ARCHIVED_SEGMENTS_MAX);
+        self.log_bytes_if_due_after(self.data_bytes()) / self.log_segment_bytes.max(1) + 4 + sockets_count + archived_count
     }
 
     /// The log reaches back to the older of two checkpoints, and grows while a third is written.

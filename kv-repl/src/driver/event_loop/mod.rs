@@ -95,6 +95,8 @@ const IDLE: Duration = Duration::from_secs(1);
 /// A log with more than this many times [`ReplicaConfig::checkpoint_log_bytes`] is kept back to one
 /// only.
 const KEPT_CHECKPOINTS_MAX: usize = 8;
+/// The log keeps so many further segments for a program that is copying them. Each is an open file.
+const COPIED_SEGMENTS_MAX: u64 = 64;
 
 /// What a node gives its event loop when it starts.
 pub(crate) struct Parts<'a, S: StateMachine, R: LogReader> {
@@ -141,6 +143,8 @@ pub(crate) struct Task<S: StateMachine, R: LogReader> {
     covered: VecDeque<EntryId>,
     /// How much log is kept for followers back to more than one checkpoint.
     kept_log_bytes_max: u64,
+    /// What the log may keep beyond that for a program that is copying it.
+    copied_log_bytes_max: u64,
     /// A received checkpoint replaces a state that differs from the majority's. Until that is done,
     /// the log is not truncated: the checkpoints that cover it are about to be removed.
     is_replacing: bool,
@@ -193,6 +197,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             received: parts.received,
             covered: VecDeque::new(),
             kept_log_bytes_max: config.checkpoint_log_bytes.saturating_mul(KEPT_CHECKPOINTS_MAX as u64),
+            copied_log_bytes_max: config.log_segment_bytes.saturating_mul(COPIED_SEGMENTS_MAX),
             is_replacing: false,
             core: parts.core,
             links: parts.links,

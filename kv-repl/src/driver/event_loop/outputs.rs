@@ -206,6 +206,14 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         }
     }
 
+    /// Whether the log after this entry may stay for a program that is copying it. Unlike a
+    /// follower, that cannot make up for lost entries.
+    fn has_room_for_copier(&self, index: Index) -> bool {
+        let bytes_max = self.kept_log_bytes_max.saturating_add(self.copied_log_bytes_max);
+        self.shared.is_copier_alive.load(Ordering::Acquire)
+            && self.reader.bytes_after(index).is_some_and(|bytes| bytes <= bytes_max)
+    }
+
     /// Truncates the part of the log that checkpoints cover and that neither a follower nor the
     /// program still needs.
     pub(super) fn truncate(&mut self, now: Duration) {
@@ -223,6 +231,9 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             let for_nodes = upto.index > floor && (leads || !is_disk_low);
             let for_program = upto.index > needed_after;
             if for_nodes && is_kept || (for_nodes || for_program) && self.has_room_for_log_after(upto.index) {
+                return;
+            }
+            if for_program && !is_disk_low && self.has_room_for_copier(upto.index) {
                 return;
             }
             self.covered.pop_front();

@@ -257,13 +257,17 @@ pub async fn recover<S: StateMachine>(
     options: RecoverOptions,
     transport: impl Transport,
 ) -> Result<Recovered, RecoverError> {
-    recover_over::<S>(options, AnyTransport::new(transport)).await
+    recover_if::<S, RecoverError>(options, transport, |_| Ok(())).await
 }
 
-async fn recover_over<S: StateMachine>(
+/// Like [`recover`], but `approve` can refuse what would be kept. It is called after all other
+/// checks and before any change, and not if an interrupted recovery is only finished.
+pub async fn recover_if<S: StateMachine, E: From<RecoverError>>(
     options: RecoverOptions,
-    transport: AnyTransport,
-) -> Result<Recovered, RecoverError> {
+    transport: impl Transport,
+    approve: impl FnOnce(&RecoveryPlan) -> Result<(), E>,
+) -> Result<Recovered, E> {
+    let transport = AnyTransport::new(transport);
     let RecoverOptions { dir, peers, give_up_from } = options;
     let locks = Arc::new(replace::lock(&dir)?);
     let mut last = None;
@@ -276,6 +280,7 @@ async fn recover_over<S: StateMachine>(
         survivor.check_lost(give_up_from)?;
         members::check(&survivor.plan, survivor.state.configuration(), &peers, &transport).await?;
         drop(transport);
+        approve(&survivor.plan)?;
         last = Some(survivor.plan.last);
         blocking(&dir, &locks, |dir| replace::write_new(dir, survivor)).await?;
     }
