@@ -33,4 +33,3 @@ metrics:
 archive:
   required: true
   keep: 30d
-  holdEmptyStart: true

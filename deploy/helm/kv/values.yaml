@@ -141,7 +141,7 @@ archive:
   keep: ""
   # If all volumes are new although the archive has earlier data, serve no client until you restore it or run
   # `kv-node start-empty` in a pod. A new installation then becomes ready only once it can read the archive.
-  holdEmptyStart: false
+  holdEmptyStart: true
 
 backup:
   enabled: false

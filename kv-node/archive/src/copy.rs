@@ -199,10 +199,10 @@ mod tests {
         let place = Address::Directory(dir.path().join("archive")).open(true).unwrap();
         let sent = send(node.clone(), place.clone(), history, wrong).await;
         assert!(matches!(sent, Err(WriteError::Differs)), "{sent:?}");
-        assert_eq!(place.list("").await.unwrap(), [""; 0]);
+        assert_eq!(place.list(&history.to_string()).await.unwrap(), [""; 0]);
         let right = freeze(&node, history.cluster).await.unwrap();
         send(node.clone(), place.clone(), history, right).await.unwrap();
-        assert_ne!(place.list("").await.unwrap(), [""; 0]);
+        assert_ne!(place.list(&history.to_string()).await.unwrap(), [""; 0]);
         join_all(others.iter().chain([&node]).map(Replica::shutdown)).await;
     }
 }

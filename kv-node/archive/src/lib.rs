@@ -11,6 +11,7 @@
 //! | `hashes` | state hashes, by which a restore checks itself |
 //! | `quiet`, `slots` | records that nothing was written, and of the slots of a shard |
 //! | `survey` | where the archive ends, and whether its newest state can be restored |
+//! | `lineage`, `examine` | which history the cluster continues, and whether it was rolled back |
 //! | `upkeep`, `retention` | checks the archive at intervals; removes what is too old |
 //! | `shutdown` | the last entries of a node that stops |
 //! | `target`, `reader` | from an archive to a state |
@@ -38,9 +39,12 @@ mod credentials;
 #[cfg(feature = "storage")]
 pub mod env_file;
 #[cfg(feature = "storage")]
+mod examine;
+#[cfg(feature = "storage")]
 mod format;
 #[cfg(feature = "storage")]
 mod hashes;
+pub mod lineage;
 #[cfg(feature = "storage")]
 mod names;
 #[cfg(feature = "storage")]
@@ -83,7 +87,7 @@ use kv_repl::{Obstacle, Replica, Role};
 use kv_store::{Index, Store};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 #[cfg(feature = "storage")]
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
@@ -138,6 +142,7 @@ pub struct Archive {
     progress: Mutex<Progress>,
     is_my_turn: watch::Sender<bool>,
     is_stopping: watch::Sender<bool>,
+    noticed_rollback: Notify,
 }
 
 /// What can be wrong with an archive. Each problem begins and ends on its own.
@@ -150,11 +155,16 @@ enum Problem {
     Copy,
     Check,
     Retention,
+    /// A copy of the cluster writes to the same archive.
+    OtherHistory,
 }
 
 #[derive(Debug)]
 struct Progress {
     archived: Position,
+    /// The history that this node has last found to be that of its cluster.
+    #[cfg(feature = "storage")]
+    history: Option<HistoryId>,
     /// Whether this node has checked that position in its present turn.
     is_verified: bool,
     /// When the leader last answered.
@@ -175,6 +185,8 @@ struct Progress {
     resting_until: Option<Instant>,
     /// Whether this node must not begin a history yet.
     is_suspended: bool,
+    /// Whether the cluster was rolled back, and must not begin another history yet.
+    is_held: bool,
     failures_total: u64,
 }
 
@@ -208,6 +220,8 @@ impl Archive {
     pub fn new(options: ArchiveOptions) -> Archive {
         let progress = Progress {
             archived: Position::default(),
+            #[cfg(feature = "storage")]
+            history: None,
             is_verified: false,
             answered: Instant::now(),
             leader_has_copy: false,
@@ -219,11 +233,12 @@ impl Archive {
             defect: None,
             resting_until: None,
             is_suspended: false,
+            is_held: false,
             failures_total: 0,
         };
         let is_my_turn = watch::Sender::new(false);
         let is_stopping = watch::Sender::new(false);
-        Archive { options, progress: Mutex::new(progress), is_my_turn, is_stopping }
+        Archive { options, progress: Mutex::new(progress), is_my_turn, is_stopping, noticed_rollback: Notify::new() }
     }
 
     /// Begins to write the archive whenever it is this node's turn.
@@ -254,8 +269,16 @@ impl Archive {
         self.progress.lock().is_suspended = is_suspended;
     }
 
+    /// Like a suspension, while the operator has to decide about a rollback.
+    pub fn set_held(&self, is_held: bool) {
+        let mut progress = self.progress.lock();
+        progress.is_held = is_held;
+        // The next history begins with nothing.
+        progress.archived = Position::default();
+    }
+
     fn is_suspended(&self) -> bool {
-        self.progress.lock().is_suspended
+        self.progress.lock().is_idle()
     }
 
     /// How often this node has met a problem with the archive.
@@ -306,7 +329,7 @@ impl Archive {
     fn can_try(&self) -> bool {
         let progress = self.progress.lock();
         let has_rested = progress.resting_until.is_none_or(|until| Instant::now() >= until);
-        progress.defect.is_none() && !progress.is_suspended && has_rested
+        progress.defect.is_none() && !progress.is_idle() && has_rested
     }
 
     /// Whether the archive has no copy as far as the leader knows, and nothing keeps it from
@@ -362,7 +385,7 @@ impl Archive {
             progress.is_verified = false;
             progress.problems.retain(|problem, _| *problem == Problem::Upload);
         }
-        if !progress.is_suspended {
+        if !progress.is_idle() {
             progress.see(applied, now);
         }
         if progress.advanced.0 != progress.archived.last {
@@ -387,6 +410,10 @@ impl Archive {
 }
 
 impl Progress {
+    fn is_idle(&self) -> bool {
+        self.is_suspended || self.is_held
+    }
+
     fn problem(&self) -> Option<String> {
         let gap = self.gap.as_ref().filter(|(_, at)| at.elapsed() < GAP_TIME).map(|(lost, _)| {
             format!("it has a gap: the states from index {} to {} cannot be restored", lost.start(), lost.end())

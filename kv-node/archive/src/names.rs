@@ -28,7 +28,7 @@ const WHOLE: &str = "whole";
 pub(super) const ENTRIES: &str = "entries";
 pub(super) const COPIES: &str = "copies";
 const HASHES: &str = "hashes";
-const SLOTS: &str = "slots";
+pub(super) const SLOTS: &str = "slots";
 const QUIET: &str = "quiet";
 
 /// A sequence of entries without a contradiction. A cluster begins another one when its data was

@@ -262,17 +262,9 @@ impl Location {
         }
     }
 
-    /// The names of all objects below a folder. For the empty name, those of all clusters: foreign
-    /// folders beside them may be huge or unreadable.
+    /// The names of all objects below a folder.
     pub(crate) async fn list(&self, folder: &str) -> Result<Vec<String>, object_store::Error> {
-        if !folder.is_empty() {
-            return self.list_from(folder, None).await;
-        }
-        let mut names = Vec::new();
-        for cluster in self.clusters().await? {
-            names.extend(self.list_from(&cluster, None).await?);
-        }
-        Ok(names)
+        self.list_from(folder, None).await
     }
 
     /// The names of the objects in a folder whose last part sorts after `after`.
@@ -386,6 +378,7 @@ mod tests {
         }
         std::fs::write(dir.path().join("line\nbreak"), "").expect("written");
         symlink(dir.path(), dir.path().join("cycle")).expect("linked");
-        assert_eq!(place.list("").await.expect("listed"), [name]);
+        assert_eq!(place.clusters().await.expect("listed"), [&*cluster]);
+        assert_eq!(place.list(&cluster).await.expect("listed"), [name]);
     }
 }

@@ -12,6 +12,7 @@ use std::ops::RangeInclusive;
 use bytes::{Buf, Bytes};
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
+use kv_node_util::hex::parse_hash;
 use kv_repl::types::EntryId;
 use kv_repl::{Replay, ReplayError};
 use kv_store::{Backup, BackupError, BackupSummary, Index, ReadView, Store, backup};
@@ -24,7 +25,7 @@ use super::place::{Address, Location, PlaceError, reason};
 use super::ranges::{Hints, Machine, Undecided};
 use super::replay::{Compared, Findings, Replaying};
 use super::target::{Target, TargetError};
-use super::{History, HistoryId, Span, Write};
+use super::{History, HistoryId, Span, Write, survey};
 
 /// How many objects are fetched at a time. Each has some megabytes.
 const AHEAD: usize = 4;
@@ -122,8 +123,36 @@ impl Reader {
 
     /// What the archive has, by cluster and history.
     pub fn histories(&self) -> Result<BTreeMap<HistoryId, History>, ReadError> {
-        let names = self.runtime.block_on(self.place.list("")).map_err(PlaceError::from)?;
-        Ok(History::of_names(names.iter().map(String::as_str)))
+        self.histories_of("")
+    }
+
+    /// What the archive has of the clusters whose ids begin with these lowercase hex digits. The
+    /// objects of the others are not listed.
+    pub fn histories_of(&self, prefix: &str) -> Result<BTreeMap<HistoryId, History>, ReadError> {
+        let mut histories = BTreeMap::new();
+        for cluster in self.clusters()?.iter().filter(|cluster| cluster.starts_with(prefix)) {
+            let names = self.runtime.block_on(self.place.list(cluster)).map_err(PlaceError::from)?;
+            histories.extend(History::of_names(names.iter().map(String::as_str)));
+        }
+        Ok(histories)
+    }
+
+    /// The newest complete copy of each history that has one, with the records of slots after it.
+    /// No entries are listed, so the cost does not grow with the writes in the archive.
+    pub fn last_copies(&self) -> Result<Vec<(HistoryId, History)>, ReadError> {
+        let mut found = Vec::new();
+        for cluster in self.clusters()?.iter().filter_map(|folder| parse_hash(folder.as_bytes())) {
+            for number in self.runtime.block_on(survey::numbers_of(&self.place, cluster))? {
+                let id = HistoryId { cluster, number };
+                found.extend(self.runtime.block_on(survey::last_copy(&self.place, id))?.map(|history| (id, history)));
+            }
+        }
+        Ok(found)
+    }
+
+    /// The folders of the clusters. Foreign folders beside them may be huge or unreadable.
+    fn clusters(&self) -> Result<Vec<String>, PlaceError> {
+        Ok(self.runtime.block_on(self.place.clusters())?)
     }
 
     /// Computes a state. The secret is that of the new cluster. `seen` gets each corrupt object

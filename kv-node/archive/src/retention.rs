@@ -46,8 +46,9 @@ fn base(history: &History, oldest_ms: u64) -> Option<CopyName> {
 /// What is not needed if `base` is the first copy that is.
 fn unneeded(histories: &BTreeMap<HistoryId, History>, current: HistoryId, base: CopyName) -> Vec<(HistoryId, Object)> {
     let mut unneeded = Vec::new();
-    for (id, history) in histories.range(..=current) {
-        // All of an earlier history was before the present one, and so before its copies.
+    // An earlier history that has gone on is that of the cluster of which this one is a copy.
+    let has_ended = |history: &History| history.spans().iter().all(|span| span.to.clock_ms <= base.clock_ms);
+    for (id, history) in histories.range(..=current).filter(|(id, history)| **id == current || has_ended(history)) {
         let is_past = *id < current;
         let parts = history.parts.iter().filter(|(copy, _)| is_past || copy.last.index < base.last.index);
         let pieces = history.pieces.iter().filter(|piece| is_past || piece.last.index <= base.last.index);
@@ -73,7 +74,11 @@ mod tests {
     fn check(oldest_ms: u64, copies: &[u64], pieces: &[(u64, u64)]) {
         let all = history(&[5, 10, 20], &[(6, 10), (11, 14), (15, 25)]);
         let id = |number| HistoryId { cluster: [7; 32], number };
-        let histories = BTreeMap::from([(id(1), history(&[3], &[(4, 90)])), (id(2), all.clone())]);
+        let histories = BTreeMap::from([
+            (id(0), history(&[3], &[(4, 90)])),
+            (id(1), history(&[3], &[(4, 4)])),
+            (id(2), all.clone()),
+        ]);
         let unneeded = base(&all, oldest_ms).map_or(Vec::new(), |base| unneeded(&histories, id(2), base));
         let is_left = |object: Object| !unneeded.contains(&(id(2), object));
         let left_copies: Vec<u64> = all
@@ -91,6 +96,7 @@ mod tests {
         assert_eq!((&left_copies[..], &left_pieces[..]), (copies, pieces), "from {oldest_ms} ms on");
         let of_first = unneeded.iter().filter(|(history, _)| *history == id(1)).count();
         assert_eq!(of_first, if unneeded.is_empty() { 0 } else { 3 }, "an earlier history goes as a whole");
+        assert!(unneeded.iter().all(|(history, _)| *history != id(0)), "one that has gone on stays");
     }
 
     #[test]

@@ -22,9 +22,10 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::{info, warn};
 
+use super::examine::{Agreement, compare};
 use super::place::Location;
 use super::survey::Survey;
-use super::writer::{PIECE_BYTES, WriteError, differs, put_piece, read};
+use super::writer::{PIECE_BYTES, WriteError, put_piece, read};
 use super::{Archive, HURRIED_PAUSE, is_able};
 
 /// How much longer an archive can make a shutdown.
@@ -115,11 +116,15 @@ impl Archiving {
     async fn finish(&self, confirmed: Index) -> Result<Index, WriteError> {
         let cluster = self.replica.status().cluster.ok_or(WriteError::NoCopy)?;
         let place = self.archive.open().await?;
-        let survey = Survey::take(&place, cluster).await?;
+        let examined = self.archive.progress.lock().history;
+        let survey = match examined {
+            Some(id) => Survey::of(&place, id).await?,
+            None => Survey::take(&place, cluster).await?,
+        };
         // From the end of what can be restored: that also fills a gap, if the log still can.
         let mut last = survey.restorable().ok_or(WriteError::NoCopy)?;
         // A position comes from a writer that has compared the history. That saves a download.
-        let is_known = self.archive.progress.lock().archived.is_restorable;
+        let is_known = examined.is_some() && self.archive.progress.lock().archived.is_restorable;
         if !is_known && self.has_other_history(&place, &survey, last).await? {
             return Err(WriteError::OtherHistory);
         }
@@ -133,7 +138,7 @@ impl Archiving {
     async fn has_other_history(&self, place: &Location, survey: &Survey, last: EntryId) -> Result<bool, WriteError> {
         let (clock_ms, applied) = self.replica.local(|store, applied| (store.clock_ms(), applied));
         if last.index <= applied {
-            return differs(place, &self.replica, survey, last).await;
+            return Ok(compare(place, &self.replica, survey, last).await? == Agreement::Other);
         }
         // Stamps never go back: a node that only lags has no later one than the archive.
         Ok(survey.tail.spans().last().is_some_and(|span| clock_ms > span.to.clock_ms))

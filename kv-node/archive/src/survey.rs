@@ -8,7 +8,7 @@ use kv_repl::types::EntryId;
 use kv_store::Index;
 
 use super::format::Copy;
-use super::names::{COPIES, CopyName, ENTRIES, HistoryId, Object, PieceName};
+use super::names::{COPIES, CopyName, ENTRIES, HistoryId, Object, PieceName, SLOTS};
 use super::place::Location;
 use super::{History, PlaceError};
 
@@ -16,7 +16,7 @@ use super::{History, PlaceError};
 /// copy. The listing starts this many entries earlier, with a wider margin until it has that piece.
 const MARGINS: [u64; 4] = [1 << 10, 1 << 15, 1 << 20, u64::MAX];
 
-/// The end of a cluster's newest history.
+/// The end of a history.
 #[derive(Debug)]
 pub(super) struct Survey {
     pub(super) id: HistoryId,
@@ -25,11 +25,13 @@ pub(super) struct Survey {
 }
 
 impl Survey {
+    pub(super) async fn of(place: &Location, id: HistoryId) -> Result<Survey, PlaceError> {
+        Ok(Survey { id, tail: tail(place, id).await?.unwrap_or_default() })
+    }
+
+    /// Surveys the newest history of a cluster.
     pub(super) async fn take(place: &Location, cluster: [u8; 32]) -> Result<Survey, PlaceError> {
-        let folders = place.children(&hex(&cluster)).await?;
-        let mut numbers: Vec<u32> = folders.iter().filter_map(|name| name.parse().ok()).collect();
-        numbers.sort_unstable();
-        for number in numbers.into_iter().rev() {
+        for number in numbers_of(place, cluster).await?.into_iter().rev() {
             let id = HistoryId { cluster, number };
             if let Some(tail) = tail(place, id).await? {
                 return Ok(Survey { id, tail });
@@ -55,18 +57,44 @@ impl Survey {
     }
 }
 
-/// `None` if the history has no objects.
-async fn tail(place: &Location, id: HistoryId) -> Result<Option<History>, PlaceError> {
+/// The numbers of the histories of a cluster, in order. Some may have no objects.
+pub(super) async fn numbers_of(place: &Location, cluster: [u8; 32]) -> Result<Vec<u32>, PlaceError> {
+    let folders = place.children(&hex(&cluster)).await?;
+    let mut numbers: Vec<u32> = folders.iter().filter_map(|name| name.parse().ok()).collect();
+    numbers.sort_unstable();
+    Ok(numbers)
+}
+
+/// Only the newest complete copy of a history, and the records of slots after it. `None` if it has
+/// no such copy.
+pub(super) async fn last_copy(place: &Location, id: HistoryId) -> Result<Option<History>, PlaceError> {
+    let Some(copy) = newest_complete(place, id, &copies_of(place, id).await?).await? else { return Ok(None) };
+    let mut names = place.list_after(&format!("{id}/{SLOTS}"), &format!("{:020}", copy.last.index.get())).await?;
+    names.push(format!("{id}/{}", Object::Whole(copy)));
+    Ok(History::of_names(names.iter().map(String::as_str)).remove(&id))
+}
+
+/// All copies that were begun, in order.
+async fn copies_of(place: &Location, id: HistoryId) -> Result<Vec<CopyName>, PlaceError> {
     let folders = place.children(&format!("{id}/{COPIES}")).await?;
     let mut copies: Vec<CopyName> = folders.iter().filter_map(|name| CopyName::parse(name)).collect();
     copies.sort_unstable();
-    let mut base = None;
+    Ok(copies)
+}
+
+async fn newest_complete(place: &Location, id: HistoryId, copies: &[CopyName]) -> Result<Option<CopyName>, PlaceError> {
     for copy in copies.iter().rev() {
         if is_complete(place, id, *copy).await? {
-            base = Some(*copy);
-            break;
+            return Ok(Some(*copy));
         }
     }
+    Ok(None)
+}
+
+/// `None` if the history has no objects.
+async fn tail(place: &Location, id: HistoryId) -> Result<Option<History>, PlaceError> {
+    let copies = copies_of(place, id).await?;
+    let base = newest_complete(place, id, &copies).await?;
     let next = base.map_or(Index::ZERO, |base| base.last.index.next());
     let mut tail = History::default();
     for margin in MARGINS {

@@ -13,7 +13,7 @@ use super::names::HistoryId;
 use super::place::Location;
 use super::quiet::QuietRecorder;
 use super::slots::SlotsRecorder;
-use super::survey::Survey;
+use super::survey::{Survey, numbers_of};
 use super::turns::Position;
 use super::writer::WriteError;
 use super::{Archive, Problem, retention};
@@ -26,13 +26,16 @@ const OBJECTS_PER_INTERVAL: usize = 500;
 /// The longest pause before retention is retried.
 const RETENTION_PAUSE_MAX: Duration = Duration::from_secs(3600);
 
+type Checked = (Index, Survey, Vec<u32>);
+
 #[derive(Default)]
 pub(super) struct Upkeep {
     pub(super) hashes: Hashes,
     pub(super) slots: SlotsRecorder,
     pub(super) quiet: QuietRecorder,
-    /// The running check. It returns the entry that the archive had to have, and what it found.
-    checking: JoinSet<Result<(Index, Survey), WriteError>>,
+    /// The running check. It returns the entry that the archive had to have, what it found,
+    /// and the numbers of all histories of the cluster.
+    checking: JoinSet<Result<Checked, WriteError>>,
     check_at: Option<Instant>,
     cleaning: JoinSet<Result<usize, WriteError>>,
     /// When retention runs next; `None` until there is another copy.
@@ -50,7 +53,8 @@ impl Upkeep {
         if let Some(checked) = self.checking.try_join_next() {
             self.check_at = Some(after(CHECK_INTERVALS));
             match checked.unwrap_or_else(|panic| Err(panic.into())) {
-                Ok((expected, survey)) => {
+                Ok((expected, survey, numbers)) => {
+                    archive.note_other_histories(survey.id, &numbers);
                     let intervals = (survey.tail.pieces.len() / OBJECTS_PER_INTERVAL) as u32;
                     self.check_at = Some(after(CHECK_INTERVALS.max(intervals)));
                     archive.clear(Problem::Check);
@@ -65,7 +69,9 @@ impl Upkeep {
         let is_due = now >= *self.check_at.get_or_insert_with(|| after(CHECK_INTERVALS));
         if is_due && written.is_restorable && self.checking.is_empty() {
             let place = place.clone();
-            self.checking.spawn(async move { Ok((written.last, Survey::take(&place, history.cluster).await?)) });
+            self.checking.spawn(async move {
+                Ok((written.last, Survey::of(&place, history).await?, numbers_of(&place, history.cluster).await?))
+            });
         }
         true
     }

@@ -3,7 +3,7 @@
 //! ahead of them: the next writer goes on after the last object, so a gap before a copy would stay.
 //!
 //! ```text
-//!                 +--> nothing there, or the cluster was set back: begin a history with a copy
+//!                 +--> nothing there: begin a history with a copy
 //! turn --> look --+
 //!                 +--> go on after the last entry --> entries ... <--+
 //!                              |                                     |
@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use kv_node_util::hex::hex;
 use kv_repl::types::{Entry, EntryId, kind};
-use kv_repl::{Consistency, EntriesError, ReadError, Replica};
+use kv_repl::{EntriesError, ReadError, Replica};
 use kv_store::{Index, Store};
 use thiserror::Error;
 use tokio::task::{JoinError, JoinSet, spawn_blocking};
@@ -23,6 +23,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info, warn};
 
 use super::format::{Piece, short_hash};
+use super::lineage::Rollback;
 use super::names::{CopyName, HistoryId, Object, PieceName};
 use super::place::{Location, PlaceError, reason};
 use super::survey::Survey;
@@ -73,6 +74,8 @@ pub(crate) enum WriteError {
     Incomplete(String),
     #[error("the archive has entries that this cluster does not have")]
     OtherHistory,
+    #[error("the archive has entries that this cluster does not have: it was rolled back to an older copy")]
+    RolledBack(Rollback),
     #[error("the upload did not finish within the shutdown timeout")]
     ShutdownTimeout,
     #[error("an archive task was interrupted: {0}")]
@@ -212,28 +215,6 @@ pub(super) async fn put_piece(
     Ok(last)
 }
 
-/// Whether the log has another entry than the archive at `last`, where an object ends. Its whole
-/// bytes count: a cluster that was set back may reach the same term and index again.
-pub(super) async fn differs(
-    place: &Location,
-    replica: &Replica<Store>,
-    survey: &Survey,
-    last: EntryId,
-) -> Result<bool, WriteError> {
-    let own = match read(replica, last.index, 1).await {
-        // The next entry decides: the log has it, or there is a gap.
-        Err(WriteError::Entries(EntriesError::Gone { .. })) => return Ok(false),
-        entries => entries?,
-    };
-    match survey.piece_ending_at(last) {
-        None => Ok(own.first().is_some_and(|own| own.id() != last)),
-        Some(piece) => {
-            let object = place.get(&format!("{}/{}", survey.id, Object::Piece(piece))).await?;
-            Ok(Piece::decode(object).is_ok_and(|piece| piece.entries.last() != own.first()))
-        }
-    }
-}
-
 /// Reads applied entries from the log: at least one, if `from` is applied. A node may apply an
 /// entry before its own disk has it.
 pub(super) async fn read(replica: &Replica<Store>, from: Index, bytes_max: usize) -> Result<Vec<Entry>, WriteError> {
@@ -341,14 +322,14 @@ impl<'a> Writer<'a> {
         let cluster = replica.status().cluster.ok_or(ReadError::NoLeader)?;
         let expected = archive.progress.lock().archived;
         place.create_private(&hex(&cluster))?;
-        let survey = Survey::take(&place, cluster).await?;
+        let survey = archive.examine(&place, replica).await.inspect_err(|error| {
+            if let WriteError::RolledBack(_) = error {
+                archive.noticed_rollback.notify_one();
+            }
+        })?;
         let last = survey.last();
         let restorable = survey.restorable();
         note_loss(archive, expected, restorable);
-        // Now this node has all entries that were committed when the archive was read.
-        let applied = replica.barrier(Consistency::Linearizable).await?;
-        let is_foreign =
-            last != EntryId::ZERO && (last.index > applied || differs(&place, replica, &survey, last).await?);
         // Entries that are missing after the copy are uploaded again, if the log still has them.
         let resumed = restorable.filter(|end| *end == last || end.index.next() >= replica.first_kept_entry());
         let mut writer = Writer {
@@ -362,17 +343,7 @@ impl<'a> Writer<'a> {
             frozen: None,
             copying,
         };
-        if is_foreign {
-            writer.history.number += 1;
-            warn!(
-                archived = last.index.get(),
-                applied = applied.get(),
-                history = %writer.history,
-                "the archive has entries that this cluster does not have; the cluster may have been rolled back to an \
-                 older copy. Keeping them and starting a new history"
-            );
-        }
-        if is_foreign || last == EntryId::ZERO {
+        if last == EntryId::ZERO {
             writer.begin_with_copy().await?;
         }
         Ok(writer)

@@ -1,6 +1,7 @@
 //! Archives on the command line: the options of `kv-node serve`, and what `kv-node backup` and
 //! `kv-node restore` do with the address of an archive.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use kv_store::{Index, Store};
 use serde_json::{Value, json};
 
 use super::backup::SavedShard;
+use super::serve::drop_in::Switch;
 use super::settings::units::time;
 use super::{print_error, print_line};
 
@@ -46,8 +48,8 @@ pub(super) struct ArchiveArgs {
     archive_keep: Option<Duration>,
     /// Serve no client if the cluster begins empty although its archive has earlier data. Then
     /// restore that data, or run `kv-node start-empty`. This applies only at bootstrap, which then
-    /// waits until the archive can be read.
-    #[arg(long)]
+    /// waits until the archive can be read. With --hold-empty-start=no, such a cluster serves.
+    #[arg(long, switch = (), default_value = "true", action = clap::ArgAction::Set)]
     hold_empty_start: bool,
     #[command(flatten)]
     s3: S3Access,
@@ -64,6 +66,10 @@ pub(super) struct S3Access {
 impl S3Access {
     pub(super) fn apply_to(&self, address: Address) -> Address {
         address.with_env_file(self.archive_env_file.clone())
+    }
+
+    pub(super) fn env_file(&self) -> Option<&Path> {
+        self.archive_env_file.as_deref()
     }
 }
 
@@ -122,10 +128,12 @@ pub(super) fn show(address: &Address, depth: Depth<'_>, as_json: bool) -> Result
     let mut shown = Vec::new();
     let mut histories = reader.histories()?;
     for _ in 0..LISTED_AGAIN_MAX {
-        if histories.values().all(is_whole) {
-            break;
+        let broken: BTreeSet<[u8; 32]> =
+            histories.iter().filter(|(_, history)| !is_whole(history)).map(|(id, _)| id.cluster).collect();
+        for cluster in broken {
+            histories.retain(|id, _| id.cluster != cluster);
+            histories.extend(reader.histories_of(&hex(&cluster))?);
         }
-        histories = reader.histories()?;
     }
     let secrets: Vec<Result<[u8; 32], String>> = match depth {
         Depth::Objects { secret_from: Some(dir) } => histories.keys().map(|id| read_secret(dir, *id)).collect(),

@@ -105,7 +105,8 @@ impl Choice<'_> {
         let mut wanted = Vec::new();
         let mut numbers = BTreeSet::new();
         let mut of_other_shards = Vec::new();
-        for (id, history) in reader.histories()?.into_iter().filter(|(id, _)| self.names(*id)) {
+        let cluster = self.name.and_then(|name| name.split('/').next()).unwrap_or_default().trim().to_ascii_lowercase();
+        for (id, history) in reader.histories_of(&cluster)?.into_iter().filter(|(id, _)| self.names(*id)) {
             let shard = reader.slots_setting(id, &history).map(|setting| SavedShard::of_setting(&setting));
             let is_wanted = match (self.shard, &shard) {
                 // An unsharded cluster becomes shard 1.

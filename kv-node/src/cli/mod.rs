@@ -1,5 +1,6 @@
 //! The command line: one file or folder per subcommand, and a few that they share.
 
+mod accept_loss;
 mod acl_text;
 mod addresses;
 mod archive;
@@ -38,7 +39,6 @@ mod shard;
 mod shell;
 mod skip_entry;
 mod spellings;
-mod start_empty;
 mod status;
 mod upgrade;
 mod verify;
@@ -113,7 +113,10 @@ enum Command {
     Recover(recover::RecoverArgs),
     /// Confirm that a new cluster is meant to be empty. It needs that if its archive has earlier
     /// data. The command deletes nothing.
-    StartEmpty(start_empty::StartEmptyArgs),
+    StartEmpty(accept_loss::AcceptLossArgs),
+    /// Let a cluster go on that was started from an older copy. It needs that if its archive has
+    /// later writes. The command deletes nothing, and does not cover a further rollback.
+    AcceptRollback(accept_loss::AcceptLossArgs),
     /// Continue without a log entry that crashes every node. `kv-node status` names that entry.
     SkipEntry(skip_entry::SkipEntryArgs),
     /// Regain access after a password was lost. The command makes a user an administrator, and
@@ -183,7 +186,8 @@ pub fn run(cli: Cli) -> ExitCode {
         Command::Restore(args) => restore::run(&args),
         Command::Import(args) => import::run(&args),
         Command::Recover(args) => recover::run(&args),
-        Command::StartEmpty(args) => start_empty::run(&args),
+        Command::StartEmpty(args) => accept_loss::start_empty(&args),
+        Command::AcceptRollback(args) => accept_loss::accept_rollback(&args),
         Command::SkipEntry(args) => skip_entry::run(&args),
         Command::ResetAdmin(args) => reset_admin::run(&args),
         Command::Verify(args) => verify::run(&args),

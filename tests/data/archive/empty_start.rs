@@ -4,10 +4,11 @@ use std::fs;
 
 use redis::Commands;
 
-use super::{OPTIONS, archived, state, sub_dir};
+use super::bucket::Bucket;
+use super::{OPTIONS, archived, start_one, state, sub_dir};
 use crate::cluster::{Cluster, Setup, eventually};
 
-const HOLD: &str = "--hold-empty-start";
+const NO_HOLD: &str = "--hold-empty-start=no";
 
 /// Archives a lock and a user, stops the cluster, and returns the option for that archive.
 fn archive_of_a_lock(cluster: &mut Cluster) -> String {
@@ -41,13 +42,13 @@ fn without_the_setting_it_serves_and_reports_the_condition_until_that_is_confirm
     let mut cluster = Cluster::prepare_one();
     let archive = archive_of_a_lock(&mut cluster);
     fs::remove_dir_all(cluster.dir(1)).expect("removed");
-    cluster.run_with(1, &[&archive]);
+    cluster.run_with(1, &[&archive, NO_HOLD]);
     await_condition(&cluster, 1, true);
     cluster.await_writes(1);
 
     // The setting applies only at bootstrap.
     cluster.stop(1);
-    cluster.run_with(1, &[&archive, HOLD]);
+    cluster.run_with(1, &[&archive]);
     cluster.await_writes(1);
     await_condition(&cluster, 1, true);
     let passes = |flag| cluster.run_tool(1, &["status", flag]).status.success();
@@ -66,9 +67,9 @@ fn neither_a_restart_nor_a_new_disk_releases_a_held_cluster() {
     let mut cluster = Cluster::prepare(Setup::default());
     // Only the machine of node 3 has mounted the archive.
     let mount_point = format!("--archive={}", sub_dir(&cluster, "mount point").display());
-    cluster.run_with(1, &[&mount_point]);
-    cluster.run_with(2, &[&mount_point, HOLD]);
-    cluster.run_with(3, &[&archive]);
+    cluster.run_with(1, &[&mount_point, NO_HOLD]);
+    cluster.run_with(2, &[&mount_point]);
+    cluster.run_with(3, &[&archive, NO_HOLD]);
     for id in 1..=3 {
         await_refusal(&cluster, id);
     }
@@ -98,7 +99,7 @@ fn an_unreadable_archive_delays_only_the_bootstrap() {
     let path = sub_dir(&cluster, "archive");
     let archive = format!("--archive={}", path.display());
     fs::write(&path, "no directory").expect("written");
-    cluster.run_with(1, &[&archive, HOLD]);
+    cluster.run_with(1, &[&archive]);
     eventually("the reason", || {
         let problems = cluster.ask(1).ok_or("no status".to_owned())?["problems"].to_string();
         if problems.contains("the archive cannot be read") { Ok(()) } else { Err(problems) }
@@ -109,7 +110,26 @@ fn an_unreadable_archive_delays_only_the_bootstrap() {
     cluster.kill(1);
     fs::remove_dir_all(&path).expect("removed");
     fs::write(&path, "no directory").expect("written");
-    cluster.run_with(1, &[&archive, HOLD]);
+    cluster.run_with(1, &[&archive]);
     cluster.await_writes(1);
     await_condition(&cluster, 1, false);
+}
+
+#[test]
+fn the_look_at_the_archive_lists_no_entries() {
+    let bucket = Bucket::start();
+    let options = ["--archive=s3://archive/kv", OPTIONS[0], OPTIONS[1]];
+    let mut earlier = start_one(&options, &bucket.variables());
+    earlier.await_writes(1);
+    archived(&earlier, &[1], &state(&earlier, 1)["index"]);
+    earlier.stop(1);
+
+    bucket.state().requests.clear();
+    let cluster = start_one(&options, &bucket.variables());
+    await_refusal(&cluster, 1);
+    let state = bucket.state();
+    let whole_listings = state.requests.iter().filter(|request| !request.query.contains_key("delimiter"));
+    let prefixes: Vec<&String> = whole_listings.filter_map(|request| request.query.get("prefix")).collect();
+    let is_small = |prefix: &&String| prefix.contains("/copies/") || prefix.ends_with("/slots/");
+    assert!(!prefixes.is_empty() && prefixes.iter().all(is_small), "{prefixes:?}");
 }

@@ -12,6 +12,7 @@ mod keep;
 mod mistake;
 mod recovery;
 mod replay;
+mod rollback;
 mod server;
 mod shutdown;
 mod slow;

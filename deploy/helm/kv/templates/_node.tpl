@@ -95,8 +95,8 @@ spec:
         {{- with $archive.keep }}
         - {name: KV_ARCHIVE_KEEP, value: {{ . }}}
         {{- end }}
-        {{- if $archive.holdEmptyStart }}
-        - {name: KV_HOLD_EMPTY_START, value: "true"}
+        {{- if hasKey $archive "holdEmptyStart" }}
+        - {name: KV_HOLD_EMPTY_START, value: {{ $archive.holdEmptyStart | quote }}}
         {{- end }}
         {{- include "kv.items" (list (include "kv.s3Env" .) 8) }}
         {{- end }}

@@ -47,6 +47,8 @@ use crate::clients::list::connection_line;
 use crate::clients::pause::Paused;
 use crate::node::client::Client;
 use crate::replication::errors;
+use crate::replication::rollback::Guard;
+use crate::replication::staleness::Staleness;
 use crate::spec::{CommandError, Flags, Group, Handling, Request, Spec};
 
 pub(crate) use self::action::{Action, Derive, Peer, Reply, Report, Scope, SessionAction, Write};
@@ -330,7 +332,7 @@ fn check(client: &Client, request: Request<'_>) -> Result<&'static Spec, Command
     if client.admission_pending && !is_about_node(command) && !is_bracket {
         return Err(CommandError::Refused(errors::obstacle(&client.node.replication)));
     }
-    if client.node.replication.is_bootstrapping() && needs_bootstrap(client, command) {
+    if client.node.replication.holds_clients() && is_held_back(client, command, request.args) {
         let effect = if command.may_write() { Effect::NotWritten } else { Effect::NotRead };
         return Err(CommandError::Refused(errors::obstacle(&client.node.replication).with(effect)));
     }
@@ -346,6 +348,16 @@ fn check(client: &Client, request: Request<'_>) -> Result<&'static Spec, Command
     }
     pubsub::check(client, command)?;
     Ok(command)
+}
+
+/// Whether a request has to wait while its node holds clients back.
+pub(crate) fn is_held_back(client: &Client, command: &Spec, args: &[Bytes]) -> bool {
+    let replication = &client.node.replication;
+    // The look at the archive needs a quorum, and these must work without one.
+    let is_stale_backup = command.name == "kv.backup" && args.iter().any(|word| word.eq_ignore_ascii_case(b"stale"));
+    let accepts_stale = is_stale_backup || client.staleness() == Staleness::Any && !command.may_write();
+    let only_looks = !replication.is_bootstrapping() && replication.rollback_guard() == Guard::Looking;
+    needs_bootstrap(client, command) && !(accepts_stale && only_looks)
 }
 
 /// Whether a request needs the level and the settings of a new cluster. That of a job, whose client

@@ -9,7 +9,7 @@ use kv_node_resp::Frame;
 use super::collection::{blocking, field_expiry, hash, list, set, sorted_algebra, sorted_range, sorted_set};
 use super::connection::{self, client};
 use super::generic::{dump, expiry, keyspace, migrate, object, restore, sort};
-use super::kv::{admin, attach, backup, import, members, rehash, skip, start_empty, watch};
+use super::kv::{accept_rollback, admin, attach, backup, import, members, rehash, skip, start_empty, watch};
 use super::server::{acl, command_info, config, info, process, replicas, saving, sentinel, slow, sync};
 use super::string::{self, bitfield, bits, conditional, lcs, numbers, put};
 use super::{
@@ -108,6 +108,7 @@ static FAMILIES: &[&[Command]] = &[
     skip::COMMANDS,
     rehash::COMMANDS,
     start_empty::COMMANDS,
+    accept_rollback::COMMANDS,
     watch::COMMANDS,
     transaction::COMMANDS,
     scripting::COMMANDS,

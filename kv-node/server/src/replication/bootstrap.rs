@@ -2,8 +2,8 @@
 //! [level and first settings](crate::node::bootstrap). A program that embeds the server chooses the
 //! settings itself, so its clients wait only for the level.
 
-use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::{Acquire, Release};
+use std::sync::atomic::{AtomicBool, AtomicU8};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use bytes::Bytes;
 use tokio::time::{sleep, timeout};
 
 use super::Replication;
+use super::rollback::Guard;
 
 const UNFINISHED: &str = "the cluster is still bootstrapping: it needs every node in its --peers list";
 const JOINING: &str = "this node is still joining its cluster, which needs a quorum of the other nodes: if this \
@@ -29,6 +30,8 @@ pub(crate) struct Bootstrap {
     /// The first settings in this node's options, as it tells them to the other founders. An
     /// embedded server has none.
     pub(crate) options: OnceLock<Bytes>,
+    /// A [`Guard`], as a number.
+    pub(super) rollback_guard: AtomicU8,
 }
 
 impl Replication {
@@ -36,10 +39,18 @@ impl Replication {
         self.bootstrap.is_pending.load(Acquire)
     }
 
+    /// Whether clients are held back, because the cluster is new or may have been rolled back.
+    pub(crate) fn holds_clients(&self) -> bool {
+        self.is_bootstrapping() || self.rollback_guard() != Guard::Open
+    }
+
     /// Why clients are held back. An emptied node of an old cluster must not call that a new one:
     /// its operator would take the data for lost.
     pub(crate) fn bootstrap_reason(&self) -> &'static str {
         if let Some(reason) = self.hold_reason() {
+            return reason;
+        }
+        if let Some(reason) = self.rollback_reason().filter(|_| !self.is_bootstrapping()) {
             return reason;
         }
 
@@ -58,7 +69,7 @@ impl Replication {
         let Some(replica) = self.backend.replica() else { return };
         let end = async {
             // No request should wait for an operator.
-            while self.is_bootstrapping() && !self.awaits_operator() {
+            while self.holds_clients() && !self.awaits_operator() && self.rollback_guard() != Guard::Held {
                 sleep(LOOK_INTERVAL).await;
             }
         };

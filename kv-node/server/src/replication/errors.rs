@@ -116,7 +116,7 @@ pub(crate) fn obstacle(replication: &Replication) -> Refusal {
             "nodes in this node's --peers list belong to another cluster (its log names them): correct --peers or --dir",
         ),
         Obstacle::CheckingPeers => loading("this node is still checking its --peers: retry"),
-        _ if obstacle.is_none() && replication.is_bootstrapping() => loading(replication.bootstrap_reason()),
+        _ if obstacle.is_none() && replication.holds_clients() => loading(replication.bootstrap_reason()),
         _ => down("no leader: could not reach a quorum in time"),
     }
 }

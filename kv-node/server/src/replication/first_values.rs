@@ -10,6 +10,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_node_archive::lineage;
 use kv_repl::{Consistency, Derived, DerivedCommand, Replica};
 use kv_store::{HASH_FUNCTION_SETTING, Index, Op, Outcome, Store};
 use tokio::time::sleep;
@@ -19,7 +20,7 @@ use crate::backend::Backend;
 use crate::calls;
 
 /// The setting that ends the bootstrap. After it, only the hash function and the settings of an
-/// empty start still get first values.
+/// empty start or a rollback still get first values.
 pub(crate) const BOOTSTRAPPED: &[u8] = b"bootstrapped";
 /// How often a node tries to apply a setting. Each time it waits for a leader.
 const ATTEMPTS_COUNT_MAX: usize = 10;
@@ -77,7 +78,10 @@ fn command_for(store: &Store, op: &Op<'_>) -> Option<Bytes> {
     let is_new = store.setting(BOOTSTRAPPED).is_none();
     let is_unset = match op {
         Op::SetSetting { name, is_rule: false, .. } => {
-            let is_set_later = *name == HASH_FUNCTION_SETTING || name.starts_with(empty_start::LATER_PREFIX);
+            let is_set_later = *name == HASH_FUNCTION_SETTING
+                || [empty_start::LATER_PREFIX, lineage::PREFIX.as_bytes()]
+                    .iter()
+                    .any(|prefix| name.starts_with(prefix));
             (is_new || is_set_later) && store.setting(name).is_none()
         }
         Op::SetMemoryLimit { .. } => is_new && store.memory_limit_bytes().is_none(),

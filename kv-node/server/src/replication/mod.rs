@@ -14,6 +14,7 @@ pub mod levels;
 mod preparation;
 pub(crate) mod presence;
 pub(crate) mod recall;
+pub mod rollback;
 pub mod settings;
 pub(crate) mod staleness;
 pub(crate) mod stalls;

@@ -21,7 +21,7 @@ use crate::monitor::certificates::{self, Chain, Port};
 use crate::monitor::counters::memory_corruptions;
 use crate::node::Node;
 use crate::ownership::{CONTESTED, Ownership, Stage};
-use crate::replication::empty_start;
+use crate::replication::{empty_start, rollback};
 use crate::shards::map::{unarchived_shards, unavailable_slots};
 use crate::status::halt;
 use crate::status::health::is_disk_full;
@@ -52,6 +52,7 @@ struct Rule(&'static str, &'static str, fn(&Facts) -> Option<String>);
 const ALL: &[Rule] = &[
     Rule("halted", CRITICAL, halted),
     Rule("started_empty", CRITICAL, started_empty),
+    Rule("rolled_back", CRITICAL, rolled_back),
     Rule("memory_full", CRITICAL, memory_full),
     Rule("memory_high", WARNING, memory_high),
     Rule("container_memory_high", WARNING, container_memory_high),
@@ -140,6 +141,7 @@ struct Facts {
     unarchived_shards: Vec<u64>,
     halt: Option<Halt>,
     empty_start: empty_start::Stage,
+    is_rolled_back: bool,
     import: Option<ImportStatus>,
 }
 
@@ -186,6 +188,7 @@ impl Facts {
             unarchived_shards: host.map(|_| unarchived_shards(&node.shard_map())).unwrap_or_default(),
             halt: node.backend.replica().and_then(Replica::halt),
             empty_start: node.replication.empty_start(),
+            is_rolled_back: node.replication.rollback_guard() == rollback::Guard::Held,
             import: ImportStatus::of(node),
             status,
         }
@@ -257,6 +260,10 @@ fn started_empty(facts: &Facts) -> Option<String> {
         "the cluster began empty, but its archive has the earlier history {history}: if its disks were lost or not \
          mounted, bring the data back as in docs/runbooks.md. If it is meant to be empty, run kv-node start-empty"
     ))
+}
+
+fn rolled_back(facts: &Facts) -> Option<String> {
+    facts.is_rolled_back.then(|| rollback::HELD.to_owned())
 }
 
 /// A write is refused if it would exceed the limit, so the data usually stays just below it.

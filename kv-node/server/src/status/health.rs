@@ -33,7 +33,7 @@ pub(crate) fn checks(node: &Node) -> Vec<Check> {
         let data = checks.iter_mut().find(|check| check.name == "data").expect("it is among them");
         if !node.replication.has_caught_up() {
             data.problem = Some(Obstacle::CatchingUp.to_string());
-        } else if node.replication.is_bootstrapping() {
+        } else if node.replication.holds_clients() {
             data.problem = Some(node.replication.bootstrap_reason().to_owned());
         } else if node.replication.availability.is_timing_out() {
             data.problem = Some("requests on this node time out".to_owned());

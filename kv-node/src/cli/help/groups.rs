@@ -7,7 +7,7 @@ pub(super) const COMMANDS: &[(&str, &str)] = &[
     ("inspect a cluster", "status health verify bench"),
     ("change a cluster", "member leader shard upgrade rehash"),
     ("back up and move data", "backup restore import"),
-    ("repair a cluster", "recover start-empty skip-entry reset-admin"),
+    ("repair a cluster", "recover start-empty accept-rollback skip-entry reset-admin"),
     ("set up a shell", "completions man"),
 ];
 

@@ -77,7 +77,7 @@ async fn await_unchecked(node: &Node, replica: &Replica<Store>) -> Option<[u8; 3
 fn find(address: &Address, own: [u8; 32], shard: Option<u64>) -> Result<Option<HistoryId>, ReadError> {
     let reader = Reader::open_for_node(address)?;
     let mut others = Vec::new();
-    for (id, history) in reader.histories()?.into_iter().filter(|(id, _)| id.cluster != own) {
+    for (id, history) in reader.last_copies()?.into_iter().filter(|(id, _)| id.cluster != own) {
         if let Some(period) = period_ms([&history]) {
             others.push((*period.end(), id, history));
         }

@@ -19,6 +19,7 @@ pub(super) mod password_file;
 pub(super) mod peer_tls;
 pub(super) mod peer_transport;
 pub(super) mod protected_mode;
+mod rollback;
 pub(super) mod servers;
 pub(super) mod service_manager;
 pub(super) mod shard;
@@ -217,6 +218,7 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
     let node = Node::with_options(backend.clone(), about, options);
     let first_settings = args.first_settings.without_defaults(args.archive.empty_start());
     bootstrap::begin(&node, &first_settings);
+    rollback::begin(&node);
     args.drop_in.set_defaults(&node.slow);
     let shutdown = node.process.shutdown.get_or_init(CancellationToken::new);
     // Answers from the first moment to the last.
@@ -291,6 +293,7 @@ async fn with_bootstrap(
     let archive_address = args.archive.options().map(|options| options.address);
     tokio::select! {
         failure = duty => failure,
+        never = rollback::watch(node, replica) => match never {},
         never = bootstrap::complete(node, replica, first_settings).then(|()| edited_options::follow(node)) => match never {},
         never = earlier_history::watch(node, replica, archive_address).then(|()| pending()) => never,
     }
@@ -394,7 +397,10 @@ impl ServeArgs {
     pub(super) fn varying_files(&self) -> u64 {
         let sockets_count = self.shard.as_ref().map_or(0, shard::ShardArgs::sockets_count);
         let archived_count = self.archive.options().map_or(0, |_| ARCHIVED_SEGMENTS_MAX);
-        self.log_bytes_if_due_after(self.data_bytes()) / self.log_segment_bytes.max(1) + 4 + sockets_count + archived_count
+        self.log_bytes_if_due_after(self.data_bytes()) / self.log_segment_bytes.max(1)
+            + 4
+            + sockets_count
+            + archived_count
     }
 
     /// The log reaches back to the older of two checkpoints, and grows while a third is written.

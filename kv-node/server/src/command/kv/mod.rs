@@ -1,5 +1,6 @@
 //! The commands that Redis does not have. Their names begin with `KV.`.
 
+pub(super) mod accept_rollback;
 pub(super) mod admin;
 pub(super) mod attach;
 pub(super) mod backup;

@@ -27,9 +27,11 @@ impl Batch<'_> {
     /// Admits the requests that have no record yet. Returns what happens to the connection if the
     /// batch stops at one of them.
     pub(super) async fn admit(&mut self, client: &mut Client) -> Option<Next> {
-        if client.node.replication.is_bootstrapping()
-            && !self.requests.iter().all(|one| command::is_for_anyone(one.get()))
-        {
+        let must_wait = |request: Request<'_>| match request.command {
+            _ if client.node.replication.is_bootstrapping() => !command::is_for_anyone(request),
+            command => command.is_some_and(|command| command::is_held_back(client, command, request.args)),
+        };
+        if client.node.replication.holds_clients() && self.requests.iter().any(|one| must_wait(one.get())) {
             Box::pin(client.node.replication.await_bootstrap()).await;
         }
         client.awaits_check_in = client.node.shards.as_ref().is_some_and(|shards| !shards.has_checked_in());

@@ -127,7 +127,7 @@ async fn try_attach<'a, S: ClientStream>(
 /// The term in which this node leads, and serves clients.
 fn own_term(node: &Node, replica: &Replica<Store>) -> Result<Term, Refusal> {
     let now = replica.summary();
-    let serves = now.role == Role::Leader && !node.is_stopping.load(Relaxed) && !node.replication.is_bootstrapping();
+    let serves = now.role == Role::Leader && !node.is_stopping.load(Relaxed) && !node.replication.holds_clients();
     if serves { Ok(now.term) } else { Err(Refusal::Move) }
 }
 

@@ -104,7 +104,7 @@ async fn status(client: &mut Client, serves_shards: bool) -> Status {
     }
 
     let now = node.backend.status();
-    let mut leads = now.role == Role::Leader && !node.is_stopping.load(Relaxed) && !node.replication.is_bootstrapping();
+    let mut leads = now.role == Role::Leader && !node.is_stopping.load(Relaxed) && !node.replication.holds_clients();
     if leads && refusal.is_none() {
         match refusal_of_proxies(&node, serves_shards).await {
             Ok(reason) => refusal = reason,

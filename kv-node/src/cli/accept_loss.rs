@@ -1,5 +1,5 @@
-//! `kv-node start-empty`: confirms that a new cluster is meant to begin without the data in its
-//! archive.
+//! `kv-node start-empty` and `kv-node accept-rollback`: let a cluster go on without data that its
+//! archive has.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use super::{addresses, print_error, print_line};
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Args)]
-pub(super) struct StartEmptyArgs {
+pub(super) struct AcceptLossArgs {
     /// Connect to the node at this client address. Any node of the cluster will do. In a sharded
     /// cluster, the command applies only to the shard of that node.
     #[arg(long, value_name = "ADDR")]
@@ -24,11 +24,23 @@ pub(super) struct StartEmptyArgs {
     access: Access,
 }
 
-pub(super) fn run(args: &StartEmptyArgs) -> ExitCode {
+pub(super) fn start_empty(args: &AcceptLossArgs) -> ExitCode {
+    confirm(args, "KV.STARTEMPTY", "the cluster goes on without the earlier data, which stays in the archive")
+}
+
+pub(super) fn accept_rollback(args: &AcceptLossArgs) -> ExitCode {
+    confirm(
+        args,
+        "KV.ACCEPTROLLBACK",
+        "the cluster goes on without the later writes, and begins a new history in the archive",
+    )
+}
+
+fn confirm(args: &AcceptLossArgs, command: &str, result: &str) -> ExitCode {
     let connected = Client::connect_with(addresses::choose(&args.addr, &args.access), ANSWER_TIME_MAX, &args.access);
-    match connected.and_then(|mut client| client.call(&["KV.STARTEMPTY"])) {
+    match connected.and_then(|mut client| client.call(&[command])) {
         Ok(Frame::Integer(0)) => print_line("nothing was changed: the cluster needs no confirmation"),
-        Ok(_) => print_line("the cluster goes on without the earlier data, which stays in the archive"),
+        Ok(_) => print_line(result),
         Err(error) => {
             print_error(error);
             return ExitCode::FAILURE;
