@@ -2,11 +2,13 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 use redis::Commands;
 use serde_json::Value;
 
-use crate::cluster::{Cluster, run_kv_node};
+use super::archive::{archived, json, state, sub_dir};
+use crate::cluster::{Cluster, Setup, eventually, kv_node, run_kv_node};
 
 /// Runs `kv-node recover` with `--json`, and returns what it prints.
 fn recover(action: &str, dir: &Path) -> Value {
@@ -76,4 +78,67 @@ fn a_surviving_directory_becomes_a_new_cluster() {
     }
     assert_eq!(client.get("late"), Ok("confirmed by two".to_owned()));
     assert_ne!(new.ask(3).expect("it runs")["cluster_id"], plans[0]["cluster_id"]);
+}
+
+fn apply() -> Command {
+    let mut command = Command::new(kv_node());
+    command.args(["recover", "apply"]);
+    command
+}
+
+/// Runs a command that must fail, and returns its reason.
+fn refused(command: &mut Command) -> String {
+    let output = command.output().expect("kv-node runs");
+    assert!(!output.status.success(), "{output:?}");
+    String::from_utf8_lossy(&output.stderr).into_owned()
+}
+
+#[test]
+fn a_directory_is_not_recovered_while_the_archive_may_have_more() {
+    let place = tempfile::tempdir().expect("temporary directory");
+    let [archive, away] = ["archive", "away"].map(|name| place.path().join(name).display().to_string());
+    let arguments = vec![format!("--archive={archive}"), "--archive-interval=100ms".to_owned()];
+    let mut old = Cluster::start_with(Setup { arguments, ..Setup::default() });
+    eventually("a write", || redis::cmd("SET").arg(("early", 1)).exec(&mut old.client(3)));
+    archived(&old, &[1, 2, 3], &state(&old, 3)["index"]);
+    old.kill(3);
+    old.leader_among(&[1, 2]);
+    eventually("a write", || redis::cmd("SET").arg(("late", 2)).exec(&mut old.client(1)));
+    archived(&old, &[1, 2], &state(&old, 1)["index"]);
+    // An archived entry is committed, so the node that stops last has all of them.
+    old.kill(1);
+    old.kill(2);
+
+    let [current, behind] = [2, 3].map(|id| {
+        let file = sub_dir(&old, &format!("{id}.toml"));
+        let settings = format!("id = {id}\ndir = '{}'\narchive = '{archive}'", old.dir(id).display());
+        fs::write(&file, settings).expect("writable");
+        format!("--config={}", file.display())
+    });
+    let compared = |config: &str| json(&["recover", "plan", config], &[])["archive"]["state"].clone();
+    assert_eq!([compared(&current), compared(&behind)], ["covered", "ahead"]);
+
+    // An archive that is not mounted is missing, or looks empty.
+    fs::rename(&archive, &away).expect("moved");
+    assert!(refused(apply().arg(&current)).contains("cannot be read"));
+    fs::create_dir(&archive).expect("the command has not created it");
+    assert!(refused(apply().arg(&current)).contains("has nothing of this cluster"));
+    fs::rename(&away, &archive).expect("moved");
+    json(&["recover", "apply", &current], &[]);
+
+    let said = refused(apply().arg(&behind));
+    assert!(said.contains("would lose acknowledged writes") && said.contains("--ignore-archive"), "{said}");
+    assert!(!old.dir(3).join("before-recovery-1").exists());
+
+    // The first way on keeps the write. A container names the archive in a variable.
+    let mut new = Cluster::prepare_one();
+    fs::rename(old.dir(3), new.dir(1)).expect("moved");
+    let said = refused(apply().arg("--dir").arg(new.dir(1)).env("KV_ARCHIVE", &archive));
+    let advised = said.lines().find(|line| line.contains(" --history ")).expect(&said).replace("--id=3", "--id=1");
+    fs::rename(new.dir(1), old.dir(3)).expect("set aside");
+    json(&advised.split_whitespace().skip(1).collect::<Vec<_>>(), &[]);
+    new.run(1);
+    assert_eq!(eventually("a read", || new.client(1).get::<_, Option<u64>>("late")), Some(2));
+
+    json(&["recover", "apply", &behind, "--ignore-archive"], &[]);
 }

@@ -1,6 +1,7 @@
 //! `kv-node recover`: begins a new cluster with a data directory of an old one, after a majority of
 //! the disks was lost.
 
+mod archived;
 mod report;
 
 use std::io;
@@ -8,11 +9,16 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
+use kv_node_archive::Address;
+use kv_repl::internal::recover_if;
 use kv_repl::types::Index;
-use kv_repl::{NodeId, RecoverError, RecoverOptions, Recovered, Replica};
+use kv_repl::{NodeId, RecoverError, RecoverOptions, Recovered, RecoveryPlan, Replica};
 use kv_store::Store;
 use thiserror::Error;
+use tokio::task::block_in_place;
 
+use self::archived::Comparison;
+use super::archive::S3Access;
 use super::owner::hand_over;
 use super::serve::parse_peer;
 use super::serve::peer_tls::PeerTlsArgs;
@@ -50,9 +56,20 @@ struct DirArgs {
     /// The configuration of the node whose directory --dir is. --config sets it.
     #[arg(long, hide = true)]
     node_file: Option<PathBuf>,
+    /// Compare the directory with this archive. Give it as for `kv-node serve --archive`.
+    #[arg(long, value_name = "ADDRESS", value_parser = Address::parse)]
+    archive: Option<Address>,
+    #[command(flatten)]
+    s3: S3Access,
     /// Print the result as JSON.
     #[arg(long)]
     json: bool,
+}
+
+impl DirArgs {
+    fn is_of_shard(&self) -> bool {
+        self.dir.join(MARKER).is_file()
+    }
 }
 
 #[derive(Debug, Args)]
@@ -63,6 +80,10 @@ struct ApplyArgs {
     /// node has halted. `kv-node recover plan` shows the index.
     #[arg(long, value_name = "INDEX")]
     give_up_from: Option<u64>,
+    /// Recover although the archive is ahead or cannot be read. The new cluster then lacks the
+    /// writes that only the archive has.
+    #[arg(long)]
+    ignore_archive: bool,
     /// Look for the old nodes at these peer addresses. This is needed if `kv-node recover plan`
     /// does not show them.
     #[arg(long, value_name = "ID=ADDR,...", value_delimiter = ',', value_parser = parse_peer)]
@@ -80,6 +101,8 @@ enum ApplyError {
     Recover(#[from] RecoverError),
     #[error("{0}")]
     PeerTransport(#[from] PeerTransportError),
+    #[error("{0}")]
+    Archive(String),
     #[error("operating system error: {0}")]
     System(#[from] io::Error),
 }
@@ -100,16 +123,21 @@ pub(super) fn run(args: &RecoverArgs) -> ExitCode {
 
 fn plan(args: &DirArgs) -> Result<(), RecoverError> {
     let plan = Replica::<Store>::recovery_plan(&args.dir)?;
+    let archive = Comparison::of(args, &plan);
     if args.json {
-        print_line(report::plan_to_json(&plan))
-    } else {
-        print_line(report::Shown(&plan))
+        print_line(report::plan_to_json(&plan, &archive));
+        return Ok(());
+    }
+
+    print_line(report::Shown { plan: &plan, archive: &archive });
+    if let Some(objection) = archive.objection(args, &plan) {
+        print_line(format_args!("\nkv-node recover apply will refuse: {objection}"));
     }
     Ok(())
 }
 
 fn apply(args: &ApplyArgs) -> Result<(), ApplyError> {
-    let DirArgs { dir, node_file, json } = &args.dir;
+    let DirArgs { dir, node_file, json, .. } = &args.dir;
     let Recovered { id, last, old_files, .. } =
         tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(recover(args))?;
     hand_over(dir, node_file.as_deref());
@@ -121,7 +149,7 @@ fn apply(args: &ApplyArgs) -> Result<(), ApplyError> {
     let steps = if let Some(config) = node_file {
         format!("{}\n{ADD_OTHERS}", start_command(config))
     } else {
-        let shard = if dir.join(MARKER).is_file() { " --shard NUMBER --shard-peers ALL_SHARDS" } else { "" };
+        let shard = if args.dir.is_of_shard() { " --shard NUMBER --shard-peers ALL_SHARDS" } else { "" };
         format!(
             "kv-node serve --id {id} --dir {} --peers {id}=HOST:PORT{shard} ...\n\
              then add other nodes, each with an empty directory: kv-node serve --join, kv-node member add",
@@ -144,10 +172,22 @@ async fn recover(args: &ApplyArgs) -> Result<Recovered, ApplyError> {
     let mut options = RecoverOptions::new(&args.dir.dir);
     options.give_up_from = args.give_up_from.map(Index::new);
     options.peers = args.peers.iter().map(|(id, address)| (NodeId::new(*id), address.clone())).collect();
-    Ok(match PeerTransport::of_command(args.cluster_key_file.as_deref(), args.peer_tls.as_ref())? {
-        PeerTransport::Plain(tcp) => Replica::<Store>::recover(options, tcp).await?,
-        PeerTransport::Tls(tls) => Replica::<Store>::recover(options, *tls).await?,
-    })
+    // The reader of the archive blocks on a runtime of its own.
+    let approve = |plan: &RecoveryPlan| block_in_place(|| check_archive(args, plan));
+    match PeerTransport::of_command(args.cluster_key_file.as_deref(), args.peer_tls.as_ref())? {
+        PeerTransport::Plain(tcp) => recover_if::<Store, _>(options, tcp, approve).await,
+        PeerTransport::Tls(tls) => recover_if::<Store, _>(options, *tls, approve).await,
+    }
+}
+
+fn check_archive(args: &ApplyArgs, plan: &RecoveryPlan) -> Result<(), ApplyError> {
+    if args.ignore_archive {
+        return Ok(());
+    }
+    match Comparison::of(&args.dir, plan).objection(&args.dir, plan) {
+        Some(objection) => Err(ApplyError::Archive(objection)),
+        None => Ok(()),
+    }
 }
 
 /// The option that helps, if there is one.

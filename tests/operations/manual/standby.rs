@@ -36,8 +36,11 @@ fn a_standby_takes_over_and_hands_back() {
     let refusal = cluster.try_on(4, &fail_over).expect_err("the voters have a quorum");
     assert!(refusal.contains("still reachable: 1, 2, 3."), "{refusal}");
 
+    cluster.archived_present(1, 1);
     control_first_region(&cluster, "kill");
-    cluster.on(4, &fail_over);
+    let refusal = cluster.try_on(4, &fail_over).expect_err("the archive has the write that the standby has missed");
+    assert!(refusal.contains("restore the archive instead"), "{refusal}");
+    cluster.on(4, &fail_over.replace("recover apply", "recover apply --ignore-archive"));
     cluster.await_ready(4);
     for number in [5, 6] {
         let add = cluster.start_new_node(&init_add, number);

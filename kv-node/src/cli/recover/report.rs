@@ -9,7 +9,9 @@ use kv_repl::types::EntryId;
 use kv_repl::{NodeId, RecoveryMember, RecoveryPlan};
 use serde_json::{Value, json};
 
-pub(super) fn plan_to_json(plan: &RecoveryPlan) -> Value {
+use super::archived::Comparison;
+
+pub(super) fn plan_to_json(plan: &RecoveryPlan, archive: &Comparison) -> Value {
     let member = |member: &RecoveryMember| json!({ "id": member.id.get(), "member": role(member), "peer_addrs": member.addresses });
     let lost = plan.lost.iter();
     json!({
@@ -26,6 +28,7 @@ pub(super) fn plan_to_json(plan: &RecoveryPlan) -> Value {
         "fatal": plan.fatal.map(|fatal| fatal.get()),
         "given_up_logs": plan.given_up_logs,
         "diverged": plan.is_diverged,
+        "archive": archive.to_json(),
     })
 }
 
@@ -38,11 +41,14 @@ fn role(member: &RecoveryMember) -> &'static str {
 }
 
 /// A plan as text.
-pub(super) struct Shown<'a>(pub(super) &'a RecoveryPlan);
+pub(super) struct Shown<'a> {
+    pub(super) plan: &'a RecoveryPlan,
+    pub(super) archive: &'a Comparison,
+}
 
 impl fmt::Display for Shown<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let plan = self.0;
+        let plan = self.plan;
         writeln!(f, "node        {} of cluster {}", plan.id, hex(&plan.cluster))?;
         for member in &plan.members {
             let addresses =
@@ -57,6 +63,7 @@ impl fmt::Display for Shown<'_> {
         writeln!(f, "last entry  index {index}, term {term}, {}", Utc(plan.clock_ms))?;
         writeln!(f, "committed   at least up to index {}", plan.committed)?;
         plan.lost.iter().try_for_each(|lost| writeln!(f, "damage      {lost}"))?;
+        writeln!(f, "archive     {}", self.archive)?;
         writeln!(f)?;
         self.show_losses(f)?;
         write!(
@@ -69,7 +76,7 @@ impl fmt::Display for Shown<'_> {
 
 impl Shown<'_> {
     fn show_losses(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let RecoveryPlan { last, committed, log_last, lost, fatal, given_up_logs, is_diverged, .. } = self.0;
+        let RecoveryPlan { last, committed, log_last, lost, fatal, given_up_logs, is_diverged, .. } = self.plan;
         writeln!(f, "kv-node recover apply keeps the effect of every entry up to {}.", last.index)?;
         if let Some(fatal) = fatal {
             writeln!(

@@ -110,6 +110,9 @@ pub(super) fn command() -> Command {
         "serve" => with_variables(command),
         "config" => config(command),
         "doctor" => with_variables(with_variables_of_commands(command)),
+        // The variables of a node's container say what its directory has to be compared with.
+        "recover" => with_variables_of_commands(command)
+            .mut_subcommands(|action| with_variables_named(action, &["archive", "archive-env-file"])),
         // Its nodes are at addresses of its own, and get only what it is told.
         "cluster" => command,
         _ => with_variables_of_commands(command),
@@ -117,9 +120,12 @@ pub(super) fn command() -> Command {
 }
 
 fn with_variables_of_commands(command: Command) -> Command {
-    let is_one = |option: &Arg| option.get_long().is_some_and(|name| OF_COMMANDS.contains(&name));
-    let command = command.mut_args(|option| if is_one(&option) { with_variable(option) } else { option });
-    command.mut_args(with_optional_user).mut_subcommands(with_variables_of_commands)
+    with_variables_named(command, &OF_COMMANDS).mut_args(with_optional_user).mut_subcommands(with_variables_of_commands)
+}
+
+fn with_variables_named(command: Command, names: &[&str]) -> Command {
+    let is_one = |option: &Arg| option.get_long().is_some_and(|name| names.contains(&name));
+    command.mut_args(|option| if is_one(&option) { with_variable(option) } else { option })
 }
 
 /// `KV_USER` may be exported for another purpose, so only the flag demands a password file.

@@ -2,7 +2,7 @@
 //!
 //! | argument | unless the command line has it |
 //! |---|---|
-//! | the archive to read | the node's `archive` |
+//! | the archive to read, or `--archive` of a recovery | the node's `archive` |
 //! | `--archive-env-file` | the node's |
 //! | `--dir` | the node's, with its `--id` and `--shard` for a restore |
 //! | `--cluster-key-file`, `--peer-*` | the node's, for a recovery |
@@ -21,8 +21,9 @@ use super::{FILE, SettingsError, given, has_option, read, serve};
 use crate::cli::shell::option;
 
 const HELP_OF_DIR: &str = "Use the data directory of the node with this file.";
-const HELP_OF_APPLY: &str = "Use the data directory of the node with this file. The file also provides the cluster \
-                             key or the peer certificates.";
+const HELP_OF_PLAN: &str = "Use the data directory and the archive of the node with this file.";
+const HELP_OF_APPLY: &str = "Use the data directory and the archive of the node with this file. The file also \
+                             provides the cluster key or the peer certificates.";
 const HELP_OF_ARCHIVE: &str = "Read the archive of the node with this file. The file also provides \
                                --archive-env-file. Arguments override it.";
 const HELP_OF_RESTORE: &str = "Restore for the node with this file. The file provides the archive to read, \
@@ -35,7 +36,7 @@ const COMMANDS: [(&[&str], &str); 7] = [
     (&["backup", "verify"], HELP_OF_ARCHIVE),
     (&["backup", "inspect"], HELP_OF_ARCHIVE),
     (&["backup", "log"], HELP_OF_ARCHIVE),
-    (&["recover", "plan"], HELP_OF_DIR),
+    (&["recover", "plan"], HELP_OF_PLAN),
     (&["recover", "apply"], HELP_OF_APPLY),
     (&["reset-admin"], HELP_OF_DIR),
 ];
@@ -64,7 +65,7 @@ pub(super) fn arguments(words: &[OsString], command: &Command, start: usize) -> 
     let lacks = |name: &str| has_option(command, name) && given(words, name).is_none();
 
     let mut arguments = Vec::new();
-    let mut names = vec!["archive-env-file"];
+    let mut names = vec!["archive-env-file", "archive"];
     if lacks("dir") && !copies_keys(words) {
         names.extend(["dir", "id", "shard"]);
         if lacks("node-file") {
@@ -79,7 +80,8 @@ pub(super) fn arguments(words: &[OsString], command: &Command, start: usize) -> 
         let value = if name == "id" { node.own_peer().map(|(id, _)| id.to_string()) } else { node.get(name) };
         arguments.extend(value.map(|value| OsString::from(format!("--{name}={value}"))));
     }
-    if has_option(command, "archive-env-file") && !has_source(command, &words[start - 1..]) {
+    let takes_source = has_option(command, "archive-env-file") && !has_option(command, "archive");
+    if takes_source && !has_source(command, &words[start - 1..]) {
         arguments.extend(node.get("archive").map(OsString::from));
     }
     Ok(arguments)
@@ -118,9 +120,12 @@ mod tests {
             ("backup verify", "--archive-env-file=/env s3://b/p"),
             ("backup inspect backup", "--archive-env-file=/env"),
             ("backup log --key a", "--archive-env-file=/env s3://b/p"),
-            ("recover plan", "--dir=/data"),
-            ("recover apply", "--dir=/data --cluster-key-file=/key"),
-            ("recover apply --peer-cert c --peer-key k --peer-authority a", "--dir=/data"),
+            ("recover plan", "--archive-env-file=/env --archive=s3://b/p --dir=/data"),
+            ("recover apply --archive a", "--archive-env-file=/env --dir=/data --cluster-key-file=/key"),
+            (
+                "recover apply --peer-cert c --peer-key k --peer-authority a",
+                "--archive-env-file=/env --archive=s3://b/p --dir=/data",
+            ),
             ("reset-admin admin", "--dir=/data"),
         ] {
             let line = format!("kv-node {line} --config {}", path.display());
