@@ -1,6 +1,7 @@
 //! The data of a running cluster becomes a file, and the file a new cluster.
 
 use std::path::Path;
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use redis::{Commands, Connection};
@@ -8,7 +9,7 @@ use serde_json::Value;
 
 use crate::cluster::http::expect_not_ready;
 use crate::cluster::resp::{self, several};
-use crate::cluster::{Cluster, Setup, eventually, free_port, run_kv_node};
+use crate::cluster::{Cluster, Setup, eventually, free_port, kv_node, run_kv_node};
 
 /// Far in the future, so that nothing expires while the test runs.
 const DEADLINE_S: u64 = 4_102_444_800;
@@ -339,4 +340,29 @@ fn a_restored_cluster_of_any_size_has_the_fast_state_hash_when_it_serves() {
     let own: Vec<&str> = new.arguments(1)[1..].iter().map(String::as_str).collect();
     let findings = String::from_utf8(run_kv_node(&[&["doctor"], &own[..]].concat()).stdout).expect("text");
     assert!(!findings.is_empty() && !findings.contains("kv-node rehash"), "{findings}");
+}
+
+#[test]
+fn a_restore_hides_no_database_and_guesses_no_time_zone() {
+    let mut old = Cluster::prepare_one();
+    old.run_with(1, &["--databases=32"]);
+    old.leader();
+    let write = redis::pipe().cmd("SELECT").arg(20).cmd("SET").arg(("key", "value")).clone();
+    eventually("a write", || write.exec(&mut old.client(1)));
+    let [file, dir, config] =
+        ["backup", "restored", "node.toml"].map(|name| old.dir(0).with_file_name(name).display().to_string());
+    backup(&old, 1, &file);
+
+    let said = refusal(&["restore", &file, "--dir", &dir]);
+    assert!(said.contains("would hide 1 of them") && said.contains("databases = 21"), "{said}");
+    assert!(!Path::new(&dir).exists());
+    std::fs::write(&config, format!("dir = '{dir}'\ndatabases = 21")).expect("writable");
+    run(&["restore", &file, "--config", &config]);
+    let printed = run_kv_node(&["restore", &file, "--dir", &format!("{dir}-2"), "--databases=21"]);
+    assert!(String::from_utf8_lossy(&printed.stdout).contains("ALL_NODES --databases 21"), "{printed:?}");
+
+    let mut restore = Command::new(kv_node());
+    restore.args(["restore", &file, "--dir", &dir, "--to-time", "2026-05-01 12:00"]).env("TZ", "EET-2");
+    let said = String::from_utf8(restore.output().expect("kv-node runs").stderr).expect("text");
+    assert!(said.contains("2026-05-01T12:00:00+02:00 for local time"), "{said}");
 }

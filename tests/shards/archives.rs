@@ -224,8 +224,8 @@ fn all_shards_are_restored_with_all_keys_at_any_moment_of_their_moves() {
     assert_eq!(expect_each_slot_once(&archive), 2);
     assert_eq!(expect_each_slot_once(&format!("{archive} --to-time {third}")), 3);
     assert_eq!(expect_each_slot_once(&journey.cut([first, second, third])), 3);
-    let refusal =
-        run(&format!("restore {archive} --all-shards --dir {archive}-new --to-time 2100-01-01")).expect_err("too late");
+    let refusal = run(&format!("restore {archive} --all-shards --dir {archive}-new --to-time 2100-01-01T00:00:00Z"))
+        .expect_err("too late");
     expect_each_slot_once(&format!("{archive} {}", refusal.rsplit("use ").next().expect("advice").trim()));
 
     for (ends_ms, owner, value, unmoved, case) in [

@@ -168,7 +168,7 @@ restore:
   from: ""
   # Restore the users too. Set it to false for a drill, or for a backup that has none.
   withUsers: true
-  # Options of kv-node restore, such as [--to-time, "2026-05-01 12:00:00"].
+  # Options of kv-node restore, such as [--to-time, "2026-05-01 12:00:00 UTC"].
   args: []
 
 membership:

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use chrono::{DateTime, Local, NaiveDateTime, Offset, TimeZone};
 use clap::Args;
 use kv_node_archive::{Address, ArchiveOptions, Hints, History, HistoryId, Point, Reader, Span, Undecided, Verified};
 use kv_node_util::hex::hex;
@@ -257,28 +258,67 @@ fn to_json(id: HistoryId, history: &History, spans: &[Span], verified: &Verified
     })
 }
 
-/// A time as people and programs write it: `2026-05-01 12:00`, RFC 3339, or milliseconds since 1970
-/// as in JSON. Without an offset it is UTC.
+/// A time as people and programs write it: `2026-05-01 12:00 UTC`, RFC 3339, or milliseconds since
+/// 1970 as in JSON. It needs no offset where the local time is UTC.
 pub(super) fn parse_moment(text: &str) -> Result<u64, String> {
-    let wrong = || "expected a time, such as \"2026-05-01 12:00:00\" (UTC) or 2026-05-01T14:00:00+02:00".to_owned();
+    parse_moment_in(text, &Local)
+}
+
+fn parse_moment_in(text: &str, zone: &impl TimeZone) -> Result<u64, String> {
+    let wrong = || "expected a time, such as \"2026-05-01 12:00:00 UTC\" or 2026-05-01T14:00:00+02:00".to_owned();
     let text = text.trim();
     if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
         // Seconds would be a time in January 1970.
         return text.parse().ok().filter(|ms| *ms >= 100_000_000_000).ok_or_else(wrong);
     }
+
     let upper = text.to_ascii_uppercase();
     let plain = upper.trim_end_matches("UTC").trim_end().replacen(' ', "T", 1);
     let forms = [plain.clone(), format!("{plain}Z"), format!("{plain}:00Z"), format!("{plain}T00:00:00Z")];
-    let time = forms.iter().find_map(|form| chrono::DateTime::parse_from_rfc3339(form).ok()).ok_or_else(wrong)?;
+    let time = forms.iter().find_map(|form| DateTime::parse_from_rfc3339(form).ok()).ok_or_else(wrong)?;
+    let has_offset = upper.ends_with("UTC") || DateTime::parse_from_rfc3339(&plain).is_ok();
+    if !has_offset {
+        check_unambiguous(time.naive_utc(), zone)?;
+    }
     u64::try_from(time.timestamp_millis()).map_err(|_| wrong())
+}
+
+/// An error unless a time means the same in this zone as in UTC. A wrong guess would restore the
+/// state of some hours earlier or later.
+fn check_unambiguous(time: NaiveDateTime, zone: &impl TimeZone) -> Result<(), String> {
+    let written = time.format("%Y-%m-%dT%H:%M:%S%.f");
+    let local = match zone.offset_from_local_datetime(&time).single().map(|offset| offset.fix()) {
+        Some(offset) if offset.local_minus_utc() == 0 => return Ok(()),
+        Some(offset) => format!("{written}{offset}"),
+        // The clocks were changed in that hour.
+        None => "its offset".to_owned(),
+    };
+    Err(format!(
+        "the time has no offset, and this machine is not in UTC: give {written}Z for UTC, or {local} for local time"
+    ))
 }
 
 #[cfg(test)]
 mod tests {
+    use chrono::{FixedOffset, Utc};
+
     use super::*;
 
     #[test]
+    fn a_time_needs_an_offset_outside_of_utc() {
+        let zone = FixedOffset::east_opt(2 * 3600).unwrap();
+        for text in ["2026-05-01 12:00 utc", "2026-05-01T12:00:00Z", "2026-05-01 14:00:00+02:00", "1777636800000"] {
+            assert_eq!(parse_moment_in(text, &zone), Ok(1_777_636_800_000), "{text}");
+        }
+        for text in ["2026-05-01 00:00:00", "2026-05-01 00:00", "2026-05-01"] {
+            let error = parse_moment_in(text, &zone).unwrap_err();
+            assert!(error.contains("2026-05-01T00:00:00Z for UTC, or 2026-05-01T00:00:00+02:00 for"), "{error}");
+        }
+    }
+
+    #[test]
     fn moments_have_many_spellings() {
+        let parse_moment = |text| parse_moment_in(text, &Utc);
         for text in [
             "2026-05-01 12:00:00",
             "2026-05-01 12:00",

@@ -22,7 +22,7 @@ pub(super) struct LogArgs {
     /// Read this archive. Give it as for `kv-node serve --archive`.
     #[arg(value_name = "ARCHIVE", value_parser = Address::parse)]
     archive: Address,
-    /// List the writes from this time on. A time such as "2026-05-01 12:00:00" is in UTC. This
+    /// List the writes from this time on. Give it as in "2026-05-01 12:00:00 UTC". This
     /// option also saves replaying older parts of the archive.
     #[arg(long, value_name = "TIME", value_parser = parse_moment)]
     from_time: Option<u64>,

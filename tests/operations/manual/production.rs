@@ -11,7 +11,7 @@ use super::pages::Page;
 use crate::cluster::{eventually, require};
 
 /// The time in the examples of the pages.
-pub(super) const EXAMPLE_TIME: &str = "2026-05-01 12:00:00";
+pub(super) const EXAMPLE_TIME: &str = "2026-05-01 12:00:00 UTC";
 /// The application's keys, each with its own name as its value. They are on both of two shards.
 pub(super) const KEYS: [&str; 2] = ["shop:{a}", "shop:{b}"];
 const TLS_CLIENT: &str = "redis-cli -c --tls --cacert kv-setup/clients/authority.pem -p 7001";

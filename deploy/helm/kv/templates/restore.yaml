@@ -42,7 +42,11 @@ containers:
     envFrom:
       - secretRef: {name: {{ quote . }}}
     {{- end }}
-    {{- with include "kv.s3Env" . }}
+    {{- $env := include "kv.s3Env" . }}
+    {{- with .Values.settings.databases }}
+    {{- $env = printf "%s\n- {name: KV_DATABASES, value: %s}" $env (int . | toString | quote) }}
+    {{- end }}
+    {{- with $env }}
     env: {{- include "kv.items" (list . 6) }}
     {{- end }}
     resources: {{- include "kv.resources" . | nindent 6 }}

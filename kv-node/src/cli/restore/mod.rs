@@ -5,6 +5,7 @@
 //! had: without those users or the password file, its data would be open to all who reach the port.
 
 mod all_shards;
+mod databases;
 mod first_shard;
 mod indexes;
 mod keys;
@@ -29,6 +30,7 @@ use kv_server::replication::levels::Feature;
 use kv_server::shards::common::items::forgetting_ops;
 use kv_store::{Index, Slots, Store};
 
+use self::databases::DATABASES_COUNT;
 use self::keys::{Copied, Transfer};
 use self::router::Router;
 use self::users::Chosen;
@@ -81,14 +83,18 @@ pub(super) struct RestoreArgs {
     /// --peers. Restore no other node, and add the others with `kv-node member add`.
     #[arg(long, conflicts_with = "into")]
     alone: bool,
+    /// Give the number of databases that the new nodes have. A state with keys in a higher one is
+    /// refused, because the nodes would hide them.
+    #[arg(long, value_name = "COUNT", default_value_t = DATABASES_COUNT, value_parser = clap::value_parser!(u32).range(1..))]
+    databases: u32,
     /// The configuration of the node whose directory --dir is. --config sets it.
     #[arg(long, hide = true)]
     node_file: Option<PathBuf>,
     /// Restore an archive up to and including this log index. The default is the latest state.
     #[arg(long, value_name = "INDEX", conflicts_with = "to_time")]
     to_index: Option<u64>,
-    /// Restore an archive to this point in time. Examples are "2026-05-01 12:00:00", which is in
-    /// UTC, and 2026-05-01T14:00:00+02:00.
+    /// Restore an archive to this point in time. Examples are "2026-05-01 12:00:00 UTC" and
+    /// 2026-05-01T14:00:00+02:00. Only a machine in UTC takes a time without an offset.
     #[arg(long, value_name = "TIME", value_parser = parse_moment)]
     to_time: Option<u64>,
     #[command(flatten)]
@@ -180,6 +186,7 @@ fn to_directory(
     Replica::<Store>::restore_saved(dir, args.id, Some(BOOTSTRAP_MARK), |secret| {
         let of_file = args.users_from.as_deref().map(users::read).transpose()?;
         let (mut machine, (mut contents, findings)) = load(secret)?;
+        databases::check(&machine, args.databases)?;
         let summary = contents.summary;
         let chosen = users::choose(of_file, args.with_users != Some(false), &machine, contents.users)?;
         kept = settings::kept_of(&machine);
@@ -236,7 +243,10 @@ fn next_steps(args: &RestoreArgs, dir: &Path, shard: Option<u64>) -> String {
         start_command(config)
     } else {
         let shard = shard.map(|shard| format!(" --shard {shard} --shard-peers ALL_SHARDS")).unwrap_or_default();
-        format!("{} serve --id {} --dir {} --peers ALL_NODES{shard} ...", program(), args.id, quote(dir.as_os_str()))
+        let databases =
+            if args.databases == DATABASES_COUNT { String::new() } else { format!(" --databases {}", args.databases) };
+        let dir = quote(dir.as_os_str());
+        format!("{} serve --id {} --dir {dir} --peers ALL_NODES{shard}{databases} ...", program(), args.id)
     };
 
     if args.alone {

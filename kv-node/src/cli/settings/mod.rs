@@ -113,6 +113,7 @@ pub(super) fn command() -> Command {
         // The variables of a node's container say what its directory has to be compared with.
         "recover" => with_variables_of_commands(command)
             .mut_subcommands(|action| with_variables_named(action, &["archive", "archive-env-file"])),
+        "restore" => with_variables_named(with_variables_of_commands(command), &["databases"]),
         // Its nodes are at addresses of its own, and get only what it is told.
         "cluster" => command,
         _ => with_variables_of_commands(command),

@@ -5,6 +5,7 @@
 //! | the archive to read, or `--archive` of a recovery | the node's `archive` |
 //! | `--archive-env-file` | the node's |
 //! | `--dir` | the node's, with its `--id` and `--shard` for a restore |
+//! | `--databases` | the node's, for a restore |
 //! | `--cluster-key-file`, `--peer-*` | the node's, for a recovery |
 //! | the hidden `--node-file` | the file itself, if it has provided `--dir` |
 //!
@@ -27,8 +28,9 @@ const HELP_OF_APPLY: &str = "Use the data directory and the archive of the node 
 const HELP_OF_ARCHIVE: &str = "Read the archive of the node with this file. The file also provides \
                                --archive-env-file. Arguments override it.";
 const HELP_OF_RESTORE: &str = "Restore for the node with this file. The file provides the archive to read, \
-                               --archive-env-file, and --dir with --id and --shard. With --prefix or --slots, it \
-                               provides --into and the credentials instead of --dir. Arguments override it.";
+                               --archive-env-file, --databases, and --dir with --id and --shard. With --prefix or \
+                               --slots, it provides --into and the credentials instead of --dir. Arguments override \
+                               it.";
 
 /// The commands, each with the help of its `--config`.
 const COMMANDS: [(&[&str], &str); 7] = [
@@ -65,7 +67,7 @@ pub(super) fn arguments(words: &[OsString], command: &Command, start: usize) -> 
     let lacks = |name: &str| has_option(command, name) && given(words, name).is_none();
 
     let mut arguments = Vec::new();
-    let mut names = vec!["archive-env-file", "archive"];
+    let mut names = vec!["archive-env-file", "archive", "databases"];
     if lacks("dir") && !copies_keys(words) {
         names.extend(["dir", "id", "shard"]);
         if lacks("node-file") {

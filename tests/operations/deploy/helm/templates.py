@@ -24,6 +24,7 @@ TESTS = [
     values.test_the_notes_warn_of_a_small_volume,
     values.test_only_the_client_service_changes_its_port,
     values.test_the_nodes_and_the_restore_get_extra_volumes,
+    values.test_the_restore_knows_the_databases_of_the_nodes,
     values.test_the_recommended_values_secure_archive_and_monitor_the_cluster,
     values.test_only_the_nodes_get_the_cluster_key,
     values.test_the_peer_port_is_protected_unless_that_is_declined,

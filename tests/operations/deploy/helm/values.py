@@ -333,6 +333,13 @@ def test_the_nodes_and_the_restore_get_extra_volumes(release):
         assert volume in pod["volumes"] and mount in pod["containers"][0]["volumeMounts"], pod
 
 
+def test_the_restore_knows_the_databases_of_the_nodes(release):
+    values = {"settings": {"databases": 32}, "restore": {"from": "s3://bucket/kv"}}
+    objects = render(release.api, release.namespace, KEY | values)
+    [pod] = [found["spec"]["template"]["spec"] for found in objects if found["kind"] == "Job"]
+    assert {"name": "KV_DATABASES", "value": "32"} in pod["containers"][0]["env"], pod
+
+
 def test_the_recommended_values_secure_archive_and_monitor_the_cluster(release):
     recommended = CHART / "values-production.yaml"
     error = release.helm("template", "kv", CHART, "--kube-version=1.30.0", "--values", recommended, fails=True)
