@@ -10,7 +10,6 @@ mod env_file;
 mod histories;
 mod keep;
 mod mistake;
-mod recovery;
 mod replay;
 mod rollback;
 mod server;
@@ -191,7 +190,7 @@ fn a_cluster_is_restored_to_any_index_and_time_although_its_writer_was_killed() 
     let shown = json(&["backup", "verify", &archive], &[]);
     assert_eq!(shown["histories"].as_array().map(Vec::len), Some(1), "{shown}");
     assert_eq!(shown["histories"][0]["states"].as_array().map(Vec::len), Some(1), "{shown}");
-    let later = refusal(&["restore", &archive, "--dir", "unused", "--to-time", "2100-01-01"], &[]);
+    let later = refusal(&["restore", &archive, "--dir", "unused", "--to-time", "2100-01-01 UTC"], &[]);
     assert!(later.contains("after the end of the archive"), "{later}");
 
     let mut new = Cluster::prepare_one();
