@@ -180,8 +180,13 @@ fn keys_are_restored_by_slot_under_new_names_or_as_a_dry_run() {
 
     expect_output(&restore("--prefix= --dry-run"), "would keep key b of db0");
     let indexes = json!({ "restored": 1, "kept": 0 });
+    let mut planned = report(&restore("--prefix= --dry-run --replace"));
     assert_eq!(
-        report(&restore("--prefix= --dry-run --replace")),
+        planned.as_object_mut().and_then(|all| all.remove("existing")),
+        Some(json!([{ "database": 0, "key": "b" }]))
+    );
+    assert_eq!(
+        planned,
         json!({ "dry_run": true, "restored": 4, "replaced": 1, "kept": 0, "expired": 0, "indexes": indexes })
     );
     assert_eq!(sizes(), [":1", ":0"]);

@@ -28,7 +28,7 @@ pub(super) struct HistoryArgs {
     history: Option<String>,
     /// Read the history of the running cluster at this address. It is a client address.
     #[arg(long, value_name = "ADDR,...", conflicts_with = "history")]
-    history_of: Option<String>,
+    pub(super) history_of: Option<String>,
 }
 
 impl HistoryArgs {
@@ -59,17 +59,7 @@ fn is_name_of(name: &str, id: HistoryId) -> bool {
 
 /// The command line `words` with this history in place of the one that it names.
 fn with_history(words: impl IntoIterator<Item = OsString>, id: HistoryId) -> String {
-    let mut kept = Vec::new();
-    let mut words = words.into_iter();
-    while let Some(word) = words.next() {
-        let text = word.to_string_lossy();
-        match text.split_once('=') {
-            Some((flag, _)) if HISTORY_FLAGS.contains(&flag) => {}
-            None if HISTORY_FLAGS.contains(&&*text) => drop(words.next()),
-            _ => kept.push(word),
-        }
-    }
-
+    let mut kept = shell::without_options(words, &HISTORY_FLAGS);
     let end = kept.iter().position(|word| word == "--").unwrap_or(kept.len());
     kept.splice(end..end, ["--history".into(), short_name(id).into()]);
     shell::join(kept)

@@ -1,21 +1,25 @@
 //! `kv-node backup log`: lists the writes in an archive, to find the target of a point-in-time
 //! recovery.
 
+use std::ffi::OsString;
 use std::io::{self, BufWriter, Write as _};
 use std::process::ExitCode;
 
 use clap::Args;
-use kv_node_archive::{Address, History, Reader, Span, Write, WriteKind};
+use kv_node_archive::{Address, History, HistoryId, Reader, Span, Write, WriteKind};
 use kv_node_util::glob;
 use kv_node_util::utc::Utc;
 use kv_repl::BoxError;
 use serde_json::json;
 
 use super::archive::{S3Access, parse_moment};
-use super::archive_choice::{Choice, HistoryArgs};
+use super::archive_choice::{Choice, HistoryArgs, short_name};
 use super::backup::SavedShard;
-use super::print_error;
 use super::remote::access::Access;
+use super::{print_error, settings, shell};
+
+/// The options that choose what is listed. A restore takes all others, except for `--json`.
+const LISTING_FLAGS: [&str; 6] = ["--from-time", "--to-time", "--key", "--kind", "--history", "--history-of"];
 
 #[derive(Debug, Args)]
 pub(super) struct LogArgs {
@@ -75,11 +79,13 @@ fn list(args: &LogArgs) -> Result<(), BoxError> {
         }
     }
 
+    let restore = restore_command(std::env::args_os().collect(), args.history.history_of.as_deref(), id);
     let mut out = BufWriter::new(io::stdout().lock());
     let mut printed = Ok(());
     reader.writes(id, &history, times, &mut |write| {
         if printed.is_ok() && args.wants(write) {
-            printed = writeln!(out, "{}", if args.json { to_json(write) } else { line(write) });
+            let undo = undo_command(&restore, write);
+            printed = writeln!(out, "{}", if args.json { to_json(write, undo) } else { line(write, undo) });
         }
     })?;
     match printed.and_then(|()| out.flush()) {
@@ -100,19 +106,64 @@ impl LogArgs {
     }
 }
 
-fn line(Write { at, kind, database, key }: &Write) -> String {
-    let database = database.map_or_else(|| "all databases".to_owned(), |database| format!("db{database}"));
-    let key = key.as_ref().map(|key| format!("  {}", key.escape_ascii())).unwrap_or_default();
-    format!("{}  {}  {:6}  {database}{key}", at.index, Utc(at.clock_ms), kind.name())
+/// The beginning of a command that copies keys of this history into its cluster. It has the
+/// archive, the shard and the credentials of `words`, a command line of `backup log`.
+fn restore_command(mut words: Vec<OsString>, cluster: Option<&str>, id: HistoryId) -> String {
+    // The file of a node provides the address.
+    let into = if settings::has_file(&words) { cluster } else { cluster.or(Some("ADDR")) };
+    words.splice(1..3, ["restore".into()]);
+    let mut words = shell::without_options(words, &LISTING_FLAGS);
+    words.retain(|word| word != "--json" && word != "--");
+    words.extend(["--history".into(), short_name(id).into()]);
+    words.extend(into.into_iter().flat_map(|address| ["--into".into(), address.into()]));
+    shell::join(words)
 }
 
-fn to_json(Write { at, kind, database, key }: &Write) -> String {
-    let write = json!({
+/// The command that brings back what a flush has removed. Keys of other databases may have been
+/// deleted on purpose since, so it leaves those alone.
+fn undo_command(restore: &str, write: &Write) -> Option<String> {
+    if write.kind != WriteKind::Flush {
+        return None;
+    }
+    let database = write.database.map_or_else(|| "all".to_owned(), |database| database.to_string());
+    Some(format!("{restore} --to-index {} --database {database}", write.at.index.get() - 1))
+}
+
+fn line(Write { at, kind, database, key }: &Write, undo: Option<String>) -> String {
+    let database = database.map_or_else(|| "all databases".to_owned(), |database| format!("db{database}"));
+    let key = key.as_ref().map(|key| format!("  {}", key.escape_ascii())).unwrap_or_default();
+    let undo = undo.map(|command| format!("\n    undo: {command}")).unwrap_or_default();
+    format!("{}  {}  {:6}  {database}{key}{undo}", at.index, Utc(at.clock_ms), kind.name())
+}
+
+fn to_json(Write { at, kind, database, key }: &Write, undo: Option<String>) -> String {
+    let mut write = json!({
         "index": at.index.get(),
         "clock_ms": at.clock_ms,
         "kind": kind.name(),
         "database": database.map(|database| database.get()),
         "key": key.as_deref().map(String::from_utf8_lossy),
     });
+    if let Some(command) = undo {
+        write["undo"] = command.into();
+    }
     write.to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_undo_has_the_archive_the_shard_and_the_credentials_of_the_listing() {
+        let id = HistoryId::parse(&format!("{}/2", "ab".repeat(32))).unwrap();
+        for (options, cluster, expected) in [
+            ("/a --kind flush --json", None, "/a --history abababababab/2 --into ADDR"),
+            ("--config=f --shard 2 --history=ab", None, "--config=f --shard 2 --history abababababab/2"),
+            ("/a --history-of h:1 --user u", Some("h:1"), "/a --user u --history abababababab/2 --into h:1"),
+        ] {
+            let words = format!("kv-node backup log {options}").split(' ').map(OsString::from).collect();
+            assert_eq!(restore_command(words, cluster, id), format!("kv-node restore {expected}"));
+        }
+    }
 }

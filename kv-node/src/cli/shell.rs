@@ -17,6 +17,21 @@ pub(super) fn option(name: &str, file: &Path) -> OsString {
     word
 }
 
+/// A command line without these flags, each of which takes a value.
+pub(super) fn without_options(words: impl IntoIterator<Item = OsString>, flags: &[&str]) -> Vec<OsString> {
+    let mut kept = Vec::new();
+    let mut words = words.into_iter();
+    while let Some(word) = words.next() {
+        let text = word.to_string_lossy();
+        match text.split_once('=') {
+            Some((flag, _)) if flags.contains(&flag) => {}
+            None if flags.contains(&&*text) => drop(words.next()),
+            _ => kept.push(word),
+        }
+    }
+    kept
+}
+
 /// Quotes words and joins them.
 pub(super) fn join<W: AsRef<OsStr>>(words: impl IntoIterator<Item = W>) -> String {
     words.into_iter().map(|word| quote(word.as_ref())).collect::<Vec<_>>().join(" ")

@@ -113,6 +113,37 @@ fn keys_of_a_prefix_come_back_from_before_a_flushall() {
 }
 
 #[test]
+fn the_printed_undo_of_a_flushdb_leaves_the_other_databases_alone() {
+    let place = tempfile::tempdir().expect("temporary directory");
+    let archive = place.path().to_str().expect("a plain path");
+    let cluster = start(archive);
+    let mut client = cluster.client(1);
+    let counters = format!("MSET{}", (0..30).map(|number| format!(" counter:{number} 1")).collect::<Vec<_>>().concat());
+    run(&mut client, &["SET session admin", "FT.CREATE dropped SCHEMA t TAG", "SELECT 1", "SET price 5", &counters]);
+    run(&mut client, &["FLUSHDB", &counters, "SELECT 0", "DEL session", "FT.DROPINDEX dropped"]);
+    archived(&cluster, &[1], &state(&cluster, 1)["index"]);
+
+    let printed = |words: &[&str]| {
+        let output = command(words, &[]).output().expect("it runs");
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).expect("text")
+    };
+    let listed = printed(&["backup", "log", archive, "--kind", "flush", "--history-of", &cluster.address(1)]);
+    let undo: Vec<&str> = listed.split_once("undo: ").expect(&listed).1.split_whitespace().skip(1).collect();
+    let dry_run = [&undo[..], &["--dry-run"]].concat();
+    assert!(printed(&dry_run).contains("would keep 10 more: add --json"));
+    let existing = super::json(&dry_run, &[])["existing"].take();
+    assert_eq!(existing.as_array().map(Vec::len), Some(30));
+    assert_eq!(existing[29], json!({ "database": 1, "key": "counter:9" }));
+
+    assert_eq!(super::json(&undo, &[]), json!({ "restored": 1, "kept": 30, "expired": 0 }));
+    assert_eq!(
+        run(&mut client, &["EXISTS session", "FT._LIST", "SELECT 1", "EXISTS price"]),
+        [Reply::Int(0), Reply::Array(Vec::new()), Reply::Okay, Reply::Int(1)]
+    );
+}
+
+#[test]
 fn users_are_restored_from_a_file_or_an_archive() {
     let place = tempfile::tempdir().expect("temporary directory");
     let [archive, backup, users] =

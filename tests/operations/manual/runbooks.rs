@@ -153,8 +153,8 @@ fn mistakes_are_undone_from_a_backup_and_from_the_archive() {
     assert_eq!(["flushall", "rpush jobs 3"].map(|request| cluster.ask(1, request)), ["OK", "1"]);
     let [find, restore, restore_queue, merge] = &cluster.books.undo_flush;
     let flush = cluster.await_text(&on(2, find), "flush");
-    let index: u64 = flush.split_whitespace().next().and_then(|word| word.parse().ok()).expect("an index");
-    let restore = restore.replace("--to-index 34", &format!("--to-index {}", index - 1));
+    let undo = flush.lines().find_map(|line| line.trim().strip_prefix("undo: ")).expect(&flush);
+    let restore = restore.replace("kv-node restore ...", undo);
     let printed = cluster.on(2, &(restore + restore_queue));
     assert!(printed.contains("would keep key jobs"), "{printed}");
     cluster.run(merge);

@@ -1,9 +1,34 @@
-//! The databases of a saved state: whether the new nodes have all of them.
+//! The databases of a saved state: which of them are copied, and whether new nodes have them all.
 
 use kv_store::{ReadView, Space};
 
 /// The default of `kv-node serve --databases`.
 pub(super) const DATABASES_COUNT: u32 = 16;
+
+/// The value of `--database`.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) enum Databases {
+    #[default]
+    All,
+    Only(Space),
+}
+
+impl Databases {
+    pub(super) fn parse(text: &str) -> Result<Databases, &'static str> {
+        match text.parse().map(Space::new) {
+            Ok(space) if space != Space::SYSTEM => Ok(Databases::Only(space)),
+            _ if text.eq_ignore_ascii_case("all") => Ok(Databases::All),
+            _ => Err("expected the number of a database, or all"),
+        }
+    }
+
+    pub(super) fn contains(self, space: Space) -> bool {
+        match self {
+            Databases::All => space != Space::SYSTEM,
+            Databases::Only(only) => space == only,
+        }
+    }
+}
 
 /// An error if nodes with so many databases would hide keys of this state.
 pub(super) fn check(state: &ReadView, databases_count: u32) -> Result<(), String> {

@@ -14,6 +14,7 @@ use kv_store::description::{Extent, describe};
 use kv_store::{ReadView, Slots, Space, StoredValueRef, slot_of};
 use parking_lot::Mutex;
 
+use super::databases::Databases;
 use super::indexes::Indexes;
 use super::router::{Route, Router};
 use super::temporary;
@@ -26,8 +27,6 @@ const REQUEST_BYTES: usize = 1 << 20;
 const REQUEST_WORDS_COUNT: usize = 4096;
 /// A temporary key that an interrupted restore leaves behind expires after this time.
 const TEMPORARY_MS: u64 = 24 * 3600 * 1000;
-/// A dry run names so many of the keys that exist.
-const EXISTING_COUNT_MAX: usize = 20;
 const LOST: &str = "the temporary key was evicted or deleted while it was built";
 
 type Words = Vec<Vec<u8>>;
@@ -35,6 +34,7 @@ type Words = Vec<Vec<u8>>;
 /// Which keys go where.
 pub(super) struct Transfer<'a> {
     pub(super) router: Router<'a>,
+    pub(super) databases: Databases,
     pub(super) prefix: &'a [u8],
     /// The slots of the saved names.
     pub(super) slots: Slots,
@@ -53,7 +53,7 @@ pub(super) struct Copied {
     /// The cluster has a key of the same name.
     pub(super) kept: u64,
     pub(super) expired: u64,
-    /// The first of the kept or replaced keys, with their databases.
+    /// The kept or replaced keys of a dry run, with their databases.
     pub(super) existing: BTreeSet<(u32, Vec<u8>)>,
     /// The slots that the saved states have.
     pub(super) slots: Slots,
@@ -71,7 +71,7 @@ enum Fate {
 }
 
 impl Copied {
-    fn add(&mut self, fate: Fate, space: Space, key: Vec<u8>) {
+    fn count(&mut self, fate: Fate) {
         match fate {
             Fate::Restored => self.restored += 1,
             Fate::Replaced => {
@@ -80,13 +80,6 @@ impl Copied {
             }
             Fate::Kept => self.kept += 1,
             Fate::Expired => self.expired += 1,
-        }
-
-        if matches!(fate, Fate::Replaced | Fate::Kept) {
-            self.existing.insert((space.get(), key));
-            if self.existing.len() > EXISTING_COUNT_MAX {
-                self.existing.pop_last();
-            }
         }
     }
 }
@@ -105,15 +98,15 @@ impl Transfer<'_> {
         copied.slots = &copied.slots | slots;
         self.copy_keys(state, &(slots & &self.slots), copied);
 
-        // The saved indexes are defined on the saved names.
-        if copied.failure.is_none() && self.added_prefix.is_empty() {
+        // The saved indexes are defined on the saved names, and belong to database 0.
+        if copied.failure.is_none() && self.added_prefix.is_empty() && self.databases.contains(Space::ZERO) {
             let route = self.router.route(Space::ZERO, 0);
             copied.failure = copied.indexes.copy(state, self.prefix, route, self.is_dry_run).err();
         }
     }
 
     fn copy_keys(&self, state: &ReadView, slots: &Slots, copied: &mut Copied) {
-        let spaces = state.spaces().map(|(space, _)| space).filter(|space| *space != Space::SYSTEM);
+        let spaces = state.spaces().map(|(space, _)| space).filter(|space| self.databases.contains(*space));
         let databases: Vec<(Space, ReadView)> = spaces.map(|space| (space, state.space(space))).collect();
         let pairs =
             databases.iter().flat_map(|(space, view)| view.prefix(self.prefix).map(move |stored| (*space, stored)));
@@ -126,7 +119,11 @@ impl Transfer<'_> {
                 let fate = self.copy(space, &key, stored);
                 let mut copied = copied.lock();
                 match fate {
-                    Ok(fate) => copied.add(fate, space, key),
+                    Ok(fate @ (Fate::Replaced | Fate::Kept)) if self.is_dry_run => {
+                        copied.count(fate);
+                        copied.existing.insert((space.get(), key));
+                    }
+                    Ok(fate) => copied.count(fate),
                     Err(error) => copied.failure = Some(format!("key {} of db{space}: {error}", key.escape_ascii())),
                 }
             }

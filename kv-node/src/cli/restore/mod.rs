@@ -30,7 +30,7 @@ use kv_server::replication::levels::Feature;
 use kv_server::shards::common::items::forgetting_ops;
 use kv_store::{Index, Slots, Store};
 
-use self::databases::DATABASES_COUNT;
+use self::databases::{DATABASES_COUNT, Databases};
 use self::keys::{Copied, Transfer};
 use self::router::Router;
 use self::users::Chosen;
@@ -119,11 +119,14 @@ pub(super) struct RestoreArgs {
     #[arg(long, switch = (), conflicts_with = "users_from")]
     with_users: Option<bool>,
     /// Copy keys into the running cluster at this address. It is a client address. The command then
-    /// copies the keys of --prefix and --slots, changes no user, and makes no data directory.
+    /// copies the keys of --database, --prefix and --slots, changes no user, and makes no data
+    /// directory.
     #[arg(long, value_name = "ADDR,...", requires = "selection", conflicts_with_all = ["dir", "id", "users_from", "with_users"])]
     into: Option<String>,
-    /// With --into, copy the keys that have this prefix. It applies to all databases. Use "" for
-    /// all keys.
+    /// With --into, copy only the keys of this database. The default is all.
+    #[arg(long, value_name = "NUMBER|all", group = "selection", conflicts_with = "dir", value_parser = Databases::parse)]
+    database: Option<Databases>,
+    /// With --into, copy the keys that have this prefix. Use "" for all keys.
     #[arg(long, group = "selection", conflicts_with = "dir")]
     prefix: Option<OsString>,
     /// With --into, copy only the keys of these slots. List them as in 0-99,200. The slot is that
@@ -135,7 +138,7 @@ pub(super) struct RestoreArgs {
     #[arg(long, value_name = "PREFIX", conflicts_with = "dir")]
     add_prefix: Option<OsString>,
     /// With --into, write nothing. The command counts the keys that it would copy, and names some
-    /// of those that exist.
+    /// of those that exist. With --json, it names all of them.
     #[arg(long, conflicts_with = "dir")]
     dry_run: bool,
     /// With --into, overwrite the keys that exist. By default, they are kept.
@@ -262,6 +265,7 @@ fn to_cluster(args: &RestoreArgs, nodes: &str) -> Result<Option<String>, String>
     let router = Router::new(addresses::choose(nodes, &args.access), &args.access);
     let transfer = Transfer {
         router,
+        databases: args.database.unwrap_or_default(),
         prefix: args.prefix.as_deref().unwrap_or_default().as_bytes(),
         slots: args.slots.clone().unwrap_or_else(Slots::all),
         added_prefix: args.add_prefix.as_deref().unwrap_or_default().as_bytes(),

@@ -5,6 +5,9 @@ use serde_json::{Value, json};
 use super::keys::Copied;
 use crate::cli::print_line;
 
+/// The text of a dry run names so many of the keys that exist.
+const EXISTING_SHOWN_MAX: usize = 20;
+
 impl Copied {
     pub(super) fn print(&self, is_dry_run: bool, as_json: bool) {
         if as_json {
@@ -27,12 +30,12 @@ impl Copied {
         }
 
         let fate = if *replaced > 0 { "would replace" } else { "would keep" };
-        for (database, key) in existing {
+        for (database, key) in existing.iter().take(EXISTING_SHOWN_MAX) {
             print_line(format_args!("{fate} key {} of db{database}", key.escape_ascii()));
         }
-        let unlisted_count = replaced + kept - existing.len() as u64;
+        let unlisted_count = existing.len().saturating_sub(EXISTING_SHOWN_MAX);
         if unlisted_count > 0 {
-            print_line(format_args!("{fate} {unlisted_count} more"));
+            print_line(format_args!("{fate} {unlisted_count} more: add --json to list all of them"));
         }
         print_line("this was a dry run: nothing was written");
     }
@@ -48,6 +51,9 @@ impl Copied {
         if is_dry_run {
             json["dry_run"] = true.into();
             json["replaced"] = self.replaced.into();
+            let named =
+                |(database, key): &(u32, Vec<u8>)| json!({ "database": database, "key": String::from_utf8_lossy(key) });
+            json["existing"] = self.existing.iter().map(named).collect();
         }
         json
     }

@@ -45,7 +45,9 @@ pub(super) fn accept_file(command: Command) -> Command {
 
 /// Whether the command line of a restore is meant for a running cluster.
 pub(super) fn copies_keys(words: &[OsString]) -> bool {
-    ["into", "prefix", "slots", "add-prefix", "replace", "dry-run"].into_iter().any(|name| given(words, name).is_some())
+    ["into", "database", "prefix", "slots", "add-prefix", "replace", "dry-run"]
+        .into_iter()
+        .any(|name| given(words, name).is_some())
 }
 
 /// The options that the file adds to `words`, a command line of `command`.

@@ -235,6 +235,11 @@ pub(super) fn is_given(words: &[OsString], flag: &str) -> bool {
     flags(words).any(|word| word == flag)
 }
 
+/// Whether the command line names the file of a node.
+pub(super) fn has_file(words: &[OsString]) -> bool {
+    given(words, FILE).is_some()
+}
+
 /// The value of a flag on the command line; empty for a flag without one.
 fn given(words: &[OsString], name: &str) -> Option<OsString> {
     find_flag(words, name).map(|(_, value)| value)

@@ -28,9 +28,9 @@ const HELP_OF_APPLY: &str = "Use the data directory and the archive of the node 
 const HELP_OF_ARCHIVE: &str = "Read the archive of the node with this file. The file also provides \
                                --archive-env-file. Arguments override it.";
 const HELP_OF_RESTORE: &str = "Restore for the node with this file. The file provides the archive to read, \
-                               --archive-env-file, --databases, and --dir with --id and --shard. With --prefix or \
-                               --slots, it provides --into and the credentials instead of --dir. Arguments override \
-                               it.";
+                               --archive-env-file, --databases, and --dir with --id and --shard. With --database, \
+                               --prefix or --slots, it provides --into and the credentials instead of --dir. \
+                               Arguments override it.";
 
 /// The commands, each with the help of its `--config`.
 const COMMANDS: [(&[&str], &str); 7] = [
@@ -117,6 +117,7 @@ mod tests {
             ("restore --to-index 7 backup", "--archive-env-file=/env --dir=/data --id=2"),
             ("restore - --dir other", "--archive-env-file=/env"),
             ("restore --prefix a", "--archive-env-file=/env s3://b/p --into=127.0.0.1:7005"),
+            ("restore --database 1", "--archive-env-file=/env s3://b/p --into=127.0.0.1:7005"),
             ("restore backup --slots 1 --into h:1 --archive-env-file e", ""),
             ("restore --history-of h:1", "--archive-env-file=/env --dir=/data --id=2 s3://b/p"),
             ("backup verify", "--archive-env-file=/env s3://b/p"),
