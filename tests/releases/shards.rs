@@ -97,11 +97,11 @@ fn one_archive_of_the_shards_of_19b04c3e_is_restored_to_its_end_and_to_a_time_be
 fn an_archive_of_afaa303f_says_which_shard_it_has() {
     let dir = unpack("afaa303f", "shard-archive");
     let archive = dir.path().join("archive").display().to_string();
-    let history = &report(&["backup", "verify", &archive])["histories"][0];
+    let history = &report(&["backup", "verify", &archive, "--shard=2"])["histories"][0];
     assert_eq!(history["hash_matches_at"], 71, "{history:#}");
     assert_eq!(history["part"]["sharded_cluster_id"], ID_OF_AFAA303F);
     assert_eq!(history["part"]["slots"], "8192-16383");
-    restore(&[&archive], 71);
+    restore(&[&archive, "--shard=2"], 71);
 }
 
 #[test]

@@ -31,8 +31,9 @@ impl Sharded {
     /// Restores a backup of one machine on another.
     fn copy_machine(&self, from: usize, to: usize) {
         let file = self.path("backup");
-        self.try_command_at(from, &format!("backup --force --to {file}")).expect("a backup");
-        run(&format!("restore {file} --dir {}", self.data_of(to).display())).expect("it is restored");
+        let shard = &self.status(from, 0)["shard"];
+        self.try_command_at(from, &format!("backup --shard {shard} --force --to {file}")).expect("a backup");
+        run(&format!("restore {file} --shard {shard} --dir {}", self.data_of(to).display())).expect("it is restored");
     }
 
     /// All that the shards have in common.
@@ -99,8 +100,9 @@ fn a_restored_shard_waits_for_its_idle_predecessor_which_then_serves_no_more() {
     cluster.expect_soon(0, 0, "KV.STATUS", "slots_contested");
     let report = cluster.try_command("verify").expect_err("there is a conflict");
     let file = cluster.path("rescued");
-    cluster.try_command_at(1, &format!("{} --to {file}", advised("backup", &report))).expect("a backup");
-    run(&format!("restore {file} --into {} --prefix= --replace", cluster.address(0, 0))).expect("its keys");
+    let save = advised("backup", &report).replace("NUMBER", "2");
+    cluster.try_command_at(1, &format!("{save} --to {file}")).expect("a backup");
+    run(&format!("restore {file} --shard 2 --into {} --prefix= --replace", cluster.address(0, 0))).expect("its keys");
     assert_eq!(cluster.ask(2, 0, "GET a"), "later");
 }
 

@@ -108,12 +108,12 @@ fn the_advice_leads_from_an_unsharded_cluster_to_shards_and_back() {
 
     let [one, all, users, out] = ["one", "all", "users", "out"].map(|name| cluster.path(name));
     assert_eq!(cluster.ask(0, 0, "ACL SETUSER ada"), "+OK");
-    cluster.command(&format!("backup --to {one} --with-users=no"));
-    let warning = run(&format!("restore {one} --into {} --prefix=", cluster.address(0, 0))).expect("it only warns");
-    cluster.command(&format!("{} --to {all}", advised("backup", &warning)));
-    let refusal = run(&format!("restore {one} --dir {out}")).expect_err("it has no users");
-    cluster.command(&format!("{} {users} --to {one} --force", advised("backup", &refusal)));
-    run(&format!("restore {one} --dir {out} --users-from {users}")).expect("it is restored");
+    cluster.command(&format!("backup --shard 1 --to {one} --with-users=no"));
+    let refusal = run(&format!("restore {one} --into {} --prefix=", cluster.address(0, 0))).expect_err("it is a part");
+    cluster.command(&format!("{} --to {all}", advised("backup", &refusal)));
+    let refusal = run(&format!("restore {one} --shard 1 --dir {out}")).expect_err("it has no users");
+    cluster.command(&format!("{} {users} --shard 1 --to {one} --force", advised("backup", &refusal)));
+    run(&format!("restore {one} --shard 1 --dir {out} --users-from {users}")).expect("it is restored");
 
     let refusal = cluster.try_command("shard disable").expect_err("there are two shards");
     cluster.command(&format!("{} 2", advised("shard remove", &refusal)));

@@ -54,18 +54,35 @@ fn a_part_of_a_cluster_never_passes_for_the_whole() {
     let cluster = Sharded::start_with_roster(&[1, 1]);
     let address = cluster.address(0, 0);
     let [one, all, later, foreign, out] = ["one", "all", "later", "foreign", "out"].map(|name| cluster.path(name));
-    let warning = "warning: this is only shard 1 of 2, with 8192 of 16384 slots";
-    expect_output(&format!("backup --addr {address} --to {one}"), warning);
+    let part = "this is only shard 1 of 2, with 8192 of 16384 slots";
+    expect_output(&format!("backup --addr {} --shard 1 --to {one}", cluster.address(1, 0)), "shard 1 of 2");
     expect_output(&format!("backup inspect {one}"), "shard 1 of 2");
-    expect_output(&format!("backup convert {one} --to {one}.rdb"), warning);
-    let save_rdb = format!("backup --addr {address} --format rdb --force --to {one}.rdb");
-    expect_output(&save_rdb, warning);
     let password = cluster.path("password");
     fs::write(&password, "secret").expect("writable");
     assert_eq!(cluster.ask(0, 0, "ACL SETUSER saver on >secret ~* +@all -kv.shard"), "+OK");
-    expect_output(&format!("{save_rdb} --user saver --password-file {password}"), warning);
+    let save_rdb = format!("backup --addr {address} --format rdb --force --to {one}.rdb");
+    for words in [
+        format!("backup --addr {address} --force --to {one}"),
+        format!("backup --addr {address} --stale --to {one}-stale"),
+        format!("backup --addr {address} --to -"),
+        format!("backup verify {one}"),
+        format!("backup convert {one} --to {one}.rdb"),
+        format!("{save_rdb} --user saver --password-file {password}"),
+        save_rdb,
+        format!("restore {one} --into {address} --prefix="),
+        format!("restore {one} --dir {one}-restored"),
+    ] {
+        expect_refusal(&words, part);
+        run(&format!("{words} --shard 1")).expect(&words);
+    }
+    expect_refusal(&format!("backup --addr {address} --shard 3 --to {out}"), "no node of shard 3");
 
-    cluster.command(&format!("backup --all-shards --to {all}"));
+    // The second run of a nightly job replaces the directory of the first.
+    for _ in 0..2 {
+        cluster.command(&format!("backup --force --to {all}"));
+    }
+    expect_output(&format!("backup verify {all}/shard-2.backup"), "shard 2 of 2");
+    expect_output(&format!("backup convert {all} --shard 2 --to {all}.rdb"), "shard 2 of 2");
     assert_eq!(report(&format!("backup verify {all}"))["shards"][1]["backup"]["part"]["slots"], "8192-16383");
     expect_refusal(&format!("restore {all} --dir {out}"), "add --shard with one of 1, 2");
     expect_refusal(&format!("restore {one} --shard 2 --dir {out}"), "this is shard 1 of 2");
@@ -152,6 +169,11 @@ fn an_archive_names_its_shard_and_a_time_chooses_its_history() {
         if text.contains("shard 1 of 2, with 8191 of") { Ok(()) } else { Err(text) }
     });
 
+    for words in ["verify", "log"].map(|action| format!("backup {action} {archive}")) {
+        expect_refusal(&words, "--shard 1");
+        run(&format!("{words} --shard 1")).expect(&words);
+    }
+
     cluster.stop(0, 0);
     let dir = cluster.path("0-0");
     fs::remove_dir_all(&dir).expect("removed");
@@ -160,7 +182,38 @@ fn an_archive_names_its_shard_and_a_time_chooses_its_history() {
     await_histories(2);
     expect_refusal(&format!("restore {archive} --dir {out}"), "--history");
     let time = &first["states"][0]["to"]["clock_ms"];
-    assert_eq!(report(&format!("restore {archive} --dir {out} --to-time {time}"))["cluster_id"], first["cluster_id"]);
+    assert_eq!(
+        report(&format!("restore {archive} --shard 1 --dir {out} --to-time {time}"))["cluster_id"],
+        first["cluster_id"]
+    );
+}
+
+#[test]
+fn a_flush_of_shards_is_undone_for_each_of_them() {
+    let mut cluster = Sharded::prepare(&[1, 1]);
+    let archive = cluster.path("archive");
+    for shard in 0..2 {
+        let archiving = vec![format!("--archive={archive}"), "--archive-interval=100ms".to_owned()];
+        cluster.run_with(shard, 0, &[cluster.shard_options(shard, 2), archiving].concat());
+    }
+    cluster.wait_until_complete();
+    let log = format!("backup log {archive} --kind flush --history-of {}", cluster.address(0, 0));
+
+    for (shard, key) in ["b", "a"].into_iter().enumerate() {
+        let log = format!("{log} --shard {}", shard + 1);
+        // A flush before the first full copy is not listed.
+        eventually("a full copy", || run(&log));
+        cluster.expect_soon(shard, 0, &format!("SET {key} saved"), "+OK");
+        cluster.expect_soon(shard, 0, "FLUSHALL", "+OK");
+        let listed = eventually("the flush", || {
+            run(&log).and_then(|text| if text.contains("undo: ") { Ok(text) } else { Err(text) })
+        });
+        let undo = listed.lines().find_map(|line| line.split_once(" restore ")).expect(&listed).1;
+        expect_output(&format!("restore {undo}"), "keys restored: 1,");
+        assert_eq!(cluster.ask(shard, 0, &format!("GET {key}")), "saved");
+    }
+    expect_refusal(&log, "this is only shard 1 of 2");
+    eventually("both shards", || run(&format!("backup verify {archive}")));
 }
 
 #[test]

@@ -77,10 +77,10 @@ fn a_shard_is_restored_from_its_backup_with_its_slots() {
     let mut cluster = Sharded::start(&[1, 1]);
     assert_eq!(cluster.ask(1, 0, "SET a saved"), "+OK");
     let [file, dir] = ["backup", "1-0"].map(|name| cluster.dir.path().join(name).display().to_string());
-    assert!(run_kv_node(&["backup", "--addr", &cluster.address(1, 0), "--to", &file]).status.success());
+    assert!(run_kv_node(&["backup", "--shard=2", "--addr", &cluster.address(1, 0), "--to", &file]).status.success());
     cluster.kill(1, 0);
     std::fs::remove_dir_all(&dir).expect("removed");
-    assert!(run_kv_node(&["restore", &file, "--dir", &dir, "--id", "1"]).status.success());
+    assert!(run_kv_node(&["restore", &file, "--shard=2", "--dir", &dir, "--id", "1"]).status.success());
     cluster.run_with(1, 0, &[]);
     cluster.expect_in_log(1, 0, "start the node with --shard");
     cluster.run(1, 0);

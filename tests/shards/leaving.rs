@@ -47,7 +47,7 @@ fn each_shard_becomes_a_primary_of_a_redis_cluster() {
     }
     drop(empty);
     for (shard, dir) in dirs.iter().enumerate() {
-        let command = format!("backup --format rdb --to {}", dir.join("dump.rdb").display());
+        let command = format!("backup --shard {} --format rdb --to {}", shard + 1, dir.join("dump.rdb").display());
         cluster.try_command_at(shard, &command).expect("a file");
     }
     let _loaded = start_all();

@@ -214,10 +214,10 @@ fn a_node_that_hangs_does_not_hide_its_shard_from_a_restored_one() {
     let mut cluster = Sharded::start(&[3, 1]);
     assert_eq!(cluster.ask(1, 0, "SET a saved"), "+OK");
     let [file, dir] = [cluster.dir.path().join("backup"), cluster.data_of(1)].map(|path| path.display().to_string());
-    cluster.try_command_at(1, &format!("backup --to {file}")).expect("a backup");
+    cluster.try_command_at(1, &format!("backup --shard 2 --to {file}")).expect("a backup");
     cluster.take_data(1);
     cluster.signal(0, 0, Signal::STOP);
-    assert!(run_kv_node(&["restore", &file, "--dir", &dir]).status.success());
+    assert!(run_kv_node(&["restore", &file, "--shard=2", "--dir", &dir]).status.success());
     cluster.run(1, 0);
     cluster.expect_soon(1, 0, "GET a", "saved");
 }

@@ -152,13 +152,14 @@ fn archives_are_restored_to_a_time_before_during_or_after_a_move() {
         cluster.run_with(shard, 0, &options);
     }
     cluster.wait_until_complete();
+    let shards = ["--shard=1", "--shard=2"];
     let await_archives = || {
         let keys = ["{c}", "{a}"].map(|tag| format!("{tag}{}", fastrand::u64(..)));
         eventually("the archives", || {
             // The first write can be in a copy of the state, which the log does not show.
             (0..2).for_each(|shard| drop(cluster.ask(shard, 0, &format!("SET {} 1", keys[shard]))));
-            archives.iter().zip(&keys).try_for_each(|(archive, key)| {
-                let log = run_kv_node(&["backup", "log", &archive.display().to_string()]);
+            archives.iter().zip(&keys).zip(shards).try_for_each(|((archive, key), shard)| {
+                let log = run_kv_node(&["backup", "log", &archive.display().to_string(), shard]);
                 if String::from_utf8_lossy(&log.stdout).contains(key) { Ok(()) } else { Err(format!("{log:?}")) }
             })
         });
@@ -184,7 +185,7 @@ fn archives_are_restored_to_a_time_before_during_or_after_a_move() {
     cluster.ask(1, 0, "SET b after");
     for (time, owner, value) in [(now(), 1, "after"), (during, 0, "during"), (before, 0, "before")] {
         (0..2).for_each(|shard| cluster.kill(shard, 0));
-        (0..2).for_each(|shard| cluster.restore(shard, &archives[shard], &["--to-time", &time]));
+        (0..2).for_each(|shard| cluster.restore(shard, &archives[shard], &["--to-time", &time, shards[shard]]));
         cluster.expect_soon(owner, 0, "GET b", value);
         cluster.expect_soon(1 - owner, 0, "GET b", "-MOVED");
 

@@ -2,6 +2,7 @@
 
 use super::remote::access::Access;
 use super::remote::nodes::ask;
+use super::remote::shards::{Fleet, ShardError};
 
 pub(super) fn split(list: &str) -> Vec<&str> {
     let addresses: Vec<&str> = list.split(',').map(str::trim).filter(|address| !address.is_empty()).collect();
@@ -23,4 +24,13 @@ pub(super) fn choose<'a>(list: &'a str, access: &Access) -> &'a str {
         }
     }
     answering.unwrap_or(addresses[0])
+}
+
+/// A node of this shard, in the cluster of the node at `address`.
+pub(super) fn of_shard(address: &str, shard: u64, access: &Access) -> Result<String, ShardError> {
+    let list = Fleet::discover(address, access)?.address_list(shard);
+    if list.is_empty() {
+        return Err(ShardError::Other(format!("the node at {address} knows no node of shard {shard}")));
+    }
+    Ok(choose(&list, access).to_owned())
 }

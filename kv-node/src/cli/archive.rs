@@ -119,7 +119,19 @@ pub(super) enum Depth<'a> {
     /// Every object. The directory has the secret of one of the clusters.
     Objects {
         secret_from: Option<&'a Path>,
+        /// Without this, no shard may be missing.
+        shard: Option<u64>,
     },
+}
+
+impl Depth<'_> {
+    /// The only shard that is read.
+    pub(super) fn shard(self) -> Option<u64> {
+        match self {
+            Depth::Names => None,
+            Depth::Objects { shard, .. } => shard,
+        }
+    }
 }
 
 /// Shows what can be restored. Returns whether all is well.
@@ -136,8 +148,14 @@ pub(super) fn show(address: &Address, depth: Depth<'_>, as_json: bool) -> Result
             histories.extend(reader.histories_of(&hex(&cluster))?);
         }
     }
+    if let Some(wanted) = depth.shard() {
+        let number = |setting: &[u8]| SavedShard::of_setting(setting).map_or(1, |shard| shard.number());
+        // A history that does not tell its shard is damaged, and may be the wanted one.
+        histories.retain(|id, history| reader.slots_setting(*id, history).ok().is_none_or(|it| number(&it) == wanted));
+    }
+    let mut ends = Vec::new();
     let secrets: Vec<Result<[u8; 32], String>> = match depth {
-        Depth::Objects { secret_from: Some(dir) } => histories.keys().map(|id| read_secret(dir, *id)).collect(),
+        Depth::Objects { secret_from: Some(dir), .. } => histories.keys().map(|id| read_secret(dir, *id)).collect(),
         _ => Vec::new(),
     };
     if let Some(Err(error)) = secrets.first().filter(|_| secrets.iter().all(Result::is_err)) {
@@ -152,6 +170,7 @@ pub(super) fn show(address: &Address, depth: Depth<'_>, as_json: bool) -> Result
         let spans = history.spans();
         is_well &= is_whole(history) && verified.as_ref().is_none_or(Verified::is_well);
         let shard = read_shard(&reader, *id, history);
+        ends.extend(spans.last().map(|span| (span.to.clock_ms, shard.clone())));
         if as_json {
             let mut json = to_json(*id, history, &spans, &verified.unwrap_or_default());
             if let Some(shard) = shard {
@@ -168,7 +187,25 @@ pub(super) fn show(address: &Address, depth: Depth<'_>, as_json: bool) -> Result
     } else if histories.is_empty() {
         print_error(format_args!("{address}: no archive found"));
     }
+    if let Depth::Objects { shard: None, .. } = depth {
+        check_all_shards(ends)?;
+    }
     Ok(is_well && !histories.is_empty())
+}
+
+/// An error if the cluster that has uploaded last has a shard without a history. `ends` has the
+/// last time and the shard of each history that can be restored.
+fn check_all_shards(mut ends: Vec<(u64, Option<SavedShard>)>) -> Result<(), String> {
+    ends.sort_by_key(|(end_ms, _)| *end_ms);
+    let Some((_, Some(latest))) = ends.pop() else { return Ok(()) };
+    let present: Vec<SavedShard> = ends.into_iter().filter_map(|(_, shard)| shard).collect();
+    let Some(missing) = latest.others_beside(&present) else { return Ok(()) };
+    Err(format!(
+        "it has {latest}, but no state of these shards: {missing}.\n\
+         For the whole cluster, give the nodes of all shards this archive.\n\
+         If each shard has its own, verify this one with --shard {}",
+        latest.number()
+    ))
 }
 
 /// The shard whose history this is. An unreadable object must not hide the list of states.

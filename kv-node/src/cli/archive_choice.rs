@@ -40,9 +40,24 @@ impl HistoryArgs {
     pub(super) fn name(&self, access: &Access) -> Result<Option<String>, BoxError> {
         let Some(list) = &self.history_of else { return Ok(self.history.clone()) };
         let address = addresses::choose(list, access);
-        let cluster = ask(address, access)?.cluster_id;
-        Ok(Some(cluster.ok_or_else(|| format!("the node at {address} belongs to no cluster yet"))?))
+        cluster_of(address, access).map(Some)
     }
+
+    /// Like [`HistoryArgs::name`], but `--history-of` may name a node of another shard.
+    pub(super) fn name_of_shard(&self, shard: Option<u64>, access: &Access) -> Result<Option<String>, BoxError> {
+        if let Some((list, shard)) = self.history_of.as_ref().zip(shard) {
+            let address = addresses::choose(list, access);
+            if ask(address, access)?.shard.is_some_and(|own| own != shard) {
+                return cluster_of(&addresses::of_shard(address, shard, access)?, access).map(Some);
+            }
+        }
+        self.name(access)
+    }
+}
+
+fn cluster_of(address: &str, access: &Access) -> Result<String, BoxError> {
+    let cluster = ask(address, access)?.cluster_id;
+    Ok(cluster.ok_or_else(|| format!("the node at {address} belongs to no cluster yet"))?)
 }
 
 /// A name of a history that is short enough to type.

@@ -14,7 +14,7 @@ use serde_json::json;
 
 use super::archive::{S3Access, parse_moment};
 use super::archive_choice::{Choice, HistoryArgs, short_name};
-use super::backup::SavedShard;
+use super::backup::{Mismatch, SavedShard};
 use super::remote::access::Access;
 use super::{print_error, settings, shell};
 
@@ -41,7 +41,7 @@ pub(super) struct LogArgs {
     kind: Vec<WriteKind>,
     #[command(flatten)]
     history: HistoryArgs,
-    /// Read the history of this shard. It is needed if several shards share the archive.
+    /// Read the history of this shard. A sharded cluster needs this option.
     #[arg(long, value_name = "NUMBER")]
     shard: Option<u64>,
     /// Print one JSON object on each line.
@@ -69,15 +69,17 @@ fn list(args: &LogArgs) -> Result<(), BoxError> {
     let overlaps = |span: &Span| span.from.clock_ms <= *times.end() && span.to.clock_ms >= *times.start();
     let has_times = args.from_time.is_some() || args.to_time.is_some();
     let covers = |history: &History| has_times && history.spans().iter().any(overlaps);
-    let name = args.history.name(&args.access)?;
+    let name = args.history.name_of_shard(args.shard, &args.access)?;
     let choice = Choice { name: name.as_deref(), shard: args.shard, is_by_time: has_times };
     let (id, history) = choice.history(&reader, covers)?;
-    if let Some(wanted) = args.shard {
-        let found = SavedShard::of_setting(&reader.slots_setting(id, &history)?).map_or(1, |shard| shard.number());
-        if found != wanted {
-            return Err(format!("it has no history of shard {wanted}").into());
-        }
-    }
+    let shard = match reader.slots_setting(id, &history) {
+        Ok(setting) => SavedShard::of_setting(&setting),
+        // A damaged object must not hide the writes. A restore checks the shard again.
+        Err(_) if args.shard.is_none() => None,
+        Err(error) => return Err(error.into()),
+    };
+    Mismatch::check(shard.as_ref(), args.shard)
+        .map_err(|mismatch| mismatch.with_advice("run the command for each shard, with its number in --shard"))?;
 
     let restore = restore_command(std::env::args_os().collect(), args.history.history_of.as_deref(), id);
     let mut out = BufWriter::new(io::stdout().lock());
@@ -91,6 +93,11 @@ fn list(args: &LogArgs) -> Result<(), BoxError> {
     match printed.and_then(|()| out.flush()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => return Err(error.into()),
         _ => {}
+    }
+    if let Some(others) = shard.and_then(|shard| shard.others_beside(&[])) {
+        print_error(format_args!(
+            "these are the writes of one shard. For the others, repeat this with --shard {others}"
+        ));
     }
     if history.spans().len() > 1 || history.cut().is_some() {
         print_error("the archive has gaps, whose writes are not listed: see kv-node backup inspect");

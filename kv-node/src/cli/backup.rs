@@ -27,8 +27,11 @@ pub(super) use contents::Contents;
 pub(super) use directory::ShardFiles;
 use rdb::ConvertArgs;
 use save::SaveArgs;
-pub(super) use saved_shard::SavedShard;
+pub(super) use saved_shard::{Mismatch, SavedShard};
 pub(super) use saved_users::SavedUsers;
+
+/// How to get the whole cluster in place of the file of one shard.
+pub(super) const USE_DIRECTORY: &str = "use the directory that kv-node backup writes";
 
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
@@ -57,6 +60,9 @@ enum Action {
 struct VerifyArgs {
     #[command(flatten)]
     file: FileArgs,
+    /// Verify only this shard. Without this option, the command fails if a shard is missing.
+    #[arg(long, value_name = "NUMBER")]
+    shard: Option<u64>,
     /// Decide an archive's undecided entries with this directory. It is a data directory of the
     /// archived cluster, of any age, and is only read.
     #[arg(long, value_name = "DIR")]
@@ -66,7 +72,8 @@ struct VerifyArgs {
 #[derive(Debug, Args)]
 struct FileArgs {
     /// Read this backup or archive. It is a file that `kv-node backup` has written, - for standard
-    /// input, the directory of --all-shards, or an archive as given to `kv-node serve --archive`.
+    /// input, the directory of a sharded cluster, or an archive as given to `kv-node serve
+    /// --archive`.
     #[arg(value_name = "FILE|DIR|ARCHIVE")]
     file: PathBuf,
     /// Print the result as JSON.
@@ -84,9 +91,11 @@ pub(super) fn run(args: &BackupArgs) -> ExitCode {
             let owned = args.clone();
             return save::report(&args.to, args.json, move || rdb::convert(&owned));
         }
-        Some(Action::Verify(args)) => {
-            (&args.file, Contents::verify, Depth::Objects { secret_from: args.secret_from.as_deref() })
-        }
+        Some(Action::Verify(args)) => (
+            &args.file,
+            Contents::verify,
+            Depth::Objects { secret_from: args.secret_from.as_deref(), shard: args.shard },
+        ),
         Some(Action::Inspect(file)) => (file, Contents::inspect, Depth::Names),
     };
     let is_well = show(file, read, depth).unwrap_or_else(|error| {
@@ -99,13 +108,29 @@ pub(super) fn run(args: &BackupArgs) -> ExitCode {
 /// Shows a file, a directory of shards or an archive. Returns whether all is well.
 fn show(args: &FileArgs, read: fn(&Path) -> Result<Contents, BackupError>, depth: Depth<'_>) -> Result<bool, String> {
     if let Some(all) = ShardFiles::open(&args.file)? {
-        return Ok(directory_report::show(&all, read, args.json));
+        return match depth.shard() {
+            Some(shard) => show_file(&all.choose(Some(shard))?.path, read, depth, args.json),
+            None => Ok(directory_report::show(&all, read, args.json)),
+        };
     }
     if let Some(address) = archive::address_of(&args.file, &args.s3)? {
         return archive::show(&address, depth, args.json).map_err(|error| format!("{address}: {error}"));
     }
-    let contents = read(&args.file).map_err(|error| format!("{}: {error}", args.file.display()))?;
-    print_line(contents.text(args.json));
+    show_file(&args.file, read, depth, args.json)
+}
+
+fn show_file(
+    path: &Path,
+    read: fn(&Path) -> Result<Contents, BackupError>,
+    depth: Depth<'_>,
+    as_json: bool,
+) -> Result<bool, String> {
+    let contents = read(path).map_err(|error| format!("{}: {error}", path.display()))?;
+    print_line(contents.text(as_json));
+    if let Depth::Objects { shard, .. } = depth {
+        Mismatch::check_file(path, contents.shard.as_ref(), shard)
+            .map_err(|mismatch| mismatch.with_advice(USE_DIRECTORY))?;
+    }
     Ok(true)
 }
 

@@ -87,13 +87,13 @@ fn a_restored_shard_closes_only_its_own_clients_and_serves_on_its_port_again() {
 
     assert_eq!(ask(&mut staying, "INCR b"), ":1");
     assert_eq!(ask(&mut closed, "INCR a"), ":1");
-    succeed(&["backup", "--addr", &shards[1].address(1), "--to", &backup]);
+    succeed(&["backup", "--shard=2", "--addr", &shards[1].address(1), "--to", &backup]);
     assert_eq!(ask(&mut closed, "INCR a"), ":2");
 
     shards[1].kill(1);
     send(&mut closed, "INCR a");
     fs::remove_dir_all(&dir).expect("the node has stopped");
-    succeed(&["restore", &backup, "--dir", &dir]);
+    succeed(&["restore", &backup, "--shard=2", "--dir", &dir]);
     let [number, peers] = shard_arguments(&shards, 1);
     shards[1].run_with(1, &[&number, &peers]);
     await_all_slots(&shards);

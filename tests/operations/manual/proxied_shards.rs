@@ -90,8 +90,8 @@ fn three_machines_run_a_node_of_each_shard() {
 
     let counter = Counter::start(&network);
     let on_shard = |words: &str| format!("sudo -u kv kv-node {words} --config /etc/kv/shard-2.toml");
-    let warning = network.on(3, &on_shard("backup --to /mnt/backup/one"));
-    assert!(warning.contains("add --all-shards"), "{warning}");
+    let saved = network.on(3, &on_shard("backup --to /mnt/backup/all"));
+    assert!(saved.contains("complete: each is in one file"), "{saved}");
 
     assert!(network.run("kv-node init --renew").contains("3 in all"));
 

@@ -11,12 +11,19 @@
 {{- if eq (toString .Values.restore.withUsers) "false" -}}
 {{- $args = append $args "--with-users=no" -}}
 {{- end -}}
-{{- if or (not .shard) (eq $from "-") -}}
+{{- $ofShard := list -}}
+{{- if not (include "kv.hasEarlierImage" .) -}}
+{{- $ofShard = list "--shard" (toString .shard) -}}
+{{- end -}}
+{{- if not .shard -}}
+{{- else if eq $from "-" -}}
+{{- $args = concat $args $ofShard -}}
 {{- else if hasPrefix "/backup/" $from -}}
 {{- $from = printf "%s/shard-%v.backup" (trimSuffix "/" $from) .shard -}}
 {{- else if or (include "kv.hasEarlierImage" .) (regexMatch "--(to-index|secret-from|skip-entry)" (join " " $args)) -}}
 {{- /* These options concern the log of one shard. */ -}}
 {{- $from = include "kv.archiveOf" (list $from .shard) -}}
+{{- $args = concat $args $ofShard -}}
 {{- else -}}
 {{- $args = concat $args (list "--all-shards" "--shard" (toString .shard)) -}}
 {{- end -}}

@@ -104,7 +104,10 @@ pub(super) fn check_databases(own: &Ownership, state: &ReadView) -> Result<(), F
     let Some((number, _)) = other_databases(state).first().copied() else { return Ok(()) };
     let advice = match own.is_undivided {
         true => "move or delete them first".to_owned(),
-        false => format!("save them with kv-node backup, and delete them with kv-node shard discard {}", own.shard),
+        false => format!(
+            "save them with kv-node backup --shard {0}, and delete them with kv-node shard discard {0}",
+            own.shard
+        ),
     };
     Err(Failure::Refused(format!("database {number} has keys, but shards have only database 0: {advice}")))
 }

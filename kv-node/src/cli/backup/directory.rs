@@ -1,4 +1,4 @@
-//! The directory of `kv-node backup --all-shards`, with a file `shard-N.backup` for each shard.
+//! The backup of a sharded cluster: a directory with a file `shard-N.backup` for each shard.
 //!
 //! It has no manifest. Each file names its cluster, the other shards and its own slots, which shows
 //! whether the files belong together and whether any is missing.
@@ -31,7 +31,7 @@ pub(super) fn file_name(shard: u64) -> String {
     format!("shard-{shard}.backup")
 }
 
-fn number_in(name: &str) -> Option<u64> {
+pub(super) fn number_in(name: &str) -> Option<u64> {
     let number = name.strip_prefix("shard-")?.strip_suffix(".backup")?.parse().ok()?;
     (file_name(number) == name).then_some(number)
 }

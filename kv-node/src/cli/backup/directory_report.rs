@@ -1,4 +1,4 @@
-//! `kv-node backup verify` and `inspect` for the directory of `--all-shards`.
+//! `kv-node backup verify` and `inspect` for the directory of a sharded cluster.
 
 use std::path::Path;
 

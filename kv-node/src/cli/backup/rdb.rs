@@ -1,7 +1,7 @@
 //! Backups as RDB files, which Redis and Valkey load.
 
 use std::io::{self, BufWriter, Read, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
 use kv_node_rdb::crc64_after;
@@ -10,9 +10,10 @@ use kv_node_rdb::write::{Dialect, HEAD_BYTES, Snapshot, file_needs_json_module, 
 use kv_store::{ReadView, backup};
 use serde_json::json;
 
+use super::USE_DIRECTORY;
 use super::directory::ShardFiles;
 use super::save::{SaveError, Saved, write_to};
-use super::saved_shard::SavedShard;
+use super::saved_shard::{Mismatch, SavedShard};
 
 const MODULE_NOTE: &str = "needs    the JSON module: a server without it cannot load this file";
 
@@ -29,13 +30,16 @@ pub(super) enum RdbFormat {
 #[derive(Clone, Debug, Args)]
 pub(super) struct ConvertArgs {
     /// Convert this backup. It is a file that `kv-node backup` has written, - for standard input,
-    /// or the directory of --all-shards, whose shards become one file.
+    /// or the directory of a sharded cluster, whose shards become one file.
     #[arg(value_name = "FILE|DIR")]
     file: PathBuf,
     /// Write the result to this file. It appears only once it is complete. Use - for standard
     /// output.
     #[arg(long, value_name = "FILE")]
     pub(super) to: PathBuf,
+    /// Convert only this shard. Without this option, the backup must be a whole cluster.
+    #[arg(long, value_name = "NUMBER")]
+    shard: Option<u64>,
     /// Write this variant of RDB.
     #[arg(long, value_enum, default_value = "rdb")]
     format: RdbFormat,
@@ -120,7 +124,7 @@ impl RdbSummary {
     }
 
     /// The shard, if the file has the keys of one.
-    pub(super) fn shard(&self) -> Option<&SavedShard> {
+    fn shard(&self) -> Option<&SavedShard> {
         match &self.origin {
             Origin::State { shard, .. } => shard.as_ref(),
             Origin::AllShards { .. } => None,
@@ -141,8 +145,9 @@ pub(super) fn convert(args: &ConvertArgs) -> Result<Saved, SaveError> {
         let mut check = Check { out, head: Vec::new(), sum: 0, bytes: 0 };
         let mut buffered = BufWriter::with_capacity(1 << 20, &mut check);
         let origin = match ShardFiles::open(&args.file).map_err(SaveError::Shards)? {
-            Some(all) => convert_directory(args, &all, &mut buffered)?,
-            None => convert_file(args, &mut buffered)?,
+            Some(all) if args.shard.is_none() => convert_directory(args, &all, &mut buffered)?,
+            Some(all) => convert_file(args, &all.choose(args.shard).map_err(SaveError::Shards)?.path, &mut buffered)?,
+            None => convert_file(args, &args.file, &mut buffered)?,
         };
         buffered.flush().map_err(|source| args.write_error(source))?;
         drop(buffered);
@@ -150,10 +155,12 @@ pub(super) fn convert(args: &ConvertArgs) -> Result<Saved, SaveError> {
     })
 }
 
-fn convert_file(args: &ConvertArgs, out: &mut dyn Write) -> Result<Origin, SaveError> {
-    let read = super::open(&args.file).map_err(Into::into).and_then(|mut file| backup::read(&mut *file, [0; 32]));
-    let (store, summary) = read.map_err(|source| SaveError::Read { path: args.file.clone(), source })?;
+fn convert_file(args: &ConvertArgs, path: &Path, out: &mut dyn Write) -> Result<Origin, SaveError> {
+    let read = super::open(path).map_err(Into::into).and_then(|mut file| backup::read(&mut *file, [0; 32]));
+    let (store, summary) = read.map_err(|source| SaveError::Read { path: path.to_owned(), source })?;
     let shard = SavedShard::of(&store);
+    Mismatch::check_file(path, shard.as_ref(), args.shard)
+        .map_err(|mismatch| SaveError::Shards(mismatch.with_advice(USE_DIRECTORY)))?;
     let written = match &shard {
         Some(shard) => write_shard(&store, shard, args.format.dialect(), out),
         None => Snapshot::of(store.view(), args.format.dialect()).write(out),

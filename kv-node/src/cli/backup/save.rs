@@ -19,20 +19,21 @@ use thiserror::Error;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::contents::{Contents, read_shard};
-use super::is_standard;
 use super::part_file::{PartFile, part_path};
 use super::rdb::{self, RdbFormat, RdbSummary};
-use super::saved_shard::SavedShard;
+use super::saved_shard::{Mismatch, SavedShard};
+use super::{directory_report, is_standard, shards};
 use crate::cli::remote::access::Access;
 use crate::cli::remote::client::{Client, ClientError};
+use crate::cli::remote::shards::ShardError;
 use crate::cli::serve::drop_in::Switch;
 use crate::cli::settings::units::some_bytes;
-use crate::cli::{print_error, print_line};
+use crate::cli::{addresses, print_error, print_line};
 
 /// How long a reply may take. It is longer than a node looks for a leader.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(60);
 /// A backup gets a tenth of the time of another thread that wants the same processor.
-pub(super) const BACKGROUND_NICE: i32 = 10;
+const BACKGROUND_NICE: i32 = 10;
 /// A node ends a backup that is not read for a minute.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// Time between two reports of progress.
@@ -41,8 +42,8 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(200);
 const PAIR_BYTES: u64 = 36;
 /// Refusals of nodes that have a state, and cannot know whether it is the latest.
 const OLD_STATE_LEFT: [&str; 3] = ["CLUSTERDOWN no leader", "LOADING this node is still catching up", "MISCONF "];
-const CONVERT_ALL_SHARDS: &str =
-    "For the whole cluster, run kv-node backup --all-shards, and kv-node backup convert on its directory";
+const SAVE_ALL_SHARDS: &str = "which needs a file for each shard, give --to a new directory, and no --stale";
+const CONVERT_ALL_SHARDS: &str = "save it into a directory without --format, and run kv-node backup convert on that";
 
 #[derive(Clone, Debug, Args)]
 pub(super) struct SaveArgs {
@@ -51,12 +52,15 @@ pub(super) struct SaveArgs {
     #[arg(long, value_name = "ADDR", required = true)]
     addr: Option<String>,
     /// Write the backup to this file. It appears only once it is complete. Use - for standard
-    /// output.
-    #[arg(long, value_name = "FILE", required = true)]
+    /// output. For a sharded cluster, it is a directory with a file for each shard.
+    #[arg(long, value_name = "FILE|DIR", required = true)]
     to: Option<PathBuf>,
-    /// Back up every shard of a sharded cluster. The value of --to is then a directory, which gets
-    /// a file for each shard. Without this option, only the shard of --addr is saved.
-    #[arg(long, conflicts_with_all = ["stale", "format"])]
+    /// Save only this shard, into a file. By default, all shards are saved.
+    #[arg(long, value_name = "NUMBER")]
+    shard: Option<u64>,
+    /// Write a directory even if one shard has all slots. So --to stays a directory when the
+    /// cluster grows.
+    #[arg(long, conflicts_with_all = ["stale", "format", "shard"])]
     all_shards: bool,
     /// Save the users with their password hashes. This is the default, and needs the permission for
     /// ACL LIST. An RDB file never has users.
@@ -90,6 +94,8 @@ pub(super) struct SaveArgs {
 pub(super) enum Saved {
     Backup(Contents),
     Rdb(RdbSummary),
+    /// A directory with these shards.
+    Shards(Vec<(u64, Contents)>),
 }
 
 #[derive(Debug, Error)]
@@ -121,9 +127,13 @@ pub(super) enum SaveError {
     Read { path: PathBuf, source: BackupError },
     #[error("{0}")]
     Shards(String),
+    #[error("{0}")]
+    Fleet(#[from] ShardError),
+    #[error("{0}")]
+    Mismatch(#[from] Mismatch),
 }
 
-type Outcome = Result<Saved, SaveError>;
+pub(super) type Outcome = Result<Saved, SaveError>;
 
 pub(super) fn run(args: &SaveArgs) -> ExitCode {
     let (Some(addr), Some(to)) = (args.addr.clone(), args.to.clone()) else { unreachable!("both are required") };
@@ -135,22 +145,39 @@ pub(super) fn run(args: &SaveArgs) -> ExitCode {
         print_error("no backup was written: an RDB file cannot hold users. Use --users-to in place of --with-users");
         return ExitCode::FAILURE;
     }
-    if args.all_shards {
-        return super::shards::save(args, &addr, &to)
-            .map_err(|error| print_error(format_args!("no backup was written: {error}")))
-            .map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
-    }
     let owned = args.clone();
     let path = to.clone();
-    let status = report(&to, args.json, move || {
-        let addr = crate::cli::addresses::choose(&addr, &owned.access);
-        let publish_users = owned.users_to.as_deref().map(|path| save_users(&owned, addr, path)).transpose()?;
-        let saved = write_to(&path, owned.force, |out| receive(addr, &owned, out, &path))?;
-        publish_users.map_or(Ok(()), |publish| publish()).map(|()| saved)
-    });
+    let status = report(&to, args.json, move || save(&owned, addresses::choose(&addr, &owned.access), &path));
     // It is left if a signal has come.
     let _ = args.users_to.as_deref().map(|path| fs::remove_file(part_path(path)));
     status
+}
+
+/// Saves the whole cluster, or the shard of `--shard`. The first chunk of a backup tells whether
+/// the node has that, so an unsharded cluster needs no further request or permission.
+fn save(args: &SaveArgs, addr: &str, to: &Path) -> Outcome {
+    let may_be_directory = args.shard.is_none() && !args.stale && args.format.is_none() && !is_standard(to);
+    if args.all_shards || may_be_directory && to.is_dir() {
+        return shards::save(args, addr, to);
+    }
+
+    match save_file(args, addr, to) {
+        Err(SaveError::Mismatch(Mismatch::Part(_))) if may_be_directory && !to.exists() => shards::save(args, addr, to),
+        Err(SaveError::Mismatch(Mismatch::OtherShard { asked, .. })) => {
+            save_file(args, &addresses::of_shard(addr, asked, &args.access)?, to)
+        }
+        Err(SaveError::Mismatch(mismatch)) => {
+            let for_whole = if args.format.is_some() { CONVERT_ALL_SHARDS } else { SAVE_ALL_SHARDS };
+            Err(SaveError::Shards(mismatch.with_advice(for_whole)))
+        }
+        saved => saved,
+    }
+}
+
+fn save_file(args: &SaveArgs, addr: &str, to: &Path) -> Outcome {
+    let publish_users = args.users_to.as_deref().map(|path| save_users(args, addr, path)).transpose()?;
+    let saved = write_to(to, args.force, |out| receive(addr, args.shard, args, out, to))?;
+    publish_users.map_or(Ok(()), |publish| publish()).map(|()| saved)
 }
 
 /// One spelling of the path of a file that need not exist.
@@ -174,9 +201,13 @@ pub(super) fn report(to: &Path, as_json: bool, save: impl FnOnce() -> Outcome + 
             return ExitCode::FAILURE;
         }
     };
-    let (text, shard) = match &saved {
-        Ok(Saved::Backup(contents)) => (contents.text(as_json), contents.shard.as_ref()),
-        Ok(Saved::Rdb(summary)) => (summary.text(as_json), summary.shard()),
+    let text = match &saved {
+        Ok(Saved::Backup(contents)) => contents.text(as_json),
+        Ok(Saved::Rdb(summary)) => summary.text(as_json),
+        Ok(Saved::Shards(all)) => {
+            directory_report::print(all, &[], as_json);
+            return ExitCode::SUCCESS;
+        }
         Err(error) => {
             print_error(format_args!("no backup was written: {error}"));
             return ExitCode::FAILURE;
@@ -187,11 +218,6 @@ pub(super) fn report(to: &Path, as_json: bool, save: impl FnOnce() -> Outcome + 
         let _ = writeln!(io::stderr().lock(), "{text}");
     } else {
         print_line(text);
-    }
-    // With `--to - --json`, standard error must stay valid JSON, which names the shard too.
-    if let Some(shard) = shard.filter(|_| !(as_json && is_standard(to))) {
-        let is_rdb = matches!(saved, Ok(Saved::Rdb(_)));
-        shard.warn_if_partial(if is_rdb { CONVERT_ALL_SHARDS } else { "To save the whole cluster, add --all-shards" });
     }
     ExitCode::SUCCESS
 }
@@ -247,8 +273,9 @@ pub(super) fn save_users(
     Ok(move || file.publish().map_err(failed))
 }
 
-/// Copies a backup from the node to `out`, which is the file `to`, and verifies it.
-pub(super) fn receive(addr: &str, args: &SaveArgs, out: &mut dyn Write, to: &Path) -> Outcome {
+/// Copies a backup from the node to `out`, which is the file `to`, and verifies it. It writes
+/// nothing unless the node has the shard `asked`, or without one the whole cluster.
+pub(super) fn receive(addr: &str, asked: Option<u64>, args: &SaveArgs, out: &mut dyn Write, to: &Path) -> Outcome {
     let mut client = Client::connect_with(addr, ANSWER_TIME_MAX, &args.access)?;
     // An RDB file does not say which shard it comes from.
     let shard = if args.format.is_some() { ask_for_shard(&mut client, args)? } else { None };
@@ -258,11 +285,20 @@ pub(super) fn receive(addr: &str, args: &SaveArgs, out: &mut dyn Write, to: &Pat
         None => Form::WithUsers,
     };
     let fields = begin(&mut client, args, form)?;
+    let first = first_chunk(&mut client)?;
+    let shard = if args.format.is_some() { shard } else { read_shard(&mut &first[..])? };
+    Mismatch::check(shard.as_ref(), asked)?;
+    out.write_all(&first).map_err(|source| SaveError::Write { path: to.to_owned(), source })?;
+
     let expected_bytes = field(&fields, "bytes") + field(&fields, "keys") * PAIR_BYTES;
-    let progress =
-        Progress { expected_bytes, bytes: 0, reported: Instant::now(), is_shown: io::stderr().is_terminal() };
+    let progress = Progress {
+        expected_bytes,
+        bytes: first.len() as u64,
+        reported: Instant::now(),
+        is_shown: io::stderr().is_terminal(),
+    };
     let rate = Rate { started: Instant::now(), bytes_per_second: args.bytes_per_second };
-    let mut transfer = Transfer { client, piece: Bytes::new(), has_ended: false, out, failure: None, progress, rate };
+    let mut transfer = Transfer { client, piece: first, has_ended: false, out, failure: None, progress, rate };
     let verified = match args.format {
         None => Contents::verify_stream(&mut transfer).map(Saved::Backup).map_err(SaveError::from),
         Some(_) => rdb::verify(&mut transfer, field(&fields, "index"), shard).map(Saved::Rdb),
@@ -319,9 +355,14 @@ fn ask_for_shard(client: &mut Client, args: &SaveArgs) -> Result<Option<SavedSha
     }
     // The user may have permission only for backups. The first chunk of one has the answer too.
     begin(client, args, Form::WithoutUsers)?;
+    Ok(read_shard(&mut &first_chunk(client)?[..])?)
+}
+
+/// The first chunk of a backup that has begun. Unless that is an RDB file, it has all settings.
+fn first_chunk(client: &mut Client) -> Result<Bytes, ClientError> {
     match client.call(&["KV.BACKUPNEXT"])? {
-        Frame::Bulk(chunk) => Ok(read_shard(&mut &chunk[..])?),
-        _ => Err(client.nonsense("not a backup chunk").into()),
+        Frame::Bulk(chunk) => Ok(chunk),
+        _ => Err(client.nonsense("not a backup chunk")),
     }
 }
 

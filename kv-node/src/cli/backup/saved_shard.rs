@@ -1,17 +1,68 @@
 //! Which part of a sharded cluster a backup or an archive holds.
 
 use std::fmt;
+use std::path::Path;
 
 use kv_server::ownership::Ownership;
 use kv_store::{ReadView, SLOTS_COUNT, Slots};
 use serde_json::{Value, json};
+use thiserror::Error;
 
-use crate::cli::print_error;
+use super::directory::number_in;
 
 /// The shard that a saved state comes from.
 #[derive(Clone, Debug)]
 pub(in crate::cli) struct SavedShard {
     pub(super) ownership: Box<Ownership>,
+}
+
+/// A state is not the one that the operator has asked for. Without a number, that is the whole
+/// cluster.
+#[derive(Debug, Error)]
+pub(in crate::cli) enum Mismatch {
+    #[error("this is only {0}")]
+    Part(SavedShard),
+    #[error("--shard is {asked}, but this is {found}")]
+    OtherShard { asked: u64, found: SavedShard },
+    #[error("--shard is {0}, but this state is not that of a shard")]
+    Unsharded(u64),
+}
+
+impl Mismatch {
+    /// An unsharded cluster counts as shard 1.
+    pub(in crate::cli) fn check(found: Option<&SavedShard>, asked: Option<u64>) -> Result<(), Mismatch> {
+        match (found, asked) {
+            (Some(found), None) if found.is_partial() => Err(Mismatch::Part(found.clone())),
+            (Some(found), Some(asked)) if found.number() != asked => {
+                Err(Mismatch::OtherShard { asked, found: found.clone() })
+            }
+            (None, Some(asked)) if asked != 1 => Err(Mismatch::Unsharded(asked)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Like [`Mismatch::check`], for the state in a file. The name `shard-N.backup` asks for that
+    /// shard too.
+    pub(in crate::cli) fn check_file(
+        path: &Path,
+        found: Option<&SavedShard>,
+        asked: Option<u64>,
+    ) -> Result<(), Mismatch> {
+        let named = path.file_name().and_then(|name| number_in(name.to_str()?));
+        let named = named.filter(|number| found.is_some_and(|found| found.number() == *number));
+        Mismatch::check(found, asked.or(named))
+    }
+
+    /// The message with both ways on. `for_whole` says how to get the whole cluster.
+    pub(in crate::cli) fn with_advice(&self, for_whole: &str) -> String {
+        match self {
+            Mismatch::Part(found) => format!(
+                "{self}.\nFor the whole cluster, {for_whole}.\nFor this shard alone, add --shard {}",
+                found.number()
+            ),
+            Mismatch::OtherShard { .. } | Mismatch::Unsharded(_) => self.to_string(),
+        }
+    }
 }
 
 impl SavedShard {
@@ -44,11 +95,20 @@ impl SavedShard {
         &self.ownership.claim() | &self.ownership.withheld
     }
 
-    /// Warns unless the shard has all slots.
-    pub(in crate::cli) fn warn_if_partial(&self, advice: &str) {
-        if self.ownership.claim() != Slots::all() {
-            print_error(format_args!("warning: this is only {self}. {advice}"));
-        }
+    /// Whether other shards may have keys. The target of a hand-over may have taken writes already.
+    pub(in crate::cli) fn is_partial(&self) -> bool {
+        self.ownership.slots != Slots::all()
+    }
+
+    /// The other shards of its cluster that are not among `present`, with commas between them.
+    /// `None` if there are none, or if its release does not store them.
+    pub(in crate::cli) fn others_beside(&self, present: &[SavedShard]) -> Option<String> {
+        let roster = self.ownership.roster.as_ref().filter(|_| self.is_partial())?;
+        let is_of_cluster =
+            |other: &&SavedShard| other.ownership.roster.as_ref().is_some_and(|its| its.id == roster.id);
+        let numbers: Vec<u64> = present.iter().chain([self]).filter(is_of_cluster).map(SavedShard::number).collect();
+        let others: Vec<u64> = roster.registered().filter(|number| !numbers.contains(number)).collect();
+        (!others.is_empty()).then(|| list(others))
     }
 
     /// The line in the summary of a backup or an archive.

@@ -56,7 +56,7 @@ pub(super) const COMMON_OPTIONS: &[(&str, &str)] = &[
     ("config print", "config id dir listen peer-listen peers"),
     ("doctor", "config id dir listen peer-listen peers addr production json"),
     ("bench", "addr config password-file clients pipeline value-size reads duration json"),
-    ("backup", "addr config password-file to all-shards with-users"),
+    ("backup", "addr config password-file to shard with-users"),
     ("restore", "config dir alone shard to-time with-users into prefix json"),
     ("import", "addr config from dry-run cut-over"),
 ];

@@ -38,7 +38,7 @@ use super::archive::{
     ABOUT_UNDECIDED, S3Access, address_of, hash_line, parse_moment, read_secret, undecided_lines, undecided_to_json,
 };
 use super::archive_choice::{Choice, HistoryArgs};
-use super::backup::{Contents, SavedShard, SavedUsers, ShardFiles, open};
+use super::backup::{Contents, Mismatch, SavedShard, SavedUsers, ShardFiles, USE_DIRECTORY, open};
 use super::owner::hand_over;
 use super::recover::ADD_OTHERS;
 use super::remote::access::Access;
@@ -51,22 +51,20 @@ use super::{addresses, print_error, print_line};
 
 /// The exit status after restoring a state that may be wrong.
 const UNVERIFIED: u8 = 3;
-const USE_ALL_SHARDS: &str = "For the whole cluster, use the directory that kv-node backup --all-shards writes";
-const USE_ALL_ARCHIVES: &str = "For the whole cluster, add --all-shards or, if each shard has an archive of its own, \
-     run the command with the archive of each shard";
+const USE_ALL_ARCHIVES: &str = "add --all-shards, or run the command for each shard";
 const KEEP_PASSWORD_FILE: &str = "If the old nodes had --password-file, give it to the new ones.";
 
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("selection").multiple(true))]
 pub(super) struct RestoreArgs {
     /// Restore this backup or archive. It is a file that `kv-node backup` has written, - for
-    /// standard input, the directory of --all-shards, or an archive as given to `kv-node serve
-    /// --archive`.
+    /// standard input, the directory of a sharded cluster, or an archive as given to `kv-node
+    /// serve --archive`.
     #[arg(value_name = "FILE|DIR|ARCHIVE")]
     file: PathBuf,
-    /// Restore this shard of a sharded cluster. It is taken from the directory of --all-shards, or
-    /// from an archive that the shards share. The file or archive of another shard is refused.
-    /// One from before `kv-node shard enable` restores shard 1.
+    /// Restore this shard of a sharded cluster. It is taken from the directory of a backup, or from
+    /// an archive that the shards share. Without this option, the file or archive of one shard is
+    /// refused. One from before `kv-node shard enable` restores shard 1.
     #[arg(long, value_name = "NUMBER")]
     shard: Option<u64>,
     /// Restore all shards from their archive, with each slot in one of them. --dir gets the data
@@ -313,9 +311,6 @@ fn copy(args: &RestoreArgs, transfer: &Transfer<'_>, copied: &mut Copied) -> Res
         return Ok(None);
     }
     let (state, (Contents { shard, .. }, findings)) = load(args, [0; 32])?;
-    if let Some(shard) = shard.as_ref().filter(|_| args.shard.is_none() && args.slots.is_none()) {
-        shard.warn_if_partial(if findings.is_some() { USE_ALL_ARCHIVES } else { USE_ALL_SHARDS });
-    }
     transfer.run(&state, &shard.as_ref().map_or_else(Slots::all, SavedShard::complete_slots), copied);
     Ok(findings.as_ref().and_then(doubts))
 }
@@ -368,16 +363,17 @@ fn load(args: &RestoreArgs, secret: [u8; 32]) -> Result<(Store, Read), BoxError>
     if args.dir.is_some() || args.slots.is_some() {
         first_shard::convert(&mut store, &mut contents, args.shard)?;
     }
-    match (args.shard, &contents.shard) {
-        (Some(wanted), Some(found)) if found.number() != wanted => {
-            Err(format!("--shard is {wanted}, but this is {found}").into())
-        }
-        (Some(wanted), None) => Err(format!(
-            "--shard is {wanted}, but this state is not that of a shard: with --dir, it can only become shard 1"
-        )
-        .into()),
-        _ => Ok((store, (contents, findings))),
+    if let (Some(wanted), None) = (args.shard, &contents.shard) {
+        let mismatch = Mismatch::Unsharded(wanted);
+        return Err(format!("{mismatch}: with --dir, it can only become shard 1").into());
     }
+    // --slots asks for a part too, and the copy fails if this state lacks any of them.
+    if args.shard.is_some() || args.slots.is_none() {
+        let for_whole = if findings.is_some() { USE_ALL_ARCHIVES } else { USE_DIRECTORY };
+        Mismatch::check_file(&args.file, contents.shard.as_ref(), args.shard)
+            .map_err(|mismatch| mismatch.with_advice(for_whole))?;
+    }
+    Ok((store, (contents, findings)))
 }
 
 fn read_file(path: &Path, args: &RestoreArgs, secret: [u8; 32]) -> Result<(Store, Read), BoxError> {

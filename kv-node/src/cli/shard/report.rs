@@ -208,7 +208,7 @@ impl ShardReport {
             )),
             _ if !withheld.is_empty() => Some(format!(
                 "shard {shard} keeps keys of the slots {withheld}, which another shard serves: save what you need with \
-                 kv-node backup, and delete them with kv-node shard discard {shard}"
+                 kv-node backup --shard {shard}, and delete them with kv-node shard discard {shard}"
             )),
             _ => None,
         }

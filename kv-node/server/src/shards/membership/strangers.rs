@@ -138,11 +138,11 @@ fn conflict(roster: &Roster, card: &Card, is_listed: bool) -> Option<&'static st
     match card.stage {
         Stage::Replaced if *cluster == roster.id => Some(
             "was replaced by another shard with its number, and keeps keys that the cluster may lack: save them with \
-             kv-node backup, and stop its nodes",
+             kv-node backup --shard NUMBER on one of its nodes, and stop them",
         ),
         Stage::Removed if *cluster == roster.id => Some(
-            "was removed from the cluster, and keeps keys that the cluster may lack: save them with kv-node backup, and \
-             stop its nodes",
+            "was removed from the cluster, and keeps keys that the cluster may lack: save them with kv-node backup \
+             --shard NUMBER on one of its nodes, and stop them",
         ),
         Stage::Member if *cluster == roster.id => Some("has lost its seat, but still claims slots: stop its nodes"),
         Stage::Member if roster.origins.contains(cluster) => Some(
