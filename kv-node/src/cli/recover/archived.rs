@@ -7,6 +7,7 @@ use std::ffi::OsString;
 use std::fmt;
 
 use kv_node_archive::{Address, HistoryId, ReadError, Reader};
+use kv_node_util::hex::hex;
 use kv_node_util::utc::Utc;
 use kv_repl::RecoveryPlan;
 use kv_repl::types::EntryId;
@@ -132,8 +133,8 @@ fn is_ahead(archived: EntryId, kept: EntryId) -> bool {
 /// operator knows which of them counts.
 fn ends_of(address: &Address, cluster: [u8; 32]) -> Result<Vec<End>, ReadError> {
     let mut ends = Vec::new();
-    for (id, history) in Reader::open_briefly(address)?.histories()? {
-        let Some(last) = history.last().filter(|_| id.cluster == cluster) else { continue };
+    for (id, history) in Reader::open_briefly(address)?.histories_of(&hex(&cluster))? {
+        let Some(last) = history.last() else { continue };
         let end = history.spans().last().map(|span| span.to).filter(|end| end.index == last.index);
         ends.push(End { history: id, last, clock_ms: end.map(|end| end.clock_ms) });
     }
