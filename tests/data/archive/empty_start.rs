@@ -119,13 +119,14 @@ fn an_unreadable_archive_delays_only_the_bootstrap() {
 fn the_look_at_the_archive_lists_no_entries() {
     let bucket = Bucket::start();
     let options = ["--archive=s3://archive/kv", OPTIONS[0], OPTIONS[1]];
-    let mut earlier = start_one(&options, &bucket.variables());
-    earlier.await_writes(1);
-    archived(&earlier, &[1], &state(&earlier, 1)["index"]);
-    earlier.stop(1);
+    let mut cluster = start_one(&options, &bucket.variables());
+    cluster.await_writes(1);
+    archived(&cluster, &[1], &state(&cluster, 1)["index"]);
+    cluster.stop(1);
 
     bucket.state().requests.clear();
-    let cluster = start_one(&options, &bucket.variables());
+    fs::remove_dir_all(cluster.dir(1)).expect("removed");
+    cluster.run(1);
     await_refusal(&cluster, 1);
     let state = bucket.state();
     let whole_listings = state.requests.iter().filter(|request| !request.query.contains_key("delimiter"));

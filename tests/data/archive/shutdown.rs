@@ -145,7 +145,7 @@ mod timed {
         bucket.set_rule(move |_| release.recv().ok());
         let mut variables = bucket.variables();
         variables.push(("KV_TEST_RESUME_DELAY_MS".to_owned(), resume_delay_ms.to_string()));
-        let mut cluster = prepare(&["--archive=s3://archive/kv", NEVER], &variables);
+        let mut cluster = prepare(&["--archive=s3://archive/kv", "--hold-empty-start=no", NEVER], &variables);
         (1..=3).for_each(|id| cluster.run(id));
         let () = cluster.client(cluster.leader()).set("count", 7).expect("confirmed");
 
