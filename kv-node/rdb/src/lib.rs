@@ -25,4 +25,5 @@ mod types;
 pub mod write;
 
 pub use self::checksum::crc64_after;
+pub use self::types::Extension;
 pub use self::types::json::first_rounded_number;

@@ -7,6 +7,8 @@ use super::files::backup;
 use super::{connect, run, temporary_directory};
 use crate::cluster::resp::read_reply;
 use crate::cluster::{Cluster, PATIENCE, eventually};
+use crate::data::import::server::Redis;
+use crate::redis::differential::redis_server;
 
 const NOTE: &str = "a server without it cannot load this file";
 const WARNING: &str = "unless it has the JSON module";
@@ -61,12 +63,48 @@ fn a_replica_gets_changes_of_documents_and_the_log_warns_of_the_module() {
     );
     assert_eq!(commands[2][2..], [r#"$["a"]"#, "101", "1000"]);
 
-    let await_warnings = |count: usize| {
-        eventually("a warning", || {
-            Some(cluster.log(1)).filter(|log| log.matches(WARNING).count() == count).ok_or("none")
-        })
-    };
-    await_warnings(1);
     let _second = attach(&cluster);
-    await_warnings(2);
+    eventually("a warning", || Some(cluster.log(1)).filter(|log| log.contains(WARNING)).ok_or("none"));
+}
+
+/// Starts a Redis that skips the commands that it does not know, and lets it follow a new node.
+fn follow_with(options: &str) -> (Cluster, Redis) {
+    let cluster = Cluster::start_one();
+    let mut node = connect(&cluster, 1);
+    let primary = cluster.address(1).replace(':', " ");
+    let redis = Redis::start_program(redis_server(), &format!("--replicaof {primary} {options}"));
+    assert_eq!(node.ask("KV.WAITREDIS 1 30000").integer(), Some(1));
+    (cluster, redis)
+}
+
+#[test]
+fn a_replica_that_skips_data_is_not_counted_until_it_has_a_new_snapshot() {
+    let before_7_4 = "--rename-command HPTTL a --rename-command HPEXPIREAT b";
+    for (options, write, skipped) in [
+        ("", "JSON.SET k $ [1]", "skips JSON documents"),
+        (before_7_4, "HSET k f v; HEXPIRE k 9000 FIELDS 1 f", "skips hash fields with TTLs"),
+    ] {
+        let (cluster, redis) = follow_with(options);
+        let mut node = connect(&cluster, 1);
+        run(&mut node, &format!("{write}; SET later 1"));
+        eventually("the replica has acknowledged all", || {
+            let info = node.ask("INFO replication").text().expect("a text");
+            if info.contains("state=incomplete") && info.contains("entries_behind=0") { Ok(()) } else { Err(info) }
+        });
+        assert_eq!(node.ask("KV.WAITREDIS 1 1").integer(), Some(0));
+        eventually(skipped, || Some(cluster.log(1)).filter(|log| log.contains(skipped)).ok_or("no warning"));
+
+        run(&mut node, "DEL k");
+        run(&mut redis.connect(), "CLIENT KILL TYPE master");
+        assert_eq!(node.ask("KV.WAITREDIS 1 30000").integer(), Some(1));
+    }
+}
+
+#[test]
+fn a_replica_that_knows_the_commands_of_the_module_is_counted() {
+    let (cluster, _redis) = follow_with("--rename-command TYPE JSON.TYPE");
+    let mut node = connect(&cluster, 1);
+    run(&mut node, "MULTI; JSON.SET j $ [1]; HSET k f v; HEXPIRE k 9000 FIELDS 1 f; EXEC");
+    assert_eq!(node.ask("KV.WAITREDIS 1 30000").integer(), Some(1));
+    assert_eq!(cluster.log(1).matches("sending the data to a Redis replica").count(), 1);
 }

@@ -294,7 +294,7 @@ fn write_field(out: &mut Encoder<'_>, (name, value): (&[u8], &[u8])) -> io::Resu
 }
 
 /// The earliest expiry time of a field.
-fn earliest_expiry_ms(mut stored: StoredValueRef<'_>) -> Option<u64> {
+pub(super) fn earliest_expiry_ms(mut stored: StoredValueRef<'_>) -> Option<u64> {
     stored.deadline_ms = None;
     stored.next_expiry_ms()
 }

@@ -37,6 +37,48 @@ pub(crate) struct Encoding {
     pub(crate) version: u16,
 }
 
+/// Data that only some servers can hold.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Extension {
+    Documents,
+    FieldTtls,
+}
+
+impl Extension {
+    /// What a server needs to load a value.
+    pub fn of_value(stored: StoredValueRef<'_>) -> Option<Extension> {
+        match Value::of(stored) {
+            Value::Json(_) => Some(Extension::Documents),
+            Value::Hash(_) => hash::earliest_expiry_ms(stored).map(|_| Extension::FieldTtls),
+            Value::String(_) | Value::List(_) | Value::Set(_) | Value::SortedSet(_) | Value::Stream(_) => None,
+        }
+    }
+
+    /// What a server needs to run the commands for an edit, beyond what the key has needed so far.
+    pub fn of_edit(edit: &Edit) -> Option<Extension> {
+        if let Edit::Replaced(stored, _) = edit {
+            return Extension::of_value(stored.as_ref());
+        }
+        matches!(edit, Edit::FieldExpiry(_, Some(_), _)).then_some(Extension::FieldTtls)
+    }
+
+    /// A command that only a server with the extension knows. It reads this key, which is absent.
+    pub fn probe(self, key: &str) -> Vec<&str> {
+        match self {
+            Extension::Documents => vec!["JSON.TYPE", key],
+            Extension::FieldTtls => vec!["HPTTL", key, "FIELDS", "1", key],
+        }
+    }
+
+    /// The name of the data, and of the servers that can hold them.
+    pub fn names(self) -> (&'static str, &'static str) {
+        match self {
+            Extension::Documents => ("JSON documents", "a server with the JSON module"),
+            Extension::FieldTtls => ("hash fields with TTLs", "Redis 7.4, Valkey 9 or a later release"),
+        }
+    }
+}
+
 /// What is needed of a type when only its kind or its name is known.
 pub(crate) struct KindCommands {
     kind: Kind,

@@ -11,15 +11,19 @@ pub(crate) mod backups;
 mod commands;
 pub(crate) mod large;
 pub(crate) mod pieces;
+pub(crate) mod probes;
 pub(crate) mod translator;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
+use kv_node_rdb::Extension;
 use kv_node_rdb::write::Dialect;
 use kv_store::Index;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+
+use self::probes::Probes;
 
 /// Most replicas of a node, including clients that only download an RDB file.
 pub(crate) const REPLICAS_COUNT_MAX: usize = 4;
@@ -61,6 +65,7 @@ struct Progress {
     /// The offsets that it has to reach to have later entries.
     marks: VecDeque<(u64, Index)>,
     last_heard: Instant,
+    probes: Probes,
 }
 
 /// A place in the list. It is given up when this is dropped.
@@ -79,19 +84,25 @@ impl Replicas {
         let host = host.to_owned();
         let marks = VecDeque::new();
         let last_heard = Instant::now();
-        attached.insert(id, Progress { host, port, offset: None, index: Index::ZERO, marks, last_heard });
+        let probes = Probes::default();
+        attached.insert(id, Progress { host, port, offset: None, index: Index::ZERO, marks, last_heard, probes });
         Some(Attached { replicas: self, id })
     }
 
-    /// How many have applied this entry.
+    /// How many have applied this entry, and have skipped nothing.
     pub(crate) fn count_at(&self, index: Index) -> usize {
-        self.attached.lock().values().filter(|one| one.offset.is_some() && one.index >= index).count()
+        let has_all = |one: &&Progress| one.offset.is_some() && one.index >= index && !one.probes.has_failed();
+        self.attached.lock().values().filter(has_all).count()
     }
 
     /// A line of `INFO` for each, if this node has applied the entries up to `applied`.
     pub(crate) fn lines(&self, applied: Index) -> Vec<String> {
-        let line = |Progress { host, port, offset, index, last_heard, .. }: &Progress| {
-            let state = if offset.is_some() { "online" } else { "send_bulk" };
+        let line = |Progress { host, port, offset, index, last_heard, probes, .. }: &Progress| {
+            let state = match offset {
+                None => "send_bulk",
+                Some(_) if probes.has_failed() => "incomplete",
+                Some(_) => "online",
+            };
             let offset = offset.unwrap_or(0);
             let lag_s = last_heard.elapsed().as_secs();
             let behind = applied.get().saturating_sub(index.get());
@@ -113,8 +124,22 @@ impl Attached<'_> {
         });
     }
 
-    pub(crate) fn acknowledge(&self, offset: u64) {
-        self.change(|progress| (progress.offset, progress.last_heard) = (Some(offset), Instant::now()));
+    /// The replica gets a [probe](probes) that begins at `offset`.
+    pub(crate) fn expect_probe(&self, extension: Extension, offset: u64) {
+        self.change(|progress| progress.probes.add(extension, offset));
+    }
+
+    /// Returns the extensions that the replica turns out to lack.
+    pub(crate) fn acknowledge(&self, offset: u64) -> Vec<Extension> {
+        let mut lacking = Vec::new();
+        self.change(|progress| {
+            lacking = progress.probes.acknowledge(offset);
+            progress.offset = Some(offset);
+            if !progress.probes.is_open_at(offset) {
+                progress.last_heard = Instant::now();
+            }
+        });
+        lacking
     }
 
     /// The time since the last acknowledgement. Before the first one, it is still loading.

@@ -4,11 +4,12 @@
 //! A replica never expires anything itself. It gets a removal when the store removes what has
 //! expired, which is always before the next write to it.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
+use kv_node_rdb::Extension;
 use kv_node_rdb::commands::text;
-use kv_node_rdb::write::{Dialect, LIBRARY_PREFIX, needs_json_module};
+use kv_node_rdb::write::{Dialect, LIBRARY_PREFIX};
 use kv_repl::Applied;
 use kv_store::{Edit, Index, Mutation, ReadView, Space};
 use thiserror::Error;
@@ -25,8 +26,10 @@ pub(crate) struct Translator {
     dialect: Dialect,
     /// Whether the first part was taken, which has what the snapshot could not hold.
     has_begun: bool,
-    /// Whether any command so far needs the JSON module.
-    pub(crate) needs_json_module: bool,
+    /// What the snapshot and the commands so far need.
+    extensions: BTreeSet<Extension>,
+    /// The part of `extensions` that is new since [`Translator::take_new_extensions`].
+    new_extensions: Vec<Extension>,
     waiting: VecDeque<Applied>,
     commands: Commands,
 }
@@ -44,12 +47,21 @@ impl Translator {
     /// For a replica that has loaded `view`, the state after the entry `index`. May take long.
     pub(crate) fn new(view: &ReadView, index: Index, dialect: Dialect) -> Translator {
         let mut commands = Commands::default();
+        let mut extensions = BTreeSet::new();
         for (space, _) in view.spaces().filter(|(space, _)| *space != Space::SYSTEM) {
             for (key, stored) in &view.space(space) {
                 commands.add_for_key((space, key), dialect, |key| key.complete(stored));
+                extensions.extend(Extension::of_value(stored));
             }
         }
-        Translator { index, dialect, has_begun: false, needs_json_module: false, waiting: VecDeque::new(), commands }
+        let (new_extensions, waiting) = Default::default();
+        Translator { index, dialect, has_begun: false, extensions, new_extensions, waiting, commands }
+    }
+
+    /// What the last part is the first to need. A replica that lacks an extension of the snapshot
+    /// has refused that, so these are not among them.
+    pub(crate) fn take_new_extensions(&mut self) -> Vec<Extension> {
+        std::mem::take(&mut self.new_extensions)
     }
 
     /// Whether all entries are translated.
@@ -105,8 +117,11 @@ impl Translator {
                 return Err(TranslationError::TooLarge);
             }
             Mutation::Key { space, ref key, ref edit } => {
-                self.needs_json_module |=
-                    matches!(edit, Edit::Replaced(stored, _) if needs_json_module(stored.as_ref()));
+                if let Some(extension) = Extension::of_edit(edit)
+                    && self.extensions.insert(extension)
+                {
+                    self.new_extensions.push(extension);
+                }
                 out.add_for_key((space, key), self.dialect, |key| key.add_edit(edit));
             }
         }

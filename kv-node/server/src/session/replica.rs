@@ -10,12 +10,13 @@
 //! because every node applies the whole log.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_node_rdb::write::Snapshot;
+use kv_node_rdb::Extension;
+use kv_node_rdb::write::{Dialect, Snapshot};
 use kv_node_resp::{Frame, Protocol, parse_integer};
 use kv_node_util::blocking::block;
 use kv_repl::{Tail, TailError};
@@ -32,7 +33,7 @@ use crate::command;
 use crate::export::large::Large;
 use crate::export::pieces::Pieces;
 use crate::export::translator::{TranslationError, Translator};
-use crate::export::{Attached, BACKLOG_BYTES_MAX, Handshake, REPLICAS_COUNT_MAX};
+use crate::export::{Attached, BACKLOG_BYTES_MAX, Handshake, REPLICAS_COUNT_MAX, probes};
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::options::split_address;
@@ -48,6 +49,8 @@ const WRITE_BYTES_MAX: usize = 1 << 20;
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// A replica that is behind is asked for its offset this often. By itself, it tells it each second.
 const ASK_INTERVAL: Duration = Duration::from_millis(100);
+
+const _: () = assert!(probes::ANSWERS_COUNT > 4 * SILENCE_MAX.as_secs(), "a stalled replica could pass a probe");
 
 const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 const ASK: &[u8] = b"*3\r\n$8\r\nREPLCONF\r\n$6\r\nGETACK\r\n$1\r\n*\r\n";
@@ -86,7 +89,6 @@ struct Link<'a> {
     loaded: Notify,
     /// Is notified when this node has made sure that it is up to date.
     current: Notify,
-    module_warning: Once,
 }
 
 /// Serves a client that has sent `request`, until the connection has to end.
@@ -166,7 +168,6 @@ impl<'a> Link<'a> {
             attached,
             loaded,
             current,
-            module_warning: Once::new(),
         })
     }
 
@@ -175,15 +176,14 @@ impl<'a> Link<'a> {
         self.login.check(access, &access.reload_rules(), &self.request).map_err(|_| Lost::Denied)
     }
 
-    /// A replica neither names its modules nor reports a command that has failed.
-    fn warn_of_json_module(&self) {
-        self.module_warning.call_once(|| {
-            warn!(
-                replica = self.address,
-                "sending JSON documents to a Redis replica: unless it has the JSON module, it refuses the snapshot or \
-                 lacks these keys"
-            );
-        });
+    /// The replica stays connected, because it would exit at a snapshot with such data.
+    fn warn_of_skipped(&self, extension: Extension) {
+        let (data, servers) = extension.names();
+        warn!(
+            replica = self.address,
+            "a Redis replica skips {data}, so its copy is incomplete, and KV.WAITREDIS does not count it. Replicate \
+             to {servers}. Or remove all {data}, and run CLIENT KILL TYPE master on the replica for a new snapshot"
+        );
     }
 
     async fn send(&self, output: &mut (impl AsyncWrite + Unpin)) -> Result<(), Lost> {
@@ -196,7 +196,10 @@ impl<'a> Link<'a> {
         }
         let searched = Large::new(snapshot.clone());
         if spawn_blocking(move || searched.needs_json_module()).await? {
-            self.warn_of_json_module();
+            warn!(
+                replica = self.address,
+                "sending JSON documents to a Redis replica: unless it has the JSON module, it refuses the snapshot"
+            );
         }
         self.send_file(output, snapshot).await?;
         if is_rdb_only {
@@ -249,8 +252,8 @@ impl<'a> Link<'a> {
                     let part;
                     (part, translator) = spawn_blocking(move || (translator.next_part(), translator)).await?;
                     let (commands, index) = part?;
-                    if translator.needs_json_module {
-                        self.warn_of_json_module();
+                    for extension in translator.take_new_extensions() {
+                        offset += self.probe(output, extension, offset).await?;
                     }
                     self.attached.expect(offset + commands.len() as u64, index);
                     commands
@@ -261,6 +264,22 @@ impl<'a> Link<'a> {
             offset += bytes.len() as u64;
             self.write(output, &bytes).await?;
         }
+    }
+
+    /// Sends a probe that begins at `offset`, and returns its length.
+    async fn probe(
+        &self,
+        output: &mut (impl AsyncWrite + Unpin),
+        extension: Extension,
+        offset: u64,
+    ) -> Result<u64, Lost> {
+        // Only `kv-node import` asks for this dialect. It stops by itself at a command that fails.
+        if self.handshake.dialect == Dialect::Redis8 {
+            return Ok(0);
+        }
+        let probe = probes::encode(extension, &random_id());
+        self.attached.expect_probe(extension, offset);
+        self.write(output, &probe).await.map(|()| probe.len() as u64)
     }
 
     async fn write(&self, output: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> Result<(), Lost> {
@@ -280,7 +299,9 @@ impl<'a> Link<'a> {
                 && option.eq_ignore_ascii_case(b"ack")
                 && let Some(offset) = parse_integer(offset).and_then(|offset| u64::try_from(offset).ok())
             {
-                self.attached.acknowledge(offset);
+                for extension in self.attached.acknowledge(offset) {
+                    self.warn_of_skipped(extension);
+                }
                 self.loaded.notify_one();
             }
         }
