@@ -31,6 +31,11 @@ impl Hold {
             Hold::Clock(clock_ms) => deadline_ms.max(clock_ms + 1),
         }
     }
+
+    /// Whether an expiry time is later after the import, because it looks like a held one.
+    pub fn postpones(self, deadline_ms: u64) -> bool {
+        self == Hold::Shift && HELD.contains(&deadline_ms)
+    }
 }
 
 /// A shifted expiry time. One after the year 2527 needs no holding; if it

@@ -31,6 +31,7 @@ pub struct Builder {
     /// The key's expiry time, until an op has it.
     deadline: Expiry,
     hold: Hold,
+    is_postponed: bool,
     level: u16,
     ops: Vec<Vec<u8>>,
 }
@@ -39,13 +40,19 @@ impl Builder {
     /// What serves [idempotency](is_for_idempotency) is left out as far as a store at `level` does
     /// not know its ops.
     pub fn new(space: Space, key: &[u8], deadline: Expiry, level: u16) -> Builder {
-        Builder { space, key: key.to_vec(), deadline, hold: Hold::None, level, ops: Vec::new() }
+        Builder { space, key: key.to_vec(), deadline, hold: Hold::None, is_postponed: false, level, ops: Vec::new() }
     }
 
     /// A builder for the newest level, with all expiry times [held](crate::held).
     pub fn holding(space: Space, key: &[u8], deadline_ms: Option<u64>, hold: Hold) -> Builder {
         let deadline = deadline_ms.map_or(Expiry::None, |ms| Expiry::At(hold.stored(ms)));
-        Builder { hold, ..Builder::new(space, key, deadline, Store::LEVEL_MAX) }
+        let is_postponed = deadline_ms.is_some_and(|ms| hold.postpones(ms));
+        Builder { hold, is_postponed, ..Builder::new(space, key, deadline, Store::LEVEL_MAX) }
+    }
+
+    /// Whether the hold [postpones](Hold::postpones) an expiry time of the key or of its parts.
+    pub fn is_postponed(&self) -> bool {
+        self.is_postponed
     }
 
     pub fn place(&self) -> (Space, &[u8]) {
@@ -73,6 +80,7 @@ impl Builder {
             return Ok(());
         }
         if let Piece::Edit(Edit::FieldExpiry(_, Some(at_ms), _)) = &mut piece {
+            self.is_postponed |= self.hold.postpones(*at_ms);
             *at_ms = self.hold.stored(*at_ms);
         }
         if let (Piece::String { deadline_ms, .. }, Expiry::At(at_ms)) = (&mut piece, self.deadline) {

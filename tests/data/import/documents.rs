@@ -164,3 +164,21 @@ fn a_number_of_16_bits_stays_exact_although_redis_shows_it_shorter() {
         assert_eq!(connect(&cluster, 1).ask("JSON.GET k").text().as_deref(), Some("[300.25]"), "{printed}");
     }
 }
+
+#[test]
+fn a_number_that_loses_digits_stops_a_cutover_and_a_comparison() {
+    const LONG: &str = "25000000000000000001";
+
+    let cluster = one_node();
+    for (mode, refusal) in [(&[][..], "has a JSON number that loses digits"), (&["--scan"], "becomes the nearest")] {
+        let url = Source::start(Moment::Never, [LONG, LONG], dump(UNKNOWN_ID, b""));
+        let run = |options: &[&str], code, text: &str| {
+            import(&cluster.address(1), &[&["--from", &url], mode, options].concat(), code, text);
+        };
+        run(&["--flush", "--cut-over"], 1, refusal);
+        import(&cluster.address(1), &["--finish"], 0, "the import has ended");
+        run(&["--flush", "--cut-over", "--skip-unsupported"], 0, "1 JSON documents have numbers that are rounded");
+        run(&["--compare"], 1, "has a JSON number that loses digits");
+        run(&["--compare", "--skip-unsupported"], 0, "both sides are equal");
+    }
+}

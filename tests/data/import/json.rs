@@ -82,9 +82,14 @@ fn check_results(node: &mut Connection, column: usize) -> Result<(), String> {
 
 #[track_caller]
 pub(super) fn import_bytes(address: &str, parts: &[Vec<u8>], code: i32, text: &str) {
+    import_bytes_with(address, parts, &[], code, text);
+}
+
+#[track_caller]
+fn import_bytes_with(address: &str, parts: &[Vec<u8>], options: &[&str], code: i32, text: &str) {
     let file = NamedTempFile::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a file");
     fs::write(&file, parts.concat()).expect("written");
-    import(address, &[&file.path().display().to_string(), "--flush"], code, text);
+    import(address, &[&[&file.path().display().to_string(), "--flush"], options].concat(), code, text);
 }
 
 #[test]
@@ -114,20 +119,43 @@ fn what_cannot_be_repeated_stops_an_import() {
 }
 
 #[test]
-fn numbers_that_lose_digits_are_reported() {
+fn numbers_that_lose_digits_need_skip_unsupported() {
     let cluster = one_node();
+    let address = cluster.address(1);
     let record = [vec![7], short_string("k"), module_id(JSON_ID), vec![5], short_string("[12345678901234567.89]")];
     let start = [b"REDIS0011\xfa".to_vec(), short_string("valkey-ver"), short_string("8.1.1")];
     let changes = aof_of(&several("JSON.MSET 99999999999999999999999 $ 0.1 m $ 18446744073709551617"));
     let file = [start.concat(), record.concat(), vec![0, 0xff], vec![0; 8], changes];
 
+    import_bytes(&address, &file, 1, "2 values would change; nothing was written");
+    import_bytes_with(&address, &file, &["--dry-run"], 1, "2 values would change");
+    // An AOF without a preamble may be one of Valkey.
+    import_bytes(&address, &file[4..], 1, "1 values would change");
+    assert_eq!(connect(&cluster, 1).ask("DBSIZE").integer(), Some(0));
     for line in [
         r#"loses digits: key "k" in database 0: the JSON number "12345678901234567.89" becomes the nearest double"#,
         r#"key "m" in database 0: the JSON number "18446744073709551617""#,
-        "imported 1 keys, 1 commands, 2 JSON values with rounded numbers",
+        "imported 1 keys, 1 commands, 2 changed values",
     ] {
-        import_bytes(&cluster.address(1), &file, 0, line);
+        import_bytes_with(&address, &file, &["--skip-unsupported"], 0, line);
     }
+}
+
+#[test]
+fn an_expiry_time_that_would_move_needs_skip_unsupported() {
+    const IN_3200_MS: u64 = 38_815_000_000_000;
+
+    let cluster = one_node();
+    let address = cluster.address(1);
+    let record = [&[0xfc], &IN_3200_MS.to_le_bytes()[..], &[0], &short_string("k"), &short_string("v")].concat();
+    let file = [b"REDIS0011".to_vec(), record, vec![0xff], vec![0; 8], aof_of(&several("SET other 1"))];
+    import_bytes(&address, &file[..4], 0, "imported 1 keys");
+    assert_eq!(connect(&cluster, 1).ask("PEXPIRETIME k").integer(), Some(IN_3200_MS.cast_signed()));
+
+    import_bytes(&address, &file, 1, r#"expires later: key "k" in database 0"#);
+    let command = aof_of(&several(&format!("SET k v PXAT {IN_3200_MS}")));
+    import_bytes(&address, &[command], 1, r#"expires later: the command "SET" "k""#);
+    import_bytes_with(&address, &file, &["--skip-unsupported"], 0, "1 changed values");
 }
 
 /// Answers as a Valkey whose snapshot does not name it.

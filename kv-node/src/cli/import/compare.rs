@@ -242,7 +242,7 @@ impl<'a> Comparer<'a> {
 
             let tolerance_ms =
                 if self.primaries.iter().all(|(_, knows)| knows.deadlines) { 0 } else { EXPIRY_MARGIN_MS };
-            let keeps_ids = host.target().keeps_ids()?;
+            let tolerance = Tolerance::of(host.target(), tolerance_ms)?;
             let mut has_corrected = false;
             for key in chunk {
                 let ours = ours.remove(&key.1).flatten();
@@ -263,7 +263,7 @@ impl<'a> Comparer<'a> {
                 };
                 let earlier_ms =
                     theirs.as_ref().filter(is_late).filter(|_| tolerance_ms > 0).map(|theirs| theirs.deadline_ms);
-                let Some(how) = how_different(theirs, ours, tolerance_ms, keeps_ids) else { continue };
+                let Some(how) = how_different(theirs, ours, tolerance) else { continue };
                 match earlier_ms {
                     Some(deadline_ms) if host.correct_expiry(key, deadline_ms)? => has_corrected = true,
                     _ => found.push(Difference { key: key.clone(), how, is_in_document }),
@@ -313,21 +313,33 @@ fn are_different_documents(theirs: Option<&Digest>, ours: Option<&Digest>) -> bo
     theirs.zip(ours).is_some_and(|(theirs, ours)| theirs.is_document && ours.is_document && theirs.value != ours.value)
 }
 
-fn how_different(
-    theirs: Option<Digest>,
-    ours: Option<Digest>,
-    tolerance_ms: u64,
-    keeps_ids: bool,
-) -> Option<&'static str> {
+/// What may differ between two keys that count as equal.
+#[derive(Clone, Copy)]
+struct Tolerance {
+    expiry_ms: u64,
+    allows_other_ids: bool,
+    allows_rounding: bool,
+}
+
+impl Tolerance {
+    fn of(target: &mut Target, expiry_ms: u64) -> Result<Tolerance, Error> {
+        Ok(Tolerance { expiry_ms, allows_other_ids: !target.keeps_ids()?, allows_rounding: target.skips_failures })
+    }
+}
+
+fn how_different(theirs: Option<Digest>, ours: Option<Digest>, tolerance: Tolerance) -> Option<&'static str> {
     match (theirs, ours) {
         (None, None) => None,
         (Some(_), None) => Some("is only in Redis"),
         (None, Some(_)) => Some("is only in the cluster"),
         (Some(theirs), Some(ours)) if theirs.value != ours.value => Some("has another value"),
-        (Some(theirs), Some(ours)) if theirs.deadline_ms.abs_diff(ours.deadline_ms) > tolerance_ms => {
+        (Some(theirs), Some(ours)) if theirs.deadline_ms.abs_diff(ours.deadline_ms) > tolerance.expiry_ms => {
             Some("has another TTL")
         }
-        (Some(theirs), Some(ours)) if keeps_ids => theirs.producers.how_different(&ours.producers),
+        (Some(theirs), Some(_)) if theirs.is_rounded && !tolerance.allows_rounding => {
+            Some("has a JSON number that loses digits: make it a string in Redis, or add --skip-unsupported")
+        }
+        (Some(theirs), Some(ours)) if !tolerance.allows_other_ids => theirs.producers.how_different(&ours.producers),
         (Some(_), Some(_)) => None,
     }
 }

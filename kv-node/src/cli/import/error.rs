@@ -37,6 +37,14 @@ impl Error {
     pub(super) fn unless_skipped(what: &str) -> Error {
         Error::Fatal(format!("{what}. The import is incomplete; --skip-unsupported skips this"))
     }
+
+    /// For a value that the cluster can take only with a change.
+    pub(super) fn unless_accepted(change: &str) -> Error {
+        Error::Fatal(format!(
+            "{change}. The import is incomplete. Change that value in Redis and start over with --flush, or accept the \
+             change with --skip-unsupported"
+        ))
+    }
 }
 
 /// An error of a batch, after earlier ones were applied.

@@ -21,9 +21,9 @@ use super::rewrite::{IDS_LEFT_OUT, Rewritten, is, is_removal, rewrite};
 use super::sorter::Sorter;
 use super::target::Target;
 use super::{now_ms, shown};
-use crate::cli::{print_error, print_line};
+use crate::cli::print_line;
 
-/// Most lines about what does not fit, and about rounded numbers.
+/// Most lines about what does not fit, and about values that change.
 const LISTED_COUNT_MAX: usize = 1000;
 const UNREADABLE_INDEXES: &str = "the search indexes of the snapshot (module type ft_index0) cannot be read from RDB: \
     use --from with a user who may run FT._LIST and FT.INFO, or run FT.CREATE on the cluster afterwards";
@@ -41,10 +41,10 @@ impl Default for Limits {
     }
 }
 
-/// What happens to a key or command that does not fit.
+/// What happens to a key or command that does not fit, and to a value that changes.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum OnUnfit {
-    /// It is listed and skipped.
+    /// It is listed, and then skipped or changed.
     #[default]
     List,
     /// It was listed before.
@@ -79,8 +79,8 @@ pub(super) struct Tally {
     /// The part of them that Redis may have sent for an expiry or an eviction.
     pub(super) removals_count: u64,
     pub(super) unfit_count: u64,
-    /// The JSON values with a number that loses digits.
-    rounded_count: u64,
+    /// The values that the cluster cannot store exactly.
+    changed_count: u64,
     /// A lower bound of what the keys of snapshots count against the memory limit.
     memory_bytes: u64,
 }
@@ -115,6 +115,8 @@ pub(super) struct Loader {
     pub(super) skipped: Keys,
     /// Whether it has said that idempotency keys are left out.
     has_dropped_ids: bool,
+    /// The keys and commands whose expiry times are postponed, until that is reported.
+    postponed: Vec<String>,
 }
 
 impl Loader {
@@ -180,7 +182,7 @@ impl Loader {
     pub(super) fn command(&mut self, command: Vec<Bytes>) -> Result<bool, Error> {
         self.tally.removals_count += u64::from(is_removal(&command[0]));
         for (key, number) in self.json_module.rounded_numbers(&command) {
-            self.report_rounded(self.database, key, number);
+            self.report_rounded(self.database, key, number)?;
         }
 
         match rewrite(command, now_ms(), self.options.hold, self.json_module) {
@@ -191,6 +193,11 @@ impl Loader {
             }
             _ if self.database >= self.options.limits.databases_count => self.unfit_database(self.database)?,
             Rewritten::Commands(commands) => commands.into_iter().try_for_each(|command| self.run(command))?,
+            Rewritten::Postponed(commands) => {
+                let words: Vec<String> = commands[0].iter().take(2).map(|word| shown(word)).collect();
+                self.note_postponed(format!("the command {}", words.join(" ")))?;
+                commands.into_iter().try_for_each(|command| self.run(command))?;
+            }
             Rewritten::AddOnce { with_key, plain } => {
                 let command = if self.keeps_ids()? { with_key } else { plain };
                 self.run(command)?;
@@ -201,7 +208,7 @@ impl Loader {
             Rewritten::Unfit(what) => self.unfit(what)?,
         }
         self.tally.commands_count += 1;
-        Ok(true)
+        self.report_postponed().map(|()| true)
     }
 
     /// Passes over a command that is too large to be read. `start` has its first words.
@@ -233,7 +240,7 @@ impl Loader {
             let read = Payload::new(payload).ok_or_else(corrupt)?.read(&mut |part| this.part(part));
             // Reading it again would not help.
             read.map_err(|error| if let Error::Temporary(text) = error { Error::Fatal(text) } else { error })?;
-            this.build(Builder::finish)
+            this.finish_key()
         })
     }
 
@@ -241,7 +248,7 @@ impl Loader {
     pub(super) fn replace_document(&mut self, document: Document) -> Result<(), Error> {
         self.replace_with(document.key, document.deadline_ms, |this| {
             read_document(&document.value.text, &mut |part| this.part(part))?;
-            this.build(Builder::finish)
+            this.finish_key()
         })
     }
 
@@ -288,10 +295,18 @@ impl Loader {
     }
 
     pub(super) fn require_fit(&self) -> Result<(), Error> {
-        match self.tally.unfit_count {
-            0 => Ok(()),
-            count => Err(Error::Fatal(format!(
+        match (self.tally.unfit_count, self.tally.changed_count) {
+            (0, 0) => Ok(()),
+            (count, 0) => Err(Error::Fatal(format!(
                 "{count} items do not fit; nothing was written. --skip-unsupported imports the rest"
+            ))),
+            (0, count) => Err(Error::Fatal(format!(
+                "{count} values would change; nothing was written. Change them in Redis first, or accept that with \
+                 --skip-unsupported"
+            ))),
+            (unfit_count, changed_count) => Err(Error::Fatal(format!(
+                "{unfit_count} items do not fit, and {changed_count} values would change; nothing was written. Change \
+                 them in Redis first, or accept both with --skip-unsupported"
             ))),
         }
     }
@@ -330,7 +345,7 @@ impl Loader {
             Part::Rounded(number) => {
                 if let Some((space, name)) = self.key.as_ref().map(Builder::place) {
                     let name = name.to_vec();
-                    self.report_rounded(space, &name, number);
+                    self.report_rounded(space, &name, number)?;
                 }
                 return Ok(());
             }
@@ -370,23 +385,31 @@ impl Loader {
         }
     }
 
-    /// Whether the cluster takes the idempotency keys of streams. If not, it says so once.
+    /// Whether the cluster takes the idempotency keys of streams. If not, it stops or says so once.
     fn keeps_ids(&mut self) -> Result<bool, Error> {
         let keeps_ids = self.target.as_mut().map_or(Ok(true), Target::keeps_ids)?;
         if !keeps_ids && !std::mem::replace(&mut self.has_dropped_ids, true) {
-            print_error(IDS_LEFT_OUT);
+            self.target().skip_or_stop(IDS_LEFT_OUT)?;
         }
         Ok(keeps_ids)
     }
 
     fn end_snapshot_key(&mut self) -> Result<(), Error> {
-        self.build(Builder::finish)?;
+        self.finish_key()?;
         if self.key.take().is_some() {
             self.tally.keys_count += 1;
             self.tally.expired_count += u64::from(self.key_bytes.is_none());
             self.tally.memory_bytes += self.key_bytes.unwrap_or(0);
         }
         Ok(())
+    }
+
+    fn finish_key(&mut self) -> Result<(), Error> {
+        if let Some((space, name)) = self.key.as_ref().filter(|key| key.is_postponed()).map(Builder::place) {
+            let what = format!("key {} in database {space}", shown(name));
+            self.note_postponed(what)?;
+        }
+        self.build(Builder::finish)
     }
 
     /// Takes a step with the key, and passes on the ops. A key that does not fit is removed again.
@@ -433,15 +456,38 @@ impl Loader {
         Ok(Some(if self.database < self.options.limits.databases_count { self.database } else { 0 }))
     }
 
-    fn report_rounded(&mut self, database: impl std::fmt::Display, key: &[u8], number: &str) {
-        self.tally.rounded_count += 1;
-        if self.options.on_unfit != OnUnfit::Skip && self.tally.rounded_count <= LISTED_COUNT_MAX as u64 {
-            print_line(format_args!(
-                "loses digits: key {} in database {database}: the JSON number {} becomes the nearest double",
-                shown(key),
-                shown(number.as_bytes())
-            ));
+    fn report_rounded(&mut self, database: impl std::fmt::Display, key: &[u8], number: &str) -> Result<(), Error> {
+        self.report_change(&format!(
+            "loses digits: key {} in database {database}: the JSON number {} becomes the nearest double",
+            shown(key),
+            shown(number.as_bytes())
+        ))
+    }
+
+    /// Expiry times are held only if commands follow. The check of a file learns that later.
+    fn note_postponed(&mut self, what: String) -> Result<(), Error> {
+        if self.postponed.len() < LISTED_COUNT_MAX {
+            self.postponed.push(what);
         }
+        if self.target.is_some() { self.report_postponed() } else { Ok(()) }
+    }
+
+    fn report_postponed(&mut self) -> Result<(), Error> {
+        for what in std::mem::take(&mut self.postponed) {
+            self.report_change(&format!("expires later: {what}: a time in the years 3084 to 3642 moves to their end"))?;
+        }
+        Ok(())
+    }
+
+    /// Reports a value that the cluster cannot store exactly.
+    fn report_change(&mut self, change: &str) -> Result<(), Error> {
+        self.tally.changed_count += 1;
+        match self.options.on_unfit {
+            OnUnfit::Stop => return Err(Error::unless_accepted(change)),
+            OnUnfit::List if self.tally.changed_count <= LISTED_COUNT_MAX as u64 => print_line(change),
+            OnUnfit::List | OnUnfit::Skip => {}
+        }
+        Ok(())
     }
 
     fn unfit_database(&mut self, database: u64) -> Result<(), Error> {
@@ -477,7 +523,7 @@ impl std::fmt::Display for Tally {
             (self.libraries_count, "function libraries"),
             (self.indexes_count, "search indexes"),
             (self.commands_count, "commands"),
-            (self.rounded_count, "JSON values with rounded numbers"),
+            (self.changed_count, "changed values"),
         ];
         others.iter().filter(|(count, _)| *count > 0).try_for_each(|(count, name)| write!(f, ", {count} {name}"))
     }

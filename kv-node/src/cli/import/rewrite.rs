@@ -5,6 +5,8 @@
 
 pub(super) mod json;
 
+use std::cell::Cell;
+
 use bytes::Bytes;
 use kv_node_rdb::held::Hold;
 use kv_node_rdb::ops::can_be_repeated;
@@ -27,8 +29,8 @@ end";
 pub(super) const DIVISIBLE: [(&str, &str, usize); 5] =
     [("DEL", "DEL", 1), ("UNLINK", "DEL", 1), ("MSET", "SET", 2), ("MSETNX", "SET", 2), ("JSON.MSET", "JSON.MSET", 3)];
 
-/// The warning if the cluster is too old for the commands that record idempotency keys.
-pub(super) const IDS_LEFT_OUT: &str = "warning: the ids of XADD IDMP and the settings of XCFGSET are left out, so a \
+/// The message if the cluster is too old for the commands that record idempotency keys.
+pub(super) const IDS_LEFT_OUT: &str = "the cluster cannot take the ids of XADD IDMP and the settings of XCFGSET, so a \
     producer's retry can add an entry again. To keep them, upgrade all nodes to 0.1.4 first";
 
 #[derive(Debug, PartialEq, Eq)]
@@ -37,6 +39,8 @@ pub(super) enum Rewritten {
     Select(u64),
     /// If there are several, running the first ones twice does no harm: a batch may end among them.
     Commands(Vec<Vec<Bytes>>),
+    /// Commands with an expiry time that the hold [postpones](Hold::postpones).
+    Postponed(Vec<Vec<Bytes>>),
     /// An `XADD` that has added an entry, with and without its idempotency key.
     AddOnce {
         with_key: Vec<Bytes>,
@@ -64,10 +68,14 @@ pub(super) fn rewrite(command: Vec<Bytes>, now_ms: u64, hold: Hold, module: Json
     }
     let name = command[0].clone();
     let malformed = || Rewritten::Unfit(format!("the command {} has unexpected arguments", shown(&name)));
-    try_rewrite(&name.to_ascii_uppercase(), command, Clock { now_ms, hold }).unwrap_or_else(malformed)
+    let has_postponed = &Cell::new(false);
+    match try_rewrite(&name.to_ascii_uppercase(), command, Clock { now_ms, hold, has_postponed }) {
+        Some(Rewritten::Commands(commands)) if has_postponed.get() => Rewritten::Postponed(commands),
+        rewritten => rewritten.unwrap_or_else(malformed),
+    }
 }
 
-fn try_rewrite(name: &[u8], mut command: Vec<Bytes>, clock: Clock) -> Option<Rewritten> {
+fn try_rewrite(name: &[u8], mut command: Vec<Bytes>, clock: Clock<'_>) -> Option<Rewritten> {
     let command = match (name, &command[1..]) {
         // Batches are transactions of their own. Messages are not data.
         (b"MULTI" | b"EXEC" | b"PING" | b"REPLCONF" | b"PUBLISH" | b"SPUBLISH", _) => return Some(Rewritten::Nothing),
@@ -148,12 +156,13 @@ fn unit_of(name: &[u8]) -> &'static [u8] {
 }
 
 #[derive(Clone, Copy)]
-struct Clock {
+struct Clock<'a> {
     now_ms: u64,
     hold: Hold,
+    has_postponed: &'a Cell<bool>,
 }
 
-impl Clock {
+impl Clock<'_> {
     fn deadline_ms(self, unit: &[u8], time: &[u8]) -> Option<u64> {
         let time = parse_integer(time)?;
         let ms = if unit.starts_with(b"EX") { time.saturating_mul(1000) } else { time };
@@ -162,7 +171,11 @@ impl Clock {
     }
 
     fn held(self, unit: &[u8], time: &[u8]) -> Option<Bytes> {
-        Some(self.hold.stored(self.deadline_ms(unit, time)?).to_string().into())
+        let deadline_ms = self.deadline_ms(unit, time)?;
+        if self.hold.postpones(deadline_ms) {
+            self.has_postponed.set(true);
+        }
+        Some(self.hold.stored(deadline_ms).to_string().into())
     }
 
     /// Of the options of `SET` and its like, the one about the expiry time.
@@ -184,7 +197,7 @@ impl Clock {
 }
 
 /// `HSETEX key options FIELDS count field value ...` of Redis 8 and Valkey 9.
-fn set_fields(key: &Bytes, rest: &[Bytes], clock: Clock) -> Option<Vec<Vec<Bytes>>> {
+fn set_fields(key: &Bytes, rest: &[Bytes], clock: Clock<'_>) -> Option<Vec<Vec<Bytes>>> {
     let (before, from_fields) = rest.split_at(rest.iter().position(|word| is(word, "FIELDS"))?);
     let (count, rest) = from_fields[1..].split_first()?;
     let (pairs, after) = rest.split_at_checked(usize::try_from(parse_integer(count)?).ok()?.checked_mul(2)?)?;

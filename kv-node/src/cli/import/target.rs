@@ -61,7 +61,8 @@ pub(super) struct Target {
     /// The size of what all lanes have gathered.
     gathered_bytes: usize,
     batch_bytes_max: usize,
-    skips_failures: bool,
+    /// Whether `--skip-unsupported` was given.
+    pub(super) skips_failures: bool,
     /// Whether all shards take the idempotency keys of streams, once that has been asked.
     keeps_ids: Option<bool>,
 }

@@ -42,8 +42,10 @@ return redis.call('JSON.CLEAR', KEYS[1], ARGV[1])";
 /// The JSON module of a source.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::cli::import) enum JsonModule {
-    /// The cluster behaves like this one. It is assumed if the source does not name its server.
+    /// The source does not name its server. Its commands run as in Redis 8.
     #[default]
+    Unknown,
+    /// The cluster behaves like this one.
     Redis8,
     RedisStack,
     Valkey,
@@ -67,10 +69,10 @@ impl JsonModule {
         })
     }
 
-    /// For each value in a command, its key and the first number that this module keeps with more
-    /// digits than the cluster.
+    /// For each value in a command, its key and the first number that this module may keep with
+    /// more digits than the cluster.
     pub(in crate::cli::import) fn rounded_numbers(self, command: &[Bytes]) -> Vec<(&Bytes, &str)> {
-        if self != JsonModule::Valkey {
+        if matches!(self, JsonModule::Redis8 | JsonModule::RedisStack) {
             return Vec::new();
         }
 
@@ -86,7 +88,7 @@ impl JsonModule {
 
     /// The commands in place of one that this module has run; `None` if it stays as it is.
     pub(in crate::cli::import) fn rewrite(self, command: &[Bytes]) -> Option<Vec<Vec<Bytes>>> {
-        let name = name_in_module(command).filter(|_| self != JsonModule::Redis8)?;
+        let name = name_in_module(command).filter(|_| matches!(self, JsonModule::RedisStack | JsonModule::Valkey))?;
         let is_valkey = self == JsonModule::Valkey;
         match (&name[..], &command[1..]) {
             (b"DEL" | b"FORGET", [key, path]) if path != "$" && path != "." => {
