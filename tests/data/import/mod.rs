@@ -2,6 +2,7 @@
 //!
 //! `KV_IMPORT_REDIS=program` tests another release of Redis, or Valkey.
 
+mod behaviour;
 mod cutover;
 mod data;
 mod documents;

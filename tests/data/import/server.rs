@@ -75,7 +75,7 @@ impl Redis {
     /// A replica for this primary of a Redis Cluster with these nodes.
     pub(super) fn cluster_replica(&self, all: &[Redis]) -> Redis {
         let bus = free_port();
-        let replica = Redis::start(&format!("--cluster-enabled yes --cluster-port {bus}"));
+        let replica = Redis::start(&format!("--cluster-enabled yes --cluster-port {bus} --notify-keyspace-events EA"));
         for redis in all {
             redis.connect().ask(&format!("CLUSTER MEET 127.0.0.1 {} {bus}", replica.port));
         }

@@ -80,7 +80,7 @@ fn an_import_outlives_the_node_that_it_was_given() {
     let (shards, cluster) = (Redis::cluster(), one_node());
     let (address, mut node) = (cluster.address(1), connect(&cluster, 1));
     let [replica, spare] = [0, 2].map(|shard| shards[shard].cluster_replica(&shards));
-    let [first, _second, third] = shards;
+    let [first, second, third] = shards;
     let mut importer = Importer::start(&address, &["--from", &first.url()]);
     importer.await_text("following");
     // A replica that is behind the import cannot resume it, so the primary sends nothing more.
@@ -97,9 +97,19 @@ fn an_import_outlives_the_node_that_it_was_given() {
     }
 
     replica.await_info_of("CLUSTER NODES", &["slave"]);
-    let printed = import(&address, &["--from", &replica.url(), "--cut-over"], 0, "would end the pause");
+    let cutover = ["--from", &replica.url(), "--cut-over"];
+    let printed = import(&address, &cutover, 1, "has not paused Redis");
     let advised: Vec<&str> = printed.lines().filter(|line| line.contains("cluster-replica-no-failover")).collect();
     assert_eq!(advised, [format!("  on 127.0.0.1:{}: CONFIG SET cluster-replica-no-failover yes", spare.port)]);
+    assert!(!third.connect().ask("SET a refused").is_error());
+    await_value(&mut node, "a", "refused");
+
+    import(&address, &[&cutover[..], &["--allow-failover"]].concat(), 0, "the cutover is complete");
+    for primary in [&replica, &second, &third] {
+        primary.connect().ask("CLIENT UNPAUSE");
+    }
+    spare.connect().ask("CONFIG SET cluster-replica-no-failover yes");
+    import(&address, &[&cutover[..], &["--flush"]].concat(), 0, "the cutover is complete");
 }
 
 #[test]

@@ -11,6 +11,8 @@
 
 use std::time::{Duration, Instant};
 
+use super::ImportArgs;
+use super::behaviour::Plan;
 use super::error::{Error, midway};
 use super::pause::{ShortPause, defer_signals, pause_for_long, unpause};
 use super::shards::Primary;
@@ -47,22 +49,29 @@ pub(super) trait Migration {
 }
 
 /// `earlier` is from before the import was taken over.
-pub(super) fn run<M: Migration>(migration: &mut M, source: &Source, mut earlier: Standby) -> Result<(), Error> {
+pub(super) fn run<M: Migration>(
+    migration: &mut M,
+    args: &ImportArgs,
+    source: &Source,
+    mut earlier: Standby,
+) -> Result<(), Error> {
     let unpaused = |error| match error {
         Error::TakenOver => error,
         _ => Error::Fatal(format!("the cutover has failed, and has not paused Redis: {}", midway(&error))),
     };
     migration.prepare().map_err(unpaused)?;
     for _ in 0..ATTEMPTS_COUNT_MAX {
-        let mut standby = Standby::inspect(source).map_err(unpaused)?;
+        let mut standby = Standby::inspect(source, args.allow_failover).map_err(unpaused)?;
         standby.remember(&earlier);
+        let mut plan = Plan::make(&mut standby.primaries, migration.target(), &args.keep_setting).map_err(unpaused)?;
+        plan.begin(migration.target()).map_err(unpaused)?;
         migration.approach().map_err(unpaused)?;
         while standby.safe_at.is_some_and(|safe_at| Instant::now() < safe_at) {
             std::thread::sleep(Duration::from_millis(100));
             migration.approach().map_err(unpaused)?;
         }
         standby.reconnect(source).and_then(|()| standby.verify()).map_err(unpaused)?;
-        if attempt(migration, source, &mut standby)? {
+        if attempt(migration, source, &mut standby, &plan)? {
             return Ok(());
         }
         print_error("Redis has taken writes since the comparison");
@@ -72,7 +81,12 @@ pub(super) fn run<M: Migration>(migration: &mut M, source: &Source, mut earlier:
 }
 
 /// Returns whether the cutover is complete. Otherwise Redis takes writes again, or will at once.
-fn attempt<M: Migration>(migration: &mut M, source: &Source, standby: &mut Standby) -> Result<bool, Error> {
+fn attempt<M: Migration>(
+    migration: &mut M,
+    source: &Source,
+    standby: &mut Standby,
+    plan: &Plan,
+) -> Result<bool, Error> {
     let failed = |error: Error, is_free: bool| {
         let pause = if is_free { "Redis takes writes again" } else { "Redis stays paused until CLIENT UNPAUSE" };
         Error::Fatal(format!("the cutover has failed: {}. {pause}", midway(&error)))
@@ -117,10 +131,8 @@ fn attempt<M: Migration>(migration: &mut M, source: &Source, standby: &mut Stand
         print_line(format_args!(
             "{seconds:.2} s after the pause began; Redis stays paused for 24 hours, or until CLIENT UNPAUSE"
         ));
-        if let Some(warning) = standby.failover_warning() {
-            print_error(warning);
-        }
     }
+    plan.complete(migration.target())?;
     print_line("the cutover is complete: point your clients at the cluster");
     // A signal that has waited must not turn the success into a failure.
     std::mem::forget(signals);

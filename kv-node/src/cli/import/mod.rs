@@ -10,6 +10,7 @@
 
 mod backlog;
 mod batch;
+mod behaviour;
 mod compare;
 mod cutover;
 mod digest;
@@ -44,6 +45,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use clap::{ArgGroup, Args};
 use kv_node_rdb::position::Stage;
 
+use self::behaviour::Plan;
 use self::error::{Error, midway};
 use self::follow::Follower;
 use self::scan::Copier;
@@ -82,7 +84,8 @@ pub(super) struct ImportArgs {
     /// Add the keys of an RDB file to those of the cluster. Keys with the same name are replaced
     #[arg(long, conflicts_with_all = ["flush", "from", "finish"])]
     merge: bool,
-    /// Report keys and commands that do not fit, and import the rest
+    /// Report keys and commands that do not fit, and import the rest. Also accept values that
+    /// change, such as JSON numbers that lose digits
     #[arg(long)]
     skip_unsupported: bool,
     /// Only compare all keys of Redis and the cluster. Exits with 1 if any differ
@@ -94,6 +97,14 @@ pub(super) struct ImportArgs {
     /// Cut over without comparing
     #[arg(long, requires = "cut_over", conflicts_with = "scan")]
     no_compare: bool,
+    /// Cut over although a Redis Cluster can promote a replica, whose writes would be lost. Stop
+    /// all clients that write first
+    #[arg(long, requires = "cut_over")]
+    allow_failover: bool,
+    /// Let the cluster keep its value of this setting, whatever Redis has. Repeat the option for
+    /// other settings
+    #[arg(long, value_name = "NAME", requires = "cut_over", value_parser = behaviour::NAMES)]
+    keep_setting: Vec<String>,
     /// Copy keys with SCAN and DUMP, and follow keyspace notifications. For servers that refuse
     /// PSYNC. A cutover then pauses Redis while it compares all keys
     #[arg(long, requires = "from", conflicts_with_all = ["file", "finish", "spool"])]
@@ -151,13 +162,18 @@ fn import(args: &ImportArgs) -> Result<(), Error> {
 }
 
 /// Imports from a live server.
-fn migrate(args: &ImportArgs, source: &Source, target: Target) -> Result<(), Error> {
+fn migrate(args: &ImportArgs, source: &Source, mut target: Target) -> Result<(), Error> {
     // An importer that is running must not be stopped by a cutover that cannot work.
-    let stopped = match (args.cut_over.then(|| Standby::inspect(source)).transpose()?, args.scan) {
-        (Some(standby), true) => return cutover::run(&mut Copier::new(args, source, target)?, source, standby),
+    let mut standby = args.cut_over.then(|| Standby::inspect(source, args.allow_failover)).transpose()?;
+    if let Some(standby) = &mut standby {
+        Plan::make(&mut standby.primaries, &mut target, &args.keep_setting)?;
+    }
+
+    let stopped = match (standby, args.scan) {
+        (Some(standby), true) => return cutover::run(&mut Copier::new(args, source, target)?, args, source, standby),
         (Some(standby), false) => {
             let mut verified = Verified::new(Follower::new(args, source, target)?, source, !args.no_compare);
-            return cutover::run(&mut verified, source, standby);
+            return cutover::run(&mut verified, args, source, standby);
         }
         (None, true) => Copier::new(args, source, target)?.run().err(),
         (None, false) => Some(Follower::new(args, source, target)?.run()),

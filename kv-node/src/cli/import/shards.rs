@@ -96,10 +96,10 @@ impl Topology {
         Ok(all)
     }
 
-    /// The addresses of the replicas that a failover may promote, including those that are down.
-    pub(super) fn promotable_replicas(&self) -> Vec<String> {
+    /// The replicas that a failover may promote, with their ids, including those that are down.
+    pub(super) fn promotable_replicas(&self) -> Vec<(String, Server)> {
         let replicas = self.members.iter().filter(|member| member.is_promotable);
-        replicas.filter_map(|member| Some(self.server_of(member)?.address)).collect()
+        replicas.filter_map(|member| Some((member.id.clone(), self.server_of(member)?))).collect()
     }
 
     /// `None` if the address is unknown. With TLS, the host name is used, as certificates name it.

@@ -3,9 +3,10 @@
 //! A pause also blocks the messages that Sentinels publish. They then take the primary for dead and
 //! promote a replica, to which their clients would write. They pass over replicas of priority 0.
 //!
-//! The pause does not cause a failover in a Redis Cluster, so its replicas only get a warning. They
-//! are not paused: they would stop replicating, also after `CLIENT UNPAUSE` on their primary.
+//! In a Redis Cluster, the pause causes no failover, but any failover ends it. The replicas are not
+//! paused: they would stop replicating, also after `CLIENT UNPAUSE` on their primary.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use kv_node_resp::Frame;
@@ -13,7 +14,7 @@ use kv_server::options::join_address;
 
 use super::error::Error;
 use super::shards::{Primary, Topology};
-use super::source::{Source, call_if_offered, field, info, is_primary, number_of};
+use super::source::{Server, Source, call_if_offered, field, info, is_primary, number_of};
 use crate::cli::client::Client;
 
 const HELLO_CHANNEL: &str = "__sentinel__:hello";
@@ -28,8 +29,6 @@ pub(super) struct Standby {
     seen: Vec<Seen>,
     /// When their Sentinels know that no replica may be promoted; `None` if they have none.
     pub(super) safe_at: Option<Instant>,
-    /// The replicas that a Redis Cluster promotes if their primary fails.
-    promotable: Vec<String>,
 }
 
 struct Seen {
@@ -39,9 +38,8 @@ struct Seen {
 
 impl Standby {
     /// Fails, with the steps to take, if a pause is not safe.
-    pub(super) fn inspect(source: &Source) -> Result<Standby, Error> {
-        let mut standby =
-            Standby { primaries: source.primaries()?, seen: Vec::new(), safe_at: None, promotable: Vec::new() };
+    pub(super) fn inspect(source: &Source, allows_failover: bool) -> Result<Standby, Error> {
+        let mut standby = Standby { primaries: source.primaries()?, seen: Vec::new(), safe_at: None };
         for primary in &mut standby.primaries {
             if !is_primary(&mut primary.client)? {
                 let address = &primary.server.address;
@@ -54,23 +52,10 @@ impl Standby {
             }
             standby.seen.push(seen);
         }
-        if let Some(first) = standby.primaries.first_mut().filter(|first| !first.slots.is_empty()) {
-            standby.promotable = Topology::ask(&first.server, &mut first.client)?.promotable_replicas();
+        if !allows_failover {
+            require_no_promotion(source, &mut standby.primaries)?;
         }
         Ok(standby)
-    }
-
-    /// Says how a failover can end the pause after the cutover, if it can.
-    pub(super) fn failover_warning(&self) -> Option<String> {
-        if self.promotable.is_empty() {
-            return None;
-        }
-        let on_each = |replica: &String| format!("\n  on {replica}: CONFIG SET cluster-replica-no-failover yes");
-        Some(format!(
-            "a failover in the Redis Cluster would end the pause: a promoted replica takes writes, and they do not \
-             reach the new cluster. To prevent that until all clients have switched:{}",
-            self.promotable.iter().map(on_each).collect::<String>()
-        ))
     }
 
     /// Also expects the replicas that the same primaries had `earlier`.
@@ -120,6 +105,34 @@ impl Seen {
         };
         Ok(Seen { replication_id, replicas: fields.iter().filter_map(address).collect() })
     }
+}
+
+/// Fails if these primaries form a Redis Cluster that can promote a replica.
+fn require_no_promotion(source: &Source, primaries: &mut [Primary]) -> Result<(), Error> {
+    let mut replicas = BTreeMap::new();
+    for primary in primaries.iter_mut().filter(|primary| !primary.slots.is_empty()) {
+        replicas.extend(Topology::ask(&primary.server, &mut primary.client)?.promotable_replicas());
+    }
+    // The other nodes learn of a changed setting only seconds later.
+    let denies_it = |id: &str, server: &Server| {
+        let own_view = source.connect(server).and_then(|mut client| Topology::ask(server, &mut client));
+        own_view.is_ok_and(|view| {
+            view.own_id() == Some(id) && view.promotable_replicas().iter().all(|(other, _)| other != id)
+        })
+    };
+    replicas.retain(|id, server| !denies_it(id, server));
+    if replicas.is_empty() {
+        return Ok(());
+    }
+
+    let on_each = |replica: &Server| format!("\n  on {}: CONFIG SET cluster-replica-no-failover yes", replica.address);
+    Err(Error::Fatal(format!(
+        "the Redis Cluster can promote a replica, which would not be paused, and writes to it would be lost. This \
+         cutover has not paused Redis.\nMake every replica unfit for promotion, and repeat the cutover:{}\n\
+         If a replica is down, start it, or remove it with CLUSTER FORGET.\n\
+         Or stop all clients that write, and add --allow-failover",
+        replicas.values().map(on_each).collect::<String>()
+    )))
 }
 
 /// Whether Sentinels watch a server, or may do so.
