@@ -120,7 +120,7 @@ impl Replication {
     }
 
     /// Whether the cluster is held, and only an operator can release it.
-    pub(super) fn awaits_operator(&self) -> bool {
+    pub(crate) fn awaits_operator(&self) -> bool {
         self.with_store(|store| is_held(store) && Stage::of(store) != Stage::Unchecked).unwrap_or(false)
     }
 

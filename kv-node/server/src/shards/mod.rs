@@ -149,6 +149,10 @@ impl Shards {
     /// Waits until this node has checked in, which needs a leader. A request that does not
     /// `need_leader` itself waits for one only right after the node's start.
     pub(crate) async fn await_check_in(&self, needs_leader: bool) {
+        // A held shard calls no other one.
+        if self.replication.awaits_operator() {
+            return;
+        }
         if self.replication.backend.is_loading() || needs_leader && self.replication.backend.barrier().await.is_err() {
             return;
         }
