@@ -3,6 +3,7 @@
 pub(crate) mod archive;
 mod backup;
 mod copies;
+mod disasters;
 mod export;
 mod import;
 mod recover;
