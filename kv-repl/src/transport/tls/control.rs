@@ -48,7 +48,7 @@ pub(super) struct Credentials {
     /// `None` with certificates.
     pub(super) keys: Option<ClusterKeys>,
     /// Empty with keys.
-    authorities: Arc<RootCertStore>,
+    pub(super) authorities: Arc<RootCertStore>,
 }
 
 /// What a connection relies on.
