@@ -331,6 +331,8 @@ fn neither_a_sharded_drill_nor_a_shard_that_was_put_back_is_restored_unasked() {
     drill.await_archive(0);
     drill.put_back(0, &copy);
     drill.run_archived(0, 1, &archive);
+    drill.expect_soon(0, 0, "SET b later", "older copy");
+    drill.expect_soon(0, 0, "KV.ACCEPTROLLBACK", ":1");
     drill.expect_soon(0, 0, "SET b later", "+OK");
 
     let restore = format!("restore {archive} --all-shards --into {} --prefix b --replace", original.address(0, 0));

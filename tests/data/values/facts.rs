@@ -69,7 +69,10 @@ impl Facts {
 pub(super) fn observe(address: &str, values: &[Value], shift_ms: i64) -> Observation {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let file = temporary_file(&dir, "backup");
-    run(&["backup", "--addr", address, "--to", &file]);
+    let status = connect(address).ask("KV.STATUS").text().expect("a text");
+    let status: serde_json::Value = serde_json::from_str(&status).expect("JSON");
+    let shard = status["shard"].as_u64().map(|number| format!("--shard={number}"));
+    run(&["backup", "--addr", address, "--to", &file].into_iter().chain(shard.as_deref()).collect::<Vec<_>>());
     let (store, _) = kv_store::backup::read(&mut File::open(file).expect("a backup"), [7; 32]).expect("it is intact");
     let mut server = connect(address);
     let mut all = Vec::new();
