@@ -10,7 +10,7 @@ use kv_store::Store;
 use tracing::warn;
 
 use super::format::Piece;
-use super::lineage::{Lineage, Rollback, Standing};
+use super::lineage::{Finding, Lineage, Rollback, Standing};
 use super::names::{HistoryId, Object};
 use super::place::Location;
 use super::survey::{Survey, numbers_of};
@@ -28,13 +28,12 @@ pub(super) enum Agreement {
 }
 
 impl Archive {
-    /// Reads the archive now. Returns the rollback if the cluster is behind its own history, and an
-    /// error text if that cannot be told.
-    pub async fn find_rollback(&self, replica: &Replica<Store>) -> Result<Option<Rollback>, String> {
+    /// Reads the archive now. The error says why that has failed.
+    pub async fn find_lineage(&self, replica: &Replica<Store>) -> Result<Finding, String> {
         let examined = async { self.examine(&self.open().await?, replica).await };
         match examined.await {
-            Ok(_) => Ok(None),
-            Err(WriteError::RolledBack(rollback)) => Ok(Some(rollback)),
+            Ok(survey) => Ok(Finding::Continues(survey.id.number)),
+            Err(WriteError::RolledBack(rollback)) => Ok(Finding::Behind(rollback)),
             Err(error) => Err(error.to_string()),
         }
     }
@@ -55,38 +54,34 @@ impl Archive {
         };
         let successor = numbers.iter().chain(&candidates).max().map_or(1, |newest| newest + 1);
 
-        let mut others = Vec::new();
-        let mut unknown = Vec::new();
-        let mut empty = None;
+        // The newest one that has entries decides, unless the log agrees with another.
+        let mut newest = None;
         for number in &candidates {
             let survey = Survey::of(place, HistoryId { cluster, number: *number }).await?;
             if survey.last() == EntryId::ZERO {
-                empty.get_or_insert(survey);
                 continue;
             }
-            match compare_when_current(place, replica, &survey).await? {
-                Agreement::Same => return Ok(self.continue_with(survey, &numbers)),
-                Agreement::Other => others.push(*number),
-                Agreement::Unknown => unknown.push(survey),
+            let agreement = compare_when_current(place, replica, &survey).await?;
+            if agreement == Agreement::Same {
+                newest = Some((survey, agreement));
+                break;
             }
+            newest.get_or_insert((survey, agreement));
         }
 
-        let new = || Survey { id: HistoryId { cluster, number: successor }, tail: History::default() };
-        let survey = match (others.first(), unknown.len()) {
-            (Some(&history), 0) => return Err(WriteError::RolledBack(Rollback { history, successor })),
-            (None, 0) => empty.unwrap_or_else(new),
-            // It goes on after a gap.
-            (None, 1) => unknown.remove(0),
-            // Its own history is among those, but another cluster may be writing any of them.
-            _ => new(),
+        let survey = match newest {
+            Some((survey, Agreement::Other)) => {
+                return Err(WriteError::RolledBack(Rollback { history: survey.id.number, successor }));
+            }
+            // If the log lacks its end, it goes on after a gap.
+            Some((survey, _)) => survey,
+            None => {
+                let number = candidates.first().copied().unwrap_or(1);
+                Survey { id: HistoryId { cluster, number }, tail: History::default() }
+            }
         };
-        Ok(self.continue_with(survey, &numbers))
-    }
-
-    fn continue_with(&self, survey: Survey, numbers: &[u32]) -> Survey {
-        self.progress.lock().history = Some(survey.id);
-        self.note_other_histories(survey.id, numbers);
-        survey
+        self.note_other_histories(survey.id, &numbers);
+        Ok(survey)
     }
 
     /// Earlier histories are the cluster's own past. A later one is that of a copy.

@@ -162,9 +162,6 @@ enum Problem {
 #[derive(Debug)]
 struct Progress {
     archived: Position,
-    /// The history that this node has last found to be that of its cluster.
-    #[cfg(feature = "storage")]
-    history: Option<HistoryId>,
     /// Whether this node has checked that position in its present turn.
     is_verified: bool,
     /// When the leader last answered.
@@ -220,8 +217,6 @@ impl Archive {
     pub fn new(options: ArchiveOptions) -> Archive {
         let progress = Progress {
             archived: Position::default(),
-            #[cfg(feature = "storage")]
-            history: None,
             is_verified: false,
             answered: Instant::now(),
             leader_has_copy: false,

@@ -4,7 +4,7 @@
 //! has the later entries. The finding and the operator's decision are settings of the store:
 //!
 //! ```text
-//! archive-CLUSTER-first      N   the history that the cluster wrote when it was first rolled back
+//! archive-CLUSTER-first      N   the history that the cluster has begun with
 //! archive-CLUSTER-behind-N   M   history N is ahead of the log, or differs; M would follow it
 //! archive-CLUSTER-left-N         the operator has accepted that, so the cluster writes M
 //! ```
@@ -28,7 +28,8 @@ pub struct Lineage {
 /// What a state says about its history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
-    /// The cluster was never rolled back. It writes the history that agrees with its log.
+    /// No node of this release has read the archive yet. The cluster writes the history that agrees
+    /// with its log.
     Unrecorded,
     Writes(u32),
     /// This history has entries that the cluster lacks, and the operator has not decided yet.
@@ -41,6 +42,14 @@ pub struct Rollback {
     pub history: u32,
     /// The number of a history that the archive does not have yet.
     pub successor: u32,
+}
+
+/// What a node has found in the archive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Finding {
+    /// The log continues this history.
+    Continues(u32),
+    Behind(Rollback),
 }
 
 impl Lineage {
@@ -56,9 +65,15 @@ impl Lineage {
         Standing::Writes(history)
     }
 
-    /// The settings that record a rollback, in the order in which they are stored.
-    pub fn finding(self, Rollback { history, successor }: Rollback) -> [(String, String); 2] {
-        [(self.name("first"), history.to_string()), (self.behind(history), successor.to_string())]
+    /// The settings that record a finding, in the order in which they are stored.
+    pub fn settings_of(self, finding: Finding) -> Vec<(String, String)> {
+        let first = |history: u32| (self.name("first"), history.to_string());
+        match finding {
+            Finding::Continues(history) => vec![first(history)],
+            Finding::Behind(Rollback { history, successor }) => {
+                vec![first(history), (self.behind(history), successor.to_string())]
+            }
+        }
     }
 
     /// The name of the empty setting with which the operator gives up the rest of a history.
@@ -88,8 +103,9 @@ mod tests {
         store.set_level(Store::LEVEL_MAX);
         assert_eq!(lineage.standing(&store), Standing::Unrecorded);
 
-        let [first, behind] = lineage.finding(Rollback { history: 1, successor: 3 });
-        let [_, behind_again] = lineage.finding(Rollback { history: 3, successor: 4 });
+        let settings = |history, successor| lineage.settings_of(Finding::Behind(Rollback { history, successor }));
+        let [first, behind] = settings(1, 3).try_into().unwrap();
+        let [_, behind_again] = settings(3, 4).try_into().unwrap();
         let steps = [
             (first, Standing::Writes(1)),
             (behind, Standing::Behind(1)),

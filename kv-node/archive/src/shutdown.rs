@@ -23,6 +23,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tracing::{info, warn};
 
 use super::examine::{Agreement, compare};
+use super::lineage::{Lineage, Standing};
+use super::names::HistoryId;
 use super::place::Location;
 use super::survey::Survey;
 use super::writer::{PIECE_BYTES, WriteError, put_piece, read};
@@ -116,15 +118,16 @@ impl Archiving {
     async fn finish(&self, confirmed: Index) -> Result<Index, WriteError> {
         let cluster = self.replica.status().cluster.ok_or(WriteError::NoCopy)?;
         let place = self.archive.open().await?;
-        let examined = self.archive.progress.lock().history;
-        let survey = match examined {
-            Some(id) => Survey::of(&place, id).await?,
-            None => Survey::take(&place, cluster).await?,
+        let standing = self.replica.local(|store, _| Lineage { cluster }.standing(store));
+        let survey = match standing {
+            Standing::Writes(number) => Survey::of(&place, HistoryId { cluster, number }).await?,
+            Standing::Behind(_) => return Err(WriteError::OtherHistory),
+            Standing::Unrecorded => Survey::take(&place, cluster).await?,
         };
         // From the end of what can be restored: that also fills a gap, if the log still can.
         let mut last = survey.restorable().ok_or(WriteError::NoCopy)?;
         // A position comes from a writer that has compared the history. That saves a download.
-        let is_known = examined.is_some() && self.archive.progress.lock().archived.is_restorable;
+        let is_known = standing != Standing::Unrecorded && self.archive.progress.lock().archived.is_restorable;
         if !is_known && self.has_other_history(&place, &survey, last).await? {
             return Err(WriteError::OtherHistory);
         }

@@ -102,8 +102,8 @@ fn an_unreachable_archive_lets_it_serve_until_that_is_back() {
     cluster.await_line(1, "it was started from an older copy");
     expect_held(&cluster, 1);
 
-    // The cluster has stored the finding.
-    cluster.kill(1);
+    // The cluster has stored the finding, so it also holds without the archive.
+    cluster.stop(1);
     fs::rename(&archive, &away).expect("renamed");
     cluster.run(1);
     expect_held(&cluster, 1);

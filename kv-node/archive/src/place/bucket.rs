@@ -37,7 +37,7 @@ pub(super) struct Bucket {
     put_form: AtomicUsize,
     /// Whether the last PUT has returned the id of a version.
     has_version_ids: AtomicBool,
-    /// Whether a deletion has failed, or has only added a delete marker.
+    /// Whether a deletion was not permitted, or has only added a delete marker.
     keeps_deleted: Arc<AtomicBool>,
     prefix: Path,
     /// Release 0.1.1 percent-encodes `~`, non-ASCII letters and some punctuation in a prefix.
@@ -152,7 +152,7 @@ impl Bucket {
         }
         let singly = stream::iter(paths).map(Ok);
         let deleted = singly.try_for_each_concurrent(DELETES_AT_ONCE, |path| self.delete_one(path)).await;
-        self.keeps_deleted.fetch_or(deleted.is_err(), Relaxed);
+        self.keeps_deleted.fetch_or(matches!(deleted, Err(Error::PermissionDenied { .. })), Relaxed);
         deleted
     }
 

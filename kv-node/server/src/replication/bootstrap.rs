@@ -58,8 +58,8 @@ impl Replication {
         if has_founded || self.bootstrap.is_unfinished.load(Acquire) { UNFINISHED } else { JOINING }
     }
 
-    pub(crate) async fn until_bootstrapped(&self) {
-        while self.is_bootstrapping() {
+    pub(crate) async fn until_serving(&self) {
+        while self.holds_clients() {
             sleep(LOOK_INTERVAL).await;
         }
     }
@@ -69,7 +69,7 @@ impl Replication {
         let Some(replica) = self.backend.replica() else { return };
         let end = async {
             // No request should wait for an operator.
-            while self.holds_clients() && !self.awaits_operator() && self.rollback_guard() != Guard::Held {
+            while self.holds_clients() && !self.awaits_operator() {
                 sleep(LOOK_INTERVAL).await;
             }
         };

@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Replication;
 use super::first_values::{set_if_unset, setting};
+use super::rollback::Guard;
 
 /// How the names of the settings begin that get their values after the bootstrap.
 pub(super) const LATER_PREFIX: &[u8] = b"empty-start-";
@@ -121,7 +122,8 @@ impl Replication {
 
     /// Whether the cluster is held, and only an operator can release it.
     pub(crate) fn awaits_operator(&self) -> bool {
-        self.with_store(|store| is_held(store) && Stage::of(store) != Stage::Unchecked).unwrap_or(false)
+        self.rollback_guard() == Guard::Held
+            || self.with_store(|store| is_held(store) && Stage::of(store) != Stage::Unchecked).unwrap_or(false)
     }
 
     /// Why the cluster serves no client; `None` if it is not held.

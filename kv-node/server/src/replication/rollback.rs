@@ -14,7 +14,7 @@
 
 use std::sync::atomic::Ordering::{Acquire, Release};
 
-use kv_node_archive::lineage::{Lineage, Rollback, Standing};
+use kv_node_archive::lineage::{Finding, Lineage, Standing};
 use kv_repl::Replica;
 use kv_store::Store;
 
@@ -53,8 +53,8 @@ impl Replication {
 }
 
 /// Stores what this node has found. The standing shows whether it has worked.
-pub async fn store_finding(replica: &Replica<Store>, lineage: Lineage, rollback: Rollback) {
-    for (name, value) in lineage.finding(rollback) {
+pub async fn store_finding(replica: &Replica<Store>, lineage: Lineage, finding: Finding) {
+    for (name, value) in lineage.settings_of(finding) {
         set_if_unset(replica, &setting(name.as_bytes(), &value)).await;
     }
 }

@@ -8,6 +8,7 @@ use kv_store::internal::{UNDER_RULES_BYTES_MAX, write_under};
 use kv_store::{Index, Op, Outcome};
 
 use super::Replication;
+use super::rollback::Guard;
 use crate::replication::errors;
 use crate::replication::levels::TOO_NEW;
 
@@ -29,7 +30,7 @@ impl Replication {
         if ops.is_empty() {
             return Vec::new();
         }
-        if self.is_bootstrapping() {
+        if self.is_bootstrapping() || self.rollback_guard() == Guard::Held {
             return vec![Err(errors::write_error(self, WriteError::NoLeader)); ops.len()];
         }
         let known = match self.known_among(&ops).await {

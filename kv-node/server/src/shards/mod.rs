@@ -126,7 +126,7 @@ impl Shards {
             if let Err(reason) = self.check_other_nodes().await {
                 return reason;
             }
-            self.replication.until_bootstrapped().await;
+            self.replication.until_serving().await;
             tokio::select! {
                 reason = self.steward.run(self.host()) => reason,
                 never = self.store_members() => match never {},

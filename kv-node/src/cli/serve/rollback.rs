@@ -4,9 +4,8 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use futures::future::pending;
 use kv_node_archive::Archive;
-use kv_node_archive::lineage::{Lineage, Standing};
+use kv_node_archive::lineage::{Finding, Lineage, Standing};
 use kv_repl::{Consistency, Replica};
 use kv_server::node::Node;
 use kv_server::replication::rollback::{Guard, is_undecided, store_finding};
@@ -18,6 +17,7 @@ use tracing::{debug, error, info};
 const LOOK_TIME_MAX: Duration = Duration::from_secs(3);
 /// How often a node looks for the finding or the decision of another one.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 /// Call this before the node accepts clients.
 pub(super) fn begin(node: &Node) {
@@ -26,42 +26,68 @@ pub(super) fn begin(node: &Node) {
     }
 }
 
+/// A node without an archive looks at none, but obeys what the others have found.
 pub(super) async fn watch(node: &Node, replica: &Replica<Store>) -> Infallible {
-    let Some(archive) = &node.options.archive else { return pending().await };
-    let lineage = loop {
-        if let (Ok(_), Some(cluster)) = (replica.barrier(Consistency::Linearizable).await, replica.status().cluster) {
-            break Lineage { cluster };
-        }
-        sleep(LOOK_INTERVAL / 10).await;
-    };
+    let lineage = await_leader(node, replica).await;
+    let archive = node.options.archive.as_deref();
+    if let Some(archive) = archive {
+        // A cluster that was founded just now has no past. If the archive does not answer, its
+        // writer makes the comparison later.
+        let finding = if replica.has_bootstrapped() {
+            Some(Finding::Continues(1))
+        } else {
+            timeout(LOOK_TIME_MAX, look(archive, replica)).await.ok()
+        };
+        record(node, replica, lineage, finding).await;
+    }
 
-    // A cluster that was founded just now has no past. After a failed look, the writer of the
-    // archive makes the comparison.
-    let mut needs_look = !replica.has_bootstrapped();
     loop {
-        if needs_look {
-            look(node, archive, replica, lineage).await;
+        set_guard(node, if is_undecided(replica, lineage) { Guard::Held } else { Guard::Open });
+        let Some(archive) = archive else {
+            sleep(LOOK_INTERVAL).await;
+            continue;
+        };
+        if timeout(LOOK_INTERVAL, archive.rollback_noticed()).await.is_ok() {
+            record(node, replica, lineage, archive.find_lineage(replica).await.ok()).await;
         }
-        set_guard(node, archive, if is_undecided(replica, lineage) { Guard::Held } else { Guard::Open });
-        needs_look = timeout(LOOK_INTERVAL, archive.rollback_noticed()).await.is_ok();
     }
 }
 
-/// Returns when the state has the finding, if there is one.
-async fn look(node: &Node, archive: &Archive, replica: &Replica<Store>, lineage: Lineage) {
-    let is_first = node.replication.rollback_guard() == Guard::Looking;
-    let time_max = if is_first { LOOK_TIME_MAX } else { Duration::MAX };
-    let rollback = match timeout(time_max, archive.find_rollback(replica)).await {
-        Ok(Ok(Some(rollback))) => rollback,
-        Ok(Ok(None)) => return,
-        Ok(Err(error)) => return debug!(error, "cannot compare the log with the archive yet"),
-        Err(_) => return debug!("the archive has not answered in time"),
-    };
+/// Meanwhile the node goes by its own state.
+async fn await_leader(node: &Node, replica: &Replica<Store>) -> Lineage {
+    loop {
+        let has_leader = replica.barrier(Consistency::Linearizable).await.is_ok();
+        match replica.status().cluster.map(|cluster| Lineage { cluster }) {
+            Some(lineage) if has_leader => return lineage,
+            Some(lineage) if is_undecided(replica, lineage) => set_guard(node, Guard::Held),
+            _ => {}
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+}
 
-    set_guard(node, archive, Guard::Held);
-    while !is_recorded(replica, lineage, rollback.history) {
-        store_finding(replica, lineage, rollback).await;
-        sleep(LOOK_INTERVAL / 10).await;
+async fn look(archive: &Archive, replica: &Replica<Store>) -> Finding {
+    loop {
+        match archive.find_lineage(replica).await {
+            Ok(finding) => return finding,
+            Err(error) => debug!(error, "cannot compare the log with the archive yet"),
+        }
+        sleep(LOOK_INTERVAL).await;
+    }
+}
+
+async fn record(node: &Node, replica: &Replica<Store>, lineage: Lineage, finding: Option<Finding>) {
+    match finding {
+        None => {}
+        // A leader of an earlier release does not store it. The next start tries again.
+        Some(finding @ Finding::Continues(_)) => store_finding(replica, lineage, finding).await,
+        Some(finding @ Finding::Behind(rollback)) => {
+            set_guard(node, Guard::Held);
+            while !is_recorded(replica, lineage, rollback.history) {
+                store_finding(replica, lineage, finding).await;
+                sleep(RETRY_PAUSE).await;
+            }
+        }
     }
 }
 
@@ -74,11 +100,12 @@ fn is_recorded(replica: &Replica<Store>, lineage: Lineage, history: u32) -> bool
     }
 }
 
-fn set_guard(node: &Node, archive: &Archive, guard: Guard) {
+fn set_guard(node: &Node, guard: Guard) {
+    let set_held = |is_held| node.options.archive.iter().for_each(|archive| archive.set_held(is_held));
     match (node.replication.rollback_guard(), guard) {
         (Guard::Held, Guard::Held) => {}
         (_, Guard::Held) => {
-            archive.set_held(true);
+            set_held(true);
             error!(
                 "the archive has writes that this cluster lacks, so it was started from an older copy, and serves no \
                  client. Start it from its newest directories, or restore the archive. To give those writes up, run \
@@ -86,7 +113,7 @@ fn set_guard(node: &Node, archive: &Archive, guard: Guard) {
             );
         }
         (Guard::Held, _) => {
-            archive.set_held(false);
+            set_held(false);
             info!("the rollback was accepted: serving clients");
         }
         _ => {}
