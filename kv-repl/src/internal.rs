@@ -2,6 +2,7 @@
 
 pub use crate::driver::caller::{Caller, has_caller_given_up, on_behalf_of};
 pub use crate::driver::error::EntriesError;
+pub use crate::driver::handle::archive::{log_bytes_after, set_copier_alive};
 pub use crate::driver::handle::intake::intake_of;
 pub use crate::driver::handle::leadership::begin_shutdown;
 pub use crate::driver::handle::log_end::LogEnd;

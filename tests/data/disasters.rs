@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use crate::cluster::resp::{Connection, Reply};
 use crate::cluster::shards::{await_all_slots, shard_arguments};
-use crate::cluster::{Cluster, eventually, run_kv_node, value_of};
+use crate::cluster::{Cluster, eventually, run_kv_node, say, value_of};
 
 const STEPS_COUNT: usize = 9;
 
@@ -246,12 +246,10 @@ fn run_seed(seed: u64) {
     use Step::{BackUp, CopyDirectories, Grow, Recover, RestoreBackup, StartFromCopies, Wipe};
     let mut random = Rng::with_seed(seed);
     let mut world = World::start();
-    let mut steps = Vec::new();
     for _ in 0..STEPS_COUNT {
         let choices = [Grow, BackUp, CopyDirectories, CopyDirectories, Wipe, StartFromCopies, Recover, RestoreBackup];
         let step = random.choice(choices).expect("there are some");
-        steps.push(step);
-        println!("KV_SEED={seed}: {steps:?}");
+        say(&format!("KV_SEED={seed}: {step:?}"));
 
         world.take(step, random.usize(..world.shards_count));
         assert!(world.serves(), "the cluster is held after {step:?}");

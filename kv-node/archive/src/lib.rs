@@ -83,6 +83,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use kv_repl::internal::set_copier_alive;
 use kv_repl::{Obstacle, Replica, Role};
 use kv_store::{Index, Store};
 use parking_lot::Mutex;
@@ -483,7 +484,7 @@ async fn report(archive: Arc<Archive>, replica: Replica<Store>, turns: Arc<Turns
         };
         archive.hear(answer, summary.applied, Instant::now());
         replica.keep_entries_after(Some(archive.progress.lock().archived.last));
-        replica.set_copier_alive(archive.is_reachable(Instant::now()));
+        set_copier_alive(&replica, archive.is_reachable(Instant::now()));
         archive.pause(REPORT_PAUSE).await;
     }
 }

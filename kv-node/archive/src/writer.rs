@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_node_util::hex::hex;
+use kv_repl::internal::log_bytes_after;
 use kv_repl::types::{Entry, EntryId, kind};
 use kv_repl::{EntriesError, ReadError, Replica};
 use kv_store::{Index, Store};
@@ -194,7 +195,7 @@ async fn write_in_turn(
 async fn piece_filled_after(replica: &Replica<Store>, archived: Index) {
     loop {
         sleep(FILL_PAUSE).await;
-        if replica.log_bytes_after(archived).is_some_and(|bytes| bytes >= PIECE_BYTES as u64) {
+        if log_bytes_after(replica, archived).is_some_and(|bytes| bytes >= PIECE_BYTES as u64) {
             return;
         }
     }

@@ -1,5 +1,4 @@
-//! `kv-node start-empty` and `kv-node accept-rollback`: let a cluster go on without data that its
-//! archive has.
+//! Tells a held cluster to go on without data that its archive has.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -24,19 +23,8 @@ pub(super) struct AcceptLossArgs {
     access: Access,
 }
 
-pub(super) fn start_empty(args: &AcceptLossArgs) -> ExitCode {
-    confirm(args, "KV.STARTEMPTY", "the cluster goes on without the earlier data, which stays in the archive")
-}
-
-pub(super) fn accept_rollback(args: &AcceptLossArgs) -> ExitCode {
-    confirm(
-        args,
-        "KV.ACCEPTROLLBACK",
-        "the cluster goes on without the later writes, and begins a new history in the archive",
-    )
-}
-
-fn confirm(args: &AcceptLossArgs, command: &str, result: &str) -> ExitCode {
+/// Prints `result` if the command has changed something.
+pub(super) fn confirm(args: &AcceptLossArgs, command: &str, result: &str) -> ExitCode {
     let connected = Client::connect_with(addresses::choose(&args.addr, &args.access), ANSWER_TIME_MAX, &args.access);
     match connected.and_then(|mut client| client.call(&[command])) {
         Ok(Frame::Integer(0)) => print_line("nothing was changed: the cluster needs no confirmation"),

@@ -1,6 +1,7 @@
 //! The command line: one file or folder per subcommand, and a few that they share.
 
 mod accept_loss;
+mod accept_rollback;
 mod acl_text;
 mod addresses;
 mod archive;
@@ -39,6 +40,7 @@ mod shard;
 mod shell;
 mod skip_entry;
 mod spellings;
+mod start_empty;
 mod status;
 mod upgrade;
 mod verify;
@@ -186,8 +188,8 @@ pub fn run(cli: Cli) -> ExitCode {
         Command::Restore(args) => restore::run(&args),
         Command::Import(args) => import::run(&args),
         Command::Recover(args) => recover::run(&args),
-        Command::StartEmpty(args) => accept_loss::start_empty(&args),
-        Command::AcceptRollback(args) => accept_loss::accept_rollback(&args),
+        Command::StartEmpty(args) => start_empty::run(&args),
+        Command::AcceptRollback(args) => accept_rollback::run(&args),
         Command::SkipEntry(args) => skip_entry::run(&args),
         Command::ResetAdmin(args) => reset_admin::run(&args),
         Command::Verify(args) => verify::run(&args),

@@ -59,19 +59,6 @@ impl<S: StateMachine> Replica<S> {
         self.inner.shared.needed_after.store(last.map_or(u64::MAX, Index::get), Ordering::Release);
     }
 
-    /// While this is set, the log waits longer for [`Self::keep_entries_after`]: until the disk is
-    /// nearly full, or it has 64 further segments.
-    #[doc(hidden)]
-    pub fn set_copier_alive(&self, is_alive: bool) {
-        self.inner.shared.is_copier_alive.store(is_alive, Ordering::Release);
-    }
-
-    /// About how many bytes the log has after this entry, if it can tell.
-    #[doc(hidden)]
-    pub fn log_bytes_after(&self, index: Index) -> Option<u64> {
-        self.inner.log.bytes_kept_after(index)
-    }
-
     /// What `look` returns for this node's own state, with what a [`Replay`](crate::Replay) needs
     /// to begin there: the last entry in it, and the replication state, without the secret of the
     /// cluster. Commands wait while `look` runs.
@@ -80,4 +67,15 @@ impl<S: StateMachine> Replica<S> {
         let state = self.inner.shared.look();
         (look(&state.machine), state.applied, state.blob_without_secret())
     }
+}
+
+/// While this is set, the log keeps more of the entries that the program has yet to copy: until the
+/// disk is nearly full, or it has 64 further segments.
+pub fn set_copier_alive<S: StateMachine>(replica: &Replica<S>, is_alive: bool) {
+    replica.inner.shared.is_copier_alive.store(is_alive, Ordering::Release);
+}
+
+/// About how many bytes the log has after this entry, if it can tell.
+pub fn log_bytes_after<S: StateMachine>(replica: &Replica<S>, index: Index) -> Option<u64> {
+    replica.inner.log.bytes_kept_after(index)
 }

@@ -1,6 +1,6 @@
 //! What an embedder calls: the handle to a running node.
 
-mod archive;
+pub(crate) mod archive;
 pub(crate) mod backup;
 mod calls;
 mod clock;
