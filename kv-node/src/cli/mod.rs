@@ -74,11 +74,11 @@ enum Command {
     Init(Box<init::InitArgs>),
     /// Run one node of a cluster.
     Serve(Box<serve::ServeArgs>),
-    /// Keep the connections of an application open when a node fails. Run it beside the
+    /// Keep an application's connections open when a node fails. Run it beside the
     /// application, which connects to it as to Redis. Each write runs exactly once, and no message
     /// is missed.
     Proxy(Box<proxy::ProxyArgs>),
-    /// Validate a configuration file, or print the settings in effect.
+    /// Validate a configuration file, or print the settings in use.
     Config(config::ConfigArgs),
     /// Measure the throughput and latency of a running cluster.
     Bench(Box<bench::BenchArgs>),
@@ -90,7 +90,7 @@ enum Command {
     /// Check whether a node can serve clients. If it cannot, the command prints the reason and
     /// exits with 1.
     Health(health::HealthArgs),
-    /// List, add, remove, promote or demote the members of a cluster.
+    /// List, add, remove, promote or demote a cluster's members.
     Member(member::MemberArgs),
     /// Show, add or remove shards, and move slots between them.
     Shard(shard::ShardArgs),
@@ -99,7 +99,7 @@ enum Command {
     /// Finalize a rolling upgrade. This enables all features that the nodes support. Older releases
     /// cannot read the data afterwards.
     Upgrade(upgrade::UpgradeArgs),
-    /// Switch the data of an earlier release to the faster state hash. Only a large store needs
+    /// Switch an earlier release's data to the faster state hash. Only a large store needs
     /// this command. It first estimates how long the cluster will pause.
     Rehash(rehash::RehashArgs),
     /// Back up a running cluster, or examine a backup or an archive.
@@ -131,7 +131,7 @@ enum Command {
     Cert(cert::CertArgs),
     /// Generate a cluster key. It protects the traffic between the nodes.
     Keygen(keygen::KeygenArgs),
-    /// Print a script that completes commands and options in a shell.
+    /// Print a shell script that completes commands and options.
     Completions(completions::CompletionsArgs),
     /// Print the man page, or write man pages for all commands.
     Man(man::ManArgs),
