@@ -162,6 +162,8 @@ fn a_job_returns_if_the_node_ends_its_workers_connections() {
         }
         let returned = ask(&mut producer, "BRPOP jobs 30");
         assert!(returned.contains(job), "the job is lost after {request}: {returned}");
+        // This proves that the producer has it. Otherwise a kill of that connection would return it.
+        assert_eq!(ask(&mut producer, "LLEN jobs"), ":0");
     };
     interrupt(&mut cluster, "killed", "CLIENT KILL USER worker");
     interrupt(&mut cluster, "stopped", "SHUTDOWN");
