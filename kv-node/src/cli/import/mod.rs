@@ -102,8 +102,9 @@ pub(super) struct ImportArgs {
     #[arg(long, requires = "cut_over")]
     allow_failover: bool,
     /// Let the cluster keep its value of this setting, whatever Redis has. Repeat the option for
-    /// other settings
-    #[arg(long, value_name = "NAME", requires = "cut_over", value_parser = behaviour::NAMES)]
+    /// other settings. The names are maxmemory, maxmemory-policy, notify-keyspace-events, timeout,
+    /// script-timeout-ms and databases
+    #[arg(long, value_name = "NAME", requires = "cut_over", value_parser = behaviour::NAMES, hide_possible_values = true)]
     keep_setting: Vec<String>,
     /// Copy keys with SCAN and DUMP, and follow keyspace notifications. For servers that refuse
     /// PSYNC. A cutover then pauses Redis while it compares all keys
