@@ -162,7 +162,8 @@ fn a_job_returns_if_the_node_ends_its_workers_connections() {
         }
         let returned = ask(&mut producer, "BRPOP jobs 30");
         assert!(returned.contains(job), "the job is lost after {request}: {returned}");
-        // This proves that the producer has it. Otherwise a kill of that connection would return it.
+        // This proves that the producer has it. Otherwise a kill of that connection would return
+        // it.
         assert_eq!(ask(&mut producer, "LLEN jobs"), ":0");
     };
     interrupt(&mut cluster, "killed", "CLIENT KILL USER worker");
@@ -173,6 +174,8 @@ fn a_job_returns_if_the_node_ends_its_workers_connections() {
     assert_eq!(ask(&mut other, "RPUSH jobs once"), ":1");
     popper.send(&["BRPOP jobs 0", "CLIENT KILL USER default", "QUIT"].map(words));
     other.await_end();
+    // Until then, the kill may reach a new connection to the leader.
+    popper.await_end();
     assert_eq!(ask(&mut connect(&cluster, leader), "BRPOP jobs 3"), "*-1");
 }
 
