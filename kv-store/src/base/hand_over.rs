@@ -14,6 +14,8 @@ use std::ops::RangeInclusive;
 use super::slots::Slots;
 
 const PREFIX: &str = "expiry-notices;";
+/// A cut is the time of the hand-over, which a store's clock has reached but for so much.
+const CUT_AHEAD_MS_MAX: u64 = 2000;
 
 /// The slots for which ownership alone does not decide whether a store sends the
 /// [notices](crate::Message::Notice) of expired keys and fields. Its text can be the last line of
@@ -54,9 +56,11 @@ impl HandOver {
 
     /// Whether the store announces what has expired in a slot that is not held. One notice can
     /// cover fields with several expiry times.
-    pub(crate) fn announces(&self, slot: u16, is_owned: bool, expiry_ms: &RangeInclusive<u64>) -> bool {
+    pub(crate) fn announces(&self, slot: u16, is_owned: bool, expiry_ms: &RangeInclusive<u64>, now_ms: u64) -> bool {
         let cut = if is_owned { &self.gained } else { &self.released };
         match cut {
+            // The clock has stepped back since the hand-over.
+            Some((cut_ms, _)) if *cut_ms > now_ms.saturating_add(CUT_AHEAD_MS_MAX) => is_owned,
             Some((cut_ms, slots)) if slots.contains(slot) && is_owned => expiry_ms.end() > cut_ms,
             Some((cut_ms, slots)) if slots.contains(slot) => expiry_ms.start() <= cut_ms,
             _ => is_owned,

@@ -96,6 +96,11 @@ impl Settings {
         if bytes > SETTINGS_BYTES_MAX { Err(()) } else { Ok(Settings::new(all, rules)) }
     }
 
+    /// A copy under which ops must be checked again. `None` if there are no rules.
+    pub(crate) fn with_rules_renewed(&self, index: Index) -> Option<Settings> {
+        if self.rules == Index::ZERO { None } else { Settings::new(self.all.clone(), index) }
+    }
+
     pub(crate) fn get(&self, name: &[u8]) -> Option<&Bytes> {
         self.all.get(name).map(|setting| &setting.value)
     }

@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::Op;
 use super::apply::sequence::Parts;
+use super::clock_step::read_step;
 use super::effects::Effect;
 use crate::base::space::Space;
 use crate::keyspace::store::Store;
@@ -65,8 +66,12 @@ impl Store {
     /// A key that has expired counts as removed by the entry that advanced the clock to its
     /// expiry time, even if a later entry frees its memory.
     ///
-    /// Returns `None` if more than about `bytes_max` bytes of keys and values had to be compared.
+    /// Returns `None` if more than about `bytes_max` bytes of keys and values had to be compared,
+    /// and after a step of the clock.
     pub fn changes_since(&self, before: &Store, command: &[u8], bytes_max: usize) -> Option<Vec<KeyChange>> {
+        if read_step(command).is_some() {
+            return None;
+        }
         let mut keys = Vec::new();
         let mut ranges = Vec::new();
         let parts = before.parts_of(command);

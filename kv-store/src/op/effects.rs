@@ -7,7 +7,7 @@ use crate::base::expiry::{Expiry, ExpiryCondition};
 use crate::base::space::Space;
 use crate::keyspace::rehash::HASH_FUNCTION_SETTING;
 use crate::outcome::Outcome;
-use crate::types::stream::StreamOp;
+use crate::types::stream::{GroupOp, StreamOp, TrimBy};
 use crate::types::string::put::{Condition, PutManyCondition};
 
 /// A write at this offset may have to fill a long gap.
@@ -53,6 +53,29 @@ impl From<Expiry> for NewExpiry<'_> {
             Expiry::At(_) => NewExpiry::Fixed,
             Expiry::In(_) => NewExpiry::Relative,
         }
+    }
+}
+
+/// Whether an op has a time that its sender has read from a clock: an expiry time, a time of
+/// delivery, or an id at which a stream is trimmed.
+pub fn has_absolute_time(op: &mut Op<'_>) -> bool {
+    let is_absolute = |expiry: &Expiry| matches!(expiry, Expiry::At(1..));
+    match op {
+        Op::Put { deadline, .. } | Op::PutManyUntil { deadline, .. } => is_absolute(deadline),
+        Op::SetDeadline { deadline, .. } => matches!(deadline, Some(1..)),
+        Op::Collection { op: CollectionOp::Stream { op, .. }, .. } => match op {
+            StreamOp::Add { trim: Some(trim), .. }
+            | StreamOp::AddWith { trim: Some(trim), .. }
+            | StreamOp::Trim(trim)
+            | StreamOp::TrimWith(trim, _) => matches!(trim.by, TrimBy::Id(_)),
+            StreamOp::Group { op: GroupOp::Claim { delivered_ms, .. }, .. } => matches!(delivered_ms, Some(0..)),
+            _ => false,
+        },
+        Op::Collection { op, .. } => op.expiry_mut().is_some_and(|expiry| is_absolute(expiry)),
+        Op::InSpace { op, .. } | Op::UnderRules { op, .. } => has_absolute_time(op),
+        Op::Transaction { then, otherwise, .. } => then.iter_mut().chain(otherwise).any(has_absolute_time),
+        Op::Part { ops, .. } | Op::Rebuild { ops, .. } => ops.iter_mut().any(has_absolute_time),
+        _ => false,
     }
 }
 

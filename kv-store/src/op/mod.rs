@@ -7,6 +7,7 @@
 pub(crate) mod apply;
 pub(crate) mod builder;
 pub(crate) mod changes;
+pub(crate) mod clock_step;
 pub(crate) mod collection;
 pub(crate) mod condition;
 pub(crate) mod decode;

@@ -2,6 +2,7 @@
 //! answers about a transaction need all of its ops.
 
 use super::Op;
+use super::clock_step::read_step;
 use super::collection::CollectionOp;
 use super::decode::read_space;
 use super::format::*;
@@ -37,7 +38,7 @@ impl Op<'_> {
             Some((_, TAG_PUT | TAG_DELETE | TAG_INCREMENT | TAG_APPEND | TAG_GET | TAG_PUT_MANY, _)) => false,
             Some((_, TAG_GET_ELEMENTS | TAG_GET_RANGE | TAG_EXPIRE_IN | TAG_SET_EXPIRY | TAG_PUBLISH, _)) => false,
             Some((_, TAG_COLLECTION, reader)) => head_of(reader).is_some_and(|(op, count)| op.is_slow(count)),
-            _ => Op::decode(encoded).is_ok_and(|op| op.is_slow()),
+            _ => read_step(encoded).is_some() || Op::decode(encoded).is_ok_and(|op| op.is_slow()),
         }
     }
 

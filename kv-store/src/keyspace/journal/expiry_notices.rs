@@ -51,7 +51,7 @@ impl Store {
                 }
                 return;
             }
-            Some(hand_over) => hand_over.announces(notice.slot, is_owned, &notice.expiry_ms),
+            Some(hand_over) => hand_over.announces(notice.slot, is_owned, &notice.expiry_ms, self.now_ms()),
             None => is_owned,
         };
         if is_announced {

@@ -19,6 +19,7 @@ use crate::keyspace::journal::message::Message;
 use crate::keyspace::journal::mutation::{ExpirySource, Mutation};
 use crate::keyspace::store::Store;
 use crate::op::Op;
+use crate::op::clock_step::{CLOCK_STEPS_SINCE, read_step};
 use crate::op::collection::CollectionOp;
 use crate::op::condition::Failure;
 use crate::op::level::OP_LEVEL_MAX;
@@ -41,7 +42,13 @@ impl Store {
     ///
     /// Each command of a history needs an index of its own, and indexes must rise, because versions
     /// are made from them.
+    ///
+    /// One command is no op: when the clocks of a cluster were set, kv-repl has the store step to
+    /// the timestamp, which may be an earlier one. All expiry times move by as much.
     pub fn apply(&mut self, index: Index, stamp_ms: u64, command: &[u8]) -> Outcome {
+        if let Some(step) = read_step(command).filter(|_| self.level() >= CLOCK_STEPS_SINCE) {
+            return self.step_clock(index, step, stamp_ms);
+        }
         self.advance_clock(stamp_ms);
         match Op::decode(command) {
             Ok(op) => self.apply_entry(index, &op, command, None),

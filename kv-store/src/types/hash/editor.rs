@@ -8,7 +8,8 @@ use crate::keyspace::applying::report::Notices;
 use crate::keyspace::editor::Editor;
 use crate::keyspace::journal::mutation::{Edit, ExpirySource, owned};
 use crate::outcome::Outcome;
-use crate::storage::large::element::name_key;
+use crate::storage::elements::Elements;
+use crate::storage::large::element::{NAME_HASH_BYTES, name_key};
 
 /// Changes a hash as it is seen at one time.
 pub(super) struct HashEditor<'e> {
@@ -110,6 +111,18 @@ impl HashEditor<'_> {
 }
 
 impl Applying<'_> {
+    /// Gives each field with an expiry time the one that `shifted` returns for it.
+    pub(crate) fn shift_fields(&mut self, key: &[u8], shifted: impl Fn(u64) -> u64) {
+        let shift = |hash: &mut HashEditor<'_>| {
+            let Elements::Large(fields) = hash.stored.elements() else { return };
+            let fields: Vec<_> = fields.by_expiry().map(|(at_ms, name)| (at_ms, owned(name))).collect();
+            for (at_ms, name) in fields {
+                hash.change_expiry(&name[NAME_HASH_BYTES..], Expiry::At(shifted(at_ms)), ExpiryCondition::Always);
+            }
+        };
+        self.edit_hash(key, &[], shift).expect("only hashes have fields that expire");
+    }
+
     pub(super) fn edit_hash<T>(
         &mut self,
         key: &[u8],

@@ -7,6 +7,7 @@ pub(crate) mod idempotency;
 pub(crate) mod losses;
 mod op;
 mod removal;
+mod shift;
 
 use std::ops::RangeInclusive;
 

@@ -1,3 +1,4 @@
+mod clock_step;
 mod field_expiry;
 mod files;
 mod golden;
