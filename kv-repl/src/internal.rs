@@ -3,6 +3,7 @@
 pub use crate::driver::caller::{Caller, has_caller_given_up, on_behalf_of};
 pub use crate::driver::error::EntriesError;
 pub use crate::driver::handle::archive::{log_bytes_after, set_copier_alive};
+pub use crate::driver::handle::clock::{clock_ms_for, time_ahead_ms};
 pub use crate::driver::handle::intake::intake_of;
 pub use crate::driver::handle::leadership::begin_shutdown;
 pub use crate::driver::handle::log_end::LogEnd;
@@ -15,6 +16,7 @@ pub use crate::driver::ownership::{Label, Ownership};
 pub use crate::driver::receipts::{Receipt, ReceiptId, Receipts};
 pub use crate::driver::start::recover::recover_if;
 pub use crate::driver::state::replay::{Replay, ReplayError};
+pub use crate::driver::state::step::Step;
 #[cfg(feature = "store")]
 pub use crate::store::messages::bytes_of as kept_bytes_of;
 #[cfg(feature = "store")]

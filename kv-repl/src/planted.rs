@@ -76,6 +76,11 @@ pub enum Mistake {
     TtlNotExtended,
     /// The time catches up in one step, although TTLs run that were extended by less.
     TimeStepsDuringSlew,
+    /// The time only approaches clocks that were set, at half or double speed.
+    TimeNeverSteps,
+    /// The time jumps when nodes start with corrected clocks, after it has stepped back to wrong
+    /// ones.
+    CorrectionTakenForOutage,
     /// A node writes the state in the newest format that it knows, not in that of the cluster's
     /// feature level.
     FormOfOwnRelease,
@@ -157,7 +162,7 @@ pub enum Mistake {
 impl Mistake {
     /// All mistakes.
     #[cfg(feature = "planted")]
-    pub const ALL: [Mistake; 67] = [
+    pub const ALL: [Mistake; 69] = [
         Mistake::VoteClearedOnStepDown,
         Mistake::FeedWithoutGap,
         Mistake::VoteBeforeSync,
@@ -188,6 +193,8 @@ impl Mistake {
         Mistake::DelayedClockCountsAsCurrent,
         Mistake::TtlNotExtended,
         Mistake::TimeStepsDuringSlew,
+        Mistake::TimeNeverSteps,
+        Mistake::CorrectionTakenForOutage,
         Mistake::FormOfOwnRelease,
         Mistake::OlderCopyCounts,
         Mistake::AgreesWithItself,

@@ -74,7 +74,9 @@ impl Planted {
                 Mistake::DelayedClockCountsAsCurrent
                 | Mistake::FeedWithoutGap
                 | Mistake::TtlNotExtended
-                | Mistake::TimeStepsDuringSlew,
+                | Mistake::TimeStepsDuringSlew
+                | Mistake::TimeNeverSteps
+                | Mistake::CorrectionTakenForOutage,
             ) => StoreWorkload::default(),
             Planted::Repl(_) | Planted::Log(_) => StoreWorkload::simple(),
         }
@@ -175,6 +177,8 @@ fn mix_for_replication(mistake: Mistake) -> Option<&'static str> {
         | Mistake::OlderCopyCounts
         | Mistake::SessionRequestSpins
         | Mistake::TimeStepsDuringSlew
+        | Mistake::TimeNeverSteps
+        | Mistake::CorrectionTakenForOutage
         | Mistake::TtlNotExtended => return None,
     })
 }

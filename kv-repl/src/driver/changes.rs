@@ -43,7 +43,8 @@ pub struct Change {
     pub index: Index,
     /// The replicated clock at this entry, in milliseconds.
     pub stamp_ms: u64,
-    /// The command, as the state machine received it.
+    /// The command, as the state machine received it: a client's, or a
+    /// [step of the clock](crate::StateMachine::clock_step).
     pub command: Bytes,
 }
 

@@ -70,6 +70,11 @@ pub struct ReplicaStatus {
     /// How far this node's wall clock is ahead of those of a majority, in milliseconds; negative if
     /// it is behind. See [`Replica::clock_ms`](crate::Replica::clock_ms).
     pub clock_ahead_ms: i64,
+    /// How far the cluster's time is ahead of the clocks of a majority, in milliseconds; negative
+    /// if it is behind. It is zero unless these agree with each other, and differ from it by more
+    /// than ten seconds. That lasts only if the time cannot
+    /// [step](crate::StateMachine::clock_step).
+    pub time_ahead_ms: i64,
     /// The last entry in its newest checkpoint; zero if it has none.
     pub checkpoint: EntryId,
     /// The free space on the disk of its data directory, as it was some seconds ago; `None` if it
@@ -143,6 +148,7 @@ impl ReplicaStatus {
             level_held_by: Vec::new(),
             levels_known: Levels::FIRST,
             clock_ahead_ms: 0,
+            time_ahead_ms: 0,
             checkpoint: EntryId::ZERO,
             disk: None,
             states_undecided: false,

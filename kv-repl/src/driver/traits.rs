@@ -164,6 +164,24 @@ pub trait StateMachine: Sized + Send + Sync + 'static {
         Self::extend_ttls(command, extend)
     }
 
+    /// The encoded command with which the replicated clock steps from `from_ms` to the `stamp_ms`
+    /// of that command; `None` if this feature level has none. It must move the deadlines in the
+    /// state by as much, so that each has as much time left as before. Those that were set before
+    /// the entry `first` should stay, because the clock was right then.
+    ///
+    /// The leader appends it when the clocks of a majority were set by more than ten seconds,
+    /// forward or back. By default, there is no such command: stamps never go back, and approach
+    /// those clocks at half or double speed.
+    fn clock_step(_level: u16, _from_ms: u64, _first: Index) -> Option<Bytes> {
+        None
+    }
+
+    /// The `from_ms` and the `stamp_ms` of the last [step](Self::clock_step). If it went back, and
+    /// the nodes restart with clocks that undo it, that does not count as time that has passed.
+    fn last_clock_step(&self) -> Option<(u64, u64)> {
+        None
+    }
+
     /// The current state, as an image that later commands do not change.
     fn view(&self) -> Self::View;
 

@@ -217,8 +217,8 @@ impl Raft {
     /// Appends entries with these proposals, all of them or none, and returns the last entry.
     ///
     /// Their stamp is the greater of `stamp_ms` (the wall clock) and the last stamp in the log, so
-    /// stamps never go back. The outcome is known when the entries are applied; another leader may
-    /// have replaced them by then.
+    /// stamps go back only with an entry of the kind [`STEP`](kind::STEP). The outcome is known
+    /// when the entries are applied; another leader may have replaced them by then.
     ///
     /// # Errors
     ///
@@ -285,13 +285,14 @@ impl Raft {
         proposals: impl Iterator<Item = (Kind, [&'a [u8]; 2])>,
         bytes: usize,
     ) {
-        let stamp_ms = stamp_ms.max(self.stamp_ms);
+        let mut last_ms = self.stamp_ms;
         let term = self.hard_state.term;
         let mut index = self.log.last().index;
         let mut buffer = BytesMut::with_capacity(bytes);
         let encode = |(kind, payload): (Kind, [&[u8]; 2])| {
             index = index.next();
-            Entry::encode_parts(&mut buffer, EntryId::new(term, index), stamp_ms, kind, &payload)
+            last_ms = if kind == kind::STEP { stamp_ms } else { stamp_ms.max(last_ms) };
+            Entry::encode_parts(&mut buffer, EntryId::new(term, index), last_ms, kind, &payload)
         };
         let entries: Entries = proposals.map(encode).collect();
         self.append(entries);

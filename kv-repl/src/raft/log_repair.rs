@@ -294,7 +294,9 @@ impl Raft {
         let Some(first) = missed.first().map(Entry::index) else { return };
         let mut runs: Vec<EntryId> = missed.iter().map(Entry::id).collect();
         runs.dedup_by_key(|run| run.term);
-        self.stamp_ms = missed.iter().map(Entry::stamp_ms).fold(self.stamp_ms, u64::max);
+        if last.index() == self.log.last().index {
+            self.stamp_ms = last.stamp_ms();
+        }
         self.configurations.insert(&missed);
         self.log.fill(first, &runs, damage.first().next);
         damage.forget(last.index());

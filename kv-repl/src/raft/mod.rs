@@ -539,7 +539,7 @@ impl Raft {
         };
         assert!(first > self.committed, "committed entries are never replaced");
         self.no_longer_lost(first, Index::new(u64::MAX));
-        // Stamps never decrease along a log. Those of replaced entries no longer count.
+        // The stamps of replaced entries no longer count.
         self.stamp_ms = entries.last().map_or(self.stamp_ms, Entry::stamp_ms);
         let may_differ = self.configurations.append(&entries);
         self.writes.append(first, last);

@@ -60,8 +60,11 @@ impl Raft {
         let connection = Some(follower.snapshot_connection).filter(|_| follower.leader == Some(from));
         match progress {
             SnapshotProgress::Received { last, stamp_ms, configuration } => {
-                self.stamp_ms = self.stamp_ms.max(stamp_ms);
                 self.install(last, stamp_ms, configuration, connection);
+                // Earlier stamps say nothing about later ones: the time may have stepped back.
+                if last == self.log.last() {
+                    self.stamp_ms = stamp_ms;
+                }
             }
             SnapshotProgress::Continue { last, offset } => {
                 self.reply_if(connection, from, last, SnapshotResult::Continue { offset });

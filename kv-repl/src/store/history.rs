@@ -34,7 +34,7 @@ use crate::driver::observer::Observer;
 use crate::driver::shared::Shared;
 use crate::driver::state::replicated::{Effect, Replicated, command_in};
 use crate::planted::{self, Mistake};
-use crate::types::{Entry, Index};
+use crate::types::{Entry, Index, kind};
 
 /// A watch looks at about this many events at once, during which the applier may have to wait.
 const PART_EVENTS: usize = 1024;
@@ -371,6 +371,10 @@ impl Observer<Store> for History {
         let stamp_ms = state.stamp_ms();
         let kept = &mut *self.kept.lock();
         kept.next = Some(index.next());
+        if entry.kind() == kind::STEP {
+            // It has changed all expiry times, and reports none.
+            kept.tails.drain(..).for_each(Tailing::end);
+        }
         if state.machine.has_too_many_mutations() {
             kept.tails.extract_if(.., |tail| tail.wants_mutations()).for_each(Tailing::overrun);
         }

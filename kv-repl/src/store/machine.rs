@@ -5,6 +5,7 @@ use std::io;
 use bytes::Bytes;
 use kv_store::checkpoint::{self, CheckpointError, FORMAT_VERSION};
 use kv_store::description::whole_outcome;
+use kv_store::internal::{CLOCK_STEPS_SINCE, clock_step, last_clock_step_ms};
 use kv_store::{CheckpointMeta, Corruption, Op, Outcome, ReadView, Space, Store};
 
 use crate::driver::audit::{Audit, AuditedSlice, StateCorruption};
@@ -75,6 +76,14 @@ impl StateMachine for Store {
         let has_ttls = op.change_ttls(extend);
         let has_deliveries = op.postpone_deliveries(stamp_ms, &mut || extend(IDLE_MS_MAX) - IDLE_MS_MAX);
         (has_ttls || has_deliveries).then(|| op.encode().ok().map(Bytes::from))?
+    }
+
+    fn clock_step(level: u16, from_ms: u64, first: Index) -> Option<Bytes> {
+        (level >= CLOCK_STEPS_SINCE).then(|| clock_step(from_ms, first))
+    }
+
+    fn last_clock_step(&self) -> Option<(u64, u64)> {
+        last_clock_step_ms(self)
     }
 
     fn view(&self) -> ReadView {

@@ -83,8 +83,9 @@ pub enum TailError {
     /// The entries that waited were above the limit.
     #[error("too many changes were waiting to be read")]
     Overrun,
-    /// The node has received a whole state, or its state has diverged.
-    #[error("this node's state was replaced, or has diverged from the majority")]
+    /// The node has received a whole state, its state has diverged, or the cluster's time has
+    /// [stepped](crate::StateMachine::clock_step).
+    #[error("this node's state was replaced or has diverged from the majority, or the cluster's time has stepped")]
     OtherState,
 }
 

@@ -207,8 +207,12 @@ pub mod kind {
     /// A command of a client outside the cluster. It counts only in the term that it names, and
     /// every node keeps its outcome for a while.
     pub const OWNED: Kind = Kind(12);
+    /// The time steps to the stamp of this entry, which alone can be earlier than the one before.
+    /// The payload is the time before the step, as a little-endian `u64`, and then the
+    /// [command](crate::StateMachine::clock_step) for the state machine.
+    pub const STEP: Kind = Kind(13);
 
-    /// Whether an entry of this kind has a command for the state machine.
+    /// Whether an entry of this kind has a client's command for the state machine.
     pub(crate) fn is_command(kind: Kind) -> bool {
         matches!(kind, COMMAND | OWNED)
     }

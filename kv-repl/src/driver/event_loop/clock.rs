@@ -11,6 +11,7 @@ use tracing::debug;
 use super::Task;
 use crate::driver::traits::{LogReader, StateMachine};
 use crate::message::Proposal;
+use crate::raft::Role;
 use crate::types::kind;
 
 /// The pause before a failed proposal is tried again.
@@ -72,6 +73,9 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
     /// Appends entries if data has expired and no other entry is on its way.
     pub(super) fn advance_clock(&mut self, now: Duration) {
         self.clock.rest();
+        if self.raft.role() == Role::Leader && !self.lock.is_granted() {
+            self.settle_time(now);
+        }
         let (stamp_ms, Some(left)) = self.show_time() else { return };
         let is_idle = self.shared.applied() == self.raft.last().index;
         if !self.may_append() {

@@ -109,7 +109,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         let (replaces_state, epochs) = {
             let received = self.received.lock();
             let received = received.as_ref().expect("a received state stays until it is restored or dropped");
-            self.time.see_state(received.state.slew(), received.state.stamp_ms());
+            self.time.see_state(&received.state);
             (received.file.is_some(), received.state.epochs().clone())
         };
         // Meanwhile a comparison may have shown that the state is right, or is not. The leader asks
@@ -148,7 +148,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         self.raft.handle_repaired(now, entries);
         self.shared.counters.entries_repaired.add(entries.len() as u64);
         self.introductions.see(entries);
-        self.time.see(entries);
+        self.time.see_repaired(entries);
         let first = entries.first().map(Entry::index);
         let last = entries.last().map(Entry::index);
         info!(first = ?first.map(Index::get), last = ?last.map(Index::get), "repaired lost log entries from a peer");

@@ -80,6 +80,11 @@ impl LockState {
         matches!(self.stage, Stage::Draining(_) | Stage::Granted(..))
     }
 
+    /// Whether a program is computing commands from the state at the end of the log.
+    pub(super) fn is_granted(&self) -> bool {
+        matches!(self.stage, Stage::Granted(..))
+    }
+
     pub(super) fn hold(&mut self, from: Member, forward: Forward) {
         self.held.push((from, forward));
     }
@@ -171,7 +176,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
                     && rule(Mistake::LockedBehindOthers, end == last)
             }),
         };
-        let is_open = self.raft.transfer_to().is_none() && self.shared.may_serve();
+        let is_open = self.raft.transfer_to().is_none() && self.shared.may_serve() && !self.time.is_unsettled;
         if !is_known || !is_open || self.origin.next_place().is_none() {
             if behind.is_some() {
                 self.lock.stage = Stage::Free;

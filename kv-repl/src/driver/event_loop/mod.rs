@@ -80,6 +80,7 @@ use crate::driver::state::epochs::LastEpochs;
 use crate::driver::state::members::DesiredMembers;
 use crate::driver::state::node_state::NodeState;
 use crate::driver::state::slew::Slew;
+use crate::driver::state::step::Steps;
 use crate::driver::traits::{LogReader, StateMachine};
 use crate::driver::workers::apply_queue::ApplyQueue;
 use crate::driver::workers::log_writer::LogQueue;
@@ -111,6 +112,7 @@ pub(crate) struct Parts<'a, S: StateMachine, R: LogReader> {
     pub(crate) epochs: LastEpochs,
     /// What the state and the readable part of the log require.
     pub(crate) slew: Slew,
+    pub(crate) steps: Steps,
     pub(crate) raft: Raft,
     pub(crate) shared: Arc<Shared<S>>,
     pub(crate) reader: R,
@@ -182,7 +184,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
     /// An event loop that has dialed the members that the node knows of, and has done nothing else
     /// yet.
     pub(crate) fn new(parts: Parts<'_, S, R>, now: Duration) -> Self {
-        let Parts { config, node, nonce, desired, epochs, slew, .. } = parts;
+        let Parts { config, node, nonce, desired, epochs, slew, steps, .. } = parts;
         let mut task = Task {
             has_withdrawn: parts.shared.halting.get().is_some_and(|halting| halting.has_pledged()),
             intake: IntakeGate::new(Arc::clone(&parts.shared.intake), parts.core.clone()),
@@ -219,7 +221,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             returning: Returning::default(),
             calls: Calls::new(nonce),
             clock: Clock::default(),
-            time: ClusterTime::new(nonce, slew),
+            time: ClusterTime::new(nonce, slew, steps),
             host: parts.host,
         };
         if config.group.is_some() {

@@ -3,7 +3,7 @@
 pub(crate) mod archive;
 pub(crate) mod backup;
 mod calls;
-mod clock;
+pub(crate) mod clock;
 mod halt;
 mod health;
 pub(crate) mod inner;

@@ -384,7 +384,8 @@ impl<S: StateMachine> Replica<S> {
 
     /// The time that an entry would be stamped with now, as far as this node knows, in milliseconds
     /// since 1970. Data expires by these stamps. They follow the clocks of a majority of the nodes,
-    /// so a single wrong clock does not matter.
+    /// so a single wrong clock does not matter. If those clocks are set, the time can
+    /// [step](StateMachine::clock_step) forward or back.
     pub fn clock_ms(&self) -> u64 {
         self.inner.shared.time.at(self.inner.host.monotonic()).unwrap_or_else(|| self.inner.host.wall_clock_ms())
     }
@@ -511,6 +512,7 @@ impl<S: StateMachine> Replica<S> {
             level_held_by: core.level_held_by,
             levels_known: self.inner.levels_known,
             clock_ahead_ms: self.inner.shared.time.clock_ahead_ms(),
+            time_ahead_ms: self.inner.shared.time.time_ahead_ms(),
             checkpoint: *self.inner.shared.checkpoint.lock(),
             disk: *self.inner.shared.disk.lock(),
             states_undecided: core.is_undecided,

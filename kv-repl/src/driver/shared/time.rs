@@ -3,6 +3,8 @@
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
+use crate::types::Index;
+
 /// The cluster's time after the last turn of the event loop.
 #[derive(Debug, Default)]
 pub(crate) struct SharedTime {
@@ -11,6 +13,11 @@ pub(crate) struct SharedTime {
     /// The same for the latest that the true time can be.
     latest_began_us: AtomicU64,
     clock_ahead_ms: AtomicI64,
+    time_ahead_ms: AtomicI64,
+    /// The time is that of the states which have this entry. Earlier ones may lack a step.
+    holds_from: AtomicU64,
+    /// The replicated clock of the applied state.
+    applied_ms: AtomicU64,
     /// Takes the place of all clocks.
     #[cfg(feature = "testing")]
     pub(crate) manual: std::sync::OnceLock<crate::driver::manual_clock::ManualClock>,
@@ -20,7 +27,8 @@ impl SharedTime {
     /// When the monotonic clock was `now_us`, the cluster's time was `time_us`, and the true time
     /// no later than `latest_us`.
     pub(crate) fn set(&self, now_us: u64, time_us: u64, latest_us: Option<u64>, clock_ahead_ms: i64) {
-        self.began_us.store(time_us.wrapping_sub(now_us), Ordering::Relaxed);
+        // A thread that reads this time also reads the `holds_from` that was set before.
+        self.began_us.store(time_us.wrapping_sub(now_us), Ordering::Release);
         let latest_began_us = latest_us.map_or(0, |latest_us| latest_us.max(time_us).wrapping_sub(now_us));
         self.latest_began_us.store(latest_began_us, Ordering::Relaxed);
         self.clock_ahead_ms.store(clock_ahead_ms, Ordering::Relaxed);
@@ -54,9 +62,36 @@ impl SharedTime {
     pub(crate) fn clock_ahead_ms(&self) -> i64 {
         self.clock_ahead_ms.load(Ordering::Relaxed)
     }
+
+    pub(crate) fn set_time_ahead_ms(&self, ahead_ms: i64) {
+        self.time_ahead_ms.store(ahead_ms, Ordering::Relaxed);
+    }
+
+    /// How far the cluster's time is ahead of a majority's clocks, if it is far from them.
+    pub(crate) fn time_ahead_ms(&self) -> i64 {
+        self.time_ahead_ms.load(Ordering::Relaxed)
+    }
+
+    /// The times that are set from now on are only for states that have this entry.
+    pub(crate) fn hold_from(&self, index: Index) {
+        self.holds_from.store(index.get(), Ordering::Relaxed);
+    }
+
+    /// Whether the time that was just read is that of the state which ends with `applied`.
+    pub(crate) fn holds_for(&self, applied: Index) -> bool {
+        self.holds_from.load(Ordering::Relaxed) <= applied.get()
+    }
+
+    pub(crate) fn set_applied_ms(&self, stamp_ms: u64) {
+        self.applied_ms.store(stamp_ms, Ordering::Relaxed);
+    }
+
+    pub(crate) fn applied_ms(&self) -> u64 {
+        self.applied_ms.load(Ordering::Relaxed)
+    }
 }
 
 fn continued_ms(began_us: &AtomicU64, now: Duration) -> Option<u64> {
-    let began_us = began_us.load(Ordering::Relaxed);
+    let began_us = began_us.load(Ordering::Acquire);
     (began_us != 0).then(|| began_us.wrapping_add(now.as_micros() as u64) / 1000)
 }

@@ -35,6 +35,7 @@ use crate::driver::state::members::DesiredMembers;
 use crate::driver::state::node_state::NodeState;
 use crate::driver::state::replicated::Replicated;
 use crate::driver::state::slew::Slew;
+use crate::driver::state::step::Steps;
 use crate::driver::traits::{Log, LogCorruption, LogError, LogReader, StateMachine, digest, term_at};
 use crate::levels::{EPOCHS_SINCE, Levels};
 use crate::raft::Lost;
@@ -80,6 +81,7 @@ pub(crate) struct Known {
     pub(crate) epochs: LastEpochs,
     /// How fast the cluster's time may catch up.
     pub(crate) slew: Slew,
+    pub(crate) steps: Steps,
     /// The configurations in the log after the state, with their positions. The core needs them
     /// before they are applied. It gets lost ones when they are repaired.
     pub(crate) configurations: Vec<(Index, Configuration)>,
@@ -388,8 +390,10 @@ impl Known {
             desired: state.desired_members().clone(),
             epochs: state.epochs().clone(),
             slew: state.slew(),
+            steps: Steps::default(),
             configurations: Vec::new(),
         };
+        state.add_to(&mut known.steps);
         let mut first = state.applied.index.max(reader.base().index).next();
         let ends = lost.iter().map(|lost| (lost.first, lost.next.index));
         let last = reader.last().index.next();
@@ -406,10 +410,11 @@ impl Known {
     }
 
     fn see(&mut self, entry: &Entry) -> Result<(), StartError> {
+        self.steps.see(entry);
         match entry.kind() {
             kind::SEAT => self.desired.apply(&entry.payload()),
             kind::EPOCH => self.epochs.see(entry),
-            kind::CLOCK => self.slew.see(entry),
+            kind::CLOCK | kind::STEP => self.slew.see(entry),
             kind::CONFIGURATION => {
                 let configuration = Configuration::decode(&entry.payload());
                 let configuration =
@@ -422,13 +427,13 @@ impl Known {
     }
 }
 
-/// The time stamp of the last entry, which is the greatest in the log.
-pub(crate) fn last_stamp_ms<R: LogReader>(reader: &R) -> Result<u64, StartError> {
+/// The time stamp of the last entry, if that comes after `applied`.
+pub(crate) fn last_stamp_ms<R: LogReader>(reader: &R, applied: Index) -> Result<Option<u64>, StartError> {
     let last = reader.last().index;
-    if last == reader.base().index {
-        return Ok(0);
+    if last <= applied.max(reader.base().index) {
+        return Ok(None);
     }
-    Ok(reader.read(last..last.next(), 1)?.first().map_or(0, Entry::stamp_ms))
+    Ok(reader.read(last..last.next(), 1)?.first().map(Entry::stamp_ms))
 }
 
 #[cfg(test)]

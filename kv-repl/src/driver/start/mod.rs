@@ -438,7 +438,7 @@ impl<S: StateMachine, L: Log> Node<S, L> {
         let host: Arc<dyn Host> = Arc::new(RealHost);
         let nonce = draw_nonce(&self.node, &*host)?;
         let own_address = self.context.identity.read().peer_address.clone();
-        let Known { desired, epochs, slew, configurations } = self.known;
+        let Known { desired, epochs, slew, steps, configurations } = self.known;
         let boot = core_boot(&self.node, &*self.shared.state.read(), &reader, founders, self.lost, configurations)?;
         let options = crate::raft::Options { seed: host.draw()?, ..self.config.raft.clone() };
         let mut raft = Raft::new(self.node.me, options, boot, monotonic());
@@ -479,6 +479,7 @@ impl<S: StateMachine, L: Log> Node<S, L> {
             desired: &desired,
             epochs,
             slew,
+            steps,
             raft,
             shared: self.shared,
             reader,
@@ -524,7 +525,7 @@ pub(crate) fn core_boot<S: StateMachine, R: LogReader>(
         terms: reader.term_runs(),
         last: reader.last().index,
         applied,
-        stamp_ms: state.stamp_ms().max(last_stamp_ms(reader)?),
+        stamp_ms: last_stamp_ms(reader, applied)?.unwrap_or(state.stamp_ms()),
         lost,
         is_diverged: node.is_diverged,
     })

@@ -188,10 +188,9 @@ impl<S: StateMachine> SimNode<S> {
         let reader = Log::reader(&booted.log);
         let nonce = draw_nonce(&booted.node, &**host)?;
         let founders = record.configuration.clone();
-        let Known { desired, epochs, slew, configurations } = booted.known;
+        let Known { desired, epochs, slew, steps, configurations } = booted.known;
         let begin = core_boot(&booted.node, &booted.state, &reader, founders, booted.lost, configurations)?;
         let options = raft::Options { seed: host.draw()?, ..config.raft.clone() };
-        let raft = Raft::new(booted.node.me, options, begin, now);
 
         let (peers, from_peers) = mpsc::channel(1 << 16);
         let (submissions, submitted) = mpsc::channel(1 << 16);
@@ -213,13 +212,14 @@ impl<S: StateMachine> SimNode<S> {
         let scrub = Scrub::new(Log::scrubber(&booted.log), checkpoints.clone(), shared.clone(), core.clone());
         let parts = Parts {
             config,
+            raft: Raft::new(booted.node.me, options, begin, now),
             node: booted.node,
             nonce,
             address: address_of(config.id),
             desired: &desired,
             epochs,
             slew,
-            raft,
+            steps,
             shared: shared.clone(),
             reader: reader.clone(),
             log: Box::new(move |task| {

@@ -8,3 +8,4 @@ pub(crate) mod replay;
 pub(crate) mod replicated;
 mod sessions;
 pub(crate) mod slew;
+pub(crate) mod step;

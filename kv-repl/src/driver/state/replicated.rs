@@ -14,6 +14,7 @@ use super::epochs::{self, LastEpochs};
 use super::members::DesiredMembers;
 use super::sessions::{Admission, Sessions};
 use super::slew::Slew;
+use super::step::{Step, Steps};
 use crate::driver::machines::{Home, Machines, Made};
 use crate::driver::ownership::Ownership;
 use crate::driver::traits::{BoxError, StateMachine};
@@ -216,6 +217,12 @@ impl<S: StateMachine> Replicated<S> {
     pub(crate) fn apply(&mut self, entry: &Entry) -> Effect<S::Outcome> {
         assert_eq!(entry.index(), self.applied.index.next(), "entries are applied in order");
         self.applied = entry.id();
+        if let Some(step) = Step::of(entry) {
+            self.stamp_ms = step.to_ms;
+            self.slew.shift(step.by_ms());
+            self.machine.apply(entry.index(), step.to_ms, &entry.payload().slice_ref(step.command));
+            return Effect::Nothing;
+        }
         self.stamp_ms = self.stamp_ms.max(entry.stamp_ms());
         let stamp_ms = planted::stamp_ms(self.stamp_ms);
         if !kind::is_command(entry.kind()) {
@@ -385,7 +392,7 @@ impl<S: StateMachine> Replicated<S> {
         &self.epochs
     }
 
-    /// The replicated clock: the greatest time stamp of all applied entries.
+    /// The replicated clock: the greatest time stamp of the applied entries, from the last step on.
     pub(crate) fn stamp_ms(&self) -> u64 {
         self.stamp_ms
     }
@@ -393,6 +400,11 @@ impl<S: StateMachine> Replicated<S> {
     /// How the clock may catch up.
     pub(crate) fn slew(&self) -> Slew {
         self.slew
+    }
+
+    /// Adds what this state says of the steps of the clock.
+    pub(crate) fn add_to(&self, steps: &mut Steps) {
+        steps.see_state(self.applied.index, self.stamp_ms, self.machine.last_clock_step());
     }
 
     /// Encodes the replication state. The bytes are the same on every node.
@@ -548,7 +560,7 @@ pub(crate) fn command_in(entry: &Entry) -> Option<&[u8]> {
     match entry.kind() {
         kind::COMMAND => behind_header(entry),
         kind::OWNED => behind_header(entry)?.get(Ownership::BYTES..),
-        _ => None,
+        _ => Step::of(entry).map(|step| step.command),
     }
 }
 

@@ -1,16 +1,17 @@
-//! The periods in which the cluster's time must not step forward.
+//! The periods in which the cluster's time must not jump forward.
 //!
 //! A leader whose time may be behind extends TTLs, but by no more than their own length. Such a TTL
-//! would end early if the time caught up in one step. So the leader first appends a [`Slew`], which
+//! would end early if the time caught up in one jump. So the leader first appends a [`Slew`], which
 //! binds all later leaders. `event_loop/time` has the rules.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+use super::step::Step;
 use crate::message::Proposal;
 use crate::types::{Entry, kind};
 
 /// Until the cluster's time has reached `until_ms`, it catches up at double speed at most, and
-/// steps no further than to `lag_ms` behind the true time.
+/// jumps no further than to `lag_ms` behind the true time.
 ///
 /// This is the payload of an entry of the kind `CLOCK`, and the end of the replication state: both
 /// numbers in 8 bytes, little-endian. Releases before feature level 5 ignore the payload.
@@ -29,6 +30,16 @@ impl Slew {
             && let Some(slew) = Slew::decode(&mut &entry.payload()[..])
         {
             self.add(slew, entry.stamp_ms());
+        } else if let Some(step) = Step::of(entry) {
+            // The entry may be replaced, so it must not shorten the period.
+            self.shift(step.by_ms().max(0));
+        }
+    }
+
+    /// The time has stepped by so much, and the deadlines with it.
+    pub(crate) fn shift(&mut self, by_ms: i64) {
+        if *self != Slew::default() {
+            self.until_ms = self.until_ms.saturating_add_signed(by_ms);
         }
     }
 

@@ -316,6 +316,7 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
 
     /// Tells the event loop about a new deadline, or that expired data is left after this entry.
     fn see_deadline(&self, deadline_ms: Option<u64>, stamp_ms: u64) {
+        self.shared.time.set_applied_ms(stamp_ms);
         let has_changed = self.shared.set_next_deadline_ms(deadline_ms);
         if has_changed || deadline_ms.is_some_and(|deadline_ms| deadline_ms <= stamp_ms) {
             self.core.tell(NodeEvent::Expiry);

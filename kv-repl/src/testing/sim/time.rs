@@ -30,8 +30,9 @@ pub(super) struct Clocks {
     pub(super) ahead_ms: u64,
     /// The machine whose clock can be wrong.
     pub(super) wrong: Option<usize>,
-    /// How far ahead a leader has stamped entries with its own clock, at the first feature level.
-    stamped_ahead_ms: u64,
+    /// How far ahead a leader has stamped entries with its own clock, at the first feature level,
+    /// or may with those of a majority that a scenario sets.
+    pub(super) stamped_ahead_ms: u64,
 }
 
 impl<W: Workload> Simulation<W> {

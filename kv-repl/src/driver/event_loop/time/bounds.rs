@@ -20,12 +20,14 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use crate::driver::state::step::FAR_MS;
 use crate::types::{Configuration, Member};
 
 /// A monotonic clock gains or loses at most one part in so many.
 const DRIFT_ONE_IN: u64 = 5000;
 /// This node's clock counts as right if it is within the bounds, and so close to both.
 const AGREEMENT: u64 = 50_000;
+pub(super) const FAR: u64 = FAR_MS * 1000;
 /// The clock of an earlier release is taken to arrive within this time.
 const ONE_WAY_DELAY_MAX: u64 = 5_000_000;
 /// Such a clock has whole milliseconds.
@@ -49,6 +51,11 @@ impl Bounds {
 
     pub(super) fn is_bounded(self) -> bool {
         self.latest != u64::MAX
+    }
+
+    /// Whether a time at the same moment is far outside of them.
+    pub(super) fn is_far_from(self, time: u64) -> bool {
+        time.saturating_add(FAR) < self.earliest || self.latest.saturating_add(FAR) < time
     }
 
     /// The bounds at a later moment.
@@ -86,11 +93,16 @@ pub(super) struct Clocks {
     catch_up: Option<(u64, u64)>,
     /// How far this node's clock is ahead of the true time; negative if it is behind.
     ahead: i64,
+    /// The last reading of this node's clock.
+    own: Bounds,
+    /// When that clock was set, unless a majority has been heard since.
+    set_at: Option<u64>,
 }
 
 impl Default for Clocks {
     fn default() -> Clocks {
-        Clocks { heard: BTreeMap::new(), known: Bounds::UNKNOWN, catch_up: None, ahead: 0 }
+        let known = Bounds::UNKNOWN;
+        Clocks { heard: BTreeMap::new(), known, catch_up: None, ahead: 0, own: known, set_at: None }
     }
 }
 
@@ -129,9 +141,23 @@ impl Clocks {
         self.ahead / 1000
     }
 
+    /// Whether this node's clock was set, and the clocks of a majority may have been set with it.
+    pub(super) fn is_in_doubt(&self) -> bool {
+        self.set_at.is_some()
+    }
+
+    /// The time has reached this committed stamp, so it need not catch up from further behind.
+    pub(super) fn see_applied(&mut self, now: u64, stamp: u64) {
+        if let Some(catch_up) = self.catch_up.as_mut().filter(|catch_up| reached(**catch_up, now) < stamp) {
+            *catch_up = (now, stamp);
+        }
+    }
+
     /// Takes a reading of the clock of this node. Returns the bounds by which to stamp entries.
     pub(super) fn update(&mut self, me: Member, own: Bounds, configuration: &Configuration) -> Bounds {
         let now = own.at;
+        self.watch_own(me, own, configuration);
+
         let before = self.known.aged(now);
         let majority = self.of_majority(me, own, configuration);
         if majority.earliest > before.latest {
@@ -144,12 +170,20 @@ impl Clocks {
         // With right clocks, a slow network or a busy machine is no reason to extend TTLs.
         let is_near = own.earliest.abs_diff(known.earliest).max(own.earliest.abs_diff(known.latest)) <= AGREEMENT;
         let mut bounds = if self.ahead == 0 && is_near { known.and(own).unwrap_or(own) } else { known };
-        if let Some((since, from)) = self.catch_up {
-            let reached = from.saturating_add(now.saturating_sub(since) * 2);
+        if let Some(catch_up) = self.catch_up {
+            let reached = reached(catch_up, now);
             self.catch_up = self.catch_up.filter(|_| reached < bounds.earliest);
             bounds.earliest = bounds.earliest.min(reached);
         }
         bounds
+    }
+
+    fn watch_own(&mut self, me: Member, own: Bounds, configuration: &Configuration) {
+        if std::mem::replace(&mut self.own, own).aged(own.at).is_far_from(own.earliest) && self.known.is_bounded() {
+            self.set_at = Some(own.at);
+        }
+        let heard_at = |voter| if voter == me { own.at } else { self.heard.get(&voter).map_or(0, |one| one.clock.at) };
+        self.set_at = self.set_at.filter(|set_at| configuration.reached(heard_at) < *set_at);
     }
 
     fn of_majority(&self, me: Member, own: Bounds, configuration: &Configuration) -> Bounds {
@@ -172,6 +206,11 @@ impl Clocks {
         let Reverse(latest) = configuration.reached(|voter| Reverse(clock_of(voter).latest));
         Bounds { at: now, earliest, latest }
     }
+}
+
+/// How far a time has come that catches up at double speed, from a moment and its value then.
+fn reached((since, from): (u64, u64), now: u64) -> u64 {
+    from.saturating_add(now.saturating_sub(since) * 2)
 }
 
 /// Whether a clock that was told one way may be at `time`, and its message was late.

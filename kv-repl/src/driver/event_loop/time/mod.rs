@@ -7,11 +7,13 @@
 //! 3. A leader whose time may be behind extends each TTL by that lag, but at most doubles it.
 //! 4. While a TTL runs that is extended by less than the lag, the time gains at double speed at
 //!    most. The log [says so](Slew) before it has that TTL.
+//! 5. If the clocks of a majority are set, the time [steps](step), and all deadlines move with it.
 //!
 //! `docs/decisions/0025-a-ttl-never-runs-short.md` has the proof.
 
 mod bounds;
 mod stamps;
+mod step;
 
 use std::time::Duration;
 
@@ -23,8 +25,9 @@ pub(super) use self::stamps::Reading;
 use self::stamps::Stamps;
 use crate::driver::event_loop::Task;
 use crate::driver::ownership::Ownership;
-use crate::driver::state::replicated::COMMAND_HEADER_BYTES;
+use crate::driver::state::replicated::{COMMAND_HEADER_BYTES, Replicated};
 use crate::driver::state::slew::Slew;
+use crate::driver::state::step::{FAR_MS, Steps};
 use crate::driver::traits::{LogReader, StateMachine};
 use crate::levels::{CLOCKS_SINCE, TIME_BOUNDS_SINCE};
 use crate::message::{Message, Proposal, ReadClock, ReadClockReply, WallClock};
@@ -39,8 +42,7 @@ const ASK_PAUSE_MAX: Duration = Duration::from_secs(1);
 const QUIET_PAUSE: Duration = Duration::from_secs(60);
 /// The wall clock is read again after so many microseconds.
 const UPDATE_AFTER: u64 = 10_000;
-/// A clock that is wrong by more is reported in the log, and again only after it was nearly right.
-const FAR_MS: u64 = 10_000;
+/// A clock that is far from the time is reported in the log, and again only after it was so near.
 const NEAR_MS: u64 = 5000;
 
 /// The cluster's time, as far as this node knows it.
@@ -59,6 +61,9 @@ pub(crate) struct ClusterTime {
     is_steady: bool,
     /// Whether the log says that this node's clock is wrong.
     is_reported: bool,
+    /// Whether commands had to wait for a step, or for the clocks that decide about one, when this
+    /// node last looked as the leader.
+    pub(super) is_unsettled: bool,
 }
 
 /// Why commands were not proposed.
@@ -68,14 +73,18 @@ pub(super) enum NotProposed {
     Refused(#[from] ProposeError),
     #[error("a command has a TTL, but the clocks of a quorum are not known yet")]
     TimeUnknown,
+    #[error("a clock was set, and the time may have to step first")]
+    TimeUnsettled,
 }
 
 impl ClusterTime {
-    /// For a process with this nonce, whose state and log require this slew.
-    pub(super) fn new(nonce: u64, slew: Slew) -> ClusterTime {
+    /// For a process with this nonce, whose state and log have this slew and these steps.
+    pub(super) fn new(nonce: u64, slew: Slew, steps: Steps) -> ClusterTime {
+        let mut stamps = Stamps::new(slew);
+        stamps.steps = steps;
         ClusterTime {
             clocks: Clocks::default(),
-            stamps: Stamps::new(slew),
+            stamps,
             bounds: None,
             is_alone: false,
             token_base: nonce.rotate_left(32),
@@ -83,17 +92,30 @@ impl ClusterTime {
             ask_pause: ASK_PAUSE,
             is_steady: false,
             is_reported: false,
+            is_unsettled: false,
         }
     }
 
     /// Notes entries that go into the log.
     pub(super) fn see(&mut self, entries: &[Entry]) {
-        entries.iter().for_each(|entry| self.stamps.slew.see(entry));
+        for entry in entries {
+            self.stamps.slew.see(entry);
+            self.stamps.steps.see(entry);
+        }
     }
 
-    /// A state with this slew and stamp was received.
-    pub(super) fn see_state(&mut self, slew: Slew, stamp_ms: u64) {
-        self.stamps.slew.add(slew, stamp_ms);
+    /// Notes entries that were lost from the middle of the log.
+    pub(super) fn see_repaired(&mut self, entries: &[Entry]) {
+        for entry in entries {
+            self.stamps.slew.see(entry);
+            self.stamps.steps.see_repaired(entry);
+        }
+    }
+
+    /// Notes a state that was received.
+    pub(super) fn see_state<S: StateMachine>(&mut self, state: &Replicated<S>) {
+        self.stamps.slew.add(state.slew(), state.stamp_ms());
+        state.add_to(&mut self.stamps.steps);
     }
 
     /// Asks the peers for their clocks at once, and a few times soon after: the first replies may
@@ -131,7 +153,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
     pub(super) fn read_time(&mut self) -> Reading {
         let now = micros(self.host.monotonic());
         if let Some(time) = self.shared.time.manual_ms().map(|ms| ms * 1000) {
-            return Reading { time, bounds: Bounds { at: now, earliest: time, latest: time } };
+            return Reading { time, outage: 0, bounds: Bounds { at: now, earliest: time, latest: time } };
         }
         let bounds = match self.time.bounds {
             Some(bounds) if now < bounds.at + UPDATE_AFTER => bounds.aged(now),
@@ -147,7 +169,12 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         // Both clocks were rounded down.
         let own = Bounds::measured(since, micros(self.host.monotonic()), clock.saturating_sub(1), clock + 1);
         let configuration = self.raft.configuration();
+        let was_in_doubt = self.time.clocks.is_in_doubt();
+        self.time.clocks.see_applied(own.at, self.shared.time.applied_ms().saturating_mul(1000));
         let bounds = self.time.clocks.update(self.raft.me(), own, configuration);
+        if self.time.clocks.is_in_doubt() && !was_in_doubt {
+            self.time.ask_at_once();
+        }
         self.time.report();
         // Peers of the first release never tell their clocks.
         let is_silent = |peer| self.common_level(peer) < CLOCKS_SINCE;
@@ -172,11 +199,12 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
     /// of the state machine. It may take longer, so look again then.
     pub(super) fn show_time(&mut self) -> (u64, Option<Duration>) {
         let reading = self.read_time();
-        let Reading { time, bounds } = reading;
+        let Reading { time, bounds, .. } = reading;
         self.time.is_steady = reading.is_steady();
         // The handle goes on from these values until the next turn.
         let unattended = if self.raft.is_resting() { micros(QUIET_TIMEOUT) } else { 0 };
         let latest = bounds.is_bounded().then(|| bounds.aged(bounds.at + unattended).latest - unattended);
+        self.show_distance(reading);
         self.shared.time.set(bounds.at, time, latest, self.time.clocks.ahead_ms());
         let left = self.shared.next_deadline_ms().map(|deadline_ms| {
             let left = Duration::from_millis(deadline_ms).saturating_sub(Duration::from_micros(time));
@@ -192,7 +220,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         now: Duration,
         entries: impl Iterator<Item = (Kind, [&'a [u8]; 2])> + Clone,
     ) -> Result<EntryId, NotProposed> {
-        let reading = self.read_time();
+        let reading = self.settle_time(now).ok_or(NotProposed::TimeUnsettled)?;
         self.propose_at(now, reading, entries)
     }
 

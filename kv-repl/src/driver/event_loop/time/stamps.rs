@@ -4,14 +4,16 @@
 //! |---|---|
 //! | within the bounds | runs with the monotonic clock |
 //! | after them | runs at half speed |
-//! | before them | steps to the earliest bound |
+//! | before them | jumps to the earliest bound |
 //! | before them, during a [`Slew`] | runs at double speed |
+//! | before them, by at least as much as it has just stepped back | runs with the monotonic clock, until it steps |
 //!
 //! So it gains on the monotonic clock only where it is certainly behind. Times without a unit are
 //! in microseconds. `now` is of the monotonic clock.
 
-use super::bounds::Bounds;
+use super::bounds::{Bounds, FAR};
 use crate::driver::state::slew::Slew;
+use crate::driver::state::step::Steps;
 use crate::planted::{self, Mistake};
 use crate::types::Term;
 
@@ -24,6 +26,8 @@ const SLEW_SPARE_MS: u64 = 1000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Reading {
     pub(super) time: u64,
+    /// How much time has passed that it does not have yet, because it waits for a step.
+    pub(super) outage: u64,
     /// The bounds on the true time at that moment.
     pub(super) bounds: Bounds,
 }
@@ -73,6 +77,7 @@ pub(super) struct Stamps {
     was_stamping: bool,
     /// What the state and the log require, or have required before entries were replaced.
     pub(super) slew: Slew,
+    pub(super) steps: Steps,
     /// What this node has appended as the leader of a term. Only that is certainly in its log.
     appended: (Term, Slew),
 }
@@ -102,10 +107,32 @@ impl Stamps {
                 time = slewed;
             }
         }
+        let outage = self.outage_beside_correction(steady, bounds).map_or(0, |outage| {
+            let unheld = std::mem::replace(&mut time, steady);
+            outage.min(unheld.saturating_sub(steady))
+        });
         if is_stamping {
             self.anchor = Some((now, time));
         }
-        Reading { time, bounds }
+        Reading { time, outage, bounds }
+    }
+
+    /// Present if the clocks undo the last step back, before the time has made up for it. They were
+    /// corrected then, and only the rest of their lead is time that has passed.
+    fn outage_beside_correction(&self, time: u64, bounds: Bounds) -> Option<u64> {
+        let (from_ms, back_ms) = self.steps.last_back_ms()?;
+        let [from, back] = [from_ms, back_ms].map(|ms| ms.saturating_mul(1000));
+        let lead = bounds.earliest.checked_sub(time)?;
+        let is_correction = time.saturating_add(FAR) < from && lead.saturating_add(FAR / 2) >= back;
+        (is_correction && !planted::is(Mistake::CorrectionTakenForOutage))
+            .then(|| lead.saturating_sub(back.saturating_add(FAR)))
+    }
+
+    /// This node has appended a step to `time`, as the leader.
+    pub(super) fn note_step(&mut self, now: u64, time: u64) {
+        self.anchor = Some((now, time));
+        // A step back also moves the slew in the log.
+        self.appended = Default::default();
     }
 
     /// What has to be appended before entries that rely on `needed`, unless the log has it.
@@ -129,6 +156,7 @@ impl Stamps {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::types::Index;
 
     /// A reading when the monotonic clock is `now`. All in milliseconds.
     fn read(stamps: &mut Stamps, now: u64, (earliest, latest): (u64, u64), stamped: u64, leads: bool) -> Reading {
@@ -152,6 +180,22 @@ mod tests {
             let mut stamps = Stamps::new(slew);
             read(&mut stamps, 0, bounds, 1000, false);
             assert_eq!(read(&mut stamps, 100, bounds, 1000, true).stamp_ms(), expected, "{bounds:?} {slew:?}");
+        }
+    }
+
+    /// The time has stepped back from 9000 s to 1000 s, and the nodes start again.
+    #[test]
+    fn clocks_that_undo_a_step_back_count_as_an_outage_only_beyond_that() {
+        for (stamped_s, clocks_s, expected_s) in [
+            (2000, 9500, (9500, 0)),
+            (2000, 10_005, (2000, 0)),
+            (2000, 50_000, (2000, 39_990)),
+            (9000, 50_000, (50_000, 0)),
+        ] {
+            let mut stamps = Stamps::default();
+            stamps.steps.see_state(Index::new(7), stamped_s * 1000, Some((9_000_000, 1_000_000)));
+            let reading = read(&mut stamps, 0, (clocks_s * 1000, clocks_s * 1000), stamped_s * 1000, true);
+            assert_eq!((reading.time / 1_000_000, reading.outage / 1_000_000), expected_s, "{clocks_s}");
         }
     }
 

@@ -2,6 +2,7 @@
 //! Leases are sent all the time, and checked as in every run.
 
 mod failover;
+mod set_clocks;
 mod trips;
 
 use std::time::Duration;
