@@ -13,7 +13,7 @@ use std::fmt;
 use kv_node_util::utc::Utc;
 use kv_store::Index;
 
-use super::names::{CopyName, HashName, HistoryId, Object, PieceName};
+use super::names::{CopyName, HashName, HistoryId, Object, PieceName, StepName};
 
 /// The objects of a history.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -30,6 +30,8 @@ pub struct History {
     pub(crate) slots: Vec<Index>,
     /// Entries with a time at which they were still the last one, in order.
     pub(crate) quiet: Vec<Point>,
+    /// The steps of the time, in order.
+    pub(crate) steps: Vec<StepName>,
     /// For each piece, the one that leads furthest among it and those before it.
     furthest: Vec<usize>,
 }
@@ -75,6 +77,7 @@ impl History {
                 Object::Hash(hash) => history.hashes.push(hash),
                 Object::Slots(index) => history.slots.push(index),
                 Object::Quiet(point) => history.quiet.push(point),
+                Object::Step(step) => history.steps.push(step),
                 Object::Part(copy, _) => history.parts.push((copy, object)),
                 Object::Whole(copy) => {
                     history.copies.push(copy);
@@ -88,6 +91,7 @@ impl History {
             history.hashes.sort();
             history.slots.sort();
             history.quiet.sort();
+            history.steps.sort();
             history.compare_pieces();
         }
         histories
@@ -142,10 +146,17 @@ impl History {
 
     /// The last point that the entries after `from` lead to, at the latest time that it held.
     fn end_after(&self, from: Point) -> Point {
-        let end = self
-            .pieces_after(from.index)
-            .fold(from, |to, piece| Point { index: piece.last.index, clock_ms: to.clock_ms.max(piece.clock_ms) });
+        let end = self.pieces_after(from.index).fold(from, |to, piece| {
+            let has_step = self.has_step_between(to.index, piece.last.index);
+            let clock_ms = if has_step { piece.clock_ms } else { to.clock_ms.max(piece.clock_ms) };
+            Point { index: piece.last.index, clock_ms }
+        });
         self.quiet.iter().rfind(|quiet| quiet.index == end.index).map_or(end, |quiet| end.max(*quiet))
+    }
+
+    /// Whether the time has stepped after the entry `after`, up to and including `last`.
+    pub(crate) fn has_step_between(&self, after: Index, last: Index) -> bool {
+        self.steps.iter().any(|step| after < step.index && step.index <= last)
     }
 
     /// The last entry, if no state with it can be restored: entries before it are missing.

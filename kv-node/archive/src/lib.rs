@@ -48,6 +48,7 @@ pub mod lineage;
 #[cfg(feature = "storage")]
 mod names;
 #[cfg(feature = "storage")]
+mod periods;
 mod place;
 #[cfg(feature = "storage")]
 mod quiet;
@@ -106,7 +107,7 @@ pub use {
     reader::{ReadError, Reader, Restored, Seen, Verified, shards::SlotsAt, summarize},
     replay::Findings,
     shutdown::Archiving,
-    target::Target,
+    target::{Target, TargetError},
     writes::{Write, WriteKind},
 };
 

@@ -8,6 +8,7 @@
 //! CLUSTER/HISTORY/hashes/INDEX-TERM-STATE                 empty: the name has the state hash
 //! CLUSTER/HISTORY/slots/INDEX                             the slots of a shard after that entry
 //! CLUSTER/HISTORY/quiet/INDEX-TIME                        empty: still the last entry at TIME
+//! CLUSTER/HISTORY/steps/INDEX-FROM-TO                     empty: that entry has stepped the time
 //! ```
 //!
 //! Numbers have leading zeros, so that names sort as numbers do. TIME is the replicated clock in
@@ -30,6 +31,7 @@ pub(super) const COPIES: &str = "copies";
 const HASHES: &str = "hashes";
 pub(super) const SLOTS: &str = "slots";
 const QUIET: &str = "quiet";
+const STEPS: &str = "steps";
 
 /// A sequence of entries without a contradiction. A cluster begins another one when its data was
 /// set back to an older copy.
@@ -46,7 +48,7 @@ pub struct HistoryId {
 pub struct PieceName {
     pub(crate) first: Index,
     pub(crate) last: EntryId,
-    /// The latest time stamp of its entries.
+    /// The time stamp of its last entry.
     pub(crate) clock_ms: u64,
     pub(crate) hash: u64,
 }
@@ -66,6 +68,14 @@ pub(crate) struct HashName {
     pub(crate) hash: [u8; 32],
 }
 
+/// An entry with which the time has stepped, forward or back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct StepName {
+    pub(crate) index: Index,
+    pub(crate) from_ms: u64,
+    pub(crate) to_ms: u64,
+}
+
 /// What a name stands for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Object {
@@ -75,6 +85,7 @@ pub(crate) enum Object {
     Hash(HashName),
     Slots(Index),
     Quiet(Point),
+    Step(StepName),
 }
 
 impl HistoryId {
@@ -134,6 +145,9 @@ impl Object {
             }
             (SLOTS, None) => Object::Slots(Index::new(number(10)?)),
             (QUIET, None) => Object::Quiet(Point { index: Index::new(number(10)?), clock_ms: number(10)? }),
+            (STEPS, None) => {
+                Object::Step(StepName { index: Index::new(number(10)?), from_ms: number(10)?, to_ms: number(10)? })
+            }
             _ => return None,
         };
         // Another spelling of the same numbers would be another object.
@@ -166,6 +180,9 @@ impl fmt::Display for Object {
             Object::Part(copy, number) => write!(f, "{copy}/{number:06}"),
             Object::Whole(copy) => write!(f, "{copy}/{WHOLE}"),
             Object::Quiet(Point { index, clock_ms }) => write!(f, "{QUIET}/{:020}-{clock_ms:015}", index.get()),
+            Object::Step(StepName { index, from_ms, to_ms }) => {
+                write!(f, "{STEPS}/{:020}-{from_ms:015}-{to_ms:015}", index.get())
+            }
             Object::Slots(index) => write!(f, "{SLOTS}/{:020}", index.get()),
             Object::Hash(HashName { last: EntryId { index, term }, hash }) => {
                 write!(f, "{HASHES}/{:020}-{:010}-{}", index.get(), term.get(), hex(hash))

@@ -3,11 +3,13 @@
 //!
 //! Each record replaces an earlier one. In a versioned bucket, that would keep the old record and
 //! add a delete marker. So once a deletion has shown that, the records stay until retention removes
-//! them, and become rarer.
+//! them, and become rarer. The last record of a long quiet time always stays: retention counts only
+//! time in which the cluster was running.
 
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_repl::internal::clock_ms_for;
 use kv_repl::{Consistency, Replica};
 use kv_store::{Index, SLOTS_SETTING, Store};
 use tokio::task::JoinSet;
@@ -24,6 +26,8 @@ const PAUSE_MIN: Duration = Duration::from_secs(1);
 const QUIET_TIME_PARTS: u32 = 8;
 /// The limit of that pause. A restore to the latest state needs no record.
 const VERSIONED_PAUSE_MAX: Duration = Duration::from_secs(600);
+/// A cluster that runs leaves a piece or a record within this time and two upload intervals.
+pub(super) const SILENCE_MAX: Duration = VERSIONED_PAUSE_MAX.saturating_add(Duration::from_secs(60));
 /// The limit on a shard. Its last record is the latest time to which all shards can be restored.
 const VERSIONED_SHARD_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// How long a quorum may take to confirm that there is no later entry.
@@ -68,7 +72,7 @@ impl QuietRecorder {
 
         // A node that is cut off sees no entries either. The barrier covers every write that was
         // confirmed by the time that is read before it.
-        let clock_ms = replica.clock_ms();
+        let Some(clock_ms) = clock_ms_for(replica, archived) else { return Ok(()) };
         let confirmed = timeout(CONFIRM_TIME_MAX, replica.barrier(Consistency::Linearizable)).await;
         if !matches!(confirmed, Ok(Ok(applied)) if applied == archived) {
             return Ok(());
@@ -88,8 +92,11 @@ impl QuietRecorder {
     }
 
     fn note_record(&mut self, archived: Index, now: Instant) {
-        self.recorded_at = Some(now);
+        let recorded_at = self.recorded_at.replace(now);
         if self.quiet_since.is_none_or(|(index, _)| index != archived) {
+            if recorded_at.zip(self.quiet_since).is_some_and(|(last, (_, since))| last - since >= VERSIONED_PAUSE_MAX) {
+                self.names.pop();
+            }
             self.quiet_since = Some((archived, now));
         }
     }

@@ -20,6 +20,7 @@ use std::{fmt, io};
 
 use bytes::Bytes;
 use kv_repl::{BoxError, StateMachine};
+use kv_store::internal::last_clock_step;
 use kv_store::{Compare, Effect, HashFunction, Index, OP_BYTES_MAX, Op, Outcome, Parts, ReadView, Store, Sum, Target};
 
 use super::Point;
@@ -55,7 +56,8 @@ pub(super) struct Machine {
     hints: Hints,
     /// No key was written after this entry.
     last_write: Index,
-    /// The last entry that may have swapped older keys into space 0.
+    /// The last entry that may have changed space 0 without giving its keys a newer index: by a
+    /// swap, or by a step of the clock.
     last_swap: Index,
     pub(super) undecided: BTreeMap<Index, Undecided>,
     /// What the last entry with a command has changed, if that is wanted.
@@ -79,6 +81,9 @@ impl Machine {
             Some((translated, true)) => self.store.apply(index, stamp_ms, &translated),
             Some((translated, false)) => self.apply_uncertain(index, stamp_ms, command, &translated),
         };
+        if last_clock_step(&self.store) == index {
+            self.last_swap = index;
+        }
         if self.sum() != before {
             self.last_write = index;
             ops_of(command, parts).for_each(|op| {

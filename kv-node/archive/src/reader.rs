@@ -3,6 +3,7 @@
 //!
 //! A program for the command line calls this, so it blocks. Some objects are fetched ahead.
 
+mod repeated;
 pub(crate) mod shards;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -165,6 +166,7 @@ impl Reader {
         (secret, hints): ([u8; 32], &Hints),
         seen: &mut Seen,
     ) -> Result<Restored, ReadError> {
+        self.check_unique(id, history, target)?;
         let replay = self.load_best(id, history, target, (secret, hints), seen)?;
         let mut state = Replaying::new(replay, &history.hashes, Compared::Last);
         self.follow(id, history, &mut state, target, seen)?;
@@ -195,24 +197,25 @@ impl Reader {
         times_ms: RangeInclusive<u64>,
         visit: &mut dyn FnMut(&Write),
     ) -> Result<(), ReadError> {
-        let from_ms = *times_ms.start();
-        let to_ms = *times_ms.end();
         let spans = history.spans();
         spans.first().ok_or(TargetError::Nothing)?;
         let hints = Hints { lists_writes: true, ..Hints::default() };
-        for Span { from, to } in
-            spans.into_iter().filter(|span| span.from.clock_ms <= to_ms && span.to.clock_ms >= from_ms)
-        {
-            let mut copies = history.copies.iter().filter(|copy| (from.index..=to.index).contains(&copy.last.index));
-            let first = copies.next().expect("a span begins with a copy");
-            let copy = copies.rfind(|copy| copy.point().clock_ms < from_ms).unwrap_or(first);
-            let mut state = Replaying::new(self.load(id, *copy, [0; 32], &hints)?, &[], Compared::Last);
-            state.visit = Some(Box::new(|write: &Write| {
-                if write.at.clock_ms >= from_ms {
-                    visit(write);
-                }
-            }));
-            self.follow(id, history, &mut state, Target::Time(to_ms), &mut Seen::default())?;
+        for period in history.periods().into_iter().filter(|period| period.overlaps(&times_ms)) {
+            let before = Target::TimeIn(period, times_ms.start().saturating_sub(1));
+            let until = Target::TimeIn(period, *times_ms.end());
+            for Span { from, to } in spans.iter().filter(|span| until.allows(span.from) && !before.allows(span.to)) {
+                let mut copies =
+                    history.copies.iter().filter(|copy| (from.index..=to.index).contains(&copy.last.index));
+                let first = copies.next().expect("a span begins with a copy");
+                let copy = copies.rfind(|copy| before.allows(copy.point())).unwrap_or(first);
+                let mut state = Replaying::new(self.load(id, *copy, [0; 32], &hints)?, &[], Compared::Last);
+                state.visit = Some(Box::new(|write: &Write| {
+                    if !before.allows(write.at) {
+                        visit(write);
+                    }
+                }));
+                self.follow(id, history, &mut state, until, &mut Seen::default())?;
+            }
         }
         Ok(())
     }
@@ -293,6 +296,7 @@ impl Reader {
         target: Target,
         seen: &mut Seen,
     ) -> Result<(), ReadError> {
+        let target = target.within(history);
         let mut usable = history.clone();
         let mut planned = None;
         let mut earlier = None;

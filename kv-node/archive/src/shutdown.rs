@@ -143,7 +143,8 @@ impl Archiving {
         if last.index <= applied {
             return Ok(compare(place, &self.replica, survey, last).await? == Agreement::Other);
         }
-        // Stamps never go back: a node that only lags has no later one than the archive.
+        // A node that only lags has no later stamp than the archive, unless the time has just
+        // stepped back. Then it uploads nothing, and has nothing that the archive lacks.
         Ok(survey.tail.spans().last().is_some_and(|span| clock_ms > span.to.clock_ms))
     }
 

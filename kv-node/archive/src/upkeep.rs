@@ -82,7 +82,7 @@ impl Upkeep {
     }
 
     /// Starts retention if it is due, and reports how the last run has ended.
-    pub(super) fn retain(&mut self, archive: &Archive, place: &Location, history: HistoryId, clock_ms: u64) {
+    pub(super) fn retain(&mut self, archive: &Archive, place: &Location, history: HistoryId) {
         let Some(keep) = archive.options.keep else { return };
         match self.cleaning.try_join_next().map(|cleaned| cleaned?) {
             None => {}
@@ -104,8 +104,7 @@ impl Upkeep {
             }
         }
         if self.cleaning.is_empty() && self.clean_at.take_if(|at| Instant::now() >= *at).is_some() {
-            let oldest_ms = clock_ms.saturating_sub(keep.as_millis() as u64);
-            self.cleaning.spawn(retention::clean(place.clone(), history, oldest_ms));
+            self.cleaning.spawn(retention::clean(place.clone(), history, keep, archive.options.interval));
         }
     }
 }

@@ -13,7 +13,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use kv_node_util::hex::hex;
+use kv_repl::internal::Step;
 use kv_repl::internal::log_bytes_after;
 use kv_repl::types::{Entry, EntryId, kind};
 use kv_repl::{EntriesError, ReadError, Replica};
@@ -25,7 +27,7 @@ use tracing::{debug, info, warn};
 
 use super::format::{Piece, short_hash};
 use super::lineage::Rollback;
-use super::names::{CopyName, HistoryId, Object, PieceName};
+use super::names::{CopyName, HistoryId, Object, PieceName, StepName};
 use super::place::{Location, PlaceError, reason};
 use super::survey::Survey;
 use super::turns::{Position, REPORT_PAUSE};
@@ -178,7 +180,7 @@ async fn write_in_turn(
         if is_my_turn {
             archive.advance(writer.position());
         }
-        upkeep.retain(archive, &writer.place, writer.history, replica.clock_ms());
+        upkeep.retain(archive, &writer.place, writer.history);
         is_current = is_my_turn && upkeep.check(archive, &writer.place, writer.history, writer.position());
         if !has_more && is_current == is_my_turn {
             tokio::select! {
@@ -208,8 +210,16 @@ pub(super) async fn put_piece(
     before: EntryId,
     entries: Vec<Entry>,
 ) -> Result<EntryId, WriteError> {
-    let Some(last) = entries.last().map(Entry::id) else { return Ok(before) };
-    let clock_ms = entries.iter().map(Entry::stamp_ms).max().unwrap_or(0);
+    let Some((last, clock_ms)) = entries.last().map(|last| (last.id(), last.stamp_ms())) else { return Ok(before) };
+
+    // Before the piece, so that no reader takes its stamps for those of one period.
+    for entry in &entries {
+        if let Some(Step { from_ms, to_ms, .. }) = Step::of(entry) {
+            let name = Object::Step(StepName { index: entry.index(), from_ms, to_ms });
+            place.put(&format!("{history}/{name}"), Bytes::new()).await?;
+        }
+    }
+
     let object = spawn_blocking(move || Piece { cluster: history.cluster, before, entries }.encode()).await?;
     let name = Object::Piece(PieceName { first: before.index.next(), last, clock_ms, hash: short_hash(&object) });
     place.put(&format!("{history}/{name}"), object).await?;
@@ -417,7 +427,8 @@ impl<'a> Writer<'a> {
             return Instant::now() >= retry_at;
         }
         let Some(base) = &self.base else { return true };
-        let age_ms = u128::from(self.replica.clock_ms().saturating_sub(base.clock_ms));
+        // After a step back, the age is unknown, and the copy is as far in the future.
+        let age_ms = u128::from(self.replica.clock_ms().abs_diff(base.clock_ms));
         let data_bytes = self.replica.local(|store, _| store.total_len_and_bytes().1);
         self.last_change > base.last.index
             && (age_ms >= self.archive.options.copy_interval.as_millis()

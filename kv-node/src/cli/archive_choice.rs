@@ -180,8 +180,8 @@ impl<T> Candidate<T> {
 
 /// The times of the first and the last state that these histories can restore.
 pub(super) fn period_ms<'a>(histories: impl IntoIterator<Item = &'a History>) -> Option<RangeInclusive<u64>> {
-    let spans: Vec<_> = histories.into_iter().flat_map(History::spans).collect();
-    Some(spans.iter().map(|span| span.from.clock_ms).min()?..=spans.iter().map(|span| span.to.clock_ms).max()?)
+    let runs: Vec<_> = histories.into_iter().flat_map(History::times_ms).collect();
+    Some(runs.iter().map(|run| *run.start()).min()?..=runs.iter().map(|run| *run.end()).max()?)
 }
 
 #[cfg(test)]

@@ -3,10 +3,11 @@
 
 use std::ffi::OsString;
 use std::io::{self, BufWriter, Write as _};
+use std::ops::RangeInclusive;
 use std::process::ExitCode;
 
 use clap::Args;
-use kv_node_archive::{Address, History, HistoryId, Reader, Span, Write, WriteKind};
+use kv_node_archive::{Address, History, HistoryId, Reader, Write, WriteKind};
 use kv_node_util::glob;
 use kv_node_util::utc::Utc;
 use kv_repl::BoxError;
@@ -66,9 +67,9 @@ pub(super) fn run(args: &LogArgs) -> ExitCode {
 fn list(args: &LogArgs) -> Result<(), BoxError> {
     let reader = Reader::open(&args.s3.apply_to(args.archive.clone()))?;
     let times = args.from_time.unwrap_or(0)..=args.to_time.unwrap_or(u64::MAX);
-    let overlaps = |span: &Span| span.from.clock_ms <= *times.end() && span.to.clock_ms >= *times.start();
+    let overlaps = |run: &RangeInclusive<u64>| run.start() <= times.end() && run.end() >= times.start();
     let has_times = args.from_time.is_some() || args.to_time.is_some();
-    let covers = |history: &History| has_times && history.spans().iter().any(overlaps);
+    let covers = |history: &History| has_times && history.times_ms().iter().any(overlaps);
     let name = args.history.name_of_shard(args.shard, &args.access)?;
     let choice = Choice { name: name.as_deref(), shard: args.shard, is_by_time: has_times };
     let (id, history) = choice.history(&reader, covers)?;

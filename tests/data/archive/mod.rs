@@ -2,6 +2,7 @@
 
 mod bucket;
 mod busy;
+mod clocks;
 mod copies;
 mod damage;
 mod doctor;

@@ -92,6 +92,7 @@ impl Reader {
         history: &History,
         target: Target,
     ) -> Result<Option<SlotsAt>, ReadError> {
+        let target = target.within(history);
         let copy = target.copies(history)?[0];
         let mut point = copy.point();
         let mut last_named = None;

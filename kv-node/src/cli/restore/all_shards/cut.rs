@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kv_node_archive::{History, HistoryId, Point, ReadError, Reader, SlotsAt, Target};
+use kv_node_archive::{History, HistoryId, Point, ReadError, Reader, SlotsAt, Target, TargetError};
 use kv_node_util::hex::hex;
 use kv_node_util::utc::Utc;
 use kv_repl::BoxError;
@@ -66,6 +66,7 @@ impl<'a> Source<'a> {
 
     /// Where the last span ends that has begun by the target.
     pub(super) fn end(&self, target: Target) -> Option<Point> {
+        let target = target.within(&self.history);
         self.history.spans().iter().rfind(|span| target.allows(span.from)).map(|span| span.to)
     }
 
@@ -78,6 +79,7 @@ impl<'a> Source<'a> {
     }
 
     fn last_state(&'a self, target: Target) -> Result<Option<State<'a>>, ReadError> {
+        self.reader.check_unique(self.id, &self.history, target)?;
         let Some(end) = self.end(target) else { return Ok(None) };
         let target = if target.is_in(&self.history) { target } else { Target::Index(end.index) };
         Ok(self.state(&self.reader.slots_at(self.id, &self.history, target)?))
@@ -91,6 +93,14 @@ impl<'a> Cut<'a> {
         for (source, state) in choose_cluster(sources, target, choice, &mut unreadable)? {
             match state {
                 Ok(state) => states.extend(state),
+                Err(ReadError::Target(TargetError::Repeated { first, last })) => {
+                    return Err(format!(
+                        "that time is ambiguous, because the clocks of a shard were set back: in the history {}, it can \
+                         mean index {first} or index {last}. Choose a time before or after the repeated ones",
+                        source.id
+                    )
+                    .into());
+                }
                 Err(error) => unreadable.push(source.describe(&error)),
             }
         }
