@@ -12,11 +12,13 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use kv_node_util::memory::part_of_memory;
+use kv_repl::internal::clock_ms_for;
 use kv_repl::types::Levels;
 use kv_repl::{
     CallError, Consistency, LevelError, Mark, MembershipError, NodeId, Obstacle, ReadError, Replica, ReplicaStatus,
     ReplicatedStore, Role, StateCorruption, Stats, TransferError, Watch, WriteError,
 };
+use kv_store::internal::last_clock_step;
 use kv_store::{Backup, Corruption, Index, Outcome, ReadView, Store};
 
 /// The most that any node keeps of the newest messages, for the subscribers of a proxy.
@@ -225,6 +227,14 @@ pub trait Backend: Send + Sync + 'static {
 }
 
 impl dyn Backend {
+    /// The time now, for a view of this node's state. If the time has stepped since, the deadlines
+    /// in the view have not moved with it, so this is the view's own time.
+    pub(crate) fn clock_ms_for(&self, view: &ReadView) -> u64 {
+        let Some(replica) = self.replica() else { return self.clock_ms() };
+        let (last_step, applied) = replica.local(|store, applied| (last_clock_step(store), applied));
+        clock_ms_for(replica, applied).filter(|_| last_step == last_clock_step(view)).unwrap_or(view.clock_ms())
+    }
+
     /// Like [`Backend::read`], and returns the result of `look`.
     pub(crate) fn with_state<T>(&self, mut look: impl FnMut(&ReadView) -> T) -> T {
         let mut result = None;

@@ -12,6 +12,7 @@ mod collection;
 pub(crate) mod common;
 mod connection;
 mod earlier;
+mod far_time;
 mod function;
 mod generic;
 mod geo;

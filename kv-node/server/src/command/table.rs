@@ -127,7 +127,11 @@ pub(super) fn run(command: &Spec, client: &mut Client, request: &[Bytes]) -> Res
     if let Some(feature) = command.needs {
         client.node.replication.require(feature)?;
     }
-    TABLE.1[usize::from(command.number)](client, request)
+    let action = TABLE.1[usize::from(command.number)](client, request);
+    if let Ok(action) = &action {
+        super::far_time::check(&client.node, action)?;
+    }
+    action
 }
 
 /// The handler of containers. It is never called: without a subcommand the number of arguments is

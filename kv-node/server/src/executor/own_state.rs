@@ -51,7 +51,7 @@ pub(super) async fn run_round(waiting: &mut VecDeque<Task>, runner: &mut Runner,
         Err(error) => return waiting.drain(..).for_each(|task| refuse(task, node, error)),
     };
     // Right after an entry for the time, later time must not ask for yet another one.
-    let now_ms = if waiting[0].failed_rounds > 0 { 0 } else { node.backend.clock_ms() };
+    let now_ms = if waiting[0].failed_rounds > 0 { 0 } else { node.backend.clock_ms_for(&state) };
     let users = node.access.rules_of(&state);
     let mut tip = Tip::new(state, applied, now_ms);
     let started = Instant::now();

@@ -11,6 +11,7 @@ use kv_node_archive::ArchiveStatus;
 use kv_node_util::memory::{anonymous_bytes, cgroup_limit_bytes};
 use kv_node_util::units::{show_bytes, show_seconds};
 use kv_repl::{Halt, NodeId, Obstacle, PeerProblem, Replica, ReplicaStatus};
+use kv_store::internal::CLOCK_STEPS_SINCE;
 use kv_store::{Slots, Store};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -65,6 +66,7 @@ const ALL: &[Rule] = &[
     Rule("peer_transition", WARNING, peer_transition),
     Rule("other_cluster", WARNING, other_cluster),
     Rule("states_undecided", CRITICAL, states_undecided),
+    Rule("cluster_time_wrong", CRITICAL, |facts| cluster_time_text(facts.status.time_ahead_ms)),
     Rule("clock_skew", WARNING, clock_skew),
     Rule("client_limit", WARNING, client_limit),
     Rule("search_unindexed", WARNING, search_unindexed),
@@ -429,6 +431,18 @@ pub fn clock_skew_text(id: u64, ahead_ms: i64) -> Option<String> {
     let seconds = ahead_ms.unsigned_abs() as f64 / 1000.0;
     (ahead_ms.abs() > CLOCK_DIFFERENCE_MS_MAX)
         .then(|| format!("the clock of node {id} is {seconds:.1} s {direction} the majority's: correct it"))
+}
+
+pub fn cluster_time_text(ahead_ms: i64) -> Option<String> {
+    let direction = if ahead_ms > 0 { "ahead of" } else { "behind" };
+    let seconds = ahead_ms.unsigned_abs() / 1000;
+    (ahead_ms != 0).then(|| {
+        format!(
+            "the cluster time is {seconds} s {direction} the clocks of a majority of the nodes. If these are right, \
+             leave them: the time steps to them once the cluster can write at store level {CLOCK_STEPS_SINCE} \
+             (kv-node upgrade)"
+        )
+    })
 }
 
 /// Turns counts of incidents into conditions that last for a while.

@@ -100,6 +100,10 @@ pub struct NodeStatus {
     /// milliseconds; negative if it is behind.
     #[serde(default)]
     pub clock_ahead_ms: i64,
+    /// How far the cluster time is ahead of the clocks of a majority, in milliseconds; negative if
+    /// it is behind. It is zero unless these agree, and differ from it by more than ten seconds.
+    #[serde(default)]
+    pub time_ahead_ms: i64,
     /// Whether its state differs from the majority's. It serves no one until it has the same state
     /// again.
     #[serde(default)]
@@ -244,6 +248,7 @@ impl NodeStatus {
             upgrade_held_by: status.level_held_by.iter().map(|id| id.get()).collect(),
             upgrade_on_request: Some(node.options.holds_upgrade),
             clock_ahead_ms: status.clock_ahead_ms,
+            time_ahead_ms: status.time_ahead_ms,
             state_differs: node.backend.obstacle() == Some(Obstacle::Diverged),
             states_undecided: status.states_undecided,
             lag: lag_entries(&status),

@@ -6,6 +6,7 @@ use kv_node_resp::Frame;
 use kv_repl::types::Levels;
 use kv_server::backend::wall_clock_ms;
 use kv_server::status::NodeStatus;
+use kv_server::status::conditions::cluster_time_text;
 use kv_store::Store;
 
 use super::Finding;
@@ -43,7 +44,7 @@ pub(super) fn check(addresses: &[String], access: &Access) -> (Vec<Finding>, Vec
 fn of_node(address: &str, status: &NodeStatus, access: &Access) -> [Finding; 2] {
     let name = format!("node {} ({address})", status.id);
     let clock = match ahead_ms(address, access) {
-        Ok(ahead_ms) => judge_clock(&name, ahead_ms),
+        Ok(ahead_ms) => judge_clock(&name, ahead_ms, status.time_ahead_ms),
         Err(error) => Finding::skipped("clock", error.to_string(), "retry when the cluster has a leader"),
     };
     [clock, judge_version(&name, status)]
@@ -72,7 +73,11 @@ fn ahead_ms(address: &str, access: &Access) -> Result<i64, ClientError> {
     Ok(now_ms - time_ms.ok_or_else(|| client.nonsense("invalid TIME reply"))?)
 }
 
-fn judge_clock(name: &str, ahead_ms: i64) -> Finding {
+fn judge_clock(name: &str, ahead_ms: i64, time_ahead_ms: i64) -> Finding {
+    if let Some(found) = cluster_time_text(time_ahead_ms) {
+        return Finding::warning("clock", found, "run kv-node status for what holds up the upgrade, or the writes");
+    }
+
     let seconds = ahead_ms.unsigned_abs() as f64 / 1000.0;
     let direction = if ahead_ms > 0 { "ahead of" } else { "behind" };
     let found = format!("the local clock is {seconds:.2} s {direction} the cluster time of {name}");
@@ -80,7 +85,7 @@ fn judge_clock(name: &str, ahead_ms: i64) -> Finding {
         Finding::warning(
             "clock",
             found,
-            "correct the clock, and keep it synchronized with an NTP client such as chrony",
+            "keep the clocks of this machine and of all nodes synchronized, with an NTP client such as chrony",
         )
     } else {
         Finding::ok("clock", found)
@@ -105,7 +110,7 @@ mod tests {
     #[test]
     fn a_clock_may_differ_a_little() {
         for (ahead_ms, level) in [(0, Level::Ok), (-1000, Level::Ok), (1001, Level::Warning), (-5000, Level::Warning)] {
-            assert_eq!(judge_clock("node 1", ahead_ms).level, level, "{ahead_ms}");
+            assert_eq!(judge_clock("node 1", ahead_ms, 0).level, level, "{ahead_ms}");
         }
     }
 }

@@ -276,14 +276,14 @@ impl Migration {
     ) -> Result<(BytesMut, Vec<Sent>), CommandError> {
         let mut requests = BytesMut::new();
         let mut sent = Vec::new();
+        let now_ms = self.node.backend.clock_ms_for(view);
         while requests.len() < BATCH_BYTES_MAX
             && sent.len() < BATCH_KEYS_MAX
             && let Some(key) = left.pop_front()
         {
             let Some(stored) = view.get(&key) else { continue };
             let dialect = if may_be_new && has_deduplication(stored) { Dialect::Redis8 } else { Dialect::Redis };
-            let ttl_ms =
-                stored.deadline_ms.map_or(0, |at_ms| at_ms.saturating_sub(self.node.backend.clock_ms()).max(1));
+            let ttl_ms = stored.deadline_ms.map_or(0, |at_ms| at_ms.saturating_sub(now_ms).max(1));
             let mut words = vec!["RESTORE".into(), key.clone(), ttl_ms.to_string().into(), serialize(stored, dialect)?];
             words.extend(self.replaces.then(|| "REPLACE".into()));
             as_request(words).encode(Protocol::Resp2, &mut requests);

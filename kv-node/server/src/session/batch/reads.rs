@@ -71,7 +71,7 @@ impl Batch<'_> {
         };
         if is_long {
             let view = node.replication.local_view();
-            let view = if is_late { view.at(node.backend.clock_ms()) } else { view };
+            let view = if is_late { view.at(node.backend.clock_ms_for(&view)) } else { view };
             // Others must not wait for `KEYS` or `LCS`.
             block(|| read_some(&view));
         } else {

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_store::Index;
+use kv_store::internal::last_clock_step;
 use kv_store::{Parked, ReadView, Slots, Space, end_of_prefix, slot_of};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
@@ -192,7 +194,10 @@ impl Source<'_> {
                 let own = self.host.live_in(&self.host.local())?;
                 if tokio::try_join!(self.is_confirmed(time_max), self.seal(&own, time_max))? == (true, true) {
                     self.progress.lock().obstacle = None;
-                    return self.release(transfer.shift_ms, own.has_epochs()).await.map(|()| frozen_at);
+                    return self
+                        .release(transfer.shift_ms, transfer.last_step, own.has_epochs())
+                        .await
+                        .map(|()| frozen_at);
                 }
             }
             self.set_phase(Phase::Copying).await?;
@@ -284,11 +289,14 @@ impl Source<'_> {
         self.host.update(|own, _| self.own_in(own).map(|outgoing| outgoing.phase = phase)).await
     }
 
-    async fn release(&self, shift_ms: i64, is_sealed: bool) -> Result<(), Failure> {
+    async fn release(&self, shift_ms: i64, last_step: Index, is_sealed: bool) -> Result<(), Failure> {
         let release = |own: &mut Ownership, state: &ReadView| {
             let Outgoing { to, slots, .. } = self.outgoing;
             if own.has_epochs() && !is_sealed {
                 return Err(Failure::interrupted("the cluster has just got its id"));
+            }
+            if last_clock_step(state) != last_step {
+                return Err(Failure::interrupted("the clock of a shard has jumped"));
             }
             // No read has seen these slots at a later time than that of the frozen state.
             let not_before_ms = state.clock_ms().saturating_add_signed(shift_ms);

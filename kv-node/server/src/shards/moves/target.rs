@@ -4,12 +4,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_store::description::{Extent, Shift};
+use kv_store::internal::last_clock_step_ms;
 use kv_store::{Op, Outcome, ReadView, Slots, Store, slot_of};
 use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::digest::Check;
 use super::orders::{IMPORTING, is_importing};
+use super::transfer::LOSS_MS_MAX;
 use crate::ownership::{Claims, Incoming, Ownership};
 use crate::planted::{self, Mistake};
 use crate::shards::calls::{Answer, Attempt, Failure, Message, Reply, Request, Standing};
@@ -207,6 +209,13 @@ fn list(host: &dyn Host, attempt: Attempt, at_ms: u64, check: Check, from: &[u8]
 }
 
 async fn await_clock(host: &dyn Host, not_before_ms: u64) -> Result<(), Failure> {
+    // The time has stepped back since it was measured, and the deadlines of the copy with it.
+    let stepped_from_ms = last_clock_step_ms(&host.local()).map_or(0, |(from_ms, _)| from_ms);
+    let reach_ms = not_before_ms.saturating_add_signed(-LOSS_MS_MAX);
+    if (host.clock_ms()..stepped_from_ms).contains(&reach_ms) {
+        return Ok(());
+    }
+
     let early = Duration::from_millis(not_before_ms.saturating_sub(host.clock_ms()));
     if !early.is_zero() {
         sleep(early.min(CALL_TIME_MAX)).await;

@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_node_util::blocking::block;
 use kv_store::description::{Extent, Piece, Shift, Visit, complete, describe_replacement, partial};
+use kv_store::internal::last_clock_step;
 use kv_store::{Edit, Index, Mutation, Op, ReadView, Slots, Space, StoredValue, StoredValueRef, slot_of};
 use tokio::sync::mpsc;
 
@@ -34,6 +35,8 @@ const BACKLOG_BYTES_MAX: usize = 256 << 20;
 const DIFFERING_ROUNDS_MAX: u32 = 5;
 /// The target's clock may gain this much on the source's during a move.
 const DRIFT_MS_MAX: i64 = 50;
+/// It may seem to lose this much, because its answer takes time. A step back is larger.
+pub(super) const LOSS_MS_MAX: i64 = 9000;
 /// The store level of every shard.
 const SHARDS_SINCE: u16 = 5;
 /// The store level from which shards compare descriptions. All have it once slots have epochs.
@@ -48,6 +51,8 @@ pub(super) struct Transfer<'a> {
     slots: &'a Slots,
     /// How far the target's clock is ahead. Expiry and delivery times are later there by as much.
     pub(super) shift_ms: i64,
+    /// The last step of this shard's time before that was measured.
+    pub(super) last_step: Index,
     /// The store level that the target is known to have.
     level: u16,
     changes: Changes,
@@ -86,6 +91,7 @@ struct Batch {
 impl<'a> Transfer<'a> {
     /// Measures the target's clock, and follows the changes from now on.
     pub(super) async fn new(host: &'a dyn Host, to: u64, attempt: Attempt, slots: &'a Slots) -> Result<Self, Failure> {
+        let last_step = last_clock_step(&host.local());
         let mut least_ms = i64::MIN;
         let mut most_ms = i64::MAX;
         for _ in 0..3 {
@@ -105,6 +111,7 @@ impl<'a> Transfer<'a> {
             attempt,
             slots,
             shift_ms: if are_equal { 0 } else { most_ms + 1 },
+            last_step,
             level: if host.live_in(&state)?.has_epochs() { DESCRIBED_SINCE } else { SHARDS_SINCE },
             changes,
             newest: state.clone(),
@@ -407,7 +414,7 @@ impl<'a> Transfer<'a> {
         let answer = self.host.call(self.to, request, self.call_time_max).await?;
         let Answer::Digests { at_ms, clock_ms } = answer.head else { return Err(Failure::malformed()) };
         let gain_ms = clock_ms as i64 - self.host.clock_ms() as i64 - self.shift_ms;
-        if gain_ms > DRIFT_MS_MAX && !planted::is(Mistake::ClocksTakenForEqual) {
+        if !(-LOSS_MS_MAX..=DRIFT_MS_MAX).contains(&gain_ms) && !planted::is(Mistake::ClocksTakenForEqual) {
             return Err(Failure::interrupted("the clock of a shard has jumped"));
         }
         Ok((self.state.at(at_ms.saturating_add_signed(-self.shift_ms)), answer.items))
