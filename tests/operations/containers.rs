@@ -39,6 +39,15 @@ fn a_new_cluster_takes_half_of_its_smallest_container_and_keeps_that() {
 }
 
 #[test]
+fn the_default_number_of_clients_fits_the_container() {
+    for (options, expected) in [(&[][..], "512"), (&["--max-clients=600"], "600")] {
+        let mut node = Cluster::prepare_one();
+        run_within(&mut node, 1, 64, options);
+        assert_eq!(config(&node, 1, "maxclients"), expected);
+    }
+}
+
+#[test]
 fn the_option_wins_and_an_existing_cluster_stays_without_a_limit() {
     for (option, expected_mib) in [("--max-memory=0", 0), ("--max-memory=400mb", 400)] {
         let mut node = Cluster::prepare_one();

@@ -104,6 +104,7 @@ const STARTED: &[(&str, &[&str])] = &[
         &["kv-repl/src/driver/start/disk.rs", "kv-node/server/src/http/disk.rs", "kv-node/src/cli/cluster.rs"],
     ),
     ("the simulation fails", &["kv-repl/src/driver/start/simulated/wires.rs", "kv-node/server/src/simulated.rs"]),
+    ("writes keep the room of the last measurement", &["kv-node/server/src/node/memory.rs"]),
     ("log lines are counted as lost", &["kv-node/src/cli/log/lines.rs"]),
     ("the pause lapses, and the cutover notices the writes that follow", &["kv-node/src/cli/import/pause.rs"]),
     (

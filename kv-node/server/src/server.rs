@@ -212,23 +212,26 @@ async fn serve(stream: Stream, port: Port, opened_at: Moment, node: Arc<Node>, s
         Either::Right(stream) => (unix_endpoints(stream, port, opened_at), true),
     };
     node.counters.connections_open.fetch_add(counted, Relaxed);
-    let mut client = Client::with_endpoints(id, endpoints, Arc::clone(&node));
-    client.place = Some(place);
 
     let mut tls = node.options.tls.as_ref();
     if let (Either::Left(stream), Some(offered)) = (&stream, tls)
         && port != Port::TlsClients
-        && stop.run_until_cancelled(offered.is_plain(stream)).await == Some(true)
+        && Box::pin(stop.run_until_cancelled(offered.is_plain(stream))).await == Some(true)
     {
         tls = None;
     }
 
     let is_authenticated = node.access.always_authenticates() || tls.is_some_and(ClientTls::asks_for_certificates);
-    client.admission_pending = !is_local && !is_authenticated;
+    let new_client = || {
+        let mut client = Client::with_endpoints(id, endpoints, Arc::clone(&node));
+        client.place = Some(place);
+        client.admission_pending = !is_local && !is_authenticated;
+        client
+    };
     match (stream, tls) {
-        (Either::Left(stream), None) => session::serve(stream, client, stop).await,
+        (Either::Left(stream), None) => session::serve(stream, new_client(), stop).await,
         // In a box, so that other connections take no memory for it.
-        (stream, tls) => Box::pin(serve_other(tls, stream, client, stop)).await,
+        (stream, tls) => Box::pin(serve_other(tls, stream, new_client(), stop)).await,
     }
     node.counters.connections_open.fetch_sub(counted, Relaxed);
 }

@@ -47,9 +47,9 @@ fn a_request_allocates_and_copies_little() {
     let (set, get) = (["SET", "k", &value], ["GET", "k"]);
     let found = format!("${VALUE_BYTES}\r\n{value}\r\n");
     // The request, its reply, the depth of the pipeline, and the most allocations and bytes, in
-    // sizes of the value.
+    // sizes of the value. Each batch allocates its buffers, because a client that waits has none.
     let cases: [(&[&str], &str, _, _, _); _] =
-        [(&set, "+OK\r\n", 1, 26, 6), (&set, "+OK\r\n", 16, 9, 3), (&get, &found, 1, 9, 2), (&get, &found, 16, 4, 2)];
+        [(&set, "+OK\r\n", 1, 26, 7), (&set, "+OK\r\n", 16, 9, 3), (&get, &found, 1, 11, 2), (&get, &found, 16, 4, 2)];
     let mut client = runtime.block_on(TcpStream::connect(address)).unwrap();
     client.set_nodelay(true).unwrap();
     for (words, reply, depth, allocations_max, copies_max) in cases {

@@ -197,6 +197,10 @@ impl<'a> QueuePosition<'a> {
 
     /// Waits until one of the keys has elements for this client. Cancel safe.
     pub(crate) async fn turn(&self) -> Claim<'_> {
+        // The set allocates room for one more future than it has.
+        if self.names.len() == 1 {
+            return Box::pin(self.turn_at(0)).await;
+        }
         let mut turns: FuturesUnordered<_> = (0..self.names.len()).map(|at| self.turn_at(at)).collect();
         turns.next().await.expect("a pop has a key")
     }

@@ -16,6 +16,7 @@
 //! | session | the session waits, or ends | refused | refused |
 
 use bytes::Bytes;
+use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::BoxFuture;
 use kv_node_resp::Frame;
@@ -215,7 +216,8 @@ impl Action {
     pub(super) fn wait(
         answer: impl Future<Output = Result<Frame, CommandError>> + Send + 'static,
     ) -> Result<Action, CommandError> {
-        let answer = async move { answer.await.unwrap_or_else(CommandError::into_frame) };
+        // An async block around it would have room for it twice.
+        let answer = answer.map(|answer| answer.unwrap_or_else(CommandError::into_frame));
         Ok(Action::Session(SessionAction::Wait(Box::pin(answer))))
     }
 

@@ -5,6 +5,7 @@
 //! another node's client was faster, it waits again. So that op takes effect at most once, like any
 //! write. For the client of a proxy, each attempt is a job with a receipt instead.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use kv_store::{Kind, Outcome, StreamOutcome};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{catalog, check_permissions, slots};
-use crate::blocking::waiters::{QueuePosition, Wanted};
+use crate::blocking::waiters::{Claim, QueuePosition, Wanted};
 use crate::clients::attachment::Attachment;
 use crate::clients::connections::{Connection, UNBLOCKED, Unblocked};
 use crate::clients::transaction::UsedSlots;
@@ -157,23 +158,10 @@ impl Blocked {
                 is_current = true;
             }
             place.show();
-            let turn = async {
-                let claim = place.turn().await;
-                while node.pause.paused().is_some() {
-                    node.pause.changed().await;
-                }
-                claim
-            };
             // An entry becomes idle without a change of its key.
             let due =
                 wanted.time_to_next_claim(&node.replication).map(|time| time.clamp(CLAIM_PAUSE_MIN, CHECK_INTERVAL));
-            let turn = async {
-                match due {
-                    Some(due) => timeout(due, turn).await.ok(),
-                    None => Some(turn.await),
-                }
-            };
-            let _claim = match self.wait(turn).await? {
+            let _claim = match self.wait_for_turn(&place, due).await? {
                 Woken::By(Some(claim)) => claim,
                 // Such waits end before their own check.
                 Woken::By(None) => {
@@ -201,6 +189,30 @@ impl Blocked {
             }
             is_current = true;
         }
+    }
+
+    /// Waits for its turn while no pause is in force. The claim is absent if `due` has passed.
+    async fn wait_for_turn<'a>(
+        &self,
+        place: &'a QueuePosition<'_>,
+        due: Option<Duration>,
+    ) -> Result<Woken<Option<Claim<'a>>>, Frame> {
+        let pause = &self.client.node.pause;
+        // Pinned, because each future that took it would have room for it twice.
+        let turn = pin!(async {
+            let claim = place.turn().await;
+            while pause.paused().is_some() {
+                pause.changed().await;
+            }
+            claim
+        });
+        let turn = async {
+            match due {
+                Some(due) => Box::pin(timeout(due, turn)).await.ok(),
+                None => Some(turn.await),
+            }
+        };
+        self.wait(turn).await
     }
 
     /// Waits for `event` as a blocked client. It fails if the node cannot reach a leader.
@@ -242,7 +254,7 @@ impl Blocked {
     pub(super) async fn catch_up(&self) -> Result<(), Frame> {
         let node = &self.client.node;
         node.backend.barrier().await.map_err(|error| read_error(&node.replication, error))?;
-        self.await_slot().await
+        if self.slot.is_some() { Box::pin(self.await_slot()).await } else { Ok(()) }
     }
 
     /// Waits while its slot is being handed over. An error sends the client to the new owner.
@@ -267,7 +279,12 @@ impl Blocked {
 
     /// Submits the op, if the user may still send it. `None` if it has found no element: this node
     /// then sees that too.
-    async fn submit(&mut self, op: &Bytes) -> Result<Option<Taken>, Frame> {
+    fn submit(&mut self, op: &Bytes) -> impl Future<Output = Result<Option<Taken>, Frame>> {
+        // In a box, so that the client has no memory for it while it waits.
+        Box::pin(self.attempt(op))
+    }
+
+    async fn attempt(&mut self, op: &Bytes) -> Result<Option<Taken>, Frame> {
         let node = self.node();
         loop {
             while self.slot.is_some_and(|slot| self.client.rules.state_of(slot) != SlotState::Served) {

@@ -6,8 +6,8 @@
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io;
-use std::mem::{self, MaybeUninit};
-use std::pin::{Pin, pin};
+use std::mem;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
@@ -15,12 +15,13 @@ use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use kv_node_resp::{Oversized, RequestDecoder, RequestError};
-use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::proxied::Frames;
+use super::reading::{poll_append, poll_discard, release_if_empty};
 use crate::clients::buffers::{Buffer, Share};
 use crate::clients::connections::Connection;
-use crate::clients::reservations::{Reservation, UNRESERVED_BYTES_MAX};
+use crate::clients::reservations::Reservation;
 use crate::node::client::Client;
 use crate::planted::{Mistake, rule};
 use crate::spec::{Catalog, OwnedRequest, Resuming};
@@ -29,12 +30,12 @@ use crate::spec::{Catalog, OwnedRequest, Resuming};
 const BATCH_REQUESTS_MAX: usize = 4096;
 /// A batch ends when its requests have this many bytes together.
 const BATCH_BYTES_MAX: usize = 4 << 20;
-/// Initial size of the read buffer.
+/// Most bytes of one read, unless it is for a longer argument.
 pub(super) const READ_BUFFER_BYTES: usize = 16 << 10;
-/// A read buffer that has grown beyond this is released when it is empty.
-const KEPT_BUFFER_BYTES_MAX: usize = 64 << 10;
+/// After a request of more than this length, the bytes behind it get a buffer of their own.
+const SHARED_BUFFER_BYTES_MAX: usize = 64 << 10;
 /// Between two batches, a connection keeps lists with room for at most so many requests.
-pub(super) const KEPT_REQUESTS_MAX: usize = 32;
+pub(super) const KEPT_REQUESTS_MAX: usize = 4;
 
 /// The requests that have arrived and have not been run, and the connection that they come from.
 /// For the client of a proxy, all methods that read need its `frames`.
@@ -81,8 +82,7 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
         decoder.lock(client.needs_auth);
         Inbox {
             input,
-            // The requests of a link are copied out of its frames, so that buffer grows as needed.
-            buffer: BytesMut::with_capacity(if client.attachment().is_some() { 0 } else { READ_BUFFER_BYTES }),
+            buffer: BytesMut::new(),
             decoder,
             catalog: client.node.catalog,
             wire_bytes: 0,
@@ -105,14 +105,6 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
         ready!(frames.poll_receive(&mut self.input, &mut self.buffer, context));
         self.report();
         Poll::Ready(())
-    }
-
-    /// Releases the buffers of an idle link.
-    pub(super) fn shrink(&mut self, frames: &mut Frames) {
-        frames.shrink();
-        if self.buffer.is_empty() {
-            self.buffer = BytesMut::new();
-        }
     }
 
     /// Whether no more requests follow on this connection.
@@ -196,7 +188,7 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
                 while self.buffer.is_empty() && !frames.has_ended() && self.poll_frames(frames, context).is_ready() {}
             }
             // The next read finds an error or the end of the input again.
-            None => drop(pin!(self.input.read_buf(&mut self.buffer)).poll(context)),
+            None => drop(self.poll_read(context)),
         }
         self.reservation.note_received(self.buffer.len());
         !self.buffer.is_empty()
@@ -213,7 +205,6 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
         if requests.capacity() <= KEPT_REQUESTS_MAX {
             self.spare = requests;
         }
-        rewind(&mut self.buffer);
         self.held_bytes = self.waiting_bytes + client.held_bytes();
         self.report();
 
@@ -331,7 +322,7 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
                 if let Some(frames) = &mut frames {
                     frames.offset += taken_bytes as u64;
                 }
-                if taken_bytes > KEPT_BUFFER_BYTES_MAX && taken_bytes > self.buffer.len() {
+                if taken_bytes > SHARED_BUFFER_BYTES_MAX && taken_bytes > self.buffer.len() {
                     self.leave_long_buffer();
                 }
                 match request {
@@ -346,20 +337,30 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
             let has_ended = match &mut frames {
                 Some(frames) if frames.has_ended() => true,
                 Some(frames) => {
-                    frames.ask_for_more();
+                    // The reservation of a batch that only grows ends with that batch.
+                    frames.ask_for_more(if shortage == Shortage::Wait { self.missing_bytes() } else { 0 });
                     ready!(frames.poll_receive(&mut self.input, &mut self.buffer, context));
                     false
                 }
-                None => {
-                    self.buffer.reserve(1);
-                    ready!(pin!(self.input.read_buf(&mut self.buffer)).poll(context))? == 0
-                }
+                None => ready!(self.poll_read(context))? == 0,
             };
             if has_ended {
                 return Poll::Ready(Err(end_of_input()));
             }
             self.reservation.note_received(self.buffer.len() - before);
         }
+    }
+
+    /// Reads from a direct client. Only a long argument goes straight to its buffer.
+    fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
+        if self.is_within_long_argument() && self.buffer.capacity() > self.buffer.len() {
+            return pin!(self.input.read_buf(&mut self.buffer)).poll(context);
+        }
+        poll_append::<READ_BUFFER_BYTES>(&mut self.input, &mut self.buffer, self.reservation.covered_bytes(), context)
+    }
+
+    fn is_within_long_argument(&self) -> bool {
+        self.decoder.awaited_bytes() > READ_BUFFER_BYTES
     }
 
     /// The memory of all requests in flight, once the present argument has arrived.
@@ -380,6 +381,10 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
         context: &mut Context<'_>,
         shortage: Shortage,
     ) -> Poll<()> {
+        if !self.is_within_long_argument() {
+            release_if_empty(&mut self.buffer);
+        }
+
         let needed_bytes = self.needed_bytes();
         if !self.reservation.covers(needed_bytes) {
             match shortage {
@@ -397,17 +402,20 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
 
         // All at once, because a buffer that doubles leaves as much again behind it. The last frame
         // of a proxy may reach beyond the argument.
-        let missing_bytes = self.missing_bytes();
-        self.buffer.reserve(missing_bytes + if frames.is_some() { missing_bytes / 16 } else { 0 });
+        if self.is_within_long_argument() {
+            let missing_bytes = self.missing_bytes();
+            self.buffer.reserve(missing_bytes + if frames.is_some() { missing_bytes / 16 } else { 0 });
+        }
         Poll::Ready(())
     }
 
     fn is_large_write(&self) -> bool {
-        if self.queued_bytes > UNRESERVED_BYTES_MAX {
+        let small_bytes_max = self.reservation.unreserved_bytes_max();
+        if self.queued_bytes > small_bytes_max {
             return true;
         }
         let arguments = self.decoder.arguments();
-        self.decoder.held_bytes() + self.decoder.awaited_bytes() > UNRESERVED_BYTES_MAX
+        self.decoder.held_bytes() + self.decoder.awaited_bytes() > small_bytes_max
             && !arguments.is_empty()
             && self.catalog.resolve(arguments).command.is_some_and(|command| command.may_write())
     }
@@ -430,8 +438,7 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
     /// request.
     #[cold]
     fn leave_long_buffer(&mut self) {
-        let long = mem::replace(&mut self.buffer, BytesMut::with_capacity(READ_BUFFER_BYTES));
-        self.buffer.extend_from_slice(&long);
+        self.buffer = BytesMut::from(&self.buffer[..]);
     }
 
     fn queue(&mut self, received: Received) {
@@ -439,6 +446,10 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
         let held_bytes = received.held_bytes();
         self.waiting_bytes += held_bytes;
         self.unanswered_bytes += held_bytes;
+        if self.waiting.capacity() == 0 {
+            // Most connections never have a second batch.
+            self.waiting.reserve_exact(1);
+        }
         self.waiting.push_back(received);
     }
 
@@ -512,25 +523,4 @@ impl Received {
 
 fn end_of_input() -> RequestError {
     RequestError::Connection(io::ErrorKind::UnexpectedEof.into())
-}
-
-/// Lets the next requests begin at the start of a read buffer that nothing uses any more. That part
-/// is in the processor's cache, and the end of the buffer would cut a batch in two.
-pub(super) fn rewind(buffer: &mut BytesMut) {
-    if buffer.is_empty() && buffer.try_reclaim(buffer.capacity() + 1) && buffer.capacity() > KEPT_BUFFER_BYTES_MAX {
-        *buffer = BytesMut::with_capacity(READ_BUFFER_BYTES);
-    }
-}
-
-/// Reads and drops all input. It is never ready: if the client has disconnected, sending the
-/// replies fails.
-#[cold]
-pub(super) fn poll_discard(input: &mut (impl AsyncRead + Unpin), context: &mut Context<'_>) -> Poll<()> {
-    let mut bytes = [MaybeUninit::uninit(); 8 << 10];
-    loop {
-        let mut buffer = ReadBuf::uninit(&mut bytes);
-        if ready!(Pin::new(&mut *input).poll_read(context, &mut buffer)).is_err() || buffer.filled().is_empty() {
-            return Poll::Pending;
-        }
-    }
 }

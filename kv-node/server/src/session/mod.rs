@@ -20,9 +20,12 @@
 //!
 //! The client of a proxy has the same session, with [some additions](proxied).
 //!
-//! Most clients send one request at a time, so a batch has to be cheap. A session keeps its lists
-//! and buffers from one batch to the next. It waits for its [`socket`] in one place, other tasks
-//! wake it through one [signal](crate::clients::signal), and rare waits are boxed futures.
+//! Most clients send one request at a time, so a batch has to be cheap. A session waits for its
+//! [`socket`] in one place, and other tasks wake it through one [signal](crate::clients::signal).
+//!
+//! Most clients also wait most of the time, so a waiting session has to be small. It keeps only
+//! short lists and buffers. A future is as large as its largest state, so those of the work of a
+//! batch and of rare waits are boxed.
 
 mod admission;
 mod audit;
@@ -33,6 +36,7 @@ mod leaving;
 mod order;
 mod outbox;
 mod proxied;
+mod reading;
 mod replica;
 mod sender;
 mod sending;
@@ -45,21 +49,24 @@ mod waiting;
 
 use std::future::poll_fn;
 use std::io;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use kv_node_resp::{Frame, Oversized, Protocol, RequestError};
 use kv_repl::on_behalf_of;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
+use crate::clients::connections::Connection;
 use crate::clients::crowd::replies_take_turns;
 use crate::command::{Peer, listening_check, next_message, permitted_message};
+use crate::node::Node;
 use crate::node::client::Client;
 use batch::{Batch, Next, Record};
 use fence::Fence;
@@ -88,34 +95,38 @@ const PIPELINE_TIME_MAX: Duration = Duration::from_millis(250);
 /// Serves one connection until the client disconnects or violates the protocol, or the server
 /// disconnects it, or `stop` is cancelled. In the last case the current batch is finished, and its
 /// replies are sent.
-pub(crate) async fn serve<S: ClientStream>(stream: S, client: Client, stop: CancellationToken) {
+pub(crate) fn serve<S: ClientStream>(stream: S, client: Client, stop: CancellationToken) -> impl Future<Output = ()> {
     let node = Arc::clone(&client.node);
-    client.connection.mailbox.limit_by(&node.options.message_limit);
-    let listed = node.connections.add(Arc::clone(&client.connection));
+    let connection = Arc::clone(&client.connection);
+    connection.mailbox.limit_by(&node.options.message_limit);
     let socket = Socket::new(Half::new(stream), &client, None);
-    let attaching = run_session(Session::new(socket, client), &stop).await;
-    drop(listed);
+    let session = Session::new(socket, client).start();
 
-    if let Some(attaching) = attaching {
-        Box::pin(proxied::serve(attaching, &stop)).await;
+    async move {
+        let listed = node.connections.add(Arc::clone(&connection));
+        let attaching = run_session(session, &node, &connection, &stop).await;
+        drop(listed);
+
+        if let Some(attaching) = attaching {
+            Box::pin(proxied::serve(attaching, &stop)).await;
+        }
     }
 }
 
-/// Runs a session until it ends. Returns its connection if that turns out to be a proxy's.
-fn run_session<S: ClientStream>(
-    session: Session<S>,
+/// A session that has yet to be run. It returns its connection if that turns out to be a proxy's.
+type Started<S> = BoxFuture<'static, Option<Box<Attaching<S>>>>;
+
+/// Runs a session until it ends.
+async fn run_session<S: ClientStream>(
+    mut session: Started<S>,
+    node: &Node,
+    connection: &Connection,
     stop: &CancellationToken,
-) -> impl Future<Output = Option<Box<Attaching<S>>>> {
-    let node = Arc::clone(&session.client.node);
-    let connection = Arc::clone(&session.client.connection);
-    // In a box, because spawning a task copies its future several times.
-    let mut session = Box::pin(on_behalf_of(session.socket.sender.clone(), session.serve()));
-    async move {
-        let attaching = connection.signal.run(session.as_mut(), stop).await;
-        drop(session);
-        node.pubsub.report_lost_invalidations(&connection);
-        attaching.flatten()
-    }
+) -> Option<Box<Attaching<S>>> {
+    let attaching = connection.signal.run(Pin::new(&mut session), stop).await;
+    drop(session);
+    node.pubsub.report_lost_invalidations(connection);
+    attaching.flatten()
 }
 
 /// How a connection ends.
@@ -159,13 +170,23 @@ impl<S: ClientStream> Session<S> {
         Session { client, socket, refusal: None, follows_writes: false, sharing: Sharing::default() }
     }
 
-    async fn serve(mut self) -> Option<Box<Attaching<S>>> {
+    /// An `async fn` that takes the session would have room for it twice.
+    fn start(mut self) -> Started<S> {
+        let sender = Arc::clone(&self.socket.sender);
+        Box::pin(on_behalf_of(sender, async move {
+            let end = self.serve().await?;
+            Box::pin(self.leave(end)).await
+        }))
+    }
+
+    /// Returns the end of the connection, unless that is abrupt.
+    async fn serve(&mut self) -> Option<End> {
         // A proxy sends no input before it has a token.
         if self.socket.proxied.is_some() {
             self.socket.put([]).ok()?;
         }
 
-        let end = if self.is_refused().await { End::Disconnected } else { self.run().await };
+        let end = if Box::pin(self.is_refused()).await { End::Disconnected } else { self.run().await };
         if self.socket.proxied.is_some() && matches!(end, End::Now | End::Overrun(_) | End::Denied) {
             // Its proxy may not get the last frame, and must not resume it unless the link has
             // broken.
@@ -182,7 +203,7 @@ impl<S: ClientStream> Session<S> {
                 warn!(client, limit, "disconnected a client: output buffer limit exceeded");
             }
             End::Denied => self.interrupt(),
-            End::Answered | End::Disconnected | End::Switch(..) => return Box::pin(self.leave(end)).await,
+            End::Answered | End::Disconnected | End::Switch(..) => return Some(end),
         }
         None
     }
@@ -515,7 +536,8 @@ impl<S: ClientStream> Session<S> {
     }
 
     /// Reads what the client sends before it can know of a refusal, and extends the refusal to
-    /// that. A pipeline that is too long for this ends the connection.
+    /// that. A pipeline that is too long for this, or for the node's memory, ends the
+    /// connection.
     async fn fence_pipeline(&mut self, refusal: Frame) {
         let started = Instant::now();
         let bytes_max = self.client.node.options.unread_bytes_max / 4;
@@ -530,7 +552,8 @@ impl<S: ClientStream> Session<S> {
             }
         }
         // The proxy may have more of the pipeline, which it must not send yet.
-        if socket.proxied.as_ref().is_some_and(|proxied| proxied.is_at_input_limit()) && !socket.inbox.has_ended() {
+        let may_have_more = !is_asked || socket.proxied.as_ref().is_some_and(|proxied| proxied.is_at_input_limit());
+        if may_have_more && !socket.inbox.has_ended() {
             socket.inbox.end();
         }
         self.refuse_batches(refusal, 0);

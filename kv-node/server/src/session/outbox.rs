@@ -65,7 +65,7 @@ const FRAME_OVERHEAD_BYTES: usize = 64;
 /// may have replaced them.
 const STALL_TIME: Duration = Duration::from_secs(1);
 /// An idle connection keeps a buffer for replies of at most this size.
-const KEPT_BYTES_MAX: usize = 4 << 10;
+const KEPT_BYTES_MAX: usize = 256;
 /// Most pieces of one write.
 const SLICES_COUNT_MAX: usize = 64;
 
@@ -344,7 +344,7 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
             if self.is_tail_cut || self.tail.capacity() > KEPT_BYTES_MAX {
                 self.tail = BytesMut::new();
                 self.is_tail_cut = false;
-                self.pieces.shrink_to(SLICES_COUNT_MAX);
+                self.pieces = VecDeque::new();
             }
             self.has_stalled = false;
         }

@@ -12,9 +12,10 @@ use kv_node_resp::Protocol;
 use tokio::io::{AsyncWrite, copy, sink};
 use tokio::time::{sleep, timeout};
 
-use super::input::{Inbox, Received, poll_discard};
+use super::input::{Inbox, Received};
 use super::outbox::{Outbox, Reply};
 use super::proxied::{Following, Frames, Proxied};
+use super::reading::poll_discard;
 use super::sender::Sender;
 use super::stream::{ClientStream, Half};
 use crate::clients::connections::Connection;
@@ -141,7 +142,7 @@ impl<S: ClientStream> Socket<S> {
             }
             // `None` says that a link needs a new token.
             match proxied {
-                Some(proxied) if sending.is_none() => proxied.link.poll_refresh(context).map(|()| None),
+                Some(proxied) if sending.is_none() => proxied.poll_refresh(context).map(|()| None),
                 _ => Poll::Pending,
             }
         })
@@ -149,12 +150,8 @@ impl<S: ClientStream> Socket<S> {
         drop(sending);
 
         let event = event.unwrap_or_else(|| {
-            let Proxied { frames, link, .. } = proxied.as_deref_mut().expect("only a link has tokens");
-            let refreshed = link.refresh(outbox);
-            if link.is_dormant() {
-                inbox.shrink(frames);
-            }
-            if refreshed.is_ok() { Event::Sent } else { Event::Broken }
+            let proxied = proxied.as_deref_mut().expect("only a link has tokens");
+            if proxied.refresh(outbox).is_ok() { Event::Sent } else { Event::Broken }
         });
         if event == Event::Broken {
             connection.move_at_once();
@@ -199,6 +196,12 @@ impl<S: ClientStream> Socket<S> {
             sent.inspect_err(|_| _ = self.connection.move_at_once())?;
         }
         Ok(())
+    }
+
+    /// Makes the client's proxy, if it has one, send a pipeline that is longer than its window.
+    pub(super) async fn ask_for_pipeline(&mut self) -> std::io::Result<()> {
+        let Some(proxied) = &mut self.proxied else { return Ok(()) };
+        if proxied.ask_for_pipeline(&mut self.outbox)? { self.await_acknowledgment().await } else { Ok(()) }
     }
 
     /// Sends or queues frames that answer no request of a batch.

@@ -16,7 +16,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, split};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::input::{READ_BUFFER_BYTES, rewind};
+use super::input::READ_BUFFER_BYTES;
 use crate::backend::testing::{PATIENCE, TestBackend};
 use crate::command::tests::{node, pause_clock};
 use crate::node::Node;
@@ -407,24 +407,6 @@ async fn the_watch_of_a_client_that_does_not_read_ends() {
     let messages = received.windows(9).filter(|part| *part == b"kv.watch\r").count();
     assert!((1..100).contains(&messages), "{messages} of 100 changes");
     replica.shutdown().await;
-}
-
-#[test]
-fn a_read_buffer_is_used_again_from_its_start_unless_it_has_grown() {
-    let mut buffer = bytes::BytesMut::with_capacity(READ_BUFFER_BYTES);
-    let start = buffer.as_ptr();
-    buffer.extend_from_slice(b"request");
-    let request = buffer.split().freeze();
-    rewind(&mut buffer);
-    assert_ne!(buffer.as_ptr(), start, "the request is still in use");
-    drop(request);
-    rewind(&mut buffer);
-    assert_eq!(buffer.as_ptr(), start);
-
-    buffer.resize(1 << 20, 0);
-    drop(buffer.split());
-    rewind(&mut buffer);
-    assert_eq!(buffer.capacity(), READ_BUFFER_BYTES);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

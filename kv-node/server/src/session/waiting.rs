@@ -15,7 +15,7 @@ use crate::spec::{CommandError, Flags, Request};
 /// Waits for a reply, if the user may still have it.
 pub(super) async fn later(client: &mut Client, request: Request<'_>, answer: BoxFuture<'static, Frame>) -> Frame {
     if command::waits_for_permissions(client, request) {
-        client.node.access.fetch_rules().await;
+        Box::pin(client.node.access.fetch_rules()).await;
         if let Err(error) = check_again(client, request) {
             return error.into_frame();
         }

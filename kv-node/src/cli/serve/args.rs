@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use kv_server::options::{CLIENTS_COUNT_MAX, FollowerMode, MessageLimit};
+use kv_server::options::{FollowerMode, MessageLimit};
 
 use super::client_tls::ClientTlsArgs;
 use super::drop_in::{DropIn, Switch};
@@ -133,9 +133,10 @@ pub(in crate::cli) struct ServeArgs {
     /// redirect.
     #[arg(long)]
     pub(super) report_as_primary: bool,
-    /// Accept at most this many client connections. The node accepts fewer if its open file limit
-    /// is too low.
-    #[arg(long, value_name = "COUNT", default_value_t = CLIENTS_COUNT_MAX as u32, value_parser = clap::value_parser!(u32).range(1..))]
+    /// Accept at most this many client connections. With auto, the limit is 10000, or 8 for each
+    /// MiB of the node's memory if that is less. The node accepts fewer if its open file limit is
+    /// too low.
+    #[arg(long, value_name = "COUNT", default_value = "auto", value_parser = budgets::clients_count)]
     pub(in crate::cli) max_clients: u32,
     /// Serve clients and peers with this many threads. The log, checkpoints and scripts have their
     /// own threads. The default is half the number of CPUs.

@@ -2,18 +2,31 @@
 //! limit: the kernel would otherwise kill the node before it disconnects a client that does not
 //! read. What replication keeps follows that limit too.
 
-use std::sync::LazyLock;
-
-use kv_node_util::memory::{anonymous_bytes, available_bytes, cgroup_limit_bytes, part_of_memory};
+use kv_node_util::memory::{available_bytes, cgroup_limit_bytes, part_of_memory};
 use kv_repl::ReplicaConfig;
-use kv_server::options::MessageLimit;
+use kv_server::node::memory;
+use kv_server::options::{CLIENTS_COUNT_MAX, MessageLimit};
 
 use crate::cli::settings::units::bytes;
 
 /// A request must be able to hold the largest value a few times.
 const REQUEST_BYTES_MIN: u64 = 64 << 20;
-/// The manual gives a node twice `maxmemory`, and at least this.
-const NODE_BYTES_MIN: u64 = 512 << 20;
+/// By default, a node has this much memory for each client. A client that waits takes up to 16 KiB
+/// with its socket, so all together take an eighth.
+const NODE_BYTES_PER_CLIENT: u64 = 128 << 10;
+
+/// Reads `--max-clients`; for clap.
+pub(super) fn clients_count(text: &str) -> Result<u32, String> {
+    parse_clients_count(text, available_bytes())
+}
+
+fn parse_clients_count(text: &str, memory_bytes: Option<u64>) -> Result<u32, String> {
+    if !text.eq_ignore_ascii_case("auto") {
+        return text.parse().ok().filter(|count| *count > 0).ok_or_else(|| "expected auto, or at least 1".to_owned());
+    }
+    let fitting_count = memory_bytes.map_or(u64::MAX, |bytes| bytes / NODE_BYTES_PER_CLIENT);
+    Ok(fitting_count.min(CLIENTS_COUNT_MAX as u64) as u32)
+}
 
 /// Reads `--max-unread-bytes`; for clap.
 pub(super) fn of_one_client(text: &str) -> Result<u64, String> {
@@ -72,14 +85,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_is_short_near_the_limit_of_the_container_or_of_the_sizing_rule() {
-        for (available, maxmemory, expected) in [
-            (None, None, None),
-            (Some(512), None, Some(384)),
-            (Some(256), Some(128), Some(192)),
-            (Some(64_000), Some(10), Some(384)),
-            (Some(64_000), Some(4000), Some(7000)),
-            (Some(8000), Some(6000), Some(7000)),
+    fn the_default_number_of_clients_fits_the_memory() {
+        for (text, mib, expected) in [
+            ("auto", Some(512), 4096),
+            ("auto", Some(2048), 10_000),
+            ("auto", None, 10_000),
+            ("20000", Some(512), 20_000),
         ] {
             let bytes = |mib: Option<u64>| mib.map(|mib| mib << 20);
             assert_eq!(

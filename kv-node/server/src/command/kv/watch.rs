@@ -61,7 +61,7 @@ fn begin(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError>
     }
     let position = watch.position();
     let request = request.iter().map(|word| Bytes::copy_from_slice(word)).collect();
-    client.key_watch = Some(KeyWatch { changes: watch, request, database: client.database, progress });
+    client.key_watch = Some(Box::new(KeyWatch { changes: watch, request, database: client.database, progress }));
     Ok(Action::Reply(Frame::count(position.get())))
 }
 
@@ -77,7 +77,7 @@ fn progress_interval(milliseconds: i64) -> Result<Interval, CommandError> {
 pub(crate) fn permitted_message(client: &mut Client, message: Frame) -> Frame {
     client.node.access.reload_rules();
     client.follow_rules();
-    let refusal = match &client.key_watch {
+    let refusal = match client.key_watch.as_deref() {
         _ if client.needs_auth => Err(CommandError::NoPassword),
         Some(watch) => check_permissions_in(client, catalog().resolve(&watch.request), watch.database),
         // The message says why the watch has ended.
@@ -93,8 +93,8 @@ pub(crate) fn permitted_message(client: &mut Client, message: Frame) -> Frame {
 }
 
 /// Waits for the next message of a connection's watch; for ever, if it has none. Cancel safe.
-pub(crate) async fn next_message(open: &mut Option<KeyWatch>) -> Frame {
-    let Some(KeyWatch { changes, progress, .. }) = open else { return pending().await };
+pub(crate) async fn next_message(open: &mut Option<Box<KeyWatch>>) -> Frame {
+    let Some(KeyWatch { changes, progress, .. }) = open.as_deref_mut() else { return pending().await };
     let next = tokio::select! {
         biased;
         next = changes.next() => next,

@@ -83,7 +83,7 @@ pub struct Client {
     /// The slots that its script has used on an undivided shard.
     pub(crate) script_slots: UsedSlots,
     /// Its running `KV.WATCH`.
-    pub(crate) key_watch: Option<KeyWatch>,
+    pub(crate) key_watch: Option<Box<KeyWatch>>,
     pub(crate) monitor: Option<crate::clients::monitors::Monitor>,
     /// The backup that it reads.
     pub(crate) backup: Option<Arc<OpenBackup>>,

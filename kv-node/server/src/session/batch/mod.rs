@@ -227,6 +227,11 @@ impl<'a> Batch<'a> {
         if let Some(wait) = self.wait.take() {
             self.end_wait(client, wait).await;
         }
+        // In a box, so that a connection that waits has no memory for it.
+        Box::pin(self.go_on(client)).await
+    }
+
+    async fn go_on(&mut self, client: &mut Client) -> Next {
         client.end_stale_reads_if_node_has_led();
 
         let next = if let Some(next) = self.admit(client).await {

@@ -1,13 +1,18 @@
 //! A node that is sized by the manual stays within its memory, however large the writes are and
 //! however many arrive at once.
 
+mod container;
+mod loads;
+
 use std::fs;
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::thread;
 use std::time::Duration;
 
-use crate::cluster::{Cluster, PATIENCE, Proxy, Setup};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+use crate::cluster::{Cluster, PATIENCE, Proxy, Setup, eventually, say};
 
 /// Clients that all begin at once. Each sends a pipeline of `SET`s, and waits for its replies.
 struct Load {
@@ -61,9 +66,35 @@ impl Load {
 
 /// The memory that the kernel cannot take back.
 fn anonymous_mib(pid: u32) -> u64 {
+    anonymous_kib(pid) >> 10
+}
+
+fn anonymous_kib(pid: u32) -> u64 {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("it runs");
     let kib = status.lines().find_map(|line| line.strip_prefix("RssAnon:")?.trim().strip_suffix(" kB")?.parse().ok());
-    kib.map(|kib: u64| kib >> 10).expect("the node is alive")
+    kib.expect("the node is alive")
+}
+
+/// Opens connections that each have had a reply.
+fn connect_clients(address: &str, count: usize) -> Vec<TcpStream> {
+    let limit = getrlimit(Resource::Nofile);
+    // If the system refuses, the present limit may still be enough.
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
+
+    let connect = |_| {
+        let mut stream = TcpStream::connect(address).expect("it listens");
+        stream.set_read_timeout(Some(PATIENCE)).expect("it can be set");
+        stream.write_all(b"PING\r\n").and_then(|()| stream.read_exact(&mut [0; 7])).expect("a reply");
+        stream
+    };
+    (0..count).map(connect).collect()
+}
+
+/// Each waits for a key of its own.
+fn block(clients: &[TcpStream]) {
+    for mut stream in clients {
+        stream.write_all(format!("BLPOP inbox:{} 0\r\n", fastrand::u64(..)).as_bytes()).expect("the node reads");
+    }
 }
 
 fn start(arguments: &str) -> Cluster {
@@ -91,6 +122,30 @@ fn a_burst_of_large_writes_is_served_in_turn() {
     };
     let peaks = load.run(&cluster);
     assert!(peaks.iter().all(|mib| *mib < 190), "the nodes took {peaks:?} MiB");
+}
+
+#[test]
+fn a_client_that_waits_takes_little_memory() {
+    const CLIENTS_COUNT: u64 = 2000;
+
+    let cluster = Cluster::start_one();
+    let before_kib = anonymous_kib(cluster.pid(1));
+    let bytes_of_each = || (anonymous_kib(cluster.pid(1)).saturating_sub(before_kib) << 10) / CLIENTS_COUNT;
+    let clients = connect_clients(&cluster.address(1), CLIENTS_COUNT as usize);
+    let idle_bytes = bytes_of_each();
+
+    // Many at once would leave holes where they have waited for the same barrier.
+    let mut observer = cluster.connect(1);
+    for (number, some) in (1..).zip(clients.chunks(100)) {
+        block(some);
+        eventually("blocked clients", || {
+            let info = observer.ask("INFO clients").text().expect("a text");
+            if info.contains(&format!("blocked_clients:{}\r", number * 100)) { Ok(()) } else { Err(info) }
+        });
+    }
+    let blocked_bytes = bytes_of_each();
+    say(&format!("an idle client takes {idle_bytes} bytes, and a blocked one {blocked_bytes}"));
+    assert!(idle_bytes < 7 << 10 && blocked_bytes < 14 << 10);
 }
 
 /// Each load replaces the data twice, so checkpoints run beside it. For a release build.
