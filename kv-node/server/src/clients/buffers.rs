@@ -16,6 +16,8 @@ use tokio::time::timeout;
 use tracing::warn;
 
 use super::connections::Connections;
+use super::headroom::Headroom;
+use super::loans::Loans;
 use super::reservations::Reservations;
 use crate::clients::connections::Connection;
 use crate::options::NodeOptions;
@@ -39,6 +41,10 @@ pub(crate) struct Buffers {
     requests: Ledger,
     /// Make large writes wait, long before that ledger is full.
     pub(crate) reservations: Arc<Reservations>,
+    /// Bound the input that proxies send ahead.
+    pub(crate) loans: Arc<Loans>,
+    /// Makes writes wait while the real memory is short, whatever the cause.
+    pub(crate) headroom: Headroom,
     /// Bound the replies that are being built, which are in no ledger yet. The slowest reads have
     /// their own, so that they hold up no others.
     reads: [Arc<Semaphore>; 2],
@@ -66,6 +72,8 @@ impl Buffers {
             replies: Ledger::new(options.unread_bytes_total_max, true),
             requests: Ledger::new(requests_bytes_max, false),
             reservations: Arc::new(Reservations::new(options.request_bytes_max)),
+            loans: Arc::new(Loans::new(options.request_bytes_max)),
+            headroom: Headroom::new(),
             reads: [(); 2].map(|()| Arc::new(Semaphore::new(cores_count.max(READS_COUNT_MIN)))),
             searches: Arc::new(Semaphore::new(cores_count.max(READS_COUNT_MIN))),
             evicted_count: AtomicU64::new(0),

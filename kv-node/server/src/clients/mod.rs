@@ -11,6 +11,7 @@ pub(crate) mod crowd;
 pub(crate) mod cursors;
 pub(crate) mod filter;
 pub(crate) mod list;
+pub(crate) mod loans;
 pub(crate) mod mailbox;
 pub(crate) mod monitors;
 pub(crate) mod pause;

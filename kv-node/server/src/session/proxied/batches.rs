@@ -1,10 +1,12 @@
 //! What a session does around each batch if its client is behind a proxy.
 
-use std::mem;
+use std::task::{Context, Poll};
+use std::{io, mem};
 
 use kv_node_resp::{Frame, Protocol};
 use tokio::io::AsyncWrite;
 
+use super::window::Window;
 use super::{Following, Proxied};
 use crate::command::may_listen;
 use crate::node::client::Client;
@@ -21,7 +23,41 @@ impl Proxied {
 
     /// Whether the proxy has sent all the input that it may send.
     pub(in crate::session) fn is_at_input_limit(&self) -> bool {
-        self.frames.received_until() >= self.link.sent_limit()
+        self.frames.window().is_used_up(self.link.sent_limit())
+    }
+
+    pub(in crate::session) fn may_hold_back(&self) -> bool {
+        self.frames.window().may_hold_back(self.link.sent_limit())
+    }
+
+    /// Asks for the rest of a pipeline, if the window may hold that back. Returns whether it has:
+    /// then the rest follows the proxy's acknowledgment.
+    pub(in crate::session) fn ask_for_pipeline(
+        &mut self,
+        outbox: &mut Outbox<impl AsyncWrite + Unpin>,
+    ) -> io::Result<bool> {
+        if !self.may_hold_back() {
+            return Ok(false);
+        }
+        self.frames.change_window(Window::overdraw);
+        self.link.put_awaited(outbox).map(|()| true)
+    }
+
+    /// Ready when a frame without replies is due.
+    pub(in crate::session) fn poll_refresh(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        if self.frames.window().is_outdated(self.link.sent_limit()) {
+            return Poll::Ready(());
+        }
+        self.link.poll_refresh(context)
+    }
+
+    /// Puts such a frame.
+    pub(in crate::session) fn refresh(&mut self, outbox: &mut Outbox<impl AsyncWrite + Unpin>) -> io::Result<()> {
+        // A limit that is about to rise is in use.
+        let is_raised = self.frames.window().is_outdated(self.link.sent_limit());
+        let frames_count = self.link.frames_count() + 1;
+        let is_lowered = !is_raised && self.frames.change_window(|window| window.lower_if_unused(frames_count));
+        self.link.refresh(outbox, if is_lowered { Following::Awaited } else { Following::Replies })
     }
 
     /// Prepares a batch. Returns whether it has to wait until the proxy has the earlier replies.
@@ -128,7 +164,7 @@ impl Proxied {
 
         batch.write_audit_lines();
         outbox.reserve(batch.ready());
-        let following = if ticket.is_some() { Following::ParkedPop } else { Following::Replies };
+        let following = if ticket.is_some() { Following::Awaited } else { Following::Replies };
         self.link.put(outbox, batch.take_ready().chain(letters), following)?;
         if let Some(ticket) = ticket {
             self.frames.confirm_at(ticket, self.link.frames_count());

@@ -1,6 +1,5 @@
 //! The input of a link: takes the client's bytes and the proxy's acknowledgments out of its frames.
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
@@ -8,20 +7,20 @@ use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use kv_node_proxy::frame::{INPUT_BYTES_MAX, Ports, ToNode};
-use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::io::AsyncRead;
 
+use super::window::Window;
 use crate::clients::attachment::Attachment;
 use crate::clients::connections::Connection;
+use crate::clients::loans::Loan;
 use crate::clients::tickets::ParkingTicket;
+use crate::node::client::Client;
+use crate::session::reading::{poll_append, release_if_empty};
 
 /// Most bytes of the body of a frame.
 const FRAME_BYTES_MAX: usize = INPUT_BYTES_MAX + size_of::<u64>();
-/// The least room for one read. An empty buffer of more than the second size is released.
-const READ_BYTES_MIN: usize = 2 << 10;
-const KEPT_BYTES_MAX: usize = 256 << 10;
-/// How much input a proxy may send beyond what the session has asked for. The session has to buffer
-/// that much to get to an acknowledgment.
-pub(super) const WINDOW_BYTES: u64 = 1 << 20;
+/// Most bytes of one read.
+const READ_BYTES_MAX: usize = 64 << 10;
 
 pub(in crate::session) struct Frames {
     connection: Arc<Connection>,
@@ -29,8 +28,7 @@ pub(in crate::session) struct Frames {
     received: BytesMut,
     /// The place in the client's input up to which requests have been decoded.
     pub(in crate::session) offset: u64,
-    /// The end of the input that has arrived.
-    received_until: u64,
+    window: Window,
     /// How many output frames the proxy has.
     acknowledged_count: u64,
     /// Whether the client's input has ended. The proxy will not resume it then.
@@ -40,28 +38,36 @@ pub(in crate::session) struct Frames {
 }
 
 impl Frames {
-    pub(in crate::session) fn new(connection: Arc<Connection>, attachment: Arc<Attachment>, offset: u64) -> Frames {
-        let frames = Frames {
-            connection,
+    pub(in crate::session) fn new(client: &Client, attachment: Arc<Attachment>, offset: u64) -> Frames {
+        let window = Window::new(offset, Loan::new(&client.node.buffers.loans));
+        attachment.input_limit.store(window.limit(), Relaxed);
+        Frames {
+            connection: Arc::clone(&client.connection),
             attachment,
             received: BytesMut::new(),
             offset,
-            received_until: offset,
+            window,
             acknowledged_count: 0,
             has_ended: false,
             tickets: Vec::new(),
-        };
-        frames.ask_for_more();
-        frames
+        }
     }
 
-    /// The session has decoded all whole requests that have arrived.
-    pub(in crate::session) fn ask_for_more(&self) {
-        self.attachment.input_limit.store(self.received_until + WINDOW_BYTES, Relaxed);
+    /// The session has decoded all whole requests that have arrived, and has room for so many bytes
+    /// of the next argument.
+    pub(in crate::session) fn ask_for_more(&mut self, awaited_bytes: usize) {
+        self.change_window(|window| window.advance(awaited_bytes as u64));
     }
 
-    pub(super) fn received_until(&self) -> u64 {
-        self.received_until
+    pub(super) fn window(&self) -> &Window {
+        &self.window
+    }
+
+    /// The next output frame has the new limit.
+    pub(super) fn change_window<T>(&mut self, change: impl FnOnce(&mut Window) -> T) -> T {
+        let result = change(&mut self.window);
+        self.attachment.input_limit.store(self.window.limit(), Relaxed);
+        result
     }
 
     pub(in crate::session) fn has_ended(&self) -> bool {
@@ -71,13 +77,6 @@ impl Frames {
     /// Whether no resumed link can lack the first so many output frames.
     pub(in crate::session) fn has_acknowledged(&self, count: u64) -> bool {
         self.acknowledged_count >= count || self.has_ended
-    }
-
-    /// Releases the buffer, unless it has a part of a frame.
-    pub(in crate::session) fn shrink(&mut self) {
-        if self.received.is_empty() {
-            self.received = BytesMut::new();
-        }
     }
 
     /// Whether a ticket waits for an acknowledgment.
@@ -98,12 +97,7 @@ impl Frames {
         input: &mut BytesMut,
         context: &mut Context<'_>,
     ) -> Poll<()> {
-        if self.received.is_empty() && self.received.try_reclaim(KEPT_BYTES_MAX) {
-            self.received = BytesMut::new();
-        }
-        self.received.reserve(READ_BYTES_MIN);
-
-        let read = ready!(pin!(stream.read_buf(&mut self.received)).poll(context));
+        let read = ready!(poll_append::<READ_BYTES_MAX>(stream, &mut self.received, READ_BYTES_MAX, context));
         if read.is_ok_and(|bytes| bytes > 0) && self.take_frames(input) {
             return Poll::Ready(());
         }
@@ -113,14 +107,11 @@ impl Frames {
 
     /// Returns whether the frames are valid.
     fn take_frames(&mut self, input: &mut BytesMut) -> bool {
+        let before = input.len();
         while !self.has_ended {
             let length = match ToNode::decode(&self.received, FRAME_BYTES_MAX) {
                 Ok(None) => break,
                 Ok(Some((ToNode::Input { acknowledged, bytes }, length))) => {
-                    self.received_until += bytes.len() as u64;
-                    if self.received_until > self.attachment.input_limit.load(Relaxed) {
-                        return false;
-                    }
                     input.extend_from_slice(bytes);
                     self.acknowledged_count = acknowledged;
                     length
@@ -142,9 +133,11 @@ impl Frames {
             self.received.advance(length);
         }
 
+        release_if_empty(&mut self.received);
+
         for (ticket, _) in self.tickets.extract_if(.., |(_, count)| *count <= self.acknowledged_count) {
             ticket.confirm();
         }
-        true
+        self.window.note_received((input.len() - before) as u64, self.acknowledged_count)
     }
 }

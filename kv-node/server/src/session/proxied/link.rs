@@ -22,7 +22,6 @@ use kv_store::{Index, Space};
 use tokio::io::AsyncWrite;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
-use super::frames::WINDOW_BYTES;
 use super::state::{self, Sent};
 use super::token::Token;
 use crate::clients::attachment::{Attachment, Ending, Wait};
@@ -51,8 +50,9 @@ const LETTERS_BYTES: usize = 128 << 10;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::session) enum Following {
     Replies,
-    /// The reply to a pop, whose ticket waits for the proxy's acknowledgment.
-    ParkedPop,
+    /// Replies or nothing, and the proxy has to acknowledge the frame at once. The ticket of a pop
+    /// waits for that, or a change of the window.
+    Awaited,
     Letters,
 }
 
@@ -305,12 +305,9 @@ impl Link {
     }
 
     /// Ready when a frame without replies is due.
-    pub(in crate::session) fn poll_refresh(&mut self, context: &mut Context<'_>) -> Poll<()> {
+    pub(super) fn poll_refresh(&mut self, context: &mut Context<'_>) -> Poll<()> {
         if !self.has_stream_ids && self.holds_floor && !self.attachment.wait().stream_ids.is_empty() {
             self.has_stream_ids = true;
-            return Poll::Ready(());
-        }
-        if self.attachment.input_limit.load(Relaxed) - self.sent_limit >= WINDOW_BYTES / 2 {
             return Poll::Ready(());
         }
         let needs_token = &self.attachment.needs_token;
@@ -323,7 +320,11 @@ impl Link {
     }
 
     /// Puts such a frame.
-    pub(in crate::session) fn refresh(&mut self, outbox: &mut Outbox<impl AsyncWrite + Unpin>) -> io::Result<()> {
+    pub(super) fn refresh(
+        &mut self,
+        outbox: &mut Outbox<impl AsyncWrite + Unpin>,
+        following: Following,
+    ) -> io::Result<()> {
         // All attempts of a blocked request so far were empty.
         if !self.holds_floor || self.connection.is_blocked() {
             self.raise_floor();
@@ -338,7 +339,13 @@ impl Link {
             self.token.is_dormant = true;
             self.refreshes.reset_after(DORMANT_INTERVAL);
         }
-        self.put(outbox, [], Following::Replies)
+        self.put(outbox, [], following)
+    }
+
+    /// Puts a frame without replies, which the proxy must have before the session goes on.
+    pub(super) fn put_awaited(&mut self, outbox: &mut Outbox<impl AsyncWrite + Unpin>) -> io::Result<()> {
+        self.awaited_count = self.frames_count + 1;
+        self.put(outbox, [], Following::Awaited)
     }
 
     /// Whether the client is idle, and none of its positions has to stay recent.
@@ -348,10 +355,6 @@ impl Link {
         // A leader of an earlier release would look for the outcomes since the old floor.
         let is_understood = self.attachment.allows_dormancy && self.node.replication.has_owned_ops();
         self.refreshes_count >= DORMANT_AFTER_COUNT && !has_positions && is_understood
-    }
-
-    pub(in crate::session) fn is_dormant(&self) -> bool {
-        self.token.is_dormant
     }
 
     /// Puts one frame with letters, which a proxy may keep within their limit.
@@ -388,7 +391,7 @@ impl Link {
             offset: self.offset,
             limit: self.sent_limit,
             is_resumable: self.is_resumable,
-            wants_acknowledgment: following == Following::ParkedPop,
+            wants_acknowledgment: following == Following::Awaited,
             has_only_messages: following == Following::Letters,
             token: &self.encoded_token,
             changes: &changes,

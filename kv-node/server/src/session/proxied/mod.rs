@@ -20,6 +20,7 @@
 //! | `attach` | the start of a link, with the checks before a client resumes |
 //! | `batches` | what the session does before and after each batch |
 //! | `frames`, `link` | the input and the output of a link |
+//! | `window` | how much input the proxy may send ahead |
 //! | `token`, `state` | what the proxy keeps |
 //! | `discovery` | tells a proxy who leads, and which shards there are |
 
@@ -33,6 +34,7 @@ mod state;
 #[cfg(test)]
 mod tests;
 mod token;
+mod window;
 
 use std::io;
 use std::sync::Arc;
@@ -52,7 +54,7 @@ pub use self::token::read_token_and_item;
 use super::batch::Replay;
 use super::socket::Socket;
 use super::stream::{ClientStream, Half};
-use super::{Session, run_session};
+use super::{Session, Started, run_session};
 use crate::clients::attachment::Attachment;
 use crate::clients::connections::{Connection, Listed};
 use crate::clients::places::PlaceKind;
@@ -79,8 +81,8 @@ pub(super) struct Attaching<S> {
 }
 
 /// A link whose session is about to run.
-struct Begun<'a, F> {
-    session: F,
+struct Begun<'a, S> {
+    session: Started<S>,
     connection: Arc<Connection>,
     attachment: Arc<Attachment>,
     _listed: Listed<'a>,
@@ -96,7 +98,7 @@ pub(super) async fn serve<S: ClientStream>(mut attaching: Box<Attaching<S>>, sto
     // In a box, because the start takes much more memory than an idle link.
     let Some(begun) = Box::pin(begin(&node, attaching, is_counted, stop)).await else { return };
     let Begun { session, connection, attachment, _listed } = begun;
-    session.await;
+    run_session(session, &node, &connection, stop).await;
     debug!(client = connection.id, ending = ?attachment.ending(), "the link of a proxy's client has ended");
 
     // If a resume was refused and the reason has not arrived, the next attempt gets it again.
@@ -111,7 +113,7 @@ async fn begin<'a, S: ClientStream>(
     attaching: Box<Attaching<S>>,
     is_counted: bool,
     stop: &'a CancellationToken,
-) -> Option<Begun<'a, impl Future + use<'a, S>>> {
+) -> Option<Begun<'a, S>> {
     let Attaching { mut stream, hello, client } = *attaching;
     let hello = match Hello::decode(&hello).expect("the command has checked it") {
         Hello::Client(hello) => hello,
@@ -129,9 +131,9 @@ async fn begin<'a, S: ClientStream>(
     let attach::Attached { client, link, replay, listed } = attached.flatten()?;
     let connection = Arc::clone(&client.connection);
     let attachment = Arc::clone(link.attachment());
-    let frames = Frames::new(Arc::clone(&connection), Arc::clone(&attachment), link.offset());
+    let frames = Frames::new(&client, Arc::clone(&attachment), link.offset());
     let socket = Socket::new(stream, &client, Some(Box::new(Proxied { frames, link, replay })));
-    Some(Begun { session: run_session(Session::new(socket, client), stop), connection, attachment, _listed: listed })
+    Some(Begun { session: Session::new(socket, client).start(), connection, attachment, _listed: listed })
 }
 
 /// Sends a frame outside of a session.

@@ -7,6 +7,7 @@ mod log_bytes;
 mod outcomes;
 mod permissions;
 mod shards;
+mod shortage;
 mod state;
 mod world;
 

@@ -220,6 +220,29 @@ async fn a_node_reads_little_beyond_the_requests_that_it_runs() {
 }
 
 #[tokio::test]
+async fn all_links_together_may_send_little_ahead_also_after_a_move() {
+    const CLIENTS_COUNT: u64 = 40;
+
+    let world = World::start().await;
+    // Each request is a batch of its own, and has this length.
+    let name = "x".repeat(10_000 - "CLIENT SETNAME \r\n".len());
+    let requests = format!("CLIENT SETNAME {name}; ").repeat(10);
+    let mut clients: Vec<_> = (0..CLIENTS_COUNT).map(|_| world.proxied()).collect();
+    for round in 1..=2 {
+        for replies in futures::future::join_all(clients.iter_mut().map(|client| client.ask(&requests))).await {
+            assert_eq!(replies.matches("+OK").count(), 10);
+        }
+
+        let links = leader(&world).expect("a node leads").connections.all();
+        let limits = links.iter().filter_map(|one| Some(one.attachment.as_ref()?.input_limit.load(Relaxed)));
+        let ahead_bytes: u64 = limits.map(|limit| limit - round * 100_000).sum();
+        assert!(ahead_bytes < 17 << 20, "the proxy may send {ahead_bytes} bytes");
+        world.cluster.change_leader().await;
+    }
+    world.stop().await;
+}
+
+#[tokio::test]
 async fn a_reader_of_new_entries_misses_none_during_a_move() {
     let world = World::start().await;
     world.direct().ask("XADD stream 1-1 job old").await;
