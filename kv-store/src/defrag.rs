@@ -4,10 +4,15 @@
 //! allocations in short steps. The excess may have other causes, such as a checkpoint or the
 //! program's own data, so a pass that gains nothing makes the next one wait longer.
 //!
+//! A program that is short of memory can [hurry](crate::internal::hurry_defragmentation) the
+//! passes.
+//!
 //! The stores of a process share its allocator, so one thread serves them all.
 
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -23,11 +28,16 @@ const STEP_INTERVAL: Duration = Duration::from_millis(1);
 /// mimalloc returns pages to the system that have been free for a second. On an idle node, only the
 /// exit of a thread makes it look for them.
 const PURGE_DELAY: Duration = Duration::from_millis(1100);
+/// Replaces the interval and that delay in a hurry. kv-node returns free pages after 50 ms.
+const HURRIED_INTERVAL: Duration = Duration::from_millis(60);
 
 type Stores = Vec<Weak<dyn Compactable>>;
 
 /// The watching thread runs while this list is not empty.
 static STORES: Mutex<Stores> = Mutex::new(Vec::new());
+static IS_HURRIED: AtomicBool = AtomicBool::new(false);
+/// Ends the waits of both threads when the hurry begins.
+static HURRY: Condvar = Condvar::new();
 
 /// A store behind its lock.
 pub trait Compactable: Send + Sync {
@@ -50,6 +60,20 @@ pub fn register(store: Weak<dyn Compactable>) -> io::Result<()> {
     }
     stores.push(store);
     Ok(())
+}
+
+/// Sets whether passes begin at once and run without pauses, which can take a whole core.
+pub(crate) fn set_hurried(is_hurried: bool) {
+    if !IS_HURRIED.swap(is_hurried, Relaxed) && is_hurried {
+        let _stores = stores();
+        HURRY.notify_all();
+    }
+}
+
+/// Sleeps for this time, but only briefly in a hurry.
+fn rest(time: Duration) {
+    thread::sleep(HURRIED_INTERVAL);
+    drop(HURRY.wait_timeout_while(stores(), time - HURRIED_INTERVAL, |_| !IS_HURRIED.load(Relaxed)));
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -120,17 +144,24 @@ fn stores() -> MutexGuard<'static, Stores> {
 fn watch() {
     let mut schedule = Schedule::default();
     let mut last_pass = Instant::now();
+    let mut pass_time = Duration::ZERO;
     let mut peak_bytes = 0;
     loop {
-        thread::sleep(CHECK_INTERVAL);
+        rest(CHECK_INTERVAL);
         let Some(stores) = live_stores() else { return };
         let before = Usage::of(&stores, peak_bytes);
         peak_bytes = peak_bytes.max(before.data_bytes);
+        if IS_HURRIED.load(Relaxed) {
+            // A checkpoint makes a pass short and useless, but only until it ends.
+            schedule.backoff = schedule.backoff.min(4 * pass_time);
+        }
         if !schedule.is_due(before, last_pass.elapsed()) {
             continue;
         }
 
+        let started = Instant::now();
         pass(stores.clone());
+        pass_time = started.elapsed();
         peak_bytes = before.data_bytes;
         schedule.note_pass(before, Usage::of(&stores, peak_bytes));
         last_pass = Instant::now();
@@ -144,10 +175,12 @@ fn pass(stores: Stores) {
             let mut next = Some(0);
             while let Some(position) = next {
                 next = store.upgrade().and_then(|store| store.compact(position, STEP_BYTES));
-                thread::sleep(STEP_INTERVAL);
+                if !IS_HURRIED.load(Relaxed) {
+                    thread::sleep(STEP_INTERVAL);
+                }
             }
         }
-        thread::sleep(PURGE_DELAY);
+        rest(PURGE_DELAY);
     });
     // If it cannot start or panics, the pass is one in vain.
     let _ = started.map(thread::JoinHandle::join);

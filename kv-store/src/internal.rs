@@ -19,9 +19,21 @@ pub use crate::op::peek::kind_of_op;
 pub use crate::storage::tree::{ChangedKey, Excerpt};
 pub use crate::types::stream::STREAM_NAME_BYTES_MAX;
 
-/// Whether the store has had a packed hash of more than 2 KiB, which only files of level 8 hold.
-pub fn has_had_long_hash(view: &crate::keyspace::read_view::ReadView) -> bool {
-    view.has_had_long_hash
+/// Makes the defragmentation of this process run at full speed, or at its usual pace again.
+pub fn hurry_defragmentation(is_hurried: bool) {
+    crate::defrag::set_hurried(is_hurried);
+}
+
+/// The lowest feature level that has every packed form of a hash that the store has had; zero if
+/// all levels have them.
+pub fn packed_level(view: &crate::keyspace::read_view::ReadView) -> u16 {
+    view.packed_level
+}
+
+/// The hashes of the names that a scan of a hash, set or sorted set meets from `cursor` on. Its
+/// cursors are such hashes. There are none if it returns the collection whole.
+pub fn name_hashes(stored: StoredValueRef<'_>, cursor: u32) -> impl Iterator<Item = u32> {
+    stored.elements().into_iter().flat_map(move |elements| elements.name_hashes(cursor))
 }
 
 /// Adds an empty setting that the state lacks. Call it after [`Backup::with_settings`].

@@ -29,6 +29,8 @@ pub enum Code {
     Unknown = 8,
     /// The request was still waiting when its connection had to end. No client gets this.
     Closing = 9,
+    /// The real memory of the client's node is short. No node sends this to another one.
+    OutOfMemory = 10,
 }
 
 /// What has become of a refused request. Nodes send these numbers to each other.
@@ -99,6 +101,7 @@ impl Code {
             Code::DiskFull => "MISCONF",
             Code::Unknown => "UNKNOWN",
             Code::Closing => "CLOSING",
+            Code::OutOfMemory => "OOM",
         }
     }
 }

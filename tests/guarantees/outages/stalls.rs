@@ -4,7 +4,7 @@ use std::thread::sleep;
 
 use super::{STALL_TIME, ask, connect, roles, start};
 use crate::cluster::resp::{Connection, several, words};
-use crate::cluster::{Cluster, eventually};
+use crate::cluster::{Cluster, Proxy, eventually};
 
 /// One pipeline for each way in which a write reaches the log.
 const WRITES: [&str; 7] = [
@@ -80,6 +80,24 @@ fn a_thawed_node_refuses_the_writes_of_closed_connections_only() {
         hasty.half_close();
         assert_eq!(format!("{:?}", hasty.receive()), "+OK", "it has connected after the pause");
     }
+}
+
+#[test]
+fn a_thawed_node_finds_the_close_behind_a_pipeline_that_its_proxy_holds_back() {
+    let cluster = Cluster::start_one();
+    let proxy = Proxy::start(&cluster, &[]);
+    proxy.await_readiness(200);
+    let mut client = Connection::open(&proxy.address.to_string()).expect("it listens");
+    assert_eq!(ask(&mut client, "SET order new"), "+OK");
+
+    cluster.pause(1);
+    client.send(&vec![words("SET order pending"); 3000]);
+    client.half_close();
+    sleep(STALL_TIME);
+    cluster.resume(1);
+
+    client.await_end();
+    assert_eq!(ask(&mut connect(&cluster, 1), "GET order"), r#"$"new""#);
 }
 
 #[test]

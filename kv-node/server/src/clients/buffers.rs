@@ -89,7 +89,12 @@ impl Buffers {
 
     /// The memory that connections hold, in both ledgers.
     pub(crate) fn bytes(&self) -> usize {
-        self.replies.holders.lock().bytes + self.requests.holders.lock().bytes
+        self.unread_bytes() + self.requests.holders.lock().bytes
+    }
+
+    /// The memory of the replies that wait for their clients.
+    pub(crate) fn unread_bytes(&self) -> usize {
+        self.replies.holders.lock().bytes
     }
 
     /// Waits until a read of many elements may build its reply.

@@ -10,6 +10,7 @@ pub(crate) mod counts;
 pub(crate) mod crowd;
 pub(crate) mod cursors;
 pub(crate) mod filter;
+pub(crate) mod headroom;
 pub(crate) mod list;
 pub(crate) mod loans;
 pub(crate) mod mailbox;

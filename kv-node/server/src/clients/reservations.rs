@@ -19,6 +19,8 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -27,7 +29,9 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
 /// A connection may hold so many bytes of requests without a reservation.
-pub(crate) const UNRESERVED_BYTES_MAX: usize = 32 << 10;
+const UNRESERVED_BYTES_MAX: usize = 32 << 10;
+/// Replaces that while memory is short, because thousands of connections may each hold as much.
+const SHORT_UNRESERVED_BYTES_MAX: usize = 2 << 10;
 /// The bound. Replication takes 8 MiB of a node's writes at a time, so more would only wait there,
 /// ahead of small writes.
 pub(crate) const RESERVED_BYTES_MAX: usize = 24 << 20;
@@ -50,6 +54,7 @@ pub(crate) struct Reservations {
     table: Mutex<Table>,
     /// Notified when a connection begins to wait.
     waiting: Notify,
+    is_memory_short: AtomicBool,
 }
 
 impl Reservations {
@@ -61,7 +66,11 @@ impl Reservations {
             pipelines_bytes_max: (request_bytes_max / 64).min(PIPELINES_BYTES_MAX),
             ..Table::default()
         };
-        Reservations { table: Mutex::new(table), waiting: Notify::new() }
+        Reservations { table: Mutex::new(table), waiting: Notify::new(), is_memory_short: false.into() }
+    }
+
+    pub(crate) fn set_memory_short(&self, is_short: bool) {
+        self.is_memory_short.store(is_short, Relaxed);
     }
 
     /// Passes on the room of holders that become slow or stalled. Never returns.
@@ -99,7 +108,18 @@ impl Reservation {
     /// Whether the connection may hold so many bytes.
     #[inline]
     pub(crate) fn covers(&self, bytes: usize) -> bool {
-        bytes <= UNRESERVED_BYTES_MAX || bytes <= self.bytes
+        bytes <= self.covered_bytes()
+    }
+
+    #[inline]
+    pub(crate) fn covered_bytes(&self) -> usize {
+        self.bytes.max(self.unreserved_bytes_max())
+    }
+
+    /// A write of more than so many bytes is large.
+    #[inline]
+    pub(crate) fn unreserved_bytes_max(&self) -> usize {
+        if self.all.is_memory_short.load(Relaxed) { SHORT_UNRESERVED_BYTES_MAX } else { UNRESERVED_BYTES_MAX }
     }
 
     /// Grows to `bytes` for a longer batch, if that is within its part, and no connection waits.
@@ -346,7 +366,7 @@ mod tests {
 
     fn connections<const COUNT: usize>(slow_mib: usize) -> [Reservation; COUNT] {
         let table = Table { slow_bytes_max: slow_mib * MIB, pipelines_bytes_max: 8 * MIB, ..Table::default() };
-        let all = Arc::new(Reservations { table: Mutex::new(table), waiting: Notify::new() });
+        let all = Arc::new(Reservations { table: Mutex::new(table), ..Reservations::new(0) });
         [(); COUNT].map(|()| Reservation::new(&all))
     }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kv_store::Space;
 use tokio::sync::Semaphore;
 
-use crate::spec::CommandError;
+use crate::spec::{CommandError, Flags, Spec};
 
 /// Most bytes of the requests of a transaction. More could not be replicated.
 const BYTES_MAX: usize = kv_repl::COMMAND_BYTES_MAX;
@@ -20,6 +20,10 @@ pub(crate) struct Transaction {
     pub(crate) held_bytes: usize,
     /// Whether a request may change the state.
     pub(crate) writes: bool,
+    /// Whether a request [needs room](Spec::needs_room).
+    pub(crate) needs_room: bool,
+    /// Whether a request other than a script may make the data larger.
+    pub(crate) adds_data: bool,
     /// The [turns](super::threads::Threads::turns_for) of which `EXEC` needs one, for its requests.
     pub(crate) turns: Option<Arc<Semaphore>>,
     /// Whether a request has a line in the audit log.
@@ -62,7 +66,7 @@ impl Transaction {
     }
 
     /// Keeps a request, which is valid, for `EXEC`.
-    pub(crate) fn queue(&mut self, request: &[Bytes], writes: bool) -> Result<(), CommandError> {
+    pub(crate) fn queue(&mut self, request: &[Bytes], command: &Spec) -> Result<(), CommandError> {
         self.bytes += request.iter().map(Bytes::len).sum::<usize>();
         if self.bytes > BYTES_MAX {
             self.is_refused = true;
@@ -71,7 +75,9 @@ impl Transaction {
             return Err(CommandError::other(format!("ERR the transaction exceeds the limit of {BYTES_MAX} bytes")));
         }
         self.requests.push(request.to_vec());
-        self.writes |= writes;
+        self.writes |= command.may_write();
+        self.needs_room |= command.needs_room();
+        self.adds_data |= command.flags.contains(Flags::DENYOOM);
         Ok(())
     }
 }

@@ -269,7 +269,7 @@ pub(crate) fn dispatch(client: &mut Client, request: Request<'_>) -> Handled {
     };
     match &mut client.transaction {
         Some(transaction) if !command.handling.contains(Handling::AT_ONCE) => {
-            if let Err(error) = transaction.queue(request.args, command.may_write()) {
+            if let Err(error) = transaction.queue(request.args, command) {
                 return Handled::without_handler(Err(error));
             }
             transaction.selected = selected.or(transaction.selected);

@@ -15,6 +15,7 @@ use super::scope::{Limit, OnDraft};
 use super::unit::Unit;
 use crate::access::login::Login;
 use crate::access::rules::Rules;
+use crate::clients::headroom::OUT_OF_MEMORY;
 use crate::command::{self, Action, Libraries, Scope, slots};
 use crate::jobs::trace::Trace;
 use crate::jobs::{Address, Item, Job, PendingLines, Work, keys_count, script_of};
@@ -254,6 +255,12 @@ struct Running {
 impl Running {
     /// Runs a request on the copy of the state. `None` if it cannot be run there.
     fn run(&mut self, request: Request<'_>) -> Result<Option<Frame>, Limit> {
+        // As at the memory limit, a script that has begun with a removal goes on.
+        let adds_first = self.client.in_script && request.has_flag(Flags::DENYOOM) && !self.unit.draft.has_written();
+        if adds_first && self.client.node.buffers.headroom.is_refusing() {
+            return Err(Limit(Frame::error(OUT_OF_MEMORY.to_string())));
+        }
+
         let space = self.client.database;
         let handled = command::dispatch(&mut self.client, request);
         self.unit.was_op = matches!(handled.action, Ok(Action::Write(_)));

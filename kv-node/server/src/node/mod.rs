@@ -18,6 +18,7 @@
 pub mod bootstrap;
 pub mod client;
 pub mod edited_options;
+pub mod memory;
 
 use std::io;
 use std::pin::pin;

@@ -41,6 +41,7 @@ mod replica;
 mod sender;
 mod sending;
 mod sharing;
+mod shortage;
 mod socket;
 mod stream;
 #[cfg(test)]
@@ -328,12 +329,20 @@ impl<S: ClientStream> Session<S> {
             Box::pin(self.socket.await_acknowledgment()).await?;
         }
 
+        let has_room = match self.growth_of(received) {
+            Some(bytes) if !self.client.node.buffers.headroom.try_take(bytes) => {
+                Box::pin(self.await_headroom(bytes)).await
+            }
+            _ => true,
+        };
+
         let inherited = self.refusal.take();
         let is_resumable = self.socket.proxied.as_ref().is_some_and(|proxied| proxied.link.is_resumable());
         let refusal = inherited.as_ref().map(|(refusal, _)| refusal.clone());
         let fence = Fence::new(refusal, self.follows_writes, is_resumable);
         let replay = self.socket.proxied.as_mut().map(|proxied| proxied.replay.lend());
         let mut batch = Batch::new(&received.requests, &self.client, fence, records, replay);
+        batch.is_out_of_memory = !has_room;
         self.socket.sender.note_wait(received.waited);
         if self.socket.sender.is_in_doubt(batch.began) {
             let sender = Arc::clone(&self.socket.sender);
@@ -541,13 +550,21 @@ impl<S: ClientStream> Session<S> {
     async fn fence_pipeline(&mut self, refusal: Frame) {
         let started = Instant::now();
         let bytes_max = self.client.node.options.unread_bytes_max / 4;
+        let headroom = &self.client.node.buffers.headroom;
         let socket = &mut self.socket;
+        let is_asked = if headroom.has_spare() {
+            matches!(timeout(PIPELINE_TIME_MAX, socket.ask_for_pipeline()).await, Ok(Ok(())))
+        } else {
+            !socket.proxied.as_ref().is_some_and(|proxied| proxied.may_hold_back())
+        };
         while !socket.inbox.has_ended() && !socket.inbox.is_locked() {
             if timeout(PIPELINE_PAUSE, poll_fn(|context| socket.poll_ahead(context))).await.is_err() {
                 break;
             }
             let inbox = &mut socket.inbox;
-            if (inbox.bytes() > bytes_max || started.elapsed() > PIPELINE_TIME_MAX) && !inbox.has_ended() {
+            let is_too_long =
+                inbox.bytes() > if headroom.has_spare() { bytes_max } else { 4 * input::READ_BUFFER_BYTES };
+            if (is_too_long || started.elapsed() > PIPELINE_TIME_MAX) && !inbox.has_ended() {
                 inbox.end();
             }
         }

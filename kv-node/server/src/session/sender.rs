@@ -21,12 +21,12 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use kv_repl::Caller;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
-use super::PIPELINE_PAUSE;
 use super::input::{Inbox, READ_BUFFER_BYTES, Received};
 use super::socket::Socket;
 use super::stream::{ClientStream, Observed};
+use super::{PIPELINE_PAUSE, PIPELINE_TIME_MAX};
 use crate::clients::attachment::Departure;
 use crate::node::Node;
 use crate::node::client::Client;
@@ -70,8 +70,8 @@ impl Sender {
         self.stalls.has_stalled_since(self.trusted_at.load(Relaxed), now)
     }
 
-    /// Call this before requests run that have waited for a reservation. To their client, a long
-    /// wait is the same as a stall.
+    /// Call this before requests run that have waited for a reservation or for memory. To their
+    /// client, a long wait is the same as a stall.
     pub(super) fn note_wait(&self, waited: Duration) {
         if waited >= STALL_TIME_MIN {
             self.give_up_if_closed();
@@ -106,8 +106,9 @@ impl Sender {
             if self.has_given_up(now) || socket.inbox.is_locked() {
                 return;
             }
-            if received.held_bytes() >= READ_BUFFER_BYTES || socket.inbox.is_within_request() {
-                read_ahead(socket, node.options.unread_bytes_max / 8).await;
+            let is_held_back = socket.proxied.as_ref().is_some_and(|proxied| proxied.may_hold_back());
+            if received.held_bytes() >= READ_BUFFER_BYTES || socket.inbox.is_within_request() || is_held_back {
+                read_ahead(socket, node).await;
             }
             if socket.inbox.has_ended() || self.has_given_up(now) {
                 self.has_given_up.store(true, Relaxed);
@@ -117,14 +118,19 @@ impl Sender {
     }
 }
 
-/// Reads the rest of a pipeline. If that did not fit into the socket, the client's machine still
-/// holds it, and the end of the input behind it.
-async fn read_ahead(socket: &mut Socket<impl ClientStream>, bytes_max: usize) {
-    let wants_more = |inbox: &Inbox<_>| !inbox.has_ended() && inbox.bytes() < bytes_max;
+/// Reads the rest of a pipeline. If that did not fit into the socket, the client's machine or
+/// proxy still holds it, and the end of the input behind it.
+async fn read_ahead(socket: &mut Socket<impl ClientStream>, node: &Node) {
+    let headroom = &node.buffers.headroom;
+    let bytes_max = node.options.unread_bytes_max / 8;
+    let wants_more = |inbox: &Inbox<_>| !inbox.has_ended() && inbox.bytes() < bytes_max && headroom.has_spare();
+    let _turn = headroom.readers.acquire().await;
     for _ in 0..READ_AHEAD_ROUNDS_MAX {
         if !wants_more(&socket.inbox) {
             return;
         }
+        // Without an answer, the pause below finds no input.
+        let _ = timeout(PIPELINE_TIME_MAX, socket.ask_for_pipeline()).await;
         sleep(PIPELINE_PAUSE).await;
 
         let count = socket.inbox.batches_count();

@@ -2,6 +2,7 @@
 
 mod large_writes;
 mod pops;
+mod shortage;
 
 use std::path::Path;
 use std::sync::Arc;

@@ -63,6 +63,13 @@ impl Spec {
         self.flags.contains(Flags::WRITE) || self.handling.contains(Handling::MAY_WRITE)
     }
 
+    /// Whether it waits while memory is short: it may make the data larger, or is a script that may
+    /// write.
+    pub(crate) fn needs_room(&self) -> bool {
+        let is_script = self.group == Group::Scripting && !self.keys.is_none();
+        self.may_write() && (self.flags.contains(Flags::DENYOOM) || is_script)
+    }
+
     /// The flags that clients see.
     pub(crate) fn shown_flags(&self) -> Flags {
         if self.handling.contains(Handling::HIDES_READONLY) { self.flags - Flags::READONLY } else { self.flags }

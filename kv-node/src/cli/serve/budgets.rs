@@ -55,21 +55,7 @@ pub(super) fn of_one_request(text: &str) -> Result<u64, String> {
 pub(super) fn fit_replication(config: &mut ReplicaConfig) {
     config.watch_bytes_max = part_of_memory(128, config.watch_bytes_max);
     config.notes_bytes_max = part_of_memory(32, config.notes_bytes_max);
-    config.is_memory_short = Some(is_memory_short);
-}
-
-/// `maxmemory` is the limit of the data.
-fn is_memory_short(maxmemory: Option<u64>) -> bool {
-    static AVAILABLE_BYTES: LazyLock<Option<u64>> = LazyLock::new(available_bytes);
-    shortage_from(*AVAILABLE_BYTES, maxmemory).is_some_and(|bytes| anonymous_bytes() > bytes)
-}
-
-/// The memory from which on a checkpoint must pin little more. The node keeps to the sizing rule of
-/// the manual even if it could have more, because other processes may count on the rest.
-fn shortage_from(available_bytes: Option<u64>, maxmemory: Option<u64>) -> Option<u64> {
-    let by_rule = maxmemory.map(|bytes| bytes.saturating_mul(2).max(NODE_BYTES_MIN));
-    let bytes = available_bytes.into_iter().chain(by_rule).min()?;
-    Some(bytes - (bytes.min(NODE_BYTES_MIN) / 4).max(bytes / 8))
+    config.is_memory_short = Some(memory::is_short);
 }
 
 /// `auto` is one of so many `parts` of the limit, up to `bytes_max`.
@@ -92,12 +78,7 @@ mod tests {
             ("auto", None, 10_000),
             ("20000", Some(512), 20_000),
         ] {
-            let bytes = |mib: Option<u64>| mib.map(|mib| mib << 20);
-            assert_eq!(
-                shortage_from(bytes(available), bytes(maxmemory)),
-                bytes(expected),
-                "{available:?} {maxmemory:?}"
-            );
+            assert_eq!(parse_clients_count(text, mib.map(|mib: u64| mib << 20)), Ok(expected), "{text} {mib:?}");
         }
     }
 

@@ -50,7 +50,7 @@ use kv_server::clients::threads::blocking_threads_max;
 use kv_server::http;
 use kv_server::monitor::counters::EARLIER_CORRUPTIONS;
 use kv_server::node::bootstrap::{self, FirstSettings};
-use kv_server::node::{Node, edited_options};
+use kv_server::node::{Node, edited_options, memory};
 use kv_server::options::{About, FollowerMode, NodeOptions};
 use kv_server::status::history;
 use kv_store::Store;
@@ -217,21 +217,19 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
         About { client_address: args.listen.to_string(), peer_address: peer_address.to_owned(), dir: args.dir.clone() };
     let node = Node::with_options(backend.clone(), about, options);
     let first_settings = args.first_settings.without_defaults(args.archive.empty_start());
-    bootstrap::begin(&node, &first_settings);
-    rollback::begin(&node);
-    args.drop_in.set_defaults(&node.slow);
+    let _memory_watch = prepare(&node, args, &first_settings)?;
     let shutdown = node.process.shutdown.get_or_init(CancellationToken::new);
     // Answers from the first moment to the last.
     let mut monitoring: JoinSet<()> = monitors.into_iter().map(|listener| http::run(listener, node.clone())).collect();
     monitoring.spawn(history::record(node.clone()));
     monitoring.spawn(kv_server::access::reset::serve(Arc::clone(&node.access), node.about.dir.clone()));
-    let stop = CancellationToken::new();
     monitoring.spawn(service_manager::feed_watchdog().boxed());
     service_manager::show("loading data from disk");
     let mut opening = pin!(start_replica(args, id, &node, peers));
     // If the data takes longer to read, clients may connect meanwhile and get `-LOADING`.
     let opened = timeout(QUIET_START_MAX, &mut opening).await;
     let ports = [(clients, Port::Clients), (tls_clients, Port::TlsClients), (sentinels, Port::Sentinel)];
+    let stop = CancellationToken::new();
     let mut server = Server::start(ports, socket, &node, &stop);
     let (owner, duty) = match opened {
         Ok(opened) => opened?,
@@ -279,6 +277,14 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
         Some(reason) if replica.starts_again() => Err(ServeError::MustRestart(reason)),
         Some(reason) => Err(ServeError::Stopped(reason)),
     }
+}
+
+/// Does what has to precede the first client.
+fn prepare(node: &Arc<Node>, args: &ServeArgs, first_settings: &FirstSettings) -> Result<memory::Watch, ServeError> {
+    bootstrap::begin(node, first_settings);
+    rollback::begin(node);
+    args.drop_in.set_defaults(&node.slow);
+    Ok(memory::watch(node, Duration::from_millis(args.write_timeout_ms))?)
 }
 
 /// Completes the bootstrap beside the `duty`, and then follows the options.

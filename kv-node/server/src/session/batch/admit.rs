@@ -13,6 +13,7 @@ use super::prerequisites::{Prerequisite, is_ready};
 use super::replay::Known;
 use super::{Batch, Next, Record, Step, Wait};
 use crate::clients::crowd::takes_turns;
+use crate::clients::headroom::OUT_OF_MEMORY;
 use crate::command::common::CommonChange;
 use crate::command::{self, SessionAction, Subscribed};
 use crate::jobs::REPLIES_BYTES_MAX;
@@ -168,6 +169,9 @@ impl Batch<'_> {
         }
 
         let record = &mut self.records[position];
+        if self.is_out_of_memory && record.may_add_data(request) {
+            record.end_with(Frame::Refused(OUT_OF_MEMORY));
+        }
         if matches!(record.step, Some(Step::Job(_))) {
             self.jobs_end = position + 1;
         }

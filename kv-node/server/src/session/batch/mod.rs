@@ -107,6 +107,8 @@ pub(super) struct Batch<'a> {
     wait: Option<Wait>,
     pub(super) began: Instant,
     pub(super) fence: Fence,
+    /// Whether the requests that may add data are [refused](super::shortage).
+    pub(super) is_out_of_memory: bool,
     /// Present if the client is behind a proxy.
     pub(super) replay: Option<Replay>,
 
@@ -159,6 +161,7 @@ impl<'a> Batch<'a> {
             wait: None,
             began,
             fence,
+            is_out_of_memory: false,
             replay,
             copied_bytes: 0,
             share: None,

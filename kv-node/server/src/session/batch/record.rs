@@ -18,7 +18,7 @@ use crate::node::client::Client;
 use crate::replication::staleness::Staleness;
 use crate::session::audit::Audited;
 use crate::session::outbox::Reply;
-use crate::spec::Request;
+use crate::spec::{Flags, Request};
 
 /// With its request, a record has all that is needed to handle that once more, although the
 /// connection may have gone on since.
@@ -70,6 +70,15 @@ impl Record {
 
     pub(super) fn will_write(&self) -> bool {
         matches!(self.step, Some(Step::Write(_) | Step::Job(_)))
+    }
+
+    /// Whether its step may make the data larger. A script decides that when it runs.
+    pub(super) fn may_add_data(&self, request: Request<'_>) -> bool {
+        self.will_write()
+            && match &self.executed {
+                Some(executed) => executed.transaction.adds_data,
+                None => request.has_flag(Flags::DENYOOM),
+            }
     }
 
     pub(super) fn end_with(&mut self, frame: Frame) {
