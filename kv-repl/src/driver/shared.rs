@@ -99,6 +99,7 @@ pub(crate) struct Shared<S: StateMachine> {
     pub(crate) digest_cost: DigestCost,
     /// Whether equal states were found to have different default digests.
     pub(crate) is_save_nondeterministic: AtomicBool,
+    pub(crate) has_checkpoint_failed: AtomicBool,
     /// The role and positions of the core after its last turn.
     pub(crate) core: watch::Sender<CoreView>,
     /// Notifies of every change of the core's or the state's position.
@@ -286,6 +287,7 @@ impl<S: StateMachine> Shared<S> {
             hashes: Mutex::new(VecDeque::new()),
             digest_cost: DigestCost::Low,
             is_save_nondeterministic: AtomicBool::new(false),
+            has_checkpoint_failed: AtomicBool::new(false),
             core: watch::Sender::new(CoreView {
                 role: Role::Follower,
                 term: Term::ZERO,

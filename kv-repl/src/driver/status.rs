@@ -88,6 +88,9 @@ pub struct ReplicaStatus {
     /// restarts, so it would miss a real divergence. Save in a fixed order, or implement
     /// [`digest`](crate::StateMachine::digest). Only a node that has seen a difference checks this.
     pub is_save_nondeterministic: bool,
+    /// Whether the last attempt to write a checkpoint has failed. No write is lost, but the log
+    /// grows until one succeeds.
+    pub has_checkpoint_failed: bool,
 }
 
 /// The free space on the disk of a node: see [`ReplicaStatus::disk`].
@@ -153,6 +156,7 @@ impl ReplicaStatus {
             disk: None,
             states_undecided: false,
             is_save_nondeterministic: false,
+            has_checkpoint_failed: false,
         }
     }
 
@@ -190,6 +194,9 @@ pub struct PeerStatus {
     pub connected: bool,
     /// How long ago the last connection to it was opened; `None` if there was none.
     pub last_connected: Option<Duration>,
+    /// How long ago its last message arrived; `None` if none has. A peer that hangs stays
+    /// connected. One that runs sends a message every second, except in an idle group of `Groups`.
+    pub last_heard: Option<Duration>,
     /// Connections that this node has opened to it.
     pub connections_opened: u64,
     /// How often this node could not connect to it.
@@ -201,6 +208,9 @@ pub struct PeerStatus {
     pub entries_behind: Option<u64>,
     /// The last entry that its log has durably. Only the leader knows this, and only of members.
     pub durable: Option<Index>,
+    /// How long it has lacked entries without storing any; `None` if it lacks none. Only the leader
+    /// knows this, and only of members.
+    pub stalled_for: Option<Duration>,
 }
 
 /// Why a node has no connection to another one: see [`PeerStatus::problem`].
@@ -267,6 +277,8 @@ pub(crate) struct PeerView {
     pub(crate) connected: Option<Member>,
     /// When the last connection to it was opened, on the monotonic clock.
     pub(crate) connected_at: Option<Duration>,
+    /// When its last message or greeting arrived, on the same clock.
+    pub(crate) heard_at: Option<Duration>,
     pub(crate) connections_opened: u64,
     pub(crate) connections_failed: u64,
     /// Why there is no connection.
@@ -275,6 +287,8 @@ pub(crate) struct PeerView {
     pub(crate) durable: Option<Index>,
     /// The same, but a member without data counts as having what the leader's log no longer has.
     pub(crate) stored: Option<Index>,
+    /// Since when `durable` has stayed behind the leader's log without advancing.
+    pub(crate) stalled_since: Option<Duration>,
     /// It was removed, and is dialed only to be told so.
     pub(crate) is_removed: bool,
 }
@@ -284,8 +298,19 @@ impl PeerView {
     pub(crate) fn connected(&mut self, now: Duration, member: Member) {
         self.connected = Some(member);
         self.connected_at = Some(now);
+        self.heard_at = Some(now);
         self.problem = None;
         self.connections_opened += 1;
+    }
+
+    /// Notes how much of the leader's log it has durably. That log ends at `last`.
+    pub(crate) fn note_durable(&mut self, now: Duration, durable: Option<Index>, last: Index) {
+        if durable.is_none_or(|durable| durable >= last) {
+            self.stalled_since = None;
+        } else if durable != self.durable || self.stalled_since.is_none() {
+            self.stalled_since = Some(now);
+        }
+        self.durable = durable;
     }
 
     /// Notes why there is no connection.
@@ -306,11 +331,13 @@ impl PeerView {
             client_address: self.client_address.clone(),
             connected: self.connected.is_some(),
             last_connected: self.connected_at.map(|at| now.saturating_sub(at)),
+            last_heard: self.heard_at.map(|at| now.saturating_sub(at)),
             connections_opened: self.connections_opened,
             connections_failed: self.connections_failed,
             problem: self.problem.clone().filter(|_| self.connected.is_none()),
             entries_behind: leading_to.zip(self.stored).map(|(last, stored)| last.get().saturating_sub(stored.get())),
             durable: leading_to.and(self.durable),
+            stalled_for: leading_to.and(self.stalled_since).map(|since| now.saturating_sub(since)),
         }
     }
 }
@@ -343,4 +370,27 @@ pub struct StatusSummary {
     pub committed: Index,
     /// The last entry that it has applied.
     pub applied: Index,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stall_lasts_while_a_follower_lacks_entries_and_stores_none() {
+        let mut view = PeerView::default();
+        for (now_s, durable, last, stalled_s) in [
+            (10, 5, 5, None),
+            (20, 5, 6, Some(0)),
+            (30, 5, 8, Some(10)),
+            (40, 6, 8, Some(0)),
+            (45, 6, 8, Some(5)),
+            (50, 8, 8, None),
+        ] {
+            let (now, last) = (Duration::from_secs(now_s), Index::new(last));
+            view.note_durable(now, Some(Index::new(durable)), last);
+            let status = view.status(NodeId::new(2), now, Some(last));
+            assert_eq!(status.stalled_for, stalled_s.map(Duration::from_secs), "at {now_s} s");
+        }
+    }
 }

@@ -4,6 +4,7 @@ mod caching;
 mod encrypted;
 mod habits;
 mod handshakes;
+mod health;
 mod libraries;
 mod password;
 mod primary;

@@ -7,6 +7,7 @@ mod cluster;
 mod documentation;
 mod expiry;
 mod hashes;
+mod health;
 mod indexes;
 mod json;
 mod json_model;

@@ -11,6 +11,7 @@ pub(crate) mod followers;
 pub mod given_options;
 pub mod hash_function;
 pub mod levels;
+pub(crate) mod peers;
 mod preparation;
 pub(crate) mod presence;
 pub(crate) mod recall;

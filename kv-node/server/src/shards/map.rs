@@ -9,6 +9,7 @@ use super::Shards;
 use super::figures::Figures;
 use crate::options::split_address;
 use crate::ownership::{Ownership, Released, as_text};
+use crate::replication::peers::is_reachable;
 
 /// One shard, as one of its nodes sees it. An unsharded cluster is one shard with all slots.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,7 +74,7 @@ impl Shard {
         let is_removed = status.obstacle == Some(Obstacle::Removed);
         let is_member = |id| status.configuration.members().any(|member| member.id == id);
         let others = || status.peers.iter().filter(|peer| is_member(peer.id));
-        let reachable = || others().find(|peer| peer.connected && peer.client_address.is_some());
+        let reachable = || others().find(|peer| is_reachable(peer) && peer.client_address.is_some());
         let master = status.leader.or_else(|| reachable().filter(|_| is_removed).map(|peer| peer.id));
         let member = |id: NodeId, address: &str, peer_address: &str, is_connected| {
             let (host, port) = split_address(address);
@@ -85,7 +86,7 @@ impl Shard {
             Member { id, host, port, peer_address, is_master, is_connected, is_me }
         };
         let others = others().map(|peer| {
-            member(peer.id, peer.client_address.as_deref().unwrap_or_default(), &peer.peer_address, peer.connected)
+            member(peer.id, peer.client_address.as_deref().unwrap_or_default(), &peer.peer_address, is_reachable(peer))
         });
         let mut shard = Shard {
             number: 1,

@@ -328,10 +328,9 @@ impl<S: StateMachine> Checkpointer<S> {
                 Ok(()) => Latest::Written { last: meta.last.index, file_bytes: checkpoints.newest_bytes() },
                 Err(_) => Latest::Failed(Instant::now()),
             };
-            match &written {
-                Ok(()) => info!(last = %meta.last, "checkpoint written"),
-                Err(_) if requests.is_cancelled.load(Ordering::Relaxed) => {}
-                Err(error) => error!(%error, last = %meta.last, "could not write a checkpoint; the log is kept"),
+            if written.is_ok() || !requests.is_cancelled.load(Ordering::Relaxed) {
+                shared.has_checkpoint_failed.store(written.is_err(), Ordering::Relaxed);
+                log_result(&written, meta.last);
             }
             answer(asking, &written.map(|()| meta.last.index));
             core.tell(NodeEvent::CheckpointFinished);
@@ -352,12 +351,20 @@ impl<S: StateMachine> Checkpointer<S> {
             Ok(thread) => self.thread = Some(thread),
             Err(error) => {
                 error!(%error, "could not start a thread to write a checkpoint; the log is kept");
+                self.shared.has_checkpoint_failed.store(true, Ordering::Relaxed);
                 self.backpressure = None;
                 *self.latest.lock() = Latest::Failed(Instant::now());
                 let error = io::Error::other(format!("cannot start a thread: {error}"));
                 answer(mem::take(&mut *unanswered.lock()), &Err(error));
             }
         }
+    }
+}
+
+fn log_result(written: &io::Result<()>, last: EntryId) {
+    match written {
+        Ok(()) => info!(%last, "checkpoint written"),
+        Err(error) => error!(%error, %last, "could not write a checkpoint; the log is kept"),
     }
 }
 

@@ -182,6 +182,11 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
     }
 
     pub(super) fn handle_peer_event(&mut self, now: Duration, event: PeerEvent) {
+        if let PeerEvent::Message { from: peer, .. } | PeerEvent::Receiving { peer } = &event
+            && let Some(view) = self.shared.peers.lock().get_mut(&peer.id)
+        {
+            view.heard_at = Some(now);
+        }
         match event {
             PeerEvent::Message { from, message: Message::Forward(forward) } => self.handle_forward(now, from, forward),
             PeerEvent::Message { from, message: Message::Introduce(question) } => {

@@ -471,8 +471,9 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             let base = self.raft.base().index;
             let counted =
                 |stored: Index| if stored <= BootstrapRecord::ENTRY_ID.index { base.max(stored) } else { stored };
+            let now = self.host.monotonic();
             for (id, view) in peers.iter_mut() {
-                view.durable = self.raft.stored_by(*id);
+                view.note_durable(now, self.raft.stored_by(*id), self.raft.last().index);
                 view.stored = view.durable.map(counted);
             }
         }

@@ -517,6 +517,7 @@ impl<S: StateMachine> Replica<S> {
             disk: *self.inner.shared.disk.lock(),
             states_undecided: core.is_undecided,
             is_save_nondeterministic: self.inner.shared.is_save_nondeterministic.load(Ordering::Acquire),
+            has_checkpoint_failed: self.inner.shared.has_checkpoint_failed.load(Ordering::Relaxed),
         }
     }
 

@@ -24,6 +24,7 @@ use crate::node::Node;
 use crate::node::client::Client;
 use crate::options::split_address;
 use crate::pubsub::subscriptions::Kind;
+use crate::replication::peers::{is_online, is_reachable, lag, linked_leader};
 use crate::spec::flags::ANY_TIME;
 use crate::spec::{Argument, Category, CommandError, Group, Resuming};
 use crate::status::memory::{MemoryStatus, MemoryUsage};
@@ -214,7 +215,7 @@ fn for_humans(bytes: u64) -> String {
 /// The fields of RDB are about checkpoints, and those of the AOF about the log.
 fn persistence(text: &mut Vec<u8>, Facts { node, status, stats, .. }: &Facts<'_>) {
     let verdict = |has_failed| if has_failed { "err" } else { "ok" };
-    let last_save = verdict(node.process.has_save_failed.load(Relaxed));
+    let last_save = verdict(status.has_checkpoint_failed || node.process.has_save_failed.load(Relaxed));
     let is_loading = status.cluster.is_none() || node.backend.is_loading() || node.replication.is_bootstrapping();
     field(text, "loading", u8::from(is_loading));
     field(text, "async_loading", 0);
@@ -261,26 +262,21 @@ fn stats(text: &mut Vec<u8>, Facts { node, .. }: &Facts<'_>) {
 }
 
 /// A follower reports the leader as its master, as a Redis replica would. Unlike one, it accepts
-/// writes and forwards them. Connected nodes hear from each other several times a second, so their
-/// lag in seconds is 0.
+/// writes and forwards them.
 fn replication(text: &mut Vec<u8>, Facts { node, status, .. }: &Facts<'_>) {
-    let followers: Vec<_> = status.peers.iter().filter(|peer| peer.connected).collect();
     if node.reports_as_primary() {
         field(text, "role", "master");
         field(text, "connected_slaves", 0);
     } else if status.role == Role::Leader {
         field(text, "role", "master");
-        field(text, "connected_slaves", followers.len());
-        for (number, peer) in followers.iter().enumerate() {
-            let (host, port) = split_address(peer.client_address.as_deref().unwrap_or_default());
-            let offset = peer.durable.map_or(0, Index::get);
-            line(text, format_args!("slave{number}:ip={host},port={port},state=online,offset={offset},lag=0"));
-        }
+        followers(text, status);
     } else {
         let leader = status.peers.iter().find(|peer| Some(peer.id) == status.leader);
         let (host, port) = split_address(leader.and_then(|peer| peer.client_address.as_deref()).unwrap_or_default());
-        let is_linked = leader.is_some_and(|peer| peer.connected);
-        let (link, silent_s) = if is_linked { ("up", 0) } else { ("down", -1) };
+        let (link, silent_s) = match linked_leader(status) {
+            Some(leader) => ("up", leader.last_heard.unwrap_or_default().as_secs() as i64),
+            None => ("down", -1),
+        };
         field(text, "role", "slave");
         field(text, "master_host", host);
         field(text, "master_port", port);
@@ -290,7 +286,7 @@ fn replication(text: &mut Vec<u8>, Facts { node, status, .. }: &Facts<'_>) {
         field(text, "slave_repl_offset", status.applied);
         // Datadog's check fails without this field.
         let unlinked = node.history.note_leader(status);
-        if !is_linked {
+        if linked_leader(status).is_none() {
             field(text, "master_link_down_since_seconds", unlinked.map_or(-1, |time| time.as_secs() as i64));
         }
         field(text, "slave_read_only", 0);
@@ -301,6 +297,21 @@ fn replication(text: &mut Vec<u8>, Facts { node, status, .. }: &Facts<'_>) {
     let replicas = node.replicas.lines(status.applied);
     field(text, "redis_replicas", replicas.len());
     replicas.iter().enumerate().for_each(|(number, line)| field(text, &format!("redis_replica{number}"), line));
+}
+
+/// A follower that hangs is not counted, but keeps its line, so that alerts see its lag. Those
+/// lines come last, because some tools read only as many as are counted.
+fn followers(text: &mut Vec<u8>, status: &ReplicaStatus) {
+    let connected = status.peers.iter().filter(|peer| peer.connected);
+    let (online, offline): (Vec<_>, Vec<_>) = connected.partition(|peer| is_online(peer));
+    field(text, "connected_slaves", online.len());
+    for (number, peer) in online.into_iter().chain(offline).enumerate() {
+        let (host, port) = split_address(peer.client_address.as_deref().unwrap_or_default());
+        let state = if is_online(peer) { "online" } else { "offline" };
+        let offset = peer.durable.map_or(0, Index::get);
+        let lag_s = lag(peer).as_secs();
+        line(text, format_args!("slave{number}:ip={host},port={port},state={state},offset={offset},lag={lag_s}"));
+    }
 }
 
 fn processor(text: &mut Vec<u8>, _: &Facts<'_>) {
@@ -379,7 +390,7 @@ fn raft_members(text: &mut Vec<u8>, Facts { status, .. }: &Facts<'_>) {
     field(text, "num_voting_nodes", voters.len());
     for (number, peer) in status.peers.iter().enumerate() {
         let (host, port) = split_address(peer.client_address.as_deref().unwrap_or_default());
-        let state = if peer.connected { "connected" } else { "disconnected" };
+        let state = if is_reachable(peer) { "connected" } else { "disconnected" };
         let voting = yes_or_no(voters.contains(&peer.id));
         let connected_s = peer.last_connected.map_or(-1, |since| since.as_secs() as i64);
         let errors = peer.connections_failed;

@@ -20,6 +20,7 @@ use crate::node::client::Client;
 use crate::options::split_address;
 use crate::replication::errors;
 use crate::replication::followers::Copies;
+use crate::replication::peers::{is_online, linked_leader};
 use crate::spec::{Argument, Category, CommandError, Flags, Group, Handling, Resuming};
 
 /// Pauses between two looks at the logs of the other nodes. Most have a write a moment after the
@@ -230,7 +231,8 @@ fn describe(node: &Node) -> Frame {
         return primary(Vec::new());
     }
     if status.role == Role::Leader {
-        let followers = status.peers.iter().filter_map(|peer| Some((peer.id, peer.durable?))).map(|(id, durable)| {
+        let online = status.peers.iter().filter(|peer| is_online(peer));
+        let followers = online.filter_map(|peer| Some((peer.id, peer.durable?))).map(|(id, durable)| {
             let (host, port) = address(id);
             Frame::Array(vec![Frame::text(host), Frame::text(port.to_string()), Frame::text(durable.to_string())])
         });
@@ -238,7 +240,7 @@ fn describe(node: &Node) -> Frame {
     }
     let (host, port) = status.leader.map(address).unwrap_or_default();
     let link = match status.leader {
-        Some(leader) if status.peers.iter().any(|peer| peer.id == leader && peer.connected) => "connected",
+        Some(_) if linked_leader(&status).is_some() => "connected",
         Some(_) => "connecting",
         None => "connect",
     };

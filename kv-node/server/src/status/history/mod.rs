@@ -20,6 +20,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use self::events::View;
 use self::times::Times;
 use crate::node::Node;
+use crate::replication::peers::linked_leader;
 use crate::status::conditions::{self, Logged};
 use crate::status::{board, memory};
 
@@ -111,7 +112,7 @@ impl History {
 
     /// Notes whether the node has a leader, and returns how long ago it last had one.
     pub(crate) fn note_leader(&self, status: &ReplicaStatus) -> Option<Duration> {
-        let is_linked = status.peers.iter().any(|peer| Some(peer.id) == status.leader && peer.connected);
+        let is_linked = linked_leader(status).is_some();
         let mut recorded = self.0.lock();
         if is_linked || status.role == Role::Leader {
             recorded.had_leader_at = Some(Instant::now());
