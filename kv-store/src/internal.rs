@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use crate::persist::backup::Backup;
+use crate::storage::value::StoredValueRef;
 
 pub use crate::base::hand_over::HandOver;
 pub use crate::base::integer::parse_integer;

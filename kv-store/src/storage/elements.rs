@@ -101,15 +101,31 @@ impl<'a> Elements<'a> {
     pub(crate) fn scan(self, cursor: u32, count: usize) -> (Vec<Entry<'a>>, u32) {
         match self {
             Elements::Packed(bytes) => (named_entries(bytes).collect(), 0),
-            Elements::Large(LargeRef::Flat(flat)) => {
-                let mut named: Vec<_> = flat.named().filter(|(name, _)| name_hash(name) >= cursor).collect();
-                named.sort_by_cached_key(|(name, _)| (name_hash(name), *name));
-                page(named.into_iter(), count)
-            }
-            Elements::Large(LargeRef::Trees(trees)) => {
-                let named = trees.by_name().into_iter().flat_map(|named| named.range(&cursor.to_be_bytes(), None));
-                page(named.map(|(key, stored)| (&key[NAME_HASH_BYTES..], stored.value)), count)
-            }
+            Elements::Large(collection) => page(by_name_hash(collection, cursor), count),
+        }
+    }
+
+    /// The name hashes that a scan meets from `cursor` on. A packed collection has none.
+    pub(crate) fn name_hashes(self, cursor: u32) -> impl Iterator<Item = u32> {
+        let large = match self {
+            Elements::Packed(_) => None,
+            Elements::Large(collection) => Some(by_name_hash(collection, cursor)),
+        };
+        large.into_iter().flatten().map(|(name, _)| name_hash(name))
+    }
+}
+
+/// The entries whose name hash is at least `first`, in the order of these hashes.
+fn by_name_hash<'a>(collection: LargeRef<'a>, first: u32) -> Box<dyn Iterator<Item = Entry<'a>> + 'a> {
+    match collection {
+        LargeRef::Flat(flat) => {
+            let mut named: Vec<_> = flat.named().filter(|(name, _)| name_hash(name) >= first).collect();
+            named.sort_by_cached_key(|(name, _)| (name_hash(name), *name));
+            Box::new(named.into_iter())
+        }
+        LargeRef::Trees(trees) => {
+            let named = trees.by_name().into_iter().flat_map(move |named| named.range(&first.to_be_bytes(), None));
+            Box::new(named.map(|(key, stored)| (&key[NAME_HASH_BYTES..], stored.value)))
         }
     }
 }

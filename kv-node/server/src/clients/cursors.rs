@@ -2,8 +2,9 @@
 //!
 //! A cursor is a number, and a key does not fit in one. The rank of a key would fit, but it changes
 //! when an earlier key is removed, and the scan would then skip keys. So the node that makes a
-//! cursor remembers its position, and the other nodes ask it. A cursor is random but for its lowest
-//! byte, which is that of the node's id.
+//! cursor remembers its position, and the other nodes ask it. The lowest byte of a cursor is that
+//! of the node's id. The others count up from a random number, so a forgotten cursor is not issued
+//! again, and one from before a restart is almost certainly unknown.
 //!
 //! Cursors that no client has used yet are kept apart from used ones. So a scan, however long,
 //! pushes out only the past positions of other scans.
@@ -16,7 +17,6 @@
 //! Only a call with the last byte gets the counts. Releases before 0.1.6 answer it with nothing.
 
 use std::collections::{BTreeMap, HashMap};
-use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
@@ -32,8 +32,10 @@ const OPEN_COUNT_MAX: usize = 1 << 16;
 const USED_COUNT_MAX: usize = 1 << 12;
 /// Most bytes of keys for each of the two kinds.
 const KEYS_BYTES_MAX: usize = 16 << 20;
-/// Cursors stay below this, because some clients keep numbers as doubles.
-pub(super) const CURSOR_MAX: u64 = 1 << 53;
+/// Cursors stay below this, because Lua's `tostring` and `cjson` keep 14 digits of a number.
+pub(super) const CURSOR_MAX: u64 = 100_000_000_000_000;
+/// The number of cursors of one node. None is 0, which ends a scan.
+const SERIALS_COUNT: u64 = (CURSOR_MAX >> 8) - 1;
 /// How long another node may take to tell the position of a cursor.
 const CALL_TIME_MAX: Duration = Duration::from_secs(1);
 
@@ -52,10 +54,15 @@ pub(crate) struct Position {
 }
 
 /// The position for each cursor that this node has made.
-#[derive(Default)]
 pub(crate) struct Cursors {
     remembered: Mutex<Remembered>,
-    numbers: RandomState,
+    first_serial: u64,
+}
+
+impl Default for Cursors {
+    fn default() -> Cursors {
+        Cursors { remembered: Mutex::default(), first_serial: fastrand::u64(..SERIALS_COUNT) }
+    }
 }
 
 #[derive(Default)]
@@ -80,8 +87,9 @@ impl Cursors {
         let Remembered { open, used, time } = &mut *self.remembered.lock();
         loop {
             *time += 1;
-            let cursor = ((self.numbers.hash_one(*time) % CURSOR_MAX) & !0xff) | (node.get() & 0xff);
-            if cursor > 0xff && !open.positions.contains_key(&cursor) && !used.positions.contains_key(&cursor) {
+            let serial = 1 + (self.first_serial + *time) % SERIALS_COUNT;
+            let cursor = (serial << 8) | (node.get() & 0xff);
+            if !open.positions.contains_key(&cursor) && !used.positions.contains_key(&cursor) {
                 open.insert(cursor, *time, position, OPEN_COUNT_MAX);
                 return cursor;
             }
@@ -191,6 +199,13 @@ mod tests {
             cursors.position(cursors.remember(NODE, at("k")));
         }
         assert_eq!([waiting, used].map(|cursor| cursors.position(cursor)), [Some(at("a")), None]);
+    }
+
+    #[test]
+    fn a_cursor_has_at_most_14_digits_and_never_ends_a_scan() {
+        let cursors = Cursors { first_serial: SERIALS_COUNT - 2, ..Cursors::default() };
+        let made = [255, 256].map(|node| cursors.remember(NodeId::new(node), at("key")));
+        assert_eq!(made, [99_999_999_999_999, 256]);
     }
 
     #[test]

@@ -4,6 +4,7 @@ mod bits;
 mod clients;
 mod clock;
 mod cluster;
+mod cursors;
 mod documentation;
 mod expiry;
 mod hashes;

@@ -51,6 +51,8 @@ pub enum Feature {
     Proxies,
     /// Every node reports the options that it was given, so an edited one can take effect.
     EditedOptions,
+    /// Every node reads the cursors below 2^31 of `HSCAN`, `SSCAN` and `ZSCAN`.
+    ShortCursors,
 }
 
 impl Feature {
@@ -64,7 +66,7 @@ impl Feature {
             Feature::Redis8Notifications | Feature::NewerForms => 6,
             Feature::PortableIdempotency | Feature::ShardRoster | Feature::FastHash => 6,
             Feature::NewerSearch | Feature::Proxies => 7,
-            Feature::EditedOptions => 9,
+            Feature::EditedOptions | Feature::ShortCursors => 9,
         }
     }
 

@@ -207,7 +207,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         complexity: PER_RANGE,
         summary: "Iterates over fields and values.",
         arguments: &[KEY, scan::CURSOR, scan::MATCH, scan::COUNT, Argument::word("novalues", "NOVALUES").optional()],
-        run: |_, request| scan::scan(request, &SCAN),
+        run: |client, request| scan::scan(client, request, &SCAN),
         ..HASH
     },
 ];

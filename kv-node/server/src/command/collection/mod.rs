@@ -7,6 +7,7 @@ pub(super) mod list;
 mod random;
 mod scan;
 pub(super) mod set;
+mod short_cursor;
 pub(super) mod sorted_algebra;
 pub(super) mod sorted_range;
 pub(super) mod sorted_set;

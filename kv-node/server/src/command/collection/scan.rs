@@ -1,14 +1,17 @@
-//! `HSCAN`, `SSCAN` and `ZSCAN`. A cursor is the hash of a name, so every node can continue a scan.
+//! `HSCAN`, `SSCAN` and `ZSCAN`. A cursor is a position among the hashes of the names, so every
+//! node can continue a scan.
 
 use bytes::Bytes;
 use kv_node_resp::Frame;
 use kv_node_util::glob;
 use kv_store::{Kind, StoredValueRef, WrongType};
 
-use super::{bulk, read};
+use super::{bulk, read, short_cursor};
 use crate::command::Action;
 use crate::command::args::Arguments;
 use crate::command::generic::scan::{COUNT_DEFAULT, parse_count, parse_cursor};
+use crate::node::client::Client;
+use crate::replication::levels::Feature;
 use crate::spec::{Argument, CommandError};
 
 pub(super) const CURSOR: Argument = Argument::integer("cursor");
@@ -37,25 +40,33 @@ pub(super) struct Options {
     with_values: bool,
 }
 
-pub(super) fn scan(request: &[Bytes], scan: &'static Scan) -> Result<Action, CommandError> {
-    let cursor = parse_cursor(&request[2])?;
+pub(super) fn scan(client: &Client, request: &[Bytes], scan: &'static Scan) -> Result<Action, CommandError> {
+    // Only the low bits count, as in Redis.
+    let cursor = parse_cursor(&request[2])? as u32;
+    let has_short_cursors = client.node.replication.has(Feature::ShortCursors);
     let options = Options::read(&request[3..], scan);
     let cost = options.as_ref().map_or(1, |options| options.count);
     read(&request[1], cost, move |stored| {
         let reply = |cursor: u32, items| Frame::Array(vec![Frame::text(cursor.to_string()), Frame::Array(items)]);
         // As in Redis, the key is looked at before the options.
-        let mut options = match (stored, options) {
+        let (stored, mut options) = match (stored, options) {
             (None, _) => return Ok(reply(0, Vec::new())),
             (Some(stored), _) if stored.kind() != scan.kind => return Err(WrongType),
             (_, Err(error)) => return Ok(error.into_frame()),
-            (_, Ok(options)) => options,
+            (Some(stored), Ok(options)) => (stored, options),
         };
-        if stored.is_some_and(is_small) {
+        if is_small(stored) {
             options.count = usize::MAX;
         }
-        // Only the low bits count, as in Redis.
-        let (items, next) = (scan.step)(stored, cursor as u32, &options)?;
-        Ok(reply(next, items))
+        let is_whole = cursor == 0 && is_small(stored);
+        if is_whole || !has_short_cursors {
+            let (items, next_cursor) = (scan.step)(Some(stored), cursor, &options)?;
+            return Ok(reply(next_cursor, items));
+        }
+
+        let page = short_cursor::page(stored, cursor, options.count);
+        let (items, _) = (scan.step)(Some(stored), page.first_hash, &Options { count: page.count, ..options })?;
+        Ok(reply(page.next_cursor, items))
     })
 }
 

@@ -134,7 +134,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         complexity: PER_RANGE,
         summary: "Iterates over members.",
         arguments: &[KEY, scan::CURSOR, scan::MATCH, scan::COUNT],
-        run: |_, request| scan::scan(request, &SCAN),
+        run: |client, request| scan::scan(client, request, &SCAN),
         ..SET
     },
     Command {

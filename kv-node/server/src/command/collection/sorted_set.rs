@@ -180,7 +180,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         complexity: PER_RANGE,
         summary: "Iterates over members and scores.",
         arguments: &[KEY, scan::CURSOR, scan::MATCH, scan::COUNT, Argument::word("noscores", "NOSCORES").optional()],
-        run: |_, request| scan::scan(request, &SCAN),
+        run: |client, request| scan::scan(client, request, &SCAN),
         ..SORTED_SET
     },
 ];
