@@ -15,6 +15,7 @@ fn an_operator_can_use_any_node() {
     each_command_has_one_line(&cluster, near);
     each_command_has_one_line(&cluster, leader);
     hot_keys_are_found(&cluster, [near, far, leader]);
+    every_read_is_a_use(&cluster, [near, far, leader]);
     the_limit_of_subscribers_can_be_raised(&cluster, near);
     clients_of_other_nodes_are_killed(&mut cluster, near, far);
 }
@@ -120,6 +121,28 @@ fn hot_keys_are_found(cluster: &Cluster, [near, far, leader]: [usize; 3]) {
         let shown = String::from_utf8_lossy(&output.stdout);
         let hottest = shown.lines().find(|line| line.starts_with("hot key found"));
         assert!(output.status.success() && hottest.is_some_and(|line| line.ends_with("\"hot\"")), "{output:?}");
+    }
+}
+
+/// Runs under an LFU policy.
+fn every_read_is_a_use(cluster: &Cluster, [near, far, _]: [usize; 3]) {
+    let mut client = connect(cluster, near);
+    let strings = "MSET dumped 1 get:1 1 weight:1 1 stored:1 1 queued:1 1 scripted:1 1 untouched:1 1 asked 1";
+    last(&mut client, &format!("{strings}; HSET hash:1 f 1; RPUSH sorted 1; RPUSH list 1"));
+    let reads = "DUMP dumped; SORT_RO sorted BY weight:* GET get:* GET hash:*->f; SORT list GET stored:* STORE to; \
+        MULTI; SORT list GET queued:*; EXEC; EVAL redis.call('sort','list','get','scripted:*') 0; \
+        EXISTS asked; TYPE asked; TTL asked; OBJECT ENCODING asked; MEMORY USAGE asked; WATCH asked; UNWATCH";
+
+    let mut reader = connect(cluster, far);
+    for key in ["dumped", "sorted", "weight:1", "get:1", "hash:1", "stored:1", "queued:1", "scripted:1"] {
+        eventually(&format!("the uses of {key}"), || {
+            last(&mut reader, "CLIENT NO-TOUCH ON; SORT_RO list GET untouched:*; CLIENT NO-TOUCH OFF");
+            last(&mut reader, &[reads; 3].join("; "));
+            client.ask(&format!("OBJECT FREQ {key}")).integer().filter(|counter| *counter > 6).ok_or("too few")
+        });
+    }
+    for key in ["untouched:1", "asked"] {
+        assert_eq!(last(&mut client, &format!("OBJECT FREQ {key}")), ":5", "{key}");
     }
 }
 

@@ -300,10 +300,14 @@ pub(crate) fn dispatch(client: &mut Client, request: Request<'_>) -> Handled {
 
 /// Counts a request as a use of its keys, for eviction. Asking about a key does not use it.
 fn note_use(client: &Client, command: &Spec, request: Request<'_>) {
-    let is_about_key = command.group == Group::Generic && !command.may_write();
-    if command.name == "touch" || !is_about_key && !client.connection.activity.touches_nothing.load(Relaxed) {
+    if command.name == "touch" || !command.handling.contains(Handling::NO_TOUCH) && touches_keys(client) {
         client.node.eviction.uses.note(client.database, &request.keys().unwrap_or_default());
     }
+}
+
+/// Whether the keys that this client reads and writes count as used.
+fn touches_keys(client: &Client) -> bool {
+    client.node.eviction.uses.are_wanted() && !client.connection.activity.touches_nothing.load(Relaxed)
 }
 
 /// The command of a request, if the request is valid and the node can run it now.
@@ -369,8 +373,8 @@ fn needs_bootstrap(client: &Client, command: &Spec) -> bool {
     client.id() != 0 && (slots::uses_data(command) || command.group == Group::Scripting || copies_data)
 }
 
-/// Whether a request has to wait while these are paused. Commands about clients never do, so that
-/// a pause can be ended.
+/// Whether a request has to wait while these are paused. Most commands about clients do not, so
+/// that a pause can be ended.
 pub(crate) fn is_paused(client: &Client, request: Request<'_>, paused: Paused) -> bool {
     let Some(command) = request.command else { return false };
     match paused {

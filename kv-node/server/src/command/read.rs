@@ -17,6 +17,7 @@ use kv_node_util::blocking::block;
 use kv_store::{Failure, Kind, Op, Outcome, ReadView, Space, StoredValueRef, WrongType};
 
 use crate::backend::Backend;
+use crate::eviction::Uses;
 use crate::monitor::counters::Lookups;
 use crate::node::Node;
 use crate::replication::errors::reply_to_write;
@@ -47,6 +48,7 @@ pub(crate) struct CountedView<'a> {
     pub(super) copied_bytes_max: usize,
     /// How long its searches have waited for their turn.
     pub(crate) waited: Duration,
+    uses: &'a Uses,
     lookups: &'a Lookups,
     found: Cell<u64>,
     missed: Cell<u64>,
@@ -61,6 +63,7 @@ impl<'a> CountedView<'a> {
             copied_bytes: Cell::new(0),
             copied_bytes_max: node.options.request_bytes_max,
             waited: Duration::ZERO,
+            uses: &node.eviction.uses,
             lookups: &node.counters.lookups,
             found: Cell::new(0),
             missed: Cell::new(0),
@@ -82,6 +85,11 @@ impl<'a> CountedView<'a> {
         let count = if stored.is_some() { &self.found } else { &self.missed };
         count.set(count.get() + 1);
         stored
+    }
+
+    /// Counts a use of a key that the request does not name, for eviction.
+    pub(super) fn note_use(&self, key: &[u8]) {
+        self.uses.note(self.space.get(), &[key]);
     }
 
     /// Looks up a key for a command on strings.

@@ -76,7 +76,7 @@ pub(super) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "watch",
-        handling: Handling::AT_ONCE,
+        handling: Handling::AT_ONCE.union(Handling::NO_TOUCH),
         arity: -2,
         keys: Keys::all(keys::LOOK),
         resuming: Some(Resuming::Setting),

@@ -65,8 +65,8 @@ impl Uses {
         self.are_wanted.load(Relaxed)
     }
 
-    pub(crate) fn note(&self, space: Space, keys: &[Bytes]) {
-        self.add(keys.iter().map(|key| hash_of(space, key)));
+    pub(crate) fn note(&self, space: Space, keys: &[impl AsRef<[u8]>]) {
+        self.add(keys.iter().map(|key| hash_of(space, key.as_ref())));
     }
 
     /// Adds the uses that another node has sent.

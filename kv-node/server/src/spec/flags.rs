@@ -38,7 +38,7 @@ bitflags! {
 
     /// How this server treats a command. Clients do not see these.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-    pub(crate) struct Handling: u16 {
+    pub(crate) struct Handling: u32 {
         /// It runs at once although a transaction is open.
         const AT_ONCE = 1 << 0;
         /// It runs the requests that a transaction has queued.
@@ -75,6 +75,8 @@ bitflags! {
         const AUDITED = 1 << 14;
         /// Tools send it all the time, so its line in the audit log has the level `debug`.
         const ROUTINE = 1 << 15;
+        /// It only asks about its keys, which is no use of them for LRU and LFU.
+        const NO_TOUCH = 1 << 16;
     }
 }
 

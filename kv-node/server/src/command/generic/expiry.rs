@@ -14,7 +14,7 @@ use crate::command::{Action, Read, integer};
 use crate::node::client::Client;
 use crate::spec::flags::{READ_FAST, REMOVE_FAST};
 use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, CommandError, Flags, Group, Resuming, quote};
+use crate::spec::{Argument, CommandError, Flags, Group, Handling, Resuming, quote};
 
 /// Longest relative time, so that its end, in milliseconds since 1970, fits into an `i64` for the
 /// next thousand years.
@@ -49,6 +49,7 @@ const EXPIRE: Command = Command {
     ..Command::DEFAULT
 };
 const TTL: Command = Command {
+    handling: Handling::NO_TOUCH,
     arity: 2,
     flags: READ_FAST,
     keys: Keys::ONE,

@@ -18,7 +18,7 @@ use crate::ownership::Ownership;
 use crate::replication::errors::reply_to_write;
 use crate::spec::flags::{READ, READ_FAST, REMOVE, REMOVE_FAST, WRITE};
 use crate::spec::keys::{self, Keys, Reach};
-use crate::spec::{Argument, Category, CommandError, Group};
+use crate::spec::{Argument, Category, CommandError, Group, Handling};
 
 const KEYSPACE: Command = Command { complexity: "O(log n)", ..Command::DEFAULT };
 const SERVER: Command = Command { group: Group::Server, ..Command::DEFAULT };
@@ -71,6 +71,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "exists",
+        handling: Handling::NO_TOUCH,
         flags: READ_FAST,
         keys: Keys::all(keys::LOOK),
         is_in_0_1_1: true,
@@ -84,12 +85,13 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: Keys::all(keys::LOOK),
         is_in_0_1_1: true,
         since: "3.2.1",
-        summary: "Same as EXISTS: access times are not tracked.",
+        summary: "Counts the keys that exist, and marks them as used for eviction.",
         run: exists,
         ..MANY
     },
     Command {
         name: "type",
+        handling: Handling::NO_TOUCH,
         arity: 2,
         flags: READ_FAST,
         keys: Keys::one(keys::LOOK),

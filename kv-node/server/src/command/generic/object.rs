@@ -15,11 +15,12 @@ use crate::command::{Action, Libraries, Read};
 use crate::node::client::Client;
 use crate::spec::flags::{ANY_TIME, READ};
 use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, CommandError, Group, Resuming};
+use crate::spec::{Argument, CommandError, Group, Handling, Resuming};
 use crate::status::memory::MemoryUsage;
 
 const OBJECT: Command = Command { since: "2.2.3", complexity: "O(log n)", ..Command::DEFAULT };
 const OF_KEY: Command = Command {
+    handling: Handling::NO_TOUCH,
     arity: 3,
     flags: READ,
     keys: Keys::at(keys::LOOK, 2),
@@ -98,6 +99,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         subcommands: &[
             Command {
                 name: "memory|usage",
+                handling: Handling::NO_TOUCH,
                 arity: -3,
                 flags: READ,
                 keys: Keys::at(keys::LOOK, 2),

@@ -13,7 +13,7 @@ use crate::command::collection::set::sorted_members;
 use crate::command::collection::{KEY, bulk, cost_of, parse_score};
 use crate::command::read::TOO_MANY_ELEMENTS;
 use crate::command::table::Command;
-use crate::command::{Action, CountedView, Derive, Read};
+use crate::command::{Action, CountedView, Derive, Read, touches_keys};
 use crate::node::client::Client;
 use crate::spec::flags::{READ, WRITE};
 use crate::spec::keys::{self, Keys, Reach};
@@ -73,6 +73,8 @@ struct Sort {
     /// Whether a set is sorted even if `keeps_order` is set, as it has no order to keep. As in
     /// Redis, a stored result and a script should not depend on chance.
     sorts_sets: bool,
+    /// Whether the keys that its patterns make count as used.
+    touches_keys: bool,
 }
 
 /// What an element is sorted by.
@@ -85,6 +87,7 @@ enum Weight<'a> {
 fn sort(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let mut sort = Sort::read(request)?;
     sort.sorts_sets = sort.store_at.is_some() || client.in_script;
+    sort.touches_keys = touches_keys(client);
     let has_patterns = sort.has_patterns();
     let target = sort.store_at.map(|at| request[at].clone());
     let lookups_count = 1 + sort.get.len();
@@ -172,7 +175,8 @@ impl Sort {
         let mut items = Vec::new();
         let mut bytes = 0;
         let chosen = elements.into_iter().skip(self.offset).take(self.count.unwrap_or(usize::MAX));
-        for value in chosen.flat_map(|element| self.get.iter().map(move |pattern| look_up(view, pattern, element))) {
+        for (element, pattern) in chosen.flat_map(|element| self.get.iter().map(move |pattern| (element, pattern))) {
+            let value = self.look_up(view, pattern, element);
             bytes += size_of::<Frame>() + value.map_or(0, <[u8]>::len);
             if bytes > view.copied_bytes_max {
                 return Ok(Frame::error(TOO_MANY_ELEMENTS));
@@ -192,7 +196,7 @@ impl Sort {
 
     /// `None` if it is not a number, but must be.
     fn weight<'a>(&self, view: &'a CountedView<'_>, element: &'a [u8]) -> Option<Weight<'a>> {
-        let text = self.by.as_ref().map_or(Some(element), |pattern| look_up(view, pattern, element));
+        let text = self.by.as_ref().map_or(Some(element), |pattern| self.look_up(view, pattern, element));
         match text {
             _ if self.is_alpha => Some(Weight::Text(text)),
             None | Some(b"") => Some(Weight::Number(Score::ZERO)),
@@ -205,18 +209,23 @@ impl Sort {
         let order = if self.is_alpha { a.0.cmp(&b.0) } else { a.cmp(b) };
         if self.is_descending { order.reverse() } else { order }
     }
-}
 
-/// What a pattern names if its first `*` is this element: a string, or after `->` a field.
-fn look_up<'a>(view: &'a CountedView<'_>, pattern: &[u8], element: &'a [u8]) -> Option<&'a [u8]> {
-    if pattern == b"#" {
-        return Some(element);
-    }
-    let star = pattern.iter().position(|byte| *byte == b'*')?;
-    let before = &pattern[..star];
-    let after = &pattern[star + 1..];
-    match after.windows(2).position(|two| two == b"->").filter(|arrow| arrow + 2 < after.len()) {
-        None => Some(view.string(&[before, element, after].concat()).ok()??.value),
-        Some(arrow) => field_of(view, &[before, element, &after[..arrow]].concat(), &after[arrow + 2..]),
+    /// What a pattern names if its first `*` is this element: a string, or after `->` a field.
+    fn look_up<'a>(&self, view: &'a CountedView<'_>, pattern: &[u8], element: &'a [u8]) -> Option<&'a [u8]> {
+        if pattern == b"#" {
+            return Some(element);
+        }
+        let star = pattern.iter().position(|byte| *byte == b'*')?;
+        let before = &pattern[..star];
+        let after = &pattern[star + 1..];
+        let arrow = after.windows(2).position(|two| two == b"->").filter(|arrow| arrow + 2 < after.len());
+        let key = [before, element, &after[..arrow.unwrap_or(after.len())]].concat();
+        if self.touches_keys {
+            view.note_use(&key);
+        }
+        match arrow {
+            None => Some(view.string(&key).ok()??.value),
+            Some(arrow) => field_of(view, &key, &after[arrow + 2..]),
+        }
     }
 }
