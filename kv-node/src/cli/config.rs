@@ -9,6 +9,7 @@ use clap::{Args, Subcommand};
 
 use super::redis_files::conf::{RedisConf, is_redis_conf};
 use super::redis_files::read_lines;
+use super::redis_files::users::has_conf_syntax;
 use super::serve::ServeArgs;
 use super::settings::redis_access::Access;
 use super::settings::{read, redis_conf, redis_toml, serve};
@@ -58,6 +59,15 @@ impl ConfigArgs {
 /// Explains and converts the file, if it is a configuration of Redis.
 fn convert_redis_conf(file: &Path, to: Option<&Path>) -> Option<ExitCode> {
     let lines = read_lines(file).ok().filter(|lines| is_redis_conf(lines))?;
+    if !has_conf_syntax(&lines, file) {
+        print_error(format_args!(
+            "{} is an ACL file, which has no settings: convert the redis.conf instead, and copy the users with kv-node \
+             import --users",
+            file.display()
+        ));
+        return Some(ExitCode::FAILURE);
+    }
+
     let conf = RedisConf::parse(lines, file);
     redis_conf::explain(&conf).for_each(print_line);
     let access = match Access::of(&conf) {

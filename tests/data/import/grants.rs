@@ -243,6 +243,30 @@ fn converted_settings_admit_no_client_that_redis_refuses() {
 }
 
 #[test]
+fn a_file_of_another_role_is_not_converted() {
+    let files = Files::new();
+    let sentinel =
+        "port 26379\nprotected-mode no\nsentinel monitor main 10.0.0.9 6379 2\nsentinel auth-pass main hidden\n";
+    files.write("sentinel.part", sentinel);
+    let replica = "protected-mode no\nreplicaof 10.0.0.9 6379\nmasterauth hidden\n";
+    for (conf, error) in [
+        (sentinel, "sentinel-listen and sentinel-name"),
+        ("include sentinel.part", "the configuration of a Sentinel"),
+        (replica, "line 2: this is the configuration of a replica"),
+    ] {
+        let printed = files.convert(conf).expect_err(conf);
+        assert!(printed.contains(error) && !printed.contains("hidden"), "{printed}");
+    }
+    files.convert(&format!("{replica}requirepass hidden\n")).expect("it has a password");
+
+    let output = run_kv_node(&["config", "check", &files.write("users.acl", ADMIN), "--to", &files.path("acl.toml")]);
+    assert!(
+        !output.status.success() && String::from_utf8_lossy(&output.stderr).contains("is an ACL file"),
+        "{output:?}"
+    );
+}
+
+#[test]
 fn the_settings_of_a_running_server_are_valid() {
     let settings = Redis::start("").connect().ask("CONFIG GET *");
     let words: Vec<String> = settings.items().iter().filter_map(|word| word.text()).collect();

@@ -71,3 +71,25 @@ fn a_redis_conf_becomes_a_valid_file_of_settings() {
     assert!(!advice.contains("use the setting client-authority") && !toml.contains("client-authority"), "{advice}");
     assert!(toml.contains("password-file") && !toml.contains("hidden") && toml.contains("0.0.0.0:7001"), "{toml}");
 }
+
+#[test]
+fn flags_of_redis_server_are_refused_with_their_equivalents() {
+    let refusal = |line: &str| {
+        let output = run_kv_node(&line.split(' ').collect::<Vec<_>>());
+        assert!(!output.status.success(), "{line}");
+        String::from_utf8_lossy(&output.stderr).into_owned()
+    };
+    for start in ["", "serve ", "redis-server ", "/usr/bin/valkey-server /etc/valkey.conf "] {
+        let printed = refusal(&format!("{start}--appendonly yes --requirepass s3cret --maxmemory 1gb"));
+        for tip in [
+            "--appendonly is a flag of redis-server: not needed: every write is on disk",
+            "--requirepass is a flag of redis-server: use the setting password-file",
+        ] {
+            assert!(printed.contains(tip), "{printed}");
+        }
+        assert!(!printed.contains("s3cret") && !printed.contains("--maxmemory is a flag of redis"), "{printed}");
+    }
+    assert!(refusal("redis-sentinel /etc/sentinel.conf").contains("sentinel-listen"));
+    assert!(refusal("/etc/redis.conf").contains("config check"));
+    assert!(!refusal("status --port 1").contains("redis-server"));
+}

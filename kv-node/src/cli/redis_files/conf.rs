@@ -9,6 +9,9 @@ use super::{Line, Place, directives, include, read_named_file};
 use crate::cli::acl_text::require_plain_spaces;
 use crate::cli::print_error;
 
+const OF_SENTINEL: &str = "this is the configuration of a Sentinel: use the redis.conf of the primary instead. Each node \
+                           is also a Sentinel, with the settings sentinel-listen and sentinel-name";
+
 #[derive(Default)]
 pub(in crate::cli) struct RedisConf {
     /// The directives in the order in which Redis reads them. Their names are safe to print.
@@ -57,6 +60,11 @@ impl RedisConf {
         let mut conf = RedisConf { dir: path.parent().unwrap_or(path).to_owned(), ..RedisConf::default() };
         conf.add_lines(lines, &Vec::from_iter(path.canonicalize()));
 
+        // Its port and its users are those of the Sentinel, and say nothing of the data's.
+        let sentinel = conf.all("sentinel").next().map(|directive| directive.place.clone());
+        if let Some(place) = sentinel {
+            conf.errors.push(format!("{place}: {OF_SENTINEL}"));
+        }
         if conf.last("loadmodule").is_none() {
             for Directive { place, .. } in conf.directives.extract_if(.., |one| directives::is_module_name(&one.name)) {
                 conf.errors.push(format!("{place}: not a directive of Redis, and the file loads no module"));

@@ -22,7 +22,7 @@ fn type_of(name: &str) -> Option<&'static str> {
     rows.find(|(known, _)| *known == name).map(|(_, kind)| kind)
 }
 
-pub(super) fn is_known(name: &str) -> bool {
+pub(in crate::cli) fn is_known(name: &str) -> bool {
     type_of(name).is_some()
 }
 

@@ -120,7 +120,7 @@ fn is_hash(text: &[u8]) -> bool {
 
 /// Quotes group words in a `redis.conf`, and are ordinary characters in an ACL file. If a file has
 /// only users and is valid as both, its name decides.
-fn has_conf_syntax(lines: &[Line], path: &Path) -> bool {
+pub(in crate::cli) fn has_conf_syntax(lines: &[Line], path: &Path) -> bool {
     let lines = || lines.iter().filter(|line| !line.is_blank_or_comment());
     let has_extension = |extension: &str| path.extension().is_some_and(|found| found.eq_ignore_ascii_case(extension));
     // In an ACL file, the name of a user may begin with a quote, but a rule may not.

@@ -12,6 +12,7 @@ mod connection;
 mod file;
 pub(super) mod redis_access;
 pub(super) mod redis_conf;
+mod redis_flags;
 pub(super) mod redis_toml;
 mod storage;
 pub(super) mod units;
@@ -257,8 +258,19 @@ fn find_flag(words: &[OsString], name: &str) -> Option<(Range<usize>, OsString)>
 }
 
 /// Adds what an error of clap leaves out, because it names only flags, and only by their first
-/// names.
+/// names, and does not know those of Redis.
 pub(super) fn with_tips(mut error: clap::Error, words: &[OsString]) -> clap::Error {
+    if matches!(error.kind(), ErrorKind::UnknownArgument | ErrorKind::InvalidSubcommand) {
+        let tips: Vec<_> = redis_flags::tips(&command(), words).into_iter().map(Into::into).collect();
+        if !tips.is_empty() {
+            // A flag with a similar name has another meaning.
+            error.remove(ContextKind::SuggestedArg);
+            error.remove(ContextKind::SuggestedSubcommand);
+            error.insert(ContextKind::Suggested, ContextValue::StyledStrs(tips));
+            return error;
+        }
+    }
+
     let flags = match error.get(ContextKind::InvalidArg) {
         Some(ContextValue::String(flag)) => vec![flag.clone()],
         Some(ContextValue::Strings(flags)) => flags.clone(),

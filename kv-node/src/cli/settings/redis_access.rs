@@ -51,6 +51,9 @@ impl Access {
                  so that no client gets in before you have run kv-node import --users with the redis.conf",
             );
         }
+        if access.password.is_none() {
+            require_no_login_at_primary(conf)?;
+        }
         access.convert_tls(conf)?;
         access.convert_socket(conf);
 
@@ -126,6 +129,20 @@ impl Access {
         if self.listen.is_none() {
             self.warnings.push("bind has no suitable IP address, so the node does not start until you set listen");
         }
+    }
+}
+
+/// A replica may admit every client because it refuses writes, which a node does not.
+fn require_no_login_at_primary(conf: &RedisConf) -> Result<(), String> {
+    let has_login = ["masterauth", "primaryauth"].iter().any(|name| conf.value(name).is_some());
+    let mut primaries = ["replicaof", "slaveof"].iter().filter_map(|name| conf.last(name));
+    match primaries.find(|primary| !primary.values.join(" ").eq_ignore_ascii_case("no one")) {
+        Some(primary) if has_login => Err(format!(
+            "{}: this is the configuration of a replica, which lacks the password that its primary requires: use the \
+             redis.conf of the primary instead",
+            primary.place
+        )),
+        _ => Ok(()),
     }
 }
 

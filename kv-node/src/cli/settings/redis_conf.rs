@@ -41,6 +41,7 @@ const DIRECTIVES: &[(&str, Advice)] = &[
     ("tls-client-key-file", Setting("peer-key", "")),
     ("masterauth masteruser primaryauth primaryuser", Setting("peer-cert", "nodes authenticate with certificates")),
     ("replicaof slaveof", Setting("peers", "the nodes elect their leader")),
+    ("sentinel", Setting("sentinel-listen", "with sentinel-name, the name of the master")),
     ("cluster-port", Setting("peer-listen", "")),
     ("cluster-enabled", Setting("follower-mode", "redirect, for clients of a Redis Cluster")),
     ("replica-announce-* slave-announce-* cluster-announce-*", Setting("advertise", "")),
@@ -119,6 +120,11 @@ pub(in crate::cli) fn explain(conf: &RedisConf) -> impl Iterator<Item = String> 
         };
         format!("{place}: {name}: {}", describe(advice))
     })
+}
+
+/// What takes the place of a directive, whatever its value.
+pub(super) fn equivalent(name: &str) -> String {
+    describe(advice(name))
 }
 
 fn advice(name: &str) -> Option<Advice> {
