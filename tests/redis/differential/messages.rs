@@ -100,6 +100,9 @@ fn listeners_on_another_node_get_the_messages_of_redis() {
             WRITES,
         ),
         ("HELLO 3", "CLIENT TRACKING ON BCAST PREFIX c PREFIX x; CLIENT TRACKING ON BCAST PREFIX cc", WRITES),
+        ("HELLO 3", "CLIENT TRACKING ON BCAST PREFIX b: PREFIX a:", "MSET b:1 1 a:2 1 c:1 1 a:1 1 b:2 1 a:2 2"),
+        ("HELLO 3", "CLIENT TRACKING ON BCAST", "MULTI; SET b 1; SET a 1; INCR b; EXEC"),
+        ("HELLO 3", "CLIENT TRACKING ON BCAST", "EVAL redis.call('set','b',1)redis.call('set','a',1) 0"),
     ] {
         let expected = transcript([redis.connect(), redis.connect()], hello, listen, write);
         let nodes = [1, 2].map(|id| Connection::open(&cluster.front(id)).expect("the node listens"));

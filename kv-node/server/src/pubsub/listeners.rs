@@ -208,7 +208,8 @@ impl PubSub {
 
         self.access.reload_rules();
         let registry = &mut *self.listeners.lock();
-        for (index, item, cause) in items {
+        let mut items = items.into_iter().peekable();
+        while let Some((index, item, cause)) = items.next() {
             last = last.max(index);
             match item {
                 FeedItem::Message(message) => {
@@ -222,6 +223,9 @@ impl PubSub {
                 FeedItem::AnyChanged(_) => registry.caches.invalidate_all(&self.connections),
                 FeedItem::Gap => self.disconnect_listeners(registry, "this node may have missed messages"),
                 _ => {}
+            }
+            if items.peek().is_none_or(|(next, ..)| *next != index) {
+                registry.caches.end_entry(&self.connections);
             }
         }
         self.listeners.have_delivered(last);

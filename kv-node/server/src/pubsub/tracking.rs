@@ -2,12 +2,13 @@
 //!
 //! A key is noted before it is read, and its invalidation is sent between batches. So a change
 //! after the read is never missed, and never overtakes the reply. As in Redis, the keys of all
-//! databases count as one set.
+//! databases count as one set, and a client with `BCAST` gets the keys of one entry in one message
+//! for each prefix.
 //!
 //! The keys that a script reads are known only from its [trace](crate::jobs::trace). They are
 //! noted before its reply is sent, and the history of events says which have changed since.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 
@@ -61,9 +62,13 @@ impl OwnWrites {
         let mut told = HashSet::new();
         let (own, others): (Vec<_>, Vec<_>) =
             held.into_iter().partition(|(index, _)| self.entries.binary_search(index).is_ok());
-        for (_, key) in others {
-            if told.insert(key.clone()) {
-                caches.tell_and_forget(&self.pubsub.connections, &self.cache, &key);
+        let is_broadcast = !self.cache.prefixes.lock().is_empty();
+        for entry in others.chunk_by(|one, next| one.0 == next.0) {
+            let keys = entry.iter().map(|(_, key)| key).filter(|key| told.insert(Bytes::clone(key)));
+            if is_broadcast {
+                self.cache.broadcast(&self.pubsub.connections, keys.map(|key| (key, None)));
+            } else {
+                keys.for_each(|key| caches.tell_and_forget(&self.pubsub.connections, &self.cache, key));
             }
         }
         own.into_iter().map(|(_, key)| key).filter(|key| !told.contains(key)).collect()
@@ -211,6 +216,8 @@ pub(crate) enum Mode {
 pub(crate) struct Caches {
     all: Vec<Weak<Cache>>,
     broadcast: Vec<Weak<Cache>>,
+    /// The changes of the entry that is being delivered, while any cache has prefixes.
+    changed: Vec<(Bytes, Option<Index>)>,
     by_key: HashMap<Bytes, BTreeMap<u64, Weak<Cache>>>,
     /// The pairs of a key and a client in `by_key`.
     items_count: usize,
@@ -262,7 +269,8 @@ impl Caches {
         }
     }
 
-    /// A key has changed: by the op of this entry, or else by expiry or eviction.
+    /// A key has changed: by the op of this entry, or else by expiry or eviction. Call
+    /// [`end_entry`](Caches::end_entry) after the last change of an entry.
     pub(super) fn invalidate(&mut self, connections: &Connections, key: &Bytes, entry: Option<Index>) {
         for cache in self.forget(key) {
             if cache.hold(entry, key) {
@@ -272,11 +280,19 @@ impl Caches {
                 cache.tell(connections, Some(key));
             }
         }
-        let caches = self.broadcast.iter().filter_map(Weak::upgrade);
-        for cache in caches.filter(|cache| cache.prefixes.lock().iter().any(|prefix| key.starts_with(prefix))) {
-            if !cache.hold(entry, key) {
-                cache.tell(connections, Some(key));
-            }
+        if !self.broadcast.is_empty() {
+            self.changed.push((key.clone(), entry));
+        }
+    }
+
+    /// Sends the changes of an entry to the caches with prefixes.
+    pub(super) fn end_entry(&mut self, connections: &Connections) {
+        let changed = std::mem::take(&mut self.changed);
+        if changed.is_empty() {
+            return;
+        }
+        for cache in self.broadcast.iter().filter_map(Weak::upgrade) {
+            cache.broadcast(connections, changed.iter().map(|(key, entry)| (key, *entry)));
         }
     }
 
@@ -310,9 +326,31 @@ impl Cache {
         held.zip(entry).map(|(held, index)| held.push((index, key.clone()))).is_some()
     }
 
+    /// Invalidates the changed keys that have one of its prefixes, unless they are
+    /// [held](Cache::hold). As in Redis, each prefix gets one message, with its keys in order.
+    fn broadcast<'a>(&self, connections: &Connections, changed: impl Iterator<Item = (&'a Bytes, Option<Index>)>) {
+        let mut by_prefix = BTreeMap::<Bytes, BTreeSet<&Bytes>>::new();
+        let prefixes = self.prefixes.lock();
+        for (key, entry) in changed {
+            if let Some(prefix) = prefixes.iter().find(|prefix| key.starts_with(prefix))
+                && !self.hold(entry, key)
+            {
+                by_prefix.entry(prefix.clone()).or_default().insert(key);
+            }
+        }
+        drop(prefixes);
+
+        for keys in by_prefix.into_values() {
+            self.send(connections, Frame::Array(keys.into_iter().cloned().map(Frame::Bulk).collect()));
+        }
+    }
+
     /// Invalidates a key, or all.
     fn tell(&self, connections: &Connections, key: Option<&Bytes>) {
-        let keys = key.map_or(Frame::Null, |key| Frame::Array(vec![Frame::Bulk(key.clone())]));
+        self.send(connections, key.map_or(Frame::Null, |key| Frame::Array(vec![Frame::Bulk(key.clone())])));
+    }
+
+    fn send(&self, connections: &Connections, keys: Frame) {
         let redirect = u64::try_from(self.connection.activity.redirect.load(Relaxed)).ok().filter(|id| *id > 0);
         let (to, items) = match redirect.map(|id| connections.get(id)) {
             None => (Arc::clone(&self.connection), vec![Frame::text("invalidate"), keys]),

@@ -1,6 +1,6 @@
-//! Refused requests and failed logins, for `ACL LOG`. Each node has its own.
+//! Refused requests and failed logins, for `ACL LOG` and `INFO`. Each node has its own.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +15,15 @@ const ENTRIES_MAX: usize = 128;
 const SAME_WITHIN: Duration = Duration::from_secs(60);
 /// Most bytes of a name that are kept.
 const NAME_BYTES_MAX: usize = 128;
+
+/// Each reason of a refusal, and its counter in `INFO`.
+const COUNTERS: [(&str, &str); 5] = [
+    ("auth", "acl_access_denied_auth"),
+    ("command", "acl_access_denied_cmd"),
+    ("key", "acl_access_denied_key"),
+    ("channel", "acl_access_denied_channel"),
+    ("database", "acl_access_denied_db"),
+];
 
 /// Where a request came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,6 +69,8 @@ struct Log {
     /// The newest one first.
     entries: VecDeque<Refused>,
     next_id: u64,
+    /// The refusals since `CONFIG RESETSTAT`, by their reason.
+    counts: BTreeMap<&'static str, u64>,
 }
 
 impl Refusals {
@@ -90,6 +101,7 @@ impl Refusals {
     ) {
         let [object, user] = [object, user].map(|name| Bytes::copy_from_slice(&name[..name.len().min(NAME_BYTES_MAX)]));
         let mut log = self.0.lock();
+        *log.counts.entry(reason).or_default() += 1;
         let now_ms = wall_clock_ms();
         let is_same = |old: &Refused| {
             (old.reason, old.context) == (reason, context)
@@ -128,5 +140,15 @@ impl Refusals {
 
     pub(crate) fn clear(&self) {
         self.0.lock().entries.clear();
+    }
+
+    /// The fields of `INFO`, with their values.
+    pub(crate) fn counters(&self) -> [(&'static str, u64); COUNTERS.len()] {
+        let log = self.0.lock();
+        COUNTERS.map(|(reason, field)| (field, log.counts.get(reason).copied().unwrap_or(0)))
+    }
+
+    pub(crate) fn reset_counters(&self) {
+        self.0.lock().counts.clear();
     }
 }

@@ -171,7 +171,9 @@ const SUBCOMMANDS: &[Command] = &[
     },
     Command {
         name: "client|pause",
-        handling: ON_OTHERS,
+        // As in Redis, a second pause begins when that of all requests has ended. If both were
+        // merged, a long pause of writes would hold the reads too.
+        handling: ON_OTHERS.difference(Handling::NOT_PAUSED),
         arity: -3,
         is_in_0_1_1: true,
         since: "3.0.0",

@@ -84,6 +84,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
             run: |client, _| {
                 client.node.counters.reset();
                 client.node.latencies.reset();
+                client.node.access.refusals.reset_counters();
                 Ok(Action::Reply(Frame::OK))
             },
             ..CONFIG

@@ -259,6 +259,9 @@ fn stats(text: &mut Vec<u8>, Facts { node, .. }: &Facts<'_>) {
     field(text, "tracking_total_items", items_count);
     field(text, "tracking_total_prefixes", prefixes_count);
     field(text, "total_error_replies", counters.errors().values().sum::<u64>());
+    for (name, count) in node.access.refusals.counters() {
+        field(text, name, count);
+    }
 }
 
 /// A follower reports the leader as its master, as a Redis replica would. Unlike one, it accepts

@@ -93,6 +93,20 @@ async fn paused_clients_wait() {
 }
 
 #[tokio::test]
+async fn a_pause_of_writes_neither_weakens_nor_extends_a_pause_of_all() {
+    let node = new_node();
+    let (mut one, mut two) = (Connected::to(&node, 1), Connected::to(&node, 2));
+    let began = Instant::now();
+    one.check("CLIENT PAUSE 200 ALL", "+OK\r\n").await;
+    one.check("CLIENT PAUSE 600000 WRITE", "+OK\r\n").await;
+    assert!(began.elapsed() >= Duration::from_millis(200));
+
+    two.check("GET a\r\nSET a 1", "$-1\r\n").await;
+    one.check("GET a\r\nCLIENT UNPAUSE", "$-1\r\n+OK\r\n").await;
+    two.expect("+OK\r\n").await;
+}
+
+#[tokio::test]
 async fn wait_counts_the_followers_that_have_the_write_on_disk() {
     let backend = Arc::new(TestBackend::new());
     *backend.followers.lock() = vec![Index::ZERO; 2];

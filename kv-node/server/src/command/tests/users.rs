@@ -399,3 +399,20 @@ async fn passwords_are_random_and_as_long_as_asked() {
         assert!(last(&node, &[&format!("ACL GENPASS {bits}")]).await.contains("a positive number up to 4096"));
     }
 }
+
+#[tokio::test]
+async fn info_counts_refusals_by_their_reason() {
+    let node = new_node();
+    let counters = async || {
+        let info = String::from_utf8(converse(Arc::clone(&node), b"INFO stats\r\n").await).unwrap();
+        info.lines().filter_map(|line| line.strip_prefix("acl_access_denied_")).collect::<Vec<_>>().join(" ")
+    };
+    set_user(&node, "ada on >secret ~a db=0 +@all -del").await;
+    last(&node, &["AUTH ada wrong", "AUTH ada secret", "DEL a", "DEL a", "PUBLISH c m", "SELECT 1"]).await;
+    last(&node, &["AUTH ada secret", "GET b", "EVAL \"redis.call('get', 'b')\" 0", "MULTI", "GET b", "EXEC"]).await;
+    last(&node, &["ACL DRYRUN ada DEL a", "ACL LOG RESET"]).await;
+    assert_eq!(counters().await, "auth:1 cmd:2 key:3 channel:1 db:1");
+
+    last(&node, &["CONFIG RESETSTAT"]).await;
+    assert_eq!(counters().await, "auth:0 cmd:0 key:0 channel:0 db:0");
+}
