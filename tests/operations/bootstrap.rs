@@ -141,15 +141,15 @@ fn a_kill_after_any_entry_gives_the_same_restored_cluster() {
 }
 
 #[test]
-fn a_restored_long_hash_gets_its_level_although_the_upgrade_is_held() {
+fn a_restored_wide_hash_gets_its_level_although_the_upgrade_is_held() {
     let mut node = Cluster::prepare_one();
-    let fields: String = (0..100).map(|number| format!(" {number} {number:064}")).collect();
+    let fields: String = (0..200).map(|number| format!(" {number} {number:064}")).collect();
     restore_after(&node, &[&format!("HSET h{fields}")]);
     node.run_with(1, &OPTIONS);
-    assert_eq!(first_reply(&node.address(1), "HSET h 100 last").1.integer(), Some(1));
+    assert_eq!(first_reply(&node.address(1), "HSET h 200 last").1.integer(), Some(1));
 
     let (_, names) = first_reply(&node.address(1), "HKEYS h");
-    assert!(names.items().iter().map(Reply::text).eq((0..=100).map(|number| Some(number.to_string()))), "{names:?}");
+    assert!(names.items().iter().map(Reply::text).eq((0..=200).map(|number| Some(number.to_string()))), "{names:?}");
 }
 
 #[test]

@@ -54,6 +54,8 @@ pub(crate) struct Editor {
     is_unreported: bool,
     /// Whether a hash of short fields stays packed beyond [`packed::BYTES_MAX`].
     keeps_long_hash: bool,
+    /// Up to how many fields it does.
+    fields_count_max: u64,
     secret: Secret,
 }
 
@@ -67,13 +69,16 @@ impl Editor {
             fields: None,
             is_unreported: false,
             keeps_long_hash: false,
+            fields_count_max: packed::COUNT_MAX,
             secret,
         }
     }
 
-    /// Below its first level, an editor makes no long hashes.
+    /// Below their first levels, an editor makes no long and no wide hashes.
     pub(crate) fn at_level(self, level: u16) -> Editor {
-        Editor { keeps_long_hash: level >= packed::LONG_HASHES_SINCE, ..self }
+        let fields_count_max =
+            if level >= packed::WIDE_HASHES_SINCE { packed::WIDE_COUNT_MAX } else { packed::COUNT_MAX };
+        Editor { keeps_long_hash: level >= packed::LONG_HASHES_SINCE, fields_count_max, ..self }
     }
 
     pub(crate) fn reporting(self, notices: Notices, wants_edits: bool, wants_fields: bool) -> Editor {
@@ -169,10 +174,12 @@ impl Editor {
         if let Content::Packed(bytes) = &mut self.content {
             let old = packed::find(bytes, name);
             let is_new = old.is_none();
-            let is_full = is_new && before == packed::COUNT_MAX;
-            let fits = has_room(bytes, name.len() + value.len())
-                || self.keeps_long_hash && packed::may_be_long_with(bytes, (name, value));
-            if fits && !is_full {
+            let count = before + u64::from(is_new);
+            let fits = count <= packed::COUNT_MAX && has_room(bytes, name.len() + value.len())
+                || self.keeps_long_hash
+                    && count <= self.fields_count_max
+                    && packed::may_be_long_with(bytes, (name, value));
+            if fits {
                 let place = old.unwrap_or_else(|| match rank_among_integers(bytes, name) {
                     Some(rank) => packed::span(bytes, rank..rank),
                     None => packed::end(bytes),
@@ -286,7 +293,7 @@ impl Editor {
     fn make_room(&mut self, more_bytes: usize, adds: bool) {
         self.mark_changed();
         let Content::Packed(bytes) = &self.content else { return };
-        let is_full = packed::count(bytes) == packed::COUNT_MAX && adds;
+        let is_full = packed::count(bytes) >= packed::COUNT_MAX && adds;
         if !is_full && has_room(bytes, more_bytes) {
             return;
         }

@@ -75,7 +75,7 @@ impl Loading {
     fn push_whole(&mut self, key: &[u8], stored: &StoredValueRef<'_>) -> bool {
         let is_next = self.builder.push(key, stored);
         if is_next {
-            self.state.has_had_long_hash |= stored.is_long_hash();
+            self.state.packed_level = self.state.packed_level.max(stored.packed_level());
             self.deadlines.add(key, stored);
             self.surcharge_bytes += Footprint::of(stored).surcharge_bytes(key);
         }

@@ -53,7 +53,7 @@ impl Store {
         self.before_change_of(key);
         let ReadView { selected, clock_ms, .. } = self.state;
         self.state.is_extended |= selected != Space::ZERO || stored.is_chunked() || stored.kind() != Kind::String;
-        self.state.has_had_long_hash |= stored.is_long_hash();
+        self.state.packed_level = self.state.packed_level.max(stored.packed_level());
         let expired_fields = self.expired_fields_for_notice(key);
         let mut record = self.journal.recorder.as_mut().map(|recorder| {
             move |old: Option<StoredValueRef<'_>>, new: StoredValueRef<'_>| {

@@ -64,7 +64,9 @@ pub struct ReadView {
     pub(crate) others: SpaceMap<KeyTree>,
     /// Whether it has ever had what only files of level 4 can hold: other spaces or chunked values.
     pub(crate) is_extended: bool,
-    pub(crate) has_had_long_hash: bool,
+    /// The highest [level](crate::storage::packed::level) of the packed hashes that it has ever
+    /// had.
+    pub(crate) packed_level: u16,
     pub(crate) clock_ms: u64,
     pub(crate) memory_limit_bytes: Option<u64>,
     /// Whether the feature level lets settings choose the slots and the
@@ -119,7 +121,7 @@ impl ReadView {
             selected: Space::ZERO,
             others: SpaceMap::EMPTY,
             is_extended: false,
-            has_had_long_hash: false,
+            packed_level: 0,
             clock_ms,
             memory_limit_bytes,
             has_level_5_settings: false,

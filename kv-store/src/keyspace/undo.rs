@@ -31,7 +31,7 @@ pub(crate) struct UndoLog {
     /// The state before the first change that `keys` does not cover.
     snapshot: Option<Box<Snapshot>>,
     is_extended: bool,
-    has_had_long_hash: bool,
+    packed_level: u16,
     recorded: JournalPosition,
 }
 
@@ -90,9 +90,9 @@ impl Store {
     /// From now on, changes can be rolled back.
     pub(crate) fn begin_undo_log(&mut self) {
         let is_extended = self.state.is_extended;
-        let has_had_long_hash = self.state.has_had_long_hash;
+        let packed_level = self.state.packed_level;
         let recorded = self.journal.end();
-        self.undo_log = Some(UndoLog { keys: Vec::new(), snapshot: None, is_extended, has_had_long_hash, recorded });
+        self.undo_log = Some(UndoLog { keys: Vec::new(), snapshot: None, is_extended, packed_level, recorded });
     }
 
     /// Keeps the changes.
@@ -113,7 +113,7 @@ impl Store {
         }
         self.select(selected);
         self.state.is_extended = log.is_extended;
-        self.state.has_had_long_hash = log.has_had_long_hash;
+        self.state.packed_level = log.packed_level;
         self.journal.truncate(log.recorded);
     }
 

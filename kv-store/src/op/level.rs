@@ -10,7 +10,7 @@
 //! | 6 | 0.1.4 | JSON documents; `HashFunction::Highway`; `ConditionalOp`; `StreamOp::AddAnew` and `RestoreDeduplication`; `StreamOp::Deduplicate` in a `Rebuild`; Redis' hash for automatic idempotency keys; eviction that leaves the keys of leases and locks; reserved memory |
 //! | 7 | 0.1.5 | no op, and no other effect: it tells a server that all nodes understand its newer keys in the system space |
 //! | 8 | 0.1.6 | `Failure::Strict`; `Requirement::Part`; a hash of up to 128 short fields stays packed, and so in order, beyond 2 KiB |
-//! | 9 | 0.1.7 | no op, and no other effect: it tells a server that all nodes understand its newer settings |
+//! | 9 | 0.1.7 | no op. The command with which the clock steps; a hash of up to 512 short fields stays packed |
 
 use super::Op;
 use super::condition::{Failure, Target};

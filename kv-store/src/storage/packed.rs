@@ -1,7 +1,8 @@
 //! The packed form of a small collection. It is hashed and saved as these bytes.
 //!
 //! ```text
-//! packed := kind:u8  count:u8  count x (bytes(key)  bytes(value))
+//! packed := header  count x (bytes(key)  bytes(value))
+//! header := kind:u8  count:u8  |  kind + 64:u8  count:u16
 //! ```
 
 use std::ops::Range;
@@ -11,7 +12,8 @@ use crate::base::kind::{Kind, Layout};
 use crate::base::score::Score;
 use crate::base::wire::{Reader, Sink};
 
-/// Most elements. This and the next limits are part of the replicated state machine.
+/// Most elements, except in a *wide hash*. This and the next limits are part of the replicated
+/// state machine.
 pub(crate) const COUNT_MAX: u64 = 128;
 /// Most bytes, except in a *long hash*.
 pub(crate) const BYTES_MAX: usize = 2048;
@@ -20,7 +22,14 @@ const SHORT_BYTES_MAX: usize = 64;
 /// The first feature level at which a write can leave a long hash.
 pub(crate) const LONG_HASHES_SINCE: u16 = 8;
 
-pub(super) const HEADER_BYTES: usize = 2;
+/// Most fields of a wide hash, which has more than [`COUNT_MAX`], all of them short.
+pub(crate) const WIDE_COUNT_MAX: u64 = 512;
+/// The first feature level at which a write can leave a wide hash.
+pub(crate) const WIDE_HASHES_SINCE: u16 = 9;
+
+/// The bit beside the kind that announces a count of two bytes.
+const IS_WIDE: u8 = Kind::COUNT_MAX as u8;
+const HEADER_BYTES: usize = 2;
 /// Most bytes for the two lengths of an element.
 pub(crate) const LENGTHS_BYTES_MAX: usize = 4;
 
@@ -39,21 +48,55 @@ pub(crate) fn empty(kind: Kind) -> &'static [u8] {
 }
 
 pub(crate) fn kind(packed: &[u8]) -> Kind {
-    Kind::of_byte(packed[0]).expect("a packed collection has a kind")
+    Kind::of_byte(packed[0] & !IS_WIDE).expect("a packed collection has a kind")
 }
 
 pub(crate) fn count(packed: &[u8]) -> u64 {
-    packed[1].into()
+    if is_wide_hash(packed) { u16::from_le_bytes([packed[1], packed[2]]).into() } else { packed[1].into() }
 }
 
-pub(crate) fn is_long_hash(packed: &[u8]) -> bool {
+/// The lowest feature level whose files can hold it, or zero if that is of no concern.
+pub(crate) fn level(packed: &[u8]) -> u16 {
+    match (is_wide_hash(packed), is_long_hash(packed)) {
+        (true, _) => WIDE_HASHES_SINCE,
+        (false, true) => LONG_HASHES_SINCE,
+        (false, false) => 0,
+    }
+}
+
+fn is_wide_hash(packed: &[u8]) -> bool {
+    packed[0] & IS_WIDE != 0
+}
+
+fn header_bytes(packed: &[u8]) -> usize {
+    HEADER_BYTES + usize::from(is_wide_hash(packed))
+}
+
+fn set_count(packed: &mut Vec<u8>, count: u64) {
+    let [low, high, ..] = count.to_le_bytes();
+    match (is_wide_hash(packed), count > COUNT_MAX) {
+        (false, false) => {}
+        (true, true) => packed[2] = high,
+        (false, true) => {
+            packed[0] |= IS_WIDE;
+            packed.insert(2, high);
+        }
+        (true, false) => {
+            packed[0] &= !IS_WIDE;
+            packed.remove(2);
+        }
+    }
+    packed[1] = low;
+}
+
+fn is_long_hash(packed: &[u8]) -> bool {
     packed.len() > BYTES_MAX
 }
 
 /// Whether it is a hash whose fields are all short, also with this one.
 pub(crate) fn may_be_long_with(packed: &[u8], field: (&[u8], &[u8])) -> bool {
     is_short(field)
-        && (is_long_hash(packed) || kind(packed).layout() == Layout::NamedValues && entries(packed).all(is_short))
+        && (level(packed) > 0 || kind(packed).layout() == Layout::NamedValues && entries(packed).all(is_short))
 }
 
 fn is_short((name, value): (&[u8], &[u8])) -> bool {
@@ -62,7 +105,7 @@ fn is_short((name, value): (&[u8], &[u8])) -> bool {
 
 /// The keys and values.
 pub(crate) fn entries(packed: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
-    let mut rest = &packed[HEADER_BYTES..];
+    let mut rest = &packed[header_bytes(packed)..];
     std::iter::from_fn(move || take_entry(&mut rest))
 }
 
@@ -93,12 +136,12 @@ fn split_long_length(bytes: &[u8]) -> Option<(usize, &[u8])> {
 /// Some adjacent elements, or a place between two.
 pub(crate) struct Span {
     bytes: Range<usize>,
-    count: u8,
+    count: u64,
 }
 
 /// The element with this key.
 pub(crate) fn find(packed: &[u8], key: &[u8]) -> Option<Span> {
-    let mut rest = &packed[HEADER_BYTES..];
+    let mut rest = &packed[header_bytes(packed)..];
     loop {
         let start = packed.len() - rest.len();
         if take_entry(&mut rest)?.0 == key {
@@ -115,12 +158,12 @@ pub(crate) fn end(packed: &[u8]) -> Span {
 /// The elements of these ranks, which must exist.
 pub(crate) fn span(packed: &[u8], ranks: Range<u64>) -> Span {
     let count = ranks.end - ranks.start;
-    let mut rest = &packed[HEADER_BYTES..];
+    let mut rest = &packed[header_bytes(packed)..];
     let [start, end] = [ranks.start, count].map(|skipped| {
         (0..skipped).for_each(|_| _ = take_entry(&mut rest));
         packed.len() - rest.len()
     });
-    Span { bytes: start..end, count: count as u8 }
+    Span { bytes: start..end, count }
 }
 
 /// Replaces the elements of these ranks by one, or by none.
@@ -138,23 +181,29 @@ pub(crate) fn replace(packed: &mut Vec<u8>, old: Span, new: Option<(&[u8], &[u8]
         encoded.bytes(value);
     }
     block::splice(packed, old.bytes, &[&encoded]);
-    packed[1] = packed[1] - old.count + u8::from(new.is_some());
+    let added_count = u64::from(new.is_some());
+    if added_count != old.count {
+        set_count(packed, count(packed) - old.count + added_count);
+    }
 }
 
 /// Whether bytes from a file are a packed collection.
 pub(crate) fn is_valid(packed: &[u8]) -> bool {
-    let Some((&[kind, count], mut rest)) = packed.split_first_chunk() else { return false };
-    let Some(entries) = (0..count).map(|_| take_entry(&mut rest)).collect::<Option<Vec<_>>>() else { return false };
+    let Some(&[first, _]) = packed.first_chunk() else { return false };
+    let Some(mut rest) = packed.get(header_bytes(packed)..) else { return false };
+    let counts = if is_wide_hash(packed) { COUNT_MAX + 1..=WIDE_COUNT_MAX } else { 1..=COUNT_MAX };
+    let Some(entries) = (0..count(packed)).map(|_| take_entry(&mut rest)).collect::<Option<Vec<_>>>() else {
+        return false;
+    };
     let are_distinct = |skipped: usize| {
         let mut names: Vec<&[u8]> = entries.iter().map(|(key, _)| &key[skipped..]).collect();
         names.sort_unstable();
         names.is_sorted_by(|a, b| a < b)
     };
     let has_no_values = entries.iter().all(|(_, value)| value.is_empty());
-    let is_whole = rest.is_empty() && (1..=COUNT_MAX).contains(&count.into());
-    let layout = Kind::of_byte(kind).map(Kind::layout);
-    let fits =
-        packed.len() <= BYTES_MAX || layout == Some(Layout::NamedValues) && entries.iter().copied().all(is_short);
+    let is_whole = rest.is_empty() && counts.contains(&count(packed));
+    let layout = Kind::of_byte(first & !IS_WIDE).map(Kind::layout);
+    let fits = level(packed) == 0 || layout == Some(Layout::NamedValues) && entries.iter().copied().all(is_short);
     is_whole
         && fits
         && match layout {

@@ -130,9 +130,9 @@ impl<'a> StoredValueRef<'a> {
         matches!(self.holder, Holder::Packed(_))
     }
 
-    /// Whether it is a packed hash that releases before 0.1.6 would refuse as too long.
-    pub(crate) fn is_long_hash(&self) -> bool {
-        matches!(self.holder, Holder::Packed(bytes) if packed::is_long_hash(bytes))
+    /// See [`packed::level`].
+    pub(crate) fn packed_level(&self) -> u16 {
+        if let Holder::Packed(bytes) = self.holder { packed::level(bytes) } else { 0 }
     }
 
     pub(crate) fn elements(&self) -> Option<Elements<'a>> {

@@ -5,8 +5,13 @@ use kv_store::{End, HashOp, Index, ListOp, Score, SetOp, SortedSetOp, Store};
 /// If this fails, replicas of different releases disagree about their state or the memory limit.
 #[test]
 fn golden_state_hash_and_size_of_both_forms() {
+    check_golden(8, ("aa3ed51b3f47aef91bb0a06e51165eb750eb129b58e005147323790493efcf57", 27_888));
+    check_golden(Store::LEVEL_MAX, ("b0eaeee00225a0107df57fd027661acd951b6ebf9fcef8b30a62ae77186495b7", 24_291));
+}
+
+fn check_golden(level: u16, expected: (&str, u64)) {
     let mut store = Store::new([7; 32]);
-    store.set_level(Store::LEVEL_MAX);
+    store.set_level(level);
     let numbers: Vec<String> = (0..200).rev().map(|number| number.to_string()).collect();
     let mut ops = Vec::new();
     for (count, [hash, list, set, sorted]) in [(5, [b"h", b"l", b"s", b"z"]), (200, [b"H", b"L", b"S", b"Z"])] {
@@ -26,8 +31,5 @@ fn golden_state_hash_and_size_of_both_forms() {
         assert!(!store.apply(Index::new(index), 0, &op.encode().unwrap()).is_failure());
     }
     let hash = crate::hex(&store.digest());
-    assert_eq!(
-        (&hash[..], store.memory_bytes()),
-        ("aa3ed51b3f47aef91bb0a06e51165eb750eb129b58e005147323790493efcf57", 27_888)
-    );
+    assert_eq!((&hash[..], store.memory_bytes()), expected);
 }

@@ -38,10 +38,10 @@ fn a_restored_store_has_all_data_and_uses_no_version_again() -> Result {
     Ok(())
 }
 
-/// A cluster has chunked values and long hashes, which a durable store does not make itself.
+/// A cluster has chunked values and wide hashes, which a durable store does not make itself.
 #[test]
 fn a_backup_of_a_cluster_opens_and_can_be_changed() -> Result {
-    let names: Vec<String> = (0..100).map(|number| format!("{number:040}")).collect();
+    let names: Vec<String> = (0..200).map(|number| format!("{number:040}")).collect();
     let fields = names.iter().map(|name| (name.as_bytes(), name.as_bytes())).collect();
     let mut replica = Store::new([7; 32]);
     replica.set_level(Store::LEVEL_MAX);
@@ -60,7 +60,7 @@ fn a_backup_of_a_cluster_opens_and_can_be_changed() -> Result {
 
     let store = open(dir.path())?;
     assert_eq!(store.view().digest(), digest);
-    assert_eq!((store.get(b"large").expect("present"), store.hash("hash").len()?), (vec![7; 20_001].into(), 101));
+    assert_eq!((store.get(b"large").expect("present"), store.hash("hash").len()?), (vec![7; 20_001].into(), 201));
     store.checkpoint()?;
     Ok(())
 }

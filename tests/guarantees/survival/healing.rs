@@ -101,7 +101,7 @@ fn a_node_with_a_wrong_state_receives_only_what_differs() {
 }
 
 /// The names and lengths of collections. Those that are called `equal` stay right.
-const FORMS: [(&str, usize); 3] = [("packed", 10), ("large", 300), ("equal", 300)];
+const FORMS: [(&str, usize); 3] = [("packed", 10), ("large", 600), ("equal", 600)];
 
 #[test]
 fn collections_with_a_wrong_element_are_named_and_replaced() {

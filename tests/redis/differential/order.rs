@@ -51,11 +51,11 @@ fn up_to_512_integers_are_sorted_in_every_read_of_a_set() {
 }
 
 #[test]
-fn up_to_128_short_fields_keep_their_order_in_every_copy_of_a_hash() {
+fn up_to_512_short_fields_keep_their_order_in_every_copy_of_a_hash() {
     let (redis, node) = (Redis::start(), Cluster::start_one());
     let mut servers = [redis.connect(), Connection::open(&node.front(1)).expect("the node listens")];
     let name = |place: usize| format!("{:x>64}", place * 37 % 1009);
-    let fields: String = (0..128).map(|place| format!(" {} {place:v>64}", name(place))).collect();
+    let fields: String = (0..512).map(|place| format!(" {} {place:v>64}", name(place))).collect();
     let (first, second) = (name(0), name(1));
     let mut requests = several(&format!("HSET h{fields}; HDEL h {first}; HSET h {first} 1 {second} 2; COPY h copied"));
     requests.push(words("EVAL redis.call('RESTORE','restored',0,redis.call('DUMP','h')) 0"));

@@ -179,7 +179,7 @@ pub(super) async fn await_leader(node: &Node) {
 async fn await_founders(node: &Node, replica: &Replica<Store>) {
     let mut held = Levels::default();
     held.replication = HELD_LEVEL;
-    held.machine = HELD_STORE_LEVEL;
+    held.machine = HELD_STORE_LEVEL.max(kv_store::internal::packed_level(&node.replication.local_view()));
 
     let mut looks_count = 0;
     while looks_count < LOOKS_COUNT_MAX && replica.local(|store, _| store.setting(BOOTSTRAPPED).is_none()) {

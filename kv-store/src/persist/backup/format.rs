@@ -38,7 +38,7 @@
 //!
 //! Version 4 adds JSON documents. It has settings only if bit 1 of `limited` is set.
 //!
-//! Version 5 is the same, and adds long hashes.
+//! Version 5 is the same, and adds long hashes. Version 6 adds wide ones.
 
 use kv_wal::{EntryId, Index, Term};
 use sha2::{Digest as _, Sha256};
@@ -50,10 +50,13 @@ use crate::base::space::Space;
 use crate::base::wire::Reader;
 use crate::keyspace::item::Item;
 use crate::keyspace::read_view::ReadView;
+use crate::storage::packed::{LONG_HASHES_SINCE, WIDE_HASHES_SINCE};
 use crate::storage::value::StoredValueRef;
 
 /// The newest version of this format. This release reads all versions.
-pub const FORMAT_VERSION: u32 = 5;
+pub const FORMAT_VERSION: u32 = 6;
+/// The version for a backup with long hashes, and without wide ones.
+const FORMAT_VERSION_LONG: u32 = 5;
 /// The version for a backup with JSON documents, and without long hashes.
 const FORMAT_VERSION_JSON: u32 = 4;
 /// The version for a backup with settings, and without JSON documents.
@@ -129,8 +132,11 @@ fn version_for(view: &ReadView, has_settings: bool) -> u32 {
     let has = |is_wanted: fn(StoredValueRef<'_>) -> bool| {
         view.spaces().any(|(space, _)| view.space(space).iter().any(|(_, stored)| is_wanted(stored)))
     };
-    if view.has_had_long_hash && has(|stored| stored.is_long_hash()) {
+    if view.packed_level >= WIDE_HASHES_SINCE && has(|stored| stored.packed_level() == WIDE_HASHES_SINCE) {
         return FORMAT_VERSION;
+    }
+    if view.packed_level >= LONG_HASHES_SINCE && has(|stored| stored.packed_level() == LONG_HASHES_SINCE) {
+        return FORMAT_VERSION_LONG;
     }
 
     let has_new_kind = view.is_extended && has(|stored| stored.kind() as u8 > Kind::Stream as u8);

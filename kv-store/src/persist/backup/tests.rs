@@ -182,10 +182,10 @@ fn other_files_and_other_versions_are_refused_by_name() {
         assert!(matches!(verify(&mut &foreign[..]), Err(BackupError::NotABackup)));
     }
     let mut newer = bytes_of(&store(7));
-    newer[8] = 6;
+    newer[8] = 7;
     assert!(matches!(verify(&mut &newer[..]), Err(BackupError::Damaged { offset: 0 })), "only the number differs");
     newer[20] ^= 1;
-    assert!(matches!(verify(&mut &newer[..]), Err(BackupError::UnknownVersion { found: 6 })));
+    assert!(matches!(verify(&mut &newer[..]), Err(BackupError::UnknownVersion { found: 7 })));
 }
 
 /// Golden bytes: a later release must read them.

@@ -37,7 +37,7 @@
 //! Version 5 is the same, but its sums are made with HighwayHash.
 //!
 //! Version 6 may also have long hashes. Its sums are made with HighwayHash if bit 1 of `limited` is
-//! set.
+//! set. Version 7 is the same, and adds wide hashes.
 //!
 //! `keyspace/item.rs` has the encoding of pairs.
 
@@ -49,10 +49,14 @@ use crate::checkpoint::{CheckpointError, Part};
 use crate::keyspace::item::ITEM_BYTES_MAX;
 use crate::keyspace::read_view::ReadView;
 use crate::storage::digest::{HashFunction, RangeDigest, Secret, Sum};
+use crate::storage::packed::{LONG_HASHES_SINCE, WIDE_HASHES_SINCE};
 
 /// The newest version of this format that this release reads. It writes the lowest one that has
 /// room for the state.
-pub const FORMAT_VERSION: u32 = 6;
+pub const FORMAT_VERSION: u32 = 7;
+
+/// The version for a state with long hashes, but without wide ones.
+const FORMAT_VERSION_LONG: u32 = 6;
 
 /// The version for a state without long hashes, and with sums of HighwayHash.
 const FORMAT_VERSION_HIGHWAY: u32 = 5;
@@ -136,7 +140,8 @@ pub(super) fn header(last: EntryId, view: &ReadView) -> [u8; HEADER_BYTES] {
     header[..8].copy_from_slice(&MAGIC);
     let is_highway = view.secret().function() == HashFunction::Highway;
     let version = match view.settings {
-        _ if view.has_had_long_hash => FORMAT_VERSION,
+        _ if view.packed_level >= WIDE_HASHES_SINCE => FORMAT_VERSION,
+        _ if view.packed_level >= LONG_HASHES_SINCE => FORMAT_VERSION_LONG,
         _ if is_highway => FORMAT_VERSION_HIGHWAY,
         _ if view.is_extended => FORMAT_VERSION_EXTENDED,
         Some(_) => FORMAT_VERSION_WITH_SETTINGS,
@@ -196,7 +201,11 @@ pub(super) fn read_header(header: &[u8; HEADER_BYTES]) -> Result<Header, Checkpo
     };
     let mut empty = ReadView::empty(Some(secret_of(header)), fields.clock_ms, memory_limit_bytes);
     empty.is_extended = fields.version >= FORMAT_VERSION_EXTENDED;
-    empty.has_had_long_hash = fields.version > FORMAT_VERSION_HIGHWAY;
+    empty.packed_level = match fields.version {
+        FORMAT_VERSION => WIDE_HASHES_SINCE,
+        FORMAT_VERSION_LONG => LONG_HASHES_SINCE,
+        _ => 0,
+    };
     let last = EntryId::new(Term::new(fields.term), Index::new(fields.index));
     Ok(Header { last, empty, has_settings: fields.version == FORMAT_VERSION_WITH_SETTINGS })
 }

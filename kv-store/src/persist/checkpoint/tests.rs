@@ -155,7 +155,7 @@ fn every_cut_is_reported_as_an_early_end() {
 
 #[test]
 fn foreign_bytes_and_other_versions_are_told_apart() {
-    for version in [1, 7] {
+    for version in [1, 8] {
         let mut other = small();
         other[8] = version;
         let error = read(&mut &other[..]).unwrap_err();

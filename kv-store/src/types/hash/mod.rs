@@ -16,8 +16,8 @@ use crate::storage::value::StoredValueRef;
 
 /// The fields of a hash, borrowed from a store or a view. A small hash has them in the order in
 /// which they were added. That ends once it has more than 128 fields, one with an expiry time, or
-/// about 2 KiB. From [level 8](crate::Op#levels) on, the last limit does not apply while no name or
-/// value exceeds 64 bytes, except in a `DurableStore`.
+/// about 2 KiB. While no name or value exceeds 64 bytes, it may have more bytes from
+/// [level 8](crate::Op#levels) on, and 512 fields from level 9 on, except in a `DurableStore`.
 ///
 /// ```
 /// use kv_store::values::hash::{HashOp, HashRef};

@@ -1,18 +1,20 @@
-//! Hashes of short fields, which stay packed and in order beyond 2 KiB.
+//! Hashes of short fields, which stay packed and in order beyond 2 KiB and beyond 128 fields.
 
 use std::convert::Infallible;
 
 use super::*;
 use crate::description::{Extent, describe};
-use crate::storage::packed::{self, LONG_HASHES_SINCE};
+use crate::storage::packed::{self, LONG_HASHES_SINCE, WIDE_HASHES_SINCE};
 use crate::types::hash::HashRef;
 use crate::{HASH_FUNCTION_SETTING, HashFunction};
 
 const VALUE: &[u8] = &[b'v'; 64];
 
-/// Names of 64 bytes, in no order.
-fn names() -> Vec<Vec<u8>> {
-    (0..128).map(|number| format!("{:064}", number * 37 % 1009).into_bytes()).collect()
+/// The most names that a packed hash has at a level. They have 64 bytes, and no order.
+fn names(level: u16) -> Vec<Vec<u8>> {
+    (0..if level < WIDE_HASHES_SINCE { 128 } else { 512 })
+        .map(|number| format!("{:064}", number * 37 % 1009).into_bytes())
+        .collect()
 }
 
 fn set<'a>(name: &'a [u8], value: &'a [u8]) -> Op<'a> {
@@ -22,7 +24,7 @@ fn set<'a>(name: &'a [u8], value: &'a [u8]) -> Op<'a> {
 fn longest(level: u16) -> Replica {
     let mut replica = Replica::new();
     replica.store.set_level(level);
-    for name in names() {
+    for name in names(level) {
         replica.run(&set(&name, VALUE));
     }
     replica
@@ -41,8 +43,13 @@ fn versions(store: &Store) -> [u8; 2] {
 
 #[test]
 fn the_order_outlasts_changes_and_every_copy() {
-    let mut replica = longest(LONG_HASHES_SINCE);
-    let mut names = names();
+    check_order(LONG_HASHES_SINCE, [6, 5]);
+    check_order(WIDE_HASHES_SINCE, [7, 6]);
+}
+
+fn check_order(level: u16, expected_versions: [u8; 2]) {
+    let mut replica = longest(level);
+    let mut names = names(level);
     replica.run(&set(&names[5], b"7"));
     replica.run(&HashOp::Increment { field: &names[5], by: 1000 }.on(b"k"));
     replica.run(&set(&names[127], VALUE));
@@ -65,22 +72,25 @@ fn the_order_outlasts_changes_and_every_copy() {
         let loaded = from_checkpoint(&replica.store);
         assert_eq!(loaded.digest(), replica.store.digest());
         for copy in [replica.store.fork(), loaded, from_backup(replica.store.view())] {
-            assert_eq!((order(&copy), versions(&copy)), (names.clone(), [6, 5]));
+            assert_eq!((order(&copy), versions(&copy)), (names.clone(), expected_versions));
         }
     }
 }
 
 #[test]
 fn one_more_field_or_a_longer_one_makes_it_large() {
-    let names = names();
-    let expire =
-        HashOp::Expire { fields: vec![&names[0]], deadline: Expiry::In(9), condition: ExpiryCondition::Always };
-    for op in [set(b"more", b""), set(&names[0], &[0; 65]), expire.on(b"k")] {
-        let mut replica = longest(LONG_HASHES_SINCE);
-        replica.run(&op);
-        assert!(!replica.is_packed() && order(&replica.store).len() >= names.len(), "{op:?}");
+    for level in [LONG_HASHES_SINCE, WIDE_HASHES_SINCE] {
+        let names = names(level);
+        let expire =
+            HashOp::Expire { fields: vec![&names[0]], deadline: Expiry::In(9), condition: ExpiryCondition::Always };
+        for op in [set(b"more", b""), set(&names[0], &[0; 65]), expire.on(b"k")] {
+            let mut replica = longest(level);
+            replica.run(&op);
+            assert!(!replica.is_packed() && order(&replica.store).len() >= names.len(), "{op:?}");
+        }
     }
 
+    let names = names(LONG_HASHES_SINCE);
     let mut replica = Replica::new();
     replica.run(&set(&[0; 65], b""));
     for name in &names[..20] {
@@ -94,25 +104,34 @@ fn earlier_releases_can_read_files_until_there_is_one() {
     let earlier = longest(LONG_HASHES_SINCE - 1);
     assert_eq!((earlier.is_packed(), versions(&earlier.store)), (false, [4, 2]));
 
-    let names = names();
+    let names = names(WIDE_HASHES_SINCE);
     let mut replica = Replica::with(Kind::Hash, 1);
-    replica.run_and_undo(names[..100].iter().map(|name| set(name, VALUE)).collect());
+    replica.run_and_undo(names[..200].iter().map(|name| set(name, VALUE)).collect());
     assert_eq!(versions(&replica.store), [4, 2]);
 
     let mut emptied = longest(LONG_HASHES_SINCE);
     emptied.run(&Op::Clear);
     assert_eq!(versions(&emptied.store), [6, 2]);
+
+    let mut shrunk = longest(WIDE_HASHES_SINCE);
+    shrunk.run(&HashOp::Remove { fields: slices(&names[128..]) }.on(b"k"));
+    assert_eq!((order(&from_backup(shrunk.store.view())), versions(&shrunk.store)), (names[..128].to_vec(), [7, 5]));
 }
 
 #[test]
 fn a_file_may_have_only_short_fields_in_one() {
-    let is_valid = |kind: Kind, value: &[u8]| {
+    let filled = |kind: Kind, names: &[Vec<u8>], value: &[u8]| {
         let mut bytes = packed::empty(kind).to_vec();
-        names().iter().for_each(|name| packed::splice(&mut bytes, 0..0, Some((name, value))));
-        packed::is_valid(&bytes)
+        names.iter().for_each(|name| packed::splice(&mut bytes, 0..0, Some((name, value))));
+        bytes
     };
-    assert_eq!(
-        [is_valid(Kind::Hash, VALUE), is_valid(Kind::Hash, &[0; 65]), is_valid(Kind::Set, b"")],
-        [true, false, false]
-    );
+    for names in [names(LONG_HASHES_SINCE), names(WIDE_HASHES_SINCE), numbers(129)] {
+        let cases = [(Kind::Hash, VALUE), (Kind::Hash, &[0; 65]), (Kind::Set, b"")];
+        assert_eq!(cases.map(|(kind, value)| packed::is_valid(&filled(kind, &names, value))), [true, false, false]);
+    }
+
+    assert_eq!(filled(Kind::Hash, &numbers(258), b"")[..3], [65, 2, 1]);
+    for invalid in [&filled(Kind::Hash, &numbers(513), b"")[..], b"\x41\x01", b"\x41\x01\x00\x01a\x00"] {
+        assert!(!packed::is_valid(invalid), "{invalid:?}");
+    }
 }

@@ -15,10 +15,10 @@ fn the_second_formula_adds_indexes_and_large_collections() {
     for (kind, each_bytes) in [(Kind::Hash, 12), (Kind::List, 0), (Kind::Set, 12), (Kind::SortedSet, 24)] {
         let mut replica = Replica::with(kind, 100);
         assert_eq!(surcharge_bytes(&replica.store), 0, "{kind:?}");
-        replica.run(&add(kind, b"k", slices(&numbers(300)[100..])));
-        assert_eq!(surcharge_bytes(&replica.store), 300 * each_bytes, "{kind:?}");
+        replica.run(&add(kind, b"k", slices(&numbers(600)[100..])));
+        assert_eq!(surcharge_bytes(&replica.store), 600 * each_bytes, "{kind:?}");
         // It is flat now.
-        shrink(&mut replica, kind, 299);
+        shrink(&mut replica, kind, 599);
         replica.run(&expire_at(b"k", 5));
         replica.run(&Op::SwapSpaces { a: Space::ZERO, b: Space::new(3) });
         assert_eq!(surcharge_bytes(&replica.store), each_bytes + 1 + 16, "{kind:?}");

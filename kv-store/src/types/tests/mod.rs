@@ -21,6 +21,7 @@ use crate::base::ranks::End;
 use crate::base::score::Score;
 use crate::base::work::hashed_bytes;
 use crate::storage::large::LargeRef;
+use crate::storage::packed::WIDE_HASHES_SINCE;
 use crate::types::hash::op::HashOp;
 use crate::types::list::op::ListOp;
 use crate::types::set::op::SetOp;
@@ -46,10 +47,12 @@ impl Replica {
         Replica { store, index: 0, clock_ms: 0 }
     }
 
-    /// With a collection of so many numbers under the key `k`.
+    /// With a collection of so many numbers under the key `k`. Of any kind, more than 128 are large.
     fn with(kind: Kind, count: usize) -> Replica {
         let mut replica = Replica::new();
+        replica.store.set_level(WIDE_HASHES_SINCE - 1);
         replica.run(&add(kind, b"k", slices(&numbers(count))));
+        replica.store.set_level(Store::LEVEL_MAX);
         replica
     }
 
@@ -74,7 +77,7 @@ impl Replica {
         assert!(self.run(&failing).is_failure());
         self.store.invariants();
         let state = |store: &Store| {
-            (store.digest(), store.memory_bytes(), store.next_expiry_ms(), store.is_extended, store.has_had_long_hash)
+            (store.digest(), store.memory_bytes(), store.next_expiry_ms(), store.is_extended, store.packed_level)
         };
         assert_eq!(state(&self.store), state(&twin));
     }
@@ -150,7 +153,8 @@ fn check_copies(store: &Store) {
 #[test]
 fn a_collection_becomes_large_by_count_or_by_size_and_stays_so() {
     for kind in KINDS {
-        let mut replica = Replica::with(kind, 128);
+        let mut replica = Replica::new();
+        replica.run(&add(kind, b"k", slices(&numbers(if kind == Kind::Hash { 512 } else { 128 }))));
         assert!(replica.is_packed(), "{kind:?}");
         replica.run(&add(kind, b"k", vec![b"one more"]));
         shrink(&mut replica, kind, 128);

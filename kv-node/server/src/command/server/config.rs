@@ -194,8 +194,8 @@ fn fixed(node: &Node) -> impl Iterator<Item = (&'static str, String)> {
 
 /// The settings with which Redis chooses the encoding of a value, and what a node does instead.
 const ENCODINGS: [(&str, &str); 7] = [
-    ("hash-max-listpack-entries", "128"),
-    ("hash-max-ziplist-entries", "128"),
+    ("hash-max-listpack-entries", "512"),
+    ("hash-max-ziplist-entries", "512"),
     ("hll-sparse-max-bytes", "3000"),
     ("set-max-intset-entries", "128"),
     ("set-max-listpack-entries", "128"),

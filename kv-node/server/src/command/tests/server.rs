@@ -342,10 +342,10 @@ fn error_codes_keep_their_bytes() {
 #[test]
 fn tools_find_the_fields_of_redis() {
     assert!(talk("INFO stats\r\n").contains("tracking_total_keys:0\r\n"));
-    check(&["CONFIG GET hash-max-listpack-entries"], "*2\r\n$25\r\nhash-max-listpack-entries\r\n$3\r\n128\r\n");
+    check(&["CONFIG GET hash-max-listpack-entries"], "*2\r\n$25\r\nhash-max-listpack-entries\r\n$3\r\n512\r\n");
     let fields = |count| (0..count).map(|field| format!(" {field} v")).collect::<String>();
-    let (small, large) = (format!("HSET a{}", fields(128)), format!("HSET b{}", fields(129)));
-    let replies = ":128\r\n:129\r\n$8\r\nlistpack\r\n$9\r\nhashtable\r\n";
+    let (small, large) = (format!("HSET a{}", fields(512)), format!("HSET b{}", fields(513)));
+    let replies = ":512\r\n:513\r\n$8\r\nlistpack\r\n$9\r\nhashtable\r\n";
     check(&[&small, &large, "OBJECT ENCODING a", "OBJECT ENCODING b"], replies);
     let stats = talk("HELLO 3\r\nMEMORY STATS\r\n");
     for field in ["peak.allocated\r\n:", "dataset.percentage\r\n,", "peak.percentage\r\n,", "fragmentation\r\n,"] {

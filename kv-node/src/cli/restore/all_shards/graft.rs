@@ -10,9 +10,7 @@ const OPS_LEVEL: u16 = 7;
 
 /// The changes count as a part of the entry `last`.
 pub(super) fn replace_keys(store: &mut Store, last: Index, slots: &Slots, from: &ReadView) -> Result<(), BoxError> {
-    if kv_store::internal::has_had_long_hash(from) {
-        store.set_level(Store::LEVEL_MAX);
-    }
+    store.set_level(store.level().max(kv_store::internal::packed_level(from)));
     let before = store.view();
     let mut run = |op: Op<'_>| apply(store, last, op);
 
