@@ -17,6 +17,7 @@ mod interface;
 mod log;
 mod proxied;
 mod shards;
+mod tails;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
