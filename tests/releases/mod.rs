@@ -16,7 +16,11 @@ mod examples_81646353;
 mod interface;
 mod log;
 mod proxied;
+mod recorded_logs;
 mod shards;
+#[expect(dead_code, reason = "only the upgrade tests write steps")]
+#[path = "upgrade/store_replay.rs"]
+mod store_replay;
 mod tails;
 
 use std::path::{Path, PathBuf};

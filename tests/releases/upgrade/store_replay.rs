@@ -68,6 +68,18 @@ impl<'a> Step<'a> {
     }
 
     #[cfg(test)]
+    pub(crate) fn describe(self) -> String {
+        match self {
+            Step::Entry { index, command, .. } => {
+                format!("entry {index}: {:?}", kv_store::Op::decode(command).map_err(|_| command))
+            }
+            Step::Level(level) => format!("the change to level {level}"),
+            Step::Backup(_) => "the restore of a backup".to_owned(),
+            Step::Checkpoint(_) => "the loading of a checkpoint".to_owned(),
+        }
+    }
+
+    #[cfg(test)]
     pub(crate) fn write(self, out: &mut Vec<u8>) {
         let (tag, number, stamp_ms, bytes) = match self {
             Step::Entry { index, stamp_ms, command } => (0, index, stamp_ms, command),

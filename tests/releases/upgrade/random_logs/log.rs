@@ -84,6 +84,18 @@ impl Log {
         self.push(Step::Entry { index: self.index, stamp_ms: self.stamp_ms, command });
     }
 
+    /// The steps with the checksums of their answers, as `tests/releases/recorded_logs.rs` reads
+    /// them.
+    pub(super) fn recording(&self) -> Vec<u8> {
+        let mut records = Vec::new();
+        let mut steps = &self.steps[..];
+        for answer in &self.answers {
+            Step::read(&mut steps).write(&mut records);
+            records.extend(crc32c::crc32c(answer.as_bytes()).to_le_bytes());
+        }
+        zstd::encode_all(&records[..], 19).expect("it is in memory")
+    }
+
     /// Describes the first step to which the release has another answer than today's store.
     pub(super) fn difference_to(&self, release: Release) -> Option<String> {
         let mut input = tempfile::tempfile().expect("a file");
@@ -98,18 +110,9 @@ impl Log {
             let step = Step::read(&mut steps);
             let theirs = lines.next().unwrap_or(&error);
             if theirs != ours {
-                return Some(format!("{:.3000}\ntoday: {ours:.3000}\n{release:?}: {theirs:.3000}", describe(step)));
+                return Some(format!("{:.3000}\ntoday: {ours:.3000}\n{release:?}: {theirs:.3000}", step.describe()));
             }
         }
         None
-    }
-}
-
-fn describe(step: Step<'_>) -> String {
-    match step {
-        Step::Entry { index, command, .. } => format!("entry {index}: {:?}", Op::decode(command).map_err(|_| command)),
-        Step::Level(level) => format!("the change to level {level}"),
-        Step::Backup(_) => "the restore of a backup".to_owned(),
-        Step::Checkpoint(_) => "the loading of a checkpoint".to_owned(),
     }
 }

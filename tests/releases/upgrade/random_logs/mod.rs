@@ -1,7 +1,8 @@
 //! What an entry does depends on the store's level, and never on the build. So today's store must
 //! apply random logs exactly as the release that introduced their level does.
 //!
-//! `KV_SEEDS` sets the number of logs, and `KV_SEED` repeats one.
+//! `KV_SEEDS` sets the number of logs, and `KV_SEED` repeats one. `KV_RECORD` names a
+//! directory, in which it stores the logs that have passed.
 
 mod collections;
 mod draw;
@@ -9,7 +10,9 @@ mod log;
 mod ops;
 mod streams;
 
+use std::fs;
 use std::ops::Range;
+use std::path::Path;
 
 use kv_store::{
     Backup, CheckpointMeta, EVICTION_SETTING, HASH_FUNCTION_SETTING, Kind, MEMORY_FORMULA_SETTING, NOTICES_SETTING, Op,
@@ -57,8 +60,14 @@ fn they_show_that_afaa303f_differs_at_level_5() {
 
 fn compare(release: Release, level: u16) {
     for seed in seeds() {
-        if let Some(difference) = random_log(seed, level).difference_to(release) {
+        let log = random_log(seed, level);
+        if let Some(difference) = log.difference_to(release) {
             panic!("{difference}\nrepeat it: KV_SEED={seed} cargo test --test upgrade random_logs::level_{level}");
+        }
+        if let Some(dir) = std::env::var_os("KV_RECORD") {
+            let dir = Path::new(&dir).join(format!("logs-{level}"));
+            fs::create_dir_all(&dir).expect("it can be made");
+            fs::write(dir.join(format!("{seed}.zst")), log.recording()).expect("it can be written");
         }
     }
 }
