@@ -15,7 +15,7 @@ use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use kv_repl::transport::tcp::Tcp;
 use kv_repl::types::Index;
 use kv_repl::{ReplicaConfig, ReplicatedStore, Role};
-use kv_store::{Condition, Deadline, Op};
+use kv_store::{Condition, Expiry, Op};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
@@ -81,7 +81,7 @@ impl Cluster {
         let value = vec![b'x'; value_bytes];
         let put = |number: u64| {
             let key = number.to_be_bytes();
-            let (condition, deadline) = (Condition::Always, Deadline::None);
+            let (condition, deadline) = (Condition::Always, Expiry::None);
             let op = Op::Put { key: &key, value: &value, condition, deadline, want_previous: false };
             Bytes::from(op.encode().expect("within limits"))
         };

@@ -30,7 +30,7 @@ use kv_repl::raft::Role;
 use kv_repl::transport::tcp::Tcp;
 use kv_repl::types::NodeId;
 use kv_repl::{Groups, Replica, ReplicaConfig};
-use kv_store::{Condition, Deadline, Op, Store};
+use kv_store::{Condition, Expiry, Op, Store};
 use rustix::time::{ClockId, clock_gettime};
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
@@ -168,7 +168,7 @@ async fn write(replicas: &[Replica<Store>]) -> (f64, [Duration; 2]) {
 
 fn put(number: u64) -> Bytes {
     let (key, value) = (format!("key:{number:012}"), [number as u8; VALUE_BYTES]);
-    let (condition, deadline) = (Condition::Always, Deadline::None);
+    let (condition, deadline) = (Condition::Always, Expiry::None);
     let op = Op::Put { key: key.as_bytes(), value: &value, condition, deadline, want_previous: false };
     Bytes::from(op.encode().expect("within limits"))
 }

@@ -10,8 +10,9 @@ mod timing;
 use std::hint::black_box;
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
+use kv_store::checkpoint::CheckpointMeta;
 use kv_store::diff::diff;
-use kv_store::{CheckpointMeta, Index, Store, checkpoint};
+use kv_store::{Index, Store, checkpoint};
 
 use self::filled::{filled, key, put, sizes};
 use self::timing::timing;

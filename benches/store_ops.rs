@@ -15,7 +15,13 @@ use std::hint::black_box;
 use std::time::{Duration, Instant};
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use kv_store::{End, HashOp, Index, ListOp, NewId, Op, Score, SetOp, SortedSetOp, Store, StreamOp, Trim, TrimBy};
+use kv_store::values::End;
+use kv_store::values::hash::HashOp;
+use kv_store::values::list::ListOp;
+use kv_store::values::set::SetOp;
+use kv_store::values::sorted_set::{Score, SortedSetOp};
+use kv_store::values::stream::{NewId, StreamOp, Trim, TrimBy};
+use kv_store::{Index, Op, Store};
 
 use self::draws::{uniform, zipfian};
 use self::filled::{filled, key, put, sizes};

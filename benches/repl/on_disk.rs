@@ -9,7 +9,7 @@ use bytes::Bytes;
 use kv_repl::transport::tcp::Tcp;
 use kv_repl::types::NodeId;
 use kv_repl::{Replica, ReplicaConfig, Role};
-use kv_store::{Condition, Deadline, Op, Store};
+use kv_store::{Condition, Expiry, Op, Store};
 
 /// Bytes of a value.
 pub(crate) const VALUE_BYTES: usize = 128;
@@ -40,7 +40,7 @@ pub(crate) fn key(number: u64) -> String {
 pub(crate) fn put(number: u64) -> Bytes {
     let key = key(number);
     let value = [number as u8; VALUE_BYTES];
-    let (condition, deadline) = (Condition::Always, Deadline::None);
+    let (condition, deadline) = (Condition::Always, Expiry::None);
     let op = Op::Put { key: key.as_bytes(), value: &value, condition, deadline, want_previous: false };
     Bytes::from(op.encode().expect("within limits"))
 }

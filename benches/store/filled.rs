@@ -3,7 +3,7 @@
 #[path = "setting.rs"]
 mod setting;
 
-use kv_store::{Condition, Deadline, Index, Op, Store};
+use kv_store::{Condition, Expiry, Index, Op, Store};
 
 use self::setting::setting;
 
@@ -25,7 +25,7 @@ pub(crate) fn key(number: u64) -> [u8; 16] {
 
 /// A command that puts a value of `value_bytes` bytes, all of them `fill`.
 pub(crate) fn put(number: u64, value_bytes: usize, fill: u8) -> Vec<u8> {
-    let (condition, deadline) = (Condition::Always, Deadline::None);
+    let (condition, deadline) = (Condition::Always, Expiry::None);
     let op = Op::Put { key: &key(number), value: &vec![fill; value_bytes], condition, deadline, want_previous: false };
     op.encode().expect("within limits")
 }

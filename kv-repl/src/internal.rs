@@ -20,7 +20,7 @@ pub use crate::driver::state::step::Step;
 #[cfg(feature = "store")]
 pub use crate::store::messages::bytes_of as kept_bytes_of;
 #[cfg(feature = "store")]
-pub use crate::store::{Applied, Feed, FeedCause, FeedItem, Tail};
+pub use crate::store::{Applied, Feed, FeedCause, FeedItem, Tail, TailError};
 #[cfg(feature = "tcp")]
 pub use crate::transport::dialer::Dialer;
 #[cfg(feature = "tls")]

@@ -120,8 +120,3 @@ pub use crate::{
     wal::{Handle, QUEUE_BYTES_MAX, Wal},
     writer::Durable,
 };
-
-// Other names of the same types.
-#[cfg(all(unix, feature = "file"))]
-#[doc(hidden)]
-pub use {CorruptRegion as Flaw, Damage as CorruptEntries};

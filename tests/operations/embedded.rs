@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use kv_node::embedded::{Options, Server, serve};
 use kv_node::testing::TestCluster;
+use kv_repl::backups::BackupInfo;
 use kv_repl::concurrency::{Election, Lease, Mutex};
 use kv_repl::transport::memory::MemoryNetwork;
 use kv_repl::transport::tcp::Tcp;
-use kv_repl::{BackupInfo, NodeId, Replica, ReplicaConfig, ReplicatedStore, Role, Store};
+use kv_repl::{NodeId, ReplicaConfig, ReplicatedStore, Role, Store};
 use redis::{Commands, Connection, RedisResult};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -45,7 +46,7 @@ impl Program {
             }
             for store in &stores {
                 store.wait_ready(PATIENCE).await.expect("ready");
-                store.serve_calls(|_, _| Box::pin(async { "the program".into() }));
+                store.calls().serve(|_, _| Box::pin(async { "the program".into() }));
                 servers.push(serve(store, options.clone()).await.expect("it listens"));
             }
             stores[0].list("jobs").push_back("first").await.expect("written");
@@ -118,7 +119,7 @@ fn clients_write_beside_the_program_and_cannot_lock_it_out() {
 
     program.runtime.block_on(async {
         let store = &program.stores[0];
-        assert_eq!(store.call(NodeId::new(2), vec![3].into()).await.expect("answered"), "the program");
+        assert_eq!(store.calls().send(NodeId::new(2), vec![3].into()).await.expect("answered"), "the program");
         let open = serve(store, Options::new("0.0.0.0:0")).await.expect_err("it has no password");
         assert_eq!(open.kind(), std::io::ErrorKind::InvalidInput);
         let second = serve(store, Options::new("127.0.0.1:0")).await.expect_err("it has one");
@@ -160,7 +161,8 @@ fn eviction_leaves_the_leases_and_locks_of_the_program() -> Result<(), Box<dyn s
     };
     wait_for_keys(&mut client);
 
-    for policy in kv_store::EvictionPolicy::ALL.iter().map(|policy| policy.name()).filter(|name| *name != "noeviction")
+    for policy in
+        kv_store::memory::EvictionPolicy::ALL.iter().map(|policy| policy.name()).filter(|name| *name != "noeviction")
     {
         call::<()>(&mut client, &["CONFIG", "SET", "maxmemory", "0", "maxmemory-policy", policy])?;
         client.set_ex::<_, _, ()>("cached", "", 7200)?;
@@ -181,7 +183,7 @@ fn eviction_leaves_the_leases_and_locks_of_the_program() -> Result<(), Box<dyn s
 fn every_reader_takes_both_kinds_of_backup() {
     let program = Program::start(&Options::new("127.0.0.1:0"));
     let (store, at) = (&program.stores[0], |name: &str| program.dir.path().join(name));
-    program.runtime.block_on(store.backup_to(&at("machine"))).expect("written");
+    program.runtime.block_on(store.backups().write_to(&at("machine"))).expect("written");
     std::fs::write(at("store"), store.backup().flatten().collect::<Vec<u8>>()).expect("written");
     for kind in ["machine", "store"] {
         let (file, dirs) = (at(kind), ["tool", "reader", "path"].map(|way| at(&format!("{kind}-{way}"))));
@@ -193,7 +195,7 @@ fn every_reader_takes_both_kinds_of_backup() {
         tool(&["backup", "inspect", text(&file)]);
         tool(&["restore", text(&file), "--dir", text(&dirs[0]), "--id", "1", "--with-users=no"]);
         ReplicatedStore::restore(&dirs[1], 1, &mut std::fs::File::open(&file).expect("it is there")).expect("restored");
-        Replica::<Store>::restore_from(&dirs[2], 1, &file).expect("restored");
+        kv_repl::backups::restore_from::<Store>(&dirs[2], 1, &file).expect("restored");
         for dir in dirs {
             program.runtime.block_on(async {
                 let config = ReplicaConfig::new(1, &dir, [(1, "new")]);
@@ -207,7 +209,8 @@ fn every_reader_takes_both_kinds_of_backup() {
         flipped[middle] ^= 1;
         assert!(ReplicatedStore::restore(&at("corrupt"), 1, &mut &flipped[..]).is_err(), "{kind}");
     }
-    let refusal = Replica::<kv_repl::testing::Counter>::restore_from(&at("other"), 1, &at("store")).expect_err("no");
+    let refusal =
+        kv_repl::backups::restore_from::<kv_repl::testing::Counter>(&at("other"), 1, &at("store")).expect_err("no");
     assert!(refusal.to_string().contains("not of this state machine"), "{refusal}");
 }
 

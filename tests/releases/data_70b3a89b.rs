@@ -6,7 +6,7 @@
 
 use kv_repl::transport::memory::MemoryNetwork;
 use kv_repl::{Consistency, Groups, ReplicaConfig, Store};
-use kv_store::SortedSetRef;
+use kv_store::values::sorted_set::SortedSetRef;
 
 use super::{Node, expect_digest, expect_replies, expect_switched, file_of, report, restore, unpack};
 use crate::cluster::PATIENCE;

@@ -4,7 +4,6 @@
 //! Their files end in `.txt`, so that no formatter or check of the sources asks for a change.
 
 #![allow(dead_code, reason = "they are compiled, and never run")]
-#![allow(deprecated, reason = "old names may be deprecated")]
 #![allow(clippy::all, clippy::print_stdout, clippy::print_stderr, reason = "they cannot be changed")]
 
 mod kv_wal_readme_1 {

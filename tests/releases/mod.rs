@@ -2,12 +2,6 @@
 //! Each directory here is named after the commit of a release and holds its data; `README.md` says
 //! how it was made.
 
-mod api;
-mod api_18e0686;
-mod api_19b04c3e;
-mod api_6d95db43;
-mod api_70b3a89b;
-mod api_afaa303f;
 mod data;
 mod data_18e0686;
 mod data_70b3a89b;

@@ -8,7 +8,8 @@
 
 use std::collections::BTreeMap;
 
-use kv_store::{Sum, Version};
+use kv_store::Version;
+use kv_store::integrity::Sum;
 
 /// What a transaction requires of a key.
 #[derive(Clone, Debug, PartialEq)]

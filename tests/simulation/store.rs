@@ -15,10 +15,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_repl::testing::linearizability::Model;
 use kv_repl::testing::sim::{CLOCK_BEGIN_MS, Random, Request, Workload};
-use kv_store::{
-    Compare, Condition, Deadline, DeadlineCondition, Decimal, Failure, HASH_FUNCTION_SETTING, HashFunction, Op,
-    Outcome, PutManyCondition, Relation, Store, Target, Version,
-};
+use kv_store::integrity::{HASH_FUNCTION_SETTING, HashFunction};
+use kv_store::transactions::{Compare, Failure, Relation, Target};
+use kv_store::values::string::Decimal;
+use kv_store::{Condition, Expiry as Deadline, ExpiryCondition, Op, Outcome, PutManyCondition, Store, Version};
 
 use crate::collections::model::{Action, Collections, Command, Element, Type, Value};
 use crate::collections::{self, CollectionClients, TYPES};
@@ -264,7 +264,7 @@ fn op_of_write<'a>(key: &'a [u8], write: &'a Write) -> Op<'a> {
     match write {
         Write::Put(value, expiry) => put(key, value.as_bytes(), deadline_of(*expiry)),
         Write::Expire(expiry) => {
-            let (condition, want_value) = (DeadlineCondition::Always, false);
+            let (condition, want_value) = (ExpiryCondition::Always, false);
             match *expiry {
                 Expiry::Never => Op::SetDeadline { key, deadline: None, condition, want_value },
                 Expiry::At(at_ms) => Op::SetDeadline { key, deadline: Some(at_ms), condition, want_value },
@@ -450,7 +450,7 @@ impl Workload for StoreWorkload {
             4 => Op::SetDeadline {
                 key,
                 deadline: Some(deadline_ms),
-                condition: DeadlineCondition::IfLater,
+                condition: ExpiryCondition::IfLater,
                 want_value: true,
             },
             5 => Op::IncrementDecimal { key, by: Decimal::new(75, 2).expect("a small number") },

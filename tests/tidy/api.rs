@@ -132,11 +132,18 @@ fn a_replica_has_few_methods() {
 
 #[test]
 fn new_hidden_items_are_in_one_module() {
-    for (name, count_max) in [("kv-repl", 163), ("kv-store", 129)] {
+    for (name, count_max) in [("kv-repl", 63), ("kv-store", 77)] {
         let files = files_in(&format!("{name}/src"));
         let count: usize = files.iter().map(|path| read(path).matches("#[doc(hidden)]").count()).sum();
         assert!(count <= count_max, "{name} has {count} hidden marks: put the new item into its module `internal`");
     }
+}
+
+#[test]
+fn nothing_is_deprecated() {
+    let files = CRATES.iter().chain(&["kv-node"]).flat_map(|name| files_in(name));
+    let found: Vec<_> = files.filter(|path| read(path).contains("#[deprecated")).collect();
+    assert!(found.is_empty(), "delete the old name, and put the upgrade step into the changelog: {found:?}");
 }
 
 #[test]
@@ -150,10 +157,8 @@ fn a_first_page_is_short() {
 /// The names that rustdoc does not show.
 #[derive(Default)]
 struct Hidden {
-    /// As `kv_store::HashOp` and `Replica::mark`.
+    /// As `kv_store::internal` and `Replica::dir`.
     paths: BTreeSet<String>,
-    /// The items and aliases whose names no documented item has.
-    items: BTreeSet<String>,
     /// The methods whose names no documented function has.
     methods: BTreeSet<String>,
 }
@@ -166,9 +171,6 @@ impl Hidden {
         for of in CRATES {
             for Name { name, .. } in names_at_root(of).into_iter().filter(|name| name.is_hidden) {
                 hidden.paths.insert(format!("{}::{name}", of.replace('-', "_")));
-                if !is_documented(&name) && name.starts_with(char::is_uppercase) {
-                    hidden.items.insert(name);
-                }
             }
         }
         for Name { name, owner, .. } in all.iter().filter(|name| name.is_hidden && !name.owner.is_empty()) {
@@ -191,9 +193,7 @@ impl Hidden {
             let is_on_node = receiver.ends_with("node") && self.paths.contains(&format!("Replica::{word}"));
             return after.starts_with('(') && (is_on_node || self.methods.contains(word));
         }
-        let parent = parent_in_path(before);
-        let is_variant = parent.starts_with(char::is_uppercase);
-        self.paths.contains(&format!("{parent}::{word}")) || (self.items.contains(word) && !is_variant)
+        self.paths.contains(&format!("{}::{word}", parent_in_path(before)))
     }
 }
 
@@ -311,24 +311,20 @@ fn the_code_on_the_front_page_is_part_of_a_doc_test() {
 #[test]
 fn hidden_names_are_recognized() {
     let hidden = Hidden::find();
-    let cases: [(&str, &[&str]); 10] = [
-        ("use kv_store::{Op, HashOp, values::{End}, Score};", &["HashOp", "Score"]),
+    let cases: [(&str, &[&str]); 6] = [
+        ("use kv_store::{Op, internal, values::{End}, defrag};", &["internal", "defrag"]),
         ("use kv_store::values::hash::{HashOp, HashRef};", &[]),
-        ("let log: &dyn kv_repl::Log = &log;", &["Log"]),
-        ("Op::SetDeadline { deadline: Deadline::At(7) }", &["Deadline"]),
-        ("nodes[0].add_member(4, address)", &["add_member"]),
-        ("node.transfer_leadership(id)", &["transfer_leadership"]),
-        ("node.members().transfer_leadership(id)", &[]),
-        ("Replica::<Ledger>::restore(dir, 1, load)", &["restore"]),
+        ("node.durable().await", &["durable"]),
+        ("Replica::<Ledger>::read_secret(dir, cluster)", &["read_secret"]),
         ("ReplicatedStore::restore(dir, 1, file)", &[]),
         ("store.lock_log(hold_max)", &["lock_log"]),
     ];
     for (code, expected) in cases {
         assert_eq!(hidden.used_in(code), expected, "{code}");
     }
-    let page = "Call `add_member`.\n```rust\nlet pair: Pair;\n```\n```sh\necho Deadline\n```\n";
-    assert_eq!(hidden.used_in(&code_in(page)), ["add_member", "Pair"]);
-    let item = "/// A Deadline.\n/// ```\n/// let pair: Pair;\n/// ```\n";
-    assert_eq!(hidden.used_in(&examples_in(&format!("{item}pub fn f() {{}}"))), ["Pair"]);
+    let page = "Call `lock_log`.\n```rust\nstore.is_clock_held();\n```\n```sh\nstore.log_end()\n```\n";
+    assert_eq!(hidden.used_in(&code_in(page)), ["lock_log", "is_clock_held"]);
+    let item = "/// Like store.log_end().\n/// ```\n/// store.is_clock_held();\n/// ```\n";
+    assert_eq!(hidden.used_in(&examples_in(&format!("{item}pub fn f() {{}}"))), ["is_clock_held"]);
     assert_eq!(examples_in(&format!("{item}#[doc(hidden)]\npub fn f() {{}}")), "");
 }

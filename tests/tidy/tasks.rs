@@ -48,7 +48,7 @@ const STARTED: &[(&str, &[&str])] = &[
             "kv-wal/src/load.rs",
             "kv-wal/src/pool.rs",
             "kv-store/src/storage/tree/hashing.rs",
-            "kv-repl/src/blocking/mod.rs",
+            "kv-repl/src/blocking/topics.rs",
             "kv-repl/src/driver/checkpoint/load.rs",
             "kv-repl/src/driver/handle/calls.rs",
             "kv-repl/src/transport/names.rs",

@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use kv_repl::{Replica, ReplicatedStore, StateCorruption};
-use kv_store::{Backup, Store};
+use kv_repl::machine::StateCorruption;
+use kv_repl::{Replica, ReplicatedStore};
+use kv_store::Store;
+use kv_store::backup::Backup;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
@@ -97,7 +99,7 @@ async fn send_parts(
         let (rest, part) = made.await?;
         backup = rest;
         if let Some(found) = backup.corruption() {
-            replica.report_corruption(&StateCorruption::new(found));
+            replica.health().report_corruption(&StateCorruption::new(found));
             return Err(WriteError::Differs);
         }
         if part.is_empty() {
@@ -118,7 +120,7 @@ async fn send_parts(
 async fn confirm(replica: &Replica<Store>, invalidations: u64) -> Result<(), WriteError> {
     let started = Instant::now();
     loop {
-        match replica.confirm_state().await {
+        match replica.marks().confirm().await {
             _ if !is_still_valid(replica, invalidations) => return Err(WriteError::Differs),
             Err(kv_repl::WriteError::Unknown) if started.elapsed() < AGREEMENT_TIME_MAX => sleep(MOMENT_PAUSE).await,
             confirmed => return confirmed.map_err(WriteError::Unconfirmed),
@@ -128,7 +130,7 @@ async fn confirm(replica: &Replica<Store>, invalidations: u64) -> Result<(), Wri
 
 /// Whether the state has not been found wrong, or replaced, since `invalidations` were counted.
 pub(super) fn is_still_valid(replica: &Replica<Store>, invalidations: u64) -> bool {
-    replica.stats().state_invalidations() == invalidations && !replica.is_diverged()
+    replica.stats().state_invalidations() == invalidations && !replica.health().is_diverged()
 }
 
 fn next_part(backup: &mut Backup) -> Bytes {
@@ -191,7 +193,7 @@ mod tests {
         let wrong = freeze(&node, history.cluster).await.unwrap();
         let others = join_all([1, 2].map(&open)).await;
         let started = Instant::now();
-        while node.confirm_state().await.is_err() {
+        while node.marks().confirm().await.is_err() {
             assert!(started.elapsed() < PATIENCE, "the state is replaced");
             sleep(MOMENT_PAUSE).await;
         }

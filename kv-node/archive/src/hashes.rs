@@ -6,7 +6,8 @@
 use std::time::Duration;
 
 use kv_repl::Replica;
-use kv_store::{Index, RangeDigest, Space, Store};
+use kv_store::integrity::RangeDigest;
+use kv_store::{Index, Space, Store};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::Instant;
 use tracing::warn;

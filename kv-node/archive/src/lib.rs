@@ -84,8 +84,9 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use kv_repl::health::Obstacle;
 use kv_repl::internal::set_copier_alive;
-use kv_repl::{Obstacle, Replica, Role};
+use kv_repl::{Replica, Role};
 use kv_store::{Index, Store};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -445,7 +446,7 @@ impl Progress {
 /// Whether the data of this node is fit for the archive.
 fn is_able(replica: &Replica<Store>) -> bool {
     !matches!(
-        replica.obstacle(),
+        replica.health().obstacle(),
         Some(
             Obstacle::Diverged
                 | Obstacle::Halted
@@ -494,7 +495,7 @@ async fn report(archive: Arc<Archive>, replica: Replica<Store>, turns: Arc<Turns
 async fn ask_leader(replica: &Replica<Store>, report: &Report) -> Option<Answer> {
     let summary = replica.summary();
     let leader = summary.leader.filter(|_| summary.role != Role::Leader)?;
-    Answer::decode(&replica.call(leader, report.encode()).await.ok()?)
+    Answer::decode(&replica.calls().send(leader, report.encode()).await.ok()?)
 }
 
 impl Turns {

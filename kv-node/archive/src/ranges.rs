@@ -20,8 +20,11 @@ use std::{fmt, io};
 
 use bytes::Bytes;
 use kv_repl::{BoxError, StateMachine};
-use kv_store::internal::last_clock_step;
-use kv_store::{Compare, Effect, HashFunction, Index, OP_BYTES_MAX, Op, Outcome, Parts, ReadView, Store, Sum, Target};
+use kv_store::integrity::{HashFunction, Sum};
+use kv_store::internal::{Effect, Parts, last_clock_step};
+use kv_store::limits::OP_BYTES_MAX;
+use kv_store::transactions::{Compare, Target};
+use kv_store::{Index, Op, Outcome, ReadView, Store};
 
 use super::Point;
 use super::writes::{Expected, Write};
@@ -251,7 +254,8 @@ impl fmt::Display for Undecided {
 
 #[cfg(test)]
 mod tests {
-    use kv_store::{Condition, Expiry, Failure, Relation, Version};
+    use kv_store::transactions::{Failure, Relation};
+    use kv_store::{Condition, Expiry, Version};
     use proptest::collection::vec;
     use proptest::prelude::*;
 
@@ -364,7 +368,7 @@ mod tests {
             both.run(&put(b"a", Expiry::None));
             let before = both.base();
             let value = Some(HashFunction::Highway.name().as_bytes());
-            both.run(&Op::SetSetting { name: kv_store::HASH_FUNCTION_SETTING, value, is_rule: false });
+            both.run(&Op::SetSetting { name: kv_store::integrity::HASH_FUNCTION_SETTING, value, is_rule: false });
             both.put_if_unchanged(b"not held", &before, b"", has_witness);
             both.put_if_unchanged(b"held", &both.base(), b"", true);
             assert_eq!([&b"not held"[..], b"held"].map(|key| both.cluster.get(key).is_some()), [false, true]);

@@ -14,9 +14,10 @@ use bytes::{Buf, Bytes};
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use kv_node_util::hex::parse_hash;
+use kv_repl::internal::{Replay, ReplayError};
 use kv_repl::types::EntryId;
-use kv_repl::{Replay, ReplayError};
-use kv_store::{Backup, BackupError, BackupSummary, Index, ReadView, Store, backup};
+use kv_store::backup::{Backup, BackupError, BackupSummary};
+use kv_store::{Index, ReadView, Store, backup};
 use thiserror::Error;
 use tokio::runtime::Runtime;
 

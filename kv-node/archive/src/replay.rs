@@ -3,9 +3,10 @@
 
 use std::collections::BTreeMap;
 
+use kv_repl::internal::{Replay, ReplayError};
 use kv_repl::types::{Entry, EntryId};
-use kv_repl::{Replay, ReplayError};
-use kv_store::{Index, ReadView, SLOTS_SETTING, Store};
+use kv_store::internal::SLOTS_SETTING;
+use kv_store::{Index, ReadView, Store};
 
 use super::names::HashName;
 use super::ranges::{Machine, Undecided, settle};

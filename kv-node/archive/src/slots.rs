@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_repl::Replica;
-use kv_store::{Index, SLOTS_SETTING, Store};
+use kv_store::internal::SLOTS_SETTING;
+use kv_store::{Index, Store};
 use tokio::time::sleep;
 
 use super::format::SlotsRecord;

@@ -6,7 +6,8 @@
 use std::fmt::Display;
 
 use kv_store::description::Piece;
-use kv_store::{Edit, Space, StoredValueRef};
+use kv_store::journal::Edit;
+use kv_store::{Space, StoredValueRef};
 
 use crate::types;
 use crate::write::{Dialect, payload};

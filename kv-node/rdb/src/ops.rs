@@ -2,7 +2,8 @@
 
 use kv_node_resp::BULK_BYTES_MAX;
 use kv_store::description::Piece;
-use kv_store::{Edit, Expiry, ExpirySource, Op, OpError, Space, Store};
+use kv_store::journal::{Edit, ExpirySource};
+use kv_store::{Expiry, Op, OpError, Space, Store};
 use thiserror::Error;
 
 use crate::held::Hold;

@@ -5,8 +5,9 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
+use kv_store::values::hash::HashRef;
 use kv_store::values::json::{JsonKind, JsonRef, Printer, Style};
-use kv_store::{HashRef, StoredValueRef, Version};
+use kv_store::{StoredValueRef, Version};
 
 use crate::budget::{Budget, TOO_LARGE};
 use crate::definition::{Definition, Field, FieldKind, Flag, Property, Source};

@@ -19,7 +19,7 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use kv_server::auth::users;
 use kv_server::replication::settings::KEPT;
-use kv_store::BackupError;
+use kv_store::backup::BackupError;
 
 use super::archive::{self, Depth, S3Access};
 use super::{print_error, print_line};

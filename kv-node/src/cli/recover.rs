@@ -10,9 +10,10 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use kv_node_archive::Address;
+use kv_repl::NodeId;
 use kv_repl::internal::recover_if;
+use kv_repl::recovery::{RecoverError, RecoverOptions, Recovered, RecoveryPlan};
 use kv_repl::types::Index;
-use kv_repl::{NodeId, RecoverError, RecoverOptions, Recovered, RecoveryPlan, Replica};
 use kv_store::Store;
 use thiserror::Error;
 use tokio::task::block_in_place;
@@ -122,7 +123,7 @@ pub(super) fn run(args: &RecoverArgs) -> ExitCode {
 }
 
 fn plan(args: &DirArgs) -> Result<(), RecoverError> {
-    let plan = Replica::<Store>::recovery_plan(&args.dir)?;
+    let plan = kv_repl::recovery::plan::<Store>(&args.dir)?;
     let archive = Comparison::of(args, &plan);
     if args.json {
         print_line(report::plan_to_json(&plan, &archive));

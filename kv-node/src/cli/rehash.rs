@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use kv_node_resp::Frame;
-use kv_store::HashFunction;
+use kv_store::integrity::HashFunction;
 
 use super::remote::access::Access;
 use super::remote::client::{Client, ClientError};

@@ -8,8 +8,9 @@ use kv_store::{ReadView, StoredValue};
 
 use super::ReplicatedStore;
 use super::runtime::Runtime;
+use crate::StoreError;
 use crate::collections::{self, Channel, ElementUpdate, MessageError};
-use crate::{StoreError, TailError};
+use crate::store::TailError;
 
 impl ReplicatedStore {
     /// The list of a key: see [`collections`](crate::collections).

@@ -5,8 +5,11 @@ use std::path::Path;
 
 use super::Replica;
 use super::runtime::Runtime;
+use crate::driver::checkpoint::backup::BackupInfo;
+use crate::driver::machines::MachineFactory;
+use crate::driver::start::restore::RestoreError;
 use crate::transport::Transport;
-use crate::{BackupInfo, MachineFactory, NodeId, ReplicaConfig, RestoreError, StartError, StateMachine};
+use crate::{NodeId, ReplicaConfig, StartError, StateMachine};
 
 /// [`Groups`](crate::Groups) whose calls block. All groups run on one runtime with two threads,
 /// which ends when this and all of their handles are dropped.

@@ -34,7 +34,6 @@
 #[cfg(feature = "store")]
 mod collections;
 mod groups;
-mod old_names;
 mod runtime;
 mod start;
 #[cfg(feature = "store")]
@@ -45,20 +44,17 @@ mod typed;
 
 use std::fmt;
 use std::ops::Deref;
-use std::panic::resume_unwind;
-use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures::{FutureExt, Stream};
-use tokio::task::{JoinError, spawn_blocking};
+use futures::Stream;
 
 use self::runtime::Runtime;
+use crate::driver::changes::Change;
+use crate::driver::error::ChangesError;
+use crate::driver::readiness::NotReady;
+use crate::driver::status::StatusSummary;
 use crate::types::Index;
-use crate::{
-    Change, ChangesError, Consistency, LockError, LogLock, NodeId, NotReady, ReadError, ReplicaCheckpointError,
-    StateMachine, StatusSummary, WriteError,
-};
+use crate::{Consistency, ReadError, ReplicaCheckpointError, StateMachine, WriteError};
 
 #[cfg(feature = "store")]
 pub use self::collections::{ElementWatch, Subscription};
@@ -151,27 +147,9 @@ impl<S: StateMachine> Replica<S> {
         self.wait(self.replica.barrier(consistency))
     }
 
-    /// See [`crate::Replica::lock_log_behind`].
-    #[doc(hidden)]
-    pub fn lock_log_behind(&self, earlier: crate::AppendId, hold_max: Duration) -> Option<LogLock<S>> {
-        self.wait(self.replica.lock_log_behind(earlier, hold_max))
-    }
-
-    /// See [`crate::Replica::lock_log`].
-    #[doc(hidden)]
-    pub fn lock_log(&self, hold_max: Duration) -> Result<LogLock<S>, LockError> {
-        self.wait(self.replica.lock_log(hold_max))
-    }
-
     /// See [`crate::Replica::checkpoint`].
     pub fn checkpoint(&self) -> Result<Index, ReplicaCheckpointError> {
         self.wait(self.replica.checkpoint())
-    }
-
-    /// See [`crate::Replica::durable`].
-    #[doc(hidden)]
-    pub fn durable(&self) -> Vec<(NodeId, Index)> {
-        self.wait(self.replica.durable())
     }
 
     /// See [`crate::Replica::shutdown`].
@@ -192,27 +170,5 @@ impl<S: StateMachine> Replica<S> {
     /// See [`crate::Replica::changes`].
     pub fn changes(&self, from: Index) -> impl Iterator<Item = Result<Change, ChangesError>> + use<S> {
         self.runtime.iterate(self.replica.changes(from))
-    }
-
-    /// See [`crate::Replica::serve_calls_with_prefix`].
-    #[doc(hidden)]
-    pub fn serve_calls_with_prefix(
-        &self,
-        prefix: &'static [u8],
-        handler: impl Fn(NodeId, Bytes) -> Bytes + Send + Sync + 'static,
-    ) {
-        let handler = Arc::new(handler);
-        self.replica.serve_calls_with_prefix(prefix, move |from, request| {
-            let handler = handler.clone();
-            let answered = async move {
-                match spawn_blocking(move || handler(from, request)).await.map_err(JoinError::try_into_panic) {
-                    Ok(answer) => answer,
-                    Err(Ok(panic)) => resume_unwind(panic),
-                    // The runtime is ending, and this task with it.
-                    Err(Err(_)) => std::future::pending().await,
-                }
-            };
-            answered.boxed()
-        });
     }
 }

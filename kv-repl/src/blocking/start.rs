@@ -1,12 +1,12 @@
 //! Starts and recovers a node, for programs without async code.
 
-use std::io;
-use std::path::Path;
-
 use super::Replica;
 use super::runtime::Runtime;
+use crate::driver::machines::MachineFactory;
+use crate::driver::start::recover::{RecoverError, RecoverOptions, Recovered};
+use crate::driver::traits::Log;
 use crate::transport::Transport;
-use crate::{Log, MachineFactory, RecoverError, RecoverOptions, Recovered, ReplicaConfig, StartError, StateMachine};
+use crate::{ReplicaConfig, StartError, StateMachine};
 
 #[expect(clippy::missing_errors_doc, reason = "the async calls of the same names document their errors")]
 impl<S: StateMachine> Replica<S> {
@@ -51,12 +51,6 @@ impl<S: StateMachine> Replica<S> {
         factory: impl MachineFactory<S>,
     ) -> Result<Self, StartError> {
         Self::run(config, |config| crate::Replica::start_with(config, log, transport, factory))
-    }
-
-    /// See [`crate::Replica::read_secret`].
-    #[doc(hidden)]
-    pub fn read_secret(dir: &Path, cluster: [u8; 32]) -> io::Result<[u8; 32]> {
-        crate::Replica::<S>::read_secret(dir, cluster)
     }
 
     fn run<F>(config: ReplicaConfig, start: impl FnOnce(ReplicaConfig) -> F) -> Result<Self, StartError>

@@ -7,15 +7,18 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_store::backup::{Backup, BackupSummary};
 use kv_store::{
-    Backup, BackupSummary, Condition, Op, Outcome, Page, ReadView, Space, Store, StoredValue, Transaction,
-    TransactionOutcome, Version,
+    Condition, Op, Outcome, Page, ReadView, Space, Store, StoredValue, Transaction, TransactionOutcome, Version,
 };
 
 use super::Replica;
 use super::runtime::Runtime;
+use crate::driver::error::ChangesError;
+use crate::driver::start::restore::RestoreError;
+use crate::store::{KeyTracker, Update};
 use crate::types::Index;
-use crate::{ChangesError, Feed, KeyTracker, NodeId, RestoreError, StoreError, Tail, Update};
+use crate::{NodeId, StoreError};
 
 /// A [`ReplicatedStore`](crate::ReplicatedStore) whose calls block. It dereferences to its
 /// [`Replica`]. Each call is described at the async one with the same name.
@@ -72,17 +75,6 @@ impl ReplicatedStore {
     /// See [`crate::ReplicatedStore::get_stored`].
     pub fn get_stored(&self, key: &[u8]) -> Result<Option<StoredValue>> {
         self.wait(self.store.get_stored(key))
-    }
-
-    /// The old name of [`Self::get_stored`].
-    ///
-    /// # Errors
-    ///
-    /// Those of the new name.
-    #[deprecated(note = "use `get_stored`")]
-    #[doc(hidden)]
-    pub fn get_pair(&self, key: &[u8]) -> Result<Option<StoredValue>> {
-        self.get_stored(key)
     }
 
     /// See [`crate::ReplicatedStore::put`].
@@ -175,30 +167,6 @@ impl ReplicatedStore {
         self.store.may_have_written(keys, last)
     }
 
-    /// See [`crate::ReplicatedStore::feed`].
-    #[doc(hidden)]
-    pub fn feed(&self) -> Feed {
-        self.store.feed()
-    }
-
-    /// See [`crate::ReplicatedStore::tail`].
-    #[doc(hidden)]
-    pub fn tail(&self, bytes_max: usize) -> Tail {
-        self.store.tail(bytes_max)
-    }
-
-    /// See [`crate::ReplicatedStore::tail_of_mutations`].
-    #[doc(hidden)]
-    pub fn tail_of_mutations(&self, bytes_max: usize) -> Tail {
-        self.store.tail_of_mutations(bytes_max)
-    }
-
-    /// See [`crate::ReplicatedStore::for_each_event_after`].
-    #[doc(hidden)]
-    pub fn for_each_event_after(&self, last: Index, visit: impl FnMut(Index, kv_store::Event<'_>)) -> bool {
-        self.store.for_each_event_after(last, visit)
-    }
-
     /// See [`crate::ReplicatedStore::compact`].
     pub fn compact(&self, position: u64, bytes: u32) -> Option<u64> {
         self.store.compact(position, bytes)
@@ -207,18 +175,6 @@ impl ReplicatedStore {
     /// See [`crate::ReplicatedStore::backup`].
     pub fn backup(&self) -> Backup {
         self.store.backup()
-    }
-
-    /// See [`crate::ReplicatedStore::backup_for_replay`].
-    #[doc(hidden)]
-    pub fn backup_for_replay(&self) -> Option<(Backup, Bytes)> {
-        self.store.backup_for_replay()
-    }
-
-    /// See [`crate::ReplicatedStore::open_backup`].
-    #[doc(hidden)]
-    pub fn open_backup<'a>(input: impl Read + 'a, settings: &[&[u8]]) -> std::io::Result<Box<dyn Read + 'a>> {
-        crate::ReplicatedStore::open_backup(input, settings)
     }
 
     /// See [`crate::ReplicatedStore::restore`].
@@ -231,27 +187,27 @@ impl ReplicatedStore {
     }
 }
 
-/// A [`Watch`](crate::Watch) that is an iterator. Each item waits for the next update.
+/// A [`Watch`](crate::changes::Watch) that is an iterator. Each item waits for the next update.
 #[derive(Debug)]
 pub struct Watch {
-    watch: crate::Watch,
+    watch: crate::store::Watch,
     runtime: Runtime,
 }
 
 impl Watch {
-    /// See [`crate::Watch::after`].
+    /// See [`crate::changes::Watch::after`].
     #[must_use]
     pub fn after(self, last: Index) -> Self {
         Watch { watch: self.watch.after(last), ..self }
     }
 
-    /// See [`crate::Watch::require_leader`].
+    /// See [`crate::changes::Watch::require_leader`].
     #[must_use]
     pub fn require_leader(self, patience: Duration) -> Self {
         Watch { watch: self.watch.require_leader(patience), ..self }
     }
 
-    /// See [`crate::Watch::position`].
+    /// See [`crate::changes::Watch::position`].
     pub fn position(&self) -> Index {
         self.watch.position()
     }

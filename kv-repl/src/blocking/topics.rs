@@ -2,10 +2,14 @@
 
 use std::fmt;
 use std::ops::Deref;
+use std::panic::resume_unwind;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt;
+use tokio::task::{JoinError, spawn_blocking};
 
 use super::Replica;
 use super::runtime::Runtime;
@@ -201,7 +205,19 @@ impl<S: StateMachine> Calls<'_, S> {
     /// See [`crate::calls::Calls::serve`]. Each call runs on a thread that may block, so `handler`
     /// can use the blocking calls of the node.
     pub fn serve(&self, handler: impl Fn(NodeId, Bytes) -> Bytes + Send + Sync + 'static) {
-        self.replica.serve_calls_with_prefix(b"", handler);
+        let handler = Arc::new(handler);
+        self.replica.replica.calls().serve(move |from, request| {
+            let handler = handler.clone();
+            let answered = async move {
+                match spawn_blocking(move || handler(from, request)).await.map_err(JoinError::try_into_panic) {
+                    Ok(answer) => answer,
+                    Err(Ok(panic)) => resume_unwind(panic),
+                    // The runtime is ending, and this task with it.
+                    Err(Err(_)) => std::future::pending().await,
+                }
+            };
+            answered.boxed()
+        });
     }
 
     /// See [`crate::calls::Calls::send`].

@@ -8,9 +8,10 @@ use serde::de::DeserializeOwned;
 
 use super::ReplicatedStore;
 use super::runtime::Runtime;
+use crate::driver::error::ChangesError;
 use crate::json::{self, TypedError, TypedPage, TypedTransaction, TypedUpdate};
 use crate::types::Index;
-use crate::{ChangesError, TransactionOutcome, Version};
+use crate::{TransactionOutcome, Version};
 
 /// A [`TypedStore`](json::TypedStore) whose calls block. It dereferences to that, so a
 /// [`TypedTransaction`] takes it too.

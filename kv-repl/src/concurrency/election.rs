@@ -9,7 +9,8 @@ use kv_store::{ReadView, Transaction};
 
 use super::protocol::Queue;
 use super::{Lease, LeaseError, MutexGuard};
-use crate::{Consistency, ReplicatedStore, StoreError, Watch};
+use crate::store::Watch;
+use crate::{Consistency, ReplicatedStore, StoreError};
 use kv_store::collections::Check;
 
 /// Chooses one leader among the candidates that campaign under the same name, in the order of their

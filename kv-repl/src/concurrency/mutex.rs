@@ -156,7 +156,7 @@ impl QueueKey {
         let store = self.lease.store();
         let view = store.health().try_local(|state, _| state.view()).map_err(|_| LeaseError::Stopped)?;
         let turn = queue.turn(&view, &self.key);
-        if store.is_diverged() {
+        if store.health().is_diverged() {
             return Err(StoreError::Read(ReadError::Diverged).into());
         }
         self.lease.certain_until(Some(&self.key))?;
@@ -167,7 +167,8 @@ impl QueueKey {
     async fn wait_for_removal(&self, key: &[u8]) -> Result<(), LeaseError> {
         let store = self.lease.store();
         let mut tracker = store.track_key(Space::ZERO, key).with_removals();
-        while store.health().try_local(|state, _| state.get(key).is_some()) == Ok(true) && !store.is_diverged() {
+        while store.health().try_local(|state, _| state.get(key).is_some()) == Ok(true) && !store.health().is_diverged()
+        {
             tokio::select! {
                 () = tracker.written() => {}
                 reason = self.lease.loss_of(Some(&self.key)) => return Err(reason),

@@ -67,8 +67,8 @@ pub struct ReplicaConfig {
     /// How long a read waits for a leader's confirmation before it fails: 10 s by default.
     pub read_timeout: Duration,
     /// How long a read or write waits while this node has a lasting obstacle: see
-    /// [`Obstacle::is_lasting`](crate::Obstacle::is_lasting). By default only the other timeouts
-    /// apply.
+    /// [`Obstacle::is_lasting`](crate::health::Obstacle::is_lasting). By default only the other
+    /// timeouts apply.
     pub hopeless_timeout: Duration,
     /// A checkpoint is written after this many bytes of log have been applied since the last one,
     /// or after half the size of that one if that is more. If the entries are few and the disk has
@@ -188,8 +188,8 @@ pub struct ReplicaConfig {
     /// exists. Writes confirmed after the copies were made are lost.
     pub trusts_older_copy: bool,
     /// Serves clients although nodes in `peers` belong to another cluster: see
-    /// [`Obstacle::OtherCluster`](crate::Obstacle::OtherCluster). Both clusters may then confirm
-    /// writes that the other never sees.
+    /// [`Obstacle::OtherCluster`](crate::health::Obstacle::OtherCluster). Both clusters may then
+    /// confirm writes that the other never sees.
     pub ignores_other_clusters: bool,
     /// Bytes that a cluster keeps for ever if this node founds it. They tell your program later, on
     /// every node, how it was bootstrapped: see

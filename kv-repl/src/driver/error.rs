@@ -296,7 +296,7 @@ pub enum ChangesError {
     /// This node does not have all changes from that entry on. It started from a later checkpoint,
     /// received one, or has dropped the oldest changes to make room. Read the whole state and its
     /// index with [`Replica::local`](crate::Replica::local), then follow the changes after that
-    /// index. A [`Watch`](crate::Watch) also ends with this while the state
+    /// index. A [`Watch`](crate::changes::Watch) also ends with this while the state
     /// [differs](crate::health::Health::is_diverged) from the majority's.
     ///
     /// The cluster may also not have reached that entry yet. Then the index is from another
@@ -312,8 +312,8 @@ pub enum ChangesError {
     /// [`ReplicaConfig::changes_bytes_max`](crate::ReplicaConfig::changes_bytes_max) is zero.
     #[error("this node keeps no change history")]
     NotKept,
-    /// This node cannot serve, and the watch [requires](crate::Watch::require_leader) that.
-    /// Continue on another node.
+    /// This node cannot serve, and the watch [requires](crate::changes::Watch::require_leader)
+    /// that. Continue on another node.
     #[error("this node receives no changes: {0}")]
     Unavailable(Obstacle),
 }
@@ -335,7 +335,7 @@ fn gone(from: Index, oldest: Index) -> String {
 #[doc = include_str!("../doc/node.md")]
 /// let first = node.first_kept_entry();
 /// assert!(node.applied_entries(first, 1 << 20).is_ok());
-/// let gone = EntriesError::Gone { from: first.prev(), oldest: first };
+/// let gone = internal::EntriesError::Gone { from: first.prev(), oldest: first };
 /// assert_eq!(node.applied_entries(first.prev(), 1 << 20), Err(gone));
 #[doc = include_str!("../doc/end.md")]
 /// ```

@@ -52,6 +52,3 @@ pub(crate) mod test_util;
 pub(crate) mod threads;
 pub(crate) mod traits;
 mod workers;
-
-pub use shared::Mark;
-pub use state::replicated::state_hash;

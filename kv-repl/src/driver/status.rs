@@ -159,13 +159,6 @@ impl ReplicaStatus {
             has_checkpoint_failed: false,
         }
     }
-
-    /// The former name of [`ReplicaStatus::initial`].
-    #[deprecated(note = "use `initial`")]
-    #[doc(hidden)]
-    pub fn unknowing(me: Member) -> ReplicaStatus {
-        ReplicaStatus::initial(me)
-    }
 }
 
 /// What a node knows about another one.

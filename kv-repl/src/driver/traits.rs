@@ -234,7 +234,7 @@ pub trait StateMachine: Sized + Send + Sync + 'static {
     /// # Errors
     ///
     /// Any error of writing to `out`. An error made from a
-    /// [`StateCorruption`](crate::StateCorruption) stops the node, as a failed audit does.
+    /// [`StateCorruption`](crate::machine::StateCorruption) stops the node, as a failed audit does.
     fn save(view: &Self::View, out: &mut dyn io::Write) -> io::Result<()>;
 
     /// Writes the same bytes as [`StateMachine::save`], which it calls by default. Checkpoints are

@@ -391,7 +391,7 @@ impl<T: Transport> Groups<T> {
             if part.state().is_some() || !part.damage().is_none() {
                 return Err(RestoreError::NotEmpty { path: dir, found: "records in the shared log".into() });
             }
-            Replica::<S>::restore_from(&dir, id, &file)
+            crate::driver::start::restore::restore_from::<S>(&dir, id, &file)
         };
         in_use.blocking(restore).await.map_err(|panic| RestoreError::State(panic.into()))?
     }
@@ -418,9 +418,9 @@ impl<T: Transport> Groups<T> {
     /// have it. The number can be used for a new group at once. Call this on all nodes of the
     /// group, also on those that have lost it or never had it.
     ///
-    /// `cluster` is the group's [id](crate::ReplicaStatus::cluster) on any node that has it. A
-    /// group with the same number and another id keeps its data and goes on running, so the call
-    /// can be repeated after the number was used again. A group that is still waiting for its
+    /// `cluster` is the group's [id](crate::status::ReplicaStatus::cluster) on any node that has
+    /// it. A group with the same number and another id keeps its data and goes on running, so the
+    /// call can be repeated after the number was used again. A group that is still waiting for its
     /// cluster is stopped, unless it was started after an earlier such call.
     ///
     /// When a majority has destroyed the group, the other nodes can no longer serve it, except by
@@ -515,7 +515,7 @@ mod tests {
         node.write(bytes::Bytes::from_static(b"count")).await.expect("confirmed");
         node.checkpoint().await.expect("written");
         groups.shutdown().await;
-        assert!(!node.is_diverged());
+        assert!(!node.health().is_diverged());
         drop(node);
         let log = Home::open(dir.path(), 1 << 20).expect("it opens").log;
         let mut part = log.group(GROUP).expect("a log");
@@ -526,7 +526,7 @@ mod tests {
         drop((part, log));
         for _ in 0..2 {
             let (groups, node) = open(dir.path()).await;
-            assert!(node.is_diverged());
+            assert!(node.health().is_diverged());
             groups.shutdown().await;
             drop(node);
             // As if the group had written nothing since its old records were removed.

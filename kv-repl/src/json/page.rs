@@ -1,7 +1,8 @@
 //! Reads the entries of a typed collection: all at once, or page by page.
 
 use bytes::Bytes;
-use kv_store::{PAGE_BYTES_MAX, ReadView};
+use kv_store::ReadView;
+use kv_store::limits::PAGE_BYTES_MAX;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

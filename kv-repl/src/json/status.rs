@@ -2,9 +2,11 @@
 
 use serde::{Serialize, Serializer};
 
+use crate::Role;
+use crate::driver::readiness::NotReady;
 use crate::driver::state::bootstrap::hex;
+use crate::driver::status::{PeerStatus, ReplicaStatus, StatusSummary};
 use crate::types::{Configuration, Levels, NodeId};
-use crate::{NotReady, PeerStatus, ReplicaStatus, Role, StatusSummary};
 
 #[derive(Serialize)]
 struct StatusForm {
@@ -171,8 +173,9 @@ impl Serialize for NotReady {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::driver::obstacle::Obstacle;
+    use crate::driver::stats::Stats;
     use crate::types::{Incarnation, Member};
-    use crate::{Obstacle, Stats};
 
     #[test]
     fn a_status_is_plain_json() {

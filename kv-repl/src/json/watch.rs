@@ -11,8 +11,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{TypedError, TypedPage, TypedStore, Unreadable, stored};
+use crate::driver::error::ChangesError;
+use crate::store::{Update, Watch};
 use crate::types::Index;
-use crate::{ChangesError, Consistency, StoreError, Update, Watch};
+use crate::{Consistency, StoreError};
 
 /// A [`Watch`] whose keys and values have types. This one keeps a copy of a collection up to date:
 ///

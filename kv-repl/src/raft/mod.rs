@@ -114,16 +114,6 @@ pub(crate) use self::quiet::QUIET_TIMEOUT;
 pub use self::status::{PeerProgress, ProgressKind, RaftStatus};
 pub use self::transfer::TransferRefused;
 
-/// Former name of [`RaftStatus`].
-#[deprecated(note = "use `RaftStatus`")]
-#[doc(hidden)]
-pub type Status = RaftStatus;
-
-/// Former name of [`TransferRefused`].
-#[deprecated(note = "use `TransferRefused`")]
-#[doc(hidden)]
-pub type TransferError = TransferRefused;
-
 /// How far ahead of this node's term the term of a message may be. With one election a second, a
 /// cluster needs more than a century for so many terms, so a term further ahead is not from this
 /// cluster. A node that accepted a term near the greatest number could never follow a leader again.

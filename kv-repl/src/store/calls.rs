@@ -158,7 +158,7 @@ impl ReplicatedStore {
     /// # Errors
     ///
     /// As for [`ReplicatedStore::apply`]. Also if there are more than
-    /// [`DELETE_RANGE_MAX`](kv_store::DELETE_RANGE_MAX) such keys; none is removed then.
+    /// [`DELETE_RANGE_MAX`](kv_store::limits::DELETE_RANGE_MAX) such keys; none is removed then.
     pub async fn delete_prefix(&self, prefix: &[u8]) -> Result<u64, StoreError> {
         self.count(&Op::DeleteRange { from: prefix, to: end_of_prefix(prefix).as_deref() }).await
     }
@@ -217,7 +217,7 @@ impl ReplicatedStore {
     ///     .put_until(b"list:7/tea", b"2 boxes", list.deadline_ms);
     /// assert!(store.transact(&add).await?.is_done()); // otherwise begin again
     ///
-    /// let (view, end) = (store.view().await?, end_of_prefix(b"list:7/"));
+    /// let (view, end) = (store.view().await?, kv_store::end_of_prefix(b"list:7/"));
     /// let seen = view.range_digest(b"list:7/", end.as_deref());
     /// let mut extend = Transaction::new().if_unchanged(b"list:7/", end.as_deref(), seen);
     /// for (key, _) in view.prefix(b"list:7/") {
@@ -274,17 +274,6 @@ impl ReplicatedStore {
     pub async fn get_stored(&self, key: &[u8]) -> Result<Option<StoredValue>, StoreError> {
         let stored = |store: &Store| store.get(key).map(|stored| stored.to_stored());
         Ok(self.replica.read(Consistency::Linearizable, stored).await?)
-    }
-
-    /// The old name of [`Self::get_stored`].
-    ///
-    /// # Errors
-    ///
-    /// Those of the new name.
-    #[deprecated(note = "use `get_stored`")]
-    #[doc(hidden)]
-    pub async fn get_pair(&self, key: &[u8]) -> Result<Option<StoredValue>, StoreError> {
-        self.get_stored(key).await
     }
 
     /// A page of the keys that begin with `prefix`: see [`ReadView::page`]. Each call sees

@@ -5,7 +5,8 @@ use std::fmt;
 
 use bytes::Bytes;
 use kv_store::collections::{AsElement, Codec, ElementError, Planner, Runner, Step};
-use kv_store::{Message, Op, Outcome};
+use kv_store::journal::Message;
+use kv_store::{Op, Outcome};
 use thiserror::Error;
 use tokio::sync::watch;
 

@@ -4,7 +4,8 @@ use std::collections::VecDeque;
 use std::fmt;
 
 use bytes::Bytes;
-use kv_store::{Edit, Mutation, StoredValue};
+use kv_store::StoredValue;
+use kv_store::journal::{Edit, Mutation};
 use tokio::sync::watch;
 
 use super::tail::{Applied, Entries};
@@ -16,7 +17,8 @@ use crate::types::Index;
 /// [`ReplicatedStore::watch_elements`].
 ///
 /// Up to [`watch_bytes_max`](crate::ReplicaConfig::watch_bytes_max) of changes wait to be read.
-/// Unlike a [`Watch`](crate::Watch), it cannot be resumed: after an error, begin a new one.
+/// Unlike a [`Watch`](crate::changes::Watch), it cannot be resumed: after an error, begin a new
+/// one.
 pub struct ElementWatch {
     entries: Entries,
     ready: VecDeque<Applied>,

@@ -4,7 +4,8 @@ use std::fmt;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use kv_store::{Event, Events, Index, Message, Space, Store};
+use kv_store::journal::{Event, Events, Message};
+use kv_store::{Index, Space, Store};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -47,7 +48,7 @@ pub enum FeedCause {
 ///
 /// ```
 #[doc = include_str!("../doc/store.md")]
-/// use kv_repl::FeedItem;
+/// use kv_repl::internal::FeedItem;
 /// use kv_store::journal::Message;
 /// use kv_store::Op;
 ///

@@ -20,7 +20,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use kv_store::{Event, KeyChange, Message, Outcome, Recorded, Space, Store};
+use kv_store::journal::{Event, Message, Recorded};
+use kv_store::{KeyChange, Outcome, Space, Store};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -41,12 +42,12 @@ const PART_EVENTS: usize = 1024;
 /// For so many ended watches, large values are still kept for a while.
 const ENDED_COUNT_MAX: usize = 256;
 
-/// All changes of one entry that a [`Watch`](crate::Watch) selects. The changes of a transaction
-/// are in one update, so a copy of the data never shows a part of them.
+/// All changes of one entry that a [`Watch`](crate::changes::Watch) selects. The changes of a
+/// transaction are in one update, so a copy of the data never shows a part of them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Update {
-    /// The index of the entry. To continue later, [start after it](crate::Watch::after).
+    /// The index of the entry. To continue later, [start after it](crate::changes::Watch::after).
     pub index: Index,
     /// The replicated clock at this entry, in milliseconds since 1970.
     pub stamp_ms: u64,

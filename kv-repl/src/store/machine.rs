@@ -3,10 +3,11 @@
 use std::io;
 
 use bytes::Bytes;
-use kv_store::checkpoint::{self, CheckpointError, FORMAT_VERSION};
+use kv_store::checkpoint::{self, CheckpointError, CheckpointMeta, FORMAT_VERSION};
 use kv_store::description::whole_outcome;
+use kv_store::integrity::Corruption;
 use kv_store::internal::{CLOCK_STEPS_SINCE, clock_step, last_clock_step_ms};
-use kv_store::{CheckpointMeta, Corruption, Op, Outcome, ReadView, Space, Store};
+use kv_store::{Op, Outcome, ReadView, Space, Store};
 
 use crate::driver::audit::{Audit, AuditedSlice, StateCorruption};
 use crate::driver::traits::{BoxError, StateMachine};
@@ -140,7 +141,8 @@ impl StateMachine for Store {
 
 #[cfg(test)]
 mod tests {
-    use kv_store::{Condition, Expiry, ExpiryCondition, Failure};
+    use kv_store::transactions::Failure;
+    use kv_store::{Condition, Expiry, ExpiryCondition};
 
     use super::*;
 

@@ -2,7 +2,8 @@
 
 use std::collections::VecDeque;
 
-use kv_store::{Index, Message};
+use kv_store::Index;
+use kv_store::journal::Message;
 
 use super::ReplicatedStore;
 

@@ -21,11 +21,14 @@ use std::fmt;
 use std::ops::Deref;
 
 use futures::future::BoxFuture;
-use kv_store::{Backup, Store};
+use kv_store::Store;
+use kv_store::backup::Backup;
 
 use crate::driver::handle::replica::Replica;
 use crate::driver::machines::Machines;
 use crate::driver::shared::Stage;
+use crate::driver::start::restore::restore_saved;
+use crate::driver::start::saved::SavedState;
 use crate::transport::any::AnyTransport;
 
 pub use self::channel::{Channel, MessageError, Subscription};
@@ -155,7 +158,7 @@ impl ReplicatedStore {
     }
 
     /// A [backup](ReplicatedStore::backup) to which later entries can be applied, with the
-    /// replication state for [`Replay::begin`](crate::Replay::begin).
+    /// replication state for [`Replay::begin`](crate::internal::Replay::begin).
     ///
     /// `None` while expired keys are stored. A backup has none of them, but they count against the
     /// memory limit, so a replay without them could accept a write that the cluster refused. The
@@ -198,18 +201,18 @@ impl ReplicatedStore {
     /// # Errors
     ///
     /// As for [`backups::restore`](crate::backups::restore).
-    /// [`RestoreError::State`](crate::RestoreError::State) has the
-    /// [`BackupError`](kv_store::BackupError).
+    /// [`RestoreError::State`](crate::backups::RestoreError::State) has the
+    /// [`BackupError`](kv_store::backup::BackupError).
     pub fn restore(
         dir: &std::path::Path,
         id: impl Into<crate::NodeId>,
         backup: &mut dyn std::io::Read,
-    ) -> Result<kv_store::BackupSummary, crate::RestoreError> {
+    ) -> Result<kv_store::backup::BackupSummary, crate::driver::start::restore::RestoreError> {
         let mut summary = None;
-        Replica::restore_saved(dir, id, None, |secret| {
+        restore_saved(dir, id, None, |secret| {
             let (machine, read) = kv_store::backup::read(&mut Self::open_backup(backup, &[])?, secret)?;
             summary = Some(read);
-            Ok(crate::SavedState::of_backup(machine, &read))
+            Ok(SavedState::of_backup(machine, &read))
         })?;
         Ok(summary.expect("the backup was read"))
     }
@@ -231,10 +234,10 @@ impl ReplicatedStore {
     }
 }
 
-impl crate::SavedState<Store> {
+impl SavedState<Store> {
     /// The state of a backup, from what [`kv_store::backup::read`] returns. See
     /// [`backups::restore_saved`](crate::backups::restore_saved).
-    pub fn of_backup(machine: Store, backup: &kv_store::BackupSummary) -> Self {
+    pub fn of_backup(machine: Store, backup: &kv_store::backup::BackupSummary) -> Self {
         Self::of_summary(machine, backup)
     }
 }

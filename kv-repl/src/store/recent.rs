@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use kv_store::{Event, Events, EventsPosition};
+use kv_store::journal::{Event, Events, EventsPosition};
 
 use crate::types::Index;
 

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv_store::{Event, Space};
+use kv_store::Space;
+use kv_store::journal::Event;
 use tokio::sync::Notify;
 
 use crate::types::Index;

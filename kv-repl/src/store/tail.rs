@@ -4,7 +4,9 @@ use std::fmt;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use kv_store::{Condition, Edit, Event, ExpirySource, Mutation, Op, Outcome, Parts, Space, Store};
+use kv_store::internal::Parts;
+use kv_store::journal::{Edit, Event, ExpirySource, Mutation};
+use kv_store::{Condition, Op, Outcome, Space, Store};
 use parking_lot::Mutex;
 use thiserror::Error;
 use tokio::sync::Notify;

@@ -6,7 +6,8 @@
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
-use kv_store::{Transaction, TransactionOutcome, Trial};
+use kv_store::internal::Trial;
+use kv_store::{Transaction, TransactionOutcome};
 use tokio::time::{Instant, sleep};
 
 use super::{ReplicatedStore, StoreError};

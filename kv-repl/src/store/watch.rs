@@ -196,7 +196,7 @@ async fn leader_lost(check: &mut Option<LeaderCheck>, node: &Weak<Inner<Store>>)
     loop {
         sleep_until(check.due_at).await;
         let now = Instant::now();
-        let obstacle = node.upgrade().and_then(|inner| Replica::background(inner).obstacle());
+        let obstacle = node.upgrade().and_then(|inner| Replica::background(inner).health().obstacle());
         check.due_at = now + LEADER_CHECK_INTERVAL;
         match obstacle.filter(|obstacle| *obstacle != Obstacle::CatchingUp) {
             None => check.missing_since = None,

@@ -7,11 +7,10 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use kv_repl::machine::{Audit, AuditedSlice, StateCorruption};
 use kv_repl::transport::memory::MemoryNetwork;
 use kv_repl::types::Index;
-use kv_repl::{
-    Audit, AuditedSlice, BoxError, Consistency, Groups, Replica, ReplicaConfig, StateCorruption, StateMachine,
-};
+use kv_repl::{BoxError, Consistency, Groups, Replica, ReplicaConfig, StateMachine};
 
 use super::{PATIENCE, eventually};
 
@@ -94,7 +93,7 @@ async fn write_and_corrupt(node: &Replica<Total>, copy: u64) {
 async fn expect_stop(node: Replica<Total>, found: &str) {
     let reason = tokio::time::timeout(PATIENCE, node.stopped()).await.expect("it stops").expect("with a reason");
     assert!(reason.starts_with("the state in memory is corrupt") && reason.contains(found), "{reason}");
-    assert!(node.starts_again() && node.stats().state_corruptions == 1);
+    assert!(node.health().starts_again() && node.stats().state_corruptions == 1);
     assert!(node.read(Consistency::Linearizable, Total::view).await.is_err());
 }
 

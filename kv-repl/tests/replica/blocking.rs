@@ -95,9 +95,9 @@ fn a_program_without_async_code_watches_serves_calls_and_moves_its_data_into_a_g
     assert_eq!(changes.next().expect("the node runs").expect("kept").changes.len(), 2);
 
     let served = store.clone();
-    store.serve_calls(move |_, key| served.get(&key).expect("it may block").unwrap_or_default());
-    assert_eq!(store.call(NodeId::new(1), "greeting".into()), Ok("hello".into()));
-    store.backup_to(&file).expect("written");
+    store.calls().serve(move |_, key| served.get(&key).expect("it may block").unwrap_or_default());
+    assert_eq!(store.calls().send(NodeId::new(1), "greeting".into()), Ok("hello".into()));
+    store.backups().write_to(&file).expect("written");
     store.shutdown();
     assert!(watch.next().is_none() && store.stopped().is_none());
 

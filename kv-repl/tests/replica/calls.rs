@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use kv_repl::Replica;
+use kv_repl::calls::CallError;
+use kv_repl::message::CALL_BYTES_MAX;
 use kv_repl::types::NodeId;
-use kv_repl::{CALL_BYTES_MAX, CallError, Replica};
 use kv_store::Store;
 use tokio::sync::Notify;
 
@@ -15,9 +17,8 @@ use crate::{Cluster, PATIENCE, eventually};
 
 /// Answers with the caller's id and the request.
 fn echo(node: &Replica<Store>) {
-    node.serve_calls(|from, request| {
-        Box::pin(async move { [format!("{from}: ").as_bytes(), &request].concat().into() })
-    });
+    node.calls()
+        .serve(|from, request| Box::pin(async move { [format!("{from}: ").as_bytes(), &request].concat().into() }));
 }
 
 /// A cluster in which every node knows that the feature level has calls. Each node echoes them.
@@ -40,7 +41,7 @@ async fn every_node_can_call_every_other_and_itself() {
     let cluster = cluster(PATIENCE).await;
     for from in 0..3 {
         let node = cluster.node(from);
-        let calls = (0..300).map(|number| node.call(id(number % 3), format!("call {number}").into()));
+        let calls = (0..300).map(|number| node.calls().send(id(number % 3), format!("call {number}").into()));
         for (number, answer) in join_all(calls).await.into_iter().enumerate() {
             assert_eq!(answer, Ok(Bytes::from(format!("{}: call {number}", id(from)))));
         }
@@ -52,10 +53,11 @@ async fn every_node_can_call_every_other_and_itself() {
 #[ignore = "handles many megabytes"]
 async fn the_longest_requests_and_answers_cross_in_both_directions() {
     let cluster = cluster(PATIENCE).await;
-    (0..3).for_each(|node| cluster.node(node).serve_calls(|_, request| Box::pin(async { request })));
+    (0..3).for_each(|node| cluster.node(node).calls().serve(|_, request| Box::pin(async { request })));
     let longest = Bytes::from(vec![7; CALL_BYTES_MAX]);
 
-    let call = |number: usize| cluster.node(number % 3).call(id((number + 1 + number / 3) % 3), longest.clone());
+    let call =
+        |number: usize| cluster.node(number % 3).calls().send(id((number + 1 + number / 3) % 3), longest.clone());
     for answer in join_all((0..6).map(call)).await {
         assert!(answer.expect("answered") == longest);
     }
@@ -66,7 +68,7 @@ async fn an_error_says_whether_the_request_may_have_arrived() {
     let mut cluster = cluster(Duration::from_secs(2)).await;
     let calls = Arc::new(AtomicUsize::new(0));
     let (counted, never) = (calls.clone(), Arc::new(Notify::new()));
-    cluster.node(1).serve_calls(move |_, _| {
+    cluster.node(1).calls().serve(move |_, _| {
         let (counted, never) = (counted.clone(), never.clone());
         Box::pin(async move {
             counted.fetch_add(1, Ordering::Relaxed);
@@ -75,20 +77,20 @@ async fn an_error_says_whether_the_request_may_have_arrived() {
         })
     });
     let node = cluster.node(0).clone();
-    assert_eq!(node.call(id(1), "slow".into()).await, Err(CallError::NoAnswer));
-    assert_eq!(node.call(id(8), "?".into()).await, Err(CallError::NotConnected { to: id(8) }));
+    assert_eq!(node.calls().send(id(1), "slow".into()).await, Err(CallError::NoAnswer));
+    assert_eq!(node.calls().send(id(8), "?".into()).await, Err(CallError::NotConnected { to: id(8) }));
     let too_long = vec![0; CALL_BYTES_MAX + 1];
-    assert_eq!(node.call(id(1), too_long.clone().into()).await, Err(CallError::TooLarge));
-    cluster.node(2).serve_calls(move |_, _| {
+    assert_eq!(node.calls().send(id(1), too_long.clone().into()).await, Err(CallError::TooLarge));
+    cluster.node(2).calls().serve(move |_, _| {
         let answer = too_long.clone().into();
         Box::pin(async { answer })
     });
-    assert_eq!(node.call(id(2), "much".into()).await, Err(CallError::NoAnswer));
+    assert_eq!(node.calls().send(id(2), "much".into()).await, Err(CallError::NoAnswer));
     assert_eq!(calls.load(Ordering::Relaxed), 1);
 
     let lost = tokio::spawn({
         let node = node.clone();
-        async move { node.call(id(1), "lost".into()).await }
+        async move { node.calls().send(id(1), "lost".into()).await }
     });
     eventually("the call to arrive", || (calls.load(Ordering::Relaxed) == 2).then_some(())).await;
     cluster.stop(1).await;
@@ -97,27 +99,27 @@ async fn an_error_says_whether_the_request_may_have_arrived() {
         node.status().peers.iter().any(|peer| peer.id == id(1) && !peer.connected).then_some(())
     });
     refused.await;
-    assert_eq!(node.call(id(1), "?".into()).await, Err(CallError::NotConnected { to: id(1) }));
+    assert_eq!(node.calls().send(id(1), "?".into()).await, Err(CallError::NotConnected { to: id(1) }));
 
     cluster.run(1).await.expect("it starts");
     let can_answer = || cluster.node(1).status().peers.iter().any(|peer| peer.id == id(0) && peer.connected);
     eventually("a connection for the answer", || can_answer().then_some(())).await;
     let answer = loop {
-        match node.call(id(1), "new".into()).await {
+        match node.calls().send(id(1), "new".into()).await {
             Err(CallError::NotConnected { .. }) => tokio::time::sleep(Duration::from_millis(5)).await,
             answer => break answer,
         }
     };
     assert_eq!(answer, Err(CallError::NotServed), "the new process has set no function");
     cluster.stop(0).await;
-    assert_eq!(node.call(id(1), "?".into()).await, Err(CallError::Stopped));
+    assert_eq!(node.calls().send(id(1), "?".into()).await, Err(CallError::Stopped));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_panic_in_the_function_stops_its_node() {
     let cluster = cluster(PATIENCE).await;
-    cluster.node(1).serve_calls(|_, _| Box::pin(async { panic!("a planted mistake") }));
-    assert_eq!(cluster.node(0).call(id(1), "?".into()).await, Err(CallError::Lost));
+    cluster.node(1).calls().serve(|_, _| Box::pin(async { panic!("a planted mistake") }));
+    assert_eq!(cluster.node(0).calls().send(id(1), "?".into()).await, Err(CallError::Lost));
     let reason = cluster.node(1).stopped().await.expect("it has failed");
     assert!(reason.contains("a planted mistake"), "{reason}");
 }
@@ -127,11 +129,11 @@ async fn the_longest_prefix_gets_a_call() {
     let cluster = crate::Cluster::start_with(64 << 20, crate::PATIENCE).await;
     let node = cluster.node(0);
     node.wait_ready(crate::PATIENCE).await.expect("ready");
-    node.serve_calls(|_, _| Box::pin(async { "program".into() }));
+    node.calls().serve(|_, _| Box::pin(async { "program".into() }));
     node.serve_calls_with_prefix(b"ab", |_, _| Box::pin(async { "long".into() }));
     node.serve_calls_with_prefix(b"a", |_, _| Box::pin(async { "short".into() }));
     for (request, expected) in [("", "program"), ("b", "program"), ("ac", "short"), ("abc", "long")] {
-        assert_eq!(node.call(node.status().me.id, request.into()).await.expect("answered"), expected);
+        assert_eq!(node.calls().send(node.status().me.id, request.into()).await.expect("answered"), expected);
     }
-    assert!(node.call(node.status().me.id, "\0kv-node".into()).await.is_err());
+    assert!(node.calls().send(node.status().me.id, "\0kv-node".into()).await.is_err());
 }

@@ -357,8 +357,10 @@ async fn an_outvoted_leader_neither_serves_nor_leads_during_a_long_check() {
     let node = &cluster.nodes[0];
     let controls = cluster.outvote_with_slow_check(0).await;
     controls.hold_loads_from(Some(2));
-    eventually("two equal copies", || (node.health().obstacle() == Some(kv_repl::Obstacle::Diverged)).then_some(()))
-        .await;
+    eventually("two equal copies", || {
+        (node.health().obstacle() == Some(kv_repl::health::Obstacle::Diverged)).then_some(())
+    })
+    .await;
     eventually("it steps down", || (node.status().role != Role::Leader).then_some(())).await;
     assert_eq!(node.write("refused".to_owned()).await, Err(kv_repl::WriteError::Diverged));
     assert_eq!(node.read(Consistency::Linearizable, |_| ()).await, Err(kv_repl::ReadError::Diverged));

@@ -163,8 +163,8 @@ async fn with_a_wrong_state(cluster: &mut Cluster) -> (usize, usize) {
     make_wrong(cluster, node);
     cluster.run(node).await.expect("it starts");
     assert_eq!(read(cluster.node(node), "key-7").await, Ok(Some("wrong".to_owned())), "not detected yet");
-    cluster.node(leader).mark().await.expect("a mark passes");
-    eventually("it is detected", || cluster.node(node).is_diverged().then_some(())).await;
+    cluster.node(leader).marks().add().await.expect("a mark passes");
+    eventually("it is detected", || cluster.node(node).health().is_diverged().then_some(())).await;
     assert_eq!(read(cluster.node(node), "key-7").await, Err(ReadError::Diverged));
     (leader, node)
 }
@@ -172,9 +172,9 @@ async fn with_a_wrong_state(cluster: &mut Cluster) -> (usize, usize) {
 /// Appends marks until one shows that the state of this node is right.
 async fn until_equal(cluster: &Cluster, node: usize) {
     let started = Instant::now();
-    while cluster.node(node).is_diverged() {
+    while cluster.node(node).health().is_diverged() {
         assert!(started.elapsed() < PATIENCE, "its state is not replaced");
-        cluster.node(node).mark().await.expect("a mark passes");
+        cluster.node(node).marks().add().await.expect("a mark passes");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -188,12 +188,12 @@ async fn a_wrong_state_is_remembered_until_it_has_been_replaced() {
     let (me, third) = (cluster.me(node), (leader + 2) % 3);
     cluster.stop(node).await;
     cluster.run(node).await.expect("it starts");
-    assert_eq!((cluster.me(node), cluster.node(node).is_diverged()), (me, true));
+    assert_eq!((cluster.me(node), cluster.node(node).health().is_diverged()), (me, true));
     assert_eq!(read(cluster.node(node), "key-7").await, Err(ReadError::Diverged));
     assert_eq!(write(cluster.node(node), put("key-7", "new")).await, Err(WriteError::Diverged));
     cluster.stop(third).await;
     fill(&cluster, leader, 20).await;
-    assert!(cluster.node(node).is_diverged(), "no mark has shown yet that its state is right");
+    assert!(cluster.node(node).health().is_diverged(), "no mark has shown yet that its state is right");
     cluster.run(third).await.expect("it starts");
     until_equal(&cluster, node).await;
     let committed = cluster.node(leader).status().committed;
@@ -203,7 +203,7 @@ async fn a_wrong_state_is_remembered_until_it_has_been_replaced() {
     cluster.expect_equal_states().await;
     cluster.stop(node).await;
     cluster.run(node).await.expect("it starts");
-    assert!(!cluster.node(node).is_diverged(), "this is remembered as well");
+    assert!(!cluster.node(node).health().is_diverged(), "this is remembered as well");
     assert_eq!(read(cluster.node(node), "key-7").await, Ok(Some("<value-7>".to_owned())));
     cluster.expect_equal_states().await;
 }
@@ -260,7 +260,7 @@ async fn sets_its_log_aside() -> bool {
     let started = Instant::now();
     while given_up.exists() {
         assert!(started.elapsed() < PATIENCE, "the log is not removed");
-        cluster.node(leader).mark().await.expect("a mark passes");
+        cluster.node(leader).marks().add().await.expect("a mark passes");
         cluster.node(node).checkpoint().await.expect("written");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }

@@ -73,7 +73,7 @@ async fn a_diverged_replica_gets_the_state_again() {
         nodes
             .iter()
             .all(|node| node.status().applied > Index::new(6))
-            .then(|| nodes.iter().any(|node| node.is_diverged()))
+            .then(|| nodes.iter().any(|node| node.health().is_diverged()))
     });
     assert!(!compared.await);
     NEXT_IS_WRONG.store(true, Ordering::SeqCst);
@@ -85,7 +85,7 @@ async fn a_diverged_replica_gets_the_state_again() {
     .await;
     assert!(after.state_differences > 0);
     // Nothing is written meanwhile.
-    eventually("a mark shows that it is right", || (!nodes[wrong].is_diverged()).then_some(())).await;
+    eventually("a mark shows that it is right", || (!nodes[wrong].health().is_diverged()).then_some(())).await;
     for (number, node) in (3..).zip(&nodes) {
         let counted = node.write(Bytes::from_static(b"one more")).await.expect("confirmed");
         assert_eq!(counted, number, "each command counts once");

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_repl::concurrency::{Lease, Mutex, blocking};
+use kv_repl::internal::DerivedCommand;
 use kv_repl::transport::memory::MemoryNetwork;
-use kv_repl::{DerivedCommand, NodeId, ReplicaConfig, ReplicatedStore};
+use kv_repl::{NodeId, ReplicaConfig, ReplicatedStore};
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 
@@ -46,8 +47,8 @@ async fn a_node_works_with_the_longest_times() -> Result {
         store.put_with_ttl(b"k", b"v", MAX).await?;
         store.put_with_ttl(b"gone", b"v", Duration::ZERO).await?;
         assert_eq!((store.get(b"k").await?, store.get(b"gone").await?), (Some("v".into()), None));
-        store.serve_calls(|_, request| Box::pin(async { request }));
-        assert_eq!(store.call_within(NodeId::new(1), "echo".into(), MAX).await?, "echo");
+        store.calls().serve(|_, request| Box::pin(async { request }));
+        assert_eq!(store.calls().send_within(NodeId::new(1), "echo".into(), MAX).await?, "echo");
         Mutex::new(&Lease::grant(&store, PATIENCE).await?, b"lock").lock().await?.unlock().await?;
         for hold_max in [Duration::ZERO, MAX] {
             let command = DerivedCommand::new(put("derived", ""));
@@ -88,12 +89,12 @@ async fn requests_return_with_timeouts_of_zero() -> Result {
     let dir = tempfile::tempdir()?;
     let config = config(&dir, 1, &PEERS[..1], Duration::ZERO);
     let store = ReplicatedStore::open(config, MemoryNetwork::new().transport("a")).await?;
-    eventually("a leader", || store.obstacle().is_none().then_some(())).await;
+    eventually("a leader", || store.health().obstacle().is_none().then_some(())).await;
     let requests = async {
         let _ = store.wait_ready(Duration::ZERO).await;
         let _ = store.put(b"k", b"v").await;
         let _ = store.get(b"k").await;
-        let _ = store.call_within(NodeId::new(1), Bytes::new(), Duration::ZERO).await;
+        let _ = store.calls().send_within(NodeId::new(1), Bytes::new(), Duration::ZERO).await;
         let _ = store.queue("q", Duration::ZERO).take(Duration::ZERO).await;
         let _ = Lease::grant(&store, PATIENCE).await;
     };

@@ -16,7 +16,8 @@ async fn the_leader_of_an_idle_cluster_advances_the_clock_until_all_expired_pair
     let cluster = Cluster::start(u64::MAX).await;
     let since = SystemTime::now().duration_since(UNIX_EPOCH).expect("a clock that is right");
     let deadline_ms = since.as_millis() as u64 + 1000;
-    let many = (0..3 * kv_store::EXPIRED_REMOVED_MAX).map(|number| put_until(&format!("gone-{number}"), deadline_ms));
+    let many =
+        (0..3 * kv_store::limits::EXPIRED_REMOVED_MAX).map(|number| put_until(&format!("gone-{number}"), deadline_ms));
     let commands: Vec<Bytes> = many.chain([put_until("stays", u64::MAX)]).collect();
     for outcome in cluster.node(1).write_all(commands).await {
         assert_eq!(outcome.expect("written"), Outcome::Done);

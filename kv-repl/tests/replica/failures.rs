@@ -198,7 +198,7 @@ async fn a_follower_with_a_full_disk_refuses_writes_at_once() {
         // The node learns that its disk is full with the next write to it.
         loop {
             write(&nodes[(follower + 1) % 3], put("key", "after")).await.expect("two are enough");
-            if nodes[follower].obstacle() == Some(kv_repl::Obstacle::DiskFull) {
+            if nodes[follower].health().obstacle() == Some(kv_repl::health::Obstacle::DiskFull) {
                 break write(&nodes[follower], put("key", "refused")).await;
             }
         }
@@ -220,7 +220,7 @@ async fn an_applied_entry_is_read_only_when_the_own_disk_has_it() {
     }
     let slow = &nodes[follower];
     homes[follower].disk.set(Disk::Hangs);
-    let index = nodes[(follower + 1) % 3].compare_states().await.expect("two are enough");
+    let index = nodes[(follower + 1) % 3].marks().compare().await.expect("two are enough");
     eventually("it is applied", || (slow.status().applied >= index).then_some(())).await;
     let early = slow.applied_entries(index, 1);
     homes[follower].disk.set(Disk::Sound);

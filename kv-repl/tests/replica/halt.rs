@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::StreamExt;
+use kv_repl::health::{Halt, SkipError};
+use kv_repl::recovery::RecoverOptions;
 use kv_repl::transport::memory::MemoryNetwork;
 use kv_repl::types::Index;
-use kv_repl::{
-    BoxError, Consistency, Halt, RecoverOptions, Replica, ReplicaConfig, SkipError, StartError, StateMachine,
-};
+use kv_repl::{BoxError, Consistency, Replica, ReplicaConfig, StartError, StateMachine};
 use sha2::{Digest, Sha256};
 use tempfile::TempDir;
 
@@ -92,10 +92,10 @@ impl Cluster {
     }
 
     async fn await_halt(&mut self) -> Halt {
-        self.supervise_until("all halt", |cluster| cluster.running().all(|node| node.halt().is_some())).await;
+        self.supervise_until("all halt", |cluster| cluster.running().all(|node| node.health().halt().is_some())).await;
         assert_eq!(self.deaths, [2; 3]);
-        let halt = self.node(0).halt().expect("it has halted");
-        assert!(self.running().all(|node| node.halt().as_ref() == Some(&halt)));
+        let halt = self.node(0).health().halt().expect("it has halted");
+        assert!(self.running().all(|node| node.health().halt().as_ref() == Some(&halt)));
         halt
     }
 
@@ -133,8 +133,8 @@ impl Cluster {
             for node in 0..3 {
                 let Some(replica) = &self.nodes[node] else { continue };
                 if let Ok(reason) = tokio::time::timeout(Duration::from_millis(2), replica.stopped()).await {
-                    self.deaths[node] += u32::from(!replica.starts_again());
-                    assert!(replica.starts_again() || reason.is_some_and(|reason| reason.contains("told to")));
+                    self.deaths[node] += u32::from(!replica.health().starts_again());
+                    assert!(replica.health().starts_again() || reason.is_some_and(|reason| reason.contains("told to")));
                     self.stop(node).await;
                     self.run(node).await;
                 }
@@ -144,7 +144,7 @@ impl Cluster {
 
     /// Waits until all running nodes have applied more than `index`, and have not halted.
     async fn await_passing(&mut self, index: Index) {
-        let has_passed = |node: &Replica<Text>| node.halt().is_none() && node.status().applied > index;
+        let has_passed = |node: &Replica<Text>| node.health().halt().is_none() && node.status().applied > index;
         self.supervise_until("all go on", |cluster| cluster.running().all(has_passed)).await;
     }
 
@@ -163,15 +163,15 @@ impl Cluster {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_nodes_go_on_without_a_skipped_entry() {
     let (mut cluster, index) = Cluster::halted_at("!skipped").await;
-    assert!(matches!(cluster.node(1).skip_entry(index.next()).await, Err(SkipError::NotHalted { .. })));
-    let plan = cluster.node(1).plan_skip(index).await.expect("all have halted");
-    assert!(cluster.running().all(|node| node.halt().is_some()), "a plan changes nothing");
+    assert!(matches!(cluster.node(1).health().skip_entry(index.next()).await, Err(SkipError::NotHalted { .. })));
+    let plan = cluster.node(1).health().plan_skip(index).await.expect("all have halted");
+    assert!(cluster.running().all(|node| node.health().halt().is_some()), "a plan changes nothing");
     assert_eq!(plan.dropped.iter().map(|change| &change.command[..]).collect::<Vec<_>>(), [b"!skipped"]);
-    assert_eq!(cluster.node(1).skip_entry(index).await.expect("all have halted").dropped, plan.dropped);
+    assert_eq!(cluster.node(1).health().skip_entry(index).await.expect("all have halted").dropped, plan.dropped);
     cluster.await_passing(index).await;
     cluster.write(2, "b").await;
     cluster.expect_text("ab").await;
-    assert_eq!(cluster.node(0).skip_entry(index).await, Err(SkipError::AlreadySkipped));
+    assert_eq!(cluster.node(0).health().skip_entry(index).await, Err(SkipError::AlreadySkipped));
 
     let changes = cluster.node(0).changes(index).take(1).map(|change| change.expect("retained").command);
     assert_eq!(changes.collect::<Vec<_>>().await, ["b"]);
@@ -187,10 +187,10 @@ async fn all_nodes_go_on_without_a_skipped_entry() {
 async fn a_member_that_cannot_be_asked_prevents_a_skip() {
     let (mut cluster, index) = Cluster::halted_at("!asked").await;
     cluster.stop(2).await;
-    assert!(matches!(cluster.node(0).skip_entry(index).await, Err(SkipError::NoAnswer { .. })));
+    assert!(matches!(cluster.node(0).health().skip_entry(index).await, Err(SkipError::NoAnswer { .. })));
     std::fs::rename(cluster.dir.path().join("three"), cluster.dir.path().join("aside")).expect("moved");
     cluster.run(2).await;
-    assert!(cluster.node(0).skip_entry(index).await.is_err(), "another disk cannot answer for it");
+    assert!(cluster.node(0).health().skip_entry(index).await.is_err(), "another disk cannot answer for it");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -202,7 +202,7 @@ async fn halted_nodes_copy_the_state_of_one_that_has_applied_the_entry() {
     cluster.supervise_until("it applies the entry", |cluster| cluster.node(2).status().applied >= index).await;
     HARMLESS.lock().expect("no panic").remove(&b"!copied"[..]);
     for node in cluster.running() {
-        assert!(node.skip_entry(index).await.is_err());
+        assert!(node.health().skip_entry(index).await.is_err());
     }
     cluster.await_passing(index).await;
     cluster.write(0, "b").await;
@@ -215,7 +215,7 @@ async fn a_skip_that_is_interrupted_anywhere_ends_the_same_on_all_nodes() {
     for (polls_count, after_leader) in [(2, 0), (3, 1), (4, 0), (5, 0), (5, 2), (6, 1)] {
         let (mut cluster, index) = Cluster::halted_at("!interrupted").await;
         let caller = cluster.node(0).clone();
-        let mut skipping = Box::pin(caller.skip_entry(index));
+        let mut skipping = Box::pin(caller.health().skip_entry(index));
         for _ in 0..polls_count {
             if futures::poll!(&mut skipping).is_ready() {
                 break;
@@ -229,7 +229,7 @@ async fn a_skip_that_is_interrupted_anywhere_ends_the_same_on_all_nodes() {
         cluster.run(stopped).await;
         let started = Instant::now();
         // The operator repeats the command.
-        while !matches!(cluster.node(1).skip_entry(index).await, Ok(_) | Err(SkipError::AlreadySkipped)) {
+        while !matches!(cluster.node(1).health().skip_entry(index).await, Ok(_) | Err(SkipError::AlreadySkipped)) {
             assert!(started.elapsed() < PATIENCE, "after {polls_count} steps");
             let again = Instant::now();
             cluster.supervise_until("a pause", |_| again.elapsed() > Duration::from_millis(50)).await;
@@ -251,7 +251,7 @@ async fn a_shutdown_ends_if_the_leader_pledges_during_its_transfer() {
     // The leader cannot store its pledge yet. The others can, and then ignore its transfer.
     std::fs::create_dir(&pledges[0]).expect("created");
     let caller = cluster.node((leader + 1) % 3).clone();
-    let mut skipping = Box::pin(caller.skip_entry(index));
+    let mut skipping = Box::pin(caller.health().skip_entry(index));
     let mut has_ended = false;
     // Step by step, because the decision after the last pledge would stop the leader.
     let mut skip_until_stored = async |pledges: &[std::path::PathBuf]| {
@@ -276,12 +276,12 @@ async fn the_directory_of_a_halted_node_is_recovered_without_the_entry() {
         cluster.stop(node).await;
     }
     let home = cluster.dir.path().join("one");
-    let plan = Replica::<Text>::recovery_plan(&home).expect("readable");
+    let plan = kv_repl::recovery::plan::<Text>(&home).expect("readable");
     assert_eq!((plan.fatal, plan.last.index.next()), (Some(index), index));
     let mut options = RecoverOptions::new(&home);
-    assert!(Replica::<Text>::recover(options.clone(), cluster.network.transport("one")).await.is_err());
+    assert!(kv_repl::recovery::recover::<Text>(options.clone(), cluster.network.transport("one")).await.is_err());
     options.give_up_from = Some(index);
-    Replica::<Text>::recover(options, cluster.network.transport("one")).await.expect("recovered");
+    kv_repl::recovery::recover::<Text>(options, cluster.network.transport("one")).await.expect("recovered");
     let config = ReplicaConfig::new(1, home, [PEERS[0]]);
     cluster.nodes[0] = Some(Replica::open(config, cluster.network.transport("one")).await.expect("it starts"));
     cluster.expect_text("a").await;
@@ -301,7 +301,7 @@ async fn a_confirmed_entry_that_is_fatal_only_in_replay_is_not_skipped() {
         cluster.run(node).await;
     }
     let index = cluster.await_halt().await.entry.index;
-    assert!(matches!(cluster.node(0).skip_entry(index).await, Err(SkipError::MayHaveApplied { .. })));
+    assert!(matches!(cluster.node(0).health().skip_entry(index).await, Err(SkipError::MayHaveApplied { .. })));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -316,6 +316,6 @@ async fn a_node_that_cannot_load_the_state_of_a_peer_halts_again() {
         assert!(cluster.try_run(0).await.is_err());
     }
     cluster.run(0).await;
-    crate::eventually("it halts again", || cluster.node(0).halt()).await;
+    crate::eventually("it halts again", || cluster.node(0).health().halt()).await;
     assert!(cluster.node(0).status().applied < index);
 }

@@ -1,8 +1,9 @@
 //! The handle of a node: changes, positions, and checkpoints on request.
 
 use futures::StreamExt;
+use kv_repl::changes::ChangesError;
 use kv_repl::types::Index;
-use kv_repl::{ChangesError, Consistency, ReplicaCheckpointError, Role};
+use kv_repl::{Consistency, ReplicaCheckpointError, Role};
 use kv_store::Op;
 
 use crate::{Cluster, PATIENCE, put, read, write};
@@ -144,9 +145,13 @@ async fn all_methods_work_within_a_look_at_the_state() {
                         asked.map(|asked| asked.join().expect("it is answered"))
                     });
                     let status = node.status();
-                    assert!(status.applied == applied && node.marked(applied).is_none());
+                    assert!(status.applied == applied && node.marks().get(applied).is_none());
                     assert!(elsewhere.is_none_or(|count| count == store.len()));
-                    assert!(!node.is_diverged() && node.stats().entries_applied > 0 && !format!("{node:?}").is_empty());
+                    assert!(
+                        !node.health().is_diverged()
+                            && node.stats().entries_applied > 0
+                            && !format!("{node:?}").is_empty()
+                    );
                     drop((node.watch(), node.changes(applied), node.clone()));
                     node.local(|store, _| {
                         store.get(b"key").map(|pair| String::from_utf8_lossy(pair.value).into_owned())
@@ -167,15 +172,16 @@ async fn all_methods_work_within_a_look_at_the_state() {
 async fn every_node_releases_the_state_of_a_mark_and_of_no_other() {
     let cluster = Cluster::start(u64::MAX).await;
     let follower = cluster.node((cluster.leader().await + 1) % 3);
-    let released = follower.mark().await.expect("confirmed");
-    let kept = follower.mark().await.expect("confirmed");
+    let released = follower.marks().add().await.expect("confirmed");
+    let kept = follower.marks().add().await.expect("confirmed");
     for index in [released, released] {
-        follower.unmark(index).await.expect("confirmed");
+        follower.marks().release(index).await.expect("confirmed");
     }
-    assert!(follower.compare_states().await.expect("confirmed") > kept);
+    assert!(follower.marks().compare().await.expect("confirmed") > kept);
     for node in (0..3).map(|node| cluster.node(node)) {
         let last = node.barrier(Consistency::Linearizable).await.expect("confirmed");
-        let marks: Vec<_> = (1..=last.get()).map(Index::new).filter(|index| node.marked(*index).is_some()).collect();
+        let marks: Vec<_> =
+            (1..=last.get()).map(Index::new).filter(|index| node.marks().get(*index).is_some()).collect();
         assert_eq!(marks, [kept]);
     }
     cluster.expect_equal_states().await;

@@ -5,10 +5,11 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_repl::members::LevelError;
 use kv_repl::transport::Transport;
 use kv_repl::transport::memory::{Memory, MemoryNetwork, MemoryStream};
 use kv_repl::types::Index;
-use kv_repl::{BoxError, Consistency, LevelError, Replica, ReplicaConfig, Role, StartError, StateMachine};
+use kv_repl::{BoxError, Consistency, Replica, ReplicaConfig, Role, StartError, StateMachine};
 use tempfile::TempDir;
 use tokio::sync::watch;
 
@@ -96,10 +97,10 @@ async fn a_new_command_works_once_every_node_knows_it() {
     let three = place.open::<2>(3).await.expect("starts");
     eventually("the new level", || (one.status().configuration.levels().machine == 2).then_some(())).await;
     expect(&two, "double", Some(10)).await;
-    let index = one.mark().await.expect("a mark passes");
+    let index = one.marks().add().await.expect("a mark passes");
     let mut hashes = Vec::new();
     for node in [&one, &two, &three] {
-        hashes.push(eventually("the mark is applied", || node.marked(index)).await.hash);
+        hashes.push(eventually("the mark is applied", || node.marks().get(index)).await.hash);
     }
     assert!(hashes.iter().all(|hash| *hash == hashes[0]), "equal states");
 
@@ -126,12 +127,12 @@ async fn the_level_is_raised_on_request() {
     let node: Replica<Sum<2>> = Replica::open(config, MemoryNetwork::new().transport("one")).await.expect("starts");
     expect(&node, "5", Some(5)).await;
     expect(&node, "double", None).await;
-    let levels = node.raise_level().await.expect("the only member supports it");
+    let levels = node.members().raise_level().await.expect("the only member supports it");
     assert_eq!((levels.machine, node.status().configuration.levels()), (2, levels));
     expect(&node, "double", Some(10)).await;
     node.shutdown().await;
-    assert!(!node.starts_again(), "it was asked to stop");
-    assert_eq!(node.raise_level().await, Err(LevelError::NotRunning));
+    assert!(!node.health().starts_again(), "it was asked to stop");
+    assert_eq!(node.members().raise_level().await, Err(LevelError::NotRunning));
 }
 
 /// Accepts connections, but makes none until it may. So its node hears, and is not heard.
@@ -173,12 +174,12 @@ async fn a_request_waits_for_the_levels_of_a_node_that_has_just_connected() {
         [&one, &two].into_iter().find(|node| node.status().role == Role::Leader && missing(node) == [3])
     })
     .await;
-    assert_eq!(leader.raise_level().await, Err(LevelError::Held { by: vec![3.into()] }));
+    assert_eq!(leader.members().raise_level().await, Err(LevelError::Held { by: vec![3.into()] }));
 
     may_connect.send_replace(false);
     let three = open(3, shyness).await;
     eventually("the connection to the node", || missing(leader).is_empty().then_some(())).await;
-    let mut raised = pin!(leader.raise_level());
+    let mut raised = pin!(leader.members().raise_level());
     assert!(futures::poll!(&mut raised).is_pending());
     // The leader has seen the request when it has executed a later one.
     expect(leader, "1", Some(6)).await;

@@ -6,9 +6,10 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_repl::storage::{Log, LogError, LogReader};
 use kv_repl::transport::memory::MemoryNetwork;
 use kv_repl::types::{Entry, EntryId, Index};
-use kv_repl::{Log, LogError, LogReader, ReplicaConfig, ReplicatedStore};
+use kv_repl::{ReplicaConfig, ReplicatedStore};
 
 use crate::eventually;
 

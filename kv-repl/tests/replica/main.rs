@@ -44,9 +44,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use kv_repl::members::TransferError;
 use kv_repl::transport::memory::MemoryNetwork;
 use kv_repl::types::NodeId;
-use kv_repl::{Consistency, ReadError, Replica, ReplicaConfig, Role, StartError, TransferError, WriteError};
+use kv_repl::{Consistency, ReadError, Replica, ReplicaConfig, Role, StartError, WriteError};
 use kv_store::{Condition, Expiry, Op, Outcome, Store};
 use tempfile::TempDir;
 
@@ -166,10 +167,10 @@ impl Cluster {
 
 /// Checks that the state hashes of these nodes at one index are equal.
 async fn expect_equal_states<const N: usize>(nodes: [&Replica<Store>; N]) {
-    let index = nodes[0].mark().await.expect("a mark passes");
+    let index = nodes[0].marks().add().await.expect("a mark passes");
     let mut marks = Vec::new();
     for node in nodes {
-        marks.push(eventually("the mark is applied", || node.marked(index)).await);
+        marks.push(eventually("the mark is applied", || node.marks().get(index)).await);
     }
     for mark in &marks {
         assert_eq!(mark.hash, marks[0].hash, "equal states");
@@ -319,7 +320,7 @@ async fn leadership_goes_round_without_a_failed_write() {
     while handed < 6 {
         let old = cluster.leader().await;
         let to = cluster.peers[(old + 1) % 3].0;
-        match cluster.node(old).transfer_leadership(to).await {
+        match cluster.node(old).members().transfer_leadership(to).await {
             Ok(()) => handed += 1,
             // With a slow disk the transfer may take longer than an election timeout. Then another
             // node may lead.

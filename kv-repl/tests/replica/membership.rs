@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use kv_repl::health::Obstacle;
+use kv_repl::members::MembershipError;
 use kv_repl::transport::Transport;
 use kv_repl::transport::memory::{Memory, MemoryNetwork, MemoryStream};
 use kv_repl::types::NodeId;
-use kv_repl::{Consistency, MembershipError, Obstacle, ReadError, Replica, ReplicaConfig, ReplicatedStore, Role};
+use kv_repl::{Consistency, ReadError, Replica, ReplicaConfig, ReplicatedStore, Role};
 use kv_store::Store;
 use tempfile::TempDir;
 use tokio::sync::watch;
@@ -85,13 +87,13 @@ impl Nodes {
 
     /// Asks the leader, and asks again if it has changed.
     async fn add(&self, id: u64) {
-        while let Err(error) = self.leader().await.add_member(id, &address(id)).await {
+        while let Err(error) = self.leader().await.members().add(id, &address(id)).await {
             assert!(matches!(error, MembershipError::TryAgain | MembershipError::NotLeader { .. }), "{error}");
         }
     }
 
     async fn remove(&self, id: u64) {
-        while let Err(error) = self.leader().await.remove_member(id).await {
+        while let Err(error) = self.leader().await.members().remove(id).await {
             assert!(matches!(error, MembershipError::TryAgain | MembershipError::NotLeader { .. }), "{error}");
         }
     }
@@ -139,7 +141,7 @@ async fn a_node_that_was_away_follows_a_leader_that_was_added_meanwhile() {
     nodes.add(4).await;
     while nodes.leader().await.status().me.id != NodeId::new(4) {
         // Node 4 may have to catch up first, or another node is elected in between.
-        let _ = nodes.leader().await.transfer_leadership(NodeId::new(4)).await;
+        let _ = nodes.leader().await.members().transfer_leadership(NodeId::new(4)).await;
     }
     nodes.open(1, 1..=3).await;
     nodes.running[&4].put(b"key", b"after").await.expect("confirmed");
@@ -161,7 +163,7 @@ async fn a_new_node_follows_a_founder_with_a_new_disk() {
     eventually("it votes again", || nodes.running[&1].status().configuration.is_voter(me).then_some(())).await;
     while nodes.leader().await.status().me != me {
         // Node 2 may have to catch up first, or another node is elected in between.
-        let _ = nodes.leader().await.transfer_leadership(me.id).await;
+        let _ = nodes.leader().await.members().transfer_leadership(me.id).await;
     }
     nodes.join(4, 1).await;
     nodes.add(4).await;
@@ -179,7 +181,7 @@ async fn a_voter_moves_to_another_machine() {
     std::fs::remove_dir_all(nodes.dir.path().join(address(id))).expect("it was there");
     let (elsewhere, known) = ("elsewhere", id % 3 + 1);
     let (asking, leader) = (nodes.leader().await, nodes.leader().await);
-    let asked = tokio::spawn(async move { asking.add_member(id, elsewhere).await });
+    let asked = tokio::spawn(async move { asking.members().add(id, elsewhere).await });
     let mut config = nodes.config(id, [known]);
     config.peers.push((NodeId::new(id), elsewhere.to_owned()));
     let moved = kv_repl::Replica::join(config, nodes.network.transport(elsewhere)).await.expect("it starts");
@@ -194,7 +196,7 @@ async fn a_learner_has_all_data_and_is_not_needed() {
     nodes.running[&1].put(b"key", b"value").await.expect("confirmed");
     // The learner is added before it runs.
     let (asking, id) = (nodes.running[&1].clone(), NodeId::new(2));
-    let asked = tokio::spawn(async move { asking.add_learner(id, "node-2").await });
+    let asked = tokio::spawn(async move { asking.members().add_learner(id, "node-2").await });
     nodes.join(2, 1).await;
     assert_eq!(asked.await.expect("no panic"), Ok(()));
     assert_eq!(nodes.running[&2].get(b"key").await.expect("answered").expect("present"), "value");
@@ -208,14 +210,14 @@ async fn a_learner_has_all_data_and_is_not_needed() {
 async fn invalid_requests_are_refused_and_change_nothing() {
     let nodes = Nodes::of(3).await;
     let leader = nodes.leader().await;
-    assert_eq!(leader.add_member(0, "node-0").await, Err(MembershipError::Invalid));
-    assert_eq!(leader.add_member(9, &"x".repeat(2000)).await, Err(MembershipError::Invalid));
+    assert_eq!(leader.members().add(0, "node-0").await, Err(MembershipError::Invalid));
+    assert_eq!(leader.members().add(9, &"x".repeat(2000)).await, Err(MembershipError::Invalid));
     assert_eq!(nodes.voters(1), [1, 2, 3]);
     let alone = Nodes::of(1).await;
     alone.leader().await;
     let id = NodeId::new(9);
-    assert_eq!(alone.running[&1].remove_member(9).await, Err(MembershipError::NeverAMember { id }));
-    assert_eq!(alone.running[&1].remove_member(1).await, Err(MembershipError::LastVoter { id: NodeId::new(1) }));
+    assert_eq!(alone.running[&1].members().remove(9).await, Err(MembershipError::NeverAMember { id }));
+    assert_eq!(alone.running[&1].members().remove(1).await, Err(MembershipError::LastVoter { id: NodeId::new(1) }));
 }
 
 /// A member that is not a founder loses its disk. Then all nodes get other addresses while none of
@@ -256,7 +258,7 @@ async fn requests_for_members_do_not_wait_for_each_other() {
     let mut nodes = Nodes::of(3).await;
     let leader = nodes.leader().await;
     let (asking, never) = (leader.clone(), "nowhere");
-    let waiting = tokio::spawn(async move { asking.add_member(4, never).await });
+    let waiting = tokio::spawn(async move { asking.members().add(4, never).await });
     nodes.join(5, 1).await;
     nodes.join(6, 2).await;
     let (five, six) = tokio::join!(nodes.add(5), nodes.add(6));
@@ -333,7 +335,7 @@ async fn a_removed_node_learns_of_it_and_refuses_at_once() {
     let mut config = nodes.config(4, 1..=4);
     (config.write_timeout, config.read_timeout) = (PATIENCE * 10, PATIENCE * 10);
     let removed = Replica::<Store>::open(config, nodes.network.transport(&address(4))).await.expect("it starts");
-    eventually("the notice", || (removed.obstacle() == Some(Obstacle::Removed)).then_some(())).await;
+    eventually("the notice", || (removed.health().obstacle() == Some(Obstacle::Removed)).then_some(())).await;
     let reading = tokio::time::timeout(PATIENCE, removed.barrier(Consistency::Linearizable));
     assert_eq!(reading.await.expect("it refuses at once"), Err(ReadError::NoLeader));
     let members = removed.status().configuration;
@@ -378,6 +380,6 @@ async fn a_removed_node_learns_of_it_although_members_change_while_it_connects()
         while node.increment(b"after the request", 1).await.is_err() {}
     }
     open.send_replace(true);
-    eventually("the notice", || (removed.obstacle() == Some(Obstacle::Removed)).then_some(())).await;
+    eventually("the notice", || (removed.health().obstacle() == Some(Obstacle::Removed)).then_some(())).await;
     removed.shutdown().await;
 }

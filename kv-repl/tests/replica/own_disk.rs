@@ -10,10 +10,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::{Buf, Bytes};
+use kv_repl::machine::MachineFactory;
 use kv_repl::testing::linearizability::Model;
 use kv_repl::testing::sim::{Random, Request, Settings, Workload, run};
 use kv_repl::types::Index;
-use kv_repl::{BoxError, MachineFactory, StateMachine};
+use kv_repl::{BoxError, StateMachine};
 
 /// Registers with numbers. A command is the number of a register and its new value, and returns the
 /// old one.

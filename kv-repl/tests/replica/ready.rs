@@ -3,9 +3,12 @@
 
 use std::time::Duration;
 
+use kv_repl::health::Obstacle;
+use kv_repl::members::MembershipError;
+use kv_repl::status::PeerProblem;
 use kv_repl::transport::memory::MemoryNetwork;
 use kv_repl::types::NodeId;
-use kv_repl::{MembershipError, Obstacle, Op, Outcome, PeerProblem, ReplicaConfig, ReplicatedStore, Role};
+use kv_repl::{Op, Outcome, ReplicaConfig, ReplicatedStore, Role};
 use kv_store::ExpiryCondition;
 use tempfile::TempDir;
 
@@ -101,7 +104,7 @@ async fn a_new_cluster_is_ready_when_it_knows_all_ops() {
     let held = ReplicatedStore::open(config, place.network.transport(&address(4))).await.expect("it starts");
     held.wait_ready(PATIENCE).await.expect("it leads");
     assert_eq!(held.apply(&expire).await, Err(kv_repl::StoreError::Refused(Outcome::Invalid)));
-    held.raise_level().await.expect("the only member knows it");
+    held.members().raise_level().await.expect("the only member knows it");
     assert_eq!(held.apply(&expire).await, Ok(Outcome::NotDone));
 }
 
@@ -113,7 +116,11 @@ async fn an_op_waits_for_the_level_of_a_new_cluster() {
         for id in members {
             nodes.push(place.open(*id, members).await);
         }
-        let push = kv_store::ListOp::Push { end: kv_store::End::Back, values: vec![b"job"], if_present: false };
+        let push = kv_store::values::list::ListOp::Push {
+            end: kv_store::values::End::Back,
+            values: vec![b"job"],
+            if_present: false,
+        };
         assert_eq!(nodes[0].apply(&push.on(b"jobs")).await, Ok(Outcome::Length(1)), "{members:?}");
     }
 }
@@ -134,17 +141,17 @@ async fn members_are_added_and_removed_through_a_follower() {
     };
     let asked = eventually("a follower", || follower(&nodes)).await;
     let four = place.join(4, 1).await;
-    assert_eq!(asked.add_member(4, &address(4)).await, Ok(()));
+    assert_eq!(asked.members().add(4, &address(4)).await, Ok(()));
     four.wait_ready(PATIENCE).await.expect("it is a member");
-    assert_eq!(asked.add_learner(4, &address(4)).await, Ok(()));
+    assert_eq!(asked.members().add_learner(4, &address(4)).await, Ok(()));
     assert!(asked.status().configuration.learner(NodeId::new(4)).is_some());
-    let never = asked.remove_member(9).await;
+    let never = asked.members().remove(9).await;
     assert_eq!(never, Err(MembershipError::NeverAMember { id: NodeId::new(9) }), "the leader refuses, and says why");
 
     // It removes itself, and the others tell it.
     let leaving = eventually("a follower", || follower(&nodes)).await;
     let me = leaving.status().me.id;
-    assert_eq!(leaving.remove_member(me).await, Ok(()));
+    assert_eq!(leaving.members().remove(me).await, Ok(()));
     assert_eq!(leaving.wait_ready(PATIENCE).await.expect_err("it was removed").obstacle, Obstacle::Removed);
     let rest = nodes.iter().find(|node| node.status().me.id != me).expect("there are two");
     eventually("the others go on without it", || rest.status().configuration.voter(me).is_none().then_some(())).await;

@@ -2,8 +2,9 @@
 
 use std::fs;
 
+use kv_repl::recovery::{RecoverError, RecoverOptions, Recovered};
 use kv_repl::types::{EntryId, Index};
-use kv_repl::{NodeId, RecoverError, RecoverOptions, Recovered, Replica, ReplicaConfig};
+use kv_repl::{NodeId, Replica, ReplicaConfig};
 use kv_store::Store;
 
 use crate::{Cluster, expect_equal_states, put, read, write};
@@ -17,11 +18,11 @@ impl Cluster {
         let (_, address) = &self.peers[node];
         let mut options = RecoverOptions::new(self.dir.path().join(address));
         options.peers = peers;
-        Replica::<Store>::recover(options, self.network.transport(address)).await
+        kv_repl::recovery::recover::<Store>(options, self.network.transport(address)).await
     }
 
     fn last(&self, node: usize) -> EntryId {
-        let plan = Replica::<Store>::recovery_plan(&self.dir.path().join(&self.peers[node].1)).expect("readable");
+        let plan = kv_repl::recovery::plan::<Store>(&self.dir.path().join(&self.peers[node].1)).expect("readable");
         assert!(plan.committed < plan.last.index, "no node stores what it has committed last");
         plan.last
     }
@@ -57,7 +58,7 @@ async fn the_newest_directory_becomes_a_cluster_that_others_join() {
     );
     let config = ReplicaConfig::new(9, cluster.dir.path().join("new"), [(id, address), (9.into(), "new".to_owned())]);
     let second = Replica::<Store>::join(config, cluster.network.transport("new")).await.expect("it starts");
-    first.add_member(9, "new").await.expect("added");
+    first.members().add(9, "new").await.expect("added");
     assert_eq!(read(&second, "early").await, Ok(Some("confirmed".to_owned())));
     expect_equal_states([&first, &second]).await;
     second.shutdown().await;

@@ -3,10 +3,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_repl::internal::{EntriesError, Replay, ReplayError};
 use kv_repl::transport::memory::MemoryNetwork;
 use kv_repl::types::{Entry, Index, kind};
-use kv_repl::{EntriesError, Replay, ReplayError, ReplicaConfig, ReplicatedStore};
-use kv_store::{Backup, Store, backup};
+use kv_repl::{ReplicaConfig, ReplicatedStore};
+use kv_store::backup::Backup;
+use kv_store::{Store, backup};
 use tempfile::TempDir;
 
 use crate::eventually;
@@ -38,7 +40,7 @@ async fn copied_entries_give_the_same_state() {
     store.increment(b"before", 1).await.expect("confirmed");
     store.put_with_ttl(b"short", b"", Duration::from_millis(1)).await.expect("confirmed");
     store.put_with_ttl(b"long", b"", Duration::from_secs(3600)).await.expect("confirmed");
-    store.mark().await.expect("confirmed");
+    store.marks().add().await.expect("confirmed");
 
     let mut replay = begin(copy, &state);
     // The node goes on to apply entries of its own.

@@ -8,8 +8,10 @@ mod state;
 use std::fs;
 use std::path::Path;
 
+use kv_repl::backups::RestoreError;
+use kv_repl::changes::ChangesError;
 use kv_repl::transport::memory::MemoryNetwork;
-use kv_repl::{ChangesError, Replica, ReplicaConfig, ReplicatedStore, RestoreError, StartError};
+use kv_repl::{Replica, ReplicaConfig, ReplicatedStore, StartError};
 use kv_store::{DurableOptions, DurableStore, backup};
 use tempfile::TempDir;
 
@@ -54,7 +56,7 @@ async fn other_nodes_join_a_cluster_that_begins_with_a_backup() {
     assert_ne!(first.status().cluster, Some(summary.cluster), "it is another cluster");
 
     let second = Replica::join(config(&two, 2, &[1, 2]), network.transport("2")).await.expect("it starts");
-    first.add_member(2, "2").await.expect("added");
+    first.members().add(2, "2").await.expect("added");
     let second = ReplicatedStore::from(second);
     assert_eq!(second.get(b"greeting").await.expect("a leader").expect("present"), "hello");
     expect_equal_states([&first, &second]).await;

@@ -73,7 +73,7 @@ async fn the_everyday_calls_work_on_a_node_that_has_joined() {
     first.put_with_ttl(b"early", b"", Duration::from_secs(3600)).await.expect("confirmed");
     let joined = ReplicatedStore::join(config(2, &[(1, "one"), (2, "two")]), network.transport("two"));
     let store = joined.await.expect("it starts");
-    first.add_member(2, "two").await.expect("it is added");
+    first.members().add(2, "two").await.expect("it is added");
     let deadline_ms = store.get_stored(b"early").await.expect("confirmed").expect("present").deadline_ms;
     assert!(deadline_ms.is_some_and(|deadline_ms| deadline_ms > store.clock_ms()), "{deadline_ms:?}");
 

@@ -60,11 +60,11 @@ async fn a_program_that_blocks_its_runtime_does_not_stop_its_nodes() {
     // The function that answers them runs on the program's runtime: it may block it.
     let (asked, questions) = mpsc::channel();
     let program = thread::current().id();
-    nodes[1].serve_calls(move |from, request| {
+    nodes[1].calls().serve(move |from, request| {
         asked.send((from, thread::current().id())).expect("the test waits");
         Box::pin(async move { request })
     });
-    assert_eq!(nodes[0].call(NodeId::new(2), Bytes::from("who?")).await.expect("answered"), "who?");
+    assert_eq!(nodes[0].calls().send(NodeId::new(2), Bytes::from("who?")).await.expect("answered"), "who?");
     assert_eq!(questions.recv().expect("asked"), (NodeId::new(1), program));
     for node in &nodes {
         node.shutdown().await;

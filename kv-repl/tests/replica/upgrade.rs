@@ -7,11 +7,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kv_repl::machine::MachineFactory;
 use kv_repl::testing::conformance;
 use kv_repl::testing::linearizability::Model;
 use kv_repl::testing::sim::{Random, Request, Settings, Workload, run};
 use kv_repl::types::Index;
-use kv_repl::{BoxError, MachineFactory, StateMachine};
+use kv_repl::{BoxError, StateMachine};
 
 use self::machine::{Outcome, Scores};
 

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::StreamExt;
+use kv_repl::changes::{ChangesError, Update, Watch};
 use kv_repl::types::Index;
-use kv_repl::{ChangesError, ReplicatedStore, StoreError, StoredValue, Transaction, Update, Version, Watch};
+use kv_repl::{ReplicatedStore, StoreError, StoredValue, Transaction, Version};
 
 use super::*;
 

@@ -18,11 +18,11 @@ const PREFIX: &str = "expiry-notices;";
 const CUT_AHEAD_MS_MAX: u64 = 2000;
 
 /// The slots for which ownership alone does not decide whether a store sends the
-/// [notices](crate::Message::Notice) of expired keys and fields. Its text can be the last line of
-/// [`SLOTS_SETTING`](crate::SLOTS_SETTING). It changes nothing but these notices.
+/// [notices](crate::journal::Message::Notice) of expired keys and fields. Its text can be the last
+/// line of [`SLOTS_SETTING`](crate::internal::SLOTS_SETTING). It changes nothing but these notices.
 ///
 /// ```
-/// use kv_store::HandOver;
+/// use kv_store::internal::HandOver;
 ///
 /// let mut hand_over = HandOver::default();
 /// hand_over.released = Some((1_500, "0-99".parse()?));

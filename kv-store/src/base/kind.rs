@@ -7,15 +7,17 @@ pub enum Kind {
     /// Bytes.
     #[default]
     String,
-    /// Fields with values: see [`HashRef`](crate::HashRef).
+    /// Fields with values: see [`HashRef`](crate::values::hash::HashRef).
     Hash,
-    /// A sequence of values: see [`ListRef`](crate::ListRef).
+    /// A sequence of values: see [`ListRef`](crate::values::list::ListRef).
     List,
-    /// Distinct members: see [`SetRef`](crate::SetRef).
+    /// Distinct members: see [`SetRef`](crate::values::set::SetRef).
     Set,
-    /// Distinct members in the order of their scores: see [`SortedSetRef`](crate::SortedSetRef).
+    /// Distinct members in the order of their scores: see
+    /// [`SortedSetRef`](crate::values::sorted_set::SortedSetRef).
     SortedSet,
-    /// Entries in the order of their ids, and consumer groups: see [`StreamRef`](crate::StreamRef).
+    /// Entries in the order of their ids, and consumer groups: see
+    /// [`StreamRef`](crate::values::stream::StreamRef).
     Stream,
     /// A JSON document: see [`JsonRef`](crate::values::json::JsonRef).
     Json,

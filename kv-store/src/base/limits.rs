@@ -28,8 +28,8 @@ pub const SCAN_KEYS_MAX: u64 = 1 << 20;
 /// Most conditions of a transaction.
 pub const TRANSACTION_CONDITIONS_MAX: usize = 1 << 16;
 
-/// Most conditions of a transaction that look at a [range](crate::Target::Range). Each of them
-/// hashes some of the keys at the ends of its range.
+/// Most conditions of a transaction that look at a [range](crate::transactions::Target::Range).
+/// Each of them hashes some of the keys at the ends of its range.
 pub const TRANSACTION_RANGES_MAX: usize = 1 << 10;
 
 /// Most ops in a transaction, both branches together. More than 65,536 need
@@ -37,10 +37,11 @@ pub const TRANSACTION_RANGES_MAX: usize = 1 << 10;
 pub const TRANSACTION_OPS_MAX: usize = 1 << 20;
 
 /// Most bytes of values that a transaction writes. A short op can write much: an append to a large
-/// value writes all of it, unless the [`Failure`](crate::Failure) is one of level 4.
+/// value writes all of it, unless the [`Failure`](crate::transactions::Failure) is one of level 4.
 pub const TRANSACTION_VALUE_BYTES_MAX: usize = 64 << 20;
 
-/// Most bytes of large values that a transaction may have to copy: see [`Failure`](crate::Failure).
+/// Most bytes of large values that a transaction may have to copy: see
+/// [`Failure`](crate::transactions::Failure).
 pub const TRANSACTION_COPIED_BYTES_MAX: usize = 1 << 30;
 
 /// Ops of this total [weight](crate::Store::apply_decoded) keep the limits of a transaction.
@@ -135,7 +136,8 @@ pub enum OpError {
         /// Its tag.
         tag: u8,
     },
-    /// A [`BitField`](crate::BitField) is too wide or empty, or begins after the longest value.
+    /// A [`BitField`](crate::values::string::BitField) is too wide or empty, or begins after the
+    /// longest value.
     #[error("invalid width or offset of a bit field")]
     InvalidBitField,
     /// The bytes end within the op, or contain a number that is not in canonical form.

@@ -6,7 +6,9 @@ use std::thread;
 use tempfile::TempDir;
 
 use super::*;
-use crate::{DurableError, DurableOptions, DurableStore, HashRef, StreamId, Transaction, TransactionOutcome};
+use crate::base::stream_id::StreamId;
+use crate::types::hash::HashRef;
+use crate::{DurableError, DurableOptions, DurableStore, Transaction, TransactionOutcome};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 const NOW: Duration = Duration::ZERO;
@@ -162,9 +164,9 @@ fn a_delivery_of_a_cleared_queue_settles_no_later_job_with_its_id() -> Result {
     let (_dir, store) = open();
     let queue = store.queue("q", PATIENCE);
     let take_new = || -> std::result::Result<_, DurableError> {
-        let (id, fields) = (crate::NewId::At(5), vec![(stream::VALUE, &b""[..])]);
+        let (id, fields) = (crate::types::stream::NewId::At(5), vec![(stream::VALUE, &b""[..])]);
         queue.clear()?;
-        store.apply(&crate::StreamOp::Add { id, fields, if_present: false, trim: None }.on(b"q"))?;
+        store.apply(&crate::types::stream::StreamOp::Add { id, fields, if_present: false, trim: None }.on(b"q"))?;
         Ok(queue.take(NOW)?.expect("it was added"))
     };
     let (old, new) = (take_new()?, take_new()?);
@@ -199,8 +201,8 @@ fn a_delivery_settles_no_job_of_another_queue_or_store() -> Result {
     let ((_dir, store), (_other_dir, other)) = (open(), open());
     // All these jobs have the same id, count and creation index.
     let add = |key| {
-        let (id, fields) = (crate::NewId::At(5), vec![(stream::VALUE, &b""[..])]);
-        crate::StreamOp::Add { id, fields, if_present: false, trim: None }.on(key)
+        let (id, fields) = (crate::types::stream::NewId::At(5), vec![(stream::VALUE, &b""[..])]);
+        crate::types::stream::StreamOp::Add { id, fields, if_present: false, trim: None }.on(key)
     };
     for store in [&store, &other] {
         assert!(store.transact(&Transaction::new().op(add(b"a")).op(add(b"b")))?.is_done());

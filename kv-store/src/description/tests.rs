@@ -8,12 +8,16 @@ use kv_wal::Index;
 
 use super::*;
 use crate::base::kind::Kind;
+use crate::base::ranks::End;
+use crate::base::score::Score;
+use crate::base::stream_id::StreamId;
+use crate::keyspace::journal::mutation::{Edit, ExpirySource, GroupEdit, ListEdit, StreamEdit};
+use crate::op::condition::Failure;
+use crate::storage::stream_records::{Deduplication, IdShift, IdempotencyKey};
 use crate::types::json::{Binary, JsonChange, JsonPiece, PathRef};
 use crate::types::piece::{ELEMENTS_BYTES_MAX, ELEMENTS_COUNT_MAX};
-use crate::{
-    Deduplication, Edit, End, ExpirySource, Failure, GroupEdit, IdShift, IdempotencyKey, ListEdit, NewId, Op, Outcome,
-    References, Score, Store, StoredValueRef, StreamEdit, StreamId, StreamOp, StreamRef,
-};
+use crate::types::stream::{NewId, References, StreamOp, StreamRef};
+use crate::{Op, Outcome, Store, StoredValueRef};
 
 const KEY: &[u8] = b"key";
 const NOW_MS: u64 = 900_000;

@@ -89,7 +89,9 @@ mod tests {
 
     use super::*;
     use crate::base::work;
-    use crate::{Backup, CheckpointMeta, Condition, EntryId, Expiry, Index, Op, Term, backup, checkpoint};
+    use crate::persist::backup::Backup;
+    use crate::persist::checkpoint::CheckpointMeta;
+    use crate::{Condition, EntryId, Expiry, Index, Op, Term, backup, checkpoint};
 
     /// Lengths of values: in the leaf, there with its contribution, and in its own allocation.
     const LENGTHS: [usize; 3] = [10, 344, 5000];

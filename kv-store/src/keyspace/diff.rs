@@ -284,9 +284,5 @@ impl DigestSource for ReadView {
     }
 }
 
-/// The name of earlier releases.
-#[doc(hidden)]
-pub use StoredValueSummary as PairSummary;
-
 #[cfg(test)]
 mod tests;

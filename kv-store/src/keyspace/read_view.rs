@@ -70,7 +70,7 @@ pub struct ReadView {
     pub(crate) clock_ms: u64,
     pub(crate) memory_limit_bytes: Option<u64>,
     /// Whether the feature level lets settings choose the slots and the
-    /// [`MemoryFormula`](crate::MemoryFormula).
+    /// [`MemoryFormula`](crate::memory::MemoryFormula).
     pub(crate) has_level_5_settings: bool,
     /// The feature level of the store, also while one op runs at another. It decides what the keys
     /// of the system space mean, because a backup can bring keys of a later level.
@@ -236,7 +236,8 @@ impl ReadView {
     }
 
     /// The limit for [`memory_bytes`](ReadView::memory_bytes), above which writes that need more
-    /// memory are refused, unless keys are [evicted](crate::EvictionPolicy). `None` means no limit.
+    /// memory are refused, unless keys are [evicted](crate::memory::EvictionPolicy). `None` means
+    /// no limit.
     pub fn memory_limit_bytes(&self) -> Option<u64> {
         self.memory_limit_bytes
     }
@@ -246,9 +247,10 @@ impl ReadView {
         self.settings.as_ref()?.get(name)
     }
 
-    /// Whether a key is in the slots of [`SLOTS_SETTING`](crate::SLOTS_SETTING), or there is no
-    /// such setting. Other keys are on their way from or to another store: ops treat them like all
-    /// keys, but they are never evicted, and cause no [notices](crate::Message::Notice).
+    /// Whether a key is in the slots of [`SLOTS_SETTING`](crate::internal::SLOTS_SETTING), or there
+    /// is no such setting. Other keys are on their way from or to another store: ops treat them
+    /// like all keys, but they are never evicted, and cause no
+    /// [notices](crate::journal::Message::Notice).
     #[doc(hidden)]
     pub fn owns(&self, key: &[u8]) -> bool {
         self.owned_slots().is_none_or(|slots| slots.contains(slot_of(key)))

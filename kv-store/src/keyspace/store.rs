@@ -151,7 +151,7 @@ impl Store {
     /// Replaces all settings by those of another store, as [`ReadView::settings_bytes`] has given
     /// them; no bytes remove all. Returns whether they are valid. Replicas must do the same at the
     /// same position in the log. It takes O(bytes) if they choose another
-    /// [`HashFunction`](crate::HashFunction).
+    /// [`HashFunction`](crate::integrity::HashFunction).
     ///
     /// ```
     /// use kv_store::{Index, Op, Store};
@@ -191,8 +191,8 @@ impl Store {
     }
 
     /// From now on, writes hash nothing. This is for a [`fork`](Store::fork) on which ops are
-    /// tried. Its digests mean nothing afterwards, no [condition on a range](crate::Target::Range)
-    /// holds, and it cannot become a checkpoint.
+    /// tried. Its digests mean nothing afterwards, no [condition on a
+    /// range](crate::transactions::Target::Range) holds, and it cannot become a checkpoint.
     #[doc(hidden)]
     pub fn stop_hashing(&mut self) {
         self.state.tree.stop_hashing();
@@ -277,13 +277,6 @@ impl Store {
         first_ms.filter(|deadline_ms| *deadline_ms <= self.state.clock_ms || !self.is_clock_held())
     }
 
-    /// The old name of [`Self::next_expiry_ms`].
-    #[deprecated(note = "use `next_expiry_ms`")]
-    #[doc(hidden)]
-    pub fn next_deadline_ms(&self) -> Option<u64> {
-        self.next_expiry_ms()
-    }
-
     /// The time at which TTLs of keys begin, and that streams note. It is that of the clock, or of
     /// the last entry while the clock is [held](crate::CLOCK_HOLD_KEY).
     #[doc(hidden)]
@@ -296,23 +289,9 @@ impl Store {
         self.expiry.count()
     }
 
-    /// The old name of [`Self::expiring_count`].
-    #[deprecated(note = "use `expiring_count`")]
-    #[doc(hidden)]
-    pub fn deadlines_count(&self) -> u64 {
-        self.expiring_count()
-    }
-
     /// The number of stored pairs of a space that have an expiry time, including expired ones.
     pub fn expiring_count_in(&self, space: Space) -> u64 {
         self.expiry_of(space).map_or(0, ExpiryIndex::count)
-    }
-
-    /// The old name of [`Self::expiring_count_in`].
-    #[deprecated(note = "use `expiring_count_in`")]
-    #[doc(hidden)]
-    pub fn deadlines_count_in(&self, space: Space) -> u64 {
-        self.expiring_count_in(space)
     }
 
     /// How many changes its ops have made, as a [`Version`](crate::Version) counts them. If an
@@ -327,9 +306,10 @@ impl Store {
     /// again changes only what is recorded.
     ///
     /// While the events have more than `bytes_max`, further ones lack their values. If all keys of
-    /// a space change at once and do not fit, there is one [`Unlisted`](crate::Event::Unlisted)
-    /// event. A small change of a value of 16 KiB or more has its values only if the key begins
-    /// with one of the `watched` prefixes, because keeping them costs a copy of the value.
+    /// a space change at once and do not fit, there is one
+    /// [`Unlisted`](crate::journal::Event::Unlisted) event. A small change of a value of 16 KiB or
+    /// more has its values only if the key begins with one of the `watched` prefixes, because
+    /// keeping them costs a copy of the value.
     pub fn record_events(&mut self, bytes_max: usize, watched: Arc<[(Space, Bytes)]>) {
         let events = self.journal.recorder.take().map(|recorder| recorder.events).unwrap_or_default();
         self.journal.recorder = Some(Box::new(Recorder::new(events, bytes_max, watched)));

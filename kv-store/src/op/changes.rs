@@ -60,8 +60,8 @@ impl KeyChange {
 impl Store {
     /// The pairs of space 0 that one entry has changed, in key order. `before` is a
     /// [fork](Store::fork) from right before this store applied the entry, and `command` is its op,
-    /// or empty if it only advanced the clock. [`Events`](crate::Events) cost less than a fork for
-    /// each entry.
+    /// or empty if it only advanced the clock. [`Events`](crate::journal::Events) cost less than a
+    /// fork for each entry.
     ///
     /// A key that has expired counts as removed by the entry that advanced the clock to its
     /// expiry time, even if a later entry frees its memory.

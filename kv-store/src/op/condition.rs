@@ -63,7 +63,7 @@ pub enum Target<'a> {
     Range {
         /// The first key after the range; `None` means no end.
         to: Option<&'a [u8]>,
-        /// The [sum](crate::RangeDigest::sum) of the keys.
+        /// The [sum](crate::integrity::RangeDigest::sum) of the keys.
         sum: Sum,
     },
     /// Like `Version`, for the key in this space. Since [level 4](crate::Op#levels).
@@ -88,9 +88,10 @@ pub enum Relation {
 ///
 /// With the variants of level 4, a write to a part of a value of 16 KiB or more counts only its own
 /// bytes as written, and a `Get` of it counts for nothing. The outcome shares these values with the
-/// store, and may exceed [`OUTCOME_BYTES_MAX`](crate::OUTCOME_BYTES_MAX) when it is encoded. The
-/// whole value counts against [`TRANSACTION_COPIED_BYTES_MAX`](crate::TRANSACTION_COPIED_BYTES_MAX)
-/// at a `Copy`, at the first write to it, and at a write after a `Get`.
+/// store, and may exceed [`OUTCOME_BYTES_MAX`](crate::limits::OUTCOME_BYTES_MAX) when it is
+/// encoded. The whole value counts against
+/// [`TRANSACTION_COPIED_BYTES_MAX`](crate::limits::TRANSACTION_COPIED_BYTES_MAX) at a `Copy`, at
+/// the first write to it, and at a write after a `Get`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Failure {

@@ -90,7 +90,8 @@ impl<'a> Op<'a> {
     /// [earlier ones](crate::Store::parts_of), which it cannot name.
     ///
     /// ```
-    /// use kv_store::{Effect, NewExpiry, Op, Space};
+    /// use kv_store::internal::{Effect, NewExpiry};
+    /// use kv_store::{Op, Space};
     ///
     /// let mut effects = Vec::new();
     /// Op::Take { key: b"k" }.for_each_effect(&mut |effect| effects.push(effect));

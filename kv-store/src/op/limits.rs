@@ -113,7 +113,13 @@ impl Op<'_> {
     }
 
     pub(super) fn sets_deduplication(&self) -> bool {
-        matches!(self, Op::Collection { op: CollectionOp::Stream { op: crate::StreamOp::Deduplicate { .. }, .. }, .. })
+        matches!(
+            self,
+            Op::Collection {
+                op: CollectionOp::Stream { op: crate::types::stream::StreamOp::Deduplicate { .. }, .. },
+                ..
+            }
+        )
     }
 
     /// Recursion stops soon, because ops in a transaction nest at most three deep.

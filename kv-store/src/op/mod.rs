@@ -50,11 +50,12 @@ use crate::types::string::put::{Condition, PutManyCondition};
 /// - `DurableStore` always has it.
 /// - A [`Store`](crate::Store) of your own has it after [`set_level`](crate::Store::set_level).
 ///
-/// Level 5 corrects the ops with a [range of members](crate::SortedRange::Members), gives entries a
+/// Level 5 corrects the ops with a [range of
+/// members](crate::values::sorted_set::SortedRange::Members), gives entries a
 /// [budget](crate::Store::entry_budget_bytes), and lets [writes evict](crate::Store::writes_evict).
 /// Level 6 evicts no [keys of leases](crate::Store::is_pinned). Level 8 keeps longer
-/// [hashes](crate::values::hash::HashRef) in order.
-/// So replay each entry of a log at the level at which it was first applied.
+/// [hashes](crate::values::hash::HashRef) in order. So replay each entry of a log at the level at
+/// which it was first applied.
 ///
 /// ```
 /// use kv_store::{Condition, Expiry, Op};
@@ -99,8 +100,8 @@ pub enum Op<'a> {
     },
     /// Removes all pairs of a key range, or none. Outcome `Count`: the number of keys that were
     /// present. The outcome is `TooLarge` if more than
-    /// [`DELETE_RANGE_MAX`](crate::DELETE_RANGE_MAX) keys are stored in the range, including
-    /// expired ones. Then split the range at a key from [`nth`](crate::ReadView::nth).
+    /// [`DELETE_RANGE_MAX`](crate::limits::DELETE_RANGE_MAX) keys are stored in the range,
+    /// including expired ones. Then split the range at a key from [`nth`](crate::ReadView::nth).
     DeleteRange {
         /// The first key that may be in the range.
         from: &'a [u8],
@@ -168,7 +169,7 @@ pub enum Op<'a> {
     ChangeBits {
         /// The key.
         key: &'a [u8],
-        /// The steps; at most [`OP_KEYS_MAX`](crate::OP_KEYS_MAX).
+        /// The steps; at most [`OP_KEYS_MAX`](crate::limits::OP_KEYS_MAX).
         steps: Vec<BitStep>,
     },
     /// Sets a key to a bitwise combination of values, without an expiry time (Redis: BITOP).
@@ -192,14 +193,14 @@ pub enum Op<'a> {
         op: CollectionOp<'a>,
     },
     /// Removes keys in this order while the state exceeds the memory limit, as far as its
-    /// [`EvictionPolicy`](crate::EvictionPolicy) allows. Outcome `Count`. Since
+    /// [`EvictionPolicy`](crate::memory::EvictionPolicy) allows. Outcome `Count`. Since
     /// [level 4](Op#levels).
     Evict {
         /// The keys, each with the version that it must still have.
         keys: Vec<(&'a [u8], crate::Version)>,
     },
-    /// Sends a [`Message`](crate::Message), and stores nothing (Redis: PUBLISH). Outcome `Done`.
-    /// Since [level 4](Op#levels).
+    /// Sends a [`Message`](crate::journal::Message), and stores nothing (Redis: PUBLISH). Outcome
+    /// `Done`. Since [level 4](Op#levels).
     Publish {
         /// The channel, which has the limit of a key.
         channel: &'a [u8],
@@ -281,7 +282,7 @@ pub enum Op<'a> {
     Rebuild {
         /// The key.
         key: &'a [u8],
-        /// Where the value comes from, which names its [notice](crate::Message::Notice).
+        /// Where the value comes from, which names its [notice](crate::journal::Message::Notice).
         origin: Origin,
         /// Whether it happens only if the key is absent.
         if_absent: bool,
@@ -300,8 +301,9 @@ pub enum Op<'a> {
         last: i64,
     },
     /// Reads a key range at this position in the log, for transactions. Outcome `Pairs`. The
-    /// outcome is `TooLarge` if it would exceed [`OUTCOME_BYTES_MAX`](crate::OUTCOME_BYTES_MAX), or
-    /// if the scan had to read more than [`SCAN_KEYS_MAX`](crate::SCAN_KEYS_MAX) stored keys.
+    /// outcome is `TooLarge` if it would exceed
+    /// [`OUTCOME_BYTES_MAX`](crate::limits::OUTCOME_BYTES_MAX), or if the scan had to read more
+    /// than [`SCAN_KEYS_MAX`](crate::limits::SCAN_KEYS_MAX) stored keys.
     Scan {
         /// The first key that may be in the range.
         from: &'a [u8],
@@ -343,7 +345,7 @@ pub enum Op<'a> {
     /// Sets or removes a setting: a small text beside the keys, which is in checkpoints and under
     /// the state hash, but in backups only on request. No op on keys changes it. Outcome `Done`,
     /// or `TooLarge` if all settings together would exceed
-    /// [`SETTINGS_BYTES_MAX`](crate::SETTINGS_BYTES_MAX). Since [level 3](Op#levels).
+    /// [`SETTINGS_BYTES_MAX`](crate::limits::SETTINGS_BYTES_MAX). Since [level 3](Op#levels).
     SetSetting {
         /// Its name.
         name: &'a [u8],
@@ -379,11 +381,11 @@ pub enum Op<'a> {
     },
     /// Runs several ops, with no other op in between. Conditions choose which ones (etcd: Txn;
     /// Redis: EXEC). Outcome `Transaction`, or `Failed` if an op fails and `failure` is
-    /// [`Failure::Undo`]. If the outcomes exceed [`OUTCOME_BYTES_MAX`](crate::OUTCOME_BYTES_MAX),
-    /// or if the ops write more than
-    /// [`TRANSACTION_VALUE_BYTES_MAX`](crate::TRANSACTION_VALUE_BYTES_MAX) bytes of values, the
-    /// transaction is undone whatever `failure` is, and its outcome is `TooLarge`. See [`Compare`]
-    /// for an example.
+    /// [`Failure::Undo`]. If the outcomes exceed
+    /// [`OUTCOME_BYTES_MAX`](crate::limits::OUTCOME_BYTES_MAX), or if the ops write more than
+    /// [`TRANSACTION_VALUE_BYTES_MAX`](crate::limits::TRANSACTION_VALUE_BYTES_MAX) bytes of values,
+    /// the transaction is undone whatever `failure` is, and its outcome is `TooLarge`. See
+    /// [`Compare`] for an example.
     Transaction {
         /// The conditions on the state before the first op. All must hold.
         conditions: Vec<Compare<'a>>,

@@ -101,9 +101,11 @@ mod tests {
     use kv_wal::Index;
 
     use super::*;
+    use crate::Store;
     use crate::types::hash::op::HashOp;
+    use crate::types::list::op::ListOp;
     use crate::types::set::op::SetOp;
-    use crate::{ListOp, ScoreCondition, Store};
+    use crate::types::sorted_set::ScoreCondition;
 
     fn score(number: u8) -> Score {
         Score::new(number.into()).expect("it is a number")

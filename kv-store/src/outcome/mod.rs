@@ -52,7 +52,8 @@ pub enum Outcome {
     Integers(Vec<Option<i64>>),
     /// The number after a decimal increment.
     Decimal(Decimal),
-    /// The number after a [bounded increment](crate::BoundedIncrement), and what was added.
+    /// The number after a [bounded increment](crate::values::string::BoundedIncrement), and what
+    /// was added.
     Decimals(Vec<Decimal>),
     /// The length of the value after an append or a write to a part of it, in bytes.
     Length(u64),
@@ -77,8 +78,8 @@ pub enum Outcome {
     Transaction {
         /// Whether the conditions held, so that `then` ran and not `otherwise`.
         held: bool,
-        /// The outcome of each op. With [`Failure::GoOn`](crate::Failure::GoOn) some may be
-        /// failures.
+        /// The outcome of each op. With [`Failure::GoOn`](crate::transactions::Failure::GoOn) some
+        /// may be failures.
         outcomes: Vec<Outcome>,
     },
     /// An op of a transaction failed, so the whole transaction was undone.
@@ -94,15 +95,15 @@ pub enum Outcome {
     NotANumber,
     /// The result of the increment is out of range. Nothing changed.
     Overflow,
-    /// A value would be longer than [`VALUE_BYTES_MAX`](crate::VALUE_BYTES_MAX), or the op exceeds
-    /// another limit. Nothing changed.
+    /// A value would be longer than [`VALUE_BYTES_MAX`](crate::limits::VALUE_BYTES_MAX), or the op
+    /// exceeds another limit. Nothing changed.
     TooLarge,
     /// A key holds a value of another type than the op needs. Nothing changed.
     WrongType,
     /// A string is not a valid HyperLogLog. Nothing changed.
     NotHyperLogLog(HyperLogLogError),
-    /// The key to copy is absent, or a [`Requirement`](crate::Requirement) does not hold. Nothing
-    /// changed.
+    /// The key to copy is absent, or a [`Requirement`](crate::values::Requirement) does not hold.
+    /// Nothing changed.
     NoSource,
     /// The state would grow above its memory limit. Nothing changed.
     OutOfMemory,
@@ -163,7 +164,8 @@ impl From<WrongType> for Outcome {
     }
 }
 
-/// Why a string is not a HyperLogLog. See [`HyperLogLogOp`](crate::HyperLogLogOp).
+/// Why a string is not a HyperLogLog. See
+/// [`HyperLogLogOp`](crate::values::hyperloglog::HyperLogLogOp).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum HyperLogLogError {
     /// It lacks the header, or has the wrong length.

@@ -18,7 +18,8 @@ use crate::base::wire::{Reader, Sink};
 use crate::storage::large::element::ElementValue;
 use crate::storage::stream_records;
 
-/// See [`StreamOp`](crate::StreamOp) and [`GroupOp`](crate::GroupOp).
+/// See [`StreamOp`](crate::values::stream::StreamOp) and
+/// [`GroupOp`](crate::values::stream::GroupOp).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum StreamOutcome {
@@ -28,10 +29,12 @@ pub enum StreamOutcome {
     Delivered {
         /// The entries of each stream of the op, in the order of its keys.
         streams: Box<[Vec<Delivery>]>,
-        /// Where [`GroupOp::ClaimIdle`](crate::GroupOp::ClaimIdle) can go on; otherwise zero.
+        /// Where [`GroupOp::ClaimIdle`](crate::values::stream::GroupOp::ClaimIdle) can go on;
+        /// otherwise zero.
         next: StreamId,
     },
-    /// What a consumer has got, if [some of it](crate::GroupOp::ReadOrClaim) was pending.
+    /// What a consumer has got, if [some of it](crate::values::stream::GroupOp::ReadOrClaim) was
+    /// pending.
     Reclaimed {
         /// As for `Delivered`. The claimed entries of a stream come first.
         streams: Box<[Vec<Delivery>]>,
@@ -48,7 +51,7 @@ pub enum StreamOutcome {
     },
 }
 
-/// An entry of a stream. See [`StreamRef`](crate::StreamRef).
+/// An entry of a stream. See [`StreamRef`](crate::values::stream::StreamRef).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StreamEntry<'a> {
     /// Its id.
@@ -63,7 +66,7 @@ impl<'a> StreamEntry<'a> {
     }
 }
 
-/// An entry that a consumer has got. See [`GroupOp`](crate::GroupOp).
+/// An entry that a consumer has got. See [`GroupOp`](crate::values::stream::GroupOp).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Delivery {
     /// Its id.

@@ -87,12 +87,12 @@ const IS_LIMITED: u8 = 0x80;
 const FIELDS_BYTES: usize = 36;
 
 /// The keyed hash of which the [sums](Sum) of a store are made. Replicas must have the same one, so
-/// it is a setting: [`HASH_FUNCTION_SETTING`](crate::HASH_FUNCTION_SETTING), since
+/// it is a setting: [`HASH_FUNCTION_SETTING`](crate::integrity::HASH_FUNCTION_SETTING), since
 /// [level 6](crate::Op#levels).
 ///
 /// The state hash itself, and the hashes of backups, are SHA-256 with either function. A
-/// [condition](crate::Target::Range) whose sum was made by another function does not hold, unless
-/// its range is empty.
+/// [condition](crate::transactions::Target::Range) whose sum was made by another function does not
+/// hold, unless its range is empty.
 ///
 /// ```
 /// use kv_store::integrity::{HASH_FUNCTION_SETTING, HashFunction};

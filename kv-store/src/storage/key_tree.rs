@@ -1,5 +1,5 @@
-//! The keys of one space: a [`Tree`], and what [formula 2](crate::MemoryFormula::V2) adds to its
-//! size.
+//! The keys of one space: a [`Tree`], and what [formula 2](crate::memory::MemoryFormula::V2) adds
+//! to its size.
 //!
 //! That surcharge is in no hash and no file. It depends only on the keys and values, not on their
 //! layout in memory, so it is the same on all replicas.

@@ -29,7 +29,7 @@ pub(crate) const DEDUPLICATION: u8 = 20;
 const REMEMBERED: u8 = 21;
 pub(crate) const BY_AGE: u8 = 22;
 
-/// A consumer group. See [`GroupOp`](crate::GroupOp).
+/// A consumer group. See [`GroupOp`](crate::values::stream::GroupOp).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Group<'a> {
@@ -41,7 +41,7 @@ pub struct Group<'a> {
     pub read_count: Option<u64>,
 }
 
-/// A consumer of a group. See [`GroupOp`](crate::GroupOp).
+/// A consumer of a group. See [`GroupOp`](crate::values::stream::GroupOp).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Consumer<'a> {
@@ -53,7 +53,8 @@ pub struct Consumer<'a> {
     pub active_ms: Option<u64>,
 }
 
-/// An entry that a consumer has got, and not acknowledged. See [`GroupOp`](crate::GroupOp).
+/// An entry that a consumer has got, and not acknowledged. See
+/// [`GroupOp`](crate::values::stream::GroupOp).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Pending<'a> {
@@ -68,7 +69,7 @@ pub struct Pending<'a> {
 }
 
 /// Names an entry, so that a producer can send it again without adding it twice. See
-/// [`StreamOp::AddWith`](crate::StreamOp::AddWith).
+/// [`StreamOp::AddWith`](crate::values::stream::StreamOp::AddWith).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IdempotencyKey<'a> {
     /// The name of the producer.
@@ -222,7 +223,7 @@ impl<'a> Group<'a> {
 }
 
 impl<'a> Consumer<'a> {
-    /// Stands for the owner of [released](crate::GroupOp::Release) entries.
+    /// Stands for the owner of [released](crate::values::stream::GroupOp::Release) entries.
     pub const NOBODY: Consumer<'static> = Consumer { name: b"", seen_ms: 0, active_ms: None };
 
     /// Whether a name and a time, of a consumer or of its pending entry, are those of
@@ -320,7 +321,8 @@ impl<'a> IdempotencyKey<'a> {
 }
 
 impl<'a> Pending<'a> {
-    /// Whether it was [released](crate::GroupOp::Release), and belongs to no consumer.
+    /// Whether it was [released](crate::values::stream::GroupOp::Release), and belongs to no
+    /// consumer.
     pub fn is_released(self) -> bool {
         self.consumer.is_empty() && self.delivered_ms == 0
     }

@@ -278,13 +278,6 @@ impl<'a> StoredValueRef<'a> {
         }
     }
 
-    /// The old name of [`Self::to_stored`].
-    #[deprecated(note = "use `to_stored`")]
-    #[doc(hidden)]
-    pub fn to_pair(&self) -> StoredValue {
-        self.to_stored()
-    }
-
     /// The same with the elements of a collection. A large one is shared with the store in O(1), so
     /// later writes copy the parts of it that they change.
     pub fn to_stored_with_elements(&self) -> StoredValue {

@@ -5,11 +5,11 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::*;
-use crate::Sum;
 use crate::base::expiry::{Expiry, ExpiryCondition};
 use crate::base::ranks::End;
 use crate::base::score::Score;
 use crate::op::condition::{Compare, Failure, Relation, Target};
+use crate::storage::digest::Sum;
 use crate::types::hash::op::HashOp;
 use crate::types::list::op::ListOp;
 use crate::types::set::SetOperator;

@@ -52,8 +52,8 @@ const NAME_RANGES: [(&[u8], &[u8]); 2] = [(b"parked:", b"parked;"), (b"popped:",
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ParkOp<'a> {
-    /// Like [`ListOp::Pop`](crate::ListOp::Pop), and parks what it takes. Outcome `Invalid` if the
-    /// name is in use.
+    /// Like [`ListOp::Pop`](crate::values::list::ListOp::Pop), and parks what it takes. Outcome
+    /// `Invalid` if the name is in use.
     Pop {
         /// The key of the copy in [`Space::SYSTEM`].
         name: &'a [u8],

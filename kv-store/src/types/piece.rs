@@ -44,9 +44,9 @@ pub enum StreamPiece {
         group: Bytes,
         /// Its name, which is empty for the owner of released entries.
         name: Bytes,
-        /// See [`Consumer::seen_ms`](crate::Consumer::seen_ms).
+        /// See [`Consumer::seen_ms`](crate::values::stream::Consumer::seen_ms).
         seen_ms: u64,
-        /// See [`Consumer::active_ms`](crate::Consumer::active_ms).
+        /// See [`Consumer::active_ms`](crate::values::stream::Consumer::active_ms).
         active_ms: Option<u64>,
         /// The id of each entry, the time of its last delivery, and the number of its deliveries.
         pending: Vec<(StreamId, u64, u64)>,

@@ -53,7 +53,7 @@ fn the_changes_of_each_entry_are_the_difference_of_the_states() {
         }
     }
     assert!(changed > 10_000 && undone > 100, "{changed} changes, {undone} transactions without effect");
-    assert!(expired_at_once > kv_store::EXPIRED_REMOVED_MAX, "at most {expired_at_once} pairs went at once");
+    assert!(expired_at_once > kv_store::limits::EXPIRED_REMOVED_MAX, "at most {expired_at_once} pairs went at once");
 }
 
 /// The work and memory for one entry are bounded, whatever it deletes.

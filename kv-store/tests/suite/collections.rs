@@ -1,6 +1,11 @@
 //! The state hash of collections. This is no unit test, because those give lists other labels.
 
-use kv_store::{End, HashOp, Index, ListOp, Score, SetOp, SortedSetOp, Store};
+use kv_store::values::End;
+use kv_store::values::hash::HashOp;
+use kv_store::values::list::ListOp;
+use kv_store::values::set::SetOp;
+use kv_store::values::sorted_set::{Score, SortedSetOp};
+use kv_store::{Index, Store};
 
 /// If this fails, replicas of different releases disagree about their state or the memory limit.
 #[test]

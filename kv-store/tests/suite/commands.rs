@@ -1,10 +1,10 @@
 //! Random commands and timestamps. There are few keys, so that commands affect the same ones.
 //! Timestamps advance, repeat, jump ahead and go back.
 
-use kv_store::{
-    Compare, Condition, Decimal, Expiry, ExpiryCondition, Failure, Index, Op, PutManyCondition, Relation, Sum, Target,
-    Version,
-};
+use kv_store::integrity::Sum;
+use kv_store::transactions::{Compare, Failure, Relation, Target};
+use kv_store::values::string::Decimal;
+use kv_store::{Condition, Expiry, ExpiryCondition, Index, Op, PutManyCondition, Version};
 
 use crate::random::Random;
 use crate::twin::SETTINGS;

@@ -4,8 +4,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use kv_store::collections::Codec;
+use kv_store::limits::VALUE_BYTES_MAX;
 use kv_store::values::json::{DEPTH_MAX, NAME_BYTES_MAX};
-use kv_store::{DurableError, DurableOptions, DurableStore, Outcome, Transaction, VALUE_BYTES_MAX};
+use kv_store::{DurableError, DurableOptions, DurableStore, Outcome, Transaction};
 
 pub(crate) type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
 

@@ -4,7 +4,8 @@
 
 use std::path::Path;
 
-use kv_store::{CheckpointMeta, Index, Store, checkpoint};
+use kv_store::checkpoint::CheckpointMeta;
+use kv_store::{Index, Store, checkpoint};
 
 use crate::commands::{Place, command, stamp_ms};
 use crate::hex;

@@ -2,7 +2,8 @@
 //! each entry.
 
 use bytes::Bytes;
-use kv_store::{CheckpointMeta, Index, Op, Outcome, Store, checkpoint};
+use kv_store::checkpoint::CheckpointMeta;
+use kv_store::{Index, Op, Outcome, Store, checkpoint};
 use proptest::collection::vec;
 use proptest::prelude::*;
 

@@ -6,7 +6,9 @@ use std::process::Command;
 use std::time::Duration;
 
 use kv_store::collections::Codec;
-use kv_store::{DurableOptions, DurableStore, Index, Op, Outcome, ReadView, SortedSetRef, StreamRef};
+use kv_store::values::sorted_set::SortedSetRef;
+use kv_store::values::stream::StreamRef;
+use kv_store::{DurableOptions, DurableStore, Index, Op, Outcome, ReadView};
 use tempfile::TempDir;
 
 /// No threads, so that only this test changes the directory.

@@ -1,11 +1,12 @@
 //! A backup can bring keys of a later level into a store. They have no effect until the level
 //! rises, because the release that introduced the store's level does not know them.
 
+use kv_store::backup::Backup;
+use kv_store::checkpoint::CheckpointMeta;
+use kv_store::internal::{Rates, Reservation};
+use kv_store::memory::EVICTION_SETTING;
 use kv_store::values::json::{Binary, JsonChange, JsonOp, PathRef};
-use kv_store::{
-    Backup, CheckpointMeta, EVICTION_SETTING, EntryId, Index, Op, Outcome, Rates, Reservation, Space, Store, Term,
-    backup, checkpoint,
-};
+use kv_store::{EntryId, Index, Op, Outcome, Space, Store, Term, backup, checkpoint};
 
 /// More than the limit, and than the room that a cache has above it.
 const KEY_BYTES: u32 = 40 << 20;

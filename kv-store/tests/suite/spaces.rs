@@ -4,9 +4,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use kv_store::backup::Backup;
+use kv_store::checkpoint::CheckpointMeta;
+use kv_store::journal::Event;
+use kv_store::transactions::Failure;
 use kv_store::{
-    Backup, CheckpointMeta, Condition, EntryId, Event, Expiry, ExpiryCondition, Failure, Index, Op, Outcome, ReadView,
-    Space, Store, StoredValue, Term, backup, checkpoint,
+    Condition, EntryId, Expiry, ExpiryCondition, Index, Op, Outcome, ReadView, Space, Store, StoredValue, Term, backup,
+    checkpoint,
 };
 
 use crate::hex;

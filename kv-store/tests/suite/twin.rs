@@ -5,10 +5,14 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use kv_store::integrity::Sum;
+use kv_store::limits::{EXPIRED_REMOVED_MAX, VALUE_BYTES_MAX};
+use kv_store::memory::KEY_OVERHEAD_BYTES;
+use kv_store::transactions::{Compare, Failure, Relation, Target};
+use kv_store::values::string::{Decimal, DecimalError};
 use kv_store::{
-    Compare, Condition, Decimal, DecimalError, EXPIRED_REMOVED_MAX, Expiry, ExpiryCondition, Failure, Index,
-    KEY_OVERHEAD_BYTES, Op, Outcome, PutManyCondition, ReadView, Relation, Store, StoredValue, StoredValueRef, Sum,
-    Target, VALUE_BYTES_MAX, Version,
+    Condition, Expiry, ExpiryCondition, Index, Op, Outcome, PutManyCondition, ReadView, Store, StoredValue,
+    StoredValueRef, Version,
 };
 
 /// The names of all settings that random commands set.

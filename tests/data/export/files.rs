@@ -5,7 +5,8 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
 
-use kv_store::{Backup, EntryId, Index, Op, Space, Store, Term};
+use kv_store::backup::Backup;
+use kv_store::{EntryId, Index, Op, Space, Store, Term};
 
 use super::{Redis, Workload, connect, is_valkey, run, temporary_directory};
 use crate::cluster::{Cluster, PATIENCE, require, run_kv_node};

@@ -1,6 +1,7 @@
 //! `RESTORE` of what a real Redis has dumped, and the commands of the importer.
 
-use kv_store::{GroupOp, Op, Space, StreamId, StreamOp};
+use kv_store::values::stream::{GroupOp, StreamId, StreamOp};
+use kv_store::{Op, Space};
 
 use super::data::{DATABASES, Streams, expect_equal, fill};
 use super::documents::CBOR_ID;

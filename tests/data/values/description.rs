@@ -3,8 +3,11 @@
 
 use std::convert::Infallible;
 
+use kv_store::StoredValueRef;
 use kv_store::description::{Extent, Piece, StreamPiece, describe};
-use kv_store::{Deduplication, Edit, End, GroupEdit, ListEdit, StoredValueRef, StreamEdit};
+use kv_store::journal::{Edit, GroupEdit, ListEdit, StreamEdit};
+use kv_store::values::End;
+use kv_store::values::stream::Deduplication;
 
 use super::facts::{Facts, below, bulk, step};
 use crate::cluster::resp::Reply;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kv_store::description::{Fact, Piece, StreamPiece};
-use kv_store::{Edit, StreamEdit};
+use kv_store::journal::{Edit, StreamEdit};
 
 use super::description::{ROOT, is_nobody};
 use super::facts::step;

@@ -5,7 +5,11 @@ use std::fs;
 use std::path::Path;
 
 use kv_repl::testing::{alter_checkpoint, newest_checkpoint};
-use kv_store::{HashOp, ListOp, Score, ScoreCondition, SetOp, SortedSetOp, Store};
+use kv_store::Store;
+use kv_store::values::hash::HashOp;
+use kv_store::values::list::ListOp;
+use kv_store::values::set::SetOp;
+use kv_store::values::sorted_set::{Score, ScoreCondition, SortedSetOp};
 use redis::Commands;
 use serde_json::Value;
 

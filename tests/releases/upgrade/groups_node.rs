@@ -51,9 +51,11 @@ async fn answer(replica: &Replica<Store>, request: &str, numbers: &[u64]) -> Res
             Outcome::Integer(count) => count.to_string(),
             other => return Err(format!("{other:?}").into()),
         },
-        ("mark", []) => replica.mark().await?.get().to_string(),
-        ("hash", [index]) => format!("{:02x?}", replica.marked(Index::new(*index)).ok_or("no such mark yet")?.hash),
-        ("transfer", [to]) => replica.transfer_leadership(NodeId::new(*to)).await.map(|()| String::new())?,
+        ("mark", []) => replica.marks().add().await?.get().to_string(),
+        ("hash", [index]) => {
+            format!("{:02x?}", replica.marks().get(Index::new(*index)).ok_or("no such mark yet")?.hash)
+        }
+        ("transfer", [to]) => replica.members().transfer_leadership(NodeId::new(*to)).await.map(|()| String::new())?,
         ("checkpoint", []) => replica.checkpoint().await?.get().to_string(),
         ("leads", []) => (replica.summary().role == Role::Leader).to_string(),
         ("got-checkpoint", []) => (replica.stats().checkpoint_bytes_received > 0).to_string(),

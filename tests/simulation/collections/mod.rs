@@ -12,10 +12,12 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use bytes::Bytes;
 use kv_repl::testing::sim::{Random, Request};
-use kv_store::{
-    Deadline, End, HashOp, HashRef, Kind, ListOp, ListRef, Op, PairRef, Score, ScoreCondition, SetOp, SetRef,
-    SortedSetOp, SortedSetRef, Store, WrongType,
-};
+use kv_store::values::End;
+use kv_store::values::hash::{HashOp, HashRef};
+use kv_store::values::list::{ListOp, ListRef};
+use kv_store::values::set::{SetOp, SetRef};
+use kv_store::values::sorted_set::{Score, ScoreCondition, SortedSetOp, SortedSetRef};
+use kv_store::{Expiry, Kind, Op, Store, StoredValueRef, WrongType};
 
 use self::model::{Action, Command, Element, Name, Side, Type, Value};
 use crate::store::{FIRST_COLLECTION, Input, Output, key, put};
@@ -184,7 +186,7 @@ fn encode(object: u64, command: &Command) -> Option<Bytes> {
             streams::op(&command.action, &names).on(key)
         }
         (Action::Delete, _) => Op::Delete { keys: vec![key] },
-        (Action::Overwrite, _) => put(key, b"text", Deadline::None),
+        (Action::Overwrite, _) => put(key, b"text", Expiry::None),
     };
     Some(op.encode().expect("within all limits").into())
 }
@@ -203,7 +205,7 @@ pub(crate) fn look(store: &Store, object: u64, read: &Command) -> Output {
     }
 }
 
-fn find(pair: Option<PairRef<'_>>, of: Type, name: &[u8]) -> Result<Output, WrongType> {
+fn find(pair: Option<StoredValueRef<'_>>, of: Type, name: &[u8]) -> Result<Output, WrongType> {
     let (count, number) = match of {
         Type::Hash => HashRef::of(pair).map(|hash| (hash.len(), hash.get(name).map(number_of))),
         Type::Set => SetRef::of(pair).map(|set| (set.len(), set.contains(name).then_some(0))),
@@ -214,7 +216,7 @@ fn find(pair: Option<PairRef<'_>>, of: Type, name: &[u8]) -> Result<Output, Wron
     Ok(Output::Found(count as usize, number))
 }
 
-fn value_of(pair: PairRef<'_>) -> Result<Value, WrongType> {
+fn value_of(pair: StoredValueRef<'_>) -> Result<Value, WrongType> {
     let (some, all) = (Some(pair), 0..u64::MAX);
     let plain = |name| (name_of(name), 0);
     let field = |(name, value)| (name_of(name), number_of(value));
@@ -224,7 +226,7 @@ fn value_of(pair: PairRef<'_>) -> Result<Value, WrongType> {
         Kind::List => (Type::List, ListRef::of(some)?.range(all).map(plain).collect()),
         Kind::Set => (Type::Set, SetRef::of(some)?.iter().map(plain).collect()),
         Kind::SortedSet => (Type::SortedSet, SortedSetRef::of(some)?.range(all).map(scored).collect()),
-        Kind::Stream => (Type::Stream, streams::elements(kv_store::StreamRef::of(some)?)),
+        Kind::Stream => (Type::Stream, streams::elements(kv_store::values::stream::StreamRef::of(some)?)),
         _ => return Ok((Type::String, Vec::new())),
     };
     if matches!(of, Type::Hash | Type::Set) {

@@ -1,6 +1,7 @@
 //! Translates between the [model](super::model) of a stream with one group, and the store.
 
-use kv_store::{GroupOp, NewId, Outcome, StreamError, StreamId, StreamOp, StreamOutcome, StreamRef};
+use kv_store::Outcome;
+use kv_store::values::stream::{GroupOp, NewId, StreamError, StreamId, StreamOp, StreamOutcome, StreamRef};
 
 use super::model::{Action, Element, GROUP, Progress};
 use super::name_of;
@@ -36,7 +37,7 @@ pub(crate) fn output(outcome: StreamOutcome) -> Output {
     }
 }
 
-fn name_in(entry: kv_store::StreamEntry<'_>) -> super::Name {
+fn name_in(entry: kv_store::values::stream::StreamEntry<'_>) -> super::Name {
     name_of(entry.fields().next().expect("an entry has a field").1)
 }
 

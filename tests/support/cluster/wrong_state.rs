@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use kv_repl::testing::alter_checkpoint;
-use kv_store::{Condition, Deadline, Index, Op, Store};
+use kv_store::{Condition, Expiry, Index, Op, Store};
 
 /// Adds pairs with these keys and the value `fault` to a checkpoint.
 pub(crate) fn add_faults(checkpoint: &Path, keys: &[&str]) {
@@ -14,7 +14,7 @@ pub(crate) fn add_faults(checkpoint: &Path, keys: &[&str]) {
                 key: key.as_bytes(),
                 value: b"fault",
                 condition: Condition::Always,
-                deadline: Deadline::None,
+                deadline: Expiry::None,
                 want_previous: false,
             };
             Store::apply(store, Index::new(1), 0, &op.encode().expect("within limits"));

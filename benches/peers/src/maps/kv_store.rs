@@ -2,7 +2,7 @@
 
 use std::any::Any;
 
-use kv_store::{Condition, Deadline, Index, Op, Store};
+use kv_store::{Condition, Expiry, Index, Op, Store};
 
 use super::{Kind, Map, Write};
 
@@ -11,7 +11,7 @@ pub(super) const KIND: Kind = Kind { name: "kv-store", new: || Box::new(Hashed(S
 struct Hashed(Store);
 
 fn put(key: &[u8], value: &[u8]) -> Write {
-    let (condition, deadline) = (Condition::Always, Deadline::None);
+    let (condition, deadline) = (Condition::Always, Expiry::None);
     command(&Op::Put { key, value, condition, deadline, want_previous: false })
 }
 

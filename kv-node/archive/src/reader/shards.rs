@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use futures::StreamExt;
-use kv_store::{Index, SLOTS_SETTING, Store};
+use kv_store::internal::SLOTS_SETTING;
+use kv_store::{Index, Store};
 
 use super::{ReadError, Reader, Seen};
 use crate::format::{Copy, SlotsRecord};

@@ -2,7 +2,7 @@
 //! data of a real server.
 
 use kv_store::description::StreamPiece;
-use kv_store::{Edit, ListEdit, StreamEdit};
+use kv_store::journal::{Edit, ListEdit, StreamEdit};
 use proptest::prelude::*;
 
 use super::*;

@@ -19,7 +19,9 @@ use std::rc::Rc;
 use bytes::Bytes;
 use kv_node_resp::Frame;
 use kv_store::description::Piece;
-use kv_store::{Edit, ExpirySource, HashRef, Kind, StoredValueRef};
+use kv_store::journal::{Edit, ExpirySource};
+use kv_store::values::hash::HashRef;
+use kv_store::{Kind, StoredValueRef};
 
 use super::{Encoding, KindCommands, flat};
 use crate::commands::{KeyCommands, signed};

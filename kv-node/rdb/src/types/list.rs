@@ -3,8 +3,11 @@
 use std::io;
 
 use bytes::Bytes;
+use kv_store::Kind;
 use kv_store::description::Piece;
-use kv_store::{Edit, End, Kind, ListEdit, ListRef};
+use kv_store::journal::{Edit, ListEdit};
+use kv_store::values::End;
+use kv_store::values::list::ListRef;
 
 use super::{Encoding, KindCommands, slices};
 use crate::commands::{KeyCommands, text};

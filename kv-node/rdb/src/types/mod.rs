@@ -18,7 +18,8 @@ use std::io;
 
 use bytes::Bytes;
 use kv_store::description::{Piece, Value, changes_in};
-use kv_store::{Edit, Kind, StoredValueRef};
+use kv_store::journal::Edit;
+use kv_store::{Kind, StoredValueRef};
 
 use crate::commands::KeyCommands;
 use crate::fetch::Reading;

@@ -4,8 +4,10 @@ use std::io;
 use std::ops::Range;
 
 use bytes::Bytes;
+use kv_store::Kind;
 use kv_store::description::Piece;
-use kv_store::{Edit, Kind, Score, SortedSetRef};
+use kv_store::journal::Edit;
+use kv_store::values::sorted_set::{Score, SortedSetRef};
 
 use super::{Encoding, KindCommands};
 use crate::commands::{KeyCommands, text};

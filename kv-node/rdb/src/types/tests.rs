@@ -3,10 +3,12 @@
 use std::convert::Infallible;
 
 use kv_store::description::{Extent, StreamPiece, describe};
+use kv_store::journal::{ExpirySource, GroupEdit, ListEdit, StreamEdit};
+use kv_store::values::End;
 use kv_store::values::json::{Binary, JsonChange, JsonPiece, PathRef};
-use kv_store::{
-    Deduplication, End, Expiry, ExpirySource, GroupEdit, Index, ListEdit, Op, Score, Space, Store, StreamEdit, StreamId,
-};
+use kv_store::values::sorted_set::Score;
+use kv_store::values::stream::{Deduplication, StreamId};
+use kv_store::{Expiry, Index, Op, Space, Store};
 
 use super::*;
 use crate::commands::{Command, Receiver};

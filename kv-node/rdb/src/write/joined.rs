@@ -6,7 +6,8 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 
-use kv_store::{ReadView, Slots, Space, StoredValueRef, slot_of};
+use kv_store::internal::{Slots, slot_of};
+use kv_store::{ReadView, Space, StoredValueRef};
 
 use super::encoder::Encoder;
 use super::{

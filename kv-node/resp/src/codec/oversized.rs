@@ -1,7 +1,7 @@
 //! Requests that are well formed, but exceed a limit.
 
 use bytes::{Buf, BytesMut};
-use kv_store::VALUE_BYTES_MAX;
+use kv_store::limits::VALUE_BYTES_MAX;
 use thiserror::Error;
 
 use super::{ARGUMENTS_COUNT_MAX, ProtocolError, REQUEST_BYTES_MAX, RequestError, take_bulk_length};

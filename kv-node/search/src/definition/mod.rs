@@ -6,7 +6,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv_store::{Excerpt, ReadView, Slots, hash_tag, slot_of};
+use kv_store::ReadView;
+use kv_store::internal::{Excerpt, Slots, hash_tag, slot_of};
 
 use crate::error::Result;
 use crate::formula::Formula;

@@ -10,7 +10,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use kv_store::{Excerpt, ReadView};
+use kv_store::ReadView;
+use kv_store::internal::Excerpt;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::postings::Id;

@@ -34,7 +34,8 @@ mod sorting;
 mod vectors;
 mod words;
 
-use kv_store::{ChangedKey, Excerpt, StoredValueRef};
+use kv_store::StoredValueRef;
+use kv_store::internal::{ChangedKey, Excerpt};
 use roaring::RoaringBitmap;
 
 pub(crate) use self::collectors::Groups;

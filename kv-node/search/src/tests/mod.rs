@@ -13,8 +13,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_node_resp::{Frame, Protocol, split_words};
+use kv_store::values::hash::HashOp;
 use kv_store::values::json::{Binary, JsonChange, JsonOp, PathRef};
-use kv_store::{HashOp, Op, PutManyCondition, ReadView, Space, Store};
+use kv_store::{Op, PutManyCondition, ReadView, Space, Store};
 
 use crate::error::Result;
 use crate::{Definition, Index, Indexer, Limits, Progress, Searchable as _, catalog};

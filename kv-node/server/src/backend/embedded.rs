@@ -11,7 +11,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::join_all;
-use kv_repl::{NodeId, Replica, ReplicaStatus};
+use kv_repl::status::ReplicaStatus;
+use kv_repl::{NodeId, Replica};
 use kv_store::Store;
 use parking_lot::Mutex;
 
@@ -46,7 +47,7 @@ impl Embedded {
         let request = Bytes::from([ADDRESS, &self.address].concat());
         let exchange = async |peer| {
             // An older release hands the call to its program, which may answer anything.
-            let answer = self.replica.call_within(peer, request.clone(), ADDRESS_TIME_MAX).await.ok();
+            let answer = self.replica.calls().send_within(peer, request.clone(), ADDRESS_TIME_MAX).await.ok();
             let address = answer.and_then(|answer| String::from_utf8(answer.into()).ok());
             self.addresses.lock().extend(address.filter(|text| text.contains(':')).map(|address| (peer, address)));
         };

@@ -12,14 +12,20 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use kv_node_util::memory::part_of_memory;
+use kv_repl::calls::CallError;
+use kv_repl::changes::Watch;
+use kv_repl::health::Obstacle;
 use kv_repl::internal::clock_ms_for;
+use kv_repl::machine::StateCorruption;
+use kv_repl::marks::Mark;
+use kv_repl::members::{LevelError, MembershipError, TransferError};
+use kv_repl::status::{ReplicaStatus, Stats};
 use kv_repl::types::Levels;
-use kv_repl::{
-    CallError, Consistency, LevelError, Mark, MembershipError, NodeId, Obstacle, ReadError, Replica, ReplicaStatus,
-    ReplicatedStore, Role, StateCorruption, Stats, TransferError, Watch, WriteError,
-};
+use kv_repl::{Consistency, NodeId, ReadError, Replica, ReplicatedStore, Role, WriteError};
+use kv_store::backup::Backup;
+use kv_store::integrity::Corruption;
 use kv_store::internal::last_clock_step;
-use kv_store::{Backup, Corruption, Index, Outcome, ReadView, Store};
+use kv_store::{Index, Outcome, ReadView, Store};
 
 /// The most that any node keeps of the newest messages, for the subscribers of a proxy.
 pub(crate) const KEPT_MESSAGES_BYTES_MAX: usize = 32 << 20;
@@ -85,14 +91,7 @@ pub trait Backend: Send + Sync + 'static {
     }
 
     /// How many keys have an expiry time.
-    #[expect(deprecated, reason = "earlier programs implement that one")]
     fn expiring_count(&self) -> u64 {
-        self.deadlines_count()
-    }
-
-    /// The earlier name of [`expiring_count`](Backend::expiring_count).
-    #[deprecated(since = "0.1.3", note = "renamed to `expiring_count`")]
-    fn deadlines_count(&self) -> u64 {
         0
     }
 
@@ -307,19 +306,19 @@ impl Backend for Replica<Store> {
     }
 
     fn mark(&self) -> BoxFuture<'_, Result<Index, WriteError>> {
-        Box::pin(Replica::mark(self))
+        Box::pin(self.marks().add())
     }
 
     fn unmark(&self, index: Index) -> BoxFuture<'_, Result<(), WriteError>> {
-        Box::pin(Replica::unmark(self, index))
+        Box::pin(self.marks().release(index))
     }
 
     fn marked(&self, index: Index) -> Option<Mark<Store>> {
-        Replica::marked(self, index)
+        self.marks().get(index)
     }
 
     fn state_hashes(&self) -> Vec<(Index, [u8; 32])> {
-        Replica::state_hashes(self)
+        self.marks().hashes()
     }
 
     fn status(&self) -> ReplicaStatus {
@@ -338,10 +337,6 @@ impl Backend for Replica<Store> {
         Replica::bootstrap_mark(self)
     }
 
-    fn deadlines_count(&self) -> u64 {
-        self.expiring_count()
-    }
-
     fn expiring_count(&self) -> u64 {
         self.local(|store, _| store.expiring_count())
     }
@@ -351,7 +346,7 @@ impl Backend for Replica<Store> {
     }
 
     fn obstacle(&self) -> Option<Obstacle> {
-        Replica::obstacle(self)
+        self.health().obstacle()
     }
 
     fn durable(&self) -> BoxFuture<'_, Vec<(NodeId, Index)>> {
@@ -391,24 +386,24 @@ impl Backend for Replica<Store> {
         Box::pin(async move {
             let summary = self.summary();
             let leader = summary.leader.filter(|_| summary.role != Role::Leader).ok_or(CallRefused::NotSent)?;
-            Ok(self.call(leader, request()).await?)
+            Ok(self.calls().send(leader, request()).await?)
         })
     }
 
     fn call_node(&self, to: NodeId, request: Bytes) -> BoxFuture<'_, Result<Bytes, CallRefused>> {
-        Box::pin(async move { Ok(self.call(to, request).await?) })
+        Box::pin(async move { Ok(self.calls().send(to, request).await?) })
     }
 
     fn serve_calls(&self, answer: AnswerCall) {
-        Replica::serve_calls(self, move |_, request| answer(request));
+        self.calls().serve(move |_, request| answer(request));
     }
 
     fn change_member(&self, id: NodeId, to: Membership) -> BoxFuture<'_, Result<(), MembershipError>> {
         Box::pin(async move {
             match to {
-                Membership::Voter(address) => self.add_member(id, &address).await,
-                Membership::Learner(address) => self.add_learner(id, &address).await,
-                Membership::Removed => self.remove_member(id).await,
+                Membership::Voter(address) => self.members().add(id, &address).await,
+                Membership::Learner(address) => self.members().add_learner(id, &address).await,
+                Membership::Removed => self.members().remove(id).await,
             }
         })
     }
@@ -416,25 +411,25 @@ impl Backend for Replica<Store> {
     fn transfer_leadership(&self, to: Option<NodeId>) -> BoxFuture<'_, Result<NodeId, TransferError>> {
         Box::pin(async move {
             match to {
-                Some(to) => Replica::transfer_leadership(self, to).await.map(|()| to),
-                None => self.transfer_to_successor().await,
+                Some(to) => self.members().transfer_leadership(to).await.map(|()| to),
+                None => self.members().transfer_to_successor().await,
             }
         })
     }
 
     fn report_corruption(&self, found: Corruption) {
-        Replica::report_corruption(self, &StateCorruption::new(found));
+        self.health().report_corruption(&StateCorruption::new(found));
     }
 
     fn is_short_of_disk(&self) -> bool {
-        Replica::is_short_of_disk(self)
+        self.health().is_short_of_disk()
     }
 
     fn is_cluster_short_of_disk(&self) -> bool {
-        Replica::is_cluster_short_of_disk(self)
+        self.health().is_cluster_short_of_disk()
     }
 
     fn upgrade(&self) -> BoxFuture<'_, Result<Levels, LevelError>> {
-        Box::pin(self.raise_level())
+        Box::pin(self.members().raise_level())
     }
 }

@@ -6,12 +6,16 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use kv_repl::changes::Watch;
+use kv_repl::health::Obstacle;
+use kv_repl::marks::Mark;
+use kv_repl::members::{LevelError, MembershipError, TransferError};
+use kv_repl::status::{ReplicaStatus, Stats};
 use kv_repl::types::{Incarnation, Levels, Member};
-use kv_repl::{
-    LevelError, Mark, MembershipError, NodeId, Obstacle, ReadError, Replica, ReplicaStatus, ReplicatedStore, Role,
-    Stats, TransferError, Watch, WriteError,
-};
-use kv_store::{Backup, Corruption, Index, Outcome, ReadView, Store};
+use kv_repl::{NodeId, ReadError, Replica, ReplicatedStore, Role, WriteError};
+use kv_store::backup::Backup;
+use kv_store::integrity::Corruption;
+use kv_store::{Index, Outcome, ReadView, Store};
 use parking_lot::Mutex;
 
 use crate::backend::embedded::Embedded;

@@ -12,14 +12,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use kv_repl::marks::Mark;
+use kv_repl::members::MembershipError;
+use kv_repl::status::{PeerStatus, ReplicaStatus, Stats};
 use kv_repl::testing::{ManualClock, MemoryLog, limit_machine_level, use_clock};
 use kv_repl::transport::memory::MemoryNetwork;
 use kv_repl::types::{Configuration, Incarnation, Member};
-use kv_repl::{
-    Mark, MembershipError, NodeId, PeerStatus, ReadError, Replica, ReplicaConfig, ReplicaStatus, Role, Stats,
-    WriteError,
-};
-use kv_store::{Backup, Index, Op, Outcome, ReadView, Store};
+use kv_repl::{NodeId, ReadError, Replica, ReplicaConfig, Role, WriteError};
+use kv_store::backup::Backup;
+use kv_store::{Index, Op, Outcome, ReadView, Store};
 use parking_lot::Mutex;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
@@ -236,7 +237,7 @@ impl Backend for TestBackend {
     }
 
     fn marked(&self, index: Index) -> Option<Mark<Store>> {
-        self.fixed_mark.clone().or_else(|| self.replica.marked(index))
+        self.fixed_mark.clone().or_else(|| self.replica.marks().get(index))
     }
 
     fn durable(&self) -> BoxFuture<'_, Vec<(NodeId, Index)>> {

@@ -23,7 +23,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_node_resp::Frame;
 use kv_repl::Role;
-use kv_store::{OP_KEYS_MAX, Op, Outcome, ParkOp, Parked, Space};
+use kv_store::limits::OP_KEYS_MAX;
+use kv_store::values::{ParkOp, Parked};
+use kv_store::{Op, Outcome, Space};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::info;
 

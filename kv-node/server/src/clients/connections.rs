@@ -13,7 +13,7 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use kv_repl::Obstacle;
+use kv_repl::health::Obstacle;
 use kv_store::Index;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;

@@ -9,8 +9,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv_repl::KeyTracker;
-use kv_store::{Compare, Index, ReadView, Relation, Space, Target, Version};
+use kv_repl::changes::KeyTracker;
+use kv_store::transactions::{Compare, Relation, Target};
+use kv_store::{Index, ReadView, Space, Version};
 
 use crate::replication::Replication;
 

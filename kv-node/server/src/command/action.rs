@@ -20,7 +20,9 @@ use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::BoxFuture;
 use kv_node_resp::Frame;
-use kv_store::{KEY_BYTES_MAX, Op, Origin, Outcome, Space, StoredValueRef, VALUE_BYTES_MAX};
+use kv_store::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use kv_store::values::Origin;
+use kv_store::{Op, Outcome, Space, StoredValueRef};
 
 use super::proxied::{self, Choices};
 use super::pubsub::Subscribed;

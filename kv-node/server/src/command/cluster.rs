@@ -6,8 +6,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_node_resp::{Code, Frame};
-use kv_repl::{NodeId, Obstacle, ReplicaStatus, Role};
-use kv_store::{Index, ReadView, SLOTS_COUNT, slot_of};
+use kv_repl::health::Obstacle;
+use kv_repl::status::ReplicaStatus;
+use kv_repl::{NodeId, Role};
+use kv_store::internal::{SLOTS_COUNT, slot_of};
+use kv_store::{Index, ReadView};
 
 use super::read::LONG;
 use super::table::{Command, help};

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use kv_node_resp::Frame;
-use kv_store::{HyperLogLogOp, KEY_BYTES_MAX, estimate_cardinality};
+use kv_store::limits::KEY_BYTES_MAX;
+use kv_store::values::hyperloglog::{HyperLogLogOp, estimate_cardinality};
 
 use crate::command::collection::KEY;
 use crate::command::table::Command;

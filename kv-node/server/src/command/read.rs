@@ -14,7 +14,8 @@ use futures::future::BoxFuture;
 use kv_node_resp::Frame;
 use kv_node_search::{Question, aliases, catalog};
 use kv_node_util::blocking::block;
-use kv_store::{Failure, Kind, Op, Outcome, ReadView, Space, StoredValueRef, WrongType};
+use kv_store::transactions::Failure;
+use kv_store::{Kind, Op, Outcome, ReadView, Space, StoredValueRef, WrongType};
 
 use crate::backend::Backend;
 use crate::eviction::Uses;

@@ -10,7 +10,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kv_node_lua::{Call, Digest, ScriptCache};
 use kv_node_resp::Frame;
-use kv_store::{Condition, Expiry, Op, Outcome, ReadView, Space, VALUE_BYTES_MAX, end_of_prefix};
+use kv_store::limits::VALUE_BYTES_MAX;
+use kv_store::{Condition, Expiry, Op, Outcome, ReadView, Space, end_of_prefix};
 
 use super::table::{Command, help};
 use super::{Action, Libraries, Read};
@@ -278,7 +279,7 @@ fn load(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
     let lacks_room = node.backend.with_state(|state| {
         state.memory_limit_bytes().is_some_and(|limit| state.memory_bytes() + text.len() as u64 + ROOM_BYTES > limit)
     });
-    let is_full = lacks_room && node.eviction.policy() == kv_store::EvictionPolicy::NoEviction;
+    let is_full = lacks_room && node.eviction.policy() == kv_store::memory::EvictionPolicy::NoEviction;
     let stays_here = is_full || text.len() > VALUE_BYTES_MAX || !node.replication.has(Feature::Databases);
     // The rest of a transaction is handled before the op is applied.
     if stays_here || client.in_transaction_or_script {

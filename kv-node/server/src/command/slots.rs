@@ -7,7 +7,8 @@
 
 use bytes::Bytes;
 use kv_node_resp::{Code, Effect, Frame, Refusal};
-use kv_store::{Outcome, Space, hash_tag, slot_of};
+use kv_store::internal::{hash_tag, slot_of};
+use kv_store::{Outcome, Space};
 
 use super::common;
 use crate::access::rules::Rules;

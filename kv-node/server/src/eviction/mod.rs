@@ -22,7 +22,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_node_util::blocking::block;
 use kv_repl::Role;
-use kv_store::{EvictionPolicy, KEY_OVERHEAD_BYTES, Op, Outcome, Space, Store, Version};
+use kv_store::memory::{EvictionPolicy, KEY_OVERHEAD_BYTES};
+use kv_store::{Op, Outcome, Space, Store, Version};
 use parking_lot::{Mutex, RwLock};
 use tokio::time::{sleep, timeout};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -253,7 +254,8 @@ fn eviction_ops(store: &Store, usage: Option<&Usage>, count: usize) -> Vec<Bytes
 
 #[cfg(test)]
 mod tests {
-    use kv_store::{EVICTION_SETTING, Index, Transaction};
+    use kv_store::memory::EVICTION_SETTING;
+    use kv_store::{Index, Transaction};
 
     use super::*;
 

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kv_store::description::{Strings, ops_of};
-use kv_store::{Mutation, Op, OpError, ReadView, Space, Store};
+use kv_store::journal::Mutation;
+use kv_store::{Op, OpError, ReadView, Space, Store};
 
 use super::writes::Writes;
 use crate::replication::levels::Feature;

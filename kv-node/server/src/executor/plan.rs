@@ -25,7 +25,8 @@
 //!
 //! Below level 4 a transaction cannot say how the limit applies, so the replicas check each op.
 
-use kv_store::{Failure, Store};
+use kv_store::Store;
+use kv_store::transactions::Failure;
 
 use crate::replication::levels::Feature;
 
@@ -139,7 +140,8 @@ impl Case {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use kv_store::{Condition, EVICTION_SETTING, Expiry, Index, Op, Outcome, Space};
+    use kv_store::memory::EVICTION_SETTING;
+    use kv_store::{Condition, Expiry, Index, Op, Outcome, Space};
 
     use super::Failure::{GoOnWithinLimits, Undo, UndoWithoutMemoryLimit};
     use super::Form::{AsRun, FinalValues, Ops, Parts};

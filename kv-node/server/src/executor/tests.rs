@@ -14,10 +14,9 @@ use kv_node_resp::{Frame, Protocol};
 use kv_repl::transport::memory::MemoryNetwork;
 use kv_repl::types::Levels;
 use kv_repl::{COMMAND_BYTES_MAX, Replica, ReplicaConfig, Role};
-use kv_store::{
-    BitField, BitStep, Comparison, Condition, ConditionalOp, Expiry, ExpiryCondition, FieldChange, FieldOverflow,
-    Index, Op, Outcome, Rates, Reservation, Space, Store, StoredValueRef,
-};
+use kv_store::internal::{Rates, Reservation};
+use kv_store::values::string::{BitField, BitStep, Comparison, ConditionalOp, FieldChange, FieldOverflow};
+use kv_store::{Condition, Expiry, ExpiryCondition, Index, Op, Outcome, Space, Store, StoredValueRef};
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio_util::sync::CancellationToken;
@@ -214,7 +213,7 @@ async fn scripts_run_exactly_once_through_failovers() {
             while cluster.leader().await != victim {
                 let to = cluster.replicas[victim].status().me.id;
                 // It may have to catch up first.
-                let _ = cluster.replicas[cluster.leader().await].transfer_leadership(to).await;
+                let _ = cluster.replicas[cluster.leader().await].members().transfer_leadership(to).await;
             }
             let count = replies.lock().len();
             until(|| replies.lock().len() > count + 50).await;

@@ -14,7 +14,8 @@ use std::collections::HashSet;
 use bytes::Bytes;
 use kv_node_resp::Frame;
 use kv_repl::COMMAND_BYTES_MAX;
-use kv_store::{Compare, Failure, Index, Op, OpError, Outcome, ReadView, Space, Store};
+use kv_store::transactions::{Compare, Failure};
+use kv_store::{Index, Op, OpError, Outcome, ReadView, Space, Store};
 
 use super::draft::{Draft, OPS_BYTES_MAX};
 use super::plan::{Case, Form, Guard, Memory};

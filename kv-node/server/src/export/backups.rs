@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use kv_node_rdb::write::{Dialect, Snapshot};
-use kv_store::{Backup, Corruption};
+use kv_store::backup::Backup;
+use kv_store::integrity::Corruption;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::sleep;
 

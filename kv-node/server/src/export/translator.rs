@@ -10,8 +10,9 @@ use bytes::Bytes;
 use kv_node_rdb::Extension;
 use kv_node_rdb::commands::text;
 use kv_node_rdb::write::{Dialect, LIBRARY_PREFIX};
-use kv_repl::Applied;
-use kv_store::{Edit, Index, Mutation, ReadView, Space};
+use kv_repl::internal::Applied;
+use kv_store::journal::{Edit, Mutation};
+use kv_store::{Index, ReadView, Space};
 use thiserror::Error;
 
 use crate::export::BACKLOG_BYTES_MAX;
@@ -131,9 +132,12 @@ impl Translator {
 
 #[cfg(test)]
 mod tests {
-    use kv_store::{
-        Condition, End, Expiry, Failure, GroupOp, Kind, ListOp, Op, ParkOp, Score, ScoreCondition, SortedSetOp, Store,
-    };
+    use kv_store::transactions::Failure;
+    use kv_store::values::list::ListOp;
+    use kv_store::values::sorted_set::{Score, ScoreCondition, SortedSetOp};
+    use kv_store::values::stream::GroupOp;
+    use kv_store::values::{End, ParkOp};
+    use kv_store::{Condition, Expiry, Kind, Op, Store};
 
     use super::*;
 

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
 use kv_node_archive::ArchiveStatus;
-use kv_repl::{ReplicaStatus, Role, Stats};
+use kv_repl::Role;
+use kv_repl::status::{ReplicaStatus, Stats};
 
 use super::Source;
 use super::text::Page;

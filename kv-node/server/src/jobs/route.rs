@@ -15,9 +15,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_node_resp::{Code, Effect, Frame, Refusal};
-use kv_repl::{
-    CallError, Consistency, NodeId, Receipt, ReceiptId, Receipts, Replica, Role, WriteError, has_caller_given_up,
-};
+use kv_repl::calls::CallError;
+use kv_repl::internal::{Receipt, ReceiptId, Receipts, has_caller_given_up};
+use kv_repl::{Consistency, NodeId, Replica, Role, WriteError};
 use kv_store::Store;
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
@@ -221,7 +221,7 @@ impl Jobs {
         let wrap = |request| self.replication.backend.wrap_call(request);
         let answer = tokio::select! {
             biased;
-            answer = replica.call_within(leader, wrap(wire::encode_jobs(jobs, Some(id))), patience) => answer,
+            answer = replica.calls().send_within(leader, wrap(wire::encode_jobs(jobs, Some(id))), patience) => answer,
             () = settled_by_log(&mut receipts, &mut logged, jobs.len()) => {
                 return Some(Done { replies: logged, rest: Rest::NotExecuted });
             }
@@ -365,7 +365,8 @@ fn take_receipt(receipt: Receipt, replies: &mut Vec<Frame>) -> Option<Rest> {
 /// it has executed. If that node no longer leads, the barrier waits for a later term.
 async fn cancel(backend: &dyn Backend, replica: &Replica<Store>, leader: NodeId, id: ReceiptId, patience: Duration) {
     loop {
-        let answer = replica.call_within(leader, backend.wrap_call(wire::encode_jobs(&[], Some(id))), patience).await;
+        let answer =
+            replica.calls().send_within(leader, backend.wrap_call(wire::encode_jobs(&[], Some(id))), patience).await;
         let is_cancelled = answer.ok().and_then(wire::decode_done).is_some_and(|done| done.rest == Rest::NotExecuted);
         if is_cancelled && replica.barrier(Consistency::Linearizable).await.is_ok() {
             return;

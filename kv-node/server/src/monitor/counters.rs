@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use kv_node_resp::Frame;
-use kv_repl::Stats;
+use kv_repl::status::Stats;
 use parking_lot::{Mutex, MutexGuard};
 
 /// Most kinds of errors that are counted. Scripts can make up new ones.

@@ -16,8 +16,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_node_util::blocking::block;
-use kv_repl::{Derived, DerivedCommand, Role};
-use kv_store::{EVICTION_SETTING, EvictionPolicy, NOTICES_SETTING, Op, Outcome, Store};
+use kv_repl::Role;
+use kv_repl::internal::{Derived, DerivedCommand};
+use kv_store::journal::NOTICES_SETTING;
+use kv_store::memory::{EVICTION_SETTING, EvictionPolicy};
+use kv_store::{Op, Outcome, Store};
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 

@@ -19,7 +19,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv_store::{HandOver, Op, ReadView, SLOTS_COUNT, SLOTS_SETTING, Slots};
+use kv_store::internal::{HandOver, SLOTS_COUNT, SLOTS_SETTING, Slots};
+use kv_store::{Op, ReadView};
 use serde::{Deserialize, Serialize};
 
 pub use self::claims::{CONTESTED, Claims};
@@ -441,7 +442,7 @@ impl OwnershipCache {
 
 /// [`Slots`] in JSON.
 pub mod as_text {
-    use kv_store::Slots;
+    use kv_store::internal::Slots;
     use serde::de::Error as _;
     use serde::{Deserialize, Deserializer, Serializer};
 

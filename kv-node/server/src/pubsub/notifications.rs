@@ -2,7 +2,8 @@
 //! `notify-keyspace-events` says. Each node makes them for its own subscribers.
 
 use bytes::Bytes;
-use kv_store::{NOTICES_SETTING, Space};
+use kv_store::Space;
+use kv_store::journal::NOTICES_SETTING;
 
 use crate::replication::Replication;
 use crate::replication::levels::Feature;

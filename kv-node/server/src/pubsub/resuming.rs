@@ -16,7 +16,8 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes};
 use kv_node_proxy::frame::{Fields, Malformed, put_bytes};
 use kv_node_util::glob;
-use kv_store::{Index, Message};
+use kv_store::Index;
+use kv_store::journal::Message;
 
 use super::PubSub;
 use super::subscription_start::Start;

@@ -8,7 +8,9 @@ use std::time::Instant;
 use bytes::Bytes;
 use kv_node_resp::Frame;
 use kv_node_util::glob;
-use kv_store::{Index, Message, Term, slot_of};
+use kv_store::internal::slot_of;
+use kv_store::journal::Message;
+use kv_store::{Index, Term};
 
 use super::{PubSub, notifications};
 use crate::clients::connections::Connection;

@@ -14,7 +14,8 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use kv_node_resp::Frame;
-use kv_store::{Event, Index, Space};
+use kv_store::journal::Event;
+use kv_store::{Index, Space};
 
 use super::PubSub;
 use crate::clients::connections::{Connection, Connections, is_subscriber};

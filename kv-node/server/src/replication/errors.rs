@@ -6,8 +6,11 @@
 use std::borrow::Cow;
 
 use kv_node_resp::{Code, Effect, Frame, Refusal};
-use kv_repl::{NodeId, Obstacle, ReadError, ReplicaStatus, WriteError};
-use kv_store::{HyperLogLogError, Outcome};
+use kv_repl::health::Obstacle;
+use kv_repl::status::ReplicaStatus;
+use kv_repl::{NodeId, ReadError, WriteError};
+use kv_store::Outcome;
+use kv_store::values::hyperloglog::HyperLogLogError;
 
 use super::Replication;
 

@@ -11,8 +11,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_node_archive::lineage;
-use kv_repl::{Consistency, Derived, DerivedCommand, Replica};
-use kv_store::{HASH_FUNCTION_SETTING, Index, Op, Outcome, Store};
+use kv_repl::internal::{Derived, DerivedCommand};
+use kv_repl::{Consistency, Replica};
+use kv_store::integrity::HASH_FUNCTION_SETTING;
+use kv_store::{Index, Op, Outcome, Store};
 use tokio::time::sleep;
 
 use super::{Replication, empty_start};

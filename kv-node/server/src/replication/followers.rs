@@ -14,7 +14,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use kv_repl::{NodeId, ReplicaStatus, Role};
+use kv_repl::status::ReplicaStatus;
+use kv_repl::{NodeId, Role};
 use kv_store::Index;
 use tokio::time::timeout;
 

@@ -5,7 +5,8 @@
 
 use std::time::{Duration, Instant};
 
-use kv_store::{HASH_FUNCTION_SETTING, HashFunction, Op, Space, Store};
+use kv_store::integrity::{HASH_FUNCTION_SETTING, HashFunction};
+use kv_store::{Op, Space, Store};
 
 use super::first_values::setting;
 

@@ -15,7 +15,8 @@ use bytes::Bytes;
 use kv_node_resp::{Effect::NotWritten, Frame};
 use kv_repl::WriteError;
 use kv_repl::internal::has_owned_commands;
-use kv_store::{Failure, Op, Store};
+use kv_store::transactions::Failure;
+use kv_store::{Op, Store};
 
 use super::Replication;
 use crate::replication::errors;

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use kv_repl::{PeerStatus, ReplicaStatus};
+use kv_repl::status::{PeerStatus, ReplicaStatus};
 
 /// A running peer is heard every second. Clients such as Redisson wait for each follower that is
 /// online, so this is much shorter than the `repl-timeout` of Redis.

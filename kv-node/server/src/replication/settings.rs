@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use kv_node_resp::parse_integer;
-use kv_store::{EVICTION_SETTING, MEMORY_FORMULA_SETTING, NOTICES_SETTING, ReadView, SLOTS_SETTING};
+use kv_store::ReadView;
+use kv_store::internal::SLOTS_SETTING;
+use kv_store::journal::NOTICES_SETTING;
+use kv_store::memory::{EVICTION_SETTING, MEMORY_FORMULA_SETTING};
 
 use super::Replication;
 

@@ -11,7 +11,8 @@
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use kv_repl::{Obstacle, ReadError, Role};
+use kv_repl::health::Obstacle;
+use kv_repl::{ReadError, Role};
 
 use super::Replication;
 

@@ -10,8 +10,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures::FutureExt;
+use kv_repl::changes::ChangesError;
 use kv_repl::transport::memory::MemoryNetwork;
-use kv_repl::{ChangesError, Replica, ReplicaConfig, ReplicatedStore};
+use kv_repl::{Replica, ReplicaConfig, ReplicatedStore};
 use kv_store::{Index, Store};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, split};
 use tokio::time::timeout;

@@ -5,7 +5,7 @@
 //! ```
 
 use bytes::{Buf, BufMut, Bytes};
-use kv_store::Slots;
+use kv_store::internal::Slots;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;

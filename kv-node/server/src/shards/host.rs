@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use kv_store::{Corruption, Index, Mutation, Outcome, ReadView};
+use kv_store::integrity::Corruption;
+use kv_store::journal::Mutation;
+use kv_store::{Index, Outcome, ReadView};
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 

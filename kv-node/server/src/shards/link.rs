@@ -11,7 +11,8 @@ use futures::{FutureExt, SinkExt, StreamExt};
 use kv_node_resp::Frame;
 use kv_repl::Role;
 use kv_repl::transport::any::AnyStream;
-use kv_store::{Corruption, Index, Outcome, ReadView, Store};
+use kv_store::integrity::Corruption;
+use kv_store::{Index, Outcome, ReadView, Store};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
@@ -284,7 +285,7 @@ impl Host for Shards {
     fn confirm_state(&self) -> BoxFuture<'_, Result<(), Failure>> {
         Box::pin(async {
             let store = self.replication.store().ok_or_else(|| Failure::interrupted("this node has no data yet"))?;
-            store.confirm_state().await.map_err(Failure::interrupted)
+            store.marks().confirm().await.map_err(Failure::interrupted)
         })
     }
 

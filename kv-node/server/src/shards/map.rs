@@ -1,8 +1,10 @@
 //! The shards and their members, as clients of a Redis Cluster see them.
 
 use kv_node_util::hex::hex;
-use kv_repl::{NodeId, Obstacle, ReplicaStatus};
-use kv_store::Slots;
+use kv_repl::NodeId;
+use kv_repl::health::Obstacle;
+use kv_repl::status::ReplicaStatus;
+use kv_store::internal::Slots;
 use serde::{Deserialize, Serialize};
 
 use super::Shards;

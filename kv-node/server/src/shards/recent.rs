@@ -11,8 +11,9 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use kv_repl::FeedItem;
-use kv_store::{Index, Message};
+use kv_repl::internal::FeedItem;
+use kv_store::Index;
+use kv_store::journal::Message;
 
 const AGE_MAX: Duration = Duration::from_secs(10);
 /// The newest entry stays even if it is larger.

@@ -1,7 +1,7 @@
 //! A request whose command has been looked up.
 
 use bytes::Bytes;
-use kv_store::KEY_BYTES_MAX;
+use kv_store::limits::KEY_BYTES_MAX;
 
 use super::secrets::REDACTED;
 use super::{Catalog, CommandError, Flags, Handling, Spec, quote};

@@ -10,9 +10,11 @@ use std::time::{Duration, Instant, SystemTime};
 use kv_node_archive::ArchiveStatus;
 use kv_node_util::memory::{anonymous_bytes, cgroup_limit_bytes};
 use kv_node_util::units::{show_bytes, show_seconds};
-use kv_repl::{Halt, NodeId, Obstacle, PeerProblem, Replica, ReplicaStatus};
-use kv_store::internal::CLOCK_STEPS_SINCE;
-use kv_store::{Slots, Store};
+use kv_repl::NodeId;
+use kv_repl::health::{Halt, Obstacle};
+use kv_repl::status::{PeerProblem, ReplicaStatus};
+use kv_store::Store;
+use kv_store::internal::{CLOCK_STEPS_SINCE, Slots};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
@@ -188,7 +190,7 @@ impl Facts {
             unindexed_count: node.indexes.statuses().iter().map(|index| index.outside).sum(),
             archive: node.options.archive.as_ref().map(|archive| archive.status()).unwrap_or_default(),
             unarchived_shards: host.map(|_| unarchived_shards(&node.shard_map())).unwrap_or_default(),
-            halt: node.backend.replica().and_then(Replica::halt),
+            halt: node.backend.replica().and_then(|replica| replica.health().halt()),
             empty_start: node.replication.empty_start(),
             is_rolled_back: node.replication.rollback_guard() == rollback::Guard::Held,
             import: ImportStatus::of(node),

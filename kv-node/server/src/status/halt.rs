@@ -1,7 +1,9 @@
 //! Describes log entries in the words of Redis, for an operator whose nodes have
 //! [halted](kv_repl::health::Health::halt) at one.
 
-use kv_store::{Effect, Failure, Op};
+use kv_store::Op;
+use kv_store::internal::Effect;
+use kv_store::transactions::Failure;
 
 use crate::spec::quote;
 

@@ -3,7 +3,8 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use kv_node_resp::{Code, Refusal};
-use kv_repl::{Obstacle, ReplicaStatus};
+use kv_repl::health::Obstacle;
+use kv_repl::status::ReplicaStatus;
 
 use crate::node::Node;
 use crate::replication::errors;

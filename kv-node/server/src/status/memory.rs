@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
 use kv_node_util::memory::Resident;
-use kv_store::{MemoryFormula, ReadView};
+use kv_store::ReadView;
+use kv_store::memory::MemoryFormula;
 use serde::{Deserialize, Serialize};
 
 use crate::node::Node;

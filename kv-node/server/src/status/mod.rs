@@ -19,7 +19,9 @@ use std::collections::BTreeMap;
 
 use kv_node_archive::ArchiveStatus;
 use kv_node_util::hex::hex;
-use kv_repl::{Obstacle, PeerProblem, PeerStatus, ReplicaStatus, Role};
+use kv_repl::Role;
+use kv_repl::health::Obstacle;
+use kv_repl::status::{PeerProblem, PeerStatus, ReplicaStatus};
 use serde::{Deserialize, Serialize};
 
 use crate::auth::peers::PeerProtection;

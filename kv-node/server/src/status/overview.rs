@@ -10,7 +10,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 use kv_node_util::hex::hex;
-use kv_repl::{NodeId, PeerStatus};
+use kv_repl::NodeId;
+use kv_repl::status::PeerStatus;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 

@@ -9,9 +9,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures::FutureExt;
+use kv_repl::Replica;
+use kv_repl::health::Obstacle;
 use kv_repl::testing::linearizability::Model;
 use kv_repl::testing::sim::{Cluster, Process, Random, Request, Settings, Workload};
-use kv_repl::{Obstacle, Replica};
 use kv_server::simulated::SimulatedServer;
 use kv_server::{About, NodeOptions};
 use kv_store::{Outcome, Store};

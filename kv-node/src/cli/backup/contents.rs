@@ -4,7 +4,8 @@ use std::fs::File;
 use std::io::{self, Read, Seek};
 use std::path::Path;
 
-use kv_store::{BackupError, BackupSummary, ReadView, backup};
+use kv_store::backup::{BackupError, BackupSummary};
+use kv_store::{ReadView, backup};
 
 use super::saved_shard::SavedShard;
 use super::saved_users::SavedUsers;

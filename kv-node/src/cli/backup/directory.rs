@@ -10,7 +10,8 @@ use std::time::SystemTime;
 
 use kv_node_archive::HistoryId;
 use kv_server::ownership::Ownership;
-use kv_store::{Slots, Store, backup};
+use kv_store::internal::Slots;
+use kv_store::{Store, backup};
 
 use super::contents::read_shard;
 use super::saved_shard::{SavedShard, list};

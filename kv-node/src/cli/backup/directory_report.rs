@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use kv_node_util::utc::Utc;
-use kv_store::BackupError;
+use kv_store::backup::BackupError;
 use serde_json::{Value, json};
 
 use super::contents::Contents;

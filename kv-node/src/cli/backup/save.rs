@@ -13,7 +13,7 @@ use bytes::{Buf, Bytes};
 use clap::Args;
 use kv_node_resp::Frame;
 use kv_server::status::shard::ShardStatus;
-use kv_store::BackupError;
+use kv_store::backup::BackupError;
 use rustix::process::nice;
 use thiserror::Error;
 use tokio::signal::unix::{SignalKind, signal};

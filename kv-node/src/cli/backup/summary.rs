@@ -4,7 +4,7 @@ use std::fmt;
 
 use kv_node_util::hex::hex;
 use kv_node_util::utc::Utc;
-use kv_store::BackupSummary;
+use kv_store::backup::BackupSummary;
 use serde_json::{Value, json};
 
 use super::contents::Contents;

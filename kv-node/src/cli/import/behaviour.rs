@@ -15,7 +15,7 @@ use kv_server::pubsub::notifications::Classes;
 use kv_server::replication::given_options::{ClusterOption, Values};
 use kv_server::replication::settings::{IDLE_TIMEOUT, SCRIPT_TIMEOUT};
 use kv_server::status::setup::Setup;
-use kv_store::EvictionPolicy;
+use kv_store::memory::EvictionPolicy;
 
 use super::error::Error;
 use super::shards::Primary;

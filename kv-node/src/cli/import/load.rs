@@ -10,7 +10,8 @@ use kv_node_rdb::ops::{Builder, Unfit, data_bytes, is_for_idempotency, is_whole,
 use kv_node_rdb::read::{Item, Part, Payload, read_document, read_file};
 use kv_node_resp::{Oversized, REQUEST_BYTES_MAX};
 use kv_server::command::catalog;
-use kv_store::{KEY_OVERHEAD_BYTES, Space};
+use kv_store::Space;
+use kv_store::memory::KEY_OVERHEAD_BYTES;
 
 use super::documents::Document;
 use super::error::Error;

@@ -12,7 +12,8 @@ use kv_server::node::Node;
 use kv_server::node::client::Client;
 use kv_server::options::{About, NodeOptions};
 use kv_server::spec::Group;
-use kv_store::{KEY_BYTES_MAX, Space, VALUE_BYTES_MAX};
+use kv_store::Space;
+use kv_store::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use tokio::runtime::{Builder, Runtime};
 
 use super::rewrite::is;

@@ -25,7 +25,8 @@ use kv_node_resp::Frame;
 use kv_server::command::hold_clock;
 use kv_server::replication::levels::Feature;
 use kv_server::status::NodeStatus;
-use kv_store::{Effect, Op, Space};
+use kv_store::internal::Effect;
+use kv_store::{Op, Space};
 
 use super::batch::{Answer, Batch, Command, Gathered, failure};
 use super::error::Error;

@@ -9,7 +9,7 @@ use std::fmt;
 use kv_node_archive::{Address, HistoryId, ReadError, Reader};
 use kv_node_util::hex::hex;
 use kv_node_util::utc::Utc;
-use kv_repl::RecoveryPlan;
+use kv_repl::recovery::RecoveryPlan;
 use kv_repl::types::EntryId;
 use serde_json::{Value, json};
 

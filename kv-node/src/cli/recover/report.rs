@@ -5,8 +5,9 @@ use std::path::Path;
 
 use kv_node_util::hex::hex;
 use kv_node_util::utc::Utc;
+use kv_repl::NodeId;
+use kv_repl::recovery::{RecoveryMember, RecoveryPlan};
 use kv_repl::types::EntryId;
-use kv_repl::{NodeId, RecoveryMember, RecoveryPlan};
 use serde_json::{Value, json};
 
 use super::archived::Comparison;

@@ -11,7 +11,8 @@ use kv_node_resp::Frame;
 use kv_server::backend::wall_clock_ms;
 use kv_server::replication::levels::TOO_NEW;
 use kv_store::description::{Extent, describe};
-use kv_store::{ReadView, Slots, Space, StoredValueRef, slot_of};
+use kv_store::internal::{Slots, slot_of};
+use kv_store::{ReadView, Space, StoredValueRef};
 use parking_lot::Mutex;
 
 use super::databases::Databases;

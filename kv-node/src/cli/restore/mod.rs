@@ -22,13 +22,15 @@ use std::process::ExitCode;
 
 use clap::{ArgGroup, Args};
 use kv_node_archive::{Address, Findings, Hints, History, HistoryId, ReadError, Reader, Restored, Seen, Target};
-use kv_repl::{BoxError, Replica, RestoreError, SavedState};
+use kv_repl::BoxError;
+use kv_repl::backups::{RestoreError, SavedState};
 use kv_server::access::protection::BOOTSTRAP_MARK;
 use kv_server::auth::users::SETTING;
 use kv_server::node::bootstrap::{RESTORED, start_alone};
 use kv_server::replication::levels::Feature;
 use kv_server::shards::common::items::forgetting_ops;
-use kv_store::{Index, Slots, Store};
+use kv_store::internal::Slots;
+use kv_store::{Index, Store};
 
 use self::databases::{DATABASES_COUNT, Databases};
 use self::keys::{Copied, Transfer};
@@ -184,7 +186,7 @@ fn to_directory(
     let mut read = None;
     let mut warning = None;
     let mut kept = Vec::new();
-    Replica::<Store>::restore_saved(dir, args.id, Some(BOOTSTRAP_MARK), |secret| {
+    kv_repl::backups::restore_saved::<Store>(dir, args.id, Some(BOOTSTRAP_MARK), |secret| {
         let of_file = args.users_from.as_deref().map(users::read).transpose()?;
         let (mut machine, (mut contents, findings)) = load(secret)?;
         databases::check(&machine, args.databases)?;
@@ -225,7 +227,7 @@ fn to_directory(
     }
     hand_over(dir, args.node_file.as_deref());
 
-    kept.retain(|(name, _)| name.as_bytes() != kv_store::SLOTS_SETTING);
+    kept.retain(|(name, _)| name.as_bytes() != kv_store::internal::SLOTS_SETTING);
     print_restored(&contents, findings.as_ref(), &kept, args.json);
     if let Some(warning) = warning {
         print_error(format_args!("warning: {warning}"));

@@ -1,6 +1,7 @@
 //! The settings that a restored cluster begins with.
 
-use kv_repl::{BoxError, SavedState};
+use kv_repl::BoxError;
+use kv_repl::backups::SavedState;
 use kv_server::replication::levels::Feature;
 use kv_server::replication::settings::KEPT;
 use kv_store::{Op, Outcome, ReadView, Store};

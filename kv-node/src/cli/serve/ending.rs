@@ -76,7 +76,7 @@ async fn spare_replay(replica: &Replica<Store>) {
     let is_quick = 2 * checkpoint_time < LAST_CHECKPOINT_TIME_MAX;
     if is_quick
         && replica.replay_time() > REPLAY_TIME_MIN + 2 * checkpoint_time
-        && replica.obstacle().is_none_or(|obstacle| !obstacle.is_lasting())
+        && replica.health().obstacle().is_none_or(|obstacle| !obstacle.is_lasting())
     {
         // The log has everything anyway.
         let _ = timeout(LAST_CHECKPOINT_TIME_MAX, replica.checkpoint()).await;

@@ -6,7 +6,7 @@ use kv_node_util::memory::{available_bytes, cgroup_limit_bytes};
 use kv_server::node::bootstrap;
 use kv_server::pubsub::notifications::{Classes, LETTERS};
 use kv_server::replication::empty_start::Policy;
-use kv_store::EvictionPolicy;
+use kv_store::memory::EvictionPolicy;
 
 use crate::cli::settings::units::bytes;
 

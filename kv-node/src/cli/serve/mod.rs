@@ -273,8 +273,8 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
     EARLIER_CORRUPTIONS.fetch_add(replica.stats().state_corruptions, Relaxed);
     match failure {
         None => Ok(()),
-        Some(_) if replica.starts_again() && signals.has_stopped => Ok(()),
-        Some(reason) if replica.starts_again() => Err(ServeError::MustRestart(reason)),
+        Some(_) if replica.health().starts_again() && signals.has_stopped => Ok(()),
+        Some(reason) if replica.health().starts_again() => Err(ServeError::MustRestart(reason)),
         Some(reason) => Err(ServeError::Stopped(reason)),
     }
 }

@@ -169,7 +169,7 @@ async fn confirm_undivided(replica: &Replica<Store>, dir: &Path) -> Result<(), S
 /// A replica that is far behind stops in order to catch up.
 fn stop_error(replica: &Replica<Store>, failure: Option<String>) -> ServeError {
     let reason = failure.unwrap_or_else(|| "the replica exited".to_owned());
-    if replica.starts_again() { ServeError::MustRestart(reason) } else { ServeError::Stopped(reason) }
+    if replica.health().starts_again() { ServeError::MustRestart(reason) } else { ServeError::Stopped(reason) }
 }
 
 /// The change is durable: a marker that returned after a power loss would keep the node from

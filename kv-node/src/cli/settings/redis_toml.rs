@@ -2,7 +2,7 @@
 
 use kv_server::options::MessageLimit;
 use kv_server::pubsub::notifications::Classes;
-use kv_store::EvictionPolicy;
+use kv_store::memory::EvictionPolicy;
 
 use super::redis_access::{Access, Password};
 use crate::cli::redis_files::conf::RedisConf;

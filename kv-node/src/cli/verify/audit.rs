@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use kv_node_resp::Frame;
 use kv_node_util::hex::parse_hash;
-use kv_repl::state_hash;
+use kv_repl::marks::state_hash;
 use kv_store::Index;
 
 use super::{ANSWER_TIME_MAX, Difference};

@@ -6,7 +6,8 @@ use bytes::Bytes;
 use kv_node_resp::Frame;
 use kv_node_util::hex::parse_hash;
 use kv_store::diff::{self, DiffError, DifferenceKind, DigestSource, KeyRange, StoredValueSummary};
-use kv_store::{Index, RangeDigest, Sum, Version};
+use kv_store::integrity::{RangeDigest, Sum};
+use kv_store::{Index, Version};
 
 use super::Difference;
 use super::audit::MarkRecord;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kv_repl::Mark;
+use kv_repl::marks::Mark;
 use kv_server::backend::testing::TestBackend;
 use kv_server::node::Node;
 use kv_server::options::About;
@@ -40,7 +40,7 @@ fn nodes_with_clock_ahead(parts: &[(Tampering, [u8; 32])], ahead: Option<u64>) -
             store.apply(Index::new(number as u64 + 1), 1000 + u64::from(ahead == Some(id)), &op.encode().unwrap());
         }
         let (view, mut backend) = (store.view(), TestBackend::start(id, Store::LEVEL_MAX));
-        let hash = kv_repl::state_hash(index, &view.digest(), replication);
+        let hash = kv_repl::marks::state_hash(index, &view.digest(), replication);
         backend.fixed_mark = Some(Mark { index, hash, blob_hash: *replication, view });
         backend.edit_status = |status| status.cluster = Some([1; 32]);
         let address = serve(&runtime, backend);

@@ -1,7 +1,8 @@
 //! The keys that hold or wait for one lock, in the order in which they were created.
 
 use bytes::Bytes;
-use kv_store::{RESERVED_PREFIX, ReadView, StoredValueRef};
+use kv_store::memory::RESERVED_PREFIX;
+use kv_store::{ReadView, StoredValueRef};
 
 /// The queue of a mutex or an election.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,7 +7,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_store::{KEY_BYTES_MAX, LEASE_PREFIX, OpError, Outcome, StoredValue};
+use kv_store::limits::KEY_BYTES_MAX;
+use kv_store::memory::LEASE_PREFIX;
+use kv_store::{OpError, Outcome, StoredValue};
 
 use super::step::{self, KeyEdit, LockWrite, Record, Request};
 use super::{LEASE_BYTES_MAX, LEASE_KEYS_MAX, LEASE_TTL_MAX, LEASE_TTL_MIN, Queue};

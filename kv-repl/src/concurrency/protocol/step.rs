@@ -11,7 +11,8 @@
 //! whether it was, and nothing is written after the record has expired.
 
 use bytes::Bytes;
-use kv_store::{Compare, Condition, Expiry, ExpiryCondition, Failure, Op, Relation, Target, Version};
+use kv_store::transactions::{Compare, Failure, Relation, Target};
+use kv_store::{Condition, Expiry, ExpiryCondition, Op, Version};
 
 use crate::types::Index;
 

@@ -35,7 +35,8 @@ pub struct BackupInfo {
     pub last: EntryId,
     /// The replicated clock at that entry, in milliseconds since 1970.
     pub clock_ms: u64,
-    /// The id of the cluster, as in [`ReplicaStatus::cluster`](crate::ReplicaStatus::cluster).
+    /// The id of the cluster, as in
+    /// [`ReplicaStatus::cluster`](crate::status::ReplicaStatus::cluster).
     pub cluster: [u8; 32],
     /// The [mark](crate::Replica::bootstrap_mark) of the cluster.
     pub founding_mark: [u8; 8],

@@ -9,7 +9,8 @@ use std::io::{self, BufReader, Read};
 use std::path::Path;
 
 use bytes::{Buf, Bytes};
-use kv_store::{Backup, BackupError, BackupSummary, Store};
+use kv_store::Store;
+use kv_store::backup::{Backup, BackupError, BackupSummary};
 
 use super::backup::{self, BackupInfo};
 use crate::driver::traits::{BoxError, StateMachine};

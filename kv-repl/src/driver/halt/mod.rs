@@ -109,7 +109,8 @@ impl Halting {
     ) -> Result<Halting, BoxError> {
         let (file, progress) = ProgressFile::open(dir, me)?;
         let mut skip = record::read_skip(dir, me)?;
-        let mut progress = progress.after_restart(applied.index, crate::LogReader::last(&log.reader()).index);
+        let mut progress =
+            progress.after_restart(applied.index, crate::driver::traits::LogReader::last(&log.reader()).index);
         let copy = record::read_copy(dir, me);
         let may_copy = copy.is_none_or(|(_, loads_count)| loads_count <= DEATHS_MAX);
         if !may_copy && let Some((_, deaths)) = &mut progress.suspect {

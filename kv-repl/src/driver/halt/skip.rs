@@ -96,7 +96,7 @@ impl Halting {
 /// Replaces the dropped commands by `SKIP`s, all or none. If that was done before, nothing changes.
 pub(super) fn rewrite<L: Log>(log: &mut L, fatal: EntryId) -> Result<(), LogError> {
     let reader = log.reader();
-    let entries = read(&reader, fatal.index, crate::LogReader::last(&reader).index)?;
+    let entries = read(&reader, fatal.index, crate::driver::traits::LogReader::last(&reader).index)?;
     if entries.first().is_none_or(|first| first.id() != fatal) {
         return Err(LogError::new("it has lost the entry that is being skipped"));
     }

@@ -12,8 +12,8 @@ use crate::types::{Entry, EntryId, Index};
 impl<S: StateMachine> Replica<S> {
     /// The entries that this node has applied, from `from` on, as its log has them: as many as fit
     /// in `bytes_max`, but at least one; none if it has not applied that entry yet, or its own disk
-    /// does not have it yet. They are the same on every node. [`Replay`](crate::Replay) applies
-    /// them elsewhere, and has an example.
+    /// does not have it yet. They are the same on every node. [`Replay`](crate::internal::Replay)
+    /// applies them elsewhere, and has an example.
     ///
     /// Reads from the disk, so call this where a thread may block. Entry 1 contains the secret of
     /// the cluster: do not give it away.
@@ -59,9 +59,9 @@ impl<S: StateMachine> Replica<S> {
         self.inner.shared.needed_after.store(last.map_or(u64::MAX, Index::get), Ordering::Release);
     }
 
-    /// What `look` returns for this node's own state, with what a [`Replay`](crate::Replay) needs
-    /// to begin there: the last entry in it, and the replication state, without the secret of the
-    /// cluster. Commands wait while `look` runs.
+    /// What `look` returns for this node's own state, with what a
+    /// [`Replay`](crate::internal::Replay) needs to begin there: the last entry in it, and the
+    /// replication state, without the secret of the cluster. Commands wait while `look` runs.
     #[doc(hidden)]
     pub fn copy_for_replay<T>(&self, look: impl FnOnce(&S) -> T) -> (T, EntryId, Bytes) {
         let state = self.inner.shared.look();

@@ -13,7 +13,6 @@ pub(crate) mod log_end;
 pub(crate) mod log_lock;
 pub(crate) mod marks;
 mod membership;
-mod old_names;
 pub(crate) mod owned;
 pub(crate) mod replica;
 mod slow;

@@ -75,7 +75,7 @@ struct FileScrubber {
 impl LogScrubber for FileScrubber {
     fn step(&mut self, bytes_max: usize) -> Result<ScrubbedPart, LogError> {
         let found = self.scrubber.step(bytes_max).map_err(LogError::new)?;
-        let flaw = |flaw: &kv_wal::Flaw| format!("{} at byte {}", flaw.path.display(), flaw.offset);
+        let flaw = |flaw: &kv_wal::CorruptRegion| format!("{} at byte {}", flaw.path.display(), flaw.offset);
         Ok(ScrubbedPart {
             bytes: found.bytes,
             flaws: found.flaws.iter().map(flaw).collect(),

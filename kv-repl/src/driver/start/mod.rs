@@ -17,7 +17,6 @@ mod file_log;
 mod given_up;
 pub(crate) mod group;
 pub(crate) mod in_use;
-mod old_names;
 mod open;
 pub(crate) mod recover;
 pub(crate) mod restore;

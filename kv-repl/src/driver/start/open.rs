@@ -213,7 +213,7 @@ mod tests {
         node.write(bytes::Bytes::from_static(b"count")).await.expect("confirmed");
         node.checkpoint().await.expect("written");
         node.shutdown().await;
-        assert!(!node.is_diverged());
+        assert!(!node.health().is_diverged());
         drop(node);
         let options = kv_wal::Options::default().with_segment_bytes(1 << 20);
         let (mut log, _) = kv_wal::Log::open(&dir.path().join("log"), options).expect("it opens");
@@ -223,7 +223,7 @@ mod tests {
         log.close().expect("synced");
         for _ in 0..2 {
             let node = open(dir.path()).await;
-            assert!(node.is_diverged());
+            assert!(node.health().is_diverged());
             node.shutdown().await;
             drop(node);
             // As if the next log had not been written.

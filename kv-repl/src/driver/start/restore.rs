@@ -123,7 +123,7 @@ pub fn restore_from<S: StateMachine>(
 ///
 /// Several nodes can start in any order, and serve when all of them have the data.
 /// Nodes that were restored from different states form no cluster: see
-/// [`Obstacle::OtherBackup`](crate::Obstacle::OtherBackup).
+/// [`Obstacle::OtherBackup`](crate::health::Obstacle::OtherBackup).
 ///
 /// The cluster begins at the lowest [feature level](StateMachine::set_level) at which the state
 /// machine saves all of the state: see [`SavedState::level`].

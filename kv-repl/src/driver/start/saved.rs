@@ -58,7 +58,7 @@ pub(super) struct Prepared<S> {
 impl<S: StateMachine> SavedState<S> {
     /// The state in a backup of kv-store.
     #[cfg(feature = "store")]
-    pub(crate) fn of_summary(machine: S, backup: &kv_store::BackupSummary) -> Self {
+    pub(crate) fn of_summary(machine: S, backup: &kv_store::backup::BackupSummary) -> Self {
         let mut hash = Sha256::new();
         hash.update(backup.hash);
         hash.update(backup.cluster);

@@ -362,7 +362,7 @@ impl<S: StateMachine> SimNode<S> {
     pub(crate) fn lock_log(
         &self,
         hold_max: Duration,
-        behind: Option<crate::AppendId>,
+        behind: Option<crate::driver::lock::AppendId>,
     ) -> (LockRequest, oneshot::Receiver<Grant>) {
         LockRequest::send(&self.core, hold_max, behind)
     }
@@ -398,8 +398,8 @@ impl<S: StateMachine> SimNode<S> {
 
     /// A feed that begins with the next entry, if the state machine is kv-store.
     #[cfg(feature = "store")]
-    pub(crate) fn feed(&self) -> Option<crate::Feed> {
-        (&*self.task.shared as &dyn std::any::Any).downcast_ref().map(|shared| crate::Feed::of(shared, 64 << 10))
+    pub(crate) fn feed(&self) -> Option<crate::store::Feed> {
+        (&*self.task.shared as &dyn std::any::Any).downcast_ref().map(|shared| crate::store::Feed::of(shared, 64 << 10))
     }
 
     /// Executes a command on this node's state alone. Returns whether that has changed the state.

@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use kv_store::Store;
 use kv_store::defrag::{self, Compactable};
-use kv_store::{MemoryFormula, Store};
+use kv_store::memory::MemoryFormula;
 use tokio::time::sleep;
 use tracing::{info, warn};
 

@@ -302,7 +302,7 @@ impl<S: StateMachine> Replicated<S> {
     }
 
     /// Makes the state durable, as far as the state machine does that by itself. Before this,
-    /// nothing may read the state machine: see [`MachineFactory`](crate::MachineFactory).
+    /// nothing may read the state machine: see [`MachineFactory`](crate::machine::MachineFactory).
     pub(crate) fn commit(&mut self) -> Result<(), String> {
         if !self.machines.have_homes() {
             return Ok(());
@@ -516,7 +516,7 @@ pub(crate) fn blob_hash(blob: &[u8]) -> [u8; 32] {
     Sha256::digest(blob).into()
 }
 
-/// Computes the state hash from its parts, to verify a [`Mark`](crate::Mark).
+/// Computes the state hash from its parts, to verify a [`Mark`](crate::marks::Mark).
 ///
 /// ```
 #[doc = include_str!("../../doc/ledger.md")]

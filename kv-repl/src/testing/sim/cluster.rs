@@ -223,14 +223,14 @@ impl<W: Workload> Cluster<W> {
 #[cfg(feature = "store")]
 impl<W: Workload<Machine = kv_store::Store>> Cluster<W> {
     /// As [`ReplicatedStore::tail_of_mutations`](crate::ReplicatedStore::tail_of_mutations). The
-    /// function is its [`take`](crate::Tail::take).
+    /// function is its [`take`](crate::internal::Tail::take).
     #[doc(hidden)]
     pub fn tail_of_mutations(
         &self,
         process: Process,
         bytes_max: usize,
-    ) -> impl Fn() -> Result<Vec<crate::Applied>, crate::TailError> + use<W> {
-        crate::Tail::of_simulated(self.node(process).shared(), bytes_max)
+    ) -> impl Fn() -> Result<Vec<crate::store::Applied>, crate::store::TailError> + use<W> {
+        crate::store::Tail::of_simulated(self.node(process).shared(), bytes_max)
     }
 }
 

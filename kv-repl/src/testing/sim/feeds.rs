@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_store::Message;
+use kv_store::journal::Message;
 
 use super::{Event, Random, Simulation, Workload};
-use crate::{Feed, FeedItem};
+use crate::store::{Feed, FeedItem};
 
 /// The longest time between two messages.
 const MESSAGE_WITHIN: Duration = Duration::from_millis(200);

@@ -15,15 +15,16 @@ use super::neighbors::History;
 use super::wrong_state::WrongState;
 use super::{Random, Settings};
 use crate::driver::host::Host;
-use crate::driver::machines::Machines;
+use crate::driver::machines::{MachineFactory, Machines};
 use crate::driver::peers::handshake::Identity;
 use crate::driver::start::simulated::{EmptyNode, SimNode, Started, sim_config};
 use crate::driver::state::bootstrap::BootstrapRecord;
 use crate::driver::state::epochs::Epoch;
+use crate::driver::traits::LogError;
 use crate::levels::LEVEL_MAX;
 use crate::raft::Options;
 use crate::types::{EntryId, Index, Member, NodeId};
-use crate::{LogError, MachineFactory, StartError, StateMachine};
+use crate::{StartError, StateMachine};
 
 /// The smallest segments, so that the log often starts and removes them.
 fn log_options() -> kv_wal::Options {

@@ -24,8 +24,8 @@ use tokio::sync::oneshot::error::TryRecvError;
 use super::clients::{Answer, Completion, Outcome, Output, Waiting};
 use super::{Event, Simulation, Workload};
 use crate::driver::handle::log_lock::{Answers, LockRequest};
-use crate::driver::lock::Grant;
-use crate::{AppendId, DerivedCommand, Receipt, Receipts};
+use crate::driver::lock::{AppendId, DerivedCommand, Grant};
+use crate::driver::receipts::{Receipt, Receipts};
 
 /// How long a lock holds other writes.
 const HOLD_MAX: Duration = Duration::from_millis(5);

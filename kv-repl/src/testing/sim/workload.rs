@@ -6,8 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::Random;
+use crate::StateMachine;
+use crate::driver::machines::MachineFactory;
 use crate::testing::linearizability::Model;
-use crate::{MachineFactory, StateMachine};
 
 /// The operations of simulated clients, for the embedder's state machine, and a model that defines
 /// their correct results.

@@ -6,10 +6,11 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use kv_repl::recovery::RecoverOptions;
 use kv_repl::transport::memory::MemoryNetwork;
 use kv_repl::transport::shared::SharedPort;
 use kv_repl::types::{Member, NodeId};
-use kv_repl::{RecoverOptions, Replica, ReplicaConfig};
+use kv_repl::{Replica, ReplicaConfig};
 use kv_store::Store;
 
 use super::{GROUPS, Nodes, PEERS};
@@ -170,7 +171,7 @@ async fn a_group_that_has_lost_its_last_entry_begins_again() {
     let started = Instant::now();
     while given_up.exists() {
         assert!(started.elapsed() < PATIENCE, "the old log is not removed");
-        all.replica(0, 7).mark().await.expect("a mark passes");
+        all.replica(0, 7).marks().add().await.expect("a mark passes");
         all.replica(1, 7).checkpoint().await.expect("written");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
@@ -188,7 +189,7 @@ async fn expect_recoverable(given_up: &Path, key: &str) {
     let mut options = RecoverOptions::new(dir.path());
     options.peers = PEERS.map(|(id, address)| (NodeId::new(id), address.to_owned())).into();
     let port = SharedPort::new(network.transport("two"));
-    let recovered = Replica::<Store>::recover(options, port.group(7)).await.expect("recovered");
+    let recovered = kv_repl::recovery::recover::<Store>(options, port.group(7)).await.expect("recovered");
     let mut config = ReplicaConfig::new(recovered.id, dir.path(), [(2, "alone")]);
     (config.log_segment_bytes, config.read_timeout) = (1 << 20, PATIENCE);
     let node: Replica<Store> = Replica::open(config, network.transport("alone")).await.expect("it starts");

@@ -4,8 +4,9 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use kv_repl::backups::RestoreError;
 use kv_repl::types::NodeId;
-use kv_repl::{Groups, Replica, RestoreError};
+use kv_repl::{Groups, Replica};
 use kv_store::Store;
 
 use super::{Node, Nodes, PEERS};
@@ -156,7 +157,7 @@ async fn a_destroyed_group_does_not_come_back_from_the_nodes_that_still_have_it(
     assert_eq!((name(&one).await, name(&two).await), (None, None));
     write(&one, put("name", "new")).await.expect("confirmed");
 
-    let is_refused = |peer: &kv_repl::PeerStatus| {
+    let is_refused = |peer: &kv_repl::status::PeerStatus| {
         peer.id == NodeId::new(1) && peer.problem.as_ref().is_some_and(|problem| problem.is_other_cluster())
     };
     eventually("the refusal of the stale node", || old[2].status().peers.iter().any(is_refused).then_some(())).await;
@@ -173,7 +174,7 @@ async fn a_group_goes_back_to_its_backup_while_another_one_goes_on() {
     let (old, other) = (all.start_on_all(10).await, all.start_on_all(9).await);
     let file = all.dir.path().join("backup");
     write(&old[0], put("name", "saved")).await.expect("confirmed");
-    let info = old[1].backup_to(&file).await.expect("written");
+    let info = old[1].backups().write_to(&file).await.expect("written");
     write(&old[0], put("name", "a mistake")).await.expect("confirmed");
     write(&other[0], put("name", "other")).await.expect("confirmed");
 
@@ -213,7 +214,7 @@ async fn an_interrupted_removal_is_finished_and_spares_a_later_restore() {
         let replica: Replica<Store> = groups.start(group, config.clone()).await.expect("it starts");
         write(&replica, put("name", &group.to_string())).await.expect("confirmed");
         replica.checkpoint().await.expect("written");
-        let cluster = replica.backup_to(&file).await.expect("written").cluster;
+        let cluster = replica.backups().write_to(&file).await.expect("written").cluster;
         let id: String = cluster.iter().map(|byte| format!("{byte:02x}")).collect();
         if group < 5 {
             fs::write(home.join(format!("{group}.destroyed-{id}")), b"").expect("writable");
@@ -223,7 +224,7 @@ async fn an_interrupted_removal_is_finished_and_spares_a_later_restore() {
     let removed = |group: u64| home.join(format!("{group}.removed"));
     (2..=4).for_each(|group| fs::rename(home.join(group.to_string()), removed(group)).expect("renamed"));
     fs::remove_dir_all(removed(3)).and_then(|()| fs::create_dir(removed(3))).expect("emptied");
-    Replica::<Store>::restore_from(&home.join("4"), 1, &file).expect("restored");
+    kv_repl::backups::restore_from::<Store>(&home.join("4"), 1, &file).expect("restored");
 
     let groups = open().await;
     assert_eq!(groups.list().await.expect("readable"), [4, 5]);
@@ -258,7 +259,7 @@ async fn a_repeated_destroy_spares_the_next_group_with_that_number() {
     let old = all.start_on_all(7).await;
     write(&old[0], put("name", "old")).await.expect("confirmed");
     let (cluster, file) = (id(&old[0]), all.dir.path().join("backup"));
-    old[0].backup_to(&file).await.expect("written");
+    old[0].backups().write_to(&file).await.expect("written");
     for node in 0..3 {
         all.destroy_on(node, 7, cluster).await;
     }
@@ -284,9 +285,9 @@ async fn a_restored_node_does_not_join_a_destroyed_cluster() {
     let all = Nodes::without_groups().await;
     let (source, file) = (all.start_on_all(9).await, all.dir.path().join("backup"));
     write(&source[0], put("name", "saved")).await.expect("confirmed");
-    source[0].backup_to(&file).await.expect("written");
+    source[0].backups().write_to(&file).await.expect("written");
     all.node(0).groups.restore::<Store>(7, 1, &file).await.expect("restored");
-    let cluster = Replica::<Store>::recovery_plan(&all.home(0).join("groups/7")).expect("readable").cluster;
+    let cluster = kv_repl::recovery::plan::<Store>(&all.home(0).join("groups/7")).expect("readable").cluster;
     all.destroy_on(1, 7, cluster).await;
     all.node(1).groups.restore::<Store>(7, 2, &file).await.expect("restored");
     let new = all.start_on_all(7).await;

@@ -206,7 +206,7 @@ async fn leaders_spread_over_the_nodes_follow_the_voters_and_return_to_a_node_th
 
     // Among two voters, group 4 prefers the first.
     let started = Instant::now();
-    while let Err(error) = nodes[1].replicas[4].remove_member(NodeId::new(3)).await {
+    while let Err(error) = nodes[1].replicas[4].members().remove(NodeId::new(3)).await {
         assert!(started.elapsed() < PATIENCE, "{error}");
         sleep(Duration::from_millis(50)).await;
     }

@@ -6,9 +6,10 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use kv_repl::backups::{BackupError, BackupInfo, RestoreError};
 use kv_repl::transport::memory::MemoryNetwork;
 use kv_repl::types::Index;
-use kv_repl::{BackupError, BackupInfo, BoxError, Replica, ReplicaConfig, RestoreError, StateMachine};
+use kv_repl::{BoxError, Replica, ReplicaConfig, StateMachine};
 
 use crate::PATIENCE;
 use crate::upgrade::machine::{Outcome, Scores};
@@ -24,33 +25,33 @@ async fn a_new_cluster_has_the_state_level_clock_and_mark_of_a_backup() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let (network, file) = (MemoryNetwork::new(), dir.path().join("backup"));
     let one: Replica<Scores<2>> = open(&dir.path().join("old-1"), 1, &[1, 2], &network).await;
-    assert!(matches!(one.backup_local_to(&file).await, Err(BackupError::NoState)));
+    assert!(matches!(one.backups().write_local_to(&file).await, Err(BackupError::NoState)));
     let two: Replica<Scores<2>> = open(&dir.path().join("old-2"), 2, &[1, 2], &network).await;
     crate::eventually("level 2", || one.local(|scores, _| scores.can_rename().then_some(()))).await;
     one.write("add alice 5".to_owned()).await.expect("confirmed");
     let (score, applied) = one.local(|scores, applied| (scores.score("alice").expect("present"), applied));
-    let info = two.backup_to(&file).await.expect("written");
+    let info = two.backups().write_to(&file).await.expect("written");
     assert_eq!((info.level, Some(info.cluster)), (2, one.status().cluster));
     assert!(info.last.index >= applied && info.clock_ms >= score.changed_ms && score.changed_ms > 0, "{info:?}");
     assert_eq!(BackupInfo::verify(&file).expect("whole"), info);
     one.write("add alice 100".to_owned()).await.expect("confirmed");
     two.shutdown().await;
-    let later = one.backup_local_to(&dir.path().join("later")).await.expect("it needs no quorum");
+    let later = one.backups().write_local_to(&dir.path().join("later")).await.expect("it needs no quorum");
     assert!(later.last.index > info.last.index);
     one.shutdown().await;
 
-    let refused = Replica::<Scores<1>>::restore_from(&dir.path().join("1"), 1, &file).expect_err("too new");
+    let refused = kv_repl::backups::restore_from::<Scores<1>>(&dir.path().join("1"), 1, &file).expect_err("too new");
     assert!(refused.to_string().ends_with("it has feature level 2, and this state machine supports 1"), "{refused}");
     let (network, mut nodes) = (MemoryNetwork::new(), Vec::<Replica<Scores<2>>>::new());
     for id in 1..=3 {
         let home = dir.path().join(id.to_string());
         // Node 3 begins empty.
         if id < 3 {
-            assert_eq!(Replica::<Scores<2>>::restore_from(&home, id, &file).expect("restored"), info);
+            assert_eq!(kv_repl::backups::restore_from::<Scores<2>>(&home, id, &file).expect("restored"), info);
         }
         nodes.push(open(&home, id, &[1, 2, 3], &network).await);
         if id == 1 {
-            let begun = nodes[0].backup_local_to(&dir.path().join("begun")).await.expect("written");
+            let begun = nodes[0].backups().write_local_to(&dir.path().join("begun")).await.expect("written");
             assert_eq!((begun.level, begun.clock_ms, begun.founding_mark), (2, info.clock_ms, *b"our mark"));
         }
     }
@@ -113,12 +114,15 @@ async fn a_failed_backup_keeps_the_earlier_one_and_a_damaged_one_changes_nothing
     let file = backups.join("text");
     let node: Replica<Text> = open(&dir.path().join("old"), 1, &[1], &MemoryNetwork::new()).await;
     node.write(vec![7; TEXT_BYTES]).await.expect("confirmed");
-    assert!(matches!(node.backup_to(&file).await, Err(BackupError::File { .. })), "there is no such directory");
+    assert!(
+        matches!(node.backups().write_to(&file).await, Err(BackupError::File { .. })),
+        "there is no such directory"
+    );
     fs::create_dir(&backups).expect("created");
-    let info = node.backup_to(&file).await.expect("written");
+    let info = node.backups().write_to(&file).await.expect("written");
     node.write(vec![8]).await.expect("confirmed");
     FAILS_TO_SAVE.store(true, Ordering::Relaxed);
-    let failed = node.backup_to(&file).await.expect_err("saving fails");
+    let failed = node.backups().write_to(&file).await.expect_err("saving fails");
     FAILS_TO_SAVE.store(false, Ordering::Relaxed);
     assert!(matches!(failed, BackupError::File { source, .. } if source.kind() == io::ErrorKind::StorageFull));
     assert_eq!(fs::read_dir(&backups).expect("readable").count(), 1, "no temporary file is left");
@@ -136,10 +140,10 @@ async fn a_failed_backup_keeps_the_earlier_one_and_a_damaged_one_changes_nothing
         (flipped(whole.len() - 1), "checksum mismatch"),
     ] {
         fs::write(&file, bytes).expect("writable");
-        let refused = Replica::<Text>::restore_from(&new, 1, &file).expect_err("damaged");
+        let refused = kv_repl::backups::restore_from::<Text>(&new, 1, &file).expect_err("damaged");
         assert!(matches!(refused, RestoreError::State(_)) && refused.to_string().contains(reason), "{refused}");
         assert!(!new.exists());
     }
     fs::write(&file, whole).expect("writable");
-    assert_eq!(Replica::<Text>::restore_from(&new, 1, &file).expect("restored"), info);
+    assert_eq!(kv_repl::backups::restore_from::<Text>(&new, 1, &file).expect("restored"), info);
 }

@@ -4,8 +4,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use kv_repl::health::Obstacle;
 use kv_repl::transport::memory::MemoryNetwork;
-use kv_repl::{Obstacle, ReadError, ReplicaConfig, ReplicatedStore, WriteError};
+use kv_repl::{ReadError, ReplicaConfig, ReplicatedStore, WriteError};
 use tempfile::TempDir;
 
 use super::{backup_of_one, config};
@@ -69,7 +70,7 @@ pub(super) async fn stop(nodes: impl IntoIterator<Item = ReplicatedStore>) {
 
 /// Waits for this obstacle, and expects that the node neither writes nor reads.
 pub(super) async fn expect_refusal(node: &ReplicatedStore, obstacle: Obstacle) {
-    eventually(&format!("{obstacle:?}"), || (node.obstacle() == Some(obstacle)).then_some(())).await;
+    eventually(&format!("{obstacle:?}"), || (node.health().obstacle() == Some(obstacle)).then_some(())).await;
     assert_eq!(write(node, put("refused", "")).await, Err(WriteError::NoLeader));
     assert_eq!(read(node, "greeting").await, Err(ReadError::NoLeader));
 }
@@ -133,7 +134,7 @@ async fn empty_nodes_get_the_data_from_restored_ones() {
         site.restore(restored, &backup);
         let nodes = site.open_all().await;
         if restored == [1] {
-            nodes[0].add_member(2, "2").await.expect("programs may still add them");
+            nodes[0].members().add(2, "2").await.expect("programs may still add them");
         }
         expect_one_cluster(&nodes).await;
         stop(nodes).await;

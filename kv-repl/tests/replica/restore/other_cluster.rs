@@ -1,6 +1,8 @@
 //! Nodes in the list of peers belong to another cluster.
 
-use kv_repl::{Obstacle, PeerProblem, ReplicatedStore};
+use kv_repl::ReplicatedStore;
+use kv_repl::health::Obstacle;
+use kv_repl::status::PeerProblem;
 
 use super::every_node::{ALL, Site, expect_refusal, stop};
 use crate::{PATIENCE, eventually};
@@ -40,7 +42,7 @@ async fn clusters_that_list_each_other_serve_only_if_told_to() {
     site.wipe(2);
     let two = site.open(2).await;
     one.wait_ready(PATIENCE).await.expect("its peer is empty now");
-    one.add_member(2, "2").await.expect("added");
+    one.members().add(2, "2").await.expect("added");
     stop([one, two]).await;
 }
 
@@ -65,6 +67,7 @@ async fn a_stray_node_does_not_stop_a_quorum() {
     stop([two]).await;
     found_alone(&site, 2).await;
     let second_stray = site.open(2).await;
-    eventually("node 1 names the reason", || (one.obstacle() == Some(Obstacle::OtherCluster)).then_some(())).await;
+    eventually("node 1 names the reason", || (one.health().obstacle() == Some(Obstacle::OtherCluster)).then_some(()))
+        .await;
     stop([one, stray, second_stray]).await;
 }

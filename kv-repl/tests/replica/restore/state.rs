@@ -3,13 +3,13 @@
 use std::fs;
 use std::path::Path;
 
+use kv_repl::backups::{InitialState, RestoreError, SavedState};
+use kv_repl::health::Obstacle;
+use kv_repl::recovery::RecoverOptions;
 use kv_repl::testing::MemoryLog;
 use kv_repl::transport::memory::{Memory, MemoryNetwork};
 use kv_repl::types::EntryId;
-use kv_repl::{
-    Consistency, Groups, InitialState, Obstacle, RecoverOptions, Replica, ReplicatedStore, RestoreError, SavedState,
-    StartError, StateMachine,
-};
+use kv_repl::{Consistency, Groups, Replica, ReplicatedStore, StartError, StateMachine};
 use kv_store::Store;
 
 use super::every_node::{ALL, Site};
@@ -39,7 +39,7 @@ async fn an_upgraded_state_keeps_its_newer_fields() {
     let site = Site::new();
     let mut nodes = Vec::new();
     for id in ALL {
-        Replica::restore(&site.home(id), id, |_| Ok(loaded(UPGRADED))).expect("restored");
+        kv_repl::backups::restore(&site.home(id), id, |_| Ok(loaded(UPGRADED))).expect("restored");
         assert!(matches!(open::<1>(&site, id, &ALL).await, Err(StartError::Newer { .. })));
         nodes.push(open::<2>(&site, id, &ALL).await.expect("it starts"));
     }
@@ -51,7 +51,7 @@ async fn an_upgraded_state_keeps_its_newer_fields() {
     }
 
     let options = RecoverOptions::new(site.home(2));
-    Replica::<Scores<2>>::recover(options, site.network.transport("2")).await.expect("recovered");
+    kv_repl::recovery::recover::<Scores<2>>(options, site.network.transport("2")).await.expect("recovered");
     let node = open::<2>(&site, 2, &[2]).await.expect("it starts");
     assert_eq!(alice(&node).await, Some(ALICE));
     node.shutdown().await;
@@ -60,7 +60,7 @@ async fn an_upgraded_state_keeps_its_newer_fields() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_state_without_newer_fields_stays_readable_for_the_earlier_version() {
     let site = Site::new();
-    Replica::restore(&site.home(1), 1, |_| Ok(loaded("alice 5\n"))).expect("restored");
+    kv_repl::backups::restore(&site.home(1), 1, |_| Ok(loaded("alice 5\n"))).expect("restored");
     let node = open::<1>(&site, 1, &[1]).await.expect("it starts");
     assert_eq!(alice(&node).await, Some(Score { changed_ms: 0, ..ALICE }));
     node.shutdown().await;
@@ -70,7 +70,7 @@ async fn a_state_without_newer_fields_stays_readable_for_the_earlier_version() {
 async fn the_program_may_set_or_name_the_level() {
     let site = Site::new();
     let named = |id, level| {
-        Replica::restore_saved(&site.home(id), id, None, |_| {
+        kv_repl::backups::restore_saved(&site.home(id), id, None, |_| {
             let mut saved = SavedState::from(loaded(UPGRADED));
             saved.level = Some(level);
             Ok(saved)
@@ -82,7 +82,7 @@ async fn the_program_may_set_or_name_the_level() {
     named(1, 2).expect("restored");
     let mut state = loaded(UPGRADED);
     state.machine.set_level(2);
-    Replica::restore(&site.home(2), 2, |_| Ok(state)).expect("restored");
+    kv_repl::backups::restore(&site.home(2), 2, |_| Ok(state)).expect("restored");
     for id in [1, 2] {
         let node = open::<2>(&site, id, &[id]).await.expect("it starts");
         assert_eq!(alice(&node).await, Some(ALICE));
@@ -95,11 +95,11 @@ async fn states_that_differ_only_in_their_data_form_no_cluster() {
     let site = Site::new();
     let mut nodes = Vec::new();
     for (id, saved) in [(1, UPGRADED), (2, "scores 2\nalice 5 1\n")] {
-        Replica::restore(&site.home(id), id, |_| Ok(loaded(saved))).expect("restored");
+        kv_repl::backups::restore(&site.home(id), id, |_| Ok(loaded(saved))).expect("restored");
         nodes.push(open::<2>(&site, id, &[1, 2]).await.expect("it starts"));
     }
     for node in &nodes {
-        eventually("it says so", || (node.obstacle() == Some(Obstacle::OtherBackup)).then_some(())).await;
+        eventually("it says so", || (node.health().obstacle() == Some(Obstacle::OtherBackup)).then_some(())).await;
     }
     for node in nodes {
         node.shutdown().await;
@@ -171,7 +171,7 @@ async fn a_group_with_other_data_refuses_a_restored_state() {
     groups.shutdown().await;
 
     for dir in [site.home(1), home] {
-        let refused = Replica::<Store>::recover(RecoverOptions::new(&dir), site.network.transport("1")).await;
+        let refused = kv_repl::recovery::recover::<Store>(RecoverOptions::new(&dir), site.network.transport("1")).await;
         assert!(refused.is_err(), "{} is not the directory of a single node", dir.display());
     }
 }

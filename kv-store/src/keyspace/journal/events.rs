@@ -95,13 +95,6 @@ impl Recorded<'_> {
             Side::Handle(stored, value) => Some(StoredValue { value: value.clone(), ..stored.to_stored() }),
         }
     }
-
-    /// The old name of [`Self::to_stored`].
-    #[deprecated(note = "use `to_stored`")]
-    #[doc(hidden)]
-    pub fn to_pair(&self) -> Option<StoredValue> {
-        self.to_stored()
-    }
 }
 
 /// A list of events, in the order in which they happened. A key may have several in one entry:

@@ -1,5 +1,5 @@
-//! Messages: what apply sends to listeners. Like [events](crate::Events), they are recorded on
-//! request, exist only in memory, and are dropped with a transaction that is undone.
+//! Messages: what apply sends to listeners. Like [events](crate::journal::Events), they are
+//! recorded on request, exist only in memory, and are dropped with a transaction that is undone.
 
 use bytes::Bytes;
 

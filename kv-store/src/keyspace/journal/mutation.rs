@@ -144,7 +144,7 @@ pub enum StreamEdit {
     Trimmed(u64),
     /// These entries were removed.
     Removed(Vec<StreamId>),
-    /// The result of [`StreamOp::SetLast`](crate::StreamOp::SetLast).
+    /// The result of [`StreamOp::SetLast`](crate::values::stream::StreamOp::SetLast).
     Last {
         /// The last id.
         last: StreamId,
@@ -155,8 +155,8 @@ pub enum StreamEdit {
     },
     /// The consumer group of this name has changed.
     Group(Bytes, GroupEdit),
-    /// The entry with this id has the [idempotency key](crate::IdempotencyKey) of this producer and
-    /// message.
+    /// The entry with this id has the [idempotency key](crate::values::stream::IdempotencyKey) of
+    /// this producer and message.
     Remembered(StreamId, Bytes, Bytes),
     /// The stream remembers such keys for so many seconds, and so many of each producer.
     Deduplicated(u64, u64),
@@ -167,9 +167,9 @@ pub enum StreamEdit {
 pub enum GroupEdit {
     /// The group has this position.
     Position {
-        /// See [`Group::last_delivered`](crate::Group::last_delivered).
+        /// See [`Group::last_delivered`](crate::values::stream::Group::last_delivered).
         last_delivered: StreamId,
-        /// See [`Group::read_count`](crate::Group::read_count).
+        /// See [`Group::read_count`](crate::values::stream::Group::read_count).
         read_count: Option<u64>,
         /// Whether the group was created.
         is_new: bool,
@@ -180,9 +180,9 @@ pub enum GroupEdit {
     Consumer {
         /// Its name.
         name: Bytes,
-        /// See [`Consumer::seen_ms`](crate::Consumer::seen_ms).
+        /// See [`Consumer::seen_ms`](crate::values::stream::Consumer::seen_ms).
         seen_ms: u64,
-        /// See [`Consumer::active_ms`](crate::Consumer::active_ms).
+        /// See [`Consumer::active_ms`](crate::values::stream::Consumer::active_ms).
         active_ms: Option<u64>,
         /// Whether the consumer was created.
         is_new: bool,

@@ -59,12 +59,14 @@ impl Store {
     /// As [`Store::apply`] at the present time, for a caller that has decoded `command` into `op`.
     ///
     /// It also returns the weight of the op: how much of the limits of a transaction it would use.
-    /// Consecutive ops that weigh at most [`TRANSACTION_WEIGHT_MAX`](crate::TRANSACTION_WEIGHT_MAX)
-    /// together would not exceed the limits on work and outcomes as one transaction either. An op
-    /// that cannot be part of a transaction weighs `u64::MAX`.
+    /// Consecutive ops that weigh at most
+    /// [`TRANSACTION_WEIGHT_MAX`](crate::internal::TRANSACTION_WEIGHT_MAX) together would not
+    /// exceed the limits on work and outcomes as one transaction either. An op that cannot be part
+    /// of a transaction weighs `u64::MAX`.
     ///
     /// ```
-    /// use kv_store::{Index, Op, Store, TRANSACTION_WEIGHT_MAX};
+    /// use kv_store::internal::TRANSACTION_WEIGHT_MAX;
+    /// use kv_store::{Index, Op, Store};
     ///
     /// let mut store = Store::new([7; 32]);
     /// let small = Op::SetRange { key: b"k", offset: 0, value: b"v" };
@@ -78,18 +80,6 @@ impl Store {
         self.advance_clock(0);
         let mut weight = u64::MAX;
         (self.apply_entry(index, op, command, Some(&mut weight)), weight)
-    }
-
-    /// As [`Store::apply`], and also returns the [weight](Store::apply_decoded) of the op.
-    #[deprecated(note = "use `apply_decoded`")]
-    #[doc(hidden)]
-    pub fn apply_and_weigh(&mut self, index: Index, stamp_ms: u64, command: &[u8]) -> (Outcome, u64) {
-        self.advance_clock(stamp_ms);
-        let mut weight = u64::MAX;
-        match Op::decode(command) {
-            Ok(op) => (self.apply_entry(index, &op, command, Some(&mut weight)), weight),
-            Err(_) => (Outcome::Invalid, weight),
-        }
     }
 
     fn apply_entry(&mut self, index: Index, op: &Op<'_>, command: &[u8], weight: Option<&mut u64>) -> Outcome {

@@ -177,7 +177,8 @@ fn a_huge_length_is_refused_at_once() {
 #[test]
 fn other_files_and_other_versions_are_refused_by_name() {
     let mut checkpoint = Vec::new();
-    crate::checkpoint::write(&store(7).view(), &crate::CheckpointMeta::default(), &mut checkpoint).unwrap();
+    crate::checkpoint::write(&store(7).view(), &crate::persist::checkpoint::CheckpointMeta::default(), &mut checkpoint)
+        .unwrap();
     for foreign in [&b"hello"[..], &checkpoint] {
         assert!(matches!(verify(&mut &foreign[..]), Err(BackupError::NotABackup)));
     }

@@ -105,7 +105,7 @@ impl Backup {
     /// Adds those of these [settings](crate::Op::SetSetting) that the view has. They are no rules
     /// in the store that is [read](super::read). Releases before 0.1.3 cannot read a backup that
     /// has any. A backup has no sums and sends no notices, so it has neither a
-    /// [`HashFunction`](crate::HashFunction) nor a hand-over of slots.
+    /// [`HashFunction`](crate::integrity::HashFunction) nor a hand-over of slots.
     #[must_use]
     pub fn with_settings(self, names: &[&[u8]]) -> Backup {
         let settings = self.view.settings.as_ref().and_then(|settings| settings.for_backup(names));

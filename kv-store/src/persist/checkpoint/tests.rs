@@ -270,7 +270,7 @@ fn empty_and_large_states_survive() {
     check_round_trip(&empty, &CheckpointMeta::default());
     // More than one block of the blob, a pair that is larger than a block, and the longest key.
     let mut large = Store::new([2; 32]);
-    put(&mut large, 1, &vec![b'k'; crate::KEY_BYTES_MAX], &vec![b'v'; 3 * format::BLOCK_BYTES]);
+    put(&mut large, 1, &vec![b'k'; crate::base::limits::KEY_BYTES_MAX], &vec![b'v'; 3 * format::BLOCK_BYTES]);
     for number in 0..2000u64 {
         put(&mut large, number, &number.to_be_bytes(), &[0; 100]);
     }

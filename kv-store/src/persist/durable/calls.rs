@@ -32,13 +32,6 @@ impl DurableStore {
         read(&self.inner.shared.applied).store.get(key).map(|stored| stored.to_stored())
     }
 
-    /// The old name of [`Self::get_stored`].
-    #[deprecated(note = "use `get_stored`")]
-    #[doc(hidden)]
-    pub fn get_pair(&self, key: &[u8]) -> Option<StoredValue> {
-        self.get_stored(key)
-    }
-
     /// Sets the value of a key, and removes its expiry time if it had one.
     ///
     /// # Errors
@@ -143,7 +136,7 @@ impl DurableStore {
     /// # Errors
     ///
     /// As for [`DurableStore::apply`]. Also [`DurableError::Refused`] if there are more than
-    /// [`DELETE_RANGE_MAX`](crate::DELETE_RANGE_MAX) such keys; none is removed then.
+    /// [`DELETE_RANGE_MAX`](crate::limits::DELETE_RANGE_MAX) such keys; none is removed then.
     pub fn delete_prefix(&self, prefix: &[u8]) -> Result<u64, DurableError> {
         match self.apply(&Op::DeleteRange { from: prefix, to: end_of_prefix(prefix).as_deref() })? {
             Outcome::Count(count) => Ok(count),

@@ -80,13 +80,6 @@ impl<'a> HashRef<'a> {
         Some((found.value, found.deadline_ms))
     }
 
-    /// The old name of [`Self::get_with_expiry`].
-    #[doc(hidden)]
-    #[deprecated(note = "use `get_with_expiry`")]
-    pub fn get_with_deadline(self, field: &[u8]) -> Option<(&'a [u8], Option<u64>)> {
-        self.get_with_expiry(field)
-    }
-
     /// The field with `rank` fields before it, and its value. See [`by_rank`](HashRef::by_rank).
     pub fn nth(self, rank: u64) -> Option<(&'a [u8], &'a [u8])> {
         self.by_rank()(rank)

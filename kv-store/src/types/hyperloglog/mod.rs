@@ -29,7 +29,7 @@ const DENSE: u8 = 0;
 const SPARSE: u8 = 1;
 
 /// Estimates the number of distinct elements in the union of these HyperLogLogs (Redis: PFCOUNT).
-/// See [`HyperLogLogOp`](crate::HyperLogLogOp) for an example.
+/// See [`HyperLogLogOp`](crate::values::hyperloglog::HyperLogLogOp) for an example.
 ///
 /// # Errors
 ///

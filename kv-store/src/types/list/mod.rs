@@ -56,7 +56,7 @@ impl<'a> ListRef<'a> {
         self.0.nth(self.rank(index)?).map(|(_, value)| value)
     }
 
-    /// The elements of these ranks. [`ranks_between`](crate::ranks_between) makes them from
+    /// The elements of these ranks. [`ranks_between`](crate::values::ranks_between) makes them from
     /// indexes.
     pub fn range(self, ranks: Range<u64>) -> impl DoubleEndedIterator<Item = &'a [u8]> + ExactSizeIterator {
         self.0.range(ranks).map(|(_, value)| value)

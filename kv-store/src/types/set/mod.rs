@@ -73,7 +73,7 @@ impl<'a> SetRef<'a> {
         random_ranks(count, self.len(), seed).filter_map(move |rank| self.nth(rank))
     }
 
-    /// Like [`HashRef::scan`](crate::HashRef::scan).
+    /// Like [`HashRef::scan`](crate::values::hash::HashRef::scan).
     pub fn scan(self, cursor: u32, count: usize) -> (Vec<&'a [u8]>, u32) {
         let (found, next) = self.0.scan(cursor, count);
         (found.into_iter().map(|(member, _)| member).collect(), next)

@@ -188,7 +188,7 @@ impl<'a> SortedSetRef<'a> {
         mirror(start..start.saturating_add(count).min(ranks.end))
     }
 
-    /// Like [`HashRef::scan`](crate::HashRef::scan).
+    /// Like [`HashRef::scan`](crate::values::hash::HashRef::scan).
     pub fn scan(self, cursor: u32, count: usize) -> (Vec<(&'a [u8], Score)>, u32) {
         let (found, next) = self.0.scan(cursor, count);
         (found.into_iter().map(|(member, score)| (member, split(score).1)).collect(), next)

@@ -97,7 +97,7 @@ pub enum SortedSetOp<'a> {
     },
     /// Removes a range (Redis: ZREMRANGEBYSCORE and its like). Outcome `Count`.
     RemoveRange(SortedRange<'a>),
-    /// Like [`ListOp::Pop`](crate::ListOp::Pop) (Redis: ZPOPMIN, ZMPOP).
+    /// Like [`ListOp::Pop`](crate::values::list::ListOp::Pop) (Redis: ZPOPMIN, ZMPOP).
     Pop {
         /// The end.
         end: End,

@@ -141,9 +141,9 @@ pub enum GroupOp<'a> {
     Restore {
         /// Its name. It is added if it is new.
         consumer: &'a [u8],
-        /// See [`Consumer::seen_ms`](crate::Consumer::seen_ms).
+        /// See [`Consumer::seen_ms`](crate::values::stream::Consumer::seen_ms).
         seen_ms: u64,
-        /// See [`Consumer::active_ms`](crate::Consumer::active_ms).
+        /// See [`Consumer::active_ms`](crate::values::stream::Consumer::active_ms).
         active_ms: Option<u64>,
         /// The id of each entry, when it was last delivered, and how often.
         pending: Vec<(StreamId, u64, u64)>,

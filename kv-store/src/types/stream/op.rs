@@ -142,8 +142,9 @@ pub enum StreamOp<'a> {
         /// Whether it fails if the entry is absent, or the key is that of another one.
         if_present: bool,
     },
-    /// Changes the [`Deduplication`](crate::Deduplication), and then forgets all keys (Redis:
-    /// XCFGSET). Outcome `Done`. It can be part of a [`Rebuild`](crate::Op::Rebuild) since level 6.
+    /// Changes the [`Deduplication`](crate::values::stream::Deduplication), and then forgets all
+    /// keys (Redis: XCFGSET). Outcome `Done`. It can be part of a [`Rebuild`](crate::Op::Rebuild)
+    /// since level 6.
     Deduplicate {
         /// For how long keys are remembered.
         seconds: Option<u64>,
@@ -166,8 +167,8 @@ pub enum StreamOp<'a> {
         /// The key that names the new entry from now on.
         once: IdempotencyKey<'a>,
     },
-    /// Sets the other parts of the [`Deduplication`](crate::Deduplication) in a copy of a stream.
-    /// Outcome `Done`. Since [level 6](crate::Op#levels).
+    /// Sets the other parts of the [`Deduplication`](crate::values::stream::Deduplication) in a
+    /// copy of a stream. Outcome `Done`. Since [level 6](crate::Op#levels).
     RestoreDeduplication {
         /// How many keys were ever added.
         added_count: u64,

@@ -8,7 +8,7 @@ use crate::keyspace::journal::mutation::{GroupEdit, StreamEdit, owned};
 use crate::storage::stream_records::{self, Head};
 
 /// What happens to an entry that a group has not acknowledged yet. See
-/// [`StreamOp::Discard`](crate::StreamOp::Discard).
+/// [`StreamOp::Discard`](crate::values::stream::StreamOp::Discard).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum References {
     /// It is removed, and stays pending (Redis: KEEPREF).
@@ -43,7 +43,7 @@ impl Editor {
         removed.len() as u64
     }
 
-    /// Returns the code of [`StreamOp::Discard`](crate::StreamOp::Discard).
+    /// Returns the code of [`StreamOp::Discard`](crate::values::stream::StreamOp::Discard).
     pub(super) fn discard(&mut self, id: StreamId, group: Option<&[u8]>, references: References) -> i64 {
         if group.is_some_and(|group| !self.end_pending(group, id)) {
             return -1;

@@ -3,8 +3,8 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use super::*;
-use crate::EXPIRED_REMOVED_MAX;
 use crate::base::kind::Kind;
+use crate::keyspace::store::EXPIRED_REMOVED_MAX;
 use crate::types::hash::HashRef;
 use crate::types::hash::op::HashOp;
 

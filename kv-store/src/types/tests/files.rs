@@ -2,13 +2,14 @@
 
 use super::model::Model;
 use super::*;
+use crate::Space;
 use crate::base::kind::Kind;
 use crate::base::score::Score;
 use crate::checkpoint::format::BLOCK_BYTES;
 use crate::keyspace::item::Item;
 use crate::keyspace::loading::Loading;
+use crate::storage::corruption::Corruption;
 use crate::storage::{large, packed};
-use crate::{Corruption, Space};
 
 #[test]
 fn collections_span_many_blocks_in_any_space() {

@@ -4,11 +4,17 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::*;
+use crate::Space;
+use crate::base::stream_id::StreamId;
+use crate::keyspace::journal::message::{Message, NOTICES_SETTING};
+use crate::keyspace::journal::mutation::{Edit, ExpirySource, Mutation};
+use crate::op::condition::Origin;
 use crate::types::hash::HashRef;
-use crate::{
-    Claim, Edit, ExpirySource, GroupOp, HashOp, HyperLogLogOp, Message, Mutation, NOTICES_SETTING, NewId, Origin,
-    ParkOp, SetOp, Space, StreamId, StreamOp, StreamRef, Trim, TrimBy,
-};
+use crate::types::hash::op::HashOp;
+use crate::types::hyperloglog::op::HyperLogLogOp;
+use crate::types::parking::ParkOp;
+use crate::types::set::op::SetOp;
+use crate::types::stream::{Claim, GroupOp, NewId, StreamOp, StreamRef, Trim, TrimBy};
 
 /// The values of all live keys, whatever their form and their versions are.
 fn contents(view: &ReadView) -> Vec<String> {

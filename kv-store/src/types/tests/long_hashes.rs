@@ -4,9 +4,10 @@ use std::convert::Infallible;
 
 use super::*;
 use crate::description::{Extent, describe};
+use crate::keyspace::rehash::HASH_FUNCTION_SETTING;
+use crate::storage::digest::HashFunction;
 use crate::storage::packed::{self, LONG_HASHES_SINCE, WIDE_HASHES_SINCE};
 use crate::types::hash::HashRef;
-use crate::{HASH_FUNCTION_SETTING, HashFunction};
 
 const VALUE: &[u8] = &[b'v'; 64];
 

@@ -1,7 +1,8 @@
 //! The formulas of the memory limit, and compaction.
 
 use super::*;
-use crate::{MEMORY_FORMULA_SETTING, MemoryFormula, Space};
+use crate::Space;
+use crate::keyspace::formula::{MEMORY_FORMULA_SETTING, MemoryFormula};
 
 const SECOND_FORMULA: Op<'_> = Op::SetSetting { name: MEMORY_FORMULA_SETTING, value: Some(b"2"), is_rule: false };
 
@@ -57,7 +58,7 @@ fn compaction_moves_everything_and_changes_nothing() {
         replica.run(&Op::Append { key: &[b's', number as u8], value: &vec![7; number * 50] });
     }
     let addresses = |store: &Store| -> Vec<*const u8> {
-        let list = crate::ListRef::of(store.get(b"57")).unwrap().range(0..u64::MAX);
+        let list = crate::types::list::ListRef::of(store.get(b"57")).unwrap().range(0..u64::MAX);
         store.prefix(b"s").map(|(key, _)| key).chain(list).map(<[u8]>::as_ptr).collect()
     };
     let pass = |store: &mut Store, bytes| std::iter::successors(Some(0), |at| store.compact(*at, bytes)).count();

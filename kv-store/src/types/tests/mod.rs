@@ -16,10 +16,16 @@ use std::ops::Bound;
 use bytes::Bytes;
 use kv_wal::{EntryId, Index, Term};
 
+use crate::base::decimal::Decimal;
 use crate::base::kind::Kind;
+use crate::base::limits::VALUE_BYTES_MAX;
 use crate::base::ranks::End;
 use crate::base::score::Score;
 use crate::base::work::hashed_bytes;
+use crate::keyspace::journal::events::Event;
+use crate::op::condition::Failure;
+use crate::persist::backup::Backup;
+use crate::persist::checkpoint::CheckpointMeta;
 use crate::storage::large::LargeRef;
 use crate::storage::packed::WIDE_HASHES_SINCE;
 use crate::types::hash::op::HashOp;
@@ -27,10 +33,7 @@ use crate::types::list::op::ListOp;
 use crate::types::set::op::SetOp;
 use crate::types::set::{SetOperator, SetRef};
 use crate::types::sorted_set::{Aggregate, Combination, ScoreCondition, SortedSetOp};
-use crate::{
-    Backup, CheckpointMeta, Condition, Decimal, Event, Expiry, ExpiryCondition, Failure, Op, Outcome, ReadView, Store,
-    StoredValueRef, VALUE_BYTES_MAX, backup, checkpoint,
-};
+use crate::{Condition, Expiry, ExpiryCondition, Op, Outcome, ReadView, Store, StoredValueRef, backup, checkpoint};
 
 const KINDS: [Kind; 4] = [Kind::Hash, Kind::List, Kind::Set, Kind::SortedSet];
 
@@ -47,7 +50,8 @@ impl Replica {
         Replica { store, index: 0, clock_ms: 0 }
     }
 
-    /// With a collection of so many numbers under the key `k`. Of any kind, more than 128 are large.
+    /// With a collection of so many numbers under the key `k`. Of any kind, more than 128 are
+    /// large.
     fn with(kind: Kind, count: usize) -> Replica {
         let mut replica = Replica::new();
         replica.store.set_level(WIDE_HASHES_SINCE - 1);
@@ -182,7 +186,7 @@ fn ops_on_strings_refuse_a_collection() {
         Op::SetRange { key: b"k", offset: 0, value: b"" },
         Op::SetRange { key: b"k", offset: 0, value: b"v" },
         Op::ChangeBits { key: b"k", steps: vec![] },
-        Op::CombineBits { key: b"l", operator: crate::BitOperator::Or, sources: vec![b"k"] },
+        Op::CombineBits { key: b"l", operator: crate::types::string::bit_field::BitOperator::Or, sources: vec![b"k"] },
         Op::ExpireIn { key: b"k", after_ms: 5, condition: ExpiryCondition::Always, want_value: true },
     ];
     for count in [1, 200] {

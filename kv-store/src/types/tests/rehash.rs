@@ -1,7 +1,12 @@
 //! A change of the function that makes the sums, and a copy that makes none.
 
 use super::*;
-use crate::{Compare, Corruption, HASH_FUNCTION_SETTING, HashFunction, NewId, Relation, Space, StreamOp, Sum, Target};
+use crate::Space;
+use crate::keyspace::rehash::HASH_FUNCTION_SETTING;
+use crate::op::condition::{Compare, Relation, Target};
+use crate::storage::corruption::Corruption;
+use crate::storage::digest::{HashFunction, Sum};
+use crate::types::stream::{NewId, StreamOp};
 
 fn choose(function: HashFunction) -> Op<'static> {
     Op::SetSetting { name: HASH_FUNCTION_SETTING, value: Some(function.name().as_bytes()), is_rule: false }

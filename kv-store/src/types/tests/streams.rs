@@ -3,15 +3,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 
 use super::*;
+use crate::Space;
 use crate::base::kind::Kind;
 use crate::base::ranks::End;
 use crate::base::stream_id::StreamId;
+use crate::keyspace::journal::message::Message;
 use crate::outcome::stream::{Delivery, StreamError, StreamOutcome};
 use crate::storage::elements::Elements;
 use crate::types::hash::op::HashOp;
 use crate::types::parking::ParkOp;
 use crate::types::stream::{Claim, GroupOp, NewId, StreamOp, StreamRef, Trim, TrimBy};
-use crate::{Message, Space};
 
 const ALL: std::ops::RangeInclusive<StreamId> = StreamId::ZERO..=StreamId::MAX;
 
@@ -129,7 +130,7 @@ fn parked_elements_do_not_outlast_their_space_from_level_5_on() {
         store.set_level(level);
         let name = b"parked:1";
         let ops = [
-            crate::ListOp::Push { end: End::Back, values: vec![b"job"], if_present: false }.on(b"k"),
+            crate::types::list::op::ListOp::Push { end: End::Back, values: vec![b"job"], if_present: false }.on(b"k"),
             ParkOp::Pop { name, kind: Kind::List, end: End::Front, count: 1, others: vec![] }.on(b"k"),
             clear,
             ParkOp::Return { name }.on(b"k"),
@@ -273,7 +274,10 @@ proptest! {
 
 #[test]
 fn idempotency_keys_are_bounded_expire_and_are_journaled_one_by_one() {
-    use crate::{Edit, IdempotencyKey, Index, Mutation, NewId, References, Store, StreamOp, StreamRef};
+    use crate::keyspace::journal::mutation::{Edit, Mutation};
+    use crate::storage::stream_records::IdempotencyKey;
+    use crate::types::stream::{NewId, References, StreamOp, StreamRef};
+    use crate::{Index, Store};
 
     let (mut store, mut index) = (Store::new([7; 32]), 0);
     store.set_level(Store::LEVEL_MAX);
@@ -307,7 +311,10 @@ fn idempotency_keys_are_bounded_expire_and_are_journaled_one_by_one() {
 
 #[test]
 fn an_automatic_key_is_recognized_across_the_upgrade_to_the_hash_of_redis() {
-    use crate::{IdempotencyKey, Index, NewId, Outcome, References, Store, StreamOp, StreamOutcome, StreamRef};
+    use crate::outcome::stream::StreamOutcome;
+    use crate::storage::stream_records::IdempotencyKey;
+    use crate::types::stream::{NewId, References, StreamOp, StreamRef};
+    use crate::{Index, Outcome, Store};
 
     let (mut store, mut now_ms) = (Store::new([7; 32]), 0);
     let mut add = |level, value: &[u8], adds_anew| {
@@ -338,14 +345,20 @@ fn an_automatic_key_is_recognized_across_the_upgrade_to_the_hash_of_redis() {
 
 #[test]
 fn the_ops_that_import_idempotency_keys_need_level_6() {
-    use crate::{IdempotencyKey, NewId, Op, Origin, References, StreamOp};
+    use crate::Op;
+    use crate::op::condition::Origin;
+    use crate::storage::stream_records::IdempotencyKey;
+    use crate::types::stream::{NewId, References, StreamOp};
 
     let (once, fields) = (IdempotencyKey { producer: b"p", message: b"m" }, vec![(&b"f"[..], &b"v"[..])]);
     let references = References::Keep;
     let add = StreamOp::AddAnew { id: NewId::Auto, fields, if_present: false, trim: None, references, once }.on(b"s");
     assert!(add.encode().unwrap().ends_with(b"\x0a\x00\x01p\x01m\x00\x00\x00\x01\x01f\x01v"));
     let ops = vec![StreamOp::Deduplicate { seconds: Some(9), count: None }.on(b"s")];
-    let shift = Some(crate::IdShift { last: crate::StreamId { ms: 5, sequence: 1 }, by_ms: -2 });
+    let shift = Some(crate::storage::stream_records::IdShift {
+        last: crate::base::stream_id::StreamId { ms: 5, sequence: 1 },
+        by_ms: -2,
+    });
     let restore = StreamOp::RestoreDeduplication { added_count: 7, repeated_count: 3, shift }.on(b"s");
     assert!(restore.encode().unwrap().ends_with(b"\x0b\x07\x03\x01\x05\x01\x03"));
     for op in [add, restore, Op::Rebuild { key: b"s", origin: Origin::Restore, if_absent: false, ops }] {

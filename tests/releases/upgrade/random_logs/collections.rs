@@ -3,11 +3,13 @@
 use std::sync::LazyLock;
 
 use kv_store::collections::{Check, Codec};
+use kv_store::values::hash::HashOp;
 use kv_store::values::json::{Binary, BinaryRef, JsonChange, JsonOp, Number, Path, PathRef, Step};
-use kv_store::{
-    Aggregate, Combination, DurableOptions, DurableStore, HashOp, Kind, ListOp, Op, ParkOp, Requirement,
-    ScoreCondition, Selection, SetOp, SetOperator, SortedRange, SortedSetOp, Transaction,
-};
+use kv_store::values::list::ListOp;
+use kv_store::values::set::{SetOp, SetOperator};
+use kv_store::values::sorted_set::{Aggregate, Combination, ScoreCondition, Selection, SortedRange, SortedSetOp};
+use kv_store::values::{ParkOp, Requirement};
+use kv_store::{DurableOptions, DurableStore, Kind, Op, Transaction};
 
 use super::draw::{Draw, Text};
 

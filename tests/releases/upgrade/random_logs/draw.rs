@@ -4,7 +4,10 @@ use std::ops::Bound;
 use std::sync::LazyLock;
 
 use fastrand::Rng;
-use kv_store::{Decimal, End, Expiry, ExpiryCondition, Kind, PutManyCondition, Score, Space, Store, Version};
+use kv_store::values::End;
+use kv_store::values::sorted_set::Score;
+use kv_store::values::string::Decimal;
+use kv_store::{Expiry, ExpiryCondition, Kind, PutManyCondition, Space, Store, Version};
 
 pub(super) type Text = &'static [u8];
 

@@ -14,10 +14,14 @@ use std::fs;
 use std::ops::Range;
 use std::path::Path;
 
-use kv_store::{
-    Backup, CheckpointMeta, EVICTION_SETTING, HASH_FUNCTION_SETTING, Kind, MEMORY_FORMULA_SETTING, NOTICES_SETTING, Op,
-    SLOTS_SETTING, Space, Store, StoredValueRef, StreamRef, checkpoint,
-};
+use kv_store::backup::Backup;
+use kv_store::checkpoint::CheckpointMeta;
+use kv_store::integrity::HASH_FUNCTION_SETTING;
+use kv_store::internal::SLOTS_SETTING;
+use kv_store::journal::NOTICES_SETTING;
+use kv_store::memory::{EVICTION_SETTING, MEMORY_FORMULA_SETTING};
+use kv_store::values::stream::StreamRef;
+use kv_store::{Kind, Op, Space, Store, StoredValueRef, checkpoint};
 
 use self::log::Log;
 use self::ops::HEADROOM_BYTES;

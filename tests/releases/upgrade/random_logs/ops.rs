@@ -2,12 +2,17 @@
 
 use std::sync::LazyLock;
 
-use kv_store::{
-    BitField, BitOperator, BitStep, BoundedIncrement, CLOCK_HOLD_KEY, Compare, Comparison, Condition, ConditionalOp,
-    EVICTION_SETTING, EvictionPolicy, Expiry, Failure, FieldChange, FieldOverflow, HASH_FUNCTION_SETTING,
-    HyperLogLogOp, Kind, MEMORY_FORMULA_SETTING, NOTICES_SETTING, Op, Origin, Rates, Relation, Reservation,
-    SLOTS_SETTING, Space, Target,
+use kv_store::integrity::HASH_FUNCTION_SETTING;
+use kv_store::internal::{Rates, Reservation, SLOTS_SETTING};
+use kv_store::journal::NOTICES_SETTING;
+use kv_store::memory::{EVICTION_SETTING, EvictionPolicy, MEMORY_FORMULA_SETTING};
+use kv_store::transactions::{Compare, Failure, Relation, Target};
+use kv_store::values::Origin;
+use kv_store::values::hyperloglog::HyperLogLogOp;
+use kv_store::values::string::{
+    BitField, BitOperator, BitStep, BoundedIncrement, Comparison, ConditionalOp, FieldChange, FieldOverflow,
 };
+use kv_store::{CLOCK_HOLD_KEY, Condition, Expiry, Kind, Op, Space};
 
 use super::draw::{Draw, Text};
 

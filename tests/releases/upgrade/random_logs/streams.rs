@@ -2,10 +2,11 @@
 
 use std::sync::LazyLock;
 
-use kv_store::{
-    Claim, CollectionOp, Deliveries, GroupOp, IdShift, IdempotencyKey, Kind, NewId, Op, References, StreamId, StreamOp,
-    StreamRef, Trim, TrimBy,
+use kv_store::values::CollectionOp;
+use kv_store::values::stream::{
+    Claim, Deliveries, GroupOp, IdShift, IdempotencyKey, NewId, References, StreamId, StreamOp, StreamRef, Trim, TrimBy,
 };
+use kv_store::{Kind, Op};
 
 use super::draw::{Draw, Text};
 

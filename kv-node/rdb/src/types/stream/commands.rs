@@ -13,7 +13,8 @@
 //! their errors, so an older replica goes on. It also hides the refusal of a deleted entry.
 
 use kv_store::description::StreamPiece;
-use kv_store::{Consumer, GroupEdit, StreamEdit, StreamId, StreamRef};
+use kv_store::journal::{GroupEdit, StreamEdit};
+use kv_store::values::stream::{Consumer, StreamId, StreamRef};
 
 use crate::commands::{KeyCommands, Receiver, signed, text};
 use crate::types::flat;

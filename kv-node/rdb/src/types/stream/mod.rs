@@ -7,9 +7,12 @@ pub(super) mod read;
 pub(crate) mod write;
 
 use kv_store::description::{Piece, StreamPiece};
-use kv_store::{
-    Deduplication, Edit, KEY_OVERHEAD_BYTES, Kind, OpError, STREAM_NAME_BYTES_MAX, StreamEdit, VALUE_BYTES_MAX,
-};
+use kv_store::internal::STREAM_NAME_BYTES_MAX;
+use kv_store::journal::{Edit, StreamEdit};
+use kv_store::limits::VALUE_BYTES_MAX;
+use kv_store::memory::KEY_OVERHEAD_BYTES;
+use kv_store::values::stream::Deduplication;
+use kv_store::{Kind, OpError};
 
 use super::{KindCommands, flat};
 use crate::fetch::BOUNDED_COUNT_MAX;

@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 
 use kv_node_resp::Frame;
 use kv_store::description::{Piece, Terms};
-use kv_store::{Deduplication, Edit, StreamEdit};
+use kv_store::journal::{Edit, StreamEdit};
+use kv_store::values::stream::Deduplication;
 
 use crate::fetch::{number, value_of};
 use crate::read::{Part, Payload, ReadError};

@@ -15,7 +15,8 @@ use std::mem::take;
 
 use bytes::Bytes;
 use kv_store::description::{ELEMENTS_COUNT_MAX, Piece, StreamPiece};
-use kv_store::{Consumer, Deduplication, GroupEdit, StreamEdit, StreamId};
+use kv_store::journal::{GroupEdit, StreamEdit};
+use kv_store::values::stream::{Consumer, Deduplication, StreamId};
 
 use super::{can_be_repeated, piece};
 use crate::read::packed::{Packed, Packing};

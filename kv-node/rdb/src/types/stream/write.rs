@@ -16,7 +16,8 @@
 use std::io;
 use std::ops::RangeInclusive;
 
-use kv_store::{Group, IdempotencyKey, StoredValueRef, StreamEntry, StreamId, StreamRef};
+use kv_store::StoredValueRef;
+use kv_store::values::stream::{Group, IdempotencyKey, StreamEntry, StreamId, StreamRef};
 
 use super::read::{VERSION_2, VERSION_3, VERSION_4};
 use crate::types::Encoding;

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use kv_node_resp::Frame;
-use kv_store::{End, Kind, Op, Outcome, ParkOp};
+use kv_store::values::{End, ParkOp};
+use kv_store::{Kind, Op, Outcome};
 
 use super::{
     COUNT, DESTINATION, KEY, KEYS_COUNT, LIST, MultiPop, PER_ELEMENT, SORTED_SET, end, list, parse_score, reply_to_pop,

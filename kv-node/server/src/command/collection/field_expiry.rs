@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use kv_node_resp::Frame;
-use kv_store::{Expiry, ExpiryCondition, HashOp, HashRef, Outcome, PutManyCondition};
+use kv_store::values::hash::{HashOp, HashRef};
+use kv_store::{Expiry, ExpiryCondition, Outcome, PutManyCondition};
 
 use super::hash::HASH;
 use super::{KEY, PER_ELEMENT, at_least, reply_to_pop, slices};

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use kv_node_resp::Frame;
-use kv_store::{HashOp, HashRef, Kind, Outcome};
+use kv_store::values::hash::{HashOp, HashRef};
+use kv_store::{Kind, Outcome};
 
 use super::random::{self, Sample};
 use super::{COUNT, KEY, LINEAR, PER_ELEMENT, PER_RANGE, RANDOM, UNORDERED, bulk, cost_of, read, scan, slices};

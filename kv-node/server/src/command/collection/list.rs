@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 use kv_node_resp::Frame;
-use kv_store::{End, ListOp, ListRef, Op, Outcome, ranks_between};
+use kv_store::values::list::{ListOp, ListRef};
+use kv_store::values::{End, ranks_between};
+use kv_store::{Op, Outcome};
 
 use super::{
     COUNT, DESTINATION, KEY, KEYS_COUNT, LINEAR, LIST, MultiPop, PER_ELEMENT, PER_RANGE, Popped, START, STOP, at_least,

@@ -15,7 +15,9 @@ pub(super) mod sorted_set;
 use bytes::{Bytes, BytesMut};
 use kv_node_lua::number;
 use kv_node_resp::{Frame, parse_integer};
-use kv_store::{End, Outcome, Score, StoredValueRef, WrongType};
+use kv_store::values::End;
+use kv_store::values::sorted_set::Score;
+use kv_store::{Outcome, StoredValueRef, WrongType};
 
 use super::args::Arguments;
 use super::blocked::copies;

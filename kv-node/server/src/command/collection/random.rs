@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kv_node_resp::Frame;
-use kv_store::random_ranks;
+use kv_store::values::random_ranks;
 
 use super::{cost_of_up_to, signed_count};
 use crate::command::args::Arguments;

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use kv_node_resp::{Frame, parse_integer};
-use kv_store::{Kind, SetOp, SetOperator, SetRef, StoredValueRef, WrongType};
+use kv_store::values::set::{SetOp, SetOperator, SetRef};
+use kv_store::{Kind, StoredValueRef, WrongType};
 
 use super::random::{self, Sample};
 use super::{

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use kv_node_resp::Frame;
-use kv_store::{Aggregate, Combination, Score, SetOperator, SortedSetOp};
+use kv_store::values::set::SetOperator;
+use kv_store::values::sorted_set::{Aggregate, Combination, Score, SortedSetOp};
 
 use super::set::limit;
 use super::{

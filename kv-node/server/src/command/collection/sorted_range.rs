@@ -4,7 +4,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use kv_node_resp::Frame;
-use kv_store::{Score, Selection, SortedRange, SortedSetOp, SortedSetRef};
+use kv_store::values::sorted_set::{Score, Selection, SortedRange, SortedSetOp, SortedSetRef};
 
 use super::{KEY, PER_ELEMENT, PER_RANGE, SORTED_SET, START, STOP, WITH_SCORES, cost_of_some, read, scored, span};
 use crate::command::args::Arguments;

@@ -3,7 +3,9 @@
 use bytes::Bytes;
 use kv_node_lua::number;
 use kv_node_resp::Frame;
-use kv_store::{End, Kind, Op, Outcome, Score, ScoreCondition, SortedSetOp, SortedSetRef};
+use kv_store::values::End;
+use kv_store::values::sorted_set::{Score, ScoreCondition, SortedSetOp, SortedSetRef};
+use kv_store::{Kind, Op, Outcome};
 
 use super::random::{self, Sample};
 use super::{

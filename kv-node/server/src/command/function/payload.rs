@@ -7,7 +7,7 @@
 
 use kv_node_rdb::read::Payload;
 use kv_node_rdb::write::libraries_payload;
-use kv_store::VALUE_BYTES_MAX;
+use kv_store::limits::VALUE_BYTES_MAX;
 
 use crate::spec::CommandError;
 

@@ -5,7 +5,8 @@ use std::hash::{BuildHasher, RandomState};
 use bytes::Bytes;
 use kv_node_resp::{Frame, parse_integer};
 use kv_node_util::glob;
-use kv_store::{KEY_BYTES_MAX, Op, Outcome, ReadView, Space};
+use kv_store::limits::KEY_BYTES_MAX;
+use kv_store::{Op, Outcome, ReadView, Space};
 
 use super::scan;
 use crate::command::args::Arguments;

@@ -6,7 +6,8 @@ use bytes::Bytes;
 use kv_node_resp::Frame;
 use kv_repl::Role;
 use kv_store::description::Value;
-use kv_store::{EvictionPolicy, KEY_OVERHEAD_BYTES, Space, StoredValueRef};
+use kv_store::memory::{EvictionPolicy, KEY_OVERHEAD_BYTES};
+use kv_store::{Space, StoredValueRef};
 
 use crate::command::args::Arguments;
 use crate::command::string::KEY;

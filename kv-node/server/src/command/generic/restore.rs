@@ -10,7 +10,9 @@ use kv_node_resp::Frame;
 use kv_node_util::blocking::block;
 use kv_repl::COMMAND_BYTES_MAX;
 use kv_store::description::Piece;
-use kv_store::{Condition, Expiry, Op, OpError, Origin, Outcome, Space, VALUE_BYTES_MAX};
+use kv_store::limits::VALUE_BYTES_MAX;
+use kv_store::values::Origin;
+use kv_store::{Condition, Expiry, Op, OpError, Outcome, Space};
 
 use crate::command::args::Arguments;
 use crate::command::earlier::known_level;

@@ -5,7 +5,12 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use kv_node_resp::{Frame, parse_integer};
-use kv_store::{End, Kind, ListOp, ListRef, OP_KEYS_MAX, Origin, Score, SetRef, SortedSetRef, WrongType};
+use kv_store::limits::OP_KEYS_MAX;
+use kv_store::values::list::{ListOp, ListRef};
+use kv_store::values::set::SetRef;
+use kv_store::values::sorted_set::{Score, SortedSetRef};
+use kv_store::values::{End, Origin};
+use kv_store::{Kind, WrongType};
 
 use crate::command::args::Arguments;
 use crate::command::collection::hash::field_of;

@@ -7,7 +7,7 @@
 use std::ops::{Bound, Range};
 
 use kv_node_util::earth::{EARTH_RADIUS_M, RADIANS_PER_DEGREE, distance_along_meridian_m};
-use kv_store::{Score, SortedRange, SortedSetRef};
+use kv_store::values::sorted_set::{Score, SortedRange, SortedSetRef};
 
 use super::cell::{Cell, Point, STEP_MAX};
 

@@ -9,7 +9,7 @@
 use std::ops::Range;
 
 use kv_node_util::earth::{self, LATITUDE_MAX, LONGITUDE_MAX};
-use kv_store::Score;
+use kv_store::values::sorted_set::Score;
 
 pub(super) const STEP_MAX: u32 = 26;
 

@@ -8,7 +8,8 @@ pub(super) mod search;
 use bytes::Bytes;
 use kv_node_resp::Frame;
 use kv_node_util::earth;
-use kv_store::{Outcome, ScoreCondition, SortedSetOp, SortedSetRef};
+use kv_store::Outcome;
+use kv_store::values::sorted_set::{ScoreCondition, SortedSetOp, SortedSetRef};
 
 use self::cell::Point;
 use super::Action;

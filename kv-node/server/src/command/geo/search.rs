@@ -5,7 +5,9 @@
 
 use bytes::Bytes;
 use kv_node_resp::Frame;
-use kv_store::{OP_KEYS_MAX, Origin, Score, ScoreCondition, SortedSetOp, SortedSetRef};
+use kv_store::limits::OP_KEYS_MAX;
+use kv_store::values::Origin;
+use kv_store::values::sorted_set::{Score, ScoreCondition, SortedSetOp, SortedSetRef};
 
 use super::area::{Area, Found, Shape};
 use super::cell::Point;

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use kv_node_resp::Frame;
 use kv_node_search::path::{Budget, NAME_TOO_LONG, Query};
 use kv_node_util::blocking::block;
-use kv_store::VALUE_BYTES_MAX;
+use kv_store::limits::VALUE_BYTES_MAX;
 use kv_store::values::json::{Binary, Number};
 
 use super::CountedView;

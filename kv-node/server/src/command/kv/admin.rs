@@ -10,9 +10,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kv_node_resp::Frame;
 use kv_node_util::hex::hex;
-use kv_repl::Mark;
+use kv_repl::marks::Mark;
 use kv_store::diff::{DigestSource, KeyRange, StoredValueSummary};
-use kv_store::{Corruption, Index, ReadView, Space, Store};
+use kv_store::integrity::Corruption;
+use kv_store::{Index, ReadView, Space, Store};
 
 use crate::command::table::Command;
 use crate::command::{Action, integer};

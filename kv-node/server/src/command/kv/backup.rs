@@ -9,9 +9,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kv_node_rdb::write::Dialect;
 use kv_node_resp::Frame;
-use kv_repl::{Obstacle, ReadError};
+use kv_repl::ReadError;
+use kv_repl::health::Obstacle;
+use kv_store::backup::Backup;
 use kv_store::internal::{backup_with_mark, backup_without_system_keys};
-use kv_store::{Backup, Index, ReadView};
+use kv_store::{Index, ReadView};
 use tracing::info;
 
 use super::admin::OWN;

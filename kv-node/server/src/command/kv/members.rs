@@ -8,9 +8,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_node_resp::{Code, Effect, Frame};
+use kv_repl::members::{LevelError, MembershipError, TransferError};
 use kv_repl::raft::TransferRefused;
+use kv_repl::status::PeerProblem;
 use kv_repl::types::Configuration;
-use kv_repl::{LevelError, MembershipError, NodeId, PeerProblem, Role, TransferError};
+use kv_repl::{NodeId, Role};
 use kv_store::Index;
 use tokio::time::timeout;
 

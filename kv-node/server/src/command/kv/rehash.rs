@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_node_resp::Frame;
-use kv_store::HashFunction;
+use kv_store::integrity::HashFunction;
 
 use super::admin::OWN;
 use crate::command::Action;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_node_resp::Frame;
-use kv_repl::Change;
+use kv_repl::changes::Change;
 use tracing::warn;
 
 use super::admin::{OWN, log_index};
@@ -40,7 +40,8 @@ fn skip(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
     let address = client.connection.endpoints.client.clone();
     Action::wait(async move {
         let replica = node.backend.replica().ok_or(CommandError::other("ERR this node has no log"))?;
-        let skip = if is_dry_run { replica.plan_skip(index).await } else { replica.skip_entry(index).await };
+        let skip =
+            if is_dry_run { replica.health().plan_skip(index).await } else { replica.health().skip_entry(index).await };
         let skip = skip.map_err(|error| CommandError::other(format!("ERR {error}")))?;
         if !is_dry_run {
             warn!(client = address, entry = %index, dropped = skip.dropped.len(), "skipping a fatal entry on request");

@@ -6,7 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::OptionFuture;
 use kv_node_resp::{Frame, Protocol};
-use kv_repl::{KeyChange, Obstacle, ReadError, Space, StoredValue};
+use kv_repl::changes::KeyChange;
+use kv_repl::health::Obstacle;
+use kv_repl::{ReadError, Space, StoredValue};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
 use super::admin::{OWN, log_index};

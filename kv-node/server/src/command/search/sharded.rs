@@ -9,7 +9,8 @@ use std::sync::Arc;
 use kv_node_resp::{Code, Effect, Frame};
 use kv_node_search::{Definition, Parts, catalog as indexes};
 use kv_node_util::blocking::block;
-use kv_store::{Compare, Failure as OnFailure, Index, Op, Outcome, ReadView, Space};
+use kv_store::transactions::{Compare, Failure as OnFailure};
+use kv_store::{Index, Op, Outcome, ReadView, Space};
 
 use super::Finish;
 use super::caller::{Caller, DELETES, READS};

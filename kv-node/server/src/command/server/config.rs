@@ -11,10 +11,10 @@ use bytes::Bytes;
 use kv_node_resp::{Code, Frame, parse_integer};
 use kv_node_util::glob;
 use kv_node_util::units::parse_bytes;
-use kv_store::{
-    EVICTION_SETTING, EvictionPolicy, MEMORY_FORMULA_SETTING, MemoryFormula, NOTICES_SETTING, Op, Outcome,
-    VALUE_BYTES_MAX,
-};
+use kv_store::journal::NOTICES_SETTING;
+use kv_store::limits::VALUE_BYTES_MAX;
+use kv_store::memory::{EVICTION_SETTING, EvictionPolicy, MEMORY_FORMULA_SETTING, MemoryFormula};
+use kv_store::{Op, Outcome};
 use tokio::time::timeout;
 
 use crate::access::protection::{self, yes_or_no};

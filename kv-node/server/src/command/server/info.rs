@@ -12,7 +12,8 @@ use kv_node_resp::Frame;
 use kv_node_util::hex::hex;
 use kv_node_util::memory::machine_bytes;
 use kv_node_util::system::Usage;
-use kv_repl::{NodeId, ReplicaStatus, Role, Stats};
+use kv_repl::status::{ReplicaStatus, Stats};
+use kv_repl::{NodeId, Role};
 use kv_store::{Index, Space};
 
 use super::saving::last_save_s;

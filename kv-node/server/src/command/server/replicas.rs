@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_node_resp::{Frame, parse_integer};
-use kv_repl::{Obstacle, Role};
+use kv_repl::Role;
+use kv_repl::health::Obstacle;
 use kv_store::Index;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout_at};

@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use kv_node_resp::Frame;
-use kv_store::{
-    IdempotencyKey, NewId, Outcome, References, StreamError, StreamId, StreamOp, StreamOutcome, StreamRef, Trim, TrimBy,
+use kv_store::Outcome;
+use kv_store::values::stream::{
+    IdempotencyKey, NewId, References, StreamError, StreamId, StreamOp, StreamOutcome, StreamRef, Trim, TrimBy,
 };
 
 use super::idempotency::{ONCE, Once, require_as};

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use kv_node_resp::{Frame, parse_integer};
-use kv_store::{Claim, Delivery, GroupOp, Outcome, StreamError, StreamId, StreamOutcome};
+use kv_store::Outcome;
+use kv_store::values::stream::{Claim, Delivery, GroupOp, StreamError, StreamId, StreamOutcome};
 
 use super::{
     CONSUMER, COUNT, GROUP, ID, START, STREAM, bound, delivery_frame, id, id_frame, no_group, no_key_or_group, reply,

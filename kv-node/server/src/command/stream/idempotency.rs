@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use kv_node_resp::Frame;
-use kv_store::{IdempotencyKey, STREAM_NAME_BYTES_MAX, StreamError, StreamOp, StreamRef};
+use kv_store::internal::STREAM_NAME_BYTES_MAX;
+use kv_store::values::stream::{IdempotencyKey, StreamError, StreamOp, StreamRef};
 
 use super::{STREAM, id, reply};
 use crate::command::args::Arguments;

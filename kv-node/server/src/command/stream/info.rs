@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kv_node_resp::Frame;
-use kv_store::{Consumer, Group, Pending, StreamRef};
+use kv_store::values::stream::{Consumer, Group, Pending, StreamRef};
 
 use super::{
     ALL, CONSUMER, COUNT, END, GROUP, START, STREAM, end, entry_frame, id_frame, idempotency, no_group,

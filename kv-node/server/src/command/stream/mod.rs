@@ -11,7 +11,8 @@ use std::ops::RangeInclusive;
 
 use bytes::BytesMut;
 use kv_node_resp::Frame;
-use kv_store::{Delivery, Outcome, References, StreamEntry, StreamError, StreamId, StreamOutcome};
+use kv_store::Outcome;
+use kv_store::values::stream::{Delivery, References, StreamEntry, StreamError, StreamId, StreamOutcome};
 
 use super::collection::bulk;
 use super::table::Command;

@@ -4,7 +4,8 @@ use bytes::Bytes;
 use futures::future::select_all;
 use kv_node_resp::{Frame, parse_integer};
 use kv_node_util::blocking::block;
-use kv_store::{Delivery, GroupOp, Kind, Outcome, ReadView, Space, StreamId, StreamOutcome, StreamRef, WrongType};
+use kv_store::values::stream::{Delivery, GroupOp, StreamId, StreamOutcome, StreamRef};
+use kv_store::{Kind, Outcome, ReadView, Space, WrongType};
 use tokio::time::Instant;
 
 use super::{

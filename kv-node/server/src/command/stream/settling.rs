@@ -2,7 +2,7 @@
 //! hands them back.
 
 use bytes::Bytes;
-use kv_store::{Deliveries, GroupOp, StreamId, StreamOp};
+use kv_store::values::stream::{Deliveries, GroupOp, StreamId, StreamOp};
 
 use super::{GROUP, ID, REFERENCES, STREAM, id, no_key_or_group, references, reply};
 use crate::command::Action;

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use kv_node_resp::{Frame, parse_integer};
-use kv_store::{BitField, BitStep, FieldChange, FieldOverflow, Op};
+use kv_store::Op;
+use kv_store::values::string::{BitField, BitStep, FieldChange, FieldOverflow};
 
 use super::KEY;
 use super::bits::{READ_BITS, WRITE_BITS, check_offset};

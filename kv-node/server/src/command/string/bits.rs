@@ -5,9 +5,9 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use kv_node_resp::{Frame, parse_integer};
-use kv_store::{
-    BitField, BitOperator, BitStep, FieldChange, FieldOverflow, KEY_BYTES_MAX, Op, Outcome, VALUE_BYTES_MAX,
-};
+use kv_store::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use kv_store::values::string::{BitField, BitOperator, BitStep, FieldChange, FieldOverflow};
+use kv_store::{Op, Outcome};
 
 use super::{KEY, READ_ONE, WRITE_ONE};
 use crate::command::args::Keyword;

@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 use kv_node_resp::{Frame, parse_integer};
-use kv_store::{BoundedIncrement, Comparison, ConditionalOp, Decimal, Expiry, KEY_BYTES_MAX, Op, Outcome};
+use kv_store::limits::KEY_BYTES_MAX;
+use kv_store::values::string::{BoundedIncrement, Comparison, ConditionalOp, Decimal};
+use kv_store::{Expiry, Op, Outcome};
 
 use super::numbers::{OUT_OF_RANGE, decimal};
 use super::put::time_or;

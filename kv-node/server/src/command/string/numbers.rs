@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use kv_node_resp::Frame;
-use kv_store::{Decimal, DecimalError, Op, Outcome};
+use kv_store::values::string::{Decimal, DecimalError};
+use kv_store::{Op, Outcome};
 
 use super::{KEY, WRITE_ONE};
 use crate::command::table::Command;

@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 use kv_node_resp::{Frame, parse_integer};
-use kv_store::{Comparison, Condition, Expiry, ExpiryCondition, KEY_BYTES_MAX, Op, Outcome, PutManyCondition};
+use kv_store::limits::KEY_BYTES_MAX;
+use kv_store::values::string::Comparison;
+use kv_store::{Condition, Expiry, ExpiryCondition, Op, Outcome, PutManyCondition};
 
 use super::conditional::{COMPARISONS, comparison_of, set_if};
 use super::{KEY, VALUE, WRITE_ONE, get, one_if_done};

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_repl::{NodeId, PeerStatus, ReplicaStatus, Role};
+use kv_repl::status::{PeerStatus, ReplicaStatus};
+use kv_repl::{NodeId, Role};
 
 use super::talk_to;
 use crate::backend::testing::TestBackend;

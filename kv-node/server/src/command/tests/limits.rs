@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use kv_store::{KEY_BYTES_MAX, Store, VALUE_BYTES_MAX};
+use kv_store::Store;
+use kv_store::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 
 use crate::backend::Backend;
 use crate::backend::testing::{PATIENCE, TestBackend};

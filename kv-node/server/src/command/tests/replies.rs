@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use kv_repl::types::{Configuration, Incarnation, Member};
 use kv_repl::{NodeId, ReadError, WriteError};
-use kv_store::KEY_BYTES_MAX;
+use kv_store::limits::KEY_BYTES_MAX;
 use proptest::prelude::*;
 
 use super::{check, talk, talk_to, talk_with};

@@ -1,6 +1,6 @@
 //! Exact replies of the commands on strings and keys, where they go beyond the simplest ones.
 
-use kv_store::KEY_BYTES_MAX;
+use kv_store::limits::KEY_BYTES_MAX;
 
 use super::{check, talk};
 

@@ -3,7 +3,7 @@
 use std::future::pending;
 use std::sync::atomic::AtomicUsize;
 
-use kv_repl::Receipt;
+use kv_repl::internal::Receipt;
 use tokio::io::DuplexStream;
 
 use super::*;
@@ -64,7 +64,7 @@ async fn a_mixed_pipeline_goes_to_the_leader_in_one_call() {
     let (cluster, leader, mut client) = start().await;
     let (calls, mut received) = tokio::sync::mpsc::unbounded_channel();
     let node = Arc::clone(&cluster.nodes[leader]);
-    cluster.replicas[leader].serve_calls(move |_, request: Bytes| {
+    cluster.replicas[leader].calls().serve(move |_, request: Bytes| {
         calls.send(request.clone()).expect("the test listens");
         let node = Arc::clone(&node);
         Box::pin(async move { node.jobs.answer_jobs(request).await })
@@ -84,7 +84,7 @@ async fn calls_for(pipeline: &[&str]) -> Vec<usize> {
     client.ask(&["SETRANGE small 400 x", "SETRANGE large 600 x"]).await;
     let calls = Arc::new(parking_lot::Mutex::new(Vec::new()));
     let (node, counts) = (Arc::clone(&cluster.nodes[leader]), Arc::clone(&calls));
-    cluster.replicas[leader].serve_calls(move |_, request: Bytes| {
+    cluster.replicas[leader].calls().serve(move |_, request: Bytes| {
         counts.lock().extend(wire::decode_jobs(request.clone()).map(|(jobs, _)| jobs.len()));
         let node = Arc::clone(&node);
         Box::pin(async move { node.jobs.answer_jobs(request).await })
@@ -114,7 +114,7 @@ async fn a_leader_that_knows_no_passengers_is_asked_once_and_each_request_runs_o
     let (cluster, leader, mut client) = start().await;
     let refused_count = Arc::new(AtomicUsize::new(0));
     let (node, count) = (Arc::clone(&cluster.nodes[leader]), Arc::clone(&refused_count));
-    cluster.replicas[leader].serve_calls(move |_, request: Bytes| {
+    cluster.replicas[leader].calls().serve(move |_, request: Bytes| {
         let (node, count) = (Arc::clone(&node), Arc::clone(&count));
         Box::pin(async move {
             if request[0] == WITH_PASSENGERS {
@@ -136,7 +136,7 @@ async fn receipts_have_all_replies_of_a_batch_whose_leader_never_answers() {
     let (cluster, leader, mut client) = start().await;
     let has_run = Arc::new(AtomicBool::new(false));
     let (node, flag) = (Arc::clone(&cluster.nodes[leader]), Arc::clone(&has_run));
-    cluster.replicas[leader].serve_calls(move |_, request: Bytes| {
+    cluster.replicas[leader].calls().serve(move |_, request: Bytes| {
         let (node, flag) = (Arc::clone(&node), Arc::clone(&flag));
         Box::pin(async move {
             let has_passengers = request[0] == WITH_PASSENGERS;
@@ -154,7 +154,7 @@ async fn receipts_have_all_replies_of_a_batch_whose_leader_never_answers() {
         let next = cluster.replicas[(leader + 2) % 3].status().me.id;
         while cluster.leader().await == leader {
             // It may have to catch up first.
-            let _ = cluster.replicas[leader].transfer_leadership(next).await;
+            let _ = cluster.replicas[leader].members().transfer_leadership(next).await;
         }
     };
     let requests = ["EXISTS n", "INCR n", SCRIPT, "EXISTS n", "INCR n", "DEL absent", "EXISTS n"];

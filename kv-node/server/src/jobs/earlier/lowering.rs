@@ -2,7 +2,10 @@
 
 use bytes::Bytes;
 use kv_store::description::is_expiry;
-use kv_store::{CollectionOp, Effect, Mutation, Op, Outcome, Space, Store};
+use kv_store::internal::Effect;
+use kv_store::journal::Mutation;
+use kv_store::values::CollectionOp;
+use kv_store::{Op, Outcome, Space, Store};
 
 use crate::replication::Replication;
 use crate::replication::levels::Feature;

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use kv_node_resp::{Frame, Protocol};
-use kv_repl::Watch;
+use kv_repl::changes::Watch;
 use kv_store::Space;
 use tokio::time::Interval;
 

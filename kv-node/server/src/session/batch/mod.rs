@@ -36,7 +36,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use kv_node_resp::Frame;
-use kv_repl::Obstacle;
+use kv_repl::health::Obstacle;
 use kv_store::{Index, Space};
 use tokio::sync::OwnedSemaphorePermit;
 use tracing::debug;

@@ -10,7 +10,8 @@
 
 use bytes::BufMut;
 use kv_node_proxy::frame::{Fields, Malformed};
-use kv_store::{Index, Space, StreamId, Term};
+use kv_store::values::stream::StreamId;
+use kv_store::{Index, Space, Term};
 
 const VERSION: u8 = 1;
 

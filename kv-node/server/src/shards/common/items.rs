@@ -16,7 +16,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use kv_node_resp::parse_integer;
 use kv_node_search::{aliases, catalog};
-use kv_store::{Failure as OnFailure, Op, PutManyCondition, ReadView, SLOTS_SETTING, Space, end_of_prefix};
+use kv_store::internal::SLOTS_SETTING;
+use kv_store::transactions::Failure as OnFailure;
+use kv_store::{Op, PutManyCondition, ReadView, Space, end_of_prefix};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use crate::access::protection;

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 
 use futures::future::{join_all, try_join_all};
-use kv_store::{ReadView, Slots};
+use kv_store::ReadView;
+use kv_store::internal::Slots;
 use tokio::time::sleep;
 use tracing::info;
 

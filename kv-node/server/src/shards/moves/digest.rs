@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kv_node_util::blocking::block;
+use kv_store::ReadView;
 use kv_store::description::{Extent, Shift, digest, first_digest};
-use kv_store::{ReadView, Slots, slot_of};
+use kv_store::internal::{Slots, slot_of};
 
 /// A larger value is hashed while other tasks have another thread.
 const IN_PLACE_BYTES_MAX: u64 = 256 << 10;

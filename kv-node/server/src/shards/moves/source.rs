@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_store::Index;
-use kv_store::internal::last_clock_step;
-use kv_store::{Parked, ReadView, Slots, Space, end_of_prefix, slot_of};
+use kv_store::internal::{Slots, last_clock_step, slot_of};
+use kv_store::values::Parked;
+use kv_store::{ReadView, Space, end_of_prefix};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_store::description::{Extent, Shift};
-use kv_store::internal::last_clock_step_ms;
-use kv_store::{Op, Outcome, ReadView, Slots, Store, slot_of};
+use kv_store::internal::{Slots, last_clock_step_ms, slot_of};
+use kv_store::{Op, Outcome, ReadView, Store};
 use tokio::time::sleep;
 use tracing::{info, warn};
 

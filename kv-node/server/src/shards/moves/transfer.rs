@@ -11,8 +11,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_node_util::blocking::block;
 use kv_store::description::{Extent, Piece, Shift, Visit, complete, describe_replacement, partial};
-use kv_store::internal::last_clock_step;
-use kv_store::{Edit, Index, Mutation, Op, ReadView, Slots, Space, StoredValue, StoredValueRef, slot_of};
+use kv_store::internal::{Slots, last_clock_step, slot_of};
+use kv_store::journal::{Edit, Mutation};
+use kv_store::{Index, Op, ReadView, Space, StoredValue, StoredValueRef};
 use tokio::sync::mpsc;
 
 use super::digest::Check;

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use kv_store::{Op, Slots};
+use kv_store::Op;
+use kv_store::internal::Slots;
 use tokio::time::{sleep, timeout};
 
 use super::ledger::{Item, Ledger, tag_slots};

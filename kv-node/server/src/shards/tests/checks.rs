@@ -12,7 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_node_resp::parse_integer;
-use kv_store::{Condition, Expiry, Op, Slots, slot_of};
+use kv_store::internal::{Slots, slot_of};
+use kv_store::{Condition, Expiry, Op};
 use tokio::time::sleep;
 
 use super::process::{Process, Purpose};

@@ -9,7 +9,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use kv_store::{Index, Op, PutManyCondition, ReadView, Slots, slot_of};
+use kv_store::internal::{Slots, slot_of};
+use kv_store::{Index, Op, PutManyCondition, ReadView};
 
 use super::acts::{Machine, Mode};
 use super::checks::change_on_all_shards;

@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use kv_store::{Corruption, Index, Mutation, Op, Outcome, ReadView, Store};
+use kv_store::integrity::Corruption;
+use kv_store::journal::Mutation;
+use kv_store::{Index, Op, Outcome, ReadView, Store};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use kv_repl::{NodeId, ReplicaStatus, Role};
+use kv_repl::status::ReplicaStatus;
+use kv_repl::{NodeId, Role};
 
 use crate::node::Node;
 use crate::status::health::problems;

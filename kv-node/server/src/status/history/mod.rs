@@ -12,7 +12,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
-use kv_repl::{ReplicaStatus, Role, Stats};
+use kv_repl::Role;
+use kv_repl::status::{ReplicaStatus, Stats};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::{MissedTickBehavior, interval};

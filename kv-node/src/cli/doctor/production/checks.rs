@@ -3,7 +3,7 @@
 use kv_node_util::units::show_bytes;
 use kv_server::PeerProtection;
 use kv_server::status::setup::Storage;
-use kv_store::HashFunction;
+use kv_store::integrity::HashFunction;
 
 use super::survey::Node;
 use crate::cli::doctor::Finding;

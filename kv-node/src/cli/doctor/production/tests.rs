@@ -3,7 +3,7 @@
 use kv_node_archive::ArchiveStatus;
 use kv_server::status::setup::{Setup, Storage};
 use kv_server::{MemoryStatus, PeerProtection};
-use kv_store::HashFunction;
+use kv_store::integrity::HashFunction;
 use serde_json::json;
 
 use super::*;

@@ -2,7 +2,8 @@
 
 use kv_repl::BoxError;
 use kv_store::description::{Extent, describe};
-use kv_store::{Index, Op, Outcome, ReadView, Slots, Store, slot_of};
+use kv_store::internal::{Slots, slot_of};
+use kv_store::{Index, Op, Outcome, ReadView, Store};
 
 /// The level that has all ops, but makes no long hashes. Release 0.1.5 can read its results, so a
 /// restore of its archive can still hold the upgrade.

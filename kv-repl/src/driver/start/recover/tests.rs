@@ -38,11 +38,11 @@ async fn counted_to_nine() -> TempDir {
 
 async fn recover(dir: &Path, give_up_from: Option<Index>) -> Result<Recovered, RecoverError> {
     let options = RecoverOptions { give_up_from, ..RecoverOptions::new(dir) };
-    Replica::<Counter>::recover(options, MemoryNetwork::new().transport("one")).await
+    crate::recovery::recover::<Counter>(options, MemoryNetwork::new().transport("one")).await
 }
 
 fn plan(dir: &Path) -> Result<RecoveryPlan, RecoverError> {
-    Replica::<Counter>::recovery_plan(dir)
+    crate::recovery::plan::<Counter>(dir)
 }
 
 /// Starts the node, and returns the result of one more command.

@@ -5,11 +5,12 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::OnlyLeases;
+use crate::driver::lock::DerivedCommand;
 use crate::driver::reads::Consistency;
+use crate::driver::receipts::Receipt;
 use crate::driver::start::simulated::WriteResult;
 use crate::raft::Options;
 use crate::testing::sim::{Event, Simulation, Workload};
-use crate::{DerivedCommand, Receipt};
 
 const TRIP: Duration = Duration::from_millis(4);
 /// Clients act so many times in each round trip.

@@ -1,8 +1,10 @@
 //! No entry takes more memory than its budget, and a cache makes room for writes.
 
 use super::*;
+use crate::keyspace::eviction::EvictionPolicy;
 use crate::op::condition::Failure;
-use crate::{EvictionPolicy, SetOp, SetOperator};
+use crate::types::set::SetOperator;
+use crate::types::set::op::SetOp;
 
 const MIB: u64 = 1 << 20;
 

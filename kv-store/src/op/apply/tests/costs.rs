@@ -123,7 +123,7 @@ fn a_value_is_not_copied_to_let_it_expire_at_once() {
 #[test]
 fn expired_pairs_do_not_accumulate() {
     let mut replica = Replica::new();
-    let many = 5 * crate::EXPIRED_REMOVED_MAX as u64;
+    let many = 5 * crate::keyspace::store::EXPIRED_REMOVED_MAX as u64;
     for entry in 0..20 {
         let keys: Vec<_> = (0..many).map(|number| (entry * many + number).to_be_bytes()).collect();
         let deadline = Expiry::At(replica.clock_ms + 1);
@@ -150,9 +150,9 @@ fn undone_changes_remove_no_expired_pairs() {
         Op::Copy { from: b"none", to: b"x", if_absent: false, remove_source: false },
     ];
     replica.run(Op::Transaction { conditions: vec![], then, otherwise: vec![], failure: Failure::Undo });
-    assert_eq!(replica.store.len() as usize, 300 - crate::EXPIRED_REMOVED_MAX);
+    assert_eq!(replica.store.len() as usize, 300 - crate::keyspace::store::EXPIRED_REMOVED_MAX);
     replica.run(put_many(&[(b"a", b""), (b"b", b""), (b"c", b"")], PutManyCondition::Always));
-    assert_eq!(replica.store.len() as usize, 300 - 2 * crate::EXPIRED_REMOVED_MAX - 3 + 3);
+    assert_eq!(replica.store.len() as usize, 300 - 2 * crate::keyspace::store::EXPIRED_REMOVED_MAX - 3 + 3);
 }
 
 #[test]

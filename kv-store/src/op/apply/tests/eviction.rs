@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 
 use super::*;
+use crate::Space;
 use crate::base::version::Version;
-use crate::{EVICTION_SETTING, EvictionPolicy, HashOp, Space};
+use crate::keyspace::eviction::{EVICTION_SETTING, EvictionPolicy};
+use crate::types::hash::op::HashOp;
 
 impl Replica {
     /// `a`, `b` and `c` have an expiry time, and `keep` has none.

@@ -77,7 +77,8 @@ fn undoing_keeps_the_level() {
 
 #[test]
 fn a_requirement_on_a_json_document_is_unknown_below_level_6() {
-    let requirement = crate::Requirement::Member { kind: crate::Kind::Json, name: b"a", is_present: true };
+    let requirement =
+        crate::types::requirement::Requirement::Member { kind: crate::Kind::Json, name: b"a", is_present: true };
     let command = requirement.on(b"k").encode().unwrap();
     let mut store = Store::new([7; 32]);
     store.set_level(5);

@@ -89,7 +89,7 @@ fn writes_that_do_not_grow_the_state_are_allowed_above_the_limit() {
 #[test]
 fn expired_pairs_count_against_the_limit_until_they_are_removed() {
     let mut replica = limited(PAIR_BYTES);
-    let keys: Vec<_> = (0..crate::EXPIRED_REMOVED_MAX as u8).map(|number| [b'x', number]).collect();
+    let keys: Vec<_> = (0..crate::keyspace::store::EXPIRED_REMOVED_MAX as u8).map(|number| [b'x', number]).collect();
     replica.run(Op::SetMemoryLimit { bytes: None });
     keys.iter().for_each(|key| drop(replica.put_until(key, b"", Expiry::At(1500))));
     replica.put_until(b"k", b"1", Expiry::At(2000));

@@ -4,10 +4,11 @@ use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-use crate::{
-    CheckpointMeta, Condition, Expiry, Failure, HashOp, Index, Op, Outcome, Rates, Reservation, SCHEMA_PREFIX, Space,
-    Store, checkpoint,
-};
+use crate::keyspace::reservation::{Rates, Reservation, SCHEMA_PREFIX};
+use crate::op::condition::Failure;
+use crate::persist::checkpoint::CheckpointMeta;
+use crate::types::hash::op::HashOp;
+use crate::{Condition, Expiry, Index, Op, Outcome, Space, Store, checkpoint};
 
 const RATES: Rates = Rates { base_bytes: 1000, key_bytes: 100, factor: 2, scaled_bytes_max: 300 };
 

@@ -53,7 +53,7 @@ fn ops_that_are_tried_on_a_copy_need_no_rules() {
 #[test]
 fn settings_outlive_pairs_and_have_a_limit() {
     let mut replica = Replica::new();
-    let long = vec![b'x'; crate::SETTINGS_BYTES_MAX - 1];
+    let long = vec![b'x'; crate::base::limits::SETTINGS_BYTES_MAX - 1];
     assert_eq!(replica.run(set(b"a", Some(&long), false)), Done);
     assert_eq!(replica.run(set(b"b", Some(b""), false)), Outcome::TooLarge);
     assert_eq!(replica.run(Op::Clear), Done);
@@ -67,7 +67,11 @@ fn store_with_expiring_keys(times_ms: &[u64]) -> Store {
     let mut store = Store::new([7; 32]);
     store.set_level(Store::LEVEL_MAX);
     store.record_events(1 << 20, Default::default());
-    store.apply(Index::new(1), 0, &set(crate::NOTICES_SETTING, Some(b"Ex"), false).encode().unwrap());
+    store.apply(
+        Index::new(1),
+        0,
+        &set(crate::keyspace::journal::message::NOTICES_SETTING, Some(b"Ex"), false).encode().unwrap(),
+    );
     for at_ms in times_ms {
         let (key, deadline) = (at_ms.to_string(), Expiry::At(*at_ms));
         let put =
@@ -82,11 +86,13 @@ fn store_with_expiring_keys(times_ms: &[u64]) -> Store {
 fn announced(steps: &[(u64, &str)]) -> Vec<String> {
     let mut store = store_with_expiring_keys(&[10, 20, 30, 40, 50]);
     let key_of = |message| match message {
-        crate::Message::Notice { key, name: "expired", .. } => String::from_utf8(key.to_vec()).unwrap(),
+        crate::keyspace::journal::message::Message::Notice { key, name: "expired", .. } => {
+            String::from_utf8(key.to_vec()).unwrap()
+        }
         other => panic!("{other:?}"),
     };
     let step = |(at_ms, slots): &(u64, &str)| {
-        let op = set(crate::SLOTS_SETTING, Some(slots.as_bytes()), false);
+        let op = set(crate::base::slots::SLOTS_SETTING, Some(slots.as_bytes()), false);
         store.apply(Index::new(100 + at_ms), *at_ms, &op.encode().unwrap());
         store.take_messages().into_iter().map(key_of).collect::<Vec<_>>().join(" ")
     };

@@ -87,7 +87,7 @@ fn a_condition_on_a_range_holds_until_a_pair_in_it_changes() {
 #[ignore = "builds many or large states"]
 fn a_condition_on_a_range_does_not_overlook_an_expired_pair_that_is_still_stored() {
     let mut replica = Replica::new();
-    for number in 0..4 * crate::EXPIRED_REMOVED_MAX as u64 {
+    for number in 0..4 * crate::keyspace::store::EXPIRED_REMOVED_MAX as u64 {
         replica.put_until(&[b"a", &number.to_be_bytes()[..]].concat(), b"", Expiry::At(1500));
     }
     replica.put_until(b"c", b"1", Expiry::At(1501));
@@ -167,7 +167,7 @@ fn the_memory_limit_is_checked_once_for_the_whole_transaction() {
     let (grow, shrink) = (put(b"new", &[0; 100], Condition::Always), Op::Delete { keys: vec![b"old"] });
     let shrink_a_little = put(b"old", &[0; 99], Condition::Always);
     // With the limit far below the size of the state, and right at it.
-    for limit_bytes in [1, 3 + 100 + crate::KEY_OVERHEAD_BYTES] {
+    for limit_bytes in [1, 3 + 100 + crate::storage::value::KEY_OVERHEAD_BYTES] {
         for (ops, failure, keys) in [
             (vec![shrink_a_little.clone(), grow.clone()], Failure::GoOnWithinLimits, None),
             (vec![grow.clone(), shrink.clone()], Failure::GoOnWithinLimits, Some(1)),

@@ -3,7 +3,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::*;
-use crate::EXPIRED_REMOVED_MAX;
+use crate::keyspace::store::EXPIRED_REMOVED_MAX;
 use crate::persist::durable::background::{checkpoint, remove_some_expired};
 
 /// A store with this many pairs, of which one expires in each millisecond from 1,000 on.

@@ -355,7 +355,9 @@ fn the_first_op_of_a_feature_level_raises_the_version_of_the_directory() {
 fn a_range_of_members_needs_version_5_of_the_directory() {
     use std::ops::Bound::{Included, Unbounded};
 
-    use crate::{Outcome, Score, SortedRange, SortedSetOp, SortedSetRef};
+    use crate::Outcome;
+    use crate::base::score::Score;
+    use crate::types::sorted_set::{SortedRange, SortedSetOp, SortedSetRef};
 
     let fixture = Fixture::new();
     let (store, _) = fixture.open(SMALL).unwrap();
@@ -413,8 +415,8 @@ fn a_collection_raises_the_version_to_4_and_survives_in_log_and_checkpoint() {
     let fixture = Fixture::new();
     for (member, count) in [(b"a", 1), (b"b", 2), (b"c", 3)] {
         let (store, _) = fixture.open(SMALL).unwrap();
-        store.apply(&crate::SetOp::Add { members: vec![member] }.on(b"k")).unwrap();
-        assert_eq!(crate::SetRef::of(store.view().get(b"k")).unwrap().len(), count);
+        store.apply(&crate::types::set::op::SetOp::Add { members: vec![member] }.on(b"k")).unwrap();
+        assert_eq!(crate::types::set::SetRef::of(store.view().get(b"k")).unwrap().len(), count);
         assert_eq!((store.get(b"k"), store.get_stored(b"k").unwrap().kind), (None, crate::Kind::Set));
         if count == 2 {
             store.checkpoint().unwrap();

@@ -243,7 +243,7 @@ fn the_clock_of_the_store_follows_the_machines_clock_and_never_goes_back() {
 fn ops_above_a_limit_are_refused_before_they_are_written() {
     let fixture = Fixture::new();
     let (store, _) = fixture.open(SMALL).unwrap();
-    let (key, value) = (vec![0; crate::KEY_BYTES_MAX + 1], vec![0; crate::VALUE_BYTES_MAX]);
+    let (key, value) = (vec![0; crate::base::limits::KEY_BYTES_MAX + 1], vec![0; crate::base::limits::VALUE_BYTES_MAX]);
     assert!(matches!(store.put(&key, b"").unwrap_err(), DurableError::Op(_)));
     let good = Op::Append { key: b"k", value: b"v" };
     let bad = Op::Append { key: &key, value: b"v" };

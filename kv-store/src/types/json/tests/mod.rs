@@ -6,7 +6,8 @@ use kv_wal::Index;
 
 use super::*;
 use crate::keyspace::journal::message::{Message, NOTICES_SETTING};
-use crate::{Expiry, Failure, Op, Outcome, Store};
+use crate::op::condition::Failure;
+use crate::{Expiry, Op, Outcome, Store};
 
 const KEY: &[u8] = b"k";
 

@@ -10,7 +10,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use kv_repl::testing::sim::{Cluster, Process, Submitted};
-use kv_store::{Corruption, Index, Outcome, ReadView, Store};
+use kv_store::integrity::Corruption;
+use kv_store::{Index, Outcome, ReadView, Store};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_store::{End, Kind, ListOp, ListRef, ParkOp};
+use kv_store::Kind;
+use kv_store::values::list::{ListOp, ListRef};
+use kv_store::values::{End, ParkOp};
 use tokio::time::sleep;
 
 use super::clients::{Answer, write};

@@ -3,7 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_store::{HASH_FUNCTION_SETTING, HashFunction, Op, Outcome, SetOp, SetRef, slot_of};
+use kv_store::integrity::{HASH_FUNCTION_SETTING, HashFunction};
+use kv_store::internal::slot_of;
+use kv_store::values::set::{SetOp, SetRef};
+use kv_store::{Op, Outcome};
 use tokio::time::sleep;
 
 use super::clients::{Answer, write};

@@ -7,7 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_repl::testing::linearizability::Model;
 use kv_repl::testing::sim::{Random, Request, Workload};
-use kv_store::{Condition, Expiry, Failure, Index, Op, Outcome, Space, Store};
+use kv_store::transactions::Failure;
+use kv_store::{Condition, Expiry, Index, Op, Outcome, Space, Store};
 use parking_lot::Mutex;
 
 const COUNTERS_COUNT: u64 = 2;
