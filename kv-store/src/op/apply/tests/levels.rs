@@ -88,3 +88,32 @@ fn a_requirement_on_a_json_document_is_unknown_below_level_6() {
     store.set_op_level(5);
     assert_eq!(store.apply(Index::new(3), 0, &command), Outcome::WrongType, "as in a durable log of 0.1.4");
 }
+
+/// A backup of a later level can bring such a part.
+#[test]
+fn a_waiting_part_above_the_level_has_no_ops() {
+    // It requires a number in the absent document `d`.
+    let requirement = Op::decode(b"\x02\x1d\x01d\x07\x04\x03\x0a\x01n\x03\x01\x03\x02\x02\x03\x06").unwrap();
+    for level in [7, 8] {
+        let mut replica = Replica::new();
+        replica.store.set_level(8);
+        assert!(!replica.run(Op::Part { number: 0, is_last: false, ops: vec![requirement.clone()] }).is_failure());
+
+        replica.store.set_level(level);
+        let last = Op::Part { number: 1, is_last: true, ops: vec![] }.encode().unwrap();
+        assert_eq!(replica.store.parts_of(&last).unwrap().ops().count(), usize::from(level == 8));
+    }
+}
+
+#[test]
+fn writes_evict_from_level_5_on() {
+    let mut replica = Replica::new();
+    replica.store.set_level(4);
+    replica.set(b"k", b"v");
+    replica.run(Op::SetMemoryLimit { bytes: Some(1 << 20) });
+    let name = crate::keyspace::eviction::EVICTION_SETTING;
+    replica.run(Op::SetSetting { name, value: Some(b"allkeys-lru"), is_rule: false });
+    assert!(!replica.store.writes_evict());
+    replica.store.set_level(5);
+    assert!(replica.store.writes_evict());
+}
