@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv_store::{Index, Space};
+use kv_store::{Index, ReadView, Space};
 
 use super::Access;
 use crate::access::login_checks::Round;
@@ -122,13 +122,24 @@ impl Access {
                 connection_line(self.catalog, connection),
             );
             self.log_failed_login(users, user, &connection.address_and_name().0);
-            return Err(CommandError::WrongPassword);
+            return Err(if self.lacks_stored_users(users) {
+                CommandError::loading()
+            } else {
+                CommandError::WrongPassword
+            });
         }
         let since = users.get(user).map_or(Index::ZERO, |user| user.since);
         let unproven = Some(Proof::Password(hash_of(password)));
         let checked = Some((Arc::clone(users), self.login_checks.request()));
         let password = connection.attachment.is_some().then(|| Bytes::copy_from_slice(password));
         Ok(Login { user: Bytes::copy_from_slice(user), since, unproven, checked, password })
+    }
+
+    /// Whether these users are from before the node had loaded its data. Clients retry after
+    /// `LOADING`, but give up after `WRONGPASS`.
+    pub(crate) fn lacks_stored_users(&self, users: &Users) -> bool {
+        let backend = &self.replication.backend;
+        users.version == Index::ZERO && (backend.is_loading() || backend.with_state(ReadView::rules) != Index::ZERO)
     }
 
     /// Whether connections begin as those of the user `default`.

@@ -329,8 +329,7 @@ fn check(client: &Client, request: Request<'_>) -> Result<&'static Spec, Command
         return Err(CommandError::other("READONLY You can't write against a read only replica."));
     }
     if client.node.backend.is_loading() && !command.flags.contains(Flags::LOADING) {
-        let reason = "this node is still loading its data from disk; retry shortly";
-        return Err(CommandError::NotReady(Code::Loading.because(reason)));
+        return Err(CommandError::loading());
     }
     // The commands of a refused `MULTI` would run one by one. They are refused themselves.
     let is_bracket = command.group == Group::Transactions && command.keys.is_none();

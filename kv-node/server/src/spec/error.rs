@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use kv_node_resp::{Frame, Refusal};
+use kv_node_resp::{Code, Frame, Refusal};
 use kv_node_search::SearchError;
 use kv_node_search::path::TooMuchWork;
 use kv_store::{OpError, WrongType};
@@ -103,6 +103,10 @@ impl From<TooMuchWork> for CommandError {
 }
 
 impl CommandError {
+    pub(crate) fn loading() -> CommandError {
+        CommandError::NotReady(Code::Loading.because("this node is still loading its data from disk; retry shortly"))
+    }
+
     pub(crate) fn other(text: impl Into<Cow<'static, str>>) -> Self {
         CommandError::Other(text.into())
     }

@@ -149,10 +149,11 @@ fn select(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError
 }
 
 fn auth(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let access = &client.node.access;
     let (user, password) = match &request[1..] {
         // Redis' reply if no password is set. Clients with a configured password know this text and
         // continue.
-        [_] if client.node.access.accepts_anyone(&client.rules) => {
+        [_] if access.accepts_anyone(&client.rules) && !access.lacks_stored_users(&client.rules) => {
             return Err(CommandError::other(
                 "ERR AUTH <password> called without any password configured for the default user. \
              Are you sure your configuration is correct?",

@@ -146,6 +146,11 @@ fn a_loading_node_answers_only_commands_that_need_no_data() {
         let reply = talk(&format!("{answered}\r\n"));
         assert!(!reply.starts_with('-'), "{answered}: {reply}");
     }
+    // The users are a part of the data.
+    for login in ["AUTH shop secret", "HELLO 3 AUTH shop secret"] {
+        assert_eq!(talk(&format!("{login}\r\n")), loading, "{login}");
+    }
+    assert_eq!(talk("AUTH secret\r\n"), "+OK\r\n");
     assert_eq!(talk("ECHO x\r\nRESET\r\nQUIT\r\n"), "$1\r\nx\r\n+RESET\r\n+OK\r\n");
     assert!(talk("INFO\r\n").contains("loading:1\r\n"));
     assert!(talk("KV.STATUS\r\n").contains("state_hash"));
