@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::node::Clock;
 use super::{Simulation, Workload};
+use crate::driver::state::step::FAR_MS;
 use crate::levels::CLOCKS_SINCE;
 use crate::raft::Role;
 
@@ -59,8 +60,14 @@ impl<W: Workload> Simulation<W> {
         let draw = self.random.below(1 << 32);
         let range = &WRONG_BY_MS[(draw / 4 % 2) as usize];
         let by_ms = (range.start + draw % (range.end - range.start)) as i64;
+        // A leader at the first level stamps entries with its own clock. After the upgrade, the
+        // time would step back, and the models of the workloads know no steps.
+        let may_stamp_alone =
+            self.running().all(|node| node.applied_configuration().levels().replication < CLOCKS_SINCE);
+        let ahead_ms = if may_stamp_alone { by_ms % (FAR_MS as i64 / 2) } else { by_ms };
+
         let wrong = *self.clocks.wrong.get_or_insert(node);
-        self.machines[wrong].clock_ahead_ms = [by_ms, by_ms, -by_ms, 0][(draw % 4) as usize];
+        self.machines[wrong].clock_ahead_ms = [ahead_ms, ahead_ms, -by_ms, 0][(draw % 4) as usize];
     }
 
     /// Checks the stamps of a leader after its turn.
