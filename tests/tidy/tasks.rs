@@ -101,7 +101,12 @@ const STARTED: &[(&str, &[&str])] = &[
     ),
     (
         "one measurement or poll has no result",
-        &["kv-repl/src/driver/start/disk.rs", "kv-node/server/src/http/disk.rs", "kv-node/src/cli/cluster.rs"],
+        &[
+            "kv-repl/src/driver/start/disk.rs",
+            "kv-node/server/src/http/disk.rs",
+            "kv-node/server/src/node/leader_room.rs",
+            "kv-node/src/cli/cluster.rs",
+        ],
     ),
     ("the simulation fails", &["kv-repl/src/driver/start/simulated/wires.rs", "kv-node/server/src/simulated.rs"]),
     ("writes keep the room of the last measurement", &["kv-node/server/src/node/memory.rs"]),

@@ -26,3 +26,4 @@ pub(crate) const KEPT_MESSAGES: u8 = 30;
 pub(crate) const GIVEN_OPTIONS: u8 = 33;
 pub(crate) const DECIDE_OPTIONS: u8 = 34;
 pub(crate) const CLOSED_ATTACHMENTS: u8 = 35;
+pub(crate) const HEADROOM: u8 = 36;

@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::time::Duration;
 
+use bytes::{Buf, Bytes};
 use kv_node_resp::{Code, Effect, Refusal};
 use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::time::timeout;
@@ -64,6 +65,19 @@ impl Headroom {
     pub(crate) fn set(&self, room_bytes: u64, patience: Patience) {
         self.room_bytes.store(room_bytes, Relaxed);
         self.patience.send_replace(patience);
+    }
+
+    /// The answer to a follower, whose clients' writes need this room too.
+    pub(crate) fn encode(&self) -> Bytes {
+        let Patience { wait_time_max, ends_in_refusal } = *self.patience.borrow();
+        let numbers = [self.room_bytes.load(Relaxed), wait_time_max.as_millis() as u64, ends_in_refusal.into()];
+        Bytes::copy_from_slice(numbers.map(u64::to_le_bytes).as_flattened())
+    }
+
+    /// `None` for the empty answer of release 0.1.6.
+    pub(crate) fn decode(mut answer: &[u8]) -> Option<(u64, Patience)> {
+        let mut next = || answer.try_get_u64_le().ok();
+        Some((next()?, Patience { wait_time_max: Duration::from_millis(next()?), ends_in_refusal: next()? != 0 }))
     }
 
     /// Whether writes have waited for so long that they are refused at once.

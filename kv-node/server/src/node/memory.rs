@@ -24,10 +24,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use kv_node_util::memory::{anonymous_bytes, available_bytes};
+use kv_repl::Role;
 use kv_store::internal::hurry_defragmentation;
 use tracing::{info, warn};
 
 use super::Node;
+use super::leader_room::LeaderRoom;
 use crate::clients::headroom::Patience;
 
 /// The manual gives a node twice `maxmemory`, and at least this.
@@ -55,10 +57,11 @@ pub fn watch(node: &Arc<Node>, write_timeout: Duration) -> io::Result<Watch> {
     read_available_bytes();
     let (running, ended) = mpsc::channel();
     let node = Arc::downgrade(node);
+    let mut leader = LeaderRoom::new();
     thread::Builder::new().name("kv-headroom".to_owned()).spawn(move || {
         let mut judge = Judge::new(write_timeout);
         let mut read_at = Instant::now();
-        while let Some(interval) = node.upgrade().map(|node| measure(&node, &mut judge))
+        while let Some(interval) = node.upgrade().map(|node| measure(&node, &mut judge, &mut leader))
             && ended.recv_timeout(interval) == Err(RecvTimeoutError::Timeout)
         {
             if read_at.elapsed() >= AVAILABLE_INTERVAL {
@@ -84,13 +87,20 @@ fn read_available_bytes() {
 }
 
 /// Returns the time until the next measurement.
-fn measure(node: &Node, judge: &mut Judge) -> Duration {
+fn measure(node: &Node, judge: &mut Judge, leader: &mut LeaderRoom) -> Duration {
     let maxmemory = node.replication.with_store(|store| store.memory_limit_bytes()).flatten();
     let limits = Limits::of(AVAILABLE_BYTES.load(Relaxed), maxmemory);
     let usage = Usage { bytes: anonymous_bytes(), unread_bytes: node.buffers.unread_bytes() as u64 };
     hurry_defragmentation(limits.is_short(usage.bytes));
 
-    let (room_bytes, patience) = judge.judge(limits, usage, Instant::now());
+    let mut room = judge.judge(limits, usage, Instant::now());
+    // The leader has the same data, so it has room while this node has much.
+    if limits.is_short(usage.bytes + usage.bytes / 2) && node.backend.role() == Role::Follower {
+        leader.ask(node);
+        room = leader.limit(room);
+    }
+
+    let (room_bytes, patience) = room;
     node.buffers.reservations.set_memory_short(room_bytes < reserve_of(limits.available_bytes.min(NODE_BYTES_MIN)));
     node.buffers.headroom.set(room_bytes, patience);
     Duration::from_millis(room_bytes / GROWTH_BYTES_PER_MS).clamp(INTERVAL_MIN, INTERVAL_MAX)

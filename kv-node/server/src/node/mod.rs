@@ -18,6 +18,7 @@
 pub mod bootstrap;
 pub mod client;
 pub mod edited_options;
+mod leader_room;
 pub mod memory;
 
 use std::io;
@@ -332,6 +333,7 @@ impl Node {
                 Bytes::new()
             }
             [calls::SPREAD] if let Some(shards) = &self.shards => shards.answer_spread().await,
+            [calls::HEADROOM] => self.buffers.headroom.encode(),
             [calls::FAILOVER] => self.sentinel.hand_over().await,
             [calls::STOPPING] => {
                 self.parking.await_workers_of_stopping_member().await;

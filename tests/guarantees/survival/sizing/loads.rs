@@ -175,6 +175,17 @@ fn a_cache_needs_at_most_twice_its_limit_under_random_loads() {
     check_random_loads(3, 30, 150);
 }
 
+/// The leader has the table of uses, and is the first to be short of memory.
+#[test]
+#[ignore = "needs a release build"]
+fn a_cache_needs_at_most_twice_its_limit_while_the_clients_of_followers_write() {
+    let cache = Cache::start(3, true);
+    cache.run(&[Load::FIRST]);
+    let small = Load { is_proxied: true, clients_count: 45, pipeline_count: 24, value_bytes: 900, ..Load::FIRST };
+    cache.run(&[small]);
+    cache.run(&[Load { clients_count: 95, value_bytes: 2800, total_mib: 300, ..Load::FIRST }]);
+}
+
 #[test]
 fn a_full_cache_serves_pipelines_of_many_proxied_clients() {
     let cache = Cache::start(1, false);
