@@ -16,6 +16,7 @@ pub use crate::op::builder::trial::Trial;
 pub use crate::op::clock_step::{CLOCK_STEPS_SINCE, clock_step, last_clock_step, last_clock_step_ms};
 pub use crate::op::effects::{Effect, NewExpiry, has_absolute_time};
 pub use crate::op::format::{UNDER_RULES_BYTES_MAX, write_under};
+pub use crate::op::level::LEVEL_FLOOR;
 pub use crate::op::peek::kind_of_op;
 pub use crate::storage::tree::{ChangedKey, Excerpt};
 pub use crate::types::stream::STREAM_NAME_BYTES_MAX;

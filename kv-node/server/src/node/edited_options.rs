@@ -31,7 +31,6 @@ use crate::calls;
 use crate::pubsub::notifications::Classes;
 use crate::replication::first_values::{HOLD_TIME_MAX, setting, under_rules_of};
 use crate::replication::given_options::{self, ClusterOption, Decision, Given, Values, record_in};
-use crate::replication::levels::Feature;
 use crate::replication::settings::SCRIPT_TIMEOUT;
 use crate::shards::common::change::Change;
 
@@ -116,8 +115,8 @@ pub(super) async fn decide(node: &Node) {
     let _alone = replication.given_options.deciding.lock().await;
     let is_due = node.backend.role() == Role::Leader
         && differs_from_record(node)
-        && replication.has(Feature::EditedOptions)
-        && node.other_shards_have(Feature::EditedOptions);
+        && replication.is_upgraded()
+        && node.shards.as_ref().is_none_or(|shards| shards.are_others_upgraded());
     if !is_due {
         return;
     }

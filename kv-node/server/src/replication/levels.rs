@@ -30,6 +30,11 @@ pub const TOO_NEW: &str = "ERR this command is not available until the rolling u
      which node is not upgraded yet; nothing was written";
 
 impl Replication {
+    /// Whether the cluster has this release's level, and not the previous one's.
+    pub(crate) fn is_upgraded(&self) -> bool {
+        self.has_level(Store::LEVEL_MAX)
+    }
+
     pub(crate) fn has(&self, feature: Feature) -> bool {
         self.has_level(feature.level())
     }

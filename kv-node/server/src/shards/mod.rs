@@ -217,6 +217,14 @@ impl Shards {
         unreached(Ok(Vec::new()), common::spread(self).await).unwrap_or_default().into()
     }
 
+    /// Whether all other shards have reported this release's level.
+    pub(crate) fn are_others_upgraded(&self) -> bool {
+        let Some(own) = self.host().ownership() else { return true };
+        let level_of = |number| self.reports.read().get(&number).map_or(0, |shard| shard.store_level);
+        let mut others = directory::registered(&self.local(), &own).into_iter().filter(|shard| *shard != own.shard);
+        others.all(|number| level_of(number) >= kv_store::Store::LEVEL_MAX)
+    }
+
     /// Whether all other shards have a feature. One that came after shards needs their reports.
     pub(crate) fn do_others_have(&self, feature: Feature) -> bool {
         let Some(own) = self.host().ownership() else { return true };

@@ -11,7 +11,6 @@ use crate::command::Action;
 use crate::command::args::Arguments;
 use crate::command::generic::scan::{COUNT_DEFAULT, parse_count, parse_cursor};
 use crate::node::client::Client;
-use crate::replication::levels::Feature;
 use crate::spec::{Argument, CommandError};
 
 pub(super) const CURSOR: Argument = Argument::integer("cursor");
@@ -43,7 +42,7 @@ pub(super) struct Options {
 pub(super) fn scan(client: &Client, request: &[Bytes], scan: &'static Scan) -> Result<Action, CommandError> {
     // Only the low bits count, as in Redis.
     let cursor = parse_cursor(&request[2])? as u32;
-    let has_short_cursors = client.node.replication.has(Feature::ShortCursors);
+    let has_short_cursors = client.node.replication.is_upgraded();
     let options = Options::read(&request[3..], scan);
     let cost = options.as_ref().map_or(1, |options| options.count);
     read(&request[1], cost, move |stored| {
