@@ -3,7 +3,7 @@
 use kv_node_util::hex::hex;
 use kv_repl::NodeId;
 use kv_repl::health::Obstacle;
-use kv_repl::status::ReplicaStatus;
+use kv_repl::status::{PeerStatus, ReplicaStatus};
 use kv_store::internal::Slots;
 use serde::{Deserialize, Serialize};
 
@@ -76,7 +76,9 @@ impl Shard {
         let is_removed = status.obstacle == Some(Obstacle::Removed);
         let is_member = |id| status.configuration.members().any(|member| member.id == id);
         let others = || status.peers.iter().filter(|peer| is_member(peer.id));
-        let reachable = || others().find(|peer| is_reachable(peer) && peer.client_address.is_some());
+        // No member sends anything to a removed node, so silence tells it nothing.
+        let is_up = |peer: &PeerStatus| if is_removed { peer.connected } else { is_reachable(peer) };
+        let reachable = || others().find(|peer| is_up(peer) && peer.client_address.is_some());
         let master = status.leader.or_else(|| reachable().filter(|_| is_removed).map(|peer| peer.id));
         let member = |id: NodeId, address: &str, peer_address: &str, is_connected| {
             let (host, port) = split_address(address);
@@ -88,7 +90,7 @@ impl Shard {
             Member { id, host, port, peer_address, is_master, is_connected, is_me }
         };
         let others = others().map(|peer| {
-            member(peer.id, peer.client_address.as_deref().unwrap_or_default(), &peer.peer_address, is_reachable(peer))
+            member(peer.id, peer.client_address.as_deref().unwrap_or_default(), &peer.peer_address, is_up(peer))
         });
         let mut shard = Shard {
             number: 1,

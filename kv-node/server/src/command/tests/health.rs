@@ -1,9 +1,11 @@
-//! What `INFO` says about peers that are connected, but slow or silent.
+//! What `INFO` and `CLUSTER` say about peers that are connected, but slow or silent.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use kv_repl::health::Obstacle;
 use kv_repl::status::{PeerStatus, ReplicaStatus};
+use kv_repl::types::{Configuration, Incarnation, Member};
 use kv_repl::{NodeId, Role};
 
 use super::talk_to;
@@ -46,4 +48,17 @@ fn a_follower_that_answers_but_stores_nothing_is_offline() {
 fn a_follower_shows_the_silence_of_its_leader() {
     check(|status| follow(status, peer(2, 3, None)), "master_link_status:up\r\nmaster_last_io_seconds_ago:3\r\n");
     check(|status| follow(status, peer(2, 9, None)), "master_link_status:down\r\nmaster_last_io_seconds_ago:-1\r\n");
+}
+
+#[test]
+fn a_removed_node_names_the_members_although_it_hears_none() {
+    let mut backend = TestBackend::new();
+    backend.edit_status = |status| {
+        let member = Member::new(NodeId::new(2), Incarnation::new(2));
+        status.configuration = Configuration::new(vec![member]).into();
+        status.peers = vec![peer(2, 60, None)];
+        (status.role, status.leader, status.obstacle) = (Role::Follower, None, Some(Obstacle::Removed));
+    };
+    let slots = talk_to(Arc::new(backend), b"CLUSTER SLOTS\r\n");
+    assert!(slots.contains("host\r\n:2\r\n"), "{slots}");
 }
