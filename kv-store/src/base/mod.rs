@@ -6,6 +6,7 @@ pub(crate) mod fields;
 pub(crate) mod hand_over;
 pub(crate) mod integer;
 pub(crate) mod kind;
+pub(crate) mod levels;
 pub(crate) mod limits;
 #[cfg(feature = "planted")]
 pub mod planted;

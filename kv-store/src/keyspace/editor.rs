@@ -13,6 +13,7 @@ use super::applying::report::{Notices, Report};
 use super::journal::mutation::{Edit, owned};
 use crate::base::integer::parse_integer;
 use crate::base::kind::Layout;
+use crate::base::levels::{LONG_HASHES_SINCE, WIDE_HASHES_SINCE};
 use crate::base::score::Score;
 use crate::outcome::Outcome;
 use crate::storage::digest::Secret;
@@ -76,9 +77,8 @@ impl Editor {
 
     /// Below their first levels, an editor makes no long and no wide hashes.
     pub(crate) fn at_level(self, level: u16) -> Editor {
-        let fields_count_max =
-            if level >= packed::WIDE_HASHES_SINCE { packed::WIDE_COUNT_MAX } else { packed::COUNT_MAX };
-        Editor { keeps_long_hash: level >= packed::LONG_HASHES_SINCE, fields_count_max, ..self }
+        let fields_count_max = if level >= WIDE_HASHES_SINCE { packed::WIDE_COUNT_MAX } else { packed::COUNT_MAX };
+        Editor { keeps_long_hash: level >= LONG_HASHES_SINCE, fields_count_max, ..self }
     }
 
     pub(crate) fn reporting(self, notices: Notices, wants_edits: bool, wants_fields: bool) -> Editor {

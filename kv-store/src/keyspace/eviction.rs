@@ -6,8 +6,8 @@
 //! [ceiling](Store::memory_ceiling_bytes). Above it, a write [evicts](Store::writes_evict) random
 //! keys by itself. Neither removes the [keys of leases and locks](Store::is_pinned).
 
-use super::leases::PINNED_SINCE;
 use super::store::Store;
+use crate::base::levels::{BUDGET_SINCE, EVICTION_SINCE, LEVEL_FLOOR, PINNED_SINCE};
 use crate::base::ranks::split_mix;
 use crate::base::space::Space;
 use crate::storage::expiry::ExpiryIndex;
@@ -17,13 +17,10 @@ use crate::storage::value::StoredValueRef;
 /// [name](EvictionPolicy::name) of the policy.
 pub const EVICTION_SETTING: &[u8] = b"maxmemory-policy";
 
-const EVICTION_SINCE: u16 = 4;
 /// Writes may exceed the limit by this share of it, or by these bytes if that is more. Both are
 /// part of the state machine.
 const HEADROOM_DIVISOR: u64 = 8;
 const HEADROOM_BYTES_MIN: u64 = 32 << 20;
-/// Since this level an entry has a budget, and writes evict above the ceiling.
-pub(crate) const BUDGET_SINCE: u16 = 5;
 /// An entry may exceed the ceiling by this share of the limit, or by these bytes if that is more.
 /// Both are part of the state machine.
 const SLACK_DIVISOR: u64 = 4;
@@ -116,6 +113,18 @@ impl EvictionPolicy {
 pub(super) fn ceiling_above(limit_bytes: u64, can_evict: bool) -> u64 {
     let headroom_bytes = if can_evict { (limit_bytes / HEADROOM_DIVISOR).max(HEADROOM_BYTES_MIN) } else { 0 };
     limit_bytes.saturating_add(headroom_bytes)
+}
+
+/// The memory limit with which the rise to the [floor](LEVEL_FLOOR) evicts nothing; `None` if the
+/// present one will do. Below the floor, reservations and the second formula may not count yet.
+pub fn limit_for_floor(store: &Store) -> Option<u64> {
+    let limit_bytes = store.memory_limit_bytes()?;
+    let mut raised = store.fork();
+    raised.set_level(store.level().max(LEVEL_FLOOR));
+
+    let added_bytes = raised.memory_bytes().saturating_sub(store.memory_bytes());
+    let would_evict = added_bytes > 0 && raised.excess_bytes() > 0 && raised.can_evict();
+    would_evict.then(|| limit_bytes.saturating_add(added_bytes).max(raised.memory_bytes()))
 }
 
 impl Store {

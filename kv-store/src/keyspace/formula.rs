@@ -8,9 +8,6 @@ use crate::storage::value::KEY_OVERHEAD_BYTES;
 /// [name](MemoryFormula::name) of the formula.
 pub const MEMORY_FORMULA_SETTING: &[u8] = b"maxmemory-formula";
 
-/// Below this level the setting has no effect.
-pub(super) const FORMULAS_SINCE: u16 = 5;
-
 /// How [`ReadView::memory_bytes`] is computed. [`MEMORY_FORMULA_SETTING`] chooses it, since
 /// [level 5](crate::Op#levels).
 ///

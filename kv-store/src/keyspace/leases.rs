@@ -5,6 +5,7 @@
 //! expiry time of the lease's own key.
 
 use super::store::Store;
+use crate::base::levels::PINNED_SINCE;
 use crate::base::space::Space;
 use crate::storage::expiry::ExpiryIndex;
 
@@ -14,8 +15,6 @@ pub const RESERVED_PREFIX: &[u8] = b"__kv/";
 /// millisecond are not evicted either.
 pub const LEASE_PREFIX: &[u8] = b"__kv/lease/";
 
-/// Since this level apply evicts no pinned key.
-pub(crate) const PINNED_SINCE: u16 = 6;
 /// [`Store::expire_only_with_leases`] looks at so many expiry times. It is part of the state
 /// machine.
 const LOOKS_MAX: usize = 32;

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::read_view::{ReadView, end_of_prefix};
+use crate::base::levels::SCHEMAS_SINCE;
 use crate::base::space::Space;
 use crate::base::wire::Reader;
 use crate::storage::key_tree::KeyTree;
@@ -24,9 +25,6 @@ use crate::storage::key_tree::KeyTree;
 /// The keys of [`Space::SYSTEM`] with this prefix describe the keys of space 0, as the definitions
 /// of search indexes do. An op that clears space 0 removes them too.
 pub const SCHEMA_PREFIX: &[u8] = b"schema:";
-
-/// Below this level, schemas are ordinary keys.
-pub(crate) const SCHEMAS_SINCE: u16 = 6;
 
 const VERSION: u8 = 1;
 

@@ -12,8 +12,8 @@ use super::read_view::ReadView;
 use super::results::Results;
 use super::settings::Settings;
 use super::undo::UndoLog;
+use crate::base::levels::{CHUNKED_SINCE, FORMULAS_SINCE};
 use crate::base::space::{Space, SpaceMap};
-use crate::storage::chunks::CHUNKED_SINCE;
 use crate::storage::digest::Secret;
 use crate::storage::expiry::ExpiryIndex;
 
@@ -145,7 +145,7 @@ impl Store {
     pub fn set_op_level(&mut self, level: u16) {
         assert!((1..=Store::LEVEL_MAX).contains(&level), "this release does not support feature level {level}");
         self.level = level;
-        self.state.has_level_5_settings = level >= super::formula::FORMULAS_SINCE;
+        self.state.has_level_5_settings = level >= FORMULAS_SINCE;
     }
 
     /// Replaces all settings by those of another store, as [`ReadView::settings_bytes`] has given

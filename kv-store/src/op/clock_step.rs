@@ -27,9 +27,6 @@ use crate::keyspace::store::Store;
 use crate::outcome::Outcome;
 use crate::storage::value::StoredValueRef;
 
-/// The feature level from which a store knows the command.
-pub const CLOCK_STEPS_SINCE: u16 = 9;
-
 const HEADER: [u8; 2] = [FORMAT_VERSION, 255];
 /// The key of the system space that has the [times of the last step](last_clock_step_ms).
 const LAST_STEP_KEY: &[u8] = b"clock-step";

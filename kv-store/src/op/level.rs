@@ -19,9 +19,6 @@ use crate::keyspace::rehash::HASH_FUNCTION_SETTING;
 use crate::storage::digest::HashFunction;
 use crate::types::string::put::PutManyCondition;
 
-/// The previous release's level. A replicated store takes requests only from this level on.
-pub const LEVEL_FLOOR: u16 = 8;
-
 /// The highest level that has added an op, or has changed the effect of one.
 pub(crate) const OP_LEVEL_MAX: u16 = 8;
 

@@ -11,8 +11,6 @@ use super::digest::{Secret, Sum};
 /// From level 4 on, a value of this length or more is written as [`Chunks`]. The form is part of
 /// the replicated state: earlier values keep theirs until they are written again.
 pub(crate) const CHUNKED_BYTES_MIN: usize = 16 << 10;
-/// The feature level at which that begins.
-pub(crate) const CHUNKED_SINCE: u16 = 4;
 
 pub(crate) const CHUNK_BYTES: usize = 4 << 10;
 

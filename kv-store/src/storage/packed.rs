@@ -9,6 +9,7 @@ use std::ops::Range;
 
 use super::large::block;
 use crate::base::kind::{Kind, Layout};
+use crate::base::levels::{LONG_HASHES_SINCE, WIDE_HASHES_SINCE};
 use crate::base::score::Score;
 use crate::base::wire::{Reader, Sink};
 
@@ -19,13 +20,9 @@ pub(crate) const COUNT_MAX: u64 = 128;
 pub(crate) const BYTES_MAX: usize = 2048;
 /// Most bytes of each name and each value in a long hash. Redis keeps the order of such fields too.
 const SHORT_BYTES_MAX: usize = 64;
-/// The first feature level at which a write can leave a long hash.
-pub(crate) const LONG_HASHES_SINCE: u16 = 8;
 
 /// Most fields of a wide hash, which has more than [`COUNT_MAX`], all of them short.
 pub(crate) const WIDE_COUNT_MAX: u64 = 512;
-/// The first feature level at which a write can leave a wide hash.
-pub(crate) const WIDE_HASHES_SINCE: u16 = 9;
 
 /// The bit beside the kind that announces a count of two bytes.
 const IS_WIDE: u8 = Kind::COUNT_MAX as u8;

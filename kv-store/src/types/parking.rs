@@ -12,6 +12,7 @@ use super::list::ListRef;
 use super::shared::Reach;
 use crate::base::fields::{Fields, Source};
 use crate::base::kind::Kind;
+use crate::base::levels::DROPPED_SINCE;
 use crate::base::limits::OpError;
 use crate::base::ranks::End;
 use crate::base::score::Score;
@@ -22,8 +23,6 @@ use crate::keyspace::editor::Editor;
 use crate::outcome::Outcome;
 use crate::storage::value::StoredValueRef;
 
-/// From this level on, clearing a space drops what is parked from it.
-const DROPPED_SINCE: u16 = 5;
 /// The names that it looks at. The system space may have many other keys.
 const NAME_RANGES: [(&[u8], &[u8]); 2] = [(b"parked:", b"parked;"), (b"popped:", b"popped;")];
 

@@ -18,7 +18,8 @@
 //! | `Part`, and a transaction without a memory limit | the sum of their ops | none: their author has tried them |
 
 use super::Applying;
-use crate::keyspace::eviction::{BUDGET_SINCE, ceiling_above};
+use crate::base::levels::BUDGET_SINCE;
+use crate::keyspace::eviction::ceiling_above;
 use crate::keyspace::store::Store;
 use crate::outcome::Outcome;
 use crate::storage::value::KEY_OVERHEAD_BYTES;

@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 
+use crate::base::levels::LETTERS_SINCE;
 use crate::base::space::Space;
 use crate::keyspace::store::Store;
 
@@ -16,7 +17,6 @@ use crate::keyspace::store::Store;
 /// | `S`, `T`, `I`, `V` | a [`Message::FieldNotice`] after each notice about fields of a hash |
 pub const NOTICES_SETTING: &[u8] = b"notify-keyspace-events";
 
-const LETTERS_SINCE: u16 = 6;
 const CHANNEL_LETTERS: &[u8] = b"KESTIV";
 const CLASS_LETTERS: &[u8] = b"Ag$lshzxetmdnoca";
 

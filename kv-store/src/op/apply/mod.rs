@@ -14,12 +14,13 @@ use bytes::Bytes;
 use kv_wal::Index;
 
 use crate::base::expiry::Expiry;
+use crate::base::levels::CLOCK_STEPS_SINCE;
 use crate::keyspace::applying::Applying;
 use crate::keyspace::journal::message::Message;
 use crate::keyspace::journal::mutation::{ExpirySource, Mutation};
 use crate::keyspace::store::Store;
 use crate::op::Op;
-use crate::op::clock_step::{CLOCK_STEPS_SINCE, read_step};
+use crate::op::clock_step::read_step;
 use crate::op::collection::CollectionOp;
 use crate::op::condition::Failure;
 use crate::op::level::OP_LEVEL_MAX;

@@ -45,12 +45,12 @@ use sha2::{Digest as _, Sha256};
 
 use crate::backup::{BackupError, BackupSummary};
 use crate::base::kind::Kind;
+use crate::base::levels::{LONG_HASHES_SINCE, WIDE_HASHES_SINCE};
 use crate::base::limits::VALUE_BYTES_MAX;
 use crate::base::space::Space;
 use crate::base::wire::Reader;
 use crate::keyspace::item::Item;
 use crate::keyspace::read_view::ReadView;
-use crate::storage::packed::{LONG_HASHES_SINCE, WIDE_HASHES_SINCE};
 use crate::storage::value::StoredValueRef;
 
 /// The newest version of this format. This release reads all versions.

@@ -44,12 +44,12 @@
 use kv_wal::{EntryId, Index, Term};
 use sha2::{Digest as _, Sha256};
 
+use crate::base::levels::{LONG_HASHES_SINCE, WIDE_HASHES_SINCE};
 use crate::base::wire::Reader;
 use crate::checkpoint::{CheckpointError, Part};
 use crate::keyspace::item::ITEM_BYTES_MAX;
 use crate::keyspace::read_view::ReadView;
 use crate::storage::digest::{HashFunction, RangeDigest, Secret, Sum};
-use crate::storage::packed::{LONG_HASHES_SINCE, WIDE_HASHES_SINCE};
 
 /// The newest version of this format that this release reads. It writes the lowest one that has
 /// room for the state.

@@ -1,16 +1,14 @@
 //! What serves only earlier releases. They refuse a directory with ops of a level that they do not
 //! know, so each op is logged at the lowest level that gives it today's effect.
 
-use crate::keyspace::eviction::BUDGET_SINCE;
-use crate::keyspace::leases::{PINNED_SINCE, RESERVED_PREFIX};
+use crate::base::levels::{ANY_SCORES_SINCE, BUDGET_SINCE, PINNED_SINCE, PORTABLE_SINCE, ROUNDED_SINCE};
+use crate::keyspace::leases::RESERVED_PREFIX;
 use crate::keyspace::store::Store;
 use crate::op::Op;
 use crate::op::collection::CollectionOp;
 use crate::storage::stream_records::IdempotencyKey;
-use crate::types::sorted_set::{ANY_SCORES_SINCE, SortedRange, SortedSetOp};
+use crate::types::sorted_set::{SortedRange, SortedSetOp};
 use crate::types::stream::StreamOp;
-use crate::types::stream::idempotency::PORTABLE_SINCE;
-use crate::types::string::numbers::ROUNDED_SINCE;
 
 /// The lowest level at which the ops have the effect on `store` that they have at the newest one.
 pub(super) fn lowest_level_for(store: &Store, ops: &[Op<'_>]) -> u16 {

@@ -1,10 +1,11 @@
 //! Ops in other spaces, and on whole spaces.
 
+use crate::base::levels::SCHEMAS_SINCE;
 use crate::base::space::Space;
 use crate::keyspace::applying::Applying;
 use crate::keyspace::journal::mutation::Mutation;
 use crate::keyspace::read_view::end_of_prefix;
-use crate::keyspace::reservation::{SCHEMA_PREFIX, SCHEMAS_SINCE};
+use crate::keyspace::reservation::SCHEMA_PREFIX;
 use crate::outcome::Outcome;
 
 impl Applying<'_> {

@@ -6,6 +6,7 @@ mod op;
 use std::ops::{Bound, Range, RangeBounds};
 
 use crate::base::kind::{Kind, WrongType};
+use crate::base::levels::ANY_SCORES_SINCE;
 use crate::base::ranks::ranks_between;
 use crate::base::score::Score;
 use crate::storage::elements::Elements;
@@ -13,9 +14,6 @@ use crate::storage::value::StoredValueRef;
 use crate::types::set::SetOperator;
 
 pub use op::{ScoreCondition, SortedSetOp};
-
-/// The feature level from which ops find a range of members whatever their scores are.
-pub(crate) const ANY_SCORES_SINCE: u16 = 5;
 
 /// The members of a sorted set, borrowed from a store or a view. They are in the order of their
 /// scores, and in byte order where those are equal.

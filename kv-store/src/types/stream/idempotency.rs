@@ -8,6 +8,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::op::require;
 use super::{STREAM_NAME_BYTES_MAX, StreamRef, VALID, end_of};
+use crate::base::levels::PORTABLE_SINCE;
 use crate::base::ranks::split_mix;
 use crate::base::stream_id::StreamId;
 use crate::keyspace::editor::Editor;
@@ -17,8 +18,6 @@ use crate::storage::stream_records::{self, BY_AGE, DEDUPLICATION, Deduplication,
 
 /// With so many looks for each new key, at most a third of the keys have expired in the long run.
 const LOOKS_COUNT: usize = 3;
-/// The feature level from which a stream remembers an automatic message as Redis does.
-pub(crate) const PORTABLE_SINCE: u16 = 6;
 const AUTOMATIC_BYTES: usize = 16;
 
 impl<'a> StreamRef<'a> {

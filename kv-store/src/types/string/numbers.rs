@@ -2,13 +2,11 @@
 
 use crate::base::decimal::{Decimal, DecimalError};
 use crate::base::integer::parse_integer;
+use crate::base::levels::ROUNDED_SINCE;
 use crate::keyspace::applying::report::{Notices, Report};
 use crate::keyspace::applying::{Applying, Draft};
 use crate::keyspace::journal::mutation::ExpirySource;
 use crate::outcome::Outcome;
-
-/// Below this level, a decimal sum that is not exact is refused.
-pub(crate) const ROUNDED_SINCE: u16 = 5;
 
 impl Applying<'_> {
     pub(crate) fn increment(&mut self, key: &[u8], by: i64) -> Outcome {

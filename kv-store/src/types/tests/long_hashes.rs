@@ -3,10 +3,11 @@
 use std::convert::Infallible;
 
 use super::*;
+use crate::base::levels::{LONG_HASHES_SINCE, WIDE_HASHES_SINCE};
 use crate::description::{Extent, describe};
 use crate::keyspace::rehash::HASH_FUNCTION_SETTING;
 use crate::storage::digest::HashFunction;
-use crate::storage::packed::{self, LONG_HASHES_SINCE, WIDE_HASHES_SINCE};
+use crate::storage::packed::{self};
 use crate::types::hash::HashRef;
 
 const VALUE: &[u8] = &[b'v'; 64];

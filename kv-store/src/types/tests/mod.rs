@@ -18,6 +18,7 @@ use kv_wal::{EntryId, Index, Term};
 
 use crate::base::decimal::Decimal;
 use crate::base::kind::Kind;
+use crate::base::levels::WIDE_HASHES_SINCE;
 use crate::base::limits::VALUE_BYTES_MAX;
 use crate::base::ranks::End;
 use crate::base::score::Score;
@@ -27,7 +28,6 @@ use crate::op::condition::Failure;
 use crate::persist::backup::Backup;
 use crate::persist::checkpoint::CheckpointMeta;
 use crate::storage::large::LargeRef;
-use crate::storage::packed::WIDE_HASHES_SINCE;
 use crate::types::hash::op::HashOp;
 use crate::types::list::op::ListOp;
 use crate::types::set::op::SetOp;
