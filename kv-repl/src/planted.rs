@@ -81,9 +81,6 @@ pub enum Mistake {
     /// The time jumps when nodes start with corrected clocks, after it has stepped back to wrong
     /// ones.
     CorrectionTakenForOutage,
-    /// A node writes the state in the newest format that it knows, not in that of the cluster's
-    /// feature level.
-    FormOfOwnRelease,
     /// An older copy of a disk is accepted as the present one.
     OlderCopyCounts,
     /// A leader takes its own state hash for the majority's, so other nodes copy its state.
@@ -195,7 +192,6 @@ impl Mistake {
         Mistake::TimeStepsDuringSlew,
         Mistake::TimeNeverSteps,
         Mistake::CorrectionTakenForOutage,
-        Mistake::FormOfOwnRelease,
         Mistake::OlderCopyCounts,
         Mistake::AgreesWithItself,
         Mistake::DifferingNodeServes,
@@ -244,8 +240,6 @@ thread_local! {
 thread_local! {
     /// The wall clock of the simulated node that runs at the moment.
     static LOCAL_CLOCK_MS: Cell<u64> = const { Cell::new(0) };
-    /// The highest feature level that this simulated node supports.
-    static OWN_LEVEL: Cell<u16> = const { Cell::new(1) };
 }
 
 /// Switches a mistake on, or all mistakes off, for the present thread.
@@ -290,29 +284,11 @@ pub(crate) fn bound(mistake: Mistake, index: Index) -> Index {
     if is(mistake) { Index::new(u64::MAX) } else { index }
 }
 
-/// Sets the wall clock and the highest feature level of the simulated node that runs next.
+/// Sets the wall clock of the simulated node that runs next.
 #[cfg(feature = "testing")]
-pub(crate) fn set_running_node(_wall_clock_ms: u64, _level_max: u16) {
+pub(crate) fn set_running_node(_wall_clock_ms: u64) {
     #[cfg(feature = "planted")]
-    {
-        LOCAL_CLOCK_MS.set(_wall_clock_ms);
-        OWN_LEVEL.set(_level_max);
-    }
-}
-
-/// The feature level whose formats a node writes, in a cluster at `level`.
-pub(crate) fn level(level: u16) -> u16 {
-    if is(Mistake::FormOfOwnRelease) { own_level() } else { level }
-}
-
-#[cfg(feature = "planted")]
-fn own_level() -> u16 {
-    OWN_LEVEL.get()
-}
-
-#[cfg(not(feature = "planted"))]
-fn own_level() -> u16 {
-    unreachable!("no mistake is switched on")
+    LOCAL_CLOCK_MS.set(_wall_clock_ms);
 }
 
 /// The time that decides which keys have expired, when the replicated clock is at `stamp_ms`.

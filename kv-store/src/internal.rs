@@ -14,7 +14,6 @@ pub use crate::keyspace::eviction::limit_for_floor;
 pub use crate::keyspace::reservation::{Rates, Reservation, SCHEMA_PREFIX};
 pub use crate::keyspace::results::Prepared;
 pub use crate::op::apply::sequence::Parts;
-pub use crate::op::builder::trial::Trial;
 pub use crate::op::clock_step::{clock_step, last_clock_step, last_clock_step_ms};
 pub use crate::op::effects::{Effect, NewExpiry, has_absolute_time};
 pub use crate::op::format::{UNDER_RULES_BYTES_MAX, write_under};

@@ -109,7 +109,6 @@ fn mix_for_replication(mistake: Mistake) -> Option<&'static str> {
         Mistake::DoubledCommandExecuted
         | Mistake::ExpiryByLocalClock
         | Mistake::FeedWithoutGap
-        | Mistake::FormOfOwnRelease
         | Mistake::GapExecuted
         | Mistake::HashOrder
         | Mistake::QuorumOffByOne

@@ -12,7 +12,7 @@ use crate::message::{
     AppendEntries, AppendEntriesReply, AppendResult, Call, CallRefusal, CallReply, CommitGrant, FetchEntries,
     FetchEntriesReply, FetchResult, Forward, HeldBlocks, InstallSnapshot, InstallSnapshotReply, Introduce,
     IntroduceReply, LeaseWaiver, Marked, Message, Proposal, ReadClock, ReadClockReply, ReadIndex, ReadIndexReply,
-    Removed, SnapshotResult, TimeoutNow, VoteReply, VoteRequest, WallClock,
+    Removed, SnapshotResult, TimeoutNow, VoteReply, VoteRequest,
 };
 use crate::types::{Entries, EntryId, Incarnation, Index, Kind, Term};
 
@@ -51,6 +51,9 @@ pub enum Frame {
     },
 }
 
+/// A flag in an introduction that says what the sender supports. Release 0.1.6 reads these.
+const ALWAYS_SET: u8 = 1;
+
 mod tag {
     pub(super) const HELLO: u8 = 1;
     pub(super) const REFUSED: u8 = 2;
@@ -75,7 +78,7 @@ mod tag {
     pub(super) const INTRODUCE_REPLY: u8 = 32;
     pub(super) const CALL: u8 = 33;
     pub(super) const CALL_REPLY: u8 = 34;
-    pub(super) const WALL_CLOCK: u8 = 35;
+    // Releases before 0.1.6 have used 35.
     pub(super) const REMOVED: u8 = 36;
     pub(super) const CHANGE_MEMBER: u8 = 37;
     pub(super) const HELD_BLOCKS: u8 = 38;
@@ -165,7 +168,7 @@ fn put_message(message: &Message, out: &mut BytesMut) -> u8 {
         Message::Introduce(question) => {
             out.put_u64_le(question.token);
             out.put_u16_le(question.machine_level_max);
-            out.put_u8(u8::from(question.takes_member_requests));
+            out.put_u8(ALWAYS_SET);
             out.put_u8(u8::from(question.is_short_of_disk));
             tag::INTRODUCE
         }
@@ -173,11 +176,6 @@ fn put_message(message: &Message, out: &mut BytesMut) -> u8 {
         Message::Call(call) => put_call(call, out, tag::CALL),
         Message::ChangeMember(call) => put_call(call, out, tag::CHANGE_MEMBER),
         Message::CallReply(reply) => put_call_reply(reply, out),
-        Message::WallClock(told) => {
-            out.put_u64_le(told.wall_clock_ms);
-            out.put_u64_le(told.time_ms.unwrap_or_default());
-            tag::WALL_CLOCK
-        }
         Message::ReadClock(request) => {
             out.put_u64_le(request.token);
             tag::READ_CLOCK
@@ -246,19 +244,15 @@ fn take_message(tag: u8, head: &mut Bytes) -> Option<Message> {
         tag::INTRODUCE => {
             let token = head.try_get_u64_le().ok()?;
             let machine_level_max = head.try_get_u16_le().ok()?;
-            let takes_member_requests = take_later_bool(head);
-            let is_short_of_disk = take_later_bool(head);
+            take_bool(head)?;
+            let is_short_of_disk = take_bool(head)?;
             head.clear();
-            Message::Introduce(Introduce { token, machine_level_max, takes_member_requests, is_short_of_disk })
+            Message::Introduce(Introduce { token, machine_level_max, is_short_of_disk })
         }
         tag::INTRODUCE_REPLY => Message::IntroduceReply(take_introduce_reply(head)?),
         tag::CALL => Message::Call(take_call(head)?),
         tag::CHANGE_MEMBER => Message::ChangeMember(take_call(head)?),
         tag::CALL_REPLY => Message::CallReply(take_call_reply(head)?),
-        tag::WALL_CLOCK => Message::WallClock(WallClock {
-            wall_clock_ms: head.try_get_u64_le().ok()?,
-            time_ms: Some(head.try_get_u64_le().ok()?).filter(|ms| *ms != 0),
-        }),
         tag::READ_CLOCK => Message::ReadClock(ReadClock { token: head.try_get_u64_le().ok()? }),
         tag::READ_CLOCK_REPLY => Message::ReadClockReply(ReadClockReply {
             token: head.try_get_u64_le().ok()?,
@@ -523,8 +517,7 @@ fn put_introduce_reply(reply: &IntroduceReply, out: &mut BytesMut) -> u8 {
     out.put_u64_le(reply.epoch.unwrap_or_default());
     out.put_u16_le(reply.configuration.len() as u16);
     out.put_slice(&reply.configuration);
-    out.put_u8(u8::from(reply.takes_member_requests));
-    out.put_u8(u8::from(reply.takes_held_blocks));
+    out.put_slice(&[ALWAYS_SET; 2]);
     tag::INTRODUCE_REPLY
 }
 
@@ -537,24 +530,8 @@ fn take_introduce_reply(head: &mut Bytes) -> Option<IntroduceReply> {
     let epoch = Some(head.try_get_u64_le().ok()?).filter(|_| is_known);
     let bytes = usize::from(head.try_get_u16_le().ok()?);
     let configuration = (bytes <= head.len()).then(|| head.split_to(bytes))?;
-    let takes_member_requests = take_later_bool(head);
-    let takes_held_blocks = take_later_bool(head);
     head.clear();
-    Some(IntroduceReply {
-        token,
-        machine_level_max,
-        is_leader,
-        is_needless,
-        epoch,
-        configuration,
-        takes_member_requests,
-        takes_held_blocks,
-    })
-}
-
-/// A field that a later release has added. It is false if an earlier one has written the message.
-fn take_later_bool(head: &mut Bytes) -> bool {
-    head.try_get_u8().is_ok_and(|byte| byte == 1)
+    Some(IntroduceReply { token, machine_level_max, is_leader, is_needless, epoch, configuration })
 }
 
 fn put_call(call: &Call, out: &mut BytesMut, tag: u8) -> u8 {

@@ -311,12 +311,7 @@ mod tests {
                 term: Term::new(4),
                 proposals: vec![Proposal { kind: Kind(1), payload: Bytes::from_static(b"command") }],
             }),
-            Message::Introduce(Introduce {
-                token: 79,
-                machine_level_max: 2,
-                takes_member_requests: true,
-                is_short_of_disk: true,
-            }),
+            Message::Introduce(Introduce { token: 79, machine_level_max: 2, is_short_of_disk: true }),
             Message::IntroduceReply(IntroduceReply {
                 token: 79,
                 machine_level_max: 2,
@@ -324,8 +319,6 @@ mod tests {
                 is_needless: false,
                 epoch: Some(8),
                 configuration: Bytes::from_static(b"three nodes"),
-                takes_member_requests: true,
-                takes_held_blocks: true,
             }),
             Message::IntroduceReply(IntroduceReply {
                 token: 79,
@@ -334,11 +327,7 @@ mod tests {
                 is_needless: true,
                 epoch: None,
                 configuration: Bytes::new(),
-                takes_member_requests: false,
-                takes_held_blocks: false,
             }),
-            Message::WallClock(WallClock { wall_clock_ms: 81, time_ms: Some(82) }),
-            Message::WallClock(WallClock { wall_clock_ms: 81, time_ms: None }),
             Message::ReadClock(ReadClock { token: 83 }),
             Message::ReadClockReply(ReadClockReply { token: 83, wall_clock_us: 84, earliest_us: 85, latest_us: 86 }),
             Message::Call(Call { id: 80, request: Bytes::from_static(b"request") }),
@@ -409,10 +398,7 @@ mod tests {
     /// Golden bytes: later releases must send and read the same.
     #[test]
     fn the_bytes_of_a_clock_stay() {
-        let told = |time_ms| encoded(&Frame::Message(Message::WallClock(WallClock { wall_clock_ms: 0x0102, time_ms })));
-        let [clock, time] = [[2, 1, 0, 0, 0, 0, 0, 0], [4, 3, 0, 0, 0, 0, 0, 0]];
-        assert_eq!(told(Some(0x0304))[PREFIX_BYTES..], [&[35, 16, 0, 0, 0], &clock[..], &time].concat());
-        assert_eq!(told(None)[PREFIX_BYTES..], [&[35, 16, 0, 0, 0], &clock[..], &[0; 8]].concat());
+        let clock = [2, 1, 0, 0, 0, 0, 0, 0];
         let request = encoded(&Frame::Message(Message::ReadClock(ReadClock { token: 0x0102 })));
         assert_eq!(request[PREFIX_BYTES..], [&[40, 8, 0, 0, 0], &clock[..]].concat());
         let reply = ReadClockReply { token: 1, wall_clock_us: 2, earliest_us: 3, latest_us: 4 };
@@ -421,7 +407,6 @@ mod tests {
         assert_eq!(reply[PREFIX_BYTES..], [&[41, 32, 0, 0, 0], &fields[..]].concat());
     }
 
-    /// Without a waiver, they are those of earlier releases.
     #[test]
     fn the_bytes_of_a_heartbeat_stay() {
         let prev = EntryId::new(Term::new(2), Index::new(3));
@@ -446,22 +431,15 @@ mod tests {
         assert_eq!(wire[PREFIX_BYTES..], [36, 9, 0, 0, 0, 2, 1, 0, 0, 0, 0, 0, 0, b'!']);
     }
 
-    /// Earlier releases neither write nor know the last two fields, or the last one.
+    /// A later release may add fields.
     #[test]
-    fn an_introduction_of_another_release_is_read() {
-        let question =
-            Introduce { token: 0x0102, machine_level_max: 2, takes_member_requests: true, is_short_of_disk: true };
-        let wire = encoded(&Frame::Message(Message::Introduce(question)));
-        let fields = [2, 1, 0, 0, 0, 0, 0, 0, 2, 0];
-        assert_eq!(wire[PREFIX_BYTES..], [&[31, 12, 0, 0, 0], &fields[..], &[1, 1]].concat());
-        for (later_fields, takes_member_requests, is_short_of_disk) in
-            [(&[][..], false, false), (&[1], true, false), (&[1, 1, 7], true, true)]
-        {
-            let bytes = Bytes::from([&fields, later_fields].concat());
-            let expected = Introduce { takes_member_requests, is_short_of_disk, ..question };
-            let read = decode_body(31, bytes, Bytes::new()).expect("readable");
-            assert_eq!(read, Frame::Message(Message::Introduce(expected)));
-        }
+    fn the_bytes_of_an_introduction_stay() {
+        let question = Introduce { token: 0x0102, machine_level_max: 2, is_short_of_disk: true };
+        let question = Frame::Message(Message::Introduce(question));
+        let fields = [2, 1, 0, 0, 0, 0, 0, 0, 2, 0, 1, 1];
+        assert_eq!(encoded(&question)[PREFIX_BYTES..], [&[31, 12, 0, 0, 0], &fields[..]].concat());
+        let longer = Bytes::from([&fields[..], &[7]].concat());
+        assert_eq!(decode_body(31, longer, Bytes::new()).expect("readable"), question);
     }
 
     #[test]

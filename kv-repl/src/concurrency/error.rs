@@ -31,7 +31,7 @@ pub enum LeaseError {
     Full,
     /// The cluster's feature level still admits leaders of releases that can expire keys early. It
     /// rises only when all members are connected and upgraded, unless it is held back on purpose.
-    #[error("leases need the feature level of release 0.1.2; start or upgrade all members, and let the level rise")]
+    #[error("the cluster is below the feature level of release 0.1.6; let its leader raise the level")]
     LevelTooLow,
     /// The lease and the election were created on different nodes or groups.
     #[error("the lease belongs to another node or group than the election")]

@@ -14,9 +14,8 @@ use tracing::{debug, warn};
 use super::LeaseError;
 use super::protocol::{Grant, Next, Session, Write};
 use crate::driver::host::monotonic;
-use crate::driver::readiness::LevelRise;
-use crate::levels::TIME_BOUNDS_SINCE;
-use crate::{Consistency, ReplicatedStore, StoreError};
+use crate::driver::obstacle::Obstacle;
+use crate::{ReplicatedStore, StoreError, WriteError};
 
 /// The pause before a failed write is sent again.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
@@ -24,8 +23,6 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 const SLEEP_MAX: Duration = Duration::from_secs(1);
 /// How long the revocation of a dropped lease may keep its node running.
 const REVOKE_AFTER_DROP_WITHIN: Duration = Duration::from_secs(1);
-/// The store level that has the ops of a lease.
-const STORE_LEVEL_MIN: u16 = 2;
 
 pub(super) type Reply = oneshot::Sender<Result<(), LeaseError>>;
 
@@ -77,11 +74,15 @@ impl Lease {
     /// and its outcome may be unknown. Call this again: an unused lease holds nothing, and expires.
     pub async fn grant(store: &ReplicatedStore, ttl: Duration) -> Result<Lease, LeaseError> {
         Grant::check_ttl(ttl)?;
-        require_level(store).await?;
         let give_up_at = monotonic().saturating_add(store.inner.write_timeout);
         let session = loop {
             let grant = Grant::new(RandomState::new().hash_one(monotonic()), ttl, monotonic())?;
-            let outcome = store.write(grant.command()).await.map_err(StoreError::from)?;
+            let outcome = match store.write(grant.command()).await {
+                Err(WriteError::NoLeader) if store.health().obstacle() == Some(Obstacle::LevelTooLow) => {
+                    return Err(LeaseError::LevelTooLow);
+                }
+                result => result.map_err(StoreError::from)?,
+            };
             match grant.answer(outcome, monotonic()) {
                 Err(LeaseError::Expired) if monotonic() < give_up_at => {}
                 answer => break Mutex::new(answer?),
@@ -204,31 +205,6 @@ impl fmt::Debug for Lease {
 
 fn sleep_towards(at: Duration) -> Duration {
     at.saturating_sub(monotonic()).min(SLEEP_MAX)
-}
-
-/// Below the replication level, a TTL can end early. A new or restored cluster raises that level
-/// first, and then the store's.
-async fn require_level(store: &ReplicatedStore) -> Result<(), LeaseError> {
-    let shared = &store.inner.shared;
-    let has_level = || {
-        let levels = shared.look().configuration().levels();
-        levels.replication >= TIME_BOUNDS_SINCE && levels.machine >= STORE_LEVEL_MIN
-    };
-    if has_level() {
-        return Ok(());
-    }
-    store.barrier(Consistency::Linearizable).await.map_err(StoreError::from)?;
-    let give_up_at = monotonic().saturating_add(store.inner.write_timeout);
-    while !has_level() {
-        let is_held = shared.core.borrow().level_rise == LevelRise::Held;
-        if is_held || monotonic() >= give_up_at {
-            return Err(LeaseError::LevelTooLow);
-        }
-        if timeout(RETRY_PAUSE, store.stopped()).await.is_ok() {
-            return Err(LeaseError::Stopped);
-        }
-    }
-    Ok(())
 }
 
 impl Shared {

@@ -119,8 +119,9 @@ pub struct ReplicaConfig {
     pub log_segment_bytes: u64,
     /// Whether this node, as the leader, raises the cluster's feature level as soon as every member
     /// supports a higher one. Otherwise call
-    /// [`Members::raise_level`](crate::members::Members::raise_level). An older release can use the
-    /// same data until the level is raised.
+    /// [`Members::raise_level`](crate::members::Members::raise_level). The previous release can use
+    /// the same data until the level is raised. A cluster below that release's level always rises
+    /// to it.
     pub raises_level: bool,
     /// Whether the leaders of [`Groups`](crate::Groups) spread over the nodes. The number of a
     /// group determines one of its voters as the preferred leader. Another leader hands over to
@@ -138,10 +139,8 @@ pub struct ReplicaConfig {
     /// is passed over while it cannot reach another one that the leader reaches.
     ///
     /// A leader that [`Members::transfer_leadership`](crate::members::Members::transfer_leadership)
-    /// or `transfer_to_successor` has chosen ignores priorities until the next election. So does a
-    /// leader of release 0.1.4, and one that such a leader has handed over to. `balances_leaders`
-    /// only moves a leader among the voters of the highest priority. Priorities need replication
-    /// level 6.
+    /// or `transfer_to_successor` has chosen ignores priorities until the next election.
+    /// `balances_leaders` only moves a leader among the voters of the highest priority.
     pub leader_priority: u8,
     /// How long a voter of a higher priority must have been healthy and caught up before this node
     /// hands over to it. The time doubles with each such transfer, up to five minutes, until there
@@ -195,8 +194,6 @@ pub struct ReplicaConfig {
     /// every node, how it was bootstrapped: see
     /// [`Replica::bootstrap_mark`](crate::Replica::bootstrap_mark).
     pub founding_mark: Option<[u8; 8]>,
-    /// The highest replication level that this node supports.
-    pub(crate) level_max: u16,
     /// The highest level of the state machine that this node supports, if a test gives it an
     /// earlier version of the state machine.
     pub(crate) machine_level_max: Option<u16>,
@@ -260,7 +257,6 @@ impl ReplicaConfig {
             trusts_older_copy: false,
             ignores_other_clusters: false,
             founding_mark: None,
-            level_max: LEVEL_MAX,
             machine_level_max: None,
             #[cfg(feature = "testing")]
             manual_clock: None,
@@ -270,7 +266,7 @@ impl ReplicaConfig {
 
     /// The highest feature levels that this node supports.
     pub(crate) fn levels<S: StateMachine>(&self) -> Levels {
-        Levels { replication: self.level_max, machine: self.machine_level_max.unwrap_or(S::LEVEL_MAX) }
+        Levels { replication: LEVEL_MAX, machine: self.machine_level_max.unwrap_or(S::LEVEL_MAX) }
     }
 
     /// The span for all log lines of this node: several nodes can run in one process.

@@ -101,12 +101,6 @@ pub enum CallError {
         /// The other node.
         to: NodeId,
     },
-    /// The feature level of the cluster is too low: one of its nodes may run an older release.
-    #[error("the cluster is at feature level {level}, which does not support calls; the request was not sent")]
-    LevelTooLow {
-        /// The cluster's feature level.
-        level: u16,
-    },
     /// The request is longer than [`CALL_BYTES_MAX`].
     #[error("the request is longer than {CALL_BYTES_MAX} bytes")]
     TooLarge,
@@ -189,8 +183,8 @@ pub enum TransferError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum MembershipError {
-    /// The request did not reach a leader: none is known, or the leader runs an older release,
-    /// which accepts requests of its own program only. Nothing has changed.
+    /// The request did not reach a leader: none is known, or it has changed. Nothing has changed
+    /// in the cluster.
     #[error("this node is not the leader; ask {}", name(*leader))]
     NotLeader {
         /// The leader, if known.

@@ -123,7 +123,7 @@ pub(crate) enum NodeEvent {
     /// Request: pass a membership request on to the leader.
     AskLeader { request: Bytes, reply: oneshot::Sender<Result<Bytes, CallError>> },
     /// Request: raise the feature level, up to a limit. Answered with the new level.
-    RaiseLevel { limit: Levels, reply: oneshot::Sender<Result<Levels, LevelError>> },
+    RaiseLevel { reply: oneshot::Sender<Result<Levels, LevelError>> },
     /// Request: a step of the lock of the log with this number.
     Lock(u64, LockStep),
     /// Request: take no more part in Raft, because this node has pledged to skip an entry.

@@ -24,6 +24,7 @@ pub(crate) mod config;
 pub(crate) mod error;
 mod event_loop;
 mod events;
+pub(crate) mod floor;
 pub(crate) mod halt;
 pub(crate) mod handle;
 pub(crate) mod host;

@@ -51,12 +51,23 @@ pub enum Obstacle {
     /// The node has died twice while applying an entry, and [applies no
     /// more](crate::health::Health::halt).
     Halted,
+    /// The cluster is below the [feature level](crate::types::Levels) of the previous release. A
+    /// leader of this release raises it by itself; one of the previous release may have to be
+    /// [asked](crate::members::Members::raise_level).
+    LevelTooLow,
 }
 
 impl Obstacle {
     /// Whether the obstacle lasts until an operator acts, so that waiting does not help.
     pub fn is_lasting(self) -> bool {
-        !matches!(self, Obstacle::CatchingUp | Obstacle::NoLeader | Obstacle::CheckingPeers | Obstacle::DiskStalled)
+        !matches!(
+            self,
+            Obstacle::CatchingUp
+                | Obstacle::NoLeader
+                | Obstacle::CheckingPeers
+                | Obstacle::DiskStalled
+                | Obstacle::LevelTooLow
+        )
     }
 }
 
@@ -82,6 +93,10 @@ impl fmt::Display for Obstacle {
                 "this node and its peers were restored from different backups; restore the same one on every node"
             }
             Obstacle::Halted => "this node has halted at a log entry that it cannot apply",
+            Obstacle::LevelTooLow => {
+                "this node serves only once the cluster has the feature level of release 0.1.6; if this lasts, run \
+                 kv-node upgrade, or make this node the leader"
+            }
             Obstacle::Stopped => "this node has stopped",
             Obstacle::NoLeader => "this node has no leader; it cannot reach a quorum",
         })

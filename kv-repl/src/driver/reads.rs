@@ -108,10 +108,10 @@ impl Reads {
     ///
     /// A read never joins a request that was sent already: it might have to see a write that was
     /// confirmed in between.
-    pub(crate) fn ask(&mut self, now: Duration, leader_known: bool) -> Option<u64> {
+    pub(crate) fn ask(&mut self, now: Duration, may_ask: bool) -> Option<u64> {
         self.pace.give_up_late(now);
         self.retry_at = self.retry_at.filter(|at| now < *at);
-        if !leader_known || self.retry_at.is_some() {
+        if !may_ask || self.retry_at.is_some() {
             return None;
         }
         self.waiting.retain(|request| !request.reply.is_closed());

@@ -251,6 +251,8 @@ pub(crate) struct CoreView {
     /// The members that keep the cluster at its feature level.
     pub(crate) level_held_by: Vec<NodeId>,
     pub(crate) level_rise: LevelRise,
+    /// Whether the [floor](crate::driver::floor) is known to be committed.
+    pub(crate) has_floor: bool,
     /// Whether this leader knows of different states, and none that a majority has.
     pub(crate) is_undecided: bool,
 }
@@ -307,6 +309,7 @@ impl<S: StateMachine> Shared<S> {
                 configuration: Arc::default(),
                 level_held_by: Vec::new(),
                 level_rise: LevelRise::Possible,
+                has_floor: false,
                 is_undecided: false,
             }),
             moved: watch::Sender::new(()),

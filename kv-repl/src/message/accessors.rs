@@ -27,7 +27,6 @@ impl Message {
             | Message::Call(_)
             | Message::CallReply(_)
             | Message::ChangeMember(_)
-            | Message::WallClock(_)
             | Message::ReadClock(_)
             | Message::ReadClockReply(_)
             | Message::Removed(_)
@@ -79,7 +78,6 @@ impl Message {
             Message::Call(_) => "Call",
             Message::CallReply(_) => "CallReply",
             Message::ChangeMember(_) => "ChangeMember",
-            Message::WallClock(_) => "WallClock",
             Message::ReadClock(_) => "ReadClock",
             Message::ReadClockReply(_) => "ReadClockReply",
             Message::Removed(_) => "Removed",

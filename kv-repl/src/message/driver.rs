@@ -9,8 +9,6 @@ pub const CALL_BYTES_MAX: usize = 64 << 20;
 
 /// Asks for the level of the receiver's state machine, and for the last epoch of the sender's disk
 /// that the receiver knows. A disk that does not know that epoch is an older copy.
-///
-/// What the sender tells of itself is for earlier releases, which read it here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Introduce {
@@ -18,9 +16,6 @@ pub struct Introduce {
     pub token: u64,
     /// The highest level that the sender's state machine knows.
     pub machine_level_max: u16,
-    /// Whether the sender answers [`Message::ChangeMember`](super::Message::ChangeMember). Some
-    /// releases do not know it.
-    pub takes_member_requests: bool,
     /// Whether the sender's disk is full, and its last room is kept for commands that remove data.
     /// When that changes, the sender introduces itself again.
     pub is_short_of_disk: bool,
@@ -43,10 +38,6 @@ pub struct IntroduceReply {
     pub epoch: Option<u64>,
     /// The sender's configuration in force, encoded. The receiver's may be out of date.
     pub configuration: Bytes,
-    /// As in [`Introduce`].
-    pub takes_member_requests: bool,
-    /// Whether the sender makes use of [`HeldBlocks`]. Some releases do not know them.
-    pub takes_held_blocks: bool,
 }
 
 /// Blocks of a checkpoint file that the sender has, and does not need to receive.
@@ -95,16 +86,6 @@ pub enum CallRefusal {
     Busy,
     /// Its answer was longer than [`CALL_BYTES_MAX`], or a later release has another reason.
     NoAnswer,
-}
-
-/// The sender's wall clock, and the time of the majority, which leaders stamp entries with.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct WallClock {
-    /// The sender's clock, in milliseconds since 1970.
-    pub wall_clock_ms: u64,
-    /// The time by which the sender would stamp entries, if it is certain of it.
-    pub time_ms: Option<u64>,
 }
 
 /// Asks for the receiver's clock. The time until the answer bounds the error of the reading.

@@ -17,11 +17,10 @@
 //! | Call | any node | any node | a request of my program to yours |
 //! | ChangeMember | any node | leader | make this node a voter, a learner or no member |
 //! | ReadClock | any node | any node | what is your clock, and what do you know of the true time? |
-//! | WallClock | any node | a node of an earlier release | my clock, and the time that I would stamp entries with |
 //! | Removed | any node | a removed node | you are no longer a member |
 //!
-//! Each but TimeoutNow, CommitGrant, HeldBlocks, Marked, Forward, WallClock and Removed has an
-//! answer, `...Reply`. That to ChangeMember is a CallReply.
+//! Each but TimeoutNow, CommitGrant, HeldBlocks, Marked, Forward and Removed has an answer,
+//! `...Reply`. That to ChangeMember is a CallReply.
 
 mod accessors;
 mod constructors;
@@ -34,7 +33,7 @@ use crate::types::{Entries, EntryId, Incarnation, Index, Kind, Term};
 
 pub use self::driver::{
     CALL_BYTES_MAX, Call, CallRefusal, CallReply, HeldBlocks, Introduce, IntroduceReply, ReadClock, ReadClockReply,
-    Removed, WallClock,
+    Removed,
 };
 pub use self::waiver::LeaseWaiver;
 
@@ -100,8 +99,6 @@ pub enum Message {
     /// [`Message::CallReply`]. Sent to peers that have said in their introduction that they take
     /// it.
     ChangeMember(Call),
-    /// The sender's clock. Sent to peers that support feature level 2, but not 5.
-    WallClock(WallClock),
     /// The receiver was removed from the cluster. Sent to peers that support feature level 3.
     Removed(Removed),
     /// Parts of a checkpoint that the sender has. Sent to a leader that has said in its

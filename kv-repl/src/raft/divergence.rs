@@ -20,8 +20,7 @@
 //! cluster may need it to commit.
 //!
 //! The checkpoint usually ends before the last committed entry. So the replica keeps its log, and
-//! its state goes back to the checkpoint. Older releases do not take such a checkpoint: they answer
-//! that they have its entries, and still differ at the next mark.
+//! its state goes back to the checkpoint.
 //!
 //! A replica that differs again soon after it was given the state has a fault that copies do not
 //! repair, such as corrupt memory. The growing pauses keep it from being sent the state over and

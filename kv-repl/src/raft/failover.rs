@@ -28,7 +28,6 @@ use std::time::Duration;
 
 use super::options::SHORT_PROMISE;
 use super::{Cause, Raft, State};
-use crate::levels::{SHORT_LEASES_SINCE, WAIVERS_SINCE};
 use crate::message::LeaseWaiver;
 use crate::planted::{self, Mistake};
 use crate::types::{EntryId, Member, NodeId};
@@ -122,9 +121,7 @@ impl Raft {
     /// Whether this node, as the leader, lets its followers watch it. That lasts for its whole
     /// term, because the options of a process never change.
     pub(super) fn waives_lease(&self) -> bool {
-        self.options.is_failover_fast()
-            && self.options.served_lease().is_none()
-            && self.configuration().levels().replication >= WAIVERS_SINCE
+        self.options.is_failover_fast() && self.options.served_lease().is_none()
     }
 
     /// The time between two heartbeats. Followers that watch this leader wait less long for it.
@@ -135,8 +132,7 @@ impl Raft {
     /// What this node tells its followers, if it leads and waives its lease.
     pub(super) fn waiver(&self) -> Option<LeaseWaiver> {
         let State::Leader(leader) = &self.state else { return None };
-        let has_short_lease = self.options.served_short_lease().is_some()
-            && self.configuration().levels().replication >= SHORT_LEASES_SINCE;
+        let has_short_lease = self.options.served_short_lease().is_some();
         self.waives_lease()
             .then(|| LeaseWaiver::new(leader.round_trip, self.failover.silences.longest(self.now), has_short_lease))
     }

@@ -17,7 +17,6 @@ use std::time::Duration;
 use super::leader::Leader;
 use super::progress::Progress;
 use super::{Raft, State};
-use crate::levels::GRANTS_SINCE;
 use crate::message::{CommitGrant, Message};
 use crate::planted::{self, Mistake, bound, rule};
 use crate::types::{Index, Member};
@@ -115,9 +114,8 @@ impl Raft {
 
     fn is_safe_to_grant(&self, leader: &Leader, to: Member) -> bool {
         let configuration = self.configuration();
-        configuration.levels().replication >= GRANTS_SINCE
-            // Two disks do not commit an entry of an earlier term (Raft paper, figure 8).
-            && rule(Mistake::GrantBeforeFirstCommit, self.committed >= leader.first)
+        // Two disks do not commit an entry of an earlier term (Raft paper, figure 8).
+        rule(Mistake::GrantBeforeFirstCommit, self.committed >= leader.first)
             // While the members change, two quorums need not both contain one of these disks.
             && rule(Mistake::GrantDuringChange, !configuration.is_joint() && self.is_configuration_committed())
             // The follower counts only two disks, so these must be a quorum.

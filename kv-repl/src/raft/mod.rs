@@ -301,7 +301,6 @@ impl Raft {
             | Message::Call(_)
             | Message::CallReply(_)
             | Message::ChangeMember(_)
-            | Message::WallClock(_)
             | Message::ReadClock(_)
             | Message::ReadClockReply(_)
             | Message::Removed(_)

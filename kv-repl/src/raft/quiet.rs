@@ -31,7 +31,6 @@ use super::leader::Leader;
 use super::progress::Peer;
 use super::steps::replacement;
 use super::{Raft, State};
-use crate::levels::QUIET_SINCE;
 use crate::planted::{self, Mistake};
 use crate::types::Member;
 
@@ -187,7 +186,6 @@ impl Raft {
         let last = self.log.last().index;
         let is_content = |peer: &Peer| peer.connection.is_none() || peer.has_all(last) && peer.may_be_right();
         self.quiet.is_allowed
-            && configuration.levels().replication >= QUIET_SINCE
             && self.committed.min(self.writes.durable()) == last
             && !(leader.reads.is_waiting() || leader.reads.is_asking())
             && leader.transfer.is_none()

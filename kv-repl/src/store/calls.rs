@@ -1,6 +1,5 @@
 //! The everyday calls of a replicated store. `kv_store::DurableStore` has calls of the same names.
 
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,41 +8,19 @@ use kv_store::{
     Version, end_of_prefix,
 };
 
-use super::{ReplicatedStore, StoreError, earlier};
-use crate::driver::error::WriteError;
-use crate::driver::obstacle::Obstacle;
-use crate::driver::readiness::NotReady;
+use super::{ReplicatedStore, StoreError};
 use crate::driver::reads::Consistency;
 
 impl ReplicatedStore {
-    /// Executes any op of kv-store, including transactions. If the op needs a
-    /// [feature level](Op#levels) that a new cluster is about to raise, this waits for it.
+    /// Executes any op of kv-store, including transactions.
     ///
     /// # Errors
     ///
-    /// The op is above a limit, or the write has no outcome. [`StoreError::Refused`] with
-    /// [`Outcome::Invalid`] if the cluster does not support the op, because an upgrade is not
-    /// complete. An op that the store supports but could not do is not an error here: its
-    /// [`Outcome`] says why. The [handles of collections](crate::collections) return errors for
-    /// those.
+    /// The op is above a limit, or the write has no outcome. An op that the store could not do is
+    /// not an error here: its [`Outcome`] says why. The [handles of
+    /// collections](crate::collections) return errors for those.
     pub async fn apply(&self, op: &Op<'_>) -> Result<Outcome, StoreError> {
-        self.apply_encoded(op.encode()?.into(), op.level()).await
-    }
-
-    pub(super) async fn apply_encoded(&self, command: Bytes, level: u16) -> Result<Outcome, StoreError> {
-        self.require_level(level).await?;
-        Ok(self.replica.write(command).await?)
-    }
-
-    /// Waits for a level that a new cluster is about to raise.
-    pub(super) async fn require_level(&self, level: u16) -> Result<(), StoreError> {
-        if self.is_below(level) {
-            Box::pin(self.replica.wait_ready(self.replica.inner.write_timeout)).await.map_err(unsent)?;
-            if self.is_below(level) {
-                return Err(StoreError::Refused(Outcome::Invalid));
-            }
-        }
-        Ok(())
+        Ok(self.replica.write(op.encode()?.into()).await?)
     }
 
     /// The id of this store. A node that has not joined its cluster yet may have another one, so an
@@ -51,16 +28,6 @@ impl ReplicatedStore {
     pub(super) async fn store_id(&self, is_unexpected: impl FnOnce(StoreId) -> bool) -> Result<StoreId, StoreError> {
         let local = self.health().try_local(|store, _| store.store_id())?;
         if is_unexpected(local) { Ok(self.view().await?.store_id()) } else { Ok(local) }
-    }
-
-    /// Whether this node's state is below the level of an op. A level never falls.
-    pub(super) fn is_below(&self, needed: u16) -> bool {
-        // A look at the state can wait for a slow op.
-        let seen = &self.replica.inner.store_level_seen;
-        if needed > seen.load(Relaxed) {
-            seen.fetch_max(self.replica.inner.shared.look().machine.level(), Relaxed);
-        }
-        needed > seen.load(Relaxed)
     }
 
     /// Sets the value of a key, and removes its expiry time if it had one: it never expires then.
@@ -233,7 +200,7 @@ impl ReplicatedStore {
     /// # Errors
     ///
     /// As for [`ReplicatedStore::put`]. Also if an op failed, or if the transaction exceeds a
-    /// limit, or is [contended](StoreError::Contended); nothing has changed then.
+    /// limit; nothing has changed then.
     pub async fn transact(&self, transaction: &Transaction<'_>) -> Result<TransactionOutcome, StoreError> {
         let is_refused = |store| transaction.refusal_by(store).is_some();
         if transaction.is_bound_to_store()
@@ -242,15 +209,7 @@ impl ReplicatedStore {
             return Ok(refusal);
         }
 
-        let mut op = transaction.to_op();
-        if self.is_below(op.level()) {
-            if !transaction.needs_trial() {
-                earlier::lower(self, &mut op).await?;
-            } else if let Some(outcome) = Box::pin(self.transact_with_trials(transaction, op.level())).await? {
-                return Ok(outcome);
-            }
-        }
-        transaction.outcome(self.apply(&op).await?).map_err(StoreError::Refused)
+        transaction.outcome(self.apply(&transaction.to_op()).await?).map_err(StoreError::Refused)
     }
 
     /// The value of a key, if it is present and a string. Sees every write that any node confirmed
@@ -295,15 +254,5 @@ impl ReplicatedStore {
     /// As for [`ReplicatedStore::get`].
     pub async fn view(&self) -> Result<ReadView, StoreError> {
         Ok(self.replica.read(Consistency::Linearizable, Store::view).await?)
-    }
-}
-
-/// The error for a write that was not sent, because the node did not get ready.
-fn unsent(not_ready: NotReady) -> WriteError {
-    match not_ready.obstacle {
-        Obstacle::Stopped => WriteError::Stopped,
-        Obstacle::Diverged => WriteError::Diverged,
-        Obstacle::DiskFull => WriteError::DiskFull,
-        _ => WriteError::NoLeader,
     }
 }

@@ -67,8 +67,8 @@ impl ReplicatedStore {
         {
             return Ok(step.refusal()?);
         }
-        let (command, level) = step.command()?;
-        Ok(step.result(self.apply_encoded(command, level).await?)?)
+        let (command, _) = step.command()?;
+        Ok(step.result(self.replica.write(command).await?)?)
     }
 
     async fn attempt_until<R>(&self, wait: Wait<R>) -> Result<Option<R>, StoreError> {

@@ -44,9 +44,8 @@ pub enum StoreError {
     /// An element does not fit the codec of its collection.
     #[error(transparent)]
     Element(#[from] ElementError),
-    /// A [strict](crate::Transaction::strict) transaction, or one with a condition on a document,
-    /// found its keys changed by other writes at every attempt within the write timeout. Nothing
-    /// has changed. This happens only below store level 8, and is unlikely on the leader.
+    /// Other writes have changed the keys at every attempt. Nothing has changed. No call of this
+    /// release gives up in this way.
     #[error("other writes kept changing the keys of the transaction; nothing was written: retry, or use the leader")]
     Contended,
 }

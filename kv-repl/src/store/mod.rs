@@ -3,7 +3,6 @@
 mod calls;
 mod channel;
 mod collections;
-mod earlier;
 mod elements;
 mod error;
 mod feed;
@@ -14,7 +13,6 @@ mod recent;
 mod subscribers;
 mod tail;
 mod tracker;
-mod trials;
 mod watch;
 
 use std::fmt;

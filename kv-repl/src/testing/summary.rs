@@ -57,7 +57,6 @@ pub(crate) fn summary(message: &Message) -> String {
         Message::ReadClockReply(reply) => {
             format!("{} us, time from {} to {}", reply.wall_clock_us, reply.earliest_us, reply.latest_us)
         }
-        Message::WallClock(told) => format!("{} ms, time {:?}", told.wall_clock_ms, told.time_ms),
         Message::HeldBlocks(held) => format!("{} from {} for {}", held.digests.len() / 16, held.first, held.last),
         Message::Removed(notice) => format!("applied {}", notice.applied),
         Message::ReadIndex(_)

@@ -5,6 +5,8 @@
 //! its own release knows. The level is part of the configuration. So it changes by an entry, at the
 //! same place in the log of every node. `driver/event_loop/levels.rs` raises it.
 //!
+//! Only the replicated state and its formats know levels below [`LEVEL_FLOOR`].
+//!
 //! A new form of the configuration needs a new form of the replication state as well, which an
 //! older release refuses by name.
 //!
@@ -24,43 +26,14 @@ use std::fmt;
 /// The highest level of replication that this release knows. The lowest is 1.
 pub(crate) const LEVEL_MAX: u16 = 8;
 
-/// Since this level the cluster remembers the last epoch of each disk.
+/// The previous release's level, which every peer must support. See `driver/floor.rs`.
+pub(crate) const LEVEL_FLOOR: u16 = 8;
+
+/// Since this level the replicated state has the last epoch of each disk.
 pub(crate) const EPOCHS_SINCE: u16 = 2;
 
-/// Since this level the programs of the members can call each other.
-pub(crate) const CALLS_SINCE: u16 = 2;
-
-/// Since this level entries are stamped with the time of a majority, not with that of the leader.
-pub(crate) const CLOCKS_SINCE: u16 = 2;
-
-/// Nodes that know this level are told when they are removed.
-pub(crate) const REMOVALS_TOLD_SINCE: u16 = 3;
-
-/// Since this level all nodes of a kv-node cluster wait with their first vote after a start, so
-/// that a leader's lease is safe.
-pub(crate) const LEASES_SINCE: u16 = 4;
-
-/// Nodes that know this level measure each other's clocks by round trips. Since this level the
-/// replicated state says whether the cluster's time may step.
-pub(crate) const TIME_BOUNDS_SINCE: u16 = 5;
-
-/// Since this level a leader appends receipts for the requests of other nodes.
-pub(crate) const RECEIPTS_SINCE: u16 = 5;
-
-/// Since this level a leader tells its followers if it serves no lease reads.
-pub(crate) const WAIVERS_SINCE: u16 = 5;
-
-/// Since this level an idle group sends heartbeats only rarely.
-pub(crate) const QUIET_SINCE: u16 = 5;
-
-/// Since this level a leader can ask its followers for a short promise.
-pub(crate) const SHORT_LEASES_SINCE: u16 = 6;
-
-/// Since this level a leader lets a follower commit the entries that its clients wait for.
-pub(crate) const GRANTS_SINCE: u16 = 7;
-
-/// Since this level a command can have an owner, for which every node keeps its outcome.
-pub(crate) const OWNED_SINCE: u16 = 8;
+/// Since this level the replicated state says how fast the cluster's time may catch up.
+pub(crate) const SLEW_SINCE: u16 = 5;
 
 /// The feature levels of a cluster: the highest that every member knows. They only rise.
 ///
@@ -88,9 +61,6 @@ impl Levels {
 
     /// The levels at which every cluster begins.
     pub(crate) const FIRST: Levels = Levels { replication: 1, machine: 1 };
-
-    /// No release supports higher levels.
-    pub(crate) const UNLIMITED: Levels = Levels { replication: u16::MAX, machine: u16::MAX };
 
     /// The levels that both sides know: the lower one of each.
     pub(crate) fn common(self, other: Levels) -> Levels {

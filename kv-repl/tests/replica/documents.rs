@@ -114,27 +114,6 @@ async fn strict_payments_into_one_account_starve_on_no_node() -> Result {
     Ok(())
 }
 
-#[tokio::test]
-async fn a_strict_transaction_works_at_the_level_of_release_0_1_5() -> Result {
-    let dir = tempfile::tempdir()?;
-    let mut config = config(dir.path());
-    kv_repl::testing::limit_machine_level(&mut config, 7);
-    let store = ReplicatedStore::open(config, MemoryNetwork::new().transport("here")).await?;
-    store.document("d").set(r#"{"left": 3}"#).await?;
-    assert_eq!(store.status().configuration.levels().machine, 7);
-
-    let left = store.document("d").member("left").with(json::codec::<i64>());
-    let has_one = left.if_in_range(1..)?;
-    let take = left.plan().increment(&-1)?;
-    let sale = Transaction::new().strict().only_if(&has_one).step(&take);
-    let missed = StoreError::Refused(Outcome::Failed { op: 1, outcome: Box::new(Outcome::NoSource) });
-    assert_eq!(store.transact(&sale.clone().delete(b"absent")).await, Err(missed));
-    let outcomes = futures::future::try_join_all((0..8).map(|_| store.transact(&sale))).await?;
-    assert_eq!(outcomes.iter().filter(|outcome| outcome.is_done()).count(), 3);
-    store.shutdown().await;
-    Ok(())
-}
-
 #[test]
 fn a_program_without_async_code_has_documents() -> Result {
     let dir = tempfile::tempdir()?;
@@ -144,18 +123,5 @@ fn a_program_without_async_code_has_documents() -> Result {
     run.merge(r#"{"cost": 2.5}"#)?;
     assert_eq!(run.get()?, Some(Run { cost: 2.5, ..Run::default() }));
     store.shutdown();
-    Ok(())
-}
-
-#[tokio::test]
-async fn a_write_names_the_feature_level_until_the_cluster_has_it() -> Result {
-    let dir = tempfile::tempdir()?;
-    let mut config = config(dir.path());
-    config.raises_level = false;
-    let store = ReplicatedStore::open(config, MemoryNetwork::new().transport("here")).await?;
-    let error = store.document("d").set("{}").await.expect_err("the level is too low");
-    assert!(error.to_string().contains("it needs a higher feature level"), "{error}");
-    assert_eq!(store.document("d").get().await?, None);
-    store.shutdown().await;
     Ok(())
 }

@@ -15,6 +15,7 @@ mod durations;
 mod expiry;
 mod failures;
 mod figures;
+mod floor;
 mod groups;
 mod halt;
 mod handle;

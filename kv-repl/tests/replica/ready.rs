@@ -95,17 +95,19 @@ async fn a_new_cluster_is_ready_when_it_knows_all_ops() {
     let expire = Op::ExpireIn { key: b"key", after_ms: 1, condition: ExpiryCondition::Always, want_value: false };
     for node in &nodes {
         node.wait_ready(PATIENCE).await.expect("all are there");
+        assert_eq!(node.local(|store, _| store.level()), kv_store::Store::LEVEL_MAX);
         assert_eq!(node.apply(&expire).await, Ok(Outcome::NotDone), "the key is absent");
     }
 
-    // It is ready without the level if that is raised on request.
+    // It is ready at the floor if the level is raised on request.
     let mut config = place.config(4, &[4]);
     config.raises_level = false;
     let held = ReplicatedStore::open(config, place.network.transport(&address(4))).await.expect("it starts");
     held.wait_ready(PATIENCE).await.expect("it leads");
-    assert_eq!(held.apply(&expire).await, Err(kv_repl::StoreError::Refused(Outcome::Invalid)));
-    held.members().raise_level().await.expect("the only member knows it");
+    assert_eq!(held.local(|store, _| store.level()), kv_store::internal::LEVEL_FLOOR);
     assert_eq!(held.apply(&expire).await, Ok(Outcome::NotDone));
+    held.members().raise_level().await.expect("the only member knows it");
+    assert_eq!(held.local(|store, _| store.level()), kv_store::Store::LEVEL_MAX);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -15,12 +15,14 @@ async fn a_small_store_switches_its_hash_once_it_has_the_level() -> Result {
     let dir = tempfile::tempdir()?;
     let mut config = config(dir.path());
     config.uses_fast_hash = true;
-    config.raises_level = false;
-    let store = ReplicatedStore::from(Replica::<Store>::open(config, MemoryNetwork::new().transport("here")).await?);
+    let mut old = config.clone();
+    kv_repl::testing::limit_machine_level(&mut old, 5);
+    let store = ReplicatedStore::from(Replica::<Store>::open(old, MemoryNetwork::new().transport("here")).await?);
     store.put(b"k", b"v").await?;
     assert_eq!(store.view().await?.hash_function(), HashFunction::Sha256);
+    store.shutdown().await;
 
-    store.members().raise_level().await?;
+    let store = ReplicatedStore::from(Replica::<Store>::open(config, MemoryNetwork::new().transport("here")).await?);
     let is_fast = || store.local(|state, _| state.hash_function() == HashFunction::Highway);
     eventually("the faster hash", || is_fast().then_some(())).await;
     store.shutdown().await;

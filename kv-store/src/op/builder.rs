@@ -4,6 +4,7 @@
 //! so that the outcome shows which condition did not hold. Conditions on elements and on parts
 //! of documents are its first ops.
 
+#[cfg(feature = "durable")]
 pub(crate) mod trial;
 
 use std::time::Duration;

@@ -357,11 +357,11 @@ fn check(client: &Client, request: Request<'_>) -> Result<&'static Spec, Command
 /// Whether a request has to wait while its node holds clients back.
 pub(crate) fn is_held_back(client: &Client, command: &Spec, args: &[Bytes]) -> bool {
     let replication = &client.node.replication;
-    // The look at the archive needs a quorum, and these must work without one.
+    // The look at the archive and the rise to the floor need a quorum. These must work without one.
     let is_stale_backup = command.name == "kv.backup" && args.iter().any(|word| word.eq_ignore_ascii_case(b"stale"));
-    let accepts_stale = is_stale_backup || client.staleness() == Staleness::Any && !command.may_write();
-    let only_looks = !replication.is_bootstrapping() && replication.rollback_guard() == Guard::Looking;
-    needs_bootstrap(client, command) && !(accepts_stale && only_looks)
+    let is_stale_read = client.staleness() == Staleness::Any && !command.may_write() && !replication.is_below_floor();
+    let awaits_quorum = !replication.is_bootstrapping() && replication.rollback_guard() != Guard::Held;
+    needs_bootstrap(client, command) && !(awaits_quorum && (is_stale_backup || is_stale_read))
 }
 
 /// Whether a request needs the level and the settings of a new cluster. That of a job, whose client

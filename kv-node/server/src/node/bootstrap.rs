@@ -19,23 +19,23 @@ use std::path::Path;
 use std::sync::atomic::Ordering::Release;
 
 use bytes::Bytes;
-use kv_repl::types::{Levels, Member};
+use kv_repl::members::LevelError;
+use kv_repl::types::Member;
 use kv_repl::{NodeId, Replica};
+use kv_store::internal::{LEVEL_FLOOR, packed_level};
 use kv_store::journal::NOTICES_SETTING;
 use kv_store::memory::{EVICTION_SETTING, MEMORY_FORMULA_SETTING, MemoryFormula};
 use kv_store::{Op, Space, Store};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
-use tracing::{info, warn};
+use tracing::info;
 
 use super::{Node, edited_options};
 use crate::calls;
-use crate::pubsub::notifications::Classes;
 use crate::replication::bootstrap::LOOK_INTERVAL;
 use crate::replication::empty_start::{self, Policy};
 use crate::replication::first_values::{BOOTSTRAPPED, set_if_unset, setting};
 use crate::replication::hash_function;
-use crate::replication::levels::Feature;
 use crate::shards::common::items::has_settings;
 
 /// The content of a restored node's marker. It is also a setting of the restored state, for the
@@ -44,18 +44,10 @@ pub const RESTORED: &[u8] = b"restored";
 const MARKER: &str = "checkpoints/bootstrapping";
 /// With this file of kv-repl, a restored node waits for all its peers.
 const RESTORE_NOTE: &str = "checkpoints/restored";
-/// If a low level stays for so many looks although all founders are connected, an earlier release
-/// keeps it there.
-const LOOKS_COUNT_MAX: usize = 200;
-
-/// With `--hold-upgrade`, a new cluster stops at these levels of replication and of the store: the
-/// previous release's.
-const HELD_LEVEL: u16 = 8;
-const HELD_STORE_LEVEL: u16 = 8;
 
 const _: () = assert!(
-    Levels::REPLICATION_MAX == HELD_LEVEL && Store::LEVEL_MAX == HELD_STORE_LEVEL + 1,
-    "with --hold-upgrade, a new cluster must stop at the previous release's levels, unless its data needs more"
+    Store::LEVEL_MAX == LEVEL_FLOOR + 1,
+    "the floor must be the previous release's level: with --hold-upgrade, a new cluster stops there"
 );
 
 /// The settings that a node's options give a new cluster. `None` stands for the default.
@@ -178,44 +170,41 @@ pub(super) async fn await_leader(node: &Node) {
 }
 
 /// Waits until all founders are connected, and the cluster has the highest level that they support.
+/// With `--hold-upgrade`, that is the floor.
 async fn await_founders(node: &Node, replica: &Replica<Store>) {
-    let mut held = Levels::default();
-    held.replication = HELD_LEVEL;
-    held.machine = HELD_STORE_LEVEL.max(kv_store::internal::packed_level(&node.replication.local_view()));
-
-    let mut looks_count = 0;
-    while looks_count < LOOKS_COUNT_MAX && replica.local(|store, _| store.setting(BOOTSTRAPPED).is_none()) {
-        // Only `--hold-upgrade` stops there. This fails on a follower, and while a founder is away.
-        let _ = replica.members().raise_level_up_to(held).await;
-
-        let status = replica.status();
-        let connected_count = status.peers.iter().filter(|peer| peer.connected).count();
-        let is_anyone_away = status.configuration.members().count() > connected_count + 1;
-        // The store gets its level in one step, from at most that of a restored state.
-        if !is_anyone_away && replica.local(|store, _| store.level()) > Feature::Settings.level() {
-            return;
-        }
-
-        let leader_decides = is_leader_bootstrapping(node, replica).await;
-        looks_count = if is_anyone_away || leader_decides { 0 } else { looks_count + 1 };
+    while is_open(replica) && is_anyone_away(replica) {
         sleep(LOOK_INTERVAL).await;
-        await_leader(node).await;
     }
-}
+    await_leader(node).await;
 
-/// Waits while the others bootstrap the cluster. This empty node may replace a lost founder.
-async fn await_other_founders(node: &Node, replica: &Replica<Store>) {
-    // No node can be asked at the first level. In a new cluster, that rises once this node votes.
-    for _ in 0..LOOKS_COUNT_MAX {
-        if !replica.local(|store, _| store.level() == 1 && is_unused(store)) {
+    // The previous release could not read such restored hashes, so there is no level to hold.
+    while is_open(replica) && replica.local(|store, _| packed_level(store) > store.level()) {
+        let is_follower = matches!(replica.members().raise_level().await, Err(LevelError::NotLeader { .. }));
+        if !is_follower || !is_leader_bootstrapping(node, replica).await {
             break;
         }
         sleep(LOOK_INTERVAL).await;
     }
 
-    let is_open = || replica.local(|store, _| store.setting(BOOTSTRAPPED).is_none());
+    // This waits for a rise that is due. Without a leader, the caller's next step waits.
+    let _ = replica.wait_ready(replica.write_timeout()).await;
+}
+
+/// Whether the first settings may still be missing.
+fn is_open(replica: &Replica<Store>) -> bool {
+    replica.local(|store, _| store.setting(BOOTSTRAPPED).is_none())
+}
+
+fn is_anyone_away(replica: &Replica<Store>) -> bool {
+    let status = replica.status();
+    let connected_count = status.peers.iter().filter(|peer| peer.connected).count();
+    status.configuration.members().count() > connected_count + 1
+}
+
+/// Waits while the others bootstrap the cluster. This empty node may replace a lost founder.
+async fn await_other_founders(node: &Node, replica: &Replica<Store>) {
     let is_unfinished = &node.replication.bootstrap.is_unfinished;
-    while is_open() && is_leader_bootstrapping(node, replica).await {
+    while is_open(replica) && is_leader_bootstrapping(node, replica).await {
         is_unfinished.store(true, Release);
         sleep(LOOK_INTERVAL).await;
     }
@@ -225,47 +214,31 @@ async fn await_other_founders(node: &Node, replica: &Replica<Store>) {
 
 /// Returns whether all are stored. Where the options of founders differ, the lowest id wins.
 async fn store_settings(node: &Node, replica: &Replica<Store>, own: &FirstSettings, is_restored: bool) -> bool {
-    let level = replica.local(|store, _| store.level());
     let mut founders = Vec::new();
     // The settings of a restored shard are those of its whole cluster, even the absent ones.
     if node.shards.is_none() || !node.backend.with_state(has_settings) {
         for Member { id, .. } in replica.status().configuration.members() {
             match if id == node.replication.id() { Ok(Some(own.clone())) } else { ask(node, id).await } {
                 Ok(options) => founders.extend(options),
-                Err(Away) if Feature::Shards.exists_at(level) => return false,
-                // The first releases take no calls.
-                Err(Away) => {}
+                Err(Away) => return false,
             }
         }
     }
 
     let mut ops = Vec::new();
     ops.extend(founders.iter().find_map(|one| Some(setting(EVICTION_SETTING, one.policy.as_ref()?))));
-    if let Some(classes) = founders.iter().find_map(|one| one.classes.as_ref()) {
-        let feature = Classes::parse(classes.as_bytes()).and_then(|classes| classes.feature());
-        if feature.unwrap_or(Feature::Settings).exists_at(level) {
-            ops.push(setting(NOTICES_SETTING, classes));
-        } else {
-            warn!("could not apply --notify-keyspace-events: it needs a complete upgrade. Use CONFIG SET after it");
-        }
-    }
+    ops.extend(founders.iter().find_map(|one| Some(setting(NOTICES_SETTING, one.classes.as_ref()?))));
     // The switch reads all of a restored state. No client waits for that yet, as it would later.
-    ops.extend(Feature::FastHash.exists_at(level).then(hash_function::op));
+    ops.push(hash_function::op());
     if !is_restored {
         ops.extend(memory_limit_of(&founders).map(|bytes| Op::SetMemoryLimit { bytes: Some(bytes) }));
-        // Older founders keep their formula: the cluster may be full by the time of its upgrade.
-        if Feature::MemoryFormulas.exists_at(level) {
-            ops.push(setting(MEMORY_FORMULA_SETTING, MemoryFormula::V2.name()));
-        }
-        let strictest = founders.iter().filter_map(|one| one.empty_start).max();
-        ops.extend(strictest.filter(|_| Feature::Settings.exists_at(level)).map(Policy::op));
+        ops.push(setting(MEMORY_FORMULA_SETTING, MemoryFormula::V2.name()));
+        ops.extend(founders.iter().filter_map(|one| one.empty_start).max().map(Policy::op));
     }
-    ops.extend(Feature::Settings.exists_at(level).then(|| setting(BOOTSTRAPPED, "")));
+    ops.push(setting(BOOTSTRAPPED, ""));
 
     for op in &ops {
-        if op.level() > level {
-            warn!("could not apply --maxmemory-policy: it needs a complete upgrade. Use CONFIG SET after it");
-        } else if !set_if_unset(replica, op).await {
+        if !set_if_unset(replica, op).await {
             return false;
         }
     }
@@ -293,7 +266,7 @@ async fn is_leader_bootstrapping(node: &Node, replica: &Replica<Store>) -> bool 
 /// A node has not answered.
 struct Away;
 
-/// A founder's options; `None` if it serves already, or runs an earlier release.
+/// A founder's options; `None` if it serves already.
 async fn ask(node: &Node, id: NodeId) -> Result<Option<FirstSettings>, Away> {
     let answer = node.backend.call_node(id, Bytes::from_static(&[calls::FIRST_SETTINGS])).await.map_err(|_| Away)?;
     Ok(serde_json::from_slice(&answer).ok())

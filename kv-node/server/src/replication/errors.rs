@@ -119,6 +119,7 @@ pub(crate) fn obstacle(replication: &Replication) -> Refusal {
             "nodes in this node's --peers list belong to another cluster (its log names them): correct --peers or --dir",
         ),
         Obstacle::CheckingPeers => loading("this node is still checking its --peers: retry"),
+        Obstacle::LevelTooLow => Code::Loading.because(Obstacle::LevelTooLow.to_string()),
         _ if obstacle.is_none() && replication.holds_clients() => loading(replication.bootstrap_reason()),
         _ => down("no leader: could not reach a quorum in time"),
     }

@@ -14,7 +14,7 @@ use kv_repl::NodeId;
 use kv_repl::health::{Halt, Obstacle};
 use kv_repl::status::{PeerProblem, ReplicaStatus};
 use kv_store::Store;
-use kv_store::internal::{CLOCK_STEPS_SINCE, Slots};
+use kv_store::internal::Slots;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
@@ -441,7 +441,7 @@ pub fn cluster_time_text(ahead_ms: i64) -> Option<String> {
     (ahead_ms != 0).then(|| {
         format!(
             "the cluster time is {seconds} s {direction} the clocks of a majority of the nodes. If these are right, \
-             leave them: the time steps to them once the cluster can write at store level {CLOCK_STEPS_SINCE} \
+             leave them: the time steps to them once the cluster can write, and its upgrade is complete \
              (kv-node upgrade)"
         )
     })

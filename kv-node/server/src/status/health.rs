@@ -98,7 +98,7 @@ fn check(status: &ReplicaStatus, is_stopping: bool, is_loading: bool) -> Vec<Che
     } else if lag_entries > LAG_ENTRIES_MAX {
         Some(format!("this node is still catching up with the leader: it is {lag_entries} entries behind"))
     } else {
-        obstacle(&[Obstacle::NoData, Obstacle::Restoring])
+        obstacle(&[Obstacle::NoData, Obstacle::Restoring, Obstacle::LevelTooLow])
     };
     let no_leader = || obstacle(&[Obstacle::NoLeader]).unwrap_or_else(|| "this node has no known leader".to_owned());
     let lost = || "this node has lost log entries and is waiting to fetch them from its peers".to_owned();
@@ -146,6 +146,7 @@ mod tests {
             (Obstacle::CheckingPeers, "member"),
             (Obstacle::OtherBackup, "member"),
             (Obstacle::Restoring, "data"),
+            (Obstacle::LevelTooLow, "data"),
             (Obstacle::DiskFull, "disk"),
             (Obstacle::DiskStalled, "disk"),
             (Obstacle::Diverged, "state"),

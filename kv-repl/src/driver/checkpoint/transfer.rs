@@ -71,7 +71,7 @@ pub(crate) enum SnapshotTask {
         /// Whether the checkpoint replaces a state that differs from the majority's.
         replaces_state: bool,
         /// Tells the leader which blocks this node has, if it makes use of that.
-        tell: Option<SendMessage>,
+        tell: SendMessage,
         _room: OwnedSemaphorePermit,
     },
     /// A follower has these blocks of the checkpoint that it receives.
@@ -348,14 +348,14 @@ impl<S: StateMachine> CheckpointTransfer<S> {
         }
     }
 
-    fn take(&mut self, from: Member, piece: InstallSnapshot, replaces_state: bool, tell: Option<SendMessage>) {
+    fn take(&mut self, from: Member, piece: InstallSnapshot, replaces_state: bool, tell: SendMessage) {
         if self.received.lock().is_some() {
             // The leader sends this piece again, as if it was lost on the way.
             return;
         }
         let last = piece.last;
         self.shared.counters.checkpoint_bytes_received.add(piece.data.len() as u64);
-        let progress = self.store(piece, replaces_state, tell.as_deref()).unwrap_or_else(|error| {
+        let progress = self.store(piece, replaces_state, &*tell).unwrap_or_else(|error| {
             if error.kind() == std::io::ErrorKind::Unsupported {
                 // Another attempt would fail too.
                 self.core.tell(NodeEvent::Failed(format!("checkpoint: {error}; upgrade this node")));
@@ -369,9 +369,7 @@ impl<S: StateMachine> CheckpointTransfer<S> {
             self.has_failed |= error.kind() != std::io::ErrorKind::StorageFull;
             SnapshotProgress::Failed { last }
         });
-        if let Some(tell) = tell {
-            self.tell_own_blocks(&*tell);
-        }
+        self.tell_own_blocks(&*tell);
         self.core.tell(NodeEvent::Snapshot { from, progress });
     }
 
@@ -379,7 +377,7 @@ impl<S: StateMachine> CheckpointTransfer<S> {
         &mut self,
         mut piece: InstallSnapshot,
         replaces_state: bool,
-        tell: Option<&(dyn Fn(Message) + Send)>,
+        tell: &dyn Fn(Message),
     ) -> std::io::Result<SnapshotProgress> {
         let same = |incoming: &Incoming<S>| incoming.is_for(piece.last, piece.file_bytes);
         if !self.incoming.as_ref().is_some_and(same) {
@@ -390,14 +388,11 @@ impl<S: StateMachine> CheckpointTransfer<S> {
             let machines = self.shared.look().machines().clone();
             let only_stores = !replaces_state && self.must_reopen();
             self.incoming = Some(self.checkpoints.receive(piece.last, piece.file_bytes, machines, only_stores)?);
-            if let Some(tell) = tell {
-                // The leader forgets the blocks of an earlier attempt.
-                tell(Message::HeldBlocks(HeldBlocks { last: piece.last, first: 0, seed: 0, digests: Bytes::new() }));
-            }
+            // The leader forgets the blocks of an earlier attempt.
+            tell(Message::HeldBlocks(HeldBlocks { last: piece.last, first: 0, seed: 0, digests: Bytes::new() }));
             let is_worthwhile = piece.file_bytes > self.piece_bytes && !self.has_failed;
             // Without its own checkpoint, this node receives all of the leader's.
-            let open = || OwnBlocks::open(&self.checkpoints).ok().flatten();
-            self.own = tell.filter(|_| is_worthwhile).and_then(|_| open());
+            self.own = if is_worthwhile { OwnBlocks::open(&self.checkpoints).ok().flatten() } else { None };
         } else if piece.data.is_empty() {
             self.own.iter_mut().for_each(OwnBlocks::tell_again);
         }
@@ -433,12 +428,9 @@ impl<S: StateMachine> CheckpointTransfer<S> {
     }
 
     /// If the last start has skipped a checkpoint, that may have been the leader's: only loading it
-    /// here makes the leader verify it. A leader of an earlier release keeps no log for a node that
-    /// restarts.
+    /// here makes the leader verify it.
     fn must_reopen(&self) -> bool {
-        self.is_state_large()
-            && self.shared.counters.checkpoints_skipped.get() == 0
-            && self.shared.look().configuration().levels().machine >= S::LEVEL_MAX
+        self.is_state_large() && self.shared.counters.checkpoints_skipped.get() == 0
     }
 
     /// Stops the node, whose next start loads the checkpoint that was just stored. The disk is as

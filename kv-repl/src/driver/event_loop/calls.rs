@@ -22,7 +22,6 @@ use crate::driver::error::CallError;
 use crate::driver::events::{NodeEvent, ProgramCall};
 use crate::driver::rescue::calls::{Party, is_call};
 use crate::driver::traits::{LogReader, StateMachine};
-use crate::levels::CALLS_SINCE;
 use crate::message::{CALL_BYTES_MAX, Call, CallRefusal, CallReply, Message};
 use crate::types::{Member, NodeId};
 
@@ -143,11 +142,9 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             // A quiet follower would not notice that its leader fails to answer.
             self.raft.wake(now);
         }
-        let level = self.raft.configuration().levels().replication;
         let connected = self.raft.connected().find(|peer| peer.id == to);
         let refusal = match connected {
             None => CallError::NotConnected { to },
-            _ if level < CALLS_SINCE => CallError::LevelTooLow { level },
             Some(peer) => {
                 let call = self.calls.begin(peer, request, reply);
                 let id = call.id;

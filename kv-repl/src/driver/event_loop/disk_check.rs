@@ -62,7 +62,7 @@ impl DiskCheck {
         !self.epochs.include(epoch) && !planted::is(Mistake::OlderCopyCounts)
     }
 
-    /// Notes a peer that knows no later epoch, or is too old to know any.
+    /// Notes a peer that knows no later epoch.
     pub(crate) fn answered(&mut self, from: Member, configuration: Configuration) {
         self.answered.insert(from, configuration);
     }
@@ -148,8 +148,6 @@ mod tests {
             is_needless: false,
             epoch: epoch.map(Epoch::bits),
             configuration: configuration.encode(),
-            takes_member_requests: false,
-            takes_held_blocks: false,
         }
     }
 

@@ -91,7 +91,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             NodeEvent::AskLeader { request, reply } => self.ask_leader(now, request, reply),
             // The callers of these three requests may have given up.
             NodeEvent::RequestMember { id, wanted, reply } => drop(reply.send(self.propose_member(now, id, wanted))),
-            NodeEvent::RaiseLevel { limit, reply } => self.raising.request(limit, reply),
+            NodeEvent::RaiseLevel { reply } => self.raising.request(reply),
             NodeEvent::Transfer { to, reply } => drop(reply.send(self.transfer(now, to))),
             NodeEvent::AskedDurable(reply) => drop(reply.send(self.durable_logs())),
             NodeEvent::AskedCheckpoint(reply) => self.fail_unless(self.apply.push(ApplyTask::AskedCheckpoint(reply))),
@@ -195,7 +195,6 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             PeerEvent::Message { from, message: Message::IntroduceReply(reply) } => {
                 self.handle_introduce_reply(now, from, &reply);
             }
-            PeerEvent::Message { from, message: Message::WallClock(told) } => self.handle_wall_clock(from, told),
             PeerEvent::Message { from, message: Message::ReadClock(request) } => self.handle_read_clock(from, request),
             PeerEvent::Message { from, message: Message::ReadClockReply(reply) } => {
                 self.handle_read_clock_reply(from, reply)
@@ -214,9 +213,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             }
             // Until this disk is accepted, it must not answer for entries that it may have
             // forgotten.
-            PeerEvent::Message { from, message } if !self.takes_part() => {
-                self.introductions.overhear(from, &message);
-            }
+            PeerEvent::Message { .. } if !self.takes_part() => {}
             PeerEvent::Message { from, message } => {
                 if let Message::TimeoutNow(order) = &message {
                     self.see_timeout_now(order.term);
@@ -225,8 +222,8 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             }
             // The connection belongs to a link that was dropped meanwhile, or the peer is too old.
             PeerEvent::Connected { peer, connection, level_max }
-                if !self.is_compatible(level_max) || self.link(peer.id).is_none_or(|link| connection <= link.since) => {
-            }
+                if level_max < self.lowest_spoken_level()
+                    || self.link(peer.id).is_none_or(|link| connection <= link.since) => {}
             PeerEvent::Connected { peer, connection, level_max } => {
                 self.shared.peers.lock().entry(peer.id).or_default().connected(now, peer);
                 self.introductions.connected(now, peer, connection, level_max);

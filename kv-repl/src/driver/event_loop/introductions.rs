@@ -1,8 +1,5 @@
 //! The questions that nodes ask each other after connecting: which feature levels the peer
 //! supports, and which epoch it knows of this node's disk (see `state::epochs` and `disk_check`).
-//!
-//! A peer of release 0.1.0 cannot answer, and need not: while one is a member, no node remembers
-//! epochs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -17,7 +14,6 @@ use crate::driver::state::epochs::{self, Epoch, LastEpochs};
 use crate::driver::state::node_state::NodeState;
 use crate::driver::traits::{LogReader, StateMachine};
 use crate::driver::workers::log_writer::{GiveUpReason, LogTask};
-use crate::levels::EPOCHS_SINCE;
 use crate::message::{Introduce, IntroduceReply, Message, Proposal};
 use crate::types::{Configuration, Entry, Levels, Member, kind};
 
@@ -60,10 +56,6 @@ struct Peer {
     token: u64,
     /// The state machine's level is zero until the peer has reported it.
     levels: Levels,
-    /// Whether it takes membership requests from followers.
-    takes_member_requests: bool,
-    /// Whether it makes use of `HeldBlocks`.
-    takes_held_blocks: bool,
     /// Whether it was told that this node is short of disk.
     knows_short: bool,
     /// Whether it has asked a question itself, which shows that it can send to this node.
@@ -82,16 +74,10 @@ enum Keeping {
 impl Introductions {
     /// For a node that starts with this disk. `known` are the epochs in its state and its log.
     pub(crate) fn new(node: &NodeState, config: &ReplicaConfig, own_levels: Levels, known: LastEpochs) -> Self {
-        let mut disk = DiskCheck::new(node.me, node.epochs, node.is_older, config.trusts_older_copy);
-        if own_levels.replication < EPOCHS_SINCE {
-            // A release without epochs asks no questions. (Only the simulator runs this code as
-            // such a release.)
-            disk.accept();
-        }
         Introductions {
             me: node.me,
             own_levels,
-            disk,
+            disk: DiskCheck::new(node.me, node.epochs, node.is_older, config.trusts_older_copy),
             token: node.epochs.current().bits(),
             keeping: Keeping::NotAsked,
             known,
@@ -120,19 +106,9 @@ impl Introductions {
 
     /// A peer has connected. It supports levels up to `level_max`.
     pub(crate) fn connected(&mut self, now: Duration, peer: Member, connection: u64, level_max: u16) {
-        let is_first_release = level_max.min(self.own_levels.replication) < EPOCHS_SINCE;
-        let machine = if is_first_release { Levels::FIRST.machine } else { 0 };
-        let levels = Levels { replication: level_max, machine };
+        let levels = Levels { replication: level_max, machine: 0 };
         let token = self.token.wrapping_add(connection);
-        let takes_member_requests = false;
-        let takes_held_blocks = false;
-        let knows_short = false;
-        let has_asked = false;
-        let known = Peer { token, levels, takes_member_requests, takes_held_blocks, knows_short, has_asked };
-        self.peers.insert(peer, known);
-        if is_first_release {
-            self.disk.answered(peer, Configuration::default());
-        }
+        self.peers.insert(peer, Peer { token, levels, knows_short: false, has_asked: false });
         (self.ask_at, self.pause) = (Some(now), RETRY_PAUSE);
     }
 
@@ -140,28 +116,9 @@ impl Introductions {
         self.peers.remove(&peer);
     }
 
-    /// Whether a connected peer takes membership requests from followers, as far as it has said.
-    pub(crate) fn takes_member_requests(&self, peer: Member) -> bool {
-        self.peers.get(&peer).is_some_and(|peer| peer.takes_member_requests)
-    }
-
-    /// Whether a connected peer makes use of `HeldBlocks`, as far as it has said.
-    pub(crate) fn takes_held_blocks(&self, peer: Member) -> bool {
-        self.peers.get(&peer).is_some_and(|peer| peer.takes_held_blocks)
-    }
-
     /// Whether a connected peer has said what it supports.
     pub(crate) fn has_introduced_itself(&self, peer: Member) -> bool {
         self.levels_of(peer).machine > 0
-    }
-
-    /// Looks at a message that this node cannot answer yet. If a peer of the first release is the
-    /// leader, no majority remembers epochs, and the disk is accepted.
-    pub(crate) fn overhear(&mut self, from: Member, message: &Message) {
-        let leads = matches!(message, Message::AppendEntries(_) | Message::InstallSnapshot(_));
-        if leads && self.peers.get(&from).is_some_and(|peer| peer.levels.replication < EPOCHS_SINCE) {
-            self.disk.accept();
-        }
     }
 
     pub(crate) fn epochs_kept(&mut self) {
@@ -211,14 +168,11 @@ impl Introductions {
         if self.ask_at.is_none_or(|at| now < at) {
             return Vec::new();
         }
-        // Peers that have answered are asked again, because one may be the leader by now. The first
-        // release cannot answer.
-        let is_asked =
-            |levels: Levels| levels.machine == 0 || !self.is_accepted() && levels.replication >= EPOCHS_SINCE;
+        // Peers that have answered are asked again, because one may be the leader by now.
         let asked: Vec<(Member, Introduce)> = self
             .peers
             .iter()
-            .filter(|(_, peer)| is_asked(peer.levels))
+            .filter(|(_, peer)| peer.levels.machine == 0 || !self.is_accepted())
             .map(|(member, peer)| (*member, self.question(peer.token)))
             .collect();
         self.ask_at = (!asked.is_empty()).then_some(now + self.pause);
@@ -236,8 +190,7 @@ impl Introductions {
     }
 
     fn question(&self, token: u64) -> Introduce {
-        let is_short_of_disk = self.is_short;
-        Introduce { token, machine_level_max: self.own_levels.machine, takes_member_requests: true, is_short_of_disk }
+        Introduce { token, machine_level_max: self.own_levels.machine, is_short_of_disk: self.is_short }
     }
 
     /// Whether the disk of a member is short of room, as far as this node knows.
@@ -256,11 +209,10 @@ impl Introductions {
     }
 
     /// Notes whether this node is short of disk. Returns what to tell the peers that do not know
-    /// it. Those of the first release cannot read it.
+    /// it.
     pub(crate) fn set_short(&mut self, is_short: bool) -> Vec<(Member, Introduce)> {
         self.is_short = is_short;
-        let differs = |peer: &Peer| peer.knows_short != is_short && peer.levels.replication >= EPOCHS_SINCE;
-        let uninformed = self.peers.iter().filter(|(_, peer)| differs(peer));
+        let uninformed = self.peers.iter().filter(|(_, peer)| peer.knows_short != is_short);
         uninformed.map(|(member, peer)| (*member, self.question(peer.token))).collect()
     }
 
@@ -277,8 +229,6 @@ impl Introductions {
         let is_present = peer.is_some();
         if let Some(peer) = peer {
             peer.levels.machine = reply.machine_level_max.max(1);
-            peer.takes_member_requests = reply.takes_member_requests;
-            peer.takes_held_blocks = reply.takes_held_blocks;
         }
         is_present
     }
@@ -313,8 +263,6 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             is_needless: self.raft.has_majority_without(from),
             epoch: self.introductions.known.of(from).map(Epoch::bits),
             configuration: self.raft.configuration().encode(),
-            takes_member_requests: true,
-            takes_held_blocks: true,
         };
         self.send(from, Message::IntroduceReply(reply));
     }
@@ -383,8 +331,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
     }
 
     /// Stores this disk's epochs, if the cluster remembers epochs. That happens in the same sync as
-    /// the entry that raises the cluster's level: from then on, the first release must not use this
-    /// disk.
+    /// the entry that raises the cluster's level.
     pub(crate) fn keep_epochs(&mut self, now: Duration) {
         if self.remembers_epochs() && self.introductions.keeping == Keeping::NotAsked {
             self.introductions.keeping = Keeping::Asked;
@@ -396,7 +343,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
     }
 
     fn remembers_epochs(&self) -> bool {
-        self.raft.configuration().levels().replication >= EPOCHS_SINCE
+        epochs::are_remembered_at(self.raft.configuration().levels())
     }
 
     /// Begins a new epoch regularly, so that a copy made while the node runs is also detected
@@ -454,11 +401,12 @@ mod tests {
     #[test]
     fn a_question_is_repeated_once_when_the_peer_can_answer() {
         let [me, peer] = [1, 2].map(|id| Member::new(NodeId::new(id), Incarnation::new(id)));
-        let (config, levels) = (ReplicaConfig::new(1, "", [(1, "")]), Levels { replication: EPOCHS_SINCE, machine: 1 });
+        let (config, levels) =
+            (ReplicaConfig::new(1, "", [(1, "")]), Levels { replication: Levels::REPLICATION_MAX, machine: 1 });
         let mut introductions = Introductions::new(&NodeState::new(me), &config, levels, LastEpochs::default());
         assert_eq!(introductions.ask_back(peer), None, "there is no connection to it");
         for connection in [1, 2] {
-            introductions.connected(Duration::ZERO, peer, connection, EPOCHS_SINCE);
+            introductions.connected(Duration::ZERO, peer, connection, Levels::REPLICATION_MAX);
             let (_, question) = introductions.ask(Duration::ZERO).remove(0);
             assert_eq!(introductions.ask_back(peer), Some(question));
             assert_eq!(introductions.ask_back(peer), None, "two nodes must not ask each other for ever");

@@ -1,4 +1,5 @@
-//! Raises the cluster's feature level when every member supports a higher one.
+//! Raises the cluster's feature level: to the [floor] at once, and beyond it when every member
+//! supports a higher one.
 //!
 //! The level is part of the configuration, so a configuration entry raises it. A node that does not
 //! support the new level must never receive that entry: as soon as a node has it in its log, it
@@ -12,9 +13,9 @@ use tracing::{debug, info};
 
 use super::Task;
 use crate::driver::error::LevelError;
+use crate::driver::floor;
 use crate::driver::readiness::LevelRise;
 use crate::driver::traits::{LogReader, StateMachine};
-use crate::levels::EPOCHS_SINCE;
 use crate::raft::Role;
 use crate::types::{Levels, Member, NodeId};
 
@@ -30,8 +31,10 @@ pub(crate) struct Raising {
     /// The levels that all members supported at a caller's request. A member that is upgraded after
     /// the cluster has reached them needs another request.
     wanted: Levels,
-    /// The highest levels that any request has allowed.
-    limit: Levels,
+    /// The levels below which this node takes no request.
+    floor: Levels,
+    /// Whether this node knows that the floor is committed. Every later entry is applied there.
+    pub(crate) has_floor: bool,
     /// The callers that wait until the connected members have reported their levels.
     requests: Vec<oneshot::Sender<Result<Levels, LevelError>>>,
     look_at: Duration,
@@ -41,11 +44,12 @@ pub(crate) struct Raising {
 }
 
 impl Raising {
-    pub(crate) fn new(is_automatic: bool) -> Raising {
+    pub(crate) fn new(is_automatic: bool, floor: Levels) -> Raising {
         Raising {
             is_automatic,
             wanted: Levels::FIRST,
-            limit: if is_automatic { Levels::UNLIMITED } else { Levels::FIRST },
+            floor,
+            has_floor: false,
             requests: Vec::new(),
             look_at: Duration::ZERO,
             pause: RETRY_PAUSE,
@@ -53,8 +57,7 @@ impl Raising {
         }
     }
 
-    pub(crate) fn request(&mut self, limit: Levels, reply: oneshot::Sender<Result<Levels, LevelError>>) {
-        self.limit = self.limit.at_least(limit);
+    pub(crate) fn request(&mut self, reply: oneshot::Sender<Result<Levels, LevelError>>) {
         self.requests.push(reply);
     }
 }
@@ -64,9 +67,10 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
     /// support it either: then it must stop, and do nothing more.
     pub(crate) fn apply_level(&mut self) -> bool {
         let levels = self.raft.configuration().levels();
-        if self.raising.spoken != levels.replication {
-            self.raising.spoken = levels.replication;
-            self.peer_set.set_level(levels.replication);
+        let spoken = self.lowest_spoken_level();
+        if self.raising.spoken != spoken {
+            self.raising.spoken = spoken;
+            self.peer_set.set_level(spoken);
         }
         let is_known = self.introductions.own_levels().covers(levels);
         if !is_known {
@@ -77,25 +81,35 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         is_known
     }
 
-    /// Whether a peer that supports levels up to this one can read the log.
-    pub(crate) fn is_compatible(&self, level_max: u16) -> bool {
-        level_max >= self.raft.configuration().levels().replication
+    /// The replication level that a peer must support.
+    pub(crate) fn lowest_spoken_level(&self) -> u16 {
+        self.raft.configuration().levels().at_least(self.raising.floor).replication
     }
 
-    /// The highest allowed levels that all members support. A member that is not connected counts
-    /// as supporting none.
-    fn allowed_levels(&self) -> Levels {
-        self.introductions.common_levels(self.raft.configuration()).common(self.raising.limit)
+    /// Whether the log, committed or not, ends below the floor.
+    pub(crate) fn is_below_floor(&self) -> bool {
+        !self.raft.configuration().levels().covers(self.raising.floor)
+    }
+
+    /// Lets requests in once the floor is committed. A floor that is only in the log can be lost.
+    pub(crate) fn see_floor(&mut self) {
+        if !self.raising.has_floor {
+            self.raising.has_floor = !self.is_below_floor() && self.raft.is_configuration_committed();
+        }
+    }
+
+    /// The highest levels that all members support. A member that is not connected counts as
+    /// supporting none.
+    fn supported_levels(&self) -> Levels {
+        self.introductions.common_levels(self.raft.configuration())
     }
 
     /// The levels to go to, if they are higher than the present ones.
     fn next_levels(&self) -> Option<Levels> {
         let now = self.raft.configuration().levels();
-        let mut next = now.at_least(self.allowed_levels());
-        // Nodes report the state machine's level only since the second replication level.
-        if now.replication < EPOCHS_SINCE {
-            next.machine = now.machine;
-        }
+        let supported = self.supported_levels();
+        let allowed = if self.raising.is_automatic { supported } else { supported.common(self.raising.wanted) };
+        let next = now.at_least(self.raising.floor).at_least(allowed);
         (next != now).then_some(next)
     }
 
@@ -107,8 +121,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
     /// When to check again.
     pub(crate) fn level_deadline(&self) -> Option<Duration> {
         let could_rise = !self.raft.configuration().levels().covers(self.introductions.own_levels());
-        let is_wanted = self.raising.is_automatic || !self.raft.configuration().levels().covers(self.raising.wanted);
-        let is_due = could_rise && is_wanted && self.raft.role() == Role::Leader && self.next_levels().is_some();
+        let is_due = could_rise && self.raft.role() == Role::Leader && self.next_levels().is_some();
         is_due.then_some(self.raising.look_at)
     }
 
@@ -121,6 +134,11 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         self.raising.look_at = now + self.raising.pause;
         self.raising.pause = (2 * self.raising.pause).min(RETRY_PAUSE_MAX);
         let Some(levels) = self.next_levels() else { return };
+        let lifts_machine = self.raft.configuration().levels().machine < self.raising.floor.machine;
+        if lifts_machine && !floor::keeps_all_data(&self.shared, self.raft.term()) {
+            return;
+        }
+
         let target = self.raft.configuration().with_levels(levels);
         match self.raft.change_membership(now, &target) {
             Ok(_) => {
@@ -154,11 +172,9 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         }
         let now = self.raft.configuration().levels();
         let held_by = self.level_held_by();
+        self.raising.wanted = self.raising.wanted.at_least(self.supported_levels());
         match self.next_levels() {
-            Some(next) => {
-                self.raising.wanted = self.allowed_levels();
-                Ok(next)
-            }
+            Some(next) => Ok(next),
             None if held_by.is_empty() => Ok(now),
             None => Err(LevelError::Held { by: held_by }),
         }

@@ -31,7 +31,6 @@ use crate::driver::lock::{AppendId, DerivedCommand, Grant, LockStep, OnAppended}
 use crate::driver::receipts::ReceiptId;
 use crate::driver::state::replicated::SessionCommand;
 use crate::driver::traits::{LogReader, StateMachine};
-use crate::levels::RECEIPTS_SINCE;
 use crate::message::Forward;
 use crate::planted::{Mistake, rule};
 use crate::raft::Role;
@@ -241,10 +240,9 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
     }
 
     fn is_valid_derived(&self, derived: &DerivedCommand) -> bool {
-        let has_receipts = self.raft.configuration().levels().replication >= RECEIPTS_SINCE;
         derived.command.len() <= COMMAND_BYTES_MAX
             && derived.receipt.as_ref().is_none_or(|(id, note)| {
-                has_receipts && id.term() == self.raft.term() && ReceiptId::BYTES + note.len() <= COMMAND_BYTES_MAX
+                id.term() == self.raft.term() && ReceiptId::BYTES + note.len() <= COMMAND_BYTES_MAX
             })
     }
 }

@@ -91,7 +91,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         let leader = self.raft.leader().filter(|leader| *leader != self.raft.me().id);
         let connected = leader.and_then(|leader| self.raft.connected().find(|peer| peer.id == leader));
         let refusal = match connected {
-            Some(peer) if self.introductions.takes_member_requests(peer) => {
+            Some(peer) => {
                 let call = self.calls.begin(peer, request, reply);
                 let id = call.id;
                 if !self.link(peer.id).is_some_and(|link| link.send(Message::ChangeMember(call))) {
@@ -99,8 +99,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
                 }
                 return;
             }
-            Some(peer) if self.introductions.has_introduced_itself(peer) => CallError::NotServed,
-            _ => CallError::Busy,
+            None => CallError::Busy,
         };
         // The caller may have given up.
         let _ = reply.send(Err(refusal));

@@ -70,6 +70,7 @@ use crate::driver::checkpoint::pieces::ReceivedSlot;
 use crate::driver::checkpoint::transfer::{PIECES_WAITING_MAX, SnapshotQueue};
 use crate::driver::config::ReplicaConfig;
 use crate::driver::events::{CoreSender, NodeEvent};
+use crate::driver::floor;
 use crate::driver::host::{Host, monotonic};
 use crate::driver::obstacle::Obstacle;
 use crate::driver::peers::connection::{Link, PeerSet};
@@ -208,7 +209,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             settling: Settling::default(),
             hand_over_at: Duration::ZERO,
             introductions: Introductions::new(&node, config, config.levels::<S>(), epochs),
-            raising: Raising::new(config.raises_level),
+            raising: Raising::new(config.raises_level, floor::levels::<S>().common(config.levels::<S>())),
             balance: config.group.filter(|_| config.balances_leaders).map(|group| Balance::new(group, &config.raft)),
             priority: Priority::new(config),
             reach: Reach::default(),
@@ -369,7 +370,12 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             (_, true, None) | (false, true, _) => Some(Obstacle::Removed),
             (false, false, _) => Some(Obstacle::NoData),
             _ if self.is_refusing() => Some(Obstacle::DiskFull),
-            _ => self.raft.is_held_up_by_disk().then_some(Obstacle::DiskStalled),
+            _ if self.raft.is_held_up_by_disk() => Some(Obstacle::DiskStalled),
+            // A node that catches up passes through old levels.
+            (.., Some(_)) if self.is_below_floor() && self.raft.last().index >= self.raft.leader_committed() => {
+                Some(Obstacle::LevelTooLow)
+            }
+            _ => None,
         }
     }
 
@@ -404,6 +410,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         // This turn sees all answers by itself.
         self.shared.take_awaited();
         self.batches.end_turn();
+        self.see_floor();
         self.compare_clocks(now);
         self.introduce(now);
         self.tell_epoch(now);
@@ -504,18 +511,21 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             configuration,
             level_held_by: self.level_held_by(),
             level_rise: self.level_rise(),
+            has_floor: self.raising.has_floor,
             is_undecided: self.raft.role() == Role::Leader && self.marks.is_undecided(),
         });
     }
 
     /// Asks the core to confirm the waiting reads, unless a lease allows them.
     fn pump_reads(&mut self, now: Duration) {
-        if self.reads.wants_lease()
+        let has_floor = self.raising.has_floor;
+        if has_floor
+            && self.reads.wants_lease()
             && let Some(index) = self.raft.lease_read(now)
         {
             self.shared.answer_when_applied(index, self.reads.take_for_lease());
         }
-        if let Some(token) = self.reads.ask(now, self.raft.leader().is_some()) {
+        if let Some(token) = self.reads.ask(now, has_floor && self.raft.leader().is_some()) {
             self.raft.read(now, token);
         }
     }

@@ -14,7 +14,6 @@ use crate::driver::stats::Counters;
 use crate::driver::traits::{LogReader, StateMachine};
 use crate::driver::workers::applier::ApplyTask;
 use crate::driver::workers::log_writer::{GiveUpReason, LogTask};
-use crate::levels::LEASES_SINCE;
 use crate::message::Message;
 use crate::raft::{Apply, LogRead, LogReadResult, Output, ReadLog, Role};
 use crate::types::{Entry, Index, Member, NodeId};
@@ -71,7 +70,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             Output::SnapshotPiece { from, piece } => {
                 if let Ok(room) = self.pieces.clone().try_acquire_owned() {
                     let replaces_state = self.raft.takes_state(piece.last);
-                    let tell = self.introductions.takes_held_blocks(from).then(|| self.sender_to(from));
+                    let tell = self.sender_to(from);
                     self.tell_snapshots(SnapshotTask::Piece { from, piece, replaces_state, tell, _room: room });
                 }
             }
@@ -136,11 +135,9 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         }));
     }
 
-    /// Shows the lease to readers. While a node of an earlier release may be a voter, there is
-    /// none: such a node can vote as soon as it has started.
+    /// Shows the lease to readers. Below the floor there is none, because no read is answered.
     pub(super) fn show_lease(&self) {
-        let is_kept = self.raft.configuration().levels().replication >= LEASES_SINCE;
-        self.shared.lease.show(self.raft.lease().filter(|_| is_kept));
+        self.shared.lease.show(self.raft.lease().filter(|_| self.raising.has_floor));
     }
 
     pub(crate) fn send(&self, to: Member, message: Message) {

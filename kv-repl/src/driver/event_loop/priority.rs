@@ -5,9 +5,7 @@
 //! raises the leader's priority, so no settings make leadership go round in circles. Elections know
 //! nothing of this, and safety does not depend on it.
 //!
-//! The leader passes over a voter that would [cut off](super::reach) another one. A leader of 0.1.5
-//! cannot check that. So a node that does not reach all voters makes partial offers, which such a
-//! leader refuses.
+//! The leader passes over a voter that would [cut off](super::reach) another one.
 //!
 //! A node that is handed its leadership ignores offers in that term, because an operator may have
 //! chosen it. A leader that hands over for a reason of its own, such as a shutdown, says so first.
@@ -15,11 +13,11 @@
 //! ```text
 //! notice := "\0kv-repl priority 1"  term:u64le  body
 //! body   := 0 priority:u8 (Offer) | 1 (Decline) | 2 (Unrequested)
-//!         | 3 priority:u8 (PartialOffer) | 4 (Survey) | 5 count:u8 id:u64le* (Unreached)
+//!         | 3 priority:u8 (Offer) | 4 (Survey) | 5 count:u8 id:u64le* (Unreached)
 //! ```
 //!
 //! A notice travels as a call whose answer is not awaited. A release refuses those that it does not
-//! know: 0.1.5 knows the first three.
+//! know.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -38,8 +36,6 @@ use crate::raft::Role;
 use crate::types::{Index, Member, NodeId, Term};
 
 const PREFIX: &[u8] = b"\0kv-repl priority 1";
-/// Releases below this replication level would pass a notice to their program.
-const NOTICES_SINCE: u16 = 6;
 const OFFER_INTERVAL: Duration = Duration::from_millis(250);
 /// An offer that is not repeated within this time has ended.
 const OFFER_LIFETIME: Duration = Duration::from_secs(1);
@@ -56,8 +52,6 @@ pub(super) enum Notice {
     Decline,
     /// No operator has asked for the TimeoutNow that follows.
     Unrequested,
-    /// An offer of a node that does not reach all voters.
-    PartialOffer(u8),
     /// The leader asks which voters the receiver does not reach.
     Survey,
     /// The answer to a survey.
@@ -71,7 +65,6 @@ impl Notice {
             Notice::Offer(priority) => bytes.extend([0, *priority]),
             Notice::Decline => bytes.push(1),
             Notice::Unrequested => bytes.push(2),
-            Notice::PartialOffer(priority) => bytes.extend([3, *priority]),
             Notice::Survey => bytes.push(4),
             Notice::Unreached(voters) => {
                 bytes.extend([5, voters.len() as u8]);
@@ -87,7 +80,8 @@ impl Notice {
             [0, priority] => Notice::Offer(priority),
             [1] => Notice::Decline,
             [2] => Notice::Unrequested,
-            [3, priority] => Notice::PartialOffer(priority),
+            // Release 0.1.6 sends this while it does not reach all voters.
+            [3, priority] => Notice::Offer(priority),
             [4] => Notice::Survey,
             [5, count, ref ids @ ..] if ids.len() == usize::from(count) * 8 => {
                 let (ids, _) = ids.as_chunks::<8>();
@@ -210,13 +204,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         self.priority.requested.take_if(|to| self.raft.transfer_to() != Some(*to));
 
         let Some(leader) = self.offers_to().filter(|_| now >= self.priority.offer_at) else { return };
-        let offer = if !self.is_fit_to_lead() {
-            Notice::Offer(0)
-        } else if self.unreached_voters(now).is_empty() {
-            Notice::Offer(self.priority.own)
-        } else {
-            Notice::PartialOffer(self.priority.own)
-        };
+        let offer = Notice::Offer(if self.is_fit_to_lead() { self.priority.own } else { 0 });
         self.notify(leader, self.raft.term(), &offer);
         self.priority.apply_goal = self.raft.leader_committed();
         self.priority.offer_at = now + OFFER_INTERVAL;
@@ -243,9 +231,9 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
     pub(super) fn handle_notice(&mut self, now: Duration, from: Member, term: Term, notice: Notice) {
         match notice {
             _ if term != self.raft.term() => {}
-            Notice::Offer(_) | Notice::PartialOffer(_) if self.raft.role() != Role::Leader => {}
+            Notice::Offer(_) if self.raft.role() != Role::Leader => {}
             Notice::Offer(0) => self.priority.forget(from),
-            Notice::Offer(priority) | Notice::PartialOffer(priority) => self.handle_offer(now, from, priority),
+            Notice::Offer(priority) => self.handle_offer(now, from, priority),
             Notice::Decline => self.priority.offer_at = now + DECLINED_PAUSE,
             Notice::Unrequested => self.priority.unrequested_in = Some(term),
             Notice::Survey => self.notify(from, term, &Notice::Unreached(self.unreached_voters(now))),
@@ -308,10 +296,8 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
     }
 
     pub(super) fn notify(&self, to: Member, term: Term, notice: &Notice) {
-        if self.raft.configuration().levels().replication >= NOTICES_SINCE {
-            // The ids of other calls begin at a random nonce, so a refusal matches none of them.
-            self.send(to, Message::Call(Call { id: 0, request: notice.encode(term) }));
-        }
+        // The ids of other calls begin at a random nonce, so a refusal matches none of them.
+        self.send(to, Message::Call(Call { id: 0, request: notice.encode(term) }));
     }
 }
 
@@ -357,7 +343,6 @@ mod tests {
             (Notice::Offer(9), "\0\x09"),
             (Notice::Decline, "\x01"),
             (Notice::Unrequested, "\x02"),
-            (Notice::PartialOffer(9), "\x03\x09"),
             (Notice::Survey, "\x04"),
             (Notice::Unreached(Vec::new()), "\x05\0"),
             (

@@ -17,7 +17,6 @@ use tracing::warn;
 use super::Task;
 use crate::driver::state::members::DesiredMembers;
 use crate::driver::traits::{LogReader, StateMachine};
-use crate::levels::REMOVALS_TOLD_SINCE;
 use crate::message::{Message, Removed};
 use crate::types::{Configuration, Index, NodeId};
 
@@ -95,13 +94,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
 
     /// Tells a peer that it was removed, if that is certain.
     pub(super) fn tell_removal(&self, peer: NodeId) {
-        if !self.is_removed(peer) {
-            return;
-        }
-        // The cluster may be at a lower level than the peer.
-        let connected = self.raft.connected().find(|member| member.id == peer);
-        let levels = connected.map(|member| self.introductions.levels_of(member));
-        if levels.is_none_or(|levels| levels.replication < REMOVALS_TOLD_SINCE) {
+        if !self.is_removed(peer) || !self.raft.connected().any(|member| member.id == peer) {
             return;
         }
         let notice = Removed { applied: self.shared.applied(), configuration: self.raft.configuration().encode() };

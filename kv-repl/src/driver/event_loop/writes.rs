@@ -23,13 +23,14 @@ const COMMAND_OVERHEAD_BYTES: usize = BATCH_BYTES_MAX / TURN_REQUESTS_MAX;
 impl<S: StateMachine, R: LogReader> Task<S, R> {
     /// Whether submissions are taken from their queue. Not while they wait for the [last
     /// ones](super::batches), for [announced ones](super::intake_gate) or for a
-    /// [lock](super::log_lock), and not while the log has no room: a leader could not append them,
-    /// and a follower would not learn their outcome. A submission that stays in the queue will
-    /// certainly not be executed.
+    /// [lock](super::log_lock), not below the [floor](crate::driver::floor), and not while the log
+    /// has no room: a leader could not append them, and a follower would not learn their outcome. A
+    /// submission that stays in the queue will certainly not be executed.
     pub(super) fn may_take(&self, now: Duration) -> bool {
         let must_wait = self.lock.holds_writes()
             || (self.batches.must_wait(now, &self.raft) || self.intake.is_holding()) && !self.batches.has_derived();
-        self.origin.has_room() && !self.is_refusing() && !must_wait && !self.shared.is_halted()
+        let is_open = self.raising.has_floor && !self.is_refusing() && !self.shared.is_halted();
+        self.origin.has_room() && is_open && !must_wait
     }
 
     /// Takes the writes of the next batch: those that were `received` already, and then the queued

@@ -11,14 +11,6 @@ impl<S: StateMachine> Replica<S> {
     pub fn clock_lag_ms(&self) -> Option<u64> {
         self.inner.shared.time.lag_ms_at(self.inner.host.monotonic())
     }
-
-    /// Like [`Replica::clock_ms`], but never behind the true time if a majority's clocks are known
-    /// and right.
-    #[cfg(feature = "store")]
-    pub(crate) fn latest_clock_ms(&self) -> u64 {
-        let latest_ms = self.inner.shared.time.latest_at(self.inner.host.monotonic());
-        latest_ms.unwrap_or_else(|| self.clock_ms().max(self.inner.host.wall_clock_ms()))
-    }
 }
 
 /// [`Replica::clock_ms`] for a state that the caller has taken before, and that ends with

@@ -41,9 +41,6 @@ pub(crate) struct Inner<S: StateMachine> {
     pub(crate) watch_bytes_max: usize,
     #[cfg(feature = "store")]
     pub(crate) turns: super::turns::Turns,
-    /// The highest feature level that the store was seen to have.
-    #[cfg(feature = "store")]
-    pub(crate) store_level_seen: std::sync::atomic::AtomicU16,
     /// The runtime of the node's tasks.
     #[cfg(feature = "store")]
     pub(crate) runtime: tokio::runtime::Handle,
@@ -89,8 +86,6 @@ impl<S: StateMachine> Inner<S> {
             turns: Default::default(),
             #[cfg(feature = "store")]
             watch_bytes_max: config.watch_bytes_max,
-            #[cfg(feature = "store")]
-            store_level_seen: 1.into(),
             #[cfg(feature = "store")]
             runtime: tokio::runtime::Handle::current(),
         }

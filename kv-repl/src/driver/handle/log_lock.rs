@@ -14,7 +14,6 @@ use crate::driver::lock::{AppendId, Derived, DerivedCommand, Grant, LockError, L
 use crate::driver::receipts::Receipts;
 use crate::driver::shared::{Answer, Shared};
 use crate::driver::traits::StateMachine;
-use crate::levels::RECEIPTS_SINCE;
 use crate::raft::Role;
 use crate::types::{NodeId, Term};
 
@@ -62,7 +61,8 @@ impl<S: StateMachine> Replica<S> {
     #[doc(hidden)]
     pub async fn lock_log(&self, hold_max: Duration) -> Result<LogLock<S>, LockError> {
         let locked = async {
-            if self.inner.shared.core.borrow().role != Role::Leader {
+            let mut core = self.inner.shared.core.subscribe();
+            if core.wait_for(|core| core.role != Role::Leader || core.has_floor).await.ok()?.role != Role::Leader {
                 return None;
             }
             self.pass_gate().await?;
@@ -119,8 +119,7 @@ impl<S: StateMachine> Replica<S> {
     /// If no answer comes, [`Receipts::next`] tells which commands were executed, and when no more
     /// can be.
     ///
-    /// Returns `None` if this node knows no leader, or if the cluster has a node of a release
-    /// before 0.1.2.
+    /// Returns `None` if this node knows no leader.
     #[doc(hidden)]
     pub fn expect_receipts(&self) -> Option<Receipts> {
         expect_receipts(&self.inner.shared, self.inner.me.id)
@@ -136,8 +135,7 @@ impl<S: StateMachine> Replica<S> {
 
 pub(crate) fn expect_receipts<S: StateMachine>(shared: &Shared<S>, me: NodeId) -> Option<Receipts> {
     let core = shared.core.borrow();
-    let has_receipts = core.configuration.levels().replication >= RECEIPTS_SINCE;
-    shared.receipts.add(me, core.leader.filter(|_| has_receipts)?, core.term)
+    shared.receipts.add(me, core.leader?, core.term)
 }
 
 impl<S: StateMachine> LogLock<S> {

@@ -76,18 +76,11 @@ impl<S: StateMachine> Members<'_, S> {
     ///
     /// See [`LevelError`].
     pub async fn raise_level(self) -> Result<Levels, LevelError> {
-        self.raise_level_up_to(Levels::UNLIMITED).await
-    }
-
-    /// As [`Members::raise_level`], but to `limit` at most. A leader that raises the level by
-    /// itself has no limit.
-    #[doc(hidden)]
-    pub async fn raise_level_up_to(self, limit: Levels) -> Result<Levels, LevelError> {
-        // The state machine's level can only follow that of replication.
+        // A rise to the floor may come first.
         loop {
             // Read first: the requested step may be applied before the answer arrives.
             let applied = self.replica.inner.shared.state.read().configuration().levels();
-            let levels = self.ask_to_raise(limit).await?;
+            let levels = self.ask_to_raise().await?;
             if applied == levels {
                 return Ok(levels);
             }
@@ -95,9 +88,9 @@ impl<S: StateMachine> Members<'_, S> {
         }
     }
 
-    async fn ask_to_raise(self, limit: Levels) -> Result<Levels, LevelError> {
+    async fn ask_to_raise(self) -> Result<Levels, LevelError> {
         let (reply, mut asked) = oneshot::channel();
-        self.replica.inner.core.tell(NodeEvent::RaiseLevel { limit, reply });
+        self.replica.inner.core.tell(NodeEvent::RaiseLevel { reply });
         loop {
             if let Ok(answer) = timeout(self.replica.inner.write_timeout, &mut asked).await {
                 return answer.map_err(|_| LevelError::NotRunning)?;
@@ -169,7 +162,7 @@ impl<S: StateMachine> Members<'_, S> {
                 _ = moved.changed() => {}
                 _ = stopped.wait_for(Option::is_some) => return Err(MembershipError::Stopped),
                 () = sleep_until(told_by), if is_removed => return Err(MembershipError::Removed),
-                // Older releases do not tell it.
+                // The notice of its removal may be lost.
                 () = sleep_until(told_by), if leaves && shared.core.borrow().leader != Some(id) => {
                     return Err(MembershipError::NotLeader { leader: shared.core.borrow().leader });
                 }

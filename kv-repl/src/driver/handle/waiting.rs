@@ -28,8 +28,9 @@ impl<S: StateMachine> Replica<S> {
     ///
     /// A new cluster raises its [feature level](crate::types::Levels) a moment after it was
     /// bootstrapped. This call waits for that too, so no command of this release is refused then. A
-    /// cluster whose level is held back, by a node of an older release or by
-    /// [`ReplicaConfig::raises_level`](crate::ReplicaConfig::raises_level), is ready without it.
+    /// cluster whose level is held back, by a node of the previous release or by
+    /// [`ReplicaConfig::raises_level`](crate::ReplicaConfig::raises_level), is ready at that
+    /// release's level.
     ///
     /// ```
     #[doc = include_str!("../../doc/ledger.md")]

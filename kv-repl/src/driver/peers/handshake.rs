@@ -8,7 +8,7 @@ use crate::codec::Hello;
 use crate::driver::state::bootstrap::{BootstrapRecord, short};
 use crate::driver::state::members::DesiredMembers;
 use crate::driver::status::PeerProblem;
-use crate::levels::LEVEL_MAX;
+use crate::levels::{LEVEL_FLOOR, LEVEL_MAX};
 use crate::types::{Incarnation, Member, NodeId, Place};
 
 /// The end of a refusal that `member add` resolves. Other releases use the same words, so they must
@@ -38,7 +38,7 @@ pub(crate) struct Identity {
     /// The members that were added or removed since the bootstrap.
     pub(crate) desired: DesiredMembers,
     /// The supported protocol versions, which are the feature levels from the cluster's up to the
-    /// highest one known.
+    /// highest one known, and none below the floor.
     pub(crate) levels: RangeInclusive<u16>,
     /// The peers that were told that this node is empty, with the connection and the peer's
     /// incarnation.
@@ -74,7 +74,7 @@ impl Identity {
             bootstrap,
             origin: None,
             desired: DesiredMembers::default(),
-            levels: 1..=LEVEL_MAX,
+            levels: LEVEL_FLOOR..=LEVEL_MAX,
             told_empty: BTreeMap::new(),
         }
     }
@@ -157,6 +157,13 @@ impl Identity {
     /// operator.
     pub(crate) fn judge(&self, hello: &Hello) -> Result<Relation, String> {
         let id = hello.from.id;
+        if hello.version_max < LEVEL_FLOOR {
+            return Err(format!(
+                "node {id} runs a release before 0.1.6, which node {} does not work with; upgrade the cluster to 0.1.6 \
+                 first, or stop all nodes and upgrade them together",
+                self.me.id
+            ));
+        }
         if hello.version_min > *self.levels.end() || hello.version_max < *self.levels.start() {
             return Err(format!(
                 "node {} speaks protocol versions {} to {}, you speak {} to {}; upgrade the older node",
@@ -316,7 +323,8 @@ mod tests {
             (&empty, Hello { to: NodeId::new(3), ..says(None) }, "check --peers"),
             (&empty, identity(1, None).hello(to), "itself"),
             (&empty, Hello { version_min: LEVEL_MAX + 1, version_max: LEVEL_MAX + 2, ..says(None) }, "upgrade"),
-            (&Identity { levels: 2..=2, ..empty.clone() }, Hello { version_max: 1, ..says(None) }, "upgrade"),
+            (&Identity { levels: LEVEL_MAX + 1..=LEVEL_MAX + 1, ..empty.clone() }, says(None), "the older node"),
+            (&empty, Hello { version_min: 1, version_max: LEVEL_FLOOR - 1, ..says(None) }, "to 0.1.6 first"),
         ] {
             let refusal = identity.judge(&hello).unwrap_err();
             assert!(refusal.contains(words), "{refusal}");
@@ -368,10 +376,9 @@ mod tests {
         for (identity, hello) in [(&forming, &other), (&complete, &same), (&restored(1, 5, Some(record(7))), &same)] {
             assert_eq!(answer_in(&identity.judge(hello).unwrap_err()), Answer::OtherCluster);
         }
-        let of_first_release =
-            "node 12 belongs to cluster 0123456789ab, you belong to ba9876543210; check --dir and --peers";
-        assert_eq!(answer_in(of_first_release), Answer::OtherCluster);
-        assert_eq!(answer_in(&format!("this node refused the connection: {of_first_release}")), Answer::Silent);
+        let refusal = "node 12 belongs to cluster 0123456789ab, you belong to ba9876543210; check --dir and --peers";
+        assert_eq!(answer_in(refusal), Answer::OtherCluster);
+        assert_eq!(answer_in(&format!("this node refused the connection: {refusal}")), Answer::Silent);
     }
 
     /// A delayed record of a node that has lost its disk since, and founds a new cluster, would

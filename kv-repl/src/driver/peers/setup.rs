@@ -18,6 +18,7 @@ use crate::driver::shared::Shared;
 use crate::driver::state::bootstrap::BootstrapRecord;
 use crate::driver::status::PeerView;
 use crate::driver::traits::StateMachine;
+use crate::levels::{LEVEL_FLOOR, LEVEL_MAX};
 use crate::transport::any::AnyTransport;
 use crate::types::{Member, NodeId};
 
@@ -28,7 +29,7 @@ pub(crate) fn identify(config: &ReplicaConfig, me: Member, bootstrap: Option<Boo
     let own = config.peers.iter().find(|(id, _)| *id == me.id);
     let mut identity = Identity::new(me, listed, config.client_address.clone(), bootstrap);
     identity.peer_address = own.map(|(_, address)| address.clone()).unwrap_or_default();
-    identity.levels = level..=config.level_max;
+    identity.levels = level.max(LEVEL_FLOOR)..=LEVEL_MAX;
     identity
 }
 

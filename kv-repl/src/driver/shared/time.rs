@@ -41,7 +41,7 @@ impl SharedTime {
 
     /// A time that neither the cluster's nor the true time has passed when the monotonic clock is
     /// `now`, in milliseconds since 1970.
-    pub(crate) fn latest_at(&self, now: Duration) -> Option<u64> {
+    fn latest_at(&self, now: Duration) -> Option<u64> {
         self.manual_ms().or_else(|| continued_ms(&self.latest_began_us, now))
     }
 

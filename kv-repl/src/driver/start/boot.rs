@@ -180,7 +180,7 @@ pub(crate) fn boot<S: StateMachine, L: Log>(
         None => bootstrap_entry(&log.reader())?,
     };
     let known = Known::read(&log.reader(), &state, &lost)?;
-    let levels = readable_levels::<S>(config, known.levels(&state), &node)?;
+    let levels = readable_levels::<S>(config, known.levels(&state))?;
     node.has_epochs |= levels.replication >= EPOCHS_SINCE;
     node.starts += 1;
     node.epochs.begin(host.draw()?);
@@ -232,12 +232,8 @@ fn warn_if_diverged(node: &NodeState) {
 }
 
 /// Refuses a directory whose feature levels this release does not support.
-fn readable_levels<S: StateMachine>(
-    config: &ReplicaConfig,
-    levels: Levels,
-    node: &NodeState,
-) -> Result<Levels, StartError> {
-    if config.levels::<S>().covers(levels) && !(node.has_epochs && config.level_max < EPOCHS_SINCE) {
+fn readable_levels<S: StateMachine>(config: &ReplicaConfig, levels: Levels) -> Result<Levels, StartError> {
+    if config.levels::<S>().covers(levels) {
         return Ok(levels);
     }
     Err(StartError::Newer { path: config.dir.clone(), what: format!("the cluster is at feature level {levels}") })

@@ -90,7 +90,7 @@ impl<S: StateMachine> SavedState<S> {
         }
         hash.update(mark.unwrap_or_default());
         hash.update(fingerprint.unwrap_or_default());
-        // Only since this level do nodes tell each other the levels of their state machines.
+        // The first form of the replication state has no place for the state machine's level.
         let replication = if level > 1 { EPOCHS_SINCE } else { Levels::FIRST.replication };
         Ok(Prepared {
             state: InitialState { machine, last, clock_ms },

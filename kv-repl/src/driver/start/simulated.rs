@@ -9,7 +9,7 @@ mod handle;
 mod wires;
 
 use std::collections::VecDeque;
-use std::ops::{ControlFlow, RangeInclusive};
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -521,11 +521,6 @@ impl<S: StateMachine> SimNode<S> {
         self.core().durable() >= state.applied.index && state.epochs().of(disk).is_some_and(|last| last > epoch)
     }
 
-    /// The feature levels that it supports at present.
-    pub(crate) fn levels(&self) -> RangeInclusive<u16> {
-        self.wires.level.load(Ordering::Relaxed)..=*self.identity.levels.end()
-    }
-
     /// Its id and incarnation.
     pub(crate) fn me(&self) -> Member {
         self.task.raft.me()
@@ -561,14 +556,8 @@ fn address_of(id: NodeId) -> String {
     format!("host-{id}")
 }
 
-/// The settings of a simulated node, of a release that supports feature levels up to `level_max`.
-pub(crate) fn sim_config(
-    id: NodeId,
-    peers: &[NodeId],
-    dir: &Path,
-    raft: raft::Options,
-    level_max: u16,
-) -> ReplicaConfig {
+/// The settings of a simulated node.
+pub(crate) fn sim_config(id: NodeId, peers: &[NodeId], dir: &Path, raft: raft::Options) -> ReplicaConfig {
     let peers = peers.iter().map(|peer| (*peer, address_of(*peer)));
     let compare_interval = Duration::from_millis(700);
     let epoch_interval = Duration::from_secs(2);
@@ -576,7 +565,6 @@ pub(crate) fn sim_config(
     ReplicaConfig {
         raft,
         compare_interval,
-        level_max,
         epoch_interval,
         scrub_bytes_per_second,
         ..ReplicaConfig::new(id, dir, peers)
@@ -585,7 +573,5 @@ pub(crate) fn sim_config(
 
 fn sim_identity(config: &ReplicaConfig, me: Member, bootstrap: Option<&BootstrapRecord>) -> Identity {
     let listed = config.peers.iter().map(|(id, _)| *id).collect();
-    let mut identity = Identity::new(me, listed, String::new(), bootstrap.cloned());
-    identity.levels = 1..=config.level_max;
-    identity
+    Identity::new(me, listed, String::new(), bootstrap.cloned())
 }

@@ -1,5 +1,6 @@
-//! The background work of a node whose state machine is the key-value store: the switch to the
-//! faster state hash, and defragmentation. It holds no handle, so it keeps no node running.
+//! The background work of a node whose state machine is the key-value store: room for the rise to
+//! the floor, the switch to the faster state hash, and defragmentation. It holds no handle, so it
+//! keeps no node running.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -8,11 +9,12 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use kv_store::Store;
 use kv_store::defrag::{self, Compactable};
+use kv_store::internal::{LEVEL_FLOOR, limit_for_floor};
 use kv_store::memory::MemoryFormula;
+use kv_store::{Op, Store};
 use tokio::time::sleep;
-use tracing::{info, warn};
+use tracing::warn;
 
 use crate::driver::config::ReplicaConfig;
 use crate::driver::events::CoreSender;
@@ -39,6 +41,7 @@ pub(super) fn tasks<S: StateMachine>(
     let mut tasks = Vec::new();
     let Some(shared) = (shared as &dyn Any).downcast_ref::<Arc<Shared<Store>>>() else { return tasks };
 
+    tasks.push(make_room_for_floor(shared.clone(), core.clone()).boxed());
     if config.uses_fast_hash {
         tasks.push(switch_if_small(shared.clone(), core.clone()).boxed());
     }
@@ -46,6 +49,34 @@ pub(super) fn tasks<S: StateMachine>(
         tasks.push(defragment(shared.clone()).boxed());
     }
     tasks
+}
+
+/// Raises the memory limit of a store that would otherwise evict keys at the floor. The leader
+/// [waits](crate::driver::floor::keeps_all_data) for that.
+async fn make_room_for_floor(shared: Arc<Shared<Store>>, core: CoreSender) {
+    let new_limit = || limit_for_floor(&shared.look().machine);
+    let mut views = shared.core.subscribe();
+    // The sender is part of `shared`, so the wait cannot fail.
+    while views.wait_for(|view| view.has_floor || view.role == Role::Leader).await.is_ok_and(|view| !view.has_floor) {
+        if new_limit().is_some() {
+            let (lock, granted) = LockRequest::send(&core, HOLD_TIME_MAX, None);
+            if granted.await.is_ok()
+                && let Some(bytes) = new_limit()
+                && lock.append(&shared, vec![command_of(&Op::SetMemoryLimit { bytes: Some(bytes) })]).await.is_ok()
+            {
+                warn!(
+                    maxmemory = bytes,
+                    "raising the memory limit, so that the upgrade evicts no keys: search indexes count against it \
+                     from now on"
+                );
+            }
+        }
+        sleep(LOOK_INTERVAL).await;
+    }
+}
+
+fn command_of(op: &Op<'_>) -> DerivedCommand {
+    DerivedCommand::new(op.encode().expect("within all limits"))
 }
 
 /// Where a store stands with the switch to the faster hash.
@@ -61,9 +92,9 @@ impl Switch {
         let store = &shared.look().machine;
         match store.fast_hash_op() {
             None => Switch::Chosen,
-            Some(op) if store.level() < op.level() => Switch::LevelTooLow,
+            Some(_) if store.level() < LEVEL_FLOOR => Switch::LevelTooLow,
             Some(_) if store.memory_bytes() - store.reserved_bytes() > SMALL_BYTES_MAX => Switch::TooLarge,
-            Some(op) => Switch::Possible(DerivedCommand::new(op.encode().expect("within all limits"))),
+            Some(op) => Switch::Possible(command_of(&op)),
         }
     }
 }
@@ -76,7 +107,10 @@ async fn switch_if_small(shared: Arc<Shared<Store>>, core: CoreSender) {
         match Switch::of(&shared) {
             Switch::Chosen => return,
             Switch::TooLarge if is_current => {
-                return info!("this cluster has the slower state hash of earlier releases; see kv-node rehash");
+                return warn!(
+                    "this cluster has the slower state hash of earlier releases, with which some writes to hashes \
+                     take many times as long; see kv-node rehash"
+                );
             }
             Switch::Possible(_) if view.role == Role::Leader => {
                 let is_forming = shared.is_forming.load(Ordering::Acquire);

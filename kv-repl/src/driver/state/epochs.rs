@@ -21,13 +21,19 @@ use std::collections::BTreeMap;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::configuration::{put_member, take_member};
-use crate::types::{Configuration, Entry, Member, kind};
+use crate::levels::EPOCHS_SINCE;
+use crate::types::{Configuration, Entry, Levels, Member, kind};
 
 /// How many epochs a disk remembers; more do not fit in the state blob of a log. Older epochs count
 /// as its own: only a node that has missed that many starts can still report one.
 const KEPT: usize = 24;
 /// The encoded size of a member and its epoch.
 const RECORD_BYTES: usize = 24;
+
+/// Whether the state of a cluster at these levels has epochs.
+pub(crate) fn are_remembered_at(levels: Levels) -> bool {
+    levels.replication >= EPOCHS_SINCE
+}
 
 /// An epoch of a disk: its number in the upper half, a random value in the lower half.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

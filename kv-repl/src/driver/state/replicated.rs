@@ -18,7 +18,7 @@ use super::step::{Step, Steps};
 use crate::driver::machines::{Home, Machines, Made};
 use crate::driver::ownership::Ownership;
 use crate::driver::traits::{BoxError, StateMachine};
-use crate::levels::{EPOCHS_SINCE, Levels, TIME_BOUNDS_SINCE};
+use crate::levels::{EPOCHS_SINCE, Levels, SLEW_SINCE};
 use crate::message::Proposal;
 use crate::planted::{self, Mistake, rule};
 use crate::raft::Agreed;
@@ -340,11 +340,11 @@ impl<S: StateMachine> Replicated<S> {
 
     /// Whether epochs are part of the state at the cluster's feature level.
     fn knows_epochs(&self) -> bool {
-        planted::level(self.configuration.levels().replication) >= EPOCHS_SINCE
+        self.configuration.levels().replication >= EPOCHS_SINCE
     }
 
     fn knows_slew(&self) -> bool {
-        planted::level(self.configuration.levels().replication) >= TIME_BOUNDS_SINCE
+        self.configuration.levels().replication >= SLEW_SINCE
     }
 
     /// Runs `fresh` if this is the next command of its session.

@@ -3,13 +3,11 @@
 use std::time::Duration;
 
 use super::id;
-use super::lone::{
-    SECOND, durable_at, elect, elected, follower, follower_at, follower_with, granted, heartbeat, outputs, vote,
-};
+use super::lone::{SECOND, durable_at, elect, follower, follower_with, granted, heartbeat, outputs, vote};
 use super::sim::member;
 use crate::message::{LeaseWaiver, Message, Proposal, VoteReply, VoteRequest};
 use crate::raft::{Cause, Options, Raft, Role};
-use crate::types::{Levels, Term, kind};
+use crate::types::{Term, kind};
 
 const MS: Duration = Duration::from_millis(1);
 const LEADER: usize = 2;
@@ -107,8 +105,7 @@ fn the_turns_end_with_the_term() {
 
 #[test]
 fn followers_are_warned_of_a_long_entry() {
-    let levels = Levels { replication: Levels::REPLICATION_MAX, machine: 1 };
-    let (mut raft, now) = (elect(follower_at(levels, 5, Options::default())), SECOND * 3);
+    let (mut raft, now) = (elect(follower(5)), SECOND * 3);
     outputs(&mut raft, now);
     durable_at(&mut raft, 1, 6);
     outputs(&mut raft, now);
@@ -122,7 +119,7 @@ fn followers_are_warned_of_a_long_entry() {
     assert_eq!(appends.collect::<Vec<_>>(), [(0, MS * 500), (1, Duration::ZERO)]);
 }
 
-/// As a leader of an earlier release, or one that serves lease reads.
+/// As a leader that serves lease reads.
 #[test]
 fn a_leader_without_a_waiver_gets_the_whole_timeout() {
     let mut raft = follower(3);
@@ -131,14 +128,6 @@ fn a_leader_without_a_waiver_gets_the_whole_timeout() {
     see_death(&mut raft, SECOND);
     assert!(!grants(&mut raft, SECOND + MS * 499, 3));
     assert!(next_pre_vote(&mut raft) >= SECOND + MS * 500);
-}
-
-#[test]
-fn below_its_feature_level_no_waiver_is_sent() {
-    let (sent, _) = outputs(&mut elected(), SECOND * 3);
-    let waivers =
-        sent.iter().filter_map(|sent| if let Message::AppendEntries(one) = sent { Some(one.waiver) } else { None });
-    assert_eq!(waivers.collect::<Vec<_>>(), [None, None]);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use crate::message::{CommitGrant, Message};
 use crate::planted::{Mistake, assert_found};
 use crate::types::Term;
 
-const THREE: &str = "nodes 3 level 7; elect 1";
+const THREE: &str = "nodes 3; elect 1";
 /// Node 2 confirms entry 2. Node 1 has not heard of that, and node 3 has heard nothing at all.
 const CONFIRM: &str = "forward 2 1 a; sync 1; deliver 1 2; sync 2; expect 2 applied 2; expect 1 committed 1";
 const NO_QUORUM: &str = "and durable on";
@@ -36,18 +36,16 @@ fn each_side_counts_only_what_is_durable() {
 
 #[test]
 fn a_learner_or_one_voter_of_five_gets_no_grant() {
-    for cluster in ["nodes 3 spares 1 level 7; elect 1; change 1 voters 1,2,3 learners 4", "nodes 5 level 7; elect 1"] {
+    for cluster in ["nodes 3 spares 1; elect 1; change 1 voters 1,2,3 learners 4", "nodes 5; elect 1"] {
         let commands = format!("{cluster}; run; forward 4 1 a; sync 1; deliver 1 4; sync 4");
         fails_with(Mistake::GrantWithoutQuorum, NO_QUORUM, &commands);
     }
 }
 
 #[test]
-fn there_is_no_grant_below_its_level_or_during_a_change_of_members() {
+fn there_is_no_grant_during_a_change_of_members() {
     let write = "forward 2 1 a; sync 1; deliver 1 2; sync 2";
-    play(&format!("nodes 3 level 6; elect 1; {write}; expect 2 committed 1"));
-
-    let with_learner = "nodes 3 spares 1 level 7; elect 1; change 1 voters 1,2,3 learners 4";
+    let with_learner = "nodes 3 spares 1; elect 1; change 1 voters 1,2,3 learners 4";
     for (change, check) in [("", "expect 2 committed 1"), ("run; change 1 voters 1,2,4;", "expect 2 committed 2")] {
         fails_with(Mistake::GrantDuringChange, check, &format!("{with_learner}; {change} {write}; {check}"));
     }
@@ -60,7 +58,7 @@ fn an_entry_of_an_earlier_term_is_not_committed_by_a_grant() {
     fails_with(
         Mistake::GrantBeforeFirstCommit,
         "expect 2 committed 0",
-        "nodes 3 level 7; log 1 1,2 term 3; log 2 1,2 term 3; log 3 1,2 term 3;
+        "nodes 3; log 1 1,2 term 3; log 2 1,2 term 3; log 3 1,2 term 3;
          timeout 1; deliver 1 2; deliver 2 1; sync 1; deliver 1 3; sync 3; deliver 1 2; sync 2;
          hang 2; hang 3; run; leader 1; beat 1 1; expect 1 match:2 2; expect 1 match:3 2;
          forward 2 1 a; run; expect 2 committed 0",
@@ -72,7 +70,7 @@ fn a_leader_with_a_lease_grants_nothing() {
     fails_with(
         Mistake::GrantBesideLease,
         "stale read by lease",
-        "nodes 3 level 7 lease 400; elect 1; forward 2 1 a; sync 1; deliver 1 2; sync 2; expect 1 lease true; lease 1",
+        "nodes 3 lease 400; elect 1; forward 2 1 a; sync 1; deliver 1 2; sync 2; expect 1 lease true; lease 1",
     );
 }
 

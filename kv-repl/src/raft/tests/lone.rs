@@ -6,7 +6,7 @@ use super::sim::member;
 use super::{entries, id, index};
 use crate::message::{AppendEntries, AppendEntriesReply, AppendResult, Message, VoteReply, VoteRequest};
 use crate::raft::{Boot, Options, Output, Raft, Role};
-use crate::types::{Configuration, Entries, EntryId, HardState, Levels, Term};
+use crate::types::{Configuration, Entries, EntryId, HardState, Term};
 
 pub(super) const SECOND: Duration = Duration::from_secs(1);
 
@@ -16,16 +16,12 @@ pub(super) fn follower(last: u64) -> Raft {
 }
 
 pub(super) fn follower_with(last: u64, options: Options) -> Raft {
-    follower_at(Levels::default(), last, options)
-}
-
-pub(super) fn follower_at(levels: Levels, last: u64, options: Options) -> Raft {
     let terms = if last > 0 { vec![id(1, 1)] } else { Vec::new() };
     let boot = Boot {
         hard_state: HardState { term: Term::new(1), voted_for: None },
         terms,
         last: index(last),
-        ..Boot::first(Configuration::new((0..3).map(member).collect()).with_levels(levels))
+        ..Boot::first(Configuration::new((0..3).map(member).collect()))
     };
     Raft::new(member(0), options, boot, Duration::ZERO)
 }

@@ -7,7 +7,6 @@ use super::sim::{Sim, position_of};
 use crate::planted::{Mistake, assert_found};
 use crate::raft::quiet::{QUIET_INTERVAL, QUIET_TIMEOUT};
 use crate::raft::{Options, Raft, Role};
-use crate::types::Levels;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -15,8 +14,8 @@ fn with_lease() -> Options {
     Options { lease: Some(Duration::from_millis(450)), ..Options::default() }
 }
 
-/// A cluster with monitored connections at the first feature level, and its leader.
-fn monitored(voters: usize, spares: usize, seed: u64, options: Options) -> (Sim, usize) {
+/// A cluster with monitored connections that has gone quiet, and its leader.
+fn quiet(voters: usize, spares: usize, seed: u64, options: Options) -> (Sim, usize) {
     let mut sim = Sim::with_options(voters, spares, seed, options);
     sim.is_monitored = true;
     for node in 0..voters + spares {
@@ -25,16 +24,6 @@ fn monitored(voters: usize, spares: usize, seed: u64, options: Options) -> (Sim,
     }
     sim.pass(SECOND * 2);
     let leader = sim.elect();
-    sim.pass(SECOND / 4);
-    (sim, leader)
-}
-
-/// The same at the newest level, when it has gone quiet.
-fn quiet(voters: usize, spares: usize, seed: u64, options: Options) -> (Sim, usize) {
-    let (mut sim, leader) = monitored(voters, spares, seed, options);
-    let raised =
-        sim.raft(leader).configuration().with_levels(Levels { replication: Levels::REPLICATION_MAX, machine: 1 });
-    assert!(sim.change(leader, &raised));
     sim.run_until("all are quiet", SECOND, is_quiet);
     (sim, leader)
 }
@@ -75,11 +64,7 @@ fn a_quiet_group_sends_only_the_rare_heartbeat_and_keeps_its_leader() {
 }
 
 #[test]
-fn a_group_stays_awake_below_its_level_or_with_a_connection_that_is_not_monitored() {
-    let (mut sim, leader) = monitored(3, 0, 1, Options::default());
-    sim.pass(SECOND);
-    assert!(!sim.raft(leader).is_quiet());
-
+fn a_group_stays_awake_with_a_connection_that_is_not_monitored() {
     let (mut sim, leader) = quiet(3, 0, 1, Options::default());
     sim.is_monitored = false;
     sim.cut(leader, (leader + 1) % 3);

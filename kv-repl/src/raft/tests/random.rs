@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::sim::Sim;
 use crate::message::Proposal;
 use crate::raft::Options;
-use crate::types::{Configuration, Entry, Index, Levels, Member, kind};
+use crate::types::{Configuration, Entry, Index, Member, kind};
 
 /// Counts the events under faults. A run without them would prove nothing.
 #[derive(Debug, Default)]
@@ -36,10 +36,8 @@ fn run(seed: u64) -> Counts {
     let voters = if seed.is_multiple_of(4) { 5 } else { 3 };
     let spares = if seed.is_multiple_of(2) { 2 } else { 0 };
     let lease = seed.is_multiple_of(3).then(|| Duration::from_millis(450));
-    let mut sim = Sim::with_options(voters, spares, seed, Options { lease, ..Options::default() });
-    if !seed.is_multiple_of(5) {
-        sim.found_at(Levels::REPLICATION_MAX);
-    }
+    let fast_failover = seed.is_multiple_of(5);
+    let mut sim = Sim::with_options(voters, spares, seed, Options { lease, fast_failover, ..Options::default() });
     let mut counts = Counts::default();
     sim.faults = true;
     for number in 0..1500 {

@@ -9,7 +9,6 @@
 //! |---|---|
 //! | `nodes 3 [spares 1] [lease 400]` | starts a cluster, perhaps with spare nodes or a lease |
 //! | `nodes 3 commits 2` | commit indexes wait for entries for up to 2 ms |
-//! | `nodes 3 level 7` | the cluster begins at this feature level, without fast failover |
 //! | `elect 1` | `timeout 1`, `run`, and node 1 leads |
 //! | `timeout 1` | time passes until the next timeout of node 1 |
 //! | `beat 1 5` | does `timeout 1` and `run` 5 times |
@@ -50,9 +49,14 @@ struct Scenario {
     name: String,
 }
 
+/// Without fast failover, only the commands of a scenario start elections.
+fn options() -> Options {
+    Options { fast_failover: false, ..Options::default() }
+}
+
 /// Runs a scenario. Returns the file with the transcript that results.
 fn run(name: &str, text: &str) -> String {
-    let mut scenario = Scenario { sim: Sim::manual(3, 0, Options::default()), name: name.to_owned() };
+    let mut scenario = Scenario { sim: Sim::manual(3, 0, options()), name: name.to_owned() };
     let mut written = String::new();
     for line in text.lines() {
         match line.strip_prefix("> ") {
@@ -72,7 +76,7 @@ fn run(name: &str, text: &str) -> String {
 
 /// Runs commands that semicolons separate, for their assertions alone.
 pub(super) fn play(commands: &str) -> Sim {
-    let mut scenario = Scenario { sim: Sim::manual(3, 0, Options::default()), name: "commands".to_owned() };
+    let mut scenario = Scenario { sim: Sim::manual(3, 0, options()), name: "commands".to_owned() };
     for command in commands.split(';') {
         scenario.execute(command.trim());
     }
@@ -169,21 +173,16 @@ impl Scenario {
 
     fn begin(&mut self, count: usize, rest: &[&str]) {
         let mut spares = 0;
-        let mut level = None;
-        let mut options = Options { commit_delay_max: Duration::ZERO, ..Options::default() };
+        let mut options = Options { commit_delay_max: Duration::ZERO, ..options() };
         for pair in rest.chunks(2) {
             match pair {
                 ["spares", spare] => spares = number(spare) as usize,
-                ["level", first] => level = Some(number(first) as u16),
                 ["commits", ms] => options.commit_delay_max = Duration::from_millis(number(ms)),
                 ["lease", ms] => options.lease = Some(Duration::from_millis(number(ms))),
                 _ => panic!("{}: {pair:?}", self.name),
             }
         }
         self.sim = Sim::manual(count, spares, options);
-        if let Some(level) = level {
-            self.sim.found_at(level);
-        }
     }
 
     fn elect(&mut self, one: usize) {

@@ -7,7 +7,6 @@ use tracing::debug;
 use super::{Event, FAULTS_OF_LEADER, Fault, SCRUB_WITHIN, Simulation, TARGETED_DELAY_MIN, Workload, trace};
 use crate::driver::start::simulated::SimNode;
 use crate::driver::state::epochs::Epoch;
-use crate::levels::LEVEL_MAX;
 use crate::raft::Role;
 use crate::types::{Configuration, Index, Member, NodeId, Place};
 
@@ -289,7 +288,7 @@ impl<W: Workload> Simulation<W> {
     /// feature level, it refuses to start, and the newer one is started again.
     fn change_release(&mut self, node: usize) -> bool {
         let machine = &mut self.machines[node];
-        machine.level_max = if machine.level_max == LEVEL_MAX { 1 } else { LEVEL_MAX };
+        machine.is_former = !machine.is_former;
         self.kill_and_restart(node)
     }
 
@@ -358,7 +357,7 @@ impl<W: Workload> Simulation<W> {
     /// Restarts nodes of the older release as the newer one.
     pub(super) fn upgrade_all(&mut self) {
         for node in 0..self.machines.len() {
-            if std::mem::replace(&mut self.machines[node].level_max, LEVEL_MAX) != LEVEL_MAX {
+            if std::mem::take(&mut self.machines[node].is_former) {
                 self.kill_and_restart(node);
             }
         }

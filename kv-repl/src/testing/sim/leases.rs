@@ -7,7 +7,6 @@
 use std::time::Duration;
 
 use super::{Event, Random, Simulation, Workload};
-use crate::levels::TIME_BOUNDS_SINCE;
 use crate::types::Index;
 
 /// The longest time between two leases.
@@ -59,10 +58,6 @@ impl<W: Workload> Simulation<W> {
         let Some(command) = self.workload.lease(number, ttl) else { return };
         self.plan(pause, Event::Lease);
         let Some(running) = &self.machines[node].node else { return };
-        // Leaders of earlier releases make no such promise.
-        if running.applied_configuration().levels().replication < TIME_BOUNDS_SINCE {
-            return;
-        }
         running.submit(command);
         self.leases.sent += 1;
         self.leases.open.push(Lease { number, ttl, sent_at: self.now, granted_at: None });

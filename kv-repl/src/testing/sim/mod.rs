@@ -236,7 +236,7 @@ impl<W: Workload> Simulation<W> {
     fn start_all(&mut self) {
         if self.random.once_in(2) {
             for machine in &mut self.machines {
-                machine.level_max -= self.random.below(2) as u16;
+                machine.is_former = self.random.below(2) == 1;
             }
         }
         let is_at_once = self.random.once_in(2);
@@ -425,7 +425,7 @@ impl<W: Workload> Simulation<W> {
         let machine = &mut self.machines[node];
         let local_now = machine.clock.local(now);
         machine.host.set_clocks(local_now, wall_clock);
-        planted::set_running_node(wall_clock.as_millis() as u64, machine.level_max);
+        planted::set_running_node(wall_clock.as_millis() as u64);
         let Some(running) = &mut machine.node else { return };
         loop {
             if let ControlFlow::Break(reason) = running.turn(local_now) {
@@ -556,7 +556,7 @@ impl<W: Workload> Simulation<W> {
                 self.replace_disk(node);
             }
             Err(StartError::Newer { .. }) => {
-                self.machines[node].level_max = LEVEL_MAX;
+                self.machines[node].is_former = false;
                 self.start_soon(node);
             }
             // The disk is full, or a sync has failed.

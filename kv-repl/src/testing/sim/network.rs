@@ -10,6 +10,7 @@ use tokio_util::codec::{Decoder, Encoder};
 use super::{Event, Fault, Random, Simulation, Workload};
 use crate::codec::{Frame, FrameCodec};
 use crate::driver::peers::connection::PeerEvent;
+use crate::levels::LEVEL_MAX;
 use crate::message::Message;
 use crate::types::{Member, NodeId};
 
@@ -96,7 +97,7 @@ impl<W: Workload> Simulation<W> {
         }
         // What happens to messages with clocks has random choices of its own. They are sent every
         // second, and would change everything else that a seed does.
-        let has_clock = matches!(message, Message::WallClock(_) | Message::ReadClock(_) | Message::ReadClockReply(_));
+        let has_clock = matches!(message, Message::ReadClock(_) | Message::ReadClockReply(_));
         if has_clock {
             std::mem::swap(&mut self.random, &mut self.network.random);
         }
@@ -180,22 +181,20 @@ impl<W: Workload> Simulation<W> {
         }
         let peer = self.machines[to].me.expect("the peer runs");
         self.network.connections += 1;
-        let (connection, level_max) = (self.network.connections, self.machines[to].level_max);
-        self.notify(from, PeerEvent::Connected { peer, connection, level_max });
+        let connection = self.network.connections;
+        self.notify(from, PeerEvent::Connected { peer, connection, level_max: LEVEL_MAX });
         let nodes = self.machines[from].node.as_ref().zip(self.machines[to].node.as_ref());
         if let Some(greeting) = nodes.and_then(|(dialer, peer)| dialer.greeting_to(peer)) {
             self.notify(to, greeting);
         }
     }
 
-    /// Whether both nodes run, belong to the same cluster, and have a feature level in common.
+    /// Whether both nodes run, and belong to the same cluster.
     fn can_connect(&self, one: usize, other: usize) -> bool {
         let Some((one, other)) = self.machines[one].node.as_ref().zip(self.machines[other].node.as_ref()) else {
             return false;
         };
-        let (levels, others) = (one.levels(), other.levels());
-        let is_common = levels.start() <= others.end() && others.start() <= levels.end();
-        is_common && one.identity.bootstrap == other.identity.bootstrap
+        one.identity.bootstrap == other.identity.bootstrap
     }
 
     pub(super) fn disconnect_all(&mut self, node: usize) {

@@ -21,7 +21,6 @@ use crate::driver::start::simulated::{EmptyNode, SimNode, Started, sim_config};
 use crate::driver::state::bootstrap::BootstrapRecord;
 use crate::driver::state::epochs::Epoch;
 use crate::driver::traits::LogError;
-use crate::levels::LEVEL_MAX;
 use crate::raft::Options;
 use crate::types::{EntryId, Index, Member, NodeId};
 use crate::{StartError, StateMachine};
@@ -59,10 +58,8 @@ pub(super) struct Machine<S: StateMachine> {
     pub(super) clock: Clock,
     /// How far the wall clock is ahead, in milliseconds.
     pub(super) clock_ahead_ms: i64,
-    /// Whether its leader has stamped entries with its own clock until its last turn.
-    pub(super) stamps_alone: bool,
-    /// The highest feature level that the release on this machine supports.
-    pub(super) level_max: u16,
+    /// Whether this machine runs the previous release.
+    pub(super) is_former: bool,
     /// An earlier copy of the disk.
     copy: Option<Copy>,
     /// The disk has lost data, and the node must catch up to this index as a voter before another
@@ -139,8 +136,7 @@ impl<S: StateMachine> Machine<S> {
             full_until: Duration::ZERO,
             clock: Clock { per_mille: 950 + random.below(101) as u32 },
             clock_ahead_ms: 0,
-            stamps_alone: true,
-            level_max: LEVEL_MAX,
+            is_former: false,
             copy: None,
             must_reach: None,
             has_flipped_bit: false,
@@ -181,7 +177,7 @@ impl<S: StateMachine> Machine<S> {
         factory: Option<Arc<dyn MachineFactory<S>>>,
     ) -> Result<bool, StartError> {
         assert!(!self.is_up(), "a process runs already");
-        let mut config = sim_config(self.id, peers, &self.checkpoint_disk.dir(), options.clone(), self.level_max);
+        let mut config = sim_config(self.id, peers, &self.checkpoint_disk.dir(), options.clone());
         config.machine_level_max = Some(self.machine_level_max());
         config.raft.serves_lease_reads = self.serves_lease_reads;
         config.scrub_bytes_per_second = u64::from(self.scrubs);
@@ -204,8 +200,7 @@ impl<S: StateMachine> Machine<S> {
 
     /// The highest level that its version of the state machine knows.
     pub(super) fn machine_level_max(&self) -> u16 {
-        let is_former = self.has_versions && self.level_max < LEVEL_MAX;
-        (S::LEVEL_MAX - u16::from(is_former)).max(1)
+        (S::LEVEL_MAX - u16::from(self.has_versions && self.is_former)).max(1)
     }
 
     /// The empty node stores the bootstrap record, and runs as a member of the cluster.

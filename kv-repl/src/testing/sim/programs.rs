@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use super::cluster::{Cluster, Process};
 use super::{Settings, Simulation, Workload, trace};
-use crate::levels::LEVEL_MAX;
 use crate::raft::Options;
 use crate::{Replica, ReplicaConfig};
 
@@ -19,7 +18,7 @@ impl<W: Workload> Cluster<W> {
         let Simulation { is_calm, machines, .. } = &mut cluster.0;
         *is_calm = true;
         if is_upgrading {
-            machines[0].level_max = LEVEL_MAX - 1;
+            machines[0].is_former = true;
             cluster.0.kill_and_restart(0);
         }
         cluster

@@ -8,8 +8,6 @@ use std::time::Duration;
 
 use super::node::Clock;
 use super::{Simulation, Workload};
-use crate::driver::state::step::FAR_MS;
-use crate::levels::CLOCKS_SINCE;
 use crate::raft::Role;
 
 /// What a clock that is right shows at the beginning of a run, in milliseconds since 1970.
@@ -31,8 +29,7 @@ pub(super) struct Clocks {
     pub(super) ahead_ms: u64,
     /// The machine whose clock can be wrong.
     pub(super) wrong: Option<usize>,
-    /// How far ahead a leader has stamped entries with its own clock, at the first feature level,
-    /// or may with those of a majority that a scenario sets.
+    /// How far ahead a leader may stamp entries, by the clocks of a majority that a scenario sets.
     pub(super) stamped_ahead_ms: u64,
 }
 
@@ -60,32 +57,18 @@ impl<W: Workload> Simulation<W> {
         let draw = self.random.below(1 << 32);
         let range = &WRONG_BY_MS[(draw / 4 % 2) as usize];
         let by_ms = (range.start + draw % (range.end - range.start)) as i64;
-        // A leader at the first level stamps entries with its own clock. After the upgrade, the
-        // time would step back, and the models of the workloads know no steps.
-        let may_stamp_alone =
-            self.running().all(|node| node.applied_configuration().levels().replication < CLOCKS_SINCE);
-        let ahead_ms = if may_stamp_alone { by_ms % (FAR_MS as i64 / 2) } else { by_ms };
-
         let wrong = *self.clocks.wrong.get_or_insert(node);
-        self.machines[wrong].clock_ahead_ms = [ahead_ms, ahead_ms, -by_ms, 0][(draw % 4) as usize];
+        self.machines[wrong].clock_ahead_ms = [by_ms, by_ms, -by_ms, 0][(draw % 4) as usize];
     }
 
     /// Checks the stamps of a leader after its turn.
     pub(super) fn check_stamps(&mut self, node: usize) {
         let (right_ms, tolerance_ms) = (self.right_clock_ms(), self.time_tolerance().as_millis() as u64);
-        let machine = &mut self.machines[node];
+        let machine = &self.machines[node];
         let Some(core) = machine.node.as_ref().map(|node| node.core()).filter(|core| core.role() == Role::Leader)
         else {
             return;
         };
-        let is_first_level = core.configuration().levels().replication < CLOCKS_SINCE;
-        // A turn that raises the level may have stamped entries before. An uncommitted level can be
-        // lost again.
-        let was_first_level = std::mem::replace(&mut machine.stamps_alone, is_first_level);
-        if was_first_level || is_first_level {
-            let ahead_ms = core.stamp_ms().saturating_sub(right_ms);
-            self.clocks.stamped_ahead_ms = self.clocks.stamped_ahead_ms.max(ahead_ms);
-        }
         let latest_ms = right_ms + self.clocks.stamped_ahead_ms + tolerance_ms;
         let ahead = Duration::from_millis(core.stamp_ms().saturating_sub(right_ms));
         assert!(core.stamp_ms() <= latest_ms, "node {} stamps entries {ahead:?} ahead of the right time", node + 1);

@@ -301,15 +301,6 @@ async fn refusals_name_their_cause_and_cost_no_lock() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_lease_is_granted_before_the_feature_level_has_risen() {
-    let dir = tempfile::tempdir().expect("temporary directory");
-    let mut config = config(&dir);
-    config.raises_level = false;
-    let store = open(config).await;
-    assert_eq!(Lease::grant(&store, HOUR).await.err(), Some(LeaseError::LevelTooLow));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn after_a_restore_old_locks_expire_and_tokens_are_higher() {
     let (_dir, store) = single().await;
     let (backup, token) = with_short_ttl(async |ttl| {

@@ -8,6 +8,7 @@ use kv_repl::backups::RestoreError;
 use kv_repl::types::NodeId;
 use kv_repl::{Groups, Replica};
 use kv_store::Store;
+use kv_store::internal::LEVEL_FLOOR;
 
 use super::{Node, Nodes, PEERS};
 use crate::{PATIENCE, eventually, expect_equal_states, put, read, write};
@@ -102,11 +103,11 @@ async fn a_group_that_is_created_while_a_node_is_down_has_collections() {
 async fn a_group_that_is_created_during_an_upgrade_stays_at_the_level_of_the_absent_node() {
     let mut all = Nodes::without_groups().await;
     let mut older = all.config(0);
-    limit_machine_level(&mut older, 4);
+    limit_machine_level(&mut older, LEVEL_FLOOR);
     let first: Replica<Store> = all.node(0).groups.start(1, older.clone()).await.expect("it starts");
     let others = [all.start_on(1, 1).await, all.start_on(2, 1).await];
     let level = |replica: &Replica<Store>| replica.local(|store, _| store.level());
-    eventually("the common level", || (level(&others[1]) == 4).then_some(())).await;
+    eventually("the common level", || (level(&others[1]) == LEVEL_FLOOR).then_some(())).await;
     drop(first);
     all.stop(0).await;
     // The creator restarts, and creates the group before the other one has shown its members.
@@ -118,7 +119,7 @@ async fn a_group_that_is_created_during_an_upgrade_stays_at_the_level_of_the_abs
     assert_eq!(ReplicatedStore::from(three.clone()).list("jobs").push_back("first").await, Ok(1));
     all.open(0).await;
     until_it_votes(&all.node(0).groups.start(7, older).await.expect("it starts")).await;
-    assert_eq!(level(&three), 4);
+    assert_eq!(level(&three), LEVEL_FLOOR);
 }
 
 /// The creator and the node that never had the group are a majority without data.

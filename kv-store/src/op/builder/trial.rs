@@ -1,5 +1,5 @@
-//! Strict transactions and conditions on documents below level 8, made of ops that earlier releases
-//! apply too.
+//! Strict transactions and conditions on documents for a `DurableStore`, made of ops below level 8,
+//! so that earlier releases can open its directory.
 //!
 //! The transaction is tried on a fork of a state that has every acknowledged write. A refusal or a
 //! failure there is final, because it is only a read. Otherwise the transaction is executed on the
@@ -26,7 +26,7 @@ use crate::outcome::Outcome;
 
 /// The result of [`Transaction::try_on`].
 #[derive(Debug)]
-pub enum Trial<'a> {
+pub(crate) enum Trial<'a> {
     /// The transaction is refused or fails. Nothing has to be written.
     Ended(Result<TransactionOutcome, Outcome>),
     /// Execute this op, and pass its outcome to [`Transaction::outcome_after_trial`].
@@ -35,15 +35,8 @@ pub enum Trial<'a> {
 
 impl<'a> Transaction<'a> {
     /// Whether it needs [`Transaction::try_on`] below the level of [`Transaction::to_op`].
-    #[doc(hidden)]
-    pub fn needs_trial(&self) -> bool {
+    pub(crate) fn needs_trial(&self) -> bool {
         !self.parts.is_empty() || self.ops.iter().any(|op| self.must_find(op))
-    }
-
-    /// The level that the store of a trial must have.
-    #[doc(hidden)]
-    pub fn trial_level(&self) -> u16 {
-        self.guarded_op(Vec::new()).level()
     }
 
     /// Tries the transaction on a fork of a store, as its next entry.
@@ -51,8 +44,7 @@ impl<'a> Transaction<'a> {
     /// # Errors
     ///
     /// The transaction exceeds a limit.
-    #[doc(hidden)]
-    pub fn try_on(&self, mut fork: Store, index: Index) -> Result<Trial<'a>, OpError> {
+    pub(crate) fn try_on(&self, mut fork: Store, index: Index) -> Result<Trial<'a>, OpError> {
         let guarded = self.guarded_op(self.guards(&fork));
         // Only the real entry evicts keys and meets the memory limit.
         fork.set_trial_limit(fork.memory_bytes() + TRANSACTION_COPIED_BYTES_MAX as u64);
@@ -85,8 +77,7 @@ impl<'a> Transaction<'a> {
 
     /// Reads the outcome of the op of a trial. `None` if the state has changed since the trial:
     /// nothing was written then.
-    #[doc(hidden)]
-    pub fn outcome_after_trial(&self, outcome: Outcome) -> Option<Result<TransactionOutcome, Outcome>> {
+    pub(crate) fn outcome_after_trial(&self, outcome: Outcome) -> Option<Result<TransactionOutcome, Outcome>> {
         let mut are_own = self.guarded_ops().into_iter().map(|(_, is_own)| is_own);
         let own_outcome = match outcome {
             Outcome::Transaction { held: false, .. } => return None,

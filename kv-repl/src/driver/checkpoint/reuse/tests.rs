@@ -114,7 +114,7 @@ impl Node {
                 let Message::InstallSnapshot(piece) = message else { panic!("only pieces are sent") };
                 if arrives() {
                     let room = Arc::new(Semaphore::new(1)).try_acquire_owned().expect("one is free");
-                    let (tell, replaces_state) = (Some(follower.sender()), false);
+                    let (tell, replaces_state) = (follower.sender(), false);
                     follower.transfer.work(SnapshotTask::Piece {
                         from: LEADER,
                         piece,

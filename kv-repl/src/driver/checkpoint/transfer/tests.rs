@@ -21,7 +21,7 @@ const REQUEST: SendSnapshot =
 
 fn stored(piece: InstallSnapshot) -> SnapshotTask {
     let room = Arc::new(Semaphore::new(1)).try_acquire_owned().expect("one is free");
-    SnapshotTask::Piece { from: LEADER, piece, replaces_state: false, tell: None, _room: room }
+    SnapshotTask::Piece { from: LEADER, piece, replaces_state: false, tell: Box::new(drop), _room: room }
 }
 
 fn piece_of(message: Message) -> InstallSnapshot {

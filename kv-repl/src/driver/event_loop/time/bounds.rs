@@ -28,10 +28,6 @@ const DRIFT_ONE_IN: u64 = 5000;
 /// This node's clock counts as right if it is within the bounds, and so close to both.
 const AGREEMENT: u64 = 50_000;
 pub(super) const FAR: u64 = FAR_MS * 1000;
-/// The clock of an earlier release is taken to arrive within this time.
-const ONE_WAY_DELAY_MAX: u64 = 5_000_000;
-/// Such a clock has whole milliseconds.
-const ONE_WAY_RESOLUTION: u64 = 1000;
 
 /// The earliest and the latest that a time can be when the monotonic clock is `at`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,18 +71,10 @@ impl Bounds {
     }
 }
 
-/// What is known of the clock of a peer.
-#[derive(Clone, Copy)]
-struct Heard {
-    clock: Bounds,
-    /// The peer is of an earlier release, which tells its clock unasked. The delay of such a
-    /// message is unknown, so `clock.latest` may be too early.
-    is_one_way: bool,
-}
-
 /// What a node knows of the true time.
 pub(super) struct Clocks {
-    heard: BTreeMap<Member, Heard>,
+    /// The clock of each peer.
+    heard: BTreeMap<Member, Bounds>,
     known: Bounds,
     /// When a majority of the clocks was set ahead, and what they showed before. The earliest bound
     /// follows them at double speed, so a mistake that is soon corrected expires little.
@@ -109,22 +97,13 @@ impl Default for Clocks {
 impl Clocks {
     /// Notes the result of a round trip: the clock of the peer, and its bounds on the true time.
     pub(super) fn hear(&mut self, peer: Member, clock: Bounds, time: Bounds) {
-        let before = self.heard.get(&peer).filter(|heard| !heard.is_one_way);
-        let clock = before.and_then(|before| before.clock.and(clock)).unwrap_or(clock);
-        self.heard.insert(peer, Heard { clock, is_one_way: false });
+        let clock = self.heard.get(&peer).and_then(|before| before.and(clock)).unwrap_or(clock);
+        self.heard.insert(peer, clock);
         self.known = self.known.and(time).unwrap_or(self.known);
     }
 
-    /// Notes the clock of an earlier release. The message with the least delay counts.
-    pub(super) fn hear_one_way(&mut self, now: u64, peer: Member, told: u64) {
-        let before = self.heard.get(&peer).map(|heard| heard.clock.aged(now).earliest);
-        let earliest = before.filter(|before| is_delayed(told, *before)).unwrap_or(told);
-        let clock = Bounds { at: now, earliest, latest: earliest.saturating_add(ONE_WAY_RESOLUTION) };
-        self.heard.insert(peer, Heard { clock, is_one_way: true });
-    }
-
     pub(super) fn has_measured(&self, peer: Member) -> bool {
-        self.heard.get(&peer).is_some_and(|heard| !heard.is_one_way)
+        self.heard.contains_key(&peer)
     }
 
     /// Forgets the clocks of other nodes than these.
@@ -182,7 +161,7 @@ impl Clocks {
         if std::mem::replace(&mut self.own, own).aged(own.at).is_far_from(own.earliest) && self.known.is_bounded() {
             self.set_at = Some(own.at);
         }
-        let heard_at = |voter| if voter == me { own.at } else { self.heard.get(&voter).map_or(0, |one| one.clock.at) };
+        let heard_at = |voter| if voter == me { own.at } else { self.heard.get(&voter).map_or(0, |clock| clock.at) };
         self.set_at = self.set_at.filter(|set_at| configuration.reached(heard_at) < *set_at);
     }
 
@@ -196,11 +175,7 @@ impl Clocks {
         let clock_of = |member: Member| match self.heard.get(&member) {
             _ if member == me => own,
             None => Bounds::UNKNOWN,
-            Some(heard) => {
-                let clock = heard.clock.aged(now);
-                let may_be_own = heard.is_one_way && is_delayed(clock.latest, own.latest);
-                Bounds { latest: if may_be_own { own.latest } else { clock.latest }, ..clock }
-            }
+            Some(clock) => clock.aged(now),
         };
         let earliest = configuration.reached(|voter| clock_of(voter).earliest);
         let Reverse(latest) = configuration.reached(|voter| Reverse(clock_of(voter).latest));
@@ -211,11 +186,6 @@ impl Clocks {
 /// How far a time has come that catches up at double speed, from a moment and its value then.
 fn reached((since, from): (u64, u64), now: u64) -> u64 {
     from.saturating_add(now.saturating_sub(since) * 2)
-}
-
-/// Whether a clock that was told one way may be at `time`, and its message was late.
-fn is_delayed(told: u64, time: u64) -> bool {
-    (1..ONE_WAY_DELAY_MAX).contains(&time.saturating_sub(told))
 }
 
 #[cfg(test)]
@@ -257,11 +227,6 @@ mod tests {
             self.clocks.hear(member(id), clock, Bounds { at: clock.at, ..Bounds::UNKNOWN });
         }
 
-        fn hear_one_way(&mut self, id: u64, delay: i64) {
-            let clock = self.reading(0, delay);
-            self.clocks.hear_one_way(clock.at, member(id), clock.earliest);
-        }
-
         /// The bounds after so much time; `None` if there is no upper one.
         fn after(&mut self, ms: i64) -> Option<(i64, i64)> {
             self.now += ms;
@@ -301,16 +266,6 @@ mod tests {
         assert_eq!(node.after(0), Some((0, 0)), "its own clock agrees");
         [2, 3].into_iter().for_each(|id| node.hear(id, 0, 3000));
         assert_eq!(node.after(0), Some((0, 0)), "the best round trip counts");
-    }
-
-    #[test]
-    fn delayed_clocks_of_an_earlier_release_do_not_outvote_a_right_one() {
-        let mut node = Node::of(3, 0);
-        [2, 3].into_iter().for_each(|id| node.hear_one_way(id, 700));
-        assert_eq!(node.after(0), Some((-700, 0)));
-        node.hear_one_way(2, 1);
-        node.hear_one_way(2, 3000);
-        assert_eq!(node.after(0), Some((0, 0)));
     }
 
     #[test]

@@ -29,8 +29,7 @@ use crate::driver::state::replicated::{COMMAND_HEADER_BYTES, Replicated};
 use crate::driver::state::slew::Slew;
 use crate::driver::state::step::{FAR_MS, Steps};
 use crate::driver::traits::{LogReader, StateMachine};
-use crate::levels::{CLOCKS_SINCE, TIME_BOUNDS_SINCE};
-use crate::message::{Message, Proposal, ReadClock, ReadClockReply, WallClock};
+use crate::message::{Message, Proposal, ReadClock, ReadClockReply};
 use crate::planted::{self, Mistake};
 use crate::raft::{ProposeError, QUIET_TIMEOUT, Role};
 use crate::types::{Entry, EntryId, Kind, Member, kind};
@@ -51,8 +50,6 @@ pub(crate) struct ClusterTime {
     stamps: Stamps,
     /// The bounds of the last update, unless there is news of a clock.
     bounds: Option<Bounds>,
-    /// Whether the bounds are those of this node's clock alone.
-    is_alone: bool,
     /// Is added to the tokens of this process, so that it takes no reply to an earlier one.
     token_base: u64,
     ask_at: Duration,
@@ -86,7 +83,6 @@ impl ClusterTime {
             clocks: Clocks::default(),
             stamps,
             bounds: None,
-            is_alone: false,
             token_base: nonce.rotate_left(32),
             ask_at: Duration::ZERO,
             ask_pause: ASK_PAUSE,
@@ -159,7 +155,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             Some(bounds) if now < bounds.at + UPDATE_AFTER => bounds.aged(now),
             _ => self.update_bounds(now),
         };
-        let is_stamping = self.raft.role() == Role::Leader && !self.time.is_alone;
+        let is_stamping = self.raft.role() == Role::Leader && !planted::is(Mistake::StampedByOwnClock);
         self.time.stamps.read(bounds, self.raft.stamp_ms(), is_stamping)
     }
 
@@ -176,18 +172,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             self.time.ask_at_once();
         }
         self.time.report();
-        // Peers of the first release never tell their clocks.
-        let is_silent = |peer| self.common_level(peer) < CLOCKS_SINCE;
-        let is_alone = configuration.levels().replication < CLOCKS_SINCE
-            && !bounds.is_bounded()
-            && self.raft.connected().any(is_silent);
-        self.time.is_alone = is_alone || planted::is(Mistake::StampedByOwnClock);
-        *self.time.bounds.insert(if self.time.is_alone { own } else { bounds })
-    }
-
-    /// The highest replication level that both this node and a connected peer know.
-    fn common_level(&self, peer: Member) -> u16 {
-        self.introductions.own_levels().common(self.introductions.levels_of(peer)).replication
+        *self.time.bounds.insert(if planted::is(Mistake::StampedByOwnClock) { own } else { bounds })
     }
 
     /// The stamp for an entry without a command.
@@ -296,19 +281,13 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         self.time.bounds = None;
     }
 
-    pub(super) fn handle_wall_clock(&mut self, from: Member, told: WallClock) {
-        self.time.clocks.hear_one_way(micros(self.host.monotonic()), from, told.wall_clock_ms.saturating_mul(1000));
-        self.time.bounds = None;
-    }
-
     /// When clocks are compared again.
     pub(super) fn clock_deadline(&self) -> Option<Duration> {
         let may_rest = self.raft.is_resting() && self.time.is_steady && self.time.ask_pause == ASK_PAUSE_MAX;
         self.raft.connected().next().map(|_| self.time.ask_at + if may_rest { QUIET_PAUSE } else { Duration::ZERO })
     }
 
-    /// Asks the peers for their clocks, if that is due. Those of earlier releases are told this
-    /// node's clock instead, and do the same.
+    /// Asks the peers for their clocks, if that is due.
     pub(super) fn compare_clocks(&mut self, now: Duration) {
         if self.clock_deadline().is_none_or(|at| now < at) {
             return;
@@ -320,17 +299,9 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         self.time.clocks.retain(is_kept);
         let reading = self.read_time();
         let request = ReadClock { token: self.time.token_base.wrapping_add(reading.bounds.at) };
-        let time_ms = (reading.lag_ms() < NEAR_MS).then(|| reading.stamp_ms());
-        let told = WallClock { wall_clock_ms: self.host.wall_clock_ms(), time_ms };
         for peer in self.raft.connected() {
-            match self.common_level(peer) {
-                TIME_BOUNDS_SINCE.. => {
-                    self.reach.asked(now, peer.id);
-                    self.send(peer, Message::ReadClock(request));
-                }
-                CLOCKS_SINCE.. => self.send(peer, Message::WallClock(told)),
-                _ => {}
-            }
+            self.reach.asked(now, peer.id);
+            self.send(peer, Message::ReadClock(request));
         }
     }
 }

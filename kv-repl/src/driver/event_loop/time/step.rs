@@ -25,7 +25,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
     /// is their latest bound, so that the time need not gain on the monotonic clock afterwards.
     fn far_clocks(&self, reading: Reading) -> Option<u64> {
         let known = self.time.clocks.known().aged(reading.bounds.at);
-        let is_agreed = known.latest.saturating_sub(known.earliest) <= AGREED_WITHIN && !self.time.is_alone;
+        let is_agreed = known.latest.saturating_sub(known.earliest) <= AGREED_WITHIN;
         let is_manual = self.shared.time.manual_ms().is_some();
         (is_agreed && !is_manual && known.is_far_from(reading.time)).then_some(known.latest)
     }

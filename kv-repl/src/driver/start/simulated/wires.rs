@@ -1,6 +1,5 @@
 //! The receiving ends of a simulated node's links. The simulation delivers the messages.
 
-use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use futures::FutureExt;
@@ -17,8 +16,6 @@ use crate::types::NodeId;
 #[derive(Clone, Default)]
 pub(super) struct Wires {
     pub(super) all: Arc<Mutex<Vec<Wire>>>,
-    /// The feature level of the cluster.
-    pub(super) level: Arc<AtomicU16>,
     /// The runtime of the node's program, if it has one.
     pub(super) runtime: Arc<OnceLock<Handle>>,
 }
@@ -46,9 +43,7 @@ impl PeerSet for Wires {
 
     fn set_members(&self, _desired: &DesiredMembers) {}
 
-    fn set_level(&self, level: u16) {
-        self.level.store(level, Ordering::Relaxed);
-    }
+    fn set_level(&self, _level: u16) {}
 
     fn spawn(&self, task: BoxFuture<'static, ()>) {
         match self.runtime.get() {

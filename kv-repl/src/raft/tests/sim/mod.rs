@@ -12,7 +12,7 @@ use bytes::Bytes;
 use self::disk::{Disk, MaxByIndex, holds_id};
 use crate::message::{InstallSnapshot, Message, Proposal};
 use crate::raft::{Apply, LogRead, LogReadResult, Options, Output, Raft, Role, SendSnapshot, SnapshotProgress, Write};
-use crate::types::{Configuration, Entries, Entry, Incarnation, Index, Levels, Member, NodeId, Term, kind};
+use crate::types::{Configuration, Entries, Entry, Incarnation, Index, Member, NodeId, Term, kind};
 
 pub(crate) const STEP: Duration = Duration::from_millis(5);
 
@@ -167,16 +167,6 @@ impl Sim {
         };
         (0..count + spares).for_each(|node| sim.start(node));
         sim
-    }
-
-    /// Starts a new cluster again at this feature level. Its elections keep their timeouts.
-    pub(crate) fn found_at(&mut self, replication: u16) {
-        self.founders = self.founders.with_levels(Levels { replication, machine: 1 });
-        self.options.fast_failover = false;
-        for node in 0..self.nodes.len() {
-            self.crash(node);
-            self.start(node);
-        }
     }
 
     /// A number below `below`.
