@@ -337,11 +337,9 @@ impl Workload for Locks<'_> {
     }
 }
 
-/// With `versions`, the store reaches its newest level together with replication. Leases wait for
-/// that level.
 fn settings(seed: u64) -> Settings {
     let mut settings = crate::settings_for(seed);
-    (settings.clients, settings.versions) = (8, true);
+    settings.clients = 8;
     settings
 }
 

@@ -46,7 +46,12 @@ const COMMAND: &str = "cargo test --release --test simulation -- --nocapture";
 fn settings_for(seed: u64) -> Settings {
     let text = std::env::var("KV_SETTINGS").ok();
     let parsed = text.map(|text| text.parse().unwrap_or_else(|error| panic!("KV_SETTINGS: {error}")));
-    parsed.unwrap_or_else(|| Settings::for_seed(seed))
+    parsed.unwrap_or_else(|| {
+        let mut settings = Settings::for_seed(seed);
+        // The previous release differs only in the level of its store.
+        settings.versions = !seed.is_multiple_of(2);
+        settings
+    })
 }
 
 /// Runs a seed. Returns its report, or the message of its failure.
