@@ -3,9 +3,10 @@
 
 use sha2::{Digest, Sha256};
 
+use crate::driver::floor;
 use crate::driver::peers::handshake::origin_of;
 use crate::driver::traits::{BoxError, StateMachine, digest};
-use crate::levels::{EPOCHS_SINCE, Levels};
+use crate::levels::Levels;
 use crate::types::EntryId;
 
 /// The state with which a new cluster begins: see [`backups::restore`](crate::backups::restore).
@@ -30,6 +31,7 @@ pub struct SavedState<S> {
     pub state: InitialState<S>,
     /// The [feature level](StateMachine::set_level) at which the new cluster begins. It must be one
     /// at which [`StateMachine::save`] writes all of the state, such as the one it was saved at.
+    /// A store of kv-store begins at least at the level of the previous release.
     ///
     /// By default, the restore finds the lowest such level, by saving and loading the state. That
     /// takes memory for some more copies of it, if the state machine has several levels.
@@ -69,7 +71,7 @@ impl<S: StateMachine> SavedState<S> {
 
     pub(super) fn prepare(self, mark: Option<[u8; 8]>) -> Result<Prepared<S>, BoxError> {
         let SavedState { state: InitialState { mut machine, last, clock_ms }, level, fingerprint } = self;
-        let (machine, level) = match level.or((S::LEVEL_MAX == 1).then_some(1)) {
+        let (mut machine, level) = match level.or((S::LEVEL_MAX == 1).then_some(1)) {
             Some(level) if (1..=S::LEVEL_MAX).contains(&level) => {
                 raise(&mut machine, level);
                 (machine, level)
@@ -90,11 +92,15 @@ impl<S: StateMachine> SavedState<S> {
         }
         hash.update(mark.unwrap_or_default());
         hash.update(fingerprint.unwrap_or_default());
-        // The first form of the replication state has no place for the state machine's level.
-        let replication = if level > 1 { EPOCHS_SINCE } else { Levels::FIRST.replication };
+
+        // Below the floor, the state would not count its memory as its source has.
+        let levels = floor::levels::<S>().at_least(Levels { machine: level, ..Levels::FIRST });
+        if levels.machine > level {
+            machine.set_level(levels.machine);
+        }
         Ok(Prepared {
             state: InitialState { machine, last, clock_ms },
-            levels: Levels { replication, machine: level },
+            levels,
             origin: origin_of(hash.finalize().into()),
         })
     }
