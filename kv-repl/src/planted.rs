@@ -159,7 +159,7 @@ pub enum Mistake {
 impl Mistake {
     /// All mistakes.
     #[cfg(feature = "planted")]
-    pub const ALL: [Mistake; 69] = [
+    pub const ALL: [Mistake; 68] = [
         Mistake::VoteClearedOnStepDown,
         Mistake::FeedWithoutGap,
         Mistake::VoteBeforeSync,

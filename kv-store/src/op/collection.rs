@@ -194,6 +194,7 @@ impl<'a> CollectionOp<'a> {
     }
 
     /// The requirement that holds exactly if this op finds its element, if there is one.
+    #[cfg(feature = "durable")]
     pub(super) fn requirement(&self) -> Option<Requirement<'a>> {
         let (kind, names) = match self {
             CollectionOp::Hash(HashOp::Remove { fields }) => (Kind::Hash, fields),
