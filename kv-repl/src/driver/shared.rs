@@ -363,11 +363,11 @@ impl<S: StateMachine> Shared<S> {
     }
 
     /// Publishes the position of the core. Waiters on `core` are only woken by changes of
-    /// leadership.
+    /// leadership, and by the floor.
     pub(crate) fn see_core(&self, now: CoreView) {
         self.lifecycle.set_removed(now.obstacle == Some(Obstacle::Removed));
         self.core.send_if_modified(|core| {
-            let leadership = |view: &CoreView| (view.role, view.term, view.leader, view.transfer_to);
+            let leadership = |view: &CoreView| (view.role, view.term, view.leader, view.transfer_to, view.has_floor);
             let has_changed = leadership(core) != leadership(&now);
             *core = now;
             has_changed

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_repl::concurrency::{Lease, LeaseError};
 use kv_repl::health::Obstacle;
+use kv_repl::internal::LockError;
 use kv_repl::testing::limit_machine_level;
 use kv_repl::transport::memory::MemoryNetwork;
 use kv_repl::{Replica, ReplicaConfig, ReplicatedStore, WriteError};
@@ -126,6 +127,7 @@ async fn the_memory_of_an_index_does_not_put_a_cache_above_its_limit() {
         Op::InSpace { space: Space::SYSTEM, op: Box::new(index) },
         Op::SetSetting { name: EVICTION_SETTING, value: Some(b"allkeys-lru"), is_rule: false },
         Op::SetMemoryLimit { bytes: Some(LIMIT_BYTES) },
+        Op::SetSetting { name: b"users", value: Some(b"later ops must name this rule"), is_rule: true },
     ] {
         let outcome = ReplicatedStore::from(cluster.node(0).clone()).apply(&op).await;
         assert_eq!(outcome, Ok(Outcome::Done), "{op:?}");
@@ -139,6 +141,25 @@ async fn the_memory_of_an_index_does_not_put_a_cache_above_its_limit() {
         cluster.run(node).await.expect("it starts");
     }
     cluster.node(0).wait_ready(PATIENCE).await.expect("it rises");
-    let memory = cluster.node(0).local(|store, _| (store.excess_bytes(), store.memory_limit_bytes()));
-    assert_eq!(memory, (0, Some(LIMIT_BYTES + u64::from(INDEX_BYTES))));
+    let (used_bytes, limit_bytes) =
+        cluster.node(0).local(|store, _| (store.memory_bytes(), store.memory_limit_bytes()));
+    assert!(used_bytes > u64::from(INDEX_BYTES));
+    assert_eq!(limit_bytes, Some(used_bytes));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lock_of_the_log_waits_only_until_the_floor_is_committed() {
+    let dir = tempfile::tempdir().expect("temporary directory");
+    let node: Replica<Store> =
+        Replica::open(config(dir.path()), MemoryNetwork::new().transport("here")).await.expect("it starts");
+    // Without a pause, so that it asks as soon as the node leads.
+    let lock = loop {
+        match node.lock_log(PATIENCE).await {
+            Err(LockError::NotLeader) => tokio::task::yield_now().await,
+            result => break result.expect("the only voter is a quorum"),
+        }
+    };
+    assert!(level(&node) >= LEVEL_FLOOR);
+    drop(lock);
+    node.shutdown().await;
 }

@@ -118,13 +118,11 @@ pub(super) fn ceiling_above(limit_bytes: u64, can_evict: bool) -> u64 {
 /// The memory limit with which the rise to the [floor](LEVEL_FLOOR) evicts nothing; `None` if the
 /// present one will do. Below the floor, reservations and the second formula may not count yet.
 pub fn limit_for_floor(store: &Store) -> Option<u64> {
-    let limit_bytes = store.memory_limit_bytes()?;
     let mut raised = store.fork();
     raised.set_level(store.level().max(LEVEL_FLOOR));
 
-    let added_bytes = raised.memory_bytes().saturating_sub(store.memory_bytes());
-    let would_evict = added_bytes > 0 && raised.excess_bytes() > 0 && raised.can_evict();
-    would_evict.then(|| limit_bytes.saturating_add(added_bytes).max(raised.memory_bytes()))
+    let would_evict = raised.memory_bytes() > store.memory_bytes() && raised.excess_bytes() > 0 && raised.can_evict();
+    would_evict.then(|| raised.memory_bytes())
 }
 
 impl Store {

@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 use kv_store::defrag::{self, Compactable};
 use kv_store::internal::{LEVEL_FLOOR, limit_for_floor};
 use kv_store::memory::MemoryFormula;
-use kv_store::{Op, Store};
+use kv_store::{Index, Op, Store};
 use tokio::time::sleep;
 use tracing::warn;
 
@@ -54,25 +54,35 @@ pub(super) fn tasks<S: StateMachine>(
 /// Raises the memory limit of a store that would otherwise evict keys at the floor. The leader
 /// [waits](crate::driver::floor::keeps_all_data) for that.
 async fn make_room_for_floor(shared: Arc<Shared<Store>>, core: CoreSender) {
-    let new_limit = || limit_for_floor(&shared.look().machine);
     let mut views = shared.core.subscribe();
     // The sender is part of `shared`, so the wait cannot fail.
     while views.wait_for(|view| view.has_floor || view.role == Role::Leader).await.is_ok_and(|view| !view.has_floor) {
-        if new_limit().is_some() {
-            let (lock, granted) = LockRequest::send(&core, HOLD_TIME_MAX, None);
-            if granted.await.is_ok()
-                && let Some(bytes) = new_limit()
-                && lock.append(&shared, vec![command_of(&Op::SetMemoryLimit { bytes: Some(bytes) })]).await.is_ok()
-            {
-                warn!(
-                    maxmemory = bytes,
-                    "raising the memory limit, so that the upgrade evicts no keys: search indexes count against it \
-                     from now on"
-                );
-            }
+        if limit_for_floor(&shared.look().machine).is_none() {
+            sleep(LOOK_INTERVAL).await;
+        } else if let Some(bytes) = raise_limit(&shared, &core).await {
+            warn!(
+                maxmemory = bytes,
+                "raised the memory limit, so that the upgrade evicts no keys: search indexes count against it now"
+            );
+        } else {
+            sleep(RETRY_PAUSE).await;
         }
-        sleep(LOOK_INTERVAL).await;
     }
+}
+
+/// Returns the new limit once it is in force.
+async fn raise_limit(shared: &Arc<Shared<Store>>, core: &CoreSender) -> Option<u64> {
+    let (lock, granted) = LockRequest::send(core, HOLD_TIME_MAX, None);
+    granted.await.ok()?;
+    let (bytes, rules) = {
+        let store = &shared.look().machine;
+        (limit_for_floor(store)?, store.rules())
+    };
+
+    let op = Op::SetMemoryLimit { bytes: Some(bytes) };
+    let op = if rules == Index::ZERO { op } else { Op::UnderRules { rules, op: Box::new(op) } };
+    lock.append(shared, vec![command_of(&op)]).await.ok()?.await.ok()?;
+    (shared.look().machine.memory_limit_bytes() == Some(bytes)).then_some(bytes)
 }
 
 fn command_of(op: &Op<'_>) -> DerivedCommand {
