@@ -1,7 +1,7 @@
 //! The connections between shards, with the test in the place of another shard's node.
 
 use std::io::{Read, Write};
-use std::net::{Shutdown, TcpStream};
+use std::net::{Shutdown, TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
@@ -10,6 +10,9 @@ use serde_json::{Value, json};
 use super::Sharded;
 use crate::cluster::resp::{Connection, Reply, words};
 use crate::cluster::{PATIENCE, free_port};
+
+const EXCHANGE: &str = r#"{"exchange":{"digest":null}}"#;
+const UPGRADE_ADVICE: &str = "has not finished its upgrade to release 0.1.6";
 
 /// Connects to the bus of a shard's first node, for calls or else as a follower.
 fn dial(cluster: &Sharded, shard: usize, is_for_calls: bool, card: &Value) -> TcpStream {
@@ -27,19 +30,27 @@ fn dial(cluster: &Sharded, shard: usize, is_for_calls: bool, card: &Value) -> Tc
 /// The card of a shard that was added to the cluster with this id.
 fn card_of(id: &Value) -> Value {
     json!({
-        "shard": 2, "raft": "ab", "address": "machine:1", "stage": "member", "store_level": 6, "founders": 0,
-        "cluster": id, "origins": [], "generation": 1,
+        "shard": 2, "raft": "ab", "address": "machine:1", "stage": "member", "store_level": 8, "founders": 0,
+        "cluster": id, "origins": [], "generation": 1, "has_slots": true,
     })
+}
+
+fn try_receive(stream: &mut TcpStream) -> std::io::Result<String> {
+    let mut length = [0; 4];
+    stream.read_exact(&mut length)?;
+    let mut frame = vec![0; u32::from_be_bytes(length) as usize];
+    stream.read_exact(&mut frame)?;
+    Ok(String::from_utf8_lossy(&frame).into_owned())
+}
+
+fn receive(stream: &mut TcpStream) -> String {
+    try_receive(stream).expect("a frame")
 }
 
 fn await_frame(stream: &mut TcpStream, is_wanted: impl Fn(&str) -> bool) {
     let started = Instant::now();
     while started.elapsed() < PATIENCE {
-        let mut length = [0; 4];
-        stream.read_exact(&mut length).expect("a frame");
-        let mut frame = vec![0; u32::from_be_bytes(length) as usize];
-        stream.read_exact(&mut frame).expect("the whole frame");
-        if is_wanted(&String::from_utf8_lossy(&frame)) {
+        if is_wanted(&receive(stream)) {
             return;
         }
     }
@@ -61,25 +72,85 @@ fn messages_flow_after_another_shard_has_closed_its_connection_for_calls() {
     await_frame(&mut follower, |frame| frame.contains("after-the-call"));
 }
 
+/// Makes a call without items, and returns its answer.
+fn call(caller: &mut TcpStream, head: &str) -> String {
+    let [frame_bytes, head_bytes] = [head.len() + 4, head.len()].map(|length| (length as u32).to_be_bytes());
+    caller.write_all(&[&frame_bytes[..], &head_bytes, head.as_bytes()].concat()).expect("sent");
+    receive(caller)
+}
+
 #[test]
 fn a_stranger_gets_no_report_and_no_users() {
     let cluster = Sharded::start(&[1]);
     assert_eq!(cluster.ask(0, 0, "ACL SETUSER ada on"), "+OK");
-    for (card, warning) in [(card_of(&json!("other")), "shard 2 at machine:1"), (Value::Null, "release 0.1.3")] {
-        let mut all = Vec::new();
-        dial(&cluster, 0, false, &card).read_to_end(&mut all).expect("the node closes it");
-        assert!(!String::from_utf8_lossy(&all).contains("members"), "{all:?}");
+    let card = card_of(&json!("other"));
+    let mut all = Vec::new();
+    dial(&cluster, 0, false, &card).read_to_end(&mut all).expect("the node closes it");
+    assert!(!String::from_utf8_lossy(&all).contains("members"), "{all:?}");
 
-        let mut caller = dial(&cluster, 0, true, &card);
-        let head = br#"{"exchange":{"digest":null}}"#;
-        let [frame_bytes, head_bytes] = [head.len() + 4, head.len()].map(|length| (length as u32).to_be_bytes());
-        caller.write_all(&[&frame_bytes[..], &head_bytes, head].concat()).expect("sent");
-        await_frame(&mut caller, |answer| {
-            assert!(answer.contains("refused") && !answer.contains("ada"), "{answer}");
-            true
-        });
-        cluster.expect_in_log(0, 0, warning);
-        cluster.expect_soon(0, 0, "KV.STATUS", warning);
+    let answer = call(&mut dial(&cluster, 0, true, &card), EXCHANGE);
+    assert!(answer.contains("refused") && !answer.contains("ada"), "{answer}");
+    cluster.expect_in_log(0, 0, "shard 2 at machine:1");
+    cluster.expect_soon(0, 0, "KV.STATUS", "shard 2 at machine:1");
+}
+
+#[test]
+fn a_shard_below_the_lowest_level_gets_only_a_greeting() {
+    let cluster = Sharded::start(&[1]);
+    let mut card = card_of(&cluster.status(0, 0)["ownership"]["roster"]["id"]);
+    assert!(call(&mut dial(&cluster, 0, true, &card), EXCHANGE).contains("done"));
+
+    card["store_level"] = json!(7);
+    let mut caller = dial(&cluster, 0, true, &card);
+    assert!(call(&mut caller, r#""greet""#).contains("greeting"));
+    let answer = call(&mut caller, EXCHANGE);
+    assert!(answer.contains("refused") && answer.contains(UPGRADE_ADVICE), "{answer}");
+    cluster.expect_in_log(0, 0, UPGRADE_ADVICE);
+}
+
+/// Answers every call at this port with `answer`, as a node of another release.
+fn pose_as_node(listener: TcpListener, answer: &Value) {
+    let head = answer.to_string();
+    let [frame_bytes, head_bytes] = [head.len() + 4, head.len()].map(|length| (length as u32).to_be_bytes());
+    let frame = [&frame_bytes[..], &head_bytes, head.as_bytes()].concat();
+    let converse = move |mut stream: TcpStream| -> std::io::Result<()> {
+        stream.read_exact(&mut [0; 16])?;
+        stream.write_all(&[0])?;
+        let is_for_calls = try_receive(&mut stream)?.contains(r#""calls":true"#);
+        while is_for_calls && try_receive(&mut stream).is_ok() {
+            stream.write_all(&frame)?;
+        }
+        Ok(())
+    };
+    std::thread::spawn(move || {
+        for stream in listener.incoming().flatten() {
+            let converse = converse.clone();
+            std::thread::spawn(move || converse(stream));
+        }
+    });
+}
+
+#[test]
+fn a_shard_of_an_earlier_release_gets_no_slots_and_is_not_taken_for_gone() {
+    for knows_greetings in [true, false] {
+        let mut cluster = Sharded::start(&[1, 1]);
+        let roster = cluster.status(0, 0)["ownership"]["roster"].clone();
+        cluster.stop(1, 0);
+
+        let mut card = card_of(&roster["id"]);
+        card["raft"] = roster["seats"]["2"]["holder"].clone();
+        card["store_level"] = json!(7);
+        let answer = match knows_greetings {
+            true => json!({ "Ok": { "greeting": { "card": card, "verdict": null, "keys": null } } }),
+            false => json!({ "Err": { "interrupted": "it does not understand" } }),
+        };
+        pose_as_node(TcpListener::bind(("127.0.0.1", cluster.nodes[1][0].peer_port)).expect("it is free"), &answer);
+
+        cluster.expect_soon(0, 0, "KV.SHARD MOVE 0 2", "+OK");
+        cluster.expect_in_log(0, 0, UPGRADE_ADVICE);
+        let refusal = cluster.ask(0, 0, "KV.SHARD FORGET 2");
+        assert!(refusal.contains(if knows_greetings { "still answers" } else { UPGRADE_ADVICE }), "{refusal}");
+        assert_eq!(cluster.status(0, 0)["ownership"]["slots"], "0-8191");
     }
 }
 

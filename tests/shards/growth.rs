@@ -6,7 +6,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::{KEYS, Sharded, shown};
 use crate::cluster::resp::Connection;
 use crate::cluster::{eventually, paced};
-use crate::operations::bootstrap::found_at_first_level;
 
 impl Sharded {
     /// Starts the first shard as an unsharded cluster.
@@ -240,18 +239,6 @@ fn the_backup_of_an_undivided_shard_runs_unsharded_and_can_grow() {
     eventually("its new roster", || cluster.try_command("shard enable"));
     cluster.restart_undivided(0, &cluster.shard_options(0, 1));
     cluster.command("shard status --check");
-}
-
-#[test]
-fn a_shard_that_holds_its_first_upgrade_checks_in_after_a_restart() {
-    let mut cluster = Sharded::prepare(&[1]);
-    found_at_first_level(&[cluster.dir.path().join("0-0")]);
-    let options = [cluster.shard_options(0, 1), vec!["--hold-upgrade".to_owned()]].concat();
-    for _ in 0..2 {
-        cluster.run_with(0, 0, &options);
-        // Before its check-in, a node has another refusal.
-        cluster.expect_soon(0, 0, "GET a", "Hash slot not served");
-    }
 }
 
 #[test]

@@ -4,8 +4,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::{KEYS, Sharded, shown};
-use crate::cluster::{Release, eventually, paced};
-use crate::operations::bootstrap::found_at_levels_of;
+use crate::cluster::{eventually, paced};
 
 const CREATE: &str = "FT.CREATE i PREFIX 1 k: SCHEMA n NUMERIC v VECTOR FLAT 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2";
 const COUNT: &str = "FT.SEARCH i * LIMIT 0 0";
@@ -32,7 +31,6 @@ fn any_node_answers_for_all_shards_or_not_at_all() {
     cluster.put_documents();
     assert_eq!(cluster.ask(0, follower, CREATE), "+OK");
     assert_eq!(cluster.ask(2, 0, CREATE), "-Index already exists");
-    // A shard learns the levels of the others from their reports.
     cluster.expect_soon(0, follower, "FT.ALIASUPDATE a i", "+OK");
     cluster.expect_soon(1, 0, "FT.TAGVALS a g", "No such field");
     assert_eq!(cluster.ask(1, 0, "FT.ALTER a SCHEMA ADD n AS g TAG"), "+OK");
@@ -133,31 +131,19 @@ fn permissions_memory_expiry_flushes_and_scripts_hold_on_all_shards() {
 }
 
 #[test]
-fn a_shard_that_holds_its_upgrade_gets_no_alias_and_keeps_new_indexes_at_the_first_formula() {
+fn a_shard_that_holds_its_upgrade_inherits_indexes_and_aliases() {
     let mut cluster = Sharded::prepare(&[1, 1]);
     cluster.run_with(0, 0, &cluster.shard_options(0, 1));
     cluster.expect_soon(0, 0, "SET a 1", "+OK");
     assert_eq!(cluster.ask(0, 0, CREATE), "+OK");
-    cluster.expect_soon(0, 0, "FT.ALIASUPDATE a i", "+OK");
-    found_at_levels_of(Release::OfAfaa303f, &[cluster.dir.path().join("1-0")]);
+    assert_eq!(cluster.ask(0, 0, "FT.ALIASUPDATE a i"), "+OK");
     cluster.run_with(1, 0, &[cluster.shard_options(1, 2), vec!["--hold-upgrade".to_owned()]].concat());
     cluster.add(1);
 
-    cluster.expect_soon(1, 0, COUNT, "*[:0]");
-    assert_eq!(cluster.ask(1, 0, "FT.SEARCH a *"), "-ERR a: no such index");
-    assert_eq!(cluster.search(0, 0, "FT.SEARCH a *"), "*[:0]");
-    assert_eq!(cluster.ask(0, 0, "FT.CREATE early SCHEMA t TEXT"), "+OK");
-
-    cluster.try_command_at(1, "upgrade").expect("the shard is upgraded");
-    eventually("the alias", || {
-        Some(cluster.search(1, 0, "FT.SEARCH a *")).filter(|reply| reply == "*[:0]").ok_or("none")
-    });
-    cluster.expect_soon(0, 0, "FT.ALIASUPDATE a early", "+OK");
+    cluster.expect_soon(1, 0, "FT.SEARCH a * LIMIT 0 0", "*[:0]");
     assert_eq!(cluster.ask(0, 0, "FT.CREATE late SCHEMA t TEXT"), "+OK");
-    for (index, formula) in [("early", 1), ("late", 2)] {
-        let info = cluster.search(0, 0, &format!("FT.INFO {index}"));
-        assert!(info.contains(&format!("memory_formula, :{formula}")), "{info}");
-    }
+    let info = cluster.search(1, 0, "FT.INFO late");
+    assert!(info.contains("memory_formula, :2"), "{info}");
 }
 
 #[test]

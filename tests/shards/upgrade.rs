@@ -6,7 +6,6 @@ use serde_json::Value;
 use super::Sharded;
 use super::moves::SLOT;
 use crate::cluster::eventually;
-use crate::operations::bootstrap::found_at_first_level;
 
 const ADVICE: &str = "run kv-node upgrade";
 
@@ -65,12 +64,10 @@ fn every_node_is_restarted_while_clients_write_and_a_slot_moves() {
     assert_eq!(cluster.command("verify").matches("MATCH").count(), 3);
 }
 
-/// Earlier releases have left a new cluster that holds its upgrade at a level without shards.
 #[test]
 fn an_upgrade_is_finalized_on_each_shard() {
     let mut cluster = Sharded::prepare(&[1, 1]);
     for shard in 0..2 {
-        found_at_first_level(&[cluster.dir.path().join(format!("{shard}-0"))]);
         cluster.run_holding(shard, 0);
     }
     for shard in 0..2 {

@@ -16,7 +16,6 @@ pub(crate) const PREPARE: u8 = 17;
 pub(crate) const COMMITTED_BEFORE: u8 = 18;
 pub(crate) const HEALTH: u8 = 19;
 pub(crate) const FIRST_VALUE: u8 = 20;
-pub(crate) const SPREAD: u8 = 21;
 pub(crate) const FIGURES: u8 = 25;
 pub(crate) const STOPPING: u8 = 26;
 pub(crate) const FIRST_SETTINGS: u8 = 27;

@@ -332,7 +332,6 @@ impl Node {
                 edited_options::decide(&self).await;
                 Bytes::new()
             }
-            [calls::SPREAD] if let Some(shards) = &self.shards => shards.answer_spread().await,
             [calls::HEADROOM] => self.buffers.headroom.encode(),
             [calls::FAILOVER] => self.sentinel.hand_over().await,
             [calls::STOPPING] => {

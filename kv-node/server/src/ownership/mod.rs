@@ -8,8 +8,7 @@
 //! setting := owned slots  "\n"  JSON of `Ownership`  ["\n"  `HandOver`]
 //! ```
 //!
-//! Release 0.1.3 drops the fields that it does not know. They stay empty, and are left out, until
-//! all shards have the store level that has brought them.
+//! Fields that were added later are left out while they are empty, and earlier states lack them.
 
 mod claims;
 mod restored;

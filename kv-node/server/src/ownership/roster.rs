@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use kv_store::internal::LEVEL_FLOOR;
 use serde::{Deserialize, Serialize};
 
 /// A roster remembers so many origins. They must fit into the first frame of a connection.
@@ -41,7 +42,7 @@ pub struct Seat {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Stage {
-    /// The node has not loaded the state of a shard yet.
+    /// The node has not loaded the state of a shard yet, or is below the lowest level that serves.
     Starting,
     /// It has never served, and has not found its cluster yet.
     New,
@@ -49,7 +50,7 @@ pub enum Stage {
     Restored,
     /// It has a seat, and is making sure that no other shard has its slots.
     Joining,
-    /// It serves in a cluster of release 0.1.3 that has not agreed on an id yet.
+    /// It was founded by release 0.1.3, and its cluster has not agreed on an id yet.
     Unidentified,
     Member,
     /// It is empty, and waits for `shard add`.
@@ -79,9 +80,8 @@ pub struct Card {
     pub(crate) origins: Vec<String>,
     /// The generation of its seat, if it holds one.
     pub(crate) generation: Option<u64>,
-    /// Whether it serves or withholds any slot. Release 0.1.4 does not say.
-    #[serde(default)]
-    pub(crate) has_slots: Option<bool>,
+    /// Whether it serves or withholds any slot.
+    pub(crate) has_slots: bool,
 }
 
 impl Seat {
@@ -222,6 +222,12 @@ impl Card {
         Card { stage: Stage::Starting, cluster: None, origins: Vec::new(), generation: None, ..self }
     }
 
+    /// Whether the shard serves below [`LEVEL_FLOOR`], as only earlier releases do. It may have
+    /// slots, but no call passes between it and this release.
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.stage != Stage::Starting && self.store_level < LEVEL_FLOOR
+    }
+
     /// Whether the data of both shards descends from one cluster.
     pub(crate) fn is_related_to(&self, other: &Card) -> bool {
         if self.cluster.is_none() || other.cluster.is_none() {
@@ -265,12 +271,12 @@ mod tests {
                 raft: raft.to_owned(),
                 address: String::new(),
                 stage: Stage::Member,
-                store_level: 6,
+                store_level: LEVEL_FLOOR,
                 founders: 0,
                 cluster: Some(if is_ours { roster.id.clone() } else { "other".to_owned() }),
                 origins: Vec::new(),
                 generation,
-                has_slots: None,
+                has_slots: false,
             };
             assert_eq!(roster.admits(&card), expected, "{card:?}");
         }

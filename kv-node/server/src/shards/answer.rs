@@ -8,23 +8,18 @@ use super::moves::target;
 use crate::ownership::{Card, Ownership, Stage};
 use crate::planted::{self, Mistake};
 
-/// `caller` is absent for a node of release 0.1.3.
-pub(super) async fn answer(host: &dyn Host, caller: Option<&Card>, request: Message<Request>) -> Reply {
-    match (request.head, caller) {
-        (Request::Greet, _) => answer_greeting(host, caller),
+pub(super) async fn answer(host: &dyn Host, caller: &Card, request: Message<Request>) -> Reply {
+    match request.head {
+        Request::Greet => answer_greeting(host, caller),
         _ if !host.is_leader() => Err(Failure::NotLeader),
-        (Request::Meet { roster, claims }, Some(caller)) => gossip::answer_meet(host, caller, &roster, &claims).await,
-        (Request::Admit { addresses, application }, Some(caller)) => {
-            admission::answer(host, caller, addresses, application).await
-        }
-        (Request::Warn { ancestor, slots }, Some(caller)) => {
-            gossip::answer_warning(host, caller, &ancestor, &slots).await
-        }
-        (head, _) => answer_member(host, caller, Message { head, items: request.items }).await,
+        Request::Meet { roster, claims } => gossip::answer_meet(host, caller, &roster, &claims).await,
+        Request::Admit { addresses, application } => admission::answer(host, caller, addresses, application).await,
+        Request::Warn { ancestor, slots } => gossip::answer_warning(host, caller, &ancestor, &slots).await,
+        head => answer_member(host, caller, Message { head, items: request.items }).await,
     }
 }
 
-async fn answer_member(host: &dyn Host, caller: Option<&Card>, request: Message<Request>) -> Reply {
+async fn answer_member(host: &dyn Host, caller: &Card, request: Message<Request>) -> Reply {
     let own = match request.head {
         Request::Describe | Request::Probe { .. } | Request::Exchange { .. } | Request::Begin(_) => {
             host.current_ownership().await?
@@ -46,17 +41,16 @@ async fn answer_member(host: &dyn Host, caller: Option<&Card>, request: Message<
     }
 }
 
-fn is_related(host: &dyn Host, own: &Ownership, caller: Option<&Card>) -> bool {
-    own.roster.is_none() || caller.zip(host.card()).is_some_and(|(caller, me)| caller.is_related_to(&me))
+fn is_related(host: &dyn Host, own: &Ownership, caller: &Card) -> bool {
+    own.roster.is_none() || host.card().is_some_and(|me| caller.is_related_to(&me))
 }
 
 /// An error unless both this shard and the caller belong to one cluster.
-pub(super) fn check_caller(host: &dyn Host, own: &Ownership, caller: Option<&Card>) -> Result<(), Failure> {
+pub(super) fn check_caller(host: &dyn Host, own: &Ownership, caller: &Card) -> Result<(), Failure> {
     match (host.stage_of(own), &own.roster) {
         (Stage::Unidentified, _) => Ok(()),
         (Stage::Member | Stage::Joining, Some(roster)) => {
-            let is_admitted = caller.is_some_and(|caller| roster.admits(caller));
-            if is_admitted || planted::is(Mistake::AddressTakenForIdentity) {
+            if roster.admits(caller) || planted::is(Mistake::AddressTakenForIdentity) {
                 Ok(())
             } else {
                 Err(gossip::stranger(host, caller))

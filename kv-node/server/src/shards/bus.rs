@@ -43,7 +43,7 @@ use tracing::{debug, info, warn};
 use super::Shards;
 use super::answer::check_caller;
 use super::calls::KeysDigest;
-use super::host::Host;
+use super::host::{Host, starting};
 use super::link::{Frames, IDLE_MAX};
 use super::map::Shard;
 use super::recent::{self, Recent};
@@ -72,16 +72,21 @@ const JOINING_WAIT_MAX: Duration = Duration::from_secs(2);
 /// The pause after all nodes of a shard were tried.
 const REDIAL_PAUSE: Duration = Duration::from_millis(100);
 
-/// The last entry of which a follower has all messages.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Serialize, Deserialize)]
 struct Hello {
-    cluster: String,
-    after: u64,
+    #[serde(flatten)]
+    position: Position,
     /// Whether the connection is for calls instead.
     calls: bool,
-    /// Who connects. Release 0.1.3 does not say.
-    #[serde(default)]
-    card: Option<Card>,
+    /// Who connects.
+    card: Card,
+}
+
+/// The last entry of which a follower has all messages.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Position {
+    cluster: String,
+    after: u64,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -95,9 +100,7 @@ struct Report {
     missed_age_ms: Option<u64>,
     /// In the first report: the other shards, in case that the follower cannot reach one.
     others: Vec<Shard>,
-    /// Release 0.1.4 does not send it.
-    #[serde(default)]
-    keys: Option<KeysDigest>,
+    keys: KeysDigest,
 }
 
 /// This node's end of the bus.
@@ -265,13 +268,13 @@ impl Bus {
             return JoinSet::from_iter([answering]).join_all().await.remove(0);
         }
         let mut shard = source.shard.subscribe();
-        if self.shards.may_follow_soon(hello.card.as_ref()) {
+        if self.shards.may_follow_soon(&hello.card) {
             // If they were refused at once, the redials of all other shards could take the CPU time
             // that this one needs to join.
             let _ = timeout(JOINING_WAIT_MAX, shard.wait_for(|own| own.is_live)).await;
         }
         let mut recent = source.recent.subscribe();
-        let mut after = (hello.cluster == shard.borrow().cluster).then_some(Index::new(hello.after));
+        let mut after = (hello.position.cluster == shard.borrow().cluster).then_some(Index::new(hello.position.after));
         let gaps_count = recent.borrow().gaps_count;
         let mut others: Vec<Shard> = self.shards.reports.all();
         let mut heartbeat = interval(HEARTBEAT_INTERVAL);
@@ -290,7 +293,7 @@ impl Bus {
             }
             let is_behind = after.is_some_and(|after| recent.borrow().has_gap_after(after));
             let is_report_due = !has_messages || is_behind;
-            if is_report_due && !self.shards.may_follow(hello.card.as_ref()) {
+            if is_report_due && !self.shards.may_follow(&hello.card) {
                 let card = serde_json::to_vec(&self.shards.host().card())?;
                 return within(frames.send(Bytes::from([&[REFUSAL], &card[..]].concat()))).await;
             }
@@ -304,7 +307,7 @@ impl Bus {
                     after: after.map(Index::get),
                     missed_age_ms: missed_age.map(|age| age.as_millis() as u64),
                     others: std::mem::take(&mut others),
-                    keys: Some(self.shards.host().keys_digest()),
+                    keys: self.shards.host().keys_digest(),
                 };
                 bodies.push((REPORT, serde_json::to_vec(&report)?.into()));
             } else if let Some(after) = &mut after {
@@ -326,7 +329,7 @@ impl Bus {
     /// Follows a shard, through one of its nodes after the other. Returns its number when it was
     /// removed.
     async fn follow(&self, number: u64) -> u64 {
-        let mut position = Hello::default();
+        let mut position = Position::default();
         let mut is_lost = false;
         while self.shards.is_listed(number) {
             let mut was_heard = false;
@@ -354,13 +357,14 @@ impl Bus {
         &self,
         number: u64,
         address: &str,
-        position: &mut Hello,
+        position: &mut Position,
         was_heard: &mut bool,
     ) -> io::Result<()> {
         let invalid = |what: String| io::Error::new(ErrorKind::InvalidData, what);
         let mut frames = framed(within(self.transport.connect(address)).await?, FRAME_BYTES_MAX);
-        position.card = self.shards.host().card();
-        within(frames.send(Bytes::from(serde_json::to_vec(position)?))).await?;
+        let card = self.shards.host().card().ok_or_else(|| io::Error::other(starting()))?;
+        let hello = Hello { position: position.clone(), calls: false, card };
+        within(frames.send(Bytes::from(serde_json::to_vec(&hello)?))).await?;
         let mut led_at = Instant::now();
         loop {
             let mut frame = receive(&mut frames).await?;
@@ -381,13 +385,13 @@ impl Bus {
                     let cluster = shard.cluster.clone();
                     let noted = self.shards.reports.note(shard);
                     if noted == Noted::PutBack {
-                        *position = Hello::default();
+                        *position = Position::default();
                     }
                     if noted != Noted::Newest || led_at.elapsed() > LEADERLESS_MAX {
                         return Ok(());
                     }
                     if let Some(after) = after {
-                        *position = Hello { cluster, after, ..Hello::default() };
+                        *position = Position { cluster, after };
                     }
                     if let Some(age_ms) = missed_age_ms {
                         self.shards.pubsub.note_gap_of_other_shard(number, Duration::from_millis(age_ms));
@@ -419,15 +423,15 @@ impl Shards {
         self.host().ownership().filter(|own| self.host().stage_of(own).is_live())
     }
 
-    fn may_follow(&self, follower: Option<&Card>) -> bool {
+    fn may_follow(&self, follower: &Card) -> bool {
         self.live_ownership().is_some_and(|own| check_caller(self, &own, follower).is_ok())
     }
 
     /// Whether the follower is in the roster, and this shard only has to confirm its slots.
-    fn may_follow_soon(&self, follower: Option<&Card>) -> bool {
+    fn may_follow_soon(&self, follower: &Card) -> bool {
         let joining = self.host().ownership().filter(|own| self.host().stage_of(own) == Stage::Joining);
         let roster = joining.as_ref().and_then(|own| own.roster.as_ref());
-        roster.zip(follower).is_some_and(|(roster, follower)| roster.admits(follower))
+        roster.is_some_and(|roster| roster.admits(follower))
     }
 
     /// The other shards that this node follows. Without a roster, those are the shards in the
@@ -493,14 +497,14 @@ impl Shards {
 
 async fn dial(transport: Arc<BusTransport>, address: String, card: Card) -> io::Result<Frames> {
     let mut frames = framed(within(transport.connect(&address)).await?, FRAME_BYTES_MAX);
-    let hello = Hello { calls: true, card: Some(card), ..Hello::default() };
+    let hello = Hello { position: Position::default(), calls: true, card };
     within(frames.send(Bytes::from(serde_json::to_vec(&hello)?))).await?;
     Ok(frames)
 }
 
-async fn answer_calls(shards: Arc<Shards>, caller: Option<Card>, mut frames: Frames) -> io::Result<()> {
+async fn answer_calls(shards: Arc<Shards>, caller: Card, mut frames: Frames) -> io::Result<()> {
     while let Some(request) = timeout(IDLE_MAX, frames.next()).await? {
-        let answering = Box::pin(shards.answer(caller.as_ref(), request?.freeze()));
+        let answering = Box::pin(shards.answer(&caller, request?.freeze()));
         timeout(IDLE_MAX, frames.send(shards.gate.pass(answering).await)).await??;
     }
     Ok(())

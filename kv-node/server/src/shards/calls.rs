@@ -4,6 +4,8 @@
 //! message := (length:u32  bytes)...        the first is JSON, the others are its items
 //! ```
 
+use std::fmt::Display;
+
 use bytes::{Buf, BufMut, Bytes};
 use kv_store::internal::Slots;
 use serde::de::DeserializeOwned;
@@ -28,8 +30,7 @@ pub(crate) enum Request {
     /// Answer: `Done`, or `Occupied`.
     Admit {
         addresses: Vec<String>,
-        /// Absent if the caller is of release 0.1.4, which does not know `Occupied`.
-        #[serde(default)]
+        /// Absent if the caller is a removed shard.
         application: Option<Application>,
     },
     /// Answer: `Done` if no node of the Raft cluster that holds this seat answers for a while.
@@ -53,32 +54,23 @@ pub(crate) enum Request {
     List {
         attempt: Attempt,
         at_ms: u64,
-        /// Whether it asks for the digests of descriptions, and not those of release 0.1.3.
-        #[serde(default)]
+        /// Always true. Without it, release 0.1.6 answers with another kind of digest.
         is_described: bool,
     },
     /// The source has frozen the slots, and the copy is complete. Answer: `Done`.
     Seal { attempt: Attempt, claim: Claims },
     /// The source has released the slots. Answer: `Standing`, which has them unless the target has
     /// lost its copy or passed them on.
-    Own {
-        attempt: Attempt,
-        epoch: u64,
-        not_before_ms: u64,
-        #[serde(default)]
-        is_sealed: bool,
-        #[serde(default)]
-        announced_ms: Option<u64>,
-    },
+    Own { attempt: Attempt, epoch: u64, not_before_ms: u64, is_sealed: bool, announced_ms: Option<u64> },
     /// The items are those of [`common`](crate::shards::common), or none if `digest` stands
     /// for them. Answer: `Done`, with the other side's items if they differ.
     Exchange { digest: Option<u64> },
-    /// Orders the changes of those items. Releases before 0.1.5 do not know it.
+    /// Orders the changes of those items.
     Turn(TurnCall),
     /// Only asked when all shards have store level 9. Answer: `Options`.
     Options,
     /// The items are the arguments of `CLIENT KILL`. Any node answers it, so that a shard needs no
-    /// leader for it: `Killed`. Releases before 0.1.7 do not know it.
+    /// leader for it: `Killed`. Release 0.1.6 does not know it.
     Kill,
     /// The items are the name of an index, so many words of its definition, and those of the
     /// request. Answer: `Searched` with the shard's part, or `Error`.
@@ -87,13 +79,10 @@ pub(crate) enum Request {
         #[serde(with = "as_text")]
         slots: Slots,
         definition_count: usize,
-        /// Whether the caller understands a part of an aggregation that leaves out rows. Release
-        /// 0.1.4 neither sends nor reads this, so it gets and gives all rows.
-        #[serde(default)]
+        /// Always true. Without it, release 0.1.6 sends all rows of an aggregation.
         may_reduce: bool,
-        /// The number of the index's memory formula. Release 0.1.4 neither sends nor reads this.
-        #[serde(default)]
-        formula: Option<u8>,
+        /// The number of the index's memory formula.
+        formula: u8,
     },
 }
 
@@ -133,7 +122,6 @@ pub(crate) enum Inquiry {
     Search,
     Aggregate,
     Info,
-    /// Only asked when all shards have store level 7.
     TagValues,
     /// Whether it has the memory for a new or altered index.
     Room,
@@ -208,8 +196,7 @@ pub(crate) struct Greeting {
     pub(crate) card: Card,
     /// Absent unless the node's shard has a seat.
     pub(crate) verdict: Option<Verdict>,
-    /// Only for a caller that has a seat. Release 0.1.4 does not send it.
-    #[serde(default)]
+    /// Only for a caller that has a seat.
     pub(crate) keys: Option<KeysDigest>,
 }
 
@@ -260,6 +247,14 @@ impl Failure {
 
     pub(crate) fn malformed() -> Failure {
         Failure::interrupted("another shard has sent a message that this release does not understand")
+    }
+
+    /// A shard is [outdated](Card::is_outdated), or too old to send a greeting.
+    pub(crate) fn outdated(shard: impl Display) -> Failure {
+        Failure::Refused(format!(
+            "{shard} has not finished its upgrade to release 0.1.6: run that release on its nodes, and then kv-node \
+             upgrade"
+        ))
     }
 
     /// Whether the other side does not know a call. Every release sends exactly this value then, so
@@ -319,12 +314,6 @@ mod tests {
     fn the_refusal_of_an_unknown_call_is_that_of_earlier_releases() {
         let sent = r#"{"interrupted":"another shard has sent a message that this release does not understand"}"#;
         assert!(serde_json::from_str::<Failure>(sent).unwrap().is_malformed());
-    }
-
-    #[test]
-    fn a_caller_of_release_0_1_4_gets_all_rows_of_an_aggregation() {
-        let sent = r#"{"search":{"inquiry":"aggregate","slots":"0-9","definition_count":3}}"#;
-        assert!(matches!(serde_json::from_str(sent).unwrap(), Request::Search { may_reduce: false, .. }));
     }
 
     /// Golden bytes: shards of neighbouring releases exchange them.

@@ -1,4 +1,4 @@
-//! The shards that were added to or removed from a cluster without a roster, as in release 0.1.3.
+//! The shards that were added to or removed from a cluster without a roster: see `unidentified`.
 //! These are keys of the system space, which all shards have in [common](super::common).
 //!
 //! ```text

@@ -18,8 +18,8 @@ pub(crate) struct Figures {
     pub(crate) writes_per_s: u64,
     /// Those of all its nodes that answer.
     pub(crate) clients: Clients,
-    /// Whether any of those nodes keeps an archive. Release 0.1.4 does not report it.
-    pub(crate) has_archive: Option<bool>,
+    /// Whether any of those nodes keeps an archive.
+    pub(crate) has_archive: bool,
     #[serde(deserialize_with = "none_if_unknown")]
     pub(crate) moving: Option<Moving>,
 }

@@ -28,6 +28,7 @@ use tracing::{info, warn};
 use super::Shards;
 use super::calls::Failure;
 use super::host::{CALL_TIME_MAX, Host, starting};
+use super::membership::NO_ID;
 use super::membership::seats::check_member;
 use super::moves::source::parked;
 use crate::access::Access;
@@ -35,20 +36,14 @@ use crate::access::rules::Rules;
 use crate::calls;
 use crate::ownership::Ownership;
 use crate::replication::Replication;
-use crate::replication::levels::Feature;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 pub(super) const NOT_ENABLED: &str = "start it without --shard, and run kv-node shard enable to make it a shard";
 
 /// Makes an unsharded cluster an undivided shard, unless it is a shard. Returns its number.
 pub(crate) async fn enable(replication: &Replication) -> Result<u64, Failure> {
-    match replication.has_for_certain(Feature::ShardRoster).await {
-        Ok(true) => {}
-        Ok(false) => return Err(Failure::Refused("the upgrade is not complete: see kv-node status".to_owned())),
-        Err(_) => return Err(Failure::interrupted("the cluster has no leader")),
-    }
     loop {
-        replication.backend.barrier().await.map_err(Failure::interrupted)?;
+        replication.backend.barrier().await.map_err(|_| Failure::interrupted("the cluster has no leader"))?;
         let raft = replication.cluster_id().ok_or_else(starting)?;
         let (stored, rules) = replication.backend.with_state(|state| (Ownership::of(state), state.rules()));
         let restored = match stored {
@@ -71,7 +66,7 @@ pub(crate) async fn disable(host: &dyn Host) -> Result<(), Failure> {
     let undivide = |own: &mut Ownership, _: &ReadView| {
         check_member(host, own)?;
         let reason = match own.roster.as_ref().map(|roster| roster.registered().find(|other| *other != own.shard)) {
-            None => "the upgrade is not complete: see kv-node status".to_owned(),
+            None => NO_ID.to_owned(),
             Some(Some(other)) => format!("shard {other} is still in the cluster: use kv-node shard remove"),
             Some(None) if !own.has_all_slots() || own.outgoing.is_some() => {
                 "the shard does not serve all slots: see kv-node shard status".to_owned()
@@ -215,8 +210,7 @@ impl Shards {
         while !self.needs_option() && self.host().ownership().is_none() {
             match self.current().await {
                 Ok(state) if Ownership::of(&state).is_some() => break,
-                // A shard that holds its first upgrade is busy until an operator ends that.
-                Ok(_) | Err(Failure::Busy(_)) => {
+                Ok(_) => {
                     let is_mistake = self.ask_nodes().await.iter().any(|(_, is_sharded)| *is_sharded == Some(false));
                     let refusal = || format!("this node belongs to an unsharded cluster: {NOT_ENABLED}");
                     return if is_mistake { Err(refusal()) } else { Ok(()) };

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use kv_store::integrity::Corruption;
+use kv_store::internal::LEVEL_FLOOR;
 use kv_store::journal::Mutation;
 use kv_store::{Index, Outcome, ReadView};
 use parking_lot::Mutex;
@@ -24,7 +25,6 @@ use super::membership::strangers::Strangers;
 use crate::options::ShardOptions;
 use crate::ownership::{Card, Ownership, OwnershipCache, Roster, Stage};
 use crate::planted::{self, Mistake};
-use crate::replication::levels::Feature;
 
 /// How long a call may take that has no work to do.
 pub(crate) const CALL_TIME_MAX: Duration = Duration::from_secs(2);
@@ -91,8 +91,8 @@ pub(crate) trait Host: Send + Sync {
     /// Whether this node gets the reports of another shard, and that has a leader.
     fn hears_from(&self, shard: u64) -> bool;
 
-    /// Asks who is at an address. `None` if that is a node of release 0.1.3.
-    fn greet<'a>(&'a self, address: &'a str, caller: Card) -> BoxFuture<'a, Result<Option<Greeting>, Failure>>;
+    /// Asks who is at an address. It is refused if a node answers, but is too old to say.
+    fn greet<'a>(&'a self, address: &'a str, caller: Card) -> BoxFuture<'a, Result<Greeting, Failure>>;
 
     /// Asks the leader among the nodes that a route accepts. Others get nothing but a greeting.
     fn send<'a>(&'a self, route: Route<'a>, request: Message<Request>, time_max: Duration) -> BoxFuture<'a, Reply>;
@@ -129,9 +129,8 @@ pub(crate) enum Expected<'a> {
 }
 
 impl Route<'_> {
-    /// Whether the node with this card belongs to the shard. One of release 0.1.3 has no card.
-    pub(crate) fn accepts(&self, card: Option<&Card>) -> bool {
-        let Some(card) = card else { return matches!(self.expected, Expected::Anyone) };
+    /// Whether the node with this card belongs to the shard.
+    pub(crate) fn accepts(&self, card: &Card) -> bool {
         card.shard == self.shard
             && match self.expected {
                 Expected::Member(roster) => roster.admits(card) || planted::is(Mistake::AddressTakenForIdentity),
@@ -174,8 +173,7 @@ impl dyn Host + '_ {
         let raft = self.cluster()?;
         let options = self.options();
         let store_level = self.store_level();
-        let stored =
-            self.ownership().filter(|own| own.shard == options.shard && Feature::Shards.exists_at(store_level));
+        let stored = self.ownership().filter(|own| own.shard == options.shard && store_level >= LEVEL_FLOOR);
         let stage = stored.as_ref().map_or(Stage::Starting, |own| own.stage(&raft));
         let own = stored.unwrap_or_default();
         let origins = match (&own.waiting, &own.roster) {
@@ -192,7 +190,7 @@ impl dyn Host + '_ {
             cluster: own.roster.as_ref().map(|roster| roster.id.clone()),
             origins,
             generation: own.seat(own.shard).filter(|seat| seat.is_held_by(&raft)).map(|seat| seat.generation),
-            has_slots: Some(!own.claim().is_empty() || !own.withheld.is_empty()),
+            has_slots: !own.claim().is_empty() || !own.withheld.is_empty(),
             raft,
         })
     }

@@ -1,4 +1,7 @@
 //! This node as the [`Host`] of its shard: its store, and its calls to the leaders of other shards.
+//!
+//! An [outdated](Card::is_outdated) shard gets and gives only greetings. So it never counts as
+//! gone, and otherwise it is like a shard that does not answer.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -24,7 +27,6 @@ use super::host::{CALL_TIME_MAX, Changes, Host, Memory, Route, starting};
 use crate::auth::users::Users;
 use crate::options::ShardOptions;
 use crate::ownership::Card;
-use crate::replication::levels::Feature;
 
 /// Most memory of the changes that a move has not looked at yet.
 const CHANGES_BYTES_MAX: usize = 256 << 20;
@@ -47,8 +49,7 @@ struct Line {
     frames: Frames,
     address: String,
     caller: Card,
-    /// Absent for a node of release 0.1.3.
-    callee: Option<Greeting>,
+    callee: Greeting,
     used_at: Instant,
 }
 
@@ -59,7 +60,7 @@ impl Line {
     }
 
     fn leads_to(&self, route: &Route<'_>) -> bool {
-        route.accepts(self.callee.as_ref().map(|greeting| &greeting.card))
+        route.accepts(&self.callee.card)
     }
 }
 
@@ -96,8 +97,11 @@ impl Shards {
     }
 
     /// Answers the call of another shard.
-    pub(super) async fn answer(&self, caller: Option<&Card>, request: Bytes) -> Bytes {
+    pub(super) async fn answer(&self, caller: &Card, request: Bytes) -> Bytes {
         let reply = match Message::decode(request) {
+            Ok(Message { head, .. }) if head != Request::Greet && caller.is_outdated() => {
+                Err(Failure::outdated(caller))
+            }
             Ok(request @ Message { head: Request::Search { .. }, .. }) => match self.admit_as_leader(caller) {
                 Ok(()) => self.answer_search(request).await,
                 Err(failure) => Err(failure),
@@ -119,14 +123,14 @@ impl Shards {
         }
     }
 
-    fn admit_as_leader(&self, caller: Option<&Card>) -> Result<(), Failure> {
+    fn admit_as_leader(&self, caller: &Card) -> Result<(), Failure> {
         if !self.is_leader() {
             return Err(Failure::NotLeader);
         }
         self.admit(caller)
     }
 
-    fn admit(&self, caller: Option<&Card>) -> Result<(), Failure> {
+    fn admit(&self, caller: &Card) -> Result<(), Failure> {
         check_caller(self, &*self.host().ownership().ok_or_else(starting)?, caller)
     }
 
@@ -135,10 +139,9 @@ impl Shards {
         let failed = |error| Failure::Interrupted(format!("{address}: {error}"));
         let mut frames = dial(address.to_owned(), caller.clone()).await.map_err(failed)?;
         let callee = match exchange(&mut frames, Message::from(Request::Greet).encode()).await.map_err(failed)? {
-            Ok(Message { head: Answer::Greeting(greeting), .. }) => Some(*greeting),
+            Ok(Message { head: Answer::Greeting(greeting), .. }) => *greeting,
             Err(Failure::Busy(reason)) => return Err(Failure::Interrupted(format!("{address}: {reason}"))),
-            // Release 0.1.3 does not know the call.
-            _ => None,
+            _ => return Err(Failure::outdated(format_args!("the shard at {address}"))),
         };
         Ok(Line { frames, address: address.to_owned(), caller, callee, used_at: Instant::now() })
     }
@@ -168,9 +171,18 @@ impl Shards {
                 }
             };
             let mut line = match connected {
-                Ok(line) if line.leads_to(route) => line,
-                Ok(line) => {
+                Ok(line) if !line.leads_to(route) => {
                     failure = Failure::Interrupted(format!("another cluster answers at {}", line.address));
+                    continue;
+                }
+                // That is no refusal, because this node may only lag behind its shard.
+                Ok(line) if line.callee.card.is_outdated() => {
+                    failure = Failure::interrupted(Failure::outdated(&line.callee.card));
+                    continue;
+                }
+                Ok(line) => line,
+                Err(Failure::Refused(reason)) => {
+                    failure = Failure::Interrupted(reason);
                     continue;
                 }
                 Err(error) => {
@@ -259,8 +271,7 @@ impl Host for Shards {
     fn current(&self) -> BoxFuture<'_, Result<ReadView, Failure>> {
         Box::pin(async {
             self.replication.backend.barrier().await.map_err(Failure::interrupted)?;
-            let has_level = self.replication.has(Feature::Shards);
-            has_level.then(|| self.local()).ok_or_else(|| Failure::Busy("the feature level is too low".to_owned()))
+            Ok(self.local())
         })
     }
 
@@ -304,11 +315,7 @@ impl Host for Shards {
 
     fn check_users(&self, text: &[u8]) -> Result<(), Failure> {
         let unreadable = || Failure::Refused("the users were written by a newer release".to_owned());
-        let users = Users::decode(self.access.catalog, Index::ZERO, text).ok_or_else(unreadable)?;
-        if users.have_database_rules() && !self.replication.has(Feature::DatabaseRules) {
-            return Err(Failure::Busy("the users have rules that need an upgrade of this shard".to_owned()));
-        }
-        Ok(())
+        Users::decode(self.access.catalog, Index::ZERO, text).map(drop).ok_or_else(unreadable)
     }
 
     fn reported_addresses(&self, shard: u64) -> Vec<String> {
@@ -324,7 +331,7 @@ impl Host for Shards {
         self.reports.led_term_of(shard).is_some()
     }
 
-    fn greet<'a>(&'a self, address: &'a str, caller: Card) -> BoxFuture<'a, Result<Option<Greeting>, Failure>> {
+    fn greet<'a>(&'a self, address: &'a str, caller: Card) -> BoxFuture<'a, Result<Greeting, Failure>> {
         Box::pin(async move {
             Ok(timeout(CALL_TIME_MAX, self.connect(address, Some(caller))).await.map_err(Failure::interrupted)??.callee)
         })

@@ -30,10 +30,9 @@ pub struct Shard {
     pub(crate) cluster: String,
     pub(crate) term: u64,
     pub(crate) has_leader: bool,
-    /// The feature level of its store. Release 0.1.3 does not report it.
-    #[serde(default)]
+    /// The feature level of its store.
     pub(crate) store_level: u16,
-    /// For the status page. Release 0.1.3 does not report them.
+    /// For the status page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) figures: Option<Figures>,
     /// The master comes first.
@@ -221,7 +220,7 @@ pub(crate) fn unavailable_slots(map: &[Shard]) -> Slots {
 
 /// The shards that have slots and no archive, if another shard has an archive.
 pub(crate) fn unarchived_shards(map: &[Shard]) -> Vec<u64> {
-    let has_archive = |shard: &Shard| shard.figures.as_ref()?.has_archive;
+    let has_archive = |shard: &Shard| shard.figures.as_ref().map(|figures| figures.has_archive);
     if !map.iter().any(|shard| has_archive(shard) == Some(true)) {
         return Vec::new();
     }
@@ -268,7 +267,7 @@ mod tests {
                 cluster,
                 term: 1,
                 has_leader: true,
-                store_level: 6,
+                store_level: kv_store::internal::LEVEL_FLOOR,
                 figures: None,
                 members,
             }

@@ -34,13 +34,11 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::future::BoxFuture;
 use kv_node_util::gate::Gate;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
-use self::calls::Failure;
 use self::census::Census;
 use self::host::{Host, Memory};
 use self::link::{Dial, Idle};
@@ -211,12 +209,6 @@ impl Shards {
         }
     }
 
-    /// Spreads a change for a follower of release 0.1.3. Names the shards that have not confirmed;
-    /// empty if all have. Such a cluster has no roster in which to look for newcomers.
-    pub(crate) async fn answer_spread(&self) -> Bytes {
-        unreached(Ok(Vec::new()), common::spread(self).await).unwrap_or_default().into()
-    }
-
     /// Whether all other shards have reported this release's level.
     pub(crate) fn are_others_upgraded(&self) -> bool {
         let Some(own) = self.host().ownership() else { return true };
@@ -238,15 +230,4 @@ impl Shards {
 /// Names these shards in a message.
 fn names(shards: &[u64]) -> String {
     shards.iter().map(|shard| format!("shard {shard}")).collect::<Vec<_>>().join(", ")
-}
-
-/// Names the shards that may not have a change, from the results of [`common::catch_up`] before it
-/// and [`common::spread`] after it. One that has not answered before may have a change that beats
-/// it.
-pub(crate) fn unreached(before: Result<Vec<u64>, Failure>, after: Result<Vec<u64>, Failure>) -> Option<String> {
-    let (Ok(mut shards), Ok(after)) = (before, after) else { return Some("the other shards".to_owned()) };
-    shards.extend(after);
-    shards.sort_unstable();
-    shards.dedup();
-    (!shards.is_empty()).then(|| names(&shards))
 }

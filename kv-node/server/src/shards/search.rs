@@ -147,7 +147,7 @@ impl Shards {
     async fn ask(&self, shard: u64, slots: &Slots, call: &Call<'_>) -> Result<Covered, Failure> {
         let Call { inquiry, definition, words } = *call;
         let definition_count = definition.words().len();
-        let formula = Some(definition.formula().number());
+        let formula = definition.formula().number();
         let head = Request::Search { inquiry, slots: slots.clone(), definition_count, may_reduce: true, formula };
         let items = [std::slice::from_ref(definition.name()), definition.words(), words].concat();
         let request = Message { head, items };
@@ -200,7 +200,7 @@ impl Shards {
 
     /// Answers for the slots of a call that this shard serves.
     pub(super) async fn answer_search(&self, Message { head, items }: Message<Request>) -> Reply {
-        let Request::Search { inquiry, slots, definition_count, may_reduce, formula } = head else {
+        let Request::Search { inquiry, slots, definition_count, formula, .. } = head else {
             return Err(Failure::malformed());
         };
         if items.len() <= definition_count {
@@ -208,7 +208,7 @@ impl Shards {
         }
         let applied = self.catch_up_with_time().await?;
 
-        let question = question_of(inquiry, may_reduce);
+        let question = question_of(inquiry);
         let queued_at = Instant::now();
         let turn = match question {
             Some(question) => {
@@ -239,7 +239,7 @@ impl Shards {
         let work = move || {
             let _turn = turn;
             let (definition, words) = items[1..].split_at(definition_count);
-            let formula = formula.and_then(|number| Formula::of_number(number.into())).unwrap_or(Formula::V1);
+            let formula = Formula::of_number(formula.into()).unwrap_or(Formula::V1);
             let definition = Definition::parse(&items[0], definition)?.with_formula(formula);
             if inquiry == Inquiry::Room {
                 catalog::encode(&state, &definition)?;
@@ -308,10 +308,10 @@ enum Work {
 }
 
 /// Only the inquiries whose answer is a part have one.
-fn question_of(inquiry: Inquiry, may_reduce: bool) -> Option<Question> {
+fn question_of(inquiry: Inquiry) -> Option<Question> {
     match inquiry {
         Inquiry::Search => Some(Question::Search),
-        Inquiry::Aggregate => Some(Question::Aggregate { may_reduce }),
+        Inquiry::Aggregate => Some(Question::Aggregate { may_reduce: true }),
         Inquiry::Info => Some(Question::Info),
         Inquiry::TagValues => Some(Question::TagValues),
         Inquiry::Room | Inquiry::Position | Inquiry::Delete { .. } => None,

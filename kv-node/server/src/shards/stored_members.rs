@@ -10,6 +10,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_store::internal::LEVEL_FLOOR;
 use kv_store::{ReadView, Space};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
@@ -20,7 +21,6 @@ use super::common::items::writing_ops;
 use super::host::Host;
 use super::map::{Member, Shard};
 use crate::ownership::{Ownership, Stage};
-use crate::replication::levels::Feature;
 
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -56,7 +56,7 @@ pub(super) fn report_of(state: &ReadView, own: &Ownership, shard: u64) -> Option
         cluster: raft,
         term: 0,
         has_leader: false,
-        store_level: Feature::ShardRoster.level(),
+        store_level: LEVEL_FLOOR,
         figures: None,
         members,
     })

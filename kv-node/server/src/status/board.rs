@@ -32,8 +32,7 @@ const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Share {
-    /// Release 0.1.4 does not report it.
-    has_archive: Option<bool>,
+    has_archive: bool,
     clients: Clients,
     moving: Option<Moving>,
 }
@@ -83,7 +82,7 @@ pub(super) async fn record(node: &Node) {
         }
         let before = node.board.share.lock().moving.clone();
         let own = Share {
-            has_archive: Some(node.options.archive.is_some()),
+            has_archive: node.options.archive.is_some(),
             clients: Clients::of(&node.connections),
             moving: Moving::of(node, before.as_ref(), sampled_at.elapsed()),
         };
@@ -108,13 +107,13 @@ impl Figures {
             memory_limit_bytes: view.memory_limit_bytes(),
             writes_per_s: node.history.writes_per_second(),
             clients: Clients::sum(shares.iter().map(|share| &share.clients)),
-            has_archive: shares.iter().filter_map(|share| share.has_archive).max(),
+            has_archive: shares.iter().any(|share| share.has_archive),
             moving: shares.into_iter().find_map(|share| share.moving),
         }
     }
 }
 
-/// `None` if the peer is slow, or runs an earlier release.
+/// `None` if the peer is slow, or has no share yet.
 async fn ask_for_share(node: &Node, id: NodeId) -> Option<Share> {
     let answer = node.backend.call_node(id, Bytes::from_static(&[calls::FIGURES]));
     serde_json::from_slice(&timeout(ANSWER_TIME_MAX, answer).await.ok()?.ok()?).ok()

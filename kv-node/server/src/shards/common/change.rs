@@ -25,7 +25,7 @@ use crate::planted::{self, Mistake};
 use crate::shards::calls::{Answer, Failure, Request, TurnCall};
 use crate::shards::host::{CALL_TIME_MAX, Host};
 use crate::shards::membership::gossip::tell_all_with;
-use crate::shards::unreached;
+use crate::shards::names;
 
 /// A change that has begun. If it is dropped, its turn ends after a time limit.
 pub(crate) struct Change {
@@ -39,7 +39,7 @@ pub(crate) struct Change {
 }
 
 enum Order {
-    /// The change needs no turn, or a shard runs a release that has none.
+    /// The change needs no turn.
     Unordered,
     /// It has a turn. `first` is the lowest number, if the shards agree on that.
     InTurn { turn: Turn, first: Option<u64> },
@@ -147,7 +147,7 @@ impl Change {
 /// gets these items that way, or is in one of the rosters that are read after they have arrived.
 async fn deliver(host: &dyn Host, known: &Holders, patience: Patience<'_>) -> Result<Vec<u64>, Failure> {
     let missing = send_all(host, Merge::Newer, patience).await?;
-    // A cluster with a shard of release 0.1.3 has no roster.
+    // A cluster without an id has no roster.
     if !missing.is_empty() || known.is_empty() || planted::is(Mistake::NewcomerOverlooked) {
         return Ok(missing);
     }
@@ -158,13 +158,22 @@ async fn deliver(host: &dyn Host, known: &Holders, patience: Patience<'_>) -> Re
     Ok(missing)
 }
 
+/// Names the shards that may not have a change: those that have not answered before it, and those
+/// that have not confirmed it. One that has not answered before may have a change that beats it.
+fn unreached(before: Result<Vec<u64>, Failure>, after: Result<Vec<u64>, Failure>) -> Option<String> {
+    let (Ok(mut shards), Ok(after)) = (before, after) else { return Some("the other shards".to_owned()) };
+    shards.extend(after);
+    shards.sort_unstable();
+    shards.dedup();
+    (!shards.is_empty()).then(|| names(&shards))
+}
+
 /// What the other shards say about who orders changes.
 struct Poll {
     answering: Vec<u64>,
     silent: Vec<u64>,
     /// The lowest number, unless the shards disagree on it.
     first: Option<u64>,
-    has_earlier_release: bool,
 }
 
 impl Poll {
@@ -174,12 +183,11 @@ impl Poll {
         let replies = join_all(shards.iter().map(ask)).await;
 
         let first = Some(lowest(host, &shards));
-        let mut poll = Poll { answering: Vec::new(), silent: Vec::new(), first, has_earlier_release: false };
+        let mut poll = Poll { answering: Vec::new(), silent: Vec::new(), first };
         for (shard, reply) in shards.into_iter().zip(replies) {
             match reply.map(|answer| answer.head) {
                 Ok(Answer::FirstShard { number }) if Some(number) == first => {}
                 Ok(_) => poll.first = None,
-                Err(failure) if failure.is_malformed() => poll.has_earlier_release = true,
                 Err(_) => {
                     poll.silent.push(shard);
                     continue;
@@ -192,13 +200,11 @@ impl Poll {
 
     async fn take_turn(&self, host: &dyn Host) -> Order {
         // The log of a single shard orders its changes.
-        if self.has_earlier_release || self.answering.is_empty() {
+        if self.answering.is_empty() {
             return Order::Unordered;
         }
         match Turn::take(host, lowest(host, &self.answering)).await {
             Ok(turn) => Order::InTurn { turn, first: self.first },
-            // The leader of this node's own shard runs an earlier release.
-            Err(failure) if failure.is_malformed() => Order::Unordered,
             Err(_) => Order::OutOfTurn,
         }
     }

@@ -24,7 +24,6 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 use crate::access::protection;
 use crate::auth::users::{self, DEFAULT_USER, Lines, Users};
 use crate::replication::given_options;
-use crate::replication::levels::Feature;
 use crate::replication::settings::KEPT;
 use crate::shards::calls::Failure;
 use crate::shards::directory;
@@ -171,12 +170,6 @@ pub(super) fn decode(parts: &[Bytes]) -> Result<Items, Failure> {
         Ok((name.clone(), Item { stamp, value: (stamp.hash != 0).then(|| value.clone()) }))
     };
     parts.as_chunks().0.iter().filter(is_known).map(item).collect()
-}
-
-/// Whether a shard at this store level takes an item. After a rollback, release 0.1.4 would find
-/// the stamp of an alias without its value, and remove that alias from all shards.
-pub(super) fn can_be_stored(name: &[u8], store_level: u16) -> bool {
-    Feature::NewerSearch.exists_at(store_level) || !name.starts_with(aliases::KEY_PREFIX)
 }
 
 fn is_key(name: &[u8]) -> bool {

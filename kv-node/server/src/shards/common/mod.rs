@@ -63,9 +63,7 @@ async fn merge(host: &dyn Host, theirs: &Items, mut how: Merge) -> Result<Items,
             own.get(*name)
                 .is_none_or(|own| own.stamp < item.stamp || matches!(how, Merge::Theirs(_)) && own.stamp != item.stamp)
         };
-        let level = host.store_level();
-        let storable = theirs.iter().filter(|(name, _)| items::can_be_stored(name, level));
-        let taken: Items = storable.filter(wins).map(|(name, item)| (name.clone(), item.clone())).collect();
+        let taken: Items = theirs.iter().filter(wins).map(|(name, item)| (name.clone(), item.clone())).collect();
         if taken.is_empty() && unstamped.is_empty() {
             return Ok(own);
         }

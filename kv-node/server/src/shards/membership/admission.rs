@@ -24,6 +24,7 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 use xxhash_rust::xxh3::Xxh3;
 
+use super::NO_ID;
 use super::gossip::{stranger, tell_all};
 use super::greeting::{Found, greet};
 use super::seats::{check_member, check_silent, is_reserved_for, replace_seat};
@@ -69,15 +70,11 @@ impl dyn Host + '_ {
     }
 
     /// Remembers what the holder of a seat has said about its keys.
-    pub(in crate::shards) fn note_keys(&self, shard: u64, raft: &str, keys: Option<KeysDigest>) {
+    pub(in crate::shards) fn note_keys(&self, shard: u64, raft: &str, keys: KeysDigest) {
         let mut digests = self.memory().admissions.digests.lock();
         let known = digests.remove(&shard).filter(|known| known.raft == raft).map(|known| known.keys);
-
-        // A node of release 0.1.4 sends no digest, and the last one would go out of date.
-        if let Some(keys) = keys {
-            let keys = known.filter(|known| known.clock_ms > keys.clock_ms).unwrap_or(keys);
-            digests.insert(shard, Heard { raft: raft.to_owned(), keys, at: Instant::now() });
-        }
+        let keys = known.filter(|known| known.clock_ms > keys.clock_ms).unwrap_or(keys);
+        digests.insert(shard, Heard { raft: raft.to_owned(), keys, at: Instant::now() });
     }
 }
 
@@ -153,7 +150,7 @@ pub(in crate::shards) async fn answer(
     let me = host.card().filter(|me| me.generation.is_some()).ok_or_else(unconfirmed)?;
     let is_related = caller.is_related_to(&me) || planted::is(Mistake::EmptyShardServes);
     if !is_related || caller.shard == me.shard {
-        return Err(stranger(host, Some(caller)));
+        return Err(stranger(host, caller));
     }
 
     let shard = caller.shard;
@@ -205,7 +202,7 @@ async fn objection(
 
     let (reason, digest) = match (silence, application) {
         // If only other shards reach the holder, this one misses its writes.
-        (Err(Failure::Refused(reason)), Some(_)) => {
+        (Err(Failure::Refused(reason)), _) => {
             (reason, heard.filter(|heard| heard.at >= asked_at).map_or(FINAL, |heard| heard.keys.digest))
         }
         (Err(failure), _) => return Some(Err(failure)),
@@ -225,7 +222,7 @@ pub(crate) async fn admit(host: &dyn Host, shard: u64, addresses: &[String]) -> 
     check_member(host, &own)?;
     let refusal = |reason: &str| Failure::Refused(format!("nothing was admitted: {reason}"));
     if own.roster.is_none() {
-        return Err(refusal("the upgrade is not complete: see kv-node status"));
+        return Err(refusal(NO_ID));
     }
 
     let answers = greet(host, addresses).await;

@@ -15,7 +15,6 @@ use tokio::time::{Instant, sleep};
 
 use super::gossip::{introduce, learn};
 use crate::planted::{self, Mistake};
-use crate::replication::levels::Feature;
 use crate::shards::calls::{Answer, Failure};
 use crate::shards::common;
 use crate::shards::common::patience::Patience;
@@ -107,11 +106,7 @@ pub(in crate::shards) async fn run(host: &dyn Host) -> Infallible {
 /// Returns whether there are other shards, and none has answered. It fails if this node's own shard
 /// does.
 async fn check_in(host: &dyn Host) -> Result<bool, Failure> {
-    match host.current().await {
-        // A shard that holds its first upgrade has no slots yet.
-        Err(Failure::Busy(_)) if !Feature::Shards.exists_at(host.store_level()) => return Ok(false),
-        state => drop(state?),
-    }
+    host.current().await?;
     let deadline = Instant::now() + ASKING_TIME;
     let mut reached = BTreeSet::new();
     let mut is_first_pass = true;

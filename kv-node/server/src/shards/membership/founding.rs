@@ -1,5 +1,5 @@
 //! Makes the roster of a new cluster: for new shards, for shards that are restored together, and
-//! for those of release 0.1.3 once all are upgraded.
+//! for those that release 0.1.3 has founded.
 //!
 //! The shard with the lowest number makes it, after it has heard from all others. So they cannot
 //! get different ids.

@@ -18,7 +18,6 @@ use super::greeting::greet;
 use super::{rivals, seats, unidentified};
 use crate::ownership::{CONTESTED, Card, Claims, Ownership, Roster, Seat, Stage, Warning};
 use crate::planted::{self, Mistake};
-use crate::replication::levels::Feature;
 use crate::shards::calls::{Answer, Failure, Reply, Request};
 use crate::shards::common::patience::Patience;
 use crate::shards::directory::registered;
@@ -184,7 +183,6 @@ pub(super) async fn learn<'a>(host: &dyn Host, answers: impl IntoIterator<Item =
 
 async fn hear(host: &dyn Host, heard: &[Heard<'_>]) -> Result<(), Failure> {
     let raft = host.raft()?;
-    let may_have_id = Feature::ShardRoster.exists_at(host.store_level());
     let hear = |own: &mut Ownership, _: &_| {
         let before = (own.stage(&raft), own.withheld.clone());
         for heard in heard {
@@ -195,7 +193,7 @@ async fn hear(host: &dyn Host, heard: &[Heard<'_>]) -> Result<(), Failure> {
                 }
                 Heard::Seat(..) => {}
                 Heard::All(roster, claims) => {
-                    if own.stage(&raft) == Stage::Unidentified && may_have_id && roster.is_held_by(own.shard, &raft) {
+                    if own.stage(&raft) == Stage::Unidentified && roster.is_held_by(own.shard, &raft) {
                         own.roster = Some((*roster).clone());
                     } else if !is_seated || own.roster.as_ref().is_none_or(|own| own.id != roster.id) {
                         continue;
@@ -230,14 +228,14 @@ async fn hear(host: &dyn Host, heard: &[Heard<'_>]) -> Result<(), Failure> {
 pub(in crate::shards) async fn answer_meet(host: &dyn Host, caller: &Card, roster: &Roster, claims: &Claims) -> Reply {
     let seat_of = |own: &Ownership, shard| match own.seat(shard) {
         Some(seat) => Ok(Answer::Seat { shard, seat: seat.clone() }.into()),
-        None => Err(stranger(host, Some(caller))),
+        None => Err(stranger(host, caller)),
     };
     let own = host.current_ownership().await?;
     match (host.stage_of(&own), &own.roster) {
         (Stage::Unidentified, _) => {}
         (Stage::Starting | Stage::New | Stage::Restored, _) | (_, None) => return Err(unconfirmed()),
         _ if planted::is(Mistake::AddressTakenForIdentity) => {}
-        (_, Some(ours)) if ours.id != roster.id => return Err(stranger(host, Some(caller))),
+        (_, Some(ours)) if ours.id != roster.id => return Err(stranger(host, caller)),
         (Stage::Member, Some(ours)) if !ours.admits(caller) && has_given_up(host, caller, roster) => {
             host.note_stranger(caller);
             rivals::contest(host, caller, roster, claims).await?;
@@ -257,11 +255,8 @@ fn has_given_up(host: &dyn Host, caller: &Card, roster: &Roster) -> bool {
 }
 
 /// The refusal of a caller that does not belong to this cluster.
-pub(in crate::shards) fn stranger(host: &dyn Host, caller: Option<&Card>) -> Failure {
-    match caller {
-        Some(caller) => host.note_stranger(caller),
-        None => host.note_earlier_release(),
-    }
+pub(in crate::shards) fn stranger(host: &dyn Host, caller: &Card) -> Failure {
+    host.note_stranger(caller);
     Failure::Refused(format!("shard {} does not have the caller in its roster", host.options().shard))
 }
 
@@ -271,7 +266,7 @@ pub(in crate::shards) async fn answer_warning(host: &dyn Host, caller: &Card, an
     let raft = host.raft()?;
     let is_descendant = host.card().is_some_and(|me| me.lineage().any(|id| id == ancestor));
     let Some(cluster) = caller.cluster.clone().filter(|_| is_descendant && caller.stage == Stage::Member) else {
-        return Err(stranger(host, Some(caller)));
+        return Err(stranger(host, caller));
     };
     let note = |own: &mut Ownership, _: &_| {
         let before = own.claims.clone();

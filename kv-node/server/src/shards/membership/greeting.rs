@@ -10,8 +10,8 @@ use crate::shards::host::{CALL_TIME_MAX, Expected, Host, Route, starting};
 #[derive(Default)]
 pub(super) struct Answers {
     pub(super) found: Vec<Found>,
-    /// Whether a node of release 0.1.3 has answered. It does not say who it is.
-    pub(super) has_earlier_release: bool,
+    /// Present if a node has answered that is too old to say who it is. It may be any shard.
+    refusal: Option<Failure>,
     /// Why the first of the silent addresses has not answered.
     pub(super) failure: Option<Failure>,
 }
@@ -36,15 +36,17 @@ pub(super) async fn greet_as(host: &dyn Host, card: Option<Card>, addresses: &[S
     let greetings = join_all(addresses.iter().map(|address| host.greet(address, card.clone()))).await;
     for (address, greeting) in addresses.iter().zip(greetings) {
         match greeting {
-            Ok(Some(greeting)) => {
+            Ok(greeting) => {
                 let Card { shard, raft, .. } = &greeting.card;
                 let is_holder = |own: &Ownership| own.seat(*shard).is_some_and(|seat| seat.is_held_by(raft));
-                if greeting.keys.is_some() && host.ownership().as_deref().is_some_and(is_holder) {
-                    host.note_keys(*shard, raft, greeting.keys);
+                if let Some(keys) = greeting.keys
+                    && host.ownership().as_deref().is_some_and(is_holder)
+                {
+                    host.note_keys(*shard, raft, keys);
                 }
                 answers.add(address, greeting);
             }
-            Ok(None) => answers.has_earlier_release = true,
+            Err(refusal @ Failure::Refused(_)) => answers.refusal = Some(refusal),
             Err(failure) => drop(answers.failure.get_or_insert(failure)),
         }
     }
@@ -60,6 +62,11 @@ impl Answers {
         if progress(&card, verdict) > progress(&known.card, known.verdict) {
             (known.card, known.verdict) = (card, verdict);
         }
+    }
+
+    /// An error unless each node that has answered is among those that were found.
+    pub(super) fn check_complete(&self) -> Result<(), Failure> {
+        self.refusal.clone().map_or(Ok(()), Err)
     }
 
     pub(super) fn of_shard(&self, shard: u64) -> impl Iterator<Item = &Found> {
@@ -97,19 +104,17 @@ pub(super) fn silent(shard: u64, failure: &Failure) -> Failure {
     Failure::Interrupted(format!("shard {shard} does not answer: {failure}"))
 }
 
-pub(in crate::shards) fn answer_greeting(host: &dyn Host, caller: Option<&Card>) -> Reply {
+pub(in crate::shards) fn answer_greeting(host: &dyn Host, caller: &Card) -> Reply {
     let card = host.card().ok_or_else(starting)?;
     let own = host.ownership().filter(|_| card.generation.is_some());
-    let verdict = own.zip(caller).map(|(own, caller)| match own.seat(caller.shard) {
+    let verdict = own.map(|own| match own.seat(caller.shard) {
         Some(seat) if seat.is_held_by(&caller.raft) => Verdict::Yours { generation: seat.generation },
         Some(seat) if seat.is_held() => Verdict::Taken,
         _ => Verdict::Free,
     });
-    if let Some(caller) = caller {
-        host.note_stranger(caller);
-        if caller.stage == Stage::Member && !host.options().peers.contains_key(&caller.shard) {
-            *host.memory().search.unlisted.lock() = Some(caller.clone());
-        }
+    host.note_stranger(caller);
+    if caller.stage == Stage::Member && !host.options().peers.contains_key(&caller.shard) {
+        *host.memory().search.unlisted.lock() = Some(caller.clone());
     }
     let keys = matches!(verdict, Some(Verdict::Yours { .. })).then(|| host.keys_digest());
     Ok(Answer::Greeting(Box::new(Greeting { card, verdict, keys })).into())

@@ -10,7 +10,6 @@ use super::greeting::{Found, greet};
 use super::{founding, unidentified};
 use crate::ownership::{Card, Ownership, Stage, Waiting};
 use crate::planted::{self, Mistake};
-use crate::replication::levels::Feature;
 use crate::shards::calls::{Failure, Verdict};
 use crate::shards::common::inheritance::{Heir, inherit};
 use crate::shards::host::{Host, starting};
@@ -35,6 +34,7 @@ pub(in crate::shards) async fn look_for_seat(host: &dyn Host) -> Result<(), Fail
         addresses.extend(unlisted.filter(|caller| caller.founders == me.founders).map(|caller| caller.address));
     }
     let mut answers = greet(host, &addresses).await;
+    answers.check_complete()?;
     answers.found.retain(|found| found.card.shard != own.shard);
     answers.found.sort_by_key(|found| !found.card.stage.is_live());
 
@@ -44,9 +44,6 @@ pub(in crate::shards) async fn look_for_seat(host: &dyn Host) -> Result<(), Fail
             || matches!(found.verdict, Some(Verdict::Yours { .. }))
     };
     let seated: Vec<&Found> = answers.found.iter().filter(|found| found.verdict.is_some()).filter(is_for_me).collect();
-    if !Feature::ShardRoster.exists_at(me.store_level) && (!seated.is_empty() || own.roster.is_some()) {
-        return Err(Failure::Refused("the cluster is upgraded, but this shard is not: see kv-node status".to_owned()));
-    }
     // A shard that has lost a seat knows better than one that still shows it.
     let lost_generation = own.seat(own.shard).filter(|_| me.stage.is_outside()).map_or(0, |seat| seat.generation);
     let is_mine =
@@ -55,7 +52,7 @@ pub(in crate::shards) async fn look_for_seat(host: &dyn Host) -> Result<(), Fail
         return take_seat(host, me.stage, found).await;
     }
     match me.stage {
-        Stage::New | Stage::Restored if seated.is_empty() && unidentified::lacks_ids(&own, &me, &answers) => {
+        Stage::New | Stage::Restored if seated.is_empty() && unidentified::lacks_id(&own, &answers) => {
             unidentified::confirm(host, &own).await
         }
         Stage::New if seated.is_empty() => founding::found(host, &own, &answers).await,

@@ -9,7 +9,7 @@
 //!   New ----------------------------> Joining -----------------------------> Member
 //!    |                                   ^                                   ^ |  ^
 //!    |   Restored -----------------------+                                   | |  | all shards are
-//!    |      all others are restored, or a member                             | |  | upgraded
+//!    |      all others are restored, or a member                             | |  | running
 //!    |      admits it, by itself or for shard admit                          | | Unidentified
 //!    |                                                                       | |
 //!    +--> NotAdded --- shard add --------------------------------------------+ |
@@ -29,7 +29,7 @@
 //! | [`admission`] | a restored shard takes the place of its predecessor |
 //! | [`strangers`], [`rivals`] | members report shards without a seat, and look for those that serve their slots |
 //! | [`check_in`] | a node asks the other shards before it serves |
-//! | [`unidentified`] | what only a cluster with a shard of release 0.1.3 needs |
+//! | [`unidentified`] | a cluster that release 0.1.3 has founded gets its id |
 //!
 //! [`Roster`]: crate::ownership::Roster
 //! [`Claims`]: crate::ownership::Claims
@@ -49,3 +49,6 @@ pub(super) mod survey;
 mod unidentified;
 
 pub(super) use self::greeting::answer_greeting;
+
+/// Why a cluster of [`unidentified`] shards refuses an order.
+pub(super) const NO_ID: &str = "the cluster has no id yet: all its shards must run, and finish their upgrade";

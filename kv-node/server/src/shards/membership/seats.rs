@@ -14,7 +14,6 @@ use super::gossip::{look_at, tell_all};
 use super::greeting::{Found, greet};
 use super::unidentified::set_in_directory;
 use crate::ownership::{Card, Ownership, Roster, Seat, Stage};
-use crate::replication::levels::Feature;
 use crate::shards::calls::{Failure, Request};
 use crate::shards::directory::registered;
 use crate::shards::host::{Host, starting, unconfirmed};
@@ -72,6 +71,7 @@ pub(crate) async fn check_running(host: &dyn Host, shard: u64, addresses: &[Stri
     }
 
     let answers = greet(host, addresses).await;
+    answers.check_complete()?;
     let cluster = own.roster.as_ref().map(|roster| &roster.id);
     let is_foreign =
         |card: &&Card| card.stage == Stage::Member && cluster.is_some_and(|id| card.cluster.as_ref() != Some(id));
@@ -82,8 +82,8 @@ pub(crate) async fn check_running(host: &dyn Host, shard: u64, addresses: &[Stri
         )));
     }
 
-    if answers.has_earlier_release || answers.of_shard(shard).next().is_some() {
-        return Ok(());
+    if let Some(Found { card, .. }) = answers.of_shard(shard).next() {
+        return if card.is_outdated() { Err(Failure::outdated(card)) } else { Ok(()) };
     }
     if let Some(other) = answers.found.first() {
         return Err(Failure::Refused(format!("{} answers at these addresses, and not shard {shard}", other.card)));
@@ -127,9 +127,7 @@ async fn ask_to_return(host: &dyn Host, own: &Ownership, addresses: &[String]) -
 pub(super) async fn seat_added(host: &dyn Host, roster: &Roster, Found { addresses, card, .. }: &Found) -> bool {
     let is_waiting = match card.stage {
         // It was added while the cluster got its id, so the roster has missed it.
-        Stage::Unidentified => {
-            Feature::ShardRoster.exists_at(card.store_level) && host.card().is_some_and(|me| card.is_related_to(&me))
-        }
+        Stage::Unidentified => host.card().is_some_and(|me| card.is_related_to(&me)),
         stage => stage.is_outside() && card.lineage().any(|id| *id == roster.id),
     };
     let Some(seat) = roster.seats.get(&card.shard).filter(|seat| is_waiting && is_reserved_for(seat, addresses)) else {
@@ -227,12 +225,10 @@ pub(in crate::shards) async fn probe(host: &dyn Host, own: &Ownership, shard: u6
             sleep(PROBE_PAUSE).await;
         }
         let answers = greet(host, &route.addresses).await;
-        let who = match answers.found.iter().find(|found| route.accepts(Some(&found.card))) {
-            Some(found) => found.card.to_string(),
-            None if answers.has_earlier_release && route.accepts(None) => format!("shard {shard}"),
-            None => continue,
-        };
-        return Err(Failure::Refused(format!("{who} still answers: stop its machines first")));
+        answers.check_complete()?;
+        if let Some(Found { card, .. }) = answers.found.iter().find(|found| route.accepts(&found.card)) {
+            return Err(Failure::Refused(format!("{card} still answers: stop its machines first")));
+        }
     }
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! The shards that a member has met lately, and that are not in its roster.
+//! The shards that a member has met lately, and that are not in its roster or are
+//! [outdated](Card::is_outdated).
 //!
 //! Most are harmless, such as a drill that was refused. A stranger is in *conflict* with the
 //! cluster if clients may use it for the same slots, or if it has keys that the cluster has lost.
@@ -13,20 +14,19 @@ use tracing::warn;
 use super::admission;
 use super::greeting::Found;
 use crate::ownership::{Card, Roster, Seat, Stage};
+use crate::shards::calls::Failure;
 use crate::shards::host::Host;
 
 /// A stranger is forgotten after this time. One that still runs is met again much sooner.
 const REMEMBERED_TIME: Duration = Duration::from_secs(10);
 const STRANGERS_COUNT_MAX: usize = 32;
-const EARLIER_RELEASE: &str = "a node of release 0.1.3 calls this shard, but the cluster admits only upgraded shards";
 
 /// The last meeting with each, by the id of its Raft cluster.
 #[derive(Default)]
 pub(crate) struct Strangers(Mutex<BTreeMap<String, Meeting>>);
 
 struct Meeting {
-    /// A node of release 0.1.3 has neither a card nor an id.
-    card: Option<Card>,
+    card: Card,
     /// Whether it has answered where `--shard-peers` lists its number.
     is_listed: bool,
     at: Instant,
@@ -42,7 +42,7 @@ impl dyn Host + '_ {
     /// Remembers and logs a shard, unless it belongs to the cluster of this member.
     pub(crate) fn note_stranger(&self, card: &Card) {
         if card.stage != Stage::Starting {
-            self.note(Meeting { card: Some(card.clone()), is_listed: false, at: Instant::now() });
+            self.note(Meeting { card: card.clone(), is_listed: false, at: Instant::now() });
         }
     }
 
@@ -50,15 +50,10 @@ impl dyn Host + '_ {
     pub(super) fn note_rival(&self, Found { card, addresses, .. }: &Found) {
         let mut listed = self.options().peers.get(&card.shard).into_iter().flatten();
         let is_listed = listed.any(|address| addresses.contains(address));
-        let meeting = Meeting { card: Some(card.clone()), is_listed, at: Instant::now() };
+        let meeting = Meeting { card: card.clone(), is_listed, at: Instant::now() };
         if self.judge(&meeting).is_some_and(|finding| finding.is_conflict) {
             self.note(meeting);
         }
-    }
-
-    /// Remembers and logs a caller without a card.
-    pub(crate) fn note_earlier_release(&self) {
-        self.note(Meeting { card: None, is_listed: false, at: Instant::now() });
     }
 
     fn note(&self, mut meeting: Meeting) {
@@ -66,13 +61,13 @@ impl dyn Host + '_ {
             return;
         }
 
-        let raft = meeting.card.as_ref().map(|card| card.raft.clone()).unwrap_or_default();
+        let raft = meeting.card.raft.clone();
         let mut all = self.memory().strangers.0.lock();
         all.retain(|_, known| known.at.elapsed() < REMEMBERED_TIME);
 
         // A node that lags does not know yet that its shard has lost its seat.
-        let is_outside = all.get(&raft).and_then(Meeting::stage).is_some_and(Stage::is_outside);
-        if is_outside && meeting.stage() == Some(Stage::Member) {
+        let is_outside = all.get(&raft).is_some_and(|known| known.card.stage.is_outside());
+        if is_outside && meeting.card.stage == Stage::Member {
             return;
         }
 
@@ -80,7 +75,8 @@ impl dyn Host + '_ {
         meeting.is_listed |= before.as_ref().is_some_and(|before| before.is_listed);
 
         let Some(finding) = self.judge(&meeting).filter(|_| all.len() < STRANGERS_COUNT_MAX) else { return };
-        if before.is_none_or(|before| before.stage() != meeting.stage() || before.is_listed != meeting.is_listed) {
+        if before.is_none_or(|before| before.card.stage != meeting.card.stage || before.is_listed != meeting.is_listed)
+        {
             warn!("{}", finding.text);
         }
         all.insert(raft, meeting);
@@ -106,11 +102,10 @@ impl dyn Host + '_ {
     fn judge(&self, meeting: &Meeting) -> Option<Finding> {
         let own = self.ownership()?;
         let roster = own.roster.as_ref()?;
-        let Some(card) = &meeting.card else {
-            return Some(Finding { text: EARLIER_RELEASE.to_owned(), is_conflict: false });
-        };
+        let card = &meeting.card;
         if roster.admits(card) {
-            return None;
+            let outdated = || Finding { text: Failure::outdated(card).to_string(), is_conflict: false };
+            return card.is_outdated().then(outdated);
         }
 
         Some(match conflict(roster, card, meeting.is_listed) {
@@ -120,18 +115,9 @@ impl dyn Host + '_ {
     }
 }
 
-impl Meeting {
-    fn stage(&self) -> Option<Stage> {
-        self.card.as_ref().map(|card| card.stage)
-    }
-}
-
 /// Why a stranger is in conflict with the cluster of this roster; `None` if it is not.
 fn conflict(roster: &Roster, card: &Card, is_listed: bool) -> Option<&'static str> {
-    // Release 0.1.4 does not say whether it has slots. Most shards are drained before their
-    // removal.
-    let has_slots = card.has_slots.unwrap_or(card.stage != Stage::Removed);
-    let cluster = card.cluster.as_ref().filter(|_| has_slots)?;
+    let cluster = card.cluster.as_ref().filter(|_| card.has_slots)?;
     let is_related = card.lineage().any(|id| *id == roster.id || roster.origins.contains(id));
     let is_superseded = roster.seats.get(&card.shard).is_some_and(Seat::is_held);
 

@@ -99,7 +99,7 @@ async fn is_lost(host: &dyn Host, own: &Ownership, shard: u64) -> bool {
     let id = own.roster.as_ref().map(|roster| &roster.id);
     let mut cards = answers.of_shard(shard).map(|found| &found.card);
     cards.any(|card| card.stage == Stage::Lost && card.lineage().any(|found| Some(found) == id))
-        && !answers.found.iter().any(|found| route.accepts(Some(&found.card)))
+        && !answers.found.iter().any(|found| route.accepts(&found.card))
 }
 
 /// One pass in a cluster without an id. It adds the shards that the others know to `shards`.

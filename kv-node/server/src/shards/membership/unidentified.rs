@@ -1,5 +1,5 @@
-//! What serves only a cluster that has no id, because one of its shards is not upgraded from
-//! release 0.1.3. Such a cluster believes whoever answers at an address.
+//! What serves only a cluster without an id, as release 0.1.3 has stored it. It gets one as soon as
+//! all its shards run. Until then it believes whoever answers at an address.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -17,8 +17,7 @@ use super::greeting::{Answers, Found, greet};
 use super::joining;
 use super::seats::check_empty;
 use super::survey::{Survey, describe};
-use crate::ownership::{Card, Claims, Ownership, Seat, Stage};
-use crate::replication::levels::Feature;
+use crate::ownership::{Claims, Ownership, Seat, Stage};
 use crate::shards::calls::{Failure, Standing};
 use crate::shards::common;
 use crate::shards::common::inheritance::{Heir, inherit};
@@ -87,14 +86,9 @@ fn precedes(other: &Standing, own: &Ownership, has_inherited: bool) -> Result<bo
     }
 }
 
-/// Whether the cluster of a shard cannot have an id yet.
-pub(super) fn lacks_ids(own: &Ownership, me: &Card, answers: &Answers) -> bool {
-    let is_behind = |card: &Card| {
-        card.stage == Stage::Unidentified
-            || card.stage != Stage::Starting && !Feature::ShardRoster.exists_at(card.store_level)
-    };
-    let is_any_behind = is_behind(me) || answers.found.iter().any(|found| is_behind(&found.card));
-    own.roster.is_none() && (answers.has_earlier_release || is_any_behind)
+/// Whether the cluster of a shard has no id yet.
+pub(super) fn lacks_id(own: &Ownership, answers: &Answers) -> bool {
+    own.roster.is_none() && answers.found.iter().any(|found| found.card.stage == Stage::Unidentified)
 }
 
 /// The roster of a cluster without an id is its directory. Returns the shards that have not heard
@@ -110,13 +104,13 @@ pub(super) async fn set_in_directory(host: &dyn Host, shard: u64, addresses: &[S
     common::spread(host).await
 }
 
-/// Gives an upgraded cluster its id, and a shard that it has never added its place outside.
+/// Gives the cluster its id, and a shard that it has never added its place outside.
 pub(super) async fn await_id(host: &dyn Host) -> Infallible {
     let mut logged = None;
     loop {
         sleep(RETRY_PAUSE).await;
-        let may_have_id = host.is_leader() && Feature::ShardRoster.exists_at(host.store_level());
-        let Some(own) = host.ownership().filter(|own| may_have_id && host.stage_of(own) == Stage::Unidentified) else {
+        let is_leader = host.is_leader();
+        let Some(own) = host.ownership().filter(|own| is_leader && host.stage_of(own) == Stage::Unidentified) else {
             continue;
         };
         let is_registered = registered(&host.local(), &own).contains(&own.shard);
@@ -129,25 +123,22 @@ pub(super) async fn await_id(host: &dyn Host) -> Infallible {
     }
 }
 
-/// Gives an id to a cluster of release 0.1.3, if all its shards are upgraded.
+/// Gives the cluster an id, if all its shards answer, and agree on which these are.
 async fn identify(host: &dyn Host) -> Result<(), Failure> {
     let own = host.current_ownership().await?;
     let me = host.card().ok_or_else(starting)?;
     let shards = registered(&host.local(), &own);
     check_lowest(&own, shards.iter().copied())?;
-    let upgraded = async |shard: u64| {
+    let seat_of = async |shard: u64| {
         let answers = greet(host, &host.route(&own, shard).addresses).await;
-        let is_upgraded = |Found { card, .. }: &&Found| {
-            card.stage == Stage::Unidentified
-                && Feature::ShardRoster.exists_at(card.store_level)
-                && card.is_related_to(&me)
-        };
-        let candidates: Vec<&Found> = answers.of_shard(shard).filter(is_upgraded).collect();
+        answers.check_complete()?;
+        let is_candidate = |Found { card, .. }: &&Found| card.stage == Stage::Unidentified && card.is_related_to(&me);
+        let candidates: Vec<&Found> = answers.of_shard(shard).filter(is_candidate).collect();
         let standings = join_all(candidates.iter().map(|found| found.describe(host))).await;
         let agrees = |standing: &Result<Standing, Failure>| standing.as_ref().is_ok_and(|one| one.registered == shards);
         let agreeing: Vec<_> = candidates.into_iter().zip(standings).filter(|(_, standing)| agrees(standing)).collect();
         match &agreeing[..] {
-            [] => Err(Failure::Busy(format!("shard {shard} is not upgraded yet, or does not answer"))),
+            [] => Err(Failure::Busy(format!("shard {shard} does not answer, or needs kv-node upgrade"))),
             [(found, _)] => {
                 let addresses = directory::entry(&host.local(), shard).unwrap_or_default();
                 Ok((shard, Seat::first(found.card.raft.clone(), addresses)))
@@ -158,6 +149,6 @@ async fn identify(host: &dyn Host) -> Result<(), Failure> {
         }
     };
     let others = shards.iter().copied().filter(|shard| *shard != own.shard);
-    let seats = try_join_all(others.map(upgraded)).await?.into_iter().collect();
+    let seats = try_join_all(others.map(seat_of)).await?.into_iter().collect();
     store_roster(host, Stage::Unidentified, Vec::new(), seats).await
 }

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_store::description::{Extent, Shift};
+use kv_store::description::Shift;
 use kv_store::internal::{Slots, last_clock_step_ms, slot_of};
-use kv_store::{Op, Outcome, ReadView, Store};
+use kv_store::{Op, Outcome, ReadView};
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use super::digest::Check;
+use super::digest;
 use super::orders::{IMPORTING, is_importing};
 use super::transfer::LOSS_MS_MAX;
 use crate::ownership::{Claims, Incoming, Ownership};
@@ -42,19 +42,15 @@ pub(in crate::shards) async fn answer(host: &dyn Host, Message { head, items }: 
             let (state, _) = copy_at(host, attempt, at_ms)?;
             let digest = |item: &Bytes| {
                 let (byte, key) = item.split_first().ok_or_else(Failure::malformed)?;
-                Ok(Check::of_byte(*byte).ok_or_else(Failure::malformed)?.of_key(
-                    &state,
-                    key,
-                    Shift::none(state.clock_ms()),
-                ))
+                let extent = digest::extent_of(*byte).ok_or_else(Failure::malformed)?;
+                Ok(digest::of_key(&state, key, extent, Shift::none(state.clock_ms())))
             };
             Ok(digests(host, &state, keys.iter().map(digest).collect::<Result<_, Failure>>()?))
         }
-        Request::List { attempt, at_ms, is_described } => {
+        Request::List { attempt, at_ms, is_described: true } => {
             // A new or former leader may not have applied the writes that another one has answered.
             host.current().await?;
-            let check = Check { extent: Extent::Whole, is_described };
-            list(host, attempt, at_ms, check, items.first().ok_or_else(Failure::malformed)?)
+            list(host, attempt, at_ms, items.first().ok_or_else(Failure::malformed)?)
         }
         Request::Seal { attempt, claim } => set_seal(host, attempt, Some(claim)).await.map(|()| Answer::Done.into()),
         Request::Own { attempt, epoch, not_before_ms, is_sealed, announced_ms } => {
@@ -163,12 +159,6 @@ async fn write(host: &dyn Host, attempt: Attempt, ops: &[Bytes]) -> Result<(), F
     if !ops.is_empty() && host.is_short_of_disk() {
         return Err(Failure::Refused("the target's disk is full".to_owned()));
     }
-    // A submission would fail in a way that the source retries forever. A node without a store
-    // reports the level 0.
-    let level = host.store_level();
-    if (1..Store::LEVEL_MAX).contains(&level) && ops.iter().any(|op| Op::level_of(op) > level) {
-        return Err(Failure::Refused(CANNOT_STORE.to_owned()));
-    }
     if !ops.is_empty() && host.ownership().is_some_and(|own| !own.sealed().is_empty()) {
         set_seal(host, attempt, None).await?;
     }
@@ -193,7 +183,7 @@ fn digests(host: &dyn Host, state: &ReadView, items: Vec<Bytes>) -> Message<Answ
     Message { head: Answer::Digests { at_ms: state.clock_ms(), clock_ms: host.clock_ms() }, items }
 }
 
-fn list(host: &dyn Host, attempt: Attempt, at_ms: u64, check: Check, from: &[u8]) -> Reply {
+fn list(host: &dyn Host, attempt: Attempt, at_ms: u64, from: &[u8]) -> Reply {
     let (state, Incoming { slots, .. }) = copy_at(host, attempt, at_ms)?;
     let mut bytes = 0;
     let end = state.stored_range(from, None).enumerate().find_map(|(count, (key, stored))| {
@@ -201,8 +191,7 @@ fn list(host: &dyn Host, attempt: Attempt, at_ms: u64, check: Check, from: &[u8]
         bytes += if slots.contains(slot_of(key)) { key.len() as u64 + stored.size_bytes() } else { 0 };
         is_full.then_some(key)
     });
-    let pairs = check
-        .of_range(&state, &slots, (from, end), Shift::none(state.clock_ms()))
+    let pairs = digest::of_range(&state, &slots, (from, end), Shift::none(state.clock_ms()))
         .into_iter()
         .flat_map(<[Bytes; 2]>::from);
     Ok(digests(host, &state, [Bytes::copy_from_slice(end.unwrap_or_default())].into_iter().chain(pairs).collect()))

@@ -11,12 +11,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_node_util::blocking::block;
 use kv_store::description::{Extent, Piece, Shift, Visit, complete, describe_replacement, partial};
-use kv_store::internal::{Slots, last_clock_step, slot_of};
+use kv_store::internal::{LEVEL_FLOOR, Slots, last_clock_step, slot_of};
 use kv_store::journal::{Edit, Mutation};
 use kv_store::{Index, Op, ReadView, Space, StoredValue, StoredValueRef};
 use tokio::sync::mpsc;
 
-use super::digest::Check;
+use super::digest;
 use crate::planted::{self, Mistake};
 use crate::shards::calls::{Answer, Attempt, Failure, Message, Request};
 use crate::shards::host::{CALL_TIME_MAX, Changes, Host};
@@ -38,10 +38,6 @@ const DIFFERING_ROUNDS_MAX: u32 = 5;
 const DRIFT_MS_MAX: i64 = 50;
 /// It may seem to lose this much, because its answer takes time. A step back is larger.
 pub(super) const LOSS_MS_MAX: i64 = 9000;
-/// The store level of every shard.
-const SHARDS_SINCE: u16 = 5;
-/// The store level from which shards compare descriptions. All have it once slots have epochs.
-const DESCRIBED_SINCE: u16 = 6;
 /// The target may have to hash a huge key.
 pub(super) const WORK_TIME_MAX: Duration = Duration::from_secs(60);
 
@@ -54,8 +50,6 @@ pub(super) struct Transfer<'a> {
     pub(super) shift_ms: i64,
     /// The last step of this shard's time before that was measured.
     pub(super) last_step: Index,
-    /// The store level that the target is known to have.
-    level: u16,
     changes: Changes,
     /// The state that the target has after a round.
     pub(super) state: ReadView,
@@ -113,7 +107,6 @@ impl<'a> Transfer<'a> {
             slots,
             shift_ms: if are_equal { 0 } else { most_ms + 1 },
             last_step,
-            level: if host.live_in(&state)?.has_epochs() { DESCRIBED_SINCE } else { SHARDS_SINCE },
             changes,
             newest: state.clone(),
             state,
@@ -179,14 +172,12 @@ impl<'a> Transfer<'a> {
     /// Compares the keys from `from` on, right after a round. Returns the key at which it goes on,
     /// if any, and how many differ. The next round sends those.
     pub(super) async fn compare_page(&mut self, from: Bytes) -> Result<(Option<Bytes>, u64), Failure> {
-        let check = self.check(Extent::Whole);
-        let head =
-            Request::List { attempt: self.attempt, at_ms: self.time_at_target(), is_described: check.is_described };
+        let head = Request::List { attempt: self.attempt, at_ms: self.time_at_target(), is_described: true };
         let (state, items) = self.call(Message { head, items: vec![from.clone()] }).await?;
         let (end, pairs) = items.split_first().ok_or_else(Failure::malformed)?;
         let end = Some(end.clone()).filter(|end| !end.is_empty());
         let theirs: BTreeMap<Bytes, Bytes> = pairs.as_chunks().0.iter().cloned().map(|[key, sum]| (key, sum)).collect();
-        let ours = block(|| check.of_range(&state, self.slots, (&from, end.as_deref()), self.shift()));
+        let ours = block(|| digest::of_range(&state, self.slots, (&from, end.as_deref()), self.shift()));
         self.audit(&state, &ours)?;
         let keys = ours.keys().chain(theirs.keys()).filter(|key| ours.get(*key) != theirs.get(*key));
         let is_new = |key: &&Bytes| !matches!(self.backlog.get(*key), Some(None));
@@ -325,11 +316,10 @@ impl<'a> Transfer<'a> {
         pieces: impl FnOnce(Visit<'_, Failure>) -> Result<(), Failure> + Send + 'static,
     ) -> Result<(), Failure> {
         let shift = self.shift();
-        let level = self.level;
         let encode = move |emit: &mut dyn FnMut(Bytes) -> Result<(), Failure>| {
             pieces(&mut |mut piece: Piece| {
                 shift.apply(&mut piece);
-                piece.for_each_op(&key, level, shift.now_ms, &mut |op| emit(encoded(&op)?))
+                piece.for_each_op(&key, LEVEL_FLOOR, shift.now_ms, &mut |op| emit(encoded(&op)?))
             })
         };
         if bytes <= BATCH_BYTES_MAX {
@@ -358,10 +348,6 @@ impl<'a> Transfer<'a> {
         Shift { now_ms: self.state.clock_ms(), by_ms: self.shift_ms }
     }
 
-    fn check(&self, extent: Extent) -> Check {
-        Check { extent, is_described: self.level >= DESCRIBED_SINCE }
-    }
-
     async fn push(&mut self, op: Bytes) -> Result<(), Failure> {
         if self.batch.ops.len() >= BATCH_OPS_MAX || self.batch.bytes >= BATCH_BYTES_MAX {
             self.flush().await?;
@@ -378,16 +364,14 @@ impl<'a> Transfer<'a> {
             return Ok(());
         }
         let head = Request::Write { attempt: self.attempt, ops_count: items.len(), at_ms: self.time_at_target() };
-        items.extend(
-            checked.iter().map(|(key, extent)| Bytes::from([&[self.check(*extent).byte()], &key[..]].concat())),
-        );
+        items.extend(checked.iter().map(|(key, extent)| Bytes::from([&[digest::byte_of(*extent)], &key[..]].concat())));
         let (state, digests) = self.call(Message { head, items }).await?;
         if digests.len() != checked.len() {
             return Err(Failure::malformed());
         }
         self.bytes_sent += bytes as u64;
         for ((key, extent), theirs) in checked.into_iter().zip(digests) {
-            let is_equal = self.check(extent).of_key(&state, &key, self.shift()) == theirs
+            let is_equal = digest::of_key(&state, &key, extent, self.shift()) == theirs
                 || planted::is(Mistake::UncomparedCopyOwned);
             match (extent, is_equal) {
                 (Extent::Outline, true) => drop(self.failed_edits.remove(&key)),

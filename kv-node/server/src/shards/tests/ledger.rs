@@ -251,7 +251,7 @@ impl Ledger {
 
             // The reports on the bus have this digest.
             for follower in world.running().iter().filter(|other| machine.is_member() && other.seats(process)) {
-                follower.host().note_keys(process.shard(), &process.raft_id(), Some(process.host().keys_digest()));
+                follower.host().note_keys(process.shard(), &process.raft_id(), process.host().keys_digest());
             }
         }
     }

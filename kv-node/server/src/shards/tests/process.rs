@@ -172,7 +172,7 @@ impl Process {
     fn deliver(&self, callee: &Arc<Process>, request: &Message<Request>, late_ms: u64) -> oneshot::Receiver<Reply> {
         let (sender, reply) = oneshot::channel();
         let request = Message::<Request>::decode(request.encode()).expect("it was encoded");
-        let caller: Option<Card> = self.host().card();
+        let caller = self.host().card().expect("it knows its Raft cluster");
         let purpose = self.purpose;
         let answering = Arc::clone(callee);
         callee.tasks.lock().spawn(async move {
@@ -182,11 +182,11 @@ impl Process {
             if let Some(delay) = delay {
                 sleep(delay).await;
             }
-            let reply = answer(answering.host(), caller.as_ref(), request).await;
+            let reply = answer(answering.host(), &caller, request).await;
             if reply.is_ok() {
                 checks::check_answer(&answering.world, purpose, &answering, &head);
             }
-            if let (Ok(Message { head: Answer::Occupied { .. }, .. }), Some(caller)) = (&reply, caller) {
+            if let Ok(Message { head: Answer::Occupied { .. }, .. }) = &reply {
                 let holder = answering.own().seat(caller.shard).and_then(|seat| seat.holder.clone());
                 answering.world.refusals.lock().insert((caller.raft, holder.unwrap_or_default()));
             }
@@ -199,7 +199,7 @@ impl Process {
         let mut failure = Failure::interrupted("its address is unknown");
         for address in &route.addresses {
             let callee = match self.dial(address).await {
-                Ok(callee) if route.accepts(callee.host().card().as_ref()) => callee,
+                Ok(callee) if callee.host().card().is_some_and(|card| route.accepts(&card)) => callee,
                 other => {
                     failure = other.err().unwrap_or_else(|| Failure::interrupted("another cluster answers"));
                     continue;
@@ -306,11 +306,11 @@ impl Host for Process {
         !self.is_cut_off.load(Relaxed) && self.world.running().iter().any(is_it)
     }
 
-    fn greet<'a>(&'a self, address: &'a str, caller: Card) -> BoxFuture<'a, Result<Option<Greeting>, Failure>> {
+    fn greet<'a>(&'a self, address: &'a str, caller: Card) -> BoxFuture<'a, Result<Greeting, Failure>> {
         Box::pin(async move {
             let callee = self.dial(address).await?;
-            match answer_greeting(callee.host(), Some(&caller))?.head {
-                Answer::Greeting(greeting) => Ok(Some(*greeting)),
+            match answer_greeting(callee.host(), &caller)?.head {
+                Answer::Greeting(greeting) => Ok(*greeting),
                 _ => Err(Failure::malformed()),
             }
         })

@@ -116,13 +116,13 @@ impl World {
     }
 
     /// The callee goes on if the caller gives up.
-    async fn deliver(self: &Arc<World>, caller: Option<Card>, to: u64, request: Message<Request>) -> Reply {
+    async fn deliver(self: &Arc<World>, caller: Card, to: u64, request: Message<Request>) -> Reply {
         let (sender, reply) = oneshot::channel();
         let world = Arc::clone(self);
         self.spawn(async move {
             let callee = if request.head == Request::Greet { world.nodes(to).pop() } else { world.leader(to) };
             if let Some(callee) = callee {
-                callee.run(async { drop(sender.send(answer(&callee, caller.as_ref(), request).await)) }).await;
+                callee.run(async { drop(sender.send(answer(&callee, &caller, request).await)) }).await;
             }
         });
         reply.await.map_err(|_| Failure::interrupted("it has no leader"))?
@@ -225,12 +225,12 @@ impl Host for Node {
         self.world.with(shard, |Shard { cluster, .. }| cluster.processes().any(|process| cluster.is_leader(process)))
     }
 
-    fn greet<'a>(&'a self, address: &'a str, caller: Card) -> BoxFuture<'a, Result<Option<Greeting>, Failure>> {
+    fn greet<'a>(&'a self, address: &'a str, caller: Card) -> BoxFuture<'a, Result<Greeting, Failure>> {
         let shard = address.parse().expect("a number");
-        let reply = self.world.deliver(Some(caller), shard, Request::Greet.into());
+        let reply = self.world.deliver(caller, shard, Request::Greet.into());
         Box::pin(async move {
             match timeout(CALL_TIME_MAX, reply).await.map_err(Failure::interrupted)??.head {
-                Answer::Greeting(greeting) => Ok(Some(*greeting)),
+                Answer::Greeting(greeting) => Ok(*greeting),
                 _ => Err(Failure::malformed()),
             }
         })
@@ -239,7 +239,7 @@ impl Host for Node {
     /// No other cluster is ever at an address.
     fn send<'a>(&'a self, route: Route<'a>, request: Message<Request>, time_max: Duration) -> BoxFuture<'a, Reply> {
         let (world, shard) = (&self.world, route.shard);
-        let card = (self as &dyn Host).card();
+        let card = (self as &dyn Host).card().expect("it knows its Raft cluster");
         let (node, cluster, late_card, copy) = (self.clone(), self.cluster(), card.clone(), request.clone());
         let late = async move {
             node.world.pause(LATE_MS_MAX).await;
