@@ -33,10 +33,7 @@ fn is_healthy(address: &str, access: &Access, is_one_of_several: bool) -> bool {
             return false;
         }
     };
-    // Older releases do not send their problems.
-    let has_no_leader = status.leader.is_none() && status.problems.is_empty();
-    let no_leader = has_no_leader.then(|| "this node has no known leader".to_owned());
-    let problems: Vec<String> = status.problems.into_iter().chain(no_leader).collect();
+    let problems = status.problems;
     if problems.is_empty() {
         print_line(format_args!("node {} can serve clients", status.id));
     }

@@ -128,11 +128,7 @@ fn list(through: &str, access: &Access, as_json: bool) -> ExitCode {
     // The configuration as the best-informed node has it. It also covers nodes that are down.
     let best = nodes.iter().max_by_key(|node| (node.member.is_some(), node.committed));
     let members = best.and_then(|node| node.members.as_ref());
-    let place = |node: &NodeReport| match members {
-        Some(members) => members.get(&node.id).cloned(),
-        None => node.member.clone().or_else(|| (!node.reachable).then(|| "unknown".to_owned())),
-    };
-    let listed = nodes.iter().filter_map(|node| Some((node, place(node)?)));
+    let listed = nodes.iter().filter_map(|node| Some((node, members?.get(&node.id)?.clone())));
     if as_json {
         let member = |(node, member): (&NodeReport, String)| {
             let NodeReport { id, addr, peer_addr, role, reachable, .. } = node;

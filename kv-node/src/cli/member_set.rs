@@ -140,7 +140,7 @@ fn set(args: &SetArgs) -> Result<Vec<String>, SetError> {
         return Err(SetError::NotAccepted(*id));
     }
     let others: Vec<u64> = known.into_iter().filter(|id| !voters.contains_key(id)).collect();
-    let may_vote = |id: &u64| status.members.as_ref().is_none_or(|all| all.get(id).is_some_and(|is| is == "voter"));
+    let may_vote = |id: &u64| status.members.get(id).is_some_and(|place| place == "voter");
     if others.iter().any(may_vote) {
         check_quorum(voters, &discover(&leader, access)?)?;
     }

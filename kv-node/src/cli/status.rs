@@ -7,8 +7,9 @@ use std::process::ExitCode;
 use clap::Args;
 use indicatif::HumanBytes;
 use kv_node_util::units::show_seconds;
-use kv_server::status::conditions::{Condition, UNDECIDED_TEXT, clock_skew_text, disk_full_text, disk_low_text};
+use kv_server::status::conditions::Condition;
 use kv_server::status::memory::MemoryStatus;
+use kv_store::internal::LEVEL_FLOOR;
 use serde_json::json;
 
 use super::doctor::is_loopback;
@@ -155,15 +156,14 @@ fn role(node: &NodeReport) -> &str {
 }
 
 /// The leader of the latest term.
-fn leader(nodes: &[NodeReport]) -> Option<&NodeReport> {
+pub(super) fn leader(nodes: &[NodeReport]) -> Option<&NodeReport> {
     nodes.iter().filter(|node| node.role.as_deref() == Some("leader")).max_by_key(|node| node.term)
 }
 
 /// Why the leader was elected. It reports the reason that it had as a candidate.
 fn last_election(nodes: &[NodeReport]) -> Option<String> {
     let leader = leader(nodes)?;
-    // Older releases do not send the reason.
-    let reason = leader.role_reason.as_deref().filter(|reason| !reason.is_empty())?;
+    let reason = leader.role_reason.as_deref()?;
     let reason = if reason == NO_LEADER_HEARD { "the cluster had no leader until then" } else { reason };
     Some(format!("node {} was elected in term {}: {reason}", leader.id, cell(leader.term)))
 }
@@ -217,25 +217,26 @@ pub(super) fn lost_majority(nodes: &[NodeReport]) -> Option<String> {
 /// The conditions of all nodes. One that concerns the cluster has one line.
 fn conditions(nodes: &[NodeReport]) -> Vec<String> {
     let line = |Condition { severity, message, .. }: &Condition| format!("{severity}: {message}");
-    let of_node = |node: &NodeReport| -> Vec<String> {
-        match &node.conditions {
-            // Those of the archive are in its own lines.
-            Some(all) => all.iter().filter(|one| !one.name.starts_with("archive_")).map(line).collect(),
-            None => [wrong_clock(node), undecided(node), low_disk(node)].into_iter().flatten().collect(),
-        }
-    };
+    let all = nodes.iter().flat_map(|node| node.conditions.iter().flatten());
+    // Those of the archive are in its own lines.
+    let lines = all.filter(|one| !one.name.starts_with("archive_")).map(line);
     let mut seen = BTreeSet::new();
-    nodes.iter().flat_map(of_node).filter(|line| seen.insert(line.clone())).collect()
+    lines.filter(|line| seen.insert(line.clone())).collect()
 }
 
 /// What an unfinished upgrade still needs: the nodes to upgrade or start, or a call of `kv-node
 /// upgrade`. The leader does the rest by itself, also after the start of a new cluster.
 pub(super) fn upgrade(nodes: &[NodeReport]) -> Option<String> {
     let leader = leader(nodes)?;
+    if leader.is_below_floor() {
+        return Some(format!(
+            "the cluster is below level {LEVEL_FLOOR}, so nodes newer than 0.1.6 serve no clients: if that lasts, \
+             start all nodes and run kv-node upgrade"
+        ));
+    }
+
     let level = leader.feature_level?;
     let known = nodes.iter().filter_map(|node| node.feature_level_known).max()?;
-    // The leader may be of a release that does not report the level of its store.
-    let store_level = nodes.iter().filter_map(|node| node.store_level).max();
     let store_known = nodes.iter().filter_map(|node| node.store_level_known).max();
     let is_behind = |node: &&NodeReport| {
         node.member.is_some() && (node.feature_level_known < Some(known) || node.store_level_known < store_known)
@@ -252,25 +253,8 @@ pub(super) fn upgrade(nodes: &[NodeReport]) -> Option<String> {
     if level < known {
         return Some(format!("feature level {level} of {known}: {reason}"));
     }
-    let (level, known) = store_level.zip(store_known)?;
+    let (level, known) = leader.store_level.zip(store_known)?;
     (level < known).then(|| format!("store level {level} of {known}: {reason}"))
-}
-
-// The conditions of an older release, which sends only the facts.
-
-fn wrong_clock(node: &NodeReport) -> Option<String> {
-    clock_skew_text(node.id, node.clock_ahead_ms?)
-}
-
-fn undecided(node: &NodeReport) -> Option<String> {
-    node.states_undecided?.then(|| UNDECIDED_TEXT.to_owned())
-}
-
-fn low_disk(node: &NodeReport) -> Option<String> {
-    if node.disk_full == Some(true) {
-        return Some(disk_full_text(node.id));
-    }
-    Some(disk_low_text(node.id, node.disk_free_bytes.filter(|_| node.disk_low == Some(true))?))
 }
 
 /// How far the archive is, as the node that writes it knows it, or the one that is best informed.
@@ -356,7 +340,8 @@ mod tests {
         let mut node = NodeReport::unknown(3, "127.0.0.1:7103".to_owned());
         assert_eq!((can_serve(&node), problems(&node)), (false, None));
         node.reachable = true;
-        assert!(can_serve(&node), "an older release does not tell its problems");
+        node.problems = Some(Vec::new());
+        assert!(can_serve(&node));
         node.problems = Some(vec!["no leader".to_owned(), "no disk".to_owned()]);
         let expected = "node 3 cannot serve clients: no leader; no disk";
         assert_eq!((can_serve(&node), problems(&node).as_deref()), (false, Some(expected)));
@@ -386,36 +371,26 @@ mod tests {
     fn an_unfinished_upgrade_names_the_next_step() {
         let mut node = NodeReport::unknown(1, "127.0.0.1:7101".to_owned());
         (node.role, node.member) = (Some("leader".to_owned()), Some("voter".to_owned()));
-        (node.feature_level, node.feature_level_known) = (Some(1), Some(3));
+        node.feature_level = Some(8);
+        node.feature_level_known = Some(9);
+        node.store_level = Some(8);
+        node.store_level_known = Some(8);
         for (on_request, advice) in [
-            (Some(false), "the leader is raising it"),
-            (Some(true), "all nodes support a higher level; run kv-node upgrade to enable it"),
-            (None, "all nodes support a higher level; run kv-node upgrade to enable it"),
+            (false, "the leader is raising it"),
+            (true, "all nodes support a higher level; run kv-node upgrade to enable it"),
         ] {
-            node.upgrade_on_request = on_request;
-            assert_eq!(upgrade(&[node.clone()]), Some(format!("feature level 1 of 3: {advice}")));
+            node.upgrade_on_request = Some(on_request);
+            assert_eq!(upgrade(&[node.clone()]), Some(format!("feature level 8 of 9: {advice}")));
         }
-        node.feature_level = Some(3);
+        node.feature_level = Some(9);
         assert_eq!(upgrade(&[node.clone()]), None);
 
-        let upgraded =
-            NodeReport { id: 2, role: None, store_level: Some(4), store_level_known: Some(5), ..node.clone() };
-        let advice = "store level 4 of 5: node 1 is unreachable or runs an older release";
-        assert_eq!(upgrade(&[node, upgraded]).as_deref(), Some(advice));
-    }
+        let upgraded = NodeReport { id: 2, role: None, store_level_known: Some(9), ..node.clone() };
+        let advice = "store level 8 of 9: node 1 is unreachable or runs an older release";
+        assert_eq!(upgrade(&[node.clone(), upgraded.clone()]).as_deref(), Some(advice));
 
-    #[test]
-    fn only_disks_that_are_nearly_full_are_shown() {
-        let mut node = NodeReport::unknown(3, "127.0.0.1:7103".to_owned());
-        assert_eq!(low_disk(&node), None);
-        (node.disk_free_bytes, node.disk_low) = (Some(3 << 29), Some(false));
-        assert_eq!(low_disk(&node), None);
-        node.disk_low = Some(true);
-        let expected = "the disk of node 3 is nearly full (1.5 GiB free): free space before the node refuses writes";
-        assert_eq!(low_disk(&node).as_deref(), Some(expected));
-        node.disk_full = Some(true);
-        let expected = "the disk of node 3 is full: free space on it, or delete data";
-        assert_eq!(low_disk(&node).as_deref(), Some(expected));
+        node.store_level = Some(7);
+        assert!(upgrade(&[node, upgraded]).is_some_and(|advice| advice.ends_with("run kv-node upgrade")));
     }
 
     #[test]
@@ -432,18 +407,5 @@ mod tests {
             assert_eq!(said.is_some(), words.is_some(), "{address} {open_to}");
             assert!(said.unwrap_or_default().starts_with(words.unwrap_or_default()), "{address} {open_to}");
         }
-    }
-
-    #[test]
-    fn only_wrong_clocks_are_shown() {
-        let mut node = NodeReport::unknown(3, "127.0.0.1:7103".to_owned());
-        let mut check = |ahead_ms, expected: Option<&str>| {
-            node.clock_ahead_ms = ahead_ms;
-            assert_eq!(wrong_clock(&node).as_deref(), expected);
-        };
-        check(None, None);
-        check(Some(-1000), None);
-        check(Some(3_600_040), Some("the clock of node 3 is 3600.0 s ahead of the majority's: correct it"));
-        check(Some(-1500), Some("the clock of node 3 is 1.5 s behind the majority's: correct it"));
     }
 }

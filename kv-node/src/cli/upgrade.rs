@@ -4,10 +4,10 @@ use std::process::ExitCode;
 
 use clap::Args;
 
-use super::member::{LeaderError, ask_the_leader};
+use super::member::ask_the_leader;
 use super::remote::access::Access;
-use super::remote::client::ClientError;
 use super::remote::nodes::{self, NodeReport};
+use super::status::leader;
 use super::{addresses, print_error, print_line};
 
 #[derive(Debug, Args)]
@@ -22,7 +22,9 @@ pub(super) struct UpgradeArgs {
 
 pub(super) fn run(args: &UpgradeArgs) -> ExitCode {
     let chosen = addresses::choose(&args.addr, &args.access);
-    let shard = nodes::ask(chosen, &args.access).ok().and_then(|status| status.shard);
+    let before = nodes::discover(chosen, &args.access).unwrap_or_default();
+    let was_below_floor = leader(&before).is_some_and(NodeReport::is_below_floor);
+    let shard = before.iter().find_map(|node| node.shard);
     // The other addresses may be those of other shards.
     let through = if shard.is_some() { chosen } else { &args.addr };
     match ask_the_leader(through, &args.access, &["KV.UPGRADE".to_owned()]) {
@@ -30,6 +32,10 @@ pub(super) fn run(args: &UpgradeArgs) -> ExitCode {
             // A leader knows only its own levels, so an older one finds nothing left to raise.
             let all = nodes::discover(chosen, &args.access).unwrap_or_default();
             if let Some(leader) = older_leader(&all) {
+                if was_below_floor {
+                    print_line("the upgrade to the leader's release is finished, and all nodes can serve clients");
+                    return ExitCode::SUCCESS;
+                }
                 print_error(format_args!("the leader, {}, runs an older release: upgrade it first", leader.name()));
                 return ExitCode::FAILURE;
             }
@@ -42,10 +48,6 @@ pub(super) fn run(args: &UpgradeArgs) -> ExitCode {
             }
             ExitCode::SUCCESS
         }
-        Err(LeaderError::Client(ClientError::Refused { address, text })) if text.starts_with("ERR unknown command") => {
-            print_error(format_args!("the leader ({address}) runs an older release: upgrade it first"));
-            ExitCode::FAILURE
-        }
         Err(error) => {
             print_error(error);
             ExitCode::FAILURE
@@ -55,7 +57,7 @@ pub(super) fn run(args: &UpgradeArgs) -> ExitCode {
 
 /// The leader, if another member supports a higher level.
 fn older_leader(nodes: &[NodeReport]) -> Option<&NodeReport> {
-    let leader = nodes.iter().filter(|node| node.role.as_deref() == Some("leader")).max_by_key(|node| node.term)?;
+    let leader = leader(nodes)?;
     let is_newer = |node: &NodeReport| {
         node.feature_level_known > leader.feature_level_known || node.store_level_known > leader.store_level_known
     };

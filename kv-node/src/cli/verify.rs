@@ -145,7 +145,7 @@ fn verify(address: &str, access: &Access) -> Result<Verdict, ClientError> {
     // After the mark, so that a node that has just come up is among them.
     let verdict = discover(address, access).map(|nodes| Verdict::of(index, nodes, access));
     if !verdict.as_ref().is_ok_and(|verdict| verdict.matches() == Some(false)) {
-        // The verdict stands in any case, and an earlier release does not have the command.
+        // The verdict stands even if this fails.
         let _ = client.call(&["KV.UNMARK", &index.to_string()]);
     }
     verdict

@@ -32,12 +32,10 @@ use crate::status::health::{is_disk_full, lag_entries, problems};
 /// The status of a node, as the node itself reports it.
 ///
 /// ```
-/// let json = r#"{"id":1,"addr":"127.0.0.1:7001","peer_addr":"127.0.0.1:7101","pid":7,
-///     "role":"leader","member":"voter","term":2,"leader":1,"last":9,"committed":9,"applied":9,
-///     "hash_index":9,"state_hash":"00ff","cluster_id":null,"version":"0.1.0","peers":[]}"#;
-/// let status: kv_server::NodeStatus = serde_json::from_str(json)?;
-/// assert_eq!((status.id, status.role.as_str()), (1, "leader"));
-/// # Ok::<(), serde_json::Error>(())
+/// fn is_leader(reply: &str) -> Result<bool, serde_json::Error> {
+///     let status: kv_server::NodeStatus = serde_json::from_str(reply)?;
+///     Ok(status.role == "leader")
+/// }
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -56,7 +54,6 @@ pub struct NodeStatus {
     /// `voter` or `learner`; `None` if the node is not a member of a cluster.
     pub member: Option<String>,
     /// Whether the node was removed from its cluster, as far as it knows.
-    #[serde(default)]
     pub removed: bool,
     /// Its current term.
     pub term: u64,
@@ -79,98 +76,68 @@ pub struct NodeStatus {
     /// The other nodes.
     pub peers: Vec<PeerAddress>,
     /// The feature level of the cluster, which all its members support.
-    #[serde(default = "first_level")]
     pub feature_level: u16,
     /// The highest feature level that this node supports.
-    #[serde(default = "first_level")]
     pub feature_level_known: u16,
-    /// The feature level of the cluster's store. `None` from older releases.
-    #[serde(default)]
-    pub store_level: Option<u16>,
-    /// The highest feature level of the store that this node supports. `None` from older releases.
-    #[serde(default)]
-    pub store_level_known: Option<u16>,
+    /// The feature level of the cluster's store.
+    pub store_level: u16,
+    /// The highest feature level of the store that this node supports.
+    pub store_level_known: u16,
     /// Ids of the members that keep the cluster from a higher level, because they are unreachable
     /// or run an older release.
-    #[serde(default)]
     pub upgrade_held_by: Vec<u64>,
-    /// Whether, as the leader, it raises the level only when `kv-node upgrade` asks for it. `None`
-    /// from older releases.
-    #[serde(default)]
-    pub upgrade_on_request: Option<bool>,
+    /// Whether, as the leader, it raises the level only when `kv-node upgrade` asks for it.
+    pub upgrade_on_request: bool,
     /// How far the clock of its machine is ahead of those of a majority of the nodes, in
     /// milliseconds; negative if it is behind.
-    #[serde(default)]
     pub clock_ahead_ms: i64,
     /// How far the cluster time is ahead of the clocks of a majority, in milliseconds; negative if
     /// it is behind. It is zero unless these agree, and differ from it by more than ten seconds.
+    // Release 0.1.6 does not send it.
     #[serde(default)]
     pub time_ahead_ms: i64,
     /// Whether its state differs from the majority's. It serves no one until it has the same state
     /// again.
-    #[serde(default)]
     pub state_differs: bool,
     /// Whether, as the leader, it knows that the nodes have different states and that no majority
     /// has the same one.
-    #[serde(default)]
     pub states_undecided: bool,
     /// How many entries it has not applied that the leader has committed.
-    #[serde(default)]
     pub lag: u64,
     /// How long it has been running, in seconds.
-    #[serde(default)]
     pub uptime_s: u64,
     /// Why it has its role. On a leader, this is the reason of the last election.
-    #[serde(default)]
     pub role_reason: String,
     /// Why it cannot serve clients, one sentence for each reason; empty if it can.
-    #[serde(default)]
     pub problems: Vec<String>,
     /// The free space on the disk of its data directory, in bytes; `None` if it is unknown.
-    #[serde(default)]
     pub disk_free_bytes: Option<u64>,
     /// How far the archive of the cluster is; `None` if the node keeps none.
-    #[serde(default)]
     pub archive: Option<ArchiveStatus>,
-    /// The size of its data; `None` from older releases.
-    #[serde(default)]
-    pub memory: Option<memory::MemoryStatus>,
+    /// The size of its data.
+    pub memory: memory::MemoryStatus,
     /// The unfinished import, if there is one.
-    #[serde(default)]
     pub import: Option<import::ImportStatus>,
     /// The space that it needs to go on for long: two checkpoints and a log segment. With less, it
     /// may soon refuse writes.
-    #[serde(default)]
     pub disk_needed_bytes: Option<u64>,
     /// Whether its disk is full, so that it accepts at most commands that remove data.
-    #[serde(default)]
     pub disk_full: bool,
     /// Which clients need neither a password nor a certificate: `nobody`, `loopback` (those on its
     /// own machine, as the cluster is in protected mode) or `anyone`. `None` while the node has no
-    /// state, and from older releases.
-    #[serde(default)]
+    /// state.
     pub open_to: Option<String>,
-    /// How its connections with other nodes are protected. `None` from older releases, and from an
-    /// embedded server.
-    #[serde(default)]
+    /// How its connections with other nodes are protected. `None` from an embedded server.
     pub peer_protection: Option<PeerProtection>,
     /// The fingerprints of its cluster keys, beginning with the one that it presents.
-    #[serde(default)]
     pub cluster_keys: Vec<String>,
-    /// What needs an operator, beside its `problems`. `None` from older releases.
-    #[serde(default)]
-    pub conditions: Option<Vec<Condition>>,
-    /// The members in its configuration by id: `voter` or `learner`. `None` from older releases.
-    #[serde(default)]
-    pub members: Option<BTreeMap<u64, String>>,
+    /// What needs an operator, beside its `problems`.
+    pub conditions: Vec<Condition>,
+    /// The members in its configuration by id: `voter` or `learner`.
+    pub members: BTreeMap<u64, String>,
     /// The number of its shard, in a sharded cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shard: Option<u64>,
-}
-
-/// The level of releases whose status has no such field.
-fn first_level() -> u16 {
-    1
 }
 
 /// What a node knows of one of the others, in [`NodeStatus::peers`].
@@ -245,10 +212,10 @@ impl NodeStatus {
             peers: status.peers.iter().map(PeerAddress::of).collect(),
             feature_level: status.configuration.levels().replication,
             feature_level_known: status.levels_known.replication,
-            store_level: Some(status.configuration.levels().machine),
-            store_level_known: Some(status.levels_known.machine),
+            store_level: status.configuration.levels().machine,
+            store_level_known: status.levels_known.machine,
             upgrade_held_by: status.level_held_by.iter().map(|id| id.get()).collect(),
-            upgrade_on_request: Some(node.options.holds_upgrade),
+            upgrade_on_request: node.options.holds_upgrade,
             clock_ahead_ms: status.clock_ahead_ms,
             time_ahead_ms: status.time_ahead_ms,
             state_differs: node.backend.obstacle() == Some(Obstacle::Diverged),
@@ -257,7 +224,7 @@ impl NodeStatus {
             uptime_s: node.replication.uptime().as_secs(),
             role_reason: status.cause.to_string(),
             problems: problems(node),
-            memory: Some(memory::MemoryStatus::of(node)),
+            memory: memory::MemoryStatus::of(node),
             import: import::ImportStatus::of(node),
             archive: node.options.archive.as_ref().map(|archive| archive.status()),
             disk_free_bytes: status.disk.map(|disk| disk.free_bytes),
@@ -266,8 +233,8 @@ impl NodeStatus {
             open_to: node.access.open_to().map(|open_to| open_to.name().to_owned()),
             peer_protection: node.options.peer_security.protection(),
             cluster_keys: node.options.peer_security.key_fingerprints(),
-            conditions: Some(conditions::of(node)),
-            members: Some(members(&status)),
+            conditions: conditions::of(node),
+            members: members(&status),
             shard: node.options.shard.as_ref().map(|options| options.shard),
         }
     }

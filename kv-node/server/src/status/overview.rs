@@ -1,7 +1,7 @@
 //! What a node tells of itself on the page at the `--http` port, and of the other nodes.
 //!
 //! The program of another node is asked over the connection that the nodes have, so no address is
-//! involved. The answer is JSON. An older release answers with nothing.
+//! involved. The answer is JSON.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -36,11 +36,8 @@ pub(crate) struct Overview {
     status: NodeStatus,
     keys: u64,
     data_bytes: u64,
-    /// `None` from older releases.
-    #[serde(default)]
-    usage: Option<Usage>,
-    /// The search indexes that need attention, then the largest ones. Empty from older releases.
-    #[serde(default)]
+    usage: Usage,
+    /// The search indexes that need attention, then the largest ones.
     indexes: Vec<IndexStatus>,
     /// On the leader: entries that each follower does not have on its disk.
     followers_lag: BTreeMap<u64, u64>,
@@ -111,7 +108,7 @@ impl Overview {
             indexes,
             keys,
             data_bytes,
-            usage: Some(Usage::of(node)),
+            usage: Usage::of(node),
             followers_lag: node.replication.followers_lag().await,
             state_hashes: marks.chain([state]).collect(),
             series: node.history.series(),

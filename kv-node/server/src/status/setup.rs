@@ -26,9 +26,7 @@ pub struct Setup {
     pub hash_function: Option<String>,
     /// Where the archive is stored; `None` without an archive, and for a bucket.
     pub archive_directory: Option<Storage>,
-    /// `None` from release 0.1.5.
-    #[serde(default)]
-    pub protections: Option<Protections>,
+    pub protections: Protections,
     /// The node's options for settings of the whole cluster. Empty from release 0.1.6.
     #[serde(default)]
     pub given_options: Values,
@@ -39,7 +37,6 @@ pub struct Setup {
 
 /// The protections that an operator can undo while a cluster runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
 pub struct Protections {
     /// The users other than `default` who may run commands, and need no password.
     pub open_users: Vec<String>,
@@ -78,10 +75,10 @@ impl Setup {
             settings: settings.clone(),
             hash_function: node.replication.with_store(|store| store.hash_function().name().to_owned()),
             archive_directory: archive_directory.as_deref().map(|dir| Storage::of(dir).unwrap_or(Storage::Unknown)),
-            protections: Some(Protections {
+            protections: Protections {
                 open_users: open_users(node),
                 ..Protections::of_machine(&node.options.configured)
-            }),
+            },
             given_options: given_options.clone(),
             values_in_effect: if node.replication.has_caught_up() { values_in_effect(node) } else { Values::new() },
         }

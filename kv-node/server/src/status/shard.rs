@@ -25,9 +25,8 @@ pub struct ShardStatus {
     pub is_leader: bool,
     /// Absent until the shard has confirmed it.
     pub ownership: Option<Ownership>,
-    /// The entry of the last change to the ownership or the users. Absent from release 0.1.4.
-    #[serde(default)]
-    pub rules_index: Option<u64>,
+    /// The entry of the last change to the ownership or the users.
+    pub rules_index: u64,
     /// The shards that may have slots.
     pub registered: Vec<u64>,
     /// That of the last move that this node has led.
@@ -36,20 +35,14 @@ pub struct ShardStatus {
     pub keys: u64,
     pub memory_bytes: u64,
     pub map: Vec<Shard>,
-    /// Release 0.1.3 does not report it.
-    #[serde(default)]
-    pub stage: Option<Stage>,
+    pub stage: Stage,
     /// A sentence about each shard outside of the cluster that this node has met lately.
-    #[serde(default)]
     pub strangers: Vec<String>,
     /// The sentences about those strangers that claim the cluster's slots, or are halted with keys.
-    #[serde(default)]
     pub conflicts: Vec<String>,
     /// Whether this node would refuse to start without `--shard`.
-    #[serde(default)]
     pub needs_option: bool,
     /// Present while the shard is undivided.
-    #[serde(default)]
     pub census: Option<Findings>,
 }
 
@@ -73,12 +66,12 @@ impl ShardStatus {
             is_leader: host.is_leader(),
             registered: ownership.as_ref().map(|own| registered(&state, own)).unwrap_or_default(),
             ownership,
-            rules_index: Some(state.rules().get()),
+            rules_index: state.rules().get(),
             progress: shards.steward.progress.lock().clone(),
             keys: state.len(),
             memory_bytes: state.memory_bytes(),
             map: node.shard_map(),
-            stage: Some(host.stage()),
+            stage: host.stage(),
             strangers: host.strangers(),
             conflicts: host.conflicts(),
             needs_option: shards.needs_option(),

@@ -102,12 +102,6 @@ pub(super) enum Saved {
 pub(super) enum SaveError {
     #[error("{0}")]
     Client(#[from] ClientError),
-    #[error("{address} runs a release that does not support backups: upgrade it, or use the address of another node")]
-    Older { address: String },
-    #[error(
-        "{address} runs a release that cannot write this RDB format: take a backup, and use 'kv-node backup convert'"
-    )]
-    NoRdb { address: String },
     #[error(
         "{address} runs a release whose backups have no users: upgrade it, or add --with-users=no and save the users \
          with --users-to"
@@ -328,13 +322,10 @@ fn begin(client: &mut Client, args: &SaveArgs, form: Form) -> Result<Frame, Save
     };
     let request = [Some("KV.BACKUP"), args.stale.then_some("STALE"), option];
     client.call(&request.into_iter().flatten().collect::<Vec<_>>()).map_err(|error| match error {
-        ClientError::Refused { address, text } if text.starts_with("ERR unknown command") => {
-            SaveError::Older { address }
+        // Release 0.1.6 does not know `WITHUSERS`.
+        ClientError::Refused { address, text } if text == "ERR syntax error" && matches!(form, Form::WithUsers) => {
+            SaveError::NoUsers { address }
         }
-        ClientError::Refused { address, text } if text == "ERR syntax error" => match form {
-            Form::Rdb(_) => SaveError::NoRdb { address },
-            Form::WithUsers | Form::WithoutUsers => SaveError::NoUsers { address },
-        },
         ClientError::Refused { ref text, .. } if OLD_STATE_LEFT.iter().any(|start| text.starts_with(start)) => {
             SaveError::NoLeader(error)
         }

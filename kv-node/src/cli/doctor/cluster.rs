@@ -95,7 +95,7 @@ fn judge_clock(name: &str, ahead_ms: i64, time_ahead_ms: i64) -> Finding {
 fn judge_version(name: &str, status: &NodeStatus) -> Finding {
     let own = env!("CARGO_PKG_VERSION");
     let found = format!("{name} runs {}, and this binary is {own}", status.version);
-    if status.feature_level > Levels::REPLICATION_MAX || status.store_level > Some(Store::LEVEL_MAX) {
+    if status.feature_level > Levels::REPLICATION_MAX || status.store_level > Store::LEVEL_MAX {
         let found = format!("{found}, which cannot read what the cluster writes");
         return Finding::problem("version", found, "use the same release as the other nodes");
     }

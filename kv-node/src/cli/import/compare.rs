@@ -242,7 +242,7 @@ impl<'a> Comparer<'a> {
 
             let tolerance_ms =
                 if self.primaries.iter().all(|(_, knows)| knows.deadlines) { 0 } else { EXPIRY_MARGIN_MS };
-            let tolerance = Tolerance::of(host.target(), tolerance_ms)?;
+            let tolerance = Tolerance { expiry_ms: tolerance_ms, allows_rounding: host.target().skips_failures };
             let mut has_corrected = false;
             for key in chunk {
                 let ours = ours.remove(&key.1).flatten();
@@ -317,14 +317,7 @@ fn are_different_documents(theirs: Option<&Digest>, ours: Option<&Digest>) -> bo
 #[derive(Clone, Copy)]
 struct Tolerance {
     expiry_ms: u64,
-    allows_other_ids: bool,
     allows_rounding: bool,
-}
-
-impl Tolerance {
-    fn of(target: &mut Target, expiry_ms: u64) -> Result<Tolerance, Error> {
-        Ok(Tolerance { expiry_ms, allows_other_ids: !target.keeps_ids()?, allows_rounding: target.skips_failures })
-    }
 }
 
 fn how_different(theirs: Option<Digest>, ours: Option<Digest>, tolerance: Tolerance) -> Option<&'static str> {
@@ -339,8 +332,7 @@ fn how_different(theirs: Option<Digest>, ours: Option<Digest>, tolerance: Tolera
         (Some(theirs), Some(_)) if theirs.is_rounded && !tolerance.allows_rounding => {
             Some("has a JSON number that loses digits: make it a string in Redis, or add --skip-unsupported")
         }
-        (Some(theirs), Some(ours)) if !tolerance.allows_other_ids => theirs.producers.how_different(&ours.producers),
-        (Some(_), Some(_)) => None,
+        (Some(theirs), Some(ours)) => theirs.producers.how_different(&ours.producers),
     }
 }
 

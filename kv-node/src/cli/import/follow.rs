@@ -256,7 +256,7 @@ impl<'a> Follower<'a> {
         (self.begins_count, self.loader.tally) = (self.begins_count + 1, Tally::default());
         let target = self.loader.target();
         target.begin(true)?;
-        let clock_ms = if major >= Some(REDIS_WITH_EFFECTS) { target.hold_clock()? } else { None };
+        let clock_ms = if major >= Some(REDIS_WITH_EFFECTS) { Some(target.hold_clock()?) } else { None };
         let shards_count = primaries.len();
         let streams = Vec::new();
         target.stage = Stage::Replicating(Replication { clock_ms, shards_count, streams, items_count: None });

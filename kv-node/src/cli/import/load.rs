@@ -18,7 +18,7 @@ use super::error::Error;
 use super::indexes::change::Change;
 use super::parser::Parser;
 use super::rewrite::json::JsonModule;
-use super::rewrite::{IDS_LEFT_OUT, Rewritten, is, is_removal, rewrite};
+use super::rewrite::{Rewritten, is, is_removal, rewrite};
 use super::sorter::Sorter;
 use super::target::Target;
 use super::{now_ms, shown};
@@ -114,8 +114,6 @@ pub(super) struct Loader {
     pub(super) changed: Option<Keys>,
     /// The keys whose dumps do not fit.
     pub(super) skipped: Keys,
-    /// Whether it has said that idempotency keys are left out.
-    has_dropped_ids: bool,
     /// The keys and commands whose expiry times are postponed, until that is reported.
     postponed: Vec<String>,
 }
@@ -198,10 +196,6 @@ impl Loader {
                 let words: Vec<String> = commands[0].iter().take(2).map(|word| shown(word)).collect();
                 self.note_postponed(format!("the command {}", words.join(" ")))?;
                 commands.into_iter().try_for_each(|command| self.run(command))?;
-            }
-            Rewritten::AddOnce { with_key, plain } => {
-                let command = if self.keeps_ids()? { with_key } else { plain };
-                self.run(command)?;
             }
             Rewritten::Idempotency(command) => self.run_for_idempotency(command)?,
             Rewritten::Restore { key, deadline_ms, payload } => self.replace(&key, deadline_ms, Some(&payload))?,
@@ -369,30 +363,17 @@ impl Loader {
     fn part_for_idempotency(&mut self, part: Part<'_>) -> Result<(), Error> {
         let mut op = None;
         self.build(|key| key.add(part).map(|()| op = key.take_ops().next()))?;
-        let Some(op) = op else { return Ok(()) };
-        match (self.keeps_ids()?, &mut self.target) {
-            (true, Some(target)) => target.add_uncounted(|target| target.add_op(op)),
+        match (op, &mut self.target) {
+            (Some(op), Some(target)) => target.add_uncounted(|target| target.add_op(op)),
             _ => Ok(()),
         }
     }
 
     fn run_for_idempotency(&mut self, command: Vec<Bytes>) -> Result<(), Error> {
-        if !self.keeps_ids()? {
-            return Ok(());
-        }
         match (self.admit(&command)?, &mut self.target) {
             (Some(database), Some(target)) => target.add_uncounted(|target| target.add_command(database, command)),
             _ => Ok(()),
         }
-    }
-
-    /// Whether the cluster takes the idempotency keys of streams. If not, it stops or says so once.
-    fn keeps_ids(&mut self) -> Result<bool, Error> {
-        let keeps_ids = self.target.as_mut().map_or(Ok(true), Target::keeps_ids)?;
-        if !keeps_ids && !std::mem::replace(&mut self.has_dropped_ids, true) {
-            self.target().skip_or_stop(IDS_LEFT_OUT)?;
-        }
-        Ok(keeps_ids)
     }
 
     fn end_snapshot_key(&mut self) -> Result<(), Error> {

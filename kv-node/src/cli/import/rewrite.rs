@@ -29,10 +29,6 @@ end";
 pub(super) const DIVISIBLE: [(&str, &str, usize); 5] =
     [("DEL", "DEL", 1), ("UNLINK", "DEL", 1), ("MSET", "SET", 2), ("MSETNX", "SET", 2), ("JSON.MSET", "JSON.MSET", 3)];
 
-/// The message if the cluster is too old for the commands that record idempotency keys.
-pub(super) const IDS_LEFT_OUT: &str = "the cluster cannot take the ids of XADD IDMP and the settings of XCFGSET, so a \
-    producer's retry can add an entry again. To keep them, upgrade all nodes to 0.1.4 first";
-
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Rewritten {
     Nothing,
@@ -41,11 +37,6 @@ pub(super) enum Rewritten {
     Commands(Vec<Vec<Bytes>>),
     /// Commands with an expiry time that the hold [postpones](Hold::postpones).
     Postponed(Vec<Vec<Bytes>>),
-    /// An `XADD` that has added an entry, with and without its idempotency key.
-    AddOnce {
-        with_key: Vec<Bytes>,
-        plain: Vec<Bytes>,
-    },
     /// It changes only how a stream recognizes repeated entries.
     Idempotency(Vec<Bytes>),
     /// It is loaded like a key of a snapshot, because its fields may have expiry times.
@@ -226,7 +217,7 @@ fn add_entry(mut plain: Vec<Bytes>) -> Option<Rewritten> {
         return Some(Rewritten::Commands(vec![plain]));
     }
     let with_key = [&["KV.XADD".into(), plain[1].clone()], &once[..], &plain[2..]].concat();
-    Some(Rewritten::AddOnce { with_key, plain })
+    Some(Rewritten::Commands(vec![with_key]))
 }
 
 /// Redis makes a trim exact before it passes it on, but leaves its `LIMIT`, which a client may not
@@ -296,7 +287,7 @@ mod tests {
         let rewritten = |command: &str| rewrite(words(command), 0, Hold::None, JsonModule::Redis8);
         for once in ["IDMP p *", "idmpauto p"] {
             let with_key = words(&format!("KV.XADD k {once} MAXLEN = 5 1-1 f *"));
-            let expected = Rewritten::AddOnce { with_key, plain: words("XADD k MAXLEN = 5 1-1 f *") };
+            let expected = Rewritten::Commands(vec![with_key]);
             assert_eq!(rewritten(&format!("XADD k MAXLEN = 5 LIMIT 9 {once} 1-1 f *")), expected);
             assert_eq!(rewritten(&format!("XADD k {once} MAXLEN ~ 0 * f v")), Rewritten::Nothing);
         }

@@ -23,8 +23,6 @@ use kv_node_rdb::ops::PENDING_BYTES_MAX;
 use kv_node_rdb::position::{Position, Stage};
 use kv_node_resp::Frame;
 use kv_server::command::hold_clock;
-use kv_server::replication::levels::Feature;
-use kv_server::status::NodeStatus;
 use kv_store::internal::Effect;
 use kv_store::{Op, Space};
 
@@ -64,8 +62,6 @@ pub(super) struct Target {
     batch_bytes_max: usize,
     /// Whether `--skip-unsupported` was given.
     pub(super) skips_failures: bool,
-    /// Whether all shards take the idempotency keys of streams, once that has been asked.
-    keeps_ids: Option<bool>,
 }
 
 impl Target {
@@ -81,7 +77,6 @@ impl Target {
             gathered_bytes: 0,
             batch_bytes_max: *BATCH_BYTES.start(),
             skips_failures,
-            keeps_ids: None,
         };
         target.learn_position(&["KV.IMPORTPOSITION"]).map(|()| target)
     }
@@ -164,12 +159,8 @@ impl Target {
         Ok(())
     }
 
-    /// Stops the clock of the cluster until the import ends, and returns its time. `None` if the
-    /// cluster has a node that cannot do that.
-    pub(super) fn hold_clock(&mut self) -> Result<Option<u64>, Error> {
-        if !self.retry(|client| has(client, Feature::HeldClock))? {
-            return Ok(None);
-        }
+    /// Stops the clock of the cluster until the import ends, and returns its time.
+    pub(super) fn hold_clock(&mut self) -> Result<u64, Error> {
         self.add_op(hold_clock().encode().expect("it is short"))?;
         self.commit()?;
         let time = |client: &mut Client| {
@@ -179,25 +170,11 @@ impl Target {
                 _ => Err(client.nonsense("no time").into()),
             }
         };
-        self.lanes.iter_mut().try_fold(None, |latest, lane| Ok(latest.max(Some(lane.retry(time)?))))
-    }
-
-    /// Whether the cluster takes the idempotency keys of streams.
-    pub(super) fn keeps_ids(&mut self) -> Result<bool, Error> {
-        if let Some(known) = self.keeps_ids {
-            return Ok(known);
-        }
-        // The reply to a batch that is under way would be taken for the status.
-        self.settle_all()?;
-        let mut keeps_ids = true;
-        for lane in &mut self.lanes {
-            keeps_ids &= lane.retry(|client| has(client, Feature::PortableIdempotency))?;
-        }
-        Ok(*self.keeps_ids.insert(keeps_ids))
+        self.lanes.iter_mut().try_fold(0, |latest, lane| Ok(latest.max(lane.retry(time)?)))
     }
 
     /// Adds one op or command that does no harm if a resumed import repeats it. The position does
-    /// not count it, so it means the same to an importer that leaves such items out.
+    /// not count it, so it means the same as that of an importer that has left such items out.
     pub(super) fn add_uncounted(&mut self, add: impl FnOnce(&mut Target) -> Result<(), Error>) -> Result<(), Error> {
         if self.skipped_count == 0 {
             add(self)?;
@@ -485,12 +462,6 @@ impl Target {
              keys, run kv-node import --finish first and add --merge",
         ))
     }
-}
-
-fn has(client: &mut Client, feature: Feature) -> Result<bool, Error> {
-    let Frame::Bulk(status) = client.call(&["KV.STATUS"])? else { return Ok(false) };
-    let level = NodeStatus::from_json(&status).and_then(|status| status.store_level);
-    Ok(level.is_some_and(|level| feature.exists_at(level)))
 }
 
 /// The key of an op, unless it concerns all shards.

@@ -195,6 +195,14 @@ impl Client {
     }
 
     /// The error for a reply that does not fit the request.
+    /// The node has sent a status that lacks a field, or has one of another type.
+    pub(crate) fn unreadable_status(&self) -> ClientError {
+        self.nonsense(
+            "this release cannot read its status. If it is older than 0.1.6, upgrade it to 0.1.6 first, with the \
+             kv-node of that release",
+        )
+    }
+
     pub(crate) fn nonsense(&self, what: &'static str) -> ClientError {
         ClientError::Nonsense { address: self.address.clone(), what }
     }

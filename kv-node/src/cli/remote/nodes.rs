@@ -10,6 +10,7 @@ use kv_server::PeerProtection;
 use kv_server::status::NodeStatus;
 use kv_server::status::conditions::Condition;
 use kv_server::status::memory::MemoryStatus;
+use kv_store::internal::LEVEL_FLOOR;
 use serde::Serialize;
 
 use super::access::Access;
@@ -78,9 +79,7 @@ pub(crate) struct NodeReport {
 pub(crate) fn ask(address: &str, access: &Access) -> Result<NodeStatus, ClientError> {
     let mut client = Client::connect_with(address, STATUS_TIME_MAX, access)?;
     match client.call(&["KV.STATUS"])? {
-        Frame::Bulk(json) => {
-            NodeStatus::from_json(&json).ok_or_else(|| client.nonsense("status format not recognized by this release"))
-        }
+        Frame::Bulk(json) => NodeStatus::from_json(&json).ok_or_else(|| client.unreadable_status()),
         _ => Err(client.nonsense("the status is not a string")),
     }
 }
@@ -182,10 +181,10 @@ impl NodeReport {
             cluster_id: status.cluster_id,
             feature_level: Some(status.feature_level),
             feature_level_known: Some(status.feature_level_known),
-            store_level: status.store_level,
-            store_level_known: status.store_level_known,
+            store_level: Some(status.store_level),
+            store_level_known: Some(status.store_level_known),
             upgrade_held_by: Some(status.upgrade_held_by),
-            upgrade_on_request: status.upgrade_on_request,
+            upgrade_on_request: Some(status.upgrade_on_request),
             clock_ahead_ms: Some(status.clock_ahead_ms),
             state_differs: Some(status.state_differs),
             states_undecided: Some(status.states_undecided),
@@ -195,15 +194,15 @@ impl NodeReport {
             role_reason: Some(status.role_reason),
             problems: Some(status.problems),
             disk_free_bytes: status.disk_free_bytes,
-            memory: status.memory,
+            memory: Some(status.memory),
             disk_low: status.disk_free_bytes.zip(status.disk_needed_bytes).map(|(free, needed)| free < needed),
             disk_full: Some(status.disk_full),
             archive: status.archive,
             open_to: status.open_to,
             peer_protection: status.peer_protection,
             cluster_keys: Some(status.cluster_keys),
-            conditions: status.conditions,
-            members: status.members,
+            conditions: Some(status.conditions),
+            members: Some(status.members),
             shard: status.shard,
         }
     }
@@ -260,6 +259,11 @@ impl NodeReport {
     /// Whether anything has answered at one of its addresses.
     pub(crate) fn runs(&self) -> bool {
         self.reachable || self.awaits_addition || self.refusal.is_some() || self.peer_refusal.is_some()
+    }
+
+    /// Whether its cluster is below the level from which this release serves clients.
+    pub(crate) fn is_below_floor(&self) -> bool {
+        [self.feature_level, self.store_level].into_iter().flatten().any(|level| level < LEVEL_FLOOR)
     }
 
     /// The role in a table of a node that has not told its status.

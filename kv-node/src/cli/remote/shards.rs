@@ -83,7 +83,7 @@ impl Waiting {
 fn ask(address: &str, access: &Access) -> Result<ShardStatus, ClientError> {
     let mut client = Client::connect_with(address, STATUS_TIME_MAX, access)?;
     let Frame::Bulk(json) = client.call(&["KV.SHARD", "STATUS"])? else { return Err(client.nonsense("not a string")) };
-    ShardStatus::from_json(&json).ok_or_else(|| client.nonsense("status format not recognized by this release"))
+    ShardStatus::from_json(&json).ok_or_else(|| client.unreadable_status())
 }
 
 impl<'a> Fleet<'a> {
@@ -99,13 +99,15 @@ impl<'a> Fleet<'a> {
             roster,
             claims: Claims::default(),
             outsiders: BTreeMap::new(),
-            replaced: (status.stage == Some(Stage::Replaced)).then_some(status.shard),
+            replaced: (status.stage == Stage::Replaced).then_some(status.shard),
             undivided: None,
             strangers: BTreeSet::new(),
             conflicts: BTreeSet::new(),
         };
         fleet.learn(&status, address);
-        fleet.outsiders.extend(status.stage.filter(|stage| stage.is_outside()).map(|stage| (status.shard, stage)));
+        if status.stage.is_outside() {
+            fleet.outsiders.insert(status.shard, status.stage);
+        }
         fleet.registered = match status.ownership {
             Some(own) if own.waiting.is_none() => status.registered.into_iter().collect(),
             _ => fleet.addresses.keys().copied().collect(),
@@ -113,7 +115,7 @@ impl<'a> Fleet<'a> {
         Ok(fleet)
     }
 
-    /// The same, but `None` if the cluster is not sharded, or of an earlier release.
+    /// The same, but `None` if the cluster is not sharded.
     pub(crate) fn of_sharded(address: &str, access: &'a Access) -> Result<Option<Fleet<'a>>, ClientError> {
         let is_sharded = super::nodes::ask(address, access)?.shard.is_some();
         is_sharded.then(|| Fleet::discover(address, access)).transpose()
@@ -157,8 +159,8 @@ impl<'a> Fleet<'a> {
                 continue;
             }
             // A removed shard answers until its nodes are stopped.
-            if let Some(stage) = status.stage.filter(|stage| stage.is_outside() && *stage != Stage::Removed) {
-                self.outsiders.insert(shard, stage);
+            if status.stage.is_outside() && status.stage != Stage::Removed {
+                self.outsiders.insert(shard, status.stage);
                 continue;
             }
             self.outsiders.remove(&shard);
@@ -220,13 +222,6 @@ impl<'a> Fleet<'a> {
             others.into_iter().find_map(|other| self.status(other));
         }
         Err(ShardError::Unavailable(shard))
-    }
-
-    /// Whether a shard knows this subcommand of `KV.SHARD`. Those of earlier releases lack some.
-    pub(crate) fn knows(&mut self, shard: u64, subcommand: &str) -> Result<bool, ShardError> {
-        let lines = self.order(shard, &["HELP"])?.items().unwrap_or_default();
-        let begins_line = |line: &Frame| matches!(line, Frame::Simple(text) if text.starts_with(subcommand));
-        Ok(lines.iter().any(begins_line))
     }
 
     /// Sends `KV.SHARD` with these arguments to a shard, until it is accepted or refused for good.

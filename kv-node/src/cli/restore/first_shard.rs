@@ -3,7 +3,7 @@
 use kv_node_util::hex::hex;
 use kv_repl::BoxError;
 use kv_server::ownership::Ownership;
-use kv_server::replication::levels::Feature;
+use kv_store::internal::LEVEL_FLOOR;
 use kv_store::{Outcome, Store};
 
 use crate::cli::backup::{Contents, SavedShard};
@@ -25,7 +25,7 @@ pub(super) fn convert(store: &mut Store, contents: &mut Contents, wanted: Option
         _ => return Ok(()),
     };
 
-    store.set_level(store.level().max(Feature::Shards.level()));
+    store.set_level(store.level().max(LEVEL_FLOOR));
     store.ignore_rules();
     let op = Ownership::undivided(raft, restored).to_op();
     if store.apply(contents.summary.last.index, store.clock_ms(), &op) != Outcome::Done {

@@ -9,7 +9,6 @@ use std::thread;
 use kv_node_rdb::commands::{Command, KeyCommands, Receiver, has_expired, signed, text};
 use kv_node_resp::Frame;
 use kv_server::backend::wall_clock_ms;
-use kv_server::replication::levels::TOO_NEW;
 use kv_store::description::{Extent, describe};
 use kv_store::internal::{Slots, slot_of};
 use kv_store::{ReadView, Space, StoredValueRef};
@@ -256,16 +255,12 @@ impl Request {
     }
 
     fn send(&self, route: Route<'_>) -> Result<(), ClientError> {
-        let reply = route.call(&self.words);
-        let (Err(ClientError::Refused { text, .. }), Some(fallback)) = (&reply, &self.fallback) else {
-            return reply.map(drop);
-        };
-        let is_unknown = text.starts_with("ERR unknown command") || text == TOO_NEW;
-        match &fallback[..] {
-            [] if is_unknown => Ok(()),
-            // Data is not left out for want of a permission.
-            [_, ..] if is_unknown || text.starts_with("NOPERM") => route.call(fallback).map(drop),
-            _ => reply.map(drop),
+        match (route.call(&self.words), self.fallback.as_deref()) {
+            // An empty fallback would leave data out for want of a permission.
+            (Err(ClientError::Refused { text, .. }), Some(fallback @ [_, ..])) if text.starts_with("NOPERM") => {
+                route.call(fallback).map(drop)
+            }
+            (reply, _) => reply.map(drop),
         }
     }
 }

@@ -27,9 +27,9 @@ use kv_repl::backups::{RestoreError, SavedState};
 use kv_server::access::protection::BOOTSTRAP_MARK;
 use kv_server::auth::users::SETTING;
 use kv_server::node::bootstrap::{RESTORED, start_alone};
-use kv_server::replication::levels::Feature;
 use kv_server::shards::common::items::forgetting_ops;
 use kv_store::internal::Slots;
+use kv_store::internal::{LEVEL_FLOOR, packed_level};
 use kv_store::{Index, Store};
 
 use self::databases::{DATABASES_COUNT, Databases};
@@ -193,18 +193,20 @@ fn to_directory(
         let summary = contents.summary;
         let chosen = users::choose(of_file, args.with_users != Some(false), &machine, contents.users)?;
         kept = settings::kept_of(&machine);
+
+        // The state of an archive becomes like that of a backup: the new cluster raises its level
+        // by itself, and has only the settings that are added here.
+        let level = LEVEL_FLOOR.max(packed_level(&machine));
+        machine.set_level(level);
+        machine.replace_settings(b"");
         if contents.shard.is_some() {
-            machine.set_level(Feature::Shards.level());
-            machine.replace_settings(b"");
             for op in forgetting_ops() {
                 machine.apply(summary.last.index, 0, &op);
             }
         }
-        // The state of an archive becomes like that of a backup: the new cluster raises its level
-        // by itself, and has only the settings that are added here.
-        machine.set_level(1);
-        machine.replace_settings(b"");
+
         let mut saved = SavedState::of_backup(machine, &summary);
+        saved.level = Some(level);
         settings::store(&mut saved, RESTORED, b"", false)?;
         kept.iter()
             .try_for_each(|(name, value)| settings::add(&mut saved, name.as_bytes(), value.as_bytes(), false))?;

@@ -2,7 +2,6 @@
 
 use kv_repl::BoxError;
 use kv_repl::backups::SavedState;
-use kv_server::replication::levels::Feature;
 use kv_server::replication::settings::KEPT;
 use kv_store::{Op, Outcome, ReadView, Store};
 use sha2::{Digest, Sha256};
@@ -24,10 +23,8 @@ pub(super) fn add(saved: &mut SavedState<Store>, name: &[u8], value: &[u8], is_r
 pub(super) fn store(saved: &mut SavedState<Store>, name: &[u8], value: &[u8], is_rule: bool) -> Result<(), BoxError> {
     let state = &mut saved.state;
     let op = Op::SetSetting { name, value: Some(value), is_rule };
-    state.machine.set_level(Feature::Settings.level());
     if state.machine.apply(state.last.index, state.clock_ms, &op.encode()?) != Outcome::Done {
         return Err("the users and settings exceed their total size limit".into());
     }
-    saved.level = Some(Feature::Settings.level());
     Ok(())
 }

@@ -363,7 +363,7 @@ async fn start_replica(
     config.changes_bytes_max = 0;
     let is_new =
         bootstrap::mark_if_new(&args.dir).map_err(|source| ServeError::Directory { path: args.dir.clone(), source })?;
-    // A leader of an earlier release would hold a new cluster at the first level.
+    // A leader of release 0.1.6 would hold a new cluster below the level at which this node serves.
     config.raft.campaigns_at_start |= is_new && args.hold_upgrade;
     match transport {
         PeerTransport::Plain(tcp) if args.accepted_peers()? == Peers::Local => {

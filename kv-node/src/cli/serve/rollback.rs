@@ -79,7 +79,7 @@ async fn look(archive: &Archive, replica: &Replica<Store>) -> Finding {
 async fn record(node: &Node, replica: &Replica<Store>, lineage: Lineage, finding: Option<Finding>) {
     match finding {
         None => {}
-        // A leader of an earlier release does not store it. The next start tries again.
+        // A leader of release 0.1.6 does not store it. The next start tries again.
         Some(finding @ Finding::Continues(_)) => store_finding(replica, lineage, finding).await,
         Some(finding @ Finding::Behind(rollback)) => {
             set_guard(node, Guard::Held);

@@ -54,11 +54,8 @@ pub(super) fn await_uploads(fleet: &mut Fleet<'_>, shards: &BTreeSet<u64>, acces
 fn await_upload(fleet: &mut Fleet<'_>, shard: u64, access: &Access, deadline: Instant) -> bool {
     let mut taken_over = None;
     loop {
-        if taken_over.is_none()
-            && let Some(status) = fleet.status(shard)
-        {
-            let applied = || statuses(fleet, shard, access).iter().map(|node| node.applied).max();
-            taken_over = status.rules_index.or_else(applied);
+        if taken_over.is_none() {
+            taken_over = fleet.status(shard).map(|status| status.rules_index);
         }
 
         let archives: Vec<_> = statuses(fleet, shard, access).into_iter().filter_map(|node| node.archive).collect();

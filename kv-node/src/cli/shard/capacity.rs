@@ -72,19 +72,12 @@ impl Memory {
     fn of(fleet: &mut Fleet<'_>, shard: u64, access: &Access) -> Result<Option<Memory>, ShardError> {
         let used_bytes = fleet.await_status(shard)?.memory_bytes;
         let status = ask(addresses::choose(&fleet.address_list(shard), access), access)?;
-        Ok(status.memory.and_then(|memory| memory.limit_bytes).map(|limit_bytes| Memory { used_bytes, limit_bytes }))
+        Ok(status.memory.limit_bytes.map(|limit_bytes| Memory { used_bytes, limit_bytes }))
     }
 }
 
 fn bytes_by_slot(fleet: &mut Fleet<'_>, shard: u64) -> Result<Vec<u64>, ShardError> {
     let slots_count = usize::from(SLOTS_COUNT);
-    if !fleet.knows(shard, "SIZES")? {
-        // Release 0.1.5 tells only the sum.
-        let status = fleet.await_status(shard)?;
-        let owned_count = status.ownership.unwrap_or_default().slots.len().max(1);
-        return Ok(vec![status.memory_bytes.div_ceil(owned_count as u64); slots_count]);
-    }
-
     let number = |size: Frame| if let Frame::Integer(bytes) = size { u64::try_from(bytes).ok() } else { None };
     let sizes = fleet.order_within(shard, &["SIZES"], SIZES_TIME_MAX)?.items().unwrap_or_default();
     let sizes: Option<Vec<u64>> = sizes.into_iter().map(number).collect();

@@ -218,10 +218,9 @@ fn add(cluster: &Cluster, peers: &[(u64, String)]) -> Result<(), ShardError> {
     let through = fleet.any_available(None)?;
 
     // A seat for a shard that never answers would make every check of the cluster fail.
-    if fleet.knows(through, "PROBE")? {
-        let probed = order_with_peers(&mut fleet, through, "PROBE", peers);
-        probed.map_err(|error| ShardError::Other(format!("nothing was added: {error}")))?;
-    }
+    let probed = order_with_peers(&mut fleet, through, "PROBE", peers);
+    probed.map_err(|error| ShardError::Other(format!("nothing was added: {error}")))?;
+
     if let Err(error) = order_with_peers(&mut fleet, through, "ADD", peers) {
         let own = fleet.status(through).and_then(|status| status.ownership);
         if !own.is_some_and(|own| is_reserved(&own, shard)) {

@@ -101,7 +101,7 @@ fn await_moves_from_gone(fleet: &mut Fleet<'_>, slots: &Slots) -> Result<Slots, 
 pub(super) fn give_up(moving: &Moving, mut fleet: Fleet<'_>, shard: u64) -> Result<(), ShardError> {
     let through = fleet.any_available(Some(shard))?;
     let reported = fleet.await_status(through)?.map.into_iter().find(|one| one.number == shard).map(|one| one.slots);
-    let answers = fleet.status(shard).is_some_and(|status| status.stage != Some(Stage::Removed));
+    let answers = fleet.status(shard).is_some_and(|status| status.stage != Stage::Removed);
     check(!answers, || {
         format!("shard {shard} still answers: remove it without --give-up-keys, or stop its machines first")
     })?;

@@ -191,7 +191,7 @@ impl ShardReport {
             progress: moving.is_some().then_some(status.progress),
             moving,
             failure,
-            stage: status.stage,
+            stage: Some(status.stage),
             withheld,
             ..report
         }

@@ -31,7 +31,7 @@ pub(super) struct MarkRecord {
     pub(super) digest: [u8; 32],
     /// `digest`, computed again from every stored byte.
     pub(super) audit: [u8; 32],
-    /// The spaces that have keys. Earlier releases name none.
+    /// The spaces that have keys.
     pub(super) spaces: Vec<u32>,
 }
 

@@ -13,18 +13,12 @@ use crate::cli::doctor::Finding;
 /// At its peak, a node needs up to so many times the size of its data.
 const PEAK_FACTOR: f64 = 1.5;
 
-pub(super) const ALL: [Check; 5] = [
-    unreported,
+pub(super) const ALL: [Check; 4] = [
     |node, _| open_users(node.protections().filter(|_| node.has_current_state())?),
     memory_fit,
     |node, _| exposed_files(node.protections()?),
     |node, _| recovery_flags(node.protections()?),
 ];
-
-fn unreported(node: &Node, _: &[Node]) -> Option<Finding> {
-    let found = "users without a password, the memory of the machine, readable secrets and leftover flags are unknown";
-    node.setup.as_ref()?.protections.is_none().then(|| Finding::skipped("protections", found, "upgrade to 0.1.6"))
-}
 
 fn open_users(Protections { open_users, .. }: &Protections) -> Option<Finding> {
     let found = format!("any password logs in as {}, with permissions", open_users.join(", "));
@@ -73,6 +67,6 @@ impl Node {
     }
 
     fn protections(&self) -> Option<&Protections> {
-        self.setup.as_ref()?.protections.as_ref()
+        self.setup.as_ref().map(|setup| &setup.protections)
     }
 }

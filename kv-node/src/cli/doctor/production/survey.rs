@@ -122,7 +122,7 @@ impl Survey {
     /// Adds the members of one Raft cluster. The reports may also name former members.
     fn add_members(&mut self, reports: Vec<NodeReport>, access: &Access) {
         let Some(newest) = reports.iter().max_by_key(|report| (report.term, report.committed)).cloned() else { return };
-        // Before the bootstrap, and in releases that do not list the members, all nodes count.
+        // Before the bootstrap, all nodes count.
         let members = newest.members.filter(|members| !members.is_empty());
         self.add_remarks_on_members(&reports, newest.shard);
 
@@ -155,21 +155,12 @@ impl Survey {
             self.note(found, "see kv-node status, and run the check again when the node is ready");
         }
 
-        let mut setup = None;
-        if report.peer_protection.is_none() {
-            let version = report.version.as_deref().unwrap_or_default();
-            let found = format!("{name} cannot be judged: it runs {version}, and does not report how it is set up");
-            self.note(found, "upgrade it to kv-node 0.1.5 or later: see docs/upgrade.md");
-        } else {
-            match ask_setup(report.addr.as_deref().unwrap_or_default(), access) {
-                Ok(told) => setup = Some(told),
-                Err(error) => {
-                    let advice = "check that its archive directory responds, and run the check again";
-                    self.note(format!("{name} cannot be judged: {error}"), advice);
-                }
-            }
+        let setup = ask_setup(report.addr.as_deref().unwrap_or_default(), access);
+        if let Err(error) = &setup {
+            let advice = "check that its archive directory responds, and run the check again";
+            self.note(format!("{name} cannot be judged: {error}"), advice);
         }
-        self.nodes.push(Node { report, setup });
+        self.nodes.push(Node { report, setup: setup.ok() });
     }
 }
 
@@ -180,5 +171,5 @@ fn name(report: &NodeReport) -> String {
 fn ask_setup(address: &str, access: &Access) -> Result<Setup, ClientError> {
     let mut client = Client::connect_with(address, ANSWER_TIME_MAX, access)?;
     let Frame::Bulk(json) = client.call(&["KV.STATUS", "SETUP"])? else { return Err(client.nonsense("not a string")) };
-    Setup::from_json(&json).ok_or_else(|| client.nonsense("setup format not recognized by this release"))
+    Setup::from_json(&json).ok_or_else(|| client.unreadable_status())
 }

@@ -21,7 +21,7 @@ fn good_node(id: u64) -> Node {
         memory: Some(memory),
         archive: Some(archive),
         upgrade_on_request: Some(false),
-        version: Some("0.1.5".to_owned()),
+        version: Some("0.1.6".to_owned()),
         members: Some([1, 2, 3].map(|id| (id, "voter".to_owned())).into()),
         hash_index: Some(9),
         ..NodeReport::unknown(id, String::new())
@@ -30,7 +30,7 @@ fn good_node(id: u64) -> Node {
         settings: [("databases", "16"), ("archive", "/a")].map(|(name, value)| (name.into(), value.into())).into(),
         hash_function: Some(HashFunction::Highway.name().to_owned()),
         archive_directory: Some(Storage::Network),
-        protections: Some(Protections { memory_bytes: Some(2 << 30), ..Protections::default() }),
+        protections: Protections { memory_bytes: Some(2 << 30), ..Protections::default() },
         ..Setup::default()
     };
     Node { report, setup: Some(setup) }
@@ -41,7 +41,7 @@ fn setup(node: &mut Node) -> &mut Setup {
 }
 
 fn protections(node: &mut Node) -> &mut Protections {
-    setup(node).protections.as_mut().unwrap()
+    &mut setup(node).protections
 }
 
 fn local(identity: &str) -> Option<Storage> {
@@ -84,7 +84,7 @@ fn each_flaw_is_one_risk() {
         (|node| setup(node).hash_function = Some(HashFunction::Sha256.name().into()), "state hash: node 2: "),
         (|node| raise(node, "certificate_expiring", "warning"), "certificates: it is so"),
         (|node| raise(node, "disk_full", "critical"), "conditions: it is so"),
-        (|node| node.report.version = Some("0.1.6".into()), "differences: version is "),
+        (|node| node.report.version = Some("0.1.7".into()), "differences: version is "),
         (|node| node.report.cluster_keys = Some(vec!["aa".into(), "bb".into()]), "differences: cluster-key-file is "),
         (
             |node| setup(node).settings.extend([("databases".into(), "4".into())]),

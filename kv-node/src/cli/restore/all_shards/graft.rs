@@ -2,12 +2,8 @@
 
 use kv_repl::BoxError;
 use kv_store::description::{Extent, describe};
-use kv_store::internal::{Slots, slot_of};
+use kv_store::internal::{LEVEL_FLOOR, Slots, slot_of};
 use kv_store::{Index, Op, Outcome, ReadView, Store};
-
-/// The level that has all ops, but makes no long hashes. Release 0.1.5 can read its results, so a
-/// restore of its archive can still hold the upgrade.
-const OPS_LEVEL: u16 = 7;
 
 /// The changes count as a part of the entry `last`.
 pub(super) fn replace_keys(store: &mut Store, last: Index, slots: &Slots, from: &ReadView) -> Result<(), BoxError> {
@@ -33,7 +29,7 @@ pub(super) fn replace_keys(store: &mut Store, last: Index, slots: &Slots, from: 
 
 /// Applies an op as a part of the entry `last`, at whatever level it needs.
 pub(super) fn apply(store: &mut Store, last: Index, op: Op<'_>) -> Result<(), BoxError> {
-    store.set_level(store.level().max(OPS_LEVEL));
+    store.set_level(store.level().max(LEVEL_FLOOR));
     let op = Op::UnderRules { rules: store.rules(), op: Box::new(op) };
     match store.apply(last, 0, &op.encode()?) {
         refusal @ (Outcome::Invalid
