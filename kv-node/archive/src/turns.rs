@@ -6,8 +6,7 @@
 //! that does no harm, because objects are never replaced.
 //!
 //! The position that the writer has found in the archive is *verified*. It replaces what other
-//! nodes remember, even if it is lower: objects may have been removed. Release 0.1.1 neither
-//! sends nor reads the two `verified` fields.
+//! nodes remember, even if it is lower: objects may have been removed.
 //!
 //! ```text
 //! report := 97:u8  id:u64  flags:u8  applied:u64  first kept:u64  position
@@ -185,7 +184,7 @@ impl Answer {
         }
         let is_your_turn = from.try_get_u8().ok()? != 0;
         let archived = Position::take(&mut from)?;
-        Some(Answer { is_your_turn, archived, is_verified: from.try_get_u8().is_ok_and(|flag| flag != 0) })
+        Some(Answer { is_your_turn, archived, is_verified: from.try_get_u8().ok()? != 0 })
     }
 }
 
@@ -253,7 +252,7 @@ mod tests {
         assert_eq!(hear(3, 40, true), 50, "it is not the writer");
         assert_eq!(hear(2, 30, true), 30);
         assert_eq!(hear(3, 50, false), 30, "an outdated position does not come back");
-        assert_eq!(hear(2, 60, false), 60, "a writer of release 0.1.1 never verifies");
+        assert_eq!(hear(2, 60, false), 60, "the writer can raise it before it has verified it");
     }
 
     #[test]
@@ -262,14 +261,11 @@ mod tests {
         let report = Report { is_verified: true, ..report(2, 7) };
         assert_eq!(Report::decode(&report.encode()), Some(report));
         assert_eq!(Answer::decode(&answer.encode()), Some(answer));
-        let released = answer.encode().len() - 1;
-        assert_eq!(Answer::decode(&answer.encode()[..released]), Some(Answer { is_verified: false, ..answer }));
-        for end in 0..released {
+        for end in 0..answer.encode().len() {
             assert_eq!(
                 (Answer::decode(&answer.encode()[..end]), Report::decode(&answer.encode()[..end])),
                 (None, None)
             );
         }
-        assert_eq!(Answer::decode(b""), None, "an older release does not know the request");
     }
 }

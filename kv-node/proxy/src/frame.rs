@@ -14,12 +14,12 @@
 //! hello    := version:u8 (1)  1:u8  bytes(user)  bytes(password)...                  discovery
 //!           | version:u8 (1)  3:u8  bytes(user)  bytes(password)...                  with shards
 //!           | version:u8 (1)  2:u8  id:u64  attempt:u64  is remote:u8  resumes:u8    a client
-//!             [keeps messages:u8  allows dormancy:u8  serves shards:u8]
+//!             keeps messages:u8  allows dormancy:u8  [serves shards:u8]
 //! frame    := kind:u8  length:u32  body
 //!
 //! from the proxy
 //! 1 input  := acknowledged:u64  the client's bytes
-//! 2 end    := [silence in ms:u64]                     the client has closed its sending side
+//! 2 end    := silence in ms:u64                       the client has closed its sending side
 //! 3 resume := offset:u64  silence in ms:u64  items:u64  has sent more:u8  token
 //! 4 item   := bytes(key)  value
 //! 5 ports  := ports                                   before input, to a node that has sent a roster
@@ -45,8 +45,8 @@
 //! again. The proxy sends no input beyond `limit`, so that a node need not buffer much to get to an
 //! acknowledgment. A node may close a link at any time, which means the same as `move`.
 //!
-//! Release 0.1.5 neither sends nor reads the fields in brackets, and the flag 4. Absent ones are 0.
-//! It answers the hello with shards with [`UNKNOWN_HELLO`]. See [`Roster`] and [`Ports`] for those.
+//! The field in brackets is left out if it is 0. See [`Roster`] and [`Ports`] for the frames about
+//! shards.
 
 mod shards;
 
@@ -62,7 +62,8 @@ const HEAD_BYTES: usize = 5;
 pub const INPUT_BYTES_MAX: usize = 64 << 10;
 
 /// The error reply to a hello that a node cannot read.
-pub const UNKNOWN_HELLO: &str = "ERR only kv-node proxy sends this command, and this one is of a newer release";
+pub const UNKNOWN_HELLO: &str =
+    "ERR only kv-node proxy sends this command, and this one is of a newer release, or older than 0.1.6";
 
 /// These bytes are no frame, or belong to a later release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -300,10 +301,11 @@ impl Hello {
                 hello.put_u8(2);
                 hello.put_u64_le(client.id);
                 hello.put_u64_le(client.attempt);
-                hello.extend([client.is_remote, client.resumes].map(u8::from));
-                let later = [client.keeps_messages, client.allows_dormancy, client.serves_shards];
-                let sent_count = later.iter().rposition(|flag| *flag).map_or(0, |last| last + 1);
-                hello.extend(later[..sent_count].iter().map(|flag| u8::from(*flag)));
+                let flags = [client.is_remote, client.resumes, client.keeps_messages, client.allows_dormancy];
+                hello.extend(flags.map(u8::from));
+                if client.serves_shards {
+                    hello.put_u8(1);
+                }
             }
         }
         [format!("*2\r\n$9\r\nKV.ATTACH\r\n${}\r\n", hello.len()).as_bytes(), &hello, b"\r\n"].concat()
@@ -327,8 +329,8 @@ impl Hello {
                 attempt: fields.number()?,
                 is_remote: fields.flag()?,
                 resumes: fields.flag()?,
-                keeps_messages: !fields.0.is_empty() && fields.flag()?,
-                allows_dormancy: !fields.0.is_empty() && fields.flag()?,
+                keeps_messages: fields.flag()?,
+                allows_dormancy: fields.flag()?,
                 serves_shards: !fields.0.is_empty() && fields.flag()?,
             })),
             _ => Err(Malformed),
@@ -377,7 +379,7 @@ impl<'a> ToNode<'a> {
         let mut fields = Fields(body);
         let frame = match kind {
             1 => ToNode::Input { acknowledged: fields.number()?, bytes: fields.0 },
-            2 => ToNode::End { silence_ms: if body.is_empty() { 0 } else { fields.number()? } },
+            2 => ToNode::End { silence_ms: fields.number()? },
             3 => ToNode::Resume {
                 offset: fields.number()?,
                 silence_ms: fields.number()?,

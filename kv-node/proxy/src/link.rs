@@ -10,7 +10,7 @@ use bytes::{BufMut, BytesMut};
 use thiserror::Error;
 use tokio::io::{AsyncReadExt, AsyncWrite};
 
-use crate::frame::{Hello, Malformed, ToNode, ToProxy, UNKNOWN_HELLO};
+use crate::frame::{Hello, Malformed, ToNode, ToProxy};
 use crate::queue::{BLOCK_BYTES, IDLE_BYTES};
 use crate::{Connected, Dialer, Stream};
 
@@ -31,9 +31,6 @@ pub(crate) enum LinkError {
     /// It has answered the hello with this error reply.
     #[error("{}", explain(.0))]
     Refused(String),
-    /// It is of an earlier release than the hello.
-    #[error("it does not know this release of the proxy")]
-    UnknownHello,
     #[error("the node requires TLS: use --tls-authority")]
     RequiresTls,
 }
@@ -77,11 +74,7 @@ impl Link {
             } else if let Some(error) = received.strip_prefix(b"-") {
                 if error.ends_with(b"\n") || error.len() > ERROR_BYTES_MAX {
                     let reply = String::from_utf8_lossy(error).trim_end().to_owned();
-                    return Err(if reply == UNKNOWN_HELLO {
-                        LinkError::UnknownHello
-                    } else {
-                        LinkError::Refused(reply)
-                    });
+                    return Err(LinkError::Refused(reply));
                 }
             } else if let Some((frame, length)) = ToProxy::decode(received, FRAME_BYTES_MAX)? {
                 let result = handle(frame);
@@ -195,7 +188,7 @@ impl Link {
 /// login.
 fn explain(reply: &str) -> String {
     if reply.starts_with("ERR unknown command") || reply.starts_with("NOAUTH") {
-        "it does not know proxies: it must be the client port of kv-node 0.1.5 or later".to_owned()
+        "it does not know proxies: it must be the client port of kv-node 0.1.6 or later".to_owned()
     } else {
         format!("it answered: {}", reply.escape_debug())
     }

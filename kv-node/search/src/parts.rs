@@ -31,10 +31,7 @@ pub enum Question {
     /// `FT.SEARCH`
     Search,
     /// `FT.AGGREGATE`
-    Aggregate {
-        /// Whether the part may leave out rows, which release 0.1.4 does not understand.
-        may_reduce: bool,
-    },
+    Aggregate,
     /// `FT.INFO`
     Info,
     /// `FT.TAGVALS`
@@ -69,7 +66,7 @@ impl Question {
     pub fn timeout(self, words: &[Bytes]) -> Option<Duration> {
         match self {
             Question::Search => Search::timeout(words),
-            Question::Aggregate { .. } => Aggregation::timeout(words),
+            Question::Aggregate => Aggregation::timeout(words),
             Question::Info | Question::TagValues => None,
         }
     }
@@ -80,10 +77,7 @@ impl Index {
     pub fn part(&self, question: Question, words: &[Bytes]) -> Result<Bytes> {
         let part = match question {
             Question::Search => Search::new(words, &self.definition, self.limits)?.part(self)?,
-            Question::Aggregate { may_reduce } => {
-                let aggregation = Aggregation::new(words, &self.definition, self.limits)?;
-                if may_reduce { aggregation.reduced_part(self)? } else { aggregation.whole_part(self)? }
-            }
+            Question::Aggregate => Aggregation::new(words, &self.definition, self.limits)?.part(self)?,
             Question::Info => Census::of(self)?.into_part(),
             Question::TagValues => tag_values::part(self, words)?,
         };

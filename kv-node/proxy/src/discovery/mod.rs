@@ -98,10 +98,7 @@ fn log_change(shard: Option<u64>, before: Option<&Leadership>, now: &Leadership)
 /// Reports each status at an address, and each failure.
 async fn watch(proxy: Arc<Proxy>, address: String, reports: mpsc::Sender<(String, Report)>) {
     loop {
-        let Err(mut error) = listen(&proxy, &address, proxy.options.serves_shards, &reports).await;
-        if proxy.options.serves_shards && matches!(error, LinkError::UnknownHello) {
-            Err(error) = listen(&proxy, &address, false, &reports).await;
-        }
+        let Err(error) = listen(&proxy, &address, &reports).await;
         // The receiver ends together with this task.
         let _ = reports.send((address.clone(), Err(error))).await;
         sleep(RETRY_PAUSE).await;
@@ -111,11 +108,10 @@ async fn watch(proxy: Arc<Proxy>, address: String, reports: mpsc::Sender<(String
 async fn listen(
     proxy: &Proxy,
     address: &str,
-    serves_shards: bool,
     reports: &mpsc::Sender<(String, Report)>,
 ) -> Result<Infallible, LinkError> {
     let silent = |_| io::Error::new(io::ErrorKind::TimedOut, "it does not answer");
-    let hello = Hello::Discovery { login: proxy.dialer.login()?, serves_shards };
+    let hello = Hello::Discovery { login: proxy.dialer.login()?, serves_shards: proxy.options.serves_shards };
     let mut link = timeout(SILENCE_MAX, Link::open(&*proxy.dialer, address, None, &hello)).await.map_err(silent)??;
     loop {
         let status = link.next(|frame| match frame {

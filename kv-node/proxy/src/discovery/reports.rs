@@ -83,7 +83,7 @@ impl Reports {
 
     /// For each cluster, the Raft cluster at each configured address that leads to it.
     fn votes(&self) -> BTreeMap<&str, Vec<&str>> {
-        // Not all nodes of a shard name its roster: one may be starting, or of an earlier release.
+        // Not all nodes of a shard name its roster: one may be starting.
         let roster_ids = self.statuses().filter_map(|(_, status)| Some((&status.cluster, &status.roster.as_ref()?.id)));
         let roster_ids: BTreeMap<&String, &String> = roster_ids.filter(|(_, id)| !id.is_empty()).collect();
 

@@ -36,9 +36,9 @@ fn frames_arrive_as_they_were_and_only_whole() {
 #[test]
 fn the_bytes_stay_the_same() {
     let hello = Hello::Client(ClientHello { id: 1, attempt: 2, resumes: true, ..ClientHello::default() });
-    let request = b"*2\r\n$9\r\nKV.ATTACH\r\n$20\r\n\x01\x02\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\0\x01\r\n";
+    let request = b"*2\r\n$9\r\nKV.ATTACH\r\n$22\r\n\x01\x02\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\0\x01\0\0\r\n";
     assert_eq!(hello.to_request(), request);
-    assert!(Hello::decode(&request[24..44]) == Ok(hello));
+    assert!(Hello::decode(&request[24..46]) == Ok(hello));
 
     let all = [Change::Put(b"k", b"v"), Change::Remove(b"r"), Change::RemovePrefix(b"")];
     let mut changes = Vec::new();
@@ -63,7 +63,7 @@ fn the_bytes_stay_the_same() {
 }
 
 #[test]
-fn later_fields_follow_those_of_the_first_release() {
+fn the_bytes_of_all_flags_and_of_an_end_stay_the_same() {
     let hello = Hello::Client(ClientHello {
         id: 1,
         attempt: 2,
@@ -77,9 +77,8 @@ fn later_fields_follow_those_of_the_first_release() {
     assert_eq!(hello.to_request(), request);
     assert!(Hello::decode(&request[24..47]) == Ok(hello));
 
-    for (bytes, silence_ms) in [(&b"\x02\0\0\0\0"[..], 0), (b"\x02\x08\0\0\0\x07\0\0\0\0\0\0\0", 7)] {
-        assert_eq!(ToNode::decode(bytes, 100), Ok(Some((ToNode::End { silence_ms }, bytes.len()))));
-    }
+    let bytes = b"\x02\x08\0\0\0\x07\0\0\0\0\0\0\0";
+    assert_eq!(ToNode::decode(bytes, 100), Ok(Some((ToNode::End { silence_ms: 7 }, bytes.len()))));
 }
 
 #[test]

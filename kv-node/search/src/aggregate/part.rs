@@ -1,7 +1,7 @@
 //! The rows that a shard sends for an aggregation.
 //!
-//! They are rows before the first step, and the node that has asked runs all steps on them. If that
-//! node allows it, the shard leaves out what cannot change the reply:
+//! They are rows before the first step, and the node that has asked runs all steps on them. The
+//! shard leaves out what cannot change the reply:
 //!
 //! | after any `APPLY` and `FILTER` comes | the shard sends |
 //! |---|---|
@@ -25,8 +25,8 @@ use crate::tables::Wanted;
 use crate::value::Value;
 
 impl Aggregation<'_> {
-    /// A row for each hit. Release 0.1.4 understands nothing else.
-    pub(crate) fn whole_part(&self, index: &Index) -> Result<Part> {
+    /// A row for each hit.
+    fn whole_part(&self, index: &Index) -> Result<Part> {
         let mut rows = Vec::new();
         self.scan(index, Wanted::All)?.for_each_hit(&mut |hit| {
             rows.push(self.held(self.part_row(&hit, Row::of(&hit, &self.plan, &self.budget)?))?);
@@ -35,7 +35,7 @@ impl Aggregation<'_> {
         Ok(Part { total_count: rows.len() as u64, rows })
     }
 
-    pub(crate) fn reduced_part(&self, index: &Index) -> Result<Part> {
+    pub(crate) fn part(&self, index: &Index) -> Result<Part> {
         // The nearest documents of all shards are chosen before the first step.
         if self.query.nearest.is_some() {
             return self.whole_part(index);

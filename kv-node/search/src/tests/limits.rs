@@ -34,7 +34,7 @@ fn the_time_of_a_request_includes_its_wait() {
     assert_eq!(bench.search("x NOCONTENT TIMEOUT 60000"), "[1 k]");
 
     assert_eq!(Question::Search.timeout(&words("TIMEOUT RETURN 1 TIMEOUT TIMEOUT 7")), Some(Duration::from_millis(7)));
-    assert_eq!(Question::Aggregate { may_reduce: true }.timeout(&words("* LOAD 2 TIMEOUT 7")), None);
+    assert_eq!(Question::Aggregate.timeout(&words("* LOAD 2 TIMEOUT 7")), None);
 }
 
 /// The tables have none of the documents.
@@ -50,7 +50,7 @@ fn the_memory_of_an_aggregation_follows_its_result() {
         ("APPLY strlen(@t) AS n GROUPBY 0 REDUCE SUM 1 @n AS s REDUCE TOLIST 1 @n AS l", "[1 {s=14890 l=[5 6 7 8]}]"),
     ] {
         assert_eq!(bench.aggregate(&format!("* {steps}")), expected);
-        let part = bench.index().part(Question::Aggregate { may_reduce: true }, &words(&format!("* {steps}")));
+        let part = bench.index().part(Question::Aggregate, &words(&format!("* {steps}")));
         assert_eq!(part.is_ok_and(|part| part.len() < 200), !steps.contains("SUM"), "{steps}");
     }
     assert!(bench.aggregate("* GROUPBY 1 @t").contains("exceeds the memory limit"));

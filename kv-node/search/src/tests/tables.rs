@@ -290,7 +290,7 @@ impl World {
         let (question, options) = match self.random.u8(..16) {
             0 => (Question::Info, ""),
             1 => return (Question::TagValues, words("g")),
-            2..8 => (Question::Aggregate { may_reduce: true }, self.pick(&AGGREGATIONS)),
+            2..8 => (Question::Aggregate, self.pick(&AGGREGATIONS)),
             _ => (Question::Search, self.pick(&SEARCHES)),
         };
         let options = words(&format!("{options} PARAMS 2 v \"\\x01\\x02\" DIALECT 2"));
@@ -306,7 +306,7 @@ impl World {
 fn answer(index: &dyn Searchable, question: Question, words: &[Bytes]) -> String {
     let reply = shown(match question {
         Question::Search => index.search(words, Protocol::Resp2),
-        Question::Aggregate { .. } => index.aggregate(words).map(|mut rows| rows.take(usize::MAX, Protocol::Resp2)),
+        Question::Aggregate => index.aggregate(words).map(|mut rows| rows.take(usize::MAX, Protocol::Resp2)),
         Question::Info => index.info(Protocol::Resp2),
         Question::TagValues => index.tag_values(words),
     });
@@ -363,8 +363,7 @@ fn the_comparison_finds_each_planted_mistake() {
     }
 }
 
-/// Only the scores of words differ: each shard computes them from its own documents. Some shards
-/// send all rows of an aggregation, as those of release 0.1.4 do.
+/// Only the scores of words differ: each shard computes them from its own documents.
 #[test]
 fn the_parts_of_shards_give_the_result_of_one_node() {
     let shards: [Slots; 3] = [0..3000, 3000..9000, 9000..SLOTS_COUNT].map(Iterator::collect);
@@ -378,14 +377,8 @@ fn the_parts_of_shards_give_the_result_of_one_node() {
             } else if question == Question::Search && !has("SORTBY") && !words[0].ends_with(b"AS d]") {
                 words.extend(["SORTBY", "n"].map(Bytes::from));
             }
-            let mut random = world.random.fork();
-            let part = |slots| {
-                let question = match question {
-                    Question::Aggregate { .. } => Question::Aggregate { may_reduce: random.u8(..4) > 0 },
-                    other => other,
-                };
-                world.scanned(&view).in_slots(slots).with_tables(&world.bench.indexer).part(question, &words)
-            };
+            let part =
+                |slots| world.scanned(&view).in_slots(slots).with_tables(&world.bench.indexer).part(question, &words);
             let parts = shards.iter().map(part).collect::<Result<_, _>>().unwrap();
             let merged = answer(&Parts::new(definition_in(&view), LIMITS, parts), question, &words);
             assert_eq!(merged, answer(&world.scanned(&view), question, &words), "{question:?} {words:?}");

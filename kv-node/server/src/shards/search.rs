@@ -311,7 +311,7 @@ enum Work {
 fn question_of(inquiry: Inquiry) -> Option<Question> {
     match inquiry {
         Inquiry::Search => Some(Question::Search),
-        Inquiry::Aggregate => Some(Question::Aggregate { may_reduce: true }),
+        Inquiry::Aggregate => Some(Question::Aggregate),
         Inquiry::Info => Some(Question::Info),
         Inquiry::TagValues => Some(Question::TagValues),
         Inquiry::Room | Inquiry::Position | Inquiry::Delete { .. } => None,

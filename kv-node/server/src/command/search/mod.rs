@@ -223,7 +223,7 @@ fn ask(client: &Client, request: &[Bytes], inquiry: Inquiry, finish: impl Finish
     });
     read.question = match inquiry {
         Inquiry::Search => Some(Question::Search),
-        Inquiry::Aggregate => Some(Question::Aggregate { may_reduce: false }),
+        Inquiry::Aggregate => Some(Question::Aggregate),
         Inquiry::TagValues => Some(Question::TagValues),
         _ => None,
     };
