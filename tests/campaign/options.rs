@@ -76,9 +76,6 @@ impl Options {
         if options.proxy && options.system != System::This {
             refuse("only --system this has --proxy");
         }
-        if options.is_sharded() && options.system == System::Release {
-            refuse("release 0.1.1 has no shards");
-        }
         if options.grow && options.system != System::This {
             refuse("only --system this has --grow");
         }
@@ -115,9 +112,6 @@ impl Options {
 pub(crate) enum System {
     /// This source tree
     This,
-    /// Release 0.1.1
-    #[value(name = "18e0686")]
-    Release,
     /// Redis with `appendfsync always`: under three Sentinels, or with --shards a Redis Cluster
     Redis,
 }

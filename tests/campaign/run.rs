@@ -11,7 +11,7 @@ use crate::client::{Client, Tally};
 use crate::cluster::PATIENCE;
 use crate::faults::{DURING_MOVES, Fault, Faults};
 use crate::hosts::Hosts;
-use crate::options::{Options, System, name};
+use crate::options::{Options, name};
 use crate::phases::Phase;
 use crate::report::{Check, Report, Verdict};
 use crate::resharding::{MOVES, Operator};
@@ -50,7 +50,7 @@ pub(crate) fn run(options: &Options, is_isolated: bool) -> Report {
     let mut report = Report { unsupported: unsupported.iter().map(name).collect(), ..Report::default() };
     let start = |kind: &Kind| Some(Running { kind: *kind, workload: kind.workload(options)?, tally: Tally::default() });
     let all: Vec<Running> = kinds.iter().filter_map(start).collect();
-    if let Err(reason) = prepare(&mut servers, &stage, &all, options.system) {
+    if let Err(reason) = prepare(&mut servers, &stage, &all) {
         return Report::aborted(reason);
     }
 
@@ -86,16 +86,14 @@ pub(crate) fn run(options: &Options, is_isolated: bool) -> Report {
     report
 }
 
-fn prepare(servers: &mut Servers, stage: &Stage, all: &[Running], system: System) -> Result<(), String> {
+fn prepare(servers: &mut Servers, stage: &Stage, all: &[Running]) -> Result<(), String> {
     if servers.is_redis && servers.is_sharded {
         servers.found_redis_cluster()?;
     }
     servers.await_that("the cluster starts", |servers| servers.is_whole().then_some(()))?;
-    // A new cluster of an earlier release refuses newer commands at first.
-    let newest = if system == System::This { "LPOP absent" } else { "SET padding 1 EX 1000" };
     let tally = Tally::default();
     let mut client = Client::new(stage, &tally, "setup".into(), 0);
-    servers.await_that("the first write", |_| client.call(newest).result.ok())?;
+    servers.await_that("the first write", |_| client.call("LPOP absent").result.ok())?;
     all.iter().try_for_each(|one| servers.await_that("the setup", |_| one.workload.prepare(&mut client).ok()))
 }
 

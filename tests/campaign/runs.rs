@@ -15,7 +15,7 @@ use std::{fs, thread};
 use parking_lot::Mutex;
 use rustix::process::{Signal, geteuid, kill_current_process_group};
 
-use crate::cluster::{Release, kv_node};
+use crate::cluster::kv_node;
 use crate::hosts::execute;
 use crate::options::{Options, System, name, or_all};
 use crate::report::{Report, Verdict, print};
@@ -30,7 +30,6 @@ const REDIS: &str = "/usr/local/lib/redis-7.4/bin/redis-server";
 pub(crate) fn run_all(options: &Options) -> Vec<Report> {
     let program = options.program.clone().unwrap_or_else(|| match options.system {
         System::This => kv_node().to_owned(),
-        System::Release => Release::Of18e0686.kv_node(),
         System::Redis => PathBuf::from(if Path::new(REDIS).exists() { REDIS } else { "redis-server" }),
     });
     let version = execute(Command::new(&program).arg("--version")).unwrap_or_else(|error| panic!("{error}"));

@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use kv_repl::transport::memory::MemoryNetwork;
-use kv_repl::types::Levels;
 use kv_repl::{ReplicaConfig, ReplicatedStore};
 
 use crate::cluster::resp::{Connection, Reply};
@@ -17,18 +16,12 @@ pub(crate) const OPTIONS: [&str; 4] =
 const CHOSEN: [&str; 4] = ["104857600", "allkeys-lru", "oE", "2"];
 const DEFAULTS: [&str; 4] = ["0", "noeviction", "", "2"];
 /// The release at whose levels a new cluster stops with these options.
-const HELD: Release = Release::Of81646353;
+const HELD: Release = Release::Previous;
 const MARKER: &str = "checkpoints/bootstrapping";
 
-/// Makes the directories of an empty cluster at the first level, as release 0.1.0 has left them.
-pub(crate) fn found_at_first_level(dirs: &[PathBuf]) {
-    found_at_levels_of(Release::Of31b17bd, dirs);
-}
-
-/// The same at the levels of any release. Above the first one, the cluster must have one node.
-pub(crate) fn found_at_levels_of(release: Release, dirs: &[PathBuf]) {
-    let mut levels = Levels::default();
-    (levels.replication, levels.machine) = release.levels();
+/// Makes the directories of a cluster with these pairs, as an early release has left them after
+/// its rise to the floor: without first settings, and with SHA-256 as its state hash.
+pub(crate) fn found_at_floor(dirs: &[PathBuf], pairs: &[(String, Vec<u8>)]) {
     let network = MemoryNetwork::new();
     let peers: Vec<_> = (1..=dirs.len() as u64).map(|id| (id, id.to_string())).collect();
 
@@ -43,8 +36,8 @@ pub(crate) fn found_at_levels_of(release: Release, dirs: &[PathBuf]) {
         for store in &stores {
             store.wait_ready(PATIENCE).await.expect("it gets a leader");
         }
-        if release != Release::Of31b17bd {
-            stores[0].members().raise_level_up_to(levels).await.expect("the level rises");
+        for (key, value) in pairs {
+            stores[0].put(key.as_bytes(), value).await.expect("it is confirmed");
         }
         for store in stores {
             store.shutdown().await;
@@ -74,8 +67,7 @@ fn expect_complete(cluster: &Cluster, id: usize, levels: Release, expected: [&st
     let (_, reply) = first_reply(&cluster.address(id), "JSON.GET absent");
     assert!(!reply.is_error(), "{reply:?}");
     assert_eq!(settings(&cluster.address(id)), expected);
-    assert_eq!(cluster.ask(id).expect("it answers")["feature_level"], levels.levels().0);
-    assert_eq!(cluster.ask(id).expect("it answers")["store_level"], levels.levels().1);
+    assert_eq!(cluster.levels(id), levels.levels());
     assert!(!cluster.dir(id).join(MARKER).exists());
 }
 
@@ -196,11 +188,11 @@ fn founders_that_are_killed_between_two_settings_agree_and_never_undo_a_change()
     expect_complete(&cluster, 2, Release::Today, DEFAULTS);
 }
 
-/// Two founders, whose third one was lost before the level rose.
+/// Two founders, whose third one was lost before the first settings were stored.
 fn start_without_a_founder() -> Cluster {
     let arguments = vec!["--write-timeout-ms=500".to_owned()];
     let mut cluster = Cluster::prepare(Setup { arguments, ..Setup::default() });
-    found_at_first_level(&[1, 2, 3].map(|id| cluster.dir(id)));
+    found_at_floor(&[1, 2, 3].map(|id| cluster.dir(id)), &[]);
     for id in [1, 2] {
         fs::write(cluster.dir(id).join(MARKER), "").expect("it is written");
         cluster.run_with(id, &OPTIONS);
@@ -221,7 +213,7 @@ fn a_lost_founder_can_be_removed() {
 }
 
 #[test]
-fn clients_wait_for_a_founder_that_is_lost_before_the_level_rises() {
+fn clients_wait_for_a_founder_that_is_lost_before_the_first_settings() {
     let mut cluster = start_without_a_founder();
     let mut client = Connection::open(&cluster.address(1)).expect("it listens");
     for request in ["SET k v", "GET k", "HSET h f v", "SCRIPT LOAD return(1)", "CONFIG SET maxmemory 0"] {
@@ -274,12 +266,12 @@ fn an_emptied_node_says_that_it_is_joining_and_needs_a_quorum() {
 #[test]
 fn an_existing_cluster_without_keys_stays_as_it_is_even_for_an_empty_node() {
     let mut cluster = Cluster::prepare(Setup::default());
-    found_at_first_level(&[1, 2, 3].map(|id| cluster.dir(id)));
+    found_at_floor(&[1, 2, 3].map(|id| cluster.dir(id)), &[]);
     fs::remove_dir_all(cluster.dir(3)).expect("it is removed");
     (1..=3).for_each(|id| cluster.run_with(id, &OPTIONS));
 
     for id in [3, 2, 1] {
         assert_eq!(settings(&cluster.address(id)), ["0", "noeviction", "", "1"]);
-        assert_eq!(cluster.ask(id).expect("it answers")["store_level"], 1);
+        assert_eq!(cluster.levels(id), HELD.levels());
     }
 }

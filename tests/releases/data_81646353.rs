@@ -10,37 +10,35 @@ use kv_store::values::hash::HashRef;
 use kv_store::{DurableOptions, DurableStore, ReadView};
 
 use super::data::{expect_deduplication, expect_pops_settled, expect_users};
-use super::{expect_transcript, file_of, unpack};
+use super::{FLOOR, expect_transcript, file_of, unpack, unpack_cluster};
 use crate::cluster::resp::Connection;
-use crate::cluster::{Cluster, PATIENCE, Release, Setup, eventually};
+use crate::cluster::{Cluster, PATIENCE, Release, eventually};
 
 const COMMIT: &str = "81646353";
 
 #[test]
 fn a_killed_cluster_of_81646353_is_read_completely() {
     let sum = "73e4574e63c94d46855c2247cb54824d1a000000000000000000000000000000";
-    read_cluster("cluster", Release::Of81646353, (55, 112_735, sum));
+    read_cluster("cluster", 8, (55, 112_735, sum));
 }
 
 #[test]
 fn a_killed_cluster_that_81646353_held_at_level_7_is_read_completely() {
     let sum = "8da5b3c271a69e687071224b7ecaeff01c000000000000000000000000000000";
-    read_cluster("cluster-held", Release::Of19b04c3e, (55, 114_351, sum));
+    read_cluster("cluster-held", 7, (55, 114_351, sum));
 }
 
-/// The cluster is at the levels of `release`. The digest is that of database 0, as 81646353
-/// answered it. Nodes 1 and 2 have a checkpoint and a tail, and node 3 has only its log.
-fn read_cluster(name: &str, release: Release, (count, bytes, sum): (u64, u64, &str)) {
-    let unpacked = unpack(COMMIT, name);
-    let mut cluster = Cluster::prepare(Setup::default());
+/// The cluster was killed at `level`. The digest is that of database 0, as 81646353 answered it.
+/// Nodes 1 and 2 have a checkpoint and a tail, and node 3 has only its log.
+fn read_cluster(name: &str, level: u16, (count, bytes, sum): (u64, u64, &str)) {
+    let (mut cluster, _) = unpack_cluster(COMMIT, name);
     for id in 1..=3 {
-        fs::rename(unpacked.path().join(format!("cluster/node{id}")), cluster.dir(id)).expect("it is moved");
         cluster.run_with(id, &["--hold-upgrade"]);
     }
-    expect_last_round(&cluster, release);
+    expect_last_round(&cluster, level);
     expect_pops_settled(&mut cluster.client(3));
-    assert_eq!(have_levels(&cluster, release), Ok(()));
     for id in 1..=3 {
+        assert_eq!(cluster.levels(id), FLOOR, "node {id}");
         let mut client = cluster.client(id);
         let mark: u64 = eventually("a mark", || redis::cmd("KV.MARK").query(&mut client));
         let digest = redis::cmd("KV.DIGEST").arg(mark).arg("").query(&mut client);
@@ -51,35 +49,24 @@ fn read_cluster(name: &str, release: Release, (count, bytes, sum): (u64, u64, &s
         cluster.kill(id);
         cluster.run(id);
     }
-    eventually("today's levels", || have_levels(&cluster, Release::Today));
-    expect_last_round(&cluster, release);
+    (1..=3).for_each(|id| cluster.await_levels(id, Release::Today.levels()));
+    expect_last_round(&cluster, level);
     let mut client = Connection::open(&cluster.address(1)).expect("it runs");
     expect_deduplication(&mut client, 2);
     expect_users(&mut client);
 }
 
-/// Expects the same replies from each node, for data that was written at the levels of `release`.
-fn expect_last_round(cluster: &Cluster, release: Release) {
+/// Expects the same replies from each node, for data that was written at `level`.
+fn expect_last_round(cluster: &Cluster, level: u16) {
     let transcript = fs::read_to_string(file_of(COMMIT, "round-2.txt")).expect("it is there");
     // Below level 8, a long hash does not keep the order of its fields.
-    let applies = |line: &&str| release.has_store_level(8) || !line.starts_with("HKEYS long:");
+    let applies = |line: &&str| level >= 8 || !line.starts_with("HKEYS long:");
     for id in 1..=3 {
         cluster.await_writes(id);
         let mut client = Connection::open(&cluster.address(id)).expect("it runs");
         expect_transcript(&mut client, transcript.lines().filter(applies));
     }
     cluster.expect_match();
-}
-
-fn have_levels(cluster: &Cluster, release: Release) -> Result<(), String> {
-    let (replication, store) = release.levels();
-    for id in 1..=3 {
-        let status = eventually("a status", || cluster.ask(id).ok_or("no answer"));
-        if status["feature_level"] != replication || status["store_level"] != store {
-            return Err(status.to_string());
-        }
-    }
-    Ok(())
 }
 
 #[test]

@@ -58,8 +58,7 @@ fn every_name_in_the_interface_of_earlier_releases_still_exists() {
     // Some fields of `INFO` appear only after a checkpoint.
     redis::cmd("SAVE").exec(&mut client).expect("a checkpoint");
     // Some metrics appear only on the leader, or after a while.
-    let wanted =
-        lists_of(&["31b17bd", "18e0686", "70b3a89b", "6d95db43", "afaa303f", "19b04c3e", "81646353"], "interface.txt");
+    let wanted = lists_of(&super::COMMITS, "interface.txt");
     let is_of_stopped_node = |line: &&str| line.starts_with("recover ") || line.starts_with("doctor ");
     eventually("all names of a running cluster", || {
         offered.add_report("status", &["status", "--addr", &address]);

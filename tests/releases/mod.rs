@@ -7,6 +7,7 @@ mod data_18e0686;
 mod data_70b3a89b;
 mod data_81646353;
 mod examples_81646353;
+mod floor;
 mod interface;
 mod log;
 mod proxied;
@@ -20,11 +21,17 @@ mod tails;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use kv_repl::transport::memory::MemoryNetwork;
+use kv_repl::{Consistency, ReplicaConfig, ReplicatedStore, Store};
 use tempfile::TempDir;
 
 use crate::cluster::resp::{Connection, Reply};
-use crate::cluster::{Process, Serve, Timeouts, eventually, kv_node, run_kv_node};
+use crate::cluster::{Cluster, PATIENCE, Process, Serve, Setup, Timeouts, eventually, kv_node, run_kv_node};
 use crate::operations::bootstrap::{OPTIONS, settings};
+
+const COMMITS: [&str; 7] = ["31b17bd", "18e0686", "70b3a89b", "6d95db43", "afaa303f", "19b04c3e", "81646353"];
+/// The lowest levels at which a node serves: of replication, and of the store.
+const FLOOR: (u16, u16) = (8, 8);
 
 /// The data is of a node that was killed with -9. It has small log segments, a checkpoint, removed
 /// keys, and writes after the checkpoint.
@@ -59,17 +66,8 @@ fn data_of_a_node_of_31b17bd_is_read_completely() {
 }
 
 #[test]
-fn no_cluster_of_a_release_takes_first_settings_or_a_level_that_it_holds() {
-    let levels = [
-        ("31b17bd", 1),
-        ("18e0686", 3),
-        ("70b3a89b", 4),
-        ("6d95db43", 5),
-        ("afaa303f", 6),
-        ("19b04c3e", 7),
-        ("81646353", 8),
-    ];
-    for (commit, level) in levels {
+fn no_cluster_of_a_release_takes_first_settings_or_a_level_above_the_floor_that_it_holds() {
+    for commit in COMMITS {
         let unpacked = unpack(commit, "node");
         let dir = unpacked.path().join("node");
         let before = settings(&Node::start_with(&dir, &["--hold-upgrade"]).address());
@@ -82,7 +80,7 @@ fn no_cluster_of_a_release_takes_first_settings_or_a_level_that_it_holds() {
             let node = Node::start_with(&dir, &OPTIONS);
             assert_eq!(settings(&node.address()), before, "{commit}");
             let status: String = redis::cmd("KV.STATUS").query(&mut node.client()).expect("it answers");
-            assert!(status.contains(&format!(r#""store_level":{level}"#)), "{commit}: {status}");
+            assert!(status.contains(&format!(r#""store_level":{}"#, FLOOR.1)), "{commit}: {status}");
         }
     }
 }
@@ -94,15 +92,28 @@ fn digest_of(node: &Node) -> (u64, u64, String) {
     redis::cmd("KV.DIGEST").arg(mark).arg("").query(&mut client).expect("noted")
 }
 
-/// Until its upgrade, the node of a release has the digest that this release answered. The second
-/// start reads a checkpoint that today's build has written.
-fn expect_digest(commit: &str, (count, bytes, sum): (u64, u64, &str)) {
+/// The data of a release's node has the digest that this release answered. The second start reads
+/// a checkpoint that today's build has written.
+///
+/// The library opens the directory, because a server would switch to the faster state hash at once.
+fn expect_digest(commit: &str, expected: (u64, u64, &str)) {
     let dir = unpack(commit, "node");
-    for _ in 0..2 {
-        let node = Node::start_with(&dir.path().join("node"), &["--hold-upgrade"]);
-        assert_eq!(digest_of(&node), (count, bytes, sum.to_owned()));
-        redis::cmd("SAVE").exec(&mut node.client()).expect("a checkpoint is written");
-    }
+    let mut config = ReplicaConfig::new(1, dir.path().join("node"), [(1, "one")]);
+    config.log_segment_bytes = 64 << 10;
+    config.raises_level = false;
+
+    tokio::runtime::Runtime::new().expect("a runtime").block_on(async {
+        for _ in 0..2 {
+            let transport = MemoryNetwork::new().transport("one");
+            let store = ReplicatedStore::open(config.clone(), transport).await.expect("it opens");
+            store.wait_ready(PATIENCE).await.expect("it elects itself");
+            let view = store.read(Consistency::Linearizable, Store::view).await.expect("readable");
+            let pairs = view.audit();
+            assert_eq!((pairs.count, pairs.bytes, pairs.sum.to_string().as_str()), expected);
+            store.checkpoint().await.expect("the disk works");
+            store.shutdown().await;
+        }
+    });
 }
 
 /// Waits until the node has switched to the faster state hash, and expects its count and bytes.
@@ -125,6 +136,17 @@ fn unpack(commit: &str, name: &str) -> TempDir {
     let unpacked = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(dir.path()).status().expect("tar runs");
     assert!(unpacked.success());
     dir
+}
+
+/// A cluster that is not started, with the three directories in a tar file of a release. Also
+/// returns the directory with the other contents of that file.
+fn unpack_cluster(commit: &str, name: &str) -> (Cluster, TempDir) {
+    let unpacked = unpack(commit, name);
+    let cluster = Cluster::prepare(Setup::default());
+    for id in 1..=3 {
+        std::fs::rename(unpacked.path().join(format!("cluster/node{id}")), cluster.dir(id)).expect("it is moved");
+    }
+    (cluster, unpacked)
 }
 
 /// Runs a subcommand that must succeed, and returns its JSON.

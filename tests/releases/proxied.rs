@@ -11,9 +11,9 @@ use std::path::Path;
 
 use serde_json::json;
 
-use super::unpack;
+use super::unpack_cluster;
 use crate::cluster::resp::{Connection, read_reply};
-use crate::cluster::{Cluster, PATIENCE, Setup, eventually};
+use crate::cluster::{PATIENCE, eventually};
 
 /// The fingerprints that 19b04c3e has derived from the two keys of the file.
 const FINGERPRINTS: [&str; 2] = ["033119d6e4167171", "1b49478921d9eba8"];
@@ -37,12 +37,10 @@ const MOVE: u8 = 4;
 
 #[test]
 fn nodes_of_19b04c3e_keep_their_cluster_key_and_resume_the_clients_of_its_proxy() {
-    let unpacked = unpack("19b04c3e", "cluster");
+    let (mut cluster, unpacked) = unpack_cluster("19b04c3e", "cluster");
     let dir = unpacked.path().join("cluster");
     let key = format!("--cluster-key-file={}", dir.join("cluster.key").display());
-    let mut cluster = Cluster::prepare(Setup::default());
     for id in 1..=3 {
-        fs::rename(dir.join(format!("node{id}")), cluster.dir(id)).expect("it is moved");
         cluster.run_with(id, &[&key, "--at-least-once-pops"]);
     }
     cluster.await_writes(1);

@@ -18,7 +18,7 @@ pub(super) const NODE_SETTINGS: &str = "--write-timeout-ms 1500 --threads 1 \
 
 /// Without a password, a node would refuse the clients on other hosts.
 pub(super) const UNPROTECTED: [&str; 2] = ["--protected-mode", "no"];
-/// A variable, because earlier releases lack the flag. The runs on the files of `init` have a key.
+/// Only the runs on the files of `init` have a cluster key.
 pub(super) const OPEN_PEER_PORT: (&str, &str) = ("KV_ALLOW_OPEN_PEER_PORT", "true");
 /// The last check of a run waits for the archive.
 pub(super) const QUICK_ARCHIVE: [&str; 2] = ["--archive-interval", "500ms"];
@@ -50,8 +50,7 @@ impl Servers<'_> {
         if self.is_drop_in {
             command.arg("--drop-in");
         } else {
-            // A variable, because the first releases lack the flag.
-            command.env("KV_AT_LEAST_ONCE_POPS", "no");
+            command.arg("--at-least-once-pops=no");
         }
         if has_shard_option {
             command.args(["--shard", &shard.to_string(), "--shard-peers", &self.as_shard_peers(everyone)]);

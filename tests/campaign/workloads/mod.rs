@@ -71,7 +71,7 @@ impl Kind {
         let system = options.system;
         match self {
             Kind::Writes | Kind::Registers | Kind::Transactions | Kind::Bank | Kind::Locks => true,
-            Kind::Collections | Kind::Lists | Kind::Streams | Kind::Pubsub => system != System::Release,
+            Kind::Collections | Kind::Lists | Kind::Streams | Kind::Pubsub => true,
             // Redis Cluster does not tell a client that the slot of an absent key has left.
             Kind::Caches => system == System::This || (system == System::Redis && !options.is_sharded()),
             Kind::Json | Kind::Search | Kind::Pipelines => system == System::This,

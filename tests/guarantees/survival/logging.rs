@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::Single;
 use crate::cluster::{SHORT_WRITE_TIMEOUT, value_of};
-use crate::operations::bootstrap::found_at_first_level;
+use crate::operations::bootstrap::found_at_floor;
 
 /// Makes the node write a line to its log, by a connection to its peer port that is not from a
 /// node.
@@ -107,7 +107,7 @@ fn a_slow_request_logs_what_it_waited_for() {
     // The other node is never started again.
     let mut node = Single::new(&["--peers=2=127.0.0.1:1", SHORT_WRITE_TIMEOUT]);
     let other = tempfile::tempdir().expect("a directory");
-    found_at_first_level(&[value_of(&node.arguments, "--dir").into(), other.path().to_owned()]);
+    found_at_floor(&[value_of(&node.arguments, "--dir").into(), other.path().to_owned()], &[]);
 
     let log = other.path().join("lines");
     let mut command = node.command();

@@ -4,7 +4,7 @@ use std::thread;
 
 use super::text;
 use crate::cluster::{Cluster, Setup, eventually, run_kv_node};
-use crate::operations::bootstrap::found_at_first_level;
+use crate::operations::bootstrap::found_at_floor;
 
 /// It reads all keys, and so depends on their sum.
 const SCRIPT: &str = "local count = #redis.call('keys', 'big*') return redis.call('incrby', 'total', count)";
@@ -14,16 +14,13 @@ const KEYS_COUNT: u64 = 10;
 #[test]
 fn a_large_cluster_switches_its_hash_on_request_beside_scripts_and_marks() {
     let mut cluster = Cluster::prepare(Setup::default());
-    found_at_first_level(&[1, 2, 3].map(|id| cluster.dir(id)));
+    let pairs: Vec<_> = (0..KEYS_COUNT).map(|number| (format!("big{number}"), vec![b'x'; 1 << 20])).collect();
+    found_at_floor(&[1, 2, 3].map(|id| cluster.dir(id)), &pairs);
     (1..=3).for_each(|id| cluster.run_with(id, &["--hold-upgrade"]));
     let follower = cluster.leader() % 3 + 1;
     let (mut client, address) = (cluster.client(follower), cluster.address(follower));
-    for number in 0..KEYS_COUNT {
-        redis::cmd("SETRANGE").arg((format!("big{number}"), 1 << 20, "x")).exec(&mut client).expect("confirmed");
-    }
+    cluster.await_writes(follower);
     let command = |words: &[&str]| text(&run_kv_node(&[words, &["--addr", &address]].concat()));
-    assert!(command(&["rehash"]).contains("until the rolling upgrade is complete"));
-    assert!(command(&["upgrade"]).contains("finished"));
     eventually("advice", || cluster.log(follower).contains("see kv-node rehash").then_some(()).ok_or("none"));
     let doctor = |cluster: &Cluster| {
         let own: Vec<&str> = cluster.arguments(follower)[1..].iter().map(String::as_str).collect();

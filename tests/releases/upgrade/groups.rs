@@ -1,4 +1,4 @@
-//! Nodes with `Groups` of an earlier release and of today serve the same groups.
+//! Nodes with `Groups` of the previous release and of today serve the same groups.
 
 use std::io::{self, BufRead, BufReader, PipeReader, PipeWriter, Write};
 use std::process::Command;
@@ -6,7 +6,7 @@ use std::thread::{self, JoinHandle};
 
 use tempfile::TempDir;
 
-use crate::cluster::{Release, eventually, free_port};
+use crate::cluster::{Release, eventually, free_port, previous_program};
 use crate::groups_node::{GROUPS, serve};
 
 /// It stops when it is dropped.
@@ -21,8 +21,9 @@ impl Node {
         let ((input, requests), (answers, output)) = (io::pipe().expect("a pipe"), io::pipe().expect("a pipe"));
         let running = thread::spawn(move || match release {
             Release::Today => serve(&arguments, BufReader::new(input), output),
-            _ => {
-                let ended = Command::new(release.groups_node()).args(arguments).stdin(input).stdout(output).status();
+            Release::Previous => {
+                let program = previous_program("groups-node");
+                let ended = Command::new(program).args(arguments).stdin(input).stdout(output).status();
                 assert!(ended.expect("it runs").success());
             }
         });
@@ -57,9 +58,9 @@ struct Nodes {
 }
 
 impl Nodes {
-    fn start(&mut self, id: usize, release: Release, dir: &str) {
+    fn start(&mut self, id: usize, release: Release) {
         self.stop(id);
-        let arguments = [id.to_string(), self.dir.path().join(dir).display().to_string()];
+        let arguments = [id.to_string(), self.dir.path().join(id.to_string()).display().to_string()];
         self.nodes[id - 1] = Some(Node::start(release, [&arguments[..], &self.addresses].concat()));
     }
 
@@ -99,48 +100,17 @@ impl Nodes {
     }
 }
 
-/// As docs/upgrade.md says, a node goes back to this release with an empty directory.
 #[test]
-fn groups_of_18e0686_are_upgraded_node_by_node_and_a_node_can_go_back() {
-    upgrade_groups(Release::Of18e0686, "empty");
-}
-
-#[test]
-fn groups_of_70b3a89b_are_upgraded_node_by_node_and_a_node_can_go_back() {
-    upgrade_groups(Release::Of70b3a89b, "2");
-}
-
-#[test]
-fn groups_of_6d95db43_are_upgraded_node_by_node_and_a_node_can_go_back() {
-    upgrade_groups(Release::Of6d95db43, "2");
-}
-
-#[test]
-fn groups_of_afaa303f_are_upgraded_node_by_node_and_a_node_can_go_back() {
-    upgrade_groups(Release::OfAfaa303f, "2");
-}
-
-#[test]
-fn groups_of_19b04c3e_are_upgraded_node_by_node_and_a_node_can_go_back() {
-    upgrade_groups(Release::Of19b04c3e, "2");
-}
-
-#[test]
-fn groups_of_81646353_are_upgraded_node_by_node_and_a_node_can_go_back() {
-    upgrade_groups(Release::Of81646353, "2");
-}
-
-/// Node 2 goes back to the old release with the directory `dir_to_go_back`.
-fn upgrade_groups(old: Release, dir_to_go_back: &str) {
-    let new = Release::Today;
+fn groups_are_upgraded_node_by_node_and_a_node_can_go_back() {
+    let [old, new] = [Release::Previous, Release::Today];
     let addresses = [(); 3].map(|()| format!("127.0.0.1:{}", free_port()));
     let dir = tempfile::tempdir().expect("temporary directory");
     let mut all = Nodes { nodes: [None, None, None], addresses, dir, count: 0 };
-    (1..=3).for_each(|id| all.start(id, old, &id.to_string()));
+    (1..=3).for_each(|id| all.start(id, old));
     all.expect_progress();
 
     for id in [1, 2] {
-        all.start(id, new, &id.to_string());
+        all.start(id, new);
         for leader in [3, id] {
             all.lead(leader);
             all.expect_progress();
@@ -155,16 +125,16 @@ fn upgrade_groups(old: Release, dir_to_go_back: &str) {
             (0..GROUPS).for_each(|group| drop(node.ask(&format!("checkpoint {group}")).expect("written")));
         }
     }
-    all.start(3, old, "3");
+    all.start(3, old);
     all.expect_progress();
     (0..GROUPS).for_each(|group| assert_eq!(all.node(3).check(&format!("got-checkpoint {group}")), Ok(())));
 
-    all.start(2, old, dir_to_go_back);
+    all.start(2, old);
     (0..GROUPS).for_each(|group| eventually("its vote", || all.node(2).check(&format!("votes {group}"))));
     all.expect_progress();
 
-    for (id, dir) in [(2, dir_to_go_back), (3, "3")] {
-        all.start(id, new, dir);
+    for id in [2, 3] {
+        all.start(id, new);
         all.expect_progress();
     }
 }

@@ -1,4 +1,4 @@
-//! A program that embeds `Groups`. It is built with the crates of today and of earlier releases.
+//! A program that embeds `Groups`. It is built with the crates of both releases.
 //!
 //! Its arguments are the node's id, its directory, and the addresses of all nodes. It answers each
 //! line `REQUEST GROUP [NUMBER]` with one line, and stops at the end of its input.

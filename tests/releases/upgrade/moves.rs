@@ -35,41 +35,20 @@ const READS: [(&str, &str); 10] = [
     ("CLUSTER COUNTKEYSINSLOT 3300", "38"),
 ];
 
-/// For a release with store level 6. The document replaces a key, so the count above still holds.
-const DOCUMENT_WRITES: [&str; 2] =
-    [r#"DEL {b}ballast0; JSON.SET {b}json $ {"n":7}"#, "FT.CREATE index ON JSON SCHEMA $.n AS n NUMERIC"];
+/// The document replaces a key, so the count above still holds.
+const DOCUMENT_WRITES: [&str; 3] = [
+    r#"DEL {b}ballast0; JSON.SET {b}json $ {"n":7}"#,
+    "FT.CREATE index ON JSON SCHEMA $.n AS n NUMERIC",
+    "FT.ALIASADD alias index",
+];
 /// The index has no prefix, so each shard has to ask the other one.
-const SEARCH: (&str, &str) = ("FT.SEARCH index @n>6 DIALECT 2", r#"[1 {b}json [$ {"n":7}]]"#);
-
-/// For a release with store level 7.
-const ALIAS_WRITE: &str = "FT.ALIASADD alias index";
-
-/// The other shard must understand these too.
-const NEWER_CHANGES: [&str; 2] = ["ACL SETUSER restricted db=0", "CONFIG SET notify-keyspace-events Eo"];
+const SEARCH: (&str, &str) = ("FT.SEARCH alias @n>6 DIALECT 2", r#"[1 {b}json [$ {"n":7}]]"#);
 
 #[test]
-fn shards_of_6d95db43_are_upgraded_one_after_the_other_while_a_slot_moves() {
-    upgrade_while_a_slot_moves(Release::Of6d95db43);
-}
-
-#[test]
-fn shards_of_afaa303f_are_upgraded_one_after_the_other_while_a_slot_moves() {
-    upgrade_while_a_slot_moves(Release::OfAfaa303f);
-}
-
-#[test]
-fn shards_of_19b04c3e_are_upgraded_one_after_the_other_while_a_slot_moves() {
-    upgrade_while_a_slot_moves(Release::Of19b04c3e);
-}
-
-#[test]
-fn shards_of_81646353_are_upgraded_one_after_the_other_while_a_slot_moves() {
-    upgrade_while_a_slot_moves(Release::Of81646353);
-}
-
-fn upgrade_while_a_slot_moves(old: Release) {
-    let mut shards = Shards::start(old);
-    let first_id = old.has_store_level(6).then(|| shards.await_id());
+fn shards_are_upgraded_one_after_the_other_while_a_slot_moves() {
+    let old = Release::Previous;
+    let mut shards = Shards::start();
+    let first_id = shards.await_id();
     let addresses = shards.all.iter().flat_map(|shard| [1, 2, 3].map(|id| shard.address(id)));
     let writer = Writer::start(addresses, KEYS);
     writer.expect_more();
@@ -82,7 +61,7 @@ fn upgrade_while_a_slot_moves(old: Release) {
     }
     shards.finalize(0);
 
-    // The shards now differ in their release and in their feature level if today has a new one.
+    // The shards now differ in their release and in their feature level.
     for _ in 0..2 {
         shards.finish_move();
         shards.start_move(u32::MAX.into());
@@ -90,22 +69,12 @@ fn upgrade_while_a_slot_moves(old: Release) {
     }
     shards.finish_move();
     (0..2).for_each(|from| shards.expect_changes_to_spread(from));
-    if old.has_store_level(6) {
-        NEWER_CHANGES.into_iter().for_each(|request| shards.expect_soon(0, request, "ok"));
-        shards.expect_soon(1, "ACL DELUSER restricted", "1");
-    } else {
-        for request in NEWER_CHANGES {
-            let reply = ask(&mut shards.all[0].client(1), request);
-            assert!(reply.contains("until the rolling upgrade is complete"), "{request}: {reply}");
-        }
-        assert!(shards.all.iter().all(|shard| ownership(shard)["roster"].is_null()));
-    }
+    shards.expect_soon(0, "ACL SETUSER restricted db=0", "ok");
+    shards.expect_soon(1, "ACL DELUSER restricted", "1");
 
     shards.upgrade_nodes(1, &writer);
     shards.finalize(1);
-    let id = shards.await_id();
-    assert!(first_id.is_none_or(|first| first == id), "the cluster has a new id: {id}");
-    NEWER_CHANGES.into_iter().for_each(|request| shards.expect_soon(0, request, "ok"));
+    assert_eq!(shards.await_id(), first_id, "the cluster keeps its id");
     shards.finish_move();
     writer.expect_more();
     writer.finish();
@@ -117,41 +86,27 @@ fn upgrade_while_a_slot_moves(old: Release) {
     }
 }
 
+/// The old shard has no packed form for so many fields.
 #[test]
-fn a_json_document_does_not_move_to_a_shard_of_6d95db43_until_that_is_upgraded() {
-    let mut shards = Shards::start(Release::Of6d95db43);
-    let upgrade_nodes = |shards: &mut Shards, shard: usize| {
-        for id in 1..=3 {
-            shards.all[shard].stop(id);
-            shards.run(shard, id, Release::Today);
-            shards.all[shard].leader();
-        }
-    };
-    upgrade_nodes(&mut shards, 0);
+fn a_wide_hash_moves_from_an_upgraded_shard_to_an_old_one_and_back() {
+    let mut shards = Shards::start();
+    for id in 1..=3 {
+        shards.all[0].stop(id);
+        shards.run(0, id, Release::Today);
+        shards.all[0].leader();
+    }
     shards.finalize(0);
-    shards.expect_soon(0, "JSON.SET {b}json $ [1]", "ok");
-    let try_move = |shards: &Shards| {
-        run_kv_node(&["shard", "move", &SLOT.to_string(), "--to", "2", "--addr", &shards.all[0].address(1)])
-    };
-    let expect_refusal = |shards: &Shards| {
-        let output = try_move(shards);
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(
-            said.contains("rolled back: the target cannot store a key: it may run an earlier release"),
-            "{output:?}"
-        );
-        shards.expect_soon(1, "DBSIZE", "0");
-        shards.expect_soon(0, "JSON.GET {b}json", "[1]");
-        READS.iter().for_each(|(request, reply)| shards.expect_soon(0, request, reply));
-    };
-    expect_refusal(&shards);
-    upgrade_nodes(&mut shards, 1);
-    expect_refusal(&shards);
+    let fields: String = (0..200).map(|number| format!(" f{number} {number}")).collect();
+    shards.expect_soon(0, &format!("DEL b; HSET b{fields}"), "200");
+    shards.expect_soon(0, "SET c 1", "ok");
+    shards.expect_soon(1, "SET a 1", "ok");
 
-    shards.finalize(1);
-    let output = try_move(&shards);
-    assert!(output.status.success(), "{output:?}");
-    shards.expect_soon(1, "JSON.GET {b}json", "[1]");
+    for _ in 0..2 {
+        shards.start_move(u32::MAX.into());
+        shards.finish_move();
+        shards.expect_soon(shards.target, "HLEN b", "200");
+        shards.expect_soon(shards.target, "HMGET b f0 f128 f199", "[0 128 199]");
+    }
 }
 
 /// Two shards of three nodes, numbered from 0.
@@ -159,27 +114,21 @@ struct Shards {
     all: [Cluster; 2],
     /// The shard that has the moving slot, or is about to get it.
     target: usize,
-    /// The release that has bootstrapped the shards.
-    old: Release,
 }
 
 impl Shards {
-    fn start(release: Release) -> Shards {
-        let mut shards = Shards { all: [(); 2].map(|()| Cluster::prepare(Setup::default())), target: 0, old: release };
+    /// Bootstraps them with the previous release.
+    fn start() -> Shards {
+        let mut shards = Shards { all: [(); 2].map(|()| Cluster::prepare(Setup::default())), target: 0 };
         for shard in 0..2 {
-            (1..=3).for_each(|id| shards.run(shard, id, release));
+            (1..=3).for_each(|id| shards.run(shard, id, Release::Previous));
         }
         await_all_slots(&shards.all);
         let ballast = (0..30).map(|number| format!("SET {{b}}ballast{number} {}", "x".repeat(10_000)));
         let requests: Vec<_> = WRITES.split("; ").map(words).chain(ballast.map(|set| words(&set))).collect();
         let replies = shards.connect(0).ask_all(&requests);
         assert!(!replies.iter().any(|reply| reply.is_error()), "{replies:?}");
-        if release.has_store_level(6) {
-            DOCUMENT_WRITES.into_iter().for_each(|request| shards.expect_soon(0, request, "ok"));
-        }
-        if release.has_store_level(7) {
-            shards.expect_soon(0, ALIAS_WRITE, "ok");
-        }
+        DOCUMENT_WRITES.into_iter().for_each(|request| shards.expect_soon(0, request, "ok"));
         shards
     }
 
@@ -251,11 +200,8 @@ impl Shards {
         eventually("the end of the move", || if self.has_move_ended() { Ok(()) } else { Err("it goes on") });
         READS.iter().for_each(|(request, reply)| self.expect_soon(self.target, request, reply));
         self.expect_soon(1 - self.target, "DBSIZE", "1");
-        if self.old.has_store_level(6) {
-            let (request, reply) = SEARCH;
-            let name = if self.old.has_store_level(7) { "alias" } else { "index" };
-            (0..2).for_each(|shard| self.expect_soon(shard, &request.replace("index", name), reply));
-        }
+        let (request, reply) = SEARCH;
+        (0..2).for_each(|shard| self.expect_soon(shard, request, reply));
     }
 
     fn finalize(&self, shard: usize) {
@@ -264,11 +210,7 @@ impl Shards {
             let output = run_kv_node(&["upgrade", "--addr", &cluster.address(1)]);
             if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
         });
-        let (_, wanted) = Release::Today.levels();
-        eventually("today's store level", || {
-            let levels = [1, 2, 3].map(|id| cluster.ask(id).and_then(|status| status["store_level"].as_u64()));
-            if levels == [Some(wanted.into()); 3] { Ok(()) } else { Err(format!("{levels:?}")) }
-        });
+        (1..=3).for_each(|id| cluster.await_levels(id, Release::Today.levels()));
     }
 
     /// Users, functions, settings and messages of one shard reach the other.

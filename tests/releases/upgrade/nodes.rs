@@ -1,4 +1,4 @@
-//! A cluster of three processes, each of which runs an old or today's release.
+//! A cluster of three processes, each of which runs the previous or today's release.
 
 use std::process::Command;
 
@@ -8,32 +8,30 @@ use crate::cluster::{Cluster, Proxy, Release, Setup, eventually, free_shard_port
 
 pub(crate) struct Nodes {
     cluster: Cluster,
-    /// The release that has bootstrapped the cluster.
-    old: Release,
     /// The release that each node was last started with.
     releases: [Release; 3],
     has_key: bool,
 }
 
 impl Nodes {
-    /// Starts three nodes that write checkpoints very often, and waits until they are at the
-    /// feature level of their release.
-    pub(crate) fn start_all(old: Release) -> Nodes {
-        Nodes::start_all_with(old, false)
+    /// Starts three nodes of the previous release that write checkpoints very often, and waits
+    /// until they are at its feature levels.
+    pub(crate) fn start_all() -> Nodes {
+        Nodes::start_all_with(false)
     }
 
     /// The same with a cluster key.
-    pub(crate) fn start_all_with_key(old: Release) -> Nodes {
-        Nodes::start_all_with(old, true)
+    pub(crate) fn start_all_with_key() -> Nodes {
+        Nodes::start_all_with(true)
     }
 
-    fn start_all_with(old: Release, has_key: bool) -> Nodes {
+    fn start_all_with(has_key: bool) -> Nodes {
         let arguments = vec!["--checkpoint-log-bytes=12000".to_owned()];
         let cluster = Cluster::prepare(Setup { arguments, ..Setup::default() });
-        let mut nodes = Nodes { cluster, old, releases: [old; 3], has_key };
-        (1..=3).for_each(|id| nodes.start(id, old));
+        let mut nodes = Nodes { cluster, releases: [Release::Previous; 3], has_key };
+        (1..=3).for_each(|id| nodes.start(id, Release::Previous));
         nodes.leader();
-        nodes.expect_level_of(old);
+        nodes.await_levels_of(Release::Previous);
         nodes
     }
 
@@ -48,10 +46,6 @@ impl Nodes {
         self.releases[id - 1] = release;
     }
 
-    pub(crate) fn old(&self) -> Release {
-        self.old
-    }
-
     pub(crate) fn release(&self, id: usize) -> Release {
         self.releases[id - 1]
     }
@@ -59,7 +53,7 @@ impl Nodes {
     /// Starts the proxy of a release, and waits until it serves.
     pub(crate) fn start_proxy(&self, release: Release) -> Proxy {
         let dir = self.cluster.dir(1).with_file_name("");
-        // With this option, the proxy first asks for a roster, which earlier nodes refuse.
+        // With this option, the proxy also asks for a roster.
         let shard_ports = (release == Release::Today).then(|| format!("--shard-ports={}", free_shard_ports()));
         let options: Vec<&str> = ["--max-pause=120s"].into_iter().chain(shard_ports.as_deref()).collect();
         let proxy = Proxy::start_program(&release.kv_node(), &self.addresses(), &dir, &options);
@@ -93,12 +87,12 @@ impl Nodes {
         (1..=3).for_each(|id| self.cluster.await_writes(id));
     }
 
-    /// Stops a node, expects that a release refuses its data directory and says why, and starts it
-    /// again with today's release.
-    pub(crate) fn expect_refusal(&mut self, id: usize, release: Release) {
+    /// Stops a node, expects that the previous release refuses its data directory and says why, and
+    /// starts it again with today's release.
+    pub(crate) fn expect_refusal(&mut self, id: usize) {
         self.cluster.stop(id);
         let logged_before = self.cluster.log(id).len();
-        self.start(id, release);
+        self.start(id, Release::Previous);
         let status = self.cluster.wait(id);
         let said = self.cluster.log(id).split_off(logged_before);
         assert!(!status.success() && said.contains("newer version"), "{status}: {said}");
@@ -115,27 +109,17 @@ impl Nodes {
         let mut command = Command::new(Release::Today.kv_node());
         let output = command.args(["upgrade", "--addr", &self.cluster.address(1)]).output().expect("kv-node runs");
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        self.expect_level_of(Release::Today);
+        self.await_levels_of(Release::Today);
     }
 
-    fn expect_level_of(&self, release: Release) {
-        eventually(&format!("the feature levels of {release:?} on all nodes"), || self.are_at_levels_of(release));
+    fn await_levels_of(&self, release: Release) {
+        (1..=3).for_each(|id| self.cluster.await_levels(id, release.levels()));
     }
 
-    /// Creates a user through a node of today's release.
-    pub(crate) fn set_user(&self, id: usize) -> redis::RedisResult<()> {
-        redis::cmd("ACL").arg(&["SETUSER", "ada", "on", ">secret", "+ping"]).exec(&mut self.cluster.client(id))
-    }
-
-    pub(crate) fn are_at_levels_of(&self, release: Release) -> Result<(), String> {
-        let (replication, store) = release.levels();
-        (1..=3).try_for_each(|id| {
-            let status = eventually("an answer", || self.cluster.ask(id).ok_or("none"));
-            // 31b17bd reports no level, and no release before 6d95db43 reports that of the store.
-            let level = |name: &str, unreported: u16| status[name].as_u64().map_or(unreported, |level| level as u16);
-            let levels = (level("feature_level", 1), level("store_level", store));
-            if levels == (replication, store) { Ok(()) } else { Err(format!("node {id} is at {levels:?}")) }
-        })
+    /// Expects that the levels have not risen beyond those of a release.
+    pub(crate) fn expect_levels_of(&self, release: Release) {
+        self.await_writes();
+        assert_eq!([1, 2, 3].map(|id| self.cluster.levels(id)), [release.levels(); 3]);
     }
 
     /// Stops a node, starts it with the program of a release, and waits until the cluster has a
@@ -164,20 +148,15 @@ impl Nodes {
         self.cluster.leader_among(&[1, 2, 3])
     }
 
-    /// A connection to a node, in this database.
-    pub(crate) fn client(&self, id: usize, database: u32) -> Connection {
-        let mut client = self.cluster.client(id);
-        if database != 0 {
-            redis::cmd("SELECT").arg(database).exec(&mut client).expect("the node has databases");
-        }
-        client
+    pub(crate) fn client(&self, id: usize) -> Connection {
+        self.cluster.client(id)
     }
 
     /// Makes this node the leader.
     pub(crate) fn lead(&self, id: usize) {
         eventually("the chosen leader", || match self.leader() {
             leader if leader == id => Ok(()),
-            leader => Err(format!("{:?}", redis::cmd("KV.TRANSFERLEADER").arg(id).exec(&mut self.client(leader, 0)))),
+            leader => Err(format!("{:?}", redis::cmd("KV.TRANSFERLEADER").arg(id).exec(&mut self.client(leader)))),
         });
     }
 
@@ -188,7 +167,7 @@ impl Nodes {
     /// Expects equal states on all nodes, recomputed from every byte, according to `kv-node verify`
     /// of both releases.
     pub(crate) fn expect_equal(&self) {
-        for (release, address) in [self.old, Release::Today].into_iter().zip(self.addresses()) {
+        for (release, address) in [Release::Previous, Release::Today].into_iter().zip(self.addresses()) {
             let output = eventually("a comparison of all nodes", || {
                 let mut command = Command::new(release.kv_node());
                 let output = command.args(["verify", "--json", "--addr", &address]).output().expect("kv-node runs");

@@ -1,4 +1,4 @@
-//! Leader priority beside release 0.1.5, which neither asks nor tells which voters a node reaches.
+//! Leader priority between nodes of two releases, which tell each other which voters they reach.
 
 use std::time::Duration;
 
@@ -7,13 +7,13 @@ use crate::cluster::{Cluster, Release, Setup, eventually};
 const DELAY: Duration = Duration::from_millis(500);
 
 #[test]
-fn a_preferred_node_that_would_cut_off_another_makes_no_offer_to_a_leader_of_19b04c3e() {
-    expect_passed_over([Release::Today, Release::Of19b04c3e, Release::Of19b04c3e]);
+fn an_old_leader_passes_over_a_preferred_node_that_would_cut_off_another() {
+    expect_passed_over([Release::Today, Release::Previous, Release::Previous]);
 }
 
 #[test]
-fn a_preferred_node_of_19b04c3e_is_passed_over_while_another_does_not_reach_it() {
-    expect_passed_over([Release::Of19b04c3e, Release::Today, Release::Today]);
+fn a_preferred_old_node_is_passed_over_while_another_does_not_reach_it() {
+    expect_passed_over([Release::Previous, Release::Today, Release::Today]);
 }
 
 /// Node 2 leads. Node 1 is preferred, and gets the leadership only when it reaches node 3.

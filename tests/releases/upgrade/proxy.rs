@@ -9,51 +9,17 @@ use std::sync::mpsc::{self, TryRecvError};
 
 use self::application::Application;
 use crate::cluster::resp::{Connection, Reply, several};
-use crate::cluster::{Cluster, Proxy, Release, Setup, paced};
+use crate::cluster::{Release, paced};
 use crate::nodes::{Nodes, followers_of};
 
 #[test]
-fn a_proxy_serves_once_no_node_runs_afaa303f() {
-    let mut cluster = Cluster::prepare(Setup::default());
-    for id in 1..=3 {
-        cluster.run_program(id, &Release::OfAfaa303f.kv_node(), &[]);
-    }
-    cluster.leader();
-    let proxy = Proxy::start(&cluster, &[]);
-
-    for id in 1..=3 {
-        cluster.await_writes(id);
-        proxy.await_readiness(503);
-        cluster.stop(id);
-        cluster.run(id);
-        cluster.await_writes(id);
-    }
-
-    proxy.await_readiness(200);
-    let mut client = proxy.connect();
-    assert_eq!(client.ask("INCR proxied").integer(), Some(1));
-    cluster.stop(cluster.leader());
-    assert_eq!(client.ask("INCR proxied").integer(), Some(2));
+fn an_old_proxy_keeps_its_connections_while_a_cluster_with_a_key_is_upgraded() {
+    upgrade_under_proxy(Nodes::start_all_with_key(), Release::Previous);
 }
 
 #[test]
-fn a_proxy_of_19b04c3e_keeps_its_connections_while_a_cluster_with_a_key_is_upgraded() {
-    upgrade_under_proxy(Nodes::start_all_with_key(Release::Of19b04c3e), Release::Of19b04c3e);
-}
-
-#[test]
-fn a_proxy_of_today_keeps_its_connections_while_a_cluster_of_19b04c3e_is_upgraded() {
-    upgrade_under_proxy(Nodes::start_all(Release::Of19b04c3e), Release::Today);
-}
-
-#[test]
-fn a_proxy_of_81646353_keeps_its_connections_while_a_cluster_with_a_key_is_upgraded() {
-    upgrade_under_proxy(Nodes::start_all_with_key(Release::Of81646353), Release::Of81646353);
-}
-
-#[test]
-fn a_proxy_of_today_keeps_its_connections_while_a_cluster_of_81646353_is_upgraded() {
-    upgrade_under_proxy(Nodes::start_all(Release::Of81646353), Release::Today);
+fn a_proxy_of_today_keeps_its_connections_while_a_cluster_is_upgraded() {
+    upgrade_under_proxy(Nodes::start_all(), Release::Today);
 }
 
 fn upgrade_under_proxy(mut nodes: Nodes, release_of_proxy: Release) {
@@ -80,7 +46,7 @@ fn upgrade_under_proxy(mut nodes: Nodes, release_of_proxy: Release) {
 
 /// A leader of each release takes over the tokens, receipts and messages of one of the other.
 fn upgrade_and_go_back_once(nodes: &mut Nodes, application: &mut Application) {
-    let (old, new) = (nodes.old(), Release::Today);
+    let (old, new) = (Release::Previous, Release::Today);
     let mut step = |nodes: &mut Nodes, change: &dyn Fn(&mut Nodes)| {
         application.round(|| change(nodes));
         nodes.await_writes();

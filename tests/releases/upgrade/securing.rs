@@ -1,5 +1,5 @@
-//! An open cluster of an earlier release is upgraded and secured, and its key is rotated, while
-//! clients write. Some nodes of a release that knows cluster keys keep that release meanwhile.
+//! An open cluster of the previous release is upgraded and secured, and its key is rotated, while
+//! clients write. In some tests, a node keeps that release meanwhile.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{self, TryRecvError};
@@ -8,10 +8,10 @@ use redis::Commands;
 
 use crate::cluster::certificates::{Authority, Validity};
 use crate::cluster::shards::{await_all_slots, shard_arguments};
-use crate::cluster::{Cluster, Release, Setup, eventually, paced, run_kv_node};
+use crate::cluster::{Cluster, Release, Setup, eventually, paced};
 
 const TRANSITION: &str = "--peer-transition";
-const MIXED: [Release; 3] = [Release::Today, Release::Of19b04c3e, Release::Today];
+const MIXED: [Release; 3] = [Release::Today, Release::Previous, Release::Today];
 
 /// Three nodes whose clients increment one counter. They never retry, so the counter shows a lost
 /// or repeated write. Each step waits for more writes, which needs a quorum.
@@ -23,10 +23,10 @@ struct Loaded {
 }
 
 impl Loaded {
-    fn start(old: Release, releases: [Release; 3]) -> Loaded {
+    fn start(releases: [Release; 3]) -> Loaded {
         let mut cluster = Cluster::prepare(Setup::default());
         for id in 1..=3 {
-            cluster.run_program(id, &old.kv_node(), &[]);
+            cluster.run_program(id, &Release::Previous.kv_node(), &[]);
         }
         await_connected(&cluster);
         Loaded { cluster, confirmed: AtomicU64::new(0), releases }
@@ -97,21 +97,10 @@ fn await_connected(cluster: &Cluster) {
     }
 }
 
-#[test]
-fn an_open_cluster_of_afaa303f_is_upgraded_secured_and_rotated_under_load() {
-    secure_and_rotate(Loaded::start(Release::OfAfaa303f, [Release::Today; 3]));
-}
-
-#[test]
-#[ignore = "restarts every node several times"]
-fn an_open_cluster_is_secured_and_rotated_under_load_beside_19b04c3e() {
-    secure_and_rotate(Loaded::start(Release::Of19b04c3e, MIXED));
-}
-
 /// The steps of the changelog.
 #[test]
-fn an_open_cluster_of_81646353_is_upgraded_under_load() {
-    let mut nodes = Loaded::start(Release::Of81646353, [Release::Today; 3]);
+fn an_open_cluster_is_upgraded_under_load() {
+    let mut nodes = Loaded::start([Release::Today; 3]);
 
     // Today's node refuses the old settings, and the old one can then go on.
     let password = nodes.cluster.dir(1).with_extension("password");
@@ -120,7 +109,7 @@ fn an_open_cluster_of_81646353_is_upgraded_under_load() {
         cluster.stop(1);
         cluster.run_with(1, &[&format!("--password-file={}", password.display())]);
         assert!(!cluster.wait(1).success() && cluster.log(1).contains(TRANSITION));
-        cluster.run_program(1, &Release::Of81646353.kv_node(), &[]);
+        cluster.run_program(1, &Release::Previous.kv_node(), &[]);
         await_connected(cluster);
     });
 
@@ -138,7 +127,10 @@ fn secure(nodes: &mut Loaded) {
     }
 }
 
-fn secure_and_rotate(mut nodes: Loaded) {
+#[test]
+#[ignore = "restarts every node several times"]
+fn an_open_cluster_is_secured_and_rotated_under_load_beside_an_old_node() {
+    let mut nodes = Loaded::start(MIXED);
     secure(&mut nodes);
 
     let term = |nodes: &Loaded| eventually("a status", || nodes.cluster.ask(1).ok_or("no answer"))["term"].as_u64();
@@ -156,17 +148,9 @@ fn secure_and_rotate(mut nodes: Loaded) {
 }
 
 #[test]
-fn an_open_cluster_of_afaa303f_gets_certificates_under_load() {
-    add_certificates(Loaded::start(Release::OfAfaa303f, [Release::Today; 3]));
-}
-
-#[test]
 #[ignore = "restarts every node several times"]
-fn an_open_cluster_gets_certificates_under_load_beside_19b04c3e() {
-    add_certificates(Loaded::start(Release::Of19b04c3e, MIXED));
-}
-
-fn add_certificates(mut nodes: Loaded) {
+fn an_open_cluster_gets_certificates_under_load_beside_an_old_node() {
+    let mut nodes = Loaded::start(MIXED);
     let dir = tempfile::tempdir().expect("temporary directory");
     let authority = Authority::new();
     let [cert, key] = authority.issue(&dir.path().join("node.pem"), Validity::Valid);
@@ -183,42 +167,16 @@ fn add_certificates(mut nodes: Loaded) {
 }
 
 #[test]
-fn open_shards_of_afaa303f_are_secured_and_rotated_one_by_one() {
-    let shards = start_shards(Release::OfAfaa303f);
-    let options = shard_arguments(&shards, 0);
-    let own = shards[0].arguments(1)[1..].iter().chain(&options).map(String::as_str);
-    let judged = run_kv_node(&["doctor", "--production"].into_iter().chain(own).collect::<Vec<_>>());
-    let findings = String::from_utf8_lossy(&judged.stdout);
-    assert_eq!(findings.matches("cannot be judged: it runs 0.1.4").count(), 2, "{findings}");
-    assert!(!judged.status.success() && !findings.contains("peer port"), "{findings}");
-
-    secure_and_rotate_shards(shards, [Release::Today; 2]);
-}
-
-#[test]
-fn open_shards_are_secured_and_rotated_one_by_one_beside_19b04c3e() {
-    secure_and_rotate_shards(start_shards(Release::Of19b04c3e), [Release::Today, Release::Of19b04c3e]);
-}
-
-#[test]
 #[ignore = "restarts every node several times"]
-fn open_shards_are_secured_and_rotated_one_by_one_beside_81646353() {
-    secure_and_rotate_shards(start_shards(Release::Of81646353), [Release::Today, Release::Of81646353]);
-}
-
-fn start_shards(old: Release) -> [Cluster; 2] {
+fn open_shards_are_secured_and_rotated_one_by_one_beside_an_old_shard() {
     let mut shards = [(); 2].map(|()| Cluster::prepare_one());
-    for shard in 0..2 {
-        let [number, peers] = shard_arguments(&shards, shard);
-        shards[shard].run_program(1, &old.kv_node(), &[&number, &peers]);
+    let options = [0, 1].map(|shard| shard_arguments(&shards, shard));
+    for (shard, [number, peers]) in shards.iter_mut().zip(&options) {
+        shard.run_program(1, &Release::Previous.kv_node(), &[number, peers]);
     }
     await_all_slots(&shards);
-    shards
-}
 
-/// Each shard restarts with its release.
-fn secure_and_rotate_shards(mut shards: [Cluster; 2], releases: [Release; 2]) {
-    let options = [0, 1].map(|shard| shard_arguments(&shards, shard));
+    let releases = [Release::Today, Release::Previous];
     for more in [&[TRANSITION][..], &[]] {
         for (shard, [number, peers]) in options.iter().enumerate() {
             let key = shards[shard].write_keys(1, "a");

@@ -1,5 +1,5 @@
-//! A program that replays steps on a `Store`. It is built with the crates of today and of earlier
-//! releases. It reads the steps from its input, and answers each with one line.
+//! A program that replays steps on a `Store`. It is built with the crates of today and of the
+//! previous release. It reads the steps from its input, and answers each with one line.
 //!
 //! ```text
 //! step := tag:u64  number:u64  stamp:u64  length:u64  bytes        numbers are little-endian

@@ -1,7 +1,5 @@
 //! A client that writes all the time, as a program with a Redis library would: through all nodes in
 //! turn. If a node does not confirm a write, it repeats the write through the next one.
-//!
-//! It uses TTLs, transactions and scripts if the old release has them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -10,7 +8,7 @@ use std::time::Duration;
 
 use redis::{Commands, Connection, RedisResult};
 
-use crate::cluster::{PATIENCE, Release, eventually};
+use crate::cluster::{PATIENCE, eventually};
 
 /// A TTL that outlasts the test.
 const LONG_TTL_MS: i64 = 24 * 3_600_000;
@@ -28,14 +26,13 @@ enum Way {
 }
 
 impl Way {
-    fn of(number: u64, old: Release) -> Way {
+    fn of(number: u64) -> Way {
         let all = [Way::Set, Way::WithTtl, Way::Transaction, Way::Script];
-        if old == Release::Of31b17bd { Way::Set } else { all[number as usize % all.len()] }
+        all[number as usize % all.len()]
     }
 }
 
 pub(crate) struct Writer {
-    old: Release,
     progress: Arc<Progress>,
     thread: Option<JoinHandle<()>>,
 }
@@ -48,7 +45,7 @@ struct Progress {
 }
 
 impl Writer {
-    pub(crate) fn start(addresses: [String; 3], old: Release) -> Writer {
+    pub(crate) fn start(addresses: [String; 3]) -> Writer {
         let progress = Arc::new(Progress::default());
         let shared = progress.clone();
         let thread = std::thread::spawn(move || {
@@ -58,12 +55,12 @@ impl Writer {
                 let mut next = number as usize;
                 eventually(&format!("write {number} confirmed"), || {
                     next += 1;
-                    nodes[next % 3].write(number, Way::of(number, old))
+                    nodes[next % 3].write(number, Way::of(number))
                 });
                 shared.confirmed.fetch_add(1, Ordering::Relaxed);
             }
         });
-        Writer { old, progress, thread: Some(thread) }
+        Writer { progress, thread: Some(thread) }
     }
 
     /// Waits until a hundred more writes are confirmed.
@@ -89,16 +86,16 @@ impl Writer {
             let found: Vec<Option<u64>> = connection.mget(&keys).expect("readable");
             let lost: Vec<u64> = (0..confirmed).filter(|number| found[*number as usize] != Some(*number)).collect();
             assert_eq!(lost, Vec::<u64>::new(), "confirmed writes are missing at {address}");
-            self.expect_ttls(&mut connection, confirmed);
+            Writer::expect_ttls(&mut connection, confirmed);
         }
     }
 
-    fn expect_ttls(&self, connection: &mut Connection, confirmed: u64) {
+    fn expect_ttls(connection: &mut Connection, confirmed: u64) {
         let mut pipeline = redis::pipe();
         (0..confirmed).for_each(|number| _ = pipeline.pttl(key(number)));
         let ttls_ms: Vec<i64> = pipeline.query(connection).expect("readable");
         for (number, ttl_ms) in (0..).zip(ttls_ms) {
-            let is_right = match Way::of(number, self.old) {
+            let is_right = match Way::of(number) {
                 Way::WithTtl => (ttl_ms - LONG_TTL_MS).abs() < 3_600_000,
                 _ => ttl_ms == -1,
             };

@@ -81,6 +81,21 @@ impl Cluster {
         serde_json::from_str(&json).ok()
     }
 
+    /// The feature levels of a running node: of replication, and of the store.
+    pub fn levels(&self, id: usize) -> (u16, u16) {
+        let status = eventually("a status", || self.ask(id).ok_or("no answer"));
+        let level = |name: &str| status[name].as_u64().expect("a number") as u16;
+        (level("feature_level"), level("store_level"))
+    }
+
+    /// Waits until a node has these feature levels.
+    pub fn await_levels(&self, id: usize, wanted: (u16, u16)) {
+        eventually(&format!("the levels {wanted:?} on node {id}"), || match self.levels(id) {
+            levels if levels == wanted => Ok(()),
+            levels => Err(format!("{levels:?}")),
+        });
+    }
+
     /// Waits until a node that was restarted takes writes again.
     pub fn await_writes(&self, id: usize) {
         if self.init.is_some() {

@@ -43,7 +43,7 @@ pub use launch::{Process, Serve, loopback, value_of};
 pub use ports::{PEER_PORT_OFFSET, free_init_port, free_port, free_port_block, free_shard_ports};
 pub use proxy::Proxy;
 pub use relay::Relay;
-pub use release::Release;
+pub use release::{Release, previous_program};
 pub use setup_files::SetupFiles;
 pub use stream::Stream;
 pub use timeouts::{LONG_ELECTION_TIMEOUT, SHORT_WRITE_TIMEOUT, Timeouts};
@@ -63,7 +63,7 @@ pub struct Setup {
     pub arguments: Vec<String>,
     /// How far the system clocks of the three nodes are from the right time, in seconds.
     pub clock_offsets: [i64; 3],
-    /// The program to run instead of [`kv_node`], such as that of an earlier [`Release`].
+    /// The program to run instead of [`kv_node`], such as that of the previous [`Release`].
     pub program: Option<PathBuf>,
     /// Additional variables for every node.
     pub variables: Vec<(String, String)>,
@@ -257,7 +257,7 @@ impl Cluster {
         self.run_program(id, &program, more);
     }
 
-    /// The same with another program, such as that of an earlier [`Release`].
+    /// The same with another program, such as that of the previous [`Release`].
     pub fn run_program(&mut self, id: usize, program: &Path, more: &[&str]) {
         self.run_behind(id, program, &[], more);
     }

@@ -1,4 +1,4 @@
-//! A log that is applied to today's store while it is made, and then replayed by a release.
+//! A log that is applied to today's store while it is made, and then replayed by the previous release.
 
 use std::io::{Seek, Write};
 use std::process::Command;
@@ -7,7 +7,7 @@ use fastrand::Rng;
 use kv_store::{EntryId, Index, Op, Store, Term};
 
 use super::draw::Draw;
-use crate::cluster::Release;
+use crate::cluster::previous_program;
 use crate::store_replay::{SECRET, Step};
 
 pub(super) struct Log {
@@ -96,11 +96,11 @@ impl Log {
         zstd::encode_all(&records[..], 19).expect("it is in memory")
     }
 
-    /// Describes the first step to which the release has another answer than today's store.
-    pub(super) fn difference_to(&self, release: Release) -> Option<String> {
+    /// Describes the first step to which that release has another answer than today's store.
+    pub(super) fn difference_to_previous_release(&self) -> Option<String> {
         let mut input = tempfile::tempfile().expect("a file");
         input.write_all(&self.steps).and_then(|()| input.rewind()).expect("the disk has room");
-        let output = Command::new(release.store_replay()).stdin(input).output().expect("the program runs");
+        let output = Command::new(previous_program("store-replay")).stdin(input).output().expect("the program runs");
 
         let printed = String::from_utf8_lossy(&output.stdout);
         let error = String::from_utf8_lossy(&output.stderr);
@@ -110,7 +110,10 @@ impl Log {
             let step = Step::read(&mut steps);
             let theirs = lines.next().unwrap_or(&error);
             if theirs != ours {
-                return Some(format!("{:.3000}\ntoday: {ours:.3000}\n{release:?}: {theirs:.3000}", step.describe()));
+                return Some(format!(
+                    "{:.3000}\ntoday: {ours:.3000}\nprevious release: {theirs:.3000}",
+                    step.describe()
+                ));
             }
         }
         None

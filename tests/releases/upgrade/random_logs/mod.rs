@@ -20,8 +20,7 @@ use kv_store::integrity::HASH_FUNCTION_SETTING;
 use kv_store::internal::SLOTS_SETTING;
 use kv_store::journal::NOTICES_SETTING;
 use kv_store::memory::{EVICTION_SETTING, MEMORY_FORMULA_SETTING};
-use kv_store::values::stream::StreamRef;
-use kv_store::{Kind, Op, Space, Store, StoredValueRef, checkpoint};
+use kv_store::{Op, Space, Store, checkpoint};
 
 use self::log::Log;
 use self::ops::HEADROOM_BYTES;
@@ -31,42 +30,22 @@ use crate::store_replay::Step;
 const ROUNDS_COUNT: usize = 4;
 const ROUND_ENTRIES_COUNT: usize = 500;
 
-// Levels 7 and 9 have no ops of their own.
-const _: () = assert!(Store::LEVEL_MAX == 9, "add the ops of the new level, and a test when it is released");
+// Level 9 has no ops of its own.
+const _: () = assert!(Store::LEVEL_MAX == 9, "add the ops of the new level");
 
+/// It shows that the comparison can fail.
 #[test]
-fn level_5_applies_them_as_6d95db43_does() {
-    compare(Release::Of6d95db43, 5);
+fn the_previous_release_differs_at_todays_level() {
+    assert!(random_log(0, Store::LEVEL_MAX).difference_to_previous_release().is_some());
 }
 
 #[test]
-fn level_6_applies_them_as_afaa303f_does() {
-    compare(Release::OfAfaa303f, 6);
-}
-
-#[test]
-fn level_7_applies_them_as_19b04c3e_does() {
-    compare(Release::Of19b04c3e, 7);
-}
-
-#[test]
-fn level_8_applies_them_as_81646353_does() {
-    compare(Release::Of81646353, 8);
-}
-
-/// That release counts reserved memory below level 6, so it shows that the comparison can fail.
-#[test]
-fn they_show_that_afaa303f_differs_at_level_5() {
-    let difference = random_log(1, 5).difference_to(Release::OfAfaa303f).expect("a difference");
-    assert!(difference.starts_with("the restore of a backup"), "{difference}");
-    assert!(difference.contains("OfAfaa303f: hash"), "the release has not answered: {difference}");
-}
-
-fn compare(release: Release, level: u16) {
+fn the_level_of_the_previous_release_applies_them_as_that_does() {
+    let (_, level) = Release::Previous.levels();
     for seed in seeds() {
         let log = random_log(seed, level);
-        if let Some(difference) = log.difference_to(release) {
-            panic!("{difference}\nrepeat it: KV_SEED={seed} cargo test --test upgrade random_logs::level_{level}");
+        if let Some(difference) = log.difference_to_previous_release() {
+            panic!("{difference}\nrepeat it: KV_SEED={seed} cargo test --test upgrade random_logs");
         }
         if let Some(dir) = std::env::var_os("KV_RECORD") {
             let dir = Path::new(&dir).join(format!("logs-{level}"));
@@ -85,15 +64,14 @@ fn seeds() -> Range<u64> {
 fn random_log(seed: u64, level: u16) -> Log {
     let mut log = Log::new(seed);
     if seed % 2 == 1 {
-        let file = backup_of_newest_level(&mut log, level);
+        let file = backup_at(&mut log, level);
         log = log.successor();
         log.push(Step::Level(level));
         log.push(Step::Backup(&file));
         log.append(Op::Part { number: 1, is_last: true, ops: Vec::new() });
     } else {
-        // The level rises under existing data. Level 6 has no such start, because its release
-        // differs below it.
-        for earlier in (1..level).filter(|_| level != 6) {
+        // The level rises under existing data.
+        for earlier in 1..level {
             log.push(Step::Level(earlier));
             log.append_random(ROUND_ENTRIES_COUNT / 4);
         }
@@ -112,10 +90,9 @@ fn random_log(seed: u64, level: u16) -> Log {
     log
 }
 
-/// A backup with an index and a waiting part, which the release of `level` can restore.
-fn backup_of_newest_level(log: &mut Log, level: u16) -> Vec<u8> {
-    // From level 8 on, a hash can have a form that earlier releases do not read.
-    log.push(Step::Level(level.max(7)));
+/// A backup with an index and a waiting part.
+fn backup_at(log: &mut Log, level: u16) -> Vec<u8> {
+    log.push(Step::Level(level));
     log.append_random(ROUND_ENTRIES_COUNT);
 
     // A last part is not subject to the memory limit.
@@ -124,22 +101,8 @@ fn backup_of_newest_level(log: &mut Log, level: u16) -> Vec<u8> {
     let ops = vec![log.draw().conditional_op().on(b"a:1"), Op::Append { key: b"of a part", value: b"v" }];
     log.append(Op::Part { number: 0, is_last: false, ops });
 
-    if level < 6 {
-        let state = log.store.view();
-        for (space, _) in state.spaces() {
-            for (key, _) in state.space(space).iter().filter(|(_, stored)| needs_level_6(*stored)) {
-                log.append(Op::Delete { keys: vec![key] }.in_space(space));
-            }
-        }
-    }
     let settings = [EVICTION_SETTING, HASH_FUNCTION_SETTING, MEMORY_FORMULA_SETTING, NOTICES_SETTING, SLOTS_SETTING];
     Backup::new(log.store.view(), log.last(), [0; 32]).with_settings(&settings).flatten().collect()
-}
-
-/// Whether release 0.1.3 refuses a backup with this value.
-fn needs_level_6(stored: StoredValueRef<'_>) -> bool {
-    let shift = StreamRef::of(Some(stored)).ok().and_then(|stream| stream.deduplication()?.shift);
-    stored.kind() == Kind::Json || shift.is_some()
 }
 
 /// Adds so much data that writes can evict, and that transactions can exceed their budget. Copies
