@@ -2,6 +2,7 @@
 
 mod api;
 mod layers;
+mod levels;
 mod lists;
 mod plain;
 mod tasks;
