@@ -40,6 +40,8 @@ pub(crate) fn found_at_floor(dirs: &[PathBuf], pairs: &[(String, Vec<u8>)]) {
             stores[0].put(key.as_bytes(), value).await.expect("it is confirmed");
         }
         for store in stores {
+            // With it, a node is at the floor even if it starts without a quorum.
+            store.checkpoint().await.expect("the disk works");
             store.shutdown().await;
         }
     });

@@ -68,11 +68,17 @@ fn resume(address: &str, links: &Path, client: &str) -> io::Result<Link> {
     stream.set_read_timeout(Some(PATIENCE))?;
     let mut link = Link { stream, input: recorded("input"), outputs_count: 0, following_bytes: 0 };
 
-    for (part, answer) in [("hello", READY), ("resume", ATTACHED)] {
-        link.stream.write_all(&recorded(part))?;
+    for (bytes, answer) in [(with_later_flags(&recorded("hello")), READY), (recorded("resume"), ATTACHED)] {
+        link.stream.write_all(&bytes)?;
         link.expect_frame(answer)?;
     }
     Ok(link)
+}
+
+/// Adds the two flags, both off, without which a node refuses the proxy as older than 0.1.6.
+fn with_later_flags(request: &[u8]) -> Vec<u8> {
+    let hello = request.strip_prefix(b"*2\r\n$9\r\nKV.ATTACH\r\n$20\r\n").expect("the hello of a client");
+    [b"*2\r\n$9\r\nKV.ATTACH\r\n$22\r\n", &hello[..20], b"\0\0\r\n"].concat()
 }
 
 /// The proxy's end of a link. Reading it gives the bytes for the client.

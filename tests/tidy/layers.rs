@@ -7,7 +7,7 @@ use crate::{is_test, root, rust_files, without_tests};
 
 /// The files and folders of kv-repl's driver, each with those that it may import. A row names only
 /// rows above it, so that there are no circles. To read the driver, read it in this order.
-const DRIVER: [(&str, &[&str]); 35] = [
+const DRIVER: [(&str, &[&str]); 36] = [
     ("audit", &[]),
     ("caller", &[]),
     ("traits", &["audit"]),
@@ -53,6 +53,7 @@ const DRIVER: [(&str, &[&str]); 35] = [
             "traits",
         ],
     ),
+    ("floor", &["shared", "traits"]),
     ("auditor", &["audit", "events", "shared", "threads", "traits"]),
     (
         "checkpoint",
@@ -84,6 +85,7 @@ const DRIVER: [(&str, &[&str]); 35] = [
             "config",
             "error",
             "events",
+            "floor",
             "host",
             "intake",
             "lock",
@@ -141,6 +143,7 @@ const DRIVER: [(&str, &[&str]); 35] = [
             "error",
             "event_loop",
             "events",
+            "floor",
             "halt",
             "handle",
             "host",

@@ -61,6 +61,11 @@ fn all_commands_and_pipelines_work_during_the_upgrade() {
         for &(requests, reply) in CASES.iter().chain(&[(write.as_str(), fields.as_str())]) {
             assert_eq!(ask(client, requests), reply, "{requests}: through {through}, leader {leader}");
         }
+        nodes.expect_equal();
+    }
+    // These keys would not fit below the memory limit of the cases.
+    for (leader, through) in [(1, 2), (1, 3), (3, 1)] {
+        nodes.lead(leader);
         expect_passengers(&nodes, through);
         grow_hash(&nodes, through);
     }
@@ -99,14 +104,16 @@ fn grow_hash(nodes: &Nodes, through: usize) {
 
 #[test]
 fn client_kill_reaches_the_nodes_of_the_other_release() {
-    let mut nodes = Nodes::start_all();
-    nodes.replace(1, Release::Today);
-    nodes.await_writes();
+    let mut cluster = Cluster::prepare(Setup::default());
+    for (id, release) in [(1, Release::Today), (2, Release::Previous), (3, Release::Previous)] {
+        cluster.run_program(id, &release.kv_node(), &["--list-all-clients"]);
+    }
+    (1..=3).for_each(|id| cluster.await_writes(id));
 
     for (admin, victim) in [(1, 2), (2, 1)] {
-        let mut other = nodes.client(victim);
+        let mut other = cluster.client(victim);
         let kill = format!("CLIENT KILL ID {}", ask(&mut other, "CLIENT ID"));
-        assert_eq!(ask(&mut nodes.client(admin), &kill), "1", "through {admin}");
+        assert_eq!(ask(&mut cluster.client(admin), &kill), "1", "through {admin}");
         eventually("the end of the connection", || redis::cmd("PING").exec(&mut other).err().ok_or("it is open"));
     }
 }

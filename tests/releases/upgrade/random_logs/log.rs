@@ -1,4 +1,4 @@
-//! A log that is applied to today's store while it is made, and then replayed by the previous release.
+//! A log that is applied to today's store while it is made. The previous release replays it.
 
 use std::io::{Seek, Write};
 use std::process::Command;
