@@ -2,8 +2,9 @@
 
 use kv_node_resp::BULK_BYTES_MAX;
 use kv_store::description::Piece;
+use kv_store::internal::LEVEL_FLOOR;
 use kv_store::journal::{Edit, ExpirySource};
-use kv_store::{Expiry, Op, OpError, Space, Store};
+use kv_store::{Expiry, Op, OpError, Space};
 use thiserror::Error;
 
 use crate::held::Hold;
@@ -21,8 +22,6 @@ pub enum Unfit {
     Limit(#[from] OpError),
     #[error("{0} is not supported")]
     Unsupported(String),
-    #[error("its type needs a cluster whose upgrade is complete")]
-    TooNew,
 }
 
 /// Builds one key.
@@ -33,22 +32,19 @@ pub struct Builder {
     deadline: Expiry,
     hold: Hold,
     is_postponed: bool,
-    level: u16,
     ops: Vec<Vec<u8>>,
 }
 
 impl Builder {
-    /// What serves [idempotency](is_for_idempotency) is left out as far as a store at `level` does
-    /// not know its ops.
-    pub fn new(space: Space, key: &[u8], deadline: Expiry, level: u16) -> Builder {
-        Builder { space, key: key.to_vec(), deadline, hold: Hold::None, is_postponed: false, level, ops: Vec::new() }
+    pub fn new(space: Space, key: &[u8], deadline: Expiry) -> Builder {
+        Builder { space, key: key.to_vec(), deadline, hold: Hold::None, is_postponed: false, ops: Vec::new() }
     }
 
-    /// A builder for the newest level, with all expiry times [held](crate::held).
+    /// A builder with all expiry times [held](crate::held).
     pub fn holding(space: Space, key: &[u8], deadline_ms: Option<u64>, hold: Hold) -> Builder {
         let deadline = deadline_ms.map_or(Expiry::None, |ms| Expiry::At(hold.stored(ms)));
         let is_postponed = deadline_ms.is_some_and(|ms| hold.postpones(ms));
-        Builder { hold, is_postponed, ..Builder::new(space, key, deadline, Store::LEVEL_MAX) }
+        Builder { hold, is_postponed, ..Builder::new(space, key, deadline) }
     }
 
     /// Whether the hold [postpones](Hold::postpones) an expiry time of the key or of its parts.
@@ -103,10 +99,7 @@ impl Builder {
 
     fn add_ops(&mut self, piece: &Piece) -> Result<(), Unfit> {
         // At the time zero, a relative expiry time is its TTL.
-        piece.for_each_op(&self.key, self.level, 0, &mut |op: Op<'_>| {
-            if op.level() > self.level {
-                return if is_for_idempotency(piece) { Ok(()) } else { Err(Unfit::TooNew) };
-            }
+        piece.for_each_op(&self.key, LEVEL_FLOOR, 0, &mut |op: Op<'_>| {
             let encoded = op.in_space(self.space).encode()?;
             if encoded.len() > BULK_BYTES_MAX {
                 return Err(Unfit::Unsupported(format!("an element of {} bytes with its key", encoded.len())));

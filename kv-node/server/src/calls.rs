@@ -1,10 +1,10 @@
 //! The kinds of calls between the nodes of a cluster.
 //!
 //! The first byte says what a call is. These bytes never change, because nodes of two releases call
-//! each other. An unknown call is answered with no bytes.
+//! each other. An unknown call is answered with no bytes. 4 and 32 are the versions of
+//! [jobs](crate::jobs::wire), and 1 was one.
 
 pub(crate) const KILL_SCRIPT: u8 = 0;
-/// Alone. If more bytes follow, it is a version of the format of jobs, like 1, 4 and 32.
 pub(crate) const LOG_POSITIONS: u8 = 2;
 pub(crate) const OVERVIEW: u8 = 3;
 pub(crate) const CURSOR: u8 = 5;

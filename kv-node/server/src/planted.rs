@@ -48,8 +48,8 @@ pub enum Mistake {
     OutcomeForOtherRequest,
     /// The reply to an executed `PUBLISH` counts the receivers anew.
     ReceiversCountedAgain,
-    /// A resume at the level of ops takes only outcomes, and ignores receipts.
-    ReceiptsIgnoredAtNewLevel,
+    /// A resume takes only outcomes, and ignores receipts.
+    ReceiptsIgnored,
     /// A write runs while the proxy still has a dormant token.
     WriteOnDormantToken,
     /// A request that has run is redirected, because its slot has moved since.

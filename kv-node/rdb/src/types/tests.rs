@@ -8,7 +8,7 @@ use kv_store::values::End;
 use kv_store::values::json::{Binary, JsonChange, JsonPiece, PathRef};
 use kv_store::values::sorted_set::Score;
 use kv_store::values::stream::{Deduplication, StreamId};
-use kv_store::{Expiry, Index, Op, Space, Store};
+use kv_store::{Expiry, Index, Space, Store};
 
 use super::*;
 use crate::commands::{Command, Receiver};
@@ -63,14 +63,14 @@ fn stream_sample() -> Vec<Piece> {
 fn store_of(pieces: Vec<Piece>) -> Store {
     let mut store = Store::new([7; 32]);
     store.set_level(Store::LEVEL_MAX);
-    for (op, index) in ops_of(pieces, Store::LEVEL_MAX).iter().zip(1..) {
+    for (op, index) in ops_of(pieces).iter().zip(1..) {
         store.apply(Index::new(index), 0, op);
     }
     store
 }
 
-fn ops_of(pieces: Vec<Piece>, level: u16) -> Vec<Vec<u8>> {
-    let mut builder = Builder::new(Space::ZERO, KEY, Expiry::None, level);
+fn ops_of(pieces: Vec<Piece>) -> Vec<Vec<u8>> {
+    let mut builder = Builder::new(Space::ZERO, KEY, Expiry::None);
     pieces.into_iter().for_each(|piece| builder.add(Part::Piece(piece)).unwrap());
     builder.take_ops().collect()
 }
@@ -113,15 +113,6 @@ fn every_kind_has_all_its_forms() {
         }
     }
     assert!(lacking.is_empty(), "{}", lacking.join("\n"));
-}
-
-#[test]
-fn a_stream_keeps_what_the_level_of_the_store_can_take() {
-    for (level, count) in [(4, 4), (5, 5), (6, 6)] {
-        let ops = ops_of(stream_sample(), level);
-        assert_eq!(ops.len(), count, "level {level}");
-        assert!(ops.iter().all(|op| Op::level_of(op) <= level), "level {level}");
-    }
 }
 
 #[test]

@@ -36,6 +36,10 @@ pub(crate) fn kept_messages_bytes_max() -> usize {
 }
 
 /// A replicated store. [`Replica<Store>`](Replica) implements it; [`Node`](crate::Node) runs on it.
+///
+/// A backend that applies ops to a [`Store`] of its own must raise that to [`Store::LEVEL_MAX`] with
+/// [`Store::set_level`]. The server submits the ops of all levels. A command whose op the store does
+/// not know gets an error that says so.
 pub trait Backend: Send + Sync + 'static {
     /// Replicates ops in this order, and returns one result for each.
     fn submit(&self, ops: Vec<Bytes>) -> BoxFuture<'_, Vec<Result<Outcome, WriteError>>>;
@@ -186,7 +190,8 @@ pub trait Backend: Send + Sync + 'static {
         Some([0; 8])
     }
 
-    /// The feature level of the cluster's store: which ops all members know.
+    /// The feature level of the cluster's store: which ops all members know. Below
+    /// [`Store::LEVEL_MAX`], the server makes only cursors that the previous release understands.
     fn level(&self) -> u16 {
         self.status().configuration.levels().machine
     }

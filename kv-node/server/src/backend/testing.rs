@@ -20,6 +20,7 @@ use kv_repl::transport::memory::MemoryNetwork;
 use kv_repl::types::{Configuration, Incarnation, Member};
 use kv_repl::{NodeId, ReadError, Replica, ReplicaConfig, Role, WriteError};
 use kv_store::backup::Backup;
+use kv_store::internal::LEVEL_FLOOR;
 use kv_store::{Index, Op, Outcome, ReadView, Store};
 use parking_lot::Mutex;
 use tempfile::TempDir;
@@ -77,6 +78,7 @@ impl TestBackend {
 
     /// A node with this id, whose store has this feature level.
     pub fn start(id: u64, level: u16) -> TestBackend {
+        assert!(level >= LEVEL_FLOOR, "a node does not serve at level {level}");
         let (dir, clock) = (tempfile::tempdir().expect("a directory"), ManualClock::at(1_000_000));
         let mut config = ReplicaConfig::new(id, dir.path(), [(id, "here")]);
         (config.write_timeout, config.read_timeout, config.log_segment_bytes) = (PATIENCE, PATIENCE, 64 << 10);
@@ -119,6 +121,7 @@ impl TestBackend {
         }
     }
 
+    /// Node 1 at this release's level, or at the previous one's.
     pub fn at_level(level: u16) -> TestBackend {
         TestBackend::start(1, level)
     }

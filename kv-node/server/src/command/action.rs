@@ -29,9 +29,8 @@ use super::pubsub::Subscribed;
 use super::read::CountedView;
 use super::transaction::{Executed, not_allowed};
 use crate::command::Read;
-use crate::jobs::{Work, earlier};
+use crate::jobs::Work;
 use crate::node::client::Client;
-use crate::replication::levels::Feature;
 use crate::spec::{CommandError, Request};
 
 /// What has to be done for a request.
@@ -92,12 +91,6 @@ impl Write {
     pub(super) fn new(op: Bytes, reply: Reply) -> Write {
         Write { op, reply, elements_cost: None, choices: Choices::default() }
     }
-
-    /// Whether the leader has to run it: because the cluster does not know its op yet, or because
-    /// the client of a proxy needs a receipt for it.
-    fn needs_job(&self, client: &Client, request: Request<'_>) -> bool {
-        proxied::write_needs_job(client, request, &self.op) || earlier::must_lower(&client.node.replication, &self.op)
-    }
 }
 
 /// A write that no op can compute.
@@ -151,13 +144,12 @@ impl Action {
         match self {
             Action::Reply(reply) => scope.reply(reply),
             Action::Report(report) => scope.report(report),
-            Action::Write(write) if !S::IS_JOB && write.needs_job(client, request) => scope.execute(work()),
+            Action::Write(write) if !S::IS_JOB && proxied::write_needs_job(client, request, &write.op) => {
+                scope.execute(work())
+            }
             Action::Write(write) => scope.write(write),
             Action::Read(read) => scope.read(read),
-            Action::Derive(derive) => match client.node.replication.require(Feature::NewerCommands) {
-                Ok(()) => scope.derive(*derive, work),
-                Err(error) => scope.refuse(error),
-            },
+            Action::Derive(derive) => scope.derive(*derive, work),
             Action::Execute(work) => scope.execute(*work),
             Action::Transaction(executed) => scope.transaction(executed),
             Action::Subscribe { reply, before } => scope.subscribe(reply, before),

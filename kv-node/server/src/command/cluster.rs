@@ -42,7 +42,6 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "cluster",
         arity: -2,
         flags: Flags::empty(),
-        is_in_0_1_1: true,
         summary: "Commands for Redis Cluster clients.",
         subcommands: SUBCOMMANDS,
         ..CLUSTER
@@ -51,7 +50,6 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "readonly",
         arity: -1,
         resuming: Some(Resuming::Setting),
-        is_in_0_1_1: true,
         summary: "Lets this connection read the node's local, possibly stale, state.",
         arguments: &[Argument::integer("max-age-ms").optional()],
         differs: "Takes an optional staleness bound in milliseconds. Without it, staleness is unbounded, unless the node \
@@ -62,7 +60,6 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "readwrite",
         resuming: Some(Resuming::Setting),
-        is_in_0_1_1: true,
         summary: "Restores linearizable reads after READONLY.",
         run: |client, _| {
             client.set_staleness(Staleness::None);
@@ -74,7 +71,6 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "asking",
         flags: Flags::FAST,
         resuming: Some(Resuming::Alone),
-        is_in_0_1_1: true,
         summary: "Has no effect: a slot moves as a whole, so no client is sent ASK.",
         run: |_, _| Ok(Action::Reply(Frame::OK)),
         ..CONNECTION
@@ -86,7 +82,6 @@ const SUBCOMMANDS: &[Command] = &[
         name: "cluster|info",
         tips: VARYING,
         resuming: Some(Resuming::Alone),
-        is_in_0_1_1: true,
         summary: "Returns the state of the cluster.",
         run: |client, _| Ok(Action::Reply(Frame::verbatim(info(&map_for(client)?)))),
         ..CLUSTER
@@ -95,7 +90,6 @@ const SUBCOMMANDS: &[Command] = &[
         name: "cluster|slots",
         tips: VARYING,
         resuming: Some(Resuming::Alone),
-        is_in_0_1_1: true,
         summary: "Returns each range of slots, with the leader and the followers of its shard.",
         run: |client, _| Ok(Action::Reply(slots(&map_for(client)?))),
         ..CLUSTER
@@ -104,7 +98,6 @@ const SUBCOMMANDS: &[Command] = &[
         name: "cluster|shards",
         tips: VARYING,
         resuming: Some(Resuming::Alone),
-        is_in_0_1_1: true,
         since: "7.0.0",
         summary: "Returns the shards, with the role and health of each node.",
         run: |client, _| {
@@ -118,7 +111,6 @@ const SUBCOMMANDS: &[Command] = &[
         name: "cluster|nodes",
         tips: VARYING,
         resuming: Some(Resuming::Alone),
-        is_in_0_1_1: true,
         summary: "Describes each node, one per line.",
         run: |client, _| Ok(Action::Reply(Frame::verbatim(lines(&map_for(client)?)))),
         ..CLUSTER
@@ -127,7 +119,6 @@ const SUBCOMMANDS: &[Command] = &[
         name: "cluster|links",
         tips: VARYING,
         resuming: Some(Resuming::Alone),
-        is_in_0_1_1: true,
         since: "7.0.0",
         summary: "Returns the open connections to other nodes.",
         run: |client, _| Ok(Action::Reply(links(&client.node.whole_shard().members))),
@@ -136,7 +127,6 @@ const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "cluster|myid",
         resuming: Some(Resuming::Alone),
-        is_in_0_1_1: true,
         summary: "Returns the id of this node.",
         run: |client, _| {
             let status = client.node.backend.status();
@@ -152,7 +142,6 @@ const SUBCOMMANDS: &[Command] = &[
         name: "cluster|keyslot",
         arity: 3,
         resuming: Some(Resuming::Alone),
-        is_in_0_1_1: true,
         summary: "Returns the slot of a key.",
         arguments: &[Argument::string("key")],
         run: |_, request| Ok(Action::Reply(Frame::Integer(slot_of(&request[2]).into()))),
@@ -164,7 +153,6 @@ const SUBCOMMANDS: &[Command] = &[
         flags: Flags::READONLY.union(Flags::STALE),
         handling: Handling::HIDES_READONLY,
         resuming: Some(Resuming::Alone),
-        is_in_0_1_1: true,
         complexity: "O(n)",
         summary: "Counts the keys in a slot.",
         arguments: &[SLOT],
@@ -178,7 +166,6 @@ const SUBCOMMANDS: &[Command] = &[
         flags: Flags::READONLY.union(Flags::STALE),
         handling: Handling::HIDES_READONLY,
         resuming: Some(Resuming::Alone),
-        is_in_0_1_1: true,
         complexity: "O(n)",
         summary: "Returns the first keys in a slot.",
         arguments: &[SLOT, Argument::integer("count")],
@@ -188,7 +175,6 @@ const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "cluster|help",
         flags: ANY_TIME,
-        is_in_0_1_1: true,
         since: "5.0.0",
         summary: "Returns this help text.",
         run: help,

@@ -3,7 +3,7 @@
 
 use kv_repl::internal::time_ahead_ms;
 use kv_store::Op;
-use kv_store::internal::{CLOCK_STEPS_SINCE, has_absolute_time};
+use kv_store::internal::has_absolute_time;
 
 use super::Action;
 use crate::node::Node;
@@ -17,7 +17,7 @@ pub(super) fn check(node: &Node, action: &Action) -> Result<(), CommandError> {
     }
 
     // A leader that can step does so before it appends this write.
-    let can_step = node.replication.with_store(|store| store.level() >= CLOCK_STEPS_SINCE) == Some(true);
+    let can_step = node.replication.is_upgraded();
     if can_step || !Op::decode(&write.op).is_ok_and(|mut op| has_absolute_time(&mut op)) {
         return Ok(());
     }

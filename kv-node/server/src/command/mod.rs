@@ -11,7 +11,6 @@ mod cluster;
 mod collection;
 pub(crate) mod common;
 mod connection;
-mod earlier;
 mod far_time;
 mod function;
 mod generic;

@@ -44,14 +44,9 @@ pub(super) fn write_needs_job(client: &Client, request: Request<'_>, op: &[u8]) 
         return false;
     }
 
-    let replication = &client.node.replication;
     // Whether these have an op at all depends on the memory and the settings of a node.
     let loads_scripts = request.command.is_some_and(|command| command.group == Group::Scripting);
-    client.planning == Planning::AsJob
-        || loads_scripts
-        || op.len() > OPS_BYTES_MAX
-        || !replication.has_owned_ops()
-        || !replication.knows(op)
+    client.planning == Planning::AsJob || loads_scripts || op.len() > OPS_BYTES_MAX
 }
 
 /// Whether a command is [repeated](Planning::Repeated), and its handler only plans. Any other

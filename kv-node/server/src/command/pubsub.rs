@@ -61,7 +61,6 @@ pub(super) const COMMANDS: &[Command] = &[
         reach: Reach::Channels,
         arity: -2,
         resuming: Some(Resuming::Setting),
-        is_in_0_1_1: true,
         summary: "Subscribes to channels.",
         arguments: &[CHANNEL.multiple()],
         run: |client, request| subscribe(client, request, Kind::Channel),
@@ -70,7 +69,6 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "unsubscribe",
         resuming: Some(Resuming::Setting),
-        is_in_0_1_1: true,
         summary: "Unsubscribes from the given channels, or from all.",
         arguments: &[CHANNEL.optional_multiple()],
         run: |client, request| unsubscribe(client, request, Kind::Channel),
@@ -81,7 +79,6 @@ pub(super) const COMMANDS: &[Command] = &[
         reach: Reach::Patterns,
         arity: -2,
         resuming: Some(Resuming::Setting),
-        is_in_0_1_1: true,
         summary: "Subscribes to channel patterns.",
         arguments: &[PATTERN.multiple()],
         run: |client, request| subscribe(client, request, Kind::Pattern),
@@ -90,7 +87,6 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "punsubscribe",
         resuming: Some(Resuming::Setting),
-        is_in_0_1_1: true,
         summary: "Unsubscribes from the given patterns, or from all.",
         arguments: &[PATTERN.optional_multiple()],
         run: |client, request| unsubscribe(client, request, Kind::Pattern),

@@ -22,7 +22,6 @@ use crate::eviction::Uses;
 use crate::monitor::counters::Lookups;
 use crate::node::Node;
 use crate::replication::errors::reply_to_write;
-use crate::replication::levels::Feature;
 use crate::spec::Request;
 
 /// The number of keys of a read that looks at all of them, or takes long for another reason.
@@ -248,8 +247,8 @@ impl Read {
     }
 
     /// Whether it can be a [`LoggedRead`], if its request names its keys.
-    pub(crate) fn can_be_logged(&self, node: &Node) -> bool {
-        self.is_on_strings() || self.extent == Extent::Elements && node.replication.has(Feature::LoggedElements)
+    pub(crate) fn can_be_logged(&self) -> bool {
+        self.is_on_strings() || self.extent == Extent::Elements
     }
 
     /// A read of more than the keys that its request names.
@@ -305,11 +304,16 @@ impl Read {
     }
 
     /// One encoded op that reads what it needs of its keys, for a [`LoggedRead`].
-    pub(crate) fn op(&self, keys: &[Bytes], failure: Failure) -> Bytes {
+    pub(crate) fn op(&self, keys: &[Bytes]) -> Bytes {
         let mut ops: Vec<Op<'_>> = self.ops(keys).collect();
         let op = match ops.len() {
             1 => ops.remove(0),
-            _ => Op::Transaction { conditions: Vec::new(), then: ops, otherwise: Vec::new(), failure },
+            _ => Op::Transaction {
+                conditions: Vec::new(),
+                then: ops,
+                otherwise: Vec::new(),
+                failure: Failure::GoOnWithinLimits,
+            },
         };
         op.encode().expect("reads of a few keys are within all limits").into()
     }

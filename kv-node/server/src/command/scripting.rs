@@ -2,8 +2,7 @@
 //!
 //! `SCRIPT LOAD` stores a script in the system space, where the [executor](crate::executor) finds
 //! it by its SHA-1. The scripts of `EVAL` are only in a cache of the client's node. For them,
-//! `EVALSHA` becomes `EVAL` before the executor gets it. So do loaded ones until the cluster is
-//! upgraded.
+//! `EVALSHA` becomes `EVAL` before the executor gets it.
 
 use std::sync::Arc;
 
@@ -19,7 +18,6 @@ use crate::jobs::{Work, keys_count};
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::replication::errors::reply_to_write;
-use crate::replication::levels::Feature;
 use crate::spec::keys::{self, Keys};
 use crate::spec::{Argument, CommandError, Flags, Group, Handling, Request, Resuming, Spec};
 
@@ -58,26 +56,17 @@ const EVAL_RO: Command = Command {
 };
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command {
-        name: "eval",
-        is_in_0_1_1: true,
-        handling: Handling::MAY_WRITE,
-        summary: "Runs a Lua script.",
-        run: eval,
-        ..EVAL
-    },
+    Command { name: "eval", handling: Handling::MAY_WRITE, summary: "Runs a Lua script.", run: eval, ..EVAL },
     Command {
         name: "evalsha",
         handling: Handling::MAY_WRITE,
-        is_in_0_1_1: true,
         summary: "Runs a cached script, by its SHA-1.",
         run: |client, request| eval_known(client, request, "EVAL"),
         ..EVAL
     },
-    Command { name: "eval_ro", is_in_0_1_1: true, summary: "Runs a read-only Lua script.", run: eval, ..EVAL_RO },
+    Command { name: "eval_ro", summary: "Runs a read-only Lua script.", run: eval, ..EVAL_RO },
     Command {
         name: "evalsha_ro",
-        is_in_0_1_1: true,
         summary: "Runs a cached read-only script, by its SHA-1.",
         run: |client, request| eval_known(client, request, "EVAL_RO"),
         ..EVAL_RO
@@ -86,7 +75,6 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "script",
         arity: -2,
         flags: Flags::empty(),
-        is_in_0_1_1: true,
         summary: "Manages Lua scripts.",
         subcommands: &[
             Command {
@@ -94,7 +82,6 @@ pub(super) const COMMANDS: &[Command] = &[
                 arity: 3,
                 tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
                 resuming: Some(Resuming::Plain),
-                is_in_0_1_1: true,
                 complexity: "O(length of the script)",
                 summary: "Caches a script on all nodes, and returns its SHA-1.",
                 arguments: &[Argument::string("script")],
@@ -107,7 +94,6 @@ pub(super) const COMMANDS: &[Command] = &[
                 flags: Flags::NOSCRIPT,
                 tips: &["request_policy:all_shards", "response_policy:agg_logical_and"],
                 resuming: Some(Resuming::Plain),
-                is_in_0_1_1: true,
                 summary: "Checks which of the given scripts are cached.",
                 arguments: &[Argument::string("sha1").multiple()],
                 run: exists,
@@ -129,7 +115,6 @@ pub(super) const COMMANDS: &[Command] = &[
                 arity: -2,
                 flags: Flags::NOSCRIPT,
                 tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
-                is_in_0_1_1: true,
                 summary: "Removes the loaded scripts, and those that this node has cached for EVAL.",
                 arguments: &[Argument::one_of(
                     "flush-type",
@@ -145,7 +130,6 @@ pub(super) const COMMANDS: &[Command] = &[
                 arity: 2,
                 tips: &["request_policy:all_shards", "response_policy:one_succeeded"],
                 flags: Flags::NOSCRIPT.union(Flags::ALLOW_BUSY),
-                is_in_0_1_1: true,
                 summary: "Aborts the running script, and discards its writes.",
                 run: kill,
                 ..SCRIPTING
@@ -155,7 +139,6 @@ pub(super) const COMMANDS: &[Command] = &[
                 arity: 3,
                 flags: Flags::NOSCRIPT,
                 resuming: Some(Resuming::Alone),
-                is_in_0_1_1: true,
                 since: "3.2.0",
                 summary: "Accepts NO only: there is no debugger.",
                 arguments: &[Argument::one_of(
@@ -169,7 +152,6 @@ pub(super) const COMMANDS: &[Command] = &[
                 name: "script|help",
                 arity: 2,
                 flags: Flags::LOADING.union(Flags::STALE),
-                is_in_0_1_1: true,
                 since: "5.0.0",
                 summary: "Returns this help text.",
                 run: help,
@@ -193,26 +175,16 @@ fn eval(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
 fn eval_known(client: &mut Client, request: &[Bytes], name: &'static str) -> Result<Action, CommandError> {
     keys_count(request)?;
     let digest = Digest::parse(&request[1]).ok_or(CommandError::other(NO_SCRIPT))?;
-    let request = match known_text(&client.node, digest) {
+    let request = match client.node.scripts.get(digest) {
         Some(text) => {
             if let Some(attachment) = client.attachment() {
                 attachment.note_script(digest, &text);
             }
             with_text(request, name, text)
         }
-        None if client.node.replication.has(Feature::Databases) => request.to_vec(),
-        None => return Err(CommandError::other(NO_SCRIPT)),
+        None => request.to_vec(),
     };
     Ok(Action::Execute(Box::new(Work::one(client.database, request))))
-}
-
-/// The text of a script that need not be looked up in the replicated state.
-///
-/// A restored state has loaded scripts before its new cluster has the feature level for them. Until
-/// then they cannot change, so this node's copy is current.
-fn known_text(node: &Node, digest: Digest) -> Option<Bytes> {
-    let text = node.scripts.get(digest);
-    if text.is_none() && !node.replication.has(Feature::Databases) { loaded_text(node, digest) } else { text }
 }
 
 /// The text of a loaded script in the state of this node.
@@ -280,7 +252,7 @@ fn load(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
         state.memory_limit_bytes().is_some_and(|limit| state.memory_bytes() + text.len() as u64 + ROOM_BYTES > limit)
     });
     let is_full = lacks_room && node.eviction.policy() == kv_store::memory::EvictionPolicy::NoEviction;
-    let stays_here = is_full || text.len() > VALUE_BYTES_MAX || !node.replication.has(Feature::Databases);
+    let stays_here = is_full || text.len() > VALUE_BYTES_MAX;
     // The rest of a transaction is handled before the op is applied.
     if stays_here || client.in_transaction_or_script {
         node.scripts.insert(digest, &text);
@@ -309,10 +281,9 @@ fn load(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
 
 fn exists(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let digests = request[2..].iter().map(|name| Digest::parse(name));
-    let is_cached = |digest: Option<Digest>| digest.is_some_and(|digest| known_text(&client.node, digest).is_some());
+    let is_cached = |digest: Option<Digest>| digest.is_some_and(|digest| client.node.scripts.get(digest).is_some());
     let scripts: Vec<(Option<Digest>, bool)> = digests.map(|digest| (digest, is_cached(digest))).collect();
-    let is_certain =
-        !client.node.replication.has(Feature::Databases) || scripts.iter().all(|(_, is_cached)| *is_cached);
+    let is_certain = scripts.iter().all(|(_, is_cached)| *is_cached);
     let count = scripts.len();
     let reply = move |state: &ReadView| {
         let is_loaded = |digest| state.get_in(Space::SYSTEM, &key_of(digest)).is_some();
@@ -344,9 +315,6 @@ fn flush(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError>
         _ => return Err(CommandError::other("ERR SCRIPT FLUSH only support SYNC|ASYNC option")),
     }
     client.node.scripts.clear();
-    if !client.node.replication.has(Feature::Databases) {
-        return Ok(Action::Reply(Frame::OK));
-    }
     let end = end_of_prefix(KEY_PREFIX.as_bytes());
     let op = Op::DeleteRange { from: KEY_PREFIX.as_bytes(), to: end.as_deref() };
     Action::write(&op.in_space(Space::SYSTEM), |outcome| match outcome {

@@ -30,9 +30,7 @@ impl Command {
         arity: 1,
         flags: Flags::empty(),
         handling: Handling::empty(),
-        needs: None,
         resuming: None,
-        is_in_0_1_1: false,
         keys: Keys::NONE,
         reach: Reach::Keys,
         secrets: |_, _| false,
@@ -122,11 +120,8 @@ pub fn catalog() -> &'static Catalog {
     &TABLE.0
 }
 
-/// Calls the handler of a command, if the cluster has the feature that its row names.
+/// Calls the handler of a command.
 pub(super) fn run(command: &Spec, client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    if let Some(feature) = command.needs {
-        client.node.replication.require(feature)?;
-    }
     let action = TABLE.1[usize::from(command.number)](client, request);
     if let Ok(action) = &action {
         super::far_time::check(&client.node, action)?;
@@ -185,13 +180,5 @@ mod tests {
             let resuming = Resuming::of_command(catalog().find_any(name.as_bytes()).unwrap());
             assert!(matches!(resuming, Resuming::Common | Resuming::Never), "{name}");
         }
-    }
-
-    /// A new row must not take the mark from a row that it copies.
-    #[test]
-    fn release_0_1_1_gets_no_more_commands() {
-        let marked = catalog().by_number().iter().filter(|command| command.is_in_0_1_1);
-        let names: Vec<_> = marked.map(|command| command.name).collect();
-        assert_eq!(names.len(), 189, "{names:?}");
     }
 }

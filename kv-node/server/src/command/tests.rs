@@ -13,6 +13,7 @@ mod indexes;
 mod json;
 mod json_model;
 mod limits;
+mod own_backend;
 mod pages;
 mod passwords;
 mod pipelines;

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use kv_node_resp::{Frame, Protocol};
 use kv_node_util::blocking::block;
 use kv_repl::COMMAND_BYTES_MAX;
+use kv_store::transactions::Failure;
 use kv_store::{Index, Op, Outcome, Space};
 
 use super::action::SessionAction;
@@ -21,7 +22,7 @@ use super::proxied::{self, Choices, Pinned};
 use super::pubsub::Subscribed;
 use super::read::{CountedView, LoggedRead, QUICK_COST_MAX, Read, Sharing, TOO_MANY_ELEMENTS};
 use super::table::Command;
-use super::{Action, catalog, dispatch, earlier};
+use super::{Action, catalog, dispatch};
 use crate::clients::crowd::{TURN_COMMANDS_MAX, takes_turns};
 use crate::clients::transaction::Transaction;
 use crate::clients::watched::{Tracked, Watches, unchanged};
@@ -31,7 +32,6 @@ use crate::jobs::{Item, Passenger, Work};
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::replication::errors::{self, reply_to_write};
-use crate::replication::levels::Feature;
 use crate::spec::keys::{self, Keys};
 use crate::spec::{Argument, CommandError, Flags, Group, Handling, Request, Resuming, Spec};
 
@@ -46,7 +46,6 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "multi",
         handling: Handling::AT_ONCE,
         resuming: Some(Resuming::Plain),
-        is_in_0_1_1: true,
         since: "1.2.0",
         summary: "Opens a transaction: commands are queued until EXEC.",
         run: multi,
@@ -57,7 +56,6 @@ pub(super) const COMMANDS: &[Command] = &[
         handling: Handling::AT_ONCE.union(Handling::RUNS_QUEUED),
         flags: Flags::NOSCRIPT.union(Flags::LOADING).union(Flags::STALE).union(Flags::SKIP_SLOWLOG),
         resuming: Some(Resuming::Plain),
-        is_in_0_1_1: true,
         since: "1.2.0",
         complexity: "Depends on the queued commands",
         summary: "Runs the queued commands atomically.",
@@ -68,7 +66,6 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "discard",
         handling: Handling::AT_ONCE,
         resuming: Some(Resuming::Plain),
-        is_in_0_1_1: true,
         since: "2.0.0",
         summary: "Discards the queued commands.",
         run: discard,
@@ -80,7 +77,6 @@ pub(super) const COMMANDS: &[Command] = &[
         arity: -2,
         keys: Keys::all(keys::LOOK),
         resuming: Some(Resuming::Setting),
-        is_in_0_1_1: true,
         since: "2.2.0",
         complexity: "O(k log n) for k keys",
         summary: "Makes the next EXEC abort if any of these keys changes first.",
@@ -91,7 +87,6 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "unwatch",
         resuming: Some(Resuming::Plain),
-        is_in_0_1_1: true,
         since: "2.2.0",
         summary: "Stops watching all keys.",
         run: |client, _| {
@@ -134,6 +129,8 @@ pub(crate) struct Effects {
     pub(crate) reply_bytes: usize,
     /// Whether one of them was refused before its handler, as for a missing permission.
     has_refusal: bool,
+    /// Whether one of them has a [costly](is_costly) op.
+    has_costly_op: bool,
 }
 
 impl Effects {
@@ -211,24 +208,19 @@ fn combine(
     // An op of a proxy's client is repeated without checks, so it must have passed all of them.
     let has_work = parts.iter().any(|(_, part)| matches!(part, Part::Work(_)))
         || has_ops && effects.has_refusal && client.is_behind_proxy();
-    let absent_until = absent_until.filter(|_| node.replication.has(Feature::WholeTransactions));
     if client.is_repeating() && !has_work {
         // Its outcome is known, so the present state must not choose another form.
         return write(without_spaces(parts), watched, None, Arc::clone(node)).map(TransactionStep::Write);
     }
 
-    let needs_leader = has_work
-        || has_ops && (absent_until.is_some() || earlier::may_be_split(node) || needs_receipt(client, &parts, watched));
+    let needs_leader = has_work || has_ops && (absent_until.is_some() || needs_receipt(client, &parts, watched));
     if !needs_leader {
         if !has_ops {
             return Ok(TransactionStep::Read(read(without_spaces(parts), watched.clone())));
         }
-        if let Ok(elements_cost) = measure_elements(&parts, node) {
+        if let Ok(elements_cost) = measure_elements(&parts, effects, node) {
             return write(without_spaces(parts), watched, elements_cost, Arc::clone(node)).map(TransactionStep::Write);
         }
-    }
-    if is_too_new(node, &parts, transaction) {
-        return Err(node.replication.too_new());
     }
     let items = items(parts, &transaction.requests, effects, client.protocol);
     let watched = watched.iter().cloned().collect();
@@ -276,7 +268,7 @@ struct NotLoggable;
 ///
 /// The replies to logged reads are made after the commit, too late to discard the transaction for
 /// their size. So they must be far below the limit, as far as this node's state tells.
-fn measure_elements(parts: &[(Space, Part)], node: &Node) -> Result<Option<usize>, NotLoggable> {
+fn measure_elements(parts: &[(Space, Part)], effects: &Effects, node: &Node) -> Result<Option<usize>, NotLoggable> {
     const MARGIN: u64 = 8;
     let mut sharing = Sharing::default();
     let mut total_cost = None;
@@ -284,7 +276,7 @@ fn measure_elements(parts: &[(Space, Part)], node: &Node) -> Result<Option<usize
     for (_, part) in parts {
         match part {
             Part::Write(write) => sharing.add_write(&write.op),
-            Part::Read(LoggedRead { read, .. }) if !read.can_be_logged(node) => return Err(NotLoggable),
+            Part::Read(LoggedRead { read, .. }) if !read.can_be_logged() => return Err(NotLoggable),
             Part::Read(LoggedRead { read, keys }) if !read.is_on_strings() => {
                 sharing.add_read(read, keys.len());
                 node.backend.read(&mut |state| {
@@ -302,14 +294,15 @@ fn measure_elements(parts: &[(Space, Part)], node: &Node) -> Result<Option<usize
             Part::Read(..) | Part::Ready(_) | Part::Report(_) | Part::Work(_) => {}
         }
     }
-    let may_be_too_large = (total_cost.is_some() || parts.iter().any(is_costly)) && is_large(parts);
+    let may_be_too_large = (total_cost.is_some() || effects.has_costly_op) && is_large(parts);
     let fits = !may_be_too_large && !sharing.is_full() && reply_bytes <= node.options.request_bytes_max as u64 / MARGIN;
     if fits { Ok(total_cost) } else { Err(NotLoggable) }
 }
 
-/// Whether a part can write much more than its own bytes, as a `PFADD` does.
-fn is_costly((_, part): &(Space, Part)) -> bool {
-    matches!(part, Part::Write(write) if earlier::replaces_job(&write.op))
+/// Whether the op of a command can be much larger than its request, or write much more than its own
+/// bytes, as that of a `PFADD` does.
+fn is_costly(command: &Spec) -> bool {
+    matches!(command.group, Group::HyperLogLog | Group::Json) || command.name == "restore"
 }
 
 /// Whether a transaction with reads of collections or costly writes could exceed a limit of the
@@ -335,14 +328,16 @@ fn parts(client: &mut Client, transaction: &Transaction) -> (Result<Vec<(Space, 
     let mut ops_bytes = 0;
     let part = |request: &Vec<Bytes>| {
         let space = client.database;
-        match Part::of(client, catalog().resolve(request), &mut effects) {
+        let resolved = catalog().resolve(request);
+        match Part::of(client, resolved, &mut effects) {
             // The ops of `RESTORE` can be much larger than its request, so not all are kept.
-            Ok(Part::Write(write)) if earlier::replaces_job(&write.op) => {
+            Ok(Part::Write(write)) if resolved.command.is_some_and(is_costly) => {
+                effects.has_costly_op = true;
                 ops_bytes += write.op.len();
                 let is_kept = ops_bytes <= COMMAND_BYTES_MAX;
                 Ok((space, if is_kept { Part::Write(write) } else { Part::Work(Item::Request(request.clone())) }))
             }
-            Ok(Part::Ready(reply)) if catalog().resolve(request).command.is_some_and(takes_turns) => {
+            Ok(Part::Ready(reply)) if resolved.command.is_some_and(takes_turns) => {
                 Ok((space, Part::Ready(fit_reply(client, reply, &mut effects))))
             }
             Ok(Part::Report(_)) if !effects.reserve(client, REPORT_BYTES) => {
@@ -374,18 +369,6 @@ fn into_bytes(reply: Frame, protocol: Protocol) -> Bytes {
         Frame::Encoded(bytes) => bytes,
         reply => reply.to_bytes(protocol),
     }
-}
-
-/// Whether the leader may be of an earlier release that cannot run one of the parts. It would run
-/// the others without it.
-fn is_too_new(node: &Node, parts: &[(Space, Part)], transaction: &Transaction) -> bool {
-    let is_older = |command: &Spec| !node.replication.has(Feature::NewerCommands) && !command.is_in_0_1_1;
-    transaction.writes
-        && parts.iter().zip(&transaction.requests).any(|((_, part), request)| match part {
-            Part::Ready(_) | Part::Report(_) => false,
-            Part::Write(write) if !node.replication.knows(&write.op) => true,
-            _ => catalog().resolve(request).command.is_some_and(is_older),
-        })
 }
 
 /// What the executor gets.
@@ -538,7 +521,7 @@ fn write(
             Part::Work(_) => unreachable!("the executor runs such a transaction"),
         }
     }
-    let failure = node.replication.transaction_failure();
+    let failure = Failure::GoOnWithinLimits;
     let op = Op::Transaction { conditions, then: ops, otherwise: Vec::new(), failure }.encode()?.into();
     // The replies do not need the ops, which may be large.
     for part in &mut parts {

@@ -222,9 +222,7 @@ fn eviction_ops(store: &Store, usage: Option<&Usage>, count: usize) -> Vec<Bytes
     let is_by_expiry = store.eviction_policy() == EvictionPolicy::VolatileTtl;
     let is_ranked = usage.is_some() || is_by_expiry;
     let samples_count = (count * if is_ranked { SAMPLES_PER_KEY } else { 1 }).max(SAMPLES_MIN);
-    // Below level 6, the candidates include the keys of leases and locks.
     let candidates = store.eviction_candidates(samples_count, fastrand::u64(..));
-    let candidates = candidates.filter(|(space, key, stored)| !store.is_pinned(*space, key, stored.deadline_ms));
     let ranked = candidates.map(|(space, key, stored)| {
         let worth = match usage {
             Some(usage) => usage.of(hash_of(space, key)).into(),
@@ -260,9 +258,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_leader_chooses_no_lock_during_an_upgrade() {
+    fn the_leader_chooses_no_lock() {
         let mut store = Store::new([7; 32]);
-        store.set_level(5);
+        store.set_level(Store::LEVEL_MAX);
         let keys = Transaction::new().put(b"__kv/mutex/1/m/01-1", b"").put(b"cached", b"").to_op();
         let policy = Op::SetSetting { name: EVICTION_SETTING, value: Some(b"allkeys-random"), is_rule: false };
         for (index, op) in (1..).zip([keys, policy, Op::SetMemoryLimit { bytes: Some(1) }]) {

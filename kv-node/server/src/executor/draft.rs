@@ -15,9 +15,7 @@ use kv_store::{Index, Op, OpError, Outcome, ReadView, Space, Store};
 use super::final_values::final_values;
 use super::writes::Writes;
 use crate::clients::watched::{unchanged, version_of};
-use crate::jobs::earlier;
 use crate::jobs::trace::ReadKeys;
-use crate::replication::levels::Feature;
 
 /// Most bytes of the ops of a job. The leader appends them in one step, between two heartbeats.
 pub(super) const OPS_BYTES_MAX: usize = 128 << 20;
@@ -200,10 +198,9 @@ impl Draft {
         }
     }
 
-    /// Lets the job exceed the memory limit. Returns whether its entry can say so.
-    pub(super) fn exempt(&mut self) -> bool {
-        self.is_exempt = Feature::WholeTransactions.exists_at(self.state.level());
-        self.is_exempt
+    /// Lets the job exceed the memory limit.
+    pub(super) fn exempt(&mut self) {
+        self.is_exempt = true;
     }
 
     /// The job reads this key. If it reads too many to note them, it counts as reading all.
@@ -243,40 +240,29 @@ impl Draft {
             });
         }
 
-        let level = self.state.level();
         let changes_count = self.state.changes_count();
-        let is_lowered = earlier::is_lowered(&op, level);
         if self.skips_sums {
             self.state.stop_hashing();
         }
         self.index = self.index.next();
-        self.state.set_op_level(if is_lowered { op.level() } else { level });
         let (outcome, weight) = self.state.apply_decoded(self.index, &op, &encoded);
-        self.state.set_op_level(level);
 
         let mutations = self.state.take_mutations();
         if self.state.changes_count() == changes_count {
             return outcome;
         }
         self.has_written = true;
-        self.weight = self.weight.saturating_add(if outcome.is_failure() || is_lowered { u64::MAX } else { weight });
+        self.weight = self.weight.saturating_add(if outcome.is_failure() { u64::MAX } else { weight });
 
         // The op must do the same on the replicas, although its entry may have a later time or
         // longer TTLs.
-        let now_ms = self.state.now_ms();
-        let mut is_kept_as_it_is = false;
-        if is_lowered {
-            if !earlier::lower(&op, &outcome, &mutations, level, now_ms, &mut |op| self.keep(op)) {
-                self.ops = None;
-            }
-        } else if op.pin(&outcome, now_ms) {
+        let is_pinned = op.pin(&outcome, self.state.now_ms());
+        if is_pinned {
             self.keep(op.encode().expect("it was encoded before").into());
-        } else {
-            is_kept_as_it_is = true;
         }
         self.has_delivered |= op.postpone_deliveries(0, &mut || 0);
         drop(op);
-        if is_kept_as_it_is {
+        if !is_pinned {
             self.keep(encoded);
         }
 
@@ -307,9 +293,7 @@ impl Draft {
 
     fn fits_parts(&self) -> bool {
         let held_bytes = self.ops_bytes + self.ops_count() * OP_NOTE_BYTES;
-        Feature::Parts.exists_at(self.state.level())
-            && self.ops_bytes <= OPS_BYTES_MAX
-            && held_bytes <= self.bytes_max / 2
+        self.ops_bytes <= OPS_BYTES_MAX && held_bytes <= self.bytes_max / 2
     }
 
     /// Whether the job has seen a key or field as expired that is live in `stored`, the same state

@@ -1,5 +1,5 @@
 //! The ops that give each key of a job its final value. They are logged if the job's own ops cannot
-//! be: because these are too many, depend on time, or are unknown to the cluster.
+//! be: because these are too many, or depend on time.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,6 @@ use kv_store::journal::Mutation;
 use kv_store::{Op, OpError, ReadView, Space, Store};
 
 use super::writes::Writes;
-use crate::replication::levels::Feature;
 
 /// Ops that turn `before` into `after`. They must also do so in any state that differs from
 /// `before` only in keys that were not read.
@@ -21,11 +20,7 @@ pub(super) fn final_values(
     bytes_max: usize,
 ) -> Result<Vec<Bytes>, OpError> {
     let mut out = Encoded { ops: Vec::new(), bytes: 0, bytes_max, level: after.level(), now_ms: after.now_ms() };
-    // Without databases, only a restored state has other spaces. It has to wait for the upgrade.
-    let lowers = !Feature::Databases.exists_at(after.level()) && before.spaces().all(|(space, _)| space == Space::ZERO);
-    for wide in &writes.wide {
-        out.repeat(if lowers && *wide == Mutation::ClearedAll { &Mutation::Cleared(Space::ZERO) } else { wide })?;
-    }
+    writes.wide.iter().try_for_each(|wide| out.repeat(wide))?;
     let mut written: Vec<_> = writes.keys.iter().collect();
     written.sort_unstable_by_key(|(place, _)| *place);
     let mut strings = BTreeMap::<Space, Strings<'_>>::new();

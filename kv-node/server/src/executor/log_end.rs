@@ -258,7 +258,7 @@ impl<'a, W: Waits> Rounds<'a, W> {
         tip.end_round(commands.len());
         let end = lock.index_after(&commands);
         let (last, results) = lock.begin_append(commands);
-        let goes_on = tip.is_exact() && rounds_count < CHAIN_ROUNDS_MAX;
+        let goes_on = !tip.is_spoiled && rounds_count < CHAIN_ROUNDS_MAX;
         self.chain = goes_on.then_some(Chain { last, end, tip, rounds_count: rounds_count + 1 });
         let node = Arc::clone(node);
         let (sender, settled) = sync_channel(1);

@@ -1,9 +1,8 @@
 //! A round on this node's applied state, after a barrier.
 //!
-//! Read-only scripts always run here. Other jobs do if no leader can run them: while the cluster
-//! has a node of release 0.1.0, if they are too large for a call, or if the
-//! [`Backend`](crate::Backend) has no log. Their writes are replicated under the condition that
-//! nothing they have read has changed, so they may have to be sent again.
+//! Read-only scripts always run here. Other jobs do if no leader can run them: if they are too
+//! large for a call, or if the [`Backend`](crate::Backend) has no log. Their writes are replicated
+//! under the condition that nothing they have read has changed, so they may have to be sent again.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -11,8 +11,7 @@
 //! | `Conditions` | no | ops, final values |
 //! | `Conditions` | yes | final values, ops |
 //!
-//! Final values are exact at any time, so a late entry prefers them. Parts cannot have conditions,
-//! and need level 5.
+//! Final values are exact at any time, so a late entry prefers them. Parts cannot have conditions.
 //!
 //! Each job has passed the [memory limit](super::unit) when it ran. That settles it, except in
 //! these cases:
@@ -22,13 +21,9 @@
 //! | `LaterLock` | `Limited` | other writes may have taken the room | the tip |
 //! | `Conditions` | `Limited`, `Cache`, `FullCache` | other writes may take the room | the replicas |
 //! | any | `FullCache` | the cache may have too little to evict | the tip |
-//!
-//! Below level 4 a transaction cannot say how the limit applies, so the replicas check each op.
 
 use kv_store::Store;
 use kv_store::transactions::Failure;
-
-use crate::replication::levels::Feature;
 
 /// How much later than the tip the time of an entry is taken to be at most, with and without a lock
 /// on the end of the log.
@@ -91,8 +86,6 @@ impl Memory {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Case {
     pub(super) guard: Guard,
-    /// The feature level of the state.
-    pub(super) level: u16,
     /// Whether the job's ops would have another effect in a much later entry.
     pub(super) depends_on_time: bool,
     pub(super) memory: Memory,
@@ -100,22 +93,19 @@ pub(super) struct Case {
 
 impl Case {
     /// The forms to try, in this order.
-    pub(super) fn forms(self) -> impl Iterator<Item = Form> {
-        let forms: &[Form] = match (self.guard, self.depends_on_time) {
+    pub(super) fn forms(self) -> &'static [Form] {
+        match (self.guard, self.depends_on_time) {
             (Guard::Lock, _) => &[Form::AsRun, Form::Ops, Form::FinalValues, Form::Parts],
             (Guard::LaterLock, false) => &[Form::Ops, Form::FinalValues, Form::Parts],
             (Guard::LaterLock, true) => &[Form::FinalValues, Form::Ops, Form::Parts],
             (Guard::Conditions, false) => &[Form::Ops, Form::FinalValues],
             (Guard::Conditions, true) => &[Form::FinalValues, Form::Ops],
-        };
-        forms.iter().copied().filter(move |form| *form != Form::Parts || Feature::Parts.exists_at(self.level))
+        }
     }
 
     /// How the replicas apply the memory limit to the job's transaction.
     pub(super) fn failure(self) -> Failure {
-        if !Feature::WholeTransactions.exists_at(self.level) {
-            Failure::Undo
-        } else if self.guard == Guard::Conditions && self.memory != Memory::Unlimited {
+        if self.guard == Guard::Conditions && self.memory != Memory::Unlimited {
             Failure::GoOnWithinLimits
         } else {
             Failure::UndoWithoutMemoryLimit
@@ -143,7 +133,7 @@ mod tests {
     use kv_store::memory::EVICTION_SETTING;
     use kv_store::{Condition, Expiry, Index, Op, Outcome, Space};
 
-    use super::Failure::{GoOnWithinLimits, Undo, UndoWithoutMemoryLimit};
+    use super::Failure::{GoOnWithinLimits, UndoWithoutMemoryLimit};
     use super::Form::{AsRun, FinalValues, Ops, Parts};
     use super::Guard::{Conditions, LaterLock, Lock};
     use super::Memory::{Cache, FullCache, Limited, Unlimited};
@@ -152,7 +142,7 @@ mod tests {
     use crate::executor::tip::Tip;
     use crate::replication::errors::reply_to_write;
 
-    /// Guard, whether the ops depend on time, and the forms at the newest level.
+    /// Guard, whether the ops depend on time, and the forms.
     const FORMS: [(Guard, bool, &[Form]); 6] = [
         (Lock, false, &[AsRun, Ops, FinalValues, Parts]),
         (Lock, true, &[AsRun, Ops, FinalValues, Parts]),
@@ -162,7 +152,7 @@ mod tests {
         (Conditions, true, &[FinalValues, Ops]),
     ];
 
-    /// Guard, memory, the transaction's failure since level 4, and whether the tip checks again.
+    /// Guard, memory, the transaction's failure, and whether the tip checks again.
     const LIMITS: [(Guard, Memory, Failure, bool); 12] = [
         (Lock, Unlimited, UndoWithoutMemoryLimit, false),
         (Lock, Limited, UndoWithoutMemoryLimit, false),
@@ -180,15 +170,12 @@ mod tests {
 
     #[test]
     fn every_case_has_the_plan_of_its_rows() {
-        for level in 1..=Store::LEVEL_MAX {
-            for (guard, depends_on_time, forms) in FORMS {
-                for (_, memory, failure, checks_memory) in LIMITS.into_iter().filter(|row| row.0 == guard) {
-                    let case = Case { guard, level, depends_on_time, memory };
-                    let forms = if level < 5 { forms.strip_suffix(&[Parts]).unwrap_or(forms) } else { forms };
-                    assert_eq!(case.forms().collect::<Vec<_>>(), forms, "{case:?}");
-                    assert_eq!(case.failure(), if level < 4 { Undo } else { failure }, "{case:?}");
-                    assert_eq!(case.checks_memory(), checks_memory, "{case:?}");
-                }
+        for (guard, depends_on_time, forms) in FORMS {
+            for (_, memory, failure, checks_memory) in LIMITS.into_iter().filter(|row| row.0 == guard) {
+                let case = Case { guard, depends_on_time, memory };
+                assert_eq!(case.forms(), forms, "{case:?}");
+                assert_eq!(case.failure(), failure, "{case:?}");
+                assert_eq!(case.checks_memory(), checks_memory, "{case:?}");
             }
         }
     }
@@ -198,9 +185,9 @@ mod tests {
     }
 
     /// A tip at time 1000, on a state with these ops.
-    fn tip_with(level: u16, ops: &[Op<'_>]) -> Tip {
+    fn tip_with(ops: &[Op<'_>]) -> Tip {
         let mut store = Store::new([7; 32]);
-        store.set_level(level);
+        store.set_level(Store::LEVEL_MAX);
         let mut index = Index::ZERO;
         for op in ops {
             index = index.next();
@@ -221,28 +208,26 @@ mod tests {
     #[test]
     fn a_small_job_gets_the_first_form_of_its_row() {
         let increment = Op::Increment { key: b"k", by: 1 };
-        for level in 3..=Store::LEVEL_MAX {
-            for (guard, depends_on_time, forms) in FORMS {
-                for (memory, bytes) in [(Unlimited, None), (Limited, Some(1 << 30))] {
-                    let case = Case { guard, level, depends_on_time, memory };
-                    let deadline = if depends_on_time { Expiry::At(1_000_000) } else { Expiry::None };
-                    let mut tip = tip_with(level, &[Op::SetMemoryLimit { bytes }]);
-                    let draft = job(&mut tip, &[put("k", b"1", deadline), increment.clone()]);
-                    let command: Bytes = tip.add(&draft, guard).expect("it fits").last;
-                    match Op::decode(&command).expect("it is valid") {
-                        Op::Part { ops, .. } => {
-                            assert!(forms[0] == AsRun && level >= 5, "{case:?}");
-                            assert!(ops.contains(&increment), "{case:?}");
-                        }
-                        Op::Transaction { then, failure, .. } => {
-                            assert!(forms[0] != AsRun || level < 5, "{case:?}");
-                            assert_eq!(then.contains(&increment), forms[0] != FinalValues, "{case:?}");
-                            assert_eq!(failure, case.failure(), "{case:?}");
-                        }
-                        other => panic!("{case:?}: {other:?}"),
+        for (guard, depends_on_time, forms) in FORMS {
+            for (memory, bytes) in [(Unlimited, None), (Limited, Some(1 << 30))] {
+                let case = Case { guard, depends_on_time, memory };
+                let deadline = if depends_on_time { Expiry::At(1_000_000) } else { Expiry::None };
+                let mut tip = tip_with(&[Op::SetMemoryLimit { bytes }]);
+                let draft = job(&mut tip, &[put("k", b"1", deadline), increment.clone()]);
+                let command: Bytes = tip.add(&draft, guard).expect("it fits").last;
+                match Op::decode(&command).expect("it is valid") {
+                    Op::Part { ops, .. } => {
+                        assert_eq!(forms[0], AsRun, "{case:?}");
+                        assert!(ops.contains(&increment), "{case:?}");
                     }
-                    assert_eq!(tip.state().get(b"k").expect("it is set").value, b"2", "{case:?}");
+                    Op::Transaction { then, failure, .. } => {
+                        assert_ne!(forms[0], AsRun, "{case:?}");
+                        assert_eq!(then.contains(&increment), forms[0] != FinalValues, "{case:?}");
+                        assert_eq!(failure, case.failure(), "{case:?}");
+                    }
+                    other => panic!("{case:?}: {other:?}"),
                 }
+                assert_eq!(tip.state().get(b"k").expect("it is set").value, b"2", "{case:?}");
             }
         }
     }
@@ -251,14 +236,12 @@ mod tests {
     #[ignore = "handles many megabytes"]
     fn a_job_that_exceeds_an_entry_gets_parts_if_its_row_has_them() {
         let value = vec![0; 9 << 20];
-        for (level, guard, has_parts) in
-            [(4, Lock, false), (5, Lock, true), (5, LaterLock, true), (5, Conditions, false)]
-        {
-            let mut tip = tip_with(level, &[]);
+        for (guard, has_parts) in [(Lock, true), (LaterLock, true), (Conditions, false)] {
+            let mut tip = tip_with(&[]);
             let draft = job(&mut tip, &[put("a", &value, Expiry::None), put("b", &value, Expiry::None)]);
             let earlier_count = tip.add(&draft, guard).ok().map(|commands| commands.earlier.len());
-            assert_eq!(earlier_count, has_parts.then_some(1), "{level} {guard:?}");
-            assert_eq!(tip.is_spoiled, has_parts, "{level} {guard:?}");
+            assert_eq!(earlier_count, has_parts.then_some(1), "{guard:?}");
+            assert_eq!(tip.is_spoiled, has_parts, "{guard:?}");
         }
     }
 
@@ -267,14 +250,14 @@ mod tests {
         let value = [0; 10_000];
         let limit = || Op::SetMemoryLimit { bytes: Some(15_000) };
         for (other_bytes, is_exempt, is_refused) in [(1, false, false), (10_000, false, true), (10_000, true, false)] {
-            let mut draft = job(&mut tip_with(Store::LEVEL_MAX, &[limit()]), &[put("k", &value, Expiry::None)]);
+            let mut draft = job(&mut tip_with(&[limit()]), &[put("k", &value, Expiry::None)]);
             if is_exempt {
-                assert!(draft.exempt());
+                draft.exempt();
             }
-            let mut later = tip_with(Store::LEVEL_MAX, &[limit(), put("other", &value[..other_bytes], Expiry::None)]);
+            let mut later = tip_with(&[limit(), put("other", &value[..other_bytes], Expiry::None)]);
             let refusal = later.add(&draft, LaterLock).err();
             assert_eq!(refusal, is_refused.then(|| reply_to_write(Outcome::OutOfMemory)), "{other_bytes} {is_exempt}");
-            assert_eq!(later.is_exact(), !is_refused);
+            assert_eq!(later.is_spoiled, is_refused);
         }
     }
 
@@ -288,7 +271,7 @@ mod tests {
             ops.push(put("volatile", b"1", Expiry::At(1_000_000)));
             ops.push(Op::SetSetting { name: EVICTION_SETTING, value: Some(policy.as_bytes()), is_rule: false });
             ops.push(Op::SetMemoryLimit { bytes: Some(1) });
-            let mut tip = tip_with(Store::LEVEL_MAX, &ops);
+            let mut tip = tip_with(&ops);
             assert_eq!(Memory::of(tip.state(), false), FullCache);
             let draft = job(&mut tip, &[put("k", &large[..10_000], Expiry::None)]);
             let refusal = tip.add(&draft, Lock).err();

@@ -150,8 +150,7 @@ impl<'a> Round<'a> {
                 last_receipt_start = Some(receipted_count);
                 receipted_count = number + 1;
             }
-            self.is_full |=
-                (has_command || self.tip.is_spoiled) && !self.tip.is_exact() || self.commands_bytes >= ROUND_BYTES_MAX;
+            self.is_full |= self.tip.is_spoiled || self.commands_bytes >= ROUND_BYTES_MAX;
             self.is_full |= is_slow || self.started.elapsed() >= RUN_TIME_MAX;
         }
 

@@ -12,7 +12,6 @@ use crate::command::{CountedView, Derive, Read, Report, Scope, SessionAction, Wr
 use crate::jobs::Work;
 use crate::node::Node;
 use crate::replication::errors;
-use crate::replication::levels::TOO_NEW;
 use crate::spec::{CommandError, Flags, Request};
 
 /// After waiting this long for other nodes, a job does without them, because all other jobs wait
@@ -88,8 +87,9 @@ impl OnDraft<'_> {
         };
 
         match outcome {
-            Outcome::Invalid => Err(Limit(Frame::error(TOO_NEW))),
-            limit @ (Outcome::OutOfMemory | Outcome::TooLarge) => Err(Limit(errors::reply_to_write(limit))),
+            limit @ (Outcome::OutOfMemory | Outcome::TooLarge | Outcome::Invalid) => {
+                Err(Limit(errors::reply_to_write(limit)))
+            }
             outcome => Ok(outcome),
         }
     }
@@ -98,7 +98,7 @@ impl OnDraft<'_> {
         let draft = &mut *self.draft;
         let request = self.request;
         // A read that can be logged looks only at the keys that its request names.
-        if let Some(key) = request.only_key().filter(|_| read.can_be_logged(self.node)) {
+        if let Some(key) = request.only_key().filter(|_| read.can_be_logged()) {
             draft.read(read.space, key.clone());
         } else if let Some(keys) = read.keys(request) {
             keys.into_iter().for_each(|key| draft.read(read.space, key));

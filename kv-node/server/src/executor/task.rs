@@ -32,7 +32,6 @@ pub(super) enum Kept {
 /// all earlier tasks of that owner.
 pub(super) struct Task {
     jobs: Arc<[Job]>,
-    first: usize,
     /// How many of its jobs are to run: all, or those before a returned passenger, or before a
     /// write that would take large replies into the log.
     pub(super) wanted_count: usize,
@@ -41,7 +40,7 @@ pub(super) struct Task {
     departure: Option<Departure>,
     /// The confirmed replies.
     pub(super) replies: Vec<Frame>,
-    /// The memory of these, and of the client's earlier replies.
+    /// The memory of these.
     pub(super) replies_bytes: usize,
     /// How many jobs have run, whether or not that has counted.
     pub(super) tried_count: usize,
@@ -55,16 +54,15 @@ pub(super) struct Task {
 }
 
 impl Task {
-    fn new(Order { jobs, first, replies_bytes, place, arrived, departure, done }: Order) -> Task {
+    fn new(Order { jobs, place, arrived, departure, done }: Order) -> Task {
         Task {
-            wanted_count: jobs.len() - first,
+            wanted_count: jobs.len(),
             jobs,
-            first,
             place,
             arrived,
             departure,
             replies: Vec::new(),
-            replies_bytes,
+            replies_bytes: 0,
             tried_count: 0,
             receipted_count: 0,
             kept: BTreeMap::new(),
@@ -106,7 +104,7 @@ impl Task {
     }
 
     pub(super) fn jobs(&self) -> &[Job] {
-        &self.jobs[self.first..]
+        &self.jobs
     }
 
     /// Whether it may run on the state of a round that is not committed yet. The versions in that

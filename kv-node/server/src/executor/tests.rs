@@ -14,8 +14,7 @@ use kv_node_resp::{Frame, Protocol};
 use kv_repl::transport::memory::MemoryNetwork;
 use kv_repl::types::Levels;
 use kv_repl::{COMMAND_BYTES_MAX, Replica, ReplicaConfig, Role};
-use kv_store::internal::{Rates, Reservation};
-use kv_store::values::string::{BitField, BitStep, Comparison, ConditionalOp, FieldChange, FieldOverflow};
+use kv_store::limits::TRANSACTION_OPS_MAX;
 use kv_store::{Condition, Expiry, ExpiryCondition, Index, Op, Outcome, Space, Store, StoredValueRef};
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
@@ -115,7 +114,7 @@ impl Cluster {
 
     /// The replies to requests that are sent together.
     async fn run(&self, node: usize, requests: &[&[&str]]) -> Vec<String> {
-        let replies = self.nodes[node].jobs.execute(requests.iter().map(|words| job(words)).collect::<Vec<_>>()).await;
+        let replies = execute(&self.nodes[node], &requests.iter().map(|words| job(words)).collect::<Vec<_>>()).await;
         let text = |reply: &Frame| String::from_utf8_lossy(&reply.to_bytes(Protocol::Resp3)).trim_end().to_owned();
         replies.iter().map(text).collect()
     }
@@ -135,6 +134,15 @@ impl Cluster {
     async fn stop(self) {
         join_all(self.replicas.iter().map(Replica::shutdown)).await;
     }
+}
+
+/// Returns a reply for each job.
+async fn execute(node: &Node, jobs: &[Job]) -> Vec<Frame> {
+    let mut replies = Vec::new();
+    while replies.len() < jobs.len() {
+        replies.extend(node.jobs.execute_some(&jobs[replies.len()..].into()).await);
+    }
+    replies
 }
 
 fn job(words: &[&str]) -> Job {
@@ -157,7 +165,7 @@ async fn no_job_runs_behind_a_refusal_but_all_run_behind_a_script_with_its_words
     let jobs = [job(&["EVAL", &imitation, "0"]), increment.clone(), job(&["KV.IMPORT", "a", "b"]), increment];
 
     for (count, node) in (1..).zip(&cluster.nodes) {
-        let replies = node.jobs.execute(jobs.clone()).await;
+        let replies = execute(node, &jobs).await;
         let are_refusals: Vec<bool> = replies.iter().map(|reply| reply.refusal().is_some()).collect();
         assert_eq!(are_refusals, [false, false, true, true], "{replies:?}");
         let expected = format!("-{text}\r\n:{count}\r\n-{text}\r\n-{text}\r\n");
@@ -314,12 +322,12 @@ async fn the_replies_of_a_pipeline_are_limited_together() {
     assert_eq!(cluster.eval(leader, "return redis.call('setrange', 'k', 15 * 2^20, 'x')").await, ":15728641");
     for name in ["EVAL", "EVAL_RO"] {
         let jobs = vec![job(&[name, "return redis.call('get', 'k')", "0"]); 36];
-        let replies = cluster.nodes[leader].jobs.execute(jobs).await;
-        assert!(
-            matches!(replies[0], Frame::Bulk(_)) && matches!(replies[35], Frame::Error(_)),
-            "{name}: {:?}",
-            replies.iter().map(Frame::size_bytes).collect::<Vec<_>>()
-        );
+        let replies = cluster.nodes[leader].jobs.execute_some(&jobs.into()).await;
+
+        // The rest is refused, or runs after the client has got these.
+        let values_count = replies.iter().take_while(|reply| matches!(reply, Frame::Bulk(_))).count();
+        assert!((1..36).contains(&values_count), "{name}: {values_count}");
+        assert!(replies[values_count..].iter().all(|reply| matches!(reply, Frame::Error(_))), "{name}");
     }
     cluster.stop().await;
 }
@@ -374,32 +382,15 @@ fn write(draft: &mut Draft, op: &Op<'_>, keys: &[&'static str]) {
 }
 
 #[test]
-fn reserved_memory_does_not_refuse_a_conditional_write_below_level_6() {
-    let rates = Rates { base_bytes: 1 << 30, key_bytes: 0, factor: 0, scaled_bytes_max: 0 };
-    let schema = Reservation { prefixes: vec![Bytes::new()], rates }.encode();
-    let mut store = store_with(&Op::Append { key: b"schema:a", value: &schema }.in_space(Space::SYSTEM));
-    store.apply(Index::new(2), 1000, &Op::SetMemoryLimit { bytes: Some(1000) }.encode().expect("short"));
-    store.set_level(5);
-
-    let mut tip = Tip::new(store, Index::new(2), 1000);
-    let mut draft = tip.draft(512 << 20);
-    draft.limit_each_op(true);
-    let comparison = Comparison { operand: b"old", is_by_digest: false, wants_equal: false };
-    let op = ConditionalOp::Put { comparison, value: b"new", deadline: Expiry::None, want_previous: false };
-    write(&mut draft, &op.on(b"k"), &["k"]);
-    assert!(draft.has_written());
-    assert!(tip.add(&draft, Guard::Lock).is_ok());
-}
-
-#[test]
 #[ignore = "handles many megabytes"]
 fn ops_that_no_entry_can_hold_become_final_values_or_are_refused() {
-    // At this level a transaction has at most 65,536 ops.
-    let mut store = store_with(&Op::Clear);
-    store.set_level(3);
-    let (mut tip, value) = (Tip::new(store.fork(), Index::new(1), 1000), vec![0; COMMAND_BYTES_MAX / 2]);
+    // Half of this is too little for the parts of two values.
+    const BYTES_MAX: usize = COMMAND_BYTES_MAX * 3 / 2;
+
+    let mut tip = Tip::new(store_with(&Op::Clear), Index::new(1), 1000);
+    let value = vec![0; COMMAND_BYTES_MAX / 2];
     for (keys, is_refused) in [(&["a", "a", "a"][..], false), (&["a", "b"], true)] {
-        let mut draft = tip.draft(512 << 20);
+        let mut draft = tip.draft(BYTES_MAX);
         for key in keys {
             let (condition, deadline) = (Condition::Always, Expiry::None);
             let op = Op::Put { key: key.as_bytes(), value: &value, condition, deadline, want_previous: false };
@@ -410,9 +401,9 @@ fn ops_that_no_entry_can_hold_become_final_values_or_are_refused() {
     assert!(tip.state().get(b"b").is_none(), "the next job sees nothing of a refused one");
 
     let mut draft = tip.draft(512 << 20);
-    (0..66_000).for_each(|_| write(&mut draft, &Op::Increment { key: b"n", by: 1 }, &["n"]));
+    (0..=TRANSACTION_OPS_MAX).for_each(|_| write(&mut draft, &Op::Increment { key: b"n", by: 1 }, &["n"]));
     assert!(tip.add(&draft, Guard::Lock).expect("it fits").last.len() < 100);
-    assert_eq!(tip.state().get(b"n").expect("it is set").value, b"66000");
+    assert_eq!(tip.state().get(b"n").expect("it is set").value, (TRANSACTION_OPS_MAX + 1).to_string().as_bytes());
 }
 
 #[test]
@@ -455,20 +446,6 @@ fn a_deadline_that_passes_before_a_late_entry_removes_what_later_ops_have_writte
         let left = store.get(b"k").map(|stored| stored.value.to_vec());
         assert_eq!(left, is_left.then(|| b"2".to_vec()), "{first:?}");
     }
-}
-
-/// In a new cluster, the level may rise between the job and its entry.
-#[test]
-fn conditions_may_need_a_higher_level_than_the_state_has() {
-    let mut store = store_with(&Op::Clear);
-    store.set_level(1);
-    let mut tip = Tip::new(store.fork(), Index::new(1), 1000);
-    let mut draft = tip.draft(512 << 20);
-    draft.read_all(Space::ZERO);
-    write(&mut draft, &put(b"k", Expiry::None), &["k"]);
-    let command = tip.add(&draft, Guard::Conditions).expect("it fits").last;
-    store.set_level(2);
-    assert!(matches!(store.apply(Index::new(2), 1000, &command), Outcome::Transaction { held: true, .. }));
 }
 
 /// The entry comes 300 ms after the job.
@@ -550,19 +527,4 @@ fn final_values_follow_keys_through_swaps_and_flushes() {
         store.apply(Index::new(2), 1000, &op.encode().expect("short"));
         assert_eq!(contents(&store), contents(draft.state()), "{chosen:b}");
     }
-}
-
-#[test]
-fn an_op_that_the_cluster_does_not_know_is_logged_as_the_bytes_that_it_changes() {
-    let mut store = store_with(&Op::SetRange { key: b"k", offset: 9999, value: b"x" });
-    store.set_level(3);
-    let mut tip = Tip::new(store.fork(), Index::new(1), 1000);
-    let mut draft = tip.draft(512 << 20);
-    let field = BitField { offset: 8 * 500, bits: 8, is_signed: false };
-    let steps = vec![BitStep { field, change: FieldChange::Set(7), overflow: FieldOverflow::Wrap }];
-    write(&mut draft, &Op::ChangeBits { key: b"k", steps }, &["k"]);
-    let command = tip.add(&draft, Guard::Lock).expect("it fits").last;
-    assert!(command.len() < 20 && Op::level_of(&command) == 1, "{:?}", Op::decode(&command));
-    store.apply(Index::new(2), 1000, &command);
-    assert_eq!(field.read(store.get(b"k").expect("it is set").value), 7);
 }

@@ -22,7 +22,6 @@ use super::plan::{Case, Form, Guard, Memory};
 use crate::jobs::Work;
 use crate::node::Node;
 use crate::replication::errors::reply_to_write;
-use crate::replication::levels::Feature;
 
 /// What [`Op::encode_under`] adds to a command at most.
 const RULES_BYTES_MAX: usize = 11;
@@ -156,10 +155,6 @@ impl Tip {
         }
     }
 
-    fn has(&self, feature: Feature) -> bool {
-        feature.exists_at(self.state.level())
-    }
-
     /// A draft on a copy, for [`Tip::add`].
     pub(super) fn draft(&mut self, bytes_max: usize) -> Draft {
         self.catch_up();
@@ -222,19 +217,12 @@ impl Tip {
             || node.replication.store().is_some_and(|store| store.may_have_written(&keys, until))
     }
 
-    /// Whether replicas will have this state, so that another job may build on it. Below level 4
-    /// the memory limit could still refuse a command.
-    pub(super) fn is_exact(&self) -> bool {
-        let state = self.ahead.as_ref().unwrap_or(&self.state);
-        !self.is_spoiled && (state.memory_limit_bytes().is_none() || self.has(Feature::WholeTransactions))
-    }
-
     /// Adds the writes of a job. Returns its commands, or the reply if the log cannot take them.
     pub(super) fn add(&mut self, draft: &Draft, guard: Guard) -> Result<Commands, Frame> {
         self.catch_up();
         self.note_writes(draft);
         let memory = Memory::of(&self.state, draft.is_exempt());
-        let case = Case { guard, level: self.state.level(), depends_on_time: draft.depends_on_time(), memory };
+        let case = Case { guard, depends_on_time: draft.depends_on_time(), memory };
         let before = Usage::of(&self.state);
         let ceiling_bytes = self.state.memory_ceiling_bytes().unwrap_or(u64::MAX);
         let evicts = self.state.writes_evict();
@@ -253,7 +241,7 @@ impl Tip {
     fn add_in_first_form(&mut self, draft: &Draft, case: Case) -> Result<(Form, Commands), Frame> {
         let latest_ms = case.latest_ms(self.state.clock_ms());
         let mut last_refusal = None;
-        for form in case.forms() {
+        for &form in case.forms() {
             let added = match form {
                 Form::AsRun => {
                     let Some(command) = self.command_as_run(draft) else { continue };
@@ -303,14 +291,12 @@ impl Tip {
         {
             return fits(op.len()).then(|| op.clone());
         }
-        if !draft.is_light() || !self.has(Feature::WholeTransactions) {
+        if !draft.is_light() {
             return None;
         }
         // A sole part needs no undo log, for which apply would copy a path of each large
         // collection.
-        if self.has(Feature::Parts)
-            && let Ok([part]) = <[_; 1]>::try_from(Op::encode_parts(ops, PART_BYTES))
-        {
+        if let Ok([part]) = <[_; 1]>::try_from(Op::encode_parts(ops, PART_BYTES)) {
             return fits(part.len()).then(|| part.into());
         }
         let command = transaction(ops, Vec::new(), None, Failure::UndoWithoutMemoryLimit).ok()?;
@@ -327,10 +313,6 @@ impl Tip {
             Guard::Conditions => draft.conditions().ok_or(Frame::error(NO_CONDITION))?,
         };
         let command = transaction(ops, conditions, witness.as_deref(), case.failure())?;
-        // The conditions need a higher level. The command waits for that when it is submitted.
-        if case.guard == Guard::Conditions && Op::level_of(&command) > case.level {
-            return Ok(Commands::one(command));
-        }
         self.index = self.index.next();
         match refusal(self.state.apply(self.index, 0, &command)) {
             None => Ok(Commands::one(command)),

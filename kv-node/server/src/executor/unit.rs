@@ -92,14 +92,16 @@ impl Unit {
         let works_at_limit = !request.has_flag(Flags::DENYOOM) || self.was_op && !self.fits();
         // Only the tip can tell whether a full cache has enough to evict.
         let is_exempt = !self.is_transaction && works_at_limit && !self.draft.will_evict();
-        if is_exempt && self.draft.is_limited() && self.draft.exempt() {
+        if is_exempt && self.draft.is_limited() {
+            self.draft.exempt();
             self.sizes_max.memory_bytes = u64::MAX;
         }
     }
 
     fn decide(&mut self, is_exempt: bool) {
         self.draft.limit_each_op(false);
-        if is_exempt && self.draft.exempt() {
+        if is_exempt {
+            self.draft.exempt();
             self.script = Script::Exempt(Sizes::of(&self.draft));
         } else {
             self.script = Script::Counted;

@@ -3,7 +3,6 @@
 //! Here they are made, sent to the leader (`route`, `wire`), and queued for the thread of the
 //! [executor](crate::executor).
 
-pub(crate) mod earlier;
 mod notice;
 mod origin;
 mod passenger;
@@ -45,20 +44,8 @@ impl Job {
         self.work.passenger.is_some()
     }
 
-    fn without_address(&self) -> Job {
-        let mut job = self.clone();
-        job.work.origin = Origin::default();
-        job
-    }
-
     pub(crate) fn is_read_only(&self) -> bool {
         self.work.is_read_only()
-    }
-
-    /// Whether it uses another database than 0, which earlier releases do not know.
-    pub(crate) fn uses_databases(&self) -> bool {
-        self.work.items.iter().any(|item| matches!(item, Item::Database(_)))
-            || self.work.watched.iter().any(|watched| watched.space != Space::ZERO)
     }
 }
 

@@ -48,10 +48,6 @@ enum Thread {
 /// Consecutive jobs of one client, on their way to the thread.
 pub(crate) struct Order {
     pub(crate) jobs: Arc<[Job]>,
-    /// How many of them have a reply already.
-    pub(crate) first: usize,
-    /// The memory of those replies.
-    pub(crate) replies_bytes: usize,
     pub(crate) place: RunAt,
     pub(crate) arrived: Instant,
     /// Present for the client of a proxy.
@@ -64,29 +60,20 @@ impl JobQueue {
         JobQueue { backend, notice: Arc::default(), start, thread: Mutex::new(Thread::Unused), switch: Arc::default() }
     }
 
-    /// Runs consecutive jobs of one client, but for the first ones, which have the `earlier`
-    /// replies. Those that still wait at their client's `departure` are refused.
-    pub(super) async fn run(
-        &self,
-        departure: Option<Departure>,
-        jobs: &Arc<[Job]>,
-        earlier: &[Frame],
-        place: RunAt,
-    ) -> Done {
+    /// Runs consecutive jobs of one client. Those that still wait at their client's `departure` are
+    /// refused.
+    pub(super) async fn run(&self, departure: Option<Departure>, jobs: &Arc<[Job]>, place: RunAt) -> Done {
         let (done, result) = oneshot::channel();
-        let first = earlier.len();
-        let replies_bytes = earlier.iter().map(Frame::size_bytes).sum();
-        let order =
-            Order { jobs: Arc::clone(jobs), first, replies_bytes, place, arrived: Instant::now(), departure, done };
+        let order = Order { jobs: Arc::clone(jobs), place, arrived: Instant::now(), departure, done };
         if let (RunAt::LogEnd(_), Some(replica)) = (place, self.backend.replica()) {
             self.notice.give(replica);
         }
         let done = match self.send(order) {
             Ok(()) => result.await.expect("the executor ends every task"),
-            Err(_) => without_thread(jobs.get(first)),
+            Err(_) => without_thread(jobs.first()),
         };
 
-        for (number, job) in jobs[first..].iter().enumerate() {
+        for (number, job) in jobs.iter().enumerate() {
             match done.replies.get(number) {
                 Some(reply) => job.work.origin.end(reply),
                 None if done.rest == Rest::NotExecuted => job.work.origin.keep(Vec::new()),

@@ -9,7 +9,6 @@
 
 use std::future::pending;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -30,7 +29,6 @@ use crate::calls;
 use crate::clients::attachment::Attachment;
 use crate::jobs::{Done, Job, Rest, RunAt, wire};
 use crate::monitor::counters::Counters;
-use crate::replication::levels::Feature;
 use crate::replication::{Replication, errors};
 
 /// How often jobs are sent without any of them being executed.
@@ -51,22 +49,12 @@ struct Unanswered {
     turn: tokio::sync::Mutex<()>,
 }
 
-/// How many jobs must have a reply before their caller goes on.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Until {
-    Any,
-    All,
-}
-
 /// Sends jobs to where they run, and answers the calls of other nodes about jobs.
 pub(crate) struct Jobs {
-    pub(super) replication: Arc<Replication>,
+    replication: Arc<Replication>,
     counters: Arc<Counters>,
     unanswered: Unanswered,
-    /// The last term whose leader has not understood passengers. A node that is upgraded restarts,
-    /// which ends its term.
-    term_without_passengers: AtomicU64,
-    pub(super) executor: JobQueue,
+    executor: JobQueue,
 }
 
 impl Jobs {
@@ -76,19 +64,45 @@ impl Jobs {
             replication,
             counters,
             unanswered: Unanswered::default(),
-            term_without_passengers: AtomicU64::new(0),
         }
-    }
-
-    /// Runs consecutive jobs of one client, and returns a reply for each.
-    pub(crate) async fn execute(&self, jobs: impl Into<Arc<[Job]>>) -> Vec<Frame> {
-        self.execute_until(jobs.into(), Until::All).await
     }
 
     /// Runs the first of a client's jobs, until the executor stops: at large replies, or at a
     /// [passenger](super::Passenger) that it returns.
     pub(crate) async fn execute_some(&self, jobs: &Arc<[Job]>) -> Vec<Frame> {
-        self.execute_until(Arc::clone(jobs), Until::Any).await
+        let mut replies = Vec::new();
+        let mut attempts = 0;
+        let refusal = loop {
+            if has_caller_given_up() && !jobs.iter().all(Job::is_read_only) {
+                break errors::write_error(&self.replication, WriteError::GivenUp);
+            }
+
+            let done = self.attempt(jobs).await;
+            attempts += 1;
+            replies = done.replies;
+            if replies.len() >= jobs.len() {
+                replies.truncate(jobs.len());
+                return replies;
+            } else if done.rest == Rest::Unknown {
+                break errors::unknown(UNKNOWN);
+            } else if let Some(last) = replies.last().filter(|last| last.refusal().is_some_and(Refusal::is_retryable)) {
+                break last.clone();
+            } else if !replies.is_empty() || jobs[0].is_passenger() {
+                return replies;
+            } else if attempts == ATTEMPTS_MAX {
+                let refusal = Code::TryAgain.because("other clients change the same keys all the time");
+                break Frame::Refused(refusal.with(Effect::NotWritten));
+            }
+
+            debug!(attempts, "sending jobs again that were not executed");
+            sleep(Duration::from_millis((attempts - 1).into()).min(PAUSE_MAX)).await;
+            // This waits for a leader.
+            if let Err(error) = self.replication.backend.barrier().await {
+                break errors::write_error(&self.replication, errors::for_write(error));
+            }
+        };
+        replies.resize(jobs.len(), refusal);
+        replies
     }
 
     /// Like [`execute_some`](Jobs::execute_some), for the client of a proxy. The jobs run only if
@@ -101,7 +115,7 @@ impl Jobs {
 
         let place = RunAt::LogEnd(Some(attachment.receipt_id(jobs[0].work.request)));
         let departure = Some(attachment.departure.clone());
-        let Done { mut replies, rest } = self.executor.run(departure, jobs, &[], place).await;
+        let Done { mut replies, rest } = self.executor.run(departure, jobs, place).await;
         if rest == Rest::Unknown || replies.is_empty() && !jobs[0].is_passenger() {
             replies.resize(jobs.len(), errors::unknown(UNKNOWN));
         }
@@ -111,57 +125,20 @@ impl Jobs {
     /// Returns `true` when this leader has applied all that it will ever execute of the jobs that
     /// it has got from the owner of `id`.
     pub(crate) async fn cancel_attached(&self, id: ReceiptId) -> bool {
-        self.executor.run(None, &Arc::default(), &[], RunAt::LogEnd(Some(id))).await.rest == Rest::NotExecuted
+        self.executor.run(None, &Arc::default(), RunAt::LogEnd(Some(id))).await.rest == Rest::NotExecuted
     }
 
-    async fn execute_until(&self, jobs: Arc<[Job]>, until: Until) -> Vec<Frame> {
-        let mut replies = Vec::new();
-        let mut attempts = 0;
-        let refusal = loop {
-            if has_caller_given_up() && !jobs[replies.len()..].iter().all(Job::is_read_only) {
-                break errors::write_error(&self.replication, WriteError::GivenUp);
-            }
-            let done = self.attempt(&jobs, &replies).await;
-            attempts = if done.replies.is_empty() { attempts + 1 } else { 0 };
-            replies.extend(done.replies);
-            if replies.len() >= jobs.len() {
-                replies.truncate(jobs.len());
-                return replies;
-            } else if done.rest == Rest::Unknown {
-                break errors::unknown(UNKNOWN);
-            } else if let Some(last) = replies.last().filter(|last| last.refusal().is_some_and(Refusal::is_retryable)) {
-                break last.clone();
-            } else if jobs[replies.len()].is_passenger() || until == Until::Any && !replies.is_empty() {
-                return replies;
-            } else if attempts == ATTEMPTS_MAX {
-                let refusal = Code::TryAgain.because("other clients change the same keys all the time");
-                break Frame::Refused(refusal.with(Effect::NotWritten));
-            }
-            debug!(attempts, answered_count = replies.len(), "sending jobs again that were not executed");
-            sleep(Duration::from_millis(attempts.saturating_sub(1).into()).min(PAUSE_MAX)).await;
-            // This waits for a leader.
-            if let Err(error) = self.replication.backend.barrier().await {
-                break errors::write_error(&self.replication, errors::for_write(error));
-            }
-        };
-        replies.resize(jobs.len(), refusal);
-        replies
-    }
-
-    /// Sends the jobs that have no reply yet to where they run.
-    async fn attempt(&self, jobs: &Arc<[Job]>, replies: &[Frame]) -> Done {
-        let Some(replica) = self.replication.backend.replica().filter(|_| self.takes_passengers()) else {
-            return Box::pin(self.attempt_earlier(jobs, replies)).await;
+    /// Sends jobs to where they run.
+    async fn attempt(&self, jobs: &Arc<[Job]>) -> Done {
+        let Some(replica) = self.replication.backend.replica().filter(|_| !jobs.iter().all(Job::is_read_only)) else {
+            return self.executor.run(None, jobs, RunAt::OwnState).await;
         };
 
-        let left = &jobs[replies.len()..];
-        if left.iter().all(Job::is_read_only) {
-            self.executor.run(None, jobs, replies, RunAt::OwnState).await
-        } else if replica.summary().role == Role::Leader {
-            self.executor.run(None, jobs, replies, RunAt::LogEnd(None)).await
+        if replica.summary().role == Role::Leader {
+            self.executor.run(None, jobs, RunAt::LogEnd(None)).await
         } else if let Some(receipts) = replica.expect_receipts() {
-            let called = self.call_with_receipts(replica, receipts, left).await;
-            self.end_call(called, jobs, replies).await
+            let called = self.call_with_receipts(replica, receipts, jobs).await;
+            self.end_call(called, jobs).await
         } else {
             // There is no leader, and the caller waits for one.
             Done::without_replies(Rest::NotExecuted)
@@ -169,31 +146,19 @@ impl Jobs {
     }
 
     /// Counts the jobs of a call to the leader. If none could be made, they run on this node.
-    pub(super) async fn end_call(&self, called: Option<Done>, jobs: &Arc<[Job]>, replies: &[Frame]) -> Done {
-        let Some(done) = called else { return self.executor.run(None, jobs, replies, RunAt::OwnState).await };
+    async fn end_call(&self, called: Option<Done>, jobs: &Arc<[Job]>) -> Done {
+        let Some(done) = called else { return self.executor.run(None, jobs, RunAt::OwnState).await };
         self.counters.jobs_forwarded.fetch_add(done.replies.len() as u64, Relaxed);
         if done.rest == Rest::Unknown {
-            let unanswered = (jobs.len() - replies.len()).saturating_sub(done.replies.len()) as u64;
+            let unanswered = jobs.len().saturating_sub(done.replies.len()) as u64;
             self.counters.jobs_forwarded.fetch_add(unanswered, Relaxed);
             self.counters.jobs_unanswered.fetch_add(unanswered, Relaxed);
         }
         done
     }
 
-    /// Whether the leader can run passengers, as far as this node knows. Then it also has all that
-    /// [earlier releases](super::earlier) lack.
-    pub(crate) fn takes_passengers(&self) -> bool {
-        let term = self.replication.backend.replica().map(|replica| replica.summary().term.get());
-        term > Some(self.term_without_passengers.load(Relaxed)) && self.replication.has(Feature::TracedJobs)
-    }
-
     /// Returns `None` if the jobs are too large for a call.
-    pub(super) async fn call_with_receipts(
-        &self,
-        replica: &Replica<Store>,
-        receipts: Receipts,
-        jobs: &[Job],
-    ) -> Option<Done> {
+    async fn call_with_receipts(&self, replica: &Replica<Store>, receipts: Receipts, jobs: &[Job]) -> Option<Done> {
         let leader = receipts.leader();
         let id = receipts.id();
         let done = self.call_and_read_receipts(replica, receipts, jobs).await?;
@@ -221,17 +186,13 @@ impl Jobs {
         let wrap = |request| self.replication.backend.wrap_call(request);
         let answer = tokio::select! {
             biased;
-            answer = replica.calls().send_within(leader, wrap(wire::encode_jobs(jobs, Some(id))), patience) => answer,
+            answer = replica.calls().send_within(leader, wrap(wire::encode_jobs(jobs, id)), patience) => answer,
             () = settled_by_log(&mut receipts, &mut logged, jobs.len()) => {
                 return Some(Done { replies: logged, rest: Rest::NotExecuted });
             }
             () = quorum_lost(replica) => return Some(Done { replies: logged, rest: Rest::Unknown }),
         };
         let mut done = match answer {
-            Ok(answer) if answer.is_empty() && jobs.iter().any(wire::needs_version_32) => {
-                self.term_without_passengers.fetch_max(id.term().get(), Relaxed);
-                Done::without_replies(Rest::NotExecuted)
-            }
             Ok(answer) => wire::decode_done(answer).unwrap_or_else(|| not_understood(jobs)),
             Err(CallError::TooLarge) => return None,
             Err(error) if error.may_have_arrived() => Done::without_replies(Rest::Unknown),
@@ -305,16 +266,14 @@ impl Jobs {
 
     /// Runs the jobs that another node has sent.
     pub(crate) async fn answer_jobs(&self, request: Bytes) -> Bytes {
-        let Some((jobs, receipts)) = wire::decode_jobs(request) else { return Bytes::new() };
-        let jobs: Arc<[Job]> = jobs.into();
-        match receipts {
-            Some(_) if self.replication.backend.replica().is_none() => Bytes::new(),
-            Some(_) => {
-                let done = self.executor.run(None, &jobs, &[], RunAt::LogEnd(receipts)).await;
-                wire::encode_answer(&done.replies, Some(done.rest), &jobs)
-            }
-            None => wire::encode_answer(&self.execute(Arc::clone(&jobs)).await, None, &jobs),
+        let Some((jobs, id)) = wire::decode_jobs(request) else { return Bytes::new() };
+        if self.replication.backend.replica().is_none() {
+            return Bytes::new();
         }
+
+        let jobs: Arc<[Job]> = jobs.into();
+        let done = self.executor.run(None, &jobs, RunAt::LogEnd(Some(id))).await;
+        wire::encode_done(&done, &jobs)
     }
 }
 
@@ -365,8 +324,7 @@ fn take_receipt(receipt: Receipt, replies: &mut Vec<Frame>) -> Option<Rest> {
 /// it has executed. If that node no longer leads, the barrier waits for a later term.
 async fn cancel(backend: &dyn Backend, replica: &Replica<Store>, leader: NodeId, id: ReceiptId, patience: Duration) {
     loop {
-        let answer =
-            replica.calls().send_within(leader, backend.wrap_call(wire::encode_jobs(&[], Some(id))), patience).await;
+        let answer = replica.calls().send_within(leader, backend.wrap_call(wire::encode_jobs(&[], id)), patience).await;
         let is_cancelled = answer.ok().and_then(wire::decode_done).is_some_and(|done| done.rest == Rest::NotExecuted);
         if is_cancelled && replica.barrier(Consistency::Linearizable).await.is_ok() {
             return;
@@ -385,8 +343,10 @@ async fn quorum_lost(replica: &Replica<Store>) {
     }
 }
 
-pub(super) fn not_understood(jobs: &[Job]) -> Done {
-    Done { replies: vec![Frame::error(NOT_UNDERSTOOD); jobs.len()], rest: Rest::NotExecuted }
+/// The leader's program may run no server. Passengers need none there, so they are returned.
+fn not_understood(jobs: &[Job]) -> Done {
+    let replies = jobs.iter().take_while(|job| !job.is_passenger()).map(|_| Frame::error(NOT_UNDERSTOOD));
+    Done { replies: replies.collect(), rest: Rest::NotExecuted }
 }
 
 fn reply_to_kill(is_killed: bool) -> Frame {

@@ -1,12 +1,8 @@
 //! The bytes of work that a node hands to the leader, and of the replies.
 //!
 //! ```text
-//! work    := version:u8 (1)  many(job)                 of the user default
-//!          | version:u8 (2)  many(bytes(user)  since:u64  job)
-//!          | version:u8 (4)  receipt id:32 x u8  many(bytes(user)  since:u64  job)
-//!          | version:u8 (32) the same, with passengers or addresses
-//! answer  := replies  types             to versions 1 and 2: one for each job
-//!          | rest:u8  replies  types    to 4 and 32: the other jobs were not executed (0), or may be (1)
+//! work    := version:u8 (32)  receipt id:32 x u8  many(bytes(user)  since:u64  job)
+//! answer  := rest:u8  replies  types    the other jobs were not executed (0), or may be (1)
 //! note    := replies                    of a receipt: those since the last receipt
 //!          | (request:u64  bytes)...    the same for the client of a proxy
 //! kill    := version:u8 (0): stops the script that runs
@@ -17,8 +13,8 @@
 //!          | kind:u8 (3)  space:u32  watched      a watched key of another database than 0
 //!          | kind:u8 (4)  index:u64     until when the absent watched keys were unchanged
 //!          | kind:u8 (5)  reads:u8      the reply is to have a trace, with the keys of reads or without
-//!          | kind:u8 (6)  writes:u8     the job is a passenger; only in version 32
-//!          | kind:u8 (7)  bytes         the address of the job's client; only in version 32
+//!          | kind:u8 (6)  writes:u8     the job is a passenger
+//!          | kind:u8 (7)  bytes         the address of the job's client
 //! watched := bytes  index:u64  op:u32
 //! replies := many(bytes), each as the client gets it
 //! types   := (code:u8  effect:u8) for each reply: those of a refusal, or zeros
@@ -26,14 +22,10 @@
 //! bytes   := length:u32  length x u8
 //! ```
 //!
-//! Numbers are little-endian. A cluster in which a node knows no version 2 has no other users.
-//! Kinds 2 to 4 need store level 4, and kind 5 needs level 5.
-//! Version 4 needs replication level 5. Without jobs, it cancels the work with that receipt id.
+//! Numbers are little-endian. Work without jobs cancels the work with that receipt id.
 //!
-//! Releases before 0.1.5 do not know version 32, and answer it with no bytes.
-//!
-//! Those releases also send no types, and ignore them. A note needs none: it ends with a job that
-//! has written, and no job runs behind a refusal that clients retry.
+//! A note needs no types: it ends with a job that has written, and no job runs behind a refusal
+//! that clients retry.
 
 use std::sync::Arc;
 
@@ -43,16 +35,13 @@ use kv_repl::internal::ReceiptId;
 use kv_repl::message::CALL_BYTES_MAX;
 use kv_store::{Index, Space, Version};
 
-use crate::auth::users::DEFAULT_USER;
 use crate::clients::watched::Watched;
 use crate::jobs::trace::Trace;
 use crate::jobs::{Address, Done, Item, Job, Origin, Passenger, Rest, Work};
-use crate::replication::errors::MOVING;
 
-const VERSION: u8 = 1;
-const VERSION_WITH_USERS: u8 = 2;
-const VERSION_WITH_RECEIPTS: u8 = 4;
-const VERSION_WITH_PASSENGERS: u8 = 32;
+const VERSION: u8 = 32;
+/// Release 0.1.6 sends the same format under this number if it has no passenger and no address.
+const PLAIN_VERSION: u8 = 4;
 const REQUEST: u8 = 0;
 const REPLY: u8 = 1;
 const DATABASE: u8 = 2;
@@ -68,59 +57,37 @@ const TOO_LARGE: &[u8] = b"-UNKNOWN the command has run, but its reply is too la
 /// The answer to a call to kill the running script, if there was one.
 pub(crate) const KILLED: &[u8] = &[1];
 
-/// Whether releases before 0.1.5 do not understand a call with this job and a receipt id.
-pub(super) fn needs_version_32(job: &Job) -> bool {
-    job.is_passenger() || job.work.origin.address.text().is_some()
-}
-
-pub(crate) fn encode_jobs(jobs: &[Job], receipts: Option<ReceiptId>) -> Bytes {
+pub(crate) fn encode_jobs(jobs: &[Job], id: ReceiptId) -> Bytes {
     let mut out = BytesMut::new();
-    let has_users = receipts.is_some() || jobs.iter().any(|job| &job.user[..] != DEFAULT_USER);
-    match receipts {
-        Some(id) => {
-            out.put_u8(if jobs.iter().any(needs_version_32) { VERSION_WITH_PASSENGERS } else { VERSION_WITH_RECEIPTS });
-            out.put_slice(&id.to_bytes());
-        }
-        None => out.put_u8(if has_users { VERSION_WITH_USERS } else { VERSION }),
-    }
+    out.put_u8(VERSION);
+    out.put_slice(&id.to_bytes());
     put_many(&mut out, jobs, |out, job| {
-        if has_users {
-            put_bytes(out, &job.user);
-            out.put_u64_le(job.user_since.get());
-        }
+        put_bytes(out, &job.user);
+        out.put_u64_le(job.user_since.get());
         out.put_u8(job.protocol.number() as u8);
-        put_work(out, &job.work, job.work.origin.address.text().filter(|_| receipts.is_some()));
+        put_work(out, &job.work);
     });
     out.freeze()
 }
 
-/// The jobs; `None` if these bytes are none, or of a newer version.
-pub(crate) fn decode_jobs(mut bytes: Bytes) -> Option<(Vec<Job>, Option<ReceiptId>)> {
-    let (has_users, receipts) = match bytes.try_get_u8().ok()? {
-        VERSION => (false, None),
-        VERSION_WITH_USERS => (true, None),
-        VERSION_WITH_RECEIPTS | VERSION_WITH_PASSENGERS => {
-            let id = ReceiptId::from_bytes(bytes.first_chunk()?);
-            bytes.advance(ReceiptId::BYTES);
-            (true, Some(id))
-        }
-        _ => return None,
-    };
-    let jobs = take_many(&mut bytes, |from| take_job(from, has_users)).ok()?;
-    (bytes.is_empty() && (receipts.is_some() || !jobs.is_empty())).then_some((jobs, receipts))
+/// The jobs and their receipt id; `None` if these bytes are none, or of another version.
+pub(crate) fn decode_jobs(mut bytes: Bytes) -> Option<(Vec<Job>, ReceiptId)> {
+    let (VERSION | PLAIN_VERSION) = bytes.try_get_u8().ok()? else { return None };
+    let id = ReceiptId::from_bytes(bytes.first_chunk()?);
+    bytes.advance(ReceiptId::BYTES);
+    let jobs = take_many(&mut bytes, take_job).ok()?;
+    bytes.is_empty().then_some((jobs, id))
 }
 
-fn take_job(from: &mut Bytes, has_user: bool) -> Result<Job, TryGetError> {
-    let (user, user_since) = if has_user {
-        (take_bytes(from)?, Index::new(from.try_get_u64_le()?))
-    } else {
-        (Bytes::from_static(DEFAULT_USER), Index::ZERO)
-    };
+fn take_job(from: &mut Bytes) -> Result<Job, TryGetError> {
+    let user = take_bytes(from)?;
+    let user_since = Index::new(from.try_get_u64_le()?);
     let protocol = if from.try_get_u8()? == 3 { Protocol::Resp3 } else { Protocol::Resp2 };
     Ok(Job { work: take_work(from)?, protocol, user, user_since })
 }
 
-fn put_work(out: &mut BytesMut, work: &Work, address: Option<&str>) {
+fn put_work(out: &mut BytesMut, work: &Work) {
+    let address = work.origin.address.text();
     let (in_zero, elsewhere): (Vec<_>, Vec<_>) = work.watched.iter().partition(|one| one.space == Space::ZERO);
     out.put_u8(work.is_transaction.into());
     put_many(out, &in_zero, |out, watched| put_watched(out, watched));
@@ -244,10 +211,9 @@ pub(crate) fn decode_numbered(mut note: Bytes) -> impl Iterator<Item = (u64, Byt
     std::iter::from_fn(move || Some((note.try_get_u64_le().ok()?, take_bytes(&mut note).ok()?)))
 }
 
-/// Only the answer to a call with a receipt id has a `rest`.
-pub(crate) fn encode_answer(replies: &[Frame], rest: Option<Rest>, jobs: &[Job]) -> Bytes {
+pub(crate) fn encode_done(Done { replies, rest }: &Done, jobs: &[Job]) -> Bytes {
     let mut out = BytesMut::new();
-    out.extend(rest.map(|rest| u8::from(rest == Rest::Unknown)));
+    out.put_u8((*rest == Rest::Unknown).into());
     put_replies(&mut out, replies.iter().zip(jobs), CALL_BYTES_MAX - 2 * replies.len());
     for reply in replies {
         out.put_slice(&reply.refusal().map_or([0, 0], |refusal| [refusal.code as u8, refusal.effect as u8]));
@@ -255,40 +221,24 @@ pub(crate) fn encode_answer(replies: &[Frame], rest: Option<Rest>, jobs: &[Job])
     out.freeze()
 }
 
+/// A refusal of an unknown type stays an ordinary error.
 pub(crate) fn decode_done(mut bytes: Bytes) -> Option<Done> {
     let rest = if bytes.try_get_u8().ok()? == 0 { Rest::NotExecuted } else { Rest::Unknown };
-    Some(Done { replies: decode_answer(bytes)?, rest })
-}
-
-/// Decodes replies and their types. A refusal of an unknown type stays an ordinary error.
-pub(crate) fn decode_answer(mut bytes: Bytes) -> Option<Vec<Frame>> {
     let mut replies = decode_replies(&mut bytes)?;
     let (types, _) = bytes.as_chunks();
 
-    for (position, reply) in replies.iter_mut().enumerate() {
+    for (reply, numbers) in replies.iter_mut().zip(types) {
         if let Frame::Encoded(encoded) = reply
-            && let Some(refusal) = refusal_in(encoded, types.get(position))
+            && let Some(refusal) = refusal_in(encoded, *numbers)
         {
             *reply = Frame::Refused(refusal);
         }
     }
-    Some(replies)
+    Some(Done { replies, rest })
 }
 
-fn refusal_in(reply: &[u8], numbers: Option<&[u8; 2]>) -> Option<Refusal> {
-    if let Some(&[code, effect]) = numbers {
-        return Refusal::decode(Code::from_number(code)?, Effect::from_number(effect)?, reply);
-    }
-
-    // The leader is of a release before 0.1.5, whose refusals have only their texts.
-    let retryable = [Code::ClusterDown, Code::Loading, Code::TryAgain].into_iter().find_map(|code| {
-        Refusal::decode(code, Effect::NotWritten, reply).or_else(|| Refusal::decode(code, Effect::NotRead, reply))
-    });
-    match retryable {
-        Some(refusal) => Some(if refusal.reason == MOVING.reason { MOVING } else { refusal }),
-        None => Refusal::decode(Code::Unknown, Effect::Unknown, reply)
-            .filter(|refusal| refusal.reason.contains("may or may not have been")),
-    }
+fn refusal_in(reply: &[u8], [code, effect]: [u8; 2]) -> Option<Refusal> {
+    Refusal::decode(Code::from_number(code)?, Effect::from_number(effect)?, reply)
 }
 
 pub(crate) fn decode_replies(from: &mut Bytes) -> Option<Vec<Frame>> {
@@ -345,33 +295,25 @@ mod tests {
             origin: Origin::default(),
             request: 0,
         };
-        let default = || Bytes::from_static(DEFAULT_USER);
         let mut jobs = vec![
-            Job { work, protocol: Protocol::Resp3, user: default(), user_since: Index::ZERO },
-            Job { work: Work::default(), protocol: Protocol::Resp2, user: default(), user_since: Index::ZERO },
+            Job { work, protocol: Protocol::Resp3, user: "default".into(), user_since: Index::ZERO },
+            Job { user: "ada".into(), user_since: Index::new(7), ..job() },
         ];
         let id = ReceiptId::from_bytes(&[5; ReceiptId::BYTES]);
-        // Older releases know only the first versions.
-        for (user, since, receipts, version) in [
-            (default(), 0, None, VERSION),
-            (Bytes::from_static(b"ada"), 7, None, VERSION_WITH_USERS),
-            (default(), 0, Some(id), VERSION_WITH_RECEIPTS),
-            (default(), 0, Some(id), VERSION_WITH_PASSENGERS),
-        ] {
-            if version == VERSION_WITH_PASSENGERS {
-                jobs[0].work.passenger = Some(Passenger::Write);
-                jobs[1].work.passenger = Some(Passenger::Read);
-                jobs[1].work.origin = Origin::new(Address::Forwarded(Arc::new("10.0.0.7:5000".into())));
-            }
-            (jobs[1].user, jobs[1].user_since) = (user, Index::new(since));
-            let bytes = encode_jobs(&jobs, receipts);
-            assert_eq!((decode_jobs(bytes.clone()), bytes[0]), (Some((jobs.clone(), receipts)), version));
-            for end in 0..bytes.len() {
-                assert_eq!(decode_jobs(bytes.slice(..end)), None, "cut to {end} bytes");
-            }
+        let plain = [&[4], &encode_jobs(&jobs, id)[1..]].concat();
+        assert_eq!(decode_jobs(plain.into()), Some((jobs.clone(), id)));
+
+        jobs[0].work.passenger = Some(Passenger::Write);
+        jobs[1].work.passenger = Some(Passenger::Read);
+        jobs[1].work.origin = Origin::new(Address::Forwarded(Arc::new("10.0.0.7:5000".into())));
+        let bytes = encode_jobs(&jobs, id);
+        assert_eq!((decode_jobs(bytes.clone()), bytes[0]), (Some((jobs.clone(), id)), 32));
+        for end in 0..bytes.len() {
+            assert_eq!(decode_jobs(bytes.slice(..end)), None, "cut to {end} bytes");
         }
+
         let encoded = |reply: &'static [u8]| Frame::Encoded(Bytes::from_static(reply));
-        let answer = encode_answer(&[Frame::Null, Frame::Integer(5)], Some(Rest::Unknown), &jobs);
+        let answer = encode_done(&Done { replies: vec![Frame::Null, Frame::Integer(5)], rest: Rest::Unknown }, &jobs);
         let replies = vec![encoded(b"_\r\n"), encoded(b":5\r\n")];
         assert_eq!(decode_done(answer), Some(Done { replies, rest: Rest::Unknown }));
 
@@ -390,35 +332,10 @@ mod tests {
         for (code, effect) in (1..=9).flat_map(|code| (1..=6).map(move |effect| (code, effect))) {
             let refusal = Code::from_number(code).unwrap().because("why").with(Effect::from_number(effect).unwrap());
             let error = Frame::Encoded(format!("-{refusal}\r\n").into());
-            let replies = vec![error.clone(), Frame::Refused(refusal)];
-            let mut answer = encode_answer(&replies, None, &[job(), job()]);
-            assert_eq!(decode_answer(answer.clone()), Some(replies));
-
-            // Earlier releases stop before the types.
-            assert_eq!(decode_replies(&mut answer), Some(vec![error; 2]));
-            assert_eq!(answer[..], [0, 0, code, effect]);
-        }
-    }
-
-    #[test]
-    fn the_refusals_of_an_earlier_leader_are_recognized() {
-        let unknown = Some((Code::Unknown, Effect::Unknown));
-        for (text, expected) in [
-            ("TRYAGAIN the slot is being moved; nothing was written", Some((Code::SlotMoving, Effect::NotWritten))),
-            (
-                "TRYAGAIN the leader could not append to its log; nothing was written",
-                Some((Code::TryAgain, Effect::NotWritten)),
-            ),
-            ("CLUSTERDOWN this node is shutting down; nothing was read", Some((Code::ClusterDown, Effect::NotRead))),
-            ("UNKNOWN not acknowledged in time: the write may or may not have been applied", unknown),
-            ("UNKNOWN no confirmation in time: the write may or may not have been applied", unknown),
-            ("UNKNOWN order; nothing was charged", None),
-            ("TRYAGAIN out of stock; nothing was reserved", None),
-        ] {
-            let answer = encode_replies([(&Frame::error(text), &job())].into_iter(), usize::MAX);
-            let reply = decode_answer(answer).unwrap().remove(0);
-            assert_eq!(reply.refusal().map(|refusal| (refusal.code, refusal.effect)), expected, "{text}");
-            assert_eq!(reply.to_bytes(Protocol::Resp2), format!("-{text}\r\n"));
+            let done = Done { replies: vec![error, Frame::Refused(refusal)], rest: Rest::NotExecuted };
+            let answer = encode_done(&done, &[job(), job()]);
+            assert!(answer.ends_with(&[0, 0, code, effect]));
+            assert_eq!(decode_done(answer), Some(done));
         }
     }
 }

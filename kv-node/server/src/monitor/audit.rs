@@ -22,7 +22,7 @@ const COMMAND_BYTES_MAX: usize = 2048;
 #[derive(Clone, Debug)]
 pub(crate) struct Caller {
     pub(crate) user: Bytes,
-    /// `None` for a script that a node of an earlier release has forwarded.
+    /// `None` for a script whose job names no client.
     pub(crate) address: Option<String>,
     pub(crate) database: Space,
     pub(crate) via: Via,

@@ -62,7 +62,6 @@ use crate::ownership::{Ownership, Stage};
 use crate::process::Process;
 use crate::pubsub::PubSub;
 use crate::replication::Replication;
-use crate::replication::levels::Feature;
 use crate::replication::presence::Presence;
 use crate::sentinel::Sentinel;
 use crate::shards::Shards;
@@ -401,11 +400,6 @@ impl Node {
     pub fn whole_shard(&self) -> Shard {
         let whole = Shard::whole(&self.backend.status(), self.client_address(), &self.about.peer_address);
         Shard { figures: self.board.figures(), ..whole }
-    }
-
-    /// Whether all other shards have a feature. Users and settings that need it spread to each.
-    pub(crate) fn other_shards_have(&self, feature: Feature) -> bool {
-        self.shards.as_ref().is_none_or(|shards| shards.do_others_have(feature))
     }
 
     /// The shards that this node knows. An unsharded cluster is one.

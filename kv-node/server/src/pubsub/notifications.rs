@@ -6,7 +6,6 @@ use kv_store::Space;
 use kv_store::journal::NOTICES_SETTING;
 
 use crate::replication::Replication;
-use crate::replication::levels::Feature;
 
 /// All letters, as the error of Redis lists them.
 pub const LETTERS: &str = "Ag$lshzxeKEtmdnocaSTIV";
@@ -14,8 +13,6 @@ pub const LETTERS: &str = "Ag$lshzxeKEtmdnocaSTIV";
 const ALL: &[u8] = b"g$lshzxetd";
 /// The other letters, in that order.
 const OTHERS: &[u8] = b"anocKEmSTIV";
-/// Those among them that came with Redis 8.
-const OF_REDIS_8: &[u8] = b"aocSTIV";
 
 /// The letters of the setting.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -37,11 +34,6 @@ impl Classes {
     /// Those that are set, as this node knows.
     pub(crate) fn of(replication: &Replication) -> Classes {
         replication.backend.with_state(|state| Classes::parse(state.setting(NOTICES_SETTING)?)).unwrap_or_default()
-    }
-
-    /// What the cluster must have before they are stored, if not every release knows them.
-    pub fn feature(&self) -> Option<Feature> {
-        self.0.iter().any(|letter| OF_REDIS_8.contains(letter)).then_some(Feature::Redis8Notifications)
     }
 
     pub fn text(&self) -> String {

@@ -21,7 +21,6 @@ use super::PubSub;
 use crate::clients::connections::{Connection, Connections, is_subscriber};
 use crate::clients::mailbox::Letter;
 use crate::jobs::trace::{JobTrace, Trace};
-use crate::replication::levels::Feature;
 
 /// Most bytes that the table takes. Beyond that, keys are invalidated although they are unchanged.
 const TABLE_BYTES_MAX: usize = 128 << 20;
@@ -109,10 +108,10 @@ impl Tracking {
     }
 
     /// The trace that a job of this client needs.
-    pub(crate) fn trace(&self, pubsub: &PubSub, has_tracked_script: bool) -> Trace {
+    pub(crate) fn trace(&self, has_tracked_script: bool) -> Trace {
         if has_tracked_script {
             Trace::ReadsAndWrites
-        } else if self.is_noloop && pubsub.replication.has(Feature::TracedJobs) {
+        } else if self.is_noloop {
             Trace::Writes
         } else {
             Trace::None

@@ -133,6 +133,10 @@ fn others(status: &ReplicaStatus) -> String {
     if addresses.is_empty() { "another node".to_owned() } else { addresses.join(" or ") }
 }
 
+/// A replica serves only at a level that has every op. The store of another backend may be lower.
+const UNKNOWN_OP: &str = "ERR the replicas do not support this operation: finish the upgrade, or raise the level of \
+    the backend's store with Store::set_level; nothing was written";
+
 /// Turns an outcome into Redis' reply to the command that it came from. One function is enough,
 /// because an outcome means the same for every command.
 pub(crate) fn reply_to_write(outcome: Outcome) -> Frame {
@@ -164,7 +168,7 @@ pub(crate) fn reply_to_write(outcome: Outcome) -> Frame {
         Outcome::OutOfMemory => Frame::error("OOM command not allowed when used memory > 'maxmemory'."),
         Outcome::Overflow => Frame::error("ERR increment or decrement would overflow"),
         Outcome::TooLarge => Frame::error("ERR string exceeds maximum allowed size (proto-max-bulk-len)"),
-        Outcome::Invalid => Frame::error("ERR the replicas do not support this operation; nothing was written"),
+        Outcome::Invalid => Frame::error(UNKNOWN_OP),
         other => Frame::error(format!(
             "ERR the operation was executed, but this release cannot report its outcome: {other:?}"
         )),

@@ -21,7 +21,7 @@ pub(crate) mod staleness;
 pub(crate) mod stalls;
 mod submit;
 
-use std::sync::atomic::{AtomicBool, AtomicU16};
+use std::sync::atomic::AtomicU16;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -49,8 +49,6 @@ pub struct Replication {
     id: OnceLock<NodeId>,
     /// The highest feature level of the store that this node has seen.
     level: AtomicU16,
-    /// Whether it has seen the level of replication at which a proxy's writes are ops.
-    has_owned_ops: AtomicBool,
     pub(crate) bootstrap: Bootstrap,
     pub(crate) given_options: GivenOptions,
     confirmed: Confirmed,
@@ -72,7 +70,6 @@ impl Replication {
             started,
             id: OnceLock::new(),
             level: AtomicU16::new(1),
-            has_owned_ops: AtomicBool::new(false),
             bootstrap: Bootstrap::default(),
             given_options: GivenOptions::default(),
             confirmed: Confirmed::default(),

@@ -10,7 +10,6 @@ use kv_store::{Index, Op, Outcome};
 use super::Replication;
 use super::rollback::Guard;
 use crate::replication::errors;
-use crate::replication::levels::TOO_NEW;
 
 impl Replication {
     /// Replicates ops in this order, which were checked against the users of this version. Returns
@@ -33,13 +32,6 @@ impl Replication {
         if self.is_bootstrapping() || self.rollback_guard() == Guard::Held {
             return vec![Err(errors::write_error(self, WriteError::NoLeader)); ops.len()];
         }
-        let known = match self.known_among(&ops).await {
-            Ok(known) => known,
-            Err(refusal) => return vec![Err(refusal); ops.len()],
-        };
-        if let Some(known) = &known {
-            ops = ops.into_iter().zip(known).filter_map(|(op, is_known)| is_known.then_some(op)).collect();
-        }
         if let Some(op) = ops.first().filter(|op| self.is_worth_preparing(op)) {
             Box::pin(self.prepare_everywhere(op)).await;
         }
@@ -54,18 +46,10 @@ impl Replication {
                 results.into_iter().map(|result| result.map(|(outcome, _)| outcome)).collect()
             }
         };
-        let mut outcomes =
-            outcomes.into_iter().map(|outcome| outcome.map_err(|error| errors::write_error(self, error)));
-        let Some(known) = known else { return outcomes.collect() };
-        let outcome = |is_known| match is_known {
-            true => outcomes.next().expect("one outcome for each op"),
-            false => Err(Frame::error(TOO_NEW)),
-        };
-        known.into_iter().map(outcome).collect()
+        outcomes.into_iter().map(|outcome| outcome.map_err(|error| errors::write_error(self, error))).collect()
     }
 
-    /// The same for the client of a proxy, with the ownership of each op. The cluster must
-    /// [have](Self::has_owned_ops) such ops, and know these.
+    /// The same for the client of a proxy, with the ownership of each op.
     pub(crate) async fn submit_owned(
         &self,
         ops: Vec<Bytes>,

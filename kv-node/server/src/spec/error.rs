@@ -58,7 +58,7 @@ pub enum CommandError {
     /// This node does not serve the request, for example because another shard has its keys.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// The command needs what this node lacks for now: its data, the feature level or disk space.
+    /// The command needs what this node lacks for now: its data, or disk space.
     #[error(transparent)]
     NotReady(Refusal),
     /// A script has used a key whose slot is being handed over. Its job has to run again.
@@ -73,9 +73,6 @@ pub enum CommandError {
     /// Libraries of functions take too much time or memory to load.
     #[error("{0}")]
     LoadLimit(String),
-    /// The cluster is not upgraded yet.
-    #[error("{0}")]
-    TooNew(Cow<'static, str>),
     /// The text of an error that only one command has, with its code.
     #[error("{0}")]
     Other(Cow<'static, str>),
@@ -115,7 +112,7 @@ impl CommandError {
     /// client, that undoes the whole transaction or script.
     pub(crate) fn is_limit(&self) -> bool {
         match self {
-            Self::NotReady(_) | Self::Op(_) | Self::ValueLimit(_) | Self::LoadLimit(_) | Self::TooNew(_) => true,
+            Self::NotReady(_) | Self::Op(_) | Self::ValueLimit(_) | Self::LoadLimit(_) => true,
             Self::Unknown { .. }
             | Self::UnknownSubcommand { .. }
             | Self::Arity(_)

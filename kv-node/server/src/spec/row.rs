@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 
-use super::feature::Feature;
 use super::keys::{KeyFlags, Keys, Reach};
 use super::secrets::Secrets;
 use super::{Argument, Category, CommandError, Flags, Group, Handling, Resuming};
@@ -21,13 +20,8 @@ pub struct Spec<H: 'static = ()> {
     pub(crate) flags: Flags,
     /// What the flags of Redis do not say.
     pub(crate) handling: Handling,
-    /// It is refused until the cluster has this feature. The level of its ops is checked in any
-    /// case, when they are submitted.
-    pub(crate) needs: Option<Feature>,
     /// How the client of a proxy goes on, if that does not follow from the flags.
     pub(crate) resuming: Option<Resuming>,
-    /// Whether release 0.1.1 has it. Such a leader would run a transaction without any other one.
-    pub(crate) is_in_0_1_1: bool,
     /// Which arguments are keys.
     pub keys: Keys,
     pub(crate) reach: Reach,

@@ -74,7 +74,7 @@ const PLANTED: [(Mistake, u64); 17] = [
     (Mistake::MissingOutcomesPassForNone, 18),
     (Mistake::OtherRulesTakenForOutcome, 47),
     (Mistake::ChecksBeforeOutcome, 3),
-    (Mistake::ReceiptsIgnoredAtNewLevel, 3),
+    (Mistake::ReceiptsIgnored, 3),
 ];
 /// A change of the server can change every run. The search then goes on with so many next seeds.
 const PLANTED_SEEDS_MAX: u64 = 300;

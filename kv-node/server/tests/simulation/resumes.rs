@@ -53,11 +53,12 @@ fn an_outcome_is_given_only_to_its_user_and_for_its_request() {
     }
 }
 
-/// The reply to an increment that has run as a job, and is resumed at the level of ops.
+/// The reply to an increment that has run as a job, and is resumed after the upgrade.
 fn increment_across_upgrade(mistake: Option<Mistake>) -> Value {
     play_before_upgrade(move |scene, _| async move {
         PLANTED.set(mistake);
-        let (mut client, cable) = lose_replies(&scene, "PING", &["INCR count"]).await;
+        let (mut client, cable) =
+            lose_replies(&scene, "PING", &["EVAL return(redis.call('INCR',KEYS[1])) 1 count"]).await;
         scene.plan(Duration::ZERO, Disturbance::Upgrade);
         sleep(Duration::from_secs(1)).await;
 
@@ -67,7 +68,7 @@ fn increment_across_upgrade(mistake: Option<Mistake>) -> Value {
 }
 
 #[test]
-fn a_plain_write_runs_once_although_the_level_rises_before_its_resume() {
+fn a_script_runs_once_although_the_level_rises_before_its_resume() {
     assert_eq!(increment_across_upgrade(None), Value::Number(1));
-    assert_eq!(increment_across_upgrade(Some(Mistake::ReceiptsIgnoredAtNewLevel)), Value::Number(2));
+    assert_eq!(increment_across_upgrade(Some(Mistake::ReceiptsIgnored)), Value::Number(2));
 }

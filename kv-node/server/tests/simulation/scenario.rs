@@ -61,7 +61,7 @@ async fn set_up(scene: &Scene) {
     await_proxy(scene).await;
 }
 
-/// The proxy may still know a cluster at its first level, and would refuse clients.
+/// Returns when the proxy has found a leader that serves.
 pub(crate) async fn await_proxy(scene: &Scene) {
     while !succeeds(scene, Route::Proxy, "DBSIZE", |_| true).await {
         sleep(RETRY_PAUSE).await;

@@ -11,7 +11,7 @@ use crate::command::args::Arguments;
 use crate::command::blocked::copies;
 use crate::command::generic::expiry::TIMES;
 use crate::command::table::Command;
-use crate::command::{Action, Read, earlier};
+use crate::command::{Action, Read};
 use crate::node::client::Client;
 use crate::replication::errors::reply_to_write;
 use crate::spec::flags::{READ_FAST, REMOVE_FAST, WRITE_FAST};
@@ -232,9 +232,6 @@ fn expire(client: &Client, request: &[Bytes], unit_ms: u64, base: Base) -> Resul
     let condition = before.first().or(after.first()).copied().unwrap_or_default();
     if before.iter().chain(&after).any(|other| *other != condition) {
         return Err(CommandError::other("ERR Multiple condition flags specified"));
-    }
-    if before.len() > 1 || !after.is_empty() {
-        earlier::allow_newer_form(client)?;
     }
     Action::write(&HashOp::Expire { fields, deadline, condition }.on(&request[1]), reply_to_write)
 }

@@ -12,7 +12,6 @@ use crate::command::args::{Arguments, Keyword};
 use crate::command::blocked::copies;
 use crate::node::client::Client;
 use crate::pubsub::tracking::{Cache, Mode, Tracking};
-use crate::replication::levels::Feature;
 use crate::spec::{Argument, CommandError, Flags, Group, Request, Spec};
 
 /// Most prefixes of a connection. Each is compared with each key that changes.
@@ -193,12 +192,10 @@ pub(super) fn info(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandEr
 /// tracked later, from its trace.
 pub(in crate::command) fn note_request(client: &mut Client, command: &Spec, request: Request<'_>) -> bool {
     let Some(tracking) = client.tracking.as_mut().filter(|tracking| tracking.tracks_reads()) else { return false };
-    let is_script = command.group == Group::Scripting;
-    if is_script && client.node.replication.has(Feature::TracedJobs) {
+    if command.group == Group::Scripting {
         return true;
     }
-    // Without a trace, the keys that a script declares stand for those that it reads.
-    if is_script || command.flags.contains(Flags::READONLY) {
+    if command.flags.contains(Flags::READONLY) {
         tracking.note_reads(&client.node.pubsub, request.keys().unwrap_or_default());
     }
     false

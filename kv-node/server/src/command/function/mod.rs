@@ -24,7 +24,6 @@ use super::{Action, Read};
 use crate::command::action::Derived;
 use crate::jobs::Work;
 use crate::node::client::Client;
-use crate::replication::levels::Feature;
 use crate::spec::flags::{ANY_TIME, WRITE};
 use crate::spec::keys::{self, Keys};
 use crate::spec::{Argument, CommandError, Flags, Group, Handling, Resuming, quote};
@@ -41,7 +40,6 @@ const CHANGE: Command = Command {
 };
 const FCALL: Command = Command {
     name: "fcall",
-    needs: Some(Feature::NewerCommands),
     arity: -3,
     flags: Flags::NOSCRIPT.union(Flags::STALE).union(Flags::SKIP_MONITOR).union(Flags::NO_MANDATORY_KEYS),
     handling: Handling::MAY_WRITE,

@@ -11,7 +11,6 @@ use crate::command::stream::idempotency::require_as;
 use crate::command::string::KEY;
 use crate::command::table::Command;
 use crate::command::{Action, REDIS_VALUE_BYTES_MAX};
-use crate::replication::levels::Feature;
 use crate::spec::flags::READ;
 use crate::spec::keys::Keys;
 use crate::spec::{CommandError, Handling};
@@ -20,8 +19,6 @@ pub(crate) const COMMANDS: &[Command] = &[
     DUMP,
     Command {
         name: "kv.dump",
-        is_in_0_1_1: false,
-        needs: Some(Feature::PortableIdempotency),
         categories: Some(&[]),
         handling: Handling::NOT_IN_SCRIPTS,
         since: "0.1.4",
@@ -41,7 +38,6 @@ const DUMP: Command = Command {
     flags: READ,
     keys: Keys::ONE,
     tips: &["nondeterministic_output"],
-    is_in_0_1_1: true,
     since: "2.6.0",
     complexity: "O(log n + size of the value)",
     summary: "Serializes a value in Redis' RDB format.",

@@ -61,7 +61,6 @@ const TTL: Command = Command {
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "expire",
-        is_in_0_1_1: true,
         summary: "Sets a key's TTL, in seconds.",
         arguments: &[KEY, Argument::integer("seconds"), CONDITION],
         run: |_, request| expire("expire", Unit::EX, request),
@@ -69,7 +68,6 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "pexpire",
-        is_in_0_1_1: true,
         since: "2.6.0",
         summary: "Sets a key's TTL, in milliseconds.",
         arguments: &[KEY, Argument::integer("milliseconds"), CONDITION],
@@ -78,7 +76,6 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "expireat",
-        is_in_0_1_1: true,
         since: "1.2.0",
         summary: "Makes a key expire at a Unix time, in seconds.",
         arguments: &[KEY, Argument::unix_time("unix-time-seconds"), CONDITION],
@@ -87,7 +84,6 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "pexpireat",
-        is_in_0_1_1: true,
         since: "2.6.0",
         summary: "Makes a key expire at a Unix time, in milliseconds.",
         arguments: &[KEY, Argument::unix_time("unix-time-milliseconds"), CONDITION],
@@ -97,7 +93,6 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "persist",
         arity: 2,
-        is_in_0_1_1: true,
         since: "2.2.0",
         summary: "Removes a key's TTL, so that it never expires.",
         arguments: &[KEY],
@@ -107,7 +102,6 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "ttl",
         tips: &["nondeterministic_output"],
-        is_in_0_1_1: true,
         summary: "Returns a key's remaining TTL, in seconds.",
         run: |_, request| tell(request, Unit::EX),
         ..TTL
@@ -115,7 +109,6 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "pttl",
         tips: &["nondeterministic_output"],
-        is_in_0_1_1: true,
         since: "2.6.0",
         summary: "Returns a key's remaining TTL, in milliseconds.",
         run: |_, request| tell(request, Unit::PX),
@@ -123,7 +116,6 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "expiretime",
-        is_in_0_1_1: true,
         since: "7.0.0",
         summary: "Returns a key's expiry as a Unix time, in seconds.",
         run: |_, request| tell(request, Unit::EXAT),
@@ -131,7 +123,6 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "pexpiretime",
-        is_in_0_1_1: true,
         since: "7.0.0",
         summary: "Returns a key's expiry as a Unix time, in milliseconds.",
         run: |_, request| tell(request, Unit::PXAT),
@@ -143,7 +134,6 @@ pub(crate) const COMMANDS: &[Command] = &[
         group: Group::Server,
         tips: &["nondeterministic_output"],
         resuming: Some(Resuming::Plain),
-        is_in_0_1_1: true,
         since: "2.6.0",
         summary: "Returns the cluster's Unix time, as seconds and microseconds.",
         differs: "Returns the replicated clock, which is used for expiry. It has millisecond resolution, and is \

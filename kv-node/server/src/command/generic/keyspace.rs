@@ -55,7 +55,6 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "del",
         flags: REMOVE,
         keys: Keys::all(keys::REMOVE),
-        is_in_0_1_1: true,
         summary: "Deletes keys, and returns how many existed.",
         run: del,
         ..MANY
@@ -64,7 +63,6 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "unlink",
         flags: REMOVE_FAST,
         keys: Keys::all(keys::REMOVE),
-        is_in_0_1_1: true,
         since: "4.0.0",
         summary: "Same as DEL, which does not block other clients on this server.",
         run: del,
@@ -75,7 +73,6 @@ pub(crate) const COMMANDS: &[Command] = &[
         handling: Handling::NO_TOUCH,
         flags: READ_FAST,
         keys: Keys::all(keys::LOOK),
-        is_in_0_1_1: true,
         summary: "Counts how many of the given keys exist; a repeated key counts each time.",
         run: exists,
         ..MANY
@@ -84,7 +81,6 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "touch",
         flags: READ_FAST,
         keys: Keys::all(keys::LOOK),
-        is_in_0_1_1: true,
         since: "3.2.1",
         summary: "Counts the keys that exist, and marks them as used for eviction.",
         run: exists,
@@ -96,7 +92,6 @@ pub(crate) const COMMANDS: &[Command] = &[
         arity: 2,
         flags: READ_FAST,
         keys: Keys::one(keys::LOOK),
-        is_in_0_1_1: true,
         summary: "Returns the type of a value.",
         arguments: &[KEY],
         run: kind,
@@ -108,7 +103,6 @@ pub(crate) const COMMANDS: &[Command] = &[
         flags: READ,
         categories: Some(&[Category::Keyspace, Category::Dangerous]),
         tips: &["request_policy:all_shards", "nondeterministic_output_order"],
-        is_in_0_1_1: true,
         complexity: "O(n)",
         summary: "Returns all keys that match a pattern, in sorted order.",
         arguments: &[Argument::pattern("pattern")],
@@ -120,7 +114,6 @@ pub(crate) const COMMANDS: &[Command] = &[
         arity: -2,
         flags: READ,
         tips: &["nondeterministic_output", "request_policy:special", "response_policy:special"],
-        is_in_0_1_1: true,
         since: "2.8.0",
         complexity: "O(log n + keys examined) for each call",
         summary: "Iterates over all keys with a cursor, a few per call.",
@@ -139,7 +132,6 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "randomkey",
         flags: READ,
         tips: &["request_policy:all_shards", "response_policy:special", "nondeterministic_output"],
-        is_in_0_1_1: true,
         summary: "Returns a random key.",
         run: |client, _| {
             // It passes over the keys of other shards' slots.
@@ -154,7 +146,6 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "rename",
         keys: Keys::one(keys::TAKE).then(keys::REPLACE, 2, 2),
-        is_in_0_1_1: true,
         summary: "Renames a key, replacing any key that already has the new name.",
         run: rename,
         ..RENAME
@@ -163,7 +154,6 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "renamenx",
         flags: REMOVE_FAST,
         keys: Keys::one(keys::TAKE).then(keys::CREATE, 2, 2),
-        is_in_0_1_1: true,
         summary: "Renames a key, unless the new name is taken.",
         run: rename_if_free,
         ..RENAME
@@ -173,7 +163,6 @@ pub(crate) const COMMANDS: &[Command] = &[
         arity: -3,
         flags: WRITE,
         keys: Keys::one(keys::READ).then(keys::REPLACE, 2, 2),
-        is_in_0_1_1: true,
         since: "6.2.0",
         summary: "Copies a key's value and TTL to another key.",
         arguments: &[
@@ -191,7 +180,6 @@ pub(crate) const COMMANDS: &[Command] = &[
         arity: 3,
         flags: REMOVE_FAST,
         keys: Keys::one(keys::READ_AND_CHANGE),
-        is_in_0_1_1: true,
         summary: "Moves a key to another database, unless it exists there.",
         arguments: &[KEY, Argument::integer("db")],
         reach: Reach::KeysAndDatabases(|request| request.iter().skip(2).collect()),
@@ -203,7 +191,6 @@ pub(crate) const COMMANDS: &[Command] = &[
         arity: 3,
         flags: REMOVE_FAST,
         categories: Some(&[Category::Keyspace, Category::Dangerous]),
-        is_in_0_1_1: true,
         since: "4.0.0",
         summary: "Exchanges the keys of two databases.",
         arguments: &[Argument::integer("index1"), Argument::integer("index2")],
@@ -217,14 +204,12 @@ pub(crate) const COMMANDS: &[Command] = &[
         flags: READ_FAST,
         categories: Some(&[Category::Keyspace]),
         tips: &["request_policy:all_shards", "response_policy:agg_sum"],
-        is_in_0_1_1: true,
         summary: "Returns the number of keys in the selected database.",
         run: |_, _| Ok(Action::read(1, |view| Frame::count(view.database().len()))),
         ..SERVER
     },
     Command {
         name: "flushall",
-        is_in_0_1_1: true,
         summary: "Deletes the keys of all databases.",
         reach: Reach::AllDatabases,
         run: |_, request| clear(&Op::ClearAll, request),
@@ -232,7 +217,6 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "flushdb",
-        is_in_0_1_1: true,
         summary: "Deletes the keys of the selected database.",
         run: |_, request| clear(&Op::Clear, request),
         ..CLEAR

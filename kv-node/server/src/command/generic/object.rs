@@ -40,12 +40,10 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "object",
         arity: -2,
-        is_in_0_1_1: true,
         summary: "Inspects how a value is stored.",
         subcommands: &[
             Command {
                 name: "object|encoding",
-                is_in_0_1_1: true,
                 summary: "Returns the encoding that Redis would use for the value.",
                 differs: "The encoding of a string depends only on its value. In Redis it also depends on the command \
                      that wrote it. A collection is a `listpack` or `intset` until it exceeds 128 elements or 2 KiB. \
@@ -55,7 +53,6 @@ pub(crate) const COMMANDS: &[Command] = &[
             },
             Command {
                 name: "object|refcount",
-                is_in_0_1_1: true,
                 summary: "Returns 1: values are never shared.",
                 differs: "Always 1. Redis shares small integers.",
                 run: |_, request| look(request, |_| Frame::Integer(1)),
@@ -63,7 +60,6 @@ pub(crate) const COMMANDS: &[Command] = &[
             },
             Command {
                 name: "object|idletime",
-                is_in_0_1_1: true,
                 summary: "Not supported: key access times are not tracked.",
                 differs: "Fails if the key exists: reads do not modify the replicas, so access times are not tracked.",
                 run: |_, request| look(request, |_| Frame::error("ERR idle times are not tracked by this server")),
@@ -71,7 +67,6 @@ pub(crate) const COMMANDS: &[Command] = &[
             },
             Command {
                 name: "object|freq",
-                is_in_0_1_1: true,
                 since: "4.0.0",
                 summary: "Returns how often a key is used, on a logarithmic scale, under an LFU policy.",
                 differs: "The leader estimates it from the uses on all nodes, and a new leader starts anew. It decays \
@@ -83,7 +78,6 @@ pub(crate) const COMMANDS: &[Command] = &[
                 name: "object|help",
                 arity: 2,
                 flags: ANY_TIME,
-                is_in_0_1_1: true,
                 since: "6.2.0",
                 summary: "Returns this help text.",
                 run: help,
@@ -95,7 +89,6 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "memory",
         arity: -2,
-        is_in_0_1_1: true,
         summary: "Reports memory usage.",
         subcommands: &[
             Command {
@@ -104,7 +97,6 @@ pub(crate) const COMMANDS: &[Command] = &[
                 arity: -3,
                 flags: READ,
                 keys: Keys::at(keys::LOOK, 2),
-                is_in_0_1_1: true,
                 complexity: "O(log n)",
                 summary: "Returns the size of a key and its value, in bytes.",
                 arguments: &[KEY, Argument::integer("count").after("SAMPLES").optional()],
@@ -115,7 +107,6 @@ pub(crate) const COMMANDS: &[Command] = &[
             Command {
                 name: "memory|stats",
                 resuming: Some(Resuming::Alone),
-                is_in_0_1_1: true,
                 summary: "Returns the memory usage of this node and of its data.",
                 differs: "The allocated memory is what `maxmemory` counts, and the rest of the resident memory is \
                      shown as fragmentation. Fields about hash tables, replication, the AOF and the start of the \
@@ -141,7 +132,6 @@ pub(crate) const COMMANDS: &[Command] = &[
             Command {
                 name: "memory|doctor",
                 resuming: Some(Resuming::Alone),
-                is_in_0_1_1: true,
                 summary: "Reports whether the data is close to the memory limit.",
                 run: doctor,
                 ..OF_NODE
@@ -150,7 +140,6 @@ pub(crate) const COMMANDS: &[Command] = &[
                 name: "memory|help",
                 arity: 2,
                 flags: ANY_TIME,
-                is_in_0_1_1: true,
                 summary: "Returns this help text.",
                 run: help,
                 ..MEMORY

@@ -15,13 +15,11 @@ use kv_store::values::Origin;
 use kv_store::{Condition, Expiry, Op, OpError, Outcome, Space};
 
 use crate::command::args::Arguments;
-use crate::command::earlier::known_level;
 use crate::command::string::KEY;
 use crate::command::table::Command;
 use crate::command::{Action, integer};
 use crate::node::client::Client;
 use crate::replication::errors::reply_to_write;
-use crate::replication::levels::TOO_NEW;
 use crate::spec::flags::WRITE;
 use crate::spec::keys::{self, Keys};
 use crate::spec::{Argument, Category, CommandError};
@@ -42,7 +40,6 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
     flags: WRITE,
     keys: Keys::one(keys::REPLACE),
     categories: Some(&[Category::Keyspace, Category::Dangerous]),
-    is_in_0_1_1: true,
     since: "2.6.0",
     complexity: "O(log n + length of the value)",
     summary: "Sets a key from a DUMP payload of this server or of Redis.",
@@ -83,7 +80,6 @@ fn restore(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandErro
     }
     let key = request[1].clone();
     let payload = request[3].clone();
-    let level = known_level(client);
     let parsed = deadline(&request[2], is_absolute).and_then(|deadline| {
         let checked = Payload::new(&payload).ok_or(CommandError::other(BAD_CHECKSUM))?;
         Ok((deadline, checked.is_string().then(|| string(checked)).transpose()?))
@@ -96,14 +92,12 @@ fn restore(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandErro
         }
         Ok((deadline, None)) => {
             let bytes_max = (EXPANSION_MAX * payload.len() + SMALL_BYTES_MAX).min(VALUE_BYTES_MAX);
-            let parse = || collection(&key, deadline, &payload, level, bytes_max);
+            let parse = || collection(&key, deadline, &payload, bytes_max);
             match if payload.len() > SMALL_BYTES_MAX { block(parse) } else { parse() } {
-                // A leader of an earlier release would call the payload corrupt.
-                Err(error @ CommandError::TooNew(_)) => Err(error),
-                Err(limit) if limit.is_limit() => Ok(derive(client.database, key, deadline, payload, level, replaces)),
+                Err(limit) if limit.is_limit() => Ok(derive(client.database, key, deadline, payload, replaces)),
                 Err(error) => refuse(key, error, replaces),
                 Ok(ops) => rebuild(&key, decode_all(&ops)?, replaces)
-                    .or_else(|_| Ok(derive(client.database, key.clone(), deadline, payload, level, replaces))),
+                    .or_else(|_| Ok(derive(client.database, key.clone(), deadline, payload, replaces))),
             }
         }
         Err(error) => refuse(key, error, replaces),
@@ -123,12 +117,12 @@ fn refuse(key: Bytes, error: CommandError, replaces: bool) -> Result<Action, Com
     Ok(Action::read(1, move |view| view.get(&key).map_or_else(|| error.into_frame(), |_| busy())))
 }
 
-fn derive(space: Space, key: Bytes, deadline: Expiry, payload: Bytes, level: u16, replaces: bool) -> Action {
+fn derive(space: Space, key: Bytes, deadline: Expiry, payload: Bytes, replaces: bool) -> Action {
     Action::derive(space, move |view| {
         if !replaces && view.get(&key).is_some() {
             return Ok((Vec::new(), busy()));
         }
-        let ops = collection(&key, deadline, &payload, level, COMMAND_BYTES_MAX)?;
+        let ops = collection(&key, deadline, &payload, COMMAND_BYTES_MAX)?;
         Ok((Action::encode_rebuild(space, &key, Origin::Restore, decode_all(&ops)?)?, Frame::OK))
     })
 }
@@ -164,19 +158,13 @@ fn string(payload: Payload<'_>) -> Result<Bytes, CommandError> {
         }
         _ => Err(CommandError::other(BAD_FORMAT)),
     });
-    // A string that is too long has the same error as a corrupt one, in every release.
+    // A string that is too long has the same error as a corrupt one.
     read.map(|()| value).map_err(|_| CommandError::other(BAD_FORMAT))
 }
 
-/// The ops that build the collection in a payload under an absent key, in a store at `level`.
-fn collection(
-    key: &[u8],
-    deadline: Expiry,
-    payload: &[u8],
-    level: u16,
-    bytes_max: usize,
-) -> Result<Vec<Bytes>, CommandError> {
-    let mut builder = Builder::new(Space::ZERO, key, deadline, level);
+/// The ops that build the collection in a payload under an absent key.
+fn collection(key: &[u8], deadline: Expiry, payload: &[u8], bytes_max: usize) -> Result<Vec<Bytes>, CommandError> {
+    let mut builder = Builder::new(Space::ZERO, key, deadline);
     let mut ops = Vec::new();
     let mut bytes = 0;
     let mut is_empty = true;
@@ -215,7 +203,6 @@ impl From<Unfit> for CommandError {
         match unfit {
             Unfit::Limit(OpError::TooLong { .. }) => CommandError::ValueLimit(TOO_LARGE),
             Unfit::Limit(limit) => limit.into(),
-            Unfit::TooNew => CommandError::TooNew(TOO_NEW.into()),
             Unfit::Unsupported(_) => CommandError::other(format!("{BAD_FORMAT}: {unfit}")),
         }
     }

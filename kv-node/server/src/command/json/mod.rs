@@ -22,14 +22,12 @@ use kv_store::values::json::{Binary, Number};
 
 use super::CountedView;
 use super::table::Command;
-use crate::replication::levels::Feature;
 use crate::spec::keys::Keys;
 use crate::spec::{Argument, CommandError, Group};
 
 /// `since` is the version of Redis that has brought the module into its distribution.
 const JSON: Command = Command {
     group: Group::Json,
-    needs: Some(Feature::Json),
     keys: Keys::ONE,
     since: "8.0.0",
     complexity: "O(log n + size of the values at the path) for a plain path, else O(size of the document)",

@@ -104,7 +104,6 @@ pub(crate) const COMMANDS: &[Command] = &[
             },
             Command {
                 name: "json.debug|help",
-                needs: None,
                 arity: 2,
                 flags: Flags::LOADING.union(Flags::STALE),
                 keys: Keys::NONE,

@@ -25,7 +25,6 @@ use crate::command::table::Command;
 use crate::export::backups::{BACKUPS_COUNT_MAX, Failure, OpenBackup};
 use crate::node::Node;
 use crate::node::client::Client;
-use crate::replication::levels::Feature;
 use crate::replication::{errors, settings};
 use crate::shards::common::items::user_stamps_prefix;
 use crate::spec::keys::Reach;
@@ -36,7 +35,6 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "kv.backup",
         reach: Reach::AllValues,
         arity: -1,
-        is_in_0_1_1: true,
         summary: "Starts a backup of all acknowledged writes or, with STALE, of this node's local state.",
         arguments: &[
             Argument::word("stale", "STALE").optional(),
@@ -58,7 +56,6 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "kv.backupnext",
         reach: Reach::AllValues,
         handling: Handling::NOT_IN_SCRIPTS.union(Handling::NEVER_WAITS).union(Handling::ROUTINE),
-        is_in_0_1_1: true,
         complexity: "O(bytes returned)",
         summary: "Returns the next chunk of this connection's backup, or nil at the end.",
         run: next,
@@ -114,7 +111,7 @@ fn start(node: &Node, open: &Arc<OpenBackup>, form: &Form) -> Result<Frame, Comm
         return Ok(errors::read_error(&node.replication, ReadError::NoLeader));
     };
     let (backup, rdb) = match form {
-        Form::WithoutUsers => (without_users(node, backup), None),
+        Form::WithoutUsers => (without_users(backup), None),
         Form::WithUsers(login) => {
             check_may_read_users(node, login, backup.view())?;
             (with_settings(backup, &[&settings::KEPT[..], &[users::SETTING]].concat()), None)
@@ -145,11 +142,10 @@ fn check_may_read_users(node: &Node, login: &Login, state: &ReadView) -> Result<
     })
 }
 
-fn without_users(node: &Node, backup: Backup) -> Backup {
+fn without_users(backup: Backup) -> Backup {
     // The stamp of a user has a hash of its rules, against which a password could be guessed.
     let backup = backup_without_system_keys(backup, user_stamps_prefix());
-    // An earlier release that may still be a member could not restore a file with settings.
-    if node.replication.has(Feature::BackupSettings) { with_settings(backup, &settings::KEPT) } else { backup }
+    with_settings(backup, &settings::KEPT)
 }
 
 /// Adds these settings, and the mark if the cluster has no users.

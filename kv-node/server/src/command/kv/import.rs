@@ -30,7 +30,6 @@ use crate::command::{Action, Derive, Read, catalog, check_permissions_in, intege
 use crate::node::client::Client;
 use crate::ownership::SlotState;
 use crate::replication::errors::reply_to_write;
-use crate::replication::levels::Feature;
 use crate::spec::keys::Reach;
 use crate::spec::{Argument, CommandError, Flags, Handling};
 
@@ -178,9 +177,7 @@ fn guard_transaction(expected: Bytes, next: &[u8]) -> Result<Action, CommandErro
 fn permitted<'a>(client: &Client, encoded: &'a Bytes) -> Result<Op<'a>, CommandError> {
     let op = Op::decode(encoded)?;
     let may = |request: &[Bytes], database| check_permissions_in(client, catalog().resolve(request), database);
-    if op == hold_clock()
-        && client.node.replication.with_store(|store| Feature::HeldClock.exists_at(store.level())) == Some(true)
-    {
+    if op == hold_clock() {
         return may(&["flushall".into()], client.database).map(|()| op);
     }
     let mut checked = Ok(());

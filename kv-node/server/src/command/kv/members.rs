@@ -24,7 +24,6 @@ use crate::command::{Action, integer};
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::options::split_address;
-use crate::replication::levels::Feature;
 use crate::spec::{Argument, CommandError, Handling};
 
 /// How long a client waits for a change. The change continues after that.
@@ -35,7 +34,6 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "kv.addmember",
         handling: Handling::NOT_IN_SCRIPTS.union(Handling::NEVER_WAITS),
         arity: -3,
-        is_in_0_1_1: true,
         summary: "Adds a node to the cluster. It becomes a voter once it has caught up, unless LEARNER is given.",
         arguments: &[
             Argument::integer("id"),
@@ -49,7 +47,6 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "kv.removemember",
         handling: Handling::NOT_IN_SCRIPTS.union(Handling::NEVER_WAITS),
         arity: 2,
-        is_in_0_1_1: true,
         summary: "Removes a node from the cluster.",
         arguments: &[Argument::integer("id")],
         run: remove,
@@ -58,7 +55,6 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "kv.transferleader",
         arity: -1,
-        is_in_0_1_1: true,
         summary: "Transfers leadership to the given node or the most up-to-date follower, and returns its id.",
         arguments: &[Argument::integer("id").optional()],
         run: transfer,
@@ -67,7 +63,6 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "kv.upgrade",
         arity: 1,
-        is_in_0_1_1: true,
         summary: "Raises the feature level to the highest that all members support. Older releases can then no longer \
              read the data.",
         run: upgrade,
@@ -198,9 +193,6 @@ fn why_pending(node: &Node, id: NodeId, is_removal: bool) -> String {
 /// pass the request on as soon as it can, under permissions that may have been taken away
 /// meanwhile.
 async fn check_now(node: &Node, login: &Login, request: &[Bytes]) -> Result<(), CommandError> {
-    if !node.replication.has(Feature::Settings) {
-        return Ok(());
-    }
     if node.backend.barrier().await.is_err() {
         let reason = "no leader confirmed in time that this user has permission to change the membership";
         return Err(Code::TryAgain.because(reason).with(Effect::NotChanged).into());

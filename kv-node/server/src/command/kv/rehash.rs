@@ -14,12 +14,10 @@ use crate::node::client::Client;
 use crate::replication::errors;
 use crate::replication::first_values::set_if_unset;
 use crate::replication::hash_function::{estimate_pause, op};
-use crate::replication::levels::Feature;
 use crate::spec::{Argument, CommandError};
 
 pub(crate) const COMMANDS: &[Command] = &[Command {
     name: "kv.rehash",
-    needs: Some(Feature::FastHash),
     arity: -1,
     since: "0.1.4",
     complexity: "O(bytes stored)",

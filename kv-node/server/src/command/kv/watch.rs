@@ -25,7 +25,6 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
     handling: OWN.handling.union(Handling::ROUTINE),
     reach: Reach::Prefix,
     arity: -2,
-    is_in_0_1_1: true,
     summary: "Sends a push message for each change to a key with the given prefix. Requires RESP3.",
     arguments: &[
         Argument::string("prefix"),

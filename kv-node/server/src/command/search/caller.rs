@@ -15,7 +15,6 @@ use crate::command::catalog;
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::ownership::SlotState;
-use crate::replication::levels::Feature;
 use crate::spec::{CommandError, Spec, quote};
 
 pub(super) const READS: Use = Use { reads: true, writes: false };
@@ -44,11 +43,6 @@ impl Caller {
     /// Every command begins so, and is thus refused where there are no indexes.
     pub(super) fn of(client: &Client, request: &[Bytes]) -> Result<Caller, CommandError> {
         let command = catalog().resolve(request).known()?;
-        // Each shard has all aliases.
-        let needs = command.needs.filter(|_| command.name != "ft.aliaslist").unwrap_or(Feature::Search);
-        if !client.node.other_shards_have(needs) {
-            return Err(client.node.replication.too_new());
-        }
         if client.database != Space::ZERO {
             return Err(CommandError::other("ERR Cannot create or use an index on db != 0: use SELECT 0"));
         }

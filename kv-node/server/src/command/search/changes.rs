@@ -7,7 +7,6 @@ use kv_node_search::{Definition, Formula, aliases, catalog as indexes};
 use kv_store::{Op, PutManyCondition, ReadView, Space};
 
 use super::caller::{Caller, READS};
-use crate::replication::levels::Feature;
 use crate::spec::CommandError;
 
 /// Clients match these texts exactly.
@@ -71,16 +70,8 @@ pub(super) fn create(caller: &Caller, state: &ReadView) -> Result<Change, Comman
         caller.check_index(state, hidden)?;
     }
 
-    let node = &caller.node;
-    let is_upgraded = node.replication.has(Feature::NewerSearch) && node.other_shards_have(Feature::NewerSearch);
-    if definition.has_newer_words() && !is_upgraded {
-        return Err(node.replication.too_new());
-    }
-
-    // A shard of release 0.1.4 checks its room by the first formula, whichever it then counts.
-    let formula = if is_upgraded { Formula::V2 } else { Formula::V1 };
     // An alias that has outlived an earlier index of this name must not come back.
-    Change::without_aliases(state, name).storing(state, definition.with_formula(formula))
+    Change::without_aliases(state, name).storing(state, definition.with_formula(Formula::V2))
 }
 
 pub(super) fn alter(caller: &Caller, state: &ReadView) -> Result<Change, CommandError> {

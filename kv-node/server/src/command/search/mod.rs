@@ -19,7 +19,6 @@ use super::table::{Command, help};
 use super::{Action, LONG, Read};
 use crate::auth::users::Context;
 use crate::node::client::Client;
-use crate::replication::levels::Feature;
 use crate::shards::calls::Inquiry;
 use crate::spec::flags::{ANY_TIME, READ, REMOVE, WRITE};
 use crate::spec::{Argument, CommandError, Flags, Group, Resuming};
@@ -37,13 +36,12 @@ const NO_CURSOR: &str = "Cursor not found";
 /// `since` is the version of Redis that has brought the module into its distribution.
 const SEARCH: Command = Command {
     group: Group::Search,
-    needs: Some(Feature::Search),
     flags: READ,
     since: "8.0.0",
     complexity: "O(size of the documents that it finds)",
     ..Command::DEFAULT
 };
-const NEWER: Command = Command { needs: Some(Feature::NewerSearch), ..SEARCH };
+const NEWER: Command = Command { ..SEARCH };
 const SET_ALIAS: Command =
     Command { arity: 3, flags: WRITE, complexity: "O(aliases)", arguments: &[ALIAS, INDEX], ..NEWER };
 const CURSOR: Command = Command { flags: READ.union(Flags::NOSCRIPT), complexity: "O(rows)", ..SEARCH };
@@ -193,7 +191,6 @@ pub(super) const COMMANDS: &[Command] = &[
             },
             Command {
                 name: "ft.cursor|help",
-                needs: None,
                 arity: 2,
                 flags: ANY_TIME,
                 summary: "Returns this help text.",

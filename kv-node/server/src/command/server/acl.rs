@@ -1,6 +1,5 @@
 //! `ACL`: users, and what they may do.
 
-use std::cmp::Reverse;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -12,10 +11,9 @@ use crate::access::change::{self, Changed};
 use crate::auth::users::{DEFAULT_USER, Refused, Selector, User, Users, has_spaces, merge_selectors};
 use crate::backend::wall_clock_ms;
 use crate::command::table::{Command, help};
-use crate::command::{Action, catalog, earlier, integer};
+use crate::command::{Action, catalog, integer};
 use crate::node::Node;
 use crate::node::client::Client;
-use crate::replication::levels::Feature;
 use crate::spec::flags::{ADMIN_OUTSIDE, ANY_TIME, OUTSIDE};
 use crate::spec::secrets::{REDACTED, is_word};
 use crate::spec::{Argument, Category, CommandError, Flags, Group, Handling, Resuming, Spec, quote};
@@ -40,7 +38,6 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
     name: "acl",
     arity: -2,
     flags: Flags::empty(),
-    is_in_0_1_1: true,
     summary: "Manages users and their permissions.",
     subcommands: SUBCOMMANDS,
     ..ACL
@@ -51,7 +48,6 @@ const SUBCOMMANDS: &[Command] = &[
         name: "acl|whoami",
         arity: 2,
         resuming: Some(Resuming::Alone),
-        is_in_0_1_1: true,
         summary: "Returns the user that this connection is authenticated as.",
         run: |client, _| Ok(Action::Reply(Frame::Bulk(client.login.user.clone()))),
         ..ACL
@@ -61,7 +57,6 @@ const SUBCOMMANDS: &[Command] = &[
         handling: ADMIN.handling.union(Handling::ROUTINE),
         arity: 2,
         resuming: Some(Resuming::Alone),
-        is_in_0_1_1: true,
         complexity: "O(users)",
         summary: "Returns the names of all users.",
         run: |client, request| with_users(client, request, |_, users| Ok(names(users))),
@@ -80,7 +75,6 @@ const SUBCOMMANDS: &[Command] = &[
         handling: ADMIN.handling.union(Handling::ROUTINE),
         arity: 2,
         resuming: Some(Resuming::Alone),
-        is_in_0_1_1: true,
         complexity: "O(users)",
         summary: "Returns all users with their permissions.",
         run: |client, request| with_users(client, request, |node, users| Ok(list(node, users))),
@@ -91,7 +85,6 @@ const SUBCOMMANDS: &[Command] = &[
         handling: ADMIN.handling.union(Handling::ROUTINE),
         arity: 3,
         resuming: Some(Resuming::Alone),
-        is_in_0_1_1: true,
         complexity: "O(rules)",
         summary: "Returns the permissions of a user.",
         arguments: &[USER],
@@ -106,7 +99,6 @@ const SUBCOMMANDS: &[Command] = &[
         secrets: |_, at| at > 1,
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         arity: -3,
-        is_in_0_1_1: true,
         complexity: "O(users)",
         summary: "Creates or updates a user on all nodes.",
         arguments: &[USER, Argument::string("rule").optional_multiple()],
@@ -118,7 +110,6 @@ const SUBCOMMANDS: &[Command] = &[
         name: "acl|deluser",
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         arity: -3,
-        is_in_0_1_1: true,
         complexity: "O(users)",
         summary: "Deletes users on all nodes, and closes their connections.",
         arguments: &[USER.multiple()],
@@ -129,7 +120,6 @@ const SUBCOMMANDS: &[Command] = &[
         name: "acl|cat",
         arity: -2,
         resuming: Some(Resuming::Alone),
-        is_in_0_1_1: true,
         summary: "Returns the command categories, or the commands in one category.",
         arguments: &[Argument::string("category").optional()],
         run: cat,
@@ -146,7 +136,6 @@ const SUBCOMMANDS: &[Command] = &[
         },
         arity: -4,
         resuming: Some(Resuming::Alone),
-        is_in_0_1_1: true,
         since: "7.0.0",
         summary: "Checks whether a user has permission to run a command, without running it.",
         arguments: &[USER, Argument::string("command"), Argument::string("arg").optional_multiple()],
@@ -161,7 +150,6 @@ const SUBCOMMANDS: &[Command] = &[
         name: "acl|genpass",
         arity: -2,
         resuming: Some(Resuming::Alone),
-        is_in_0_1_1: true,
         summary: "Returns a random password with the given number of bits (default 256).",
         arguments: &[Argument::integer("bits").optional()],
         run: generate_password,
@@ -170,7 +158,6 @@ const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "acl|log",
         arity: -2,
-        is_in_0_1_1: true,
         complexity: "O(entries)",
         summary: "Returns or clears this node's log of denied commands and failed logins.",
         arguments: &[
@@ -180,15 +167,7 @@ const SUBCOMMANDS: &[Command] = &[
         run: log,
         ..ADMIN
     },
-    Command {
-        name: "acl|help",
-        is_in_0_1_1: true,
-        arity: 2,
-        flags: ANY_TIME,
-        summary: "Returns this help text.",
-        run: help,
-        ..ACL
-    },
+    Command { name: "acl|help", arity: 2, flags: ANY_TIME, summary: "Returns this help text.", run: help, ..ACL },
 ];
 
 /// Replies from the users that are in force now, if these still let the client know.
@@ -251,29 +230,16 @@ fn rights(selector: &Selector) -> Vec<(Frame, Frame)> {
     fields
 }
 
-/// Changes the users on all nodes. `new_rule` is one that a node without a feature would not
-/// understand.
+/// Changes the users on all nodes.
 fn change(
     client: &Client,
     request: &[Bytes],
-    new_rule: Option<(String, Feature)>,
     change: impl Fn(&mut Users) -> Changed + Send + Sync + 'static,
 ) -> Result<Action, CommandError> {
     let node = Arc::clone(&client.node);
     let login = client.login.clone();
     let request = request.to_vec();
     Action::wait(async move {
-        if let Some((rule, feature)) = new_rule {
-            match node.replication.has_for_certain(feature).await {
-                Ok(true) if node.other_shards_have(feature) => {}
-                Ok(_) => {
-                    return Err(CommandError::other(format!(
-                        "ERR the rule '{rule}' is not available until the rolling upgrade is complete; nothing was changed"
-                    )));
-                }
-                Err(refusal) => return Ok(refusal),
-            }
-        }
         let reply = change::change(&node.access, &login, &request, change).await;
         if reply.error_code().is_none() {
             node.access.earlier_users.forget(&request[2]);
@@ -292,8 +258,6 @@ fn set_user(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandErr
         CommandError::other(text)
     })?;
     client.node.access.expect_revocable(&name, &rules)?;
-    let new_rules = rules.iter().filter_map(|rule| Some((shown(rule), earlier::feature_of(rule)?)));
-    let new_rule = new_rules.min_by_key(|(_, feature)| Reverse(feature.level()));
     let node = Arc::clone(&client.node);
     let apply = move |user: &mut User| {
         rules.iter().try_for_each(|rule| {
@@ -302,7 +266,7 @@ fn set_user(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandErr
             })
         })
     };
-    change(client, request, new_rule, move |users| {
+    change(client, request, move |users| {
         let is_repeated = |now| node.access.earlier_users.is_result_of(&name, now, |user| apply(user).is_ok());
         if !(node.has_cluster_clients() && users.get(&name).is_some_and(is_repeated)) {
             apply(users.entry(&name))?;
@@ -330,7 +294,7 @@ fn delete_users(client: &mut Client, request: &[Bytes]) -> Result<Action, Comman
     if names.iter().any(|name| &name[..] == DEFAULT_USER) {
         return Err(CommandError::other("ERR The 'default' user cannot be removed"));
     }
-    change(client, request, None, move |users| Ok(Frame::count(names.iter().filter(|name| users.remove(name)).count())))
+    change(client, request, move |users| Ok(Frame::count(names.iter().filter(|name| users.remove(name)).count())))
 }
 
 fn dry_run(users: &Users, request: &[Bytes], database: Space) -> Changed {

@@ -27,7 +27,6 @@ use crate::node::client::Client;
 use crate::options::{MessageLimit, split_address};
 use crate::pubsub::notifications::{Classes, LETTERS};
 use crate::replication::errors::reply_to_write;
-use crate::replication::levels::Feature;
 use crate::replication::settings::{IDLE_TIMEOUT, SCRIPT_TIMEOUT, SCRIPT_TIMEOUT_MS_MAX};
 use crate::spec::flags::{ADMIN_OUTSIDE, ANY_TIME};
 use crate::spec::secrets::PASSWORD_SETTINGS;
@@ -45,7 +44,6 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
     name: "config",
     arity: -2,
     flags: Flags::empty(),
-    is_in_0_1_1: true,
     summary: "Reads and changes settings.",
     subcommands: &[
         Command {
@@ -53,7 +51,6 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
             handling: CONFIG.handling.union(Handling::ROUTINE),
             arity: -3,
             resuming: Some(Resuming::Alone),
-            is_in_0_1_1: true,
             complexity: "O(settings)",
             summary: "Returns the settings that match a pattern.",
             arguments: &[Argument::string("parameter").multiple()],
@@ -66,7 +63,6 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
             handling: Handling::NOT_IN_SCRIPTS,
             tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
             arity: -4,
-            is_in_0_1_1: true,
             complexity: "O(settings)",
             summary: "Changes one or more settings; on an error, none is changed.",
             arguments: &[
@@ -79,7 +75,6 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
             name: "config|resetstat",
             tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
             arity: 2,
-            is_in_0_1_1: true,
             summary: "Resets the INFO counters.",
             run: |client, _| {
                 client.node.counters.reset();
@@ -93,7 +88,6 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
             name: "config|rewrite",
             tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
             arity: 2,
-            is_in_0_1_1: true,
             since: "2.8.0",
             summary: "Always fails: the server cannot rewrite its configuration.",
             run: |_, _| Err(CommandError::other("ERR The server is running without a config file")),
@@ -103,7 +97,6 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
             name: "config|help",
             arity: 2,
             flags: ANY_TIME,
-            is_in_0_1_1: true,
             since: "5.0.0",
             summary: "Returns this help text.",
             run: help,
@@ -350,38 +343,25 @@ fn change(node: &Node, name: &[u8], value: &[u8]) -> Result<NewSetting, CommandE
         return Ok(NewSetting::MemoryLimit(Some(bytes).filter(|bytes| *bytes > 0)));
     }
     if name.eq_ignore_ascii_case(FORMULA.as_bytes()) {
-        return match MemoryFormula::of_name(value).ok_or_else(|| refused(name, "argument must be 1 or 2"))? {
-            MemoryFormula::V1 if !node.replication.has(Feature::MemoryFormulas) => Ok(NewSetting::None),
-            formula => node.replication.require(Feature::MemoryFormulas).map(|()| NewSetting::Formula(formula)),
-        };
+        let formula = MemoryFormula::of_name(value).ok_or_else(|| refused(name, "argument must be 1 or 2"))?;
+        return Ok(NewSetting::Formula(formula));
     }
     if name.eq_ignore_ascii_case(POLICY.as_bytes()) {
         let names: Vec<_> = EvictionPolicy::ALL.iter().map(|policy| policy.name()).collect();
         let invalid = || refused(name, &format!("argument(s) must be one of the following: {}", names.join(", ")));
-        return match EvictionPolicy::of_name(value).ok_or_else(invalid)? {
-            EvictionPolicy::NoEviction if !node.replication.has(Feature::Eviction) => Ok(NewSetting::None),
-            policy => node.replication.require(Feature::Eviction).map(|()| NewSetting::Policy(policy)),
-        };
+        return EvictionPolicy::of_name(value).map(NewSetting::Policy).ok_or_else(invalid);
     }
     if name.eq_ignore_ascii_case(NOTIFICATIONS.as_bytes()) {
         let invalid = || refused(name, &format!("Invalid event class character. Use '{LETTERS}'."));
         let classes = Classes::parse(value).ok_or_else(invalid)?;
-        if let Some(feature) = classes.feature() {
-            node.replication.require(feature)?;
-            if !node.other_shards_have(feature) {
-                return Err(node.replication.too_new());
-            }
-        }
         return Ok(NewSetting::Notifications(classes.text()));
     }
     if name.eq_ignore_ascii_case(SCRIPT_TIMEOUT.as_bytes()) {
         return number_within(name, value, 0, SCRIPT_TIMEOUT_MS_MAX).map(|ms| NewSetting::Timeout(SCRIPT_TIMEOUT, ms));
     }
     if name.eq_ignore_ascii_case(IDLE_TIMEOUT.as_bytes()) {
-        return match number_within(name, value, 0, i32::MAX.into())? {
-            0 if !node.replication.has(Feature::Settings) => Ok(NewSetting::None),
-            seconds => Ok(NewSetting::Timeout(IDLE_TIMEOUT, seconds)),
-        };
+        return number_within(name, value, 0, i32::MAX.into())
+            .map(|seconds| NewSetting::Timeout(IDLE_TIMEOUT, seconds));
     }
     if name.eq_ignore_ascii_case(protection::SETTING.as_bytes()) {
         let is_on = match &value.to_ascii_lowercase()[..] {
@@ -389,9 +369,7 @@ fn change(node: &Node, name: &[u8], value: &[u8]) -> Result<NewSetting, CommandE
             b"no" => false,
             _ => return Err(refused(name, "argument must be 'yes' or 'no'")),
         };
-        // A store that has no settings yet cannot have another one than this node knows.
-        let is_so = !node.replication.has(Feature::Settings) && node.access.protected_mode() == Some(is_on);
-        return Ok(if is_so { NewSetting::None } else { NewSetting::ProtectedMode(is_on) });
+        return Ok(NewSetting::ProtectedMode(is_on));
     }
     if name.eq_ignore_ascii_case(OUTPUT_LIMIT.as_bytes()) {
         let limit = node.options.message_limit.read().changed_by(&String::from_utf8_lossy(value));

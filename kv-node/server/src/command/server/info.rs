@@ -40,7 +40,6 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
     flags: ANY_TIME,
     group: Group::Server,
     resuming: Some(Resuming::Alone),
-    is_in_0_1_1: true,
     summary: "Returns this node's status and statistics.",
     arguments: &[Argument::string("section").optional_multiple()],
     run: info,

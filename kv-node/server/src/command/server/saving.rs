@@ -35,7 +35,6 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "save",
         flags: Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::NO_ASYNC_LOADING).union(Flags::NO_MULTI),
-        is_in_0_1_1: true,
         summary: "Writes a checkpoint on this node, and returns when it is on disk.",
         run: |client, _| {
             let node = Arc::clone(&client.node);
@@ -46,7 +45,6 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "bgsave",
         arity: -1,
-        is_in_0_1_1: true,
         summary: "Starts a checkpoint on this node in the background.",
         arguments: &[Argument::word("schedule", "SCHEDULE").optional()],
         run: save_in_background,
@@ -64,7 +62,6 @@ pub(crate) const COMMANDS: &[Command] = &[
         categories: Some(&[Category::Admin, Category::Dangerous]),
         tips: &["nondeterministic_output"],
         resuming: Some(Resuming::Alone),
-        is_in_0_1_1: true,
         complexity: "O(1)",
         summary: "Returns the Unix time of the last checkpoint, in seconds.",
         run: |client, _| Ok(Action::Reply(Frame::count(last_save_s(&client.node)))),
@@ -75,7 +72,6 @@ pub(crate) const COMMANDS: &[Command] = &[
         handling: Handling::NOT_IN_SCRIPTS,
         arity: -2,
         flags: Flags::empty(),
-        is_in_0_1_1: true,
         summary: "Exists for compatibility: modules cannot be loaded.",
         subcommands: &[
             Command {
@@ -83,7 +79,6 @@ pub(crate) const COMMANDS: &[Command] = &[
                 handling: Handling::NOT_IN_SCRIPTS.union(Handling::ROUTINE),
                 tips: &["nondeterministic_output_order"],
                 resuming: Some(Resuming::Alone),
-                is_in_0_1_1: true,
                 summary: "Names the modules of Redis whose commands are built in: JSON and search.",
                 run: |_, _| Ok(Action::Reply(Frame::Array(MODULES.map(module).into()))),
                 ..MODULE
@@ -92,7 +87,6 @@ pub(crate) const COMMANDS: &[Command] = &[
                 name: "module|help",
                 handling: Handling::NOT_IN_SCRIPTS,
                 flags: ANY_TIME,
-                is_in_0_1_1: true,
                 since: "5.0.0",
                 summary: "Returns this help text.",
                 run: help,

@@ -34,7 +34,6 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "slowlog",
         arity: -2,
         flags: Flags::empty(),
-        is_in_0_1_1: true,
         summary: "Inspects this node's log of slow requests.",
         subcommands: &[
             Command {
@@ -43,7 +42,6 @@ pub(crate) const COMMANDS: &[Command] = &[
                 tips: &["request_policy:all_nodes", "nondeterministic_output"],
                 arity: -2,
                 resuming: Some(Resuming::Alone),
-                is_in_0_1_1: true,
                 complexity: "O(entries)",
                 summary: "Returns the latest slow log entries.",
                 arguments: &[Argument::integer("count").optional()],
@@ -55,7 +53,6 @@ pub(crate) const COMMANDS: &[Command] = &[
                 handling: Handling::ROUTINE,
                 tips: &["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"],
                 resuming: Some(Resuming::Alone),
-                is_in_0_1_1: true,
                 summary: "Counts the slow log entries.",
                 run: |client, _| Ok(Action::Reply(Frame::count(client.node.slow.entries_count()))),
                 ..SLOWLOG
@@ -63,7 +60,6 @@ pub(crate) const COMMANDS: &[Command] = &[
             Command {
                 name: "slowlog|reset",
                 tips: ALL,
-                is_in_0_1_1: true,
                 summary: "Clears the slow log.",
                 run: |client, _| {
                     client.node.slow.clear_log();
@@ -74,7 +70,6 @@ pub(crate) const COMMANDS: &[Command] = &[
             Command {
                 name: "slowlog|help",
                 flags: ANY_TIME,
-                is_in_0_1_1: true,
                 since: "6.2.0",
                 summary: "Returns this help text.",
                 run: help,
@@ -88,14 +83,12 @@ pub(crate) const COMMANDS: &[Command] = &[
         tips: &[],
         arity: -2,
         flags: Flags::empty(),
-        is_in_0_1_1: true,
         summary: "Inspects request latency on this node.",
         subcommands: &[
             Command {
                 name: "latency|latest",
                 handling: LATENCY.handling.union(Handling::ROUTINE),
                 resuming: Some(Resuming::Alone),
-                is_in_0_1_1: true,
                 summary: "Returns the latest and the worst sample of each event.",
                 run: latest,
                 ..LATENCY
@@ -105,7 +98,6 @@ pub(crate) const COMMANDS: &[Command] = &[
                 handling: LATENCY.handling.union(Handling::ROUTINE),
                 arity: 3,
                 resuming: Some(Resuming::Alone),
-                is_in_0_1_1: true,
                 summary: "Returns the samples of an event: read, write or update.",
                 arguments: &[EVENT],
                 run: history,
@@ -116,7 +108,6 @@ pub(crate) const COMMANDS: &[Command] = &[
                 handling: LATENCY.handling.union(Handling::ROUTINE),
                 arity: -2,
                 resuming: Some(Resuming::Alone),
-                is_in_0_1_1: true,
                 since: "7.0.0",
                 complexity: "O(commands)",
                 summary: "Returns a cumulative latency histogram, in microseconds, for the given commands or for all.",
@@ -128,7 +119,6 @@ pub(crate) const COMMANDS: &[Command] = &[
                 name: "latency|reset",
                 tips: &["request_policy:all_nodes", "response_policy:agg_sum"],
                 arity: -2,
-                is_in_0_1_1: true,
                 summary: "Clears the samples of the given events, or of all, and returns how many events were reset.",
                 arguments: &[EVENT.optional_multiple()],
                 run: reset,
@@ -138,7 +128,6 @@ pub(crate) const COMMANDS: &[Command] = &[
                 name: "latency|doctor",
                 handling: LATENCY.handling.union(Handling::ROUTINE),
                 resuming: Some(Resuming::Alone),
-                is_in_0_1_1: true,
                 summary: "Explains which requests were slow, and what to check.",
                 run: |client, _| Ok(Action::Reply(Frame::verbatim(advice(&client.node)))),
                 ..LATENCY
@@ -147,7 +136,6 @@ pub(crate) const COMMANDS: &[Command] = &[
                 name: "latency|help",
                 flags: ANY_TIME,
                 tips: &[],
-                is_in_0_1_1: true,
                 summary: "Returns this help text.",
                 run: help,
                 ..LATENCY

@@ -15,7 +15,6 @@ use crate::command::collection::{KEY, PER_ELEMENT, RANDOM, read};
 use crate::command::table::Command;
 use crate::node::client::Client;
 use crate::replication::errors::reply_to_write;
-use crate::replication::levels::Feature;
 use crate::spec::flags::{READ_FAST, REMOVE, REMOVE_FAST, WRITE_FAST};
 use crate::spec::keys::{self, Keys};
 use crate::spec::{Argument, CommandError, Handling};
@@ -66,7 +65,6 @@ pub(crate) const COMMANDS: &[Command] = &[
     ADD,
     Command {
         name: "kv.xadd",
-        needs: Some(Feature::PortableIdempotency),
         categories: Some(&[]),
         handling: Handling::NOT_IN_SCRIPTS,
         since: "0.1.4",

@@ -11,7 +11,6 @@ use crate::command::collection::KEY;
 use crate::command::table::Command;
 use crate::command::{Action, catalog, check_permissions};
 use crate::node::client::Client;
-use crate::replication::levels::Feature;
 use crate::spec::flags::{REMOVE_FAST, WRITE_FAST};
 use crate::spec::keys::{self, Keys};
 use crate::spec::{Argument, CommandError, Handling};
@@ -43,7 +42,6 @@ pub(crate) const COMMANDS: &[Command] = &[
     RECORD,
     Command {
         name: "kv.xidmprecord",
-        needs: Some(Feature::PortableIdempotency),
         categories: Some(&[]),
         handling: Handling::NOT_IN_SCRIPTS,
         since: "0.1.4",

@@ -33,7 +33,6 @@ pub(crate) const COMMANDS: &[Command] = &[
         }),
         arity: -2,
         keys: Keys::one(keys::READ_OR_CHANGE),
-        is_in_0_1_1: true,
         since: "3.2.0",
         complexity: "O(log n) for each operation",
         summary: "Reads and writes integers of any width within a value.",
@@ -71,7 +70,6 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "bitfield_ro",
         arity: -2,
-        is_in_0_1_1: true,
         since: "6.0.0",
         complexity: "O(log n) for each operation",
         summary: "Reads integers of any width within a value.",

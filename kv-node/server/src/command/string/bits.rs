@@ -12,7 +12,7 @@ use kv_store::{Op, Outcome};
 use super::{KEY, READ_ONE, WRITE_ONE};
 use crate::command::args::Keyword;
 use crate::command::table::Command;
-use crate::command::{Action, REDIS_VALUE_BYTES_MAX, Read, earlier, integer};
+use crate::command::{Action, REDIS_VALUE_BYTES_MAX, Read, integer};
 use crate::node::client::Client;
 use crate::replication::errors::reply_to_write;
 use crate::spec::flags::{READ, WRITE};
@@ -31,7 +31,6 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "getbit",
         arity: 3,
-        is_in_0_1_1: true,
         since: "2.2.0",
         summary: "Returns one bit of a value.",
         arguments: &[KEY, Argument::integer("offset")],
@@ -41,7 +40,6 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "setbit",
         arity: 4,
-        is_in_0_1_1: true,
         since: "2.2.0",
         summary: "Sets one bit of a value, and returns the previous bit.",
         arguments: &[KEY, Argument::integer("offset"), Argument::integer("value")],
@@ -52,7 +50,6 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "bitcount",
         arity: -2,
         flags: READ,
-        is_in_0_1_1: true,
         since: "2.6.0",
         complexity: "O(log n + length of the range)",
         summary: "Counts the 1 bits in a value, or in a range of it.",
@@ -64,7 +61,6 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "bitpos",
         arity: -3,
         flags: READ,
-        is_in_0_1_1: true,
         since: "2.8.7",
         complexity: "O(log n + length of the range)",
         summary: "Returns the position of the first 1 or 0 bit in a value.",
@@ -76,7 +72,6 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "bitop",
         arity: -4,
         keys: Keys::at(keys::REPLACE, 2).then(keys::READ, 3, -1),
-        is_in_0_1_1: true,
         since: "2.6.0",
         complexity: "O(log n + length of the values)",
         summary: "Combines values with a bitwise operator, and stores the result.",
@@ -182,15 +177,12 @@ impl Part {
     }
 }
 
-fn bit_count(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+fn bit_count(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let range = &request[2..];
     // Both may mean the first byte if the value is shorter.
     let is_backward = matches!(range, [first, last] | [first, last, _]
         if parse_integer(first).zip(parse_integer(last)).is_some_and(|(first, last)| last < first && first < 0));
     let part = Part::read(range)?;
-    if range.len() == 1 {
-        earlier::allow_newer_form(client)?;
-    }
     Ok(Action::read_string(&request[1], move |stored| {
         Frame::Integer(
             stored.filter(|_| !is_backward).map_or(0, |stored| count_bits(stored.value, part.bits(stored.value))),

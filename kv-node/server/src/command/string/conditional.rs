@@ -15,7 +15,6 @@ use crate::command::generic::expiry::Unit;
 use crate::command::table::Command;
 use crate::node::client::Client;
 use crate::replication::errors::reply_to_write;
-use crate::replication::levels::Feature;
 use crate::spec::flags::{READ_FAST, REMOVE_FAST};
 use crate::spec::keys::{self, KeyFlags, Keys, Reach};
 use crate::spec::{Argument, CommandError};
@@ -42,7 +41,6 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "delifeq",
-        needs: Some(Feature::Redis8Commands),
         arity: 3,
         flags: REMOVE_FAST,
         keys: Keys::one(keys::REMOVE),
@@ -70,7 +68,6 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "increx",
-        needs: Some(Feature::Redis8Commands),
         arity: -2,
         since: "8.8.0",
         summary: "Increments a number within bounds, and sets its TTL.",
@@ -109,13 +106,11 @@ fn reply_to_comparison(outcome: Outcome) -> Frame {
 
 /// `SET` with a comparison that [`Condition`](kv_store::Condition) lacks.
 pub(super) fn set_if(
-    client: &Client,
     request: &[Bytes],
     comparison: Comparison<'_>,
     deadline: Expiry,
     want_previous: bool,
 ) -> Result<Action, CommandError> {
-    client.node.replication.require(Feature::Redis8Commands)?;
     let key = &request[1];
     let value = &request[2];
     if key.len() > KEY_BYTES_MAX && comparison.wants_equal {
@@ -125,7 +120,7 @@ pub(super) fn set_if(
     Action::write(&ConditionalOp::Put { comparison, value, deadline, want_previous }.on(key), reply_to_comparison)
 }
 
-fn delex(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+fn delex(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let (key, option, operand) = match request {
         [_, key] => {
             return Action::write_present(&Op::Delete { keys: vec![key] }, key, Outcome::Count(0), reply_to_write);
@@ -142,7 +137,6 @@ fn delex(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError>
             Err(_) => Frame::error(NOT_A_STRING),
         }));
     };
-    client.node.replication.require(Feature::Redis8Commands)?;
     delete_if(key, comparison, |outcome| match outcome {
         Outcome::WrongType => Frame::error(NOT_A_STRING),
         outcome => reply_to_comparison(outcome),

@@ -26,7 +26,6 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
     arity: -3,
     flags: READ,
     keys: Keys::up_to(keys::READ, 2),
-    is_in_0_1_1: true,
     since: "7.0.0",
     complexity: "O(n*m) for values of n and m bytes",
     summary: "Returns the longest common subsequence of two values.",

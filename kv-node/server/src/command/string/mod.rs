@@ -39,21 +39,12 @@ const GET_RANGE: Command = Command {
 };
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command {
-        name: "get",
-        is_in_0_1_1: true,
-        arity: 2,
-        summary: "Returns the value of a key.",
-        arguments: &[KEY],
-        run: get,
-        ..READ_ONE
-    },
+    Command { name: "get", arity: 2, summary: "Returns the value of a key.", arguments: &[KEY], run: get, ..READ_ONE },
     Command {
         name: "mget",
         arity: -2,
         keys: Keys::all(keys::READ),
         tips: &["request_policy:multi_shard"],
-        is_in_0_1_1: true,
         complexity: "O(k log n) for k keys",
         summary: "Returns the values of several keys from one consistent state.",
         arguments: &[KEY.multiple()],
@@ -66,7 +57,6 @@ pub(super) const COMMANDS: &[Command] = &[
         flags: WRITE,
         keys: Keys::pairs(keys::REPLACE),
         tips: &["request_policy:multi_shard", "response_policy:all_succeeded"],
-        is_in_0_1_1: true,
         since: "1.0.1",
         complexity: "O(k log n) for k keys",
         summary: "Sets several keys atomically.",
@@ -79,7 +69,6 @@ pub(super) const COMMANDS: &[Command] = &[
         arity: -3,
         flags: WRITE,
         keys: Keys::pairs(keys::CREATE),
-        is_in_0_1_1: true,
         since: "1.0.1",
         complexity: "O(k log n) for k keys",
         summary: "Sets several keys atomically, unless any of them exists.",
@@ -91,7 +80,6 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "append",
         arity: 3,
         keys: Keys::one(keys::INSERT),
-        is_in_0_1_1: true,
         since: "2.0.0",
         complexity: "O(log n + length of the change)",
         summary: "Appends to a value, and returns its new length.",
@@ -103,7 +91,6 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "strlen",
         arity: 2,
         keys: Keys::one(keys::LOOK),
-        is_in_0_1_1: true,
         since: "2.2.0",
         summary: "Returns the length of a value, in bytes.",
         arguments: &[KEY],
@@ -112,18 +99,16 @@ pub(super) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "getrange",
-        is_in_0_1_1: true,
         since: "2.4.0",
         summary: "Returns a byte range of a value. Negative offsets count from the end.",
         ..GET_RANGE
     },
-    Command { name: "substr", is_in_0_1_1: true, summary: "Older alias of GETRANGE.", ..GET_RANGE },
+    Command { name: "substr", summary: "Older alias of GETRANGE.", ..GET_RANGE },
     Command {
         name: "setrange",
         arity: 4,
         flags: WRITE,
         keys: Keys::one(keys::CHANGE),
-        is_in_0_1_1: true,
         since: "2.2.0",
         complexity: "O(log n + length of the change)",
         summary: "Overwrites a value from an offset on, and returns its new length.",

@@ -16,7 +16,6 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "incr",
         arity: 2,
-        is_in_0_1_1: true,
         summary: "Increments an integer value by 1.",
         arguments: &[KEY],
         run: |_, request| increment(&request[1], 1),
@@ -25,7 +24,6 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "decr",
         arity: 2,
-        is_in_0_1_1: true,
         summary: "Decrements an integer value by 1.",
         arguments: &[KEY],
         run: |_, request| increment(&request[1], -1),
@@ -34,7 +32,6 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "incrby",
         arity: 3,
-        is_in_0_1_1: true,
         summary: "Increments an integer value by the given amount.",
         arguments: &[KEY, Argument::integer("increment")],
         run: |_, request| increment(&request[1], integer(&request[2])?),
@@ -43,7 +40,6 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "decrby",
         arity: 3,
-        is_in_0_1_1: true,
         summary: "Decrements an integer value by the given amount.",
         arguments: &[KEY, Argument::integer("decrement")],
         run: decrby,
@@ -52,7 +48,6 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "incrbyfloat",
         arity: 3,
-        is_in_0_1_1: true,
         since: "2.6.0",
         summary: "Increments a decimal value by the given amount.",
         arguments: &[KEY, Argument::double("increment")],

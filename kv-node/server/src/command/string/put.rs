@@ -36,7 +36,6 @@ pub(crate) const COMMANDS: &[Command] = &[
         arity: -3,
         flags: WRITE,
         keys: Keys::one(keys::READ_OR_CHANGE),
-        is_in_0_1_1: true,
         summary: "Sets the value of a key.",
         arguments: &[
             KEY,
@@ -63,7 +62,6 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "setnx",
         arity: 3,
         keys: Keys::one(keys::CREATE),
-        is_in_0_1_1: true,
         summary: "Sets a key, unless it already exists.",
         arguments: &[KEY, VALUE],
         run: |_, request| put(&request[1], &request[2], Condition::IfAbsent, Expiry::None, false, one_if_done),
@@ -74,7 +72,6 @@ pub(crate) const COMMANDS: &[Command] = &[
         arity: 4,
         flags: WRITE,
         keys: Keys::one(keys::REPLACE),
-        is_in_0_1_1: true,
         since: "2.0.0",
         summary: "Sets a key with a TTL in seconds.",
         arguments: &[KEY, Argument::integer("seconds"), VALUE],
@@ -86,7 +83,6 @@ pub(crate) const COMMANDS: &[Command] = &[
         arity: 4,
         flags: WRITE,
         keys: Keys::one(keys::REPLACE),
-        is_in_0_1_1: true,
         since: "2.6.0",
         summary: "Sets a key with a TTL in milliseconds.",
         arguments: &[KEY, Argument::integer("milliseconds"), VALUE],
@@ -96,7 +92,6 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "getset",
         arity: 3,
-        is_in_0_1_1: true,
         summary: "Sets a key, and returns its previous value.",
         arguments: &[KEY, VALUE],
         run: |_, request| put(&request[1], &request[2], Condition::Always, Expiry::None, true, reply_to_write),
@@ -107,7 +102,6 @@ pub(crate) const COMMANDS: &[Command] = &[
         arity: 2,
         flags: REMOVE_FAST,
         keys: Keys::one(keys::TAKE),
-        is_in_0_1_1: true,
         since: "6.2.0",
         summary: "Returns the value of a key, and deletes the key.",
         arguments: &[KEY],
@@ -118,7 +112,6 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "getex",
         arity: -2,
         flags: REMOVE_FAST,
-        is_in_0_1_1: true,
         since: "6.2.0",
         summary: "Returns the value of a key, and optionally sets or removes its TTL.",
         arguments: &[KEY, Argument::one_of("expiration", &time_or(Argument::word("persist", "PERSIST"))).optional()],
@@ -130,7 +123,6 @@ pub(crate) const COMMANDS: &[Command] = &[
         arity: -4,
         flags: WRITE,
         keys: Keys::counted_keys(keys::REPLACE, 1),
-        is_in_0_1_1: true,
         since: "8.4.0",
         complexity: "O(k log n) for k keys",
         summary: "Sets several keys and their expiry atomically.",
@@ -234,11 +226,11 @@ impl<'a> Options<'a> {
     }
 }
 
-fn set(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+fn set(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let options = Options::read(&request[3..], true)?;
     let deadline = options.deadline("set")?;
     if let Some(comparison) = options.comparison {
-        return set_if(client, request, comparison, deadline, options.wants_previous);
+        return set_if(request, comparison, deadline, options.wants_previous);
     }
     put(&request[1], &request[2], options.condition, deadline, options.wants_previous, reply_to_write)
 }

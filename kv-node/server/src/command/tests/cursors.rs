@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use kv_store::internal::LEVEL_FLOOR;
+
 use super::users::{last, new_node};
 use super::{converse, node};
 use crate::backend::testing::TestBackend;
 use crate::node::Node;
 use crate::options::NodeOptions;
-use crate::replication::levels::Feature;
 
 const COUNT: usize = 2000;
 /// A name whose hash has the form of a short cursor.
@@ -66,7 +67,7 @@ async fn a_collection_is_scanned_with_31_bits() {
 
 #[tokio::test]
 async fn a_cursor_of_another_level_skips_nothing() {
-    let earlier = node(Arc::new(TestBackend::at_level(Feature::ShortCursors.level() - 1)), NodeOptions::default());
+    let earlier = node(Arc::new(TestBackend::at_level(LEVEL_FLOOR)), NodeOptions::default());
     let newer = new_node();
     for node in [&earlier, &newer] {
         fill(node, "SADD s", |name| name).await;

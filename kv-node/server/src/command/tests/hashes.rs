@@ -1,10 +1,6 @@
 //! Exact replies of the commands on hashes that cannot be compared with Redis 7.4.
 
-use std::sync::Arc;
-
-use super::{check, talk_to};
-use crate::backend::testing::TestBackend;
-use crate::replication::levels::TOO_NEW;
+use super::check;
 
 #[test]
 fn hgetdel_returns_and_deletes_fields() {
@@ -62,20 +58,4 @@ fn hgetdel_runs_in_transactions_and_scripts() {
         &["HSET h a 1", "EVAL \"return redis.call('hgetdel',KEYS[1],'fields',3,'x','a','a')\" 1 h", "EXISTS h"],
         ":1\r\n*3\r\n$-1\r\n$1\r\n1\r\n$-1\r\n:0\r\n",
     );
-}
-
-#[test]
-fn hgetdel_is_refused_until_every_node_knows_it() {
-    let backend = Arc::new(TestBackend::at_level(4));
-    let talk = |lines: &str| talk_to(Arc::clone(&backend), format!("{lines}\r\n").as_bytes());
-    assert_eq!(talk("HSET h a 1"), ":1\r\n");
-    assert_eq!(talk("HGETDEL h FIELDS 1 a"), format!("-{TOO_NEW}\r\n"));
-    for lines in [
-        "MULTI\r\nSET s v\r\nHGETDEL h FIELDS 1 a\r\nEXEC",
-        "EVAL \"redis.call('set','s','v') return redis.call('hgetdel','h','fields',1,'a')\" 0",
-    ] {
-        let replies = talk(lines);
-        assert!(replies.contains(TOO_NEW), "{replies}");
-    }
-    assert_eq!(talk("HGET h a\r\nEXISTS s"), "$1\r\n1\r\n:0\r\n");
 }

@@ -6,7 +6,6 @@ use kv_node_resp::encode_request;
 
 use super::talk_to;
 use crate::backend::testing::TestBackend;
-use crate::replication::levels::TOO_NEW;
 
 const DOCUMENT: &str = r#"JSON.SET k $ {"a":[1,2.5,"x"],"b":{"a":true,"s":"é"},"n":7}"#;
 const NO_KEY: &str = "-ERR could not perform this operation on a key that doesn't exist";
@@ -219,12 +218,4 @@ fn rules_for_the_commands_and_their_category_take_effect() {
     };
     let rules = ["+@all -json.set", "+@all -@json", "+@json", "+@read", "+json.get|k", "+json.other +json.debug|other"];
     assert_eq!(rules.map(allowed), [2, 0, 3, 2, 1, 0]);
-}
-
-#[test]
-fn until_the_upgrade_is_complete_the_commands_say_so() {
-    let refused = format!("-{TOO_NEW}");
-    for request in [DOCUMENT, "JSON.GET k", "JSON.DEL k $..a", "JSON.MSET k $ 1"] {
-        assert_eq!(replies_of(TestBackend::at_level(5), &[request]), refused);
-    }
 }

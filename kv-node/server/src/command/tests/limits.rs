@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use kv_store::Store;
 use kv_store::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 
 use crate::backend::Backend;
@@ -55,15 +54,15 @@ fn send(backend: &Arc<TestBackend>, way: Way, commands: &[&str]) -> String {
 }
 
 /// A node with money in `alice` and a job in `todo`.
-fn node(level: u16) -> Arc<TestBackend> {
-    let backend = Arc::new(TestBackend::at_level(level));
+fn node() -> Arc<TestBackend> {
+    let backend = Arc::new(TestBackend::new());
     assert_eq!(talk_to(Arc::clone(&backend), b"MSET alice 100 todo job\r\n"), "+OK\r\n");
     backend
 }
 
 /// The same with no byte of memory left.
-fn full_node(level: u16) -> Arc<TestBackend> {
-    let backend = node(level);
+fn full_node() -> Arc<TestBackend> {
+    let backend = node();
     let replies = talk_to(Arc::clone(&backend), b"CONFIG SET maxmemory 143\r\nAPPEND todo x\r\nSET todo job\r\n");
     assert_eq!(replies, format!("+OK\r\n-{OOM}\r\n+OK\r\n"));
     backend
@@ -77,20 +76,18 @@ fn state(backend: &Arc<TestBackend>) -> String {
 
 #[test]
 fn a_transfer_that_does_not_fit_is_refused_whole() {
-    for level in 2..=Store::LEVEL_MAX {
-        for way in WAYS {
-            let backend = full_node(level);
-            let reply = send(&backend, way, &["DECRBY alice 10", "INCRBY bob 10"]);
-            let expected = if let Way::Script(_) = way { format!("-{OOM}\r\n") } else { format!("{ABORTED}{OOM}\r\n") };
-            assert_eq!((reply, &state(&backend)[..]), (expected, UNCHANGED), "{way:?} at level {level}");
-        }
+    for way in WAYS {
+        let backend = full_node();
+        let reply = send(&backend, way, &["DECRBY alice 10", "INCRBY bob 10"]);
+        let expected = if let Way::Script(_) = way { format!("-{OOM}\r\n") } else { format!("{ABORTED}{OOM}\r\n") };
+        assert_eq!((reply, &state(&backend)[..]), (expected, UNCHANGED), "{way:?}");
     }
 }
 
 #[test]
 fn a_unit_that_frees_what_it_takes_fits() {
     for way in WAYS {
-        let backend = full_node(Store::LEVEL_MAX);
+        let backend = full_node();
         send(&backend, way, &["DECRBY alice 1", "SET bob job", "DEL todo"]);
         assert_eq!(state(&backend), "99 - job -", "{way:?}");
     }
@@ -108,16 +105,12 @@ fn scripts_exceed_the_memory_limit_where_redis_lets_them() {
         (allow_oom, adds, true),
     ] {
         for way in [Way::Script(first_line), Way::ScriptInMulti(first_line)] {
-            for level in [3, Store::LEVEL_MAX] {
-                let backend = full_node(level);
-                let reply = send(&backend, way, &commands);
-                // Before the upgrade no entry can exceed the limit.
-                let is_done = is_done && level > 3;
-                let expected = if is_done { "100 - - job" } else { UNCHANGED };
-                let case = format!("{way:?} {commands:?} at level {level}: {reply}");
-                assert_eq!((&state(&backend)[..], reply.contains(OOM)), (expected, !is_done), "{case}");
-                assert_eq!(talk_to(backend, b"SET later 1\r\n"), format!("-{OOM}\r\n"), "{case}");
-            }
+            let backend = full_node();
+            let reply = send(&backend, way, &commands);
+            let expected = if is_done { "100 - - job" } else { UNCHANGED };
+            let case = format!("{way:?} {commands:?}: {reply}");
+            assert_eq!((&state(&backend)[..], reply.contains(OOM)), (expected, !is_done), "{case}");
+            assert_eq!(talk_to(backend, b"SET later 1\r\n"), format!("-{OOM}\r\n"), "{case}");
         }
     }
 }
@@ -125,7 +118,7 @@ fn scripts_exceed_the_memory_limit_where_redis_lets_them() {
 #[test]
 fn an_exempt_script_lets_nothing_else_exceed_the_limit() {
     let exempt = request(["EVAL", "#!lua flags=allow-oom\nreturn redis.call('SET', 'finished', 'job')", "0"]);
-    let backend = full_node(Store::LEVEL_MAX);
+    let backend = full_node();
     let replies = talk_to(Arc::clone(&backend), format!("MULTI\r\n{exempt}SET bob 1\r\nEXEC\r\n").as_bytes());
     assert!(replies.ends_with(&format!("{ABORTED}{OOM}\r\n")), "{replies}");
     assert_eq!(state(&backend), UNCHANGED);
@@ -138,7 +131,7 @@ fn an_exempt_script_lets_nothing_else_exceed_the_limit() {
 
 #[test]
 fn a_script_can_catch_the_refusal_of_its_first_write() {
-    let backend = full_node(Store::LEVEL_MAX);
+    let backend = full_node();
     let script = "local refused = redis.pcall('SET', 'bob', 1) redis.call('DEL', 'todo') return refused.err";
     let reply = talk_to(Arc::clone(&backend), request(["EVAL", script, "0"]).as_bytes());
     assert!(reply.starts_with('$') && reply.contains(OOM), "{reply}");
@@ -154,7 +147,7 @@ fn a_size_limit_discards_the_unit() {
         format!("BITFIELD bob SET u8 {} 1", VALUE_BYTES_MAX * 8 - 1),
     ] {
         for way in WAYS {
-            let backend = node(Store::LEVEL_MAX);
+            let backend = node();
             let reply = send(&backend, way, &["DEL todo", &too_large, "DEL alice"]);
             let start = if let Way::Script(_) = way { "-ERR " } else { ABORTED };
             assert!(reply.starts_with(start), "{way:?} {too_large:.20}: {reply}");
@@ -168,7 +161,7 @@ fn a_size_limit_discards_the_unit() {
 fn a_mistake_of_the_client_fails_alone() {
     for mistake in ["INCR todo", "SETRANGE bob 536870912 x", "SETBIT bob 4294967296 1"] {
         for way in [Way::Multi, Way::MultiWithDbSize] {
-            let backend = node(Store::LEVEL_MAX);
+            let backend = node();
             let reply = send(&backend, way, &["DEL alice", mistake, "SET finished job"]);
             assert!(reply.starts_with('*') && reply.contains("\r\n-ERR "), "{way:?} {mistake}: {reply}");
             assert_eq!(state(&backend), "- job - job", "{way:?} {mistake}");
@@ -179,7 +172,7 @@ fn a_mistake_of_the_client_fails_alone() {
 #[test]
 fn a_full_disk_discards_the_unit() {
     for way in WAYS {
-        let backend = node(Store::LEVEL_MAX);
+        let backend = node();
         backend.fill_disk();
         let reply = send(&backend, way, &["DEL todo", "SET finished job"]);
         assert!(reply.contains("MISCONF"), "{way:?}: {reply}");
@@ -202,7 +195,7 @@ async fn a_disk_that_fills_before_exec_discards_the_transaction() {
 #[test]
 #[ignore = "runs scripts or transactions up to their limits"]
 fn a_script_that_is_stopped_discards_its_transaction() {
-    let backend = node(Store::LEVEL_MAX);
+    let backend = node();
     let script = "for i = 1, 40 do redis.call('SETRANGE', 'large:' .. i, 16000000, 'x') end";
     let sent = format!("MULTI\r\nDEL todo\r\n{}DEL alice\r\nEXEC\r\n", request(["EVAL", script, "0"]));
     let replies = super::talk_to(Arc::clone(&backend), sent.as_bytes());
@@ -213,7 +206,7 @@ fn a_script_that_is_stopped_discards_its_transaction() {
 #[test]
 #[ignore = "runs scripts or transactions up to their limits"]
 fn a_transaction_is_discarded_before_it_takes_all_memory() {
-    let backend = full_node(Store::LEVEL_MAX);
+    let backend = full_node();
     let commands: Vec<String> = (0..10_000).map(|number| format!("SETRANGE {number} 16000000 x")).collect();
     let reply = send(&backend, Way::MultiWithDbSize, &commands.iter().map(String::as_str).collect::<Vec<_>>());
     assert!(reply.starts_with(&format!("{ABORTED}OOM")), "{reply}");
@@ -225,14 +218,14 @@ fn discarded_scripts_do_not_each_repeat_those_before_them() {
     let refused = request(["EVAL", "redis.call('DECR', 'alice') redis.call('SET', 'bob', 1)", "0"]);
     let first = request(["EVAL", "return redis.call('GET', 'todo')", "0"]);
     let sent = format!("{first}{}INFO stats\r\n", refused.repeat(50));
-    let replies = talk_to(full_node(Store::LEVEL_MAX), sent.as_bytes());
+    let replies = talk_to(full_node(), sent.as_bytes());
     assert_eq!(replies.matches(OOM).count(), 50);
     assert!(replies.contains("keyspace_hits:1\r\n"), "{replies}");
 }
 
 #[test]
 fn the_replies_of_a_unit_are_limited_together() {
-    let backend = node(Store::LEVEL_MAX);
+    let backend = node();
     talk_to(Arc::clone(&backend), b"SETRANGE large 16000000 x\r\n");
     let commands = [&["DEL todo"][..], &["GET large"; 40]].concat();
     let reply = send(&backend, Way::MultiWithDbSize, &commands);
@@ -243,11 +236,16 @@ fn the_replies_of_a_unit_are_limited_together() {
 #[test]
 fn an_element_that_a_script_writes_many_times_counts_once() {
     for (write, read) in [("'hset','k','f',v..i", "HSTRLEN k f"), ("'lset','l',0,v..i", "LLEN l")] {
-        // Together the writes exceed what one entry holds, and level 4 has no parts.
+        // Together the writes exceed what one entry holds, and half of the memory of a request.
         let script = format!("local v = string.rep('x', 2^20) for i = 1, 20 do redis.call({write}) end");
         let sent = format!("RPUSH l a\r\n{}{read}\r\n", request(["EVAL", &script, "0"]));
         let length = if read == "LLEN l" { 1 } else { (1 << 20) + 2 };
-        assert_eq!(talk_to(node(4), sent.as_bytes()), format!(":1\r\n$-1\r\n:{length}\r\n"), "{write}");
+        let options = NodeOptions { request_bytes_max: 16 << 20, script_time_max: PATIENCE, ..NodeOptions::default() };
+        assert_eq!(
+            super::talk_with(node(), options, sent.as_bytes()),
+            format!(":1\r\n$-1\r\n:{length}\r\n"),
+            "{write}"
+        );
     }
 }
 
@@ -256,14 +254,14 @@ fn the_fields_that_a_script_gives_a_ttl_count_as_its_memory() {
     let script = "local long = string.rep('x', 2^16) for i = 1, 400 do local f = i .. long \
         redis.call('hset','h',f,1) redis.call('hexpire','h',9,'FIELDS',1,f) redis.call('hdel','h',f) end";
     let options = NodeOptions { request_bytes_max: 16 << 20, script_time_max: PATIENCE, ..NodeOptions::default() };
-    let reply = super::talk_with(node(Store::LEVEL_MAX), options, request(["EVAL", script, "0"]).as_bytes());
+    let reply = super::talk_with(node(), options, request(["EVAL", script, "0"]).as_bytes());
     assert!(reply.starts_with('-') && reply.contains("too much memory"), "{reply}");
 }
 
 #[test]
 fn ttls_count_by_the_second_formula_but_are_never_refused() {
     for way in WAYS {
-        let backend = full_node(Store::LEVEL_MAX);
+        let backend = full_node();
         assert_eq!(talk_to(Arc::clone(&backend), b"CONFIG SET maxmemory-formula 2\r\n"), "+OK\r\n");
         let reply = send(&backend, way, &["SET todo new", "EXPIRE todo 1000"]);
         assert_eq!(state(&backend), "100 new - -", "{way:?}: {reply}");
@@ -271,6 +269,4 @@ fn ttls_count_by_the_second_formula_but_are_never_refused() {
         assert!(info.contains("dataset:163\r\nused_memory_dataset_formula_1:143\r\n"), "{info}");
         assert!(send(&backend, way, &["APPEND todo x", "PERSIST todo"]).contains(OOM), "{way:?}");
     }
-    let reply = talk_to(node(4), b"CONFIG SET maxmemory-formula 1\r\nCONFIG SET maxmemory-formula 2\r\n");
-    assert!(reply.starts_with("+OK\r\n-ERR this command is not available"), "{reply}");
 }

@@ -2,7 +2,6 @@
 
 use super::json::replies_of;
 use crate::backend::testing::TestBackend;
-use crate::replication::levels::TOO_NEW;
 
 const CREATE: &str = "FT.CREATE i PREFIX 1 k: SCHEMA n NUMERIC";
 const ALL: &str = "FT.SEARCH i * NOCONTENT";
@@ -69,7 +68,6 @@ fn added_fields_are_searched_at_once_if_they_fit() {
 fn an_index_keeps_its_memory_formula_until_that_is_changed() {
     let info_after = |requests: &[&str]| replies(&[requests, &["FT.INFO i"]].concat());
     assert!(info_after(&[]).contains("+memory_formula :2 "));
-    assert!(replies_of(TestBackend::at_level(6), &[CREATE, "FT.INFO i"]).contains("+memory_formula :1 "));
 
     let first = ["FT.ALTER i MEMORYFORMULA 1", "FT.ALTER i SCHEMA ADD t TEXT", "CONFIG SET maxmemory 100000"];
     let refused = info_after(&[&first[..], &["FT.ALTER i MEMORYFORMULA 2"]].concat());
@@ -177,25 +175,4 @@ fn every_command_needs_permission_for_all_keys_of_the_index() {
 fn a_cursor_is_refused_in_a_transaction() {
     let refused = replies(&["MULTI", "FT.AGGREGATE i * WITHCURSOR", "EXEC"]);
     assert!(refused.ends_with("cursors are not available in a transaction or script"), "{refused}");
-}
-
-#[test]
-fn until_the_upgrade_is_complete_the_commands_say_so() {
-    for request in [CREATE, ALL, "FT._LIST", "FT.DROPINDEX i"] {
-        assert_eq!(replies_of(TestBackend::at_level(5), &[request]), format!("-{TOO_NEW}"));
-    }
-
-    for request in [
-        "FT.CREATE j LANGUAGE german SCHEMA t TEXT",
-        "FT.CREATE j SCHEMA t TEXT SCHEMA ADD u TEXT",
-        "FT.ALTER i SCHEMA ADD t TEXT",
-        "FT.ALIASADD a i",
-        "FT.ALIASUPDATE a i",
-        "FT.ALIASDEL a",
-        "FT.ALIASLIST i",
-        "FT.TAGVALS i n",
-    ] {
-        let replies = replies_of(TestBackend::at_level(6), &[CREATE, request, "FT._LIST"]);
-        assert_eq!(replies, format!("+OK -{TOO_NEW} *1 i"), "{request}");
-    }
 }

@@ -1,11 +1,7 @@
 //! Users that are restricted to some databases.
 
-use std::sync::Arc;
-
+use super::Connected;
 use super::users::{last, new_node, set_user};
-use super::{Connected, node};
-use crate::backend::testing::TestBackend;
-use crate::options::NodeOptions;
 
 const DENIED: &str = "-NOPERM No permissions to access database";
 const ADA: &str = "ada on nopass ~* &* +@all db=2,1";
@@ -102,18 +98,4 @@ async fn a_watch_ends_when_its_own_database_is_revoked() {
     set_user(&node, "ada db=2").await;
     assert_eq!(last(&node, &["SELECT 1", "SET a secret"]).await, "+OK");
     ada.expect(">2\r\n$12\r\nkv.watch-end\r\n").await;
-}
-
-/// Release 0.1.3 would refuse all clients if it found a rule on databases, and erase one on a
-/// command that it lacks.
-#[tokio::test]
-async fn the_rules_wait_for_the_end_of_an_upgrade() {
-    let node = node(Arc::new(TestBackend::at_level(5)), NodeOptions::default());
-    for rule in ["db=1", "resetdbs", "(db=1)", "-kv.dump"] {
-        let refusal = format!(
-            "-ERR the rule '{rule}' is not available until the rolling upgrade is complete; nothing was changed"
-        );
-        assert_eq!(last(&node, &[&format!("ACL SETUSER ada -monitor {rule}")]).await, refusal);
-    }
-    set_user(&node, "ada alldbs").await;
 }

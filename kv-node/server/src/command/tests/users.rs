@@ -373,14 +373,6 @@ async fn refusals_are_in_the_log() {
 }
 
 #[tokio::test]
-async fn there_are_no_users_until_every_node_knows_them() {
-    let node = node(Arc::new(TestBackend::at_level(2)), NodeOptions::default());
-    let reply = last(&node, &["ACL SETUSER ada on"]).await;
-    assert!(reply.starts_with("-ERR this command is not available until"), "{reply}");
-    assert_eq!(last(&node, &["SET a 1", "ACL USERS"]).await, "default");
-}
-
-#[tokio::test]
 async fn users_are_not_changed_within_a_transaction() {
     let node = new_node();
     let reply = last(&node, &["MULTI", "ACL SETUSER ada on", "EXEC"]).await;

@@ -1,7 +1,6 @@
 //! Pipelines that mix scripts and plain commands, on the connections of a follower.
 
 use std::future::pending;
-use std::sync::atomic::AtomicUsize;
 
 use kv_repl::internal::Receipt;
 use tokio::io::DuplexStream;
@@ -110,24 +109,14 @@ async fn the_jobs_behind_large_replies_are_sent_only_a_few_times() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_knows_no_passengers_is_asked_once_and_each_request_runs_once() {
-    let (cluster, leader, mut client) = start().await;
-    let refused_count = Arc::new(AtomicUsize::new(0));
-    let (node, count) = (Arc::clone(&cluster.nodes[leader]), Arc::clone(&refused_count));
-    cluster.replicas[leader].calls().serve(move |_, request: Bytes| {
-        let (node, count) = (Arc::clone(&node), Arc::clone(&count));
-        Box::pin(async move {
-            if request[0] == WITH_PASSENGERS {
-                count.fetch_add(1, Relaxed);
-                return Bytes::new();
-            }
-            node.jobs.answer_jobs(request).await
-        })
-    });
+async fn plain_commands_run_once_beside_scripts_that_the_leader_does_not_understand() {
+    const REFUSED: &str = "-ERR the leader does not know this request; nothing was written";
 
-    assert_eq!(client.ask(&["EXISTS n", "INCR n", SCRIPT, "INCR n"]).await, [":0", ":1", ":2", ":3"]);
-    assert_eq!(client.ask(&[SCRIPT, "INCR n", SCRIPT, "EXISTS n"]).await, [":4", ":5", ":6", ":1"]);
-    assert_eq!(refused_count.load(Relaxed), 1);
+    let (cluster, leader, mut client) = start().await;
+    cluster.replicas[leader].calls().serve(|_, _| Box::pin(async { Bytes::new() }));
+
+    assert_eq!(client.ask(&["EXISTS n", "INCR n", SCRIPT, "INCR n"]).await, [":0", ":1", REFUSED, ":2"]);
+    assert_eq!(client.ask(&[SCRIPT, "INCR n", SCRIPT, "EXISTS n"]).await, [REFUSED, ":3", REFUSED, ":1"]);
     cluster.stop().await;
 }
 
@@ -176,7 +165,7 @@ async fn the_last_receipt_has_the_replies_to_the_reads_behind_its_command() {
     while counts.last() != Some(&2) {
         assert!(counts.len() < 100, "{counts:?}");
         let mut receipts = cluster.replicas[(leader + 1) % 3].expect_receipts().expect("it has a leader");
-        cluster.nodes[leader].jobs.answer_jobs(wire::encode_jobs(&jobs, Some(receipts.id()))).await;
+        cluster.nodes[leader].jobs.answer_jobs(wire::encode_jobs(&jobs, receipts.id())).await;
         let Receipt::Executed(mut note) = receipts.next().await else { panic!("the term has ended") };
         counts.push(wire::decode_replies(&mut note).expect("a note has replies").len());
     }

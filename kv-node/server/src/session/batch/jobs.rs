@@ -22,7 +22,6 @@ use crate::node::Node;
 use crate::node::client::Client;
 use crate::planted::{self, Mistake};
 use crate::replication::errors;
-use crate::replication::levels::Feature;
 use crate::replication::staleness::Staleness;
 use crate::spec::{OwnedRequest, Request};
 
@@ -95,7 +94,7 @@ impl Batch<'_> {
             && client.login.is_certain()
             && self.copied_bytes <= REPLIES_BYTES_MAX.min(node.options.request_bytes_max)
             && self.last_call.returned_at != Some(self.done)
-            && node.jobs.takes_passengers()
+            && node.backend.replica().is_some()
             // Reads and read-only scripts would share the fate of the writes.
             && !is_hindered(node)
     }
@@ -103,7 +102,7 @@ impl Batch<'_> {
     /// Gives the steps before `end` to the executor, until the replies have grown large.
     pub(super) async fn execute(&mut self, client: &mut Client, end: usize) {
         // The leader knows the permissions of the user, but not how this connection has logged in.
-        if !client.login.is_certain() && client.node.replication.has(Feature::Settings) {
+        if !client.login.is_certain() {
             return Box::pin(self.prove_login(client, end)).await;
         }
 
@@ -256,7 +255,7 @@ fn job_of(record: &mut Record, request: Request<'_>, number: u64, client: &Clien
         Step::Job(work) => mem::take(work),
         Step::Read(..) => Work { passenger: Some(Passenger::Read), ..work_of(record, request) },
         Step::Write(_) => {
-            let trace = client.tracking.as_ref().map(|tracking| tracking.trace(&client.node.pubsub, false));
+            let trace = client.tracking.as_ref().map(|tracking| tracking.trace(false));
             Work { passenger: Some(Passenger::Write), trace: trace.unwrap_or_default(), ..work_of(record, request) }
         }
         Step::Answer(..) | Step::Outdated => unreachable!("the jobs end before such a step"),

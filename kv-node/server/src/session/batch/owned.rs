@@ -17,7 +17,7 @@ impl Batch<'_> {
     /// is a batch of its own, and is not resumed.
     pub(super) fn owner<'c>(&self, client: &'c Client) -> Option<&'c Attachment> {
         let is_resumed = || !matches!(self.requests, [only] if only.get().has_flag(Flags::ADMIN));
-        client.attachment().filter(|_| is_resumed() && client.node.replication.has_owned_ops())
+        client.attachment().filter(|_| is_resumed())
     }
 
     /// The ownership of each of these ops, which are those of the next steps.

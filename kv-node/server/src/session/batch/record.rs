@@ -117,7 +117,7 @@ impl Scope for Pipelined<'_> {
 
     fn execute(&mut self, mut work: Work) -> Self::Output {
         if let Some(tracking) = &self.client.tracking {
-            work.trace = tracking.trace(&self.client.node.pubsub, self.has_tracked_script);
+            work.trace = tracking.trace(self.has_tracked_script);
         }
         work.origin = Origin::new(Address::Local(Arc::clone(&self.client.connection)));
         self.record.step = Some(Step::Job(work));

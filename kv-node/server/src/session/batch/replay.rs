@@ -308,7 +308,7 @@ fn reply_of(recalled: Recalled, record: &mut Record, request: Request<'_>, node:
     let (shape, reply) = match record.step.take()? {
         Step::Write(write) => (write.choices.shape(&write.op), write.reply),
         Step::Read(read, _) => {
-            let op = read.op(&read.keys(request)?, node.replication.transaction_failure());
+            let op = read.op(&read.keys(request)?);
             (Choices::default().shape(&op), reply_to(read, request, node))
         }
         Step::Job(_) | Step::Answer(..) | Step::Outdated => return None,

@@ -14,7 +14,6 @@ use crate::command::{LONG, LoggedRead, Read, Reply, Sharing};
 use crate::jobs::REPLIES_BYTES_MAX;
 use crate::node::Node;
 use crate::node::client::Client;
-use crate::replication::levels::Feature;
 use crate::replication::staleness::Staleness;
 use crate::spec::Request;
 
@@ -36,7 +35,7 @@ impl Batch<'_> {
                 Some(Step::Write(write)) => ops.push(mem::take(&mut write.op)),
                 Some(Step::Read(read, _)) => {
                     let keys = request.get().keys().unwrap_or_default();
-                    ops.push(read.op(&keys, client.node.replication.transaction_failure()));
+                    ops.push(read.op(&keys));
                 }
                 _ => {}
             }
@@ -146,11 +145,8 @@ impl Batch<'_> {
     /// The end of the writes that the next steps, which are reads, can join to save a barrier.
     pub(super) fn end_of_reads_and_writes(&self, node: &Node) -> Option<usize> {
         let behind = self.records.get(self.end_of(|step| matches!(step, Step::Read(_, Staleness::None))))?;
-        let can_join = matches!(behind.step, Some(Step::Write(_)))
-            && !self.is_state_current(node)
-            && !is_hindered(node)
-            // Below this level, large values count against the limits of an outcome.
-            && node.replication.has(Feature::WholeTransactions);
+        let can_join =
+            matches!(behind.step, Some(Step::Write(_))) && !self.is_state_current(node) && !is_hindered(node);
         can_join.then(|| self.end_of_writes(node)).filter(|end| *end > self.done)
     }
 
@@ -180,7 +176,7 @@ impl Batch<'_> {
                 // A read behind the last write need not be an op.
                 Some(Step::Read(read, _)) => {
                     let request = self.requests[position].get();
-                    let Some(keys) = read.keys(request).filter(|_| read.can_be_logged(node)) else { break };
+                    let Some(keys) = read.keys(request).filter(|_| read.can_be_logged()) else { break };
                     (read_keys, read_cost) = (read_keys + keys.len(), read_cost.saturating_add(read.estimate(node)));
                     sharing.add_read(read, keys.len());
                     if read_keys > LOGGED_KEYS_MAX || read_cost > LOGGED_COST_MAX {

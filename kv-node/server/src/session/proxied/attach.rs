@@ -22,7 +22,7 @@ use tokio::io::AsyncReadExt;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::debug;
 
-use super::discovery::refusal_of_proxies;
+use super::discovery::refusal_of_proxy;
 use super::link::Link;
 use super::refusal::Refusal;
 use super::send;
@@ -94,7 +94,7 @@ async fn try_attach<'a, S: ClientStream>(
 ) -> Result<Attached<'a>, Refusal> {
     let replica = node.backend.replica().ok_or(Refusal::Move)?;
     let term = own_term(node, replica)?;
-    if let Some(reason) = refusal_of_proxies(node, hello.serves_shards).await.map_err(|_| Refusal::Move)? {
+    if let Some(reason) = refusal_of_proxy(node, hello.serves_shards) {
         return Err(Refusal::Close(reason));
     }
     if first.admission_pending || hello.is_remote && !node.access.always_authenticates() {
@@ -231,8 +231,7 @@ async fn unanswered_replies(
     let mut replies = BTreeMap::new();
     for note in notes {
         match note {
-            Note::Receipt(_) if planted::is(Mistake::ReceiptsIgnoredAtNewLevel) && node.replication.has_owned_ops() => {
-            }
+            Note::Receipt(_) if planted::is(Mistake::ReceiptsIgnored) => {}
             Note::Receipt(note) => {
                 for (request, reply) in wire::decode_numbered(note).filter(|(request, _)| *request >= token.answered) {
                     replies.insert(request, Recalled::Reply(reply_in_receipt(reply)?));

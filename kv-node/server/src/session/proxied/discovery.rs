@@ -7,7 +7,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use kv_node_proxy::frame::{Login, Roster, Seat, Status, ToProxy};
-use kv_node_resp::Frame;
 use kv_node_util::hex::hex;
 use kv_repl::Role;
 use tokio::io::AsyncReadExt;
@@ -18,8 +17,6 @@ use crate::access::protection::{Admission, REFUSAL};
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::options::join_address;
-use crate::replication::errors::read_error;
-use crate::replication::levels::Feature;
 use crate::session::stream::{ClientStream, Half};
 use crate::shards::map::Member;
 
@@ -35,22 +32,10 @@ const CLUSTER_DIGITS: usize = 12;
 
 const DIVIDED: &str = "the cluster is divided into shards: run kv-node proxy 0.1.6 or later with --shard-ports, and use \
     a client for Redis Cluster";
-const SHARD_UPGRADING: &str = "a shard does not support kv-node proxy until its upgrade to 0.1.6 is complete: see \
-    kv-node status";
-const UPGRADING: &str = "the cluster does not support kv-node proxy until its upgrade to 0.1.5 is complete: see kv-node \
-    status";
 
-/// Why this leader's cluster serves no proxy, if it does not. An error means that it cannot tell.
-pub(super) async fn refusal_of_proxies(node: &Node, serves_shards: bool) -> Result<Option<&'static str>, Frame> {
-    if node.is_divided() && !serves_shards {
-        return Ok(Some(DIVIDED));
-    }
-    // The next leader could be of release 0.1.5, and would close all clients.
-    if node.is_divided() && !node.replication.has_owned_ops() {
-        node.backend.barrier().await.map_err(|error| read_error(&node.replication, error))?;
-        return Ok((!node.replication.has_owned_ops()).then_some(SHARD_UPGRADING));
-    }
-    Ok((!node.replication.has_for_certain(Feature::Proxies).await?).then_some(UPGRADING))
+/// Why this node's cluster does not serve a proxy, if it does not.
+pub(super) fn refusal_of_proxy(node: &Node, serves_shards: bool) -> Option<&'static str> {
+    (node.is_divided() && !serves_shards).then_some(DIVIDED)
 }
 
 /// Sends each status until the connection ends.
@@ -94,7 +79,7 @@ fn log_in(client: &mut Client, Login { user, passwords }: &Login) {
 
 async fn status(client: &mut Client, serves_shards: bool) -> Status {
     let node = Arc::clone(&client.node);
-    let mut refusal = (node.is_divided() && !serves_shards).then_some(DIVIDED);
+    let mut refusal = refusal_of_proxy(&node, serves_shards);
     if client.admission_pending {
         match node.access.admit().await {
             Admission::Admitted => client.admission_pending = false,
@@ -104,13 +89,7 @@ async fn status(client: &mut Client, serves_shards: bool) -> Status {
     }
 
     let now = node.backend.status();
-    let mut leads = now.role == Role::Leader && !node.is_stopping.load(Relaxed) && !node.replication.holds_clients();
-    if leads && refusal.is_none() {
-        match refusal_of_proxies(&node, serves_shards).await {
-            Ok(reason) => refusal = reason,
-            Err(_) => leads = false,
-        }
-    }
+    let leads = now.role == Role::Leader && !node.is_stopping.load(Relaxed) && !node.replication.holds_clients();
 
     let mut status = Status {
         term: now.term.get(),

@@ -352,9 +352,7 @@ impl Link {
     fn may_be_dormant(&self) -> bool {
         let is_in_transaction = self.token.first < self.token.answered;
         let has_positions = self.holds_floor || self.has_subscriptions || is_in_transaction;
-        // A leader of an earlier release would look for the outcomes since the old floor.
-        let is_understood = self.attachment.allows_dormancy && self.node.replication.has_owned_ops();
-        self.refreshes_count >= DORMANT_AFTER_COUNT && !has_positions && is_understood
+        self.refreshes_count >= DORMANT_AFTER_COUNT && !has_positions && self.attachment.allows_dormancy
     }
 
     /// Puts one frame with letters, which a proxy may keep within their limit.

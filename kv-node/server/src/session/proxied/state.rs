@@ -266,7 +266,6 @@ fn encode_watches(client: &Client) -> Vec<u8> {
     out
 }
 
-/// Release 0.1.5 would refuse this item, but it serves no proxy on a divided shard anyway.
 fn encode_epochs(client: &Client) -> Vec<u8> {
     let mut out = Vec::new();
     for (slot, epoch) in client.watched.epochs.iter().filter(|_| client.rules.is_divided()) {
