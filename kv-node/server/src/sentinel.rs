@@ -183,7 +183,7 @@ impl Sentinel {
                 let sentinel_port = Some(u16::from_le_bytes([low, high])).filter(|port| *port > 0);
                 *health = Health { is_down: can_serve == 0, sentinel_port };
             }
-            // It has an earlier release, or is not connected.
+            // It runs no server, or is not connected.
             Ok(_) => health.is_down = false,
             Err(_) => health.is_down = true,
         }

@@ -186,7 +186,7 @@ impl Access {
         let problem = match timeout(CALL_TIME_MAX, self.replication.backend.call_node(id, call)).await {
             Ok(Ok(mut answer)) => match answer.try_get_u64_le() {
                 Ok(killed_count) => return KillReport { killed_count, failures: Vec::new() },
-                Err(_) => "runs an earlier release: send CLIENT KILL to that node",
+                Err(_) => "does not know the call: send CLIENT KILL to that node",
             },
             _ => "does not answer",
         };

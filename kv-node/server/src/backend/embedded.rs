@@ -46,7 +46,7 @@ impl Embedded {
     pub(crate) async fn exchange_addresses(&self) {
         let request = Bytes::from([ADDRESS, &self.address].concat());
         let exchange = async |peer| {
-            // An older release hands the call to its program, which may answer anything.
+            // A peer without a server hands the call to its program, which may answer anything.
             let answer = self.replica.calls().send_within(peer, request.clone(), ADDRESS_TIME_MAX).await.ok();
             let address = answer.and_then(|answer| String::from_utf8(answer.into()).ok());
             self.addresses.lock().extend(address.filter(|text| text.contains(':')).map(|address| (peer, address)));

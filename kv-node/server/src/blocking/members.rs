@@ -61,7 +61,7 @@ impl Members {
         let answer = self.call(id, &[calls::HEALTH]).await;
         let connection = self.connected().remove(&id);
         let serves = match answer {
-            // An earlier release may answer with no bytes.
+            // A program that runs no server answers with no bytes.
             Ok(answer) => answer.first() != Some(&0),
             // It has too many calls, or takes none yet.
             Err(CallRefused::NotSent) => self.serving.lock().contains_key(&id),

@@ -10,11 +10,9 @@
 //! pushes out only the past positions of other scans.
 //!
 //! ```text
-//! call   := 5  cursor:u64  [1]
-//! answer := 1  key | 2  visited:u64  keys:u64  key | nothing
+//! call   := 5  cursor:u64  1
+//! answer := 2  visited:u64  keys:u64  key | nothing
 //! ```
-//!
-//! Only a call with the last byte gets the counts. Releases before 0.1.6 answer it with nothing.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -39,8 +37,8 @@ const SERIALS_COUNT: u64 = (CURSOR_MAX >> 8) - 1;
 /// How long another node may take to tell the position of a cursor.
 const CALL_TIME_MAX: Duration = Duration::from_secs(1);
 
+/// Release 0.1.6 answers in another form without this byte.
 const WANTS_COUNTS: u8 = 1;
-const KEY: u8 = 1;
 const COUNTS_AND_KEY: u8 = 2;
 
 /// How far a scan has come. By default it is at the start.
@@ -108,25 +106,18 @@ impl Cursors {
 
     /// The answer to another node that asks for the position of a cursor, if this node knows it.
     pub(crate) fn answer_call(&self, call: &[u8]) -> Option<Bytes> {
-        let (cursor, options) = call.split_first_chunk()?;
+        let cursor = call.first_chunk()?;
         let Position { next_key, visited_count, keys_count_max } = self.position(u64::from_le_bytes(*cursor))?;
-        let head = match options {
-            [WANTS_COUNTS] => {
-                [&[COUNTS_AND_KEY][..], &visited_count.to_le_bytes(), &keys_count_max.to_le_bytes()].concat()
-            }
-            _ => vec![KEY],
-        };
-        Some([&head[..], &next_key[..]].concat().into())
+        let counts = [visited_count, keys_count_max].map(u64::to_le_bytes);
+        Some([&[COUNTS_AND_KEY], counts.as_flattened(), &next_key].concat().into())
     }
 }
 
 impl Position {
     fn of_answer(mut answer: Bytes) -> Option<Position> {
-        let (visited_count, keys_count_max) = match answer.try_get_u8().ok()? {
-            KEY => (0, 0),
-            COUNTS_AND_KEY => (answer.try_get_u64_le().ok()?, answer.try_get_u64_le().ok()?),
-            _ => return None,
-        };
+        let COUNTS_AND_KEY = answer.try_get_u8().ok()? else { return None };
+        let visited_count = answer.try_get_u64_le().ok()?;
+        let keys_count_max = answer.try_get_u64_le().ok()?;
         Some(Position { next_key: answer, visited_count, keys_count_max })
     }
 }
@@ -153,15 +144,13 @@ impl Newest {
 
 /// The position of a cursor that another node has made, if that node still tells it.
 pub(crate) async fn ask_for_cursor(backend: &dyn Backend, cursor: u64) -> Option<Position> {
-    let with_counts = Bytes::from([&[calls::CURSOR][..], &cursor.to_le_bytes(), &[WANTS_COUNTS]].concat());
-    let without_counts = with_counts.slice(..with_counts.len() - 1);
+    let call = Bytes::from([&[calls::CURSOR][..], &cursor.to_le_bytes(), &[WANTS_COUNTS]].concat());
     let peers = backend.status().peers.into_iter().map(|peer| peer.id);
     for peer in peers.filter(|peer| peer.get() & 0xff == cursor & 0xff) {
-        for call in [with_counts.clone(), without_counts.clone()] {
-            let Ok(Ok(answer)) = timeout(CALL_TIME_MAX, backend.call_node(peer, call)).await else { break };
-            if let Some(position) = Position::of_answer(answer) {
-                return Some(position);
-            }
+        if let Ok(Ok(answer)) = timeout(CALL_TIME_MAX, backend.call_node(peer, call.clone())).await
+            && let Some(position) = Position::of_answer(answer)
+        {
+            return Some(position);
         }
     }
     None
@@ -178,16 +167,12 @@ mod tests {
     }
 
     #[test]
-    fn a_caller_gets_the_counts_only_if_it_asks_for_them() {
+    fn another_node_gets_the_position_with_its_counts() {
         let cursors = Cursors::default();
         let cursor = cursors.remember(NODE, at("key")).to_le_bytes();
-        let [earlier, newer] =
-            [&[][..], &[WANTS_COUNTS]].map(|options| cursors.answer_call(&[&cursor[..], options].concat()).unwrap());
-        assert_eq!(&earlier[..], b"\x01key");
-        assert_eq!(&newer[..], b"\x02\x03\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0key");
-
-        assert_eq!(Position::of_answer(earlier), Some(Position { next_key: "key".into(), ..Position::default() }));
-        assert_eq!(Position::of_answer(newer), Some(at("key")));
+        let answer = cursors.answer_call(&[&cursor[..], &[WANTS_COUNTS]].concat()).unwrap();
+        assert_eq!(&answer[..], b"\x02\x03\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0key");
+        assert_eq!(Position::of_answer(answer), Some(at("key")));
     }
 
     #[test]

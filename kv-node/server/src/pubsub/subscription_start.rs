@@ -112,7 +112,7 @@ impl Timeline {
         let age_us = (asked_at.duration_since(moment) + CALL_TIME_MAX).as_micros() as u64;
         let call = move || [&[calls::COMMITTED_BEFORE][..], &age_us.to_le_bytes()].concat().into();
         let answer = timeout(CALL_TIME_MAX, self.replication.backend.call_leader(Box::new(call))).await.ok()?.ok()?;
-        // An earlier release answers nothing.
+        // A leader that runs no server answers nothing.
         let index = answer[..].try_into().map_or(0, u64::from_le_bytes);
         (asked_at.elapsed() <= CALL_TIME_MAX).then_some(Index::new(index))
     }

@@ -47,7 +47,7 @@ pub(crate) async fn set_if_unset(replica: &Replica<Store>, op: &Op<'_>) -> bool 
         let is_settled = match Backend::call_leader(replica, Box::new(|| call.clone())).await.as_deref() {
             Ok([is_settled]) => *is_settled == 1,
             Err(_) if attempt < ATTEMPTS_COUNT_MAX => set_as_leader(replica, op).await,
-            // The leader is of an earlier release.
+            // The leader is a program that takes no such calls.
             _ => replica.write(command).await == Ok(Outcome::Done),
         };
         if is_settled {

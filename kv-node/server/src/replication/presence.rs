@@ -78,7 +78,7 @@ struct Link {
     unsent: BTreeSet<Bytes>,
     /// The peer knows all changes up to this version.
     known_version: u64,
-    /// Whether it does not answer, or has a release that knows no such calls.
+    /// Whether it does not answer, or runs no server.
     is_unresponsive: bool,
     /// Whether its last answer took longer than [`SLOW_TIME`].
     is_slow: bool,
