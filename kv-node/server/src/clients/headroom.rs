@@ -4,10 +4,15 @@
 //! cost from that, in the order of their arrival, until the next one. So neither a burst nor the
 //! writes that have waited can use more than there is.
 //!
+//! The room of an idle follower may be *dormant*: it lacks the leader's limit. The next write wakes
+//! the measuring thread, and waits until that has asked the leader.
+//!
 //! A node that does not measure its memory, such as a simulated one, always has room.
 
-use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::OnceLock;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use std::thread::Thread;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
@@ -33,6 +38,11 @@ const READERS_COUNT_MAX: usize = 16;
 
 pub(crate) struct Headroom {
     room_bytes: AtomicU64,
+    is_dormant: AtomicBool,
+    /// Whether a write has arrived since the last measurement.
+    is_wanted: AtomicBool,
+    /// The thread that measures.
+    pub(crate) measurer: OnceLock<Thread>,
     /// Changes with each measurement.
     patience: watch::Sender<Patience>,
     /// The first of the waiting writes holds it.
@@ -54,6 +64,9 @@ impl Headroom {
     pub(crate) fn new() -> Headroom {
         Headroom {
             room_bytes: u64::MAX.into(),
+            is_dormant: false.into(),
+            is_wanted: false.into(),
+            measurer: OnceLock::new(),
             patience: watch::Sender::default(),
             turn: Mutex::new(()),
             waiting_count: 0.into(),
@@ -64,7 +77,20 @@ impl Headroom {
     /// Replaces what is left of the last measurement.
     pub(crate) fn set(&self, room_bytes: u64, patience: Patience) {
         self.room_bytes.store(room_bytes, Relaxed);
+        self.is_dormant.store(false, Release);
         self.patience.send_replace(patience);
+    }
+
+    /// The same, but writes wait for the next [`Headroom::set`].
+    pub(crate) fn set_dormant(&self, room_bytes: u64, patience: Patience) {
+        self.is_dormant.store(true, Release);
+        self.room_bytes.store(room_bytes, Relaxed);
+        self.patience.send_replace(patience);
+    }
+
+    /// Whether a write waits, or has arrived since the last call.
+    pub(crate) fn take_demand(&self) -> bool {
+        self.is_wanted.swap(false, Relaxed) || self.waiting_count.load(Relaxed) > 0
     }
 
     /// The answer to a follower, whose clients' writes need this room too.
@@ -93,7 +119,8 @@ impl Headroom {
     /// Takes the room for requests of this size, if there is enough and no other write waits.
     #[inline]
     pub(crate) fn try_take(&self, request_bytes: usize) -> bool {
-        self.waiting_count.load(Relaxed) == 0 && self.take_at_once(request_bytes)
+        self.is_wanted.store(true, Relaxed);
+        self.waiting_count.load(Relaxed) == 0 && !self.is_dormant.load(Acquire) && self.take_at_once(request_bytes)
     }
 
     /// Waits for that room. Returns false if the writes must be refused.
@@ -103,7 +130,10 @@ impl Headroom {
         let wait_time_max = measurements.borrow().wait_time_max;
         let taking = async {
             let _turn = self.turn.lock().await;
-            while !self.take_at_once(request_bytes) {
+            if let Some(measurer) = self.measurer.get().filter(|_| self.is_dormant.load(Acquire)) {
+                measurer.unpark();
+            }
+            while self.is_dormant.load(Acquire) || !self.take_at_once(request_bytes) {
                 measurements.changed().await.expect("the sender outlives it");
             }
         };
@@ -162,6 +192,25 @@ mod tests {
         headroom.set(700 << 10, REFUSING);
         assert!(large.await);
         assert!(headroom.try_take(30 << 10) && !headroom.try_take(30 << 10));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_dormant_room_admits_no_write_before_the_next_measurement() {
+        let headroom = Headroom::new();
+        headroom.set_dormant(1 << 30, REFUSING);
+        assert!(!headroom.take_demand());
+        assert!(!headroom.try_take(1));
+        assert!(headroom.take_demand() && !headroom.take_demand());
+
+        let mut write = pin!(headroom.take(1));
+        assert!(poll!(&mut write).is_pending());
+        assert!(headroom.take_demand());
+        headroom.set(1 << 20, REFUSING);
+        assert_eq!(poll!(write), true.into());
+
+        // A leader that does not answer is no reason to report a lack of memory.
+        headroom.set_dormant(1 << 30, REFUSING);
+        assert!(headroom.take(1).await);
     }
 
     #[tokio::test(start_paused = true)]

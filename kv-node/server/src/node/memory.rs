@@ -19,7 +19,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::mpsc::{self, TryRecvError};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -56,14 +56,15 @@ pub struct Watch {
 pub fn watch(node: &Arc<Node>, write_timeout: Duration) -> io::Result<Watch> {
     read_available_bytes();
     let (running, ended) = mpsc::channel();
-    let node = Arc::downgrade(node);
+    let watched = Arc::downgrade(node);
     let mut leader = LeaderRoom::new();
-    thread::Builder::new().name("kv-headroom".to_owned()).spawn(move || {
+    let measurer = thread::Builder::new().name("kv-headroom".to_owned()).spawn(move || {
         let mut judge = Judge::new(write_timeout);
         let mut read_at = Instant::now();
-        while let Some(interval) = node.upgrade().map(|node| measure(&node, &mut judge, &mut leader))
-            && ended.recv_timeout(interval) == Err(RecvTimeoutError::Timeout)
+        while ended.try_recv() == Err(TryRecvError::Empty)
+            && let Some(interval) = watched.upgrade().map(|node| measure(&node, &mut judge, &mut leader))
         {
+            thread::park_timeout(interval);
             if read_at.elapsed() >= AVAILABLE_INTERVAL {
                 read_available_bytes();
                 read_at = Instant::now();
@@ -71,6 +72,7 @@ pub fn watch(node: &Arc<Node>, write_timeout: Duration) -> io::Result<Watch> {
         }
         hurry_defragmentation(false);
     })?;
+    node.buffers.headroom.measurer.get_or_init(|| measurer.thread().clone());
     Ok(Watch { _running: running })
 }
 
@@ -93,16 +95,24 @@ fn measure(node: &Node, judge: &mut Judge, leader: &mut LeaderRoom) -> Duration 
     let usage = Usage { bytes: anonymous_bytes(), unread_bytes: node.buffers.unread_bytes() as u64 };
     hurry_defragmentation(limits.is_short(usage.bytes));
 
-    let mut room = judge.judge(limits, usage, Instant::now());
+    let now = Instant::now();
+    let mut room = judge.judge(limits, usage, now);
+    let mut is_dormant = false;
     // The leader has the same data, so it has room while this node has much.
     if limits.is_short(usage.bytes + usage.bytes / 2) && node.backend.role() == Role::Follower {
-        leader.ask(node);
+        is_dormant = !leader.follow(node, now);
         room = leader.limit(room);
+    } else {
+        leader.pause();
     }
 
     let (room_bytes, patience) = room;
     node.buffers.reservations.set_memory_short(room_bytes < reserve_of(limits.available_bytes.min(NODE_BYTES_MIN)));
-    node.buffers.headroom.set(room_bytes, patience);
+    if is_dormant {
+        node.buffers.headroom.set_dormant(room_bytes, patience);
+    } else {
+        node.buffers.headroom.set(room_bytes, patience);
+    }
     Duration::from_millis(room_bytes / GROWTH_BYTES_PER_MS).clamp(INTERVAL_MIN, INTERVAL_MAX)
 }
 

@@ -5,14 +5,19 @@ use std::time::Duration;
 use super::world::{Fault, Moment, World};
 use crate::clients::headroom::Patience;
 
+/// Makes all nodes refuse the writes that add data.
+fn exhaust_memory(world: &World) {
+    for node in &world.cluster.nodes {
+        node.buffers.headroom.set(0, Patience { wait_time_max: Duration::ZERO, ends_in_refusal: true });
+    }
+}
+
 #[tokio::test]
 async fn a_refusal_keeps_the_connection_and_the_order_of_its_pipeline_during_a_move() {
     let world = World::start().await;
     let mut client = world.proxied();
     client.ask("SET key old").await;
-    for node in &world.cluster.nodes {
-        node.buffers.headroom.set(0, Patience { wait_time_max: Duration::ZERO, ends_in_refusal: true });
-    }
+    exhaust_memory(&world);
 
     *world.cluster.faults.lock() = vec![(Moment::NextReply, Fault::NewTerm)];
     let replies = client.ask("SET key new; GET key; DEL key; EXISTS key").await;
@@ -25,9 +30,7 @@ async fn a_script_is_refused_only_if_its_first_write_adds_data() {
     let world = World::start().await;
     let mut client = world.proxied();
     client.ask("MSET lock 1 job 1").await;
-    for node in &world.cluster.nodes {
-        node.buffers.headroom.set(0, Patience { wait_time_max: Duration::ZERO, ends_in_refusal: true });
-    }
+    exhaust_memory(&world);
 
     assert_eq!(client.ask("EVAL \"return redis.call('del', 'lock')\" 0").await, ":1");
     let adding = "EVAL \"return redis.call('set', 'new', 1)\" 0";
