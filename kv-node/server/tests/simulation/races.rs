@@ -67,6 +67,8 @@ fn no_transaction_keeps_its_refusal_after_the_permission_is_back() {
         succeed(&mut operator, "ACL SETUSER ada on nopass ~* +@all").await;
         let mut client = scene.connect(Route::Proxy, "client");
         succeed(&mut client, "AUTH ada any").await;
+        // The scene cuts some new links, and a resume would check the queued requests again.
+        sleep(ms(50)).await;
         let mut seen = Vec::new();
 
         for stall_ms in 0..20 {
@@ -90,23 +92,27 @@ fn no_transaction_keeps_its_refusal_after_the_permission_is_back() {
     });
 }
 
-/// The replies to `PUBLISH` while the only subscriber is on a leader that is cut off.
+/// The replies to `PUBLISH` while the only subscriber is on a leader that is killed.
 fn receivers_through_failovers(mistake: Option<Mistake>) -> Vec<(Value, bool)> {
-    let publish = |offset_us| {
-        play(ms(1), move |scene, Routes { leader, .. }| async move {
+    let publish = |offset_ms| {
+        play(ms(1), move |scene, Routes { leader, follower }| async move {
             PLANTED.set(mistake);
             let mut subscriber = scene.connect(leader, "subscriber");
             succeed(&mut subscriber, "SUBSCRIBE news").await;
+            let mut latecomers = ["second", "third"].map(|name| scene.connect(follower, name));
             let mut client = scene.connect(Route::Proxy, "client");
             succeed(&mut client, "PING").await;
 
             client.send_whole(&[words("PUBLISH news today")]);
-            scene.plan(Duration::from_micros(offset_us), Disturbance::AtLeader(Fault::Kill));
+            scene.plan(ms(offset_ms), Disturbance::AtLeader(Fault::Kill));
+            // The next leader may still count the first subscriber. With these, its count differs.
+            sleep(ms(offset_ms)).await;
+            latecomers.iter_mut().for_each(|latecomer| latecomer.send_whole(&[words("SUBSCRIBE news")]));
             let reply = client.next().await.expect("the connection stays");
             (reply, subscriber.next().await.is_ok())
         })
     };
-    (2..8).map(|offset_ms| publish(offset_ms * 1000)).collect()
+    (2..8).map(publish).collect()
 }
 
 #[test]
