@@ -56,6 +56,9 @@ use thiserror::Error;
 pub use self::shards::{Ports, Roster, Seat};
 
 const VERSION: u8 = 1;
+/// Two flags in a client's hello, which nodes of 0.1.6 read: the proxy keeps the messages of a slow
+/// client, and lets an idle link be silent.
+const CAPABILITIES: [u8; 2] = [1, 1];
 const HEAD_BYTES: usize = 5;
 
 /// Most bytes of the client in one input frame.
@@ -104,10 +107,6 @@ pub struct ClientHello {
     pub is_remote: bool,
     /// Whether the proxy has a token.
     pub resumes: bool,
-    /// Whether the proxy keeps the messages of a slow client, and so has to know their limit.
-    pub keeps_messages: bool,
-    /// Whether the node may be silent for long on an idle link.
-    pub allows_dormancy: bool,
     /// Whether the proxy has a port for each shard, and sends the [`Ports`].
     pub serves_shards: bool,
 }
@@ -301,8 +300,8 @@ impl Hello {
                 hello.put_u8(2);
                 hello.put_u64_le(client.id);
                 hello.put_u64_le(client.attempt);
-                let flags = [client.is_remote, client.resumes, client.keeps_messages, client.allows_dormancy];
-                hello.extend(flags.map(u8::from));
+                hello.extend([client.is_remote, client.resumes].map(u8::from));
+                hello.extend(CAPABILITIES);
                 if client.serves_shards {
                     hello.put_u8(1);
                 }
@@ -324,15 +323,18 @@ impl Hello {
                 let passwords = fields.all(|fields| fields.bytes().map(<[u8]>::to_vec))?;
                 Ok(Hello::Discovery { login: Login { user, passwords }, serves_shards: kind == 3 })
             }
-            (VERSION, 2) => Ok(Hello::Client(ClientHello {
-                id: fields.number()?,
-                attempt: fields.number()?,
-                is_remote: fields.flag()?,
-                resumes: fields.flag()?,
-                keeps_messages: fields.flag()?,
-                allows_dormancy: fields.flag()?,
-                serves_shards: !fields.0.is_empty() && fields.flag()?,
-            })),
+            (VERSION, 2) => {
+                let id = fields.number()?;
+                let attempt = fields.number()?;
+                let is_remote = fields.flag()?;
+                let resumes = fields.flag()?;
+                // A proxy before 0.1.6 does not send them, and is refused.
+                for _ in CAPABILITIES {
+                    fields.flag()?;
+                }
+                let serves_shards = !fields.0.is_empty() && fields.flag()?;
+                Ok(Hello::Client(ClientHello { id, attempt, is_remote, resumes, serves_shards }))
+            }
             _ => Err(Malformed),
         }
     }

@@ -28,7 +28,7 @@ pub struct Command<'a> {
     pub words: &'a [&'a [u8]],
     /// The last arguments. Consecutive commands that have some, after equal words, can be joined.
     pub elements: &'a [&'a [u8]],
-    /// Present if a cluster may lack the command: the request to send instead, or an empty one.
+    /// The request to send instead if the user has no permission for this one.
     pub fallback: Option<&'a [&'a [u8]]>,
 }
 

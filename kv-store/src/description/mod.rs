@@ -17,12 +17,11 @@
 //! |---|---|
 //! | `value` | the list of the types: each function hands a value or piece to its type |
 //! | `ops` | whole mutations as ops |
-//! | `digest`, `first_digest` | digests that two stores with other secrets and clocks can compare |
+//! | `digest` | digests that two stores with other secrets and clocks can compare |
 //! | `whole_outcome` | an outcome with the collections that it shares |
 //! | `written`, `strings` | many edits of a key, summed up as its final value |
 
 mod digest;
-mod first_digest;
 mod ops;
 mod strings;
 #[cfg(test)]
@@ -32,7 +31,6 @@ pub mod whole_outcome;
 mod written;
 
 pub use self::digest::{Shift, Terms, digest};
-pub use self::first_digest::first_digest;
 pub use self::ops::{describe_replacement, ops_of, partial};
 pub use self::strings::Strings;
 pub use self::value::{Value, builds_a_key, changes_in, complete, describe, losses};

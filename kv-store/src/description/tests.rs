@@ -223,8 +223,6 @@ fn a_copy_on_another_clock_has_the_digest_that_its_source_expects() {
             let target = copy(&source, by_ms);
             assert_eq!(digest_of(&target, 0), digest_of(&source, by_ms), "{kind:?} {by_ms}");
             assert_eq!(digest_of(&target, 0) == digest_of(&source, 0), by_ms == 0, "{kind:?} {by_ms}");
-            let first = |store: &Store, by_ms| first_digest(store.get(KEY).unwrap(), Extent::Whole, by_ms);
-            assert_eq!(first(&target, 0), first(&source, by_ms), "{kind:?} {by_ms}");
         }
     }
 }
@@ -267,17 +265,13 @@ fn only_the_order_of_a_list_changes_the_digest() {
 /// Shards of different releases compare these.
 #[test]
 fn digests_stay_as_they_are() {
-    let sum = |digest: fn(&Store, Extent) -> u128| {
-        let both = |store: Store| digest(&store, Extent::Whole).wrapping_add(digest(&store, Extent::Outline));
-        let kinds = [Kind::String, Kind::Hash, Kind::List, Kind::Set, Kind::SortedSet, Kind::Stream];
-        kinds.map(|kind| both(store_with(&sample(kind, 3)))).into_iter().fold(0, u128::wrapping_add)
+    let sum = |store: Store| {
+        let of = |extent| digest(store.get(KEY).unwrap(), extent, Shift::none(NOW_MS), NOW_MS);
+        of(Extent::Whole).wrapping_add(of(Extent::Outline))
     };
-    let first = sum(|store, extent| first_digest(store.get(KEY).unwrap(), extent, 0));
-    let second = sum(|store, extent| digest(store.get(KEY).unwrap(), extent, Shift::none(NOW_MS), NOW_MS));
-    assert_eq!(
-        format!("{first:032x} {second:032x}"),
-        "0460c367cd5551f206ec3345f6611383 364212a23ec070c23a4359e6484f47f5"
-    );
+    let kinds = [Kind::String, Kind::Hash, Kind::List, Kind::Set, Kind::SortedSet, Kind::Stream];
+    let all = kinds.map(|kind| sum(store_with(&sample(kind, 3)))).into_iter().fold(0, u128::wrapping_add);
+    assert_eq!(format!("{all:032x}"), "364212a23ec070c23a4359e6484f47f5");
 }
 
 #[test]

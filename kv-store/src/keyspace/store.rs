@@ -141,8 +141,7 @@ impl Store {
 
     /// Like [`Store::set_level`], for an op that runs at another level than the store has. The ops
     /// of the store's own level stay known, and reservations and waiting parts keep their meaning.
-    #[doc(hidden)]
-    pub fn set_op_level(&mut self, level: u16) {
+    pub(crate) fn set_op_level(&mut self, level: u16) {
         assert!((1..=Store::LEVEL_MAX).contains(&level), "this release does not support feature level {level}");
         self.level = level;
         self.state.has_level_5_settings = level >= FORMULAS_SINCE;

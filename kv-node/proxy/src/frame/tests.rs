@@ -36,7 +36,7 @@ fn frames_arrive_as_they_were_and_only_whole() {
 #[test]
 fn the_bytes_stay_the_same() {
     let hello = Hello::Client(ClientHello { id: 1, attempt: 2, resumes: true, ..ClientHello::default() });
-    let request = b"*2\r\n$9\r\nKV.ATTACH\r\n$22\r\n\x01\x02\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\0\x01\0\0\r\n";
+    let request = b"*2\r\n$9\r\nKV.ATTACH\r\n$22\r\n\x01\x02\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\0\x01\x01\x01\r\n";
     assert_eq!(hello.to_request(), request);
     assert!(Hello::decode(&request[24..46]) == Ok(hello));
 
@@ -64,15 +64,7 @@ fn the_bytes_stay_the_same() {
 
 #[test]
 fn the_bytes_of_all_flags_and_of_an_end_stay_the_same() {
-    let hello = Hello::Client(ClientHello {
-        id: 1,
-        attempt: 2,
-        is_remote: false,
-        resumes: true,
-        keeps_messages: true,
-        allows_dormancy: true,
-        serves_shards: true,
-    });
+    let hello = Hello::Client(ClientHello { id: 1, attempt: 2, is_remote: false, resumes: true, serves_shards: true });
     let request = b"*2\r\n$9\r\nKV.ATTACH\r\n$23\r\n\x01\x02\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\0\x01\x01\x01\x01\r\n";
     assert_eq!(hello.to_request(), request);
     assert!(Hello::decode(&request[24..47]) == Ok(hello));

@@ -125,15 +125,7 @@ fn ended_by_node(frame: &ToProxy<'_>) -> Option<Detach> {
 fn new_hello(proxy: &Proxy, is_remote: bool) -> ClientHello {
     let id = getrandom::u64().expect("the system has random numbers");
     let serves_shards = proxy.options.serves_shards;
-    ClientHello {
-        id,
-        attempt: 0,
-        is_remote,
-        resumes: false,
-        keeps_messages: true,
-        allows_dormancy: true,
-        serves_shards,
-    }
+    ClientHello { id, attempt: 0, is_remote, resumes: false, serves_shards }
 }
 
 impl<'a> Relay<'a> {

@@ -150,7 +150,7 @@ fn a_cluster_gets_newer_commands_with_their_fallbacks() {
         "XADD k 1-0 f v",
         "XSETID k 2-0 ENTRIESADDED 2 MAXDELETEDID 2-0",
         "XCFGSET k IDMP-DURATION 100 IDMP-MAXSIZE 100",
-        "KV.XIDMPRECORD k p m 2-0 or []",
+        "KV.XIDMPRECORD k p m 2-0",
         "XGROUP CREATE k g 1-0 MKSTREAM ENTRIESREAD 1",
         "XNACK k g FAIL IDS 1 1-0 RETRYCOUNT 4 FORCE or [XCLAIM k g  0 1-0 TIME 0 RETRYCOUNT 4 FORCE JUSTID]",
     ];

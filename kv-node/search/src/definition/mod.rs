@@ -38,8 +38,6 @@ pub struct Definition {
     pub(crate) stop_words: Option<BTreeSet<Vec<u8>>>,
     pub(crate) language: Language,
     pub(crate) fields: Vec<Field>,
-    /// Whether `SCHEMA ADD` stands between two fields.
-    has_divider: bool,
     pub(crate) formula: Formula,
 }
 
@@ -186,11 +184,6 @@ impl Definition {
     /// The names by which queries call its fields.
     pub fn field_names(&self) -> impl Iterator<Item = &Bytes> {
         self.fields.iter().map(|field| &field.name)
-    }
-
-    /// Whether release 0.1.4 cannot parse its words.
-    pub fn has_newer_words(&self) -> bool {
-        self.language != Language::ENGLISH || self.has_divider
     }
 
     /// The language in which a text field is stemmed, if it is.

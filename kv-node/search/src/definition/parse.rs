@@ -76,7 +76,6 @@ impl Definition {
             stop_words: None,
             language: Language::ENGLISH,
             fields: Vec::new(),
-            has_divider: false,
             formula: Formula::V1,
         };
         let mut words = Words::new(written);
@@ -87,7 +86,9 @@ impl Definition {
         }
         let mut filtered_count = 0;
         while !words.is_empty() {
-            definition.has_divider |= !definition.fields.is_empty() && words.accept_both("SCHEMA", "ADD");
+            if !definition.fields.is_empty() {
+                words.accept_both("SCHEMA", "ADD");
+            }
             let field = read_field(&mut words, definition.is_json, meaning, &mut respellings)?;
             if definition.field(&field.name).is_some() {
                 return Err(mistake(format!("Duplicate field in schema - {}", shown(&field.name))));

@@ -56,11 +56,9 @@ fn added_fields_count_at_once_and_change_no_other_field() {
     let mut bench = Bench::new("SCHEMA t TEXT", &["a t cats weight 3", "b t cats weight heavy", "c u cats"]);
     bench.alter("schema add u TEXT NOSUFFIXTRIE");
     assert_eq!(bench.definition().words(), words("SCHEMA t TEXT u TEXT"));
-    assert!(!bench.definition().has_newer_words());
     bench.check("", &[("cat", "a b c")]);
 
     bench.alter("SCHEMA ADD weight NUMERIC");
-    assert!(bench.definition().has_newer_words());
     bench.check("", &[("cat", "a c"), ("@weight:[3 3]", "a")]);
     bench.catch_up();
     assert_eq!((bench.figure("hash_indexing_failures"), bench.figure("docs_outside_tables")), (1, 0));

@@ -44,10 +44,6 @@ pub(crate) struct Attachment {
     first_request: AtomicU64,
     /// The offset up to which the session takes input.
     pub(crate) input_limit: AtomicU64,
-    /// Whether the proxy keeps the client's unread messages, and enforces their limit.
-    pub(crate) keeps_messages: bool,
-    /// Whether the proxy lets an idle link be silent.
-    pub(crate) allows_dormancy: bool,
     /// Present if the proxy has a port for each shard.
     pub(crate) ports: Option<Arc<ProxyPorts>>,
     /// Makes the digests of its requests unpredictable for the client.
@@ -114,7 +110,7 @@ struct Scripts {
 
 impl Attachment {
     pub(crate) fn new(hello: ClientHello, term: Term) -> Attachment {
-        let ClientHello { id, attempt, keeps_messages, allows_dormancy, serves_shards, .. } = hello;
+        let ClientHello { id, attempt, serves_shards, .. } = hello;
         let (first_request, input_limit, needs_token, departure, ending, wait, scripts) = Default::default();
         Attachment {
             id,
@@ -122,8 +118,6 @@ impl Attachment {
             term,
             first_request,
             input_limit,
-            keeps_messages,
-            allows_dormancy,
             ports: serves_shards.then(Arc::default),
             salt: getrandom::u32().expect("the system has random numbers"),
             needs_token,

@@ -10,7 +10,7 @@ pub(crate) mod first_values;
 pub(crate) mod followers;
 pub mod given_options;
 pub mod hash_function;
-pub mod levels;
+mod levels;
 pub(crate) mod peers;
 mod preparation;
 pub(crate) mod presence;
@@ -21,7 +21,7 @@ pub(crate) mod staleness;
 pub(crate) mod stalls;
 mod submit;
 
-use std::sync::atomic::AtomicU16;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -47,8 +47,8 @@ pub struct Replication {
     catch_up: CatchUp,
     pub(crate) started: Instant,
     id: OnceLock<NodeId>,
-    /// The highest feature level of the store that this node has seen.
-    level: AtomicU16,
+    /// Whether this node has seen the cluster at this release's level.
+    is_upgraded: AtomicBool,
     pub(crate) bootstrap: Bootstrap,
     pub(crate) given_options: GivenOptions,
     confirmed: Confirmed,
@@ -69,7 +69,7 @@ impl Replication {
             stalls: Arc::new(Stalls::new(started)),
             started,
             id: OnceLock::new(),
-            level: AtomicU16::new(1),
+            is_upgraded: AtomicBool::new(false),
             bootstrap: Bootstrap::default(),
             given_options: GivenOptions::default(),
             confirmed: Confirmed::default(),

@@ -53,7 +53,6 @@ use crate::options::ShardOptions;
 use crate::ownership::SlotState;
 use crate::pubsub::PubSub;
 use crate::replication::Replication;
-use crate::replication::levels::Feature;
 
 /// How long a request waits for a hand-over. Only a shard without a quorum makes it that long.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
@@ -215,15 +214,6 @@ impl Shards {
         let level_of = |number| self.reports.read().get(&number).map_or(0, |shard| shard.store_level);
         let mut others = directory::registered(&self.local(), &own).into_iter().filter(|shard| *shard != own.shard);
         others.all(|number| level_of(number) >= kv_store::Store::LEVEL_MAX)
-    }
-
-    /// Whether all other shards have a feature. One that came after shards needs their reports.
-    pub(crate) fn do_others_have(&self, feature: Feature) -> bool {
-        let Some(own) = self.host().ownership() else { return true };
-        let known = if own.roster.is_some() { Feature::ShardRoster } else { Feature::Shards };
-        let level_of = |number| self.reports.read().get(&number).map_or(0, |shard| shard.store_level);
-        let mut others = directory::registered(&self.local(), &own).into_iter().filter(|shard| *shard != own.shard);
-        feature.level() <= known.level() || others.all(|number| feature.exists_at(level_of(number)))
     }
 }
 

@@ -4,7 +4,6 @@ mod absent;
 mod argument;
 mod catalog;
 mod error;
-pub(crate) mod feature;
 pub(crate) mod flags;
 mod groups;
 pub(crate) mod keys;

@@ -407,9 +407,7 @@ fn joined(parts: impl Iterator<Item = String>) -> Option<String> {
     parts.reduce(|all, next| format!("{all}; {next}"))
 }
 
-// `kv-node status` makes the following messages for older releases too, which send only the facts.
-
-pub const UNDECIDED_TEXT: &str = "the nodes have different states, and no majority agrees: start the nodes that \
+const UNDECIDED_TEXT: &str = "the nodes have different states, and no majority agrees: start the nodes that \
      are down. kv-node verify lists the keys";
 
 pub fn unarchived_text(shard: u64) -> String {
@@ -419,16 +417,16 @@ pub fn unarchived_text(shard: u64) -> String {
     )
 }
 
-pub fn disk_full_text(id: u64) -> String {
+fn disk_full_text(id: u64) -> String {
     format!("the disk of node {id} is full: free space on it, or delete data")
 }
 
-pub fn disk_low_text(id: u64, free_bytes: u64) -> String {
+fn disk_low_text(id: u64, free_bytes: u64) -> String {
     let free = show_bytes(free_bytes);
     format!("the disk of node {id} is nearly full ({free} free): free space before the node refuses writes")
 }
 
-pub fn clock_skew_text(id: u64, ahead_ms: i64) -> Option<String> {
+fn clock_skew_text(id: u64, ahead_ms: i64) -> Option<String> {
     let direction = if ahead_ms > 0 { "ahead of" } else { "behind" };
     let seconds = ahead_ms.unsigned_abs() as f64 / 1000.0;
     (ahead_ms.abs() > CLOCK_DIFFERENCE_MS_MAX)

@@ -34,7 +34,6 @@ impl Parser {
         options.databases_count = databases_count.try_into().unwrap_or(u32::MAX);
         let mut client =
             Client::new(0, Node::with_options(Arc::new(ServerBackend::new(NodeId::new(1))), about, options));
-        client.node.replication.assume_newest_level();
         // As within the `MULTI` of a batch.
         client.in_transaction_or_script = true;
         Parser { client, runtime }

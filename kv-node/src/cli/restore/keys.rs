@@ -256,8 +256,7 @@ impl Request {
 
     fn send(&self, route: Route<'_>) -> Result<(), ClientError> {
         match (route.call(&self.words), self.fallback.as_deref()) {
-            // An empty fallback would leave data out for want of a permission.
-            (Err(ClientError::Refused { text, .. }), Some(fallback @ [_, ..])) if text.starts_with("NOPERM") => {
+            (Err(ClientError::Refused { text, .. }), Some(fallback)) if text.starts_with("NOPERM") => {
                 route.call(fallback).map(drop)
             }
             (reply, _) => reply.map(drop),

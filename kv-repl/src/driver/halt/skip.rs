@@ -56,7 +56,7 @@ pub enum SkipError {
         /// The member.
         node: NodeId,
     },
-    /// This member is down, has lost its disk, runs an earlier release, or does not halt.
+    /// This member is down, has lost its disk, or does not halt.
     #[error("node {node} cannot be asked whether it has applied the entry")]
     NoAnswer {
         /// The member.

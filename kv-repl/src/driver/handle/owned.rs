@@ -9,7 +9,6 @@ use crate::driver::error::WriteError;
 use crate::driver::kept_notes::Note;
 use crate::driver::ownership::Ownership;
 use crate::driver::traits::StateMachine;
-use crate::levels::LEVEL_FLOOR;
 use crate::types::{Index, kind};
 
 /// A command with its [`Ownership`].
@@ -26,14 +25,8 @@ impl OwnedCommand {
     }
 }
 
-/// Whether the cluster has owned commands. The applied state decides: a level that is not committed
-/// may be lost, and an earlier release would not use up the number of such a command.
-pub fn has_owned_commands<S: StateMachine>(replica: &Replica<S>) -> bool {
-    replica.inner.shared.look().configuration().levels().replication >= LEVEL_FLOOR
-}
-
 /// Like [`Replica::write_all_with_indexes`]. A command whose term has ended gets
-/// [`WriteError::GivenUp`]. The cluster must [have](has_owned_commands) such commands.
+/// [`WriteError::GivenUp`].
 pub fn write_owned<S: StateMachine>(
     replica: &Replica<S>,
     commands: Vec<OwnedCommand>,

@@ -9,7 +9,7 @@
 //! answer to Read                := the bytes of that file from the offset on
 //! ```
 //!
-//! Numbers are little-endian `u64`. A failure, and an earlier release, answer with no bytes.
+//! Numbers are little-endian `u64`. A failure answers with no bytes.
 
 use std::fs::File;
 use std::io;

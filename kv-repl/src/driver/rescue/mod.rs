@@ -82,8 +82,7 @@ async fn find_way_on<S: StateMachine>(party: &Party<S>, entry: EntryId) -> Strin
     format!("restarting with the state of a node that has applied entry {}", entry.index)
 }
 
-/// A halted leader takes no writes, so any voter that has not halted is a better one. Those of an
-/// earlier release do not answer.
+/// A halted leader takes no writes, so any voter that has not halted is a better one.
 async fn pass_leadership_on<S: StateMachine>(party: &Party<S>, entry: EntryId) -> Infallible {
     loop {
         for peer in party.members().into_iter().filter(|member| member.id != party.halting.me.id) {

@@ -6,8 +6,7 @@ use super::epochs::OwnEpochs;
 use crate::configuration::{put_member, take_member};
 use crate::types::{HardState, Member, Term};
 
-/// The older version is written until the cluster's level is raised, so that release 0.1.0 can
-/// still read it.
+/// The older version is written while the cluster remembers no epochs.
 const BLOB_VERSION: u8 = 4;
 const BLOB_VERSION_WITH_EPOCHS: u8 = 5;
 const BLOB_BYTES: usize = 16 + 8 + 1 + 16 + 8 + 1;

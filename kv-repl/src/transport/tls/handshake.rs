@@ -92,7 +92,7 @@ fn name_failure(error: io::Error) -> io::Error {
     }
 }
 
-/// A shared port of an earlier release closes the connection without an answer.
+/// A port without TLS may also close the connection without an answer.
 fn may_be_plain(error: &io::Error) -> bool {
     let is_closed = Unanswered::is_cause_of(error) && error.kind() != ErrorKind::TimedOut;
     is_closed || Mismatch::of(error) == Some(Mismatch::AcceptorIsPlain)

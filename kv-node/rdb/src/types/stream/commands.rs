@@ -120,7 +120,6 @@ fn configure(out: &mut KeyCommands<'_>, seconds: u64, count: u64) {
 }
 
 fn remember(out: &mut KeyCommands<'_>, producer: &[u8], message: &[u8], id: StreamId) {
-    let key = out.key;
     let id_text = text(id);
     let arguments = [producer, message, &id_text];
     match out.receiver {
@@ -134,8 +133,8 @@ fn remember(out: &mut KeyCommands<'_>, producer: &[u8], message: &[u8], id: Stre
             }
             match stream.get(id) {
                 Some(_) => out.add("XIDMPRECORD", &arguments),
-                // A cluster with nodes of release 0.1.3 cannot be given the key of a deleted entry.
-                None => out.add_with_fallback(&[b"KV.XIDMPRECORD", key, producer, message, &id_text], &[]),
+                // The command of Redis takes no key of a deleted entry.
+                None => out.add("KV.XIDMPRECORD", &arguments),
             }
         }
     }

@@ -104,11 +104,6 @@ impl Users {
         self.all == other.all
     }
 
-    /// Whether one of them is restricted to some databases.
-    pub(crate) fn have_database_rules(&self) -> bool {
-        self.all.values().flat_map(|user| &user.selectors).any(|selector| selector.describe_databases().is_some())
-    }
-
     /// All users, in the order of their names.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&Bytes, &User)> {
         self.all.iter().map(|(name, user)| (name, &**user))

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_node_resp::{Code, Effect, Frame};
+use kv_repl::health::Obstacle;
 use kv_repl::members::{LevelError, MembershipError, TransferError};
 use kv_repl::raft::TransferRefused;
 use kv_repl::status::PeerProblem;
@@ -194,6 +195,10 @@ fn why_pending(node: &Node, id: NodeId, is_removal: bool) -> String {
 /// meanwhile.
 async fn check_now(node: &Node, login: &Login, request: &[Bytes]) -> Result<(), CommandError> {
     if node.backend.barrier().await.is_err() {
+        if node.backend.obstacle() == Some(Obstacle::LevelTooLow) {
+            let reason = "this node changes no members below the feature level of release 0.1.6: ask the leader";
+            return Err(Code::Loading.because(reason).with(Effect::NotChanged).into());
+        }
         let reason = "no leader confirmed in time that this user has permission to change the membership";
         return Err(Code::TryAgain.because(reason).with(Effect::NotChanged).into());
     }

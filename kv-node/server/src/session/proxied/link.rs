@@ -352,7 +352,7 @@ impl Link {
     fn may_be_dormant(&self) -> bool {
         let is_in_transaction = self.token.first < self.token.answered;
         let has_positions = self.holds_floor || self.has_subscriptions || is_in_transaction;
-        self.refreshes_count >= DORMANT_AFTER_COUNT && !has_positions && self.attachment.allows_dormancy
+        self.refreshes_count >= DORMANT_AFTER_COUNT && !has_positions
     }
 
     /// Puts one frame with letters, which a proxy may keep within their limit.
@@ -363,7 +363,7 @@ impl Link {
     ) -> io::Result<()> {
         let options::MessageLimit { hard_bytes, soft_bytes, soft_s } = *self.node.options.message_limit.read();
         let limit = MessageLimit { hard_bytes, soft_bytes, soft_s };
-        if self.attachment.keeps_messages && mem::replace(&mut self.sent_message_limit, limit) != limit {
+        if mem::replace(&mut self.sent_message_limit, limit) != limit {
             outbox.put([encoded(&ToProxy::MessageLimit(limit))]).inspect_err(|_| _ = self.connection.move_at_once())?;
         }
         self.put(outbox, letters, Following::Letters)

@@ -341,7 +341,7 @@ pub(super) async fn until(holds: impl Fn() -> bool) {
 pub(super) struct Connection(pub(super) DuplexStream);
 
 impl Connection {
-    /// Opens a link as a proxy of the first release would, always for the same client.
+    /// Opens a link as a proxy would, always for the same client.
     pub(super) async fn link(node: &Arc<Node>, attempt: u64, resumes: bool) -> Connection {
         let hello = ClientHello { id: 7, attempt, resumes, ..ClientHello::default() };
         let mut link = connect(node);
