@@ -12,6 +12,7 @@ pub(crate) mod collection;
 pub(crate) mod condition;
 pub(crate) mod decode;
 pub(crate) mod effects;
+mod expiring;
 mod fast_hash;
 pub(crate) mod format;
 pub(crate) mod level;
@@ -21,7 +22,6 @@ pub(crate) mod peek;
 pub(crate) mod prefetch;
 pub(crate) mod prepare;
 mod strict;
-mod unconditional;
 
 use kv_wal::Index;
 

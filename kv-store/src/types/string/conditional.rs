@@ -244,7 +244,7 @@ impl BoundedIncrement {
     }
 
     /// The expiry time that it gives a key after the increment, and when; `None` if that stays.
-    pub(crate) fn expiry_change(&self) -> Option<(Expiry, ExpiryCondition)> {
+    fn expiry_change(&self) -> Option<(Expiry, ExpiryCondition)> {
         match (self.deadline, self.if_no_expiry) {
             (Expiry::Keep, _) | (Expiry::None, true) => None,
             (Expiry::None, false) => Some((Expiry::None, ExpiryCondition::IfAny)),
@@ -323,15 +323,6 @@ mod tests {
         expected[1].encode(&mut bytes);
         assert_eq!(bytes, [25, 2, 4, 0, 2, 0]);
         assert_eq!(Outcome::decode(&bytes.into()).as_ref(), Ok(&expected[1]));
-    }
-
-    #[test]
-    fn ops_of_earlier_levels_repeat_an_increment_without_naming_the_time_of_its_key() {
-        let space = crate::Space::new(2);
-        let op = ConditionalOp::Increment(limiter().into()).on(b"k").in_space(space);
-        let expire = Op::ExpireIn { key: b"k", after_ms: 1000, condition: ExpiryCondition::IfNone, want_value: false };
-        let plain = [Op::Increment { key: b"k", by: 1 }, expire].map(|op| op.in_space(space));
-        assert_eq!(op.without_condition(&Outcome::Decimals(vec![whole(2), whole(1)])), Some(plain.into()));
     }
 
     #[test]
