@@ -37,9 +37,9 @@ pub(crate) fn kept_messages_bytes_max() -> usize {
 
 /// A replicated store. [`Replica<Store>`](Replica) implements it; [`Node`](crate::Node) runs on it.
 ///
-/// A backend that applies ops to a [`Store`] of its own must raise that to [`Store::LEVEL_MAX`] with
-/// [`Store::set_level`]. The server submits the ops of all levels. A command whose op the store does
-/// not know gets an error that says so.
+/// A backend that applies ops to a [`Store`] of its own must raise that to [`Store::LEVEL_MAX`]
+/// with [`Store::set_level`]. The server submits the ops of all levels. A command whose op the
+/// store does not know gets an error that says so.
 pub trait Backend: Send + Sync + 'static {
     /// Replicates ops in this order, and returns one result for each.
     fn submit(&self, ops: Vec<Bytes>) -> BoxFuture<'_, Vec<Result<Outcome, WriteError>>>;

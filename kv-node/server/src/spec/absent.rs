@@ -21,8 +21,8 @@ const CATEGORIES: [&str; 8] = ["search", "json", "timeseries", "bloom", "cuckoo"
 /// What the commands of those modules begin with.
 const MODULES: [&str; 8] = ["ft.", "json.", "ts.", "bf.", "cf.", "cms.", "topk.", "tdigest."];
 
-/// Whether this name in lower case is such a command, or such a category after `@`. The node may have
-/// it by now.
+/// Whether this name in lower case is such a command, or such a category after `@`. The node may
+/// have it by now.
 pub(crate) fn is_absent(name: &str) -> bool {
     // Rules are stored as text, in which other characters have a meaning.
     let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._".contains(&byte));
