@@ -34,6 +34,7 @@ const OUTPUT: u8 = 1;
 const READY: u8 = 2;
 const ATTACHED: u8 = 3;
 const MOVE: u8 = 4;
+const MESSAGE_LIMIT: u8 = 7;
 
 #[test]
 fn nodes_of_19b04c3e_keep_their_cluster_key_and_resume_the_clients_of_its_proxy() {
@@ -75,10 +76,10 @@ fn resume(address: &str, links: &Path, client: &str) -> io::Result<Link> {
     Ok(link)
 }
 
-/// Adds the two flags, both off, without which a node refuses the proxy as older than 0.1.6.
+/// Adds the two flags without which a node refuses the proxy as older than 0.1.6.
 fn with_later_flags(request: &[u8]) -> Vec<u8> {
     let hello = request.strip_prefix(b"*2\r\n$9\r\nKV.ATTACH\r\n$20\r\n").expect("the hello of a client");
-    [b"*2\r\n$9\r\nKV.ATTACH\r\n$22\r\n", &hello[..20], b"\0\0\r\n"].concat()
+    [b"*2\r\n$9\r\nKV.ATTACH\r\n$22\r\n", &hello[..20], b"\x01\x01\r\n"].concat()
 }
 
 /// The proxy's end of a link. Reading it gives the bytes for the client.
@@ -92,7 +93,7 @@ struct Link {
 }
 
 impl Link {
-    /// Returns the body of the next frame.
+    /// Returns the body of the next frame, apart from limits of messages.
     fn expect_frame(&mut self, wanted: u8) -> io::Result<Vec<u8>> {
         let mut head = [0; 5];
         self.stream.read_exact(&mut head)?;
@@ -103,6 +104,9 @@ impl Link {
 
         let mut body = vec![0; u32::from_le_bytes(length) as usize];
         self.stream.read_exact(&mut body)?;
+        if kind == MESSAGE_LIMIT {
+            return self.expect_frame(wanted);
+        }
         assert_eq!(kind, wanted, "{}", body.escape_ascii());
         Ok(body)
     }
