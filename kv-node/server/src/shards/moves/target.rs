@@ -28,6 +28,9 @@ const LAG_IGNORED_MS: u64 = 50;
 /// The hand-over waits for the lag, and TTLs grow by it. With a larger one, the move fails.
 const LAG_MS_MAX: u64 = 1000;
 const CANNOT_STORE: &str = "the target cannot store a key: it may run an earlier release, or wait for kv-node upgrade";
+/// Release 0.1.6 asks for the digest of 0.1.3 while a cluster of that release has no id yet.
+const OTHER_DIGEST: &str = "the source asks for a digest that the target does not have: start all shards, so that \
+     their cluster gets its id, or upgrade the source";
 
 pub(in crate::shards) async fn answer(host: &dyn Host, Message { head, items }: Message<Request>) -> Reply {
     match head {
@@ -42,7 +45,7 @@ pub(in crate::shards) async fn answer(host: &dyn Host, Message { head, items }: 
             let (state, _) = copy_at(host, attempt, at_ms)?;
             let digest = |item: &Bytes| {
                 let (byte, key) = item.split_first().ok_or_else(Failure::malformed)?;
-                let extent = digest::extent_of(*byte).ok_or_else(Failure::malformed)?;
+                let extent = digest::extent_of(*byte).ok_or_else(|| Failure::Refused(OTHER_DIGEST.to_owned()))?;
                 Ok(digest::of_key(&state, key, extent, Shift::none(state.clock_ms())))
             };
             Ok(digests(host, &state, keys.iter().map(digest).collect::<Result<_, Failure>>()?))
@@ -52,6 +55,7 @@ pub(in crate::shards) async fn answer(host: &dyn Host, Message { head, items }: 
             host.current().await?;
             list(host, attempt, at_ms, items.first().ok_or_else(Failure::malformed)?)
         }
+        Request::List { .. } => Err(Failure::Refused(OTHER_DIGEST.to_owned())),
         Request::Seal { attempt, claim } => set_seal(host, attempt, Some(claim)).await.map(|()| Answer::Done.into()),
         Request::Own { attempt, epoch, not_before_ms, is_sealed, announced_ms } => {
             // A shard that has replaced the target has no copy, and another clock.
