@@ -208,6 +208,7 @@ pub struct ArchiveStatus {
     /// For how many seconds the archive has lacked entries.
     pub lag_s: u64,
     /// Whether this is much longer than it should take.
+    #[serde(default)]
     pub behind: bool,
     /// What is wrong at present: failed uploads, copies, checks or retention, missing objects, or a
     /// recent gap.
