@@ -598,6 +598,18 @@ mod tests {
         assert_eq!((state.machine.count(), state.bootstrap), (1, Some(record)), "nothing was wiped");
     }
 
+    /// The state hash covers this form, so an old log must give the one that its release wrote.
+    #[test]
+    fn each_level_has_the_form_of_its_release() {
+        let founders = Configuration::new(vec![Member::new(NodeId::new(1), Incarnation::new(7))]);
+        let version_at = |replication| {
+            let mut state = Replicated::<Counter>::empty();
+            state.configure(founders.with_levels(Levels { replication, machine: 1 }));
+            state.blob()[0]
+        };
+        assert_eq!([1, 2, 3, 4, 5, 6, 7, 8].map(version_at), [3, 4, 4, 4, 5, 5, 5, 5]);
+    }
+
     /// The command was delayed until its node had restarted. It must not overwrite later writes.
     #[test]
     fn a_command_of_an_ended_session_is_not_executed() {
