@@ -23,8 +23,6 @@ pub mod concurrency;
 mod driver;
 mod groups;
 pub mod guides;
-#[doc(hidden)]
-pub mod internal;
 #[cfg(feature = "serde")]
 pub mod json;
 pub mod message;
@@ -42,6 +40,8 @@ pub mod testing;
 mod topics;
 pub mod transport;
 pub mod types;
+#[doc(hidden)]
+pub mod unstable;
 
 #[doc(no_inline)]
 pub use bytes::Bytes;
@@ -66,3 +66,5 @@ pub use store::{ReplicatedStore, StoreError};
 pub use topics::{backups, calls, changes, health, machine, marks, members, recovery, status, storage};
 pub use types::NodeId;
 pub(crate) use types::{configuration, entries, levels};
+#[doc(hidden)]
+pub use unstable as internal;

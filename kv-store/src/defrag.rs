@@ -4,7 +4,7 @@
 //! allocations in short steps. The excess may have other causes, such as a checkpoint or the
 //! program's own data, so a pass that gains nothing makes the next one wait longer.
 //!
-//! A program that is short of memory can [hurry](crate::internal::hurry_defragmentation) the
+//! A program that is short of memory can [hurry](crate::unstable::hurry_defragmentation) the
 //! passes.
 //!
 //! The stores of a process share its allocator, so one thread serves them all.

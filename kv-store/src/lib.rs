@@ -14,8 +14,6 @@ pub mod defrag;
 #[doc(hidden)]
 pub mod description;
 pub mod guides;
-#[doc(hidden)]
-pub mod internal;
 mod keyspace;
 mod op;
 mod outcome;
@@ -26,6 +24,8 @@ mod system;
 pub mod testing;
 mod topics;
 mod types;
+#[doc(hidden)]
+pub mod unstable;
 
 pub use base::expiry::{Expiry, ExpiryCondition};
 pub use base::kind::{Kind, WrongType};
@@ -54,3 +54,5 @@ pub use storage::value::{StoredValue, StoredValueRef};
 pub use topics::durable;
 pub use topics::{integrity, journal, limits, memory, transactions, values};
 pub use types::string::put::{Condition, PutManyCondition};
+#[doc(hidden)]
+pub use unstable as internal;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kv_store::internal::slot_of;
+use kv_store::unstable::slot_of;
 
 use crate::resharding::owners;
 use crate::servers::Servers;

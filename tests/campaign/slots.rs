@@ -5,7 +5,7 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::LazyLock;
 
-use kv_store::internal::{SLOTS_COUNT, slot_of};
+use kv_store::unstable::{SLOTS_COUNT, slot_of};
 
 /// The slots that the operator moves back and forth. They are the lowest ones, because redis-cli
 /// can move only the lowest slots of a shard.

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
-use kv_store::internal::Slots;
+use kv_store::unstable::Slots;
 use serde_json::Value;
 
 use super::Sharded;

@@ -202,12 +202,12 @@ fn the_driver_has_no_circles() {
 const LAYERS: [(&str, &str); 3] = [
     (
         "kv-store/src",
-        "system defrag base storage outcome keyspace types op description collections persist topics internal \
+        "system defrag base storage outcome keyspace types op description collections persist topics unstable \
          testing guides",
     ),
     (
         "kv-repl/src",
-        "planted system types message codec raft transport driver groups store topics internal collections json blocking \
+        "planted system types message codec raft transport driver groups store topics unstable collections json blocking \
          concurrency testing guides",
     ),
     (

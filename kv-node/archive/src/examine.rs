@@ -4,8 +4,8 @@
 //! that lacks one of them after the barrier was rolled back with its whole cluster. A follower that
 //! lags waits at the barrier, and a deposed leader fails there.
 
-use kv_repl::internal::EntriesError;
 use kv_repl::types::{Entry, EntryId};
+use kv_repl::unstable::EntriesError;
 use kv_repl::{Consistency, ReadError, Replica};
 use kv_store::Store;
 use tracing::warn;

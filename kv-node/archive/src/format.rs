@@ -67,7 +67,7 @@ impl Part {
     }
 }
 
-/// The value of [`kv_store::internal::SLOTS_SETTING`]; empty if the cluster is no longer sharded.
+/// The value of [`kv_store::unstable::SLOTS_SETTING`]; empty if the cluster is no longer sharded.
 pub(crate) struct SlotsRecord {
     pub(crate) setting: Bytes,
 }

@@ -9,9 +9,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_repl::internal::clock_ms_for;
+use kv_repl::unstable::clock_ms_for;
 use kv_repl::{Consistency, Replica};
-use kv_store::internal::SLOTS_SETTING;
+use kv_store::unstable::SLOTS_SETTING;
 use kv_store::{Index, Store};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};

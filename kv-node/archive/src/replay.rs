@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use kv_repl::internal::{Replay, ReplayError};
 use kv_repl::types::{Entry, EntryId};
-use kv_store::internal::SLOTS_SETTING;
+use kv_repl::unstable::{Replay, ReplayError};
+use kv_store::unstable::SLOTS_SETTING;
 use kv_store::{Index, ReadView, Store};
 
 use super::names::HashName;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_repl::Replica;
-use kv_store::internal::SLOTS_SETTING;
+use kv_store::unstable::SLOTS_SETTING;
 use kv_store::{Index, Store};
 use tokio::time::sleep;
 

@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_node_util::hex::hex;
-use kv_repl::internal::{EntriesError, Step, log_bytes_after};
 use kv_repl::types::{Entry, EntryId, kind};
+use kv_repl::unstable::{EntriesError, Step, log_bytes_after};
 use kv_repl::{ReadError, Replica};
 use kv_store::{Index, Store};
 use thiserror::Error;

@@ -2,8 +2,8 @@
 
 use kv_node_resp::BULK_BYTES_MAX;
 use kv_store::description::Piece;
-use kv_store::internal::LEVEL_FLOOR;
 use kv_store::journal::{Edit, ExpirySource};
+use kv_store::unstable::LEVEL_FLOOR;
 use kv_store::{Expiry, Op, OpError, Space};
 use thiserror::Error;
 

@@ -22,7 +22,7 @@ pub use codec::{
 pub use codec::{Oversized, Recorded, RecordedDecoder};
 pub use frame::{Frame, Protocol, ReplyEncoder};
 pub use inline::split_words;
-pub use kv_store::internal::parse_integer;
+pub use kv_store::unstable::parse_integer;
 pub use refusal::{Code, Effect, Refusal};
 pub use reply::{ReplyError, ReplyReader};
 

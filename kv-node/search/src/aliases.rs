@@ -8,7 +8,7 @@
 //! on shards the two changes can overlap. So an alias whose index is absent counts as absent too.
 
 use bytes::Bytes;
-use kv_store::internal::{Rates, Reservation};
+use kv_store::unstable::{Rates, Reservation};
 use kv_store::{ReadView, Space};
 
 use crate::catalog::{self, NAME_BYTES_MAX};
@@ -76,7 +76,7 @@ mod tests {
     fn an_alias_has_one_encoding() {
         let state = ReadView::of_pairs(0, []);
         let value = encode(&state, b"a", b"index").unwrap();
-        assert_eq!(key_of(b"a"), [kv_store::internal::SCHEMA_PREFIX, b"alias:a"].concat());
+        assert_eq!(key_of(b"a"), [kv_store::unstable::SCHEMA_PREFIX, b"alias:a"].concat());
         assert_eq!(value, [&[1][..], &[0; 20], b"\x01index"].concat());
         assert_eq!(decode(&value), Some(&b"index"[..]));
         assert_eq!(encode(&state, &[b'a'; NAME_BYTES_MAX + 1], b"index"), Err(TOO_MANY));

@@ -8,8 +8,8 @@
 //! database 0 is flushed.
 
 use bytes::Bytes;
-use kv_store::internal::Reservation;
 use kv_store::memory::KEY_OVERHEAD_BYTES;
+use kv_store::unstable::Reservation;
 use kv_store::{ReadView, Space, end_of_prefix};
 
 use crate::definition::Definition;
@@ -142,7 +142,7 @@ mod tests {
         let definition = Definition::parse(b"i", &words).unwrap();
         let value = encode(&ReadView::of_pairs(0, []), &definition).unwrap();
         let (_, rest) = Reservation::decode(&value).unwrap();
-        assert_eq!(key_of(b"i"), [kv_store::internal::SCHEMA_PREFIX, b"search:i"].concat());
+        assert_eq!(key_of(b"i"), [kv_store::unstable::SCHEMA_PREFIX, b"search:i"].concat());
         assert_eq!(rest, b"\x01\x06\0\0\0SCHEMA\x01\0\0\0t\x03\0\0\0TAG");
         assert_eq!(decode(&value).unwrap(), words);
         assert_eq!(decode(&value[..value.len() - 1]), None);

@@ -3,7 +3,7 @@
 //! A definition is stored with its rates, so the store of any release counts the same. The rates
 //! also tell which formula it has: the two never give the same ones.
 
-use kv_store::internal::Rates;
+use kv_store::unstable::Rates;
 
 use crate::definition::{Definition, Field, FieldKind, Flag};
 use crate::tables::{BASE_BYTES, FIELD_BASE_BYTES, KEY_BYTES, VECTOR_BLOCK_BYTES_MAX};

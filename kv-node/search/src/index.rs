@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_node_resp::{Frame, Protocol};
-use kv_store::internal::{Slots, slot_of};
+use kv_store::unstable::{Slots, slot_of};
 use kv_store::{ReadView, Space, Version};
 
 use crate::aggregate::Rows;

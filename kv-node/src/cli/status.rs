@@ -9,7 +9,7 @@ use indicatif::HumanBytes;
 use kv_node_util::units::show_seconds;
 use kv_server::status::conditions::Condition;
 use kv_server::status::memory::MemoryStatus;
-use kv_store::internal::LEVEL_FLOOR;
+use kv_store::unstable::LEVEL_FLOOR;
 use serde_json::json;
 
 use super::doctor::is_loopback;

@@ -329,7 +329,7 @@ fn gone(from: Index, oldest: Index) -> String {
 #[doc = include_str!("../doc/node.md")]
 /// let first = node.first_kept_entry();
 /// assert!(node.applied_entries(first, 1 << 20).is_ok());
-/// let gone = internal::EntriesError::Gone { from: first.prev(), oldest: first };
+/// let gone = unstable::EntriesError::Gone { from: first.prev(), oldest: first };
 /// assert_eq!(node.applied_entries(first.prev(), 1 << 20), Err(gone));
 #[doc = include_str!("../doc/end.md")]
 /// ```

@@ -15,7 +15,7 @@ use std::any::{Any, TypeId};
 #[cfg(feature = "store")]
 use kv_store::Store;
 #[cfg(feature = "store")]
-use kv_store::internal::limit_for_floor;
+use kv_store::unstable::limit_for_floor;
 
 use crate::driver::shared::Shared;
 use crate::driver::traits::StateMachine;
@@ -26,7 +26,7 @@ use crate::types::{Levels, Term};
 pub(crate) fn levels<S: StateMachine>() -> Levels {
     #[cfg(feature = "store")]
     if TypeId::of::<S>() == TypeId::of::<Store>() {
-        return Levels { replication: LEVEL_FLOOR, machine: kv_store::internal::LEVEL_FLOOR };
+        return Levels { replication: LEVEL_FLOOR, machine: kv_store::unstable::LEVEL_FLOOR };
     }
     Levels { replication: LEVEL_FLOOR, ..Levels::FIRST }
 }

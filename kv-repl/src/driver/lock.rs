@@ -1,4 +1,4 @@
-//! What the holder of a [`LogLock`](crate::internal::LogLock) and the event loop tell each other.
+//! What the holder of a [`LogLock`](crate::unstable::LogLock) and the event loop tell each other.
 
 use std::ops::Range;
 use std::time::{Duration, Instant};

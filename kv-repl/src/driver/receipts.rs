@@ -46,7 +46,7 @@ impl ReceiptId {
     pub const BYTES: usize = 32;
 
     /// The id of a request from outside the cluster. Its owner must have the results of all its
-    /// requests with lower numbers: see [`notes_of`](crate::internal::notes_of).
+    /// requests with lower numbers: see [`notes_of`](crate::unstable::notes_of).
     pub fn of_owner(term: Term, owner: u64, number: u64) -> ReceiptId {
         ReceiptId { term, node: OUTSIDE, nonce: owner, number }
     }

@@ -156,7 +156,7 @@ impl ReplicatedStore {
     }
 
     /// A [backup](ReplicatedStore::backup) to which later entries can be applied, with the
-    /// replication state for [`Replay::begin`](crate::internal::Replay::begin).
+    /// replication state for [`Replay::begin`](crate::unstable::Replay::begin).
     ///
     /// `None` while expired keys are stored. A backup has none of them, but they count against the
     /// memory limit, so a replay without them could accept a write that the cluster refused. The

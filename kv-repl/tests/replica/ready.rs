@@ -104,7 +104,7 @@ async fn a_new_cluster_is_ready_when_it_knows_all_ops() {
     config.raises_level = false;
     let held = ReplicatedStore::open(config, place.network.transport(&address(4))).await.expect("it starts");
     held.wait_ready(PATIENCE).await.expect("it leads");
-    assert_eq!(held.local(|store, _| store.level()), kv_store::internal::LEVEL_FLOOR);
+    assert_eq!(held.local(|store, _| store.level()), kv_store::unstable::LEVEL_FLOOR);
     assert_eq!(held.apply(&expire).await, Ok(Outcome::NotDone));
     held.members().raise_level().await.expect("the only member knows it");
     assert_eq!(held.local(|store, _| store.level()), kv_store::Store::LEVEL_MAX);

@@ -19,10 +19,10 @@ const CUT_AHEAD_MS_MAX: u64 = 2000;
 
 /// The slots for which ownership alone does not decide whether a store sends the
 /// [notices](crate::journal::Message::Notice) of expired keys and fields. Its text can be the last
-/// line of [`SLOTS_SETTING`](crate::internal::SLOTS_SETTING). It changes nothing but these notices.
+/// line of [`SLOTS_SETTING`](crate::unstable::SLOTS_SETTING). It changes nothing but these notices.
 ///
 /// ```
-/// use kv_store::internal::HandOver;
+/// use kv_store::unstable::HandOver;
 ///
 /// let mut hand_over = HandOver::default();
 /// hand_over.released = Some((1_500, "0-99".parse()?));

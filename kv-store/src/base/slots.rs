@@ -12,7 +12,7 @@ pub const SLOTS_COUNT: u16 = 16_384;
 
 /// The name of the [setting](crate::Op::SetSetting) whose first line has the [`Slots`] that a store
 /// [owns](crate::ReadView::owns). Further lines are the program's, and the last one can be a
-/// [`HandOver`](crate::internal::HandOver). Write it only at [level 5](crate::Op#levels) or later:
+/// [`HandOver`](crate::unstable::HandOver). Write it only at [level 5](crate::Op#levels) or later:
 /// earlier releases ignore it.
 #[doc(hidden)]
 pub const SLOTS_SETTING: &[u8] = b"slots";
@@ -34,7 +34,7 @@ const CRC_TABLE: [u16; 256] = {
 /// The hash slot of a key. If it has a [hash tag](hash_tag), only that counts.
 ///
 /// ```
-/// use kv_store::internal::slot_of;
+/// use kv_store::unstable::slot_of;
 ///
 /// assert_eq!(slot_of(b"foo"), 12_182);
 /// assert_eq!(slot_of(b"{foo}:cart"), 12_182);
@@ -56,12 +56,12 @@ pub fn hash_tag(key: &[u8]) -> Option<&[u8]> {
 /// A set of hash slots. Its text is a list of ranges.
 ///
 /// ```
-/// use kv_store::internal::Slots;
+/// use kv_store::unstable::Slots;
 ///
 /// let (some, few): (Slots, Slots) = ("0-99,200".parse()?, "50-59".parse()?);
 /// assert_eq!((&some - &few).to_string(), "0-49,60-99,200");
 /// assert_eq!((&some & &few).len(), 10);
-/// # Ok::<(), kv_store::internal::SlotsError>(())
+/// # Ok::<(), kv_store::unstable::SlotsError>(())
 /// ```
 #[derive(Clone, PartialEq, Eq)]
 #[doc(hidden)]

@@ -247,7 +247,7 @@ impl ReadView {
         self.settings.as_ref()?.get(name)
     }
 
-    /// Whether a key is in the slots of [`SLOTS_SETTING`](crate::internal::SLOTS_SETTING), or there
+    /// Whether a key is in the slots of [`SLOTS_SETTING`](crate::unstable::SLOTS_SETTING), or there
     /// is no such setting. Other keys are on their way from or to another store: ops treat them
     /// like all keys, but they are never evicted, and cause no
     /// [notices](crate::journal::Message::Notice).

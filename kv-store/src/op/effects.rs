@@ -90,7 +90,7 @@ impl<'a> Op<'a> {
     /// [earlier ones](crate::Store::parts_of), which it cannot name.
     ///
     /// ```
-    /// use kv_store::internal::{Effect, NewExpiry};
+    /// use kv_store::unstable::{Effect, NewExpiry};
     /// use kv_store::{Op, Space};
     ///
     /// let mut effects = Vec::new();

@@ -3,8 +3,8 @@
 
 use kv_store::backup::Backup;
 use kv_store::checkpoint::CheckpointMeta;
-use kv_store::internal::{Rates, Reservation};
 use kv_store::memory::EVICTION_SETTING;
+use kv_store::unstable::{Rates, Reservation};
 use kv_store::values::json::{Binary, JsonChange, JsonOp, PathRef};
 use kv_store::{EntryId, Index, Op, Outcome, Space, Store, Term, backup, checkpoint};
 

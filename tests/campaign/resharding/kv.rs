@@ -22,7 +22,7 @@ impl Operator<'_> {
 
 impl Tools for KvNode {
     fn move_command(&self, operator: &Operator, plan: &Plan) -> Option<Command> {
-        let slots: kv_store::internal::Slots = plan.slots.iter().copied().collect();
+        let slots: kv_store::unstable::Slots = plan.slots.iter().copied().collect();
         let rate = if plan.is_slow { " --bytes-per-second 200kb" } else { "" };
         Some(operator.kv_node(&format!("shard move {slots} --to {}{rate}", plan.target)))
     }

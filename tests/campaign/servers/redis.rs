@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use kv_store::internal::SLOTS_COUNT;
+use kv_store::unstable::SLOTS_COUNT;
 
 use super::{Server, Servers};
 use crate::cluster::Process;

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 
-use kv_store::internal::{Slots, slot_of};
+use kv_store::unstable::{Slots, slot_of};
 use kv_store::{ReadView, Space, StoredValueRef};
 
 use super::encoder::Encoder;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kv_store::internal::{Slots, slot_of};
+use kv_store::unstable::{Slots, slot_of};
 
 use super::postings::{Edit, Id, Ordered, allocated_bytes, entry_bytes};
 

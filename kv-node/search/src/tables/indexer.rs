@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kv_store::ReadView;
-use kv_store::internal::Excerpt;
+use kv_store::unstable::Excerpt;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::postings::Id;

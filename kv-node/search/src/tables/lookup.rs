@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kv_store::internal::{Excerpt, Slots};
+use kv_store::unstable::{Excerpt, Slots};
 use roaring::RoaringBitmap;
 
 use super::collectors::{Collector, Groups};

@@ -35,7 +35,7 @@ mod vectors;
 mod words;
 
 use kv_store::StoredValueRef;
-use kv_store::internal::{ChangedKey, Excerpt};
+use kv_store::unstable::{ChangedKey, Excerpt};
 use roaring::RoaringBitmap;
 
 pub(crate) use self::collectors::Groups;

@@ -15,16 +15,16 @@ use kv_node_util::memory::part_of_memory;
 use kv_repl::calls::CallError;
 use kv_repl::changes::Watch;
 use kv_repl::health::Obstacle;
-use kv_repl::internal::clock_ms_for;
 use kv_repl::machine::StateCorruption;
 use kv_repl::marks::Mark;
 use kv_repl::members::{LevelError, MembershipError, TransferError};
 use kv_repl::status::{ReplicaStatus, Stats};
 use kv_repl::types::Levels;
+use kv_repl::unstable::clock_ms_for;
 use kv_repl::{Consistency, NodeId, ReadError, Replica, ReplicatedStore, Role, WriteError};
 use kv_store::backup::Backup;
 use kv_store::integrity::Corruption;
-use kv_store::internal::last_clock_step;
+use kv_store::unstable::last_clock_step;
 use kv_store::{Index, Outcome, ReadView, Store};
 
 /// The most that any node keeps of the newest messages, for the subscribers of a proxy.

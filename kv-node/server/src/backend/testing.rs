@@ -20,7 +20,7 @@ use kv_repl::transport::memory::MemoryNetwork;
 use kv_repl::types::{Configuration, Incarnation, Member};
 use kv_repl::{NodeId, ReadError, Replica, ReplicaConfig, Role, WriteError};
 use kv_store::backup::Backup;
-use kv_store::internal::LEVEL_FLOOR;
+use kv_store::unstable::LEVEL_FLOOR;
 use kv_store::{Index, Op, Outcome, ReadView, Store};
 use parking_lot::Mutex;
 use tempfile::TempDir;

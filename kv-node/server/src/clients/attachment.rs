@@ -13,7 +13,7 @@ use futures::StreamExt;
 use kv_node_lua::Digest;
 use kv_node_proxy::frame::ClientHello;
 use kv_repl::NodeId;
-use kv_repl::internal::ReceiptId;
+use kv_repl::unstable::ReceiptId;
 use kv_store::Term;
 use kv_store::values::stream::StreamId;
 use parking_lot::Mutex;

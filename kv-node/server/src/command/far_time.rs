@@ -1,9 +1,9 @@
 //! Refuses writes with absolute times while the cluster time is far from the clocks, and cannot
 //! step to them. The store would read such a time by another clock than the client meant.
 
-use kv_repl::internal::time_ahead_ms;
+use kv_repl::unstable::time_ahead_ms;
 use kv_store::Op;
-use kv_store::internal::has_absolute_time;
+use kv_store::unstable::has_absolute_time;
 
 use super::Action;
 use crate::node::Node;

@@ -2,7 +2,7 @@
 //! whose receipts have their replies. Decision 53 has the reasons.
 
 use bytes::Bytes;
-use kv_store::internal::kind_of_op;
+use kv_store::unstable::kind_of_op;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Read;

@@ -232,7 +232,7 @@ pub(crate) fn may_listen(client: &mut Client) -> bool {
 /// the client, as Redis does.
 fn leave_lost_channels(client: &mut Client) {
     let is_lost = |(name, epoch): &(&Bytes, u64)| {
-        let slot = kv_store::internal::slot_of(name);
+        let slot = kv_store::unstable::slot_of(name);
         client.node.shards.is_some()
             && (super::slots::has_left(&client.rules, slot) || client.rules.epoch_of(slot) > *epoch)
     };

@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 use kv_node_resp::{Code, Effect, Frame, Refusal};
-use kv_store::internal::{hash_tag, slot_of};
+use kv_store::unstable::{hash_tag, slot_of};
 use kv_store::{Outcome, Space};
 
 use super::common;

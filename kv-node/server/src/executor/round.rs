@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kv_node_resp::{Frame, Refusal};
-use kv_repl::internal::{DerivedCommand, LogLock, ReceiptId};
+use kv_repl::unstable::{DerivedCommand, LogLock, ReceiptId};
 use kv_store::{Index, Op, Store};
 
 use super::job::{Discarded, Runner};

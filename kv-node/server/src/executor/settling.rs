@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use kv_node_resp::{Code, Effect, Frame};
 use kv_repl::WriteError;
 use kv_repl::health::Obstacle;
-use kv_repl::internal::Derived;
+use kv_repl::unstable::Derived;
 use kv_store::Outcome;
 
 use super::round::Ran;

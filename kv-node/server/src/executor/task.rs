@@ -7,7 +7,7 @@ use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
 use kv_node_resp::Frame;
-use kv_repl::internal::ReceiptId;
+use kv_repl::unstable::ReceiptId;
 use kv_store::Term;
 use tokio::sync::oneshot;
 

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use kv_node_rdb::Extension;
 use kv_node_rdb::commands::text;
 use kv_node_rdb::write::{Dialect, LIBRARY_PREFIX};
-use kv_repl::internal::Applied;
+use kv_repl::unstable::Applied;
 use kv_store::journal::{Edit, Mutation};
 use kv_store::{Index, ReadView, Space};
 use thiserror::Error;

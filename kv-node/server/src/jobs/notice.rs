@@ -4,7 +4,7 @@
 //! thread has woken up. The next round would then wait for their commit, instead of sharing it.
 
 use kv_repl::Replica;
-use kv_repl::internal::{Announcement, intake_of};
+use kv_repl::unstable::{Announcement, intake_of};
 use kv_store::Store;
 use parking_lot::Mutex;
 

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use kv_node_lua::KillSwitch;
 use kv_node_resp::Frame;
-use kv_repl::internal::ReceiptId;
+use kv_repl::unstable::ReceiptId;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tracing::warn;

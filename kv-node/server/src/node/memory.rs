@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 
 use kv_node_util::memory::{anonymous_bytes, available_bytes};
 use kv_repl::Role;
-use kv_store::internal::hurry_defragmentation;
+use kv_store::unstable::hurry_defragmentation;
 use tracing::{info, warn};
 
 use super::Node;

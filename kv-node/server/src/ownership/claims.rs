@@ -10,7 +10,7 @@
 
 use std::collections::BTreeSet;
 
-use kv_store::internal::Slots;
+use kv_store::unstable::Slots;
 use serde::{Deserialize, Serialize};
 
 /// The holder of a slot that two shards have claimed with the same epoch. Neither serves it.

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv_store::internal::{HandOver, SLOTS_COUNT, SLOTS_SETTING, Slots};
+use kv_store::unstable::{HandOver, SLOTS_COUNT, SLOTS_SETTING, Slots};
 use kv_store::{Op, ReadView};
 use serde::{Deserialize, Serialize};
 
@@ -441,7 +441,7 @@ impl OwnershipCache {
 
 /// [`Slots`] in JSON.
 pub mod as_text {
-    use kv_store::internal::Slots;
+    use kv_store::unstable::Slots;
     use serde::de::Error as _;
     use serde::{Deserialize, Deserializer, Serializer};
 

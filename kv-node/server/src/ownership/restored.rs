@@ -3,7 +3,7 @@
 //! Of two saved states that have the keys of a slot, the one with the higher *rank* has the later
 //! keys. The rank is one more than the epoch under which the shard serves the slot.
 
-use kv_store::internal::{SLOTS_COUNT, Slots};
+use kv_store::unstable::{SLOTS_COUNT, Slots};
 
 use super::{Ownership, Roster};
 

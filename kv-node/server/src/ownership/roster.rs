@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use kv_store::internal::LEVEL_FLOOR;
+use kv_store::unstable::LEVEL_FLOOR;
 use serde::{Deserialize, Serialize};
 
 /// A roster remembers so many origins. They must fit into the first frame of a connection.

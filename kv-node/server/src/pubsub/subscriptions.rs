@@ -8,8 +8,8 @@ use std::time::Instant;
 use bytes::Bytes;
 use kv_node_resp::Frame;
 use kv_node_util::glob;
-use kv_store::internal::slot_of;
 use kv_store::journal::Message;
+use kv_store::unstable::slot_of;
 use kv_store::{Index, Term};
 
 use super::{PubSub, notifications};

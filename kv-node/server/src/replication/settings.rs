@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use kv_node_resp::parse_integer;
 use kv_store::ReadView;
-use kv_store::internal::SLOTS_SETTING;
 use kv_store::journal::NOTICES_SETTING;
 use kv_store::memory::{EVICTION_SETTING, MEMORY_FORMULA_SETTING};
+use kv_store::unstable::SLOTS_SETTING;
 
 use super::Replication;
 

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use kv_node_resp::Frame;
 use kv_repl::WriteError;
-use kv_repl::internal::{OwnedCommand, Ownership, write_owned};
-use kv_store::internal::{UNDER_RULES_BYTES_MAX, write_under};
+use kv_repl::unstable::{OwnedCommand, Ownership, write_owned};
+use kv_store::unstable::{UNDER_RULES_BYTES_MAX, write_under};
 use kv_store::{Index, Op, Outcome};
 
 use super::Replication;

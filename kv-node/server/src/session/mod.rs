@@ -59,7 +59,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use kv_node_resp::{Frame, Oversized, Protocol, RequestError};
-use kv_repl::internal::on_behalf_of;
+use kv_repl::unstable::on_behalf_of;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;

@@ -19,7 +19,7 @@ use kv_node_rdb::Extension;
 use kv_node_rdb::write::{Dialect, Snapshot};
 use kv_node_resp::{Frame, Protocol, parse_integer};
 use kv_node_util::blocking::block;
-use kv_repl::internal::{Tail, TailError};
+use kv_repl::unstable::{Tail, TailError};
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::Notify;

@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::{Duration, Instant};
 
 use futures::FutureExt;
-use kv_repl::internal::Caller;
+use kv_repl::unstable::Caller;
 use tokio::time::{sleep, timeout};
 
 use super::input::{Inbox, READ_BUFFER_BYTES, Received};

@@ -25,7 +25,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
 
 use kv_repl::Role;
-use kv_repl::internal::{Announcement, Intake, intake_of};
+use kv_repl::unstable::{Announcement, Intake, intake_of};
 
 use super::Session;
 use super::input::Received;

@@ -52,7 +52,7 @@ pub(super) async fn watch(client: &mut Client, request: Request<'_>) -> Frame {
         return error.into_frame();
     }
     request.args[1..].iter().for_each(|key| client.watched.add(&node.replication, client.database, key));
-    for slot in request.args[1..].iter().filter(|_| node.shards.is_some()).map(|key| kv_store::internal::slot_of(key)) {
+    for slot in request.args[1..].iter().filter(|_| node.shards.is_some()).map(|key| kv_store::unstable::slot_of(key)) {
         client.watched.epochs.entry(slot).or_insert_with(|| client.rules.epoch_of(slot));
     }
     Frame::OK

@@ -7,7 +7,7 @@
 use std::fmt::Display;
 
 use bytes::{Buf, BufMut, Bytes};
-use kv_store::internal::Slots;
+use kv_store::unstable::Slots;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;

@@ -1,6 +1,6 @@
 //! The figures in the report of a shard, which the status pages of all shards show.
 
-use kv_store::internal::Slots;
+use kv_store::unstable::Slots;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::moves::progress::Progress;

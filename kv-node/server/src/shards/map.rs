@@ -4,7 +4,7 @@ use kv_node_util::hex::hex;
 use kv_repl::NodeId;
 use kv_repl::health::Obstacle;
 use kv_repl::status::{PeerStatus, ReplicaStatus};
-use kv_store::internal::Slots;
+use kv_store::unstable::Slots;
 use serde::{Deserialize, Serialize};
 
 use super::Shards;
@@ -267,7 +267,7 @@ mod tests {
                 cluster,
                 term: 1,
                 has_leader: true,
-                store_level: kv_store::internal::LEVEL_FLOOR,
+                store_level: kv_store::unstable::LEVEL_FLOOR,
                 figures: None,
                 members,
             }

@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use kv_repl::internal::FeedItem;
+use kv_repl::unstable::FeedItem;
 use kv_store::Index;
 use kv_store::journal::Message;
 

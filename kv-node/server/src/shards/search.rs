@@ -17,8 +17,8 @@ use kv_node_search::{
     Definition, Formula, Index as SearchIndex, Limits, Question, SearchError, TOO_LARGE, TOO_LONG, catalog,
 };
 use kv_node_util::blocking::block;
-use kv_store::internal::Slots;
 use kv_store::transactions::Failure as OnFailure;
+use kv_store::unstable::Slots;
 use kv_store::{Index, Op, Outcome, Space, Version};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};

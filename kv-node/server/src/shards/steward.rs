@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_store::internal::{Slots, slot_of};
+use kv_store::unstable::{Slots, slot_of};
 use kv_store::{Op, ReadView};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -154,7 +154,7 @@ async fn found(host: &dyn Host) -> Result<(), Failure> {
         return Err(Failure::Busy("--shard-peers has an address for this shard that is not in --peers".to_owned()));
     }
     let state = host.current().await?;
-    if state.setting(kv_store::internal::SLOTS_SETTING).is_some() {
+    if state.setting(kv_store::unstable::SLOTS_SETTING).is_some() {
         return Ok(());
     }
     if state.total_len_and_bytes().0 > 0 {

@@ -10,7 +10,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_store::internal::LEVEL_FLOOR;
+use kv_store::unstable::LEVEL_FLOOR;
 use kv_store::{ReadView, Space};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;

@@ -14,7 +14,7 @@ use kv_repl::NodeId;
 use kv_repl::health::{Halt, Obstacle};
 use kv_repl::status::{PeerProblem, ReplicaStatus};
 use kv_store::Store;
-use kv_store::internal::Slots;
+use kv_store::unstable::Slots;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tracing::{info, warn};

@@ -2,8 +2,8 @@
 //! [halted](kv_repl::health::Health::halt) at one.
 
 use kv_store::Op;
-use kv_store::internal::Effect;
 use kv_store::transactions::Failure;
+use kv_store::unstable::Effect;
 
 use crate::spec::quote;
 

@@ -10,7 +10,7 @@ use std::time::SystemTime;
 
 use kv_node_archive::HistoryId;
 use kv_server::ownership::Ownership;
-use kv_store::internal::Slots;
+use kv_store::unstable::Slots;
 use kv_store::{Store, backup};
 
 use super::contents::read_shard;

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use kv_server::ownership::Ownership;
 use kv_store::ReadView;
-use kv_store::internal::{SLOTS_COUNT, Slots};
+use kv_store::unstable::{SLOTS_COUNT, Slots};
 use serde_json::{Value, json};
 use thiserror::Error;
 
@@ -76,7 +76,7 @@ impl SavedShard {
         Ownership::of(state).map(SavedShard::new)
     }
 
-    /// The same for the value of the setting [`kv_store::internal::SLOTS_SETTING`].
+    /// The same for the value of the setting [`kv_store::unstable::SLOTS_SETTING`].
     pub(in crate::cli) fn of_setting(setting: &[u8]) -> Option<SavedShard> {
         Ownership::of_setting(setting).map(SavedShard::new)
     }

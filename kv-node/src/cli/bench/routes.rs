@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kv_node_resp::Frame;
 use kv_server::options::join_address;
-use kv_store::internal::{SLOTS_COUNT, slot_of};
+use kv_store::unstable::{SLOTS_COUNT, slot_of};
 use parking_lot::RwLock;
 use tokio::sync::Mutex;
 use tokio::time::Instant;

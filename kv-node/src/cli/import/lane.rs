@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use kv_node_resp::Frame;
 use kv_server::command::catalog;
-use kv_store::internal::{Slots, slot_of};
+use kv_store::unstable::{Slots, slot_of};
 
 use super::batch::{Batch, Gathered};
 use super::error::Error;

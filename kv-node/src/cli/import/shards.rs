@@ -2,7 +2,7 @@
 
 use kv_node_resp::Frame;
 use kv_server::options::join_address;
-use kv_store::internal::{SLOTS_COUNT, Slots, slot_of};
+use kv_store::unstable::{SLOTS_COUNT, Slots, slot_of};
 
 use super::error::Error;
 use super::source::Server;

@@ -23,7 +23,7 @@ use kv_node_rdb::ops::PENDING_BYTES_MAX;
 use kv_node_rdb::position::{Position, Stage};
 use kv_node_resp::Frame;
 use kv_server::command::hold_clock;
-use kv_store::internal::Effect;
+use kv_store::unstable::Effect;
 use kv_store::{Op, Space};
 
 use super::batch::{Answer, Batch, Command, Gathered, failure};

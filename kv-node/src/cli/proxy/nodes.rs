@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use kv_node_proxy::frame::Login;
 use kv_node_proxy::{Connected, Dialer};
-use kv_repl::internal::Dialer as TcpDialer;
+use kv_repl::unstable::Dialer as TcpDialer;
 use kv_server::options::split_address;
 use parking_lot::Mutex;
 use rustls::ClientConfig;

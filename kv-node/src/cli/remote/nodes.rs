@@ -10,7 +10,7 @@ use kv_server::PeerProtection;
 use kv_server::status::NodeStatus;
 use kv_server::status::conditions::Condition;
 use kv_server::status::memory::MemoryStatus;
-use kv_store::internal::LEVEL_FLOOR;
+use kv_store::unstable::LEVEL_FLOOR;
 use serde::Serialize;
 
 use super::access::Access;

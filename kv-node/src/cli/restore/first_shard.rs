@@ -3,7 +3,7 @@
 use kv_node_util::hex::hex;
 use kv_repl::BoxError;
 use kv_server::ownership::Ownership;
-use kv_store::internal::LEVEL_FLOOR;
+use kv_store::unstable::LEVEL_FLOOR;
 use kv_store::{Outcome, Store};
 
 use crate::cli::backup::{Contents, SavedShard};

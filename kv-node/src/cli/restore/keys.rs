@@ -10,7 +10,7 @@ use kv_node_rdb::commands::{Command, KeyCommands, Receiver, has_expired, signed,
 use kv_node_resp::Frame;
 use kv_server::backend::wall_clock_ms;
 use kv_store::description::{Extent, describe};
-use kv_store::internal::{Slots, slot_of};
+use kv_store::unstable::{Slots, slot_of};
 use kv_store::{ReadView, Space, StoredValueRef};
 use parking_lot::Mutex;
 

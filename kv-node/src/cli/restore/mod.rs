@@ -28,8 +28,8 @@ use kv_server::access::protection::BOOTSTRAP_MARK;
 use kv_server::auth::users::SETTING;
 use kv_server::node::bootstrap::{RESTORED, start_alone};
 use kv_server::shards::common::items::forgetting_ops;
-use kv_store::internal::Slots;
-use kv_store::internal::{LEVEL_FLOOR, packed_level};
+use kv_store::unstable::Slots;
+use kv_store::unstable::{LEVEL_FLOOR, packed_level};
 use kv_store::{Index, Store};
 
 use self::databases::{DATABASES_COUNT, Databases};
@@ -229,7 +229,7 @@ fn to_directory(
     }
     hand_over(dir, args.node_file.as_deref());
 
-    kept.retain(|(name, _)| name.as_bytes() != kv_store::internal::SLOTS_SETTING);
+    kept.retain(|(name, _)| name.as_bytes() != kv_store::unstable::SLOTS_SETTING);
     print_restored(&contents, findings.as_ref(), &kept, args.json);
     if let Some(warning) = warning {
         print_error(format_args!("warning: {warning}"));

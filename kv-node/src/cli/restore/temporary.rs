@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use kv_store::internal::{SLOTS_COUNT, hash_tag, slot_of};
+use kv_store::unstable::{SLOTS_COUNT, hash_tag, slot_of};
 
 const ENDING_BYTES: usize = 8;
 

@@ -111,7 +111,7 @@ fn predecessor<T>(ends: Vec<(T, Option<Ownership>)>, shard: Option<u64>) -> Opti
 
 #[cfg(test)]
 mod tests {
-    use kv_store::internal::Slots;
+    use kv_store::unstable::Slots;
 
     use super::*;
 

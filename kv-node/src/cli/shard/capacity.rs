@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use indicatif::HumanBytes;
 use kv_node_resp::Frame;
-use kv_store::internal::SLOTS_COUNT;
+use kv_store::unstable::SLOTS_COUNT;
 
 use super::plan::Move;
 use crate::cli::addresses;

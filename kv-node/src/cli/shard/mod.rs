@@ -21,7 +21,7 @@ use indicatif::HumanBytes;
 use kv_node_resp::Frame;
 use kv_server::ownership::{Ownership, Seat};
 use kv_server::shards::moves::progress::Progress;
-use kv_store::internal::Slots;
+use kv_store::unstable::Slots;
 use serde_json::json;
 
 use self::capacity::Sizes;

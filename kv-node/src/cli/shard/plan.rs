@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use kv_server::ownership::as_text;
-use kv_store::internal::Slots;
+use kv_store::unstable::Slots;
 use serde::Serialize;
 
 /// Most slots of one move. A failure repeats at most one, and the source keeps its keys until then.

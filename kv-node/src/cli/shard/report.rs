@@ -7,7 +7,7 @@ use kv_server::options::join_address;
 use kv_server::ownership::{CONTESTED, Outgoing, Ownership, Stage, as_text};
 use kv_server::shards::map::Member;
 use kv_server::shards::moves::progress::Progress;
-use kv_store::internal::Slots;
+use kv_store::unstable::Slots;
 use serde::Serialize;
 
 use crate::cli::remote::shards::Fleet;

@@ -12,7 +12,7 @@ use crate::types::{Entry, EntryId, Index};
 impl<S: StateMachine> Replica<S> {
     /// The entries that this node has applied, from `from` on, as its log has them: as many as fit
     /// in `bytes_max`, but at least one; none if it has not applied that entry yet, or its own disk
-    /// does not have it yet. They are the same on every node. [`Replay`](crate::internal::Replay)
+    /// does not have it yet. They are the same on every node. [`Replay`](crate::unstable::Replay)
     /// applies them elsewhere, and has an example.
     ///
     /// Reads from the disk, so call this where a thread may block. Entry 1 contains the secret of
@@ -60,7 +60,7 @@ impl<S: StateMachine> Replica<S> {
     }
 
     /// What `look` returns for this node's own state, with what a
-    /// [`Replay`](crate::internal::Replay) needs to begin there: the last entry in it, and the
+    /// [`Replay`](crate::unstable::Replay) needs to begin there: the last entry in it, and the
     /// replication state, without the secret of the cluster. Commands wait while `look` runs.
     #[doc(hidden)]
     pub fn copy_for_replay<T>(&self, look: impl FnOnce(&S) -> T) -> (T, EntryId, Bytes) {

@@ -41,7 +41,7 @@ impl<S: StateMachine> Replica<S> {
     /// ```
     #[doc = include_str!("../../doc/ledger.md")]
     #[doc = include_str!("../../doc/node.md")]
-    /// # use kv_repl::internal::{Derived, DerivedCommand};
+    /// # use kv_repl::unstable::{Derived, DerivedCommand};
     /// node.write("alice 5".to_owned()).await?;
     /// loop {
     ///     let lock = node.lock_log(std::time::Duration::from_millis(20)).await?;
@@ -89,7 +89,7 @@ impl<S: StateMachine> Replica<S> {
     /// ```
     #[doc = include_str!("../../doc/ledger.md")]
     #[doc = include_str!("../../doc/node.md")]
-    /// # use kv_repl::internal::{Derived, DerivedCommand};
+    /// # use kv_repl::unstable::{Derived, DerivedCommand};
     /// let hold_max = std::time::Duration::from_secs(5);
     /// loop {
     ///     let lock = node.lock_log(hold_max).await?;

@@ -21,7 +21,7 @@ use crate::types::{Configuration, Entry, EntryId, kind};
 /// let (copy, last, state) = node.copy_for_replay(Ledger::clone);
 /// node.write("alice 1".to_owned()).await?;
 ///
-/// let mut replay = internal::Replay::begin(copy, last, &state)?;
+/// let mut replay = unstable::Replay::begin(copy, last, &state)?;
 /// for entry in node.applied_entries(last.index.next(), 1 << 20)? {
 ///     replay.apply(&entry)?;
 /// }

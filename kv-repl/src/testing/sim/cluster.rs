@@ -223,7 +223,7 @@ impl<W: Workload> Cluster<W> {
 #[cfg(feature = "store")]
 impl<W: Workload<Machine = kv_store::Store>> Cluster<W> {
     /// As [`ReplicatedStore::tail_of_mutations`](crate::ReplicatedStore::tail_of_mutations). The
-    /// function is its [`take`](crate::internal::Tail::take).
+    /// function is its [`take`](crate::unstable::Tail::take).
     #[doc(hidden)]
     pub fn tail_of_mutations(
         &self,

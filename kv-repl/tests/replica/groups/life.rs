@@ -8,7 +8,7 @@ use kv_repl::backups::RestoreError;
 use kv_repl::types::NodeId;
 use kv_repl::{Groups, Replica};
 use kv_store::Store;
-use kv_store::internal::LEVEL_FLOOR;
+use kv_store::unstable::LEVEL_FLOOR;
 
 use super::{Node, Nodes, PEERS};
 use crate::{PATIENCE, eventually, expect_equal_states, put, read, write};

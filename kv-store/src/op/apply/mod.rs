@@ -61,12 +61,12 @@ impl Store {
     ///
     /// It also returns the weight of the op: how much of the limits of a transaction it would use.
     /// Consecutive ops that weigh at most
-    /// [`TRANSACTION_WEIGHT_MAX`](crate::internal::TRANSACTION_WEIGHT_MAX) together would not
+    /// [`TRANSACTION_WEIGHT_MAX`](crate::unstable::TRANSACTION_WEIGHT_MAX) together would not
     /// exceed the limits on work and outcomes as one transaction either. An op that cannot be part
     /// of a transaction weighs `u64::MAX`.
     ///
     /// ```
-    /// use kv_store::internal::TRANSACTION_WEIGHT_MAX;
+    /// use kv_store::unstable::TRANSACTION_WEIGHT_MAX;
     /// use kv_store::{Index, Op, Store};
     ///
     /// let mut store = Store::new([7; 32]);

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::process::Command;
 use std::slice;
 
-use kv_store::internal::Slots;
+use kv_store::unstable::Slots;
 
 use super::{USER, check_lacks, check_map_lacks, ensure, key_in, refuses, shard_status};
 use crate::cluster::PATIENCE;

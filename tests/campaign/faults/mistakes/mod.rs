@@ -113,7 +113,7 @@ impl Faults<'_, '_> {
         self.servers.await_that("every slot has an owner", |servers| {
             let layout = servers.layout();
             let mut maps = addresses(&layout).into_iter().filter_map(|node| owners(&layout, node));
-            Some(maps.find(|map| map.len() == usize::from(kv_store::internal::SLOTS_COUNT))?.into_values().collect())
+            Some(maps.find(|map| map.len() == usize::from(kv_store::unstable::SLOTS_COUNT))?.into_values().collect())
         })
     }
 

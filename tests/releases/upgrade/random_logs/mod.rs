@@ -17,9 +17,9 @@ use std::path::Path;
 use kv_store::backup::Backup;
 use kv_store::checkpoint::CheckpointMeta;
 use kv_store::integrity::HASH_FUNCTION_SETTING;
-use kv_store::internal::SLOTS_SETTING;
 use kv_store::journal::NOTICES_SETTING;
 use kv_store::memory::{EVICTION_SETTING, MEMORY_FORMULA_SETTING};
+use kv_store::unstable::SLOTS_SETTING;
 use kv_store::{Op, Space, Store, checkpoint};
 
 use self::log::Log;

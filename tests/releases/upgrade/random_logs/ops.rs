@@ -3,10 +3,10 @@
 use std::sync::LazyLock;
 
 use kv_store::integrity::HASH_FUNCTION_SETTING;
-use kv_store::internal::{Rates, Reservation, SLOTS_SETTING};
 use kv_store::journal::NOTICES_SETTING;
 use kv_store::memory::{EVICTION_SETTING, EvictionPolicy, MEMORY_FORMULA_SETTING};
 use kv_store::transactions::{Compare, Failure, Relation, Target};
+use kv_store::unstable::{Rates, Reservation, SLOTS_SETTING};
 use kv_store::values::Origin;
 use kv_store::values::hyperloglog::HyperLogLogOp;
 use kv_store::values::string::{

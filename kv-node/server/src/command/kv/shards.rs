@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_node_resp::{Code, Effect, Frame};
-use kv_store::internal::Slots;
+use kv_store::unstable::Slots;
 
 use super::admin::OWN;
 use crate::command::Action;

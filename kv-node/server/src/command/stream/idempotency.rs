@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kv_node_resp::Frame;
-use kv_store::internal::STREAM_NAME_BYTES_MAX;
+use kv_store::unstable::STREAM_NAME_BYTES_MAX;
 use kv_store::values::stream::{IdempotencyKey, StreamError, StreamOp, StreamRef};
 
 use super::{STREAM, id, reply};

@@ -2,7 +2,7 @@
 
 use std::future::pending;
 
-use kv_repl::internal::Receipt;
+use kv_repl::unstable::Receipt;
 use tokio::io::DuplexStream;
 
 use super::*;

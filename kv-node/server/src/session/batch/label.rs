@@ -9,7 +9,7 @@
 //! ever sees a salt or a digest, so none can search for two requests with the same one.
 
 use bytes::{Buf, BufMut, Bytes};
-use kv_repl::internal::Label as LabelBytes;
+use kv_repl::unstable::Label as LabelBytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::clients::transaction::Transaction;

@@ -1,7 +1,7 @@
 //! What a batch adds to the ops of a proxy's client, so that a later leader can make their replies.
 
 use bytes::Bytes;
-use kv_repl::internal::Ownership;
+use kv_repl::unstable::Ownership;
 
 use super::label::{self, Label};
 use super::{Batch, Step};

@@ -15,7 +15,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes, BytesMut};
 use kv_node_proxy::frame::{ClientHello, Malformed, ToNode, ToProxy};
 use kv_node_resp::Frame;
-use kv_repl::internal::Note;
+use kv_repl::unstable::Note;
 use kv_repl::{Replica, Role};
 use kv_store::{Outcome, Store, Term};
 use tokio::io::AsyncReadExt;

@@ -20,7 +20,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::{BufMut, Bytes};
 use kv_node_proxy::frame::{Change, Fields, Malformed, put_bytes};
-use kv_store::internal::slot_of;
+use kv_store::unstable::slot_of;
 use kv_store::{Index, Space, Version};
 
 use super::refusal::Refusal;

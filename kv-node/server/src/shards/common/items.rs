@@ -16,8 +16,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use kv_node_resp::parse_integer;
 use kv_node_search::{aliases, catalog};
-use kv_store::internal::SLOTS_SETTING;
 use kv_store::transactions::Failure as OnFailure;
+use kv_store::unstable::SLOTS_SETTING;
 use kv_store::{Op, PutManyCondition, ReadView, Space, end_of_prefix};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 

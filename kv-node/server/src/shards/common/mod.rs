@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use kv_store::internal::SLOTS_SETTING;
+use kv_store::unstable::SLOTS_SETTING;
 use kv_store::{Op, Outcome, ReadView};
 use tokio::time::sleep;
 use tracing::{debug, info};

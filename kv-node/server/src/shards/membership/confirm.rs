@@ -1,7 +1,7 @@
 //! Makes a new or restored shard live once it has a seat. It keeps the slots that no other shard
 //! has.
 
-use kv_store::internal::Slots;
+use kv_store::unstable::Slots;
 use tracing::{info, warn};
 
 use super::survey::Survey;

@@ -10,7 +10,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use futures::future::join_all;
-use kv_store::internal::Slots;
+use kv_store::unstable::Slots;
 use tokio::time::sleep;
 use tracing::{debug, warn};
 

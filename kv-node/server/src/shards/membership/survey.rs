@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
-use kv_store::internal::Slots;
+use kv_store::unstable::Slots;
 
 use super::gossip::{introduce, learn};
 use super::greeting::{greet, silent};

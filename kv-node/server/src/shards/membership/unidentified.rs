@@ -6,7 +6,7 @@ use std::convert::Infallible;
 
 use futures::future::{join_all, try_join_all};
 use kv_store::ReadView;
-use kv_store::internal::Slots;
+use kv_store::unstable::Slots;
 use tokio::time::sleep;
 use tracing::info;
 

@@ -1,7 +1,7 @@
 //! How a shard takes the slots that an operator has assigned to it.
 
 use kv_store::ReadView;
-use kv_store::internal::Slots;
+use kv_store::unstable::Slots;
 
 use crate::ownership::Ownership;
 use crate::shards::calls::Failure;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kv_node_util::blocking::block;
 use kv_store::ReadView;
 use kv_store::description::{Extent, Shift, digest};
-use kv_store::internal::{Slots, slot_of};
+use kv_store::unstable::{Slots, slot_of};
 
 /// A larger value is hashed while other tasks have another thread.
 const IN_PLACE_BYTES_MAX: u64 = 256 << 10;

@@ -1,8 +1,8 @@
 //! What an operator can ask of a shard. It stores the order, and its leader carries it out.
 
 use kv_node_rdb::position::POSITION_KEY;
-use kv_store::internal::{SLOTS_COUNT, Slots, slot_of};
 use kv_store::memory::KEY_OVERHEAD_BYTES;
+use kv_store::unstable::{SLOTS_COUNT, Slots, slot_of};
 use kv_store::{ReadView, Space};
 
 use crate::ownership::{CONTESTED, Outgoing, Ownership, Phase};

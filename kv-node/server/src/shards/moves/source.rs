@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_store::Index;
-use kv_store::internal::{Slots, last_clock_step, slot_of};
+use kv_store::unstable::{Slots, last_clock_step, slot_of};
 use kv_store::values::Parked;
 use kv_store::{ReadView, Space, end_of_prefix};
 use parking_lot::Mutex;

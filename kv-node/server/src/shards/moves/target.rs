@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_store::description::Shift;
-use kv_store::internal::{Slots, last_clock_step_ms, slot_of};
+use kv_store::unstable::{Slots, last_clock_step_ms, slot_of};
 use kv_store::{Op, Outcome, ReadView};
 use tokio::time::sleep;
 use tracing::{info, warn};

@@ -11,8 +11,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_node_util::blocking::block;
 use kv_store::description::{Extent, Piece, Shift, Visit, complete, describe_replacement, partial};
-use kv_store::internal::{LEVEL_FLOOR, Slots, last_clock_step, slot_of};
 use kv_store::journal::{Edit, Mutation};
+use kv_store::unstable::{LEVEL_FLOOR, Slots, last_clock_step, slot_of};
 use kv_store::{Index, Op, ReadView, Space, StoredValue, StoredValueRef};
 use tokio::sync::mpsc;
 

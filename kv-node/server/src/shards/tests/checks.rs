@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_node_resp::parse_integer;
-use kv_store::internal::{Slots, slot_of};
+use kv_store::unstable::{Slots, slot_of};
 use kv_store::{Condition, Expiry, Op};
 use tokio::time::sleep;
 

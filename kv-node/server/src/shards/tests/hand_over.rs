@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kv_store::internal::{Slots, slot_of};
+use kv_store::unstable::{Slots, slot_of};
 use tokio::task::JoinSet;
 
 use super::checks::{Loss, keys, visit_keys};

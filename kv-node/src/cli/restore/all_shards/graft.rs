@@ -2,12 +2,12 @@
 
 use kv_repl::BoxError;
 use kv_store::description::{Extent, describe};
-use kv_store::internal::{LEVEL_FLOOR, Slots, slot_of};
+use kv_store::unstable::{LEVEL_FLOOR, Slots, slot_of};
 use kv_store::{Index, Op, Outcome, ReadView, Store};
 
 /// The changes count as a part of the entry `last`.
 pub(super) fn replace_keys(store: &mut Store, last: Index, slots: &Slots, from: &ReadView) -> Result<(), BoxError> {
-    store.set_level(store.level().max(kv_store::internal::packed_level(from)));
+    store.set_level(store.level().max(kv_store::unstable::packed_level(from)));
     let before = store.view();
     let mut run = |op: Op<'_>| apply(store, last, op);
 

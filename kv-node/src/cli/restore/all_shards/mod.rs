@@ -21,7 +21,7 @@ use std::path::Path;
 use kv_node_archive::{Reader, Target, summarize};
 use kv_node_util::utc::Utc;
 use kv_repl::BoxError;
-use kv_store::internal::Slots;
+use kv_store::unstable::Slots;
 use kv_store::{Op, Store};
 
 use self::cut::{Cut, Source, State};

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use kv_node_archive::{ReadError, SlotsAt, Target};
 use kv_server::ownership::{CONTESTED, Claims};
-use kv_store::internal::{SLOTS_COUNT, Slots};
+use kv_store::unstable::{SLOTS_COUNT, Slots};
 
 use super::cut::{Cut, State};
 

@@ -13,7 +13,7 @@ use crate::driver::traits::StateMachine;
 
 impl<S: StateMachine> Replica<S> {
     /// The secret that the state machines of this cluster were [created](StateMachine::create)
-    /// with, from a data directory of any age. A [`Replay`](crate::internal::Replay) needs it for
+    /// with, from a data directory of any age. A [`Replay`](crate::unstable::Replay) needs it for
     /// commands whose effect depends on it. Clients must not learn it.
     ///
     /// It changes nothing, and the node may be running.

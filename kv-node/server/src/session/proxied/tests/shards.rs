@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kv_store::internal::{Slots, slot_of};
+use kv_store::unstable::{Slots, slot_of};
 
 use super::world::{Connection, Fault, Moment, World};
 use crate::options::ShardOptions;

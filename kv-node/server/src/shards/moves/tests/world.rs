@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_repl::testing::sim::{Cluster, Process, Settings};
-use kv_store::internal::{Slots, slot_of};
+use kv_store::unstable::{Slots, slot_of};
 use kv_store::{Index, ReadView};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
