@@ -10,7 +10,8 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::ReplicatedStore;
-use super::history::History;
+use super::history::by_name::{ByName, Place};
+use super::history::{History, Listening, visits};
 use super::messages::owned_bytes;
 use crate::driver::shared::Shared;
 
@@ -62,14 +63,15 @@ pub enum FeedCause {
 #[doc = include_str!("../doc/store_end.md")]
 /// ```
 #[doc(hidden)]
-pub struct Feed(Arc<Queue>);
+pub struct Feed {
+    queue: Arc<Queue>,
+    _listening: Option<Listening>,
+}
 
 #[derive(Default)]
 struct Queue {
     waiting: Mutex<Waiting>,
     news: Notify,
-    /// If it is set, the feed has only the messages of this channel.
-    channel: Option<Bytes>,
 }
 
 #[derive(Default)]
@@ -82,13 +84,14 @@ struct Waiting {
 impl Feed {
     /// A feed of this node. Its history has at most `history_bytes`, unless it has one already.
     pub(crate) fn of(shared: &Shared<Store>, history_bytes: usize) -> Feed {
-        Feed::begin(shared, history_bytes, Queue::default())
+        History::with(shared, history_bytes, |history| Feed::begin(history, None))
     }
 
-    fn begin(shared: &Shared<Store>, history_bytes: usize, queue: Queue) -> Feed {
-        let queue = Arc::new(queue);
-        History::with(shared, history_bytes, |history| history.add_feed(Feeding(Arc::downgrade(&queue))));
-        Feed(queue)
+    /// With a channel, the feed has only the messages of that channel.
+    pub(super) fn begin(history: &History, channel: Option<Bytes>) -> Feed {
+        let queue = Arc::<Queue>::default();
+        let listening = history.add_feed(Feeding(Arc::downgrade(&queue)), channel);
+        Feed { queue, _listening: listening }
     }
 
     /// Takes the items that wait.
@@ -103,21 +106,21 @@ impl Feed {
 
     /// Takes the waiting items, each with the index of its entry and its cause.
     pub fn take_with_causes(&self) -> Vec<(Index, FeedItem, FeedCause)> {
-        let mut waiting = self.0.waiting.lock();
+        let mut waiting = self.queue.waiting.lock();
         waiting.bytes = 0;
         std::mem::take(&mut waiting.items)
     }
 
     /// Waits until there is an item. Only one task may wait at a time. Cancel safe.
     pub async fn ready(&self) {
-        while self.0.waiting.lock().items.is_empty() {
-            self.0.news.notified().await;
+        while self.queue.waiting.lock().items.is_empty() {
+            self.queue.news.notified().await;
         }
     }
 
     /// Sets whether it also reports the keys that entries change from now on.
     pub fn report_changes(&self, is_wanted: bool) {
-        self.0.waiting.lock().wants_changes = is_wanted;
+        self.queue.waiting.lock().wants_changes = is_wanted;
     }
 }
 
@@ -135,8 +138,38 @@ impl ReplicatedStore {
     }
 
     pub(super) fn feed_of_channel(&self, channel: Bytes) -> Feed {
-        let queue = Queue { channel: Some(channel), ..Queue::default() };
-        Feed::begin(&self.replica.inner.shared, self.replica.inner.watch_bytes_max, queue)
+        self.with_history(|history| Feed::begin(history, Some(channel)))
+    }
+}
+
+/// The applier's ends of all feeds.
+#[derive(Default)]
+pub(super) struct Feeds {
+    whole: Vec<Feeding>,
+    pub(super) by_channel: ByName<Feeding>,
+}
+
+impl Feeds {
+    pub(super) fn add(&mut self, feed: Feeding, channel: Option<Bytes>) -> Option<Place> {
+        let Some(channel) = channel else {
+            self.whole.push(feed);
+            return None;
+        };
+        Some(self.by_channel.add(channel, feed))
+    }
+
+    /// Gives what an entry has done to the feeds that it concerns.
+    pub(super) fn add_entry(&mut self, index: Index, events: &Events, messages: &[Message]) {
+        self.whole.retain(|feed| feed.add(index, Some(events), messages));
+        for message in messages {
+            if let Message::Published { channel, is_sharded: false, .. } = message {
+                self.by_channel.retain_of(channel, |feed| feed.add(index, None, std::slice::from_ref(message)));
+            }
+        }
+    }
+
+    pub(super) fn add_gap(&self) {
+        self.whole.iter().chain(self.by_channel.iter()).for_each(Feeding::add_gap);
     }
 }
 
@@ -145,11 +178,12 @@ pub(super) struct Feeding(Weak<Queue>);
 
 impl Feeding {
     /// Adds what an entry has done. Returns whether the feed still exists.
-    pub(super) fn add(&self, index: Index, events: &Events, messages: &[Message]) -> bool {
+    fn add(&self, index: Index, events: Option<&Events>, messages: &[Message]) -> bool {
+        visits::note();
         let Some(queue) = self.0.upgrade() else { return false };
         let waiting = &mut *queue.waiting.lock();
         let was_empty = waiting.items.is_empty();
-        if waiting.wants_changes {
+        if let Some(events) = events.filter(|_| waiting.wants_changes) {
             events.iter().for_each(|event| match event {
                 Event::Changed { space, key, new, .. } => {
                     let cause = if new.is_automatic() { FeedCause::Automatic } else { FeedCause::Op };
@@ -159,7 +193,7 @@ impl Feeding {
                 _ => {}
             });
         }
-        for message in messages.iter().filter(|message| queue.wants(message)) {
+        for message in messages {
             waiting.push(index, FeedItem::Message(message.clone()), FeedCause::Op);
         }
         if was_empty && !waiting.items.is_empty() {
@@ -168,19 +202,11 @@ impl Feeding {
         true
     }
 
-    pub(super) fn add_gap(&self) {
+    fn add_gap(&self) {
         if let Some(queue) = self.0.upgrade() {
             queue.waiting.lock().push(Index::ZERO, FeedItem::Gap, FeedCause::Op);
             queue.news.notify_one();
         }
-    }
-}
-
-impl Queue {
-    fn wants(&self, message: &Message) -> bool {
-        self.channel.as_ref().is_none_or(
-            |wanted| matches!(message, Message::Published { channel, is_sharded: false, .. } if channel == wanted),
-        )
     }
 }
 

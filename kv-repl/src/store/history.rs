@@ -15,9 +15,12 @@
 //! If the state differs from the majority's, watches may have been told wrong values. So all of
 //! them end, and none can be resumed from before the entry at which the state was right again.
 
+pub(super) mod by_name;
+pub(super) mod visits;
+
 use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use kv_store::journal::{Event, Message, Recorded};
@@ -25,11 +28,12 @@ use kv_store::{KeyChange, Outcome, Space, Store};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::feed::Feeding;
+use self::by_name::Place;
+use super::feed::{Feeding, Feeds};
 use super::messages::RecentMessages;
 use super::recent::Recent;
 use super::subscribers::{Selection, Subscriber, SubscriberId, Subscribers};
-use super::tail::Tailing;
+use super::tail::{Tailing, Tails};
 use crate::driver::error::ChangesError;
 use crate::driver::observer::Observer;
 use crate::driver::shared::Shared;
@@ -57,7 +61,7 @@ pub struct Update {
 
 /// The newest changes of a node.
 pub(super) struct History {
-    kept: Mutex<Kept>,
+    kept: Arc<Mutex<Kept>>,
     /// Whether a tail may need mutations. It changes only while the state is locked.
     wants_mutations: AtomicBool,
     bytes_max: usize,
@@ -71,14 +75,12 @@ struct Kept {
     /// The first entry that has not been applied. `None` while nothing is kept.
     next: Option<Index>,
     subscribers: Subscribers,
-    feeds: Vec<Feeding>,
-    tails: Vec<Tailing>,
+    feeds: Feeds,
+    tails: Tails,
     /// Watches that may come back, each with `added_bytes` at its end.
     ended: VecDeque<(Selection, u64)>,
     /// The size of all events so far.
     added_bytes: u64,
-    /// Whether the store does not know the present watches yet.
-    is_outdated: bool,
     /// Whether the last batch of entries has pushed out older events.
     is_full: bool,
     /// Whether it goes on without watches.
@@ -95,9 +97,9 @@ impl Kept {
             self.subscribers.tell_all(before);
         }
         if !planted::is(Mistake::FeedWithoutGap) {
-            self.feeds.iter().for_each(Feeding::add_gap);
+            self.feeds.add_gap();
         }
-        self.tails.drain(..).for_each(Tailing::end);
+        self.tails.end();
         let passed = self.next.filter(|passed| *passed > next).map_or(next, Index::next);
         self.from = self.from.max(passed);
         self.next = Some(next);
@@ -115,12 +117,31 @@ impl Kept {
         }
     }
 
-    /// The prefixes of the keys whose large values a watch may ask for.
-    fn watched(&mut self) -> Arc<[(Space, Bytes)]> {
-        let live = self.subscribers.iter_mut().filter(|one| one.wants_values).map(|one| &one.selection);
-        let all = live.chain(self.ended.iter().map(|(selection, _)| selection));
-        let distinct: BTreeSet<_> = all.map(|selection| (selection.space, selection.key.clone())).collect();
-        distinct.into_iter().collect()
+    /// Whether a watch may ask for the large values of a key.
+    fn is_watched(&self, space: Space, key: &[u8]) -> bool {
+        self.subscribers.want_values_of(space, key) || self.ended.iter().any(|(ended, _)| ended.has(space, key))
+    }
+}
+
+/// Removes a listener of one channel or key from its history when it is dropped. No entry would
+/// find out that it is gone.
+pub(super) struct Listening {
+    kept: Weak<Mutex<Kept>>,
+    listener: Listener,
+}
+
+enum Listener {
+    Feed(Place),
+    Tail(Place),
+}
+
+impl Drop for Listening {
+    fn drop(&mut self) {
+        let Some(kept) = self.kept.upgrade() else { return };
+        match &self.listener {
+            Listener::Feed(place) => kept.lock().feeds.by_channel.remove(place),
+            Listener::Tail(place) => kept.lock().tails.by_key.remove(place),
+        }
     }
 }
 
@@ -151,16 +172,15 @@ impl History {
             from: Index::ZERO,
             next: None,
             subscribers: Subscribers::default(),
-            feeds: Vec::new(),
-            tails: Vec::new(),
+            feeds: Feeds::default(),
+            tails: Tails::default(),
             ended: VecDeque::new(),
             added_bytes: 0,
-            is_outdated: false,
             is_full: false,
             is_permanent: false,
             is_wrong: false,
         };
-        History { kept: Mutex::new(kept), wants_mutations: false.into(), bytes_max }
+        History { kept: Arc::new(Mutex::new(kept)), wants_mutations: false.into(), bytes_max }
     }
 
     /// Runs `work` on the history of a node, which begins now if it has none. No entry is applied
@@ -214,28 +234,41 @@ impl History {
         Some((wanted.cloned().collect(), applied))
     }
 
-    pub(super) fn add_feed(&self, feed: Feeding) {
+    /// Adds a feed. One of a single channel lasts as long as the result.
+    pub(super) fn add_feed(&self, feed: Feeding, channel: Option<Bytes>) -> Option<Listening> {
         let mut kept = self.kept.lock();
-        kept.feeds.push(feed);
         kept.is_permanent = true;
+        kept.feeds.add(feed, channel).map(|place| self.listening(Listener::Feed(place)))
     }
 
-    pub(super) fn add_tail(&self, tail: Tailing) {
+    /// Adds a tail. One of a single key lasts as long as the result.
+    pub(super) fn add_tail(&self, tail: Tailing) -> Option<Listening> {
         let mut kept = self.kept.lock();
-        if kept.is_wrong {
-            tail.end()
-        } else {
-            self.wants_mutations.fetch_or(tail.wants_mutations(), Ordering::Relaxed);
-            kept.tails.push(tail)
-        }
         kept.is_permanent = true;
+        if kept.is_wrong {
+            tail.end();
+            return None;
+        }
+
+        self.wants_mutations.fetch_or(tail.wants_mutations(), Ordering::Relaxed);
+        kept.tails.add(tail).map(|place| self.listening(Listener::Tail(place)))
+    }
+
+    fn listening(&self, listener: Listener) -> Listening {
+        Listening { kept: Arc::downgrade(&self.kept), listener }
+    }
+
+    /// The store asks about a key when it needs to know, so a new watch costs it nothing. Therefore
+    /// `kept` must not be locked while an entry is applied.
+    fn record_events(&self, store: &mut Store) {
+        let kept = self.kept.clone();
+        store.record_events_with(self.bytes_max, move |space, key| kept.lock().is_watched(space, key));
     }
 
     /// Subscribes to the entries that are not applied yet.
     pub(super) fn subscribe(self: &Arc<History>, selection: Selection, wants_values: bool) -> Subscription {
         let mut kept = self.kept.lock();
         let news = Arc::<Notify>::default();
-        kept.is_outdated |= wants_values;
         let unread_from = kept.next.filter(|next| kept.check(*next).is_err());
         let id = kept.subscribers.add(Subscriber {
             selection,
@@ -374,19 +407,19 @@ impl Observer<Store> for History {
         kept.next = Some(index.next());
         if entry.kind() == kind::STEP {
             // It has changed all expiry times, and reports none.
-            kept.tails.drain(..).for_each(Tailing::end);
+            kept.tails.end();
         }
         if state.machine.has_too_many_mutations() {
-            kept.tails.extract_if(.., |tail| tail.wants_mutations()).for_each(Tailing::overrun);
+            kept.tails.overrun();
         }
         let mutations = if wants_mutations { state.machine.take_mutations() } else { Vec::new() };
-        kept.tails.retain(|tail| tail.add(entry, parts.as_ref(), &effect, &mutations, &mut state.machine));
-        if wants_mutations && !kept.tails.iter().any(Tailing::wants_mutations) {
+        kept.tails.add_entry(entry, parts.as_ref(), &effect, &mutations, &mut state.machine);
+        if wants_mutations && !kept.tails.want_mutations() {
             self.wants_mutations.store(false, Ordering::Relaxed);
         }
         let messages = state.machine.take_messages();
         if let Some(events) = state.machine.events_mut().filter(|_| !kept.is_wrong) {
-            kept.feeds.retain(|feed| feed.add(index, events, &messages));
+            kept.feeds.add_entry(index, events, &messages);
         }
         if !messages.is_empty() {
             kept.messages.add(index, messages);
@@ -404,7 +437,7 @@ impl Observer<Store> for History {
                 }
             }
             // This entry has created the store.
-            None => state.machine.record_events(self.bytes_max, kept.watched()),
+            None => self.record_events(&mut state.machine),
         }
         effect
     }
@@ -412,11 +445,9 @@ impl Observer<Store> for History {
     fn begin_batch(&self, state: &mut Replicated<Store>) {
         let kept = &mut *self.kept.lock();
         let is_forgotten = |(_, at): &mut (Selection, u64)| kept.added_bytes - *at > self.bytes_max as u64;
-        while kept.ended.pop_front_if(is_forgotten).is_some() {
-            kept.is_outdated = true;
-        }
-        if std::mem::take(&mut kept.is_outdated) || state.machine.events_mut().is_none() {
-            state.machine.record_events(self.bytes_max, kept.watched());
+        while kept.ended.pop_front_if(is_forgotten).is_some() {}
+        if state.machine.events_mut().is_none() {
+            self.record_events(&mut state.machine);
         }
     }
 

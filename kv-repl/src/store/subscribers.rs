@@ -9,6 +9,7 @@ use kv_store::Space;
 use kv_store::journal::Event;
 use tokio::sync::Notify;
 
+use super::history::visits;
 use crate::types::Index;
 
 /// The keys that a watch is about.
@@ -64,6 +65,14 @@ struct InSpace {
     prefix_lengths: BTreeMap<usize, usize>,
 }
 
+impl InSpace {
+    /// The subscribers whose key or prefix is a beginning of `key`.
+    fn candidates(&self, key: &[u8]) -> impl Iterator<Item = &SubscriberId> {
+        let lengths = self.prefix_lengths.range(..key.len()).map(|(length, _)| *length).chain([key.len()]);
+        lengths.filter_map(|length| self.ids.get(&key[..length])).flatten().inspect(|_| visits::note())
+    }
+}
+
 impl Subscribers {
     pub(super) fn is_empty(&self) -> bool {
         self.all.is_empty()
@@ -73,8 +82,14 @@ impl Subscribers {
         self.all.get_mut(&id).expect("a subscriber is removed only by its owner")
     }
 
-    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Subscriber> {
-        self.all.values_mut()
+    fn iter_mut(&mut self) -> impl Iterator<Item = &mut Subscriber> {
+        self.all.values_mut().inspect(|_| visits::note())
+    }
+
+    /// Whether a subscriber reads the values of this key.
+    pub(super) fn want_values_of(&self, space: Space, key: &[u8]) -> bool {
+        let Some(in_space) = self.by_space.get(&space) else { return false };
+        in_space.candidates(key).map(|id| &self.all[id]).any(|one| one.wants_values && one.selection.has(space, key))
     }
 
     pub(super) fn add(&mut self, subscriber: Subscriber) -> SubscriberId {
@@ -119,9 +134,8 @@ impl Subscribers {
     pub(super) fn tell(&mut self, index: Index, event: &Event<'_>) {
         match *event {
             Event::Changed { space, key, new, .. } => {
-                let Some(InSpace { ids, prefix_lengths }) = self.by_space.get(&space) else { return };
-                let lengths = prefix_lengths.range(..key.len()).map(|(length, _)| *length).chain([key.len()]);
-                for id in lengths.filter_map(|length| ids.get(&key[..length])).flatten() {
+                let Some(in_space) = self.by_space.get(&space) else { return };
+                for id in in_space.candidates(key) {
                     let subscriber = self.all.get_mut(id).expect("both maps have the same subscribers");
                     if subscriber.selection.has(space, key) && (subscriber.wants_removals || !new.is_absent()) {
                         subscriber.tell(index);

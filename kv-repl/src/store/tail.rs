@@ -1,5 +1,6 @@
 //! Every op or mutation that this node applies, once and in the order of the log.
 
+use std::collections::HashSet;
 use std::fmt;
 use std::sync::{Arc, Weak};
 
@@ -12,7 +13,8 @@ use thiserror::Error;
 use tokio::sync::Notify;
 
 use super::ReplicatedStore;
-use super::history::History;
+use super::history::by_name::{ByName, Place};
+use super::history::{History, Listening, visits};
 use crate::driver::state::replicated::{Effect, command_in};
 use crate::types::{Entry, Index};
 
@@ -40,7 +42,10 @@ pub struct Tail {
 }
 
 /// The reader's end of a tail.
-pub(super) struct Entries(Arc<Queue>);
+pub(super) struct Entries {
+    queue: Arc<Queue>,
+    _listening: Option<Listening>,
+}
 
 /// What a tail keeps of each entry.
 #[derive(PartialEq)]
@@ -239,7 +244,7 @@ impl Tail {
 
     /// Why it has ended, if it has.
     pub fn error(&self) -> Option<TailError> {
-        self.entries.0.waiting.lock().as_ref().err().copied()
+        self.entries.queue.waiting.lock().as_ref().err().copied()
     }
 
     /// Waits until there is an entry or an error. Only one task may wait at a time. Cancel safe.
@@ -252,17 +257,22 @@ impl Entries {
     fn begin(history: &History, bytes_max: usize, content: Content) -> Entries {
         let queue =
             Arc::new(Queue { waiting: Mutex::new(Ok(Waiting::default())), bytes_max, content, news: Notify::new() });
-        history.add_tail(Tailing(Arc::downgrade(&queue)));
-        Entries(queue)
+        let listening = history.add_tail(Tailing(Arc::downgrade(&queue)));
+        Entries { queue, _listening: listening }
+    }
+
+    /// The entries that change one key of space 0.
+    pub(super) fn of_key(history: &History, bytes_max: usize, key: Bytes) -> Entries {
+        Entries::begin(history, bytes_max, Content::MutationsOf(key))
     }
 
     pub(super) fn take(&self) -> Result<Vec<Applied>, TailError> {
-        self.0.waiting.lock().as_mut().map(|waiting| std::mem::take(waiting).entries).map_err(|error| *error)
+        self.queue.waiting.lock().as_mut().map(|waiting| std::mem::take(waiting).entries).map_err(|error| *error)
     }
 
     pub(super) async fn ready(&self) {
-        while self.0.waiting.lock().as_ref().is_ok_and(|waiting| waiting.entries.is_empty()) {
-            self.0.news.notified().await;
+        while self.queue.waiting.lock().as_ref().is_ok_and(|waiting| waiting.entries.is_empty()) {
+            self.queue.news.notified().await;
         }
     }
 }
@@ -289,11 +299,79 @@ impl ReplicatedStore {
     }
 
     pub(super) fn entries_of_key(&self, key: Bytes) -> Entries {
-        self.begin_tail(self.inner.watch_bytes_max, Content::MutationsOf(key))
+        self.with_history(|history| Entries::of_key(history, self.inner.watch_bytes_max, key))
     }
 
     fn begin_tail(&self, bytes_max: usize, content: Content) -> Entries {
         self.with_history(|history| Entries::begin(history, bytes_max, content))
+    }
+}
+
+/// The applier's ends of all tails.
+#[derive(Default)]
+pub(super) struct Tails {
+    whole: Vec<Tailing>,
+    pub(super) by_key: ByName<Tailing>,
+}
+
+impl Tails {
+    pub(super) fn add(&mut self, tail: Tailing) -> Option<Place> {
+        if let Content::MutationsOf(key) = &tail.0.upgrade()?.content {
+            return Some(self.by_key.add(key.clone(), tail));
+        }
+        self.whole.push(tail);
+        None
+    }
+
+    pub(super) fn want_mutations(&self) -> bool {
+        !self.by_key.is_empty() || self.whole.iter().any(Tailing::wants_mutations)
+    }
+
+    /// Gives the entry that `store` has just applied to the tails that it concerns.
+    pub(super) fn add_entry(
+        &mut self,
+        entry: &Entry,
+        parts: Option<&Parts>,
+        effect: &Effect<Outcome>,
+        mutations: &[Mutation],
+        store: &mut Store,
+    ) {
+        let mut add = |tail: &Tailing| tail.add(entry, parts, effect, mutations, store);
+        self.whole.retain(&mut add);
+        if !self.by_key.is_empty() {
+            for key in self.keys_concerned(mutations) {
+                self.by_key.retain_of(&key, &mut add);
+            }
+        }
+    }
+
+    /// At least the followed keys for which [`mutations_of`] finds anything.
+    fn keys_concerned(&self, mutations: &[Mutation]) -> HashSet<Bytes> {
+        let mut keys = HashSet::new();
+        for mutation in mutations {
+            match mutation {
+                Mutation::Key { key, edit: Edit::Copied { key: from, .. }, .. } => {
+                    keys.extend([key.clone(), from.clone()]);
+                }
+                Mutation::Key { key, .. } => drop(keys.insert(key.clone())),
+                Mutation::Cleared(_) | Mutation::Swapped(..) | Mutation::ClearedAll => {
+                    return self.by_key.names().cloned().collect();
+                }
+                _ => {}
+            }
+        }
+        keys
+    }
+
+    /// Ends the tails that need mutations, because an entry has too many.
+    pub(super) fn overrun(&mut self) {
+        let whole = self.whole.extract_if(.., |tail| tail.wants_mutations());
+        whole.chain(self.by_key.drain()).for_each(Tailing::overrun);
+    }
+
+    /// Ends all tails, because the next entries will not continue their state.
+    pub(super) fn end(&mut self) {
+        self.whole.drain(..).chain(self.by_key.drain()).for_each(Tailing::end);
     }
 }
 
@@ -307,7 +385,7 @@ impl Tailing {
 
     /// Adds the entry that `store` has just applied, with the parts that it could run. Returns
     /// whether the tail goes on.
-    pub(super) fn add(
+    fn add(
         &self,
         entry: &Entry,
         parts: Option<&Parts>,
@@ -315,6 +393,7 @@ impl Tailing {
         mutations: &[Mutation],
         store: &mut Store,
     ) -> bool {
+        visits::note();
         let Some(queue) = self.0.upgrade() else { return false };
         let applied = match &queue.content {
             Content::Ops => Applied::of_ops(entry, parts, effect, store),
@@ -336,7 +415,7 @@ impl Tailing {
     }
 
     /// Ends it, because an entry has too many changes.
-    pub(super) fn overrun(self) {
+    fn overrun(self) {
         if let Some(queue) = self.0.upgrade() {
             *queue.waiting.lock() = Err(TailError::Overrun);
             queue.news.notify_one();

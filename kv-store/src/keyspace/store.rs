@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kv_wal::Index;
 
 use super::journal::Journal;
-use super::journal::events::{Events, Recorder};
+use super::journal::events::{Events, Recorder, Watched};
 use super::read_view::ReadView;
 use super::results::Results;
 use super::settings::Settings;
@@ -310,6 +310,19 @@ impl Store {
     /// more has its values only if the key begins with one of the `watched` prefixes, because
     /// keeping them costs a copy of the value.
     pub fn record_events(&mut self, bytes_max: usize, watched: Arc<[(Space, Bytes)]>) {
+        self.record_events_with(bytes_max, move |space, key| {
+            watched.iter().any(|(watched_space, prefix)| *watched_space == space && key.starts_with(prefix))
+        });
+    }
+
+    /// Like [`record_events`](Store::record_events), for watched keys that are many or change
+    /// often. The store calls `is_watched` while it applies an entry.
+    pub fn record_events_with(
+        &mut self,
+        bytes_max: usize,
+        is_watched: impl Fn(Space, &[u8]) -> bool + Send + Sync + 'static,
+    ) {
+        let watched = Watched::new(Box::new(is_watched));
         let events = self.journal.recorder.take().map(|recorder| recorder.events).unwrap_or_default();
         self.journal.recorder = Some(Box::new(Recorder::new(events, bytes_max, watched)));
     }

@@ -2,6 +2,8 @@ use kv_store::{Condition, Expiry, Op};
 
 use super::*;
 use crate::driver::state::replicated::SessionCommand;
+use crate::store::feed::{Feed, FeedItem};
+use crate::store::tail::Entries;
 use crate::types::{EntryId, Term, kind};
 
 const LARGE: usize = 20_000;
@@ -170,4 +172,54 @@ fn a_long_history_is_read_in_parts() {
     observed.set(PART_EVENTS + 2, "k", 1);
     assert!(matches!(watch.read(), Ok(Part::Updates(updates)) if updates.len() == PART_EVENTS));
     assert_eq!(read_all(&watch), Ok(vec![PART_EVENTS as u64 + 2, PART_EVENTS as u64 + 3]));
+}
+
+fn names() -> impl Iterator<Item = Bytes> {
+    (0..100).map(|number| format!("{number:03}").into())
+}
+
+#[test]
+fn a_write_after_a_new_watch_visits_only_the_watches_of_its_key() {
+    let mut observed = Observed::new(usize::MAX);
+    let history = observed.history.clone();
+    let watch = |key| history.subscribe(Selection { space: Space::ZERO, key, is_prefix: false }, true);
+    let _others: Vec<_> = names().map(watch).collect();
+    observed.set(1, "k", LARGE);
+
+    let new = watch("k".into());
+    let visits_count = visits::during(|| observed.run(Op::Append { key: b"k", value: b"x" }));
+    assert!(visits_count <= 3, "{visits_count}");
+    assert_eq!(read_all(&new), Ok(vec![3]));
+}
+
+#[test]
+fn an_entry_visits_only_the_subscriptions_of_its_channel() {
+    let mut observed = Observed::new(usize::MAX);
+    let feeds: Vec<_> = names().map(|name| Feed::begin(&observed.history, Some(name))).collect();
+    let publish = |is_sharded| Op::Publish { channel: b"007", text: b"", is_sharded };
+    assert_eq!(visits::during(|| observed.set(1, "007", 1) && observed.run(publish(true))), 0);
+    assert_eq!(visits::during(|| observed.run(publish(false))), 1);
+    assert!(matches!(feeds[7].take()[..], [FeedItem::Message(_)]));
+
+    observed.history.state_replaced(Index::new(9));
+    assert!(feeds.iter().all(|feed| feed.take() == [FeedItem::Gap]));
+    drop(feeds);
+    assert!(observed.history.kept.lock().feeds.by_channel.is_empty());
+}
+
+#[test]
+fn an_entry_visits_only_the_element_watches_of_its_keys() {
+    let mut observed = Observed::new(usize::MAX);
+    let tails: Vec<_> = names().map(|name| Entries::of_key(&observed.history, usize::MAX, name)).collect();
+    let told = || (0..100).filter(|at| !tails[*at].take().unwrap().is_empty()).collect::<Vec<_>>();
+    assert_eq!(visits::during(|| observed.set(1, "other", 1) && observed.set(1, "007", 1)), 1);
+    assert_eq!(told(), [7]);
+    observed.run(Op::Copy { from: b"007", to: b"008", if_absent: false, remove_source: true });
+    assert_eq!(told(), [7, 8]);
+    observed.run(Op::Clear);
+    assert!(told().contains(&8));
+
+    drop(tails);
+    observed.set(1, "other", 1);
+    assert!(!observed.history.wants_mutations.load(Ordering::Relaxed));
 }

@@ -10,7 +10,8 @@
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::sync::Arc;
+use std::fmt;
+use std::panic::AssertUnwindSafe;
 
 use bytes::Bytes;
 use kv_wal::Index;
@@ -272,6 +273,27 @@ fn read_side<'a>(reader: &mut Reader<'a>, large: &mut impl Iterator<Item = &'a O
     })
 }
 
+/// Selects the keys whose large values are kept even if that costs a copy.
+pub(crate) struct Watched(AssertUnwindSafe<Box<IsWatched>>);
+
+type IsWatched = dyn Fn(Space, &[u8]) -> bool + Send + Sync;
+
+impl Watched {
+    pub(crate) fn new(is_watched: Box<IsWatched>) -> Watched {
+        Watched(AssertUnwindSafe(is_watched))
+    }
+
+    fn has(&self, space: Space, key: &[u8]) -> bool {
+        (self.0.0)(space, key)
+    }
+}
+
+impl fmt::Debug for Watched {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Watched").finish_non_exhaustive()
+    }
+}
+
 /// The events of a store, and what it keeps in them.
 #[derive(Debug)]
 pub(crate) struct Recorder {
@@ -279,8 +301,7 @@ pub(crate) struct Recorder {
     pub(crate) messages: Vec<Message>,
     /// Beyond this size, events have no values, and those of a whole space are not listed.
     pub(crate) bytes_max: usize,
-    /// The prefixes of the keys whose large values are kept even if that costs a copy.
-    pub(crate) watched: Arc<[(Space, Bytes)]>,
+    watched: Watched,
     /// The watched keys whose large value this entry has kept, each with the start of that event.
     pending: BTreeMap<(Space, Bytes), usize>,
     /// The size of the spaces whose keys this entry has listed.
@@ -290,7 +311,7 @@ pub(crate) struct Recorder {
 }
 
 impl Recorder {
-    pub(crate) fn new(events: Events, bytes_max: usize, watched: Arc<[(Space, Bytes)]>) -> Recorder {
+    pub(crate) fn new(events: Events, bytes_max: usize, watched: Watched) -> Recorder {
         Recorder {
             events,
             messages: Vec::new(),
@@ -325,8 +346,9 @@ impl Recorder {
     /// A large value is about to change, or gets another expiry time. A handle to it would make the
     /// next write copy it. So there is only one for a watched key, and only once in an entry.
     pub(crate) fn changed_in_place<'a>(&mut self, space: Space, key: &[u8], old: impl FnOnce() -> StoredValueRef<'a>) {
-        let is_watched = self.watched.iter().any(|watched| watched.0 == space && key.starts_with(&watched.1));
-        if is_watched && let Entry::Vacant(pending) = self.pending.entry((space, Bytes::copy_from_slice(key))) {
+        if self.watched.has(space, key)
+            && let Entry::Vacant(pending) = self.pending.entry((space, Bytes::copy_from_slice(key)))
+        {
             pending.insert(self.events.packed.len());
             self.put(space, key, [Side::Inline(old()), Side::Omitted]);
         } else {
