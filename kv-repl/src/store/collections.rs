@@ -72,16 +72,18 @@ impl ReplicatedStore {
     }
 
     async fn attempt_until<R>(&self, wait: Wait<R>) -> Result<Option<R>, StoreError> {
-        // It begins before the first read, so it notices every write after that.
-        let mut tracker = (!wait.timeout.is_zero()).then(|| self.track_key(Space::ZERO, &wait.key));
+        // A tracker begins before a read, so it notices every write after that. A call in a line
+        // gets one only with its turn, because each write of the key visits all its trackers.
+        let track = || self.track_key(Space::ZERO, &wait.key);
+        let mut tracker = (wait.line.is_none() && !wait.timeout.is_zero()).then(track);
         let sleep_max = if self.inner.shared.time.manual_ms().is_some() { MANUAL_SLEEP_MAX } else { SLEEP_MAX };
         let started = Instant::now();
         let mut has_missed = false;
-        let mut turn = None;
+        let mut _turn = None;
         loop {
             let attempt = (wait.attempt)(&self.view().await?, self.clock_ms())?;
             let left = wait.timeout.saturating_sub(started.elapsed());
-            match (attempt, tracker.as_mut().filter(|_| !left.is_zero())) {
+            match (attempt, tracker.as_mut()) {
                 (Attempt::Ready(result), _) => return Ok(Some(result)),
                 (Attempt::Prepare(step), _) => self.execute(step).await?,
                 (Attempt::Run(step), _) => match self.execute(step).await? {
@@ -89,10 +91,14 @@ impl ReplicatedStore {
                     None if !left.is_zero() => has_missed = true,
                     result => return Ok(result),
                 },
-                (Attempt::Sleep(_), None) => return Ok(None),
+                (Attempt::Sleep(_), _) if left.is_zero() => return Ok(None),
                 // Otherwise each new element would make all of them write to the log.
-                (Attempt::Sleep(_), Some(_)) if wait.takes && turn.is_none() => {
-                    turn = timeout(left, self.inner.turns.of(&wait.key).lock_owned()).await.ok();
+                (Attempt::Sleep(_), None) => {
+                    let name = [&wait.key[..], &wait.line.unwrap_or(0).to_be_bytes()].concat().into();
+                    if let Ok(first) = timeout(left, self.inner.turns.of(&name).lock_owned()).await {
+                        _turn = Some(first);
+                        tracker = Some(track());
+                    }
                 }
                 (Attempt::Sleep(time), Some(tracker)) => {
                     has_missed = false;

@@ -124,7 +124,7 @@ impl<S: Reader, T: Send + 'static> List<S, T> {
         self.store.run_wait(Wait {
             key: self.key.clone(),
             timeout,
-            takes: true,
+            line: Some(0),
             attempt: Box::new(move |view, _| match ListRef::of(view.get(&key))?.is_empty() {
                 true => Ok(Attempt::Sleep(Duration::MAX)),
                 false => pop(&key, end, codec).map(Attempt::Run),

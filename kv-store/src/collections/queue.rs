@@ -147,7 +147,8 @@ impl<S: Reader, T: Send + 'static> Queue<S, T> {
         self.store.run_wait(Wait {
             key: self.key.clone(),
             timeout,
-            takes: true,
+            // A job can be due for one worker, and not yet for one with a longer timeout.
+            line: Some(idle_ms),
             attempt: Box::new(move |view, now_ms| {
                 let stored = view.get(&key);
                 let stream = StreamRef::of(stored)?;

@@ -132,7 +132,7 @@ impl<S: Reader, T: Send + 'static> SortedSet<S, T> {
         self.store.run_wait(Wait {
             key: self.key.clone(),
             timeout,
-            takes: true,
+            line: Some(0),
             attempt: Box::new(move |view, _| match SortedSetRef::of(view.get(&key))?.is_empty() {
                 true => Ok(Attempt::Sleep(Duration::MAX)),
                 false => pop(&key, End::Front, codec).map(Attempt::Run),

@@ -241,8 +241,9 @@ pub struct Wait<R> {
     pub key: Bytes,
     /// After this time the result is `None`. With zero, the store makes one attempt.
     pub timeout: Duration,
-    /// Whether it takes what it finds, so that such calls may wait in turn.
-    pub takes: bool,
+    /// Set if it takes what it finds. Calls with the same key and the same line wait for the same
+    /// thing, so they take turns, and a write wakes only the first of them.
+    pub line: Option<u64>,
     /// Decides what to do with a state, at a time of the store's clock in milliseconds.
     pub attempt: Box<Attempts<R>>,
 }

@@ -136,7 +136,7 @@ impl<S: Reader, T: Send + 'static> Stream<S, T> {
         self.store.run_wait(Wait {
             key: self.key.clone(),
             timeout,
-            takes: false,
+            line: None,
             attempt: Box::new(move |view, _| {
                 let stream = StreamRef::of(view.get(&key))?;
                 let next = id.next().and_then(|first| stream.range(first..=StreamId::MAX).next());

@@ -1,28 +1,36 @@
-//! Lets the calls that wait for elements of one key take turns.
+//! What the calls of one node share to take turns at a key.
 
+use std::any::{Any, TypeId};
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-type Turn = tokio::sync::Mutex<()>;
+type Value = dyn Any + Send + Sync;
 
 #[derive(Default)]
-pub(crate) struct Turns(Mutex<HashMap<Bytes, Weak<Turn>>>);
+pub(crate) struct Turns(Mutex<HashMap<(TypeId, Bytes), Weak<Value>>>);
 
 impl Turns {
     /// The lock of a key. It is fair.
-    pub(crate) fn of(&self, key: &Bytes) -> Arc<Turn> {
+    pub(crate) fn of(&self, key: &Bytes) -> Arc<tokio::sync::Mutex<()>> {
+        self.shared(key)
+    }
+
+    /// The value of this type for a key. It lasts for as long as any caller holds it.
+    pub(crate) fn shared<T: Default + Send + Sync + 'static>(&self, key: &Bytes) -> Arc<T> {
+        let name = (TypeId::of::<T>(), key.clone());
         let mut all = self.0.lock();
-        all.get(key).and_then(Weak::upgrade).unwrap_or_else(|| {
+        let value = all.get(&name).and_then(Weak::upgrade).unwrap_or_else(|| {
             // Only before the map would grow, so this is amortized O(1).
             if all.len() == all.capacity() {
-                all.retain(|_, turn| turn.strong_count() > 0);
+                all.retain(|_, value| value.strong_count() > 0);
             }
-            let turn = Arc::default();
-            all.insert(key.clone(), Arc::downgrade(&turn));
-            turn
-        })
+            let value: Arc<Value> = Arc::new(T::default());
+            all.insert(name, Arc::downgrade(&value));
+            value
+        });
+        value.downcast().expect("its name has its type")
     }
 }

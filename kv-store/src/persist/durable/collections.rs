@@ -1,33 +1,11 @@
 //! Runs the calls of collection handles on a durable store.
 
-use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use super::shared::lock;
 use super::{DurableError, DurableStore};
 use crate::collections::{Attempt, Reader, Runner, Step, StepError, Wait};
 use crate::collections::{Collection, Document, Hash, List, Queue, Set, SortedSet, Stream, kind};
 use crate::keyspace::read_view::ReadView;
-
-/// Wakes the calls that wait for a write.
-#[derive(Default)]
-pub(super) struct Writes {
-    /// Grows with each round of writes, and when the store is closed.
-    count: Mutex<u64>,
-    grown: Condvar,
-}
-
-impl Writes {
-    pub(super) fn notify(&self) {
-        *lock(&self.count) += 1;
-        self.grown.notify_all();
-    }
-
-    fn wait(&self, seen_count: u64, timeout: Duration) {
-        let woken = self.grown.wait_timeout_while(lock(&self.count), timeout, |count| *count == seen_count);
-        drop(woken.unwrap_or_else(PoisonError::into_inner));
-    }
-}
 
 impl DurableStore {
     /// The list of a key: see [`collections`](crate::collections).
@@ -92,8 +70,8 @@ impl Reader for DurableStore {
         let shared = &self.inner.shared;
         let started = Instant::now();
         let mut has_missed = false;
+        let mut waiter = None;
         loop {
-            let seen_count = *lock(&shared.writes.count);
             let view = self.view();
             let attempt = (wait.attempt)(&view, view.clock_ms().max((shared.clock)()))?;
             drop(view);
@@ -108,9 +86,11 @@ impl Reader for DurableStore {
                 },
                 Attempt::Sleep(_) if left.is_zero() => return Ok(None),
                 Attempt::Sleep(time) => {
-                    self.status().refuses_writes.map_or(Ok(()), Err)?;
+                    let waiter = waiter.get_or_insert_with(|| shared.commit.waiters.add(wait.key.clone(), wait.line));
+                    // Checked after it was added, so that a later failure or closing wakes it.
+                    shared.commit.state().check()?;
                     has_missed = false;
-                    shared.writes.wait(seen_count, time.min(left));
+                    waiter.sleep(time, left);
                 }
             }
         }

@@ -32,6 +32,7 @@ use kv_wal::{Entry, take_within};
 use super::DurableError;
 use super::journal::{Journal, WriteRequest};
 use super::shared::{Shared, lock, write};
+use super::waiters::Waiters;
 use crate::outcome::Outcome;
 
 /// Most bytes of entries in one sync. A single larger request gets a sync of its own.
@@ -74,6 +75,8 @@ pub(super) struct Commit {
     queue: Mutex<Queue>,
     /// Notified when `has_leader` becomes `false`.
     leader_left: Condvar,
+    /// The calls that wait for a write, or for the end of all writes.
+    pub(super) waiters: Waiters,
 }
 
 /// A change and the caller that waits for it.
@@ -179,6 +182,7 @@ impl Commit {
         let requests = std::mem::take(&mut queue.requests);
         drop(queue);
         drop(requests);
+        self.waiters.wake_all();
     }
 
     /// Makes the caller of the first waiting request the next leader.
@@ -202,7 +206,10 @@ impl Commit {
         while queue.has_leader {
             queue = self.leader_left.wait(queue).unwrap_or_else(PoisonError::into_inner);
         }
-        queue.state
+        let state = queue.state;
+        drop(queue);
+        self.waiters.wake_all();
+        state
     }
 }
 
@@ -254,8 +261,10 @@ impl Shared {
         let answers: Vec<_> =
             staged.into_iter().map(|(request, entries)| (request, self.apply_durable(&entries))).collect();
         self.update_expiry();
-        answers.into_iter().for_each(|(request, outcomes)| request.answer(Ok(outcomes)));
-        self.writes.notify();
+        for (request, outcomes) in answers {
+            self.commit.waiters.wake_for(&request.change);
+            request.answer(Ok(outcomes));
+        }
         is_due
     }
 

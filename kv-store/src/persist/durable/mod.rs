@@ -25,6 +25,7 @@ mod identity;
 mod journal;
 mod recovery;
 mod shared;
+mod waiters;
 
 use std::fmt;
 use std::path::Path;
@@ -338,9 +339,7 @@ impl Inner {
             // The panic has already been reported, and nothing depends on the thread's result.
             let _ = thread.join();
         }
-        let closed = self.shared.close();
-        self.shared.writes.notify();
-        closed
+        self.shared.close()
     }
 }
 

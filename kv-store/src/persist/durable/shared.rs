@@ -1,7 +1,7 @@
 //! The state that callers and the background thread share, and the steps of a checkpoint.
 //!
 //! Lock order: `checkpoints`, `journal`, then the queue of `commit`. Every other lock is taken
-//! alone or last.
+//! alone or last, except that of the waiters, which comes before their signals.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
@@ -10,7 +10,6 @@ use kv_wal::Index;
 use super::DurableError;
 use super::background::Schedule;
 use super::checkpoints::Checkpoints;
-use super::collections::Writes;
 use super::commit::{Commit, CommitState};
 use super::journal::{AppliedState, Journal, WriteRequest};
 use super::recovery::Opened;
@@ -31,7 +30,6 @@ pub(super) struct Shared {
     /// Whether the background thread runs. It writes the checkpoints then.
     in_background: bool,
     pub(super) schedule: Schedule,
-    pub(super) writes: Writes,
     progress: Mutex<Progress>,
 }
 
@@ -81,7 +79,6 @@ impl Shared {
             checkpoint_log_bytes,
             in_background,
             schedule: Schedule::default(),
-            writes: Writes::default(),
             progress: Mutex::new(progress),
         })
     }

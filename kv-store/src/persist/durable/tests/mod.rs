@@ -9,6 +9,7 @@ mod faults;
 mod model;
 mod restore;
 mod threads;
+mod waits;
 
 use std::path::Path;
 use std::sync::Arc;
