@@ -7,7 +7,7 @@ use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use kv_store::{ReadView, Transaction};
 
-use super::protocol::Queue;
+use super::protocol::{Order, Queue};
 use super::{Lease, LeaseError, MutexGuard};
 use crate::store::Watch;
 use crate::{Consistency, ReplicatedStore, StoreError};
@@ -83,14 +83,14 @@ impl Election {
     ///
     /// As for [`ReplicatedStore::get`].
     pub async fn leader(&self) -> Result<Option<Leader>, StoreError> {
-        Ok(self.leader_in(&self.store.view().await?))
+        Ok(self.leader_in(&self.store.view().await?, &mut Order::default()))
     }
 
     /// The current leader, then each change of the leader or of its value. A slow reader skips to
     /// the newest one. The stream ends when the node stops, or after an error: the node has had no
     /// quorum for two read timeouts, or its state has diverged.
     pub fn observe(&self) -> BoxStream<'static, Result<Option<Leader>, StoreError>> {
-        let observer = Observer { election: self.clone(), watch: None, reported: None };
+        let observer = Observer { election: self.clone(), watch: None, order: Order::default(), reported: None };
         let next = |observer: Option<Observer>| async move {
             let mut observer = observer?;
             let change = observer.next().await?;
@@ -100,8 +100,8 @@ impl Election {
         stream::unfold(Some(observer), next).fuse().boxed()
     }
 
-    fn leader_in(&self, view: &ReadView) -> Option<Leader> {
-        self.queue.first(view).map(|pair| Leader { value: pair.value_bytes(), token: pair.created.get() })
+    fn leader_in(&self, view: &ReadView, order: &mut Order) -> Option<Leader> {
+        order.first(&self.queue, view).map(|pair| Leader { value: pair.value_bytes(), token: pair.created.get() })
     }
 }
 
@@ -109,6 +109,7 @@ struct Observer {
     election: Election,
     /// Only says when to read the state again. So a watch that has lost history is simply replaced.
     watch: Option<Watch>,
+    order: Order,
     reported: Option<Option<Leader>>,
 }
 
@@ -121,12 +122,15 @@ impl Observer {
                 None => false,
             };
             if !is_watching {
+                // The state may have been wrong.
+                self.order = Order::default();
                 self.watch = Some(store.watch_prefix(queue.prefix()).require_leader(store.inner.read_timeout));
                 if let Err(error) = store.barrier(Consistency::Linearizable).await {
                     return Some(Err(error.into()));
                 }
             }
-            let leader = self.election.leader_in(&store.health().try_local(|state, _| state.view()).ok()?);
+            let view = store.health().try_local(|state, _| state.view()).ok()?;
+            let leader = self.election.leader_in(&view, &mut self.order);
             if self.reported.as_ref() != Some(&leader) {
                 self.reported = Some(leader.clone());
                 return Some(Ok(leader));

@@ -1,9 +1,9 @@
 //! A fair lock: a place in a queue, and the wait until that place is the first.
 
 use bytes::Bytes;
-use kv_store::{Space, Transaction};
+use kv_store::{ReadView, Space, Transaction};
 
-use super::protocol::{Queue, Turn};
+use super::protocol::{Order, Queue, Turn};
 use super::{Lease, LeaseError};
 use crate::{ReadError, StoreError};
 use kv_store::collections::Check;
@@ -55,8 +55,9 @@ pub struct MutexGuard {
 impl MutexGuard {
     pub(super) async fn acquire(lease: &Lease, queue: &Queue, value: Bytes) -> Result<MutexGuard, LeaseError> {
         let place = QueueKey::enqueue(lease, queue, value).await?;
+        let order = lease.store().inner.turns.shared(&Bytes::copy_from_slice(queue.prefix()));
         loop {
-            match place.turn(queue)? {
+            match place.turn(queue, &order)? {
                 Turn::First { token } => return Ok(MutexGuard { place, token }),
                 Turn::After(predecessor) => place.wait_for_removal(&predecessor).await?,
                 Turn::Absent => return Err(LeaseError::KeyRemoved),
@@ -70,11 +71,11 @@ impl MutexGuard {
         value: Bytes,
     ) -> Result<Option<MutexGuard>, LeaseError> {
         lease.certain_until(None)?;
-        if queue.first(&lease.store().view().await?).is_some() {
+        if lease.store().view().await?.prefix(queue.prefix()).next().is_some() {
             return Ok(None);
         }
         let place = QueueKey::enqueue(lease, queue, value).await?;
-        match place.turn(queue)? {
+        match place.turn(queue, &SharedOrder::default())? {
             Turn::First { token } => Ok(Some(MutexGuard { place, token })),
             Turn::After(_) => place.leave().await.map(|()| None),
             Turn::Absent => Err(LeaseError::KeyRemoved),
@@ -135,6 +136,22 @@ impl MutexGuard {
     }
 }
 
+/// The order of one queue, which all its waiters on a node share.
+#[derive(Default)]
+struct SharedOrder(parking_lot::Mutex<(u64, Order)>);
+
+impl SharedOrder {
+    /// `invalidations_count` is how often the node's state had been found wrong or been replaced
+    /// before the view was taken. What an earlier state has shown is not trusted.
+    fn turn(&self, queue: &Queue, view: &ReadView, invalidations_count: u64, key: &[u8]) -> Turn {
+        let (known_count, order) = &mut *self.0.lock();
+        if std::mem::replace(known_count, invalidations_count) != invalidations_count {
+            *order = Order::default();
+        }
+        order.turn(queue, view, key)
+    }
+}
+
 /// A key in a queue. It is deleted when this is dropped, also if it is still being written.
 #[derive(Debug)]
 struct QueueKey {
@@ -152,13 +169,15 @@ impl QueueKey {
     }
 
     /// Reads this node's own state, which has the key because this node has confirmed its write.
-    fn turn(&self, queue: &Queue) -> Result<Turn, LeaseError> {
+    fn turn(&self, queue: &Queue, order: &SharedOrder) -> Result<Turn, LeaseError> {
         let store = self.lease.store();
+        let counters = &store.inner.shared.counters;
+        let invalidations_count = counters.state_differences.get() + counters.checkpoints_installed.get();
         let view = store.health().try_local(|state, _| state.view()).map_err(|_| LeaseError::Stopped)?;
-        let turn = queue.turn(&view, &self.key);
         if store.health().is_diverged() {
             return Err(StoreError::Read(ReadError::Diverged).into());
         }
+        let turn = order.turn(queue, &view, invalidations_count, &self.key);
         self.lease.certain_until(Some(&self.key))?;
         Ok(turn)
     }

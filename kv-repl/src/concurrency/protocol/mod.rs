@@ -20,6 +20,7 @@ mod step;
 
 use std::time::Duration;
 
+pub(super) use self::queue::Order;
 pub use self::queue::{Queue, Turn};
 pub use self::session::{Grant, Next, Session, Write};
 

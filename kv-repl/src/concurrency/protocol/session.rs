@@ -68,6 +68,7 @@ impl Grant {
             is_slow: false,
             phase: Phase::Live,
             keys: BTreeMap::new(),
+            keys_bytes: 0,
             requests: VecDeque::new(),
             pending: None,
             writes_count: 0,
@@ -92,6 +93,8 @@ pub struct Session<R> {
     is_slow: bool,
     phase: Phase,
     keys: BTreeMap<Bytes, Attached>,
+    /// The sum of [`Attached::bytes`].
+    keys_bytes: usize,
     requests: VecDeque<Request<R>>,
     pending: Option<Pending<R>>,
     writes_count: u64,
@@ -220,6 +223,7 @@ impl<R> Session<R> {
             (self.phase, self.pending) = (Phase::Over(reason), None);
             self.requests.clear();
             self.keys.clear();
+            self.keys_bytes = 0;
         }
     }
 
@@ -240,11 +244,12 @@ impl<R> Session<R> {
         }
         // A value that is being replaced does not count twice. The new one may be refused, though.
         let new_bytes = request.bytes().unwrap_or(0);
-        let own_bytes = self.keys.get(&request.key).map_or(new_bytes, |old| old.bytes.max(new_bytes));
-        let attached = self.keys.iter().filter(|(key, _)| **key != request.key).map(|(_, attached)| attached.bytes);
+        let attached = match self.keys.get(&request.key) {
+            Some(old) => (self.keys.len(), self.keys_bytes + new_bytes.saturating_sub(old.bytes)),
+            None => (self.keys.len() + 1, self.keys_bytes + new_bytes),
+        };
         let waiting = self.requests.iter().chain(self.pending_request()).filter_map(Request::bytes);
-        let (count, bytes) =
-            attached.chain(waiting).fold((1, own_bytes), |(count, sum), bytes| (count + 1, sum + bytes));
+        let (count, bytes) = waiting.fold(attached, |(count, sum), bytes| (count + 1, sum + bytes));
         if count > LEASE_KEYS_MAX || bytes > LEASE_BYTES_MAX {
             return Err(LeaseError::Full);
         }
@@ -353,10 +358,15 @@ impl<R> Session<R> {
             self.keys.values_mut().for_each(|attached| attached.written = written);
         }
         let Some(request) = pending.step.request() else { return };
-        match request.bytes() {
-            Some(bytes) => drop(self.keys.insert(request.key.clone(), Attached { written, bytes })),
-            None => drop(self.keys.remove(&request.key)),
+        self.forget(&request.key);
+        if let Some(bytes) = request.bytes() {
+            self.keys.insert(request.key.clone(), Attached { written, bytes });
+            self.keys_bytes += bytes;
         }
+    }
+
+    fn forget(&mut self, key: &[u8]) {
+        self.keys_bytes -= self.keys.remove(key).map_or(0, |attached| attached.bytes);
     }
 
     fn note_renewed(&mut self, sent_at: Duration, now: Duration) {
@@ -372,7 +382,7 @@ impl<R> Session<R> {
             changed => was_absent(changed),
         };
         if is_taken {
-            self.keys.remove(key);
+            self.forget(key);
             self.detached_count += 1;
         }
     }
