@@ -6,6 +6,7 @@ use std::cell::Cell;
 thread_local! {
     static HASHED_BYTES: Cell<u64> = const { Cell::new(0) };
     static BUILT_BYTES: Cell<u64> = const { Cell::new(0) };
+    static READ_PENDING: Cell<u64> = const { Cell::new(0) };
     static COPIED_NODES: Cell<u64> = const { Cell::new(0) };
 }
 
@@ -43,4 +44,16 @@ pub(crate) fn built_bytes(work: impl FnOnce()) -> u64 {
     let before = BUILT_BYTES.get();
     work();
     BUILT_BYTES.get() - before
+}
+
+/// Counts a pending entry of a stream that was decoded.
+pub(crate) fn note_read_pending() {
+    READ_PENDING.set(READ_PENDING.get() + 1);
+}
+
+/// The number of pending entries decoded during `work`.
+pub(crate) fn read_pending(work: impl FnOnce()) -> u64 {
+    let before = READ_PENDING.get();
+    work();
+    READ_PENDING.get() - before
 }

@@ -14,7 +14,8 @@
 //!
 //! The last three exist since level 5, and the shift since level 6. `name(x)` is the length as a
 //! big-endian u32, and `x`. The index has a key `name(group)`, `name(consumer)`, id for each
-//! pending entry.
+//! pending entry. The index by delivery has a key `name(group)`, `delivered:u64`,
+//! `has consumer:u8`, id for each, with the time in big-endian order.
 
 use crate::base::fields::{Fields, Source};
 use crate::base::limits::OpError;
@@ -155,9 +156,34 @@ pub(crate) fn is_pending(key: &[u8]) -> bool {
 
 /// The key in the index of a record, if it is a pending entry.
 pub(crate) fn owned_key_of(key: &[u8], value: &[u8]) -> Option<Vec<u8>> {
-    let (group, id) = split_name(key.strip_prefix(&[PENDING])?)?;
-    let pending = Pending::decode(StreamId::of_key(id)?, value)?;
+    let (group, pending) = pending_of(key, value)?;
     Some(pending.id.key_after(owned_prefix(group, pending.consumer)))
+}
+
+/// What the keys in the index by delivery begin with that belong to one group.
+pub(crate) fn deliveries_prefix(group: &[u8]) -> Vec<u8> {
+    with_name(Vec::new(), group)
+}
+
+/// The key in the index by delivery of a record, if it is a pending entry.
+pub(crate) fn delivery_key_of(key: &[u8], value: &[u8]) -> Option<Vec<u8>> {
+    let (group, pending) = pending_of(key, value)?;
+    let mut prefix = deliveries_prefix(group);
+    prefix.extend(pending.delivered_ms.to_be_bytes());
+    prefix.push(u8::from(!pending.consumer.is_empty()));
+    Some(pending.id.key_after(prefix))
+}
+
+/// The id in a key of the index by delivery.
+pub(crate) fn id_of_delivery(key: &[u8]) -> Option<StreamId> {
+    let (_, rest) = split_name(key)?;
+    StreamId::of_key(rest.get(size_of::<u64>() + 1..)?)
+}
+
+/// The group and the pending entry of a record, if it is one.
+fn pending_of<'a>(key: &'a [u8], value: &'a [u8]) -> Option<(&'a [u8], Pending<'a>)> {
+    let (group, id) = split_name(key.strip_prefix(&[PENDING])?)?;
+    Some((group, Pending::decode(StreamId::of_key(id)?, value)?))
 }
 
 /// Whether bytes from a file are a record.
@@ -332,6 +358,8 @@ impl<'a> Pending<'a> {
     }
 
     pub(crate) fn decode(id: StreamId, value: &'a [u8]) -> Option<Pending<'a>> {
+        #[cfg(test)]
+        crate::base::work::note_read_pending();
         decode(value, |from| {
             Ok(Pending { id, consumer: from.key()?, delivered_ms: from.number()?, deliveries_count: from.number()? })
         })

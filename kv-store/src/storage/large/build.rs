@@ -1,6 +1,6 @@
 //! Builds a large collection from its elements in order, in O(n) but for sorting its index.
 
-use super::element::{self, index_entry, name_hash, number_of};
+use super::element::{self, delivery_key, index_entry, name_hash, number_of};
 use super::flat::FlatBuf;
 use super::trees::Trees;
 use super::{LargeBuf, LargeRef};
@@ -22,6 +22,7 @@ struct TreesBuilder {
     trees: Trees,
     keyed: Builder,
     index: UnsortedBuilder,
+    by_delivery: UnsortedBuilder,
 }
 
 impl CollectionBuilder {
@@ -56,7 +57,8 @@ impl CollectionBuilder {
         let many = self.many.get_or_insert_with(|| {
             let trees = Trees::new(kind, self.few.secret());
             let keyed = Builder::new(Some(self.few.secret().clone()));
-            let mut many = Box::new(TreesBuilder { trees, keyed, index: UnsortedBuilder::default() });
+            let (index, by_delivery) = Default::default();
+            let mut many = Box::new(TreesBuilder { trees, keyed, index, by_delivery });
             self.few.as_ref().elements().for_each(|(key, element)| many.push(key, element));
             many
         });
@@ -94,12 +96,15 @@ impl TreesBuilder {
         if let Some((key, value)) = index_entry(self.trees.kind, key, &element) {
             self.index.push(&key, value);
         }
+        if let Some(key) = delivery_key(self.trees.kind, key, &element) {
+            self.by_delivery.push(&key, b"");
+        }
     }
 
     fn finish(self) -> Option<LargeBuf> {
-        let TreesBuilder { mut trees, keyed, index } = self;
-        [trees.keyed, trees.index] =
-            [keyed.finish(), index.finish()?].map(|tree| (tree.total().count > 0).then_some(tree));
+        let TreesBuilder { mut trees, keyed, index, by_delivery } = self;
+        [trees.keyed, trees.index, trees.by_delivery] = [keyed.finish(), index.finish()?, by_delivery.finish()?]
+            .map(|tree| (tree.total().count > 0).then_some(tree));
         Some(LargeBuf::Trees(trees.into()))
     }
 }

@@ -55,6 +55,11 @@ pub(super) fn index_entry<'k>(kind: Kind, key: &'k [u8], element: &StoredValueRe
     }
 }
 
+/// The key that an element has in the index by delivery, if it is a pending entry of a stream.
+pub(super) fn delivery_key(kind: Kind, key: &[u8], element: &StoredValueRef<'_>) -> Option<Vec<u8>> {
+    if kind.layout() == Layout::Records { stream_records::delivery_key_of(key, element.value) } else { None }
+}
+
 /// What an element counts against the memory limit, with its entry in the index.
 pub(super) fn size_bytes(kind: Kind, key: &[u8], element: &StoredValueRef<'_>) -> u64 {
     let size = |key: &[u8], value: &[u8]| (key.len() + value.len()) as u64 + ELEMENT_OVERHEAD_BYTES;

@@ -178,6 +178,11 @@ impl<'a> LargeRef<'a> {
         if let LargeRef::Trees(trees) = self { trees.index() } else { None }
     }
 
+    /// The pending entries of a stream by their [time](element::delivery_key), if it keeps them so.
+    pub(crate) fn by_delivery(self) -> Option<&'a Tree> {
+        if let LargeRef::Trees(trees) = self { trees.by_delivery() } else { None }
+    }
+
     /// The fields of a hash that have an expiry time, each with that time and in its order.
     pub(crate) fn by_expiry(self) -> impl Iterator<Item = (u64, &'a [u8])> {
         let mut few: Vec<_> = self.flat_expiries().collect();

@@ -5,7 +5,7 @@ use std::ops::{ControlFlow, Range};
 use triomphe::Arc;
 
 use super::LargeRef;
-use super::element::{self, ELEMENT_OVERHEAD_BYTES, NAME_HASH_BYTES, index_entry, number_of};
+use super::element::{self, ELEMENT_OVERHEAD_BYTES, NAME_HASH_BYTES, delivery_key, index_entry, number_of};
 use super::flat::{self, FlatBuf};
 use super::garbage::free_elsewhere;
 use super::sequence::{Hasher, Sequence};
@@ -36,6 +36,9 @@ pub(super) struct Trees {
     pub(super) keyed: Option<Tree>,
     /// The elements in a second order, as [`index_entry`] gives it. It is in no file and no hash.
     pub(super) index: Option<Tree>,
+    /// The pending entries of a stream, as [`delivery_key`] orders them. It is in no file and no
+    /// hash either. Nor does it count in the size, which is replicated state.
+    pub(super) by_delivery: Option<Tree>,
 }
 
 impl From<Trees> for Collection {
@@ -63,6 +66,10 @@ impl Collection {
 
     pub(super) fn index(&self) -> Option<&Tree> {
         self.0.index.as_ref()
+    }
+
+    pub(super) fn by_delivery(&self) -> Option<&Tree> {
+        self.0.by_delivery.as_ref()
     }
 
     /// The tree that finds an element by [`name_key`](element::name_key).
@@ -180,7 +187,9 @@ impl Collection {
         }
         if let Some(trees) = Arc::get_mut(&mut self.0) {
             trees.numbered.iter_mut().for_each(|numbered| numbered.compact(&mut window));
-            [&mut trees.keyed, &mut trees.index].into_iter().flatten().for_each(|tree| tree.compact(&mut window));
+            for tree in [&mut trees.keyed, &mut trees.index, &mut trees.by_delivery].into_iter().flatten() {
+                tree.compact(&mut window);
+            }
         }
     }
 
@@ -208,21 +217,27 @@ impl Collection {
     pub(super) fn audit(&self, secret: &Secret) -> Result<(), Corruption> {
         self.numbered().map_or(Ok(()), |numbered| numbered.audit(Hasher { kind: self.kind(), secret }))?;
         let mut indexed_count = 0;
+        let mut delivered_count = 0;
         let check = |key: &[u8], element: &StoredValueRef<'_>| {
+            if let Some(delivery) = delivery_key(self.kind(), key, element) {
+                delivered_count += 1;
+                self.by_delivery().and_then(|tree| tree.get(&delivery)).ok_or(Corruption::Index)?;
+            }
             let Some((indexed, value)) = index_entry(self.kind(), key, element) else { return Ok(()) };
             indexed_count += 1;
             let found = self.index().and_then(|index| index.get(&indexed));
             if found.is_some_and(|found| found.value == value) { Ok(()) } else { Err(Corruption::Index) }
         };
         self.keyed().map(|keyed| keyed.audit(b"", u64::MAX, check)).transpose()?;
-        let is_whole = indexed_count == self.index().map_or(0, |index| index.total().count);
+        let count_of = |tree: Option<&Tree>| tree.map_or(0, |tree| tree.total().count);
+        let is_whole = indexed_count == count_of(self.index()) && delivered_count == count_of(self.by_delivery());
         if is_whole { Ok(()) } else { Err(Corruption::Index) }
     }
 }
 
 impl Trees {
     pub(super) fn new(kind: Kind, secret: &Secret) -> Trees {
-        Trees { kind, secret: secret.clone(), numbered: None, keyed: None, index: None }
+        Trees { kind, secret: secret.clone(), numbered: None, keyed: None, index: None, by_delivery: None }
     }
 
     pub(super) fn insert(&mut self, key: &[u8], new: StoredValueRef<'_>) {
@@ -245,9 +260,12 @@ impl Trees {
         if let Some((indexed, value)) = index_entry(self.kind, key, &new) {
             self.index.get_or_insert_with(|| Tree::new(None)).insert(&indexed, element::of(value, None));
         }
+        if let Some(delivery) = delivery_key(self.kind, key, &new) {
+            self.by_delivery.get_or_insert_with(|| Tree::new(None)).insert(&delivery, element::of(b"", None));
+        }
     }
 
-    /// Removes what the stored element of `key` has in the index.
+    /// Removes what the stored element of `key` has in the indexes.
     fn unindex(&mut self, key: &[u8]) {
         let Some(index) = &mut self.index else { return };
         let stored = match self.kind.layout() {
@@ -257,6 +275,11 @@ impl Trees {
         };
         if let Some((indexed, _)) = stored.and_then(|stored| index_entry(self.kind, key, &stored)) {
             index.remove_present(&indexed);
+        }
+        if let Some(by_delivery) = &mut self.by_delivery
+            && let Some(delivery) = stored.and_then(|stored| delivery_key(self.kind, key, &stored))
+        {
+            by_delivery.remove_present(&delivery);
         }
     }
 
@@ -277,7 +300,8 @@ impl Trees {
             let kind = self.kind;
             let secret = self.secret.clone();
             let index = self.index.take();
-            return drop(Trees { kind, secret, numbered: None, keyed: Some(keyed), index });
+            let by_delivery = self.by_delivery.take();
+            return drop(Trees { kind, secret, numbered: None, keyed: Some(keyed), index, by_delivery });
         }
         if self.kind.layout() == Layout::ScoredNames && is_worth_reindexing(count, total_count) {
             self.filter_index(&keyed, ranks.clone(), false);
@@ -285,6 +309,11 @@ impl Trees {
             let indexed =
                 keyed.range_of_ranks(ranks.clone()).filter_map(|(key, old)| index_entry(self.kind, key, &old));
             indexed.for_each(|(key, _)| index.remove_present(&key));
+        }
+        if let Some(by_delivery) = &mut self.by_delivery {
+            let deliveries =
+                keyed.range_of_ranks(ranks.clone()).filter_map(|(key, old)| delivery_key(self.kind, key, &old));
+            deliveries.for_each(|key| by_delivery.remove_present(&key));
         }
         let before = (count >= FREED_ELSEWHERE_MIN).then(|| keyed.clone());
         keyed.remove_ranks(ranks);
@@ -310,7 +339,7 @@ impl Trees {
 
     fn owns_at_least(&self, count: u64) -> bool {
         self.numbered.as_ref().is_some_and(|numbered| numbered.owns_at_least(count))
-            || [&self.keyed, &self.index].into_iter().flatten().any(|tree| tree.owns_at_least(count))
+            || [&self.keyed, &self.index, &self.by_delivery].into_iter().flatten().any(|tree| tree.owns_at_least(count))
     }
 }
 
@@ -318,7 +347,7 @@ impl Drop for Trees {
     fn drop(&mut self) {
         // The copy in a view or an undo log usually shares all but a few nodes with the store.
         if self.owns_at_least(FREED_ELSEWHERE_MIN) {
-            free_elsewhere((self.numbered.take(), self.keyed.take(), self.index.take()));
+            free_elsewhere((self.numbered.take(), self.keyed.take(), self.index.take(), self.by_delivery.take()));
         }
     }
 }

@@ -258,8 +258,10 @@ impl GroupEditor<'_> {
 
     fn claim_and_read(&mut self, claim: Claim<'_>, count: u64, is_acknowledged: bool, streams_count: usize) -> Outcome {
         let describe = |one: Pending<'_>| (one.id, self.now_ms.saturating_sub(one.delivered_ms), one.deliveries_count);
-        let idle: Vec<_> =
-            self.stream.stream().claimable(self.group.name, count, streams_count).into_iter().map(describe).collect();
+        // Without a threshold, an entry counts as idle even if its time of delivery is in the future.
+        let delivered_ms_max = if claim.idle_ms == 0 { u64::MAX } else { self.now_ms.saturating_sub(claim.idle_ms) };
+        let idle = self.stream.stream().claimable_until(self.group.name, count, streams_count, delivered_ms_max);
+        let idle: Vec<_> = idle.into_iter().map(describe).collect();
         let take = |(id, idle_ms, before)| Some((self.claim(id, claim, self.now_ms, None, false)??, (idle_ms, before)));
         let (mut entries, claimed): (Vec<_>, Vec<_>) = idle.into_iter().map_while(take).unzip();
         let left_count = usize::try_from(count).unwrap_or(usize::MAX) - entries.len();

@@ -1,5 +1,6 @@
 //! Streams, and how they are read.
 
+mod claimable;
 pub(crate) mod description;
 mod group;
 mod group_editor;
@@ -30,10 +31,6 @@ const VALID: &str = "records are checked when they are loaded";
 pub const STREAM_NAME_BYTES_MAX: usize = 1024;
 /// A claim looks at so many pending entries for each one that it may take.
 const LOOKS_PER_CLAIM: u64 = 10;
-/// [`GroupOp::ReadOrClaim`] looks at so many at least, because it has no cursor.
-const LOOKS_MIN: u64 = 4096;
-/// And at so many at most, in all its streams together.
-const LOOKS_MAX: u64 = 1 << 18;
 
 /// A stream, borrowed from a store or a view. Unlike other collections, it stays when it is empty.
 ///
@@ -208,22 +205,6 @@ impl<'a> StreamRef<'a> {
             Some(index) => index.range(&prefix, end_of_prefix(&prefix).as_deref()).len() as u64,
             None => self.pending_of(group, consumer, StreamId::ZERO..=StreamId::MAX).count() as u64,
         }
-    }
-
-    /// The first `count` entries that [`GroupOp::ReadOrClaim`] takes once they are idle for long
-    /// enough: released ones, and then those that were delivered longest ago. The op names
-    /// `streams_count` streams.
-    pub fn claimable(self, group: &[u8], count: u64, streams_count: usize) -> Vec<Pending<'a>> {
-        let as_len = |count: u64| usize::try_from(count).unwrap_or(usize::MAX);
-        let looks_count =
-            as_len(count.saturating_mul(LOOKS_PER_CLAIM).max(LOOKS_MIN)).min(as_len(LOOKS_MAX) / streams_count.max(1));
-        // What was trimmed may stay pending for ever.
-        let ids = self.first_id()..=StreamId::MAX;
-        let released = self.pending_of(group, Consumer::NOBODY.name, ids.clone()).take(looks_count);
-        let owned = self.pending(group, ids).take(looks_count).filter(|pending| !pending.consumer.is_empty());
-        let mut all: Vec<_> = released.chain(owned).collect();
-        all.sort_by_key(|pending| pending.delivered_ms);
-        all.into_iter().filter(|pending| self.get(pending.id).is_some()).take(as_len(count)).collect()
     }
 
     fn pending_entry(self, group: &[u8], id: StreamId) -> Option<Pending<'a>> {
