@@ -42,7 +42,7 @@ pub(super) struct Options {
 pub(super) fn scan(client: &Client, request: &[Bytes], scan: &'static Scan) -> Result<Action, CommandError> {
     // Only the low bits count, as in Redis.
     let cursor = parse_cursor(&request[2])? as u32;
-    let has_short_cursors = client.node.replication.is_upgraded();
+    let is_upgraded = client.node.replication.is_upgraded();
     let options = Options::read(&request[3..], scan);
     let cost = options.as_ref().map_or(1, |options| options.count);
     read(&request[1], cost, move |stored| {
@@ -57,13 +57,12 @@ pub(super) fn scan(client: &Client, request: &[Bytes], scan: &'static Scan) -> R
         if is_small(stored) {
             options.count = usize::MAX;
         }
-        let is_whole = cursor == 0 && is_small(stored);
-        if is_whole || !has_short_cursors {
+        if cursor == 0 && is_small(stored) {
             let (items, next_cursor) = (scan.step)(Some(stored), cursor, &options)?;
             return Ok(reply(next_cursor, items));
         }
 
-        let page = short_cursor::page(stored, cursor, options.count);
+        let page = short_cursor::page(stored, cursor, options.count, is_upgraded);
         let (items, _) = (scan.step)(Some(stored), page.first_hash, &Options { count: page.count, ..options })?;
         Ok(reply(page.next_cursor, items))
     })

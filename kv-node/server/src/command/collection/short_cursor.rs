@@ -7,7 +7,8 @@
 //! A scan may outlast the upgrade, or follow its key to a shard at another level. If a short cursor
 //! is read as a long one, the scan only repeats elements. The opposite would skip some. So a number
 //! counts as short only if it is half of a boundary, as one long cursor in 4,096 is, and no name
-//! has it as its hash. A long cursor passes both tests only if its element was removed meanwhile.
+//! has it as its hash. No page ends at a long cursor that passes the first test. One of release
+//! 0.1.6 can be any number, so it passes both if its element was removed meanwhile.
 
 use kv_store::StoredValueRef;
 use kv_store::internal::name_hashes;
@@ -24,23 +25,38 @@ pub(super) struct Page {
     pub(super) next_cursor: u32,
 }
 
-/// The page of at least `count_min` elements at a cursor of either kind. The next cursor is short.
-pub(super) fn page(stored: StoredValueRef<'_>, cursor: u32, count_min: usize) -> Page {
-    let first_hash = if is_short(stored, cursor) { cursor * 2 } else { cursor };
-    let mut previous_bucket = None;
+/// The page of at least `count_min` elements at a cursor of either kind. Until the cluster
+/// `is_upgraded`, every cursor is long.
+pub(super) fn page(stored: StoredValueRef<'_>, cursor: u32, count_min: usize, is_upgraded: bool) -> Page {
+    let first_hash = if is_upgraded && is_short(stored, cursor) { cursor * 2 } else { cursor };
+    let mut previous_hash = None;
     for (count, hash) in name_hashes(stored, first_hash).enumerate() {
-        let bucket = hash / BUCKET_HASHES;
-        let next_cursor = bucket * (BUCKET_HASHES / 2);
-        let is_boundary = previous_bucket.is_some_and(|previous| previous < bucket);
-        if count >= count_min && is_boundary && is_short(stored, next_cursor) {
-            return Page { first_hash, count, next_cursor };
+        if let Some(previous) = previous_hash.replace(hash).filter(|_| count >= count_min) {
+            let between =
+                if is_upgraded { short_between(stored, previous, hash) } else { long_between(previous, hash) };
+            if let Some(next_cursor) = between {
+                return Page { first_hash, count, next_cursor };
+            }
         }
-        previous_bucket = Some(bucket);
     }
     Page { first_hash, count: usize::MAX, next_cursor: 0 }
 }
 
+/// The short cursor that separates the names with these adjacent hashes, if there is one.
+fn short_between(stored: StoredValueRef<'_>, previous: u32, next: u32) -> Option<u32> {
+    let boundary = next - next % BUCKET_HASHES;
+    (previous < boundary && is_short(stored, boundary / 2)).then_some(boundary / 2)
+}
+
+/// The long cursor that separates the names with these adjacent hashes, if there is one.
+fn long_between(previous: u32, next: u32) -> Option<u32> {
+    (previous < next && !is_half_of_boundary(next)).then_some(next)
+}
+
 fn is_short(stored: StoredValueRef<'_>, cursor: u32) -> bool {
+    is_half_of_boundary(cursor) && name_hashes(stored, cursor).next() != Some(cursor)
+}
+
+fn is_half_of_boundary(cursor: u32) -> bool {
     cursor.checked_mul(2).is_some_and(|boundary| boundary.is_multiple_of(BUCKET_HASHES))
-        && name_hashes(stored, cursor).next() != Some(cursor)
 }

@@ -74,12 +74,20 @@ async fn a_cursor_of_another_level_skips_nothing() {
     }
 
     let (long_cursors, in_order) = scan_all(&earlier, "SSCAN s", 1).await;
-    assert!(long_cursors.iter().any(|(cursor, _)| *cursor == AMBIGUOUS_HASH));
-    for (cursor, seen_count) in long_cursors {
+    assert!(long_cursors.iter().any(|(cursor, _)| *cursor >= 1 << 31));
+    // Release 0.1.6 issues this cursor too.
+    assert_eq!(page(&newer, "SSCAN s", AMBIGUOUS_HASH, 1).await.1[0], AMBIGUOUS);
+    for &(cursor, seen_count) in &long_cursors {
         assert_eq!(page(&newer, "SSCAN s", cursor, 1).await.1[0], in_order[seen_count], "{cursor}");
     }
     for (cursor, seen_count) in scan_all(&newer, "SSCAN s", 50).await.0 {
         assert!(in_order[..=seen_count].contains(&page(&earlier, "SSCAN s", cursor, 1).await.1[0]), "{cursor}");
+    }
+
+    assert_eq!(last(&newer, &[&format!("SREM s {AMBIGUOUS}")]).await, ":1");
+    for (cursor, seen_count) in long_cursors {
+        let next = in_order[seen_count..].iter().find(|name| *name != AMBIGUOUS);
+        assert_eq!(page(&newer, "SSCAN s", cursor, 1).await.1.first(), next, "{cursor}");
     }
 }
 
