@@ -1,8 +1,9 @@
-//! A move while both shards change the function of their sums.
+//! A move between shards whose sums or digests are not of one kind.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use kv_store::integrity::{HASH_FUNCTION_SETTING, HashFunction};
 use kv_store::internal::slot_of;
 use kv_store::values::set::{SetOp, SetRef};
@@ -13,8 +14,9 @@ use super::clients::{Answer, write};
 use super::world::World;
 use super::{calm_source, number, settle, simulate};
 use crate::ownership::Ownership;
+use crate::shards::calls::{Attempt, Failure, Message, Request};
 use crate::shards::host::Host;
-use crate::shards::moves::orders;
+use crate::shards::moves::{orders, target};
 
 const MEMBERS_COUNT: u64 = 300;
 
@@ -54,4 +56,17 @@ async fn switch_during_a_move(world: &Arc<World>) {
 #[test]
 fn a_move_goes_on_while_its_shards_switch_their_hash_function() {
     simulate(number("KV_SEED").unwrap_or(1), switch_during_a_move).unwrap_or_else(|failure| panic!("{failure}"));
+}
+
+async fn ask_for_the_first_digest(world: &Arc<World>) {
+    calm_source(world).await;
+    let leader = world.leader(2).expect("it has a leader");
+    let head = Request::List { attempt: Attempt { from: 1, number: 1 }, at_ms: 0, is_described: false };
+    let reply = leader.run(target::answer(&leader, Message { head, items: vec![Bytes::new()] })).await;
+    assert!(matches!(reply, Some(Err(Failure::Refused(why))) if why.contains("upgrade the source")));
+}
+
+#[test]
+fn a_target_refuses_a_digest_that_it_does_not_have() {
+    simulate(1, ask_for_the_first_digest).unwrap_or_else(|failure| panic!("{failure}"));
 }
