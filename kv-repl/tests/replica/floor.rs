@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use kv_repl::concurrency::{Lease, LeaseError};
 use kv_repl::health::Obstacle;
 use kv_repl::internal::LockError;
 use kv_repl::testing::limit_machine_level;
 use kv_repl::transport::memory::MemoryNetwork;
+use kv_repl::types::{Entry, EntryId, NodeId, kind};
 use kv_repl::{Replica, ReplicaConfig, ReplicatedStore, WriteError};
 use kv_store::internal::{LEVEL_FLOOR, Rates, Reservation, SCHEMA_PREFIX};
 use kv_store::memory::EVICTION_SETTING;
@@ -58,6 +59,40 @@ async fn a_quorum_raises_a_held_cluster_in_the_middle_of_a_change_of_members() {
     cluster.run(2).await.expect("it starts");
     cluster.expect_equal_states().await;
     assert_eq!(level(cluster.node(2)), LEVEL_FLOOR, "the upgrade is held");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_joint_configuration_is_finished_before_the_rise() {
+    let mut cluster = old_cluster(|config| {
+        as_old_release(config);
+        keep_leader(config);
+    })
+    .await;
+    cluster.expect_equal_states().await;
+    let three = cluster.node(0).status().configuration;
+    for node in (0..3).rev() {
+        cluster.stop(node).await;
+    }
+
+    // The leader has begun to remove node 3, and has died before it could send the entry.
+    let joint = three.towards(&three.without(NodeId::new(3)));
+    let options = kv_wal::Options::default().with_segment_bytes(1 << 20);
+    let (mut log, _) = kv_wal::Log::open(&cluster.home(0).join("log"), options).expect("it opens");
+    let last = log.reader().last();
+    let id = EntryId::new(last.term, last.index.next());
+    let entry = Entry::encode(&mut BytesMut::new(), id, 0, kind::CONFIGURATION, &joint.encode());
+    log.append(&[entry], None).expect("it follows the last entry");
+    log.sync().expect("it is durable");
+    drop(log);
+
+    cluster.configure = hold_upgrade;
+    for node in 0..2 {
+        cluster.run(node).await.expect("it starts");
+    }
+    assert_eq!(read(cluster.node(1), "key").await, Ok(Some("old".into())));
+    let configuration = cluster.node(1).status().configuration;
+    assert!(!configuration.is_joint() && configuration.voters().len() == 2, "{configuration:?}");
+    assert_eq!(level(cluster.node(1)), LEVEL_FLOOR);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,6 +1,7 @@
 //! Today's nodes in a cluster that the previous release still holds below the floor.
 
-use crate::cluster::{Cluster, Release, Setup, eventually};
+use crate::cluster::resp::{Reply, several};
+use crate::cluster::{Cluster, Proxy, Release, Setup, eventually};
 use crate::nodes::ask;
 
 /// Where a new cluster of the previous release stops with `--hold-upgrade`.
@@ -61,4 +62,34 @@ fn a_leader_raises_the_cluster_to_the_floor_and_the_old_nodes_go_on_serving() {
         leader => Err(ask(&mut cluster.client(leader), &format!("KV.TRANSFERLEADER {new}"))),
     });
     expect_all_to_serve(&cluster);
+}
+
+#[test]
+fn a_proxied_transaction_runs_once_in_a_failover_to_a_leader_that_raises_the_cluster_of_init() {
+    let arguments = vec!["--hold-upgrade".to_owned()];
+    let setup = Setup { program: Some(Release::Previous.kv_node()), arguments, ..Setup::default() };
+    let mut cluster = Cluster::start_from_init_with(3, setup);
+    let old = cluster.leader();
+    assert_eq!(cluster.levels(old), HELD);
+    let proxy = Proxy::start(&cluster, &[]);
+    let mut client = proxy.connect();
+    let mut count = || {
+        let replies = client.ask_all(&several("MULTI; INCR count; EXEC; EVAL return(redis.call('incr','count')) 0"));
+        replies.last().and_then(Reply::integer).unwrap_or_else(|| panic!("{replies:?}"))
+    };
+    assert_eq!(count(), 2);
+
+    let followers = [old % 3 + 1, (old + 1) % 3 + 1];
+    for (id, expected) in followers.into_iter().zip([4, 6]) {
+        cluster.stop(id);
+        cluster.run_program(id, &Release::Today.kv_node(), &[]);
+        assert_eq!(count(), expected);
+        cluster.settle();
+    }
+    assert_eq!((cluster.leader(), cluster.levels(old)), (old, HELD));
+
+    cluster.kill(old);
+    assert_eq!(count(), 8);
+    assert_eq!(cluster.levels(cluster.leader_among(&followers)), Release::Previous.levels());
+    assert_eq!(proxy.metric("clients_accepted_total"), 1);
 }
