@@ -1,7 +1,7 @@
 //! Today's nodes in a cluster that the previous release still holds below the floor.
 
 use crate::cluster::resp::{Reply, several};
-use crate::cluster::{Cluster, Proxy, Release, Setup, eventually};
+use crate::cluster::{Cluster, Proxy, Release, SHORT_WRITE_TIMEOUT, Setup, eventually};
 use crate::nodes::ask;
 
 /// Where a new cluster of the previous release stops with `--hold-upgrade`.
@@ -19,7 +19,7 @@ fn start_held() -> (Cluster, usize, usize) {
     assert_eq!(cluster.levels(old), HELD);
 
     cluster.stop(new);
-    cluster.run_with(new, &["--hold-upgrade", "--write-timeout-ms=1s"]);
+    cluster.run_with(new, &["--hold-upgrade", SHORT_WRITE_TIMEOUT]);
     assert_eq!(ask(&mut cluster.client(old), "SET early 1"), "ok");
     cluster.settle();
     (cluster, old, new)

@@ -149,7 +149,9 @@ async fn a_forged_transaction_never_runs_a_denied_command() {
     }
 }
 
-#[tokio::test]
+/// A debug build hashes these keys for seconds. On the only thread, that would stop the heartbeats,
+/// and a client with so many watches does not outlast an election.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_transaction_that_watches_more_than_an_op_can_hold_is_a_job() {
     let world = World::start().await;
     let keys: Vec<_> = (0..300).map(|number| format!("{number:060000}")).collect();
