@@ -18,6 +18,8 @@ mod stored;
 #[cfg(feature = "store")]
 mod transaction;
 #[cfg(feature = "store")]
+mod update;
+#[cfg(feature = "store")]
 mod watch;
 
 use bytes::Bytes;
@@ -135,7 +137,7 @@ impl<T: Serialize> From<Json<T>> for Bytes {
 /// let steps = run.member("steps").with(json::codec::<Vec<String>>());
 /// let pay = cost.plan().increment(&0.25)?;
 /// let record = steps.plan().push("fetch".into())?;
-/// assert!(store.transact(&Transaction::new().strict().step(&pay).step(&record)).await?.is_done());
+/// assert!(store.transact(&Transaction::new().step(&pay).step(&record)).await?.is_done());
 /// assert_eq!(run.get().await?, Some(Run { cost: 0.25, steps: vec!["fetch".into()] }));
 #[doc = include_str!("../doc/store_end.md")]
 /// ```

@@ -3,8 +3,8 @@
 use std::marker::PhantomData;
 use std::time::Duration;
 
+use kv_store::Version;
 use kv_store::collections::StepError;
-use kv_store::{Transaction, Version};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use thiserror::Error;
@@ -62,9 +62,9 @@ use crate::{ReplicatedStore, StoreError};
 /// Integer keys are in numeric order. All other keys are in the order of their JSON text, also
 /// tuples that contain integers.
 ///
-/// Integers are stored as text too, and put in order when they are read. So a page that includes
-/// the first or the last integer of some length, or a negative one, can take a pass over the keys
-/// of the collection. For other pages, the time depends on the size of the page.
+/// Integers are stored as text too, and put in order when they are read. For that, a node
+/// reads each key once, for the first page after its start or after the key was added. Apart from
+/// this, the time of a page depends only on its size.
 #[derive(Debug)]
 pub struct TypedStore<K, V> {
     pub(super) store: ReplicatedStore,
@@ -164,34 +164,6 @@ impl<K: Serialize + DeserializeOwned, V: Serialize + DeserializeOwned> TypedStor
     /// See [`TypedError`].
     pub async fn put_with_ttl(&self, key: &K, value: &V, ttl: Duration) -> Result<Version, TypedError> {
         Ok(self.store.put_with_ttl(&self.new_key(key)?, &stored::to_vec(value)?, ttl).await?)
-    }
-
-    /// Replaces a value by what `change` makes of it, and returns the new one. `None` stands for an
-    /// absent key, and leaves it as it is. If another client changes the key meanwhile, `change` is
-    /// called again with its value.
-    ///
-    /// A key that expires does so when it would have before.
-    ///
-    /// # Errors
-    ///
-    /// See [`TypedError`].
-    pub async fn update(
-        &self,
-        key: &K,
-        mut change: impl FnMut(Option<V>) -> Option<V>,
-    ) -> Result<Option<V>, TypedError> {
-        let key = self.new_key(key)?;
-        loop {
-            let pair = self.store.get_stored(&key).await?;
-            let version = pair.as_ref().map_or(Version::default(), |pair| pair.version);
-            let before = pair.map(|pair| stored::read(&pair.value)).transpose()?;
-            let Some(after) = change(before) else { return Ok(None) };
-            let value = stored::to_vec(&after)?;
-            let replace = Transaction::new().if_version(&key, version).put_keeping_ttl(&key, &value);
-            if self.store.transact(&replace).await?.is_done() {
-                return Ok(Some(after));
-            }
-        }
     }
 
     /// Removes a key, and returns whether it was present.

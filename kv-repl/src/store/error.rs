@@ -44,9 +44,9 @@ pub enum StoreError {
     /// An element does not fit the codec of its collection.
     #[error(transparent)]
     Element(#[from] ElementError),
-    /// Other writes have changed the keys at every attempt. Nothing has changed. No call of this
-    /// release gives up in this way.
-    #[error("other writes kept changing the keys of the transaction; nothing was written: retry, or use the leader")]
+    /// `TypedStore::update` has given up after the write timeout, because other writes of its key
+    /// came first. The change was not applied, and will not be.
+    #[error("timed out behind other writes of the same key; the change was not applied")]
     Contended,
 }
 

@@ -1,13 +1,19 @@
 //! Collections whose keys and values have types.
 
-use std::time::Duration;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
 
 use kv_repl::json::{TypedError, TypedStore, TypedTransaction, Unreadable};
+use kv_repl::testing::{ManualClock, use_clock};
 use kv_repl::transport::memory::MemoryNetwork;
-use kv_repl::{ReplicaConfig, ReplicatedStore, TransactionOutcome, Version};
+use kv_repl::{Op, ReplicaConfig, ReplicatedStore, Space, StoreError, TransactionOutcome, Version};
+use sha2::{Digest, Sha256};
 use tempfile::TempDir;
 
-use crate::PATIENCE;
+use crate::documents::{Result, config};
+use crate::{Cluster, PATIENCE};
 
 async fn open() -> (TempDir, ReplicatedStore) {
     let dir = tempfile::tempdir().expect("temporary directory");
@@ -155,6 +161,101 @@ async fn a_transaction_changes_several_collections_or_none_and_a_watch_sees_it_w
     }
     other.shutdown().await;
     store.shutdown().await;
+}
+
+fn add_one(count: Option<u64>) -> Option<u64> {
+    Some(count.unwrap_or(0) + 1)
+}
+
+fn claim_of(node: u64) -> Vec<u8> {
+    [b"update:", &Sha256::digest(b"visits:1")[..16], &node.to_be_bytes()].concat()
+}
+
+/// The callers on the leader never pause until each follower has made its changes.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn updates_of_a_hot_key_take_an_entry_for_each_node_at_most_and_none_starves() -> Result {
+    let cluster = Cluster::start(64 << 20).await;
+    let stores = [0, 1, 2].map(|node| ReplicatedStore::from(cluster.node(node).clone()));
+    let visits = |node: usize| TypedStore::<u8, u64>::new(&stores[node], "visits:");
+    let counts = Arc::new([0; 3].map(AtomicU64::new));
+    let visit = |node: usize| {
+        let (visits, counts) = (visits(node), counts.clone());
+        tokio::spawn(async move {
+            while counts.iter().any(|count| count.load(Relaxed) < 30) {
+                visits.update(&1, add_one).await.expect("confirmed");
+                counts[node].fetch_add(1, Relaxed);
+            }
+        })
+    };
+    futures::future::try_join_all((0..48).map(|task| visit(task % 3))).await?;
+
+    let changes_count = counts.iter().map(|count| count.load(Relaxed)).sum();
+    assert_eq!(visits(0).get(&1).await?, Some(changes_count));
+    let entries_count = stores[0].stats().commands_executed;
+    assert!(entries_count <= 3 * changes_count, "{entries_count} entries for {counts:?}");
+    Ok(())
+}
+
+#[test]
+fn an_update_that_has_lost_keeps_its_claim_until_it_ends() -> Result {
+    let (dir, runtime) = (tempfile::tempdir()?, tokio::runtime::Builder::new_multi_thread().enable_all().build()?);
+    let mut config = config(dir.path());
+    // No claim expires.
+    use_clock(&mut config, &ManualClock::at(5_000));
+    let store = runtime.block_on(ReplicatedStore::open(config, MemoryNetwork::new().transport("here")))?;
+    let visits = TypedStore::<u8, u64>::new(&store, "visits:");
+    let claims =
+        || store.local(|state, _| Vec::from_iter(state.space(Space::SYSTEM).iter().map(|(key, _)| key.to_vec())));
+
+    for last in [Some(8), None] {
+        let mut seen = Vec::new();
+        let lose_once = |_| {
+            seen.push(claims());
+            if seen.len() > 1 {
+                return last;
+            }
+            tokio::task::block_in_place(|| runtime.block_on(visits.put(&1, &7))).expect("confirmed");
+            Some(1)
+        };
+        assert_eq!(runtime.block_on(visits.update(&1, lose_once))?, last);
+        assert_eq!((seen, claims()), (vec![vec![], vec![claim_of(1)]], vec![]));
+        assert_eq!(runtime.block_on(visits.get(&1))?, last.or(Some(7)));
+    }
+    runtime.block_on(store.shutdown());
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_update_waits_for_the_claim_of_another_node_but_not_for_ever() -> Result {
+    let (_dir, store) = open().await;
+    store.apply(&Op::Append { key: &claim_of(2), value: b"" }.in_space(Space::SYSTEM)).await?;
+    let started = Instant::now();
+    assert_eq!(TypedStore::new(&store, "visits:").update(&1_u8, add_one).await?, Some(1));
+    assert!(started.elapsed() >= Duration::from_millis(500), "a timer never ends early");
+    store.shutdown().await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_update_that_gets_no_turn_ends_at_its_deadline_and_is_not_applied() -> Result {
+    let dir = tempfile::tempdir()?;
+    let mut config = config(dir.path());
+    config.write_timeout = Duration::from_millis(20);
+    let store = ReplicatedStore::open(config, MemoryNetwork::new().transport("here")).await?;
+    store.wait_ready(PATIENCE).await?;
+    let visits = TypedStore::<u8, u64>::new(&store, "visits:");
+
+    // It has the turn, and waits for its read.
+    let mut first = Box::pin(visits.update(&1, add_one));
+    assert!(futures::poll!(&mut first).is_pending());
+    let second = visits.update(&1, |_| panic!("it has no turn")).await;
+    assert!(matches!(second, Err(TypedError::Store(StoreError::Contended))), "{second:?}");
+    assert_eq!(visits.update(&2, |_| None).await?, None, "other keys have turns of their own");
+
+    drop(first);
+    assert_eq!(visits.update(&1, |_| None).await?, None);
+    store.shutdown().await;
+    Ok(())
 }
 
 /// Nodes of different releases must compute the same state from a command. This fails if any
