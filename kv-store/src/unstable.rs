@@ -18,7 +18,7 @@ pub use crate::op::clock_step::{clock_step, last_clock_step, last_clock_step_ms}
 pub use crate::op::effects::{Effect, NewExpiry, has_absolute_time};
 pub use crate::op::format::{UNDER_RULES_BYTES_MAX, write_under};
 pub use crate::op::peek::kind_of_op;
-pub use crate::storage::tree::{ChangedKey, Excerpt};
+pub use crate::storage::tree::{ChangedKey, Excerpt, KeyShape};
 pub use crate::types::stream::STREAM_NAME_BYTES_MAX;
 
 /// Makes the defragmentation of this process run at full speed, or at its usual pace again.
@@ -36,6 +36,18 @@ pub fn packed_level(view: &crate::keyspace::read_view::ReadView) -> u16 {
 /// cursors are such hashes. There are none if it returns the collection whole.
 pub fn name_hashes(stored: StoredValueRef<'_>, cursor: u32) -> impl Iterator<Item = u32> {
     stored.elements().into_iter().flat_map(move |elements| elements.name_hashes(cursor))
+}
+
+/// The live pairs at or after `from` and before `to` whose keys have this shape. It skips the
+/// others without reading them, once an earlier search has read them.
+pub fn range_of_shape<'a>(
+    view: &'a crate::keyspace::read_view::ReadView,
+    from: &[u8],
+    to: &[u8],
+    shape: KeyShape,
+) -> impl DoubleEndedIterator<Item = (&'a [u8], StoredValueRef<'a>)> + use<'a> {
+    let clock_ms = view.clock_ms();
+    view.tree.range_of_shape(from, to, shape).filter_map(move |(key, pair)| Some((key, pair.seen_at(clock_ms)?)))
 }
 
 /// Adds an empty setting that the state lacks. Call it after [`Backup::with_settings`].

@@ -2,9 +2,6 @@
 
 use std::mem;
 
-use kv_wal::Index;
-use triomphe::Arc;
-
 use super::hashing::{BATCH_LEAVES, Hashing};
 use super::leaf::OpenLeaf;
 use super::remove::refill;
@@ -14,6 +11,7 @@ use crate::base::version::Version;
 use crate::storage::chunks::Chunks;
 use crate::storage::digest::{RangeDigest, Secret};
 use crate::storage::value::StoredValueRef;
+use kv_wal::Index;
 
 pub(super) const LEAF_PAIRS: usize = fill::usual(LEAF_PAIRS_MAX);
 const INNER_CHILDREN: usize = fill::usual(INNER_CHILDREN_MAX);
@@ -61,7 +59,7 @@ impl Builder {
 
     fn close_leaf(&mut self) {
         let node = Node::Leaf(self.open.close());
-        self.closed.push(Subtree { from: node.from(), digest: RangeDigest::default(), node: Arc::new(node) });
+        self.closed.push(Subtree::with_digest(node, RangeDigest::default()));
         if self.closed.len() == BATCH_LEAVES {
             self.hashing.take(mem::take(&mut self.closed));
         }

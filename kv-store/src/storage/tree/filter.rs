@@ -2,8 +2,6 @@
 
 use std::mem;
 
-use triomphe::Arc;
-
 use super::build::{LEAF_PAIRS, root_of_leaves};
 use super::leaf::{Leaf, OpenLeaf};
 use super::{Node, Subtree, Tree, record};
@@ -63,6 +61,6 @@ impl<F: Fn(&[u8], &[u8]) -> bool> Filter<F> {
 
     fn close_leaf(&mut self) {
         let node = Node::Leaf(self.open.close());
-        self.closed.push(Subtree { from: node.from(), digest: mem::take(&mut self.digest), node: Arc::new(node) });
+        self.closed.push(Subtree::with_digest(node, mem::take(&mut self.digest)));
     }
 }

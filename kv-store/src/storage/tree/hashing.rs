@@ -151,7 +151,7 @@ mod tests {
             leaf.insert(at, &(3 * number + at as u64).to_be_bytes(), &stored, (at == 2).then_some(Sum::ZERO));
         }
         let node = Node::Leaf(leaf);
-        Subtree { from: node.from(), digest: RangeDigest::default(), node: Arc::new(node) }
+        Subtree::with_digest(node, RangeDigest::default())
     }
 
     #[test]

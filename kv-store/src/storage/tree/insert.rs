@@ -76,6 +76,9 @@ impl Subtree {
             Node::Leaf(leaf) => insert_pair(leaf, self.digest, insertion),
             Node::Inner(children) => insert_below(children, insertion),
         };
+        if insertion.replaced.is_none() {
+            self.lengths.erase();
+        }
         self.digest += insertion.added;
         self.digest -= insertion.removed;
         right.inspect(|right| self.digest -= right.digest)
@@ -109,8 +112,7 @@ fn insert_pair(leaf: &mut Leaf, mut digest: RangeDigest, insertion: &mut Inserti
             // Only the smaller part is hashed.
             digest += insertion.added;
             digest -= leaf.digest(0..leaf.count(), secret);
-            let node = Node::Leaf(right);
-            Some(Subtree { from: node.from(), digest, node: Arc::new(node) })
+            Some(Subtree::with_digest(Node::Leaf(right), digest))
         }
     }
 }

@@ -35,6 +35,7 @@ mod insert;
 mod invariants;
 mod large;
 mod leaf;
+mod numbered;
 mod places;
 mod prefetch;
 mod query;
@@ -49,6 +50,7 @@ use triomphe::Arc;
 use crate::storage::digest::{RangeDigest, Secret, Sum};
 use crate::storage::value::StoredValueRef;
 use leaf::Leaf;
+use numbered::CachedLengths;
 use separator::Separator;
 use sorted::{Keyed, Sorted};
 
@@ -57,6 +59,7 @@ pub(crate) use change::Change;
 pub use excerpt::{ChangedKey, Excerpt};
 pub(crate) use insert::Observe;
 pub(crate) use large::Large;
+pub use numbered::KeyShape;
 pub(crate) use prefetch::prefetch_all;
 pub use range::Range;
 
@@ -81,6 +84,7 @@ pub(crate) struct Tree {
 struct Subtree {
     from: Separator,
     digest: RangeDigest,
+    lengths: CachedLengths,
     node: Arc<Node>,
 }
 
@@ -93,10 +97,9 @@ enum Node {
 impl Tree {
     pub(crate) fn new(secret: Option<Secret>) -> Tree {
         let node = Node::Leaf(Leaf::new());
-        Tree {
-            root: Subtree { from: Separator::from(&b""[..]), digest: RangeDigest::default(), node: Arc::new(node) },
-            secret,
-        }
+        let from = Separator::from(&b""[..]);
+        let lengths = CachedLengths::default();
+        Tree { root: Subtree { from, digest: RangeDigest::default(), lengths, node: Arc::new(node) }, secret }
     }
 
     /// Count, bytes and sum of all pairs.
@@ -145,7 +148,12 @@ impl Keyed for Subtree {
 impl Subtree {
     /// A subtree with this node, which must not be empty.
     fn new(node: Node, secret: Option<&Secret>) -> Self {
-        Subtree { from: node.from(), digest: node.digest(secret), node: Arc::new(node) }
+        let digest = node.digest(secret);
+        Subtree::with_digest(node, digest)
+    }
+
+    fn with_digest(node: Node, digest: RangeDigest) -> Self {
+        Subtree { from: node.from(), digest, lengths: CachedLengths::default(), node: Arc::new(node) }
     }
 
     /// Counts the pairs that no other tree shares, until there are `enough`.

@@ -83,6 +83,7 @@ impl Subtree {
                 removed
             }
         };
+        self.lengths.erase();
         self.digest -= removed;
         removed
     }
@@ -101,6 +102,8 @@ fn refill_child(children: &mut Sorted<Subtree, INNER_CHILDREN_MAX>, at: usize, s
 /// Merges two neighbours if that leaves room in the node. Otherwise both get half, and the new
 /// right one is returned.
 pub(super) fn refill(left: &mut Subtree, mut right: Subtree, secret: Option<&Secret>) -> Option<Subtree> {
+    left.lengths.erase();
+    right.lengths.erase();
     let before = left.node.len();
     match (Arc::make_mut(&mut left.node), Arc::make_mut(&mut right.node)) {
         (Node::Leaf(left), Node::Leaf(right)) => left.share_with(right),
