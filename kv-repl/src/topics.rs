@@ -70,7 +70,7 @@ pub mod changes {
     //! | the executed commands | [`Replica::changes`](crate::Replica::changes) | [`Change`] |
     #![cfg_attr(
         feature = "store",
-        doc = " | the old and new values of keys | [`watch_key`](crate::ReplicatedStore::watch_key), [`watch_prefix`](crate::ReplicatedStore::watch_prefix) | [`Update`], from a [`Watch`] |",
+        doc = " | the changed keys, with the old and new values of strings | [`watch_key`](crate::ReplicatedStore::watch_key), [`watch_prefix`](crate::ReplicatedStore::watch_prefix) | [`Update`], from a [`Watch`] |",
         doc = " | only whether a key was written | [`track_key`](crate::ReplicatedStore::track_key) | [`KeyTracker`] |"
     )]
 

@@ -33,6 +33,11 @@ const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// expired. A write that was refused or changed nothing gives none. All nodes give the same
 /// updates.
 ///
+/// A change has the old and new value of a string. For a document or a collection, it has the
+/// [`kind`](kv_store::StoredValue::kind), the version and the expiry time, and its `value` is
+/// empty, because a copy for each write would cost as much as the key is large. Read the key again,
+/// or follow its contents with [`ReplicatedStore::watch_elements`].
+///
 /// A node keeps the newest
 /// [`ReplicaConfig::watch_bytes_max`](crate::ReplicaConfig::watch_bytes_max) bytes of changes, and
 /// as many of values of 16 KiB or more. A watch whose next change is no longer there ends with

@@ -18,7 +18,8 @@ use crate::storage::value::{StoredValue, StoredValueRef};
 const KEY_COST_BYTES: usize = size_of::<KeyChange>();
 
 /// A key whose value has changed: it was written or removed, or has expired. A write of the same
-/// value and a new expiry time are changes too, because the key gets a new version.
+/// value and a new expiry time are changes too, because the key gets a new version. Of a document
+/// or collection, both sides have the kind and the metadata, but not the contents.
 ///
 /// ```
 /// use kv_store::{Index, Op, Store};
