@@ -75,7 +75,7 @@ impl TypedTransaction {
         TypedTransaction::default()
     }
 
-    /// Makes the whole transaction fail if a write finds nothing: see [`Transaction::strict`].
+    /// Makes the transaction fail if a delete or pop finds nothing: see [`Transaction::strict`].
     pub fn strict(mut self) -> Self {
         self.is_strict = true;
         self

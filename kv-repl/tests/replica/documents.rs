@@ -3,8 +3,11 @@
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
+use kv_repl::collections::Edit;
 use kv_repl::transport::memory::MemoryNetwork;
 use kv_repl::{Outcome, ReplicaConfig, ReplicatedStore, StoreError, Transaction, json};
+use kv_store::Kind;
+use kv_store::values::json::JsonRef;
 use serde::{Deserialize, Serialize};
 
 use crate::{Cluster, PATIENCE};
@@ -57,7 +60,7 @@ async fn a_document_is_changed_through_a_follower_and_outlives_the_leader() -> R
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn strict_transfers_through_all_nodes_neither_lose_nor_overdraw() -> Result {
+async fn transfers_through_all_nodes_neither_lose_nor_overdraw() -> Result {
     let cluster = Cluster::start(64 << 20).await;
     let stores = [0, 1, 2].map(|node| ReplicatedStore::from(cluster.node(node).clone()));
     stores[0].document("from").set(r#"{"balance": 320}"#).await?;
@@ -66,13 +69,13 @@ async fn strict_transfers_through_all_nodes_neither_lose_nor_overdraw() -> Resul
     let is_covered = from.if_in_range(30..)?;
     let debit = from.plan().increment(&-30)?;
     let credit = to.plan().increment(&30)?;
-    let transfer = Transaction::new().strict().only_if(&is_covered).step(&debit).step(&credit);
+    let transfer = Transaction::new().only_if(&is_covered).step(&debit).step(&credit);
 
     let missed = StoreError::Refused(Outcome::Failed { op: 1, outcome: Box::new(Outcome::NoSource) });
     for store in &stores {
         assert_eq!(store.transact(&transfer).await, Err(missed.clone()));
     }
-    let typed = json::TypedTransaction::new().strict().step(&debit).step(&credit);
+    let typed = json::TypedTransaction::new().step(&debit).step(&credit);
     assert!(json::TypedStore::<u64, u64>::new(&stores[1], "typed:").transact(typed).await.is_err());
     assert_eq!(from.get().await?, Some(320));
 
@@ -81,6 +84,34 @@ async fn strict_transfers_through_all_nodes_neither_lose_nor_overdraw() -> Resul
     assert_eq!(outcomes.iter().filter(|outcome| outcome.is_done()).count(), 10);
     assert_eq!((from.get().await?, to.get().await?), (Some(20), Some(300)));
     cluster.expect_equal_states().await;
+    Ok(())
+}
+
+#[test]
+fn a_transfer_loses_nothing_before_or_after_an_upgrade() -> Result {
+    let dir = tempfile::tempdir()?;
+    let mut config = config(dir.path());
+    config.raises_level = false;
+    let store = kv_repl::blocking::ReplicatedStore::open(config, MemoryNetwork::new().transport("here"))?;
+    store.document("bank").set(r#"{"from": 50}"#)?;
+    let [from, to] = ["from", "to"].map(|name| store.document("bank").member(name).with(json::codec::<i64>()));
+    let debit = from.plan().increment(&-30)?;
+    let credit = to.plan().increment(&30)?;
+    let transfer = Transaction::new().step(&debit).step(&credit);
+    let with_delete = transfer.clone().delete(b"reminder");
+
+    let missed = Err(StoreError::Refused(Outcome::Failed { op: 1, outcome: Box::new(Outcome::NoSource) }));
+    assert_eq!(store.transact(&transfer), missed);
+    let refusal = store.transact(&with_delete).expect_err("the previous release has no such op");
+    assert_eq!(refusal, StoreError::Refused(Outcome::Invalid));
+    assert!(refusal.to_string().contains("Below level 9, a transaction on parts"), "{refusal}");
+
+    store.members().raise_level()?;
+    assert_eq!(store.transact(&with_delete), missed);
+    to.set(&0)?;
+    assert!(store.transact(&with_delete)?.is_done());
+    assert_eq!((from.get()?, to.get()?), (Some(20), Some(30)));
+    store.shutdown();
     Ok(())
 }
 
@@ -111,6 +142,28 @@ async fn strict_payments_into_one_account_starve_on_no_node() -> Result {
     assert_eq!(balance.get().await?, Some(paid_count));
     cluster.expect_equal_states().await;
     assert_eq!(stores[0].stats().commands_executed, 3 + paid_count, "no attempt was in vain: {counts:?}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_watch_names_a_changed_document_and_a_watch_of_elements_has_its_contents() -> Result {
+    let dir = tempfile::tempdir()?;
+    let store = ReplicatedStore::open(config(dir.path()), MemoryNetwork::new().transport("here")).await?;
+    store.document("d").set(r#"{"n":1}"#).await?;
+    let mut keys = store.watch_key(b"d");
+    let (before, mut elements) = store.watch_elements(b"d").await?;
+    store.document("d").member("n").increment("1").await?;
+
+    let update = keys.next().await.expect("the node runs")?;
+    let [old, new] = [&update.changes[0].old, &update.changes[0].new].map(|side| side.clone().expect("present"));
+    let before = before.expect("present");
+    assert_eq!((old.kind, old.version), (Kind::Json, before.version));
+    assert_eq!((new.kind, new.version.index), (Kind::Json, update.index));
+    assert_eq!(JsonRef::of(before.as_ref())?.to_text(), br#"{"n":1}"#);
+    let edits = elements.next().await.expect("the node runs")?.edits;
+    let [Edit::Replaced(after, _)] = &edits[..] else { panic!("{edits:?}") };
+    assert_eq!(JsonRef::of(after.as_ref())?.to_text(), br#"{"n":2}"#);
+    store.shutdown().await;
     Ok(())
 }
 

@@ -50,9 +50,9 @@ pub type Document<S, T = Bytes> = Collection<S, T, kind::Document>;
 /// | [`Outcome::TooLarge`] | the document would exceed its [limit](crate::values::json::DOCUMENT_BYTES_MAX) |
 /// | [`ElementError`] | a text is not JSON, a name is too long, or values are nested too deeply |
 ///
-/// Make a transaction on parts [strict](crate::Transaction::strict). Otherwise its other steps take
-/// effect even if a value is absent or of another type, and only the
-/// [result](crate::TransactionOutcome::result) of that step says so.
+/// In a transaction, such a failure undoes all steps, and so does a `set_new` without a parent. A
+/// `remove` or `pop` may find nothing, unless the transaction is
+/// [strict](crate::Transaction::strict).
 ///
 #[cfg_attr(feature = "durable", doc = "```")]
 #[cfg_attr(not(feature = "durable"), doc = "```ignore")]
@@ -68,7 +68,7 @@ pub type Document<S, T = Bytes> = Collection<S, T, kind::Document>;
 /// let is_covered = balance("ada").if_in_range(30..)?;
 /// let debit = balance("ada").plan().increment(&-30)?;
 /// let credit = balance("bob").plan().increment(&30)?;
-/// let transfer = Transaction::new().strict().only_if(&is_covered).step(&debit).step(&credit);
+/// let transfer = Transaction::new().only_if(&is_covered).step(&debit).step(&credit);
 /// assert!(store.transact(&transfer).is_err(), "there is no balance to add to");
 ///
 /// balance("bob").set(&0)?;

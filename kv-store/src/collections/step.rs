@@ -40,7 +40,8 @@ impl Outcome {
     pub fn advice(&self) -> &'static str {
         match self {
             Outcome::Invalid => {
-                "; it needs a higher feature level: start or upgrade all members, and let the level rise"
+                "; it needs a higher feature level: start or upgrade all members, and let the level rise. \
+                 Below level 9, a transaction on parts of documents must be strict if it has a delete or a pop"
             }
             Outcome::WrongType => "; the key holds a value of another type, or the part of its document does",
             Outcome::OutOfMemory => "; the store is at its memory limit: delete keys, or raise the limit",

@@ -26,8 +26,9 @@ use crate::types::string::put::Condition;
 const TTL_MS_MAX: u64 = 1000 * 365 * 24 * 3600 * 1000;
 
 /// A transaction: if all conditions hold, its ops run in order, with no other op in between. If an
-/// op fails, none of them has changed anything. An op that finds nothing to change does not fail,
-/// unless the transaction is [strict](Transaction::strict). [`Op::Transaction`] can do more.
+/// op fails, none of them has changed anything. A write to a part of a document fails if that part
+/// is absent or has another type. A delete or a pop that finds nothing does not fail, unless the
+/// transaction is [strict](Transaction::strict). [`Op::Transaction`] can do more.
 ///
 /// ```
 /// use kv_store::{Index, Store, Transaction, TransactionOutcome, Version};
@@ -124,26 +125,24 @@ impl<'a> Transaction<'a> {
     /// error has [`Outcome::Failed`], with the position of the op and [`Outcome::NoSource`]. For a
     /// part of a document that has another type, it has [`Outcome::WrongType`].
     ///
-    /// | op | fails without |
-    /// |---|---|
-    /// | `increment` and `push` of a [`Part`](crate::collections::Part) | its number or array |
-    /// | `set`, `set_new` and `merge` of a part | its parent |
-    /// | `remove`, every `pop`, `List::set`, `move_front_to` | the element |
-    /// | `delete`, `clear`, `expire_in` | the key |
+    /// | op | fails without | in |
+    /// |---|---|---|
+    /// | `increment` and `push` of a [`Part`](crate::collections::Part) | its number or array | any transaction |
+    /// | `set`, `set_new` and `merge` of a part | its parent | any transaction |
+    /// | `remove`, every `pop`, `List::set`, `move_front_to` | the element | a strict one |
+    /// | `delete`, `clear`, `expire_in` | the key | a strict one |
     ///
     /// Other ops are unchanged: they may create their key or element, find it present, or trim an
     /// empty range. So are ops in other [spaces](Op::InSpace), whose effects are not checked.
     ///
-    /// In a cluster, such a transaction is one op since [level 8](Op#levels). Below that, and in a
-    /// `DurableStore`, whose log earlier releases can then still read, it is first tried on a copy
-    /// of the state. So is one with a condition on a part. That has some limits:
+    /// In a cluster, every transaction is [one op](Transaction::to_op). A `DurableStore` first
+    /// tries one on a copy of the state if it can fail by this table, or has a condition on a part.
+    /// So earlier releases can still read its log. That has some limits:
     ///
-    /// - It begins again if a key that the result depends on is written meanwhile. A `DurableStore`
-    ///   or a leader then holds all other writes back. A follower gives up after its write timeout.
+    /// - If a key that the result depends on is written meanwhile, the transaction begins again,
+    ///   and holds all other writes back.
     /// - A swap or a copy from another space is [`Outcome::Invalid`] before an op of the table.
     /// - If the transaction gives a key an expiry time that has passed, a miss can go unnoticed.
-    ///
-    /// [`Part`](crate::collections::Part) has an example.
     #[must_use]
     pub fn strict(mut self) -> Self {
         self.is_strict = true;
@@ -305,16 +304,19 @@ impl<'a> Transaction<'a> {
 
     /// The op that executes this transaction. [`Transaction::outcome`] reads its outcome.
     ///
-    /// The op needs [level 8](Op#levels) if the transaction has a condition on a part of a
-    /// document, or is [strict](Transaction::strict) and has an op that can find nothing.
+    /// The op needs [level 8](Op#levels) if the transaction writes to a part of a document, has a
+    /// condition on one, or is [strict](Transaction::strict) and has an op that can find nothing.
+    ///
+    /// It needs level 9 if it is not strict, and pops from a part, or combines a write to a part
+    /// with an op that only a strict transaction would fail. Below that level, the outcome is
+    /// [`Outcome::Invalid`], and nothing changes.
     pub fn to_op(&self) -> Op<'a> {
         let parts = self.parts.iter().map(|&(_, part)| Requirement::Part(part.requirement()).on(&part.key));
-        let failure = if self.ops.iter().any(|op| self.must_find(op)) { Failure::Strict } else { Failure::Undo };
-        self.to_op_with(parts.chain(self.ops.iter().cloned()), failure)
+        self.to_op_with(parts.chain(self.ops.iter().cloned()), strict::lowest_mode(self.mode(), &self.ops))
     }
 
-    fn must_find(&self, op: &Op<'_>) -> bool {
-        self.is_strict && strict::can_find_nothing(op)
+    fn mode(&self) -> Failure {
+        if self.is_strict { Failure::Strict } else { Failure::StrictOnParts }
     }
 
     fn to_op_with(&self, ops: impl IntoIterator<Item = Op<'a>>, failure: Failure) -> Op<'a> {

@@ -112,6 +112,10 @@ pub enum Failure {
     /// Like `Undo`, and an op also fails if it finds nothing to change: see
     /// [`Transaction::strict`](crate::Transaction::strict). Since [level 8](crate::Op#levels).
     Strict,
+    /// Like `Strict` for the changes of a part of a document, but a delete, a removal or a pop may
+    /// find nothing. A [`Transaction`](crate::Transaction) has this effect by default. Since
+    /// [level 9](crate::Op#levels).
+    StrictOnParts,
 }
 
 /// Where the value of an [`Op::Rebuild`](crate::Op::Rebuild) comes from.

@@ -238,6 +238,7 @@ fn read_transaction<'a>(reader: &mut Reader<'a>) -> Result<Op<'a>, OpError> {
         2 => Failure::GoOnWithinLimits,
         3 => Failure::UndoWithoutMemoryLimit,
         4 => Failure::Strict,
+        5 => Failure::StrictOnParts,
         found => return Err(OpError::UnknownFlags { found }),
     };
     let conditions = read_many(reader, limits::check_condition_count, read_compare)?;

@@ -24,7 +24,8 @@
 //! Scan             := tag 14  flags:u8  bytes(from)  [bytes(to)]  limit:varint   flags: bit 0 has an end
 //! SetMemoryLimit   := tag 15  flags:u8  [bytes:varint]                           flags: bit 0 has a limit
 //! Transaction      := tag 16  failure:u8  many(compare)  many(body)  many(body)
-//!                       failure: Undo, GoOn, GoOnWithinLimits, UndoWithoutMemoryLimit, Strict
+//!                       failure: Undo, GoOn, GoOnWithinLimits, UndoWithoutMemoryLimit, Strict,
+//!                                StrictOnParts
 //! GetRange         := tag 17  bytes(key)  first:signed  last:signed
 //! ExpireIn         := tag 18  flags:u8  bytes(key)  after:signed                 flags: as for SetDeadline, without bit 3
 //! Clock            := tag 19

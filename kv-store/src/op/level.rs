@@ -10,7 +10,7 @@
 //! | 6 | 0.1.4 | JSON documents; `HashFunction::Highway`; `ConditionalOp`; `StreamOp::AddAnew` and `RestoreDeduplication`; `StreamOp::Deduplicate` in a `Rebuild`; Redis' hash for automatic idempotency keys; eviction that leaves the keys of leases and locks; reserved memory |
 //! | 7 | 0.1.5 | no op, and no other effect: it tells a server that all nodes understand its newer keys in the system space |
 //! | 8 | 0.1.6 | `Failure::Strict`; `Requirement::Part`; a hash of up to 128 short fields stays packed, and so in order, beyond 2 KiB |
-//! | 9 | 0.1.7 | no op. The command with which the clock steps; a hash of up to 512 short fields stays packed |
+//! | 9 | 0.1.7 | `Failure::StrictOnParts`; the command with which the clock steps; a hash of up to 512 short fields stays packed |
 
 use super::Op;
 use super::condition::{Failure, Target};
@@ -20,7 +20,7 @@ use crate::storage::digest::HashFunction;
 use crate::types::string::put::PutManyCondition;
 
 /// The highest level that has added an op, or has changed the effect of one.
-pub(crate) const OP_LEVEL_MAX: u16 = 8;
+pub(crate) const OP_LEVEL_MAX: u16 = 9;
 
 /// Most ops of a transaction below level 4.
 const TRANSACTION_OPS_MAX_BEFORE: usize = 1 << 16;
@@ -62,6 +62,7 @@ impl Op<'_> {
                     Failure::Undo | Failure::GoOn if !is_long => 1,
                     Failure::Undo | Failure::GoOn | Failure::GoOnWithinLimits | Failure::UndoWithoutMemoryLimit => 4,
                     Failure::Strict => 8,
+                    Failure::StrictOnParts => 9,
                 };
                 let of_conditions = conditions.iter().map(|compare| match compare.target {
                     Target::Value(_) | Target::Version(_) | Target::Created(_) | Target::Present => 1,

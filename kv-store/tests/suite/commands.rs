@@ -229,6 +229,7 @@ fn transaction(random: &mut Random, place: Place) -> Vec<u8> {
     let conditions = conditions.collect();
     let split = random.below(ops.len() as u64 + 1) as usize;
     let failure = match (place.level >= 4 && random.flag(), random.flag()) {
+        (false, true) if place.level >= 9 => random.one_of(&[Failure::Undo, Failure::Strict, Failure::StrictOnParts]),
         (false, true) => Failure::Undo,
         (false, false) => Failure::GoOn,
         (true, true) => Failure::UndoWithoutMemoryLimit,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use kv_store::collections::Codec;
 use kv_store::limits::VALUE_BYTES_MAX;
 use kv_store::values::json::{DEPTH_MAX, NAME_BYTES_MAX};
-use kv_store::{DurableError, DurableOptions, DurableStore, Outcome, Transaction};
+use kv_store::{DurableError, DurableOptions, DurableStore, Transaction};
 
 pub(crate) type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
 
@@ -140,7 +140,7 @@ fn a_value_above_the_limit_is_refused() -> Result {
 }
 
 #[test]
-fn only_an_absent_key_undoes_a_transaction() -> Result {
+fn an_absent_key_or_part_undoes_a_transaction() -> Result {
     let dir = tempfile::tempdir()?;
     let store = open(dir.path())?;
     let document = store.document("d");
@@ -150,8 +150,9 @@ fn only_an_absent_key_undoes_a_transaction() -> Result {
 
     assert_fails(store.transact(&Transaction::new().put(b"k", b"").step(&push)), "is absent");
     assert_eq!(store.get(b"k"), None);
-    let outcome = store.transact(&Transaction::new().step(&create).step(&push).step(&miss))?;
-    assert_eq!((outcome.result(1, &push), outcome.result(2, &miss)), (Ok(Some(1)), Err(Outcome::NoSource.into())));
+    assert_fails(store.transact(&Transaction::new().step(&create).step(&push).step(&miss)), "is absent");
+    assert_eq!(document.get()?, None);
+    assert_eq!(store.transact(&Transaction::new().step(&create).step(&push))?.result(1, &push), Ok(Some(1)));
     assert_eq!(document.get()?.expect("present"), r#"{"list":[7]}"#);
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Strict transactions and conditions on parts of documents, on a durable store.
+//! Strict transactions, and those on parts of documents, on a durable store.
 
 use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use kv_store::backup::{self, Backup};
 use kv_store::collections::Codec;
+use kv_store::transactions::Failure;
 use kv_store::values::stream::StreamId;
 use kv_store::{
     DurableError, DurableStore, EntryId, Index, Op, Outcome, Space, Store, Term, Transaction, TransactionOutcome,
@@ -42,7 +43,7 @@ fn transact(
 }
 
 #[test]
-fn a_step_that_finds_nothing_undoes_all() -> Result {
+fn a_step_that_finds_nothing_undoes_only_a_strict_transaction() -> Result {
     let dir = tempfile::tempdir()?;
     let store = open(dir.path())?;
     store.document("d").set(r#"{"balance": 50, "empty": [], "word": "x"}"#)?;
@@ -50,14 +51,11 @@ fn a_step_that_finds_nothing_undoes_all() -> Result {
     let document = store.document("d").plan();
     let absent = document.member("absent");
     let debit = document.member("balance").increment("-30")?;
+    let credit = document.member("balance").increment("30")?;
 
     let misses = [
-        absent.increment("30")?.untyped(),
         absent.remove()?.untyped(),
-        absent.member("below").set("1")?.untyped(),
-        absent.member("below").set_new("1")?.untyped(),
-        absent.member("below").merge("{}")?.untyped(),
-        absent.with(numbers()).push(1)?.untyped(),
+        absent.with(numbers()).pop()?.untyped(),
         document.member("empty").with(numbers()).pop()?.untyped(),
         store.hash("none").plan().remove("a")?.untyped(),
         store.set("none").plan().remove("a")?.untyped(),
@@ -76,15 +74,94 @@ fn a_step_that_finds_nothing_undoes_all() -> Result {
         let result = transact(&store, &Transaction::new().strict().step(&debit).step(miss));
         assert_eq!(failure(result), (1, Outcome::NoSource), "{miss:?}");
         assert!(transact(&store, &Transaction::new().step(miss))?.is_done(), "{miss:?}");
+        assert!(transact(&store, &Transaction::new().step(&debit).step(miss).step(&credit))?.is_done(), "{miss:?}");
     }
 
     let swap = Op::SwapSpaces { a: Space::ZERO, b: Space::new(1) };
     assert_eq!(failure(store.transact(&Transaction::new().strict().op(swap).step(&debit))), (0, Outcome::Invalid));
-
-    let mistyped = document.member("word").increment("30")?;
-    let result = transact(&store, &Transaction::new().step(&debit).step(&mistyped).strict());
-    assert_eq!(failure(result), (1, Outcome::WrongType));
     assert_eq!(store.document("d").member("balance").get()?.expect("present"), "50");
+    Ok(())
+}
+
+#[test]
+fn a_failed_step_on_a_part_undoes_every_transaction() -> Result {
+    let dir = tempfile::tempdir()?;
+    let store = open(dir.path())?;
+    store.document("d").set(r#"{"balance": 50, "word": "x"}"#)?;
+    let document = store.document("d").plan();
+    let [absent, word] = ["absent", "word"].map(|name| document.member(name));
+    let debit = document.member("balance").increment("-30")?;
+
+    for (step, expected) in [
+        (absent.increment("30")?.untyped(), Outcome::NoSource),
+        (absent.member("below").set("1")?.untyped(), Outcome::NoSource),
+        (absent.member("below").set_new("1")?.untyped(), Outcome::NoSource),
+        (absent.member("below").merge("{}")?.untyped(), Outcome::NoSource),
+        (absent.with(numbers()).push(1)?.untyped(), Outcome::NoSource),
+        (word.member("below").set("1")?.untyped(), Outcome::NoSource),
+        (word.increment("30")?.untyped(), Outcome::WrongType),
+        (word.clone().with(numbers()).push(1)?.untyped(), Outcome::WrongType),
+        (word.with(numbers()).pop()?.untyped(), Outcome::WrongType),
+    ] {
+        let plain = Transaction::new().step(&debit).step(&step);
+        for transaction in [plain.clone().strict(), plain.clone().delete(b"none"), plain] {
+            assert_eq!(failure(transact(&store, &transaction)), (1, expected.clone()), "{transaction:?}");
+        }
+    }
+    assert_eq!(store.document("d").member("balance").get()?.expect("present"), "50");
+    Ok(())
+}
+
+#[test]
+fn a_transaction_needs_level_9_only_if_strict_would_change_its_effect() -> Result {
+    let dir = tempfile::tempdir()?;
+    let document = open(dir.path())?.document("d").plan();
+    let create = document.set("{}")?;
+    let add = document.member("n").increment("1")?;
+    let remove = document.member("n").remove()?;
+    let pop = document.member("list").with(numbers()).pop()?;
+    for (transaction, level) in [
+        (Transaction::new().step(&create).step(&remove).delete(b"k"), 6),
+        (Transaction::new().step(&create).step(&add).put(b"k", b""), 8),
+        (Transaction::new().step(&add).step(&pop).delete(b"k").strict(), 8),
+        (Transaction::new().step(&add).delete(b"k"), 9),
+        (Transaction::new().step(&add).step(&remove), 9),
+        (Transaction::new().step(&pop), 9),
+    ] {
+        assert_eq!(transaction.to_op().level(), level, "{transaction:?}");
+    }
+    Ok(())
+}
+
+/// Earlier releases have logged the first mode for every transaction, and `MULTI` has the second.
+#[test]
+fn each_mode_keeps_its_bytes_and_its_meaning_in_the_log() -> Result {
+    let dir = tempfile::tempdir()?;
+    let store = open(dir.path())?;
+    store.document("d").set("{}")?;
+    let miss = store.document("d").plan().member("n").increment("1")?;
+    let sale = Transaction::new().increment(b"s", 1).step(&miss).delete(b"k");
+    let Op::Transaction { then, .. } = sale.to_op() else { unreachable!("it is a transaction") };
+
+    for (tag, failure, level) in
+        [(0, Failure::Undo, 6), (2, Failure::GoOnWithinLimits, 6), (5, Failure::StrictOnParts, 9)]
+    {
+        let op = Op::Transaction { conditions: Vec::new(), then: then.clone(), otherwise: Vec::new(), failure };
+        let bytes = op.encode()?;
+        assert_eq!(
+            bytes,
+            [&[2, 0x10, tag][..], b"\0\x03\x03\x01s\x02\x1d\x01d\x09\0\x06\x03\x02\x03\x0a\x01n\x02\x01\x01k\0"]
+                .concat()
+        );
+        assert_eq!((Op::decode(&bytes)?, Op::level_of(&bytes)), (op.clone(), level));
+        assert_eq!(store.apply(&op)?.is_failure(), level == 9);
+
+        let mut earlier = Store::new([7; 32]);
+        earlier.set_level(8);
+        assert_eq!(earlier.apply(Index::new(1), 0, &bytes) == Outcome::Invalid, level == 9);
+    }
+    store.close()?;
+    assert_eq!(open(dir.path())?.get(b"s").expect("present"), "2");
     Ok(())
 }
 
@@ -175,7 +252,7 @@ fn a_concurrent_write_cannot_make_a_step_miss() -> Result {
                 number.set("0").and_then(|()| number.set("1")).expect("durable");
             }
         });
-        let results = std::iter::repeat_with(|| store.transact(&Transaction::new().strict().step(&add)));
+        let results = std::iter::repeat_with(|| store.transact(&Transaction::new().step(&add)));
         let outcomes = results.filter_map(std::result::Result::ok).take(40).collect();
         has_ended.store(true, Ordering::Relaxed);
         outcomes

@@ -106,13 +106,18 @@ impl Twin {
 
     fn transaction(&mut self, held: bool, ops: Vec<Op<'_>>, failure: Failure) -> Outcome {
         let before = self.clone();
-        if ![Failure::Undo, Failure::GoOn].contains(&failure) {
+        if [Failure::GoOnWithinLimits, Failure::UndoWithoutMemoryLimit].contains(&failure) {
             self.limit = None;
         }
         let mut outcomes = Vec::new();
         for (number, op) in (0..).zip(ops) {
-            let outcome = self.one(&op);
-            let undoes = [Failure::Undo, Failure::UndoWithoutMemoryLimit].contains(&failure) && outcome.is_failure()
+            let outcome = match (failure, &op, self.one(&op)) {
+                (Failure::Strict, Op::Delete { .. } | Op::ExpireIn { .. }, Outcome::Count(0) | Outcome::NotDone) => {
+                    Outcome::NoSource
+                }
+                (.., outcome) => outcome,
+            };
+            let undoes = ![Failure::GoOn, Failure::GoOnWithinLimits].contains(&failure) && outcome.is_failure()
                 || failure == Failure::GoOnWithinLimits && outcome == Outcome::TooLarge;
             if undoes {
                 *self = before;

@@ -1,6 +1,6 @@
 //! Whether the cluster has this release's feature level, or still the previous one's.
 //!
-//! No op needs the newest level, so all commands work during a rolling upgrade.
+//! No command makes an op of the newest level, so all of them work during a rolling upgrade.
 
 use std::sync::atomic::Ordering::Relaxed;
 

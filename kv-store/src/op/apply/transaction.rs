@@ -64,7 +64,7 @@ impl Applying<'_> {
     fn run_within_limits(&mut self, ops: &[Op<'_>], failure: Failure) -> Result<Vec<Outcome>, Outcome> {
         let growing_bytes = self.store.growing_bytes();
         let final_limit_bytes = match failure {
-            Failure::Undo | Failure::GoOn | Failure::Strict => None,
+            Failure::Undo | Failure::GoOn | Failure::Strict | Failure::StrictOnParts => None,
             Failure::GoOnWithinLimits => std::mem::replace(&mut self.limits.op_bytes, self.limits.budget_bytes),
             Failure::UndoWithoutMemoryLimit => {
                 self.limits = Limits::default();
@@ -75,10 +75,8 @@ impl Applying<'_> {
         let mut outcomes = Vec::with_capacity(ops.len());
         let mut bytes = OUTCOME_HEADER_BYTES_MAX;
         for (number, op) in (0..).zip(ops) {
-            let mut outcome = self.run(op);
-            if failure == Failure::Strict {
-                outcome = strict::miss(op, &outcome, self.store).unwrap_or(outcome);
-            }
+            let outcome = self.run(op);
+            let outcome = strict::miss(failure, op, &outcome, self.store).unwrap_or(outcome);
             bytes += outcome.encoded_bytes();
             let has_written_too_much =
                 self.value_bytes > TRANSACTION_VALUE_BYTES_MAX || self.copied_bytes > TRANSACTION_COPIED_BYTES_MAX;
@@ -137,7 +135,9 @@ fn cannot_fail(op: &Op<'_>) -> bool {
 /// Whether an op with this outcome undoes its transaction.
 fn undoes(failure: Failure, outcome: &Outcome) -> bool {
     match failure {
-        Failure::Undo | Failure::UndoWithoutMemoryLimit | Failure::Strict => outcome.is_failure(),
+        Failure::Undo | Failure::UndoWithoutMemoryLimit | Failure::Strict | Failure::StrictOnParts => {
+            outcome.is_failure()
+        }
         Failure::GoOnWithinLimits => *outcome == Outcome::TooLarge,
         Failure::GoOn => false,
     }

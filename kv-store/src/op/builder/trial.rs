@@ -1,5 +1,5 @@
-//! Strict transactions and conditions on documents for a `DurableStore`, made of ops below level 8,
-//! so that earlier releases can open its directory.
+//! Strict transactions, and those on parts of documents, for a `DurableStore`. They are made of ops
+//! below level 8, so that earlier releases can open its directory.
 //!
 //! The transaction is tried on a fork of a state that has every acknowledged write. A refusal or a
 //! failure there is final, because it is only a read. Otherwise the transaction is executed on the
@@ -36,7 +36,11 @@ pub(crate) enum Trial<'a> {
 impl<'a> Transaction<'a> {
     /// Whether it needs [`Transaction::try_on`] below the level of [`Transaction::to_op`].
     pub(crate) fn needs_trial(&self) -> bool {
-        !self.parts.is_empty() || self.ops.iter().any(|op| self.must_find(op))
+        !self.parts.is_empty() || self.ops.iter().any(|op| self.can_miss(op))
+    }
+
+    fn can_miss(&self, op: &Op<'_>) -> bool {
+        strict::can_miss(self.mode(), op)
     }
 
     /// Tries the transaction on a fork of a store, as its next entry.
@@ -64,10 +68,10 @@ impl<'a> Transaction<'a> {
         }
 
         fork.stop_hashing();
-        let tried_count = self.ops.iter().rposition(|op| self.must_find(op)).map_or(0, |last| last + 1);
+        let tried_count = self.ops.iter().rposition(|op| self.can_miss(op)).map_or(0, |last| last + 1);
         for (position, op) in (0..).zip(&self.ops[..tried_count]) {
             let outcome = if crosses_spaces(op) { Outcome::Invalid } else { fork.apply(index, 0, &op.encode()?) };
-            let outcome = strict::miss(op, &outcome, &fork).unwrap_or(outcome);
+            let outcome = strict::miss(self.mode(), op, &outcome, &fork).unwrap_or(outcome);
             if outcome.is_failure() {
                 return Ok(Trial::Ended(Err(Outcome::Failed { op: position, outcome: Box::new(outcome) })));
             }
@@ -119,7 +123,7 @@ impl<'a> Transaction<'a> {
         // Backwards, because an op also depends on the earlier ones that write its keys.
         for op in self.ops.iter().rev() {
             let written = written_keys(op);
-            let is_decisive = self.must_find(op) && requirement_of(op).is_none();
+            let is_decisive = self.can_miss(op) && requirement_of(op).is_none();
             if !is_decisive && !written.iter().any(|key| keys.contains(key)) {
                 continue;
             }

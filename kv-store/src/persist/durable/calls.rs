@@ -169,7 +169,7 @@ impl DurableStore {
             return Ok(transaction.outcome(self.apply(&transaction.to_op())?)?);
         }
 
-        // The op would raise the directory to level 8, and so end a rollback of the program.
+        // The op would raise the directory to level 8 or 9, and so end a rollback of the program.
         let beside_others = read(&self.inner.writers);
         if let Some(outcome) = self.attempt(transaction)? {
             return Ok(outcome);

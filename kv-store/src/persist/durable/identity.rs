@@ -98,6 +98,7 @@ mod tests {
             (5, b"KVDS\x05\x07"),
             (6, b"KVDS\x06\x07"),
             (8, b"KVDS\x08\x07"),
+            (9, b"KVDS\x09\x07"),
         ] {
             let identity = identity.with_ops_of(level);
             let bytes = identity.encode();
@@ -110,7 +111,7 @@ mod tests {
     #[test]
     fn other_versions_and_foreign_bytes_are_told_apart() {
         let bytes = Identity::new([7; 32]).encode();
-        assert_eq!(Identity::decode(b"KVDS\x09a newer format"), Err(IdentityError::Version(9)));
+        assert_eq!(Identity::decode(b"KVDS\x0aa newer format"), Err(IdentityError::Version(10)));
         assert_eq!(Identity::decode(b"KVDS\0no version"), Err(IdentityError::Version(0)));
         for foreign in [&b""[..], b"KVDS", &bytes[..36], b"another program", &[&bytes[..], b"!"].concat()] {
             assert_eq!(Identity::decode(foreign), Err(IdentityError::Foreign), "{foreign:?}");

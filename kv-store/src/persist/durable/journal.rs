@@ -22,10 +22,12 @@ const KIND_OP_5: Kind = Kind(3);
 const KIND_OP_6: Kind = Kind(4);
 /// An entry with an op that is applied at level 8.
 const KIND_OP_8: Kind = Kind(5);
+/// An entry with an op that is applied at level 9.
+const KIND_OP_9: Kind = Kind(6);
 /// Earlier releases wrote every op as [`KIND_OP`], and it must replay as they applied it.
 const LEVEL_OF_KIND_OP: u16 = 4;
 
-const _: () = assert!(OP_LEVEL_MAX == 8, "a new level of ops needs a new kind of entry");
+const _: () = assert!(OP_LEVEL_MAX == 9, "a new level of ops needs a new kind of entry");
 
 pub(super) const fn id_of(index: Index) -> EntryId {
     EntryId::new(TERM, index)
@@ -71,6 +73,7 @@ impl AppliedState {
             KIND_OP_5 => Some(self.apply_op(entry, 5)),
             KIND_OP_6 => Some(self.apply_op(entry, 6)),
             KIND_OP_8 => Some(self.apply_op(entry, 8)),
+            KIND_OP_9 => Some(self.apply_op(entry, 9)),
             _ => {
                 self.store.advance_clock(entry.stamp_ms());
                 None
@@ -91,7 +94,7 @@ impl AppliedState {
 
 /// Whether this release knows the kind of an entry.
 pub(super) fn is_known(entry: &Entry) -> bool {
-    [KIND_OP, KIND_CLOCK, KIND_OP_5, KIND_OP_6, KIND_OP_8].contains(&entry.kind())
+    [KIND_OP, KIND_CLOCK, KIND_OP_5, KIND_OP_6, KIND_OP_8, KIND_OP_9].contains(&entry.kind())
 }
 
 /// The log, and the counters that decide when a checkpoint is due.
@@ -145,7 +148,8 @@ impl Journal {
                     ..=LEVEL_OF_KIND_OP => KIND_OP,
                     5 => KIND_OP_5,
                     6 | 7 => KIND_OP_6,
-                    8.. => KIND_OP_8,
+                    8 => KIND_OP_8,
+                    9.. => KIND_OP_9,
                 };
                 encoded.iter().map(|op| encode(kind, op)).collect()
             }

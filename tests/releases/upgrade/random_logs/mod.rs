@@ -30,7 +30,6 @@ use crate::store_replay::Step;
 const ROUNDS_COUNT: usize = 4;
 const ROUND_ENTRIES_COUNT: usize = 500;
 
-// Level 9 has no ops of its own.
 const _: () = assert!(Store::LEVEL_MAX == 9, "add the ops of the new level");
 
 /// It shows that the comparison can fail.

@@ -54,6 +54,7 @@ impl Draw<'_> {
             Failure::GoOnWithinLimits,
             Failure::UndoWithoutMemoryLimit,
             Failure::Strict,
+            Failure::StrictOnParts,
         ])
     }
 

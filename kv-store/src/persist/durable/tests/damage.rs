@@ -393,7 +393,7 @@ fn a_directory_of_a_newer_release_is_refused_by_name_and_not_changed() {
     let options = kv_wal::Options::default().with_segment_bytes(64 << 10);
     let (mut log, _) = kv_wal::Log::open(fixture.path(), options).unwrap();
     let mut state = log.state().unwrap().to_vec();
-    state[4] = 9;
+    state[4] = 10;
     log.append(&[], Some(&state)).unwrap();
     log.close().unwrap();
     let files = || {
@@ -404,7 +404,7 @@ fn a_directory_of_a_newer_release_is_refused_by_name_and_not_changed() {
     let before = files();
     for options in [SMALL, DurableOptions { give_up_lost: true, ..SMALL }] {
         let error = fixture.open(options).unwrap_err();
-        assert!(matches!(error, DurableError::Version { found: 9, supported: 8, .. }), "{error}");
+        assert!(matches!(error, DurableError::Version { found: 10, supported: 9, .. }), "{error}");
         assert!(error.to_string().contains("written by a newer release"), "{error}");
         assert!(files() == before, "the files have changed");
     }
