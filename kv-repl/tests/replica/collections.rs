@@ -219,6 +219,26 @@ async fn an_element_wakes_one_of_the_callers_that_wait_on_a_node() -> Result {
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_reaches_a_worker_whichever_others_began_to_wait_before_it() -> Result {
+    let (_cluster, [store, ..]) = start().await;
+    let patient = store.queue("q", Duration::MAX);
+    let mut takes = [(); 3].map(|()| patient.take(Duration::MAX));
+    for take in &mut takes {
+        assert!(tokio::time::timeout(Duration::from_millis(50), take).await.is_err());
+    }
+    let [cancelled, second, _third] = takes;
+    let id = patient.push("job").await?;
+    drop(cancelled);
+    let job = tokio::time::timeout(PATIENCE, second).await??;
+    assert_eq!(job.map(|job| job.id()), Some(id), "the cancelled call has passed its turn on");
+
+    let impatient = store.queue("q", Duration::from_millis(200));
+    let again = tokio::time::timeout(PATIENCE, impatient.take(Duration::MAX)).await??;
+    assert_eq!(again.map(|job| job.id()), Some(id), "it does not wait behind a longer visibility timeout");
+    Ok(())
+}
+
 /// The visibility timeout is longer than the clock has run.
 #[tokio::test]
 async fn a_taken_job_stays_with_its_worker_on_a_young_clock() -> std::result::Result<(), Box<dyn std::error::Error>> {
