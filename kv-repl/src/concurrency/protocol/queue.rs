@@ -1,8 +1,8 @@
 //! The keys that hold or wait for one lock, in the order in which they were created.
 //!
 //! The names of the keys say nothing about that order, so only a scan of the queue finds it. An
-//! [`Order`] remembers the result. It stays true, because later keys join at the end, and a key that
-//! is gone never returns. So one scan serves all waiters that it has found.
+//! [`Order`] remembers the result. It stays true, because later keys join at the end, and a key
+//! that is gone never returns. So one scan serves all waiters that it has found.
 
 use std::collections::BTreeSet;
 

@@ -258,7 +258,7 @@ impl GroupEditor<'_> {
 
     fn claim_and_read(&mut self, claim: Claim<'_>, count: u64, is_acknowledged: bool, streams_count: usize) -> Outcome {
         let describe = |one: Pending<'_>| (one.id, self.now_ms.saturating_sub(one.delivered_ms), one.deliveries_count);
-        // Without a threshold, an entry counts as idle even if its time of delivery is in the future.
+        // Without a threshold, even an entry whose time of delivery is in the future is idle.
         let delivered_ms_max = if claim.idle_ms == 0 { u64::MAX } else { self.now_ms.saturating_sub(claim.idle_ms) };
         let idle = self.stream.stream().claimable_until(self.group.name, count, streams_count, delivered_ms_max);
         let idle: Vec<_> = idle.into_iter().map(describe).collect();
