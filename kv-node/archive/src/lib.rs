@@ -49,6 +49,7 @@ pub mod lineage;
 mod names;
 #[cfg(feature = "storage")]
 mod periods;
+#[cfg(feature = "storage")]
 mod place;
 #[cfg(feature = "storage")]
 mod quiet;
