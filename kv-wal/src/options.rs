@@ -12,12 +12,12 @@ use crate::format::{BATCH_BYTES_MAX, PAGE_BYTES};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Options {
-    /// Size of a segment file in bytes: a multiple of 4096, from 64 KiB to 1 GiB. It may change
-    /// between openings.
+    /// Full size of a segment file in bytes: a multiple of 4096, from 64 KiB to 1 GiB. It may
+    /// change between openings.
     pub segment_bytes: u64,
     /// Size of the first segment of a log, within the same bounds. Each further one is twice as
     /// large, up to `segment_bytes`, so a log with little use takes little space. A full disk ends
-    /// that. By default, all have the full size.
+    /// that. 1 MiB by default; with `None`, all have the full size.
     pub first_segment_bytes: Option<u64>,
     /// Appends are merged into one batch up to this many bytes. A single append is always one
     /// batch, whatever its size.
@@ -33,7 +33,7 @@ impl Default for Options {
     fn default() -> Self {
         Options {
             segment_bytes: 64 << 20,
-            first_segment_bytes: None,
+            first_segment_bytes: Some(1 << 20),
             batch_bytes_max: 1 << 20,
             expect: None,
             prepare_ahead: true,

@@ -63,6 +63,7 @@ fn the_index_holds_at_most_16_bytes_a_record() {
 
 fn options() -> Options {
     let mut options = Options::default().with_segment_bytes(4 << 20);
+    options.first_segment_bytes = None;
     options.prepare_ahead = false;
     options
 }

@@ -282,3 +282,13 @@ fn segments_grow_with_the_log_also_across_openings() {
     let sizes_kib: Vec<_> = segments.iter().map(|file| file.metadata().unwrap().len() >> 10).collect();
     assert_eq!(sizes_kib, [64, 128, 256, 512, 512, 512]);
 }
+
+#[test]
+fn a_log_with_one_entry_takes_little_space_by_default() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut log, _) = Log::open(dir.path(), Options::default()).unwrap();
+    log.append(&[entry(1, 1, 100)], None).unwrap();
+    log.close().unwrap();
+    let bytes: u64 = fs::read_dir(dir.path()).unwrap().map(|file| file.unwrap().metadata().unwrap().len()).sum();
+    assert!(bytes <= 3 << 20, "{bytes} bytes");
+}

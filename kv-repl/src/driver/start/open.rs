@@ -132,13 +132,10 @@ impl<S: StateMachine> Replica<S> {
 }
 
 const CHECKPOINTS: &str = "checkpoints";
-/// A node that is hardly used needs little disk space.
-const FIRST_SEGMENT_BYTES: u64 = 1 << 20;
 
 async fn open_log(home: &Path, config: &ReplicaConfig, in_use: &InUse) -> Result<kv_wal::Log, StartError> {
     let dir = home.join("log");
-    let mut options = kv_wal::Options::default().with_segment_bytes(config.log_segment_bytes);
-    options.first_segment_bytes = Some(FIRST_SEGMENT_BYTES);
+    let options = kv_wal::Options::default().with_segment_bytes(config.log_segment_bytes);
     let own_home = home.to_owned();
     let peers = config.peers.clone();
     let open = move || {
