@@ -251,6 +251,9 @@ pub trait StateMachine: Sized + Send + Sync + 'static {
     /// About how many bytes [`StateMachine::save`] writes for `view`. A node does not begin a
     /// checkpoint for which its disk has no room. By default this is unknown, and only a full disk
     /// ends a checkpoint.
+    ///
+    /// While the state changes, a node also asks every few seconds, to judge its free disk space.
+    /// After the first `None`, it goes by the size of its newest checkpoint.
     fn saved_bytes(view: &Self::View) -> Option<u64> {
         let _ = view;
         None

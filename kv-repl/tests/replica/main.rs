@@ -19,6 +19,7 @@ mod floor;
 mod groups;
 mod halt;
 mod handle;
+mod idle;
 mod lease;
 mod ledger;
 mod levels;

@@ -28,6 +28,7 @@ use crate::driver::peers::problems::ProblemLog;
 use crate::driver::shared::Shared;
 use crate::driver::status::DiskSpace;
 use crate::driver::traits::StateMachine;
+use crate::types::Index;
 
 /// The pause between two measurements.
 const PAUSE: Duration = Duration::from_secs(5);
@@ -58,6 +59,7 @@ pub(super) async fn watch<S: StateMachine>(
     let mut was_short = false;
     let mut savings = Savings::default();
     let mut was_deferred = false;
+    let mut size = StateSize::NotAsked;
     loop {
         let applied = shared.applied();
         let release = reserve.on_release.notified();
@@ -67,10 +69,11 @@ pub(super) async fn watch<S: StateMachine>(
         let kept = reserve.clone();
         // The disk may take long to answer.
         let measured = spawn_blocking(move || {
-            let mut space = measure(&state, &dir, segment_bytes)?;
+            let size = size.update(&state)?;
+            let mut space = measure(size, &dir, segment_bytes)?;
             // These files are needed less than the room.
             if space.is_low() && dir.remove_kept_files().is_ok_and(|were_there| were_there) {
-                space = measure(&state, &dir, segment_bytes)?;
+                space = measure(size, &dir, segment_bytes)?;
             }
             let reserve_bytes = segment_bytes + AROUND_SEGMENT_BYTES;
             let is_deferred = !is_group && !is_full && needs_no_reserve(&kept, applied.get(), space, segment_bytes);
@@ -80,10 +83,14 @@ pub(super) async fn watch<S: StateMachine>(
                     was_deferred && !kept.exists() && space.free_bytes < space.needed_bytes + reserve_bytes;
                 tend_reserve(&state, &kept, space, reserve_bytes, is_full || is_too_late);
             }
-            Some((space, is_deferred))
+            Some((space, size, is_deferred))
         });
-        let (space, is_deferred) = measured.await.ok().flatten().unzip();
-        was_deferred = is_deferred.unwrap_or(was_deferred);
+        let mut space = None;
+        if let Ok(Some((measured, new_size, is_deferred))) = measured.await {
+            space = Some(measured);
+            size = new_size;
+            was_deferred = is_deferred;
+        }
         drop(turn);
         *shared.disk.lock() = space;
         if let Some(low) = space.filter(|space| space.is_low())
@@ -157,10 +164,41 @@ impl Savings {
     }
 }
 
-fn measure<S: StateMachine>(shared: &Shared<S>, dir: &CheckpointDir, segment_bytes: u64) -> Option<DiskSpace> {
-    let view = shared.look_if_whole()?.machine.view();
-    let needed_bytes = 2 * dir.needed_bytes::<S>(&view) + segment_bytes;
-    Some(DiskSpace { free_bytes: dir.free_bytes()?, needed_bytes })
+/// The last answer of [`StateMachine::saved_bytes`]. Asking takes a view, which may copy the state.
+#[derive(Clone, Copy)]
+enum StateSize {
+    NotAsked,
+    Known {
+        bytes: u64,
+        applied: Index,
+    },
+    /// The state machine does not tell its size.
+    Unknown,
+}
+
+impl StateSize {
+    /// Asks again if the answer can have changed. `None` if the state is poisoned.
+    fn update<S: StateMachine>(self, shared: &Shared<S>) -> Option<StateSize> {
+        let state = shared.look_if_whole()?;
+        let applied = state.applied.index;
+        let is_current = match self {
+            StateSize::NotAsked => false,
+            StateSize::Known { applied: then, .. } => then == applied,
+            StateSize::Unknown => true,
+        };
+        if is_current {
+            return Some(self);
+        }
+
+        let view = state.machine.view();
+        drop(state);
+        Some(S::saved_bytes(&view).map_or(StateSize::Unknown, |bytes| StateSize::Known { bytes, applied }))
+    }
+}
+
+fn measure(size: StateSize, dir: &CheckpointDir, segment_bytes: u64) -> Option<DiskSpace> {
+    let checkpoint_bytes = if let StateSize::Known { bytes, .. } = size { bytes } else { dir.newest_bytes() };
+    Some(DiskSpace { free_bytes: dir.free_bytes()?, needed_bytes: 2 * checkpoint_bytes + segment_bytes })
 }
 
 fn needs_no_reserve(reserve: &Reserve, entries_count: u64, space: DiskSpace, segment_bytes: u64) -> bool {
