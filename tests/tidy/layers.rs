@@ -7,7 +7,7 @@ use crate::{is_test, root, rust_files, without_tests};
 
 /// The files and folders of kv-repl's driver, each with those that it may import. A row names only
 /// rows above it, so that there are no circles. To read the driver, read it in this order.
-const DRIVER: [(&str, &[&str]); 36] = [
+const DRIVER: [(&str, &[&str]); 37] = [
     ("audit", &[]),
     ("caller", &[]),
     ("traits", &["audit"]),
@@ -76,6 +76,7 @@ const DRIVER: [(&str, &[&str]); 36] = [
             "traits",
         ],
     ),
+    ("transfer_call", &["events", "shared", "traits"]),
     ("peers", &["config", "events", "obstacle", "shared", "state", "status", "threads", "traits"]),
     (
         "event_loop",
@@ -100,6 +101,7 @@ const DRIVER: [(&str, &[&str]); 36] = [
             "state",
             "stats",
             "traits",
+            "transfer_call",
             "workers",
         ],
     ),
@@ -132,6 +134,7 @@ const DRIVER: [(&str, &[&str]); 36] = [
             "stats",
             "status",
             "traits",
+            "transfer_call",
         ],
     ),
     (

@@ -22,8 +22,8 @@ use crate::types::{ADDRESS_BYTES_MAX, Index, MEMBERS_MAX, NodeId};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum WriteError {
-    /// There was no leader, or no room for more writes, until the write timed out. The write has
-    /// entered no log and will not happen.
+    /// There was no leader, or no room for more writes, until the write timed out; or this node was
+    /// removed. The write has entered no log and will not happen.
     #[error("timed out waiting for a leader; the write was not applied")]
     NoLeader,
     /// The log of this node had no room until the write timed out: its disk is full, or too many
@@ -31,7 +31,7 @@ pub enum WriteError {
     #[error("the disk is full; the write was not applied")]
     DiskFull,
     /// The write was sent to the leader. It may or may not be executed, now or later; this node
-    /// cannot tell. The write has timed out, or the node has stopped or failed meanwhile:
+    /// cannot tell. The write has timed out, or the node has stopped, failed or been removed:
     /// [`Health::obstacle`](crate::health::Health::obstacle) tells these apart.
     #[error("the write was not acknowledged; it may or may not have been applied")]
     Unknown,
@@ -155,7 +155,7 @@ impl From<CallRefusal> for CallError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum TransferError {
-    /// This node refused to begin the transfer.
+    /// The transfer has not begun: the leader refused it, or this node could not ask the leader.
     #[error(transparent)]
     Refused(#[from] raft::TransferRefused),
     /// The target did not become the leader in time: it did not catch up, did not answer, or was
@@ -170,9 +170,15 @@ pub enum TransferError {
     /// This node has stopped.
     #[error("this node has stopped")]
     Stopped,
+    /// The leader's release takes this request from no other node. Nothing has changed.
+    #[error("the leader, node {leader}, runs an older release; make this call on that node")]
+    OlderLeader {
+        /// The leader.
+        leader: NodeId,
+    },
 }
 
-/// Why the membership was not changed.
+/// Why the membership was not changed, or has not changed yet.
 ///
 /// ```
 #[doc = include_str!("../doc/ledger.md")]
@@ -226,6 +232,29 @@ pub enum MembershipError {
     /// carried out: repeat it on a member.
     #[error("this node was removed from its cluster; the request may still be carried out, so repeat it on a member")]
     Removed,
+    /// The node at that address has the data of another cluster, for example because it was opened
+    /// with only itself as a peer. The request stays in force until the node is removed.
+    #[error("node {id} belongs to another cluster; it is added once it joins with an empty directory")]
+    OtherCluster {
+        /// The requested node.
+        id: NodeId,
+    },
+    /// There was no connection to the node in time. [`PeerStatus::problem`] says why. The request
+    /// stays in force until the node is removed.
+    ///
+    /// [`PeerStatus::problem`]: crate::status::PeerStatus::problem
+    #[error("there is no connection to node {id}; it is added once there is one, so check its address and the status")]
+    NotConnected {
+        /// The requested node.
+        id: NodeId,
+    },
+    /// The cluster has not made the change in time: it has no quorum, or would have none after the
+    /// change. The request may still be carried out.
+    #[error("too few nodes are available to change node {id}; the request may still be carried out")]
+    NoQuorum {
+        /// The requested node.
+        id: NodeId,
+    },
 }
 
 /// Why the feature level was not raised.
@@ -256,6 +285,10 @@ pub enum LevelError {
     /// This node has stopped, or its cluster has not been bootstrapped.
     #[error("this node is not running")]
     NotRunning,
+    /// This node has not applied the new level within the write timeout, and has a lasting
+    /// obstacle. The level may still rise.
+    #[error("the new feature level is not in force yet: {0}")]
+    Unavailable(Obstacle),
 }
 
 /// The leader, as an error message names it.

@@ -52,4 +52,5 @@ pub(crate) mod status;
 pub(crate) mod test_util;
 pub(crate) mod threads;
 pub(crate) mod traits;
+mod transfer_call;
 mod workers;

@@ -257,6 +257,12 @@ pub(crate) struct CoreView {
     pub(crate) is_undecided: bool,
 }
 
+impl CoreView {
+    pub(crate) fn is_removed(&self) -> bool {
+        self.obstacle == Some(Obstacle::Removed)
+    }
+}
+
 impl<S: StateMachine> Shared<S> {
     pub(crate) fn new(state: Replicated<S>) -> Shared<S> {
         let changes = Arc::new(Changes::new(state.applied.index.next(), 0));
@@ -363,12 +369,12 @@ impl<S: StateMachine> Shared<S> {
     }
 
     /// Publishes the position of the core. Waiters on `core` are only woken by changes of
-    /// leadership, and by the floor.
+    /// leadership, by the floor, and by the removal of this node.
     pub(crate) fn see_core(&self, now: CoreView) {
-        self.lifecycle.set_removed(now.obstacle == Some(Obstacle::Removed));
+        self.lifecycle.set_removed(now.is_removed());
         self.core.send_if_modified(|core| {
             let leadership = |view: &CoreView| (view.role, view.term, view.leader, view.transfer_to, view.has_floor);
-            let has_changed = leadership(core) != leadership(&now);
+            let has_changed = leadership(core) != leadership(&now) || core.is_removed() != now.is_removed();
             *core = now;
             has_changed
         });

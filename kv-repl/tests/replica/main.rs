@@ -4,6 +4,7 @@
 mod audit;
 mod blocking;
 mod calls;
+mod causes;
 mod collections;
 mod concurrency;
 mod databases;

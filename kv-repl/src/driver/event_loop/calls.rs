@@ -22,6 +22,7 @@ use crate::driver::error::CallError;
 use crate::driver::events::{NodeEvent, ProgramCall};
 use crate::driver::rescue::calls::{Party, is_call};
 use crate::driver::traits::{LogReader, StateMachine};
+use crate::driver::transfer_call;
 use crate::message::{CALL_BYTES_MAX, Call, CallRefusal, CallReply, Message};
 use crate::types::{Member, NodeId};
 
@@ -188,6 +189,12 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
     ) {
         if let Some(party) = is_call(&request).then(|| Party::of(&self.shared, &self.core)).flatten() {
             return self.peer_set.spawn(Box::pin(async move { reply(Ok(party.answer(from, request).await)) }));
+        }
+        if let Some(transfer) = transfer_call::Request::decode(&request) {
+            let shared = self.shared.clone();
+            let core = self.core.clone();
+            let answering = async move { reply(Ok(transfer.answer(&shared, &core).await.encode())) };
+            return self.peer_set.spawn(Box::pin(answering));
         }
         let Some(handler) = self.shared.call_handler(&request) else { return reply(Err(CallRefusal::NotServed)) };
         let Ok(room) = self.calls.answering.clone().try_acquire_many_owned(room_for(&request)) else {

@@ -47,7 +47,10 @@ fn encode(proposed: Proposed) -> Bytes {
             MembershipError::TryAgain
             | MembershipError::Superseded
             | MembershipError::Stopped
-            | MembershipError::Removed,
+            | MembershipError::Removed
+            | MembershipError::OtherCluster { .. }
+            | MembershipError::NotConnected { .. }
+            | MembershipError::NoQuorum { .. },
         ) => (code::TRY_AGAIN, 0, 0),
     };
     let mut out = BytesMut::with_capacity(17);

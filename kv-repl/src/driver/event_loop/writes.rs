@@ -7,6 +7,7 @@ use tokio::sync::mpsc;
 use super::inboxes::TURN_REQUESTS_MAX;
 use super::origin::Submission;
 use super::{Task, time};
+use crate::driver::shared::Stage;
 use crate::driver::state::replicated::SessionCommand;
 use crate::driver::traits::{LogReader, StateMachine};
 use crate::message::{Forward, Message, Proposal};
@@ -24,13 +25,13 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
     /// Whether submissions are taken from their queue. Not while they wait for the [last
     /// ones](super::batches), for [announced ones](super::intake_gate) or for a
     /// [lock](super::log_lock), not below the [floor](crate::driver::floor), and not while the log
-    /// has no room: a leader could not append them, and a follower would not learn their outcome. A
-    /// submission that stays in the queue will certainly not be executed.
+    /// has no room or this node is removed: a leader could not append them, and a follower would
+    /// not learn their outcome. A submission that stays in the queue will never be executed.
     pub(super) fn may_take(&self, now: Duration) -> bool {
         let must_wait = self.lock.holds_writes()
             || (self.batches.must_wait(now, &self.raft) || self.intake.is_holding()) && !self.batches.has_derived();
         let is_open = self.raising.has_floor && !self.is_refusing() && !self.shared.is_halted();
-        self.origin.has_room() && is_open && !must_wait
+        self.origin.has_room() && is_open && !must_wait && !self.shared.lifecycle.is(Stage::Removed)
     }
 
     /// Takes the writes of the next batch: those that were `received` already, and then the queued

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
+use super::member_progress::MemberProgress;
 use super::topics::Members;
 use crate::driver::error::{CallError, LevelError, MembershipError};
 use crate::driver::event_loop::member_requests;
@@ -19,6 +20,8 @@ use crate::raft::Role;
 use crate::types::{ADDRESS_BYTES_MAX, EntryId, Index, Levels, Member, NodeId, Place};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
+/// A failed connection wakes no caller, so a waiting one looks this often.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 impl<S: StateMachine> Members<'_, S> {
     /// Adds a voter that the other nodes reach at `address`, and returns when it votes. Works on
@@ -37,7 +40,8 @@ impl<S: StateMachine> Members<'_, S> {
     ///
     /// # Errors
     ///
-    /// See [`MembershipError`].
+    /// See [`MembershipError`]. The call waits for as long as the node catches up. For a connection
+    /// to it, or for a quorum, it waits a minute, or the write timeout if that is longer.
     pub async fn add(self, id: impl Into<NodeId>, address: &str) -> Result<(), MembershipError> {
         self.request_member(id.into(), Place::Voter, address).await
     }
@@ -107,6 +111,7 @@ impl<S: StateMachine> Members<'_, S> {
     /// them.
     async fn wait_for_levels(self, levels: Levels) -> Result<(), LevelError> {
         let shared = &self.replica.inner.shared;
+        let deadline = Instant::now() + self.replica.inner.write_timeout;
         let mut moved = shared.moved.subscribe();
         let mut stopped = shared.stopped.subscribe();
         loop {
@@ -121,8 +126,14 @@ impl<S: StateMachine> Members<'_, S> {
             if !core.configuration.levels().covers(levels) && !core.level_held_by.is_empty() {
                 return Err(LevelError::Held { by: core.level_held_by });
             }
+            if Instant::now() >= deadline
+                && let Some(obstacle) = self.replica.health().obstacle().filter(|obstacle| obstacle.is_lasting())
+            {
+                return Err(LevelError::Unavailable(obstacle));
+            }
             tokio::select! {
                 _ = moved.changed() => {}
+                () = sleep(CHECK_INTERVAL) => {}
                 _ = stopped.wait_for(Option::is_some) => return Err(LevelError::NotRunning),
             }
         }
@@ -137,6 +148,7 @@ impl<S: StateMachine> Members<'_, S> {
         let before = shared.state.read().desired_members().get(id).cloned();
         let entry = self.propose(id, &wanted).await?;
         let told_by = Instant::now() + self.replica.inner.write_timeout;
+        let mut progress = MemberProgress::new(id, place, entry.index, self.replica.inner.write_timeout);
         let mut moved = shared.moved.subscribe();
         let mut stopped = shared.stopped.subscribe();
         loop {
@@ -157,9 +169,11 @@ impl<S: StateMachine> Members<'_, S> {
             if is_removed && !is_own {
                 return Err(MembershipError::Removed);
             }
+            progress.check(shared, connected)?;
 
             tokio::select! {
                 _ = moved.changed() => {}
+                () = sleep(CHECK_INTERVAL) => {}
                 _ = stopped.wait_for(Option::is_some) => return Err(MembershipError::Stopped),
                 () = sleep_until(told_by), if is_removed => return Err(MembershipError::Removed),
                 // The notice of its removal may be lost.

@@ -12,6 +12,7 @@ pub(crate) mod leadership;
 pub(crate) mod log_end;
 pub(crate) mod log_lock;
 pub(crate) mod marks;
+mod member_progress;
 mod membership;
 pub(crate) mod owned;
 pub(crate) mod replica;

@@ -244,8 +244,8 @@ impl<S: StateMachine> Replica<S> {
             self.enqueue(&self.inner.submissions, submission).await.ok_or(WriteError::Stopped)?;
             answers.await.map_err(|_| WriteError::Stopped)
         };
-        // A write that was sent may still be executed, whatever this node knows. So it waits until
-        // the deadline.
+        // A write that was sent may still be executed, whatever this node knows. So it waits for
+        // as long as an answer can come.
         let result = self.unless_hopeless(now, deadline, pin!(answers), || ticket.is_queued()).await;
         if is_logged(started) {
             log_slow_write(started, ticket.taken_at(), result.is_some());

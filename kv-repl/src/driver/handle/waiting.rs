@@ -10,14 +10,18 @@ use super::replica::Replica;
 use crate::driver::obstacle::Obstacle;
 use crate::driver::readiness::{LevelRise, NotReady};
 use crate::driver::reads::Consistency;
-use crate::driver::shared::Stage;
+use crate::driver::shared::{CoreView, Stage};
 use crate::driver::traits::StateMachine;
+use crate::raft::Role;
+use crate::types::WAIT_MAX;
 
 /// How long a node that can answer requests waits for the cluster to raise its feature level: if it
 /// expects that, and if some members are not connected. The leader may hold the level back.
 const LEVEL_EXPECTED_WITHIN: Duration = Duration::from_secs(5);
 const LEVEL_POSSIBLE_WITHIN: Duration = Duration::from_secs(2);
 
+/// Most requests are answered within this time. Only the others watch for obstacles.
+const ANSWERED_WITHIN: Duration = Duration::from_millis(100);
 /// The shortest pause between two checks for an obstacle.
 const LOOK_AGAIN_MIN: Duration = Duration::from_millis(10);
 
@@ -153,27 +157,53 @@ impl<S: StateMachine> Replica<S> {
 
     /// Waits for an answer from `now` until `deadline`. While this node has a lasting obstacle, it
     /// waits only for `hopeless_timeout`, provided that `may_give_up` allows it. A removed node
-    /// does not wait at all.
+    /// waits only for answers that can still come.
     pub(crate) async fn unless_hopeless<T>(
         &self,
-        mut now: Instant,
+        now: Instant,
         deadline: Instant,
         mut answer: Pin<&mut impl Future<Output = T>>,
         may_give_up: impl Fn() -> bool,
     ) -> Option<T> {
         let is_removed = self.inner.shared.lifecycle.is(Stage::Removed);
-        let mut patience = if is_removed { Duration::ZERO } else { self.inner.hopeless_timeout };
+        let patience = if is_removed { Duration::ZERO } else { self.inner.hopeless_timeout.min(ANSWERED_WITHIN) };
+        if let Ok(answer) = timeout_at(deadline.min(now + patience), answer.as_mut()).await {
+            return Some(answer);
+        }
+
+        // In a box, so that the future of each request stays small.
+        Box::pin(async {
+            tokio::select! {
+                biased;
+                answer = answer => Some(answer),
+                () = sleep_until(deadline) => None,
+                () = self.until_hopeless(now, &may_give_up) => None,
+                () = self.until_left_behind(&may_give_up) => None,
+            }
+        })
+        .await
+    }
+
+    async fn until_hopeless(&self, started: Instant, may_give_up: impl Fn() -> bool) {
+        let patience = self.inner.hopeless_timeout.min(WAIT_MAX);
+        sleep_until(started + patience).await;
+        while !(self.health().obstacle().is_some_and(Obstacle::is_lasting) && may_give_up()) {
+            sleep(patience.max(LOOK_AGAIN_MIN)).await;
+        }
+    }
+
+    /// Waits until this node is removed, and the request may be given up or can get no answer.
+    async fn until_left_behind(&self, may_give_up: impl Fn() -> bool) {
+        let shared = &self.inner.shared;
+        let mut core = shared.core.subscribe();
         loop {
-            let look_at = now.checked_add(patience).map_or(deadline, |at| at.min(deadline));
-            if let Ok(answer) = timeout_at(look_at, answer.as_mut()).await {
-                return Some(answer);
+            // A leader that removes itself still commits its entries.
+            let may_answer = |core: &CoreView| core.role == Role::Leader || shared.applied() < core.committed;
+            let may_answer = core.wait_for(CoreView::is_removed).await.is_ok_and(|core| may_answer(&core));
+            if !may_answer || may_give_up() {
+                return;
             }
-            let is_hopeless = || self.health().obstacle().is_some_and(Obstacle::is_lasting) && may_give_up();
-            if look_at == deadline || is_hopeless() {
-                return None;
-            }
-            patience = patience.max(LOOK_AGAIN_MIN);
-            now = Instant::now();
+            sleep(LOOK_AGAIN_MIN).await;
         }
     }
 }

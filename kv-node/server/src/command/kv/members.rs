@@ -167,8 +167,10 @@ fn change(client: &Client, request: &[Bytes], to: Membership) -> Result<Action, 
         let is_removal = to == Membership::Removed;
         match timeout(DONE_WITHIN, node.backend.change_member(id, to)).await {
             Ok(Ok(())) => Ok(Frame::Simple("OK".into())),
+            Ok(Err(MembershipError::OtherCluster { .. })) | Err(_) => {
+                Err(CommandError::other(format!("PENDING {}", why_pending(&node, id, is_removal))))
+            }
             Ok(Err(error)) => Err(refused(&node, error)),
-            Err(_) => Err(CommandError::other(format!("PENDING {}", why_pending(&node, id, is_removal)))),
         }
     })
 }

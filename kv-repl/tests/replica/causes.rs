@@ -1,0 +1,154 @@
+//! A call that cannot succeed ends, and says why.
+
+use std::time::Duration;
+
+use kv_repl::health::Obstacle;
+use kv_repl::members::{MembershipError, TransferError};
+use kv_repl::raft::TransferRefused;
+use kv_repl::transport::memory::MemoryNetwork;
+use kv_repl::types::NodeId;
+use kv_repl::{Replica, ReplicaConfig, ReplicatedStore, Role, WriteError};
+use tempfile::TempDir;
+use tokio::time::timeout;
+
+use crate::{Cluster, NEVER, PATIENCE, eventually, keep_leader, put, read};
+
+fn config(dir: &TempDir, name: &str, id: u64, peers: &[u64]) -> ReplicaConfig {
+    let mut config = ReplicaConfig::new(id, dir.path().join(name), peers.iter().map(|id| (*id, id.to_string())));
+    config.log_segment_bytes = 1 << 20;
+    config
+}
+
+async fn alone(dir: &TempDir, network: &MemoryNetwork, id: u64) -> ReplicatedStore {
+    let address = id.to_string();
+    let node = ReplicatedStore::open(config(dir, &address, id, &[id]), network.transport(&address)).await;
+    let node = node.expect("it starts");
+    node.wait_ready(PATIENCE).await.expect("ready");
+    node
+}
+
+/// The result of a call, with a clock that skips all waiting from the moment that `has_begun`.
+async fn fast_forward<T>(call: impl Future<Output = T>, has_begun: impl Fn() -> bool) -> T {
+    let skipping = async {
+        eventually("the call has begun", || has_begun().then_some(())).await;
+        tokio::time::pause();
+        tokio::time::sleep(Duration::from_secs(120)).await;
+    };
+    tokio::select! {
+        result = call => {
+            tokio::time::resume();
+            result
+        }
+        () = skipping => panic!("the call goes on waiting"),
+    }
+}
+
+#[tokio::test]
+async fn adding_a_node_of_another_cluster_fails_until_it_joins() {
+    let dir = tempfile::tempdir().expect("temporary directory");
+    let network = MemoryNetwork::new();
+    let (first, stranger) = tokio::join!(alone(&dir, &network, 1), alone(&dir, &network, 2));
+    let added = timeout(PATIENCE, first.members().add(2, "2")).await;
+    assert_eq!(added, Ok(Err(MembershipError::OtherCluster { id: NodeId::new(2) })));
+
+    // The status still has the refusal when the next call begins.
+    stranger.shutdown().await;
+    let joined = ReplicatedStore::join(config(&dir, "empty", 2, &[1, 2]), network.transport("2")).await;
+    let _joined = joined.expect("it starts");
+    assert_eq!(first.members().add(2, "2").await, Ok(()));
+}
+
+#[tokio::test]
+async fn adding_a_node_that_never_starts_fails() {
+    let dir = tempfile::tempdir().expect("temporary directory");
+    let node = alone(&dir, &MemoryNetwork::new(), 1).await;
+    let added = fast_forward(node.members().add(2, "nowhere"), || !node.status().peers.is_empty()).await;
+    assert_eq!(added, Err(MembershipError::NotConnected { id: NodeId::new(2) }));
+}
+
+#[tokio::test]
+async fn a_removal_that_would_leave_no_quorum_fails() {
+    let mut cluster = Cluster::start_all(u64::MAX, PATIENCE, keep_leader).await;
+    cluster.node(0).wait_ready(PATIENCE).await.expect("ready");
+    cluster.stop(2).await;
+    let leader = cluster.node(0);
+    leader.write(put("key", "")).await.expect("confirmed");
+    eventually("node 3 is gone", || leader.status().peers.iter().position(|peer| !peer.connected)).await;
+
+    let before = leader.summary().applied;
+    let removed = fast_forward(leader.members().remove(2), || leader.summary().applied > before).await;
+    assert_eq!(removed, Err(MembershipError::NoQuorum { id: NodeId::new(2) }));
+}
+
+/// Waits until the node knows that it was removed.
+async fn learn_removal(node: &Replica<kv_store::Store>) {
+    eventually("the notice", || (node.health().obstacle() == Some(Obstacle::Removed)).then_some(())).await;
+}
+
+#[tokio::test]
+async fn a_removed_follower_forwards_no_write() {
+    let cluster = Cluster::start_all(u64::MAX, NEVER, keep_leader).await;
+    let follower = cluster.node(2);
+    follower.write(put("key", "before")).await.expect("confirmed");
+    cluster.node(0).members().remove(3).await.expect("removed");
+    learn_removal(follower).await;
+
+    assert_eq!(timeout(PATIENCE, follower.write(put("key", "after"))).await, Ok(Err(WriteError::NoLeader)));
+    assert_eq!(read(cluster.node(0), "key").await, Ok(Some("before".into())));
+
+    cluster.node(0).members().add(3, "node-3").await.expect("added");
+    eventually("it serves", || follower.health().obstacle().is_none().then_some(())).await;
+    follower.write(put("key", "again")).await.expect("confirmed");
+}
+
+#[tokio::test]
+async fn the_requests_of_a_follower_end_when_it_learns_of_its_removal() {
+    let cluster = Cluster::start_all(u64::MAX, NEVER, keep_leader).await;
+    let follower = cluster.node(2);
+    follower.write(put("key", "before")).await.expect("confirmed");
+    cluster.cut(2);
+
+    let forwarded = follower.stats().commands_forwarded;
+    let removing = async {
+        eventually("it is forwarded", || (follower.stats().commands_forwarded > forwarded).then_some(())).await;
+        cluster.node(0).members().remove(3).await.expect("removed");
+        eventually("it is forgotten", || (cluster.node(0).status().peers.len() == 1).then_some(())).await;
+        cluster.heal(2);
+    };
+    let requests = async { tokio::join!(follower.write(put("key", "after")), read(follower, "key"), removing) };
+    let (written, seen, ()) = timeout(PATIENCE, requests).await.expect("they end");
+    assert_eq!(written, Err(WriteError::Unknown));
+    assert!(seen.is_err());
+
+    // The write has left no gap in the node's session.
+    cluster.node(0).members().add(3, "node-3").await.expect("added");
+    eventually("it serves", || follower.health().obstacle().is_none().then_some(())).await;
+    timeout(PATIENCE, follower.write(put("key", "again"))).await.expect("it ends").expect("confirmed");
+}
+
+#[tokio::test]
+async fn a_follower_has_the_leader_transfer_its_leadership_or_learns_why_not() {
+    let mut cluster = Cluster::start_all(u64::MAX, PATIENCE, keep_leader).await;
+    cluster.expect_equal_states().await;
+    for (asking, to) in [(1, 1), (0, 2), (1, 0)] {
+        let id = cluster.peers[to].0;
+        cluster.node(asking).wait_ready(PATIENCE).await.expect("ready");
+        assert_eq!(cluster.node(asking).members().transfer_leadership(id).await, Ok(()));
+        assert_eq!(cluster.node(asking).summary().leader, Some(id));
+        assert_eq!(cluster.leader().await, to);
+    }
+
+    let to = NodeId::new(9);
+    let refused = cluster.node(1).members().transfer_leadership(to).await;
+    assert_eq!(refused, Err(TransferRefused::NotAnotherVoter { to }.into()));
+
+    cluster.stop(2).await;
+    eventually("node 3 is gone", || cluster.node(0).status().peers.iter().position(|peer| !peer.connected)).await;
+    let to = NodeId::new(3);
+    let refused = cluster.node(1).members().transfer_leadership(to).await;
+    assert_eq!(refused, Err(TransferRefused::NotConnected { to }.into()));
+
+    let refused = cluster.node(1).members().transfer_to_successor().await;
+    assert!(matches!(refused, Err(TransferError::Refused(TransferRefused::NotLeader { .. }))), "{refused:?}");
+    assert_eq!(cluster.node(0).summary().role, Role::Leader);
+}
