@@ -30,6 +30,7 @@ pub(crate) fn found_at_floor(dirs: &[PathBuf], pairs: &[(String, Vec<u8>)]) {
         for ((id, address), dir) in peers.iter().zip(dirs) {
             let mut config = ReplicaConfig::new(*id, dir, peers.clone());
             config.raises_level = false;
+            config.uses_fast_hash = false;
             config.log_segment_bytes = 64 << 10;
             stores.push(ReplicatedStore::open(config, network.transport(address)).await.expect("it opens"));
         }

@@ -30,8 +30,8 @@ pub(crate) const VOTERS_MAX: usize = 7;
 /// | `compare_interval` | 10 s |
 /// | `raises_level`, `balances_leaders` | `true` |
 /// | `leader_priority`, `leader_priority_delay` | 0, and 10 s |
-/// | `uses_fast_hash`, `defragments` | `false`; `true` with [`recommended`](ReplicaConfig::recommended) |
-/// | `own_runtime`, `trusts_older_copy`, `ignores_other_clusters` | `false` |
+/// | `uses_fast_hash`, `defragments` | `true` |
+/// | `rehashes_existing_store`, `own_runtime`, `trusts_older_copy`, `ignores_other_clusters` | `false` |
 ///
 /// Any timeout may be `Duration::MAX`, which means decades.
 ///
@@ -146,14 +146,16 @@ pub struct ReplicaConfig {
     /// hands over to it. The time doubles with each such transfer, up to five minutes, until there
     /// has been none for ten minutes.
     pub leader_priority_delay: Duration,
-    /// Whether this node, as the leader of a key-value store, switches it to the faster function of
-    /// the state hash, which makes writes cheaper. It waits until all members support that, and
-    /// keeps a function that has been chosen. Set it on all nodes.
+    /// Whether a new or restored key-value store gets the faster function of the state hash, which
+    /// makes writes cheaper. Its leader switches it once all members support that, unless a
+    /// function has been chosen. An existing cluster keeps its function. Set it on all nodes.
     ///
     /// The switch pauses the cluster while every node reads all its data, so a store of more than
     /// 8 MiB is left alone. Switch that one at a time of your choice, with the op that
     /// `kv_store::integrity::HashFunction` shows.
     pub uses_fast_hash: bool,
+    /// Whether `uses_fast_hash` also switches a cluster that existed before this node was started.
+    pub rehashes_existing_store: bool,
     /// Whether the data of a key-value store is moved to new allocations while the process has much
     /// more memory than its stores need, so that the allocator can return pages to the system. This
     /// takes at most a tenth of a core for the whole process. On other systems than Linux, it only
@@ -205,19 +207,18 @@ pub struct ReplicaConfig {
 }
 
 impl ReplicaConfig {
-    /// The recommended settings for node `id` with its files in `dir`. `peers` lists all nodes of
-    /// the cluster, including this one, each with the address at which the transport reaches it.
-    /// Give every node the same list. All fields can be changed.
+    /// The recommended settings, which are the defaults: the same as [`ReplicaConfig::new`].
     pub fn recommended<I: Into<NodeId>, A: Into<String>>(
         id: impl Into<NodeId>,
         dir: impl Into<PathBuf>,
         peers: impl IntoIterator<Item = (I, A)>,
     ) -> ReplicaConfig {
-        ReplicaConfig { uses_fast_hash: true, defragments: true, ..ReplicaConfig::new(id, dir, peers) }
+        ReplicaConfig::new(id, dir, peers)
     }
 
-    /// Like [`ReplicaConfig::recommended`], but `uses_fast_hash` and `defragments` are off. Only a
-    /// key-value store has a use for these.
+    /// The default settings for node `id` with its files in `dir`. `peers` lists all nodes of
+    /// the cluster, including this one, each with the address at which the transport reaches it.
+    /// Give every node the same list. All fields can be changed.
     pub fn new<I: Into<NodeId>, A: Into<String>>(
         id: impl Into<NodeId>,
         dir: impl Into<PathBuf>,
@@ -248,8 +249,9 @@ impl ReplicaConfig {
             balances_leaders: true,
             leader_priority: 0,
             leader_priority_delay: Duration::from_secs(10),
-            uses_fast_hash: false,
-            defragments: false,
+            uses_fast_hash: true,
+            rehashes_existing_store: false,
+            defragments: true,
             own_runtime: false,
             outcome_bytes_max: u64::MAX,
             halts_at_fatal_entries: false,

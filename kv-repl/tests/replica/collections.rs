@@ -183,6 +183,8 @@ fn a_program_without_async_code_has_the_same_handles() -> Result {
     let dir = tempfile::tempdir()?;
     let mut config = ReplicaConfig::new(1, dir.path(), [(1, "here")]);
     (config.log_segment_bytes, config.write_timeout, config.read_timeout) = (1 << 20, PATIENCE, PATIENCE);
+    // The switch would append an entry at a moment that no test controls.
+    config.uses_fast_hash = false;
     let store = kv_repl::blocking::ReplicatedStore::open(config, MemoryNetwork::new().transport("here"))?;
     let (orders, news) = (store.queue("orders", PATIENCE).with(json::codec::<Order>()), store.channel("news"));
     let ((_, mut watch), mut messages) = (store.watch_elements(b"set")?, news.subscribe());

@@ -20,6 +20,8 @@ const PEERS: [(u64, &str); 3] = [(1, "a"), (2, "b"), (3, "c")];
 fn config(dir: &TempDir, id: u64, peers: &[(u64, &str)], time: Duration) -> ReplicaConfig {
     let mut config = ReplicaConfig::new(id, dir.path().join(id.to_string()), peers.iter().copied());
     (config.write_timeout, config.read_timeout, config.hopeless_timeout) = (time, time, time);
+    // The switch would append an entry at a moment that no test controls.
+    config.uses_fast_hash = false;
     (config.compare_interval, config.raft.commit_delay_max, config.log_segment_bytes) = (time, time, 1 << 20);
     config
 }

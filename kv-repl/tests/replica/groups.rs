@@ -53,6 +53,8 @@ impl Nodes {
     fn config(&self, node: usize) -> ReplicaConfig {
         let mut config = ReplicaConfig::new(PEERS[node].0, self.home(node), PEERS);
         config.raft.fast_failover = false;
+        // The switch would append an entry at a moment that no test controls.
+        config.uses_fast_hash = false;
         config.scrub_bytes_per_second = 64 << 20;
         (config.log_segment_bytes, config.write_timeout, config.read_timeout) = (1 << 20, PATIENCE, PATIENCE);
         (self.configure)(&mut config);

@@ -103,6 +103,8 @@ impl LogReader for Reader {
 async fn alone(dir: &std::path::Path, checkpoint_log_bytes: u64) -> ReplicatedStore {
     let mut config = ReplicaConfig::new(1, dir, [(1, "alone")]);
     config.log_segment_bytes = 64 << 10;
+    // The switch would append an entry at a moment that no test controls.
+    config.uses_fast_hash = false;
     config.checkpoint_log_bytes = checkpoint_log_bytes;
     ReplicatedStore::open(config, MemoryNetwork::new().transport("alone")).await.expect("it starts")
 }

@@ -111,6 +111,8 @@ impl Cluster {
         let home = self.dir.path().join(&address);
         let mut config = ReplicaConfig::new(id, home, self.peers.clone());
         config.log_segment_bytes = 1 << 20;
+        // The switch would append an entry at a moment that no test controls.
+        config.uses_fast_hash = false;
         config.scrub_bytes_per_second = 64 << 20;
         (config.write_timeout, config.read_timeout) = (self.timeout, self.timeout);
         // A short pause of a busy machine must not change the leader under a test.

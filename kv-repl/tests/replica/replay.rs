@@ -16,6 +16,8 @@ use crate::eventually;
 async fn open(dir: &TempDir) -> ReplicatedStore {
     let mut config = ReplicaConfig::new(1, dir.path(), [(1, "1")]);
     config.log_segment_bytes = 64 << 10;
+    // The switch would append an entry at a moment that no test controls.
+    config.uses_fast_hash = false;
     ReplicatedStore::open(config, MemoryNetwork::new().transport("1")).await.expect("it starts")
 }
 

@@ -10,18 +10,14 @@ use crate::documents::{Result, open};
 fn options() -> DurableOptions {
     let mut options = DurableOptions::default();
     options.segment_bytes = 1 << 20;
-    options.uses_fast_hash = true;
-    options.defragments = true;
     options
 }
 
 #[test]
-fn the_option_switches_the_hash_unless_one_was_chosen() -> Result {
+fn a_new_store_has_the_faster_hash_unless_it_chooses_another() -> Result {
     let dir = tempfile::tempdir()?;
     open(dir.path())?.put(b"k", b"v")?;
-    assert_eq!(open(dir.path())?.view().hash_function(), HashFunction::Sha256);
-
-    let digest = DurableStore::open(dir.path(), options())?.0.view().digest();
+    let digest = open(dir.path())?.view().digest();
     for source in ["log", "checkpoint"] {
         let store = open(dir.path())?;
         assert_eq!((store.view().hash_function(), store.view().digest()), (HashFunction::Highway, digest), "{source}");
@@ -29,7 +25,25 @@ fn the_option_switches_the_hash_unless_one_was_chosen() -> Result {
     }
 
     open(dir.path())?.apply(&Op::SetSetting { name: HASH_FUNCTION_SETTING, value: Some(b"sha256"), is_rule: false })?;
-    assert_eq!(DurableStore::open(dir.path(), options())?.0.view().hash_function(), HashFunction::Sha256);
+    assert_eq!(open(dir.path())?.view().hash_function(), HashFunction::Sha256);
+    Ok(())
+}
+
+#[test]
+fn an_existing_store_keeps_its_hash_and_a_restored_one_has_the_faster() -> Result {
+    let dir = tempfile::tempdir()?;
+    let [old, restored, backup] = ["old", "restored", "backup"].map(|name| dir.path().join(name));
+    let mut slow = options();
+    slow.uses_fast_hash = false;
+    DurableStore::open(&old, slow)?.0.put(b"k", b"v")?;
+    let digest = DurableStore::open(&old, slow)?.0.view().digest();
+
+    let (store, _) = DurableStore::open(&old, DurableOptions::recommended())?;
+    assert_eq!((store.view().hash_function(), store.view().digest()), (HashFunction::Sha256, digest));
+
+    store.backup(&backup)?;
+    DurableStore::restore(&restored, &mut std::fs::File::open(&backup)?)?;
+    assert_eq!(open(&restored)?.view().hash_function(), HashFunction::Highway);
     Ok(())
 }
 

@@ -84,6 +84,7 @@ impl TestBackend {
         (config.write_timeout, config.read_timeout, config.log_segment_bytes) = (PATIENCE, PATIENCE, 64 << 10);
         // No entry comes unasked.
         (config.compare_interval, config.scrub_bytes_per_second, config.audit_bytes_per_second) = (PATIENCE * 60, 0, 0);
+        (config.uses_fast_hash, config.defragments) = (false, false);
         // It elects itself after one timeout. Being the whole quorum, it never steps down.
         let [beat, min, max] = [4, 5, 6].map(Duration::from_millis);
         (config.raft.heartbeat_interval, config.raft.election_timeout_min, config.raft.election_timeout_max) =

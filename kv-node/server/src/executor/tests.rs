@@ -75,6 +75,8 @@ impl Cluster {
         let (dir, network) = (tempfile::tempdir().expect("a directory"), MemoryNetwork::new());
         let replicas = join_all(members.iter().map(|&(id, address)| {
             let mut config = ReplicaConfig::new(id, dir.path().join(address), members.iter().copied());
+            // The switch would lock the log at a moment that no test controls.
+            config.uses_fast_hash = false;
             config.raft.fast_failover = false;
             config.log_segment_bytes = 1 << 20;
             configure(&mut config);

@@ -1,7 +1,7 @@
 //! Switches a cluster to the faster function of its state hash.
 //!
 //! The entry that does so pauses all requests while every node reads all its data. So only a small
-//! store switches by itself: see [`kv_repl::ReplicaConfig::uses_fast_hash`].
+//! store switches by itself: see [`kv_repl::ReplicaConfig::rehashes_existing_store`].
 
 use std::time::{Duration, Instant};
 

@@ -335,6 +335,8 @@ async fn a_client_that_reads_while_it_sends_gets_everything() {
 /// A node that replicates, in a cluster of its own. It keeps so many bytes of changes.
 async fn replicating(dir: &Path, watch_bytes_max: usize, options: NodeOptions) -> (Replica<Store>, Arc<Node>) {
     let mut config = ReplicaConfig::new(1, dir, [(1, "1")]);
+    // The switch would lock the log at a moment that no test controls.
+    config.uses_fast_hash = false;
     config.log_segment_bytes = 1 << 20;
     config.watch_bytes_max = watch_bytes_max;
     let replica = Replica::<Store>::open(config, MemoryNetwork::new().transport("1")).await.expect("it starts");

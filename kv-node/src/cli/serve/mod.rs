@@ -346,8 +346,7 @@ async fn start_replica(
     config.halts_at_fatal_entries = true;
     config.reopens_to_catch_up_from_bytes = Some(args.catch_up_restart_bytes).filter(|bytes| *bytes > 0);
     config.raises_level = !args.hold_upgrade;
-    config.uses_fast_hash = true;
-    config.defragments = true;
+    config.rehashes_existing_store = true;
     config.leader_priority = args.leader_priority.unwrap_or(0);
     config.leader_priority_delay = time_for_tests("KV_TEST_PRIORITY_DELAY_MS").unwrap_or(config.leader_priority_delay);
     config.compare_interval = time_for_tests("KV_TEST_COMPARE_INTERVAL_MS").unwrap_or(config.compare_interval);

@@ -187,6 +187,10 @@ impl<S: StateMachine> Replica<S> {
         let (transport, listening) = transport.closable();
         let (context, links) = connect(&config, identity, transport, peer_events, &shared, gate.clone(), tasks);
         spawn_watchers(&context.tasks, &shared, &core, &booted.checkpoints, common.as_deref(), &config);
+        #[cfg(feature = "store")]
+        for task in store_upkeep::tasks(&shared, &core, &config, booted.restored.is_some()) {
+            context.tasks.spawn(task);
+        }
         context.tasks.spawn(given_up::remove(booted.given_up, booted.node.me, shared.clone()).boxed());
         booted.halting.into_iter().for_each(|halting| context.tasks.spawn(rescue::start(halting, &shared, &core)));
         let wiring = Wiring {
@@ -251,10 +255,6 @@ fn spawn_watchers<S: StateMachine>(
     tasks.spawn(disk::watch(shared.clone(), checkpoints.clone(), core.clone(), reserve, config.clone()).boxed());
     let turn = common.map(|common| common.audit_turn.clone());
     tasks.spawn(crate::driver::auditor::run(shared.clone(), core.clone(), config.audit_bytes_per_second, turn).boxed());
-    #[cfg(feature = "store")]
-    for task in store_upkeep::tasks(shared, core, config) {
-        tasks.spawn(task);
-    }
 }
 
 fn show_boot<S: StateMachine>(shared: &Shared<S>, is_diverged: bool, checkpoint: EntryId, checkpoints: &CheckpointDir) {

@@ -37,13 +37,16 @@ pub(super) fn tasks<S: StateMachine>(
     shared: &Arc<Shared<S>>,
     core: &CoreSender,
     config: &ReplicaConfig,
+    is_restored: bool,
 ) -> Vec<BoxFuture<'static, ()>> {
     let mut tasks = Vec::new();
     let Some(shared) = (shared as &dyn Any).downcast_ref::<Arc<Shared<Store>>>() else { return tasks };
 
     tasks.push(make_room_for_floor(shared.clone(), core.clone()).boxed());
-    if config.uses_fast_hash {
+    if config.uses_fast_hash && (is_restored || config.rehashes_existing_store) {
         tasks.push(switch_if_small(shared.clone(), core.clone()).boxed());
+    } else if config.uses_fast_hash {
+        tasks.push(switch_if_new(shared.clone(), core.clone()).boxed());
     }
     if config.defragments {
         tasks.push(defragment(shared.clone()).boxed());
@@ -106,6 +109,15 @@ impl Switch {
             Some(_) if store.memory_bytes() - store.reserved_bytes() > SMALL_BYTES_MAX => Switch::TooLarge,
             Some(op) => Switch::Possible(command_of(&op)),
         }
+    }
+}
+
+async fn switch_if_new(shared: Arc<Shared<Store>>, core: CoreSender) {
+    // A node has its cluster before it has a leader. The sender is part of `shared`, so the wait
+    // cannot fail.
+    drop(shared.core.subscribe().wait_for(|view| view.leader.is_some()).await);
+    if shared.has_bootstrapped.load(Ordering::Acquire) {
+        switch_if_small(shared, core).await;
     }
 }
 

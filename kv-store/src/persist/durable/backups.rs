@@ -13,7 +13,7 @@ use kv_wal::{Index, Log, NewFile};
 use super::checkpoints::Checkpoints;
 use super::identity::Identity;
 use super::journal::{AppliedState, Journal, WriteRequest, id_of};
-use super::{DurableError, DurableStore, wall_clock_ms};
+use super::{DurableError, DurableStore, earlier, wall_clock_ms};
 use crate::backup::{self, Backup, BackupSummary};
 use crate::base::slots::SLOTS_SETTING;
 use crate::keyspace::read_view::ReadView;
@@ -76,7 +76,8 @@ impl DurableStore {
     /// The directory must be missing or empty. If the backup is corrupt or the call is interrupted,
     /// no store opens there until a restore succeeds. Keys keep their versions and expiry times,
     /// and later writes get versions that the former store has not used. No setting is a rule any
-    /// more, and releases before 0.1.6 cannot open the directory.
+    /// more, and releases before 0.1.6 cannot open the directory. The store has the
+    /// [faster state hash](crate::integrity::HashFunction), unless the backup names another.
     ///
     /// It also takes a backup of a cluster, from `kv-node backup` or `ReplicatedStore::backup`.
     /// That of a shard has only the keys of this shard. A file of kv-repl's `Backups::write_to`
@@ -134,9 +135,17 @@ pub(super) fn restore_on(fs: Arc<dyn Fs>, dir: &Path, backup: &mut dyn Read) -> 
     checkpoints.write(applied.store.view(), applied.last, &identity)?;
     log.reset(id_of(applied.last))?;
 
-    // One corrupt checkpoint must lose nothing, and a second one needs an entry of its own.
+    // One corrupt checkpoint must lose nothing, and a second one needs an entry of its own. No
+    // opening switches a store that has entries to the faster hash, so this one does.
+    let request = match applied.store.fast_hash_op() {
+        Some(op) => {
+            let level = earlier::lowest_level_for(&applied.store, std::slice::from_ref(&op));
+            WriteRequest::Ops { encoded: vec![op.encode()?], level }
+        }
+        None => WriteRequest::Clock { until_ms: 0 },
+    };
     let mut journal = Journal::new(log, identity, &applied, 0);
-    let entries = journal.stage(&WriteRequest::Clock { until_ms: 0 }, 0)?;
+    let entries = journal.stage(&request, 0)?;
     journal.sync()?;
     applied.apply(&entries[0]);
     checkpoints.write(applied.store.view(), applied.last, &identity)?;

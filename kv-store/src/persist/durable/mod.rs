@@ -79,21 +79,20 @@ pub struct DurableOptions {
     /// that came after them. If `false`, opening such a store fails with an error that names the
     /// lost entries.
     pub give_up_lost: bool,
-    /// Switch to the [faster state hash](crate::integrity::HashFunction::Highway), which makes
-    /// writes cheaper, unless a function has been chosen. The opening that switches reads all data
-    /// once more. The store keeps the function, and releases before 0.1.4 cannot open it. Off by
+    /// Give a new store the [faster state hash](crate::integrity::HashFunction), which makes writes
+    /// cheaper. An existing store keeps its function until an op chooses another one. On by
     /// default.
     pub uses_fast_hash: bool,
     /// Move the data to new allocations while the process has much more memory than its stores
     /// need, so that the allocator can return pages to the system. This takes at most a tenth of a
-    /// core, and has no effect without `in_background`. Off by default.
+    /// core, and has no effect without `in_background`. On by default.
     pub defragments: bool,
 }
 
 impl DurableOptions {
-    /// The options for a new program: the defaults, with `uses_fast_hash` and `defragments`.
+    /// The recommended options, which are the defaults.
     pub fn recommended() -> DurableOptions {
-        DurableOptions { uses_fast_hash: true, defragments: true, ..DurableOptions::default() }
+        DurableOptions::default()
     }
 }
 
@@ -104,8 +103,8 @@ impl Default for DurableOptions {
             segment_bytes: 16 << 20,
             in_background: true,
             give_up_lost: false,
-            uses_fast_hash: false,
-            defragments: false,
+            uses_fast_hash: true,
+            defragments: true,
         }
     }
 }
@@ -212,7 +211,7 @@ impl DurableStore {
         let inner = Inner { shared, background: Mutex::new(background), writers: RwLock::new(()) };
         let store = DurableStore { inner: Arc::new(inner) };
 
-        if options.uses_fast_hash {
+        if options.uses_fast_hash && recovered.last == Index::ZERO {
             store.switch_to_fast_hash()?;
         }
         if options.defragments && options.in_background {
@@ -225,7 +224,7 @@ impl DurableStore {
     fn switch_to_fast_hash(&self) -> Result<(), DurableError> {
         let Some(op) = self.view().fast_hash_op() else { return Ok(()) };
         match self.apply(&op) {
-            // A store on a full disk can still be read. The next opening tries again.
+            // A full disk must not keep a store from opening.
             Ok(_) | Err(DurableError::DiskFull { .. }) => Ok(()),
             Err(error) => Err(error),
         }

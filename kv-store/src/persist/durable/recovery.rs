@@ -324,7 +324,7 @@ mod tests {
     #[test]
     fn an_op_above_the_known_level_ends_the_opening() {
         let dir = tempfile::tempdir().unwrap();
-        let options = DurableOptions { in_background: false, ..DurableOptions::default() };
+        let options = DurableOptions { in_background: false, uses_fast_hash: false, ..DurableOptions::default() };
         let (store, _) = DurableStore::open(dir.path(), options).unwrap();
         store.put(b"k", b"v").unwrap();
         let (condition, want_value) = (ExpiryCondition::Always, false);

@@ -99,6 +99,8 @@ impl World {
         let transports = MEMBERS.map(|(_, address)| network.transport(address));
         let replicas = join_all(MEMBERS.into_iter().zip(transports).map(|((id, address), transport)| {
             let mut config = ReplicaConfig::new(id, dir.path().join(address), MEMBERS);
+            // The switch would lock the log at a moment that no test controls.
+            config.uses_fast_hash = false;
             config.raft.fast_failover = false;
             // A busy machine must not cause an election.
             config.raft.election_timeout_min = Duration::from_millis(2500);
