@@ -120,6 +120,11 @@ impl Clocks {
         self.ahead / 1000
     }
 
+    /// Whether this node's clock is far from its last reading. A long pause looks the same.
+    pub(super) fn was_own_set(&self, clock: u64) -> bool {
+        self.own.is_far_from(clock)
+    }
+
     /// Whether this node's clock was set, and the clocks of a majority may have been set with it.
     pub(super) fn is_in_doubt(&self) -> bool {
         self.set_at.is_some()

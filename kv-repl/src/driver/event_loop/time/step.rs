@@ -33,6 +33,10 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
     /// Appends a step if one is due. Call it only on a leader that may append. Returns the time
     /// after that, unless commands have to wait because it may still be far from the clocks.
     pub(in crate::driver::event_loop) fn settle_time(&mut self, now: Duration) -> Option<Reading> {
+        // A client may have read its absolute time from this clock, just after it was set.
+        if self.time.clocks.was_own_set(micros(self.host.wall_clock())) {
+            self.time.bounds = None;
+        }
         let reading = self.read_time();
         let far = self.far_clocks(reading);
         self.time.is_unsettled = false;
