@@ -44,6 +44,11 @@ pub enum TargetError {
          {last}. Choose one with --to-index"
     )]
     Repeated { first: Index, last: Index },
+    #[error(
+        "the cluster time stepped over that time at index {step}, when its clocks were set. Earlier entries may have \
+         been written after it: find the one that you mean with kv-node backup log, and choose it with --to-index"
+    )]
+    Skipped { step: Index },
 }
 
 impl Target {

@@ -154,6 +154,44 @@ fn a_time_that_has_occurred_twice_is_refused_with_both_indexes() {
 }
 
 #[test]
+fn a_time_that_a_step_has_skipped_is_refused() {
+    let machines = Machines::new();
+    let cluster = machines.start(-8, &[]);
+    let mut client = cluster.client(1);
+    client.set::<_, _, ()>("precious", 1).expect("confirmed");
+    archived(&cluster, &[1, 2, 3], &state(&cluster, 1)["index"]);
+    let time = now_ms().to_string();
+    redis::cmd("FLUSHALL").exec(&mut client).expect("confirmed");
+
+    // An hour later, so that the time is certainly skipped.
+    machines.set_clocks(1);
+    await_time(&mut client, 1);
+    client.set::<_, _, ()>("later", 1).expect("confirmed");
+    archived(&cluster, &[1, 2, 3], &state(&cluster, 1)["index"]);
+    let said = refusal(&["restore", &machines.path("archive"), "--dir", "new", "--to-time", &time], &[]);
+    assert!(said.contains("stepped over that time at index") && said.contains("--to-index"), "{said}");
+}
+
+#[test]
+fn an_absolute_time_follows_the_clocks_from_the_moment_they_are_set() {
+    let machines = Machines::new();
+    let cluster = machines.start(0, &[]);
+    let mut client = cluster.client(cluster.leader());
+    for (round, ahead_hours) in [2, 0].into_iter().cycle().take(20).enumerate() {
+        let end_ms = (now_ms() + 30 * MINUTE_MS).saturating_add_signed(ahead_hours * HOUR_MS);
+        client.del::<_, ()>("token").expect("confirmed");
+        machines.set_clocks(ahead_hours);
+        let script = "return redis.call('SET', 'token', 1, 'PXAT', ARGV[1])";
+        let words: &[&str] = if round % 4 < 2 { &["SET", "token", "1", "PXAT"] } else { &["EVAL", script, "0"] };
+        redis::Cmd::new().arg(words).arg(end_ms).exec(&mut client).expect("confirmed");
+
+        await_time(&mut client, ahead_hours);
+        let left_s: i64 = client.ttl("token").expect("read");
+        assert!((1200..=1800).contains(&left_s), "round {round}: {left_s}");
+    }
+}
+
+#[test]
 fn a_cluster_that_cannot_step_refuses_absolute_times_until_it_is_upgraded() {
     let machines = Machines::new();
     let cluster = machines.start(2, &["--hold-upgrade"]);

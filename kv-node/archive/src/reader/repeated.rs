@@ -1,4 +1,4 @@
-//! Refuses a time that has occurred more than once, and finds the entries that it may mean.
+//! Refuses a time that a step has repeated or skipped, and finds the entries that it may mean.
 
 use futures::StreamExt;
 
@@ -14,6 +14,10 @@ impl Reader {
         let Target::Time(clock_ms) = target else { return Ok(()) };
         let periods = history.periods_at(clock_ms);
         let Some((last, earlier)) = periods.split_last() else { return Ok(()) };
+        if last.to_ms < clock_ms {
+            return Err(TargetError::Skipped { step: last.end }.into());
+        }
+
         for period in earlier {
             let (first, next_ms) = self.entries_around(id, history, *period, clock_ms)?;
             if !next_ms.is_some_and(|next_ms| is_skipped(history, first, clock_ms, next_ms)) {

@@ -101,6 +101,15 @@ impl<'a> Cut<'a> {
                     )
                     .into());
                 }
+                Err(ReadError::Target(TargetError::Skipped { step })) => {
+                    return Err(format!(
+                        "the time of a shard stepped over that time when its clocks were set, at index {step} of the \
+                         history {}. Earlier entries may have been written after it. Choose a time that kv-node backup \
+                         log shows",
+                        source.id
+                    )
+                    .into());
+                }
                 Err(error) => unreadable.push(source.describe(&error)),
             }
         }
