@@ -5,6 +5,7 @@
 //! reader holds it, it is overwritten with zeros and used again. That allocates nothing, so it
 //! cannot fail on a full disk.
 
+use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -48,7 +49,7 @@ struct Worker {
 
 #[derive(Debug)]
 enum Request {
-    Make { seq: u64, bytes: u64 },
+    Make { seq: u64, sizes: RangeInclusive<u64> },
     Discard(Arc<Segment>),
 }
 
@@ -71,7 +72,7 @@ impl Pool {
     /// that writes hardly wait for the disk, until [`Pool::hurry`].
     pub(crate) fn prepare_ahead(&mut self) {
         if let (Maker::Thread(worker), None) = (&mut self.maker, &self.ready) {
-            worker.start(self.next_seq, self.options.bytes_of_segment(self.next_seq), true);
+            worker.start(self.next_seq, 0..=self.options.bytes_of_segment(self.next_seq), true);
         }
     }
 
@@ -95,11 +96,11 @@ impl Pool {
     /// The next segment, of at least `bytes_min` bytes. After an error, the next call tries again.
     pub(crate) fn take(&mut self, bytes_min: u64) -> Result<Arc<Segment>, Error> {
         if !self.is_ready(0) {
-            self.ready = Some(self.make(self.options.bytes_of_segment(self.next_seq))?);
+            self.ready = Some(self.make(0..=self.options.bytes_of_segment(self.next_seq))?);
         }
         if !self.is_ready(bytes_min) {
             // An append larger than a segment gets a segment of its own size instead.
-            let made = self.make(bytes_min);
+            let made = self.make(bytes_min..=bytes_min);
             if !made.as_ref().is_err_and(Error::is_before_naming) {
                 // The new segment may have taken the name of the prepared one.
                 self.ready = None;
@@ -120,8 +121,8 @@ impl Pool {
         pages(segment_bytes / 256).max(usual).max(2 * PAGE_BYTES as u64)
     }
 
-    fn make(&mut self, bytes: u64) -> Result<Arc<Segment>, Error> {
-        let made = self.make_now(bytes);
+    fn make(&mut self, sizes: RangeInclusive<u64>) -> Result<Arc<Segment>, Error> {
+        let made = self.make_now(sizes);
         if made.as_ref().is_err_and(Error::is_before_naming) {
             // The owner may free the room of one usual segment. Smaller ones would leave a part
             // unused.
@@ -130,10 +131,10 @@ impl Pool {
         made
     }
 
-    fn make_now(&mut self, bytes: u64) -> Result<Arc<Segment>, Error> {
+    fn make_now(&mut self, sizes: RangeInclusive<u64>) -> Result<Arc<Segment>, Error> {
         match &mut self.maker {
-            Maker::Inline(maker) => maker.make(self.next_seq, bytes),
-            Maker::Thread(worker) => worker.make(self.next_seq, bytes),
+            Maker::Inline(maker) => maker.make(self.next_seq, sizes),
+            Maker::Thread(worker) => worker.make(self.next_seq, sizes),
         }
     }
 
@@ -156,8 +157,11 @@ impl Worker {
         let work = move || {
             for request in incoming {
                 match request {
-                    Request::Make { seq, bytes } if outgoing.send(maker.make(seq, bytes)).is_err() => return,
-                    Request::Make { .. } => {}
+                    Request::Make { seq, sizes } => {
+                        if outgoing.send(maker.make(seq, sizes)).is_err() {
+                            return;
+                        }
+                    }
                     Request::Discard(segment) => maker.discard(segment),
                 }
             }
@@ -172,10 +176,10 @@ impl Worker {
         sender.send(request).expect("the thread runs as long as its worker exists");
     }
 
-    fn start(&mut self, seq: u64, bytes: u64, has_time: bool) {
+    fn start(&mut self, seq: u64, sizes: RangeInclusive<u64>, has_time: bool) {
         if !self.busy {
             self.has_time.store(has_time, Ordering::Relaxed);
-            self.send(Request::Make { seq, bytes });
+            self.send(Request::Make { seq, sizes });
             self.busy = true;
         }
     }
@@ -198,18 +202,18 @@ impl Worker {
 
     /// Makes a segment and waits for it. If one is being made already, waits for that, and uses it
     /// if it is large enough.
-    fn make(&mut self, seq: u64, bytes: u64) -> Result<Arc<Segment>, Error> {
+    fn make(&mut self, seq: u64, sizes: RangeInclusive<u64>) -> Result<Arc<Segment>, Error> {
         if self.busy {
             self.hurry();
             self.busy = false;
             let under_way = self.results.recv().expect("the thread runs as long as its worker exists");
             if let Ok(segment) = under_way
-                && segment.bytes >= bytes
+                && segment.bytes >= *sizes.start()
             {
                 return Ok(segment);
             }
         }
-        self.start(seq, bytes, false);
+        self.start(seq, sizes, false);
         self.busy = false;
         self.results.recv().expect("the thread runs as long as its worker exists")
     }

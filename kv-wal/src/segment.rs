@@ -5,6 +5,7 @@
 //! on disk, and writing a batch cannot fail on a full disk. `fallocate` is not enough: it leaves
 //! unwritten extents, and the first write to each of them adds a metadata write to the next sync.
 
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -110,12 +111,32 @@ impl SegmentMaker {
         SegmentMaker { fs, dir: dir.to_owned(), zeros: vec![0; ZEROS_BYTES], spare: None, has_time: Arc::default() }
     }
 
-    /// Makes segment `seq` with this many zeros, durable under its name. Replaces an existing file
-    /// of that name.
-    pub(crate) fn make(&mut self, seq: u64, bytes: u64) -> Result<Arc<Segment>, Error> {
+    /// Makes segment `seq` of zeros, durable under its name. Replaces an existing file of that
+    /// name. It has the largest of the sizes, unless only a smaller spare is available: a log whose
+    /// segments still grow must be able to continue on a full disk too.
+    pub(crate) fn make(&mut self, seq: u64, sizes: RangeInclusive<u64>) -> Result<Arc<Segment>, Error> {
+        let bytes = *sizes.end();
+        match self.spare.take_if(Segment::release_map) {
+            None => self.fill(seq, bytes, None),
+            Some(spare) if spare.bytes == bytes => self.fill(seq, bytes, Some(spare)),
+            Some(spare) if sizes.contains(&spare.bytes) => match self.fill(seq, bytes, None) {
+                Err(error) if error.is_before_naming() => self.fill(seq, spare.bytes, Some(spare)),
+                made => {
+                    self.remove_spare(spare);
+                    made
+                }
+            },
+            Some(spare) => {
+                self.remove_spare(spare);
+                self.fill(seq, bytes, None)
+            }
+        }
+    }
+
+    /// Makes the segment of a spare of this size, or of a new file.
+    fn fill(&self, seq: u64, bytes: u64, spare: Option<Arc<Segment>>) -> Result<Arc<Segment>, Error> {
         assert!(bytes.is_multiple_of(PAGE_BYTES as u64), "a segment consists of whole pages");
         let path = path_of(&self.dir, seq);
-        let spare = self.take_spare(bytes);
         let recycles = spare.is_some();
         let temporary = self.dir.join(if recycles { SPARE_NAME } else { PREPARE_NAME });
         let file = spare.map_or_else(|| self.fs.create(&temporary), |spare| Ok(spare.file.clone()));
@@ -136,19 +157,15 @@ impl SegmentMaker {
         segment
     }
 
-    /// The spare, if it has this size and no reader holds it. A spare of another size is removed.
-    fn take_spare(&mut self, bytes: u64) -> Option<Arc<Segment>> {
-        let spare = self.spare.take_if(Segment::release_map)?;
-        if spare.bytes == bytes {
-            return Some(spare);
-        }
+    fn remove_spare(&self, spare: Arc<Segment>) {
+        // An open file would keep its disk space.
+        drop(spare);
         if let Err(error) = self.fs.remove(&self.dir.join(SPARE_NAME)) {
             tracing::warn!(
                 dir = %self.dir.display(), %error,
                 "cannot remove a spare log segment; will retry at the next start"
             );
         }
-        None
     }
 
     fn zero(&self, file: &dyn File, bytes: u64, recycles: bool) -> io::Result<()> {
@@ -356,7 +373,7 @@ mod tests {
             let (dir, fs) = (tempfile::tempdir().unwrap(), Arc::new(SimFs::new(1)));
             let mut maker = SegmentMaker::new(fs.clone(), dir.path());
             maker.has_time.store(has_time, Ordering::Relaxed);
-            maker.make(1, 4 * ZEROS_BYTES as u64).unwrap();
+            maker.make(1, 0..=4 * ZEROS_BYTES as u64).unwrap();
             fs.operations()
         };
         assert_eq!(operations(true), operations(false) + 4);

@@ -284,6 +284,29 @@ fn segments_grow_with_the_log_also_across_openings() {
 }
 
 #[test]
+fn a_growing_log_continues_on_a_full_disk_in_its_purged_segments() {
+    for prepare_ahead in [false, true] {
+        let options = Options { segment_bytes: 1 << 20, first_segment_bytes: Some(64 << 10), prepare_ahead, ..SMALL };
+        let (dir, fs) = (tempfile::tempdir().unwrap(), SimFs::new(1));
+        let (mut log, _) = Log::open_with(Arc::new(fs.clone()), dir.path(), options).unwrap();
+        for index in 1..=100 {
+            log.append(&[entry(1, index, 5000)], None).unwrap();
+            log.truncate_prefix(id(1, index - 1)).unwrap();
+            log.sync().unwrap();
+            fs.set_full(log.stats().rotations > 0);
+        }
+        let too_large = log.append(&[entry(1, 101, 300_000)], None);
+        assert!(matches!(too_large, Err(Error::DiskFull { .. })), "{too_large:?}");
+        log.append(&[entry(1, 101, 5000)], None).unwrap();
+        log.sync().unwrap();
+        let view = View::of(&log);
+        drop(log);
+        let (log, recovery) = Log::open_with(Arc::new(fs), dir.path(), options).unwrap();
+        assert_eq!((recovery.report, View::of(&log)), (Report::Clean, view));
+    }
+}
+
+#[test]
 fn a_log_with_one_entry_takes_little_space_by_default() {
     let dir = tempfile::tempdir().unwrap();
     let (mut log, _) = Log::open(dir.path(), Options::default()).unwrap();
