@@ -29,6 +29,11 @@ const IGNORED: [&str; 2] = [LOCK, "lost+found"];
 const WRITTEN: [&str; 3] = [".wal", ".checkpoint", ".tmp"];
 /// The store chooses its own size for the next segment.
 const SEGMENT_BYTES: u64 = 64 << 10;
+/// The data of a backup may come from ops of any level. Of those above this one, only wide hashes
+/// leave a trace, and the version of the checkpoint shows them.
+const RESTORED_LEVEL: u16 = 8;
+
+const _: () = assert!(OP_LEVEL_MAX == 9, "can earlier releases read the data that the new level's ops leave?");
 /// How many indexes are left out if the machine's clock does not help.
 const INDEXES_SKIPPED: u64 = 1_000_000_000_000;
 
@@ -121,11 +126,10 @@ pub(super) fn restore_on(fs: Arc<dyn Fs>, dir: &Path, backup: &mut dyn Read) -> 
     options.prepare_ahead = false;
     let (mut log, _) = Log::open_with(fs.clone(), dir, options)?;
 
-    // The data may come from ops of any level. The identity comes first, because it also keeps out
-    // earlier releases, which do not know the marker.
+    // The identity comes first, because it also keeps out the releases that do not know the marker.
     let mut secret = [0; 32];
     fs.random(&mut secret).map_err(failed())?;
-    let identity = Identity::new(secret).with_ops_of(OP_LEVEL_MAX);
+    let identity = Identity::new(secret).with_ops_of(RESTORED_LEVEL);
     log.append(&[], Some(&identity.encode()))?;
     log.sync()?;
 

@@ -321,6 +321,17 @@ fn versions(fixture: &Fixture) -> (u8, Vec<u8>) {
     (log.state().unwrap()[4], fixture.checkpoints().into_iter().map(of_checkpoint).collect())
 }
 
+/// Release 0.1.6 refuses the versions above 8.
+#[test]
+fn a_restored_directory_has_a_version_that_the_previous_release_opens() {
+    let (source, _) = old_store();
+    let backup = source.path().join("backup");
+    source.open(SMALL).unwrap().0.backup(&backup).unwrap();
+    let restored = Fixture::new();
+    DurableStore::restore(restored.path(), &mut fs::File::open(backup).unwrap()).unwrap();
+    assert_eq!(versions(&restored), (8, vec![8, 8]));
+}
+
 /// Release 0.1.0 refuses every version but 1. It opens a directory as long as it knows all ops.
 #[test]
 fn the_first_op_of_a_feature_level_raises_the_version_of_the_directory() {
