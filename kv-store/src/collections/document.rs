@@ -52,7 +52,7 @@ pub type Document<S, T = Bytes> = Collection<S, T, kind::Document>;
 ///
 /// In a transaction, such a failure undoes all steps, and so does a `set_new` without a parent. A
 /// `remove` or `pop` may find nothing, unless the transaction is
-/// [strict](crate::Transaction::strict).
+/// [strict](crate::Transaction::strict). But a `pop` fails if the whole document is absent.
 ///
 #[cfg_attr(feature = "durable", doc = "```")]
 #[cfg_attr(not(feature = "durable"), doc = "```ignore")]
