@@ -2,6 +2,8 @@
 
 use std::mem;
 
+use kv_wal::Index;
+
 use super::hashing::{BATCH_LEAVES, Hashing};
 use super::leaf::OpenLeaf;
 use super::remove::refill;
@@ -11,7 +13,6 @@ use crate::base::version::Version;
 use crate::storage::chunks::Chunks;
 use crate::storage::digest::{RangeDigest, Secret};
 use crate::storage::value::StoredValueRef;
-use kv_wal::Index;
 
 pub(super) const LEAF_PAIRS: usize = fill::usual(LEAF_PAIRS_MAX);
 const INNER_CHILDREN: usize = fill::usual(INNER_CHILDREN_MAX);
