@@ -1,6 +1,8 @@
 //! What can be said of an op without applying it. Every match here is exhaustive, so a new op does
 //! not compile until it has an answer to each question.
 
+use kv_wal::Index;
+
 use super::Op;
 use super::collection::CollectionOp;
 use crate::base::expiry::{Expiry, ExpiryCondition};
@@ -83,6 +85,12 @@ impl<'a> Op<'a> {
     /// This op in another space: [`Op::InSpace`], or the op itself for space 0.
     pub fn in_space(self, space: Space) -> Op<'a> {
         if space == Space::ZERO { self } else { Op::InSpace { space, op: Box::new(self) } }
+    }
+
+    /// This op under the [rules](crate::ReadView::rules) of a store: [`Op::UnderRules`], or the op
+    /// itself if the store has never had a rule.
+    pub fn under_rules(self, rules: Index) -> Op<'a> {
+        if rules == Index::ZERO { self } else { Op::UnderRules { rules, op: Box::new(self) } }
     }
 
     /// Calls `visit` with everything that the op may change, in order. For a transaction, that is

@@ -1,7 +1,5 @@
 //! The op that gives a store the faster function of its state hash.
 
-use kv_wal::Index;
-
 use super::Op;
 use crate::keyspace::read_view::ReadView;
 use crate::keyspace::rehash::HASH_FUNCTION_SETTING;
@@ -17,9 +15,6 @@ impl ReadView {
 
         let value = Some(HashFunction::Highway.name().as_bytes());
         let op = Op::SetSetting { name: HASH_FUNCTION_SETTING, value, is_rule: false };
-        Some(match self.rules() {
-            Index::ZERO => op,
-            rules => Op::UnderRules { rules, op: Box::new(op) },
-        })
+        Some(op.under_rules(self.rules()))
     }
 }

@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 use kv_store::defrag::{self, Compactable};
 use kv_store::memory::MemoryFormula;
 use kv_store::unstable::{LEVEL_FLOOR, limit_for_floor};
-use kv_store::{Index, Op, Store};
+use kv_store::{Op, Store};
 use tokio::time::sleep;
 use tracing::warn;
 
@@ -82,8 +82,7 @@ async fn raise_limit(shared: &Arc<Shared<Store>>, core: &CoreSender) -> Option<u
         (limit_for_floor(store)?, store.rules())
     };
 
-    let op = Op::SetMemoryLimit { bytes: Some(bytes) };
-    let op = if rules == Index::ZERO { op } else { Op::UnderRules { rules, op: Box::new(op) } };
+    let op = Op::SetMemoryLimit { bytes: Some(bytes) }.under_rules(rules);
     lock.append(shared, vec![command_of(&op)]).await.ok()?.await.ok()?;
     (shared.look().machine.memory_limit_bytes() == Some(bytes)).then_some(bytes)
 }
