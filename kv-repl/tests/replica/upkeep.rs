@@ -20,8 +20,12 @@ async fn a_new_cluster_and_a_restored_one_get_the_faster_hash() -> Result {
     let [new, restored, backup] = ["new", "restored", "backup"].map(|name| dir.path().join(name));
     let store = ReplicatedStore::open(config(&new), MemoryNetwork::new().transport("here")).await?;
     eventually("the faster hash", || has_fast_hash(&store).then_some(())).await;
-    store.backups().write_to(&backup).await?;
 
+    let mut slow = config(&dir.path().join("slow"));
+    slow.uses_fast_hash = false;
+    let store = ReplicatedStore::open(slow, MemoryNetwork::new().transport("here")).await?;
+    store.put(b"k", b"v").await?;
+    store.backups().write_to(&backup).await?;
     kv_repl::backups::restore_from::<Store>(&restored, 1, &backup)?;
     let store = ReplicatedStore::open(config(&restored), MemoryNetwork::new().transport("here")).await?;
     eventually("the faster hash", || has_fast_hash(&store).then_some(())).await;

@@ -59,6 +59,9 @@ pub(crate) struct Booted<S, L> {
     pub(crate) given_up: Vec<PathBuf>,
     /// The note of a restore whose cluster is not complete.
     pub(crate) restored: Option<Restored>,
+    /// Whether the node was restored and has not served since. A single node is complete at once.
+    #[cfg_attr(not(feature = "store"), expect(dead_code, reason = "only the upkeep of a store reads it"))]
+    pub(crate) is_newly_restored: bool,
     pub(crate) rules: BootstrapRules,
     pub(crate) halting: Option<Halting>,
     pub(crate) digest_cost: DigestCost,
@@ -214,11 +217,12 @@ pub(crate) fn boot<S: StateMachine, L: Log>(
         known,
         given_up: Vec::new(),
         restored: None,
+        is_newly_restored: false,
         rules: BootstrapRules::default(),
         halting,
         digest_cost: DigestCost::Low,
     };
-    booted.restored = bootstrap::unfinished(config, &booted).map_err(failed)?;
+    bootstrap::read_note(config, &mut booted).map_err(failed)?;
     Ok(Boot::Ready(Box::new(booted)))
 }
 

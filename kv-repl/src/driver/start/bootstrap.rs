@@ -52,19 +52,18 @@ use crate::types::{EntryId, Index, NodeId, Place};
 /// How often a forming node checks the membership.
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The note of a node whose new cluster is not complete. A note that no longer applies is removed.
-pub(super) fn unfinished<S: StateMachine, L: Log>(
-    config: &ReplicaConfig,
-    booted: &Booted<S, L>,
-) -> io::Result<Option<Restored>> {
-    let Some(note) = Restored::read(&config.dir)? else { return Ok(None) };
+/// Reads the note of a restore into `booted`. A note that no longer applies is removed.
+pub(super) fn read_note<S: StateMachine, L: Log>(config: &ReplicaConfig, booted: &mut Booted<S, L>) -> io::Result<()> {
+    let Some(note) = Restored::read(&config.dir)? else { return Ok(()) };
     // A release that does not know the note may have run the node.
     let has_not_run = booted.log.reader().last().index == note.last;
     let waits = has_not_run && config.peers.len() > 1;
+    booted.is_newly_restored = has_not_run || note.awaits.is_some();
     if booted.bootstrap.is_some() && (waits || note.awaits.is_some()) {
-        return Ok(Some(note));
+        booted.restored = Some(note);
+        return Ok(());
     }
-    Restored::remove(&config.dir).map(|()| None)
+    Restored::remove(&config.dir)
 }
 
 pub(super) fn phase(note: Option<&Restored>) -> Phase {

@@ -188,7 +188,7 @@ impl<S: StateMachine> Replica<S> {
         let (context, links) = connect(&config, identity, transport, peer_events, &shared, gate.clone(), tasks);
         spawn_watchers(&context.tasks, &shared, &core, &booted.checkpoints, common.as_deref(), &config);
         #[cfg(feature = "store")]
-        for task in store_upkeep::tasks(&shared, &core, &config, booted.restored.is_some()) {
+        for task in store_upkeep::tasks(&shared, &core, &config, booted.is_newly_restored) {
             context.tasks.spawn(task);
         }
         context.tasks.spawn(given_up::remove(booted.given_up, booted.node.me, shared.clone()).boxed());
