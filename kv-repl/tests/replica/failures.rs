@@ -32,6 +32,7 @@ impl Alone {
     fn without_own_entries() -> Alone {
         let mut alone = Alone::new();
         (alone.config.raises_level, alone.config.compare_interval) = (false, NEVER);
+        alone.config.uses_fast_hash = false;
         alone.config.write_timeout = Duration::from_secs(1);
         alone
     }
