@@ -255,6 +255,18 @@ pub enum MembershipError {
         /// The requested node.
         id: NodeId,
     },
+    /// The node is connected, but has stopped catching up, for example because its disk is full.
+    /// Its own [obstacle](crate::health::Health::obstacle) may say why. The request stays in force
+    /// until the node is removed.
+    #[error("node {id} has stopped catching up; it votes once it has caught up, so check its disk and its status")]
+    Stalled {
+        /// The requested node.
+        id: NodeId,
+    },
+    /// This node applies no entries, so it cannot learn the outcome. The request may still be
+    /// carried out.
+    #[error("{0}; the request may still be carried out")]
+    Unavailable(Obstacle),
 }
 
 /// Why the feature level was not raised.

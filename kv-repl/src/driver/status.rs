@@ -280,6 +280,8 @@ pub(crate) struct PeerView {
     pub(crate) durable: Option<Index>,
     /// The same, but a member without data counts as having what the leader's log no longer has.
     pub(crate) stored: Option<Index>,
+    /// How many bytes it has of the checkpoint that it is being sent. Out of date on other nodes.
+    pub(crate) checkpoint_offset: Option<u64>,
     /// Since when `durable` has stayed behind the leader's log without advancing.
     pub(crate) stalled_since: Option<Duration>,
     /// It was removed, and is dialed only to be told so.

@@ -110,6 +110,7 @@ pub use self::leader::ProposeError;
 pub use self::membership::ChangeError;
 pub use self::options::{Options, OptionsError};
 pub(crate) use self::pace::Pace;
+pub(crate) use self::progress::LOADING_TIME_MAX;
 pub(crate) use self::quiet::QUIET_TIMEOUT;
 pub use self::status::{PeerProgress, ProgressKind, RaftStatus};
 pub use self::transfer::TransferRefused;

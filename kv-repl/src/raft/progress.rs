@@ -28,7 +28,7 @@ use super::options::Options;
 use crate::types::{EntryId, Index};
 
 /// How long a follower may take to restart with a checkpoint that it has received.
-const LOADING_TIME_MAX: Duration = Duration::from_secs(600);
+pub(crate) const LOADING_TIME_MAX: Duration = Duration::from_secs(600);
 
 /// One other member, as the leader sees it.
 pub(super) struct Peer {

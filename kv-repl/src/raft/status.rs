@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::io::Output;
-use super::progress::Progress;
+use super::progress::{Peer, Progress};
 use super::{Raft, Role, State};
 use crate::types::{Configuration, EntryId, HardState, Index, Member, NodeId, Term};
 
@@ -205,16 +205,26 @@ impl Raft {
     /// The log of this other member equals the leader's up to here, durably. `None` if this node
     /// does not lead, or no member has this id.
     pub(crate) fn stored_by(&self, id: NodeId) -> Option<Index> {
+        self.peer_with(id).map(|peer| peer.match_index)
+    }
+
+    /// How many bytes of a checkpoint this other member has, while this leader sends it one.
+    pub(crate) fn checkpoint_offset_of(&self, id: NodeId) -> Option<u64> {
+        let Progress::Snapshot(transfer) = &self.peer_with(id)?.progress else { return None };
+        Some(transfer.wanted.map_or(0, |(_, offset)| offset))
+    }
+
+    fn peer_with(&self, id: NodeId) -> Option<&Peer> {
         let State::Leader(leader) = &self.state else { return None };
         // While a lost disk is replaced there are two members with one id. The connected one
         // counts.
         let same = leader.peers.iter().filter(|(member, _)| member.id == id).map(|(_, peer)| peer);
-        same.max_by_key(|peer| peer.connection.is_some()).map(|peer| peer.match_index)
+        same.max_by_key(|peer| peer.connection.is_some())
     }
 
     fn peers(&self) -> Vec<PeerProgress> {
         let State::Leader(leader) = &self.state else { return Vec::new() };
-        let summary = |(member, peer): (&Member, &super::progress::Peer)| {
+        let summary = |(member, peer): (&Member, &Peer)| {
             let (progress, in_flight_messages) = match &peer.progress {
                 Progress::Probe { .. } => (ProgressKind::Probe, 0),
                 Progress::Replicate { in_flight, .. } => (ProgressKind::Replicate, in_flight.len()),

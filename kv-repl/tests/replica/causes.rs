@@ -3,14 +3,17 @@
 use std::time::Duration;
 
 use kv_repl::health::Obstacle;
-use kv_repl::members::{MembershipError, TransferError};
+use kv_repl::members::{LevelError, MembershipError, TransferError};
 use kv_repl::raft::TransferRefused;
 use kv_repl::transport::memory::MemoryNetwork;
 use kv_repl::types::NodeId;
 use kv_repl::{Replica, ReplicaConfig, ReplicatedStore, Role, WriteError};
+use kv_store::Store;
 use tempfile::TempDir;
 use tokio::time::timeout;
 
+use crate::disks::segments;
+use crate::log::{Disk, DiskSwitch, FaultyLog};
 use crate::{Cluster, NEVER, PATIENCE, eventually, keep_leader, put, read};
 
 fn config(dir: &TempDir, name: &str, id: u64, peers: &[u64]) -> ReplicaConfig {
@@ -80,8 +83,73 @@ async fn a_removal_that_would_leave_no_quorum_fails() {
     assert_eq!(removed, Err(MembershipError::NoQuorum { id: NodeId::new(2) }));
 }
 
+/// A node whose disk obeys the switch. It has the address of its id.
+async fn on_faulty_disk(mut config: ReplicaConfig, network: &MemoryNetwork) -> (Replica<Store>, DiskSwitch) {
+    config.uses_fast_hash = false;
+    config.compare_interval = NEVER;
+    std::fs::create_dir_all(&config.dir).expect("created");
+    let (inner, _) = kv_wal::Log::open(&config.dir.join("log"), segments()).expect("it opens");
+    let disk = DiskSwitch::default();
+    let transport = network.transport(&config.id.to_string());
+    let node = Replica::start(config, FaultyLog { inner, disk: disk.clone() }, transport).await;
+    (node.expect("it starts"), disk)
+}
+
+/// Node 1 leads, and learner 2 has a full disk. Node `asking` is to make that one a voter.
+async fn promote_learner_with_full_disk(asking: usize) -> Result<(), MembershipError> {
+    let dir = tempfile::tempdir().expect("temporary directory");
+    let network = MemoryNetwork::new();
+    let mut first = config(&dir, "1", 1, &[1]);
+    first.raft.heartbeat_interval = Duration::from_millis(20);
+    first.raft.election_timeout_min = Duration::from_millis(100);
+    first.raft.election_timeout_max = Duration::from_millis(200);
+    let round_max = first.raft.election_timeout_max;
+    let (leader, _) = on_faulty_disk(first, &network).await;
+    leader.wait_ready(PATIENCE).await.expect("ready");
+    let mut second = config(&dir, "2", 2, &[1, 2]);
+    keep_leader(&mut second);
+    let (learner, disk) = on_faulty_disk(second, &network).await;
+    leader.members().add_learner(2, "2").await.expect("added");
+    learner.wait_ready(PATIENCE).await.expect("ready");
+
+    disk.set(Disk::Full);
+    leader.write(put("key", "")).await.expect("confirmed");
+    eventually("it no longer counts as caught up", || {
+        let is_full = learner.health().obstacle() == Some(Obstacle::DiskFull);
+        leader.status().peers[0].stalled_for.filter(|stalled| is_full && *stalled > 2 * round_max)
+    })
+    .await;
+
+    let before = leader.summary().applied;
+    fast_forward([&leader, &learner][asking].members().add(2, "2"), || leader.summary().applied > before).await
+}
+
+#[tokio::test]
+async fn the_leader_reports_a_new_voter_that_has_stopped_catching_up() {
+    assert_eq!(promote_learner_with_full_disk(0).await, Err(MembershipError::Stalled { id: NodeId::new(2) }));
+}
+
+#[tokio::test]
+async fn a_node_with_a_full_disk_reports_that_it_cannot_follow_a_change() {
+    assert_eq!(promote_learner_with_full_disk(1).await, Err(MembershipError::Unavailable(Obstacle::DiskFull)));
+}
+
+#[tokio::test]
+async fn raising_the_level_on_a_full_disk_fails() {
+    let dir = tempfile::tempdir().expect("temporary directory");
+    let mut config = config(&dir, "1", 1, &[1]);
+    config.raises_level = false;
+    let (node, disk) = on_faulty_disk(config, &MemoryNetwork::new()).await;
+    node.wait_ready(PATIENCE).await.expect("ready");
+    node.write(put("key", "")).await.expect("confirmed");
+
+    disk.set(Disk::Full);
+    let raised = fast_forward(node.members().raise_level(), || node.health().obstacle() == Some(Obstacle::DiskFull));
+    assert_eq!(raised.await, Err(LevelError::Unavailable(Obstacle::DiskFull)));
+}
+
 /// Waits until the node knows that it was removed.
-async fn learn_removal(node: &Replica<kv_store::Store>) {
+async fn learn_removal(node: &Replica<Store>) {
     eventually("the notice", || (node.health().obstacle() == Some(Obstacle::Removed)).then_some(())).await;
 }
 

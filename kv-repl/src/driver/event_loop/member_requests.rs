@@ -50,7 +50,9 @@ fn encode(proposed: Proposed) -> Bytes {
             | MembershipError::Removed
             | MembershipError::OtherCluster { .. }
             | MembershipError::NotConnected { .. }
-            | MembershipError::NoQuorum { .. },
+            | MembershipError::NoQuorum { .. }
+            | MembershipError::Stalled { .. }
+            | MembershipError::Unavailable(_),
         ) => (code::TRY_AGAIN, 0, 0),
     };
     let mut out = BytesMut::with_capacity(17);

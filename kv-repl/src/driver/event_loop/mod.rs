@@ -482,6 +482,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             for (id, view) in peers.iter_mut() {
                 view.note_durable(now, self.raft.stored_by(*id), self.raft.last().index);
                 view.stored = view.durable.map(counted);
+                view.checkpoint_offset = self.raft.checkpoint_offset_of(*id);
             }
         }
         let mut configuration = self.shared.core.borrow().configuration.clone();

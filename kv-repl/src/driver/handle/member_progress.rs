@@ -5,9 +5,11 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::driver::error::MembershipError;
-use crate::driver::shared::Shared;
-use crate::driver::status::PeerProblem;
+use crate::driver::obstacle::Obstacle;
+use crate::driver::shared::{CoreView, Shared};
+use crate::driver::status::{PeerProblem, PeerView};
 use crate::driver::traits::StateMachine;
+use crate::raft::{LOADING_TIME_MAX, Role};
 use crate::types::{Index, Member, NodeId, Place};
 
 /// The new node may be started after the call, so this is longer than the usual write timeout.
@@ -24,12 +26,15 @@ pub(super) struct MemberProgress {
     deadline: Instant,
     /// The count of failed connections when the node was first seen to be in another cluster.
     refused_from: Option<u64>,
+    /// The node's last durable entry, and the most that it has had of a checkpoint since then.
+    reached: Option<(Option<Index>, Option<u64>)>,
 }
 
 impl MemberProgress {
     pub(super) fn new(id: NodeId, place: Place, entry: Index, write_timeout: Duration) -> MemberProgress {
         let patience = write_timeout.max(PATIENCE_MIN);
-        MemberProgress { id, place, entry, patience, deadline: Instant::now() + patience, refused_from: None }
+        let deadline = Instant::now() + patience;
+        MemberProgress { id, place, entry, patience, deadline, refused_from: None, reached: None }
     }
 
     /// Fails if waiting is of no use. `connected` is the node, if there is a connection to it.
@@ -40,25 +45,52 @@ impl MemberProgress {
     ) -> Result<(), MembershipError> {
         let id = self.id;
         let now = Instant::now();
-        let core = shared.core.borrow();
+        let core = shared.core.borrow().clone();
         let has_leader = core.leader.is_some();
-        let is_member = connected.is_some_and(|member| core.configuration.is_member(member));
-        drop(core);
+        let is_applied = shared.applied() >= self.entry;
+        let own_obstacle = obstacle_to_applying(shared, &core);
 
-        // It gets the data as a learner, which may take any time.
-        if self.place == Place::Voter && is_member && has_leader {
-            self.deadline = now + self.patience;
+        let mut is_stalled = false;
+        if has_leader && own_obstacle.is_none() {
+            let is_member = connected.is_some_and(|member| core.configuration.is_member(member));
+            let is_learning = self.place == Place::Voter && is_member;
+            let is_behind =
+                !is_applied && (core.leader_committed >= self.entry || core.obstacle == Some(Obstacle::NoData));
+            if is_learning && core.role == Role::Leader {
+                let peer = shared.peers.lock().get(&id).cloned().unwrap_or_default();
+                self.see_learner(now, &peer);
+                is_stalled = peer.stalled_since.is_some();
+            } else if is_learning || is_behind {
+                // Catching up may take any time, and only the leader knows whether it advances.
+                self.deadline = now + self.patience;
+            }
         }
 
-        let lacks_connection = self.place != Place::Removed && connected.is_none() && shared.applied() >= self.entry;
+        let lacks_connection = self.place != Place::Removed && connected.is_none() && is_applied;
         if lacks_connection && self.is_in_other_cluster(shared) {
             Err(MembershipError::OtherCluster { id })
         } else if now < self.deadline {
             Ok(())
+        } else if let Some(obstacle) = own_obstacle {
+            Err(MembershipError::Unavailable(obstacle))
+        } else if is_stalled {
+            Err(MembershipError::Stalled { id })
         } else if lacks_connection && has_leader {
             Err(MembershipError::NotConnected { id })
         } else {
             Err(MembershipError::NoQuorum { id })
+        }
+    }
+
+    /// Postpones the deadline if the node has got further than before. A transfer that keeps
+    /// failing and starting again does not count.
+    fn see_learner(&mut self, now: Instant, peer: &PeerView) {
+        let is_further = |(durable, offset)| peer.durable != durable || peer.checkpoint_offset > offset;
+        if self.reached.is_none_or(is_further) {
+            self.reached = Some((peer.durable, peer.checkpoint_offset));
+            // A node reports nothing while it loads a checkpoint.
+            let loading_time = if peer.checkpoint_offset.is_some() { LOADING_TIME_MAX } else { Duration::ZERO };
+            self.deadline = now + self.patience.max(loading_time);
         }
     }
 
@@ -73,6 +105,39 @@ impl MemberProgress {
                 self.refused_from = None;
                 false
             }
+        }
+    }
+}
+
+/// What keeps this node from applying entries until an operator acts.
+fn obstacle_to_applying<S: StateMachine>(shared: &Shared<S>, core: &CoreView) -> Option<Obstacle> {
+    if shared.is_halted() { Some(Obstacle::Halted) } else { core.is_disk_full.then_some(Obstacle::DiskFull) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_learner_that_gets_further_postpones_the_deadline() {
+        let start = Instant::now();
+        let mut progress = MemberProgress::new(NodeId::new(2), Place::Voter, Index::new(9), Duration::ZERO);
+        for (now_s, durable, checkpoint_offset, deadline_s) in [
+            (10, 5, None, 70),
+            (20, 5, None, 70),
+            // It has lost its disk.
+            (30, 0, None, 90),
+            (40, 0, Some(0), 640),
+            (50, 0, Some(100), 650),
+            // The transfer has failed.
+            (60, 0, Some(0), 650),
+            (70, 0, Some(100), 650),
+            (80, 0, Some(200), 680),
+            (90, 7, None, 150),
+        ] {
+            let peer = PeerView { durable: Some(Index::new(durable)), checkpoint_offset, ..PeerView::default() };
+            progress.see_learner(start + Duration::from_secs(now_s), &peer);
+            assert_eq!(progress.deadline, start + Duration::from_secs(deadline_s), "at {now_s} s");
         }
     }
 }

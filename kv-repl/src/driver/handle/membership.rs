@@ -41,7 +41,8 @@ impl<S: StateMachine> Members<'_, S> {
     /// # Errors
     ///
     /// See [`MembershipError`]. The call waits for as long as the node catches up. For a connection
-    /// to it, or for a quorum, it waits a minute, or the write timeout if that is longer.
+    /// to it, or for a quorum, it waits a minute, or the write timeout if that is longer. Only on
+    /// the leader does it notice that the node has [stalled](MembershipError::Stalled).
     pub async fn add(self, id: impl Into<NodeId>, address: &str) -> Result<(), MembershipError> {
         self.request_member(id.into(), Place::Voter, address).await
     }
