@@ -7,7 +7,7 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 
 use kv_node_util::system::read_proc;
-use kv_wal::system::is_linux;
+use kv_wal::unstable::is_linux;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// The limit of open files that macOS always accepts. It may refuse a higher one, although it

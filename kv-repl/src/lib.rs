@@ -37,6 +37,7 @@ mod store;
 mod system;
 #[cfg(feature = "testing")]
 pub mod testing;
+mod text;
 mod topics;
 pub mod transport;
 pub mod types;

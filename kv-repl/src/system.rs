@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io;
 use std::time::Duration;
 
-use kv_wal::system::is_linux;
+use kv_wal::unstable::is_linux;
 
 /// A background thread gets a third of the time of another one that wants the same processor.
 const BACKGROUND_NICE: i32 = 5;

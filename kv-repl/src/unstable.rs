@@ -25,3 +25,9 @@ pub use crate::store::{Applied, Feed, FeedCause, FeedItem, Tail, TailError};
 pub use crate::transport::dialer::Dialer;
 #[cfg(feature = "tls")]
 pub use crate::transport::tls::{acceptor::Acceptor, config::default_provider};
+
+pub mod text {
+    //! Decodes text files as editors and shells save them.
+
+    pub use crate::text::{TextError, decode, decode_utf8};
+}

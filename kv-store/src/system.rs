@@ -2,7 +2,7 @@
 
 /// The resident memory of this process that the kernel cannot take back, if the system reports it.
 pub(crate) fn anonymous_bytes() -> Option<u64> {
-    if !kv_wal::system::is_linux() {
+    if !kv_wal::unstable::is_linux() {
         return None;
     }
 

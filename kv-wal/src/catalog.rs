@@ -17,9 +17,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::damage::CorruptRanges;
+use crate::entry::{EntryId, HEADER_BYTES, Index, Term};
 use crate::error::{Damage, Error};
 use crate::format::{PAGE_BYTES, SECTOR_BYTES};
-use crate::record::{EntryId, HEADER_BYTES, Index, Term};
 use crate::segment::Segment;
 use crate::stats::Stats;
 

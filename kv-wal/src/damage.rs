@@ -1,7 +1,7 @@
 //! The lost entries of a log, as ranges of indexes.
 
+use crate::entry::Index;
 use crate::error::Damage;
-use crate::record::Index;
 
 /// Lost ranges in order, with gaps between them. Only the last one can have an unknown end.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use std::{fmt, io};
 use rustix::io::Errno;
 use thiserror::Error;
 
-use crate::record::{DecodeError, Index, Term};
+use crate::entry::{DecodeError, Index, Term};
 
 /// The id of a log: random, chosen when its directory is first opened, and stored in every segment.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 
+use crate::entry::{Entry, EntryId, Index, Kind, Term};
 use crate::error::Damage;
 use crate::log::Log;
 use crate::options::Options;
-use crate::record::{Entry, EntryId, Index, Kind, Term};
 use crate::scan::scan;
 use crate::simulated_disk::SimFs;
 

@@ -9,9 +9,9 @@
 use bytes::Bytes;
 
 use crate::damage::CorruptRanges;
+use crate::entry::{EntryId, Index, Term};
 use crate::error::{Damage, LogId};
 use crate::planted::{self, Mistake};
-use crate::record::{EntryId, Index, Term};
 
 /// The version that this release writes, and the newest that it reads.
 pub(crate) const VERSION: u32 = 1;

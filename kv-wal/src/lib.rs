@@ -1,6 +1,10 @@
 #![cfg_attr(feature = "file", doc = include_str!("../README.md"))]
 #![cfg_attr(not(feature = "file"), doc = "The encoding of a log entry, and its types.")]
 #![deny(unsafe_code)]
+#![cfg_attr(
+    not(feature = "unstable"),
+    allow(dead_code, unreachable_pub, unused_imports, reason = "only the module `unstable` exports some items")
+)]
 // Other crates show items of this one. Their links lead here if its pages are not built yet.
 #![doc(html_root_url = "https://docs.rs/kv-wal/latest")]
 
@@ -10,14 +14,10 @@ compile_error!("kv needs Linux or macOS; on Windows, use WSL");
 
 // The encoding of an entry, and what else works without files.
 #[cfg(unix)]
-#[doc(hidden)]
-pub mod directory;
+mod directory;
+mod entry;
 mod limit;
-pub mod record;
-#[doc(hidden)]
-pub mod system;
-#[doc(hidden)]
-pub mod text;
+mod system;
 
 // The public face: `log` is the place to start reading.
 #[cfg(all(unix, feature = "file"))]
@@ -84,39 +84,35 @@ mod wal;
 // Tests.
 #[cfg(all(unix, feature = "file", any(test, feature = "testing")))]
 mod exercise;
-#[cfg(feature = "planted")]
-#[doc(hidden)]
-pub mod planted;
-#[cfg(all(unix, feature = "file", not(feature = "planted")))]
+#[cfg(all(unix, feature = "file"))]
 mod planted;
 #[cfg(all(unix, feature = "file", any(test, feature = "testing")))]
 mod simulated_disk;
 #[cfg(all(unix, test, feature = "file"))]
 mod tests;
 
-/// A simulated disk, and helpers for tests of this crate and of programs that use it.
-#[cfg(all(unix, feature = "file", any(test, feature = "testing")))]
-pub mod testing {
-    pub use crate::exercise::{exercise, reseal};
-    pub use crate::simulated_disk::{SimFs, random};
-}
+// What is not at the root.
+mod topics;
+#[cfg(feature = "unstable")]
+pub mod unstable;
 
-pub use crate::limit::take_within;
-pub use crate::record::{Entry, EntryId, Index, Kind, Term};
+pub use crate::entry::{Entry, EntryId, Index, Kind, Term};
+#[cfg(all(unix, feature = "file", any(test, feature = "testing")))]
+pub use crate::topics::testing;
+pub use crate::topics::{limits, record};
 
 #[cfg(all(unix, feature = "file"))]
 pub use crate::{
     error::{Damage, Error, LogId},
-    format::{BATCH_BYTES_MAX, STATE_BYTES_MAX},
     log::Log,
     new_file::NewFile,
     options::Options,
     reader::Reader,
-    recovery::{Recovery, Report, Verdict},
-    scan::{Scan, ScannedBatch, ScannedBatchHeader, ScannedHeader, ScannedSegment, scan, scan_with},
+    recovery::{Recovery, Report},
+    scan::{Scan, scan},
     scrub::{CorruptRegion, Scrubbed, Scrubber},
     stats::Stats,
     ticket::{Receipt, Ticket},
-    wal::{Handle, QUEUE_BYTES_MAX, Wal},
+    wal::{Handle, Wal},
     writer::Durable,
 };

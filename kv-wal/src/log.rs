@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::entry::{Entry, EntryId, Index};
 use crate::error::{Damage, Error, LogId};
 use crate::format::{BATCH_BYTES_MAX, INDEX_MAX, LogSummary, STATE_BYTES_MAX};
 use crate::fs::{Fs, Lock, RealFs};
@@ -13,7 +14,6 @@ use crate::options::Options;
 use crate::payloads;
 use crate::planted::{self, Mistake};
 use crate::reader::Reader;
-use crate::record::{Entry, EntryId, Index};
 use crate::recovery::Recovery;
 use crate::scrub::Scrubber;
 use crate::staged::SpaceClass;

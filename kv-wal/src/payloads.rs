@@ -4,9 +4,9 @@ use std::ops::Deref;
 
 use bytes::BytesMut;
 
+use crate::entry::{Entry, EntryId, HEADER_BYTES, Kind, PAYLOAD_BYTES_MAX, Term};
 use crate::error::Error;
 use crate::format::BATCH_BYTES_MAX;
-use crate::record::{Entry, EntryId, HEADER_BYTES, Kind, PAYLOAD_BYTES_MAX, Term};
 
 /// What an entry has besides its index and its payload.
 #[derive(Clone, Copy, Debug)]

@@ -4,9 +4,9 @@ use std::ops::Range;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use crate::catalog::Catalog;
+use crate::entry::{DecodeError, Entry, EntryId, Index, Term};
 use crate::error::{Damage, Error};
 use crate::format::PAGE_BYTES;
-use crate::record::{DecodeError, Entry, EntryId, Index, Term};
 use crate::segment::Segment;
 use crate::stats::Stats;
 
@@ -253,7 +253,7 @@ fn entry_at(bytes: &bytes::Bytes, offset: usize, index: Index) -> Result<Entry, 
 mod tests {
     use bytes::BytesMut;
 
-    use crate::record::Kind;
+    use crate::entry::Kind;
     use crate::{Log, Options};
 
     use super::*;

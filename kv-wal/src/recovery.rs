@@ -38,10 +38,10 @@ use std::sync::Arc;
 
 use crate::catalog::{Catalog, Placed};
 use crate::damage::CorruptRanges;
+use crate::entry::{EntryId, Index};
 use crate::error::Damage;
 use crate::format::{CORRUPT_RANGES_MAX, LogSummary, SegmentHeader};
 use crate::planted::{self, Mistake};
-use crate::record::{EntryId, Index};
 use crate::segment::Segment;
 use crate::walk::{Batch, Evidence, FoundBatch};
 
@@ -87,8 +87,7 @@ pub enum Report {
 
 /// The verdict on a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Verdict {
+pub(crate) enum Verdict {
     /// The batch counts.
     Accept,
     /// The batch was never completely written. It is cut, with everything after it.
@@ -339,7 +338,7 @@ impl fmt::Display for Recovery {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::Term;
+    use crate::entry::Term;
 
     #[test]
     fn the_text_names_every_loss() {

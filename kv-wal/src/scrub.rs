@@ -23,11 +23,11 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use crate::entry::Index;
 use crate::error::{Damage, Error};
 use crate::format::{BATCHES_AT, BatchHeader, HEADER_PAGES, LogSummary, PAGE_BYTES, SECTOR_BYTES, SegmentHeader};
 use crate::fs::{File, Fs};
 use crate::reader::Reader;
-use crate::record::Index;
 use crate::segment::{Segment, UNREADABLE_BYTE};
 use crate::walk::pieces;
 

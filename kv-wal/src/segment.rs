@@ -14,11 +14,11 @@ use std::{fmt, io, thread};
 
 use bytes::Bytes;
 
+use crate::entry::{DecodeError, Entry, HEADER_BYTES, Index};
 use crate::error::Error;
 use crate::format::{HEADER_PAGES, PAGE_BYTES, SEQ_MAX, is_zero};
 use crate::fs::{File, Fs, Region};
 use crate::planted::{self, Mistake};
-use crate::record::{DecodeError, Entry, HEADER_BYTES, Index};
 
 /// Name of a segment that is being made. There is at most one.
 pub(crate) const PREPARE_NAME: &str = "prepare.tmp";

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::damage::CorruptRanges;
+use crate::entry::{Entry, EntryId, Index, Term};
 use crate::format::{BatchHeader, LogSummary, NO_BITMAP, PAGE_BYTES, SECTOR_BYTES, batch_bytes};
-use crate::record::{Entry, EntryId, Index, Term};
 use crate::segment::Segment;
 
 /// Changes that are written as one batch: after a crash, all of them survive or none.

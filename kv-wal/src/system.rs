@@ -34,7 +34,7 @@ pub(crate) fn is_unsupported(error: &std::io::Error) -> bool {
     not(any(target_os = "linux", target_os = "android")),
     expect(unused_variables, reason = "only Linux has most of these calls")
 )]
-pub mod files {
+pub(crate) mod files {
     use std::fs::File;
     use std::io;
     use std::num::NonZeroU64;

@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::thread::{self, Thread};
 
+use crate::entry::Index;
 use crate::error::Error;
-use crate::record::Index;
 use crate::writer::Durable;
 
 /// The result of a request to a [`Wal`](crate::Wal), available after the sync that covers it. Block

@@ -16,6 +16,7 @@ use std::thread::{self, JoinHandle};
 
 use bytes::Bytes;
 
+use crate::entry::{Entry, EntryId, HEADER_BYTES, Index, Kind, Term};
 use crate::error::{Damage, Error};
 use crate::fs::Fs;
 use crate::limit::take_within;
@@ -23,7 +24,6 @@ use crate::log::Log;
 use crate::options::Options;
 use crate::payloads::{self, Label};
 use crate::reader::Reader;
-use crate::record::{Entry, EntryId, HEADER_BYTES, Index, Kind, Term};
 use crate::recovery::{Recovery, Report};
 use crate::scrub::{BackgroundScrub, Scrubbed, Scrubber};
 use crate::stats::Stats;

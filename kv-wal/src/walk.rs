@@ -5,8 +5,8 @@
 //! header, because the salt is secret. `recovery` judges the findings, since it knows what later
 //! segments say.
 
+use crate::entry::{Entry, EntryId, HEADER_BYTES, Index, Term};
 use crate::format::{BATCHES_AT, BatchHeader, Fault, PAGE_BYTES, SECTOR_BYTES, SegmentHeader, is_blank};
-use crate::record::{Entry, EntryId, HEADER_BYTES, Index, Term};
 use crate::window::Window;
 
 /// What the bytes of a batch prove.

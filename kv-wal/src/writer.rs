@@ -17,13 +17,13 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use crate::catalog::{Catalog, Placed};
 use crate::damage::CorruptRanges;
+use crate::entry::{Entry, EntryId, Index};
 use crate::error::{Error, LogId};
 use crate::format::{BATCHES_AT, CORRUPT_RANGES_MAX, LogSummary, SECTOR_BYTES, SegmentHeader, batch_bytes};
 use crate::fs::Fs;
 use crate::planted::{self, Mistake};
 use crate::pool::Pool;
 use crate::reader::Reader;
-use crate::record::{Entry, EntryId, Index};
 use crate::segment::Segment;
 use crate::staged::{Seal, SpaceClass, Staged};
 use crate::stats::Stats;

@@ -13,7 +13,7 @@ use std::panic::catch_unwind;
 use kv_repl::planted::{self, Mistake};
 use kv_repl::testing::sim::{Fault, Settings, run, shrink};
 use kv_store::planted::Mistake as StoreMistake;
-use kv_wal::planted::Mistake as LogMistake;
+use kv_wal::unstable::planted::Mistake as LogMistake;
 
 use crate::store::StoreWorkload;
 
@@ -52,7 +52,7 @@ impl Planted {
         match self {
             Planted::Repl(mistake) => planted::plant(Some(mistake).filter(|_| is_on)),
             Planted::Store(mistake) => kv_store::planted::plant(Some(mistake).filter(|_| is_on)),
-            Planted::Log(mistake) => kv_wal::planted::plant(Some(mistake).filter(|_| is_on)),
+            Planted::Log(mistake) => kv_wal::unstable::planted::plant(Some(mistake).filter(|_| is_on)),
         }
     }
 

@@ -210,8 +210,8 @@ const LAYERS: [(&str, &str); 3] = [
     ),
     (
         "kv-repl/src",
-        "planted system types message codec raft transport driver groups store topics unstable collections json blocking \
-         concurrency testing guides",
+        "planted system text types message codec raft transport driver groups store topics unstable collections json \
+         blocking concurrency testing guides",
     ),
     (
         "kv-node/server/src",

@@ -211,7 +211,7 @@ fn section(text: &str, section: &str) -> BTreeMap<String, String> {
 
 /// Reads a file in whichever encoding an editor has saved it.
 fn read_text(path: &Path) -> std::io::Result<String> {
-    kv_wal::text::decode_utf8(&std::fs::read(path)?).map_err(std::io::Error::other)
+    kv_repl::unstable::text::decode_utf8(&std::fs::read(path)?).map_err(std::io::Error::other)
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ pub(crate) const PREFIX: &str = "AWS_";
 
 /// Reads the variables of S3, and leaves out all others. An error never quotes the file.
 pub fn read(path: &Path) -> io::Result<BTreeMap<String, String>> {
-    let text = kv_wal::text::decode_utf8(&std::fs::read(path)?).map_err(io::Error::other)?;
+    let text = kv_repl::unstable::text::decode_utf8(&std::fs::read(path)?).map_err(io::Error::other)?;
     parse(&text).map_err(io::Error::other)
 }
 

@@ -24,7 +24,7 @@ pub(crate) fn has_backlog(listener: impl AsFd) -> bool {
 /// Whether a socket that does not listen can share its address with one that does.
 #[cfg(feature = "testing")]
 pub(crate) fn can_share_address() -> bool {
-    kv_wal::system::is_linux()
+    kv_wal::unstable::is_linux()
 }
 
 /// Asks the kernel, because what the runtime knows is outdated after a pause.

@@ -303,7 +303,7 @@ fn plan(args: &ClusterArgs) -> Result<Vec<NodePlan>, ClusterError> {
             let (client_port, peer_port) = ports(id);
             let dir = args.dir.join(format!("node{id}"));
             let failed = |source| ClusterError::Directory { path: dir.clone(), source };
-            kv_wal::directory::create(&dir).map_err(failed)?;
+            kv_wal::unstable::directory::create(&dir).map_err(failed)?;
             let clients = format!("127.0.0.1:{client_port}");
             let peers = format!("127.0.0.1:{peer_port}");
             let all: Vec<String> =
@@ -390,7 +390,7 @@ impl ClusterArgs {
 
         // It stays, so that a node can be restarted by hand.
         let file = self.dir.join("cluster.key");
-        let ensured = kv_wal::directory::create(&self.dir).and_then(|()| ensure_key(&file));
+        let ensured = kv_wal::unstable::directory::create(&self.dir).and_then(|()| ensure_key(&file));
         ensured.map_err(|source| ClusterError::Directory { path: self.dir.clone(), source })?;
         Ok(Some(file))
     }

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use kv_wal::system::is_linux;
+use kv_wal::unstable::is_linux;
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::{TimeVal, TimeValLike};
 

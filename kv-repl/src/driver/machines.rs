@@ -250,7 +250,7 @@ impl<S: StateMachine> Machines<S> {
 
     /// Creates the directory of the directories.
     pub(crate) fn prepare(&self) -> io::Result<()> {
-        self.factory.as_ref().map_or(Ok(()), |factory| kv_wal::directory::create(&factory.dir))
+        self.factory.as_ref().map_or(Ok(()), |factory| kv_wal::unstable::directory::create(&factory.dir))
     }
 }
 
@@ -306,5 +306,5 @@ pub(crate) fn remove(path: &Path) -> io::Result<()> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    path.parent().map_or(Ok(()), kv_wal::directory::sync)
+    path.parent().map_or(Ok(()), kv_wal::unstable::directory::sync)
 }

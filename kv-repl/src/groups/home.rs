@@ -72,7 +72,7 @@ impl Home {
     /// Opens the log, and finishes removals that were interrupted.
     pub(super) fn open(home: &Path, segment_bytes: u64) -> Result<Home, StartError> {
         let dir = home.join(GROUPS);
-        let names = kv_wal::directory::create(&dir).and_then(|()| Names::read(&dir));
+        let names = kv_wal::unstable::directory::create(&dir).and_then(|()| Names::read(&dir));
         let Names { present, mut removed, destroyed } = names.map_err(|error| StartError::Other(error.into()))?;
         let options = kv_wal::Options::default().with_segment_bytes(segment_bytes);
         let log = SharedLog::open(Arc::new(RealFs), &home.join(LOG), options, &present)?;
@@ -152,7 +152,7 @@ impl Home {
             let file = File::create(&tombstone)?;
             // The next start may find the file even if a sync fails.
             self.destroyed.lock().entry(group).or_default().insert(cluster.to_owned());
-            file.sync_all().and_then(|()| kv_wal::directory::sync(&self.dir))
+            file.sync_all().and_then(|()| kv_wal::unstable::directory::sync(&self.dir))
         };
         self.with_room(write).map_err(log_error)
     }
@@ -202,7 +202,7 @@ impl Home {
     /// A directory with the plain number belongs to a later restore, and stays.
     fn finish_removal(&self, group: u64, part: &mut GroupLog) -> Result<(), LogError> {
         let removed = self.removed_name(group);
-        kv_wal::directory::sync(&self.dir).and_then(|()| empty(&removed)).map_err(log_error)?;
+        kv_wal::unstable::directory::sync(&self.dir).and_then(|()| empty(&removed)).map_err(log_error)?;
         self.remove_records(part)?;
         // Durably: if the name came back, the next group with this number would lose its records.
         machines::remove(&removed).map_err(log_error)
@@ -266,7 +266,7 @@ fn empty(dir: &Path) -> io::Result<()> {
         if entry.file_type()?.is_dir() { fs::remove_dir_all(entry.path())? } else { fs::remove_file(entry.path())? }
     }
     // Some file systems reuse the blocks only then.
-    kv_wal::directory::sync(dir)
+    kv_wal::unstable::directory::sync(dir)
 }
 
 fn log_error(error: io::Error) -> LogError {

@@ -19,7 +19,7 @@ use std::cell::Cell;
 use std::collections::VecDeque;
 use std::mem;
 
-use kv_wal::take_within;
+use kv_wal::unstable::take_within;
 
 use super::configurations::is_readable;
 use super::io::Lost;

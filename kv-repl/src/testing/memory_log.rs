@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv_wal::take_within;
+use kv_wal::unstable::take_within;
 use parking_lot::RwLock;
 
 use crate::driver::traits::{Log, LogError, LogReader};

@@ -8,7 +8,7 @@ mod quorum;
 use std::fmt;
 use std::time::Duration;
 
-pub use kv_wal::record::{Entry, EntryId, Index, Kind, Term};
+pub use kv_wal::{Entry, EntryId, Index, Kind, Term};
 
 pub use self::configuration::Configuration;
 pub use self::entries::Entries;

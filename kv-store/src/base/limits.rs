@@ -64,7 +64,7 @@ pub const OP_BYTES_MAX: usize = 32 << 20;
 pub const OUTCOME_BYTES_MAX: usize = 32 << 20;
 
 const _: () = assert!(KEY_BYTES_MAX + VALUE_BYTES_MAX < OP_BYTES_MAX);
-const _: () = assert!(OP_BYTES_MAX < kv_wal::record::PAYLOAD_BYTES_MAX);
+const _: () = assert!(OP_BYTES_MAX < kv_wal::limits::PAYLOAD_BYTES_MAX);
 const _: () = assert!(VALUE_BYTES_MAX + (1 << 10) < OUTCOME_BYTES_MAX);
 const _: () = assert!(VALUE_BYTES_MAX < TRANSACTION_VALUE_BYTES_MAX);
 // Each change of an entry has a 32-bit number. An op that names its keys needs at least one byte

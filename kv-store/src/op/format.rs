@@ -185,7 +185,7 @@ impl Op<'_> {
         let bytes_max = bytes_max.min(OP_KEYS_MAX).min(TRANSACTION_OPS_MAX);
         let mut parts = Vec::new();
         while !encoded.is_empty() {
-            let count = kv_wal::take_within(encoded.iter(), bytes_max, |op| op.as_ref().len()).count();
+            let count = kv_wal::unstable::take_within(encoded.iter(), bytes_max, |op| op.as_ref().len()).count();
             let ops = encoded.split_off(..count).expect("they were counted");
             let mut out = vec![FORMAT_VERSION, TAG_PART, flag(0, encoded.is_empty())];
             out.number(parts.len() as u64).many(ops, |out, op| out.put(op.as_ref().get(1..).unwrap_or_default()));

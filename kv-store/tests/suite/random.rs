@@ -7,7 +7,7 @@ pub struct Random(pub u64);
 impl Random {
     /// The next number.
     pub fn draw(&mut self) -> u64 {
-        kv_wal::testing::random(&mut self.0)
+        kv_wal::unstable::testing::random(&mut self.0)
     }
 
     /// The next number, reduced to one below `end`.

@@ -5,7 +5,7 @@
 
 use std::fs;
 
-use kv_wal::testing::{exercise, reseal};
+use kv_wal::unstable::testing::{exercise, reseal};
 use libfuzzer_sys::fuzz_target;
 
 /// Offset of the segment number in the header. The file name must contain the same number.

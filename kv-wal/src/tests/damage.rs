@@ -8,8 +8,8 @@ use std::sync::Arc;
 use bytes::BytesMut;
 
 use super::{SMALL, View, copy_dir, entries, entry, id, open, segments};
+use crate::entry::{Entry, Index, Kind};
 use crate::format::{HEADER_PAGES, PAGE_BYTES, SECTOR_BYTES};
-use crate::record::{Entry, Index, Kind};
 use crate::testing::SimFs;
 use crate::{Damage, Error, Log, Options, Recovery, Report};
 

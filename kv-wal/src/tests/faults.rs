@@ -8,8 +8,8 @@ use rustix::io::Errno;
 
 use super::damage::batch;
 use super::{SMALL, View, entries, entry, id, open, segments};
+use crate::entry::Index;
 use crate::format::{PAGE_BYTES, VERSION};
-use crate::record::Index;
 use crate::testing::SimFs;
 use crate::{Damage, Error, Log, LogId, Options, Report};
 

@@ -9,9 +9,9 @@ use proptest::prelude::*;
 
 use super::damage::history;
 use super::{copy_dir, segments};
+use crate::entry::{Entry, Kind};
+use crate::exercise::{exercise, reseal};
 use crate::format::{PAGE_BYTES, SECTOR_BYTES};
-use crate::record::{Entry, Kind};
-use crate::testing::{exercise, reseal};
 
 static PRISTINE: LazyLock<tempfile::TempDir> = LazyLock::new(|| {
     let dir = tempfile::tempdir().unwrap();

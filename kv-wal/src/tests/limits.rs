@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use super::damage::{flip, history};
 use super::{SMALL, View, entries, entry, id, open, segments};
+use crate::entry::{Entry, Index};
 use crate::format::{BATCHES_AT, INDEX_MAX, PAGE_BYTES, SECTOR_BYTES};
-use crate::record::{Entry, Index};
 use crate::testing::SimFs;
 use crate::{Damage, Error, Log, LogId, Options, Report, Wal};
 
@@ -487,7 +487,7 @@ fn an_unreadable_sector_affects_only_its_batch() {
         for sector in [0, 7, 8, 17, 23] {
             let disk = SimFs::over(dir.path()).unwrap();
             disk.spoil(&path, BATCHES_AT + (index - 1) * 3 * PAGE_BYTES + sector * SECTOR_BYTES);
-            let scanned = crate::scan_with(&disk, dir.path()).unwrap();
+            let scanned = crate::scan::scan_with(&disk, dir.path(), |_, _, _| {}).unwrap();
             let Report::Damaged { ranges, state_in_doubt } = scanned.recovery.report else {
                 panic!("{index}, {sector}")
             };

@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::{Bytes, BytesMut};
 
-use crate::record::{Entry, EntryId, Index, Kind, Term};
+use crate::entry::{Entry, EntryId, Index, Kind, Term};
 use crate::{Error, Log, Options, Recovery};
 
 /// Small segments and batches, and no thread.
@@ -244,13 +244,16 @@ fn invalid_changes_are_refused_and_have_no_effect() {
     assert!(matches!(log.append(&entries(1, 11..=11), None), Err(Error::NotConsecutive { .. })));
     assert!(matches!(log.append(&gap, None), Err(Error::NotConsecutive { .. })));
     assert!(matches!(log.append(&entries(1, 4..=4), None), Err(Error::Truncated { .. })));
-    assert!(matches!(log.append(&[], Some(&[0; crate::STATE_BYTES_MAX + 1])), Err(Error::TooLarge { .. })));
+    assert!(matches!(log.append(&[], Some(&[0; crate::limits::STATE_BYTES_MAX + 1])), Err(Error::TooLarge { .. })));
     assert!(matches!(log.truncate_suffix(Index::new(3)), Err(Error::OutOfRange { .. })));
     assert!(matches!(log.truncate_prefix(id(1, 10)), Err(Error::OutOfRange { .. })));
-    log.append(&[], Some(&[7; crate::STATE_BYTES_MAX])).unwrap();
+    log.append(&[], Some(&[7; crate::limits::STATE_BYTES_MAX])).unwrap();
     log.sync().unwrap();
     let view = View::of(&log);
-    assert_eq!((view.base, view.entries.len(), view.state.unwrap().len()), (id(1, 4), 5, crate::STATE_BYTES_MAX));
+    assert_eq!(
+        (view.base, view.entries.len(), view.state.unwrap().len()),
+        (id(1, 4), 5, crate::limits::STATE_BYTES_MAX)
+    );
 }
 
 #[test]

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::{SMALL, View, entry, id};
-use crate::record::{Entry, Index};
+use crate::entry::{Entry, Index};
 use crate::{Log, Options};
 
 /// A step of a random history. Its numbers are reduced to the possible range, so that every step is

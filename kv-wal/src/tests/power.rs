@@ -14,8 +14,10 @@ use proptest::prelude::*;
 
 use super::model::{HistoryStep, apply, step};
 use super::{SMALL, View};
-use crate::testing::{SimFs, random};
-use crate::{Log, Options, Report, Verdict, scan_with};
+use crate::recovery::Verdict;
+use crate::scan::scan_with;
+use crate::simulated_disk::{SimFs, random};
+use crate::{Log, Options, Report};
 
 /// A log that crashes now and then, and the views that are allowed after a crash.
 pub(super) struct Life {
@@ -38,7 +40,8 @@ impl Life {
     /// Opens the log, again after each failure, and checks that it has one of the possible views.
     fn open(&mut self) -> Log {
         loop {
-            let scanned = scan_with(&self.fs, self.dir.path());
+            let mut verdicts = Vec::new();
+            let scanned = scan_with(&self.fs, self.dir.path(), |_, _, verdict| verdicts.push(verdict));
             let opened = Log::open_with(Arc::new(self.fs.clone()), self.dir.path(), self.options);
             let Ok((log, recovery)) = opened else {
                 self.lose();
@@ -47,8 +50,7 @@ impl Life {
             assert!(!recovery.is_damaged(), "power loss must not look like damage: {recovery:?}");
             if let Ok(scan) = scanned {
                 // This includes batches that no longer count.
-                let batches = scan.segments.iter().flat_map(|segment| &segment.batches);
-                assert!(batches.clone().all(|batch| batch.verdict != Verdict::Damaged), "{scan:?}");
+                assert!(!verdicts.contains(&Verdict::Damaged), "{scan:?}");
                 assert_eq!(scan.recovery, recovery, "a scan predicts what opening finds");
             }
             let view = View::of(&log);

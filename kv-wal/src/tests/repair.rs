@@ -9,8 +9,8 @@ use proptest::prelude::*;
 use super::damage::{batch, flip, history};
 use super::model::{apply_all, step};
 use super::{SMALL, View, entries, entry, id, open, segments};
+use crate::entry::{Entry, Index};
 use crate::format::{BATCHES_AT, PAGE_BYTES, SECTOR_BYTES};
-use crate::record::{Entry, Index};
 use crate::testing::SimFs;
 use crate::{Damage, Error, Log, Options, Report};
 

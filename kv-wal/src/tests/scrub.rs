@@ -10,10 +10,11 @@ use proptest::prelude::*;
 use super::damage::{batch, flip, history_of};
 use super::model::{apply_all, step};
 use super::{SMALL, View, entries, entry, id, open, segments};
+use crate::entry::{Entry, Index};
 use crate::format::{PAGE_BYTES, SECTOR_BYTES};
-use crate::record::{Entry, Index};
+use crate::scan::scan_with;
 use crate::testing::SimFs;
-use crate::{Damage, Error, Log, Options, Report, Scrubbed, Wal, scan_with};
+use crate::{Damage, Error, Log, Options, Report, Scrubbed, Wal};
 
 /// A whole pass, one batch a step.
 fn pass(log: &Log) -> Scrubbed {
@@ -293,7 +294,7 @@ proptest! {
 
         // Every entry that the next opening would lose is suspect.
         let after = tempfile::tempdir().unwrap();
-        let found = scan_with(&fs.after_power_loss(1, after.path()), after.path()).unwrap();
+        let found = scan_with(&fs.after_power_loss(1, after.path()), after.path(), |_, _, _| {}).unwrap();
         for entry in &view.entries {
             let index = entry.index();
             let named = suspects.iter().any(|d| d.first <= index && d.last.is_some_and(|last| index <= last));

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use proptest::prelude::*;
 
 use super::{SMALL, View, copy_dir, entries, entry, open, segments};
+use crate::entry::Index;
 use crate::format::SECTOR_BYTES;
-use crate::record::Index;
 use crate::testing::SimFs;
 use crate::{Log, Options};
 

@@ -10,7 +10,7 @@ use std::thread::{self, Thread};
 use bytes::Bytes;
 
 use super::{SMALL, entries, id, open};
-use crate::record::{Index, Kind, Term};
+use crate::entry::{Index, Kind, Term};
 use crate::testing::SimFs;
 use crate::{Error, Handle, Log, Receipt, Ticket, Wal};
 

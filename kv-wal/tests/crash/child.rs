@@ -4,7 +4,7 @@ use std::io::Write;
 use std::path::Path;
 
 use bytes::BytesMut;
-use kv_wal::testing::random;
+use kv_wal::unstable::testing::random;
 use kv_wal::{Entry, EntryId, Index, Kind, Log, Options, Term};
 
 pub(crate) fn options() -> Options {

@@ -11,7 +11,7 @@ use std::process::{Child, Command, ExitCode, Stdio};
 use std::time::Duration;
 
 use kv_wal::Log;
-use kv_wal::testing::random;
+use kv_wal::unstable::testing::random;
 
 use disk::Disk;
 

@@ -27,7 +27,7 @@ impl Directory {
     pub(super) fn open(root: &FilePath, creates: bool) -> Result<Directory, PlaceError> {
         let failed = |source| PlaceError::Directory { path: root.to_owned(), source };
         if creates {
-            kv_wal::directory::create(root).map_err(failed)?;
+            kv_wal::unstable::directory::create(root).map_err(failed)?;
         }
         fs::read_dir(root).map_err(failed)?;
         Ok(Directory { root: root.to_owned(), files: LocalFileSystem::new_with_prefix(root)?.with_fsync(true) })
@@ -87,7 +87,7 @@ impl Directory {
 fn create_private(root: &FilePath, folder: &str) -> io::Result<()> {
     match DirBuilder::new().mode(0o700).create(root.join(folder)) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
-        created => created.and_then(|()| kv_wal::directory::sync(root)),
+        created => created.and_then(|()| kv_wal::unstable::directory::sync(root)),
     }
 }
 

@@ -5,7 +5,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use kv_wal::text::TextError;
+use kv_repl::unstable::text::TextError;
 use parking_lot::RwLock;
 use subtle::{Choice, ConstantTimeEq};
 use thiserror::Error;
@@ -88,7 +88,7 @@ pub(crate) enum Warning {
 impl PasswordFile {
     /// Each line that is not blank has a password.
     pub fn parse(file: &[u8]) -> Result<PasswordFile, PasswordError> {
-        let text = kv_wal::text::decode(file)?;
+        let text = kv_repl::unstable::text::decode(file)?;
         let lines = text.split(|byte| *byte == b'\n').map(|line| line.strip_suffix(b"\r").unwrap_or(line));
         let lines: Vec<(usize, &[u8])> = (1..).zip(lines).filter(|(_, line)| !is_blank(line)).collect();
         let mut warnings = match lines[..] {

@@ -75,11 +75,11 @@ pub fn mark_if_new(dir: &Path) -> io::Result<bool> {
         return Ok(false);
     }
 
-    kv_wal::directory::create(&dir.join("checkpoints"))?;
+    kv_wal::unstable::directory::create(&dir.join("checkpoints"))?;
     let mut marker = File::create(dir.join(MARKER))?;
     marker.write_all(if is_restored { RESTORED } else { b"" })?;
     marker.sync_all()?;
-    kv_wal::directory::sync(&dir.join("checkpoints")).map(|()| true)
+    kv_wal::unstable::directory::sync(&dir.join("checkpoints")).map(|()| true)
 }
 
 /// Lets a restored node become a cluster by itself, as a recovered one does, whatever peers it
@@ -88,7 +88,7 @@ pub fn start_alone(dir: &Path) -> io::Result<()> {
     // Without the note, the first start could not tell that the directory is new.
     mark_if_new(dir)?;
     fs::remove_file(dir.join(RESTORE_NOTE))?;
-    kv_wal::directory::sync(&dir.join("checkpoints"))
+    kv_wal::unstable::directory::sync(&dir.join("checkpoints"))
 }
 
 /// Holds the clients of a node back, until [`complete`] lets them in. It also suspends the archive,

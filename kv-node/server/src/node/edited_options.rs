@@ -72,7 +72,7 @@ fn replace_file(path: &Path, given: &Given) -> io::Result<()> {
     file.write_all(&serde_json::to_vec(given)?)?;
     file.sync_all()?;
     fs::rename(part, path)?;
-    kv_wal::directory::sync(path.parent().expect("it is in the data directory"))
+    kv_wal::unstable::directory::sync(path.parent().expect("it is in the data directory"))
 }
 
 /// Lets the leader decide, and waits until this node has applied the result. It gives up soon, so

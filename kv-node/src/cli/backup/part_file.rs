@@ -44,7 +44,7 @@ impl PartFile {
             self.link()?;
         }
         let dir = self.path.parent().filter(|dir| !dir.as_os_str().is_empty());
-        kv_wal::directory::sync(dir.unwrap_or(Path::new(".")))
+        kv_wal::unstable::directory::sync(dir.unwrap_or(Path::new(".")))
     }
 
     /// Unlike a rename, this never replaces a file that has appeared meanwhile.

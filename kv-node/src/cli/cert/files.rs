@@ -97,7 +97,7 @@ impl Paths {
 }
 
 fn read(path: &Path) -> Result<String, CertError> {
-    let text = fs::read(path).and_then(|file| kv_wal::text::decode_utf8(&file).map_err(io::Error::other));
+    let text = fs::read(path).and_then(|file| kv_repl::unstable::text::decode_utf8(&file).map_err(io::Error::other));
     text.map_err(|source| CertError::File { path: path.to_owned(), source })
 }
 

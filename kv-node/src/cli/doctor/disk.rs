@@ -105,7 +105,7 @@ fn kind(place: &Path, mount: Option<&Mount>) -> Finding {
 fn permissions(dir: &Path) -> Option<Finding> {
     let mode = std::fs::metadata(dir).ok()?.permissions().mode() & 0o7777;
     let shown = dir.display();
-    Some(if kv_wal::directory::is_private(dir).ok()? {
+    Some(if kv_wal::unstable::directory::is_private(dir).ok()? {
         Finding::ok("permissions", format!("only its owner has access to {shown}"))
     } else {
         let found = format!("{shown} is accessible to other users (mode {mode:o})");

@@ -56,7 +56,7 @@ pub(super) fn open_all(path: &Path) -> Result<Vec<Input>, Error> {
     }
     let mut manifest = Vec::new();
     input.file.take(MANIFEST_BYTES_MAX).read_to_end(&mut manifest).map_err(in_file)?;
-    let names = kv_wal::text::decode(&manifest).ok().and_then(|manifest| parts_of(&manifest));
+    let names = kv_repl::unstable::text::decode(&manifest).ok().and_then(|manifest| parts_of(&manifest));
     let open = |name: String| {
         let part = path.with_file_name(name);
         Input::open(&part).map_err(|error| Error::Fatal(format!("{}: {error}", part.display())))

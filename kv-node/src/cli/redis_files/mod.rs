@@ -60,7 +60,7 @@ pub(super) fn split_lines(text: &[u8]) -> Vec<Line> {
 /// Reads a text file in any of the usual encodings.
 pub(super) fn read_lines(path: &Path) -> Result<Vec<Line>, String> {
     let bytes = std::fs::read(path).map_err(|error| error.to_string())?;
-    let text = kv_wal::text::decode(&bytes).map_err(|error| error.to_string())?;
+    let text = kv_repl::unstable::text::decode(&bytes).map_err(|error| error.to_string())?;
 
     // Decoding ends a line at a lone CR, and Redis does not: the rest of a comment would come into
     // force. Redis cannot have read a file in UTF-16, or one whose lines all end that way.

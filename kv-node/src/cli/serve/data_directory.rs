@@ -33,11 +33,11 @@ pub(crate) fn restrict_new_files() {
 /// A directory with foreign files keeps its permissions, because other programs may depend on them.
 /// The log and the checkpoints in it are closed in any case, when they are opened.
 pub(crate) fn prepare(dir: &Path) -> io::Result<()> {
-    kv_wal::directory::create(dir)?;
-    if kv_wal::directory::is_private(dir)? {
+    kv_wal::unstable::directory::create(dir)?;
+    if kv_wal::unstable::directory::is_private(dir)? {
         return Ok(());
     }
-    let closed = has_only_own_files(dir).and_then(|()| kv_wal::directory::make_private(dir));
+    let closed = has_only_own_files(dir).and_then(|()| kv_wal::unstable::directory::make_private(dir));
     let dir = dir.display();
     match closed {
         Ok(()) => {

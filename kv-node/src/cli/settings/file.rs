@@ -74,7 +74,7 @@ pub(in crate::cli) fn read_as_written(path: &Path, serve: &Command) -> Result<Va
 }
 
 fn decode(bytes: &[u8]) -> Result<String, Vec<Problem>> {
-    kv_wal::text::decode_utf8(bytes).map_err(|error| vec![Problem { line: 0, cause: error.to_string() }])
+    kv_repl::unstable::text::decode_utf8(bytes).map_err(|error| vec![Problem { line: 0, cause: error.to_string() }])
 }
 
 /// Typographic quotes and spaces as plain ones. Each has one character, so lines stay the same.

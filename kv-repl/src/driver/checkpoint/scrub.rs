@@ -10,7 +10,7 @@ use std::num::NonZeroU64;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use kv_wal::system::files::forget_cached;
+use kv_wal::unstable::forget_cached;
 use rustix::io::Errno;
 
 use super::directory::CheckpointDir;

@@ -156,7 +156,7 @@ fn publish(path: &Path, bytes: &[u8]) -> io::Result<()> {
 }
 
 fn remove(dir: &Path, name: &str) -> io::Result<()> {
-    fs::remove_file(dir.join(name)).and_then(|()| kv_wal::directory::sync(dir))
+    fs::remove_file(dir.join(name)).and_then(|()| kv_wal::unstable::directory::sync(dir))
 }
 
 fn encode(me: Member, numbers: &[u64]) -> Vec<u8> {

@@ -104,7 +104,7 @@ fn move_up(home: &Path) -> io::Result<()> {
         let entry = entry?;
         fs::rename(entry.path(), home.join(entry.file_name()))?;
     }
-    kv_wal::directory::sync(home)
+    kv_wal::unstable::directory::sync(home)
 }
 
 fn clear(home: &Path) -> io::Result<()> {

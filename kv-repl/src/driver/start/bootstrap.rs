@@ -186,7 +186,7 @@ impl<S: StateMachine, L: Log> Node<S, L> {
 
     fn remove_checkpoints(&self) -> io::Result<()> {
         self.checkpoints.list()?.into_iter().try_for_each(|last| fs::remove_file(self.checkpoints.path(last)))?;
-        kv_wal::directory::sync(&self.config.dir)
+        kv_wal::unstable::directory::sync(&self.config.dir)
     }
 
     fn failed(&self, source: io::Error) -> StartError {

@@ -41,7 +41,7 @@ pub(super) fn note_cluster(log: &Path, cluster: &[u8; 32]) {
 /// may follow before the next log says so.
 pub(super) fn note_difference(log: &Path) -> io::Result<()> {
     fs::File::create(log.join(DIFFERS))?.sync_all()?;
-    kv_wal::directory::sync(log)
+    kv_wal::unstable::directory::sync(log)
 }
 
 /// Whether a log that was set aside has this note.

@@ -185,7 +185,7 @@ pub(super) fn set_aside(home: &Path, log: &Path, inherited: &Inherited) -> Resul
     }
     let path = given_up_logs(home).find(|path| !path.exists()).expect("some number is free");
     fs::rename(log, &path).map_err(LogError::new)?;
-    kv_wal::directory::sync(home).map_err(LogError::new)?;
+    kv_wal::unstable::directory::sync(home).map_err(LogError::new)?;
     Ok(path)
 }
 

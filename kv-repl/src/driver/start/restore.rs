@@ -199,7 +199,7 @@ pub fn restore_saved<S: StateMachine>(
     let secret = marked(draw_secret().map_err(|error| failed(error.into()))?, mark);
     let prepared = load(secret).and_then(|saved| saved.prepare(mark));
     let Prepared { state, levels, origin } = prepared.map_err(RestoreError::State)?;
-    kv_wal::directory::create(dir).map_err(|error| failed(error.into()))?;
+    kv_wal::unstable::directory::create(dir).map_err(|error| failed(error.into()))?;
     let locked = File::open(dir).map_err(|error| failed(error.into()))?;
     // Some network file systems cannot lock a directory. That is no reason to refuse them.
     if let Err(TryLockError::WouldBlock) = locked.try_lock() {
@@ -263,7 +263,7 @@ pub(super) fn write<S: StateMachine>(
 ) -> Result<(), BoxError> {
     let marker = dir.join(MARKER);
     File::create(&marker)?.sync_all()?;
-    kv_wal::directory::sync(dir)?;
+    kv_wal::unstable::directory::sync(dir)?;
     for part in PARTS {
         match fs::remove_dir_all(dir.join(part)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.into()),
@@ -291,9 +291,9 @@ pub(super) fn write<S: StateMachine>(
     log.sync()?;
     drop(log);
 
-    kv_wal::directory::sync(dir)?;
+    kv_wal::unstable::directory::sync(dir)?;
     fs::remove_file(marker)?;
-    Ok(kv_wal::directory::sync(dir)?)
+    Ok(kv_wal::unstable::directory::sync(dir)?)
 }
 
 #[cfg(test)]

@@ -56,7 +56,7 @@ impl Restored {
     /// Removes the note durably.
     pub(super) fn remove(dir: &Path) -> io::Result<()> {
         fs::remove_file(dir.join(FILE))?;
-        kv_wal::directory::sync(dir)
+        kv_wal::unstable::directory::sync(dir)
     }
 
     fn encode(&self) -> String {

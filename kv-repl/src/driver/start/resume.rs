@@ -198,7 +198,7 @@ fn set_aside(path: &Path, to: &Path) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         renamed => renamed?,
     }
-    path.parent().map_or(Ok(()), kv_wal::directory::sync)
+    path.parent().map_or(Ok(()), kv_wal::unstable::directory::sync)
 }
 
 /// The bootstrap record, if the log still begins with it.

@@ -35,7 +35,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use kv_wal::fs::Fs;
-use kv_wal::record::PAYLOAD_BYTES_MAX;
+use kv_wal::limits::PAYLOAD_BYTES_MAX;
 use parking_lot::{Mutex, RwLock};
 use tracing::warn;
 

@@ -48,7 +48,7 @@ const MARK_2: &[u8] = b"kv-repl groups 2";
 /// numbers with a common factor get different bits.
 const SET_BYTES: usize = 68;
 const SET_BITS: u64 = 541;
-const _: () = assert!(MARK_2.len() + 8 + 2 * SET_BYTES <= kv_wal::STATE_BYTES_MAX);
+const _: () = assert!(MARK_2.len() + 8 + 2 * SET_BYTES <= kv_wal::limits::STATE_BYTES_MAX);
 
 const ENTRY: Kind = Kind(1);
 const STATE: Kind = Kind(2);

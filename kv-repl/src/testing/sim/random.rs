@@ -12,7 +12,7 @@ impl Random {
 
     /// Draws the next number.
     pub fn draw(&mut self) -> u64 {
-        kv_wal::testing::random(&mut self.0)
+        kv_wal::unstable::testing::random(&mut self.0)
     }
 
     /// Draws a number below `below`, which must not be 0.

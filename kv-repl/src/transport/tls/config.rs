@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::sync::Arc;
 
-use kv_wal::text::{self, TextError};
+use crate::text::{self, TextError};
 use rustls::client::WebPkiServerVerifier;
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::ring::kx_group;

@@ -9,7 +9,7 @@ use std::fmt::{self, Write};
 use std::io;
 use std::sync::Arc;
 
-use kv_wal::text::{self, TextError};
+use crate::text::{self, TextError};
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use rustls::sign::CertifiedKey;
 use sha2::{Digest, Sha256};

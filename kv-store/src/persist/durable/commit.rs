@@ -27,7 +27,8 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::{self, Thread};
 
-use kv_wal::{Entry, take_within};
+use kv_wal::Entry;
+use kv_wal::unstable::take_within;
 
 use super::DurableError;
 use super::journal::{Journal, WriteRequest};

@@ -74,7 +74,7 @@ pub(super) fn write_new<S: StateMachine>(dir: &Path, survivor: Survivor<S>) -> R
         if new.try_exists()? {
             fs::remove_dir_all(&new)?;
         }
-        kv_wal::directory::create(&new)?;
+        kv_wal::unstable::directory::create(&new)?;
         let Survivor { plan, state, term } = survivor;
         // The node may have known a later term than that of its last entry.
         let last = EntryId::new(term.max(state.applied.term), state.applied.index);
@@ -86,9 +86,9 @@ pub(super) fn write_new<S: StateMachine>(dir: &Path, survivor: Survivor<S>) -> R
         restore::write(&new, plan.id, secret, state, levels, None)?;
         addresses::store(&new, &[])?;
         fs::create_dir(new.join(OLD))?;
-        kv_wal::directory::sync(&new)?;
+        kv_wal::unstable::directory::sync(&new)?;
         fs::rename(&new, dir.join(UNFINISHED))?;
-        Ok(kv_wal::directory::sync(dir)?)
+        Ok(kv_wal::unstable::directory::sync(dir)?)
     };
     write().map_err(|source| {
         // They may have filled the disk. If they cannot be removed now, the next attempt does it.
@@ -105,7 +105,7 @@ pub(super) fn finish(dir: &Path) -> Result<Recovered, RecoverError> {
         let log = kv_wal::scan(&dir.join("log"))?;
         let node = log.state().and_then(|blob| NodeState::decode(blob)).ok_or("the new log has no node state")?;
         fs::remove_dir(dir.join(UNFINISHED))?;
-        kv_wal::directory::sync(dir)?;
+        kv_wal::unstable::directory::sync(dir)?;
         let old_files = old_files(dir).take_while(|path| path.exists()).last().ok_or("the old files are missing")?;
         Ok(Recovered { id: node.me.id, last: log.recovery.last, old_files })
     };
@@ -116,7 +116,7 @@ pub(super) fn finish(dir: &Path) -> Result<Recovered, RecoverError> {
 pub(super) fn move_next(dir: &Path) -> io::Result<bool> {
     let Some((from, to)) = next_move(dir)? else { return Ok(false) };
     fs::rename(&from, &to)?;
-    [&to, &from].into_iter().filter_map(|path| path.parent()).try_for_each(kv_wal::directory::sync)?;
+    [&to, &from].into_iter().filter_map(|path| path.parent()).try_for_each(kv_wal::unstable::directory::sync)?;
     Ok(true)
 }
 

@@ -16,7 +16,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kv_wal::fs::RealFs;
-use kv_wal::{Damage, Report, Scan, ScannedHeader};
+use kv_wal::{Damage, Report, Scan};
 
 use super::{RecoverError, RecoveryMember, RecoveryPlan, is_unfinished};
 use crate::driver::checkpoint::directory::CheckpointDir;
@@ -119,16 +119,10 @@ impl<S: StateMachine> Survivor<S> {
 
 /// Reads the log, and refuses what [`kv_wal::Log::open`] refuses.
 fn scan(dir: &Path) -> Result<Scan, BoxError> {
-    let mut log = kv_wal::scan(dir)?;
-    let is_refused =
-        |header: &ScannedHeader| matches!(header, ScannedHeader::Version { .. } | ScannedHeader::Foreign { .. });
-    if let Some(segment) = log.segments.iter().find(|segment| is_refused(&segment.header)) {
-        return Err(
-            format!("{} was written by a newer version, or belongs to another log", segment.path.display()).into()
-        );
+    let log = kv_wal::scan(dir)?;
+    if let Some(path) = kv_wal::unstable::refused_segment(&log) {
+        return Err(format!("{} was written by a newer version, or belongs to another log", path.display()).into());
     }
-    // The entries are found without the list of batches, which can be long.
-    log.segments = Vec::new();
     Ok(log)
 }
 

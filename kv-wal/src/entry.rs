@@ -1,19 +1,4 @@
-//! The encoding of an entry, the same in the log and on the wire.
-//!
-//! The leader encodes an entry once, when it appends it. The same bytes are then in the leader's
-//! log, in AppendEntries frames, and in the logs of the followers. The checksum is computed once,
-//! and verified at every hop and every read.
-//!
-//! ```text
-//!  0        4        8               16              24              32    33
-//!  +--------+--------+---------------+---------------+---------------+-----+-------------------+
-//!  | length | crc32c |     index     |     term      |   stamp, ms   |kind | payload           |
-//!  +--------+--------+---------------+---------------+---------------+-----+-------------------+
-//!     u32      u32          u64             u64             u64         u8    `length` bytes
-//! ```
-//!
-//! All integers are little-endian. `length` counts the payload only. The checksum covers the four
-//! length bytes and everything after the checksum field, so every byte of the frame is covered.
+//! An entry, its types, and its encoding, which [`record`](crate::record) describes.
 
 use std::fmt;
 
@@ -178,7 +163,7 @@ pub enum DecodeError {
 ///
 /// ```
 /// use bytes::{Bytes, BytesMut};
-/// use kv_wal::record::{Entry, EntryId, Index, Kind, Term};
+/// use kv_wal::{Entry, EntryId, Index, Kind, Term};
 ///
 /// let mut buffer = BytesMut::new();
 /// let id = EntryId::new(Term::new(2), Index::new(7));

@@ -16,7 +16,7 @@ const BOM: char = '\u{feff}';
 /// Why a file is not text.
 ///
 /// ```
-/// use kv_wal::text::{TextError, decode};
+/// use kv_repl::unstable::text::{TextError, decode};
 ///
 /// assert_eq!(decode(b"one\ntwo\0\n"), Err(TextError::Nul { line: 2 }));
 /// ```
@@ -43,8 +43,8 @@ pub enum TextError {
 /// The text of a file. Bytes in an unknown encoding are returned unchanged, except for a BOM.
 ///
 /// ```
-/// assert_eq!(kv_wal::text::decode(b"\xff\xfeo\0k\0\r\0\n\0")?, b"ok\n");
-/// # Ok::<(), kv_wal::text::TextError>(())
+/// assert_eq!(kv_repl::unstable::text::decode(b"\xff\xfeo\0k\0\r\0\n\0")?, b"ok\n");
+/// # Ok::<(), kv_repl::unstable::text::TextError>(())
 /// ```
 ///
 /// # Errors
@@ -69,8 +69,8 @@ pub fn decode(file: &[u8]) -> Result<Vec<u8>, TextError> {
 /// Like [`decode`], for formats that require Unicode.
 ///
 /// ```
-/// assert_eq!(kv_wal::text::decode_utf8(b"\xef\xbb\xbfid = 1\r\n")?, "id = 1\n");
-/// # Ok::<(), kv_wal::text::TextError>(())
+/// assert_eq!(kv_repl::unstable::text::decode_utf8(b"\xef\xbb\xbfid = 1\r\n")?, "id = 1\n");
+/// # Ok::<(), kv_repl::unstable::text::TextError>(())
 /// ```
 ///
 /// # Errors
