@@ -4,15 +4,17 @@
 #![cfg_attr(feature = "durable", doc = include_str!("../README.md"))]
 #![cfg_attr(not(feature = "durable"), doc = "An ordered in-memory key-value state machine.")]
 #![forbid(unsafe_code)]
+#![cfg_attr(
+    not(feature = "unstable"),
+    allow(dead_code, unreachable_pub, unused_imports, reason = "only the module `unstable` exports some items")
+)]
 // Other crates show items of this one. Their links lead here if its pages are not built yet.
 #![doc(html_root_url = "https://docs.rs/kv-repl-store/latest")]
 
 mod base;
 pub mod collections;
-#[doc(hidden)]
-pub mod defrag;
-#[doc(hidden)]
-pub mod description;
+mod defrag;
+mod description;
 pub mod guides;
 mod keyspace;
 mod op;
@@ -21,23 +23,20 @@ mod persist;
 mod storage;
 mod system;
 #[cfg(any(test, feature = "testing"))]
-pub mod testing;
+mod testing;
 mod topics;
 mod types;
-#[doc(hidden)]
+#[cfg(feature = "unstable")]
 pub mod unstable;
 
 pub use base::expiry::{Expiry, ExpiryCondition};
 pub use base::kind::{Kind, WrongType};
 pub use base::limits::OpError;
-#[cfg(feature = "planted")]
-#[doc(hidden)]
-pub use base::planted;
 pub use base::space::Space;
 pub use base::version::{Version, VersionError};
 pub use keyspace::diff;
 pub use keyspace::page::Page;
-pub use keyspace::read_view::{CLOCK_HOLD_KEY, LiveRange, ReadView, end_of_prefix};
+pub use keyspace::read_view::{LiveRange, ReadView, end_of_prefix};
 pub use keyspace::store::Store;
 pub use keyspace::store_id::StoreId;
 pub use kv_wal::{EntryId, Index, Term};
@@ -54,5 +53,3 @@ pub use storage::value::{StoredValue, StoredValueRef};
 pub use topics::durable;
 pub use topics::{integrity, journal, limits, memory, transactions, values};
 pub use types::string::put::{Condition, PutManyCondition};
-#[doc(hidden)]
-pub use unstable as internal;

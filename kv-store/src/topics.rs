@@ -10,11 +10,11 @@ pub mod values {
     //! On a durable or replicated store, the handles in [`collections`](crate::collections) are
     //! easier to use. Use these ops for what the handles lack, or to apply entries yourself.
 
-    pub use crate::base::ranks::{End, random_ranks, ranks_between};
+    pub use crate::base::ranks::{End, ranks_between};
     pub use crate::op::collection::CollectionOp;
     pub use crate::op::condition::Origin;
     pub use crate::types::json::condition::PartRequirement;
-    pub use crate::types::parking::{ParkOp, Parked};
+    pub use crate::types::parking::ParkOp;
     pub use crate::types::requirement::Requirement;
 
     pub mod string {
@@ -76,11 +76,6 @@ pub mod values {
         //!
         //! To write one, use the handle [`Document`](crate::collections::Document).
 
-        #[doc(hidden)]
-        pub use crate::types::json::{
-            Binary, BinaryRef, JsonChange, JsonOp, JsonPiece, ParseError, Path, PathRef, Printer, Step, Style, TooLong,
-            Writer, are_equal,
-        };
         pub use crate::types::json::{DEPTH_MAX, DOCUMENT_BYTES_MAX, JsonKind, JsonRef, NAME_BYTES_MAX, Number};
     }
 

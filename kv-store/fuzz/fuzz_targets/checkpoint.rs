@@ -2,7 +2,7 @@
 
 #![no_main]
 
-use kv_store::testing::exercise_checkpoint;
+use kv_store::unstable::testing::exercise_checkpoint;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| exercise_checkpoint(data));

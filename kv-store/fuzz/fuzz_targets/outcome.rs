@@ -2,7 +2,7 @@
 
 #![no_main]
 
-use kv_store::testing::exercise_outcome;
+use kv_store::unstable::testing::exercise_outcome;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| exercise_outcome(data));

@@ -31,7 +31,6 @@ const CUT_AHEAD_MS_MAX: u64 = 2000;
 /// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
-#[doc(hidden)]
 pub struct HandOver {
     /// The notices of these slots wait for a later setting, which decides whether they are sent.
     pub held: Slots,

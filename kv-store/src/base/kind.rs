@@ -48,7 +48,6 @@ impl Kind {
     pub(crate) const COUNT_MAX: usize = 64;
 
     /// All kinds, each at the position `kind as u8`.
-    #[doc(hidden)]
     pub const ALL: [Kind; 7] =
         [Kind::String, Kind::Hash, Kind::List, Kind::Set, Kind::SortedSet, Kind::Stream, Kind::Json];
 
@@ -58,7 +57,6 @@ impl Kind {
     }
 
     /// The name that Redis' `TYPE` has for it.
-    #[doc(hidden)]
     pub fn name(self) -> &'static str {
         match self {
             Kind::String => "string",
@@ -72,7 +70,6 @@ impl Kind {
     }
 
     /// Its name for people.
-    #[doc(hidden)]
     pub fn full_name(self) -> &'static str {
         match self {
             Kind::SortedSet => "sorted set",

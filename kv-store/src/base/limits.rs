@@ -44,8 +44,8 @@ pub const TRANSACTION_VALUE_BYTES_MAX: usize = 64 << 20;
 /// [`Failure`](crate::transactions::Failure).
 pub const TRANSACTION_COPIED_BYTES_MAX: usize = 1 << 30;
 
-/// Ops of this total [weight](crate::Store::apply_decoded) keep the limits of a transaction.
-#[doc(hidden)]
+/// Ops of this total [weight](crate::unstable::StoreExt::apply_decoded) keep the limits of a
+/// transaction.
 pub const TRANSACTION_WEIGHT_MAX: u64 = 1 << 20;
 
 const _: () = assert!(

@@ -8,9 +8,6 @@ pub(crate) mod integer;
 pub(crate) mod kind;
 pub(crate) mod levels;
 pub(crate) mod limits;
-#[cfg(feature = "planted")]
-pub mod planted;
-#[cfg(not(feature = "planted"))]
 pub(crate) mod planted;
 pub(crate) mod ranks;
 pub(crate) mod score;

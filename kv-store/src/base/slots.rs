@@ -7,14 +7,12 @@ use std::str::FromStr;
 use thiserror::Error;
 
 /// How many hash slots there are.
-#[doc(hidden)]
 pub const SLOTS_COUNT: u16 = 16_384;
 
 /// The name of the [setting](crate::Op::SetSetting) whose first line has the [`Slots`] that a store
-/// [owns](crate::ReadView::owns). Further lines are the program's, and the last one can be a
-/// [`HandOver`](crate::unstable::HandOver). Write it only at [level 5](crate::Op#levels) or later:
-/// earlier releases ignore it.
-#[doc(hidden)]
+/// [owns](crate::unstable::ReadViewExt::owns). Further lines are the program's, and the last one
+/// can be a [`HandOver`](crate::unstable::HandOver). Write it only at [level 5](crate::Op#levels)
+/// or later: earlier releases ignore it.
 pub const SLOTS_SETTING: &[u8] = b"slots";
 
 const WORDS_COUNT: usize = SLOTS_COUNT as usize / 64;
@@ -39,14 +37,12 @@ const CRC_TABLE: [u16; 256] = {
 /// assert_eq!(slot_of(b"foo"), 12_182);
 /// assert_eq!(slot_of(b"{foo}:cart"), 12_182);
 /// ```
-#[doc(hidden)]
 pub fn slot_of(key: &[u8]) -> u16 {
     let step = |crc: u16, byte: &u8| crc << 8 ^ CRC_TABLE[usize::from((crc >> 8) as u8 ^ byte)];
     hash_tag(key).unwrap_or(key).iter().fold(0, step) % SLOTS_COUNT
 }
 
 /// The first part of a key in braces, unless that is empty.
-#[doc(hidden)]
 pub fn hash_tag(key: &[u8]) -> Option<&[u8]> {
     let start = key.iter().position(|byte| *byte == b'{')? + 1;
     let length = key[start..].iter().position(|byte| *byte == b'}')?;
@@ -64,14 +60,12 @@ pub fn hash_tag(key: &[u8]) -> Option<&[u8]> {
 /// # Ok::<(), kv_store::unstable::SlotsError>(())
 /// ```
 #[derive(Clone, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct Slots(Box<[u64; WORDS_COUNT]>);
 
 /// A text is not that of [`Slots`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("expected slots from 0 to 16383, such as 0-99,200")]
 #[non_exhaustive]
-#[doc(hidden)]
 pub struct SlotsError;
 
 impl Slots {

@@ -36,8 +36,7 @@ pub enum StepError {
 
 impl Outcome {
     /// What the message of an error adds to the name of a failure.
-    #[doc(hidden)]
-    pub fn advice(&self) -> &'static str {
+    pub(crate) fn advice(&self) -> &'static str {
         match self {
             Outcome::Invalid => {
                 "; it needs a higher feature level: start or upgrade all members, and let the level rise. \

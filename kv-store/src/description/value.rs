@@ -30,7 +30,7 @@ const EMBEDDED_BYTES_MAX: usize = 44;
 
 /// A value as its type reads it. Unlike [`Kind`], it can be matched exhaustively in other crates.
 #[derive(Clone, Copy, Debug)]
-#[expect(missing_docs, reason = "each variant is that of `Kind`")]
+#[cfg_attr(feature = "unstable", expect(missing_docs, reason = "each variant is that of `Kind`"))]
 pub enum Value<'a> {
     String(&'a [u8]),
     Hash(HashRef<'a>),

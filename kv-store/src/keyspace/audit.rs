@@ -66,8 +66,7 @@ impl ReadView {
     /// # Errors
     ///
     /// The memory of these keys, or of their neighbors, is corrupt.
-    #[doc(hidden)]
-    pub fn audit_keys(&self, keys: &[&[u8]]) -> Result<(), Corruption> {
+    pub(crate) fn audit_keys(&self, keys: &[&[u8]]) -> Result<(), Corruption> {
         self.tree.audit_keys(keys)
     }
 

@@ -11,6 +11,7 @@ impl Store {
     /// of the other hashes. Its arguments are the space, the key, and the field if it is one.
     ///
     /// ```
+    /// # use kv_store::unstable::StoreExt;
     /// use kv_store::{Condition, Expiry, Index, Op, Store};
     ///
     /// let mut store = Store::new([7; 32]);
@@ -23,8 +24,7 @@ impl Store {
     /// assert_eq!(keys, [b"k"]);
     /// # Ok::<(), kv_store::OpError>(())
     /// ```
-    #[doc(hidden)]
-    pub fn for_each_expired_at(&self, clock_ms: u64, mut visit: impl FnMut(Space, &[u8], Option<&[u8]>)) {
+    pub(crate) fn for_each_expired_at(&self, clock_ms: u64, mut visit: impl FnMut(Space, &[u8], Option<&[u8]>)) {
         if self.next_expiry_ms().is_none_or(|first_ms| first_ms > clock_ms) {
             return;
         }

@@ -68,8 +68,7 @@ impl ReadView {
     }
 
     /// The same by any formula.
-    #[doc(hidden)]
-    pub fn memory_bytes_by(&self, formula: MemoryFormula) -> u64 {
+    pub(crate) fn memory_bytes_by(&self, formula: MemoryFormula) -> u64 {
         let surcharge_bytes = match formula {
             MemoryFormula::V1 => 0,
             MemoryFormula::V2 => self.tree.surcharge_bytes() + self.others.summary().1,
@@ -79,8 +78,7 @@ impl ReadView {
 
     /// The size that tells whether a transaction has grown the state. It is that of
     /// [`MemoryFormula::V1`], so that keys can get an expiry time at the memory limit.
-    #[doc(hidden)]
-    pub fn growing_bytes(&self) -> u64 {
+    pub(crate) fn growing_bytes(&self) -> u64 {
         self.data_bytes() + self.reserved_bytes()
     }
 

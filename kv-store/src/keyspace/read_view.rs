@@ -91,6 +91,7 @@ impl ReadView {
     /// It has no secret. So all sums in its digests are zero, and it cannot become a checkpoint.
     ///
     /// ```
+    /// # use kv_store::unstable::ReadViewExt;
     /// use kv_store::{Index, Op, Outcome, ReadView, Store};
     ///
     /// let mut store = Store::new([7; 32]);
@@ -102,8 +103,7 @@ impl ReadView {
     /// assert_eq!(view.get(b"k"), store.get(b"k"));
     /// # Ok::<(), kv_store::OpError>(())
     /// ```
-    #[doc(hidden)]
-    pub fn of_pairs(clock_ms: u64, pairs: impl IntoIterator<Item = (Bytes, StoredValue)>) -> ReadView {
+    pub(crate) fn of_pairs(clock_ms: u64, pairs: impl IntoIterator<Item = (Bytes, StoredValue)>) -> ReadView {
         let mut view = ReadView::empty(None, clock_ms, None);
         for (key, stored) in pairs {
             let kind = stored.kind;
@@ -150,8 +150,7 @@ impl ReadView {
 
     /// The number of stored keys in all spaces but [`Space::SYSTEM`], and the size of their keys
     /// and values.
-    #[doc(hidden)]
-    pub fn total_len_and_bytes(&self) -> (u64, u64) {
+    pub(crate) fn total_len_and_bytes(&self) -> (u64, u64) {
         let all = self.total();
         let system = self.tree_of(Space::SYSTEM).map(Tree::total).unwrap_or_default();
         (all.count - system.count, all.bytes - system.bytes)
@@ -230,8 +229,7 @@ impl ReadView {
     }
 
     /// Whether it has the [`CLOCK_HOLD_KEY`].
-    #[doc(hidden)]
-    pub fn is_clock_held(&self) -> bool {
+    pub(crate) fn is_clock_held(&self) -> bool {
         self.tree_of(Space::SYSTEM).is_some_and(|tree| tree.get(CLOCK_HOLD_KEY).is_some())
     }
 
@@ -251,8 +249,7 @@ impl ReadView {
     /// is no such setting. Other keys are on their way from or to another store: ops treat them
     /// like all keys, but they are never evicted, and cause no
     /// [notices](crate::journal::Message::Notice).
-    #[doc(hidden)]
-    pub fn owns(&self, key: &[u8]) -> bool {
+    pub(crate) fn owns(&self, key: &[u8]) -> bool {
         self.owned_slots().is_none_or(|slots| slots.contains(slot_of(key)))
     }
 
@@ -272,8 +269,7 @@ impl ReadView {
 
     /// All settings as bytes, for a copy to which later ops will be applied: see
     /// [`Store::replace_settings`](crate::Store::replace_settings). Empty if there are none.
-    #[doc(hidden)]
-    pub fn settings_bytes(&self) -> Bytes {
+    pub(crate) fn settings_bytes(&self) -> Bytes {
         self.settings.as_ref().map_or_else(Bytes::new, |settings| settings.encode().into())
     }
 
@@ -305,8 +301,7 @@ impl ReadView {
     }
 
     /// The stored keys that begin with `prefix`, in O(log n).
-    #[doc(hidden)]
-    pub fn excerpt(&self, prefix: &[u8]) -> Excerpt {
+    pub(crate) fn excerpt(&self, prefix: &[u8]) -> Excerpt {
         self.tree.excerpt(prefix, end_of_prefix(prefix).as_deref())
     }
 
@@ -328,8 +323,7 @@ impl ReadView {
 
     /// Whether its sums and its state hash describe its keys. They do not in a view that was made
     /// [of pairs](ReadView::of_pairs), or after [`stop_hashing`](crate::Store::stop_hashing).
-    #[doc(hidden)]
-    pub fn has_sums(&self) -> bool {
+    pub(crate) fn has_sums(&self) -> bool {
         self.tree.secret().is_some_and(|secret| !secret.is_stopped())
     }
 

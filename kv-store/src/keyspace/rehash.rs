@@ -28,8 +28,7 @@ impl ReadView {
 impl Store {
     /// From now on, its sums keep their function, whatever the [settings](ReadView::hash_function)
     /// choose. This is for the replay of a log under another secret, whose sums differ anyway.
-    #[doc(hidden)]
-    pub fn keep_hash_function(&mut self) {
+    pub(crate) fn keep_hash_function(&mut self) {
         self.keeps_hash_function = true;
     }
 

@@ -40,7 +40,7 @@ pub struct Reservation {
 /// A prefix with n stored keys, which have b bytes with their values, costs
 /// `base_bytes + n * key_bytes + min(b * factor, n * scaled_bytes_max)`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "the formula explains them")]
+#[cfg_attr(feature = "unstable", expect(missing_docs, reason = "the formula explains them"))]
 pub struct Rates {
     pub base_bytes: u32,
     pub key_bytes: u32,
@@ -148,8 +148,7 @@ impl Reserved {
 impl ReadView {
     /// The part of [`memory_bytes`](ReadView::memory_bytes) that is reserved. It is 0 below
     /// level 6.
-    #[doc(hidden)]
-    pub fn reserved_bytes(&self) -> u64 {
+    pub(crate) fn reserved_bytes(&self) -> u64 {
         match &self.reserved {
             Some(reserved) if self.own_level >= SCHEMAS_SINCE => reserved.bytes,
             _ => 0,

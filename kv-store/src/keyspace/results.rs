@@ -10,11 +10,10 @@ pub(crate) type Fingerprint = [u8; 32];
 /// A result, until an op takes it.
 type Built = (Fingerprint, Mutex<Option<Collection>>);
 
-/// Keeps the results of [`Store::prepare`](crate::Store::prepare) available until an op takes them,
-/// or it is dropped.
+/// Keeps the results of [`Store::prepare`](crate::unstable::StoreExt::prepare) available until an
+/// op takes them, or it is dropped.
 #[derive(Debug)]
 #[must_use]
-#[doc(hidden)]
 pub struct Prepared {
     pub(crate) results: Vec<Arc<Built>>,
 }

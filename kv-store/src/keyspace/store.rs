@@ -153,6 +153,8 @@ impl Store {
     /// [`HashFunction`](crate::integrity::HashFunction).
     ///
     /// ```
+    /// # use kv_store::unstable::ReadViewExt;
+    /// # use kv_store::unstable::StoreExt;
     /// use kv_store::{Index, Op, Store};
     ///
     /// let (mut store, mut copy) = (Store::new([7; 32]), Store::new([7; 32]));
@@ -163,8 +165,7 @@ impl Store {
     /// assert_eq!(copy.setting(b"greeting").unwrap(), "hello");
     /// # Ok::<(), kv_store::OpError>(())
     /// ```
-    #[doc(hidden)]
-    pub fn replace_settings(&mut self, bytes: &[u8]) -> bool {
+    pub(crate) fn replace_settings(&mut self, bytes: &[u8]) -> bool {
         let settings = if bytes.is_empty() { None } else { Settings::decode(bytes) };
         let is_valid = bytes.is_empty() || settings.is_some();
         if is_valid {
@@ -176,30 +177,26 @@ impl Store {
 
     /// From now on, ops need not name the [rules](ReadView::rules) in force. This is for a
     /// [`fork`](Store::fork) on which ops are tried before they are made.
-    #[doc(hidden)]
-    pub fn ignore_rules(&mut self) {
+    pub(crate) fn ignore_rules(&mut self) {
         self.ignores_rules = true;
     }
 
     /// From now on, ops that would grow the state beyond this size are refused, whatever its memory
     /// limit is, and none evicts. This is for a [`fork`](Store::fork) on which ops are tried that
     /// will be one entry.
-    #[doc(hidden)]
-    pub fn set_trial_limit(&mut self, bytes: u64) {
+    pub(crate) fn set_trial_limit(&mut self, bytes: u64) {
         self.trial_limit_bytes = Some(bytes);
     }
 
     /// From now on, writes hash nothing. This is for a [`fork`](Store::fork) on which ops are
     /// tried. Its digests mean nothing afterwards, no [condition on a
     /// range](crate::transactions::Target::Range) holds, and it cannot become a checkpoint.
-    #[doc(hidden)]
-    pub fn stop_hashing(&mut self) {
+    pub(crate) fn stop_hashing(&mut self) {
         self.state.tree.stop_hashing();
     }
 
     /// Ends a [trial limit](Store::set_trial_limit): the memory limit applies again.
-    #[doc(hidden)]
-    pub fn clear_trial_limit(&mut self) {
+    pub(crate) fn clear_trial_limit(&mut self) {
         self.trial_limit_bytes = None;
     }
 
@@ -252,7 +249,7 @@ impl Store {
     }
 
     /// Advances the replicated clock to the timestamp of an entry, unless the clock is later
-    /// already or is [held](crate::CLOCK_HOLD_KEY). Then removes expired keys in order of
+    /// already or is held. Then removes expired keys in order of
     /// expiry time, space and key, at most [`EXPIRED_REMOVED_MAX`]. Returns how many were removed.
     ///
     /// [`Store::apply`] does this first, so only entries without a command need this call. Only the
@@ -270,16 +267,15 @@ impl Store {
 
     /// The earliest expiry time in any space, in milliseconds of the replicated clock. It may have
     /// passed: expired keys stay stored until an entry removes them. A
-    /// [held](crate::CLOCK_HOLD_KEY) clock reaches no later one.
+    /// held clock reaches no later one.
     pub fn next_expiry_ms(&self) -> Option<u64> {
         let first_ms = self.first_expiry().map(|(deadline_ms, _)| deadline_ms);
         first_ms.filter(|deadline_ms| *deadline_ms <= self.state.clock_ms || !self.is_clock_held())
     }
 
     /// The time at which TTLs of keys begin, and that streams note. It is that of the clock, or of
-    /// the last entry while the clock is [held](crate::CLOCK_HOLD_KEY).
-    #[doc(hidden)]
-    pub fn now_ms(&self) -> u64 {
+    /// the last entry while the clock is held.
+    pub(crate) fn now_ms(&self) -> u64 {
         self.state.clock_ms.max(self.stamp_ms)
     }
 
@@ -296,8 +292,7 @@ impl Store {
     /// How many changes its ops have made, as a [`Version`](crate::Version) counts them. If an
     /// entry leaves this number as it is, its op has changed no key. Each `Store` counts from
     /// zero.
-    #[doc(hidden)]
-    pub fn changes_count(&self) -> u64 {
+    pub(crate) fn changes_count(&self) -> u64 {
         self.changes_count
     }
 

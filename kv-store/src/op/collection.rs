@@ -15,6 +15,7 @@ use super::Op;
 use super::effects::{Effect, NewExpiry};
 use crate::base::expiry::Expiry;
 use crate::base::fields::{Fields, Source};
+#[cfg(feature = "durable")]
 use crate::base::kind::Kind;
 use crate::base::limits::OpError;
 use crate::base::space::Space;
@@ -73,8 +74,7 @@ pub enum CollectionOp<'a> {
     Require(Requirement<'a>),
     /// On a string, depending on its value.
     Conditional(ConditionalOp<'a>),
-    /// On a JSON document.
-    #[doc(hidden)]
+    /// On a JSON document. The handle [`Document`](crate::collections::Document) makes these.
     Json(JsonOp<'a>),
 }
 

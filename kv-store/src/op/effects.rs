@@ -15,9 +15,9 @@ use crate::types::string::put::{Condition, PutManyCondition};
 /// A write at this offset may have to fill a long gap.
 const SLOW_OFFSET_BYTES_MIN: u64 = 256 << 10;
 
-/// Something that an op may change: see [`Op::for_each_effect`].
+/// Something that an op may change: see
+/// [`for_each_effect`](crate::unstable::OpExt::for_each_effect).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum Effect<'a> {
     /// It may write or remove this key.
     Key(Space, &'a [u8], NewExpiry<'a>),
@@ -33,7 +33,6 @@ pub enum Effect<'a> {
 
 /// Where the expiry time of a written key comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum NewExpiry<'a> {
     /// The key has none afterwards.
     None,
@@ -98,6 +97,7 @@ impl<'a> Op<'a> {
     /// [earlier ones](crate::Store::parts_of), which it cannot name.
     ///
     /// ```
+    /// # use kv_store::unstable::OpExt;
     /// use kv_store::unstable::{Effect, NewExpiry};
     /// use kv_store::{Op, Space};
     ///
@@ -105,8 +105,7 @@ impl<'a> Op<'a> {
     /// Op::Take { key: b"k" }.for_each_effect(&mut |effect| effects.push(effect));
     /// assert_eq!(effects, [Effect::Key(Space::ZERO, b"k", NewExpiry::None)]);
     /// ```
-    #[doc(hidden)]
-    pub fn for_each_effect(&self, visit: &mut dyn FnMut(Effect<'a>)) {
+    pub(crate) fn for_each_effect(&self, visit: &mut dyn FnMut(Effect<'a>)) {
         self.effects_in(Space::ZERO, visit);
     }
 
@@ -165,8 +164,7 @@ impl<'a> Op<'a> {
 
     /// Whether it has the same outcome, and leaves its keys the same, whatever they were before.
     /// Only the memory limit may still refuse it.
-    #[doc(hidden)]
-    pub fn is_blind(&self) -> bool {
+    pub(crate) fn is_blind(&self) -> bool {
         match self {
             Op::Put { condition, deadline, want_previous, .. } => {
                 *condition == Condition::Always && *deadline != Expiry::Keep && !want_previous
@@ -226,8 +224,7 @@ impl<'a> Op<'a> {
 
     /// At most how many separate places of large collections the op changes. While a collection is
     /// [shared](Op::GetElements), each of them costs a copy of a few kilobytes.
-    #[doc(hidden)]
-    pub fn scattered_count(&self) -> u64 {
+    pub(crate) fn scattered_count(&self) -> u64 {
         match self {
             Op::Collection { op, .. } => op.reach().scattered_count.saturating_add(self.listed_keys() as u64),
             Op::InSpace { op, .. } | Op::UnderRules { op, .. } => op.scattered_count(),
@@ -240,8 +237,7 @@ impl<'a> Op<'a> {
 
     /// Replaces each TTL of the op, in milliseconds, by what `change` returns for it. Returns
     /// whether it has any.
-    #[doc(hidden)]
-    pub fn change_ttls(&mut self, change: &mut dyn FnMut(u64) -> u64) -> bool {
+    pub(crate) fn change_ttls(&mut self, change: &mut dyn FnMut(u64) -> u64) -> bool {
         let mut change_expiry = |expiry: &mut Expiry| {
             let Expiry::In(after_ms) = expiry else { return false };
             *after_ms = change(*after_ms);
@@ -274,8 +270,7 @@ impl<'a> Op<'a> {
     /// Makes the idle times that the op starts in consumer groups begin later, by the milliseconds
     /// that `delay` returns. It delivers and claims the same entries as before, if it is applied at
     /// `clock_ms`. Returns whether it starts any.
-    #[doc(hidden)]
-    pub fn postpone_deliveries(&mut self, clock_ms: u64, delay: &mut dyn FnMut() -> u64) -> bool {
+    pub(crate) fn postpone_deliveries(&mut self, clock_ms: u64, delay: &mut dyn FnMut() -> u64) -> bool {
         match self {
             Op::Collection { op: CollectionOp::Stream { op: StreamOp::Group { op, .. }, at_ms }, .. } => {
                 let Some(threshold_ms) = op.idle_threshold_mut() else { return false };
@@ -302,8 +297,7 @@ impl<'a> Op<'a> {
     /// the same to the same keys at a later time, and with longer TTLs: it sets expiry times
     /// without comparing them, and streams see the earlier time. Returns whether the op has
     /// changed.
-    #[doc(hidden)]
-    pub fn pin(&mut self, outcome: &Outcome, clock_ms: u64) -> bool {
+    pub(crate) fn pin(&mut self, outcome: &Outcome, clock_ms: u64) -> bool {
         match self {
             Op::ExpireIn { condition, .. } | Op::SetDeadline { condition, .. } => {
                 std::mem::take(condition) != ExpiryCondition::Always

@@ -7,8 +7,7 @@ use crate::storage::digest::HashFunction;
 
 impl ReadView {
     /// The op that switches this state to the faster hash. `None` if a function has been chosen.
-    #[doc(hidden)]
-    pub fn fast_hash_op(&self) -> Option<Op<'static>> {
+    pub(crate) fn fast_hash_op(&self) -> Option<Op<'static>> {
         if self.setting(HASH_FUNCTION_SETTING).is_some() {
             return None;
         }

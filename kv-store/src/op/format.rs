@@ -154,8 +154,7 @@ impl Op<'_> {
 
     /// Encodes [`Op::in_space`] of the bytes that [`Op::encode`] returned for an op that is allowed
     /// there.
-    #[doc(hidden)]
-    pub fn encode_in(space: Space, encoded: &[u8]) -> Vec<u8> {
+    pub(crate) fn encode_in(space: Space, encoded: &[u8]) -> Vec<u8> {
         let mut out = Vec::with_capacity(encoded.len() + 6);
         out.push(FORMAT_VERSION);
         if space != Space::ZERO {

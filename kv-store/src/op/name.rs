@@ -6,8 +6,7 @@ const OTHER: &str = "another write";
 
 impl Op<'_> {
     /// The best-known command that becomes this op.
-    #[doc(hidden)]
-    pub fn command_name(&self) -> &'static str {
+    pub(crate) fn command_name(&self) -> &'static str {
         match self {
             Op::InSpace { op, .. } => op.command_name(),
             Op::Collection { op, .. } => op.command_name().unwrap_or(OTHER),

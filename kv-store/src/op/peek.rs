@@ -16,8 +16,7 @@ const SLOW_BYTES_MIN: usize = 64 << 10;
 impl Op<'_> {
     /// Like [`Op::level`], but for the bytes that [`Op::encode`] returned. It does not decode the
     /// most frequent ops. For any other bytes, the result has no meaning.
-    #[doc(hidden)]
-    pub fn level_of(encoded: &[u8]) -> u16 {
+    pub(crate) fn level_of(encoded: &[u8]) -> u16 {
         match encoded {
             [_, TAG_PUT, flags, ..] => 1 + u16::from(flags & EXPIRY_BITS == EXPIRY_IN),
             [_, TAG_DELETE | TAG_INCREMENT | TAG_APPEND | TAG_GET, ..] | [_, TAG_PUT_MANY, 0 | 1, ..] => 1,
@@ -31,8 +30,7 @@ impl Op<'_> {
 
     /// Whether the op in the bytes that [`Op::encode`] returned can take long whatever its keys
     /// are: it is long itself, or works on a range or on many values.
-    #[doc(hidden)]
-    pub fn may_be_slow(encoded: &[u8]) -> bool {
+    pub(crate) fn may_be_slow(encoded: &[u8]) -> bool {
         match unwrapped(encoded) {
             _ if encoded.len() >= SLOW_BYTES_MIN => true,
             Some((_, TAG_PUT | TAG_DELETE | TAG_INCREMENT | TAG_APPEND | TAG_GET | TAG_PUT_MANY, _)) => false,
@@ -44,8 +42,7 @@ impl Op<'_> {
 
     /// Whether an encoded op may combine collections, and so be worth
     /// [preparing](crate::Store::prepare). It decodes only the beginning.
-    #[doc(hidden)]
-    pub fn may_combine(encoded: &[u8]) -> bool {
+    pub(crate) fn may_combine(encoded: &[u8]) -> bool {
         match unwrapped(encoded) {
             Some((_, TAG_COLLECTION, reader)) => head_of(reader).is_some_and(|(op, _)| op.reach().replaces),
             other => matches!(other, Some((_, TAG_TRANSACTION, _))),
@@ -56,8 +53,7 @@ impl Op<'_> {
     /// [`ReadView::prefetch`](crate::ReadView::prefetch). It decodes nothing after the key. Ranges,
     /// transactions and ops in other spaces than 0 have `None`. For any other bytes, the result has
     /// no meaning.
-    #[doc(hidden)]
-    pub fn first_key_of(encoded: &[u8]) -> Option<&[u8]> {
+    pub(crate) fn first_key_of(encoded: &[u8]) -> Option<&[u8]> {
         let (Space::ZERO, tag, mut reader) = unwrapped(encoded)? else { return None };
         // Flags are below 128, so they read as numbers.
         let numbers_before = match tag {

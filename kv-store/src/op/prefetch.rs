@@ -33,8 +33,7 @@ impl ReadView {
     /// Like [`prefetch`](ReadView::prefetch), for ops that are about to be applied, in the bytes
     /// that [`Op::encode`] returned. It also loads the elements that they change in large hashes,
     /// sets and sorted sets. Bytes that are no op do no harm.
-    #[doc(hidden)]
-    pub fn prefetch_ops<'a>(&self, commands: impl IntoIterator<Item = &'a [u8]>) {
+    pub(crate) fn prefetch_ops<'a>(&self, commands: impl IntoIterator<Item = &'a [u8]>) {
         let commands: Vec<_> = commands.into_iter().collect();
         // A single op has no other waits to overlap with.
         if commands.len() < 2 {

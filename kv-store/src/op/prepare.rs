@@ -53,8 +53,7 @@ impl<'a> CollectionOp<'a> {
 impl Store {
     /// How many elements an op goes through to combine collections. It tells whether the op is
     /// worth [preparing](Store::prepare).
-    #[doc(hidden)]
-    pub fn combined_count(&self, op: &Op<'_>) -> u64 {
+    pub(crate) fn combined_count(&self, op: &Op<'_>) -> u64 {
         self.combined_count_in(Space::ZERO, op)
     }
 
@@ -72,6 +71,7 @@ impl Store {
     /// If the sources are still the same when the store applies the op, that takes O(1).
     ///
     /// ```
+    /// # use kv_store::unstable::StoreExt;
     /// use kv_store::values::set::{SetOp, SetOperator};
     /// use kv_store::{Index, Outcome, Store};
     ///
@@ -84,8 +84,7 @@ impl Store {
     /// assert_eq!(store.apply(Index::new(2), 0, &union), Outcome::Length(1));
     /// # Ok::<(), kv_store::OpError>(())
     /// ```
-    #[doc(hidden)]
-    pub fn prepare(&self, command: &[u8]) -> Prepared {
+    pub(crate) fn prepare(&self, command: &[u8]) -> Prepared {
         let mut trial = self.fork();
         trial.ignore_rules();
         trial.results.own = Some(Vec::new());

@@ -254,8 +254,7 @@ impl<'a> Consumer<'a> {
 
     /// Whether a name and a time, of a consumer or of its pending entry, are those of
     /// [`NOBODY`](Self::NOBODY). A client's consumer can have the empty name too.
-    #[doc(hidden)]
-    pub fn is_nobody(name: &[u8], time_ms: u64) -> bool {
+    pub(crate) fn is_nobody(name: &[u8], time_ms: u64) -> bool {
         name == Consumer::NOBODY.name && time_ms == Consumer::NOBODY.seen_ms
     }
 

@@ -31,7 +31,8 @@ const NAME_RANGES: [(&[u8], &[u8]); 2] = [(b"parked:", b"parked;"), (b"popped:",
 /// clearing a space deletes its copies whose names begin with `parked:` or `popped:`.
 ///
 /// ```
-/// use kv_store::values::{End, ParkOp, Parked};
+/// use kv_store::values::{End, ParkOp};
+/// use kv_store::unstable::Parked;
 /// use kv_store::values::list::{ListOp, ListRef};
 /// use kv_store::{Index, Kind, Space, Store};
 ///

@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use kv_store::checkpoint::CheckpointMeta;
+use kv_store::unstable::StoreExt;
 use kv_store::{Index, Op, Outcome, Store, checkpoint};
 use proptest::collection::vec;
 use proptest::prelude::*;

@@ -4,8 +4,8 @@
 use kv_store::backup::Backup;
 use kv_store::checkpoint::CheckpointMeta;
 use kv_store::memory::EVICTION_SETTING;
+use kv_store::unstable::json::{Binary, JsonChange, JsonOp, PathRef};
 use kv_store::unstable::{Rates, Reservation};
-use kv_store::values::json::{Binary, JsonChange, JsonOp, PathRef};
 use kv_store::{EntryId, Index, Op, Outcome, Space, Store, Term, backup, checkpoint};
 
 /// More than the limit, and than the room that a cache has above it.

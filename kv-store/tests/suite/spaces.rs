@@ -8,6 +8,7 @@ use kv_store::backup::Backup;
 use kv_store::checkpoint::CheckpointMeta;
 use kv_store::journal::Event;
 use kv_store::transactions::Failure;
+use kv_store::unstable::ReadViewExt;
 use kv_store::{
     Condition, EntryId, Expiry, ExpiryCondition, Index, Op, Outcome, ReadView, Space, Store, StoredValue, Term, backup,
     checkpoint,

@@ -7,6 +7,7 @@ use std::time::Duration;
 use kv_store::backup::{self, Backup};
 use kv_store::collections::Codec;
 use kv_store::transactions::Failure;
+use kv_store::unstable::OpExt;
 use kv_store::values::stream::StreamId;
 use kv_store::{
     DurableError, DurableStore, EntryId, Index, Op, Outcome, Space, Store, Term, Transaction, TransactionOutcome,

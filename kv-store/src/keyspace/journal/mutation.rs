@@ -294,14 +294,12 @@ impl Store {
 
     /// Records no further mutations while those that were not taken exceed this
     /// [size](Mutation::bytes). One transaction can replace a huge value many times.
-    #[doc(hidden)]
-    pub fn limit_mutations(&mut self, bytes_max: usize) {
+    pub(crate) fn limit_mutations(&mut self, bytes_max: usize) {
         self.journal.mutations_bytes_max = Some(bytes_max);
     }
 
     /// Whether the mutations that were not taken have exceeded that limit, so some may be missing.
-    #[doc(hidden)]
-    pub fn has_too_many_mutations(&self) -> bool {
+    pub(crate) fn has_too_many_mutations(&self) -> bool {
         self.journal.is_full()
     }
 

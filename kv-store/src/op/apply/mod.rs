@@ -66,6 +66,7 @@ impl Store {
     /// of a transaction weighs `u64::MAX`.
     ///
     /// ```
+    /// # use kv_store::unstable::StoreExt;
     /// use kv_store::unstable::TRANSACTION_WEIGHT_MAX;
     /// use kv_store::{Index, Op, Store};
     ///
@@ -76,8 +77,7 @@ impl Store {
     /// assert!(store.apply_decoded(Index::new(2), &large, &large.encode()?).1 > TRANSACTION_WEIGHT_MAX);
     /// # Ok::<(), kv_store::OpError>(())
     /// ```
-    #[doc(hidden)]
-    pub fn apply_decoded(&mut self, index: Index, op: &Op<'_>, command: &[u8]) -> (Outcome, u64) {
+    pub(crate) fn apply_decoded(&mut self, index: Index, op: &Op<'_>, command: &[u8]) -> (Outcome, u64) {
         self.advance_clock(0);
         let mut weight = u64::MAX;
         (self.apply_entry(index, op, command, Some(&mut weight)), weight)

@@ -28,9 +28,8 @@ const PREFIX_END: &[u8] = b"part;";
 /// How long parts wait. Entries that are appended together have the same time.
 const KEPT_MS: u64 = 1000;
 
-/// All parts of a sequence: see [`Store::parts_of`].
+/// All parts of a sequence: see [`parts_of`](crate::unstable::StoreExt::parts_of).
 #[derive(Clone, Debug)]
-#[doc(hidden)]
 pub struct Parts(Vec<Bytes>);
 
 impl Parts {
@@ -60,8 +59,7 @@ fn key_of(number: u32, piece: u8) -> Vec<u8> {
 impl Store {
     /// The parts that `command` runs if it is applied next. `None` unless it is the last
     /// [`Op::Part`] of a sequence, and the store has all earlier ones.
-    #[doc(hidden)]
-    pub fn parts_of(&self, command: &[u8]) -> Option<Parts> {
+    pub(crate) fn parts_of(&self, command: &[u8]) -> Option<Parts> {
         let Parts(mut parts) = self.parts_before(Op::last_part_number_of(command)?)?;
         parts.push(Bytes::copy_from_slice(command));
         Some(Parts(parts))
@@ -84,8 +82,7 @@ impl Store {
 
     /// Removes the parts that wait. This is for a [`fork`](Store::fork) that gets the
     /// [ops](Parts::ops) of each sequence in place of its parts.
-    #[doc(hidden)]
-    pub fn drop_parts(&mut self) {
+    pub(crate) fn drop_parts(&mut self) {
         let selected = self.select(Space::SYSTEM);
         let keys: Vec<Vec<u8>> = self.stored_range(PREFIX, Some(PREFIX_END)).map(|(key, _)| key.to_vec()).collect();
         keys.iter().for_each(|key| drop(self.remove(key)));

@@ -122,7 +122,6 @@ fn is_between(number: Number, start: Bound<Number>, end: Bound<Number>) -> bool 
 
 /// Whether two values are equal, whatever the order of their members. It takes at most as long as
 /// reading `stored`, which must be part of a document.
-#[doc(hidden)]
 pub fn are_equal(stored: JsonRef<'_>, other: JsonRef<'_>, numbers: fn(Number, Number) -> bool) -> bool {
     if stored.kind() != other.kind() {
         return false;

@@ -93,8 +93,7 @@ impl JsonRef<'_> {
     /// # Errors
     ///
     /// The first error of `visit`.
-    #[doc(hidden)]
-    pub fn describe<E>(self, visit: Visit<'_, E>) -> Result<(), E> {
+    pub(crate) fn describe<E>(self, visit: Visit<'_, E>) -> Result<(), E> {
         if let Ok(whole) = self.to_binary(VALUE_BYTES_MAX) {
             return visit(JsonPiece::new(PathRef::ROOT, JsonChange::set(whole.as_ref())));
         }

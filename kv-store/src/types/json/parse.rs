@@ -44,7 +44,6 @@ impl Binary {
     }
 
     /// The same, but it stops with `None` as soon as the value exceeds `bytes_max`.
-    #[doc(hidden)]
     pub fn parse_within(text: &[u8], bytes_max: usize) -> Result<Option<Binary>, ParseError> {
         match Binary::parse_up_to(text, bytes_max) {
             Err(ParseError { reason: TOO_LARGE, .. }) => Ok(None),

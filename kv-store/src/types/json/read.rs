@@ -17,7 +17,7 @@ use crate::storage::value::StoredValueRef;
 /// To write one, use a [`Document`](crate::collections::Document).
 ///
 /// ```
-/// # use kv_store::values::json::{Binary, JsonChange, JsonOp, PathRef};
+/// # use kv_store::unstable::json::{Binary, JsonChange, JsonOp, PathRef};
 /// use kv_store::values::json::JsonRef;
 /// # use kv_store::{Index, Store};
 ///
@@ -184,8 +184,7 @@ impl<'a> JsonRef<'a> {
     }
 
     /// The child that a step leads to.
-    #[doc(hidden)]
-    pub fn child(self, step: Step<'_>) -> Option<JsonRef<'a>> {
+    pub(crate) fn child(self, step: Step<'_>) -> Option<JsonRef<'a>> {
         match step {
             Step::Member(name) => self.member(name),
             Step::Item(index) => self.item(index),
@@ -193,14 +192,12 @@ impl<'a> JsonRef<'a> {
     }
 
     /// The value that a path leads to.
-    #[doc(hidden)]
-    pub fn at(self, path: PathRef<'_>) -> Option<JsonRef<'a>> {
+    pub(crate) fn at(self, path: PathRef<'_>) -> Option<JsonRef<'a>> {
         path.steps().try_fold(self, JsonRef::child)
     }
 
     /// What the value counts against the memory limit. That takes O(n).
-    #[doc(hidden)]
-    pub fn size_bytes(self) -> u64 {
+    pub(crate) fn size_bytes(self) -> u64 {
         let size = |(key, value): (&[u8], &[u8])| (key.len() + value.len()) as u64 + ELEMENT_OVERHEAD_BYTES;
         match self.0 {
             Form::Inline(bytes) => bytes.len() as u64,
@@ -209,8 +206,7 @@ impl<'a> JsonRef<'a> {
     }
 
     /// A rough guess of its size, in O(log n).
-    #[doc(hidden)]
-    pub fn estimated_bytes(self) -> u64 {
+    pub(crate) fn estimated_bytes(self) -> u64 {
         match self.0 {
             Form::Inline(bytes) => bytes.len() as u64,
             Form::Node(node) => node.estimated_bytes(),

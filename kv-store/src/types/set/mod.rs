@@ -68,7 +68,7 @@ impl<'a> SetRef<'a> {
         self.0.range(0..u64::MAX).map(|(member, _)| member)
     }
 
-    /// Up to `count` distinct members, which [`random_ranks`] chooses.
+    /// Up to `count` distinct members, chosen at random.
     pub fn sample(self, count: u64, seed: u64) -> impl Iterator<Item = &'a [u8]> {
         random_ranks(count, self.len(), seed).filter_map(move |rank| self.nth(rank))
     }

@@ -5,7 +5,8 @@ use crate::base::stream_id::StreamId;
 use crate::op::clock_step::{clock_step, last_clock_step, last_clock_step_ms};
 use crate::storage::stream_records::IdempotencyKey;
 use crate::types::stream::{GroupOp, NewId, References, StreamOp, StreamRef};
-use crate::{CLOCK_HOLD_KEY, Space, Version};
+use crate::unstable::CLOCK_HOLD_KEY;
+use crate::{Space, Version};
 
 const DAY_MS: u64 = 86_400_000;
 const BEGIN_MS: u64 = 1000 * DAY_MS;

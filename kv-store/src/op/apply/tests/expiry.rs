@@ -281,7 +281,7 @@ fn nothing_expires_while_the_clock_is_held() {
     let (mut replica, hold) = (Replica::new(), |op: Op<'static>| op.in_space(crate::Space::SYSTEM));
     replica.put_until(b"renewed", b"", Expiry::At(1500));
     replica.put_until(b"left", b"", Expiry::At(1500));
-    replica.run(hold(put(crate::CLOCK_HOLD_KEY, b"", Condition::Always)));
+    replica.run(hold(put(crate::unstable::CLOCK_HOLD_KEY, b"", Condition::Always)));
     replica.clock_ms = 5000;
     replica.restart();
     let condition = ExpiryCondition::Always;
@@ -289,7 +289,7 @@ fn nothing_expires_while_the_clock_is_held() {
     assert_eq!((replica.deadline(b"renewed"), replica.store.next_expiry_ms()), (Some(5100), None));
     assert!(replica.store.at(9000).get(b"left").is_some());
 
-    replica.run(hold(Op::Delete { keys: vec![crate::CLOCK_HOLD_KEY] }));
+    replica.run(hold(Op::Delete { keys: vec![crate::unstable::CLOCK_HOLD_KEY] }));
     assert_eq!(replica.store.next_expiry_ms(), Some(1500));
     replica.run(Op::Clock);
     assert_eq!(replica.keys(), [b"renewed"]);

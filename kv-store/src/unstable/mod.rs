@@ -1,16 +1,23 @@
 //! What only kv-repl and kv-node need. Any release may change or remove these items.
 
+mod op;
+mod store;
+
 use bytes::Bytes;
 
 use crate::persist::backup::Backup;
 use crate::storage::value::StoredValueRef;
 
+pub use self::op::{ConsumerExt, JsonRefExt, OpExt, OutcomeExt};
+pub use self::store::{ReadViewExt, StoreExt};
 pub use crate::base::hand_over::HandOver;
 pub use crate::base::integer::parse_integer;
 pub use crate::base::levels::{CLOCK_STEPS_SINCE, LEVEL_FLOOR};
 pub use crate::base::limits::TRANSACTION_WEIGHT_MAX;
+pub use crate::base::ranks::random_ranks;
 pub use crate::base::slots::{SLOTS_COUNT, SLOTS_SETTING, Slots, SlotsError, hash_tag, slot_of};
 pub use crate::keyspace::eviction::limit_for_floor;
+pub use crate::keyspace::read_view::CLOCK_HOLD_KEY;
 pub use crate::keyspace::reservation::{Rates, Reservation, SCHEMA_PREFIX};
 pub use crate::keyspace::results::Prepared;
 pub use crate::op::apply::sequence::Parts;
@@ -19,7 +26,43 @@ pub use crate::op::effects::{Effect, NewExpiry, has_absolute_time};
 pub use crate::op::format::{UNDER_RULES_BYTES_MAX, write_under};
 pub use crate::op::peek::kind_of_op;
 pub use crate::storage::tree::{ChangedKey, Excerpt, KeyShape};
+pub use crate::types::parking::Parked;
 pub use crate::types::stream::STREAM_NAME_BYTES_MAX;
+
+pub mod defrag {
+    //! Moves the data of stores off pages that are mostly empty.
+
+    pub use crate::defrag::{Compactable, register};
+}
+
+pub mod description {
+    //! A value of any type as a sequence of pieces.
+
+    pub use crate::description::*;
+}
+
+pub mod json {
+    //! The binary form of JSON documents, and the ops on them.
+
+    pub use crate::types::json::{
+        Binary, BinaryRef, JsonChange, JsonOp, JsonPiece, ParseError, Path, PathRef, Printer, Step, Style, TooLong,
+        Writer, are_equal,
+    };
+}
+
+#[cfg(feature = "planted")]
+pub mod planted {
+    //! Known mistakes that tests switch on.
+
+    pub use crate::base::planted::{Mistake, plant};
+}
+
+#[cfg(any(test, feature = "testing"))]
+pub mod testing {
+    //! What the fuzz targets share with this crate's tests.
+
+    pub use crate::testing::{exercise_checkpoint, exercise_json, exercise_ops, exercise_outcome};
+}
 
 /// Makes the defragmentation of this process run at full speed, or at its usual pace again.
 pub fn hurry_defragmentation(is_hurried: bool) {
