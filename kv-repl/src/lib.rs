@@ -13,6 +13,10 @@
 //!
 #![doc = include_str!("../README.md")]
 #![forbid(unsafe_code)]
+#![cfg_attr(
+    not(feature = "unstable"),
+    allow(dead_code, unreachable_pub, unused_imports, reason = "only the module `unstable` exports some items")
+)]
 
 pub mod blocking;
 pub mod codec;
@@ -26,10 +30,6 @@ pub mod guides;
 #[cfg(feature = "serde")]
 pub mod json;
 pub mod message;
-#[cfg(feature = "planted")]
-#[doc(hidden)]
-pub mod planted;
-#[cfg(not(feature = "planted"))]
 mod planted;
 pub mod raft;
 #[cfg(feature = "store")]
@@ -41,7 +41,7 @@ mod text;
 mod topics;
 pub mod transport;
 pub mod types;
-#[doc(hidden)]
+#[cfg(feature = "unstable")]
 pub mod unstable;
 
 #[doc(no_inline)]
@@ -67,5 +67,3 @@ pub use store::{ReplicatedStore, StoreError};
 pub use topics::{backups, calls, changes, health, machine, marks, members, recovery, status, storage};
 pub use types::NodeId;
 pub(crate) use types::{configuration, entries, levels};
-#[doc(hidden)]
-pub use unstable as internal;

@@ -159,6 +159,7 @@ pub mod calls {
 
     pub use crate::driver::error::CallError;
     pub use crate::driver::handle::topics::Calls;
+    pub use crate::message::driver::CALL_BYTES_MAX;
 }
 
 pub mod machine {

@@ -27,7 +27,7 @@ use crate::types::Entry;
 pub const FRAME_BYTES_MAX: usize = 32 << 20;
 
 /// Longest frame accepted before the greeting, in bytes.
-pub const GREETING_BYTES_MAX: usize = 4 << 10;
+pub(crate) const GREETING_BYTES_MAX: usize = 4 << 10;
 
 /// Every accepted proposal must fit in a frame, or replication stalls.
 const _: () = assert!(PROPOSAL_BYTES_MAX + 4096 <= FRAME_BYTES_MAX, "a frame holds the longest entry and its own head");
@@ -111,12 +111,12 @@ impl Default for FrameCodec {
 impl FrameCodec {
     /// A codec for a connection to an unknown node. It accepts no frame longer than
     /// [`GREETING_BYTES_MAX`] until [`FrameCodec::greeted`] is called.
-    pub fn greeting() -> FrameCodec {
+    pub(crate) fn greeting() -> FrameCodec {
         FrameCodec { bytes_max: GREETING_BYTES_MAX }
     }
 
     /// The other end has greeted: accepts frames up to [`FRAME_BYTES_MAX`].
-    pub fn greeted(&mut self) {
+    pub(crate) fn greeted(&mut self) {
         *self = FrameCodec::default();
     }
 }

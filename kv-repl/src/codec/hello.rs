@@ -10,7 +10,7 @@ use crate::types::{ADDRESS_BYTES_MAX, Incarnation, Member, NodeId};
 /// The greeting that opens a connection. The dialing node sends it first, then the accepting one.
 ///
 /// ```
-/// use kv_repl::codec::Hello;
+/// use kv_repl::unstable::message::Hello;
 /// use kv_repl::types::{Incarnation, Member, NodeId};
 ///
 /// let from = Member::new(NodeId::new(1), Incarnation::new(0x7f3a));

@@ -3,14 +3,14 @@
 
 mod fields;
 pub(crate) mod frame;
-mod hello;
+pub(crate) mod hello;
 pub(crate) mod pieces;
 
 use bytes::{Buf, Bytes};
 
 pub use fields::Frame;
-pub use frame::{FRAME_BYTES_MAX, FrameCodec, GREETING_BYTES_MAX, WireError};
-pub use hello::Hello;
+pub use frame::{FRAME_BYTES_MAX, FrameCodec, WireError};
+pub(crate) use hello::Hello;
 
 fn take_bool(head: &mut Bytes) -> Option<bool> {
     match head.try_get_u8().ok()? {

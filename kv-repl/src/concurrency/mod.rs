@@ -32,8 +32,7 @@ mod election;
 mod error;
 mod lease;
 mod mutex;
-#[doc(hidden)]
-pub mod protocol;
+pub(crate) mod protocol;
 
 pub use self::election::{Election, Leader, Leadership};
 pub use self::error::LeaseError;

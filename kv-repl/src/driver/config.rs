@@ -100,12 +100,10 @@ pub struct ReplicaConfig {
     pub watch_bytes_max: usize,
     /// About how many bytes of recent receipts and outcomes are kept for clients outside the
     /// cluster.
-    #[doc(hidden)]
-    pub notes_bytes_max: usize,
+    pub(crate) notes_bytes_max: usize,
     /// Tells whether the process is short of memory, given the limit of the state's data. Then
     /// commands wait for a checkpoint, because that keeps the old version of what they change.
-    #[doc(hidden)]
-    pub is_memory_short: Option<fn(Option<u64>) -> bool>,
+    pub(crate) is_memory_short: Option<fn(Option<u64>) -> bool>,
     /// How often the replicas compare their states, if anything has been written: each notes its
     /// state hash at the same entry. A replica whose hash differs from the majority's refuses all
     /// requests and logs an error. The first comparison can follow the first write at once.

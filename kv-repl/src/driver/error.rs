@@ -47,7 +47,6 @@ pub enum WriteError {
     #[error("this node has stopped; the write was not applied")]
     Stopped,
     /// The client on whose behalf the task writes has given up. The write will not happen.
-    #[doc(hidden)]
     #[error("the client has given up; the write was not applied")]
     GivenUp,
 }
@@ -367,9 +366,10 @@ fn gone(from: Index, oldest: Index) -> String {
     format!("changes from entry {from} are no longer retained; the oldest retained entry is {oldest}")
 }
 
-/// Why [`Replica::applied_entries`](crate::Replica::applied_entries) has no entries.
+/// Why [`Replica::applied_entries`](crate::unstable::ReplicaExt::applied_entries) has no entries.
 ///
 /// ```
+/// # use kv_repl::unstable::ReplicaExt;
 #[doc = include_str!("../doc/ledger.md")]
 #[doc = include_str!("../doc/node.md")]
 /// let first = node.first_kept_entry();
@@ -380,7 +380,6 @@ fn gone(from: Index, oldest: Index) -> String {
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
-#[doc(hidden)]
 pub enum EntriesError {
     /// A checkpoint covers the entry, and the log has removed it. Copy the whole state instead.
     #[error("the log no longer has entry {from}; its first entry is {oldest}")]

@@ -23,6 +23,7 @@ use crate::levels::LEVEL_FLOOR;
 use crate::types::{Levels, Term};
 
 /// The floor of a cluster with this state machine.
+#[cfg_attr(not(feature = "store"), expect(clippy::extra_unused_type_parameters, reason = "only the store differs"))]
 pub(crate) fn levels<S: StateMachine>() -> Levels {
     #[cfg(feature = "store")]
     if TypeId::of::<S>() == TypeId::of::<Store>() {

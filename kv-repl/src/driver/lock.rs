@@ -13,7 +13,6 @@ use crate::types::EntryId;
 /// A command that the leader's program has computed from the state at the end of the log.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
-#[doc(hidden)]
 pub struct DerivedCommand {
     /// The encoded command.
     pub command: Bytes,
@@ -31,7 +30,6 @@ impl DerivedCommand {
 /// What became of a [`DerivedCommand`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use = "the command may have been dropped"]
-#[doc(hidden)]
 pub enum Derived<O> {
     /// It was executed, on the state that it was computed from.
     Executed(O),
@@ -44,7 +42,6 @@ pub enum Derived<O> {
 /// Why the log was not locked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
-#[doc(hidden)]
 pub enum LockError {
     /// This node is not the leader, or has stopped.
     #[error("this node is not the leader")]
@@ -58,9 +55,8 @@ pub enum LockError {
 }
 
 /// Names the commands that one lock has appended: see
-/// [`Replica::lock_log_behind`](crate::Replica::lock_log_behind).
+/// [`Replica::lock_log_behind`](crate::unstable::ReplicaExt::lock_log_behind).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct AppendId(pub(crate) u64);
 
 /// Where and when a lock was granted.

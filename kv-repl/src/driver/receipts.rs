@@ -32,7 +32,6 @@ const OUTSIDE: NodeId = NodeId::new(0);
 
 /// Names the receipts of one request to the leader of one term. Send it with the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[doc(hidden)]
 pub struct ReceiptId {
     term: Term,
     node: NodeId,
@@ -84,7 +83,6 @@ impl ReceiptId {
 
 /// What a node learns from its log about a request to the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum Receipt {
     /// A command was executed for the request, and this is the note of its receipt.
     Executed(Bytes),
@@ -95,9 +93,9 @@ pub enum Receipt {
     Unknown,
 }
 
-/// The receipts of one request: see [`Replica::expect_receipts`](crate::Replica::expect_receipts).
+/// The receipts of one request: see
+/// [`Replica::expect_receipts`](crate::unstable::ReplicaExt::expect_receipts).
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct Receipts {
     id: ReceiptId,
     leader: NodeId,

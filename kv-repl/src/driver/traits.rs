@@ -126,13 +126,11 @@ pub trait StateMachine: Sized + Send + Sync + 'static {
 
     /// A copy of an outcome, and the most memory that it can keep alive. Without it, the outcome of
     /// an owned command is not kept.
-    #[doc(hidden)]
     fn copy_outcome(_outcome: &Self::Outcome) -> Option<(Self::Outcome, u64)> {
         None
     }
 
     /// Whether a command with this outcome was refused. Then its receipt does not count.
-    #[doc(hidden)]
     fn is_failure(_outcome: &Self::Outcome) -> bool {
         false
     }
@@ -260,7 +258,6 @@ pub trait StateMachine: Sized + Send + Sync + 'static {
     }
 
     /// The limit on the size of the data, if the state has one.
-    #[doc(hidden)]
     fn memory_limit(_view: &Self::View) -> Option<u64> {
         None
     }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::types::{EntryId, Index};
 
-/// Longest request or answer of a [`Call`], in bytes.
+/// Longest request or answer of a call, in bytes.
 pub const CALL_BYTES_MAX: usize = 64 << 20;
 
 /// Asks for the level of the receiver's state machine, and for the last epoch of the sender's disk

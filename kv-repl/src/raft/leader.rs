@@ -261,7 +261,7 @@ impl Raft {
 
     /// Clients of `peer` wait for these entries, so it must hear at once when they are committed.
     /// Other commit indexes reach a follower with the next entries, or soon after. From feature
-    /// level 7 on, `peer` may also get a [`CommitGrant`](crate::message::CommitGrant) for them.
+    /// level 7 on, `peer` may also get a `CommitGrant` for them.
     pub fn hurry(&mut self, peer: Member, last: Index) {
         self.has_input = true;
         if let State::Leader(leader) = &mut self.state

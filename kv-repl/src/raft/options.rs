@@ -45,7 +45,7 @@ pub struct Options {
     /// while the entries come from the disk, but not reduced below four. A message with an entry
     /// beyond `message_bytes_max` counts once for each MiB, but two messages always fit.
     pub inflight_messages_max: usize,
-    /// Bytes of entries in one AppendEntries, at most [`PROPOSAL_BYTES_MAX`]. One entry is sent
+    /// Bytes of entries in one AppendEntries, at most 24 MiB. One entry is sent
     /// however large it is.
     pub message_bytes_max: usize,
     /// Bytes of recent entries that are kept in memory to send them to followers. Entries that are

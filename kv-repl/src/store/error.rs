@@ -1,6 +1,7 @@
 //! Errors of the replicated store.
 
 use kv_store::collections::{ElementError, StepError};
+use kv_store::unstable::OutcomeExt;
 use kv_store::{OpError, Outcome};
 use thiserror::Error;
 

@@ -21,7 +21,6 @@ const BYTES_MAX: usize = 256 << 20;
 /// What a [`Feed`] reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-#[doc(hidden)]
 pub enum FeedItem {
     /// An entry has sent this.
     Message(Message),
@@ -36,7 +35,6 @@ pub enum FeedItem {
 
 /// What has caused a [`FeedItem`]: see [`Feed::take_with_causes`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum FeedCause {
     /// The op of the entry. Messages and gaps always have this cause.
     Op,
@@ -48,8 +46,9 @@ pub enum FeedCause {
 /// applier never waits for a feed.
 ///
 /// ```
+/// # use kv_repl::unstable::ReplicatedStoreExt;
 #[doc = include_str!("../doc/store.md")]
-/// use kv_repl::internal::FeedItem;
+/// use kv_repl::unstable::FeedItem;
 /// use kv_store::journal::Message;
 /// use kv_store::Op;
 ///
@@ -62,7 +61,6 @@ pub enum FeedCause {
 /// assert_eq!(feed.take(), [FeedItem::Message(sent)]);
 #[doc = include_str!("../doc/store_end.md")]
 /// ```
-#[doc(hidden)]
 pub struct Feed {
     queue: Arc<Queue>,
     _listening: Option<Listening>,
@@ -132,8 +130,7 @@ impl fmt::Debug for Feed {
 
 impl ReplicatedStore {
     /// A feed that begins with the next entry. It [keeps the history](Self::keep_history) too.
-    #[doc(hidden)]
-    pub fn feed(&self) -> Feed {
+    pub(crate) fn feed(&self) -> Feed {
         Feed::of(&self.replica.inner.shared, self.replica.inner.watch_bytes_max)
     }
 

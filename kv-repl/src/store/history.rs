@@ -24,6 +24,7 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use kv_store::journal::{Event, Message, Recorded};
+use kv_store::unstable::StoreExt;
 use kv_store::{KeyChange, Outcome, Space, Store};
 use parking_lot::Mutex;
 use tokio::sync::Notify;

@@ -4,9 +4,9 @@ use std::io;
 
 use bytes::Bytes;
 use kv_store::checkpoint::{self, CheckpointError, CheckpointMeta, FORMAT_VERSION};
-use kv_store::description::whole_outcome;
 use kv_store::integrity::Corruption;
-use kv_store::unstable::{CLOCK_STEPS_SINCE, clock_step, last_clock_step_ms};
+use kv_store::unstable::description::whole_outcome;
+use kv_store::unstable::{CLOCK_STEPS_SINCE, OpExt, ReadViewExt, clock_step, last_clock_step_ms};
 use kv_store::{Op, Outcome, ReadView, Space, Store};
 
 use crate::driver::audit::{Audit, AuditedSlice, StateCorruption};

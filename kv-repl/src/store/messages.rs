@@ -66,23 +66,20 @@ pub(super) fn owned_bytes(message: &Message) -> usize {
 
 impl ReplicatedStore {
     /// [Keeps the history](Self::keep_history), and so many bytes of the newest messages.
-    #[doc(hidden)]
-    pub fn keep_messages(&self, bytes_max: usize) {
+    pub(crate) fn keep_messages(&self, bytes_max: usize) {
         self.with_history(|history| history.keep_messages(bytes_max));
     }
 
     /// Drops the messages and notes that this node keeps, as loading a checkpoint does.
     #[cfg(feature = "testing")]
-    #[doc(hidden)]
-    pub fn forget_messages_and_notes(&self) {
+    pub(crate) fn forget_messages_and_notes(&self) {
         let last = self.with_history(|history| history.forget_messages());
         self.replica.inner.shared.notes.lock().forget_until(last);
     }
 
     /// The wanted messages of the entries after `last`, and the last entry that this node has
     /// applied. `None` if the node does not have all of them. The applier waits for `is_wanted`.
-    #[doc(hidden)]
-    pub fn messages_after(
+    pub(crate) fn messages_after(
         &self,
         last: Index,
         is_wanted: impl FnMut(&Message) -> bool,

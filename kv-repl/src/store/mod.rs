@@ -161,8 +161,7 @@ impl ReplicatedStore {
     /// `None` while expired keys are stored. A backup has none of them, but they count against the
     /// memory limit, so a replay without them could accept a write that the cluster refused. The
     /// next entries remove them: ask again after a moment.
-    #[doc(hidden)]
-    pub fn backup_for_replay(&self) -> Option<(Backup, bytes::Bytes)> {
+    pub(crate) fn backup_for_replay(&self) -> Option<(Backup, bytes::Bytes)> {
         let cluster = self.replica.cluster().unwrap_or_default();
         let has_expired = |store: &Store| store.next_expiry_ms().is_some_and(|next| next <= store.clock_ms());
         let (view, last, state) = self.replica.copy_for_replay(|store| (!has_expired(store)).then(|| store.view()));
@@ -223,8 +222,7 @@ impl ReplicatedStore {
     /// # Errors
     ///
     /// The input cannot be read, or is a corrupt file of `Backups::write_to`.
-    #[doc(hidden)]
-    pub fn open_backup<'a>(
+    pub(crate) fn open_backup<'a>(
         input: impl std::io::Read + 'a,
         settings: &[&[u8]],
     ) -> std::io::Result<Box<dyn std::io::Read + 'a>> {

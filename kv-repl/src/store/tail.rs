@@ -5,8 +5,8 @@ use std::fmt;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use kv_store::internal::Parts;
 use kv_store::journal::{Edit, Event, ExpirySource, Mutation};
+use kv_store::unstable::Parts;
 use kv_store::{Condition, Op, Outcome, Space, Store};
 use parking_lot::Mutex;
 use thiserror::Error;
@@ -22,6 +22,7 @@ use crate::types::{Entry, Index};
 /// A change of leader leaves no gap. The applier never waits for a tail.
 ///
 /// ```
+/// # use kv_repl::unstable::ReplicatedStoreExt;
 #[doc = include_str!("../doc/store.md")]
 /// use kv_store::Op;
 ///
@@ -35,7 +36,6 @@ use crate::types::{Entry, Index};
 /// assert!(entries.iter().flat_map(|entry| entry.ops()).any(|op| matches!(op, Op::Put { .. })));
 #[doc = include_str!("../doc/store_end.md")]
 /// ```
-#[doc(hidden)]
 pub struct Tail {
     store: ReplicatedStore,
     entries: Entries,
@@ -59,7 +59,6 @@ enum Content {
 /// An entry, with what became of it. See [`Tail`].
 #[derive(Clone, Debug)]
 #[non_exhaustive]
-#[doc(hidden)]
 pub struct Applied {
     /// Its index.
     pub index: Index,
@@ -70,7 +69,8 @@ pub struct Applied {
     /// The keys that it has removed, by an op or otherwise. It may lack those that expired, and
     /// those of a space that changed as a whole.
     pub removed: Vec<(Space, Bytes)>,
-    /// What it has changed, if the tail is [one of mutations](ReplicatedStore::tail_of_mutations).
+    /// What it has changed, if the tail is [one of
+    /// mutations](crate::unstable::ReplicatedStoreExt::tail_of_mutations).
     pub mutations: Vec<Mutation>,
     /// Empty if it had no effect.
     command: Bytes,
@@ -286,15 +286,13 @@ impl fmt::Debug for Tail {
 impl ReplicatedStore {
     /// A tail that begins with the next entry, and ends when more than `bytes_max` of entries wait.
     /// It [keeps the history](Self::keep_history) too.
-    #[doc(hidden)]
-    pub fn tail(&self, bytes_max: usize) -> Tail {
+    pub(crate) fn tail(&self, bytes_max: usize) -> Tail {
         Tail { store: self.clone(), entries: self.begin_tail(bytes_max, Content::Ops) }
     }
 
     /// The same, but its entries have their [mutations](Applied::mutations), and neither ops nor
     /// removed keys. A copy that repeats these needs no state of its own to know their results.
-    #[doc(hidden)]
-    pub fn tail_of_mutations(&self, bytes_max: usize) -> Tail {
+    pub(crate) fn tail_of_mutations(&self, bytes_max: usize) -> Tail {
         Tail { store: self.clone(), entries: self.begin_tail(bytes_max, Content::Mutations) }
     }
 

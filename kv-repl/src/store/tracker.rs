@@ -95,8 +95,11 @@ impl ReplicatedStore {
     /// Calls `visit` with the events of the entries after `last` that this node has applied. It
     /// must be quick, because the applier waits. Returns `false`, without a call, if the node no
     /// longer has all of them.
-    #[doc(hidden)]
-    pub fn for_each_event_after(&self, last: Index, visit: impl FnMut(Index, kv_store::journal::Event<'_>)) -> bool {
+    pub(crate) fn for_each_event_after(
+        &self,
+        last: Index,
+        visit: impl FnMut(Index, kv_store::journal::Event<'_>),
+    ) -> bool {
         self.with_history(|history| history.for_each_event_from(last.next(), visit))
     }
 }

@@ -20,8 +20,8 @@ use crate::driver::traits::StateMachine;
 /// node.write("alice 5".to_owned()).await?;
 /// node.checkpoint().await?;
 /// node.shutdown().await;
-/// let newest = testing::newest_checkpoint(&config.dir).expect("it has just been written");
-/// testing::alter_checkpoint::<Ledger>(&newest, |ledger| ledger.0.clear())?;
+/// let newest = unstable::testing::newest_checkpoint(&config.dir).expect("it has just been written");
+/// unstable::testing::alter_checkpoint::<Ledger>(&newest, |ledger| ledger.0.clear())?;
 /// let node = Replica::<Ledger>::open(config, network.transport("one")).await?;
 /// assert!(node.local(|ledger, _| ledger.0.is_empty()), "the change went unnoticed");
 #[doc = include_str!("../doc/end.md")]
@@ -41,7 +41,7 @@ pub fn alter_checkpoint<S: StateMachine>(path: &Path, alter: impl FnOnce(&mut S)
 /// The newest checkpoint in the data directory of a node. [`alter_checkpoint`] has an example.
 ///
 /// ```
-/// assert_eq!(kv_repl::testing::newest_checkpoint("no/such/node".as_ref()), None);
+/// assert_eq!(kv_repl::unstable::testing::newest_checkpoint("no/such/node".as_ref()), None);
 /// ```
 pub fn newest_checkpoint(dir: &Path) -> Option<PathBuf> {
     let checkpoints = CheckpointDir::for_reading(&dir.join("checkpoints"), Arc::new(RealFs));

@@ -7,13 +7,12 @@
 //! | [`conformance`] | checks a state machine, a log or a transport of your own |
 //! | [`MemoryLog`], [`Counter`] | a log without a disk, and a small state machine |
 //! | [`use_clock`], [`limit_machine_level`] | a time that a test sets, and a node of an older version |
-//! | [`newest_checkpoint`], [`alter_checkpoint`] | make the state of a stopped node wrong |
 
 pub mod conformance;
 mod control;
 mod counter;
-mod divergence;
-mod ledger;
+pub(crate) mod divergence;
+pub(crate) mod ledger;
 pub mod linearizability;
 mod memory_log;
 pub mod sim;
@@ -21,8 +20,5 @@ mod summary;
 
 pub use control::{ManualClock, limit_machine_level, use_clock};
 pub use counter::Counter;
-pub use divergence::{alter_checkpoint, newest_checkpoint};
-#[doc(hidden)]
-pub use ledger::Ledger;
 pub use memory_log::MemoryLog;
 pub(crate) use summary::summary;

@@ -75,7 +75,7 @@ impl From<Mismatch> for io::Error {
 /// The peer has accepted a connection, but has closed it or was silent during the TLS handshake.
 #[derive(Debug, Error)]
 #[error("the peer did not complete the TLS handshake ({0}); it may be busy, or have no cluster key or certificate")]
-pub struct Unanswered(pub io::Error);
+pub(crate) struct Unanswered(pub io::Error);
 
 impl Unanswered {
     pub(crate) fn is_cause_of(error: &io::Error) -> bool {

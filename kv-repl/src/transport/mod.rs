@@ -6,8 +6,7 @@ use std::io;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 // For kv-node only.
-#[doc(hidden)]
-pub mod any;
+pub(crate) mod any;
 pub(crate) mod closable;
 #[cfg(feature = "tcp")]
 pub(crate) mod dialer;
@@ -15,8 +14,7 @@ pub(crate) mod dialer;
 mod lazy;
 pub mod memory;
 // For kv-node only.
-#[doc(hidden)]
-pub mod mismatch;
+pub(crate) mod mismatch;
 pub(crate) mod mux;
 #[cfg(feature = "tcp")]
 mod names;

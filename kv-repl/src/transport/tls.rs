@@ -16,7 +16,7 @@
 //! start of `main`.
 
 pub(crate) mod acceptor;
-mod certificate;
+pub(crate) mod certificate;
 pub(crate) mod config;
 mod control;
 mod handshake;
@@ -37,8 +37,6 @@ use thiserror::Error;
 use tokio::sync::{Mutex, oneshot};
 use tracing::debug;
 
-pub use self::certificate::CertificateInfo;
-pub use self::config::{client_config, describe, describe_chain, server_config};
 use self::control::Credentials;
 pub use self::control::TlsControl;
 pub use self::key::{ClusterKeyError, ClusterKeys};

@@ -42,7 +42,7 @@ impl Calls {
             let (head, body) = block.split_once('{').expect("a block");
             let mut words = head.split(|letter: char| !letter.is_alphanumeric());
             let Some(owner) = words.find(|word| TYPES.iter().any(|(name, _)| name == word)) else { continue };
-            let body = body.split("\n}").next().expect("its end").replace("#[doc(hidden)]\n    pub ", "");
+            let body = body.split("\n}").next().expect("its end");
             for item in body.split("\n    pub ").skip(1) {
                 let signature = item.split('{').next().expect("a body");
                 let Some((_, rest)) = signature.split_once("fn ") else { continue };

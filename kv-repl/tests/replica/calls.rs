@@ -7,9 +7,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 use kv_repl::Replica;
+use kv_repl::calls::CALL_BYTES_MAX;
 use kv_repl::calls::CallError;
-use kv_repl::message::CALL_BYTES_MAX;
 use kv_repl::types::NodeId;
+use kv_repl::unstable::ReplicaExt;
 use kv_store::Store;
 use tokio::sync::Notify;
 

@@ -5,8 +5,8 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use kv_repl::testing::alter_checkpoint;
 use kv_repl::types::{Index, Member};
+use kv_repl::unstable::testing::alter_checkpoint;
 use kv_repl::{ReadError, WriteError};
 use kv_store::Store;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_repl::concurrency::{Lease, Mutex, blocking};
 use kv_repl::transport::memory::MemoryNetwork;
-use kv_repl::unstable::DerivedCommand;
+use kv_repl::unstable::{DerivedCommand, ReplicaExt};
 use kv_repl::{NodeId, ReplicaConfig, ReplicatedStore};
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};

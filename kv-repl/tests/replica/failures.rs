@@ -7,6 +7,7 @@ use bytes::Bytes;
 use kv_repl::transport::memory::MemoryNetwork;
 use kv_repl::transport::tcp::Tcp;
 use kv_repl::types::NodeId;
+use kv_repl::unstable::ReplicaExt;
 use kv_repl::{Replica, ReplicaConfig, StartError, StateMachine, WriteError};
 use kv_store::Store;
 use tempfile::TempDir;

@@ -5,13 +5,13 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use kv_repl::concurrency::{Lease, LeaseError};
 use kv_repl::health::Obstacle;
-use kv_repl::internal::LockError;
 use kv_repl::testing::limit_machine_level;
 use kv_repl::transport::memory::MemoryNetwork;
 use kv_repl::types::{Entry, EntryId, NodeId, kind};
+use kv_repl::unstable::{LockError, ReplicaExt};
 use kv_repl::{Replica, ReplicaConfig, ReplicatedStore, WriteError};
-use kv_store::internal::{LEVEL_FLOOR, Rates, Reservation, SCHEMA_PREFIX};
 use kv_store::memory::EVICTION_SETTING;
+use kv_store::unstable::{LEVEL_FLOOR, Rates, Reservation, SCHEMA_PREFIX};
 use kv_store::{Condition, Expiry, Op, Outcome, Space, Store};
 
 use crate::documents::config;

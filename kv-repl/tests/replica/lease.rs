@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use kv_repl::unstable::ReplicaExt;
+
 use crate::{Cluster, PATIENCE, eventually, put, write};
 
 async fn cluster() -> Cluster {

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use kv_repl::storage::{Log, LogError, LogReader};
 use kv_repl::transport::memory::MemoryNetwork;
 use kv_repl::types::{Entry, EntryId, Index};
+use kv_repl::unstable::ReplicaExt;
 use kv_repl::{ReplicaConfig, ReplicatedStore};
 
 use crate::eventually;

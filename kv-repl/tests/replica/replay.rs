@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_repl::transport::memory::MemoryNetwork;
 use kv_repl::types::{Entry, Index, kind};
-use kv_repl::unstable::{EntriesError, Replay, ReplayError};
+use kv_repl::unstable::{EntriesError, Replay, ReplayError, ReplicaExt, ReplicatedStoreExt};
 use kv_repl::{ReplicaConfig, ReplicatedStore};
 use kv_store::backup::Backup;
 use kv_store::{Store, backup};

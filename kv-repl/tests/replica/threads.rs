@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use kv_repl::transport::memory::MemoryNetwork;
 use kv_repl::types::{Index, NodeId};
+use kv_repl::unstable::ReplicaExt;
 use kv_repl::{BoxError, Replica, ReplicaConfig, ReplicatedStore, StartError, StateMachine, blocking};
 use tempfile::TempDir;
 use tokio::time::timeout;

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use kv_repl::transport::tls::{client_config, server_config};
+use kv_repl::unstable::tls::{client_config, server_config};
 use rustls::CipherSuite;
 use rustls::crypto::CryptoProvider;
 use tokio_rustls::{TlsAcceptor, TlsConnector};

@@ -21,8 +21,7 @@ impl<S: StateMachine> Replica<S> {
     /// # Errors
     ///
     /// The log no longer has the first of these entries, or cannot read it.
-    #[doc(hidden)]
-    pub fn applied_entries(&self, from: Index, bytes_max: usize) -> Result<Vec<Entry>, EntriesError> {
+    pub(crate) fn applied_entries(&self, from: Index, bytes_max: usize) -> Result<Vec<Entry>, EntriesError> {
         let log = &self.inner.log;
         let applied = self.inner.shared.applied();
         if from > applied {
@@ -45,8 +44,7 @@ impl<S: StateMachine> Replica<S> {
     }
 
     /// The first entry that the log of this node still has.
-    #[doc(hidden)]
-    pub fn first_kept_entry(&self) -> Index {
+    pub(crate) fn first_kept_entry(&self) -> Index {
         self.inner.log.first_kept()
     }
 
@@ -54,16 +52,14 @@ impl<S: StateMachine> Replica<S> {
     /// none, as at the start of a node. Call it again as soon as they are copied. The log waits for
     /// this no longer than for a [follower](crate::ReplicaConfig::checkpoint_log_bytes) that is
     /// behind.
-    #[doc(hidden)]
-    pub fn keep_entries_after(&self, last: Option<Index>) {
+    pub(crate) fn keep_entries_after(&self, last: Option<Index>) {
         self.inner.shared.needed_after.store(last.map_or(u64::MAX, Index::get), Ordering::Release);
     }
 
     /// What `look` returns for this node's own state, with what a
     /// [`Replay`](crate::unstable::Replay) needs to begin there: the last entry in it, and the
     /// replication state, without the secret of the cluster. Commands wait while `look` runs.
-    #[doc(hidden)]
-    pub fn copy_for_replay<T>(&self, look: impl FnOnce(&S) -> T) -> (T, EntryId, Bytes) {
+    pub(crate) fn copy_for_replay<T>(&self, look: impl FnOnce(&S) -> T) -> (T, EntryId, Bytes) {
         let state = self.inner.shared.look();
         (look(&state.machine), state.applied, state.blob_without_secret())
     }

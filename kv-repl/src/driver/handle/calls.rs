@@ -90,8 +90,7 @@ impl<S: StateMachine> Replica<S> {
     ///
     /// Requests that begin with `\0kv-` are those of kv-node's embedded server. They never reach
     /// the function of `Calls::serve`.
-    #[doc(hidden)]
-    pub fn serve_calls_with_prefix(
+    pub(crate) fn serve_calls_with_prefix(
         &self,
         prefix: &'static [u8],
         handler: impl Fn(NodeId, Bytes) -> BoxFuture<'static, Bytes> + Send + Sync + 'static,

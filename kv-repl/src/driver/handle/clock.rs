@@ -7,8 +7,7 @@ use crate::types::Index;
 impl<S: StateMachine> Replica<S> {
     /// How far [`Replica::clock_ms`] may be behind the true time, in milliseconds. It can jump
     /// forward by as much. `None` until this node knows the clocks of a majority.
-    #[doc(hidden)]
-    pub fn clock_lag_ms(&self) -> Option<u64> {
+    pub(crate) fn clock_lag_ms(&self) -> Option<u64> {
         self.inner.shared.time.lag_ms_at(self.inner.host.monotonic())
     }
 }

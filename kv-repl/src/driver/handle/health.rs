@@ -51,8 +51,7 @@ impl<S: StateMachine> Health<'_, S> {
 
     /// Whether the state may have half of a command. If not, every earlier look has seen a whole
     /// one.
-    #[doc(hidden)]
-    pub fn is_poisoned(&self) -> bool {
+    pub(crate) fn is_poisoned(&self) -> bool {
         self.replica.inner.shared.lifecycle.is(Stage::Poisoned)
     }
 

@@ -20,9 +20,8 @@ use crate::types::{NodeId, Term};
 /// So many bytes of commands get another write timeout.
 const BYTES_PER_TIMEOUT: usize = 8 << 20;
 
-/// The right to append the next entries of the log: see [`Replica::lock_log`]. Dropping it lets
-/// other writes go on.
-#[doc(hidden)]
+/// The right to append the next entries of the log: see
+/// [`lock_log`](crate::unstable::ReplicaExt::lock_log). Dropping it lets other writes go on.
 pub struct LogLock<S: StateMachine> {
     replica: Replica<S>,
     request: LockRequest,
@@ -39,6 +38,7 @@ impl<S: StateMachine> Replica<S> {
     /// later, unless one of them was appended.
     ///
     /// ```
+    /// # use kv_repl::unstable::ReplicaExt;
     #[doc = include_str!("../../doc/ledger.md")]
     #[doc = include_str!("../../doc/node.md")]
     /// # use kv_repl::unstable::{Derived, DerivedCommand};
@@ -58,8 +58,7 @@ impl<S: StateMachine> Replica<S> {
     /// # Errors
     ///
     /// See [`LockError`].
-    #[doc(hidden)]
-    pub async fn lock_log(&self, hold_max: Duration) -> Result<LogLock<S>, LockError> {
+    pub(crate) async fn lock_log(&self, hold_max: Duration) -> Result<LogLock<S>, LockError> {
         let locked = async {
             let mut core = self.inner.shared.core.subscribe();
             if core.wait_for(|core| core.role != Role::Leader || core.has_floor).await.ok()?.role != Role::Leader {
@@ -87,6 +86,7 @@ impl<S: StateMachine> Replica<S> {
     /// commands were dropped or are no longer the end of the log, or if the term has ended.
     ///
     /// ```
+    /// # use kv_repl::unstable::ReplicaExt;
     #[doc = include_str!("../../doc/ledger.md")]
     #[doc = include_str!("../../doc/node.md")]
     /// # use kv_repl::unstable::{Derived, DerivedCommand};
@@ -105,8 +105,7 @@ impl<S: StateMachine> Replica<S> {
     /// assert!(matches!(node.local(|ledger, _| ledger.0["alice"]), 5 | 6));
     #[doc = include_str!("../../doc/end.md")]
     /// ```
-    #[doc(hidden)]
-    pub async fn lock_log_behind(&self, earlier: AppendId, hold_max: Duration) -> Option<LogLock<S>> {
+    pub(crate) async fn lock_log_behind(&self, earlier: AppendId, hold_max: Duration) -> Option<LogLock<S>> {
         let (request, grant) = LockRequest::send(&self.inner.core, hold_max, Some(earlier));
         Some(LogLock { replica: self.clone(), grant: grant.await.ok()?, request })
     }
@@ -120,15 +119,13 @@ impl<S: StateMachine> Replica<S> {
     /// can be.
     ///
     /// Returns `None` if this node knows no leader.
-    #[doc(hidden)]
-    pub fn expect_receipts(&self) -> Option<Receipts> {
+    pub(crate) fn expect_receipts(&self) -> Option<Receipts> {
         expect_receipts(&self.inner.shared, self.inner.me.id)
     }
 
     /// How long a write or call of this node waits: see
     /// [`ReplicaConfig::write_timeout`](crate::ReplicaConfig::write_timeout).
-    #[doc(hidden)]
-    pub fn write_timeout(&self) -> Duration {
+    pub(crate) fn write_timeout(&self) -> Duration {
         self.inner.write_timeout
     }
 }
@@ -174,7 +171,8 @@ impl<S: StateMachine> LogLock<S> {
     }
 
     /// Like [`append`](LogLock::append), but the commands are on their way when it returns. Returns
-    /// their name for [`Replica::lock_log_behind`], and their outcomes.
+    /// their name for [`lock_log_behind`](crate::unstable::ReplicaExt::lock_log_behind), and their
+    /// outcomes.
     pub fn begin_append(
         self,
         commands: Vec<DerivedCommand>,

@@ -157,9 +157,8 @@ impl<S: StateMachine> Replica<S> {
     /// A handle for tasks that end with the node, such as those of a server. It does not keep the
     /// node running. Its [`local`](Replica::local) also shows a poisoned state, so that those tasks
     /// can wind down: they must not serve that state.
-    #[doc(hidden)]
     #[must_use]
-    pub fn for_background(&self) -> Replica<S> {
+    pub(crate) fn for_background(&self) -> Replica<S> {
         Replica::background(self.inner.clone())
     }
 
@@ -308,8 +307,7 @@ impl<S: StateMachine> Replica<S> {
     /// Whether this node's state has every write that any node has confirmed before this call,
     /// because the node leads and has a lease: see [`Consistency::Lease`]. Then [`Replica::local`]
     /// needs no [`Replica::barrier`] before it. False if the node does not know.
-    #[doc(hidden)]
-    pub fn is_current(&self) -> bool {
+    pub(crate) fn is_current(&self) -> bool {
         let shared = &self.inner.shared;
         let has_lease = shared.lease.needed(self.inner.host.monotonic()).is_some_and(|index| index <= shared.applied());
         has_lease && !shared.lifecycle.has_reached(Stage::Stopped) && shared.may_serve() && self.inner.gate.is_open()
@@ -370,8 +368,7 @@ impl<S: StateMachine> Replica<S> {
 
     /// Whether the bootstrap record in this node's state names its disk. Unlike
     /// [`Replica::has_bootstrapped`], this stays true after a restart.
-    #[doc(hidden)]
-    pub fn is_founder(&self) -> bool {
+    pub(crate) fn is_founder(&self) -> bool {
         self.inner.shared.look().bootstrap.as_ref().is_some_and(|record| record.configuration.is_voter(self.inner.me))
     }
 
@@ -458,14 +455,12 @@ impl<S: StateMachine> Replica<S> {
 
     /// How long this node took to apply the entries after its newest checkpoint. Its next start
     /// takes about as long for them, unless a [checkpoint](Replica::checkpoint) is written before.
-    #[doc(hidden)]
-    pub fn replay_time(&self) -> Duration {
+    pub(crate) fn replay_time(&self) -> Duration {
         self.inner.shared.replay_time()
     }
 
     /// The data directory of this node.
-    #[doc(hidden)]
-    pub fn dir(&self) -> &Path {
+    pub(crate) fn dir(&self) -> &Path {
         &self.inner.dir
     }
 
@@ -523,8 +518,7 @@ impl<S: StateMachine> Replica<S> {
 
     /// The last entry that the log of each node has durably. A leader knows this of all members,
     /// from their acknowledgements. Another node knows it of itself only.
-    #[doc(hidden)]
-    pub async fn durable(&self) -> Vec<(NodeId, Index)> {
+    pub(crate) async fn durable(&self) -> Vec<(NodeId, Index)> {
         let (reply, answer) = oneshot::channel();
         self.inner.core.tell(NodeEvent::AskedDurable(reply));
         answer.await.unwrap_or_default()

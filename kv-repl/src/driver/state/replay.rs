@@ -15,6 +15,7 @@ use crate::types::{Configuration, Entry, EntryId, kind};
 /// [entries][entries] after it. Equal entries give an equal state, whichever nodes they come from.
 ///
 /// ```
+/// # use kv_repl::unstable::ReplicaExt;
 #[doc = include_str!("../../doc/ledger.md")]
 #[doc = include_str!("../../doc/node.md")]
 /// node.write("alice 5".to_owned()).await?;
@@ -29,9 +30,8 @@ use crate::types::{Configuration, Entry, EntryId, kind};
 #[doc = include_str!("../../doc/end.md")]
 /// ```
 ///
-/// [copy]: crate::Replica::copy_for_replay
-/// [entries]: crate::Replica::applied_entries
-#[doc(hidden)]
+/// [copy]: crate::unstable::ReplicaExt::copy_for_replay
+/// [entries]: crate::unstable::ReplicaExt::applied_entries
 pub struct Replay<S> {
     state: Replicated<S>,
 }
@@ -39,7 +39,6 @@ pub struct Replay<S> {
 /// Why an entry could not be applied. The state is unchanged. See [`Replay`] for an example.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
-#[doc(hidden)]
 pub enum ReplayError {
     /// The entry does not follow the last one.
     #[error("entry {found} does not follow entry {last}")]
@@ -59,7 +58,7 @@ pub enum ReplayError {
 
 impl<S: StateMachine> Replay<S> {
     /// Begins with a copy: the state machine, the last entry in it, and the replication state that
-    /// [`copy_for_replay`](crate::Replica::copy_for_replay) returned with it.
+    /// [`copy_for_replay`](crate::unstable::ReplicaExt::copy_for_replay) returned with it.
     ///
     /// # Errors
     ///

@@ -229,7 +229,7 @@ impl<W: Write> Write for Cancellable<'_, W> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::Ledger;
+    use crate::testing::ledger::Ledger;
 
     /// Earlier releases compute it from the state itself.
     #[test]

@@ -165,8 +165,7 @@ impl<W: Workload> Cluster<W> {
         known_ms.unwrap_or_else(|| self.0.wall_clock(process.node).as_millis() as u64)
     }
 
-    /// As [`Replica::clock_lag_ms`](crate::Replica::clock_lag_ms).
-    #[doc(hidden)]
+    /// How far the cluster's clock on this node may be behind the true time, if the node knows.
     pub fn clock_lag_ms(&self, process: Process) -> Option<u64> {
         self.node(process).shared().time.lag_ms_at(self.0.machines[process.node].clock.local(self.0.now))
     }
@@ -220,18 +219,15 @@ impl<W: Workload> Cluster<W> {
     }
 }
 
+/// Follows the mutations of a simulated node. The returned function is the
+/// [`take`](crate::unstable::Tail::take) of that tail.
 #[cfg(feature = "store")]
-impl<W: Workload<Machine = kv_store::Store>> Cluster<W> {
-    /// As [`ReplicatedStore::tail_of_mutations`](crate::ReplicatedStore::tail_of_mutations). The
-    /// function is its [`take`](crate::unstable::Tail::take).
-    #[doc(hidden)]
-    pub fn tail_of_mutations(
-        &self,
-        process: Process,
-        bytes_max: usize,
-    ) -> impl Fn() -> Result<Vec<crate::store::Applied>, crate::store::TailError> + use<W> {
-        crate::store::Tail::of_simulated(self.node(process).shared(), bytes_max)
-    }
+pub fn tail_of_mutations<W: Workload<Machine = kv_store::Store>>(
+    cluster: &Cluster<W>,
+    process: Process,
+    bytes_max: usize,
+) -> impl Fn() -> Result<Vec<crate::store::Applied>, crate::store::TailError> + use<W> {
+    crate::store::Tail::of_simulated(cluster.node(process).shared(), bytes_max)
 }
 
 impl<O> Submitted<O> {

@@ -24,7 +24,7 @@
 
 mod bootstrap;
 mod clients;
-mod cluster;
+pub(crate) mod cluster;
 mod commitment;
 mod disk;
 mod event;

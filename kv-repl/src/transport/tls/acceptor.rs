@@ -28,7 +28,7 @@ pub struct Acceptor {
 }
 
 impl Acceptor {
-    /// Takes the arguments of [`server_config`](super::server_config).
+    /// Takes the arguments of [`server_config`](super::config::server_config).
     ///
     /// # Errors
     ///

@@ -16,10 +16,10 @@ const EXTENSIONS: u8 = 0xa3;
 /// 2.5.29.17
 const SUBJECT_ALT_NAME: &[u8] = &[0x55, 0x1d, 0x11];
 
-/// What an operator needs to know of a certificate: see [`describe`](super::describe).
+/// What an operator needs to know of a certificate: see [`describe`](super::config::describe).
 ///
 /// ```
-/// use kv_repl::transport::tls::{CertificateInfo, describe};
+/// use kv_repl::unstable::tls::{CertificateInfo, describe};
 ///
 /// let pem = rcgen::generate_simple_self_signed(["db1".to_owned()])?.cert.pem();
 /// let info: CertificateInfo = describe(pem.as_bytes())?;

@@ -25,7 +25,7 @@ const KEY_TYPES: &str = "Supported are RSA with 2048 to 4096 bits, P-256, P-384 
 /// show a certificate that one of them has issued. All in PEM.
 ///
 /// ```
-/// use kv_repl::transport::tls::server_config;
+/// use kv_repl::unstable::tls::server_config;
 ///
 /// let own = rcgen::generate_simple_self_signed(["db1".to_owned()])?;
 /// let (certificates, key) = (own.cert.pem(), own.signing_key.serialize_pem());
@@ -75,7 +75,7 @@ pub(super) fn server_config_with(
 /// is the certificate that the client shows, and its key. All in PEM.
 ///
 /// ```
-/// use kv_repl::transport::tls::client_config;
+/// use kv_repl::unstable::tls::client_config;
 ///
 /// let authority = rcgen::generate_simple_self_signed(["db1".to_owned()])?.cert.pem();
 /// assert!(client_config(authority.as_bytes(), None).is_ok());
@@ -113,7 +113,7 @@ pub fn describe(certificates: &[u8]) -> Result<CertificateInfo, TlsError> {
 /// one issuer, the one that expires last counts.
 ///
 /// ```
-/// use kv_repl::transport::tls::describe_chain;
+/// use kv_repl::unstable::tls::describe_chain;
 ///
 /// let pem = rcgen::generate_simple_self_signed(["db1".to_owned()])?.cert.pem();
 /// let end = describe_chain(pem.as_bytes(), None)?.iter().map(|one| one.not_after).min();

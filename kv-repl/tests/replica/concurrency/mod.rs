@@ -11,6 +11,7 @@ use futures::{FutureExt, StreamExt};
 use kv_repl::concurrency::{Election, LEASE_TTL_MAX, LEASE_TTL_MIN, Lease, LeaseError, Mutex, MutexGuard, blocking};
 use kv_repl::transport::memory::MemoryNetwork;
 use kv_repl::{Op, Outcome, ReplicaConfig, ReplicatedStore, StoreError};
+use kv_store::unstable::StoreExt;
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 

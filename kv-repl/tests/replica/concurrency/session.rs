@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_repl::StoreError;
-use kv_repl::concurrency::protocol::{Grant, Next, Session, Write};
 use kv_repl::concurrency::{LEASE_BYTES_MAX, LEASE_KEYS_MAX, LeaseError};
+use kv_repl::unstable::leases::{Grant, Next, Session, Write};
 use kv_store::{Index, Op, Outcome, Store, Transaction};
 
 const TTL: Duration = Duration::from_secs(30);

@@ -24,7 +24,6 @@ fn add_documented(path: &Path, methods: &mut BTreeSet<String>) {
     }
 
     let mut owner = "";
-    let mut is_hidden = false;
     let source = fs::read_to_string(path).expect("readable");
     for line in source.lines() {
         if let Some(rest) = line.strip_prefix("impl") {
@@ -32,12 +31,10 @@ fn add_documented(path: &Path, methods: &mut BTreeSet<String>) {
             owner = first_word(name.trim_start().trim_start_matches("crate::"));
         }
         if let Some((_, name)) = line.strip_prefix("    pub ").and_then(|item| item.split_once("fn "))
-            && !is_hidden
             && !OTHER_TYPES.contains(&owner)
         {
             methods.insert(format!("{owner}::{}", first_word(name)));
         }
-        is_hidden = line.trim() == "#[doc(hidden)]" || (is_hidden && line.trim().starts_with(['#', '/']));
     }
 }
 

@@ -3,7 +3,8 @@
 use std::fs;
 use std::path::Path;
 
-use kv_repl::backups::{InitialState, RestoreError, SavedState};
+use kv_repl::backups::SavedState;
+use kv_repl::backups::{InitialState, RestoreError};
 use kv_repl::health::Obstacle;
 use kv_repl::recovery::RecoverOptions;
 use kv_repl::testing::MemoryLog;

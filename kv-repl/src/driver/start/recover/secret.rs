@@ -22,8 +22,7 @@ impl<S: StateMachine> Replica<S> {
     ///
     /// The directory belongs to another cluster, or neither a checkpoint nor the first entry of the
     /// log can be read.
-    #[doc(hidden)]
-    pub fn read_secret(dir: &Path, cluster: [u8; 32]) -> io::Result<[u8; 32]> {
+    pub(crate) fn read_secret(dir: &Path, cluster: [u8; 32]) -> io::Result<[u8; 32]> {
         let checkpoints = CheckpointDir::for_reading(&dir.join("checkpoints"), Arc::new(RealFs));
         let in_checkpoint = checkpoints.newest_replication_state().ok().flatten().and_then(|state| state.bootstrap());
         let record = match in_checkpoint {
