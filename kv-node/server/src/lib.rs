@@ -1,83 +1,57 @@
 #![doc = include_str!("../README.md")]
 #![forbid(unsafe_code)]
-#![allow(rustdoc::private_intra_doc_links, reason = "the pages of the hidden modules are for contributors")]
+#![cfg_attr(
+    not(feature = "unstable"),
+    allow(dead_code, unreachable_pub, unused_imports, reason = "only the module `unstable` exports some items")
+)]
+#![cfg_attr(
+    feature = "unstable",
+    allow(missing_docs, rustdoc::private_intra_doc_links, reason = "the pages of `unstable` are for contributors")
+)]
 
-// The command line uses the hidden modules. They are no API: any release may change them.
-#[doc(hidden)]
-pub mod access;
-#[doc(hidden)]
-pub mod auth;
-#[doc(hidden)]
-pub mod backend;
-#[doc(hidden)]
-pub mod clients;
-#[doc(hidden)]
-pub mod command;
-#[doc(hidden)]
-pub mod export;
-#[doc(hidden)]
-pub mod http;
-#[doc(hidden)]
-pub mod monitor;
-#[doc(hidden)]
-pub mod node;
-#[doc(hidden)]
-pub mod options;
-#[doc(hidden)]
-pub mod ownership;
-#[doc(hidden)]
-pub mod planted;
-#[doc(hidden)]
-pub mod pubsub;
-#[doc(hidden)]
-pub mod replication;
-#[doc(hidden)]
-pub mod shards;
-#[cfg(feature = "testing")]
-#[doc(hidden)]
-pub mod simulated;
-#[doc(hidden)]
-pub mod spec;
-#[doc(hidden)]
-pub mod status;
-
+mod access;
 mod assemble;
+mod auth;
+mod backend;
 mod blocking;
 mod calls;
+mod clients;
+mod command;
 mod eviction;
 mod executor;
+mod export;
+mod http;
 mod indexes;
 mod jobs;
+mod monitor;
+mod node;
+mod options;
+mod ownership;
+mod planted;
 mod process;
+mod pubsub;
+mod replication;
 mod sentinel;
 mod session;
+mod shards;
+#[cfg(feature = "testing")]
+mod simulated;
+mod spec;
+mod status;
 mod system;
 
 pub mod embedded;
 pub mod server;
 #[cfg(feature = "testing")]
 pub mod testing;
+#[cfg(feature = "unstable")]
+pub mod unstable;
 
-#[doc(inline)]
-pub use auth::peers::PeerProtection;
-#[doc(inline)]
 pub use backend::{AnswerCall, Backend, CallRefused, MakeCall, Membership};
 #[doc(inline)]
-pub use kv_node_archive::ArchiveStatus;
-#[doc(inline)]
 pub use kv_node_resp::REDIS_VERSION;
-#[doc(inline)]
 pub use node::Node;
-#[doc(inline)]
 pub use options::{About, CLIENTS_COUNT_MAX, FollowerMode, NodeOptions};
-#[doc(inline)]
-pub use status::conditions::Condition;
-#[doc(inline)]
-pub use status::import::ImportStatus;
-#[doc(inline)]
-pub use status::memory::MemoryStatus;
-#[doc(inline)]
-pub use status::{NodeStatus, PeerAddress};
 
 /// The Redis serialization protocol (RESP), versions 2 and 3.
 ///
