@@ -41,6 +41,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use kv_repl::ReplicatedStore;
 use kv_repl::types::Member;
+use kv_repl::unstable::ReplicaExt;
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::task::{AbortHandle, JoinSet};

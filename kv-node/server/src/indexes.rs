@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use kv_node_search::{Definition, Figures, Index, Indexer, Limits, Progress, Question, catalog};
 use kv_store::ReadView;
+use kv_store::unstable::ReadViewExt;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;

@@ -41,16 +41,14 @@ pub struct NodeOptions {
     /// Most clients at a time. Further ones get an error and are disconnected.
     pub clients_count_max: usize,
     /// The file descriptors that are left for [connections beyond that](crate::clients::places).
-    #[doc(hidden)]
-    pub spare_files_count: usize,
+    pub(crate) spare_files_count: usize,
     /// Most bytes of replies that wait for one client to read them. Beyond that its requests wait,
     /// up to a quarter as many bytes; then it is disconnected. A single reply may be longer.
     pub unread_bytes_max: usize,
     /// The same for all clients together.
     pub unread_bytes_total_max: usize,
     /// The limit on the messages that wait for one client. `CONFIG SET` changes it.
-    #[doc(hidden)]
-    pub message_limit: Arc<RwLock<MessageLimit>>,
+    pub(crate) message_limit: Arc<RwLock<MessageLimit>>,
     /// Address at which clients on other machines reach this node, if it differs from
     /// [`About::client_address`].
     pub advertised_address: Option<String>,
@@ -87,35 +85,27 @@ pub struct NodeOptions {
     /// its role. Ignored with [`FollowerMode::Redirect`]: cluster clients need the true roles.
     pub reports_as_primary: bool,
     /// Set if the node belongs to one shard of several.
-    #[doc(hidden)]
-    pub shard: Option<ShardOptions>,
+    pub(crate) shard: Option<ShardOptions>,
     /// Whether commands that change data, settings or members are refused.
     pub(crate) is_read_only: bool,
     /// Whether the users cannot be changed, because another program writes to the store too.
     pub(crate) has_fixed_users: bool,
     /// The port on which the node is a Sentinel and nothing else.
-    #[doc(hidden)]
-    pub sentinel_port: Option<u16>,
+    pub(crate) sentinel_port: Option<u16>,
     /// The name under which Sentinel clients find the leader.
     pub sentinel_name: String,
     /// Whether the cluster's feature level rises only on request. The status tells it.
-    #[doc(hidden)]
-    pub holds_upgrade: bool,
+    pub(crate) holds_upgrade: bool,
     /// What `KV.STATUS SETUP` reports of the command line.
-    #[doc(hidden)]
-    pub configured: Configured,
+    pub(crate) configured: Configured,
     /// Certificates for clients.
-    #[doc(hidden)]
-    pub tls: Option<ClientTls>,
+    pub(crate) tls: Option<ClientTls>,
     /// How the peer port is protected. The status tells it.
-    #[doc(hidden)]
-    pub peer_security: PeerSecurity,
+    pub(crate) peer_security: PeerSecurity,
     /// Clients must give one of these before anything else.
-    #[doc(hidden)]
-    pub passwords: Option<Passwords>,
+    pub(crate) passwords: Option<Passwords>,
     /// The archive of the cluster.
-    #[doc(hidden)]
-    pub archive: Option<Arc<Archive>>,
+    pub(crate) archive: Option<Arc<Archive>>,
 }
 
 /// What the command line tells the server for `KV.STATUS SETUP`.

@@ -82,8 +82,12 @@ async fn accept(listener: &Listener) -> io::Result<Stream> {
 
 /// Like [`run`], for one of the ports of `kv-node serve`. The future is boxed, so that the sessions
 /// are compiled only in this crate, and not again in each one that polls it.
-#[doc(hidden)]
-pub fn run_port(listener: Listener, port: Port, node: Arc<Node>, stop: CancellationToken) -> BoxFuture<'static, ()> {
+pub(crate) fn run_port(
+    listener: Listener,
+    port: Port,
+    node: Arc<Node>,
+    stop: CancellationToken,
+) -> BoxFuture<'static, ()> {
     Box::pin(accept_clients(listener, port, node, stop))
 }
 

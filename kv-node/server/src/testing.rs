@@ -44,10 +44,6 @@ use crate::backend::wall_clock_ms;
 use crate::embedded::{self, Server};
 use crate::options::NodeOptions;
 
-#[doc(hidden)]
-pub use crate::executor::AROUND_JOB;
-#[doc(hidden)]
-pub use crate::session::read_token_and_item;
 use crate::system::can_share_address;
 
 /// How long a method waits before it panics.

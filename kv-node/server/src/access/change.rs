@@ -1,7 +1,7 @@
 //! Changes of the users, which go through the log.
 
 use bytes::Bytes;
-use kv_node_resp::Frame;
+use kv_node_resp::{Frame, FrameExt};
 use kv_store::{Op, Outcome, Space};
 
 use super::Access;

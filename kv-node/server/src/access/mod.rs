@@ -7,8 +7,8 @@ pub(crate) mod kill;
 pub(crate) mod login;
 pub(crate) mod login_checks;
 mod password_file;
-pub mod protection;
-pub mod reset;
+pub(crate) mod protection;
+pub(crate) mod reset;
 pub(crate) mod rules;
 
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! Who may connect, and what they may do: users, passwords and certificates.
 
-pub mod client_tls;
+pub(crate) mod client_tls;
 mod handshakes;
-pub mod passwords;
-pub mod peers;
+pub(crate) mod passwords;
+pub(crate) mod peers;
 mod refused_tls;
-pub mod users;
+pub(crate) mod users;

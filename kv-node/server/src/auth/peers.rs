@@ -4,7 +4,7 @@ use kv_repl::transport::tls::TlsControl;
 use serde::{Deserialize, Serialize};
 
 /// How a node protects its connections with other nodes, in
-/// [`NodeStatus::peer_protection`](crate::NodeStatus::peer_protection).
+/// [`NodeStatus::peer_protection`](crate::status::NodeStatus::peer_protection).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::join_all;
 use kv_repl::status::ReplicaStatus;
+use kv_repl::unstable::ReplicaExt;
 use kv_repl::{NodeId, Replica};
 use kv_store::Store;
 use parking_lot::Mutex;

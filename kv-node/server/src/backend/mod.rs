@@ -3,9 +3,9 @@
 //! The replica implements it. The tests of the commands use a replica too, with faults around it.
 
 pub(crate) mod embedded;
-pub mod server;
+pub(crate) mod server;
 #[cfg(feature = "testing")]
-pub mod testing;
+pub(crate) mod testing;
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -20,7 +20,7 @@ use kv_repl::marks::Mark;
 use kv_repl::members::{LevelError, MembershipError, TransferError};
 use kv_repl::status::{ReplicaStatus, Stats};
 use kv_repl::types::Levels;
-use kv_repl::unstable::clock_ms_for;
+use kv_repl::unstable::{HealthExt, ReplicaExt, clock_ms_for};
 use kv_repl::{Consistency, NodeId, ReadError, Replica, ReplicatedStore, Role, WriteError};
 use kv_store::backup::Backup;
 use kv_store::integrity::Corruption;
@@ -303,7 +303,7 @@ impl Backend for Replica<Store> {
     }
 
     fn is_current(&self) -> bool {
-        Replica::is_current(self)
+        ReplicaExt::is_current(self)
     }
 
     fn read(&self, look: &mut dyn FnMut(&ReadView)) {
@@ -355,7 +355,7 @@ impl Backend for Replica<Store> {
     }
 
     fn durable(&self) -> BoxFuture<'_, Vec<(NodeId, Index)>> {
-        Box::pin(Replica::durable(self))
+        Box::pin(ReplicaExt::durable(self))
     }
 
     fn checkpoint(&self) -> BoxFuture<'_, Result<Index, String>> {

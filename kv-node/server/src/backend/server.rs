@@ -12,6 +12,7 @@ use kv_repl::marks::Mark;
 use kv_repl::members::{LevelError, MembershipError, TransferError};
 use kv_repl::status::{ReplicaStatus, Stats};
 use kv_repl::types::{Incarnation, Levels, Member};
+use kv_repl::unstable::ReplicatedStoreExt;
 use kv_repl::{NodeId, ReadError, Replica, ReplicatedStore, Role, WriteError};
 use kv_store::backup::Backup;
 use kv_store::integrity::Corruption;

@@ -30,13 +30,13 @@ use tokio::sync::Semaphore;
 use crate::backend::{Backend, Membership};
 
 /// How long a test waits for an event before it fails.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Runs all replicas, so that one can outlive the runtime of a connection.
 static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| Runtime::new().expect("a runtime"));
 
 /// Waits for a future, also within another runtime.
-pub fn wait<T: Send + 'static>(future: impl Future<Output = T> + Send + 'static) -> T {
+pub(crate) fn wait<T: Send + 'static>(future: impl Future<Output = T> + Send + 'static) -> T {
     let (sender, result) = mpsc::channel();
     RUNTIME.spawn(async move { sender.send(future.await) });
     result.recv().expect("the future does not panic")
@@ -71,7 +71,7 @@ pub struct TestBackend {
 
 impl TestBackend {
     /// Node 1. Its clock is at 1,000 seconds.
-    #[expect(clippy::new_without_default, reason = "it starts a node")]
+    #[cfg_attr(feature = "unstable", expect(clippy::new_without_default, reason = "it starts a node"))]
     pub fn new() -> TestBackend {
         TestBackend::start(1, Store::LEVEL_MAX)
     }
@@ -246,7 +246,7 @@ impl Backend for TestBackend {
 
     fn durable(&self) -> BoxFuture<'_, Vec<(NodeId, Index)>> {
         let followers: Vec<_> = (2..).map(NodeId::new).zip(self.followers.lock().clone()).collect();
-        Box::pin(async { [self.replica.durable().await, followers].concat() })
+        Box::pin(async { [Backend::durable(&self.replica).await, followers].concat() })
     }
 
     fn replica(&self) -> Option<&Replica<Store>> {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, Shared};
-use kv_node_resp::{Frame, Protocol};
+use kv_node_resp::{Frame, FrameExt, Protocol};
 use kv_store::Index;
 use parking_lot::{Mutex, RwLock};
 use tokio::time::Instant;

@@ -21,6 +21,7 @@ use futures::channel::oneshot;
 use futures::future::BoxFuture;
 use kv_node_resp::Frame;
 use kv_store::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use kv_store::unstable::OpExt;
 use kv_store::values::Origin;
 use kv_store::{Op, Outcome, Space, StoredValueRef};
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use kv_node_resp::Frame;
+use kv_node_resp::{Frame, FrameExt};
 use kv_store::values::stream::StreamOutcome;
 use kv_store::{Kind, Outcome};
 use tokio::time::{Instant, sleep, sleep_until, timeout};

@@ -9,7 +9,7 @@ use kv_node_resp::{Code, Frame};
 use kv_repl::health::Obstacle;
 use kv_repl::status::ReplicaStatus;
 use kv_repl::{NodeId, Role};
-use kv_store::unstable::{SLOTS_COUNT, slot_of};
+use kv_store::unstable::{ReadViewExt, SLOTS_COUNT, slot_of};
 use kv_store::{Index, ReadView};
 
 use super::read::LONG;

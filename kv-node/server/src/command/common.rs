@@ -1,6 +1,6 @@
 //! The requests that change what all shards have in [common](crate::shards::common).
 
-use kv_node_resp::Frame;
+use kv_node_resp::{Frame, FrameExt};
 
 use crate::node::Node;
 use crate::node::client::Client;

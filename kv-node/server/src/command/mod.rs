@@ -39,6 +39,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::Bytes;
 use kv_node_lua::Digest;
 use kv_node_resp::{Code, Effect, Frame, parse_integer};
+use kv_store::unstable::ReadViewExt;
 use kv_store::{ReadView, Space};
 
 use self::generic::keyspace::database;

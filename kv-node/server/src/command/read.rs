@@ -11,10 +11,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use kv_node_resp::Frame;
+use kv_node_resp::{Frame, FrameExt};
 use kv_node_search::{Question, aliases, catalog};
 use kv_node_util::blocking::block;
 use kv_store::transactions::Failure;
+use kv_store::unstable::{OpExt, ReadViewExt};
 use kv_store::{Kind, Op, Outcome, ReadView, Space, StoredValueRef, WrongType};
 
 use crate::backend::Backend;

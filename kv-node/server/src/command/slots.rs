@@ -6,7 +6,7 @@
 //! nothing.
 
 use bytes::Bytes;
-use kv_node_resp::{Code, Effect, Frame, Refusal};
+use kv_node_resp::{Code, Effect, Frame, FrameExt, Refusal};
 use kv_store::unstable::{hash_tag, slot_of};
 use kv_store::{Outcome, Space};
 

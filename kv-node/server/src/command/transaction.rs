@@ -11,7 +11,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv_node_resp::{Frame, Protocol};
+use kv_node_resp::{Frame, FrameExt, Protocol};
 use kv_node_util::blocking::block;
 use kv_repl::COMMAND_BYTES_MAX;
 use kv_store::transactions::Failure;

@@ -23,6 +23,7 @@ use bytes::Bytes;
 use kv_node_util::blocking::block;
 use kv_repl::Role;
 use kv_store::memory::{EvictionPolicy, KEY_OVERHEAD_BYTES};
+use kv_store::unstable::ReadViewExt;
 use kv_store::{Op, Outcome, Space, Store, Version};
 use parking_lot::{Mutex, RwLock};
 use tokio::time::{sleep, timeout};

@@ -9,7 +9,7 @@ use kv_repl::COMMAND_BYTES_MAX;
 use kv_store::journal::Mutation;
 use kv_store::limits::{TRANSACTION_CONDITIONS_MAX, TRANSACTION_OPS_MAX};
 use kv_store::transactions::{Compare, Relation, Target};
-use kv_store::unstable::{Effect, TRANSACTION_WEIGHT_MAX};
+use kv_store::unstable::{Effect, OpExt, ReadViewExt, StoreExt, TRANSACTION_WEIGHT_MAX};
 use kv_store::{Index, Op, OpError, Outcome, ReadView, Space, Store};
 
 use super::final_values::final_values;

@@ -4,8 +4,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kv_store::description::{Strings, ops_of};
 use kv_store::journal::Mutation;
+use kv_store::unstable::StoreExt;
+use kv_store::unstable::description::{Strings, ops_of};
 use kv_store::{Op, OpError, ReadView, Space, Store};
 
 use super::writes::Writes;

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use kv_node_lua::{Call, Callee, Engine, Host};
-use kv_node_resp::{Code, Effect, Frame, Protocol, Refusal};
+use kv_node_resp::{Code, Effect, Frame, FrameExt, Protocol, Refusal};
 use kv_store::Space;
 
 use super::draft::{Draft, Excess};

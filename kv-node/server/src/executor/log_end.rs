@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::time::{Duration, Instant};
 
-use kv_repl::unstable::{AppendId, Derived, LockError, LogLock};
+use kv_repl::unstable::{AppendId, Derived, LockError, LogLock, ReplicaExt};
 use kv_repl::{Replica, Role, WriteError};
 use kv_store::{Index, Outcome, Store};
 use tracing::debug;

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kv_node_resp::{Frame, Refusal};
+use kv_node_resp::{Frame, FrameExt, Refusal};
 use kv_repl::ReadError;
 use kv_store::Outcome;
 

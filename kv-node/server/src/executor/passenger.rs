@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kv_node_resp::Frame;
+use kv_node_resp::{Frame, FrameExt};
 
 use super::draft::Draft;
 use super::scope::OnDraft;

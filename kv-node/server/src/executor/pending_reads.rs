@@ -8,7 +8,7 @@
 //! - Behind a read-only job with such a reply, or behind many small replies, the task ends before
 //!   its next write. The replies reach the client's node or proxy first, and need no receipt.
 
-use kv_node_resp::{Frame, Protocol};
+use kv_node_resp::{Frame, FrameExt, Protocol};
 
 use super::task::Task;
 use crate::jobs::{Item, Job, Passenger};

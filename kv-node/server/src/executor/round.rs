@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use kv_node_resp::{Frame, Refusal};
+use kv_node_resp::{Frame, FrameExt, Refusal};
 use kv_repl::unstable::{DerivedCommand, LogLock, ReceiptId};
 use kv_store::{Index, Op, Store};
 

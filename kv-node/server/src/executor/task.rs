@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
-use kv_node_resp::Frame;
+use kv_node_resp::{Frame, FrameExt};
 use kv_repl::unstable::ReceiptId;
 use kv_store::Term;
 use tokio::sync::oneshot;

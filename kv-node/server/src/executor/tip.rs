@@ -15,6 +15,7 @@ use bytes::Bytes;
 use kv_node_resp::Frame;
 use kv_repl::COMMAND_BYTES_MAX;
 use kv_store::transactions::{Compare, Failure};
+use kv_store::unstable::{ReadViewExt, StoreExt};
 use kv_store::{Index, Op, OpError, Outcome, ReadView, Space, Store};
 
 use super::draft::{Draft, OPS_BYTES_MAX};

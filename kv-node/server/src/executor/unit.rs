@@ -21,6 +21,7 @@
 use kv_node_lua::Options;
 use kv_node_resp::Frame;
 use kv_store::Outcome;
+use kv_store::unstable::ReadViewExt;
 
 use super::draft::Draft;
 use crate::replication::errors::reply_to_write;

@@ -6,8 +6,8 @@ use std::collections::HashMap;
 use bytes::Bytes;
 use kv_repl::COMMAND_BYTES_MAX;
 use kv_store::Space;
-use kv_store::description::{Ttls, Written, expiry_set_by, is_expiry};
 use kv_store::journal::{Edit, Mutation};
+use kv_store::unstable::description::{Ttls, Written, expiry_set_by, is_expiry};
 
 /// Most memory for the elements of all keys. More would not fit into an entry, so beyond that each
 /// key counts as replaced.

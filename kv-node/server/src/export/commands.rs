@@ -3,7 +3,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use kv_node_rdb::commands::{Command, KeyCommands, Receiver, text};
 use kv_node_rdb::write::Dialect;
-use kv_node_resp::Frame;
+use kv_node_resp::{Frame, FrameExt};
 use kv_store::Space;
 
 /// Commands in the order in which the replica executes them.

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use kv_node_archive::ArchiveStatus;
 use kv_repl::Role;
 use kv_repl::status::{ReplicaStatus, Stats};
+use kv_store::unstable::ReadViewExt;
 
 use super::Source;
 use super::text::Page;

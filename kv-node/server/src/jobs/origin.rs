@@ -6,7 +6,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use kv_node_resp::Frame;
+use kv_node_resp::{Frame, FrameExt};
 use parking_lot::Mutex;
 
 use crate::clients::connections::Connection;

@@ -13,9 +13,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_node_resp::{Code, Effect, Frame, Refusal};
+use kv_node_resp::{Code, Effect, Frame, FrameExt, Refusal};
 use kv_repl::calls::CallError;
-use kv_repl::unstable::{Receipt, ReceiptId, Receipts, has_caller_given_up};
+use kv_repl::unstable::{Receipt, ReceiptId, Receipts, ReplicaExt, has_caller_given_up};
 use kv_repl::{Consistency, NodeId, Replica, Role, WriteError};
 use kv_store::Store;
 use parking_lot::Mutex;

@@ -12,7 +12,7 @@
 use std::collections::BTreeSet;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use kv_node_resp::{Frame, Protocol};
+use kv_node_resp::{Frame, FrameExt, Protocol};
 use kv_store::Index;
 
 const KEYS_BYTES_MAX: usize = 64 << 10;

@@ -30,8 +30,8 @@
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
-use kv_node_resp::{Code, Effect, Frame, Protocol, Refusal};
-use kv_repl::message::CALL_BYTES_MAX;
+use kv_node_resp::{Code, Effect, Frame, FrameExt, Protocol, Refusal};
+use kv_repl::calls::CALL_BYTES_MAX;
 use kv_repl::unstable::ReceiptId;
 use kv_store::{Index, Space, Version};
 

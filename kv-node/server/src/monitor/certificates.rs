@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
-use kv_repl::transport::tls::{CertificateInfo, TlsError, describe_chain};
+use kv_repl::transport::tls::TlsError;
+use kv_repl::unstable::tls::{CertificateInfo, describe_chain};
 use parking_lot::Mutex;
 
 /// How long before its end a certificate should have been renewed.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use kv_node_resp::Frame;
+use kv_node_resp::{Frame, FrameExt};
 use kv_repl::status::Stats;
 use parking_lot::{Mutex, MutexGuard};
 

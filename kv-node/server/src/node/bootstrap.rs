@@ -21,6 +21,7 @@ use std::sync::atomic::Ordering::Release;
 use bytes::Bytes;
 use kv_repl::members::LevelError;
 use kv_repl::types::Member;
+use kv_repl::unstable::ReplicaExt;
 use kv_repl::{NodeId, Replica};
 use kv_store::journal::NOTICES_SETTING;
 use kv_store::memory::{EVICTION_SETTING, MEMORY_FORMULA_SETTING, MemoryFormula};

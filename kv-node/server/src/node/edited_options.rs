@@ -17,7 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_node_util::blocking::block;
 use kv_repl::Role;
-use kv_repl::unstable::{Derived, DerivedCommand};
+use kv_repl::unstable::{Derived, DerivedCommand, ReplicaExt};
 use kv_store::journal::NOTICES_SETTING;
 use kv_store::memory::{EVICTION_SETTING, EvictionPolicy};
 use kv_store::{Op, Outcome, Store};

@@ -15,11 +15,11 @@
 //!
 //! Above them, a [`client`] has the whole node, and `status` reports on all of it.
 
-pub mod bootstrap;
-pub mod client;
-pub mod edited_options;
+pub(crate) mod bootstrap;
+pub(crate) mod client;
+pub(crate) mod edited_options;
 mod leader_room;
-pub mod memory;
+pub(crate) mod memory;
 
 use std::io;
 use std::pin::pin;
@@ -30,7 +30,8 @@ use bytes::Bytes;
 use futures::FutureExt;
 use kv_node_archive::Turns;
 use kv_node_lua::{KillSwitch, Limits, ScriptCache};
-use kv_node_resp::Frame;
+use kv_node_resp::{Frame, FrameExt};
+use kv_repl::unstable::ReplicatedStoreExt;
 use tokio::sync::Semaphore;
 
 use crate::access::Access;
@@ -87,7 +88,7 @@ pub(crate) struct Executor {
 /// ```
 /// use std::sync::Arc;
 ///
-/// use kv_server::{About, Backend, Node, NodeStatus};
+/// use kv_server::{About, Backend, Node};
 ///
 /// fn node(backend: Arc<dyn Backend>) -> Arc<Node> {
 ///     let about = About {
@@ -95,23 +96,17 @@ pub(crate) struct Executor {
 ///         peer_address: "127.0.0.1:7101".into(),
 ///         dir: "/var/lib/kv".into(),
 ///     };
-///     let node = Node::new(backend, about);
-///     assert_eq!(NodeStatus::of(&node).addr, "127.0.0.1:7001");
-///     node
+///     Node::new(backend, about)
 /// }
 /// ```
 pub struct Node {
     pub(crate) backend: Arc<dyn Backend>,
-    #[doc(hidden)]
-    pub about: About,
-    #[doc(hidden)]
-    pub options: NodeOptions,
+    pub(crate) about: About,
+    pub(crate) options: NodeOptions,
     pub(crate) catalog: &'static Catalog,
 
-    #[doc(hidden)]
-    pub replication: Arc<Replication>,
-    #[doc(hidden)]
-    pub access: Arc<Access>,
+    pub(crate) replication: Arc<Replication>,
+    pub(crate) access: Arc<Access>,
     pub(crate) jobs: Jobs,
     pub(crate) indexes: Arc<Indexes>,
     pub(crate) pubsub: Arc<PubSub>,
@@ -120,15 +115,13 @@ pub struct Node {
     pub(crate) eviction: Arc<Eviction>,
     pub(crate) sentinel: Sentinel,
     /// What this node knows of the shards; `None` in an unsharded cluster.
-    #[doc(hidden)]
-    pub shards: Option<Arc<Shards>>,
+    pub(crate) shards: Option<Arc<Shards>>,
     pub(crate) presence: Presence,
     pub(crate) replicas: Replicas,
     /// The scripts that clients of this node have sent.
     pub(crate) scripts: ScriptCache,
     /// Which node writes the archive, if this one leads.
-    #[doc(hidden)]
-    pub turns: Arc<Turns>,
+    pub(crate) turns: Arc<Turns>,
 
     pub(crate) connections: Arc<Connections>,
     pub(crate) attachments: Attachments,
@@ -144,8 +137,7 @@ pub struct Node {
     pub(crate) backup_permits: Arc<Semaphore>,
 
     pub(crate) counters: Arc<Counters>,
-    #[doc(hidden)]
-    pub slow: Slow,
+    pub(crate) slow: Slow,
     pub(crate) latencies: Latencies,
     /// The recent figures of this node, if a task [records](status::history::record) them.
     pub(crate) history: History,
@@ -153,8 +145,7 @@ pub struct Node {
     pub(crate) board: Board,
     pub(crate) incidents: Incidents,
     pub(crate) files: Files,
-    #[doc(hidden)]
-    pub process: Process,
+    pub(crate) process: Process,
     /// True once the node accepts no more clients.
     pub(crate) is_stopping: AtomicBool,
     /// The start time, by the clock of this machine.
@@ -353,8 +344,7 @@ impl Node {
     }
 
     /// The address at which clients on other machines reach this node.
-    #[doc(hidden)]
-    pub fn client_address(&self) -> &str {
+    pub(crate) fn client_address(&self) -> &str {
         self.options.advertised_address.as_ref().unwrap_or(&self.about.client_address)
     }
 
@@ -396,8 +386,7 @@ impl Node {
     }
 
     /// This node's Raft cluster, as if it had all slots.
-    #[doc(hidden)]
-    pub fn whole_shard(&self) -> Shard {
+    pub(crate) fn whole_shard(&self) -> Shard {
         let whole = Shard::whole(&self.backend.status(), self.client_address(), &self.about.peer_address);
         Shard { figures: self.board.figures(), ..whole }
     }

@@ -23,8 +23,9 @@ use kv_store::{Op, ReadView};
 use serde::{Deserialize, Serialize};
 
 pub use self::claims::{CONTESTED, Claims};
+pub(crate) use self::roster::Card;
 pub(crate) use self::roster::Holders;
-pub use self::roster::{Card, Roster, Seat, Stage};
+pub use self::roster::{Roster, Seat, Stage};
 
 /// For this long, released slots are shown with their target even if that has not reported them.
 const RELEASED_SHOWN_MS: u64 = 10_000;
@@ -456,6 +457,8 @@ pub mod as_text {
 
 #[cfg(test)]
 mod tests {
+    use kv_store::unstable::ReadViewExt;
+
     use super::*;
 
     #[test]

@@ -64,7 +64,7 @@ pub enum Stage {
 
 /// What a shard tells anybody about itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Card {
+pub(crate) struct Card {
     pub(crate) shard: u64,
     /// The id of its Raft cluster.
     pub(crate) raft: String,

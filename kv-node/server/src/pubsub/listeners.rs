@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use kv_node_resp::Frame;
 use kv_node_util::blocking::block;
-use kv_repl::unstable::{Feed, FeedCause, FeedItem, kept_bytes_of};
+use kv_repl::unstable::{Feed, FeedCause, FeedItem, ReplicatedStoreExt, kept_bytes_of};
 use kv_store::{Index, Space};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;

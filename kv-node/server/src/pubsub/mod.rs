@@ -2,7 +2,7 @@
 //! its clients because of what it applies.
 
 pub(crate) mod listeners;
-pub mod notifications;
+pub(crate) mod notifications;
 mod resuming;
 pub(crate) mod subscription_start;
 pub(crate) mod subscriptions;

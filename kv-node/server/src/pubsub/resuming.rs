@@ -16,6 +16,7 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes};
 use kv_node_proxy::frame::{Fields, Malformed, put_bytes};
 use kv_node_util::glob;
+use kv_repl::unstable::ReplicatedStoreExt;
 use kv_store::Index;
 use kv_store::journal::Message;
 

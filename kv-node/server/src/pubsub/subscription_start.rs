@@ -28,7 +28,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::OptionFuture;
-use kv_repl::unstable::LogEnd;
+use kv_repl::unstable::{LogEnd, ReplicaExt};
 use kv_repl::{Replica, Role};
 use kv_store::{Index, Store};
 use parking_lot::Mutex;

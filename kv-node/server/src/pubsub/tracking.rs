@@ -14,6 +14,7 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use kv_node_resp::Frame;
+use kv_repl::unstable::ReplicatedStoreExt;
 use kv_store::journal::Event;
 use kv_store::{Index, Space};
 

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use kv_repl::health::Obstacle;
+use kv_repl::unstable::ReplicaExt;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};

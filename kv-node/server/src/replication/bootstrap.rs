@@ -11,6 +11,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_repl::unstable::ReplicaExt;
 use kv_store::unstable::LEVEL_FLOOR;
 use tokio::time::{sleep, timeout};
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_node_archive::lineage;
-use kv_repl::unstable::{Derived, DerivedCommand};
+use kv_repl::unstable::{Derived, DerivedCommand, ReplicaExt};
 use kv_repl::{Consistency, Replica};
 use kv_store::integrity::HASH_FUNCTION_SETTING;
 use kv_store::{Index, Op, Outcome, Store};

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use kv_store::unstable::{OpExt, StoreExt};
 use kv_store::{Op, Store};
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;

@@ -18,7 +18,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use kv_node_proxy::frame::{Fields, Malformed, put_bytes};
 use kv_repl::unstable::{Note, notes_of};
-use kv_store::description::whole_outcome;
+use kv_store::unstable::description::whole_outcome;
 use kv_store::{Index, Outcome};
 use tokio::time::timeout;
 

@@ -3,7 +3,7 @@
 //! They are made when the request is first handled, on the node of its client. Whatever handles it
 //! again, here or on the leader, makes none.
 
-use kv_node_resp::{Frame, parse_integer};
+use kv_node_resp::{Frame, FrameExt, parse_integer};
 use kv_store::Space;
 
 use crate::clients::transaction::Transaction;

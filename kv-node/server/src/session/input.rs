@@ -14,7 +14,7 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
-use kv_node_resp::{Oversized, RequestDecoder, RequestError};
+use kv_node_resp::{Oversized, RequestDecoder, RequestDecoderExt, RequestError};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::proxied::Frames;

@@ -3,7 +3,7 @@
 //! That write could still be executed. So before the connection reads or writes again, it is
 //! settled: afterwards it has happened, or never will.
 
-use kv_node_resp::Frame;
+use kv_node_resp::{Frame, FrameExt};
 use kv_repl::WriteError;
 
 use crate::node::client::Client;

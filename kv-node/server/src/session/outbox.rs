@@ -21,7 +21,7 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use kv_node_resp::{Frame, Protocol};
+use kv_node_resp::{Frame, FrameExt, Protocol};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, timeout_at};
 

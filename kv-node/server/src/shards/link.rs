@@ -13,7 +13,7 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, SinkExt, StreamExt};
 use kv_node_resp::Frame;
 use kv_repl::Role;
-use kv_repl::transport::any::AnyStream;
+use kv_repl::unstable::{AnyStream, ReplicaExt, ReplicatedStoreExt};
 use kv_store::integrity::Corruption;
 use kv_store::{Index, Outcome, ReadView, Store};
 use parking_lot::Mutex;

@@ -6,20 +6,20 @@
 //! and may be stale: that costs a client a redirect, never a write.
 
 mod answer;
-pub mod bus;
+pub(crate) mod bus;
 pub(crate) mod calls;
-pub mod census;
-pub mod common;
+pub(crate) mod census;
+pub(crate) mod common;
 pub(crate) mod directory;
 pub(crate) mod figures;
-pub mod growth;
+pub(crate) mod growth;
 pub(crate) mod host;
 mod kill;
 mod leaders;
 mod link;
-pub mod map;
+pub(crate) mod map;
 pub(crate) mod membership;
-pub mod moves;
+pub(crate) mod moves;
 mod options;
 mod recent;
 mod reports;

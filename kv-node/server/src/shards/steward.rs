@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_store::unstable::{Slots, slot_of};
+use kv_store::unstable::{ReadViewExt, Slots, slot_of};
 use kv_store::{Op, ReadView};
 use parking_lot::Mutex;
 use tokio::sync::Notify;

@@ -73,7 +73,7 @@ impl Group {
 
 /// A category for access control.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Category {
+pub(crate) enum Category {
     Keyspace,
     Read,
     Write,

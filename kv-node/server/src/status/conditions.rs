@@ -85,7 +85,8 @@ const ALL: &[Rule] = &[
     Rule("import_abandoned", CRITICAL, |facts| import(facts, true)),
 ];
 
-/// Something that needs an operator, in [`NodeStatus::conditions`](crate::NodeStatus::conditions).
+/// Something that needs an operator, in
+/// [`NodeStatus::conditions`](crate::status::NodeStatus::conditions).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Condition {

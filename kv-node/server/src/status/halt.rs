@@ -3,7 +3,7 @@
 
 use kv_store::Op;
 use kv_store::transactions::Failure;
-use kv_store::unstable::Effect;
+use kv_store::unstable::{Effect, OpExt};
 
 use crate::spec::quote;
 

@@ -13,7 +13,7 @@ pub(crate) const STATES: [&str; 5] = ["loading", "following", "copying", "finish
 /// A running importer writes its position much more often.
 const IDLE_S_MAX: u64 = 60;
 
-/// An unfinished `kv-node import`, in [`NodeStatus::import`](crate::NodeStatus::import).
+/// An unfinished `kv-node import`, in [`NodeStatus::import`](crate::status::NodeStatus::import).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ImportStatus {

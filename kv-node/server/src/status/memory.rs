@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use kv_node_util::memory::Resident;
 use kv_store::ReadView;
 use kv_store::memory::MemoryFormula;
+use kv_store::unstable::ReadViewExt;
 use serde::{Deserialize, Serialize};
 
 use crate::node::Node;

@@ -2,16 +2,16 @@
 //! verify` read.
 
 pub(crate) mod board;
-pub mod conditions;
+pub(crate) mod conditions;
 pub(crate) mod files;
 pub(crate) mod halt;
 pub(crate) mod health;
-pub mod history;
+pub(crate) mod history;
 pub(crate) mod import;
-pub mod memory;
+pub(crate) mod memory;
 pub(crate) mod overview;
-pub mod setup;
-pub mod shard;
+pub(crate) mod setup;
+pub(crate) mod shard;
 mod totals;
 pub(crate) mod usage;
 
@@ -33,7 +33,7 @@ use crate::status::health::{is_disk_full, lag_entries, problems};
 ///
 /// ```
 /// fn is_leader(reply: &str) -> Result<bool, serde_json::Error> {
-///     let status: kv_server::NodeStatus = serde_json::from_str(reply)?;
+///     let status: kv_server::unstable::status::NodeStatus = serde_json::from_str(reply)?;
 ///     Ok(status.role == "leader")
 /// }
 /// ```
@@ -181,7 +181,6 @@ impl PeerAddress {
 
 impl NodeStatus {
     /// Parses the reply to `KV.STATUS`. Callers in other crates share this one copy of the parser.
-    #[doc(hidden)]
     pub fn from_json(json: &[u8]) -> Option<NodeStatus> {
         serde_json::from_slice(json).ok()
     }

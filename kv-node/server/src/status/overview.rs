@@ -12,6 +12,7 @@ use futures::future::join_all;
 use kv_node_util::hex::hex;
 use kv_repl::NodeId;
 use kv_repl::status::PeerStatus;
+use kv_store::unstable::ReadViewExt;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 

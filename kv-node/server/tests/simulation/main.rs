@@ -46,7 +46,7 @@ use std::time::Duration;
 use std::{env, panic, thread};
 
 use kv_repl::testing::sim::{Fault, Finding, Settings, shrink};
-use kv_server::planted::Mistake;
+use kv_server::unstable::planted::Mistake;
 use parking_lot::Mutex;
 
 use self::run::Counts;

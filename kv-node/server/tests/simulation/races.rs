@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use kv_repl::testing::sim::Fault;
-use kv_server::planted::{Mistake, PLANTED};
+use kv_server::unstable::planted::{Mistake, PLANTED};
 use tokio::time::sleep;
 
 use crate::resp::{Socket, Value, words};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kv_server::planted::{Mistake, PLANTED};
+use kv_server::unstable::planted::{Mistake, PLANTED};
 use tokio::time::sleep;
 
 use crate::network::Cable;

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use kv_repl::testing::sim::{Settings, traced};
-use kv_server::planted::{Mistake, PLANTED};
+use kv_server::unstable::planted::{Mistake, PLANTED};
 use tracing::Level;
 
 use crate::facts::Facts;

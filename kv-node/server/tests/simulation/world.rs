@@ -13,7 +13,8 @@ use kv_repl::Replica;
 use kv_repl::health::Obstacle;
 use kv_repl::testing::linearizability::Model;
 use kv_repl::testing::sim::{Cluster, Process, Random, Request, Settings, Workload};
-use kv_server::simulated::SimulatedServer;
+use kv_repl::unstable::{ReplicaConfigExt, ReplicaExt};
+use kv_server::unstable::simulated::SimulatedServer;
 use kv_server::{About, NodeOptions};
 use kv_store::{Outcome, Store};
 use tokio::runtime::{Builder, Runtime};
@@ -171,7 +172,7 @@ impl World {
             config.read_timeout = config.write_timeout;
             config.hopeless_timeout = Duration::from_millis(500);
             if self.scene.keeps_few_outcomes {
-                config.notes_bytes_max = 4 << 10;
+                *config.notes_bytes_max_mut() = 4 << 10;
             }
         });
 

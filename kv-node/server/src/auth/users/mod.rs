@@ -38,7 +38,8 @@ pub use databases::restricts_databases;
 pub(crate) use log::{Context, Refusals, Refused};
 pub(crate) use rights::Denied;
 pub(crate) use selector::{Selector, Use};
-pub use text::{Lines, RuleError, has_spaces, merge_selectors};
+pub(crate) use text::Lines;
+pub use text::{RuleError, has_spaces, merge_selectors};
 
 /// The user of connections that have not logged in.
 pub const DEFAULT_USER: &[u8] = b"default";
@@ -123,7 +124,7 @@ impl Users {
 
 impl User {
     /// A user who can do nothing.
-    #[expect(clippy::new_without_default, reason = "the default user is another one")]
+    #[cfg_attr(feature = "unstable", expect(clippy::new_without_default, reason = "the default user is another one"))]
     pub fn new() -> User {
         User {
             since: Index::ZERO,

@@ -165,7 +165,7 @@ impl Users {
 
 /// The stored text by name: [`User::since`] and the rules, which are not interpreted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Lines(pub(crate) BTreeMap<Bytes, (Index, Bytes)>);
+pub(crate) struct Lines(pub(crate) BTreeMap<Bytes, (Index, Bytes)>);
 
 impl Lines {
     pub(crate) fn encode(&self) -> Vec<u8> {

@@ -1,7 +1,7 @@
 //! Pops that [wait](crate::command::blocked) for an element.
 
 use bytes::Bytes;
-use kv_node_resp::Frame;
+use kv_node_resp::{Frame, FrameExt};
 use kv_store::values::{End, ParkOp};
 use kv_store::{Kind, Op, Outcome};
 

@@ -1,9 +1,10 @@
 //! Commands on lists.
 
 use bytes::Bytes;
-use kv_node_resp::Frame;
+use kv_node_resp::{Frame, FrameExt};
+use kv_store::values::End;
 use kv_store::values::list::{ListOp, ListRef};
-use kv_store::values::{End, ranks_between};
+use kv_store::values::ranks_between;
 use kv_store::{Op, Outcome};
 
 use super::{

@@ -14,7 +14,7 @@ pub(super) mod sorted_set;
 
 use bytes::{Bytes, BytesMut};
 use kv_node_lua::number;
-use kv_node_resp::{Frame, parse_integer};
+use kv_node_resp::{Frame, FrameExt, parse_integer};
 use kv_store::values::End;
 use kv_store::values::sorted_set::Score;
 use kv_store::{Outcome, StoredValueRef, WrongType};

@@ -1,8 +1,8 @@
 //! The choice of random elements, for `HRANDFIELD`, `SRANDMEMBER` and `ZRANDMEMBER`.
 
 use bytes::Bytes;
-use kv_node_resp::Frame;
-use kv_store::values::random_ranks;
+use kv_node_resp::{Frame, FrameExt};
+use kv_store::unstable::random_ranks;
 
 use super::{cost_of_up_to, signed_count};
 use crate::command::args::Arguments;

@@ -11,7 +11,7 @@
 //! 0.1.6 can be any number, so it passes both if its element was removed meanwhile.
 
 use kv_store::StoredValueRef;
-use kv_store::internal::name_hashes;
+use kv_store::unstable::name_hashes;
 
 const BUCKET_HASHES: u32 = 1 << 12;
 

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use kv_node_resp::{Frame, parse_integer};
 use kv_node_util::glob;
 use kv_store::limits::KEY_BYTES_MAX;
+use kv_store::unstable::ReadViewExt;
 use kv_store::{Op, Outcome, ReadView, Space};
 
 use super::scan;

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use kv_node_rdb::write::{Dialect, has_deduplication};
-use kv_node_resp::{Code, Effect, Frame, LINE_BYTES_MAX, Protocol, ReplyReader, parse_integer};
+use kv_node_resp::{Code, Effect, Frame, FrameExt, LINE_BYTES_MAX, Protocol, ReplyReader, parse_integer};
 use kv_node_util::blocking::block;
 use kv_store::transactions::Failure;
 use kv_store::unstable::slot_of;

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kv_node_resp::Frame;
 use kv_repl::Role;
-use kv_store::description::Value;
 use kv_store::memory::{EvictionPolicy, KEY_OVERHEAD_BYTES};
+use kv_store::unstable::ReadViewExt;
+use kv_store::unstable::description::Value;
 use kv_store::{Space, StoredValueRef};
 
 use crate::command::args::Arguments;

@@ -9,8 +9,8 @@ use kv_node_rdb::read::{Budget, Cause, Part, Payload, ReadError};
 use kv_node_resp::Frame;
 use kv_node_util::blocking::block;
 use kv_repl::COMMAND_BYTES_MAX;
-use kv_store::description::Piece;
 use kv_store::limits::VALUE_BYTES_MAX;
+use kv_store::unstable::description::Piece;
 use kv_store::values::Origin;
 use kv_store::{Condition, Expiry, Op, OpError, Outcome, Space};
 

@@ -14,6 +14,7 @@ use futures::FutureExt;
 use kv_node_resp::Frame;
 use kv_node_util::glob;
 use kv_store::ReadView;
+use kv_store::unstable::ReadViewExt;
 
 use crate::clients::cursors::{Position, ask_for_cursor};
 use crate::command::args::Arguments;

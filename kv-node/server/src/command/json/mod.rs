@@ -18,7 +18,8 @@ use kv_node_resp::Frame;
 use kv_node_search::path::{Budget, NAME_TOO_LONG, Query};
 use kv_node_util::blocking::block;
 use kv_store::limits::VALUE_BYTES_MAX;
-use kv_store::values::json::{Binary, Number};
+use kv_store::unstable::json::Binary;
+use kv_store::values::json::Number;
 
 use super::CountedView;
 use super::table::Command;

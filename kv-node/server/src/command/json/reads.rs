@@ -7,7 +7,9 @@ use bytes::Bytes;
 use kv_node_resp::{Frame, Protocol};
 use kv_node_search::path::{Budget, Query, TooMuchWork, are_equal, position};
 use kv_store::StoredValueRef;
-use kv_store::values::json::{JsonKind, JsonRef, Printer, Style, TooLong};
+use kv_store::unstable::JsonRefExt;
+use kv_store::unstable::json::{Printer, Style, TooLong};
+use kv_store::values::json::{JsonKind, JsonRef};
 
 use super::errors::{self, NO_KEY, REPLY_TOO_LONG, WRONG_TYPE, type_name};
 use super::{JSON, PATH, VALUE, budget, number_frame, parse_value, query};

@@ -3,7 +3,8 @@
 use kv_node_resp::{Frame, Protocol};
 use kv_node_search::path::Query;
 use kv_store::Outcome;
-use kv_store::values::json::{Binary, BinaryRef, JsonChange, JsonKind, JsonRef, Writer};
+use kv_store::unstable::json::{Binary, BinaryRef, JsonChange, Writer};
+use kv_store::values::json::{JsonKind, JsonRef};
 
 use super::errors::{self, NO_KEY, NOT_AT_ROOT, NOT_FINITE, OUT_OF_BOUNDS, OVERFLOW, TOO_LARGE, WRONG_TYPE};
 use super::number_frame;

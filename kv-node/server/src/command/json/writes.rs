@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use kv_node_resp::{Frame, Protocol};
 use kv_node_search::path::{Budget, Query};
-use kv_store::values::json::{
-    Binary, BinaryRef, JsonChange, JsonKind, JsonOp, JsonPiece, JsonRef, Number, Path, PathRef, Writer,
-};
+use kv_store::unstable::JsonRefExt;
+use kv_store::unstable::json::{Binary, BinaryRef, JsonChange, JsonOp, JsonPiece, Path, PathRef, Writer};
+use kv_store::values::json::{JsonKind, JsonRef, Number};
 use kv_store::{Outcome, Space};
 
 use super::errors::{self, NO_KEY, NOT_AT_ROOT, NOT_FINITE, NOT_PLAIN, OVERFLOW, TOO_LARGE, WRONG_TYPE};

@@ -13,6 +13,7 @@ use kv_node_util::hex::hex;
 use kv_repl::marks::Mark;
 use kv_store::diff::{DigestSource, KeyRange, StoredValueSummary};
 use kv_store::integrity::Corruption;
+use kv_store::unstable::ReadViewExt;
 use kv_store::{Index, ReadView, Space, Store};
 
 use crate::command::table::Command;

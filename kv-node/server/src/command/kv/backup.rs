@@ -12,7 +12,7 @@ use kv_node_resp::Frame;
 use kv_repl::ReadError;
 use kv_repl::health::Obstacle;
 use kv_store::backup::Backup;
-use kv_store::unstable::{backup_with_mark, backup_without_system_keys};
+use kv_store::unstable::{ReadViewExt, backup_with_mark, backup_without_system_keys};
 use kv_store::{Index, ReadView};
 use tracing::info;
 

@@ -12,15 +12,13 @@ use kv_node_rdb::held::release;
 use kv_node_rdb::ops::{PENDING_BYTES_MAX, pending_bytes};
 use kv_node_rdb::position::POSITION_KEY;
 use kv_node_resp::{Code, Effect::NotWritten, Frame, Refusal};
-use kv_store::description::{Piece, Value, builds_a_key};
 use kv_store::journal::Edit;
 use kv_store::transactions::{Compare, Failure, Relation, Target};
-use kv_store::unstable::{Effect, slot_of};
+use kv_store::unstable::description::{Piece, Value, builds_a_key};
+use kv_store::unstable::{CLOCK_HOLD_KEY, Effect, OpExt, slot_of};
 use kv_store::values::CollectionOp;
 use kv_store::values::stream::{GroupOp, StreamOp};
-use kv_store::{
-    CLOCK_HOLD_KEY, Condition, Expiry, ExpiryCondition, Op, Outcome, ReadView, Space, Store, StoredValueRef, Version,
-};
+use kv_store::{Condition, Expiry, ExpiryCondition, Op, Outcome, ReadView, Space, Store, StoredValueRef, Version};
 
 use super::admin::OWN;
 use crate::command::generic::keyspace::database;

@@ -8,6 +8,7 @@ use futures::future::OptionFuture;
 use kv_node_resp::{Frame, Protocol};
 use kv_repl::changes::KeyChange;
 use kv_repl::health::Obstacle;
+use kv_repl::unstable::ReplicaExt;
 use kv_repl::{ReadError, Space, StoredValue};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 

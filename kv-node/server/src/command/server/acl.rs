@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv_node_resp::Frame;
+use kv_node_resp::{Frame, FrameExt};
 use kv_node_util::hex::hex;
 use kv_store::Space;
 

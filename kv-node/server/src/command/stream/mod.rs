@@ -10,7 +10,7 @@ pub(super) mod settling;
 use std::ops::RangeInclusive;
 
 use bytes::BytesMut;
-use kv_node_resp::Frame;
+use kv_node_resp::{Frame, FrameExt};
 use kv_store::Outcome;
 use kv_store::values::stream::{Delivery, References, StreamEntry, StreamError, StreamId, StreamOutcome};
 

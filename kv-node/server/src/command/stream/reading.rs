@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use futures::future::select_all;
-use kv_node_resp::{Frame, parse_integer};
+use kv_node_resp::{Frame, FrameExt, parse_integer};
 use kv_node_util::blocking::block;
 use kv_store::values::stream::{Delivery, GroupOp, StreamId, StreamOutcome, StreamRef};
 use kv_store::{Kind, Outcome, ReadView, Space, WrongType};

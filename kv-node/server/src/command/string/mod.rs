@@ -8,7 +8,7 @@ pub(super) mod numbers;
 pub(super) mod put;
 
 use bytes::Bytes;
-use kv_node_resp::Frame;
+use kv_node_resp::{Frame, FrameExt};
 use kv_store::{Op, Outcome, PutManyCondition, StoredValueRef};
 
 use super::table::Command;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
+use kv_repl::unstable::{HealthExt, ReplicaExt};
 use kv_repl::{ReadError, WriteError};
 use tokio::time::sleep;
 

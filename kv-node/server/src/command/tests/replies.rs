@@ -347,7 +347,7 @@ fn info_has_the_figures_of_the_replica() {
 fn own_commands() {
     let status = talk("KV.STATUS\r\n");
     let json = status.split_once("\r\n").unwrap().1.trim_end();
-    let status: crate::NodeStatus = serde_json::from_str(json).unwrap();
+    let status: crate::status::NodeStatus = serde_json::from_str(json).unwrap();
     assert_eq!((status.id, status.role.as_str(), status.member.as_deref()), (1, "leader", Some("voter")));
 
     let backend = Arc::new(TestBackend::new());

@@ -2,7 +2,7 @@
 
 use std::future::pending;
 
-use kv_repl::unstable::Receipt;
+use kv_repl::unstable::{Receipt, ReplicaExt};
 use tokio::io::DuplexStream;
 
 use super::*;

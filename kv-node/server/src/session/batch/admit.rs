@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
-use kv_node_resp::{Code, Frame};
+use kv_node_resp::{Code, Frame, FrameExt};
 use tokio::sync::Semaphore;
 
 use super::prerequisites::{Prerequisite, is_ready};

@@ -35,7 +35,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
-use kv_node_resp::Frame;
+use kv_node_resp::{Frame, FrameExt};
 use kv_repl::health::Obstacle;
 use kv_store::{Index, Space};
 use tokio::sync::OwnedSemaphorePermit;

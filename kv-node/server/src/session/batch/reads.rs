@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use kv_node_util::blocking::block;
+use kv_repl::unstable::HealthExt;
 use kv_store::{Index, ReadView, Space};
 use tokio::time::Instant;
 

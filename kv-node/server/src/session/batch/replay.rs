@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Arc;
 
-use kv_node_resp::Frame;
+use kv_node_resp::{Frame, FrameExt};
 use kv_store::{Index, Outcome, Space};
 
 use super::label::{self, Label};

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::mem;
 use std::sync::Arc;
 
-use kv_node_resp::{Code, Effect, Frame};
+use kv_node_resp::{Code, Effect, Frame, FrameExt};
 use kv_store::Outcome;
 
 use super::{Batch, Step, is_hindered, may_have_run};

@@ -20,6 +20,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::{BufMut, Bytes};
 use kv_node_proxy::frame::{Change, Fields, Malformed, put_bytes};
+use kv_node_resp::FrameExt;
 use kv_store::unstable::slot_of;
 use kv_store::{Index, Space, Version};
 

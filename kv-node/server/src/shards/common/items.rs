@@ -267,6 +267,7 @@ pub fn forgetting_ops() -> impl Iterator<Item = Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
+    use kv_store::unstable::StoreExt;
     use kv_store::{Index, Store};
 
     use super::*;

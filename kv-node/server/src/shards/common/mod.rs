@@ -11,7 +11,7 @@
 
 pub(crate) mod change;
 pub(super) mod inheritance;
-pub mod items;
+pub(crate) mod items;
 pub(super) mod patience;
 pub(super) mod turns;
 

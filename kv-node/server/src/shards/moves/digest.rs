@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use kv_node_util::blocking::block;
 use kv_store::ReadView;
-use kv_store::description::{Extent, Shift, digest};
+use kv_store::unstable::description::{Extent, Shift, digest};
 use kv_store::unstable::{Slots, slot_of};
 
 /// A larger value is hashed while other tasks have another thread.

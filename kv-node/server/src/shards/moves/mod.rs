@@ -19,7 +19,7 @@
 pub(super) mod claim;
 mod digest;
 pub(crate) mod orders;
-pub mod progress;
+pub(crate) mod progress;
 pub(super) mod source;
 pub(super) mod target;
 #[cfg(test)]

@@ -4,10 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_store::Index;
-use kv_store::unstable::{Slots, last_clock_step, slot_of};
-use kv_store::values::Parked;
-use kv_store::{ReadView, Space, end_of_prefix};
+use kv_store::unstable::{Parked, Slots, last_clock_step, slot_of};
+use kv_store::{Index, ReadView, Space, end_of_prefix};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};

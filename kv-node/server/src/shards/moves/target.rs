@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_store::description::Shift;
-use kv_store::unstable::{Slots, last_clock_step_ms, slot_of};
+use kv_store::unstable::description::Shift;
+use kv_store::unstable::{ReadViewExt, Slots, last_clock_step_ms, slot_of};
 use kv_store::{Op, Outcome, ReadView};
 use tokio::time::sleep;
 use tracing::{info, warn};

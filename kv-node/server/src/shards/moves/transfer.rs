@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_node_util::blocking::block;
-use kv_store::description::{Extent, Piece, Shift, Visit, complete, describe_replacement, partial};
 use kv_store::journal::{Edit, Mutation};
-use kv_store::unstable::{LEVEL_FLOOR, Slots, last_clock_step, slot_of};
+use kv_store::unstable::description::{Extent, Piece, Shift, Visit, complete, describe_replacement, partial};
+use kv_store::unstable::{LEVEL_FLOOR, ReadViewExt, Slots, last_clock_step, slot_of};
 use kv_store::{Index, Op, ReadView, Space, StoredValue, StoredValueRef};
 use tokio::sync::mpsc;
 

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures::future::join_all;
-use kv_store::unstable::Slots;
+use kv_store::unstable::{ReadViewExt, Slots};
 use tokio::time::{sleep, timeout};
 
 use super::checks::{Loss, change_setting};

@@ -5,7 +5,7 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_store::unstable::{Slots, slot_of};
+use kv_store::unstable::{ReadViewExt, Slots, slot_of};
 use tokio::time::{Instant, sleep};
 
 use super::checks::{self, Loss, keys, setting_of};

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kv_repl::unstable::ReplicaExt;
 use tokio::io::AsyncWriteExt;
 use tokio::task::yield_now;
 use tokio::time::sleep;

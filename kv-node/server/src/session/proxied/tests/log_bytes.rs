@@ -3,6 +3,7 @@
 
 use kv_repl::Role;
 use kv_repl::types::Entry;
+use kv_repl::unstable::ReplicaExt;
 use kv_store::Index;
 
 use super::world::{Connection, World, connect, until};

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use bytes::BytesMut;
 use kv_node_proxy::frame::{ToNode, put_bytes};
 use kv_repl::types::kind;
+use kv_repl::unstable::ReplicaExt;
 use tokio::io::AsyncWriteExt;
 
 use super::state::leader;

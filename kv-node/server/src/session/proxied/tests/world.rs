@@ -11,6 +11,7 @@ use kv_node_proxy::frame::{ClientHello, Hello, ToNode, ToProxy};
 use kv_node_proxy::{Arrival, Connected, Dialer, Options, Proxy};
 use kv_repl::testing::MemoryLog;
 use kv_repl::transport::memory::MemoryNetwork;
+use kv_repl::unstable::ReplicatedStoreExt;
 use kv_repl::{Replica, ReplicaConfig, ReplicatedStore, Role};
 use kv_store::{Outcome, Store};
 use parking_lot::Mutex;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_repl::testing::linearizability::{Model, Operation, check};
-use kv_store::unstable::slot_of;
+use kv_store::unstable::{ReadViewExt, slot_of};
 use kv_store::values::End;
 use kv_store::values::list::{ListOp, ListRef};
 use kv_store::{Condition, Expiry, ExpiryCondition, Index, Op, Outcome, ReadView};

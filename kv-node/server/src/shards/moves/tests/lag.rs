@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_repl::testing::sim::{Cluster, Fault, Process};
-use kv_store::unstable::slot_of;
+use kv_store::unstable::{ReadViewExt, slot_of};
 use kv_store::{Condition, Expiry, Op, Outcome};
 use tokio::time::sleep;
 

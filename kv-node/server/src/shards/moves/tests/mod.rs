@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use futures::future::{join_all, select};
 use kv_repl::testing::sim::{Cluster, Fault, Report};
-use kv_store::unstable::{Slots, slot_of};
+use kv_store::unstable::{ReadViewExt, Slots, slot_of};
 use tokio::time::{Instant, sleep};
 
 use self::node::{LATE_MS_MAX, Node};

@@ -202,7 +202,10 @@ impl Host for Node {
     }
 
     fn follow(&self) -> Changes {
-        let (node, take) = (self.clone(), self.with(|all, process| all.tail_of_mutations(process, CHANGES_BYTES_MAX)));
+        let (node, take) = (
+            self.clone(),
+            self.with(|all, process| kv_repl::unstable::testing::tail_of_mutations(all, process, CHANGES_BYTES_MAX)),
+        );
         Box::new(move || {
             let entries = take().map_err(Failure::interrupted)?;
             Ok((entries.into_iter().flat_map(|entry| entry.mutations).collect(), node.local()))

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_store::Kind;
+use kv_store::unstable::ReadViewExt;
 use kv_store::values::list::{ListOp, ListRef};
 use kv_store::values::{End, ParkOp};
 use tokio::time::sleep;

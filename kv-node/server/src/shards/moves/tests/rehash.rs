@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_store::integrity::{HASH_FUNCTION_SETTING, HashFunction};
-use kv_store::internal::slot_of;
+use kv_store::unstable::{ReadViewExt, slot_of};
 use kv_store::values::set::{SetOp, SetRef};
 use kv_store::{Op, Outcome};
 use tokio::time::sleep;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_store::Op;
-use kv_store::unstable::slot_of;
+use kv_store::unstable::{ReadViewExt, slot_of};
 use tokio::time::sleep;
 
 use super::clients::write;
