@@ -2,16 +2,13 @@
 #![forbid(unsafe_code)]
 
 pub mod cli;
-// For the binary only.
-#[doc(hidden)]
-pub mod system;
+mod system;
 
 #[cfg(feature = "testing")]
 #[doc(inline)]
 pub use kv_server::testing;
 #[doc(inline)]
 pub use kv_server::{
-    About, AnswerCall, ArchiveStatus, Backend, CLIENTS_COUNT_MAX, CallRefused, Condition, FollowerMode, ImportStatus,
-    MakeCall, Membership, MemoryStatus, Node, NodeOptions, NodeStatus, PeerAddress, PeerProtection, REDIS_VERSION,
-    SERVER_NAME, embedded, resp, server,
+    About, AnswerCall, Backend, CLIENTS_COUNT_MAX, CallRefused, FollowerMode, MakeCall, Membership, Node, NodeOptions,
+    REDIS_VERSION, SERVER_NAME, embedded, resp, server,
 };

@@ -10,6 +10,6 @@ use kv_node_allocator::MiMalloc;
 static ALLOCATOR: MiMalloc = MiMalloc;
 
 fn main() -> ExitCode {
-    kv_node::system::configure_allocator();
+    kv_node::cli::configure_allocator();
     kv_node::cli::main()
 }

@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use kv_repl::machine::StateCorruption;
+use kv_repl::unstable::ReplicatedStoreExt;
 use kv_repl::{Replica, ReplicatedStore};
 use kv_store::Store;
 use kv_store::backup::Backup;
+use kv_store::unstable::ReadViewExt;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
@@ -161,8 +163,8 @@ async fn put(place: &Location, name: &str, object: Bytes) -> Result<(), WriteErr
 mod tests {
     use futures::future::join_all;
     use kv_repl::ReplicaConfig;
-    use kv_repl::testing::{alter_checkpoint, newest_checkpoint};
     use kv_repl::transport::memory::MemoryNetwork;
+    use kv_repl::unstable::testing::{alter_checkpoint, newest_checkpoint};
     use kv_store::{Index, Op};
 
     use super::*;

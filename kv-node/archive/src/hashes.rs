@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use kv_repl::Replica;
+use kv_repl::unstable::ReplicaExt;
 use kv_store::integrity::RangeDigest;
 use kv_store::{Index, Space, Store};
 use tokio::task::{JoinSet, spawn_blocking};

@@ -86,7 +86,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kv_repl::health::Obstacle;
-use kv_repl::unstable::set_copier_alive;
+use kv_repl::unstable::{ReplicaExt, set_copier_alive};
 use kv_repl::{Replica, Role};
 use kv_store::{Index, Store};
 use parking_lot::Mutex;

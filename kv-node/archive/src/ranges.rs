@@ -23,7 +23,7 @@ use kv_repl::{BoxError, StateMachine};
 use kv_store::integrity::{HashFunction, Sum};
 use kv_store::limits::OP_BYTES_MAX;
 use kv_store::transactions::{Compare, Target};
-use kv_store::unstable::{Effect, Parts, last_clock_step};
+use kv_store::unstable::{Effect, OpExt, Parts, StoreExt, last_clock_step};
 use kv_store::{Index, Op, Outcome, ReadView, Store};
 
 use super::Point;

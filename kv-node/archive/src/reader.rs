@@ -17,6 +17,7 @@ use kv_node_util::hex::parse_hash;
 use kv_repl::types::EntryId;
 use kv_repl::unstable::{Replay, ReplayError};
 use kv_store::backup::{Backup, BackupError, BackupSummary};
+use kv_store::unstable::{ReadViewExt, StoreExt};
 use kv_store::{Index, ReadView, Store, backup};
 use thiserror::Error;
 use tokio::runtime::Runtime;

@@ -17,6 +17,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use kv_repl::Replica;
 use kv_repl::types::EntryId;
+use kv_repl::unstable::ReplicaExt;
 use kv_store::{Index, Store};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep, timeout_at};

@@ -1,7 +1,7 @@
 //! What the entries of an archive have changed, as a replay finds it. Writes that had no effect,
 //! such as a retry or a transaction whose condition failed, are not among them.
 
-use kv_store::unstable::Effect;
+use kv_store::unstable::{Effect, OpExt, StoreExt};
 use kv_store::{Index, Op, Space, Store};
 
 use super::Point;

@@ -7,7 +7,7 @@
 
 use bytes::BytesMut;
 use kv_node_proxy::frame::{Change, Hello, ToNode, ToProxy};
-use kv_server::testing::read_token_and_item;
+use kv_server::unstable::testing::read_token_and_item;
 use libfuzzer_sys::fuzz_target;
 
 const BODY_BYTES_MAX: usize = 1 << 20;

@@ -4,8 +4,8 @@
 
 use kv_node_rdb::crc64_after;
 use kv_node_rdb::read::{Item, Part, Payload, ReadError, read_file};
-use kv_store::description::Piece;
 use kv_store::journal::{Edit, StreamEdit};
+use kv_store::unstable::description::Piece;
 use kv_store::values::stream::StreamId;
 use libfuzzer_sys::fuzz_target;
 

@@ -5,8 +5,8 @@
 
 use std::fmt::Display;
 
-use kv_store::description::Piece;
 use kv_store::journal::Edit;
+use kv_store::unstable::description::Piece;
 use kv_store::{Space, StoredValueRef};
 
 use crate::types;

@@ -10,7 +10,7 @@ use std::mem::take;
 
 use bytes::Bytes;
 use kv_node_resp::Frame;
-use kv_store::description::Piece;
+use kv_store::unstable::description::Piece;
 
 use crate::held::release;
 pub use crate::types::hash::ELEMENT_EXPIRY_PROBE;

@@ -17,8 +17,8 @@ pub enum Hold {
     /// Expiry times are moved some thousand years ahead, which keeps their order and lets them
     /// follow their keys through `RENAME`. The end of the import has to move each one back.
     Shift,
-    /// The cluster's clock [stands still](kv_store::CLOCK_HOLD_KEY) at this time, which ends in one
-    /// step. Earlier expiry times come just after it.
+    /// The cluster's clock [stands still](kv_store::unstable::CLOCK_HOLD_KEY) at this time, which
+    /// ends in one step. Earlier expiry times come just after it.
     Clock(u64),
 }
 

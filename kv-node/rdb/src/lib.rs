@@ -6,8 +6,8 @@
 //! replies --fetch--> pieces      `--> pieces and edits --commands--> requests
 //! ```
 //!
-//! [Pieces](kv_store::description) are the store's description of a value. Each data type has all
-//! its forms in one place, in `types/`. The other modules have what the types share.
+//! [Pieces](kv_store::unstable::description) are the store's description of a value. Each data type
+//! has all its forms in one place, in `types/`. The other modules have what the types share.
 //!
 //! This crate is internal to kv-node. Any release may change or remove any of its items.
 

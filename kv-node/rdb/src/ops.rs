@@ -1,9 +1,9 @@
 //! Turns the parts of a value into ops that build it under a key that is absent.
 
 use kv_node_resp::BULK_BYTES_MAX;
-use kv_store::description::Piece;
 use kv_store::journal::{Edit, ExpirySource};
 use kv_store::unstable::LEVEL_FLOOR;
+use kv_store::unstable::description::Piece;
 use kv_store::{Expiry, Op, OpError, Space};
 use thiserror::Error;
 

@@ -124,82 +124,11 @@ impl Default for Limits {
 }
 
 impl RequestDecoder {
-    /// Sets whether the client still has to give a password. Until then its requests must be short,
-    /// so that it takes little memory.
-    #[doc(hidden)]
-    pub fn lock(&mut self, needs_auth: bool) {
-        let locked =
-            Limits { arguments_count_max: LOCKED_ARGUMENTS_COUNT_MAX, request_bytes_max: LOCKED_REQUEST_BYTES_MAX };
-        self.limits = if needs_auth { locked } else { Limits::default() };
-    }
-
-    /// Whether it has taken a part of a request.
-    #[doc(hidden)]
-    pub fn is_within_request(&self) -> bool {
-        self.partial.is_some() || self.skipped.is_some()
-    }
-
-    /// Whether it discards the rest of an oversized request.
-    #[doc(hidden)]
-    pub fn is_skipping(&self) -> bool {
-        self.skipped.is_some()
-    }
-
-    /// The memory of the arguments that it has taken of an incomplete request.
-    #[doc(hidden)]
-    pub fn held_bytes(&self) -> usize {
-        self.partial.as_ref().map_or(0, |partial| {
-            partial.request_bytes - partial.bulk_bytes.unwrap_or(0) + partial.arguments.capacity() * size_of::<Bytes>()
-        })
-    }
-
-    /// The arguments that it has taken of an incomplete request.
-    #[doc(hidden)]
-    pub fn arguments(&self) -> &[Bytes] {
-        self.partial.as_ref().map_or(&[], |partial| &partial.arguments)
-    }
-
-    /// The length that the buffer must have for the next argument; 0 if that is not known yet.
-    #[doc(hidden)]
-    pub fn awaited_bytes(&self) -> usize {
-        self.partial.as_ref().and_then(|partial| partial.bulk_bytes).map_or(0, |bulk_bytes| bulk_bytes + 2)
-    }
-
-    /// Makes room for some more bytes of the next argument.
-    #[doc(hidden)]
-    pub fn reserve_ahead(&self, source: &mut BytesMut) {
-        source.reserve(self.awaited_bytes().saturating_sub(source.len()).min(RESERVE_BYTES_MAX));
-    }
-
-    /// Like `decode`, but a request that is only too large is reported at once, and then discarded
-    /// as it arrives. Not so for a client that has yet to give the password. The caller makes room
-    /// in the buffer.
-    #[doc(hidden)]
-    pub fn decode_or_skip(
-        &mut self,
-        source: &mut BytesMut,
-    ) -> Result<Option<Result<Vec<Bytes>, Oversized>>, RequestError> {
-        match self.take_counted(source) {
-            Ok(request) => Ok(request.map(Ok)),
-            Err(Fault::Oversized(oversized, rest)) if self.limits == Limits::default() => {
-                (self.partial, self.skipped) = (None, Some(rest));
-                Ok(Some(Err(oversized)))
-            }
-            Err(fault) => Err(fault.into()),
-        }
-    }
-
     fn take_counted(&mut self, source: &mut BytesMut) -> Result<Option<Vec<Bytes>>, Fault> {
         let before = source.len();
         let request = self.take_request(source);
         self.taken_bytes += (before - source.len()) as u64;
         request
-    }
-
-    /// The bytes of all requests since the last call.
-    #[doc(hidden)]
-    pub fn take_taken_bytes(&mut self) -> u64 {
-        std::mem::take(&mut self.taken_bytes)
     }
 
     fn take_request(&mut self, source: &mut BytesMut) -> Result<Option<Vec<Bytes>>, Fault> {
@@ -230,6 +159,89 @@ impl RequestDecoder {
                 },
             }
         }
+    }
+}
+
+/// The methods of a [`RequestDecoder`] that only the server needs, and that kv-server does not
+/// export.
+pub trait RequestDecoderExt {
+    /// Sets whether the client still has to give a password. Until then its requests must be short,
+    /// so that it takes little memory.
+    fn lock(&mut self, needs_auth: bool);
+
+    /// Whether it has taken a part of a request.
+    fn is_within_request(&self) -> bool;
+
+    /// Whether it discards the rest of an oversized request.
+    fn is_skipping(&self) -> bool;
+
+    /// The memory of the arguments that it has taken of an incomplete request.
+    fn held_bytes(&self) -> usize;
+
+    /// The arguments that it has taken of an incomplete request.
+    fn arguments(&self) -> &[Bytes];
+
+    /// The length that the buffer must have for the next argument; 0 if that is not known yet.
+    fn awaited_bytes(&self) -> usize;
+
+    /// Makes room for some more bytes of the next argument.
+    fn reserve_ahead(&self, source: &mut BytesMut);
+
+    /// Like `decode`, but a request that is only too large is reported at once, and then discarded
+    /// as it arrives. Not so for a client that has yet to give the password. The caller makes room
+    /// in the buffer.
+    fn decode_or_skip(&mut self, source: &mut BytesMut) -> Result<Option<Result<Vec<Bytes>, Oversized>>, RequestError>;
+
+    /// The bytes of all requests since the last call.
+    fn take_taken_bytes(&mut self) -> u64;
+}
+
+impl RequestDecoderExt for RequestDecoder {
+    fn lock(&mut self, needs_auth: bool) {
+        let locked =
+            Limits { arguments_count_max: LOCKED_ARGUMENTS_COUNT_MAX, request_bytes_max: LOCKED_REQUEST_BYTES_MAX };
+        self.limits = if needs_auth { locked } else { Limits::default() };
+    }
+
+    fn is_within_request(&self) -> bool {
+        self.partial.is_some() || self.skipped.is_some()
+    }
+
+    fn is_skipping(&self) -> bool {
+        self.skipped.is_some()
+    }
+
+    fn held_bytes(&self) -> usize {
+        self.partial.as_ref().map_or(0, |partial| {
+            partial.request_bytes - partial.bulk_bytes.unwrap_or(0) + partial.arguments.capacity() * size_of::<Bytes>()
+        })
+    }
+
+    fn arguments(&self) -> &[Bytes] {
+        self.partial.as_ref().map_or(&[], |partial| &partial.arguments)
+    }
+
+    fn awaited_bytes(&self) -> usize {
+        self.partial.as_ref().and_then(|partial| partial.bulk_bytes).map_or(0, |bulk_bytes| bulk_bytes + 2)
+    }
+
+    fn reserve_ahead(&self, source: &mut BytesMut) {
+        source.reserve(self.awaited_bytes().saturating_sub(source.len()).min(RESERVE_BYTES_MAX));
+    }
+
+    fn decode_or_skip(&mut self, source: &mut BytesMut) -> Result<Option<Result<Vec<Bytes>, Oversized>>, RequestError> {
+        match self.take_counted(source) {
+            Ok(request) => Ok(request.map(Ok)),
+            Err(Fault::Oversized(oversized, rest)) if self.limits == Limits::default() => {
+                (self.partial, self.skipped) = (None, Some(rest));
+                Ok(Some(Err(oversized)))
+            }
+            Err(fault) => Err(fault.into()),
+        }
+    }
+
+    fn take_taken_bytes(&mut self) -> u64 {
+        std::mem::take(&mut self.taken_bytes)
     }
 }
 

@@ -80,7 +80,6 @@ pub enum Frame {
     /// A whole reply that is encoded already, for the protocol of its client.
     Encoded(Bytes),
     /// An error that the server itself acts upon. A client reads it as a [`Frame::Error`].
-    #[doc(hidden)]
     Refused(Refusal),
 }
 
@@ -125,56 +124,6 @@ impl Frame {
         )
     }
 
-    /// The refusal, if it is one.
-    #[doc(hidden)]
-    #[inline]
-    pub fn refusal(&self) -> Option<&Refusal> {
-        if let Frame::Refused(refusal) = self { Some(refusal) } else { None }
-    }
-
-    /// Whether it is a refusal that leaves the outcome of its request unknown.
-    #[doc(hidden)]
-    pub fn is_unknown(&self) -> bool {
-        matches!(self, Frame::Refused(Refusal { effect: Effect::Unknown | Effect::ReplyLost, .. }))
-    }
-
-    /// Whether it is an array, and no null.
-    #[doc(hidden)]
-    pub fn is_array(&self) -> bool {
-        match self {
-            Frame::Encoded(bytes) => matches!(bytes[..], [b'*', b'0'..=b'9', ..]),
-            other => matches!(other, Frame::Array(_)),
-        }
-    }
-
-    /// The items of an array, also if it is encoded already.
-    #[doc(hidden)]
-    pub fn items(&self) -> Option<Vec<Frame>> {
-        let encoded = match self {
-            Frame::Array(items) => return Some(items.clone()),
-            Frame::Encoded(encoded) if self.is_array() => encoded,
-            _ => return None,
-        };
-        let mut rest = encoded.slice(encoded.iter().position(|byte| *byte == b'\n')? + 1..);
-        let mut items = Vec::new();
-        while !rest.is_empty() {
-            items.push(Frame::Encoded(rest.split_to(first_frame_bytes(&rest)?)));
-        }
-        Some(items)
-    }
-
-    /// The first word of an error; `None` for other replies.
-    #[doc(hidden)]
-    pub fn error_code(&self) -> Option<&[u8]> {
-        let text = match self {
-            Frame::Error(text) => text.as_bytes(),
-            Frame::Refused(refusal) => refusal.code.word().as_bytes(),
-            Frame::Encoded(reply) => reply.strip_prefix(b"-")?,
-            _ => return None,
-        };
-        text.split(u8::is_ascii_whitespace).next()
-    }
-
     /// Appends the encoded frame to `out`.
     pub fn encode(&self, protocol: Protocol, out: &mut BytesMut) {
         match self {
@@ -208,18 +157,6 @@ impl Frame {
         }
     }
 
-    /// About how much memory it takes.
-    #[doc(hidden)]
-    pub fn size_bytes(&self) -> usize {
-        self.measure(Bytes::len)
-    }
-
-    /// The same without the values that it shares, for example with the store.
-    #[doc(hidden)]
-    pub fn owned_bytes(&self) -> usize {
-        self.measure(|bytes| if bytes.is_unique() { bytes.len() } else { 0 })
-    }
-
     fn measure(&self, of: impl Fn(&Bytes) -> usize + Copy) -> usize {
         let content = match self {
             Frame::Integer(_) | Frame::Null | Frame::NullArray | Frame::Boolean(_) => 0,
@@ -235,31 +172,109 @@ impl Frame {
         };
         size_of::<Frame>() + content
     }
+}
+
+/// The methods of a [`Frame`] that only the server needs, and that kv-server does not export.
+pub trait FrameExt {
+    /// The refusal, if it is one.
+    fn refusal(&self) -> Option<&Refusal>;
+
+    /// Whether it is a refusal that leaves the outcome of its request unknown.
+    fn is_unknown(&self) -> bool;
+
+    /// Whether it is an array, and no null.
+    fn is_array(&self) -> bool;
+
+    /// The items of an array, also if it is encoded already.
+    fn items(&self) -> Option<Vec<Frame>>;
+
+    /// The first word of an error; `None` for other replies.
+    fn error_code(&self) -> Option<&[u8]>;
+
+    /// About how much memory it takes.
+    fn size_bytes(&self) -> usize;
+
+    /// The same without the values that it shares, for example with the store.
+    fn owned_bytes(&self) -> usize;
 
     /// The encoded frame.
-    #[doc(hidden)]
-    pub fn to_bytes(&self, protocol: Protocol) -> Bytes {
+    fn to_bytes(&self, protocol: Protocol) -> Bytes;
+
+    /// Appends the header of an array, so that a long one can be sent in pieces.
+    fn encode_array_header(count: usize, out: &mut BytesMut);
+
+    /// Appends the header of a bulk string, so that a long one can be sent without a copy. The
+    /// caller adds the string and `\r\n`.
+    fn encode_bulk_header(length: usize, out: &mut BytesMut);
+
+    /// Writes a bulk string without making a frame of it.
+    fn encode_bulk(bytes: &[u8], out: &mut BytesMut);
+}
+
+impl FrameExt for Frame {
+    #[inline]
+    fn refusal(&self) -> Option<&Refusal> {
+        if let Frame::Refused(refusal) = self { Some(refusal) } else { None }
+    }
+
+    fn is_unknown(&self) -> bool {
+        matches!(self, Frame::Refused(Refusal { effect: Effect::Unknown | Effect::ReplyLost, .. }))
+    }
+
+    fn is_array(&self) -> bool {
+        match self {
+            Frame::Encoded(bytes) => matches!(bytes[..], [b'*', b'0'..=b'9', ..]),
+            other => matches!(other, Frame::Array(_)),
+        }
+    }
+
+    fn items(&self) -> Option<Vec<Frame>> {
+        let encoded = match self {
+            Frame::Array(items) => return Some(items.clone()),
+            Frame::Encoded(encoded) if self.is_array() => encoded,
+            _ => return None,
+        };
+        let mut rest = encoded.slice(encoded.iter().position(|byte| *byte == b'\n')? + 1..);
+        let mut items = Vec::new();
+        while !rest.is_empty() {
+            items.push(Frame::Encoded(rest.split_to(first_frame_bytes(&rest)?)));
+        }
+        Some(items)
+    }
+
+    fn error_code(&self) -> Option<&[u8]> {
+        let text = match self {
+            Frame::Error(text) => text.as_bytes(),
+            Frame::Refused(refusal) => refusal.code.word().as_bytes(),
+            Frame::Encoded(reply) => reply.strip_prefix(b"-")?,
+            _ => return None,
+        };
+        text.split(u8::is_ascii_whitespace).next()
+    }
+
+    fn size_bytes(&self) -> usize {
+        self.measure(Bytes::len)
+    }
+
+    fn owned_bytes(&self) -> usize {
+        self.measure(|bytes| if bytes.is_unique() { bytes.len() } else { 0 })
+    }
+
+    fn to_bytes(&self, protocol: Protocol) -> Bytes {
         let mut out = BytesMut::new();
         self.encode(protocol, &mut out);
         out.freeze()
     }
 
-    /// Appends the header of an array, so that a long one can be sent in pieces.
-    #[doc(hidden)]
-    pub fn encode_array_header(count: usize, out: &mut BytesMut) {
+    fn encode_array_header(count: usize, out: &mut BytesMut) {
         put_number(out, b'*', count as i64);
     }
 
-    /// Appends the header of a bulk string, so that a long one can be sent without a copy. The
-    /// caller adds the string and `\r\n`.
-    #[doc(hidden)]
-    pub fn encode_bulk_header(length: usize, out: &mut BytesMut) {
+    fn encode_bulk_header(length: usize, out: &mut BytesMut) {
         put_number(out, b'$', length as i64);
     }
 
-    /// Writes a bulk string without making a frame of it.
-    #[doc(hidden)]
-    pub fn encode_bulk(bytes: &[u8], out: &mut BytesMut) {
+    fn encode_bulk(bytes: &[u8], out: &mut BytesMut) {
         put_bulk(out, bytes);
     }
 }

@@ -19,8 +19,8 @@ use std::io::Write;
 pub use codec::{
     ARGUMENTS_COUNT_MAX, BULK_BYTES_MAX, LINE_BYTES_MAX, ProtocolError, REQUEST_BYTES_MAX, RequestDecoder, RequestError,
 };
-pub use codec::{Oversized, Recorded, RecordedDecoder};
-pub use frame::{Frame, Protocol, ReplyEncoder};
+pub use codec::{Oversized, Recorded, RecordedDecoder, RequestDecoderExt};
+pub use frame::{Frame, FrameExt, Protocol, ReplyEncoder};
 pub use inline::split_words;
 pub use kv_store::unstable::parse_integer;
 pub use refusal::{Code, Effect, Refusal};

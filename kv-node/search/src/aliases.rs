@@ -69,6 +69,8 @@ fn decode(value: &[u8]) -> Option<&[u8]> {
 
 #[cfg(test)]
 mod tests {
+    use kv_store::unstable::ReadViewExt;
+
     use super::*;
 
     /// Golden bytes: checkpoints and backups have them.

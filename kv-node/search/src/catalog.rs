@@ -133,6 +133,8 @@ pub(crate) fn decode(value: &[u8]) -> Option<Vec<Bytes>> {
 
 #[cfg(test)]
 mod tests {
+    use kv_store::unstable::ReadViewExt;
+
     use super::*;
 
     /// Golden bytes: checkpoints and backups have them.

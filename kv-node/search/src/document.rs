@@ -5,8 +5,10 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
+use kv_store::unstable::JsonRefExt;
+use kv_store::unstable::json::{Printer, Style};
 use kv_store::values::hash::HashRef;
-use kv_store::values::json::{JsonKind, JsonRef, Printer, Style};
+use kv_store::values::json::{JsonKind, JsonRef};
 use kv_store::{StoredValueRef, Version};
 
 use crate::budget::{Budget, TOO_LARGE};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_node_resp::Protocol;
-use kv_store::values::json::{Binary, JsonChange, JsonOp, PathRef};
+use kv_store::unstable::json::{Binary, JsonChange, JsonOp, PathRef};
 use kv_store::{Index as LogIndex, Op, Space, Store};
 
 use crate::{Definition, Index, Indexer, Limits, Searchable as _, catalog};

@@ -9,8 +9,9 @@ use chrono::{DateTime, Local, NaiveDateTime, Offset, TimeZone};
 use clap::Args;
 use kv_node_archive::{Address, ArchiveOptions, Hints, History, HistoryId, Point, Reader, Span, Undecided, Verified};
 use kv_node_util::hex::hex;
+use kv_repl::unstable::ReplicaExt;
 use kv_repl::{BoxError, Replica};
-use kv_server::replication::empty_start::Policy;
+use kv_server::unstable::replication::empty_start::Policy;
 use kv_store::{Index, Store};
 use serde_json::{Value, json};
 

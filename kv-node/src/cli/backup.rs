@@ -17,8 +17,9 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-use kv_server::auth::users;
-use kv_server::replication::settings::KEPT;
+use kv_repl::unstable::ReplicatedStoreExt;
+use kv_server::unstable::auth::users;
+use kv_server::unstable::replication::settings::KEPT;
 use kv_store::backup::BackupError;
 
 use super::archive::{self, Depth, S3Access};

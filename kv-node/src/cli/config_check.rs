@@ -7,8 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kv_node_util::home;
-use kv_repl::transport::tls::{ClusterKeys, server_config};
-use kv_server::auth::passwords::PasswordFile;
+use kv_repl::transport::tls::ClusterKeys;
+use kv_repl::unstable::tls::server_config;
+use kv_server::unstable::auth::passwords::PasswordFile;
 
 use super::serve::listen::ListenAddress;
 use super::serve::open_port::without_key;

@@ -45,7 +45,7 @@ mod status;
 mod upgrade;
 mod verify;
 
-pub use self::remote::client;
+pub use crate::system::configure_allocator;
 
 use std::fmt::Display;
 use std::io::{self, Write};

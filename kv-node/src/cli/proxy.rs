@@ -14,7 +14,7 @@ use clap::Args;
 use futures::FutureExt;
 use kv_node_proxy::{Options, Proxy};
 use kv_node_util::blocking::SpareThreads;
-use kv_server::options::split_address;
+use kv_server::unstable::options::split_address;
 use listenfd::ListenFd;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use kv_node_util::hex::hex;
-use kv_server::access::reset::{self, Request};
-use kv_server::auth::users::{DEFAULT_USER, has_spaces, hash_of};
+use kv_server::unstable::access::reset::{self, Request};
+use kv_server::unstable::auth::users::{DEFAULT_USER, has_spaces, hash_of};
 
 use super::settings::units::time;
 use super::{print_error, print_line};

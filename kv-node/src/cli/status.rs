@@ -7,8 +7,8 @@ use std::process::ExitCode;
 use clap::Args;
 use indicatif::HumanBytes;
 use kv_node_util::units::show_seconds;
-use kv_server::status::conditions::Condition;
-use kv_server::status::memory::MemoryStatus;
+use kv_server::unstable::status::conditions::Condition;
+use kv_server::unstable::status::memory::MemoryStatus;
 use kv_store::unstable::LEVEL_FLOOR;
 use serde_json::json;
 
@@ -19,7 +19,7 @@ use super::remote::shards::Fleet;
 use super::shard::report::Report;
 use super::{addresses, print_error, print_line};
 
-pub(super) use kv_server::status::conditions::CLOCK_DIFFERENCE_MS_MAX;
+pub(super) use kv_server::unstable::status::conditions::CLOCK_DIFFERENCE_MS_MAX;
 
 /// The reason of a candidate that knew of no leader, as after the start of a cluster. Its present
 /// tense would read like a problem of a node that has long been the leader.

@@ -55,7 +55,7 @@ impl Bucket {
     ) -> Result<Bucket, PlaceError> {
         // The HTTP client takes the cryptography of the process, and so do the node's own ports
         // from now on. An error means that it has one already.
-        let _ = kv_repl::unstable::default_provider().install_default();
+        let _ = kv_repl::unstable::tls::default_provider().install_default();
         let settings = Settings::of_process().with_file(env_file)?;
         let keeps_deleted = Arc::<AtomicBool>::default();
         let has_left_marker = Arc::clone(&keeps_deleted);

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use futures::StreamExt;
-use kv_store::unstable::SLOTS_SETTING;
+use kv_store::unstable::{SLOTS_SETTING, StoreExt};
 use kv_store::{Index, Store};
 
 use super::{ReadError, Reader, Seen};

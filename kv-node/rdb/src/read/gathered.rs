@@ -1,7 +1,7 @@
 //! Gathers the elements of a collection into pieces. An import is resumed by the number of its ops,
 //! also by another release, so the order of the pieces stays.
 
-use kv_store::description::{Chunker, Piece};
+use kv_store::unstable::description::{Chunker, Piece};
 
 use super::{ReadError, Reader};
 

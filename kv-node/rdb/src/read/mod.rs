@@ -24,7 +24,7 @@ use std::io::{self, Read};
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use kv_store::description::Piece;
+use kv_store::unstable::description::Piece;
 
 use self::gathered::Gathered;
 use self::input::Input;

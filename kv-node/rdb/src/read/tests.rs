@@ -1,8 +1,8 @@
 //! Encodings that today's Redis no longer writes, and corrupt input. `tests/data/import` has the
 //! data of a real server.
 
-use kv_store::description::StreamPiece;
 use kv_store::journal::{Edit, ListEdit, StreamEdit};
+use kv_store::unstable::description::StreamPiece;
 use proptest::prelude::*;
 
 use super::*;

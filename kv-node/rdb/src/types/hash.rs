@@ -18,8 +18,8 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use kv_node_resp::Frame;
-use kv_store::description::Piece;
 use kv_store::journal::{Edit, ExpirySource};
+use kv_store::unstable::description::Piece;
 use kv_store::values::hash::HashRef;
 use kv_store::{Kind, StoredValueRef};
 

@@ -17,8 +17,8 @@ mod tests;
 use std::io;
 
 use bytes::Bytes;
-use kv_store::description::{Piece, Value, changes_in};
 use kv_store::journal::Edit;
+use kv_store::unstable::description::{Piece, Value, changes_in};
 use kv_store::{Kind, StoredValueRef};
 
 use crate::commands::KeyCommands;

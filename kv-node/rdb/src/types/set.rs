@@ -4,8 +4,8 @@ use std::io;
 
 use bytes::Bytes;
 use kv_store::Kind;
-use kv_store::description::Piece;
 use kv_store::journal::Edit;
+use kv_store::unstable::description::Piece;
 use kv_store::values::set::SetRef;
 
 use super::{Encoding, KindCommands, slices};

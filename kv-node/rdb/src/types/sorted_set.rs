@@ -5,8 +5,8 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use kv_store::Kind;
-use kv_store::description::Piece;
 use kv_store::journal::Edit;
+use kv_store::unstable::description::Piece;
 use kv_store::values::sorted_set::{Score, SortedSetRef};
 
 use super::{Encoding, KindCommands};

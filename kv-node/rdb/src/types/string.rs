@@ -6,7 +6,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use kv_node_resp::Frame;
 use kv_store::Kind;
-use kv_store::description::Piece;
+use kv_store::unstable::description::Piece;
 
 use super::{Encoding, KindCommands};
 use crate::commands::{KeyCommands, signed, text};

@@ -2,10 +2,10 @@
 
 use std::convert::Infallible;
 
-use kv_store::description::{Extent, StreamPiece, describe};
 use kv_store::journal::{ExpirySource, GroupEdit, ListEdit, StreamEdit};
+use kv_store::unstable::description::{Extent, StreamPiece, describe};
+use kv_store::unstable::json::{Binary, JsonChange, JsonPiece, PathRef};
 use kv_store::values::End;
-use kv_store::values::json::{Binary, JsonChange, JsonPiece, PathRef};
 use kv_store::values::sorted_set::Score;
 use kv_store::values::stream::{Deduplication, StreamId};
 use kv_store::{Expiry, Index, Space, Store};

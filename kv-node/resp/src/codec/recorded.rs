@@ -3,7 +3,7 @@
 use bytes::{Bytes, BytesMut};
 
 use super::oversized::{Fault, Rest};
-use super::{Oversized, RequestDecoder, RequestError};
+use super::{Oversized, RequestDecoder, RequestDecoderExt, RequestError};
 
 pub enum Recorded {
     Command(Vec<Bytes>),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_store::ReadView;
-use kv_store::unstable::{Excerpt, Slots, hash_tag, slot_of};
+use kv_store::unstable::{Excerpt, ReadViewExt, Slots, hash_tag, slot_of};
 
 use crate::error::Result;
 use crate::formula::Formula;

@@ -21,13 +21,13 @@ mod tests;
 use std::cmp::Ordering;
 
 use bytes::Bytes;
-use kv_store::values::json::{Binary, Path, PathRef, Step};
+use kv_store::unstable::json::{Binary, Path, PathRef, Step};
 
 pub(crate) use self::pattern::PATTERN_BYTES_MAX;
 use self::pattern::Pattern;
 pub use self::select::{Budget, Match, TooMuchWork, position};
 use crate::error::{SearchError, shown};
-pub use kv_store::values::json::are_equal;
+pub use kv_store::unstable::json::are_equal;
 
 /// The error for a member's name that is too long, in a path or in a value.
 pub const NAME_TOO_LONG: &str = "ERR the name of a JSON member exceeds the limit of 64 KiB";
@@ -161,6 +161,8 @@ impl Form {
 /// If a check fails, which is a bug in this crate.
 #[cfg(any(test, feature = "testing"))]
 pub fn exercise(data: &[u8]) {
+    use kv_store::unstable::JsonRefExt;
+
     let text = br#"{"a":[1,2.5,"b",{"a":null,"b":[true,[]]}],"b":{"a":"^a","c":-3},"":"abc"}"#;
     let document = Binary::parse(text).expect("it is JSON");
     let Ok(query) = Query::parse(&Bytes::copy_from_slice(data)) else { return };

@@ -2,7 +2,8 @@
 
 use std::cmp::Ordering;
 
-use kv_store::values::json::{Binary, NAME_BYTES_MAX};
+use kv_store::unstable::json::Binary;
+use kv_store::values::json::NAME_BYTES_MAX;
 
 use super::pattern::{Pattern, PatternError};
 use super::{NAME_TOO_LONG, Operand, Relation, Segment, Selector, Test};

@@ -6,7 +6,9 @@
 use std::cmp::Ordering;
 use std::rc::Rc;
 
-use kv_store::values::json::{JsonKind, JsonRef, Path, Step, are_equal};
+use kv_store::unstable::JsonRefExt;
+use kv_store::unstable::json::{Path, Step, are_equal};
+use kv_store::values::json::{JsonKind, JsonRef};
 
 use super::pattern::{PATTERN_BYTES_MAX, Pattern, PatternError};
 use super::{Form, Operand, Query, Relation, Segment, Selector, Test};

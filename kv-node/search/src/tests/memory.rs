@@ -5,6 +5,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use kv_node_resp::Protocol;
 use kv_store::Op;
+use kv_store::unstable::ReadViewExt;
 
 use super::{Bench, shown};
 use crate::{Indexer, Progress, Searchable as _};

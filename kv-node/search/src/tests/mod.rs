@@ -12,9 +12,9 @@ mod work;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_node_resp::{Frame, Protocol, split_words};
+use kv_node_resp::{Frame, FrameExt, Protocol, split_words};
+use kv_store::unstable::json::{Binary, JsonChange, JsonOp, PathRef};
 use kv_store::values::hash::HashOp;
-use kv_store::values::json::{Binary, JsonChange, JsonOp, PathRef};
 use kv_store::{Op, PutManyCondition, ReadView, Space, Store};
 
 use crate::error::Result;

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use fastrand::Rng;
 use kv_node_resp::Protocol;
 use kv_store::transactions::Failure;
-use kv_store::unstable::{SLOTS_COUNT, Slots};
+use kv_store::unstable::json::{Binary, JsonChange, JsonOp, PathRef};
+use kv_store::unstable::{SLOTS_COUNT, Slots, StoreExt};
 use kv_store::values::hash::HashOp;
-use kv_store::values::json::{Binary, JsonChange, JsonOp, PathRef};
 use kv_store::{Expiry, ExpiryCondition, Index as LogIndex, Op, ReadView, Space, Store, end_of_prefix};
 
 use super::{Bench, LIMITS, definition_in, shown, words};

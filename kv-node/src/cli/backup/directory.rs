@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use kv_node_archive::HistoryId;
-use kv_server::ownership::Ownership;
+use kv_server::unstable::ownership::Ownership;
 use kv_store::unstable::Slots;
 use kv_store::{Store, backup};
 
@@ -173,7 +173,7 @@ fn are_of_one_cluster(one: &Ownership, other: &Ownership) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use kv_server::ownership::{Outgoing, Phase};
+    use kv_server::unstable::ownership::{Outgoing, Phase};
 
     use super::*;
 

@@ -12,7 +12,7 @@ use std::{fs, thread};
 use bytes::{Buf, Bytes};
 use clap::Args;
 use kv_node_resp::Frame;
-use kv_server::status::shard::ShardStatus;
+use kv_server::unstable::status::shard::ShardStatus;
 use kv_store::backup::BackupError;
 use rustix::process::nice;
 use thiserror::Error;

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::path::Path;
 
-use kv_server::ownership::Ownership;
+use kv_server::unstable::ownership::Ownership;
 use kv_store::ReadView;
 use kv_store::unstable::{SLOTS_COUNT, Slots};
 use serde_json::{Value, json};

@@ -1,7 +1,7 @@
 //! What a backup, or a state from an archive, says of the users of its cluster.
 
-use kv_server::auth::users::SETTING;
-use kv_server::replication::settings::NO_USERS_MARK;
+use kv_server::unstable::auth::users::SETTING;
+use kv_server::unstable::replication::settings::NO_USERS_MARK;
 use kv_store::ReadView;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

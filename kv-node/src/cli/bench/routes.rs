@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_node_resp::Frame;
-use kv_server::options::join_address;
+use kv_server::unstable::options::join_address;
 use kv_store::unstable::{SLOTS_COUNT, slot_of};
 use parking_lot::RwLock;
 use tokio::sync::Mutex;

@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use kv_node_util::units::show_seconds;
-use kv_repl::transport::tls::{TlsError, client_config, server_config};
-use kv_server::monitor::certificates::Chain;
-use kv_server::options::split_address;
+use kv_repl::transport::tls::TlsError;
+use kv_repl::unstable::tls::{client_config, server_config};
+use kv_server::unstable::monitor::certificates::Chain;
+use kv_server::unstable::options::split_address;
 use rustls::pki_types::UnixTime;
 use rustls::time_provider::TimeProvider;
 use rustls::{ClientConfig, ServerConfig};

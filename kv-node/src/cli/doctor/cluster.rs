@@ -4,9 +4,9 @@ use std::time::{Duration, Instant};
 
 use kv_node_resp::Frame;
 use kv_repl::types::Levels;
-use kv_server::backend::wall_clock_ms;
-use kv_server::status::NodeStatus;
-use kv_server::status::conditions::cluster_time_text;
+use kv_server::unstable::backend::wall_clock_ms;
+use kv_server::unstable::status::NodeStatus;
+use kv_server::unstable::status::conditions::cluster_time_text;
 use kv_store::Store;
 
 use super::Finding;

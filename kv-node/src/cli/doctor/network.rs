@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use kv_repl::transport::Transport;
-use kv_repl::transport::mismatch::Mismatch;
+use kv_repl::unstable::Mismatch;
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use kv_server::options::split_address;
+use kv_server::unstable::options::split_address;
 
 use super::Finding;
 use crate::cli::serve::open_port::OpenPort;

@@ -6,7 +6,7 @@
 
 use super::error::Error;
 use super::source::info;
-use crate::cli::client::Client;
+use crate::cli::remote::client::Client;
 
 /// What an entry is assumed to take in the stream until some have arrived.
 const ASSUMED_ENTRY_BYTES: u64 = 100;

@@ -10,7 +10,7 @@ use kv_node_resp::{Frame, encode_request};
 use super::error::{Error, code_of};
 use super::rewrite::json;
 use super::shown;
-use crate::cli::client::Client;
+use crate::cli::remote::client::Client;
 
 /// Either ops or commands.
 #[derive(Default)]

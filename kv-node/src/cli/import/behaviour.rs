@@ -11,17 +11,17 @@
 //! time for scripts.
 
 use kv_node_resp::Frame;
-use kv_server::pubsub::notifications::Classes;
-use kv_server::replication::given_options::{ClusterOption, Values};
-use kv_server::replication::settings::{IDLE_TIMEOUT, SCRIPT_TIMEOUT};
-use kv_server::status::setup::Setup;
+use kv_server::unstable::pubsub::notifications::Classes;
+use kv_server::unstable::replication::given_options::{ClusterOption, Values};
+use kv_server::unstable::replication::settings::{IDLE_TIMEOUT, SCRIPT_TIMEOUT};
+use kv_server::unstable::status::setup::Setup;
 use kv_store::memory::EvictionPolicy;
 
 use super::error::Error;
 use super::shards::Primary;
 use super::source::{call_if_offered, field};
 use super::target::Target;
-use crate::cli::client::Client;
+use crate::cli::remote::client::Client;
 use crate::cli::{print_error, print_line};
 
 const NOTIFICATIONS: &str = "notify-keyspace-events";

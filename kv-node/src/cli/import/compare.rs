@@ -16,8 +16,8 @@ use super::shards::Primary;
 use super::source::{Source, databases_in_use};
 use super::target::Target;
 use super::{indexes, now_ms, reconnecting, shown};
-use crate::cli::client::Client;
 use crate::cli::print_line;
+use crate::cli::remote::client::Client;
 
 const KEYS_AT_ONCE: usize = 500;
 /// The search ends after so many keys that differ, and so many of them are printed.

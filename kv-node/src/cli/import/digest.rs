@@ -13,12 +13,12 @@ use kv_node_rdb::fetch::{
     ELEMENT_EXPIRY_PROBE, Producers, Reading, Request, SETTINGS_REQUEST, Scope, Server, expiry_ms, means_changed,
 };
 use kv_node_resp::{Frame, encode_request};
-use kv_store::description::Terms;
+use kv_store::unstable::description::Terms;
 
 use super::error::{Error, code_of};
 use super::now_ms;
 use super::source::call_if_offered;
-use crate::cli::client::Client;
+use crate::cli::remote::client::Client;
 
 /// Which of the newer commands a server has.
 #[derive(Clone, Copy)]

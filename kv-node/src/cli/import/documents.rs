@@ -11,7 +11,7 @@ use kv_node_resp::{Frame, encode_request};
 use super::digest::Knows;
 use super::error::{Error, code_of};
 use super::shards::Primary;
-use crate::cli::client::Client;
+use crate::cli::remote::client::Client;
 
 /// Few, because their texts are held together.
 pub(super) const DOCUMENTS_AT_ONCE: usize = 100;

@@ -5,7 +5,7 @@ use std::fmt::Display;
 use kv_node_rdb::read::{Cause, ReadError};
 use thiserror::Error;
 
-use crate::cli::client::ClientError;
+use crate::cli::remote::client::ClientError;
 
 /// The codes of error replies after which a request may succeed, here or on another node.
 const TEMPORARY: [&str; 8] =

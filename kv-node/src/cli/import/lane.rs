@@ -6,15 +6,15 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kv_node_resp::Frame;
-use kv_server::command::catalog;
+use kv_server::unstable::command::catalog;
 use kv_store::unstable::{Slots, slot_of};
 
 use super::batch::{Batch, Gathered};
 use super::error::Error;
 use super::rewrite::{DIVISIBLE, is};
 use super::source::BULK_BYTES_MAX;
-use crate::cli::client::Client;
 use crate::cli::remote::access::Access;
+use crate::cli::remote::client::Client;
 use crate::cli::remote::nodes::discover;
 use crate::cli::remote::shards::Fleet;
 use crate::cli::{addresses, print_error};

@@ -15,14 +15,14 @@ use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use kv_node_resp::{Recorded, RecordedDecoder, encode_request};
-use kv_server::export::IDEMPOTENCY_CAPABILITY;
+use kv_server::unstable::export::IDEMPOTENCY_CAPABILITY;
 
 use super::backlog::Backlog;
 use super::error::Error;
 use super::load::{Loader, progress_bar};
 use super::source::SILENCE_TIME_MAX;
-use crate::cli::client::{Client, ClientError};
 use crate::cli::remote::access::Stream;
+use crate::cli::remote::client::{Client, ClientError};
 
 const LINE_BYTES_MAX: u64 = 1024;
 /// How long one [`Link::receive`] waits for commands, and how much it takes.

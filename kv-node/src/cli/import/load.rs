@@ -9,7 +9,7 @@ use kv_node_rdb::held::Hold;
 use kv_node_rdb::ops::{Builder, Unfit, data_bytes, is_for_idempotency, is_whole, pending_bytes_of};
 use kv_node_rdb::read::{Item, Part, Payload, read_document, read_file};
 use kv_node_resp::{Oversized, REQUEST_BYTES_MAX};
-use kv_server::command::catalog;
+use kv_server::unstable::command::catalog;
 use kv_store::Space;
 use kv_store::memory::KEY_OVERHEAD_BYTES;
 

@@ -12,8 +12,8 @@ use super::error::Error;
 use super::load::Keys;
 use super::shards::Primary;
 use super::source::{Source, call_if_offered};
-use crate::cli::client::Client;
 use crate::cli::print_error;
+use crate::cli::remote::client::Client;
 
 /// What `A` stands for, without the classes of modules.
 const CLASSES: &str = "g$lshzxet";

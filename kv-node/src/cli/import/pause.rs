@@ -13,8 +13,8 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::error::{Error, code_of};
 use super::shards::Primary;
 use super::source::Source;
-use crate::cli::client::{Client, ClientError};
 use crate::cli::print_error;
+use crate::cli::remote::client::{Client, ClientError};
 
 const SHORT_MS: &str = "1500";
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(300);

@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use kv_node_resp::Frame;
-use kv_server::access::protection;
-use kv_server::replication::settings::{IDLE_TIMEOUT, SCRIPT_TIMEOUT};
+use kv_server::unstable::access::protection;
+use kv_server::unstable::replication::settings::{IDLE_TIMEOUT, SCRIPT_TIMEOUT};
 
 use super::error::Error;
 use super::shown;
 use super::source::{Source, call_if_offered};
 use super::target::Target;
-use crate::cli::client::Client;
 use crate::cli::print_error;
+use crate::cli::remote::client::Client;
 
 /// The settings that are part of the replicated state, each with a remark on setting it.
 const REPLICATED: [(&str, &str); 7] = [

@@ -1,12 +1,12 @@
 //! The nodes of a Redis Cluster, and the slots of its primaries.
 
 use kv_node_resp::Frame;
-use kv_server::options::join_address;
+use kv_server::unstable::options::join_address;
 use kv_store::unstable::{SLOTS_COUNT, Slots, slot_of};
 
 use super::error::Error;
 use super::source::Server;
-use crate::cli::client::Client;
+use crate::cli::remote::client::Client;
 
 /// A server with a part of the data, or with all of it.
 pub(super) struct Primary {

@@ -6,13 +6,13 @@ use std::time::Duration;
 use clap::Args;
 use kv_node_resp::Frame;
 use kv_node_util::hex::parse_byte;
-use kv_server::status::NodeStatus;
+use kv_server::unstable::status::NodeStatus;
 use parking_lot::Mutex;
 
 use super::error::{Error, code_of};
 use super::shards::{Primary, Topology};
-use crate::cli::client::{Client, ClientError};
 use crate::cli::remote::access::{Access, TlsAccess};
+use crate::cli::remote::client::{Client, ClientError};
 
 /// The longest string that Redis sends by default.
 pub(super) const BULK_BYTES_MAX: usize = 512 << 20;

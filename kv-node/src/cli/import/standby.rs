@@ -10,12 +10,12 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use kv_node_resp::Frame;
-use kv_server::options::join_address;
+use kv_server::unstable::options::join_address;
 
 use super::error::Error;
 use super::shards::{Primary, Topology};
 use super::source::{Server, Source, call_if_offered, field, info, is_primary, number_of};
-use crate::cli::client::Client;
+use crate::cli::remote::client::Client;
 
 const HELLO_CHANNEL: &str = "__sentinel__:hello";
 /// Each Sentinel publishes there every two seconds.

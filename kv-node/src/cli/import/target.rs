@@ -22,8 +22,8 @@ use bytes::Bytes;
 use kv_node_rdb::ops::PENDING_BYTES_MAX;
 use kv_node_rdb::position::{Position, Stage};
 use kv_node_resp::Frame;
-use kv_server::command::hold_clock;
-use kv_store::unstable::Effect;
+use kv_server::unstable::command::hold_clock;
+use kv_store::unstable::{Effect, OpExt};
 use kv_store::{Op, Space};
 
 use super::batch::{Answer, Batch, Command, Gathered, failure};
@@ -32,9 +32,9 @@ use super::lane::{Lane, ask_position, by_slot};
 use super::load::Limits;
 use super::now_ms;
 use super::source::{databases_in_use, number_of};
-use crate::cli::client::{Client, ClientError};
 use crate::cli::print_error;
 use crate::cli::remote::access::Access;
+use crate::cli::remote::client::{Client, ClientError};
 
 /// Batches grow while they are quick, and shrink before they come near the cluster's write timeout.
 const BATCH_BYTES: RangeInclusive<usize> = 4 << 10..=1 << 20;

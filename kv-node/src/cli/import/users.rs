@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use bytes::Bytes;
-use kv_server::auth::users::{DEFAULT_USER, restricts_databases};
+use kv_server::unstable::auth::users::{DEFAULT_USER, restricts_databases};
 
 use super::error::{Error, code_of};
 use super::source::{Source, field};
 use super::target::Target;
 use super::{ImportArgs, shown};
-use crate::cli::client::ClientError;
 use crate::cli::redis_files::rules::{Context, Declared};
 use crate::cli::redis_files::users::RedisUsers;
 use crate::cli::redis_files::{read_lines, split_lines};
+use crate::cli::remote::client::ClientError;
 use crate::cli::restore::users::fetch;
 use crate::cli::{print_error, print_line};
 

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use kv_server::options::SHARDS_COUNT_MAX;
+use kv_server::unstable::options::SHARDS_COUNT_MAX;
 
 use super::add::{Addition, inherited_settings, place};
 use super::existing::{self, Existing};

@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use kv_server::options::split_address;
+use kv_server::unstable::options::split_address;
 
 use super::InitError;
 use super::create::{AUTHORITY, CLIENTS_TRUST, COMMON_HOSTS};

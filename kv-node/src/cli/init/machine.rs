@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv6Addr};
 
-use kv_server::options::join_address;
+use kv_server::unstable::options::join_address;
 
 use crate::cli::cert::authority;
 use crate::cli::doctor::is_loopback;

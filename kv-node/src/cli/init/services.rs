@@ -3,8 +3,8 @@
 use std::net::Ipv6Addr;
 
 use kv_node_util::hex::hex;
-use kv_server::auth::users::hash_of;
-use kv_server::options::join_address;
+use kv_server::unstable::auth::users::hash_of;
+use kv_server::unstable::options::join_address;
 
 use super::folder::Folder;
 use super::machine::{Host, Machine};

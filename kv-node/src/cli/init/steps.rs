@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use kv_server::options::join_address;
+use kv_server::unstable::options::join_address;
 
 use super::node::{CONFIG, INSTALLER, Signer, TLS_FILES};
 use super::placement::{self, Placed};

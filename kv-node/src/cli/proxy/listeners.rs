@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 use futures::FutureExt;
 use futures::future::select_all;
 use kv_node_proxy::{Arrival, Stream};
-use kv_server::access::protection::is_loopback;
+use kv_server::unstable::access::protection::is_loopback;
 use listenfd::ListenFd;
 use socket2::SockRef;
 use tokio::net::{TcpListener, UnixListener};

@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 use kv_node_proxy::frame::Login;
 use kv_node_proxy::{Connected, Dialer};
 use kv_repl::unstable::Dialer as TcpDialer;
-use kv_server::options::split_address;
+use kv_server::unstable::options::split_address;
 use parking_lot::Mutex;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;

@@ -9,7 +9,7 @@
 //! | `size`, `share` | a size such as `2gb`; a size or a percentage |
 //! | `addresses`, `mode`, `events` | as for `bind`, `unixsocketperm` and `notify-keyspace-events` |
 
-use kv_server::pubsub::notifications::Classes;
+use kv_server::unstable::pubsub::notifications::Classes;
 
 const TABLE: &str = include_str!("directives.txt");
 /// How the directives of the modules in Redis 8 begin.

@@ -2,8 +2,10 @@
 
 use bytes::Bytes;
 use kv_node_resp::split_words;
-use kv_server::auth::users::{RuleError, User, has_command, has_spaces, merge_selectors, restricts_databases};
-use kv_server::command::catalog;
+use kv_server::unstable::auth::users::{
+    RuleError, User, has_command, has_spaces, merge_selectors, restricts_databases,
+};
+use kv_server::unstable::command::catalog;
 
 use super::Place;
 use super::directives::is_module_name;

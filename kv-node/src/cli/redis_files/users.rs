@@ -6,8 +6,8 @@ use std::path::Path;
 use bytes::Bytes;
 use kv_node_resp::split_words;
 use kv_node_util::hex::parse_hash;
-use kv_server::auth::users::{DEFAULT_USER, has_command};
-use kv_server::command::catalog;
+use kv_server::unstable::auth::users::{DEFAULT_USER, has_command};
+use kv_server::unstable::command::catalog;
 
 use super::conf::{Directive, RedisConf, directive_of};
 use super::rules::{Context, Declared, may_be_command};

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
-use kv_repl::transport::tls::client_config;
-use kv_server::auth::passwords::PasswordFile;
-use kv_server::options::split_address;
+use kv_repl::unstable::tls::client_config;
+use kv_server::unstable::auth::passwords::PasswordFile;
+use kv_server::unstable::options::split_address;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 

@@ -14,18 +14,8 @@ use super::access::{Access, Stream, explain_tls};
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// A connection to a node.
-///
-/// ```no_run
-/// use std::time::Duration;
-///
-/// use kv_node::cli::client::{Client, ClientError};
-///
-/// let mut client = Client::connect("127.0.0.1:7001", Duration::from_secs(3))?;
-/// println!("{:?}", client.call(&["GET", "greeting"])?);
-/// # Ok::<(), ClientError>(())
-/// ```
 #[derive(Debug)]
-pub struct Client {
+pub(crate) struct Client {
     address: String,
     stream: BufReader<Stream>,
     pub(crate) replies: ReplyReader,
@@ -33,7 +23,7 @@ pub struct Client {
 
 /// Why a request has no reply.
 #[derive(Debug, Error)]
-pub enum ClientError {
+pub(crate) enum ClientError {
     /// The node could not be reached, or did not reply in time.
     #[error("{address}: {source}")]
     Connection {
@@ -91,11 +81,6 @@ impl Client {
     /// # Errors
     ///
     /// The address cannot be resolved, or no server listens there.
-    pub fn connect(address: &str, answer_time_max: Duration) -> Result<Client, ClientError> {
-        Client::connect_with(address, answer_time_max, &Access::default())
-    }
-
-    /// The same for nodes that use TLS or a password.
     pub(crate) fn connect_with(
         address: &str,
         answer_time_max: Duration,
@@ -136,7 +121,7 @@ impl Client {
     }
 
     /// The address that the client is connected to.
-    pub fn address(&self) -> &str {
+    pub(crate) fn address(&self) -> &str {
         &self.address
     }
 
@@ -145,7 +130,7 @@ impl Client {
     /// # Errors
     ///
     /// The node replied with an error, did not reply in time, or its reply is not valid RESP2.
-    pub fn call<A: AsRef<[u8]>>(&mut self, request: &[A]) -> Result<Frame, ClientError> {
+    pub(crate) fn call<A: AsRef<[u8]>>(&mut self, request: &[A]) -> Result<Frame, ClientError> {
         let mut out = Vec::new();
         encode_request(request, &mut out);
         self.send(&out)?;
@@ -226,7 +211,8 @@ mod tests {
             assert_eq!(&request, b"*1\r\n$4\r\nPING\r\n");
             stream.write_all(bytes).unwrap();
         });
-        let answer = Client::connect(&address, Duration::from_secs(10)).unwrap().call(&["PING"]);
+        let answer =
+            Client::connect_with(&address, Duration::from_secs(10), &Access::default()).unwrap().call(&["PING"]);
         server.join().unwrap();
         answer
     }

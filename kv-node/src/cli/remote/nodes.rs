@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use kv_node_archive::ArchiveStatus;
 use kv_node_resp::Frame;
-use kv_server::PeerProtection;
-use kv_server::status::NodeStatus;
-use kv_server::status::conditions::Condition;
-use kv_server::status::memory::MemoryStatus;
+use kv_server::unstable::auth::peers::PeerProtection;
+use kv_server::unstable::status::NodeStatus;
+use kv_server::unstable::status::conditions::Condition;
+use kv_server::unstable::status::memory::MemoryStatus;
 use kv_store::unstable::LEVEL_FLOOR;
 use serde::Serialize;
 

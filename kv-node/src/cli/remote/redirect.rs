@@ -1,6 +1,6 @@
 //! The reply by which a node sends a client to another one.
 
-use kv_server::options::{join_address, split_address};
+use kv_server::unstable::options::{join_address, split_address};
 use kv_store::unstable::SLOTS_COUNT;
 
 /// The slot and the address in a `MOVED` error; `None` for any other error.

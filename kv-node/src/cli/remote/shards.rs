@@ -5,10 +5,10 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use kv_node_resp::Frame;
-use kv_server::options::join_address;
-use kv_server::ownership::{Claims, Roster, Stage};
-use kv_server::shards::map::Member;
-use kv_server::status::shard::ShardStatus;
+use kv_server::unstable::options::join_address;
+use kv_server::unstable::ownership::{Claims, Roster, Stage};
+use kv_server::unstable::shards::map::Member;
+use kv_server::unstable::status::shard::ShardStatus;
 use thiserror::Error;
 
 use super::access::Access;

@@ -2,8 +2,8 @@
 
 use kv_node_util::hex::hex;
 use kv_repl::BoxError;
-use kv_server::ownership::Ownership;
-use kv_store::unstable::LEVEL_FLOOR;
+use kv_server::unstable::ownership::Ownership;
+use kv_store::unstable::{LEVEL_FLOOR, StoreExt};
 use kv_store::{Outcome, Store};
 
 use crate::cli::backup::{Contents, SavedShard};

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use kv_node_resp::Frame;
+use kv_node_resp::{Frame, FrameExt};
 use kv_node_search::{aliases, catalog};
 use kv_store::ReadView;
 

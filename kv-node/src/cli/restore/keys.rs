@@ -8,8 +8,8 @@ use std::thread;
 
 use kv_node_rdb::commands::{Command, KeyCommands, Receiver, has_expired, signed, text};
 use kv_node_resp::Frame;
-use kv_server::backend::wall_clock_ms;
-use kv_store::description::{Extent, describe};
+use kv_server::unstable::backend::wall_clock_ms;
+use kv_store::unstable::description::{Extent, describe};
 use kv_store::unstable::{Slots, slot_of};
 use kv_store::{ReadView, Space, StoredValueRef};
 use parking_lot::Mutex;

@@ -2,7 +2,7 @@
 
 use kv_repl::BoxError;
 use kv_repl::backups::SavedState;
-use kv_server::replication::settings::KEPT;
+use kv_server::unstable::replication::settings::KEPT;
 use kv_store::{Op, Outcome, ReadView, Store};
 use sha2::{Digest, Sha256};
 

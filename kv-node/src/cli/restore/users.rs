@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use kv_node_resp::Frame;
-use kv_server::auth::users::{DEFAULT_USER, SETTING, User, Users, merge_selectors};
-use kv_server::command::catalog;
+use kv_server::unstable::auth::users::{DEFAULT_USER, SETTING, User, Users, merge_selectors};
+use kv_server::unstable::command::catalog;
 use kv_store::{Index, ReadView};
 
 use crate::cli::acl_text::{require_plain_spaces, require_space_after_passwords};

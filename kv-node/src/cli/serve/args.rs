@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use kv_server::options::{FollowerMode, MessageLimit};
+use kv_server::FollowerMode;
+use kv_server::unstable::options::MessageLimit;
 
 use super::client_tls::ClientTlsArgs;
 use super::drop_in::{DropIn, Switch};

@@ -4,8 +4,10 @@
 
 use kv_node_util::memory::{available_bytes, cgroup_limit_bytes, part_of_memory};
 use kv_repl::ReplicaConfig;
-use kv_server::node::memory;
-use kv_server::options::{CLIENTS_COUNT_MAX, MessageLimit};
+use kv_repl::unstable::ReplicaConfigExt;
+use kv_server::CLIENTS_COUNT_MAX;
+use kv_server::unstable::node::memory;
+use kv_server::unstable::options::MessageLimit;
 
 use crate::cli::settings::units::bytes;
 
@@ -54,8 +56,9 @@ pub(super) fn of_one_request(text: &str) -> Result<u64, String> {
 /// Fits what replication keeps to the memory of the node. It has its full sizes from 2 GiB on.
 pub(super) fn fit_replication(config: &mut ReplicaConfig) {
     config.watch_bytes_max = part_of_memory(128, config.watch_bytes_max);
-    config.notes_bytes_max = part_of_memory(32, config.notes_bytes_max);
-    config.is_memory_short = Some(memory::is_short);
+    let notes_bytes_max = config.notes_bytes_max_mut();
+    *notes_bytes_max = part_of_memory(32, *notes_bytes_max);
+    config.set_memory_check(memory::is_short);
 }
 
 /// `auto` is one of so many `parts` of the limit, up to `bytes_max`.

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use clap::Args;
 use kv_repl::transport::tls::TlsError;
-use kv_server::auth::client_tls::ClientTls;
-use kv_server::monitor::certificates::Port;
+use kv_server::unstable::auth::client_tls::ClientTls;
+use kv_server::unstable::monitor::certificates::Port;
 use thiserror::Error;
 
 use super::watched_files::{Unreadable, WatchedFiles};

@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kv_node_archive::Address;
-use kv_server::options::{Configured, FollowerMode};
+use kv_server::FollowerMode;
+use kv_server::unstable::options::Configured;
 
 use super::election_timeout::ElectionTimeout;
 use super::{ServeArgs, drop_in};

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use clap::builder::BoolishValueParser;
 use clap::{Arg, Args};
-use kv_server::monitor::slow::Slow;
+use kv_server::unstable::monitor::slow::Slow;
 
 /// The settings that `--drop-in` turns on, unless they are set.
 pub(in crate::cli) const PARTS: [&str; 4] =

@@ -1,5 +1,5 @@
 //! Looks for the history of an earlier cluster in the archive of one that has begun empty. The
-//! server [stores the finding](kv_server::replication::empty_start), and acts on it.
+//! server [stores the finding](kv_server::unstable::replication::empty_start), and acts on it.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -8,9 +8,10 @@ use std::time::Duration;
 use kv_node_archive::{Address, HistoryId, ReadError, Reader};
 use kv_node_util::test_times::time_for_tests;
 use kv_repl::Replica;
-use kv_server::node::Node;
-use kv_server::ownership::Ownership;
-use kv_server::replication::empty_start::{Stage, has_found_none, store_finding};
+use kv_server::Node;
+use kv_server::unstable::ownership::Ownership;
+use kv_server::unstable::replication::empty_start::{Stage, has_found_none, store_finding};
+use kv_server::unstable::{NodeExt, NodeOptionsExt};
 use kv_store::Store;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -30,11 +31,11 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_secs(10);
 /// operator and the one to restore. That of a shard without its slots would look like the earlier
 /// history of an unsharded cluster.
 pub(super) async fn watch(node: &Node, replica: &Replica<Store>, address: Option<Address>) {
-    let shard = node.options.shard.as_ref().map(|options| options.shard);
+    let shard = node.options().shard().map(|options| options.shard);
     let resume = async {
-        let Some(archive) = &node.options.archive else { return };
+        let Some(archive) = node.options().archive() else { return };
         let lacks_slots = || shard.is_some() && replica.local(|store, _| Ownership::of(store)).is_none();
-        while node.replication.is_bootstrapping() || lacks_slots() {
+        while node.replication().is_bootstrapping() || lacks_slots() {
             sleep(LOOK_INTERVAL).await;
         }
         if let Some(delay) = time_for_tests("KV_TEST_RESUME_DELAY_MS") {
@@ -64,7 +65,7 @@ async fn check(node: &Node, replica: &Replica<Store>, address: Option<Address>, 
 async fn await_unchecked(node: &Node, replica: &Replica<Store>) -> Option<[u8; 32]> {
     loop {
         // In this order, because the end of the bootstrap makes the stage known.
-        let is_bootstrapping = node.replication.is_bootstrapping();
+        let is_bootstrapping = node.replication().is_bootstrapping();
         match replica.local(|store, _| Stage::of(store)) {
             Stage::Unchecked => return replica.status().cluster,
             Stage::Settled if is_bootstrapping => sleep(LOOK_INTERVAL).await,

@@ -7,7 +7,7 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, OptionFuture, join, maybe_done, pending};
 use kv_node_archive::Archiving;
 use kv_repl::Replica;
-use kv_repl::unstable::begin_shutdown;
+use kv_repl::unstable::{ReplicaExt, begin_shutdown};
 use kv_store::Store;
 use tokio::time::timeout;
 use tracing::info;

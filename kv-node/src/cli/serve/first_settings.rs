@@ -3,9 +3,9 @@
 
 use clap::Args;
 use kv_node_util::memory::{available_bytes, cgroup_limit_bytes};
-use kv_server::node::bootstrap;
-use kv_server::pubsub::notifications::{Classes, LETTERS};
-use kv_server::replication::empty_start::Policy;
+use kv_server::unstable::node::bootstrap;
+use kv_server::unstable::pubsub::notifications::{Classes, LETTERS};
+use kv_server::unstable::replication::empty_start::Policy;
 use kv_store::memory::EvictionPolicy;
 
 use crate::cli::settings::units::bytes;

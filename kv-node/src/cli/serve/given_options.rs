@@ -5,7 +5,7 @@
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
-use kv_server::replication::given_options::{ClusterOption, Values};
+use kv_server::unstable::replication::given_options::{ClusterOption, Values};
 use kv_store::memory::EvictionPolicy;
 
 use super::first_settings::MemoryLimit;

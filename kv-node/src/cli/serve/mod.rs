@@ -40,19 +40,20 @@ use futures::future::pending;
 use kv_node_archive::Archive;
 use kv_node_util::blocking::SpareThreads;
 use kv_node_util::test_times::time_for_tests;
+use kv_repl::unstable::ReplicaExt;
 use kv_repl::{NodeId, Replica, ReplicaConfig, StartError};
-use kv_server::access::protection::is_loopback;
-use kv_server::auth::peers::PeerSecurity;
-use kv_server::backend::server::ServerBackend;
-use kv_server::clients::connections::Port;
-use kv_server::clients::places::places_beyond;
-use kv_server::clients::threads::blocking_threads_max;
-use kv_server::http;
-use kv_server::monitor::counters::EARLIER_CORRUPTIONS;
-use kv_server::node::bootstrap::{self, FirstSettings};
-use kv_server::node::{Node, edited_options, memory};
-use kv_server::options::{About, FollowerMode, NodeOptions};
-use kv_server::status::history;
+use kv_server::unstable::access::protection::is_loopback;
+use kv_server::unstable::auth::peers::PeerSecurity;
+use kv_server::unstable::backend::server::ServerBackend;
+use kv_server::unstable::clients::connections::Port;
+use kv_server::unstable::clients::places::places_beyond;
+use kv_server::unstable::clients::threads::blocking_threads_max;
+use kv_server::unstable::monitor::counters::EARLIER_CORRUPTIONS;
+use kv_server::unstable::node::bootstrap::{self, FirstSettings};
+use kv_server::unstable::node::{edited_options, memory};
+use kv_server::unstable::status::history;
+use kv_server::unstable::{NodeExt, NodeOptionsExt, http};
+use kv_server::{About, FollowerMode, Node, NodeOptions};
 use kv_store::Store;
 use thiserror::Error;
 use tokio::net::TcpListener;
@@ -205,11 +206,11 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
     let tls_clients = listen_if_set("--tls-listen", &args.tls_listen).await?;
     let sentinels = listen_if_set("--sentinel-listen", &args.sentinel_listen).await?;
     let (socket, _socket_file) = args.unix_socket.listen().await.map_err(ServeError::UnixSocket)?.unzip();
-    options.sentinel_port = sentinels.first().and_then(|listener| Some(listener.local_addr().ok()?.port()));
+    options.set_sentinel_port(sentinels.first().and_then(|listener| Some(listener.local_addr().ok()?.port())));
     let is_reachable = !clients.iter().chain(&tls_clients).chain(&sentinels).all(is_local);
     let peers = listen("--peer-listen", &args.peer_listen).await?.remove(0);
     let peers = PeerTransport::of_node(args, peers.into_std()?)?;
-    options.peer_security = if is_confined { PeerSecurity::Local } else { peers.security() };
+    options.set_peer_security(if is_confined { PeerSecurity::Local } else { peers.security() });
     let monitors = listen_if_set("--http", &args.http).await?;
 
     let backend = Arc::new(ServerBackend::new(NodeId::new(id)));
@@ -218,11 +219,11 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
     let node = Node::with_options(backend.clone(), about, options);
     let first_settings = args.first_settings.without_defaults(args.archive.empty_start());
     let _memory_watch = prepare(&node, args, &first_settings)?;
-    let shutdown = node.process.shutdown.get_or_init(CancellationToken::new);
+    let shutdown = node.process().shutdown.get_or_init(CancellationToken::new);
     // Answers from the first moment to the last.
     let mut monitoring: JoinSet<()> = monitors.into_iter().map(|listener| http::run(listener, node.clone())).collect();
     monitoring.spawn(history::record(node.clone()));
-    monitoring.spawn(kv_server::access::reset::serve(Arc::clone(&node.access), node.about.dir.clone()));
+    monitoring.spawn(kv_server::unstable::access::reset::serve(Arc::clone(node.access()), node.about().dir.clone()));
     monitoring.spawn(service_manager::feed_watchdog().boxed());
     service_manager::show("loading data from disk");
     let mut opening = pin!(start_replica(args, id, &node, peers));
@@ -245,12 +246,12 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
     // The tasks of the server must be able to wind down after a panic in the store.
     let replica = owner.for_background();
     backend.set_ready(replica.clone());
-    node.access.reload_rules();
-    if is_reachable && !node.access.always_authenticates() {
+    node.access().reload_rules();
+    if is_reachable && !node.access().always_authenticates() {
         tokio::spawn(warn_if_open(node.clone(), replica.clone()).boxed());
     }
-    let mut archiving = node.options.archive.as_ref().map(|archive| archive.start(&replica, node.turns.clone()));
-    info!(id, clients = node.client_address(), peers = node.about.peer_address, "ready");
+    let mut archiving = node.options().archive().map(|archive| archive.start(&replica, node.turns().clone()));
+    info!(id, clients = node.client_address(), peers = node.about().peer_address, "ready");
     service_manager::ready(&format!("node {id}, clients at {}", node.client_address()));
     signals.is_ready = true;
 
@@ -283,7 +284,7 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
 fn prepare(node: &Arc<Node>, args: &ServeArgs, first_settings: &FirstSettings) -> Result<memory::Watch, ServeError> {
     bootstrap::begin(node, first_settings);
     rollback::begin(node);
-    args.drop_in.set_defaults(&node.slow);
+    args.drop_in.set_defaults(node.slow());
     Ok(memory::watch(node, Duration::from_millis(args.write_timeout_ms))?)
 }
 
@@ -366,7 +367,7 @@ async fn start_replica(
     config.raft.campaigns_at_start |= is_new && args.hold_upgrade;
     match transport {
         PeerTransport::Plain(tcp) if args.accepted_peers()? == Peers::Local => {
-            shard::start(node, args.join, config, LocalPeers::new(tcp, Arc::clone(&node.access))).await
+            shard::start(node, args.join, config, LocalPeers::new(tcp, Arc::clone(node.access()))).await
         }
         PeerTransport::Plain(tcp) => shard::start(node, args.join, config, tcp).await,
         PeerTransport::Tls(tls) => shard::start(node, args.join, config, *tls).await,
@@ -435,17 +436,17 @@ impl ServeArgs {
         let room =
             make_room(&Needs { clients, files_per_client: 1, further_connections, log_files: self.varying_files() })?;
         options.clients_count_max = room.clients;
-        options.spare_files_count = room.further_connections;
+        options.set_spare_files_count(room.further_connections);
         options.unread_bytes_max = usize::try_from(self.max_unread_bytes).unwrap_or(usize::MAX);
         options.unread_bytes_total_max = usize::try_from(self.max_unread_bytes_total).unwrap_or(usize::MAX);
         options.request_bytes_max = usize::try_from(self.max_request_memory).unwrap_or(usize::MAX);
-        *options.message_limit.write() = self.client_output_buffer_limit;
+        options.set_message_limit(self.client_output_buffer_limit);
         options.follower_mode = self.follower_mode;
         options.lease_reads = self.lease_reads || self.short_lease_reads;
         options.has_strict_ping = self.strict_ping;
         options.advertised_address = Some(self.announced_address());
         options.databases_count = self.databases;
-        options.shard = shard;
+        options.set_shard(shard);
         options.script_time_max = Duration::from_millis(self.script_timeout_ms);
         options.index_wait_time_max = Duration::from_millis(self.index_wait_ms);
         options.parks_pops = self.at_least_once_pops;
@@ -455,11 +456,11 @@ impl ServeArgs {
         options.hides_cluster = hides_cluster;
         options.reports_as_primary = self.report_as_primary;
         options.sentinel_name = self.sentinel_name.clone();
-        options.holds_upgrade = self.hold_upgrade;
-        options.configured = self.configured();
-        options.passwords = self.password_file.as_deref().map(password_file::load).transpose()?;
-        options.tls = self.client_tls.as_ref().map(|tls| tls.load(self.tls_listen.is_some())).transpose()?;
-        options.archive = self.archive.options().map(|options| Arc::new(Archive::new(options)));
+        options.set_holds_upgrade(self.hold_upgrade);
+        options.set_configured(self.configured());
+        options.set_passwords(self.password_file.as_deref().map(password_file::load).transpose()?);
+        options.set_tls(self.client_tls.as_ref().map(|tls| tls.load(self.tls_listen.is_some())).transpose()?);
+        options.set_archive(self.archive.options().map(|options| Arc::new(Archive::new(options))));
         Ok(options)
     }
 }

@@ -15,8 +15,8 @@ use std::sync::{Arc, Once};
 
 use kv_repl::transport::Transport;
 use kv_repl::transport::tcp::Tcp;
-use kv_server::access::Access;
-use kv_server::access::protection::{OpenTo, is_loopback};
+use kv_server::unstable::access::Access;
+use kv_server::unstable::access::protection::{OpenTo, is_loopback};
 use thiserror::Error;
 use tokio::net::TcpStream;
 use tracing::warn;

@@ -3,7 +3,7 @@
 //! Where each machine or pod has a name of its own, that name can stand for the id. Then all nodes
 //! have the same settings.
 
-use kv_server::options::split_address;
+use kv_server::unstable::options::split_address;
 use thiserror::Error;
 
 /// The id of a node, or the host in its address.

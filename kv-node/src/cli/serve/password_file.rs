@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use kv_server::auth::passwords::{PasswordError, Passwords};
+use kv_server::unstable::auth::passwords::{PasswordError, Passwords};
 use thiserror::Error;
 
 use super::watched_files::{Unreadable, WatchedFiles};

@@ -5,8 +5,9 @@ use std::path::PathBuf;
 
 use clap::Args;
 use kv_repl::transport::Transport;
-use kv_repl::transport::tls::{Tls, TlsError, TlsFiles, describe};
-use kv_server::monitor::certificates::Port;
+use kv_repl::transport::tls::{Tls, TlsError, TlsFiles};
+use kv_repl::unstable::tls::describe;
+use kv_server::unstable::monitor::certificates::Port;
 use thiserror::Error;
 
 use super::watched_files::{Unreadable, WatchedFiles};

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use kv_repl::BoxError;
 use kv_repl::transport::tcp::Tcp;
 use kv_repl::transport::tls::{ClusterKeys, Tls};
-use kv_server::auth::peers::PeerSecurity;
+use kv_server::unstable::auth::peers::PeerSecurity;
 use thiserror::Error;
 use tracing::info;
 

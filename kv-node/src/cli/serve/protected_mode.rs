@@ -8,8 +8,9 @@ use clap::{ArgAction, Args};
 use futures::StreamExt;
 use kv_repl::Replica;
 use kv_repl::status::StatusSummary;
-use kv_server::access::protection::{Admission, BOOTSTRAP_MARK, OpenTo};
-use kv_server::node::Node;
+use kv_server::Node;
+use kv_server::unstable::NodeExt;
+use kv_server::unstable::access::protection::{Admission, BOOTSTRAP_MARK, OpenTo};
 use kv_store::Store;
 use tokio::time::sleep;
 use tracing::warn;
@@ -45,10 +46,10 @@ pub(crate) async fn warn_if_open(node: Arc<Node>, replica: Replica<Store>) {
         return;
     }
     // The state says nothing before its first entries are applied.
-    while node.access.admit_for_certain().await == Admission::Undecided {
+    while node.access().admit_for_certain().await == Admission::Undecided {
         sleep(PAUSE).await;
     }
-    match node.access.open_to() {
+    match node.access().open_to() {
         Some(OpenTo::Anyone) => warn!(
             "any machine that reaches the client port can change all data and remove members: set --password-file or \
              --client-authority, or keep the port on a private network and run CONFIG SET protected-mode yes \

@@ -1,5 +1,5 @@
 //! Compares the log with the archive when a node starts, and moves the server's
-//! [guard](kv_server::replication::rollback) accordingly.
+//! [guard](kv_server::unstable::replication::rollback) accordingly.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -7,8 +7,9 @@ use std::time::Duration;
 use kv_node_archive::Archive;
 use kv_node_archive::lineage::{Finding, Lineage, Standing};
 use kv_repl::{Consistency, Replica};
-use kv_server::node::Node;
-use kv_server::replication::rollback::{Guard, is_undecided, store_finding};
+use kv_server::Node;
+use kv_server::unstable::replication::rollback::{Guard, is_undecided, store_finding};
+use kv_server::unstable::{NodeExt, NodeOptionsExt};
 use kv_store::Store;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, error, info};
@@ -21,15 +22,15 @@ const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 /// Call this before the node accepts clients.
 pub(super) fn begin(node: &Node) {
-    if node.options.archive.is_some() {
-        node.replication.set_rollback_guard(Guard::Looking);
+    if node.options().archive().is_some() {
+        node.replication().set_rollback_guard(Guard::Looking);
     }
 }
 
 /// A node without an archive looks at none, but obeys what the others have found.
 pub(super) async fn watch(node: &Node, replica: &Replica<Store>) -> Infallible {
     let lineage = await_leader(node, replica).await;
-    let archive = node.options.archive.as_deref();
+    let archive = node.options().archive().map(|archive| &**archive);
     if let Some(archive) = archive {
         // A cluster that was founded just now has no past. If the archive does not answer, its
         // writer makes the comparison later.
@@ -101,8 +102,8 @@ fn is_recorded(replica: &Replica<Store>, lineage: Lineage, history: u32) -> bool
 }
 
 fn set_guard(node: &Node, guard: Guard) {
-    let set_held = |is_held| node.options.archive.iter().for_each(|archive| archive.set_held(is_held));
-    match (node.replication.rollback_guard(), guard) {
+    let set_held = |is_held| node.options().archive().iter().for_each(|archive| archive.set_held(is_held));
+    match (node.replication().rollback_guard(), guard) {
         (Guard::Held, Guard::Held) => {}
         (_, Guard::Held) => {
             set_held(true);
@@ -118,5 +119,5 @@ fn set_guard(node: &Node, guard: Guard) {
         }
         _ => {}
     }
-    node.replication.set_rollback_guard(guard);
+    node.replication().set_rollback_guard(guard);
 }

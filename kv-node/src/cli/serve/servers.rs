@@ -4,9 +4,9 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use kv_node_archive::Archiving;
-use kv_server::clients::connections::Port;
-use kv_server::node::Node;
-use kv_server::server;
+use kv_server::Node;
+use kv_server::unstable::clients::connections::Port;
+use kv_server::unstable::run_port;
 use tokio::net::{TcpListener, UnixListener};
 use tokio::task::JoinSet;
 use tokio_util::either::Either;
@@ -27,7 +27,7 @@ impl Server {
             .into_iter()
             .flat_map(|(listeners, port)| listeners.into_iter().map(move |listener| (Either::Left(listener), port)));
         let all = all.chain(socket.map(|listener| (Either::Right(listener), Port::Clients)));
-        Server(all.map(|(listener, port)| server::run_port(listener, port, node.clone(), stop.clone())).collect())
+        Server(all.map(|(listener, port)| run_port(listener, port, node.clone(), stop.clone())).collect())
     }
 
     /// Waits until one of them ends, which only a defect causes.

@@ -9,14 +9,15 @@ use clap::Args;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use kv_repl::transport::Transport;
-use kv_repl::transport::any::AnyTransport;
 use kv_repl::transport::shared::SharedPort;
+use kv_repl::unstable::{AnyTransport, ReplicaExt};
 use kv_repl::{Consistency, Replica, ReplicaConfig, ReplicatedStore, StartError};
-use kv_server::node::Node;
-use kv_server::options::{SHARDS_COUNT_MAX, ShardOptions};
-use kv_server::ownership::Ownership;
-use kv_server::shards::bus::{Bus, BusTransport};
-use kv_server::shards::growth::await_division;
+use kv_server::Node;
+use kv_server::unstable::options::{SHARDS_COUNT_MAX, ShardOptions};
+use kv_server::unstable::ownership::Ownership;
+use kv_server::unstable::shards::bus::{Bus, BusTransport};
+use kv_server::unstable::shards::growth::await_division;
+use kv_server::unstable::{NodeExt, NodeOptionsExt};
 use kv_store::Store;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
@@ -99,7 +100,7 @@ pub(super) async fn start(
 ) -> Result<(Replica<Store>, Duty), ServeError> {
     let dir = config.dir.clone();
     let marker = dir.join(MARKER);
-    let (Some(shards), Some(options)) = (node.shards.clone(), &node.options.shard) else {
+    let (Some(shards), Some(options)) = (node.shards().cloned(), node.options().shard()) else {
         let replica = open(joins, config, transport).await?;
         if marker.is_file() {
             let confirmed = tokio::select! {
@@ -114,7 +115,7 @@ pub(super) async fn start(
         }
 
         let node = Arc::clone(node);
-        let duty = async move { await_division(&node.replication, &node.access).await };
+        let duty = async move { await_division(node.replication(), node.access()).await };
         return Ok((replica, duty.boxed()));
     };
     let port = SharedPort::new(transport);

@@ -16,8 +16,8 @@ use std::path::{Path, PathBuf};
 
 use clap::{Arg, Command, value_parser};
 use kv_node_util::home;
-use kv_repl::transport::tls::{client_config, server_config};
-use kv_server::options::split_address;
+use kv_repl::unstable::tls::{client_config, server_config};
+use kv_server::unstable::options::split_address;
 
 use super::file::Values;
 use super::{FILE, SettingsError, aliases, given, has_option, read, serve, takes_settings, value_of, variable};

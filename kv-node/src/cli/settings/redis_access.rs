@@ -5,7 +5,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 
-use kv_server::auth::users::hash_of;
+use kv_server::unstable::auth::users::hash_of;
 
 use crate::cli::redis_files::conf::RedisConf;
 use crate::cli::redis_files::directives::mode;

@@ -1,7 +1,7 @@
 //! The configuration file of a node that takes the place of a Redis.
 
-use kv_server::options::MessageLimit;
-use kv_server::pubsub::notifications::Classes;
+use kv_server::unstable::options::MessageLimit;
+use kv_server::unstable::pubsub::notifications::Classes;
 use kv_store::memory::EvictionPolicy;
 
 use super::redis_access::{Access, Password};

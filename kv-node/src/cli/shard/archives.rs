@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use kv_server::NodeStatus;
-use kv_server::status::conditions::unarchived_text;
+use kv_server::unstable::status::NodeStatus;
+use kv_server::unstable::status::conditions::unarchived_text;
 
 use super::plan::Move;
 use crate::cli::remote::access::Access;

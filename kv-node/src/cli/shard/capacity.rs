@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use indicatif::HumanBytes;
-use kv_node_resp::Frame;
+use kv_node_resp::{Frame, FrameExt};
 use kv_store::unstable::SLOTS_COUNT;
 
 use super::plan::Move;

@@ -6,7 +6,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use kv_node_resp::Frame;
-use kv_server::shards::census::Sighting;
+use kv_server::unstable::shards::census::Sighting;
 
 use super::{Cluster, Moving, check, detecting_clients};
 use crate::cli::remote::client::{Client, ClientError};

@@ -19,8 +19,8 @@ use std::time::{Duration, Instant};
 use clap::{Args, Subcommand};
 use indicatif::HumanBytes;
 use kv_node_resp::Frame;
-use kv_server::ownership::{Ownership, Seat};
-use kv_server::shards::moves::progress::Progress;
+use kv_server::unstable::ownership::{Ownership, Seat};
+use kv_server::unstable::shards::moves::progress::Progress;
 use kv_store::unstable::Slots;
 use serde_json::json;
 

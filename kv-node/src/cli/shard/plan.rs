@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kv_server::ownership::as_text;
+use kv_server::unstable::ownership::as_text;
 use kv_store::unstable::Slots;
 use serde::Serialize;
 

@@ -4,7 +4,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use kv_node_resp::Frame;
-use kv_server::ownership::Stage;
+use kv_server::unstable::ownership::Stage;
 use kv_store::unstable::Slots;
 
 use super::{Cluster, Moving, await_idle, check, one_shard, order_with_peers, plan};

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use indicatif::HumanBytes;
-use kv_server::options::join_address;
-use kv_server::ownership::{CONTESTED, Outgoing, Ownership, Stage, as_text};
-use kv_server::shards::map::Member;
-use kv_server::shards::moves::progress::Progress;
+use kv_server::unstable::options::join_address;
+use kv_server::unstable::ownership::{CONTESTED, Outgoing, Ownership, Stage, as_text};
+use kv_server::unstable::shards::map::Member;
+use kv_server::unstable::shards::moves::progress::Progress;
 use kv_store::unstable::Slots;
 use serde::Serialize;
 

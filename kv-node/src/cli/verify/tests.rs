@@ -3,10 +3,8 @@
 use std::sync::Arc;
 
 use kv_repl::marks::Mark;
-use kv_server::backend::testing::TestBackend;
-use kv_server::node::Node;
-use kv_server::options::About;
-use kv_server::server;
+use kv_server::unstable::backend::testing::TestBackend;
+use kv_server::{About, Node, server};
 use kv_store::{Condition, Expiry, Op, Store};
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;

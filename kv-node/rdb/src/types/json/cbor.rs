@@ -269,7 +269,7 @@ mod tests {
         #[test]
         fn any_bytes_are_refused_or_become_json(cbor in prop::collection::vec(any::<u8>(), 0..6)) {
             if let Ok(text) = to_text(&cbor, usize::MAX) {
-                let stored = kv_store::values::json::Binary::parse(&text);
+                let stored = kv_store::unstable::json::Binary::parse(&text);
                 prop_assert!(stored.is_ok());
                 // A repeated name is stored once.
                 if !text.starts_with(b"{") {

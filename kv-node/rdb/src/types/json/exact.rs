@@ -5,7 +5,8 @@
 //! 300.3 for 300.25. Only a dump has the exact values.
 
 use bytes::Bytes;
-use kv_store::values::json::{Binary, JsonKind, JsonRef, Number, are_equal};
+use kv_store::unstable::json::{Binary, are_equal};
+use kv_store::values::json::{JsonKind, JsonRef, Number};
 
 use super::half::Half;
 use super::{DOCUMENT_BYTES_MAX, TEXT_BYTES_MAX, VERSION, VERSION_WITH_CBOR, VERSION_WITH_INDEX, cbor, comparable};

@@ -10,10 +10,10 @@ use std::io;
 
 use kv_node_resp::Frame;
 use kv_store::Kind;
-use kv_store::description::Piece;
-use kv_store::values::json::{
-    Binary, DOCUMENT_BYTES_MAX, JsonChange, JsonKind, JsonPiece, JsonRef, Number, PathRef, Step, Writer,
-};
+use kv_store::unstable::JsonRefExt;
+use kv_store::unstable::description::Piece;
+use kv_store::unstable::json::{Binary, JsonChange, JsonPiece, PathRef, Step, Writer};
+use kv_store::values::json::{DOCUMENT_BYTES_MAX, JsonKind, JsonRef, Number};
 
 use self::cbor::CborError;
 pub use self::exact::DocumentText;

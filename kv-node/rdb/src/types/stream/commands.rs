@@ -12,8 +12,9 @@
 //! Redis does not tell its version, and only 8.6.2 and later have both commands. The script ignores
 //! their errors, so an older replica goes on. It also hides the refusal of a deleted entry.
 
-use kv_store::description::StreamPiece;
 use kv_store::journal::{GroupEdit, StreamEdit};
+use kv_store::unstable::ConsumerExt;
+use kv_store::unstable::description::StreamPiece;
 use kv_store::values::stream::{Consumer, StreamId, StreamRef};
 
 use crate::commands::{KeyCommands, Receiver, signed, text};

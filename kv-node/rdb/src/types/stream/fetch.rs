@@ -13,8 +13,8 @@
 
 use bytes::Bytes;
 use kv_node_resp::Frame;
-use kv_store::description::{Piece, StreamPiece};
 use kv_store::journal::{GroupEdit, StreamEdit};
+use kv_store::unstable::description::{Piece, StreamPiece};
 use kv_store::values::stream::StreamId;
 
 use super::producers::Producers;

@@ -6,11 +6,11 @@ pub(crate) mod producers;
 pub(super) mod read;
 pub(crate) mod write;
 
-use kv_store::description::{Piece, StreamPiece};
 use kv_store::journal::{Edit, StreamEdit};
 use kv_store::limits::VALUE_BYTES_MAX;
 use kv_store::memory::KEY_OVERHEAD_BYTES;
 use kv_store::unstable::STREAM_NAME_BYTES_MAX;
+use kv_store::unstable::description::{Piece, StreamPiece};
 use kv_store::values::stream::Deduplication;
 use kv_store::{Kind, OpError};
 

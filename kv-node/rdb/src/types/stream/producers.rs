@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 
 use kv_node_resp::Frame;
-use kv_store::description::{Piece, Terms};
 use kv_store::journal::{Edit, StreamEdit};
+use kv_store::unstable::description::{Piece, Terms};
 use kv_store::values::stream::Deduplication;
 
 use crate::fetch::{number, value_of};

@@ -14,8 +14,9 @@
 use std::mem::take;
 
 use bytes::Bytes;
-use kv_store::description::{ELEMENTS_COUNT_MAX, Piece, StreamPiece};
 use kv_store::journal::{GroupEdit, StreamEdit};
+use kv_store::unstable::ConsumerExt;
+use kv_store::unstable::description::{ELEMENTS_COUNT_MAX, Piece, StreamPiece};
 use kv_store::values::stream::{Consumer, Deduplication, StreamId};
 
 use super::{can_be_repeated, piece};

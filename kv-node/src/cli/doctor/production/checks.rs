@@ -1,8 +1,8 @@
 //! What each node of a production cluster needs.
 
 use kv_node_util::units::show_bytes;
-use kv_server::PeerProtection;
-use kv_server::status::setup::Storage;
+use kv_server::unstable::auth::peers::PeerProtection;
+use kv_server::unstable::status::setup::Storage;
 use kv_store::integrity::HashFunction;
 
 use super::survey::Node;

@@ -15,7 +15,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use kv_server::status::setup::Protections;
+use kv_server::unstable::status::setup::Protections;
 
 use self::survey::{Node, Survey};
 use super::Finding;

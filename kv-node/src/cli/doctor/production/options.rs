@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kv_server::replication::given_options::Values;
+use kv_server::unstable::replication::given_options::Values;
 
 use super::names;
 use super::survey::Node;

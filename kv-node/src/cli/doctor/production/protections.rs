@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use kv_node_util::units::show_bytes;
-use kv_server::options::split_address;
-use kv_server::status::setup::Protections;
+use kv_server::unstable::options::split_address;
+use kv_server::unstable::status::setup::Protections;
 
 use super::checks::Check;
 use super::survey::Node;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use kv_node_resp::Frame;
-use kv_server::status::setup::Setup;
+use kv_server::unstable::status::setup::Setup;
 
 use crate::cli::addresses;
 use crate::cli::doctor::Finding;

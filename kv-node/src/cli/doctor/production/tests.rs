@@ -1,8 +1,9 @@
 //! Each flaw of a node has its finding, and no other.
 
 use kv_node_archive::ArchiveStatus;
-use kv_server::status::setup::{Setup, Storage};
-use kv_server::{MemoryStatus, PeerProtection};
+use kv_server::unstable::auth::peers::PeerProtection;
+use kv_server::unstable::status::memory::MemoryStatus;
+use kv_server::unstable::status::setup::{Setup, Storage};
 use kv_store::integrity::HashFunction;
 use serde_json::json;
 

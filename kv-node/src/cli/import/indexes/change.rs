@@ -249,7 +249,8 @@ mod tests {
     #[test]
     fn a_drop_is_not_repeated_once_its_index_is_gone() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let mut client = Client::connect(&listener.local_addr().unwrap().to_string(), Duration::from_secs(60)).unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let mut client = Client::connect_with(&address, Duration::from_secs(60), &Default::default()).unwrap();
         let (mut node, _) = listener.accept().unwrap();
         node.write_all(b"*2\r\n+old\r\n+new\r\n+OK\r\n*1\r\n+new\r\n").unwrap();
 

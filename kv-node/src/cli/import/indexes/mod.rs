@@ -21,7 +21,7 @@ use super::load::Loader;
 use super::source::Source;
 use super::target::Target;
 use super::{reconnecting, shown};
-use crate::cli::client::{Client, ClientError};
+use crate::cli::remote::client::{Client, ClientError};
 use crate::cli::{print_error, print_line};
 
 const HIDDEN_ALIASES: &str = "warning: Redis does not answer FT.ALIASLIST, so the aliases that its search indexes have now \

@@ -13,9 +13,9 @@ use bytes::Bytes;
 use kv_node_rdb::first_rounded_number;
 use kv_node_resp::parse_integer;
 
-use crate::cli::client::Client;
 use crate::cli::import::error::Error;
 use crate::cli::import::source::info;
+use crate::cli::remote::client::Client;
 
 const DELETE_KEEPING_KEY: &str = "\
 local kind = redis.call('JSON.TYPE', KEYS[1])

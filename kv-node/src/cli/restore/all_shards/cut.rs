@@ -6,7 +6,7 @@ use kv_node_archive::{History, HistoryId, Point, ReadError, Reader, SlotsAt, Tar
 use kv_node_util::hex::hex;
 use kv_node_util::utc::Utc;
 use kv_repl::BoxError;
-use kv_server::ownership::{Ownership, Roster};
+use kv_server::unstable::ownership::{Ownership, Roster};
 
 use super::LAG_MS_MAX;
 use crate::cli::archive_choice::{Candidate, Choice, period_ms};

@@ -1,7 +1,7 @@
 //! Replaces the keys of some slots in a restored state by those of another state.
 
 use kv_repl::BoxError;
-use kv_store::description::{Extent, describe};
+use kv_store::unstable::description::{Extent, describe};
 use kv_store::unstable::{LEVEL_FLOOR, Slots, slot_of};
 use kv_store::{Index, Op, Outcome, ReadView, Store};
 

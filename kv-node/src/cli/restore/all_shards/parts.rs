@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use kv_node_archive::{ReadError, SlotsAt, Target};
-use kv_server::ownership::{CONTESTED, Claims};
+use kv_server::unstable::ownership::{CONTESTED, Claims};
 use kv_store::unstable::{SLOTS_COUNT, Slots};
 
 use super::cut::{Cut, State};
