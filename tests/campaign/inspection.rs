@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use kv_node_resp::FrameExt;
 use kv_store::unstable::slot_of;
 
 use crate::resharding::owners;

@@ -1,5 +1,6 @@
 //! Nodes and whole shards that fail.
 
+use kv_node_resp::FrameExt;
 use rustix::process::Signal;
 
 use super::{KEYS, Sharded};

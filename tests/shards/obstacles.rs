@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use kv_node_resp::FrameExt;
 use rustix::process::Signal;
 
 use super::moves::SLOT;

@@ -13,9 +13,9 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_repl::concurrency::protocol::{Grant, Next, Queue, Session, Turn, Write};
 use kv_repl::testing::linearizability::Model;
 use kv_repl::testing::sim::{Random, Request, Settings, Workload, run};
+use kv_repl::unstable::leases::{Grant, Next, Queue, Session, Turn, Write};
 use kv_store::{Outcome, Store};
 
 use crate::{SEEDS, SEEDS_FOR_COVERAGE, number};

@@ -10,9 +10,9 @@
 use std::fmt;
 use std::panic::catch_unwind;
 
-use kv_repl::planted::{self, Mistake};
 use kv_repl::testing::sim::{Fault, Settings, run, shrink};
-use kv_store::planted::Mistake as StoreMistake;
+use kv_repl::unstable::planted::{self, Mistake};
+use kv_store::unstable::planted::Mistake as StoreMistake;
 use kv_wal::unstable::planted::Mistake as LogMistake;
 
 use crate::store::StoreWorkload;
@@ -51,7 +51,7 @@ impl Planted {
     fn set(self, is_on: bool) {
         match self {
             Planted::Repl(mistake) => planted::plant(Some(mistake).filter(|_| is_on)),
-            Planted::Store(mistake) => kv_store::planted::plant(Some(mistake).filter(|_| is_on)),
+            Planted::Store(mistake) => kv_store::unstable::planted::plant(Some(mistake).filter(|_| is_on)),
             Planted::Log(mistake) => kv_wal::unstable::planted::plant(Some(mistake).filter(|_| is_on)),
         }
     }

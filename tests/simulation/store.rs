@@ -17,6 +17,7 @@ use kv_repl::testing::linearizability::Model;
 use kv_repl::testing::sim::{CLOCK_BEGIN_MS, Random, Request, Workload};
 use kv_store::integrity::{HASH_FUNCTION_SETTING, HashFunction};
 use kv_store::transactions::{Compare, Failure, Relation, Target};
+use kv_store::unstable::OpExt;
 use kv_store::values::string::Decimal;
 use kv_store::{Condition, Expiry as Deadline, ExpiryCondition, Op, Outcome, PutManyCondition, Store, Version};
 

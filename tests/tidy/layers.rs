@@ -205,19 +205,19 @@ fn the_driver_has_no_circles() {
 const LAYERS: [(&str, &str); 3] = [
     (
         "kv-store/src",
-        "system defrag base storage outcome keyspace types op description collections persist topics unstable \
-         testing guides",
+        "system defrag base storage outcome keyspace types op description collections persist topics testing \
+         unstable guides",
     ),
     (
         "kv-repl/src",
-        "planted system text types message codec raft transport driver groups store topics unstable collections json \
-         blocking concurrency testing guides",
+        "planted system text types message codec raft transport driver groups store topics collections json \
+         blocking concurrency testing unstable guides",
     ),
     (
         "kv-node/server/src",
         "system planted backend spec auth monitor options calls process ownership replication clients access jobs \
          indexes pubsub blocking eviction sentinel shards export node status command executor assemble session server \
-         http embedded testing simulated",
+         http embedded testing simulated unstable",
     ),
 ];
 
@@ -341,7 +341,7 @@ fn crates_depend_downwards_only() {
     }
 }
 
-/// The crates use each other's hidden items, which any release may change.
+/// The crates use each other's modules `unstable`, which any release may change.
 #[test]
 fn crates_are_pinned_exactly() {
     let workspace = read(".", "Cargo.toml");

@@ -4,6 +4,7 @@
 
 use std::time::Instant;
 
+use kv_store::unstable::JsonRefExt;
 use parking_lot::Mutex;
 
 use super::{Cases, Workload, ensure};

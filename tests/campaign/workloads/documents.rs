@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use kv_store::unstable::JsonRefExt;
 use parking_lot::Mutex;
 use serde_json::Value;
 

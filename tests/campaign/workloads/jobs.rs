@@ -16,6 +16,7 @@ use std::collections::BTreeSet;
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
+use kv_store::unstable::JsonRefExt;
 use parking_lot::Mutex;
 
 use super::{Cases, Sent, Workload, check_losses, check_origin, ensure, example_writes};

@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use kv_repl::unstable::ReplicaExt;
 use redis::Commands;
 
 use super::bucket::Bucket;

@@ -22,6 +22,8 @@ mod stores;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use kv_node_resp::RequestDecoderExt;
+use kv_repl::unstable::ReplicaExt;
 use redis::Commands;
 use serde_json::Value;
 

@@ -17,6 +17,7 @@ mod replicas;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use kv_node_resp::FrameExt;
 use tempfile::TempDir;
 
 use crate::cluster::resp::{Connection, Reply, Request, several, words};

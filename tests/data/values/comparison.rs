@@ -1,7 +1,7 @@
 //! Compares copies with their originals.
 
 use kv_store::Kind;
-use kv_store::description::{Fact, Path, losses};
+use kv_store::unstable::description::{Fact, Path, losses};
 
 use super::facts::{Facts, Observation};
 use super::losses::Original;

@@ -4,8 +4,8 @@
 use std::convert::Infallible;
 
 use kv_store::StoredValueRef;
-use kv_store::description::{Extent, Piece, StreamPiece, describe};
 use kv_store::journal::{Edit, GroupEdit, ListEdit, StreamEdit};
+use kv_store::unstable::description::{Extent, Piece, StreamPiece, describe};
 use kv_store::values::End;
 use kv_store::values::stream::Deduplication;
 

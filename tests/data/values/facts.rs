@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::fs::File;
 
-use kv_store::description::Piece;
+use kv_node_resp::FrameExt;
+use kv_store::unstable::description::Piece;
 
 use super::replies::{self, Reader, time_ms};
 use super::writer::{Value, ask_all, request};

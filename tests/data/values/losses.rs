@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kv_store::description::{Fact, Piece, StreamPiece};
 use kv_store::journal::{Edit, StreamEdit};
+use kv_store::unstable::description::{Fact, Piece, StreamPiece};
 
 use super::description::{ROOT, is_nobody};
 use super::facts::step;

@@ -1,6 +1,6 @@
 //! Random values of every kind go through each path on which a value is copied. The copy must have
 //! the description of the original and give the same replies, except for the losses that its type
-//! [declares](kv_store::description::losses).
+//! [declares](kv_store::unstable::description::losses).
 //!
 //! `KV_VALUES_SEED=n` runs another seed.
 //!
@@ -23,7 +23,7 @@ mod streams;
 mod writer;
 
 use kv_store::Kind;
-use kv_store::description::Path;
+use kv_store::unstable::description::Path;
 
 use self::comparison::Comparison;
 use self::facts::{Observation, observe};

@@ -3,6 +3,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use kv_repl::unstable::ReplicaExt;
 use redis::Commands;
 
 use super::checker;

@@ -1,7 +1,7 @@
 //! Promises about `kv-node verify`: it proves that all nodes hold the same state, or names the keys
 //! that differ.
 
-use kv_repl::testing::newest_checkpoint;
+use kv_repl::unstable::testing::newest_checkpoint;
 use redis::Commands;
 use serde_json::Value;
 

@@ -2,6 +2,8 @@
 
 use std::process::Command;
 
+use kv_node_resp::FrameExt;
+
 use super::{connect, last, start};
 use crate::cluster::resp::Connection;
 use crate::cluster::shards::run_shards;

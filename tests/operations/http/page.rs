@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use kv_repl::unstable::ReplicaExt;
 use serde_json::Value;
 
 use super::browser::{Browser, Look};

@@ -2,6 +2,7 @@
 
 use std::process::Command;
 
+use kv_repl::unstable::ReplicaExt;
 use redis::{Commands, Connection, RedisResult};
 
 use super::text;

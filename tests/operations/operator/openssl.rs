@@ -3,6 +3,8 @@
 use std::path::Path;
 use std::process::Command;
 
+use kv_node_resp::RequestDecoderExt;
+
 use super::text;
 use crate::cluster::{Cluster, Setup, eventually, require, run_kv_node};
 

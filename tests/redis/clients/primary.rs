@@ -2,6 +2,7 @@
 
 use std::process::Command;
 
+use kv_node_resp::{FrameExt, RequestDecoderExt};
 use serde_json::Value;
 
 use crate::cluster::resp::{Connection, Reply, several};

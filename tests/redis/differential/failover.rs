@@ -2,6 +2,8 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
+use kv_node_resp::FrameExt;
+
 use super::functions::load;
 use super::{Redis, compare};
 use crate::cluster::resp::{Connection, several, words};

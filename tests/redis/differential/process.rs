@@ -2,6 +2,8 @@
 
 use std::time::Instant;
 
+use kv_node_resp::FrameExt;
+
 use super::Pair;
 use crate::cluster::eventually;
 use crate::cluster::resp::{Connection, Reply, several, words};

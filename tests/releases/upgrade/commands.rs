@@ -2,6 +2,8 @@
 
 use std::process::Command;
 
+use kv_repl::unstable::ReplicaExt;
+
 use crate::cluster::{Cluster, Release, Setup, eventually};
 use crate::nodes::{Nodes, ask};
 

@@ -2,6 +2,7 @@
 
 use std::process::Command;
 
+use kv_repl::unstable::ReplicaExt;
 use redis::{Connection, Value};
 
 use crate::cluster::{Cluster, Proxy, Release, Setup, eventually, free_shard_ports};

@@ -13,7 +13,9 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use bytes::Bytes;
 use kv_repl::testing::sim::{Random, Request};
 use kv_store::transactions::Failure;
-use kv_store::values::json::{self, Binary, BinaryRef, JsonChange, JsonKind, JsonOp, JsonRef};
+use kv_store::unstable::JsonRefExt;
+use kv_store::unstable::json::{self, Binary, BinaryRef, JsonChange, JsonOp};
+use kv_store::values::json::{JsonKind, JsonRef};
 use kv_store::{Op, Store};
 
 use self::model::{Change, Command, Json, Name, Path, Step, Word};

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use kv_repl::testing::alter_checkpoint;
+use kv_repl::unstable::testing::alter_checkpoint;
 use kv_store::{Condition, Expiry, Index, Op, Store};
 
 /// Adds pairs with these keys and the value `fault` to a checkpoint.

@@ -3,8 +3,9 @@
 use std::sync::LazyLock;
 
 use kv_store::collections::{Check, Codec};
+use kv_store::unstable::json::{Binary, BinaryRef, JsonChange, JsonOp, Path, PathRef, Step};
 use kv_store::values::hash::HashOp;
-use kv_store::values::json::{Binary, BinaryRef, JsonChange, JsonOp, Number, Path, PathRef, Step};
+use kv_store::values::json::Number;
 use kv_store::values::list::ListOp;
 use kv_store::values::set::{SetOp, SetOperator};
 use kv_store::values::sorted_set::{Aggregate, Combination, ScoreCondition, Selection, SortedRange, SortedSetOp};

@@ -6,13 +6,13 @@ use kv_store::integrity::HASH_FUNCTION_SETTING;
 use kv_store::journal::NOTICES_SETTING;
 use kv_store::memory::{EVICTION_SETTING, EvictionPolicy, MEMORY_FORMULA_SETTING};
 use kv_store::transactions::{Compare, Failure, Relation, Target};
-use kv_store::unstable::{Rates, Reservation, SLOTS_SETTING};
+use kv_store::unstable::{CLOCK_HOLD_KEY, Rates, Reservation, SLOTS_SETTING};
 use kv_store::values::Origin;
 use kv_store::values::hyperloglog::HyperLogLogOp;
 use kv_store::values::string::{
     BitField, BitOperator, BitStep, BoundedIncrement, Comparison, ConditionalOp, FieldChange, FieldOverflow,
 };
-use kv_store::{CLOCK_HOLD_KEY, Condition, Expiry, Kind, Op, Space};
+use kv_store::{Condition, Expiry, Kind, Op, Space};
 
 use super::draw::{Draw, Text};
 
