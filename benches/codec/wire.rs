@@ -3,8 +3,9 @@
 use bytes::{Bytes, BytesMut};
 use kv_node_resp::{self as resp, Protocol, RequestDecoder};
 use kv_repl::codec::{Frame, FrameCodec};
-use kv_repl::message::{AppendEntries, Message};
+use kv_repl::message::Message;
 use kv_repl::types::{Entry, EntryId, Index, Term, kind};
+use kv_repl::unstable::message::AppendEntries;
 use tokio_util::codec::{Decoder, Encoder};
 
 /// A pipeline of `count` SET requests, as a client sends it.
