@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Checks the READMEs as a user of a registry sees them. packages.py calls `problems`, which compiles nothing.
 
-As a program, it runs the first example of each README in a new crate that has only the dependencies listed there.
-Our crates come from their packages, so run `deploy/publish package` first.
+As a program, it builds the examples of each README and guide in a new crate that has only the dependencies listed on that
+page, and runs the first one of each README. Our crates come from their packages, so run `deploy/publish package` first.
 """
 
 import os
@@ -45,11 +45,6 @@ def dependency_problems(name, readme, manifest):
     if not f"{VERSION}.".startswith(f"{own.get('version')}.") or not (ROOT / own["path"].removeprefix(CHECKOUT) / "Cargo.toml").is_file():
         yield f"its README lacks the dependency on {name} in this version, with its path"
 
-    example = first_block(readme, "rust")
-    for crate in sorted({*manifest["dependencies"], *manifest["dev-dependencies"]} - {*listed}):
-        if re.search(rf"(?<![\w:]){crate.replace('-', '_')}::", example):
-            yield f"the first example of its README uses {crate}, which is not among the dependencies there"
-
 
 def problems(name, files):
     """What is wrong with the README among these files of a package."""
@@ -70,18 +65,25 @@ def from_registry(dependencies):
     return re.sub(r', path = "[^"]*"', "", dependencies)
 
 
-def run_example(readme, packages, crate):
-    (crate / "src").mkdir(parents=True)
-    (crate / "src/main.rs").write_text(first_block(readme, "rust"), "utf-8")
-    manifest = ["[package]", f'name = "{crate.name}"', 'edition = "2024"', from_registry(first_block(readme, "toml")), "[patch.crates-io]"]
+def examples(page):
+    return re.findall(r"(?ms)^```rust[^\n]*\n(.*?)^```", page)
+
+
+def build_examples(page, packages, crate, runs):
+    (crate / "src/bin").mkdir(parents=True)
+    for number, code in enumerate(examples(page)):
+        program = code if "fn main(" in code else f"#![allow(unused)]\nfn main() {{\n{code}}}\n"
+        (crate / f"src/bin/example{number}.rs").write_text(program, "utf-8")
+    manifest = ["[package]", f'name = "{crate.name}"', 'edition = "2024"', from_registry(first_block(page, "toml")), "[patch.crates-io]"]
     manifest += [f"{name} = {{ path = '{path}' }}" for name, path in packages.items()]
     (crate / "Cargo.toml").write_text("\n".join(manifest), "utf-8")
 
     # With the workspace's versions, settings and build directory, most dependencies are not compiled again.
     shutil.copy(ROOT / "Cargo.lock", crate)
     settings = {"CARGO_TARGET_DIR": "target", "CARGO_PROFILE_DEV_DEBUG": "false", "CARGO_PROFILE_DEV_LTO": "off"}
-    command = ["cargo", "run", "--quiet", "--manifest-path", crate / "Cargo.toml"]
-    subprocess.run(command, cwd=ROOT, env=settings | os.environ, check=True)
+    for action in [["build"], ["run", "--bin=example0"]] if runs else [["build"]]:
+        command = ["cargo", *action, "--quiet", "--manifest-path", crate / "Cargo.toml"]
+        subprocess.run(command, cwd=ROOT, env=settings | os.environ, check=True)
 
 
 def main():
@@ -94,10 +96,11 @@ def main():
 
         count = 0
         for name, path in packages.items():
-            readme = (path / "README.md").read_text("utf-8")
-            if first_block(readme, "rust"):
-                run_example(readme, packages, Path(work, f"example-of-{name}"))
-                count += 1
+            for file in [path / "README.md", *sorted(path.glob("guides/*.md"))]:
+                page = file.read_text("utf-8")
+                if examples(page):
+                    build_examples(page, packages, Path(work, f"{name}-{file.stem.lower()}"), runs=file.stem == "README")
+                    count += 1
         assert count >= 3, "packages are missing: run `deploy/publish package`"
         print(f"{count} passed, 0 failed")
 
