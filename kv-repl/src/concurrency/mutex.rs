@@ -171,8 +171,7 @@ impl QueueKey {
     /// Reads this node's own state, which has the key because this node has confirmed its write.
     fn turn(&self, queue: &Queue, order: &SharedOrder) -> Result<Turn, LeaseError> {
         let store = self.lease.store();
-        let counters = &store.inner.shared.counters;
-        let invalidations_count = counters.state_differences.get() + counters.checkpoints_installed.get();
+        let invalidations_count = store.inner.shared.counters.read().state_invalidations();
         let view = store.health().try_local(|state, _| state.view()).map_err(|_| LeaseError::Stopped)?;
         if store.health().is_diverged() {
             return Err(StoreError::Read(ReadError::Diverged).into());

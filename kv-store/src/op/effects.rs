@@ -88,7 +88,7 @@ impl<'a> Op<'a> {
 
     /// This op under the [rules](crate::ReadView::rules) of a store: [`Op::UnderRules`], or the op
     /// itself if the store has never had a rule.
-    pub fn under_rules(self, rules: Index) -> Op<'a> {
+    pub(crate) fn under_rules(self, rules: Index) -> Op<'a> {
         if rules == Index::ZERO { self } else { Op::UnderRules { rules, op: Box::new(self) } }
     }
 

@@ -6,7 +6,7 @@ use super::Effect;
 use super::json::{JsonPiece, PathRef, Step};
 use crate::values::json::JsonRef;
 use crate::values::stream::Consumer;
-use crate::{Op, Outcome, Space};
+use crate::{Index, Op, Outcome, Space};
 
 pub trait OpExt<'a> {
     fn change_ttls(&mut self, change: &mut dyn FnMut(u64) -> u64) -> bool;
@@ -20,6 +20,7 @@ pub trait OpExt<'a> {
     fn pin(&mut self, outcome: &Outcome, clock_ms: u64) -> bool;
     fn postpone_deliveries(&mut self, clock_ms: u64, delay: &mut dyn FnMut() -> u64) -> bool;
     fn scattered_count(&self) -> u64;
+    fn under_rules(self, rules: Index) -> Op<'a>;
 }
 
 impl<'a> OpExt<'a> for Op<'a> {
@@ -66,6 +67,10 @@ impl<'a> OpExt<'a> for Op<'a> {
     #[inline]
     fn scattered_count(&self) -> u64 {
         Op::scattered_count(self)
+    }
+    #[inline]
+    fn under_rules(self, rules: Index) -> Op<'a> {
+        Op::under_rules(self, rules)
     }
 }
 

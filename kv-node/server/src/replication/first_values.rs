@@ -14,7 +14,8 @@ use kv_node_archive::lineage;
 use kv_repl::unstable::{Derived, DerivedCommand, ReplicaExt};
 use kv_repl::{Consistency, Replica};
 use kv_store::integrity::HASH_FUNCTION_SETTING;
-use kv_store::{Index, Op, Outcome, Store};
+use kv_store::unstable::OpExt;
+use kv_store::{Op, Outcome, Store};
 use tokio::time::sleep;
 
 use super::{Replication, empty_start};
@@ -94,12 +95,7 @@ fn command_for(store: &Store, op: &Op<'_>) -> Option<Bytes> {
 
 /// Encodes a small op for the entry that follows this state.
 pub(crate) fn under_rules_of(store: &Store, op: &Op<'_>) -> Bytes {
-    let encoded = op.encode().expect("within all limits");
-    Bytes::from(match store.rules() {
-        Index::ZERO => encoded,
-        // There are users already, and every op has to name them.
-        users => Op::encode_under(users, &encoded),
-    })
+    op.clone().under_rules(store.rules()).encode().expect("within all limits").into()
 }
 
 #[cfg(test)]

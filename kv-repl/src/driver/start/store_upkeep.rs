@@ -11,7 +11,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use kv_store::memory::MemoryFormula;
 use kv_store::unstable::defrag::{self, Compactable};
-use kv_store::unstable::{LEVEL_FLOOR, ReadViewExt, limit_for_floor};
+use kv_store::unstable::{LEVEL_FLOOR, OpExt, ReadViewExt, limit_for_floor};
 use kv_store::{Op, Store};
 use tokio::time::sleep;
 use tracing::warn;
