@@ -377,7 +377,7 @@ mod tests {
     /// source.
     #[test]
     fn every_message_is_among_the_samples() {
-        let source = include_str!("../message/mod.rs");
+        let source = include_str!("../message/raft.rs");
         let variants = source.split("pub enum Message {").nth(1).and_then(|rest| rest.split("\n}").next());
         let is_variant = |line: &&str| line.starts_with("    ") && !line.contains("//");
         let name = |line: &str| line.trim().split('(').next().map(str::to_owned);
