@@ -71,10 +71,16 @@ impl Bounds {
     }
 }
 
+/// What a node knows of the clock of a peer.
+struct Heard {
+    /// When it asked the last question that was answered.
+    asked_at: u64,
+    clock: Bounds,
+}
+
 /// What a node knows of the true time.
 pub(super) struct Clocks {
-    /// The clock of each peer.
-    heard: BTreeMap<Member, Bounds>,
+    heard: BTreeMap<Member, Heard>,
     known: Bounds,
     /// When a majority of the clocks was set ahead, and what they showed before. The earliest bound
     /// follows them at double speed, so a mistake that is soon corrected expires little.
@@ -83,7 +89,7 @@ pub(super) struct Clocks {
     ahead: i64,
     /// The last reading of this node's clock.
     own: Bounds,
-    /// When that clock was set, unless a majority has been heard since.
+    /// When that clock was set, unless a majority has answered a later question.
     set_at: Option<u64>,
 }
 
@@ -96,9 +102,9 @@ impl Default for Clocks {
 
 impl Clocks {
     /// Notes the result of a round trip: the clock of the peer, and its bounds on the true time.
-    pub(super) fn hear(&mut self, peer: Member, clock: Bounds, time: Bounds) {
-        let clock = self.heard.get(&peer).and_then(|before| before.and(clock)).unwrap_or(clock);
-        self.heard.insert(peer, clock);
+    pub(super) fn hear(&mut self, peer: Member, asked_at: u64, clock: Bounds, time: Bounds) {
+        let clock = self.heard.get(&peer).and_then(|before| before.clock.and(clock)).unwrap_or(clock);
+        self.heard.insert(peer, Heard { asked_at, clock });
         self.known = self.known.and(time).unwrap_or(self.known);
     }
 
@@ -166,8 +172,9 @@ impl Clocks {
         if std::mem::replace(&mut self.own, own).aged(own.at).is_far_from(own.earliest) && self.known.is_bounded() {
             self.set_at = Some(own.at);
         }
-        let heard_at = |voter| if voter == me { own.at } else { self.heard.get(&voter).map_or(0, |clock| clock.at) };
-        self.set_at = self.set_at.filter(|set_at| configuration.reached(heard_at) < *set_at);
+        // An answer that was on its way may show a clock as it was before.
+        let asked_at = |voter| if voter == me { own.at } else { self.heard.get(&voter).map_or(0, |one| one.asked_at) };
+        self.set_at = self.set_at.filter(|set_at| configuration.reached(asked_at) < *set_at);
     }
 
     fn of_majority(&self, me: Member, own: Bounds, configuration: &Configuration) -> Bounds {
@@ -180,7 +187,7 @@ impl Clocks {
         let clock_of = |member: Member| match self.heard.get(&member) {
             _ if member == me => own,
             None => Bounds::UNKNOWN,
-            Some(clock) => clock.aged(now),
+            Some(heard) => heard.clock.aged(now),
         };
         let earliest = configuration.reached(|voter| clock_of(voter).earliest);
         let Reverse(latest) = configuration.reached(|voter| Reverse(clock_of(voter).latest));
@@ -229,7 +236,8 @@ mod tests {
 
         fn hear(&mut self, id: u64, ahead: i64, delay: i64) {
             let clock = self.reading(ahead, delay);
-            self.clocks.hear(member(id), clock, Bounds { at: clock.at, ..Bounds::UNKNOWN });
+            let asked_at = clock.at.saturating_sub(delay.unsigned_abs() * 1000);
+            self.clocks.hear(member(id), asked_at, clock, Bounds { at: clock.at, ..Bounds::UNKNOWN });
         }
 
         /// The bounds after so much time; `None` if there is no upper one.
@@ -285,7 +293,7 @@ mod tests {
     #[test]
     fn a_new_process_learns_the_time_from_a_peer() {
         let mut node = Node::of(3, HOUR);
-        node.clocks.hear(member(2), node.reading(0, 0), node.reading(0, 0));
+        node.clocks.hear(member(2), 0, node.reading(0, 0), node.reading(0, 0));
         assert_eq!((node.after(0), node.clocks.ahead_ms()), (Some((0, 0)), HOUR));
     }
 
@@ -295,6 +303,23 @@ mod tests {
         node.configuration = Configuration::new(vec![member(2)]).with_learner(member(1));
         node.hear(2, HOUR, 0);
         assert_eq!((node.after(0), node.clocks.known().is_bounded()), (None, false));
+    }
+
+    #[test]
+    fn a_clock_that_was_set_stays_in_doubt_until_a_later_question_is_answered() {
+        let mut node = Node::of(3, 0);
+        node.hear(2, 0, 0);
+        node.after(100);
+        node.ahead = HOUR;
+        node.after(100);
+        node.after(1);
+
+        node.hear(2, 0, 5);
+        node.after(0);
+        assert!(node.clocks.is_in_doubt());
+        node.hear(2, HOUR, 0);
+        node.after(0);
+        assert!(!node.clocks.is_in_doubt());
     }
 
     #[test]

@@ -277,7 +277,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         } else {
             Bounds { at: now, ..Bounds::UNKNOWN }
         };
-        self.time.clocks.hear(from, clock, time);
+        self.time.clocks.hear(from, asked, clock, time);
         self.time.bounds = None;
     }
 
