@@ -17,7 +17,6 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
-use kv_node_resp::FrameExt;
 use parking_lot::Mutex;
 
 use crate::cluster::PATIENCE;

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use kv_node_resp::FrameExt;
 use kv_store::unstable::slot_of;
 
 use crate::resharding::owners;

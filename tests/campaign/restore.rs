@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use kv_node_resp::FrameExt;
-
 use crate::servers::Servers;
 use crate::wire::{REPLY_TIMEOUT, Reply, Wire, words};
 use crate::workloads::Cases;

@@ -5,7 +5,7 @@ use std::thread;
 use std::time::Duration;
 
 use fastrand::Rng;
-use kv_store::unstable::{SLOTS_COUNT, StoreExt};
+use kv_store::unstable::SLOTS_COUNT;
 
 use crate::client::{Client, Tally};
 use crate::cluster::PATIENCE;

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use kv_node_resp::FrameExt;
 use parking_lot::Mutex;
 use serde_json::Value;
 

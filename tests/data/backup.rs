@@ -4,8 +4,6 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use kv_node_resp::RequestDecoderExt;
-use kv_repl::unstable::ReplicaExt;
 use redis::{Commands, Connection};
 use serde_json::Value;
 

@@ -4,7 +4,6 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use kv_repl::unstable::ReplicaExt;
 use redis::Commands;
 use serde_json::Value;
 

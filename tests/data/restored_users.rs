@@ -3,7 +3,6 @@
 use std::fs;
 use std::path::Path;
 
-use kv_repl::unstable::ReplicaExt;
 use serde_json::Value;
 
 use super::archive::{archived, state};

@@ -4,9 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use kv_node_resp::FrameExt;
 use kv_repl::transport::memory::MemoryNetwork;
-use kv_repl::unstable::ReplicaExt;
 use kv_repl::{ReplicaConfig, ReplicatedStore};
 
 use crate::cluster::resp::{Connection, Reply};

@@ -2,9 +2,6 @@
 
 use std::fs;
 
-use kv_node_resp::{FrameExt, RequestDecoderExt};
-use kv_repl::unstable::ReplicaExt;
-
 use super::bootstrap::first_reply;
 use crate::cluster::{Cluster, Setup, eventually, run_kv_node};
 

@@ -12,7 +12,6 @@ use kv_repl::concurrency::{Election, Lease, Mutex};
 use kv_repl::transport::memory::MemoryNetwork;
 use kv_repl::transport::tcp::Tcp;
 use kv_repl::{NodeId, ReplicaConfig, ReplicatedStore, Role, Store};
-use kv_store::unstable::StoreExt;
 use redis::{Commands, Connection, RedisResult};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -6,7 +6,6 @@
 
 use std::time::Duration;
 
-use kv_node_resp::FrameExt;
 use kv_repl::collections::Codec;
 use kv_repl::concurrency::{Lease, Mutex};
 use kv_repl::transport::memory::MemoryNetwork;

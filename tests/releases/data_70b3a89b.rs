@@ -4,7 +4,6 @@
 //! of every type. The checkpoint, the backup and the archive's copy are from after round 1.
 //! `round-1.txt` and `round-2.txt` have what that release replied to reads of all keys.
 
-use kv_node_resp::FrameExt;
 use kv_repl::transport::memory::MemoryNetwork;
 use kv_repl::{Consistency, Groups, ReplicaConfig, Store};
 use kv_store::values::sorted_set::SortedSetRef;

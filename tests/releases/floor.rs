@@ -3,8 +3,6 @@
 
 use std::fs;
 
-use kv_repl::unstable::ReplicaExt;
-
 use super::{COMMITS, FLOOR, expect_transcript, file_of, report, unpack_cluster};
 use crate::cluster::resp::Connection;
 use crate::cluster::{Cluster, Release};

@@ -8,8 +8,6 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use kv_node_resp::RequestDecoderExt;
-use kv_repl::unstable::ReplicaExt;
 use redis::Value;
 use serde_json::Value as Json;
 

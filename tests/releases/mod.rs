@@ -21,9 +21,7 @@ mod tails;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use kv_node_resp::RequestDecoderExt;
 use kv_repl::transport::memory::MemoryNetwork;
-use kv_repl::unstable::ReplicaExt;
 use kv_repl::{Consistency, ReplicaConfig, ReplicatedStore, Store};
 use tempfile::TempDir;
 

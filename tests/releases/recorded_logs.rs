@@ -8,7 +8,6 @@
 use std::fs::{self, File};
 
 use kv_store::Store;
-use kv_store::unstable::JsonRefExt;
 
 use super::file_of;
 use super::store_replay::{SECRET, Step};

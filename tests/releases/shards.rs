@@ -3,8 +3,6 @@
 //! `shard-1.txt` and `shard-2.txt` have what they replied to reads of all their keys. The first
 //! then began to move the slot of the hash tag `b` to the second, and both were killed.
 
-use kv_node_resp::FrameExt;
-use kv_repl::unstable::ReplicaExt;
 use serde_json::json;
 
 use super::{expect_remembered_ids, expect_replies, expect_transcript, file_of, report, restore, unpack};

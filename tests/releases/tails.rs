@@ -6,8 +6,6 @@
 
 use std::fs;
 
-use kv_node_resp::FrameExt;
-
 use super::{COMMITS, FLOOR, expect_transcript, unpack_cluster};
 use crate::cluster::resp::{Connection, Reply};
 use crate::cluster::{Cluster, Release};

@@ -1,7 +1,5 @@
 //! What a cluster client makes of the answers of all nodes.
 
-use kv_node_resp::FrameExt;
-
 use super::{Sharded, shown};
 use crate::cluster::eventually;
 

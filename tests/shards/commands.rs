@@ -1,7 +1,5 @@
 //! Which node serves a request, and the errors of Redis Cluster.
 
-use kv_node_resp::FrameExt;
-
 use super::{KEYS, Sharded, shown};
 use crate::cluster::resp::words;
 

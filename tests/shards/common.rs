@@ -1,7 +1,5 @@
 //! Users, functions and settings are the same on all shards.
 
-use kv_node_resp::FrameExt;
-
 use super::{Sharded, shown};
 use crate::cluster::eventually;
 use crate::cluster::resp::Reply;

@@ -1,6 +1,5 @@
 //! Nodes and whole shards that fail.
 
-use kv_node_resp::FrameExt;
 use rustix::process::Signal;
 
 use super::{KEYS, Sharded};

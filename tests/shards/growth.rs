@@ -3,8 +3,6 @@
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
-use kv_node_resp::FrameExt;
-
 use super::{KEYS, Sharded, shown};
 use crate::cluster::resp::Connection;
 use crate::cluster::{eventually, paced};

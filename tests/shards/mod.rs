@@ -29,7 +29,6 @@ mod writer;
 use std::fs::File;
 use std::process::Command;
 
-use kv_node_resp::RequestDecoderExt;
 use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;

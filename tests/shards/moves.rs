@@ -2,8 +2,6 @@
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use kv_node_resp::FrameExt;
-
 use super::{Sharded, shown};
 use crate::cluster::resp::{Connection, Reply, words};
 use crate::cluster::{eventually, paced};

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use kv_node_resp::FrameExt;
 use rustix::process::Signal;
 
 use super::moves::SLOT;

@@ -4,8 +4,6 @@ use std::io::{BufReader, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
-use kv_node_resp::FrameExt;
-
 use super::moves::SLOT;
 use super::{Sharded, shown};
 use crate::cluster::resp::{Connection, read_reply, several, words};

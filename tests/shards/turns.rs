@@ -1,7 +1,5 @@
 //! Concurrent changes of users, functions and indexes take turns, so all that are confirmed count.
 
-use kv_node_resp::FrameExt;
-
 use super::Sharded;
 use crate::cluster::resp::{Reply, Request, several, words};
 

@@ -15,8 +15,6 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
-use kv_node_resp::FrameExt;
-use kv_store::unstable::JsonRefExt;
 use parking_lot::Mutex;
 
 use crate::entrance::{Layout, shard_at};

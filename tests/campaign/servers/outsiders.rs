@@ -5,7 +5,6 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use kv_node_resp::RequestDecoderExt;
 use serde_json::Value;
 
 use super::Servers;

@@ -6,8 +6,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use kv_node_resp::FrameExt;
-use kv_store::unstable::{JsonRefExt, SLOTS_COUNT};
+use kv_store::unstable::SLOTS_COUNT;
 
 use super::{Server, Servers};
 use crate::cluster::Process;

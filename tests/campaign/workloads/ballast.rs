@@ -1,7 +1,7 @@
 //! Keys that are written before the faults, so that every move has something to copy. Every read
 //! finds them unchanged.
 
-use kv_store::unstable::{JsonRefExt, SLOTS_COUNT};
+use kv_store::unstable::SLOTS_COUNT;
 use parking_lot::Mutex;
 
 use super::{Cases, Workload, ensure};

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use kv_node_resp::FrameExt;
 use parking_lot::Mutex;
 
 use super::writes::read_counters;

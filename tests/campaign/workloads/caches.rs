@@ -4,7 +4,6 @@
 
 use std::time::Instant;
 
-use kv_store::unstable::JsonRefExt;
 use parking_lot::Mutex;
 
 use super::{Cases, Workload, ensure};

@@ -1,7 +1,6 @@
 //! A hash, a set and a sorted set, to which every write adds the same id in one transaction or
 //! script. All three have each confirmed id once, and a read sees what was confirmed before it.
 
-use kv_store::unstable::JsonRefExt;
 use parking_lot::Mutex;
 
 use super::{Cases, Sent, Workload, check_losses, check_origin, ensure, example_writes};

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 
-use kv_store::unstable::JsonRefExt;
 use parking_lot::Mutex;
 use serde_json::Value;
 

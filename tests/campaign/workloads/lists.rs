@@ -5,7 +5,6 @@
 
 use std::collections::BTreeSet;
 
-use kv_store::unstable::JsonRefExt;
 use parking_lot::Mutex;
 
 use super::{Cases, Sent, Workload, check_losses, check_order, check_origin, ensure, example_writes};

@@ -8,7 +8,6 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::thread::sleep;
 use std::time::Duration;
 
-use kv_node_resp::FrameExt;
 use kv_repl::testing::linearizability::{self, Model, Operation};
 use parking_lot::Mutex;
 

@@ -11,8 +11,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use fastrand::Rng;
-use kv_node_resp::FrameExt;
-use kv_store::unstable::JsonRefExt;
 use parking_lot::Mutex;
 
 use super::{Cases, Workload, ensure};

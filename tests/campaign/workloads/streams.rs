@@ -3,8 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kv_node_resp::FrameExt;
-use kv_store::unstable::JsonRefExt;
 use parking_lot::Mutex;
 
 use super::{Cases, Sent, Workload, check_losses, check_order, check_origin, ensure, example_writes};

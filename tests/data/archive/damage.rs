@@ -3,7 +3,6 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use kv_node_resp::RequestDecoderExt;
 use serde_json::Value;
 
 use super::{archived, expect_equal, json, refusal, restore, state, sub_dir, until_expired, write};

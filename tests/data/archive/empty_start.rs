@@ -2,7 +2,6 @@
 
 use std::fs;
 
-use kv_repl::unstable::ReplicaExt;
 use redis::Commands;
 
 use super::bucket::Bucket;

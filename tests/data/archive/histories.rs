@@ -1,6 +1,5 @@
 //! Quiet times, and the choice between the histories of one archive.
 
-use kv_repl::unstable::ReplicaExt;
 use redis::Commands;
 
 use super::{OPTIONS, archived, expect_equal, json, refusal, restore, start_one, state, sub_dir};

@@ -1,6 +1,5 @@
 //! After a mistaken `FLUSHALL`: find it in the archive, and get keys and users back.
 
-use kv_repl::unstable::ReplicaExt;
 use redis::{Connection, RedisResult, Value as Reply};
 use serde_json::{Value, json};
 

@@ -22,8 +22,6 @@ mod stores;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use kv_node_resp::RequestDecoderExt;
-use kv_repl::unstable::ReplicaExt;
 use redis::Commands;
 use serde_json::Value;
 

@@ -4,7 +4,6 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use kv_repl::unstable::ReplicaExt;
 use redis::Commands;
 use serde_json::{Value, json};
 use tempfile::TempDir;

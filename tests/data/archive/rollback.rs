@@ -4,8 +4,6 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use kv_repl::unstable::ReplicaExt;
-
 use super::{OPTIONS, archived, json, prepare, start_one, state, status_when};
 use crate::cluster::{Cluster, PATIENCE, eventually};
 

@@ -4,7 +4,6 @@ use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::{fs, thread};
 
-use kv_repl::unstable::ReplicaExt;
 use redis::{Commands, InfoDict};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;

@@ -8,8 +8,6 @@ mod workload;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use kv_node_resp::FrameExt;
-use kv_repl::unstable::ReplicaExt;
 use serde_json::Value;
 
 use crate::cluster::resp::{Connection, Reply, Request, several, words};

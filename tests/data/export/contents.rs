@@ -2,8 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kv_node_resp::FrameExt;
-
 use crate::cluster::resp::{Connection, Reply, Request, show_request};
 use crate::redis::differential::collections::{deadline_of, reads_of};
 

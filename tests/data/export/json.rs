@@ -3,8 +3,6 @@
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 
-use kv_node_resp::FrameExt;
-
 use super::files::backup;
 use super::{connect, run, temporary_directory};
 use crate::cluster::resp::read_reply;

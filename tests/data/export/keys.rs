@@ -3,8 +3,6 @@
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
 
-use kv_node_resp::FrameExt;
-
 use super::{Redis, Workload, connect, is_valkey, run};
 use crate::cluster::resp::{Connection, Reply, Request, several, words};
 use crate::cluster::{Cluster, free_port};

@@ -17,7 +17,6 @@ mod replicas;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use kv_node_resp::FrameExt;
 use tempfile::TempDir;
 
 use crate::cluster::resp::{Connection, Reply, Request, several, words};

@@ -1,7 +1,5 @@
 //! Redis as a replica of a node.
 
-use kv_node_resp::FrameExt;
-
 use super::keys::bytes;
 use super::{Redis, Workload, connect, contents, run};
 use crate::cluster::resp::{Connection, Reply, several};

@@ -1,7 +1,5 @@
 //! A cutover brings the settings of Redis that change what programs see, or refuses.
 
-use kv_node_resp::FrameExt;
-
 use super::importer::Importer;
 use super::server::Redis;
 use super::{connect, import, one_node};

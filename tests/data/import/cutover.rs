@@ -5,7 +5,6 @@ use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
 use std::time::Duration;
 
-use kv_node_resp::FrameExt;
 use rustix::process::Signal;
 
 use super::importer::{Importer, Stop, Tap};

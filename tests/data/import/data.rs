@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use fastrand::Rng;
-use kv_node_resp::FrameExt;
 
 use super::server::other_program;
 use crate::cluster::resp::{Connection, Reply, Request, several, show_request, words};

@@ -6,8 +6,6 @@ use std::io::{BufReader, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 
-use kv_node_resp::FrameExt;
-
 use super::files::aof_of;
 use super::json::module_id;
 use super::{connect, import, one_node};

@@ -6,8 +6,6 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use kv_node_resp::FrameExt;
-
 use super::data::{Streams, expect_equal};
 use super::server::Redis;
 use super::{connect, one_node};

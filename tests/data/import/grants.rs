@@ -4,7 +4,6 @@ use std::fs;
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 
-use kv_node_resp::FrameExt;
 use tempfile::TempDir;
 
 use super::server::Redis;

@@ -3,8 +3,6 @@
 use std::fs;
 use std::path::Path;
 
-use kv_node_resp::FrameExt;
-
 use super::importer::Importer;
 use super::server::Redis;
 use super::{connect, import, one_node};

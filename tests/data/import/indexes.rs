@@ -6,7 +6,6 @@ use std::io::{BufReader, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 
-use kv_node_resp::FrameExt;
 use serde_json::{Value, json};
 
 use super::files::aof_of;

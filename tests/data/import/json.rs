@@ -5,7 +5,6 @@ use std::fs;
 use std::io::{BufReader, Write};
 use std::net::{TcpListener, TcpStream};
 
-use kv_node_resp::FrameExt;
 use tempfile::NamedTempFile;
 
 use super::files::aof_of;

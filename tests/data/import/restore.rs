@@ -1,6 +1,5 @@
 //! `RESTORE` of what a real Redis has dumped, and the commands of the importer.
 
-use kv_node_resp::FrameExt;
 use kv_store::values::stream::{GroupOp, StreamId, StreamOp};
 use kv_store::{Op, Space};
 

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::fs::File;
 
-use kv_node_resp::FrameExt;
 use kv_store::unstable::description::Piece;
 
 use super::replies::{self, Reader, time_ms};

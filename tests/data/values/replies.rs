@@ -3,7 +3,6 @@
 //!
 //! `OBJECT ENCODING` and `MEMORY USAGE` are left out: they show how a store holds a value.
 
-use kv_node_resp::FrameExt;
 use kv_store::Kind;
 
 use super::facts::{Facts, below, step};

@@ -3,8 +3,6 @@
 use std::io::Read;
 use std::net::TcpListener;
 
-use kv_node_resp::RequestDecoderExt;
-use kv_repl::unstable::ReplicaExt;
 use redis::Commands;
 use serde_json::{Value, json};
 

@@ -6,8 +6,6 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
 
-use kv_repl::unstable::ReplicaExt;
-
 use crate::cluster::certificates::{Authority, Validity};
 use crate::cluster::{Cluster, Setup, eventually, run_kv_node};
 

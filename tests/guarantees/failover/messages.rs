@@ -1,8 +1,6 @@
 //! Streams, messages and notifications through followers while the leader is killed, and what
 //! becomes of subscribers and parked pops when a node gets its state from elsewhere.
 
-use kv_node_resp::FrameExt;
-use kv_repl::unstable::ReplicaExt;
 use serde_json::Value;
 
 use crate::cluster::resp::{Connection, several};

@@ -3,7 +3,6 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use kv_repl::unstable::ReplicaExt;
 use redis::Commands;
 
 use super::checker;

@@ -3,8 +3,6 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use kv_repl::unstable::ReplicaExt;
-
 use super::{copy, get, set};
 use crate::cluster::{Cluster, Setup, eventually, free_port, http};
 

@@ -10,8 +10,6 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use kv_node_resp::RequestDecoderExt;
-use kv_repl::unstable::ReplicaExt;
 use serde_json::Value;
 
 use crate::cluster::{Cluster, Process, Timeouts, eventually, free_port, kv_node, run_kv_node, value_of};

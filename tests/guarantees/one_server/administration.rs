@@ -2,8 +2,6 @@
 
 use std::process::Command;
 
-use kv_node_resp::FrameExt;
-
 use super::{connect, last, start};
 use crate::cluster::resp::Connection;
 use crate::cluster::shards::run_shards;

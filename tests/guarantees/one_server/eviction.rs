@@ -3,8 +3,6 @@
 use std::thread::sleep;
 use std::time::Duration;
 
-use kv_node_resp::FrameExt;
-
 use super::{connect, last, start};
 use crate::cluster::resp::{Connection, several};
 use crate::cluster::{Cluster, eventually};

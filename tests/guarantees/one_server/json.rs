@@ -1,7 +1,5 @@
 //! A large JSON document is a key like any other, on every node.
 
-use kv_node_resp::FrameExt;
-
 use super::{connect, last, start};
 use crate::cluster::eventually;
 

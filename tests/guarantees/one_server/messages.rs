@@ -1,8 +1,6 @@
 //! Messages and invalidations reach every node once and in one order, or the listener is
 //! disconnected.
 
-use kv_node_resp::FrameExt;
-
 use super::{connect, last, start};
 use crate::cluster::resp::{Connection, several};
 use crate::cluster::{Cluster, Setup, eventually};

@@ -13,9 +13,6 @@ mod watches;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 
-use kv_node_resp::FrameExt;
-use kv_repl::unstable::ReplicaExt;
-
 use crate::cluster::resp::{Connection, Reply, several, words};
 use crate::cluster::{Cluster, Setup, eventually};
 use crate::data::archive::{archived, restore, state};

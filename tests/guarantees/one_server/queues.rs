@@ -1,7 +1,5 @@
 //! Job queues: blocking pops on any node, and through a failover.
 
-use kv_node_resp::FrameExt;
-
 use super::{connect, last, start};
 use crate::cluster::resp::{Connection, several};
 use crate::cluster::{Cluster, Setup, eventually};

@@ -1,8 +1,5 @@
 //! A search sees every confirmed write, on every node, after a failover and after a restore.
 
-use kv_node_resp::FrameExt;
-use kv_repl::unstable::ReplicaExt;
-
 use super::{connect, last, start};
 use crate::cluster::resp::Connection;
 use crate::cluster::{Cluster, eventually};

@@ -1,7 +1,5 @@
 //! `WATCH` and `KV.WATCH` through nodes that lag or are cut off.
 
-use kv_node_resp::FrameExt;
-
 use super::{connect, last};
 use crate::cluster::resp::{Connection, Reply, several};
 use crate::cluster::{Cluster, Setup, eventually};

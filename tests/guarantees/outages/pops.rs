@@ -4,8 +4,6 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
-use kv_node_resp::FrameExt;
-
 use super::{ask, connect, roles, start, start_with};
 use crate::cluster::resp::{Connection, words};
 use crate::cluster::{Cluster, SHORT_WRITE_TIMEOUT, Setup, eventually};

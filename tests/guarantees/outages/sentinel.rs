@@ -1,7 +1,5 @@
 //! The port on which a node is a Sentinel and nothing else.
 
-use kv_node_resp::FrameExt;
-
 use super::{ask, connect, roles};
 use crate::cluster::resp::{Connection, Reply};
 use crate::cluster::{Cluster, Setup, eventually, free_port};

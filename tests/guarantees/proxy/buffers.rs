@@ -3,8 +3,6 @@
 use std::fs;
 use std::thread;
 
-use kv_node_resp::FrameExt;
-
 use super::{ask, receive, send, serving_node};
 use crate::cluster::{Cluster, Proxy, eventually};
 

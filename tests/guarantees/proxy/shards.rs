@@ -4,8 +4,6 @@
 use std::fs;
 use std::net::TcpListener;
 
-use kv_repl::unstable::ReplicaExt;
-
 use super::{ask, receive, send};
 use crate::cluster::resp::Connection;
 use crate::cluster::shards::{await_all_slots, shard_arguments};

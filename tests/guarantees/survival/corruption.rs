@@ -3,7 +3,6 @@
 
 #![cfg(target_os = "linux")]
 
-use kv_repl::unstable::ReplicaExt;
 use redis::Commands;
 
 use crate::cluster::memory::{MARKER, flip_bits};

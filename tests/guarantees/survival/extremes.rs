@@ -10,7 +10,6 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
-use kv_node_resp::FrameExt;
 
 use crate::cluster::resp::{Connection, Reply, Request, show_request, words};
 use crate::cluster::{Cluster, Setup, say};

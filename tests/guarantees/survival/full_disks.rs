@@ -1,7 +1,6 @@
 //! Full disks in a cluster: the last room is kept for commands that remove data and for changes of
 //! the members, whichever node a client talks to.
 
-use kv_repl::unstable::ReplicaExt;
 use redis::Commands;
 
 use super::full_disk::SmallDisk;

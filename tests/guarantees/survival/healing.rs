@@ -4,7 +4,6 @@
 use std::fs;
 use std::path::Path;
 
-use kv_repl::unstable::ReplicaExt;
 use kv_repl::unstable::testing::{alter_checkpoint, newest_checkpoint};
 use kv_store::Store;
 use kv_store::values::hash::HashOp;

@@ -3,8 +3,6 @@
 
 use std::fs;
 
-use kv_node_resp::RequestDecoderExt;
-use kv_repl::unstable::ReplicaExt;
 use redis::{Commands, Connection};
 
 use crate::cluster::{Cluster, Setup, eventually};

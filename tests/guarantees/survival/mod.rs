@@ -23,7 +23,6 @@ use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
 
-use kv_node_resp::RequestDecoderExt;
 use rustix::process::Signal;
 use tempfile::TempDir;
 

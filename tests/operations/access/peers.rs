@@ -3,9 +3,6 @@
 use std::fs;
 use std::path::Path;
 
-use kv_node_resp::RequestDecoderExt;
-use kv_repl::unstable::ReplicaExt;
-
 use crate::cluster::resp::words;
 use crate::cluster::{Cluster, Setup, eventually, run_kv_node, value_of};
 

@@ -8,7 +8,6 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use kv_repl::unstable::ReplicaExt;
 use serde_json::Value;
 
 use crate::cluster::resp::Connection;

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::process::Command;
 
-use kv_repl::unstable::ReplicaExt;
 use yaml_rust2::Yaml;
 
 use super::image::Image;

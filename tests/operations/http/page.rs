@@ -2,7 +2,6 @@
 
 use std::fs;
 
-use kv_repl::unstable::ReplicaExt;
 use serde_json::Value;
 
 use super::browser::{Browser, Look};

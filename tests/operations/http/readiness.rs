@@ -1,8 +1,6 @@
 //! What a node says while it cannot serve clients. Other tests make the rest of the troubles, and
 //! expect the same there: full disks, older copies of a directory, and data that is still read.
 
-use kv_repl::unstable::ReplicaExt;
-
 use super::{is_ready, run};
 use crate::cluster::damage::flip_value;
 use crate::cluster::http::expect_not_ready;

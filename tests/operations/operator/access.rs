@@ -2,7 +2,6 @@
 
 use std::process::Command;
 
-use kv_repl::unstable::ReplicaExt;
 use redis::{Commands, Connection, RedisResult};
 
 use super::text;

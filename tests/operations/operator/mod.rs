@@ -14,7 +14,6 @@ use std::net::TcpListener;
 use std::process::Output;
 use std::thread;
 
-use kv_node_resp::RequestDecoderExt;
 use serde_json::Value;
 
 use crate::cluster::certificates::{Authority, Validity};

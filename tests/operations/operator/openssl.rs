@@ -3,8 +3,6 @@
 use std::path::Path;
 use std::process::Command;
 
-use kv_node_resp::RequestDecoderExt;
-
 use super::text;
 use crate::cluster::{Cluster, Setup, eventually, require, run_kv_node};
 

@@ -6,7 +6,6 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
-use kv_node_resp::RequestDecoderExt;
 use serde_json::Value;
 
 use super::{findings, json, text};

@@ -2,9 +2,6 @@
 
 use std::thread;
 
-use kv_node_resp::RequestDecoderExt;
-use kv_repl::unstable::ReplicaExt;
-
 use super::text;
 use crate::cluster::{Cluster, Setup, eventually, run_kv_node};
 use crate::operations::bootstrap::found_at_floor;

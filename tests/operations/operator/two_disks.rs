@@ -1,6 +1,5 @@
 //! What the commands say while nodes are down, and after two of three disks were lost.
 
-use kv_repl::unstable::ReplicaExt;
 use serde_json::json;
 
 use super::text;

@@ -4,8 +4,6 @@ use std::io::{Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
 
-use kv_node_resp::FrameExt;
-
 use crate::cluster::resp::{Connection, Reply, several, words};
 use crate::cluster::{Cluster, eventually};
 

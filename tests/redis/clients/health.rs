@@ -2,9 +2,6 @@
 
 use std::fs;
 
-use kv_node_resp::FrameExt;
-use kv_repl::unstable::ReplicaExt;
-
 use crate::cluster::resp::Connection;
 use crate::cluster::{Cluster, eventually};
 

@@ -2,7 +2,6 @@
 
 use std::process::Command;
 
-use kv_node_resp::{FrameExt, RequestDecoderExt};
 use serde_json::Value;
 
 use crate::cluster::resp::{Connection, Reply, several};

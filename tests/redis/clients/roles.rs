@@ -1,7 +1,5 @@
 //! Clients that cache the roles of the nodes, as StackExchange.Redis does, hear of each change.
 
-use kv_node_resp::FrameExt;
-
 use crate::cluster::resp::{Connection, Reply, several};
 use crate::cluster::{Cluster, Setup, eventually};
 

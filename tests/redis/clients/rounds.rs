@@ -3,8 +3,6 @@
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use kv_node_resp::FrameExt;
-
 use crate::cluster::resp::{Connection, Reply, several, words};
 use crate::cluster::{Cluster, Setup, eventually};
 

@@ -4,8 +4,6 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use kv_node_resp::FrameExt;
-
 use crate::cluster::resp::{Connection, Reply, several};
 use crate::cluster::{Cluster, Setup, eventually, require};
 

@@ -4,7 +4,6 @@
 //! Scores and weights are exact in binary notation, so that the order of additions does not matter.
 
 use fastrand::Rng;
-use kv_node_resp::FrameExt;
 
 use crate::cluster::resp::{Connection, Reply, Request, words};
 

@@ -1,7 +1,5 @@
 //! `kv-node config check` knows every directive of Redis.
 
-use kv_node_resp::FrameExt;
-
 use super::Redis;
 use crate::cluster::run_kv_node;
 

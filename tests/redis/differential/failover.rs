@@ -2,8 +2,6 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
-use kv_node_resp::FrameExt;
-
 use super::functions::load;
 use super::{Redis, compare};
 use crate::cluster::resp::{Connection, several, words};

@@ -7,8 +7,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use kv_node_resp::FrameExt;
-
 use super::Redis;
 use super::grammar::{Grammar, Symbol, field, grammars};
 use super::newer::{REDIS, VALKEY, start_server};

@@ -2,8 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kv_node_resp::FrameExt;
-
 use crate::cluster::resp::{Connection, Reply};
 
 pub(super) struct Grammar {

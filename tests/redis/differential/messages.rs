@@ -1,8 +1,6 @@
 //! Subscriptions, keyspace notifications and invalidations: a listener gets what it gets from
 //! Redis.
 
-use kv_node_resp::FrameExt;
-
 use super::Redis;
 use super::newer::{REDIS, start_server};
 use crate::cluster::resp::{Connection, several};

@@ -31,7 +31,6 @@ use std::fmt::Write as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use kv_node_resp::FrameExt;
 use tempfile::TempDir;
 
 use crate::cluster::resp::{Connection, Reply, Request, show_request, words};

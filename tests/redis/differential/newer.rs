@@ -4,8 +4,6 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use kv_node_resp::FrameExt;
-
 use super::Redis;
 use super::scripts::script;
 use super::table::commands;

@@ -2,8 +2,6 @@
 
 use std::time::Instant;
 
-use kv_node_resp::FrameExt;
-
 use super::Pair;
 use crate::cluster::eventually;
 use crate::cluster::resp::{Connection, Reply, several, words};

@@ -1,7 +1,5 @@
 //! Which replies may differ, and how. All others must be equal byte for byte.
 
-use kv_node_resp::FrameExt;
-
 use crate::cluster::resp::{Reply, Request};
 
 /// When two different replies count as the same.

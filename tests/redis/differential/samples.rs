@@ -3,8 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use kv_node_resp::FrameExt;
-
 use crate::cluster::Cluster;
 use crate::cluster::resp::{Connection, Reply};
 

@@ -4,8 +4,6 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use kv_node_resp::FrameExt;
-
 use super::Redis;
 use super::newer::VALKEY;
 use crate::cluster::resp::{Connection, Reply, several, words};

@@ -3,8 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kv_node_resp::FrameExt;
-
 use super::{Pair, Redis};
 use crate::cluster::Cluster;
 use crate::cluster::resp::{Connection, Reply, several};

@@ -4,8 +4,6 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use kv_node_resp::FrameExt;
-use kv_repl::unstable::ReplicaExt;
 use kv_wal::{Index, Log, Options};
 
 use super::collections::{self, reads_of};

@@ -2,8 +2,6 @@
 
 use std::process::Command;
 
-use kv_repl::unstable::ReplicaExt;
-
 use crate::cluster::{Cluster, Release, Setup, eventually};
 use crate::nodes::{Nodes, ask};
 

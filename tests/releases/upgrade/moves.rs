@@ -3,8 +3,6 @@
 #[path = "../../shards/writer.rs"]
 mod writer;
 
-use kv_node_resp::FrameExt;
-
 use self::writer::Writer;
 use crate::cluster::resp::{Connection, words};
 use crate::cluster::shards::{await_all_slots, ownership, shard_arguments};

@@ -2,7 +2,6 @@
 
 use std::process::Command;
 
-use kv_repl::unstable::ReplicaExt;
 use redis::{Connection, Value};
 
 use crate::cluster::{Cluster, Proxy, Release, Setup, eventually, free_shard_ports};

@@ -4,7 +4,6 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{self, TryRecvError};
 
-use kv_repl::unstable::ReplicaExt;
 use redis::Commands;
 
 use crate::cluster::certificates::{Authority, Validity};

@@ -4,7 +4,6 @@ use std::io::{Seek, Write};
 use std::process::Command;
 
 use fastrand::Rng;
-use kv_store::unstable::JsonRefExt;
 use kv_store::{EntryId, Index, Op, Store, Term};
 
 use super::draw::Draw;
