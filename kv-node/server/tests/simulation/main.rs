@@ -58,18 +58,18 @@ const SEEDS_COUNT: u64 = 8;
 
 /// Each mistake, and a seed that finds it. The tests on a [`steady`] cluster find the others.
 const PLANTED: [(Mistake, u64); 17] = [
-    (Mistake::ReadWithoutBarrier, 3),
+    (Mistake::ReadWithoutBarrier, 5),
     (Mistake::UnsubscribedBeforeOwnWrites, 3),
-    (Mistake::UncommittedMessageSkipped, 87),
+    (Mistake::UncommittedMessageSkipped, 108),
     (Mistake::DroppedRoundCounts, 9),
-    (Mistake::CancelledJobRuns, 8),
+    (Mistake::CancelledJobRuns, 15),
     (Mistake::JobsForwarded, 1),
     (Mistake::ChecksBeforeReceipt, 3),
-    (Mistake::FloorPassesReceipt, 33),
+    (Mistake::FloorPassesReceipt, 45),
     (Mistake::WriteBeforeAcknowledgment, 4),
     (Mistake::SettingJoinsBatch, 89),
     (Mistake::OpTakesPresentTerm, 2),
-    (Mistake::ResumedBeforeSettled, 5),
+    (Mistake::ResumedBeforeSettled, 7),
     (Mistake::OutcomesReplacedByRequest, 8),
     (Mistake::MissingOutcomesPassForNone, 18),
     (Mistake::OtherRulesTakenForOutcome, 14),
