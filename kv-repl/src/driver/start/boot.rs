@@ -60,7 +60,6 @@ pub(crate) struct Booted<S, L> {
     /// The note of a restore whose cluster is not complete.
     pub(crate) restored: Option<Restored>,
     /// Whether the node was restored and has not served since. A single node is complete at once.
-    #[cfg_attr(not(feature = "store"), expect(dead_code, reason = "only the upkeep of a store reads it"))]
     pub(crate) is_newly_restored: bool,
     pub(crate) rules: BootstrapRules,
     pub(crate) halting: Option<Halting>,
