@@ -132,7 +132,9 @@ pub mod ownership {
 }
 
 pub mod planted {
-    pub use crate::planted::{Mistake, PLANTED};
+    pub use crate::planted::Mistake;
+    #[cfg(feature = "testing")]
+    pub use crate::planted::PLANTED;
 }
 
 pub mod pubsub {
