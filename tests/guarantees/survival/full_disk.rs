@@ -46,13 +46,6 @@ impl Drop for SmallDisk {
     }
 }
 
-fn is_ready(port: u16) {
-    eventually("the node is ready", || match http::get(port, "/readyz") {
-        (200, _) => Ok(()),
-        other => Err(format!("{other:?}")),
-    });
-}
-
 #[test]
 fn deletes_make_room_on_a_full_disk() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("temporary directory");
@@ -83,7 +76,7 @@ fn deletes_make_room_on_a_full_disk() {
     let check = run_kv_node(&["status", "--check", "--addr", &format!("127.0.0.1:{}", node.port)]);
     assert_eq!(check.status.code(), Some(1), "{check:?}");
     // Clients must get to it, since they can make room.
-    is_ready(http_port);
+    http::await_ready(http_port);
     assert!(http::get(http_port, "/metrics").1.contains("kv_disk_full 1\n"));
 
     // It takes what the log does not have yet.
@@ -99,7 +92,7 @@ fn deletes_make_room_on_a_full_disk() {
     redis::cmd("FLUSHALL").exec(&mut connection).expect("deletes go on");
     // The next checkpoint is small, and allows the log to be truncated.
     eventually("writes are accepted again", || connection.set::<_, _, ()>("again", &value));
-    is_ready(http_port);
+    http::await_ready(http_port);
     drop(disk);
 }
 

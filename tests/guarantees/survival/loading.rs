@@ -47,7 +47,7 @@ fn a_loading_node_answers_every_request_at_once() {
     drop(File::options().write(true).open(pipe).expect("the node reads it"));
     let value = eventually("the key that was there", || redis::cmd("GET").arg("k").query::<String>(&mut client));
     assert_eq!(value, "v");
-    assert_eq!(http::get(http_port, "/readyz").0, 200);
+    http::await_ready(http_port);
 }
 
 #[test]

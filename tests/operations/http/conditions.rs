@@ -136,7 +136,7 @@ fn certificates_and_memory_are_reported_before_the_outage() {
 fn a_peer_of_another_cluster_is_reported_everywhere() {
     let mut cluster = Cluster::prepare(Setup::default());
     let ports @ [port, ..] = [1, 2, 3].map(|id| run(&mut cluster, id));
-    ports.into_iter().for_each(super::is_ready);
+    ports.into_iter().for_each(super::await_ready);
     // Node 3 founds a cluster of its own, at its old address.
     cluster.kill(3);
     fs::remove_dir_all(cluster.dir(3)).expect("removed");

@@ -13,7 +13,7 @@ use std::io::{Read, Write};
 
 use serde_json::Value;
 
-use crate::cluster::http::{connect, exchange, get, parse};
+use crate::cluster::http::{await_ready, connect, exchange, get, parse};
 use crate::cluster::{Cluster, Setup, eventually, free_port, run_kv_node};
 
 /// More than the connections that a node serves at a time.
@@ -24,13 +24,6 @@ fn run(cluster: &mut Cluster, id: usize) -> u16 {
     let port = free_port();
     cluster.run_with(id, &["--http", &format!("127.0.0.1:{port}")]);
     port
-}
-
-fn is_ready(port: u16) {
-    eventually("the node is ready", || match get(port, "/readyz") {
-        (200, _) => Ok(()),
-        (code, reasons) => Err(format!("{code} {reasons}")),
-    });
 }
 
 /// The value of a metric without labels, or with exactly these.
@@ -48,7 +41,7 @@ fn ask(cluster: &Cluster, id: usize, arguments: &[&str]) -> (i32, String) {
 fn a_node_without_a_majority_lives_but_is_not_ready() {
     let mut cluster = Cluster::prepare(Setup::default());
     let ports = [1, 2, 3].map(|id| run(&mut cluster, id));
-    ports.iter().for_each(|port| is_ready(*port));
+    ports.iter().for_each(|port| await_ready(*port));
     assert_eq!(ask(&cluster, 1, &["health"]), (0, "node 1 can serve clients\n".to_owned()));
     eventually("every node can serve", || match ask(&cluster, 1, &["status", "--check"]) {
         (0, table) if table.contains(" was elected in term ") => Ok(()),
@@ -78,7 +71,7 @@ fn a_node_without_a_majority_lives_but_is_not_ready() {
     assert_eq!(ask(&cluster, 1, &["status"]).0, 0, "without --check the exit status says only whether it was answered");
 
     cluster.run(2);
-    is_ready(ports[0]);
+    await_ready(ports[0]);
     assert_eq!(ask(&cluster, 1, &["status", "--check"]).0, 1, "node 3 is still down");
 }
 
@@ -141,7 +134,7 @@ fn metrics_show_what_the_nodes_do() {
 fn http_is_answered_as_clients_and_load_balancers_send_it() {
     let mut cluster = Cluster::prepare_one();
     let port = run(&mut cluster, 1);
-    is_ready(port);
+    await_ready(port);
 
     let head = exchange(port, "HEAD /readyz HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n");
     assert!(head.starts_with("HTTP/1.1 200") && head.contains("content-length: 3\r\n"), "{head}");
@@ -165,7 +158,7 @@ fn http_is_answered_as_clients_and_load_balancers_send_it() {
 fn slow_clients_keep_no_place() {
     let mut cluster = Cluster::prepare_one();
     let port = run(&mut cluster, 1);
-    is_ready(port);
+    await_ready(port);
     let mut slow: Vec<_> = (0..CONNECTIONS).map(|_| connect(port)).collect();
     slow.iter_mut().for_each(|stream| stream.write_all(b"GET /livez HTTP/1.1\r\nHos").expect("it takes them"));
     assert_eq!(get(port, "/livez").0, 200, "it gets its turn");

@@ -218,7 +218,7 @@ fn a_follower_without_data_lags_only_by_the_entries_since_a_restore() {
         assert!(run_kv_node(&command).status.success(), "{command:?}");
     }
     let ports = [1, 2, 3].map(|id| run(&mut cluster, id));
-    ports.into_iter().for_each(super::is_ready);
+    ports.into_iter().for_each(super::await_ready);
     // A new leader knows nothing of the log of a node that is down.
     let leader = cluster.leader();
     cluster.kill(leader);

@@ -1,9 +1,9 @@
 //! What a node says while it cannot serve clients. Other tests make the rest of the troubles, and
 //! expect the same there: full disks, older copies of a directory, and data that is still read.
 
-use super::{is_ready, run};
+use super::run;
 use crate::cluster::damage::flip_value;
-use crate::cluster::http::expect_not_ready;
+use crate::cluster::http::{await_ready, expect_not_ready};
 use crate::cluster::{Cluster, Setup, eventually, run_kv_node};
 
 #[test]
@@ -15,7 +15,7 @@ fn a_removed_node_is_not_ready() {
     let output = run_kv_node(&["member", "remove", &removed.to_string(), "--addr", &cluster.address(other)]);
     assert!(output.status.success(), "{output:?}");
     expect_not_ready(ports[removed - 1], &cluster.address(removed), "member", "this node was removed from its cluster");
-    is_ready(ports[other - 1]);
+    await_ready(ports[other - 1]);
     eventually("the two others are a whole cluster", || {
         let status = run_kv_node(&["status", "--check", "--addr", &cluster.address(other)]);
         if status.status.success() { Ok(()) } else { Err(format!("{status:?}")) }
@@ -41,7 +41,7 @@ fn a_node_with_a_damaged_log_is_not_ready_until_others_repair_it() {
 
     cluster.run(2);
     cluster.run(3);
-    is_ready(ports[0]);
+    await_ready(ports[0]);
     let value: String = redis::cmd("GET").arg("key").query(&mut cluster.client(1)).expect("answered");
     assert_eq!(value, "<some value>");
 }

@@ -32,6 +32,15 @@ pub fn get(port: u16, path: &str) -> (u16, String) {
     parse(&exchange(port, &format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")))
 }
 
+/// Waits until a node is ready. That can be after it has served a read, because it makes a read of
+/// its own to prove that it has caught up.
+pub fn await_ready(port: u16) {
+    eventually("the node is ready", || match get(port, "/readyz") {
+        (200, _) => Ok(()),
+        (code, reasons) => Err(format!("{code} {reasons}")),
+    });
+}
+
 /// Waits until this check of a node fails for this reason, and expects that everything that
 /// operators ask says so: `/readyz`, the metrics, `kv-node health` and `kv-node status --check`.
 /// `/livez` stays 200, since a restart would not help.
