@@ -174,6 +174,13 @@ impl Ownership {
         Ownership { shard, slots: share.unwrap_or_default(), founders, ..Ownership::default() }
     }
 
+    /// The slots that another shard has, as far as this one knows. A founder has its first share
+    /// from the start, also if it has failed before it could tell anyone of its claim.
+    pub fn slots_of(&self, shard: u64) -> Slots {
+        let unclaimed = &Ownership::founding(shard, self.founders.clone()).slots - &self.claims.slots();
+        &self.claims.held_by(shard) | &unclaimed
+    }
+
     /// That of an unsharded Raft cluster that becomes shard 1. `restored` is the roster in the
     /// backup from which it was restored. Nothing else goes into it, so a restore can make the same
     /// for a backup from before that step.
@@ -460,6 +467,17 @@ mod tests {
     use kv_store::unstable::ReadViewExt;
 
     use super::*;
+
+    #[test]
+    fn a_founder_has_its_share_until_a_claim_says_otherwise() {
+        let slots = |text: &str| text.parse::<Slots>().expect("valid");
+        let mut own = Ownership::founding(2, vec![1, 2]);
+        own.hear_claims(&Claims::default());
+        assert_eq!([own.slots_of(1), own.slots_of(3)], [slots("0-8191"), Slots::default()]);
+
+        own.hear_claims(&Claims::default().next(&slots("0-9"), 3));
+        assert_eq!([own.slots_of(1), own.slots_of(3)], ["10-8191", "0-9"].map(slots));
+    }
 
     #[test]
     fn the_founders_have_every_slot_once() {

@@ -100,12 +100,14 @@ fn await_moves_from_gone(fleet: &mut Fleet<'_>, slots: &Slots) -> Result<Slots, 
 /// Removes a shard that does not answer, and gives its slots to the others.
 pub(super) fn give_up(moving: &Moving, mut fleet: Fleet<'_>, shard: u64) -> Result<(), ShardError> {
     let through = fleet.any_available(Some(shard))?;
-    let reported = fleet.await_status(through)?.map.into_iter().find(|one| one.number == shard).map(|one| one.slots);
+    let status = fleet.await_status(through)?;
+    let reported = status.map.into_iter().find(|one| one.number == shard).map(|one| one.slots).unwrap_or_default();
+    let recorded = status.ownership.unwrap_or_default().slots_of(shard);
     let answers = fleet.status(shard).is_some_and(|status| status.stage != Stage::Removed);
     check(!answers, || {
         format!("shard {shard} still answers: remove it without --give-up-keys, or stop its machines first")
     })?;
-    let slots = &fleet.claims.held_by(shard) | &reported.unwrap_or_default();
+    let slots = &fleet.claims.held_by(shard) | &(&reported | &recorded);
     if moving.dry_run {
         print_line(format_args!("plan: give up the keys of {} slots {slots}", slots.len()));
         return Ok(());
