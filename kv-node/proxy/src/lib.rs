@@ -120,6 +120,8 @@ pub struct Arrival {
     pub shard: Option<u64>,
     /// The address at which it reaches the ports of the shards, if the proxy has any.
     pub ports_host: Option<IpAddr>,
+    /// How long it may have waited before the proxy began to accept clients.
+    pub waited_max: Duration,
 }
 
 /// The port of each shard, or why the proxy cannot listen there.

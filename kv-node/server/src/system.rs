@@ -17,7 +17,7 @@ pub(crate) fn has_peer_closed(socket: impl AsFd) -> bool {
 }
 
 /// Whether connections wait to be accepted.
-pub(crate) fn has_backlog(listener: impl AsFd) -> bool {
+pub fn has_backlog(listener: impl AsFd) -> bool {
     events(listener).contains(PollFlags::IN)
 }
 

@@ -1,8 +1,9 @@
 //! The proxy as a service: its restarts, its alerts, and the cost of its handshakes.
 
-use std::net::{TcpListener, TcpStream};
-use std::os::fd::OwnedFd;
-use std::os::unix::net::UnixStream;
+use std::io::{Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::os::fd::AsFd;
+use std::os::unix::net::{UnixListener, UnixStream};
 use std::process::{Command, Stdio};
 
 use rustix::process::Signal;
@@ -12,12 +13,12 @@ use crate::cluster::resp::Connection;
 use crate::cluster::{Cluster, Process, Proxy, eventually, kv_node, loopback, require};
 
 /// Starts a proxy as systemd does for a socket unit: with the listener as its file 3.
-fn activate(cluster: &Cluster, listener: &TcpListener) -> Process {
+fn activate(cluster: &Cluster, listener: impl AsFd) -> Process {
     let mut command = Command::new("sh");
     command.args(["-c", r#"LISTEN_PID=$$ LISTEN_FDS=1 exec "$0" proxy 3<&0 </dev/null"#]).arg(kv_node());
     command.envs(cluster.files().proxy_variables());
     command.stderr(Stdio::null());
-    Process::start(command.stdin(OwnedFd::from(listener.try_clone().expect("a copy"))))
+    Process::start(command.stdin(listener.as_fd().try_clone_to_owned().expect("a copy")))
 }
 
 #[test]
@@ -35,6 +36,38 @@ fn with_a_socket_from_systemd_a_client_that_connects_during_a_restart_only_waits
         proxy.signal(Signal::TERM);
         assert!(proxy.await_exit().success());
     }
+}
+
+#[test]
+fn the_write_of_a_client_that_has_left_before_the_proxy_took_over_its_socket_is_dropped() {
+    let cluster = Cluster::start_one_from_init();
+    let dir = tempfile::tempdir().expect("temporary directory");
+    let path = dir.path().join("socket");
+    let requests = format!("AUTH {}\r\nINCR counter\r\n", cluster.files().password);
+    let expect_refusal = |client: &mut dyn Read| {
+        let mut replies = String::new();
+        client.read_to_string(&mut replies).expect("the proxy closes it");
+        assert!(replies.starts_with("-ERR kv-node proxy: it left"), "{replies}");
+    };
+
+    // The proxy cannot tell these from clients that have closed both sides.
+    let tcp = TcpListener::bind(loopback(0)).expect("a port");
+    let mut tcp_client = TcpStream::connect(tcp.local_addr().expect("an address")).expect("it is open");
+    tcp_client.write_all(requests.as_bytes()).and_then(|()| tcp_client.shutdown(Shutdown::Write)).expect("it is open");
+    let unix = UnixListener::bind(&path).expect("a socket");
+    let mut unix_client = UnixStream::connect(&path).expect("it is open");
+    unix_client
+        .write_all(requests.as_bytes())
+        .and_then(|()| unix_client.shutdown(Shutdown::Write))
+        .expect("it is open");
+
+    let _proxies = [activate(&cluster, &tcp), activate(&cluster, &unix)];
+    expect_refusal(&mut tcp_client);
+    expect_refusal(&mut unix_client);
+
+    let mut client = Connection::open(&tcp.local_addr().expect("an address").to_string()).expect("it is open");
+    assert_eq!(ask(&mut client, &format!("AUTH {}", cluster.files().password)), "+OK");
+    assert_eq!(ask(&mut client, "INCR counter"), ":1");
 }
 
 #[test]

@@ -61,6 +61,8 @@ pub(crate) struct Relay<'a> {
     client: Downstream<'a>,
     hello: ClientHello,
     bookmark: Bookmark,
+    /// What was left of [`TRUST_TIME`] when the client was accepted.
+    trust_time: Duration,
     /// When a node has last served the client. A mere attach does not count.
     served_at: Instant,
     /// How many links have been opened since.
@@ -138,6 +140,7 @@ impl<'a> Relay<'a> {
             client: Downstream::new(&proxy.budget, client),
             hello: new_hello(proxy, arrival.is_remote),
             bookmark: Bookmark::new(),
+            trust_time: TRUST_TIME.saturating_sub(arrival.waited_max),
             served_at: Instant::now(),
             attempts_count: 0,
             fruitless: Default::default(),
@@ -220,7 +223,7 @@ impl<'a> Relay<'a> {
 
     /// Whether the client has left, and its input must not be sent on a new link.
     fn has_client_given_up(&self) -> bool {
-        let is_trusted = !self.bookmark.has_token() && self.served_at.elapsed() < TRUST_TIME;
+        let is_trusted = !self.bookmark.has_token() && self.served_at.elapsed() < self.trust_time;
         self.client.has_ended && !is_trusted || self.proxy.stopping.is_cancelled()
     }
 
@@ -245,11 +248,12 @@ impl<'a> Relay<'a> {
         };
         self.attempts_count += 1;
 
+        let trust_time = if self.hello.resumes { Duration::ZERO } else { self.trust_time };
         let Relay { proxy, leaders, route, client, hello, bookmark, served_at, .. } = self;
         let deadline = *served_at + proxy.options.pause_max;
         let opened = tokio::select! {
             biased;
-            ended = wait_for_end(client, !hello.resumes) => ended.map(|()| None).map_err(client_is_gone),
+            ended = wait_for_end(client, trust_time) => ended.map(|()| None).map_err(client_is_gone),
             () = proxy.stopping.cancelled() => Ok(None),
             opened = open_link(proxy, leaders, route, *hello, bookmark, pause, deadline) => opened.map(Some),
         };
@@ -265,9 +269,8 @@ impl<'a> Relay<'a> {
     }
 }
 
-/// Serves a client without a link, and returns when it has left. A client that `is_new` has a
-/// moment more.
-async fn wait_for_end(client: &mut Downstream<'_>, is_new: bool) -> io::Result<()> {
+/// Serves a client without a link, and returns `trust_time` after it has left.
+async fn wait_for_end(client: &mut Downstream<'_>, trust_time: Duration) -> io::Result<()> {
     poll_fn(|context| {
         let _ = client.poll_send(context)?;
         while client.poll_receive(context)?.is_ready() {
@@ -278,8 +281,8 @@ async fn wait_for_end(client: &mut Downstream<'_>, is_new: bool) -> io::Result<(
     })
     .await?;
 
-    if is_new {
-        tokio::time::sleep(TRUST_TIME).await;
+    if !trust_time.is_zero() {
+        tokio::time::sleep(trust_time).await;
     }
     Ok(())
 }

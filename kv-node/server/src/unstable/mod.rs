@@ -228,6 +228,10 @@ pub mod status {
     }
 }
 
+pub mod system {
+    pub use crate::system::has_backlog;
+}
+
 #[cfg(feature = "testing")]
 pub mod testing {
     pub use crate::executor::AROUND_JOB;
