@@ -139,11 +139,11 @@ fn the_advice_of_recover_brings_a_shard_back() {
     cluster.expect_soon(1, 0, "GET a", "kept");
 
     std::fs::remove_dir_all(cluster.path("1-1")).expect("it is removed");
-    let last_line = recovered.lines().last().expect("it has lines");
+    let adding = recovered.lines().find(|line| line.contains("member add")).expect(&recovered);
     let mut options = cluster.shard_options(1, 2);
-    options.extend(advised("serve", last_line).split(' ').skip(1).map(str::to_owned));
+    options.extend(advised("serve", adding).split(' ').skip(1).map(str::to_owned));
     cluster.run_with(1, 1, &options);
-    let add = format!("{} 2={}", advised("member add", last_line), cluster.peer_address(1, 1));
+    let add = format!("{} 2={}", advised("member add", adding), cluster.peer_address(1, 1));
     run(&format!("{add} --addr {}", cluster.address(1, 0))).expect("it is added");
     cluster.expect_soon(1, 1, "GET a", "kept");
     cluster.expect_order();

@@ -13,6 +13,8 @@
 //!
 //! hello    := version:u8 (1)  1:u8  bytes(user)  bytes(password)...                  discovery
 //!           | version:u8 (1)  3:u8  bytes(user)  bytes(password)...                  with shards
+//!           | version:u8 (1)  4:u8  serves shards:u8  bytes(user)  bytes(password)...
+//!                                                                               with successors
 //!           | version:u8 (1)  2:u8  id:u64  attempt:u64  is remote:u8  resumes:u8    a client
 //!             keeps messages:u8  allows dormancy:u8  [serves shards:u8]
 //! frame    := kind:u8  length:u32  body
@@ -23,6 +25,7 @@
 //! 3 resume := offset:u64  silence in ms:u64  items:u64  has sent more:u8  token
 //! 4 item   := bytes(key)  value
 //! 5 ports  := ports                                   before input, to a node that has sent a roster
+//! 6 keeps  := cluster                                 to a node that has sent its predecessors
 //!
 //! from the node
 //! 1 output   := following:u64  offset:u64  limit:u64  flags:u8  bytes(token)  change...
@@ -34,6 +37,7 @@
 //! 6 status   := term:u64  leads:u8  bytes(cluster)  bytes(refusal)  bytes(address)  bytes(member)...
 //! 7 limit    := hard:u64  soft:u64  seconds:u64       only to a proxy that keeps messages
 //! 8 status   := bytes(roster)  the body of 6          to discovery with shards
+//! 9 status   := bytes(bytes(predecessor)...)  the body of 8        to discovery with successors
 //!
 //! flags    := 1: the token allows resuming  +  2: acknowledge this frame at once  +  4: only messages
 //! change   := 1:u8  bytes(key)  bytes(value)  |  2:u8  bytes(key)  |  3:u8  bytes(prefix)
@@ -49,11 +53,13 @@
 //! shards.
 
 mod shards;
+mod status;
 
 use bytes::{BufMut, BytesMut};
 use thiserror::Error;
 
 pub use self::shards::{Ports, Roster, Seat};
+pub use self::status::{CLUSTER_DIGITS, Status};
 
 const VERSION: u8 = 1;
 /// Two flags in a client's hello, which nodes of 0.1.6 read: the proxy keeps the messages of a slow
@@ -91,6 +97,9 @@ pub enum Hello {
         login: Login,
         /// Whether the proxy has a port for each shard, and so needs the [`Roster`].
         serves_shards: bool,
+        /// Whether it asks for the [predecessors](Status::predecessors), and for the roster in any
+        /// case. A node of 0.1.6 refuses that.
+        follows_successors: bool,
     },
     /// Asks the leader to serve a client.
     Client(ClientHello),
@@ -148,6 +157,9 @@ pub enum ToNode<'a> {
     },
     /// The encoded [`Ports`], which replace the earlier ones.
     Ports(&'a [u8]),
+    /// The proxy does not use the node's cluster, because it keeps to this one, and an operator has
+    /// to decide. Empty once that is over.
+    KeepsTo(&'a [u8]),
 }
 
 /// A frame from a node.
@@ -212,26 +224,6 @@ pub enum Change<'a> {
     RemovePrefix(&'a [u8]),
 }
 
-/// What a node tells discovery.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Status {
-    /// A later leader has a greater one.
-    pub term: u64,
-    /// Whether the node is the leader of that term.
-    pub leads: bool,
-    /// The identity of its cluster; empty while it has none.
-    pub cluster: String,
-    /// Why that cluster cannot be served through a proxy; empty if it can.
-    pub refusal: String,
-    /// The client address of the node; empty if the login was not accepted.
-    pub address: String,
-    /// The client addresses of the other members if the login was accepted, and otherwise that of
-    /// the leader, which may be this node.
-    pub members: Vec<String>,
-    /// Present if the proxy has asked for it.
-    pub roster: Option<Roster>,
-}
-
 /// Reads the fields of a body, a token or an item.
 #[derive(Clone, Copy, Debug)]
 pub struct Fields<'a>(pub &'a [u8]);
@@ -290,8 +282,12 @@ impl Hello {
     pub fn to_request(&self) -> Vec<u8> {
         let mut hello = vec![VERSION];
         match self {
-            Hello::Discovery { login: Login { user, passwords }, serves_shards } => {
-                hello.put_u8(if *serves_shards { 3 } else { 1 });
+            Hello::Discovery { login: Login { user, passwords }, serves_shards, follows_successors } => {
+                if *follows_successors {
+                    hello.extend([4, u8::from(*serves_shards)]);
+                } else {
+                    hello.put_u8(if *serves_shards { 3 } else { 1 });
+                }
                 for word in [user].into_iter().chain(passwords) {
                     put_bytes(&mut hello, word);
                 }
@@ -318,10 +314,12 @@ impl Hello {
     pub fn decode(argument: &[u8]) -> Result<Hello, Malformed> {
         let mut fields = Fields(argument);
         match (fields.byte()?, fields.byte()?) {
-            (VERSION, kind @ (1 | 3)) => {
+            (VERSION, kind @ (1 | 3 | 4)) => {
+                let follows_successors = kind == 4;
+                let serves_shards = if follows_successors { fields.flag()? } else { kind == 3 };
                 let user = fields.bytes()?.to_vec();
                 let passwords = fields.all(|fields| fields.bytes().map(<[u8]>::to_vec))?;
-                Ok(Hello::Discovery { login: Login { user, passwords }, serves_shards: kind == 3 })
+                Ok(Hello::Discovery { login: Login { user, passwords }, serves_shards, follows_successors })
             }
             (VERSION, 2) => {
                 let id = fields.number()?;
@@ -361,6 +359,7 @@ impl<'a> ToNode<'a> {
                 out.put_slice(value);
             }
             ToNode::Ports(ports) => put_frame(out, 5, |out| out.put_slice(ports)),
+            ToNode::KeepsTo(cluster) => put_frame(out, 6, |out| out.put_slice(cluster)),
         }
     }
 
@@ -391,6 +390,7 @@ impl<'a> ToNode<'a> {
             },
             4 => ToNode::Item { key: fields.bytes()?, value: fields.0 },
             5 => ToNode::Ports(body),
+            6 => ToNode::KeepsTo(body),
             _ => return Err(Malformed),
         };
         Ok(Some((frame, HEAD_BYTES + body.len())))
@@ -417,16 +417,7 @@ impl<'a> ToProxy<'a> {
             ToProxy::Attached(term) => put_frame(out, 3, |out| out.put_u64_le(*term)),
             ToProxy::Move => put_frame(out, 4, |_| {}),
             ToProxy::Close(reason) => put_frame(out, 5, |out| out.put_slice(reason.as_bytes())),
-            ToProxy::Status(status) => put_frame(out, if status.roster.is_some() { 8 } else { 6 }, |out| {
-                if let Some(roster) = &status.roster {
-                    put_bytes(out, &roster.encode());
-                }
-                out.put_u64_le(status.term);
-                out.put_u8(status.leads.into());
-                for text in [&status.cluster, &status.refusal, &status.address].into_iter().chain(&status.members) {
-                    put_bytes(out, text.as_bytes());
-                }
-            }),
+            ToProxy::Status(status) => put_frame(out, status.kind(), |out| status.encode(out)),
             ToProxy::MessageLimit(limit) => put_frame(out, 7, |out| {
                 for number in [limit.hard_bytes, limit.soft_bytes, limit.soft_s] {
                     out.put_u64_le(number);
@@ -465,15 +456,7 @@ impl<'a> ToProxy<'a> {
             3 => ToProxy::Attached(fields.number()?),
             4 => ToProxy::Move,
             5 => ToProxy::Close(str::from_utf8(body).map_err(|_| Malformed)?),
-            6 | 8 => ToProxy::Status(Status {
-                roster: if kind == 8 { Some(Roster::decode(fields.bytes()?)?) } else { None },
-                term: fields.number()?,
-                leads: fields.flag()?,
-                cluster: fields.text()?,
-                refusal: fields.text()?,
-                address: fields.text()?,
-                members: fields.all(Fields::text)?,
-            }),
+            6 | 8 | 9 => ToProxy::Status(Status::decode(kind, fields)?),
             7 => ToProxy::MessageLimit(MessageLimit {
                 hard_bytes: fields.number()?,
                 soft_bytes: fields.number()?,

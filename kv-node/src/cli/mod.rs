@@ -14,6 +14,7 @@ mod cluster;
 mod completions;
 mod config;
 mod config_check;
+mod declare_successor;
 mod doctor;
 mod handshake;
 mod health;
@@ -113,6 +114,9 @@ enum Command {
     /// Create a new cluster after a majority of the disks is lost. The cluster begins with the data
     /// in one surviving data directory.
     Recover(recover::RecoverArgs),
+    /// Let running proxies follow a recovered or restored cluster. The command declares that the
+    /// successor of the old one. Do not run it in a drill.
+    DeclareSuccessor(declare_successor::DeclareSuccessorArgs),
     /// Confirm that a new cluster is meant to be empty. It needs that if its archive has earlier
     /// data. The command deletes nothing.
     StartEmpty(accept_loss::AcceptLossArgs),
@@ -188,6 +192,7 @@ pub fn run(cli: Cli) -> ExitCode {
         Command::Restore(args) => restore::run(&args),
         Command::Import(args) => import::run(&args),
         Command::Recover(args) => recover::run(&args),
+        Command::DeclareSuccessor(args) => declare_successor::run(&args),
         Command::StartEmpty(args) => start_empty::run(&args),
         Command::AcceptRollback(args) => accept_rollback::run(&args),
         Command::SkipEntry(args) => skip_entry::run(&args),

@@ -20,6 +20,7 @@ use tokio::task::block_in_place;
 
 use self::archived::Comparison;
 use super::archive::S3Access;
+use super::declare_successor::last_steps;
 use super::owner::hand_over;
 use super::serve::parse_peer;
 use super::serve::peer_tls::PeerTlsArgs;
@@ -139,7 +140,7 @@ fn plan(args: &DirArgs) -> Result<(), RecoverError> {
 
 fn apply(args: &ApplyArgs) -> Result<(), ApplyError> {
     let DirArgs { dir, node_file, json, .. } = &args.dir;
-    let Recovered { id, last, old_files, .. } =
+    let (Recovered { id, last, old_files, .. }, old_cluster) =
         tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(recover(args))?;
     hand_over(dir, node_file.as_deref());
     if *json {
@@ -166,19 +167,29 @@ fn apply(args: &ApplyArgs) -> Result<(), ApplyError> {
         last.term,
         old_files.display(),
     ));
+
+    // If an interrupted recovery was only finished, the old files still tell the id.
+    let old_cluster = old_cluster.or_else(|| Some(kv_repl::recovery::plan::<Store>(&old_files).ok()?.cluster));
+    print_line(last_steps(old_cluster.as_ref(), node_file.as_deref()));
     Ok(())
 }
 
-async fn recover(args: &ApplyArgs) -> Result<Recovered, ApplyError> {
+/// Also returns the id of the old cluster, if it has read that.
+async fn recover(args: &ApplyArgs) -> Result<(Recovered, Option<[u8; 32]>), ApplyError> {
     let mut options = RecoverOptions::new(&args.dir.dir);
     options.give_up_from = args.give_up_from.map(Index::new);
     options.peers = args.peers.iter().map(|(id, address)| (NodeId::new(*id), address.clone())).collect();
-    // The reader of the archive blocks on a runtime of its own.
-    let approve = |plan: &RecoveryPlan| block_in_place(|| check_archive(args, plan));
-    match PeerTransport::of_command(args.cluster_key_file.as_deref(), args.peer_tls.as_ref())? {
-        PeerTransport::Plain(tcp) => recover_if::<Store, _>(options, tcp, approve).await,
-        PeerTransport::Tls(tls) => recover_if::<Store, _>(options, *tls, approve).await,
-    }
+    let mut old_cluster = None;
+    let approve = |plan: &RecoveryPlan| {
+        old_cluster = Some(plan.cluster);
+        // The reader of the archive blocks on a runtime of its own.
+        block_in_place(|| check_archive(args, plan))
+    };
+    let recovered = match PeerTransport::of_command(args.cluster_key_file.as_deref(), args.peer_tls.as_ref())? {
+        PeerTransport::Plain(tcp) => recover_if::<Store, _>(options, tcp, approve).await?,
+        PeerTransport::Tls(tls) => recover_if::<Store, _>(options, *tls, approve).await?,
+    };
+    Ok((recovered, old_cluster))
 }
 
 fn check_archive(args: &ApplyArgs, plan: &RecoveryPlan) -> Result<(), ApplyError> {

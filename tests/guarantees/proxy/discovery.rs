@@ -1,9 +1,11 @@
-//! The proxy finds the leader without a login, and without a working name service.
+//! The proxy finds the leader without a login, without a working name service, and beside a
+//! stray node.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 
 use super::{ask, serving_node};
+use crate::cluster::shards::shard_arguments;
 use crate::cluster::{Cluster, Proxy, eventually, kv_node, require};
 
 fn order(cluster: &Cluster, through: usize, words: &[&str]) {
@@ -27,6 +29,25 @@ fn without_a_login_it_follows_a_leader_that_is_not_among_its_addresses() {
 
     assert_eq!(ask(&mut client, "INCR counter"), ":2");
     assert_eq!(serving_node(&mut proxy.connect()), 2);
+}
+
+/// So runs a node of a removed shard after a reboot: without a quorum, it cannot learn its seat.
+#[test]
+fn a_node_of_a_shard_without_a_seat_does_not_stop_it() {
+    let cluster = Cluster::start_one();
+    let mut shards = [Cluster::prepare_one(), Cluster::prepare_one()];
+    let [number, peers] = shard_arguments(&shards, 1);
+    let stray = &mut shards[1];
+    stray.run_with(1, &[&number, &peers]);
+    eventually("the stray node has a Raft cluster", || {
+        let status = stray.connect(1).ask("KV.STATUS").text().unwrap_or_default();
+        if status.contains(r#""cluster_id":""#) { Ok(()) } else { Err(status) }
+    });
+
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("temporary directory");
+    let proxy = Proxy::start_program(kv_node(), &[stray.address(1), cluster.address(1)], dir.path(), &[]);
+    proxy.await_readiness(200);
+    assert_eq!(ask(&mut proxy.connect(), "INCR counter"), ":1");
 }
 
 #[test]

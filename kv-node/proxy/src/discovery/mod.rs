@@ -111,7 +111,11 @@ async fn listen(
     reports: &mpsc::Sender<(String, Report)>,
 ) -> Result<Infallible, LinkError> {
     let silent = |_| io::Error::new(io::ErrorKind::TimedOut, "it does not answer");
-    let hello = Hello::Discovery { login: proxy.dialer.login()?, serves_shards: proxy.options.serves_shards };
+    let hello = Hello::Discovery {
+        login: proxy.dialer.login()?,
+        serves_shards: proxy.options.serves_shards,
+        follows_successors: false,
+    };
     let mut link = timeout(SILENCE_MAX, Link::open(&*proxy.dialer, address, None, &hello)).await.map_err(silent)??;
     loop {
         let status = link.next(|frame| match frame {

@@ -12,6 +12,7 @@ fn frames_arrive_as_they_were_and_only_whole() {
         ToNode::Resume { offset: 1, silence_ms: 2, items_count: 3, has_sent_more: true, token: b"token" },
         ToNode::Item { key: b"key", value: b"value" },
         ToNode::Ports(b"ports"),
+        ToNode::KeepsTo(b"cluster"),
     ];
     for frame in to_node {
         let mut out = BytesMut::new();
@@ -75,7 +76,7 @@ fn the_bytes_of_all_flags_and_of_an_end_stay_the_same() {
 
 #[test]
 fn the_bytes_about_shards_stay_the_same() {
-    let hello = Hello::Discovery { login: Login::default(), serves_shards: true };
+    let hello = Hello::Discovery { login: Login::default(), serves_shards: true, follows_successors: false };
     assert_eq!(hello.to_request(), b"*2\r\n$9\r\nKV.ATTACH\r\n$6\r\n\x01\x03\0\0\0\0\r\n");
     assert!(Hello::decode(b"\x01\x03\0\0\0\0") == Ok(hello));
 
@@ -90,6 +91,21 @@ fn the_bytes_about_shards_stay_the_same() {
     let mut out = BytesMut::new();
     status.encode(&mut out);
     assert_eq!((out[0], ToProxy::decode(&out, 100)), (8, Ok(Some((status, out.len())))));
+}
+
+#[test]
+fn the_bytes_about_successors_stay_the_same() {
+    let hello = Hello::Discovery { login: Login::default(), serves_shards: false, follows_successors: true };
+    assert_eq!(hello.to_request(), b"*2\r\n$9\r\nKV.ATTACH\r\n$7\r\n\x01\x04\0\0\0\0\0\r\n");
+    assert!(Hello::decode(b"\x01\x04\0\0\0\0\0") == Ok(hello));
+    assert_eq!(ToNode::decode(b"\x06\x01\0\0\0c", 100), Ok(Some((ToNode::KeepsTo(b"c"), 6))));
+
+    let predecessors = Some(vec!["p".into()]);
+    let status = ToProxy::Status(Status { roster: Some(Roster::default()), predecessors, ..Status::default() });
+    let mut out = BytesMut::new();
+    status.encode(&mut out);
+    assert_eq!(out, [&b"\x09\x26\0\0\0\x05\0\0\0\x01\0\0\0p\x04\0\0\0"[..], &[0; 25]].concat());
+    assert_eq!(ToProxy::decode(&out, 100), Ok(Some((status, out.len()))));
 }
 
 #[test]

@@ -21,6 +21,7 @@ pub(crate) mod proxy_ports;
 pub(crate) mod recipient;
 pub(crate) mod reservations;
 pub(crate) mod signal;
+pub(crate) mod stranded_proxies;
 pub(crate) mod threads;
 pub(crate) mod tickets;
 pub(crate) mod transaction;

@@ -9,7 +9,9 @@ use kv_node_resp::Frame;
 use super::collection::{blocking, field_expiry, hash, list, set, sorted_algebra, sorted_range, sorted_set};
 use super::connection::{self, client};
 use super::generic::{dump, expiry, keyspace, migrate, object, restore, sort};
-use super::kv::{accept_rollback, admin, attach, backup, import, members, rehash, skip, start_empty, watch};
+use super::kv::{
+    accept_rollback, admin, attach, backup, declare_successor, import, members, rehash, skip, start_empty, watch,
+};
 use super::server::{acl, command_info, config, info, process, replicas, saving, sentinel, slow, sync};
 use super::string::{self, bitfield, bits, conditional, lcs, numbers, put};
 use super::{
@@ -107,6 +109,7 @@ static FAMILIES: &[&[Command]] = &[
     rehash::COMMANDS,
     start_empty::COMMANDS,
     accept_rollback::COMMANDS,
+    declare_successor::COMMANDS,
     watch::COMMANDS,
     transaction::COMMANDS,
     scripting::COMMANDS,

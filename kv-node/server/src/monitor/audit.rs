@@ -183,7 +183,7 @@ mod tests {
              client|unpause config|resetstat config|rewrite config|set flushall flushdb ft.aliasadd ft.aliasdel \
              ft.aliasupdate ft.alter ft.create ft.dropindex \
              function|delete function|flush function|kill function|load function|restore kv.acceptrollback kv.addmember kv.backup \
-             kv.rehash kv.removemember kv.skipentry kv.startempty kv.transferleader kv.upgrade kv.waitredis \
+             kv.declaresuccessor kv.rehash kv.removemember kv.skipentry kv.startempty kv.transferleader kv.upgrade kv.waitredis \
              latency|reset monitor psync save script|flush script|kill sentinel|failover shutdown slowlog|reset swapdb sync"
         );
     }

@@ -20,6 +20,7 @@ pub(crate) mod settings;
 pub(crate) mod staleness;
 pub(crate) mod stalls;
 mod submit;
+pub(crate) mod succession;
 
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};

@@ -67,6 +67,8 @@ const ALL: &[Rule] = &[
     Rule("certificate_expiring", WARNING, certificate_expiring),
     Rule("peer_transition", WARNING, peer_transition),
     Rule("other_cluster", WARNING, other_cluster),
+    // Any client can pose as a proxy, so it must not page an operator.
+    Rule("proxies_stranded", WARNING, proxies_stranded),
     Rule("states_undecided", CRITICAL, states_undecided),
     Rule("cluster_time_wrong", CRITICAL, |facts| cluster_time_text(facts.status.time_ahead_ms)),
     Rule("clock_skew", WARNING, clock_skew),
@@ -148,6 +150,8 @@ struct Facts {
     empty_start: empty_start::Stage,
     is_rolled_back: bool,
     import: Option<ImportStatus>,
+    /// Another cluster that proxies keep to, and their number.
+    stranded_proxies: Option<(String, usize)>,
 }
 
 impl Facts {
@@ -195,6 +199,7 @@ impl Facts {
             empty_start: node.replication.empty_start(),
             is_rolled_back: node.replication.rollback_guard() == rollback::Guard::Held,
             import: ImportStatus::of(node),
+            stranded_proxies: node.stranded_proxies.most_awaited(),
             status,
         }
     }
@@ -360,6 +365,14 @@ fn other_cluster(Facts { id, status, .. }: &Facts) -> Option<String> {
     let named =
         named.or_else(|| (status.obstacle == Some(Obstacle::OtherCluster)).then(|| "see its log".to_owned()))?;
     Some(format!("node {id} has peers of another cluster ({named}): correct --peers or --dir"))
+}
+
+fn proxies_stranded(facts: &Facts) -> Option<String> {
+    let (cluster, count) = facts.stranded_proxies.as_ref()?;
+    Some(format!(
+        "proxies ({count}) do not use this cluster, because they keep to cluster {cluster}: if this one replaces it, run \
+         kv-node declare-successor {cluster}, or restart them. If it is a drill, take it off their addresses"
+    ))
 }
 
 fn states_undecided(facts: &Facts) -> Option<String> {

@@ -7,7 +7,7 @@ pub(super) const COMMANDS: &[(&str, &str)] = &[
     ("inspect a cluster", "status health verify bench"),
     ("change a cluster", "member leader shard upgrade rehash"),
     ("back up and move data", "backup restore import"),
-    ("repair a cluster", "recover skip-entry reset-admin"),
+    ("repair a cluster", "recover declare-successor skip-entry reset-admin"),
     ("confirm lost data", "start-empty accept-rollback"),
     ("set up a shell", "completions man"),
 ];

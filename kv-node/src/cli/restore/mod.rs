@@ -41,6 +41,7 @@ use super::archive::{
 };
 use super::archive_choice::{Choice, HistoryArgs};
 use super::backup::{Contents, Mismatch, SavedShard, SavedUsers, ShardFiles, USE_DIRECTORY, open};
+use super::declare_successor::last_steps;
 use super::owner::hand_over;
 use super::recover::ADD_OTHERS;
 use super::remote::access::Access;
@@ -239,6 +240,7 @@ fn to_directory(
             print_line(KEEP_PASSWORD_FILE);
         }
         print_line(next_steps(args, dir, shard.or(args.shard)));
+        print_line(last_steps(Some(&contents.summary.cluster), args.node_file.as_deref()));
     }
     Ok(findings.as_ref().and_then(doubts))
 }

@@ -4,6 +4,7 @@ pub(super) mod accept_rollback;
 pub(super) mod admin;
 pub(super) mod attach;
 pub(super) mod backup;
+pub(super) mod declare_successor;
 pub(super) mod import;
 pub(super) mod members;
 pub(super) mod rehash;

@@ -1,12 +1,15 @@
 //! Tells a proxy whether this node leads, and where the other members are. Without a login, it
 //! learns only where the leader is. A proxy that serves shards learns the same of each shard.
+//!
+//! In return, a proxy says if it keeps to another cluster, so that the operator hears of that.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use kv_node_proxy::frame::{Login, Roster, Seat, Status, ToProxy};
+use bytes::{Buf, BytesMut};
+use kv_node_proxy::frame::{CLUSTER_DIGITS, Login, Malformed, Roster, Seat, Status, ToNode, ToProxy};
 use kv_node_util::hex::hex;
 use kv_repl::Role;
 use tokio::io::AsyncReadExt;
@@ -17,6 +20,7 @@ use crate::access::protection::{Admission, REFUSAL};
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::options::join_address;
+use crate::replication::succession::{predecessors, short_id};
 use crate::session::stream::{ClientStream, Half};
 use crate::shards::map::Member;
 
@@ -27,11 +31,21 @@ const STARTING_INTERVAL: Duration = Duration::from_millis(50);
 /// A password file has at most two.
 const PASSWORDS_COUNT_MAX: usize = 2;
 
-/// A proxy knows a Raft cluster by so many digits of its id.
-const CLUSTER_DIGITS: usize = 12;
-
 const DIVIDED: &str = "the cluster is divided into shards: run kv-node proxy 0.1.6 or later with --shard-ports, and use \
     a client for Redis Cluster";
+
+/// What the hello of a proxy has asked for.
+#[derive(Clone, Copy)]
+pub(super) struct Asked {
+    pub(super) serves_shards: bool,
+    pub(super) follows_successors: bool,
+}
+
+impl Asked {
+    fn needs_roster(self) -> bool {
+        self.serves_shards || self.follows_successors
+    }
+}
 
 /// Why this node's cluster does not serve a proxy, if it does not.
 pub(super) fn refusal_of_proxy(node: &Node, serves_shards: bool) -> Option<&'static str> {
@@ -39,10 +53,12 @@ pub(super) fn refusal_of_proxy(node: &Node, serves_shards: bool) -> Option<&'sta
 }
 
 /// Sends each status until the connection ends.
-pub(super) async fn serve<S: ClientStream>(mut stream: Half<S>, mut client: Client, login: Login, serves_shards: bool) {
+pub(super) async fn serve<S: ClientStream>(mut stream: Half<S>, mut client: Client, login: Login, asked: Asked) {
     let node = Arc::clone(&client.node);
     let mut leadership = node.attachments.watch_leadership();
     let mut tried_version = None;
+    let mut received = BytesMut::new();
+    let mut stranded = None;
     loop {
         client.follow_rules();
         // A node that is starting may not know the user yet.
@@ -51,7 +67,7 @@ pub(super) async fn serve<S: ClientStream>(mut stream: Half<S>, mut client: Clie
         }
 
         leadership.mark_unchanged();
-        let status = status(&mut client, serves_shards).await;
+        let status = status(&mut client, asked).await;
         let is_starting = !status.leads && node.backend.role() == Role::Leader;
         if send(&mut stream, ToProxy::Status(status)).await.is_err() {
             return;
@@ -59,9 +75,36 @@ pub(super) async fn serve<S: ClientStream>(mut stream: Half<S>, mut client: Clie
         tokio::select! {
             _ = leadership.changed() => {}
             // The roster is among the rules.
-            _ = node.access.rules.wait_for(|rules| rules.version != client.rules.version), if serves_shards => {}
+            _ = node.access.rules.wait_for(|rules| rules.version != client.rules.version), if asked.needs_roster() => {}
             () = sleep(if is_starting { STARTING_INTERVAL } else { STATUS_INTERVAL }) => {}
-            _ = stream.read_u8() => return,
+            kept = next_kept_cluster(&mut stream, &mut received) => {
+                let Ok(kept) = kept else { return };
+                drop(stranded.take());
+                let kept = kept.filter(|_| !client.admission_pending);
+                stranded = kept.map(|cluster| node.stranded_proxies.add(client.connection.id, cluster));
+            }
+        }
+    }
+}
+
+/// Waits until the proxy names the other cluster that it keeps to, or none. The end of the
+/// connection is an error too. It can be cancelled.
+async fn next_kept_cluster<S: ClientStream>(
+    stream: &mut Half<S>,
+    received: &mut BytesMut,
+) -> Result<Option<String>, Malformed> {
+    loop {
+        match ToNode::decode(received, CLUSTER_DIGITS)? {
+            Some((ToNode::KeepsTo(cluster), length)) => {
+                let cluster = short_id(cluster);
+                received.advance(length);
+                return Ok(cluster);
+            }
+            Some(_) => return Err(Malformed),
+            None => {}
+        }
+        if !matches!(stream.read_buf(received).await, Ok(1..)) {
+            return Err(Malformed);
         }
     }
 }
@@ -77,9 +120,9 @@ fn log_in(client: &mut Client, Login { user, passwords }: &Login) {
     }
 }
 
-async fn status(client: &mut Client, serves_shards: bool) -> Status {
+async fn status(client: &mut Client, asked: Asked) -> Status {
     let node = Arc::clone(&client.node);
-    let mut refusal = refusal_of_proxy(&node, serves_shards);
+    let mut refusal = refusal_of_proxy(&node, asked.serves_shards);
     if client.admission_pending {
         match node.access.admit().await {
             Admission::Admitted => client.admission_pending = false,
@@ -91,12 +134,18 @@ async fn status(client: &mut Client, serves_shards: bool) -> Status {
     let now = node.backend.status();
     let leads = now.role == Role::Leader && !node.is_stopping.load(Relaxed) && !node.replication.holds_clients();
 
+    // A shard without a seat cannot tell which sharded cluster it belongs to, if any. It may have
+    // been removed, and would pass for a cluster of its own.
+    let is_identified = node.shards.is_none() || node.seated_ownership().is_some();
+    let cluster = now.cluster.filter(|_| is_identified).map(|id| hex(&id[..CLUSTER_DIGITS / 2])).unwrap_or_default();
+
     let mut status = Status {
         term: now.term.get(),
         leads,
-        cluster: now.cluster.map(|id| hex(&id[..CLUSTER_DIGITS / 2])).unwrap_or_default(),
+        predecessors: asked.follows_successors.then(|| node.backend.with_state(|state| predecessors(state, &cluster))),
+        cluster,
         refusal: refusal.unwrap_or_default().to_owned(),
-        roster: serves_shards.then(|| roster(client)),
+        roster: asked.needs_roster().then(|| roster(client)),
         ..Status::default()
     };
     // A client that protected mode has not admitted learns no address.

@@ -117,11 +117,12 @@ async fn begin<'a, S: ClientStream>(
     let Attaching { mut stream, hello, client } = *attaching;
     let hello = match Hello::decode(&hello).expect("the command has checked it") {
         Hello::Client(hello) => hello,
-        Hello::Discovery { login, serves_shards } => {
+        Hello::Discovery { login, serves_shards, follows_successors } => {
+            let asked = discovery::Asked { serves_shards, follows_successors };
             // It is no client, and `CLIENT LIST` does not show it either.
             let counted = u64::from(is_counted);
             node.counters.connections_open.fetch_sub(counted, Relaxed);
-            stop.run_until_cancelled(discovery::serve(stream, client, login, serves_shards)).await;
+            stop.run_until_cancelled(discovery::serve(stream, client, login, asked)).await;
             node.counters.connections_open.fetch_add(counted, Relaxed);
             return None;
         }

@@ -166,6 +166,7 @@ pub(super) fn conditions(nodes: &[Node]) -> Vec<Finding> {
                 "certificate_expired" | "certificate_expiring" => {
                     Finding::risk("certificates", found, "see Rotate certificates in docs/security.md")
                 }
+                "proxies_stranded" => Finding::risk("proxies", found, advice),
                 _ if condition.severity == "critical" => Finding::risk("conditions", found, advice),
                 _ => Finding::warning("conditions", found, advice),
             };
