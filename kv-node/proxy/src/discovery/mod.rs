@@ -1,6 +1,6 @@
 //! Finds the leader of each shard, and follows changes of the members.
 //!
-//! Each node sends its [`Status`](crate::frame::Status) whenever that changes. So the proxy needs
+//! Each node sends its [`Status`] whenever that changes. So the proxy needs
 //! no timeout for a leader that hangs: its successor says that there is a later term.
 
 mod leaders;
@@ -12,15 +12,15 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinError, JoinSet};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{info, warn};
 
 pub(crate) use self::leaders::{Leader, Leaders, Leadership, Route};
-use self::reports::{LEARNED_COUNT_MAX, Report, Reports};
+use self::reports::{LEARNED_COUNT_MAX, PassedOver, Report, Reports};
 use crate::Proxy;
-use crate::frame::{Hello, Malformed, ToProxy};
+use crate::frame::{Hello, Malformed, Status, ToNode, ToProxy};
 use crate::link::{Link, LinkError};
 
 /// A node repeats its status every second.
@@ -31,6 +31,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 pub(crate) async fn run(proxy: &Arc<Proxy>) {
     let mut reports = Reports::new(&proxy.options.addresses);
     let (sender, mut arrivals) = mpsc::channel(LEARNED_COUNT_MAX);
+    let passed_over = watch::Sender::new(PassedOver::new());
     let mut tasks = JoinSet::new();
     let mut watched = BTreeMap::<String, AbortHandle>::new();
     let mut warnings = BTreeMap::new();
@@ -41,7 +42,15 @@ pub(crate) async fn run(proxy: &Arc<Proxy>) {
             warnings.remove(&address);
         }
         for address in wanted {
-            let start = || tasks.spawn(watch(Arc::clone(proxy), address.clone(), sender.clone()));
+            let start = || {
+                let watcher = Watcher {
+                    proxy: Arc::clone(proxy),
+                    address: address.clone(),
+                    reports: sender.clone(),
+                    passed_over: passed_over.subscribe(),
+                };
+                tasks.spawn(watcher.run())
+            };
             watched.entry(address.clone()).or_insert_with(start);
         }
         while let Some(ended) = tasks.try_join_next() {
@@ -51,8 +60,12 @@ pub(crate) async fn run(proxy: &Arc<Proxy>) {
         }
 
         let (address, report) = arrivals.recv().await.expect("this task has a sender");
-        if reports.add(address.clone(), report) {
+        if reports.add(address.clone(), report, Instant::now()) {
             publish(proxy, reports.leaders());
+            let now = reports.passed_over();
+            if *passed_over.borrow() != now {
+                passed_over.send_replace(now);
+            }
         }
         let warning = reports.warning(&address);
         if warnings.insert(address.clone(), warning.clone()).flatten() != warning
@@ -96,33 +109,63 @@ fn log_change(shard: Option<u64>, before: Option<&Leadership>, now: &Leadership)
 }
 
 /// Reports each status at an address, and each failure.
-async fn watch(proxy: Arc<Proxy>, address: String, reports: mpsc::Sender<(String, Report)>) {
-    loop {
-        let Err(error) = listen(&proxy, &address, &reports).await;
-        // The receiver ends together with this task.
-        let _ = reports.send((address.clone(), Err(error))).await;
-        sleep(RETRY_PAUSE).await;
+struct Watcher {
+    proxy: Arc<Proxy>,
+    address: String,
+    reports: mpsc::Sender<(String, Report)>,
+    passed_over: watch::Receiver<PassedOver>,
+}
+
+impl Watcher {
+    async fn run(mut self) {
+        loop {
+            let Err(mut error) = self.listen(true).await;
+            // A node of 0.1.6 knows only the hello without successors. Any other node repeats its
+            // refusal.
+            if let LinkError::Refused(_) = error {
+                let Err(again) = self.listen(false).await;
+                error = again;
+            }
+            // The receiver ends together with this task.
+            let _ = self.reports.send((self.address.clone(), Err(error))).await;
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    async fn listen(&mut self, follows_successors: bool) -> Result<Infallible, LinkError> {
+        let Proxy { dialer, options, .. } = &*self.proxy;
+        let silent = |_| io::Error::new(io::ErrorKind::TimedOut, "it does not answer");
+        let hello =
+            Hello::Discovery { login: dialer.login()?, serves_shards: options.serves_shards, follows_successors };
+        let mut link =
+            timeout(SILENCE_MAX, Link::open(&**dialer, &self.address, None, &hello)).await.map_err(silent)??;
+
+        // A node closes the link at a frame that it does not know.
+        let mut takes_frames = false;
+        let mut deadline = Instant::now() + SILENCE_MAX;
+        self.passed_over.mark_changed();
+        loop {
+            tokio::select! {
+                status = timeout_at(deadline, next_status(&mut link)) => {
+                    let status = status.map_err(silent)??;
+                    takes_frames = status.predecessors.is_some();
+                    let _ = self.reports.send((self.address.clone(), Ok((status, link.endpoint)))).await;
+                    deadline = Instant::now() + SILENCE_MAX;
+                }
+                Ok(()) = self.passed_over.changed(), if takes_frames => {
+                    let cluster = self.passed_over.borrow_and_update().get(&self.address).cloned().unwrap_or_default();
+                    link.put(ToNode::KeepsTo(cluster.as_bytes()));
+                }
+            }
+        }
     }
 }
 
-async fn listen(
-    proxy: &Proxy,
-    address: &str,
-    reports: &mpsc::Sender<(String, Report)>,
-) -> Result<Infallible, LinkError> {
-    let silent = |_| io::Error::new(io::ErrorKind::TimedOut, "it does not answer");
-    let hello = Hello::Discovery {
-        login: proxy.dialer.login()?,
-        serves_shards: proxy.options.serves_shards,
-        follows_successors: false,
-    };
-    let mut link = timeout(SILENCE_MAX, Link::open(&*proxy.dialer, address, None, &hello)).await.map_err(silent)??;
-    loop {
-        let status = link.next(|frame| match frame {
-            ToProxy::Status(status) => Ok(status),
-            _ => Err(Malformed),
-        });
-        let status = timeout(SILENCE_MAX, status).await.map_err(silent)???;
-        let _ = reports.send((address.to_owned(), Ok((status, link.endpoint)))).await;
-    }
+/// It can be cancelled, because the link keeps what was sent and received so far.
+async fn next_status(link: &mut Link) -> Result<Status, LinkError> {
+    let status = link.next(|frame| match frame {
+        ToProxy::Status(status) => Ok(status),
+        _ => Err(Malformed),
+    });
+    Ok(status.await??)
 }

@@ -1,19 +1,17 @@
 //! What the nodes have said, and which leaders follow from that.
 //!
-//! An address may lead to another cluster by mistake. The proxy keeps to one cluster, which only
-//! the addresses of its options decide:
-//!
-//! | it has chosen | it chooses a cluster if |
-//! |---|---|
-//! | none | most addresses lead to it, or all have been tried and none leads to another |
-//! | another | most addresses lead to it, as after a restore |
-//!
-//! Each shard is a Raft cluster of its own. The shards of one [roster](Roster) count as one cluster
-//! in that table, and the proxy follows all that the roster names.
+//! An address may lead to another cluster by mistake, so the proxy keeps to one: see [`choice`].
+//! Each shard is a Raft cluster of its own, and the proxy follows all that the [`Roster`] names.
+
+mod choice;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
+use tokio::time::Instant;
+
+use self::choice::Choice;
+pub(super) use self::choice::PassedOver;
 use super::leaders::{Leader, Leaders, Leadership};
 use crate::frame::{Roster, Seat, Status};
 use crate::link::LinkError;
@@ -34,12 +32,18 @@ pub(super) struct Reports {
     followed: BTreeMap<String, BTreeSet<String>>,
     /// The latest of each seat that their nodes have named, without its addresses.
     roster: Roster,
+    choice: Choice,
 }
 
 impl Reports {
     pub(super) fn new(addresses: &[String]) -> Reports {
-        let configured = addresses.iter().cloned().collect();
-        Reports { configured, by_address: BTreeMap::new(), followed: BTreeMap::new(), roster: Roster::default() }
+        Reports {
+            configured: addresses.iter().cloned().collect(),
+            by_address: BTreeMap::new(),
+            followed: BTreeMap::new(),
+            roster: Roster::default(),
+            choice: Choice::default(),
+        }
     }
 
     pub(super) fn addresses(&self) -> BTreeSet<&String> {
@@ -47,18 +51,22 @@ impl Reports {
     }
 
     /// Returns false if the report is no news.
-    pub(super) fn add(&mut self, address: String, report: Report) -> bool {
+    pub(super) fn add(&mut self, address: String, report: Report, now: Instant) -> bool {
         let is_repeated = match (self.by_address.get(&address), &report) {
             (Some(Ok(before)), Ok(now)) => before == now,
             (Some(Err(before)), Err(now)) => before.to_string() == now.to_string(),
             _ => false,
         };
-        if is_repeated {
+        if let Ok((status, _)) = &report {
+            self.note_leader(status, now);
+        }
+        // Time alone can decide for a successor.
+        if is_repeated && self.successors().next().is_none() {
             return false;
         }
 
         self.by_address.insert(address, report);
-        self.choose_cluster();
+        self.choose_cluster(now);
         self.follow_roster();
         self.followed = self.followed.keys().map(|cluster| (cluster.clone(), self.learn_members(cluster))).collect();
         let wanted: BTreeSet<String> = self.addresses().into_iter().cloned().collect();
@@ -75,44 +83,14 @@ impl Reports {
         self.statuses().filter(move |(_, status)| status.cluster == cluster)
     }
 
-    /// The rosters that the nodes of the followed Raft clusters have sent.
+    /// Whether a node belongs to the cluster that the proxy keeps to, or has belonged to it.
+    fn is_own(&self, status: &Status) -> bool {
+        self.followed.contains_key(&status.cluster) || roster_of(status).is_some_and(|its| its.id == self.roster.id)
+    }
+
+    /// The rosters that the nodes of that cluster have sent.
     fn rosters(&self) -> impl Iterator<Item = &Roster> {
-        let trusted = self.statuses().filter(|(_, status)| self.followed.contains_key(&status.cluster));
-        trusted.filter_map(|(_, status)| status.roster.as_ref()).filter(|roster| !roster.id.is_empty())
-    }
-
-    /// For each cluster, the Raft cluster at each configured address that leads to it.
-    fn votes(&self) -> BTreeMap<&str, Vec<&str>> {
-        // Not all nodes of a shard name its roster: one may be starting.
-        let roster_ids = self.statuses().filter_map(|(_, status)| Some((&status.cluster, &status.roster.as_ref()?.id)));
-        let roster_ids: BTreeMap<&String, &String> = roster_ids.filter(|(_, id)| !id.is_empty()).collect();
-
-        let mut votes = BTreeMap::<&str, Vec<&str>>::new();
-        for (address, Status { cluster, .. }) in self.statuses() {
-            if self.configured.contains(address) && !cluster.is_empty() {
-                votes.entry(roster_ids.get(cluster).unwrap_or(&cluster)).or_default().push(cluster);
-            }
-        }
-        votes
-    }
-
-    fn choose_cluster(&mut self) {
-        let votes = self.votes();
-        let are_all_tried = self.configured.iter().all(|address| self.by_address.contains_key(address));
-        let is_only_one = self.followed.is_empty() && are_all_tried && votes.len() == 1;
-        let Some(voters) = votes.into_values().find(|voters| is_only_one || 2 * voters.len() > self.configured.len())
-        else {
-            return;
-        };
-
-        let is_followed = voters.iter().any(|voter| self.followed.contains_key(*voter));
-        // The addresses may be those of one shard, which was wiped or restored beside the others.
-        let has_leader = self.followed.keys().any(|cluster| self.leader(cluster).is_some());
-        let has_other_shards = self.rosters().next().is_some() && (self.followed.len() > 1 || has_leader);
-        if !is_followed && !has_other_shards {
-            self.followed = voters.into_iter().map(|voter| (voter.to_owned(), BTreeSet::new())).collect();
-            self.roster = Roster::default();
-        }
+        self.statuses().filter(|(_, status)| self.is_own(status)).filter_map(|(_, status)| roster_of(status))
     }
 
     fn follow_roster(&mut self) {
@@ -179,6 +157,10 @@ impl Reports {
     }
 
     pub(super) fn leaders(&self) -> Leaders {
+        if self.choice.is_in_doubt {
+            return Leaders { any: self.without_leader(""), ..Leaders::unknown() };
+        }
+
         let by_cluster: BTreeMap<String, Leadership> =
             self.followed.keys().map(|cluster| (cluster.clone(), self.leadership(cluster))).collect();
         let shards = self.shards();
@@ -216,12 +198,18 @@ impl Reports {
         }
 
         if self.followed.is_empty() && self.votes().len() > 1 {
-            // Without their roster, the shards of a divided cluster are different clusters too.
-            let mistake = "the addresses in --addr belong to different clusters";
-            return match self.statuses().map(|(_, status)| &status.refusal).find(|refusal| !refusal.is_empty()) {
-                Some(refusal) => Leadership::Refused(refusal.clone()),
-                None => Leadership::Unknown(mistake.to_owned()),
+            // Nodes of 0.1.6 send no roster to a proxy without the ports of the shards. So the
+            // shards of their divided cluster look like different clusters.
+            let is_refusing_shard = |status: &&Status| status.roster.is_none() && !status.refusal.is_empty();
+            return match self.statuses().map(|(_, status)| status).find(is_refusing_shard) {
+                Some(status) => Leadership::Refused(status.refusal.clone()),
+                None => Leadership::Unknown("the addresses in --addr belong to different clusters".to_owned()),
             };
+        }
+        if self.is_stranded()
+            && let Some(advice) = self.strangers().find_map(|(address, _)| self.advice(address))
+        {
+            return Leadership::Unknown(advice);
         }
 
         let own = self.followed.get(cluster).filter(|_| self.followed.len() > 1);
@@ -237,14 +225,19 @@ impl Reports {
             Ok((status, _)) => status,
             Err(failure) => return Some(failure.to_string()),
         };
-        if !status.cluster.is_empty() && !self.followed.is_empty() && !self.followed.contains_key(&status.cluster) {
-            Some("it belongs to another cluster, and is ignored".to_owned())
+        if self.is_stranger(status) {
+            Some(self.advice(address).unwrap_or_else(|| "it belongs to another cluster, and is ignored".to_owned()))
         } else if status.address.is_empty() {
             Some("it names the members only after a login with --password-file, so keep --addr up to date".to_owned())
         } else {
             None
         }
     }
+}
+
+/// The roster that a node has sent, if it belongs to a sharded cluster.
+fn roster_of(status: &Status) -> Option<&Roster> {
+    status.roster.as_ref().filter(|roster| !roster.id.is_empty())
 }
 
 #[cfg(test)]

@@ -1,9 +1,13 @@
 //! Which leaders follow from a sequence of reports.
 
 use std::io;
+use std::sync::LazyLock;
 
+use super::choice::LEADERLESS_TIME;
 use super::*;
 use crate::discovery::Route;
+
+static START: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 fn status(cluster: &str, term: u64, leads: bool) -> Report {
     Ok((Status { cluster: cluster.into(), term, leads, ..Status::default() }, None))
@@ -20,8 +24,12 @@ fn down() -> Report {
 
 /// The address of the leader after each report.
 fn leaders(reports: &mut Reports, arrivals: Vec<(&str, Report)>) -> Vec<String> {
+    leaders_at(reports, *START, arrivals)
+}
+
+fn leaders_at(reports: &mut Reports, now: Instant, arrivals: Vec<(&str, Report)>) -> Vec<String> {
     let after = |(address, report): (&str, Report)| {
-        reports.add(address.to_owned(), report);
+        reports.add(address.to_owned(), report, now);
         if let Leadership::Known(leader) = reports.leaders().any { leader.address } else { "-".to_owned() }
     };
     arrivals.into_iter().map(after).collect()
@@ -49,15 +57,110 @@ fn a_wrong_address_is_never_used_even_if_it_answers_first_or_alone() {
     assert_eq!(leaders(&mut three(), arrivals), ["-", "-", "b", "-", "-"]);
 }
 
+/// The same node, after its cluster was declared the successor of `cluster`.
+fn succeeding(report: Report, cluster: &str) -> Report {
+    report.map(|(status, endpoint)| (Status { predecessors: Some(vec![cluster.into()]), ..status }, endpoint))
+}
+
+/// A proxy whose cluster `x` has had a leader, and does not answer any more.
+fn stranded() -> Reports {
+    let mut reports = three();
+    let mut arrivals = vec![("a", status("x", 5, true)), ("b", status("x", 5, false))];
+    arrivals.extend(["c", "b", "a"].map(|address| (address, down())));
+    assert_eq!(leaders(&mut reports, arrivals), ["-", "a", "a", "a", "-"]);
+    reports
+}
+
+fn problem(reports: &Reports) -> String {
+    let Leadership::Unknown(problem) = reports.leaders().any else { panic!("clients do not wait") };
+    problem
+}
+
 #[test]
-fn a_restored_cluster_is_followed_once_most_addresses_lead_to_it() {
+fn a_new_cluster_is_followed_only_once_it_is_declared_the_successor() {
+    let mut reports = stranded();
+    let arrivals = vec![("a", status("new", 1, true)), ("b", status("new", 1, false))];
+    assert_eq!(leaders(&mut reports, arrivals), ["-", "-"]);
+    assert!(problem(&reports).contains("run kv-node declare-successor x there, or restart the proxies"));
+    assert_eq!(reports.passed_over()["a"], "x");
+
+    // The last report is that of a drill from a backup of the successor.
+    let arrivals = vec![
+        ("b", down()),
+        ("a", succeeding(status("new", 1, true), "staging")),
+        ("a", succeeding(status("new", 1, true), "x")),
+        ("b", status("x", 6, true)),
+        ("c", status("drill", 9, true)),
+    ];
+    assert_eq!(leaders(&mut reports, arrivals), ["-", "-", "a", "a", "a"]);
+    assert_eq!(destinations(&reports, &[route(None, Some("x")), route(None, None)]), "!a");
+    assert_eq!(reports.passed_over(), PassedOver::new());
+}
+
+#[test]
+fn a_successor_that_has_run_beside_the_cluster_is_never_followed() {
     let arrivals = vec![
         ("a", status("x", 5, true)),
         ("b", status("x", 5, false)),
-        ("a", status("restored", 1, true)),
-        ("b", status("restored", 1, false)),
+        ("c", succeeding(status("drill", 1, true), "x")),
+        ("a", status("x", 5, true)),
+        ("a", down()),
+        ("b", down()),
     ];
-    assert_eq!(leaders(&mut three(), arrivals), ["-", "a", "-", "a"]);
+    let mut reports = three();
+    assert_eq!(leaders(&mut reports, arrivals), ["-", "a", "a", "a", "-", "-"]);
+    assert!(problem(&reports).contains("stop the wrong cluster"));
+    assert_eq!(leaders(&mut reports, vec![("b", succeeding(status("recovered", 1, true), "x"))]), ["b"]);
+}
+
+#[test]
+fn the_last_status_of_a_silent_leader_only_delays_its_successor() {
+    let arrivals = vec![
+        ("a", status("x", 5, true)),
+        ("b", status("x", 5, false)),
+        ("b", down()),
+        ("c", succeeding(status("new", 1, true), "x")),
+        ("a", down()),
+    ];
+    assert_eq!(leaders(&mut three(), arrivals), ["-", "a", "a", "a", "c"]);
+}
+
+#[test]
+fn neither_of_two_successors_is_followed() {
+    let mut reports = stranded();
+    let arrivals = vec![
+        ("c", status("x", 5, false)),
+        ("a", succeeding(status("one", 1, true), "x")),
+        ("b", succeeding(status("other", 1, true), "x")),
+        ("c", down()),
+        ("a", down()),
+    ];
+    assert_eq!(leaders(&mut reports, arrivals), ["-"; 5]);
+}
+
+#[test]
+fn a_proxy_that_starts_beside_a_cluster_and_its_successor_serves_only_if_the_first_is_gone() {
+    let successor = || ("a", succeeding(status("new", 1, true), "x"));
+    let start = || {
+        let mut reports = three();
+        let old = naming(status("x", 5, false), "b", &["d"]);
+        assert_eq!(leaders(&mut reports, vec![successor(), ("b", old), ("c", down()), successor()]), ["-"; 4]);
+        reports
+    };
+    let later = *START + LEADERLESS_TIME;
+
+    let mut beside_a_minority = start();
+    assert_eq!(leaders(&mut beside_a_minority, vec![("d", down())]), ["-"]);
+    assert_eq!(leaders_at(&mut beside_a_minority, later, vec![successor()]), ["a"]);
+
+    let arrivals = vec![successor(), ("d", naming(status("x", 5, true), "d", &["b"])), successor(), ("a", down())];
+    assert_eq!(leaders_at(&mut start(), later, arrivals), ["-", "-", "-", "d"]);
+}
+
+#[test]
+fn a_proxy_that_starts_beside_two_clusters_serves_neither() {
+    let arrivals = vec![("a", status("drill", 1, true)), ("b", status("x", 5, false)), ("c", down())];
+    assert_eq!(leaders(&mut three(), arrivals), ["-"; 3]);
 }
 
 #[test]
@@ -84,7 +187,7 @@ fn without_a_login_a_follower_leads_to_the_successor_of_a_silent_leader() {
 fn clients_are_refused_once_most_nodes_require_tls() {
     let mut reports = three();
     for (address, is_refused) in [("a", false), ("b", true)] {
-        reports.add(address.to_owned(), Err(LinkError::RequiresTls));
+        reports.add(address.to_owned(), Err(LinkError::RequiresTls), *START);
         assert_eq!(matches!(reports.leaders().any, Leadership::Refused(_)), is_refused);
     }
 }
@@ -134,7 +237,7 @@ fn a_cluster_is_followed_into_shards_and_back() {
         // The last shard runs as an unsharded cluster.
         ("b", naming(status("b", 2, true), "b", &[]), "bbb!"),
     ] {
-        reports.add(address.to_owned(), report);
+        reports.add(address.to_owned(), report, *START);
         assert_eq!(destinations(&reports, &routes), expected);
     }
     assert_eq!(Vec::from_iter(reports.leaders().shard_numbers()), [2]);
@@ -154,7 +257,7 @@ fn a_wiped_shard_is_ignored_and_a_restored_one_is_followed_once_it_has_its_seat(
         // A node that lags does not bring the former shard back.
         ("b", of_shard("b", &both), "ab!"),
     ] {
-        reports.add(address.to_owned(), report);
+        reports.add(address.to_owned(), report, *START);
         assert_eq!(destinations(&reports, &routes), expected);
     }
 }
@@ -163,9 +266,9 @@ fn a_wiped_shard_is_ignored_and_a_restored_one_is_followed_once_it_has_its_seat(
 fn a_client_that_another_shard_has_served_at_a_port_is_closed_once_that_has_its_shard() {
     let mut reports = Reports::new(&["a".to_owned()]);
     let routes = [route(Some(2), Some("a")), route(Some(1), Some("a"))];
-    reports.add("a".to_owned(), of_shard("a", &[(1, 1, false, "a")]));
+    reports.add("a".to_owned(), of_shard("a", &[(1, 1, false, "a")]), *START);
     assert_eq!(destinations(&reports, &routes), "aa");
-    reports.add("a".to_owned(), of_shard("a", &[(1, 1, false, "a"), (2, 1, false, "b")]));
+    reports.add("a".to_owned(), of_shard("a", &[(1, 1, false, "a"), (2, 1, false, "b")]), *START);
     assert_eq!(destinations(&reports, &routes), "!a");
 }
 
@@ -173,4 +276,39 @@ fn a_client_that_another_shard_has_served_at_a_port_is_closed_once_that_has_its_
 fn the_addresses_of_all_shards_vote_together() {
     let all = [(1, 1, false, "a"), (2, 1, false, "b"), (3, 1, false, "c")];
     assert_eq!(leaders(&mut three(), vec![("c", of_shard("c", &all)), ("b", of_shard("b", &all))]), ["-", "b"]);
+}
+
+#[test]
+fn a_node_of_a_removed_shard_does_not_stop_a_proxy_that_starts() {
+    let shrunk = [(1, 1, false, "a"), (2, 1, true, "b")];
+    for (remaining, removed) in [
+        (of_shard("a", &shrunk), status("b", 1, false)),
+        (of_shard("a", &shrunk), of_shard("b", &shrunk)),
+        (status("restored", 1, true), of_shard("b", &shrunk)),
+    ] {
+        assert_eq!(leaders(&mut three(), vec![("b", removed), ("c", down()), ("a", remaining)]).pop().unwrap(), "a");
+    }
+}
+
+#[test]
+fn shards_that_were_restored_together_are_followed_once_one_is_declared() {
+    let mut reports = Reports::new(&["a", "b"].map(String::from));
+    let routes = [route(Some(1), None), route(Some(2), None)];
+    let old = [(1, 1, false, "a"), (2, 1, false, "b")];
+    let restored = |cluster| {
+        let (mut status, endpoint) = of_shard(cluster, &[(1, 1, false, "c"), (2, 1, false, "d")])?;
+        status.roster.as_mut().unwrap().id = "restored".into();
+        Ok((status, endpoint))
+    };
+    for (address, report, expected) in [
+        ("a", of_shard("a", &old), "--"),
+        ("b", of_shard("b", &old), "ab"),
+        ("a", restored("c"), "-b"),
+        ("b", restored("d"), "--"),
+        ("b", succeeding(restored("d"), "b"), "ab"),
+    ] {
+        reports.add(address.to_owned(), report, *START);
+        assert_eq!(destinations(&reports, &routes), expected);
+    }
+    assert_eq!(destinations(&reports, &[route(None, Some("a"))]), "!");
 }
