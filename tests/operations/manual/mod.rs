@@ -9,6 +9,7 @@ mod network;
 pub(crate) mod pages;
 mod production;
 mod proxied_shards;
+mod reader;
 mod runbooks;
 mod setup;
 mod shards;

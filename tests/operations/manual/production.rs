@@ -8,12 +8,15 @@ use serde_json::Value;
 use super::books::Runbooks;
 use super::network::{Network, REDIS_CLI, commands_under, host, on, tool};
 use super::pages::Page;
+use super::reader;
 use crate::cluster::{eventually, require};
 
 /// The time in the examples of the pages.
 pub(super) const EXAMPLE_TIME: &str = "2026-05-01 12:00:00 UTC";
 /// The application's keys, each with its own name as its value. They are on both of two shards.
 pub(super) const KEYS: [&str; 2] = ["shop:{a}", "shop:{b}"];
+/// The id of a cluster in the examples of the pages.
+const EXAMPLE_CLUSTER: &str = "4f2a9c01d7e3";
 const TLS_CLIENT: &str = "redis-cli -c --tls --cacert kv-setup/clients/authority.pem -p 7001";
 
 pub(super) struct Production {
@@ -25,6 +28,7 @@ pub(super) struct Production {
     pub(super) of_second_shard: Vec<usize>,
     /// The setup steps 3 and 4, for the first three machines.
     copy_and_start: String,
+    has_reader: bool,
 }
 
 impl Deref for Production {
@@ -36,12 +40,18 @@ impl Deref for Production {
 }
 
 impl Production {
-    /// Installs kv-node on so many machines, and runs the cluster on the first three.
+    /// Installs kv-node on so many machines, and runs the cluster on the first three. A
+    /// [reader] runs beside it.
     pub(super) fn start(machines_count: usize) -> Production {
-        Production::start_with(machines_count, "")
+        require(&["curl"]);
+        let mut cluster = Production::start_with(machines_count, &format!("--proxy {}", host(reader::MACHINE)));
+        reader::start(&cluster, &cluster.printed, KEYS[0]);
+        reader::expect_served(&cluster, "1");
+        cluster.has_reader = true;
+        cluster
     }
 
-    /// Like [`Production::start`], with further options for `init`.
+    /// Like [`Production::start`], with further options for `init`, and without a reader.
     pub(super) fn start_with(machines_count: usize, options: &str) -> Production {
         require(&["ip", "nsenter", "setpriv", "systemd-sysusers", "redis-cli", "openssl"]);
         let network = Network::start();
@@ -54,8 +64,14 @@ impl Production {
         let printed = network.run(&format!("{} --max-memory 64mb --archive /mnt/archive {options}", init.trim_end()));
 
         let copy_and_start = page.next("3. Copy") + &page.next("4. Start");
-        let cluster =
-            Production { network, books: Runbooks::read(), printed, of_second_shard: Vec::new(), copy_and_start };
+        let cluster = Production {
+            network,
+            books: Runbooks::read(),
+            printed,
+            of_second_shard: Vec::new(),
+            copy_and_start,
+            has_reader: false,
+        };
         cluster.copy_and_start(&[1, 2, 3]);
         cluster.await_ready(1);
         assert_eq!(cluster.ask(1, "acl setuser shop on '>secret' '~shop:*' +@all"), "OK");
@@ -106,6 +122,29 @@ impl Production {
             let anonymous = self.run(&format!("{client} get '{key}'"));
             assert!(anonymous.contains("NOAUTH"), "{anonymous}");
         }
+        if self.has_reader {
+            reader::expect_served(self, "1");
+        }
+    }
+
+    /// Runs the last step that a recovery or a restore has printed, once the proxy and the doctor
+    /// ask for it.
+    pub(super) fn let_clients_return(&self, number: usize, printed: &str) {
+        let (_, command) = printed.trim_end().rsplit_once("follow with: ").expect(printed);
+        let old = command.split(' ').skip_while(|word| *word != "declare-successor").nth(1).expect(command);
+        assert_eq!(command, self.books.declare_successor.replace(EXAMPLE_CLUSTER, old).trim());
+
+        let advice = format!("kv-node declare-successor {old}");
+        reader::await_readiness(self, &advice);
+        self.expect_problem(number, &advice);
+        self.on(number, command);
+    }
+
+    /// The same for a new cluster that is no copy of the old one, whose id only the doctor tells.
+    pub(super) fn follow_advice_on_proxies(&self, number: usize) {
+        let printed = self.await_text(&format!("({}) || true", on(number, &self.books.check)), "declare-successor ");
+        let (_, rest) = printed.split_once("declare-successor ").expect("it was awaited");
+        self.on(number, &self.books.declare_successor.replace(EXAMPLE_CLUSTER, &rest[..EXAMPLE_CLUSTER.len()]));
     }
 
     /// Waits until the production check fails with this finding.

@@ -3,6 +3,7 @@
 use super::books::Backups;
 use super::network::{commands_under, on, tool};
 use super::production::{EXAMPLE_TIME, KEYS, Production};
+use super::reader;
 
 /// The same commands without the change to the node's user, which an operator may forget.
 fn as_root(commands: &str) -> String {
@@ -42,6 +43,8 @@ fn certificates_are_renewed_also_after_the_setup_is_lost() {
 
     cluster.run("rm -r kv-setup");
     cluster.run(&cluster.books.rebuild_setup);
+    cluster
+        .on(reader::MACHINE, "cp /run/home/workstation/kv-setup/clients/authority.pem /etc/kv-node/kv-authority.pem");
     cluster.expect_well(1);
     renew(&cluster);
     cluster.expect_well(1);
@@ -77,6 +80,7 @@ fn a_cluster_is_restored_after_a_disk_and_a_machine_were_replaced() {
     let waiting = "node 3 runs, and waits to be added: kv-node member add 3=10.0.0.3:7101";
     cluster.await_text(&tool("10.0.0.1", "status"), waiting);
     cluster.add_empty_nodes(1, &[3, 4]);
+    cluster.let_clients_return(1, &printed);
     cluster.expect_well(1);
     assert_eq!(cluster.ask(4, "exists later"), "0");
 
@@ -94,8 +98,9 @@ fn a_cluster_survives_the_loss_of_two_disks_and_then_of_all() {
     // The survivor must have the writes.
     cluster.expect_well(1);
     cluster.lose_disks(&[2, 3]);
-    cluster.on(1, &as_root(&cluster.books.recover));
+    let printed = cluster.on(1, &as_root(&cluster.books.recover));
     cluster.add_empty_nodes(1, &[2, 3]);
+    cluster.let_clients_return(1, &printed);
     cluster.expect_well(1);
 
     assert_eq!(cluster.ask(1, "set lock held"), "OK");
@@ -108,16 +113,19 @@ fn a_cluster_survives_the_loss_of_two_disks_and_then_of_all() {
     let choices = cluster.try_on(1, &to_latest).expect_err("the recovery has begun a second history");
     let commands: Vec<&str> = choices.lines().filter(|line| line.contains(" restore ")).collect();
     assert_eq!(commands.len(), 2, "the held cluster has no history: {choices}");
-    cluster.on(1, &format!("sudo -u kv {}\nsystemctl start kv-node", commands[1]));
+    let printed = cluster.on(1, &format!("sudo -u kv {}\nsystemctl start kv-node", commands[1]));
     cluster.add_empty_nodes(1, &[2, 3]);
+    cluster.let_clients_return(1, &printed);
     cluster.expect_well(1);
     assert_eq!(cluster.ask(2, "get lock"), "held");
 
     cluster.lose_disks(&[1, 2, 3]);
     start_all_and_expect_a_hold(&cluster);
     cluster.on(2, &cluster.books.start_empty);
+    cluster.follow_advice_on_proxies(1);
     cluster.await_text(&on(1, &cluster.books.check), "the cluster is ready for production");
     assert_eq!(cluster.ask(3, "dbsize"), "0");
+    reader::expect_served(&cluster, "0");
 }
 
 fn start_all_and_expect_a_hold(cluster: &Production) {
@@ -144,8 +152,9 @@ fn mistakes_are_undone_from_a_backup_and_from_the_archive() {
 
     cluster.archived_present(1, 1);
     cluster.set_aside(&[1, 2, 3]);
-    cluster.on(1, &backups.restore);
+    let printed = cluster.on(1, &backups.restore);
     cluster.add_empty_nodes(1, &[2, 3]);
+    cluster.let_clients_return(1, &printed);
     cluster.expect_well(1);
 
     // The archive has two histories by now.

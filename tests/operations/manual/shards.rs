@@ -27,7 +27,7 @@ fn the_runbooks_of_shards_work() {
     page.expect_end();
     let backups = Backups::read();
 
-    let mut cluster = Production::start(6);
+    let mut cluster = Production::start_with(6, "");
     cluster.on(1, &enable);
     restart_one_by_one(&cluster, &restart_sharded);
     cluster.run(&cluster.books.copy_back);

@@ -40,12 +40,13 @@ fn a_standby_takes_over_and_hands_back() {
     control_first_region(&cluster, "kill");
     let refusal = cluster.try_on(4, &fail_over).expect_err("the archive has the write that the standby has missed");
     assert!(refusal.contains("restore the archive instead"), "{refusal}");
-    cluster.on(4, &fail_over.replace("recover apply", "recover apply --ignore-archive"));
+    let printed = cluster.on(4, &fail_over.replace("recover apply", "recover apply --ignore-archive"));
     cluster.await_ready(4);
     for number in [5, 6] {
         let add = cluster.start_new_node(&init_add, number);
         cluster.run(&add.replace("ssh -t 10.0.0.1", "ssh -t 10.0.0.4"));
     }
+    cluster.let_clients_return(4, &printed);
     cluster.expect_well(4);
     assert_eq!(cluster.ask(4, "exists lock"), "0", "the write that the standby has missed is lost");
     assert_eq!(cluster.ask(4, "set shared second nx"), "OK");
