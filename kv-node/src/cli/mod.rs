@@ -79,11 +79,11 @@ enum Command {
     /// application, which connects to it as to Redis. Each write runs exactly once, and no message
     /// is missed.
     Proxy(Box<proxy::ProxyArgs>),
-    /// Validate a configuration file, or print the settings in use.
+    /// Check a configuration file, or print the settings in use.
     Config(config::ConfigArgs),
     /// Measure the throughput and latency of a running cluster.
     Bench(Box<bench::BenchArgs>),
-    /// Check this machine and the whole cluster, and suggest fixes. The exit status is 1 if a
+    /// Check this machine and its cluster, and suggest fixes. The exit status is 1 if a
     /// problem would prevent the node from running.
     Doctor(Box<doctor::DoctorArgs>),
     /// Show the role, log positions and state hash of every node.
@@ -103,7 +103,7 @@ enum Command {
     /// Switch an earlier release's data to the faster state hash. Only a large store needs
     /// this command. It first estimates how long the cluster will pause.
     Rehash(rehash::RehashArgs),
-    /// Back up a running cluster, or examine a backup or an archive.
+    /// Back up a running cluster, or examine a backup or archive.
     Backup(backup::BackupArgs),
     /// Restore a backup, or a point in time from an archive. The result is a data directory for a
     /// new cluster. With --into, the command copies keys into a running cluster instead.
