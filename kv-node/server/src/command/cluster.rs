@@ -224,6 +224,11 @@ fn map_for(client: &Client) -> Result<Vec<Shard>, CommandError> {
     if let (None, Some(own)) = (&client.node.shards, client.node.seated_ownership()) {
         all[0].number = own.shard;
     }
+    // Valkey GLIDE wants the same reply from most ports, so the order must not depend on this node,
+    // nor change with a failover. Other clients send their next questions to the first primary, and
+    // the proxy would hold these if that shard is down.
+    all.sort_by_key(Shard::is_down);
+
     let mut named = Vec::new();
     for shard in all {
         match ports.address_of(shard.number) {
@@ -232,8 +237,6 @@ fn map_for(client: &Client) -> Result<Vec<Shard>, CommandError> {
             Err(_) => {}
         }
     }
-    // Clients send their next questions to the first primary, and this one is known to be up.
-    named.sort_by_key(|shard| !shard.members[0].is_me);
     Ok(named)
 }
 
@@ -256,8 +259,9 @@ fn info(all: &[Shard]) -> String {
         assigned_count - ok_count,
         all.iter().map(|shard| shard.members.len()).sum::<usize>(),
         all.iter().filter(|shard| !shard.slots.is_empty()).count(),
-        all.iter().map(|shard| shard.term).max().unwrap_or(0),
-        own.map_or(0, |own| own.term),
+        // The greatest one would not rise with the moves and elections of the other shards.
+        all.iter().map(Shard::config_epoch).fold(0, u64::saturating_add),
+        own.map_or(0, Shard::config_epoch),
     )
 }
 
@@ -322,10 +326,10 @@ fn line(shard: &Shard, member: &Member) -> String {
     let no_address = if member.port == 0 { ",noaddr" } else { "" };
     let Member { id, host, port, .. } = member;
     let peer_port = split_address(&member.peer_address).1;
-    let term = shard.term;
+    let epoch = shard.config_epoch();
     let has_slots = member.is_master && !shard.slots.is_empty();
     let slots = if has_slots { format!(" {}", shard.slots).replace(',', " ") } else { String::new() };
-    format!("{id} {host}:{port}@{peer_port} {myself}{role}{state}{no_address} {of} 0 0 {term} {link}{slots}\n")
+    format!("{id} {host}:{port}@{peer_port} {myself}{role}{state}{no_address} {of} 0 0 {epoch} {link}{slots}\n")
 }
 
 fn links(members: &[Member]) -> Frame {

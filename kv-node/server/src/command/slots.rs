@@ -271,6 +271,9 @@ pub(crate) fn unsettled(
     };
     match (request.command?.name, open) {
         ("flushall" | "flushdb", _) => own.paused().map(|_| Unsettled::Paused),
+        // The maps show released slots with their target already. Its epoch must not lag behind
+        // them, or a cluster scan would count these slots as done.
+        ("cluster|info", _) => own.sealed().iter().next().map(Unsettled::Arriving),
         ("exec", Some((transaction, watched))) => {
             let queued = if let UsedSlots::One(slot) = transaction.slots { Some(slot) } else { None };
             queued.into_iter().chain(watched.iter().map(|one| slot_of(&one.key))).find_map(of_slot)
@@ -348,4 +351,22 @@ fn check_patterns(mut options: &[Bytes], slot: u16) -> Result<(), CommandError> 
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::catalog;
+    use crate::ownership::{Claims, Incoming, Ownership};
+
+    #[test]
+    fn the_epoch_of_a_target_waits_for_slots_that_may_have_been_released() {
+        let words = ["CLUSTER", "INFO"].map(Bytes::from);
+        for (seal, expected) in [(None, None), (Some(Claims::default()), Some(Unsettled::Arriving(7)))] {
+            let incoming = Incoming { from: 2, attempt: 1, slots: [7].into_iter().collect(), seal };
+            let mut rules = Rules::default();
+            rules.ownership = Some(Ownership { incoming: Some(incoming), ..Ownership::default() });
+            assert_eq!(unsettled(&rules, catalog().resolve(&words), None), expected);
+        }
+    }
 }

@@ -113,12 +113,23 @@ impl Shard {
         self.members.sort_by(|one, other| other.is_master.cmp(&one.is_master).then_with(|| one.id.cmp(&other.id)));
     }
 
+    /// Whether it has no leader, and too few members are reachable to elect one.
+    pub(crate) fn is_down(&self) -> bool {
+        let reached_count = self.members.iter().filter(|member| member.is_connected).count();
+        !self.has_leader && 2 * reached_count <= self.members.len()
+    }
+
+    /// The epoch that cluster clients see. As in Redis, it rises with each failover and with each
+    /// gain of slots. The cluster scan of Valkey GLIDE repeats a node whose epoch has changed.
+    pub(crate) fn config_epoch(&self) -> u64 {
+        self.term.saturating_add(self.epoch)
+    }
+
     /// A node that reaches no quorum names one of those that it cannot reach as the master. These
     /// may have a leader, to which each of them forwards.
     fn defer_if_cut_off(&mut self) {
-        let reached_count = self.members.iter().filter(|member| member.is_connected).count();
         let unreached = self.members.iter().position(|member| !member.is_connected && !member.is_me && member.port > 0);
-        if let Some(master) = unreached.filter(|_| !self.has_leader && 2 * reached_count <= self.members.len()) {
+        if let Some(master) = unreached.filter(|_| self.is_down()) {
             self.members.iter_mut().enumerate().for_each(|(at, member)| member.is_master = at == master);
             self.sort();
         }

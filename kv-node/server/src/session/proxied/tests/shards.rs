@@ -179,7 +179,7 @@ async fn an_error_of_the_slot_check_before_a_write_survives_a_failover() {
 async fn only_the_ports_that_the_proxy_has_bound_are_named() {
     let (world, mut client) = start().await;
     let map = client.ask("CLUSTER NODES; CLUSTER MYID").await;
-    assert!(map.contains(" 127.0.0.1:7001@0 myself,master - 0 0 1 connected 0-16383\n"), "{map}");
+    assert!(map.contains(" 127.0.0.1:7001@0 myself,master - 0 0 2 connected 0-16383\n"), "{map}");
     world.cluster.change_leader().await;
     assert_eq!(client.ask("CLUSTER NODES; CLUSTER MYID").await, map);
 
