@@ -427,7 +427,9 @@ impl<'a> Client<'a> {
     /// The proxy must hide a fault during the login as during any other request.
     fn connect_to_proxy(&mut self, proxy: SocketAddr, password: &str) -> Option<Wire> {
         self.proxied_since = Some(self.stage.now());
-        let mut wire = Wire::open(proxy).and_then(|wire| wire.with_patience(PATIENCE)).ok()?;
+        // The port of a removed shard is closed.
+        let wire = Wire::open(proxy).inspect_err(|_| self.count_failure(proxy));
+        let mut wire = wire.and_then(|wire| wire.with_patience(PATIENCE)).ok()?;
 
         let reply = wire.send(&[vec!["AUTH", password]]).and_then(|()| wire.read());
         self.stage.note(&format!("{} at {proxy} logs in -> {reply:?}", self.name));

@@ -104,7 +104,7 @@ pub struct Options {
     pub buffer_bytes_max: usize,
     /// Most clients at a time. Further ones get an error.
     pub clients_count_max: usize,
-    /// Whether it has a [port](Proxy::note_port) for each shard. Otherwise a divided cluster
+    /// Whether it has a [port](Proxy::set_ports) for each shard. Otherwise a divided cluster
     /// refuses it.
     pub serves_shards: bool,
 }
@@ -124,8 +124,8 @@ pub struct Arrival {
     pub waited_max: Duration,
 }
 
-/// The port of each shard, or why the proxy cannot listen there.
-type ShardPorts = BTreeMap<u64, Result<u16, String>>;
+/// The port of each shard for which the proxy listens.
+type ShardPorts = BTreeMap<u64, u16>;
 
 /// What the clients of a proxy share.
 pub struct Proxy {
@@ -205,10 +205,10 @@ impl Proxy {
         drop(leaders.wait_for(|now| now.shard_numbers() != *known).await.expect("the proxy has the sender"));
     }
 
-    /// The clients of a shard are accepted at this port from now on, or cannot be, for this reason.
-    /// The nodes name only the ports that were noted.
-    pub fn note_port(&self, shard: u64, port: Result<u16, String>) {
-        self.ports.send_if_modified(|ports| ports.insert(shard, port.clone()) != Some(port));
+    /// The clients of each of these shards are accepted at its port from now on. The nodes name no
+    /// other port.
+    pub fn set_ports(&self, by_shard: BTreeMap<u64, u16>) {
+        self.ports.send_replace(by_shard);
     }
 
     /// Takes no more requests. Each connection ends when those that it has taken are answered.

@@ -29,10 +29,6 @@ impl Readiness {
     /// Why a new client would not be served now, if it would not.
     pub(crate) async fn problem(&self, proxy: &Proxy) -> Option<String> {
         let last = &mut *self.0.lock().await;
-        let port_failure = |shard| proxy.ports.borrow().get(&shard)?.clone().err();
-        if let Some(failure) = proxy.shards().into_iter().find_map(port_failure) {
-            return Some(failure);
-        }
 
         // One shard that is down must not take the clients of all others out of service.
         let leader = match &proxy.leaders.borrow().any {

@@ -52,7 +52,8 @@ pub(super) struct ProxyArgs {
     #[arg(long, value_name = "ADDR", value_parser = ListenAddress::parse)]
     listen: Option<ListenAddress>,
     /// Serve a sharded cluster, with one port for each shard. Shard 1 gets this port, shard 2 the
-    /// next one, and so on, all on the host of --listen. Clients need their cluster mode.
+    /// next one, and so on, all on the host of --listen. A port that is taken is replaced by a free
+    /// one. Clients need their cluster mode once the cluster is divided.
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     shard_ports: Option<u16>,
     #[command(flatten)]
@@ -108,13 +109,16 @@ pub(super) fn run(args: &ProxyArgs) -> ExitCode {
 
 async fn serve(args: &ProxyArgs, inherited: ListenFd) -> io::Result<()> {
     let mut signals = Signals::watch()?;
-    let proxy = args.proxy()?;
+    let options = args.options()?;
+    let nodes = Nodes::new(args.access.clone(), &options.addresses[0])?;
     let mut background = JoinSet::new();
-    background.spawn(Arc::clone(&proxy).run());
     background.spawn(service_manager::feed_watchdog().boxed());
 
     let listeners = Listeners::open(inherited, args.listen.as_ref(), &args.unix_socket).await?;
-    let mut shard_ports = args.shard_ports.map(|first| ShardPorts::new(first, &listeners.tcp_addresses)).transpose()?;
+    let mut shard_ports = args.shard_ports.and_then(|first| ShardPorts::new(first, &listeners.tcp_addresses));
+    let proxy = Proxy::new(Options { serves_shards: shard_ports.is_some(), ..options }, nodes);
+    background.spawn(Arc::clone(&proxy).run());
+
     let mut monitoring = JoinSet::new();
     for listener in listen("--http", args.http.as_ref()).await? {
         monitoring.spawn(Arc::clone(&proxy).serve_http(listener));
@@ -129,7 +133,7 @@ async fn serve(args: &ProxyArgs, inherited: ListenFd) -> io::Result<()> {
         answer = timeout(FIRST_ANSWER_TIME_MAX, proxy.await_cluster()) => answer.unwrap_or(Ok(())).map_err(io::Error::other)?,
     }
     if let Some(shard_ports) = &mut shard_ports {
-        shard_ports.open(&proxy);
+        shard_ports.update(&proxy);
     }
     info!(clients = listeners.description, nodes = args.addr, "ready");
     service_manager::ready(&format!("clients at {}", listeners.description));
@@ -143,8 +147,9 @@ async fn serve(args: &ProxyArgs, inherited: ListenFd) -> io::Result<()> {
         Some(Err(panic)) = first_failure(&mut monitoring) => return Err(io::Error::other(panic)),
     }
 
-    // A successor can take all addresses while the last requests are answered.
-    drop((listeners, shard_ports));
+    // A successor can take all addresses while the last requests are answered. It would replace the
+    // port of a shard that is still taken, so these are freed first.
+    drop((shard_ports, listeners));
     monitoring.shutdown().await;
     info!("stopping");
     service_manager::stopping();
@@ -164,7 +169,7 @@ async fn first_failure(tasks: &mut JoinSet<()>) -> Option<Result<(), tokio::task
 }
 
 impl ProxyArgs {
-    fn proxy(&self) -> io::Result<Arc<Proxy>> {
+    fn options(&self) -> io::Result<Options> {
         let addresses: Vec<String> = addresses::split(&self.addr).into_iter().map(str::to_owned).collect();
         if let Some(address) = addresses.iter().find(|address| split_address(address).1 == 0) {
             return Err(io::Error::other(format!("{address:?} in --addr has no port; expected HOST:PORT")));
@@ -175,11 +180,7 @@ impl ProxyArgs {
         let needs = Needs { clients, files_per_client: 2, further_connections: 0, log_files: 0 };
         let clients_count_max = make_room(&needs).map_err(io::Error::other)?.clients;
         let buffer_bytes_max = usize::try_from(self.max_buffer_memory).unwrap_or(usize::MAX);
-        let nodes = Nodes::new(self.access.clone(), &addresses[0])?;
-        let serves_shards = self.shard_ports.is_some();
-        let options =
-            Options { addresses, pause_max: self.max_pause, buffer_bytes_max, clients_count_max, serves_shards };
-        Ok(Proxy::new(options, nodes))
+        Ok(Options { addresses, pause_max: self.max_pause, buffer_bytes_max, clients_count_max, serves_shards: false })
     }
 }
 

@@ -2,12 +2,15 @@
 //! in kv-server has the resumes, and the manual's tests have the setup.
 
 use std::fs;
-use std::net::TcpListener;
+use std::io::{self, Write};
+use std::net::{TcpListener, TcpStream};
+use std::os::unix::net::UnixStream;
+use std::process::Command;
 
 use super::{ask, receive, send};
 use crate::cluster::resp::Connection;
 use crate::cluster::shards::{await_all_slots, shard_arguments};
-use crate::cluster::{Cluster, Proxy, eventually, free_shard_ports, loopback, run_kv_node};
+use crate::cluster::{Cluster, Process, Proxy, eventually, free_shard_ports, kv_node, loopback, run_kv_node};
 
 /// Two shards of one node each. The key `b` is on the first, and `a` on the second.
 pub(super) fn start_shards() -> [Cluster; 2] {
@@ -29,6 +32,16 @@ fn connect(port: u16) -> Connection {
     eventually("the port of a shard", || Connection::open(&loopback(port).to_string()))
 }
 
+fn nodes(client: &mut Connection) -> String {
+    client.ask("CLUSTER NODES").text().expect("it is text")
+}
+
+fn epochs(client: &mut Connection) -> [u64; 2] {
+    let info = client.ask("CLUSTER INFO").text().expect("it is text");
+    let field = |name| info.lines().find_map(|line| line.strip_prefix(name)?.parse().ok()).expect(&info);
+    ["cluster_my_epoch:", "cluster_current_epoch:"].map(field)
+}
+
 #[test]
 fn a_frozen_shard_holds_only_its_own_clients() {
     let shards = start_shards();
@@ -48,28 +61,64 @@ fn a_frozen_shard_holds_only_its_own_clients() {
     });
     assert_eq!(ask(&mut proxy.connect(), "INCR a"), ":3");
     proxy.await_readiness(200);
+    eventually("the map begins with the shard that is up", || {
+        let map = nodes(&mut proxy.connect());
+        if map.find("myself") < map.find(&format!(":{first_port}@")) { Ok(()) } else { Err(map) }
+    });
 
     shards[0].resume(1);
     assert_eq!(receive(&mut waiting), ":2");
 }
 
 #[test]
-fn a_port_of_another_program_is_never_named_and_is_opened_once_it_is_free() {
+fn all_ports_show_one_map_through_a_move_and_a_removal() {
     let shards = start_shards();
     let first_port = free_shard_ports();
-    let taken = TcpListener::bind(loopback(first_port + 1)).expect("it is free");
+    let _proxy = start_proxy(&shards, first_port);
+    let mut clients = [first_port, first_port + 1].map(connect);
+    let order = |words: &[&str]| {
+        let output = run_kv_node(&[&["shard"], words, &["--addr", &shards[0].address(1)]].concat());
+        assert!(output.status.success(), "{output:?}");
+    };
+
+    let before = [epochs(&mut clients[0]), epochs(&mut shards[0].connect(1))];
+    order(&["move", "15495", "--to=1"]);
+    let after = [epochs(&mut clients[0]), epochs(&mut shards[0].connect(1))];
+    let have_risen = after.as_flattened().iter().zip(before.as_flattened()).all(|(after, before)| after > before);
+    assert!(have_risen, "{before:?} {after:?}");
+
+    eventually("the same maps at both ports", || {
+        let [one, other] = clients.each_mut().map(|client| {
+            (client.ask("CLUSTER SLOTS"), client.ask("CLUSTER SHARDS"), nodes(client).replace("myself,", ""))
+        });
+        if one == other { Ok(()) } else { Err(format!("{one:?}\n{other:?}")) }
+    });
+
+    assert_eq!(ask(&mut clients[0], "INCR a"), ":1");
+    order(&["remove", "2"]);
+    eventually("the port of the removed shard is closed", || {
+        TcpStream::connect(loopback(first_port + 1)).err().ok_or("it is open")
+    });
+    assert_eq!(ask(&mut clients[1], "DBSIZE"), ":0");
+    assert_eq!(ask(&mut clients[1], "GET a"), format!("-MOVED 15495 127.0.0.1:{first_port}"));
+}
+
+#[test]
+fn a_shard_whose_port_is_taken_gets_a_free_one() {
+    let shards = start_shards();
+    let first_port = free_shard_ports();
+    let _taken = TcpListener::bind(loopback(first_port + 1)).expect("it is free");
     let proxy = start_proxy(&shards, first_port);
 
     let mut client = connect(first_port);
-    assert!(ask(&mut client, "GET a").starts_with("-ERR kv-node proxy cannot listen on the port of shard 2"));
-    let map = ask(&mut client, "CLUSTER NODES");
-    assert!(map.contains(&format!(":{first_port}@")) && map.matches("master").count() == 1, "{map}");
-    let (status, problem) = proxy.get("/readyz");
-    assert!(status == 503 && problem.contains(&format!("shard 2: port {}", first_port + 1)), "{problem}");
+    let moved = ask(&mut client, "GET a");
+    let port = moved.strip_prefix("-MOVED 15495 127.0.0.1:").and_then(|port| port.parse().ok()).expect(&moved);
+    assert_ne!(port, first_port + 1);
+    assert_eq!(ask(&mut connect(port), "INCR a"), ":1");
 
-    drop(taken);
+    let map = nodes(&mut client);
+    assert!([first_port, port].iter().all(|port| map.contains(&format!(":{port}@"))), "{map}");
     proxy.await_readiness(200);
-    assert_eq!(ask(&mut client, "GET a"), format!("-MOVED 15495 127.0.0.1:{}", first_port + 1));
 }
 
 #[test]
@@ -127,16 +176,28 @@ fn a_full_shard_refuses_only_its_own_writes_and_keeps_its_clients_through_a_rest
     assert_eq!(ask(&mut full, "INCR a"), ":1");
 }
 
+/// `kv-node init` sets the option for every cluster, whatever the operator then listens on.
 #[test]
-fn a_proxy_on_a_unix_socket_opens_no_port() {
+fn the_option_does_not_keep_a_proxy_from_serving_an_unsharded_cluster() {
+    let mut cluster = Cluster::prepare_one();
+    cluster.run_with(1, &[]);
     let dir = tempfile::tempdir().expect("temporary directory");
-    let socket = format!("--unix-socket={}", dir.path().join("socket").display());
     let first_port = free_shard_ports();
-    let nowhere = format!("--addr={}", loopback(first_port + 1));
+    let start = |listen: String| {
+        let mut command = Command::new(kv_node());
+        command.args(["proxy", "--addr", &cluster.address(1), "--max-pause=120s", &listen]);
+        Process::start_logged(command.arg(format!("--shard-ports={first_port}")), &dir.path().join("log"))
+    };
 
-    let output = run_kv_node(&["proxy", &nowhere, &socket, &format!("--shard-ports={first_port}")]);
-    let printed = String::from_utf8_lossy(&output.stderr);
-    assert!(!output.status.success() && printed.contains("--shard-ports needs --listen"), "{printed}");
+    let socket = dir.path().join("socket");
+    let _on_socket = start(format!("--unix-socket={}", socket.display()));
+    let mut client = eventually("the Unix socket", || UnixStream::connect(&socket));
+    client.write_all(b"INCR n\r\nQUIT\r\n").expect("it is open");
+    assert_eq!(io::read_to_string(client).expect("it is text"), ":1\r\n+OK\r\n");
+
+    // The first proxy has opened no port.
+    let _on_port_of_shard = start(format!("--listen={}", loopback(first_port)));
+    assert_eq!(ask(&mut connect(first_port), "INCR n"), ":2");
 }
 
 #[test]

@@ -7,6 +7,8 @@ use std::sync::LazyLock;
 static GONE: LazyLock<Leadership> = LazyLock::new(|| {
     Leadership::Refused("its cluster was replaced by a restored or another one, or its shard was removed".to_owned())
 });
+static JOINING: LazyLock<Leadership> =
+    LazyLock::new(|| Leadership::Unknown("its shard is new, and has not answered yet".to_owned()));
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Leader {
@@ -67,8 +69,15 @@ impl Leaders {
             (Some(holder), Some(cluster)) if holder != cluster => &GONE,
             (_, Some(cluster)) => self.of(cluster),
             (Some(holder), None) => self.of(holder),
-            // At the port of a removed shard, another one tells the client where its slots are now.
-            (None, None) => &self.any,
+            (None, None) => match shard {
+                None => &self.any,
+                // The proxy follows no cluster, and this says why.
+                Some(_) if self.shards.is_empty() => &self.any,
+                // No other shard may answer at this port: a client that asks all primaries would
+                // count that one twice.
+                Some(shard) if self.shards.contains_key(&shard) => &JOINING,
+                Some(_) => &GONE,
+            },
         }
     }
 

@@ -40,7 +40,7 @@ pub struct Seat {
 pub struct Ports {
     /// The address of the proxy.
     pub host: IpAddr,
-    /// The port of each shard that the proxy knows, or 0 if it cannot listen there.
+    /// The port of each shard for which the proxy listens. Release 0.1.6 sends 0 if it cannot.
     pub by_shard: BTreeMap<u64, u16>,
 }
 

@@ -69,8 +69,7 @@ impl Attached {
     /// Queues the ports of the shards, unless the node has them.
     fn put_ports(&mut self, host: IpAddr) {
         if self.leader.takes_ports && self.ports.has_changed().expect("the proxy has the sender") {
-            let number = |(shard, port): (&u64, &Result<u16, String>)| (*shard, *port.as_ref().unwrap_or(&0));
-            let by_shard = self.ports.borrow_and_update().iter().map(number).collect();
+            let by_shard = self.ports.borrow_and_update().clone();
             self.link.put(ToNode::Ports(&Ports { host, by_shard }.encode()));
         }
     }

@@ -14,9 +14,9 @@ pub(crate) struct ProxyPorts(Mutex<Option<Ports>>);
 /// Why a shard cannot be named.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NoPort {
-    /// The proxy has not heard of this shard yet.
+    /// The proxy has not opened a port for this shard yet, or has heard of its removal.
     Unknown(u64),
-    /// The proxy cannot listen on the port of this shard. Another program may.
+    /// A proxy of 0.1.6 cannot listen on the port of this shard. Another program may.
     Unbound(u64),
 }
 

@@ -1,7 +1,8 @@
 //! The port of each shard. It follows from the shard's number, so all proxies with the same option
-//! show their clients the same map.
+//! show their clients the same map. If another program has that port, the shard gets a free one:
+//! most cluster clients refuse all work while their map has a gap.
 //!
-//! A port stays open after its shard was removed, because clients may still have the old map.
+//! A shard keeps its port until it is removed. The port then closes, as that of a Redis node does.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
@@ -19,87 +20,110 @@ use tracing::{info, warn};
 use super::listeners::{Accepted, accept_tcp};
 use crate::cli::serve::listen::bind_each;
 
-/// How often a port is tried that another program has.
+/// The pause before the next attempt, if no port at all could be opened for a shard.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct ShardPorts {
     /// The port of shard 1.
     first: u16,
-    /// The addresses of the proxy's own port. There is at least one.
+    /// The addresses of the proxy's own port, those of IPv4 first. There is at least one.
     hosts: Vec<IpAddr>,
-    listeners: BTreeMap<u64, Vec<TcpListener>>,
+    open: BTreeMap<u64, OpenPort>,
     /// The shards of the cluster, at the last look.
     known: BTreeSet<u64>,
     looked_at: Instant,
 }
 
+/// One port number, on all hosts.
+struct OpenPort {
+    number: u16,
+    listeners: Vec<TcpListener>,
+}
+
 impl ShardPorts {
-    /// `own` are the addresses at which the proxy listens already.
-    pub(super) fn new(first: u16, own: &[SocketAddr]) -> io::Result<ShardPorts> {
+    /// `own` are the addresses at which the proxy listens already. Without any, it opens no port:
+    /// the operator has limited it to a Unix socket.
+    pub(super) fn new(first: u16, own: &[SocketAddr]) -> Option<ShardPorts> {
         if own.is_empty() {
-            return Err(io::Error::other("--shard-ports needs --listen: a cluster client cannot use a Unix socket"));
-        }
-        if own.iter().any(|address| address.port() == first) {
-            return Err(io::Error::other(format!(
-                "the proxy already listens on port {first} for all shards: give --shard-ports a higher one"
-            )));
+            warn!("--shard-ports needs --listen, because a cluster client cannot use a Unix socket: ignoring it");
+            return None;
         }
 
-        let hosts = own.iter().map(SocketAddr::ip).collect::<BTreeSet<_>>().into_iter().collect();
-        Ok(ShardPorts { first, hosts, listeners: BTreeMap::new(), known: BTreeSet::new(), looked_at: Instant::now() })
+        let all: BTreeSet<IpAddr> = own.iter().map(SocketAddr::ip).collect();
+        let is_covered = |host: &IpAddr| all.iter().any(|other| other != host && covers(*other, *host));
+        let hosts = all.iter().copied().filter(|host| !is_covered(host)).collect();
+        Some(ShardPorts { first, hosts, open: BTreeMap::new(), known: BTreeSet::new(), looked_at: Instant::now() })
     }
 
-    /// Opens the port of each shard that has none.
-    pub(super) fn open(&mut self, proxy: &Proxy) {
+    /// Opens a port for each shard that has none, and closes those of removed shards.
+    pub(super) fn update(&mut self, proxy: &Proxy) {
         let shards = proxy.shards();
+        // While the proxy follows no cluster, it knows no shards.
+        let is_removed = |shard: &u64| !shards.is_empty() && !shards.contains(shard);
+        let removed: Vec<(u64, OpenPort)> = self.open.extract_if(.., |shard, _| is_removed(shard)).collect();
         for &shard in &shards {
-            if self.listeners.contains_key(&shard) {
+            if self.open.contains_key(&shard) {
                 continue;
             }
             match self.bind(shard) {
-                Ok((port, listeners)) => {
-                    info!(shard, port, "listening for the clients of a shard");
-                    self.listeners.insert(shard, listeners);
-                    proxy.note_port(shard, Ok(port));
+                Ok(port) => {
+                    info!(shard, port = port.number, "listening for the clients of a shard");
+                    self.open.insert(shard, port);
                 }
-                Err(cause) => {
-                    let problem =
-                        format!("cannot listen for shard {shard}: {cause}; free that port, or set other --shard-ports");
-                    if !self.known.contains(&shard) {
-                        warn!(problem, "clients cannot reach a shard");
-                    }
-                    proxy.note_port(shard, Err(problem));
-                }
+                Err(_) if self.known.contains(&shard) => {}
+                Err(error) => warn!(shard, %error, "cannot listen for the clients of a shard; retrying"),
             }
+        }
+
+        // A port is withdrawn before it closes, because another program may take it then.
+        proxy.set_ports(self.open.iter().map(|(shard, port)| (*shard, port.number)).collect());
+        for (shard, port) in removed {
+            info!(shard, port = port.number, "closing the port of a removed shard");
         }
         self.known = shards;
         self.looked_at = Instant::now();
     }
 
-    fn bind(&self, shard: u64) -> Result<(u16, Vec<TcpListener>), String> {
-        let port = shard.saturating_add(u64::from(self.first) - 1);
-        let port = u16::try_from(port).map_err(|_| format!("{port} is no port"))?;
-        let listeners = bind_each(self.hosts.iter().map(|host| SocketAddr::new(*host, port)));
-        Ok((port, listeners.map_err(|error| format!("port {port}: {error}"))?))
+    fn bind(&self, shard: u64) -> io::Result<OpenPort> {
+        let usual = shard.saturating_add(u64::from(self.first) - 1);
+        let error = match u16::try_from(usual).map_err(io::Error::other).and_then(|usual| self.bind_port(usual)) {
+            Ok(port) => return Ok(port),
+            Err(error) => error,
+        };
+
+        let free = self.bind_port(0)?;
+        warn!(shard, port = usual, %error, instead = free.number, "cannot use the port of a shard, so it gets another");
+        Ok(free)
     }
 
-    /// Waits for the next client at any port, and opens those of new shards meanwhile. Cancel safe.
+    /// With the number 0, the system chooses a port that is free on the first host.
+    fn bind_port(&self, number: u16) -> io::Result<OpenPort> {
+        let mut port = OpenPort { number, listeners: Vec::new() };
+        // A host that is left out would still be named to clients.
+        for host in &self.hosts {
+            port.listeners.extend(bind_each([SocketAddr::new(*host, port.number)])?);
+            port.number = port.listeners[0].local_addr()?.port();
+        }
+        Ok(port)
+    }
+
+    /// Waits for the next client at any port, and follows the shards meanwhile. Cancel safe.
     pub(super) async fn accept(&mut self, proxy: &Proxy) -> io::Result<Accepted> {
         loop {
-            let lacks_port = self.known.iter().any(|shard| !self.listeners.contains_key(shard));
+            let lacks_port = self.known.len() > self.open.len();
             tokio::select! {
                 accepted = self.accept_at_open_port() => return accepted,
                 () = proxy.await_other_shards(&self.known) => {}
                 () = sleep_until(self.looked_at + RETRY_INTERVAL), if lacks_port => {}
             }
-            self.open(proxy);
+            self.update(proxy);
         }
     }
 
     async fn accept_at_open_port(&self) -> io::Result<Accepted> {
         let mut accepts = Vec::new();
-        for (shard, listeners) in &self.listeners {
-            accepts.extend(listeners.iter().map(|listener| accept_tcp(listener, Some(*shard)).boxed()));
+        for (shard, port) in &self.open {
+            accepts.extend(port.listeners.iter().map(|listener| accept_tcp(listener, Some(*shard)).boxed()));
         }
         if accepts.is_empty() { pending().await } else { select_all(accepts).await.0 }
     }
@@ -107,11 +131,43 @@ impl ShardPorts {
     /// The address at which a client reaches these ports, if it has connected to `local`. A client
     /// of a Unix socket has none.
     pub(super) fn host_for(&self, local: Option<IpAddr>) -> IpAddr {
-        let is_bound = |local: &IpAddr| self.hosts.iter().any(|host| host == local || host.is_unspecified());
-        match local.filter(is_bound) {
-            Some(local) => local,
-            None if self.hosts[0].is_unspecified() => Ipv4Addr::LOCALHOST.into(),
-            None => self.hosts[0],
+        // `localhost` may resolve to ::1, but redis-rb and StackExchange.Redis cannot read ::1:6380
+        // in `MOVED` and `CLUSTER NODES`, and others cannot read brackets.
+        let loopback = local.is_none_or(|local| local.is_loopback()).then_some(Ipv4Addr::LOCALHOST.into());
+        let mut candidates = loopback.into_iter().chain(local).chain(self.hosts.iter().copied());
+        let is_bound = |address: IpAddr| self.hosts.iter().any(|host| covers(*host, address));
+        let found = candidates.find(|address| !address.is_unspecified() && is_bound(*address));
+        found.unwrap_or(Ipv4Addr::LOCALHOST.into())
+    }
+}
+
+/// Whether a listener at `host` gets the connections to `address`. The wildcard of IPv6 accepts
+/// IPv4 too.
+fn covers(host: IpAddr, address: IpAddr) -> bool {
+    host == address || host.is_unspecified() && (host.is_ipv6() || address.is_ipv4())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_is_told_a_bound_address_and_on_loopback_one_of_ipv4() {
+        for (hosts, local, expected) in [
+            ("127.0.0.1 ::1", "::1", "127.0.0.1"),
+            ("::", "::1", "127.0.0.1"),
+            ("::1", "::1", "::1"),
+            ("127.0.0.2", "127.0.0.2", "127.0.0.2"),
+            ("::", "10.0.0.6", "10.0.0.6"),
+            ("::", "2001:db8::6", "2001:db8::6"),
+            // The client has come through a Unix socket, or a socket from systemd beside --listen.
+            ("::", "", "127.0.0.1"),
+            ("10.0.0.6", "", "10.0.0.6"),
+            ("0.0.0.0", "::1", "127.0.0.1"),
+        ] {
+            let own: Vec<SocketAddr> = hosts.split(' ').map(|host| SocketAddr::new(host.parse().unwrap(), 1)).collect();
+            let named = ShardPorts::new(2, &own).unwrap().host_for(local.parse().ok());
+            assert_eq!(named.to_string(), expected, "{local} at {hosts}");
         }
     }
 }

@@ -223,19 +223,19 @@ fn a_cluster_is_followed_into_shards_and_back() {
     let routes = [route(None, None), route(Some(1), None), route(Some(2), None), route(None, Some("a"))];
     let both = [(1, 1, false, "a"), (2, 1, false, "b")];
     for (address, report, expected) in [
-        ("a", status("a", 1, true), "aaaa"),
-        ("a", of_shard("a", &[(1, 1, false, "a"), (2, 1, false, "")]), "aaaa"),
+        ("a", status("a", 1, true), "aa!a"),
+        ("a", of_shard("a", &[(1, 1, false, "a"), (2, 1, false, "")]), "aa-a"),
         ("a", of_shard("a", &both), "aa-a"),
         ("b", of_shard("b", &both), "aaba"),
         ("a", down(), "b-b-"),
         ("a", of_shard("a", &both), "aaba"),
         // The clients of a removed shard stay until its nodes stop.
-        ("b", of_shard("b", &[(1, 1, true, "a"), (2, 1, false, "b")]), "bbba"),
-        ("a", down(), "bbb!"),
-        ("a", status("wiped", 1, true), "bbb!"),
-        ("a", down(), "bbb!"),
+        ("b", of_shard("b", &[(1, 1, true, "a"), (2, 1, false, "b")]), "b!ba"),
+        ("a", down(), "b!b!"),
+        ("a", status("wiped", 1, true), "b!b!"),
+        ("a", down(), "b!b!"),
         // The last shard runs as an unsharded cluster.
-        ("b", naming(status("b", 2, true), "b", &[]), "bbb!"),
+        ("b", naming(status("b", 2, true), "b", &[]), "b!b!"),
     ] {
         reports.add(address.to_owned(), report, *START);
         assert_eq!(destinations(&reports, &routes), expected);

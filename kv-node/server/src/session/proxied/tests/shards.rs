@@ -19,9 +19,7 @@ async fn start() -> (World, Connection) {
     let world = World::start_as(Some(ShardOptions { shard: 1, peers, is_listed: true, starts_divided: true })).await;
     let raft = world.cluster.nodes[0].replication.cluster_id().expect("it is ready");
     world.cluster.log(vec![Ownership { is_undivided: false, ..Ownership::undivided(raft, None) }.to_op()]).await;
-    for shard in [1, 2] {
-        world.proxy.note_port(shard, Ok(7000 + shard as u16));
-    }
+    world.proxy.set_ports([(1, 7001), (2, 7002)].into());
 
     let mut client = world.proxied();
     client.ask("").await;
@@ -160,7 +158,7 @@ async fn no_later_link_runs_the_writes_behind_a_refusal_that_the_client_has_got(
 
     client.send("INCR {a}n; GET {c}n; INCR {b}n").await;
     assert!(client.read_to("written").await.starts_with("-TRYAGAIN"));
-    world.proxy.note_port(3, Ok(7003));
+    world.proxy.set_ports([(1, 7001), (2, 7002), (3, 7003)].into());
     assert_eq!(client.read_to(":1").await, "(closed)");
     assert_eq!(world.direct().ask("GET {b}n").await, "$-1");
     world.stop().await;
@@ -184,9 +182,10 @@ async fn only_the_ports_that_the_proxy_has_bound_are_named() {
     assert_eq!(client.ask("CLUSTER NODES; CLUSTER MYID").await, map);
 
     world.cluster.log(moves_to(&world, &[3])).await;
-    world.proxy.note_port(3, Err("another program has it".to_owned()));
+    // As a proxy of 0.1.6 does if another program has the port.
+    world.proxy.set_ports([(1, 7001), (3, 0)].into());
     assert!(client.ask("GET a").await.starts_with("-ERR kv-node proxy cannot listen on the port of shard 3"));
-    world.proxy.note_port(3, Ok(7003));
+    world.proxy.set_ports([(1, 7001), (3, 7003)].into());
     assert_eq!(client.ask("GET a").await, "-MOVED 15495 127.0.0.1:7003");
     world.stop().await;
 }
