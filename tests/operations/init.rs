@@ -141,7 +141,7 @@ fn the_proxy_gets_the_ca_a_login_and_a_job_of_prometheus() {
         "KV_TLS_AUTHORITY=/etc/kv-node/kv-authority.pem",
         "KV_USER=proxy",
         "KV_PASSWORD_FILE=/etc/kv-node/proxy-password",
-        "PROXY_OPTIONS=--http=9101",
+        r#"PROXY_OPTIONS="--http=9101 --shard-ports=6380""#,
     ];
     assert_eq!(variables, expected);
     let targets = r#"- targets: ["app1:9101", "[2001:db8::7]:9101"]"#;
@@ -249,7 +249,10 @@ fn a_shard_is_added_beside_the_nodes_of_others_and_changes_only_their_list_of_sh
         assert!(files(&setup) == untouched, "{line}");
     }
 
-    init(home.path(), "--add-shard db1 db2 db4 --data-dir /srv/shards").expect("valid");
+    // Release 0.1.6 has written no ports for an unsharded cluster.
+    fs::write(setup.join("proxy/proxy.env"), "PROXY_OPTIONS=--http=9101\n").expect("written");
+    let printed = init(home.path(), "--add-shard db1 db2 db4 --data-dir /srv/shards").expect("valid");
+    assert!(printed.contains("restart each proxy"), "{printed}");
     init(home.path(), "--add-shard db1 db2 db4").expect("valid");
     let peers = r#"shard-peers = ["1=db1:7101", "1=db2:7101", "1=db3:7101", "2=db1:7102", "2=db2:7102", "2=db4:7101", "3=db1:7103", "3=db2:7103", "3=db4:7102"]"#;
     assert_eq!(fs::read_to_string(&config).expect("text"), format!("{before}shard = 1\n{peers}\n"));

@@ -166,7 +166,7 @@ class InitCluster(Cluster):
         return [self.binary, "serve", f"--config={self.files.config(node)}", f"--dir={self.dir}/node{node}", *addresses, *self.options], None
 
     def proxy_launch(self, listen):
-        return [self.binary, "proxy", f"--listen={listen}"], os.environ | self.files.proxy_variables()
+        return [self.binary, "proxy", f"--listen={listen}", f"--shard-ports={free_port_block()}"], os.environ | self.files.proxy_variables()
 
     def connect(self, node, seconds_max):
         return self.files.log_in(super().connect(node, seconds_max), self.HOST)
@@ -183,7 +183,7 @@ class InitCluster(Cluster):
 
 
 class InitShards(InitCluster):
-    """Three shards of three nodes, on the files of `kv-node init --shards`. Their proxy has a port for each."""
+    """Three shards of three nodes, on the files of `kv-node init --shards`."""
 
     INIT_OPTIONS = ("--shards=3",)
 
@@ -197,10 +197,6 @@ class InitShards(InitCluster):
 
     def leader_of(self, shard):
         return self.leader(among=self.shards[shard])
-
-    def proxy_launch(self, listen):
-        command, environment = super().proxy_launch(listen)
-        return [*command, f"--shard-ports={free_port_block()}"], environment
 
     def run_tool(self, *words):
         """Runs a command of kv-node against all nodes, and returns how it has ended."""

@@ -105,10 +105,9 @@ fn an_unsharded_cluster_grows_and_shrinks_under_a_running_proxy() {
     cluster.run(&commands_under(&cluster.printed, "Connect"));
     cluster.run(&commands_under(&cluster.printed, START_PROXIES));
 
-    // The proxy gets its option first, so that it keeps its clients through all steps.
-    let printed = cluster.run("kv-node init --add-shard 10.0.0.1 10.0.0.2 10.0.0.3 --proxy 10.0.0.6");
-    run_step(&cluster, &printed, 5);
     let counter = Counter::start(&cluster);
+    let printed = cluster.run("kv-node init --add-shard 10.0.0.1 10.0.0.2 10.0.0.3 --proxy 10.0.0.6");
+    assert!(printed.contains("needs no restart"), "{printed}");
     for number in [1, 2, 3, 4, 6] {
         run_step(&cluster, &printed, number);
         counter.await_progress();

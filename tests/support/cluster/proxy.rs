@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use super::resp::Connection;
-use super::{Cluster, Process, SetupFiles, eventually, free_port, http, kv_node, loopback, say};
+use super::{Cluster, Process, SetupFiles, eventually, free_port, free_shard_ports, http, kv_node, loopback, say};
 
 /// With the launcher's long election timeout, a few failed elections outlast the default pause.
 const LONG_PAUSE: &str = "--max-pause=120s";
@@ -42,9 +42,14 @@ impl Proxy {
             cluster.create_proxy_user();
         }
 
+        // `init` sets the ports of the shards too, but its numbers may not be free.
+        let shard_ports = format!("--shard-ports={}", free_shard_ports());
         let mut more = more.to_vec();
-        if !more.iter().any(|argument| argument.starts_with("--max-pause")) {
-            more.push(LONG_PAUSE);
+        for default in [LONG_PAUSE, &shard_ports] {
+            let (name, _) = default.split_once('=').expect("it has a value");
+            if !more.iter().any(|argument| argument.starts_with(name)) {
+                more.push(default);
+            }
         }
         Proxy::start_from_init(kv_node(), cluster.files(), omitted, cluster.dir.path(), &more)
     }

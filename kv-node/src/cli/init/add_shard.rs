@@ -31,7 +31,9 @@ pub(super) fn add_shard(args: &InitArgs) -> Result<String, InitError> {
     let addition = |node| Addition::new(dir, node, settings.clone(), &all, model, &signer);
     let additions = new.iter().map(addition).collect::<Result<Vec<_>, _>>()?;
     let mut edits = existing.iter().map(|old| list_shard(old, &all, &new)).collect::<Result<Vec<_>, _>>()?;
-    edits.extend(open_shard_ports(&dir.join("proxy"))?);
+    let proxy_edit = open_shard_ports(&dir.join("proxy"))?;
+    let stale_proxies = proxy_edit.is_some().then_some(&args.proxy[..]);
+    edits.extend(proxy_edit);
 
     // The edits come first, because a second run can repeat them.
     let unfinished = |error: InitError| InitError::UnfinishedShard { shard, source: Box::new(error) };
@@ -43,7 +45,7 @@ pub(super) fn add_shard(args: &InitArgs) -> Result<String, InitError> {
     let steps = Steps { dir, uses_unit: model.dir.join(INSTALLER).exists() };
     let unsharded: Vec<Placed> =
         existing.iter().filter(|old| !old.has_shard_option()).map(|old| old.node.clone()).collect();
-    Ok(shard_steps::after_add_shard(&steps, &all, shard, &unsharded, &args.proxy))
+    Ok(shard_steps::after_add_shard(&steps, &all, shard, &unsharded, stale_proxies))
 }
 
 fn next_shard(existing: &[Existing]) -> Result<u64, InitError> {
@@ -120,14 +122,20 @@ fn list_shard(old: &Existing, all: &[Placed], new: &[Placed]) -> Result<(PathBuf
     Ok((old.dir.clone(), files))
 }
 
-/// The settings of the proxy with a port for each shard, unless the operator has removed them.
+/// The settings of the proxy with a port for each shard, unless they have these already or the
+/// operator has removed the file.
 fn open_shard_ports(folder: &Path) -> Result<Option<(PathBuf, Folder)>, InitError> {
     let path = folder.join(services::PROXY_ENV);
     if !path.exists() {
         return Ok(None);
     }
     let variables = fs::read_to_string(&path).map_err(InitError::of_file(&path))?;
+    let edited = services::with_shard_ports(&variables);
+    if edited == variables {
+        return Ok(None);
+    }
+
     let mut files = Folder::default();
-    files.add_public(services::PROXY_ENV, services::with_shard_ports(&variables));
+    files.add_public(services::PROXY_ENV, edited);
     Ok(Some((folder.to_owned(), files)))
 }

@@ -138,7 +138,7 @@ impl Cluster {
         let trusted = authority.certificate();
         setup.add_public(CLIENTS_TRUST, trusted);
         setup.add_secret("clients/password", format!("{password}\n"));
-        setup.add_folder("proxy", services::proxy(nodes, *is_sharded, &new_password()?, trusted));
+        setup.add_folder("proxy", services::proxy(nodes, &new_password()?, trusted));
         setup.add_folder("prometheus", services::prometheus(nodes, *is_sharded, proxies, &new_password()?, trusted));
         // A cluster client must reach each shard by itself.
         if !is_sharded {

@@ -22,14 +22,15 @@ pub(super) const PROXY_ENV: &str = "proxy.env";
 pub(super) const CREATE_USER: &str = "create-user.redis";
 
 /// Its user has no permissions, because the proxy's clients log in as themselves.
-pub(super) fn proxy(nodes: &[Placed], is_sharded: bool, password: &str, authority: &str) -> Folder {
+pub(super) fn proxy(nodes: &[Placed], password: &str, authority: &str) -> Folder {
     let addresses: Vec<String> = nodes.iter().map(|node| node.machine.client_address()).collect();
     let variables = include_str!("templates/proxy.env")
         .replace("@ADDRESSES@", &addresses.join(","))
         .replace("@HTTP_PORT@", &PROXY_HTTP_PORT.to_string());
 
     let mut folder = Folder::default();
-    folder.add_public(PROXY_ENV, if is_sharded { with_shard_ports(&variables) } else { variables });
+    // An unsharded cluster gets the ports too, so that it can grow without a restart of the proxy.
+    folder.add_public(PROXY_ENV, with_shard_ports(&variables));
     folder.add_public(INSTALLER, include_str!("templates/install-proxy.sh"));
     folder.add_public(AUTHORITY, authority);
     folder.add_secret("proxy-password", format!("{password}\n"));

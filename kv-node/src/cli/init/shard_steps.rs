@@ -5,13 +5,14 @@ use super::services::{prometheus_job, shard_job};
 use super::steps::Steps;
 use crate::cli::shell::quote;
 
-/// The `unsharded` nodes have run without `--shard` so far.
+/// The `unsharded` nodes have run without `--shard` so far. `stale_proxies` has the hosts of the
+/// proxies, if their settings have only now got `--shard-ports`.
 pub(super) fn after_add_shard(
     steps: &Steps<'_>,
     all: &[Placed],
     shard: u64,
     unsharded: &[Placed],
-    proxies: &[String],
+    stale_proxies: Option<&[String]>,
 ) -> String {
     let new = placement::of_shard(all, shard);
     let first = &all[0];
@@ -29,7 +30,10 @@ pub(super) fn after_add_shard(
     }
     paragraphs.push(steps.start(&new));
     if !unsharded.is_empty() {
-        paragraphs.push(restart_proxies(steps, proxies));
+        paragraphs.push(match stale_proxies {
+            Some(hosts) => restart_proxies(steps, hosts),
+            None => "Check that each proxy runs with --shard-ports. It then needs no restart.\n".to_owned(),
+        });
         paragraphs.push(format!(
             "Switch your programs to cluster clients. Check that none still uses keys of several slots at once:\n  {}\n",
             steps.on_node(first, "shard status"),
