@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs cluster clients with their default settings through `kv-node proxy`, while leaders fail and slots move.
+"""Runs cluster clients through `kv-node proxy`, while leaders fail, slots move and a shard is removed.
 
     tests/redis/programs/proxied_shards.py
     tests/redis/programs/proxied_shards.py --rounds 1
@@ -7,9 +7,11 @@
 Three shards and the proxy run on the files of `kv-node init --shards`. In each round, each shard's leader is killed and
 frozen, and all its nodes are restarted one by one. redis-py and ioredis count in commands, pipelines, transactions and
 scripts, and on shard channels. BullMQ runs jobs. The slots of half of the counters, and that of the queue, move all the
-time. Those of the channels stay, because a move ends their subscriptions, as in Redis. It needs what run.py needs.
+time. Those of the channels stay, because a move ends their subscriptions, as in Redis. Valkey GLIDE counts too, and scans
+all keys. At the end, the clients run again without channels, while the first shard is removed and its nodes are stopped.
+All clients have their default settings, except for GLIDE's timeouts. It needs what run.py needs.
 
-The exit status is 1 if a client got an error, a duplicate or a gap, or if the proxy had to close a connection.
+The exit status is 1 if a client got an error, a duplicate or a gap, or if the proxy had to close a connection before the removal.
 """
 
 import argparse
@@ -33,16 +35,19 @@ from proxied_queues import AWAY_SECONDS, CALM_SECONDS
 # Hash tags and their slots. The first three are on shards 1, 2 and 3.
 FIXED = {"b": 3300, "c": 7365, "a": 15495}
 MOVING = {"f": 3168, "g": 7233, "d": 11298, "jobs": 9631}
+# The tags for the removal, one on each shard.
+LAST_TAGS = ["j", "k", "e"]
 CLIENTS = run.HERE / "load"
 
 
-def start_clients(stack, cluster):
+def start_clients(stack, cluster, fixed_tags, moving_tags):
     """Each client prints a line when it works, and its counts when its input ends."""
     variables = {"KV_PORT": str(cluster.proxy.port), "KV_PASSWORD": cluster.files.password}
-    variables |= {"KV_FIXED_TAGS": " ".join(FIXED), "KV_MOVING_TAGS": " ".join(MOVING)}
+    variables |= {"KV_FIXED_TAGS": " ".join(fixed_tags), "KV_MOVING_TAGS": " ".join(moving_tags)}
     commands = {
         "redis-py": [run.install_python(run.HERE / "python" / "requirements.txt"), CLIENTS / "cluster_counters.py"],
         "ioredis and BullMQ": ["node", shutil.copy(CLIENTS / "cluster_counters.mjs", run.install_node())],
+        "Valkey GLIDE": run.install(CLIENTS / "glide_counters.py"),
     }
     clients = {}
     for name, command in commands.items():
@@ -52,6 +57,13 @@ def start_clients(stack, cluster):
         if not clients[name].stdout.readline():
             raise RuntimeError(f"{name} does not start")
     return clients
+
+
+def stop_clients(clients):
+    """Prints what the clients have done. Returns whether they have noticed anything."""
+    for name, client in clients.items():
+        print(f"{name}: {client.communicate(timeout=run.SECONDS_MAX)[0].strip()}")
+    return any(client.returncode != 0 for client in clients.values())
 
 
 def move_slots(cluster, is_over):
@@ -91,14 +103,27 @@ def make_faults(cluster, rounds_count):
             stop_node(cluster, shard, node, signal.SIGTERM)
 
 
+def remove_shard(cluster, shard):
+    time.sleep(CALM_SECONDS)
+    removal = cluster.run_tool("shard", "remove", str(shard))
+    if removal.returncode != 0:
+        raise RuntimeError(f"shard {shard} was not removed: {removal.stderr}")
+
+    for node in cluster.shards[shard]:
+        process = cluster.processes.pop(node)
+        process.terminate()
+        process.wait()
+    time.sleep(CALM_SECONDS)
+
+
 def measure(rounds_count):
-    """Prints what the clients have done. Returns whether they have noticed anything."""
+    """Returns whether the clients have noticed anything."""
     is_noticed = False
     with contextlib.ExitStack() as stack:
         cluster = InitShards(run.ROOT)
         stack.push(lambda error, *_: cluster.close(keep_logs=bool(error or is_noticed)))
         proxy = cluster.start_proxy()
-        clients = start_clients(stack, cluster)
+        clients = start_clients(stack, cluster, FIXED, MOVING)
 
         is_over = threading.Event()
         with concurrent.futures.ThreadPoolExecutor() as threads:
@@ -108,12 +133,15 @@ def measure(rounds_count):
             finally:
                 is_over.set()
 
-        for name, client in clients.items():
-            print(f"{name}: {client.communicate(timeout=run.SECONDS_MAX)[0].strip()}")
-            is_noticed |= client.returncode != 0
+        is_noticed |= stop_clients(clients)
         resumed_count, closed_count = map(proxy.metric, ["kv_proxy_resumes_total", "kv_proxy_clients_closed_total"])
         print(f"Slots moved {moves.result()} times. The proxy resumed connections {resumed_count:,} times, and had to close {closed_count}.")
         is_noticed |= closed_count > 0 or resumed_count == 0 or moves.result() == 0
+
+        clients = start_clients(stack, cluster, [], LAST_TAGS)
+        remove_shard(cluster, 1)
+        print("During the removal of a shard:")
+        is_noticed |= stop_clients(clients)
     return is_noticed
 
 

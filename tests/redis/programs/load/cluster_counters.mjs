@@ -6,7 +6,7 @@ import { Queue, Worker } from "bullmq"
 import { Cluster } from "ioredis"
 
 const { KV_PORT, KV_PASSWORD, KV_FIXED_TAGS, KV_MOVING_TAGS } = process.env
-const fixedTags = KV_FIXED_TAGS.split(" ")
+const fixedTags = KV_FIXED_TAGS.split(" ").filter(Boolean)
 const tags = [...fixedTags, ...KV_MOVING_TAGS.split(" ")]
 const PAUSE_MS = 20
 let isOver = false
@@ -52,9 +52,11 @@ async function listen(tag) {
 async function runJobs() {
   // BullMQ demands this setting of a connection that it is given.
   const options = () => ({ connection: connect({}, { maxRetriesPerRequest: null }), prefix: "{jobs}" })
-  const queue = watched(new Queue("mail", options()))
+  // An earlier run has left its completed jobs.
+  const name = `mail${process.pid}`
+  const queue = watched(new Queue(name, options()))
   const ran = []
-  for (let count = 0; count < 2; count++) watched(new Worker("mail", async ({ data }) => void ran.push(data), options()))
+  for (let count = 0; count < 2; count++) watched(new Worker(name, async ({ data }) => void ran.push(data), options()))
 
   const added = []
   while (!isOver) {
