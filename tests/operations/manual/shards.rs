@@ -27,7 +27,7 @@ fn the_runbooks_of_shards_work() {
     page.expect_end();
     let backups = Backups::read();
 
-    let mut cluster = Production::start_with(6, "");
+    let mut cluster = Production::start(6);
     cluster.on(1, &enable);
     restart_one_by_one(&cluster, &restart_sharded);
     cluster.run(&cluster.books.copy_back);
@@ -48,11 +48,10 @@ fn the_runbooks_of_shards_work() {
 
     assert_eq!(cluster.ask(1, &format!("set '{}' changed", KEYS[0])), "OK");
     cluster.set_aside(&[1, 2, 3, 4, 5, 6]);
-    for number in [1, 4] {
-        cluster.on(number, &restore_all.replace(EXAMPLE_TIME, &time_ms));
-    }
+    let [printed, _] = [1, 4].map(|number| cluster.on(number, &restore_all.replace(EXAMPLE_TIME, &time_ms)));
     cluster.add_empty_nodes(1, &[2, 3]);
     cluster.add_empty_nodes(4, &[5, 6]);
+    cluster.let_clients_return(1, &printed);
     cluster.expect_well(1);
 
     cluster.lose_disks(&[4, 5, 6]);
