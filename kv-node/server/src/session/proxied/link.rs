@@ -128,6 +128,8 @@ impl Link {
         link.attachment.go_to(link.token.first);
         state::forget_all(&mut link.changes);
         link.store_state(client);
+        // The earlier leader may be about to lose the messages since the position of its token.
+        link.renew_position();
         link
     }
 
@@ -284,6 +286,15 @@ impl Link {
         self.token.floor = self.node.backend.replica().map_or(Index::ZERO, |replica| replica.summary().applied);
     }
 
+    /// Moves a subscriber past the entries that had no message for it.
+    fn renew_position(&mut self) {
+        if self.has_subscriptions {
+            self.node.pubsub.catch_up_with_messages();
+            let position = self.node.pubsub.position_after(&self.connection, || {});
+            self.token.position = position.unwrap_or(self.token.position);
+        }
+    }
+
     /// Takes the letters for the next frame, and whether they are all.
     pub(in crate::session) fn take_letters(&mut self, protocol: Protocol) -> (Vec<Frame>, bool) {
         let mut letters = Vec::new();
@@ -328,11 +339,7 @@ impl Link {
         // All attempts of a blocked request so far were empty.
         if !self.holds_floor || self.connection.is_blocked() {
             self.raise_floor();
-            if self.has_subscriptions {
-                self.node.pubsub.catch_up_with_messages();
-                let position = self.node.pubsub.position_after(&self.connection, || {});
-                self.token.position = position.unwrap_or(self.token.position);
-            }
+            self.renew_position();
         }
 
         if self.may_be_dormant() {
@@ -340,6 +347,12 @@ impl Link {
             self.refreshes.reset_after(DORMANT_INTERVAL);
         }
         self.put(outbox, [], following)
+    }
+
+    /// Gives a subscriber its last token before this node stops. The other nodes may have restarted
+    /// since its previous one, and cannot tell what was published before that.
+    pub(in crate::session) fn hand_over(&mut self, outbox: &mut Outbox<impl AsyncWrite + Unpin>) -> io::Result<()> {
+        if self.has_subscriptions { self.refresh(outbox, Following::Replies) } else { Ok(()) }
     }
 
     /// Puts a frame without replies, which the proxy must have before the session goes on.

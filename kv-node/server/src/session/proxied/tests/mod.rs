@@ -6,6 +6,7 @@ mod full_disks;
 mod log_bytes;
 mod outcomes;
 mod permissions;
+mod positions;
 mod shards;
 mod shortage;
 mod state;
