@@ -23,6 +23,7 @@ use tokio::time::{Instant, sleep};
 
 use super::connections::NODE_IDS;
 use super::proxy_ports::ProxyPorts;
+use super::shard_positions::Intake;
 use crate::backend::Backend;
 
 /// The most scripts, and their most bytes, that a proxy keeps for one client. Then it forgets the
@@ -54,6 +55,7 @@ pub(crate) struct Attachment {
     ending: OnceLock<Ending>,
     wait: Mutex<Wait>,
     scripts: Mutex<Scripts>,
+    intake: Mutex<Intake>,
 }
 
 /// When the writes of a client that has given up are dropped, unless they have begun. It may have
@@ -125,6 +127,7 @@ impl Attachment {
             ending,
             wait,
             scripts,
+            intake: Mutex::default(),
         }
     }
 
@@ -182,6 +185,10 @@ impl Attachment {
 
     pub(crate) fn wait(&self) -> parking_lot::MutexGuard<'_, Wait> {
         self.wait.lock()
+    }
+
+    pub(crate) fn intake(&self) -> parking_lot::MutexGuard<'_, Intake> {
+        self.intake.lock()
     }
 
     /// The client has used a script that only this node's cache has. It may name it later.

@@ -1,6 +1,6 @@
 //! The messages that wait for one connection.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::mem;
 use std::sync::{Arc, OnceLock};
 use std::task::Poll;
@@ -28,6 +28,17 @@ pub(crate) struct Letter {
     encoded: [OnceLock<Bytes>; 2],
     /// The index of the entry that has published the message.
     index: Index,
+    /// For the message of another shard: that shard, and the entry in its log.
+    origin: Option<(u64, Index)>,
+}
+
+/// The first letters of a mailbox.
+pub(crate) struct Part {
+    pub(crate) frames: Vec<Frame>,
+    /// The last entry that they come from.
+    pub(crate) index: Index,
+    /// The last entry of each other shard that has messages among them.
+    pub(crate) shard_indexes: BTreeMap<u64, Index>,
 }
 
 impl Letter {
@@ -39,7 +50,11 @@ impl Letter {
     }
 
     pub(crate) fn at(index: Index, frame: Frame) -> Arc<Letter> {
-        Arc::new(Letter { bytes: frame.size_bytes(), frame, encoded: Default::default(), index })
+        Letter::with_origin(index, None, frame)
+    }
+
+    pub(crate) fn with_origin(index: Index, origin: Option<(u64, Index)>, frame: Frame) -> Arc<Letter> {
+        Arc::new(Letter { bytes: frame.size_bytes(), frame, encoded: Default::default(), index, origin })
     }
 }
 
@@ -178,9 +193,9 @@ impl Mailbox {
         waiting.take(free_count, protocol)
     }
 
-    /// Takes a little over `bytes_min` of them, up to the end of an entry's messages. Also returns
-    /// that entry. `None` if they are fewer, or have no such end.
-    pub(crate) fn take_part(&self, protocol: Protocol, bytes_min: usize) -> Option<(Vec<Frame>, Index)> {
+    /// Takes a little over `bytes_min` of them, up to the end of an entry's messages. `None` if
+    /// they are fewer, or have no such end.
+    pub(crate) fn take_part(&self, protocol: Protocol, bytes_min: usize) -> Option<Part> {
         let waiting = &mut *self.waiting.lock();
         let mut bytes = 0;
         let pairs = waiting.free_letters().zip(waiting.free_letters().skip(1));
@@ -190,7 +205,9 @@ impl Mailbox {
         })?;
 
         let index = letter.index;
-        Some((waiting.take(last + 1, protocol).collect(), index))
+        let mut shard_indexes = BTreeMap::new();
+        shard_indexes.extend(waiting.free_letters().take(last).filter_map(|letter| letter.origin));
+        Some(Part { frames: waiting.take(last + 1, protocol).collect(), index, shard_indexes })
     }
 }
 
@@ -205,13 +222,16 @@ mod tests {
     #[test]
     fn a_part_ends_only_between_the_messages_of_two_entries() {
         let mailbox = Mailbox::new(Arc::default());
-        for index in [1, 2, 2, u64::MAX, 2, 3, 4].map(Index::new) {
-            assert!(mailbox.put(&Letter::at(index, Frame::Bulk(vec![0; 1000].into())), None));
+        for (number, index) in (0..).zip([1, u64::MAX, 2, u64::MAX, 2, 3, u64::MAX, 4].map(Index::new)) {
+            let origin = (index == Letter::UNLOGGED).then_some((7, Index::new(number)));
+            assert!(mailbox.put(&Letter::with_origin(index, origin, Frame::Bulk(vec![0; 1000].into())), None));
         }
 
-        let take = || mailbox.take_part(Protocol::Resp2, 1500).map(|(frames, index)| (frames.len(), index.get()));
-        assert_eq!([take(), take()], [Some((5, 2)), None]);
-        assert_eq!(mailbox.take(Protocol::Resp2).count(), 2);
+        let part = mailbox.take_part(Protocol::Resp2, 1500).expect("it has an end");
+        assert_eq!((part.frames.len(), part.index.get()), (5, 2));
+        assert_eq!(part.shard_indexes, BTreeMap::from([(7, Index::new(3))]));
+        assert!(mailbox.take_part(Protocol::Resp2, 1500).is_none());
+        assert_eq!(mailbox.take(Protocol::Resp2).count(), 3);
     }
 
     #[tokio::test(start_paused = true)]

@@ -20,6 +20,7 @@ pub(crate) mod places;
 pub(crate) mod proxy_ports;
 pub(crate) mod recipient;
 pub(crate) mod reservations;
+pub(crate) mod shard_positions;
 pub(crate) mod signal;
 pub(crate) mod stranded_proxies;
 pub(crate) mod threads;

@@ -25,6 +25,7 @@ use super::PubSub;
 use crate::backend::kept_messages_bytes_max;
 use crate::clients::connections::Connection;
 use crate::clients::mailbox::Letter;
+use crate::pubsub::other_shards::OtherShards;
 use crate::pubsub::subscriptions::{Kind, Published, Source, Subscribers};
 use crate::pubsub::tracking::Caches;
 
@@ -45,12 +46,13 @@ pub(crate) struct Listeners {
 
 #[derive(Default)]
 pub(crate) struct Registry {
-    of_log: Subscribers,
+    pub(super) of_log: Subscribers,
     of_sentinel: Subscribers,
     /// All messages that were committed before this moment have been delivered.
     current_at: Option<Instant>,
     /// The size of the messages on all channels since the positions were renewed.
-    passed_bytes: usize,
+    pub(super) passed_bytes: usize,
+    pub(super) other_shards: OtherShards,
     pub(crate) caches: Caches,
 }
 
@@ -108,33 +110,9 @@ impl PubSub {
     pub(crate) fn announce(&self, channel: &'static str, text: String) {
         let channel = &Bytes::from(channel);
         let text = &Bytes::from(text);
-        let message = Published { index: Letter::UNLOGGED, kind: Kind::Channel, channel, text };
+        let message = Published { index: Letter::UNLOGGED, origin: None, kind: Kind::Channel, channel, text };
         let registry = &mut *self.listeners.lock();
         registry.subscribers(Source::Sentinel).deliver(self, &message, Some(Instant::now()));
-    }
-
-    /// Delivers a message that another shard has published.
-    pub(crate) fn deliver_from_other_shard(&self, channel: &Bytes, text: &Bytes) {
-        let message = Published { index: Letter::UNLOGGED, kind: Kind::Channel, channel, text };
-        self.listeners.lock().of_log.deliver(self, &message, Some(Instant::now()));
-    }
-
-    /// This node has missed messages of another shard, which are at least this old. Disconnects the
-    /// subscribers that may have waited for them. Shard channels and tracking depend only on this
-    /// shard's log.
-    pub(crate) fn note_gap_of_other_shard(&self, shard: u64, age_min: Duration) {
-        let registry = self.listeners.lock();
-        let subscribers = [Kind::Channel, Kind::Pattern].map(|kind| registry.of_log.connections_of(kind));
-        let mut count = 0usize;
-        for connection in subscribers.into_iter().flatten() {
-            if connection.age() >= age_min && connection.mailbox.close() {
-                self.connections.end(connection.id);
-                count += 1;
-            }
-        }
-        if count > 0 {
-            warn!(clients = count, shard, "disconnected subscribers: this node may have missed messages of a shard");
-        }
     }
 
     /// Slots have left this shard. Empties the client-side caches, and wakes the subscribers, so
@@ -143,7 +121,7 @@ impl PubSub {
         self.dispatch();
         let registry = &mut *self.listeners.lock();
         registry.caches.invalidate_all(&self.connections);
-        for connection in registry.of_log.connections_of(Kind::ShardChannel) {
+        for (_, connection) in registry.of_log.subscriptions_of(Kind::ShardChannel) {
             self.ask_to_check_slots(connection);
         }
     }
@@ -255,7 +233,7 @@ impl Registry {
 
     /// Makes the sessions of a proxy's subscribers send a new token. They do that every second, but
     /// a burst on other channels can replace all kept messages in less time.
-    fn renew_positions_if_due(&mut self) {
+    pub(super) fn renew_positions_if_due(&mut self) {
         static PASSED_BYTES_MAX: LazyLock<usize> = LazyLock::new(|| kept_messages_bytes_max() / 4);
 
         if self.passed_bytes < *PASSED_BYTES_MAX {

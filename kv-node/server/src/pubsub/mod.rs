@@ -3,6 +3,7 @@
 
 pub(crate) mod listeners;
 pub(crate) mod notifications;
+pub(crate) mod other_shards;
 mod resuming;
 pub(crate) mod subscription_start;
 pub(crate) mod subscriptions;

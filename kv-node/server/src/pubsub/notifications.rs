@@ -98,6 +98,12 @@ fn channel(kind: &str, space: Space, parts: &[&[u8]]) -> Bytes {
     channel.into()
 }
 
+/// Whether a channel begins like those of the notifications. A pattern that does matches no others,
+/// as with `__key*__:*`.
+pub(super) fn has_own_prefix(name: &[u8]) -> bool {
+    name.starts_with(b"__key") || name.starts_with(b"__subkey")
+}
+
 fn class_of(name: &str) -> u8 {
     match name {
         "new" => b'n',

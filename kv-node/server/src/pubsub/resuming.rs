@@ -26,18 +26,19 @@ use super::subscriptions::{Kind, Published, Subscriber, Subscribers, Subscriptio
 use crate::backend::KEPT_MESSAGES_BYTES_MAX;
 use crate::calls;
 use crate::clients::connections::Connection;
+use crate::clients::shard_positions::ShardPositions;
 use crate::replication::recall::RecallError;
 
 /// The channels that concern a subscriber.
 #[derive(Default)]
-struct Interest<'a> {
+pub(super) struct Interest<'a> {
     channels: HashSet<&'a [u8]>,
     patterns: Vec<&'a [u8]>,
 }
 
 impl<'a> Interest<'a> {
     /// Takes the name of each subscription, and whether that is a pattern.
-    fn of(subscriptions: impl IntoIterator<Item = (bool, &'a [u8])>) -> Interest<'a> {
+    pub(super) fn of(subscriptions: impl IntoIterator<Item = (bool, &'a [u8])>) -> Interest<'a> {
         let mut interest = Interest::default();
         for (is_pattern, name) in subscriptions {
             if is_pattern {
@@ -49,7 +50,7 @@ impl<'a> Interest<'a> {
         interest
     }
 
-    fn includes(&self, channel: &[u8]) -> bool {
+    pub(super) fn includes(&self, channel: &[u8]) -> bool {
         self.channels.contains(channel) || self.patterns.iter().any(|pattern| glob::matches(pattern, channel))
     }
 
@@ -71,12 +72,26 @@ struct Recalled {
 
 impl PubSub {
     /// Calls `take`, which may take letters from the mailbox. Returns the position of the
-    /// connection once it has those, unless letters are left.
-    pub(crate) fn position_after(&self, connection: &Connection, take: impl FnOnce()) -> Option<Index> {
+    /// connection once it has those, unless letters are left. If its subscriptions `span_shards`,
+    /// it also has positions in [other shards](super::other_shards).
+    pub(crate) fn positions_after(
+        &self,
+        connection: &Connection,
+        span_shards: bool,
+        take: impl FnOnce(),
+    ) -> Option<(Index, ShardPositions)> {
         // No entry is delivered in part meanwhile.
-        let _registry = self.listeners.lock();
+        let registry = self.listeners.lock();
         take();
-        (!connection.mailbox.has_undelivered()).then(|| self.listeners.delivered_until())
+        if connection.mailbox.has_undelivered() {
+            return None;
+        }
+
+        let shard_positions = match &connection.attachment {
+            Some(attachment) if span_shards => registry.other_shards.positions(&attachment.intake()),
+            _ => ShardPositions::new(),
+        };
+        Some((self.listeners.delivered_until(), shard_positions))
     }
 
     /// Gives a connection its subscriptions, and the messages since its position.

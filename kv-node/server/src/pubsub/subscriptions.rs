@@ -15,6 +15,7 @@ use kv_store::{Index, Term};
 use super::{PubSub, notifications};
 use crate::clients::connections::Connection;
 use crate::clients::mailbox::Letter;
+use crate::clients::shard_positions::ShardPosition;
 use crate::pubsub::subscription_start::{Start, Verdict};
 use crate::replication::presence::Present;
 
@@ -119,6 +120,11 @@ impl Subscriptions {
         }
     }
 
+    /// Whether it has any that a `PUBLISH` on another shard reaches.
+    pub(crate) fn span_shards(&self) -> bool {
+        self.len() > self.names(Kind::ShardChannel).len()
+    }
+
     /// Whether any of them gets messages of the log.
     pub(crate) fn follow_log(&self) -> bool {
         self.by_kind.iter().flat_map(BTreeMap::values).any(|subscription| subscription.source == Source::Log)
@@ -183,6 +189,8 @@ pub(crate) struct Subscribers(BTreeMap<(Bytes, u64), Subscriber>);
 /// A message for subscribers.
 pub(crate) struct Published<'a> {
     pub(super) index: Index,
+    /// For the message of another shard: that shard, and the entry in its log.
+    pub(super) origin: Option<(u64, &'a ShardPosition)>,
     pub(super) kind: Kind,
     pub(super) channel: &'a Bytes,
     pub(super) text: &'a Bytes,
@@ -191,7 +199,8 @@ pub(crate) struct Published<'a> {
 impl Published<'_> {
     /// Visits what subscribers get for a message of this entry.
     pub(super) fn for_each_of(index: Index, message: &Message, mut visit: impl FnMut(&Published<'_>)) {
-        let mut publish = |kind, channel: &Bytes, text: &Bytes| visit(&Published { index, kind, channel, text });
+        let mut publish =
+            |kind, channel: &Bytes, text: &Bytes| visit(&Published { index, origin: None, kind, channel, text });
         match message {
             Message::Published { channel, text, is_sharded } => {
                 publish(if *is_sharded { Kind::ShardChannel } else { Kind::Channel }, channel, text);
@@ -222,9 +231,10 @@ impl Subscribers {
         self.0.values().map(|subscriber| &subscriber.connection)
     }
 
-    pub(super) fn connections_of(&self, kind: Kind) -> impl Iterator<Item = &Arc<Connection>> {
+    /// The name and the connection of each subscription of a kind.
+    pub(super) fn subscriptions_of(&self, kind: Kind) -> impl Iterator<Item = (&[u8], &Arc<Connection>)> {
         let all = self.0.iter().filter(move |((topic, _), _)| topic[0] == kind as u8);
-        all.map(|(_, subscriber)| &subscriber.connection)
+        all.map(|((topic, _), subscriber)| (&topic[1..], &subscriber.connection))
     }
 
     /// The connections that have subscribed to a channel by its name.
@@ -253,15 +263,23 @@ impl Subscribers {
 
     /// Gives a message to all whom it concerns. See [`Start::judge`] for `current_at`.
     pub(super) fn deliver(&self, pubsub: &PubSub, message: &Published<'_>, current_at: Option<Instant>) {
-        let Published { index, kind, channel, text } = *message;
+        let Published { index, origin, kind, channel, text } = *message;
         let send = |topic: &Bytes, what: &'static str, pattern: Option<Bytes>| {
             let mut letter = None;
             for Subscriber { connection, start } in self.of(topic) {
                 let Verdict::Deliver(gate) = start.judge(&pubsub.replication, index, current_at) else { continue };
+                if let Some(((shard, entry), attachment)) = origin.zip(connection.attachment.as_ref())
+                    && !attachment.intake().takes(shard, entry)
+                {
+                    continue;
+                }
+
                 let items =
                     || [Bytes::from(what)].into_iter().chain(pattern.clone()).chain([channel.clone(), text.clone()]);
-                let letter =
-                    letter.get_or_insert_with(|| Letter::at(index, Frame::Push(items().map(Frame::Bulk).collect())));
+                let letter = letter.get_or_insert_with(|| {
+                    let origin = origin.map(|(shard, entry)| (shard, entry.index));
+                    Letter::with_origin(index, origin, Frame::Push(items().map(Frame::Bulk).collect()))
+                });
                 pubsub.connections.post_behind(gate, connection, letter);
             }
         };

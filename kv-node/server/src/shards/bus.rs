@@ -47,7 +47,9 @@ use super::map::Shard;
 use super::recent::{self, Recent};
 use super::reports::Noted;
 use super::{directory, stored_members};
+use crate::clients::shard_positions::ShardPosition;
 use crate::ownership::{Card, Ownership, Stage};
+use crate::pubsub::other_shards::Progress;
 
 const REPORT: u8 = 0;
 const MESSAGES: u8 = 1;
@@ -85,6 +87,19 @@ struct Hello {
 struct Position {
     cluster: String,
     after: u64,
+    /// How often the follower has seen the shard put back to an earlier log.
+    #[serde(skip)]
+    put_backs_count: u64,
+}
+
+impl Position {
+    fn in_log(&self) -> ShardPosition {
+        let log = match self.put_backs_count {
+            0 => self.cluster.clone(),
+            count => format!("{}/{count}", self.cluster),
+        };
+        ShardPosition { log: log.into(), index: Index::new(self.after) }
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -96,6 +111,10 @@ struct Report {
     /// Release 0.1.6 does not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     missed_age_ms: Option<u64>,
+    /// The shard has published nothing from after this entry up to `after`. Release 0.1.6 does not
+    /// send it, and reports no gaps.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    quiet_after: Option<u64>,
     /// In the first report: the other shards, in case that the follower cannot reach one.
     others: Vec<Shard>,
     keys: KeysDigest,
@@ -304,6 +323,7 @@ impl Bus {
                     shard: own,
                     after: after.map(Index::get),
                     missed_age_ms: missed_age.map(|age| age.as_millis() as u64),
+                    quiet_after: after.map(|after| recent.borrow().quiet_after(after).get()),
                     others: std::mem::take(&mut others),
                     keys: self.shards.host().keys_digest(),
                 };
@@ -347,6 +367,7 @@ impl Bus {
             }
             sleep(REDIAL_PAUSE).await;
         }
+        self.shards.pubsub.forget_shard(number);
         number
     }
 
@@ -368,7 +389,8 @@ impl Bus {
             let mut frame = receive(&mut frames).await?;
             match frame.try_get_u8() {
                 Ok(REPORT) => {
-                    let Report { shard, after, missed_age_ms, others, keys } = serde_json::from_slice(&frame)?;
+                    let Report { shard, after, missed_age_ms, quiet_after, others, keys } =
+                        serde_json::from_slice(&frame)?;
                     if shard.number != number || !self.shards.belongs(&shard) {
                         return Err(invalid(format!(
                             "the node belongs to shard {} of {}",
@@ -383,16 +405,19 @@ impl Bus {
                     let cluster = shard.cluster.clone();
                     let noted = self.shards.reports.note(shard);
                     if noted == Noted::PutBack {
-                        *position = Position::default();
+                        *position = Position { put_backs_count: position.put_backs_count + 1, ..Position::default() };
                     }
                     if noted != Noted::Newest || led_at.elapsed() > LEADERLESS_MAX {
                         return Ok(());
                     }
                     if let Some(after) = after {
-                        *position = Position { cluster, after };
-                    }
-                    if let Some(age_ms) = missed_age_ms {
-                        self.shards.pubsub.note_gap_of_other_shard(number, Duration::from_millis(age_ms));
+                        *position = Position { cluster, after, put_backs_count: position.put_backs_count };
+                        let progress = Progress {
+                            position: position.in_log(),
+                            quiet_after: quiet_after.map(Index::new),
+                            missed_age: missed_age_ms.map(Duration::from_millis),
+                        };
+                        self.shards.pubsub.note_progress_of_shard(number, progress);
                     }
                 }
                 Ok(REFUSAL) => {
@@ -405,9 +430,7 @@ impl Bus {
                     let (index, messages) =
                         recent::decode(frame).ok_or_else(|| invalid("corrupt messages".to_owned()))?;
                     position.after = index.get();
-                    messages
-                        .iter()
-                        .for_each(|[channel, text]| self.shards.pubsub.deliver_from_other_shard(channel, text));
+                    self.shards.pubsub.deliver_from_shard(number, index, &messages);
                 }
                 _ => {}
             }

@@ -109,6 +109,15 @@ impl Recent {
         if self.after(index).next().is_some() { index } else { index.max(self.complete_until) }
     }
 
+    /// An entry after which the shard has published nothing up to `index`.
+    pub(super) fn quiet_after(&self, index: Index) -> Index {
+        if index > self.complete_until {
+            return index;
+        }
+        let last = self.entries.range(..self.entries.partition_point(|entry| entry.index <= index)).next_back();
+        last.map_or(Index::ZERO, |entry| entry.index).max(self.complete_after).min(index)
+    }
+
     /// The messages of the entries after this one, each with its index.
     pub(super) fn after(&self, index: Index) -> impl Iterator<Item = (Index, Bytes)> {
         let first = self.entries.partition_point(|entry| entry.index <= index);
@@ -169,7 +178,11 @@ mod tests {
         recent.add(&[published(4, "a", false)], Index::new(6), now);
         assert_eq!([1, 2, 4, 9].map(|after| read(&recent, after)), [(true, 2), (false, 2), (false, 6), (false, 9)]);
 
+        let quiet = |recent: &Recent| [1, 3, 6, 9].map(|index| recent.quiet_after(Index::new(index)).get());
+        assert_eq!(quiet(&recent), [1, 2, 4, 9]);
+
         recent.trim(now + 2 * AGE_MAX);
+        assert_eq!(quiet(&recent), [1, 3, 4, 9]);
         assert_eq!([3, 4].map(|after| read(&recent, after)), [(true, 6), (false, 6)]);
 
         recent.note_gap(Index::new(20), now);

@@ -26,6 +26,8 @@ use super::state::{self, Sent};
 use super::token::Token;
 use crate::clients::attachment::{Attachment, Ending, Wait};
 use crate::clients::connections::Connection;
+use crate::clients::mailbox::Mailbox;
+use crate::clients::shard_positions::ShardPositions;
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::options;
@@ -78,6 +80,8 @@ pub(in crate::session) struct Link {
     /// How many refreshes were due since the last batch has begun.
     refreshes_count: u8,
     has_subscriptions: bool,
+    /// Whether it has subscriptions that get the messages of other shards.
+    spans_shards: bool,
     /// Whether a token has the stream ids of the request that waits.
     has_stream_ids: bool,
     sent: Sent,
@@ -116,6 +120,7 @@ impl Link {
             holds_floor: holds_floor && !planted::is(Mistake::FloorPassesReceipt),
             refreshes_count: 0,
             has_subscriptions: false,
+            spans_shards: false,
             has_stream_ids: false,
             sent: Sent::default(),
             changes: Vec::new(),
@@ -127,6 +132,8 @@ impl Link {
 
         link.attachment.go_to(link.token.first);
         state::forget_all(&mut link.changes);
+        let resumed_at = link.attachment.intake().resumed_at().cloned().unwrap_or_default();
+        link.sent.set_shard_positions(resumed_at, &mut link.changes);
         link.store_state(client);
         // The earlier leader may be about to lose the messages since the position of its token.
         link.renew_position();
@@ -267,6 +274,10 @@ impl Link {
         self.is_transaction_unresumable &= client.transaction.is_some();
         self.is_resumable = !self.is_transaction_unresumable && state::is_complete(client);
         self.has_subscriptions = !client.subscriptions.is_empty();
+        self.spans_shards = client.subscriptions.span_shards();
+        if !self.spans_shards {
+            self.sent.set_shard_positions(ShardPositions::new(), &mut self.changes);
+        }
         self.token.is_logged_in = !client.needs_auth;
         self.sent.update(client, &self.attachment, mem::take(&mut self.has_settings), &mut self.changes);
         if !self.holds_floor {
@@ -290,29 +301,36 @@ impl Link {
     fn renew_position(&mut self) {
         if self.has_subscriptions {
             self.node.pubsub.catch_up_with_messages();
-            let position = self.node.pubsub.position_after(&self.connection, || {});
-            self.token.position = position.unwrap_or(self.token.position);
+            self.move_positions_after(|_| {});
         }
+    }
+
+    /// Calls `take`. Returns whether no letters are left then, so that the positions have moved.
+    fn move_positions_after(&mut self, take: impl FnOnce(&Mailbox)) -> bool {
+        let take = || take(&self.connection.mailbox);
+        let positions = self.node.pubsub.positions_after(&self.connection, self.spans_shards, take);
+        let Some((position, shard_positions)) = positions else { return false };
+        self.token.position = position;
+        self.sent.set_shard_positions(shard_positions, &mut self.changes);
+        true
     }
 
     /// Takes the letters for the next frame, and whether they are all.
     pub(in crate::session) fn take_letters(&mut self, protocol: Protocol) -> (Vec<Frame>, bool) {
         let mut letters = Vec::new();
-        let position = self.node.pubsub.position_after(&self.connection, || {
-            letters.extend(self.connection.mailbox.take(protocol));
-        });
-        self.token.position = position.unwrap_or(self.token.position);
-        (letters, position.is_some())
+        let are_all = self.move_positions_after(|mailbox| letters.extend(mailbox.take(protocol)));
+        (letters, are_all)
     }
 
     /// Like [`take_letters`](Link::take_letters), but only a part of many. A proxy can resume the
     /// client during a frame only if it has room for all of it.
     pub(in crate::session) fn take_some_letters(&mut self, protocol: Protocol) -> Vec<Frame> {
-        let Some((letters, position)) = self.connection.mailbox.take_part(protocol, LETTERS_BYTES) else {
+        let Some(part) = self.connection.mailbox.take_part(protocol, LETTERS_BYTES) else {
             return self.take_letters(protocol).0;
         };
-        self.token.position = position;
-        letters
+        self.token.position = part.index;
+        self.sent.raise_shard_positions(&part.shard_indexes, &mut self.changes);
+        part.frames
     }
 
     /// Ready when a frame without replies is due.

@@ -6,6 +6,7 @@
 //! b                       bytes(request)...    those that restore the settings
 //! c  kind:u8  name        [epoch:u64]          a subscription; for a shard channel, with its slot's epoch
 //! e                       (slot:u64  epoch:u64)...   those of the watched keys, on a divided shard
+//! p  shard:u64            index:u64  log       a subscriber's position in the log of another shard
 //! s  SHA-1 in hex         the text of a script
 //! w                       unwritten until:u64 (0: written)  (space:u64  index:u64  op:u64  bytes(key))...
 //! request := bytes(word)...
@@ -27,6 +28,7 @@ use kv_store::{Index, Space, Version};
 use super::refusal::Refusal;
 use super::token::count;
 use crate::clients::attachment::{Attachment, SCRIPTS_BYTES_MAX, SCRIPTS_COUNT_MAX};
+use crate::clients::shard_positions::{Intake, ShardPosition, ShardPositions};
 use crate::clients::watched::{Tracked, Watched, Watches};
 use crate::command::{self, Action, catalog};
 use crate::node::client::{Client, Replies};
@@ -38,6 +40,7 @@ pub(super) const LOGIN: &[u8] = b"a";
 const SETTINGS: &[u8] = b"b";
 const SUBSCRIPTION: &[u8] = b"c";
 const EPOCHS: &[u8] = b"e";
+const SHARD_POSITION: &[u8] = b"p";
 const SCRIPT: &[u8] = b"s";
 const WATCHES: &[u8] = b"w";
 /// Most bytes of the settings, and of the watched keys. Each of their words takes several times its
@@ -57,6 +60,7 @@ pub(super) struct Sent {
     settings: Vec<u8>,
     watches: Vec<u8>,
     epochs: Vec<u8>,
+    shard_positions: ShardPositions,
 }
 
 /// The parts of the state that a [plain](crate::spec::Resuming::Plain) request can change.
@@ -105,6 +109,33 @@ impl Sent {
             }
         }
     }
+
+    /// Appends the changes that lead to these positions.
+    pub(super) fn set_shard_positions(&mut self, now: ShardPositions, changes: &mut Vec<u8>) {
+        for shard in self.shard_positions.keys().filter(|shard| !now.contains_key(*shard)) {
+            Change::Remove(&key_of_position(*shard)).encode(changes);
+        }
+        for (shard, position) in &now {
+            if self.shard_positions.get(shard) != Some(position) {
+                let value = [&position.index.get().to_le_bytes()[..], position.log.as_bytes()].concat();
+                Change::Put(&key_of_position(*shard), &value).encode(changes);
+            }
+        }
+        self.shard_positions = now;
+    }
+
+    /// Moves the positions of some shards within their logs. An unknown position stays unknown.
+    pub(super) fn raise_shard_positions(&mut self, indexes: &BTreeMap<u64, Index>, changes: &mut Vec<u8>) {
+        let mut now = self.shard_positions.clone();
+        for (shard, position) in &mut now {
+            position.index = indexes.get(shard).copied().unwrap_or(position.index);
+        }
+        self.set_shard_positions(now, changes);
+    }
+}
+
+fn key_of_position(shard: u64) -> Vec<u8> {
+    [SHARD_POSITION, &shard.to_le_bytes()].concat()
 }
 
 /// Whether the connection has no state that the items lack. A new field of a client has to be
@@ -286,6 +317,7 @@ pub(super) struct Stored {
     channel_epochs: Vec<(Bytes, u64)>,
     /// The epochs of the slots of the watched keys.
     slot_epochs: BTreeMap<u64, u64>,
+    shard_positions: ShardPositions,
     scripts: Vec<Bytes>,
     watches: Option<(Option<Index>, Vec<Watched>)>,
 }
@@ -309,6 +341,12 @@ impl Stored {
             }
             (EPOCHS, []) if value.len() <= WATCHES_BYTES_MAX => {
                 self.slot_epochs = fields.all(|fields| Ok((fields.number()?, fields.number()?)))?.into_iter().collect();
+            }
+            (SHARD_POSITION, shard) => {
+                let shard = u64::from_le_bytes(shard.try_into().map_err(|_| Malformed)?);
+                let index = Index::new(fields.number()?);
+                let log = str::from_utf8(fields.0).map_err(|_| Malformed)?.into();
+                self.shard_positions.insert(shard, ShardPosition { log, index });
             }
             (SCRIPT, _) => self.scripts.push(copy(value)),
             (WATCHES, []) if value.len() <= WATCHES_BYTES_MAX => {
@@ -371,7 +409,8 @@ impl Stored {
         }
 
         if !self.subscriptions.is_empty() {
-            restore_subscriptions(client, &self.subscriptions, &self.channel_epochs, position).await?;
+            let positions = (position, self.shard_positions);
+            restore_subscriptions(client, attachment, &self.subscriptions, &self.channel_epochs, positions).await?;
         }
 
         client.publish();
@@ -385,22 +424,23 @@ impl Stored {
 
 async fn restore_subscriptions(
     client: &mut Client,
+    attachment: &Attachment,
     all: &[(Kind, Bytes)],
     epochs: &[(Bytes, u64)],
-    position: Index,
+    (position, shard_positions): (Index, ShardPositions),
 ) -> Result<(), Refusal> {
     let node = Arc::clone(&client.node);
     if !command::may_subscribe(client, all) {
         return Err(Refusal::Close("its user may no longer have its subscriptions"));
     }
-    // The messages of other shards are in no log of this one, so they have no position.
-    if node.is_divided() && all.iter().any(|(kind, _)| *kind != Kind::ShardChannel) {
-        return Err(Refusal::Close("it may have missed messages of other shards: only shard channels resume"));
-    }
 
+    *attachment.intake() = Intake::Paused;
     let resumed = node.pubsub.resume_subscriptions(&client.connection, all, position).await;
     client.subscriptions =
         resumed.map_err(|error| Refusal::of_recall(error, "no node has all messages that it has missed"))?;
+    if !node.pubsub.resume_other_shards(&client.connection, attachment, all, shard_positions) {
+        return Err(Refusal::Close("it may have missed messages of other shards"));
+    }
     for (name, epoch) in epochs {
         client.subscriptions.set_epoch(name, *epoch);
     }
